@@ -349,6 +349,11 @@ impl Client {
         self.session.mutate(Mutation::RemoveXattr { inode, name: name.to_vec() }).await.map(drop)
     }
 
+    #[must_use]
+    pub fn snapshots(&self) -> files::Snapshots<'_, MountSession> {
+        files::Snapshots(&self.session)
+    }
+
     /// Makes everything durable that was acknowledged, closes every file, ends the session.
     ///
     /// # Errors

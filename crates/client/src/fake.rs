@@ -577,6 +577,7 @@ impl State {
                 Ok((DataReply::Presence(runs), empty))
             }
             // No loss is made good here.
+            DataRequest::Layered { .. } | DataRequest::Survey(_) | DataRequest::Tidy(_) => Err(DataError::Malformed),
             DataRequest::Again(_) | DataRequest::SentAll(_) => Err(DataError::Lost { current: LossGeneration(0) }),
         }
     }

@@ -11,4 +11,16 @@ weft_types::planted_bugs! {
     CloseKeepsLocks,
     /// A wait that is given up stays in the queue (SEMANTICS S4).
     ForgetToCancel,
+    /// A session says that it has paused while its writes go on (design 8.2).
+    PauseWithOpenGates,
+    /// Reads are answered while a session does not know whether its file was sealed (design 8.2).
+    ReadWhileHeld,
+    /// A session pauses without telling how long its files are (design 8.2).
+    PauseWithoutSize,
+    /// Files are sealed before what was written to them is durable (design 8.2).
+    SealBeforeFlush,
+    /// A difference leaves out what was discarded (design 8.5).
+    DiffForgetsHoles,
+    /// A difference leaves out what was cut off and grew again (design 8.5).
+    DiffForgetsCuts,
 }

@@ -34,6 +34,7 @@ pub fn errno(error: &ErrorKind) -> Errno {
         ErrorKind::Unavailable(_) => libc::EIO,
         ErrorKind::Refused(_) => libc::EIO,
         ErrorKind::NoLocks(_) => libc::ENOLCK,
+        ErrorKind::ReadOnly => libc::EROFS,
     })
 }
 

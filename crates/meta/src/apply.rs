@@ -1,6 +1,7 @@
 //! One command in, one batch and one reply out.
 
 use crate::command::{Command, CommandReply, Stamped};
+use crate::layers::chores;
 use crate::txn::{Fault, Txn};
 use crate::view::{Batch, StateError, View};
 use crate::{
@@ -127,6 +128,18 @@ fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Result<CommandReply, Fault>
         Command::GoOnWithout { gone } => survivor::go_on(txn, gone),
         Command::GoOnFromSaved { gone } => survivor::go_on_from_saved(txn, gone),
         Command::UseFeatures { up_to, known_by } => features::raise(txn, *up_to, known_by),
+        Command::OfEarlierMount(command) => {
+            txn.knows_no_snapshots = true;
+            dispatch(txn, command)
+        }
+        Command::EndHold { volume, hold } => {
+            namespace::snapshots::hold::end(txn, *volume, *hold).map(|_| CommandReply::Done)
+        }
+        Command::ForgetLayers { volume } => {
+            chores::forget(&mut namespace::Space::of_active(txn, *volume)?.ok_or(ErrorKind::NotFound)?)
+                .map(|()| CommandReply::Done)
+        }
+        Command::PruneAgain => chores::prune_again(txn).map(|()| CommandReply::Done),
         Command::ReclaimDone { volume, object, generation } => reclaim::done(txn, *volume, *object, *generation),
         Command::SizeRecovered { volume, inode, generation, end_bytes } => {
             reclaim::size_recovered(txn, *volume, *inode, *generation, *end_bytes)

@@ -14,7 +14,7 @@ use weft_proto::namespace::{Mutation, NamespaceReply, RenameMode};
 use weft_types::access::Rights;
 use weft_types::map::{VolumeRecord, VolumeState};
 use weft_types::{
-    AckMode, ChunkSize, ClusterId, DiskId, Epoch, ErrorKind, FeatureLevel, Incarnation, InodeNumber, KeyId,
+    AckMode, ChunkSize, ClusterId, DiskId, Epoch, ErrorKind, FeatureLevel, HoldId, Incarnation, InodeNumber, KeyId,
     LossGeneration, MapVersion, NodeId, ObjectId, PgId, RequestNumber, SessionId, SessionOwner, SetVersion, Timestamp,
     TruncateGeneration, VolumeId,
 };
@@ -303,6 +303,18 @@ pub enum Command {
         up_to: FeatureLevel,
         known_by: Vec<(NodeId, Incarnation)>,
     },
+    /// A mutation of a mount whose release knows no snapshots.
+    OfEarlierMount(Box<Command>),
+    /// The hold has lasted too long (design 8.2).
+    EndHold {
+        volume: VolumeId,
+        hold: HoldId,
+    },
+    /// Folded layers leave the lineages, if all replicas of the volume are level (design 8.4).
+    ForgetLayers {
+        volume: VolumeId,
+    },
+    PruneAgain,
 }
 
 impl Command {
@@ -314,6 +326,11 @@ impl Command {
                 mutation: Mutation::Rename { mode: RenameMode::Cover | RenameMode::CoverNoReplace, .. },
                 ..
             } => FeatureLevel::LAYERS,
+            Self::Mutate { mutation: Mutation::Snapshots(_), .. }
+            | Self::OfEarlierMount(_)
+            | Self::EndHold { .. }
+            | Self::ForgetLayers { .. }
+            | Self::PruneAgain => FeatureLevel::SNAPSHOTS,
             Self::By { command, .. } => command.needs(),
             _ => FeatureLevel(0),
         }

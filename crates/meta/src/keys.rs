@@ -43,6 +43,14 @@
 //! | `D` disk | `DiskId`: replicas leave the disk, and none come |
 //! | `M` node | `NodeId`: the node is in maintenance: nobody takes its place while it is away |
 //! | `B` | `Balancing`: whether replicas move by themselves to where there is room |
+//! | `Y` volume object | `Layer` |
+//! | `U` volume lower upper | (nothing): the second object lies on the first |
+//! | `F`, `O` volume object | `ReclaimItem`: a layer is folded into this one; this one is pruned |
+//! | `Q`, `G` volume object | volume and object: it is pruned again later; it is to leave the lineages |
+//! | `Z` volume name | `Snapshot` |
+//! | `C` volume | how many snapshots it has |
+//! | `E` volume inode | (nothing): the inode belongs to a snapshot |
+//! | `H` volume | `Hold` |
 
 use crate::command::TokenHash;
 use crate::view::Key;
@@ -87,9 +95,23 @@ pub(crate) const LAST_UNNAMED: &[u8] = b"kunnamed";
 /// The highest truncate generation that may have been given and is not known here.
 pub(crate) const LAST_CUT: &[u8] = b"kcut";
 pub(crate) const NOTICES: &[u8] = b"m";
+/// The key of the first layer that was left out when layers were last pruned again.
+pub(crate) const PRUNE_FROM: &[u8] = b"kprune";
+pub(crate) const HOLDS: &[u8] = b"H";
+pub(crate) const LAST_TIDYING: &[u8] = b"ktidying";
+
+/// What is to be done about a layer that no file has.
+#[derive(Clone, Copy)]
+#[repr(u8)]
+pub(crate) enum Chore {
+    Fold = b'F',
+    Prune = b'O',
+    PruneLater = b'Q',
+    Forget = b'G',
+}
 
 /// Letters under which a volume's own records lie, each followed by the volume id.
-pub(crate) const OF_VOLUME: &[u8] = b"efxizqbjyPKRWT";
+pub(crate) const OF_VOLUME: &[u8] = b"efxizqbjyPKRWTYUFOQGZCEH";
 
 fn key(letter: u8, parts: &[&[u8]]) -> Key {
     let mut key = Vec::with_capacity(1 + parts.iter().map(|p| p.len()).sum::<usize>());
@@ -159,7 +181,7 @@ pub(crate) fn notice(id: SessionId, inode: InodeNumber) -> Key {
     key(b'm', &[&id.0.to_be_bytes(), &inode.0.to_be_bytes()])
 }
 pub(crate) fn is_notice(key: &[u8]) -> bool {
-    key.starts_with(b"m")
+    key.starts_with(b"m") || key.starts_with(HOLDS)
 }
 pub(crate) fn notices_of(id: SessionId) -> Key {
     key(b'm', &[&id.0.to_be_bytes()])
@@ -252,6 +274,50 @@ pub(crate) fn event(number: u64) -> Key {
 pub(crate) fn unnamed(number: u64) -> Key {
     key(b'N', &[&number.to_be_bytes()])
 }
+pub(crate) fn layer(volume: VolumeId, object: ObjectId) -> Key {
+    key(b'Y', &[&volume.0.to_be_bytes(), &object.0.to_be_bytes()])
+}
+
+pub(crate) fn layers_of(volume: VolumeId) -> Key {
+    key(b'Y', &[&volume.0.to_be_bytes()])
+}
+
+pub(crate) fn upper(volume: VolumeId, lower: ObjectId, upper: ObjectId) -> Key {
+    key(b'U', &[&volume.0.to_be_bytes(), &lower.0.to_be_bytes(), &upper.0.to_be_bytes()])
+}
+
+pub(crate) fn uppers_of(volume: VolumeId, lower: ObjectId) -> Key {
+    key(b'U', &[&volume.0.to_be_bytes(), &lower.0.to_be_bytes()])
+}
+
+pub(crate) fn chore(chore: Chore, volume: VolumeId, object: ObjectId) -> Key {
+    key(chore as u8, &[&volume.0.to_be_bytes(), &object.0.to_be_bytes()])
+}
+
+pub(crate) fn chores_of(chore: Chore, volume: VolumeId) -> Key {
+    key(chore as u8, &[&volume.0.to_be_bytes()])
+}
+
+pub(crate) fn snapshot(volume: VolumeId, name: &str) -> Key {
+    key(b'Z', &[&volume.0.to_be_bytes(), name.as_bytes()])
+}
+
+pub(crate) fn snapshots_of(volume: VolumeId) -> Key {
+    key(b'Z', &[&volume.0.to_be_bytes()])
+}
+
+pub(crate) fn snapshot_count(volume: VolumeId) -> Key {
+    key(b'C', &[&volume.0.to_be_bytes()])
+}
+
+pub(crate) fn frozen(volume: VolumeId, inode: InodeNumber) -> Key {
+    key(b'E', &[&volume.0.to_be_bytes(), &inode.0.to_be_bytes()])
+}
+
+pub(crate) fn hold(volume: VolumeId) -> Key {
+    key(b'H', &[&volume.0.to_be_bytes()])
+}
+
 pub(crate) fn of_volume(letter: u8, volume: VolumeId) -> Key {
     key(letter, &[&volume.0.to_be_bytes()])
 }

@@ -31,6 +31,7 @@ pub mod groups;
 mod identities;
 pub mod kept;
 pub mod keys;
+pub mod layers;
 pub mod leader;
 pub mod locks;
 pub mod mutants;

@@ -137,4 +137,28 @@ weft_types::planted_bugs! {
     GiveUpInVain,
     /// Features are used although a box came, or started anew with another release, since all were asked (decision 0049).
     RaiseOnOldWord,
+    /// Files are sealed although a session that has them open has not paused (design 8.2).
+    SealUnpaused,
+    /// A file can be opened while it is held (design 8.2).
+    OpenWhileHeld,
+    /// The leader ends no hold (design 8.2).
+    HoldForEver,
+    /// A truncation leaves the reach as it is (design 8.1).
+    CutKeepsReach,
+    /// A file of a snapshot can be changed (design 8.3).
+    WriteAfterSeal,
+    /// A mount of an earlier release may open a file that has layers (design 8.3).
+    LayersForAnybody,
+    /// A layer is pruned or folded although a second one lies on it (design 8.4).
+    FoldUnderClone,
+    /// A layer is folded into one that a truncation has shortened (design 8.4).
+    FoldPastReach,
+    /// Two neighbouring folds run at once (design 8.4).
+    FoldBesideFold,
+    /// A folded layer leaves the lineages while a stale replica may have its blocks (design 8.4).
+    ForgetBeforeLevel,
+    /// A layer is pruned below a file that clones can still be laid beside (design 8.4).
+    PruneBelowUnwritten,
+    /// Nobody looks at the layer below one that was deleted (design 8.4).
+    ForgetUpper,
 }

@@ -8,8 +8,11 @@ use crate::codec::{fetch, fetch_all};
 use crate::command::TokenHash;
 use crate::kept::Keeper;
 use crate::keys;
-use crate::leader::{Debt, DebtKind, Facts, SessionFact, Unnamed};
+use crate::keys::Chore;
+use crate::layers::{Layer, chores};
+use crate::leader::{Debt, DebtKind, Facts, LayerFacts, SessionFact, Unnamed};
 use crate::mutants::{Mutant, planted};
+use crate::namespace::snapshots::hold::{self, Hold};
 use crate::records::{
     ClusterRecord, IdentityRecord, InodeRecord, NodeEntry, NoticeRecord, ReclaimItem, SessionRecord, SessionState,
     SizeRecovery, Succession, TokenRecord, VolumeUsageRecord,
@@ -24,7 +27,8 @@ use weft_types::limits::{
 };
 use weft_types::map::{ClusterMap, LiveSession, Recovery, VolumeRecord};
 use weft_types::{
-    AuthorityId, FileKind, InodeNumber, KeyId, KnownContents, ObjectId, PgId, SessionId, SessionOwner, VolumeId,
+    AuthorityId, FileKind, InodeNumber, KeyId, KnownAfter, KnownContents, ObjectId, PgId, SessionId, SessionOwner,
+    VolumeId,
 };
 
 /// The cluster's identity and certificate authority; `None` before `Bootstrap`.
@@ -252,7 +256,15 @@ pub fn notices(view: &dyn View, session: SessionId, seen: u64) -> Result<(u64, V
             notices.push(Notice::Recall { inode });
         }
     }
-    Ok((records.last().map_or(seen, |record| record.number), notices))
+    let mut upto = records.last().map_or(seen, |record| record.number);
+    if let Some(hold) = hold::owed_by(view, session)?.filter(|hold| hold.0 > seen) {
+        notices.push(Notice::Hold { hold });
+        // The number must not pass notices that had no room in this answer.
+        if records.len() < MAX_NOTICES_PER_ANSWER {
+            upto = upto.max(hold.0);
+        }
+    }
+    Ok((upto, notices))
 }
 
 /// Who has a file's size cap, and who waits for it, longest first.
@@ -268,14 +280,23 @@ pub fn size_line(
     Ok(record.map(|record| (record.size_cap, record.cap_queue)).unwrap_or_default())
 }
 
-/// Every object of a volume that somebody knows of: those of its inodes, and those that wait to be deleted. Reads all inodes.
+/// Every object of a volume that somebody knows of: those of its inodes, those that wait to be deleted, and the layers below both. Reads all inodes.
 ///
 /// # Errors
 /// When the state cannot be read.
 pub fn known_objects(view: &dyn View, volume: VolumeId) -> Result<BTreeSet<ObjectId>, StateError> {
     let inodes: Vec<InodeRecord> = fetch_all(view, &keys::inodes_of(volume), usize::MAX)?;
     let leaving = reclaims(view, usize::MAX)?.into_iter().filter(|item| item.volume == volume).map(|item| item.object);
-    Ok(inodes.into_iter().map(|inode| inode.object).chain(leaving).collect())
+    let mut known = BTreeSet::new();
+    for object in inodes.into_iter().map(|inode| inode.object).chain(leaving) {
+        known.insert(object);
+        if view.get(&keys::layer(volume, object))?.is_some() {
+            known.extend(
+                crate::layers::lineage(view, volume, object)?.0.iter().map(|below| object.in_layer(below.layer)),
+            );
+        }
+    }
+    Ok(known)
 }
 
 /// An inode of a volume that is counted as open more or less often than it is: nobody would ever let go of it, or it went too early.
@@ -299,12 +320,33 @@ pub fn miscounted_inode(view: &dyn View, volume: VolumeId) -> Result<Option<Inod
     Ok(None)
 }
 
-/// What is known of the contents of a volume's files, at most `limit` of them, from the inode after `after` on; and the last inode
-/// that was looked at, `None` when there are no more.
+/// What is known of the contents of a volume's files and sealed layers, at most `limit` of each; and where the next page
+/// begins, `None` when there are no more.
 ///
 /// # Errors
 /// When the state cannot be read.
 pub fn known_contents(
+    view: &dyn View,
+    volume: VolumeId,
+    after: KnownAfter,
+    limit: usize,
+) -> Result<(Vec<KnownContents>, Option<KnownAfter>), StateError> {
+    let (mut known, after) = match after {
+        KnownAfter::File(after) => match known_files(view, volume, after, limit)? {
+            (known, Some(last)) => return Ok((known, Some(KnownAfter::File(last)))),
+            (known, None) => (known, ObjectId(0)),
+        },
+        KnownAfter::Layer(after) => (Vec::new(), after),
+    };
+    let pairs = view.scan(&keys::layer(volume, after.next()), &keys::after_prefix(&keys::layers_of(volume)), limit)?;
+    for (key, bytes) in &pairs {
+        known.extend(crate::codec::decode::<Layer>(key, bytes)?.sealed);
+    }
+    let last = pairs.last().filter(|_| pairs.len() >= limit);
+    Ok((known, last.map(|(key, _)| KnownAfter::Layer(ObjectId(keys::last_u64(key))))))
+}
+
+fn known_files(
     view: &dyn View,
     volume: VolumeId,
     after: InodeNumber,
@@ -316,7 +358,10 @@ pub fn known_contents(
     let mut known = Vec::new();
     for (key, bytes) in &pairs {
         let inode: InodeRecord = crate::codec::decode(key, bytes)?;
-        if inode.kind == FileKind::Regular {
+        // The cuts of a snapshot's file are with its layer.
+        if inode.kind == FileKind::Regular
+            && view.get(&keys::frozen(volume, InodeNumber(keys::last_u64(key))))?.is_none()
+        {
             let cuts = fetch(view, &keys::past_cuts(volume, InodeNumber(keys::last_u64(key))))?;
             known.push(KnownContents {
                 object: inode.object,
@@ -379,7 +424,15 @@ pub fn facts(view: &dyn View) -> Result<Facts, StateError> {
     Ok(Facts {
         map: cluster_map(view, None)?,
         sessions: sessions.into_iter().map(fact).collect(),
-        reclaims: reclaims(view, MAX_RECLAIMS_LISTED)?,
+        reclaims: [reclaims(view, MAX_RECLAIMS_LISTED)?, chores::handed_out(view)?].concat(),
+        layers: LayerFacts {
+            holds: fetch_all::<Hold>(view, keys::HOLDS, usize::MAX)?
+                .iter()
+                .map(|hold| (hold.volume, hold.id))
+                .collect(),
+            to_forget: chores::volumes_with(view, Chore::Forget)?,
+            to_prune_again: chores::volumes_with(view, Chore::PruneLater)?,
+        },
         size_recoveries,
         debts: debts(view)?,
         unnamed: unnamed(view)?,

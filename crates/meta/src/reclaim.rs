@@ -5,6 +5,7 @@
 
 use crate::command::CommandReply;
 use crate::keys;
+use crate::layers::chores;
 use crate::mutants::{Mutant, planted};
 use crate::namespace::{self, Space};
 use crate::records::{InodeBody, InodeRecord, ReclaimItem, ReclaimWhat, SizeRecovery};
@@ -30,17 +31,25 @@ pub(crate) fn done(
     generation: TruncateGeneration,
 ) -> Result<CommandReply, Fault> {
     let key = keys::reclaim(volume, object);
-    let Some(item) = txn.fetch::<ReclaimItem>(&key)? else { return Ok(CommandReply::Done) };
+    let Some(item) = txn.fetch::<ReclaimItem>(&key)? else {
+        if let Some(mut space) = Space::of_active(txn, volume)? {
+            chores::tidied(&mut space, object, generation)?;
+        }
+        return Ok(CommandReply::Done);
+    };
     match item.what {
         ReclaimWhat::Object | ReclaimWhat::Replaced { .. } if generation == TruncateGeneration(0) => {
             txn.remove(key);
             txn.touch_work();
+            if let Some(mut space) = Space::of_active(txn, volume)? {
+                chores::deleted(&mut space, object)?;
+            }
         }
         ReclaimWhat::Cut { inode, .. } if generation == item.generation() => {
             finish_cut(txn, volume, inode, generation)?;
         }
         // A late word about a cut after which the whole object went.
-        ReclaimWhat::Object | ReclaimWhat::Replaced { .. } | ReclaimWhat::Cut { .. } => {}
+        ReclaimWhat::Object | ReclaimWhat::Replaced { .. } | ReclaimWhat::Cut { .. } | ReclaimWhat::Tidy { .. } => {}
     }
     Ok(CommandReply::Done)
 }

@@ -8,7 +8,7 @@ use weft_types::access::Rights;
 use weft_types::map::NodeRecord;
 use weft_types::{
     ClusterId, DiskId, FileKind, Incarnation, InodeNumber, KeyId, MapVersion, ObjectId, PgId, RequestNumber, SessionId,
-    SessionOwner, StartId, Timestamp, TruncateGeneration, VolumeId,
+    SessionOwner, StartId, Tidying, Timestamp, TruncateGeneration, VolumeId,
 };
 
 /// The cluster's identity and its certificate authority.
@@ -194,6 +194,8 @@ pub enum ReclaimWhat {
     Replaced { inode: InodeNumber },
     /// What lies at or past `size_bytes`.
     Cut { inode: InodeNumber, size_bytes: u64, generation: TruncateGeneration },
+    /// The object is a layer that is pruned or folded into. `turn` tells this from the same work before.
+    Tidy { tidying: Tidying, turn: u64 },
 }
 
 impl ReclaimItem {
@@ -201,7 +203,7 @@ impl ReclaimItem {
     #[must_use]
     pub const fn truncated_inode(&self) -> Option<InodeNumber> {
         match self.what {
-            ReclaimWhat::Object => None,
+            ReclaimWhat::Object | ReclaimWhat::Tidy { .. } => None,
             ReclaimWhat::Replaced { inode } | ReclaimWhat::Cut { inode, .. } => Some(inode),
         }
     }
@@ -212,6 +214,7 @@ impl ReclaimItem {
         match self.what {
             ReclaimWhat::Object | ReclaimWhat::Replaced { .. } => TruncateGeneration(0),
             ReclaimWhat::Cut { generation, .. } => generation,
+            ReclaimWhat::Tidy { turn, .. } => TruncateGeneration(turn),
         }
     }
 }

@@ -100,6 +100,7 @@ fn end(txn: &mut Txn<'_>, record: &SessionRecord, ending: Ending) -> Result<(), 
         namespace::release(txn, record.volume, record.id, inode, ending)?;
     }
     txn.remove_all(&keys::replies_of(record.id), usize::MAX)?;
+    namespace::snapshots::hold::is_still(txn, record.volume, record.id, None)?;
     txn.remove(keys::window(record.id));
     txn.remove(keys::session(record.id));
     txn.touch_work();

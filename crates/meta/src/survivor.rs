@@ -7,6 +7,7 @@
 use crate::command::CommandReply;
 use crate::groups;
 use crate::mutants::{Mutant, planted};
+use crate::namespace::{Space, snapshots};
 use crate::records::{NodeEntry, SessionRecord, VolumeUsageRecord};
 use crate::txn::{Fault, Txn};
 use crate::{keys, nodes, sessions};
@@ -42,6 +43,7 @@ fn begin(txn: &mut Txn<'_>, nodes: Vec<NodeEntry>, gone: &BTreeSet<NodeId>) -> R
         txn.put(counter.to_vec(), &(txn.counter(counter)? + leap(LEAP_OF_FEW)))?;
     }
     for volume in txn.all::<VolumeRecord>(keys::VOLUMES)? {
+        snapshots::doubt_all(&mut Space::new(txn, volume.id))?;
         let key = keys::usage(volume.id);
         let used: VolumeUsageRecord = txn.require(&key)?;
         let (last_inode, last_object) = (used.last_inode.0 + leap(LEAP), used.last_object.0 + leap(LEAP));

@@ -51,6 +51,8 @@ pub(crate) struct Txn<'v> {
     pub by: Option<SessionId>,
     /// The member who gave the command.
     pub who: Option<String>,
+    /// The request is of a mount whose release knows no snapshots.
+    pub knows_no_snapshots: bool,
     writes: BTreeMap<Key, Option<Value>>,
     /// By how much the command raises the version of the map.
     map_step: u64,
@@ -66,7 +68,19 @@ impl<'v> Txn<'v> {
         let writes = BTreeMap::new();
         let (wanted, settled_waits) = (BTreeSet::new(), Vec::new());
         let (map_step, features) = (0, None);
-        Self { view, at, by: None, who: None, writes, map_step, features, work_touched: false, wanted, settled_waits }
+        Self {
+            view,
+            at,
+            by: None,
+            who: None,
+            knows_no_snapshots: false,
+            writes,
+            map_step,
+            features,
+            work_touched: false,
+            wanted,
+            settled_waits,
+        }
     }
 
     pub fn fetch<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StateError> {

@@ -9,13 +9,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use tokio::sync::oneshot;
+use weft_meta::records::ReclaimWhat;
 use weft_proto::admin::{HealProgress, NodeReport, ReplicaDigest, WorkReport};
 use weft_proto::control::ChangeSetRequest;
 use weft_transport::Credentials;
 use weft_types::map::ClusterMap;
 use weft_types::{
-    BootTime, DiskId, Incarnation, InodeNumber, KnownContents, MapVersion, NodeId, ObjectId, PgId, TruncateGeneration,
-    VolumeId,
+    BootTime, DiskId, Incarnation, KnownAfter, KnownContents, MapVersion, NodeId, ObjectId, PgId, Tidying,
+    TruncateGeneration, VolumeId,
 };
 
 /// Control to data.
@@ -79,7 +80,22 @@ pub enum ToData {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReclaimTo {
     Nothing,
-    Size { size_bytes: u64, generation: TruncateGeneration },
+    Size {
+        size_bytes: u64,
+        generation: TruncateGeneration,
+    },
+    /// What shows of it through the only layer that lies on it.
+    Shown(Tidying),
+}
+
+impl From<ReclaimWhat> for ReclaimTo {
+    fn from(what: ReclaimWhat) -> Self {
+        match what {
+            ReclaimWhat::Object | ReclaimWhat::Replaced { .. } => Self::Nothing,
+            ReclaimWhat::Cut { size_bytes, generation, .. } => Self::Size { size_bytes, generation },
+            ReclaimWhat::Tidy { tidying, .. } => Self::Shown(tidying),
+        }
+    }
 }
 
 /// Data to control.
@@ -98,8 +114,8 @@ pub enum ToControl {
     /// answer when it cannot be read.
     KnownContents {
         volume: VolumeId,
-        after: InodeNumber,
-        reply: oneshot::Sender<(Vec<KnownContents>, Option<InodeNumber>)>,
+        after: KnownAfter,
+        reply: oneshot::Sender<(Vec<KnownContents>, Option<KnownAfter>)>,
     },
     /// The data thread ended; the node cannot go on.
     Ended {

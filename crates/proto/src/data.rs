@@ -5,8 +5,9 @@
 
 use serde::{Deserialize, Serialize};
 use weft_types::{
-    AckMode, BlockHash, BlockIndex, ChunkId, DataError, LogPosition, LossGeneration, MapVersion, ObjectId, OperationId,
-    Origin, PgId, PresentBlocks, SessionId, TruncateGeneration, VolumeId,
+    AckMode, BlockHash, BlockIndex, BlockRange, ChunkId, ChunkIndex, DataError, Lineage, LogPosition, LossGeneration,
+    MapVersion, ObjectId, OperationId, Origin, PgId, PresentBlocks, RunKind, SessionId, Tidying, TruncateGeneration,
+    VolumeId,
 };
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -47,9 +48,46 @@ pub enum DataRequest {
     Again(AgainRequest),
     /// Everything that the session had to send again has been answered.
     SentAll(SentAllRequest),
+    /// A read, a change or a question about an object that lies on others. This and the next two only where the cluster uses
+    /// [`weft_types::FeatureLevel::SNAPSHOTS`].
+    Layered {
+        lineage: Lineage,
+        request: Box<DataRequest>,
+    },
+    Survey(SurveyRequest),
+    Tidy(TidyRequest),
 }
 
 impl DataRequest {
+    /// Without its lineage.
+    #[must_use]
+    pub fn bare(&self) -> &Self {
+        match self {
+            Self::Layered { request, .. } => request,
+            bare => bare,
+        }
+    }
+
+    /// The group that it goes to. A flush has several.
+    #[must_use]
+    pub fn pg(&self) -> Option<PgId> {
+        Some(match self {
+            Self::Write(r) => r.pg,
+            Self::Read(r) => r.pg,
+            Self::Discard(r) => r.pg,
+            Self::Fill(r) => r.pg,
+            Self::Copy(r) => r.pg,
+            Self::Truncate(r) => r.pg,
+            Self::Again(r) => r.change.pg(),
+            Self::SentAll(r) => r.pg,
+            Self::Survey(r) => r.pg,
+            Self::Tidy(r) => r.pg,
+            Self::DeleteObject { pg, .. } | Self::ObjectExtent { pg, .. } | Self::Presence { pg, .. } => *pg,
+            Self::Layered { request, .. } => return request.pg(),
+            Self::Flush(_) => return None,
+        })
+    }
+
     /// The map that it was sent by.
     #[must_use]
     pub fn map_version(&self) -> MapVersion {
@@ -63,6 +101,9 @@ impl DataRequest {
             Self::Flush(r) => r.map_version,
             Self::Again(r) => r.change.map_version(),
             Self::SentAll(r) => r.map_version,
+            Self::Survey(r) => r.map_version,
+            Self::Tidy(r) => r.map_version,
+            Self::Layered { request, .. } => request.map_version(),
             Self::DeleteObject { map_version, .. }
             | Self::ObjectExtent { map_version, .. }
             | Self::Presence { map_version, .. } => *map_version,
@@ -85,33 +126,24 @@ impl DataRequest {
             Self::DeleteObject { origin, .. } => origin.as_ref().map(of).unwrap_or_default(),
             Self::Read(r) => (r.session, OperationId(0)),
             Self::Flush(r) => (r.session, OperationId(0)),
-            Self::ObjectExtent { .. } | Self::Presence { .. } => Default::default(),
+            Self::ObjectExtent { .. } | Self::Survey(_) | Self::Tidy(_) | Self::Presence { .. } => Default::default(),
+            Self::Layered { request, .. } => request.asked_by(),
         }
     }
 
     /// The volumes whose groups it names. Only a flush may name several.
     pub fn volumes(&self) -> impl Iterator<Item = VolumeId> + '_ {
-        let (one, many) = match self {
-            Self::Write(r) => (Some(r.pg), &[][..]),
-            Self::Read(r) => (Some(r.pg), &[][..]),
-            Self::Discard(r) => (Some(r.pg), &[][..]),
-            Self::Fill(r) => (Some(r.pg), &[][..]),
-            Self::Copy(r) => (Some(r.pg), &[][..]),
-            Self::Truncate(r) => (Some(r.pg), &[][..]),
-            Self::Again(r) => (Some(r.change.pg()), &[][..]),
-            Self::SentAll(r) => (Some(r.pg), &[][..]),
-            Self::DeleteObject { pg, .. } | Self::ObjectExtent { pg, .. } | Self::Presence { pg, .. } => {
-                (Some(*pg), &[][..])
-            }
-            Self::Flush(r) => (None, &r.pgs[..]),
-        };
-        one.into_iter().chain(many.iter().copied()).map(|pg| pg.volume)
+        let many = if let Self::Flush(flush) = self.bare() { &flush.pgs[..] } else { &[] };
+        self.pg().into_iter().chain(many.iter().copied()).map(|pg| pg.volume)
     }
 
     /// Whether it changes what is stored.
     #[must_use]
-    pub const fn changes_data(&self) -> bool {
-        !matches!(self, Self::Read(_) | Self::Flush(_) | Self::ObjectExtent { .. } | Self::Presence { .. })
+    pub fn changes_data(&self) -> bool {
+        !matches!(
+            self.bare(),
+            Self::Survey(_) | Self::Read(_) | Self::Flush(_) | Self::ObjectExtent { .. } | Self::Presence { .. }
+        )
     }
 
     /// For logs.
@@ -130,6 +162,9 @@ impl DataRequest {
             Self::Fill(_) => "fill",
             Self::Again(_) => "again",
             Self::SentAll(_) => "sent all",
+            Self::Survey(_) => "survey",
+            Self::Tidy(_) => "tidy",
+            Self::Layered { request, .. } => request.name(),
         }
     }
 }
@@ -325,6 +360,9 @@ pub enum DataReply {
     Presence(Vec<(BlockIndex, u16)>),
     /// A change of a session is done, and may still be lost.
     Placed(Standing),
+    Surveyed(Survey),
+    /// Where the next step begins. `None`: all is done in this group, and durable.
+    Tidied(Option<ChunkIndex>),
 }
 
 /// Where a change stands in its group's log, and how far that is safe. Until `durable` has passed it under the same generation,
@@ -335,4 +373,31 @@ pub struct Standing {
     /// On the disk of every member that counts.
     pub durable: LogPosition,
     pub generation: LossGeneration,
+}
+
+/// Which blocks some sealed layers of a family have in this group, from a chunk on. No data are read.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct SurveyRequest {
+    pub pg: PgId,
+    pub map_version: MapVersion,
+    /// Its object names the family.
+    pub from: ChunkId,
+    pub layers: Lineage,
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Survey {
+    pub runs: Vec<(ChunkIndex, BlockRange, RunKind)>,
+    /// Where the next page begins, if there is one.
+    pub next: Option<ChunkIndex>,
+}
+
+/// One step of pruning or folding, asked for by a node. It does no harm however late and however often it comes (design 8.4).
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct TidyRequest {
+    pub pg: PgId,
+    pub map_version: MapVersion,
+    /// Of the lower layer.
+    pub from: ChunkId,
+    pub tidying: Tidying,
 }

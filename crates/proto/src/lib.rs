@@ -16,6 +16,7 @@ pub mod namespace;
 #[cfg(test)]
 mod released;
 pub mod replication;
+pub mod snapshots;
 
 /// Version of every message in this crate. Raise it with any change that an older peer would misread.
 pub const PROTOCOL_VERSION: u32 = 5;

@@ -4,10 +4,11 @@
 //! A query is answered from applied state after one shared quorum round.
 
 use crate::control::ToldSize;
+use crate::snapshots::{HoldState, Snapshot, SnapshotChange};
 use serde::{Deserialize, Serialize};
 use weft_types::{
-    Attributes, FileKind, InodeNumber, LockKind, LockOwner, LockRange, ObjectId, RequestNumber, SessionId, Timestamp,
-    TruncateGeneration, VolumeId,
+    Attributes, FileKind, HoldId, InodeNumber, Lineage, LockKind, LockOwner, LockRange, ObjectId, RequestNumber,
+    SessionId, Timestamp, TruncateGeneration, VolumeId,
 };
 
 /// Who asks: checked against permission bits by the client kernel (`default_permissions`); recorded as owner here.
@@ -172,6 +173,7 @@ pub enum Mutation {
         inode: InodeNumber,
         change: LockChange,
     },
+    Snapshots(SnapshotChange),
 }
 
 impl Mutation {
@@ -181,7 +183,10 @@ impl Mutation {
         match self {
             Self::Open { write, truncate, .. } => !*write && !*truncate,
             Self::Lock { change: LockChange::Set { kind, .. }, .. } => matches!(kind, LockKind::Shared),
-            Self::Close { .. } | Self::AcknowledgeTruncate { .. } | Self::Lock { .. } => true,
+            Self::Snapshots(SnapshotChange::Paused { .. })
+            | Self::Close { .. }
+            | Self::AcknowledgeTruncate { .. }
+            | Self::Lock { .. } => true,
             _ => false,
         }
     }
@@ -250,6 +255,8 @@ pub enum Notice {
     SizeWanted { inode: InodeNumber, question: u64 },
     /// Another session has made the file longer, and waits until this one knows: `ControlRequest::GrowthSeen`.
     Grown { inode: InodeNumber, growth: u64, told: ToldSize },
+    /// A snapshot is being taken of files that the session has open: `Query::Hold` names them.
+    Hold { hold: HoldId },
 }
 
 /// Questions. They change nothing.
@@ -290,6 +297,18 @@ pub enum Query {
     /// Sessions that have the inode open and owe the acknowledgement of a truncation.
     TruncationUnknownTo {
         inode: InodeNumber,
+    },
+    /// The record of a file with what lies below its object. Answer: `Layered`.
+    Lineage {
+        inode: InodeNumber,
+    },
+    /// The volume's hold, if it has one.
+    Hold {
+        session: SessionId,
+    },
+    /// A page of the snapshots whose names come after this one.
+    Snapshots {
+        after: String,
     },
 }
 
@@ -357,4 +376,10 @@ pub enum NamespaceReply {
     },
     /// Nothing was locked; this is in the way.
     LockConflict(Option<LockHolder>),
+    Layered {
+        record: FileRecord,
+        lineage: Lineage,
+    },
+    Hold(Option<HoldState>),
+    Snapshots(Vec<Snapshot>),
 }

@@ -7,10 +7,11 @@ use crate::events::{ReadTicket, RequestToken, SaveTicket};
 use bytes::Bytes;
 use std::sync::Arc;
 use weft_proto::control::ChangeSetRequest;
-use weft_proto::data::Standing;
+use weft_proto::data::{Standing, Survey};
 use weft_proto::replication::{Envelope, SessionRecords};
 use weft_types::{
-    BlockHash, BlockIndex, BlockRange, ChunkId, DataError, DiskId, Entry, Epoch, LogPosition, LossGeneration, ObjectId,
+    BlockHash, BlockIndex, BlockRange, ChunkId, ChunkIndex, DataError, DiskId, Entry, Epoch, Lineage, LogPosition,
+    LossGeneration, ObjectId,
 };
 
 #[derive(Clone, PartialEq, Debug)]
@@ -41,6 +42,7 @@ pub enum Action {
         ticket: ReadTicket,
         chunk: ChunkId,
         range: BlockRange,
+        lineage: Lineage,
     },
     /// `Event::PresenceRead` follows.
     ReadPresence {
@@ -52,6 +54,8 @@ pub enum Action {
     ReadObject {
         ticket: ReadTicket,
         object: ObjectId,
+        /// These layers count too.
+        lineage: Lineage,
     },
     /// Put back a block that did not verify; its log position does not change.
     RepairBlock {
@@ -85,6 +89,8 @@ pub enum Reply {
     Flushed(LossGeneration),
     ObjectExtent { end_bytes: u64, allocated_bytes: u64 },
     Presence(Vec<(BlockIndex, u16)>),
+    Surveyed(Survey),
+    Tidied(Option<ChunkIndex>),
 }
 
 /// The part of a replica's state that is not in its log. Durable before anything that depends on it is said.

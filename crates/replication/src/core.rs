@@ -8,7 +8,7 @@ use crate::refused::Refused;
 use crate::view::StoreView;
 use crate::{Clock, ReplicaConfig};
 use weft_proto::replication::{Envelope, Message};
-use weft_types::{DiskId, Epoch, Incarnation, LogPosition, MapVersion};
+use weft_types::{ChunkSize, DiskId, Epoch, Incarnation, LogPosition, MapVersion};
 
 pub(crate) struct Core {
     pub config: ReplicaConfig,
@@ -76,6 +76,10 @@ impl Core {
     /// Everything given to `SaveState` so far is durable.
     pub const fn state_is_durable(&self) -> bool {
         self.saved_to == self.next_save
+    }
+
+    pub fn chunk_size(&self) -> ChunkSize {
+        self.map.as_ref().map_or(ChunkSize::DEFAULT, |map| map.volume.chunk_size)
     }
 }
 

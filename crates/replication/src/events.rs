@@ -3,12 +3,14 @@
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use weft_proto::data::{DiscardRequest, FillRequest, ReadRequest, TruncateRequest, WriteRequest};
+use weft_proto::data::{
+    DiscardRequest, FillRequest, ReadRequest, SurveyRequest, TidyRequest, TruncateRequest, WriteRequest,
+};
 use weft_proto::replication::Envelope;
 use weft_types::map::Recovery;
 use weft_types::{
-    BlockHash, BlockIndex, ChunkId, ChunkSize, DiskId, LogPosition, LossGeneration, MapVersion, Member, NodeId,
-    ObjectId, Origin, PgId, PgRecord, SessionId, TruncateGeneration, VolumeId,
+    BlockHash, BlockIndex, ChunkId, ChunkSize, DiskId, Lineage, LogPosition, LossGeneration, MapVersion, Member,
+    NodeId, ObjectId, Origin, PgId, PgRecord, SessionId, TruncateGeneration, VolumeId,
 };
 
 /// Names a client's request until it is answered with `Action::Reply`. Chosen by the shell, never used twice.
@@ -152,6 +154,13 @@ pub enum ClientRequest {
         origin: Origin,
         written: LossGeneration,
     },
+    /// A read, a change or a question about an object that lies on others. `Again` has it inside.
+    Layered {
+        lineage: Lineage,
+        request: Box<ClientRequest>,
+    },
+    Survey(SurveyRequest),
+    Tidy(TidyRequest),
 }
 
 #[derive(Clone, Debug)]
@@ -167,6 +176,8 @@ pub enum ReadOutcome {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BadBlock {
+    /// The layer that has it.
+    pub object: ObjectId,
     pub block: BlockIndex,
     pub expected: Option<BlockHash>,
 }

@@ -22,6 +22,7 @@ mod core;
 mod entries;
 pub mod events;
 mod history;
+mod layers;
 pub mod missed;
 pub mod mutants;
 mod primary;

@@ -145,11 +145,23 @@ pub enum Mutant {
     DiscardWhileShort,
     /// What is left of a replica goes by a map of any age (5.9, decision 0032).
     DiscardByOldMap,
+    /// A discard makes blocks absent, so that the layer below shows again (8.1).
+    DiscardIsClear,
+    /// A resync copies a hole as an absent block (8.1).
+    HolesNotCopied,
+    /// A reservation makes zeros of blocks that a layer below has (8.1).
+    ReserveOverLayers,
+    /// A layer loses blocks that the one above does not hide (8.4).
+    PruneVisible,
+    /// A fold moves data down, and no holes (8.4).
+    FoldForgetsHoles,
+    /// A flush does not wait for what a fenced session left under way (8.2).
+    FlushBesideFenced,
 }
 
 impl Mutant {
     /// Each of them once.
-    pub const ALL: [Self; 71] = [
+    pub const ALL: [Self; 77] = [
         Self::SkipEpochCheck,
         Self::AcknowledgeEarly,
         Self::SkipPeering,
@@ -221,5 +233,11 @@ impl Mutant {
         Self::WriteBehindVolatileCut,
         Self::DiscardWhileShort,
         Self::DiscardByOldMap,
+        Self::DiscardIsClear,
+        Self::HolesNotCopied,
+        Self::ReserveOverLayers,
+        Self::PruneVisible,
+        Self::FoldForgetsHoles,
+        Self::FlushBesideFenced,
     ];
 }

@@ -11,13 +11,49 @@ use weft_proto::data::{AGAIN, FillRequest};
 use weft_types::error::NotServing;
 use weft_types::limits::{MAX_FILL_BYTES, MAX_IO_BYTES};
 use weft_types::{
-    AckMode, BLOCK_SIZE, BlockIndex, BlockRange, ChunkSize, DataError, MapVersion, ObjectId, Origin, PresentBlocks,
-    SessionId, TruncateGeneration,
+    AckMode, BLOCK_SIZE, BlockIndex, BlockRange, ChunkSize, DataError, Lineage, MapVersion, ObjectId, Origin,
+    PresentBlocks, SessionId, TruncateGeneration,
 };
 
 impl ClientRequest {
-    pub(crate) fn data_len(&self) -> usize {
+    /// The same request of an object that has this lineage.
+    #[must_use]
+    pub fn on(self, lineage: Lineage) -> Self {
         match self {
+            bare if lineage.0.is_empty() => bare,
+            Self::Again { written, position, change } => {
+                Self::Again { written, position, change: Box::new(change.on(lineage)) }
+            }
+            bare => Self::Layered { lineage, request: Box::new(bare) },
+        }
+    }
+
+    /// Without its lineage.
+    pub(crate) fn bare(&self) -> &Self {
+        match self {
+            Self::Layered { request, .. } => request,
+            bare => bare,
+        }
+    }
+
+    pub(crate) fn lineage(&self) -> &Lineage {
+        static NONE: Lineage = Lineage::NONE;
+        match self {
+            Self::Layered { lineage, .. } => lineage,
+            _ => &NONE,
+        }
+    }
+
+    /// Undoes [`Self::on`].
+    pub(crate) fn into_parts(self) -> (Self, Lineage) {
+        match self {
+            Self::Layered { lineage, request } => (*request, lineage),
+            bare => (bare, Lineage::NONE),
+        }
+    }
+
+    pub(crate) fn data_len(&self) -> usize {
+        match self.bare() {
             Self::Write { data, .. } => data.len(),
             Self::Again { change, .. } => change.data_len(),
             _ => 0,
@@ -31,14 +67,20 @@ impl ClientRequest {
 
     /// The map that a change was sent by.
     fn map_version(&self) -> Option<MapVersion> {
-        match self {
+        match self.bare() {
             Self::Write { request, .. } => Some(request.map_version),
             Self::Discard(request) => Some(request.map_version),
             Self::Fill(request) => Some(request.map_version),
             Self::Truncate(request) => Some(request.map_version),
             Self::DeleteObject { map_version, .. } | Self::SentAll { map_version, .. } => Some(*map_version),
             Self::Again { change, .. } => change.map_version(),
-            Self::Read(_) | Self::Flush { .. } | Self::ObjectExtent { .. } | Self::Presence { .. } => None,
+            Self::Read(_)
+            | Self::Flush { .. }
+            | Self::ObjectExtent { .. }
+            | Self::Layered { .. }
+            | Self::Survey(_)
+            | Self::Tidy(_)
+            | Self::Presence { .. } => None,
         }
     }
 
@@ -52,7 +94,7 @@ impl ClientRequest {
     }
 
     pub(crate) fn origin(&self) -> Option<Origin> {
-        match self {
+        match self.bare() {
             Self::Write { request, .. } => Some(request.origin),
             Self::Discard(request) => Some(request.origin),
             Self::Fill(request) => Some(request.origin),
@@ -60,12 +102,18 @@ impl ClientRequest {
             Self::DeleteObject { origin, .. } => *origin,
             Self::SentAll { origin, .. } => Some(*origin),
             Self::Again { change, .. } => change.origin(),
-            Self::Read(_) | Self::Flush { .. } | Self::ObjectExtent { .. } | Self::Presence { .. } => None,
+            Self::Read(_)
+            | Self::Flush { .. }
+            | Self::ObjectExtent { .. }
+            | Self::Layered { .. }
+            | Self::Survey(_)
+            | Self::Tidy(_)
+            | Self::Presence { .. } => None,
         }
     }
 
     pub(crate) fn session(&self) -> Option<SessionId> {
-        match self {
+        match self.bare() {
             Self::Read(request) => Some(request.session),
             Self::Flush { session, .. } => Some(*session),
             other => other.origin().map(|origin| origin.session),
@@ -74,7 +122,7 @@ impl ClientRequest {
 
     /// The truncate generation under which it works.
     pub(crate) fn generation(&self) -> Option<(ObjectId, TruncateGeneration)> {
-        match self {
+        match self.bare() {
             Self::Write { request, .. } => Some((request.chunk.object, request.generation)),
             Self::Discard(request) => Some((request.chunk.object, request.generation)),
             Self::Fill(request) => Some((request.chunk.object, request.generation)),
@@ -88,7 +136,7 @@ impl ClientRequest {
     /// and nobody carries it out again (design 7, truncate). Lost, it would leave old bytes past the cut, and whoever works under
     /// its generation would wait for it for ever.
     pub(crate) fn ack_mode(&self, cx: &Context<'_>) -> AckMode {
-        match self {
+        match self.bare() {
             Self::Write { request, .. } => request.ack,
             Self::Discard(request) => request.ack,
             Self::Fill(request) => request.ack,
@@ -97,8 +145,8 @@ impl ClientRequest {
         }
     }
 
-    pub(crate) const fn good_reply(&self) -> Reply {
-        match self {
+    pub(crate) fn good_reply(&self) -> Reply {
+        match self.bare() {
             Self::Write { .. } => Reply::Written,
             _ => Reply::Done,
         }
@@ -106,7 +154,7 @@ impl ClientRequest {
 
     /// What a well-formed change changes; `None` for one that is malformed.
     pub(crate) fn valid_scope(&self, chunk_size: ChunkSize) -> Option<Scope> {
-        if let Self::Write { request, data } = self {
+        if let Self::Write { request, data } = self.bare() {
             let whole = whole_blocks(request.offset_bytes, data.len());
             let counted = request.hashes.is_empty() || request.hashes.len() == usize::from(whole.count);
             if data.is_empty() || data.len() > MAX_IO_BYTES || !counted {
@@ -122,7 +170,7 @@ impl ClientRequest {
             (length > 0 && end <= u64::from(chunk_size.bytes()))
                 .then(|| Scope::Blocks(chunk, BlockRange::covering(&(offset..end as u32))))
         };
-        match self {
+        match self.bare() {
             Self::Write { request, data } => blocks(request.chunk, request.offset_bytes, data.len()),
             Self::Discard(request) => blocks(request.chunk, request.offset_bytes, request.length_bytes as usize),
             Self::Fill(request) if request.length_bytes > MAX_FILL_BYTES || !may_be_rounded(request) => None,

@@ -15,6 +15,7 @@ impl Scope {
             Effect::Nothing => None,
             Effect::Write { chunk, range, .. }
             | Effect::Discard { chunk, range, .. }
+            | Effect::Cover { chunk, range, .. }
             | Effect::Fill { chunk, range, .. } => Some(Self::Blocks(*chunk, *range)),
             Effect::Truncate { object, .. } | Effect::DeleteObject { object } => Some(Self::Object(*object)),
             Effect::DeleteChunk { chunk } => Some(Self::Object(chunk.object)),

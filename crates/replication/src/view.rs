@@ -5,7 +5,9 @@
 
 use std::sync::Arc;
 use weft_proto::replication::{ChunkDigest, RemovedChunks, SessionRecords};
-use weft_types::{BlockRange, ChunkId, Entry, LogPosition, ObjectId, OperationId, SessionId, TruncateGeneration};
+use weft_types::{
+    BlockRange, ChunkId, ChunkIndex, Entry, LogPosition, ObjectId, OperationId, SessionId, TruncateGeneration,
+};
 
 /// One placement group of one disk, read-only. `weft-store` has a function of the same meaning for each.
 pub trait StoreView {
@@ -40,6 +42,9 @@ pub trait StoreView {
     /// checkpoint of what is committed here if the disk has room for one. What they take is told from their headers.
     fn journal_takes(&self, entries: &[Arc<Entry>]) -> usize;
     fn has_chunk(&self, chunk: ChunkId) -> bool;
+
+    /// The first chunk of an object at or behind `from`.
+    fn next_chunk(&self, from: ChunkId) -> Option<ChunkIndex>;
     /// Hashes of a chunk's blocks, from its trailer and the overlay. `None` when there is no such chunk.
     fn chunk_digest(&self, chunk: ChunkId) -> Option<ChunkDigest>;
     /// Blocks of a range that are absent, or not known to be present.

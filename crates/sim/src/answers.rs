@@ -42,18 +42,11 @@ pub fn moved_away(turn: &DataNodeHandle<SimHost>) -> BTreeSet<PgId> {
 }
 
 /// The group that a request is for, if it is for one.
-const fn group_of(body: &DataRequest) -> Option<PgId> {
-    match body {
-        DataRequest::Write(request) => Some(request.pg),
-        DataRequest::Read(request) => Some(request.pg),
-        DataRequest::Discard(request) => Some(request.pg),
-        DataRequest::Fill(request) => Some(request.pg),
-        DataRequest::Truncate(request) => Some(request.pg),
-        DataRequest::DeleteObject { pg, .. }
-        | DataRequest::ObjectExtent { pg, .. }
-        | DataRequest::Presence { pg, .. } => Some(*pg),
+fn group_of(body: &DataRequest) -> Option<PgId> {
+    match body.bare() {
         // The node gathers the answers of several groups, some of which are older.
         DataRequest::Flush(_) | DataRequest::Copy(_) | DataRequest::Again(_) | DataRequest::SentAll(_) => None,
+        other => other.pg(),
     }
 }
 
@@ -88,8 +81,10 @@ impl World {
         }
         // Lease and bytes are there at the same moment (design 4.2, 5.6). Where answers wait for the end of a batch, the
         // lease may have run out since.
-        let reads =
-            matches!(body, DataRequest::Read(_) | DataRequest::ObjectExtent { .. } | DataRequest::Presence { .. });
+        let reads = matches!(
+            body.bare(),
+            DataRequest::Read(_) | DataRequest::ObjectExtent { .. } | DataRequest::Presence { .. }
+        );
         if reads && self.mix.batch_us == 0 && !process.turn.holds_lease() {
             return Err(format!("answered a {} without a lease", body.name()));
         }

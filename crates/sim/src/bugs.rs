@@ -219,6 +219,18 @@ fn of_meta(mutant: Meta) -> u64 {
         Meta::TwoOnOneNode | Meta::RemoveNeededDisk => 1,
         Meta::CountOnAfterLoss | Meta::KeepRightsAfterLoss | Meta::GiveUpInVain | Meta::RaiseOnOldWord => 1,
         Meta::NoGrace | Meta::GraceForEver => 1,
+        Meta::SealUnpaused => 40_000,
+        Meta::OpenWhileHeld => 40_000,
+        Meta::HoldForEver => 40_000,
+        Meta::CutKeepsReach => 40_000,
+        Meta::WriteAfterSeal => 40_000,
+        Meta::LayersForAnybody => 40_000,
+        Meta::FoldUnderClone => 40_000,
+        Meta::FoldPastReach => 40_000,
+        Meta::FoldBesideFold => 40_000,
+        Meta::ForgetBeforeLevel => 40_000,
+        Meta::PruneBelowUnwritten => 40_000,
+        Meta::ForgetUpper => 40_000,
     }
 }
 
@@ -294,6 +306,12 @@ fn of_replication(mutant: Replication) -> u64 {
         | Replication::WriteBehindVolatileCut => 1,
         Replication::DiscardWhileShort => 120,
         Replication::DiscardByOldMap => 120,
+        Replication::DiscardIsClear => 40_000,
+        Replication::HolesNotCopied => 40_000,
+        Replication::ReserveOverLayers => 40_000,
+        Replication::PruneVisible => 40_000,
+        Replication::FoldForgetsHoles => 40_000,
+        Replication::FlushBesideFenced => 40_000,
     }
 }
 
@@ -376,6 +394,12 @@ fn of_client(mutant: Client) -> u64 {
         Client::CloseOvertakesWrites => 146,
         Client::ClockStopsInSleep => 146,
         Client::ForgetToCancel => 146,
+        Client::PauseWithOpenGates => 40_000,
+        Client::ReadWhileHeld => 40_000,
+        Client::PauseWithoutSize => 40_000,
+        Client::SealBeforeFlush => 40_000,
+        Client::DiffForgetsHoles => 40_000,
+        Client::DiffForgetsCuts => 40_000,
     }
 }
 
@@ -533,11 +557,12 @@ const SEEDS_ASKED: u64 = 200_000;
 
 /// What to run, in order: `budget` seeds that play the scenario of the seed that the table names, then `budget` of any kind.
 fn seeds_of(bug: Bug, budget: u64, order: Order) -> Vec<(u64, &'static [Ways])> {
-    let any = (1..=budget).map(|seed| (seed, WAYS.as_slice()));
+    let first = if bug.known_seed() >= crate::snapshots::FIRST_SEED { crate::snapshots::FIRST_SEED } else { 1 };
+    let any = (first..first + budget).map(|seed| (seed, WAYS.as_slice()));
     let scenario = |seed| (crate::targeted_scenario(seed), crate::rare_theme(seed));
     let told = scenario(bug.known_seed());
     let ways: &[Ways] = match told {
-        _ if order == Order::Plain => return any.collect(),
+        _ if order == Order::Plain || first > 1 => return any.collect(),
         (None, None) => return any.collect(),
         // What leaves the scenario out is no likelier to show the bug than any other seed.
         (Some(_), _) => &[Ways::Whole, Ways::WithoutFiles],
@@ -595,7 +620,7 @@ impl Sound {
 fn noticed(bug: Bug, seed: u64, ways: Ways, sound: &Sound) -> Option<(Ways, Failure)> {
     // The same as whole.
     let same = match ways {
-        Ways::WithoutFiles => crate::subjects::subject(seed).is_none(),
+        Ways::WithoutFiles => crate::subjects::subject(seed).is_none() && seed < crate::snapshots::FIRST_SEED,
         Ways::WithoutTargeted => crate::targeted_scenarios::name_of(seed).is_none(),
         Ways::Whole | Ways::Plain => false,
     };

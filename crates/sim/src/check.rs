@@ -114,6 +114,9 @@ fn build(world: &mut World, options: &Options) {
     world.keep_links();
     world.keep_metadata();
     world.keep_comparing();
+    if mix.snapshots {
+        world.keep_pruning();
+    }
     if mix.subjects != Subjects::default() {
         world.keep_looking_at_locks();
     }
@@ -243,6 +246,9 @@ fn describe(world: &World) -> String {
 
 /// Everything that must hold once the cluster is whole and quiet.
 fn look(world: &mut World) {
+    if world.mix.snapshots {
+        world.finish_tidying();
+    }
     world.read_everything();
     let by = world.now() + ANSWER;
     world.run(by, |world| world.clients.iter().all(|client| client.unanswered() == 0));

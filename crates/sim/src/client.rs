@@ -5,7 +5,9 @@
 //! Must not know: replication.
 
 pub mod growing;
+mod images;
 mod locks;
+mod moments;
 mod names;
 pub mod private_blocks;
 pub mod sim_session;
@@ -588,6 +590,13 @@ impl World {
         }
         if subjects.writers > 0 {
             growing::start(files, subjects);
+        }
+        if self.mix.snapshots {
+            if subjects.writers == 0 {
+                weft_client::files::upkeep::start(files);
+            }
+            images::start(files);
+            moments::start(files);
         }
         self.run_tasks(files.session().who);
     }

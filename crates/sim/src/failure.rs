@@ -34,6 +34,8 @@ pub enum Oracle {
     Leaks,
     /// What clients are told of names has an order in which it could have happened.
     Names,
+    /// A snapshot is of one moment and stays so; taking and deleting one changes no other file.
+    Snapshots,
     /// The program's own assertions.
     Panic,
     /// Metadata state and data side can go on.
@@ -57,6 +59,7 @@ impl fmt::Display for Oracle {
             Self::Room => "room",
             Self::Leaks => "leaks",
             Self::Names => "names",
+            Self::Snapshots => "snapshots",
             Self::Panic => "assertion",
             Self::Integrity => "integrity",
         })

@@ -61,7 +61,8 @@ impl World {
                     continue;
                 };
                 let left = content?.into_iter().map(|(chunk, _)| chunk);
-                let mut left = left.filter(|chunk| chunk.object.0 < FIRST_OBJECT && !known.contains(&chunk.object));
+                let mut left =
+                    left.filter(|chunk| chunk.object.root().0 < FIRST_OBJECT && !known.contains(&chunk.object));
                 if let Some(chunk) = left.next() {
                     return Err(format!(
                         "group {}: disk {} keeps {chunk}, whose object is gone",
@@ -148,7 +149,7 @@ pub fn look_for_empty_files(disk: &SimDisk, store: &mut Store<SimDisk>) -> Resul
             known += chunks.len();
             for chunk in chunks {
                 let present = store.present_blocks(*pg, chunk)?;
-                if !present.contains(&true) {
+                if !present.contains(&true) && store.block_hashes(*pg, chunk)?.blocks.iter().all(Option::is_none) {
                     empty.push((*pg, chunk));
                 }
                 // A chunk is of one group only.

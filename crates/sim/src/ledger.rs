@@ -8,6 +8,7 @@ use crate::failure::{Failure, Oracle};
 use crate::grown::Grown;
 use crate::held::Held;
 use crate::named::Named;
+use crate::snapshots::Taken;
 use std::cell::{RefCell, RefMut};
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -37,6 +38,7 @@ pub struct Pages {
     pub held: Held,
     pub grown: Grown,
     pub named: Named,
+    pub taken: Taken,
     told_of_giving_up: bool,
     found: Option<Failure>,
     counted: Vec<&'static str>,
@@ -56,6 +58,7 @@ impl Ledger {
             held: Held::default(),
             grown: Grown::default(),
             named: Named::default(),
+            taken: Taken::default(),
             told_of_giving_up: false,
             found: None,
             counted: Vec::new(),

@@ -19,6 +19,7 @@
 //! | `operators` | nodes added and removed, replicas forced |
 //! | `growth` | twenty-four boxes in three racks |
 //! | `relocations` | replicas that people want elsewhere |
+//! | `snapshots`, `client::images`, `client::moments` | snapshots and clones: what must hold, and who takes them |
 //! | `thieves` | clients that use the sessions of others |
 //! | `targeted_scenarios`, `rare_faults`, `journals`, `damage` | executions that are targeted at one rule each; faults that only they need |
 //! | `metadata` | Raft as a delayed log; committing |
@@ -71,6 +72,7 @@ mod room;
 mod shared_log;
 mod shrink;
 mod sizes;
+mod snapshots;
 mod stats;
 mod subjects;
 mod targeted_scenarios;

@@ -413,6 +413,9 @@ impl World {
                 self.loss_accepted(*pg);
             }
             (Command::ReplaceMember { .. }, CommandReply::SetChanged { .. }) => self.stats.count("members replaced"),
+            (Command::ForceStale { .. }, CommandReply::SetChanged { .. }) => self.ledger.open().taken.doubtful = true,
+            (Command::EndHold { .. }, _) => self.stats.count("holds ended by the leader"),
+            (Command::ForgetLayers { .. }, _) => self.stats.count("folded layers forgotten"),
             (Command::DiskFailed { .. }, CommandReply::Done) => self.stats.count("disks failed"),
             (Command::ReclaimDone { .. }, CommandReply::Done) => self.stats.count("deletions done"),
             (Command::ChangeSet(request), CommandReply::SetChanged { .. }) => {

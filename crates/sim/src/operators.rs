@@ -17,7 +17,7 @@ use weft_proto::control::ControlRequest;
 use weft_types::limits::KNOWN_CONTENTS_PAGE;
 use weft_types::map::{ClusterMap, DiskState, Member, NodeState, PgRecord};
 use weft_types::{
-    InodeNumber, KnownContents, NodeId, ObjectId, PastCuts, PgId, SessionId, SessionOwner, TruncateGeneration, VolumeId,
+    KnownAfter, KnownContents, NodeId, ObjectId, PastCuts, PgId, SessionId, SessionOwner, TruncateGeneration, VolumeId,
 };
 
 /// How a node goes that is to be removed.
@@ -238,7 +238,7 @@ impl World {
     }
 
     /// What the control side of a node reads of files. Objects that the workload makes up without files are there, and were never cut.
-    pub fn known_contents(&self, volume: VolumeId, after: InodeNumber) -> (Vec<KnownContents>, Option<InodeNumber>) {
+    pub fn known_contents(&self, volume: VolumeId, after: KnownAfter) -> (Vec<KnownContents>, Option<KnownAfter>) {
         let page = read::known_contents(&self.metadata.view, volume, after, KNOWN_CONTENTS_PAGE);
         let (mut known, next) = page.unwrap_or_default();
         if next.is_none() {
@@ -247,7 +247,7 @@ impl World {
                 let Some(process) = &node.process else { continue };
                 process.turn.look_at_store(node.disk_id, |store| {
                     let chunks = store.pgs().flat_map(|pg| store.chunks(pg).unwrap_or_default());
-                    made_up.extend(chunks.map(|chunk| chunk.object).filter(|object| object.0 >= FIRST_OBJECT));
+                    made_up.extend(chunks.map(|chunk| chunk.object).filter(|object| object.root().0 >= FIRST_OBJECT));
                 });
             }
             let of = |object| KnownContents { object, generation: TruncateGeneration(0), cuts: PastCuts::default() };
@@ -385,10 +385,10 @@ impl World {
         let Some(process) = self.nodes.get(&primary.node).and_then(|node| node.process.as_ref()) else { return };
         let held = process.turn.look_at_store(primary.disk, |store| {
             let objects: BTreeSet<_> = store.chunks(pg).unwrap_or_default().iter().map(|chunk| chunk.object).collect();
-            let of_files = objects.into_iter().filter(|object| object.0 < FIRST_OBJECT);
+            let of_files = objects.into_iter().filter(|object| object.root().0 < FIRST_OBJECT);
             of_files.map(|object| (object, store.object_generation(pg, object))).collect::<Vec<_>>()
         });
-        let (known, _) = self.known_contents(pg.volume, InodeNumber::default());
+        let (known, _) = self.known_contents(pg.volume, KnownAfter::START);
         let under_way = read::reclaims(&self.metadata.view, usize::MAX).unwrap_or_default();
         let is_missed = |(object, generation): &&(ObjectId, Option<TruncateGeneration>)| {
             let file = known.iter().find(|known| known.object == *object);

@@ -105,6 +105,8 @@ pub struct Mix {
     pub witness: bool,
     /// Boxes stand in three racks.
     pub racks: bool,
+    /// Clients take snapshots and clones, beside all else.
+    pub snapshots: bool,
     pub subjects: Subjects,
 }
 
@@ -371,6 +373,7 @@ impl Plan {
         }
         let wishes = relocations::draw(seed, &mut plan.mix);
         plan.faults.extend(wishes);
+        plan.mix.snapshots = seed >= crate::snapshots::FIRST_SEED && !options.without_files;
         plan
     }
 
@@ -446,6 +449,7 @@ fn draw_mix(random: &mut Random) -> Mix {
         balances: false,
         witness: false,
         racks: false,
+        snapshots: false,
         subjects: Subjects::default(),
     }
 }

@@ -204,7 +204,7 @@ fn takes_room(
                     changed.insert((*chunk, block), true);
                 }
             }
-            Effect::Discard { chunk, range, .. } => {
+            Effect::Discard { chunk, range, .. } | Effect::Cover { chunk, range, .. } => {
                 changed.extend((u32::from(range.first.0)..range.end()).map(|block| ((*chunk, block), false)));
             }
             Effect::Nothing => {}

@@ -136,6 +136,12 @@ enum Op<D: Disk> {
         generation: weft_types::TruncateGeneration,
         present: PresentBlocks,
     },
+    Cover {
+        position: LogPosition,
+        from: u32,
+        to: u32,
+        generation: weft_types::TruncateGeneration,
+    },
 }
 
 type Work<D> = BTreeMap<(PgId, ChunkId), ChunkWork<D>>;
@@ -347,6 +353,10 @@ impl<D: Disk> CheckpointJob<D> {
             }
             Effect::Discard { chunk, range, generation } => {
                 put(chunk, Op::Discard { position, from: u32::from(range.first.0), to: range.end(), generation });
+            }
+            Effect::Cover { chunk, range, generation } => {
+                seen.entry(chunk.object).or_default().insert(chunk);
+                put(chunk, Op::Cover { position, from: u32::from(range.first.0), to: range.end(), generation });
             }
             Effect::DeleteChunk { chunk } => put(chunk, Op::Delete { position }),
             Effect::Fill { chunk, range, generation, present, .. } => {
@@ -613,6 +623,15 @@ impl<D: Disk> NextChunk<D> {
                 self.fill(from, to, present);
                 self.summary.fill(position, generation);
             }
+            Op::Cover { position, from, to, generation } => {
+                self.clear(from, to);
+                self.hashes
+                    .iter_mut()
+                    .take(to as usize)
+                    .skip(from as usize)
+                    .for_each(|slot| *slot = Some(BlockHash::HOLE));
+                self.summary.fill(position, generation);
+            }
             Op::Discard { .. } | Op::Truncate { .. } => {}
         }
     }
@@ -622,9 +641,9 @@ impl<D: Disk> NextChunk<D> {
             let block = block as u16;
             let slot = &mut self.hashes[usize::from(block)];
             let zeros = Some(zero_hash(self.pg.volume, self.chunk, BlockIndex(block)));
-            match (slot.is_none(), present) {
+            match (slot.is_none_or(|hash| hash == BlockHash::HOLE), present) {
                 // Where the trailer was lost a block without a hash may hold data: it stays unknown until it is repaired.
-                (true, PresentBlocks::Keep) if self.damaged => {}
+                (true, PresentBlocks::Keep) if self.damaged && slot.is_none() => {}
                 // Zeros over whatever it holds make it known, as any write of a whole block does.
                 (true, _) => {
                     *slot = zeros;
@@ -645,7 +664,7 @@ impl<D: Disk> NextChunk<D> {
 
     fn clear(&mut self, from: u32, to: u32) {
         for block in from..to.min(self.hashes.len() as u32) {
-            if self.hashes[block as usize].take().is_some() {
+            if self.hashes[block as usize].take().is_some_and(|hash| hash != BlockHash::HOLE) {
                 self.sources.remove(&(block as u16));
                 self.filled.remove(&(block as u16));
                 self.zeroed.remove(&(block as u16));

@@ -66,12 +66,12 @@ impl Trailer {
     }
 
     pub(crate) fn present(&self) -> u32 {
-        self.hashes.iter().flatten().count() as u32
+        self.hashes.iter().flatten().filter(|hash| **hash != BlockHash::HOLE).count() as u32
     }
 
-    /// Nothing is in its blocks, and that is known.
+    /// Nothing is in its blocks, not even a hole, and that is known.
     pub(crate) fn is_empty(&self) -> bool {
-        !self.damaged && self.present() == 0
+        !self.damaged && self.hashes.iter().all(Option::is_none)
     }
 
     pub(crate) const fn slot_bytes(size: ChunkSize) -> u64 {

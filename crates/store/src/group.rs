@@ -38,6 +38,7 @@ pub(crate) enum EffectKind {
     DeleteObject,
     DeleteChunk,
     Fill,
+    Cover,
 }
 
 impl EntryRef {
@@ -55,6 +56,7 @@ impl EntryRef {
             }
             Effect::DeleteChunk { chunk } => (EffectKind::DeleteChunk, *chunk, BlockRange::default()),
             Effect::Fill { chunk, range, .. } => (EffectKind::Fill, *chunk, *range),
+            Effect::Cover { chunk, range, .. } => (EffectKind::Cover, *chunk, *range),
         };
         Self {
             position: header.position,
@@ -200,7 +202,11 @@ impl Group {
                     self.removed.push(removed(*object, first..=u32::MAX));
                 }
             }
-            Effect::Nothing | Effect::Write { .. } | Effect::Discard { .. } | Effect::Fill { .. } => {}
+            Effect::Nothing
+            | Effect::Write { .. }
+            | Effect::Discard { .. }
+            | Effect::Cover { .. }
+            | Effect::Fill { .. } => {}
         }
         self.forget_old_removals();
     }
@@ -326,6 +332,14 @@ impl Group {
                     overlay.clear(position, u32::from(range.first.0), range.end());
                     overlay.summary.discard(position, *generation);
                 }
+            }
+            Effect::Cover { chunk, range, generation } => {
+                if !self.summary(*chunk).exists {
+                    self.fills.push_back((position, new_file_bytes(self.chunk_size)));
+                }
+                let overlay = self.overlay_of(*chunk);
+                overlay.cover(position, u32::from(range.first.0), range.end());
+                overlay.summary.fill(position, *generation);
             }
             Effect::Fill { chunk, range, generation, present, .. } => {
                 let file = if self.summary(*chunk).exists { 0 } else { new_file_bytes(self.chunk_size) };

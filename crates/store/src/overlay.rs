@@ -33,6 +33,7 @@ enum Made {
     Present,
     /// Present with zeros, whatever they were.
     Zero,
+    Hole,
 }
 
 impl Mark {
@@ -105,6 +106,8 @@ pub(crate) enum Whereabouts {
     FileOrZero,
     /// In the chunk's file, or absent there.
     File,
+    /// Zeros without room, whatever the file and the layers below have.
+    Hole,
 }
 
 impl ChunkOverlay {
@@ -123,6 +126,7 @@ impl ChunkOverlay {
         match marks.next_back().map(|newest| newest.made) {
             Some(Made::Absent) => Whereabouts::Absent,
             Some(Made::Zero) => Whereabouts::Zero,
+            Some(Made::Hole) => Whereabouts::Hole,
             Some(Made::Present) if marks.any(without_the_file) => Whereabouts::Zero,
             Some(Made::Present) => Whereabouts::FileOrZero,
             None => Whereabouts::File,
@@ -135,6 +139,10 @@ impl ChunkOverlay {
 
     pub(crate) fn clear(&mut self, position: LogPosition, from: u32, to: u32) {
         self.make(position, from, to, Made::Absent);
+    }
+
+    pub(crate) fn cover(&mut self, position: LogPosition, from: u32, to: u32) {
+        self.make(position, from, to, Made::Hole);
     }
 
     /// What blocks become whatever they were.

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use std::sync::Arc;
 use weft_types::{
-    BLOCK_SIZE, BlockHash, BlockIndex, BlockRange, ChunkId, ChunkIndex, LogPosition, ObjectId, PgId,
+    BLOCK_SIZE, BlockHash, BlockIndex, BlockRange, ChunkId, ChunkIndex, Lineage, LogPosition, ObjectId, PgId,
     TruncateGeneration, block_hash, checksum::zero_hash,
 };
 
@@ -81,6 +81,7 @@ enum Found {
     Nothing,
     /// The chunk's trailer was lost.
     Unknown,
+    Hole,
 }
 
 impl<D: Disk> Store<D> {
@@ -104,9 +105,10 @@ impl<D: Disk> Store<D> {
                     offset: found.offset,
                     hashes: vec![found.hash],
                 },
-                Whereabouts::File | Whereabouts::FileOrZero if base.is_some() => Source::File,
-                // Zeros either way.
-                _ => Source::Absent,
+                Whereabouts::File if base.is_some() => Source::File,
+                Whereabouts::FileOrZero if base.is_some() => Source::FileOrZeros,
+                Whereabouts::File | Whereabouts::Absent => Source::Absent,
+                Whereabouts::FileOrZero | Whereabouts::Zero | Whereabouts::Hole => Source::Zeros,
             };
             if !parts.last_mut().is_some_and(|last| last.extend(&source)) {
                 parts.push(Part { range: BlockRange::new(block, 1), source });
@@ -119,7 +121,49 @@ impl<D: Disk> Store<D> {
             () => Trust::Nothing,
         };
         let known = base.map_or_else(TrailerMark::default, |base| base.mark);
-        Ok(ReadJob { pg, chunk, range, size: group.chunk_size, known, parts, epoch: cache.epoch(), cache, trust })
+        Ok(ReadJob {
+            pg,
+            chunk,
+            range,
+            size: group.chunk_size,
+            known,
+            parts,
+            epoch: cache.epoch(),
+            cache,
+            trust,
+            below: Vec::new(),
+        })
+    }
+
+    /// The same of an object that lies on others: each block comes from the nearest layer that has it.
+    ///
+    /// # Errors
+    /// When the range lies outside the chunk.
+    pub fn prepare_layered_read(
+        &self,
+        pg: PgId,
+        chunk: ChunkId,
+        range: BlockRange,
+        lineage: &Lineage,
+    ) -> Result<ReadJob<D>> {
+        let mut job = self.prepare_read(pg, chunk, range)?;
+        for (lower, reach_bytes) in lineage.chunks(chunk, job.size) {
+            if self.chunk_info(pg, lower).is_some() {
+                job.below.push((self.prepare_read(pg, lower, range)?, reach_bytes));
+            }
+        }
+        Ok(job)
+    }
+
+    /// The first chunk of an object that exists at or behind `from`.
+    #[must_use]
+    pub fn next_chunk(&self, pg: PgId, from: ChunkId) -> Option<ChunkIndex> {
+        let group = self.groups.get(&pg)?;
+        let rest = from..=ChunkId { index: ChunkIndex(u32::MAX), ..from };
+        let exists = |chunk: &ChunkId| group.summary(*chunk).exists.then_some(chunk.index);
+        let in_files = group.chunks.range(rest.clone()).find_map(|(chunk, _)| exists(chunk));
+        let in_journal = group.overlay.range(rest).find_map(|(chunk, _)| exists(chunk));
+        in_files.into_iter().chain(in_journal).min()
     }
 
     /// Reads inline, for tools and tests.
@@ -152,6 +196,7 @@ impl<D: Disk> Store<D> {
         let blocks = found.into_iter().enumerate().map(|(block, found)| match found {
             Found::Content(hash) => Some(hash),
             Found::Zeros => Some(zero_hash(pg.volume, chunk, BlockIndex(block as u16))),
+            Found::Hole => Some(BlockHash::HOLE),
             Found::Nothing => None,
             Found::Unknown => {
                 damaged = true;
@@ -176,7 +221,7 @@ impl<D: Disk> Store<D> {
     /// When the chunk's file cannot be read.
     pub fn absent_blocks(&self, pg: PgId, chunk: ChunkId, range: BlockRange) -> Result<u16> {
         let found = self.blocks_found(pg, chunk, range)?;
-        Ok(found.iter().filter(|found| matches!(found, Found::Nothing | Found::Unknown)).count() as u16)
+        Ok(found.iter().filter(|found| matches!(found, Found::Nothing | Found::Hole | Found::Unknown)).count() as u16)
     }
 
     /// Which blocks of a chunk are present, without their hashes. Unknown ones count: they are no holes, and who reads them is told.
@@ -186,7 +231,7 @@ impl<D: Disk> Store<D> {
     pub fn present_blocks(&self, pg: PgId, chunk: ChunkId) -> Result<Vec<bool>> {
         let whole = BlockRange::new(BlockIndex(0), self.group(pg)?.chunk_size.blocks());
         let found = self.blocks_found(pg, chunk, whole)?;
-        Ok(found.iter().map(|found| !matches!(found, Found::Nothing)).collect())
+        Ok(found.iter().map(|found| !matches!(found, Found::Nothing | Found::Hole)).collect())
     }
 
     /// What is known of each block of a range.
@@ -198,12 +243,19 @@ impl<D: Disk> Store<D> {
         let overlay = group.overlay.get(&chunk);
         let in_file = |block: u16, otherwise: Found| {
             let hash = trailer.as_ref().and_then(|t| t.hashes.get(usize::from(block)).copied().flatten());
-            hash.map_or(if unknown { Found::Unknown } else { otherwise }, Found::Content)
+            match hash {
+                Some(BlockHash::HOLE) if matches!(otherwise, Found::Zeros) => Found::Zeros,
+                Some(BlockHash::HOLE) => Found::Hole,
+                Some(hash) => Found::Content(hash),
+                None if unknown => Found::Unknown,
+                None => otherwise,
+            }
         };
         let found = range.blocks().map(|block| match overlay.map_or(Whereabouts::File, |o| o.find(block.0)) {
             Whereabouts::Journal(found) => Found::Content(found.hash),
             Whereabouts::Absent => Found::Nothing,
             Whereabouts::Zero => Found::Zeros,
+            Whereabouts::Hole => Found::Hole,
             Whereabouts::FileOrZero => in_file(block.0, Found::Zeros),
             Whereabouts::File => in_file(block.0, Found::Nothing),
         });
@@ -223,7 +275,7 @@ impl<D: Disk> Store<D> {
         let hash = block_hash(pg.volume, chunk, block, bytes);
         let written = match group.overlay.get(&chunk).map_or(Whereabouts::File, |o| o.find(block.0)) {
             // Nothing is stored that could be bad.
-            Whereabouts::Absent | Whereabouts::Zero => return Ok(Repaired::Unknown),
+            Whereabouts::Hole | Whereabouts::Absent | Whereabouts::Zero => return Ok(Repaired::Unknown),
             Whereabouts::Journal(found) if found.hash != hash => {
                 return Ok(Repaired::OtherContent { expected: found.hash });
             }
@@ -380,7 +432,10 @@ impl<D: Disk> Part<D> {
     fn extend(&mut self, next: &Source<D>) -> bool {
         let count = usize::from(self.range.count);
         let continues = match (&mut self.source, next) {
-            (Source::Absent, Source::Absent) | (Source::File, Source::File) => true,
+            (Source::Absent, Source::Absent)
+            | (Source::File, Source::File)
+            | (Source::Zeros, Source::Zeros)
+            | (Source::FileOrZeros, Source::FileOrZeros) => true,
             (
                 Source::Journal { lap, offset, hashes, .. },
                 Source::Journal { lap: next_lap, offset: next_offset, hashes: next_hashes, .. },

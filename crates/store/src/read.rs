@@ -13,7 +13,7 @@ use bytes::Bytes;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use weft_types::{BLOCK_SIZE, BlockHash, BlockIndex, BlockRange, ChunkId, ChunkSize, PgId, block_hash};
+use weft_types::{BLOCK_SIZE, BlockHash, BlockIndex, BlockRange, ChunkId, ChunkSize, ObjectId, PgId, block_hash};
 
 /// A prepared read. Cheap to make, may run on any thread, may run more than once.
 pub struct ReadJob<D: Disk> {
@@ -28,6 +28,8 @@ pub struct ReadJob<D: Disk> {
     /// Of the cache, when the job was prepared.
     pub(crate) epoch: u64,
     pub(crate) trust: Trust,
+    /// The same read of the layers below, the nearest first, each with the bytes of its chunk that show.
+    pub(crate) below: Vec<(Self, u32)>,
 }
 
 /// What is believed without proof: more than nothing only with a planted bug.
@@ -48,8 +50,17 @@ pub(crate) struct Part<D: Disk> {
 
 pub(crate) enum Source<D: Disk> {
     Absent,
+    /// A hole, or zeros that are in no file yet.
+    Zeros,
     File,
-    Journal { segment: Arc<Segment<D::File>>, lap: u64, offset: u32, hashes: Vec<BlockHash> },
+    /// As `File`, with zeros where that has nothing.
+    FileOrZeros,
+    Journal {
+        segment: Arc<Segment<D::File>>,
+        lap: u64,
+        offset: u32,
+        hashes: Vec<BlockHash>,
+    },
 }
 
 /// What a read found.
@@ -64,6 +75,8 @@ pub enum ReadOutcome {
 /// A block that did not verify or could not be read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BadBlock {
+    /// The layer that has it.
+    pub object: ObjectId,
     pub block: BlockIndex,
     /// The hash it should have; `None` when that is lost too.
     pub expected: Option<BlockHash>,
@@ -79,6 +92,21 @@ enum Step {
     Continue,
     Retry,
     WouldBlock,
+}
+
+/// What a read has not got so far.
+#[derive(Default)]
+struct Lacks {
+    /// No layer so far has these runs.
+    clear: Vec<BlockRange>,
+    bad: Vec<BadBlock>,
+}
+
+impl Lacks {
+    /// The trailer is lost. That ends the search: what lies below may be old, and would verify.
+    fn unknown(&mut self, object: ObjectId, run: BlockRange) {
+        self.bad.extend(run.blocks().map(|block| BadBlock { object, block, expected: None }));
+    }
 }
 
 impl<D: Disk> ReadJob<D> {
@@ -97,28 +125,58 @@ impl<D: Disk> ReadJob<D> {
 
     fn execute(&self, waiting: Waiting) -> Result<Option<ReadOutcome>> {
         let mut bytes = vec![0u8; self.range.byte_len()];
-        let mut bad = Vec::new();
+        let mut lacks = Lacks::default();
+        let mut step = self.read_layer(&[self.range], &mut bytes, waiting, &mut lacks)?;
+        for (lower, reach_bytes) in &self.below {
+            if !matches!(step, Step::Continue) || lacks.clear.is_empty() {
+                break;
+            }
+            let shown = BlockRange::covering(&(0..*reach_bytes));
+            let wanted: Vec<_> = lacks.clear.drain(..).filter_map(|run| run.within(shown)).collect();
+            step = lower.read_layer(&wanted, &mut bytes, waiting, &mut lacks)?;
+            if let Some(last) = wanted.last().filter(|last| last.end() == shown.end()) {
+                let past_reach = shown.byte_len() - *reach_bytes as usize;
+                self.place_of(*last, &mut bytes)[last.byte_len() - past_reach..].fill(0);
+            }
+        }
+        // A block may have gone from one layer to another between the looks at the two.
+        let overtaken = !self.below.is_empty() && self.cache.epoch() != self.epoch;
+        Ok(match step {
+            Step::Continue if !overtaken => Some(ReadOutcome::Done { bytes: Bytes::from(bytes), bad: lacks.bad }),
+            Step::Continue | Step::Retry => Some(ReadOutcome::Retry),
+            Step::WouldBlock => None,
+        })
+    }
+
+    /// Where a run lies in the bytes of the whole read.
+    fn place_of<'b>(&self, run: BlockRange, bytes: &'b mut [u8]) -> &'b mut [u8] {
+        &mut bytes[usize::from(run.first.0 - self.range.first.0) * BLOCK_SIZE..][..run.byte_len()]
+    }
+
+    /// Reads what this job's own chunk has of some runs, which come in rising order.
+    fn read_layer(&self, wanted: &[BlockRange], bytes: &mut [u8], waiting: Waiting, lacks: &mut Lacks) -> Result<Step> {
         let mut open = None;
-        for part in &self.parts {
-            let from = (u32::from(part.range.first.0) - u32::from(self.range.first.0)) as usize * BLOCK_SIZE;
-            let buffer = &mut bytes[from..from + part.range.byte_len()];
+        let runs = self
+            .parts
+            .iter()
+            .flat_map(|part| wanted.iter().filter_map(move |run| Some((part, run.within(part.range)?))));
+        for (part, run) in runs {
+            let buffer = self.place_of(run, bytes);
+            let clear_before = lacks.clear.len();
             let step = match &part.source {
-                Source::Absent => Step::Continue,
-                Source::Journal { segment, lap, offset, hashes } => {
-                    let moved = || segment.lap.load(Ordering::Acquire) != *lap;
-                    let hash = |at: usize| hashes.get(at).copied();
-                    self.read_verified(
-                        &segment.file,
-                        part.range,
-                        u64::from(*offset),
-                        buffer,
-                        waiting,
-                        &hash,
-                        &moved,
-                        &mut bad,
-                    )
+                Source::Absent => {
+                    lacks.clear.push(run);
+                    Step::Continue
                 }
-                Source::File => {
+                Source::Zeros => Step::Continue,
+                Source::Journal { segment, lap, offset, hashes } => {
+                    let skipped = usize::from(run.first.0 - part.range.first.0);
+                    let offset = u64::from(*offset) + (skipped * BLOCK_SIZE) as u64;
+                    let moved = || segment.lap.load(Ordering::Acquire) != *lap;
+                    let hash = |at: usize| hashes.get(skipped + at).copied();
+                    self.read_verified(&segment.file, run, offset, buffer, waiting, &hash, &moved, &mut lacks.bad)
+                }
+                Source::File | Source::FileOrZeros => {
                     if open.is_none() {
                         open = match waiting {
                             Waiting::Refused => self.cache.get(self.pg, self.chunk),
@@ -126,23 +184,24 @@ impl<D: Disk> ReadJob<D> {
                         };
                     }
                     match (&open, waiting) {
-                        (Some(open), _) => self.read_file(open, part.range, buffer, waiting, &mut bad),
+                        (Some(open), _) => self.read_file(open, run, buffer, waiting, lacks),
                         (None, Waiting::Refused) => Step::WouldBlock,
                         (None, Waiting::Allowed) if self.cache.epoch() != self.epoch => Step::Retry,
                         (None, Waiting::Allowed) => {
-                            bad.extend(part.range.blocks().map(|block| BadBlock { block, expected: None }));
+                            lacks.unknown(self.chunk.object, run);
                             Step::Continue
                         }
                     }
                 }
             };
-            match step {
-                Step::Continue => {}
-                Step::Retry => return Ok(Some(ReadOutcome::Retry)),
-                Step::WouldBlock => return Ok(None),
+            if matches!(part.source, Source::FileOrZeros) {
+                lacks.clear.truncate(clear_before);
+            }
+            if !matches!(step, Step::Continue) {
+                return Ok(step);
             }
         }
-        Ok(Some(ReadOutcome::Done { bytes: Bytes::from(bytes), bad }))
+        Ok(Step::Continue)
     }
 
     fn read_file(
@@ -151,31 +210,34 @@ impl<D: Disk> ReadJob<D> {
         range: BlockRange,
         buffer: &mut [u8],
         waiting: Waiting,
-        bad: &mut Vec<BadBlock>,
+        lacks: &mut Lacks,
     ) -> Step {
         let trailer = open.trailer();
         let moved = || self.cache.epoch() != self.epoch;
         let hash_of = |block: BlockIndex| trailer.hashes.get(usize::from(block.0)).copied().flatten();
+        let has_data = |block: BlockIndex| hash_of(block).map(|hash| hash != BlockHash::HOLE);
         let mut at = u32::from(range.first.0);
         while at < range.end() {
             let first = BlockIndex(at as u16);
-            let present = hash_of(first).is_some();
+            let present = has_data(first);
             let mut count = 1;
-            while at + count < range.end() && hash_of(BlockIndex((at + count) as u16)).is_some() == present {
+            while at + count < range.end() && has_data(BlockIndex((at + count) as u16)) == present {
                 count += 1;
             }
             let run = BlockRange::new(first, count as u16);
-            if present {
+            if present == Some(true) {
                 let from = (at - u32::from(range.first.0)) as usize * BLOCK_SIZE;
                 let buffer = &mut buffer[from..from + run.byte_len()];
                 let hash = |i: usize| hash_of(BlockIndex((at as usize + i) as u16));
                 let offset = u64::from(at) * BLOCK_SIZE as u64;
-                let step = self.read_verified(&open.file, run, offset, buffer, waiting, &hash, &moved, bad);
+                let step = self.read_verified(&open.file, run, offset, buffer, waiting, &hash, &moved, &mut lacks.bad);
                 if !matches!(step, Step::Continue) {
                     return step;
                 }
-            } else if trailer.damaged && self.trust != Trust::Holes {
-                bad.extend(run.blocks().map(|block| BadBlock { block, expected: None }));
+            } else if present.is_none() && trailer.damaged && self.trust != Trust::Holes {
+                lacks.unknown(self.chunk.object, run);
+            } else if present.is_none() {
+                lacks.clear.push(run);
             }
             at += count;
         }
@@ -225,7 +287,7 @@ impl<D: Disk> ReadJob<D> {
                 return Step::Retry;
             }
             bytes.fill(0);
-            bad.push(BadBlock { block, expected });
+            bad.push(BadBlock { object: self.chunk.object, block, expected });
         }
         Step::Continue
     }

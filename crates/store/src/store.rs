@@ -596,7 +596,9 @@ fn check_entry(group: &Group, entry: &Entry, end: LogPosition) -> Result<()> {
         {
             malformed("its range lies outside the chunk")
         }
-        Effect::Discard { range, .. } if range.end() > u32::from(group.chunk_size.blocks()) => {
+        Effect::Discard { range, .. } | Effect::Cover { range, .. }
+            if range.end() > u32::from(group.chunk_size.blocks()) =>
+        {
             malformed("its range lies outside the chunk")
         }
         Effect::Fill { range, absent_blocks, .. }

@@ -15,6 +15,12 @@ use std::fmt;
 #[serde(transparent)]
 pub struct BlockHash(pub u64);
 
+impl BlockHash {
+    /// Stands for a hole in trailers and digests: zeros that take no room and hide the layers below. Data have this hash as seldom as
+    /// damage goes unnoticed.
+    pub const HOLE: Self = Self(u64::MAX);
+}
+
 impl fmt::Debug for BlockHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "BlockHash({:016x})", self.0)

@@ -51,6 +51,8 @@ pub enum Effect {
         generation: TruncateGeneration,
         present: PresentBlocks,
     },
+    /// Make holes of blocks: they read as zeros and take no space, whatever the layers below have.
+    Cover { chunk: ChunkId, range: BlockRange, generation: TruncateGeneration },
 }
 
 /// What a fill makes of blocks that are present.
@@ -69,6 +71,7 @@ impl Effect {
         match self {
             Self::Write { chunk, .. }
             | Self::Discard { chunk, .. }
+            | Self::Cover { chunk, .. }
             | Self::DeleteChunk { chunk }
             | Self::Fill { chunk, .. } => Some(*chunk),
             Self::Nothing | Self::Truncate { .. } | Self::DeleteObject { .. } => None,

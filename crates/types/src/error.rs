@@ -59,6 +59,8 @@ pub enum ErrorKind {
     Refused(String),
     #[error("no locks available: {0}")]
     NoLocks(String),
+    #[error("a snapshot cannot be changed")]
+    ReadOnly,
 }
 
 /// Why the primary of a placement group did not do what it was asked. The client core decides what to do next.

@@ -13,8 +13,10 @@ pub struct FeatureLevel(pub u8);
 impl FeatureLevel {
     /// What container engines write their layers with: files without a name that may get one, and names that leave a whiteout where they were.
     pub const LAYERS: Self = Self(1);
+    /// Snapshots and clones: objects that lie on others, and holes in them.
+    pub const SNAPSHOTS: Self = Self(2);
     /// All that this release knows.
-    pub const KNOWN: Self = Self::LAYERS;
+    pub const KNOWN: Self = Self::SNAPSHOTS;
 }
 
 impl fmt::Display for FeatureLevel {

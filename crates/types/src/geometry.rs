@@ -79,6 +79,26 @@ impl BlockRange {
         (u32::from(self.first.0)..self.end()).map(|b| BlockIndex(u16::try_from(b).unwrap_or(u16::MAX)))
     }
 
+    /// The blocks that it has in common with another run, if any.
+    #[must_use]
+    pub fn within(self, other: Self) -> Option<Self> {
+        let first = self.first.max(other.first);
+        let count = self.end().min(other.end()).saturating_sub(u32::from(first.0));
+        (count > 0).then_some(Self { first, count: count as u16 })
+    }
+
+    /// Joins rising blocks into runs of neighbours of the same kind.
+    pub fn runs<K: PartialEq>(blocks: impl Iterator<Item = (BlockIndex, K)>) -> Vec<(Self, K)> {
+        let mut runs: Vec<(Self, K)> = Vec::new();
+        for (block, kind) in blocks {
+            match runs.last_mut() {
+                Some((run, of_run)) if *of_run == kind && run.end() == u32::from(block.0) => run.count += 1,
+                _ => runs.push((Self::new(block, 1), kind)),
+            }
+        }
+        runs
+    }
+
     /// Bytes that the run covers within its chunk.
     #[must_use]
     pub const fn byte_range(self) -> Range<u64> {

@@ -172,6 +172,16 @@ id64!(
     ObjectId
 );
 
+id128!(
+    /// A snapshot, drawn at random when it is taken. Its copies in other clusters have the same.
+    SnapshotId
+);
+
+id64!(
+    /// One attempt to make sessions pause for a snapshot or a clone.
+    HoldId
+);
+
 /// A volume. Never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, Debug)]
 #[serde(transparent)]

@@ -3,12 +3,12 @@
 //! Responsible for: the shape. Guarantees: the cuts that are kept grow: a later one cut at more than an earlier one, because a cut at
 //! less makes an earlier one at more say nothing new. Must not know: who missed what.
 
-use crate::ids::ObjectId;
+use crate::ids::{InodeNumber, ObjectId};
 use crate::limits::MAX_PAST_CUTS;
 use crate::position::TruncateGeneration;
 use serde::{Deserialize, Serialize};
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct KnownContents {
     pub object: ObjectId,
     /// Of the last truncation.
@@ -37,6 +37,18 @@ impl PastCuts {
         // The first is the smallest.
         self.0.iter().find(|(later, _)| *later > generation).map(|(_, size_bytes)| *size_bytes)
     }
+}
+
+/// Where the next page of known contents begins. Files come before sealed layers, because an object can go from the first to the second
+/// between two pages, and never back.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum KnownAfter {
+    File(InodeNumber),
+    Layer(ObjectId),
+}
+
+impl KnownAfter {
+    pub const START: Self = Self::File(InodeNumber(0));
 }
 
 #[cfg(test)]

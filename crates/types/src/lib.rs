@@ -17,6 +17,7 @@ pub mod fuzz;
 pub mod geometry;
 pub mod ids;
 pub mod known;
+pub mod layers;
 pub mod limits;
 pub mod lock;
 pub mod map;
@@ -32,10 +33,11 @@ pub use error::{DataError, ErrorKind};
 pub use features::FeatureLevel;
 pub use geometry::{BLOCK_SIZE, BlockIndex, BlockRange, ChunkIndex, ChunkSize};
 pub use ids::{
-    AuthorityId, ChunkId, ClusterId, DiskId, Incarnation, InodeNumber, KeyId, NodeId, ObjectId, OperationId, PgId,
-    RequestNumber, SessionId, SessionOwner, StartId, VolumeId,
+    AuthorityId, ChunkId, ClusterId, DiskId, HoldId, Incarnation, InodeNumber, KeyId, NodeId, ObjectId, OperationId,
+    PgId, RequestNumber, SessionId, SessionOwner, SnapshotId, StartId, VolumeId,
 };
-pub use known::{KnownContents, PastCuts};
+pub use known::{KnownAfter, KnownContents, PastCuts};
+pub use layers::{Below, LayerNumber, Lineage, Reach, RunKind, TidyWay, Tidying};
 pub use lock::{LockKind, LockOwner, LockRange};
 pub use map::{AckMode, Member, PgRecord};
 pub use position::{Epoch, LogPosition, LossGeneration, MapVersion, Sequence, SetVersion, TruncateGeneration};

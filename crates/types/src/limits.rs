@@ -284,3 +284,34 @@ pub const HOLDER_VERDICT_WAIT: Duration = Duration::from_secs(60);
 /// Files of which a mount tells at a time what programs did with them: those that did most.
 pub const MAX_FILES_TOLD: usize = 32;
 pub const MAX_PATH_TOLD_BYTES: usize = 1024;
+
+/// Layers below one file. Requests name them all, and a read may look into each. A snapshot that is kept takes one or two.
+pub const MAX_LAYERS: usize = 128;
+/// Names in one snapshot or clone. One command copies them all while writers pause.
+pub const MAX_SNAPSHOT_NAMES: usize = 2048;
+/// Extended attributes that this command copies.
+pub const MAX_SNAPSHOT_XATTR_BYTES: u64 = 4 << 20;
+/// Snapshots of one volume: fifty VMs with eighty each.
+pub const MAX_SNAPSHOTS: u64 = 4096;
+/// Snapshots in one answer, which has to fit a frame with the longest paths.
+pub const SNAPSHOTS_PAGE: usize = 256;
+/// A snapshot's name, and the name of somebody for whom it is kept.
+pub const MAX_SNAPSHOT_NAME_BYTES: usize = 128;
+/// Those for whom one snapshot is kept.
+pub const MAX_SNAPSHOT_KEEPERS: usize = 16;
+/// The path of what a snapshot is taken of, as `PATH_MAX`.
+pub const MAX_SNAPSHOT_PATH_BYTES: usize = 4096;
+/// The leader ends a hold that has not led to a seal by then: guests wait for it.
+pub const HOLD_LIMIT: Duration = Duration::from_secs(1);
+/// A snapshot is tried for so long. A dead host is fenced within this.
+pub const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(30);
+/// Layers that are pruned or folded at a time. Guests use the same disks.
+pub const MAX_TIDYINGS_RUNNING: usize = 4;
+/// Of each kind of work on layers the leader knows so much at a time.
+pub const MAX_TIDYINGS_LISTED: usize = 32;
+/// One attempt to prune or fold a layer. Each of its steps has `RECLAIM_TIMEOUT`.
+pub const TIDY_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// So often a layer below a file that is written is pruned again. It costs a look at two trailers for each chunk.
+pub const PRUNE_AGAIN: Duration = Duration::from_secs(3600);
+/// About so many trailers are read for one page of differences, on the thread that serves guests.
+pub const SURVEY_TRAILERS: usize = 16;

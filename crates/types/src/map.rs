@@ -285,7 +285,7 @@ impl ClusterMap {
 #[must_use]
 pub fn pg_of_chunk(volume: VolumeId, pg_count: u16, chunk: ChunkId) -> PgId {
     let mut bytes = [0u8; 12];
-    bytes[..8].copy_from_slice(&chunk.object.0.to_le_bytes());
+    bytes[..8].copy_from_slice(&chunk.object.root().0.to_le_bytes());
     bytes[8..].copy_from_slice(&chunk.index.0.to_le_bytes());
     let hash = blake3::hash(&bytes);
     let mut first = [0u8; 8];

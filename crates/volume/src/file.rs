@@ -44,7 +44,11 @@ impl File {
         Self { open: Arc::new(Open { volume: volume.clone(), inode, number }) }
     }
 
-    async fn ask<T, A>(
+    pub(crate) fn inode(&self) -> InodeNumber {
+        self.open.inode
+    }
+
+    pub(crate) async fn ask<T, A>(
         &self,
         data_bytes: usize,
         work: impl FnOnce(FileHandle) -> A + Send + 'static,

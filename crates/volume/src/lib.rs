@@ -22,17 +22,20 @@
 //! Names are paths from the root of the volume, with or without a `/` in front. `..` and symbolic links are not followed.
 //! The program has all rights that its machine's identity has; owners and modes of files are not looked at.
 
+mod changes;
 mod file;
 mod listing;
 mod metadata;
 mod options;
 mod path;
 mod session;
+mod snapshots;
 mod volume;
 
 #[cfg(test)]
 mod tests;
 
+pub use changes::Changes;
 pub use file::{DataRanges, File};
 pub use listing::{Entries, Entry};
 pub use metadata::Metadata;
@@ -40,6 +43,7 @@ pub use options::Options;
 pub use session::MAX_REQUEST_BYTES;
 pub use volume::Volume;
 
-pub use weft_client::{Access, ConnectError, MemoryLimit, VolumeSpace};
+pub use weft_client::{Access, Change, ConnectError, MemoryLimit, VolumeSpace};
+pub use weft_proto::snapshots::{NewSnapshot, RECEIVING_DIRECTORY, SNAPSHOTS_DIRECTORY, Snapshot, SnapshotMark};
 pub use weft_types::ErrorKind as Error;
-pub use weft_types::FileKind;
+pub use weft_types::{FileKind, RunKind, SnapshotId};

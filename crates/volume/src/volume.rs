@@ -45,7 +45,7 @@ impl Volume {
     }
 
     /// Has something done that carries no data.
-    async fn ask<T, A>(&self, work: impl FnOnce(Rc<Session>) -> A + Send + 'static) -> Result<T, ErrorKind>
+    pub(crate) async fn ask<T, A>(&self, work: impl FnOnce(Rc<Session>) -> A + Send + 'static) -> Result<T, ErrorKind>
     where
         T: Send + 'static,
         A: Future<Output = Result<T, ErrorKind>> + 'static,
@@ -197,7 +197,7 @@ impl Volume {
     }
 }
 
-async fn find(client: &Client, names: &[Vec<u8>]) -> Result<InodeNumber, ErrorKind> {
+pub(crate) async fn find(client: &Client, names: &[Vec<u8>]) -> Result<InodeNumber, ErrorKind> {
     let mut inode = client.root();
     for name in names {
         inode = client.lookup(inode, name).await?.attributes.inode;

@@ -229,12 +229,13 @@ fn journal(context: Context<'_>, arguments: &JournalArguments) -> Outcome {
 }
 
 fn effect(effect: &weft_types::Effect) -> String {
-    use weft_types::Effect::{DeleteChunk, DeleteObject, Discard, Fill, Nothing, Truncate, Write};
+    use weft_types::Effect::{Cover, DeleteChunk, DeleteObject, Discard, Fill, Nothing, Truncate, Write};
     use weft_types::PresentBlocks;
     match effect {
         Nothing => "nothing".to_owned(),
         Write { chunk, range, .. } => format!("write {chunk} blocks {}+{}", range.first, range.count),
         Discard { chunk, range, .. } => format!("discard {chunk} blocks {}+{}", range.first, range.count),
+        Cover { chunk, range, .. } => format!("holes in {chunk} blocks {}+{}", range.first, range.count),
         Truncate { object, size_bytes, .. } => format!("truncate object {object} to {size_bytes}"),
         DeleteObject { object } => format!("delete object {object}"),
         DeleteChunk { chunk } => format!("delete chunk {chunk}"),

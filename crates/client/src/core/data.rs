@@ -299,7 +299,10 @@ impl DataCore {
             | Operation::Fill { chunk, .. }
             | Operation::Copy { chunk, .. }
             | Operation::Presence { chunk } => (Some(self.routes.pg_of(*chunk)), State::Queued),
-            Operation::Truncate { pg, .. } | Operation::ObjectExtent { pg, .. } => (Some(*pg), State::Queued),
+            Operation::Layered { operation, .. } => self.classify(file, operation),
+            Operation::Survey { pg, .. } | Operation::Truncate { pg, .. } | Operation::ObjectExtent { pg, .. } => {
+                (Some(*pg), State::Queued)
+            }
             // Of this core's own, which never come this way.
             Operation::Again { .. } | Operation::SentAll { .. } => (None, State::Queued),
             Operation::Flush { .. } => (None, State::Queued),
@@ -827,7 +830,8 @@ impl DataCore {
 
 /// A reply of another kind than was asked for is an error, never a success.
 fn outcome_of(operation: &Operation, reply: DataReply, payload: Bytes) -> Result<Outcome, ErrorKind> {
-    match (operation, reply) {
+    match (operation.bare(), reply) {
+        (Operation::Survey { .. }, DataReply::Surveyed(page)) => Ok(Outcome::Surveyed(page)),
         (Operation::Write { .. } | Operation::Copy { .. }, DataReply::Written)
         | (
             Operation::Discard { .. } | Operation::Fill { .. } | Operation::Truncate { .. },

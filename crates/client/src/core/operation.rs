@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use weft_proto::data::{
     AGAIN, AgainChange, AgainRequest, Contents, CopyRequest, CopySource, DataRequest, DiscardRequest, FillRequest,
-    ReadRequest, SentAllRequest, TruncateRequest, WriteRequest,
+    ReadRequest, SentAllRequest, Survey, SurveyRequest, TruncateRequest, WriteRequest,
 };
 use weft_types::{
-    AckMode, BlockHash, BlockIndex, ChunkId, ErrorKind, InodeNumber, LogPosition, LossGeneration, MapVersion, ObjectId,
-    Origin, PgId, PresentBlocks, SessionId, TruncateGeneration,
+    AckMode, BlockHash, BlockIndex, ChunkId, ErrorKind, InodeNumber, Lineage, LogPosition, LossGeneration, MapVersion,
+    ObjectId, Origin, PgId, PresentBlocks, SessionId, TruncateGeneration,
 };
 
 /// An operation of the caller; counted up by it.
@@ -97,14 +97,49 @@ pub enum Operation {
     SentAll {
         written: LossGeneration,
     },
+    /// An operation on an object that lies on others.
+    Layered {
+        lineage: Lineage,
+        operation: Box<Operation>,
+    },
+    Survey {
+        pg: PgId,
+        from: ChunkId,
+        layers: Lineage,
+    },
 }
 
 impl Operation {
+    /// The same operation on an object that has this lineage.
+    #[must_use]
+    pub fn on(self, lineage: &Lineage) -> Self {
+        if lineage.0.is_empty() { self } else { Self::Layered { lineage: lineage.clone(), operation: Box::new(self) } }
+    }
+
+    /// Without its lineage.
+    #[must_use]
+    pub fn bare(&self) -> &Self {
+        match self {
+            Self::Layered { operation, .. } => operation,
+            bare => bare,
+        }
+    }
+
+    /// A request for this operation, with the lineage if there is one.
+    fn with_lineage(&self, request: DataRequest) -> DataRequest {
+        match self {
+            Self::Layered { lineage, .. } => {
+                DataRequest::Layered { lineage: lineage.clone(), request: Box::new(request) }
+            }
+            _ => request,
+        }
+    }
+
     /// Whether it changes data, and so carries an operation number.
     #[must_use]
-    pub const fn is_change(&self) -> bool {
+    pub fn is_change(&self) -> bool {
         matches!(
-            self,
+            self.bare(),
             Self::Write { .. }
                 | Self::Discard { .. }
                 | Self::Fill { .. }
@@ -116,14 +151,14 @@ impl Operation {
 
     /// Whether it may be lost after its answer, and then has to be sent again. Copies and cuts are durable by then.
     #[must_use]
-    pub const fn is_sent_again(&self) -> bool {
-        matches!(self, Self::Write { .. } | Self::Discard { .. } | Self::Fill { .. })
+    pub fn is_sent_again(&self) -> bool {
+        matches!(self.bare(), Self::Write { .. } | Self::Discard { .. } | Self::Fill { .. })
     }
 
     /// The contents that it changes.
     #[must_use]
-    pub const fn changes(&self) -> Option<(ObjectId, TruncateGeneration)> {
-        match self {
+    pub fn changes(&self) -> Option<(ObjectId, TruncateGeneration)> {
+        match self.bare() {
             Self::Write { chunk, generation, .. }
             | Self::Discard { chunk, generation, .. }
             | Self::Fill { chunk, generation, .. }
@@ -136,7 +171,7 @@ impl Operation {
     /// Bytes that it keeps in memory, now or when its answer comes.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
-        match self {
+        match self.bare() {
             Self::Write { data, .. } => data.len(),
             Self::Read { length_bytes, .. } => *length_bytes as usize,
             Self::Again { change, .. } => change.memory_bytes(),
@@ -153,6 +188,14 @@ impl Operation {
         origin: Option<Origin>,
     ) -> Option<(DataRequest, Bytes)> {
         Some(match (self, origin) {
+            (Self::Layered { operation, .. }, _) => {
+                let (request, payload) = operation.request(pg, map_version, session, origin)?;
+                (self.with_lineage(request), payload)
+            }
+            (Self::Survey { from, layers, .. }, None) => (
+                DataRequest::Survey(SurveyRequest { pg, map_version, from: *from, layers: layers.clone() }),
+                Bytes::new(),
+            ),
             (Self::Write { chunk, offset_bytes, generation, ack, hashes, data }, Some(origin)) => (
                 DataRequest::Write(WriteRequest {
                     pg,
@@ -221,14 +264,15 @@ impl Operation {
             ),
             (Self::Again { written, position, change }, None) => {
                 let origin = Origin { session, operation: AGAIN, low_water: AGAIN };
-                let (request, payload) = change.request(pg, map_version, session, Some(origin))?;
-                let change = match request {
+                let (request, payload) = change.bare().request(pg, map_version, session, Some(origin))?;
+                let again = match request {
                     DataRequest::Write(request) => AgainChange::Write(request),
                     DataRequest::Discard(request) => AgainChange::Discard(request),
                     DataRequest::Fill(request) => AgainChange::Fill(request),
                     _ => return None,
                 };
-                (DataRequest::Again(AgainRequest { written: *written, position: *position, change }), payload)
+                let again = AgainRequest { written: *written, position: *position, change: again };
+                (change.with_lineage(DataRequest::Again(again)), payload)
             }
             (Self::SentAll { written }, Some(origin)) => {
                 (DataRequest::SentAll(SentAllRequest { pg, map_version, origin, written: *written }), Bytes::new())
@@ -268,6 +312,7 @@ pub enum Outcome {
     Presence(Vec<(BlockIndex, u16)>),
     /// Every group that was asked for, with its loss generation.
     Flushed(Vec<(PgId, LossGeneration)>),
+    Surveyed(Survey),
 }
 
 /// What came of an operation.

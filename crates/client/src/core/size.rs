@@ -24,7 +24,7 @@ pub enum CapUse {
     Forbidden,
 }
 
-/// Contents between two truncations.
+/// Contents between two truncations or snapshots.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Life {
     pub object: ObjectId,
@@ -63,9 +63,9 @@ impl FileSize {
             // Same contents: both sides only grow.
             self.committed = self.committed.max(size);
             self.live = self.live.max(size);
-        } else if (record.object, record.generation) > (self.object, self.generation) {
-            // Somebody truncated it: what this session knew is of an earlier life of the file. Objects are never
-            // reused and their ids rise, so the pair orders the lives of a file.
+        } else if (record.generation, record.object) > (self.generation, self.object) {
+            // It was truncated or sealed: what this session knew is of an earlier life of the file. Each truncation
+            // raises the generation and each seal the object, so the pair orders the lives of a file.
             *self = Self::new(record);
         }
     }

@@ -4,7 +4,7 @@
 //! Guarantees: at most a second old while a file is being written, exact after a flush and when it is not written; bounded
 //! memory. Must not know: which files are open.
 
-use super::requests::group_extents;
+use super::requests::{group_extents, layered_record};
 use crate::core::Placement;
 use crate::session::{Session, within};
 use std::cell::RefCell;
@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use weft_proto::namespace::FileRecord;
 use weft_types::limits::MAX_CLIENT_REMEMBERED_ALLOCATIONS;
-use weft_types::{BLOCK_SIZE, BootTime, InodeNumber, ObjectId, Timestamp};
+use weft_types::{BLOCK_SIZE, BootTime, InodeNumber, Lineage, ObjectId, Timestamp};
 
 /// A remembered value serves this long whatever happened to the file.
 const SERVES_FOR: Duration = Duration::from_secs(1);
@@ -58,9 +58,21 @@ impl Allocations {
         let volume = session.volume();
         let chunks = size.div_ceil(u64::from(volume.chunk_size.bytes()));
         let groups = Placement::of(volume).groups_of_object(record.object, chunks);
-        let asked = within(session, PATIENCE, group_extents(session, record.object, groups)).await;
+        let extents = async {
+            let lineage = if record.object.is_upper() {
+                layered_record(session, record.attributes.inode).await?.1
+            } else {
+                Lineage::NONE
+            };
+            group_extents(session, record.object, &lineage, groups).await
+        };
+        let asked = within(session, PATIENCE, extents).await;
         if let Some(Ok(extents)) = asked {
-            let bytes = extents.values().map(|extent| extent.allocated_bytes).sum();
+            let mut bytes: u64 = extents.values().map(|extent| extent.allocated_bytes).sum();
+            if record.object.is_upper() {
+                // A block counts in each layer that has it. To tell which of them show, every trailer would have to be read.
+                bytes = bytes.min(size.next_multiple_of(BLOCK_SIZE as u64));
+            }
             self.0.borrow_mut().remember(record, now, bytes);
             return bytes;
         }

@@ -5,6 +5,7 @@
 //! makes the file longer. Must not know: other open files, but as the source of a copy.
 
 mod copying;
+mod difference;
 mod errors;
 mod filling;
 mod flushing;
@@ -13,6 +14,7 @@ mod presence;
 mod reading;
 mod writing;
 
+pub use difference::{Change, Difference};
 pub use locking::LockRequest;
 pub use presence::Seek;
 

@@ -5,7 +5,7 @@
 //! Guarantees: a size that somebody else made is news to the kernel too (design 7, "The kernel's cached size"); other hosts know of growth
 //! before `until_readers_know` returns (decision 0035). Must not know: who may make the file longer, handles.
 
-use super::requests::{record_of, tell_growth};
+use super::requests::{layered_record, record_of, tell_growth};
 use crate::core::readers::Moment;
 use crate::core::retry::pause;
 use crate::core::{CapUse, Extension, FileSize, Life, Readers};
@@ -15,7 +15,7 @@ use std::rc::Rc;
 use tokio::sync::Mutex;
 use weft_proto::control::{self, ToldSize};
 use weft_proto::namespace::{FileRecord, OtherSessions, Query};
-use weft_types::{Attributes, ErrorKind, InodeNumber, Timestamp, TruncateGeneration};
+use weft_types::{Attributes, ErrorKind, InodeNumber, Lineage, Timestamp, TruncateGeneration};
 
 /// The metadata group raises a generation before any placement group hears of it, so one question is enough; more than
 /// a few means that something is wrong.
@@ -34,6 +34,8 @@ pub struct KnownFile<S> {
     pub inode: InodeNumber,
     /// `None` until the metadata group has answered the open, and after the close.
     size: RefCell<Option<FileSize>>,
+    /// What lies below the object, and in which life of the contents.
+    lineage: RefCell<Option<(Life, Lineage)>>,
     /// Other hosts that read what this session writes.
     readers: RefCell<Readers>,
     /// Held while they are told of a size: growths that come meanwhile are told as one.
@@ -67,6 +69,7 @@ impl<S: Session> KnownFile<S> {
             session: Rc::clone(session),
             inode,
             size: RefCell::default(),
+            lineage: RefCell::default(),
             readers: RefCell::default(),
             telling: Mutex::new(()),
             written_elsewhere: Cell::new(None),
@@ -130,6 +133,7 @@ impl<S: Session> KnownFile<S> {
     pub fn closed(&self) {
         self.readers.borrow_mut().closed();
         self.size.replace(None);
+        self.lineage.replace(None);
     }
 
     /// What stat shows: sizes and times of this session that the metadata group has not heard of.
@@ -243,7 +247,7 @@ impl<S: Session> KnownFile<S> {
             self.missed.set(true);
             return Ok(());
         };
-        if (life.object, life.generation) > (known.object, known.generation) {
+        if (life.generation, life.object) > (known.generation, known.object) {
             self.look().await?;
         }
         if let Some(size) = self.size.borrow_mut().as_mut() {
@@ -270,6 +274,30 @@ impl<S: Session> KnownFile<S> {
         let record = record_of(&*self.session, Query::Attributes { inode: self.inode }).await?;
         self.looked_at(&record);
         Ok(())
+    }
+
+    /// What lies below the object in one life of the contents. `Stale` when that life is over.
+    pub async fn lineage(&self, life: Life) -> Result<Lineage, ErrorKind> {
+        if life.object.is_upper() && self.lineage.borrow().as_ref().is_none_or(|(of, _)| *of != life) {
+            let (record, lineage) = layered_record(&*self.session, self.inode).await?;
+            // It may have been closed meanwhile.
+            self.life()?;
+            self.learned_layers(&record, lineage);
+        }
+        match &*self.lineage.borrow() {
+            _ if !life.object.is_upper() => Ok(Lineage::NONE),
+            Some((of, lineage)) if *of == life && self.life()? == life => Ok(lineage.clone()),
+            _ => Err(ErrorKind::Stale),
+        }
+    }
+
+    /// What a record says, with the lineage that came with it.
+    pub fn learned_layers(&self, record: &FileRecord, lineage: Lineage) {
+        self.learned(record);
+        let life = Life { object: record.object, generation: record.generation };
+        if self.life() == Ok(life) {
+            self.lineage.replace(Some((life, lineage)));
+        }
     }
 
     /// The placement groups know of a truncation after `old`: waits until the metadata group tells of it.

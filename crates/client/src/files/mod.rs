@@ -14,6 +14,8 @@
 //! | `open_inode` | one open inode: who may do what at the same time |
 //! | `allocation` | the room that files take |
 //! | `table` | all files that the session has open |
+//! | `snapshots` | taking snapshots and clones |
+//! | `pausing` | standing still while somebody takes one |
 //! | `upkeep` | what is done once a second, and when other sessions want something |
 //! | `handle` | an open file as programs have it, with its operations |
 
@@ -21,12 +23,15 @@ mod allocation;
 mod handle;
 mod known_file;
 mod open_inode;
+mod pausing;
 mod requests;
 mod size_cap;
+mod snapshots;
 mod table;
 pub mod upkeep;
 
-pub use handle::{FileHandle, FileLeft, LockRequest, OpenFile, Seek};
+pub use handle::{Change, Difference, FileHandle, FileLeft, LockRequest, OpenFile, Seek};
+pub use snapshots::Snapshots;
 pub use table::FileTable;
 
 pub(crate) use requests::{exact_record, record_in, record_of, unexpected};

@@ -12,6 +12,7 @@ use super::requests::{
 use super::size_cap::{Extending, HeldCap};
 use crate::core::retry::pause;
 use crate::core::{Before, CapUse, DescriptionId, Extension, Life, LockBook, before_close};
+use crate::mutants::{Mutant, planted};
 use crate::options::{Access, OpenContents};
 use crate::session::{Session, within};
 use std::cell::{Cell, RefCell};
@@ -26,8 +27,10 @@ use weft_types::{ErrorKind, InodeNumber, LockOwner, TruncateGeneration};
 pub struct OpenInode<S> {
     pub known: KnownFile<S>,
     pub cap: HeldCap,
-    /// Shared by writes, held alone by truncation.
+    /// Shared by writes, held alone by truncation and for a snapshot.
     pub gate: RwLock<()>,
+    /// Held alone while the session cannot know whether the file has been sealed.
+    pub sealing: RwLock<()>,
     /// Held while an append chooses its offset and writes.
     pub appending: Mutex<()>,
     pub locks: RefCell<LockBook>,
@@ -61,6 +64,7 @@ impl<S: Session> OpenInode<S> {
             known: KnownFile::new(session, inode),
             cap: HeldCap::default(),
             gate: RwLock::new(()),
+            sealing: RwLock::new(()),
             appending: Mutex::new(()),
             locks: RefCell::default(),
             registration: Mutex::default(),
@@ -263,6 +267,14 @@ impl<S: Session> OpenInode<S> {
 impl<S: Session> OpenInode<S> {
     pub fn used(&self) {
         self.used.set(true);
+    }
+
+    /// Before what was read is shown. `Stale` when the file was cut since, or sealed: then others may have written to its new object.
+    pub async fn confirm(&self, life: Life) -> Result<(), ErrorKind> {
+        if !planted(Mutant::ReadWhileHeld) {
+            drop(self.sealing.read().await);
+        }
+        if self.known.life()? == life { Ok(()) } else { Err(ErrorKind::Stale) }
     }
 
     /// Finds out how long the file is now, whoever knows it.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use weft_proto::control::{ControlReply, ControlRequest, Readers, ToldSize};
 use weft_proto::namespace::{FileRecord, Mutation, NamespaceReply, Query, Room, SizeKnowledge, TimeChange};
 use weft_types::limits::GROWTH_PATIENCE;
-use weft_types::{ErrorKind, InodeNumber, ObjectId, PgId, TruncateGeneration};
+use weft_types::{ErrorKind, InodeNumber, Lineage, ObjectId, PgId, TruncateGeneration};
 
 /// Whoever waits for another session asks again after this, should a word of it have been lost.
 pub const ASK_AGAIN: Duration = Duration::from_millis(500);
@@ -36,6 +36,14 @@ pub fn record_in(reply: NamespaceReply) -> Result<FileRecord, ErrorKind> {
 
 pub async fn record_of(session: &impl Session, query: Query) -> Result<FileRecord, ErrorKind> {
     record_in(session.query(query).await?)
+}
+
+/// The record of a file, and what lies below the object that it names.
+pub async fn layered_record(session: &impl Session, inode: InodeNumber) -> Result<(FileRecord, Lineage), ErrorKind> {
+    match session.query(Query::Lineage { inode }).await? {
+        NamespaceReply::Layered { record, lineage } => Ok((record, lineage)),
+        other => Err(unexpected(&other)),
+    }
 }
 
 /// The record with the size as it is now, wherever that is known. Answered within the fence time even if the only one
@@ -70,7 +78,7 @@ pub async fn exact_record(session: &impl Session, inode: InodeNumber) -> Result<
 
 /// Adds the holder's word to the record; false when the record is older than the word.
 fn take_word(record: &mut FileRecord, told: &ToldSize) -> bool {
-    let (of, known) = ((told.object, told.generation), (record.object, record.generation));
+    let (of, known) = ((told.generation, told.object), (record.generation, record.object));
     if of > known {
         return false;
     }
@@ -213,10 +221,13 @@ pub struct GroupExtent {
 pub async fn group_extents(
     session: &impl Session,
     object: ObjectId,
+    lineage: &Lineage,
     groups: Vec<PgId>,
 ) -> Result<BTreeMap<PgId, GroupExtent>, ErrorKind> {
-    let asked: Vec<_> =
-        groups.into_iter().map(|pg| (pg, session.submit(None, Operation::ObjectExtent { pg, object }))).collect();
+    let asked: Vec<_> = groups
+        .into_iter()
+        .map(|pg| (pg, session.submit(None, Operation::ObjectExtent { pg, object }.on(lineage))))
+        .collect();
     let mut extents = BTreeMap::new();
     for (pg, answer) in asked {
         let Outcome::Extent { end_bytes, allocated_bytes } = answer.await? else {

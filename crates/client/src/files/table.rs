@@ -74,7 +74,7 @@ impl<S: Session> FileTable<S> {
         self.open.borrow().values().cloned().collect()
     }
 
-    fn entry(&self, inode: InodeNumber) -> Rc<OpenInode<S>> {
+    pub(super) fn entry(&self, inode: InodeNumber) -> Rc<OpenInode<S>> {
         let mut open = self.open.borrow_mut();
         Rc::clone(open.entry(inode).or_insert_with(|| Rc::new(OpenInode::new(&self.session, inode))))
     }
@@ -127,7 +127,7 @@ impl<S: Session> FileTable<S> {
         result
     }
 
-    fn forget_if_unused(&self, file: &Rc<OpenInode<S>>) {
+    pub(super) fn forget_if_unused(&self, file: &Rc<OpenInode<S>>) {
         // One reference is the table's, one the caller's.
         if Rc::strong_count(file) <= 2 && file.is_closed() {
             self.open.borrow_mut().remove(&file.inode());

@@ -4,6 +4,7 @@
 //! applications do.
 
 use super::open_inode::OpenInode;
+use super::pausing;
 use super::requests::{ASK_AGAIN, acknowledge_truncation, release_unknown_cap};
 use super::table::{Errand, FileTable};
 use crate::core::SessionState;
@@ -74,11 +75,14 @@ async fn obey<S: Session>(files: Errand<S>, notice: Notice) {
 
 async fn act_on<S: Session>(files: &FileTable<S>, notice: Notice) -> Result<(), ErrorKind> {
     let session = &**files.session();
-    let (Notice::Recall { inode }
-    | Notice::CapGranted { inode }
-    | Notice::Truncated { inode, .. }
-    | Notice::SizeWanted { inode, .. }
-    | Notice::Grown { inode, .. }) = notice;
+    let inode = match notice {
+        Notice::Hold { hold } => return pausing::pause(files, hold).await,
+        Notice::Recall { inode }
+        | Notice::CapGranted { inode }
+        | Notice::Truncated { inode, .. }
+        | Notice::SizeWanted { inode, .. }
+        | Notice::Grown { inode, .. } => inode,
+    };
     match (notice, files.find(inode)) {
         (Notice::Recall { .. }, Some(file)) => {
             file.cap.give_up(&file.known).await;
@@ -112,7 +116,7 @@ async fn act_on<S: Session>(files: &FileTable<S>, notice: Notice) -> Result<(), 
             files.came_early(inode);
             acknowledge_truncation(session, inode, generation).await
         }
-        (Notice::CapGranted { .. } | Notice::SizeWanted { .. }, None) => Ok(()),
+        (Notice::CapGranted { .. } | Notice::SizeWanted { .. }, None) | (Notice::Hold { .. }, _) => Ok(()),
     }
 }
 

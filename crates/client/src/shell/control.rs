@@ -11,6 +11,7 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 use weft_clock::boot_time;
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_proto::namespace::{Mutation, NamespaceReply, Query};
+use weft_proto::snapshots::SnapshotChange;
 use weft_types::limits::MAX_CLIENT_MUTATIONS_IN_FLIGHT;
 use weft_types::{ErrorKind, RequestNumber, SessionId, VolumeId};
 
@@ -175,7 +176,12 @@ impl Mutations {
         let (sender, receiver) = oneshot::channel();
         let this = Rc::clone(self);
         tokio::task::spawn_local(async move {
-            let owed = matches!(mutation, Mutation::ReleaseSizeCap { .. } | Mutation::AcknowledgeTruncate { .. });
+            let owed = matches!(
+                mutation,
+                Mutation::ReleaseSizeCap { .. }
+                    | Mutation::AcknowledgeTruncate { .. }
+                    | Mutation::Snapshots(SnapshotChange::Paused { .. } | SnapshotChange::Seal { .. })
+            );
             let permits = if owed { &this.owed_permits } else { &this.permits };
             let Ok(_permit) = permits.acquire().await else { return };
             let number = this.numbers.borrow_mut().begin();

@@ -203,7 +203,7 @@ impl Engine {
 
 /// Where the time of an exchange is counted.
 fn hop_of(request: &DataRequest) -> Option<fn(&Statistics) -> &Hop> {
-    match request {
+    match request.bare() {
         DataRequest::Write(_) => Some(|s| &s.write_exchange),
         DataRequest::Read(_) => Some(|s| &s.read_exchange),
         DataRequest::Flush(_) => Some(|s| &s.flush_exchange),

@@ -139,7 +139,7 @@ impl Network for QuicNetwork {
 
 /// Large answers travel apart from small ones too, so the request decides for its answer.
 fn channel_for(request: &DataRequest, payload_bytes: usize) -> Channel {
-    match request {
+    match request.bare() {
         DataRequest::Read(read) => Channel::for_size(read.length_bytes as usize),
         _ => Channel::for_size(payload_bytes),
     }

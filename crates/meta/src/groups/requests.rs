@@ -6,7 +6,9 @@ use super::settle::{Reign, enthrone, out_of, set_state, settle, take_out};
 use super::{load, store};
 use crate::command::{CommandReply, SetRefusal};
 use crate::keys;
+use crate::layers::chores;
 use crate::mutants::{Mutant, planted};
+use crate::namespace::{Space, snapshots};
 use crate::placement;
 use crate::records::NodeEntry;
 use crate::txn::{Fault, Txn};
@@ -392,6 +394,10 @@ pub(crate) fn force_stale(
     }
     if !planted(Mutant::ForceWithoutLoss) {
         after.loss_generation = after.loss_generation.next();
+    }
+    if let Some(mut space) = Space::of_active(txn, pg.volume)? {
+        snapshots::doubt_all(&mut space)?;
+        chores::fold_anew(&mut space)?;
     }
     // What was flushed is gone too, and that no session has.
     txn.remove(keys::recovery(pg));

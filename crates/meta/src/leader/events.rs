@@ -1,5 +1,6 @@
 //! What the leader is told and what it asks for.
 
+use super::LayerFacts;
 use super::graces::Unnamed;
 use crate::balance::Wishes;
 use crate::command::Command;
@@ -27,7 +28,7 @@ pub struct Facts {
     /// The whole map, all volumes.
     pub map: ClusterMap,
     pub sessions: Vec<SessionFact>,
-    /// First deletions in progress, oldest objects first, at most `MAX_RECLAIMS_LISTED`.
+    /// First deletions in progress, oldest objects first, at most `MAX_RECLAIMS_LISTED`. Behind them the first layers to prune and to fold.
     pub reclaims: Vec<ReclaimItem>,
     pub size_recoveries: Vec<SizeRecovery>,
     /// At most `MAX_DEBTS_LISTED`.
@@ -38,6 +39,7 @@ pub struct Facts {
     pub wishes: Wishes,
     /// What the cluster uses.
     pub features: FeatureLevel,
+    pub layers: LayerFacts,
 }
 
 impl Facts {
@@ -47,7 +49,7 @@ impl Facts {
     pub fn held_up(&self) -> BTreeSet<(SessionId, u64)> {
         let cut = |item: &ReclaimItem| match item.what {
             ReclaimWhat::Cut { inode, .. } => Some(((item.volume, inode), Vec::new())),
-            ReclaimWhat::Object | ReclaimWhat::Replaced { .. } => None,
+            ReclaimWhat::Object | ReclaimWhat::Replaced { .. } | ReclaimWhat::Tidy { .. } => None,
         };
         let mut waited_for: BTreeMap<(VolumeId, InodeNumber), Vec<SessionId>> =
             self.reclaims.iter().filter_map(cut).collect();

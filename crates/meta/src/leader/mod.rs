@@ -17,6 +17,7 @@ mod features;
 mod graces;
 mod groups;
 mod holders;
+mod layers;
 mod nodes;
 mod primaries;
 mod relocations;
@@ -26,6 +27,7 @@ mod work;
 
 pub use events::{Debt, DebtKind, Facts, LeaderAction, LeaderEvent, Reclaimed, RoundId, SessionFact, Ticket};
 pub use graces::Unnamed;
+pub use layers::LayerFacts;
 
 use crate::command::Command;
 use crate::groups::Liveness;
@@ -41,7 +43,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use weft_types::limits::{LEADER_STALL, PROPOSE_RETRY};
 use weft_types::{
-    BootTime, DiskId, Epoch, ErrorKind, FeatureLevel, Incarnation, NodeId, ObjectId, PgId, SessionId, SetVersion,
+    BootTime, DiskId, Epoch, ErrorKind, FeatureLevel, HoldId, Incarnation, NodeId, ObjectId, PgId, SessionId,
+    SetVersion,
 };
 use weft_types::{InodeNumber, TruncateGeneration, VolumeId};
 use work::Work;
@@ -325,6 +328,9 @@ enum Topic {
     Features(FeatureLevel),
     Reclaimed(VolumeId, ObjectId, TruncateGeneration),
     Size(VolumeId, InodeNumber, TruncateGeneration),
+    Hold(HoldId),
+    Forget(VolumeId),
+    PruneAgain,
 }
 
 #[derive(Debug, Default)]

@@ -2,12 +2,15 @@
 
 use super::events::{Debt, DebtKind, Facts, LeaderAction, Reclaimed};
 use super::graces::Graces;
+use super::layers::LayerWatch;
 use super::{Proposer, Topic};
 use crate::command::Command;
 use crate::mutants::{Mutant, planted};
 use crate::records::{ReclaimItem, ReclaimWhat, SizeRecovery};
-use std::collections::BTreeMap;
-use weft_types::limits::{CUT_GRACE, MAX_PURGE_RECORDS, MAX_RECLAIMS_RUNNING, PURGE_PAUSE, WORK_RETRY};
+use std::collections::{BTreeMap, BTreeSet};
+use weft_types::limits::{
+    CUT_GRACE, MAX_PURGE_RECORDS, MAX_RECLAIMS_RUNNING, MAX_TIDYINGS_RUNNING, PURGE_PAUSE, WORK_RETRY,
+};
 use weft_types::map::VolumeState;
 use weft_types::{BootTime, InodeNumber, ObjectId, TruncateGeneration, VolumeId};
 
@@ -29,6 +32,9 @@ pub(super) struct Work {
     reclaims: BTreeMap<ReclaimKey, State>,
     sizes: BTreeMap<SizeKey, State>,
     graces: Graces,
+    layers: LayerWatch,
+    /// Prunes and folds that run, also those that are not wanted any more.
+    tidyings: BTreeSet<ReclaimKey>,
 }
 
 const fn key_of(item: &ReclaimItem) -> ReclaimKey {
@@ -54,7 +60,7 @@ impl Work {
         for item in &facts.reclaims {
             // A cut is its client's to carry out; the leader steps in when that takes long.
             let begin = match item.what {
-                ReclaimWhat::Object | ReclaimWhat::Replaced { .. } => now,
+                ReclaimWhat::Object | ReclaimWhat::Replaced { .. } | ReclaimWhat::Tidy { .. } => now,
                 ReclaimWhat::Cut { .. } => now + CUT_GRACE,
             };
             let key = key_of(item);
@@ -70,6 +76,7 @@ impl Work {
     }
 
     pub fn reclaimed(&mut self, key: ReclaimKey, outcome: Reclaimed, now: BootTime) {
+        self.tidyings.remove(&key);
         if let Some(state) = self.reclaims.get_mut(&key) {
             *state = match outcome {
                 Reclaimed::Finished => State::Finished,
@@ -87,6 +94,7 @@ impl Work {
     pub fn run(&mut self, facts: &Facts, now: BootTime, propose: &mut Proposer<'_>) {
         self.run_reclaims(facts, now, propose);
         self.run_sizes(facts, now, propose);
+        self.layers.run(facts, now, propose);
         self.graces.run(facts.unnamed, now, propose);
         for volume in facts.map.volumes.iter().filter(|v| v.state == VolumeState::Deleting) {
             let command = Command::PurgeVolume { volume: volume.id, max_records: MAX_PURGE_RECORDS };
@@ -101,11 +109,14 @@ impl Work {
                 continue;
             }
             let key = key_of(item);
+            let is_tidying = matches!(item.what, ReclaimWhat::Tidy { .. });
             match self.reclaims.get_mut(&key) {
+                Some(State::Due(_)) if is_tidying && self.tidyings.len() >= MAX_TIDYINGS_RUNNING => {}
                 Some(state @ State::Due(_)) if running < MAX_RECLAIMS_RUNNING => {
                     if matches!(*state, State::Due(at) if at <= now) {
                         *state = State::Running;
                         running += 1;
+                        self.tidyings.extend(is_tidying.then_some(key));
                         propose.act(LeaderAction::StartReclaim(*item));
                     }
                 }

@@ -6,11 +6,11 @@
 use super::query::truncation_unknown_to;
 use super::space::{Space, file_record};
 use super::{acl, caps, notices};
-use crate::keys;
 use crate::mutants::{Mutant, planted};
 use crate::reclaim;
 use crate::records::{InodeBody, InodeRecord, ReclaimWhat};
 use crate::txn::{Fault, Txn};
+use crate::{keys, layers};
 use weft_proto::namespace::{AttributeChange, NamespaceReply, OtherSessions, Room, TimeChange};
 use weft_types::limits::MAX_FILE_BYTES;
 use weft_types::{ErrorKind, FileKind, InodeNumber, PastCuts, SessionId, Timestamp, TruncateGeneration};
@@ -117,6 +117,7 @@ fn resize(
     // believes to know the size: it has to hear of this one. (The caller itself commits its size before it sets one.)
     let beyond = size_unknown || inode.size_cap.is_some_and(|holder| holder != session);
     let ends_life = size_bytes < inode.size_bytes || beyond;
+    let written = written || inode.object.is_upper();
     let cuts = written && ends_life;
     inode.max_size_bytes = inode.max_size_bytes.max(size_bytes);
     if inode.size_cap.is_none() {
@@ -147,6 +148,7 @@ fn resize(
     space.txn.remove(keys::size_recovery(space.volume, number));
     let what = ReclaimWhat::Cut { inode: number, size_bytes, generation: inode.generation };
     reclaim::queue(space.txn, space.volume, inode.object, what)?;
+    layers::shorten(space, inode.object, size_bytes)?;
     let key = keys::past_cuts(space.volume, number);
     let mut cuts: PastCuts = space.txn.fetch(&key)?.unwrap_or_default();
     cuts.add(inode.generation, size_bytes);
@@ -175,10 +177,11 @@ fn swap_object(
     if inode.size_cap.is_none() {
         inode.max_size_bytes = 0;
     }
-    if !written {
+    if !written && !inode.object.is_upper() {
         return Ok(OtherSessions::NothingToSay);
     }
     reclaim::queue(space.txn, space.volume, inode.object, ReclaimWhat::Replaced { inode: number })?;
+    layers::unname(space, inode.object)?;
     inode.object = space.new_object()?;
     inode.generation = next_generation(space.txn, inode.generation)?;
     // Whoever has it open for writing may write to the new object.

@@ -15,6 +15,7 @@ mod opens;
 mod query;
 mod remove;
 mod rename;
+pub(crate) mod snapshots;
 mod space;
 mod xattrs;
 
@@ -39,7 +40,9 @@ pub(crate) fn mutate(
     mutation: &Mutation,
 ) -> Result<NamespaceReply, Fault> {
     let mut space = Space::new(txn, volume);
+    snapshots::guard::check(&space, session, mutation)?;
     match mutation {
+        Mutation::Snapshots(change) => snapshots::change(&mut space, session, change),
         Mutation::Create { parent, name, new, mode, credentials, open } => {
             let wish = create::Wish { name, new, mode: *mode, credentials: *credentials };
             if name == NO_NAME && *open && feature_level(space.txn)? >= FeatureLevel::LAYERS {

@@ -1,11 +1,12 @@
 //! Questions about a volume's namespace. They change nothing.
 
+use super::snapshots;
 use super::space::{check_name, file_record};
-use crate::codec;
 use crate::keys;
 use crate::locks;
 use crate::records::{EntryRecord, InodeBody, InodeRecord, NoticeRecord, VolumeUsageRecord};
 use crate::view::{StateError, View};
+use crate::{codec, layers};
 use weft_proto::namespace::{DirectoryEntry, FileRecord, NamespaceReply, Query};
 use weft_types::limits::MAX_DIRECTORY_PAGE;
 use weft_types::{ErrorKind, FileKind, InodeNumber, SessionId, VolumeId};
@@ -77,6 +78,12 @@ fn answer(view: &dyn View, volume: VolumeId, query: &Query) -> Result<NamespaceR
             let found = locks::conflict(view, (volume, *inode), (*session, *owner), *range, *kind)??;
             Ok(NamespaceReply::LockConflict(found))
         }
+        Query::Lineage { inode } => {
+            let record = file_record(*inode, &load(view, volume, *inode)?);
+            Ok(NamespaceReply::Layered { lineage: layers::lineage(view, volume, record.object)?, record })
+        }
+        Query::Hold { session } => Ok(NamespaceReply::Hold(snapshots::hold::state(view, volume, *session)?)),
+        Query::Snapshots { after } => Ok(NamespaceReply::Snapshots(snapshots::page(view, volume, after)?)),
         Query::VolumeUsage => {
             let usage: Option<VolumeUsageRecord> = codec::fetch(view, &keys::usage(volume))?;
             Ok(NamespaceReply::Usage { volume, inodes: usage.ok_or(ErrorKind::NotFound)?.inodes })

@@ -1,13 +1,14 @@
 //! One volume's inodes and entries within a command: load, store, count.
 
-use crate::keys;
 use crate::mutants::{Mutant, planted};
 use crate::reclaim;
 use crate::records::{EntryRecord, InodeBody, InodeRecord, VolumeUsageRecord};
 use crate::txn::{Fault, Txn};
 use crate::view::View as _;
+use crate::{keys, layers};
 use weft_proto::namespace::{FileRecord, SizeKnowledge};
 use weft_types::limits::{MAX_LINKS, MAX_NAME_BYTES};
+use weft_types::map::{VolumeRecord, VolumeState};
 use weft_types::{Attributes, ErrorKind, FileKind, InodeNumber, ObjectId, Timestamp, TruncateGeneration, VolumeId};
 
 /// Cookies 1 and 2 are left to `.` and `..`.
@@ -23,6 +24,17 @@ pub(crate) struct Space<'s, 'v> {
 impl<'s, 'v> Space<'s, 'v> {
     pub fn new(txn: &'s mut Txn<'v>, volume: VolumeId) -> Self {
         Self { txn, volume }
+    }
+
+    /// `None` for a volume that is being deleted: its records go in any order.
+    pub fn of_active(txn: &'s mut Txn<'v>, volume: VolumeId) -> Result<Option<Self>, Fault> {
+        let record: Option<VolumeRecord> = txn.fetch(&keys::volume(volume))?;
+        Ok(record.filter(|record| record.state == VolumeState::Active).map(|_| Self { txn, volume }))
+    }
+
+    /// Whether the inode belongs to a snapshot.
+    pub fn is_frozen(&self, inode: InodeNumber) -> Result<bool, Fault> {
+        Ok(self.txn.get(&keys::frozen(self.volume, inode))?.is_some())
     }
 
     pub fn now(&self) -> Timestamp {
@@ -119,6 +131,9 @@ impl<'s, 'v> Space<'s, 'v> {
     pub fn new_object(&mut self) -> Result<ObjectId, Fault> {
         let mut usage = self.usage()?;
         usage.last_object = usage.last_object.next();
+        if usage.last_object.is_upper() {
+            return Err(ErrorKind::NoSpace.into());
+        }
         self.txn.put(keys::usage(self.volume), &usage)?;
         Ok(usage.last_object)
     }
@@ -139,7 +154,11 @@ impl<'s, 'v> Space<'s, 'v> {
         if self.txn.get(&nameless)?.is_some() {
             self.txn.remove(nameless);
         }
+        if self.is_frozen(number)? {
+            self.txn.remove(keys::frozen(self.volume, number));
+        }
         if let InodeBody::File { written, .. } = inode.body
+            && !layers::unname(self, inode.object)?
             && written
         {
             reclaim::queue_object(self.txn, self.volume, inode.object)?;

@@ -10,7 +10,9 @@ use weft_proto::namespace::{
     Room, TimeChange, XattrMode,
 };
 use weft_types::limits::{MAX_FILE_BYTES, MAX_LINKS};
-use weft_types::{Attributes, ErrorKind, FileKind, InodeNumber, SessionId, Timestamp, TruncateGeneration, VolumeId};
+use weft_types::{
+    Attributes, ErrorKind, FileKind, InodeNumber, KnownAfter, SessionId, Timestamp, TruncateGeneration, VolumeId,
+};
 
 const ROOT: InodeNumber = InodeNumber::ROOT;
 
@@ -417,7 +419,7 @@ fn a_shrink_is_a_cut_in_progress_until_it_is_finished() {
 #[test]
 fn cuts_are_remembered_for_who_was_away() {
     let (mut w, s) = mounted();
-    let known = |w: &World| read::known_contents(&w.view, VolumeId(1), InodeNumber(0), 9).unwrap();
+    let known = |w: &World| read::known_contents(&w.view, VolumeId(1), KnownAfter::START, 9).unwrap();
     let files: Vec<_> = ["f", "g"].map(|name| w.make(s, ROOT, name, NewInode::Regular).unwrap()).into();
     let f = files[0];
     w.open(s, f, true).unwrap();
@@ -434,10 +436,10 @@ fn cuts_are_remembered_for_who_was_away() {
         (TruncateGeneration(2), [Some(1024), Some(1024), None])
     );
     // One by one: the root directory comes first.
-    let (none, next) = read::known_contents(&w.view, VolumeId(1), InodeNumber(0), 1).unwrap();
-    assert_eq!((none.len(), next), (0, Some(ROOT)));
-    let (one, next) = read::known_contents(&w.view, VolumeId(1), ROOT, 1).unwrap();
-    assert_eq!((&one[0], next), (&contents[0], Some(f)));
+    let (none, next) = read::known_contents(&w.view, VolumeId(1), KnownAfter::START, 1).unwrap();
+    assert_eq!((none.len(), next), (0, Some(KnownAfter::File(ROOT))));
+    let (one, next) = read::known_contents(&w.view, VolumeId(1), KnownAfter::File(ROOT), 1).unwrap();
+    assert_eq!((&one[0], next), (&contents[0], Some(KnownAfter::File(f))));
     // The object that takes its place was never cut.
     w.mutate(s, truncate(f, 0)).unwrap();
     let (contents, _) = known(&w);

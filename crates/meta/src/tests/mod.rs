@@ -10,6 +10,7 @@ mod features;
 mod files;
 mod holders;
 mod identities;
+mod layers;
 mod leading;
 mod leases;
 mod lock_model;
@@ -18,6 +19,7 @@ mod model;
 mod mutants;
 mod released;
 mod sets;
+mod snapshots;
 mod survivor;
 mod world;
 

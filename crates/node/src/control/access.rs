@@ -9,6 +9,8 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use weft_proto::admin::{AdminReply, AdminRequest};
 use weft_proto::control::ControlRequest;
+use weft_proto::namespace::Mutation;
+use weft_proto::snapshots::{SnapshotChange, SnapshotMark};
 use weft_transport::{PeerIdentity, PeerRole};
 use weft_types::access::{Access, Rights, rights_of};
 use weft_types::map::{ClusterMap, NodeState, VolumeRecord};
@@ -58,6 +60,13 @@ pub(crate) fn may_ask(caller: &Caller, request: &ControlRequest, map: &ClusterMa
         ControlRequest::GetMap { volume: None, .. } if matches!(peer.role, PeerRole::Client(_)) => {
             Err(refused("a client follows the map of its volume"))
         }
+        ControlRequest::Mutate {
+            mutation:
+                Mutation::Snapshots(
+                    SnapshotChange::Mark { mark: SnapshotMark::Unprotect, .. } | SnapshotChange::Note { .. },
+                ),
+            ..
+        } if matches!(peer.role, PeerRole::Client(_)) => Err(refused("this needs the administrator's identity")),
         ControlRequest::Join(_) if peer.as_node().is_some() => Ok(()),
         ControlRequest::Join(_) => Err(refused("only nodes pass on who wants to join")),
         ControlRequest::OpenSession { .. }

@@ -103,7 +103,7 @@ impl<A> Growths<A> {
 
 /// Objects are never reused and their ids rise; within a life of the contents a file only grows.
 fn order(told: &ToldSize) -> (u64, u64, u64) {
-    (told.object.0, told.generation.0, told.size_bytes)
+    (told.generation.0, told.object.0, told.size_bytes)
 }
 
 #[cfg(test)]

@@ -15,10 +15,11 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::MissedTickBehavior;
 use weft_meta::leader::{Leader, LeaderAction, LeaderEvent, LeaderStatus, Reclaimed, RoundId, Ticket};
-use weft_meta::records::{ReclaimItem, ReclaimWhat};
+use weft_meta::records::ReclaimItem;
 use weft_meta::{Command, CommandReply, read};
 use weft_proto::control::ControlReply;
 use weft_raft::{Changes, GroupError};
+use weft_types::limits::TIDY_TIMEOUT;
 use weft_types::{ErrorKind, FeatureLevel};
 
 /// Precision of the leader's decisions about time; several fit into a heartbeat interval.
@@ -260,13 +261,11 @@ fn propose_for(node: &Rc<Node>, ticket: Ticket, command: Command) {
 fn start_reclaim(node: &Rc<Node>, item: ReclaimItem) {
     let node = Rc::clone(node);
     tokio::task::spawn_local(async move {
-        let keep = match item.what {
-            ReclaimWhat::Object | ReclaimWhat::Replaced { .. } => ReclaimTo::Nothing,
-            ReclaimWhat::Cut { size_bytes, generation, .. } => ReclaimTo::Size { size_bytes, generation },
-        };
+        let keep = ReclaimTo::from(item.what);
         let (done, finished) = oneshot::channel();
         node.tell_data(ToData::Reclaim { volume: item.volume, object: item.object, keep, done }).await;
-        let outcome = match tokio::time::timeout(RECLAIM_TIMEOUT, finished).await {
+        let longest = if matches!(keep, ReclaimTo::Shown(_)) { TIDY_TIMEOUT } else { RECLAIM_TIMEOUT };
+        let outcome = match tokio::time::timeout(longest, finished).await {
             Ok(Ok(Ok(()))) => Reclaimed::Finished,
             Ok(Ok(Err(why))) => {
                 tracing::debug!(object = %item.object, %why, "a deletion is not finished");

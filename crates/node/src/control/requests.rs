@@ -15,7 +15,7 @@ use weft_proto::admin::MountUse;
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_raft::{GroupError, StateView};
 use weft_transport::PeerIdentity;
-use weft_types::{ErrorKind, Incarnation, NodeId, SessionId, SessionOwner};
+use weft_types::{ErrorKind, FeatureLevel, Incarnation, NodeId, SessionId, SessionOwner};
 
 /// `None` when no answer is to be given: the caller's deadline ends its wait.
 pub(crate) async fn handle(node: Rc<Node>, caller: Caller, request: ControlRequest) -> Option<ControlReply> {
@@ -76,7 +76,12 @@ pub(crate) async fn handle(node: Rc<Node>, caller: Caller, request: ControlReque
             ControlReply::Done
         }
         ControlRequest::Mutate { session, request, low_water, volume, mutation } => {
-            let reply = change(node, Command::Mutate { session, request, low_water, volume, mutation }).await;
+            let mut command = Command::Mutate { session, request, low_water, volume, mutation };
+            let used = || node.group.read(|view| read::feature_level(view));
+            if caller.features < FeatureLevel::SNAPSHOTS && used().is_ok_and(|used| used >= FeatureLevel::SNAPSHOTS) {
+                command = Command::OfEarlierMount(Box::new(command));
+            }
+            let reply = change(node, command).await;
             node.watches.mutated();
             reply
         }
@@ -90,7 +95,9 @@ pub(crate) async fn handle(node: Rc<Node>, caller: Caller, request: ControlReque
         ControlRequest::AwaitLock { session, inode, request, wait_ms } => {
             locks::await_lock(node, session, inode, request, wait_ms).await
         }
-        ControlRequest::Watch { session, seen, wait_ms } => watch::watch(node, session, seen, wait_ms).await,
+        ControlRequest::Watch { session, seen, wait_ms } => {
+            watch::watch(node, (session, caller.features), seen, wait_ms).await
+        }
         ControlRequest::AskSize { volume, inode, holder, .. } => watch::ask_size(node, (volume, inode), holder).await,
         ControlRequest::TellSize { session, volume, inode, question, told } => {
             watch::tell_size(node, session, (volume, inode), question, told)

@@ -16,8 +16,9 @@ use tokio::time::Instant;
 use weft_meta::leader::LeaderEvent;
 use weft_meta::namespace;
 use weft_proto::control::{ControlReply, Readers, ToldSize};
-use weft_types::SessionId;
+use weft_proto::namespace::Notice;
 use weft_types::limits::{ASK_SIZE_TIMEOUT, GROWTH_PATIENCE};
+use weft_types::{FeatureLevel, SessionId};
 
 /// Longest wait of one watch; the session watches again.
 const MAX_WATCH: Duration = Duration::from_secs(30);
@@ -56,7 +57,12 @@ impl Watches {
 }
 
 /// `Watch`: answered as soon as there is something to say.
-pub(crate) async fn watch(node: &Rc<Node>, session: SessionId, seen: u64, wait_ms: u32) -> ControlReply {
+pub(crate) async fn watch(
+    node: &Rc<Node>,
+    (session, knows): (SessionId, FeatureLevel),
+    seen: u64,
+    wait_ms: u32,
+) -> ControlReply {
     let deadline = Instant::now() + Duration::from_millis(u64::from(wait_ms)).min(MAX_WATCH);
     let mut changes = node.group.changes();
     let mut status = node.group.watch_status();
@@ -78,6 +84,8 @@ pub(crate) async fn watch(node: &Rc<Node>, session: SessionId, seen: u64, wait_m
             Err(error) => return requests::unreadable(&error),
         };
         node.watches.growths.borrow_mut().news(session, &mut notices);
+        // A mount of an earlier release could read none of the answer. It never pauses, so its files get no snapshot.
+        notices.retain(|notice| knows >= FeatureLevel::SNAPSHOTS || !matches!(notice, Notice::Hold { .. }));
         if !notices.is_empty() {
             return ControlReply::Notices { upto, notices };
         }

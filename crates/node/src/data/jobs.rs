@@ -4,7 +4,7 @@ use super::group_key::GroupKey;
 use std::time::Instant;
 use weft_replication::{ReadTicket, RequestToken};
 use weft_store::{ReadOutcome, StoreError};
-use weft_types::{BlockRange, ChunkId, DiskId};
+use weft_types::{BlockRange, ChunkId, DiskId, Lineage};
 
 /// What comes back from the workers.
 pub enum Completion {
@@ -23,12 +23,13 @@ pub struct ReadDone {
     pub(crate) began: Instant,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct BlockRead {
     pub(crate) key: GroupKey,
     pub(crate) reader: Reader,
     pub(crate) chunk: ChunkId,
     pub(crate) range: BlockRange,
+    pub(crate) lineage: Lineage,
 }
 
 /// Who reads.

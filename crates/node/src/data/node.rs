@@ -130,7 +130,7 @@ impl<H: Host> DataNode<H> {
             Completion::Sync(disk) => machines.disks.sync_done(disk, now, machines.counters, &mut machines.groups.news),
             Completion::Checkpoint(disk) => machines.disks.checkpoint_done(disk, now, machines.counters),
             Completion::Read(done) => {
-                let read = done.read;
+                let read = done.read.clone();
                 let Some(outcome) = machines.disks.read_done(done, machines.counters) else { return };
                 match read.reader {
                     Reader::Machine(ticket) => {

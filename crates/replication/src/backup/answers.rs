@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use weft_proto::replication::{ListScope, Listing, Message};
 use weft_types::limits::{MAX_APPEND_ENTRIES, MAX_FRAME_PAYLOAD_BYTES};
-use weft_types::{BlockRange, ChunkId, DiskId, Epoch, Incarnation, LogPosition, checksum};
+use weft_types::{BlockRange, ChunkId, DiskId, Epoch, Incarnation, Lineage, LogPosition, checksum};
 
 /// Blocks being read for a member that repairs.
 pub(super) struct BlocksAsked {
@@ -35,7 +35,7 @@ impl BlockReads {
         let ticket = cx.read_ticket();
         let (chunk, range) = (asked.chunk, asked.range);
         self.reads.insert(ticket, asked);
-        cx.act(Action::ReadBlocks { ticket, chunk, range });
+        cx.act(Action::ReadBlocks { ticket, chunk, range, lineage: Lineage::NONE });
     }
 
     pub fn on_read(&mut self, cx: &mut Context<'_>, ticket: ReadTicket, outcome: &ReadOutcome) {

@@ -29,7 +29,12 @@ impl Primary {
 
     /// Carries a request out, or gives it back when it has to wait.
     fn attempt(&mut self, cx: &mut Context<'_>, token: RequestToken, request: ClientRequest) -> Option<ClientRequest> {
-        let (session, kind) = match &request {
+        let (session, kind) = match request.bare() {
+            ClientRequest::Tidy(tidy) => {
+                let (requests, needs) = &mut self.lend_to_requests();
+                return (!requests.tidy.attempt(cx, needs, token, tidy)).then_some(request);
+            }
+            ClientRequest::Survey(survey) => (None, ReadKind::Survey(survey.clone())),
             ClientRequest::Read(read) => (Some(read.session), ReadKind::Bytes(read.clone())),
             ClientRequest::Presence { chunk } => (None, ReadKind::Presence(*chunk)),
             ClientRequest::ObjectExtent { object, generation } => (None, ReadKind::Extent(*object, *generation)),
@@ -50,7 +55,7 @@ impl Primary {
             }
         };
         let (reads, needs) = &mut self.lend_to_reads();
-        (!reads.attempt(cx, needs, token, session, kind)).then_some(request)
+        (!reads.attempt(cx, needs, token, session, kind, request.lineage())).then_some(request)
     }
 
     /// A change that was acknowledged before a loss, and is sent again.

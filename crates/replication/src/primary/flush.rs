@@ -60,7 +60,10 @@ impl Flushes {
         // of this epoch is on every member, what earlier epochs acknowledged is still to be made durable: all of it lies
         // before the first entry of this one.
         let earlier = if cx.core.planted(Mutant::FlushOfThisEpoch) { LogPosition::ZERO } else { needs.log.first };
-        let target = needs.log.acked.max(earlier);
+        // Nobody hears when the last changes of a fenced session are acknowledged, and a snapshot must not get them later (design 8.2).
+        let is_fenced = |session| cx.core.map.as_ref().is_some_and(|map| !map.cluster.live_sessions.contains(&session));
+        let left = needs.log.window.last_of(is_fenced).filter(|_| !cx.core.planted(Mutant::FlushBesideFenced));
+        let target = needs.log.acked.max(earlier).max(left.unwrap_or_default());
         self.waiting.push(Flush { token, session, target, since: now, asked: now });
         let durable = needs.members.durable_on_all(cx);
         self.answer(cx, needs.gate, durable);

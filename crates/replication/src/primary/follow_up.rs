@@ -87,11 +87,11 @@ impl Primary {
                 reads.start(cx, needs, read);
             }
             (Then::Read(read), Err(error)) => self.reads.fail(cx, read, error),
-            (Then::Merge { merge, edge }, Ok(())) => {
+            (Then::Merge { merge, edge } | Then::MergeBelow { merge, edge }, Ok(())) => {
                 let (requests, needs) = &mut self.lend_to_requests();
                 requests.merges.read_edge(cx, needs, merge, edge);
             }
-            (Then::Merge { merge, .. }, Err(error)) => {
+            (Then::Merge { merge, .. } | Then::MergeBelow { merge, .. }, Err(error)) => {
                 let (requests, needs) = &mut self.lend_to_requests();
                 requests.merges.fail(cx, needs, merge, error);
             }
@@ -129,6 +129,7 @@ impl Primary {
             .chain(self.log.drain_waiters())
             .chain(self.flushes.drain())
             .chain(self.requests.merges.drain())
+            .chain(self.requests.tidy.drain())
             .chain(self.reads.drain())
             .chain(self.gate.recovery.drain());
         for token in tokens {

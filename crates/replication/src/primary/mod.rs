@@ -52,7 +52,7 @@ use set_changes::SetChanges;
 use store_reads::{ReadPurpose, StoreReads};
 use weft_proto::control::SetChange;
 use weft_proto::replication::{Appended, Envelope, Message, Resend, SyncWish};
-use weft_types::{BlockIndex, DiskId, LogPosition, TruncateGeneration};
+use weft_types::{BlockIndex, ChunkId, DiskId, LogPosition, TruncateGeneration};
 
 pub(crate) struct Primary {
     log: Log,
@@ -222,6 +222,10 @@ impl Primary {
             Some(ReadPurpose::Merge { merge, edge }) => {
                 let (requests, needs) = &mut self.lend_to_requests();
                 match requests.merges.on_edge_read(cx, needs, (merge, edge), outcome) {
+                    Some(Obstacle::BadBlock(chunk, bad)) if bad.object != chunk.object => {
+                        let lower = ChunkId { object: bad.object, ..chunk };
+                        self.repair(cx, Some((lower, bad)), Then::MergeBelow { merge, edge });
+                    }
                     Some(Obstacle::BadBlock(chunk, bad)) => {
                         self.repair(cx, Some((chunk, bad)), Then::Merge { merge, edge });
                     }
@@ -233,6 +237,11 @@ impl Primary {
                 let (reads, needs) = &mut self.lend_to_reads();
                 let bad = reads.on_bytes(cx, needs, read, outcome);
                 self.repair(cx, bad, Then::Read(read));
+            }
+            Some(ReadPurpose::Fold(fold)) => {
+                let (requests, needs) = &mut self.lend_to_requests();
+                let bad = requests.tidy.on_read(cx, needs, fold, outcome);
+                self.repair(cx, bad, Then::Nothing);
             }
             Some(ReadPurpose::Copy(copy)) => {
                 let bad = self.resync.on_copy_read(cx, &mut self.log, &copy, outcome);

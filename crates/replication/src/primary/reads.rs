@@ -9,18 +9,19 @@ use super::store_reads::{ReadPurpose, StoreReads};
 use crate::actions::{Action, Reply, Report};
 use crate::core::Context;
 use crate::events::{BadBlock, ReadOutcome, RequestToken};
+use crate::layers;
 use crate::mutants::Mutant;
 use crate::request::refuse;
 use crate::scope::Scope;
 use crate::tuning::{MAX_READ_ATTEMPTS, REQUEST_PATIENCE};
 use crate::withdrawal::unreadable;
 use std::collections::BTreeMap;
-use weft_proto::data::{Contents, ReadRequest};
+use weft_proto::data::{Contents, ReadRequest, SurveyRequest};
 use weft_types::error::NotServing;
 use weft_types::limits::MAX_IO_BYTES;
 use weft_types::{
-    BLOCK_SIZE, BlockIndex, BlockRange, BootTime, ChunkId, ChunkSize, DataError, LogPosition, ObjectId, SessionId,
-    TruncateGeneration,
+    BLOCK_SIZE, BlockIndex, BlockRange, BootTime, ChunkId, ChunkSize, DataError, Lineage, LogPosition, ObjectId,
+    SessionId, TruncateGeneration,
 };
 
 pub(crate) enum ReadKind {
@@ -28,12 +29,15 @@ pub(crate) enum ReadKind {
     Presence(ChunkId),
     /// How far the object reaches as of this truncate generation.
     Extent(ObjectId, TruncateGeneration),
+    Survey(SurveyRequest),
 }
 
 struct ClientRead {
     token: RequestToken,
     session: Option<SessionId>,
     kind: ReadKind,
+    /// No entry of these layers is waited for: none changes what is read (design 8.4).
+    lineage: Lineage,
     scope: Scope,
     attempts: u8,
     since: BootTime,
@@ -71,6 +75,7 @@ impl Reads {
         token: RequestToken,
         session: Option<SessionId>,
         kind: ReadKind,
+        lineage: &Lineage,
     ) -> bool {
         match needs.gate.check(cx, session) {
             Passage::Wait => return false,
@@ -94,13 +99,22 @@ impl Reads {
                 _ => {}
             }
         }
-        let chunk_size = cx.core.map.as_ref().map_or(ChunkSize::DEFAULT, |map| map.volume.chunk_size);
+        let chunk_size = cx.core.chunk_size();
         let Some(scope) = scope_of(&kind, chunk_size) else {
             refuse(cx, token, DataError::Malformed);
             return true;
         };
         let id = needs.store_reads.new_id();
-        let read = ClientRead { token, session, kind, scope, attempts: 0, since: cx.clock.now, stage: Stage::Reading };
+        let read = ClientRead {
+            token,
+            session,
+            kind,
+            lineage: lineage.clone(),
+            scope,
+            attempts: 0,
+            since: cx.clock.now,
+            stage: Stage::Reading,
+        };
         self.reads.insert(id, read);
         self.start(cx, needs, id);
         true
@@ -115,10 +129,21 @@ impl Reads {
             return;
         }
         read.stage = Stage::Reading;
+        let lineage = read.lineage.clone();
+        let from_trailers = match &read.kind {
+            ReadKind::Survey(request) => Some(Reply::Surveyed(layers::survey(cx.view, request, cx.core.chunk_size()))),
+            ReadKind::Presence(chunk) if chunk.object.is_upper() => {
+                Some(Reply::Presence(layers::presence(cx.view, *chunk, &lineage, cx.core.chunk_size())))
+            }
+            _ => None,
+        };
+        if let Some(reply) = from_trailers {
+            return self.answer(cx, needs, id, reply);
+        }
         let action = |ticket| match (&read.kind, read.scope) {
             (ReadKind::Presence(_), Scope::Blocks(chunk, _)) => Action::ReadPresence { ticket, chunk },
-            (_, Scope::Blocks(chunk, range)) => Action::ReadBlocks { ticket, chunk, range },
-            (_, Scope::Object(object)) => Action::ReadObject { ticket, object },
+            (_, Scope::Blocks(chunk, range)) => Action::ReadBlocks { ticket, chunk, range, lineage },
+            (_, Scope::Object(object)) => Action::ReadObject { ticket, object, lineage },
         };
         needs.store_reads.read(cx, needs.log, ReadPurpose::Client(id), action);
     }
@@ -146,7 +171,7 @@ impl Reads {
             }
             ReadOutcome::Done { bad, .. } => {
                 read.attempts += 1;
-                let Scope::Blocks(chunk, _) = read.scope else { return None };
+                let chunk = ChunkId { object: bad[0].object, ..request.chunk };
                 if read.attempts < MAX_READ_ATTEMPTS {
                     return Some((chunk, bad[0]));
                 }
@@ -278,5 +303,6 @@ fn scope_of(kind: &ReadKind, chunk_size: ChunkSize) -> Option<Scope> {
         }
         ReadKind::Presence(chunk) => Some(Scope::Blocks(*chunk, BlockRange::new(BlockIndex(0), chunk_size.blocks()))),
         ReadKind::Extent(object, _) => Some(Scope::Object(*object)),
+        ReadKind::Survey(request) => Some(Scope::Object(request.from.object)),
     }
 }

@@ -25,7 +25,15 @@ use weft_types::{BLOCK_SIZE, BlockHash, BlockRange, BootTime, ChunkId, DataError
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Then {
     Read(u64),
-    Merge { merge: u64, edge: Edge },
+    Merge {
+        merge: u64,
+        edge: Edge,
+    },
+    /// The same of a block in a layer below, which the merge has not locked.
+    MergeBelow {
+        merge: u64,
+        edge: Edge,
+    },
     Nothing,
 }
 

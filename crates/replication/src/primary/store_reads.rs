@@ -10,7 +10,7 @@ use crate::actions::Action;
 use crate::core::Context;
 use crate::events::ReadTicket;
 use std::collections::BTreeMap;
-use weft_types::{BlockRange, ChunkId};
+use weft_types::{BlockRange, ChunkId, Lineage};
 
 /// What a read of the store was for.
 pub(crate) enum ReadPurpose {
@@ -18,6 +18,7 @@ pub(crate) enum ReadPurpose {
     Client(u64),
     Copy(CopyRead),
     Repair(u64),
+    Fold(u64),
 }
 
 #[derive(Default)]
@@ -42,7 +43,7 @@ impl StoreReads {
         chunk: ChunkId,
         range: BlockRange,
     ) {
-        self.read(cx, log, purpose, |ticket| Action::ReadBlocks { ticket, chunk, range });
+        self.read(cx, log, purpose, |ticket| Action::ReadBlocks { ticket, chunk, range, lineage: Lineage::NONE });
     }
 
     pub fn read(

@@ -243,10 +243,10 @@ impl ModelStore {
         for (at, block) in range.blocks().enumerate() {
             let held = self.state.chunks.get(&chunk).and_then(|c| c.blocks.get(&block.0));
             if self.lost_trailers.contains(&chunk) {
-                bad.push(BadBlock { block, expected: None });
+                bad.push(BadBlock { object: chunk.object, block, expected: None });
             } else if self.bad.contains(&(chunk, block.0)) {
                 let hash = held.map(|(_, hash)| *hash).filter(|_| !self.trailers_are_lost);
-                bad.push(BadBlock { block, expected: hash });
+                bad.push(BadBlock { object: chunk.object, block, expected: hash });
             } else if let Some((data, _)) = held {
                 bytes[at * BLOCK_SIZE..(at + 1) * BLOCK_SIZE].copy_from_slice(data);
             }
@@ -333,6 +333,7 @@ impl State {
         }
         match &entry.header.effect {
             Effect::Nothing => {}
+            Effect::Cover { .. } => unreachable!("layers are simulated on the real store, in weft-sim"),
             Effect::Write { chunk, range, hashes, end_bytes, generation } => {
                 let held = self.chunks.entry(*chunk).or_default();
                 for (at, (block, hash)) in range.blocks().zip(hashes).enumerate() {
@@ -460,6 +461,15 @@ impl StoreView for ModelStore {
 
     fn has_chunk(&self, chunk: ChunkId) -> bool {
         self.state.chunks.contains_key(&chunk)
+    }
+
+    fn next_chunk(&self, from: ChunkId) -> Option<ChunkIndex> {
+        self.state
+            .chunks
+            .range(from..)
+            .next()
+            .filter(|(chunk, _)| chunk.object == from.object)
+            .map(|(chunk, _)| chunk.index)
     }
 
     fn chunk_digest(&self, chunk: ChunkId) -> Option<ChunkDigest> {

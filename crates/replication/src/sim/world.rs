@@ -335,7 +335,7 @@ impl World {
                     self.sync(node);
                 }
                 Action::RequestSync => self.sync(node),
-                Action::ReadBlocks { ticket, chunk, range } => {
+                Action::ReadBlocks { ticket, chunk, range, .. } => {
                     let outcome = sim.store.read(chunk, range);
                     let delay = self.random.below(self.read_us) + 1;
                     self.schedule(delay, later(Event::BlocksRead { ticket, outcome }));
@@ -351,7 +351,7 @@ impl World {
                     }
                     self.schedule(10, later(Event::PresenceRead { ticket, runs }));
                 }
-                Action::ReadObject { ticket, object } => {
+                Action::ReadObject { ticket, object, .. } => {
                     let ends = sim.store.chunks_map().iter().filter(|(c, _)| c.object == object);
                     let end = |(c, held): (&weft_types::ChunkId, &super::store::Chunk)| {
                         u64::from(c.index.0) * u64::from(CHUNK_BLOCKS) * BLOCK_SIZE as u64 + u64::from(held.end_bytes)
@@ -627,10 +627,12 @@ fn stated_version(request: &mut ClientRequest) -> Option<&mut MapVersion> {
         ClientRequest::DeleteObject { map_version, .. } | ClientRequest::SentAll { map_version, .. } => {
             Some(map_version)
         }
-        ClientRequest::Again { change, .. } => stated_version(change),
+        ClientRequest::Layered { request: change, .. } | ClientRequest::Again { change, .. } => stated_version(change),
         ClientRequest::Read(_)
         | ClientRequest::Flush { .. }
         | ClientRequest::ObjectExtent { .. }
+        | ClientRequest::Survey(_)
+        | ClientRequest::Tidy(_)
         | ClientRequest::Presence { .. } => None,
     }
 }

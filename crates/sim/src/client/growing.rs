@@ -24,7 +24,7 @@ use weft_types::{ErrorKind, InodeNumber};
 pub const UNIT: u64 = HALF as u64;
 /// From here on the file is cut rather than made longer.
 const LONGEST: u64 = 48 * UNIT;
-const NAME: &[u8] = b"growing";
+pub(super) const NAME: &[u8] = b"growing";
 const THINK_MS: u64 = 25;
 /// Who opens the file anew writes to it after so long.
 const FIRST_THOUGHT_MS: u64 = 600;
@@ -222,7 +222,9 @@ impl Growing {
         let began = self.session.now();
         let bytes = self.file.read(offset, UNIT as u32).await?;
         // Nothing has happened since the contents were looked at.
-        let life = self.file.life()?;
+        let mut life = self.file.life()?;
+        // A snapshot cuts nothing.
+        life.object = life.object.root();
         if bytes.len() < HALF {
             return Ok(());
         }

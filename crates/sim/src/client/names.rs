@@ -157,7 +157,8 @@ impl User {
     fn listed(&self, op: &Op, entries: &[DirectoryEntry]) -> Outcome {
         let mut pages = self.session.ledger.open();
         let mut names: Vec<(Name, InodeNumber)> = Vec::new();
-        for entry in entries {
+        // Longer names are of those who take snapshots.
+        for entry in entries.iter().filter(|entry| entry.name.len() == 1) {
             if let Op::List { directory } = op
                 && let Err(what) = pages.named.listed(*directory, entry.cookie, name(&entry.name))
             {

@@ -80,7 +80,7 @@ impl SimSession {
 
     /// A write to the growing file is a change of it. Gives its number.
     pub(super) fn about_to_submit(&self, file: FileKey, operation: &Operation) -> Option<u64> {
-        let Operation::Write { chunk, offset_bytes, data, .. } = operation else { return None };
+        let Operation::Write { chunk, offset_bytes, data, .. } = operation.bare() else { return None };
         let growing = self.ledger.open().growing;
         let value = value_of(data).ok().filter(|_| file.is_some() && file == growing)?;
         let at = u64::from(chunk.index.0) * u64::from(CHUNK_BYTES) + u64::from(*offset_bytes);
@@ -98,7 +98,7 @@ impl SimSession {
     }
 
     fn took_place(&self, size_bytes: u64, record: &FileRecord) {
-        let life = Life { object: record.object, generation: record.generation };
+        let life = Life { object: record.object.root(), generation: record.generation };
         let found = self.witness.cuts.borrow().iter().find(|(_, to)| *to == size_bytes).copied();
         if let Some((number, _)) = found {
             self.witness.cut_is_over(number);

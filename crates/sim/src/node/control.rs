@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
 use weft_meta::leader::{LeaderAction, LeaderEvent, Reclaimed, Ticket};
-use weft_meta::records::{ReclaimItem, ReclaimWhat};
+use weft_meta::records::ReclaimItem;
 use weft_meta::{Command, CommandReply, namespace, read};
 use weft_node::bridge::{ReclaimTo, ToControl, ToData};
 use weft_proto::control::{ControlReply, ControlRequest, NodeHeartbeat, RegisterNode, SetChange};
@@ -423,10 +423,7 @@ impl World {
     }
 
     fn start_reclaim(&mut self, id: NodeId, life: u64, item: ReclaimItem) {
-        let keep = match item.what {
-            ReclaimWhat::Object | ReclaimWhat::Replaced { .. } => ReclaimTo::Nothing,
-            ReclaimWhat::Cut { size_bytes, generation, .. } => ReclaimTo::Size { size_bytes, generation },
-        };
+        let keep = ReclaimTo::from(item.what);
         let (done, finished) = oneshot::channel();
         self.stats.count("deletions begun");
         self.turn_at(id, life, move |_, turn| {

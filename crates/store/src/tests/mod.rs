@@ -8,6 +8,7 @@ mod disk_identity;
 mod emptied;
 mod fills;
 mod inventory;
+mod layers;
 mod model;
 mod raw_log;
 mod raw_log_crash;

@@ -172,6 +172,7 @@ impl ModelGroup {
                 Effect::DeleteChunk { chunk } => {
                     out.remove(chunk);
                 }
+                Effect::Cover { .. } => unreachable!("`layers` has the model of holes"),
                 Effect::Fill { chunk, range, present, .. } => {
                     let (content, _) = out.entry(*chunk).or_default();
                     for block in range.blocks() {

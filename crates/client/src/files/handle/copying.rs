@@ -57,7 +57,14 @@ impl<S: Session> OpenFile<S> {
     /// Lets the nodes write `range` of the source at `to`. Returns how much of it, from its beginning, was written.
     async fn pull(&self, to: u64, source: &Self, range: &Range<u64>) -> Result<u64, ErrorKind> {
         let end = end_of(to, range.end - range.start)?;
-        let _shared = self.file.gate.read().await;
+        // No snapshot comes between, of either file. Gates are taken in the order of the inodes.
+        let (first, second) = if self.inode() < source.inode() { (self, source) } else { (source, self) };
+        let first_gate = first.file.gate.read().await;
+        let second_gate = if self.inode() == source.inode() { None } else { Some(second.file.gate.read().await) };
+        if self.life()?.object.is_upper() || source.life()?.object.is_upper() {
+            drop((first_gate, second_gate));
+            return self.carry(to, source, range).await;
+        }
         loop {
             self.session().check_fence()?;
             let life = self.life()?;
@@ -71,6 +78,25 @@ impl<S: Session> OpenFile<S> {
                 result => return result,
             }
         }
+    }
+
+    /// Nodes copy no layers, so these bytes go through this host.
+    async fn carry(&self, to: u64, source: &Self, range: &Range<u64>) -> Result<u64, ErrorKind> {
+        let mut done = 0;
+        while range.start + done < range.end {
+            let length = (range.end - range.start - done).min(MAX_IO_BYTES as u64) as u32;
+            let written = match source.read(range.start + done, length).await {
+                Ok(bytes) if bytes.is_empty() => break,
+                Ok(bytes) => self.write(to + done, bytes, Durability::Volume).await,
+                Err(error) => Err(error),
+            };
+            match written {
+                Ok(bytes) => done += bytes as u64,
+                Err(error) if done == 0 || error == ErrorKind::Fenced => return Err(error),
+                Err(_) => break,
+            }
+        }
+        Ok(done)
     }
 
     async fn pull_once(&self, to: u64, source: &Self, range: &Range<u64>) -> Result<u64, ErrorKind> {

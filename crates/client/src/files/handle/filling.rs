@@ -36,6 +36,7 @@ impl<S: Session> OpenFile<S> {
             // Somebody else may have made it longer.
             self.file.refresh().await?;
         }
+        let lineage = self.file.known.lineage(life).await?;
         let chunk_bytes = u64::from(self.session().volume().chunk_size.bytes());
         let end = range.end.min(self.size_bytes().next_multiple_of(chunk_bytes));
         let parts = self.parts(range.start.min(end)..end)?;
@@ -50,7 +51,7 @@ impl<S: Session> OpenFile<S> {
                         generation: life.generation,
                         ack: self.ack(Durability::Volume),
                     };
-                    self.session().submit(Some(self.inode()), operation)
+                    self.session().submit(Some(self.inode()), operation.on(&lineage))
                 })
                 .collect();
             for answer in answers {
@@ -117,7 +118,7 @@ impl<S: Session> OpenFile<S> {
     }
 
     async fn fill_once(&self, range: Range<u64>, life: Life) -> Result<(), ErrorKind> {
-        self.submit_fills(self.fills(range, PresentBlocks::Keep, life)).await
+        self.submit_fills(life, self.fills(range, PresentBlocks::Keep, life)).await
     }
 
     /// Whole blocks become zeros at once. Of a block at either end only a part may: it is zeroed as a discard does that, for a
@@ -133,7 +134,7 @@ impl<S: Session> OpenFile<S> {
             });
             zeroed.chain(self.fills(part, PresentBlocks::Keep, life))
         });
-        self.submit_fills(parts.chain(self.fills(whole, PresentBlocks::Zero, life))).await
+        self.submit_fills(life, parts.chain(self.fills(whole, PresentBlocks::Zero, life))).await
     }
 
     fn fills(&self, range: Range<u64>, present: PresentBlocks, life: Life) -> impl Iterator<Item = Operation> + use<S> {
@@ -146,14 +147,15 @@ impl<S: Session> OpenFile<S> {
     }
 
     /// A bounded number at a time: the kernel holds the inode meanwhile, so none waits for another.
-    async fn submit_fills(&self, mut operations: impl Iterator<Item = Operation>) -> Result<(), ErrorKind> {
+    async fn submit_fills(&self, life: Life, mut operations: impl Iterator<Item = Operation>) -> Result<(), ErrorKind> {
         self.session().check_fence()?;
+        let lineage = self.file.known.lineage(life).await?;
         let mut under_way = VecDeque::new();
         let mut failed = None;
         loop {
             while under_way.len() < FILLS_AT_A_TIME && failed.is_none() {
                 let Some(operation) = operations.next() else { break };
-                under_way.push_back(self.session().submit(Some(self.inode()), operation));
+                under_way.push_back(self.session().submit(Some(self.inode()), operation.on(&lineage)));
             }
             // All of them are waited for: one that is under way may not land after an error was reported.
             let Some(answer) = under_way.pop_front() else { return failed.map_or(Ok(()), Err) };

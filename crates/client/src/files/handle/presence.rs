@@ -1,7 +1,7 @@
 //! Which parts of a file hold data: SEEK_HOLE, SEEK_DATA, and export that keeps holes.
 
 use super::{OpenFile, PARTS_AT_A_TIME};
-use crate::core::{Operation, Outcome, Placement};
+use crate::core::{Life, Operation, Outcome, Placement};
 use crate::files::requests::group_extents;
 use crate::session::Session;
 use std::ops::Range;
@@ -65,32 +65,48 @@ impl<S: Session> OpenFile<S> {
 
     async fn for_each_run(
         &self,
-        range: Range<u64>,
+        mut range: Range<u64>,
         mut visit: impl FnMut(Range<u64>) -> Scan,
+    ) -> Result<(), ErrorKind> {
+        loop {
+            let life = self.life()?;
+            match self.scan(life, &mut range, &mut visit).await {
+                Err(ErrorKind::Stale) => self.file.known.refresh_past(life).await?,
+                result => return result,
+            }
+        }
+    }
+
+    /// Takes from the front of the range what it has visited.
+    async fn scan(
+        &self,
+        life: Life,
+        range: &mut Range<u64>,
+        visit: &mut impl FnMut(Range<u64>) -> Scan,
     ) -> Result<(), ErrorKind> {
         let (session, placement) = (self.session(), Placement::of(self.session().volume()));
         let chunk_bytes = u64::from(session.volume().chunk_size.bytes());
-        let object = self.life()?.object;
+        let (object, lineage) = (life.object, self.file.known.lineage(life).await?);
         let chunks = (range.end - range.start).div_ceil(chunk_bytes);
         let extents = if chunks >= ASK_GROUPS_FROM_CHUNKS {
-            Some(group_extents(session, object, placement.groups().collect()).await?)
+            Some(group_extents(session, object, &lineage, placement.groups().collect()).await?)
         } else {
             None
         };
+        self.file.confirm(life).await?;
         let mut at = range.start;
         // A window of parts at a time: a terabyte is not listed at once.
         while at < range.end {
             let window_end = (at / chunk_bytes * chunk_bytes + chunk_bytes * PARTS_AT_A_TIME as u64).min(range.end);
             let mut asked = Vec::new();
-            for part in self.parts(at..window_end)? {
+            for part in session.volume().chunk_size.split(object, at..window_end) {
                 let pg = placement.group_of(part.chunk);
                 let start = part.file_offset - u64::from(part.bytes.start);
-                let empty = extents
-                    .as_ref()
-                    .and_then(|extents| extents.get(&pg))
-                    .is_some_and(|extent| extent.allocated_bytes == 0 || extent.end_bytes <= start);
+                let empty = extents.as_ref().and_then(|extents| extents.get(&pg)).is_some_and(|extent| {
+                    extent.allocated_bytes == 0 || (extent.end_bytes <= start && !object.is_upper())
+                });
                 if !empty {
-                    let operation = Operation::Presence { chunk: part.chunk };
+                    let operation = Operation::Presence { chunk: part.chunk }.on(&lineage);
                     asked.push((start, session.submit(None, operation)));
                 }
             }
@@ -98,9 +114,11 @@ impl<S: Session> OpenFile<S> {
                 let Outcome::Presence(runs) = answer.await? else {
                     return Err(ErrorKind::Io("presence was answered with something else".into()));
                 };
+                self.file.confirm(life).await?;
                 for (first, count) in runs {
                     let from = start + u64::from(first.0) * BLOCK_SIZE as u64;
                     let run = from.max(range.start)..(from + u64::from(count) * BLOCK_SIZE as u64).min(range.end);
+                    range.start = range.start.max(run.end);
                     if run.start < run.end && visit(run) == Scan::Stop {
                         return Ok(());
                     }

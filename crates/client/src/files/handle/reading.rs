@@ -30,6 +30,7 @@ impl<S: Session> OpenFile<S> {
     }
 
     async fn read_once(&self, offset: u64, wanted: u64, life: Life) -> Result<Bytes, ErrorKind> {
+        let lineage = self.file.known.lineage(life).await?;
         let end = wanted.min(self.size_bytes());
         if offset >= end {
             return Ok(Bytes::new());
@@ -45,7 +46,8 @@ impl<S: Session> OpenFile<S> {
                         offset_bytes: part.bytes.start,
                         length_bytes: part.bytes.end - part.bytes.start,
                         generation: life.generation,
-                    },
+                    }
+                    .on(&lineage),
                 )
             })
             .collect();
@@ -56,10 +58,7 @@ impl<S: Session> OpenFile<S> {
                 _ => return Err(ErrorKind::Io("a read was answered with something else".into())),
             }
         }
-        if self.life()? != life {
-            // Truncated while it was read: what lies past the new end is not shown.
-            return Err(ErrorKind::Stale);
-        }
+        self.file.confirm(life).await?;
         Ok(joined(pieces))
     }
 }

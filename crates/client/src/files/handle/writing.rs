@@ -97,6 +97,7 @@ impl<S: Session> OpenFile<S> {
     async fn write_once(&self, offset: u64, data: Bytes, durability: Durability) -> Result<usize, Failure> {
         let end = end_of(offset, data.len() as u64)?;
         let life = self.life()?;
+        let lineage = self.file.known.lineage(life).await?;
         let ack = self.ack(durability);
         let parts = self.parts(offset..end)?;
         let answers: Vec<_> = parts
@@ -113,7 +114,7 @@ impl<S: Session> OpenFile<S> {
                     hashes: whole_block_hashes(self.session().volume().id, part, &data),
                     data,
                 };
-                self.session().submit(Some(self.inode()), operation)
+                self.session().submit(Some(self.inode()), operation.on(&lineage))
             })
             .collect();
         let (mut landed, mut failed) = (Vec::new(), None);
@@ -158,12 +159,13 @@ impl<S: Session> OpenFile<S> {
         let Some(end) = behind_now().map(|range| range.end).max() else { return Ok(()) };
         let _alone = self.file.gate.write().await;
         let _extending = self.file.cap.begin_extending(&self.file.known, || end).await?;
-        if self.life()? != life {
+        let now = self.life()?;
+        if now.generation != life.generation {
             // A truncation has cut it off.
             return Ok(());
         }
         for range in behind_now() {
-            self.zero_once(range, life).await?;
+            self.zero_once(range, now).await?;
         }
         Ok(())
     }

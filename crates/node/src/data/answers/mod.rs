@@ -190,6 +190,8 @@ fn data_reply(reply: Reply) -> Result<DataReply, DataError> {
         Reply::Written => DataReply::Written,
         Reply::Read(_) => DataReply::Read,
         Reply::Done => DataReply::Done,
+        Reply::Surveyed(page) => DataReply::Surveyed(page),
+        Reply::Tidied(next) => DataReply::Tidied(next),
         // Flushes are answered as a whole.
         Reply::Flushed(_) => return Err(DataError::Malformed),
         Reply::ObjectExtent { end_bytes, allocated_bytes } => DataReply::ObjectExtent { end_bytes, allocated_bytes },

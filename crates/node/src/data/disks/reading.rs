@@ -34,7 +34,9 @@ impl<H: Host> Disks<H> {
 
     fn attempt(&mut self, read: BlockRead, first: u32, counters: &mut Counters) -> Option<ReadOutcome> {
         for attempt in first..MAX_ATTEMPTS {
-            let job = self.store(read.key).and_then(|store| store.prepare_read(read.key.pg, read.chunk, read.range));
+            let job = self
+                .store(read.key)
+                .and_then(|store| store.prepare_layered_read(read.key.pg, read.chunk, read.range, &read.lineage));
             let job = match job {
                 Ok(job) => job,
                 Err(error) => return Some(told(&read, Err(error), counters)),
@@ -77,7 +79,7 @@ fn told(
     match outcome {
         Ok(weft_store::ReadOutcome::Done { bytes, bad }) => {
             counters.blocks_bad += bad.len() as u64;
-            let bad = bad.iter().map(|b| BadBlock { block: b.block, expected: b.expected }).collect();
+            let bad = bad.iter().map(|b| BadBlock { object: b.object, block: b.block, expected: b.expected }).collect();
             ReadOutcome::Done { bytes, bad }
         }
         Ok(weft_store::ReadOutcome::Retry) => {

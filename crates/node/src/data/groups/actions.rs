@@ -59,8 +59,8 @@ impl<H: Host> Machines<'_, H> {
                     disk.want_sync(key.pg);
                 }
             }
-            Action::ReadBlocks { ticket, chunk, range } => {
-                let read = BlockRead { key, reader: Reader::Machine(ticket), chunk, range };
+            Action::ReadBlocks { ticket, chunk, range, lineage } => {
+                let read = BlockRead { key, reader: Reader::Machine(ticket), chunk, range, lineage };
                 if let Some(outcome) = self.disks.read(read, self.counters) {
                     self.groups.news.push_back((key, Event::BlocksRead { ticket, outcome }));
                 }
@@ -69,8 +69,13 @@ impl<H: Host> Machines<'_, H> {
                 let runs = presence(self.disks.store(key)?, key.pg, chunk)?;
                 self.groups.news.push_back((key, Event::PresenceRead { ticket, runs }));
             }
-            Action::ReadObject { ticket, object } => {
-                let (end_bytes, allocated_bytes) = self.object_extent(key, object)?;
+            Action::ReadObject { ticket, object, lineage } => {
+                let (mut end_bytes, mut allocated_bytes) = self.object_extent(key, object)?;
+                for below in &lineage.0 {
+                    let (end, allocated) = self.object_extent(key, object.in_layer(below.layer))?;
+                    end_bytes = end_bytes.max(below.reach.of(end));
+                    allocated_bytes += allocated;
+                }
                 let generation = self.disks.store(key)?.object_generation(key.pg, object);
                 self.groups.news.push_back((key, Event::ObjectRead { ticket, generation, end_bytes, allocated_bytes }));
             }

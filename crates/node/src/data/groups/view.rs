@@ -10,7 +10,9 @@ use weft_replication::{Changes, LogUnavailable, Lookup, RemovalMemory, SavedStat
 use weft_store::{
     CheckpointsFree, Completeness, Coverage, DedupeTable, Disk, ReplicaState, SessionRecord, Store, StoreError,
 };
-use weft_types::{BlockRange, ChunkId, Entry, LogPosition, ObjectId, OperationId, PgId, SessionId, TruncateGeneration};
+use weft_types::{
+    BlockRange, ChunkId, ChunkIndex, Entry, LogPosition, ObjectId, OperationId, PgId, SessionId, TruncateGeneration,
+};
 
 pub(crate) struct GroupView<'a, D: Disk> {
     pub(crate) store: &'a Store<D>,
@@ -127,6 +129,10 @@ impl<D: Disk> StoreView for GroupView<'_, D> {
 
     fn has_chunk(&self, chunk: ChunkId) -> bool {
         self.store.chunk_info(self.pg, chunk).is_some()
+    }
+
+    fn next_chunk(&self, from: ChunkId) -> Option<ChunkIndex> {
+        self.store.next_chunk(self.pg, from)
     }
 
     fn chunk_digest(&self, chunk: ChunkId) -> Option<ChunkDigest> {

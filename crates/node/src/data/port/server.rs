@@ -159,7 +159,10 @@ impl Handler for Server {
 
     fn gate(&self, connection: &Connection, header: &[u8]) -> Option<Gate> {
         // What others wait for is not held up by them: requests of nodes, and what a session sends again.
-        let is_waited_for = || matches!(weft_proto::frame::decode_header(header), Ok(DataRequest::Again(_)));
+        let is_waited_for = || {
+            weft_proto::frame::decode_header(header)
+                .is_ok_and(|request: DataRequest| matches!(request.bare(), DataRequest::Again(_)))
+        };
         (connection.identity().as_node().is_none() && !is_waited_for()).then(|| self.gate.clone())
     }
 

@@ -32,7 +32,7 @@ use weft_replication::{ClientRequest, TICK_INTERVAL};
 use weft_types::error::NotServing;
 use weft_types::limits::MAP_WAIT_TIMEOUT;
 use weft_types::map::{ClusterMap, NodeState};
-use weft_types::{BootTime, DataError, SessionId};
+use weft_types::{BootTime, DataError, Lineage, SessionId};
 
 pub(crate) struct Requests<H: Host> {
     waiting: Waiting<Request<H::Replier>>,
@@ -150,7 +150,14 @@ impl<H: Host> Requests<H> {
             return refuse(machines, request, DataError::NotServing { reason: NotServing::Overloaded });
         }
         let Request { body, payload, answer, received, from, .. } = request;
+        let (body, lineage) = match body {
+            DataRequest::Layered { lineage, request } => (*request, lineage),
+            bare => (bare, Lineage::NONE),
+        };
         let (pg, request) = match body {
+            DataRequest::Layered { .. } => return answer.send(Err(DataError::Malformed)),
+            DataRequest::Survey(request) => (request.pg, ClientRequest::Survey(request)),
+            DataRequest::Tidy(request) => (request.pg, ClientRequest::Tidy(request)),
             DataRequest::Flush(flush) => {
                 if let Answer::Wire(replier) = answer {
                     start_flush(machines, flush, replier, received);
@@ -192,7 +199,7 @@ impl<H: Host> Requests<H> {
         let span = tracing::debug_span!("request", what, %session, %operation, %pg);
         let pending = Pending::new(answer, kind, received).bringing(bytes, span);
         let token = machines.answers.expect(pending, machines.counters);
-        machines.request(pg, token, request);
+        machines.request(pg, token, request.on(lineage));
     }
 }
 
@@ -218,7 +225,7 @@ fn pressure<H: Host>(machines: &Machines<'_, H>, request: &Request<H::Replier>) 
     if request.kind() != Kind::Write {
         return None;
     }
-    let disk = machines.map.leading.get(&request.pg()?)?;
+    let disk = machines.map.leading.get(&request.body.pg()?)?;
     Some(machines.disks.get(*disk)?.journal_share())
 }
 

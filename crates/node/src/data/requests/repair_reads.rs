@@ -10,7 +10,7 @@ use crate::data::jobs::{BlockRead, Reader};
 use std::time::Instant;
 use weft_proto::data::ReadRequest;
 use weft_replication::{ReadOutcome, Reply, RequestToken};
-use weft_types::{BlockRange, DataError};
+use weft_types::{BlockRange, DataError, Lineage};
 
 pub(crate) fn serve<H: Host>(
     machines: &mut Machines<'_, H>,
@@ -24,7 +24,13 @@ pub(crate) fn serve<H: Host>(
     let whole = range.byte_range() == (u64::from(request.offset_bytes)..u64::from(end));
     match machines.groups.groups.iter().find(|(key, _)| key.pg == request.pg) {
         Some((key, group)) if whole && end <= group.chunk_size.bytes() => {
-            let read = BlockRead { key: *key, reader: Reader::Peer(token), chunk: request.chunk, range };
+            let read = BlockRead {
+                key: *key,
+                reader: Reader::Peer(token),
+                chunk: request.chunk,
+                range,
+                lineage: Lineage::NONE,
+            };
             if let Some(outcome) = machines.disks.read(read, machines.counters) {
                 finish(machines, token, outcome);
             }

@@ -4,8 +4,8 @@ use crate::data::answers::{Answer, Kind};
 use bytes::Bytes;
 use std::time::Instant;
 use weft_proto::data::{AgainChange, AgainRequest, DataRequest};
-use weft_types::limits::MAX_IO_BYTES;
-use weft_types::{BootTime, PgId, SessionId, SessionOwner};
+use weft_types::limits::{MAX_IO_BYTES, MAX_LAYERS};
+use weft_types::{BootTime, SessionId, SessionOwner};
 
 /// The session that nodes read under when they repair. The metadata group never gives it to a client.
 pub(crate) const REPAIR_SESSION: SessionId = SessionId(0);
@@ -36,25 +36,8 @@ impl<R> Request<R> {
         Self { body, payload, answer, from, received: Instant::now(), slowed: None }
     }
 
-    pub(super) fn pg(&self) -> Option<PgId> {
-        match &self.body {
-            DataRequest::Write(r) => Some(r.pg),
-            DataRequest::Read(r) => Some(r.pg),
-            DataRequest::Discard(r) => Some(r.pg),
-            DataRequest::Fill(r) => Some(r.pg),
-            DataRequest::Copy(r) => Some(r.pg),
-            DataRequest::Truncate(r) => Some(r.pg),
-            DataRequest::Again(r) => Some(r.change.pg()),
-            DataRequest::SentAll(r) => Some(r.pg),
-            DataRequest::DeleteObject { pg, .. }
-            | DataRequest::ObjectExtent { pg, .. }
-            | DataRequest::Presence { pg, .. } => Some(*pg),
-            DataRequest::Flush(_) => None,
-        }
-    }
-
-    pub(super) const fn kind(&self) -> Kind {
-        match &self.body {
+    pub(super) fn kind(&self) -> Kind {
+        match self.body.bare() {
             DataRequest::Write(_) | DataRequest::Discard(_) | DataRequest::Fill(_) | DataRequest::Again(_) => {
                 Kind::Write
             }
@@ -67,7 +50,10 @@ impl<R> Request<R> {
     /// Only nodes act without a client behind them, and a write brings what it writes.
     pub(crate) fn is_proper(&self) -> bool {
         let from_node = self.from == Speaker::Node;
-        match &self.body {
+        if !has_proper_lineage(&self.body) {
+            return false;
+        }
+        match self.body.bare() {
             DataRequest::Write(_) | DataRequest::Again(AgainRequest { change: AgainChange::Write(_), .. }) => {
                 !self.payload.is_empty() && self.payload.len() <= MAX_IO_BYTES
             }
@@ -86,7 +72,28 @@ impl<R> Request<R> {
             }
             DataRequest::Truncate(r) => self.payload.is_empty() && (r.origin.is_some() || from_node),
             DataRequest::DeleteObject { origin, .. } => self.payload.is_empty() && (origin.is_some() || from_node),
+            DataRequest::Tidy(r) => {
+                self.payload.is_empty() && from_node && r.from.object.in_layer(r.tidying.upper) > r.from.object
+            }
+            // The layers of two files.
+            DataRequest::Survey(r) => self.payload.is_empty() && r.layers.0.len() <= 2 * (MAX_LAYERS + 1),
             _ => self.payload.is_empty(),
         }
     }
+}
+
+/// Whoever uses an upper layer without its lineage would get zeros for what lies below.
+fn has_proper_lineage(body: &DataRequest) -> bool {
+    let layers = if let DataRequest::Layered { lineage, .. } = body { lineage.0.len() } else { 0 };
+    let chunk = match body.bare() {
+        DataRequest::Write(r) | DataRequest::Again(AgainRequest { change: AgainChange::Write(r), .. }) => r.chunk,
+        DataRequest::Discard(r) | DataRequest::Again(AgainRequest { change: AgainChange::Discard(r), .. }) => r.chunk,
+        DataRequest::Fill(r) | DataRequest::Again(AgainRequest { change: AgainChange::Fill(r), .. }) => r.chunk,
+        DataRequest::Read(r) if r.session != REPAIR_SESSION => r.chunk,
+        DataRequest::Presence { chunk, .. } => *chunk,
+        DataRequest::ObjectExtent { .. } => return layers <= MAX_LAYERS,
+        DataRequest::Copy(r) if r.chunk.object.is_upper() || r.source.chunk.object.is_upper() => return false,
+        _ => return layers == 0,
+    };
+    layers <= MAX_LAYERS && chunk.object.is_upper() == (layers > 0)
 }

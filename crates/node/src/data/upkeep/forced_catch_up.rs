@@ -22,7 +22,7 @@ use weft_proto::admin::{WorkPace, WorkProgress};
 use weft_proto::control::{ChangeSetRequest, SetChange};
 use weft_replication::missed::{Missed, Unheard};
 use weft_types::limits::{DEFAULT_CALL_TIMEOUT, MAX_RECLAIM_FAN_OUT, RECLAIM_TIMEOUT, TELL_MISSED_RETRY};
-use weft_types::{BootTime, Epoch, InodeNumber, KnownContents, ObjectId, PgId};
+use weft_types::{BootTime, Epoch, KnownAfter, KnownContents, ObjectId, PgId};
 
 #[derive(Default)]
 pub(crate) struct ForcedCatchUp {
@@ -83,9 +83,9 @@ async fn catch_up<N: Access>(node: &N, key: GroupKey, epoch: Epoch) -> Result<()
         disk.map(|disk| Unheard::of(&GroupView { store: &disk.store, pg: key.pg })).ok_or("its disk has failed")
     })?;
     let (mut truncated, mut deleted) = (0, 0);
-    let mut after = Some(InodeNumber::default());
-    while let Some(inode) = after {
-        let (known, next) = known_contents(node, key.pg, inode).await?;
+    let mut after = Some(KnownAfter::START);
+    while let Some(place) = after {
+        let (known, next) = known_contents(node, key.pg, place).await?;
         let missed: Vec<_> = known.iter().filter_map(|known| unheard.hear(known)).collect();
         truncated += missed.len();
         carry_out(node, key.pg, missed).await?;
@@ -119,9 +119,9 @@ fn has_heard<H: Host>(machines: &mut Machines<'_, H>, key: GroupKey, epoch: Epoc
     }));
 }
 
-type Page = (Vec<KnownContents>, Option<InodeNumber>);
+type Page = (Vec<KnownContents>, Option<KnownAfter>);
 
-async fn known_contents<N: Access>(node: &N, pg: PgId, after: InodeNumber) -> Result<Page, String> {
+async fn known_contents<N: Access>(node: &N, pg: PgId, after: KnownAfter) -> Result<Page, String> {
     let (reply, answered) = oneshot::channel();
     node.act(|rooms| rooms.machines.tell_control(ToControl::KnownContents { volume: pg.volume, after, reply }));
     match within(&node.host(), DEFAULT_CALL_TIMEOUT, answered).await {

@@ -15,9 +15,11 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use weft_proto::admin::{WorkPace, WorkProgress};
-use weft_proto::data::{DataRequest, TruncateRequest};
+use weft_proto::data::{DataReply, DataRequest, TidyRequest, TruncateRequest};
 use weft_types::limits::{MAX_RECLAIM_FAN_OUT, RECLAIM_TIMEOUT};
-use weft_types::{DataError, MapVersion, NodeId, ObjectId, PgId, VolumeId};
+use weft_types::{
+    ChunkId, ChunkIndex, DataError, MapVersion, NodeId, ObjectId, PgId, Reach, TidyWay, Tidying, VolumeId,
+};
 
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -39,9 +41,12 @@ pub(crate) enum Errand {
 }
 
 impl Reclaim {
-    fn request(&self, pg: PgId, map_version: MapVersion) -> DataRequest {
+    fn request(&self, pg: PgId, map_version: MapVersion, index: ChunkIndex) -> DataRequest {
         let (origin, object) = (None, self.object);
         match self.keep {
+            ReclaimTo::Shown(tidying) => {
+                DataRequest::Tidy(TidyRequest { pg, map_version, from: ChunkId { object, index }, tidying })
+            }
             ReclaimTo::Nothing => DataRequest::DeleteObject { pg, map_version, origin, object },
             ReclaimTo::Size { size_bytes, generation } => {
                 DataRequest::Truncate(TruncateRequest { pg, map_version, origin, object, size_bytes, generation })
@@ -73,8 +78,11 @@ impl<N: Access> BackgroundWork<N> for Reclaims {
 
     fn state(&self, _: &Rooms<'_, N::Host>) -> (String, Option<WorkProgress>) {
         let objects = self.running.get();
-        let state =
-            if objects == 0 { "idle".to_owned() } else { format!("objects that are deleted or cut: {objects}") };
+        let state = if objects == 0 {
+            "idle".to_owned()
+        } else {
+            format!("objects that are deleted, cut, pruned or folded: {objects}")
+        };
         (state, None)
     }
 
@@ -90,9 +98,9 @@ impl<N: Access> BackgroundWork<N> for Reclaims {
             self.running.set(self.running.get() + 1);
             let (node, running) = (node.clone(), Rc::clone(&self.running));
             rooms.machines.host.spawn(async move {
-                let result = match within(&node.host(), RECLAIM_TIMEOUT, in_all_groups(&node, reclaim)).await {
-                    Some(result) => result,
-                    None => Err(format!("not every group answered within {} s", RECLAIM_TIMEOUT.as_secs())),
+                let result = match reclaim.keep {
+                    ReclaimTo::Shown(tidying) => tidy(&node, reclaim, tidying, &done).await,
+                    ReclaimTo::Nothing | ReclaimTo::Size { .. } => in_time(&node, in_all_groups(&node, reclaim)).await,
                 };
                 running.set(running.get() - 1);
                 // Whoever asked may have lost the lead meanwhile.
@@ -118,17 +126,62 @@ async fn in_all_groups<N: Access>(node: &N, reclaim: Reclaim) -> Result<(), Stri
     }
 }
 
-/// Asks until the group's primary has done it.
+async fn in_time<N: Access, T>(node: &N, work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+    let late = || Err(format!("not every group answered within {} s", RECLAIM_TIMEOUT.as_secs()));
+    within(&node.host(), RECLAIM_TIMEOUT, work).await.unwrap_or_else(late)
+}
+
+/// A fold needs some room. Where it fails the layer is pruned, which needs none and gives most of it back.
+async fn tidy<N: Access>(node: &N, reclaim: Reclaim, tidying: Tidying, done: &Done) -> Result<(), String> {
+    let result = step_by_step(node, reclaim, done).await;
+    if result.is_err() && tidying.way == TidyWay::Fold {
+        let keep = ReclaimTo::Shown(Tidying { way: TidyWay::Prune(Reach::All), ..tidying });
+        step_by_step(node, Reclaim { keep, ..reclaim }, done).await?;
+    }
+    result
+}
+
+/// One group after the other. After each step it rests as long as the step took, so it gets slower where guests keep the disks busy.
+async fn step_by_step<N: Access>(node: &N, reclaim: Reclaim, done: &Done) -> Result<(), String> {
+    let map = node.act(|rooms| rooms.machines.map.map.clone()).ok_or_else(|| "no map yet".to_owned())?;
+    let host = node.host();
+    for pg in map.pgs.iter().map(|record| record.pg).filter(|pg| pg.volume == reclaim.volume) {
+        let mut next = Some(ChunkIndex(0));
+        while let Some(from) = next {
+            if done.is_closed() {
+                return Err("nobody waits for it any more".to_owned());
+            }
+            let began = host.now();
+            next = in_time(node, one_step(node.clone(), reclaim, pg, from)).await?;
+            host.sleep(host.now().since(began).min(PAUSE_MAX)).await;
+        }
+    }
+    Ok(())
+}
+
+/// A deletion or a cut, which is one step.
 pub(crate) async fn in_one_group<N: Access>(node: N, reclaim: Reclaim, pg: PgId) -> Result<(), String> {
+    one_step(node, reclaim, pg, ChunkIndex(0)).await.map(drop)
+}
+
+/// Asks until the group's primary has done it. Returns where the next step begins, if there is one.
+async fn one_step<N: Access>(
+    node: N,
+    reclaim: Reclaim,
+    pg: PgId,
+    from: ChunkIndex,
+) -> Result<Option<ChunkIndex>, String> {
     let mut pause = PAUSE_MIN;
     loop {
         let Some((version, leader)) = route(&node, pg, reclaim.errand) else {
             // The group is gone with its volume, and the data with the group.
-            return Ok(());
+            return Ok(None);
         };
         if let Some(leader) = leader {
-            match ask(&node, leader, reclaim.request(pg, version)).await {
-                Some((Ok(_), _)) => return Ok(()),
+            match ask(&node, leader, reclaim.request(pg, version, from)).await {
+                Some((Ok(DataReply::Tidied(next)), _)) => return Ok(next),
+                Some((Ok(_), _)) => return Ok(None),
+                Some((Err(DataError::NoSpace), _)) => return Err(format!("group {pg} has no room")),
                 Some((Err(DataError::Malformed), _)) => {
                     return Err(format!("group {pg} calls the request malformed"));
                 }

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use weft_proto::admin::{WorkPace, WorkProgress, WorkUnit};
 use weft_replication::{ReadOutcome, TICK_INTERVAL};
-use weft_types::{BLOCK_SIZE, BlockIndex, BlockRange, BootTime, ChunkId, DiskId};
+use weft_types::{BLOCK_SIZE, BlockIndex, BlockRange, BootTime, ChunkId, DiskId, Lineage};
 
 /// One read: large enough to be sequential, small enough not to delay a guest's read on the same disk.
 const SCRUB_BLOCKS: u16 = 64;
@@ -97,7 +97,7 @@ impl<N: Access> BackgroundWork<N> for Scrub {
             if !disk.reading
                 && !resting
                 && let Some(read) = disk.next_read(id, machines)
-                && let Some(outcome) = machines.disks.read(read, machines.counters)
+                && let Some(outcome) = machines.disks.read(read.clone(), machines.counters)
             {
                 self.read_done(&read, outcome, machines.counters);
             }
@@ -138,7 +138,13 @@ impl DiskScrub {
         let next_block = position.next_block + count;
         self.at = (next_block < position.blocks).then_some(Position { next_block, ..position });
         let range = BlockRange::new(BlockIndex(position.next_block), count);
-        Some(BlockRead { key: position.key, reader: Reader::Scrub, chunk: position.chunk, range })
+        Some(BlockRead {
+            key: position.key,
+            reader: Reader::Scrub,
+            chunk: position.chunk,
+            range,
+            lineage: Lineage::NONE,
+        })
     }
 
     fn next_position<H: Host>(&mut self, id: DiskId, machines: &mut Machines<'_, H>) -> Option<Position> {

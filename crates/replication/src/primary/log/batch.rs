@@ -92,9 +92,9 @@ impl SentBatch {
 
 fn generation_of(effect: &Effect) -> Option<(ObjectId, TruncateGeneration)> {
     match effect {
-        Effect::Write { chunk, generation, .. } | Effect::Fill { chunk, generation, .. } => {
-            Some((chunk.object, *generation))
-        }
+        Effect::Write { chunk, generation, .. }
+        | Effect::Cover { chunk, generation, .. }
+        | Effect::Fill { chunk, generation, .. } => Some((chunk.object, *generation)),
         Effect::Truncate { object, generation, .. } => Some((*object, *generation)),
         _ => None,
     }

@@ -93,6 +93,11 @@ impl Window {
         self.entries.range(next..).find(|e| e.origin == Some((session, operation))).map(|e| e.position)
     }
 
+    /// The last entry of one of these sessions.
+    pub fn last_of(&self, is_meant: impl Fn(SessionId) -> bool) -> Option<LogPosition> {
+        self.entries.iter().rev().find(|e| e.origin.is_some_and(|(session, _)| is_meant(session))).map(|e| e.position)
+    }
+
     /// Whether an entry after `after` touches the object.
     pub fn touches(&self, after: LogPosition, object: ObjectId) -> bool {
         self.last_conflict(Scope::Object(object), after).is_some()

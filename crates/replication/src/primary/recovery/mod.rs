@@ -229,7 +229,7 @@ impl Recovery {
         let kept =
             cx.view.history().iter().any(|last| last.epoch == position.epoch && last.sequence >= position.sequence);
         // Room that is reserved, and keeps what is there, is in nobody's way.
-        let reserves = matches!(change, ClientRequest::Fill(fill) if fill.present == PresentBlocks::Keep);
+        let reserves = matches!(change.bare(), ClientRequest::Fill(fill) if fill.present == PresentBlocks::Keep);
         let part =
             if reserves || !in_order { Some(range.clone()) } else { open.newest.open_part(chunk, &range, position) };
         let part = part.filter(|_| !kept || cx.core.planted(Mutant::RedoWhatWasKept));

@@ -7,7 +7,7 @@ use weft_types::{BLOCK_SIZE, ChunkId};
 
 /// What a change writes; `None` for what is never sent again, and for a range that is none.
 pub(super) fn bytes_of(change: &ClientRequest) -> Option<(ChunkId, Range<u32>)> {
-    let (chunk, start, length) = match change {
+    let (chunk, start, length) = match change.bare() {
         ClientRequest::Write { request, data } => {
             (request.chunk, request.offset_bytes, u32::try_from(data.len()).ok()?)
         }
@@ -27,6 +27,7 @@ pub(super) fn piece_of(change: &ClientRequest, part: &Range<u32>) -> Option<Clie
         return Some(change.clone());
     }
     Some(match change {
+        ClientRequest::Layered { lineage, request } => piece_of(request, part)?.on(lineage.clone()),
         ClientRequest::Write { request, data } => {
             let from = (part.start - whole_start) as usize;
             let data = data.slice(from..from + length_bytes as usize);

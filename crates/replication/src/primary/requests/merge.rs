@@ -4,8 +4,10 @@
 //! sequenced, so journals and members see whole blocks only. Must not know: how a block that does not verify is repaired.
 
 use super::{Needs, Waiting};
+use crate::actions::Action;
 use crate::core::Context;
 use crate::events::{BadBlock, ClientRequest, ReadOutcome, RequestToken};
+use crate::layers;
 use crate::mutants::Mutant;
 use crate::primary::gate::Passage;
 use crate::primary::log::{LockId, Waiter};
@@ -19,7 +21,7 @@ use std::collections::BTreeMap;
 use weft_proto::data::{DiscardRequest, TruncateRequest, WriteRequest};
 use weft_types::error::NotServing;
 use weft_types::{
-    BLOCK_SIZE, BlockIndex, BlockRange, BootTime, ChunkId, ChunkIndex, ChunkSize, DataError, Effect,
+    BLOCK_SIZE, BlockIndex, BlockRange, BootTime, ChunkId, ChunkIndex, ChunkSize, DataError, Effect, Lineage,
     TruncateGeneration, checksum,
 };
 
@@ -77,7 +79,7 @@ impl Merges {
         request: ClientRequest,
         (scope, chunk_size): (Scope, ChunkSize),
     ) -> Option<Waiting> {
-        let (head, tail) = edges(&request, chunk_size);
+        let (head, tail) = edges(request.bare(), chunk_size);
         let lock = needs.log.lock(scope);
         let id = needs.store_reads.new_id();
         let since = cx.clock.now;
@@ -90,9 +92,11 @@ impl Merges {
     }
 
     pub fn read_edge(&self, cx: &mut Context<'_>, needs: &mut Needs<'_>, merge: u64, edge: Edge) {
-        let Some(block) = self.merges.get(&merge).and_then(|m| m.edge(edge)) else { return };
+        let found = self.merges.get(&merge).and_then(|m| Some((m.edge(edge)?, m.request.lineage().clone())));
+        let Some((block, lineage)) = found else { return };
         let (chunk, range) = (block.chunk, BlockRange::new(block.block, 1));
-        needs.store_reads.read_blocks(cx, needs.log, ReadPurpose::Merge { merge, edge }, chunk, range);
+        let action = |ticket| Action::ReadBlocks { ticket, chunk, range, lineage };
+        needs.store_reads.read(cx, needs.log, ReadPurpose::Merge { merge, edge }, action);
     }
 
     /// Returns why the change cannot go on, if it cannot.
@@ -169,9 +173,10 @@ fn sequence(cx: &mut Context<'_>, needs: &mut Needs<'_>, merge: Merge) {
     let origin = merge.request.origin();
     let bytes = |edge: Option<EdgeBlock>| edge.and_then(|e| e.bytes);
     let (head, tail) = (bytes(merge.head), bytes(merge.tail));
-    match merge.request {
+    let (request, lineage) = merge.request.into_parts();
+    match request {
         ClientRequest::Write { request, data } => write_merged(cx, needs, &request, &data, (head, tail), waiter),
-        ClientRequest::Discard(request) => discard_merged(cx, needs, &request, (head, tail), waiter),
+        ClientRequest::Discard(request) => discard_merged(cx, needs, &request, &lineage, (head, tail), waiter),
         ClientRequest::Truncate(request) => truncate_merged(cx, needs, &request, merge.chunk_size, head, waiter),
         // Neither is ever merged.
         _ => needs.sequence(cx, Effect::Nothing, Bytes::new(), origin, waiter),
@@ -216,6 +221,7 @@ fn discard_merged(
     cx: &mut Context<'_>,
     needs: &mut Needs<'_>,
     request: &DiscardRequest,
+    lineage: &Lineage,
     (head, tail): (Option<Bytes>, Option<Bytes>),
     waiter: Waiter,
 ) {
@@ -234,6 +240,10 @@ fn discard_merged(
     // The last entry carries the operation: a retry after a part of it was lost runs again, which is harmless.
     let effect = if whole.is_empty() {
         Effect::Nothing
+    } else if layers::lies_on_something(cx.view, request.chunk, lineage, cx.core.chunk_size())
+        && !cx.core.planted(Mutant::DiscardIsClear)
+    {
+        Effect::Cover { chunk: request.chunk, range: whole, generation: request.generation }
     } else {
         Effect::Discard { chunk: request.chunk, range: whole, generation: request.generation }
     };

@@ -7,6 +7,7 @@
 mod merge;
 mod queue;
 mod room;
+mod tidy;
 
 pub(super) use merge::{Edge, Merges, Obstacle};
 pub(super) use queue::{Queue, Waiting};
@@ -18,6 +19,7 @@ use super::store_reads::StoreReads;
 use crate::actions::Reply;
 use crate::core::Context;
 use crate::events::{ClientRequest, GroupMap, RequestToken};
+use crate::layers;
 use crate::mutants::Mutant;
 use crate::request::{refuse, refuse_change};
 use crate::scope::Scope;
@@ -25,7 +27,9 @@ use crate::view::Lookup;
 use bytes::Bytes;
 use room::{Room, room_for};
 use weft_proto::data::{AGAIN, FillRequest, WriteRequest};
-use weft_types::{BLOCK_SIZE, BlockRange, ChunkSize, DataError, Effect, Origin, PresentBlocks, checksum};
+use weft_types::{
+    BLOCK_SIZE, BlockRange, ChunkSize, DataError, Effect, Lineage, Origin, PresentBlocks, RunKind, checksum,
+};
 
 /// What changes need of the other parts.
 pub(crate) struct Needs<'a> {
@@ -39,6 +43,7 @@ pub(crate) struct Needs<'a> {
 pub(crate) struct Requests {
     pub queue: Queue,
     pub merges: Merges,
+    pub tidy: tidy::Tidy,
 }
 
 impl Requests {
@@ -59,7 +64,7 @@ impl Requests {
             Passage::Refuse(error) => return refuse(cx, token, error),
             Passage::Go => {}
         }
-        let chunk_size = cx.core.map.as_ref().map_or(ChunkSize::DEFAULT, |map| map.volume.chunk_size);
+        let chunk_size = cx.core.chunk_size();
         let Some(scope) = request.valid_scope(chunk_size) else {
             return refuse(cx, token, DataError::Malformed);
         };
@@ -120,6 +125,7 @@ impl Requests {
         request: ClientRequest,
         (scope, absent_blocks, chunk_size): (Scope, u16, ChunkSize),
     ) {
+        let (request, lineage) = request.into_parts();
         match request {
             ClientRequest::Write { request, data } if is_whole(&request, data.len()) => {
                 write_whole(cx, needs, token, request, data);
@@ -128,9 +134,16 @@ impl Requests {
                 let waiter = Waiter { token, ack: request.ack_mode(cx), reply: Reply::Done };
                 needs.sequence(cx, Effect::DeleteObject { object }, Bytes::new(), origin, waiter);
             }
+            ClientRequest::Fill(request)
+                if request.present == PresentBlocks::Keep
+                    && layers::lies_on_something(cx.view, request.chunk, &lineage, chunk_size)
+                    && !cx.core.planted(Mutant::ReserveOverLayers) =>
+            {
+                reserve_gaps(cx, needs, token, &request, &lineage);
+            }
             ClientRequest::Fill(request) => fill(cx, needs, token, &request, absent_blocks),
             other => {
-                let waiting = self.merges.begin(cx, needs, token, other, (scope, chunk_size));
+                let waiting = self.merges.begin(cx, needs, token, other.on(lineage), (scope, chunk_size));
                 self.wait_again(cx, waiting);
             }
         }
@@ -173,6 +186,26 @@ fn fill(cx: &mut Context<'_>, needs: &mut Needs<'_>, token: RequestToken, reques
     };
     let waiter = Waiter { token, ack: request.ack, reply: Reply::Done };
     needs.sequence(cx, effect, Bytes::new(), Some(request.origin), waiter);
+}
+
+/// Reserves the blocks in which no layer shows data. The others keep what they show, and get their room when they are written.
+fn reserve_gaps(
+    cx: &mut Context<'_>,
+    needs: &mut Needs<'_>,
+    token: RequestToken,
+    request: &FillRequest,
+    lineage: &Lineage,
+) {
+    let &FillRequest { chunk, generation, present, offset_bytes, length_bytes, .. } = request;
+    let shown = layers::shown(cx.view, chunk, &lineage.with_top(chunk.object), cx.core.chunk_size());
+    let blocks = BlockRange::covering(&(offset_bytes..offset_bytes + length_bytes)).blocks();
+    let gaps = blocks.filter(|block| shown[usize::from(block.0)] != Some(RunKind::Data));
+    for (range, ()) in BlockRange::runs(gaps.map(|block| (block, ()))) {
+        let effect = Effect::Fill { chunk, range, absent_blocks: range.count, generation, present };
+        needs.log.sequence(cx, effect, Bytes::new(), None, None);
+    }
+    let waiter = Waiter { token, ack: request.ack, reply: Reply::Done };
+    needs.sequence(cx, Effect::Nothing, Bytes::new(), Some(request.origin), waiter);
 }
 
 fn is_whole(request: &WriteRequest, length: usize) -> bool {

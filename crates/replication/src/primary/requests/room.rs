@@ -3,6 +3,7 @@
 use super::Needs;
 use crate::core::Context;
 use crate::events::ClientRequest;
+use crate::layers;
 use crate::mutants::Mutant;
 use crate::scope::Scope;
 use weft_types::BLOCK_SIZE;
@@ -28,6 +29,16 @@ const FILE_BLOCKS: u64 = 8;
 /// Looking them up costs more than the usual answer, so that is done only when room is short.
 pub(super) fn room_for(cx: &Context<'_>, needs: &Needs<'_>, request: &ClientRequest, scope: Scope) -> Room {
     let block = BLOCK_SIZE as u64;
+    if let ClientRequest::Discard(discard) = request.bare()
+        && layers::lies_on_something(cx.view, discard.chunk, request.lineage(), cx.core.chunk_size())
+    {
+        // Holes need a file to stand in, and a block that is discarded in part is copied up.
+        let is_whole = (discard.offset_bytes | discard.length_bytes).is_multiple_of(BLOCK_SIZE as u32);
+        if !(is_whole && cx.view.has_chunk(discard.chunk)) {
+            return room_for_blocks(cx, needs, 2);
+        }
+    }
+    let request = request.bare();
     if matches!(request, ClientRequest::Write { .. } | ClientRequest::Fill(_)) && !journals_have_room(cx, needs) {
         return Room::Later;
     }
@@ -51,6 +62,17 @@ pub(super) fn room_for(cx: &Context<'_>, needs: &Needs<'_>, request: &ClientRequ
     let own_only = matches!(request, ClientRequest::Fill(_)) && cx.core.planted(Mutant::FillOnOwnCredits);
     if absent_blocks == 0 || has_credits(cx, needs, bytes) || (own_only && cx.view.credits_bytes() >= bytes) {
         Room::Enough { absent_blocks }
+    } else {
+        Room::None
+    }
+}
+
+/// Room for so many blocks more in a chunk that may have no file yet.
+pub(super) fn room_for_blocks(cx: &Context<'_>, needs: &Needs<'_>, blocks: u64) -> Room {
+    if !journals_have_room(cx, needs) {
+        Room::Later
+    } else if has_credits(cx, needs, (blocks + FILE_BLOCKS) * BLOCK_SIZE as u64) {
+        Room::NOT_ASKED
     } else {
         Room::None
     }

@@ -1,9 +1,10 @@
 //! What a resync target lacks of one chunk, by hash.
 
+use crate::layers::kind_of;
 use crate::tuning::RESYNC_COPY_BYTES;
 use std::collections::VecDeque;
 use weft_proto::replication::{ChunkDigest, ChunkHealth};
-use weft_types::{BLOCK_SIZE, BlockIndex, BlockRange};
+use weft_types::{BLOCK_SIZE, BlockIndex, BlockRange, RunKind};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Difference {
@@ -40,7 +41,9 @@ pub(crate) fn compare(ours: Option<&ChunkDigest>, theirs: Option<&ChunkDigest>) 
     }
     if different.is_empty() && (theirs.end_bytes, theirs.generation) != (ours.end_bytes, ours.generation) {
         // The end and the generation travel with a block; without any, a discard still carries the generation.
-        different.push(present(ours).last().unwrap_or(BlockIndex(0)));
+        different.push(
+            present(ours).filter(|block| kind_of(ours, *block) == Some(RunKind::Data)).last().unwrap_or(BlockIndex(0)),
+        );
     }
     (Difference::Blocks(grouped(different.into_iter())), equal)
 }
@@ -62,17 +65,9 @@ fn grouped(blocks: impl Iterator<Item = BlockIndex>) -> VecDeque<BlockRange> {
     runs
 }
 
-/// Splits a range into runs of present and of absent blocks.
-pub(crate) fn runs_to_copy(digest: &ChunkDigest, range: BlockRange) -> Vec<(BlockRange, bool)> {
-    let mut runs: Vec<(BlockRange, bool)> = Vec::new();
-    for block in range.blocks() {
-        let present = digest.block(block).is_some();
-        match runs.last_mut() {
-            Some((run, kind)) if *kind == present => run.count += 1,
-            _ => runs.push((BlockRange::new(block, 1), present)),
-        }
-    }
-    runs
+/// Splits a range into runs of data, of holes and of absent blocks.
+pub(crate) fn runs_to_copy(digest: &ChunkDigest, range: BlockRange) -> Vec<(BlockRange, Option<RunKind>)> {
+    BlockRange::runs(range.blocks().map(|block| (block, kind_of(digest, block))))
 }
 
 #[cfg(test)]
@@ -117,7 +112,7 @@ mod tests {
     fn absent_blocks_within_a_copy_become_discards() {
         let range = BlockRange::new(BlockIndex(0), 4);
         let split = runs_to_copy(&digest(&[1, 0, 0, 4], 4), range);
-        let expected = [(0, 1, true), (1, 2, false), (3, 1, true)];
+        let expected = [(0, 1, Some(RunKind::Data)), (1, 2, None), (3, 1, Some(RunKind::Data))];
         assert_eq!(split, expected.map(|(f, c, p)| (BlockRange::new(BlockIndex(f), c), p)));
     }
 }

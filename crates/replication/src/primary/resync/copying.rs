@@ -19,7 +19,9 @@ use crate::tuning::{RESYNC_COPY_BYTES, RESYNC_PARALLEL_CHUNKS, RESYNC_RETRY, RES
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use weft_proto::replication::{ChunkDigest, Message};
-use weft_types::{BLOCK_SIZE, BlockIndex, BlockRange, BootTime, ChunkId, DiskId, Effect, Epoch, LogPosition, checksum};
+use weft_types::{
+    BLOCK_SIZE, BlockIndex, BlockRange, BootTime, ChunkId, DiskId, Effect, Epoch, LogPosition, RunKind, checksum,
+};
 
 pub(super) struct Copying {
     todo: BTreeSet<ChunkId>,
@@ -231,12 +233,14 @@ impl Copying {
         let (chunk, generation, end_bytes) = (read.chunk, digest.generation, digest.end_bytes);
         let mut last = LogPosition::ZERO;
         let mut sent_bytes = 0;
-        for (range, present) in runs_to_copy(digest, read.range) {
-            let (effect, data) = if present {
+        for (range, kind) in runs_to_copy(digest, read.range) {
+            let (effect, data) = if kind == Some(RunKind::Data) {
                 let start = usize::from(range.first.0 - read.range.first.0) * BLOCK_SIZE;
                 let data = bytes.slice(start..start + range.byte_len());
                 let hashes = checksum::block_hashes(volume, chunk, range, &data);
                 (Effect::Write { chunk, range, hashes, end_bytes, generation }, data)
+            } else if kind.is_some() && !cx.core.planted(Mutant::HolesNotCopied) {
+                (Effect::Cover { chunk, range, generation }, Bytes::new())
             } else {
                 (Effect::Discard { chunk, range, generation }, Bytes::new())
             };

@@ -108,3 +108,24 @@ fn a_flush_covers_what_earlier_epochs_acknowledged() {
         &[Mutant::FlushOfThisEpoch],
     );
 }
+
+#[test]
+fn a_flush_covers_what_a_fenced_session_left_under_way() {
+    certify(
+        |mutant| {
+            let mut world = serving(3, 3, mutant);
+            insist(&mut world, &flush_of(T))?;
+            world.lose = Some(Box::new(|e| e.to == disk(B)));
+            let _ = world.request(write_of(S, 1, 0, (0, 0), 5));
+            world.run_ms(5);
+            world.meta.sessions.remove(&SessionId(S));
+            world.meta.version = world.meta.version.next();
+            world.broadcast_map();
+            world.run_ms(100);
+            holds("the flush waits for the write", ask(&mut world, flush_of(T), 300).is_none())?;
+            world.lose = None;
+            insist(&mut world, &flush_of(T)).map(drop)
+        },
+        &[Mutant::FlushBesideFenced],
+    );
+}

@@ -1,0 +1,115 @@
+//! Taking snapshots and clones: hold, flush, seal (design 8.2).
+//!
+//! Guarantees: what is sealed is durable, so no session ever sends it again; an attempt that fails leaves nothing, and guests get time between
+//! two attempts. Must not know: which files are open, here or elsewhere.
+
+use super::requests::unexpected;
+use crate::core::retry::timed_out;
+use crate::core::{Operation, Placement};
+use crate::mutants::{Mutant, planted};
+use crate::session::Session;
+use std::time::Duration;
+use weft_proto::namespace::{Mutation, NamespaceReply, Query};
+use weft_proto::snapshots::{HoldState, NewSnapshot, SealInto, Snapshot, SnapshotChange};
+use weft_types::limits::{HOLD_LIMIT, SNAPSHOT_PATIENCE, SNAPSHOTS_PAGE};
+use weft_types::{BootTime, ErrorKind, HoldId, InodeNumber};
+
+/// The snapshots of a session's volume.
+pub struct Snapshots<'s, S>(pub &'s S);
+
+impl<S: Session> Snapshots<'_, S> {
+    /// # Errors
+    /// As [`Self::seal`].
+    pub async fn take(&self, base: InodeNumber, path: &[Vec<u8>], new: NewSnapshot) -> Result<Snapshot, ErrorKind> {
+        match self.seal(base, path, SealInto::Snapshot(new)).await? {
+            NamespaceReply::Snapshots(mut made) if made.len() == 1 => Ok(made.remove(0)),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Makes a snapshot or a clone of what is at the path, which may be in use.
+    ///
+    /// # Errors
+    /// What the metadata group refuses; `TimedOut` says what was waited for.
+    pub async fn seal(&self, base: InodeNumber, path: &[Vec<u8>], into: SealInto) -> Result<NamespaceReply, ErrorKind> {
+        let (began, mut rest) = (self.0.now(), HOLD_LIMIT);
+        loop {
+            // Little is left to flush while guests wait, and they do not wait at all for a group that is down.
+            self.flush().await?;
+            let reply = self.change(SnapshotChange::Hold { base, path: path.to_vec(), into: into.clone() }).await?;
+            let NamespaceReply::Hold(Some(state)) = reply else { return Err(unexpected(&reply)) };
+            let HoldState { id: hold, awaited, .. } = self.until_ready(state).await?;
+            if awaited.is_none() {
+                self.flush().await?;
+                match self.change(SnapshotChange::Seal { hold }).await {
+                    Err(ErrorKind::Stale) => {}
+                    sealed => return sealed,
+                }
+            }
+            let waited = self.0.now().since(began);
+            if waited >= SNAPSHOT_PATIENCE {
+                let slow = "the disks do not sync within the time that guests may wait: see `weft cluster health`";
+                return Err(timed_out(waited, awaited.as_deref().unwrap_or(slow)));
+            }
+            self.0.sleep(rest.min(SNAPSHOT_PATIENCE - waited)).await;
+            rest *= 2;
+        }
+    }
+
+    /// In the order in which they came to the volume.
+    ///
+    /// # Errors
+    /// `TimedOut`, `Fenced`.
+    pub async fn list(&self) -> Result<Vec<Snapshot>, ErrorKind> {
+        let mut all: Vec<Snapshot> = Vec::new();
+        loop {
+            let after = all.last().map(|last| last.name.clone()).unwrap_or_default();
+            let reply = self.0.query(Query::Snapshots { after }).await?;
+            let NamespaceReply::Snapshots(page) = reply else { return Err(unexpected(&reply)) };
+            let is_last = page.len() < SNAPSHOTS_PAGE;
+            all.extend(page);
+            if is_last {
+                all.sort_unstable_by_key(|snapshot| snapshot.directory);
+                return Ok(all);
+            }
+        }
+    }
+
+    /// # Errors
+    /// What the metadata group refuses.
+    pub async fn change(&self, change: SnapshotChange) -> Result<NamespaceReply, ErrorKind> {
+        self.0.mutate(Mutation::Snapshots(change)).await
+    }
+
+    /// The last that is heard of a hold before it is ready or over.
+    async fn until_ready(&self, mut state: HoldState) -> Result<HoldState, ErrorKind> {
+        let began = self.0.now();
+        while state.awaited.is_some() {
+            self.wait_a_little(began).await;
+            let Some(newer) = self.hold(state.id).await? else { break };
+            state = newer;
+        }
+        Ok(state)
+    }
+
+    /// `None` when it is over.
+    pub(super) async fn hold(&self, id: HoldId) -> Result<Option<HoldState>, ErrorKind> {
+        match self.0.query(Query::Hold { session: self.0.id() }).await? {
+            NamespaceReply::Hold(state) => Ok(state.filter(|state| state.id == id)),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Between two looks at a hold. It adds a small part to what guests have waited already.
+    pub(super) async fn wait_a_little(&self, began: BootTime) {
+        self.0.sleep((self.0.now().since(began) / 8).clamp(Duration::from_micros(500), HOLD_LIMIT / 10)).await;
+    }
+
+    async fn flush(&self) -> Result<(), ErrorKind> {
+        if planted(Mutant::SealBeforeFlush) {
+            return Ok(());
+        }
+        let pgs = Placement::of(self.0.volume()).groups().collect();
+        self.0.submit(None, Operation::Flush { pgs }).await.map(drop)
+    }
+}

@@ -1,0 +1,91 @@
+//! What may not be done to the files of snapshots, and what has to wait while one is taken (design 8.2, 8.3).
+
+use super::hold::Hold;
+use crate::keys;
+use crate::mutants::{Mutant, planted};
+use crate::namespace::Space;
+use crate::txn::Fault;
+use crate::view::View;
+use weft_proto::namespace::Mutation;
+use weft_proto::snapshots::{SNAPSHOTS_DIRECTORY, SnapshotChange};
+use weft_types::{ErrorKind, InodeNumber, SessionId};
+
+/// Before every mutation. Where no snapshot was ever taken it refuses nothing.
+pub(in crate::namespace) fn check(space: &Space<'_, '_>, session: SessionId, mutation: &Mutation) -> Result<(), Fault> {
+    let is_earlier = space.txn.knows_no_snapshots;
+    if changes_snapshot(space, mutation)? && !planted(Mutant::WriteAfterSeal) {
+        return Err(if is_earlier { ErrorKind::NotPermitted } else { ErrorKind::ReadOnly }.into());
+    }
+    if let Some(hold) = space.txn.fetch::<Hold>(&keys::hold(space.volume))?
+        && waits(space, &hold, session, mutation)?
+    {
+        return Err(ErrorKind::WouldBlock.into());
+    }
+    if let Some(inode) = contents_used(mutation).filter(|_| is_earlier && !planted(Mutant::LayersForAnybody))
+        && space.load(inode)?.object.is_upper()
+    {
+        let why = "the file has had a snapshot, and this release cannot read it: install the cluster's, then `weft mount --take-over`";
+        return Err(ErrorKind::Refused(why.to_owned()).into());
+    }
+    Ok(())
+}
+
+/// The names that it makes or removes.
+fn names(mutation: &Mutation) -> impl Iterator<Item = (InodeNumber, &Vec<u8>)> {
+    let names = match mutation {
+        Mutation::Create { parent, name, .. }
+        | Mutation::Link { parent, name, .. }
+        | Mutation::Unlink { parent, name }
+        | Mutation::RemoveDirectory { parent, name } => [Some((*parent, name)), None],
+        Mutation::Rename { parent, name, new_parent, new_name, .. } => {
+            [Some((*parent, name)), Some((*new_parent, new_name))]
+        }
+        _ => [None, None],
+    };
+    names.into_iter().flatten()
+}
+
+/// The file whose data its asker goes on to use.
+fn contents_used(mutation: &Mutation) -> Option<InodeNumber> {
+    match mutation {
+        Mutation::Open { inode, .. } => Some(*inode),
+        Mutation::SetAttributes { inode, change } => change.size_bytes.map(|_| *inode),
+        _ => None,
+    }
+}
+
+fn changes_snapshot(space: &Space<'_, '_>, mutation: &Mutation) -> Result<bool, Fault> {
+    for (parent, name) in names(mutation) {
+        let entry = if name == SNAPSHOTS_DIRECTORY.as_bytes() { space.entry(parent, name)? } else { None };
+        if space.is_frozen(entry.map_or(parent, |entry| entry.inode))? {
+            return Ok(true);
+        }
+    }
+    match mutation {
+        Mutation::Open { write: false, truncate: false, .. } => Ok(false),
+        Mutation::Open { inode, .. }
+        | Mutation::Link { inode, .. }
+        | Mutation::SetAttributes { inode, .. }
+        | Mutation::CommitSize { inode, .. }
+        | Mutation::AcquireSizeCap { inode, .. }
+        | Mutation::SetXattr { inode, .. }
+        | Mutation::RemoveXattr { inode, .. } => space.is_frozen(*inode),
+        _ => Ok(false),
+    }
+}
+
+fn waits(space: &Space<'_, '_>, hold: &Hold, session: SessionId, mutation: &Mutation) -> Result<bool, Fault> {
+    if let Some(inode) = contents_used(mutation).filter(|inode| hold.files.contains(inode)) {
+        // Who has the file open is among those who pause, and can do so only when its own truncation is over.
+        let has_it_open = space.txn.get(&keys::open(session, inode))?.is_some();
+        let cuts = !matches!(mutation, Mutation::Open { truncate: false, .. });
+        return Ok((!has_it_open || (cuts && !hold.owing.contains(&session))) && !planted(Mutant::OpenWhileHeld));
+    }
+    let makes_files = matches!(
+        mutation,
+        Mutation::Snapshots(
+            SnapshotChange::Hold { .. } | SnapshotChange::Clone { .. } | SnapshotChange::RollBack { .. }
+        )
+    );
+    Ok(makes_files || names(mutation).any(|(parent, _)| hold.directories.contains(&parent)))
+}

@@ -1,0 +1,138 @@
+//! The moment of a snapshot: every session that has one of its files open pauses (design 8.2).
+//!
+//! Guarantees: a hold is ready only when nothing can change its files any more; files are sealed only under the hold that was ready; a hold that
+//! is over never comes back. Must not know: what a session does to pause, and how long a hold may last.
+
+use super::tree::{self, Tree};
+use crate::codec::fetch;
+use crate::keys;
+use crate::layers;
+use crate::mutants::{Mutant, planted};
+use crate::namespace::{Space, openers};
+use crate::records::{InodeBody, InodeRecord, SessionRecord};
+use crate::txn::{Fault, Txn};
+use crate::view::{StateError, View};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use weft_proto::namespace::NamespaceReply;
+use weft_proto::snapshots::{HoldState, NamePath, SealInto};
+use weft_types::{ErrorKind, FileKind, HoldId, InodeNumber, SessionId, VolumeId};
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub(crate) struct Hold {
+    /// Also the number of the notice that tells of it.
+    pub id: HoldId,
+    pub volume: VolumeId,
+    base: InodeNumber,
+    path: NamePath,
+    into: SealInto,
+    pub files: BTreeSet<InodeNumber>,
+    /// Those on the path too.
+    pub directories: BTreeSet<InodeNumber>,
+    /// Sessions that have not paused yet.
+    pub owing: BTreeSet<SessionId>,
+}
+
+/// Whatever could be refused at the seal is refused here, before anybody pauses.
+pub(super) fn begin(
+    space: &mut Space<'_, '_>,
+    session: SessionId,
+    (base, path): (InodeNumber, &NamePath),
+    into: &SealInto,
+) -> Result<NamespaceReply, Fault> {
+    match into {
+        SealInto::Snapshot(new) => super::check_new(space, new)?,
+        SealInto::Clone(to) => tree::check_free(space, to)?,
+    }
+    if space.is_frozen(tree::resolve(space, base, path)?)? {
+        return Err(ErrorKind::Invalid("this is a part of a snapshot already".to_owned()).into());
+    }
+    let (mut files, mut directories, mut owing) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    for name in Tree::read(space, base, path)?.names {
+        if name.inode.kind == FileKind::Regular {
+            layers::check_depth(space, name.inode.object)?;
+            owing.extend(openers(space.txn, space.volume, name.number)?);
+            files.insert(name.number);
+        } else if name.inode.kind == FileKind::Directory {
+            directories.insert(name.number);
+        }
+    }
+    let (id, volume) = (HoldId(space.txn.count_up(keys::LAST_NOTICE)?), space.volume);
+    let hold = Hold { id, volume, base, path: path.clone(), into: into.clone(), files, directories, owing };
+    space.txn.put(keys::hold(volume), &hold)?;
+    space.txn.touch_work();
+    Ok(NamespaceReply::Hold(state(space.txn, volume, session)?))
+}
+
+/// The session changes nothing any more: under one hold because it has paused, or under any because it has ended.
+pub(crate) fn is_still(
+    txn: &mut Txn<'_>,
+    volume: VolumeId,
+    session: SessionId,
+    under: Option<HoldId>,
+) -> Result<(), Fault> {
+    let key = keys::hold(volume);
+    if let Some(mut hold) = txn.fetch::<Hold>(&key)?
+        && under.is_none_or(|id| id == hold.id)
+        && hold.owing.remove(&session)
+    {
+        txn.put(key, &hold)?;
+    }
+    Ok(())
+}
+
+/// Ends a hold, if it is not over. Whoever has not paused is wanted: a dead host is fenced by that, and the next hold goes without it.
+pub(crate) fn end(txn: &mut Txn<'_>, volume: VolumeId, id: HoldId) -> Result<Option<Hold>, Fault> {
+    let hold = txn.fetch::<Hold>(&keys::hold(volume))?.filter(|hold| hold.id == id);
+    if let Some(hold) = &hold {
+        hold.owing.iter().for_each(|session| txn.want_session(*session));
+        txn.remove(keys::hold(volume));
+        txn.touch_work();
+    }
+    Ok(hold)
+}
+
+pub(super) fn seal(space: &mut Space<'_, '_>, id: HoldId) -> Result<NamespaceReply, Fault> {
+    let hold = end(space.txn, space.volume, id)?.ok_or(ErrorKind::Stale)?;
+    if awaited(space.txn, &hold)?.is_some() {
+        return Err(ErrorKind::WouldBlock.into());
+    }
+    match &hold.into {
+        SealInto::Snapshot(new) => super::make(space, hold.base, &hold.path, new),
+        SealInto::Clone(to) => tree::clone_to(space, tree::resolve(space, hold.base, &hold.path)?, to),
+    }
+}
+
+pub(in crate::namespace) fn state(
+    view: &dyn View,
+    volume: VolumeId,
+    session: SessionId,
+) -> Result<Option<HoldState>, StateError> {
+    let Some(hold) = fetch::<Hold>(view, &keys::hold(volume))? else { return Ok(None) };
+    let mut to_pause = Vec::new();
+    for file in hold.files.iter().filter(|_| hold.owing.contains(&session)) {
+        to_pause.extend(view.get(&keys::open(session, *file))?.map(|_| *file));
+    }
+    Ok(Some(HoldState { id: hold.id, to_pause, awaited: awaited(view, &hold)? }))
+}
+
+/// The hold for which a session has yet to pause.
+pub(crate) fn owed_by(view: &dyn View, session: SessionId) -> Result<Option<HoldId>, StateError> {
+    let Some(record) = fetch::<SessionRecord>(view, &keys::session(session))? else { return Ok(None) };
+    let hold = fetch::<Hold>(view, &keys::hold(record.volume))?;
+    Ok(hold.filter(|hold| hold.owing.contains(&session)).map(|hold| hold.id))
+}
+
+fn awaited(view: &dyn View, hold: &Hold) -> Result<Option<String>, StateError> {
+    if let Some(session) = hold.owing.first().filter(|_| !planted(Mutant::SealUnpaused)) {
+        let remedy = "if it is of an earlier release, exchange it with `weft mount --take-over`";
+        return Ok(Some(format!("{} does not pause: {remedy}", super::mount_of(view, *session)?)));
+    }
+    for file in &hold.files {
+        let body = fetch::<InodeRecord>(view, &keys::inode(hold.volume, *file))?.map(|inode| inode.body);
+        if matches!(body, Some(InodeBody::File { cut: Some(_), .. } | InodeBody::File { size_unknown: true, .. })) {
+            return Ok(Some(format!("the size of inode {file} is not settled: see `weft cluster health`")));
+        }
+    }
+    Ok(None)
+}

@@ -1,0 +1,116 @@
+//! Snapshots and clones, as a client asks the metadata group for them (design 8).
+//!
+//! All of it is understood only where the cluster uses [`weft_types::FeatureLevel::SNAPSHOTS`].
+
+use serde::{Deserialize, Serialize};
+use weft_types::{HoldId, InodeNumber, SnapshotId, Timestamp};
+
+/// The directory in the root of a volume that has one directory for each snapshot. No listing of the root shows it.
+pub const SNAPSHOTS_DIRECTORY: &str = ".snapshots";
+
+/// The directory in the root of a volume where copies of snapshots are put together. A snapshot of the volume leaves it out.
+pub const RECEIVING_DIRECTORY: &str = ".weft-receiving";
+
+/// The names that lead from a directory to something in it. None lead to the directory itself.
+pub type NamePath = Vec<Vec<u8>>;
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Snapshot {
+    pub name: String,
+    /// The same in every cluster that has a copy of it.
+    pub id: SnapshotId,
+    /// What it was taken of. That is at the same path below `/.snapshots/NAME`.
+    pub path: NamePath,
+    pub taken: Timestamp,
+    /// `/.snapshots/NAME`. A snapshot that came later to this volume has a higher number.
+    pub directory: InodeNumber,
+    /// Its regular files, and the sum of their sizes.
+    pub files: u32,
+    pub size_bytes: u64,
+    pub protected: bool,
+    /// Who needs it for the next difference. It cannot be deleted while anybody does.
+    pub kept_for: Vec<String>,
+    /// The cluster went on from a stale replica or from old metadata since it was taken: its contents may have changed.
+    pub doubtful: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct NewSnapshot {
+    pub name: String,
+    pub id: SnapshotId,
+    /// A copy of a snapshot keeps the time of its source. `None` is now.
+    pub taken: Option<Timestamp>,
+}
+
+/// A free name in a directory.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct NewName {
+    pub parent: InodeNumber,
+    pub name: Vec<u8>,
+}
+
+/// What is made of files that are held.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub enum SealInto {
+    Snapshot(NewSnapshot),
+    Clone(NewName),
+}
+
+/// What stands in the way of a snapshot's deletion.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub enum SnapshotMark {
+    Protect,
+    /// Only an administrator may ask for this.
+    Unprotect,
+    KeepFor(String),
+    ReleaseFor(String),
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub enum SnapshotChange {
+    /// Asks every session that has a file open at or below the path to pause. Answer: `Hold`. A volume has one hold at a time.
+    Hold {
+        base: InodeNumber,
+        path: NamePath,
+        into: SealInto,
+    },
+    /// This session has nothing under way on the held files, has committed their sizes, and begins nothing until the hold is over.
+    Paused {
+        hold: HoldId,
+    },
+    /// The hold was ready, and every group was flushed after that. Answer: `Snapshots` or `Record`; `Stale` when the hold is over.
+    Seal {
+        hold: HoldId,
+    },
+    /// Makes a writable copy of a file or directory of a snapshot. Answer: `Record`.
+    Clone {
+        source: InodeNumber,
+        to: NewName,
+    },
+    /// What is at the path becomes what the snapshot has there.
+    RollBack {
+        name: String,
+        path: NamePath,
+    },
+    Delete {
+        name: String,
+    },
+    Mark {
+        name: String,
+        mark: SnapshotMark,
+    },
+    /// For the event list: how a schedule or a replication is doing. Only an administrator may ask for this.
+    Note {
+        what: String,
+    },
+}
+
+/// A hold that is not over, as one session sees it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct HoldState {
+    pub id: HoldId,
+    /// The held files that this session has open, in rising order, until it has paused.
+    pub to_pause: Vec<InodeNumber>,
+    /// What the hold waits for, in words. `None`: it is ready, and nothing changes any more.
+    pub awaited: Option<String>,
+}

@@ -1,0 +1,207 @@
+//! Pruning and folding a layer, one chunk a step (design 8.4).
+//!
+//! Owns: the folds whose blocks are being read. Guarantees: after each single entry, whoever reads through the upper layer sees the same; the
+//! last step is answered when all before it are durable. Must not know: why nobody needs the lower layer as it is.
+
+use super::Needs;
+use super::room::{Room, room_for_blocks};
+use crate::actions::Reply;
+use crate::core::Context;
+use crate::events::{BadBlock, GroupMap, ReadOutcome, RequestToken};
+use crate::layers::kind_of;
+use crate::mutants::Mutant;
+use crate::primary::gate::{Passage, has_minimum};
+use crate::primary::log::{LockId, Waiter};
+use crate::primary::store_reads::ReadPurpose;
+use crate::request::refuse;
+use crate::scope::Scope;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use weft_proto::data::TidyRequest;
+use weft_proto::replication::{ChunkDigest, ChunkHealth};
+use weft_types::error::NotServing;
+use weft_types::limits::MAX_IO_BYTES;
+use weft_types::{
+    AckMode, BLOCK_SIZE, BlockIndex, BlockRange, ChunkId, ChunkIndex, DataError, Effect, Reach, RunKind, TidyWay,
+    TruncateGeneration, checksum,
+};
+
+/// The asker tries the step again.
+const NOT_NOW: DataError = DataError::NotServing { reason: NotServing::Overloaded };
+
+/// The two chunks of one step.
+#[derive(Clone, Copy)]
+struct Step {
+    token: RequestToken,
+    upper: ChunkId,
+    lower: ChunkId,
+    /// Of the lower layer.
+    generation: TruncateGeneration,
+}
+
+struct Fold {
+    step: Step,
+    /// Of the upper chunk, which is locked.
+    digest: ChunkDigest,
+    window: BlockRange,
+    locks: [(Scope, LockId); 2],
+}
+
+#[derive(Default)]
+pub(crate) struct Tidy {
+    folds: BTreeMap<u64, Fold>,
+}
+
+impl Tidy {
+    /// Begins a step; false when it has to wait.
+    pub fn attempt(
+        &mut self,
+        cx: &mut Context<'_>,
+        needs: &mut Needs<'_>,
+        token: RequestToken,
+        request: &TidyRequest,
+    ) -> bool {
+        match passage(cx, needs) {
+            Passage::Wait => return false,
+            Passage::Refuse(error) => {
+                refuse(cx, token, error);
+                return true;
+            }
+            Passage::Go => {}
+        }
+        let Some(step) = next_step(cx, token, request) else {
+            let waiter = Waiter { token, ack: AckMode::Disk, reply: Reply::Tidied(None) };
+            // An entry of its own makes every member sync what is before it.
+            needs.log.sequence(cx, Effect::Nothing, Bytes::new(), None, Some(waiter));
+            return true;
+        };
+        // The store does not show the open batch.
+        let is_busy =
+            |scope| needs.log.is_locked(scope) || needs.log.window.last_conflict(scope, cx.view.log_end()).is_some();
+        match request.tidying.way {
+            _ if is_busy(whole(step.lower)) => return false,
+            // What the upper layer hides it hides for good, so a guest that writes there is not waited for.
+            TidyWay::Prune(reach) => prune(cx, needs, step, reach),
+            TidyWay::Fold if is_busy(whole(step.upper)) => return false,
+            TidyWay::Fold => self.begin_fold(cx, needs, step),
+        }
+        true
+    }
+
+    fn begin_fold(&mut self, cx: &mut Context<'_>, needs: &mut Needs<'_>, step: Step) {
+        let Some(digest) = cx.view.chunk_digest(step.upper).filter(|digest| digest.health == ChunkHealth::Good) else {
+            refuse(cx, step.token, NOT_NOW);
+            return;
+        };
+        let first = digest.blocks.iter().position(Option::is_some).unwrap_or(0);
+        let count = (digest.blocks.len() - first).clamp(1, MAX_IO_BYTES / BLOCK_SIZE);
+        let window = BlockRange::new(BlockIndex(first as u16), count as u16);
+        let locks = [step.upper, step.lower].map(whole).map(|scope| (scope, needs.log.lock(scope)));
+        let id = needs.store_reads.new_id();
+        self.folds.insert(id, Fold { step, digest, window, locks });
+        needs.store_reads.read_blocks(cx, needs.log, ReadPurpose::Fold(id), step.upper, window);
+    }
+
+    /// Returns a block that has to be repaired before the step can be made.
+    pub fn on_read(
+        &mut self,
+        cx: &mut Context<'_>,
+        needs: &mut Needs<'_>,
+        id: u64,
+        outcome: ReadOutcome,
+    ) -> Option<(ChunkId, BadBlock)> {
+        let fold = self.folds.remove(&id)?;
+        fold.locks.into_iter().for_each(|(scope, lock)| needs.log.unlock(scope, lock));
+        let room = room_for_blocks(cx, needs, fold.window.count.into());
+        let (error, bad) = match (outcome, passage(cx, needs), room) {
+            (ReadOutcome::Done { bad, .. }, ..) if !bad.is_empty() => (NOT_NOW, Some((fold.step.upper, bad[0]))),
+            (ReadOutcome::Done { bytes, .. }, Passage::Go, Room::Enough { .. }) => {
+                move_down(cx, needs, &fold, &bytes);
+                return None;
+            }
+            (_, Passage::Go, Room::None) => (DataError::NoSpace, None),
+            _ => (NOT_NOW, None),
+        };
+        refuse(cx, fold.step.token, error);
+        bad
+    }
+
+    /// Everybody whose step is not sequenced. Nobody waits afterwards.
+    pub fn drain(&mut self) -> impl Iterator<Item = RequestToken> + use<> {
+        std::mem::take(&mut self.folds).into_values().map(|fold| fold.step.token)
+    }
+}
+
+fn passage(cx: &Context<'_>, needs: &Needs<'_>) -> Passage {
+    let is_unheard = cx.core.map.as_ref().is_some_and(GroupMap::is_unheard);
+    match needs.gate.check(cx, None) {
+        Passage::Go if is_unheard || !has_minimum(cx) || needs.log.is_full() => Passage::Wait,
+        passage => passage,
+    }
+}
+
+const fn whole(chunk: ChunkId) -> Scope {
+    Scope::Blocks(chunk, BlockRange::new(BlockIndex(0), u16::MAX))
+}
+
+fn next_step(cx: &Context<'_>, token: RequestToken, request: &TidyRequest) -> Option<Step> {
+    let lower = |index| ChunkId { index, ..request.from };
+    let upper = |index| ChunkId { object: request.from.object.in_layer(request.tidying.upper), index };
+    let index = match request.tidying.way {
+        // From the start each time: a loss of power may have undone earlier steps.
+        TidyWay::Fold => cx.view.next_chunk(upper(ChunkIndex(0)))?,
+        TidyWay::Prune(reach) => {
+            let first_cut = u32::try_from(reach.of(u64::MAX) / u64::from(cx.core.chunk_size().bytes())).ok();
+            let cut = first_cut.and_then(|first| cx.view.next_chunk(lower(request.from.index.max(ChunkIndex(first)))));
+            cx.view.next_chunk(upper(request.from.index)).into_iter().chain(cut).min()?
+        }
+    };
+    Some(Step { token, upper: upper(index), lower: lower(index), generation: request.tidying.generation })
+}
+
+fn prune(cx: &mut Context<'_>, needs: &mut Needs<'_>, step: Step, reach: Reach) {
+    let Step { token, lower: chunk, generation, .. } = step;
+    if let Some(lower) = cx.view.chunk_digest(chunk) {
+        let upper = cx.view.chunk_digest(step.upper);
+        let reached = BlockRange::covering(&(0..reach.in_chunk(chunk, cx.core.chunk_size())));
+        let is_covered = |block| {
+            upper.as_ref().is_some_and(|upper| upper.block(block).is_some() || cx.core.planted(Mutant::PruneVisible))
+        };
+        let held = BlockRange::new(BlockIndex(0), lower.blocks.len() as u16)
+            .blocks()
+            .filter(|block| lower.block(*block).is_some());
+        let runs = BlockRange::runs(held.map(|block| (block, is_covered(block) || !reached.contains(block))));
+        for (range, _) in runs.into_iter().filter(|(_, is_hidden)| *is_hidden) {
+            needs.log.sequence(cx, Effect::Discard { chunk, range, generation }, Bytes::new(), None, None);
+        }
+    }
+    let reply = Reply::Tidied(chunk.index.0.checked_add(1).map(ChunkIndex));
+    let durable = needs.members.durable_on_all(cx);
+    needs.log.answer_when_acked(cx, cx.core.log_end, Waiter { token, ack: AckMode::Memory, reply }, durable);
+}
+
+/// The blocks leave the upper chunk only behind the entries that bring them to the lower one.
+fn move_down(cx: &mut Context<'_>, needs: &mut Needs<'_>, fold: &Fold, bytes: &Bytes) {
+    let Fold { step: Step { token, upper, lower: chunk, generation }, window, ref digest, .. } = *fold;
+    for (range, kind) in BlockRange::runs(window.blocks().filter_map(|block| Some((block, kind_of(digest, block)?)))) {
+        let (effect, data) = match kind {
+            RunKind::Data => {
+                let start = usize::from(range.first.0 - window.first.0) * BLOCK_SIZE;
+                let data = bytes.slice(start..start + range.byte_len());
+                let hashes = checksum::block_hashes(cx.core.config.pg.volume, chunk, range, &data);
+                (Effect::Write { chunk, range, hashes, end_bytes: digest.end_bytes, generation }, data)
+            }
+            RunKind::Zeros if cx.core.planted(Mutant::FoldForgetsHoles) => continue,
+            RunKind::Zeros if chunk.object.is_upper() => (Effect::Cover { chunk, range, generation }, Bytes::new()),
+            RunKind::Zeros => (Effect::Discard { chunk, range, generation }, Bytes::new()),
+        };
+        needs.log.sequence(cx, effect, data, None, None);
+    }
+    let effect = if (window.end() as usize) < digest.blocks.len() {
+        Effect::Discard { chunk: upper, range: window, generation: digest.generation }
+    } else {
+        Effect::DeleteChunk { chunk: upper }
+    };
+    let waiter = Waiter { token, ack: AckMode::Memory, reply: Reply::Tidied(Some(upper.index)) };
+    needs.log.sequence(cx, effect, Bytes::new(), None, Some(waiter));
+}

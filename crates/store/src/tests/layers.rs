@@ -1,0 +1,137 @@
+//! Reads through layers, and holes (design 8.1).
+
+use super::model::{BLOCKS, block_bytes, chunk, entry, fresh, pg, reopen, write};
+use crate::chunk_file::chunk_path;
+use crate::fault::{PowerLoss, Random, SimDisk};
+use crate::{BadBlock, ReadJob, ReadOutcome, Store, StoreConfig};
+use weft_types::{
+    BLOCK_SIZE, Below, BlockIndex, BlockRange, ChunkId, Effect, LayerNumber, Lineage, ObjectId, PresentBlocks, Reach,
+    TruncateGeneration,
+};
+
+const ALL: BlockRange = BlockRange::new(BlockIndex(0), BLOCKS);
+const CHUNK_BYTES: u64 = ALL.byte_len() as u64;
+
+fn layer(number: u32) -> ChunkId {
+    ChunkId { object: ObjectId(1).in_layer(LayerNumber(number)), ..chunk(1, 0) }
+}
+
+fn put(store: &mut Store<SimDisk>, chunk: ChunkId, range: BlockRange, tag: u64) {
+    store.append(pg(0), &[write(store.log_end(pg(0)).unwrap(), 1, chunk, range.first.0, range.count, tag)]).unwrap();
+}
+
+fn apply(store: &mut Store<SimDisk>, effect: Effect) {
+    store.append(pg(0), &[entry(store.log_end(pg(0)).unwrap(), 1, effect, Vec::new())]).unwrap();
+}
+
+fn checkpoint(store: &mut Store<SimDisk>) {
+    store.set_committed(pg(0), store.log_end(pg(0)).unwrap()).unwrap();
+    store.checkpoint_now().unwrap();
+}
+
+/// Of layer 2, which lies on all of 1 and on so much of 0.
+fn read(store: &Store<SimDisk>, range: BlockRange, reach: Reach) -> ReadJob<SimDisk> {
+    let lineage =
+        Lineage(vec![Below { layer: LayerNumber(1), reach: Reach::All }, Below { layer: LayerNumber(0), reach }]);
+    store.prepare_layered_read(pg(0), layer(2), range, &lineage).unwrap()
+}
+
+fn any_range(random: &mut Random, most: u64) -> BlockRange {
+    BlockRange::new(BlockIndex(random.below(BLOCKS.into()) as u16), 1 + random.below(most) as u16).within(ALL).unwrap()
+}
+
+#[test]
+fn each_block_comes_from_the_nearest_layer_in_journal_and_files_and_after_a_power_cut() {
+    let (disk, config, generation) = (SimDisk::new(64 << 20), StoreConfig::small(), TruncateGeneration(0));
+    let (mut store, mut random) = (fresh(&disk, &config), Random::new(1));
+    // For each block of each layer its tag, and 0 for zeros.
+    let mut model = [[None; BLOCKS as usize]; 3];
+    for step in 1..4000 {
+        let (number, range) = (random.below(3) as u32, any_range(&mut random, 6));
+        let (chunk, blocks) =
+            (layer(number), &mut model[number as usize][usize::from(range.first.0)..range.end() as usize]);
+        match random.below(12) {
+            0..3 => {
+                put(&mut store, chunk, range, step * 10);
+                blocks.iter_mut().zip(step * 10..).for_each(|(block, tag)| *block = Some(tag));
+            }
+            3 => {
+                apply(&mut store, Effect::Cover { chunk, range, generation });
+                blocks.fill(Some(0));
+            }
+            4 => {
+                apply(
+                    &mut store,
+                    Effect::Fill { chunk, range, absent_blocks: range.count, generation, present: PresentBlocks::Keep },
+                );
+                blocks.iter_mut().for_each(|block| *block = block.or(Some(0)));
+            }
+            5..10 => {
+                apply(&mut store, Effect::Discard { chunk, range, generation });
+                blocks.fill(None);
+            }
+            10 => checkpoint(&mut store),
+            _ => {
+                store.checkpoint_now().unwrap();
+                drop(store);
+                disk.power_cycle(PowerLoss::LoseAll);
+                store = reopen(&disk, &config);
+            }
+        }
+        let (range, reach) = (any_range(&mut random, BLOCKS.into()), random.below(CHUNK_BYTES));
+        let bytes_of = |tag: Option<u64>| tag.filter(|tag| *tag > 0).map_or(vec![0; BLOCK_SIZE], block_bytes);
+        let mut expected: Vec<u8> = model[0].into_iter().flat_map(bytes_of).collect();
+        expected[reach as usize..].fill(0);
+        for (block, tag) in
+            model[1..].iter().flat_map(|blocks| blocks.iter().enumerate()).filter(|(_, tag)| tag.is_some())
+        {
+            expected[block * BLOCK_SIZE..][..BLOCK_SIZE].copy_from_slice(&bytes_of(*tag));
+        }
+        let ReadOutcome::Done { bytes, bad } = read(&store, range, Reach::Bytes(reach)).run().unwrap() else {
+            panic!("nothing moved")
+        };
+        assert!(
+            bad.is_empty() && bytes == expected[range.byte_range().start as usize..][..range.byte_len()],
+            "step {step}"
+        );
+    }
+}
+
+#[test]
+fn a_file_of_holes_stays_and_takes_no_blocks() {
+    let mut store = fresh(&SimDisk::new(64 << 20), &StoreConfig::small());
+    put(&mut store, ChunkId { object: layer(1).object, ..chunk(1, 1) }, ALL, 1);
+    apply(&mut store, Effect::Cover { chunk: layer(1), range: ALL, generation: TruncateGeneration(0) });
+    (0..3).for_each(|_| checkpoint(&mut store));
+    assert!(store.chunk_info(pg(0), layer(1)).is_some());
+    assert_eq!(store.allocated_blocks(pg(0), layer(1).object).unwrap(), u64::from(BLOCKS));
+}
+
+#[test]
+fn a_lost_trailer_ends_the_search_and_names_its_layer() {
+    let disk = SimDisk::new(64 << 20);
+    let mut store = fresh(&disk, &StoreConfig::small());
+    (0..2).for_each(|number| put(&mut store, layer(number), ALL, 1));
+    checkpoint(&mut store);
+    (0..2).for_each(|slot| {
+        assert!(disk.flip(&chunk_path(pg(0), layer(1)), CHUNK_BYTES + slot * BLOCK_SIZE as u64 + 20, 1))
+    });
+    store.cache.forget(pg(0), layer(1));
+    let ReadOutcome::Done { bad, .. } = read(&store, ALL, Reach::All).run().unwrap() else { panic!("nothing moved") };
+    assert_eq!(
+        bad,
+        ALL.blocks().map(|block| BadBlock { object: layer(1).object, block, expected: None }).collect::<Vec<_>>()
+    );
+}
+
+#[test]
+fn a_read_that_a_write_and_a_prune_overtake_is_made_again() {
+    let mut store = fresh(&SimDisk::new(64 << 20), &StoreConfig::small());
+    put(&mut store, layer(0), ALL, 1);
+    checkpoint(&mut store);
+    let job = read(&store, ALL, Reach::All);
+    put(&mut store, layer(2), ALL, 100);
+    apply(&mut store, Effect::Discard { chunk: layer(0), range: ALL, generation: TruncateGeneration(0) });
+    checkpoint(&mut store);
+    assert!(matches!(job.run().unwrap(), ReadOutcome::Retry));
+}
