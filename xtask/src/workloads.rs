@@ -22,7 +22,7 @@ pub struct WorkloadArguments {
     /// Only this one
     #[arg(long)]
     only: Option<Workload>,
-    /// How long PostgreSQL works before each thing that happens to it
+    /// How long PostgreSQL works before each thing that happens to it; with snapshots, in all
     #[arg(long, default_value_t = 20)]
     seconds: u64,
 }
@@ -35,6 +35,8 @@ enum Workload {
     Git,
     /// copy_file_range of half a gibibyte, timed
     Copy,
+    /// A guest with PostgreSQL gets a snapshot every ten seconds while nodes die; each is cloned and booted
+    Snapshots,
 }
 
 pub fn run_workloads(arguments: &WorkloadArguments) -> Result<(), String> {
@@ -48,9 +50,10 @@ pub fn run_workloads(arguments: &WorkloadArguments) -> Result<(), String> {
     if wanted(Workload::Copy) {
         run(&mut workload("copies"))?;
     }
-    if wanted(Workload::Postgres) {
+    let of_postgres = [(Workload::Postgres, "postgres"), (Workload::Snapshots, "snapshots_of_a_database")];
+    for (_, test) in of_postgres.into_iter().filter(|(workload, _)| wanted(*workload)) {
         let programs = packages::postgres_programs().ok_or("PostgreSQL is not where Debian puts it")?;
-        let mut command = workload("postgres");
+        let mut command = workload(test);
         run(command.env("WEFT_POSTGRES", programs).env("WEFT_POSTGRES_SECONDS", arguments.seconds.to_string()))?;
     }
     Ok(())

@@ -51,6 +51,7 @@
 //! | `C` volume | how many snapshots it has |
 //! | `E` volume inode | (nothing): the inode belongs to a snapshot |
 //! | `H` volume | `Hold` |
+//! | `V` session | (nothing): the session did not pause when it was last asked to |
 
 use crate::command::TokenHash;
 use crate::view::Key;
@@ -312,6 +313,10 @@ pub(crate) fn snapshot_count(volume: VolumeId) -> Key {
 
 pub(crate) fn frozen(volume: VolumeId, inode: InodeNumber) -> Key {
     key(b'E', &[&volume.0.to_be_bytes(), &inode.0.to_be_bytes()])
+}
+
+pub(crate) fn unpaused(session: SessionId) -> Key {
+    key(b'V', &[&session.0.to_be_bytes()])
 }
 
 pub(crate) fn hold(volume: VolumeId) -> Key {

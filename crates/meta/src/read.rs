@@ -257,11 +257,11 @@ pub fn notices(view: &dyn View, session: SessionId, seen: u64) -> Result<(u64, V
         }
     }
     let mut upto = records.last().map_or(seen, |record| record.number);
-    if let Some(hold) = hold::owed_by(view, session)?.filter(|hold| hold.0 > seen) {
-        notices.push(Notice::Hold { hold });
+    if let Some(hold) = hold::owed_by(view, session)?.filter(|hold| hold.notice > seen) {
+        notices.push(Notice::Hold { hold: hold.id });
         // The number must not pass notices that had no room in this answer.
         if records.len() < MAX_NOTICES_PER_ANSWER {
-            upto = upto.max(hold.0);
+            upto = upto.max(hold.notice);
         }
     }
     Ok((upto, notices))

@@ -102,6 +102,26 @@ fn nothing_that_must_not_happen_happens_while_replicas_move() {
     }
 }
 
+#[test]
+fn snapshots_and_clones_hold_under_faults() {
+    const FIRST: u64 = crate::snapshots::FIRST_SEED;
+    let mut stats = crate::Stats::default();
+    for seed in FIRST..FIRST + SEEDS / 2 {
+        stats.merge(&passes(seed, &Options::default()).stats);
+    }
+    for what in [
+        "snapshots compared",
+        "differences compared",
+        "clones made",
+        "images rolled back",
+        "folded layers forgotten",
+        "holds ended by the leader",
+        "snapshots of files that several hosts write",
+    ] {
+        assert!(stats.get(what) > 0, "{what}: never");
+    }
+}
+
 /// Seeds that failed once, before there were scenarios.
 #[test]
 fn seeds_that_failed_once_pass() {

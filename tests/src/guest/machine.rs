@@ -42,8 +42,18 @@ impl Aio {
 /// What the guest does.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Workload {
-    Write { mebibytes: u64, seed: u64 },
-    Verify { mebibytes: u64, seed: u64 },
+    Write {
+        mebibytes: u64,
+        seed: u64,
+    },
+    Verify {
+        mebibytes: u64,
+        seed: u64,
+    },
+    /// pgbench without an end, on the image of [`super::database`].
+    Transactions,
+    /// Lets that database recover, and counts.
+    Recovery,
 }
 
 /// What a guest that finished reported about its writes.
@@ -168,6 +178,8 @@ impl Machine {
         let (mode, mebibytes, seed) = match workload {
             Workload::Write { mebibytes, seed } => ("write", mebibytes, seed),
             Workload::Verify { mebibytes, seed } => ("verify", mebibytes, seed),
+            Workload::Transactions => ("transactions", 0, 0),
+            Workload::Recovery => ("recovery", 0, 0),
         };
         let aio = aio.name();
         let mut qemu = Command::new("qemu-system-x86_64")
@@ -191,6 +203,11 @@ impl Machine {
         let console = Console::default();
         console.listen(qemu.stdout.take().unwrap());
         Self { qemu, console }
+    }
+
+    #[must_use]
+    pub const fn console(&self) -> &Console {
+        &self.console
     }
 
     /// Waits until the guest is up.

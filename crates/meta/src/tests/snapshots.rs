@@ -268,3 +268,21 @@ fn a_deleted_volume_leaves_no_record_of_its_snapshots() {
         shop.w.view.pairs().map(|(key, _)| key).filter(|key| key[1..].starts_with(&VOLUME.0.to_be_bytes())).collect();
     assert!(left.is_empty(), "{left:?}");
 }
+
+#[test]
+fn a_silent_host_holds_up_the_guests_of_others_only_once() {
+    let mut shop = Shop::new();
+    let (silent, other) = (shop.w.session(), shop.w.session());
+    for session in [silent, other] {
+        shop.w.open(session, shop.disk, true).unwrap();
+    }
+    let hold = shop.hold("vm", snapshot("a")).unwrap();
+    shop.w.mutate(other, Mutation::Snapshots(SnapshotChange::Paused { hold })).unwrap();
+    shop.w.run(Command::EndHold { volume: VOLUME, hold });
+    let hold = shop.hold("vm", snapshot("a")).unwrap();
+    assert_eq!(shop.w.notices(other), []);
+    shop.ask(create(ROOT, "beside", NewInode::Regular, 0)).unwrap();
+    assert_eq!(shop.ask(Mutation::RemoveDirectory { parent: ROOT, name: "vm".into() }), Err(ErrorKind::WouldBlock));
+    shop.w.mutate(silent, Mutation::Snapshots(SnapshotChange::Paused { hold })).unwrap();
+    assert_eq!(read::notices(&shop.w.view, other, hold.0).unwrap().1, [Notice::Hold { hold }]);
+}

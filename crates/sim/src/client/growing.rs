@@ -18,6 +18,7 @@ use kernel::Kernel;
 use std::rc::Rc;
 use weft_client::files::{FileHandle, upkeep};
 use weft_client::{Access, Durability, OpenContents};
+use weft_types::limits::GROWTH_PATIENCE;
 use weft_types::{ErrorKind, InodeNumber};
 
 /// Writes are of this size, and sizes are multiples of it.
@@ -48,6 +49,7 @@ struct Growing {
     far: Option<Far>,
     /// Some reads are ended by a kernel.
     unasked: bool,
+    knows_size: bool,
 }
 
 /// Starts the writers of a client and what its session does by itself.
@@ -62,14 +64,17 @@ pub fn start(files: &Rc<Files>, subjects: Subjects) {
         let looks_first = subjects.far == Some(Far::Lone);
         let access = if looks_first { Access::Read } else { Access::Write };
         let contents = if anew.is_some() { OpenContents::Truncate } else { OpenContents::Keep };
+        let began = starting.boot_time();
         let opened = FileHandle::open(&files, inode, access, contents).await;
+        // Who alone knows the size was waited for in vain (SEMANTICS S5).
+        let knows_size = starting.boot_time().since(began) < GROWTH_PATIENCE;
         let Ok(handle) = opened else { return };
         let kernel = subjects.kernel.then(|| Kernel::new(handle.size_bytes()));
         let (empties, far, unasked) = (subjects.empties, subjects.far, subjects.unasked);
         // As the adapter does before it answers an open.
         starting.witness.kernel_believes(handle.size_bytes());
         let session = Rc::clone(&starting);
-        let file = Rc::new(Growing { session, files, inode, file: handle, empties, kernel, far, unasked });
+        let file = Rc::new(Growing { session, files, inode, file: handle, empties, kernel, far, unasked, knows_size });
         if let Some(number) = anew
             && file.told(number, Ok(()), "files opened anew").is_err()
         {
@@ -245,7 +250,8 @@ impl Growing {
         let known = self.session.witness.kernel_size();
         self.session.ledger.count("reads that a kernel may end");
         let pages = self.session.ledger.open();
-        let (seen, silent) = (pages.grown.read_unasked(known, self.session.now()), pages.silent_readers);
+        let (seen, silent) =
+            (pages.grown.read_unasked(known, self.session.now()), pages.silent_readers || !self.knows_size);
         drop(pages);
         // Who was not heard for long was not waited for.
         if let (Err(what), false) = (seen, silent) {

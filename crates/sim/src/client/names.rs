@@ -157,8 +157,7 @@ impl User {
     fn listed(&self, op: &Op, entries: &[DirectoryEntry]) -> Outcome {
         let mut pages = self.session.ledger.open();
         let mut names: Vec<(Name, InodeNumber)> = Vec::new();
-        // Longer names are of those who take snapshots.
-        for entry in entries.iter().filter(|entry| entry.name.len() == 1) {
+        for entry in entries {
             if let Op::List { directory } = op
                 && let Err(what) = pages.named.listed(*directory, entry.cookie, name(&entry.name))
             {

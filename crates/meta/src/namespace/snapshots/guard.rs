@@ -87,5 +87,7 @@ fn waits(space: &Space<'_, '_>, hold: &Hold, session: SessionId, mutation: &Muta
             SnapshotChange::Hold { .. } | SnapshotChange::Clone { .. } | SnapshotChange::RollBack { .. }
         )
     );
-    Ok(makes_files || names(mutation).any(|(parent, _)| hold.directories.contains(&parent)))
+    let is_on_the_way = |parent, name| hold.way.iter().any(|step| (step.parent, &step.name) == (parent, name));
+    Ok(makes_files
+        || names(mutation).any(|(parent, name)| hold.directories.contains(&parent) || is_on_the_way(parent, name)))
 }

@@ -15,22 +15,33 @@ use crate::view::{StateError, View};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use weft_proto::namespace::NamespaceReply;
-use weft_proto::snapshots::{HoldState, NamePath, SealInto};
+use weft_proto::snapshots::{HoldState, NamePath, NewName, SealInto};
 use weft_types::{ErrorKind, FileKind, HoldId, InodeNumber, SessionId, VolumeId};
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub(crate) struct Hold {
-    /// Also the number of the notice that tells of it.
     pub id: HoldId,
+    /// The number of the notice that tells of it.
+    pub notice: u64,
     pub volume: VolumeId,
     base: InodeNumber,
     path: NamePath,
     into: SealInto,
     pub files: BTreeSet<InodeNumber>,
-    /// Those on the path too.
     pub directories: BTreeSet<InodeNumber>,
+    /// The names that lead to them.
+    pub way: Vec<NewName>,
     /// Sessions that have not paused yet.
     pub owing: BTreeSet<SessionId>,
+    /// Those of them that did not pause the last time. They are asked alone first: a dead host holds up the guests of others only once.
+    suspects: BTreeSet<SessionId>,
+}
+
+impl Hold {
+    /// Who is told of it now.
+    fn asked(&self) -> &BTreeSet<SessionId> {
+        if self.suspects.is_empty() { &self.owing } else { &self.suspects }
+    }
 }
 
 /// Whatever could be refused at the seal is refused here, before anybody pauses.
@@ -48,7 +59,9 @@ pub(super) fn begin(
         return Err(ErrorKind::Invalid("this is a part of a snapshot already".to_owned()).into());
     }
     let (mut files, mut directories, mut owing) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-    for name in Tree::read(space, base, path)?.names {
+    let names = Tree::read(space, base, path)?.names;
+    let way = names[..=path.len()].iter().filter_map(|name| name.place.clone()).collect();
+    for name in &names[path.len()..] {
         if name.inode.kind == FileKind::Regular {
             layers::check_depth(space, name.inode.object)?;
             owing.extend(openers(space.txn, space.volume, name.number)?);
@@ -57,8 +70,24 @@ pub(super) fn begin(
             directories.insert(name.number);
         }
     }
+    let mut suspects = BTreeSet::new();
+    for session in &owing {
+        suspects.extend(space.txn.get(&keys::unpaused(*session))?.map(|_| *session));
+    }
     let (id, volume) = (HoldId(space.txn.count_up(keys::LAST_NOTICE)?), space.volume);
-    let hold = Hold { id, volume, base, path: path.clone(), into: into.clone(), files, directories, owing };
+    let hold = Hold {
+        id,
+        notice: id.0,
+        volume,
+        base,
+        path: path.clone(),
+        into: into.clone(),
+        files,
+        directories,
+        way,
+        owing,
+        suspects,
+    };
     space.txn.put(keys::hold(volume), &hold)?;
     space.txn.touch_work();
     Ok(NamespaceReply::Hold(state(space.txn, volume, session)?))
@@ -71,11 +100,17 @@ pub(crate) fn is_still(
     session: SessionId,
     under: Option<HoldId>,
 ) -> Result<(), Fault> {
+    if txn.get(&keys::unpaused(session))?.is_some() {
+        txn.remove(keys::unpaused(session));
+    }
     let key = keys::hold(volume);
     if let Some(mut hold) = txn.fetch::<Hold>(&key)?
         && under.is_none_or(|id| id == hold.id)
         && hold.owing.remove(&session)
     {
+        if hold.suspects.remove(&session) && hold.suspects.is_empty() {
+            hold.notice = txn.count_up(keys::LAST_NOTICE)?;
+        }
         txn.put(key, &hold)?;
     }
     Ok(())
@@ -85,7 +120,10 @@ pub(crate) fn is_still(
 pub(crate) fn end(txn: &mut Txn<'_>, volume: VolumeId, id: HoldId) -> Result<Option<Hold>, Fault> {
     let hold = txn.fetch::<Hold>(&keys::hold(volume))?.filter(|hold| hold.id == id);
     if let Some(hold) = &hold {
-        hold.owing.iter().for_each(|session| txn.want_session(*session));
+        for session in hold.asked() {
+            txn.want_session(*session);
+            txn.put(keys::unpaused(*session), &())?;
+        }
         txn.remove(keys::hold(volume));
         txn.touch_work();
     }
@@ -117,14 +155,14 @@ pub(in crate::namespace) fn state(
 }
 
 /// The hold for which a session has yet to pause.
-pub(crate) fn owed_by(view: &dyn View, session: SessionId) -> Result<Option<HoldId>, StateError> {
+pub(crate) fn owed_by(view: &dyn View, session: SessionId) -> Result<Option<Hold>, StateError> {
     let Some(record) = fetch::<SessionRecord>(view, &keys::session(session))? else { return Ok(None) };
     let hold = fetch::<Hold>(view, &keys::hold(record.volume))?;
-    Ok(hold.filter(|hold| hold.owing.contains(&session)).map(|hold| hold.id))
+    Ok(hold.filter(|hold| hold.asked().contains(&session)))
 }
 
 fn awaited(view: &dyn View, hold: &Hold) -> Result<Option<String>, StateError> {
-    if let Some(session) = hold.owing.first().filter(|_| !planted(Mutant::SealUnpaused)) {
+    if let Some(session) = hold.asked().first().filter(|_| !planted(Mutant::SealUnpaused)) {
         let remedy = "if it is of an earlier release, exchange it with `weft mount --take-over`";
         return Ok(Some(format!("{} does not pause: {remedy}", super::mount_of(view, *session)?)));
     }
