@@ -28,12 +28,7 @@ fn last_number(path: &Path) -> u64 {
 
 /// What one replica of the volume holds.
 fn stored_bytes(cluster: &Cluster) -> u64 {
-    fn blocks(value: &serde_json::Value) -> u64 {
-        let within =
-            value.as_array().into_iter().flatten().chain(value.as_object().into_iter().flat_map(|all| all.values()));
-        value.get("digest").and(value["blocks"].as_u64()).unwrap_or_else(|| within.map(blocks).sum())
-    }
-    blocks(&cluster.json_of_failing(&["volume", "digest", "vms"])) * 4096 / 3
+    cluster.json_of_failing(&["volume", "digest", "vms"])["blocks"].as_u64().unwrap() * 4096 / 3
 }
 
 #[test]

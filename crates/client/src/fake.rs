@@ -59,6 +59,7 @@ struct Group {
     /// Operations that were done and may be asked for again.
     done: BTreeMap<SessionId, BTreeSet<OperationId>>,
     low_water: BTreeMap<SessionId, OperationId>,
+    unflushed: bool,
     loss_generation: LossGeneration,
 }
 
@@ -236,6 +237,12 @@ impl FakeCluster {
             Ok(Ok(NamespaceReply::Record(record))) => record.knowledge != SizeKnowledge::Exact,
             other => panic!("no attributes: {other:?}"),
         }
+    }
+
+    /// Whether some group was changed after its last flush.
+    #[must_use]
+    pub fn has_unflushed_writes(&self) -> bool {
+        self.state().groups.values().any(|group| group.unflushed)
     }
 
     /// Blocks that hold data, over all objects.
@@ -547,8 +554,8 @@ impl State {
                 live(flush.session)?;
                 self.counts.flush_requests += 1;
                 let answers = flush.pgs.iter().map(|pg| {
-                    let generation = self.groups.get(pg).map(|g| g.loss_generation).unwrap_or_default();
-                    (*pg, lead(*pg).map(|()| generation))
+                    let group = self.groups.entry(*pg).or_default();
+                    (*pg, lead(*pg).inspect(|()| group.unflushed = false).map(|()| group.loss_generation))
                 });
                 Ok((DataReply::Flushed(answers.collect()), empty))
             }
@@ -602,6 +609,7 @@ impl State {
 
     fn end(&mut self, pg: PgId, origin: Origin) {
         self.counts.writes_applied += 1;
+        self.groups.entry(pg).or_default().unflushed = true;
         self.groups.entry(pg).or_default().done.entry(origin.session).or_default().insert(origin.operation);
     }
 

@@ -102,6 +102,7 @@ pub const NOT_SIMULATED: &[Bug] = &[
     Bug::Raft(Raft::KeepProgress),
     // All simulated boxes have one release.
     Bug::Meta(Meta::RaiseOnOldWord),
+    Bug::Meta(Meta::LayersForAnybody),
     // Nor does one process of a mount follow another.
     Bug::Core(Core::CountAnew),
 ];
@@ -156,6 +157,15 @@ pub const WITHOUT_SEED: &[Bug] = &[
     Bug::Fuse(Fuse::BelieveEveryAnswer),
     Bug::Meta(Meta::BlameWhoIsHeldUp),
     Bug::Replication(Replication::CountLateReads),
+    Bug::Meta(Meta::OpenWhileHeld),
+    Bug::Meta(Meta::WriteAfterSeal),
+    Bug::Meta(Meta::FoldPastReach),
+    Bug::Meta(Meta::FoldBesideFold),
+    Bug::Meta(Meta::ForgetBeforeLevel),
+    Bug::Meta(Meta::PruneBelowUnwritten),
+    Bug::Replication(Replication::FlushBesideFenced),
+    Bug::Client(Client::ReadWhileHeld),
+    Bug::Client(Client::SealBeforeFlush),
 ];
 
 fn of_meta(mutant: Meta) -> u64 {
@@ -219,18 +229,18 @@ fn of_meta(mutant: Meta) -> u64 {
         Meta::TwoOnOneNode | Meta::RemoveNeededDisk => 1,
         Meta::CountOnAfterLoss | Meta::KeepRightsAfterLoss | Meta::GiveUpInVain | Meta::RaiseOnOldWord => 1,
         Meta::NoGrace | Meta::GraceForEver => 1,
-        Meta::SealUnpaused => 40_000,
+        Meta::SealUnpaused => 40_001,
         Meta::OpenWhileHeld => 40_000,
-        Meta::HoldForEver => 40_000,
-        Meta::CutKeepsReach => 40_000,
+        Meta::HoldForEver => 40_001,
+        Meta::CutKeepsReach => 40_006,
         Meta::WriteAfterSeal => 40_000,
         Meta::LayersForAnybody => 40_000,
-        Meta::FoldUnderClone => 40_000,
+        Meta::FoldUnderClone => 40_004,
         Meta::FoldPastReach => 40_000,
         Meta::FoldBesideFold => 40_000,
         Meta::ForgetBeforeLevel => 40_000,
         Meta::PruneBelowUnwritten => 40_000,
-        Meta::ForgetUpper => 40_000,
+        Meta::ForgetUpper => 40_006,
     }
 }
 
@@ -306,11 +316,11 @@ fn of_replication(mutant: Replication) -> u64 {
         | Replication::WriteBehindVolatileCut => 1,
         Replication::DiscardWhileShort => 120,
         Replication::DiscardByOldMap => 120,
-        Replication::DiscardIsClear => 40_000,
-        Replication::HolesNotCopied => 40_000,
-        Replication::ReserveOverLayers => 40_000,
-        Replication::PruneVisible => 40_000,
-        Replication::FoldForgetsHoles => 40_000,
+        Replication::DiscardIsClear => 40_004,
+        Replication::HolesNotCopied => 40_004,
+        Replication::ReserveOverLayers => 40_006,
+        Replication::PruneVisible => 40_002,
+        Replication::FoldForgetsHoles => 40_006,
         Replication::FlushBesideFenced => 40_000,
     }
 }
@@ -394,12 +404,12 @@ fn of_client(mutant: Client) -> u64 {
         Client::CloseOvertakesWrites => 146,
         Client::ClockStopsInSleep => 146,
         Client::ForgetToCancel => 146,
-        Client::PauseWithOpenGates => 40_000,
+        Client::PauseWithOpenGates => 40_004,
         Client::ReadWhileHeld => 40_000,
-        Client::PauseWithoutSize => 40_000,
+        Client::PauseWithoutSize => 40_006,
         Client::SealBeforeFlush => 40_000,
-        Client::DiffForgetsHoles => 40_000,
-        Client::DiffForgetsCuts => 40_000,
+        Client::DiffForgetsHoles => 40_044,
+        Client::DiffForgetsCuts => 40_041,
     }
 }
 

@@ -72,7 +72,7 @@ impl Digest {
             self.hasher.update(&chunk.index.0.to_le_bytes());
             self.hasher.update(&(block as u64).to_le_bytes());
             self.hasher.update(&hash.0.to_le_bytes());
-            self.blocks += 1;
+            self.blocks += u64::from(*hash != BlockHash::HOLE);
         }
         // A chunk without a present block looks the same as none.
         self.chunks += u64::from(self.blocks > before);
