@@ -7,6 +7,7 @@ use crate::memory::{DEFAULT_MEMORY_MIB, LEAST_MEMORY_MIB, MOST_MEMORY_MIB};
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use weft_transport::quic::{DEFAULT_MTU, MAX_MTU};
 use weft_types::limits::MAX_LABEL_BYTES;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,7 +39,8 @@ pub struct NodeConfig {
     pub scrub_mib_per_second: u32,
     /// Pace of both together while guests use this node.
     pub beside_guests_mib_per_second: u32,
-    /// Largest UDP packet to try. Path discovery settles for less where the network carries less.
+    /// Largest UDP packet to try towards other machines. Path discovery settles for less where the network carries less.
+    #[serde(skip_serializing_if = "is_default_packet")]
     pub max_packet_bytes: u16,
     /// Filter for the log, as in `info` or `weft_node=debug,info`. openraft is silent by default: it calls every peer that
     /// is away an error, and what matters of it (leadership, membership, its end) is logged by the node.
@@ -61,7 +63,7 @@ impl Default for NodeConfig {
             resync_mib_per_second: 200,
             scrub_mib_per_second: 8,
             beside_guests_mib_per_second: 10,
-            max_packet_bytes: 6000,
+            max_packet_bytes: DEFAULT_MTU,
             log: "info,openraft=off".to_owned(),
         }
     }
@@ -129,7 +131,7 @@ impl NodeConfig {
         within("resync_mib_per_second", self.resync_mib_per_second, 1, 100_000)?;
         within("scrub_mib_per_second", self.scrub_mib_per_second, 0, 10_000)?;
         within("beside_guests_mib_per_second", self.beside_guests_mib_per_second, 1, 100_000)?;
-        within("max_packet_bytes", u32::from(self.max_packet_bytes), 1200, 6500)?;
+        within("max_packet_bytes", u32::from(self.max_packet_bytes), 1200, MAX_MTU.into())?;
         for label in self.failure_domain.iter().chain([&self.name]) {
             if label.len() > MAX_LABEL_BYTES || label.chars().any(|c| c.is_control() || c == '/') {
                 return Err(format!("{label:?} is no valid name: at most {MAX_LABEL_BYTES} bytes, without '/'"));
@@ -152,6 +154,11 @@ impl NodeConfig {
     pub const fn join_address(&self) -> SocketAddr {
         SocketAddr::new(self.listen, self.join_port)
     }
+}
+
+/// The default is not written down: the release before refuses so large a value, and may be put back.
+const fn is_default_packet(bytes: &u16) -> bool {
+    *bytes == DEFAULT_MTU
 }
 
 fn within(key: &str, value: u32, least: u32, most: u32) -> Result<(), String> {

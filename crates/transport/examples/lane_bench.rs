@@ -1,5 +1,5 @@
 //! Measures exchanges over loopback between single-thread runtimes, each in a thread of its own:
-//! `cargo run --release -p weft-transport --example lane_bench [mtu [name]]`.
+//! `cargo run --release -p weft-transport --example lane_bench [mtu [name]]`. Within one machine `mtu` limits nothing.
 //!
 //! Prints the time of a 4 KiB call to one peer and to three at once, and for several depths and sizes the rate, the
 //! throughput and the CPU time of both ends for each call.
@@ -126,7 +126,6 @@ fn main() {
             peers.push(endpoint.connect(address, hello(9), None, Rc::new(NoService)).await.expect("connect"));
         }
         one_at_a_time(&peers, 500).await;
-        println!("packets of {mtu} bytes");
         if only.is_empty() {
             // The best of several short runs: others use the machine too.
             let mut best = (Duration::MAX, Duration::MAX);

@@ -1,8 +1,9 @@
 //! Tuning of QUIC for a local network, with the reason for each value, and the UDP socket under it.
 
+use super::path::Path;
 use super::windows::Window;
 use quinn::congestion::CubicConfig;
-use quinn::{MtuDiscoveryConfig, TransportConfig, VarInt};
+use quinn::{TransportConfig, VarInt};
 use socket2::{Domain, Protocol, Socket, Type};
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -22,13 +23,8 @@ const SEND_WINDOW_BYTES: u64 = 8 << 20;
 const INITIAL_CONGESTION_WINDOW_BYTES: u64 = 1 << 20;
 /// Both directions of the socket. The kernel may grant less.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
-/// Packets that any path carries (RFC 9000).
-const SAFE_MTU: u16 = 1200;
 
-/// `initial_mtu` above the safe one is for paths that are known to carry it: the same machine.
-pub(crate) fn transport_config(mtu: u16, window: Window, same_machine: bool) -> TransportConfig {
-    let mut discovery = MtuDiscoveryConfig::default();
-    discovery.upper_bound(mtu);
+pub(super) fn transport_config(path: Path, window: Window) -> TransportConfig {
     let mut cubic = CubicConfig::default();
     cubic.initial_window(INITIAL_CONGESTION_WINDOW_BYTES);
     let mut config = TransportConfig::default();
@@ -41,12 +37,11 @@ pub(crate) fn transport_config(mtu: u16, window: Window, same_machine: bool) -> 
         .send_window(SEND_WINDOW_BYTES)
         .initial_rtt(INITIAL_RTT)
         .keep_alive_interval(Some(CONNECTION_KEEP_ALIVE))
-        .congestion_controller_factory(Arc::new(cubic))
-        .mtu_discovery_config(Some(discovery));
+        .congestion_controller_factory(Arc::new(cubic));
     if let Ok(timeout) = CONNECTION_IDLE_TIMEOUT.try_into() {
         config.max_idle_timeout(Some(timeout));
     }
-    config.initial_mtu(if same_machine { mtu.max(SAFE_MTU) } else { SAFE_MTU });
+    path.configure(&mut config);
     config
 }
 

@@ -1,7 +1,9 @@
 //! An endpoint: one UDP socket, bound to the configured address, from which peers are dialed and on which they arrive.
 
+use super::batches::{BoundedBatches, RECEIVED_BYTES};
 use super::config::{STREAM_WINDOW_BYTES, bind_socket, crypto_limits, transport_config};
 use super::lane::{QuicLane, close_connection, close_reason};
+use super::path::{DEFAULT_MTU, MAX_MTU, Path, SAFE_MTU};
 use super::tls::{member_client_tls, member_server_tls};
 use super::windows::{Window, Windows};
 use crate::ca::{CaError, Credentials, identity_of, issuer_of, key_of};
@@ -28,16 +30,11 @@ use weft_types::limits::{
 };
 use weft_types::{AuthorityId, KeyId};
 
-/// quinn sends up to ten packets in one segmentation batch, and a batch over 64 KiB vanishes.
-pub const MAX_MTU: u16 = 6500;
-pub const DEFAULT_MTU: u16 = 6000;
-
 #[derive(Clone, Copy, Debug)]
 pub struct EndpointConfig {
     /// Address of the socket, for traffic in and out.
     pub bind: SocketAddr,
-    /// Largest UDP payload to send; what a path really carries is discovered up to this. Between peers on the same
-    /// machine it is used from the start.
+    /// Largest UDP payload to send to another machine; what a path really carries is discovered up to this.
     pub mtu: u16,
     /// Received on one stream and not read yet: memory, for each peer that sends faster than is read.
     pub window_bytes: u32,
@@ -72,36 +69,27 @@ pub struct Endpoint {
 
 /// What credentials come to.
 struct Papers {
-    near: Configs,
-    far: Configs,
+    /// Both lack what depends on the peer: the size of packets, and what it may send.
+    client: quinn::ClientConfig,
+    server: quinn::ServerConfig,
     authorities: Vec<CertificateDer<'static>>,
 }
 
 impl Papers {
-    fn of(config: EndpointConfig, credentials: &Credentials) -> Result<Self, BindError> {
-        let configs = |same_machine| configs(config, same_machine, credentials);
-        Ok(Self { near: configs(true)?, far: configs(false)?, authorities: credentials.authorities.clone() })
+    fn of(credentials: &Credentials) -> Result<Self, BindError> {
+        let tls = |error: &dyn std::fmt::Display| BindError::Tls(error.to_string());
+        let client_tls = member_client_tls(credentials).map_err(|e| tls(&e))?;
+        let client = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(client_tls).map_err(|e| tls(&e))?));
+        let server_tls = member_server_tls(credentials).map_err(|e| tls(&e))?;
+        let mut server =
+            quinn::ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(server_tls).map_err(|e| tls(&e))?));
+        server.migration(false).max_incoming(MAX_HANDSHAKES_PER_ENDPOINT);
+        Ok(Self { client, server, authorities: credentials.authorities.clone() })
     }
 }
 
-/// Settings towards peers on this machine, or elsewhere.
-#[derive(Clone)]
-struct Configs {
-    client: quinn::ClientConfig,
-    /// But for what the peer may send.
-    server: quinn::ServerConfig,
-    mtu: u16,
-    same_machine: bool,
-}
-
-impl Configs {
-    fn transport(&self, window: Window) -> Arc<quinn::TransportConfig> {
-        transport(self.mtu, window, self.same_machine)
-    }
-}
-
-fn transport(mtu: u16, window: Window, same_machine: bool) -> Arc<quinn::TransportConfig> {
-    let mut transport = transport_config(mtu, window, same_machine);
+fn transport(path: Path, window: Window) -> Arc<quinn::TransportConfig> {
+    let mut transport = transport_config(path, window);
     crypto_limits(&mut transport);
     Arc::new(transport)
 }
@@ -112,17 +100,19 @@ impl Endpoint {
     /// # Errors
     /// When the address cannot be bound or the credentials cannot be used.
     pub fn bind(config: EndpointConfig, credentials: &Credentials) -> Result<Self, BindError> {
-        if !(1200..=MAX_MTU).contains(&config.mtu) {
+        if !(SAFE_MTU..=MAX_MTU).contains(&config.mtu) {
             return Err(BindError::Mtu(config.mtu));
         }
         let in_use = |source| BindError::Socket { address: config.bind, source };
         let socket = bind_socket(config.bind).map_err(in_use)?;
         let local = socket.local_addr().map_err(in_use)?;
-        let endpoint_config = endpoint_config(config.mtu, credentials, local);
-        let papers = Papers::of(config, credentials)?;
-        let server = Some(papers.far.server.clone());
+        let endpoint_config = endpoint_config(credentials, local);
+        let papers = Papers::of(credentials)?;
+        let server = Some(papers.server.clone());
+        let socket = BoundedBatches::on(socket).map_err(in_use)?;
         let inner =
-            quinn::Endpoint::new(endpoint_config, server, socket, Arc::new(quinn::TokioRuntime)).map_err(in_use)?;
+            quinn::Endpoint::new_with_abstract_socket(endpoint_config, server, socket, Arc::new(quinn::TokioRuntime))
+                .map_err(in_use)?;
         Ok(Self { inner, config, local_ip: local.ip(), papers: Rc::new(RefCell::new(Rc::new(papers))) })
     }
 
@@ -131,7 +121,7 @@ impl Endpoint {
     /// # Errors
     /// When they cannot be used; then nothing has changed.
     pub fn renew(&self, credentials: &Credentials) -> Result<(), BindError> {
-        let papers = Papers::of(self.config, credentials)?;
+        let papers = Papers::of(credentials)?;
         *self.papers.borrow_mut() = Rc::new(papers);
         Ok(())
     }
@@ -142,10 +132,8 @@ impl Endpoint {
         self.inner.local_addr()
     }
 
-    fn configs_for(&self, peer: IpAddr) -> (Configs, Rc<Papers>) {
-        let papers = Rc::clone(&self.papers.borrow());
-        let configs = if peer.is_loopback() || peer == self.local_ip { &papers.near } else { &papers.far };
-        (configs.clone(), papers)
+    fn towards(&self, peer: SocketAddr) -> (Path, Rc<Papers>) {
+        (Path::to(peer, self.local_ip, self.config.mtu), Rc::clone(&self.papers.borrow()))
     }
 
     /// Dials. `expect`, if given, is who has to be there.
@@ -162,7 +150,9 @@ impl Endpoint {
         let after_ms = |limit: Duration| u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
         let timed_out = |limit| ConnectError::TimedOut { address, after_ms: after_ms(limit) };
         let dialing = async {
-            let (Configs { client, .. }, papers) = self.configs_for(address.ip());
+            let (path, papers) = self.towards(address);
+            let mut client = papers.client.clone();
+            client.transport_config(transport(path, Window::of_streams(self.config.window_bytes)));
             // The name goes unused: identity is in the certificate, and checked there.
             let mut connecting = self
                 .inner
@@ -197,7 +187,7 @@ impl Endpoint {
                     incoming.refuse();
                     continue;
                 }
-                let papers = endpoint.configs_for(incoming.remote_address().ip());
+                let papers = endpoint.towards(incoming.remote_address());
                 let (hello, handler, handshakes) = (hello.get(), Rc::clone(&handler), Rc::clone(&handshakes));
                 let (windows, window) = if is_guest {
                     (Some(Rc::clone(&windows)), windows.next(handshakes.get()))
@@ -228,14 +218,14 @@ impl Endpoint {
 
 async fn accept_one(
     incoming: quinn::Incoming,
-    (configs, papers): (Configs, Rc<Papers>),
+    (path, papers): (Path, Rc<Papers>),
     (windows, window): (Option<Rc<Windows>>, Window),
     hello: Hello,
     handler: Rc<dyn Handler>,
 ) -> Result<Connection, ConnectError> {
     let closed = |error| ConnectError::Closed(close_reason(error));
-    let mut server = configs.server.clone();
-    server.transport_config(configs.transport(window));
+    let mut server = papers.server.clone();
+    server.transport_config(transport(path, window));
     let connection = incoming.accept_with(Arc::new(server)).map_err(closed)?.await.map_err(closed)?;
     let lane = lane_of(connection, &papers)?;
     if let Some(windows) = windows {
@@ -286,14 +276,14 @@ fn proven(connection: &quinn::Connection, papers: &Papers) -> Result<Proven, Con
 
 /// Settings that stay the same over restarts of the process, so that a restarted one can tell its peers at once that
 /// their connections are gone (stateless reset, RFC 9000 section 10.3), instead of leaving them to their idle timeout.
-fn endpoint_config(mtu: u16, credentials: &Credentials, local: SocketAddr) -> quinn::EndpointConfig {
+fn endpoint_config(credentials: &Credentials, local: SocketAddr) -> quinn::EndpointConfig {
     let key = ResetKey(credentials.derive_secret(&format!("stateless reset {local}")));
     let ids = credentials.derive_secret(&format!("connection ids {local}"));
     let id_key = u64::from_le_bytes([ids[0], ids[1], ids[2], ids[3], ids[4], ids[5], ids[6], ids[7]]);
     let mut config = quinn::EndpointConfig::new(Arc::new(key));
     config.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(id_key)));
-    // The bounds were checked against what the setter accepts.
-    let _ = config.max_udp_payload_size(mtu);
+    // It is the most that the setter accepts.
+    let _ = config.max_udp_payload_size(RECEIVED_BYTES);
     config
 }
 
@@ -313,17 +303,4 @@ impl HmacKey for ResetKey {
         let given: [u8; blake3::OUT_LEN] = signature.try_into().map_err(|_| CryptoError)?;
         if blake3::keyed_hash(&self.0, data) == blake3::Hash::from_bytes(given) { Ok(()) } else { Err(CryptoError) }
     }
-}
-
-fn configs(config: EndpointConfig, same_machine: bool, credentials: &Credentials) -> Result<Configs, BindError> {
-    let tls = |error: &dyn std::fmt::Display| BindError::Tls(error.to_string());
-    let client_tls = member_client_tls(credentials).map_err(|e| tls(&e))?;
-    let mut client = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(client_tls).map_err(|e| tls(&e))?));
-    let window = Window::of_streams(config.window_bytes);
-    client.transport_config(transport(config.mtu, window, same_machine));
-    let server_tls = member_server_tls(credentials).map_err(|e| tls(&e))?;
-    let mut server =
-        quinn::ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(server_tls).map_err(|e| tls(&e))?));
-    server.migration(false).max_incoming(MAX_HANDSHAKES_PER_ENDPOINT);
-    Ok(Configs { client, server, mtu: config.mtu, same_machine })
 }

@@ -1,12 +1,15 @@
 //! QUIC: one UDP socket for everything in and out, mutual TLS 1.3, the lane over a quinn connection.
 
+mod batches;
 mod config;
 mod endpoint;
 mod lane;
+mod path;
 mod tls;
 mod windows;
 
-pub use endpoint::{BindError, DEFAULT_MTU, Endpoint, EndpointConfig, MAX_MTU};
+pub use endpoint::{BindError, Endpoint, EndpointConfig};
+pub use path::{DEFAULT_MTU, MAX_MTU};
 
 pub use config::STREAM_WINDOW_BYTES;
 pub(crate) use config::bind_socket;

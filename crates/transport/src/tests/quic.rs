@@ -311,3 +311,18 @@ fn a_restarted_peer_tells_at_once_that_it_does_not_know_the_connection() {
         assert_eq!(connection.closed().await, CloseReason::Reset);
     });
 }
+
+#[test]
+fn a_mebibyte_crosses_one_machine_in_a_few_dozen_packets() {
+    run(async {
+        let pair = super::rig::connected(super::rig::LaneKind::Quic).await;
+        let received = || pair.client.statistics().unwrap().received_packets;
+        let before = received();
+        // In pieces that the smallest socket buffer holds, so that nothing is lost.
+        for number in 0..8 {
+            assert_eq!(echo(&pair.client, number, vec![7; 128 << 10]).await.1.len(), 128 << 10);
+        }
+        // Jumbo frames would take 118.
+        assert!(received() - before < 80, "{} packets", received() - before);
+    });
+}
