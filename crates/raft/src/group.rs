@@ -19,6 +19,7 @@ use openraft::{ChangeMembers, SnapshotPolicy};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{broadcast, watch};
@@ -220,6 +221,7 @@ pub struct MetaGroup {
     rounds: Rounds,
     lease: SharedLease,
     status: watch::Receiver<GroupStatus>,
+    questions: Arc<AtomicU64>,
     pub(crate) snapshot_file: PathBuf,
     _lock: Arc<Lock>,
 }
@@ -262,14 +264,16 @@ impl MetaGroup {
             .map_err(|error| OpenError::Raft(error.to_string()))?;
         tokio::spawn(crate::machine::hand_over_gathered(Arc::downgrade(&store.shared)));
         let snapshot_file = config.directory.join(crate::files::SNAPSHOT);
-        tokio::spawn(snapshots::run(raft.clone(), snapshot_file.clone(), config.snapshot_every));
+        let status = watch_status(&raft);
+        tokio::spawn(snapshots::run(raft.clone(), status.clone(), snapshot_file.clone(), config.snapshot_every));
         tokio::spawn(elect_after(config.timing.promise(), raft.clone()));
         Ok(Self {
             node: config.node,
             proposals: Proposals::start(raft.clone()),
             rounds: Rounds::start(raft.clone(), lease.clone()),
             lease,
-            status: watch_status(&raft),
+            status,
+            questions: Arc::default(),
             snapshot_file,
             shared: store.shared,
             _lock: Arc::new(store.lock),
@@ -324,7 +328,14 @@ impl MetaGroup {
     /// # Errors
     /// As [`MetaGroup::linearizable`].
     pub async fn current(&self) -> Result<(), GroupError> {
+        self.questions.fetch_add(1, Ordering::Relaxed);
         if self.lease.lock().is_held(boot_time()) { Ok(()) } else { self.rounds.wait().await }
+    }
+
+    /// Calls of [`MetaGroup::current`] on this node.
+    #[must_use]
+    pub fn questions_asked(&self) -> u64 {
+        self.questions.load(Ordering::Relaxed)
     }
 
     /// Reads the applied state of this node, with no command applied in between. As of now only after

@@ -356,6 +356,8 @@ async fn node_report(node: &Rc<Node>) -> AdminReply {
         count("applied", raft.applied),
         count("snapshot", raft.snapshot),
         count("voters", Some(raft.voters.len() as u64)),
+        count("rounds", Some(node.group.rounds_taken())),
+        count("questions", Some(node.group.questions_asked())),
         // Whoever asks compares it with others.
         ("wall_clock_ms".to_owned(), wall_clock_ms()),
         ("features_known".to_owned(), FeatureLevel::KNOWN.0.into()),

@@ -175,6 +175,7 @@ pub(crate) async fn advance(node: Rc<Node>) {
         tokio::time::sleep(LOOK_INTERVAL).await;
         if !node.leader.is_leading() {
             node.certificates.0.take();
+            super::leading::until_elected(&node).await;
             continue;
         }
         let is_done = || planted(Mutant::HurryExchange) || waits_for(&node).is_ok_and(|missing| missing.is_empty());

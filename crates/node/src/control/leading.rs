@@ -180,8 +180,16 @@ pub(crate) async fn tick(node: Rc<Node>) {
         interval.tick().await;
         if node.leader.is_leading() {
             node.leader.step(&node, LeaderEvent::Tick);
+        } else {
+            until_elected(&node).await;
         }
     }
+}
+
+/// For what only a leader looks after from time to time: an idle follower is not woken for it.
+pub(crate) async fn until_elected(node: &Node) {
+    // When Raft has ended, so does the node.
+    drop(node.group.watch_status().wait_for(weft_raft::GroupStatus::is_leader).await);
 }
 
 fn start_round(node: &Rc<Node>, round: RoundId) {

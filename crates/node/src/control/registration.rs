@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot};
-use tokio::time::MissedTickBehavior;
 use weft_meta::read;
 use weft_proto::control::{ControlReply, ControlRequest, NodeHeartbeat, RegisterNode};
 use weft_transport::HelloRole;
@@ -46,9 +45,9 @@ pub(crate) async fn live(node: Rc<Node>, opened: oneshot::Receiver<Result<Opened
     let Some(incarnation) = register(&node, data).await else { return };
     let in_flight = Arc::new(Semaphore::new(MAX_HEARTBEATS_IN_FLIGHT));
     let mut interval = tokio::time::interval(HEARTBEAT_INTERVAL);
-    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
+        interval.reset_after(until_common_beat());
         // A full set of unanswered heartbeats: the next one waits for one of them to end.
         let Ok(permit) = Arc::clone(&in_flight).try_acquire_owned() else { continue };
         let node = Rc::clone(&node);
@@ -57,6 +56,13 @@ pub(crate) async fn live(node: Rc<Node>, opened: oneshot::Receiver<Result<Opened
             drop(permit);
         });
     }
+}
+
+/// Nodes whose clocks agree send their heartbeats at the same moment, so that they share quorum rounds and wake everybody once.
+/// Whatever the clock says, this is no longer than the interval.
+fn until_common_beat() -> Duration {
+    let past = u128::from(weft_clock::wall_clock().nanoseconds) % HEARTBEAT_INTERVAL.as_nanos();
+    HEARTBEAT_INTERVAL - Duration::from_nanos(past as u64)
 }
 
 /// `None` when the node has to end.
