@@ -1,0 +1,140 @@
+//! What each kind of operation costs a cluster of three, counted and held against recorded numbers: the guard of speed that a busy
+//! machine cannot trip.
+//!
+//! A change that makes something cheaper writes its new numbers here; `--nocapture` shows them.
+
+use serde_json::Value;
+use std::fs::{self, File, OpenOptions};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::{Duration, Instant};
+use weft_tests::cluster::{Cluster, HEAL_PATIENCE, pattern, wait_until};
+
+/// Counters of the nodes, added up, and what timers may add to each in a second while one placement group is written: journals are
+/// synced every 150 ms, and backups hear every 50 ms what is committed.
+const COUNTED: [(&str, f64); 7] = [
+    ("requests", 0.0),
+    ("peer_messages", 100.0),
+    ("appended_entries", 0.0),
+    ("appended_bytes", 0.0),
+    ("syncs", 20.0),
+    (QUESTIONS, 2.0),
+    (COMMITS, 2.0),
+];
+const QUESTIONS: &str = "raft_questions";
+/// `weft cluster status` asks the leader too.
+const QUESTIONS_OF_A_LOOK: u32 = 4;
+static LOOKS: AtomicU32 = AtomicU32::new(0);
+/// A timer can fire once however short the time is.
+const TIMER_PERIOD: Duration = Duration::from_millis(150);
+/// The only one that every node counts alike.
+const COMMITS: &str = "raft_last_log";
+/// For what happens once and not with each operation.
+const SLACK: f64 = 0.05;
+/// On a busy machine requests are repeated and leaders change. That spoils one attempt; a dearer operation spoils all.
+const ATTEMPTS: u32 = 5;
+
+type Counts = [f64; COUNTED.len()];
+
+fn counts(cluster: &Cluster) -> Counts {
+    let mut reports = Vec::new();
+    wait_until("all nodes to report", HEAL_PATIENCE, || {
+        let status = cluster.try_json(&["cluster", "status"]).unwrap_or_default();
+        LOOKS.fetch_add(1, Ordering::Relaxed);
+        let all = status["reports"].as_array().into_iter().flatten();
+        reports = all.filter_map(|report| report[1]["counters"].as_array().cloned()).collect();
+        reports.len() == 3
+    });
+    COUNTED.map(|(name, _)| {
+        let of = |counters: &Vec<Value>| counters.iter().find(|pair| pair[0] == name).expect(name)[1].as_f64().unwrap();
+        let each = reports.iter().map(of);
+        match name {
+            COMMITS => each.fold(0.0, f64::max),
+            QUESTIONS => each.sum::<f64>() - f64::from(QUESTIONS_OF_A_LOOK * LOOKS.load(Ordering::Relaxed)),
+            _ => each.sum(),
+        }
+    })
+}
+
+struct Guard<'c> {
+    cluster: &'c Cluster,
+    too_dear: Vec<String>,
+}
+
+impl Guard<'_> {
+    /// `operation` gets a number that it has not had before.
+    fn hold(&mut self, kind: &str, times: u32, recorded: [u32; COUNTED.len()], mut operation: impl FnMut(u32)) {
+        let mut over = Vec::new();
+        for attempt in 0..ATTEMPTS {
+            let began = Instant::now();
+            let before = counts(self.cluster);
+            (attempt * times..(attempt + 1) * times).for_each(&mut operation);
+            let after = counts(self.cluster);
+            let seconds = (began.elapsed() + TIMER_PERIOD).as_secs_f64();
+            let each: Counts = std::array::from_fn(|at| (after[at] - before[at]) / f64::from(times));
+            eprintln!("{kind:24} {each:.2?} in {seconds:.1} s");
+            over.clear();
+            for (((name, by_timers), counted), recorded) in COUNTED.iter().zip(each).zip(recorded) {
+                let allowed = f64::from(recorded) * (1.0 + SLACK) + SLACK + by_timers * seconds / f64::from(times);
+                // A counter that counts no more would let everything pass.
+                if counted > allowed || (recorded > 0 && counted <= 0.0) {
+                    over.push(format!("{kind}: {counted:.2} {name} each, and {recorded} are recorded"));
+                }
+            }
+            if over.is_empty() {
+                return;
+            }
+            self.cluster.wait_healthy();
+        }
+        self.too_dear.append(&mut over);
+    }
+}
+
+#[test]
+fn no_operation_costs_more_than_is_recorded() {
+    const MIB: u32 = 1 << 20;
+    let cluster = Cluster::start();
+    cluster.wait_healthy();
+    let mut guard = Guard { cluster: &cluster, too_dear: Vec::new() };
+    let path = |name: &str, number: u32| cluster.mount().join(format!("{name}-{number}"));
+
+    let mut options = OpenOptions::new();
+    let image =
+        options.read(true).write(true).create_new(true).custom_flags(libc::O_DIRECT).open(path("image", 0)).unwrap();
+    // The kernel cuts a mebibyte in two unless it begins with a page.
+    let mut room = pattern(1, 0, 2 * MIB as usize);
+    let start = room.as_ptr().align_offset(4096);
+    let bytes = &mut room[start..][..MIB as usize];
+    image.write_all_at(bytes, 0).unwrap();
+    image.sync_all().unwrap();
+    let block = |number: u32| u64::from(number * 4096 % MIB);
+
+    // Requests, messages between nodes, journal entries, their data, syncs, questions to the leader, commits.
+    guard
+        .hold("4 KiB read", 200, [1, 0, 0, 0, 0, 0, 0], |n| image.read_exact_at(&mut bytes[..4096], block(n)).unwrap());
+    guard.hold("1 MiB read", 20, [1, 0, 0, 0, 0, 0, 0], |_| image.read_exact_at(bytes, 0).unwrap());
+    let write = |n| image.write_all_at(&bytes[..4096], block(n)).unwrap();
+    guard.hold("4 KiB write", 200, [1, 4, 3, 3 * 4096, 0, 0, 0], write);
+    guard.hold("1 MiB write", 10, [1, 4, 3, 3 * MIB, 0, 0, 0], |_| image.write_all_at(bytes, 0).unwrap());
+    guard.hold("4 KiB write, fsync", 100, [4, 10, 3, 3 * 4096, 3, 0, 0], |n| {
+        write(n);
+        image.sync_all().unwrap();
+    });
+    drop(image);
+
+    guard.hold("create, close", 40, [0, 0, 0, 0, 0, 4, 2], |n| drop(File::create_new(path("empty", n)).unwrap()));
+    guard.hold("stat", 40, [0, 0, 0, 0, 0, 3, 0], |_| drop(fs::metadata(path("empty", 0)).unwrap()));
+    guard.hold("open, close", 40, [0, 0, 0, 0, 0, 3, 2], |_| drop(File::open(path("empty", 0)).unwrap()));
+    guard.hold("rename", 40, [0, 0, 0, 0, 0, 6, 1], |n| fs::rename(path("image", n), path("image", n + 1)).unwrap());
+
+    (0..ATTEMPTS).for_each(|n| fs::write(path("doomed", n), b"data").unwrap());
+    // How many groups share a sync, or an answer, is up to timing: these are the numbers when none do.
+    guard.hold("unlink", 1, [33, 384, 96, 0, 96, 3, 3], |n| {
+        let commits = || counts(&cluster)[COUNTED.len() - 1];
+        let before = commits();
+        fs::remove_file(path("doomed", n)).unwrap();
+        // The name goes, the grace ends, and every group has deleted the data.
+        wait_until("the data to be deleted", Duration::from_secs(120), || commits() >= before + 3.0);
+    });
+    assert!(guard.too_dear.is_empty(), "{}", guard.too_dear.join("\n"));
+}
