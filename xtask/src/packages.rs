@@ -59,8 +59,12 @@ const FOR_MACHINES: &[Tool] =
 
 const FOR_BENCH: &[Tool] = &[tool("fio", "fio"), tool("fusermount3", "fuse3"), tool("getfattr", "attr")];
 
-const FOR_PEER: &[Tool] =
-    &[tool("glusterd", "glusterfs-server"), tool("glusterfs", "glusterfs-client"), tool("ip", "iproute2")];
+const FOR_PEER: &[Tool] = &[
+    tool("glusterd", "glusterfs-server"),
+    tool("glusterfs", "glusterfs-client"),
+    tool("openssl", "openssl"),
+    tool("ip", "iproute2"),
+];
 
 /// What `cargo xtask test` needs.
 pub fn ensure_for_tests() -> Result<(), String> {

@@ -49,7 +49,7 @@ pub fn measure(cluster: &DevCluster, jobs: &Jobs) -> Result<String, String> {
 }
 
 /// Counters of the mount and of all nodes, added up.
-fn counters(cluster: &DevCluster) -> Result<Counters, String> {
+pub fn counters(cluster: &DevCluster) -> Result<Counters, String> {
     let output = capture(&mut cluster.weft(&["cluster", "status", "--json"]))?;
     let status: Value = serde_json::from_slice(&output.stdout).map_err(|e| format!("weft cluster status: {e}"))?;
     let mut sums = Counters::new();

@@ -1,8 +1,9 @@
 //! The jobs, and running them with fio. The file is filled first, so that no job writes into holes; all I/O is direct.
 
+use super::runs::Summary;
 use crate::command::capture;
 use serde::{Deserialize, Serialize};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// One job: what it does, and what design 10 asks of it relative to the peer.
@@ -64,6 +65,22 @@ pub struct Figures {
     pub mean_us: f64,
     pub p50_us: f64,
     pub p99_us: f64,
+    /// Of the throughput, where these are the medians of several runs.
+    pub spread: f64,
+}
+
+impl Figures {
+    fn median(runs: &[Self]) -> Option<Self> {
+        let of = |figure: fn(&Self) -> f64| Summary::of(runs.iter().map(figure));
+        (!runs.is_empty()).then(|| Self {
+            iops: of(|f| f.iops).median,
+            megabytes_per_second: of(|f| f.megabytes_per_second).median,
+            mean_us: of(|f| f.mean_us).median,
+            p50_us: of(|f| f.p50_us).median,
+            p99_us: of(|f| f.p99_us).median,
+            spread: of(|f| f.iops).spread,
+        })
+    }
 }
 
 #[derive(Deserialize)]
@@ -102,13 +119,17 @@ impl FioSide {
             mean_us: self.lat_ns.mean / 1e3,
             p50_us: percentile("50.000000"),
             p99_us: percentile("99.000000"),
+            spread: 0.0,
         })
     }
 }
 
-/// Fills the file; comes before all others and is not compared.
-const FILL: Job =
+/// Fills the file; comes before all others.
+pub const FILL: Job =
     Job { name: "fill", pattern: "write", block: "1M", depth: 4, more: &["--end_fsync=1"], first: 0.0, goal: 0.0 };
+
+/// What each of many guests does.
+const GUEST: Job = Job { name: "guest", pattern: "randwrite", block: "4k", depth: 8, more: &[], first: 0.0, goal: 0.0 };
 
 impl Jobs {
     /// The jobs that were asked for, in order, after the one that fills the file.
@@ -119,33 +140,47 @@ impl Jobs {
     /// Runs a job and prints its line, with what else the machine had to do.
     pub fn run(&self, side: &str, job: &Job, file: &Path) -> Result<Row, String> {
         let row = self.job(job, file)?;
-        println!("{side:5} {}  load {}", row.line(), load_average());
+        println!("{side:13} {}  load {}", row.line(), load_average());
         Ok(row)
     }
 
     pub fn job(&self, job: &Job, file: &Path) -> Result<Row, String> {
+        self.together(job, &[file.to_path_buf()])
+    }
+
+    pub fn fill(&self, images: &[PathBuf]) -> Result<(), String> {
+        self.together(&FILL, images).map(drop)
+    }
+
+    /// Writes a second of all, with a guest on each image.
+    pub fn guests(&self, images: &[PathBuf]) -> Result<f64, String> {
+        Ok(self.together(&GUEST, images)?.write.map_or(0.0, |figures| figures.iops))
+    }
+
+    fn together(&self, job: &Job, files: &[PathBuf]) -> Result<Row, String> {
         let mut own =
             vec![format!("--rw={}", job.pattern), format!("--bs={}", job.block), format!("--iodepth={}", job.depth)];
         if job.name != FILL.name {
             own.extend([format!("--runtime={}", self.seconds), "--time_based".to_owned()]);
         }
         let arguments: Vec<&str> = own.iter().map(String::as_str).chain(job.more.iter().copied()).collect();
-        self.one(job.name, file, &arguments)
+        self.one(job.name, files, &arguments)
     }
 
     pub fn wants(&self, name: &str) -> bool {
         self.only.as_ref().is_none_or(|only| only.split('|').any(|part| name.contains(part)))
     }
 
-    fn one(&self, name: &str, file: &Path, arguments: &[&str]) -> Result<Row, String> {
+    fn one(&self, name: &str, files: &[PathBuf], arguments: &[&str]) -> Result<Row, String> {
         let mut command = Command::new("fio");
         command
-            .arg(format!("--name={name}"))
-            .arg(format!("--filename={}", file.display()))
             .arg(format!("--size={}", self.size))
             .args(["--ioengine=libaio", "--direct=1", "--randseed=7", "--norandommap", "--refill_buffers"])
-            .arg("--output-format=json")
+            .args(["--output-format=json", "--group_reporting"])
             .args(arguments);
+        for file in files {
+            command.arg(format!("--name={name}")).arg(format!("--filename={}", file.display()));
+        }
         let output = capture(&mut command)?;
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         // fio may put notes in front of the document.
@@ -166,6 +201,12 @@ pub fn load_average() -> String {
 }
 
 impl Row {
+    pub fn median(name: &str, runs: &[Self]) -> Self {
+        let of =
+            |side: fn(&Self) -> Option<Figures>| Figures::median(&runs.iter().filter_map(side).collect::<Vec<_>>());
+        Self { name: name.to_owned(), read: of(|row| row.read), write: of(|row| row.write) }
+    }
+
     fn line(&self) -> String {
         let sides = [("R", &self.read), ("W", &self.write)];
         let text: Vec<String> = sides

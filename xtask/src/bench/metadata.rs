@@ -1,39 +1,34 @@
 //! Metadata operations a second on a mount, by one thread, and what an idle cluster costs.
 
+use super::runs::{Summary, cells, heads, ruled};
 use super::weft::DevCluster;
-use std::fmt::Write as _;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// What one loop does, and what design 10 saw GlusterFS do of it.
+/// What one loop does.
 struct Job {
     name: &'static str,
-    seen: f64,
     run: fn(&Path, u64) -> io::Result<()>,
 }
 
 /// In this order: later ones use the files that earlier ones made.
 const JOBS: &[Job] = &[
-    Job { name: "create", seen: 530.0, run: create },
-    Job { name: "write+fsync", seen: 240.0, run: write_and_sync },
-    Job { name: "stat", seen: 3400.0, run: stat },
-    Job { name: "rename", seen: 460.0, run: rename },
-    Job { name: "unlink", seen: 210.0, run: unlink },
+    Job { name: "create", run: create },
+    Job { name: "write+fsync", run: write_and_sync },
+    Job { name: "stat", run: stat },
+    Job { name: "rename", run: rename },
+    Job { name: "unlink", run: unlink },
 ];
-/// The longest that idle processes are watched.
-const IDLE: Duration = Duration::from_secs(60);
+/// Idle processes are watched for so long: one tick of the kernel's count is 0.05 % of it.
+const IDLE: Duration = Duration::from_secs(20);
 /// Entries of the directory that several clients fill.
 const FILL_CLIENTS: usize = 4;
 
-#[derive(Clone, Debug)]
-pub struct Rate {
-    name: &'static str,
-    seen: f64,
-    a_second: f64,
-}
+/// Operations a second in one run, in the order of `JOBS`.
+pub type Rates = Vec<f64>;
 
 fn file(room: &Path, number: u64) -> PathBuf {
     room.join(format!("file-{number}"))
@@ -62,8 +57,8 @@ fn unlink(room: &Path, number: u64) -> io::Result<()> {
 }
 
 /// Runs every job for `seconds` in a new directory of `mount`; `stat` goes round the files that were made.
-pub fn run(mount: &Path, seconds: u32) -> Result<Vec<Rate>, String> {
-    let room = mount.join("metadata");
+pub fn run(mount: &Path, run: usize, seconds: u32) -> Result<Rates, String> {
+    let room = mount.join(format!("metadata-{run}"));
     fs::create_dir(&room).map_err(|e| format!("could not make {}: {e}", room.display()))?;
     let limit = Duration::from_secs(seconds.into());
     let (mut made, mut rates) = (0, Vec::new());
@@ -89,19 +84,26 @@ pub fn run(mount: &Path, seconds: u32) -> Result<Vec<Rate>, String> {
         }
         let a_second = done as f64 / began.elapsed().as_secs_f64();
         println!("  {:12} {a_second:8.0} a second", job.name);
-        rates.push(Rate { name: job.name, seen: job.seen, a_second });
+        rates.push(a_second);
     }
     Ok(rates)
 }
 
+/// Until nothing was committed for longer than a deleted file is kept (decision 0040).
+pub fn wait_for_deletions(cluster: &DevCluster) -> Result<(), String> {
+    let mut before = None;
+    loop {
+        let commits = super::budget::counters(cluster)?.remove("raft_last_log");
+        if std::mem::replace(&mut before, commits) == commits {
+            return Ok(());
+        }
+        std::thread::sleep(Duration::from_secs(2));
+    }
+}
+
 /// Symbolic links a second into one directory, by several clients at once.
 pub fn fill(cluster: &DevCluster, seconds: u32) -> Result<f64, String> {
-    let mut mounts = Vec::new();
-    for client in 0..FILL_CLIENTS {
-        let mount = cluster.mount_point().with_file_name(format!("mnt-{client}"));
-        crate::command::capture(cluster.weft(&["dev", "mount"]).arg(&mount))?;
-        mounts.push(mount);
-    }
+    let mounts = cluster.mounts(FILL_CLIENTS)?;
     fs::create_dir(cluster.mount_point().join("many")).map_err(|e| e.to_string())?;
     let began = Instant::now();
     let limit = Duration::from_secs(seconds.into());
@@ -148,14 +150,12 @@ fn ticks(pid: i32) -> Result<u64, String> {
     Ok(field(11)? + field(12)?)
 }
 
-pub fn table(ours: &[Rate], peer: Option<&[Rate]>) -> String {
-    let mut text = format!("{:12} {:>8} {:>8} {:>7} {:>10}\n", "operation", "weft", "peer", "ratio", "seen once");
-    for rate in ours {
-        let theirs = peer.and_then(|rates| rates.iter().find(|r| r.name == rate.name)).map(|r| r.a_second);
-        let shown = theirs.map_or_else(|| "-".to_owned(), |t| format!("{t:.0}"));
-        let ratio = rate.a_second / theirs.unwrap_or(rate.seen);
-        // Writing to a String cannot fail.
-        let _ = writeln!(text, "{:12} {:>8.0} {shown:>8} {ratio:>6.2}x {:>10.0}", rate.name, rate.a_second, rate.seen);
+/// `sides` has the runs of each; ours is the first.
+pub fn table(names: &[&str], sides: &[Vec<Rates>]) -> String {
+    let mut text = ruled(&format!("| {:12} {}|", "a second", heads(names)));
+    for (at, job) in JOBS.iter().enumerate() {
+        let summaries: Vec<_> = sides.iter().map(|runs| Summary::of(runs.iter().map(|rates| rates[at]))).collect();
+        text += &format!("| {:12} {}|\n", job.name, cells(&summaries));
     }
     text
 }

@@ -3,11 +3,15 @@
 
 mod budget;
 mod fio;
+mod machine;
 mod metadata;
 mod network;
 mod peer;
+mod plot;
 mod report;
 mod resync;
+mod runs;
+mod scale;
 mod weft;
 
 use crate::command::{cargo, released_weft, run, target_directory};
@@ -15,10 +19,15 @@ use crate::packages;
 use clap::{Args, ValueEnum};
 use network::Network;
 use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+/// Both kinds of storage free the room of a deleted file a little later; that is not to fall into the next run.
+const DELETIONS_END: Duration = Duration::from_secs(3);
 
 #[derive(Args)]
 pub struct BenchArguments {
-    /// Measure this as well, in the same run, and print ratios
+    /// Measure this as well, in the same run, without TLS and with it, and print ratios
     #[arg(long, value_enum)]
     peer: Option<Peer>,
     /// Measure another build of `weft` as well: the path of that program
@@ -30,6 +39,9 @@ pub struct BenchArguments {
     /// Seconds a job
     #[arg(long, default_value_t = 8)]
     seconds: u32,
+    /// Runs of each job; tables show their median and spread
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+    runs: u32,
     /// Size of the file, as fio takes it
     #[arg(long, default_value = "1G")]
     size: String,
@@ -45,6 +57,15 @@ pub struct BenchArguments {
     /// What guests feel while a disk is replaced, instead of all jobs; the file has to be large enough to last, 4G say
     #[arg(long, conflicts_with = "metadata")]
     resync: bool,
+    /// Throughput, memory and time to start as images, mounts, nodes, an image and a directory grow, instead of all jobs
+    #[arg(long, conflicts_with_all = ["metadata", "resync", "peer", "against", "only", "size"])]
+    scale: bool,
+    /// Files in the large directory of --scale
+    #[arg(long, default_value_t = 1_000_000, requires = "scale", value_parser = clap::value_parser!(u64).range(100..))]
+    files: u64,
+    /// Where --scale draws its figures [default: scale.svg in --dir]
+    #[arg(long, value_name = "SVG", requires = "scale")]
+    plot: Option<PathBuf>,
     /// Write all figures to this file as JSON
     #[arg(long)]
     json: Option<PathBuf>,
@@ -66,6 +87,11 @@ pub fn run_bench(arguments: &BenchArguments) -> Result<(), String> {
     };
     let directory = arguments.dir.clone().unwrap_or_else(|| target_directory().join("bench"));
     std::fs::create_dir_all(&directory).map_err(|e| format!("could not create {}: {e}", directory.display()))?;
+    let machine = machine::describe(&directory);
+    println!("machine: {machine}");
+    if arguments.scale {
+        return run_scale(arguments, &program, &directory, &machine);
+    }
     if arguments.metadata {
         return run_metadata(arguments, &program, &directory);
     }
@@ -79,28 +105,33 @@ pub fn run_bench(arguments: &BenchArguments) -> Result<(), String> {
     let peer = Opponent::start(arguments, &directory)?;
     println!("starting Weft, 3 replicas on 3 nodes");
     let cluster = weft::DevCluster::start(&program, &directory.join("weft"), None)?;
-    let (ours, theirs) = alternate(&jobs, &cluster, peer.as_ref())?;
+    let (names, mounts) = sides(&cluster, peer.as_ref());
+    let rows = alternate(&jobs, arguments.runs, &names, &mounts)?;
     drop(peer);
     let memory = cluster.memory()?;
     let budget = budget::measure(&cluster, &jobs)?;
     cluster.stop()?;
-    let peer = theirs;
 
-    println!("\n{}", report::table(&ours, peer.as_ref()));
+    println!("\nmedians of {} (spread)\n{}", arguments.runs, report::table(&names, &rows));
     println!("{}", report::memory(&memory));
     println!("{budget}");
-    if let Some(path) = &arguments.json {
-        let text =
-            serde_json::to_string_pretty(&report::Document { weft: &ours, peer: peer.as_ref(), memory: &memory })
-                .map_err(|e| e.to_string())?;
-        std::fs::write(path, text).map_err(|e| format!("could not write {}: {e}", path.display()))?;
-    }
+    let (weft, peer, peer_tls) = (&rows[0], rows.get(1), rows.get(2));
+    write_json(
+        arguments,
+        &report::Document { weft, peer, peer_tls, machine: &machine, runs: arguments.runs, memory: &memory },
+    )?;
     report::check_memory(&memory)
+}
+
+fn write_json(arguments: &BenchArguments, figures: &impl serde::Serialize) -> Result<(), String> {
+    let Some(path) = &arguments.json else { return Ok(()) };
+    let text = serde_json::to_string_pretty(figures).map_err(|e| e.to_string())?;
+    std::fs::write(path, text).map_err(|e| format!("could not write {}: {e}", path.display()))
 }
 
 /// What is measured beside this build.
 enum Opponent {
-    Gluster(peer::GlusterVolume),
+    Gluster(peer::GlusterVolumes),
     Weft(weft::DevCluster),
 }
 
@@ -113,57 +144,89 @@ impl Opponent {
                 .map(|c| Some(Self::Weft(c)));
         }
         let Some(Peer::Glusterfs) = arguments.peer else { return Ok(None) };
-        println!("\nstarting GlusterFS, replica 3, `virt` profile");
-        peer::GlusterVolume::start(&directory.join("glusterfs")).map(|volume| Some(Self::Gluster(volume)))
-    }
-
-    fn mount_point(&self) -> PathBuf {
-        match self {
-            Self::Gluster(volume) => volume.mount_point(),
-            Self::Weft(cluster) => cluster.mount_point(),
-        }
+        let version = machine::first_line(Command::new("glusterfs").arg("--version"));
+        println!("\nstarting {version}, replica 3, `virt` profile");
+        peer::GlusterVolumes::start(&directory.join("glusterfs")).map(|volume| Some(Self::Gluster(volume)))
     }
 }
 
-/// Both sides, job by job, so that a machine that gets slower or faster does so for both. The side that begins changes
-/// with each job, so that neither always runs into what the other left to be written back.
-fn alternate(
-    jobs: &fio::Jobs,
-    cluster: &weft::DevCluster,
-    peer: Option<&Opponent>,
-) -> Result<(Vec<fio::Row>, Option<Vec<fio::Row>>), String> {
-    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
-    let our_file = cluster.mount_point().join("bench.fio");
-    let their_file = peer.map(|peer| peer.mount_point().join("bench.fio"));
+/// Names and mount points of all that is measured, ours first.
+fn sides(cluster: &weft::DevCluster, opponent: Option<&Opponent>) -> (Vec<&'static str>, Vec<PathBuf>) {
+    let others = match opponent {
+        None => Vec::new(),
+        Some(Opponent::Weft(other)) => vec![("other build", other.mount_point())],
+        Some(Opponent::Gluster(volumes)) => vec![
+            ("GlusterFS", volumes.mount_point(peer::PLAIN)),
+            ("GlusterFS TLS", volumes.mount_point(peer::WITH_TLS)),
+        ],
+    };
+    [("Weft", cluster.mount_point())].into_iter().chain(others).unzip()
+}
+
+/// The medians of each side. They take turns run by run, so that a machine that gets slower or faster does so for all.
+fn alternate(jobs: &fio::Jobs, runs: u32, names: &[&str], mounts: &[PathBuf]) -> Result<Vec<Vec<fio::Row>>, String> {
+    let files: Vec<PathBuf> = mounts.iter().map(|mount| mount.join("bench.fio")).collect();
+    let mut medians = vec![Vec::new(); files.len()];
     for (at, job) in jobs.wanted().enumerate() {
-        for turn in 0..2 {
-            let peers_turn = turn == at % 2;
-            match (&their_file, peers_turn) {
-                (Some(file), true) => theirs.push(jobs.run("peer", job, file)?),
-                (None, true) => {}
-                (_, false) => ours.push(jobs.run("weft", job, &our_file)?),
+        let mut rows = vec![Vec::new(); files.len()];
+        for run in 0..runs as usize {
+            if job.name == fio::FILL.name && run > 0 {
+                files
+                    .iter()
+                    .try_for_each(std::fs::remove_file)
+                    .map_err(|e| format!("could not delete bench.fio: {e}"))?;
+                std::thread::sleep(DELETIONS_END);
+            }
+            for side in runs::order(files.len(), at + run) {
+                rows[side].push(jobs.run(names[side], job, &files[side])?);
             }
         }
+        for (medians, rows) in medians.iter_mut().zip(&rows) {
+            medians.push(fio::Row::median(job.name, rows));
+        }
     }
-    Ok((ours, peer.map(|_| theirs)))
+    Ok(medians)
+}
+
+fn run_scale(arguments: &BenchArguments, program: &Path, directory: &Path, machine: &str) -> Result<(), String> {
+    let &BenchArguments { seconds, runs, files, .. } = arguments;
+    let series = scale::Scale { program, directory: &directory.join("weft"), seconds, runs, files }.measure()?;
+    println!("\n{}", scale::table(&series));
+    write_json(arguments, &serde_json::json!({ "machine": machine, "runs": runs, "scale": series }))?;
+    let path = arguments.plot.clone().unwrap_or_else(|| directory.join("scale.svg"));
+    plot::draw(&series, machine, &path).map_err(|e| format!("could not draw {}: {e}", path.display()))?;
+    println!("drawn in {}", path.display());
+    Ok(())
 }
 
 fn run_metadata(arguments: &BenchArguments, program: &Path, directory: &Path) -> Result<(), String> {
-    let peer = match Opponent::start(arguments, directory)? {
-        Some(peer) => Some(metadata::run(&peer.mount_point(), arguments.seconds)?),
-        None => None,
-    };
     println!("\nWeft, 3 replicas on 3 nodes");
     let cluster = weft::DevCluster::start(program, &directory.join("weft"), None)?;
     let idle = metadata::idle(&cluster.processes()?)?;
     for (who, share) in &idle {
         println!("  idle: {who:8} {:.2} % of a core", share * 100.0);
     }
-    let ours = metadata::run(&cluster.mount_point(), arguments.seconds)?;
+    let peer = Opponent::start(arguments, directory)?;
+    let (names, mounts) = sides(&cluster, peer.as_ref());
+    let mut rates = vec![Vec::new(); mounts.len()];
+    for run in 0..arguments.runs as usize {
+        for side in runs::order(mounts.len(), run) {
+            println!("{}", names[side]);
+            rates[side].push(metadata::run(&mounts[side], run, arguments.seconds)?);
+            // Weft goes on deleting after the last unlink has returned, and whoever came next would pay for it.
+            match (side, &peer) {
+                (0, _) => metadata::wait_for_deletions(&cluster)?,
+                (_, Some(Opponent::Weft(other))) => metadata::wait_for_deletions(other)?,
+                _ => {}
+            }
+        }
+    }
+    drop(peer);
+    println!("Weft");
     println!("  {:12} {:8.0} a second, several clients", "fill", metadata::fill(&cluster, arguments.seconds)?);
     let memory = cluster.memory()?;
     cluster.stop()?;
-    println!("\n{}", metadata::table(&ours, peer.as_deref()));
+    println!("\nmedians of {} (spread)\n{}", arguments.runs, metadata::table(&names, &rates));
     println!("{}", report::memory(&memory));
     report::check_memory(&memory)
 }

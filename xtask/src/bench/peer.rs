@@ -1,4 +1,5 @@
-//! The peer: a GlusterFS replica-3 volume with its `virt` profile, three bricks on this machine, mounted over FUSE.
+//! The peer: two GlusterFS replica-3 volumes with the `virt` profile, three bricks each on this machine, mounted over FUSE. One is as
+//! GlusterFS comes; the other encrypts, as Weft always does.
 //!
 //! It has an address of its own, because GlusterFS refuses loopback addresses. All of it is taken away when the value is dropped.
 
@@ -10,15 +11,17 @@ use std::process::Command;
 use std::time::Duration;
 
 const ADDRESS: &str = "10.98.0.1";
-const VOLUME: &str = "peer";
+pub const PLAIN: &str = "peer";
+pub const WITH_TLS: &str = "peer-tls";
+const VOLUMES: [&str; 2] = [PLAIN, WITH_TLS];
 const BRICKS: [&str; 3] = ["b1", "b2", "b3"];
 
-pub struct GlusterVolume {
+pub struct GlusterVolumes {
     directory: PathBuf,
     network: Network,
 }
 
-impl GlusterVolume {
+impl GlusterVolumes {
     pub fn start(directory: &Path) -> Result<Self, String> {
         // What an interrupted run left behind would be in the way.
         let volume = Self { directory: directory.to_path_buf(), network: Network::new("weft-bench-peer")? };
@@ -27,29 +30,55 @@ impl GlusterVolume {
         Ok(volume)
     }
 
-    pub fn mount_point(&self) -> PathBuf {
-        self.directory.join("mnt")
+    pub fn mount_point(&self, volume: &str) -> PathBuf {
+        self.directory.join(volume).join("mnt")
     }
 
     fn set_up(&self) -> Result<(), String> {
-        for name in BRICKS.iter().chain(&["mnt"]) {
-            fs::create_dir_all(self.directory.join(name)).map_err(|e| format!("could not create {name}: {e}"))?;
+        for volume in VOLUMES {
+            for name in BRICKS.iter().chain(&["mnt"]) {
+                fs::create_dir_all(self.directory.join(volume).join(name))
+                    .map_err(|e| format!("could not create {name}: {e}"))?;
+            }
         }
         capture(self.network.command("ip").args(["addr", "add", &format!("{ADDRESS}/32"), "dev", "lo"]))?;
         capture(self.network.command("glusterd").args(["--log-level", "WARNING", "-p"]).arg(self.pid_file()))?;
         self.wait_for_daemon()?;
-        let mut create = self.gluster(&["volume", "create", VOLUME, "replica", "3"]);
-        for brick in BRICKS {
-            create.arg(format!("{ADDRESS}:{}", self.directory.join(brick).display()));
+        for volume in VOLUMES {
+            let mut create = self.gluster(&["volume", "create", volume, "replica", "3"]);
+            for brick in BRICKS {
+                create.arg(format!("{ADDRESS}:{}", self.directory.join(volume).join(brick).display()));
+            }
+            capture(create.arg("force"))?;
+            capture(&mut self.gluster(&["volume", "set", volume, "group", "virt"]))?;
+            if volume == WITH_TLS {
+                self.turn_tls_on()?;
+            }
+            capture(&mut self.gluster(&["volume", "start", volume]))?;
         }
-        capture(create.arg("force"))?;
-        capture(&mut self.gluster(&["volume", "set", VOLUME, "group", "virt"]))?;
-        capture(&mut self.gluster(&["volume", "start", VOLUME]))?;
         // The bricks report their ports a moment after the command returns.
         std::thread::sleep(Duration::from_secs(2));
-        let source = format!("{ADDRESS}:/{VOLUME}");
-        capture(self.network.command("mount").args(["-t", "glusterfs", &source]).arg(self.mount_point()))?;
+        for volume in VOLUMES {
+            let source = format!("{ADDRESS}:/{volume}");
+            capture(self.network.command("mount").args(["-t", "glusterfs", &source]).arg(self.mount_point(volume)))?;
+        }
         Ok(())
+    }
+
+    /// One certificate is the bricks', the mount's and their authority.
+    fn turn_tls_on(&self) -> Result<(), String> {
+        let [key, certificate] = ["tls.key", "tls.pem"].map(|name| self.directory.join(name).display().to_string());
+        let request = ["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=bench"];
+        capture(Command::new("openssl").args(request).args(["-keyout", &key, "-out", &certificate]))?;
+        let options = [
+            ["ssl.private-key", &key],
+            ["ssl.own-cert", &certificate],
+            ["ssl.ca-list", &certificate],
+            ["auth.ssl-allow", "bench"],
+            ["server.ssl", "on"],
+            ["client.ssl", "on"],
+        ];
+        capture(self.gluster(&["volume", "set", WITH_TLS]).args(options.as_flattened())).map(drop)
     }
 
     fn wait_for_daemon(&self) -> Result<(), String> {
@@ -74,10 +103,14 @@ impl GlusterVolume {
 
     /// Undoes as much as there is; each step may find nothing to do.
     fn take_away(&self) {
-        attempt(Command::new("umount").arg(self.mount_point()));
+        for volume in VOLUMES {
+            attempt(Command::new("umount").arg(self.mount_point(volume)));
+        }
         if self.pid_file().exists() {
-            attempt(&mut self.gluster(&["volume", "stop", VOLUME, "force"]));
-            attempt(&mut self.gluster(&["volume", "delete", VOLUME]));
+            for volume in VOLUMES {
+                attempt(&mut self.gluster(&["volume", "stop", volume, "force"]));
+                attempt(&mut self.gluster(&["volume", "delete", volume]));
+            }
             if let Ok(pid) = fs::read_to_string(self.pid_file()) {
                 attempt(Command::new("kill").arg(pid.trim()));
                 std::thread::sleep(Duration::from_secs(1));
@@ -88,7 +121,7 @@ impl GlusterVolume {
     }
 }
 
-impl Drop for GlusterVolume {
+impl Drop for GlusterVolumes {
     fn drop(&mut self) {
         self.take_away();
     }

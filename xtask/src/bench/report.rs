@@ -1,6 +1,7 @@
 //! The figures as a table: ours, the peer's, the ratio, and what design 10 asks for.
 
 use super::fio::{Figures, JOBS, Row};
+use super::runs::{Summary, cells, heads, ruled};
 use super::weft::ProcessMemory;
 use serde::Serialize;
 use std::fmt::Write;
@@ -12,46 +13,32 @@ const MEMORY_LIMIT_BYTES: u64 = 256 << 20;
 pub struct Document<'a> {
     pub weft: &'a [Row],
     pub peer: Option<&'a Vec<Row>>,
+    pub peer_tls: Option<&'a Vec<Row>>,
+    pub machine: &'a str,
+    pub runs: u32,
     pub memory: &'a [ProcessMemory],
 }
 
-/// Bandwidth for the sequential jobs, operations for the others.
-fn figure(name: &str, figures: Figures) -> String {
-    if name.contains("1m") || name == "fill" {
-        format!("{:.0} MB/s", figures.megabytes_per_second)
-    } else {
-        format!("{:.0} IOPS", figures.iops)
-    }
-}
-
-pub fn table(ours: &[Row], peer: Option<&Vec<Row>>) -> String {
-    let mut text = format!(
-        "{:15} {:5} {:>12} {:>12} {:>7} {:>7} {:>7}  {}\n",
-        "job", "side", "weft", "peer", "ratio", "first", "goal", "mean (p99) latency, weft"
-    );
-    for row in ours {
-        for (side, figures) in [("read", row.read), ("write", row.write)] {
-            let Some(figures) = figures else { continue };
-            let theirs = peer
-                .and_then(|rows| rows.iter().find(|r| r.name == row.name))
-                .and_then(|r| if side == "read" { r.read } else { r.write });
-            let job = JOBS.iter().find(|job| job.name == row.name);
-            let ratio = theirs.map(|t| figures.megabytes_per_second / t.megabytes_per_second.max(1e-9));
-            let times = |value: Option<f64>| value.map_or_else(|| "-".to_owned(), |v| format!("{v:.2}x"));
-            // Writing to a String cannot fail.
-            let _ = writeln!(
-                text,
-                "{:15} {:5} {:>12} {:>12} {:>7} {:>7} {:>7}  {:.0} ({:.0}) us",
-                row.name,
-                side,
-                figure(&row.name, figures),
-                theirs.map_or_else(|| "-".to_owned(), |t| figure(&row.name, t)),
-                times(ratio),
-                times(job.map(|j| j.first)),
-                times(job.map(|j| j.goal)),
-                figures.mean_us,
-                figures.p99_us
-            );
+/// `sides` have the same jobs in the same order; ours is the first.
+pub fn table(names: &[&str], sides: &[Vec<Row>]) -> String {
+    let mut text =
+        ruled(&format!("| {:25} {}| first | goal | mean us | {:24} |", "job", heads(names), "p99 us, each side"));
+    for (at, row) in sides[0].iter().enumerate() {
+        let job = JOBS.iter().find(|job| job.name == row.name);
+        let [first, goal] =
+            job.map(|job| [job.first, job.goal].map(|times| format!("{times:.1}x"))).unwrap_or_default();
+        let is_sequential = row.name.contains("1m") || row.name == "fill";
+        let summary = |f: &Figures| Summary {
+            median: if is_sequential { f.megabytes_per_second } else { f.iops },
+            spread: f.spread,
+        };
+        for direction in ["read", "write"] {
+            let of = |rows: &Vec<Row>| if direction == "read" { rows[at].read } else { rows[at].write };
+            let Some(figures) = sides.iter().map(of).collect::<Option<Vec<_>>>() else { continue };
+            let name = format!("{}, {direction} {}", row.name, if is_sequential { "MB/s" } else { "IOPS" });
+            let cells = cells(&figures.iter().map(summary).collect::<Vec<_>>());
+            let p99 = figures.iter().map(|f| format!("{:.0}", f.p99_us)).collect::<Vec<_>>().join(" / ");
+            text += &format!("| {name:25} {cells}| {first:>5} | {goal:>4} | {:7.0} | {p99:24} |\n", figures[0].mean_us);
         }
     }
     text

@@ -11,6 +11,7 @@ use std::process::{Child, Command, Stdio};
 pub struct DevCluster {
     directory: PathBuf,
     program: PathBuf,
+    nodes: u8,
     /// Where it runs when there is another cluster.
     network: Option<Network>,
     foreground: Option<Child>,
@@ -51,28 +52,55 @@ struct Memory {
 
 impl DevCluster {
     pub fn start(program: &Path, directory: &Path, network: Option<Network>) -> Result<Self, String> {
+        Self::of_nodes(3, program, directory, network)
+    }
+
+    pub fn of_nodes(nodes: u8, program: &Path, directory: &Path, network: Option<Network>) -> Result<Self, String> {
         let (directory, program) = (directory.to_path_buf(), program.to_path_buf());
-        let mut cluster = Self { directory, program, network, foreground: None };
+        let mut cluster = Self { directory, program, nodes, network, foreground: None };
         cluster.delete();
         fs::create_dir_all(&cluster.directory)
             .map_err(|e| format!("could not create {}: {e}", cluster.directory.display()))?;
-        let mut child = cluster
-            .weft(&["dev"])
+        cluster.run()?;
+        Ok(cluster)
+    }
+
+    /// Starts it, with what it had if it was halted, and waits until it is ready.
+    pub fn run(&mut self) -> Result<(), String> {
+        let mut child = self
+            .weft(&["dev", "--nodes", &self.nodes.to_string()])
             .arg("--mount")
-            .arg(cluster.mount_point())
+            .arg(self.mount_point())
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .spawn()
             .map_err(|e| format!("could not start weft: {e}"))?;
         let output = child.stdout.take();
-        cluster.foreground = Some(child);
+        self.foreground = Some(child);
         let mut lines = BufReader::new(output.ok_or("weft has no output")?).lines().map_while(Result::ok);
         if !lines.any(|line| line.starts_with("ready:")) {
             return Err("weft dev ended before it was ready: see what it said above".to_owned());
         }
         // Keep reading, so that a full pipe never stops the foreground command.
         std::thread::spawn(move || lines.for_each(drop));
-        Ok(cluster)
+        Ok(())
+    }
+
+    pub const fn nodes(&self) -> u8 {
+        self.nodes
+    }
+
+    /// So many mounts, each a client of its own; those that are missing are made.
+    pub fn mounts(&self, count: usize) -> Result<Vec<PathBuf>, String> {
+        let mut mounts = vec![self.mount_point()];
+        for number in 1..count {
+            let mount = self.directory.join(format!("mnt-{number}"));
+            if !attempt(Command::new("mountpoint").arg(&mount)) {
+                capture(self.weft(&["dev", "mount"]).arg(&mount))?;
+            }
+            mounts.push(mount);
+        }
+        Ok(mounts)
     }
 
     pub fn mount_point(&self) -> PathBuf {
@@ -119,6 +147,11 @@ impl DevCluster {
     }
 
     pub fn stop(mut self) -> Result<(), String> {
+        self.halt()
+    }
+
+    /// Stops it and keeps its data.
+    pub fn halt(&mut self) -> Result<(), String> {
         capture(&mut self.weft(&["dev", "stop"]))?;
         if let Some(mut child) = self.foreground.take() {
             child.wait().map_err(|e| format!("could not wait for weft dev: {e}"))?;
