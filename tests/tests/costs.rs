@@ -123,7 +123,7 @@ fn no_operation_costs_more_than_is_recorded() {
     drop(image);
 
     guard.hold("create, close", 40, [0, 0, 0, 0, 0, 4, 2], |n| drop(File::create_new(path("empty", n)).unwrap()));
-    guard.hold("stat", 40, [0, 0, 0, 0, 0, 3, 0], |_| drop(fs::metadata(path("empty", 0)).unwrap()));
+    guard.hold("stat", 40, [0, 0, 0, 0, 0, 3, 0], |_| assert!(path("empty", 0).is_file()));
     guard.hold("open, close", 40, [0, 0, 0, 0, 0, 3, 2], |_| drop(File::open(path("empty", 0)).unwrap()));
     guard.hold("rename", 40, [0, 0, 0, 0, 0, 6, 1], |n| fs::rename(path("image", n), path("image", n + 1)).unwrap());
 
