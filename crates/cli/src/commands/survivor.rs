@@ -10,13 +10,17 @@ use crate::failure::{Failure, Outcome};
 use crate::units;
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use weft_node::place::Place;
 use weft_node::survivor::{self, Basis, Known};
+use weft_proto::admin::{AdminReply, AdminRequest};
 use weft_types::NodeId;
 
 /// For an answer of the cluster that is believed to be gone.
 const LOOK: Duration = Duration::from_secs(3);
+/// Longer than busy boxes take to elect a leader.
+const ELECTION: Duration = Duration::from_secs(10);
+const ASK_AGAIN: Duration = Duration::from_millis(200);
 
 /// # Errors
 /// When the node runs or there are no good metadata, enough voters are left, the cluster answers, or without consent.
@@ -49,8 +53,30 @@ pub fn run(context: Context<'_>, directory: &Path, basis: Basis<'_>, gone: &[Str
 
 /// Who leads the cluster, should it go on.
 fn leader(place: &Place) -> Outcome<Option<NodeId>> {
-    let status = Admin::connect_as(&administrator::identity_of(place)?, LOOK)?.status();
-    Ok(status.ok().and_then(|status| status.leader))
+    let admin = Admin::connect_as(&administrator::identity_of(place)?, LOOK)?;
+    Ok(elected_within(ELECTION, || {
+        let status = admin.status().ok()?;
+        // The box that answers may be the one that is cut off from the others.
+        status.leader.or_else(|| {
+            admin.ask_live_of(&status, &AdminRequest::ClusterStatus).into_iter().find_map(|answer| match answer.reply {
+                Ok(AdminReply::Cluster(status)) => status.leader,
+                _ => None,
+            })
+        })
+    }))
+}
+
+/// Boxes that are about to elect a leader say that nobody leads, or point to a dead one, which looks like no answer. Only time tells them from
+/// a cluster that is gone.
+fn elected_within(patience: Duration, mut ask: impl FnMut() -> Option<NodeId>) -> Option<NodeId> {
+    let began = Instant::now();
+    loop {
+        let leader = ask();
+        if leader.is_some() || began.elapsed() >= patience {
+            return leader;
+        }
+        std::thread::sleep(ASK_AGAIN);
+    }
 }
 
 /// Who is gone; `None` when somebody only looks.
@@ -98,4 +124,18 @@ fn choose(
         return Err(Failure::failed(why));
     }
     Ok(Some(nodes.iter().map(|node| node.id).collect()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn boxes_that_elect_a_leader_are_not_taken_for_gone() {
+        let mut answers = [None, None, Some(NodeId(2))].into_iter();
+        assert_eq!(elected_within(ELECTION, || answers.next().unwrap()), Some(NodeId(2)));
+        let began = Instant::now();
+        assert_eq!(elected_within(2 * ASK_AGAIN, || None), None);
+        assert!(began.elapsed() >= 2 * ASK_AGAIN);
+    }
 }
