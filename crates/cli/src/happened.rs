@@ -10,27 +10,60 @@ use weft_types::{DiskId, NodeId};
 /// Alike and so near to each other, they are one thing that happened.
 const TOGETHER_SECONDS: i64 = 60;
 
-const PROBLEMS: [&str; 6] =
-    ["failed", "may be lost", "has no primary", "is gone for good", "was not repaired", "given up until"];
-const WARNINGS: [&str; 12] = [
-    "is dead",
-    "gives up its lease",
-    "is missing",
-    "is refused",
-    "was not heard",
-    "is struck off",
-    "is fenced",
-    "is evicted",
-    "left the in-sync set",
-    "out of the in-sync set",
-    "damaged",
-    "was repaired",
+/// How events begin. `_` is one word, a number or a name: so a name is never where a word decides.
+const PROBLEMS: &[&str] = &[
+    "disk _ of node _ failed",
+    "error: disk",
+    "node _ _ is gone for good",
+    "placement group _ unflushed writes may be lost",
+    "placement group _ has no primary",
+    "group _ on disk _ given up until",
+    "group _ on disk _ no member without loss is left",
+    "group _ on disk _ block _ of chunk _ does not verify and no other member has a good copy",
+    "group _ on disk _ _ sessions did not send again in time",
+    "scrub: block _ of chunk _ of group _ on disk _ was not repaired",
 ];
+const WARNINGS: &[&str] = &[
+    "node _ _ is dead",
+    "node _ _ gives up its lease",
+    "node _ every user of this machine could read the keys",
+    "warning: disk",
+    "disk _ of node _ is missing",
+    "disk _ is refused",
+    // Struck off, or fenced.
+    "session _ of",
+    "session _ is evicted",
+    "placement group _ disk _ left the in-sync set",
+    "placement group _ disk _ is out of the in-sync set",
+    "group _ on disk _ member _ made no progress",
+    "group _ on disk _ damaged data arrived",
+    "group _ on disk _ block _ of chunk _ did not verify and was repaired",
+    "scrub: block _ of chunk _ of group _ on disk _ was repaired",
+];
+/// The end of the one event that begins with the name of a host, which may be any text.
+const SILENT_HOST: &str = " has is wanted: it is fenced";
+/// The ends of events that begin with the path of a broken disk.
+const BROKEN_DISK: [&str; 2] = ["add it as a new disk", "let the cluster rebuild its replicas elsewhere"];
+const OF_A_GROUP: &[&str] = &["placement group", "group _ on disk", "scrub: block"];
+
+fn begins_as_one_of(beginnings: &[&str], what: &str) -> bool {
+    let fits =
+        |wanted: &str, word: &str| wanted == "_" || wanted == word || wanted == word.trim_end_matches([',', ':']);
+    beginnings.iter().any(|beginning| {
+        let mut words = what.split(' ');
+        beginning.split(' ').all(|wanted| words.next().is_some_and(|word| fits(wanted, word)))
+    })
+}
 
 #[must_use]
 pub fn severity(what: &str) -> Option<Severity> {
-    let says = |words: &[&str]| words.iter().any(|word| what.contains(word));
-    if says(&PROBLEMS) { Some(Severity::Problem) } else { says(&WARNINGS).then_some(Severity::Warning) }
+    if BROKEN_DISK.iter().any(|end| what.ends_with(end)) {
+        return Some(Severity::Problem);
+    }
+    if what.ends_with(SILENT_HOST) || begins_as_one_of(WARNINGS, what) {
+        return Some(Severity::Warning);
+    }
+    begins_as_one_of(PROBLEMS, what).then_some(Severity::Problem)
 }
 
 /// One thing that happened.
@@ -78,7 +111,7 @@ fn shortened(word: &str) -> String {
 fn kind(event: &Event) -> Option<(NodeId, String)> {
     let is_number = |word: &str| word.starts_with(|c: char| c.is_ascii_digit()) && word.parse::<DiskId>().is_err();
     let without_numbers = || event.what.split([' ', ':']).filter(|word| !is_number(word)).collect::<Vec<_>>().join(" ");
-    event.what.contains("group ").then(|| (event.node, without_numbers()))
+    begins_as_one_of(OF_A_GROUP, &event.what).then(|| (event.node, without_numbers()))
 }
 
 /// In the order in which each thing happened last.
@@ -104,6 +137,7 @@ pub fn told_once(events: &[Event]) -> Vec<Happened> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use weft_store::StoreError;
 
     const DISK: &str = "b3df3423-f47d-6514-8706-f6dd2be118e3";
 
@@ -161,6 +195,41 @@ mod tests {
     fn lost_data_are_worse_than_a_host_that_is_away() {
         assert_eq!(severity("placement group 1.3: unflushed writes may be lost"), Some(Severity::Problem));
         assert_eq!(severity("session 4 of hv1 is fenced"), Some(Severity::Warning));
-        assert_eq!(severity("volume vms is created"), None);
+        let of_group = |what: &str| severity(&format!("group 1.3 on disk {DISK}: {what}"));
+        for problem in [
+            of_group("block 7 of chunk 2.0 does not verify and no other member has a good copy"),
+            of_group("no member without loss is left to wait for: going on from the log that ends at 3.9"),
+            severity(&format!("disk {DISK} of node 2 failed, by admin")),
+            severity(&StoreError::MarkedFailed { disk: "/srv/a b".into(), reason: "EIO".into() }.to_string()),
+            severity(&StoreError::Corrupt { file: "/srv/a b".into(), what: "its end".into() }.to_string()),
+            severity("error: disk b3df3423 of node box2 is 96 % full, 3 MiB are free: make room now"),
+        ] {
+            assert_eq!(problem, Some(Severity::Problem));
+        }
+        for warning in [
+            of_group(&format!("member {DISK} made no progress: its removal is requested")),
+            of_group(&format!("damaged data arrived from {DISK} and was refused")),
+            severity("warning: disk b3df3423 of node box2 is 86 % full, 9 MiB are free: delete what is not needed"),
+        ] {
+            assert_eq!(warning, Some(Severity::Warning));
+        }
+    }
+
+    #[test]
+    fn a_name_does_not_decide_how_bad_an_event_is() {
+        for name in ["failed", "damaged", "error", "group"] {
+            for what in [
+                format!("volume {name} is created, by admin-{name}"),
+                format!("node 4 ({name}) joins"),
+                format!("disk b3df3423 of node {name} is 50 % full, 9 MiB are free: there is room again"),
+            ] {
+                assert_eq!((severity(&what), kind(&event(1, 0, &what))), (None, None), "{what}");
+            }
+        }
+        let host = "disk 1 of node 2 failed";
+        let silent =
+            format!("{host} was not heard for 3.0 s, and something that session 4 has is wanted: it is fenced");
+        assert_eq!(severity(&silent), Some(Severity::Warning));
+        assert_eq!(severity(&format!("what session 4 of {host} had is free for others")), None);
     }
 }
