@@ -1,6 +1,8 @@
 //! Images as people bring them: each kind comes in with the bytes of its disk, or is refused with the way out.
 
+use std::ffi::OsStr;
 use std::fs;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -24,6 +26,8 @@ fn images_come_in_as_people_have_them() {
     bench.appliances(&disk);
     bench.killed_guest();
     bench.images_that_name_other_files();
+    bench.disks_of_several_files(&disk);
+    bench.odd_names_and_lengths(&disk);
     bench.running_guest();
     bench.example_of_the_library();
     bench.interrupted();
@@ -50,6 +54,16 @@ impl Bench<'_> {
 
     fn import(&self, source: &Path, name: &str) -> Command {
         self.cluster.weft(&["image", "import", source.to_str().unwrap(), &format!("vms/{name}")])
+    }
+
+    fn shell(&self, lines: &str) {
+        let _ = run(Command::new("sh").args(["-ec", lines]).current_dir(&self.files));
+    }
+
+    fn with_named_files(&self, source: &str) -> Command {
+        let mut command = self.import(&self.path(source), "several.raw");
+        command.arg("--with-named-files");
+        command
     }
 
     /// What the volume has under this name, without what a format adds behind the disk.
@@ -109,6 +123,11 @@ impl Bench<'_> {
         let _ = run(&mut self.import(&self.path("box.ova"), "box.raw"));
         self.check("box.raw", disk);
         self.check("box-2.raw", disk);
+        self.shell("gzip -k stream.vmdk && cp disk.raw tools.iso");
+        pack(&["stream.vmdk.gz", "tools.iso", "disk.raw"]);
+        assert_eq!(run(&mut self.import(&self.path("box.ova"), "mixed.raw")).lines().count(), 2);
+        self.check("mixed.raw", disk);
+        self.check("mixed-2.raw", disk);
         pack(&[]);
         refused(&mut self.import(&self.path("box.ova"), "none.raw"), &["tar archive without a disk", "tar -xf"]);
     }
@@ -139,12 +158,77 @@ impl Bench<'_> {
         fs::write(self.path("stranger.vmdk"), described).unwrap();
         refused(&mut self.import(&self.path("stranger.vmdk"), "stolen.raw"), &["data are in other files"]);
         assert!(!self.cluster.mount().join("stolen.raw").exists());
+
+        // Consent is for the image's own directory.
+        self.shell(
+            r#"mkdir download && mv stranger.* download && cd download && ln -s ../secret link
+            on() { qemu-img create -qu -f qcow2 -b "$1" -F $2 $3 1M; }
+            on ../secret raw up.qcow2; on link raw linked.qcow2; on up.qcow2 qcow2 deep.qcow2; on self.qcow2 qcow2 x
+            mv x self.qcow2"#,
+        );
+        for name in ["stranger.qcow2", "stranger.vmdk", "up.qcow2", "linked.qcow2", "deep.qcow2"] {
+            refused(&mut self.with_named_files(&format!("download/{name}")), &["only plain files beside it"]);
+        }
+        refused(&mut self.with_named_files("download/self.qcow2"), &["a file of its own name"]);
+        let beside = vec![b'b'; 1 << 20];
+        fs::write(self.path("download/secret"), &beside).unwrap();
+        for name in ["stranger.qcow2", "stranger.vmdk", "deep.qcow2"] {
+            self.comes_in_only_with_consent(&format!("download/{name}"), &beside);
+        }
+    }
+
+    fn comes_in_only_with_consent(&self, name: &str, disk: &[u8]) {
+        refused(&mut self.import(&self.path(name), "several.raw"), &["add `--with-named-files`"]);
+        let _ = run(&mut self.with_named_files(name));
+        self.check("several.raw", disk);
+        fs::remove_file(self.cluster.mount().join("several.raw")).unwrap();
+    }
+
+    fn disks_of_several_files(&self, disk: &[u8]) {
+        self.shell(
+            "qemu-img convert -O vmdk -o subformat=twoGbMaxExtentSparse disk.raw split.vmdk
+            qemu-img convert -O vmdk -o subformat=monolithicFlat disk.raw flat.vmdk
+            qemu-img create -q -f vmdk -o subformat=twoGbMaxExtentSparse -b split.vmdk -F vmdk snapshot.vmdk
+            qemu-img create -q -f vmdk -b flat.vmdk -F vmdk child.vmdk
+            qemu-img create -q -f qcow2 -b a.qcow2 -F qcow2 0.qcow2
+            for image in snapshot.vmdk child.vmdk 0.qcow2; do qemu-io -c 'write -P 9 4k 4k' $image; done
+            for n in $(seq 18); do qemu-img create -q -f qcow2 -b $((n - 1)).qcow2 -F qcow2 $n.qcow2; done",
+        );
+        let mut changed = disk.to_vec();
+        changed[4096..8192].fill(9);
+        for name in ["snapshot.vmdk", "child.vmdk", "18.qcow2"] {
+            self.comes_in_only_with_consent(name, &changed);
+        }
+        let from_windows = "\u{feff}# Disk DescriptorFile\r\nRW 8 FLAT \"C:\\VMs\\disk.raw\" 16\r\nRW 8 ZERO\r\n\
+                            RDONLY 6144 SPARSE \"split-s001.vmdk\"\r\n";
+        fs::write(self.path("windows.vmdk"), from_windows).unwrap();
+        self.comes_in_only_with_consent("windows.vmdk", &[&disk[8192..12288], &[0; 4096], disk].concat());
+
+        refused(&mut self.with_named_files("split-s001.vmdk"), &["one piece of a split vmdk"]);
+        self.shell("sed -i 's/^CID=.*/CID=1/' split.vmdk");
+        refused(&mut self.with_named_files("snapshot.vmdk"), &["was changed since"]);
+        self.shell("truncate -s 1M split-s001.vmdk flat-flat.vmdk a.qcow2");
+        for name in ["split.vmdk", "flat.vmdk", "1.qcow2"] {
+            refused(&mut self.with_named_files(name), &["truncated"]);
+        }
+    }
+
+    fn odd_names_and_lengths(&self, disk: &[u8]) {
+        let (source, long) = (self.files.join(OsStr::from_bytes(&[0xe4; 250])), "n".repeat(250));
+        fs::copy(self.path("small.qcow2"), &source).unwrap();
+        let _ = run(self.cluster.weft(&["image", "import"]).arg(source).arg(format!("vms/{long}")));
+        self.check(&long, disk);
+        fs::write(self.path("odd"), &disk[..1001]).unwrap();
+        refused(&mut self.import(&self.path("odd"), "odd.raw"), &["--format raw"]);
+        let _ = run(self.import(&self.path("odd"), "odd.raw").args(["--format", "raw"]));
+        assert_eq!(fs::read(self.cluster.mount().join("odd.raw")).unwrap(), disk[..1001]);
     }
 
     fn running_guest(&self) {
-        let (outside, inside) = (self.path("disk.raw"), self.cluster.mount().join("box.raw"));
+        let (outside, inside) = (self.path("small.qcow2"), self.cluster.mount().join("box.raw"));
         let users: Vec<Child> = [&outside, &inside].map(|image| hold_open(image)).into();
-        let imported = output(&mut self.import(&outside, "running.raw"));
+        refused(&mut self.import(&outside, "running.raw"), &["in use by a running VM", "--even-if-running"]);
+        let imported = output(self.import(&outside, "running.raw").arg("--even-if-running"));
         let exported = self.path("exported.raw");
         let exported = output(&mut self.cluster.weft(&["image", "export", "vms/box.raw", exported.to_str().unwrap()]));
         for mut user in users {

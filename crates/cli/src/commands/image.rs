@@ -2,6 +2,7 @@
 
 use super::{Context, image_change};
 use crate::failure::{Failure, Outcome, While};
+use crate::image::beside::Beside;
 use crate::image::copy;
 use crate::image::draft::{self, Draft};
 use crate::image::in_use;
@@ -54,6 +55,22 @@ pub struct ImportArguments {
     /// What the bytes are; without this it is found out
     #[arg(long, value_enum)]
     format: Option<kind::Format>,
+    /// Also read the backing files, data file and extents that it names, from its own directory only
+    #[arg(long)]
+    with_named_files: bool,
+    /// Copy it although a VM writes to it; the file system in the copy may be damaged
+    #[arg(long)]
+    even_if_running: bool,
+}
+
+impl ImportArguments {
+    const fn wishes(&self) -> source::Wishes {
+        source::Wishes {
+            format: self.format,
+            beside: if self.with_named_files { Beside::Allowed } else { Beside::NotAllowed },
+            running: if self.even_if_running { in_use::Running::Copy } else { in_use::Running::Refuse },
+        }
+    }
 }
 
 #[derive(Args)]
@@ -92,7 +109,7 @@ pub fn run(context: Context<'_>, command: &ImageCommand) -> Outcome {
         ImageCommand::Import(arguments) => {
             let path = ImagePath::parse(&arguments.image)?;
             // A bad source is refused before the cluster is spoken to.
-            let sources = source::open(&arguments.source, arguments.format)?;
+            let sources = source::open(&arguments.source, arguments.wishes())?;
             with_volume(&identity?, &path.volume, async |volume| import(context, volume, &path, sources).await)
         }
         ImageCommand::Export(arguments) => {
@@ -186,9 +203,26 @@ async fn import(context: Context<'_>, volume: &Volume, path: &ImagePath, sources
     for target in &targets {
         refuse_existing(volume, target).await?;
     }
-    let mut imported = Vec::new();
-    for (source, target) in sources.into_iter().zip(&targets) {
-        imported.push(import_disk(volume, target, source, &mut interrupt).await?);
+    // No disk of an appliance has its name before all are there: the same command can be typed again.
+    let (mut drafts, mut imported) = (Vec::new(), Vec::new());
+    let named: Outcome = async {
+        for (source, target) in sources.into_iter().zip(&targets) {
+            draft::clear_left_over(volume, target).await?;
+            let (draft, file) = Draft::create(volume, target).await?;
+            drafts.push(draft);
+            imported.push(import_disk(file, target, source, &mut interrupt).await?);
+        }
+        for (draft, copied) in drafts.iter().zip(&imported) {
+            draft.take_name().await.doing(format!("give {} its name", copied.image))?;
+        }
+        Ok(())
+    }
+    .await;
+    if named.is_err() {
+        for draft in drafts {
+            draft.discard().await;
+        }
+        return named;
     }
     match imported.as_slice() {
         [one] => context.audience.show(one, |one| one.describe("imported")),
@@ -198,30 +232,19 @@ async fn import(context: Context<'_>, volume: &Volume, path: &ImagePath, sources
     }
 }
 
-async fn import_disk(
-    volume: &Volume,
-    path: &ImagePath,
-    mut source: Source,
-    interrupt: &mut Interrupt,
-) -> Outcome<Copied> {
+async fn import_disk(file: File, path: &ImagePath, mut source: Source, interrupt: &mut Interrupt) -> Outcome<Copied> {
     let began = Instant::now();
     let image = format!("{}/{}", path.volume, path.within_volume());
-    draft::clear_left_over(volume, path).await?;
-    let (draft, file) = Draft::create(volume, path).await?;
+    for named in &source.named_files {
+        eprintln!("weft: also reading {named:?}");
+    }
     let bar = copy::progress(source.data_bytes(), &image);
     let copied = tokio::select! {
         copied = fill(&mut source, file, &bar) => copied,
         failure = interrupt.told() => Err(failure),
     };
     bar.finish_and_clear();
-    let named = match copied {
-        Ok(()) => draft.take_name().await.doing(format!("give {image} its name")),
-        Err(failure) => Err(failure),
-    };
-    if let Err(failure) = named {
-        draft.discard().await;
-        return Err(failure);
-    }
+    copied?;
     Ok(Copied {
         image,
         format: source.format.name(),

@@ -4,6 +4,7 @@
 //! QEMU locks a byte of the image for each thing that it does with it, and so does Weft's mount, for it is asked for the same
 //! locks (QEMU, `block/file-posix.c`).
 
+use crate::failure::{Failure, Outcome};
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::path::Path;
@@ -19,8 +20,17 @@ fn warn(image: &str) {
     );
 }
 
-/// Says so on standard error when somebody writes to the file.
-pub fn warn_of_file(file: &File, path: &Path) {
+/// What becomes of a file outside that a VM writes to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Running {
+    Refuse,
+    /// With a warning.
+    Copy,
+}
+
+/// # Errors
+/// When a VM writes to the file, and that is to be refused.
+pub fn check_file(file: &File, path: &Path, running: Running) -> Outcome {
     // SAFETY: a structure of integers, for which zeros are valid.
     let mut lock: libc::flock = unsafe { std::mem::zeroed() };
     lock.l_type = libc::F_WRLCK as libc::c_short;
@@ -31,8 +41,16 @@ pub fn warn_of_file(file: &File, path: &Path) {
     let asked = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_GETLK, &raw mut lock) };
     // A file system without locks has nobody who holds one.
     if asked == 0 && lock.l_type != libc::F_UNLCK as libc::c_short {
+        if running == Running::Refuse {
+            return Err(Failure::input(format!(
+                "{} is in use by a running VM: shut the VM down first, or add `--even-if-running` for a copy whose file system may be \
+                 damaged",
+                path.display()
+            )));
+        }
         warn(&path.display().to_string());
     }
+    Ok(())
 }
 
 /// Whether a VM writes to an image in a volume, on whichever host it runs.

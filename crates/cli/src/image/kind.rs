@@ -1,9 +1,8 @@
 //! What an image is, told by its first and last bytes, before any tool opens it.
 //!
 //! An image may come from a stranger, and most formats can name other files, whose contents a tool would then read as if they
-//! were the disk. So the formats that do that are recognised here, and what names another file is refused.
+//! were the disk. So the formats that do that are recognised here, before a tool can follow a name.
 
-use super::appliance;
 use crate::failure::{Failure, Outcome, While};
 use std::fs::File;
 use std::ops::Range;
@@ -78,6 +77,7 @@ const FOREIGN: [(&[u8], &str); 5] = [
     (b"LUKS\xba\xbe", "luks"),
 ];
 
+pub const SECTOR_BYTES: u64 = 512;
 const HEAD_BYTES: usize = 512;
 /// A fixed VHD is a raw disk with this behind it.
 const VHD_FOOTER_BYTES: u64 = 512;
@@ -87,37 +87,22 @@ const VDI_SIGNATURE_AT: usize = 64;
 const TAR_SIGNATURE: &[u8] = b"ustar";
 const TAR_SIGNATURE_AT: usize = 257;
 
-/// The disks of a file of `length` bytes: one, or those of an appliance.
+/// Of a block device too.
 ///
 /// # Errors
-/// One sentence when it is no disk image, or names other files.
-pub fn disks(file: &File, length: u64, path: &Path, wanted: Option<Format>) -> Outcome<Vec<Disk>> {
-    let head = head_of(file, 0, length).doing(format!("read {}", path.display()))?;
-    let format = match wanted {
-        Some(format) => format,
-        None => told_by(&head, path)?,
-    };
-    if format == Format::Ova {
-        return appliance::disks(file, path);
-    }
-    Ok(vec![disk(file, 0..length, format, &head, path)?])
+/// When it has no end.
+pub fn length_of(file: &File, path: &Path) -> Outcome<u64> {
+    rustix::fs::seek(file, rustix::fs::SeekFrom::End(0)).doing(format!("find the end of {}", path.display()))
 }
 
-/// A disk that lies within a file.
+/// What this part of a file is.
 ///
 /// # Errors
-/// As `disks`.
-pub fn disk_within(file: &File, part: Range<u64>, path: &Path) -> Outcome<Option<Disk>> {
+/// One sentence when it is no disk image that can be read.
+pub fn disk(file: &File, part: Range<u64>, path: &Path, wanted: Option<Format>) -> Outcome<Disk> {
     let head = head_of(file, part.start, part.end).doing(format!("read {}", path.display()))?;
-    match told_by(&head, path)? {
-        // Of an appliance everything else is text.
-        Format::Raw | Format::Ova => Ok(None),
-        format => disk(file, part, format, &head, path).map(Some),
-    }
-}
-
-fn disk(file: &File, part: Range<u64>, format: Format, head: &[u8; HEAD_BYTES], path: &Path) -> Outcome<Disk> {
-    refuse_other_files(format, head, path)?;
+    let format = wanted.map_or_else(|| told_by(&head, path), Ok)?;
+    refuse_other_files(format, &head, path)?;
     let length = part.end - part.start;
     if matches!(format, Format::Raw | Format::Vhd) && length > VHD_FOOTER_BYTES {
         let footer = head_of(file, part.end - VHD_FOOTER_BYTES, part.end).doing(format!("read {}", path.display()))?;
@@ -160,7 +145,7 @@ fn told_by(head: &[u8; HEAD_BYTES], path: &Path) -> Outcome<Format> {
     }
     Ok(match head {
         _ if head.starts_with(b"QFI\xfb") => Format::Qcow2,
-        _ if head.starts_with(b"KDMV") || head.starts_with(b"# Disk De") => Format::Vmdk,
+        _ if head.starts_with(b"KDMV") || looks_described(head) => Format::Vmdk,
         _ if head.starts_with(b"vhdxfile") => Format::Vhdx,
         _ if head.starts_with(VHD_COOKIE) => Format::Vhd,
         _ if head[VDI_SIGNATURE_AT..].starts_with(&VDI_SIGNATURE) => Format::Vdi,
@@ -169,23 +154,76 @@ fn told_by(head: &[u8; HEAD_BYTES], path: &Path) -> Outcome<Format> {
     })
 }
 
-/// Only what a tool would open by itself; a backing file it names without opening it.
+/// The first line of a descriptor is a comment, which editors put marks before and some tools leave out.
+fn looks_described(head: &[u8; HEAD_BYTES]) -> bool {
+    let text = String::from_utf8_lossy(head.split(|byte| *byte == 0).next().unwrap_or_default());
+    let mut lines = text.trim_start_matches('\u{feff}').lines();
+    lines.any(|line| line.starts_with("# Disk De") || line.starts_with("createType"))
+}
+
+/// Whether it is a VMDK that only lists the files with its data.
+///
+/// # Errors
+/// When it cannot be read, or is one of those files.
+pub fn is_descriptor(file: &File, disk: &Disk, path: &Path) -> Outcome<bool> {
+    if disk.format != Format::Vmdk {
+        return Ok(false);
+    }
+    let read = |from| head_of(file, from, disk.part.end).doing(format!("read {}", path.display()));
+    let head = read(disk.part.start)?;
+    if !head.starts_with(b"KDMV") {
+        return Ok(true);
+    }
+    // A whole disk has its descriptor within. QEMU would read an extent as if it were all of the disk.
+    let sector = big_long(&head, 28).swap_bytes();
+    let at = disk.part.start.saturating_add(sector.saturating_mul(SECTOR_BYTES));
+    if sector == 0 || (at < disk.part.end && read(at)?[0] == 0) {
+        return Err(Failure::input(format!(
+            "{} is one piece of a split vmdk: import its descriptor, the small .vmdk without a number, with `--with-named-files`",
+            path.display()
+        )));
+    }
+    Ok(false)
+}
+
+/// The name of the file in which a qcow2 keeps its data, if it does. Some releases of QEMU open that file when they are asked for it.
+///
+/// # Errors
+/// When it has such a file and does not name it.
+pub fn data_file(file: &File, disk: &Disk, path: &Path) -> Outcome<Option<Vec<u8>>> {
+    /// Incompatible feature: "external data file".
+    const DATA_FILE: u64 = 1 << 2;
+    /// Extensions of the header lie in the first cluster.
+    const LARGEST_CLUSTER_BYTES: u64 = 2 << 20;
+    let path = path.display();
+    let read = |from| head_of(file, from, disk.part.end).doing(format!("read {path}"));
+    let head = read(disk.part.start)?;
+    let has_features = disk.format == Format::Qcow2 && head.starts_with(b"QFI\xfb") && big_word(&head, 4) >= 3;
+    if !has_features || big_long(&head, 72) & DATA_FILE == 0 {
+        return Ok(None);
+    }
+    let mut at = disk.part.start + u64::from(big_word(&head, 100));
+    while at < disk.part.end.min(disk.part.start + LARGEST_CLUSTER_BYTES) {
+        let extension = read(at)?;
+        let length = big_word(&extension, 4);
+        match (&extension[..4], extension[8..].get(..length as usize)) {
+            (b"DATA", Some(name)) => return Ok(Some(name.to_vec())),
+            ([0, 0, 0, 0], _) => break,
+            _ => at += 8 + u64::from(length).next_multiple_of(8),
+        }
+    }
+    Err(Failure::input(format!(
+        "{path} keeps its data in another file and does not name it: make one image of both with `qemu-img convert --image-opts \
+         driver=qcow2,file.filename={path},data-file.filename=DATA NEW.raw`"
+    )))
+}
+
+/// Names that a tool would follow by itself, or would pass over.
 fn refuse_other_files(format: Format, head: &[u8; HEAD_BYTES], path: &Path) -> Outcome {
     let path = path.display();
     match format {
-        Format::Qcow2 => {
-            /// Incompatible feature: "external data file".
-            const DATA_FILE: u64 = 1 << 2;
-            let has_features = head.starts_with(b"QFI\xfb") && big_word(head, 4) >= 3;
-            if has_features && big_long(head, 72) & DATA_FILE != 0 {
-                return Err(Failure::input(format!(
-                    "{path} keeps its data in another file: make one image of both with `qemu-img convert -O qcow2 {path} \
-                     NEW.qcow2`, if you trust what it names"
-                )));
-            }
-        }
-        // A description names files; without a capacity of its own the one within the image counts.
-        Format::Vmdk if !head.starts_with(b"KDMV") || head[12..20] == [0; 8] => {
+        // Without a capacity of its own, the descriptor within the image counts.
+        Format::Vmdk if head.starts_with(b"KDMV") && head[12..20] == [0; 8] => {
             return Err(Failure::input(format!(
                 "{path} is a vmdk whose data are in other files: make one image of them with `qemu-img convert -O qcow2 \
                  {path} NEW.qcow2`, if you trust what it names"
@@ -213,17 +251,17 @@ fn big_long(bytes: &[u8; HEAD_BYTES], at: usize) -> u64 {
 mod tests {
     use super::*;
 
-    fn found(head: &[u8], wanted: Option<Format>) -> Result<Vec<Disk>, String> {
+    fn found(head: &[u8], wanted: Option<Format>) -> Result<Disk, String> {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("image");
         let mut bytes = head.to_vec();
         bytes.resize(4096, 0);
         std::fs::write(&path, bytes).unwrap();
-        disks(&File::open(&path).unwrap(), 4096, &path, wanted).map_err(|failure| failure.to_string())
+        disk(&File::open(&path).unwrap(), 0..4096, &path, wanted).map_err(|failure| failure.to_string())
     }
 
-    fn whole(format: Format) -> Result<Vec<Disk>, String> {
-        Ok(vec![Disk { format, part: 0..4096 }])
+    fn whole(format: Format) -> Result<Disk, String> {
+        Ok(Disk { format, part: 0..4096 })
     }
 
     #[test]
@@ -245,17 +283,9 @@ mod tests {
     }
 
     #[test]
-    fn an_image_that_names_other_files_is_refused_before_a_tool_opens_it() {
-        let mut qcow2 = b"QFI\xfb\0\0\0\x03".to_vec();
-        qcow2.resize(80, 0);
-        assert_eq!(found(&qcow2, None), whole(Format::Qcow2));
-        qcow2[79] = 4;
-        for wanted in [None, Some(Format::Qcow2)] {
-            let why = found(&qcow2, wanted).unwrap_err();
-            assert!(why.contains("keeps its data in another file"), "{why}");
-        }
-        for vmdk in [&b"# Disk DescriptorFile"[..], b"KDMV\x01\0\0\0\x03\0\0\0"] {
-            assert!(found(vmdk, None).unwrap_err().contains("data are in other files"));
+    fn names_that_only_a_tool_would_find_are_refused_before_it_opens_the_image() {
+        for wanted in [None, Some(Format::Vmdk)] {
+            assert!(found(b"KDMV\x01\0\0\0\x03\0\0\0", wanted).unwrap_err().contains("data are in other files"));
         }
         let mut child = b"conectix".to_vec();
         child.resize(64, 0);

@@ -2,6 +2,8 @@
 //! copying between them and a file of a volume. Holes stay holes in both directions.
 
 pub mod appliance;
+pub mod beside;
+pub mod chain;
 pub mod copy;
 pub mod draft;
 pub mod in_use;
@@ -12,6 +14,7 @@ pub mod path;
 pub mod qemu;
 pub mod source;
 pub mod target;
+pub mod vmdk;
 
 /// Bytes moved at once: what one data request of the client carries.
 pub const PIECE_BYTES: u64 = weft_types::limits::MAX_IO_BYTES as u64;

@@ -8,7 +8,8 @@ use super::copy::is_zero;
 use crate::failure::{Failure, Outcome, While};
 use indicatif::{ProgressBar, ProgressStyle};
 use std::fs::File;
-use std::io::{ErrorKind, Read};
+use std::io::{ErrorKind, Read, Seek, SeekFrom};
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -23,31 +24,36 @@ const KINDS: [(&[u8], &str, &str); 4] = [
 ];
 const HEAD_BYTES: usize = 6;
 
-/// What is in a compressed file, with its holes. `None`: the file is not compressed.
+/// What is in this part of a file, with its holes. `None`: it is not compressed.
 ///
 /// # Errors
 /// One sentence when it is damaged or cut off, when there is no room for it, or the program is missing.
-pub fn unpack(path: &Path) -> Outcome<Option<File>> {
+pub fn unpack(mut file: &File, part: &Range<u64>, path: &Path) -> Outcome<Option<File>> {
     let shown = path.display();
-    let file = File::open(path).doing(format!("open {shown}"))?;
     let mut head = [0; HEAD_BYTES];
-    let read = file.read_at(&mut head, 0).doing(format!("read {shown}"))?;
+    let read = file.read_at(&mut head, part.start).doing(format!("read {shown}"))?;
     let Some((_, program, package)) = KINDS.iter().find(|(magic, _, _)| head[..read].starts_with(magic)) else {
         return Ok(None);
     };
+    file.seek(SeekFrom::Start(part.start)).doing(format!("read {shown}"))?;
     let mut unpacking = Command::new(program);
-    unpacking.arg("-dc").stdin(file).stdout(Stdio::piped()).stderr(Stdio::piped());
+    unpacking.arg("-dc").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = unpacking.spawn().map_err(|error| match error.kind() {
         ErrorKind::NotFound => Failure::failed(format!(
             "{shown} is compressed by {program}, which is not installed: `apt-get install {package}`"
         )),
         _ => Failure::failed(format!("could not start {program}: {error}")),
     })?;
-    let written = write_out(&mut child, path);
-    if written.is_err() {
-        // It may wait for somebody who takes its bytes.
-        let _ = child.kill();
-    }
+    let mut input = child.stdin.take().ok_or("it takes no input").doing(format!("start {program}"))?;
+    let (fed, written) = std::thread::scope(|scope| {
+        let feeding = scope.spawn(move || std::io::copy(&mut file.take(part.end - part.start), &mut input));
+        let written = write_out(&mut child, path);
+        if written.is_err() {
+            // It may wait for somebody who takes its bytes.
+            let _ = child.kill();
+        }
+        (feeding.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)), written)
+    });
     let ended = child.wait_with_output().doing(format!("unpack {shown}"))?;
     let unpacked = written?;
     if !ended.status.success() {
@@ -58,7 +64,11 @@ pub fn unpack(path: &Path) -> Outcome<Option<File>> {
              `--format raw`)"
         )));
     }
-    Ok(Some(unpacked))
+    match fed {
+        // A program that is content may leave padding unread.
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(error).doing(format!("read {shown}")),
+        _ => Ok(Some(unpacked)),
+    }
 }
 
 fn write_out(child: &mut Child, path: &Path) -> Outcome<File> {

@@ -3,14 +3,14 @@
 //! Such an image is read and written through `qemu-nbd`, block by block. A conversion to a raw file first would need
 //! the space twice and would read the image twice.
 
-use super::kind::Disk;
+use super::kind::{Disk, Format};
 use super::nbd::NbdClient;
 use crate::failure::{Failure, Outcome, While};
 use serde::Deserialize;
 use std::ffi::OsString;
 use std::ops::Range;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::os::unix::fs::FileTypeExt;
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -21,11 +21,11 @@ const SERVER_PATIENCE: Duration = Duration::from_secs(10);
 /// An image as QEMU's tools are to open it: exactly these bytes of this file, in exactly this format. Nothing is guessed from the
 /// name, so one with a colon is no protocol, nor from the contents.
 pub struct Address {
-    options: OsString,
+    options: Vec<(String, OsString)>,
     /// As people know it.
     path: PathBuf,
-    /// Of the whole file.
-    length_bytes: u64,
+    /// Of the file that has the data, where that is one.
+    length_bytes: Option<u64>,
 }
 
 impl Address {
@@ -35,22 +35,55 @@ impl Address {
         let driver =
             if at.metadata().is_ok_and(|file| file.file_type().is_block_device()) { "host_device" } else { "file" };
         let part = &disk.part;
-        let (within, layer) = if *part == (0..length_bytes) {
-            ("file", String::new())
+        let mut address = Self { options: Vec::new(), path: path.to_owned(), length_bytes: Some(length_bytes) };
+        address.set("driver", disk.format.qemu_name());
+        let within = if *part == (0..length_bytes) {
+            "file"
         } else {
-            ("file.file", format!(",file.driver=raw,file.offset={},file.size={}", part.start, part.end - part.start))
+            address.set("file.driver", "raw");
+            address.set("file.offset", part.start.to_string());
+            address.set("file.size", (part.end - part.start).to_string());
+            "file.file"
         };
-        let mut options =
-            format!("driver={}{layer},{within}.driver={driver},{within}.filename=", disk.format.qemu_name())
-                .into_bytes();
-        for byte in at.as_os_str().as_bytes() {
-            options.push(*byte);
+        address.set(&format!("{within}.driver"), driver);
+        address.set(&format!("{within}.filename"), at);
+        address
+    }
+
+    /// A VMDK whose descriptor is `at`.
+    #[must_use]
+    pub fn of_descriptor(path: &Path, at: &Path) -> Self {
+        Self { length_bytes: None, ..Self::of(path, at, 0, &Disk { format: Format::Vmdk, part: 0..0 }) }
+    }
+
+    /// Takes the place of the name in the image.
+    pub fn set_data_file(&mut self, at: &Path, length_bytes: u64) {
+        self.set("data-file.driver", "file");
+        self.set("data-file.filename", at);
+        self.length_bytes = Some(length_bytes);
+    }
+
+    /// Takes the place of the name in the image. `backing` is a whole file: QEMU passes over that name only for a `backing.file.filename`.
+    pub fn set_backing(&mut self, backing: Self) {
+        self.options.extend(backing.options.into_iter().map(|(key, value)| (format!("backing.{key}"), value)));
+    }
+
+    /// It is read although somebody writes to it.
+    pub fn share(&mut self) {
+        self.set("force-share", "on");
+    }
+
+    fn set(&mut self, key: &str, value: impl Into<OsString>) {
+        self.options.push((key.to_owned(), value.into()));
+    }
+
+    fn as_argument(&self) -> OsString {
+        let option = |(key, value): &(String, OsString)| {
             // A comma ends an option, two are one.
-            if *byte == b',' {
-                options.push(b',');
-            }
-        }
-        Self { options: OsString::from_vec(options), path: path.to_owned(), length_bytes }
+            let value = value.as_bytes().split(|byte| *byte == b',').collect::<Vec<_>>().join(&b",,"[..]);
+            [key.as_bytes(), b"=", &value].concat()
+        };
+        OsString::from_vec(self.options.iter().map(option).collect::<Vec<_>>().join(&b','))
     }
 }
 
@@ -65,6 +98,19 @@ pub struct ImageInfo {
     /// needs none.
     #[serde(default)]
     dirty_flag: bool,
+    #[serde(default)]
+    pub backing_filename_format: Option<String>,
+    #[serde(default)]
+    format_specific: serde_json::Value,
+}
+
+impl ImageInfo {
+    /// A VMDK notes which content its parent had; other formats fit on anything.
+    #[must_use]
+    pub fn fits_on(&self, parent: &Self) -> bool {
+        let wanted = &self.format_specific["data"]["parent-cid"];
+        wanted.is_null() || *wanted == parent.format_specific["data"]["cid"]
+    }
 }
 
 /// A run of an image as `qemu-img map` lists it.
@@ -74,6 +120,8 @@ struct MapEntry {
     length: u64,
     data: bool,
     zero: bool,
+    /// 0 in the image itself, 1 in its backing file, and so on.
+    depth: u32,
     /// Where its bytes lie in the image file; absent for compressed clusters and holes.
     offset: Option<u64>,
 }
@@ -92,7 +140,7 @@ const NO_CHECKS: i32 = 63;
 
 fn qemu_img(command: &str, image: &Address) -> Outcome<Output> {
     let arguments = [command, "--output=json", "--image-opts"];
-    let run = Command::new("qemu-img").args(arguments).arg(&image.options).stdin(Stdio::null()).output();
+    let run = Command::new("qemu-img").args(arguments).arg(image.as_argument()).stdin(Stdio::null()).output();
     run.map_err(|error| missing_tool("qemu-img", &error))
 }
 
@@ -146,8 +194,8 @@ pub fn data_ranges(image: &Address, info: &ImageInfo) -> Outcome<Vec<Range<u64>>
     }
     let entries: Vec<MapEntry> =
         serde_json::from_slice(&output.stdout).doing(format!("understand the map of {path}"))?;
-    let length = image.length_bytes;
-    if entries.iter().any(|e| e.data && e.offset.is_some_and(|offset| offset >= length)) {
+    let last = entries.iter().filter(|e| e.data && e.depth == 0).filter_map(|e| e.offset).max();
+    if let Some(length) = image.length_bytes.filter(|length| last >= Some(*length)) {
         return Err(Failure::input(format!(
             "{path} is truncated: it refers to data past its end at {length} bytes; get a whole copy and import that"
         )));
@@ -186,7 +234,6 @@ pub enum Serve {
 pub struct ServedImage {
     pub connection: NbdClient,
     child: Child,
-    directory: PathBuf,
 }
 
 impl ServedImage {
@@ -203,7 +250,7 @@ impl ServedImage {
         };
         command
             .arg("--image-opts")
-            .arg(&image.options)
+            .arg(image.as_argument())
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::piped());
@@ -220,7 +267,11 @@ impl ServedImage {
         let failure = loop {
             if socket.exists() {
                 match NbdClient::connect(socket) {
-                    Ok(connection) => return Ok(Self { connection, child, directory }),
+                    Ok(connection) => {
+                        // Now, so that nothing stays when this process is killed. The server ends with its connection.
+                        let _ = std::fs::remove_dir_all(&directory);
+                        return Ok(Self { connection, child });
+                    }
                     // The socket has its name a moment before the server listens on it.
                     Err(error) if error.kind() == std::io::ErrorKind::ConnectionRefused => {}
                     Err(error) => break error.to_string(),
@@ -239,7 +290,9 @@ impl ServedImage {
             }
             std::thread::sleep(Duration::from_millis(10));
         };
-        end(&mut child, &directory);
+        end(&mut child);
+        // The failure is what is worth telling.
+        let _ = std::fs::remove_dir_all(&directory);
         Err(Failure::failed(format!("qemu-nbd could not open {}: {failure}", image.display())))
     }
 
@@ -256,30 +309,20 @@ impl ServedImage {
 
 impl Drop for ServedImage {
     fn drop(&mut self) {
-        end(&mut self.child, &self.directory);
+        end(&mut self.child);
     }
 }
 
-fn end(child: &mut Child, directory: &Path) {
+fn end(child: &mut Child) {
     if let Ok(None) = child.try_wait() {
         let _ = child.kill();
         let _ = child.wait();
     }
-    // A directory of our own in the temporary directory; a leftover would be harmless.
-    let _ = std::fs::remove_dir_all(directory);
 }
 
 /// A directory that only this user may enter: who reaches the socket can read the image.
 fn private_directory() -> Outcome<PathBuf> {
-    use std::os::unix::fs::DirBuilderExt;
-    let base = std::env::temp_dir();
-    for attempt in 0..100 {
-        let path = base.join(format!("weft-nbd-{}-{attempt}", std::process::id()));
-        match std::fs::DirBuilder::new().mode(0o700).create(&path) {
-            Ok(()) => return Ok(path),
-            Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
-            Err(error) => return Err(error).doing(format!("create {}", path.display())),
-        }
-    }
-    Err(Failure::failed(format!("could not create a directory in {}: remove old weft-nbd-* ones", base.display())))
+    let mut builder = tempfile::Builder::new();
+    let made = builder.prefix("weft-nbd-").permissions(std::fs::Permissions::from_mode(0o700)).tempdir();
+    Ok(made.doing(format!("create a directory in {}", std::env::temp_dir().display()))?.keep())
 }

@@ -1,24 +1,33 @@
 //! An image outside, to be read: its size, which ranges hold data, and the bytes.
 
-use super::kind::{self, Disk, Format};
-use super::qemu::{self, Address, Serve, ServedImage};
-use super::{in_use, packed};
+use super::beside::Beside;
+use super::chain::Chain;
+use super::in_use::{self, Running};
+use super::kind::{self, Disk, Format, SECTOR_BYTES};
+use super::qemu::{Serve, ServedImage};
+use super::{appliance, packed};
 use crate::failure::{Failure, Outcome, While};
 use rustix::fs::SeekFrom;
 use std::fs::File;
 use std::ops::Range;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, FileTypeExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-/// Disks are made of these; an image that is no whole number of them was cut off.
-const SECTOR_BYTES: u64 = 512;
+/// What the person has said about an image.
+#[derive(Clone, Copy, Debug)]
+pub struct Wishes {
+    pub format: Option<Format>,
+    pub beside: Beside,
+    pub running: Running,
+}
 
 pub struct Source {
     pub size_bytes: u64,
     pub format: Format,
     /// Ascending; everything else reads as zeros.
     pub data: Vec<Range<u64>>,
+    /// What is read beside the image.
+    pub named_files: Vec<PathBuf>,
     reader: Reader,
 }
 
@@ -31,34 +40,38 @@ enum Reader {
 ///
 /// # Errors
 /// One sentence when the image is unsupported, damaged, truncated or unreadable.
-pub fn open(path: &Path, wanted: Option<Format>) -> Outcome<Vec<Source>> {
+pub fn open(path: &Path, wishes: Wishes) -> Outcome<Vec<Source>> {
     let file = File::open(path).map_err(|e| Failure::input(format!("could not open {}: {e}", path.display())))?;
     let kind = file.metadata().doing(format!("read {}", path.display()))?.file_type();
     if !kind.is_file() && !kind.is_block_device() {
         return Err(Failure::input(format!("{} is neither a file nor a block device", path.display())));
     }
-    let length = rustix::fs::seek(&file, SeekFrom::End(0)).doing(format!("find the end of {}", path.display()))?;
+    let length = kind::length_of(&file, path)?;
     if length == 0 {
         return Err(Failure::input(format!("{} is empty: there is no image in it", path.display())));
     }
-    in_use::warn_of_file(&file, path);
-    let unpacked = if wanted == Some(Format::Raw) { None } else { packed::unpack(path)? };
-    let (file, length, at) = match unpacked {
-        None => (file, length, path.to_owned()),
-        Some(unpacked) => {
-            let length = unpacked.metadata().doing(format!("unpack {}", path.display()))?.len();
-            // It has no name of its own.
-            let at = format!("/proc/{}/fd/{}", std::process::id(), unpacked.as_raw_fd());
-            (unpacked, length, at.into())
+    in_use::check_file(&file, path, wishes.running)?;
+    let unpacked = if wishes.format == Some(Format::Raw) { None } else { packed::unpack(&file, &(0..length), path)? };
+    // Compressed files have a checksum. Of others, only an odd length shows that a download broke off.
+    let is_whole = unpacked.is_some() || wishes.format == Some(Format::Raw);
+    let file = unpacked.unwrap_or(file);
+    let disk = kind::disk(&file, 0..kind::length_of(&file, path)?, path, wishes.format)?;
+    match disk.format {
+        Format::Ova => {
+            let wishes = Wishes { beside: Beside::InArchive, ..wishes };
+            appliance::disks(&file, path)?.iter().map(|(file, disk)| Source::open(file, path, disk, wishes)).collect()
         }
-    };
-    let disks = kind::disks(&file, length, path, wanted)?;
-    disks.iter().map(|disk| Source::open(&file, length, (path, &at), disk)).collect()
+        Format::Raw if !is_whole && !length.is_multiple_of(SECTOR_BYTES) => Err(Failure::input(format!(
+            "{} has {length} bytes, which is no whole number of {SECTOR_BYTES}-byte sectors, so it may be truncated: get a whole \
+             copy, or add `--format raw` to import it as it is",
+            path.display()
+        ))),
+        _ => Ok(vec![Source::open(&file, path, &disk, wishes)?]),
+    }
 }
 
 impl Source {
-    /// `at`: where other programs find the bytes of `path`.
-    fn open(file: &File, length: u64, (path, at): (&Path, &Path), disk: &Disk) -> Outcome<Self> {
+    fn open(file: &File, path: &Path, disk: &Disk, wishes: Wishes) -> Outcome<Self> {
         let is_plain = match disk.format {
             Format::Raw => true,
             Format::Vhd => {
@@ -69,40 +82,29 @@ impl Source {
             }
             _ => false,
         };
-        if is_plain { Self::open_raw(file, path, disk) } else { Self::open_by_qemu((path, at), length, disk) }
+        if is_plain { Self::open_raw(file, path, disk) } else { Self::open_by_qemu(file, path, disk, wishes) }
     }
 
     fn open_raw(file: &File, path: &Path, disk: &Disk) -> Outcome<Self> {
         let (start, size_bytes) = (disk.part.start, disk.part.end - disk.part.start);
-        if size_bytes % SECTOR_BYTES != 0 {
-            return Err(Failure::input(format!(
-                "{} has {size_bytes} bytes, which is no whole number of {SECTOR_BYTES}-byte sectors: it is truncated or \
-                 no disk image; get a whole copy and import that",
-                path.display()
-            )));
-        }
         let found = data_ranges(file, &disk.part).doing(format!("find the holes of {}", path.display()))?;
         let data = found.into_iter().map(|range| range.start - start..range.end - start).collect();
         let file = file.try_clone().doing(format!("open {}", path.display()))?;
-        Ok(Self { size_bytes, format: disk.format, data, reader: Reader::Raw { file, start } })
+        Ok(Self { size_bytes, format: disk.format, data, named_files: Vec::new(), reader: Reader::Raw { file, start } })
     }
 
-    fn open_by_qemu((path, at): (&Path, &Path), length: u64, disk: &Disk) -> Outcome<Self> {
-        let address = Address::of(path, at, length, disk);
-        let info = qemu::info(&address)?;
-        let path = path.display();
-        if let Some(backing) = &info.backing_filename {
-            return Err(Failure::input(format!(
-                "{path} builds on another image ({backing}): flatten it first with `qemu-img convert -O qcow2 {path} FLAT.qcow2`"
-            )));
-        }
-        if info.encrypted {
-            return Err(Failure::input(format!("{path} is encrypted, which is not supported: decrypt it first")));
-        }
-        let data = qemu::data_ranges(&address, &info)?;
-        let served = ServedImage::start(&address, Serve::ReadOnly)?;
+    fn open_by_qemu(file: &File, path: &Path, disk: &Disk, wishes: Wishes) -> Outcome<Self> {
+        let mut chain = Chain::new(wishes.beside, wishes.running);
+        let layer = chain.open(file, path, disk)?;
+        let served = ServedImage::start(&layer.address, Serve::ReadOnly)?;
         let size_bytes = served.connection.size_bytes();
-        Ok(Self { size_bytes, format: disk.format, data, reader: Reader::Served(Box::new(served)) })
+        Ok(Self {
+            size_bytes,
+            format: disk.format,
+            data: layer.data,
+            named_files: chain.named,
+            reader: Reader::Served(Box::new(served)),
+        })
     }
 
     /// Bytes that have to be moved.

@@ -1,0 +1,80 @@
+//! Files that an image names: a backing file, a data file, extents.
+//!
+//! An image may come from a stranger, and can name any file of this host. Guarantees: a name is looked up in the image's own directory and
+//! nowhere else, no link or device is followed, and nothing is opened without consent. Must not know: formats.
+
+use crate::failure::{Failure, Outcome, While};
+use rustix::fs::{Mode, OFlags};
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+/// As many names as one sentence bears.
+const NAMES_SHOWN: usize = 8;
+
+/// Whether the files that an image names may be read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Beside {
+    Allowed,
+    NotAllowed,
+    /// What lies beside the archive does not lie beside the image.
+    InArchive,
+}
+
+impl Beside {
+    /// Where the named files are. `needs` completes "the image ...".
+    ///
+    /// # Errors
+    /// When one is not beside the image, or without consent.
+    pub fn find(self, image: &Path, needs: &str, names: &[&[u8]]) -> Outcome<Vec<PathBuf>> {
+        let shown = image.display();
+        if self == Self::InArchive {
+            return Err(Failure::input(format!(
+                "a disk in {shown} {needs}: unpack it with `tar -xf {shown}` and import the disk with `--with-named-files`"
+            )));
+        }
+        let paths: Vec<PathBuf> = names.iter().map(|name| place_of(image, name)).collect();
+        for (name, path) in names.iter().zip(&paths) {
+            if !fs::symlink_metadata(path).is_ok_and(|found| found.is_file()) {
+                return Err(Failure::input(format!(
+                    "{shown} {needs}, and only plain files beside it are read: if {:?} belongs to it, copy that to {path:?} and \
+                     import with `--with-named-files`",
+                    OsStr::from_bytes(name)
+                )));
+            }
+        }
+        if self == Self::NotAllowed {
+            return Err(Failure::input(format!(
+                "{shown} {needs} ({}): add `--with-named-files` if what it names in its directory may be copied into the volume",
+                listed(&paths)
+            )));
+        }
+        Ok(paths)
+    }
+}
+
+/// Images carry the paths of the machine where they were made, Windows too: only the last name counts.
+fn place_of(image: &Path, name: &[u8]) -> PathBuf {
+    let last = name.rsplit(|byte| matches!(byte, b'/' | b'\\')).next().unwrap_or_default();
+    image.with_file_name(OsStr::from_bytes(last))
+}
+
+fn listed(paths: &[PathBuf]) -> String {
+    let mut names: Vec<String> = paths.iter().take(NAMES_SHOWN).map(|path| format!("{path:?}")).collect();
+    if paths.len() > NAMES_SHOWN {
+        names.push(format!("and {} more", paths.len() - NAMES_SHOWN));
+    }
+    names.join(", ")
+}
+
+/// Opens what [`Beside::find`] found.
+///
+/// # Errors
+/// When it cannot be read, or something else has taken its place.
+pub fn open(path: &Path) -> Outcome<File> {
+    let opening = format!("open {path:?}");
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let file = File::from(rustix::fs::open(path, flags, Mode::empty()).doing(&opening)?);
+    file.metadata().doing(&opening)?.is_file().then_some(file).ok_or("it is no plain file").doing(&opening)
+}

@@ -1,0 +1,166 @@
+//! One disk out of an image and the files that it names, down to the last backing file.
+//!
+//! Guarantees: QEMU's tools follow no name that stands in an image. Each file is opened here, where [`Beside`] allows it, and handed to them as
+//! an open file; each is checked for damage. Must not know: volumes.
+
+use super::beside::{self, Beside};
+use super::in_use::{self, Running};
+use super::kind::{self, Disk, Format, SECTOR_BYTES};
+use super::qemu::{self, Address, ImageInfo};
+use super::vmdk::{Descriptor, Extent, Layout, MAX_DESCRIPTOR_BYTES};
+use crate::failure::{Failure, Outcome, While};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::fs::File;
+use std::io::Write;
+use std::ops::Range;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+/// VMware's own limit for snapshots. It also ends images that name each other.
+const MAX_BACKING_FILES: usize = 32;
+
+/// Addresses are good while this lives.
+pub struct Chain {
+    beside: Beside,
+    running: Running,
+    open_files: Vec<File>,
+    backing_files: usize,
+    /// What was read beside the image.
+    pub named: Vec<PathBuf>,
+}
+
+/// An image with all that it builds on.
+pub struct Layer {
+    pub address: Address,
+    /// Ascending; everything else reads as zeros.
+    pub data: Vec<Range<u64>>,
+    info: ImageInfo,
+}
+
+impl Chain {
+    #[must_use]
+    pub const fn new(beside: Beside, running: Running) -> Self {
+        Self { beside, running, open_files: Vec::new(), backing_files: 0, named: Vec::new() }
+    }
+
+    /// # Errors
+    /// One sentence when a file is missing, may not be read, or is damaged.
+    pub fn open(&mut self, file: &File, path: &Path, disk: &Disk) -> Outcome<Layer> {
+        let (mut address, parent) = if kind::is_descriptor(file, disk, path)? {
+            self.described(file, path, disk)?
+        } else {
+            (Address::of(path, &self.hand_over(file)?, kind::length_of(file, path)?, disk), None)
+        };
+        if let Some(name) = kind::data_file(file, disk, path)? {
+            let (data, at) = self.one_named(path, "keeps its data in another file", &name)?;
+            address.set_data_file(&self.hand_over(&data)?, kind::length_of(&data, &at)?);
+        }
+        if self.running == Running::Copy {
+            address.share();
+        }
+        // This is the one question for which the tool does not open a backing file.
+        let info = qemu::info(&address)?;
+        if info.encrypted {
+            return Err(Failure::input(format!(
+                "{0} is encrypted: decrypt it first with `qemu-img convert --object secret,id=key,file=PASSWORD_FILE --image-opts \
+                 file.filename={0},encrypt.key-secret=key PLAIN.raw`",
+                path.display()
+            )));
+        }
+        if let Some(name) = parent.as_deref().or(info.backing_filename.as_deref().map(str::as_bytes)) {
+            address.set_backing(self.backing(path, name, &info)?);
+        }
+        Ok(Layer { data: qemu::data_ranges(&address, &info)?, address, info })
+    }
+
+    fn backing(&mut self, child: &Path, name: &[u8], info: &ImageInfo) -> Outcome<Address> {
+        let (file, path) = self.one_named(child, "builds on another image", name)?;
+        let child = child.display();
+        self.backing_files += 1;
+        if self.backing_files > MAX_BACKING_FILES {
+            return Err(Failure::input(format!(
+                "{child} builds on a file of its own name, or on more than {MAX_BACKING_FILES} images: if you trust what it names, \
+                 make one image of them with `qemu-img convert -O qcow2 IMAGE FLAT.qcow2`"
+            )));
+        }
+        let part = 0..kind::length_of(&file, &path)?;
+        // A guest can write the header of any format into its raw disk.
+        let is_raw = info.backing_filename_format.as_deref() == Some("raw");
+        let format = if is_raw { Format::Raw } else { kind::disk(&file, part.clone(), &path, None)?.format };
+        let below = self.open(&file, &path, &Disk { format, part })?;
+        if !info.fits_on(&below.info) {
+            return Err(Failure::input(format!(
+                "{path:?} is not the disk of which {child} is a snapshot, or was changed since: put that one in its place"
+            )));
+        }
+        Ok(below.address)
+    }
+
+    /// The disk of a VMDK descriptor, and the name of its parent.
+    fn described(&mut self, file: &File, path: &Path, disk: &Disk) -> Outcome<(Address, Option<Vec<u8>>)> {
+        let shown = path.display();
+        let wrong = |why: &str| {
+            Failure::input(format!("{shown} is no readable vmdk, for {why}: export the VM as an OVA and import that"))
+        };
+        let length = disk.part.end - disk.part.start;
+        if length > MAX_DESCRIPTOR_BYTES {
+            return Err(wrong("it has no header and is too long for a descriptor"));
+        }
+        let mut text = vec![0; length as usize];
+        file.read_exact_at(&mut text, disk.part.start).doing(format!("read {shown}"))?;
+        let descriptor = Descriptor::parse(&text).map_err(|why| wrong(&why))?;
+        let names: Vec<&[u8]> = descriptor.extents.iter().filter_map(|extent| extent.name).collect();
+        let mut found = self.beside.find(path, "is a vmdk whose data are in other files", &names)?.into_iter();
+
+        // A split disk of 2 TB has a thousand files. Should the limit stay, opening them says so.
+        let most = getrlimit(Resource::Nofile).maximum;
+        let _ = setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most });
+        let places =
+            descriptor.extents.iter().map(|extent| self.extent(extent, extent.name.and_then(|_| found.next())));
+        let anew = descriptor.written_anew(&places.collect::<Outcome<Vec<_>>>()?);
+        let mut own = tempfile::tempfile().doing("make a temporary file")?;
+        own.write_all(anew.as_bytes()).doing("write a temporary file")?;
+        Ok((Address::of_descriptor(path, &self.hand_over(&own)?), descriptor.parent.map(<[u8]>::to_vec)))
+    }
+
+    fn extent(&mut self, extent: &Extent<'_>, path: Option<PathBuf>) -> Outcome<PathBuf> {
+        let end_from = |first: u64| first.saturating_add(extent.sectors).saturating_mul(SECTOR_BYTES);
+        let Some(path) = path else {
+            // QEMU knows no extent of zeros, and would leave it out.
+            let hole = tempfile::tempfile().and_then(|hole| hole.set_len(end_from(0)).map(|()| hole));
+            return self.hand_over(&hole.doing("make a temporary file")?);
+        };
+        let file = self.open_named(&path)?;
+        let length = kind::length_of(&file, &path)?;
+        match extent.layout {
+            Layout::Flat { first_sector } if length < end_from(first_sector) => {
+                return Err(Failure::input(format!("{path:?} is truncated: get a whole copy and import again")));
+            }
+            Layout::Flat { .. } => {}
+            // An extent must not name further files.
+            Layout::Sparse(_) => drop(kind::disk(&file, 0..length, &path, Some(Format::Vmdk))?),
+        }
+        self.hand_over(&file)
+    }
+
+    fn one_named(&mut self, image: &Path, needs: &str, name: &[u8]) -> Outcome<(File, PathBuf)> {
+        let path = self.beside.find(image, needs, &[name])?.remove(0);
+        Ok((self.open_named(&path)?, path))
+    }
+
+    fn open_named(&mut self, path: &Path) -> Outcome<File> {
+        let file = beside::open(path)?;
+        in_use::check_file(&file, path, self.running)?;
+        self.named.push(path.to_owned());
+        Ok(file)
+    }
+
+    /// Where another program finds this very file, also one without a name.
+    fn hand_over(&mut self, file: &File) -> Outcome<PathBuf> {
+        let kept = file.try_clone().doing("keep a file of the image open")?;
+        let at = format!("/proc/{}/fd/{}", std::process::id(), kept.as_raw_fd());
+        self.open_files.push(kept);
+        Ok(at.into())
+    }
+}
