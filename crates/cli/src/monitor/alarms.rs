@@ -1,6 +1,6 @@
 //! What began and what ended, told once.
 //!
-//! Pure: `look(findings) -> alarms`. Guarantees: what lasts is told once when it has been seen twice, and once when it is over; what went away at once
+//! Pure: `look(findings) -> alarms`. Guarantees: what lasts is told once when it has been seen twice, again when a warning becomes a problem, and once when it is over; what went away at once
 //! is not told at all. Must not know: who is told.
 
 use crate::commands::cluster::verdict::{Finding, Severity};
@@ -40,6 +40,8 @@ struct Open {
     /// It was there at the last look.
     there: bool,
     told: Told,
+    /// A value that wavers around a limit is not told again and again.
+    was_problem: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -59,9 +61,11 @@ pub struct Alarms {
     was_well: bool,
 }
 
+const SILENCE: &str = "the cluster does not answer";
+
 /// Nobody answers.
 pub fn silence(failure: &Failure) -> Finding {
-    let about = "the cluster does not answer".to_owned();
+    let about = SILENCE.to_owned();
     Finding { what: format!("{about}: {failure}"), about, severity: Severity::Problem, passes: false }
 }
 
@@ -74,15 +78,23 @@ impl Alarms {
         let tells = tells && (self.was_well || now - woke >= WAKING_SECONDS);
         let mut alarms = Vec::new();
         for finding in findings {
+            let is_problem = finding.severity == Severity::Problem;
             match self.open.get_mut(&finding.about) {
                 None => {
-                    let open = Open { finding: finding.clone(), since: now, there: true, told: Told::NotYet };
+                    let open = Open {
+                        finding: finding.clone(),
+                        since: now,
+                        there: true,
+                        told: Told::NotYet,
+                        was_problem: is_problem,
+                    };
                     self.open.insert(finding.about.clone(), open);
                 }
                 Some(open) => {
                     open.finding = finding.clone();
                     open.there = true;
-                    if open.told != Told::NotYet {
+                    let is_worse = is_problem && !std::mem::replace(&mut open.was_problem, true);
+                    if open.told != Told::NotYet && !is_worse {
                         continue;
                     }
                     if finding.passes && now - open.since < PASSES_WITHIN_SECONDS {
@@ -91,14 +103,15 @@ impl Alarms {
                     if tells {
                         open.told = Told::Here;
                         alarms.push(open.alarm(State::Began));
-                    } else if now - open.since > TOLD_BY_ANOTHER_SECONDS {
+                    } else if open.told == Told::NotYet && now - open.since > TOLD_BY_ANOTHER_SECONDS {
                         open.told = Told::Elsewhere;
                     }
                 }
             }
         }
         self.open.retain(|about, open| {
-            if findings.iter().any(|finding| finding.about == *about) {
+            // While nobody answers, nothing is known to be over.
+            if findings.iter().any(|finding| finding.about == *about || finding.about == SILENCE) {
                 return true;
             }
             // Once more, should it have been missing by chance.
@@ -152,6 +165,26 @@ mod tests {
         assert!(alarms.look(20, &[], true).is_empty());
         assert_eq!(told(&alarms.look(22, &[], true)), [(State::Over, "down for 8 s", 10)]);
         assert!(alarms.look(24, &[], true).is_empty() && alarms.open().is_empty());
+    }
+
+    #[test]
+    fn a_warning_that_becomes_a_problem_is_told_again_once() {
+        let mut alarms = Alarms::default();
+        alarms.look(0, &[], true);
+        let (filling, full) =
+            (Finding { severity: Severity::Warning, ..finding("disk", "86 %") }, finding("disk", "96 %"));
+        let looks = [&filling, &filling, &full, &filling, &full].into_iter().zip(1..);
+        let all: Vec<_> = looks.flat_map(|(found, now)| alarms.look(now, std::slice::from_ref(found), true)).collect();
+        assert_eq!(told(&all), [(State::Began, "86 %", 1), (State::Began, "96 %", 1)]);
+    }
+
+    #[test]
+    fn a_dead_box_is_not_called_well_because_the_others_have_died_too() {
+        let mut alarms = Alarms::default();
+        alarms.look(0, &[], true);
+        let found = |now| if now < 3 { finding("box2", "down") } else { silence(&Failure::failed("no")) };
+        let all: Vec<_> = (1..9).flat_map(|now| alarms.look(now, &[found(now)], true)).collect();
+        assert_eq!(told(&all), [(State::Began, "down", 1), (State::Began, "the cluster does not answer: no", 3)]);
     }
 
     #[test]

@@ -162,12 +162,20 @@ fn watch(
             Beside::Node(node) => leader.is_none_or(|leader| leader == node),
         };
         for alarm in alarms.look(now, &findings, tells) {
-            tracing::info!(state = ?alarm.state, what = alarm.what, "alarm");
+            log(&alarm);
             hooks.tell(alarm);
         }
         if let Ok(mut memory) = memory.lock() {
             memory.take(now, looked.map_err(|failure| failure.to_string()), alarms.open());
         }
         std::thread::sleep(LOOK_EVERY.saturating_sub(began.elapsed()));
+    }
+}
+
+fn log(alarms::Alarm { state, severity, what, .. }: &alarms::Alarm) {
+    match (state, severity) {
+        (alarms::State::Over, _) => tracing::info!(?state, what, "alarm"),
+        (_, verdict::Severity::Warning) => tracing::warn!(?state, what, "alarm"),
+        (_, verdict::Severity::Problem) => tracing::error!(?state, what, "alarm"),
     }
 }
