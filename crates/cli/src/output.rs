@@ -1,9 +1,10 @@
 //! How results are shown: a table or pairs for people, one JSON document for programs. Must not know any command.
 
 mod json;
+mod narrow;
 
 use crate::failure::{Outcome, While};
-use comfy_table::{Attribute, Cell, CellAlignment, ContentArrangement, Table, presets};
+use comfy_table::{Attribute, Cell, CellAlignment, Table, presets};
 use serde::Serialize;
 use std::io::Write;
 
@@ -64,7 +65,7 @@ impl Listing {
     #[must_use]
     pub fn new(headings: &[&str], empty: &'static str) -> Self {
         let mut table = Table::new();
-        table.load_preset(presets::UTF8_HORIZONTAL_ONLY).set_content_arrangement(ContentArrangement::Dynamic);
+        table.load_preset(presets::UTF8_HORIZONTAL_ONLY);
         table.set_header(headings.iter().map(|h| Cell::new(h.trim_start_matches('>')).add_attribute(Attribute::Bold)));
         for (index, heading) in headings.iter().enumerate() {
             if let (true, Some(column)) = (heading.starts_with('>'), table.column_mut(index)) {
@@ -82,7 +83,12 @@ impl Listing {
 
     #[must_use]
     pub fn finish(self) -> String {
-        if self.rows == 0 { self.empty.to_owned() } else { self.table.to_string() }
+        match self.table.width() {
+            _ if self.rows == 0 => self.empty.to_owned(),
+            Some(width @ 1..) => narrow::fitted(self.table, width),
+            // In a pipe each row is one line, for grep. A serial console says that it has no columns.
+            _ => self.table.to_string(),
+        }
     }
 }
 

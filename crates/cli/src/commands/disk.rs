@@ -144,7 +144,7 @@ fn list(context: Context<'_>, admin: &Admin) -> Outcome {
         for disk in disks {
             let unknown = || "-".to_owned();
             table.row([
-                disk.id.to_string(),
+                disk.id.to_string().chars().take(8).collect(),
                 disk.node.clone(),
                 disk.state.clone(),
                 disk.replicas.to_string(),
