@@ -1,9 +1,11 @@
 //! A line of fstab mounts a volume: mount(8) finds `mount.weft`.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use weft_tests::cluster::{Cluster, pattern};
 use weft_tests::program::{output, run, said, weft_binary};
+use weft_tests::refusal::{fails, refused};
 
 /// In a mount namespace of its own, for mount(8) looks for helpers in /sbin alone.
 const SCRIPT: &str = r#"
@@ -14,6 +16,9 @@ mount --bind "$1/sbin" /usr/sbin
 mount -t tmpfs logs /var/log
 mount --fstab "$1/fstab" "$1/mnt"
 cat "$1/mnt/image" > "$1/read"
+mount --fstab "$1/fstab" -o remount,ro "$1/mnt"
+! touch "$1/mnt/more" || exit 1
+mount --fstab "$1/fstab" -o remount,rw "$1/mnt"
 echo more > "$1/mnt/more"
 ! mount -t weft -o cluster=/nowhere weft:vms "$1/other" || exit 1
 umount "$1/mnt"
@@ -38,4 +43,20 @@ fn a_line_of_fstab_mounts_a_volume() {
     assert_eq!(fs::read_to_string(cluster.mount().join("more")).unwrap(), "more\n");
     let unknown = output(cluster.weft(&["mount", "vms"]).arg(files.join("other")).args(["-o", "noexec"]));
     assert!(said(&unknown).contains("`noexec` is not known"), "{}", said(&unknown));
+    other_users_are_told_to_be_root(&cluster);
+}
+
+fn other_users_are_told_to_be_root(cluster: &Cluster) {
+    let program = cluster.files().join("weft");
+    fs::copy(weft_binary(), &program).unwrap();
+    for path in [cluster.files(), &program] {
+        fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    let as_nobody = |words: &[&str]| {
+        let mut command = Command::new("setpriv");
+        command.args(["--reuid", "65534", "--regid", "65534", "--clear-groups"]).arg(&program).args(words);
+        command
+    };
+    refused(as_nobody(&["mount", "vms", "none", "--cluster"]).arg(cluster.data()), &["may not read", "`sudo`"]);
+    fails(as_nobody(&["unmount"]).arg(cluster.mount()), &["takes root"]);
 }

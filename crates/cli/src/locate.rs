@@ -22,6 +22,9 @@ const PLACES: [&str; 2] = [DEV_DIRECTORY, SYSTEM_DIRECTORY];
 pub fn identity_directory(given: Option<&Path>) -> Outcome<PathBuf> {
     if let Some(directory) = given {
         return identity_in(directory).ok_or_else(|| {
+            if is_closed(directory) {
+                return closed(directory);
+            }
             Failure::input(format!(
                 "{} holds no cluster identity ({}): name the directory that `weft cluster init` or `weft dev` made",
                 directory.display(),
@@ -35,11 +38,27 @@ pub fn identity_directory(given: Option<&Path>) -> Outcome<PathBuf> {
         );
     }
     PLACES.iter().find_map(|place| identity_in(Path::new(place))).ok_or_else(|| {
+        if let Some(place) = PLACES.iter().map(Path::new).find(|place| is_closed(place)) {
+            return closed(place);
+        }
         Failure::input(format!(
             "no cluster found in ./{DEV_DIRECTORY} or {SYSTEM_DIRECTORY}: start one with `weft dev`, or name its identity \
              directory with --cluster or $WEFT_CLUSTER"
         ))
     })
+}
+
+/// Identities are for their owner alone, so to other users it looks as if there were none.
+fn is_closed(directory: &Path) -> bool {
+    let files = [directory.join(CLUSTER_FILE), directory.join(DEV_ADMIN).join(CLUSTER_FILE)];
+    files.iter().any(|file| file.metadata().is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied))
+}
+
+fn closed(directory: &Path) -> Failure {
+    Failure::input(format!(
+        "this user may not read the cluster's identity in {}: run it again with `sudo`, or name one of your own with --cluster",
+        directory.display()
+    ))
 }
 
 fn all_hold(places: &[&str]) -> bool {

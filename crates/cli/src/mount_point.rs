@@ -11,7 +11,7 @@ use std::path::Path;
 /// When either is missing.
 pub fn check_machine() -> Outcome {
     if !rustix::process::geteuid().is_root() {
-        return Err(Failure::input("weft dev has to mount a file system, which takes root: run it again with `sudo`"));
+        return Err(Failure::input("mounting a volume takes root: run it again with `sudo`"));
     }
     match fs::OpenOptions::new().read(true).write(true).open("/dev/fuse") {
         Ok(_) => Ok(()),

@@ -231,6 +231,7 @@ pub fn unmount(arguments: &UnmountArguments) -> Outcome {
         rustix::io::Errno::BUSY => Failure::failed(format!(
             "{shown} is in use: end the programs that use it (`fuser -vm {shown}` shows them), or repeat with --force"
         )),
+        rustix::io::Errno::PERM => Failure::failed(format!("unmounting {shown} takes root: run it again with `sudo`")),
         other => Failure::failed(format!("could not unmount {shown}: {other}")),
     })?;
     crate::output::say(&format!("unmounted {shown}"))
