@@ -1,4 +1,4 @@
-//! Three Debian machines with nothing but the package become a cluster as docs/OPERATIONS.md says, and are one after a loss of power.
+//! Three Debian machines with nothing but QEMU and the package become a cluster as docs/OPERATIONS.md says, run a VM, and are one after a loss of power.
 //!
 //! Machines are containers with a systemd of their own. `cargo xtask package --test` builds the package and runs this.
 
@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use weft_tests::cluster::{is_dead, wait_until};
+use weft_tests::guest::{image, kernel};
 use weft_tests::isolation::Isolation;
 use weft_tests::program::{cache_directory, has_ended, output, run, said};
 
@@ -17,10 +18,12 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// An administrator hears of a dead box within this.
 const ALARM: Duration = Duration::from_secs(10);
 const HOOK: &str = "#!/bin/sh\necho \"$WEFT_ALARM_TEXT\" >> /root/said\n";
+const MONITOR_IS_CONTENT: &str = r#"bash -c 'exec 3<>/dev/tcp/127.0.0.1/9470 &&
+    printf "GET /health HTTP/1.0\r\nHost: 127.0.0.1:9470\r\n\r\n" >&3 && grep -q "200 OK" <&3'"#;
 
 /// A machine that was installed and never had a Weft.
 fn debian() -> PathBuf {
-    let tree = cache_directory().join(format!("debian-{RELEASE}"));
+    let tree = cache_directory().join(format!("hypervisor-{RELEASE}"));
     if !tree.join("etc/os-release").exists() {
         let _ = fs::remove_dir_all(&tree);
         let begun = tree.with_extension("begun");
@@ -28,6 +31,8 @@ fn debian() -> PathBuf {
         let packages = "--include=systemd,systemd-sysv,dbus,iproute2,udev";
         let mut command = Command::new("debootstrap");
         let _ = run(command.args(["--variant=minbase", packages, RELEASE]).arg(&begun));
+        let qemu = "apt-get install -y --no-install-recommends qemu-system-x86 qemu-utils && apt-get clean";
+        let _ = run(Command::new("chroot").arg(&begun).args(["sh", "-c", qemu]));
         fs::rename(begun, &tree).unwrap();
     }
     tree
@@ -98,6 +103,19 @@ impl Machine {
         let answer = run(&mut self.command(line));
         eprint!("{}# {line}\n{answer}", self.name);
         answer
+    }
+
+    /// The guest writes its files, or verifies them, and powers off.
+    fn runs_vm(&self, mode: &str) {
+        let kernel = kernel::prepare();
+        fs::copy(kernel.image, self.tree.join("root/vmlinuz")).unwrap();
+        fs::copy(kernel.initramfs, self.tree.join("root/initrd")).unwrap();
+        let console = self.types(&format!(
+            "timeout 300 qemu-system-x86_64 -m 384 -display none -serial stdio -no-reboot -nic none -kernel vmlinuz -initrd initrd \
+             -append 'console=ttyS0 panic=-1 quiet no_timer_check weft.mode={mode} weft.mib=16 weft.seed=1' \
+             -drive file=/mnt/vms/web.raw,format=raw,if=virtio,cache=none,aio=native"
+        ));
+        assert!(console.contains("weft-guest: ok") && console.contains("weft-guest: done"), "{console}");
     }
 
     fn succeeds(&self, line: &str) -> bool {
@@ -176,6 +194,10 @@ fn three_boxes_with_the_package_are_a_cluster_also_after_a_loss_of_power() {
     }
     one.types("echo hello > /mnt/vms/file && sync /mnt/vms/file");
     assert_eq!(two.types("cat /mnt/vms/file"), "hello\n");
+    image::build(&one.tree.join("root/web.img"));
+    one.types("qemu-img convert -O qcow2 web.img web.qcow2");
+    one.types("weft image import web.qcow2 vms/web.raw");
+    one.runs_vm("write");
     for machine in &boxes {
         fs::write(machine.tree.join("usr/local/bin/tell-us"), HOOK).unwrap();
         machine.types("chmod +x /usr/local/bin/tell-us");
@@ -195,12 +217,20 @@ fn three_boxes_with_the_package_are_a_cluster_also_after_a_loss_of_power() {
     wait_until("the cluster to be healthy", PATIENCE, || is_healthy(&boxes[0]));
     boxes[0].types("systemctl --failed --no-legend; weft cluster health");
 
-    boxes[2].loses_power();
+    // An alarm from the shutdown of all is not the one that is waited for.
+    for machine in &boxes {
+        wait_until("its monitor to see that all is well", PATIENCE, || machine.succeeds(MONITOR_IS_CONTENT));
+        fs::write(machine.tree.join("root/said"), "").unwrap();
+    }
     let died = Instant::now();
+    boxes[2].loses_power();
     let told = |machine: &Machine| fs::read_to_string(machine.tree.join("root/said")).unwrap_or_default();
-    wait_until("somebody to be told", ALARM, || {
-        boxes[..2].iter().any(|machine| told(machine).contains("box3 is down"))
+    wait_until("somebody to be told", ALARM.saturating_sub(died.elapsed()), || {
+        boxes[..2].iter().any(|machine| {
+            told(machine).lines().any(|line| line.starts_with("Weft, since") && line.contains("box3 is down"))
+        })
     });
     eprintln!("told after {:.1} s: {}{}", died.elapsed().as_secs_f64(), told(&boxes[0]), told(&boxes[1]));
+    boxes[1].runs_vm("verify");
     boxes[0].types("dpkg --remove weft && ! command -v weft && ls /var/lib/weft");
 }

@@ -17,7 +17,7 @@ pub struct PackageArguments {
     /// Pack this program instead of building one
     #[arg(long, value_name = "PATH")]
     program: Option<PathBuf>,
-    /// Install it on three machines in containers, and see them through a loss of power; minutes
+    /// Install it on three machines in containers, run a VM there, and see them through a loss of power; minutes
     #[arg(long)]
     test: bool,
     /// Directory for what is made
@@ -30,8 +30,15 @@ const DESCRIPTION: &str = "Description: shared storage for virtual machines on c
  and keep VM images on it; any host can run any VM.
 ";
 /// Documents that come with it: what an administrator reads.
-const DOCUMENTS: [&str; 6] =
-    ["README.md", "docs/OPERATIONS.md", "docs/MONITORING.md", "docs/UPGRADE.md", "docs/IMAGES.md", "docs/LIMITS.md"];
+const DOCUMENTS: [&str; 7] = [
+    "README.md",
+    "docs/OPERATIONS.md",
+    "docs/MONITORING.md",
+    "docs/monitor.png",
+    "docs/UPGRADE.md",
+    "docs/IMAGES.md",
+    "docs/LIMITS.md",
+];
 /// From `crates/cli/package` to their places.
 const FILES: [(&str, &str); 3] = [
     ("weft.service", "usr/lib/systemd/system/weft.service"),
