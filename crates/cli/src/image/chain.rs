@@ -139,7 +139,9 @@ impl Chain {
             }
             Layout::Flat { .. } => {}
             // An extent must not name further files.
-            Layout::Sparse(_) => drop(kind::disk(&file, 0..length, &path, Some(Format::Vmdk))?),
+            Layout::Sparse(_) => {
+                kind::disk(&file, 0..length, &path, Some(Format::Vmdk))?;
+            }
         }
         self.hand_over(&file)
     }
