@@ -16,4 +16,5 @@ pub mod program;
 pub mod random;
 pub mod records;
 pub mod refusal;
+pub mod snapshots;
 pub mod transfers;

@@ -33,9 +33,13 @@ const DESCRIPTION: &str = "Description: shared storage for virtual machines on c
 const DOCUMENTS: [&str; 6] =
     ["README.md", "docs/OPERATIONS.md", "docs/MONITORING.md", "docs/UPGRADE.md", "docs/IMAGES.md", "docs/LIMITS.md"];
 /// From `crates/cli/package` to their places.
-const FILES: [(&str, &str); 3] = [
+const FILES: [(&str, &str); 7] = [
     ("weft.service", "usr/lib/systemd/system/weft.service"),
     ("weft-monitor.service", "usr/lib/systemd/system/weft-monitor.service"),
+    ("weft-schedule.service", "usr/lib/systemd/system/weft-schedule.service"),
+    ("weft-schedule.timer", "usr/lib/systemd/system/weft-schedule.timer"),
+    ("weft-replicate.service", "usr/lib/systemd/system/weft-replicate.service"),
+    ("weft-replicate.timer", "usr/lib/systemd/system/weft-replicate.timer"),
     ("weft.logrotate", "etc/logrotate.d/weft"),
 ];
 const COMPLETIONS: [(&str, &str); 3] = [

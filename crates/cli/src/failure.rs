@@ -30,9 +30,21 @@ impl Failure {
         Self { sentence: sentence.into(), code }
     }
 
+    /// The same exit code with other words.
+    #[must_use]
+    pub fn saying(self, sentence: impl Into<String>) -> Self {
+        Self { sentence: sentence.into(), ..self }
+    }
+
     #[must_use]
     pub fn exit_code(&self) -> ExitCode {
         ExitCode::from(self.code)
+    }
+}
+
+impl From<weft_backup::Error> for Failure {
+    fn from(error: weft_backup::Error) -> Self {
+        if error.is_of_request() { Self::input(error.to_string()) } else { Self::failed(error.to_string()) }
     }
 }
 

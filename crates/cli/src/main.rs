@@ -15,8 +15,10 @@ mod mount_helper;
 mod mount_point;
 mod mounts;
 mod output;
+mod place;
 mod privacy;
 mod process;
+mod sessions;
 mod units;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
@@ -74,6 +76,15 @@ enum Command {
     /// Copy images in and out of volumes
     #[command(subcommand)]
     Image(commands::image::ImageCommand),
+    /// Take snapshots, roll back to them, export and import them
+    #[command(subcommand)]
+    Snapshot(commands::snapshot::SnapshotCommand),
+    /// Take and delete snapshots by the clock
+    #[command(subcommand)]
+    Schedule(commands::schedule::ScheduleCommand),
+    /// Keep a copy in a second cluster, and go on there
+    #[command(subcommand)]
+    Replicate(commands::replicate::ReplicateCommand),
     /// Mount a volume
     Mount(commands::mount::MountArguments),
     /// Unmount a volume
@@ -120,6 +131,9 @@ fn run(line: &CommandLine) -> Outcome {
         Command::Identity(command) => commands::identity::run(context, command),
         Command::Volume(command) => commands::volume::run(context, command),
         Command::Image(command) => commands::image::run(context, command),
+        Command::Snapshot(command) => commands::snapshot::run(context, command),
+        Command::Schedule(command) => commands::schedule::run(context, command),
+        Command::Replicate(command) => commands::replicate::run(context, command),
         Command::Mount(arguments) => commands::mount::mount(context, arguments),
         Command::Unmount(arguments) => commands::mount::unmount(arguments),
         Command::Client(command) => commands::client::run(context, command),

@@ -24,6 +24,7 @@
 
 mod changes;
 mod file;
+mod inodes;
 mod listing;
 mod metadata;
 mod options;
@@ -37,6 +38,7 @@ mod tests;
 
 pub use changes::Changes;
 pub use file::{DataRanges, File};
+pub use inodes::Xattrs;
 pub use listing::{Entries, Entry};
 pub use metadata::Metadata;
 pub use options::Options;
@@ -44,6 +46,7 @@ pub use session::MAX_REQUEST_BYTES;
 pub use volume::Volume;
 
 pub use weft_client::{Access, Change, ConnectError, MemoryLimit, VolumeSpace};
+pub use weft_proto::namespace::{AttributeChange, NewInode, TimeChange, XattrMode};
 pub use weft_proto::snapshots::{NewSnapshot, RECEIVING_DIRECTORY, SNAPSHOTS_DIRECTORY, Snapshot, SnapshotMark};
 pub use weft_types::ErrorKind as Error;
-pub use weft_types::{FileKind, RunKind, SnapshotId};
+pub use weft_types::{Attributes, FileKind, RunKind, SnapshotId};

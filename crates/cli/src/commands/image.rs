@@ -1,6 +1,6 @@
 //! `weft image`: images in and out of volumes, without a mount.
 
-use super::{Context, image_change};
+use super::{Context, image_change, image_snapshot};
 use crate::failure::{Failure, Outcome, While};
 use crate::image::copy;
 use crate::image::draft::{self, Draft};
@@ -17,7 +17,7 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 use std::time::{Instant, SystemTime};
-use weft_volume::{Access, ConnectError, Error, File, FileKind, Metadata, Options, Volume};
+use weft_volume::{ConnectError, Error, File, FileKind, Metadata, Options, Volume};
 
 /// Nobody means a disk that small.
 const SMALL_BYTES: u64 = 64 << 10;
@@ -30,6 +30,10 @@ pub enum ImageCommand {
     Export(ExportArguments),
     /// Make an empty image: raw, or qcow2 where its name ends so
     Create(CreateArguments),
+    /// Make a writable copy of an image or directory at once; it takes room only as it is written
+    Clone(image_snapshot::CloneArguments),
+    /// List the ranges of an image that differ between two snapshots
+    Diff(image_snapshot::DiffArguments),
     /// Make an image longer, or shorter
     Resize(image_change::ResizeArguments),
     /// Give an image another name
@@ -109,6 +113,8 @@ pub fn run(context: Context<'_>, command: &ImageCommand) -> Outcome {
             let what = (arguments.size, content);
             with_volume(&identity?, &path.volume, async |volume| create(context, volume, &path, what).await)
         }
+        ImageCommand::Clone(arguments) => image_snapshot::clone(context, arguments),
+        ImageCommand::Diff(arguments) => image_snapshot::diff(context, arguments),
         ImageCommand::Resize(arguments) => {
             let path = ImagePath::parse(&arguments.image)?;
             with_volume(&identity?, &path.volume, async |volume| {
@@ -244,10 +250,10 @@ async fn fill(source: &mut Source, file: File, bar: &indicatif::ProgressBar) -> 
 
 async fn export(context: Context<'_>, volume: &Volume, path: &ImagePath, arguments: &ExportArguments) -> Outcome {
     let began = Instant::now();
-    let size_bytes = find(volume, path).await?.size_bytes;
+    find(volume, path).await?;
     let mut interrupt = Interrupt::new()?;
+    let (file, size_bytes) = image_snapshot::open_for_copy(volume, &arguments.image).await?;
     let mut target = Target::create(&arguments.target, arguments.format, size_bytes)?;
-    let file = volume.open(path.within_volume(), Access::Read).await.doing(format!("open {}", arguments.image))?;
     in_use::warn_of_image(&file, &arguments.image).await;
     let copying = async {
         let ranges = copy::present_ranges(&file, size_bytes).await?;

@@ -1,0 +1,137 @@
+//! What can go wrong in this crate, each with its cause and what to do.
+
+use crate::path::TreePath;
+use crate::snapshots::LEAST_FREE_PERCENT;
+use std::fmt::Display;
+use weft_types::ErrorKind;
+
+pub type Result<T = ()> = std::result::Result<T, Error>;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("could not {doing}: {cause}")]
+    Volume { doing: String, cause: ErrorKind },
+    #[error("could not {doing}: {cause}")]
+    System { doing: &'static str, cause: std::io::Error },
+    #[error(
+        "this cluster does not use snapshots yet: it begins some seconds after every box runs a release that knows them (see `weft cluster status`)"
+    )]
+    NoSnapshotsYet,
+    #[error("`{}` is no name for a snapshot: use up to 128 letters, digits and `-_.:+`, and begin with a letter or a digit", .0.escape_default())]
+    BadName(String),
+    #[error("there is no snapshot `{}`: see `weft snapshot list`", .0.escape_default())]
+    NoSnapshot(String),
+    #[error("a snapshot `{0}` exists already: delete it or choose another name")]
+    NameTaken(String),
+    #[error("the volume has no {0}: see `weft image list`")]
+    NoPath(TreePath),
+    #[error("{0} belongs to snapshots: name a live file or directory")]
+    NotLive(TreePath),
+    #[error("snapshot `{name}` does not hold {path}: see `weft snapshot info`")]
+    NotInSnapshot { name: String, path: TreePath },
+    #[error(
+        "only {free_percent} % of the volume are free, and a snapshot wants {LEAST_FREE_PERCENT} % because overwriting takes room after it: delete something or add a disk"
+    )]
+    LittleRoom { free_percent: u64 },
+    #[error(
+        "snapshot `{0}` is doubtful, because the cluster was recovered after it was taken: use a later one as base, or none"
+    )]
+    DoubtfulBase(String),
+    #[error(
+        "the stream holds the changes since snapshot `{0}`, of which this volume has no copy: import that first, or export without --since"
+    )]
+    MissingBase(String),
+    #[error("the volume has this snapshot already, as `{0}`: go on with the next stream")]
+    AlreadyThere(String),
+    #[error("snapshot `{0}` was deleted or became doubtful while it was used: try again")]
+    Vanished(String),
+    #[error("a path below {0} is too long for a stream: move it further up and take another snapshot")]
+    PathTooLong(TreePath),
+
+    #[error(
+        "this is no stream of `weft snapshot export`: unpack it if it is compressed, or use `weft image import` for an image"
+    )]
+    NoStream,
+    #[error("the stream has format {0}, which this release does not know: use the release that wrote it")]
+    UnknownVersion(u32),
+    #[error("the stream is cut off after {whole_bytes} good bytes: copy or export it again")]
+    CutOff { whole_bytes: u64 },
+    #[error("the stream is damaged after {whole_bytes} good bytes: copy or export it again")]
+    Damaged { whole_bytes: u64 },
+    #[error("something follows the end of the stream at byte {whole_bytes}: import one stream at a time")]
+    Trailing { whole_bytes: u64 },
+    #[error("the stream is not valid, for {0}: export it again")]
+    Malformed(&'static str),
+    /// The other end of the channel has failed, and knows why.
+    #[error("the transfer was broken off: try again")]
+    BrokenOff,
+
+    #[error(
+        "the setting `{name}` in the volume's root does not read ({cause}): use a later release, or remove it with `setfattr -x`"
+    )]
+    BadSetting { name: String, cause: serde_json::Error },
+    #[error("{0} has no schedule: see `weft schedule list`")]
+    NoSchedule(TreePath),
+    #[error("{0} is not replicated: see `weft replicate status`")]
+    NoReplication(TreePath),
+    #[error(
+        "a volume cannot be replicated to itself: name another cluster with --to, or another volume with --to-volume"
+    )]
+    ToItself,
+    #[error("{0} is replicated with another volume already, here or there: end that with `weft replicate remove`")]
+    OtherPeer(TreePath),
+    #[error("this side receives {0}: make it the live one with `weft replicate promote` first")]
+    Receives(TreePath),
+    #[error("this side is the live one of {0} already: promote on the side that receives")]
+    IsLive(TreePath),
+    #[error(
+        "the other side was promoted and takes {0} no more: type `weft replicate add` there to turn the direction, or `weft replicate remove` here"
+    )]
+    PeerIsLive(TreePath),
+    #[error(
+        "the other side does not expect {0} from here: type `weft replicate add` again, or `weft replicate remove`"
+    )]
+    NotExpected(TreePath),
+    #[error("no snapshot of {0} has arrived yet: type `weft replicate run` on the side that sends")]
+    NothingReceived(TreePath),
+    #[error("another transfer into this volume is under way: wait for it or stop it, and try again")]
+    UnderWay,
+}
+
+impl Error {
+    /// Whether the request or its input was wrong, so that the same again would not help.
+    #[must_use]
+    pub const fn is_of_request(&self) -> bool {
+        match self {
+            Self::Volume { cause, .. } => {
+                matches!(cause, ErrorKind::Invalid(_) | ErrorKind::Busy(_) | ErrorKind::ReadOnly)
+            }
+            Self::System { .. }
+            | Self::NoSnapshotsYet
+            | Self::LittleRoom { .. }
+            | Self::Vanished(_)
+            | Self::BrokenOff
+            | Self::BadSetting { .. }
+            | Self::UnderWay => false,
+            _ => true,
+        }
+    }
+
+    /// What a volume answered while something was being done.
+    pub fn of(cause: ErrorKind, doing: impl Display) -> Self {
+        match cause {
+            ErrorKind::NotSupported => Self::NoSnapshotsYet,
+            cause => Self::Volume { doing: doing.to_string(), cause },
+        }
+    }
+}
+
+pub(crate) trait While<T> {
+    fn doing(self, doing: impl Display) -> Result<T>;
+}
+
+impl<T> While<T> for std::result::Result<T, ErrorKind> {
+    fn doing(self, doing: impl Display) -> Result<T> {
+        self.map_err(|cause| Error::of(cause, doing))
+    }
+}

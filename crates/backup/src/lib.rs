@@ -1,0 +1,34 @@
+//! What is done with snapshots: they are sent as checked streams, taken on a schedule, and replicated to a second cluster.
+//!
+//! [`send()`] turns a snapshot into [`Record`]s, and [`receive()`] turns those into a snapshot with the same id. Between them lies a
+//! channel ([`replication`]), or a file or pipe ([`stream`]). All of it stands on [`weft_volume`]: nodes know nothing of it.
+//! The manual is `docs/BACKUP.md`.
+
+mod error;
+mod order;
+mod path;
+mod receive;
+mod record;
+pub mod replication;
+mod retention;
+pub mod schedule;
+mod send;
+mod series;
+mod settings;
+pub mod snapshots;
+mod staging;
+pub mod stream;
+
+pub use error::{Error, Result};
+pub use path::TreePath;
+pub use receive::receive;
+pub use record::{Header, Record, Summary};
+pub use retention::Retention;
+pub use send::send;
+pub use series::Interval;
+pub use staging::Staging;
+
+/// Reads or writes under way at once, of up to 1 MiB each. Scattered changes are small, so it takes many to keep nodes busy.
+const REQUESTS_IN_FLIGHT: usize = 24;
+/// Records that wait between who makes them and who takes them.
+pub const QUEUED_RECORDS: usize = 8;

@@ -1,0 +1,247 @@
+//! A path of one volume is copied to another volume again and again: who sends, who receives, and how they change places.
+//!
+//! Each side keeps its own [`Replication`]. Data go only to a side whose setting says that it receives them from this very volume.
+//! Transfer, promotion and removal hold one lock in the receiving volume, so nothing arrives after a promotion.
+
+mod transfer;
+
+pub use transfer::When;
+
+use crate::error::{Error, Result, While};
+use crate::path::TreePath;
+use crate::retention::Retention;
+use crate::series::{Interval, Series};
+use crate::settings::{self, Setting};
+use crate::snapshots::{self, Replaced};
+use crate::staging::Staging;
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
+use weft_volume::{Snapshot, SnapshotMark, Volume};
+
+/// A copy is up to one interval old when the next transfer begins, and that may take another one.
+const LATE_AFTER_INTERVALS: u64 = 3;
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Replication {
+    pub path: TreePath,
+    pub every: Interval,
+    pub role: Role,
+    peer: Site,
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[serde(rename_all = "lowercase")]
+pub enum Role {
+    Sends(Destination),
+    Receives,
+    /// It has received, is the live side now, and does not send yet.
+    Promoted,
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Destination {
+    /// The directory with an identity of the other cluster, on the boxes that send.
+    pub identity: PathBuf,
+    pub volume: String,
+    /// Which snapshots stay there.
+    pub keep: Retention,
+}
+
+/// One volume of one cluster, by their ids.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+struct Site(String);
+
+impl Site {
+    async fn of(volume: &Volume) -> Result<Self> {
+        let (cluster, volume) = volume.ids().await.doing("identify the volume")?;
+        Ok(Self(format!("{cluster}/{volume}")))
+    }
+
+    /// What this site sends. Each direction has its own series, so a side that begins to send keeps what it has received.
+    fn series(&self, path: &TreePath) -> Series {
+        let tag = blake3::hash(format!("{}/{}", self.0, path.tag()).as_bytes()).to_hex();
+        Series { prefix: format!("sent-{}", &tag[..6]), path: path.clone() }
+    }
+}
+
+impl Setting for Replication {
+    const KIND: &str = "replication";
+
+    fn path(&self) -> &TreePath {
+        &self.path
+    }
+}
+
+/// How a replication is doing, as one side knows it.
+#[derive(Serialize, Debug)]
+pub struct Status {
+    /// The newest snapshot that both sides have.
+    pub snapshot: Option<String>,
+    /// Its age: what a promotion would lose.
+    pub lag_seconds: Option<u64>,
+    pub trouble: Option<String>,
+}
+
+#[derive(Serialize, Debug)]
+pub struct Promotion {
+    pub snapshot: String,
+    /// The snapshot of what was at the path before.
+    pub kept_as: Option<String>,
+}
+
+impl Replication {
+    /// # Errors
+    /// When the cluster does not answer.
+    pub async fn all(volume: &Volume) -> Result<Vec<Self>> {
+        settings::all(volume).await
+    }
+
+    /// # Errors
+    /// When the path has none.
+    pub async fn find(volume: &Volume, path: &TreePath) -> Result<Self> {
+        settings::find(volume, path).await?.ok_or_else(|| Error::NoReplication(path.clone()))
+    }
+
+    /// From now on `here` sends and `there` receives. This also changes the settings, and turns the direction after a promotion.
+    ///
+    /// # Errors
+    /// When `here` is not the live side, or one of them has another partner.
+    pub async fn add(here: &Volume, there: &Volume, path: &TreePath, every: Interval, to: Destination) -> Result {
+        let (this, other) = (Site::of(here).await?, Site::of(there).await?);
+        if this == other {
+            return Err(Error::ToItself);
+        }
+        let ours = settings::find::<Self>(here, path).await?;
+        let is_promoted = match ours {
+            Some(Self { role: Role::Receives, .. }) => return Err(Error::Receives(path.clone())),
+            Some(Self { role: Role::Sends(_), peer, .. }) if peer != other => {
+                return Err(Error::OtherPeer(path.clone()));
+            }
+            ours => ours.is_some_and(|ours| ours.role == Role::Promoted),
+        };
+        snapshots::check_source(here, path).await?;
+        let receiving = Self { path: path.clone(), every, role: Role::Receives, peer: this };
+        let expect = async |_: &Staging| {
+            match settings::find::<Self>(there, path).await? {
+                Some(theirs) if theirs.peer != receiving.peer => return Err(Error::OtherPeer(path.clone())),
+                None | Some(Self { role: Role::Receives, .. }) => {}
+                Some(Self { role: Role::Sends(_), .. }) if is_promoted => {
+                    settings::forget_trouble(there, &receiving).await?
+                }
+                Some(_) => return Err(Error::PeerIsLive(path.clone())),
+            }
+            settings::store(there, &receiving).await
+        };
+        // The receiver first: when this breaks off, nobody sends and the command can be repeated.
+        receiving.alone_in(there, expect).await?;
+        settings::store(here, &Self { role: Role::Sends(to), peer: other, ..receiving }).await
+    }
+
+    /// Ends it on this side. Its snapshots stay, and can be deleted.
+    ///
+    /// # Errors
+    /// While a transfer into this side is under way.
+    pub async fn remove(&self, volume: &Volume) -> Result {
+        self.alone_in(volume, async |_| {
+            self.release_all_but(volume, None).await?;
+            settings::remove(volume, self).await
+        })
+        .await
+    }
+
+    /// The snapshot that a promotion would make live.
+    ///
+    /// # Errors
+    /// When this side does not receive, or has nothing yet.
+    pub async fn to_promote(&self, volume: &Volume) -> Result<Snapshot> {
+        if self.role != Role::Receives {
+            return Err(Error::IsLive(self.path.clone()));
+        }
+        self.newest(volume).await?.ok_or_else(|| Error::NothingReceived(self.path.clone()))
+    }
+
+    /// The newest received snapshot becomes the live files, and nothing more is received. The other side is not asked.
+    ///
+    /// # Errors
+    /// As [`Replication::to_promote`]; while a transfer is under way or the files are open.
+    pub async fn promote(&self, volume: &Volume, replaced: Replaced) -> Result<Promotion> {
+        self.alone_in(volume, async |_| {
+            let current = Self::find(volume, &self.path).await?;
+            let snapshot = current.to_promote(volume).await?;
+            self.mark(volume, &snapshot.name, SnapshotMark::KeepFor).await?;
+            let kept_as = snapshots::roll_back(volume, &snapshot, &self.path, replaced).await?;
+            settings::store(volume, &Self { role: Role::Promoted, ..current }).await?;
+            settings::forget_trouble(volume, self).await?;
+            settings::tell(volume, &format!("{} was promoted from snapshot {}", self.path, snapshot.name)).await;
+            Ok(Promotion { snapshot: snapshot.name, kept_as })
+        })
+        .await
+    }
+
+    /// # Errors
+    /// When the cluster does not answer.
+    pub async fn status(&self, volume: &Volume, now: Timestamp) -> Result<Status> {
+        let mut status = self.judge(volume, now, None).await?;
+        if matches!(self.role, Role::Sends(_)) {
+            status.trouble = settings::trouble(volume, self).await?.or(status.trouble);
+        }
+        Ok(status)
+    }
+
+    /// Keeps how a run went, and tells the events when trouble begins or ends.
+    ///
+    /// # Errors
+    /// When the cluster does not answer.
+    pub async fn report(&self, volume: &Volume, now: Timestamp, failure: Option<&str>) -> Result {
+        settings::report(volume, self, self.judge(volume, now, failure).await?.trouble.as_deref()).await
+    }
+
+    async fn judge(&self, volume: &Volume, now: Timestamp, failure: Option<&str>) -> Result<Status> {
+        let newest = self.newest(volume).await?;
+        let lag = newest
+            .as_ref()
+            .map(|newest| SignedDuration::from_secs(now.as_second().saturating_sub(newest.taken.seconds).max(0)));
+        let lag_seconds = lag.map(|lag| lag.as_secs().unsigned_abs());
+        let is_late = self.role != Role::Promoted && lag_seconds > Some(LATE_AFTER_INTERVALS * self.every.seconds());
+        let cause =
+            failure.or(is_late.then_some("see that `weft replicate run` runs on the side that sends, and keeps up"));
+        let trouble = cause.map(|cause| match lag {
+            Some(lag) => format!("the copy is {lag:#} behind; {cause}"),
+            None => format!("there is no copy yet; {cause}"),
+        });
+        Ok(Status { snapshot: newest.map(|newest| newest.name), lag_seconds, trouble })
+    }
+
+    /// A snapshot that has arrived counts even if its sender died before it could mark it.
+    async fn newest(&self, volume: &Volume) -> Result<Option<Snapshot>> {
+        let (received, label) = (self.peer.series(&self.path), self.label());
+        let is_common =
+            |snapshot: &Snapshot| snapshot.kept_for.contains(&label) || received.moment_of(snapshot).is_some();
+        Ok(snapshots::list(volume).await?.into_iter().rfind(is_common))
+    }
+
+    fn label(&self) -> String {
+        format!("replication-{}", self.path.tag())
+    }
+
+    async fn alone_in<T>(&self, volume: &Volume, work: impl AsyncFnOnce(&Staging) -> Result<T>) -> Result<T> {
+        let staging = Staging::claim(volume, &self.label()).await?;
+        let done = work(&staging).await;
+        staging.remove().await;
+        done
+    }
+
+    async fn mark(&self, volume: &Volume, name: &str, mark: fn(String) -> SnapshotMark) -> Result {
+        volume.mark_snapshot(name, mark(self.label())).await.doing(format!("mark snapshot `{name}`"))
+    }
+
+    async fn release_all_but(&self, volume: &Volume, kept: Option<&Snapshot>) -> Result {
+        for snapshot in snapshots::list(volume).await? {
+            if snapshot.kept_for.contains(&self.label()) && kept.is_none_or(|kept| kept.id != snapshot.id) {
+                self.mark(volume, &snapshot.name, SnapshotMark::ReleaseFor).await?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,102 @@
+//! Snapshots by the clock. A snapshot is named after its interval, so any number of boxes may run a schedule at once.
+
+use crate::error::{Error, Result};
+use crate::path::TreePath;
+use crate::retention::Retention;
+use crate::series::{Interval, Series};
+use crate::settings::{self, Setting};
+use crate::snapshots;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use weft_volume::{Snapshot, Volume};
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Schedule {
+    pub path: TreePath,
+    pub every: Interval,
+    pub keep: Retention,
+}
+
+impl Setting for Schedule {
+    const KIND: &str = "schedule";
+
+    fn path(&self) -> &TreePath {
+        &self.path
+    }
+}
+
+/// What one run did.
+#[derive(Default, Serialize, Debug)]
+pub struct Run {
+    pub taken: Option<String>,
+    pub deleted: Vec<String>,
+}
+
+pub struct Status {
+    /// Its own, the newest last.
+    pub snapshots: Vec<Snapshot>,
+    pub trouble: Option<String>,
+}
+
+impl Schedule {
+    /// # Errors
+    /// When the cluster does not answer.
+    pub async fn all(volume: &Volume) -> Result<Vec<Self>> {
+        settings::all(volume).await
+    }
+
+    /// Replaces the schedule of its path.
+    ///
+    /// # Errors
+    /// When the path is missing.
+    pub async fn set(&self, volume: &Volume) -> Result {
+        snapshots::check_source(volume, &self.path).await?;
+        settings::store(volume, self).await
+    }
+
+    /// Its snapshots stay.
+    ///
+    /// # Errors
+    /// When the path has none.
+    pub async fn remove(volume: &Volume, path: &TreePath) -> Result {
+        let schedule: Self = settings::find(volume, path).await?.ok_or_else(|| Error::NoSchedule(path.clone()))?;
+        settings::remove(volume, &schedule).await
+    }
+
+    /// # Errors
+    /// When the cluster does not answer.
+    pub async fn status(&self, volume: &Volume) -> Result<Status> {
+        let (mut snapshots, series) = (snapshots::list(volume).await?, self.series());
+        snapshots.retain(|snapshot| series.moment_of(snapshot).is_some());
+        Ok(Status { snapshots, trouble: settings::trouble(volume, self).await? })
+    }
+
+    /// Takes the snapshot of this interval unless it is there, and deletes those that are not to stay.
+    ///
+    /// # Errors
+    /// What is then also kept as its trouble.
+    pub async fn run(&self, volume: &Volume, now: Timestamp) -> Result<Run> {
+        let taken = self.take(volume, self.series().name_at(self.every.slot(now))).await;
+        // Also after a failure: to keep fewer may be what makes room again.
+        let deleted = self.series().thin_out(volume, &self.keep, now).await;
+        let run = taken.and_then(|taken| Ok(Run { taken, deleted: deleted? }));
+        let reported = settings::report(volume, self, run.as_ref().err().map(Error::to_string).as_deref()).await;
+        run.and_then(|run| reported.map(|()| run))
+    }
+
+    async fn take(&self, volume: &Volume, name: String) -> Result<Option<String>> {
+        if snapshots::list(volume).await?.iter().any(|snapshot| snapshot.name == name) {
+            return Ok(None);
+        }
+        snapshots::check_room(volume).await?;
+        match snapshots::take(volume, &self.path, &name).await {
+            // Another box was faster.
+            Err(Error::NameTaken(_)) => Ok(None),
+            taken => taken.map(|_| Some(name)),
+        }
+    }
+
+    fn series(&self) -> Series {
+        Series { prefix: format!("auto-{}", self.path.tag()), path: self.path.clone() }
+    }
+}

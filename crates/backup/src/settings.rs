@@ -1,0 +1,110 @@
+//! Schedules and replications are kept in the cluster, as JSON in extended attributes of the volume's root. So every box sees them,
+//! and they go with their volume. Streams leave them out.
+
+use crate::error::{Error, Result, While};
+use crate::path::TreePath;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use weft_types::ErrorKind;
+use weft_volume::{Volume, XattrMode};
+
+const PREFIX: &str = "trusted.weft.";
+const ROOT: &str = "";
+const READING: &str = "read the settings of the volume";
+const CHANGING: &str = "change the settings of the volume";
+
+pub fn is_setting(name: &[u8]) -> bool {
+    name.starts_with(PREFIX.as_bytes())
+}
+
+/// A path has at most one setting of each kind.
+pub trait Setting: Serialize + DeserializeOwned {
+    const KIND: &str;
+
+    fn path(&self) -> &TreePath;
+}
+
+fn name_of<S: Setting>(setting: &S) -> String {
+    format!("{PREFIX}{}.{}", S::KIND, setting.path().tag())
+}
+
+/// An attribute of its own, so that a run never writes over what a person has just set.
+fn trouble_name<S: Setting>(setting: &S) -> Vec<u8> {
+    format!("{PREFIX}trouble.{}.{}", S::KIND, setting.path().tag()).into_bytes()
+}
+
+pub async fn all<S: Setting>(volume: &Volume) -> Result<Vec<S>> {
+    let beginning = format!("{PREFIX}{}.", S::KIND);
+    let mut all = Vec::<S>::new();
+    for (name, value) in volume.xattrs(ROOT).await.doing(READING)? {
+        if name.starts_with(beginning.as_bytes()) {
+            let name = name.escape_ascii().to_string();
+            all.push(serde_json::from_slice(&value).map_err(|cause| Error::BadSetting { name, cause })?);
+        }
+    }
+    all.sort_by(|a, b| a.path().cmp(b.path()));
+    Ok(all)
+}
+
+pub async fn find<S: Setting>(volume: &Volume, path: &TreePath) -> Result<Option<S>> {
+    Ok(all::<S>(volume).await?.into_iter().find(|setting| setting.path() == path))
+}
+
+pub async fn store(volume: &Volume, setting: &impl Setting) -> Result {
+    let name = name_of(setting);
+    let value = serde_json::to_vec(setting).map_err(|cause| Error::BadSetting { name: name.clone(), cause })?;
+    volume.set_xattr(ROOT, name.as_bytes(), &value, XattrMode::CreateOrReplace).await.doing(CHANGING)
+}
+
+pub async fn remove(volume: &Volume, setting: &impl Setting) -> Result {
+    remove_if_there(volume, name_of(setting).as_bytes()).await?;
+    forget_trouble(volume, setting).await
+}
+
+async fn remove_if_there(volume: &Volume, name: &[u8]) -> Result<bool> {
+    match volume.remove_xattr(ROOT, name).await {
+        Err(ErrorKind::NoAttribute) => Ok(false),
+        removed => removed.map(|()| true).doing(CHANGING),
+    }
+}
+
+/// What went wrong in the last run.
+pub async fn trouble(volume: &Volume, setting: &impl Setting) -> Result<Option<String>> {
+    let value = volume.xattrs(ROOT).await.doing(READING)?.remove(&trouble_name(setting));
+    Ok(value.map(|value| String::from_utf8_lossy(&value).replace(char::is_control, " ")))
+}
+
+pub async fn forget_trouble(volume: &Volume, setting: &impl Setting) -> Result {
+    remove_if_there(volume, &trouble_name(setting)).await.map(drop)
+}
+
+/// Keeps how a run went. Only a change between good and bad is an event, and of all boxes only the one tells it that made the change.
+pub async fn report<S: Setting>(volume: &Volume, setting: &S, now: Option<&str>) -> Result {
+    if trouble(volume, setting).await?.as_deref() == now {
+        return Ok(());
+    }
+    let (name, subject) = (trouble_name(setting), format!("the {} of {}", S::KIND, setting.path()));
+    let Some(now) = now else {
+        if remove_if_there(volume, &name).await? {
+            tell(volume, &format!("{subject} works again")).await;
+        }
+        return Ok(());
+    };
+    match volume.set_xattr(ROOT, &name, now.as_bytes(), XattrMode::Create).await {
+        Err(ErrorKind::Exists) => {
+            volume.set_xattr(ROOT, &name, now.as_bytes(), XattrMode::CreateOrReplace).await.doing(CHANGING)
+        }
+        made => {
+            made.doing(CHANGING)?;
+            tell(volume, &format!("{subject} is in trouble: {now}")).await;
+            Ok(())
+        }
+    }
+}
+
+/// Only an administrator may add to the events. For others the work goes on without.
+pub async fn tell(volume: &Volume, what: &str) {
+    if let Err(error) = volume.note(what).await {
+        tracing::warn!(%error, what, "this is missing from the events");
+    }
+}

@@ -1,0 +1,179 @@
+//! Finding, taking and rolling back snapshots, with the care that commands, schedules and replication share.
+
+use crate::error::{Error, Result, While};
+use crate::path::TreePath;
+use rustix::rand::{GetRandomFlags, getrandom};
+use std::path::Path;
+use weft_types::ErrorKind;
+use weft_types::limits::MAX_SNAPSHOT_NAME_BYTES;
+use weft_volume::{NewSnapshot, Snapshot, SnapshotId, Volume, VolumeSpace};
+
+/// After a snapshot every overwrite takes room, and guests pause when there is none.
+pub const LEAST_FREE_PERCENT: u64 = 10;
+
+/// # Errors
+/// When no snapshot can have this name.
+pub fn check_name(name: &str) -> Result {
+    let is_good = name.len() <= MAX_SNAPSHOT_NAME_BYTES
+        && name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:+".contains(c));
+    if is_good { Ok(()) } else { Err(Error::BadName(name.to_owned())) }
+}
+
+/// # Errors
+/// When the kernel gives no random bytes.
+pub fn random_id() -> Result<SnapshotId> {
+    // A request of up to 256 bytes is never answered in part.
+    let mut bytes = [0; 16];
+    getrandom(&mut bytes, GetRandomFlags::empty())
+        .map_err(|cause| Error::System { doing: "draw an id", cause: cause.into() })?;
+    Ok(SnapshotId(u128::from_le_bytes(bytes)))
+}
+
+/// # Errors
+/// When the cluster does not answer.
+pub async fn list(volume: &Volume) -> Result<Vec<Snapshot>> {
+    volume.snapshots().await.doing("list the snapshots")
+}
+
+/// # Errors
+/// When there is none of this name.
+pub async fn find(volume: &Volume, name: &str) -> Result<Snapshot> {
+    list(volume).await?.into_iter().find(|found| found.name == name).ok_or_else(|| Error::NoSnapshot(name.to_owned()))
+}
+
+/// Finds a snapshot that a difference can begin at.
+///
+/// # Errors
+/// When it is missing or doubtful.
+pub async fn find_base(volume: &Volume, name: &str) -> Result<Snapshot> {
+    let base = find(volume, name).await?;
+    if base.doubtful { Err(Error::DoubtfulBase(base.name)) } else { Ok(base) }
+}
+
+/// Snapshots are read by name. This shows afterwards that the name stood for the same one all the time.
+pub(crate) async fn check_unchanged(volume: &Volume, used: &Snapshot) -> Result {
+    let is_same = |now: &Snapshot| now.directory == used.directory && now.doubtful == used.doubtful;
+    if list(volume).await?.iter().any(is_same) { Ok(()) } else { Err(Error::Vanished(used.name.clone())) }
+}
+
+/// # Errors
+/// When the cluster does not answer.
+pub async fn exists(volume: &Volume, path: impl AsRef<Path>) -> Result<bool> {
+    match volume.metadata(&path).await {
+        Err(ErrorKind::NotFound | ErrorKind::NotDirectory) => Ok(false),
+        found => found.map(|_| true).doing(format!("look for {:?}", path.as_ref())),
+    }
+}
+
+/// # Errors
+/// When there is nothing at the path that a snapshot can be taken of.
+pub async fn check_source(volume: &Volume, path: &TreePath) -> Result {
+    if path.is_reserved() {
+        return Err(Error::NotLive(path.clone()));
+    }
+    if exists(volume, path).await? { Ok(()) } else { Err(Error::NoPath(path.clone())) }
+}
+
+/// # Errors
+/// When less than [`LEAST_FREE_PERCENT`] are free.
+pub async fn check_room(volume: &Volume) -> Result {
+    judge_room(volume.space().await.doing("see how much room there is")?)
+}
+
+fn judge_room(space: VolumeSpace) -> Result {
+    // The total is zero until a new leader has heard of the disks.
+    match space.free_bytes.saturating_mul(100).checked_div(space.total_bytes) {
+        Some(free_percent) if free_percent < LEAST_FREE_PERCENT => Err(Error::LittleRoom { free_percent }),
+        _ => Ok(()),
+    }
+}
+
+/// # Errors
+/// When the name is taken, the path is missing, or a host does not pause.
+pub async fn take(volume: &Volume, path: &TreePath, name: &str) -> Result<Snapshot> {
+    match volume.take_snapshot(path, NewSnapshot { name: name.to_owned(), id: random_id()?, taken: None }).await {
+        Err(ErrorKind::Exists) => Err(Error::NameTaken(name.to_owned())),
+        Err(ErrorKind::NotFound | ErrorKind::NotDirectory) => Err(Error::NoPath(path.clone())),
+        taken => taken.doing(format!("take a snapshot of {path}")),
+    }
+}
+
+/// Deletes it unless it is gone, protected or kept for somebody, and says whether it did.
+pub(crate) async fn delete_if_free(volume: &Volume, snapshot: &Snapshot) -> Result<bool> {
+    if snapshot.protected || !snapshot.kept_for.is_empty() {
+        return Ok(false);
+    }
+    match volume.delete_snapshot(&snapshot.name).await {
+        Err(ErrorKind::NotFound | ErrorKind::Busy(_)) => Ok(false),
+        deleted => deleted.map(|()| true).doing(format!("delete snapshot `{}`", snapshot.name)),
+    }
+}
+
+/// What becomes of the files that a rollback replaces.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Replaced {
+    Keep,
+    Discard,
+}
+
+/// # Errors
+/// When the path cannot be rolled back to this snapshot.
+pub async fn check_holds(volume: &Volume, snapshot: &Snapshot, path: &TreePath) -> Result {
+    if path.is_within(&TreePath::of(snapshot)) && exists(volume, path.in_snapshot(snapshot)).await? {
+        return Ok(());
+    }
+    Err(Error::NotInSnapshot { name: snapshot.name.clone(), path: path.clone() })
+}
+
+/// Returns the name of the snapshot that keeps what was there.
+///
+/// # Errors
+/// When a host has one of the files open.
+pub async fn roll_back(
+    volume: &Volume,
+    snapshot: &Snapshot,
+    path: &TreePath,
+    replaced: Replaced,
+) -> Result<Option<String>> {
+    let mut kept = None;
+    if replaced == Replaced::Keep && exists(volume, path).await? {
+        let all = list(volume).await?;
+        let name = name_before_rollback(&snapshot.name, |name| all.iter().any(|other| other.name == name));
+        kept = Some(take(volume, path, &name).await?);
+    }
+    let rolled = volume.roll_back(&snapshot.name, path).await;
+    // After any other error the rollback may have happened, and then this is the only copy.
+    if let (Err(ErrorKind::Busy(_) | ErrorKind::Invalid(_) | ErrorKind::NotFound), Some(kept)) = (&rolled, &kept) {
+        delete_if_free(volume, kept).await?;
+    }
+    rolled.doing(format!("roll {path} back"))?;
+    Ok(kept.map(|kept| kept.name))
+}
+
+fn name_before_rollback(name: &str, is_taken: impl Fn(&str) -> bool) -> String {
+    let numbered = |number: u32| {
+        let ending = if number == 1 { "-before-rollback".to_owned() } else { format!("-before-rollback-{number}") };
+        name.chars().take(MAX_SNAPSHOT_NAME_BYTES - ending.len()).chain(ending.chars()).collect::<String>()
+    };
+    (1..u32::MAX).map(numbered).find(|name| !is_taken(name)).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_a_rollback_replaces_gets_a_name_that_is_free_and_fits() {
+        assert_eq!(name_before_rollback("a", |_| false), "a-before-rollback");
+        assert_eq!(name_before_rollback("a", |name| name == "a-before-rollback"), "a-before-rollback-2");
+        check_name(&name_before_rollback(&"n".repeat(MAX_SNAPSHOT_NAME_BYTES), |_| false)).unwrap();
+    }
+
+    #[test]
+    fn a_snapshot_wants_a_tenth_of_the_room() {
+        let judge = |free_bytes, total_bytes| judge_room(VolumeSpace { total_bytes, free_bytes, inodes: 0 });
+        assert!(matches!(judge(99, 1000), Err(Error::LittleRoom { free_percent: 9 })));
+        assert!(judge(100, 1000).is_ok() && judge(0, 0).is_ok());
+    }
+}

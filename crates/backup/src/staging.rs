@@ -1,0 +1,134 @@
+//! The directory in which a snapshot is put together: `.weft-receiving/NAME`, which only root can enter.
+//!
+//! Its user keeps `NAME.lock` beside it locked. That file comes first and goes last, so whoever can lock it knows that the directory
+//! is left of a transfer that was killed.
+
+use crate::error::{Error, Result, While};
+use crate::snapshots;
+use std::path::{Path, PathBuf};
+use weft_types::{ErrorKind, FileKind};
+use weft_volume::{Access, File, NewInode, RECEIVING_DIRECTORY, Volume};
+
+pub const PRIVATE_MODE: u16 = 0o700;
+const LOCK_ENDING: &str = "lock";
+/// An attempt is lost when somebody else clears up at that very moment.
+const ATTEMPTS: usize = 8;
+
+type Answer<T = ()> = std::result::Result<T, ErrorKind>;
+
+pub struct Staging {
+    pub(crate) volume: Volume,
+    /// It does not exist until the receiver makes it.
+    pub(crate) directory: PathBuf,
+    lock: File,
+}
+
+impl Staging {
+    /// Takes a place of its own, and clears away those that nobody uses.
+    ///
+    /// # Errors
+    /// When the volume cannot be written.
+    pub async fn new(volume: &Volume) -> Result<Self> {
+        for _ in 0..ATTEMPTS {
+            match Self::claim(volume, &format!("import-{:032x}", snapshots::random_id()?.0)).await {
+                Err(Error::UnderWay) => {}
+                claimed => return claimed,
+            }
+        }
+        Err(Error::UnderWay)
+    }
+
+    /// The same with a name that one user has at a time, on whichever host. Others get [`Error::UnderWay`].
+    pub(crate) async fn claim(volume: &Volume, name: &str) -> Result<Self> {
+        let doing = format!("prepare /{RECEIVING_DIRECTORY}");
+        match clear_left_over(volume).await {
+            Err(ErrorKind::NotFound | ErrorKind::Stale) => {}
+            cleared => cleared.doing(&doing)?,
+        }
+        for _ in 0..ATTEMPTS {
+            match Self::make(volume, Path::new(RECEIVING_DIRECTORY).join(name)).await {
+                Err(ErrorKind::NotFound | ErrorKind::Stale) => {}
+                made => return made.doing(&doing)?.ok_or(Error::UnderWay),
+            }
+        }
+        Err(Error::UnderWay)
+    }
+
+    async fn make(volume: &Volume, directory: PathBuf) -> Answer<Option<Self>> {
+        let lock = directory.with_extension(LOCK_ENDING);
+        for (path, new) in [(Path::new(RECEIVING_DIRECTORY), NewInode::Directory), (&lock, NewInode::Regular)] {
+            match volume.make(path, new, PRIVATE_MODE).await {
+                Err(ErrorKind::Exists) => {}
+                made => made?,
+            }
+        }
+        let above = volume.attributes(RECEIVING_DIRECTORY).await?;
+        if above.uid != 0 || above.mode & 0o077 != 0 {
+            return Err(ErrorKind::Refused("others than root can enter it, so remove it".to_owned()));
+        }
+        let Some(staging) = Self::lock(volume, directory).await? else { return Ok(None) };
+        remove_tree(volume, &staging.directory).await?;
+        Ok(Some(staging))
+    }
+
+    async fn lock(volume: &Volume, directory: PathBuf) -> Answer<Option<Self>> {
+        let path = directory.with_extension(LOCK_ENDING);
+        let inode = volume.attributes(&path).await?.inode;
+        let lock = volume.open(&path, Access::Write).await?;
+        if !lock.try_lock().await? {
+            return Ok(None);
+        }
+        // Its last user may have removed it in between, and a lock on a file without a name keeps nobody out.
+        if volume.attributes(&path).await?.inode != inode {
+            return Err(ErrorKind::Stale);
+        }
+        Ok(Some(Self { volume: volume.clone(), directory, lock }))
+    }
+
+    /// Should this fail, the next transfer into the volume does it.
+    pub async fn remove(self) {
+        let removed = async {
+            remove_tree(&self.volume, &self.directory).await?;
+            self.volume.remove_file(self.directory.with_extension(LOCK_ENDING)).await?;
+            self.lock.close().await?;
+            self.volume.remove_directory(RECEIVING_DIRECTORY).await
+        };
+        if let Err(error) = removed.await {
+            tracing::debug!(%error, "something stays in {RECEIVING_DIRECTORY}");
+        }
+    }
+}
+
+async fn clear_left_over(volume: &Volume) -> Answer {
+    let mut entries = volume.list(RECEIVING_DIRECTORY).await?;
+    while let Some(entry) = entries.next().await? {
+        let path = Path::new(RECEIVING_DIRECTORY).join(entry.name());
+        if path.extension().is_some_and(|ending| ending == LOCK_ENDING)
+            && let Ok(Some(left)) = Staging::lock(volume, path.with_extension("")).await
+        {
+            left.remove().await;
+        }
+    }
+    Ok(())
+}
+
+async fn remove_tree(volume: &Volume, top: &Path) -> Answer {
+    let (mut to_empty, mut emptied) = (vec![top.to_path_buf()], Vec::new());
+    while let Some(directory) = to_empty.pop() {
+        let mut entries = match volume.list(&directory).await {
+            Err(ErrorKind::NotFound) => continue,
+            entries => entries?,
+        };
+        while let Some(entry) = entries.next().await? {
+            match entry.kind() {
+                FileKind::Directory => to_empty.push(directory.join(entry.name())),
+                _ => volume.remove_file(directory.join(entry.name())).await?,
+            }
+        }
+        emptied.push(directory);
+    }
+    for directory in emptied.iter().rev() {
+        volume.remove_directory(directory).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,199 @@
+//! What `weft image` does by way of snapshots: clones, differences, and the copy of an image whose VM runs.
+
+use super::Context;
+use crate::failure::{Failure, Outcome, While};
+use crate::image::in_use;
+use crate::output::Listing;
+use crate::place::Place;
+use crate::sessions::Sessions;
+use crate::units;
+use clap::Args;
+use serde::Serialize;
+use serde_json::json;
+use weft_backup::{TreePath, snapshots};
+use weft_volume::{Access, Changes, Error, File, FileKind, RunKind, Snapshot, Volume};
+
+const PROGRAM: &str = "weft image";
+/// The ranges of a difference are sorted in memory.
+const MAX_RANGES: usize = 1 << 20;
+/// Nobody reads more of them; a program gets all.
+const RANGES_SHOWN: usize = 40;
+
+#[derive(Args)]
+pub struct CloneArguments {
+    /// A file or directory, live or as VOLUME/.snapshots/NAME/PATH
+    #[arg(value_name = "VOLUME/PATH")]
+    source: String,
+    #[arg(value_name = "VOLUME/NEW")]
+    clone: String,
+}
+
+#[derive(Args)]
+pub struct DiffArguments {
+    #[arg(value_name = "VOLUME/PATH@SNAPSHOT")]
+    image: String,
+    /// The earlier snapshot [default: none, so all data count]
+    #[arg(long, value_name = "SNAPSHOT")]
+    since: Option<String>,
+}
+
+/// # Errors
+/// When the source is missing, or the new name is taken or in another volume.
+pub fn clone(context: Context<'_>, arguments: &CloneArguments) -> Outcome {
+    let (source, clone) = (Place::parse(&arguments.source)?, Place::parse(&arguments.clone)?);
+    if source.volume != clone.volume {
+        return Err(Failure::input(
+            "a clone stays in the volume of its source: use `weft snapshot export` and `import` to reach another",
+        ));
+    }
+    let Some(directory) =
+        clone.path.parent().filter(|_| !clone.path.is_reserved() && !clone.path.is_within(&source.path))
+    else {
+        return Err(Failure::input(format!(
+            "a clone cannot be at {clone}: name a new path outside of its source and of snapshots"
+        )));
+    };
+    Sessions::new(context, PROGRAM)?.in_volume(&source.volume, async |volume| {
+        if !snapshots::exists(volume, &source.path).await? {
+            return Err(Failure::input(format!(
+                "there is no {source}: see `weft image list {0}` and `weft snapshot list {0}`",
+                source.volume
+            )));
+        }
+        let cloned = async {
+            volume.create_directories(&directory).await?;
+            volume.clone_path(&source.path, &clone.path).await
+        };
+        cloned.await.map_err(|cause| match cause {
+            Error::Exists => Failure::input(format!("{clone} exists already: remove it or choose another name")),
+            Error::NotDirectory => {
+                Failure::input(format!("a part of {directory} is no directory: choose another path"))
+            }
+            cause => weft_backup::Error::of(cause, format!("clone {source}")).into(),
+        })?;
+        context.audience.show(&json!({ "source": source.to_string(), "clone": clone.to_string() }), |_| {
+            format!("cloned {source} to {clone}")
+        })
+    })
+}
+
+/// The earlier image becomes the later one when it is cut to `kept_bytes`, extended to `size_bytes`, and given the ranges.
+#[derive(Serialize)]
+struct Difference {
+    size_bytes: u64,
+    kept_bytes: u64,
+    changed_bytes: u64,
+    ranges: Vec<Changed>,
+}
+
+#[derive(Serialize)]
+struct Changed {
+    offset_bytes: u64,
+    length_bytes: u64,
+    zeros: bool,
+}
+
+/// # Errors
+/// When a snapshot is missing or does not hold the image, or the earlier one is doubtful.
+pub fn diff(context: Context<'_>, arguments: &DiffArguments) -> Outcome {
+    let Some((place, name)) = arguments.image.rsplit_once('@') else {
+        return Err(Failure::input("only snapshots are compared: name one, as in vms/disk.raw@tuesday --since monday"));
+    };
+    let place = Place::parse(place)?;
+    Sessions::new(context, PROGRAM)?.in_volume(&place.volume, async |volume| {
+        let later = open_in(volume, &snapshots::find(volume, name).await?, &place.path).await?;
+        let earlier = match &arguments.since {
+            Some(name) => Some(open_in(volume, &snapshots::find_base(volume, name).await?, &place.path).await?),
+            None => None,
+        };
+        let changes = later.changes_since(earlier.as_ref()).await.doing("find the changes")?;
+        let size_bytes = later.metadata().await.doing("read the size")?.size_bytes;
+        let (kept_bytes, ranges) = (changes.kept_bytes(), sorted(changes).await?);
+        let changed_bytes = ranges.iter().map(|range| range.length_bytes).sum();
+        context.audience.show(&Difference { size_bytes, kept_bytes, changed_bytes, ranges }, Difference::describe)
+    })
+}
+
+async fn open_in(volume: &Volume, snapshot: &Snapshot, path: &TreePath) -> Outcome<File> {
+    snapshots::check_holds(volume, snapshot, path).await?;
+    let doing = format!("open {path} in snapshot `{}`", snapshot.name);
+    if volume.metadata(path.in_snapshot(snapshot)).await.doing(&doing)?.kind != FileKind::Regular {
+        return Err(Failure::input(format!(
+            "{path} is no regular file in snapshot `{}`: name an image",
+            snapshot.name
+        )));
+    }
+    volume.open(path.in_snapshot(snapshot), Access::Read).await.doing(&doing)
+}
+
+async fn sorted(mut changes: Changes) -> Outcome<Vec<Changed>> {
+    let mut ranges = Vec::new();
+    while let Some(change) = changes.next().await.doing("find the changes")? {
+        if ranges.len() == MAX_RANGES {
+            return Err(Failure::failed(format!(
+                "more than {MAX_RANGES} ranges differ: compare closer snapshots, or use `weft snapshot export`"
+            )));
+        }
+        let (offset_bytes, zeros) = (change.bytes.start, change.kind == RunKind::Zeros);
+        ranges.push(Changed { offset_bytes, length_bytes: change.bytes.end - offset_bytes, zeros });
+    }
+    ranges.sort_unstable_by_key(|range| range.offset_bytes);
+    ranges.dedup_by(|next, last| {
+        let goes_on = last.zeros == next.zeros && last.offset_bytes + last.length_bytes == next.offset_bytes;
+        if goes_on {
+            last.length_bytes += next.length_bytes;
+        }
+        goes_on
+    });
+    Ok(ranges)
+}
+
+impl Difference {
+    fn describe(&self) -> String {
+        let mut table = Listing::new(&[">offset", ">bytes", "now"], "no range was written");
+        for range in self.ranges.iter().take(RANGES_SHOWN) {
+            let now = if range.zeros { "zeros" } else { "data" };
+            table.row([range.offset_bytes.to_string(), range.length_bytes.to_string(), now.to_owned()]);
+        }
+        let mut lines = vec![table.finish()];
+        if self.ranges.len() > RANGES_SHOWN {
+            lines.push(format!("--json lists all {} ranges", self.ranges.len()));
+        }
+        if self.kept_bytes < self.size_bytes {
+            lines.push(format!("from offset {} on, all other bytes are zeros", self.kept_bytes));
+        }
+        lines.push(format!("{} of {} changed", units::bytes(self.changed_bytes), units::bytes(self.size_bytes)));
+        lines.join("\n")
+    }
+}
+
+/// Opens an image for a copy, and gives its size. One that a VM writes to is read from a snapshot where that can be had.
+///
+/// # Errors
+/// When it cannot be opened.
+pub async fn open_for_copy(volume: &Volume, image: &str) -> Outcome<(File, u64)> {
+    let (path, doing) = (Place::parse(image)?.path, format!("open {image}"));
+    let mut file = volume.open(&path, Access::Read).await.doing(&doing)?;
+    if in_use::is_running(&file).await == Ok(true) {
+        match open_at_this_moment(volume, &path).await {
+            Ok(still) => {
+                eprintln!("weft: {image} is in use by a running VM: a snapshot of it is copied");
+                file = still;
+            }
+            Err(why) => eprintln!("weft: warning: {why}"),
+        }
+    }
+    let size_bytes = file.metadata().await.doing(&doing)?.size_bytes;
+    Ok((file, size_bytes))
+}
+
+async fn open_at_this_moment(volume: &Volume, path: &TreePath) -> Outcome<File> {
+    snapshots::check_room(volume).await?;
+    let name = format!("export-{:032x}", snapshots::random_id()?.0);
+    let opened = open_in(volume, &snapshots::take(volume, path, &name).await?, path).await;
+    // An open file outlives its snapshot, so an export that is killed leaves none behind.
+    if let Err(error) = volume.delete_snapshot(&name).await {
+        eprintln!("weft: warning: snapshot {name} stays ({error}): remove it with `weft snapshot delete`");
+    }
+    opened
+}

@@ -1,0 +1,247 @@
+//! `weft replicate`: a copy at a second site, and the way there and back.
+
+use super::schedule::{parse_interval, show_interval};
+use super::snapshot::{Replacing, line_of_kept};
+use super::{Consent, Context, Decision};
+use crate::failure::{Failure, Outcome, While};
+use crate::output::Listing;
+use crate::place::Place;
+use crate::sessions::{Sessions, fail_with};
+use crate::{locate, units};
+use clap::{Args, Subcommand};
+use jiff::Timestamp;
+use serde::Serialize;
+use serde_json::json;
+use std::path::PathBuf;
+use weft_backup::replication::{Destination, Replication, Role, Status, When};
+use weft_backup::{Error, Interval, Retention, Summary};
+use weft_volume::Volume;
+
+#[derive(Subcommand)]
+pub enum ReplicateCommand {
+    /// Begin to copy something to another cluster; after a promotion, turn the direction
+    Add(AddArguments),
+    /// Send what is due, then end; weft-replicate.timer does this each minute
+    Run {
+        /// Only this volume, or what is at or below this path
+        #[arg(value_name = "VOLUME[/PATH]")]
+        place: Option<String>,
+        /// Send whether it is due or not
+        #[arg(long)]
+        now: bool,
+    },
+    /// Show how far the copies are behind; exit code 1 when one is late or fails
+    Status { volume: Option<String> },
+    /// On the side that receives: make the newest copy the live files, and receive no more
+    Promote {
+        #[arg(value_name = "VOLUME[/PATH]")]
+        place: String,
+        #[command(flatten)]
+        replacing: Replacing,
+    },
+    /// End a replication on this side; its snapshots stay
+    Remove {
+        #[arg(value_name = "VOLUME[/PATH]")]
+        place: String,
+        #[command(flatten)]
+        consent: Consent,
+    },
+}
+
+#[derive(Args)]
+pub struct AddArguments {
+    #[arg(value_name = "VOLUME[/PATH]")]
+    place: String,
+    /// Directory with an identity of the other cluster
+    #[arg(long, value_name = "DIR")]
+    to: PathBuf,
+    /// The volume there [default: the same name]
+    #[arg(long, value_name = "VOLUME")]
+    to_volume: Option<String>,
+    /// How often the changes are sent
+    #[arg(long, value_parser = parse_interval, default_value = "15m")]
+    every: Interval,
+    /// Which snapshots stay there, as for `weft schedule set`
+    #[arg(long, default_value = "3")]
+    keep: Retention,
+}
+
+/// # Errors
+/// As the commands say.
+pub fn run(context: Context<'_>, command: &ReplicateCommand) -> Outcome {
+    let sessions = Sessions::new(context, "weft replicate")?;
+    match command {
+        ReplicateCommand::Add(arguments) => add(context, &sessions, arguments),
+        ReplicateCommand::Run { place, now } => {
+            let only = place.as_deref().map(Place::parse).transpose()?;
+            run_due(context, &sessions, only.as_ref(), if *now { When::Now } else { When::Due })
+        }
+        ReplicateCommand::Status { volume } => status(context, &sessions, volume.as_deref()),
+        ReplicateCommand::Promote { place, replacing } => {
+            promote(context, &sessions, &Place::parse(place)?, *replacing)
+        }
+        ReplicateCommand::Remove { place, consent } => remove(context, &sessions, &Place::parse(place)?, *consent),
+    }
+}
+
+fn add(context: Context<'_>, sessions: &Sessions, arguments: &AddArguments) -> Outcome {
+    let place = Place::parse(&arguments.place)?;
+    let identity =
+        std::path::absolute(locate::identity_directory(Some(&arguments.to))?).doing("find the directory of --to")?;
+    let volume = arguments.to_volume.clone().unwrap_or_else(|| place.volume.clone());
+    let to = Destination { identity, volume, keep: arguments.keep.clone() };
+    sessions.in_volume(&place.volume, async |here| {
+        let add = async |there: &Volume| Ok(Replication::add(here, there, &place.path, arguments.every, to.clone()).await?);
+        sessions.with(&to.identity, &to.volume, add).await?;
+        let row = Row::of(&place.volume, here, Replication::find(here, &place.path).await?).await?;
+        context.audience.show(&row, |_| {
+            let (every, to) = (show_interval(arguments.every), show_destination(&to));
+            format!("{place} is sent to {to} every {every}\nat least one box has to do it: systemctl enable --now weft-replicate.timer")
+        })
+    })
+}
+
+fn show_destination(to: &Destination) -> String {
+    format!("{} of {}", to.volume, to.identity.display())
+}
+
+#[derive(Serialize)]
+struct Sent {
+    of: String,
+    #[serde(flatten)]
+    summary: Summary,
+}
+
+fn run_due(context: Context<'_>, sessions: &Sessions, only: Option<&Place>, when: When) -> Outcome {
+    let (mut sent, mut failed, mut sending) = (Vec::new(), Vec::new(), 0);
+    let troubles = sessions.in_each(only.map(|place| place.volume.as_str()), async |name, here| {
+        let mut all = Replication::all(here).await?;
+        all.retain(|replication| only.is_none_or(|place| replication.path.is_within(&place.path)));
+        for replication in all {
+            sending += usize::from(matches!(replication.role, Role::Sends(_)));
+            let of = Place::new(name, &replication.path).to_string();
+            match run_one(sessions, here, &replication, when).await {
+                Ok(summary) => sent.extend(summary.map(|summary| Sent { of, summary })),
+                Err(failure) => failed.push(format!("{of}: {failure}")),
+            }
+        }
+        Ok(())
+    })?;
+    // Whoever promotes the other side next counts on this having sent.
+    if when == When::Now && sending == 0 && troubles.is_empty() {
+        return Err(Failure::input("no such replication sends from this side: see `weft replicate status`"));
+    }
+    context.audience.show(&sent, |sent| {
+        let line = |Sent { of, summary }: &Sent| {
+            let what = if summary.since.is_some() { "of changes" } else { "in full" };
+            format!("{of}: sent {} {what} as {}", units::bytes(summary.data_bytes), summary.snapshot)
+        };
+        if sent.is_empty() {
+            "nothing was sent".to_owned()
+        } else {
+            sent.iter().map(line).collect::<Vec<_>>().join("\n")
+        }
+    })?;
+    fail_with(&[troubles, failed].concat())
+}
+
+async fn run_one(
+    sessions: &Sessions,
+    here: &Volume,
+    replication: &Replication,
+    when: When,
+) -> Outcome<Option<Summary>> {
+    let transferred = match &replication.role {
+        Role::Sends(to) => {
+            let transfer = async |there: &Volume| Ok(replication.transfer(here, there, Timestamp::now(), when).await);
+            sessions.with(&to.identity, &to.volume, transfer).await
+        }
+        // A sender that is gone tells nobody, so this side looks at the lag too.
+        Role::Receives | Role::Promoted => Ok(Ok(None)),
+    };
+    let sent = match transferred {
+        // The box that is at it tells how it went.
+        Ok(Err(Error::UnderWay)) => return if when == When::Due { Ok(None) } else { Err(Error::UnderWay.into()) },
+        other => other.and_then(|sent| Ok(sent?)),
+    };
+    let reported =
+        replication.report(here, Timestamp::now(), sent.as_ref().err().map(Failure::to_string).as_deref()).await;
+    let sent = sent?;
+    reported?;
+    Ok(sent)
+}
+
+#[derive(Serialize)]
+struct Row {
+    of: String,
+    role: &'static str,
+    to: Option<Destination>,
+    every_seconds: Interval,
+    #[serde(flatten)]
+    status: Status,
+}
+
+impl Row {
+    async fn of(name: &str, volume: &Volume, replication: Replication) -> Outcome<Self> {
+        let status = replication.status(volume, Timestamp::now()).await?;
+        let (role, to) = match replication.role {
+            Role::Sends(to) => ("sends", Some(to)),
+            Role::Receives => ("receives", None),
+            Role::Promoted => ("promoted", None),
+        };
+        Ok(Self {
+            of: Place::new(name, &replication.path).to_string(),
+            role,
+            to,
+            every_seconds: replication.every,
+            status,
+        })
+    }
+}
+
+fn status(context: Context<'_>, sessions: &Sessions, only: Option<&str>) -> Outcome {
+    let mut rows = Vec::new();
+    let mut troubles = sessions.in_each(only, async |name, volume| {
+        for replication in Replication::all(volume).await? {
+            rows.push(Row::of(name, volume, replication).await?);
+        }
+        Ok(())
+    })?;
+    context.audience.show(&rows, |rows| {
+        let mut table = Listing::new(&["of", "this side", "to", ">every", ">behind"], "no replications");
+        for row in rows {
+            let to = row.to.as_ref().map(show_destination).unwrap_or_default();
+            let behind = row.status.lag_seconds.map_or_else(|| "no copy yet".to_owned(), units::seconds);
+            table.row([row.of.clone(), row.role.to_owned(), to, show_interval(row.every_seconds), behind]);
+        }
+        table.finish()
+    })?;
+    troubles.extend(rows.iter().filter_map(|row| Some(format!("{}: {}", row.of, row.status.trouble.as_ref()?))));
+    fail_with(&troubles)
+}
+
+fn promote(context: Context<'_>, sessions: &Sessions, place: &Place, replacing: Replacing) -> Outcome {
+    sessions.in_volume(&place.volume, async |volume| {
+        let replication = Replication::find(volume, &place.path).await?;
+        let Some(replaced) = replacing.decide(context, place, &replication.to_promote(volume).await?)? else { return Ok(()) };
+        context.audience.show(&replication.promote(volume, replaced).await?, |done| {
+            let (name, kept) = (&done.snapshot, line_of_kept(done.kept_as.as_deref()));
+            format!("{place} is live here, as of {name}{kept}\nsee that its VMs run on this side only; `weft replicate add` sends it back")
+        })
+    })
+}
+
+fn remove(context: Context<'_>, sessions: &Sessions, place: &Place, consent: Consent) -> Outcome {
+    sessions.in_volume(&place.volume, async |volume| {
+        let replication = Replication::find(volume, &place.path).await?;
+        if consent.decide(context, &format!("ends the replication of {place} on this side"))? == Decision::OnlySay {
+            return Ok(());
+        }
+        replication.remove(volume).await?;
+        context.audience.show(&json!({ "of": place.to_string() }), |_| {
+            format!(
+                "ended the replication of {place} on this side; its snapshots stay\ntype the same on the other side"
+            )
+        })
+    })
+}

@@ -1,0 +1,163 @@
+//! `weft schedule`: snapshots by the clock.
+
+use super::Context;
+use crate::failure::Outcome;
+use crate::output::Listing;
+use crate::place::Place;
+use crate::sessions::{Sessions, fail_with};
+use crate::units;
+use clap::Subcommand;
+use serde::Serialize;
+use serde_json::json;
+use std::num::NonZeroU32;
+use weft_backup::schedule::{Run, Schedule};
+use weft_backup::{Interval, Retention};
+use weft_volume::Volume;
+
+#[derive(Subcommand)]
+pub enum ScheduleCommand {
+    /// Say how often snapshots of something are taken, and which of them stay
+    Set {
+        #[arg(value_name = "VOLUME[/PATH]")]
+        place: String,
+        /// For example 15m, 1h or 1d
+        #[arg(long, value_parser = parse_interval)]
+        every: Interval,
+        /// One of each of so many hours (h), days (d), weeks (w) and months (mo); a plain number keeps the last so many
+        #[arg(long, value_name = "24h,7d,4w")]
+        keep: Retention,
+    },
+    /// List the schedules of one volume or of all
+    List { volume: Option<String> },
+    /// End a schedule; its snapshots stay
+    Remove {
+        #[arg(value_name = "VOLUME[/PATH]")]
+        place: String,
+    },
+    /// Take and delete what is due, then end; weft-schedule.timer does this each minute
+    Run { volume: Option<String> },
+}
+
+/// # Errors
+/// One sentence that says what is accepted.
+pub fn parse_interval(text: &str) -> Result<Interval, String> {
+    let seconds = u32::try_from(units::parse_duration(text)?.as_secs()).ok().and_then(NonZeroU32::new);
+    seconds.map(Interval).ok_or_else(|| format!("`{text}` is too long: write for example 1d"))
+}
+
+/// As it is typed.
+#[must_use]
+pub fn show_interval(interval: Interval) -> String {
+    let seconds = interval.seconds();
+    let whole = [(86_400, "d"), (3600, "h"), (60, "m")].into_iter().find(|(scale, _)| seconds.is_multiple_of(*scale));
+    let (scale, unit) = whole.unwrap_or((1, "s"));
+    format!("{}{unit}", seconds / scale)
+}
+
+/// # Errors
+/// As the commands say.
+pub fn run(context: Context<'_>, command: &ScheduleCommand) -> Outcome {
+    let sessions = Sessions::new(context, "weft schedule")?;
+    match command {
+        ScheduleCommand::Set { place, every, keep } => {
+            let place = Place::parse(place)?;
+            let schedule = Schedule { path: place.path.clone(), every: *every, keep: keep.clone() };
+            sessions.in_volume(&place.volume, async |volume| {
+                schedule.set(volume).await?;
+                context.audience.show(&Row::of(&place.volume, volume, schedule).await?, |_| {
+                    let every = show_interval(*every);
+                    format!("{place} gets a snapshot every {every} and keeps {keep}\nat least one box has to do it: systemctl enable --now weft-schedule.timer")
+                })
+            })
+        }
+        ScheduleCommand::Remove { place } => {
+            let place = Place::parse(place)?;
+            sessions.in_volume(&place.volume, async |volume| Ok(Schedule::remove(volume, &place.path).await?))?;
+            context.audience.show(&json!({ "of": place.to_string() }), |_| {
+                format!("removed the schedule of {place}; its snapshots stay")
+            })
+        }
+        ScheduleCommand::List { volume } => list(context, &sessions, volume.as_deref()),
+        ScheduleCommand::Run { volume } => run_due(context, &sessions, volume.as_deref()),
+    }
+}
+
+#[derive(Serialize)]
+struct Row {
+    of: String,
+    every_seconds: Interval,
+    keep: Retention,
+    snapshots: usize,
+    newest_seconds: Option<i64>,
+    trouble: Option<String>,
+}
+
+impl Row {
+    async fn of(name: &str, volume: &Volume, schedule: Schedule) -> Outcome<Self> {
+        let status = schedule.status(volume).await?;
+        Ok(Self {
+            of: Place::new(name, &schedule.path).to_string(),
+            every_seconds: schedule.every,
+            keep: schedule.keep,
+            snapshots: status.snapshots.len(),
+            newest_seconds: status.snapshots.last().map(|newest| newest.taken.seconds),
+            trouble: status.trouble,
+        })
+    }
+}
+
+fn list(context: Context<'_>, sessions: &Sessions, only: Option<&str>) -> Outcome {
+    let mut rows = Vec::new();
+    let troubles = sessions.in_each(only, async |name, volume| {
+        for schedule in Schedule::all(volume).await? {
+            rows.push(Row::of(name, volume, schedule).await?);
+        }
+        Ok(())
+    })?;
+    context.audience.show(&rows, |rows| {
+        let mut table = Listing::new(&["of", ">every", "keep", ">snapshots", "newest (UTC)"], "no schedules");
+        for row in rows {
+            let newest = row.newest_seconds.map_or_else(|| "none yet".to_owned(), units::utc);
+            table.row([
+                row.of.clone(),
+                show_interval(row.every_seconds),
+                row.keep.to_string(),
+                row.snapshots.to_string(),
+                newest,
+            ]);
+        }
+        let failing = rows.iter().filter_map(|row| Some(format!("\n{} fails: {}", row.of, row.trouble.as_ref()?)));
+        std::iter::once(table.finish()).chain(failing).collect()
+    })?;
+    fail_with(&troubles)
+}
+
+#[derive(Serialize)]
+struct Done {
+    of: String,
+    #[serde(flatten)]
+    run: Run,
+}
+
+fn run_due(context: Context<'_>, sessions: &Sessions, only: Option<&str>) -> Outcome {
+    let (mut done, mut failed) = (Vec::new(), Vec::new());
+    let troubles = sessions.in_each(only, async |name, volume| {
+        for schedule in Schedule::all(volume).await? {
+            let of = Place::new(name, &schedule.path).to_string();
+            match schedule.run(volume, jiff::Timestamp::now()).await {
+                Ok(run) => done.push(Done { of, run }),
+                Err(error) => failed.push(format!("{of}: {error}")),
+            }
+        }
+        Ok(())
+    })?;
+    context.audience.show(&done, |done| {
+        let mut lines = Vec::new();
+        for Done { of, run } in done {
+            lines.extend(run.taken.iter().map(|name| format!("{of}: took {name}")));
+            lines.extend(run.deleted.iter().map(|name| format!("{of}: deleted {name}")));
+        }
+        if lines.is_empty() { "no snapshot was taken".to_owned() } else { lines.join("\n") }
+    })?;
+    fail_with(&[troubles, failed].concat())
+}

@@ -1,0 +1,239 @@
+//! `weft snapshot`: its arguments, and the commands that look at snapshots or change them.
+
+mod create;
+mod stream;
+
+use super::{Consent, Context, Decision};
+use crate::failure::{Failure, Outcome};
+use crate::output::{Listing, pairs};
+use crate::place::{Place, parse_path};
+use crate::sessions::Sessions;
+use crate::units;
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use serde_json::json;
+use std::path::PathBuf;
+use weft_backup::snapshots::{self, Replaced};
+use weft_backup::{Error, TreePath};
+use weft_volume::{SNAPSHOTS_DIRECTORY, Snapshot, SnapshotMark, Volume};
+
+#[derive(Subcommand)]
+pub enum SnapshotCommand {
+    /// Take a snapshot of a volume, a directory or a file, at one moment on all hosts
+    Create(create::Arguments),
+    /// List the snapshots of a volume
+    List { volume: String },
+    /// Show one snapshot
+    Info(Named),
+    /// Delete a snapshot; its clones stay
+    Delete {
+        #[command(flatten)]
+        named: Named,
+        #[command(flatten)]
+        consent: Consent,
+    },
+    /// Keep a snapshot from being deleted
+    Protect(Named),
+    /// Let a snapshot be deleted again; for administrators only
+    Unprotect(Named),
+    /// Make the live files what they are in a snapshot
+    RollBack(RollBackArguments),
+    /// Write a snapshot, or what changed since another one, as a checked stream
+    Export(stream::ExportArguments),
+    /// Make a snapshot of a stream; live files stay as they are
+    Import(stream::ImportArguments),
+    /// Check that a stream is whole; needs no cluster
+    Verify {
+        #[arg(value_name = "FILE|-")]
+        source: PathBuf,
+    },
+}
+
+#[derive(Args)]
+pub struct Named {
+    volume: String,
+    name: String,
+}
+
+#[derive(Args)]
+pub struct RollBackArguments {
+    #[command(flatten)]
+    named: Named,
+    /// Only this file or directory, from the root of the volume [default: all of the snapshot]
+    path: Option<String>,
+    #[command(flatten)]
+    replacing: Replacing,
+}
+
+/// For commands that replace live files.
+#[derive(Clone, Copy, Args)]
+pub struct Replacing {
+    /// Do not keep the replaced files as a snapshot NAME-before-rollback
+    #[arg(long)]
+    discard: bool,
+    #[command(flatten)]
+    consent: Consent,
+}
+
+impl Replacing {
+    /// `None`: nothing is to be done.
+    ///
+    /// # Errors
+    /// Without consent.
+    pub fn decide(self, context: Context<'_>, place: &Place, snapshot: &Snapshot) -> Outcome<Option<Replaced>> {
+        let (replaced, fate) =
+            if self.discard { (Replaced::Discard, "is lost") } else { (Replaced::Keep, "is kept as a snapshot") };
+        let (name, taken) = (&snapshot.name, units::utc(snapshot.taken.seconds));
+        let doubt = if snapshot.doubtful { "the doubtful " } else { "" };
+        let what = format!("replaces {place} with {doubt}snapshot {name} of {taken} UTC (what is there now {fate})");
+        Ok((self.consent.decide(context, &what)? == Decision::Proceed).then_some(replaced))
+    }
+}
+
+/// A further line, when a rollback has kept something.
+#[must_use]
+pub fn line_of_kept(kept_as: Option<&str>) -> String {
+    kept_as.map(|name| format!("\nwhat was there is snapshot {name}")).unwrap_or_default()
+}
+
+/// # Errors
+/// As the commands say.
+pub fn run(context: Context<'_>, command: &SnapshotCommand) -> Outcome {
+    match command {
+        SnapshotCommand::Create(arguments) => create::run(context, arguments),
+        SnapshotCommand::List { volume } => list(context, volume),
+        SnapshotCommand::Info(named) => {
+            named.with(context, async |_, found| context.audience.show(&Row::of(&found), Row::describe))
+        }
+        SnapshotCommand::Delete { named, consent } => delete(context, named, *consent),
+        SnapshotCommand::Protect(named) => mark(context, named, SnapshotMark::Protect, "protect"),
+        SnapshotCommand::Unprotect(named) => mark(context, named, SnapshotMark::Unprotect, "unprotect"),
+        SnapshotCommand::RollBack(arguments) => roll_back(context, arguments),
+        SnapshotCommand::Export(arguments) => stream::export(context, arguments),
+        SnapshotCommand::Import(arguments) => stream::import(context, arguments),
+        SnapshotCommand::Verify { source } => stream::verify(context, source),
+    }
+}
+
+fn in_volume(context: Context<'_>, name: &str, work: impl AsyncFnOnce(&Volume) -> Outcome) -> Outcome {
+    Sessions::new(context, "weft snapshot")?.in_volume(name, work)
+}
+
+impl Named {
+    fn with(&self, context: Context<'_>, work: impl AsyncFnOnce(&Volume, Snapshot) -> Outcome) -> Outcome {
+        in_volume(context, &self.volume, async |volume| work(volume, snapshots::find(volume, &self.name).await?).await)
+    }
+}
+
+#[derive(Serialize)]
+struct Row {
+    name: String,
+    id: String,
+    path: String,
+    taken_seconds: i64,
+    files: u32,
+    size_bytes: u64,
+    protected: bool,
+    kept_for: Vec<String>,
+    doubtful: bool,
+}
+
+impl Row {
+    fn of(snapshot: &Snapshot) -> Self {
+        Self {
+            name: snapshot.name.clone(),
+            id: format!("{:032x}", snapshot.id.0),
+            path: TreePath::of(snapshot).to_string(),
+            taken_seconds: snapshot.taken.seconds,
+            files: snapshot.files,
+            size_bytes: snapshot.size_bytes,
+            protected: snapshot.protected,
+            kept_for: snapshot.kept_for.clone(),
+            doubtful: snapshot.doubtful,
+        }
+    }
+
+    fn marks(&self) -> String {
+        let marks = [(self.protected, "protected"), (!self.kept_for.is_empty(), "kept"), (self.doubtful, "doubtful")];
+        marks.into_iter().filter_map(|(has, mark)| has.then_some(mark)).collect::<Vec<_>>().join(", ")
+    }
+
+    fn describe(&self) -> String {
+        let mut lines = vec![
+            ("snapshot", self.name.clone()),
+            ("id", self.id.clone()),
+            ("of", self.path.clone()),
+            ("read at", format!("/{SNAPSHOTS_DIRECTORY}/{}{}", self.name, self.path)),
+            ("taken (UTC)", units::utc(self.taken_seconds)),
+            ("holds", files_of(self.files.into(), self.size_bytes)),
+            ("protected", if self.protected { "yes" } else { "no" }.to_owned()),
+        ];
+        lines.extend(self.kept_for.iter().map(|who| ("kept for", who.escape_default().to_string())));
+        if self.doubtful {
+            lines.push(("doubtful", "the cluster was recovered since; contents may have changed".to_owned()));
+        }
+        pairs(&lines)
+    }
+}
+
+fn files_of(files: u64, size_bytes: u64) -> String {
+    format!("{files} file{} of {}", if files == 1 { "" } else { "s" }, units::bytes(size_bytes))
+}
+
+fn list(context: Context<'_>, name: &str) -> Outcome {
+    in_volume(context, name, async |volume| {
+        let rows: Vec<Row> = snapshots::list(volume).await?.iter().map(Row::of).collect();
+        context.audience.show(&rows, |rows| {
+            let mut table = Listing::new(&["snapshot", "of", "taken (UTC)", "marks"], "no snapshots in this volume");
+            for row in rows {
+                table.row([row.name.clone(), row.path.clone(), units::utc(row.taken_seconds), row.marks()]);
+            }
+            table.finish()
+        })
+    })
+}
+
+fn delete(context: Context<'_>, named: &Named, consent: Consent) -> Outcome {
+    named.with(context, async |volume, snapshot| {
+        let (name, place) = (&named.name, Place::new(&named.volume, &TreePath::of(&snapshot)));
+        if snapshot.protected {
+            let volume = &named.volume;
+            return Err(Failure::input(format!("snapshot `{name}` is protected: type `weft snapshot unprotect {volume} {name}` first")));
+        }
+        if !snapshot.kept_for.is_empty() {
+            return Err(Failure::input(format!(
+                "snapshot `{name}` is the base of a replication's next transfer: wait for that, or type `weft replicate remove {place}`"
+            )));
+        }
+        let what = format!("deletes snapshot {name} of {place}, taken {} UTC", units::utc(snapshot.taken.seconds));
+        if consent.decide(context, &what)? == Decision::OnlySay {
+            return Ok(());
+        }
+        volume.delete_snapshot(name).await.map_err(|cause| Error::of(cause, format!("delete snapshot `{name}`")))?;
+        context.audience.show(&Row::of(&snapshot), |_| format!("deleted snapshot {name}"))
+    })
+}
+
+fn mark(context: Context<'_>, named: &Named, mark: SnapshotMark, verb: &str) -> Outcome {
+    named.with(context, async |volume, Snapshot { name, .. }| {
+        volume
+            .mark_snapshot(&name, mark)
+            .await
+            .map_err(|cause| Error::of(cause, format!("{verb} snapshot `{name}`")))?;
+        context.audience.show(&Row::of(&snapshots::find(volume, &name).await?), |_| format!("{verb}ed snapshot {name}"))
+    })
+}
+
+fn roll_back(context: Context<'_>, arguments: &RollBackArguments) -> Outcome {
+    let path = arguments.path.as_deref().map(parse_path).transpose()?;
+    arguments.named.with(context, async |volume, snapshot| {
+        let place = Place::new(&arguments.named.volume, &path.unwrap_or_else(|| TreePath::of(&snapshot)));
+        snapshots::check_holds(volume, &snapshot, &place.path).await?;
+        let Some(replaced) = arguments.replacing.decide(context, &place, &snapshot)? else { return Ok(()) };
+        let kept_as = snapshots::roll_back(volume, &snapshot, &place.path, replaced).await?;
+        let done = json!({ "of": place.to_string(), "snapshot": snapshot.name, "kept_as": kept_as });
+        context
+            .audience
+            .show(&done, |_| format!("rolled {place} back to {}{}", snapshot.name, line_of_kept(kept_as.as_deref())))
+    })
+}

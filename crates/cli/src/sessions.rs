@@ -1,0 +1,114 @@
+//! The sessions that one command has with volumes, of one cluster or two. Each is closed, also when its work is broken off: else its
+//! locks would stay until its lease ends.
+
+use crate::admin::{Admin, single_thread_runtime};
+use crate::commands::{Context, check_name};
+use crate::failure::{Failure, Outcome, While};
+use crate::interrupt::Interrupt;
+use crate::locate;
+use std::cell::RefCell;
+use std::path::{Path, PathBuf};
+use weft_types::map::VolumeState;
+use weft_volume::{ConnectError, Options, Volume};
+
+pub struct Sessions {
+    identity: PathBuf,
+    /// What `weft client list` shows.
+    program: &'static str,
+    /// The innermost comes last.
+    open: RefCell<Vec<Volume>>,
+}
+
+impl Sessions {
+    /// # Errors
+    /// When there is no identity.
+    pub fn new(context: Context<'_>, program: &'static str) -> Outcome<Self> {
+        Ok(Self { identity: locate::identity_directory(context.cluster)?, program, open: RefCell::default() })
+    }
+
+    /// Does all the work of a command in one volume.
+    ///
+    /// # Errors
+    /// When it cannot be opened, and those of the work.
+    pub fn in_volume(&self, name: &str, work: impl AsyncFnOnce(&Volume) -> Outcome) -> Outcome {
+        single_thread_runtime()?.block_on(self.with(&self.identity, name, work))
+    }
+
+    /// Works in the named volume or else in each, and goes on after one that fails. Returns what went wrong, a sentence for each.
+    ///
+    /// # Errors
+    /// When the named volume fails, the volumes cannot be listed, or the process is told to end.
+    pub fn in_each(
+        &self,
+        only: Option<&str>,
+        mut work: impl AsyncFnMut(&str, &Volume) -> Outcome,
+    ) -> Outcome<Vec<String>> {
+        let names = match only {
+            Some(name) => vec![name.to_owned()],
+            None => {
+                let volumes = Admin::connect(Some(&self.identity))?.volumes()?.into_iter().map(|volume| volume.record);
+                volumes.filter(|volume| volume.state == VolumeState::Active).map(|volume| volume.name).collect()
+            }
+        };
+        single_thread_runtime()?.block_on(async {
+            let all = async {
+                let mut troubles = Vec::new();
+                for name in &names {
+                    match self.with(&self.identity, name, async |volume| work(name, volume).await).await {
+                        Err(failure) if only.is_none() => troubles.push(format!("{name}: {failure}")),
+                        done => done?,
+                    }
+                }
+                Ok(troubles)
+            };
+            let outcome = until_interrupted(all).await;
+            for volume in self.open.take() {
+                // The interruption is what the caller has to hear of.
+                let _ = volume.close().await;
+            }
+            outcome
+        })
+    }
+
+    /// Works in a volume of whichever cluster.
+    ///
+    /// # Errors
+    /// When it cannot be opened, and those of the work.
+    pub async fn with<T>(
+        &self,
+        identity: &Path,
+        name: &str,
+        work: impl AsyncFnOnce(&Volume) -> Outcome<T>,
+    ) -> Outcome<T> {
+        check_name("volume", name)?;
+        let volume = Options::new(identity).program(self.program).connect(name).await.map_err(|error| {
+            let sentence = format!("could not open volume `{name}` of {}: {error}", identity.display());
+            if matches!(error, ConnectError::NoVolume(_)) {
+                Failure::input(sentence)
+            } else {
+                Failure::failed(sentence)
+            }
+        })?;
+        self.open.borrow_mut().push(volume.clone());
+        let outcome = work(&volume).await;
+        self.open.borrow_mut().pop();
+        let closed = volume.close().await.doing("end the session");
+        outcome.and_then(|done| closed.map(|()| done))
+    }
+}
+
+/// # Errors
+/// Those of the work, or that the process was told to end.
+pub async fn until_interrupted<T>(work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+    let mut interrupt = Interrupt::new()?;
+    tokio::select! {
+        done = work => done,
+        failure = interrupt.told() => Err(failure.saying("interrupted: the same command can be typed again")),
+    }
+}
+
+/// # Errors
+/// When there are any troubles: a line for each.
+pub fn fail_with(troubles: &[String]) -> Outcome {
+    if troubles.is_empty() { Ok(()) } else { Err(Failure::failed(troubles.join("\nweft: "))) }
+}
