@@ -123,6 +123,12 @@ fn trouble_is_told_once(near: &Typist, far: &Typist) {
     fs::rename(&away, &far.0).unwrap();
     for side in [near, far] {
         side.ok("replicate run");
-        assert_eq!((side.events("is in trouble: the copy is"), side.events("replication of /web works again")), (1, 1));
+        assert_eq!(
+            (
+                side.events("trouble with the replication of /web: the copy is"),
+                side.events("replication of /web works again")
+            ),
+            (1, 1)
+        );
     }
 }

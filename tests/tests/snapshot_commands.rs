@@ -176,7 +176,7 @@ fn schedules(weft: &Typist, mount: &Path) {
     fs::rename(mount.join("away"), mount.join("web")).unwrap();
     weft.ok("schedule run");
     weft.ok("schedule run");
-    assert_eq!((weft.events("schedule of /web is in trouble"), weft.events("schedule of /web works again")), (1, 1));
+    assert_eq!((weft.events("trouble with the schedule of /web"), weft.events("schedule of /web works again")), (1, 1));
 
     // A rollback of everything is about files: it does not bring a schedule back.
     weft.ok("snapshot create vms all");

@@ -96,7 +96,7 @@ pub async fn report<S: Setting>(volume: &Volume, setting: &S, now: Option<&str>)
         }
         made => {
             made.doing(CHANGING)?;
-            tell(volume, &format!("{subject} is in trouble: {now}")).await;
+            tell(volume, &format!("trouble with {subject}: {now}")).await;
             Ok(())
         }
     }

@@ -34,9 +34,17 @@ pub struct Arguments {
 }
 
 pub fn run(context: Context<'_>, arguments: &Arguments) -> Outcome {
-    let (place, name) = (Place::parse(&arguments.place)?, &arguments.name);
     let mut after = arguments.after.as_deref();
-    let outcome = in_volume(context, &place.volume, async |volume| {
+    let outcome = create(context, arguments, &mut after);
+    // The caller may have frozen the guest itself, so a refusal thaws too.
+    let thawed = crate::admin::single_thread_runtime()?.block_on(hook("--after", after));
+    outcome.map_err(|failure| with_hook(failure, &thawed))
+}
+
+/// Takes `after` when it runs it.
+fn create(context: Context<'_>, arguments: &Arguments, after: &mut Option<&str>) -> Outcome {
+    let (place, name) = (Place::parse(&arguments.place)?, &arguments.name);
+    in_volume(context, &place.volume, async |volume| {
         check(volume, &place, arguments).await?;
         let mut interrupt = Interrupt::new()?;
         let taking = async {
@@ -61,10 +69,7 @@ pub fn run(context: Context<'_>, arguments: &Arguments) -> Outcome {
         thawed.map_err(|why| Failure::failed(format!("snapshot `{name}` was taken, but {why}")))?;
         let holds = files_of(snapshot.files.into(), snapshot.size_bytes);
         context.audience.show(&Row::of(&snapshot), |_| format!("took snapshot {name} of {place}: {holds}"))
-    });
-    // The caller may have frozen the guest itself, so a refusal thaws too.
-    let thawed = crate::admin::single_thread_runtime()?.block_on(hook("--after", after));
-    outcome.map_err(|failure| with_hook(failure, &thawed))
+    })
 }
 
 /// What can be known is refused before a guest is frozen for it.
