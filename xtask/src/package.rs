@@ -40,9 +40,13 @@ const DOCUMENTS: [&str; 7] = [
     "docs/LIMITS.md",
 ];
 /// From `crates/cli/package` to their places.
-const FILES: [(&str, &str); 3] = [
+const FILES: [(&str, &str); 7] = [
     ("weft.service", "usr/lib/systemd/system/weft.service"),
     ("weft-monitor.service", "usr/lib/systemd/system/weft-monitor.service"),
+    ("weft-schedule.service", "usr/lib/systemd/system/weft-schedule.service"),
+    ("weft-schedule.timer", "usr/lib/systemd/system/weft-schedule.timer"),
+    ("weft-replicate.service", "usr/lib/systemd/system/weft-replicate.service"),
+    ("weft-replicate.timer", "usr/lib/systemd/system/weft-replicate.timer"),
     ("weft.logrotate", "etc/logrotate.d/weft"),
 ];
 const COMPLETIONS: [(&str, &str); 3] = [
