@@ -38,6 +38,9 @@ const DOCUMENTS: [&str; 7] = [
     "docs/UPGRADE.md",
     "docs/IMAGES.md",
     "docs/LIMITS.md",
+    "docs/PERFORMANCE.md",
+    "docs/SNAPSHOTS.md",
+    "docs/BACKUP.md",
 ];
 /// From `crates/cli/package` to their places.
 const FILES: [(&str, &str); 7] = [

@@ -57,7 +57,8 @@ const FOR_WORKLOADS: &[Tool] = &[
 const FOR_MACHINES: &[Tool] =
     &[tool("debootstrap", "debootstrap"), tool("systemd-nspawn", "systemd-container"), tool("nsenter", "util-linux")];
 
-const FOR_BENCH: &[Tool] = &[tool("fio", "fio"), tool("fusermount3", "fuse3"), tool("getfattr", "attr")];
+const FOR_BENCH: &[Tool] =
+    &[tool("fio", "fio"), tool("fusermount3", "fuse3"), tool("getfattr", "attr"), tool("qemu-img", "qemu-utils")];
 
 const FOR_PEER: &[Tool] = &[
     tool("glusterd", "glusterfs-server"),

@@ -12,6 +12,7 @@ mod report;
 mod resync;
 mod runs;
 mod scale;
+mod snapshots;
 mod weft;
 
 use crate::command::{cargo, released_weft, run, target_directory};
@@ -26,6 +27,7 @@ use std::time::Duration;
 const DELETIONS_END: Duration = Duration::from_secs(3);
 
 #[derive(Args)]
+#[allow(clippy::struct_excessive_bools, reason = "they are flags of a command line")]
 pub struct BenchArguments {
     /// Measure this as well, in the same run, without TLS and with it, and print ratios
     #[arg(long, value_enum)]
@@ -60,6 +62,9 @@ pub struct BenchArguments {
     /// Throughput, memory and time to start as images, mounts, nodes, an image and a directory grow, instead of all jobs
     #[arg(long, conflicts_with_all = ["metadata", "resync", "peer", "against", "only", "size"])]
     scale: bool,
+    /// What snapshots, clones and backups cost, instead of all jobs; --only chooses among jobs, pause, qcow2, clones and backup
+    #[arg(long, conflicts_with_all = ["metadata", "resync", "scale", "peer", "against", "json"])]
+    snapshots: bool,
     /// Files in the large directory of --scale
     #[arg(long, default_value_t = 1_000_000, requires = "scale", value_parser = clap::value_parser!(u64).range(100..))]
     files: u64,
@@ -97,6 +102,16 @@ pub fn run_bench(arguments: &BenchArguments) -> Result<(), String> {
     }
     let jobs = fio::Jobs { seconds: arguments.seconds, size: arguments.size.clone(), only: arguments.only.clone() };
 
+    if arguments.snapshots {
+        let cluster = weft::DevCluster::start(&program, &directory.join("weft"), None)?;
+        snapshots::Bench { cluster: &cluster, jobs: &jobs, runs: arguments.runs as usize }
+            .run()
+            .map_err(|e| e.to_string())?;
+        let memory = cluster.memory()?;
+        println!("\n{}", report::memory(&memory));
+        cluster.stop()?;
+        return report::check_memory(&memory);
+    }
     if arguments.resync {
         let cluster = weft::DevCluster::start(&program, &directory.join("weft"), None)?;
         println!("\n{}", resync::measure(&cluster, &jobs)?);
