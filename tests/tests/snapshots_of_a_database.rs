@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use weft_tests::cluster::Cluster;
 use weft_tests::guest::{Aio, Machine, Workload, database, field};
+use weft_tests::snapshots::Typist;
 
 const EVERY: Duration = Duration::from_secs(10);
 const PATIENCE: Duration = Duration::from_secs(600);
@@ -16,6 +17,7 @@ fn every_snapshot_of_a_working_database_recovers_with_all_that_was_committed_bef
     let programs = PathBuf::from(std::env::var_os("WEFT_POSTGRES").expect("WEFT_POSTGRES names PostgreSQL's programs"));
     let seconds: u64 = std::env::var("WEFT_POSTGRES_SECONDS").expect("how long the guest works").parse().unwrap();
     let cluster = Cluster::start();
+    let _ = Typist::when_ready(cluster.data());
     let source = cluster.files().join("database.raw");
     database::build(&source, &programs);
     let _ = cluster.ok(&["image", "import", source.to_str().unwrap(), "vms/disk.raw"]);

@@ -10,6 +10,7 @@ use weft_tests::cluster::{Cluster, HEAL_PATIENCE, pattern, run_on, wait_until};
 use weft_tests::fsx::{self, Mapping, Plan};
 use weft_tests::host::Host;
 use weft_tests::program::run;
+use weft_tests::snapshots::Typist;
 
 const MIB: usize = 1 << 20;
 
@@ -34,6 +35,7 @@ fn stored_bytes(cluster: &Cluster) -> u64 {
 #[test]
 fn a_snapshot_is_of_one_moment_on_two_hosts_while_the_leader_dies() {
     let cluster = Cluster::start();
+    let _ = Typist::when_ready(cluster.data());
     let other = Host::another(&cluster, "mnt-2");
     fs::create_dir(cluster.mount().join("vm")).unwrap();
     let (log, data) =
@@ -85,6 +87,7 @@ fn a_snapshot_is_of_one_moment_on_two_hosts_while_the_leader_dies() {
 #[test]
 fn random_operations_through_two_mounts_notice_no_snapshot() {
     let cluster = Cluster::start();
+    let _ = Typist::when_ready(cluster.data());
     let other = Host::another(&cluster, "mnt-2");
     let plan = Plan {
         seed: 21,
@@ -113,6 +116,7 @@ fn random_operations_through_two_mounts_notice_no_snapshot() {
 #[test]
 fn snapshots_outlive_a_crash_of_everything_and_give_their_room_back() {
     let mut cluster = Cluster::start();
+    let _ = Typist::when_ready(cluster.data());
     let mount = cluster.mount().to_owned();
     let (disk, saved) = (mount.join("disk"), |name: &str| mount.join(".snapshots").join(name).join("disk"));
     let first = pattern(1, 0, 12 * MIB);

@@ -110,6 +110,7 @@ fn choose(
     let mut what = format!(
         "{given_up} makes this node the only one that votes. The last event that {knows} knows of is {last}: what others acknowledged since is lost"
     );
+    what += ", and files of which snapshots were taken or deleted since then are older or damaged";
     if !names.is_empty() {
         what += ". Never start what was given up again, not even to look: it would go on as the cluster that it was";
     }

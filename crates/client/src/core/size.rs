@@ -192,10 +192,12 @@ mod tests {
     }
 
     #[test]
-    fn a_swapped_object_starts_at_its_own_generation() {
-        let mut size = FileSize::new(&record(1, 7, 100));
-        size.learned(&record(2, 0, 0));
+    fn a_swapped_object_is_later_than_every_layer_of_the_one_before() {
+        let layer = ObjectId(1).in_layer(weft_types::LayerNumber(1)).0;
+        let mut size = FileSize::new(&record(layer, 7, 100));
+        size.learned(&record(2, 8, 0));
         assert_eq!(size.live(), 0);
+        size.learned(&record(layer, 7, 100));
         size.learned(&record(1, 7, 100));
         assert_eq!(size.live(), 0);
     }
