@@ -30,7 +30,7 @@ const DESCRIPTION: &str = "Description: shared storage for virtual machines on c
  and keep VM images on it; any host can run any VM.
 ";
 /// Documents that come with it: what an administrator reads.
-const DOCUMENTS: [&str; 7] = [
+const DOCUMENTS: [&str; 10] = [
     "README.md",
     "docs/OPERATIONS.md",
     "docs/MONITORING.md",
