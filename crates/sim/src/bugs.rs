@@ -159,7 +159,6 @@ pub const WITHOUT_SEED: &[Bug] = &[
     Bug::Replication(Replication::CountLateReads),
     Bug::Meta(Meta::OpenWhileHeld),
     Bug::Meta(Meta::WriteAfterSeal),
-    Bug::Meta(Meta::FoldPastReach),
     Bug::Meta(Meta::FoldBesideFold),
     Bug::Meta(Meta::ForgetBeforeLevel),
     Bug::Meta(Meta::PruneBelowUnwritten),
@@ -198,7 +197,7 @@ fn of_meta(mutant: Meta) -> u64 {
         Meta::ServeLastInLine => 17,
         Meta::NoRecallDeadline => 14,
         Meta::BlameWhoIsHeldUp => 24153,
-        Meta::CollectPastRoom => 18470,
+        Meta::CollectPastRoom => 40_650,
         Meta::NoDeadlockSearch => 2200,
         Meta::IgnoreOverlap
         | Meta::OwnerWithoutSession
@@ -236,7 +235,7 @@ fn of_meta(mutant: Meta) -> u64 {
         Meta::WriteAfterSeal => 40_000,
         Meta::LayersForAnybody => 40_000,
         Meta::FoldUnderClone => 40_004,
-        Meta::FoldPastReach => 40_000,
+        Meta::FoldPastReach => 40_002,
         Meta::FoldBesideFold => 40_000,
         Meta::ForgetBeforeLevel => 40_000,
         Meta::PruneBelowUnwritten => 40_000,
