@@ -28,6 +28,7 @@ const WARNINGS: &[&str] = &[
     "node _ _ gives up its lease",
     "node _ every user of this machine could read the keys",
     "warning: disk",
+    "volume _ trouble with",
     "disk _ of node _ is missing",
     "disk _ is refused",
     // Struck off, or fenced.

@@ -30,8 +30,8 @@ pub struct Bench<'a> {
 impl Bench<'_> {
     pub fn run(&self) -> Outcome {
         self.jobs.fill(&[self.path("image")])?;
-        let parts: [(_, fn(&Self) -> Outcome); 5] = [
-            ("backup", Self::backup),
+        let parts = [
+            ("backup", Self::backup as fn(&Self) -> Outcome),
             ("pause", Self::pause),
             ("qcow2", Self::beside_qcow2),
             ("clones", Self::clones),

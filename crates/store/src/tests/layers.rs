@@ -12,6 +12,11 @@ use weft_types::{
 const ALL: BlockRange = BlockRange::new(BlockIndex(0), BLOCKS);
 const CHUNK_BYTES: u64 = ALL.byte_len() as u64;
 
+/// A whole chunk fits into one entry, and the journal holds all between two checkpoints.
+fn config() -> StoreConfig {
+    StoreConfig { segment_bytes: 256 << 10, ..StoreConfig::small() }
+}
+
 fn layer(number: u32) -> ChunkId {
     ChunkId { object: ObjectId(1).in_layer(LayerNumber(number)), ..chunk(1, 0) }
 }
@@ -42,7 +47,7 @@ fn any_range(random: &mut Random, most: u64) -> BlockRange {
 
 #[test]
 fn each_block_comes_from_the_nearest_layer_in_journal_and_files_and_after_a_power_cut() {
-    let (disk, config, generation) = (SimDisk::new(64 << 20), StoreConfig::small(), TruncateGeneration(0));
+    let (disk, config, generation) = (SimDisk::new(64 << 20), config(), TruncateGeneration(0));
     let (mut store, mut random) = (fresh(&disk, &config), Random::new(1));
     // For each block of each layer its tag, and 0 for zeros.
     let mut model = [[None; BLOCKS as usize]; 3];
@@ -72,7 +77,7 @@ fn each_block_comes_from_the_nearest_layer_in_journal_and_files_and_after_a_powe
             }
             10 => checkpoint(&mut store),
             _ => {
-                store.checkpoint_now().unwrap();
+                store.sync_now().unwrap();
                 drop(store);
                 disk.power_cycle(PowerLoss::LoseAll);
                 store = reopen(&disk, &config);
@@ -99,7 +104,7 @@ fn each_block_comes_from_the_nearest_layer_in_journal_and_files_and_after_a_powe
 
 #[test]
 fn a_file_of_holes_stays_and_takes_no_blocks() {
-    let mut store = fresh(&SimDisk::new(64 << 20), &StoreConfig::small());
+    let mut store = fresh(&SimDisk::new(64 << 20), &config());
     put(&mut store, ChunkId { object: layer(1).object, ..chunk(1, 1) }, ALL, 1);
     apply(&mut store, Effect::Cover { chunk: layer(1), range: ALL, generation: TruncateGeneration(0) });
     (0..3).for_each(|_| checkpoint(&mut store));
@@ -110,7 +115,7 @@ fn a_file_of_holes_stays_and_takes_no_blocks() {
 #[test]
 fn a_lost_trailer_ends_the_search_and_names_its_layer() {
     let disk = SimDisk::new(64 << 20);
-    let mut store = fresh(&disk, &StoreConfig::small());
+    let mut store = fresh(&disk, &config());
     (0..2).for_each(|number| put(&mut store, layer(number), ALL, 1));
     checkpoint(&mut store);
     (0..2).for_each(|slot| {
@@ -126,7 +131,7 @@ fn a_lost_trailer_ends_the_search_and_names_its_layer() {
 
 #[test]
 fn a_read_that_a_write_and_a_prune_overtake_is_made_again() {
-    let mut store = fresh(&SimDisk::new(64 << 20), &StoreConfig::small());
+    let mut store = fresh(&SimDisk::new(64 << 20), &config());
     put(&mut store, layer(0), ALL, 1);
     checkpoint(&mut store);
     let job = read(&store, ALL, Reach::All);
