@@ -31,7 +31,11 @@ pub fn check_machine() -> Outcome {
 /// When it is no directory, not empty, or another file system is mounted there.
 pub fn prepare(path: &Path) -> Outcome {
     let shown = path.display();
-    if let Some(mounted) = mounts::mounted_at(path) {
+    if mounts::mounted_at(path).is_some_and(|mounted| mounted.is_automount()) {
+        // Unless the automounter has started this process, the look makes it mount what belongs there.
+        let _ = fs::read_dir(path);
+    }
+    if let Some(mounted) = mounts::mounted_at(path).filter(|mounted| !mounted.is_automount()) {
         if !mounted.is_weft() {
             return Err(Failure::input(format!(
                 "{shown} is busy: {} is mounted there; choose another directory, or `umount {shown}` first",

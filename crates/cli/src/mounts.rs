@@ -16,6 +16,12 @@ impl Mounted {
     pub fn is_weft(&self) -> bool {
         self.filesystem == "fuse.weft"
     }
+
+    /// A place holder: whoever looks into it waits until systemd has mounted something on top.
+    #[must_use]
+    pub fn is_automount(&self) -> bool {
+        self.filesystem == "autofs"
+    }
 }
 
 /// The topmost mount at exactly this path, if it is a mountpoint. The path is taken as it is: a mount whose server is

@@ -126,21 +126,31 @@ pub struct Memory {
     pub peak_bytes: u64,
 }
 
-/// Starts this program again with other arguments, in a process group of its own (Ctrl-C in the terminal is for the
-/// foreground command only), with its output appended to `log`. It reads `input`, which others cannot see.
+/// The process group of a new process.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Group {
+    /// Ctrl-C in the terminal does not reach it.
+    Own,
+    Inherited,
+}
+
+/// Starts this program again with other arguments, with its output appended to `log`. It reads `input`, which others cannot see.
 ///
 /// # Errors
 /// When the log cannot be opened or the program cannot be started.
-pub fn spawn_self(arguments: &[String], log: &Path, input: Option<&str>) -> Outcome<ProcessName> {
+pub fn spawn_self(arguments: &[String], log: &Path, input: Option<&str>, group: Group) -> Outcome<ProcessName> {
     let program = std::env::current_exe().doing("find the path of this program")?;
     let output = open_log(log)?;
     let errors = output.try_clone().doing(format!("open {}", log.display()))?;
-    let mut child = Command::new(&program)
+    let mut command = Command::new(&program);
+    if group == Group::Own {
+        command.process_group(0);
+    }
+    let mut child = command
         .args(arguments)
         .stdin(if input.is_some() { Stdio::piped() } else { Stdio::null() })
         .stdout(output)
         .stderr(errors)
-        .process_group(0)
         .spawn()
         .doing(format!("start {}", program.display()))?;
     if let (Some(text), Some(mut pipe)) = (input, child.stdin.take()) {

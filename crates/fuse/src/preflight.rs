@@ -24,6 +24,8 @@ pub fn check(mount_point: &Path) -> Result<PathBuf, MountError> {
     }
     match kernel::mounted_at(&path).map_err(MountError::MountList)? {
         None => Ok(path),
+        // An automounter keeps the place for this very mount.
+        Some(filesystem) if filesystem == "autofs" => Ok(path),
         Some(filesystem) => Err(MountError::AlreadyMounted { mount_point: path, filesystem }),
     }
 }

@@ -184,7 +184,10 @@ fn in_background(arguments: &MountArguments, identity: &Path, mount_point: PathB
         again.extend(is_given.then(|| word.to_owned()));
     }
     again.extend([arguments.volume.clone(), mount_point.display().to_string()]);
-    let process = process::spawn_self(&again, &arguments.log, None)?;
+    // Only the automounter's own process group may look at such a place. Any other would wait there for itself.
+    let automount = mounts::mounted_at(&mount_point).is_some_and(|mounted| mounted.is_automount());
+    let group = if automount { process::Group::Inherited } else { process::Group::Own };
+    let process = process::spawn_self(&again, &arguments.log, None, group)?;
     let deadline = Instant::now() + READY_PATIENCE;
     let is_ready = || {
         if arguments.take_over {

@@ -138,7 +138,7 @@ pub fn node_process(layout: &Layout, node: &Node, join: Option<&str>) -> Outcome
         if entry.is_running() {
             return Err(Failure::input(format!("node {} runs already: see `weft dev status`", node.number)));
         }
-        let process = process::spawn_self(&arguments, &node.log, join)?;
+        let process = process::spawn_self(&arguments, &node.log, join, process::Group::Own)?;
         entry.process = Some(process);
         Ok(process)
     })
@@ -258,7 +258,7 @@ pub fn mount(layout: &Layout, admin: &Admin, mount: &Mount, volume: &str) -> Out
         volume.to_owned(),
         mount.mount_point.display().to_string(),
     ];
-    let process = process::spawn_self(&arguments, &mount.log, None)?;
+    let process = process::spawn_self(&arguments, &mount.log, None, process::Group::Own)?;
     layout.change(|state| {
         state.mounts.retain(|m| m.client != mount.client);
         state.mounts.push(Mount { process: Some(process), ..mount.clone() });
