@@ -9,6 +9,7 @@ use weft_tests::cluster::{Cluster, pattern, wait_until};
 use weft_tests::host::Host;
 use weft_tests::program::{run, weft_binary};
 use weft_tests::records::while_working;
+use weft_tests::snapshots::{Typist, overwrite};
 
 /// Clusters of one node whose power was cut, each named after the release that made it. Their first volume says in `SHA256SUMS` what it holds.
 const STORED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/stored");
@@ -110,10 +111,29 @@ fn one_box_after_the_other_is_upgraded_under_a_program_that_notices_nothing() {
     fs::write(later.mount().join("later"), pattern(2, 0, BYTES)).unwrap();
     assert!(fs::read(cluster.mount().join("later")).unwrap() == pattern(2, 0, BYTES));
     assert!(fs::read(&records).unwrap() == fs::read(later.mount().join("records")).unwrap());
+    an_earlier_mount_is_right_or_refused(&cluster, &later);
     cluster.assert_replicas_identical();
     cluster.stop();
     cluster.run_dev();
     assert!(fs::read(&image).unwrap() == pattern(1, 0, BYTES));
+}
+
+/// The earlier release may know snapshots, or not.
+fn an_earlier_mount_is_right_or_refused(cluster: &Cluster, later: &Host) {
+    let weft = Typist(cluster.data().to_owned());
+    let (here, there) = (cluster.mount().join("layered"), later.mount().join("layered"));
+    fs::write(&here, "aaa").unwrap();
+    let mut open = fs::File::options().write(true).open(&here).unwrap();
+    let taken = weft.succeeds("snapshot create vms/layered open");
+    std::io::Write::write_all(&mut open, b"b").unwrap();
+    drop(open);
+    assert!(!taken || fs::read(later.mount().join(".snapshots/open/layered")).unwrap() == b"aaa");
+    wait_until("the file to be closed", PATIENCE, || weft.succeeds("snapshot create vms/layered closed"));
+    overwrite(&there, 2, b"c");
+    assert_eq!(fs::read(&there).unwrap(), b"bac");
+    let read = fs::read(&here);
+    eprintln!("a snapshot of what the earlier mount has open was taken: {taken}; of layers it reads {read:?}");
+    assert_eq!(read.ok(), taken.then(|| b"bac".to_vec()));
 }
 
 /// `cargo xtask upgrade-test --all-at-once`
