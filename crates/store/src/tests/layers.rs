@@ -58,7 +58,10 @@ fn each_block_comes_from_the_nearest_layer_in_journal_and_files_and_after_a_powe
         match random.below(12) {
             0..3 => {
                 put(&mut store, chunk, range, step * 10);
-                blocks.iter_mut().zip(step * 10..).for_each(|(block, tag)| *block = Some(tag));
+                blocks
+                    .iter_mut()
+                    .zip(step * 10 + u64::from(range.first.0)..)
+                    .for_each(|(block, tag)| *block = Some(tag));
             }
             3 => {
                 apply(&mut store, Effect::Cover { chunk, range, generation });
