@@ -1,10 +1,13 @@
 //! Images are made, made longer, renamed and deleted, and none of it harms a VM that runs.
 
+use std::ffi::OsStr;
 use std::fs;
+use std::os::unix::ffi::OsStrExt;
 use std::process::Command;
 use weft_tests::cluster::{Cluster, pattern};
 use weft_tests::locker::Locker;
 use weft_tests::program::{output, run, said};
+use weft_tests::snapshots::Typist;
 
 const LOCKER: &str = env!("CARGO_BIN_EXE_lock-client");
 
@@ -60,4 +63,29 @@ fn images_are_changed_without_a_copy_and_not_under_a_vm() {
     assert_eq!(fs::write(cluster.mount().join("new"), b"").unwrap_err().raw_os_error(), Some(libc::EROFS));
     let _ = remount("remount,rw");
     fs::write(cluster.mount().join("new"), b"").unwrap();
+    names_need_not_be_text(&cluster);
+}
+
+/// Names from an old server are in Latin-1, and two of them may differ only in what is no UTF-8.
+fn names_need_not_be_text(cluster: &Cluster) {
+    let _ = Typist::when_ready(cluster.data());
+    let bytes = pattern(2, 0, 8192);
+    fs::write(cluster.files().join("in"), &bytes).unwrap();
+    for line in [
+        &b"image import in vms/b\xfcro/\xe4"[..],
+        b"image create vms/b\xfcro/\xf6 --size 1MiB",
+        b"image resize vms/b\xfcro/\xf6 --size 2MiB",
+        b"image info vms/b\xfcro/\xf6 --json",
+        b"image delete vms/b\xfcro/\xf6 --yes",
+        b"snapshot create vms/b\xfcro first",
+        b"image diff vms/b\xfcro/\xe4@first",
+        b"image clone vms/b\xfcro/\xe4 vms/\xe4",
+        b"image rename vms/\xe4 vms/\xf6",
+        b"image export vms/\xf6 out",
+    ] {
+        let words = line.split(|byte| *byte == b' ').map(OsStr::from_bytes);
+        eprint!("{}", run(cluster.weft(&[]).args(words).current_dir(cluster.files())));
+    }
+    assert!(fs::read(cluster.files().join("out")).unwrap() == bytes);
+    assert!(fs::read(cluster.mount().join(OsStr::from_bytes(b"b\xfcro/\xe4"))).unwrap() == bytes);
 }

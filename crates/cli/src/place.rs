@@ -2,7 +2,9 @@
 
 use crate::commands::check_name;
 use crate::failure::{Failure, Outcome};
+use std::ffi::OsStr;
 use std::fmt;
+use std::os::unix::ffi::OsStrExt;
 use weft_backup::TreePath;
 
 pub struct Place {
@@ -18,18 +20,24 @@ impl Place {
 
     /// # Errors
     /// When a name in it cannot be.
-    pub fn parse(text: &str) -> Outcome<Self> {
-        let (volume, path) = text.split_once('/').unwrap_or((text, ""));
-        check_name("volume", volume)?;
-        Ok(Self { volume: volume.to_owned(), path: parse_path(path)? })
+    pub fn parse(text: impl AsRef<OsStr>) -> Outcome<Self> {
+        let mut parts = text.as_ref().as_bytes().splitn(2, |byte| *byte == b'/').map(OsStr::from_bytes);
+        let volume = parts.next().unwrap_or_default().to_string_lossy().into_owned();
+        check_name("volume", &volume)?;
+        Ok(Self { volume, path: parse_path(parts.next().unwrap_or_default())? })
     }
 }
 
 /// # Errors
 /// When a name in it cannot be.
-pub fn parse_path(text: &str) -> Outcome<TreePath> {
-    TreePath::try_from(text.trim_matches('/').as_bytes().to_vec())
-        .map_err(|why| Failure::input(format!("`{}` is no path in a volume: {why}", text.escape_default())))
+pub fn parse_path(text: impl AsRef<OsStr>) -> Outcome<TreePath> {
+    let text = text.as_ref().as_bytes();
+    let mut names = text;
+    while let [b'/', rest @ ..] | [rest @ .., b'/'] = names {
+        names = rest;
+    }
+    TreePath::try_from(names.to_vec())
+        .map_err(|why| Failure::input(format!("`{}` is no path in a volume: {why}", text.escape_ascii())))
 }
 
 impl fmt::Display for Place {

@@ -16,6 +16,7 @@ use crate::output::{Listing, pairs};
 use crate::units;
 use clap::{Args, Subcommand};
 use serde::Serialize;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::{Instant, SystemTime};
 use weft_volume::{ConnectError, Error, File, FileKind, Metadata, Options, Volume};
@@ -46,7 +47,7 @@ pub enum ImageCommand {
     /// Show size and space of an image
     Info {
         #[arg(value_name = "VOLUME/PATH")]
-        image: String,
+        image: OsString,
     },
 }
 
@@ -55,7 +56,7 @@ pub struct ImportArguments {
     source: PathBuf,
     /// Further disks of an appliance get -2, -3 ... in their names
     #[arg(value_name = "VOLUME/PATH")]
-    image: String,
+    image: OsString,
     /// What the bytes are; without this it is found out
     #[arg(long, value_enum)]
     format: Option<kind::Format>,
@@ -80,7 +81,7 @@ impl ImportArguments {
 #[derive(Args)]
 pub struct ExportArguments {
     #[arg(value_name = "VOLUME/PATH")]
-    image: String,
+    image: OsString,
     target: PathBuf,
     #[arg(long, value_enum, default_value_t = Format::Raw)]
     format: Format,
@@ -89,7 +90,7 @@ pub struct ExportArguments {
 #[derive(Args)]
 pub struct CreateArguments {
     #[arg(value_name = "VOLUME/PATH")]
-    image: String,
+    image: OsString,
     /// Size, for example 20GiB; takes space only as it is written
     #[arg(long, value_parser = units::parse_bytes)]
     size: u64,
@@ -100,7 +101,11 @@ pub struct CreateArguments {
 
 impl CreateArguments {
     fn format(&self) -> Format {
-        let named = if self.image.to_ascii_lowercase().ends_with(".qcow2") { Format::Qcow2 } else { Format::Raw };
+        let named = if self.image.to_string_lossy().to_ascii_lowercase().ends_with(".qcow2") {
+            Format::Qcow2
+        } else {
+            Format::Raw
+        };
         self.format.unwrap_or(named)
     }
 }
@@ -240,7 +245,7 @@ async fn import(context: Context<'_>, volume: &Volume, path: &ImagePath, sources
 
 async fn import_disk(file: File, path: &ImagePath, mut source: Source, interrupt: &mut Interrupt) -> Outcome<Copied> {
     let began = Instant::now();
-    let image = format!("{}/{}", path.volume, path.within_volume());
+    let image = path.to_string();
     for named in &source.named_files {
         eprintln!("weft: also reading {named:?}");
     }
@@ -277,11 +282,11 @@ async fn export(context: Context<'_>, volume: &Volume, path: &ImagePath, argumen
     let mut interrupt = Interrupt::new()?;
     let (file, size_bytes) = image_snapshot::open_for_copy(volume, &arguments.image).await?;
     let mut target = Target::create(&arguments.target, arguments.format, size_bytes)?;
-    in_use::warn_of_image(&file, &arguments.image).await;
+    in_use::warn_of_image(&file, &path.to_string()).await;
     let copying = async {
         let ranges = copy::present_ranges(&file, size_bytes).await?;
         let data_bytes = ranges.iter().map(|r| r.end - r.start).sum();
-        let bar = copy::progress(data_bytes, &arguments.image);
+        let bar = copy::progress(data_bytes, &path.to_string());
         let copied = copy::export(&file, &ranges, &mut target, &bar).await;
         bar.finish_and_clear();
         copied.map(|()| data_bytes)
@@ -295,7 +300,7 @@ async fn export(context: Context<'_>, volume: &Volume, path: &ImagePath, argumen
     closed?;
     target.finish()?;
     let result = Copied {
-        image: arguments.image.clone(),
+        image: path.to_string(),
         format: if arguments.format == Format::Raw { "raw" } else { "qcow2" },
         size_bytes,
         data_bytes,
@@ -313,14 +318,14 @@ async fn create(
 ) -> Outcome {
     make_directory(volume, path).await?;
     refuse_existing(volume, path).await?;
-    let what = format!("create {}", path.within_volume());
+    let what = format!("create {path}");
     let file = volume.create_new(path.within_volume()).await.doing(&what)?;
     let format = if content.is_empty() { "raw" } else { "qcow2" };
     let filled = if content.is_empty() { file.set_size(size_bytes).await } else { file.write(0, content).await };
     let flushed = file.flush().await.doing(&what);
     let closed = file.close().await.doing(&what);
     filled.doing(&what).and(flushed).and(closed)?;
-    let image = format!("{}/{}", path.volume, path.within_volume());
+    let image = path.to_string();
     context.audience.show(&image, |image| {
         let size = units::bytes(size_bytes);
         let hint = if size_bytes < SMALL_BYTES { ": a size without a unit is in bytes, write 20GiB say" } else { "" };
@@ -381,7 +386,7 @@ fn row(metadata: &Metadata, path: String) -> ImageRow {
 }
 
 async fn info(context: Context<'_>, volume: &Volume, path: &ImagePath) -> Outcome {
-    let row = row(&find(volume, path).await?, path.within_volume());
+    let row = row(&find(volume, path).await?, path.within_volume().display().to_string());
     context.audience.show(&row, |row| {
         pairs(&[
             ("image", format!("{}/{}", path.volume, row.path)),
@@ -393,7 +398,7 @@ async fn info(context: Context<'_>, volume: &Volume, path: &ImagePath) -> Outcom
 }
 
 async fn find(volume: &Volume, path: &ImagePath) -> Outcome<Metadata> {
-    let shown = format!("{}/{}", path.volume, path.within_volume());
+    let shown = path.to_string();
     let found = volume.metadata(path.within_volume()).await.map_err(|error| match error {
         Error::NotFound | Error::NotDirectory => {
             Failure::input(format!("there is no {shown}: see `weft image list {}`", path.volume))
@@ -408,8 +413,8 @@ async fn find(volume: &Volume, path: &ImagePath) -> Outcome<Metadata> {
 
 /// The directory that the image goes into, where it is missing.
 async fn make_directory(volume: &Volume, path: &ImagePath) -> Outcome {
-    let directory = path.directory();
-    volume.create_directories(&directory).await.map_err(|error| match error {
+    let directory = path.directory.display();
+    volume.create_directories(&path.directory).await.map_err(|error| match error {
         Error::NotDirectory => Failure::input(format!("a part of `{directory}` is no directory: choose another path")),
         other => Failure::failed(format!("could not make the directory `{directory}`: {other}")),
     })
@@ -418,11 +423,7 @@ async fn make_directory(volume: &Volume, path: &ImagePath) -> Outcome {
 async fn refuse_existing(volume: &Volume, path: &ImagePath) -> Outcome {
     match volume.metadata(path.within_volume()).await {
         Err(Error::NotFound) => Ok(()),
-        Ok(_) => Err(Failure::input(format!(
-            "{}/{} exists already: remove it or choose another name",
-            path.volume,
-            path.within_volume()
-        ))),
-        Err(error) => Err(Failure::failed(format!("could not look for {}: {error}", path.within_volume()))),
+        Ok(_) => Err(Failure::input(format!("{path} exists already: remove it or choose another name"))),
+        Err(error) => Err(Failure::failed(format!("could not look for {path}: {error}"))),
     }
 }

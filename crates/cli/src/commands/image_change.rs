@@ -9,6 +9,7 @@ use crate::image::path::ImagePath;
 use crate::image::qemu;
 use crate::units;
 use clap::Args;
+use std::ffi::OsString;
 use std::fs;
 use weft_volume::{Access, Error, File, Volume};
 
@@ -17,7 +18,7 @@ const QCOW2_MAGIC: &[u8] = b"QFI\xfb";
 #[derive(Args)]
 pub struct ResizeArguments {
     #[arg(value_name = "VOLUME/PATH")]
-    pub image: String,
+    pub image: OsString,
     /// New size, for example 40GiB
     #[arg(long, value_parser = units::parse_bytes)]
     size: u64,
@@ -28,22 +29,18 @@ pub struct ResizeArguments {
 #[derive(Args)]
 pub struct RenameArguments {
     #[arg(value_name = "VOLUME/PATH")]
-    pub image: String,
+    pub image: OsString,
     /// Its new path, within the same volume
     #[arg(value_name = "VOLUME/PATH")]
-    new: String,
+    new: OsString,
 }
 
 #[derive(Args)]
 pub struct DeleteArguments {
     #[arg(value_name = "VOLUME/PATH")]
-    pub image: String,
+    pub image: OsString,
     #[command(flatten)]
     pub consent: Consent,
-}
-
-fn shown(path: &ImagePath) -> String {
-    format!("{}/{}", path.volume, path.within_volume())
 }
 
 async fn refuse_running(file: &File, image: &str, what: &str) -> Outcome {
@@ -58,7 +55,7 @@ async fn refuse_running(file: &File, image: &str, what: &str) -> Outcome {
 /// # Errors
 /// When it is a qcow2, or a VM writes to an image that is to be cut.
 pub async fn resize(context: Context<'_>, volume: &Volume, path: &ImagePath, arguments: &ResizeArguments) -> Outcome {
-    let image = shown(path);
+    let image = path.to_string();
     let file = volume.open(path.within_volume(), Access::Write).await.doing(format!("open {image}"))?;
     let changed = async {
         let before = file.metadata().await.doing(format!("read the size of {image}"))?.size_bytes;
@@ -99,21 +96,19 @@ pub async fn rename(context: Context<'_>, volume: &Volume, path: &ImagePath, arg
         let why = "an image keeps its volume when it is renamed: export it and import it there, or copy it on a mount";
         return Err(Failure::input(why));
     }
-    volume.create_directories(new.directory()).await.doing(format!("make the directory of {}", shown(&new)))?;
+    volume.create_directories(&new.directory).await.doing(format!("make the directory of {new}"))?;
     volume.rename_to_free(path.within_volume(), new.within_volume()).await.map_err(|error| match error {
-        Error::Exists => Failure::input(format!("{} exists already: choose another name", shown(&new))),
-        Error::NotFound => {
-            Failure::input(format!("there is no {}: see `weft image list {}`", shown(path), path.volume))
-        }
-        other => Failure::failed(format!("could not rename {}: {other}", shown(path))),
+        Error::Exists => Failure::input(format!("{new} exists already: choose another name")),
+        Error::NotFound => Failure::input(format!("there is no {path}: see `weft image list {}`", path.volume)),
+        other => Failure::failed(format!("could not rename {path}: {other}")),
     })?;
-    context.audience.show(&shown(&new), |new| format!("{} is {new} now", shown(path)))
+    context.audience.show(&new.to_string(), |new| format!("{path} is {new} now"))
 }
 
 /// # Errors
 /// When a VM runs from it.
 pub async fn delete(context: Context<'_>, volume: &Volume, path: &ImagePath, consent: Consent) -> Outcome {
-    let image = shown(path);
+    let image = path.to_string();
     let file = volume.open(path.within_volume(), Access::Read).await.doing(format!("open {image}"))?;
     let looked = async {
         refuse_running(&file, &image, "deleted").await?;

@@ -10,6 +10,8 @@ use crate::units;
 use clap::Args;
 use serde::Serialize;
 use serde_json::json;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
 use weft_backup::{TreePath, snapshots};
 use weft_volume::{Access, Changes, Error, File, FileKind, RunKind, Snapshot, Volume};
 
@@ -23,15 +25,15 @@ const RANGES_SHOWN: usize = 40;
 pub struct CloneArguments {
     /// A file or directory, live or as VOLUME/.snapshots/NAME/PATH
     #[arg(value_name = "VOLUME/PATH")]
-    source: String,
+    source: OsString,
     #[arg(value_name = "VOLUME/NEW")]
-    clone: String,
+    clone: OsString,
 }
 
 #[derive(Args)]
 pub struct DiffArguments {
     #[arg(value_name = "VOLUME/PATH@SNAPSHOT")]
-    image: String,
+    image: OsString,
     /// The earlier snapshot [default: none, so all data count]
     #[arg(long, value_name = "SNAPSHOT")]
     since: Option<String>,
@@ -96,10 +98,11 @@ struct Changed {
 /// # Errors
 /// When a snapshot is missing or does not hold the image, or the earlier one is doubtful.
 pub fn diff(context: Context<'_>, arguments: &DiffArguments) -> Outcome {
-    let Some((place, name)) = arguments.image.rsplit_once('@') else {
+    let mut parts = arguments.image.as_bytes().rsplitn(2, |byte| *byte == b'@');
+    let (Some(name), Some(place)) = (parts.next(), parts.next()) else {
         return Err(Failure::input("only snapshots are compared: name one, as in vms/disk.raw@tuesday --since monday"));
     };
-    let place = Place::parse(place)?;
+    let (place, name) = (Place::parse(OsStr::from_bytes(place))?, &String::from_utf8_lossy(name));
     Sessions::new(context, PROGRAM)?.in_volume(&place.volume, async |volume| {
         let later = open_in(volume, &snapshots::find(volume, name).await?, &place.path).await?;
         let earlier = match &arguments.since {
@@ -171,8 +174,9 @@ impl Difference {
 ///
 /// # Errors
 /// When it cannot be opened.
-pub async fn open_for_copy(volume: &Volume, image: &str) -> Outcome<(File, u64)> {
-    let (path, doing) = (Place::parse(image)?.path, format!("open {image}"));
+pub async fn open_for_copy(volume: &Volume, image: &OsStr) -> Outcome<(File, u64)> {
+    let (path, image) = (Place::parse(image)?.path, image.display());
+    let doing = format!("open {image}");
     let mut file = volume.open(&path, Access::Read).await.doing(&doing)?;
     if in_use::is_running(&file).await == Ok(true) {
         match open_at_this_moment(volume, &path).await {

@@ -12,6 +12,7 @@ use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::json;
+use std::ffi::OsString;
 use std::path::PathBuf;
 use weft_backup::replication::{Destination, Replication, Role, Status, When};
 use weft_backup::{Error, Interval, Retention, Summary};
@@ -25,7 +26,7 @@ pub enum ReplicateCommand {
     Run {
         /// Only this volume, or what is at or below this path
         #[arg(value_name = "VOLUME[/PATH]")]
-        place: Option<String>,
+        place: Option<OsString>,
         /// Send whether it is due or not
         #[arg(long)]
         now: bool,
@@ -35,14 +36,14 @@ pub enum ReplicateCommand {
     /// On the side that receives: make the newest copy the live files, and receive no more
     Promote {
         #[arg(value_name = "VOLUME[/PATH]")]
-        place: String,
+        place: OsString,
         #[command(flatten)]
         replacing: Replacing,
     },
     /// End a replication on this side; its snapshots stay
     Remove {
         #[arg(value_name = "VOLUME[/PATH]")]
-        place: String,
+        place: OsString,
         #[command(flatten)]
         consent: Consent,
     },
@@ -51,7 +52,7 @@ pub enum ReplicateCommand {
 #[derive(Args)]
 pub struct AddArguments {
     #[arg(value_name = "VOLUME[/PATH]")]
-    place: String,
+    place: OsString,
     /// Directory with an identity of the other cluster
     #[arg(long, value_name = "DIR")]
     to: PathBuf,

@@ -9,6 +9,7 @@ use crate::units;
 use clap::Subcommand;
 use serde::Serialize;
 use serde_json::json;
+use std::ffi::OsString;
 use std::num::NonZeroU32;
 use weft_backup::schedule::{Run, Schedule};
 use weft_backup::{Interval, Retention};
@@ -19,7 +20,7 @@ pub enum ScheduleCommand {
     /// Say how often snapshots of something are taken, and which of them stay
     Set {
         #[arg(value_name = "VOLUME[/PATH]")]
-        place: String,
+        place: OsString,
         /// For example 15m, 1h or 1d
         #[arg(long, value_parser = parse_interval)]
         every: Interval,
@@ -32,7 +33,7 @@ pub enum ScheduleCommand {
     /// End a schedule; its snapshots stay
     Remove {
         #[arg(value_name = "VOLUME[/PATH]")]
-        place: String,
+        place: OsString,
     },
     /// Take and delete what is due, then end; weft-schedule.timer does this each minute
     Run { volume: Option<String> },

@@ -60,7 +60,7 @@ pub struct RollBackArguments {
     #[command(flatten)]
     named: Named,
     /// Only this file or directory, from the root of the volume [default: all of the snapshot]
-    path: Option<String>,
+    path: Option<std::ffi::OsString>,
     #[command(flatten)]
     replacing: Replacing,
 }

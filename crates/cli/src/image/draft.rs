@@ -5,6 +5,8 @@
 
 use super::path::ImagePath;
 use crate::failure::{Failure, Outcome, While};
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
 use weft_types::limits::MAX_NAME_BYTES;
 use weft_volume::{Access, Error, File, FileKind, Volume};
 
@@ -14,15 +16,15 @@ const NUMBER_BYTES: usize = 12;
 pub struct Draft<'v> {
     volume: &'v Volume,
     /// Paths below the volume's root.
-    draft: String,
-    image: String,
+    draft: PathBuf,
+    image: PathBuf,
 }
 
 impl<'v> Draft<'v> {
     /// # Errors
     /// What the cluster refuses.
     pub async fn create(volume: &'v Volume, image: &ImagePath) -> Outcome<(Self, File)> {
-        let draft = format!("{}/{}{}", image.directory(), beginning(&image.name), std::process::id());
+        let draft = image.directory.join(format!("{}{}", beginning(&image.name), std::process::id()));
         let making = "create a file in the volume";
         let file = volume.create_new(&draft).await.doing(making)?;
         let draft = Self { volume, draft, image: image.within_volume() };
@@ -56,12 +58,12 @@ impl<'v> Draft<'v> {
 }
 
 /// How the names of all drafts of an image begin.
-fn beginning(name: &str) -> String {
-    let plain = format!(".{name}.import-");
-    if plain.len() + NUMBER_BYTES <= MAX_NAME_BYTES {
-        return plain;
-    }
-    format!(".import-{}-", &blake3::hash(name.as_bytes()).to_hex()[..16])
+fn beginning(name: impl AsRef<OsStr>) -> String {
+    let name = name.as_ref();
+    let plain = name.to_str().map(|name| format!(".{name}.import-"));
+    plain
+        .filter(|plain| plain.len() + NUMBER_BYTES <= MAX_NAME_BYTES)
+        .unwrap_or_else(|| format!(".import-{}-", &blake3::hash(name.as_encoded_bytes()).to_hex()[..16]))
 }
 
 /// Deletes drafts of this image that nobody works on.
@@ -71,19 +73,19 @@ fn beginning(name: &str) -> String {
 pub async fn clear_left_over(volume: &Volume, image: &ImagePath) -> Outcome {
     let looking = "look for unfinished imports";
     let beginning = beginning(&image.name);
-    let mut entries = volume.list(image.directory()).await.doing(looking)?;
+    let mut entries = volume.list(&image.directory).await.doing(looking)?;
     while let Some(entry) = entries.next().await.doing(looking)? {
         let Some(name) = entry.name().to_str() else { continue };
         let number = name.strip_prefix(&beginning);
         let is_draft = number.is_some_and(|number| !number.is_empty() && number.bytes().all(|b| b.is_ascii_digit()));
         if is_draft && entry.kind() == FileKind::Regular {
-            clear(volume, &format!("{}/{name}", image.directory())).await;
+            clear(volume, &image.directory.join(name)).await;
         }
     }
     Ok(())
 }
 
-async fn clear(volume: &Volume, draft: &str) {
+async fn clear(volume: &Volume, draft: &Path) {
     let Ok(file) = volume.open(draft, Access::Write).await else { return };
     let cleared = match file.try_lock().await {
         Ok(true) => volume.remove_file(draft).await,
@@ -104,7 +106,7 @@ mod tests {
     #[test]
     fn a_draft_has_a_name_that_fits_and_belongs_to_one_image() {
         assert_eq!(beginning("disk.raw"), ".disk.raw.import-");
-        let long = |end: &str| beginning(&format!("{}{end}", "n".repeat(MAX_NAME_BYTES - 1)));
+        let long = |end: &str| beginning(format!("{}{end}", "n".repeat(MAX_NAME_BYTES - 1)));
         assert!(long("a").len() + NUMBER_BYTES <= MAX_NAME_BYTES);
         assert_ne!(long("a"), long("b"));
     }

@@ -6,6 +6,7 @@ use crate::failure::{Failure, Outcome, While};
 use crate::interrupt::Interrupt;
 use crate::place::Place;
 use rustix::process::{Pid, Signal, kill_process_group};
+use std::ffi::OsString;
 use std::process::Stdio;
 use std::time::Duration;
 use weft_backup::{Error, snapshots};
@@ -17,7 +18,7 @@ const HOOK_PATIENCE: Duration = Duration::from_secs(300);
 #[derive(clap::Args)]
 pub struct Arguments {
     #[arg(value_name = "VOLUME[/PATH]")]
-    place: String,
+    place: OsString,
     name: String,
     /// Keep it from being deleted
     #[arg(long)]
