@@ -23,4 +23,10 @@ weft_types::planted_bugs! {
     DiffForgetsHoles,
     /// A difference leaves out what was cut off and grew again (design 8.5).
     DiffForgetsCuts,
+    /// A session pauses while a write that has timed out may still land (design 8.2).
+    PauseWithoutSettle,
+    /// Only the file's own object counts for the room that it takes (design 8.1).
+    CountTopOnly,
+    /// A layer is placed by its own id, and not by its root's (design 8.1).
+    PlaceByTop,
 }

@@ -5,7 +5,7 @@ use tokio::time::{sleep, timeout};
 use weft_client::fake::FakeCluster;
 use weft_client::mutants::{Mutant, plant};
 use weft_client::{Access, Client, ConnectOptions, Durability, FileHandle, block_on};
-use weft_proto::namespace::Credentials;
+use weft_proto::namespace::{Credentials, NamespaceReply};
 use weft_proto::snapshots::{NewSnapshot, SealInto, SnapshotChange};
 use weft_types::{ChunkSize, InodeNumber, SnapshotId};
 
@@ -14,7 +14,8 @@ const ROOT: InodeNumber = InodeNumber::ROOT;
 const WAITS: Duration = Duration::from_millis(500);
 
 async fn connect(cluster: &FakeCluster) -> Client {
-    let options = ConnectOptions::new("/unused");
+    let mut options = ConnectOptions::new("/unused");
+    options.fail_after = Some(4 * WAITS);
     Client::connect_over(cluster.network(), cluster.control_addresses(), &options, "vms", "/mnt").await.unwrap()
 }
 
@@ -60,5 +61,16 @@ fn a_session_that_has_paused_shows_nothing_that_it_reads() {
             sleep(Duration::from_millis(5)).await;
         }
         false
+    });
+}
+
+#[test]
+fn nothing_is_sealed_while_a_write_that_has_timed_out_may_land() {
+    holds_but_for(Mutant::PauseWithoutSettle, async |cluster, taker, file| {
+        cluster.set_faults(|faults| faults.latency = Duration::from_secs(600));
+        file.write(0, vec![8; 4096].into(), Durability::Volume).await.unwrap_err();
+        let hold = SnapshotChange::Hold { base: ROOT, path: Vec::new(), into: SealInto::Snapshot(snapshot()) };
+        let Ok(NamespaceReply::Hold(Some(state))) = taker.snapshots().change(hold).await else { panic!("no hold") };
+        taker.snapshots().change(SnapshotChange::Seal { hold: state.id }).await.is_err()
     });
 }

@@ -161,4 +161,14 @@ weft_types::planted_bugs! {
     PruneBelowUnwritten,
     /// Nobody looks at the layer below one that was deleted (design 8.4).
     ForgetUpper,
+    /// A clone that nobody wrote to goes without giving up its layer (design 8.4).
+    KeepUnwrittenClone,
+    /// A forced replica hears only of the objects of live files, and deletes the others (design 8.4).
+    ForcedForgetsLayers,
+    /// Snapshots are believed after data went back in time (design 8.5).
+    TrustAfterForce,
+    /// The records of layers outlive their volume (design 8.4).
+    PurgeForgetsLayers,
+    /// A truncation waits for the hold that waits for its session (design 8.2).
+    HoldStopsOwing,
 }

@@ -339,7 +339,7 @@ pub fn known_contents(
         KnownAfter::Layer(after) => (Vec::new(), after),
     };
     let pairs = view.scan(&keys::layer(volume, after.next()), &keys::after_prefix(&keys::layers_of(volume)), limit)?;
-    for (key, bytes) in &pairs {
+    for (key, bytes) in pairs.iter().filter(|_| !planted(Mutant::ForcedForgetsLayers)) {
         known.extend(crate::codec::decode::<Layer>(key, bytes)?.sealed);
     }
     let last = pairs.last().filter(|_| pairs.len() >= limit);

@@ -5,6 +5,7 @@ use crate::cluster::check_label;
 use crate::command::CommandReply;
 use crate::groups::{self, Leavers, Liveness, Reign, minimum};
 use crate::keys;
+use crate::mutants::{Mutant, planted};
 use crate::namespace;
 use crate::placement::{self, PrimaryLoad};
 use crate::records::{Balancing, NodeEntry, SessionRecord};
@@ -197,7 +198,8 @@ pub(crate) fn purge(txn: &mut Txn<'_>, volume: VolumeId, max_records: u32) -> Re
     }
     txn.touch_work();
     let mut room = (max_records as usize).max(1);
-    for letter in keys::OF_VOLUME {
+    let skipped = planted(Mutant::PurgeForgetsLayers).then(|| keys::layers_of(volume)[0]);
+    for letter in keys::OF_VOLUME.iter().filter(|letter| skipped != Some(**letter)) {
         room -= txn.remove_all(&keys::of_volume(*letter, volume), room)?;
         if room == 0 {
             return Ok(CommandReply::VolumePurge { finished: false });

@@ -157,11 +157,15 @@ pub enum Mutant {
     FoldForgetsHoles,
     /// A flush does not wait for what a fenced session left under way (8.2).
     FlushBesideFenced,
+    /// A fold leaves the upper chunk for somebody else to delete (8.4).
+    FoldLeavesUpper,
+    /// A discard that needs a new chunk file for its holes asks for no room (8.1).
+    CoverWithoutRoom,
 }
 
 impl Mutant {
     /// Each of them once.
-    pub const ALL: [Self; 77] = [
+    pub const ALL: [Self; 79] = [
         Self::SkipEpochCheck,
         Self::AcknowledgeEarly,
         Self::SkipPeering,
@@ -239,5 +243,7 @@ impl Mutant {
         Self::PruneVisible,
         Self::FoldForgetsHoles,
         Self::FlushBesideFenced,
+        Self::FoldLeavesUpper,
+        Self::CoverWithoutRoom,
     ];
 }

@@ -105,6 +105,8 @@ pub const NOT_SIMULATED: &[Bug] = &[
     Bug::Meta(Meta::LayersForAnybody),
     // Nor does one process of a mount follow another.
     Bug::Core(Core::CountAnew),
+    // The volume is never deleted.
+    Bug::Meta(Meta::PurgeForgetsLayers),
 ];
 
 /// Bugs of which no seed is known any more, or none yet: every change of the protocol moves the events of all seeds. A test of its own crate
@@ -240,6 +242,11 @@ fn of_meta(mutant: Meta) -> u64 {
         Meta::ForgetBeforeLevel => 40_000,
         Meta::PruneBelowUnwritten => 40_000,
         Meta::ForgetUpper => 40_006,
+        Meta::KeepUnwrittenClone => 40_000,
+        Meta::ForcedForgetsLayers => 40_000,
+        Meta::TrustAfterForce => 40_000,
+        Meta::PurgeForgetsLayers => 40_000,
+        Meta::HoldStopsOwing => 40_000,
     }
 }
 
@@ -321,6 +328,8 @@ fn of_replication(mutant: Replication) -> u64 {
         Replication::PruneVisible => 40_002,
         Replication::FoldForgetsHoles => 40_006,
         Replication::FlushBesideFenced => 40_000,
+        Replication::FoldLeavesUpper => 40_000,
+        Replication::CoverWithoutRoom => 40_000,
     }
 }
 
@@ -409,6 +418,9 @@ fn of_client(mutant: Client) -> u64 {
         Client::SealBeforeFlush => 40_000,
         Client::DiffForgetsHoles => 40_044,
         Client::DiffForgetsCuts => 40_041,
+        Client::PauseWithoutSettle => 40_000,
+        Client::CountTopOnly => 40_000,
+        Client::PlaceByTop => 40_000,
     }
 }
 

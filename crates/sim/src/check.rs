@@ -69,7 +69,7 @@ fn live(world: &mut World, plan: &Plan, options: &Options) {
 }
 
 /// A healthy cluster with a volume and clients.
-fn build(world: &mut World, options: &Options) {
+pub fn build(world: &mut World, options: &Options) {
     let mix = world.mix;
     if mix.slow_message_ms >= SLOW_NETWORK_MS {
         world.mix.slow_message_percent = 0;
@@ -343,7 +343,7 @@ fn disks_are_whole(world: &mut World) -> Result<(), String> {
 pub type Content = Vec<(weft_types::ChunkId, Vec<Option<weft_types::BlockHash>>)>;
 
 /// Level replicas of a group hold the same blocks.
-fn replicas_equal(world: &World) -> Result<(), String> {
+pub fn replicas_equal(world: &World) -> Result<(), String> {
     for record in &world.metadata.map.pgs {
         let mut seen: BTreeMap<DiskId, Content> = BTreeMap::new();
         for member in &record.members {

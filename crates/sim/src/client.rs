@@ -11,6 +11,8 @@ mod moments;
 mod names;
 pub mod private_blocks;
 pub mod sim_session;
+#[cfg(all(test, feature = "mutants"))]
+mod snapshot_scripts;
 mod witness;
 mod workload;
 

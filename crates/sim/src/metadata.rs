@@ -15,6 +15,7 @@ use std::sync::Arc;
 use weft_meta::leader::{LeaderEvent, RoundId};
 use weft_meta::{Command, CommandReply, MemoryView, Stamped, apply, read};
 use weft_proto::control::SetChange;
+use weft_proto::namespace::{Mutation, NamespaceReply};
 use weft_types::map::{ClusterMap, MemberState};
 use weft_types::{DiskId, MapVersion, NodeId, Timestamp};
 
@@ -388,6 +389,10 @@ impl World {
     /// For the histogram and for the oracles.
     fn notice(&mut self, command: &Command, reply: &CommandReply) {
         match (command, reply) {
+            (
+                Command::Mutate { mutation: Mutation::Create { name, .. }, .. },
+                CommandReply::Namespace(Ok(NamespaceReply::Record(record))),
+            ) if crate::named::is_followed(name) => self.ledger.open().named.was_made(record.attributes.inode),
             (Command::FenceComplete { session, .. }, CommandReply::Done) => {
                 self.stats.count("fences complete");
                 self.session_freed(*session);
@@ -413,7 +418,7 @@ impl World {
                 self.loss_accepted(*pg);
             }
             (Command::ReplaceMember { .. }, CommandReply::SetChanged { .. }) => self.stats.count("members replaced"),
-            (Command::ForceStale { .. }, CommandReply::SetChanged { .. }) => self.ledger.open().taken.doubtful = true,
+            (Command::ForceStale { .. }, CommandReply::SetChanged { .. }) => self.doubt_snapshots(),
             (Command::EndHold { .. }, _) => self.stats.count("holds ended by the leader"),
             (Command::ForgetLayers { .. }, _) => self.stats.count("folded layers forgotten"),
             (Command::DiskFailed { .. }, CommandReply::Done) => self.stats.count("disks failed"),

@@ -46,6 +46,11 @@ impl From<Mode> for RenameMode {
 /// A file without a name is linked where another name is: whether somebody has it open decides what is said.
 const EITHER: &str = "not found, or exists";
 
+/// Others who share the root directory have longer names.
+pub const fn is_followed(name: &[u8]) -> bool {
+    name.len() == 1
+}
+
 /// What came of it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Outcome {
@@ -284,6 +289,8 @@ pub struct Named {
     gone: BTreeSet<u64>,
     /// Which name an entry's cookie stood for, for ever.
     cookies: BTreeMap<(InodeNumber, u64), Name>,
+    /// Inodes that were made for those who use names, in that order. Snapshots and clones take numbers between them.
+    made: Vec<InodeNumber>,
     /// Too many states were possible.
     pub gave_up: bool,
 }
@@ -292,11 +299,36 @@ impl Default for Named {
     fn default() -> Self {
         let first = Possible { state: State::new(), happened: BTreeMap::new(), seen: BTreeMap::new() };
         let (open, cookies) = (BTreeMap::new(), BTreeMap::new());
-        Self { possible: BTreeSet::from([first]), open, last: 0, gone: BTreeSet::new(), cookies, gave_up: false }
+        Self {
+            possible: BTreeSet::from([first]),
+            open,
+            last: 0,
+            gone: BTreeSet::new(),
+            cookies,
+            made: vec![InodeNumber::ROOT],
+            gave_up: false,
+        }
     }
 }
 
 impl Named {
+    pub fn was_made(&mut self, inode: InodeNumber) {
+        // A request that is asked again names the inode of the first time.
+        if self.made.last() < Some(&inode) {
+            self.made.push(inode);
+        }
+    }
+
+    /// The number that an inode has here, where nobody else makes any. One that was not made has one that fits nothing.
+    pub fn number_of(&self, inode: InodeNumber) -> InodeNumber {
+        InodeNumber(self.made.binary_search(&inode).map_or(0, |at| InodeNumber::ROOT.0 + at as u64))
+    }
+
+    /// The other way.
+    pub fn inode_of(&self, number: InodeNumber) -> InodeNumber {
+        self.made[(number.0 - InodeNumber::ROOT.0) as usize]
+    }
+
     pub fn begin(&mut self, session: SessionId, op: Op) -> u64 {
         self.last += 1;
         let begins = |mut one: Possible| {

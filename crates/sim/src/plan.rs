@@ -374,10 +374,7 @@ impl Plan {
         let wishes = relocations::draw(seed, &mut plan.mix);
         plan.faults.extend(wishes);
         plan.mix.snapshots = seed >= crate::snapshots::FIRST_SEED && !options.without_files;
-        if plan.mix.snapshots {
-            // The oracle of names foretells the numbers of inodes, so nobody else may make any.
-            plan.mix.subjects.namers = 0;
-        }
+
         plan
     }
 

@@ -6,7 +6,8 @@ use crate::failure::Oracle;
 use crate::world::{MS, SECOND, World};
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use weft_meta::{Command, read};
+use weft_meta::{Command, namespace, read};
+use weft_proto::namespace::{NamespaceReply, Query};
 use weft_types::InodeNumber;
 
 pub const FIRST_SEED: u64 = 40_000;
@@ -74,6 +75,16 @@ impl World {
             self.propose(leader, self.metadata.term, Command::PruneAgain, Box::new(|_, _| {}));
         }
         self.after(700 * MS, "prune again", Self::keep_pruning);
+    }
+
+    /// A stale replica was forced. Snapshots are excused from now on, so each has to say that.
+    pub fn doubt_snapshots(&mut self) {
+        self.ledger.open().taken.doubtful = true;
+        let Some(volume) = self.metadata.map.volumes.first() else { return };
+        let listed = namespace::query(&self.metadata.view, volume.id, &Query::Snapshots { after: String::new() });
+        if !matches!(listed, Ok(Ok(NamespaceReply::Snapshots(all))) if all.iter().all(|snapshot| snapshot.doubtful)) {
+            self.fail(Oracle::Snapshots, "a snapshot is believed after a stale replica was forced".to_owned());
+        }
     }
 
     /// After the faults no hold stays, and the work on layers comes to an end.

@@ -1,5 +1,6 @@
 //! Which placement group of a volume holds which chunk. That never changes, whoever holds the groups.
 
+use crate::mutants::{Mutant, planted};
 use weft_types::map::{VolumeRecord, pg_of_chunk};
 use weft_types::{ChunkId, ChunkIndex, ObjectId, PgId, VolumeId};
 
@@ -17,7 +18,10 @@ impl Placement {
     }
 
     #[must_use]
-    pub fn group_of(self, chunk: ChunkId) -> PgId {
+    pub fn group_of(self, mut chunk: ChunkId) -> PgId {
+        if planted(Mutant::PlaceByTop) {
+            chunk.object.0 += u64::from(chunk.object.layer().0);
+        }
         pg_of_chunk(self.volume, self.pg_count, chunk)
     }
 

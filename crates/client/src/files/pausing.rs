@@ -45,7 +45,9 @@ async fn come_to_rest<S: Session>(held: &[Rc<OpenInode<S>>]) -> Result<Vec<RwLoc
     }
     let settled = held.iter().map(|file| async {
         // A write that has timed out for its program may still land.
-        settle(file.session(), Some(file.inode())).await?;
+        if !planted(Mutant::PauseWithoutSettle) {
+            settle(file.session(), Some(file.inode())).await?;
+        }
         if planted(Mutant::PauseWithoutSize) { Ok(()) } else { file.commit(Room::Keep).await }
     });
     try_join_all(settled).await?;

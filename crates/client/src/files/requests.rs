@@ -5,6 +5,7 @@
 
 use crate::core::retry::{pause, timed_out};
 use crate::core::{FileKey, Life, Operation, Outcome, Placement};
+use crate::mutants::{Mutant, planted};
 use crate::session::Session;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -224,6 +225,7 @@ pub async fn group_extents(
     lineage: &Lineage,
     groups: Vec<PgId>,
 ) -> Result<BTreeMap<PgId, GroupExtent>, ErrorKind> {
+    let lineage = if planted(Mutant::CountTopOnly) { &Lineage::NONE } else { lineage };
     let asked: Vec<_> = groups
         .into_iter()
         .map(|pg| (pg, session.submit(None, Operation::ObjectExtent { pg, object }.on(lineage))))

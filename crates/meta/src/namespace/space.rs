@@ -158,6 +158,7 @@ impl<'s, 'v> Space<'s, 'v> {
             self.txn.remove(keys::frozen(self.volume, number));
         }
         if let InodeBody::File { written, .. } = inode.body
+            && (written || !planted(Mutant::KeepUnwrittenClone) || !inode.object.is_upper())
             && !layers::unname(self, inode.object)?
             && written
         {

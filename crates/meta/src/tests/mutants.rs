@@ -69,14 +69,21 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         Mutant::TwoOnOneNode => balance::no_two_replicas_share_a_node,
         Mutant::EndBeforeTheNext => identities::ends_after_its_successor_was_seen,
         Mutant::RaiseOnOldWord => features::boxes_are_exchanged_one_by_one,
-        Mutant::SealUnpaused | Mutant::OpenWhileHeld => snapshots::files_are_sealed_when_everybody_stands_still,
+        Mutant::SealUnpaused | Mutant::OpenWhileHeld | Mutant::HoldStopsOwing => {
+            snapshots::files_are_sealed_when_everybody_stands_still
+        }
         Mutant::HoldForEver => snapshots::a_new_leader_ends_the_hold_that_it_finds,
         Mutant::WriteAfterSeal => snapshots::nothing_changes_a_snapshot,
         Mutant::LayersForAnybody => snapshots::an_earlier_mount_is_kept_from_layers,
         Mutant::CutKeepsReach | Mutant::FoldPastReach => layers::what_a_cut_has_hidden_stays_hidden,
-        Mutant::FoldUnderClone | Mutant::ForgetUpper => layers::a_layer_stays_for_its_clones_and_goes_with_the_last,
+        Mutant::FoldUnderClone | Mutant::ForgetUpper | Mutant::KeepUnwrittenClone => {
+            layers::a_layer_stays_for_its_clones_and_goes_with_the_last
+        }
         Mutant::FoldBesideFold => layers::neighbouring_folds_take_turns,
-        Mutant::ForgetBeforeLevel => layers::a_folded_layer_stays_while_a_replica_is_stale,
+        Mutant::PurgeForgetsLayers => snapshots::a_deleted_volume_leaves_no_record_of_its_snapshots,
+        Mutant::ForgetBeforeLevel | Mutant::ForcedForgetsLayers | Mutant::TrustAfterForce => {
+            layers::a_folded_layer_stays_while_a_replica_is_stale
+        }
         Mutant::PruneBelowUnwritten => layers::a_template_gets_no_deeper_by_its_clones,
         Mutant::StrikeWanted => holders::a_live_holder_keeps_its_lock_and_is_found_at_once,
     }

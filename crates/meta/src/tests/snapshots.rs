@@ -251,8 +251,7 @@ fn what_is_past_a_limit_is_refused_before_anybody_pauses() {
     refused(&mut shop, "a", "of its own");
 }
 
-#[test]
-fn a_deleted_volume_leaves_no_record_of_its_snapshots() {
+pub(super) fn a_deleted_volume_leaves_no_record_of_its_snapshots() -> Outcome {
     let mut shop = Shop::new();
     ["a", "b", "c"].into_iter().for_each(|name| shop.take(name).unwrap());
     ["a", "c"].into_iter().for_each(|name| shop.delete(name).unwrap());
@@ -266,7 +265,8 @@ fn a_deleted_volume_leaves_no_record_of_its_snapshots() {
     }
     let left: Vec<_> =
         shop.w.view.pairs().map(|(key, _)| key).filter(|key| key[1..].starts_with(&VOLUME.0.to_be_bytes())).collect();
-    assert!(left.is_empty(), "{left:?}");
+    must!(left.is_empty(), "{left:?}");
+    Ok(())
 }
 
 #[test]

@@ -333,7 +333,12 @@ impl State {
         }
         match &entry.header.effect {
             Effect::Nothing => {}
-            Effect::Cover { .. } => unreachable!("layers are simulated on the real store, in weft-sim"),
+            Effect::Cover { chunk, range, .. } => {
+                let held = self.chunks.entry(*chunk).or_default();
+                held.blocks
+                    .extend(range.blocks().map(|block| (block.0, (Bytes::from_static(&ZEROS), BlockHash::HOLE))));
+                held.version = position;
+            }
             Effect::Write { chunk, range, hashes, end_bytes, generation } => {
                 let held = self.chunks.entry(*chunk).or_default();
                 for (at, (block, hash)) in range.blocks().zip(hashes).enumerate() {

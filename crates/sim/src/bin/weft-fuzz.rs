@@ -40,7 +40,7 @@ struct Arguments {
     #[arg(long)]
     grows: bool,
     /// No scenarios that are targeted at one rule: seeds as they were before there were any.
-    #[arg(long)]
+    #[arg(long, alias = "without-aimed")]
     without_targeted: bool,
     /// Only seeds that play the scenario of this name that is targeted at one rule (`targeted_scenarios/`).
     #[arg(long)]
@@ -168,7 +168,9 @@ fn run_all(arguments: &Arguments, first: u64, count: u64, options: &Options, beg
                     let Ok(mut total) = total.lock() else { return };
                     total.ran += 1;
                     total.stats.merge(&verdict.stats);
-                    if failed {
+                    if let Some(failure) = &verdict.failure {
+                        // A long run may be ended before its report.
+                        eprintln!("seed {} failed: {}", verdict.seed, failure.oracle);
                         total.failures.push(verdict);
                     }
                     progress(finished, count, total.failures.len(), began);

@@ -272,6 +272,10 @@ impl User {
         }
         let mut found = read_all(&file).await?;
         self.compare("snapshot", saved.inode, &found, &saved.bytes);
+        let shown = self.files.shown(self.files.known_record(saved.inode).await?).await.attributes;
+        if shown.allocated_bytes == 0 && found.iter().any(|byte| *byte != 0) {
+            self.found_wrong(&format!("snapshot {} takes no room, so tar would take it for a hole", saved.inode));
+        }
         for run in file.presence(0..found.len() as u64).await? {
             found[indices(&run)].fill(0);
         }

@@ -3,9 +3,9 @@
 //! Each session writes rising values to a slot of its own in either file. Guarantees: a read or a snapshot that lacks an earlier write is told to
 //! the oracle. Must not know: how sessions pause.
 
-use super::growing;
 use super::images::{Done, File, User};
 use super::sim_session::Files;
+use super::{growing, names};
 use crate::snapshots::{Slot, SlotWrite};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -46,7 +46,7 @@ async fn begin(user: &User) -> Done {
         });
     }
     again_and_again(user, BETWEEN_SNAPSHOTS_MS, take_both);
-    again_and_again(user, BETWEEN_SNAPSHOTS_MS, take_growing);
+    again_and_again(user, BETWEEN_SNAPSHOTS_MS, take_of_others);
     Ok(())
 }
 
@@ -108,12 +108,10 @@ async fn take_both(user: &User) -> Done {
     Ok(())
 }
 
-/// In seeds that have it. Its own oracles must notice nothing of this.
-async fn take_growing(user: &User) -> Done {
-    if user.session.ledger.open().growing.is_none() {
-        return Ok(());
-    }
-    let name = user.take(growing::NAME).await?.name;
+/// Of the growing file or of a tree of names, in seeds that have one. Their own oracles must notice nothing of this.
+async fn take_of_others(user: &User) -> Done {
+    let grows = user.session.ledger.open().growing.is_some();
+    let name = user.take(&if grows { growing::NAME.to_vec() } else { names::bytes(0) }).await?.name;
     user.session.think(BETWEEN_SNAPSHOTS_MS).await;
     user.session.mutate(Mutation::Snapshots(weft_proto::snapshots::SnapshotChange::Delete { name })).await.map(drop)
 }

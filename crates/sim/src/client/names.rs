@@ -5,11 +5,12 @@
 
 use super::sim_session::SimSession;
 use crate::failure::Oracle;
-use crate::named::{Mode, Name, Op, Outcome, Place, name_of};
+use crate::named::{Mode, Name, Op, Outcome, Place, is_followed, name_of};
 use crate::world::MS;
 use std::rc::Rc;
 use weft_client::core::SessionState;
-use weft_proto::namespace::{Credentials, DirectoryEntry, Mutation, NamespaceReply, NewInode, Query};
+use weft_proto::namespace::{Credentials, DirectoryEntry, FileRecord, Mutation, NamespaceReply, NewInode, Query};
+use weft_types::limits::MAX_DIRECTORY_PAGE_ENTRIES;
 use weft_types::{ErrorKind, InodeNumber};
 
 const NAMES: u64 = 3;
@@ -29,6 +30,7 @@ pub fn start(session: &Rc<SimSession>, tasks: usize) {
     }
 }
 
+/// It knows inodes by the numbers of the oracle.
 struct User {
     session: Rc<SimSession>,
     /// Opens and closes files.
@@ -44,7 +46,7 @@ struct Known {
     named_ns: u64,
 }
 
-fn bytes(name: Name) -> Vec<u8> {
+pub(super) fn bytes(name: Name) -> Vec<u8> {
     vec![b'a' + name]
 }
 
@@ -102,16 +104,18 @@ impl User {
         let number = self.session.ledger.open().named.begin(self.session.who.id, op.clone());
         let named_ns = self.session.now();
         let reply = self.ask(&op).await;
+        let ledger = self.session.ledger.clone();
+        let number_of = |record: &FileRecord| ledger.open().named.number_of(record.attributes.inode);
         let outcome = match &reply {
             Ok(NamespaceReply::Done) => Outcome::Done,
             Ok(NamespaceReply::Record(record)) if matches!(op, Op::Link { .. }) => {
-                self.learn(Known { inode: record.attributes.inode, named_ns }, false);
+                self.learn(Known { inode: number_of(record), named_ns }, false);
                 Outcome::Done
             }
             Ok(NamespaceReply::Record(record) | NamespaceReply::Opened { record, .. }) => {
                 let directory = record.attributes.kind == weft_types::FileKind::Directory;
-                self.learn(Known { inode: record.attributes.inode, named_ns }, directory);
-                Outcome::Inode(record.attributes.inode)
+                self.learn(Known { inode: number_of(record), named_ns }, directory);
+                Outcome::Inode(number_of(record))
             }
             Ok(NamespaceReply::Directory { entries, .. }) => self.listed(&op, entries),
             Ok(other) => {
@@ -132,23 +136,41 @@ impl User {
 
     async fn ask(&self, op: &Op) -> Result<NamespaceReply, ErrorKind> {
         let credentials = Credentials::default();
+        let real = |number| self.session.ledger.open().named.inode_of(number);
         let mutation = match *op {
             Op::Create { at: (parent, name), directory } => {
                 let new = if directory { NewInode::Directory } else { NewInode::Regular };
-                Mutation::Create { parent, name: bytes(name), new, mode: 0o755, credentials, open: false }
+                Mutation::Create { parent: real(parent), name: bytes(name), new, mode: 0o755, credentials, open: false }
             }
-            Op::Link { inode, at: (parent, name) } => Mutation::Link { inode, parent, name: bytes(name) },
-            Op::Unlink { at: (parent, name) } => Mutation::Unlink { parent, name: bytes(name) },
-            Op::RemoveDirectory { at: (parent, name) } => Mutation::RemoveDirectory { parent, name: bytes(name) },
+            Op::Link { inode, at: (parent, name) } => {
+                Mutation::Link { inode: real(inode), parent: real(parent), name: bytes(name) }
+            }
+            Op::Unlink { at: (parent, name) } => Mutation::Unlink { parent: real(parent), name: bytes(name) },
+            Op::RemoveDirectory { at: (parent, name) } => {
+                Mutation::RemoveDirectory { parent: real(parent), name: bytes(name) }
+            }
             Op::Rename { from: (parent, name), to: (new_parent, new_name), mode } => {
                 let (name, new_name) = (bytes(name), bytes(new_name));
-                Mutation::Rename { parent, name, new_parent, new_name, mode: mode.into() }
+                Mutation::Rename {
+                    parent: real(parent),
+                    name,
+                    new_parent: real(new_parent),
+                    new_name,
+                    mode: mode.into(),
+                }
             }
             Op::Lookup { at: (parent, name) } => {
-                return self.session.query(Query::Lookup { parent, name: bytes(name) }).await;
+                return self.session.query(Query::Lookup { parent: real(parent), name: bytes(name) }).await;
             }
             Op::List { directory: inode } => {
-                return self.session.query(Query::ReadDirectory { inode, after: 0, max_entries: 100 }).await;
+                return self
+                    .session
+                    .query(Query::ReadDirectory {
+                        inode: real(inode),
+                        after: 0,
+                        max_entries: MAX_DIRECTORY_PAGE_ENTRIES,
+                    })
+                    .await;
             }
         };
         self.session.mutate(mutation).await
@@ -157,13 +179,13 @@ impl User {
     fn listed(&self, op: &Op, entries: &[DirectoryEntry]) -> Outcome {
         let mut pages = self.session.ledger.open();
         let mut names: Vec<(Name, InodeNumber)> = Vec::new();
-        for entry in entries {
+        for entry in entries.iter().filter(|entry| is_followed(&entry.name)) {
             if let Op::List { directory } = op
                 && let Err(what) = pages.named.listed(*directory, entry.cookie, name(&entry.name))
             {
                 pages.fail(Oracle::Names, what);
             }
-            names.push((name(&entry.name), entry.record.attributes.inode));
+            names.push((name(&entry.name), pages.named.number_of(entry.record.attributes.inode)));
         }
         names.sort_unstable();
         Outcome::Names(names)
@@ -189,6 +211,7 @@ impl User {
     /// A file that is open stays although its last name goes.
     async fn keep_open(&self) -> Result<(), ErrorKind> {
         let Some(Known { inode, named_ns }) = self.files.last().copied() else { return Ok(()) };
+        let inode = self.session.ledger.open().named.inode_of(inode);
         let opened = self.session.mutate(Mutation::Open { inode, write: false, truncate: false }).await;
         match opened {
             Ok(NamespaceReply::Opened { .. }) => {}

@@ -3,7 +3,7 @@
 use super::model::{BLOCKS, block_bytes, chunk, entry, fresh, pg, reopen, write};
 use crate::chunk_file::chunk_path;
 use crate::fault::{PowerLoss, Random, SimDisk};
-use crate::{BadBlock, ReadJob, ReadOutcome, Store, StoreConfig};
+use crate::{BadBlock, Mutant, ReadJob, ReadOutcome, Store, StoreConfig};
 use weft_types::{
     BLOCK_SIZE, Below, BlockIndex, BlockRange, ChunkId, Effect, LayerNumber, Lineage, ObjectId, PresentBlocks, Reach,
     TruncateGeneration,
@@ -115,10 +115,9 @@ fn a_file_of_holes_stays_and_takes_no_blocks() {
     assert_eq!(store.allocated_blocks(pg(0), layer(1).object).unwrap(), u64::from(BLOCKS));
 }
 
-#[test]
-fn a_lost_trailer_ends_the_search_and_names_its_layer() {
+fn bad_blocks_with_a_lost_trailer(mutant: Option<Mutant>) -> Vec<BadBlock> {
     let disk = SimDisk::new(64 << 20);
-    let mut store = fresh(&disk, &config());
+    let mut store = fresh(&disk, &StoreConfig { mutant, ..config() });
     (0..2).for_each(|number| put(&mut store, layer(number), ALL, 1));
     checkpoint(&mut store);
     (0..2).for_each(|slot| {
@@ -126,8 +125,18 @@ fn a_lost_trailer_ends_the_search_and_names_its_layer() {
     });
     store.cache.forget(pg(0), layer(1));
     let ReadOutcome::Done { bad, .. } = read(&store, ALL, Reach::All).run().unwrap() else { panic!("nothing moved") };
+    bad
+}
+
+#[test]
+fn a_lost_trailer_ends_the_search_and_names_its_layer() {
     assert_eq!(
-        bad,
+        bad_blocks_with_a_lost_trailer(Some(Mutant::DamagedIsAbsent)),
+        [],
+        "the planted bug reads what is below"
+    );
+    assert_eq!(
+        bad_blocks_with_a_lost_trailer(None),
         ALL.blocks().map(|block| BadBlock { object: layer(1).object, block, expected: None }).collect::<Vec<_>>()
     );
 }

@@ -79,7 +79,8 @@ fn waits(space: &Space<'_, '_>, hold: &Hold, session: SessionId, mutation: &Muta
         // Who has the file open is among those who pause, and can do so only when its own truncation is over.
         let has_it_open = space.txn.get(&keys::open(session, inode))?.is_some();
         let cuts = !matches!(mutation, Mutation::Open { truncate: false, .. });
-        return Ok((!has_it_open || (cuts && !hold.owing.contains(&session))) && !planted(Mutant::OpenWhileHeld));
+        let may_cut = hold.owing.contains(&session) && !planted(Mutant::HoldStopsOwing);
+        return Ok((!has_it_open || (cuts && !may_cut)) && !planted(Mutant::OpenWhileHeld));
     }
     let makes_files = matches!(
         mutation,

@@ -18,6 +18,7 @@ use super::Space;
 use super::space::{blank, directory_body};
 use crate::codec::{self, fetch};
 use crate::keys;
+use crate::mutants::{Mutant, planted};
 use crate::records::{EntryRecord, SessionRecord};
 use crate::txn::Fault;
 use crate::view::{StateError, View};
@@ -61,7 +62,7 @@ pub(super) fn page(view: &dyn View, volume: VolumeId, after: &str) -> Result<Vec
 pub(crate) fn doubt_all(space: &mut Space<'_, '_>) -> Result<(), Fault> {
     let all: Vec<Snapshot> = space.txn.all(&keys::snapshots_of(space.volume))?;
     all.into_iter()
-        .filter(|snapshot| !snapshot.doubtful)
+        .filter(|snapshot| !snapshot.doubtful && !planted(Mutant::TrustAfterForce))
         .try_for_each(|snapshot| store(space, &Snapshot { doubtful: true, ..snapshot }))
 }
 

@@ -31,6 +31,7 @@ pub(super) fn room_for(cx: &Context<'_>, needs: &Needs<'_>, request: &ClientRequ
     let block = BLOCK_SIZE as u64;
     if let ClientRequest::Discard(discard) = request.bare()
         && layers::lies_on_something(cx.view, discard.chunk, request.lineage(), cx.core.chunk_size())
+        && !cx.core.planted(Mutant::CoverWithoutRoom)
     {
         // Holes need a file to stand in, and a block that is discarded in part is copied up.
         let is_whole = (discard.offset_bytes | discard.length_bytes).is_multiple_of(BLOCK_SIZE as u32);

@@ -197,6 +197,11 @@ fn move_down(cx: &mut Context<'_>, needs: &mut Needs<'_>, fold: &Fold, bytes: &B
         };
         needs.log.sequence(cx, effect, data, None, None);
     }
+    if cx.core.planted(Mutant::FoldLeavesUpper) {
+        let waiter = Waiter { token, ack: AckMode::Disk, reply: Reply::Tidied(None) };
+        needs.log.sequence(cx, Effect::Nothing, Bytes::new(), None, Some(waiter));
+        return;
+    }
     let effect = if (window.end() as usize) < digest.blocks.len() {
         Effect::Discard { chunk: upper, range: window, generation: digest.generation }
     } else {

@@ -28,7 +28,7 @@ fn fill_bytes(operation: u64, chunk_index: u32, bytes: (u32, u32), present: Pres
     })
 }
 
-fn discard_of(operation: u64, chunk_index: u32, blocks: (u32, u32)) -> ClientRequest {
+pub(super) fn discard_of(operation: u64, chunk_index: u32, blocks: (u32, u32)) -> ClientRequest {
     ClientRequest::Discard(DiscardRequest {
         pg: PG,
         map_version: weft_types::MapVersion(0),
@@ -50,7 +50,7 @@ fn presence(world: &mut World, chunk_index: u32) -> Result<Vec<(u16, u16)>, Stri
 }
 
 /// Nobody has room, and the primary has been told so.
-fn fill_up(world: &mut World, operation: u64) -> Verdict {
+pub(super) fn fill_up(world: &mut World, operation: u64) -> Verdict {
     for node in [A, B, C] {
         world.nodes.get_mut(&node).unwrap().store.credits = 0;
     }

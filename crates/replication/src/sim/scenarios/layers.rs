@@ -1,0 +1,57 @@
+//! design 8.1, 8.4: a group that has two layers of one chunk.
+
+use super::fills::{discard_of, fill_up};
+use super::*;
+use weft_proto::data::TidyRequest;
+use weft_types::{Below, LayerNumber, Lineage, Reach, TidyWay, Tidying};
+
+const UPPER: LayerNumber = LayerNumber(1);
+
+/// The same write or discard after a snapshot.
+fn above(mut request: ClientRequest) -> ClientRequest {
+    let (ClientRequest::Write { request: WriteRequest { chunk, .. }, .. }
+    | ClientRequest::Discard(DiscardRequest { chunk, .. })) = &mut request
+    else {
+        panic!("no change: {request:?}")
+    };
+    chunk.object = chunk.object.in_layer(UPPER);
+    request.on(Lineage(vec![Below { layer: LayerNumber(0), reach: Reach::All }]))
+}
+
+fn tidy(world: &mut World, way: TidyWay) -> Verdict {
+    let tidying = Tidying { upper: UPPER, way, generation: TruncateGeneration(0) };
+    let mut request = TidyRequest { pg: PG, map_version: world.meta.version, from: chunk(0), tidying };
+    while let Reply::Tidied(Some(next)) = insist(world, &ClientRequest::Tidy(request))? {
+        request.from.index = next;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_prune_that_comes_after_the_fold_finds_nothing() {
+    let script = |mutant| {
+        let world = &mut serving(3, 3, mutant);
+        put(world, 1, (0, 0), 1)?;
+        insist(world, &above(write_of(S, 2, 0, (0, 0), 2)))?;
+        tidy(world, TidyWay::Fold)?;
+        expect("the lower layer after the fold", value_at(world, (0, 0))?, 2)?;
+        tidy(world, TidyWay::Prune(Reach::All))?;
+        expect("the lower layer after the prune", value_at(world, (0, 0))?, 2)
+    };
+    certify(script, &[Mutant::FoldLeavesUpper]);
+}
+
+#[test]
+fn guests_that_trim_make_no_files_on_a_full_disk() {
+    let script = |mutant| {
+        let world = &mut serving(3, 3, mutant);
+        put(world, 1, (0, 0), 1)?;
+        put(world, 2, (1, 0), 1)?;
+        insist(world, &above(write_of(S, 3, 0, (1, 0), 2)))?;
+        fill_up(world, 4)?;
+        let mut trim = |operation, index| ask(world, above(discard_of(operation, index, (0, 1))), 500).map(Result::err);
+        expect("a hole that needs a file", trim(5, 0), Some(Some(DataError::NoSpace)))?;
+        expect("a hole in a file that is there", trim(6, 1), Some(None))
+    };
+    certify(script, &[Mutant::CoverWithoutRoom]);
+}
