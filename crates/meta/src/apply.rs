@@ -139,6 +139,7 @@ fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Result<CommandReply, Fault>
             chores::forget(&mut namespace::Space::of_active(txn, *volume)?.ok_or(ErrorKind::NotFound)?)
                 .map(|()| CommandReply::Done)
         }
+        Command::KeepLeaver { pg, set_version } => groups::keep_leaver(txn, *pg, *set_version),
         Command::PruneAgain => chores::prune_again(txn).map(|()| CommandReply::Done),
         Command::ReclaimDone { volume, object, generation } => reclaim::done(txn, *volume, *object, *generation),
         Command::SizeRecovered { volume, inode, generation, end_bytes } => {

@@ -315,6 +315,11 @@ pub enum Command {
         volume: VolumeId,
     },
     PruneAgain,
+    /// The member that was to leave stays: the group has too few without it (design 5.11).
+    KeepLeaver {
+        pg: PgId,
+        set_version: SetVersion,
+    },
 }
 
 impl Command {
@@ -331,6 +336,7 @@ impl Command {
             | Self::EndHold { .. }
             | Self::ForgetLayers { .. }
             | Self::PruneAgain => FeatureLevel::SNAPSHOTS,
+            Self::KeepLeaver { .. } => FeatureLevel::KEPT_LEAVERS,
             Self::By { command, .. } => command.needs(),
             _ => FeatureLevel(0),
         }

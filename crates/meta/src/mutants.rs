@@ -171,4 +171,6 @@ weft_types::planted_bugs! {
     PurgeForgetsLayers,
     /// A truncation waits for the hold that waits for its session (design 8.2).
     HoldStopsOwing,
+/// A member that is to leave waits for a replacement that never comes (design 5.11).
+LeaveForEver,
 }

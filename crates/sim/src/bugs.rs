@@ -247,6 +247,7 @@ fn of_meta(mutant: Meta) -> u64 {
         Meta::TrustAfterForce => 40_000,
         Meta::PurgeForgetsLayers => 40_000,
         Meta::HoldStopsOwing => 40_000,
+        Meta::LeaveForEver => 40_483,
     }
 }
 

@@ -13,7 +13,7 @@ use crate::records::Leaving;
 use crate::txn::{Fault, Txn};
 use crate::view::StateError;
 use std::collections::BTreeMap;
-use weft_types::map::{Member, MemberState, VolumeRecord, VolumeState};
+use weft_types::map::{Member, MemberState, PgRecord, VolumeRecord, VolumeState};
 use weft_types::{DiskId, PgId, SetVersion};
 
 /// Who is to leave, of all groups.
@@ -41,10 +41,7 @@ pub(crate) fn relocate(
     from: Option<DiskId>,
     to: Option<DiskId>,
 ) -> Result<CommandReply, Fault> {
-    let before = load(txn, pg)?;
-    if before.set_version != set_version {
-        return Err(SetRefusal::StaleSetVersion { have: before.set_version, got: set_version }.into());
-    }
+    let before = load_at(txn, pg, set_version)?;
     if Leavers::of_one(txn, pg)?.is_some() {
         return Err(SetRefusal::Relocating.into());
     }
@@ -73,4 +70,21 @@ pub(crate) fn relocate(
     settle(&mut after, &live, from, Reign::Keep);
     store(txn, &before, after)?;
     Ok(CommandReply::SetChanged { map_version: txn.pending_map_version()? })
+}
+
+pub(crate) fn keep_leaver(txn: &mut Txn<'_>, pg: PgId, set_version: SetVersion) -> Result<CommandReply, Fault> {
+    let before = load_at(txn, pg, set_version)?;
+    txn.remove(keys::leaving(pg));
+    let mut after = before.clone();
+    settle(&mut after, &Liveness::load(txn)?, None, Reign::Keep);
+    store(txn, &before, after)?;
+    Ok(CommandReply::SetChanged { map_version: txn.touch_map()? })
+}
+
+fn load_at(txn: &Txn<'_>, pg: PgId, set_version: SetVersion) -> Result<PgRecord, Fault> {
+    let record = load(txn, pg)?;
+    if record.set_version != set_version {
+        return Err(SetRefusal::StaleSetVersion { have: record.set_version, got: set_version }.into());
+    }
+    Ok(record)
 }

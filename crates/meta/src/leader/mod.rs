@@ -331,6 +331,7 @@ enum Topic {
     Hold(HoldId),
     Forget(VolumeId),
     PruneAgain,
+    KeepLeaver(PgId),
 }
 
 #[derive(Debug, Default)]

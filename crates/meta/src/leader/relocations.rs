@@ -9,6 +9,7 @@ use super::{Proposer, Topic, primaries};
 use crate::balance::{self, Wishes};
 use crate::command::Command;
 use crate::groups::Liveness;
+use crate::mutants::{Mutant, planted};
 use crate::placement::PrimaryLoad;
 use crate::records::Balancing;
 use weft_types::limits::{BALANCE_AFTER, RELOCATION_LOOK, RELOCATION_PAUSE};
@@ -36,6 +37,7 @@ impl Relocations {
         if self.next_look.is_some_and(|at| now < at) {
             return;
         }
+        keep_needed_leavers(facts, propose);
         // Boxes that join one after the other are waited for, so that nothing moves twice.
         let settled = now.since(self.there_since(facts, now)) >= BALANCE_AFTER;
         let balancing = if settled { facts.wishes.balancing } else { Balancing::Off };
@@ -71,6 +73,16 @@ impl Relocations {
                 self.there = Some((present, now));
                 now
             }
+        }
+    }
+}
+
+/// A volume got more replicas while one was moving. That one would wait for ever to be replaced, and no other move could use its disk.
+fn keep_needed_leavers(facts: &Facts, propose: &mut Proposer<'_>) {
+    for pg in facts.map.pgs.iter().filter(|pg| facts.wishes.leaving.contains_key(&pg.pg)) {
+        let nobody_comes = pg.members.len() <= usize::from(pg.replicas) && pg.members.iter().all(Member::is_level);
+        if nobody_comes && !planted(Mutant::LeaveForEver) {
+            propose.propose(Topic::KeepLeaver(pg.pg), Command::KeepLeaver { pg: pg.pg, set_version: pg.set_version });
         }
     }
 }

@@ -5,10 +5,11 @@ use super::{Outcome, must};
 use crate::balance::{Move, Plan, forecast, plan};
 use crate::command::NewNode;
 use crate::groups::level_count;
+use crate::leader::{Leader, LeaderAction, LeaderEvent};
 use crate::{Command, CommandReply, SetRefusal, read};
 use weft_proto::control::{RegisterDisk, SetChange};
 use weft_types::map::{Member, PgRecord};
-use weft_types::{ClusterId, DiskId};
+use weft_types::{BootTime, ClusterId, DiskId};
 
 fn plan_of(world: &World) -> Plan {
     plan(&world.map(), &read::wishes(&world.view).unwrap(), |_| false)
@@ -197,6 +198,27 @@ pub(super) fn who_leads_hands_over_before_it_leaves() -> Outcome {
     let Some(pending) = w.pg().pending_move else { return Err("nothing is handed over".to_owned()) };
     w.run(Command::CompleteMove { pg: PG, epoch, since: pending.since });
     must!(w.leader_node() == to && w.state(from).is_none(), "it has not left: {:?}", w.pg());
+    w.verdict()
+}
+
+pub(super) fn a_move_ends_when_the_volume_gets_more_replicas() -> Outcome {
+    let mut w = World::with_group(5, 3);
+    let (from, spare) = (w.backups()[0], (1..=5).find(|n| w.state(*n).is_none()).unwrap_or(0));
+    w.run(Command::DrainDisks { disks: vec![disk(from)], drain: true });
+    relocate(&mut w, from, disk(spare));
+    w.run(Command::SetReplicas { name: "v".to_owned(), replicas: 4 });
+    w.change(SetChange::BeginSync { disk: disk(spare) });
+    w.change(SetChange::Promote { disk: disk(spare) });
+    let mut leader = Leader::new();
+    let events = [LeaderEvent::BecameLeader { facts: read::facts(&w.view).unwrap() }, LeaderEvent::Tick];
+    for action in events.into_iter().flat_map(|event| leader.step(event, BootTime::ZERO)) {
+        if let LeaderAction::Propose(command) = action {
+            w.run(command);
+        }
+    }
+    must!(!plan_of(&w).moves.is_empty(), "the drain stands still");
+    settle(&mut w);
+    must!(w.state(from).is_none() && level_count(&w.pg()) == 4, "{:?}", w.pg());
     w.verdict()
 }
 

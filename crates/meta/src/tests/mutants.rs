@@ -61,6 +61,7 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         Mutant::BelieveSilentHolder | Mutant::TestForgetsStruck => holders::a_test_outlasts_a_dead_holder,
         Mutant::WelcomeBack => identities::revoked_for_good,
         Mutant::GoodForEver => identities::forgotten_after_a_year,
+        Mutant::LeaveForEver => balance::a_move_ends_when_the_volume_gets_more_replicas,
         Mutant::LeaveTooEarly => balance::who_leaves_stays_until_another_has_its_replica,
         Mutant::LeaveWhileLeading => balance::who_leads_hands_over_before_it_leaves,
         Mutant::CountOnAfterLoss | Mutant::KeepRightsAfterLoss => survivor::nothing_is_given_twice,
