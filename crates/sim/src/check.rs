@@ -61,6 +61,9 @@ fn live(world: &mut World, plan: &Plan, options: &Options) {
     let healed = world.now();
     world.run(healed + SETTLE, settled);
     if world.violation.is_none() && !settled(world) && !settled_where_it_fits(world) {
+        if world.has_lost_a_lone_copy() {
+            return world.stats.count("runs that end because the last of two replicas was lost");
+        }
         let what = describe(world);
         return world
             .fail(Oracle::Settles, format!("does not settle within {} s after the faults: {what}", SETTLE / SECOND));
@@ -288,7 +291,9 @@ fn look(world: &mut World) {
         return world.fail(Oracle::Leaks, what);
     }
     let by = world.now() + LEFTOVERS_GO_WITHIN;
-    world.run(by, |world| world.look_for_leftovers().is_ok());
+    while world.now() < by && world.violation.is_none() && world.look_for_leftovers().is_err() {
+        world.run(world.now() + SECOND, |_| false);
+    }
     if let Err(what) = world.look_for_leftovers() {
         return world.fail(Oracle::Leaks, what);
     }

@@ -691,7 +691,7 @@ impl World {
             }
             (Op::Private(step), result) => self.answered_on_private_block((index, life, thread), step, start, result),
             (Op::Read { .. } | Op::Final { .. }, Err(ErrorKind::Io(why))) => {
-                self.fail(Oracle::Readable, format!("a read failed for good: {why}"));
+                self.read_failed(start, &why);
             }
             (Op::Churn { cut: Some((object, pg, generation)), .. }, Ok(_)) => {
                 let known = self.generations.entry((object, pg)).or_default();

@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use weft_store::disk::OpenMode;
 use weft_store::fault::{Fate, SimDisk};
 use weft_store::{Changes, Coverage, Disk as _, DiskFile as _, Store};
-use weft_types::{ChunkId, DiskId, LogPosition, NodeId, PgId};
+use weft_types::map::ClusterMap;
+use weft_types::{ChunkId, DiskId, LogPosition, Member, NodeId, PgId, PgRecord};
 
 /// What a store keeps of the trailers that it has written, beside the chunk files.
 const INVENTORY: &str = "inventory";
@@ -245,5 +246,41 @@ impl World {
         }
         self.hurt.remove(&id);
         self.start_node(id);
+    }
+}
+
+impl World {
+    /// After each change of the map. Of two replicas one goes on alone, and that may be the damaged one.
+    pub fn look_at_lone_copies(&mut self, before: &ClusterMap) {
+        let is_alone = |record: &PgRecord| {
+            let mut level = record.members.iter().filter(|member| member.is_level());
+            level.next().is_some_and(|member| self.hurt.contains(&member.node)) && level.next().is_none()
+        };
+        let mut pages = self.ledger.open();
+        let had_two =
+            pages.damaged_alone_until == Some(u64::MAX) || before.pgs.iter().any(|record| record.min_in_sync == 1);
+        if had_two && self.metadata.map.pgs.iter().any(is_alone) {
+            pages.damaged_alone_until = Some(u64::MAX);
+        } else {
+            pages.damaged_alone_until = pages.damaged_alone_until.map(|until| until.min(self.now()));
+        }
+    }
+
+    /// Of two replicas one went on alone, and then its disk was lost. The group rightly waits for a person (`weft cluster recover`).
+    pub fn has_lost_a_lone_copy(&self) -> bool {
+        let is_there = |member: &Member| self.nodes.get(&member.node).is_some_and(|node| node.disk_id == member.disk);
+        let is_lost = |record: &PgRecord| !record.members.iter().filter(|member| member.is_in_sync()).any(is_there);
+        self.metadata
+            .map
+            .pgs
+            .iter()
+            .any(|record| record.min_in_sync == 1 && record.primary.is_none() && is_lost(record))
+    }
+
+    pub fn read_failed(&mut self, start: u64, why: &str) {
+        if self.ledger.open().damaged_alone_until < Some(start) {
+            self.fail(Oracle::Readable, format!("a read failed for good: {why}"));
+        }
+        self.stats.count("reads failed whose only replica in sync was damaged");
     }
 }

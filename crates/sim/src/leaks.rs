@@ -86,14 +86,15 @@ impl World {
         let now = self.now();
         let Some(node) = self.nodes.get(&id) else { return };
         let (life, disk) = (node.life, node.disk_id);
-        let pgs = |store: &Store<_>| store.pgs().collect::<BTreeSet<PgId>>();
-        let Some(held) = node.process.as_ref().and_then(|process| process.turn.look_at_store(disk, pgs)) else {
+        let before = self.leftovers.held.get(&id).filter(|(of, _)| *of == life).map(|(_, before)| before);
+        let changed = |store: &Store<_>| {
+            before
+                .is_none_or(|before| store.pgs().ne(before.iter().copied()))
+                .then(|| store.pgs().collect::<BTreeSet<PgId>>())
+        };
+        let Some(held) = node.process.as_ref().and_then(|process| process.turn.look_at_store(disk, changed)?) else {
             return;
         };
-        let before = self.leftovers.held.get(&id).filter(|(of, _)| *of == life).map(|(_, before)| before);
-        if before == Some(&held) {
-            return;
-        }
         let gone: Vec<PgId> = before.into_iter().flat_map(|before| before.difference(&held)).copied().collect();
         self.leftovers.held.insert(id, (life, held));
         for pg in gone {

@@ -31,6 +31,8 @@ pub struct Pages {
     pub silent_readers: bool,
     /// When unflushed writes of some group may have been lost.
     pub last_loss: Option<u64>,
+    /// Until when the only replica in sync of some group was on a damaged disk.
+    pub damaged_alone_until: Option<u64>,
     /// The file that clients make longer, once somebody has made it.
     pub growing: Option<InodeNumber>,
     /// Values that were written outside of the registers.
@@ -53,6 +55,7 @@ impl Ledger {
             stuck: BTreeSet::new(),
             silent_readers: false,
             last_loss: None,
+            damaged_alone_until: None,
             growing: None,
             values: 1 << 40,
             held: Held::default(),

@@ -18,6 +18,7 @@ use weft_types::{DiskId, Entry, LogPosition, LossGeneration, NodeId, ObjectId, P
 
 /// Pause between two comparisons of contents.
 const COMPARE_EVERY: u64 = 250 * MS;
+const COMPARE_AT_REST: u64 = 10_000 * MS;
 /// After a promotion the logs meet again within a moment.
 const COMPARE_AGAIN: u64 = MS;
 const COMPARISONS: u32 = 40;
@@ -180,7 +181,9 @@ impl World {
     /// Compares members now and then, for as long as the run lasts.
     pub fn keep_comparing(&mut self) {
         let groups: Vec<PgId> = self.metadata.map.pgs.iter().map(|record| record.pg).collect();
-        for pg in groups {
+        // Layers make many chunks to compare. Minutes pass after the faults in which nobody writes.
+        let is_due = !(self.mix.snapshots && self.quiet) || self.now() % COMPARE_AT_REST < COMPARE_EVERY;
+        for pg in groups.into_iter().filter(|_| is_due) {
             self.compare_members(pg);
         }
         self.look_at_what_is_owed();

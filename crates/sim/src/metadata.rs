@@ -369,6 +369,7 @@ impl World {
                     self.look_at_registration(&before, command, &applied.reply);
                     self.look_at_relocation(&before, command);
                     self.look_at_primaries();
+                    self.look_at_lone_copies(&before);
                     self.look_at_groups(None);
                 }
                 Err(error) => self.fail(Oracle::Integrity, format!("the map cannot be read: {error}")),

@@ -32,6 +32,8 @@ pub struct Brim {
     /// Where the log ended when that had been so for long enough.
     full: BTreeMap<(NodeId, PgId), (Epoch, LogPosition)>,
     set_since: BTreeMap<PgId, u64>,
+    /// The room that a primary has last heard of. A store may count less a moment later.
+    told: BTreeMap<(PgId, DiskId), u64>,
     /// The fewest nodes that there have been.
     fewest_nodes: Option<usize>,
 }
@@ -103,9 +105,12 @@ impl World {
         }
     }
 
-    /// Entries arrive at a member, which has not taken them yet.
+    /// A message arrives at a member, which has not taken it yet.
     pub fn look_at_room_of(&mut self, from: NodeId, turn: &DataNodeHandle<SimHost>, envelope: &Envelope) {
         let (pg, disk) = (envelope.pg, envelope.to);
+        if let Message::Appended(report) = &envelope.message {
+            self.brim.told.insert((pg, envelope.from), report.credits_bytes);
+        }
         let Message::Append(append) = &envelope.message else { return };
         if self.mix.threads_with_private_blocks == 0 {
             return;
@@ -126,7 +131,8 @@ impl World {
             }
             Some(MemberState::Syncing) if self.is_fitted_for_long(pg, disk) => turn
                 .look_at_store(disk, |store| {
-                    let (end, credits) = (store.log_end(pg).ok()?, store.credits());
+                    let told = self.brim.told.get(&(pg, disk)).copied().unwrap_or(0);
+                    let (end, credits) = (store.log_end(pg).ok()?, store.credits().max(told));
                     let new = append.entries.iter().filter(|entry| entry.header.position > end);
                     let filled = new.map(|entry| entry.header.effect.most_filled_bytes() as u64).sum::<u64>();
                     (filled > credits + BESIDES).then(|| {

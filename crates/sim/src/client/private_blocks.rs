@@ -289,7 +289,7 @@ impl World {
             }
             Step::Read { block, known } => match result {
                 Ok(Outcome::Read(bytes)) => self.saw_on_private_block(&mut own, block, known, &bytes),
-                Err(ErrorKind::Io(why)) => self.fail(Oracle::Readable, format!("a read failed for good: {why}")),
+                Err(ErrorKind::Io(why)) => self.read_failed(start, &why),
                 _ => {}
             },
             _ => {}

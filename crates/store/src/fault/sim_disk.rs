@@ -372,8 +372,10 @@ impl Inode {
         }
         for sector in offset / SECTOR as u64..=(offset + length - 1) / SECTOR as u64 {
             let content = self.sector(sector);
-            let older = self.doomed.remove(&sector).unwrap_or_default();
-            let versions = self.unsynced.entry(sector).or_insert(older);
+            let older = self.doomed.remove(&sector);
+            // Most are written once between two syncs.
+            let versions =
+                self.unsynced.entry(sector).or_insert_with(|| older.unwrap_or_else(|| Vec::with_capacity(1)));
             if versions.len() < MAX_VERSIONS {
                 versions.push(content);
             }
