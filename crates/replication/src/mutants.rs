@@ -161,11 +161,13 @@ pub enum Mutant {
     FoldLeavesUpper,
     /// A discard that needs a new chunk file for its holes asks for no room (8.1).
     CoverWithoutRoom,
+    /// Handshakes with a member that left and came back are counted from zero (5.11).
+    HandshakesAnew,
 }
 
 impl Mutant {
     /// Each of them once.
-    pub const ALL: [Self; 79] = [
+    pub const ALL: [Self; 80] = [
         Self::SkipEpochCheck,
         Self::AcknowledgeEarly,
         Self::SkipPeering,
@@ -245,5 +247,6 @@ impl Mutant {
         Self::FlushBesideFenced,
         Self::FoldLeavesUpper,
         Self::CoverWithoutRoom,
+        Self::HandshakesAnew,
     ];
 }

@@ -22,20 +22,26 @@ use weft_types::{BootTime, DiskId, Epoch, LogPosition, PgRecord, SetVersion};
 pub(crate) struct Members {
     /// By disk, in order.
     pub peers: Vec<Peer>,
+    /// Above the handshakes of all that have left. One that comes back in this epoch takes a lower one for a late copy.
+    first_handshake: u64,
 }
 
 impl Members {
     /// Takes over what a newer map says. A candidate stays until a later set is known, also when the map has no such member.
     pub fn update(&mut self, cx: &Context<'_>, record: &PgRecord, facts: &ClusterFacts) {
         let now = cx.clock.now;
-        self.peers.retain(|p| record.member(p.disk).is_some() || p.candidate.is_some_and(|v| record.set_version <= v));
+        let stays = |p: &Peer| record.member(p.disk).is_some() || p.candidate.is_some_and(|v| record.set_version <= v);
+        for gone in self.peers.extract_if(.., |p| !stays(p)) {
+            self.first_handshake = self.first_handshake.max(gone.handshake + 1);
+        }
+        let handshake = if cx.core.planted(Mutant::HandshakesAnew) { 0 } else { self.first_handshake };
         for member in &record.members {
             if member.disk == cx.core.config.disk {
                 continue;
             }
             match self.peers.iter_mut().find(|p| p.disk == member.disk) {
                 Some(peer) => peer.update(member, facts, record.set_version, now),
-                None => self.peers.push(Peer::new(member, facts, now)),
+                None => self.peers.push(Peer::new(member, facts, handshake, now)),
             }
         }
         if cx.core.planted(Mutant::GoneDiskLives) {

@@ -76,7 +76,7 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    pub fn new(member: &Member, facts: &ClusterFacts, now: BootTime) -> Self {
+    pub fn new(member: &Member, facts: &ClusterFacts, handshake: u64, now: BootTime) -> Self {
         Self {
             disk: member.disk,
             node: member.node,
@@ -84,7 +84,7 @@ impl Peer {
             state: member.state,
             live: facts.is_live(member),
             link: Link::Preparing { asked: None },
-            handshake: 0,
+            handshake,
             cursor: LogPosition::ZERO,
             sent: VecDeque::new(),
             sent_bytes: 0,

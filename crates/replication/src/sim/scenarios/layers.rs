@@ -21,7 +21,7 @@ fn above(mut request: ClientRequest) -> ClientRequest {
 fn tidy(world: &mut World, way: TidyWay) -> Verdict {
     let tidying = Tidying { upper: UPPER, way, generation: TruncateGeneration(0) };
     let mut request = TidyRequest { pg: PG, map_version: world.meta.version, from: chunk(0), tidying };
-    while let Reply::Tidied(Some(next)) = insist(world, &ClientRequest::Tidy(request))? {
+    while let Reply::Tidied(Some(next)) = insist(world, &ClientRequest::Tidy(request.clone()))? {
         request.from.index = next;
     }
     Ok(())

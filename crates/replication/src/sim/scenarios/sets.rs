@@ -130,3 +130,27 @@ fn a_member_that_says_nothing_is_asked_where_it_stands() {
     assert_eq!(told, Some(Ok(Reply::Written)));
     assert!(in_sync(&world, C));
 }
+
+#[test]
+fn a_member_that_left_and_comes_back_in_the_same_epoch_is_copied_to() {
+    let publish = |world: &mut World| {
+        world.meta.record.set_version = world.meta.record.set_version.next();
+        world.meta.version = world.meta.version.next();
+        world.broadcast_map();
+        world.run_ms(100);
+    };
+    let script = |mutant| {
+        let world = &mut serving(3, 3, mutant);
+        for operation in 1..=5 {
+            world.reset_link(A, C);
+            put(world, operation, (0, 0), operation)?;
+        }
+        let left = world.meta.record.members.pop().unwrap();
+        publish(world);
+        put(world, 6, (0, 0), 6)?;
+        world.meta.record.members.push(weft_types::Member { state: MemberState::Incomplete, ..left });
+        publish(world);
+        heal_and_converge(world)
+    };
+    certify(script, &[Mutant::HandshakesAnew]);
+}
