@@ -336,7 +336,7 @@ impl Command {
             | Self::EndHold { .. }
             | Self::ForgetLayers { .. }
             | Self::PruneAgain => FeatureLevel::SNAPSHOTS,
-            Self::KeepLeaver { .. } => FeatureLevel::KEPT_LEAVERS,
+            Self::KeepLeaver { .. } => FeatureLevel::REPLICA_COUNTS,
             Self::By { command, .. } => command.needs(),
             _ => FeatureLevel(0),
         }

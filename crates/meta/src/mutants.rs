@@ -173,4 +173,6 @@ weft_types::planted_bugs! {
     HoldStopsOwing,
 /// A member that is to leave waits for a replacement that never comes (design 5.11).
 LeaveForEver,
+/// A volume gets fewer replicas while no good one is up (design 5.11).
+ShrinkBlindly,
 }

@@ -3,6 +3,7 @@
 use crate::balance::Loads;
 use crate::cluster::check_label;
 use crate::command::CommandReply;
+use crate::features::feature_level;
 use crate::groups::{self, Leavers, Liveness, Reign, minimum};
 use crate::keys;
 use crate::mutants::{Mutant, planted};
@@ -14,7 +15,8 @@ use crate::wishes::wishes;
 use weft_types::limits::{MAX_PGS_PER_VOLUME, MAX_REPLICAS, MAX_VOLUMES};
 use weft_types::map::{DiskRecord, Member, MemberState, NodeRecord, PgRecord, VolumeRecord, VolumeState};
 use weft_types::{
-    AckMode, ChunkSize, DiskId, Epoch, ErrorKind, LossGeneration, MapVersion, NodeId, PgId, SetVersion, VolumeId,
+    AckMode, ChunkSize, DiskId, Epoch, ErrorKind, FeatureLevel, LossGeneration, MapVersion, NodeId, PgId, SetVersion,
+    VolumeId,
 };
 
 pub(crate) struct Wish<'c> {
@@ -141,7 +143,17 @@ pub(crate) fn set_replicas(txn: &mut Txn<'_>, name: &str, replicas: u8) -> Resul
     }
     volume.min_in_sync = minimum(replicas);
     let (live, leavers) = (Liveness::load(txn)?, Leavers::load(txn)?);
+    let is_careful = feature_level(txn)? >= FeatureLevel::REPLICA_COUNTS && !planted(Mutant::ShrinkBlindly);
     for before in txn.all::<PgRecord>(&keys::groups_of(volume.id))? {
+        // Of members that are all away, the one would leave that alone may come back.
+        let is_down = !before.members.iter().any(|member| member.is_level() && live.is_live(member));
+        if is_careful && is_down && volume.min_in_sync < before.min_in_sync {
+            let why = format!(
+                "no good copy of placement group {} is up, and the last one could be given up: start a box that has one",
+                before.pg
+            );
+            return Err(ErrorKind::Busy(why).into());
+        }
         let mut after = PgRecord { replicas, ..before.clone() };
         after.min_in_sync = after.min_in_sync.min(volume.min_in_sync);
         // A member that is away may be one too many now.

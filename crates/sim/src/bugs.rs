@@ -248,6 +248,7 @@ fn of_meta(mutant: Meta) -> u64 {
         Meta::PurgeForgetsLayers => 40_000,
         Meta::HoldStopsOwing => 40_000,
         Meta::LeaveForEver => 40_483,
+        Meta::ShrinkBlindly => 42_027,
     }
 }
 
@@ -331,6 +332,7 @@ fn of_replication(mutant: Replication) -> u64 {
         Replication::FlushBesideFenced => 40_000,
         Replication::FoldLeavesUpper => 40_000,
         Replication::CoverWithoutRoom => 40_000,
+        Replication::HandshakesAnew => 41_323,
     }
 }
 

@@ -131,6 +131,7 @@ pub fn build(world: &mut World, options: &Options) {
     let Ok(chunk_size) = ChunkSize::new(crate::client::CHUNK_BYTES) else {
         return world.fail(Oracle::Integrity, "no such chunk size".to_owned());
     };
+    world.use_all_features();
     if !mix.balances {
         world.place_by_hash();
     }

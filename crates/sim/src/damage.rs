@@ -188,9 +188,10 @@ impl World {
         });
     }
 
-    /// Everybody is there and level, and nobody's copy but this one's was damaged.
+    /// Three or more are there and level, and nobody's copy but this one's was damaged.
     fn others_are_whole(&self, id: NodeId) -> bool {
         self.all_level()
+            && self.metadata.map.pgs.iter().all(|record| record.replicas > 2)
             && self.hurt.iter().all(|hurt| *hurt == id)
             && self.nodes.values().all(|node| node.process.is_some() && !node.disk_lost && !node.disk_doomed)
     }

@@ -13,7 +13,7 @@ use weft_meta::records::Balancing;
 use weft_meta::{Command, Stamped, apply};
 use weft_store::fault::Random;
 use weft_types::map::{ClusterMap, DiskState, PgRecord};
-use weft_types::{DiskId, NodeId, Timestamp};
+use weft_types::{DiskId, FeatureLevel, NodeId, Timestamp};
 
 pub const FIRST_SEED: u64 = 20_000;
 /// A wish that nobody has answered is told again.
@@ -84,9 +84,19 @@ impl World {
         self.commit(&Command::DrainDisks { disks, drain: true });
     }
 
-    /// Replicas stay where their groups were made, unless the seed says otherwise. Not by a command: the log is to be as long as ever.
+    /// Replicas stay where their groups were made, unless the seed says otherwise.
     pub fn place_by_hash(&mut self) {
-        let command = Command::SetBalancing(Balancing::Off);
+        self.set_beside_the_log(Command::SetBalancing(Balancing::Off));
+    }
+
+    /// As a cluster does in its first seconds.
+    pub fn use_all_features(&mut self) {
+        let known_by = self.metadata.map.nodes.iter().map(|node| (node.id, node.incarnation)).collect();
+        self.set_beside_the_log(Command::UseFeatures { up_to: FeatureLevel::KNOWN, known_by });
+    }
+
+    /// A longer log would move the events of every seed.
+    fn set_beside_the_log(&mut self, command: Command) {
         match apply(&self.metadata.view, &Stamped { at: Timestamp::default(), command }) {
             Ok(applied) => self.metadata.view.write(applied.batch),
             Err(error) => self.fail(Oracle::Integrity, format!("the metadata state cannot be read: {error}")),

@@ -15,10 +15,10 @@ impl FeatureLevel {
     pub const LAYERS: Self = Self(1);
     /// Snapshots and clones: objects that lie on others, and holes in them.
     pub const SNAPSHOTS: Self = Self(2);
-    /// A move ends when the group needs the replica that was to leave.
-    pub const KEPT_LEAVERS: Self = Self(3);
+    /// The number of replicas changes safely beside moves and dead boxes (design 5.11).
+    pub const REPLICA_COUNTS: Self = Self(3);
     /// All that this release knows.
-    pub const KNOWN: Self = Self::KEPT_LEAVERS;
+    pub const KNOWN: Self = Self::REPLICA_COUNTS;
 }
 
 impl fmt::Display for FeatureLevel {

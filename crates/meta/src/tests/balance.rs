@@ -9,7 +9,7 @@ use crate::leader::{Leader, LeaderAction, LeaderEvent};
 use crate::{Command, CommandReply, SetRefusal, read};
 use weft_proto::control::{RegisterDisk, SetChange};
 use weft_types::map::{Member, PgRecord};
-use weft_types::{BootTime, ClusterId, DiskId};
+use weft_types::{BootTime, ClusterId, DiskId, FeatureLevel, NodeId};
 
 fn plan_of(world: &World) -> Plan {
     plan(&world.map(), &read::wishes(&world.view).unwrap(), |_| false)
@@ -220,6 +220,25 @@ pub(super) fn a_move_ends_when_the_volume_gets_more_replicas() -> Outcome {
     settle(&mut w);
     must!(w.state(from).is_none() && level_count(&w.pg()) == 4, "{:?}", w.pg());
     w.verdict()
+}
+
+pub(super) fn fewer_replicas_never_cost_the_last_good_one() -> Outcome {
+    for (burnt, good) in [(2, 3), (3, 2)] {
+        let mut w = World::with_group(3, 3);
+        let known_by = (1..=3).map(|n| (NodeId(n), w.incarnation(n))).collect();
+        w.run(Command::UseFeatures { up_to: FeatureLevel::KNOWN, known_by });
+        for node in 1..=3 {
+            w.kill(node);
+        }
+        w.run(Command::RemoveNode { node: NodeId(burnt) });
+        w.run(Command::SetReplicas { name: "v".to_owned(), replicas: 2 });
+        must!(
+            w.pg().member(disk(good)).is_some_and(Member::is_level),
+            "the last good copy is called stale: {:?}",
+            w.pg()
+        );
+    }
+    Ok(())
 }
 
 pub(super) fn no_two_replicas_share_a_node() -> Outcome {
