@@ -5,7 +5,8 @@
 //! `real_project` in `tests/tests`). Guarantees: nothing but apt's repositories is asked, and apt's own settings and lists
 //! stay as they are. Must not know: what the workloads do.
 
-use crate::command::{CHECKED, capture, cargo, checked_weft, run, target_directory};
+use crate::command::{capture, run, target_directory};
+use crate::long_tests::run_ignored;
 use crate::packages;
 use clap::{Args, ValueEnum};
 use std::fs;
@@ -37,33 +38,30 @@ enum Workload {
     Copy,
     /// A guest with PostgreSQL gets a snapshot every ten seconds while nodes die; each is cloned and booted
     Snapshots,
+    /// A disk is slow, fills and fails, a clock is wrong, a host falls silent: a hook has to hear of each
+    Alarms,
 }
 
 pub fn run_workloads(arguments: &WorkloadArguments) -> Result<(), String> {
-    packages::ensure_for_tests()?;
     packages::ensure_for_workloads()?;
-    run(cargo().args(["build", "--profile", CHECKED, "--package", "weft-cli"]))?;
+
     let wanted = |workload| arguments.only.is_none_or(|only| only == workload);
     if wanted(Workload::Git) {
-        run(workload("real_project").env("WEFT_PROJECT", source_archive()?))?;
+        run_ignored(&["real_project"], "", &[("WEFT_PROJECT", source_archive()?.as_ref())])?;
     }
     if wanted(Workload::Copy) {
-        run(&mut workload("copies"))?;
+        run_ignored(&["copies"], "", &[])?;
+    }
+    if wanted(Workload::Alarms) {
+        run_ignored(&["alarms"], "", &[])?;
     }
     let of_postgres = [(Workload::Postgres, "postgres"), (Workload::Snapshots, "snapshots_of_a_database")];
     for (_, test) in of_postgres.into_iter().filter(|(workload, _)| wanted(*workload)) {
         let programs = packages::postgres_programs().ok_or("PostgreSQL is not where Debian puts it")?;
-        let mut command = workload(test);
-        run(command.env("WEFT_POSTGRES", programs).env("WEFT_POSTGRES_SECONDS", arguments.seconds.to_string()))?;
+        let seconds = arguments.seconds.to_string();
+        run_ignored(&[test], "", &[("WEFT_POSTGRES", programs.as_ref()), ("WEFT_POSTGRES_SECONDS", seconds.as_ref())])?;
     }
     Ok(())
-}
-
-fn workload(test: &str) -> Command {
-    let mut command = cargo();
-    command.args(["test", "--profile", CHECKED, "--package", "weft-tests", "--test", test]);
-    command.args(["--", "--ignored", "--nocapture"]).env("WEFT_BIN", checked_weft());
-    command
 }
 
 /// The project's source as its authors released it, downloaded once.

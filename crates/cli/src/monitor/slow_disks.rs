@@ -15,6 +15,8 @@ const SLOW_MS: u64 = 100;
 /// A box is slow beside others, unless it is by itself.
 const TIMES_THE_FASTEST: u64 = 3;
 const SLOW_BY_ITSELF_MS: u64 = 1000;
+/// Quick syncs between long stalls hide those in the average. So less is enough where syncs take most of the time.
+const STALLING_MS: u64 = 40;
 
 /// Syncs of a node's journals since its process began.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -47,20 +49,34 @@ impl SlowDisks {
             let count = syncs.count - before.count;
             if count >= FEWEST_SYNCS {
                 let average_ms = syncs.microseconds.saturating_sub(before.microseconds) / count / 1000;
-                took.push((*name, average_ms, now - since));
+                let is_busy = 2 * average_ms * count >= now.abs_diff(*since) * 1000;
+                took.push(Pace {
+                    name,
+                    average_ms,
+                    over_seconds: now - since,
+                    slow_from_ms: if is_busy { STALLING_MS } else { SLOW_MS },
+                });
             }
         }
-        let fastest_ms = took.iter().map(|(_, ms, _)| *ms).min().unwrap_or(0);
-        let is_slow =
-            |ms: u64| ms >= SLOW_BY_ITSELF_MS || (ms >= SLOW_MS && ms >= fastest_ms.max(1) * TIMES_THE_FASTEST);
-        took.iter().filter(|(_, ms, _)| is_slow(*ms)).map(|(name, ms, over)| finding(name, *ms, *over)).collect()
+        let fastest_ms = took.iter().map(|pace| pace.average_ms).min().unwrap_or(0);
+        let is_slow = |pace: &&Pace<'_>| {
+            pace.average_ms >= (fastest_ms * TIMES_THE_FASTEST).clamp(pace.slow_from_ms, SLOW_BY_ITSELF_MS)
+        };
+        took.iter().filter(is_slow).map(finding).collect()
     }
 }
 
-fn finding(name: &str, average_ms: u64, over_seconds: i64) -> Finding {
+struct Pace<'n> {
+    name: &'n str,
+    average_ms: u64,
+    over_seconds: i64,
+    slow_from_ms: u64,
+}
+
+fn finding(Pace { name, average_ms, over_seconds, .. }: &Pace<'_>) -> Finding {
     let what = format!(
         "the disks of {name} are slow: a sync took {average_ms} ms on average over {over_seconds} s, and writes wait for it. Look at them with \
-         `dmesg` and `smartctl -a`; `weft node maintenance on {name}` lets writes go on without that box"
+         `dmesg` and `smartctl -a`; `weft disk replace DISK --with PATH` moves the data off one"
     );
     Finding { about: format!("slow disks {name}"), severity: Severity::Warning, what, passes: false }
 }
@@ -86,6 +102,8 @@ mod tests {
     #[test]
     fn a_slow_disk_is_told_and_a_busy_cluster_is_not() {
         assert_eq!(watched((50, 2), (5, 150)), ["slow disks box2"]);
+        assert_eq!(watched((12, 3), (10, 89)), ["slow disks box2"], "it stands still nine tenths of the time");
+        assert!(watched((1, 3), (1, 89)).is_empty(), "few writes wait");
         assert!(watched((50, 2), (50, 15)).is_empty(), "rotating disks");
         assert!(watched((50, 120), (50, 150)).is_empty(), "all are busy");
         assert_eq!(watched((1, 1500), (1, 1200)).len(), 2, "nobody can work with that");

@@ -377,6 +377,18 @@ mod tests {
     }
 
     #[test]
+    fn an_identity_is_spoken_of_in_its_last_month() {
+        let warnings = |days: u64| {
+            let (member, key, rights) =
+                ("client-hv1".to_owned(), weft_types::KeyId(1), weft_types::access::Rights::default());
+            let identities = vec![IdentitySummary { member, key, rights, unheard_hours: 0, hours_left: days * 24 }];
+            judge(&Shown { identities, ..cluster(3, 3, 0) }).warnings
+        };
+        assert_eq!([31, 29, 0].map(|days| warnings(days).len()), [0, 1, 0]);
+        assert!(warnings(29)[0].contains("in 29 days: use it once"));
+    }
+
+    #[test]
     fn disks_are_spoken_of_before_they_are_full() {
         let of = |used| judge(&cluster(3, 3, used));
         assert!(of(84).healthy && of(84).warnings.is_empty());
