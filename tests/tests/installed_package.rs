@@ -8,11 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use weft_tests::cluster::{is_dead, wait_until};
-use weft_tests::guest::{image, kernel};
+use weft_tests::guest::{debian, image, kernel};
 use weft_tests::isolation::Isolation;
-use weft_tests::program::{cache_directory, has_ended, output, run, said};
+use weft_tests::program::{has_ended, output, run, said};
 
-const RELEASE: &str = "bookworm";
 const BOOT: Duration = Duration::from_secs(60);
 const PATIENCE: Duration = Duration::from_secs(60);
 /// An administrator hears of a dead box within this.
@@ -21,23 +20,6 @@ const HOOK: &str = "#!/bin/sh\necho \"$WEFT_ALARM_TEXT\" >> /root/said\n";
 const MONITOR_IS_CONTENT: &str = r#"bash -c 'exec 3<>/dev/tcp/127.0.0.1/9470 &&
     printf "GET /health HTTP/1.0\r\nHost: 127.0.0.1:9470\r\n\r\n" >&3 && grep -q "200 OK" <&3'"#;
 
-/// A machine that was installed and never had a Weft.
-fn debian() -> PathBuf {
-    let tree = cache_directory().join(format!("hypervisor-{RELEASE}"));
-    if !tree.join("etc/os-release").exists() {
-        let _ = fs::remove_dir_all(&tree);
-        let begun = tree.with_extension("begun");
-        let _ = fs::remove_dir_all(&begun);
-        let packages = "--include=systemd,systemd-sysv,dbus,iproute2,udev";
-        let mut command = Command::new("debootstrap");
-        let _ = run(command.args(["--variant=minbase", packages, RELEASE]).arg(&begun));
-        let qemu = "apt-get install -y --no-install-recommends qemu-system-x86 qemu-utils && apt-get clean";
-        let _ = run(Command::new("chroot").arg(&begun).args(["sh", "-c", qemu]));
-        fs::rename(begun, &tree).unwrap();
-    }
-    tree
-}
-
 struct Machine {
     name: String,
     tree: PathBuf,
@@ -45,10 +27,10 @@ struct Machine {
 }
 
 impl Machine {
-    fn install(files: &Path, package: &Path, number: u8) -> Self {
+    fn install(files: &Path, number: u8) -> Self {
         let name = format!("box{number}");
         let tree = files.join(&name);
-        let _ = run(Command::new("cp").arg("-a").arg(debian()).arg(&tree));
+        debian::install(&tree);
         fs::write(tree.join("etc/hostname"), format!("{name}\n")).unwrap();
         fs::write(tree.join("etc/machine-id"), "").unwrap();
         fs::create_dir_all(tree.join("etc/systemd/network")).unwrap();
@@ -56,8 +38,7 @@ impl Machine {
         fs::write(tree.join("etc/systemd/network/10-host0.network"), network).unwrap();
         let root = format!("--root={}", tree.display());
         let _ = run(Command::new("systemctl").args([&root, "enable", "systemd-networkd"]));
-        fs::copy(package, tree.join("root/weft.deb")).unwrap();
-        eprint!("{}", run(Command::new("chroot").arg(&tree).args(["dpkg", "-i", "/root/weft.deb"])));
+
         Self { name, tree, container: None }
     }
 
@@ -162,14 +143,12 @@ fn is_healthy(machine: &Machine) -> bool {
 #[test]
 #[ignore = "installs Debian three times: `cargo xtask package --test`"]
 fn three_boxes_with_the_package_are_a_cluster_also_after_a_loss_of_power() {
-    let package = std::env::var_os("WEFT_PACKAGE").expect("WEFT_PACKAGE names the package");
-    let _ = debian();
     let isolation = Isolation::enter();
     let files = isolation.files().to_owned();
     for words in ["link add boxes type bridge", "link set boxes up"] {
         let _ = run(Command::new("ip").args(words.split(' ')));
     }
-    let mut boxes: Vec<Machine> = (1..=3).map(|number| Machine::install(&files, Path::new(&package), number)).collect();
+    let mut boxes: Vec<Machine> = (1..=3).map(|number| Machine::install(&files, number)).collect();
     boot(&mut boxes);
     let [one, two, three] = &boxes[..] else { panic!("three boxes") };
 
@@ -197,7 +176,14 @@ fn three_boxes_with_the_package_are_a_cluster_also_after_a_loss_of_power() {
     image::build(&one.tree.join("root/web.img"));
     one.types("qemu-img convert -O qcow2 web.img web.qcow2");
     one.types("weft image import web.qcow2 vms/web.raw");
+    one.types("weft volume create spare && weft replicate add vms/file --to /etc/weft --to-volume spare --every 1h");
+    one.types("weft schedule set vms/web.raw --every 1h --keep 24h,7d,4w");
+    one.types("systemctl enable --now weft-schedule.timer weft-replicate.timer");
     one.runs_vm("write");
+    wait_until("the timers to do their work", 2 * PATIENCE, || {
+        one.succeeds("ls /mnt/vms/.snapshots/*/web.raw && weft snapshot list spare | grep /file")
+    });
+    one.types("weft snapshot list vms; weft replicate status");
     for machine in &boxes {
         fs::write(machine.tree.join("usr/local/bin/tell-us"), HOOK).unwrap();
         machine.types("chmod +x /usr/local/bin/tell-us");

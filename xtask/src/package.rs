@@ -89,7 +89,7 @@ pub fn run_package(arguments: &PackageArguments) -> Result<(), String> {
     println!("{}\n{}", package.display(), tarball.display());
     if arguments.test {
         packages::ensure_for_machines()?;
-        run_ignored(&["installed_package"], "three_boxes", &[("WEFT_PACKAGE", package.as_ref())])?;
+        run_ignored(&["installed_package", "package_at_boot"], "", &[("WEFT_PACKAGE", package.as_ref())])?;
     }
     Ok(())
 }

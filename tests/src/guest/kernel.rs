@@ -61,6 +61,16 @@ pub fn prepare() -> Kernel {
     kernel
 }
 
+/// Gives a Debian machine all modules of that kernel.
+///
+/// # Panics
+/// When the package cannot be had.
+pub fn install_modules(tree: &Path) {
+    let unpacked = isolation::outside(|| unpack(&tree.join("tmp")));
+    fs::rename(unpacked.join("lib/modules"), tree.join("usr/lib/modules")).unwrap();
+    let _ = run(Command::new("chroot").arg(tree).args(["sh", "-c", "depmod $(ls /lib/modules)"]));
+}
+
 /// Downloads the kernel package and unpacks it without installing it.
 fn unpack(directory: &Path) -> PathBuf {
     let package = || {

@@ -54,6 +54,8 @@ pub enum Workload {
     Transactions,
     /// Lets that database recover, and counts.
     Recovery,
+    /// What the system on the image does by itself.
+    Own,
 }
 
 /// What a guest that finished reported about its writes.
@@ -180,6 +182,7 @@ impl Machine {
             Workload::Verify { mebibytes, seed } => ("verify", mebibytes, seed),
             Workload::Transactions => ("transactions", 0, 0),
             Workload::Recovery => ("recovery", 0, 0),
+            Workload::Own => ("own", 0, 0),
         };
         let aio = aio.name();
         let mut qemu = Command::new("qemu-system-x86_64")

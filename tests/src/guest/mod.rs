@@ -1,6 +1,7 @@
 //! A real guest: Debian's cloud kernel, a busybox initramfs, an ext4 root image with the workload, QEMU without KVM.
 
 pub mod database;
+pub mod debian;
 pub mod image;
 pub mod kernel;
 pub mod kernels;

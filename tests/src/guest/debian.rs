@@ -1,0 +1,35 @@
+//! The files of a Debian machine with systemd, QEMU and the package that `WEFT_PACKAGE` names.
+
+use crate::isolation;
+use crate::program::{cache_directory, run};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+const RELEASE: &str = "bookworm";
+
+/// # Panics
+/// When Debian cannot be had, or the package does not install.
+pub fn install(tree: &Path) {
+    let package = std::env::var_os("WEFT_PACKAGE").expect("WEFT_PACKAGE names the package");
+    let _ = run(Command::new("cp").arg("-a").arg(isolation::outside(debian)).arg(tree));
+    fs::copy(package, tree.join("root/weft.deb")).unwrap();
+    eprint!("{}", run(Command::new("chroot").arg(tree).args(["dpkg", "-i", "/root/weft.deb"])));
+}
+
+/// A machine that was installed and never had a Weft.
+fn debian() -> PathBuf {
+    let tree = cache_directory().join(format!("debian-{RELEASE}"));
+    if !tree.join("etc/os-release").exists() {
+        let _ = fs::remove_dir_all(&tree);
+        let begun = tree.with_extension("begun");
+        let _ = fs::remove_dir_all(&begun);
+        let packages = "--include=systemd,systemd-sysv,dbus,iproute2,udev,kmod";
+        let mut command = Command::new("debootstrap");
+        let _ = run(command.args(["--variant=minbase", packages, RELEASE]).arg(&begun));
+        let qemu = "apt-get install -y --no-install-recommends qemu-system-x86 qemu-utils && apt-get clean";
+        let _ = run(Command::new("chroot").arg(&begun).args(["sh", "-c", qemu]));
+        fs::rename(begun, &tree).unwrap();
+    }
+    tree
+}
