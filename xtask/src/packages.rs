@@ -49,6 +49,7 @@ const FOR_WORKLOADS: &[Tool] = &[
     tool("pg_amcheck", "postgresql"),
     tool("pg_dump", "postgresql-client"),
     tool("make", "make"),
+    tool("faketime", "faketime"),
     tool("gcc", "gcc"),
     tool("xz", "xz-utils"),
     tool("bzip2", "bzip2"),
@@ -64,6 +65,15 @@ const FOR_PEER: &[Tool] = &[
     tool("glusterd", "glusterfs-server"),
     tool("glusterfs", "glusterfs-client"),
     tool("openssl", "openssl"),
+    tool("ip", "iproute2"),
+];
+
+const FOR_CEPH_AND_ZFS: &[Tool] = &[
+    tool("ceph-mon", "ceph-mon"),
+    tool("ceph-osd", "ceph-osd"),
+    tool("rbd", "ceph-common"),
+    tool("/usr/lib/x86_64-linux-gnu/qemu/block-rbd.so", "qemu-block-extra"),
+    tool("zpool", "zfs-fuse"),
     tool("ip", "iproute2"),
 ];
 
@@ -94,6 +104,12 @@ pub fn postgres_programs() -> Option<PathBuf> {
 pub fn ensure_for_bench(with_peer: bool) -> Result<(), String> {
     ensure(FOR_BENCH)?;
     if with_peer { ensure(FOR_PEER) } else { Ok(()) }
+}
+
+/// What `cargo xtask bench --snapshots` needs beyond that.
+pub fn ensure_for_snapshots(with_peers: bool) -> Result<(), String> {
+    ensure(&[tool("qemu-system-x86_64", "qemu-system-x86")])?;
+    if with_peers { ensure(FOR_CEPH_AND_ZFS) } else { Ok(()) }
 }
 
 fn ensure(tools: &[Tool]) -> Result<(), String> {

@@ -65,6 +65,9 @@ pub struct BenchArguments {
     /// What snapshots, clones and backups cost, instead of all jobs; --only chooses among jobs, pause, qcow2, clones and backup
     #[arg(long, conflicts_with_all = ["metadata", "resync", "scale", "peer", "against", "json"])]
     snapshots: bool,
+    /// Time the commands of Ceph RBD and ZFS too, in the same run
+    #[arg(long, requires = "snapshots")]
+    ceph_and_zfs: bool,
     /// Files in the large directory of --scale
     #[arg(long, default_value_t = 1_000_000, requires = "scale", value_parser = clap::value_parser!(u64).range(100..))]
     files: u64,
@@ -103,10 +106,18 @@ pub fn run_bench(arguments: &BenchArguments) -> Result<(), String> {
     let jobs = fio::Jobs { seconds: arguments.seconds, size: arguments.size.clone(), only: arguments.only.clone() };
 
     if arguments.snapshots {
+        let ceph_and_zfs = arguments.ceph_and_zfs;
+        packages::ensure_for_snapshots(ceph_and_zfs)?;
         let cluster = weft::DevCluster::start(&program, &directory.join("weft"), None)?;
-        snapshots::Bench { cluster: &cluster, jobs: &jobs, runs: arguments.runs as usize }
-            .run()
-            .map_err(|e| e.to_string())?;
+        snapshots::Bench {
+            cluster: &cluster,
+            jobs: &jobs,
+            runs: arguments.runs as usize,
+            directory: &directory,
+            ceph_and_zfs,
+        }
+        .run()
+        .map_err(|e| e.to_string())?;
         let memory = cluster.memory()?;
         println!("\n{}", report::memory(&memory));
         cluster.stop()?;

@@ -1,13 +1,18 @@
-//! What snapshots cost: speed on layers, the pause of a writer, each command beside qcow2, many clones, and a nightly backup.
+//! What snapshots cost: speed on layers, the pause of a writer, each command beside others, many clones, and a nightly backup.
+
+mod commands;
+mod guests;
+mod peers;
 
 use super::fio::{JOBS, Jobs};
 use super::runs::{self, Summary};
 use super::weft::DevCluster;
 use crate::command::capture;
+use serde_json::Value;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -18,13 +23,14 @@ const BLOCK: [u8; BLOCK_BYTES as usize] = [7; BLOCK_BYTES as usize];
 /// What a schedule keeps with 24 hours, 7 days and 4 weeks.
 const LAYERS: u64 = 35;
 const PAUSES: usize = 20;
-const CLONES: usize = 100;
-const FIRST_WRITES: u32 = 200;
 
 pub struct Bench<'a> {
     pub cluster: &'a DevCluster,
     pub jobs: &'a Jobs,
     pub runs: usize,
+    /// For what is not kept by the cluster.
+    pub directory: &'a Path,
+    pub ceph_and_zfs: bool,
 }
 
 impl Bench<'_> {
@@ -33,8 +39,8 @@ impl Bench<'_> {
         let parts = [
             ("backup", Self::backup as fn(&Self) -> Outcome),
             ("pause", Self::pause),
-            ("qcow2", Self::beside_qcow2),
-            ("clones", Self::clones),
+            ("qcow2", commands::compare),
+            ("clones", guests::start_clones),
             ("jobs", Self::on_layers),
         ];
         parts.into_iter().filter(|(name, _)| self.jobs.wants(name)).try_for_each(|(_, part)| part(self))
@@ -53,12 +59,6 @@ impl Bench<'_> {
         milliseconds_of(&mut self.command(line))
     }
 
-    fn qemu_img(&self, line: &str) -> Command {
-        let mut command = Command::new("qemu-img");
-        command.args(line.split(' ')).current_dir(self.cluster.mount_point());
-        command
-    }
-
     /// Writes every hundredth block, so that no chunk is left out.
     fn change_a_percent(&self, name: &str, first_block: u64) -> Outcome {
         let file = File::options().write(true).open(self.path(name))?;
@@ -72,12 +72,25 @@ impl Bench<'_> {
         self.change_a_percent("image", 0)?;
         self.weft("snapshot create vms/image tuesday")?;
         let (all, all_seconds) = self.export("monday")?;
+        let before = self.read_bytes()?;
         let (part, seconds) = self.export("tuesday --since monday")?;
+        let read = self.read_bytes()? - before;
         let percent = part as f64 / all as f64 * 100.0;
         println!(
-            "\nfull backup: {all} bytes in {all_seconds:.2} s; after 1 % changed: {part} bytes ({percent:.3} %) in {seconds:.2} s"
+            "\nfull backup: {all} bytes in {all_seconds:.2} s; after 1 % changed: {part} bytes ({percent:.3} %) in {seconds:.2} s, and the nodes read {read} for it"
         );
         Ok(())
+    }
+
+    /// What all nodes have read for clients.
+    fn read_bytes(&self) -> Outcome<u64> {
+        let status: Value = serde_json::from_slice(&capture(&mut self.command("cluster status --json"))?.stdout)?;
+        let of_node =
+            |report: &Value| report[1]["counters"].as_array()?.iter().find(|pair| pair[0] == "bytes_read")?[1].as_u64();
+        Ok(status["reports"]
+            .as_array()
+            .and_then(|all| all.iter().map(of_node).sum())
+            .ok_or("the nodes do not count their reads")?)
     }
 
     /// Bytes and seconds.
@@ -104,54 +117,6 @@ impl Bench<'_> {
             let (most, median) = (all.iter().copied().fold(0.0, f64::max), Summary::of(all.into_iter()).median);
             println!("longest write during `{what}`: {median:.1} ms in the median of {PAUSES}, {most:.1} ms at most");
         }
-        Ok(())
-    }
-
-    /// Milliseconds for one write of 4 KiB, each into another cluster of qcow2.
-    fn first_write(&self, image: &str) -> Outcome<f64> {
-        let output = capture(
-            &mut self.qemu_img(&format!("bench -w -t none -d 1 -s 4k -S 256k -c {FIRST_WRITES} --pattern 7 {image}")),
-        )?;
-        let said = String::from_utf8(output.stdout)?;
-        let seconds: f64 = said.split_whitespace().nth_back(1).ok_or("qemu-img bench said nothing")?.parse()?;
-        Ok(seconds * 1e3 / f64::from(FIRST_WRITES))
-    }
-
-    fn beside_qcow2(&self) -> Outcome {
-        let qemu_img = |line: &str| milliseconds_of(&mut self.qemu_img(line));
-        qemu_img("convert -t none -f raw -O qcow2 image image.qcow2")?;
-        let mut all = Vec::new();
-        for run in 0..self.runs {
-            all.push([
-                [self.weft("snapshot create vms/image timed")?, qemu_img("snapshot -c timed image.qcow2")?],
-                [self.first_write("-f raw image")?, self.first_write("-f qcow2 image.qcow2")?],
-                [
-                    self.weft(&format!("image clone vms/.snapshots/timed/image vms/timed-{run}"))?,
-                    qemu_img(&format!("create -f qcow2 -F qcow2 -b image.qcow2 timed-{run}.qcow2"))?,
-                ],
-                [self.weft("snapshot delete vms timed --yes")?, qemu_img("snapshot -d timed image.qcow2")?],
-            ]);
-        }
-        print!("\n{}", runs::ruled("| milliseconds         |   Weft | qcow2 on Weft |"));
-        for (row, what) in ["snapshot", "first write after it", "clone", "delete"].into_iter().enumerate() {
-            let [ours, theirs] = [0, 1].map(|side| Summary::of(all.iter().map(|run| run[row][side])).median);
-            println!("| {what:20} | {ours:6.1} | {theirs:13.1} |");
-        }
-        Ok(())
-    }
-
-    fn clones(&self) -> Outcome {
-        let began = Instant::now();
-        for number in 0..CLONES {
-            self.weft(&format!("image clone vms/image vms/clone-{number}"))?;
-            let file = File::options().read(true).write(true).open(self.path(&format!("clone-{number}")))?;
-            file.read_exact_at(&mut [0; BLOCK.len()], 0)?;
-            file.write_all_at(&BLOCK, 0)?;
-        }
-        println!(
-            "\n{CLONES} clones are made, read and written, one after the other, in {:.1} s",
-            began.elapsed().as_secs_f64()
-        );
         Ok(())
     }
 
