@@ -63,12 +63,15 @@ fn images_are_changed_without_a_copy_and_not_under_a_vm() {
     assert_eq!(fs::write(cluster.mount().join("new"), b"").unwrap_err().raw_os_error(), Some(libc::EROFS));
     let _ = remount("remount,rw");
     fs::write(cluster.mount().join("new"), b"").unwrap();
+    let typist = Typist::when_ready(cluster.data());
+    assert_eq!(typist.json("image clone vms/b.QCOW2 vms/1 vms/2")[1]["clone"], "vms/2");
+    typist.fails("image clone vms/b.QCOW2 vms/3 vms/2", "named before vms/2 were made");
+    assert_eq!(["1", "2", "3"].map(size), [size("b.QCOW2"); 3]);
     names_need_not_be_text(&cluster);
 }
 
 /// Names from an old server are in Latin-1, and two of them may differ only in what is no UTF-8.
 fn names_need_not_be_text(cluster: &Cluster) {
-    let _ = Typist::when_ready(cluster.data());
     let bytes = pattern(2, 0, 8192);
     fs::write(cluster.files().join("in"), &bytes).unwrap();
     for line in [

@@ -26,8 +26,9 @@ pub struct CloneArguments {
     /// A file or directory, live or as VOLUME/.snapshots/NAME/PATH
     #[arg(value_name = "VOLUME/PATH")]
     source: OsString,
-    #[arg(value_name = "VOLUME/NEW")]
-    clone: OsString,
+    /// Several are made one after the other; those before a failure stay
+    #[arg(value_name = "VOLUME/NEW", required = true)]
+    clones: Vec<OsString>,
 }
 
 #[derive(Args)]
@@ -42,19 +43,8 @@ pub struct DiffArguments {
 /// # Errors
 /// When the source is missing, or the new name is taken or in another volume.
 pub fn clone(context: Context<'_>, arguments: &CloneArguments) -> Outcome {
-    let (source, clone) = (Place::parse(&arguments.source)?, Place::parse(&arguments.clone)?);
-    if source.volume != clone.volume {
-        return Err(Failure::input(
-            "a clone stays in the volume of its source: use `weft snapshot export` and `import` to reach another",
-        ));
-    }
-    let Some(directory) =
-        clone.path.parent().filter(|_| !clone.path.is_reserved() && !clone.path.is_within(&source.path))
-    else {
-        return Err(Failure::input(format!(
-            "a clone cannot be at {clone}: name a new path outside of its source and of snapshots"
-        )));
-    };
+    let source = Place::parse(&arguments.source)?;
+    let clones = arguments.clones.iter().map(|typed| place_of_clone(&source, typed)).collect::<Outcome<Vec<_>>>()?;
     Sessions::new(context, PROGRAM)?.in_volume(&source.volume, async |volume| {
         if !snapshots::exists(volume, &source.path).await? {
             return Err(Failure::input(format!(
@@ -62,20 +52,45 @@ pub fn clone(context: Context<'_>, arguments: &CloneArguments) -> Outcome {
                 source.volume
             )));
         }
-        let cloned = async {
-            volume.create_directories(&directory).await?;
-            volume.clone_path(&source.path, &clone.path).await
-        };
-        cloned.await.map_err(|cause| match cause {
-            Error::Exists => Failure::input(format!("{clone} exists already: remove it or choose another name")),
-            Error::NotDirectory => {
-                Failure::input(format!("a part of {directory} is no directory: choose another path"))
-            }
-            cause => weft_backup::Error::of(cause, format!("clone {source}")).into(),
-        })?;
-        context.audience.show(&json!({ "source": source.to_string(), "clone": clone.to_string() }), |_| {
-            format!("cloned {source} to {clone}")
+        for (made, clone) in clones.iter().enumerate() {
+            make_clone(volume, &source, clone).await.map_err(|failure| match made {
+                0 => failure,
+                _ => Failure::failed(format!("{failure}; the clones that are named before {clone} were made")),
+            })?;
+        }
+        let made = |clone: &Place| json!({ "source": source.to_string(), "clone": clone.to_string() });
+        let all = if let [one] = &clones[..] { made(one) } else { clones.iter().map(made).collect() };
+        context.audience.show(&all, |_| {
+            clones.iter().map(|clone| format!("cloned {source} to {clone}")).collect::<Vec<_>>().join("\n")
         })
+    })
+}
+
+fn place_of_clone(source: &Place, typed: &OsStr) -> Outcome<Place> {
+    let clone = Place::parse(typed)?;
+    if source.volume != clone.volume {
+        return Err(Failure::input(
+            "a clone stays in the volume of its source: use `weft snapshot export` and `import` to reach another",
+        ));
+    }
+    if clone.path.is_root() || clone.path.is_reserved() || clone.path.is_within(&source.path) {
+        return Err(Failure::input(format!(
+            "a clone cannot be at {clone}: name a new path outside of its source and of snapshots"
+        )));
+    }
+    Ok(clone)
+}
+
+async fn make_clone(volume: &Volume, source: &Place, clone: &Place) -> Outcome {
+    let directory = clone.path.parent().unwrap_or_default();
+    let cloned = async {
+        volume.create_directories(&directory).await?;
+        volume.clone_path(&source.path, &clone.path).await
+    };
+    cloned.await.map_err(|cause| match cause {
+        Error::Exists => Failure::input(format!("{clone} exists already: remove it or choose another name")),
+        Error::NotDirectory => Failure::input(format!("a part of {directory} is no directory: choose another path")),
+        cause => weft_backup::Error::of(cause, format!("clone {source}")).into(),
     })
 }
 

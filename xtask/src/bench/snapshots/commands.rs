@@ -109,7 +109,8 @@ fn of_peers((ceph, zfs): &(Ceph, Zfs)) -> [Side<'_>; 2] {
             command: Box::new(|line| zfs.command(line)),
             image: "-t writeback -f raw mnt/image",
             snapshot: "zfs snapshot weft-bench@timed",
-            clone: "zfs clone weft-bench@timed weft-bench/clone",
+            // A mounted one is busy for a moment after its unmount.
+            clone: "zfs clone -o mountpoint=none weft-bench@timed weft-bench/clone",
             remove_clone: "zfs destroy weft-bench/clone",
             delete: "zfs destroy weft-bench@timed",
         },

@@ -16,9 +16,9 @@ use std::time::Instant;
 const GUESTS: usize = 100;
 const AT_A_TIME: usize = 8;
 const SECTOR_BYTES: usize = 512;
-/// A guest that finds nothing to boot ends.
-const QEMU: &str = "qemu-system-x86_64 -accel tcg,tb-size=8 -machine pc,smm=off,acpi=off -m 4 -nodefaults -display none \
-                    -no-reboot -boot order=c,reboot-timeout=0 -debugcon stdio -drive if=virtio,format=raw,cache=none,aio=native,file=";
+/// The machine that costs least to emulate. A guest that finds nothing to boot ends.
+const QEMU: &str = "qemu-system-x86_64 -accel tcg,tb-size=8 -machine isapc -m 4 -nodefaults -display none \
+                    -no-reboot -boot order=c,reboot-timeout=0 -debugcon stdio -drive if=ide,format=raw,cache=none,aio=io_uring,file=";
 const PROGRAM: [&[u8]; 7] = [
     &[0xb8, 0x01, 0x03], // mov ax: write one sector
     &[0xbb, 0x00, 0x7c], // mov bx: this one
@@ -40,14 +40,18 @@ pub fn start_clones(bench: &Bench<'_>) -> Outcome {
     File::options().write(true).open(bench.path("image"))?.write_all_at(&boot_sector(), 0)?;
     bench.weft("snapshot create vms/image template")?;
     let (ours, local) = (bench.path("guests"), bench.directory.join("guests"));
-    let clone =
-        |name: &str| bench.weft(&format!("image clone vms/.snapshots/template/image vms/guests/{name}")).map(drop);
-    let copy = |name: &str| {
+    let names: Vec<String> = (0..GUESTS).map(|number| number.to_string()).collect();
+    let clone = || {
+        bench
+            .weft(&format!("image clone vms/.snapshots/template/image vms/guests/{}", names.join(" vms/guests/")))
+            .map(drop)
+    };
+    let copy = |name: &String| -> Outcome {
         fs::write(local.join(name), boot_sector())?;
         Ok(File::options().write(true).open(local.join(name))?.set_len(1 << 30)?)
     };
     let all = (0..bench.runs)
-        .map(|_| Ok([start_all(&ours, clone)?, start_all(&local, copy)?]))
+        .map(|_| Ok([start_all(&ours, clone)?, start_all(&local, || names.iter().try_for_each(copy))?]))
         .collect::<Outcome<Vec<_>>>()?;
     let [ours, local] = [0, 1].map(|side| Summary::of(all.iter().map(|run| run[side])).median);
     println!(
@@ -57,10 +61,9 @@ pub fn start_clones(bench: &Bench<'_>) -> Outcome {
 }
 
 /// Seconds until all of them run.
-fn start_all(directory: &Path, make_disk: impl Fn(&str) -> Outcome + Sync) -> Outcome<f64> {
+fn start_all(directory: &Path, make_disks: impl Fn() -> Outcome) -> Outcome<f64> {
     let running = Mutex::new(Scratch::new(directory)?);
     let start = |number: usize| -> Outcome {
-        make_disk(&number.to_string())?;
         let mut guest =
             typed(directory, &format!("{QEMU}{number}")).stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
         let mut console = guest.stdout.take().ok_or("a guest has no console")?;
@@ -68,6 +71,7 @@ fn start_all(directory: &Path, make_disk: impl Fn(&str) -> Outcome + Sync) -> Ou
         Ok(console.read_exact(&mut [0]).map_err(|_| format!("guest {number} did not boot"))?)
     };
     let began = Instant::now();
+    make_disks()?;
     std::thread::scope(|scope| {
         let lanes: [_; AT_A_TIME] =
             std::array::from_fn(|lane| scope.spawn(move || (lane..GUESTS).step_by(AT_A_TIME).try_for_each(start)));
