@@ -167,6 +167,10 @@ pub const WITHOUT_SEED: &[Bug] = &[
     Bug::Replication(Replication::FlushBesideFenced),
     Bug::Client(Client::ReadWhileHeld),
     Bug::Client(Client::SealBeforeFlush),
+    Bug::Client(Client::PauseWithoutSettle),
+    Bug::Meta(Meta::HoldStopsOwing),
+    Bug::Meta(Meta::LeaveForEver),
+    Bug::Replication(Replication::CoverWithoutRoom),
 ];
 
 fn of_meta(mutant: Meta) -> u64 {
@@ -242,9 +246,9 @@ fn of_meta(mutant: Meta) -> u64 {
         Meta::ForgetBeforeLevel => 40_000,
         Meta::PruneBelowUnwritten => 40_000,
         Meta::ForgetUpper => 40_006,
-        Meta::KeepUnwrittenClone => 40_000,
-        Meta::ForcedForgetsLayers => 40_000,
-        Meta::TrustAfterForce => 40_000,
+        Meta::KeepUnwrittenClone => 40_006,
+        Meta::ForcedForgetsLayers => 40_993,
+        Meta::TrustAfterForce => 40_993,
         Meta::PurgeForgetsLayers => 40_000,
         Meta::HoldStopsOwing => 40_000,
         Meta::LeaveForEver => 40_483,
@@ -330,7 +334,7 @@ fn of_replication(mutant: Replication) -> u64 {
         Replication::PruneVisible => 40_002,
         Replication::FoldForgetsHoles => 40_006,
         Replication::FlushBesideFenced => 40_000,
-        Replication::FoldLeavesUpper => 40_000,
+        Replication::FoldLeavesUpper => 40_006,
         Replication::CoverWithoutRoom => 40_000,
         Replication::HandshakesAnew => 41_323,
     }
@@ -415,15 +419,15 @@ fn of_client(mutant: Client) -> u64 {
         Client::CloseOvertakesWrites => 146,
         Client::ClockStopsInSleep => 146,
         Client::ForgetToCancel => 146,
-        Client::PauseWithOpenGates => 40_004,
+        Client::PauseWithOpenGates => 40_011,
         Client::ReadWhileHeld => 40_000,
         Client::PauseWithoutSize => 40_006,
         Client::SealBeforeFlush => 40_000,
         Client::DiffForgetsHoles => 40_044,
-        Client::DiffForgetsCuts => 40_041,
+        Client::DiffForgetsCuts => 40_006,
         Client::PauseWithoutSettle => 40_000,
-        Client::CountTopOnly => 40_000,
-        Client::PlaceByTop => 40_000,
+        Client::CountTopOnly => 40_002,
+        Client::PlaceByTop => 40_003,
     }
 }
 

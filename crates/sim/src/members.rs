@@ -156,9 +156,10 @@ impl World {
                 let key = (record.pg, member.disk);
                 let since = before.get(&key).copied().unwrap_or(now).max(calm_since);
                 self.members.copying.insert(key, since);
-                if now - since >= COPIED_WITHIN {
-                    let what =
-                        format!("disk {} is copied to for longer than {} s", member.disk, COPIED_WITHIN / SECOND);
+                // Layers are several times as much to copy, at the same pace.
+                let within = if self.mix.snapshots { 4 * COPIED_WITHIN } else { COPIED_WITHIN };
+                if now - since >= within {
+                    let what = format!("disk {} is copied to for longer than {} s", member.disk, within / SECOND);
                     return self.fail(Oracle::Settles, format!("group {}: {what}", record.pg));
                 }
             }

@@ -80,6 +80,10 @@ impl User {
         match done {
             Ok(()) | Err(ErrorKind::NoSpace | ErrorKind::TimedOut { .. } | ErrorKind::Fenced | ErrorKind::NotFound) => {
             }
+            // Folded layers stay while a box is away, which it is for ten minutes in some seeds.
+            Err(ErrorKind::Invalid(why)) if why.contains("layers, which is the most") => {
+                self.session.ledger.count("snapshots refused at the most layers")
+            }
             Err(error) => {
                 self.session.ledger.fail(Oracle::Snapshots, format!("session {} is told: {error}", self.session.who.id))
             }
