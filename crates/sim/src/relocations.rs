@@ -10,7 +10,7 @@ use crate::plan::{Fault, Mix, one_of};
 use crate::world::{MS, SECOND, World};
 use weft_meta::groups::level_count;
 use weft_meta::records::Balancing;
-use weft_meta::{Command, Stamped, apply};
+use weft_meta::{Command, Stamped, apply, read};
 use weft_store::fault::Random;
 use weft_types::map::{ClusterMap, DiskState, PgRecord};
 use weft_types::{DiskId, FeatureLevel, NodeId, Timestamp};
@@ -19,6 +19,7 @@ pub const FIRST_SEED: u64 = 20_000;
 /// A wish that nobody has answered is told again.
 const PAUSE: u64 = 200 * MS;
 const TRIES: u32 = 50;
+const NOTICED_WITHIN: u64 = 100 * SECOND;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Wish {
@@ -121,6 +122,14 @@ impl World {
                     let is_there = map.nodes.iter().any(|known| known.id == NodeId(node));
                     is_there.then_some(Command::SetMaintenance { node: NodeId(node), on })
                 };
+                // Without a leader the end may overtake the beginning. Whoever sees the warning about it ends it again.
+                self.after(ms * MS + NOTICED_WITHIN, "still rests", move |world| {
+                    if read::wishes(&world.metadata.view)
+                        .is_ok_and(|wishes| wishes.in_maintenance.contains(&NodeId(node)))
+                    {
+                        world.ask_for(Box::new(move |map| rest(map, false)), TRIES);
+                    }
+                });
                 (Box::new(move |map| rest(map, true)), Box::new(move |map| rest(map, false)), ms)
             }
             Wish::Replicas { count, ms } => {

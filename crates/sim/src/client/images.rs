@@ -7,6 +7,7 @@ use super::CHUNK_BYTES;
 use super::sim_session::{Files, SimSession};
 use crate::failure::Oracle;
 use crate::snapshots::Saved;
+use crate::world::SECOND;
 use std::ops::Range;
 use std::rc::Rc;
 use weft_client::files::{FileHandle, Snapshots};
@@ -79,6 +80,12 @@ impl User {
     pub fn judge(&self, done: Done) {
         match done {
             Ok(()) | Err(ErrorKind::NoSpace | ErrorKind::TimedOut { .. } | ErrorKind::Fenced | ErrorKind::NotFound) => {
+            }
+            Err(ErrorKind::Io(_))
+                if self.session.ledger.open().damaged_alone_until
+                    >= Some(self.session.now().saturating_sub(SECOND)) =>
+            {
+                self.session.ledger.count("reads failed whose only replica in sync was damaged")
             }
             // Folded layers stay while a box is away, which it is for ten minutes in some seeds.
             Err(ErrorKind::Invalid(why)) if why.contains("layers, which is the most") => {
