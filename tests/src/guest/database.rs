@@ -28,6 +28,10 @@ fi
 psql -XAt -c "select 'weft-guest: ok transactions=' || count(*) || ' imbalance=' ||
   abs(sum(delta) - (select sum(abalance) from pgbench_accounts)) + abs(sum(delta) - (select sum(tbalance) from pgbench_tellers)) +
   abs(sum(delta) - (select sum(bbalance) from pgbench_branches)) from pgbench_history" | cat
+# The kernel takes the disk away before it powers off, and whoever still writes gets an I/O error.
+kill -9 -1
+wait
+sync
 echo "weft-guest: done"
 poweroff -f
 "#;
