@@ -148,7 +148,7 @@ fn a_member_that_left_and_comes_back_in_the_same_epoch_is_copied_to() {
         let left = world.meta.record.members.pop().unwrap();
         publish(world);
         put(world, 6, (0, 0), 6)?;
-        world.meta.record.members.push(weft_types::Member { state: MemberState::Incomplete, ..left });
+        world.meta.record.members.push(weft_types::Member { state: MemberState::Out, ..left });
         publish(world);
         heal_and_converge(world)
     };
