@@ -289,6 +289,9 @@ impl World {
             self.stats.count("proposals of a deposed leader");
             return self.after(1500 * MS, "proposal lost", move |world| done(world, Err(NoAnswer)));
         }
+        if let Command::ElectLossy { pg, epoch, .. } = command {
+            self.loss_proposed(pg, epoch);
+        }
         self.metadata.proposals.push_back(Proposal { by: node, term, command, done });
         self.commit_soon();
     }
@@ -414,9 +417,9 @@ impl World {
                 self.stats.count("moves begun");
                 self.moment(Moment::Moving, Some(*pg), Some(*to));
             }
-            (Command::ElectLossy { pg, .. }, CommandReply::SetChanged { .. }) => {
+            (Command::ElectLossy { pg, epoch, .. }, CommandReply::SetChanged { .. }) => {
                 self.stats.count("lossy primaries");
-                self.loss_accepted(*pg);
+                self.loss_accepted(*pg, *epoch);
             }
             (Command::ReplaceMember { .. }, CommandReply::SetChanged { .. }) => self.stats.count("members replaced"),
             (Command::ForceStale { .. }, CommandReply::SetChanged { .. }) => self.doubt_snapshots(),

@@ -10,7 +10,7 @@ use weft_client::core::SessionState;
 use weft_meta::read;
 use weft_types::limits::{LOSSLESS_WAIT, RECALL_DEADLINE};
 use weft_types::map::{ClusterMap, DiskState, NodeState};
-use weft_types::{Incarnation, NodeId, PgId, PgRecord, SessionId};
+use weft_types::{Epoch, Incarnation, NodeId, PgId, PgRecord, SessionId};
 
 /// A new leader waits for leases that others gave, a node lags for a whole lease, and its own lapses: two seconds each, and as
 /// long again for whatever gets lost.
@@ -168,9 +168,15 @@ impl World {
         }
     }
 
-    /// A member that lost nothing may come back for a minute before the longest lossy log wins (design 5.4), unless all of them are
-    /// back.
-    pub fn loss_accepted(&mut self, pg: PgId) {
+    /// The leader is judged by what was so when it decided. A member that stops while the proposal is on its way is no worse than one that
+    /// stops right after the commit: the new primary hears of neither log.
+    pub fn loss_proposed(&mut self, pg: PgId, epoch: Epoch) {
+        if self.all_are_back(pg) {
+            self.proposed_with_all_back.insert((pg, epoch));
+        }
+    }
+
+    fn all_are_back(&self, pg: PgId) -> bool {
         let map = &self.metadata.map;
         let back = |member: &weft_types::Member| {
             let runs = |n: &weft_types::map::NodeRecord| {
@@ -180,7 +186,13 @@ impl World {
             let gone = matches!(state, None | Some(DiskState::Failed | DiskState::Removed));
             gone || (map.nodes.iter().any(runs) && state == Some(DiskState::Active))
         };
-        if map.pgs.iter().filter(|record| record.pg == pg).all(|record| record.in_sync().all(back)) {
+        map.pgs.iter().filter(|record| record.pg == pg).all(|record| record.in_sync().all(back))
+    }
+
+    /// A member that lost nothing may come back for a minute before the longest lossy log wins (design 5.4), unless all of them are
+    /// back.
+    pub fn loss_accepted(&mut self, pg: PgId, epoch: Epoch) {
+        if self.proposed_with_all_back.remove(&(pg, epoch)) || self.all_are_back(pg) {
             self.stats.count("lossy primaries when everybody was back");
             return;
         }

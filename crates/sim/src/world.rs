@@ -115,6 +115,8 @@ pub struct World {
     pub sound: Option<u64>,
     /// Since when groups have no primary.
     pub headless: BTreeMap<PgId, u64>,
+    /// Lossy primaries that were proposed when nobody was left to wait for.
+    pub proposed_with_all_back: BTreeSet<(PgId, weft_types::Epoch)>,
     /// Nodes that hear of no map.
     pub deaf: BTreeSet<NodeId>,
     /// Nodes whose chunk files were damaged.
@@ -183,6 +185,7 @@ impl World {
             moving: BTreeMap::new(),
             sound: None,
             headless: BTreeMap::new(),
+            proposed_with_all_back: BTreeSet::new(),
             deaf: BTreeSet::new(),
             hurt: BTreeSet::new(),
             operators: Operators::default(),
