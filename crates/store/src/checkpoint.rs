@@ -7,7 +7,7 @@
 
 use crate::chunk_file::{ChunkCache, NEW_SUFFIX, OpenChunk, Trailer, chunk_dir, chunk_path, group_dir};
 use crate::config::{Mutant, StoreConfig};
-use crate::disk::{Disk, DiskFile, OpenMode};
+use crate::disk::{Disk, DiskFile, OpenMode, WriteBack};
 use crate::error::{IoContext, Result, StoreError};
 use crate::group::{ChunkBase, EffectKind, EntryRef, end_in_chunk, keep_in_chunk};
 use crate::inventory::{Change, Inventory, TrailerMark};
@@ -31,6 +31,8 @@ use weft_types::{
 const FILES_SYNCED_ONE_BY_ONE: usize = 8;
 /// Blocks are written in runs of at most this many.
 const RUN_BLOCKS: usize = 256;
+/// A checkpoint waits for the disk after so many blocks. Syncs of journals, which guests wait for, queue behind no more than that.
+const QUEUED_BLOCKS: usize = 1024;
 
 /// Work for any thread. Made by `begin_checkpoint`.
 pub struct CheckpointJob<D: Disk> {
@@ -160,6 +162,20 @@ struct Touched<D: Disk> {
     fresh: Vec<(D::File, String)>,
     removed: BTreeSet<String>,
     made_dirs: BTreeSet<String>,
+    /// Written since the disk was last waited for.
+    queued_blocks: usize,
+}
+
+impl<D: Disk> Touched<D> {
+    fn write_back(&mut self, file: &D::File, blocks: usize) -> std::io::Result<()> {
+        // The trailer counts too.
+        self.queued_blocks += blocks + 1;
+        if self.queued_blocks < QUEUED_BLOCKS {
+            return file.write_back(WriteBack::Begin);
+        }
+        self.queued_blocks = 0;
+        file.write_back(WriteBack::Finish)
+    }
 }
 
 impl<D: Disk> CheckpointJob<D> {
@@ -216,8 +232,13 @@ impl<D: Disk> CheckpointJob<D> {
             self.disk.remove_tree(&group_dir(*pg)).during("removing a placement group")?;
         }
         let work = self.collect()?;
-        let mut touched =
-            Touched { files: Vec::new(), fresh: Vec::new(), removed: BTreeSet::new(), made_dirs: BTreeSet::new() };
+        let mut touched = Touched {
+            files: Vec::new(),
+            fresh: Vec::new(),
+            removed: BTreeSet::new(),
+            made_dirs: BTreeSet::new(),
+            queued_blocks: 0,
+        };
         let mut chunks = Vec::new();
         for ((pg, chunk), work) in work {
             chunks.extend(self.apply_chunk(pg, chunk, work, &mut touched, removed)?);
@@ -454,6 +475,7 @@ impl<D: Disk> CheckpointJob<D> {
                 open.file
                     .write_at(&trailer.encode(size), Trailer::slot_offset(size, trailer.mark.serial))
                     .during(&path)?;
+                touched.write_back(&open.file, next.sources.len()).during(&path)?;
                 touched.files.push(open);
                 result(false)
             }
@@ -464,6 +486,7 @@ impl<D: Disk> CheckpointJob<D> {
                 file.allocate(Trailer::slot_offset(size, 0), 2 * Trailer::slot_bytes(size)).during(&path)?;
                 self.write(&next, &file)?;
                 file.write_at(&trailer.encode(size), Trailer::slot_offset(size, trailer.mark.serial)).during(&path)?;
+                touched.write_back(&file, next.sources.len()).during(&path)?;
                 touched.fresh.push((file, path.clone()));
                 result(true)
             }

@@ -43,6 +43,10 @@ pub trait DiskFile: Send + Sync + 'static {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
     /// Makes the contents and the length durable (fdatasync).
     fn sync_data(&self) -> io::Result<()>;
+    /// Sends what was written on its way to the disk. That makes nothing durable, and an error counts as one of a sync.
+    fn write_back(&self, _: WriteBack) -> io::Result<()> {
+        Ok(())
+    }
     /// A hint: what is read is not what comes before or after, so nothing is gained by reading ahead.
     fn expect_random_access(&self) -> io::Result<()> {
         Ok(())
@@ -160,4 +164,12 @@ pub fn read_file<D: Disk>(disk: &D, path: &str) -> io::Result<Option<Vec<u8>>> {
     let mut bytes = vec![0; usize::try_from(length).unwrap_or(usize::MAX)];
     file.read_exact_at(&mut bytes, 0)?;
     Ok(Some(bytes))
+}
+
+/// How long [`DiskFile::write_back`] takes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum WriteBack {
+    Begin,
+    /// Until the disk has taken it.
+    Finish,
 }

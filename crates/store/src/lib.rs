@@ -103,7 +103,7 @@ mod tests;
 
 pub use checkpoint::{CheckpointJob, CheckpointOutcome};
 pub use config::{Mutant, StoreConfig};
-pub use disk::{Disk, DiskFile};
+pub use disk::{Disk, DiskFile, WriteBack};
 pub use durability::{SyncJob, SyncOutcome};
 pub use error::{Result, StoreError};
 pub use journal::Tail;

@@ -3,10 +3,11 @@
 //! Responsible for: system calls and nothing else. Guarantees: descriptors are close-on-exec; short reads and writes
 //! and EINTR are dealt with here. Must not know: what the files mean.
 
-use crate::disk::{DirEntry, DirEntryKind, Disk, DiskFile, Filesystem, OpenMode, Usage};
+use crate::disk::{DirEntry, DirEntryKind, Disk, DiskFile, Filesystem, OpenMode, Usage, WriteBack};
 use rustix::fs::{self, FallocateFlags, FlockOperation, Mode, OFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 use std::io;
+use std::os::fd::AsRawFd;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -186,6 +187,20 @@ impl DiskFile for RealFile {
 
     fn sync_data(&self) -> io::Result<()> {
         Ok(fs::fdatasync(&self.file)?)
+    }
+
+    fn write_back(&self, how: WriteBack) -> io::Result<()> {
+        let wait = if how == WriteBack::Finish { libc::SYNC_FILE_RANGE_WAIT_AFTER } else { 0 };
+        // SAFETY: the descriptor is open, and the call touches no memory of this process.
+        if unsafe { libc::sync_file_range(self.file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE | wait) } == 0 {
+            return Ok(());
+        }
+        match io::Error::last_os_error() {
+            // Some sandboxes lack the call.
+            error if error.kind() == io::ErrorKind::Unsupported => Ok(()),
+            // The kernel tells of a lost write once, so this must not look like a lack of room, which is tried again.
+            error => Err(io::Error::other(error)),
+        }
     }
 
     fn expect_random_access(&self) -> io::Result<()> {
