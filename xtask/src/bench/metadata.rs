@@ -1,4 +1,4 @@
-//! Metadata operations a second on a mount, by one thread, and what an idle cluster costs.
+//! Metadata operations a second on a mount, by one thread and by many, and what an idle cluster costs.
 
 use super::runs::{Summary, cells, heads, ruled};
 use super::weft::DevCluster;
@@ -27,7 +27,10 @@ const IDLE: Duration = Duration::from_secs(20);
 /// Entries of the directory that several clients fill.
 const FILL_CLIENTS: usize = 4;
 
-/// Operations a second in one run, in the order of `JOBS`.
+const THREADS: usize = 16;
+const BY_THREADS: &str = "16 creators";
+
+/// Operations a second in one run, in the order of `JOBS`, and then of all `THREADS`.
 pub type Rates = Vec<f64>;
 
 fn file(room: &Path, number: u64) -> PathBuf {
@@ -61,6 +64,8 @@ pub fn run(mount: &Path, run: usize, seconds: u32) -> Result<Rates, String> {
     let room = mount.join(format!("metadata-{run}"));
     fs::create_dir(&room).map_err(|e| format!("could not make {}: {e}", room.display()))?;
     let limit = Duration::from_secs(seconds.into());
+    // First, for deletions go on after the last job.
+    let by_threads = create_by_threads(&room, limit).map_err(|e| format!("{BY_THREADS}: {e}"))?;
     let (mut made, mut rates) = (0, Vec::new());
     for job in JOBS {
         let began = Instant::now();
@@ -86,7 +91,29 @@ pub fn run(mount: &Path, run: usize, seconds: u32) -> Result<Rates, String> {
         println!("  {:12} {a_second:8.0} a second", job.name);
         rates.push(a_second);
     }
+    rates.push(by_threads);
     Ok(rates)
+}
+
+/// Each has a directory of its own: in one directory the kernel lets one thread create at a time.
+fn create_by_threads(room: &Path, limit: Duration) -> io::Result<f64> {
+    let began = Instant::now();
+    let one = |thread: usize| {
+        let room = room.join(format!("thread-{thread}"));
+        fs::create_dir(&room)?;
+        (0..)
+            .take_while(|_| began.elapsed() < limit)
+            .map(|number| create(&room, number).map(|()| 1.0))
+            .sum::<io::Result<f64>>()
+    };
+    let made = std::thread::scope(|scope| {
+        let threads: [_; THREADS] = std::array::from_fn(|thread| scope.spawn(move || one(thread)));
+        threads
+            .into_iter()
+            .map(|thread| thread.join().map_err(|_| io::Error::other("a thread panicked"))?)
+            .sum::<io::Result<f64>>()
+    })?;
+    Ok(made / began.elapsed().as_secs_f64())
 }
 
 /// Until nothing was committed for longer than a deleted file is kept (decision 0040).
@@ -153,9 +180,9 @@ fn ticks(pid: i32) -> Result<u64, String> {
 /// `sides` has the runs of each; ours is the first.
 pub fn table(names: &[&str], sides: &[Vec<Rates>]) -> String {
     let mut text = ruled(&format!("| {:12} {}|", "a second", heads(names)));
-    for (at, job) in JOBS.iter().enumerate() {
+    for (at, name) in JOBS.iter().map(|job| job.name).chain([BY_THREADS]).enumerate() {
         let summaries: Vec<_> = sides.iter().map(|runs| Summary::of(runs.iter().map(|rates| rates[at]))).collect();
-        text += &format!("| {:12} {}|\n", job.name, cells(&summaries));
+        text += &format!("| {name:12} {}|\n", cells(&summaries));
     }
     text
 }

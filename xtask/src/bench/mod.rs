@@ -13,6 +13,7 @@ mod resync;
 mod runs;
 mod scale;
 mod snapshots;
+mod trees;
 mod weft;
 
 use crate::command::{cargo, released_weft, run, target_directory};
@@ -53,9 +54,12 @@ pub struct BenchArguments {
     /// Directory for the data of both; on the disk that is to be measured
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Metadata operations by one thread, the filling of a directory, and what an idle cluster costs, instead of fio
+    /// Metadata operations by one thread and by 16, the filling of a directory, and what an idle cluster costs, instead of fio
     #[arg(long)]
     metadata: bool,
+    /// With --metadata: also unpack, list and clone a copy of this tree of files
+    #[arg(long, value_name = "DIR", requires = "metadata")]
+    tree: Option<PathBuf>,
     /// What guests feel while a disk is replaced, instead of all jobs; the file has to be large enough to last, 4G say
     #[arg(long, conflicts_with = "metadata")]
     resync: bool,
@@ -246,6 +250,9 @@ fn run_metadata(arguments: &BenchArguments, program: &Path, directory: &Path) ->
                 _ => {}
             }
         }
+    }
+    if let Some(tree) = &arguments.tree {
+        println!("\nfiles a second\n{}", trees::measure(tree, directory, arguments.runs as usize, &names, &mounts)?);
     }
     drop(peer);
     println!("Weft");

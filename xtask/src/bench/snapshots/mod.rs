@@ -22,7 +22,7 @@ const BLOCK_BYTES: u64 = 4096;
 const BLOCK: [u8; BLOCK_BYTES as usize] = [7; BLOCK_BYTES as usize];
 /// What a schedule keeps with 24 hours, 7 days and 4 weeks.
 const LAYERS: u64 = 35;
-const PAUSES: usize = 20;
+const PAUSES: usize = 100;
 
 pub struct Bench<'a> {
     pub cluster: &'a DevCluster,
