@@ -11,14 +11,14 @@ use std::time::{Duration, Instant};
 use weft_tests::cluster::{Cluster, HEAL_PATIENCE, pattern, wait_until};
 
 /// Counters of the nodes, added up, and what timers may add to each in a second while one placement group is written: journals are
-/// synced every 150 ms, and backups hear every 50 ms what is committed.
+/// synced every 150 ms, backups hear every 50 ms what is committed, and a lease on names lasts 250 ms.
 const COUNTED: [(&str, f64); 7] = [
     ("requests", 0.0),
     ("peer_messages", 100.0),
     ("appended_entries", 0.0),
     ("appended_bytes", 0.0),
     ("syncs", 20.0),
-    (QUESTIONS, 2.0),
+    (QUESTIONS, 6.0),
     (COMMITS, 2.0),
 ];
 const QUESTIONS: &str = "raft_questions";
@@ -122,18 +122,19 @@ fn no_operation_costs_more_than_is_recorded() {
     });
     drop(image);
 
-    guard.hold("create, close", 40, [0, 0, 0, 0, 0, 4, 2], |n| drop(File::create_new(path("empty", n)).unwrap()));
-    guard.hold("stat", 40, [0, 0, 0, 0, 0, 3, 0], |_| assert!(path("empty", 0).is_file()));
-    guard.hold("open, close", 40, [0, 0, 0, 0, 0, 3, 2], |_| drop(File::open(path("empty", 0)).unwrap()));
-    guard.hold("rename", 40, [0, 0, 0, 0, 0, 6, 1], |n| fs::rename(path("image", n), path("image", n + 1)).unwrap());
+    // The mount does not know all names of the root, so it asks for a new one. How many closes share a commit is up to timing.
+    guard.hold("create, close", 40, [0, 0, 0, 0, 0, 1, 2], |n| drop(File::create_new(path("empty", n)).unwrap()));
+    guard.hold("stat", 40, [0; 7], |_| assert!(path("empty", 0).is_file()));
+    guard.hold("open, close", 400, [0; 7], |_| drop(File::open(path("empty", 0)).unwrap()));
+    guard.hold("rename", 40, [0, 0, 0, 0, 0, 1, 1], |n| fs::rename(path("image", n), path("image", n + 1)).unwrap());
 
     (0..ATTEMPTS).for_each(|n| fs::write(path("doomed", n), b"data").unwrap());
-    // How many groups share a sync, or an answer, is up to timing: these are the numbers when none do.
-    guard.hold("unlink", 1, [33, 384, 96, 0, 96, 3, 3], |n| {
+    // One request asks how much room it takes, and one deletes it.
+    guard.hold("unlink", 1, [2, 12, 3, 0, 3, 0, 3], |n| {
         let commits = || counts(&cluster)[COUNTED.len() - 1];
         let before = commits();
         fs::remove_file(path("doomed", n)).unwrap();
-        // The name goes, the grace ends, and every group has deleted the data.
+        // The name goes, the grace ends, and its group has deleted the data.
         wait_until("the data to be deleted", Duration::from_secs(120), || commits() >= before + 3.0);
     });
     assert!(guard.too_dear.is_empty(), "{}", guard.too_dear.join("\n"));

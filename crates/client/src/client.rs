@@ -6,7 +6,7 @@
 use crate::FileHandle;
 use crate::core::retry::timed_out;
 use crate::error::ConnectError;
-use crate::files::{self, FileTable, exact_record, record_in, record_of, unexpected};
+use crate::files::{self, FileTable, cached_query, exact_record, record_in, record_of, unexpected};
 use crate::identity::Identity;
 use crate::options::{self, ConnectOptions, OpenContents};
 use crate::renewal::Renewal;
@@ -168,7 +168,7 @@ impl Client {
     /// # Errors
     /// `NotFound`, `NotDirectory`, and what every operation may end with: `TimedOut`, `Fenced`, `Io`.
     pub async fn lookup(&self, parent: InodeNumber, name: &[u8]) -> Result<FileRecord, ErrorKind> {
-        let record = record_of(&*self.session, Query::Lookup { parent, name: name.to_vec() }).await?;
+        let record = record_in(cached_query(&*self.session, Query::Lookup { parent, name: name.to_vec() }).await?)?;
         Ok(self.files.shown(record).await)
     }
 
@@ -315,7 +315,7 @@ impl Client {
     /// # Errors
     /// `NoAttribute` when it is not set.
     pub async fn get_xattr(&self, inode: InodeNumber, name: &[u8]) -> Result<Vec<u8>, ErrorKind> {
-        match self.session.query(Query::GetXattr { inode, name: name.to_vec() }).await? {
+        match cached_query(&*self.session, Query::GetXattr { inode, name: name.to_vec() }).await? {
             NamespaceReply::Xattr(value) => Ok(value),
             other => Err(unexpected(&other)),
         }
@@ -324,7 +324,7 @@ impl Client {
     /// # Errors
     /// When the inode is gone.
     pub async fn list_xattrs(&self, inode: InodeNumber) -> Result<Vec<Vec<u8>>, ErrorKind> {
-        match self.session.query(Query::ListXattrs { inode }).await? {
+        match cached_query(&*self.session, Query::ListXattrs { inode }).await? {
             NamespaceReply::XattrNames(names) => Ok(names),
             other => Err(unexpected(&other)),
         }

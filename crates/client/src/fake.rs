@@ -727,6 +727,8 @@ impl Network for FakeNetwork {
         request: ControlRequest,
         deadline: Duration,
     ) -> LocalFuture<Result<ControlReply, NoAnswer>> {
+        // It gives no leases on names, like a leader of an earlier release.
+        let (request, _) = request.without_lease();
         let cluster = self.0.clone();
         Box::pin(async move {
             // Node 1 leads while it lives, then node 2.

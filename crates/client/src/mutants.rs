@@ -29,4 +29,16 @@ weft_types::planted_bugs! {
     CountTopOnly,
     /// A layer is placed by its own id, and not by its root's (design 8.1).
     PlaceByTop,
+    /// A host that is cut off goes on to answer from its cache of names (design 9.1).
+    NamesForEver,
+    /// A lease counts although a recall has overtaken it (design 9.1).
+    LeaseOutlivesRecall,
+    /// A lease counts although a later one has overtaken it (design 9.1).
+    TakeOlderLease,
+    /// A session answers from its cache what it is changing itself (design 9.1).
+    CacheBesideOwnChange,
+    /// Names stay cached of which the leader knows nothing (design 9.1).
+    KeepUnfollowedNames,
+    /// Blocks are reserved behind the first chunk of a small file (design 9.2).
+    ReserveWithoutRoom,
 }

@@ -5,7 +5,8 @@
 //! of the simulator's clients (decision 0034). What is done with them, and in which order, is in `files`. Must not know: files that
 //! are open, sockets, how a request finds the leader.
 
-use crate::core::{FileKey, LossWatch, Operation, OperationResult, SessionState};
+use crate::core::{FileKey, LossWatch, NameCache, Operation, OperationResult, SessionState};
+use std::cell::RefCell;
 use std::future::Future;
 use std::time::Duration;
 use weft_proto::control::{ControlReply, ControlRequest};
@@ -43,6 +44,8 @@ pub trait Session: Sized + 'static {
     /// Puts an operation under way. It goes on even if nobody waits for the answer.
     fn submit(&self, file: FileKey, operation: Operation) -> impl Future<Output = OperationResult> + use<Self>;
 
+    /// Every mutation goes through it.
+    fn names(&self) -> &RefCell<NameCache>;
     /// # Errors
     /// What the metadata group refuses; `TimedOut`, `Fenced`.
     async fn query(&self, query: Query) -> Result<NamespaceReply, ErrorKind>;

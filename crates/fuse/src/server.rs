@@ -186,11 +186,12 @@ pub async fn serve(
     if passed_on.get() {
         return End::PassedOn;
     }
-    for open in server.handles.take_files() {
+    let closed = server.handles.take_files().into_iter().map(|open| async move {
         if let Err(error) = open.file.clone().close().await {
             tracing::warn!(inode = %open.file.inode(), %error, "a file was not closed");
         }
-    }
+    });
+    futures_util::future::join_all(closed).await;
     match server.client.clone().close().await {
         Ok(()) => {
             tracing::info!("session closed");

@@ -2,6 +2,7 @@
 
 use crate::command::{Command, CommandReply, Stamped};
 use crate::layers::chores;
+use crate::namespace::cached::NameChange;
 use crate::txn::{Fault, Txn};
 use crate::view::{Batch, StateError, View};
 use crate::{
@@ -21,6 +22,8 @@ pub struct Applied {
     pub work_changed: bool,
     /// Sessions have something to hear: look for it with `read::notices`.
     pub notices_changed: bool,
+    /// What mounts may have cached, and is not so any more.
+    pub names: Vec<NameChange>,
     /// Sessions that stand in somebody's way: pass each to the leader as `LeaderEvent::SessionWanted`.
     pub wanted_sessions: Vec<SessionId>,
     /// Waits for locks that are over, granted or not: whoever asks after them is to be answered.
@@ -130,6 +133,10 @@ fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Result<CommandReply, Fault>
         Command::UseFeatures { up_to, known_by } => features::raise(txn, *up_to, known_by),
         Command::OfEarlierMount(command) => {
             txn.knows_no_snapshots = true;
+            dispatch(txn, command)
+        }
+        Command::WithinRoom(command) => {
+            txn.stays_within_room = true;
             dispatch(txn, command)
         }
         Command::EndHold { volume, hold } => {

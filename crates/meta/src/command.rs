@@ -320,6 +320,8 @@ pub enum Command {
         pg: PgId,
         set_version: SetVersion,
     },
+    /// A request of a mount that puts nothing behind the first chunk of a file before it has room there (design 9.2).
+    WithinRoom(Box<Command>),
 }
 
 impl Command {
@@ -337,6 +339,7 @@ impl Command {
             | Self::ForgetLayers { .. }
             | Self::PruneAgain => FeatureLevel::SNAPSHOTS,
             Self::KeepLeaver { .. } => FeatureLevel::REPLICA_COUNTS,
+            Self::WithinRoom(command) => command.needs().max(FeatureLevel::NAME_LEASES),
             Self::By { command, .. } => command.needs(),
             _ => FeatureLevel(0),
         }

@@ -50,6 +50,7 @@
 //! | `Z` volume name | `Snapshot` |
 //! | `C` volume | how many snapshots it has |
 //! | `E` volume inode | (nothing): the inode belongs to a snapshot |
+//! | `X` volume inode | where the first chunk ends: the file never had room behind it |
 //! | `H` volume | `Hold` |
 //! | `V` session | (nothing): the session did not pause when it was last asked to |
 
@@ -112,7 +113,7 @@ pub(crate) enum Chore {
 }
 
 /// Letters under which a volume's own records lie, each followed by the volume id.
-pub(crate) const OF_VOLUME: &[u8] = b"efxizqbjyPKRWTYUFOQGZCEH";
+pub(crate) const OF_VOLUME: &[u8] = b"efxizqbjyPKRWTYUFOQGZCEHX";
 
 fn key(letter: u8, parts: &[&[u8]]) -> Key {
     let mut key = Vec::with_capacity(1 + parts.iter().map(|p| p.len()).sum::<usize>());
@@ -195,6 +196,17 @@ pub(crate) fn inodes_of(volume: VolumeId) -> Key {
 }
 pub(crate) fn entry(volume: VolumeId, directory: InodeNumber, name: &[u8]) -> Key {
     key(b'e', &[&volume.0.to_be_bytes(), &directory.0.to_be_bytes(), name])
+}
+/// The parts of a key made by `inode` or `entry`.
+pub(crate) fn inode_or_entry(key: &[u8]) -> Option<(VolumeId, InodeNumber, Option<&[u8]>)> {
+    let [letter @ (b'i' | b'e'), parts @ ..] = key else { return None };
+    let (volume, parts) = parts.split_first_chunk()?;
+    let (inode, name) = parts.split_first_chunk()?;
+    Some((
+        VolumeId(u32::from_be_bytes(*volume)),
+        InodeNumber(u64::from_be_bytes(*inode)),
+        (*letter == b'e').then_some(name),
+    ))
 }
 pub(crate) fn cookie(volume: VolumeId, directory: InodeNumber, cookie: u64) -> Key {
     key(b'f', &[&volume.0.to_be_bytes(), &directory.0.to_be_bytes(), &cookie.to_be_bytes()])
@@ -313,6 +325,10 @@ pub(crate) fn snapshot_count(volume: VolumeId) -> Key {
 
 pub(crate) fn frozen(volume: VolumeId, inode: InodeNumber) -> Key {
     key(b'E', &[&volume.0.to_be_bytes(), &inode.0.to_be_bytes()])
+}
+
+pub(crate) fn small(volume: VolumeId, inode: InodeNumber) -> Key {
+    key(b'X', &[&volume.0.to_be_bytes(), &inode.0.to_be_bytes()])
 }
 
 pub(crate) fn unpaused(session: SessionId) -> Key {

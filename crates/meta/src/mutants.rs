@@ -171,8 +171,12 @@ weft_types::planted_bugs! {
     PurgeForgetsLayers,
     /// A truncation waits for the hold that waits for its session (design 8.2).
     HoldStopsOwing,
-/// A member that is to leave waits for a replacement that never comes (design 5.11).
-LeaveForEver,
-/// A volume gets fewer replicas while no good one is up (design 5.11).
-ShrinkBlindly,
+    /// A member that is to leave waits for a replacement that never comes (design 5.11).
+    LeaveForEver,
+    /// A volume gets fewer replicas while no good one is up (design 5.11).
+    ShrinkBlindly,
+    /// A file that has grown is deleted only in the group of its first chunk (design 9.2).
+    SmallForEver,
+    /// A file stays small although a writer has it that reserves without room (design 9.2).
+    SmallForAnybody,
 }

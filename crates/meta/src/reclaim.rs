@@ -38,7 +38,9 @@ pub(crate) fn done(
         return Ok(CommandReply::Done);
     };
     match item.what {
-        ReclaimWhat::Object | ReclaimWhat::Replaced { .. } if generation == TruncateGeneration(0) => {
+        ReclaimWhat::Object | ReclaimWhat::Replaced { .. } | ReclaimWhat::Small { .. }
+            if generation == TruncateGeneration(0) =>
+        {
             txn.remove(key);
             txn.touch_work();
             if let Some(mut space) = Space::of_active(txn, volume)? {
@@ -49,7 +51,11 @@ pub(crate) fn done(
             finish_cut(txn, volume, inode, generation)?;
         }
         // A late word about a cut after which the whole object went.
-        ReclaimWhat::Object | ReclaimWhat::Replaced { .. } | ReclaimWhat::Cut { .. } | ReclaimWhat::Tidy { .. } => {}
+        ReclaimWhat::Object
+        | ReclaimWhat::Replaced { .. }
+        | ReclaimWhat::Small { .. }
+        | ReclaimWhat::Cut { .. }
+        | ReclaimWhat::Tidy { .. } => {}
     }
     Ok(CommandReply::Done)
 }

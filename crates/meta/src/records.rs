@@ -196,6 +196,8 @@ pub enum ReclaimWhat {
     Cut { inode: InodeNumber, size_bytes: u64, generation: TruncateGeneration },
     /// The object is a layer that is pruned or folded into. `turn` tells this from the same work before.
     Tidy { tidying: Tidying, turn: u64 },
+    /// As `Object`, or as `Replaced` if an inode was emptied. The object has no chunk but the first.
+    Small { emptied: Option<InodeNumber> },
 }
 
 impl ReclaimItem {
@@ -204,6 +206,7 @@ impl ReclaimItem {
     pub const fn truncated_inode(&self) -> Option<InodeNumber> {
         match self.what {
             ReclaimWhat::Object | ReclaimWhat::Tidy { .. } => None,
+            ReclaimWhat::Small { emptied } => emptied,
             ReclaimWhat::Replaced { inode } | ReclaimWhat::Cut { inode, .. } => Some(inode),
         }
     }
@@ -212,7 +215,7 @@ impl ReclaimItem {
     #[must_use]
     pub const fn generation(&self) -> TruncateGeneration {
         match self.what {
-            ReclaimWhat::Object | ReclaimWhat::Replaced { .. } => TruncateGeneration(0),
+            ReclaimWhat::Object | ReclaimWhat::Replaced { .. } | ReclaimWhat::Small { .. } => TruncateGeneration(0),
             ReclaimWhat::Cut { generation, .. } => generation,
             ReclaimWhat::Tidy { turn, .. } => TruncateGeneration(turn),
         }

@@ -142,7 +142,7 @@ pub(crate) fn mutate(
     if window.remembered as usize - trimmed.len() >= MAX_REMEMBERED_REPLIES as usize {
         return refuse(ErrorKind::Busy(format!("{MAX_REMEMBERED_REPLIES} requests are above the low-water mark")));
     }
-    txn.by = Some(session);
+    (txn.by, txn.inodes) = (Some(session), mutation.inodes());
     let reply = match namespace::mutate(txn, session, request, volume, mutation) {
         Ok(reply) => Ok(reply),
         Err(Fault::Refused(error)) => {
@@ -177,7 +177,7 @@ fn trimmable(
     if low_water <= window.low_water {
         return Ok(Vec::new());
     }
-    let start = keys::reply(session, RequestNumber(0));
+    let start = keys::reply(session, window.low_water);
     let end = keys::reply(session, low_water);
     let pairs = txn.scan(&start, &end, MAX_REMEMBERED_REPLIES as usize)?;
     Ok(pairs.into_iter().map(|(key, _)| key).collect())

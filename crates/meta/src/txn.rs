@@ -8,6 +8,7 @@ use crate::codec;
 use crate::command::{CommandReply, SetRefusal};
 use crate::features;
 use crate::keys;
+use crate::namespace::cached::{NameChange, Subject};
 use crate::view::{Key, StateError, Value, View};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -15,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use weft_proto::admin::Event;
 use weft_types::limits::MAX_EVENTS;
-use weft_types::{ErrorKind, FeatureLevel, MapVersion, NodeId, RequestNumber, SessionId, Timestamp};
+use weft_types::{ErrorKind, FeatureLevel, InodeNumber, MapVersion, NodeId, RequestNumber, SessionId, Timestamp};
 
 /// Why a handler did not finish.
 #[derive(Debug)]
@@ -49,10 +50,14 @@ pub(crate) struct Txn<'v> {
     pub at: Timestamp,
     /// Whose request it is.
     pub by: Option<SessionId>,
+    /// The inodes that stand in that request.
+    pub inodes: [Option<InodeNumber>; 2],
     /// The member who gave the command.
     pub who: Option<String>,
     /// The request is of a mount whose release knows no snapshots.
     pub knows_no_snapshots: bool,
+    /// See `Command::WithinRoom`.
+    pub stays_within_room: bool,
     writes: BTreeMap<Key, Option<Value>>,
     /// By how much the command raises the version of the map.
     map_step: u64,
@@ -72,8 +77,10 @@ impl<'v> Txn<'v> {
             view,
             at,
             by: None,
+            inodes: [None; 2],
             who: None,
             knows_no_snapshots: false,
+            stays_within_room: false,
             writes,
             map_step,
             features,
@@ -184,6 +191,12 @@ impl<'v> Txn<'v> {
         Ok(())
     }
 
+    fn name_change(&self, key: &[u8]) -> Option<NameChange> {
+        let (volume, inode, name) = keys::inode_or_entry(key)?;
+        let expected_by = self.by.filter(|_| self.inodes.contains(&Some(inode)));
+        Some(NameChange { volume, subject: Subject { inode, name: name.map(<[u8]>::to_vec) }, expected_by })
+    }
+
     pub fn finish(mut self, reply: CommandReply) -> Result<Applied, StateError> {
         if self.map_step > 0 {
             let version = self.pending_map_version()?;
@@ -192,6 +205,7 @@ impl<'v> Txn<'v> {
         }
         let notices_changed = self.writes.keys().any(|key| keys::is_notice(key));
         Ok(Applied {
+            names: self.writes.keys().filter_map(|key| self.name_change(key)).collect(),
             notices_changed,
             batch: self.writes.into_iter().collect(),
             reply,

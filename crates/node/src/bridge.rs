@@ -80,6 +80,8 @@ pub enum ToData {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReclaimTo {
     Nothing,
+    /// The same, of an object that has no chunk but the first.
+    NothingOfSmall,
     Size {
         size_bytes: u64,
         generation: TruncateGeneration,
@@ -92,6 +94,7 @@ impl From<ReclaimWhat> for ReclaimTo {
     fn from(what: ReclaimWhat) -> Self {
         match what {
             ReclaimWhat::Object | ReclaimWhat::Replaced { .. } => Self::Nothing,
+            ReclaimWhat::Small { .. } => Self::NothingOfSmall,
             ReclaimWhat::Cut { size_bytes, generation, .. } => Self::Size { size_bytes, generation },
             ReclaimWhat::Tidy { tidying, .. } => Self::Shown(tidying),
         }

@@ -33,4 +33,12 @@ weft_types::planted_bugs! {
     CopyInAnyEpoch,
     /// Two attempts of one copy run at a time (decision 0015).
     CopyTwiceAtOnce,
+    /// A change is answered while other mounts still answer from their caches (design 9.1).
+    AnswerBeforeRecall,
+    /// A new leader does not wait for the leases on names that the one before gave (design 9.1).
+    ForgetEarlierLeases,
+    /// A change counts as heard when it is sent (design 9.1).
+    TellChangesOnce,
+    /// A late answer to a recall ends a lease that was given since (design 9.1).
+    ReturnLaterLease,
 }

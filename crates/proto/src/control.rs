@@ -2,6 +2,7 @@
 //!
 //! Any node accepts these; one that does not lead the metadata group answers `NotLeader` with what it knows.
 
+use crate::names::{LeasedRequest, NameLease, NamesVersion, Tenant};
 use crate::namespace::{Mutation, NamespaceReply, Notice, Query};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -144,9 +145,33 @@ pub enum ControlRequest {
         over_ms: u32,
         files: Vec<FileUse>,
     },
+    /// `Query` or `Mutate` of a session that caches names. Answered by `Leased`, or like these.
+    Leased {
+        tenant: Tenant,
+        volume: VolumeId,
+        request: LeasedRequest,
+    },
+    /// The answer to `Notice::NamesRecalled`: the session uses no lease that it asked for before the notice came.
+    ReturnNames {
+        session: SessionId,
+        version: NamesVersion,
+    },
 }
 
 impl ControlRequest {
+    /// The request as every release knows it, and who wants a lease with its answer.
+    #[must_use]
+    pub fn without_lease(self) -> (Self, Option<Tenant>) {
+        let Self::Leased { tenant, volume, request } = self else { return (self, None) };
+        let plain = match request {
+            LeasedRequest::Query(query) => Self::Query { volume, query },
+            LeasedRequest::Mutate { request, low_water, mutation } => {
+                Self::Mutate { session: tenant.session, request, low_water, volume, mutation }
+            }
+        };
+        (plain, Some(tenant))
+    }
+
     /// For which session the request speaks.
     #[must_use]
     pub const fn session(&self) -> Option<SessionId> {
@@ -162,6 +187,8 @@ impl ControlRequest {
             | Self::TellSize { session, .. }
             | Self::TellGrowth { session, .. }
             | Self::TellUse { session, .. }
+            | Self::Leased { tenant: Tenant { session, .. }, .. }
+            | Self::ReturnNames { session, .. }
             | Self::GrowthSeen { session, .. } => Some(*session),
             Self::Heartbeat(_)
             | Self::ChangeSet(_)
@@ -192,6 +219,7 @@ impl ControlRequest {
             | Self::TellSize { volume, .. }
             | Self::RoomWanted { volume, .. }
             | Self::TellGrowth { volume, .. }
+            | Self::Leased { volume, .. }
             | Self::GrowthSeen { volume, .. } => Some(*volume),
             Self::SessionHeartbeat { .. }
             | Self::CloseSession { .. }
@@ -199,6 +227,7 @@ impl ControlRequest {
             | Self::AwaitLock { .. }
             | Self::Watch { .. }
             | Self::TellUse { .. }
+            | Self::ReturnNames { .. }
             | Self::Heartbeat(_)
             | Self::ChangeSet(_)
             | Self::Admin(_)
@@ -219,7 +248,9 @@ impl ControlRequest {
     #[must_use]
     pub const fn number(&self) -> Option<RequestNumber> {
         match self {
-            Self::Mutate { request, .. } | Self::AwaitLock { request, .. } => Some(*request),
+            Self::Mutate { request, .. }
+            | Self::AwaitLock { request, .. }
+            | Self::Leased { request: LeasedRequest::Mutate { request, .. }, .. } => Some(*request),
             _ => None,
         }
     }
@@ -307,6 +338,10 @@ pub enum ControlReply {
     /// In hours of the cluster's life.
     KeyAge {
         hours: u64,
+    },
+    Leased {
+        lease: NameLease,
+        reply: Box<Result<NamespaceReply, ErrorKind>>,
     },
 }
 

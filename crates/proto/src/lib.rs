@@ -12,6 +12,7 @@ pub mod data;
 mod decoders;
 pub mod frame;
 pub mod hello;
+pub mod names;
 pub mod namespace;
 #[cfg(test)]
 mod released;

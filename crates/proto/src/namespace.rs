@@ -4,6 +4,7 @@
 //! A query is answered from applied state after one shared quorum round.
 
 use crate::control::ToldSize;
+use crate::names::NamesVersion;
 use crate::snapshots::{HoldState, Snapshot, SnapshotChange};
 use serde::{Deserialize, Serialize};
 use weft_types::{
@@ -177,6 +178,28 @@ pub enum Mutation {
 }
 
 impl Mutation {
+    /// The inodes that stand in it by number. Until it is answered, its session uses nothing of them from its cache (design 9.1).
+    #[must_use]
+    pub const fn inodes(&self) -> [Option<InodeNumber>; 2] {
+        match *self {
+            Self::Link { inode, parent, .. } => [Some(inode), Some(parent)],
+            Self::Rename { parent, new_parent, .. } => [Some(parent), Some(new_parent)],
+            Self::Create { parent: inode, .. }
+            | Self::Unlink { parent: inode, .. }
+            | Self::RemoveDirectory { parent: inode, .. }
+            | Self::SetAttributes { inode, .. }
+            | Self::FinishTruncate { inode, .. }
+            | Self::CommitSize { inode, .. }
+            | Self::AcquireSizeCap { inode, .. }
+            | Self::ReleaseSizeCap { inode, .. }
+            | Self::SetXattr { inode, .. }
+            | Self::RemoveXattr { inode, .. }
+            | Self::Open { inode, .. }
+            | Self::Close { inode } => [Some(inode), None],
+            Self::AcknowledgeTruncate { .. } | Self::Lock { .. } | Self::Snapshots(_) => [None, None],
+        }
+    }
+
     /// Whether a session that may only read may ask for it: what it has open, and locks that keep no reader out.
     #[must_use]
     pub const fn is_of_reader(&self) -> bool {
@@ -257,6 +280,8 @@ pub enum Notice {
     Grown { inode: InodeNumber, growth: u64, told: ToldSize },
     /// A snapshot is being taken of files that the session has open: `Query::Hold` names them.
     Hold { hold: HoldId },
+    /// Somebody waits until this session has given up its lease on names: `ControlRequest::ReturnNames`.
+    NamesRecalled { version: NamesVersion },
 }
 
 /// Questions. They change nothing.

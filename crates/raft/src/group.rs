@@ -24,6 +24,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{broadcast, watch};
 use weft_clock::{boot_time, wall_clock};
+use weft_meta::namespace::cached::NameChange;
 use weft_meta::{Command, CommandReply, Stamped};
 use weft_store::{Disk, RealDisk};
 use weft_types::{ClusterId, NodeId, SessionId};
@@ -342,6 +343,11 @@ impl MetaGroup {
     /// [`MetaGroup::current`] or [`MetaGroup::linearizable`].
     pub fn read<T>(&self, question: impl FnOnce(&StateView<'_>) -> T) -> T {
         self.shared.read(question)
+    }
+
+    /// As [`MetaGroup::read`], with exactly the names and inodes that changed between the last call and this state. `None`: any may have.
+    pub fn read_with_changes<T>(&self, question: impl FnOnce(&StateView<'_>, Option<Vec<NameChange>>) -> T) -> T {
+        self.shared.read(|view| question(view, self.shared.take_name_changes()))
     }
 
     /// Told after a command changed the map or the leader's work.

@@ -14,7 +14,9 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{Notify, broadcast, watch};
+use weft_meta::namespace::cached::NameChange;
 use weft_meta::{Key, StateError, Value, View};
+use weft_types::limits::MAX_NAME_CHANGES;
 use weft_types::{MapVersion, RequestNumber, SessionId};
 
 /// How often applying looks whether sled, or a snapshot being built, has caught up.
@@ -39,6 +41,8 @@ pub(crate) struct Shared {
     applied: RwLock<Arc<Applied>>,
     changes: watch::Sender<Changes>,
     wanted: Mutex<BTreeSet<SessionId>>,
+    /// `None` when there were too many, as on a follower, where nobody takes them.
+    names: Mutex<Option<Vec<NameChange>>>,
     settled_waits: broadcast::Sender<SettledWait>,
     gathering: Arc<Gathering>,
 }
@@ -62,7 +66,7 @@ impl Shared {
         let (changes, _) = watch::channel(Changes { map_version, work: 0, notices: 0 });
         let (settled_waits, _) = broadcast::channel(SETTLED_WAITS_KEPT);
         let (wanted, gathering) = (Mutex::default(), Arc::default());
-        Ok(Self { applied: RwLock::new(applied), changes, wanted, settled_waits, gathering })
+        Ok(Self { applied: RwLock::new(applied), changes, wanted, names: Mutex::default(), settled_waits, gathering })
     }
 
     pub(crate) fn applied(&self) -> Arc<Applied> {
@@ -90,6 +94,18 @@ impl Shared {
 
     pub(crate) fn take_wanted_sessions(&self) -> BTreeSet<SessionId> {
         std::mem::take(&mut self.wanted.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(crate) fn take_name_changes(&self) -> Option<Vec<NameChange>> {
+        self.names.lock().unwrap_or_else(PoisonError::into_inner).replace(Vec::new())
+    }
+
+    fn names_changed(&self, changes: Vec<NameChange>) {
+        let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        match &mut *names {
+            Some(kept) if kept.len() + changes.len() <= MAX_NAME_CHANGES => kept.extend(changes),
+            _ => *names = None,
+        }
     }
 
     fn want(&self, sessions: Vec<SessionId>) {
@@ -146,7 +162,7 @@ impl Machine {
         let mut overlay = Overlay::new(&applied);
         let mut mark = self.mark.clone();
         let mut answers = Vec::new();
-        let (mut wanted, mut settled_waits) = (Vec::new(), Vec::new());
+        let (mut wanted, mut settled_waits, mut names) = (Vec::new(), Vec::new(), Vec::new());
         let (mut map_changed, mut work_changed, mut notices_changed) = (false, false, false);
         for entry in entries {
             let id = entry.log_id;
@@ -167,6 +183,7 @@ impl Machine {
                         work_changed |= step.work_changed;
                         notices_changed |= step.notices_changed;
                         wanted.extend(step.wanted_sessions);
+                        names.extend(step.names);
                         settled_waits.extend(step.settled_waits);
                     }
                 }
@@ -177,6 +194,7 @@ impl Machine {
         let changes = overlay.into_changes();
         {
             let _no_reads = self.shared.applied.write().unwrap_or_else(PoisonError::into_inner);
+            self.shared.names_changed(names);
             applied.write(changes, &mark).map_err(failed)?;
         }
         self.shared.gathering.something.notify_one();

@@ -103,6 +103,7 @@ pub const NOT_SIMULATED: &[Bug] = &[
     // All simulated boxes have one release.
     Bug::Meta(Meta::RaiseOnOldWord),
     Bug::Meta(Meta::LayersForAnybody),
+    Bug::Meta(Meta::SmallForAnybody),
     // Nor does one process of a mount follow another.
     Bug::Core(Core::CountAnew),
     // The volume is never deleted.
@@ -253,6 +254,8 @@ fn of_meta(mutant: Meta) -> u64 {
         Meta::HoldStopsOwing => 40_000,
         Meta::LeaveForEver => 40_483,
         Meta::ShrinkBlindly => 42_027,
+        Meta::SmallForEver => 50_000,
+        Meta::SmallForAnybody => 50_000,
     }
 }
 
@@ -407,6 +410,10 @@ fn of_node(mutant: Node) -> u64 {
         // Certificates are not simulated.
         Node::ServeRemoved | Node::AnyKey | Node::AnyVolume | Node::AnyAuthority | Node::HurryExchange => 1,
         Node::GrowAheadOfReaders => 672,
+        Node::AnswerBeforeRecall => 50_000,
+        Node::ForgetEarlierLeases => 50_000,
+        Node::TellChangesOnce => 50_000,
+        Node::ReturnLaterLease => 50_000,
         Node::CopyInAnyEpoch => 33,
         Node::CopyTwiceAtOnce => 33,
     }
@@ -426,6 +433,12 @@ fn of_client(mutant: Client) -> u64 {
         Client::DiffForgetsHoles => 40_044,
         Client::DiffForgetsCuts => 40_006,
         Client::PauseWithoutSettle => 40_000,
+        Client::NamesForEver => 50_000,
+        Client::LeaseOutlivesRecall => 50_000,
+        Client::TakeOlderLease => 50_000,
+        Client::CacheBesideOwnChange => 50_000,
+        Client::KeepUnfollowedNames => 50_000,
+        Client::ReserveWithoutRoom => 50_000,
         Client::CountTopOnly => 40_002,
         Client::PlaceByTop => 40_003,
     }
@@ -585,7 +598,8 @@ const SEEDS_ASKED: u64 = 200_000;
 
 /// What to run, in order: `budget` seeds that play the scenario of the seed that the table names, then `budget` of any kind.
 fn seeds_of(bug: Bug, budget: u64, order: Order) -> Vec<(u64, &'static [Ways])> {
-    let first = if bug.known_seed() >= crate::snapshots::FIRST_SEED { crate::snapshots::FIRST_SEED } else { 1 };
+    let firsts = [crate::client::race::FIRST_SEED, crate::snapshots::FIRST_SEED];
+    let first = firsts.into_iter().find(|first| bug.known_seed() >= *first).unwrap_or(1);
     let any = (first..first + budget).map(|seed| (seed, WAYS.as_slice()));
     let scenario = |seed| (crate::targeted_scenario(seed), crate::rare_theme(seed));
     let told = scenario(bug.known_seed());

@@ -10,6 +10,8 @@ mod locks;
 mod moments;
 mod names;
 pub mod private_blocks;
+pub mod race;
+mod scratch;
 pub mod sim_session;
 #[cfg(all(test, feature = "mutants"))]
 mod snapshot_scripts;
@@ -264,6 +266,9 @@ impl World {
                 let Some(clock) = world.clients.get(index).map(|client| client.clock.clone()) else { return };
                 let sim = SimSession::new(who, sent, &routes, fail_after, world.ledger.clone(), clock);
                 let Some(sim) = sim else { return };
+                if world.mix.name_leases {
+                    sim.names.borrow_mut().turn_on();
+                }
                 let files = Rc::new(Files::new(sim));
                 let core = DataCore::new(config, routes);
                 world.stats.count("sessions opened");
@@ -599,6 +604,10 @@ impl World {
             }
             images::start(files);
             moments::start(files);
+        }
+        if self.mix.name_leases {
+            race::start(files.session());
+            scratch::start(files);
         }
         self.run_tasks(files.session().who);
     }

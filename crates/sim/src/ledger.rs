@@ -40,6 +40,8 @@ pub struct Pages {
     pub held: Held,
     pub grown: Grown,
     pub named: Named,
+    /// The most subdirectories that any host has found in the race.
+    pub raced: u32,
     pub taken: Taken,
     told_of_giving_up: bool,
     found: Option<Failure>,
@@ -61,6 +63,7 @@ impl Ledger {
             held: Held::default(),
             grown: Grown::default(),
             named: Named::default(),
+            raced: 0,
             taken: Taken::default(),
             told_of_giving_up: false,
             found: None,

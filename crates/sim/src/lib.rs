@@ -28,6 +28,7 @@
 //! | `client` | sessions, the data core, the workload (`client::workload`) |
 //! | `client::sim_session`, `client::witness` | a session for the client's production files, and what oracles see of it |
 //! | `client::locks`, `client::growing`, `client::names` | applications that use files |
+//! | `client::race`, `client::scratch` | hosts that change one directory, and cache it; small files that come and go |
 //! | `client::private_blocks` | threads that have blocks for themselves |
 //! | `weft_history`, `rights`, `registrations`, `membership_oracle`, `members`, `answers`, `room`, `copies`, `check`, `failure` | what must hold |
 //! | `ledger`, `held`, `lock_table`, `grown`, `line`, `named`, `leaks` | what must hold of files |

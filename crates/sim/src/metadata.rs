@@ -14,6 +14,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use weft_meta::leader::{LeaderEvent, RoundId};
 use weft_meta::{Command, CommandReply, MemoryView, Stamped, apply, read};
+use weft_node::control::name_leases::NameLeases;
 use weft_proto::control::SetChange;
 use weft_proto::namespace::{Mutation, NamespaceReply};
 use weft_types::map::{ClusterMap, MemberState};
@@ -212,6 +213,7 @@ impl World {
         };
         let Some(process) = self.nodes.get_mut(&node).and_then(|n| n.process.as_mut()) else { return };
         process.term = Some(term);
+        process.name_leases = NameLeases::new(term, facts.features, process.host.0.clock.read());
         self.step_leader(node, LeaderEvent::BecameLeader { facts });
     }
 
@@ -346,6 +348,10 @@ impl World {
         self.metadata.view.write(applied.batch);
         self.metadata.log_length += 1;
         self.write_committed(command);
+        for process in self.nodes.values_mut().filter_map(|node| node.process.as_mut()) {
+            process.name_leases.changed(Some(&applied.names));
+        }
+        let command = if let Command::WithinRoom(request) = command { request } else { command };
         self.note("committed", self.metadata.log_length);
         self.say(|| format!("committed {} -> {}", short(command), short(&applied.reply)));
         self.notice(command, &applied.reply);

@@ -5,6 +5,7 @@
 //! after. Must not know: how data is replicated, how the leader decides.
 
 pub mod control;
+mod names;
 mod waits;
 mod watches;
 
@@ -22,6 +23,7 @@ use weft_client::core::LeaderFinder;
 use weft_meta::leader::{Leader, LeaderEvent, LeaderStatus, Ticket};
 use weft_node::bridge::{BRIDGE_CAPACITY, DataStatus, ToControl};
 use weft_node::control::growths::Growths;
+use weft_node::control::name_leases::NameLeases;
 use weft_node::control::questions::Questions;
 use weft_node::data::host::CallAnswer;
 use weft_node::data::{CacheLife, NodeSettings, OpenedDisks, open_on};
@@ -120,6 +122,8 @@ pub struct Process {
     questions: Questions<OnReply>,
     growths: Growths<(Readers, OnReply)>,
     asked: Vec<watches::Question>,
+    pub name_leases: NameLeases,
+    held_answers: Vec<names::HeldAnswer>,
     requests: BTreeMap<u64, (DataRequest, OnData)>,
     /// Groups of which this one knew, when it last had put everything out, that another is to lead them.
     pub moved_away: BTreeSet<PgId>,
@@ -354,6 +358,8 @@ impl World {
             polls: Vec::new(),
             lock_polls: Vec::new(),
             watches: Vec::new(),
+            name_leases: NameLeases::default(),
+            held_answers: Vec::new(),
             questions: Questions::default(),
             growths: Growths::default(),
             asked: Vec::new(),

@@ -388,7 +388,12 @@ impl World {
             let of_files = objects.into_iter().filter(|object| object.root().0 < FIRST_OBJECT);
             of_files.map(|object| (object, store.object_generation(pg, object))).collect::<Vec<_>>()
         });
-        let (known, _) = self.known_contents(pg.volume, KnownAfter::START);
+        let (mut known, mut next) = (Vec::new(), Some(KnownAfter::START));
+        while let Some(after) = next {
+            let (page, rest) = self.known_contents(pg.volume, after);
+            known.extend(page);
+            next = rest;
+        }
         let under_way = read::reclaims(&self.metadata.view, usize::MAX).unwrap_or_default();
         let is_missed = |(object, generation): &&(ObjectId, Option<TruncateGeneration>)| {
             let file = known.iter().find(|known| known.object == *object);

@@ -107,6 +107,8 @@ pub struct Mix {
     pub racks: bool,
     /// Clients take snapshots and clones, beside all else.
     pub snapshots: bool,
+    /// Clients cache names, and race in one directory beside all else.
+    pub name_leases: bool,
     pub subjects: Subjects,
 }
 
@@ -374,6 +376,7 @@ impl Plan {
         let wishes = relocations::draw(seed, &mut plan.mix);
         plan.faults.extend(wishes);
         plan.mix.snapshots = seed >= crate::snapshots::FIRST_SEED && !options.without_files;
+        plan.mix.name_leases = seed >= crate::client::race::FIRST_SEED && !options.without_files;
 
         plan
     }
@@ -451,6 +454,7 @@ fn draw_mix(random: &mut Random) -> Mix {
         witness: false,
         racks: false,
         snapshots: false,
+        name_leases: false,
         subjects: Subjects::default(),
     }
 }

@@ -93,7 +93,8 @@ impl World {
     /// As a cluster does in its first seconds.
     pub fn use_all_features(&mut self) {
         let known_by = self.metadata.map.nodes.iter().map(|node| (node.id, node.incarnation)).collect();
-        self.set_beside_the_log(Command::UseFeatures { up_to: FeatureLevel::KNOWN, known_by });
+        let up_to = if self.mix.name_leases { FeatureLevel::KNOWN } else { FeatureLevel::REPLICA_COUNTS };
+        self.set_beside_the_log(Command::UseFeatures { up_to, known_by });
     }
 
     /// A longer log would move the events of every seed.

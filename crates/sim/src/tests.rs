@@ -122,6 +122,23 @@ fn snapshots_and_clones_hold_under_faults() {
     }
 }
 
+#[test]
+fn no_cache_of_names_gives_an_old_answer_under_faults() {
+    const FIRST: u64 = crate::client::race::FIRST_SEED;
+    let mut stats = crate::Stats::default();
+    for seed in FIRST..FIRST + SEEDS / 3 {
+        stats.merge(&passes(seed, &Options::default()).stats);
+    }
+    for what in [
+        "answers from a cache of names",
+        "leases on names returned",
+        "metadata leaders unseated",
+        "small files deleted",
+    ] {
+        assert!(stats.get(what) > 0, "{what}: never");
+    }
+}
+
 /// Seeds that failed once, before there were scenarios.
 #[test]
 fn seeds_that_failed_once_pass() {

@@ -17,8 +17,10 @@ impl FeatureLevel {
     pub const SNAPSHOTS: Self = Self(2);
     /// The number of replicas changes safely beside moves and dead boxes (design 5.11).
     pub const REPLICA_COUNTS: Self = Self(3);
+    /// Mounts keep names under a lease, and a small file is deleted in one group (design 9).
+    pub const NAME_LEASES: Self = Self(4);
     /// All that this release knows.
-    pub const KNOWN: Self = Self::REPLICA_COUNTS;
+    pub const KNOWN: Self = Self::NAME_LEASES;
 }
 
 impl fmt::Display for FeatureLevel {

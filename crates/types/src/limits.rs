@@ -315,3 +315,16 @@ pub const TIDY_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 pub const PRUNE_AGAIN: Duration = Duration::from_secs(3600);
 /// About so many trailers are read for one page of differences, on the thread that serves guests.
 pub const SURVEY_TRAILERS: usize = 16;
+
+/// A mount answers from its cache of names for so long after it asked the leader. A host that dies holds up others for as long.
+pub const NAME_LEASE: Duration = Duration::from_millis(250);
+/// A leader waits so much longer, for clocks differ in speed.
+pub const NAME_LEASE_MARGIN: Duration = Duration::from_millis(25);
+/// Inodes in the cache of one mount. A full cache begins anew.
+pub const MAX_CACHED_INODES: usize = 16_384;
+/// The same for names, also those that were not found.
+pub const MAX_CACHED_NAMES: usize = 2 * MAX_CACHED_INODES;
+/// Changes that wait for a mount to hear of them. After more, its cache begins anew.
+pub const MAX_NAME_CHANGES: usize = 1024;
+/// A mount tells the metadata group of closed files so often, of all of them at once.
+pub const CLOSE_INTERVAL: Duration = Duration::from_millis(10);

@@ -3,10 +3,14 @@
 use crate::path::Names;
 use crate::volume::{Volume, find};
 use std::path::Path;
+use std::time::Duration;
 use weft_proto::snapshots::{
     NewName, NewSnapshot, SNAPSHOTS_DIRECTORY, SealInto, Snapshot, SnapshotChange, SnapshotMark,
 };
 use weft_types::ErrorKind;
+
+/// A program may have ended so long before the cluster hears that its files are closed.
+const LATE_CLOSE: Duration = Duration::from_millis(250);
 
 impl Volume {
     /// Takes a snapshot of a file, or of a directory with all that is in it, at one moment on all hosts. It is durable when this returns,
@@ -66,7 +70,19 @@ impl Volume {
     /// `NotFound`; `Invalid` for a path outside of the snapshot; `Busy` names a host that has one of the files open.
     pub async fn roll_back(&self, name: &str, path: impl AsRef<Path>) -> Result<(), ErrorKind> {
         let path = Names::of(path.as_ref())?.all().to_vec();
-        self.change_snapshots(SnapshotChange::RollBack { name: name.to_owned(), path }).await
+        let change = SnapshotChange::RollBack { name: name.to_owned(), path };
+        self.ask(|session| async move {
+            let snapshots = session.client.snapshots();
+            match snapshots.change(change.clone()).await {
+                Err(ErrorKind::Busy(_)) => {
+                    tokio::time::sleep(LATE_CLOSE).await;
+                    snapshots.change(change).await
+                }
+                done => done,
+            }
+        })
+        .await
+        .map(drop)
     }
 
     /// Makes a writable copy of a file or directory that shares its data. The source may be in use, or below `.snapshots`.

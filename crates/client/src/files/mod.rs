@@ -31,6 +31,7 @@ mod table;
 pub mod upkeep;
 
 pub use handle::{Change, Difference, FileHandle, FileLeft, LockRequest, OpenFile, Seek};
+pub use requests::cached_query;
 pub use snapshots::Snapshots;
 pub use table::FileTable;
 

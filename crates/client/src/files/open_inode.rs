@@ -17,11 +17,12 @@ use crate::options::{Access, OpenContents};
 use crate::session::{Session, within};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::time::Duration;
 use tokio::sync::{Mutex, RwLock};
 use weft_proto::namespace::{
     FileRecord, LockChange, Mutation, NamespaceReply, OtherSessions, Query, Room, SizeKnowledge, TimeChange,
 };
-use weft_types::limits::GROWTH_PATIENCE;
+use weft_types::limits::{CLOSE_INTERVAL, GROWTH_PATIENCE};
 use weft_types::{ErrorKind, InodeNumber, LockOwner, TruncateGeneration};
 
 pub struct OpenInode<S> {
@@ -45,6 +46,8 @@ pub struct OpenInode<S> {
 #[derive(Default)]
 struct Registration {
     handles: usize,
+    /// How often the last handle went.
+    last_closes: u64,
     access: Option<Access>,
 }
 
@@ -159,12 +162,31 @@ impl<S: Session> OpenInode<S> {
         let mut registration = self.registration.lock().await;
         registration.handles = registration.handles.saturating_sub(1);
         if registration.handles == 0 {
+            registration.last_closes += 1;
+            // Others may wait for a lock, and a command waits for its close. A kernel does not.
+            if owners.is_empty() && self.session().names().borrow().is_used() {
+                let close = registration.last_closes;
+                drop(registration);
+                self.linger().await;
+                registration = self.registration.lock().await;
+                if registration.handles > 0 || registration.last_closes != close {
+                    return Ok(());
+                }
+            }
             return self.unregister(&mut registration).await;
         }
         for owner in owners {
             self.release_owner(owner).await?;
         }
         Ok(())
+    }
+
+    /// The file stays registered for a moment: opening it again costs no commit, and the closes of one interval share one (design 9.3).
+    async fn linger(&self) {
+        // Other hosts are to see the time of the last write. The close tells it again if this fails.
+        let _ = self.commit(Room::Keep).await;
+        let passed = Duration::from_nanos(self.session().now().nanoseconds % u64::from(CLOSE_INTERVAL.subsec_nanos()));
+        self.session().sleep(CLOSE_INTERVAL - passed).await;
     }
 
     /// At the end of the session, whatever handles are left.

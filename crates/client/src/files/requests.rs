@@ -10,6 +10,7 @@ use crate::session::Session;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use weft_proto::control::{ControlReply, ControlRequest, Readers, ToldSize};
+use weft_proto::names::LeasedRequest;
 use weft_proto::namespace::{FileRecord, Mutation, NamespaceReply, Query, Room, SizeKnowledge, TimeChange};
 use weft_types::limits::GROWTH_PATIENCE;
 use weft_types::{ErrorKind, InodeNumber, Lineage, ObjectId, PgId, TruncateGeneration};
@@ -39,6 +40,22 @@ pub async fn record_of(session: &impl Session, query: Query) -> Result<FileRecor
     record_in(session.query(query).await?)
 }
 
+/// The answer of the session's cache of names, or of the leader, who then fills the cache.
+///
+/// # Errors
+/// As `Session::query`.
+pub async fn cached_query(session: &impl Session, query: Query) -> Result<NamespaceReply, ErrorKind> {
+    session.check_fence()?;
+    let (names, now) = (session.names(), session.now());
+    if let Some(found) = names.borrow().find(&query, now) {
+        return found;
+    }
+    let asked = names.borrow().asked(now);
+    let request = names.borrow().request(session.id(), session.volume().id, LeasedRequest::Query(query));
+    let reply = session.ask(request).await?;
+    names.borrow_mut().answered(asked, reply)
+}
+
 /// The record of a file, and what lies below the object that it names.
 pub async fn layered_record(session: &impl Session, inode: InodeNumber) -> Result<(FileRecord, Lineage), ErrorKind> {
     match session.query(Query::Lineage { inode }).await? {
@@ -53,7 +70,10 @@ pub async fn exact_record(session: &impl Session, inode: InodeNumber) -> Result<
     let began = session.now();
     let mut tries = 0u32;
     loop {
-        let mut record = record_of(session, Query::Attributes { inode }).await?;
+        let query = Query::Attributes { inode };
+        // The end of a fence is no answer to anybody, so nobody recalls a lease for it.
+        let mut record =
+            record_in(if tries == 0 { cached_query(session, query).await? } else { session.query(query).await? })?;
         match record.knowledge {
             SizeKnowledge::Exact => return Ok(record),
             SizeKnowledge::Holder { session: holder, .. } if holder == session.id() => return Ok(record),

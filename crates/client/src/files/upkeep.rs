@@ -77,6 +77,12 @@ async fn act_on<S: Session>(files: &FileTable<S>, notice: Notice) -> Result<(), 
     let session = &**files.session();
     let inode = match notice {
         Notice::Hold { hold } => return pausing::pause(files, hold).await,
+        Notice::NamesRecalled { version } => {
+            session.names().borrow_mut().recall();
+            // Should it be lost, the lease ends by itself.
+            let _ = session.try_once(ControlRequest::ReturnNames { session: session.id(), version }, ASK_AGAIN).await;
+            return Ok(());
+        }
         Notice::Recall { inode }
         | Notice::CapGranted { inode }
         | Notice::Truncated { inode, .. }
@@ -116,7 +122,8 @@ async fn act_on<S: Session>(files: &FileTable<S>, notice: Notice) -> Result<(), 
             files.came_early(inode);
             acknowledge_truncation(session, inode, generation).await
         }
-        (Notice::CapGranted { .. } | Notice::SizeWanted { .. }, None) | (Notice::Hold { .. }, _) => Ok(()),
+        (Notice::CapGranted { .. } | Notice::SizeWanted { .. }, None)
+        | (Notice::Hold { .. } | Notice::NamesRecalled { .. }, _) => Ok(()),
     }
 }
 

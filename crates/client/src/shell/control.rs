@@ -2,7 +2,7 @@
 
 use super::network::Network;
 use crate::core::retry::{pause, timed_out};
-use crate::core::{LeaderFinder, RequestNumbers};
+use crate::core::{LeaderFinder, NameCache, RequestNumbers, namespace_reply};
 use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, oneshot};
 use weft_clock::boot_time;
 use weft_proto::control::{ControlReply, ControlRequest};
+use weft_proto::names::LeasedRequest;
 use weft_proto::namespace::{Mutation, NamespaceReply, Query};
 use weft_proto::snapshots::SnapshotChange;
 use weft_types::limits::MAX_CLIENT_MUTATIONS_IN_FLIGHT;
@@ -126,6 +127,7 @@ pub struct Mutations {
     session: SessionId,
     volume: VolumeId,
     numbers: RefCell<RequestNumbers>,
+    pub names: RefCell<NameCache>,
     permits: Rc<Semaphore>,
     /// For what other sessions wait for: it must not stand behind requests that wait for those sessions.
     owed_permits: Rc<Semaphore>,
@@ -135,7 +137,15 @@ impl Mutations {
     pub fn new(control: Rc<Control>, session: SessionId, volume: VolumeId, numbers: RequestNumbers) -> Self {
         let permits = Rc::new(Semaphore::new(MAX_CLIENT_MUTATIONS_IN_FLIGHT));
         let owed_permits = Rc::new(Semaphore::new(MAX_CLIENT_MUTATIONS_IN_FLIGHT));
-        Self { control, session, volume, numbers: RefCell::new(numbers), permits, owed_permits }
+        Self {
+            control,
+            session,
+            volume,
+            numbers: RefCell::new(numbers),
+            names: RefCell::default(),
+            permits,
+            owed_permits,
+        }
     }
 
     /// The number that comes next; `None` while a request is not answered.
@@ -185,7 +195,9 @@ impl Mutations {
             let permits = if owed { &this.owed_permits } else { &this.permits };
             let Ok(_permit) = permits.acquire().await else { return };
             let number = this.numbers.borrow_mut().begin();
-            let reply = this.until_answered(number, mutation).await;
+            this.names.borrow_mut().change_begins(&mutation);
+            let reply = this.until_answered(number, &mutation).await;
+            this.names.borrow_mut().change_ends(&mutation);
             this.numbers.borrow_mut().answered(number);
             // The caller may have gone away.
             let _ = sender.send(reply);
@@ -196,17 +208,21 @@ impl Mutations {
 
 impl Mutations {
     /// For ever: the mark must not pass a number that may still be acted on.
-    async fn until_answered(&self, number: RequestNumber, mutation: Mutation) -> Result<NamespaceReply, ErrorKind> {
+    async fn until_answered(&self, number: RequestNumber, mutation: &Mutation) -> Result<NamespaceReply, ErrorKind> {
         let mut refused = 0u32;
         loop {
-            let request = || ControlRequest::Mutate {
-                session: self.session,
-                request: number,
-                low_water: self.low_water(),
-                volume: self.volume,
-                mutation: mutation.clone(),
+            let request = || {
+                let request =
+                    LeasedRequest::Mutate { request: number, low_water: self.low_water(), mutation: mutation.clone() };
+                self.names.borrow().request(self.session, self.volume, request)
             };
-            match self.control.call(None, request).await.and_then(namespace_reply) {
+            let asked = self.names.borrow().asked(boot_time());
+            match self
+                .control
+                .call(None, request)
+                .await
+                .and_then(|reply| self.names.borrow_mut().answered(asked, reply))
+            {
                 // "Not yet": the leader did not take it, and wants the same request again (a cut is under way).
                 Err(ErrorKind::WouldBlock) => {
                     refused = refused.saturating_add(1);
@@ -215,13 +231,5 @@ impl Mutations {
                 reply => return reply,
             }
         }
-    }
-}
-
-fn namespace_reply(reply: ControlReply) -> Result<NamespaceReply, ErrorKind> {
-    match reply {
-        ControlReply::Namespace(result) => *result,
-        ControlReply::Refused(error) => Err(error),
-        other => Err(ErrorKind::Io(format!("the metadata leader answered with {other:?}, which was not asked for"))),
     }
 }

@@ -18,7 +18,7 @@ use weft_transport::{
     CallError, Channel, Connection, Credentials, Endpoint, EndpointConfig, Hello, HelloRole, PeerHandle, PeerRole,
     Service,
 };
-use weft_types::{DataError, ErrorKind, NodeId};
+use weft_types::{DataError, ErrorKind, FeatureLevel, NodeId};
 
 /// How long a request waits for a connection that is not up before it counts as unanswered. A handshake takes a few
 /// milliseconds; a dead node must not hold up the search for a live one.
@@ -114,6 +114,8 @@ impl Network for QuicNetwork {
         let is_needed = !matches!(request, ControlRequest::TellUse { .. });
         Box::pin(async move {
             let connection = up(&peer, deadline).await?;
+            let request =
+                if connection.features() < FeatureLevel::NAME_LEASES { request.without_lease().0 } else { request };
             let answer = connection.call::<_, ControlReply>(Service::Control, &request, (), deadline).await;
             match answer {
                 Ok((reply, _)) => Ok(reply),

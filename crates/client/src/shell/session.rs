@@ -8,8 +8,8 @@ use super::engine::{Engine, received};
 use super::network::Network;
 use super::upkeep;
 use crate::core::{
-    CoreLeft, DataCore, DataCoreConfig, Event, FileKey, LossWatch, Operation, OperationResult, RequestNumbers,
-    RouteTable, SessionClock, SessionState,
+    CoreLeft, DataCore, DataCoreConfig, Event, FileKey, LossWatch, NameCache, Operation, OperationResult,
+    RequestNumbers, RouteTable, SessionClock, SessionState,
 };
 use crate::error::ConnectError;
 use crate::options::ConnectOptions;
@@ -173,6 +173,7 @@ impl MountSession {
     /// Who caches attributes or pages hears from now on when they are old.
     pub fn serves(&self, kernel: Rc<dyn Kernel>) {
         self.kernel.replace(Some(kernel));
+        self.names().borrow_mut().turn_on();
     }
 
     /// From here on nobody is told that the session is gone: that is what was asked for.
@@ -255,6 +256,10 @@ impl Session for MountSession {
             }
             result
         }
+    }
+
+    fn names(&self) -> &RefCell<NameCache> {
+        &self.mutations.names
     }
 
     async fn query(&self, query: Query) -> Result<NamespaceReply, ErrorKind> {

@@ -49,7 +49,10 @@ impl Facts {
     pub fn held_up(&self) -> BTreeSet<(SessionId, u64)> {
         let cut = |item: &ReclaimItem| match item.what {
             ReclaimWhat::Cut { inode, .. } => Some(((item.volume, inode), Vec::new())),
-            ReclaimWhat::Object | ReclaimWhat::Replaced { .. } | ReclaimWhat::Tidy { .. } => None,
+            ReclaimWhat::Object
+            | ReclaimWhat::Replaced { .. }
+            | ReclaimWhat::Small { .. }
+            | ReclaimWhat::Tidy { .. } => None,
         };
         let mut waited_for: BTreeMap<(VolumeId, InodeNumber), Vec<SessionId>> =
             self.reclaims.iter().filter_map(cut).collect();

@@ -60,7 +60,10 @@ impl Work {
         for item in &facts.reclaims {
             // A cut is its client's to carry out; the leader steps in when that takes long.
             let begin = match item.what {
-                ReclaimWhat::Object | ReclaimWhat::Replaced { .. } | ReclaimWhat::Tidy { .. } => now,
+                ReclaimWhat::Object
+                | ReclaimWhat::Replaced { .. }
+                | ReclaimWhat::Small { .. }
+                | ReclaimWhat::Tidy { .. } => now,
                 ReclaimWhat::Cut { .. } => now + CUT_GRACE,
             };
             let key = key_of(item);

@@ -5,7 +5,7 @@
 
 use super::query::truncation_unknown_to;
 use super::space::{Space, file_record};
-use super::{acl, caps, notices};
+use super::{acl, caps, notices, small};
 use crate::mutants::{Mutant, planted};
 use crate::reclaim;
 use crate::records::{InodeBody, InodeRecord, ReclaimWhat};
@@ -180,7 +180,11 @@ fn swap_object(
     if !written && !inode.object.is_upper() {
         return Ok(OtherSessions::NothingToSay);
     }
-    reclaim::queue(space.txn, space.volume, inode.object, ReclaimWhat::Replaced { inode: number })?;
+    let what = match small::limit_bytes(space, number)? {
+        Some(_) => ReclaimWhat::Small { emptied: Some(number) },
+        None => ReclaimWhat::Replaced { inode: number },
+    };
+    reclaim::queue(space.txn, space.volume, inode.object, what)?;
     layers::unname(space, inode.object)?;
     inode.object = space.new_object()?;
     inode.generation = next_generation(space.txn, inode.generation)?;

@@ -4,8 +4,8 @@
 //! gave it up or was fenced, and after a fence only when the size was collected. A holder makes the file no longer than
 //! `max_size_bytes`.
 
-use super::notices;
 use super::space::{Space, file_record};
+use super::{notices, small};
 use crate::keys;
 use crate::mutants::{Mutant, planted};
 use crate::records::{InodeBody, InodeRecord};
@@ -16,9 +16,12 @@ use weft_types::limits::{MAX_CAP_WAITERS, MAX_FILE_BYTES, SIZE_CAP_ROOM_MAX, SIZ
 use weft_types::{ErrorKind, InodeNumber, SessionId};
 
 /// How far a holder may extend that asks for `end_bytes`: further than it asked, so that it asks seldom.
-pub(super) fn room_for(end_bytes: u64) -> u64 {
+pub(super) fn room_for(space: &Space<'_, '_>, number: InodeNumber, end_bytes: u64) -> Result<u64, Fault> {
+    if let Some(limit) = small::limit_bytes(space, number)?.filter(|limit| end_bytes <= *limit) {
+        return Ok(limit);
+    }
     let room = (end_bytes / 4).clamp(SIZE_CAP_ROOM_MIN, SIZE_CAP_ROOM_MAX);
-    end_bytes.saturating_add(room).min(MAX_FILE_BYTES)
+    Ok(end_bytes.saturating_add(room).min(MAX_FILE_BYTES))
 }
 
 /// Whether nobody holds the cap and the size is known.
@@ -47,7 +50,7 @@ pub(super) fn acquire(
     if ours || (first_in_line && is_free(&inode)) {
         inode.cap_queue.retain(|waiting| *waiting != session);
         inode.size_cap = Some(session);
-        inode.max_size_bytes = inode.max_size_bytes.max(inode.size_bytes).max(room_for(end_bytes));
+        inode.max_size_bytes = inode.max_size_bytes.max(inode.size_bytes).max(room_for(space, number, end_bytes)?);
     } else {
         let last = inode.cap_queue.len() < MAX_CAP_WAITERS && !inode.cap_queue.contains(&session);
         if last {
@@ -98,7 +101,7 @@ pub(crate) fn pass_on(
             continue;
         }
         inode.size_cap = Some(next);
-        inode.max_size_bytes = inode.max_size_bytes.max(room_for(inode.size_bytes));
+        inode.max_size_bytes = inode.max_size_bytes.max(room_for(space, number, inode.size_bytes)?);
         notices::granted(space, next, number)?;
         if !inode.cap_queue.is_empty() {
             notices::recall(space, next, number)?;

@@ -1,7 +1,7 @@
 //! Making names: create, mkdir, symlink, mknod, link.
 
-use super::acl;
 use super::space::{Space, add_link, blank, check_name, directory_body, touch};
+use super::{acl, small};
 use crate::keys;
 use crate::records::{InodeBody, InodeRecord};
 use crate::txn::Fault;
@@ -63,6 +63,9 @@ fn make_in(
     let mut inode = make(space, parent, wish)?;
     inherit_owner(&mut inode, directory, wish);
     let number = space.new_inode_number()?;
+    if inode.kind == FileKind::Regular {
+        small::begin(space, number)?;
+    }
     if acl::inherit(space, parent, directory, number, &mut inode)? == acl::Inherited::Nothing
         && inode.kind != FileKind::Symlink
     {

@@ -7,6 +7,7 @@
 
 mod acl;
 mod attributes;
+pub mod cached;
 mod caps;
 mod create;
 mod grace;
@@ -15,6 +16,7 @@ mod opens;
 mod query;
 mod remove;
 mod rename;
+mod small;
 pub(crate) mod snapshots;
 mod space;
 mod xattrs;

@@ -1,9 +1,10 @@
 //! Who has what open, and who alone knows a file's size (design 7 size).
 
 use super::space::{Space, file_record};
-use super::{caps, notices};
+use super::{caps, notices, small};
 use crate::keys;
 use crate::locks;
+use crate::mutants::{Mutant, planted};
 use crate::records::{InodeBody, SizeRecovery};
 use crate::txn::{Fault, Txn};
 use crate::view::View as _;
@@ -60,6 +61,9 @@ pub(super) fn open(
         && let InodeBody::File { written, .. } = &mut inode.body
     {
         *written = true;
+        if !space.txn.stays_within_room && !planted(Mutant::SmallForAnybody) {
+            small::end(space, number)?;
+        }
         match inode.size_cap {
             // A writer need not make the file longer: the holder is left alone, unless it is gone.
             Some(holder) if holder != session => space.txn.want_session(holder),
@@ -69,7 +73,7 @@ pub(super) fn open(
                 inode.size_cap = Some(session);
                 let room = match expectation {
                     Expectation::KeepsSize => inode.size_bytes,
-                    Expectation::Grows => caps::room_for(inode.size_bytes),
+                    Expectation::Grows => caps::room_for(space, number, inode.size_bytes)?,
                 };
                 inode.max_size_bytes = inode.max_size_bytes.max(inode.size_bytes).max(room);
             }

@@ -1,8 +1,9 @@
 //! One volume's inodes and entries within a command: load, store, count.
 
+use super::small;
 use crate::mutants::{Mutant, planted};
 use crate::reclaim;
-use crate::records::{EntryRecord, InodeBody, InodeRecord, VolumeUsageRecord};
+use crate::records::{EntryRecord, InodeBody, InodeRecord, ReclaimWhat, VolumeUsageRecord};
 use crate::txn::{Fault, Txn};
 use crate::view::View as _;
 use crate::{keys, layers};
@@ -51,6 +52,7 @@ impl<'s, 'v> Space<'s, 'v> {
     }
 
     pub fn store(&mut self, inode: InodeNumber, record: &InodeRecord) -> Result<(), Fault> {
+        small::review(self, inode, record)?;
         Ok(self.txn.put(keys::inode(self.volume, inode), record)?)
     }
 
@@ -157,12 +159,14 @@ impl<'s, 'v> Space<'s, 'v> {
         if self.is_frozen(number)? {
             self.txn.remove(keys::frozen(self.volume, number));
         }
+        let was_small = small::end(self, number)?;
         if let InodeBody::File { written, .. } = inode.body
             && (written || !planted(Mutant::KeepUnwrittenClone) || !inode.object.is_upper())
             && !layers::unname(self, inode.object)?
             && written
         {
-            reclaim::queue_object(self.txn, self.volume, inode.object)?;
+            let what = if was_small { ReclaimWhat::Small { emptied: None } } else { ReclaimWhat::Object };
+            reclaim::queue(self.txn, self.volume, inode.object, what)?;
         }
         let mut usage = self.usage()?;
         usage.inodes = usage.inodes.saturating_sub(1);

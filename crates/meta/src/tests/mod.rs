@@ -19,6 +19,7 @@ mod model;
 mod mutants;
 mod released;
 mod sets;
+mod small;
 mod snapshots;
 mod survivor;
 mod world;

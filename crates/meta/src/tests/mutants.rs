@@ -1,7 +1,8 @@
 //! Each planted bug is noticed by a scenario that passes without it.
 
 use super::{
-    Outcome, attacks, balance, caps, features, files, holders, identities, layers, leading, locks, snapshots, survivor,
+    Outcome, attacks, balance, caps, features, files, holders, identities, layers, leading, locks, small, snapshots,
+    survivor,
 };
 use crate::mutants::{Mutant, plant};
 
@@ -76,6 +77,9 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         }
         Mutant::HoldForEver => snapshots::a_new_leader_ends_the_hold_that_it_finds,
         Mutant::WriteAfterSeal => snapshots::nothing_changes_a_snapshot,
+        Mutant::SmallForEver | Mutant::SmallForAnybody => {
+            small::a_file_is_small_until_something_may_lie_behind_its_first_chunk
+        }
         Mutant::LayersForAnybody => snapshots::an_earlier_mount_is_kept_from_layers,
         Mutant::CutKeepsReach | Mutant::FoldPastReach => layers::what_a_cut_has_hidden_stays_hidden,
         Mutant::FoldUnderClone | Mutant::ForgetUpper | Mutant::KeepUnwrittenClone => {

@@ -80,6 +80,7 @@ pub(crate) fn may_ask(caller: &Caller, request: &ControlRequest, map: &ClusterMa
         | ControlRequest::TellSize { .. }
         | ControlRequest::TellGrowth { .. }
         | ControlRequest::GrowthSeen { .. }
+        | ControlRequest::ReturnNames { .. }
         | ControlRequest::Query { .. }
         | ControlRequest::AwaitLock { .. }
         | ControlRequest::RenewCertificate { .. }
@@ -88,6 +89,7 @@ pub(crate) fn may_ask(caller: &Caller, request: &ControlRequest, map: &ClusterMa
         | ControlRequest::TellUse { .. }
         | ControlRequest::RoomWanted { .. } => Ok(()),
         ControlRequest::Admin(request) => may_administer(peer, request),
+        ControlRequest::Leased { .. } => may_ask(caller, &request.clone().without_lease().0, map),
     }
 }
 

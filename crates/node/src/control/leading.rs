@@ -4,6 +4,7 @@
 //! machine knows of every map change before anybody is answered who could rely on it; every ticket is answered or
 //! dropped. Must not know: why the machine asks.
 
+use super::name_leases::NameLeases;
 use super::node::{Exit, Node};
 use super::requests;
 use crate::bridge::{ReclaimTo, ToData};
@@ -42,6 +43,10 @@ pub(crate) struct LeaderShell {
 impl LeaderShell {
     pub(crate) fn is_leading(&self) -> bool {
         self.term.get().is_some()
+    }
+
+    pub(crate) fn leads_in(&self, term: u64) -> bool {
+        self.term.get() == Some(term)
     }
 
     pub(crate) fn status(&self) -> LeaderStatus {
@@ -128,6 +133,7 @@ impl LeaderShell {
                 tracing::info!(term, "this node leads the metadata group");
                 self.seen.set(seen);
                 self.term.set(Some(term));
+                node.names.leases.replace(NameLeases::new(term, facts.features, boot_time()));
                 self.step(node, LeaderEvent::BecameLeader { facts });
             }
             Err(error) => node.end(Exit::NeedsAPerson(error.to_string())),
@@ -137,6 +143,7 @@ impl LeaderShell {
     fn lose(&self, node: &Rc<Node>) {
         tracing::info!(term = ?self.term.get(), "this node does not lead any more");
         self.term.set(None);
+        node.names.leases.take();
         self.step(node, LeaderEvent::LostLeadership);
         let waiting = std::mem::take(&mut *self.tickets.borrow_mut());
         for reply in waiting.into_values() {

@@ -23,6 +23,7 @@
 //! | `locks` | requests that wait for a lock |
 //! | `extents` | asking placement groups how far a file reaches |
 //! | `watch` | telling sessions what others want of them |
+//! | `names`, `name_leases` | requests about the namespace; which mount caches what of it |
 //! | `questions` | who is asked for a size, and who is told |
 //! | `growths` | who has to know that a file became longer |
 
@@ -39,6 +40,8 @@ mod leading;
 pub mod locks;
 mod maps;
 mod membership;
+pub mod name_leases;
+mod names;
 mod node;
 mod peers;
 pub mod questions;

@@ -5,6 +5,7 @@ use super::authority::Certificates;
 use super::heard::Heard;
 use super::leading::LeaderShell;
 use super::maps::Maps;
+use super::names::Names;
 use super::peers::{Peers, carry_raft, raft_wire};
 use super::refusals::Refusals;
 use super::route::Route;
@@ -111,6 +112,7 @@ pub(crate) struct Node {
     pub(crate) refusals: Refusals,
     pub(crate) extents: Extents,
     pub(crate) watches: Watches,
+    pub(crate) names: Names,
     pub(crate) uses: Uses,
     pub(crate) data: mpsc::Sender<ToData>,
     pub(crate) disk_changes: DiskChanges,
@@ -196,6 +198,7 @@ pub async fn run(config: ControlConfig, data: DataSide, stop: impl Future<Output
         publish_as_process: config.publish_as_process,
         extents: Extents::new(endpoint.clone(), Rc::clone(&hello)),
         watches: Watches::default(),
+        names: Names::default(),
         uses: Uses::default(),
         hello: Rc::clone(&hello),
         group,

@@ -6,16 +6,16 @@
 use super::access::{Caller, access_to};
 use super::leading::commit;
 use super::node::Node;
-use super::{admin, authority, joining, locks, maps, watch};
+use super::{admin, authority, joining, locks, maps, names, watch};
 use crate::data::boot_time;
 use std::rc::Rc;
 use weft_meta::leader::LeaderEvent;
-use weft_meta::{Command, CommandReply, StateError, namespace, read};
+use weft_meta::{Command, CommandReply, StateError, read};
 use weft_proto::admin::MountUse;
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_raft::{GroupError, StateView};
 use weft_transport::PeerIdentity;
-use weft_types::{ErrorKind, FeatureLevel, Incarnation, NodeId, SessionId, SessionOwner};
+use weft_types::{ErrorKind, Incarnation, NodeId, SessionId, SessionOwner};
 
 /// `None` when no answer is to be given: the caller's deadline ends its wait.
 pub(crate) async fn handle(node: Rc<Node>, caller: Caller, request: ControlRequest) -> Option<ControlReply> {
@@ -25,6 +25,7 @@ pub(crate) async fn handle(node: Rc<Node>, caller: Caller, request: ControlReque
     {
         return Some(refusal);
     }
+    let (request, tenant) = request.without_lease();
     Some(match request {
         ControlRequest::Heartbeat(heartbeat) => {
             let (of, incarnation, features) = (heartbeat.node, heartbeat.incarnation, caller.features);
@@ -76,22 +77,13 @@ pub(crate) async fn handle(node: Rc<Node>, caller: Caller, request: ControlReque
             ControlReply::Done
         }
         ControlRequest::Mutate { session, request, low_water, volume, mutation } => {
-            let mut command = Command::Mutate { session, request, low_water, volume, mutation };
-            let used = || node.group.read(|view| read::feature_level(view));
-            if caller.features < FeatureLevel::SNAPSHOTS && used().is_ok_and(|used| used >= FeatureLevel::SNAPSHOTS) {
-                command = Command::OfEarlierMount(Box::new(command));
-            }
-            let reply = change(node, command).await;
-            node.watches.mutated();
-            reply
+            let command = Command::Mutate { session, request, low_water, volume, mutation };
+            names::mutate(node, &caller, tenant, volume, command).await
         }
-        ControlRequest::Query { volume, query } => {
-            let answer = |view: &StateView<'_>| namespace::query(view, volume, &query);
-            match current(node, answer).await {
-                Ok(found) => return locks::judged(node, &query, found).await,
-                Err(reply) => reply,
-            }
-        }
+        ControlRequest::Query { volume, query } => return names::query(node, tenant, volume, query).await,
+        ControlRequest::ReturnNames { session, version } => names::returned(node, session, version),
+        // It was taken apart above.
+        ControlRequest::Leased { .. } => return None,
         ControlRequest::AwaitLock { session, inode, request, wait_ms } => {
             locks::await_lock(node, session, inode, request, wait_ms).await
         }
@@ -156,7 +148,7 @@ pub(crate) fn not_leader(node: &Node) -> ControlReply {
 }
 
 /// Commits a command and says what came of it.
-async fn change(node: &Rc<Node>, command: Command) -> ControlReply {
+pub(crate) async fn change(node: &Rc<Node>, command: Command) -> ControlReply {
     committed(node, commit(node, command).await)
 }
 

@@ -17,6 +17,7 @@ use weft_meta::leader::LeaderEvent;
 use weft_meta::namespace;
 use weft_proto::control::{ControlReply, Readers, ToldSize};
 use weft_proto::namespace::Notice;
+use weft_raft::GroupStatus;
 use weft_types::limits::{ASK_SIZE_TIMEOUT, GROWTH_PATIENCE};
 use weft_types::{FeatureLevel, SessionId};
 
@@ -50,6 +51,11 @@ impl Watches {
         let _ = self.signs.send(session);
     }
 
+    /// Some session has something to hear.
+    pub(crate) fn wake(&self) {
+        self.asked.notify_waiters();
+    }
+
     /// A session has changed something, so it may hold a cap no more.
     pub(crate) fn mutated(&self) {
         self.mutated.notify_waiters();
@@ -66,10 +72,11 @@ pub(crate) async fn watch(
     let deadline = Instant::now() + Duration::from_millis(u64::from(wait_ms)).min(MAX_WATCH);
     let mut changes = node.group.changes();
     let mut status = node.group.watch_status();
+    let role = |status: &GroupStatus| (status.role, status.term);
     let mut signs = node.watches.signs.subscribe();
     node.leader.step(node, LeaderEvent::SessionHeard { session });
     loop {
-        if !node.leader.is_leading() {
+        if !node.leader.is_leading() || !status.borrow().is_leader() {
             return requests::not_leader(node);
         }
         let asked = node.watches.asked.notified();
@@ -77,26 +84,31 @@ pub(crate) async fn watch(
         // Before looking, so that what comes in between wakes us.
         asked.as_mut().enable();
         let seen_notices = changes.borrow_and_update().notices;
-        status.borrow_and_update();
+        let seen_role = role(&status.borrow_and_update());
         let news = node.group.read(|view| node.watches.questions.borrow_mut().news(view, session, seen));
         let (upto, mut notices) = match news {
             Ok(found) => found,
             Err(error) => return requests::unreadable(&error),
         };
         node.watches.growths.borrow_mut().news(session, &mut notices);
+        // An earlier release may have taken the mount over.
+        if knows >= FeatureLevel::NAME_LEASES {
+            notices.extend(node.names.leases.borrow_mut().news(session));
+        }
         // A mount of an earlier release could read none of the answer. It never pauses, so its files get no snapshot.
         notices.retain(|notice| knows >= FeatureLevel::SNAPSHOTS || !matches!(notice, Notice::Hold { .. }));
         if !notices.is_empty() {
             return ControlReply::Notices { upto, notices };
         }
         tokio::select! {
-            // Hundreds of sessions watch, and most changes say nothing to any of them.
-            _ = changes.wait_for(|now| now.notices != seen_notices) => {}
-            _ = status.changed() => {}
-            () = asked => {}
-            () = sign_wanted(&mut signs, session) => break,
-            () = tokio::time::sleep_until(deadline) => break,
-        }
+                    // Hundreds of sessions watch, and most changes say nothing to any of them.
+                    _ = changes.wait_for(|now| now.notices != seen_notices) => {}
+                    // The rest of the status moves with every commit.
+        _ = status.wait_for(|now| role(now) != seen_role) => {}
+                    () = asked => {}
+                    () = sign_wanted(&mut signs, session) => break,
+                    () = tokio::time::sleep_until(deadline) => break,
+                }
     }
     ControlReply::Notices { upto: seen, notices: Vec::new() }
 }
@@ -113,7 +125,7 @@ pub(crate) async fn ask_size(node: &Rc<Node>, file: File, holder: SessionId) -> 
         node.leader.step(node, LeaderEvent::SessionWanted { session });
     }
     let Ok(number) = asked.number else { return ControlReply::Done };
-    node.watches.asked.notify_waiters();
+    node.watches.wake();
     let told = tokio::select! {
         told = tokio::time::timeout(ASK_SIZE_TIMEOUT, told) => told.ok().and_then(Result::ok),
         () = until_given_up(node, file, holder) => None,
@@ -168,7 +180,7 @@ pub(crate) async fn tell_growth(node: &Rc<Node>, session: SessionId, file: File,
     let others = if readers.is_empty() { Readers::Nobody } else { Readers::Others };
     let (answer, known) = oneshot::channel();
     let growth = node.watches.growths.borrow_mut().tell(file, told, &readers, answer);
-    node.watches.asked.notify_waiters();
+    node.watches.wake();
     if let Ok(growth) = growth
         && tokio::time::timeout(GROWTH_PATIENCE, known).await.is_err()
     {

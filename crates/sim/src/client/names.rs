@@ -9,6 +9,7 @@ use crate::named::{Mode, Name, Op, Outcome, Place, is_followed, name_of};
 use crate::world::MS;
 use std::rc::Rc;
 use weft_client::core::SessionState;
+use weft_client::files::cached_query;
 use weft_proto::namespace::{Credentials, DirectoryEntry, FileRecord, Mutation, NamespaceReply, NewInode, Query};
 use weft_types::limits::MAX_DIRECTORY_PAGE_ENTRIES;
 use weft_types::{ErrorKind, InodeNumber};
@@ -160,7 +161,7 @@ impl User {
                 }
             }
             Op::Lookup { at: (parent, name) } => {
-                return self.session.query(Query::Lookup { parent: real(parent), name: bytes(name) }).await;
+                return cached_query(&*self.session, Query::Lookup { parent: real(parent), name: bytes(name) }).await;
             }
             Op::List { directory: inode } => {
                 return self

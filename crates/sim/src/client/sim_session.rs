@@ -20,11 +20,13 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use weft_client::core::retry::pause;
 use weft_client::core::{
-    Event, FileKey, LossWatch, Operation, Outcome, RequestNumbers, RouteTable, SessionClock, SessionState, Ticket,
+    Event, FileKey, LossWatch, NameCache, Operation, Outcome, RequestNumbers, RouteTable, SessionClock, SessionState,
+    Ticket, namespace_reply,
 };
 use weft_client::files::FileTable;
 use weft_client::session::Session;
 use weft_proto::control::{ControlReply, ControlRequest};
+use weft_proto::names::LeasedRequest;
 use weft_proto::namespace::{Mutation, NamespaceReply, Notice, Query};
 use weft_types::limits::SESSION_TTL;
 use weft_types::map::VolumeRecord;
@@ -79,6 +81,7 @@ pub struct SimSession {
     clock: NodeClock,
     lease: Cell<SessionClock>,
     numbers: RefCell<RequestNumbers>,
+    pub names: RefCell<NameCache>,
     tasks: Tasks,
     wishes: RefCell<Vec<Wish>>,
     /// The leader was found to be elsewhere.
@@ -114,6 +117,7 @@ impl SimSession {
             clock,
             lease: Cell::new(lease),
             numbers: RefCell::default(),
+            names: RefCell::default(),
             tasks: Tasks::default(),
             wishes: RefCell::default(),
             moved: Notify::new(),
@@ -271,16 +275,18 @@ impl SimSession {
     pub async fn mutate(&self, mutation: Mutation) -> Result<NamespaceReply, ErrorKind> {
         self.check_fence()?;
         let number = self.numbers.borrow_mut().begin();
+        self.names.borrow_mut().change_begins(&mutation);
         let mut refused = 0;
         let reply = loop {
-            let request = || ControlRequest::Mutate {
-                session: self.who.id,
-                request: number,
-                low_water: self.low_water(),
-                volume: self.volume,
-                mutation: mutation.clone(),
+            let request = || {
+                let request =
+                    LeasedRequest::Mutate { request: number, low_water: self.low_water(), mutation: mutation.clone() };
+                self.names.borrow().request(self.who.id, self.volume, request)
             };
-            match namespace_reply(self.call(request).await) {
+            let asked = self.names.borrow().asked(self.boot_time());
+            let reply = self.call(request).await;
+            let reply = self.names.borrow_mut().answered(asked, reply);
+            match reply {
                 // "Not yet": the leader did not take it, and wants the same request again.
                 Err(ErrorKind::WouldBlock) => {
                     refused += 1;
@@ -290,6 +296,7 @@ impl SimSession {
             }
         };
         self.numbers.borrow_mut().answered(number);
+        self.names.borrow_mut().change_ends(&mutation);
         if reply == Err(ErrorKind::Fenced) {
             self.struck();
         }
@@ -357,6 +364,10 @@ impl Session for SimSession {
         std::future::pending().await
     }
 
+    fn names(&self) -> &RefCell<NameCache> {
+        &self.names
+    }
+
     fn losses(&self) -> LossWatch {
         LossWatch::new(Arc::clone(&self.losses))
     }
@@ -417,14 +428,6 @@ impl Session for SimSession {
             let what = format!("session {} could not do what {notice:?} asks: {error}", self.who.id);
             self.ledger.fail(Oracle::Sizes, what);
         }
-    }
-}
-
-fn namespace_reply(reply: ControlReply) -> Result<NamespaceReply, ErrorKind> {
-    match reply {
-        ControlReply::Namespace(result) => *result,
-        ControlReply::Refused(error) => Err(error),
-        other => Err(ErrorKind::Io(format!("answered with {other:?}, which was not asked for"))),
     }
 }
 

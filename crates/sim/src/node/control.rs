@@ -238,6 +238,8 @@ impl World {
             return process.polls.push((have, answer));
         }
         let Some(term) = process.term else { return answer(self, Some(not_leader)) };
+        let (request, tenant) = request.without_lease();
+        let answer = super::names::after_recalls((at, term), &request, tenant, answer);
         let ask = |process: &mut Process, answer: OnReply| {
             process.last_ticket += 1;
             let ticket = Ticket(process.last_ticket);
@@ -270,7 +272,14 @@ impl World {
             }
             ControlRequest::CloseSession { session } => Command::CloseSession { session },
             ControlRequest::Mutate { session, request, low_water, volume, mutation } => {
-                Command::Mutate { session, request, low_water, volume, mutation }
+                let command = Command::Mutate { session, request, low_water, volume, mutation };
+                if tenant.is_some() { Command::WithinRoom(Box::new(command)) } else { command }
+            }
+            ControlRequest::ReturnNames { session, version } => {
+                process.name_leases.returned(session, version);
+                self.stats.count("leases on names returned");
+                self.release_answers(at);
+                return answer(self, Some(ControlReply::Done));
             }
             ControlRequest::AwaitLock { session, inode, request, wait_ms } => {
                 return self.await_lock(at, (session, inode, request), wait_ms, answer);
@@ -306,7 +315,10 @@ impl World {
             | ControlRequest::DiskAdded { .. } => {
                 return;
             }
-            ControlRequest::GetMap { .. } | ControlRequest::Admin(_) | ControlRequest::Join(_) => return,
+            ControlRequest::GetMap { .. }
+            | ControlRequest::Admin(_)
+            | ControlRequest::Leased { .. }
+            | ControlRequest::Join(_) => return,
         };
         self.propose(
             at,

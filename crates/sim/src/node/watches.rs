@@ -70,7 +70,7 @@ impl World {
     }
 
     /// Answers the watches for which there is something.
-    fn look_at_watches(&mut self, at: NodeId) {
+    pub(super) fn look_at_watches(&mut self, at: NodeId) {
         let Some(process) = self.nodes.get_mut(&at).and_then(|n| n.process.as_mut()) else { return };
         let mut ready = Vec::new();
         for watch in std::mem::take(&mut process.watches) {
@@ -78,6 +78,7 @@ impl World {
                 continue;
             };
             process.growths.news(watch.session, &mut notices);
+            notices.extend(process.name_leases.news(watch.session));
             if notices.is_empty() {
                 process.watches.push(watch);
             } else {

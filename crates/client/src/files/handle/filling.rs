@@ -3,6 +3,7 @@
 use super::errors::worse;
 use super::{OpenFile, PARTS_AT_A_TIME, end_of};
 use crate::core::{Life, Operation};
+use crate::mutants::{Mutant, planted};
 use crate::options::{Durability, SizeEffect};
 use crate::session::Session;
 use std::collections::VecDeque;
@@ -102,6 +103,12 @@ impl<S: Session> OpenFile<S> {
         present: PresentBlocks,
         life: Life,
     ) -> Result<(), ErrorKind> {
+        let chunk_bytes = u64::from(self.session().volume().chunk_size.bytes());
+        if range.end > chunk_bytes && self.session().names().borrow().is_used() && !planted(Mutant::ReserveWithoutRoom)
+        {
+            // The deletion of a file that never had room behind its first chunk would not find these blocks (design 9.2).
+            drop(self.file.permission_to_reach(chunk_bytes + 1).await?);
+        }
         match present {
             PresentBlocks::Keep => self.fill_once(range.clone(), life).await?,
             PresentBlocks::Zero => self.zero_once(range.clone(), life).await?,

@@ -1,5 +1,5 @@
-//! Clean-up on behalf of the metadata leader: an object, or its part past a size, goes from every placement group of its
-//! volume, wherever that is led.
+//! Clean-up on behalf of the metadata leader: an object, or its part past a size, goes from every placement group that
+//! can hold it, wherever that is led.
 //!
 //! Guarantees: the answer is good only when every group's primary has said that it is done; groups that do not answer are
 //! asked again until `RECLAIM_TIMEOUT`. Deleting and cutting are idempotent, so repeating does no harm. Must not know:
@@ -17,6 +17,7 @@ use tokio::sync::oneshot;
 use weft_proto::admin::{WorkPace, WorkProgress};
 use weft_proto::data::{DataReply, DataRequest, TidyRequest, TruncateRequest};
 use weft_types::limits::{MAX_RECLAIM_FAN_OUT, RECLAIM_TIMEOUT};
+use weft_types::map::pg_of_chunk;
 use weft_types::{
     ChunkId, ChunkIndex, DataError, MapVersion, NodeId, ObjectId, PgId, Reach, TidyWay, Tidying, VolumeId,
 };
@@ -47,7 +48,9 @@ impl Reclaim {
             ReclaimTo::Shown(tidying) => {
                 DataRequest::Tidy(TidyRequest { pg, map_version, from: ChunkId { object, index }, tidying })
             }
-            ReclaimTo::Nothing => DataRequest::DeleteObject { pg, map_version, origin, object },
+            ReclaimTo::Nothing | ReclaimTo::NothingOfSmall => {
+                DataRequest::DeleteObject { pg, map_version, origin, object }
+            }
             ReclaimTo::Size { size_bytes, generation } => {
                 DataRequest::Truncate(TruncateRequest { pg, map_version, origin, object, size_bytes, generation })
             }
@@ -100,7 +103,9 @@ impl<N: Access> BackgroundWork<N> for Reclaims {
             rooms.machines.host.spawn(async move {
                 let result = match reclaim.keep {
                     ReclaimTo::Shown(tidying) => tidy(&node, reclaim, tidying, &done).await,
-                    ReclaimTo::Nothing | ReclaimTo::Size { .. } => in_time(&node, in_all_groups(&node, reclaim)).await,
+                    ReclaimTo::Nothing | ReclaimTo::NothingOfSmall | ReclaimTo::Size { .. } => {
+                        in_time(&node, in_all_groups(&node, reclaim)).await
+                    }
                 };
                 running.set(running.get() - 1);
                 // Whoever asked may have lost the lead meanwhile.
@@ -112,6 +117,12 @@ impl<N: Access> BackgroundWork<N> for Reclaims {
 
 async fn in_all_groups<N: Access>(node: &N, reclaim: Reclaim) -> Result<(), String> {
     let map = node.act(|rooms| rooms.machines.map.map.clone()).ok_or_else(|| "no map yet".to_owned())?;
+    if let (ReclaimTo::NothingOfSmall, Some(volume)) =
+        (reclaim.keep, map.volumes.iter().find(|volume| volume.id == reclaim.volume))
+    {
+        let first = ChunkId { object: reclaim.object, index: ChunkIndex(0) };
+        return in_one_group(node.clone(), reclaim, pg_of_chunk(volume.id, volume.pg_count, first)).await;
+    }
     let mut groups = map.pgs.iter().map(|record| record.pg).filter(|pg| pg.volume == reclaim.volume);
     let mut running = Together::default();
     loop {

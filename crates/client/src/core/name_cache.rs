@@ -1,0 +1,171 @@
+//! The names and attributes that a session knows without asking (design 9.1).
+//!
+//! Guarantees: an answer from here is one that the leader could give at this moment. Bounded: names here, inodes by the leader. Must not know:
+//! open files, and how a request travels.
+
+use crate::mutants::{Mutant, planted};
+use std::collections::BTreeMap;
+use weft_proto::control::{ControlReply, ControlRequest};
+use weft_proto::names::{Fact, LeasedRequest, NameLease, NamesVersion, Tenant};
+use weft_proto::namespace::{FileRecord, Mutation, NamespaceReply, Query};
+use weft_types::limits::{MAX_CACHED_NAMES, MAX_NAME_BYTES, NAME_LEASE};
+use weft_types::{BootTime, ErrorKind, FileKind, InodeNumber, SessionId, VolumeId};
+
+#[derive(Default)]
+pub struct NameCache {
+    is_used: bool,
+    since: NamesVersion,
+    version: NamesVersion,
+    lease_end: BootTime,
+    recalls: u64,
+    inodes: BTreeMap<InodeNumber, Cached>,
+    /// `None`: there is no such name.
+    names: BTreeMap<(InodeNumber, Vec<u8>), Option<InodeNumber>>,
+    /// Inodes that stand in unanswered mutations of this session, once for each.
+    changing: Vec<InodeNumber>,
+}
+
+struct Cached {
+    record: FileRecord,
+    has_xattrs: bool,
+    /// The directory was empty once, and each name since is here.
+    is_complete: bool,
+}
+
+/// The moment before a request is sent for the first time.
+#[derive(Clone, Copy, Debug)]
+pub struct Asked {
+    at: BootTime,
+    recalls: u64,
+}
+
+impl NameCache {
+    /// Until this is called, the session asks for no lease. A short command gains nothing by one, and others would wait for it after its end.
+    pub const fn turn_on(&mut self) {
+        self.is_used = true;
+    }
+
+    #[must_use]
+    pub const fn is_used(&self) -> bool {
+        self.is_used
+    }
+
+    #[must_use]
+    pub const fn asked(&self, now: BootTime) -> Asked {
+        Asked { at: now, recalls: self.recalls }
+    }
+
+    /// What goes to the leader. Its answer belongs to [`Self::answered`].
+    #[must_use]
+    pub fn request(&self, session: SessionId, volume: VolumeId, request: LeasedRequest) -> ControlRequest {
+        let leased = ControlRequest::Leased { tenant: Tenant { session, heard: self.version }, volume, request };
+        if self.is_used { leased } else { leased.without_lease().0 }
+    }
+
+    /// Takes the lease out of an answer.
+    ///
+    /// # Errors
+    /// What the leader has refused.
+    pub fn answered(&mut self, asked: Asked, reply: ControlReply) -> Result<NamespaceReply, ErrorKind> {
+        if let ControlReply::Leased { lease, reply } = reply {
+            self.take(asked, lease);
+            return *reply;
+        }
+        // Nobody says what the request has changed.
+        self.recall();
+        namespace_reply(reply)
+    }
+
+    /// Ends the lease, and those that are on their way. What is known stays: the next lease brings it up to date.
+    pub fn recall(&mut self) {
+        self.lease_end = BootTime::ZERO;
+        self.recalls += u64::from(!planted(Mutant::LeaseOutlivesRecall));
+    }
+
+    /// The leader recalls nothing for these inodes, and others may see the change before its answer is here.
+    pub fn change_begins(&mut self, mutation: &Mutation) {
+        self.changing
+            .extend(mutation.inodes().into_iter().flatten().filter(|_| !planted(Mutant::CacheBesideOwnChange)));
+    }
+
+    /// After its last answer.
+    pub fn change_ends(&mut self, mutation: &Mutation) {
+        for inode in mutation.inodes() {
+            if let Some(at) = self.changing.iter().position(|changing| Some(*changing) == inode) {
+                self.changing.swap_remove(at);
+            }
+        }
+    }
+
+    /// `None`: the leader has to be asked.
+    #[must_use]
+    pub fn find(&self, query: &Query, now: BootTime) -> Option<Result<NamespaceReply, ErrorKind>> {
+        if now >= self.lease_end && !(planted(Mutant::NamesForEver) && self.lease_end > BootTime::ZERO) {
+            return None;
+        }
+        let record = |inode| Some(Ok(NamespaceReply::Record(self.inode(inode)?.record.clone())));
+        match query {
+            Query::Attributes { inode } => record(*inode),
+            Query::Lookup { parent, name } => self.name(*parent, name)?.map_or(Some(Err(ErrorKind::NotFound)), record),
+            Query::GetXattr { inode, .. } if !self.inode(*inode)?.has_xattrs => Some(Err(ErrorKind::NoAttribute)),
+            Query::ListXattrs { inode } if !self.inode(*inode)?.has_xattrs => {
+                Some(Ok(NamespaceReply::XattrNames(Vec::new())))
+            }
+            _ => None,
+        }
+    }
+
+    fn inode(&self, inode: InodeNumber) -> Option<&Cached> {
+        self.inodes.get(&inode).filter(|_| !self.changing.contains(&inode))
+    }
+
+    fn name(&self, parent: InodeNumber, name: &[u8]) -> Option<Option<InodeNumber>> {
+        let directory = self.inode(parent).filter(|cached| cached.record.attributes.kind == FileKind::Directory)?;
+        let is_plain = name.len() <= MAX_NAME_BYTES && !matches!(name, b"." | b"..");
+        self.names.get(&(parent, name.to_vec())).copied().or((directory.is_complete && is_plain).then_some(None))
+    }
+
+    fn take(&mut self, asked: Asked, lease: NameLease) {
+        // The lease that has overtaken it had the same changes.
+        if lease.version < self.version && !planted(Mutant::TakeOlderLease) {
+            return;
+        }
+        if lease.since != self.since && !planted(Mutant::KeepUnfollowedNames) || self.names.len() >= MAX_CACHED_NAMES {
+            self.inodes.clear();
+            self.names.clear();
+        }
+        (self.since, self.version) = (lease.since, lease.version);
+        lease.facts.into_iter().for_each(|fact| self.learn(fact));
+        if asked.recalls == self.recalls {
+            self.lease_end = self.lease_end.max(asked.at + NAME_LEASE);
+        }
+    }
+
+    fn learn(&mut self, fact: Fact) {
+        let is_complete = |inode| self.inodes.get(&inode).is_some_and(|cached| cached.is_complete);
+        match fact {
+            Fact::Inode { record, has_xattrs, is_empty_directory } => {
+                let inode = record.attributes.inode;
+                let is_complete = is_empty_directory || is_complete(inode);
+                self.inodes.insert(inode, Cached { record, has_xattrs, is_complete });
+            }
+            Fact::Gone(inode) => _ = self.inodes.remove(&inode),
+            Fact::Name { parent, name, inode: None } if is_complete(parent) || !self.inodes.contains_key(&parent) => {
+                _ = self.names.remove(&(parent, name))
+            }
+            Fact::Name { parent, name, inode } => _ = self.names.insert((parent, name), inode),
+        }
+    }
+}
+
+/// The answer to a request that wanted no lease.
+///
+/// # Errors
+/// What the leader has refused.
+pub fn namespace_reply(reply: ControlReply) -> Result<NamespaceReply, ErrorKind> {
+    match reply {
+        ControlReply::Namespace(result) => *result,
+        ControlReply::Refused(error) => Err(error),
+        other => Err(ErrorKind::Io(format!("the metadata leader answered with {other:?}, which was not asked for"))),
+    }
+}

@@ -1,0 +1,73 @@
+//! What mounts may cache of the namespace: which command changes what, and how it is now (design 9.1).
+//!
+//! Guarantees: changes are read off the keys that a command writes, so no command can forget to tell. Must not know: who caches what.
+
+use super::space::{check_name, file_record};
+use crate::codec::fetch;
+use crate::keys;
+use crate::records::{EntryRecord, InodeBody, InodeRecord};
+use crate::view::{StateError, View};
+use std::collections::BTreeSet;
+use weft_proto::names::Fact;
+use weft_proto::namespace::Query;
+use weft_types::{InodeNumber, SessionId, VolumeId};
+
+/// An inode, or one name in it.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Subject {
+    pub inode: InodeNumber,
+    pub name: Option<Vec<u8>>,
+}
+
+impl Subject {
+    /// What a cache needs to answer this question the next time.
+    #[must_use]
+    pub fn of(query: &Query) -> Option<Self> {
+        match query {
+            Query::Lookup { parent, name } => {
+                Some(Self { inode: *parent, name: check_name(name).is_ok().then(|| name.clone()) })
+            }
+            Query::Attributes { inode } | Query::GetXattr { inode, .. } | Query::ListXattrs { inode } => {
+                Some(Self { inode: *inode, name: None })
+            }
+            _ => None,
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NameChange {
+    pub volume: VolumeId,
+    pub subject: Subject,
+    /// This session named the inode in its request, so it does not use what it has cached of it.
+    pub expected_by: Option<SessionId>,
+}
+
+/// How these are now. A name brings its directory and its inode.
+///
+/// # Errors
+/// When the state cannot be read.
+pub fn facts<'s>(
+    view: &dyn View,
+    volume: VolumeId,
+    subjects: impl Iterator<Item = &'s Subject>,
+) -> Result<Vec<Fact>, StateError> {
+    let (mut inodes, mut names) = (BTreeSet::new(), Vec::new());
+    for subject in subjects {
+        inodes.insert(subject.inode);
+        if let Some(name) = &subject.name {
+            let inode = fetch::<EntryRecord>(view, &keys::entry(volume, subject.inode, name))?.map(|entry| entry.inode);
+            inodes.extend(inode);
+            names.push(Ok(Fact::Name { parent: subject.inode, name: name.clone(), inode }));
+        }
+    }
+    inodes.into_iter().map(|inode| of_inode(view, volume, inode)).chain(names).collect()
+}
+
+fn of_inode(view: &dyn View, volume: VolumeId, number: InodeNumber) -> Result<Fact, StateError> {
+    let Some(inode) = fetch::<InodeRecord>(view, &keys::inode(volume, number))? else { return Ok(Fact::Gone(number)) };
+    // The root does not count the directory of snapshots.
+    let is_empty_directory =
+        matches!(inode.body, InodeBody::Directory { entries: 0, .. }) && number != InodeNumber::ROOT;
+    Ok(Fact::Inode { record: file_record(number, &inode), has_xattrs: inode.xattrs > 0, is_empty_directory })
+}

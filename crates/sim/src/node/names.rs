@@ -1,0 +1,84 @@
+//! Answers about the namespace that wait for the caches of mounts.
+//!
+//! The shell around the production `NameLeases`, as `weft_node::control::names` is one: it waits on simulated time. Must not know: who caches what.
+
+use super::OnReply;
+use crate::failure::Oracle;
+use crate::world::{MS, World};
+use weft_meta::namespace::cached::Subject;
+use weft_node::control::name_leases::{Asker, Barrier};
+use weft_proto::control::{ControlReply, ControlRequest};
+use weft_proto::names::Tenant;
+use weft_types::NodeId;
+
+/// Between two looks at the leader's clock, while an answer waits.
+const LOOK_AGAIN: u64 = 10 * MS;
+
+pub struct HeldAnswer {
+    barrier: Barrier,
+    reply: ControlReply,
+    answer: OnReply,
+}
+
+/// The way back for a request that came to a leader in this term.
+pub fn after_recalls(
+    (at, term): (NodeId, u64),
+    request: &ControlRequest,
+    tenant: Option<Tenant>,
+    answer: OnReply,
+) -> OnReply {
+    let asker = match request {
+        ControlRequest::Query { volume, query } => Asker { volume: *volume, tenant, subject: Subject::of(query) },
+        ControlRequest::Mutate { volume, .. } => Asker { volume: *volume, tenant, subject: None },
+        _ => return answer,
+    };
+    Box::new(move |world, reply| match reply {
+        Some(reply) if world.mix.name_leases => world.hold_answer((at, term), &asker, reply, answer),
+        reply => answer(world, reply),
+    })
+}
+
+impl World {
+    fn hold_answer(&mut self, (at, term): (NodeId, u64), asker: &Asker, reply: ControlReply, answer: OnReply) {
+        let Some(process) = self.nodes.get_mut(&at).and_then(|node| node.process.as_mut()) else { return };
+        if process.term != Some(term) {
+            return answer(self, Some(ControlReply::NotLeader { leader: None }));
+        }
+        let now = process.host.0.clock.read();
+        match process.name_leases.answer(&self.metadata.view, asker, reply, now) {
+            Ok((reply, barrier)) if process.name_leases.waits_until(&barrier, now).is_none() => {
+                answer(self, Some(reply))
+            }
+            Ok((reply, barrier)) => {
+                process.held_answers.push(HeldAnswer { barrier, reply, answer });
+                if process.held_answers.len() == 1 {
+                    self.watch_held_answers(at);
+                }
+                self.look_at_watches(at);
+            }
+            Err(error) => self.fail(Oracle::Integrity, format!("the metadata state cannot be read: {error}")),
+        }
+    }
+
+    fn watch_held_answers(&mut self, at: NodeId) {
+        self.after(LOOK_AGAIN, "held answers", move |world| {
+            if world.release_answers(at) {
+                world.watch_held_answers(at);
+            }
+        });
+    }
+
+    /// Whether some have to wait longer.
+    pub(super) fn release_answers(&mut self, at: NodeId) -> bool {
+        let is_awake = self.is_awake(at);
+        let Some(process) = self.nodes.get_mut(&at).and_then(|node| node.process.as_mut()) else { return false };
+        let now = process.host.0.clock.read();
+        let may_go = |held: &mut HeldAnswer| is_awake && process.name_leases.waits_until(&held.barrier, now).is_none();
+        let going: Vec<HeldAnswer> = process.held_answers.extract_if(.., may_go).collect();
+        let some_wait = !process.held_answers.is_empty();
+        for held in going {
+            (held.answer)(self, Some(held.reply));
+        }
+        some_wait
+    }
+}
