@@ -4,7 +4,7 @@
 //! neither the marks nor the windows of the others (design 5.8).
 
 use std::collections::{BTreeSet, VecDeque};
-use weft_types::limits::MAX_DEDUPE_PER_SESSION;
+use weft_types::limits::{MAX_DEDUPE_PER_SESSION, MAX_REMEMBERED_REPLIES};
 use weft_types::{OperationId, RequestNumber};
 
 /// Unanswered operations of one session in one placement group, and those answered above the oldest of them.
@@ -75,6 +75,13 @@ impl RequestNumbers {
 
     pub fn answered(&mut self, number: RequestNumber) {
         self.unanswered.remove(&number);
+    }
+
+    /// One request is unanswered for so long that the leader soon cannot remember the answers behind it. The rest of its memory is kept for
+    /// what other sessions wait for.
+    #[must_use]
+    pub fn is_crowded(&self) -> bool {
+        self.next.0 - self.low_water().0 >= u64::from(MAX_REMEMBERED_REPLIES / 4 * 3)
     }
 
     /// Goes on where other numbers of the same session have ended.

@@ -127,6 +127,7 @@ pub struct Mutations {
     session: SessionId,
     volume: VolumeId,
     numbers: RefCell<RequestNumbers>,
+    answered: Notify,
     pub names: RefCell<NameCache>,
     permits: Rc<Semaphore>,
     /// For what other sessions wait for: it must not stand behind requests that wait for those sessions.
@@ -142,6 +143,7 @@ impl Mutations {
             session,
             volume,
             numbers: RefCell::new(numbers),
+            answered: Notify::new(),
             names: RefCell::default(),
             permits,
             owed_permits,
@@ -194,11 +196,15 @@ impl Mutations {
             );
             let permits = if owed { &this.owed_permits } else { &this.permits };
             let Ok(_permit) = permits.acquire().await else { return };
+            while !owed && this.numbers.borrow().is_crowded() {
+                this.answered.notified().await;
+            }
             let number = this.numbers.borrow_mut().begin();
             this.names.borrow_mut().change_begins(&mutation);
             let reply = this.until_answered(number, &mutation).await;
             this.names.borrow_mut().change_ends(&mutation);
             this.numbers.borrow_mut().answered(number);
+            this.answered.notify_waiters();
             // The caller may have gone away.
             let _ = sender.send(reply);
         });
