@@ -254,7 +254,7 @@ fn of_meta(mutant: Meta) -> u64 {
         Meta::HoldStopsOwing => 40_000,
         Meta::LeaveForEver => 40_483,
         Meta::ShrinkBlindly => 42_027,
-        Meta::SmallForEver => 50_000,
+        Meta::SmallForEver => 50_004,
         Meta::SmallForAnybody => 50_000,
     }
 }
@@ -411,9 +411,9 @@ fn of_node(mutant: Node) -> u64 {
         Node::ServeRemoved | Node::AnyKey | Node::AnyVolume | Node::AnyAuthority | Node::HurryExchange => 1,
         Node::GrowAheadOfReaders => 672,
         Node::AnswerBeforeRecall => 50_000,
-        Node::ForgetEarlierLeases => 50_000,
+        Node::ForgetEarlierLeases => 50_068,
         Node::TellChangesOnce => 50_000,
-        Node::ReturnLaterLease => 50_000,
+        Node::ReturnLaterLease => 50_003,
         Node::CopyInAnyEpoch => 33,
         Node::CopyTwiceAtOnce => 33,
     }
@@ -434,11 +434,11 @@ fn of_client(mutant: Client) -> u64 {
         Client::DiffForgetsCuts => 40_006,
         Client::PauseWithoutSettle => 40_000,
         Client::NamesForEver => 50_000,
-        Client::LeaseOutlivesRecall => 50_000,
-        Client::TakeOlderLease => 50_000,
-        Client::CacheBesideOwnChange => 50_000,
+        Client::LeaseOutlivesRecall => 50_002,
+        Client::TakeOlderLease => 50_010,
+        Client::CacheBesideOwnChange => 50_003,
         Client::KeepUnfollowedNames => 50_000,
-        Client::ReserveWithoutRoom => 50_000,
+        Client::ReserveWithoutRoom => 50_004,
         Client::CountTopOnly => 40_002,
         Client::PlaceByTop => 40_003,
     }

@@ -8,6 +8,8 @@ use crate::VOLUME;
 use crate::failure::Oracle;
 use crate::plan::{Fault, Mix, one_of};
 use crate::world::{MS, SECOND, World};
+use std::cell::Cell;
+use std::rc::Rc;
 use weft_meta::groups::level_count;
 use weft_meta::records::Balancing;
 use weft_meta::{Command, Stamped, apply, read};
@@ -123,7 +125,7 @@ impl World {
                     let is_there = map.nodes.iter().any(|known| known.id == NodeId(node));
                     is_there.then_some(Command::SetMaintenance { node: NodeId(node), on })
                 };
-                // Without a leader the end may overtake the beginning. Whoever sees the warning about it ends it again.
+                // The end may be lost with a leader. Whoever sees the warning about it ends it again.
                 self.after(ms * MS + NOTICED_WITHIN, "still rests", move |world| {
                     if read::wishes(&world.metadata.view)
                         .is_ok_and(|wishes| wishes.in_maintenance.contains(&NodeId(node)))
@@ -138,9 +140,15 @@ impl World {
                 (Box::new(move |_| Some(set(count))), Box::new(move |_| Some(set(REPLICAS))), ms)
             }
         };
-        self.ask_for(begin, TRIES);
+        // Nobody goes on to ask for what he has taken back.
+        let is_over = Rc::new(Cell::new(false));
+        let sees_over = Rc::clone(&is_over);
+        self.ask_for(Box::new(move |map| begin(map).filter(|_| !sees_over.get())), TRIES);
         // Also when the faults are over: nobody forgets what he turned off.
-        self.after(ms * MS, "wish is over", move |world| world.ask_for(end, TRIES));
+        self.after(ms * MS, "wish is over", move |world| {
+            is_over.set(true);
+            world.ask_for(end, TRIES);
+        });
     }
 
     fn ask_for(&mut self, asked: Asked, tries: u32) {

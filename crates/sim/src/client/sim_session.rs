@@ -149,6 +149,20 @@ impl SimSession {
     }
 }
 
+/// A request that becomes a task of its own when it is dropped.
+struct Unanswered<'s, F: Future + 'static> {
+    session: &'s SimSession,
+    request: Option<F>,
+}
+
+impl<F: Future + 'static> Drop for Unanswered<'_, F> {
+    fn drop(&mut self) {
+        if let Some(request) = self.request.take().filter(|_| !self.session.struck.get()) {
+            self.session.spawn(async move { drop(request.await) });
+        }
+    }
+}
+
 /// While it lives its task is not done.
 pub struct Busy(Rc<SimSession>);
 
@@ -271,8 +285,16 @@ impl SimSession {
         namespace_reply(self.call(|| ControlRequest::Query { volume: self.volume, query: query.clone() }).await)
     }
 
-    /// Does it once, across leader changes.
+    /// Does it once, across leader changes. As in the shell it goes on when its caller has given up.
     pub async fn mutate(&self, mutation: Mutation) -> Result<NamespaceReply, ErrorKind> {
+        let this = self.this();
+        let mut unanswered = Unanswered { session: self, request: None };
+        let reply = unanswered.request.insert(Box::pin(async move { this.until_answered(mutation).await })).await;
+        unanswered.request = None;
+        reply
+    }
+
+    async fn until_answered(&self, mutation: Mutation) -> Result<NamespaceReply, ErrorKind> {
         self.check_fence()?;
         let number = self.numbers.borrow_mut().begin();
         self.names.borrow_mut().change_begins(&mutation);

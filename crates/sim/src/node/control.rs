@@ -131,7 +131,9 @@ impl World {
             return;
         }
         let Some(process) = self.nodes.get(&id).and_then(|n| n.process.as_ref()) else { return };
-        let Some(address) = process.finder.current() else { return };
+        // A real leader asks itself. That matters where it outlasts the others: it would wait for one dead node after the other.
+        let itself = (self.mix.leader_stays && process.term.is_some()).then(|| control_address(id));
+        let Some(address) = itself.or(process.finder.current()) else { return };
         let again = request.clone();
         let deadline = (until - self.now()).min(1500 * MS);
         self.call_control(
