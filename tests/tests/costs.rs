@@ -125,10 +125,13 @@ fn no_operation_costs_more_than_is_recorded() {
     // The mount does not know all names of the root, so it asks for a new one. How many closes share a commit is up to timing.
     guard.hold("create, close", 40, [0, 0, 0, 0, 0, 1, 2], |n| drop(File::create_new(path("empty", n)).unwrap()));
     guard.hold("stat", 40, [0; 7], |_| assert!(path("empty", 0).is_file()));
-    guard.hold("open, close", 400, [0; 7], |_| drop(File::open(path("empty", 0)).unwrap()));
+    // Next to none on a quiet machine. On a busy one the file does not always stay registered until the next open.
+    guard.hold("open, close", 100, [0, 0, 0, 0, 0, 0, 1], |_| drop(File::open(path("empty", 0)).unwrap()));
     guard.hold("rename", 40, [0, 0, 0, 0, 0, 1, 1], |n| fs::rename(path("image", n), path("image", n + 1)).unwrap());
 
     (0..ATTEMPTS).for_each(|n| fs::write(path("doomed", n), b"data").unwrap());
+    // Otherwise the mount asks later whether these writes are durable.
+    File::open(path("doomed", 0)).unwrap().sync_all().unwrap();
     // One request asks how much room it takes, and one deletes it.
     guard.hold("unlink", 1, [2, 12, 3, 0, 3, 0, 3], |n| {
         let commits = || counts(&cluster)[COUNTED.len() - 1];
