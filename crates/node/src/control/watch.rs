@@ -101,14 +101,14 @@ pub(crate) async fn watch(
             return ControlReply::Notices { upto, notices };
         }
         tokio::select! {
-                    // Hundreds of sessions watch, and most changes say nothing to any of them.
-                    _ = changes.wait_for(|now| now.notices != seen_notices) => {}
-                    // The rest of the status moves with every commit.
-        _ = status.wait_for(|now| role(now) != seen_role) => {}
-                    () = asked => {}
-                    () = sign_wanted(&mut signs, session) => break,
-                    () = tokio::time::sleep_until(deadline) => break,
-                }
+            // Hundreds of sessions watch, and most changes say nothing to any of them.
+            _ = changes.wait_for(|now| now.notices != seen_notices) => {}
+            // The rest of the status moves with every commit.
+            _ = status.wait_for(|now| role(now) != seen_role) => {}
+            () = asked => {}
+            () = sign_wanted(&mut signs, session) => break,
+            () = tokio::time::sleep_until(deadline) => break,
+        }
     }
     ControlReply::Notices { upto: seen, notices: Vec::new() }
 }

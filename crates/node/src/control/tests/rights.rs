@@ -7,6 +7,7 @@ use crate::mutants::{Mutant, plant};
 use weft_proto::admin::{AdminReply, AdminRequest, ClusterStatus};
 use weft_proto::control::{ControlRequest, RegisterNode, ToldSize};
 use weft_proto::data::{Contents, DataRequest, DiscardRequest, ReadRequest};
+use weft_proto::names::{LeasedRequest, NamesVersion, Tenant};
 use weft_proto::namespace::{Mutation, Query};
 use weft_transport::PeerIdentity;
 use weft_transport::identity::PeerName;
@@ -243,4 +244,18 @@ fn a_client_hears_of_no_volume_that_is_not_its_own_nor_of_other_clients() {
     assert_eq!(seen(&client("limited", 5)), (2, 0));
     assert_eq!(seen(&client("hv", 3)), (3, 0));
     assert_eq!(seen(&caller(PeerIdentity::admin(CLUSTER, PeerName::new("root").unwrap()), 2)), (3, 3));
+}
+
+#[test]
+fn who_wants_a_lease_on_names_has_no_more_rights() {
+    let (tenant, inode) = (Tenant { session: SESSION, heard: NamesVersion::default() }, InodeNumber(1));
+    let may = |request: LeasedRequest| {
+        VOLUMES.map(|(volume, _)| {
+            may_ask(&client("limited", 5), &ControlRequest::Leased { tenant, volume, request: request.clone() }, &map())
+                .is_ok()
+        })
+    };
+    assert_eq!(may(LeasedRequest::Query(Query::Attributes { inode })), [true, true, false]);
+    let (request, mutation) = (RequestNumber(1), Mutation::Open { inode, write: true, truncate: false });
+    assert_eq!(may(LeasedRequest::Mutate { request, low_water: request, mutation }), [true, false, false]);
 }
