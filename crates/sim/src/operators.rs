@@ -302,6 +302,8 @@ impl World {
             self.say(|| format!("the voters change to {wanted:?}"));
             self.stats.count("changes of voters");
             self.metadata.voters = wanted;
+            // The change comes to the new voters as an entry, so they have just heard the leader (decision 0010).
+            self.is_followed(leader);
             return;
         }
         let left = self.operators.removed.iter().copied().filter(|id| !self.metadata.voters.contains(id));

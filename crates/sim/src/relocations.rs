@@ -135,6 +135,10 @@ impl World {
                 });
                 (Box::new(move |map| rest(map, true)), Box::new(move |map| rest(map, false)), ms)
             }
+            // The copy that goes may be the last whole one (docs/LIMITS.md).
+            Wish::Replicas { count, .. } if count < REPLICAS && self.hurt.len() > 1 => {
+                return self.stats.count("fewer replicas withheld beside two damaged copies");
+            }
             Wish::Replicas { count, ms } => {
                 let set = |replicas| Command::SetReplicas { name: VOLUME.to_owned(), replicas };
                 (Box::new(move |_| Some(set(count))), Box::new(move |_| Some(set(REPLICAS))), ms)
