@@ -100,7 +100,8 @@ impl SimSession {
     fn took_place(&self, size_bytes: u64, record: &FileRecord) {
         let life = Life { object: record.object.root(), generation: record.generation };
         let found = self.witness.cuts.borrow().iter().find(|(_, to)| *to == size_bytes).copied();
-        if let Some((number, _)) = found {
+        let growing = self.ledger.open().growing;
+        if let Some((number, _)) = found.filter(|_| growing == Some(record.attributes.inode)) {
             self.witness.cut_is_over(number);
             self.ledger.open().grown.took_place(number, life, self.now());
         }
