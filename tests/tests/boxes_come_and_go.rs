@@ -2,8 +2,8 @@
 
 use std::fs::File;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use weft_tests::cluster::{Cluster, HEAL_PATIENCE, wait_until, weft_on};
 use weft_tests::program::{end, output, run, said, weft_binary};
@@ -15,13 +15,15 @@ const STAYS: &[&str] = &["node-2", "node-3"];
 struct ExtraBox(Child);
 
 impl ExtraBox {
-    fn join(cluster: &Cluster, directory: &Path) -> Self {
-        let token = cluster.files().join("token");
-        std::fs::write(&token, cluster.ok(&["token", "create", "--role", "node", "--name", "box4"])).unwrap();
+    fn join(cluster: &Cluster, number: u8) -> Self {
+        let (name, address) = (format!("box{number}"), format!("127.1.0.{}", number + 5));
+        let directory = cluster.files().join(&name);
+        let token = directory.with_extension("token");
+        std::fs::write(&token, cluster.ok(&["token", "create", "--role", "node", "--name", &name])).unwrap();
         let mut command = Command::new(weft_binary());
-        command.args(["node", "run", "--listen", "127.1.0.9", "--name", "box4", "--dir"]).arg(directory);
+        command.args(["node", "run", "--listen", &address, "--name", &name, "--dir"]).arg(&directory);
         command.arg("--join").arg(format!("@{}", token.display()));
-        let log = File::create(cluster.files().join("box4.log")).unwrap();
+        let log = File::create(directory.with_extension("log")).unwrap();
         Self(command.stdin(Stdio::null()).stderr(log).process_group(0).spawn().unwrap())
     }
 }
@@ -48,7 +50,7 @@ fn disk_of(cluster: &Cluster, node: &str) -> String {
 /// The extra box, which has a part of the data in the end.
 fn boxes_and_disks_change(cluster: &Cluster) -> ExtraBox {
     let directory = cluster.files().join("box4");
-    let extra = ExtraBox::join(cluster, &directory);
+    let extra = ExtraBox::join(cluster, 4);
     wait_until("replicas to move to the new box", HEAL_PATIENCE, || {
         output(&mut cluster.weft(&["disk", "list", "--json"])).status.success() && replicas(cluster, "box4") > 0
     });
@@ -111,4 +113,93 @@ fn boxes_and_disks_come_and_go_under_a_program_that_notices_nothing() {
     cluster.wait_healthy();
     cluster.assert_replicas_identical();
     cluster.check_memory();
+}
+
+/// Waits until `weft cluster health` names the problem and fails, or until it succeeds.
+fn health_is(cluster: &Cluster, step: &str, problem: Option<&str>) {
+    let mut last = String::new();
+    wait_until(&format!("the right health when {step}"), HEAL_PATIENCE, || {
+        let health = output(&mut cluster.weft(&["cluster", "health"]));
+        last = said(&health);
+        health.status.success() == problem.is_none() && last.contains(problem.unwrap_or("healthy"))
+    });
+    eprintln!("{step}: {last}");
+}
+
+fn voters_are(cluster: &Cluster, count: usize) {
+    wait_until(&format!("{count} voters"), HEAL_PATIENCE, || {
+        cluster.ok(&["node", "list", "--json"]).matches("\"voter\": true").count() == count
+    });
+}
+
+fn a_disk_fails_and_is_replaced(cluster: &Cluster) {
+    let shell = |line: &str| run(Command::new("sh").args(["-ec", line]).current_dir(cluster.files()));
+    let replace = |with: &str| {
+        let mut command = cluster.weft(&["disk", "replace", &disk_of(cluster, "node-3"), "--yes", "--with"]);
+        eprint!("{}", run(command.arg(cluster.files().join(with))));
+    };
+    shell("mkfs.ext4 -q frail.img 8G; mkdir frail; mount -o loop frail.img frail");
+    replace("frail/disk");
+    shell("mount -o remount,abort frail || true");
+    health_is(cluster, "a disk has failed", Some("failed: `weft disk replace"));
+    replace("sound");
+    health_is(cluster, "the disk is replaced", None);
+}
+
+fn grow_and_shrink(cluster: &Cluster) {
+    health_is(cluster, "there are three boxes", None);
+    let extra = [4, 5, 6].map(|number| (format!("box{number}"), ExtraBox::join(cluster, number)));
+    wait_until("each new box to get replicas", HEAL_PATIENCE, || {
+        extra.iter().all(|(name, _)| replicas(cluster, name) > 0)
+    });
+    eprint!("{}", cluster.ok(&["volume", "rebalance"]));
+    let shares = ["node-1", "node-2", "node-3", "box4", "box5", "box6"].map(|node| replicas(cluster, node));
+    let mean = shares.iter().sum::<u64>() / 6;
+    assert!(shares.iter().all(|share| share.abs_diff(mean) * 10 <= mean), "{shares:?}");
+    voters_are(cluster, 5);
+    health_is(cluster, &format!("six boxes have {shares:?} replicas"), None);
+    for (name, process) in extra {
+        eprint!("{}", cluster.ok(&["node", "drain", &name]));
+        drop(process);
+        health_is(cluster, &format!("{name} is drained and off"), Some(&format!("{name} is down")));
+        eprint!("{}", cluster.ok(&["node", "remove", &name, "--yes"]));
+        health_is(cluster, &format!("{name} is removed"), None);
+    }
+    voters_are(cluster, 3);
+    a_disk_fails_and_is_replaced(cluster);
+}
+
+/// Writes a file anew and verifies it, round after round. Each round has its own pattern, so an old block is noticed.
+fn verify_with_fio(file: &std::path::Path, done: &AtomicBool) -> usize {
+    let round = |round: u32| {
+        let mut fio = Command::new("fio");
+        fio.args([
+            "--name=guest",
+            "--size=64M",
+            "--rw=randwrite",
+            "--bs=16k",
+            "--ioengine=libaio",
+            "--iodepth=8",
+            "--direct=1",
+        ]);
+        fio.args(["--rate_iops=1000", "--fsync=64", "--verify=pattern", "--verify_fatal=1", "--verify_state_save=0"]);
+        run(fio.arg(format!("--verify_pattern={round:#010x}%o")).arg(format!("--filename={}", file.display())))
+    };
+    (1..).take_while(|_| !done.load(Ordering::Relaxed)).map(round).filter(|said| said.contains("READ:")).count()
+}
+
+#[test]
+#[ignore = "takes minutes; run by cargo xtask workloads"]
+fn three_boxes_grow_to_six_and_shrink_back_under_fio() {
+    let cluster = Cluster::start();
+    let (file, done) = (cluster.mount().join("image"), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        let fio = scope.spawn(|| verify_with_fio(&file, &done));
+        let changed = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| grow_and_shrink(&cluster)));
+        done.store(true, Ordering::Relaxed);
+        let rounds = fio.join().unwrap();
+        eprintln!("fio verified {rounds} rounds");
+        assert!(changed.is_ok() && rounds > 0);
+    });
+    cluster.assert_replicas_identical();
 }

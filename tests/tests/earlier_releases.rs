@@ -5,7 +5,7 @@ use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
-use weft_tests::cluster::{Cluster, pattern, wait_until};
+use weft_tests::cluster::{Cluster, HEAL_PATIENCE, pattern, wait_until};
 use weft_tests::host::Host;
 use weft_tests::program::{run, weft_binary};
 use weft_tests::records::while_working;
@@ -88,34 +88,101 @@ fn one_box_after_the_other_is_upgraded_under_a_program_that_notices_nothing() {
     fs::write(&image, pattern(1, 0, BYTES)).unwrap();
     let records = cluster.mount().join("records");
     let (later, _) = while_working(&records, || {
-        // The first one goes back once more, as after a doubt.
-        for (node, program) in
-            [(1, weft_binary()), (1, earlier()), (1, weft_binary()), (2, weft_binary()), (3, weft_binary())]
-        {
-            eprintln!("node {node} runs {}", program.display());
-            cluster.go_on_by(program);
-            cluster.kill_node(node);
-            cluster.start_node(node);
-            cluster.wait_healthy();
-        }
+        exchange(&mut cluster, 1, weft_binary());
+        // The box is a host too, so its mount is upgraded with it.
         let later = Host::another(&cluster, "mnt-later");
+        while_working(&later.mount().join("later-records"), || {
+            // The first box goes back, as after a doubt. The last one first restarts as it is, and so follows a new leader.
+            let steps = [(1, earlier()), (1, weft_binary()), (2, weft_binary()), (3, earlier()), (3, weft_binary())];
+            for (step, (node, program)) in steps.into_iter().enumerate() {
+                exchange(&mut cluster, node, program);
+                both_releases_work(&mut cluster, &later, step);
+            }
+        });
         assert!(fs::read(later.mount().join("image")).unwrap() == pattern(1, 0, BYTES));
         later
     });
-    let (known, used) = ("features_known", "features_used");
-    let knows = cluster.counters(known).into_iter().min().unwrap();
-    wait_until("what every box knows to be used", PATIENCE, || {
-        cluster.counters(used).iter().all(|level| *level == knows)
-    });
+    while_working(&cluster.mount().join("last-records"), || the_level_waits_for_the_earlier_mount(&cluster));
     // What each of the two mounts has written the other reads.
     fs::write(later.mount().join("later"), pattern(2, 0, BYTES)).unwrap();
     assert!(fs::read(cluster.mount().join("later")).unwrap() == pattern(2, 0, BYTES));
     assert!(fs::read(&records).unwrap() == fs::read(later.mount().join("records")).unwrap());
+    a_file_grows_shrinks_and_goes(&later.mount().join("grown"), &cluster.mount().join("grown"));
     an_earlier_mount_is_right_or_refused(&cluster, &later);
     cluster.assert_replicas_identical();
+    // A log of protocol 4 could not take the keys of the nodes.
+    assert!(cluster.json(&["cluster", "status"])["status"]["map"]["listed"].as_array().unwrap().len() >= 3);
     cluster.stop();
     cluster.run_dev();
     assert!(fs::read(&image).unwrap() == pattern(1, 0, BYTES));
+}
+
+fn exchange(cluster: &mut Cluster, node: u64, program: PathBuf) {
+    eprintln!("node {node} runs {}", program.display());
+    cluster.go_on_by(program);
+    cluster.kill_node(node);
+    wait_until("the others to miss it", HEAL_PATIENCE, || {
+        let nodes = cluster.try_json(&["cluster", "status"]).map(|shown| shown["status"]["map"]["nodes"].clone());
+        nodes.is_some_and(|nodes| nodes[node as usize - 1]["state"] == "down")
+    });
+    cluster.start_node(node);
+    cluster.wait_healthy();
+    eprintln!("node {} leads", cluster.leader());
+}
+
+/// The commands and the mounts of both, with all that protocol 4 says or does otherwise.
+fn both_releases_work(cluster: &mut Cluster, later: &Host, step: usize) {
+    let mounts = [cluster.mount().to_owned(), later.mount().to_owned()];
+    for (side, program) in [earlier(), weft_binary()].into_iter().enumerate() {
+        let name = format!("step{step}-{side}");
+        cluster.go_on_by(program.clone());
+        let _ = cluster.ok(&["volume", "create", &name, "--replica", "2"]);
+        wait_until("a healthy cluster", HEAL_PATIENCE, || cluster.try_json(&["cluster", "health"]).is_some());
+        let _ = cluster.ok(&["volume", "delete", &name, "--yes"]);
+        let token = cluster.ok(&["token", "create", "--role", "client", "--name", &name]);
+        assert!(cluster.ok(&["token", "list"]).contains(&name));
+        let _ =
+            run(Command::new(program).args(["client", "join", token.trim(), "--dir"]).arg(cluster.files().join(&name)));
+        assert!(cluster.ok(&["client", "list"]).contains("mnt-later"));
+        a_file_grows_shrinks_and_goes(&mounts[side].join(&name), &mounts[1 - side].join(&name));
+    }
+}
+
+fn a_file_grows_shrinks_and_goes(here: &Path, there: &Path) {
+    let (writer, reader) = (File::create(here).unwrap(), File::open(there).unwrap());
+    let mut read = vec![0; 5000];
+    for offset in [0, 200 << 20] {
+        writer.write_all_at(&pattern(3, offset, read.len()), offset).unwrap();
+        reader.read_exact_at(&mut read, offset).unwrap();
+        assert!(read == pattern(3, offset, read.len()));
+    }
+    writer.set_len(100).unwrap();
+    fs::remove_file(here).unwrap();
+    assert!(!there.exists());
+    assert_eq!(reader.read_at(&mut read, 0).unwrap(), 100);
+}
+
+/// A host that is away holds up nothing, and goes on when it is back.
+fn the_level_waits_for_the_earlier_mount(cluster: &Cluster) {
+    let features = || cluster.json(&["cluster", "status"])["features"].clone();
+    let known = features()["known"].clone();
+    if features()["used"] == known {
+        assert!(
+            run(Command::new(earlier()).arg("--version")).contains("protocol"),
+            "the level rose beside a mount of c2744cd"
+        );
+        return;
+    }
+    let status = cluster.ok(&["cluster", "status"]);
+    eprintln!("{status}");
+    assert!(status.contains(&format!("every mount has this release: {} on", cluster.mount().display())));
+    let host = Host::first(cluster);
+    host.cut_off();
+    let raised = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        wait_until("the level to rise", PATIENCE, || features()["used"] == known)
+    }));
+    host.reconnect();
+    raised.unwrap();
 }
 
 /// The earlier release may know snapshots, or not.

@@ -14,7 +14,7 @@ pub struct UpgradeArguments {
     /// The earlier release, as git names it
     #[arg(long, value_name = "COMMIT")]
     from: String,
-    /// Stop all boxes and start them anew, as releases with another protocol need it; otherwise one box after the other
+    /// Stop all boxes and start them anew; otherwise one box after the other
     #[arg(long)]
     all_at_once: bool,
 }

@@ -40,6 +40,8 @@ enum Workload {
     Snapshots,
     /// A disk is slow, fills and fails, a clock is wrong, a host falls silent: a hook has to hear of each
     Alarms,
+    /// Three boxes grow to six and shrink back, and a disk fails, while fio verifies what it writes
+    Boxes,
 }
 
 pub fn run_workloads(arguments: &WorkloadArguments) -> Result<(), String> {
@@ -54,6 +56,9 @@ pub fn run_workloads(arguments: &WorkloadArguments) -> Result<(), String> {
     }
     if wanted(Workload::Alarms) {
         run_ignored(&["alarms"], "", &[])?;
+    }
+    if wanted(Workload::Boxes) {
+        run_ignored(&["boxes_come_and_go"], "", &[])?;
     }
     let of_postgres = [(Workload::Postgres, "postgres"), (Workload::Snapshots, "snapshots_of_a_database")];
     for (_, test) in of_postgres.into_iter().filter(|(workload, _)| wanted(*workload)) {

@@ -134,6 +134,8 @@ impl FakeCluster {
             authority_key: vec![2],
             node: new_node(1),
         });
+        let known_by = vec![(NodeId(1), weft_types::Incarnation(0))];
+        state.command(Command::UseFeatures { up_to: weft_types::FeatureLevel::LAYERS, known_by });
         for n in 2..=3 {
             state.command(Command::JoinNode { node: new_node(n), token: None });
         }

@@ -3,6 +3,7 @@
 //! Responsible for: remembering who keeps such a file, from its deletion to the close. Guarantees: the leader learns of it whenever it began to
 //! lead, so that the room of a file that only dead hosts have open does not wait for somebody to ask. Must not know: who is dead.
 
+use crate::earlier::acts_as_protocol_4;
 use crate::keys;
 use crate::txn::{Fault, Txn};
 use crate::view::View as _;
@@ -28,6 +29,9 @@ pub struct Keeper {
 
 /// The last name of a file is gone, and sessions have it open.
 pub(crate) fn deleted(txn: &mut Txn<'_>, volume: VolumeId, inode: InodeNumber) -> Result<(), Fault> {
+    if acts_as_protocol_4(txn)? {
+        return Ok(());
+    }
     let openers = keys::openers_of(volume, inode);
     for (key, _) in txn.scan(&openers, &keys::after_prefix(&openers), usize::MAX)? {
         let session = SessionId(keys::last_u64(&key));
@@ -40,6 +44,9 @@ pub(crate) fn deleted(txn: &mut Txn<'_>, volume: VolumeId, inode: InodeNumber) -
 
 /// A session opened the file after its last name was gone, as a kernel may that had just looked it up.
 pub(crate) fn opened(txn: &mut Txn<'_>, volume: VolumeId, inode: InodeNumber, session: SessionId) -> Result<(), Fault> {
+    if acts_as_protocol_4(txn)? {
+        return Ok(());
+    }
     txn.put(keys::keeper(volume, inode, session), &Keeper { volume, inode, session, deleter: Deleter::Another })?;
     txn.touch_work();
     Ok(())

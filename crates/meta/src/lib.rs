@@ -26,6 +26,7 @@ pub mod balance;
 mod cluster;
 mod codec;
 pub mod command;
+pub mod earlier;
 mod features;
 pub mod groups;
 mod identities;

@@ -3,6 +3,7 @@
 use crate::balance::Loads;
 use crate::cluster::check_label;
 use crate::command::CommandReply;
+use crate::earlier::acts_as_protocol_4;
 use crate::features::feature_level;
 use crate::groups::{self, Leavers, Liveness, Reign, minimum};
 use crate::keys;
@@ -53,10 +54,11 @@ pub(crate) fn create(txn: &mut Txn<'_>, wish: &Wish<'_>) -> Result<CommandReply,
     let version = txn.touch_map()?;
     let mut load = PrimaryLoad::of(groups.iter());
     let mut loads = Loads::of(groups.iter());
+    let balancing = if acts_as_protocol_4(txn)? { Balancing::Off } else { wishes.balancing };
     let of_disk = |disk: DiskId| candidates.iter().find(|c| c.disk == disk).map(|c| c.node);
     for index in 0..wish.pg_count {
         let pg = PgId { volume: id, index };
-        let chosen = match wishes.balancing {
+        let chosen = match balancing {
             Balancing::Automatic => loads.place(&candidates, pg, wish.replicas),
             Balancing::Off => placement::choose(&candidates, pg, wish.replicas),
         };

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::task::{JoinSet, LocalSet};
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_transport::connection::NoService;
-use weft_transport::{Endpoint, EndpointConfig, Hello, HelloRole, Service};
+use weft_transport::{Endpoint, EndpointConfig, Hello, HelloRole};
 
 /// All nodes are asked at once; those that do not lead say so, and one of them takes over if the leader was ours.
 const ASK_TIMEOUT: Duration = Duration::from_millis(600);
@@ -85,9 +85,9 @@ pub(crate) async fn surrender(place: Place, facts: WorkerFacts) -> Result<(), St
 async fn ask(endpoint: &Endpoint, address: SocketAddr, hello: Hello, request: &ControlRequest) -> Option<ControlReply> {
     let asking = async {
         let connection = endpoint.connect(address, hello, None, Rc::new(NoService)).await.ok()?;
-        let answer = connection.call(Service::Control, request, (), ASK_TIMEOUT).await;
+        let answer = connection.call_control(request, ASK_TIMEOUT).await;
         connection.close("asked");
-        answer.ok().map(|(reply, _)| reply)
+        answer.ok()
     };
     tokio::time::timeout(ASK_TIMEOUT, asking).await.ok().flatten()
 }

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use weft_meta::command::NewNode;
+use weft_meta::earlier::BEGIN_PROTOCOL_5;
 use weft_meta::{Command, CommandReply};
 use weft_raft::{GroupConfig, GroupError, MetaGroup, OpenError, PeerCall, PeerError, RaftPeers, create_store};
 use weft_store::StoreConfig;
@@ -276,7 +277,9 @@ async fn first_commit(group: &MetaGroup, address: SocketAddr, command: Command) 
     group.bootstrap(address).await.map_err(failed)?;
     lead(group).await.map_err(failed)?;
     match group.propose(command).await.map_err(failed)? {
-        CommandReply::Joined { node: FIRST_NODE, .. } => Ok(()),
+        CommandReply::Joined { node: FIRST_NODE, .. } => {
+            group.propose(BEGIN_PROTOCOL_5).await.map(drop).map_err(failed)
+        }
         other => Err(SetupError::Group(format!("unexpected reply {other:?}"))),
     }
 }

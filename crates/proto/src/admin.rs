@@ -136,6 +136,8 @@ pub enum AdminRequest {
     BeginAnew,
     /// What programs did lately, by mount and file. Answered by `Use`.
     Use,
+    /// The mounts whose release keeps the cluster from using more features. Answered by `Sessions`.
+    EarlierMounts,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]

@@ -3,6 +3,7 @@
 //! Its first eight bytes (`WEFT`, version) are the same in every version for ever, so that a refusal can name both.
 
 use crate::PROTOCOL_VERSION;
+use crate::Protocol;
 use crate::frame::{FrameError, decode_header};
 use serde::{Deserialize, Serialize};
 use weft_types::{ClusterId, Incarnation, NodeId, SessionId};
@@ -67,18 +68,25 @@ pub fn encode_hello_as<T: Serialize>(version: u32, body: &T) -> Vec<u8> {
 }
 
 /// # Errors
-/// When the bytes are no hello, or one of another version.
+/// When the bytes are no hello, or one of a version that this release does not speak.
 pub fn decode_hello<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, HelloError> {
+    Ok(decode_header(split_hello(bytes)?.1)?)
+}
+
+/// The protocol of a hello, and so of its answer. What this release does not speak, it refuses in its own protocol.
+#[must_use]
+pub fn protocol_of(bytes: &[u8]) -> Protocol {
+    split_hello(bytes).map_or(Protocol::V5, |(protocol, _)| protocol)
+}
+
+fn split_hello(bytes: &[u8]) -> Result<(Protocol, &[u8]), HelloError> {
     let (magic, rest) = bytes.split_at_checked(4).ok_or(HelloError::NotWeft)?;
     let (version, body) = rest.split_at_checked(4).ok_or(HelloError::NotWeft)?;
     if magic != MAGIC {
         return Err(HelloError::NotWeft);
     }
     let theirs = u32::from_le_bytes([version[0], version[1], version[2], version[3]]);
-    if theirs != PROTOCOL_VERSION {
-        return Err(HelloError::OtherVersion { ours: PROTOCOL_VERSION, theirs });
-    }
-    Ok(decode_header(body)?)
+    Ok((Protocol::of_version(theirs).ok_or(HelloError::OtherVersion { ours: PROTOCOL_VERSION, theirs })?, body))
 }
 
 #[cfg(test)]

@@ -14,10 +14,25 @@ pub mod frame;
 pub mod hello;
 pub mod names;
 pub mod namespace;
+pub mod protocol4;
 #[cfg(test)]
 mod released;
 pub mod replication;
 pub mod snapshots;
 
 /// Version of every message in this crate. Raise it with any change that an older peer would misread.
-pub const PROTOCOL_VERSION: u32 = 5;
+pub const PROTOCOL_VERSION: u32 = Protocol::V5 as u32;
+
+/// The versions that this release speaks: its own, and the one before (design 3.1).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Protocol {
+    V4 = 4,
+    V5 = 5,
+}
+
+impl Protocol {
+    #[must_use]
+    pub fn of_version(version: u32) -> Option<Self> {
+        [Self::V4, Self::V5].into_iter().find(|protocol| *protocol as u32 == version)
+    }
+}

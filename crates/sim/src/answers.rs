@@ -194,7 +194,7 @@ impl World {
     pub fn all_know_what_is_readable(&self) -> Result<(), String> {
         for record in &self.metadata.map.pgs {
             let standing = |disk: DiskId| {
-                let node = self.nodes.values().find(|node| node.disk_id == disk)?;
+                let node = self.nodes.values().find(|node| node.has_disk(disk))?;
                 let turn = &node.process.as_ref()?.turn;
                 let committed = turn.look_at_store(disk, |store| store.committed(record.pg).ok()).flatten()?;
                 Some((turn.replica_status(record.pg, disk)?.role, committed))

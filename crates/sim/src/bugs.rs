@@ -81,7 +81,7 @@ impl Bug {
     }
 }
 
-/// Bugs of what is not simulated: keys, certificates, nodes with several disks. A test of its own crate notices each.
+/// Bugs of what is not simulated: keys, certificates, mounts of earlier releases. A test of its own crate notices each.
 pub const NOT_SIMULATED: &[Bug] = &[
     Bug::Node(Node::ServeRemoved),
     Bug::Node(Node::AnyKey),
@@ -91,17 +91,18 @@ pub const NOT_SIMULATED: &[Bug] = &[
     Bug::Meta(Meta::WelcomeBack),
     Bug::Meta(Meta::GoodForEver),
     Bug::Meta(Meta::EndBeforeTheNext),
-    // Simulated nodes have one disk each, and keep it.
+    // The leader never proposes what this rule refuses.
     Bug::Meta(Meta::TwoOnOneNode),
-    Bug::Meta(Meta::RemoveNeededDisk),
     // The simulated metadata group never loses most of its voters for good.
     Bug::Meta(Meta::CountOnAfterLoss),
     Bug::Meta(Meta::KeepRightsAfterLoss),
     Bug::Meta(Meta::GiveUpInVain),
     Bug::Raft(Raft::SameHistory),
     Bug::Raft(Raft::KeepProgress),
-    // All simulated boxes have one release.
+    // A simulated proposal is never overtaken by a later one.
     Bug::Meta(Meta::RaiseOnOldWord),
+    // All simulated mounts have today's release.
+    Bug::Meta(Meta::RaiseBesideEarlierMount),
     Bug::Meta(Meta::LayersForAnybody),
     Bug::Meta(Meta::SmallForAnybody),
     // Nor does one process of a mount follow another.
@@ -232,7 +233,10 @@ fn of_meta(mutant: Meta) -> u64 {
         // Keys are not simulated.
         Meta::WelcomeBack | Meta::GoodForEver | Meta::EndBeforeTheNext => 1,
         Meta::LeaveTooEarly | Meta::LeaveWhileLeading => 20_001,
-        Meta::TwoOnOneNode | Meta::RemoveNeededDisk => 1,
+        Meta::TwoOnOneNode | Meta::RaiseBesideEarlierMount => 1,
+        Meta::RemoveNeededDisk => 60_000,
+        Meta::NewCommandsAtOnce => 60_000,
+        Meta::NewEffectsAtOnce => 60_000,
         Meta::CountOnAfterLoss | Meta::KeepRightsAfterLoss | Meta::GiveUpInVain | Meta::RaiseOnOldWord => 1,
         Meta::NoGrace | Meta::GraceForEver => 1,
         Meta::SealUnpaused => 40_001,
@@ -465,6 +469,7 @@ fn of_core(mutant: Core) -> u64 {
         Core::IgnoreRise => 186,
         // None is known yet of the first; of the second there can be none.
         Core::ForgetAtOnce | Core::CountAnew => 1,
+        Core::ForgetUnplaced => 60_000,
     }
 }
 
@@ -598,7 +603,7 @@ const SEEDS_ASKED: u64 = 200_000;
 
 /// What to run, in order: `budget` seeds that play the scenario of the seed that the table names, then `budget` of any kind.
 fn seeds_of(bug: Bug, budget: u64, order: Order) -> Vec<(u64, &'static [Ways])> {
-    let firsts = [crate::client::race::FIRST_SEED, crate::snapshots::FIRST_SEED];
+    let firsts = [crate::releases::FIRST_SEED, crate::client::race::FIRST_SEED, crate::snapshots::FIRST_SEED];
     let first = firsts.into_iter().find(|first| bug.known_seed() >= *first).unwrap_or(1);
     let any = (first..first + budget).map(|seed| (seed, WAYS.as_slice()));
     let scenario = |seed| (crate::targeted_scenario(seed), crate::rare_theme(seed));

@@ -74,6 +74,7 @@ fn live(world: &mut World, plan: &Plan, options: &Options) {
 /// A healthy cluster with a volume and clients.
 pub fn build(world: &mut World, options: &Options) {
     let mix = world.mix;
+    world.ledger.open().began_with_protocol_4 = mix.earlier_release == Some(crate::releases::PROTOCOL_4);
     if mix.slow_message_ms >= SLOW_NETWORK_MS {
         world.mix.slow_message_percent = 0;
     }
@@ -104,6 +105,7 @@ pub fn build(world: &mut World, options: &Options) {
         #[cfg(feature = "mutants")]
         node.plant(options.bug);
         node.disk.set_cold(mix.cold_disks);
+        node.installed = mix.earlier_release.unwrap_or(node.installed);
         if mix.names_apart {
             node.keep_names_apart();
         }
@@ -250,6 +252,8 @@ fn describe(world: &World) -> String {
 
 /// Everything that must hold once the cluster is whole and quiet.
 fn look(world: &mut World) {
+    world.look_at_shared_boxes();
+    world.await_features();
     if world.mix.snapshots {
         world.finish_tidying();
     }
@@ -323,24 +327,26 @@ fn disks_are_whole(world: &mut World) -> Result<(), String> {
     for id in ids {
         world.crash(id, false);
         let node = &world.nodes[&id];
-        let expected = Expected { cluster: CLUSTER, disk: Some(node.disk_id), node: Some(id) };
-        let opened = Store::open(node.disk.clone(), expected, node.store_config.clone());
-        if opened.is_err() && world.may_be_refused(node.disk_id) {
-            continue;
-        }
-        let (mut store, report) =
-            opened.map_err(|error| format!("the disk of node {id} does not open at the end: {error}"))?;
-        if !world.hurt.contains(&id) && !report.damaged_chunks.is_empty() {
-            return Err(format!("node {id} misses trailers of {:?} at the end", report.damaged_chunks));
-        }
-        let ballast = node.disk.open("ballast", OpenMode::Existing).and_then(|file| file.len());
-        let length = ballast.map_err(|error| format!("node {id} has no ballast: {error}"))?;
-        if length < node.store_config.ballast_bytes {
-            return Err(format!("the ballast of node {id} has {length} bytes, with room for all of it"));
-        }
-        if !world.hurt.contains(&id) {
-            let looked = crate::leaks::look_for_empty_files(&node.disk, &mut store);
-            looked.map_err(|what| format!("the disk of node {id}: {what}"))?;
+        for (disk_id, disk) in node.disks() {
+            let expected = Expected { cluster: CLUSTER, disk: Some(disk_id), node: Some(id) };
+            let opened = Store::open(disk.clone(), expected, node.store_config.clone());
+            if opened.is_err() && world.may_be_refused(disk_id) {
+                continue;
+            }
+            let (mut store, report) =
+                opened.map_err(|error| format!("the disk of node {id} does not open at the end: {error}"))?;
+            if !world.hurt.contains(&id) && !report.damaged_chunks.is_empty() {
+                return Err(format!("node {id} misses trailers of {:?} at the end", report.damaged_chunks));
+            }
+            let ballast = disk.open("ballast", OpenMode::Existing).and_then(|file| file.len());
+            let length = ballast.map_err(|error| format!("node {id} has no ballast: {error}"))?;
+            if length < node.store_config.ballast_bytes {
+                return Err(format!("the ballast of node {id} has {length} bytes, with room for all of it"));
+            }
+            if !world.hurt.contains(&id) {
+                let looked = crate::leaks::look_for_empty_files(disk, &mut store);
+                looked.map_err(|what| format!("the disk of node {id}: {what}"))?;
+            }
         }
     }
     Ok(())

@@ -269,7 +269,7 @@ impl World {
 
     /// Of two replicas one went on alone, and then its disk was lost. The group rightly waits for a person (`weft cluster recover`).
     pub fn has_lost_a_lone_copy(&self) -> bool {
-        let is_there = |member: &Member| self.nodes.get(&member.node).is_some_and(|node| node.disk_id == member.disk);
+        let is_there = |member: &Member| self.nodes.get(&member.node).is_some_and(|node| node.has_disk(member.disk));
         let is_lost = |record: &PgRecord| !record.members.iter().filter(|member| member.is_in_sync()).any(is_there);
         self.metadata
             .map

@@ -27,7 +27,7 @@ const MAP_MAY_LAG: u64 = 2500 * MS;
 #[derive(Default)]
 pub struct Leftovers {
     /// By the process that had them open.
-    held: BTreeMap<NodeId, (u64, BTreeSet<PgId>)>,
+    held: BTreeMap<DiskId, (u64, BTreeSet<PgId>)>,
     /// Maps that a newer one has replaced, and when.
     maps: VecDeque<(u64, Arc<ClusterMap>)>,
 }
@@ -83,10 +83,16 @@ impl World {
 
     /// After each turn. Whoever deletes a replica does so while the cluster can spare it, or could a moment ago.
     pub fn look_at_discarded(&mut self, id: NodeId) {
+        let Some(node) = self.nodes.get(&id) else { return };
+        let added: Vec<DiskId> = node.added_disks.keys().copied().collect();
+        std::iter::once(node.disk_id).chain(added).for_each(|disk| self.look_at_discarded_of(id, disk));
+    }
+
+    fn look_at_discarded_of(&mut self, id: NodeId, disk: DiskId) {
         let now = self.now();
         let Some(node) = self.nodes.get(&id) else { return };
-        let (life, disk) = (node.life, node.disk_id);
-        let before = self.leftovers.held.get(&id).filter(|(of, _)| *of == life).map(|(_, before)| before);
+        let life = node.life;
+        let before = self.leftovers.held.get(&disk).filter(|(of, _)| *of == life).map(|(_, before)| before);
         let changed = |store: &Store<_>| {
             before
                 .is_none_or(|before| store.pgs().ne(before.iter().copied()))
@@ -96,7 +102,7 @@ impl World {
             return;
         };
         let gone: Vec<PgId> = before.into_iter().flat_map(|before| before.difference(&held)).copied().collect();
-        self.leftovers.held.insert(id, (life, held));
+        self.leftovers.held.insert(disk, (life, held));
         for pg in gone {
             self.stats.count("replicas that had moved deleted");
             let lately = self.leftovers.maps.iter().filter(|(until, _)| now - until <= MAP_MAY_LAG);
@@ -114,12 +120,11 @@ impl World {
     /// # Errors
     /// The first replica that its group can spare.
     pub fn look_for_leftovers(&self) -> Result<(), String> {
-        for node in self.present() {
+        for (node, (disk, _)) in self.present().flat_map(|node| std::iter::repeat(node).zip(node.disks())) {
             let pgs = |store: &Store<_>| store.pgs().collect::<Vec<PgId>>();
-            let held = node.process.as_ref().and_then(|process| process.turn.look_at_store(node.disk_id, pgs));
+            let held = node.process.as_ref().and_then(|process| process.turn.look_at_store(disk, pgs));
             for pg in held.into_iter().flatten() {
-                if can_spare(&self.metadata.map, pg, node.disk_id) {
-                    let disk = node.disk_id;
+                if can_spare(&self.metadata.map, pg, disk) {
                     return Err(format!("node {}: disk {disk} keeps data of group {pg}, which is elsewhere", node.id));
                 }
             }

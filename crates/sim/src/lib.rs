@@ -19,6 +19,7 @@
 //! | `operators` | nodes added and removed, replicas forced |
 //! | `growth` | twenty-four boxes in three racks |
 //! | `relocations` | replicas that people want elsewhere |
+//! | `disk_changes`, `releases` | disks that come and go; boxes of earlier releases |
 //! | `snapshots`, `client::images`, `client::moments` | snapshots and clones: what must hold, and who takes them |
 //! | `thieves` | clients that use the sessions of others |
 //! | `targeted_scenarios`, `rare_faults`, `journals`, `damage` | executions that are targeted at one rule each; faults that only they need |
@@ -43,6 +44,7 @@ mod check;
 mod client;
 mod copies;
 mod damage;
+mod disk_changes;
 mod failure;
 mod fault_scenarios;
 mod grown;
@@ -67,6 +69,7 @@ mod raft_log;
 mod rare_faults;
 mod read_leases;
 mod registrations;
+mod releases;
 mod relocations;
 mod rights;
 mod room;

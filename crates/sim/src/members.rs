@@ -80,7 +80,7 @@ impl World {
 
     /// What the replica on a disk is complete to, if it lacks something.
     fn complete_to(&self, disk: DiskId, pg: PgId) -> Option<LogPosition> {
-        let node = self.nodes.values().find(|node| node.disk_id == disk)?;
+        let node = self.nodes.values().find(|node| node.has_disk(disk))?;
         node.process.as_ref()?.turn.replica_status(pg, disk)?.complete_to
     }
 

@@ -77,7 +77,7 @@ impl World {
 
     /// What a member says of itself, when it is up under the incarnation that the map names and its disk is there.
     pub fn standing(&self, pg: PgId, member: &Member) -> Option<Status> {
-        let node = self.nodes.get(&member.node).filter(|node| node.disk_id == member.disk && !node.disk_lost)?;
+        let node = self.nodes.get(&member.node).filter(|node| node.has_good_disk(member.disk))?;
         let process = node.process.as_ref().filter(|process| process.incarnation() == Some(member.incarnation))?;
         process.turn.replica_status(pg, member.disk).filter(|status| status.role != RoleStatus::Ended)
     }
@@ -141,7 +141,7 @@ impl World {
         for record in &self.metadata.map.pgs {
             // Of a member that is down nobody knows what it has.
             let mut known = record.members.iter().map(|member| {
-                let node = self.nodes.get(&member.node).filter(|node| node.disk_id == member.disk)?;
+                let node = self.nodes.get(&member.node).filter(|node| node.has_disk(member.disk))?;
                 Some(node.process.as_ref()?.turn.replica_status(record.pg, member.disk)?.log_end)
             });
             if let Some(end) = known.try_fold(LogPosition::ZERO, |end, known| Some(end.max(known?))) {

@@ -291,6 +291,16 @@ impl World {
             self.stats.count("proposals of a deposed leader");
             return self.after(1500 * MS, "proposal lost", move |world| done(world, Err(NoAnswer)));
         }
+        // The other seeds set their level beside the log.
+        let is_mixed = self.mix.earlier_release.is_some();
+        let command = match if is_mixed {
+            weft_meta::earlier::for_every_box(&self.metadata.view, command)
+        } else {
+            Ok(command)
+        } {
+            Ok(command) => command,
+            Err(why) => return self.after(1, "refused", move |world| done(world, Ok(CommandReply::Refused(why)))),
+        };
         if let Command::ElectLossy { pg, epoch, .. } = command {
             self.loss_proposed(pg, epoch);
         }
@@ -377,6 +387,7 @@ impl World {
                     self.look_at_nodes(&before);
                     self.look_at_registration(&before, command, &applied.reply);
                     self.look_at_relocation(&before, command);
+                    self.look_at_removed_disk(&before, command);
                     self.look_at_primaries();
                     self.look_at_lone_copies(&before);
                     self.look_at_groups(None);
@@ -388,6 +399,7 @@ impl World {
         if applied.map_changed || applied.work_changed {
             self.metadata_changed();
         }
+        self.look_at_releases(&stamped.command);
         self.waits_settled(&applied.settled_waits);
         self.look_at_size_line();
         if let Some(leader) = self.metadata.leader {

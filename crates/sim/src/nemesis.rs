@@ -157,6 +157,8 @@ impl World {
             }
             Fault::LeaveTheLeader { back_ms } => self.leave_the_leader(back_ms),
             Fault::Wish(wish) => self.wish(wish),
+            Fault::Install { node, knows } => self.install(NodeId(node), knows),
+            Fault::ChangeDisks { node, change } => self.change_disks(NodeId(node), change),
             Fault::AddNode { crash_ms } => self.add_node(crash_ms),
             Fault::RemoveNode { node, away } => self.remove_node(NodeId(node), away),
             Fault::RemoveTheDead { ms } => self.remove_the_dead(ms),
@@ -376,7 +378,7 @@ impl World {
             !node.disk_lost && !node.disk_doomed && registered.is_some() && registered == known
         };
         let on_its_disk =
-            |member: &weft_types::Member| self.nodes.get(&member.node).is_some_and(|node| node.disk_id == member.disk);
+            |member: &weft_types::Member| self.nodes.get(&member.node).is_some_and(|node| node.has_disk(member.disk));
         self.hurt.is_empty()
             && self.present().all(present)
             && self.all_level()
@@ -421,6 +423,7 @@ impl World {
                 process.host.0.full_queue_one_in.set(0);
             }
         }
+        self.finish_upgrade();
         self.keep_nodes_up();
     }
 

@@ -5,6 +5,7 @@
 //! after. Must not know: how data is replicated, how the leader decides.
 
 pub mod control;
+mod disks;
 mod names;
 mod waits;
 mod watches;
@@ -16,7 +17,7 @@ use crate::read_leases::Voter;
 use crate::world::{End, MS, US, World};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 use weft_client::core::LeaderFinder;
@@ -26,16 +27,18 @@ use weft_node::control::growths::Growths;
 use weft_node::control::name_leases::NameLeases;
 use weft_node::control::questions::Questions;
 use weft_node::data::host::CallAnswer;
-use weft_node::data::{CacheLife, NodeSettings, OpenedDisks, open_on};
-use weft_node::data::{DataNodeHandle, Speaker};
+
+use weft_node::data::{DataNodeHandle, NodeSettings, Speaker};
 use weft_node::memory::MemoryPlan;
 use weft_proto::control::{ControlReply, ControlRequest, Readers, RegisterDisk};
 use weft_proto::data::{DataReply, DataRequest};
 use weft_replication::TICK_INTERVAL;
+use weft_store::StoreConfig;
 use weft_store::fault::{PowerLoss, SimDisk};
-use weft_store::{Identity, Store, StoreConfig};
 use weft_types::map::ClusterMap;
-use weft_types::{BootTime, ClusterId, DataError, DiskId, Incarnation, MapVersion, NodeId, PgId, SessionOwner};
+use weft_types::{
+    BootTime, ClusterId, DataError, DiskId, FeatureLevel, Incarnation, MapVersion, NodeId, PgId, SessionOwner,
+};
 
 /// Where a store writes down that a sync has failed.
 const FAILURE_MARK: &str = "failed";
@@ -56,6 +59,9 @@ pub struct SimNode {
     pub id: NodeId,
     pub disk: SimDisk,
     pub disk_id: DiskId,
+    pub added_disks: BTreeMap<DiskId, SimDisk>,
+    /// What the release knows that is started next.
+    pub installed: FeatureLevel,
     /// Distinguishes the boots of the machine.
     pub boot: u64,
     /// Counts processes.
@@ -97,6 +103,7 @@ pub struct SimNode {
 pub struct Process {
     pub turn: DataNodeHandle<SimHost>,
     pub host: SimHost,
+    pub knows: FeatureLevel,
     from_turn: mpsc::Receiver<ToControl>,
     status: Arc<DataStatus>,
     disks: Vec<RegisterDisk>,
@@ -166,6 +173,8 @@ impl SimNode {
             id,
             disk: SimDisk::new(capacity),
             disk_id: DiskId(0),
+            added_disks: BTreeMap::new(),
+            installed: FeatureLevel::KNOWN,
             boot: 1,
             life: 0,
             process: None,
@@ -239,22 +248,6 @@ impl SimNode {
             marked().then_some("that is marked as failed")
         }
     }
-
-    /// Puts in an empty disk under a new id.
-    pub fn replace_disk(&mut self, capacity: u64) {
-        self.disks_made += 1;
-        self.disk = SimDisk::new(capacity);
-        self.disk_id = DiskId(u128::from(self.id.0) * 1000 + u128::from(self.disks_made));
-        self.disk_lost = false;
-        self.disk_doomed = false;
-        (self.fitted, self.small, self.full_since) = (None, false, None);
-        let identity = Identity { cluster: CLUSTER, disk: self.disk_id, node: self.id };
-        // A simulated disk without faults does not fail.
-        let _ = Store::format(&self.disk, identity, &self.store_config);
-        if self.names_apart {
-            self.disk.keep_names_apart();
-        }
-    }
 }
 
 impl World {
@@ -285,10 +278,7 @@ impl World {
         node.life += 1;
         let host = SimHost::new(node.clock.clone());
         host.0.full_queue_one_in.set(full_queue);
-        let life = || Ok(CacheLife { boot_id: format!("boot-{}", node.boot), mount_id: Some(1) });
-        let path = format!("/node-{id}");
-        let opened = open_on(node.disk.clone(), Path::new(&path), CLUSTER, &node.store_config, life);
-        let disks = match OpenedDisks::gather([opened]) {
+        let disks = match node.open_disks() {
             Ok(disks) => disks,
             Err(error) => {
                 if node.own_disk.is_some() {
@@ -343,6 +333,7 @@ impl World {
         node.process = Some(Process {
             turn,
             host,
+            knows: node.installed,
             from_turn,
             status,
             disks: facts,
@@ -526,7 +517,9 @@ impl World {
             if let Some((result, _)) = &answer {
                 self.look_at_answer(id, &body, result);
             }
-            done(self, answer);
+            let is_earlier = self.speaks_protocol_4(id);
+            let as_sent = |result| if is_earlier { weft_proto::protocol4::data_reply(&result).clone() } else { result };
+            done(self, answer.map(|(result, payload)| (as_sent(result), payload)));
         }
     }
 
@@ -609,7 +602,7 @@ impl World {
         }
         let incarnation = self.end_process(id);
         if let Some(node) = self.nodes.get(&id) {
-            node.disk.power_cycle(PowerLoss::KeepAll);
+            node.power_cycle(PowerLoss::KeepAll);
         }
         self.stats.count("processes killed");
         self.say(|| format!("node {id} is killed"));
@@ -636,7 +629,7 @@ impl World {
         // By a chance of its own: the trace tells one power cut from another.
         let of_log = if how == PowerLoss::LoseAll { how } else { PowerLoss::Random { seed: self.trace ^ id.0 } };
         let Some(node) = self.nodes.get_mut(&id) else { return };
-        node.disk.power_cycle(how);
+        node.power_cycle(how);
         node.raft_log.end(of_log);
         node.boot += 1;
         node.lost_of = node.ran.or(node.lost_of);
@@ -681,7 +674,7 @@ impl World {
             world.stats.count("clean stops");
             let incarnation = world.end_process(id);
             if let Some(node) = world.nodes.get(&id) {
-                node.disk.power_cycle(PowerLoss::KeepAll);
+                node.power_cycle(PowerLoss::KeepAll);
             }
             if let Some(incarnation) = incarnation {
                 world.surrender_by_parent(id, incarnation);

@@ -43,6 +43,8 @@ pub struct Operators {
     leaving: Option<NodeId>,
     /// Since when a removal is asked for.
     asked_at: Option<u64>,
+    /// Boxes of which a disk is on its way out.
+    pub losing_a_disk: BTreeSet<NodeId>,
     joins: u64,
     keeps_membership: bool,
     /// When an operator gave up what a group had beside one stale replica.
@@ -134,7 +136,7 @@ impl World {
     fn disks_are_known(&self, besides: NodeId) -> bool {
         let active = |disk| self.metadata.map.disks.iter().any(|d| d.id == disk && d.state == DiskState::Active);
         let missing = |node: &crate::node::SimNode| {
-            let had = self.metadata.map.disks.iter().filter(|disk| disk.node == node.id && disk.id != node.disk_id);
+            let had = self.metadata.map.disks.iter().filter(|disk| disk.node == node.id && !node.has_disk(disk.id));
             had.clone().all(|disk| disk.state != DiskState::Active)
         };
         self.present().filter(|node| node.id != besides).all(|node| {
@@ -243,9 +245,9 @@ impl World {
         let (mut known, next) = page.unwrap_or_default();
         if next.is_none() {
             let mut made_up = BTreeSet::new();
-            for node in self.nodes.values() {
+            for (node, (disk, _)) in self.nodes.values().flat_map(|node| std::iter::repeat(node).zip(node.disks())) {
                 let Some(process) = &node.process else { continue };
-                process.turn.look_at_store(node.disk_id, |store| {
+                process.turn.look_at_store(disk, |store| {
                     let chunks = store.pgs().flat_map(|pg| store.chunks(pg).unwrap_or_default());
                     made_up.extend(chunks.map(|chunk| chunk.object).filter(|object| object.root().0 >= FIRST_OBJECT));
                 });
@@ -344,7 +346,7 @@ impl World {
         let map = std::sync::Arc::clone(&self.metadata.map);
         let there = |member: &Member| {
             let on = self.present().find(|present| present.id == member.node);
-            member.is_level() && on.is_some_and(|on| on.disk_id == member.disk && !on.disk_lost)
+            member.is_level() && on.is_some_and(|on| on.has_good_disk(member.disk))
         };
         let has = |record: &&PgRecord| record.members.iter().any(|m| m.node == node && m.is_in_sync());
         let lost = map.pgs.iter().filter(has).find(|record| !record.members.iter().any(there));
@@ -365,7 +367,7 @@ impl World {
         let map = std::sync::Arc::clone(&self.metadata.map);
         let Some(record) = map.pgs.iter().find(|record| record.pg == pg) else { return };
         let overruled = record.in_sync().find(|member| {
-            let on = self.nodes.get(&member.node).filter(|on| on.disk_id == member.disk);
+            let on = self.nodes.get(&member.node).filter(|on| on.has_disk(member.disk));
             let process = on.and_then(|on| on.process.as_ref());
             process.is_some_and(|process| process.incarnation() == Some(member.incarnation)) && self.serves(member.node)
         });

@@ -6,6 +6,7 @@
 
 use crate::Options;
 use crate::damage::Damage;
+use crate::disk_changes::{self, DiskChange};
 use crate::fault_scenarios::{self, Blows, Moment, Role};
 use crate::growth;
 use crate::journals::Missed;
@@ -17,6 +18,7 @@ use crate::shared_log::LogFault;
 use crate::subjects::{self, Subjects};
 use crate::world::{MS, SECOND};
 use weft_store::fault::Random;
+use weft_types::FeatureLevel;
 
 /// Settings of a run.
 #[derive(Clone, Copy, Debug)]
@@ -109,6 +111,8 @@ pub struct Mix {
     pub snapshots: bool,
     /// Clients cache names, and race in one directory beside all else.
     pub name_leases: bool,
+    /// The boxes begin with a release that knows only so much.
+    pub earlier_release: Option<FeatureLevel>,
     pub subjects: Subjects,
 }
 
@@ -293,6 +297,15 @@ pub enum Fault {
     Leader(LeaderFault),
     /// Somebody wants replicas elsewhere.
     Wish(Wish),
+    /// The next process of a box is of a release that knows so much.
+    Install {
+        node: u64,
+        knows: FeatureLevel,
+    },
+    ChangeDisks {
+        node: u64,
+        change: DiskChange,
+    },
 }
 
 #[derive(Clone, Debug)]
@@ -377,6 +390,8 @@ impl Plan {
         plan.faults.extend(wishes);
         plan.mix.snapshots = seed >= crate::snapshots::FIRST_SEED && !options.without_files;
         plan.mix.name_leases = seed >= crate::client::race::FIRST_SEED && !options.without_files;
+        plan.faults.extend(crate::releases::draw(seed, &mut plan.mix));
+        plan.faults.extend(disk_changes::draw(seed, &plan.mix, &plan.faults));
 
         plan
     }
@@ -455,6 +470,7 @@ fn draw_mix(random: &mut Random) -> Mix {
         racks: false,
         snapshots: false,
         name_leases: false,
+        earlier_release: None,
         subjects: Subjects::default(),
     }
 }

@@ -96,7 +96,7 @@ impl World {
     pub fn use_all_features(&mut self) {
         let known_by = self.metadata.map.nodes.iter().map(|node| (node.id, node.incarnation)).collect();
         let up_to = if self.mix.name_leases { FeatureLevel::KNOWN } else { FeatureLevel::REPLICA_COUNTS };
-        self.set_beside_the_log(Command::UseFeatures { up_to, known_by });
+        self.set_beside_the_log(Command::UseFeatures { up_to: self.mix.earlier_release.unwrap_or(up_to), known_by });
     }
 
     /// A longer log would move the events of every seed.

@@ -92,7 +92,8 @@ impl World {
         let by = self.now() + TIDY_WITHIN;
         while self.violation.is_none() && self.all_level() {
             let Ok(facts) = read::facts(&self.metadata.view) else { return };
-            let rests = facts.unnamed == weft_meta::leader::Unnamed::Nobody && facts.reclaims.is_empty();
+            let rests =
+                !matches!(facts.unnamed, weft_meta::leader::Unnamed::Waiting { .. }) && facts.reclaims.is_empty();
             if rests && facts.layers.holds.is_empty() && facts.layers.to_forget.is_empty() {
                 return;
             }

@@ -140,6 +140,24 @@ fn no_cache_of_names_gives_an_old_answer_under_faults() {
     }
 }
 
+#[test]
+fn disks_and_releases_change_under_faults() {
+    const FIRST: u64 = crate::releases::FIRST_SEED;
+    let mut stats = crate::Stats::default();
+    for seed in FIRST..FIRST + SEEDS / 3 {
+        stats.merge(&passes(seed, &Options::default()).stats);
+    }
+    for what in [
+        "disks added",
+        "disks taken out",
+        "upgrades taken back",
+        "snapshots refused before the upgrade",
+        "levels raised under faults",
+    ] {
+        assert!(stats.get(what) > 0, "{what}: never");
+    }
+}
+
 /// Seeds that failed once, before there were scenarios.
 #[test]
 fn seeds_that_failed_once_pass() {

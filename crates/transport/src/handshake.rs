@@ -7,15 +7,16 @@ use crate::lane::{Channel, Lane, LaneStatistics, Sink, Source};
 use crate::reader::{FrameStream, read_loop};
 use bytes::Bytes;
 use std::rc::Rc;
+use weft_proto::Protocol;
 use weft_proto::frame::{Frame, FrameKind, Service};
-use weft_proto::hello::{Hello, HelloReply, decode_hello, encode_hello};
+use weft_proto::hello::{Hello, HelloReply, decode_hello, encode_hello_as, protocol_of};
 use weft_types::FeatureLevel;
 
 /// What this side knows stands where later frames have their number. Releases that knew no features wrote zero there, and read nothing.
 const KNOWN: u64 = FeatureLevel::KNOWN.0 as u64;
 
-/// Whom a hello introduces, and what it knows.
-type Introduced = (Hello, FeatureLevel);
+/// Whom a hello introduces, what it knows, and what is spoken with it.
+type Introduced = (Hello, FeatureLevel, Protocol);
 
 /// The two halves of a channel.
 struct Streams<L: Lane> {
@@ -38,11 +39,11 @@ impl<L: Lane> LaneControl for LaneHandle<L> {
 /// The dialing side. `expect`, if given, is who has to be at the other end.
 pub(crate) async fn dial<L: Lane>(
     lane: L,
-    hello: Hello,
+    (hello, protocol): (Hello, Protocol),
     expect: Option<&PeerRole>,
     handler: Rc<dyn Handler>,
 ) -> Result<Connection, ConnectError> {
-    let result = dial_streams(&lane, hello, expect).await;
+    let result = dial_streams(&lane, (hello, protocol), expect).await;
     match result {
         Ok((theirs, streams)) => Ok(start(lane, Side::Dialed, theirs, streams, handler)),
         Err(error) => {
@@ -54,14 +55,17 @@ pub(crate) async fn dial<L: Lane>(
 
 async fn dial_streams<L: Lane>(
     lane: &L,
-    hello: Hello,
+    (hello, protocol): (Hello, Protocol),
     expect: Option<&PeerRole>,
 ) -> Result<(Introduced, Vec<Streams<L>>), ConnectError> {
     check_identity(lane.peer(), hello.cluster, expect)?;
-    let mut first = open_stream(lane, FrameKind::Hello, KNOWN, encode_hello(&hello)).await?;
+    let mut first = open_stream(lane, FrameKind::Hello, KNOWN, encode_hello_as(protocol as u32, &hello)).await?;
     let frame = next_frame(&mut first.frames, FrameKind::HelloReply).await?;
     let theirs = match decode_hello(&frame.payload)? {
         HelloReply::Welcome(theirs) => theirs,
+        HelloReply::Refused(_) if (protocol, protocol_of(&frame.payload)) == (Protocol::V5, Protocol::V4) => {
+            return Err(ConnectError::EarlierProtocol);
+        }
         HelloReply::Refused(why) => return Err(ConnectError::Refused(why)),
     };
     check_hello(lane.peer(), &theirs)?;
@@ -69,11 +73,14 @@ async fn dial_streams<L: Lane>(
     for channel in &Channel::ALL[1..] {
         streams.push(open_stream(lane, FrameKind::Channel, *channel as u64, Vec::new()).await?);
     }
-    Ok(((theirs, known(&frame)), streams))
+    Ok((introduced(theirs, &frame), streams))
 }
 
-fn known(hello: &Frame) -> FeatureLevel {
-    FeatureLevel(u8::try_from(hello.correlation).unwrap_or(u8::MAX))
+fn introduced(hello: Hello, frame: &Frame) -> Introduced {
+    let features = FeatureLevel(u8::try_from(frame.correlation).unwrap_or(u8::MAX));
+    // A peer can be upgraded between a refusal and the second hello. Whoever knows a feature speaks protocol 5.
+    let protocol = if features > FeatureLevel(0) { Protocol::V5 } else { protocol_of(&frame.payload) };
+    (hello, features, protocol)
 }
 
 /// The accepting side.
@@ -96,22 +103,23 @@ async fn accept_streams<L: Lane>(lane: &L, hello: Hello) -> Result<(Introduced, 
     let (mut sink, source) = lane.accept().await.map_err(ConnectError::Closed)?;
     let mut frames = FrameStream::new(source);
     let frame = next_frame(&mut frames, FrameKind::Hello).await?;
+    let version = protocol_of(&frame.payload) as u32;
     let checked = decode_hello::<Hello>(&frame.payload).map_err(ConnectError::from).and_then(|theirs| {
         check_identity(lane.peer(), hello.cluster, None)?;
         check_hello(lane.peer(), &theirs)?;
-        Ok((theirs, known(&frame)))
+        Ok(introduced(theirs, &frame))
     });
     let theirs = match checked {
         Ok(theirs) => theirs,
         Err(error) => {
-            let refusal = encode_hello(&HelloReply::Refused(error.to_string()));
+            let refusal = encode_hello_as(version, &HelloReply::Refused(error.to_string()));
             write_frame(&mut sink, FrameKind::HelloReply, 0, refusal).await?;
             // Give the refusal time to arrive: closing at once would throw it away. The peer closes when it has it.
             let _ = tokio::time::timeout(REFUSAL_LINGER, frames.next()).await;
             return Err(error);
         }
     };
-    write_frame(&mut sink, FrameKind::HelloReply, KNOWN, encode_hello(&HelloReply::Welcome(hello))).await?;
+    write_frame(&mut sink, FrameKind::HelloReply, KNOWN, encode_hello_as(version, &HelloReply::Welcome(hello))).await?;
     let mut streams = vec![Some(Streams { sink, frames }), None, None];
     for _ in 1..Channel::ALL.len() {
         let (sink, source) = lane.accept().await.map_err(ConnectError::Closed)?;
@@ -198,7 +206,7 @@ async fn next_frame<S: Source>(frames: &mut FrameStream<S>, kind: FrameKind) -> 
 fn start<L: Lane>(
     lane: L,
     side: Side,
-    (hello, features): Introduced,
+    (hello, features, protocol): Introduced,
     streams: Vec<Streams<L>>,
     handler: Rc<dyn Handler>,
 ) -> Connection {
@@ -210,6 +218,7 @@ fn start<L: Lane>(
         issuer: lane.issuer(),
         hello,
         features,
+        protocol,
         address: lane.remote_address(),
         handler: Rc::clone(&handler),
         lane: Box::new(LaneHandle(Rc::clone(&lane))),
@@ -247,7 +256,6 @@ mod tests {
     use crate::memory::pair;
     use crate::tests::rig::{client, client_hello, node, node_hello, run};
     use weft_proto::PROTOCOL_VERSION;
-    use weft_proto::hello::encode_hello_as;
 
     /// A release that does not exist.
     const OTHER: u32 = 77;
@@ -257,6 +265,28 @@ mod tests {
             "this side speaks protocol version {PROTOCOL_VERSION} and the peer version {OTHER}: run the same release of weft \
              on both"
         )
+    }
+
+    #[test]
+    fn a_peer_of_protocol_4_is_welcomed_in_it_and_spoken_to_in_the_best_that_it_knows() {
+        run(async {
+            for (features, spoken) in [(0, Protocol::V4), (KNOWN, Protocol::V5)] {
+                let (there, here) = pair(client(), node(1));
+                let dialing = async {
+                    let hello = encode_hello_as(4, &client_hello());
+                    let mut streams = vec![open_stream(&there, FrameKind::Hello, features, hello).await.unwrap()];
+                    let reply = next_frame(&mut streams[0].frames, FrameKind::HelloReply).await.unwrap();
+                    assert_eq!(reply.payload, encode_hello_as(4, &HelloReply::Welcome(node_hello(1))));
+                    for channel in &Channel::ALL[1..] {
+                        streams
+                            .push(open_stream(&there, FrameKind::Channel, *channel as u64, Vec::new()).await.unwrap());
+                    }
+                    streams
+                };
+                let (_streams, accepted) = tokio::join!(dialing, accept(here, node_hello(1), Rc::new(NoService)));
+                assert_eq!(accepted.unwrap().protocol(), spoken);
+            }
+        });
     }
 
     #[test]
@@ -290,7 +320,8 @@ mod tests {
                 // Held until the other side has read it.
                 there.closed().await
             };
-            let (_, dialed) = tokio::join!(accepting, dial(here, client_hello(), None, Rc::new(NoService)));
+            let (_, dialed) =
+                tokio::join!(accepting, dial(here, (client_hello(), Protocol::V5), None, Rc::new(NoService)));
             assert_eq!(dialed.err().map(|error| error.to_string()), Some(sentence()));
         });
     }

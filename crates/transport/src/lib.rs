@@ -12,6 +12,7 @@
 
 pub mod ca;
 pub mod connection;
+mod control;
 pub mod dialer;
 pub mod error;
 pub mod gate;

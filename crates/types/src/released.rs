@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{Debug, Write};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Values among which examples are chosen.
 const CANDIDATES: u64 = 600;
@@ -41,23 +41,49 @@ impl Message {
     }
 }
 
+/// The examples of one protocol.
+pub struct Examples {
+    path: PathBuf,
+    text: String,
+    /// Names of messages, each with one of its variants.
+    known: BTreeSet<(String, String)>,
+}
+
+impl Examples {
+    /// Of two messages with one name the first counts.
+    ///
+    /// # Panics
+    /// When an example means something else now.
+    #[must_use]
+    pub fn read(manifest_dir: &str, protocol: u32, messages: &[Message]) -> Self {
+        let path = Path::new(manifest_dir).join("released").join(format!("protocol-{protocol}.txt"));
+        let text = fs::read_to_string(&path).unwrap_or_default();
+        let mut known = BTreeSet::new();
+        for line in text.lines() {
+            let (name, bytes, says) =
+                parts(line).unwrap_or_else(|| panic!("{}: not an example: {line}", path.display()));
+            let message = messages.iter().find(|message| message.name == name);
+            let message = message.unwrap_or_else(|| panic!("protocol {protocol} has a message {name}"));
+            let (now, again) = (message.read)(&bytes).unwrap_or_else(|| panic!("{name} is no longer read: {says}"));
+            assert_eq!(now, says, "{name} means something else in protocol {protocol}");
+            assert_eq!(again, bytes, "{name} is written in another way in protocol {protocol}: {says}");
+            known.insert((name.to_owned(), variant(says)));
+        }
+        Self { path, text, known }
+    }
+
+    /// Whether the protocol has this variant of a message.
+    pub fn has(&self, name: &str, value: &impl Debug) -> bool {
+        self.known.contains(&(name.to_owned(), variant(&format!("{value:?}"))))
+    }
+}
+
 /// Holds messages against the examples of a protocol. With `WEFT_WRITE_RELEASED` set it adds those that are missing.
 ///
 /// # Panics
 /// When a message means something else now, or has no example.
 pub fn check(manifest_dir: &str, protocol: u32, messages: &[Message]) {
-    let path = Path::new(manifest_dir).join("released").join(format!("protocol-{protocol}.txt"));
-    let mut text = fs::read_to_string(&path).unwrap_or_default();
-    let mut known = BTreeSet::new();
-    for line in text.lines() {
-        let (name, bytes, says) = parts(line).unwrap_or_else(|| panic!("{}: not an example: {line}", path.display()));
-        let message = messages.iter().find(|message| message.name == name);
-        let message = message.unwrap_or_else(|| panic!("protocol {protocol} has a message {name}"));
-        let (now, again) = (message.read)(&bytes).unwrap_or_else(|| panic!("{name} is no longer read: {says}"));
-        assert_eq!(now, says, "{name} means something else in protocol {protocol}");
-        assert_eq!(again, bytes, "{name} is written in another way in protocol {protocol}: {says}");
-        known.insert((name.to_owned(), variant(says)));
-    }
+    let Examples { path, mut text, known } = Examples::read(manifest_dir, protocol, messages);
     let mut missing = Vec::new();
     for message in messages {
         for (variant, (bytes, says)) in examples(message) {
@@ -101,7 +127,9 @@ fn variant(says: &str) -> String {
     }
 }
 
-fn parts(line: &str) -> Option<(&str, Vec<u8>, &str)> {
+/// The name, the bytes and the rest of a line.
+#[must_use]
+pub fn parts(line: &str) -> Option<(&str, Vec<u8>, &str)> {
     let (name, rest) = line.split_once(' ')?;
     let (digits, says) = rest.split_once(' ')?;
     let bytes = (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok());

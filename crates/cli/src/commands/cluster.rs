@@ -1,5 +1,6 @@
 //! `weft cluster`: make a cluster, see how it is.
 
+mod features;
 pub mod verdict;
 
 use super::administrator::{self, AdministratorArguments};
@@ -10,6 +11,7 @@ use crate::failure::{Failure, Outcome};
 use crate::output::{Listing, pairs};
 use crate::units;
 use clap::{Args, Subcommand};
+use features::Features;
 use serde::Serialize;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,8 +19,8 @@ use weft_client::NodeAnswer;
 use weft_proto::admin::{
     AdminReply, AdminRequest, ClusterStatus, IdentitySummary, NodeReport, PlacementReport, SessionSummary,
 };
-use weft_types::map::{DiskState, NodeRecord, NodeState};
-use weft_types::{FeatureLevel, NodeId};
+use weft_types::NodeId;
+use weft_types::map::{DiskState, NodeState};
 
 #[derive(Subcommand)]
 pub enum ClusterCommand {
@@ -84,6 +86,7 @@ pub struct Shown {
     /// Compared with this machine's.
     pub clocks_ahead_ms: Vec<(NodeId, i64)>,
     pub mounts: Vec<SessionSummary>,
+    pub features: Features,
     #[serde(skip)]
     pub identities: Vec<IdentitySummary>,
 }
@@ -114,7 +117,8 @@ pub fn gather(admin: &Admin) -> Outcome<Shown> {
         Some(AdminReply::Identities(identities)) => identities,
         _ => Vec::new(),
     };
-    Ok(Shown { status, reports, volumes, placement, clocks_ahead_ms, mounts, identities })
+    let features = Features::ask(admin, &status, &reports);
+    Ok(Shown { status, reports, volumes, placement, clocks_ahead_ms, mounts, features, identities })
 }
 
 fn status(context: Context<'_>) -> Outcome {
@@ -128,6 +132,7 @@ fn describe(shown: &Shown) -> String {
     let head = pairs(&[
         ("cluster", status.map.cluster.to_string()),
         ("map version", status.map.version.to_string()),
+        ("features", format!("level {} of {}", shown.features.used, shown.features.known)),
         (
             "metadata",
             format!(
@@ -138,7 +143,7 @@ fn describe(shown: &Shown) -> String {
             ),
         ),
     ]);
-    let head = match features_waited_for(shown) {
+    let head = match shown.features.sentence() {
         Some(why) => format!("{head}\n{why}"),
         None => head,
     };
@@ -176,26 +181,6 @@ fn describe(shown: &Shown) -> String {
     let nodes: Vec<_> = status.map.nodes.iter().filter(|node| node.state != NodeState::Removed).collect();
     let nodes = node::table(&nodes, status);
     [head, nodes, disks.finish(), volumes.finish()].join("\n\n")
-}
-
-/// Why the cluster does not use all that this release knows.
-fn features_waited_for(shown: &Shown) -> Option<String> {
-    let counter = |report: &NodeReport, name: &str| {
-        let found = report.counters.iter().find(|(known, _)| known == name);
-        found.map_or(0, |(_, value)| *value)
-    };
-    let known = u64::from(FeatureLevel::KNOWN.0);
-    if shown.reports.iter().any(|(_, report)| counter(report, "features_used") >= known) {
-        return None;
-    }
-    let knows = |node: &&NodeRecord| {
-        let report = shown.reports.iter().find(|(of, _)| *of == node.id);
-        report.is_some_and(|(_, report)| counter(report, "features_known") >= known)
-    };
-    let present = shown.status.map.nodes.iter().filter(|node| node.state != NodeState::Removed);
-    let others: Vec<&str> = present.filter(|node| !knows(node)).map(|node| node.name.as_str()).collect();
-    let waits = "new features wait until every box has this release";
-    (!others.is_empty()).then(|| format!("{waits}: {} is away or has an earlier one", others.join(", ")))
 }
 
 fn health(context: Context<'_>) -> Outcome {

@@ -514,6 +514,15 @@ impl DataCore {
                     }
                     self.keeping.keep(now, pg, *standing, &pending.operation);
                     self.look_at_kept_bytes(now, actions);
+                } else if let Some(pg) =
+                    pending.pg.filter(|_| pending.operation.is_sent_again() && !planted(Mutant::ForgetUnplaced))
+                {
+                    // A node of protocol 4 has answered. No such node is left when a recovery begins, so that came later.
+                    if self.routes.recovery(pg).is_some() {
+                        return self.failed_attempt(now, attempt, Verdict::RetryWithNewMap, actions);
+                    }
+                    self.keeping.group(pg).unplaced = Some(now);
+                    self.look_at_kept_bytes(now, actions);
                 }
                 let Some(pending) = self.pending.get(&attempt.ticket) else { return };
                 let result = outcome_of(&pending.operation, reply, payload);
@@ -576,6 +585,7 @@ impl DataCore {
                     missing.remove(&pg);
                     flush.unsent.remove(&pg);
                     flush.done.insert(pg, group.lost);
+                    group.unplaced.take_if(|answered| *answered < pending.submitted);
                     if let Some(through) = through.get(&pg) {
                         self.keeping.release(pg, generation, *through);
                     }

@@ -31,6 +31,8 @@ pub(super) struct Group {
     /// While something is sent again.
     pub run: Option<Run>,
     kept: BTreeMap<LogPosition, Kept>,
+    /// When a node of protocol 4 last answered a change that no flush has covered. It tells no place, so the change cannot be sent again.
+    pub unplaced: Option<BootTime>,
 }
 
 #[derive(Debug)]
@@ -127,7 +129,9 @@ impl Keeping {
 
     /// Groups of which something is kept for longer than since then.
     pub fn kept_since(&self, before: BootTime) -> Vec<PgId> {
-        let old = |group: &Group| group.kept.values().next().is_some_and(|kept| kept.since <= before);
+        let old = |group: &Group| {
+            group.kept.values().next().map(|kept| kept.since).or(group.unplaced).is_some_and(|since| since <= before)
+        };
         self.groups.iter().filter(|(_, group)| old(group)).map(|(pg, _)| *pg).collect()
     }
 
@@ -143,7 +147,7 @@ impl Group {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.kept.is_empty()
+        self.kept.is_empty() && self.unplaced.is_none()
     }
 
     /// What was written before this generation, in the order of the log.
@@ -182,7 +186,7 @@ impl Group {
     /// Nothing is to be sent any more. `taken`: the group has all of it.
     pub fn end_run(&mut self, taken: bool) -> Option<LossGeneration> {
         let to = self.run.take()?.to;
-        if taken || self.written_before(to).is_empty() {
+        if self.unplaced.is_none() && (taken || self.written_before(to).is_empty()) {
             self.seen = self.seen.max(to);
         } else {
             self.lose(to);
@@ -195,5 +199,6 @@ impl Group {
     pub fn lose(&mut self, generation: LossGeneration) {
         self.seen = self.seen.max(generation);
         self.lost = self.seen;
+        self.unplaced = None;
     }
 }

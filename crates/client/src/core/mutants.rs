@@ -25,4 +25,6 @@ weft_types::planted_bugs! {
     ForgetAtOnce,
     /// The next process of a session gives numbers again that were used (decision 0048).
     CountAnew,
+    /// A loss counts as made good although a node of protocol 4 answered a change, which was not kept (design 3.1).
+    ForgetUnplaced,
 }

@@ -624,6 +624,32 @@ fn what_a_group_did_not_take_back_fails_the_next_flush() {
     assert_eq!(answered, [(ticket, Ok(Outcome::Flushed(vec![(pg(0), to)])))]);
 }
 
+pub(super) fn an_unplaced_change_is_lost_unless_it_was_flushed() -> Result<(), String> {
+    let (from, to) = (LossGeneration(0), LossGeneration(1));
+    let flush = |bench: &mut Bench, generation| {
+        bench.wake_after(1);
+        let attempt = one(&bench.submit(Operation::Flush { pgs: vec![pg(0)] }).1).attempt;
+        done(&bench.answer(attempt, Ok(DataReply::Flushed(vec![(pg(0), Ok(generation))])))).remove(0).1
+    };
+    for (is_flushed, ended) in [(false, None), (false, Some(Epoch(2))), (true, None), (true, Some(Epoch(2)))] {
+        let mut bench = Bench::new(None);
+        let attempt = one(&bench.submit(write(0)).1).attempt;
+        bench.answer(attempt, Ok(DataReply::Written));
+        if is_flushed {
+            flush(&mut bench, from).unwrap();
+        }
+        let recovery = Recovery { pg: pg(0), from, to, ended, before: None };
+        for last_word in sent(&bench.step(Event::Map(after_a_loss(2, recovery)))) {
+            bench.answer(last_word.attempt, Ok(DataReply::Done));
+        }
+        let told = flush(&mut bench, to);
+        if told != Ok(Outcome::Flushed(vec![(pg(0), if is_flushed { from } else { to })])) {
+            return Err(format!("flushed before: {is_flushed}; after {recovery:?} a flush tells {told:?}"));
+        }
+    }
+    Ok(())
+}
+
 #[test]
 fn the_last_changes_are_asked_about_when_nothing_follows() {
     let mut bench = Bench::new(None);

@@ -116,9 +116,8 @@ impl Network for QuicNetwork {
             let connection = up(&peer, deadline).await?;
             let request =
                 if connection.features() < FeatureLevel::NAME_LEASES { request.without_lease().0 } else { request };
-            let answer = connection.call::<_, ControlReply>(Service::Control, &request, (), deadline).await;
-            match answer {
-                Ok((reply, _)) => Ok(reply),
+            match connection.call_control(&request, deadline).await {
+                Ok(reply) => Ok(reply),
                 Err(error) if error.is_final() && is_needed => {
                     tracing::error!(%address, %error, "a metadata request cannot be answered");
                     Ok(ControlReply::Refused(ErrorKind::Io(format!("node at {address}: {error}"))))

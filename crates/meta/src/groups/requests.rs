@@ -5,6 +5,7 @@ use super::rules::{Liveness, level_count, may_remove};
 use super::settle::{Reign, enthrone, out_of, set_state, settle, take_out};
 use super::{load, store};
 use crate::command::{CommandReply, SetRefusal};
+use crate::earlier::acts_as_protocol_4;
 use crate::keys;
 use crate::layers::chores;
 use crate::mutants::{Mutant, planted};
@@ -181,6 +182,9 @@ fn accept_loss(pg: &mut PgRecord, primary: DiskId, from: LossGeneration, live: &
 
 /// Sessions may still have what is lost. Nothing was written in between if the one before it is not over (decision 0037).
 fn begin_recovery(txn: &mut Txn<'_>, from: LossGeneration, pg: &PgRecord) -> Result<(), Fault> {
+    if acts_as_protocol_4(txn)? {
+        return Ok(());
+    }
     let key = keys::recovery(pg.pg);
     let last = txn.fetch::<Recovery>(&key)?;
     txn.put(key, &Recovery::after(last, pg.pg, from, pg.loss_generation))?;

@@ -123,6 +123,11 @@ pub enum LeaderEvent {
         incarnation: Incarnation,
         features: FeatureLevel,
     },
+    /// The same of the process that has a session.
+    SessionKnows {
+        session: SessionId,
+        features: FeatureLevel,
+    },
     SessionHeartbeat {
         ticket: Ticket,
         session: SessionId,

@@ -105,6 +105,12 @@ impl Leader {
         self.reign.as_ref().map(status).unwrap_or_default()
     }
 
+    /// The sessions whose release keeps the cluster from using more features.
+    #[must_use]
+    pub fn earlier_mounts(&self, now: BootTime) -> BTreeSet<SessionId> {
+        self.reign.iter().flat_map(|r| r.knowledge.earlier_mounts(&r.facts, &r.sessions, now).into_keys()).collect()
+    }
+
     /// Forgets everything but the last round's number.
     fn abdicate(&mut self) {
         if let Some(reign) = self.reign.take() {
@@ -191,6 +197,9 @@ impl Reign {
                 self.complete_acknowledged(now, out);
             }
             LeaderEvent::NodeKnows { node, incarnation, features } => self.knowledge.hear(node, incarnation, features),
+            LeaderEvent::SessionKnows { session, features } => {
+                self.knowledge.hear_session(&self.facts, session, features)
+            }
             LeaderEvent::SessionHeartbeat { ticket, session } => {
                 self.hear(session, now, out);
                 match self.sessions.receive(session) {
@@ -306,7 +315,7 @@ impl Reign {
         self.groups.repair(&self.facts, &self.live, now, &mut propose);
         self.relocations.run(&self.facts, &self.live, &self.nodes, now, &mut propose);
         self.work.run(&self.facts, now, &mut propose);
-        self.knowledge.spread(&self.facts, &mut propose);
+        self.knowledge.spread(&self.facts, &self.sessions, &mut propose);
         self.holders.look(|session| self.sessions.is_gone(session), now, out);
         self.complete_acknowledged(now, out);
     }

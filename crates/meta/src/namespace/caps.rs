@@ -6,6 +6,7 @@
 
 use super::space::{Space, file_record};
 use super::{notices, small};
+use crate::earlier::acts_as_protocol_4;
 use crate::keys;
 use crate::mutants::{Mutant, planted};
 use crate::records::{InodeBody, InodeRecord};
@@ -63,12 +64,13 @@ pub(super) fn acquire(
     }
     space.store(number, &inode)?;
     let size_cap = inode.size_cap == Some(session);
-    Ok(NamespaceReply::Opened { record: file_record(number, &inode), size_cap, others: others(&inode) })
+    Ok(NamespaceReply::Opened { record: file_record(number, &inode), size_cap, others: others(space, &inode)? })
 }
 
 /// Whether somebody besides the session that asks, which has it open, has to be told when the file becomes longer.
-pub(super) fn others(inode: &InodeRecord) -> OtherSessions {
-    if inode.open_sessions > 1 { OtherSessions::Told } else { OtherSessions::NothingToSay }
+pub(super) fn others(space: &Space<'_, '_>, inode: &InodeRecord) -> Result<OtherSessions, Fault> {
+    let are_told = inode.open_sessions > 1 && !acts_as_protocol_4(space.txn)?;
+    Ok(if are_told { OtherSessions::Told } else { OtherSessions::NothingToSay })
 }
 
 /// The session has no cap of this inode any more; the next in line has it. The caller stores the inode.

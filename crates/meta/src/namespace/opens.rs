@@ -82,7 +82,8 @@ pub(super) fn open(
     space.store(number, &inode)?;
     let size_cap = inode.size_cap == Some(session);
     // Who has room to make it longer has to know who reads it.
-    let others = if expectation == Expectation::Grows { caps::others(&inode) } else { OtherSessions::NothingToSay };
+    let others =
+        if expectation == Expectation::Grows { caps::others(space, &inode)? } else { OtherSessions::NothingToSay };
     Ok(NamespaceReply::Opened { record: file_record(number, &inode), size_cap, others })
 }
 

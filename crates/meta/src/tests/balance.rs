@@ -109,6 +109,7 @@ fn replicas_spread_over_the_racks_that_there_are() {
     let first = NewNode { failure_domain: vec!["a".to_owned()], ..new_node("n1") };
     let (cluster, authority_certificate, authority_key) = (ClusterId(77), vec![1], vec![2]);
     world.run(Command::Bootstrap { cluster, authority_certificate, authority_key, node: first });
+    let mut world = world.upgraded();
     world.register(1, 0, None);
     [2, 3].into_iter().for_each(|id| add(&mut world, id, &["a"]));
     world.volume("v", 2, 12);

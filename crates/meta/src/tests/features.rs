@@ -19,6 +19,13 @@ fn used(w: &World) -> FeatureLevel {
     read::feature_level(&w.view).unwrap()
 }
 
+fn without_features() -> World {
+    let mut w = World::of_protocol_4(BOXES as u64);
+    w.volume("v", 3, 1);
+    w.level();
+    w
+}
+
 /// Boxes whose releases are exchanged, one of them at a time or back again.
 struct Boxes {
     w: World,
@@ -60,7 +67,7 @@ impl Boxes {
 }
 
 fn exchange(seed: u64) -> Outcome {
-    let w = World::with_group(BOXES as u64, 3);
+    let w = without_features();
     let clock = Clock::lead(&w);
     let mut boxes = Boxes { w, clock, knows: [EARLIER; BOXES], proposed: Vec::new() };
     let mut random = Random::new(seed);
@@ -97,6 +104,28 @@ pub(super) fn boxes_are_exchanged_one_by_one() -> Outcome {
 #[test]
 fn nothing_is_used_that_a_box_does_not_know() {
     boxes_are_exchanged_one_by_one().unwrap();
+}
+
+pub(super) fn a_mount_is_waited_for_while_it_is_heard() -> Outcome {
+    for is_upgraded in [true, false] {
+        let mut w = without_features();
+        let session = w.session();
+        let mut boxes = Boxes { clock: Clock::lead(&w), w, knows: [FeatureLevel::KNOWN; BOXES], proposed: Vec::new() };
+        (0..BOXES).for_each(|node| boxes.hear(node));
+        let mut is_raised = |heard: Option<FeatureLevel>| {
+            for _ in 0..60 {
+                boxes.tick();
+                if let Some(features) = heard {
+                    boxes.clock.step(LeaderEvent::SessionKnows { session, features });
+                    boxes.clock.step(LeaderEvent::SessionHeard { session });
+                }
+            }
+            !boxes.proposed.is_empty()
+        };
+        must!(!is_raised(Some(EARLIER)), "the level rises beside a mount that does not know it");
+        must!(is_raised(is_upgraded.then_some(FeatureLevel::KNOWN)), "a mount is waited for in vain");
+    }
+    Ok(())
 }
 
 #[test]
@@ -161,7 +190,7 @@ fn a_file_without_a_name_gets_one_or_goes_with_its_last_close() {
 
 #[test]
 fn a_cluster_that_does_not_use_it_yet_answers_as_it_always_did() {
-    let mut w = World::with_group(3, 3);
+    let mut w = without_features();
     let s = w.session();
     assert!(matches!(w.mutate(s, nameless()), Err(ErrorKind::Invalid(_))));
     assert!(w.mutate(s, create(ROOT, "a", NewInode::Regular, 0o644)).is_ok());

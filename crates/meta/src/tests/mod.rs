@@ -6,6 +6,7 @@ mod balance;
 mod caps;
 mod cluster;
 mod decoders;
+mod earlier;
 mod features;
 mod files;
 mod holders;

@@ -1,8 +1,8 @@
 //! Each planted bug is noticed by a scenario that passes without it.
 
 use super::{
-    Outcome, attacks, balance, caps, features, files, holders, identities, layers, leading, locks, small, snapshots,
-    survivor,
+    Outcome, attacks, balance, caps, earlier, features, files, holders, identities, layers, leading, locks, small,
+    snapshots, survivor,
 };
 use crate::mutants::{Mutant, plant};
 
@@ -71,6 +71,9 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         Mutant::RemoveNeededDisk => balance::a_disk_that_is_needed_stays,
         Mutant::TwoOnOneNode => balance::no_two_replicas_share_a_node,
         Mutant::EndBeforeTheNext => identities::ends_after_its_successor_was_seen,
+        Mutant::NewCommandsAtOnce => earlier::only_what_protocol_4_knows_is_proposed,
+        Mutant::NewEffectsAtOnce => earlier::logs_of_protocol_4_have_the_effects_that_they_had,
+        Mutant::RaiseBesideEarlierMount => features::a_mount_is_waited_for_while_it_is_heard,
         Mutant::RaiseOnOldWord => features::boxes_are_exchanged_one_by_one,
         Mutant::SealUnpaused | Mutant::OpenWhileHeld | Mutant::HoldStopsOwing => {
             snapshots::files_are_sealed_when_everybody_stands_still

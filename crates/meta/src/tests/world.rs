@@ -51,6 +51,18 @@ impl World {
 
     /// Nodes 1..=count, live, each with one disk.
     pub fn cluster(count: u64) -> Self {
+        Self::of_protocol_4(count).upgraded()
+    }
+
+    /// The log is one of protocol 5 from here on. Events and the map stay as they are.
+    pub fn upgraded(mut self) -> Self {
+        let record = crate::features::encode_map_version(weft_types::FeatureLevel::LAYERS, self.map().version).unwrap();
+        self.view.write(vec![(crate::keys::MAP_VERSION.to_vec(), Some(record))]);
+        self
+    }
+
+    /// As `cluster`, at feature level 0.
+    pub fn of_protocol_4(count: u64) -> Self {
         let mut world = Self::empty();
         world.run(Command::Bootstrap {
             cluster: ClusterId(77),

@@ -7,6 +7,7 @@ use crate::known::is_known_by;
 use crate::mutants::{Mutant, planted};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use weft_proto::Protocol;
 use weft_proto::admin::{AdminReply, AdminRequest};
 use weft_proto::control::ControlRequest;
 use weft_proto::namespace::Mutation;
@@ -26,6 +27,7 @@ pub(crate) struct Caller {
     pub(crate) address: Option<SocketAddr>,
     /// What its release knows.
     pub(crate) features: FeatureLevel,
+    pub(crate) protocol: Protocol,
 }
 
 impl Caller {
@@ -67,6 +69,12 @@ pub(crate) fn may_ask(caller: &Caller, request: &ControlRequest, map: &ClusterMa
                 ),
             ..
         } if matches!(peer.role, PeerRole::Client(_)) => Err(refused("this needs the administrator's identity")),
+        // The mount itself makes root nobody.
+        ControlRequest::OpenSession { volume_name, .. }
+            if caller.protocol == Protocol::V4 && access_to(caller, volume_name, map).1 =>
+        {
+            Err(refused("this release cannot squash root: install the release of the boxes"))
+        }
         ControlRequest::Join(_) if peer.as_node().is_some() => Ok(()),
         ControlRequest::Join(_) => Err(refused("only nodes pass on who wants to join")),
         ControlRequest::OpenSession { .. }
@@ -233,12 +241,19 @@ mod tests {
             keys: vec![KeyId(u128::from(id))],
             address: None,
             features: FeatureLevel::KNOWN,
+            protocol: Protocol::V5,
         }
     }
 
     fn client() -> Caller {
         let identity = PeerIdentity::client(CLUSTER, PeerName::new("hv").unwrap());
-        Caller { identity, keys: vec![KeyId(100)], address: None, features: FeatureLevel::KNOWN }
+        Caller {
+            identity,
+            keys: vec![KeyId(100)],
+            address: None,
+            features: FeatureLevel::KNOWN,
+            protocol: Protocol::V5,
+        }
     }
 
     fn map() -> ClusterMap {

@@ -20,6 +20,7 @@ use weft_meta::records::Balancing;
 use weft_meta::{Command, CommandReply, balance, locks, read};
 use weft_proto::admin::{AdminReply, AdminRequest, ClusterStatus, NodeReport, PlacementReport, ReplicaMove, TokenRole};
 use weft_proto::control::ControlReply;
+use weft_proto::protocol4::upgrade_first;
 use weft_raft::{GroupError, SavedPiece, StateView};
 use weft_transport::ca::fingerprint;
 use weft_transport::identity::{MAX_PEER_NAME_BYTES, PeerName};
@@ -88,6 +89,12 @@ async fn as_leader(node: &Rc<Node>, caller: &Caller, request: AdminRequest) -> A
             sessions.iter_mut().for_each(|session| session.silent_ms = silent.get(&session.session).copied());
             Ok(AdminReply::Sessions(sessions))
         }
+        AdminRequest::EarlierMounts => {
+            let mut sessions = current(node, |view| read::sessions(view)).await.map_err(Elsewhere)?;
+            let earlier = node.leader.earlier_mounts();
+            sessions.retain(|session| earlier.contains(&session.session));
+            Ok(AdminReply::Sessions(sessions))
+        }
         AdminRequest::ListLocks { volume } => {
             current(node, |view| locks::list(view, volume)).await.map_err(Elsewhere).map(AdminReply::Locks)
         }
@@ -117,6 +124,9 @@ async fn as_leader(node: &Rc<Node>, caller: &Caller, request: AdminRequest) -> A
         AdminRequest::ListIdentities => {
             current(node, |view| read::identities(view)).await.map_err(Elsewhere).map(AdminReply::Identities)
         }
+        AdminRequest::ReplaceAuthority { .. } if node.has_log_of_protocol_4() => {
+            Ok(AdminReply::Failed(upgrade_first()))
+        }
         AdminRequest::ReplaceAuthority { former } => Ok(match authority::replace(node, who, former).await {
             Ok(waits_for) => AdminReply::AuthorityReplaced { waits_for },
             Err(why) => AdminReply::Failed(ErrorKind::Io(why)),
@@ -140,6 +150,8 @@ async fn as_leader(node: &Rc<Node>, caller: &Caller, request: AdminRequest) -> A
             change(node, who, Command::ForceStale { pg, disk, loss_generation }).await
         }
         AdminRequest::Use => Ok(AdminReply::Use(node.uses.lately(boot_time()))),
+        // No replica moves yet, so nobody is to wait for that.
+        AdminRequest::Placement { .. } if node.has_log_of_protocol_4() => Ok(AdminReply::Failed(upgrade_first())),
         AdminRequest::Placement { drain } => placement(node, drain).await,
         AdminRequest::DrainDisks { disks, drain } => change(node, who, Command::DrainDisks { disks, drain }).await,
         AdminRequest::SetMaintenance { node: of, on } => {

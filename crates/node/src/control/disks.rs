@@ -12,6 +12,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use weft_proto::admin::AdminReply;
 use weft_proto::control::{ControlReply, ControlRequest};
+use weft_proto::protocol4::upgrade_first;
 use weft_types::map::DiskState;
 use weft_types::{DiskId, ErrorKind};
 
@@ -33,6 +34,9 @@ async fn make(node: &Rc<Node>, path: PathBuf) -> Result<DiskId, ErrorKind> {
     let Some(incarnation) = node.incarnation.get() else {
         return Err(ErrorKind::Unavailable("this node has yet to open its disks".to_owned()));
     };
+    if node.has_log_of_protocol_4() {
+        return Err(upgrade_first());
+    }
     let changes = node.disk_changes.clone();
     // Its journal is filled with zeros, which takes seconds.
     let made = tokio::task::spawn_blocking(move || changes.add(&path)).await.map_err(failed)?;

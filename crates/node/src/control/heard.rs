@@ -63,7 +63,7 @@ pub(crate) async fn tell(node: Rc<Node>) {
     let mut hour_began = None;
     loop {
         tokio::time::sleep(LOOK_INTERVAL).await;
-        if !node.leader.is_leading() {
+        if !node.leader.is_leading() || node.has_log_of_protocol_4() {
             (told, hour_began) = (BTreeSet::new(), None);
             node.heard.0.take();
             continue;

@@ -11,9 +11,9 @@ use std::rc::{Rc, Weak};
 use weft_meta::command::NewNode;
 use weft_meta::records::ClusterRecord;
 use weft_meta::{Command, CommandReply, read};
-use weft_proto::PROTOCOL_VERSION;
 use weft_proto::admin::{JoinReply, JoinRequest};
 use weft_proto::control::{ControlReply, ControlRequest};
+use weft_proto::{PROTOCOL_VERSION, Protocol};
 use weft_transport::PeerIdentity;
 use weft_transport::ca::{Authority, key_of};
 use weft_transport::identity::PeerName;
@@ -53,7 +53,11 @@ fn reply(reply: JoinReply) -> ControlReply {
 
 /// On the leader.
 pub(crate) async fn admit(node: &Rc<Node>, request: JoinRequest) -> ControlReply {
-    if request.protocol_version != PROTOCOL_VERSION {
+    let can_take_part = match Protocol::of_version(request.protocol_version) {
+        Some(Protocol::V4) => request.control_address.is_none() || node.has_log_of_protocol_4(),
+        protocol => protocol.is_some(),
+    };
+    if !can_take_part {
         return reply(refused(&format!(
             "this cluster speaks protocol version {PROTOCOL_VERSION}, the joining process version {}: use the same release",
             request.protocol_version

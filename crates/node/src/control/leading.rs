@@ -10,18 +10,18 @@ use super::requests;
 use crate::bridge::{ReclaimTo, ToData};
 use crate::data::boot_time;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::MissedTickBehavior;
 use weft_meta::leader::{Leader, LeaderAction, LeaderEvent, LeaderStatus, Reclaimed, RoundId, Ticket};
 use weft_meta::records::ReclaimItem;
-use weft_meta::{Command, CommandReply, read};
+use weft_meta::{Command, CommandReply, earlier, read};
 use weft_proto::control::ControlReply;
 use weft_raft::{Changes, GroupError};
+use weft_types::SessionId;
 use weft_types::limits::TIDY_TIMEOUT;
-use weft_types::{ErrorKind, FeatureLevel};
 
 /// Precision of the leader's decisions about time; several fit into a heartbeat interval.
 const TICK: Duration = Duration::from_millis(100);
@@ -51,6 +51,10 @@ impl LeaderShell {
 
     pub(crate) fn status(&self) -> LeaderStatus {
         self.machine.borrow().status(boot_time())
+    }
+
+    pub(crate) fn earlier_mounts(&self) -> BTreeSet<SessionId> {
+        self.machine.borrow().earlier_mounts(boot_time())
     }
 
     /// Asks the machine something that it answers later. `None`: it will not answer.
@@ -220,10 +224,10 @@ fn start_round(node: &Rc<Node>, round: RoundId) {
 
 /// Commits a command; the leader machine knows of its effect before the caller does.
 pub(crate) async fn commit(node: &Rc<Node>, command: Command) -> Result<CommandReply, GroupError> {
-    let needs = command.needs();
-    if needs > FeatureLevel(0) && node.group.read(|view| read::feature_level(view)).is_ok_and(|used| used < needs) {
-        return Ok(CommandReply::Refused(ErrorKind::NotSupported));
-    }
+    let command = match node.group.read(|view| earlier::for_every_box(view, command)) {
+        Ok(command) => command,
+        Err(why) => return Ok(CommandReply::Refused(why)),
+    };
     let reply = node.group.propose(command).await;
     node.leader.on_applied(node);
     reply

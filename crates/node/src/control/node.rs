@@ -24,6 +24,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
+use weft_proto::Protocol;
 use weft_proto::control::RegisterDisk;
 use weft_raft::{GroupConfig, MetaGroup, OpenError};
 use weft_transport::join::JoinServer;
@@ -127,11 +128,16 @@ impl Node {
     pub(crate) fn own(&self) -> Caller {
         let credentials = self.credentials.borrow();
         let (identity, keys) = (credentials.identity().clone(), vec![credentials.key()]);
-        Caller { identity, keys, address: None, features: FeatureLevel::KNOWN }
+        Caller { identity, keys, address: None, features: FeatureLevel::KNOWN, protocol: Protocol::V5 }
     }
 
     pub(crate) fn id(&self) -> weft_types::NodeId {
         self.group.node()
+    }
+
+    /// Whether boxes of protocol 4 may still be there (design 3.1).
+    pub(crate) fn has_log_of_protocol_4(&self) -> bool {
+        matches!(self.group.read(|view| weft_meta::earlier::protocol(view)), Ok(Protocol::V4))
     }
 
     /// Ends the node; only the first reason counts.

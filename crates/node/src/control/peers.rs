@@ -113,8 +113,7 @@ impl Peers {
         let started = tokio::time::Instant::now();
         let connection = self.connection(address, timeout).await.ok_or(CallError::NotSent(SendError::Down))?;
         let left = timeout.saturating_sub(started.elapsed());
-        let (reply, _) = connection.call(Service::Control, request, (), left).await?;
-        Ok(reply)
+        connection.call_control(request, left).await
     }
 
     async fn raft_call(&self, call: &RaftCall) -> Result<Vec<u8>, PeerError> {

@@ -30,9 +30,14 @@ pub(crate) async fn handle(node: Rc<Node>, caller: Caller, request: ControlReque
         ControlRequest::Heartbeat(heartbeat) => {
             let (of, incarnation, features) = (heartbeat.node, heartbeat.incarnation, caller.features);
             node.leader.step(node, LeaderEvent::NodeKnows { node: of, incarnation, features });
+            // A log of protocol 4 could not take the key when the node registered.
+            if node.leader.is_leading() {
+                know(node, &caller, of).await;
+            }
             return node.leader.ask(node, |ticket| LeaderEvent::HeartbeatReceived { ticket, heartbeat }).await;
         }
         ControlRequest::SessionHeartbeat { session, .. } => {
+            node.leader.step(node, LeaderEvent::SessionKnows { session, features: caller.features });
             return node.leader.ask(node, |ticket| LeaderEvent::SessionHeartbeat { ticket, session }).await;
         }
         ControlRequest::ChangeSet(request) => {
@@ -87,9 +92,7 @@ pub(crate) async fn handle(node: Rc<Node>, caller: Caller, request: ControlReque
         ControlRequest::AwaitLock { session, inode, request, wait_ms } => {
             locks::await_lock(node, session, inode, request, wait_ms).await
         }
-        ControlRequest::Watch { session, seen, wait_ms } => {
-            watch::watch(node, (session, caller.features), seen, wait_ms).await
-        }
+        ControlRequest::Watch { session, seen, wait_ms } => watch::watch(node, &caller, session, seen, wait_ms).await,
         ControlRequest::AskSize { volume, inode, holder, .. } => watch::ask_size(node, (volume, inode), holder).await,
         ControlRequest::TellSize { session, volume, inode, question, told } => {
             watch::tell_size(node, session, (volume, inode), question, told)
@@ -122,7 +125,7 @@ async fn know(node: &Rc<Node>, caller: &Caller, registering: NodeId) {
         return;
     }
     if let Err(error) = commit(node, Command::KnowNode { node: registering, key: caller.key() }).await {
-        tracing::debug!(%error, "the key of a node is written down at its next start");
+        tracing::debug!(%error, "the key of a node is written down with its next heartbeat");
     }
 }
 
@@ -213,6 +216,7 @@ async fn open_session(
         Ok(CommandReply::SessionOpened { session, volume }) => (session, volume),
         other => return committed(node, other),
     };
+    node.leader.step(node, LeaderEvent::SessionKnows { session, features: caller.features });
     for session in former {
         node.leader.step(node, LeaderEvent::SessionWanted { session });
     }

@@ -13,6 +13,7 @@ use std::net::IpAddr;
 use std::rc::{Rc, Weak};
 use tracing::Instrument as _;
 use weft_meta::read;
+use weft_proto::Protocol;
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_proto::frame::Refusal;
 use weft_transport::{Connection, Handler, Message, Replier, Service};
@@ -42,7 +43,8 @@ impl Server {
         // Who knows all that there is knows what is used.
         if connection.features() < FeatureLevel::KNOWN {
             let used = here.group.read(|view| read::feature_level(view)).unwrap_or_default();
-            if connection.features() < used {
+            let has_other_log = connection.protocol() == Protocol::V4 && !here.has_log_of_protocol_4();
+            if connection.features() < used || has_other_log {
                 return Some(FORMER_RELEASE);
             }
         }
@@ -85,6 +87,7 @@ fn caller(connection: &Connection) -> Caller {
         keys: connection.keys().to_vec(),
         address: connection.address(),
         features: connection.features(),
+        protocol: connection.protocol(),
     }
 }
 
@@ -93,7 +96,7 @@ fn control(node: Rc<Node>, connection: &Connection, request: &Message, replier: 
     let caller = caller(connection);
     if let Err(why) = access::may_ask(&caller, &request, &node.maps.current()) {
         node.refusals.note(boot_time(), &caller.identity, &why);
-        return replier.reply(&ControlReply::Refused(why), ());
+        return replier.reply_control(ControlReply::Refused(why));
     }
     node.heard.note(&caller);
     let (session, number) = (request.session(), request.number());
@@ -101,7 +104,7 @@ fn control(node: Rc<Node>, connection: &Connection, request: &Message, replier: 
     let answering = async move {
         // Without an answer the replier tells the caller that there will be none.
         if let Some(reply) = requests::handle(node, caller, request).await {
-            replier.reply(&reply, ());
+            replier.reply_control(reply);
             tracing::debug!("answered");
         }
     };

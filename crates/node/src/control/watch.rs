@@ -4,6 +4,7 @@
 //! Responsible for: waiting, for what [`Questions`] and [`Growths`] decide. Guarantees: a watch, a question and a growth end by a
 //! deadline. Must not know: what a session does about a notice.
 
+use super::access::Caller;
 use super::growths::Growths;
 use super::node::Node;
 use super::questions::{File, Questions, gave_up};
@@ -15,6 +16,7 @@ use tokio::sync::{Notify, broadcast, oneshot};
 use tokio::time::Instant;
 use weft_meta::leader::LeaderEvent;
 use weft_meta::namespace;
+use weft_proto::Protocol;
 use weft_proto::control::{ControlReply, Readers, ToldSize};
 use weft_proto::namespace::Notice;
 use weft_raft::GroupStatus;
@@ -65,7 +67,8 @@ impl Watches {
 /// `Watch`: answered as soon as there is something to say.
 pub(crate) async fn watch(
     node: &Rc<Node>,
-    (session, knows): (SessionId, FeatureLevel),
+    caller: &Caller,
+    session: SessionId,
     seen: u64,
     wait_ms: u32,
 ) -> ControlReply {
@@ -90,13 +93,19 @@ pub(crate) async fn watch(
             Ok(found) => found,
             Err(error) => return requests::unreadable(&error),
         };
+        if caller.protocol == Protocol::V4 {
+            for writer in node.watches.growths.borrow_mut().excuse(session) {
+                // It may have given up.
+                let _ = writer.send(());
+            }
+        }
         node.watches.growths.borrow_mut().news(session, &mut notices);
         // An earlier release may have taken the mount over.
-        if knows >= FeatureLevel::NAME_LEASES {
+        if caller.features >= FeatureLevel::NAME_LEASES {
             notices.extend(node.names.leases.borrow_mut().news(session));
         }
         // A mount of an earlier release could read none of the answer. It never pauses, so its files get no snapshot.
-        notices.retain(|notice| knows >= FeatureLevel::SNAPSHOTS || !matches!(notice, Notice::Hold { .. }));
+        notices.retain(|notice| caller.features >= FeatureLevel::SNAPSHOTS || !matches!(notice, Notice::Hold { .. }));
         if !notices.is_empty() {
             return ControlReply::Notices { upto, notices };
         }

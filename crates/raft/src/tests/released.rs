@@ -7,4 +7,5 @@ use weft_types::released::{Message, check};
 fn messages_of_raft_mean_what_they_meant_when_the_protocol_was_released() {
     let messages = [Message::of::<Raft>("raft-message"), Message::of::<Answer>("raft-answer")];
     check(env!("CARGO_MANIFEST_DIR"), weft_proto::PROTOCOL_VERSION, &messages);
+    check(env!("CARGO_MANIFEST_DIR"), weft_proto::Protocol::V4 as u32, &messages);
 }

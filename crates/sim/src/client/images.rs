@@ -87,6 +87,9 @@ impl User {
             {
                 self.session.ledger.count("reads failed whose only replica in sync was damaged")
             }
+            Err(ErrorKind::NotSupported) if self.session.ledger.open().began_with_protocol_4 => {
+                self.session.ledger.count("snapshots refused before the upgrade")
+            }
             // Folded layers stay while a box is away, which it is for ten minutes in some seeds.
             Err(ErrorKind::Invalid(why)) if why.contains("layers, which is the most") => {
                 self.session.ledger.count("snapshots refused at the most layers")

@@ -126,7 +126,7 @@ impl World {
     }
 
     /// Asks whoever leads, until the time is over. `done` is called at the node, if its process still lives.
-    fn node_asks(&mut self, id: NodeId, life: u64, request: ControlRequest, until: u64, done: OnReply) {
+    pub fn node_asks(&mut self, id: NodeId, life: u64, request: ControlRequest, until: u64, done: OnReply) {
         if self.life_of(id) != Some(life) {
             return;
         }
@@ -210,7 +210,10 @@ impl World {
             return self.at(at, "woken", move |world| world.control_arrives(from, to, request, slot));
         }
         let back: OnReply = Box::new(move |world, reply| {
-            let Some(reply) = reply else { return };
+            let Some(mut reply) = reply else { return };
+            if world.speaks_protocol_4(to) {
+                reply = weft_proto::protocol4::ControlReply::from(reply).into();
+            }
             world.send(End::Node(to), from, "control answer", move |world| {
                 let done = slot.borrow_mut().take();
                 if let Some(done) = done {
@@ -218,7 +221,10 @@ impl World {
                 }
             });
         });
-        self.control_request(to, from, request, back);
+        match self.as_understood(to, request) {
+            Ok(request) => self.control_request(to, from, request, back),
+            Err(reply) => back(self, Some(reply)),
+        }
     }
 
     fn not_leader(&self) -> ControlReply {
@@ -267,6 +273,9 @@ impl World {
             ControlRequest::SurrenderLease { node, incarnation } => Command::SurrenderLease { node, incarnation },
             ControlRequest::RegisterNode(register) => Command::RegisterNode(register),
             ControlRequest::DiskFailed { disk, incarnation } => Command::DiskFailed { disk, incarnation },
+            ControlRequest::DiskAdded { node, incarnation, disk, capacity_bytes } => {
+                Command::AddDisk { disk, node, incarnation, capacity_bytes }
+            }
             ControlRequest::Note { node, what } => Command::Note { node, what },
             ControlRequest::OpenSession { volume_name, host, mount_point } => {
                 let End::Client(client) = from else { return };
@@ -275,7 +284,11 @@ impl World {
             ControlRequest::CloseSession { session } => Command::CloseSession { session },
             ControlRequest::Mutate { session, request, low_water, volume, mutation } => {
                 let command = Command::Mutate { session, request, low_water, volume, mutation };
-                if tenant.is_some() { Command::WithinRoom(Box::new(command)) } else { command }
+                if tenant.is_some() && self.features_used() >= weft_types::FeatureLevel::NAME_LEASES {
+                    Command::WithinRoom(Box::new(command))
+                } else {
+                    command
+                }
             }
             ControlRequest::ReturnNames { session, version } => {
                 process.name_leases.returned(session, version);
@@ -309,14 +322,11 @@ impl World {
                 self.step_leader(at, LeaderEvent::EvictSession { session });
                 return answer(self, Some(ControlReply::Done));
             }
-            // Certificates are not simulated, nor people who look, nor disks that come while a node runs.
+            // Certificates are not simulated, nor people who look.
             ControlRequest::RenewCertificate { .. }
             | ControlRequest::AnotherKey { .. }
             | ControlRequest::KeyAge
-            | ControlRequest::TellUse { .. }
-            | ControlRequest::DiskAdded { .. } => {
-                return;
-            }
+            | ControlRequest::TellUse { .. } => return,
             ControlRequest::GetMap { .. }
             | ControlRequest::Admin(_)
             | ControlRequest::Leased { .. }

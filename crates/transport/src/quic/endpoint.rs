@@ -24,6 +24,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
+use weft_proto::Protocol;
 use weft_proto::hello::Hello;
 use weft_types::limits::{
     CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT, MAX_CONNECTIONS_PER_ENDPOINT, MAX_GUEST_HANDSHAKES, MAX_HANDSHAKES_PER_ENDPOINT,
@@ -149,7 +150,7 @@ impl Endpoint {
     ) -> Result<Connection, ConnectError> {
         let after_ms = |limit: Duration| u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
         let timed_out = |limit| ConnectError::TimedOut { address, after_ms: after_ms(limit) };
-        let dialing = async {
+        let dial = async |protocol| {
             let (path, papers) = self.towards(address);
             let mut client = papers.client.clone();
             client.transport_config(transport(path, Window::of_streams(self.config.window_bytes)));
@@ -165,7 +166,13 @@ impl Endpoint {
             }
             let connection = connecting.await.map_err(closed)?;
             let lane = lane_of(connection, &papers)?;
-            handshake::dial(lane, hello, expect, handler).await
+            handshake::dial(lane, (hello, protocol), expect, Rc::clone(&handler)).await
+        };
+        let dialing = async {
+            match dial(Protocol::V5).await {
+                Err(ConnectError::EarlierProtocol) => dial(Protocol::V4).await,
+                dialed => dialed,
+            }
         };
         tokio::time::timeout(HANDSHAKE_TIMEOUT, dialing).await.unwrap_or_else(|_| Err(timed_out(HANDSHAKE_TIMEOUT)))
     }

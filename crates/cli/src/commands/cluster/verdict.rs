@@ -336,6 +336,7 @@ mod tests {
         let (leader, answering) = (Some(NodeId(1)), NodeId(1));
         let status = ClusterStatus { map, leader, answering, last_heartbeat_ms: Vec::new(), free_bytes };
         Shown {
+            features: super::super::Features::default(),
             status,
             reports: Vec::new(),
             volumes: Vec::new(),

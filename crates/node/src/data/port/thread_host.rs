@@ -11,6 +11,7 @@ use tokio::sync::mpsc::Sender;
 use weft_clock::boot_time;
 use weft_proto::data::{DataReply, DataRequest};
 use weft_proto::frame::Service;
+use weft_proto::{Protocol, protocol4};
 use weft_transport::{Connection, Payload, Replier};
 use weft_types::{BootTime, DataError};
 
@@ -54,6 +55,7 @@ impl Host for ThreadHost {
 
 impl host::Replier for Replier {
     fn reply(self, result: &Result<DataReply, DataError>, payload: Payload) {
+        let result = if self.protocol() == Protocol::V4 { protocol4::data_reply(result) } else { result };
         Self::reply(self, result, payload);
     }
 }

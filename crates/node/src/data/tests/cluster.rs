@@ -89,6 +89,7 @@ impl Cluster {
             authority_key: vec![2],
             node: first,
         });
+        cluster.command(weft_meta::earlier::BEGIN_PROTOCOL_5);
         for id in 2..=3 {
             cluster.command(Command::JoinNode { node: cluster.new_node(&format!("n{id}")), token: None });
         }

@@ -1,0 +1,148 @@
+//! Operators add disks to running boxes, replace them and take them out (`weft disk add | replace | remove`).
+//!
+//! Faults strike the first disk of a box. An added one becomes the first when that is taken out. Guarantees: seeds below [`FIRST_SEED`] have one
+//! disk in each box; an operator asks for a removal without looking whether the disk is empty. Must not know: which replica moves when.
+
+use crate::failure::Oracle;
+use crate::operators::Away;
+use crate::plan::{Fault, Mix, one_of};
+use crate::releases::{FIRST_SEED, PROTOCOL_4};
+use crate::world::{MS, SECOND, World};
+use tokio::sync::oneshot;
+use weft_meta::Command;
+use weft_node::bridge::ToData;
+use weft_proto::control::ControlRequest;
+use weft_store::fault::Random;
+use weft_types::map::{ClusterMap, DiskState, Member};
+use weft_types::{DiskId, NodeId};
+
+const LOOK: u64 = 400 * MS;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DiskChange {
+    Add,
+    /// Another disk comes, and the first one goes.
+    Replace,
+    /// The disk that was added last goes.
+    Remove,
+}
+
+/// Changes of disks for a seed, and sometimes a box that is removed meanwhile.
+pub fn draw(seed: u64, mix: &Mix, planned: &[(u64, Fault)]) -> Vec<(u64, Fault)> {
+    // These scenarios aim at the one disk of a box.
+    let aims =
+        |(_, fault): &(u64, Fault)| matches!(fault, Fault::Damage(_) | Fault::MissedWrite(_) | Fault::Fit { .. });
+    if seed < FIRST_SEED || mix.small_disk > 0 || planned.iter().any(aims) {
+        return Vec::new();
+    }
+    let mut random = Random::new(seed ^ 0x0064_6973_6b73);
+    let mut faults = Vec::new();
+    for _ in 0..random.below(4) {
+        let (at, node) = (random.below(mix.faulty_ns * 3 / 4), 1 + random.below(mix.nodes - u64::from(mix.witness)));
+        let change = one_of(&mut random, &[DiskChange::Add, DiskChange::Replace]);
+        faults.push((at, Fault::ChangeDisks { node, change }));
+        if random.chance(40) {
+            faults.push((at + random.below(6 * SECOND), Fault::ChangeDisks { node, change: DiskChange::Remove }));
+        }
+    }
+    if !mix.witness && !mix.alone && random.chance(15) {
+        let away = one_of(&mut random, &[Away::Stopped, Away::Killed, Away::Dark]);
+        faults.push((random.below(mix.faulty_ns), Fault::RemoveNode { node: 1 + random.below(mix.nodes), away }));
+    }
+    faults
+}
+
+fn is_removed(map: &ClusterMap, disk: DiskId) -> bool {
+    map.disks.iter().any(|known| known.id == disk && known.state == DiskState::Removed)
+}
+
+impl World {
+    pub fn change_disks(&mut self, id: NodeId, change: DiskChange) {
+        let Some(node) = self.nodes.get(&id).filter(|_| !self.quiet) else { return };
+        let incarnation = node.process.as_ref().and_then(|process| process.incarnation());
+        let Some(incarnation) = incarnation.filter(|_| self.is_awake(id) && self.features_used() > PROTOCOL_4) else {
+            return self.after(LOOK, "change disks", move |world| world.change_disks(id, change));
+        };
+        let goes = match change {
+            DiskChange::Add => None,
+            DiskChange::Replace => Some(node.disk_id),
+            DiskChange::Remove => node.added_disks.keys().next_back().copied(),
+        };
+        let (life, capacity) = (node.life, self.mix.capacity_bytes);
+        if let Some(node) = self.nodes.get_mut(&id).filter(|_| change != DiskChange::Remove) {
+            match node.add_disk(capacity) {
+                Ok((disk, capacity_bytes)) => {
+                    self.stats.count("disks added");
+                    let request = ControlRequest::DiskAdded { node: id, incarnation, disk, capacity_bytes };
+                    self.node_asks(id, life, request, self.now() + 500 * SECOND, Box::new(|_, _| {}));
+                }
+                Err(why) => return self.fail(Oracle::Disks, format!("node {id} takes no new disk: {why}")),
+            }
+        }
+        // One at a time, so that a box always keeps a disk.
+        if let Some(disk) = goes.filter(|_| self.operators.losing_a_disk.insert(id)) {
+            self.take_out(id, disk);
+        }
+    }
+
+    /// Drains the disk and asks for its removal, again and again. When the faults end first, the disk stays.
+    fn take_out(&mut self, id: NodeId, disk: DiskId) {
+        let drain = |drain| Command::DrainDisks { disks: vec![disk], drain };
+        let command = if is_removed(&self.metadata.map, disk) {
+            if self.operators.removed.contains(&id) || self.let_go_of(id, disk) {
+                self.operators.losing_a_disk.remove(&id);
+                return;
+            }
+            None
+        } else {
+            let is_drained =
+                weft_meta::read::wishes(&self.metadata.view).is_ok_and(|wishes| wishes.drained.contains(&disk));
+            match (self.quiet, is_drained) {
+                (false, false) => Some(drain(true)),
+                (false, true) => Some(Command::RemoveDisk { disk }),
+                (true, true) => Some(drain(false)),
+                (true, false) => None,
+            }
+        };
+        if let Some((command, leader)) = command.zip(self.metadata.leader) {
+            self.propose(leader, self.metadata.term, command, Box::new(|_, _| {}));
+        }
+        self.after(LOOK, "take a disk out", move |world| world.take_out(id, disk));
+    }
+
+    /// Whether the disk is out of its box now.
+    fn let_go_of(&mut self, id: NodeId, disk: DiskId) -> bool {
+        let is_awake = self.is_awake(id);
+        let Some(node) = self.nodes.get_mut(&id).filter(|node| node.has_disk(disk)) else { return true };
+        let knows = node.process.as_ref().is_some_and(|process| is_removed(&process.map, disk));
+        if !is_awake || !knows || !node.take_out(disk) {
+            return false;
+        }
+        let life = node.life;
+        self.stats.count("disks taken out");
+        self.turn_at(id, life, move |_, turn| turn.control(ToData::DropDisk { disk, done: oneshot::channel().0 }));
+        true
+    }
+
+    /// After each change of the map. No disk is removed that a group counts on (design 5.11).
+    pub fn look_at_removed_disk(&mut self, before: &ClusterMap, command: &Command) {
+        let &Command::RemoveDisk { disk } = command else { return };
+        if let Some(record) = before.pgs.iter().find(|record| record.member(disk).is_some_and(Member::is_in_sync)) {
+            self.fail(Oracle::Membership, format!("disk {disk} is removed, and group {} counts on it", record.pg));
+        }
+    }
+
+    /// In a whole cluster no group has two replicas in one box (design 5.11).
+    pub fn look_at_shared_boxes(&mut self) {
+        let map = std::sync::Arc::clone(&self.metadata.map);
+        for record in map.pgs.iter().filter(|record| record.members.len() == usize::from(record.replicas)) {
+            let boxes: std::collections::BTreeSet<NodeId> = record.members.iter().map(|member| member.node).collect();
+            if boxes.len() < record.members.len() {
+                self.fail(
+                    Oracle::Membership,
+                    format!("group {} has two replicas in one box: {:?}", record.pg, record.members),
+                );
+            }
+        }
+    }
+}
