@@ -93,6 +93,10 @@ fn boxes_and_disks_change(cluster: &Cluster) -> ExtraBox {
     let configuration = std::fs::read_to_string(directory.join("node.toml")).unwrap();
     assert!(configuration.contains("second") && !configuration.contains("disks/0"), "{configuration}");
 
+    assert!(!admin(&["disk", "list"]).contains(&old[..8]) && admin(&["disk", "list", "--all"]).contains(&old[..8]));
+    let dry = admin(&["volume", "set", "vms", "--replica", "2", "--dry-run"]);
+    assert!(dry.contains(&format!("{} deleted", all / 3)), "{dry}");
+    assert_eq!(cluster.json(&["volume", "list"])[0]["record"]["replicas"], 3);
     eprint!("{}", admin(&["volume", "set", "vms", "--replica", "2"]));
     eprint!("{}", admin(&["volume", "set", "vms", "--replica", "3"]));
     eprint!("{}", admin(&["node", "maintenance", "on", "node-3"]));
@@ -135,8 +139,8 @@ fn voters_are(cluster: &Cluster, count: usize) {
 fn a_disk_fails_and_is_replaced(cluster: &Cluster) {
     let shell = |line: &str| run(Command::new("sh").args(["-ec", line]).current_dir(cluster.files()));
     let replace = |with: &str| {
-        let mut command = cluster.weft(&["disk", "replace", &disk_of(cluster, "node-3"), "--yes", "--with"]);
-        eprint!("{}", run(command.arg(cluster.files().join(with))));
+        let mut command = cluster.weft(&["disk", "replace", &disk_of(cluster, "node-3"), "--yes"]);
+        eprint!("{}", run(command.arg("--with").arg(cluster.files().join(with))));
     };
     shell("mkfs.ext4 -q frail.img 8G; mkdir frail; mount -o loop frail.img frail");
     replace("frail/disk");

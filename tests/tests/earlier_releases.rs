@@ -146,6 +146,7 @@ fn both_releases_work(cluster: &mut Cluster, later: &Host, step: usize) {
         assert!(cluster.ok(&["client", "list"]).contains("mnt-later"));
         a_file_grows_shrinks_and_goes(&mounts[side].join(&name), &mounts[1 - side].join(&name));
     }
+    assert!(cluster.ok(&["disk", "list"]).contains("node-3"));
 }
 
 fn a_file_grows_shrinks_and_goes(here: &Path, there: &Path) {

@@ -7,6 +7,7 @@
 mod shares;
 
 use crate::groups::Liveness;
+use crate::mutants::{Mutant, planted};
 use crate::placement::{self, Candidate};
 use crate::records::Balancing;
 use std::collections::{BTreeMap, BTreeSet};
@@ -273,12 +274,15 @@ impl<'m> Planner<'m> {
     /// What people want, and what a volume is to have.
     fn wanted(&mut self) {
         for pg in self.calm.clone() {
-            let (has, wants) = (pg.members.len(), usize::from(pg.replicas));
+            let twin = self.twin_in_a_box(pg);
+            let has = if twin.is_some() { pg.boxes_with(|_| true) + 1 } else { pg.members.len() };
+            let wants = usize::from(pg.replicas);
             let drained = pg.members.iter().map(|member| member.disk).find(|disk| self.wishes.drained.contains(disk));
+            let goes = twin.or(drained);
             if has > wants {
-                self.begin(pg, drained.or_else(|| self.least_needed(pg)), None);
-            } else if has < wants || drained.is_some() {
-                let from = drained.filter(|_| has == wants);
+                self.begin(pg, goes.or_else(|| self.least_needed(pg)), None);
+            } else if has < wants || goes.is_some() {
+                let from = goes.filter(|_| has == wants);
                 let places = self.disks.iter().filter(|(to, takes_more)| *takes_more && Self::is_free(pg, from, to));
                 let places: Vec<&Candidate> = places.map(|(to, _)| to).collect();
                 if places.is_empty() {
@@ -291,6 +295,13 @@ impl<'m> Planner<'m> {
                 }
             }
         }
+    }
+
+    /// One of two members in the same box. A move between its disks that was called off leaves such a pair.
+    fn twin_in_a_box(&self, pg: &PgRecord) -> Option<DiskId> {
+        let is_twin = |m: &&Member| pg.members.iter().any(|other| other.node == m.node && other.disk != m.disk);
+        let twins = pg.members.iter().filter(is_twin).filter(|_| !planted(Mutant::KeepTwins)).map(|member| member.disk);
+        twins.max_by_key(|disk| (self.wishes.drained.contains(disk), pg.primary != Some(*disk)))
     }
 
     /// The member that a group can do without: one that shares its failure domain, then one whose disk has most; rather not who leads.

@@ -185,4 +185,8 @@ weft_types::planted_bugs! {
     NewEffectsAtOnce,
     /// The feature level rises although a mount that is heard does not know it (design 3.1).
     RaiseBesideEarlierMount,
+    /// Two replicas in one box count as two, so the one in another box is given up (design 5.11).
+    CountDisksOfOneBox,
+    /// Two replicas stay in one box (design 5.11).
+    KeepTwins,
 }

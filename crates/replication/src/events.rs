@@ -67,6 +67,8 @@ pub enum Event {
     /// Resync may copy this much per second from now on.
     ResyncRate {
         bytes_per_second: u64,
+        /// Guests use the node, so copies go in small pieces, one at a time.
+        yields: bool,
     },
     /// At least every `TICK_INTERVAL`.
     Tick,

@@ -113,9 +113,9 @@ impl Replica {
             Event::Stop => {
                 self.end(DataError::NotServing { reason: NotServing::Stopping }, clock, view, out);
             }
-            Event::ResyncRate { bytes_per_second } => {
+            Event::ResyncRate { bytes_per_second, yields } => {
                 if let Role::Primary(primary) = &mut self.role {
-                    primary.on_resync_rate(bytes_per_second);
+                    primary.on_resync_rate(bytes_per_second, yields);
                 }
             }
             Event::Tick => match &mut self.role {

@@ -58,7 +58,7 @@ impl RetiredReplica {
 
 /// The group serves, and has as many replicas with everything in them as it is to have.
 fn is_whole(record: &PgRecord, cluster: &ClusterFacts) -> bool {
-    let level = record.members.iter().filter(|member| member.is_level() && cluster.is_live(member)).count();
+    let level = record.boxes_with(|member| member.is_level() && cluster.is_live(member));
     record.primary.is_some()
         && record.levelled_epoch == record.epoch
         && record.pending_move.is_none()

@@ -51,6 +51,10 @@ pub const RECOVERY_STALL: Duration = Duration::from_secs(10);
 pub const RESYNC_PARALLEL_CHUNKS: usize = 4;
 /// One resync copy: long enough for sequential disk speed, short enough not to hold block locks for long.
 pub const RESYNC_COPY_BYTES: usize = 256 << 10;
+/// Beside guests one copy is under way at a time, of so many a second: a guest waits for one piece, and not for a burst.
+pub const RESYNC_PIECES_PER_SECOND: u64 = 256;
+/// Smaller pieces would cost more in messages than in bytes.
+pub const RESYNC_LEAST_PIECE_BYTES: usize = 32 << 10;
 /// Copies sequenced or being read and not yet on the target.
 pub const RESYNC_WINDOW_BYTES: usize = 1 << 20;
 /// Until the shell says otherwise.

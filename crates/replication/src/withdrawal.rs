@@ -27,8 +27,8 @@ pub(crate) fn withdraws(cx: &Context<'_>) -> bool {
     if cx.core.planted(Mutant::WithdrawAlways) {
         return true;
     }
-    let others = map.record.members.iter().filter(|member| member.disk != me && member.is_level());
-    others.filter(|member| map.cluster.is_live(member)).count() >= usize::from(map.record.min_in_sync).max(1)
+    let others = map.record.boxes_with(|member| member.disk != me && member.is_level() && map.cluster.is_live(member));
+    others >= usize::from(map.record.min_in_sync).max(1)
 }
 
 /// What a client is told when no member can give a block. Who is about to withdraw does not know that: what it has to be is what this

@@ -237,6 +237,8 @@ fn of_meta(mutant: Meta) -> u64 {
         Meta::RemoveNeededDisk => 60_000,
         Meta::NewCommandsAtOnce => 60_000,
         Meta::NewEffectsAtOnce => 60_000,
+        Meta::CountDisksOfOneBox => 60_000,
+        Meta::KeepTwins => 60_000,
         Meta::CountOnAfterLoss | Meta::KeepRightsAfterLoss | Meta::GiveUpInVain | Meta::RaiseOnOldWord => 1,
         Meta::NoGrace | Meta::GraceForEver => 1,
         Meta::SealUnpaused => 40_001,

@@ -74,7 +74,12 @@ fn live(world: &mut World, plan: &Plan, options: &Options) {
 /// A healthy cluster with a volume and clients.
 pub fn build(world: &mut World, options: &Options) {
     let mix = world.mix;
-    world.ledger.open().began_with_protocol_4 = mix.earlier_release == Some(crate::releases::PROTOCOL_4);
+    if mix.earlier_release == Some(crate::releases::PROTOCOL_4) {
+        let mut pages = world.ledger.open();
+        (pages.began_with_protocol_4, pages.graces_since) = (true, u64::MAX);
+    } else if mix.earlier_release.is_some() {
+        world.set_beside_the_log(weft_meta::earlier::BEGIN_PROTOCOL_5);
+    }
     if mix.slow_message_ms >= SLOW_NETWORK_MS {
         world.mix.slow_message_percent = 0;
     }
@@ -190,7 +195,10 @@ fn idle(world: &World) -> bool {
 /// (docs/LIMITS.md), and nobody makes any here (seed 6387).
 fn settled_where_it_fits(world: &World) -> bool {
     let served = |record: &PgRecord| {
-        record.primary.is_some() && record.levelled_epoch == record.epoch && record.pending_move.is_none()
+        record.primary.is_some()
+            && record.levelled_epoch == record.epoch
+            && record.pending_move.is_none()
+            && !crate::disk_changes::has_twins(record)
     };
     let there = |member: &Member| member.is_level() || !fits(world, member);
     idle(world)
@@ -252,7 +260,6 @@ fn describe(world: &World) -> String {
 
 /// Everything that must hold once the cluster is whole and quiet.
 fn look(world: &mut World) {
-    world.look_at_shared_boxes();
     world.await_features();
     if world.mix.snapshots {
         world.finish_tidying();

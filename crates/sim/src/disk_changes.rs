@@ -6,15 +6,15 @@
 use crate::failure::Oracle;
 use crate::operators::Away;
 use crate::plan::{Fault, Mix, one_of};
-use crate::releases::{FIRST_SEED, PROTOCOL_4};
+use crate::releases::FIRST_SEED;
 use crate::world::{MS, SECOND, World};
 use tokio::sync::oneshot;
 use weft_meta::Command;
 use weft_node::bridge::ToData;
 use weft_proto::control::ControlRequest;
 use weft_store::fault::Random;
-use weft_types::map::{ClusterMap, DiskState, Member};
-use weft_types::{DiskId, NodeId};
+use weft_types::map::{ClusterMap, DiskState, Member, PgRecord};
+use weft_types::{DiskId, FeatureLevel, NodeId};
 
 const LOOK: u64 = 400 * MS;
 
@@ -28,7 +28,7 @@ pub enum DiskChange {
 }
 
 /// Changes of disks for a seed, and sometimes a box that is removed meanwhile.
-pub fn draw(seed: u64, mix: &Mix, planned: &[(u64, Fault)]) -> Vec<(u64, Fault)> {
+pub fn draw(seed: u64, mix: &mut Mix, planned: &[(u64, Fault)]) -> Vec<(u64, Fault)> {
     // These scenarios aim at the one disk of a box.
     let aims =
         |(_, fault): &(u64, Fault)| matches!(fault, Fault::Damage(_) | Fault::MissedWrite(_) | Fault::Fit { .. });
@@ -37,6 +37,10 @@ pub fn draw(seed: u64, mix: &Mix, planned: &[(u64, Fault)]) -> Vec<(u64, Fault)>
     }
     let mut random = Random::new(seed ^ 0x0064_6973_6b73);
     let mut faults = Vec::new();
+    if seed.is_multiple_of(2) {
+        // Copies yield to guests, and go in small pieces.
+        mix.beside_guests_bytes_per_second = 4 << 20;
+    }
     for _ in 0..random.below(4) {
         let (at, node) = (random.below(mix.faulty_ns * 3 / 4), 1 + random.below(mix.nodes - u64::from(mix.witness)));
         let change = one_of(&mut random, &[DiskChange::Add, DiskChange::Replace]);
@@ -60,7 +64,9 @@ impl World {
     pub fn change_disks(&mut self, id: NodeId, change: DiskChange) {
         let Some(node) = self.nodes.get(&id).filter(|_| !self.quiet) else { return };
         let incarnation = node.process.as_ref().and_then(|process| process.incarnation());
-        let Some(incarnation) = incarnation.filter(|_| self.is_awake(id) && self.features_used() > PROTOCOL_4) else {
+        let Some(incarnation) =
+            incarnation.filter(|_| self.is_awake(id) && self.features_used() == FeatureLevel::KNOWN)
+        else {
             return self.after(LOOK, "change disks", move |world| world.change_disks(id, change));
         };
         let goes = match change {
@@ -76,6 +82,7 @@ impl World {
                     let request = ControlRequest::DiskAdded { node: id, incarnation, disk, capacity_bytes };
                     self.node_asks(id, life, request, self.now() + 500 * SECOND, Box::new(|_, _| {}));
                 }
+                Err(why) if why.contains("stopping") => return self.stats.count("disks refused by a node that stops"),
                 Err(why) => return self.fail(Oracle::Disks, format!("node {id} takes no new disk: {why}")),
             }
         }
@@ -132,17 +139,24 @@ impl World {
         }
     }
 
-    /// In a whole cluster no group has two replicas in one box (design 5.11).
-    pub fn look_at_shared_boxes(&mut self) {
+    /// After each change of the map. No level member leaves a set that is in too few boxes without it (design 5.11).
+    pub fn look_at_boxes(&mut self, before: &ClusterMap, command: &Command) {
+        // These two take the level from members.
+        if matches!(command, Command::RegisterNode(_) | Command::ForceStale { .. }) {
+            return;
+        }
         let map = std::sync::Arc::clone(&self.metadata.map);
-        for record in map.pgs.iter().filter(|record| record.members.len() == usize::from(record.replicas)) {
-            let boxes: std::collections::BTreeSet<NodeId> = record.members.iter().map(|member| member.node).collect();
-            if boxes.len() < record.members.len() {
-                self.fail(
-                    Oracle::Membership,
-                    format!("group {} has two replicas in one box: {:?}", record.pg, record.members),
-                );
+        for (before, now) in before.pgs.iter().zip(&map.pgs).filter(|(before, _)| has_twins(before)) {
+            let has_left =
+                |member: &Member| member.is_level() && !now.member(member.disk).is_some_and(Member::is_in_sync);
+            if before.members.iter().any(has_left) && now.boxes_with(Member::is_level) < usize::from(now.min_in_sync) {
+                self.fail(Oracle::Membership, format!("group {} goes on in too few boxes: {:?}", now.pg, now.members));
             }
         }
     }
+}
+
+/// Whether two members are in one box.
+pub fn has_twins(record: &PgRecord) -> bool {
+    record.boxes_with(|_| true) < record.members.len()
 }

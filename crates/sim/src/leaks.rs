@@ -36,7 +36,7 @@ pub struct Leftovers {
 fn can_spare(map: &ClusterMap, pg: PgId, disk: DiskId) -> bool {
     let live = Liveness::of_map(map);
     let Some(record) = map.pgs.iter().find(|record| record.pg == pg) else { return true };
-    let level = record.members.iter().filter(|member| member.is_level() && live.is_live(member)).count();
+    let level = record.boxes_with(|member| member.is_level() && live.is_live(member));
     record.member(disk).is_none() && level >= usize::from(record.replicas)
 }
 

@@ -25,6 +25,8 @@ pub struct Pages {
     pub quiet: bool,
     /// There are no snapshots until the upgrade is over.
     pub began_with_protocol_4: bool,
+    /// Until then a file went with its last name, as protocol 4 has it.
+    pub graces_since: u64,
     /// Sessions that were struck off although their clocks say that they live.
     pub evicted: BTreeSet<SessionId>,
     /// Sessions that act on nothing that others want.
@@ -56,6 +58,7 @@ impl Ledger {
             random: Random::new(seed.wrapping_mul(0x9e37_79b9) ^ 0x4c45_4447),
             quiet: false,
             began_with_protocol_4: false,
+            graces_since: 0,
             evicted: BTreeSet::new(),
             stuck: BTreeSet::new(),
             silent_readers: false,

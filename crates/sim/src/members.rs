@@ -109,7 +109,7 @@ impl World {
         };
         for record in &map.pgs {
             let leads = record.primary_member().is_some_and(|member| member.node == node);
-            let level = record.members.iter().filter(|member| member.is_level()).count();
+            let level = record.boxes_with(weft_types::Member::is_level);
             let known = self.members.short.get(&record.pg).is_some_and(|(by, of, _)| (*by, *of) == (node, life));
             if !leads || level >= usize::from(record.min_in_sync) {
                 if known {

@@ -392,6 +392,7 @@ impl World {
                 && record.pending_move.is_none()
                 && record.members.len() == usize::from(record.replicas)
                 && record.members.iter().all(weft_types::Member::is_level)
+                && !crate::disk_changes::has_twins(record)
         };
         !self.metadata.map.pgs.is_empty() && self.metadata.map.pgs.iter().all(level)
     }

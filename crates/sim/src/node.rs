@@ -317,8 +317,7 @@ impl World {
             node: id,
             resync_bytes_per_second: resync,
             scrub_bytes_per_second: scrub,
-            // Clients never rest here, and what is attacked is the protocol, at any pace.
-            beside_guests_bytes_per_second: u64::MAX,
+            beside_guests_bytes_per_second: self.mix.beside_guests_bytes_per_second,
             memory: MemoryPlan::default(),
             #[cfg(feature = "mutants")]
             mutant: node.mutant,

@@ -45,6 +45,7 @@ pub struct Mix {
     pub full_queue_one_in: u64,
     pub scrub_bytes_per_second: u64,
     pub resync_bytes_per_second: u64,
+    pub beside_guests_bytes_per_second: u64,
     pub capacity_bytes: u64,
     pub faulty_ns: u64,
     /// How many operations go to one block, where they get into each other's way.
@@ -391,7 +392,7 @@ impl Plan {
         plan.mix.snapshots = seed >= crate::snapshots::FIRST_SEED && !options.without_files;
         plan.mix.name_leases = seed >= crate::client::race::FIRST_SEED && !options.without_files;
         plan.faults.extend(crate::releases::draw(seed, &mut plan.mix));
-        plan.faults.extend(disk_changes::draw(seed, &plan.mix, &plan.faults));
+        plan.faults.extend(disk_changes::draw(seed, &mut plan.mix, &plan.faults));
 
         plan
     }
@@ -435,6 +436,7 @@ fn draw_mix(random: &mut Random) -> Mix {
         full_queue_one_in: one_of(random, &[0, 0, 3000]),
         scrub_bytes_per_second: one_of(random, &[0, 256 << 10, 1 << 20]),
         resync_bytes_per_second: one_of(random, &[256 << 10, 64 << 20]),
+        beside_guests_bytes_per_second: u64::MAX,
         capacity_bytes: 24 << 20,
         faulty_ns: one_of(random, &[6, 10, 16]) * SECOND,
         hot_percent: 0,

@@ -113,6 +113,10 @@ impl World {
     /// After each commit. Every box that takes part can read the command, and makes the same of it.
     pub fn look_at_releases(&mut self, command: &Command) {
         let Some(earlier) = self.mix.earlier_release else { return };
+        if matches!(command, Command::EndGrace { .. }) {
+            let mut pages = self.ledger.open();
+            pages.graces_since = pages.graces_since.min(self.now());
+        }
         let is_raised = self.features_used() > earlier;
         let is_earlier = |id, incarnation| {
             self.known_by(id) == earlier

@@ -100,7 +100,7 @@ impl World {
     }
 
     /// A longer log would move the events of every seed.
-    fn set_beside_the_log(&mut self, command: Command) {
+    pub fn set_beside_the_log(&mut self, command: Command) {
         match apply(&self.metadata.view, &Stamped { at: Timestamp::default(), command }) {
             Ok(applied) => self.metadata.view.write(applied.batch),
             Err(error) => self.fail(Oracle::Integrity, format!("the metadata state cannot be read: {error}")),

@@ -19,8 +19,10 @@ impl FeatureLevel {
     pub const REPLICA_COUNTS: Self = Self(3);
     /// Mounts keep names under a lease, and a small file is deleted in one group (design 9).
     pub const NAME_LEASES: Self = Self(4);
+    /// Two replicas in one box count as one (design 5.11).
+    pub const COPIES_BY_BOX: Self = Self(5);
     /// All that this release knows.
-    pub const KNOWN: Self = Self::NAME_LEASES;
+    pub const KNOWN: Self = Self::COPIES_BY_BOX;
 }
 
 impl fmt::Display for FeatureLevel {

@@ -100,6 +100,14 @@ pub struct PgRecord {
 }
 
 impl PgRecord {
+    /// How many boxes have such a member. A box has two members while a replica moves between its disks, and they die together.
+    pub fn boxes_with(&self, is_such: impl Fn(&Member) -> bool) -> usize {
+        let is_first = |(at, member): &(usize, &Member)| {
+            is_such(member) && !self.members[..*at].iter().any(|other| other.node == member.node && is_such(other))
+        };
+        self.members.iter().enumerate().filter(is_first).count()
+    }
+
     #[must_use]
     pub fn member(&self, disk: DiskId) -> Option<&Member> {
         self.members.iter().find(|m| m.disk == disk)

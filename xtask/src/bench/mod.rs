@@ -129,7 +129,7 @@ pub fn run_bench(arguments: &BenchArguments) -> Result<(), String> {
     }
     if arguments.resync {
         let cluster = weft::DevCluster::start(&program, &directory.join("weft"), None)?;
-        println!("\n{}", resync::measure(&cluster, &jobs)?);
+        println!("\n{}", resync::measure(&cluster, &jobs, arguments.runs)?);
         return cluster.stop();
     }
     let peer = Opponent::start(arguments, &directory)?;

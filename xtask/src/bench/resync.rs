@@ -11,13 +11,17 @@ use std::time::Instant;
 /// Of those, what feels it most: guests that wait for each answer, and one that does not.
 const FELT_BY: [&str; 3] = ["w4k-qd1", "r4k-qd1", "rw16k-qd16"];
 
-pub fn measure(cluster: &DevCluster, jobs: &Jobs) -> Result<String, String> {
+pub fn measure(cluster: &DevCluster, jobs: &Jobs, runs: u32) -> Result<String, String> {
     let file = cluster.mount_point().join("bench.fio");
     let fill = jobs.wanted().next().ok_or("the job that fills the file is gone")?;
     let _ = jobs.run("fill", fill, &file)?;
     let rows = |when: &str| {
         let felt = JOBS.iter().filter(|job| FELT_BY.contains(&job.name) && jobs.wants(job.name));
-        felt.map(|job| jobs.run(when, job, &file)).collect::<Result<Vec<Row>, String>>()
+        let median = |job| {
+            let rows = (0..runs).map(|_| jobs.run(when, job, &file)).collect::<Result<Vec<Row>, String>>()?;
+            Ok(Row::median(&rows[0].name, &rows))
+        };
+        felt.map(median).collect::<Result<Vec<Row>, String>>()
     };
     let before = rows("alone")?;
     let began = Instant::now();

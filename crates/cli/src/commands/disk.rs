@@ -21,7 +21,11 @@ const LET_GO_PAUSE: Duration = Duration::from_millis(200);
 #[derive(Subcommand)]
 pub enum DiskCommand {
     /// List the disks, and what is on them
-    List,
+    List {
+        /// Also those that were removed
+        #[arg(long)]
+        all: bool,
+    },
     /// Give a node that runs another disk: an empty directory, best on a file system of its own
     Add {
         /// Name or number of the node
@@ -66,7 +70,7 @@ pub struct RemoveArguments {
 pub fn run(context: Context<'_>, command: &DiskCommand) -> Outcome {
     let admin = Admin::connect(context.cluster)?;
     match command {
-        DiskCommand::List => list(context, &admin),
+        DiskCommand::List { all } => list(context, &admin, *all),
         DiskCommand::Add { node, path } => {
             let map = admin.status()?.map;
             let node = node::meant(&map.nodes, node)?;
@@ -117,8 +121,10 @@ fn reports(admin: &Admin) -> Outcome<Vec<DiskReport>> {
     Ok(reports.flatten().collect())
 }
 
-fn list(context: Context<'_>, admin: &Admin) -> Outcome {
-    let (map, reports, placement) = (admin.status()?.map, reports(admin)?, relocation::look(admin, Vec::new())?);
+fn list(context: Context<'_>, admin: &Admin, all: bool) -> Outcome {
+    let (map, reports) = (admin.status()?.map, reports(admin)?);
+    // A cluster of protocol 4 drains nothing, and refuses the question.
+    let placement = relocation::look(admin, Vec::new()).unwrap_or_default();
     let shown = |disk: &DiskRecord| {
         let report = reports.iter().find(|report| report.disk == disk.id);
         let state = match disk.state {
@@ -138,7 +144,8 @@ fn list(context: Context<'_>, admin: &Admin) -> Outcome {
             path: report.map(|report| report.path.clone()),
         }
     };
-    let disks: Vec<Shown> = map.disks.iter().filter(|disk| disk.state != DiskState::Removed).map(shown).collect();
+    let disks: Vec<Shown> =
+        map.disks.iter().filter(|disk| all || disk.state != DiskState::Removed).map(shown).collect();
     context.audience.show(&disks, |disks| {
         let mut table = Listing::new(&["disk", "node", "state", ">replicas", ">size", ">free", "path"], "no disks");
         for disk in disks {

@@ -12,7 +12,8 @@ use serde::Serialize;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use weft_proto::admin::{AdminReply, AdminRequest, PlacementReport};
-use weft_types::map::{ClusterMap, NodeState, PgRecord};
+use weft_types::limits::MAX_REPLICAS;
+use weft_types::map::{ClusterMap, DiskState, NodeState, PgRecord, VolumeRecord};
 use weft_types::{DiskId, NodeId, VolumeId};
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -80,6 +81,33 @@ pub fn describe(report: &PlacementReport, map: &ClusterMap) -> String {
         parts.push(format!("{gone} are given up"));
     }
     format!("{} replicas would move: {}", report.ahead.len(), parts.join(", "))
+}
+
+/// What another number of replicas would come to.
+#[derive(Serialize)]
+struct Foreseen {
+    made: usize,
+    deleted: usize,
+}
+
+/// # Errors
+/// When the volume cannot have so many replicas.
+pub fn foresee_replicas(context: Context<'_>, map: &ClusterMap, volume: &VolumeRecord, replicas: u8) -> Outcome {
+    let has_disk = |node| map.disks.iter().any(|disk| disk.node == node && disk.state == DiskState::Active);
+    let usable = map.nodes.iter().filter(|node| node.state == NodeState::Live && has_disk(node.id)).count();
+    let (has, wants) = (usize::from(volume.replicas), usize::from(replicas));
+    let most = usable.max(has).min(usize::from(MAX_REPLICAS));
+    if !(1..=most).contains(&wants) {
+        return Err(Failure::input(format!(
+            "volume {} can have 1 to {most} replicas on these nodes, not {wants}",
+            volume.name
+        )));
+    }
+    let groups = usize::from(volume.pg_count);
+    let foreseen = Foreseen { made: wants.saturating_sub(has) * groups, deleted: has.saturating_sub(wants) * groups };
+    context.audience.show(&foreseen, |Foreseen { made, deleted }| {
+        format!("{made} replicas of placement groups would be made, and {deleted} deleted; nothing was changed")
+    })
 }
 
 /// What cannot be done, if there is anything.

@@ -67,6 +67,9 @@ pub struct SetArguments {
     /// Copies of every chunk, each on another node
     #[arg(long)]
     replica: u8,
+    /// Say how many replicas would be made or deleted, and do nothing
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     patience: Patience,
 }
@@ -298,7 +301,11 @@ fn room_of(room: &VolumeRoom, status: &ClusterStatus) -> String {
 
 fn set(context: Context<'_>, arguments: &SetArguments) -> Outcome {
     let admin = Admin::connect(context.cluster)?;
-    let (name, replicas) = (admin.volume(&arguments.name)?.record.name, arguments.replica);
+    let (record, replicas) = (admin.volume(&arguments.name)?.record, arguments.replica);
+    if arguments.dry_run {
+        return relocation::foresee_replicas(context, &admin.status()?.map, &record, replicas);
+    }
+    let name = record.name;
     let request = AdminRequest::SetReplicas { name: name.clone(), replicas };
     let volume = match admin.ask(request, &format!("change volume `{name}`"))? {
         AdminReply::Volume(volume) => volume,
@@ -373,7 +380,7 @@ impl Health {
         for group in map.pgs.iter().filter(|g| g.pg.volume == volume.id) {
             health.groups += 1;
             let live = |node| map.nodes.iter().any(|n| n.id == node && n.state == NodeState::Live);
-            let level = group.members.iter().filter(|m| m.is_level() && live(m.node)).count();
+            let level = group.boxes_with(|m| m.is_level() && live(m.node));
             let serves = group.levelled_epoch == group.epoch && group.primary_member().is_some_and(|m| live(m.node));
             if !serves {
                 health.down += 1;

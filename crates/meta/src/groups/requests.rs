@@ -27,7 +27,7 @@ pub(crate) fn change_set(txn: &mut Txn<'_>, request: &ChangeSetRequest) -> Resul
     match &request.change {
         SetChange::Levelled { disks } => levelled(&mut pg, request.requester, disks, &live)?,
         SetChange::Caught { disk } => caught(&mut pg, *disk, &live)?,
-        SetChange::Remove { disk } => remove(&mut pg, request.requester, *disk)?,
+        SetChange::Remove { disk } => remove(&mut pg, request.requester, *disk, &live)?,
         SetChange::BeginSync { disk } => begin_sync(&mut pg, *disk, &live)?,
         SetChange::Promote { disk } => promote(&mut pg, *disk, &live)?,
         SetChange::AcceptLoss { from } => {
@@ -126,7 +126,7 @@ fn caught(pg: &mut PgRecord, disk: DiskId, live: &Liveness) -> Result<(), SetRef
     Ok(())
 }
 
-fn remove(pg: &mut PgRecord, primary: DiskId, disk: DiskId) -> Result<(), SetRefusal> {
+fn remove(pg: &mut PgRecord, primary: DiskId, disk: DiskId, live: &Liveness) -> Result<(), SetRefusal> {
     if disk == primary {
         return Err(SetRefusal::RemovesItself);
     }
@@ -134,7 +134,7 @@ fn remove(pg: &mut PgRecord, primary: DiskId, disk: DiskId) -> Result<(), SetRef
         // A lossy or behind member does not count towards the minimum, so the minimum does not hold it: one that can no
         // longer be levelled from the journal has to leave, come back and be copied, or writes would wait for ever.
         MemberState::InSync { .. } if level_count(pg) > 0 && !pg.member(disk).is_some_and(Member::is_level) => {}
-        MemberState::InSync { .. } => may_remove(pg, disk)?,
+        MemberState::InSync { .. } => may_remove(pg, disk, live)?,
         // It counts for nothing, so nothing is lost by stopping.
         MemberState::Syncing => {}
         MemberState::Out | MemberState::Incomplete => return Err(SetRefusal::NotInSync(disk)),

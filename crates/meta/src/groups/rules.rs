@@ -1,6 +1,7 @@
 //! Who is live, and whom the set can do without (design 5.3).
 
 use crate::command::SetRefusal;
+use crate::features::feature_level;
 use crate::keys;
 use crate::mutants::{Mutant, planted};
 use crate::records::NodeEntry;
@@ -8,13 +9,15 @@ use crate::txn::Txn;
 use crate::view::StateError;
 use std::collections::BTreeMap;
 use weft_types::map::{ClusterMap, DiskRecord, DiskState, Member, NodeState, PgRecord};
-use weft_types::{DiskId, Incarnation, NodeId};
+use weft_types::{DiskId, FeatureLevel, Incarnation, NodeId};
 
 /// Which members are on a live node, under its current incarnation, on a good disk.
 #[derive(Clone, Default, Debug)]
 pub struct Liveness {
     live_nodes: BTreeMap<NodeId, Incarnation>,
     good_disks: BTreeMap<DiskId, NodeId>,
+    /// Before `FeatureLevel::COPIES_BY_BOX` two replicas in one box counted as two.
+    counts_disks: bool,
 }
 
 impl Liveness {
@@ -25,6 +28,7 @@ impl Liveness {
         Self {
             live_nodes: live.map(|n| (n.id, n.incarnation)).collect(),
             good_disks: good.map(|d| (d.id, d.node)).collect(),
+            counts_disks: false,
         }
     }
 
@@ -36,7 +40,17 @@ impl Liveness {
         Ok(Self {
             live_nodes: live.map(|n| (n.id, n.incarnation)).collect(),
             good_disks: good.map(|d| (d.id, d.node)).collect(),
+            counts_disks: feature_level(txn)? < FeatureLevel::COPIES_BY_BOX || planted(Mutant::CountDisksOfOneBox),
         })
+    }
+
+    /// For how many copies such members count.
+    pub(super) fn copies(&self, pg: &PgRecord, is_such: impl Fn(&Member) -> bool) -> usize {
+        if self.counts_disks {
+            pg.members.iter().filter(|member| is_such(member)).count()
+        } else {
+            pg.boxes_with(is_such)
+        }
     }
 
     /// A member whose disk was missing when its node registered has an old incarnation: it is not live.
@@ -73,9 +87,9 @@ pub fn level_count(pg: &PgRecord) -> usize {
 ///
 /// # Errors
 /// The rule that forbids it.
-pub fn may_remove(pg: &PgRecord, disk: DiskId) -> Result<(), SetRefusal> {
-    let counts = |m: &&Member| m.is_level() || (planted(Mutant::CountLossyTowardsMinimum) && m.is_in_sync());
-    let left = pg.members.iter().filter(|m| m.disk != disk).filter(counts).count();
+pub fn may_remove(pg: &PgRecord, disk: DiskId, live: &Liveness) -> Result<(), SetRefusal> {
+    let counts = |m: &Member| m.is_level() || (planted(Mutant::CountLossyTowardsMinimum) && m.is_in_sync());
+    let left = live.copies(pg, |m| m.disk != disk && counts(m));
     if planted(Mutant::RemoveLastLevel) {
         return Ok(());
     }

@@ -20,14 +20,14 @@ pub(crate) enum Reign {
 pub(crate) fn settle(pg: &mut PgRecord, live: &Liveness, leaving: Option<DiskId>, reign: Reign) {
     drop_dead(pg, live);
     elect(pg, live, reign);
-    drop_surplus(pg, leaving);
+    drop_surplus(pg, live, leaving);
 }
 
 /// Dead members leave the set as far as the minimum allows; otherwise they stay and writes wait (design 5.3).
 fn drop_dead(pg: &mut PgRecord, live: &Liveness) {
     let dead: Vec<DiskId> = pg.members.iter().filter(|m| m.is_in_sync() && !live.is_live(m)).map(|m| m.disk).collect();
     for disk in dead {
-        if may_remove(pg, disk).is_ok() {
+        if may_remove(pg, disk, live).is_ok() {
             take_out(pg, disk);
         }
     }
@@ -72,9 +72,9 @@ pub(super) fn enthrone(pg: &mut PgRecord, primary: Option<DiskId>) {
 
 /// Once all replicas are level, members that were replaced are no members any more; their nodes delete the data. Who is to leave does not
 /// count, and goes last of all: while it leads it has to hand over first (design 4.3).
-fn drop_surplus(pg: &mut PgRecord, leaving: Option<DiskId>) {
+fn drop_surplus(pg: &mut PgRecord, live: &Liveness, leaving: Option<DiskId>) {
     let stays = |member: &Member| Some(member.disk) != leaving || planted(Mutant::LeaveTooEarly);
-    let level = pg.members.iter().filter(|member| member.is_level() && stays(member)).count();
+    let level = live.copies(pg, |member| member.is_level() && stays(member));
     if level < usize::from(pg.replicas) {
         return;
     }

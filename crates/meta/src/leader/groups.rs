@@ -97,8 +97,8 @@ fn gone_for_good(facts: &Facts, member: &Member) -> bool {
 fn wants_spare(facts: &Facts, pg: &PgRecord, live: &Liveness) -> bool {
     let active = facts.map.volumes.iter().any(|v| v.id == pg.pg.volume && v.state == VolumeState::Active);
     // Who is to leave needs one in its place all the same.
-    let stays = |m: &&Member| facts.wishes.leaving.get(&pg.pg) != Some(&m.disk);
-    let living = pg.members.iter().filter(|m| live.is_live(m)).filter(stays).count();
+    let stays = |m: &Member| facts.wishes.leaving.get(&pg.pg) != Some(&m.disk);
+    let living = pg.boxes_with(|m| live.is_live(m) && stays(m));
     active && pg.primary.is_some() && living < usize::from(pg.replicas)
 }
 

@@ -80,7 +80,8 @@ impl Relocations {
 /// A volume got more replicas while one was moving. That one would wait for ever to be replaced, and no other move could use its disk.
 fn keep_needed_leavers(facts: &Facts, propose: &mut Proposer<'_>) {
     for pg in facts.map.pgs.iter().filter(|pg| facts.wishes.leaving.contains_key(&pg.pg)) {
-        let nobody_comes = pg.members.len() <= usize::from(pg.replicas) && pg.members.iter().all(Member::is_level);
+        let nobody_comes =
+            !is_replaced(pg, facts.wishes.leaving.get(&pg.pg).copied()) && pg.members.iter().all(Member::is_level);
         if nobody_comes && !planted(Mutant::LeaveForEver) {
             propose.propose(Topic::KeepLeaver(pg.pg), Command::KeepLeaver { pg: pg.pg, set_version: pg.set_version });
         }
@@ -119,6 +120,5 @@ fn hand_over(facts: &Facts, live: &Liveness, propose: &mut Proposer<'_>) {
 
 /// Whether a group has all its replicas without the one that is to leave.
 fn is_replaced(pg: &PgRecord, leaving: Option<DiskId>) -> bool {
-    let others = pg.members.iter().filter(|member| member.is_level() && Some(member.disk) != leaving);
-    others.count() >= usize::from(pg.replicas)
+    pg.boxes_with(|member| member.is_level() && Some(member.disk) != leaving) >= usize::from(pg.replicas)
 }

@@ -260,6 +260,47 @@ pub(super) fn no_two_replicas_share_a_node() -> Outcome {
     w.verdict()
 }
 
+/// A disk of the primary's box was being replaced when a backup died. Gives that backup and the other one.
+fn with_two_replicas_in_one_box(up_to: FeatureLevel) -> (World, [u64; 2]) {
+    let mut w = World::with_group(3, 3);
+    let known_by = (1..=3).map(|n| (NodeId(n), w.incarnation(n))).collect();
+    w.run(Command::UseFeatures { up_to, known_by });
+    let (own, backups, new) = (w.leader_node(), w.backups(), DiskId(0xe000));
+    w.run(Command::AddDisk {
+        disk: new,
+        node: NodeId(own),
+        incarnation: w.incarnation(own),
+        capacity_bytes: 100 << 30,
+    });
+    w.run(Command::DrainDisks { disks: vec![disk(own)], drain: true });
+    relocate(&mut w, own, new);
+    w.kill(backups[0]);
+    w.change(SetChange::BeginSync { disk: new });
+    w.change(SetChange::Promote { disk: new });
+    w.run(Command::DrainDisks { disks: vec![disk(own)], drain: false });
+    (w, [backups[0], backups[1]])
+}
+
+pub(super) fn two_replicas_in_one_box_count_as_one() -> Outcome {
+    let (mut w, [dead, other]) = with_two_replicas_in_one_box(FeatureLevel::KNOWN);
+    w.kill(other);
+    must!(w.pg().boxes_with(Member::is_level) == 2, "writes go on in one box alone: {:?}", w.pg().members);
+    must!(w.state(dead).is_some(), "the replica of the third box is given up");
+    Ok(())
+}
+
+pub(super) fn two_replicas_in_one_box_part() -> Outcome {
+    for level in [FeatureLevel::NAME_LEASES, FeatureLevel::KNOWN] {
+        let (mut w, [dead, _]) = with_two_replicas_in_one_box(level);
+        w.run(Command::SetBalancing(crate::records::Balancing::Off));
+        w.restart(dead, true);
+        w.do_the_work_of_primaries();
+        settle(&mut w);
+        must!((w.pg().members.len(), w.pg().boxes_with(Member::is_level)) == (3, 3), "{:?}", w.pg().members);
+    }
+    Ok(())
+}
+
 pub(super) fn a_disk_that_is_needed_stays() -> Outcome {
     let mut w = World::with_group(4, 3);
     let held = disk(w.backups()[0]);

@@ -74,6 +74,8 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         Mutant::NewCommandsAtOnce => earlier::only_what_protocol_4_knows_is_proposed,
         Mutant::NewEffectsAtOnce => earlier::logs_of_protocol_4_have_the_effects_that_they_had,
         Mutant::RaiseBesideEarlierMount => features::a_mount_is_waited_for_while_it_is_heard,
+        Mutant::CountDisksOfOneBox => balance::two_replicas_in_one_box_count_as_one,
+        Mutant::KeepTwins => balance::two_replicas_in_one_box_part,
         Mutant::RaiseOnOldWord => features::boxes_are_exchanged_one_by_one,
         Mutant::SealUnpaused | Mutant::OpenWhileHeld | Mutant::HoldStopsOwing => {
             snapshots::files_are_sealed_when_everybody_stands_still

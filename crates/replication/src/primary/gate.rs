@@ -95,7 +95,7 @@ pub(super) fn has_minimum(cx: &Context<'_>) -> bool {
         return true;
     }
     cx.core.map.as_ref().is_some_and(|map| {
-        let up_to_date = map.record.members.iter().filter(|m| m.is_level()).count();
+        let up_to_date = map.record.boxes_with(|m| m.is_level());
         up_to_date >= usize::from(map.record.min_in_sync)
     })
 }

@@ -277,8 +277,9 @@ impl Primary {
         }
     }
 
-    pub const fn on_resync_rate(&mut self, bytes_per_second: u64) {
+    pub const fn on_resync_rate(&mut self, bytes_per_second: u64, yields: bool) {
         self.resync.bytes_per_second = bytes_per_second;
+        self.resync.yields = yields;
     }
 
     /// One append here and one message to each member for all that was sequenced since the last call.

@@ -36,7 +36,7 @@ impl Primary {
                     return Some("it waits until its forced replica has heard what it missed".to_owned());
                 }
                 let record = &map.record;
-                let up_to_date = record.members.iter().filter(|m| m.is_level()).count();
+                let up_to_date = record.boxes_with(|m| m.is_level());
                 if up_to_date < usize::from(record.min_in_sync) {
                     let min = record.min_in_sync;
                     return Some(format!("writes wait: {up_to_date} in-sync members are level, the minimum is {min}"));

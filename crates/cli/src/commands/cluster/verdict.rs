@@ -149,7 +149,7 @@ fn down(shown: &Shown, node: &NodeRecord) -> String {
     let silent = shown.status.last_heartbeat_ms.iter().find(|(id, _)| *id == node.id).map(|(_, ms)| ms / 1000);
     let since = silent.filter(|s| *s > 0).map_or_else(String::new, |s| format!(" for {}", units::seconds(s)));
     let live = |id: NodeId| map.nodes.iter().any(|n| n.id == id && n.state == NodeState::Live);
-    let copies = |pg: &PgRecord| pg.members.iter().filter(|member| member.is_level() && live(member.node)).count();
+    let copies = |pg: &PgRecord| pg.boxes_with(|member| member.is_level() && live(member.node));
     let effect = match map.pgs.iter().map(copies).min() {
         None => String::new(),
         Some(0) => ". Some data cannot be reached".to_owned(),
@@ -285,10 +285,7 @@ fn voters(map: &ClusterMap) -> Voters {
 /// Whether every group keeps its minimum of level members, and the metadata group its majority, without this node.
 pub fn loses_nothing(map: &ClusterMap, without: NodeId) -> bool {
     let live = |id: NodeId| id != without && map.nodes.iter().any(|n| n.id == id && n.state == NodeState::Live);
-    let groups = map
-        .pgs
-        .iter()
-        .all(|g| g.members.iter().filter(|m| m.is_level() && live(m.node)).count() >= usize::from(g.min_in_sync));
+    let groups = map.pgs.iter().all(|g| g.boxes_with(|m| m.is_level() && live(m.node)) >= usize::from(g.min_in_sync));
     let voters = map.nodes.iter().filter(|n| n.voter);
     let (all, left) = voters.fold((0, 0), |(all, left), n| (all + 1, left + usize::from(live(n.id))));
     groups && left * 2 > all

@@ -75,7 +75,7 @@ impl<N: Access> BackgroundWork<N> for Resync {
         let share = self.paces.resync / running.len().clamp(1, at_a_time) as u64;
         for (at, (key, _)) in running.into_iter().enumerate() {
             let bytes_per_second = if at < at_a_time { share } else { 0 };
-            machines.step(key, Event::ResyncRate { bytes_per_second });
+            machines.step(key, Event::ResyncRate { bytes_per_second, yields: self.paces.yields });
         }
     }
 }

@@ -15,7 +15,10 @@ use crate::primary::log::{LockId, Log};
 use crate::primary::members::Peer;
 use crate::primary::store_reads::{ReadPurpose, StoreReads};
 use crate::scope::Scope;
-use crate::tuning::{RESYNC_COPY_BYTES, RESYNC_PARALLEL_CHUNKS, RESYNC_RETRY, RESYNC_WINDOW_BYTES};
+use crate::tuning::{
+    RESYNC_COPY_BYTES, RESYNC_LEAST_PIECE_BYTES, RESYNC_PARALLEL_CHUNKS, RESYNC_PIECES_PER_SECOND, RESYNC_RETRY,
+    RESYNC_WINDOW_BYTES,
+};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use weft_proto::replication::{ChunkDigest, Message};
@@ -32,6 +35,8 @@ pub(super) struct Copying {
     sent: VecDeque<(LogPosition, usize)>,
     under_way_bytes: usize,
     allowance_bytes: u64,
+    /// The most that is under way, whatever the target takes.
+    window_bytes: usize,
     refilled: BootTime,
     pub chunks_total: u64,
     pub bytes_copied: u64,
@@ -77,6 +82,7 @@ impl Copying {
             sent: VecDeque::new(),
             under_way_bytes: 0,
             allowance_bytes: RESYNC_COPY_BYTES as u64,
+            window_bytes: RESYNC_WINDOW_BYTES,
             refilled: now,
             chunks_total: 0,
             bytes_copied: 0,
@@ -159,10 +165,11 @@ impl Copying {
     pub fn read(&mut self, cx: &mut Context<'_>, log: &mut Log, store_reads: &mut StoreReads, run: u64, target: &Peer) {
         let lock_free = cx.core.planted(Mutant::CopyWithoutLock);
         // Half of what the target takes: a copy that finds no place beside ordinary entries has to be made again.
-        let window = RESYNC_WINDOW_BYTES.min(target.stream_bytes() / 2);
+        let window = self.window_bytes.min(target.stream_bytes() / 2);
         for (chunk, copy) in &mut self.active {
             let ChunkCopy::Copying { attempt, ranges, reading, .. } = copy else { continue };
-            while let Some(range) = ranges.front().copied() {
+            while let Some(whole) = ranges.front().copied() {
+                let range = BlockRange::new(whole.first, whole.count.min((self.window_bytes / BLOCK_SIZE) as u16));
                 let bytes = range.byte_len();
                 let full = self.under_way_bytes + bytes > window && self.under_way_bytes > 0;
                 let scope = Scope::Blocks(*chunk, range);
@@ -170,6 +177,12 @@ impl Copying {
                     break;
                 }
                 ranges.pop_front();
+                if range != whole {
+                    ranges.push_front(BlockRange::new(
+                        BlockIndex(range.first.0 + range.count),
+                        whole.count - range.count,
+                    ));
+                }
                 *reading += 1;
                 self.under_way_bytes += bytes;
                 self.allowance_bytes -= bytes as u64;
@@ -279,7 +292,10 @@ impl Copying {
 
     /// A bucket that fills at the rate and holds a quarter of a second, but always at least one copy. True while it has less than
     /// that: waiting for the pace is no stall.
-    pub fn refill(&mut self, now: BootTime, bytes_per_second: u64) -> bool {
+    pub fn refill(&mut self, now: BootTime, bytes_per_second: u64, yields: bool) -> bool {
+        let piece_bytes = (bytes_per_second / RESYNC_PIECES_PER_SECOND) as usize;
+        self.window_bytes =
+            if yields { piece_bytes.clamp(RESYNC_LEAST_PIECE_BYTES, RESYNC_WINDOW_BYTES) } else { RESYNC_WINDOW_BYTES };
         let elapsed = now.since(self.refilled).as_micros().min(1_000_000) as u64;
         let gained = bytes_per_second.saturating_mul(elapsed) / 1_000_000;
         if gained > 0 {

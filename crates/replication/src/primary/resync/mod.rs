@@ -41,6 +41,7 @@ pub(crate) struct Resync {
     run: Option<Run>,
     runs_begun: u64,
     pub bytes_per_second: u64,
+    pub yields: bool,
 }
 
 /// One resync of one member. Made anew whenever the stream to it breaks.
@@ -78,7 +79,7 @@ enum Stage {
 
 impl Default for Resync {
     fn default() -> Self {
-        Self { run: None, runs_begun: 0, bytes_per_second: RESYNC_DEFAULT_BYTES_PER_SECOND }
+        Self { run: None, runs_begun: 0, bytes_per_second: RESYNC_DEFAULT_BYTES_PER_SECOND, yields: false }
     }
 }
 
@@ -251,7 +252,7 @@ impl Resync {
             }
             Stage::Copying if cx.core.planted(Mutant::CopyAwaitsWrites) && needs.log.window.len() > 0 => {}
             Stage::Copying => {
-                if run.copying.refill(cx.clock.now, self.bytes_per_second) {
+                if run.copying.refill(cx.clock.now, self.bytes_per_second, self.yields) {
                     run.progress = cx.clock.now;
                 }
                 if run.copying.ask_hashes(cx, needs.log.epoch, run.number, peer) {

@@ -22,7 +22,7 @@ fn syncing_wins() {
         |mutant| {
             let mut world = serving(3, 3, mutant);
             stale_c(&mut world, 4)?;
-            world.feed(A, Event::ResyncRate { bytes_per_second: 1 });
+            world.feed(A, Event::ResyncRate { bytes_per_second: 1, yields: false });
             world.lose = Some(Box::new(|e| matches!(e.message, Message::ChunkHashed { .. })));
             world.start(C, true);
             holds("C syncs", world.run_until(3000, |w| state(w, C) == MemberState::Syncing))?;

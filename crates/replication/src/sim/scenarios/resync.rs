@@ -74,7 +74,7 @@ fn interrupted_resync() {
         |mutant| {
             let mut world = serving(3, 3, mutant);
             stale_c(&mut world, 5)?;
-            world.feed(A, Event::ResyncRate { bytes_per_second: 1 });
+            world.feed(A, Event::ResyncRate { bytes_per_second: 1, yields: false });
             world.start(C, true);
             // The first copies fit the first allowance; keep the others back.
             let lost: fn(&Envelope) -> bool =
@@ -86,7 +86,7 @@ fn interrupted_resync() {
             world.crash(C);
             world.run_ms(100);
             world.lose = None;
-            world.feed(A, Event::ResyncRate { bytes_per_second: 1 << 30 });
+            world.feed(A, Event::ResyncRate { bytes_per_second: 1 << 30, yields: false });
             for node in [A, B] {
                 world.nodes.get_mut(&node).unwrap().store.trim();
             }
