@@ -73,6 +73,8 @@ pub enum Mutant {
     DamagedStays,
     /// It goes also when the others are not enough for writes to go on (decision 0024).
     WithdrawAlways,
+    /// A primary leads on although a resync waits for a chunk whose trailer it has lost (decision 0024).
+    DamagedSourceLeadsOn,
     /// Who is about to give way because of that answers meanwhile that a block is lost (decision 0024).
     CorruptBeforeYield,
     /// Who takes no part any more does not say so (decision 0024).
@@ -167,7 +169,7 @@ pub enum Mutant {
 
 impl Mutant {
     /// Each of them once.
-    pub const ALL: [Self; 80] = [
+    pub const ALL: [Self; 81] = [
         Self::SkipEpochCheck,
         Self::AcknowledgeEarly,
         Self::SkipPeering,
@@ -203,6 +205,7 @@ impl Mutant {
         Self::RepairAsSeen,
         Self::DamagedStays,
         Self::WithdrawAlways,
+        Self::DamagedSourceLeadsOn,
         Self::CorruptBeforeYield,
         Self::WithdrawSilently,
         Self::AdmitWithoutCredits,

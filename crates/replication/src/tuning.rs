@@ -63,6 +63,8 @@ pub const RESYNC_DEFAULT_BYTES_PER_SECOND: u64 = 64 << 20;
 pub const MAX_LISTED_CHUNKS: usize = 32_768;
 /// A question of a resync that was not answered is asked again.
 pub const RESYNC_RETRY: Duration = Duration::from_secs(1);
+/// A primary that has lost the trailer of a chunk to copy gives way after this long. Two such members would take turns all the time otherwise.
+pub const DAMAGED_SOURCE_PATIENCE: Duration = Duration::from_secs(4);
 /// A resync without progress for this long is begun anew with a new handshake.
 pub const RESYNC_STALL: Duration = Duration::from_secs(5);
 

@@ -301,6 +301,7 @@ fn of_replication(mutant: Replication) -> u64 {
         Replication::CorruptBeforeYield => 605,
         Replication::WithdrawSilently => 466,
         Replication::WithdrawAlways => 466,
+        Replication::DamagedSourceLeadsOn => 60_420,
         Replication::RepairAsSeen => 4306,
         Replication::AdmitWithoutCredits => 239,
         Replication::FillOnOwnCredits => 239,

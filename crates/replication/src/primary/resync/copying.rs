@@ -38,6 +38,8 @@ pub(super) struct Copying {
     /// The most that is under way, whatever the target takes.
     window_bytes: usize,
     refilled: BootTime,
+    /// Our own trailer of a chunk to copy does not verify.
+    pub has_met_damage: bool,
     pub chunks_total: u64,
     pub bytes_copied: u64,
     pub bytes_equal: u64,
@@ -84,6 +86,7 @@ impl Copying {
             allowance_bytes: RESYNC_COPY_BYTES as u64,
             window_bytes: RESYNC_WINDOW_BYTES,
             refilled: now,
+            has_met_damage: false,
             chunks_total: 0,
             bytes_copied: 0,
             bytes_equal: 0,
@@ -135,6 +138,7 @@ impl Copying {
         match difference {
             Difference::Unknown => {
                 // Our own trailer does not verify. Ask again later: scrub may have repaired it.
+                self.has_met_damage = true;
                 self.active.insert(chunk, ChunkCopy::Hashing { asked: cx.clock.now });
             }
             Difference::Blocks(ranges) => self.begin(chunk, ranges, LogPosition::ZERO),

@@ -19,8 +19,9 @@ use crate::core::Context;
 use crate::events::{BadBlock, ReadOutcome};
 use crate::history::last_common;
 use crate::mutants::Mutant;
-use crate::tuning::{RESYNC_DEFAULT_BYTES_PER_SECOND, RESYNC_RETRY, RESYNC_STALL};
+use crate::tuning::{DAMAGED_SOURCE_PATIENCE, RESYNC_DEFAULT_BYTES_PER_SECOND, RESYNC_RETRY, RESYNC_STALL};
 use crate::view::RemovalMemory;
+use crate::withdrawal::needs_copying;
 use bytes::Bytes;
 use copying::Copying;
 use weft_proto::admin::HealProgress;
@@ -111,6 +112,16 @@ impl Resync {
         match run.stage {
             Stage::CatchingUp(end) if acked >= end => run.list(cx, needs),
             Stage::Listing { .. } if asks_again => run.ask_listing(cx, needs),
+            // It cannot withdraw before the target is level, and cannot make it level (decision 0024).
+            Stage::Copying if run.copying.has_met_damage && now.since(run.began) >= DAMAGED_SOURCE_PATIENCE => {
+                let other =
+                    needs.members.peers.iter().find(|peer| peer.is_up_to_date() && peer.live && peer.is_joined());
+                if let Some(other) =
+                    other.filter(|_| needs_copying(cx) && !cx.core.planted(Mutant::DamagedSourceLeadsOn))
+                {
+                    needs.set_changes.ask(cx, SetChange::Yield { to: other.disk });
+                }
+            }
             Stage::Dedupe { sent: true } if asks_again => run.stage = Stage::Dedupe { sent: false },
             Stage::Barrier(barrier) => {
                 if durable >= barrier || cx.core.planted(Mutant::PromoteBeforeBarrier) {

@@ -160,6 +160,28 @@ fn a_member_that_has_lost_its_trailers_stays_while_it_is_needed() {
     );
 }
 
+#[test]
+fn a_primary_that_cannot_copy_a_chunk_lets_another_member_do_it() {
+    certify(
+        |mutant| {
+            let mut world = serving(3, 3, mutant);
+            world.crash(C);
+            holds("C is removed", world.run_until(6000, |w| !in_sync(w, C)))?;
+            put(&mut world, 1, (0, 0), 5)?;
+            insist(&mut world, &flush_of(S))?;
+            world.run_ms(300);
+            let store = &mut world.nodes.get_mut(&A).unwrap().store;
+            store.trim();
+            store.lost_trailers.insert(chunk(0));
+            world.start(C, true);
+            holds("C is copied to", world.run_until(30_000, |w| in_sync(w, C)))?;
+            expect("what was lost is there", value_at(&mut world, (0, 0))?, 5)?;
+            heal_and_converge(&mut world)
+        },
+        &[Mutant::DamagedSourceLeadsOn],
+    );
+}
+
 /// A disk that loses a write in silence has an old block, and an old trailer that says it is good.
 #[test]
 fn a_block_is_repaired_with_nothing_but_what_its_own_trailer_names() {
