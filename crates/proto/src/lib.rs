@@ -1,7 +1,7 @@
 //! Every message that crosses a process boundary, and the frame that carries it.
 //!
 //! Responsible for: the shapes of messages and the frame codec. All of them are versioned by [`PROTOCOL_VERSION`], which
-//! both ends state when a connection opens; peers of another version are refused by name.
+//! both ends state when a connection opens; peers of the version before are served by [`protocol4`], and others are refused by name.
 //! Guarantees: decoding never panics and never allocates beyond the limits in `weft_types::limits`.
 //! Must not know: what anybody does on receipt of a message.
 

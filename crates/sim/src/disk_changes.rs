@@ -7,6 +7,7 @@ use crate::failure::Oracle;
 use crate::operators::Away;
 use crate::plan::{Fault, Mix, one_of};
 use crate::releases::FIRST_SEED;
+use crate::relocations::Wish;
 use crate::world::{MS, SECOND, World};
 use tokio::sync::oneshot;
 use weft_meta::Command;
@@ -129,6 +130,27 @@ impl World {
         self.stats.count("disks taken out");
         self.turn_at(id, life, move |_, turn| turn.control(ToData::DropDisk { disk, done: oneshot::channel().0 }));
         true
+    }
+
+    /// A replica begins to move within a box. In half of these moves other boxes of its group die one after the other, or the move is called off.
+    pub fn disturb_move_within_a_box(&mut self, command: &Command) {
+        let &Command::Relocate { pg, from: Some(from), to: Some(_), .. } = command else { return };
+        let map = std::sync::Arc::clone(&self.metadata.map);
+        let Some(record) = map.pgs.iter().find(|record| record.pg == pg && has_twins(record)) else { return };
+        let Some(own) =
+            record.member(from).map(|member| member.node).filter(|_| !self.mix.alone && self.random.chance(50))
+        else {
+            return;
+        };
+        self.stats.count("moves within a box disturbed");
+        let mut others = record.members.iter().filter(|member| member.node != own);
+        let mut crash =
+            || others.next().map(|member| Fault::Crash { node: member.node.0, parent: true, back_ms: 3000 });
+        let first = crash();
+        let second =
+            if self.random.chance(50) { crash() } else { Some(Fault::Wish(Wish::Drain { node: own.0, ms: 300 })) };
+        let times = [self.now(), self.now() + 1500 * MS];
+        self.schedule(&times.into_iter().zip([first, second].into_iter().flatten()).collect::<Vec<_>>());
     }
 
     /// After each change of the map. No disk is removed that a group counts on (design 5.11).

@@ -389,6 +389,7 @@ impl World {
                     self.look_at_relocation(&before, command);
                     self.look_at_removed_disk(&before, command);
                     self.look_at_boxes(&before, command);
+                    self.disturb_move_within_a_box(command);
                     self.look_at_primaries();
                     self.look_at_lone_copies(&before);
                     self.look_at_groups(None);

@@ -48,6 +48,10 @@ pub fn draw(seed: u64, mix: &mut Mix) -> Vec<(u64, Fault)> {
     }
     if all_at_once {
         faults.push((span_ns, Fault::PowerCutOfAll { back_ms: 20 }));
+        // So the level rises before a group has accepted its loss.
+        faults.extend((1..=mix.nodes).map(|node| (span_ns, Fault::SlowDisk { node, times: 300, ms: 2500 })));
+    } else if random.chance(20) {
+        faults.push((random.below(span_ns / 2), Fault::PowerCutOfAll { back_ms: 20 }));
     }
     faults
 }

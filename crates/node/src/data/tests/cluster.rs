@@ -89,7 +89,8 @@ impl Cluster {
             authority_key: vec![2],
             node: first,
         });
-        cluster.command(weft_meta::earlier::BEGIN_PROTOCOL_5);
+        let known_by = vec![(NodeId(1), weft_types::Incarnation(0))];
+        cluster.command(Command::UseFeatures { up_to: weft_types::FeatureLevel::LAYERS, known_by });
         for id in 2..=3 {
             cluster.command(Command::JoinNode { node: cluster.new_node(&format!("n{id}")), token: None });
         }
