@@ -14,7 +14,7 @@ pub enum Error {
     #[error("could not {doing}: {cause}")]
     System { doing: &'static str, cause: std::io::Error },
     #[error(
-        "this cluster does not use snapshots yet: it begins some seconds after every box runs a release that knows them (see `weft cluster status`)"
+        "this cluster does not use snapshots yet: it begins some seconds after every box and mount has a release that knows them (see `weft cluster status`)"
     )]
     NoSnapshotsYet,
     #[error("`{}` is no name for a snapshot: use up to 128 letters, digits and `-_.:+`, and begin with a letter or a digit", .0.escape_default())]

@@ -24,7 +24,8 @@ impl Knowledge {
 
     pub fn hear_session(&mut self, facts: &Facts, session: SessionId, features: FeatureLevel) {
         if facts.features < FeatureLevel::KNOWN && self.of_sessions.insert(session, features).is_none() {
-            self.of_sessions.retain(|session, _| facts.map.is_live(*session));
+            let live = &facts.map.live_sessions;
+            self.of_sessions.retain(|session, _| live.binary_search_by_key(session, |live| live.id).is_ok());
         }
     }
 
