@@ -293,11 +293,9 @@ impl World {
         }
         // The other seeds set their level beside the log.
         let is_mixed = self.mix.earlier_release.is_some();
-        let command = match if is_mixed {
-            weft_meta::earlier::for_every_box(&self.metadata.view, command)
-        } else {
-            Ok(command)
-        } {
+        let spoken =
+            if is_mixed { weft_meta::earlier::for_every_box(&self.metadata.view, command) } else { Ok(command) };
+        let command = match spoken {
             Ok(command) => command,
             Err(why) => return self.after(1, "refused", move |world| done(world, Ok(CommandReply::Refused(why)))),
         };

@@ -17,7 +17,6 @@ use crate::read_leases::Voter;
 use crate::world::{End, MS, US, World};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
-
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 use weft_client::core::LeaderFinder;
@@ -27,7 +26,6 @@ use weft_node::control::growths::Growths;
 use weft_node::control::name_leases::NameLeases;
 use weft_node::control::questions::Questions;
 use weft_node::data::host::CallAnswer;
-
 use weft_node::data::{DataNodeHandle, NodeSettings, Speaker};
 use weft_node::memory::MemoryPlan;
 use weft_proto::control::{ControlReply, ControlRequest, Readers, RegisterDisk};

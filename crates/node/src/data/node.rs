@@ -105,6 +105,7 @@ impl<H: Host> DataNode<H> {
     pub(crate) fn settle(&mut self) {
         self.begin_turn();
         let (Rooms { mut machines, requests }, _) = self.rooms();
+        machines.groups.within_box.next_turn(&mut machines.groups.news);
         loop {
             requests.release(&mut machines);
             machines.step_news();

@@ -130,8 +130,7 @@ impl<H: Host> Machines<'_, H> {
             return;
         };
         if node == self.settings.node {
-            let key = GroupKey { pg: envelope.pg, disk: envelope.to };
-            self.groups.news.push_back((key, Event::Peer(envelope)));
+            self.groups.within_box.send(envelope, &mut self.groups.news);
             return;
         }
         if !self.peers.send(node, &envelope) {

@@ -14,6 +14,7 @@ pub(crate) mod actions;
 pub(crate) mod peer_messages;
 pub(crate) mod placement;
 pub(crate) mod view;
+mod within_box;
 
 use super::answers::Answers;
 use super::control_link::ControlLink;
@@ -30,6 +31,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use view::GroupView;
 use weft_replication::{Action, ClientRequest, Clock, Event, Replica, Reply, RequestToken};
 use weft_types::{ChunkSize, DataError, DiskId, NodeId, PgId};
+use within_box::WithinBox;
 
 pub(crate) struct Group {
     pub(crate) replica: Replica,
@@ -45,6 +47,7 @@ pub(crate) struct Groups {
     touched: BTreeSet<GroupKey>,
     /// Events that actions brought about.
     pub(crate) news: News,
+    pub(crate) within_box: WithinBox,
     /// Kept to spare an allocation per step.
     actions: Vec<Action>,
 }
