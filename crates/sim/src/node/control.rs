@@ -496,7 +496,8 @@ impl World {
                     self.say(|| format!("node {id}: disk {disk} failed: {why}"));
                     self.stats.count("disks given up");
                     let hurt = self.hurt.contains(&id);
-                    if let Some(node) = self.nodes.get_mut(&id) {
+                    // A fault that was meant for the box may hit a disk that has been taken out since.
+                    if let Some(node) = self.nodes.get_mut(&id).filter(|node| node.has_disk(disk)) {
                         node.disk_lost = true;
                         // No sync of it has failed, and it can be read.
                         if !hurt && !node.disk_doomed && !node.disk.is_off() {
