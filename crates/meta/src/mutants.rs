@@ -189,4 +189,6 @@ weft_types::planted_bugs! {
     CountDisksOfOneBox,
     /// Two replicas stay in one box (design 5.11).
     KeepTwins,
+    /// Two dead members in one box keep each other from being replaced there (design 5.11).
+    DeadTwinsStay,
 }

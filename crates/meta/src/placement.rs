@@ -8,7 +8,7 @@
 
 use crate::balance::Wishes;
 use std::collections::BTreeMap;
-use weft_types::map::{ClusterMap, DiskRecord, DiskState, NodeRecord, NodeState, PgRecord};
+use weft_types::map::{ClusterMap, DiskRecord, DiskState, Member, NodeRecord, NodeState, PgRecord};
 use weft_types::{DiskId, NodeId, PgId};
 
 /// A disk that may take a replica.
@@ -64,14 +64,13 @@ fn best<'c>(candidates: &'c [Candidate], pg: PgId, taken: &[&Candidate]) -> Opti
     free.min_by_key(|c| (taken.iter().filter(|t| t.domain == c.domain).count(), draw(pg, c), c.disk))
 }
 
-/// A disk to take the place of `dead` in a group.
+/// A disk to take the place of a dead member, in a box that has none of `others`.
 #[must_use]
-pub fn choose_spare(map: &ClusterMap, wishes: &Wishes, pg: &PgRecord, dead: DiskId) -> Option<DiskId> {
+pub fn choose_spare(map: &ClusterMap, wishes: &Wishes, pg: &PgRecord, others: &[&Member]) -> Option<DiskId> {
     let all = candidates(&map.nodes, &map.disks);
-    let stays = |c: &&Candidate| pg.members.iter().any(|m| m.disk != dead && m.node == c.node);
-    let taken: Vec<&Candidate> = all.iter().filter(stays).collect();
+    let taken: Vec<&Candidate> = all.iter().filter(|c| others.iter().any(|member| member.node == c.node)).collect();
     let fresh: Vec<Candidate> =
-        all.iter().filter(|c| c.disk != dead && wishes.welcomes(c.disk, c.node)).cloned().collect();
+        all.iter().filter(|c| pg.member(c.disk).is_none() && wishes.welcomes(c.disk, c.node)).cloned().collect();
     best(&fresh, pg.pg, &taken).map(|c| c.disk)
 }
 

@@ -21,8 +21,10 @@ impl FeatureLevel {
     pub const NAME_LEASES: Self = Self(4);
     /// Two replicas in one box count as one (design 5.11).
     pub const COPIES_BY_BOX: Self = Self(5);
+    /// A box in which both disks of a move are gone takes a replica again (design 5.11).
+    pub const DEAD_TWINS: Self = Self(6);
     /// All that this release knows.
-    pub const KNOWN: Self = Self::COPIES_BY_BOX;
+    pub const KNOWN: Self = Self::DEAD_TWINS;
 }
 
 impl fmt::Display for FeatureLevel {

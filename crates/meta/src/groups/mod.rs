@@ -12,6 +12,7 @@ mod settle;
 
 pub(crate) use relocate::{Leavers, keep_leaver, relocate};
 pub(crate) use requests::{change_set, complete_move, elect_lossy, force_stale, move_primary, replace_member};
+pub(crate) use rules::in_the_way;
 pub use rules::{Liveness, level_count, may_remove};
 pub(crate) use settle::{Reign, minimum, settle};
 

@@ -1,11 +1,12 @@
 //! Compare-and-set changes of a group, each refused by name when a fact it names is old (design 5.3).
 
 use super::relocate::Leavers;
-use super::rules::{Liveness, level_count, may_remove};
+use super::rules::{Liveness, in_the_way, level_count, may_remove};
 use super::settle::{Reign, enthrone, out_of, set_state, settle, take_out};
 use super::{load, store};
 use crate::command::{CommandReply, SetRefusal};
 use crate::earlier::acts_as_protocol_4;
+use crate::features::feature_level;
 use crate::keys;
 use crate::layers::chores;
 use crate::mutants::{Mutant, planted};
@@ -332,9 +333,8 @@ pub(crate) fn replace_member(
     }
     let node = live.node_of(spare).ok_or(SetRefusal::NotLive(spare))?;
     let incarnation = live.incarnation(node).ok_or(SetRefusal::NotLive(spare))?;
-    // Two replicas on one node would die together; the dead member's own node may take its replacement.
-    let taken = before.members.iter().any(|m| m.disk == spare || (m.node == node && m.disk != dead));
-    if taken {
+    let others = in_the_way(&before, &old, &live, feature_level(txn)?);
+    if before.member(spare).is_some() || others.iter().any(|member| member.node == node) {
         return Err(SetRefusal::UnfitSpare(spare).into());
     }
     let mut after = before.clone();

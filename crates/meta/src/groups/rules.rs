@@ -76,6 +76,14 @@ impl Liveness {
     }
 }
 
+/// The members that keep their boxes from taking the replacement of `dead`, for two replicas in one box would die together. A move between two
+/// disks of a box can leave two dead members there. The other one is in nobody's way then.
+pub fn in_the_way<'g>(pg: &'g PgRecord, dead: &Member, live: &Liveness, used: FeatureLevel) -> Vec<&'g Member> {
+    let knows_twins = used >= FeatureLevel::DEAD_TWINS && !planted(Mutant::DeadTwinsStay);
+    let is_dead_twin = |member: &Member| knows_twins && member.node == dead.node && !live.is_live(member);
+    pg.members.iter().filter(|member| member.disk != dead.disk && !is_dead_twin(member)).collect()
+}
+
 /// Members that are neither lossy nor behind.
 #[must_use]
 pub fn level_count(pg: &PgRecord) -> usize {

@@ -5,7 +5,7 @@ use super::events::Facts;
 use super::nodes::NodeLeases;
 use super::{Proposer, Topic};
 use crate::command::Command;
-use crate::groups::Liveness;
+use crate::groups::{Liveness, in_the_way};
 use crate::mutants::{Mutant, planted};
 use crate::placement;
 use std::collections::BTreeMap;
@@ -75,8 +75,10 @@ impl GroupWatch {
             }
             // Not only the first: the place of one may be taken by another dead member on the only node with a spare disk.
             let dead = pg.members.iter().filter(|m| !live.is_live(m)).filter(due);
-            let mut pairs =
-                dead.filter_map(|m| Some((m.disk, placement::choose_spare(&facts.map, &facts.wishes, pg, m.disk)?)));
+            let mut pairs = dead.filter_map(|member| {
+                let others = in_the_way(pg, member, live, facts.features);
+                Some((member.disk, placement::choose_spare(&facts.map, &facts.wishes, pg, &others)?))
+            });
             if let Some((dead, spare)) = pairs.next() {
                 let command = Command::ReplaceMember { pg: pg.pg, set_version: pg.set_version, dead, spare };
                 propose.propose(Topic::Replace(pg.pg, pg.set_version), command);

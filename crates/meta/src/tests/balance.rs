@@ -1,5 +1,6 @@
 //! Replicas that are to be elsewhere (decision 0044).
 
+use super::leading::Clock;
 use super::world::{PG, World, disk, new_node};
 use super::{Outcome, must};
 use crate::balance::{Move, Plan, forecast, plan};
@@ -296,6 +297,36 @@ pub(super) fn two_replicas_in_one_box_part() -> Outcome {
         w.restart(dead, true);
         w.do_the_work_of_primaries();
         settle(&mut w);
+        must!((w.pg().members.len(), w.pg().boxes_with(Member::is_level)) == (3, 3), "{:?}", w.pg().members);
+    }
+    Ok(())
+}
+
+pub(super) fn a_box_that_lost_both_disks_of_a_move_takes_a_replica_again() -> Outcome {
+    for level in [FeatureLevel::COPIES_BY_BOX, FeatureLevel::KNOWN] {
+        let mut w = World::with_group(3, 3);
+        let known_by = (1..=3).map(|n| (NodeId(n), w.incarnation(n))).collect();
+        w.run(Command::UseFeatures { up_to: level, known_by });
+        let (own, second, third) = (w.backups()[0], DiskId(0xe000), DiskId(0xf000));
+        let (node, incarnation) = (NodeId(own), w.incarnation(own));
+        w.run(Command::AddDisk { disk: second, node, incarnation, capacity_bytes: 100 << 30 });
+        relocate(&mut w, own, second);
+        w.run(Command::DiskFailed { disk: disk(own), incarnation });
+        w.run(Command::DiskFailed { disk: second, incarnation });
+        w.run(Command::AddDisk { disk: third, node, incarnation, capacity_bytes: 100 << 30 });
+        let replacement = Clock::lead(&w).tick().into_iter().find_map(|action| match action {
+            LeaderAction::Propose(command @ Command::ReplaceMember { .. }) => Some(command),
+            _ => None,
+        });
+        if level < FeatureLevel::DEAD_TWINS {
+            // Every box makes the same of the same log, also one of the release before.
+            let (set_version, dead) = (w.pg().set_version, second);
+            let reply = w.run(Command::ReplaceMember { pg: PG, set_version, dead, spare: third });
+            must!(replacement.is_none() && matches!(reply, CommandReply::SetRefused(_)), "too early: {reply:?}");
+            continue;
+        }
+        w.run(replacement.ok_or("the group stays without its third copy")?);
+        w.do_the_work_of_primaries();
         must!((w.pg().members.len(), w.pg().boxes_with(Member::is_level)) == (3, 3), "{:?}", w.pg().members);
     }
     Ok(())

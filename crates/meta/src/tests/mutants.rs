@@ -76,6 +76,7 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         Mutant::RaiseBesideEarlierMount => features::a_mount_is_waited_for_while_it_is_heard,
         Mutant::CountDisksOfOneBox => balance::two_replicas_in_one_box_count_as_one,
         Mutant::KeepTwins => balance::two_replicas_in_one_box_part,
+        Mutant::DeadTwinsStay => balance::a_box_that_lost_both_disks_of_a_move_takes_a_replica_again,
         Mutant::RaiseOnOldWord => features::boxes_are_exchanged_one_by_one,
         Mutant::SealUnpaused | Mutant::OpenWhileHeld | Mutant::HoldStopsOwing => {
             snapshots::files_are_sealed_when_everybody_stands_still
