@@ -51,6 +51,8 @@ pub struct CheckpointJob<D: Disk> {
     /// Chunk files that hold nothing, and that nobody knows any more once the state file is written.
     pub(crate) emptied: Removed,
     pub(crate) state: DiskState,
+    /// The disk is so large that it opens by the summaries in its inventory.
+    pub(crate) sums_up: bool,
 }
 
 pub(crate) struct GroupPlan<D: Disk> {
@@ -100,7 +102,6 @@ pub(crate) struct ChunkResult {
     pub pg: PgId,
     pub chunk: ChunkId,
     /// `None`: the chunk has no file any more.
-    pub base: Option<ChunkBase>,
     pub trailer: Option<Arc<Trailer>>,
     /// The open file is another one now.
     pub replaced: bool,
@@ -272,7 +273,7 @@ impl<D: Disk> CheckpointJob<D> {
     /// Not before the state file says that these chunks changed: whoever missed that would hear nothing of it. And durable before the
     /// next one, for a name that came back later would bring what its object was before a truncation.
     fn remove_empty(&self, chunks: &[ChunkResult]) -> Result<()> {
-        let anew: Removed = chunks.iter().filter(|r| r.base.is_some()).map(|r| (r.pg, r.chunk)).collect();
+        let anew: Removed = chunks.iter().filter(|r| r.trailer.is_some()).map(|r| (r.pg, r.chunk)).collect();
         let mut dirs = BTreeSet::new();
         for (pg, chunk) in self.emptied.difference(&anew) {
             if self.remove_file(&chunk_path(*pg, *chunk))? {
@@ -298,11 +299,17 @@ impl<D: Disk> CheckpointJob<D> {
         let before =
             self.unnoted.iter().chain(&self.emptied).map(|(pg, chunk)| Change::Removed { pg: *pg, chunk: *chunk });
         let removed = self.removals.iter().map(|pg| Change::GroupRemoved { pg: *pg });
-        let changed = chunks.iter().map(|result| match result.base {
-            Some(base) => Change::Written { pg: result.pg, chunk: result.chunk, mark: base.mark },
-            None => Change::Removed { pg: result.pg, chunk: result.chunk },
-        });
-        before.chain(removed).chain(changed).collect()
+        let mut changes: Vec<Change> = before.chain(removed).collect();
+        for &ChunkResult { pg, chunk, ref trailer, .. } in chunks {
+            match trailer {
+                Some(trailer) => {
+                    let is_plain = !trailer.is_empty() && (!trailer.damaged || self.config.has(Mutant::SumUpDamage));
+                    changes.extend(Change::written(pg, chunk, &base_of(trailer), self.sums_up && is_plain));
+                }
+                None => changes.push(Change::Removed { pg, chunk }),
+            }
+        }
+        changes
     }
 
     fn sync(&self, touched: Touched<D>) -> Result<()> {
@@ -457,18 +464,10 @@ impl<D: Disk> CheckpointJob<D> {
             } else if !gone && lost.is_none() {
                 return Ok(None);
             }
-            return Ok(Some(ChunkResult { pg, chunk, base: None, trailer: None, replaced: true }));
+            return Ok(Some(ChunkResult { pg, chunk, trailer: None, replaced: true }));
         }
         let trailer = next.trailer(self.birth());
-        let result = |replaced| {
-            Ok(Some(ChunkResult {
-                pg,
-                chunk,
-                base: Some(base_of(&trailer)),
-                trailer: Some(Arc::new(trailer.clone())),
-                replaced,
-            }))
-        };
+        let result = |replaced| Ok(Some(ChunkResult { pg, chunk, trailer: Some(Arc::new(trailer.clone())), replaced }));
         match open.filter(|_| !next.fresh) {
             Some(open) => {
                 self.write(&next, &open.file)?;

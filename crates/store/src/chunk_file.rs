@@ -162,20 +162,29 @@ pub(crate) fn group_dir(pg: PgId) -> String {
     format!("{CHUNKS_DIR}/{}.{}", pg.volume.0, pg.index)
 }
 
+/// A file's chunks spread over the group's directories, and so do the files.
+fn fanout(chunk: ChunkId) -> u8 {
+    chunk.object.0.wrapping_mul(31).wrapping_add(u64::from(chunk.index.0)) as u8
+}
+
 pub(crate) fn chunk_dir(pg: PgId, chunk: ChunkId) -> String {
-    // A file's chunks spread over the group's directories, and so do the files.
-    let fanout = (chunk.object.0.wrapping_mul(31).wrapping_add(u64::from(chunk.index.0))) as u8;
-    format!("{}/{fanout:02x}", group_dir(pg))
+    format!("{}/{:02x}", group_dir(pg), fanout(chunk))
 }
 
 pub(crate) fn chunk_path(pg: PgId, chunk: ChunkId) -> String {
     format!("{}/{:016x}-{:08x}", chunk_dir(pg, chunk), chunk.object.0, chunk.index.0)
 }
 
-pub(crate) fn parse_chunk_name(name: &str) -> Option<ChunkId> {
+/// The chunk whose [`chunk_path`] ends with this directory and this name.
+pub(crate) fn chunk_in(dir: &str, name: &str) -> Option<ChunkId> {
+    let number = |text: &str, digits: usize| {
+        let digit = |byte: u8| char::from(byte).to_digit(16).filter(|_| !byte.is_ascii_uppercase());
+        let digits = (text.len() == digits).then(|| text.bytes().map(digit));
+        digits?.try_fold(0u64, |number, digit| Some(number << 4 | u64::from(digit?)))
+    };
     let (object, index) = name.split_once('-')?;
-    let object = ObjectId(u64::from_str_radix(object, 16).ok()?);
-    Some(ChunkId { object, index: ChunkIndex(u32::from_str_radix(index, 16).ok()?) })
+    let chunk = ChunkId { object: ObjectId(number(object, 16)?), index: ChunkIndex(number(index, 8)? as u32) };
+    (number(dir, 2)? == u64::from(fanout(chunk))).then_some(chunk)
 }
 
 pub(crate) fn parse_group_name(name: &str) -> Option<PgId> {

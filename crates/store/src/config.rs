@@ -19,6 +19,8 @@ pub struct StoreConfig {
     pub max_entries: usize,
     /// The inventory of trailers is not written anew before it is longer than this.
     pub inventory_bytes: u64,
+    /// An opening reads every trailer of a disk with at most so many chunks. A larger disk opens by its inventory (decision 0053).
+    pub checked_chunks: usize,
     #[cfg(any(test, feature = "mutants"))]
     pub mutant: Option<Mutant>,
 }
@@ -34,6 +36,7 @@ impl Default for StoreConfig {
             open_chunks: 1024,
             max_entries: 262_144,
             inventory_bytes: 1 << 20,
+            checked_chunks: 4096,
             #[cfg(any(test, feature = "mutants"))]
             mutant: None,
         }
@@ -53,6 +56,7 @@ impl StoreConfig {
             open_chunks: 16,
             max_entries: 4096,
             inventory_bytes: 2 << 10,
+            checked_chunks: 4096,
             #[cfg(any(test, feature = "mutants"))]
             mutant: None,
         }
@@ -153,11 +157,15 @@ pub enum Mutant {
     KeepEmptyFiles,
     /// Such a file goes before the state file says that its chunk changed.
     EmptyGoesFirst,
+    /// An opening believes the summaries of an inventory that has missed a checkpoint.
+    TrustOldSummaries,
+    /// A damaged trailer gets a summary, so the next opening forgets the damage.
+    SumUpDamage,
 }
 
 impl Mutant {
     /// Each of them once.
-    pub const ALL: [Self; 40] = [
+    pub const ALL: [Self; 42] = [
         Self::SkipFsync,
         Self::MarkBeforeFsync,
         Self::IgnoreLap,
@@ -198,5 +206,7 @@ impl Mutant {
         Self::RemovedIsGone,
         Self::KeepEmptyFiles,
         Self::EmptyGoesFirst,
+        Self::TrustOldSummaries,
+        Self::SumUpDamage,
     ];
 }

@@ -184,6 +184,7 @@ impl<D: Disk> Store<D> {
             unnoted: self.unnoted.clone(),
             emptied: self.emptied.clone(),
             state,
+            sums_up: self.is_large(),
         }))
     }
 

@@ -192,7 +192,7 @@ impl<D: Disk> ChunkFiles<D> {
         };
         let length = file.len().during(&path)?;
         let found = Trailer::read(&file, pg, chunk, size).during(&path)?;
-        let known = self.noted.marks.get(&(pg, chunk)).copied().unwrap_or_default();
+        let known = self.noted.mark(pg, chunk).unwrap_or_default();
         let newest_is_lost = found.as_ref().is_none_or(|found| found.mark.is_behind(known));
         let trailer = found.map(|trailer| {
             let mut bad_blocks = Vec::new();

@@ -6,7 +6,7 @@
 //!
 //! # Where things are
 //! `store` and `query` are what the owner calls; `group` and `overlay` its memory; `journal`, `record`, `chunk_file`,
-//! `sealed`, `superblock` the formats; `recover`, `durability`, `checkpoint`, `read` the work; `raw_log` stands alone; `fault` and
+//! `sealed`, `superblock` the formats; `recover`, `find_chunks`, `durability`, `checkpoint`, `read` the work; `raw_log` stands alone; `fault` and
 //! `inspect` are for tests and for operators.
 //!
 //! # Driving it
@@ -82,6 +82,7 @@ pub mod disk;
 mod durability;
 mod error;
 pub mod fault;
+mod find_chunks;
 mod group;
 pub mod inspect;
 mod inventory;

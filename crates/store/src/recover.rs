@@ -1,21 +1,21 @@
-//! Opening a disk: state file, journal replay, chunk index.
+//! Opening a disk: state file and journal replay. `find_chunks` does the rest.
 //!
 //! Responsible for: arriving at the memory the store had, up to what was durable and as much more as survived.
 //! Guarantees: nothing is cut away that a sync mark covers; nothing that was cut comes back; everything recovered is
 //! synced before the first answer. Must not know: replication's rules.
 
-use crate::chunk_file::{ChunkCache, NEW_SUFFIX, Trailer, chunk_path, group_dir, parse_chunk_name, parse_group_name};
+use crate::chunk_file::ChunkCache;
 use crate::config::{Mutant, StoreConfig};
-use crate::disk::{DirEntryKind, Disk, OpenMode};
+use crate::disk::Disk;
 use crate::error::{IoContext, Result, StoreError};
 use crate::group::{EntryRef, Group};
-use crate::inventory::{Contents, Inventory, Marks, TrailerMark};
+use crate::inventory::Inventory;
 use crate::journal::{Found, Journal, Tail, Verdict};
 use crate::record::Kind;
 use crate::sealed;
 use crate::state::{DedupeTable, DiskState, GroupSnapshot, JournalPosition, ReplicaState};
 use crate::store::Store;
-use crate::superblock::{self, CHUNKS_DIR, Expected, STATE};
+use crate::superblock::{self, Expected, STATE};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,6 +29,9 @@ pub struct RecoveryReport {
     pub entries: u64,
     /// Journalled blocks that were synced and no longer verify. Reads report them; repair fetches them.
     pub corrupt_blocks: u64,
+    pub trailers_read: u64,
+    /// Of these the inventory had a summary.
+    pub trailers_spared: u64,
     /// Chunks whose trailer is lost, or the whole file: all their blocks count as bad until they are rewritten.
     pub damaged_chunks: Vec<(PgId, ChunkId)>,
     /// Whether the journal is what a process left that died while its machine went on.
@@ -106,11 +109,7 @@ impl<D: Disk> Store<D> {
         let seen = store.replay(as_of, &mut report)?;
         store.settle(seen);
         store.pinned = store.pinned_now();
-        store.load_chunks(&noted.marks, &mut report)?;
-        if noted.is_complete(as_of) {
-            store.miss_files(&noted.marks, &mut report);
-        }
-        store.begin_inventory(&noted, as_of)?;
+        store.find_chunks(noted, as_of, &mut report)?;
         for (pg, chunk) in &report.damaged_chunks {
             store.cache.note_lost(*pg, *chunk);
         }
@@ -163,108 +162,6 @@ impl<D: Disk> Store<D> {
             group.checkpointing = group.end;
             group.committed_journalled = group.committed;
         }
-    }
-
-    fn load_chunks(&mut self, noted: &Marks, report: &mut RecoveryReport) -> Result<()> {
-        for dir in self.disk.list(CHUNKS_DIR).during("listing chunks")? {
-            let Some(pg) = parse_group_name(&dir.name).filter(|_| dir.kind == DirEntryKind::Directory) else {
-                report.unknown_files.push(format!("{CHUNKS_DIR}/{}", dir.name));
-                continue;
-            };
-            if self.removals.contains(&pg) {
-                continue;
-            }
-            if !self.groups.contains_key(&pg) {
-                // Its removal's record is trimmed, so the removal was done; a crash brought directories back.
-                self.removals.insert(pg);
-                continue;
-            }
-            self.load_group(pg, noted, report)?;
-        }
-        Ok(())
-    }
-
-    fn load_group(&mut self, pg: PgId, noted: &Marks, report: &mut RecoveryReport) -> Result<()> {
-        let Some(size) = self.groups.get(&pg).map(|g| g.chunk_size) else { return Ok(()) };
-        for fanout in self.disk.list(&group_dir(pg)).during("listing chunks")? {
-            let dir = format!("{}/{}", group_dir(pg), fanout.name);
-            for file in self.disk.list(&dir).during("listing chunks")? {
-                let path = format!("{dir}/{}", file.name);
-                if file.name.ends_with(NEW_SUFFIX) {
-                    self.disk.remove(&path).during("removing an unfinished chunk file")?;
-                    continue;
-                }
-                match parse_chunk_name(&file.name).filter(|chunk| chunk_path(pg, *chunk) == path) {
-                    Some(chunk) => {
-                        let known = noted.get(&(pg, chunk)).copied().unwrap_or_default();
-                        let trailer = self.load_chunk(pg, chunk, size, known, report)?;
-                        if let Some(group) = self.groups.get_mut(&pg) {
-                            group.put_chunk(chunk, &trailer);
-                        }
-                    }
-                    None => report.unknown_files.push(path),
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn load_chunk(
-        &self,
-        pg: PgId,
-        chunk: ChunkId,
-        size: ChunkSize,
-        known: TrailerMark,
-        report: &mut RecoveryReport,
-    ) -> Result<Trailer> {
-        let path = chunk_path(pg, chunk);
-        let file = self.disk.open(&path, OpenMode::ReadOnly).during(&path)?;
-        let found = Trailer::read(&file, pg, chunk, size).unwrap_or_else(|error| {
-            tracing::error!(%error, path, "a chunk's trailer cannot be read");
-            None
-        });
-        let Some(trailer) = found.filter(|trailer| !self.is_behind(trailer.mark, known)) else {
-            report.damaged_chunks.push((pg, chunk));
-            return Ok(Trailer::lost(pg, chunk, size, known));
-        };
-        if trailer.damaged {
-            report.damaged_chunks.push((pg, chunk));
-        }
-        Ok(trailer)
-    }
-
-    fn is_behind(&self, found: TrailerMark, known: TrailerMark) -> bool {
-        match () {
-            () if self.config.has(Mutant::IgnoreInventory) => false,
-            () if self.config.has(Mutant::IgnoreBirth) => found.serial < known.serial,
-            () => found.is_behind(known),
-        }
-    }
-
-    /// Finds chunks whose files are gone, name and all: they have lost what was known of them (decision 0031). No file is missed
-    /// that a checkpoint removed before it was interrupted: its entries are committed, and will be applied again.
-    fn miss_files(&mut self, noted: &Marks, report: &mut RecoveryReport) {
-        for ((pg, chunk), known) in noted {
-            let Some(group) = self.groups.get_mut(pg).filter(|_| !self.removals.contains(pg)) else { continue };
-            if group.chunks.contains_key(chunk) {
-                continue;
-            }
-            if group.is_to_remove(*chunk) && !self.config.has(Mutant::RemovedIsGone) {
-                self.unnoted.insert((*pg, *chunk));
-                continue;
-            }
-            if self.config.has(Mutant::GoneIsAbsent) {
-                continue;
-            }
-            tracing::error!(%pg, %chunk, "a chunk's file is gone");
-            group.put_chunk(*chunk, &Trailer::lost(*pg, *chunk, group.chunk_size, *known));
-            report.damaged_chunks.push((*pg, *chunk));
-        }
-    }
-
-    fn begin_inventory(&self, loaded: &Contents, as_of: JournalPosition) -> Result<()> {
-        let chunks = self.groups.values().flat_map(|group| group.chunks.iter().map(|chunk| (group.pg, chunk)));
-        self.inventory.begin(loaded, as_of, chunks.map(|(pg, (chunk, base))| ((pg, *chunk), base.mark)))
     }
 }
 

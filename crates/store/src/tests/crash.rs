@@ -49,6 +49,13 @@ fn after_any_crash_the_store_is_in_a_state_that_may_have_survived() {
     }
 }
 
+#[test]
+fn the_same_holds_for_a_disk_that_opens_by_its_inventory() {
+    for seed in 0..seeds() {
+        assert_eq!(run_on(World::large(seed), seed), Ok(()), "seed {seed}");
+    }
+}
+
 /// Histories that found a bug once.
 #[test]
 fn seeds_that_once_failed_pass() {
@@ -118,10 +125,10 @@ fn applying_what_is_not_durable_in_the_journal_is_caught() {
 #[test]
 fn a_crash_at_any_point_of_a_checkpoint_loses_nothing() {
     let mut points = 0;
-    for seed in 0..6 {
+    for seed in 0..12 {
         let mut point = 1;
         loop {
-            let mut world = World::new(seed, None);
+            let mut world = if seed < 6 { World::new(seed, None) } else { World::large(seed) };
             for _ in 0..60 {
                 assert!(world.step().unwrap());
             }

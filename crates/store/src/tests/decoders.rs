@@ -5,7 +5,8 @@ use super::model::{VOLUME, chunk, expected, identity, pg, small_chunks, write};
 use crate::chunk_file::{Trailer, chunk_dir, chunk_path};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::SimDisk;
-use crate::inventory::{self, Change, Contents, TrailerMark};
+use crate::inventory::records::{self, TrailerSummary};
+use crate::inventory::{self, Change, Reading, TrailerMark};
 use crate::raw_log::RawLog;
 use crate::record::{self, Frame, HEADER_BYTES, Header, Kind, Place};
 use crate::sealed::Seal;
@@ -23,7 +24,7 @@ static COUNTING: Counting = Counting;
 const OPEN_LIMIT_BYTES: usize = 16 << 20;
 
 fn small() -> StoreConfig {
-    StoreConfig { segment_bytes: 16 << 10, segments: 4, ballast_bytes: 4096, ..StoreConfig::small() }
+    StoreConfig { segment_bytes: 16 << 10, segments: 4, ballast_bytes: 4096, checked_chunks: 0, ..StoreConfig::small() }
 }
 
 /// Something that needs a whole disk to be read.
@@ -332,31 +333,35 @@ fn inventory(input: &[u8]) -> Outcome {
     drop(store);
     disk.power_cycle(crate::fault::PowerLoss::KeepAll);
     let salt = crate::superblock::read_superblock(&disk).unwrap().salt();
-    let mut file = inventory::first_record(salt, 1).to_vec();
-    for piece in input.chunks(inventory::RECORD_BYTES) {
-        let mut record = [0; inventory::RECORD_BYTES];
+    let mut file = records::first_record(salt, 1).to_vec();
+    for piece in input.chunks(records::RECORD_BYTES) {
+        let mut record = [0; records::RECORD_BYTES];
         record[..piece.len()].copy_from_slice(piece);
-        inventory::seal(&mut record, salt, file.len() as u64);
+        records::seal(&mut record, salt, file.len() as u64);
         file.extend_from_slice(&record);
     }
-    let (mut whole, mut pieces) = (Contents::default(), Contents::default());
+    let (mut whole, mut pieces) = (Reading::default(), Reading::default());
     whole.take(&file, 0, salt);
-    for (at, record) in file.chunks(inventory::RECORD_BYTES).enumerate() {
-        pieces.take(record, (at * inventory::RECORD_BYTES) as u64, salt);
+    for (at, record) in file.chunks(records::RECORD_BYTES).enumerate() {
+        pieces.take(record, (at * records::RECORD_BYTES) as u64, salt);
     }
+    let (whole, pieces) = (whole.finish(), pieces.finish());
     if whole != pieces || whole.end > file.len() as u64 {
         return Outcome::Broken(format!("{whole:?}, and in pieces {pieces:?}"));
     }
     put_file(&disk, inventory::INVENTORY_FILE, &file);
-    let refused = whole.end == inventory::RECORD_BYTES as u64;
+    let refused = whole.end == records::RECORD_BYTES as u64;
     let outcome = use_store(disk);
     if refused { Outcome::Refused } else { outcome }
 }
 
 fn inventories() -> Vec<Vec<u8>> {
     let mark = TrailerMark { birth: 4, serial: 2 };
+    let (version, generation) = (LogPosition::ZERO, Default::default());
+    let summary = TrailerSummary::of(&crate::group::ChunkBase { version, generation, end_bytes: 9, present: 1, mark });
     let changes = [
         Change::Written { pg: pg(0), chunk: chunk(1, 0), mark },
+        Change::Summary { index: chunk(1, 0).index, summary },
         Change::Removed { pg: pg(0), chunk: chunk(1, 0) },
         Change::Written { pg: pg(1), chunk: chunk(1, 1), mark },
         Change::GroupRemoved { pg: pg(1) },

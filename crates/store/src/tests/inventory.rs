@@ -1,13 +1,15 @@
 //! The newest trailer of a chunk is lost, by a disk that said it wrote it or by rot, and an older one is there (decision 0025); or the
 //! whole file is gone (decision 0031).
 
+mod summaries;
+
 use super::model::{block_bytes, chunk, entry, expected, fresh, pg, write};
 use crate::chunk_file::{Trailer, chunk_path};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::{PowerLoss, SimDisk};
-use crate::inventory::{Change, INVENTORY_FILE, Inventory, TrailerMark};
+use crate::inventory::{Change, Contents, INVENTORY_FILE, Inventory, TrailerMark};
 use crate::{JournalPosition, Mutant, RecoveryReport, Store, StoreConfig};
-use weft_types::{BlockIndex, BlockRange, ChunkId, Effect, LogPosition};
+use weft_types::{BlockIndex, BlockRange, ChunkId, Effect, LogPosition, PgId};
 
 const FIRST: ChunkId = chunk(1, 0);
 const OTHER: ChunkId = chunk(2, 0);
@@ -254,8 +256,12 @@ fn the_inventory_does_not_grow_without_bound_and_forgets_nothing_that_is_there()
     let lost: Vec<_> = (0..5).map(|index| (pg(0), chunk(1, index))).collect();
     let (rig, report) = rig.reopen();
     assert_eq!(report.damaged_chunks, lost);
-    let marks = crate::inventory::Contents::read(&rig.disk, salt(&rig.disk)).unwrap().marks;
-    assert_eq!(marks.into_keys().collect::<Vec<_>>(), lost, "what was removed is not in it");
+    let noted = marks_in(&Contents::read(&rig.disk, salt(&rig.disk)).unwrap());
+    assert_eq!(noted.into_iter().map(|(chunk, _)| chunk).collect::<Vec<_>>(), lost, "what was removed is not in it");
+}
+
+fn marks_in(contents: &Contents) -> Vec<((PgId, ChunkId), TrailerMark)> {
+    contents.notes.iter().flat_map(|(pg, notes)| notes.iter().map(|note| ((*pg, note.chunk), note.mark))).collect()
 }
 
 fn salt(disk: &SimDisk) -> u64 {
@@ -269,7 +275,7 @@ fn a_full_disk_gets_no_inventory_and_loses_nothing_else() {
     let load = || Inventory::load(disk.clone(), 5, &config);
     let (inventory, loaded) = load();
     let as_of = JournalPosition::default();
-    inventory.begin(&loaded, as_of, std::iter::empty()).unwrap();
+    inventory.begin(&loaded, as_of, std::iter::empty(), false).unwrap();
     let note = |inventory: &Inventory<SimDisk>, indices: std::ops::Range<u32>, serial| {
         let mark = TrailerMark { birth: 1, serial };
         let changes = indices.map(|index| Change::Written { pg: pg(0), chunk: chunk(1, index), mark }).collect();
@@ -281,17 +287,16 @@ fn a_full_disk_gets_no_inventory_and_loses_nothing_else() {
     note(&inventory, 10..20, 1).unwrap();
     let (_, loaded) = load();
     let marks: Vec<_> = (0..20).map(|index| ((pg(0), chunk(1, index)), TrailerMark { birth: 1, serial: 1 })).collect();
-    assert_eq!(loaded.marks.into_iter().collect::<Vec<_>>(), marks);
+    assert_eq!(marks_in(&loaded), marks);
     // A disk on which nothing at all is left goes on without one, and gets one when there is room.
     let full = SimDisk::new(0);
     let (inventory, loaded) = Inventory::load(full.clone(), 5, &config);
-    inventory.begin(&loaded, as_of, std::iter::empty()).unwrap();
+    inventory.begin(&loaded, as_of, std::iter::empty(), false).unwrap();
     note(&inventory, 0..3, 1).unwrap();
     full.set_capacity(1 << 20);
     note(&inventory, 3..5, 1).unwrap();
     note(&inventory, 5..7, 1).unwrap();
-    let marks = Inventory::load(full, 5, &config).1.marks;
-    assert!(marks.contains_key(&(pg(0), chunk(1, 6))));
+    assert!(Inventory::load(full, 5, &config).1.mark(pg(0), chunk(1, 6)).is_some());
 }
 
 impl Rig {

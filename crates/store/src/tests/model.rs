@@ -519,6 +519,11 @@ impl World {
         Self::on(SimDisk::new(64 << 20), StoreConfig { mutant, ..StoreConfig::small() }, seed)
     }
 
+    /// Its disk opens by the summaries in the inventory.
+    pub fn large(seed: u64) -> Self {
+        Self::on(SimDisk::new(64 << 20), StoreConfig { checked_chunks: 1, ..StoreConfig::small() }, seed)
+    }
+
     /// Power loss or process death, reopening, and the comparison with every state that may have survived.
     pub fn crash(&mut self, loss: PowerLoss) -> Check {
         self.sync = None;

@@ -34,6 +34,7 @@ pub struct OpenedDisk<D: Disk = NodeDisk> {
     pub(crate) cache_life: CacheLife,
     pub(crate) last_run: LastRun,
     pub(crate) damaged_chunks: usize,
+    pub(crate) trailers_spared: u64,
 }
 
 impl<D: Disk> OpenedDisk<D> {
@@ -94,6 +95,12 @@ impl<D: Disk> OpenedDisks<D> {
     #[must_use]
     pub fn damaged_chunks(&self) -> usize {
         self.disks.iter().map(|disk| disk.damaged_chunks).sum()
+    }
+
+    /// Trailers that the opening did not read, because an inventory had their summaries.
+    #[must_use]
+    pub fn trailers_spared(&self) -> u64 {
+        self.disks.iter().map(|disk| disk.trailers_spared).sum()
     }
 
     /// The facts that the node registers with.
@@ -200,6 +207,15 @@ pub fn open_on<D: Disk>(
         disk = %id, path = %path.display(), last = %examined.incarnation, proven = examined.proof.is_some(), ?report,
         "disk opened"
     );
-    let damaged_chunks = report.damaged_chunks.len();
-    Ok(OpenedDisk { path: path.to_owned(), id, disk, store, cache_life, last_run: examined, damaged_chunks })
+    let (damaged_chunks, trailers_spared) = (report.damaged_chunks.len(), report.trailers_spared);
+    Ok(OpenedDisk {
+        path: path.to_owned(),
+        id,
+        disk,
+        store,
+        cache_life,
+        last_run: examined,
+        damaged_chunks,
+        trailers_spared,
+    })
 }

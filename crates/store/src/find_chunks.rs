@@ -1,0 +1,165 @@
+//! Which chunks a disk has when it is opened: its files, held against its inventory.
+//!
+//! Guarantees: every file that is there is known, and one that is gone is missed (decision 0031). A large disk reads only the trailers of
+//! which a complete inventory has no summary (decision 0053). Must not know: the journal.
+
+use crate::chunk_file::{NEW_SUFFIX, Trailer, chunk_in, chunk_path, group_dir, parse_group_name};
+use crate::config::Mutant;
+use crate::disk::{DirEntryKind, Disk, OpenMode};
+use crate::error::{IoContext, Result};
+use crate::inventory::{Change, Contents, Note, TrailerMark, place_of};
+use crate::recover::RecoveryReport;
+use crate::state::JournalPosition;
+use crate::store::Store;
+use crate::superblock::CHUNKS_DIR;
+use std::collections::{BTreeMap, BTreeSet};
+use weft_types::{ChunkId, ChunkSize, PgId};
+
+impl<D: Disk> Store<D> {
+    /// Too large to read all its trailers at each opening.
+    pub(crate) fn is_large(&self) -> bool {
+        self.groups.values().map(|group| group.chunks.len()).sum::<usize>() > self.config.checked_chunks
+    }
+
+    /// `as_of` is that of the state file.
+    pub(crate) fn find_chunks(
+        &mut self,
+        mut noted: Contents,
+        as_of: JournalPosition,
+        report: &mut RecoveryReport,
+    ) -> Result<()> {
+        // An interrupted checkpoint may have written a newer trailer than a summary tells of. Its entries are in the overlay again.
+        let are_current = noted.is_complete(as_of) || self.config.has(Mutant::TrustOldSummaries);
+        let by_summaries = are_current && noted.chunks() > self.config.checked_chunks;
+        for pg in self.groups_with_files(report)? {
+            self.load_group(pg, noted.notes.entry(pg).or_default(), by_summaries, report)?;
+        }
+        let read_in_vain = report.trailers_read > self.config.checked_chunks as u64;
+        if noted.is_complete(as_of) {
+            self.miss_files(&noted.notes, report);
+        }
+        let damaged: &BTreeSet<_> = &report.damaged_chunks.iter().collect();
+        let is_large = self.is_large();
+        let records = self.groups.values().flat_map(|group| {
+            group.chunks.iter().flat_map(move |(chunk, base)| {
+                let is_plain = !group.empty.contains(chunk) && !damaged.contains(&(group.pg, *chunk));
+                Change::written(group.pg, *chunk, base, is_large && is_plain)
+            })
+        });
+        self.inventory.begin(&noted, as_of, records, read_in_vain)
+    }
+
+    fn groups_with_files(&mut self, report: &mut RecoveryReport) -> Result<Vec<PgId>> {
+        let mut found = Vec::new();
+        for dir in self.disk.list(CHUNKS_DIR).during("listing chunks")? {
+            let Some(pg) = parse_group_name(&dir.name).filter(|_| dir.kind == DirEntryKind::Directory) else {
+                report.unknown_files.push(format!("{CHUNKS_DIR}/{}", dir.name));
+                continue;
+            };
+            if self.removals.contains(&pg) {
+                continue;
+            }
+            if !self.groups.contains_key(&pg) {
+                // Its removal's record is trimmed, so the removal was done; a crash brought directories back.
+                self.removals.insert(pg);
+                continue;
+            }
+            found.push(pg);
+        }
+        Ok(found)
+    }
+
+    /// Leaves those `notes` whose files are not there.
+    fn load_group(
+        &mut self,
+        pg: PgId,
+        notes: &mut Vec<Note>,
+        by_summaries: bool,
+        report: &mut RecoveryReport,
+    ) -> Result<()> {
+        let size = self.group(pg)?.chunk_size;
+        let mut has_file = vec![false; notes.len()];
+        for fanout in self.disk.list(&group_dir(pg)).during("listing chunks")? {
+            let dir = format!("{}/{}", group_dir(pg), fanout.name);
+            for file in self.disk.list(&dir).during("listing chunks")? {
+                let path = || format!("{dir}/{}", file.name);
+                if file.name.ends_with(NEW_SUFFIX) {
+                    self.disk.remove(&path()).during("removing an unfinished chunk file")?;
+                    continue;
+                }
+                let Some(chunk) = chunk_in(&fanout.name, &file.name) else {
+                    report.unknown_files.push(path());
+                    continue;
+                };
+                let mut known = TrailerMark::default();
+                if let Some(at) = place_of(notes, chunk) {
+                    has_file[at] = true;
+                    let note = &mut notes[at];
+                    note.summary = note.summary.filter(|summary| by_summaries && summary.fits(size));
+                    if note.summary.is_some() {
+                        report.trailers_spared += 1;
+                        continue;
+                    }
+                    known = note.mark;
+                }
+                report.trailers_read += 1;
+                let trailer = self.load_chunk(pg, chunk, size, known, report)?;
+                self.group_mut(pg)?.put_chunk(chunk, &trailer);
+            }
+        }
+        let found = notes.iter().zip(&has_file).filter(|(_, has_file)| **has_file);
+        let summed_up = found.filter_map(|(note, _)| Some((note.chunk, note.summary?.base(note.mark))));
+        self.group_mut(pg)?.chunks.append(&mut summed_up.collect());
+        *notes = notes.iter().zip(has_file).filter(|(_, has_file)| !has_file).map(|(note, _)| *note).collect();
+        Ok(())
+    }
+
+    fn load_chunk(
+        &self,
+        pg: PgId,
+        chunk: ChunkId,
+        size: ChunkSize,
+        known: TrailerMark,
+        report: &mut RecoveryReport,
+    ) -> Result<Trailer> {
+        let path = chunk_path(pg, chunk);
+        let file = self.disk.open(&path, OpenMode::ReadOnly).during(&path)?;
+        let found = Trailer::read(&file, pg, chunk, size).unwrap_or_else(|error| {
+            tracing::error!(%error, path, "a chunk's trailer cannot be read");
+            None
+        });
+        let Some(trailer) = found.filter(|trailer| !self.is_behind(trailer.mark, known)) else {
+            report.damaged_chunks.push((pg, chunk));
+            return Ok(Trailer::lost(pg, chunk, size, known));
+        };
+        if trailer.damaged {
+            report.damaged_chunks.push((pg, chunk));
+        }
+        Ok(trailer)
+    }
+
+    fn is_behind(&self, found: TrailerMark, known: TrailerMark) -> bool {
+        match () {
+            () if self.config.has(Mutant::IgnoreInventory) => false,
+            () if self.config.has(Mutant::IgnoreBirth) => found.serial < known.serial,
+            () => found.is_behind(known),
+        }
+    }
+
+    /// Chunks whose files are gone, name and all, have lost what was known of them (decision 0031). No file is missed
+    /// that a checkpoint removed before it was interrupted: its entries are committed, and will be applied again.
+    fn miss_files(&mut self, without_file: &BTreeMap<PgId, Vec<Note>>, report: &mut RecoveryReport) {
+        for (&pg, notes) in without_file {
+            let Some(group) = self.groups.get_mut(&pg).filter(|_| !self.removals.contains(&pg)) else { continue };
+            for &Note { chunk, mark, .. } in notes {
+                if group.is_to_remove(chunk) && !self.config.has(Mutant::RemovedIsGone) {
+                    self.unnoted.insert((pg, chunk));
+                } else if !self.config.has(Mutant::GoneIsAbsent) {
+                    tracing::error!(%pg, %chunk, "a chunk's file is gone");
+                    group.put_chunk(chunk, &Trailer::lost(pg, chunk, group.chunk_size, mark));
+                    report.damaged_chunks.push((pg, chunk));
+                }
+            }
+        }
+    }
+}
