@@ -45,6 +45,21 @@ macro_rules! counters {
     };
 }
 
+impl Counters {
+    /// Grows with all that a node does for clients, for other nodes and by itself.
+    pub(crate) const fn work(&self) -> u64 {
+        self.requests
+            + self.peer_messages
+            + self.peer_messages_unsent
+            + self.appended_entries
+            + self.syncs
+            + self.checkpoints
+            + self.reads_from_memory
+            + self.reads_from_disk
+            + self.scrubbed_blocks
+    }
+}
+
 counters! { {
     requests,
     requests_refused,

@@ -91,7 +91,9 @@ impl<H: Host> DataNodeHandle<H> {
             ToData::Map(map) => self.shared.borrow_mut().apply(&map),
             ToData::Lease { until, map_version } => self.shared.borrow_mut().lease_granted(until, map_version),
             ToData::Reclaim { volume, object, keep, done } => {
-                self.shared.borrow_mut().rooms().1.reclaims.want(volume, object, keep, done);
+                let mut node = self.shared.borrow_mut();
+                node.rest.end();
+                node.rooms().1.reclaims.want(volume, object, keep, done);
             }
             ToData::Heal { volume, reply } => {
                 drop(reply.send(self.act(|rooms| heal_progress(&rooms.machines, volume))))
@@ -161,7 +163,14 @@ impl<H: Host> DataNodeHandle<H> {
         self.shared.borrow_mut().complete(completion);
     }
 
-    /// Every `TICK_INTERVAL`.
+    /// Nothing goes on, and a tick every `RESTING_TICK_INTERVAL` is enough. Any turn can end that.
+    #[must_use]
+    pub fn rests(&self) -> bool {
+        let node = self.shared.borrow();
+        node.rest.goes_on(node.counters.work())
+    }
+
+    /// Every `TICK_INTERVAL`, unless it rests.
     pub fn tick(&self) {
         let mut node = self.shared.borrow_mut();
         if node.run.stage == Stage::Stopped {

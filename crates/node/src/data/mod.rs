@@ -26,6 +26,7 @@
 //! | `tasks` | how work that waits for others reaches the node |
 //! | `upkeep` | background work, all behind one trait |
 //! | `report` | what people see |
+//! | `rest` | whether there is nothing to do |
 //! | `node`, `handle` | the rooms together, and the order of a turn; the node as its shell drives it |
 //! | `port` | the thread with its data port |
 
@@ -43,6 +44,7 @@ mod peers;
 mod port;
 mod report;
 mod requests;
+mod rest;
 pub(crate) mod rights;
 mod settings;
 mod tasks;
@@ -58,6 +60,7 @@ pub use disks::proof::{CacheLife, MARK_FILE};
 pub use handle::DataNodeHandle;
 pub use jobs::Completion;
 pub use port::thread::{DataConfig, DataThread, SpawnError, spawn};
-pub use requests::request::Speaker;
+pub use requests::request::{REPAIR_SESSION, Speaker};
+pub use rest::RESTING_TICK_INTERVAL;
 pub use settings::NodeSettings;
 pub use weft_clock::boot_time;

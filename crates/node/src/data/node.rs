@@ -16,6 +16,7 @@ use super::jobs::{Completion, Reader};
 use super::peers::Peers;
 use super::report::facts;
 use super::requests::{Requests, repair_reads};
+use super::rest::Rest;
 use super::rights::applied_map::AppliedMap;
 use super::rights::run::{Run, Stage};
 use super::settings::NodeSettings;
@@ -28,7 +29,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 use tokio::sync::mpsc::Sender;
 use weft_replication::Event;
-use weft_types::map::ClusterMap;
+use weft_types::map::{ClusterMap, Member, PgRecord};
 use weft_types::{BootTime, DiskId, Incarnation, MapVersion};
 
 pub(crate) struct DataNode<H: Host> {
@@ -44,6 +45,7 @@ pub(crate) struct DataNode<H: Host> {
     upkeep: Upkeep,
     control: ControlLink,
     pub(crate) counters: Counters,
+    pub(crate) rest: Rest,
     ticks: u64,
     turn_began: Option<Instant>,
 }
@@ -70,6 +72,7 @@ impl<H: Host> DataNode<H> {
             upkeep: Upkeep::default(),
             control: ControlLink::new(to_control, status, opened.left_out),
             counters: Counters::default(),
+            rest: Rest::default(),
             ticks: 0,
             turn_began: None,
         })
@@ -157,6 +160,13 @@ impl<H: Host> DataNode<H> {
         machines.give_up_disks(failures);
         machines.control.send_kept();
         facts::publish(&mut machines, ticks);
+        let now = self.host.now();
+        let is_whole = |pg: &PgRecord| pg.levelled_epoch == pg.epoch && pg.members.iter().all(Member::is_level);
+        self.rest.look(now, self.counters.work(), || {
+            self.run.lease.is_held(now)
+                && self.answers.len() == 0
+                && self.map.map.as_ref().is_some_and(|map| map.pgs.iter().all(is_whole))
+        });
     }
 
     /// The process is registered: the disks are marked with its incarnation before anything is appended.
@@ -191,6 +201,7 @@ impl<H: Host> DataNode<H> {
         if !self.run.is_running() || !is_newer || map.version < self.run.registered_at {
             return;
         }
+        self.rest.end();
         self.map = AppliedMap::of(map, |disk| self.disks.has(disk));
         let (Rooms { mut machines, requests }, _) = self.rooms();
         machines.take_in(map);
@@ -204,6 +215,7 @@ impl<H: Host> DataNode<H> {
     pub(crate) fn begin_stop(&mut self) {
         if self.run.is_running() {
             self.run.stage = Stage::Stopping;
+            self.rest.end();
             let (Rooms { mut machines, requests }, _) = self.rooms();
             machines.step_all(|| Event::Stop);
             requests.refuse_all(&mut machines);

@@ -40,7 +40,10 @@ pub(crate) struct Server {
     gate: Gate,
     /// News of connections. They may come while the node's state is in use, so they are taken up at the next settling.
     links: RefCell<VecDeque<LinkNews>>,
-    has_links: Notify,
+    /// The thread's loop has to look: at those news, or at a node that rests no more.
+    news: Notify,
+    /// The loop waits without ticks.
+    rests: Cell<bool>,
     accepting: RefCell<Option<AbortHandle>>,
     this: Weak<Self>,
 }
@@ -55,7 +58,8 @@ impl Server {
             dialers: RefCell::default(),
             gate: Gate::new(0),
             links: RefCell::default(),
-            has_links: Notify::new(),
+            news: Notify::new(),
+            rests: Cell::new(false),
             accepting: RefCell::default(),
             this: Weak::clone(this),
         });
@@ -73,6 +77,15 @@ impl Server {
         self.take_up_links();
         self.node.settle();
         self.gate.set_room(self.node.room_for_large_requests());
+        if self.rests.get() && !self.may_rest() {
+            self.news.notify_one();
+        }
+    }
+
+    /// Whether the loop may wait without ticks. It then gets [`Self::news`] when that ends.
+    pub(crate) fn may_rest(&self) -> bool {
+        self.rests.set(self.node.rests());
+        self.rests.get()
     }
 
     fn take_up_links(&self) {
@@ -111,9 +124,9 @@ impl Server {
         peer_node(connection).filter(|node| !self.node.doors(|doors| doors.is_shut_to(*node, member, keys)))
     }
 
-    /// Waits until a connection was made or lost.
-    pub(crate) async fn link_news(&self) {
-        self.has_links.notified().await;
+    /// Waits until a connection was made or lost, or a rest has ended.
+    pub(crate) async fn news(&self) {
+        self.news.notified().await;
     }
 
     /// Lets go of disks and connections. Connections know their handler and the handler knows connections, so nobody
@@ -153,7 +166,7 @@ impl Handler for Server {
             // If it cannot be queued the connection is over, and that is told too.
             let _ = greet(connection);
             self.links.borrow_mut().push_back(LinkNews::Opened(peer, connection.clone()));
-            self.has_links.notify_one();
+            self.news.notify_one();
         }
     }
 
@@ -219,7 +232,7 @@ impl Handler for Server {
     fn on_closed(&self, connection: &Connection, _reason: &CloseReason) {
         if let Some(peer) = peer_node(connection) {
             self.links.borrow_mut().push_back(LinkNews::Closed(peer, connection.clone()));
-            self.has_links.notify_one();
+            self.news.notify_one();
         }
     }
 }

@@ -10,6 +10,7 @@ use crate::bridge::{DataStatus, ToControl, ToData};
 use crate::data::disks::opening::OpenedDisks;
 use crate::data::handle::DataNodeHandle;
 use crate::data::jobs::Completion;
+use crate::data::rest::RESTING_TICK_INTERVAL;
 use crate::data::settings::NodeSettings;
 use crate::memory::MemoryPlan;
 use std::net::SocketAddr;
@@ -20,7 +21,7 @@ use std::time::Duration;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::oneshot;
 use tokio::task::LocalSet;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use weft_replication::TICK_INTERVAL;
 use weft_transport::quic::BindError;
 use weft_transport::{Credentials, Endpoint, EndpointConfig};
@@ -182,10 +183,11 @@ async fn serve(
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut stopping: Option<(oneshot::Sender<()>, Instant)> = None;
     loop {
-        let release = node.next_release_in().map(|wait| Instant::now() + wait);
-        let wake_writers = async {
-            match release {
-                Some(at) => sleep_until(at).await,
+        let rests = server.may_rest();
+        let wait = node.next_release_in().or(rests.then_some(RESTING_TICK_INTERVAL));
+        let timer = async {
+            match wait {
+                Some(wait) => sleep(wait).await,
                 None => std::future::pending().await,
             }
         };
@@ -218,16 +220,19 @@ async fn serve(
                     node.complete(completion);
                 }
             }
-            _ = tick.tick() => node.tick(),
-            () = wake_writers => {}
-            // A connection was made or lost.
-            () = server.link_news() => {}
+            _ = tick.tick(), if !rests => node.tick(),
+            () = timer => {}
+            () = server.news() => {}
+        }
+        // Each lease wakes the thread anyway. To wake it costs more than a tick does.
+        if rests {
+            node.tick();
         }
         server.settle();
         if stopping.as_ref().is_some_and(|(_, by)| Instant::now() >= *by || node.is_drained()) {
             node.stop_appending();
             // What was answered just now leaves before the connections are closed.
-            tokio::time::sleep(LAST_ANSWERS).await;
+            sleep(LAST_ANSWERS).await;
             server.disconnect();
             node.sync_and_mark();
             return stopping.map(|(done, _)| done);

@@ -8,7 +8,7 @@ use weft_types::limits::{MAX_IO_BYTES, MAX_LAYERS};
 use weft_types::{BootTime, SessionId, SessionOwner};
 
 /// The session that nodes read under when they repair. The metadata group never gives it to a client.
-pub(crate) const REPAIR_SESSION: SessionId = SessionId(0);
+pub const REPAIR_SESSION: SessionId = SessionId(0);
 
 /// Who sent a request, by its certificate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
