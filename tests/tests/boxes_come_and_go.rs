@@ -89,6 +89,9 @@ fn boxes_and_disks_change(cluster: &Cluster) -> ExtraBox {
     assert!(!refused.status.success() && said(&refused).contains("nowhere to go"), "{}", said(&refused));
     let second = cluster.files().join("second");
     let old = disk_of(cluster, "box4");
+    let dry = admin(&["disk", "add", "box4", second.to_str().unwrap(), "--dry-run"]);
+    assert!(dry.starts_with(&format!("{} replicas would move to a new disk", all / 3 / 2)), "{dry}");
+    assert!(!second.exists(), "a dry run has made a disk");
     eprint!("{}", admin(&["disk", "replace", &old[..8], "--with", second.to_str().unwrap(), "--yes"]));
     let configuration = std::fs::read_to_string(directory.join("node.toml")).unwrap();
     assert!(configuration.contains("second") && !configuration.contains("disks/0"), "{configuration}");

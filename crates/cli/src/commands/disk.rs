@@ -8,9 +8,9 @@ use crate::output::Listing;
 use crate::units;
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use weft_proto::admin::{AdminReply, AdminRequest, DiskReport};
+use weft_proto::admin::{AdminReply, AdminRequest, DiskReport, PlacementReport};
 use weft_types::DiskId;
 use weft_types::map::{ClusterMap, DiskRecord, DiskState, NodeRecord, NodeState};
 
@@ -32,6 +32,9 @@ pub enum DiskCommand {
         node: String,
         /// The whole path of the directory on that node
         path: PathBuf,
+        /// Say what would move to it, and do nothing
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Move all replicas from a disk to others, and keep it empty
     Drain(DrainArguments),
@@ -71,9 +74,13 @@ pub fn run(context: Context<'_>, command: &DiskCommand) -> Outcome {
     let admin = Admin::connect(context.cluster)?;
     match command {
         DiskCommand::List { all } => list(context, &admin, *all),
-        DiskCommand::Add { node, path } => {
+        DiskCommand::Add { node, path, dry_run } => {
             let map = admin.status()?.map;
             let node = node::meant(&map.nodes, node)?;
+            if *dry_run {
+                check_place(node, path)?;
+                return relocation::foresee_disk(context, &admin, &map, node);
+            }
             let disk = add(&admin, node, path)?;
             context.audience.show(&disk.to_string(), |disk| {
                 format!("{} has disk {disk} at {}; replicas move to it by themselves", node.name, path.display())
@@ -123,8 +130,11 @@ fn reports(admin: &Admin) -> Outcome<Vec<DiskReport>> {
 
 fn list(context: Context<'_>, admin: &Admin, all: bool) -> Outcome {
     let (map, reports) = (admin.status()?.map, reports(admin)?);
-    // A cluster of protocol 4 drains nothing, and refuses the question.
-    let placement = relocation::look(admin, Vec::new()).unwrap_or_default();
+    // A cluster of protocol 4 refuses the question, and one without a leader cannot answer it. The list is of use all the same.
+    let placement = relocation::look(admin, Vec::new()).unwrap_or_else(|why| {
+        eprintln!("weft: disks that are drained are shown as active ({why})");
+        PlacementReport::default()
+    });
     let shown = |disk: &DiskRecord| {
         let report = reports.iter().find(|report| report.disk == disk.id);
         let state = match disk.state {
@@ -178,14 +188,19 @@ pub fn meant<'m>(map: &'m ClusterMap, text: &str) -> Outcome<&'m DiskRecord> {
     }
 }
 
-fn add(admin: &Admin, node: &NodeRecord, path: &std::path::Path) -> Outcome<DiskId> {
+/// What can be known without looking at the directory. Gives the path as text.
+fn check_place<'p>(node: &NodeRecord, path: &'p Path) -> Outcome<&'p str> {
     if node.state != NodeState::Live {
         return Err(Failure::input(format!(
             "{} is not live: start it, or name the directory in its node.toml",
             node.name
         )));
     }
-    let path = path.to_str().ok_or_else(|| Failure::input("the path is no text: choose another directory"))?;
+    path.to_str().ok_or_else(|| Failure::input("the path is no text: choose another directory"))
+}
+
+fn add(admin: &Admin, node: &NodeRecord, path: &Path) -> Outcome<DiskId> {
+    let path = check_place(node, path)?;
     match admin.ask_node(node, AdminRequest::AddDisk { path: path.to_owned() }) {
         Ok(AdminReply::Disk { disk }) => Ok(disk),
         Ok(other) => Err(unexpected(&other)),

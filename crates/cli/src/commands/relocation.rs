@@ -11,9 +11,11 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
+use weft_meta::balance::{Wishes, forecast};
+use weft_meta::records::Balancing;
 use weft_proto::admin::{AdminReply, AdminRequest, PlacementReport};
 use weft_types::limits::MAX_REPLICAS;
-use weft_types::map::{ClusterMap, DiskState, NodeState, PgRecord, VolumeRecord};
+use weft_types::map::{ClusterMap, DiskRecord, DiskState, NodeRecord, NodeState, PgRecord, VolumeRecord};
 use weft_types::{DiskId, NodeId, VolumeId};
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -83,6 +85,39 @@ pub fn describe(report: &PlacementReport, map: &ClusterMap) -> String {
     format!("{} replicas would move: {}", report.ahead.len(), parts.join(", "))
 }
 
+/// What another disk would get.
+#[derive(Serialize)]
+struct Share {
+    assumed_bytes: u64,
+    replicas: usize,
+}
+
+/// Nobody knows the size of a disk before it is made, so the largest one of its node, or else of the cluster, stands for it.
+///
+/// # Errors
+/// When the cluster does not answer.
+pub fn foresee_disk(context: Context<'_>, admin: &Admin, map: &ClusterMap, node: &NodeRecord) -> Outcome {
+    let report = look(admin, Vec::new())?;
+    let active = map.disks.iter().filter(|disk| disk.state == DiskState::Active);
+    let like = active.max_by_key(|disk| (disk.node == node.id, disk.capacity_bytes));
+    let like = like.ok_or_else(|| Failure::failed("no disk of the cluster is active: see `weft disk list`"))?;
+    // Real ids are drawn at random from 128 bits.
+    let new = DiskRecord { id: DiskId(0), node: node.id, ..like.clone() };
+    let mut with_it = map.clone();
+    with_it.disks.push(new.clone());
+    let wishes = Wishes {
+        drained: report.drained.iter().copied().collect(),
+        in_maintenance: report.in_maintenance.iter().copied().collect(),
+        balancing: if report.automatic { Balancing::Automatic } else { Balancing::Off },
+        ..Wishes::default()
+    };
+    let replicas = forecast(&with_it, &wishes).moves.iter().filter(|next| next.to == Some(new.id)).count();
+    context.audience.show(&Share { assumed_bytes: new.capacity_bytes, replicas }, |share| {
+        let size = units::bytes(share.assumed_bytes);
+        format!("{replicas} replicas would move to a new disk of {size} on {}; nothing was changed", node.name)
+    })
+}
+
 /// What another number of replicas would come to.
 #[derive(Serialize)]
 struct Foreseen {
@@ -106,7 +141,8 @@ pub fn foresee_replicas(context: Context<'_>, map: &ClusterMap, volume: &VolumeR
     let groups = usize::from(volume.pg_count);
     let foreseen = Foreseen { made: wants.saturating_sub(has) * groups, deleted: has.saturating_sub(wants) * groups };
     context.audience.show(&foreseen, |Foreseen { made, deleted }| {
-        format!("{made} replicas of placement groups would be made, and {deleted} deleted; nothing was changed")
+        let risk = if *deleted > 0 { ". A block that is damaged in all copies that stay would be lost" } else { "" };
+        format!("{made} replicas of placement groups would be made, and {deleted} deleted; nothing was changed{risk}")
     })
 }
 
