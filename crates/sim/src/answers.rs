@@ -9,7 +9,7 @@ use crate::host::SimHost;
 use crate::world::World;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use weft_node::data::DataNodeHandle;
+use weft_node::data::{DataNodeHandle, REPAIR_SESSION};
 use weft_proto::data::{DataReply, DataRequest};
 use weft_proto::replication::{Envelope, Message};
 use weft_replication::RoleStatus;
@@ -85,7 +85,9 @@ impl World {
             body.bare(),
             DataRequest::Read(_) | DataRequest::ObjectExtent { .. } | DataRequest::Presence { .. }
         );
-        if reads && self.mix.batch_us == 0 && !process.turn.holds_lease() {
+        // A scrub takes a block from any member, for it knows the hash that the block must have.
+        let repairs = matches!(body, DataRequest::Read(read) if read.session == REPAIR_SESSION);
+        if reads && !repairs && self.mix.batch_us == 0 && !process.turn.holds_lease() {
             return Err(format!("answered a {} without a lease", body.name()));
         }
         match (body, reply) {

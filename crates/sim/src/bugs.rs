@@ -241,6 +241,7 @@ fn of_meta(mutant: Meta) -> u64 {
         Meta::NewEffectsAtOnce => 60_015,
         Meta::CountDisksOfOneBox => 60_056,
         Meta::KeepTwins => 60_000,
+        Meta::DeadTwinsStay => 67_565,
         Meta::CountOnAfterLoss | Meta::KeepRightsAfterLoss | Meta::GiveUpInVain | Meta::RaiseOnOldWord => 1,
         Meta::NoGrace | Meta::GraceForEver => 1,
         Meta::SealUnpaused => 40_001,
@@ -393,6 +394,7 @@ fn of_store(mutant: Store) -> u64 {
         Store::TrustNames => 1114,
         Store::RemoveInAnyOrder => 1062,
         Store::RemoveBeforeSync => 325,
+        Store::TrustOldSummaries | Store::SumUpDamage => 70_000,
     }
 }
 
@@ -608,7 +610,12 @@ const SEEDS_ASKED: u64 = 200_000;
 
 /// What to run, in order: `budget` seeds that play the scenario of the seed that the table names, then `budget` of any kind.
 fn seeds_of(bug: Bug, budget: u64, order: Order) -> Vec<(u64, &'static [Ways])> {
-    let firsts = [crate::releases::FIRST_SEED, crate::client::race::FIRST_SEED, crate::snapshots::FIRST_SEED];
+    let firsts = [
+        crate::plan::FIRST_SEED_OF_LARGE_DISKS,
+        crate::releases::FIRST_SEED,
+        crate::client::race::FIRST_SEED,
+        crate::snapshots::FIRST_SEED,
+    ];
     let first = firsts.into_iter().find(|first| bug.known_seed() >= *first).unwrap_or(1);
     let any = (first..first + budget).map(|seed| (seed, WAYS.as_slice()));
     let scenario = |seed| (crate::targeted_scenario(seed), crate::rare_theme(seed));

@@ -9,7 +9,7 @@ use crate::fault_scenarios::SLOW_NETWORK_MS;
 use crate::host::NodeClock;
 use crate::leaks::LEFTOVERS_GO_WITHIN;
 use crate::node::{CLUSTER, SimNode, control_address, data_address};
-use crate::plan::Plan;
+use crate::plan::{Mix, Plan};
 use crate::subjects::Subjects;
 use crate::world::{SECOND, World};
 use crate::{Options, VOLUME, Verdict};
@@ -22,7 +22,7 @@ use weft_store::disk::OpenMode;
 use weft_store::fault::SimDisk;
 use weft_store::{Disk as _, DiskFile as _, Expected, Store, StoreConfig};
 use weft_types::map::MemberState;
-use weft_types::{AckMode, BLOCK_SIZE, ChunkId, ChunkSize, DiskId, Member, NodeId, PgId, PgRecord};
+use weft_types::{AckMode, BLOCK_SIZE, ChunkId, ChunkSize, DiskId, Incarnation, Member, NodeId, PgId, PgRecord};
 
 /// Longest time from the end of the faults until everything serves and every replica is level again. A lossless member is
 /// waited for a minute (`LOSSLESS_WAIT`), a lost disk's place is filled after ten (`REPLACE_AFTER`).
@@ -104,8 +104,8 @@ pub fn build(world: &mut World, options: &Options) {
     world.commit(&Command::SetVoters { voters: world.metadata.voters.clone() });
     for id in 1..=mix.nodes {
         let clock = clock(world);
-        let config =
-            StoreConfig { segment_bytes: mix.segment_bytes, open_chunks: mix.open_chunks, ..StoreConfig::small() };
+        let Mix { segment_bytes, open_chunks, checked_chunks, .. } = mix;
+        let config = StoreConfig { segment_bytes, open_chunks, checked_chunks, ..StoreConfig::small() };
         let mut node = SimNode::new(NodeId(id), clock, config, mix.capacity_bytes);
         #[cfg(feature = "mutants")]
         node.plant(options.bug);
@@ -152,7 +152,9 @@ pub fn build(world: &mut World, options: &Options) {
         ack: AckMode::Memory,
         pg_count: mix.groups,
     });
-    world.run(120 * SECOND, World::all_level);
+    // The first voters were named before anybody had heard them. A real node votes only when it has learnt its incarnation.
+    let all_have_learnt = |world: &World| world.nodes.values().all(|node| node.incarnation != Incarnation(0));
+    world.run(120 * SECOND, |world| world.all_level() && (!world.mix.name_leases || all_have_learnt(world)));
     world.mix.slow_message_percent = mix.slow_message_percent;
     if !world.all_level() {
         let what = describe(world);
@@ -336,7 +338,8 @@ fn disks_are_whole(world: &mut World) -> Result<(), String> {
         let node = &world.nodes[&id];
         for (disk_id, disk) in node.disks() {
             let expected = Expected { cluster: CLUSTER, disk: Some(disk_id), node: Some(id) };
-            let opened = Store::open(disk.clone(), expected, node.store_config.clone());
+            let config = StoreConfig { checked_chunks: usize::MAX, ..node.store_config.clone() };
+            let opened = Store::open(disk.clone(), expected, config);
             if opened.is_err() && world.may_be_refused(disk_id) {
                 continue;
             }

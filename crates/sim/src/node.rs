@@ -25,6 +25,7 @@ use weft_node::bridge::{BRIDGE_CAPACITY, DataStatus, ToControl};
 use weft_node::control::growths::Growths;
 use weft_node::control::name_leases::NameLeases;
 use weft_node::control::questions::Questions;
+use weft_node::data::RESTING_TICK_INTERVAL;
 use weft_node::data::host::CallAnswer;
 use weft_node::data::{DataNodeHandle, NodeSettings, Speaker};
 use weft_node::memory::MemoryPlan;
@@ -308,6 +309,7 @@ impl World {
             self.fail(Oracle::Disks, format!("node {id} misses trailers, and its disk lost nothing but its power"));
             return false;
         }
+        self.stats.add("trailers that openings did not read", disks.trailers_spared());
         let facts = disks.registrations();
         let says_nothing_lost = facts.iter().any(|disk| disk.proof.is_some());
         let settings = NodeSettings {
@@ -364,20 +366,28 @@ impl World {
         self.look_at_proof(id, says_nothing_lost);
         self.look_at_what_is_told(id);
         self.disturbed();
-        self.node_ticks(id, life);
+        self.node_ticks(id, life, self.now());
         self.leader_ticks(id, life);
         self.register(id, life);
         true
     }
 
-    fn node_ticks(&mut self, id: NodeId, life: u64) {
+    /// `last`: when the node had its last tick.
+    fn node_ticks(&mut self, id: NodeId, life: u64, last: u64) {
         let interval = u64::try_from(TICK_INTERVAL.as_nanos()).unwrap_or(0);
         let jitter = self.random.below(interval / 20);
         self.after(interval + jitter, "tick", move |world| {
-            if world.life_of(id) == Some(life) {
-                world.node_ticks(id, life);
-                world.turn_at(id, life, |_, turn| turn.tick());
+            if world.life_of(id) != Some(life) {
+                return;
             }
+            let process = world.nodes.get(&id).and_then(|node| node.process.as_ref());
+            let rests = world.mix.rests && process.is_some_and(|process| process.turn.rests());
+            if rests && u128::from(world.now() - last) < RESTING_TICK_INTERVAL.as_nanos() {
+                world.stats.count("ticks spared at rest");
+                return world.node_ticks(id, life, last);
+            }
+            world.node_ticks(id, life, world.now());
+            world.turn_at(id, life, |_, turn| turn.tick());
         });
     }
 

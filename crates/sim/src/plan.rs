@@ -69,6 +69,10 @@ pub struct Mix {
     pub segment_bytes: u32,
     /// Chunk files that a store keeps open.
     pub open_chunks: usize,
+    /// A disk with more chunks opens by its inventory.
+    pub checked_chunks: usize,
+    /// A node that has nothing to do gets few ticks.
+    pub rests: bool,
     /// Of requests for a change of a set, how many arrive a second time, long after.
     pub late_change_percent: u64,
     /// Of clients' requests to nodes, so many are held back on the way.
@@ -393,7 +397,10 @@ impl Plan {
         plan.mix.name_leases = seed >= crate::client::race::FIRST_SEED && !options.without_files;
         plan.faults.extend(crate::releases::draw(seed, &mut plan.mix));
         plan.faults.extend(disk_changes::draw(seed, &mut plan.mix, &plan.faults));
-
+        if seed >= FIRST_SEED_OF_LARGE_DISKS {
+            plan.mix.rests = true;
+            plan.mix.checked_chunks = one_of(&mut Random::new(seed ^ 0x006c_6172_6765), &[0, 16, usize::MAX]);
+        }
         plan
     }
 
@@ -409,6 +416,8 @@ pub fn one_of<T: Copy>(random: &mut Random, all: &[T]) -> T {
     all[random.below(all.len() as u64) as usize]
 }
 
+/// From here on most disks open by their inventories, and idle nodes rest.
+pub const FIRST_SEED_OF_LARGE_DISKS: u64 = 70_000;
 /// Each of hundreds does little.
 const CROWD_THINK_MS: u64 = 200;
 /// Few: who cuts one is to meet who writes it.
@@ -448,6 +457,8 @@ fn draw_mix(random: &mut Random) -> Mix {
         churn_objects: CHURN_OBJECTS,
         segment_bytes: 256 << 10,
         open_chunks: 16,
+        checked_chunks: usize::MAX,
+        rests: false,
         late_change_percent: 0,
         late_request_percent: 0,
         ends_asked: 0,

@@ -11,9 +11,9 @@ const ONCE_FAILED_WITH_STORIES_AND_FILES: [u64; 19] =
 /// The same, since there are scenarios that are targeted at one rule.
 const ONCE_FAILED_AT_ALL: [u64; 11] = [592, 2341, 7240, 7560, 8408, 9035, 9993, 11883, 12327, 3252, 8548];
 /// The same, of seeds in which replicas move.
-const ONCE_FAILED_WHILE_REPLICAS_MOVED: [u64; 15] = [
+const ONCE_FAILED_WHILE_REPLICAS_MOVED: [u64; 18] = [
     20_203, 20_424, 20_503, 40_311, 40_924, 40_951, 41_835, 45_501, 46_372, 47_094, 49_696, 51_787, 55_074, 61_291,
-    63_726,
+    61_292, 63_726, 67_565, 70_420,
 ];
 /// A planted bug has to be seen within so many seeds.
 const SEEDS_FOR_A_BUG: u64 = 12;
@@ -156,6 +156,18 @@ fn disks_and_releases_change_under_faults() {
         "snapshots refused before the upgrade",
         "levels raised under faults",
     ] {
+        assert!(stats.get(what) > 0, "{what}: never");
+    }
+}
+
+#[test]
+fn disks_that_open_by_their_inventories_and_nodes_that_rest_hold_under_faults() {
+    const FIRST: u64 = crate::plan::FIRST_SEED_OF_LARGE_DISKS;
+    let mut stats = crate::Stats::default();
+    for seed in FIRST..FIRST + SEEDS / 3 {
+        stats.merge(&passes(seed, &Options::default()).stats);
+    }
+    for what in ["ticks spared at rest", "trailers that openings did not read"] {
         assert!(stats.get(what) > 0, "{what}: never");
     }
 }

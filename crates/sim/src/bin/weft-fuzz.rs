@@ -4,9 +4,9 @@ use clap::Parser;
 use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Instant;
+use std::sync::{Mutex, mpsc};
+use std::time::{Duration, Instant};
 use weft_sim::{Options, Plan, Stats, Subject, Verdict, run, shrink};
 
 #[derive(Parser, Debug)]
@@ -159,7 +159,7 @@ fn run_all(arguments: &Arguments, first: u64, count: u64, options: &Options, beg
                     if !is_wanted(arguments, first + at) {
                         continue;
                     }
-                    let verdict = run(first + at, options);
+                    let verdict = watched(first + at, options);
                     let failed = verdict.failure.is_some();
                     if failed && !arguments.keep_going {
                         stop.store(true, Ordering::Relaxed);
@@ -179,6 +179,25 @@ fn run_all(arguments: &Arguments, first: u64, count: u64, options: &Options, beg
         }
     });
     total.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner)
+}
+
+/// The longest seeds take a minute of a processor that they have for themselves.
+const SPINS_AFTER: Duration = Duration::from_secs(600);
+
+/// Runs a seed, and names it when it does not end: an endless loop within one event escapes every oracle.
+fn watched(seed: u64, options: &Options) -> Verdict {
+    let (running, ended) = mpsc::channel::<()>();
+    std::thread::spawn(move || {
+        if ended.recv_timeout(SPINS_AFTER) == Err(mpsc::RecvTimeoutError::Timeout) {
+            let minutes = SPINS_AFTER.as_secs() / 60;
+            eprintln!(
+                "seed {seed} has run for {minutes} minutes and may spin: cargo xtask fuzz --seed {seed} --verbose"
+            );
+        }
+    });
+    let verdict = run(seed, options);
+    drop(running);
+    verdict
 }
 
 /// Whether a seed is of those that were asked for.
