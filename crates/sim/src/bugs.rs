@@ -145,6 +145,8 @@ pub const WITHOUT_SEED: &[Bug] = &[
     Bug::Store(Store::InventoryBeforeSync),
     Bug::Store(Store::GoneIsNew),
     Bug::Store(Store::EmptyGoesFirst),
+    Bug::Store(Store::TrustOldSummaries),
+    Bug::Store(Store::SumUpDamage),
     Bug::Node(Node::LeaseAtOldMap),
     Bug::Node(Node::IgnoreMapVersion),
     Bug::Node(Node::GrowAheadOfReaders),
