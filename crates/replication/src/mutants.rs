@@ -165,11 +165,13 @@ pub enum Mutant {
     CoverWithoutRoom,
     /// Handshakes with a member that left and came back are counted from zero (5.11).
     HandshakesAnew,
+    /// A member that missed a cut keeps an empty chunk before it, which the others have given up (5.7).
+    EmptyMissesCut,
 }
 
 impl Mutant {
     /// Each of them once.
-    pub const ALL: [Self; 81] = [
+    pub const ALL: [Self; 82] = [
         Self::SkipEpochCheck,
         Self::AcknowledgeEarly,
         Self::SkipPeering,
@@ -251,5 +253,6 @@ impl Mutant {
         Self::FoldLeavesUpper,
         Self::CoverWithoutRoom,
         Self::HandshakesAnew,
+        Self::EmptyMissesCut,
     ];
 }

@@ -352,6 +352,7 @@ fn of_replication(mutant: Replication) -> u64 {
         Replication::FoldLeavesUpper => 40_006,
         Replication::CoverWithoutRoom => 40_000,
         Replication::HandshakesAnew => 41_323,
+        Replication::EmptyMissesCut => 74_714,
     }
 }
 

@@ -6,6 +6,7 @@ use crate::actions::Action;
 use crate::core::Context;
 use crate::entries::seen_by;
 use crate::events::{ReadOutcome, ReadTicket};
+use crate::mutants::Mutant;
 use crate::tuning::MAX_LISTED_CHUNKS;
 use crate::view::{LogUnavailable, RemovalMemory};
 use bytes::Bytes;
@@ -83,8 +84,13 @@ pub(super) fn list(cx: &Context<'_>, epoch: Epoch, run: u64, scope: &ListScope, 
             } else {
                 let mut chunks: BTreeSet<ChunkId> = changes.chunks.into_iter().collect();
                 if !removed_there.is_empty() {
+                    // Also those before a cut. The asker may have given up one that is empty, and here it would keep the
+                    // generation from before the cut: later writes would wait for that cut for ever (decision 0031).
+                    let only_behind = cx.core.planted(Mutant::EmptyMissesCut);
                     chunks.extend(cx.view.chunks().into_iter().filter(|chunk| {
-                        removed_there.iter().any(|r| r.object == chunk.object && chunk.index >= r.from)
+                        removed_there
+                            .iter()
+                            .any(|r| r.object == chunk.object && (!only_behind || chunk.index >= r.from))
                     }));
                 }
                 (chunks.into_iter().collect(), changes.removed, Listing::Complete)

@@ -217,6 +217,11 @@ impl ModelStore {
         self.removals_forgotten = true;
     }
 
+    /// As a checkpoint does, each member's at a time of its own (decision 0031).
+    pub fn leave_empty(&mut self) {
+        self.state.chunks.retain(|_, chunk| !chunk.blocks.is_empty());
+    }
+
     pub fn present_blocks(&self) -> u64 {
         self.state.chunks.values().map(|chunk| chunk.blocks.len() as u64).sum()
     }

@@ -1,6 +1,10 @@
 //! Truncate generations at a placement group: what is read, and what counts for the size, around a cut.
 
-use super::{A, S, T, Verdict, answer, certify, expect, insist, put, read_of, serving, value_at, write_of};
+use super::fills::discard_of;
+use super::{
+    A, B, C, S, T, Verdict, answer, certify, expect, flush_of, holds, in_sync, insist, put, read_of, serving, value_at,
+    write_of,
+};
 use crate::sim::world::{PG, World};
 use crate::{ClientRequest, Event, Mutant, Reply, RequestToken, StoreView};
 use weft_proto::data::{Contents, TruncateRequest};
@@ -185,4 +189,33 @@ fn a_shrink_is_one_entry_however_much_it_cuts_off() {
             assert_eq!(value_at(&mut world, (index, 0)), Ok(0));
         }
     }
+}
+
+#[test]
+fn an_empty_chunk_does_not_keep_the_generation_from_before_a_missed_cut() {
+    certify(
+        |mutant| {
+            let mut world = serving(3, 3, mutant);
+            put(&mut world, 1, (0, 0), 7)?;
+            put(&mut world, 2, (1, 0), 7)?;
+            insist(&mut world, &discard_of(3, 0, (0, 1)))?;
+            insist(&mut world, &flush_of(S))?;
+            world.crash(C);
+            holds("C is removed", world.run_until(6000, |w| !in_sync(w, C)))?;
+            for node in [A, B] {
+                world.nodes.get_mut(&node).unwrap().store.leave_empty();
+            }
+            insist(&mut world, &cut(8192, 1))?;
+            insist(&mut world, &flush_of(S))?;
+            world.run_ms(300);
+            for node in [A, B] {
+                world.nodes.get_mut(&node).unwrap().store.trim();
+            }
+            world.start(C, true);
+            holds("C is back", world.run_until(10_000, |w| in_sync(w, C)))?;
+            let kept = world.nodes[&C].store.chunks_map().keys().filter(|chunk| chunk.object == OBJECT).count();
+            expect("chunks that tell of the generation before", kept, 0)
+        },
+        &[Mutant::EmptyMissesCut],
+    );
 }
