@@ -191,4 +191,6 @@ weft_types::planted_bugs! {
     KeepTwins,
     /// Two dead members in one box keep each other from being replaced there (design 5.11).
     DeadTwinsStay,
+    /// A wait that is passed over stays, also when a later grant frees its bytes (S4.7).
+    GrantInOnePass,
 }

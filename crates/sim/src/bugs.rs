@@ -244,6 +244,7 @@ fn of_meta(mutant: Meta) -> u64 {
         Meta::CountDisksOfOneBox => 60_056,
         Meta::KeepTwins => 60_000,
         Meta::DeadTwinsStay => 67_565,
+        Meta::GrantInOnePass => 77_966,
         Meta::CountOnAfterLoss | Meta::KeepRightsAfterLoss | Meta::GiveUpInVain | Meta::RaiseOnOldWord => 1,
         Meta::NoGrace | Meta::GraceForEver => 1,
         Meta::SealUnpaused => 40_001,

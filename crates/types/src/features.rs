@@ -23,8 +23,10 @@ impl FeatureLevel {
     pub const COPIES_BY_BOX: Self = Self(5);
     /// A box in which both disks of a move are gone takes a replica again (design 5.11).
     pub const DEAD_TWINS: Self = Self(6);
+    /// A wait that makes its owner's lock weaker lets in the readers who waited before it (decision 0009).
+    pub const WEAKER_BY_WAIT: Self = Self(7);
     /// All that this release knows.
-    pub const KNOWN: Self = Self::DEAD_TWINS;
+    pub const KNOWN: Self = Self::WEAKER_BY_WAIT;
 }
 
 impl fmt::Display for FeatureLevel {

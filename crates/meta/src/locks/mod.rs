@@ -14,6 +14,7 @@ mod table;
 pub use listing::{LockWaitState, conflict, list, wait_state};
 pub(crate) use table::{Held, InodeLocks, OwnerId, Wait};
 
+use crate::features::feature_level;
 use crate::keys;
 use crate::mutants::{Mutant, planted};
 use crate::txn::{Fault, Txn};
@@ -65,12 +66,12 @@ pub(crate) fn change(
                 return Err(too_many_in_inode());
             }
             locks.clear(OwnerId { session, owner }, checked(range)?);
-            locks.grant();
+            locks.grant(feature_level(txn)?);
             NamespaceReply::Done
         }
         LockChange::Release { owner } => {
             locks.drop_owners(|who| who == OwnerId { session, owner });
-            locks.grant();
+            locks.grant(feature_level(txn)?);
             NamespaceReply::Done
         }
         LockChange::Cancel { request: of } => {
@@ -78,7 +79,7 @@ pub(crate) fn change(
             locks.waiting.retain(|wait| wait.lock.who.session != session || wait.request != of);
             let granted_before = locks.waiting.len() == waits;
             // Others may have waited behind it.
-            locks.grant();
+            locks.grant(feature_level(txn)?);
             if granted_before { NamespaceReply::Locked } else { NamespaceReply::Done }
         }
     };
@@ -104,7 +105,7 @@ fn set(
     let Some(first) = in_the_way.first() else {
         locks.set(wish.lock);
         // A kind that became weaker may be what somebody waits for.
-        locks.grant();
+        locks.grant(feature_level(txn)?);
         return Ok(NamespaceReply::Locked);
     };
     for held in &in_the_way {
@@ -138,7 +139,7 @@ pub(crate) fn drop_session(txn: &mut Txn<'_>, place: Place, session: SessionId) 
     let before = locks.clone();
     locks.drop_owners(|who| who.session == session);
     if locks != before {
-        locks.grant();
+        locks.grant(feature_level(txn)?);
         store(txn, place, &before, &locks)?;
     }
     Ok(())

@@ -7,7 +7,7 @@
 
 use crate::mutants::{Mutant, planted};
 use serde::{Deserialize, Serialize};
-use weft_types::{LockKind, LockOwner, LockRange, RequestNumber, SessionId, Timestamp};
+use weft_types::{FeatureLevel, LockKind, LockOwner, LockRange, RequestNumber, SessionId, Timestamp};
 
 /// An owner in the cluster: what its kernel calls it, and whose kernel that is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
@@ -110,11 +110,19 @@ impl InodeLocks {
         self.waiting.retain(|wait| !gone(wait.lock.who));
     }
 
-    /// Gives what is free now to those who wait for it, in order.
-    pub fn grant(&mut self) {
+    /// Gives what is free now to those who wait for it, in order. `used` is the feature level of the cluster.
+    pub fn grant(&mut self, used: FeatureLevel) {
         if planted(Mutant::ForgetWaiters) {
             return;
         }
+        let looks_back = used >= FeatureLevel::WEAKER_BY_WAIT && !planted(Mutant::GrantInOnePass);
+        // A pass that frees something has ended a wait, so the passes are no more than the waits.
+        while self.grant_in_order() && looks_back {}
+    }
+
+    /// Goes through the waits once. Says whether a grant made a lock weaker, which a wait before it may have waited for.
+    fn grant_in_order(&mut self) -> bool {
+        let mut freed = false;
         let mut still: Vec<Wait> = Vec::new();
         for wait in std::mem::take(&mut self.waiting) {
             let overtakes = still.iter().any(|earlier| in_the_way(&wait.lock, &earlier.lock));
@@ -122,9 +130,16 @@ impl InodeLocks {
             if blocked || (overtakes && !planted(Mutant::OvertakeWaiters)) {
                 still.push(wait);
             } else {
+                freed |= !still.is_empty() && self.is_made_weaker_by(&wait.lock);
                 self.set(wait.lock);
             }
         }
         self.waiting = still;
+        freed
+    }
+
+    fn is_made_weaker_by(&self, lock: &Held) -> bool {
+        let own = |held: &Held| held.who == lock.who && held.range.overlaps(lock.range);
+        lock.kind == LockKind::Shared && self.held.iter().any(|held| own(held) && held.kind == LockKind::Exclusive)
     }
 }

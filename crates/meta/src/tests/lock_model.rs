@@ -82,6 +82,12 @@ impl Reference {
     }
 
     fn grant(&mut self) {
+        for _ in 0..self.queue.len() {
+            self.grant_in_order();
+        }
+    }
+
+    fn grant_in_order(&mut self) {
         let mut still: Vec<WaitingFor> = Vec::new();
         for wait in std::mem::take(&mut self.queue) {
             let this = (wait.who, wait.bytes, wait.kind);

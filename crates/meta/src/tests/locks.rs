@@ -8,7 +8,9 @@ use crate::mutants::{Mutant, plant};
 use weft_proto::admin::LockState;
 use weft_proto::namespace::{LockChange, LockHolder, LockWait, Mutation, NamespaceReply, NewInode, Query};
 use weft_types::limits::{MAX_LOCK_WAITS_PER_SESSION, MAX_LOCKS_PER_INODE};
-use weft_types::{ErrorKind, InodeNumber, LockKind, LockOwner, LockRange, RequestNumber, SessionId, VolumeId};
+use weft_types::{
+    ErrorKind, FeatureLevel, InodeNumber, LockKind, LockOwner, LockRange, NodeId, RequestNumber, SessionId, VolumeId,
+};
 
 pub(super) const SHARED: LockKind = LockKind::Shared;
 pub(super) const EXCLUSIVE: LockKind = LockKind::Exclusive;
@@ -28,7 +30,13 @@ pub(super) fn range(first: u64, last: u64) -> LockRange {
 
 impl Two {
     pub fn new() -> Self {
+        Self::at(FeatureLevel::KNOWN)
+    }
+
+    fn at(level: FeatureLevel) -> Self {
         let mut w = World::with_group(3, 3);
+        let known_by = (1..=3).map(|n| (NodeId(n), w.incarnation(n))).collect();
+        w.run(Command::UseFeatures { up_to: level, known_by });
         let (s, t) = (w.session(), w.session());
         let file = w.make(s, ROOT, "f", NewInode::Regular).expect("a file");
         w.open(s, file, true).expect("opened");
@@ -148,6 +156,24 @@ fn weaker_kind_lets_readers_in() -> Outcome {
     must!(two.lock(s, 1, range(0, 9), SHARED), "a lock cannot become weaker");
     must!(two.is_over(t, wait), "a reader still waits for a reader");
     two.w.verdict()
+}
+
+pub(super) fn a_wait_that_weakens_a_lock_lets_earlier_readers_in() -> Outcome {
+    for level in [FeatureLevel::DEAD_TWINS, FeatureLevel::KNOWN] {
+        let mut two = Two::at(level);
+        let (s, t) = (two.s, two.t);
+        two.lock(s, 1, range(0, 0), EXCLUSIVE);
+        two.lock(t, 2, range(2, 2), EXCLUSIVE);
+        let reader = two.wait(t, 3, range(0, 0), SHARED).map_err(|e| e.to_string())?.ok_or("no wait for a writer")?;
+        let holder = two.wait(s, 1, range(0, 2), SHARED).map_err(|e| e.to_string())?.ok_or("no wait for a writer")?;
+        two.unlock(t, 2, range(2, 2));
+        must!(two.is_over(s, holder), "nobody got what was freed");
+        // Below the level, every box makes the same of the same log, also one of the release before.
+        let is_let_in = two.is_over(t, reader);
+        must!(is_let_in == (level >= FeatureLevel::WEAKER_BY_WAIT), "level {level}, the reader is in: {is_let_in}");
+        two.w.verdict()?;
+    }
+    Ok(())
 }
 
 pub(super) fn first_come_first_served() -> Outcome {
@@ -354,6 +380,7 @@ fn s4_5_a_test_for_a_lock_sees_other_hosts() {
 #[test]
 fn s4_7_who_waits_gets_what_is_freed() {
     waiter_gets_what_is_freed().unwrap();
+    a_wait_that_weakens_a_lock_lets_earlier_readers_in().unwrap();
     weaker_kind_lets_readers_in().unwrap();
     wait_that_is_given_up().unwrap();
 }

@@ -42,6 +42,7 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         Mutant::IgnoreOverlap => locks::exclusion,
         Mutant::OwnerWithoutSession => locks::owners_of_two_sessions,
         Mutant::TestOnlyOwnLocks => locks::test_sees_other_hosts,
+        Mutant::GrantInOnePass => locks::a_wait_that_weakens_a_lock_lets_earlier_readers_in,
         Mutant::ForgetWaiters => locks::waiter_gets_what_is_freed,
         Mutant::OvertakeWaiters => locks::first_come_first_served,
         Mutant::NoDeadlockSearch => locks::deadlock,
