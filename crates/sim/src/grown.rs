@@ -19,6 +19,8 @@ pub enum What {
 #[derive(Clone, Copy, Debug)]
 pub struct Change {
     what: What,
+    /// When the application asked for it. An append finds its place between this and `start`, when it is sent.
+    asked: Time,
     start: Time,
     end: Option<Time>,
     /// When the metadata group had answered a cut, and the life of the contents that began with it. Whoever asks for the
@@ -32,7 +34,11 @@ pub struct Change {
 
 impl Change {
     pub const fn new(what: What, start: Time) -> Self {
-        Self { what, start, end: None, took_place: None, refused: false, weak: false }
+        Self { what, asked: start, start, end: None, took_place: None, refused: false, weak: false }
+    }
+
+    pub const fn asked_at(self, asked: Time) -> Self {
+        Self { asked, ..self }
     }
 
     /// Where it writes, and what.
@@ -87,7 +93,8 @@ impl Grown {
         change.end = Some(now);
         let change = *change;
         let What::Append { at, .. } = change.what else { return Ok(()) };
-        let (least, most) = self.bounds((change.start, now), Some(number), Self::is_cut);
+        let (least, _) = self.bounds((change.asked, now), Some(number), Self::is_cut);
+        let (_, most) = self.bounds((change.start, now), Some(number), Self::is_cut);
         if at < least {
             return Err(format!("{change:?} landed on what was there: the file had {least} bytes"));
         }
@@ -248,6 +255,16 @@ mod tests {
         assert_eq!(grown.stat(0, (4, 5)), Ok(()), "already");
         assert_eq!(grown.answered(cut, 6), Ok(()));
         assert!(grown.stat(UNIT, (7, 8)).is_err(), "it comes back");
+    }
+
+    #[test]
+    fn an_append_comes_before_a_write_that_was_answered_after_it_was_asked_for() {
+        for (asked, is_possible) in [(1, true), (4, false)] {
+            let mut grown = Grown::default();
+            assert_eq!(done(&mut grown, What::Write { at: 2 * UNIT, value: 7 }, 2, 3), Ok(()));
+            let append = grown.begin(Change::new(What::Append { at: 0, value: 8 }, 5).asked_at(asked));
+            assert_eq!(grown.answered(append, 6).is_ok(), is_possible, "asked at {asked}");
+        }
     }
 
     #[test]

@@ -11,9 +11,9 @@ const ONCE_FAILED_WITH_STORIES_AND_FILES: [u64; 19] =
 /// The same, since there are scenarios that are targeted at one rule.
 const ONCE_FAILED_AT_ALL: [u64; 11] = [592, 2341, 7240, 7560, 8408, 9035, 9993, 11883, 12327, 3252, 8548];
 /// The same, of seeds in which replicas move.
-const ONCE_FAILED_WHILE_REPLICAS_MOVED: [u64; 19] = [
+const ONCE_FAILED_WHILE_REPLICAS_MOVED: [u64; 21] = [
     20_203, 20_424, 20_503, 40_311, 40_924, 40_951, 41_835, 45_501, 46_372, 47_094, 49_696, 51_787, 55_074, 61_291,
-    61_292, 63_726, 67_565, 70_420, 74_714,
+    61_292, 63_726, 67_565, 70_420, 74_714, 77_966, 79_683,
 ];
 /// A planted bug has to be seen within so many seeds.
 const SEEDS_FOR_A_BUG: u64 = 12;

@@ -182,7 +182,7 @@ impl Growing {
 
     async fn append(&self) -> Done {
         let value = self.session.ledger.new_value();
-        self.session.witness.appends(value);
+        self.session.witness.appends(value, self.session.now());
         let result = self.file.append(filled(value), Durability::Volume).await;
         let result = result.map(|(at, _)| self.session.witness.kernel_believes(at + UNIT));
         self.told_of(value, result, "appends")

@@ -8,7 +8,7 @@ use super::sim_session::{Answer, SimSession};
 use super::{CHUNK_BYTES, value_of};
 use crate::grown::{Change, What};
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use weft_client::core::{FileKey, Life, Operation};
 use weft_proto::control::ControlReply;
@@ -22,8 +22,8 @@ const DEAF_FOR: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub struct Witness {
-    /// Values that are to lie at the end of the file, wherever that is.
-    appended: RefCell<BTreeSet<u64>>,
+    /// Values that are to lie at the end of the file, wherever that is, and when the application asked for that.
+    appended: RefCell<BTreeMap<u64, u64>>,
     /// The change that wrote a value, once it was sent.
     changes: RefCell<BTreeMap<u64, u64>>,
     /// Truncations that the metadata group has not answered yet, and where they cut.
@@ -39,8 +39,8 @@ pub struct Witness {
 }
 
 impl Witness {
-    pub fn appends(&self, value: u64) {
-        self.appended.borrow_mut().insert(value);
+    pub fn appends(&self, value: u64, now: u64) {
+        self.appended.borrow_mut().insert(value, now);
     }
 
     /// The change that writes a value; `None` when it was never sent.
@@ -84,8 +84,11 @@ impl SimSession {
         let growing = self.ledger.open().growing;
         let value = value_of(data).ok().filter(|_| file.is_some() && file == growing)?;
         let at = u64::from(chunk.index.0) * u64::from(CHUNK_BYTES) + u64::from(*offset_bytes);
-        let appended = self.witness.appended.borrow().contains(&value);
-        let number = self.begin(if appended { What::Append { at, value } } else { What::Write { at, value } });
+        let change = match self.witness.appended.borrow().get(&value) {
+            Some(asked) => Change::new(What::Append { at, value }, self.now()).asked_at(*asked),
+            None => Change::new(What::Write { at, value }, self.now()),
+        };
+        let number = self.ledger.open().grown.begin(change);
         self.witness.changes.borrow_mut().insert(value, number);
         Some(number)
     }
