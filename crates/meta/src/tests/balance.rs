@@ -314,7 +314,9 @@ pub(super) fn a_box_that_lost_both_disks_of_a_move_takes_a_replica_again() -> Ou
         w.run(Command::DiskFailed { disk: disk(own), incarnation });
         w.run(Command::DiskFailed { disk: second, incarnation });
         w.run(Command::AddDisk { disk: third, node, incarnation, capacity_bytes: 100 << 30 });
-        let replacement = Clock::lead(&w).tick().into_iter().find_map(|action| match action {
+        let mut clock = Clock::lead(&w);
+        clock.pass(1000);
+        let replacement = clock.heartbeat_all(&w).into_iter().find_map(|action| match action {
             LeaderAction::Propose(command @ Command::ReplaceMember { .. }) => Some(command),
             _ => None,
         });
@@ -327,6 +329,8 @@ pub(super) fn a_box_that_lost_both_disks_of_a_move_takes_a_replica_again() -> Ou
         }
         w.run(replacement.ok_or("the group stays without its third copy")?);
         w.do_the_work_of_primaries();
+        must!(w.pg().boxes_with(Member::is_level) == 3, "no third copy: {:?}", w.pg().members);
+        settle(&mut w);
         must!((w.pg().members.len(), w.pg().boxes_with(Member::is_level)) == (3, 3), "{:?}", w.pg().members);
     }
     Ok(())

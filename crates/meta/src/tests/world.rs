@@ -2,6 +2,7 @@
 //! found is kept, so that a scenario with a planted bug fails instead of panicking half way.
 
 use crate::command::{Command, CommandReply, NewNode, Stamped};
+use crate::groups::Liveness;
 use crate::read;
 use crate::view::MemoryView;
 use crate::{Applied, apply};
@@ -249,9 +250,10 @@ impl World {
         loop {
             let map = self.map();
             let live = |m: &Member| map.nodes.iter().any(|n| n.id == m.node && n.incarnation == m.incarnation);
+            let liveness = Liveness::of_map(&map);
             let leaving = read::wishes(&self.view).expect("readable state").leaving;
             for pg in &map.pgs {
-                let new = pg.members.iter().find(|m| !m.is_in_sync() && live(m));
+                let new = pg.members.iter().find(|m| !m.is_in_sync() && liveness.is_live(m));
                 let change = match new {
                     _ if pg.levelled_epoch != pg.epoch => {
                         SetChange::Levelled { disks: pg.in_sync().filter(|m| live(m)).map(|m| m.disk).collect() }

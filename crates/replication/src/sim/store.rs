@@ -380,6 +380,10 @@ impl State {
                 let known = self.generations.entry(*object).or_default();
                 *known = (*known).max(*generation);
                 let per_chunk = u64::from(super::CHUNK_BLOCKS);
+                // As on a disk, the chunks behind the cut go, and a later listing tells of that.
+                let from = ChunkIndex(u32::try_from(keep_blocks.div_ceil(per_chunk)).unwrap_or(u32::MAX));
+                self.chunks.retain(|chunk, _| chunk.object != *object || chunk.index < from);
+                self.removed.push((position, RemovedChunks { object: *object, from }));
                 for (chunk, held) in self.chunks.iter_mut().filter(|(c, _)| c.object == *object) {
                     let first = u64::from(chunk.index.0) * per_chunk;
                     held.blocks.retain(|block, _| first + u64::from(*block) < *keep_blocks);
