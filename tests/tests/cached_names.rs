@@ -4,7 +4,7 @@ use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
 use std::time::Duration;
-use weft_tests::cluster::{Cluster, HEAL_PATIENCE, pattern, wait_until};
+use weft_tests::cluster::{Cluster, HEAL_PATIENCE, pattern, run_on, wait_until};
 use weft_tests::host::Host;
 
 /// More than the leader remembers for one mount.
@@ -126,6 +126,18 @@ fn a_kernel_answers_by_itself_and_never_with_what_another_host_has_changed() {
         assert_eq!(seen(&file).map(|seen| seen.0), size, "{name}");
     }
 
+    let other = Host::another(&cluster, "mnt-acl");
+    let file = other.mount().join("renamed/twin");
+    let has_acl = || rustix::fs::getxattr(&file, "system.posix_acl_access", &mut [0u8; 256][..]).is_ok();
+    lend(&[&file]);
+    // The kernel keeps the name of an open file, and that it has no ACL.
+    let _open = File::open(&file).unwrap();
+    for (words, is_set) in [(&["-m", "u:daemon:r"][..], true), (&["-b"], false)] {
+        assert_ne!(has_acl(), is_set);
+        let _ = run_on("setfacl", words, &here.join("renamed/twin"));
+        assert_eq!(has_acl(), is_set);
+    }
+
     let other = Host::another(&cluster, "mnt-stopped");
     let file = other.mount().join("grown/twin");
     lend(&[&file]);
@@ -177,4 +189,12 @@ fn small_reads_in_a_row_are_made_ahead_and_show_every_write_of_any_host() {
         }
         assert!(read(&file, 100) == new, "round {round}");
     }
+
+    std::thread::sleep(A_WHILE);
+    let file = File::open(&here).unwrap();
+    (0..100).for_each(|piece| drop(read(&file, piece)));
+    let path = std::ffi::CString::new(there.to_str().unwrap()).unwrap();
+    // SAFETY: the path ends with a zero, and outlives the call.
+    assert_eq!(unsafe { libc::truncate(path.as_ptr(), 4096) }, 0);
+    assert_eq!(file.read_at(&mut [0; PIECE], 100 * PIECE as u64).unwrap(), 0, "truncate(2) opens nothing");
 }

@@ -151,6 +151,7 @@ pub const WITHOUT_SEED: &[Bug] = &[
     Bug::Store(Store::SumUpDamage),
     Bug::Store(Store::TrustIncoming),
     Bug::Store(Store::ForgetAdoption),
+    Bug::Store(Store::AdoptWithoutMark),
     Bug::Node(Node::LeaseAtOldMap),
     Bug::Node(Node::IgnoreMapVersion),
     Bug::Node(Node::GrowAheadOfReaders),
@@ -404,7 +405,7 @@ fn of_store(mutant: Store) -> u64 {
         Store::RemoveBeforeSync => 325,
         Store::TrustOldSummaries | Store::SumUpDamage => 70_000,
         Store::SkipIncomingSync | Store::SkipIncomingNames => 80_021,
-        Store::TrustIncoming | Store::AdoptPart | Store::ForgetAdoption => 80_000,
+        Store::TrustIncoming | Store::AdoptPart | Store::ForgetAdoption | Store::AdoptWithoutMark => 80_000,
     }
 }
 
@@ -460,7 +461,7 @@ fn of_client(mutant: Client) -> u64 {
         Client::TakeOlderLease => 50_010,
         Client::CacheBesideOwnChange => 50_008,
         Client::KeepUnfollowedNames => 50_000,
-        Client::KernelOutlivesRecall => 80_000,
+        Client::KernelOutlivesRecall => 80_006,
         Client::WalkToOldName => 80_004,
         Client::KernelIsPrompt => 80_006,
         Client::AloneForEver => 80_005,

@@ -43,6 +43,8 @@ pub struct CheckpointJob<D: Disk> {
     pub(crate) sync: Option<SyncScope<D>>,
     pub(crate) groups: Vec<GroupPlan<D>>,
     pub(crate) incoming: BTreeMap<Tag, Offered<D>>,
+    /// Incoming files of an earlier process that no entry needs.
+    pub(crate) left_over: Vec<String>,
     pub(crate) removals: Vec<PgId>,
     /// Chunk files that went before this checkpoint and that the inventory still has.
     pub(crate) unnoted: Removed,
@@ -247,8 +249,9 @@ impl<D: Disk> CheckpointJob<D> {
         sealed::write(&self.disk, &self.config, STATE, &self.state)?;
         self.remove_empty(&chunks)?;
         let spent = || self.incoming.iter().filter(|(_, offered)| offered.is_spent);
-        // One that comes back after a loss of power is removed by the next opening.
-        spent().try_for_each(|(_, offered)| self.remove_file(&offered.file.path).map(drop))?;
+        // One that comes back after a loss of power is left over at the next opening.
+        let mut paths = spent().map(|(_, offered)| &offered.file.path).chain(&self.left_over);
+        paths.try_for_each(|path| self.remove_file(path).map(drop))?;
         Ok(Applied {
             spent: spent().map(|(tag, _)| *tag).collect(),
             groups: self.groups.iter().map(|g| (g.pg, g.birth, g.applied)).collect(),

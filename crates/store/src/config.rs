@@ -183,11 +183,13 @@ pub enum Mutant {
     AdoptPart,
     /// Replay does not look for an incoming file under its chunk's name.
     ForgetAdoption,
+    /// A checkpoint removes an adopted file before a mark covers its entries.
+    AdoptWithoutMark,
 }
 
 impl Mutant {
     /// Each of them once.
-    pub const ALL: [Self; 47] = [
+    pub const ALL: [Self; 48] = [
         Self::SkipFsync,
         Self::MarkBeforeFsync,
         Self::IgnoreLap,
@@ -235,5 +237,6 @@ impl Mutant {
         Self::TrustIncoming,
         Self::AdoptPart,
         Self::ForgetAdoption,
+        Self::AdoptWithoutMark,
     ];
 }

@@ -169,8 +169,8 @@ impl<D: Disk> Store<D> {
         }
         // What is applied can never be cut again, so that it is committed has to be durable first: the job syncs it.
         self.journal_committed()?;
-        if self.incoming.any_is_adopted() {
-            // A checkpoint before has not ended. This one may remove the file that proves to a replay that those entries were synced.
+        if self.incoming.may_be_adopted() && !self.config.has(Mutant::AdoptWithoutMark) {
+            // This checkpoint may remove the chunk file that proves to a replay that those entries were synced.
             self.journal_record(Kind::SyncMark, PgId::default(), &mark_body(self.journal.synced()))?;
             self.journal.want_all_synced();
         }
@@ -195,6 +195,7 @@ impl<D: Disk> Store<D> {
             sync,
             groups,
             incoming,
+            left_over: self.incoming.left_over(),
             removals: std::mem::take(&mut self.removals).into_iter().collect(),
             unnoted: self.unnoted.clone(),
             emptied: self.emptied.clone(),
@@ -372,7 +373,7 @@ impl<D: Disk> Store<D> {
                 group.drop_applied_direct();
             }
         }
-        applied.spent.into_iter().for_each(|tag| self.incoming.forget(tag));
+        self.incoming.forget(&applied.spent);
         self.journal.recycle_before(applied.first_live);
         self.after_recycling();
         if outcome.ballast_released || !self.config.has(Mutant::ForgetBallast) {

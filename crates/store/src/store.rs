@@ -70,11 +70,13 @@ pub struct Store<D: Disk> {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct JournalMark(pub(crate) JournalPosition);
 
-/// Which replica answers the reads of a group.
+/// Who may soon read what is appended to a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Reads {
-    Here,
-    Elsewhere,
+pub enum Readers {
+    Nobody,
+    Clients,
+    /// A member that is being copied to follows this log too. It may need entries after they are applied.
+    ClientsAndLaggard,
 }
 
 /// How full the journal is.
@@ -254,7 +256,7 @@ impl<D: Disk> Store<D> {
     /// # Errors
     /// When they do not follow the log's end, are malformed, or the journal is full; nothing has changed then.
     pub fn append<E: Borrow<Entry>>(&mut self, pg: PgId, entries: &[E]) -> Result<JournalMark> {
-        self.stage(pg, entries, Reads::Here)?;
+        self.stage(pg, entries, Readers::Clients)?;
         self.write_staged()?;
         Ok(JournalMark(self.journal.head()))
     }
@@ -275,7 +277,7 @@ impl<D: Disk> Store<D> {
     ///
     /// # Errors
     /// As `append`.
-    pub fn stage<E: Borrow<Entry>>(&mut self, pg: PgId, entries: &[E], reads: Reads) -> Result<()> {
+    pub fn stage<E: Borrow<Entry>>(&mut self, pg: PgId, entries: &[E], readers: Readers) -> Result<()> {
         self.check()?;
         let mut bodies = std::mem::take(&mut self.scratch);
         bodies.clear();
@@ -302,7 +304,7 @@ impl<D: Disk> Store<D> {
             self.scratch = bodies;
             return Err(StoreError::JournalFull { needed });
         }
-        let result = self.append_encoded(pg, entries, &bodies, &sizes, reads);
+        let result = self.append_encoded(pg, entries, &bodies, &sizes, readers);
         self.scratch = bodies;
         self.appended_since += needed;
         result
@@ -314,14 +316,14 @@ impl<D: Disk> Store<D> {
         entries: &[E],
         bodies: &[u8],
         sizes: &[usize],
-        reads: Reads,
+        readers: Readers,
     ) -> Result<()> {
         let mut rest = bodies;
         for (entry, size) in entries.iter().map(Borrow::borrow).zip(sizes) {
             let (body, after) = rest.split_at(*size);
             rest = after;
             let (incoming, number) =
-                self.write_directly(pg, entry, reads).map(|(tag, number)| (tag, number.to_le_bytes())).unzip();
+                self.write_directly(pg, entry, readers).map(|(tag, number)| (tag, number.to_le_bytes())).unzip();
             let (kind, data) =
                 number.as_ref().map_or((Kind::Entry, &entry.data[..]), |number| (Kind::DirectEntry, number));
             let at = match self.journal.put(&NewRecord { kind, pg, body, data }) {

@@ -125,6 +125,13 @@ impl Loans {
         }
     }
 
+    /// The kernel has to look this inode up again, by whatever name.
+    pub fn doubt_names_of(&mut self, inode: InodeNumber) {
+        let places: Vec<Place> =
+            self.names.iter().filter(|(_, lent)| lent.inode == inode).map(|(place, _)| place.clone()).collect();
+        places.iter().for_each(|place| self.compare(place, None));
+    }
+
     /// Nobody says any more which of them have changed.
     pub fn doubt_all(&mut self) {
         self.take_all_back();

@@ -41,7 +41,7 @@ struct Cached {
     has_xattrs: bool,
     /// The directory was empty once, and each name since is here.
     is_complete: bool,
-    /// The kernel may have an ACL of it.
+    /// The kernel may have an ACL of it, which it keeps until it looks the name up again.
     had_xattrs: bool,
     sole_use: Option<SoleUse>,
 }
@@ -184,6 +184,9 @@ impl NameCache {
                 let before = self.inodes.remove(&inode);
                 if before.as_ref().is_none_or(|before| (&before.record, before.has_xattrs) != (&record, has_xattrs)) {
                     self.take_back(inode);
+                }
+                if has_xattrs && before.as_ref().is_some_and(|before| !before.had_xattrs) {
+                    self.loans.iter_mut().for_each(|loans| loans.doubt_names_of(inode));
                 }
                 let is_complete = is_empty_directory || before.as_ref().is_some_and(|before| before.is_complete);
                 let had_xattrs = has_xattrs || before.as_ref().is_some_and(|before| before.had_xattrs);

@@ -78,6 +78,10 @@ pub(crate) struct Incoming<D: Disk> {
     files: BTreeMap<Tag, Held<D>>,
     /// The file that takes a chunk's next blocks.
     open: BTreeMap<(PgId, ChunkId), Tag>,
+    /// Files of an earlier process that no entry needs. A replay may still want them, until a state file says that it need not.
+    left_over: Vec<String>,
+    /// The opening has found direct entries, and no checkpoint has ended since.
+    was_replayed: bool,
     count: u32,
     bytes: u64,
     pace: writing::Pace,
@@ -105,7 +109,16 @@ impl<D: Disk> IncomingScope<D> {
 impl<D: Disk> Incoming<D> {
     pub(crate) fn new() -> Self {
         let (files, open) = (BTreeMap::new(), BTreeMap::new());
-        Self { is_allowed: false, files, open, count: 0, bytes: 0, pace: writing::Pace::default() }
+        Self {
+            is_allowed: false,
+            files,
+            open,
+            left_over: Vec::new(),
+            was_replayed: false,
+            count: 0,
+            bytes: 0,
+            pace: writing::Pace::default(),
+        }
     }
 
     pub(crate) const fn bytes(&self) -> u64 {
@@ -113,15 +126,20 @@ impl<D: Disk> Incoming<D> {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.files.is_empty()
+        self.files.is_empty() && self.left_over.is_empty()
     }
 
     pub(crate) fn segment(&self, tag: Tag) -> Option<&Arc<Segment<D::File>>> {
         self.files.get(&tag).map(|held| &held.file.segment)
     }
 
-    pub(crate) fn any_is_adopted(&self) -> bool {
-        self.files.values().any(|held| held.file.is_adopted())
+    /// Whether a checkpoint may have adopted files without having ended.
+    pub(crate) fn may_be_adopted(&self) -> bool {
+        self.was_replayed || self.files.values().any(|held| held.file.is_adopted())
+    }
+
+    pub(crate) fn left_over(&self) -> Vec<String> {
+        self.left_over.clone()
     }
 
     /// `None` when the journal alone has to be synced.
@@ -144,10 +162,10 @@ impl<D: Disk> Incoming<D> {
         self.files.iter().map(offered).collect()
     }
 
-    pub(crate) fn forget(&mut self, tag: Tag) {
-        if let Some(held) = self.files.remove(&tag) {
-            self.bytes -= held.bytes;
-        }
+    /// A checkpoint has ended, and has removed these and all that was left over.
+    pub(crate) fn forget(&mut self, spent: &[Tag]) {
+        self.bytes -= spent.iter().filter_map(|tag| self.files.remove(tag)).map(|held| held.bytes).sum::<u64>();
+        (self.left_over, self.was_replayed) = (Vec::new(), false);
     }
 
     fn hold(&mut self, number: u64, file: D::File, written: Option<BTreeSet<u16>>, head: JournalPosition) -> Tag {

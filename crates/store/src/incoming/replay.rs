@@ -1,7 +1,7 @@
 //! Finding the blocks of direct entries when a disk is opened.
 //!
-//! Guarantees: an entry that no mark covers counts only if its blocks are there, or a checkpoint has applied it. Files that no entry needs are
-//! removed. Must not know: why a write went past the journal.
+//! Guarantees: an entry that no mark covers counts only if its blocks are there, or a checkpoint has applied it. Nothing is removed here:
+//! the next replay has to come to the same end. Must not know: why a write went past the journal.
 
 use super::{INCOMING_DIR, Tag, path_of};
 use crate::chunk_file::{Trailer, chunk_path};
@@ -60,26 +60,30 @@ impl<D: Disk> Store<D> {
                 group.start = group.start.max(position);
             }
         }
-        self.remove_unneeded()
+        self.incoming.was_replayed = !records.is_empty();
+        self.find_left_over()
     }
 
     fn open_again(&mut self, pg: PgId, entry: &EntryRef, number: u64, is_committed: bool) -> Result<Tag> {
-        let path = path_of(number);
-        let own = self.open_if_there(&path)?;
-        let adopted = if own.is_none() && is_committed { self.adopted_file(pg, entry)? } else { None };
+        let own = self.open_if_there(&path_of(number))?;
         let is_adopted = own.is_none() && is_committed;
-        let file = match own.or(adopted) {
-            Some(file) => file,
+        let found = if is_adopted { self.adopted_file(pg, entry)? } else { own };
+        let (number, file) = match found {
+            Some(file) => (number, file),
             // A later entry has removed its chunk, or somebody has removed the file: then its blocks are bad, and are repaired.
-            None => {
-                let empty = self.disk.open(&path, OpenMode::Truncate).during(&path)?;
-                empty.set_len(self.group(pg)?.chunk_size.bytes().into()).during(&path)?;
-                empty
-            }
+            None => self.stand_in(pg)?,
         };
         let tag = self.incoming.hold(number, file, None, crate::state::JournalPosition::default());
         self.incoming.files.get(&tag).filter(|_| is_adopted).inspect(|held| held.file.note_adopted());
         Ok(tag)
+    }
+
+    /// A file of zeros under a new number: the next opening must not take it for the one that is missing.
+    fn stand_in(&self, pg: PgId) -> Result<(u64, D::File)> {
+        let number = self.next_incoming_number();
+        let file = self.disk.open(&path_of(number), OpenMode::Truncate).during(INCOMING_DIR)?;
+        file.set_len(self.group(pg)?.chunk_size.bytes().into()).during(INCOMING_DIR)?;
+        Ok((number, file))
     }
 
     /// A checkpoint may have given the file its chunk's name, and have ended before the state file said so.
@@ -97,7 +101,7 @@ impl<D: Disk> Store<D> {
         }
     }
 
-    fn remove_unneeded(&mut self) -> Result<()> {
+    fn find_left_over(&mut self) -> Result<()> {
         let found = match self.disk.list(INCOMING_DIR) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             found => found.during(INCOMING_DIR)?,
@@ -109,7 +113,7 @@ impl<D: Disk> Store<D> {
             if let Some(number) =
                 number.filter(|number| self.incoming.files.values().all(|held| held.number != *number))
             {
-                self.disk.remove(&path_of(number)).during("removing an incoming file")?;
+                self.incoming.left_over.push(path_of(number));
             }
         }
         Ok(())

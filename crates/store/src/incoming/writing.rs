@@ -6,9 +6,10 @@
 use super::{INCOMING_DIR, Tag, path_of};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::error::{IoContext, Result};
-use crate::store::{Reads, Store};
+use crate::store::{Readers, Store};
 use crate::superblock;
 use std::collections::BTreeSet;
+use std::io;
 use weft_types::{BLOCK_SIZE, BlockRange, ChunkId, Effect, Entry, PgId};
 
 const MAX_FILES: usize = 256;
@@ -49,9 +50,10 @@ impl<D: Disk> Store<D> {
     }
 
     /// Puts the blocks of an entry into an incoming file if that pays. Says which file, and what its record calls it.
-    pub(crate) fn write_directly(&mut self, pg: PgId, entry: &Entry, reads: Reads) -> Option<(Tag, u64)> {
+    pub(crate) fn write_directly(&mut self, pg: PgId, entry: &Entry, readers: Readers) -> Option<(Tag, u64)> {
         let Effect::Write { chunk, range, .. } = entry.header.effect else { return None };
-        if !self.incoming.is_allowed || range.count < self.config.direct_blocks {
+        if !self.incoming.is_allowed || range.count < self.config.direct_blocks || readers == Readers::ClientsAndLaggard
+        {
             return None;
         }
         let bytes = entry.data.len() as u64;
@@ -66,13 +68,21 @@ impl<D: Disk> Store<D> {
         self.incoming.count_bytes(tag, bytes);
         self.incoming.pace.unsynced_bytes += bytes;
         let held = self.incoming.files.get_mut(&tag)?;
-        held.is_unread = reads == Reads::Elsewhere;
+        held.is_unread = readers == Readers::Nobody;
         // Also after an error, for nobody knows what these blocks hold then.
         held.written.as_mut()?.extend(range.blocks().map(|block| block.0));
         held.written_at = self.journal.head();
         let written = held.file.segment.file.write_at(&entry.data, u64::from(range.first.0) * BLOCK_SIZE as u64);
-        written.inspect_err(|error| tracing::warn!(%error, %pg, %chunk, "a large write goes to the journal")).ok()?;
-        Some((tag, held.number))
+        let number = held.number;
+        self.unless_failed(written).map(|()| (tag, number))
+    }
+
+    fn unless_failed<T>(&mut self, result: io::Result<T>) -> Option<T> {
+        if let Err(error) = &result {
+            tracing::warn!(%error, disk = %self.disk.describe(), "an incoming file cannot be written: the journal takes large writes for a while");
+            self.incoming.pace.pause_bytes = PAUSE_FACTOR * self.config.direct_sync_bytes;
+        }
+        result.ok()
     }
 
     fn file_with_room(&self, pg: PgId, chunk: ChunkId, range: BlockRange) -> Option<Tag> {
@@ -89,13 +99,15 @@ impl<D: Disk> Store<D> {
         if !(is_first || begins_stream) || incoming.files.len() >= MAX_FILES || unsynced.count() >= MAX_UNSYNCED_FILES {
             return None;
         }
-        let number = u64::from(self.life) << 32 | u64::from(incoming.count);
-        let made = self.disk.open(&path_of(number), OpenMode::Truncate);
-        let file =
-            made.inspect_err(|error| tracing::warn!(%error, %pg, %chunk, "no incoming file can be made")).ok()?;
+        let number = self.next_incoming_number();
+        let file = self.unless_failed(self.disk.open(&path_of(number), OpenMode::Truncate))?;
         let tag = self.incoming.hold(number, file, Some(BTreeSet::new()), self.journal.head());
         self.incoming.open.insert((pg, chunk), tag);
         Some(tag)
+    }
+
+    pub(super) fn next_incoming_number(&self) -> u64 {
+        u64::from(self.life) << 32 | u64::from(self.incoming.count)
     }
 
     /// A sync of the journal begins.

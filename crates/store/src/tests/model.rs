@@ -531,7 +531,9 @@ impl World {
 
     /// Its writes go to incoming files wherever they can.
     pub fn direct(seed: u64, mutant: Option<Mutant>) -> Self {
-        let mut world = Self::new(seed, mutant);
+        let disk = SimDisk::new(64 << 20);
+        disk.keep_open_files();
+        let mut world = Self::on(disk, StoreConfig { mutant, ..StoreConfig::small() }, seed);
         world.store().allow_direct_writes().unwrap();
         world.streams = true;
         world

@@ -34,7 +34,8 @@ impl NameCache {
 
     /// How long the kernel may use this name, which `thread` gets at once.
     pub fn lend_name(&mut self, place: Place, inode: InodeNumber, thread: KernelThread, now: BootTime) -> Duration {
-        let is_cached = self.name(place.0, &place.1) == Some(Some(inode));
+        let is_cached = self.name(place.0, &place.1) == Some(Some(inode))
+            && self.inode(inode).is_some_and(|cached| !cached.had_xattrs);
         let (Some(time), Some(loans)) = (self.time_to_lend(now).filter(|_| is_cached), &mut self.loans) else {
             return Duration::ZERO;
         };

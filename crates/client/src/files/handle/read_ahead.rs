@@ -4,7 +4,7 @@
 //! open file, and few such files. Must not know: why a session is alone with a file.
 
 use super::OpenFile;
-use crate::core::SoleUse;
+use crate::core::{Life, SoleUse};
 use crate::files::cached_query;
 use crate::session::{Session, within};
 use bytes::Bytes;
@@ -33,7 +33,7 @@ pub struct ReadAhead {
 }
 
 struct Window {
-    sole_use: SoleUse,
+    sole_use: (SoleUse, Life),
     offset: u64,
     bytes: Bytes,
     _counted: Rc<()>,
@@ -97,8 +97,14 @@ impl<S: Session> OpenFile<S> {
         Some(Window { sole_use, offset, bytes: self.read(offset, length).await.ok()?, _counted: counted })
     }
 
-    fn sole_use(&self) -> Option<SoleUse> {
+    /// A truncation by another host needs no open, and its cut comes after the inode has changed. So the life of the contents counts too.
+    fn sole_use(&self) -> Option<(SoleUse, Life)> {
         let session = self.session();
-        session.names().borrow().sole_use(self.inode(), session.now()).filter(|_| self.file.is_only_read())
+        session
+            .names()
+            .borrow()
+            .sole_use(self.inode(), session.now())
+            .filter(|_| self.file.is_only_read())
+            .zip(self.life().ok())
     }
 }

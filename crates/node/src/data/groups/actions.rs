@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Instant;
 use weft_proto::replication::{Envelope, Message as PeerMessage};
 use weft_replication::{Action, Event, Report};
-use weft_store::{Reads, Repaired, StoreError};
+use weft_store::{Repaired, StoreError};
 use weft_types::{BLOCK_SIZE, Entry, ObjectId};
 
 /// Whoever hears of it counts on this node's entries, also after its process has died (design 5.4).
@@ -116,13 +116,13 @@ impl<H: Host> Machines<'_, H> {
             return Err(StoreError::Poisoned { reason: "the node has stopped".to_owned() });
         }
         let began = Instant::now();
-        let reads = if self.map.leading.get(&key.pg) == Some(&key.disk) { Reads::Here } else { Reads::Elsewhere };
-        let mut result = self.disks.store(key)?.stage(key.pg, entries, reads);
+        let readers = self.map.readers(key);
+        let mut result = self.disks.store(key)?.stage(key.pg, entries, readers);
         if matches!(result, Err(StoreError::JournalFull { .. })) {
             // What is sequenced is never refused (design 5.10): wait for the checkpoint, here, with everything else.
             self.counters.checkpoint_waits += 1;
             self.disks.checkpoint_now(key.disk, self.host, &mut self.groups.news)?;
-            result = self.disks.store(key)?.stage(key.pg, entries, reads);
+            result = self.disks.store(key)?.stage(key.pg, entries, readers);
         }
         result?;
         self.disks.note_dirty(key);
