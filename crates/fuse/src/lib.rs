@@ -24,7 +24,6 @@ mod handover;
 mod intake;
 mod invalidate;
 mod kernel;
-mod lending;
 mod locks;
 mod mount;
 pub mod mutants;

@@ -4,8 +4,6 @@
 //! were; facts that oracles need of the world; what they found. Guarantees: nothing here is seen by the cluster.
 //! Must not know: the protocol.
 
-use crate::client::kernel::Walked;
-use crate::client::sole_use::Opens;
 use crate::failure::{Failure, Oracle};
 use crate::grown::Grown;
 use crate::held::Held;
@@ -48,8 +46,6 @@ pub struct Pages {
     pub named: Named,
     /// The most subdirectories that any host has found in the race.
     pub raced: u32,
-    pub walked: Walked,
-    pub opens: Opens,
     pub taken: Taken,
     told_of_giving_up: bool,
     found: Option<Failure>,
@@ -74,8 +70,6 @@ impl Ledger {
             grown: Grown::default(),
             named: Named::default(),
             raced: 0,
-            walked: Walked::default(),
-            opens: Opens::default(),
             taken: Taken::default(),
             told_of_giving_up: false,
             found: None,

@@ -28,8 +28,6 @@ pub enum Kind {
     RegisterVolume = 10,
     /// An entry copied forward out of a segment that is wanted back.
     EntryAgain = 11,
-    /// An entry whose blocks lie in an incoming file.
-    DirectEntry = 12,
     RawEntry = 32,
     RawTruncate = 33,
     RawPurge = 34,
@@ -38,7 +36,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    const ALL: [Self; 17] = [
+    const ALL: [Self; 16] = [
         Self::Entry,
         Self::SyncMark,
         Self::CutTail,
@@ -50,7 +48,6 @@ impl Kind {
         Self::RemoveGroup,
         Self::RegisterVolume,
         Self::EntryAgain,
-        Self::DirectEntry,
         Self::RawEntry,
         Self::RawTruncate,
         Self::RawPurge,

@@ -68,14 +68,6 @@ impl World {
         );
     }
 
-    fn features_for_disks(&self) -> ToData {
-        ToData::Features(if self.mix.direct_writes {
-            self.features_used()
-        } else {
-            weft_types::FeatureLevel::default()
-        })
-    }
-
     fn registered(&mut self, id: NodeId, life: u64, incarnation: Incarnation, map_version: MapVersion) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         node.incarnation = incarnation;
@@ -84,11 +76,9 @@ impl World {
         process.incarnation = Some(incarnation);
         let map = Arc::clone(&process.map);
         self.say(|| format!("node {id} is registered as {incarnation}"));
-        let features = self.features_for_disks();
         self.turn_at(id, life, move |_, turn| {
             turn.control(ToData::Registered { incarnation, map_version });
             turn.control(ToData::Map(map));
-            turn.control(features);
         });
         self.heartbeats(id, life, incarnation);
     }
@@ -611,11 +601,7 @@ impl World {
         let ready: Vec<(MapVersion, OnReply)> = std::mem::take(&mut process.polls);
         if process.incarnation.is_some() {
             let map = Arc::clone(&map);
-            let features = self.features_for_disks();
-            self.turn_at(id, life, move |_, turn| {
-                turn.control(ToData::Map(map));
-                turn.control(features);
-            });
+            self.turn_at(id, life, move |_, turn| turn.control(ToData::Map(map)));
         }
         for (_, answer) in ready {
             answer(self, Some(ControlReply::Map(Box::new((*map).clone()))));
