@@ -107,8 +107,12 @@ impl Adapter {
         what: &'static str,
         request: impl FnOnce(Rc<Server>) -> F + Send + 'static,
     ) {
-        // Waits while the queue is full: that holds the kernel back.
-        let _ = self.jobs.blocking_send(Box::new(move |server: &Rc<Server>| server.spawn(what, request)));
+        self.hand_over(move |server| server.spawn(what, request));
+    }
+
+    /// Waits while the queue is full: that holds the kernel back.
+    fn hand_over(&self, job: impl FnOnce(&Rc<Server>) + Send + 'static) {
+        let _ = self.jobs.blocking_send(Box::new(job));
     }
 }
 
@@ -319,7 +323,8 @@ impl Filesystem for Adapter {
     ) {
         let asking = Asking { request: request.unique().0, process: pid, sleeps: sleep };
         let wish = Wish { owner, start, end, kind };
-        self.run("setlk", move |server| async move { server.setlk(fh, wish, asking, reply).await });
+        let request = move |server: Rc<Server>| async move { server.setlk(fh, wish, asking, reply).await };
+        self.hand_over(move |server| server.spawn_patient("setlk", request));
     }
 
     fn opendir(&self, request: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {

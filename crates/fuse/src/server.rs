@@ -86,10 +86,6 @@ impl Kernel for Cache {
 async fn told_if_stuck(what: &'static str, request: impl Future<Output = ()>) {
     let mut request = pin!(request);
     let began = tokio::time::Instant::now();
-    // A program may wait for a lock as long as it likes.
-    if what == "setlk" {
-        return request.await;
-    }
     if tokio::time::timeout_at(began + STUCK_AFTER, &mut request).await.is_err() {
         tracing::warn!(
             what,
@@ -109,12 +105,21 @@ impl Server {
         what: &'static str,
         run: impl FnOnce(Rc<Self>) -> F,
     ) {
+        self.spawn_patient(what, |server| told_if_stuck(what, run(server)));
+    }
+
+    /// As [`Self::spawn`], for a request that may wait as long as its program likes.
+    pub fn spawn_patient<F: Future<Output = ()> + 'static>(
+        self: &Rc<Self>,
+        what: &'static str,
+        run: impl FnOnce(Rc<Self>) -> F,
+    ) {
         let request = self.requests.get();
         self.requests.set(request.wrapping_add(1));
         let span = tracing::debug_span!("fuse", what, request);
         let (running, run) = (Running::new(Rc::clone(self)), run(Rc::clone(self)));
         let to_the_end = async move {
-            told_if_stuck(what, run).await;
+            run.await;
             drop(running);
         };
         tokio::task::spawn_local(to_the_end.instrument(span));

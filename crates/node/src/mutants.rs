@@ -25,6 +25,8 @@ weft_types::planted_bugs! {
     AnyVolume,
     /// A machine is not told that entries did not leave because the queue to their member was full (design 5.2).
     SilentOverflow,
+    /// A large message leaves before the bundle with those that were sent before it (design 5.2).
+    OvertakeBundle,
     /// Entries are acknowledged while they are only in the memory of the process (design 6).
     AnswerStaged,
     /// A replica that leaves and comes back takes what its disk did before for answers to its new questions (design 5.11).

@@ -6,7 +6,7 @@ use crate::data::{DataReply, DataRequest};
 use crate::frame::Refusal;
 use crate::hello::{Hello, HelloReply};
 use crate::namespace::{Mutation, NamespaceReply, Notice, Query};
-use crate::replication::{Envelope, Message as Replication};
+use crate::replication::{Bundle, Envelope, Message as Replication};
 use weft_types::DataError;
 use weft_types::released::{Message, check};
 
@@ -33,6 +33,7 @@ pub(crate) fn messages() -> Vec<Message> {
         Message::of::<DataRequest>("data-request"),
         Message::of::<Result<DataReply, DataError>>("data-reply"),
         Message::of::<Envelope>("envelope"),
+        Message::of::<Bundle>("bundle"),
         Message::of::<Replication>("replication"),
     ]
 }

@@ -109,6 +109,8 @@ pub const NOT_SIMULATED: &[Bug] = &[
     Bug::Core(Core::CountAnew),
     // A simulated process dies between turns only.
     Bug::Node(Node::AnswerStaged),
+    // Simulated links carry envelopes one by one.
+    Bug::Node(Node::OvertakeBundle),
     // No oracle judges how many replicas an operator could fall back on.
     Bug::Replication(Replication::ResyncTheSilent),
     // The volume is never deleted.
@@ -430,7 +432,7 @@ fn of_node(mutant: Node) -> u64 {
         Node::TrustGap => 502,
         Node::NoJournalBound => 1371,
         Node::SilentOverflow => 197,
-        Node::AnswerStaged => 80_000,
+        Node::AnswerStaged | Node::OvertakeBundle => 80_000,
         Node::TicketsAnew => 90_092,
         Node::WantNothing => 112,
         Node::AnyOwner => 112,

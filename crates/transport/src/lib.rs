@@ -21,6 +21,7 @@ pub mod join;
 pub mod lane;
 pub mod memory;
 pub mod message;
+pub mod mutants;
 pub mod quic;
 pub mod tcp;
 pub mod token;

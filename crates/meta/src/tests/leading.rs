@@ -211,6 +211,11 @@ fn heartbeats_that_come_together_share_a_round_that_begins_after_them() {
     assert_eq!(answers(&done), 3);
     let done = clock.step(LeaderEvent::QuorumRoundDone { round: Clock::round_of(&done).unwrap() });
     assert_eq!((answers(&done), Clock::round_of(&done)), (3, None));
+
+    crate::mutants::plant(Some(crate::mutants::Mutant::AnswerWithoutRound));
+    let round = Clock::round_of(&together(&mut clock)).unwrap();
+    together(&mut clock);
+    assert_eq!(answers(&clock.step(LeaderEvent::QuorumRoundDone { round })), 6, "the planted bug shows here");
 }
 
 #[test]

@@ -4,6 +4,7 @@
 
 use super::stream::{TlsStream, tuned};
 use super::{CHOSEN, GREETING_BYTES, SETUP_TIMEOUT, STREAMS, TcpLane, Ticket, proven_key};
+use crate::mutants::{Mutant, planted};
 use crate::quic::QuicLane;
 use rustls_pki_types::ServerName;
 use std::cell::RefCell;
@@ -73,7 +74,7 @@ impl Dialing {
         // The name goes unused: the key is compared.
         let connecting = TlsConnector::from(Arc::clone(tls)).connect(ServerName::from(peer.ip()), tuned(socket)?);
         let mut stream = TlsStream::from(connecting.await?);
-        if proven_key(&stream) != Some(quic.key) {
+        if proven_key(&stream) != Some(quic.key) && !planted(Mutant::AnyListener) {
             return Err(io::Error::other("somebody else listens there"));
         }
         stream.write_all(&Ticket::of(quic)?.greeting(number)).await?;

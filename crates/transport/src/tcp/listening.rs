@@ -5,6 +5,7 @@
 
 use super::stream::{TlsStream, tuned};
 use super::{CHOSEN, GREETING_BYTES, SETUP_TIMEOUT, STREAMS, TcpLane, Ticket, proven_key};
+use crate::mutants::{Mutant, planted};
 use crate::quic::QuicLane;
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
@@ -29,7 +30,34 @@ pub(crate) struct Listener {
     /// Whoever has an offer or a lane holds a clone.
     places: Rc<()>,
     /// The task of each socket that has yet to greet holds a clone.
-    expected: Rc<RefCell<Vec<Weak<Expected>>>>,
+    offers: Rc<Offers>,
+}
+
+#[derive(Default)]
+struct Offers {
+    expected: RefCell<Vec<Weak<Expected>>>,
+    proven: Rc<Notify>,
+}
+
+impl Offers {
+    fn find(&self, is_wanted: impl Fn(&Expected) -> bool) -> Option<Rc<Expected>> {
+        self.expected.borrow().iter().filter_map(Weak::upgrade).find(|peer| is_wanted(peer))
+    }
+
+    /// The dialer ends QUIC's handshake first, so its greeting can overtake the packet that ends the handshake here.
+    async fn owner_of(&self, ticket: Ticket, key: KeyId) -> Option<Rc<Expected>> {
+        let fits = |(its_ticket, its_key)| {
+            (its_ticket == ticket || planted(Mutant::KeyIsEnough))
+                && (its_key == key || planted(Mutant::TicketIsEnough))
+        };
+        loop {
+            if let Some(peer) = self.find(|peer| peer.proof.get().is_some_and(fits)) {
+                return Some(peer);
+            }
+            self.find(|peer| peer.proof.get().is_none())?;
+            self.proven.notified().await;
+        }
+    }
 }
 
 /// A peer that was offered TCP, until it has chosen.
@@ -38,6 +66,7 @@ pub(crate) struct Expected {
     tls: TlsAcceptor,
     /// Known when QUIC's handshake has ended.
     proof: Cell<Option<(Ticket, KeyId)>>,
+    proven: Rc<Notify>,
     streams: RefCell<[Option<TlsStream>; STREAMS]>,
     arrived: Notify,
     place: Rc<()>,
@@ -49,7 +78,7 @@ impl Listener {
         socket.set_reuseaddr(true)?;
         socket.bind(address)?;
         let socket = socket.listen((STREAMS * MAX_HANDSHAKES_PER_ENDPOINT) as u32)?;
-        Ok(Self { socket, most_peers, places: Rc::default(), expected: Rc::default() })
+        Ok(Self { socket, most_peers, places: Rc::default(), offers: Rc::default() })
     }
 
     /// `None` when there is no place. Guests leave half of the places to the boxes with nodes.
@@ -67,11 +96,12 @@ impl Listener {
             address,
             tls: TlsAcceptor::from(Arc::clone(tls)),
             proof: Cell::new(None),
+            proven: Rc::clone(&self.offers.proven),
             streams: RefCell::default(),
             arrived: Notify::new(),
             place: Rc::clone(&self.places),
         });
-        let mut expected = self.expected.borrow_mut();
+        let mut expected = self.offers.expected.borrow_mut();
         expected.retain(|earlier| earlier.strong_count() > 0);
         expected.push(Rc::downgrade(&peer));
         Some(peer)
@@ -90,11 +120,11 @@ impl Listener {
     }
 
     fn take_in(&self, socket: TcpStream, from: SocketAddr) {
-        let peer = self.expected.borrow().iter().filter_map(Weak::upgrade).find(|peer| peer.address == from.ip());
-        let Some(peer) = peer.filter(|_| Rc::strong_count(&self.expected) <= STREAMS * self.most_peers) else { return };
-        let (tls, expected) = (peer.tls.clone(), Rc::clone(&self.expected));
+        let peer = self.offers.find(|peer| peer.address == from.ip());
+        let Some(peer) = peer.filter(|_| Rc::strong_count(&self.offers) <= STREAMS * self.most_peers) else { return };
+        let (tls, offers) = (peer.tls.clone(), Rc::clone(&self.offers));
         tokio::task::spawn_local(async move {
-            let greeted = tokio::time::timeout(SETUP_TIMEOUT, greet(socket, tls, &expected)).await;
+            let greeted = tokio::time::timeout(SETUP_TIMEOUT, greet(socket, tls, &offers)).await;
             if let Err(error) = greeted.unwrap_or_else(|late| Err(late.into())) {
                 tracing::info!(%from, %error, "turned a TCP connection away");
             }
@@ -102,14 +132,13 @@ impl Listener {
     }
 }
 
-async fn greet(socket: TcpStream, tls: TlsAcceptor, expected: &RefCell<Vec<Weak<Expected>>>) -> io::Result<()> {
+async fn greet(socket: TcpStream, tls: TlsAcceptor, offers: &Offers) -> io::Result<()> {
     let mut stream = TlsStream::from(tls.accept(tuned(socket)?).await?);
     let mut greeting = vec![0; GREETING_BYTES];
     stream.read_exact(&mut greeting).await?;
     let unknown = || io::Error::other("it belongs to no QUIC connection");
     let ((ticket, number), key) = Ticket::in_greeting(&greeting).zip(proven_key(&stream)).ok_or_else(unknown)?;
-    let is_its = |peer: &Rc<Expected>| peer.proof.get() == Some((ticket, key));
-    let peer = expected.borrow().iter().filter_map(Weak::upgrade).find(is_its).ok_or_else(unknown)?;
+    let peer = offers.owner_of(ticket, key).await.ok_or_else(unknown)?;
     stream.write_all(&greeting).await?;
     stream.flush().await?;
     *peer.streams.borrow_mut().get_mut(usize::from(number)).ok_or_else(unknown)? = Some(stream);
@@ -120,11 +149,18 @@ async fn greet(socket: TcpStream, tls: TlsAcceptor, expected: &RefCell<Vec<Weak<
 impl Expected {
     /// Waits until the peer has chosen. Gives the QUIC lane back if that was its choice, or if it has ended.
     pub(crate) async fn lane(self: Rc<Self>, quic: QuicLane) -> Result<TcpLane, Box<QuicLane>> {
-        self.proof.set(Ticket::of(&quic).ok().map(|ticket| (ticket, quic.key)));
+        if let Ok(ticket) = Ticket::of(&quic) {
+            self.prove(ticket, quic.key);
+        }
         tokio::select! {
             () = quic.until_first_stream() => Err(Box::new(quic)),
             Some(streams) = self.chosen_streams() => Ok(TcpLane::new(quic, streams, Some(Rc::clone(&self.place)))),
         }
+    }
+
+    fn prove(&self, ticket: Ticket, key: KeyId) {
+        self.proof.set(Some((ticket, key)));
+        self.proven.notify_waiters();
     }
 
     async fn chosen_streams(&self) -> Option<Vec<TlsStream>> {
@@ -133,5 +169,87 @@ impl Expected {
         }
         let mut streams: Vec<TlsStream> = self.streams.take().into_iter().flatten().collect();
         (streams[0].read_u8().await.ok()? == CHOSEN).then_some(streams)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mutants::plant;
+    use crate::quic::{tests_only_client_tls, tests_only_server_tls};
+    use crate::tests::rig::{CLUSTER, client, node, run};
+    use crate::{Authority, Credentials};
+    use rustls_pki_types::ServerName;
+    use tokio_rustls::TlsConnector;
+
+    const TICKET: Ticket = Ticket(blake3::Hash::from_bytes([1; 32]));
+    const OTHER_TICKET: Ticket = Ticket(blake3::Hash::from_bytes([2; 32]));
+
+    /// A listener that expects one peer.
+    struct Port {
+        authority: Authority,
+        address: SocketAddr,
+        offer: Rc<Expected>,
+        peer: Credentials,
+    }
+
+    impl Port {
+        fn open() -> Self {
+            let authority = Authority::create(CLUSTER).unwrap();
+            let listener = Listener::bind("127.0.0.1:0".parse().unwrap(), 4).unwrap();
+            let address = listener.socket.local_addr().unwrap();
+            let tls = Arc::new(tests_only_server_tls(&authority.issue(&node(1)).unwrap()));
+            let offer = listener.offer(address.ip(), false, &tls).unwrap();
+            tokio::task::spawn_local(async move { listener.run().await });
+            Self { peer: authority.issue(&client()).unwrap(), authority, address, offer }
+        }
+
+        fn end_the_quic_handshake(&self) {
+            self.offer.prove(TICKET, crate::ca::key_of(&self.peer.certificate).unwrap());
+        }
+
+        async fn greeted(&self, by: &Credentials, ticket: Ticket) -> TlsStream {
+            let socket = tuned(TcpStream::connect(self.address).await.unwrap()).unwrap();
+            let tls = TlsConnector::from(Arc::new(tests_only_client_tls(by)));
+            let mut stream = tls.connect(ServerName::from(self.address.ip()), socket).await.unwrap();
+            stream.write_all(&ticket.greeting(0)).await.unwrap();
+            stream.flush().await.unwrap();
+            stream.into()
+        }
+    }
+
+    async fn is_taken(mut stream: TlsStream) -> bool {
+        stream.read_exact(&mut vec![0; GREETING_BYTES]).await.is_ok()
+    }
+
+    #[test]
+    fn a_stream_needs_the_key_and_the_ticket_of_its_connection() {
+        run(async {
+            let port = Port::open();
+            port.end_the_quic_handshake();
+            let other = port.authority.issue(&client()).unwrap();
+            let taken = async |bug| {
+                plant(bug);
+                [
+                    is_taken(port.greeted(&port.peer, TICKET).await).await,
+                    is_taken(port.greeted(&other, TICKET).await).await,
+                    is_taken(port.greeted(&port.peer, OTHER_TICKET).await).await,
+                ]
+            };
+            assert_eq!(taken(None).await, [true, false, false]);
+            assert_eq!(taken(Some(Mutant::TicketIsEnough)).await, [true, true, false]);
+            assert_eq!(taken(Some(Mutant::KeyIsEnough)).await, [true, false, true]);
+        });
+    }
+
+    #[test]
+    fn a_greeting_that_overtakes_the_quic_handshake_waits_for_it() {
+        run(async {
+            let port = Port::open();
+            let stream = port.greeted(&port.peer, TICKET).await;
+            tokio::time::sleep(SETUP_TIMEOUT / 50).await;
+            port.end_the_quic_handshake();
+            assert!(is_taken(stream).await);
+        });
     }
 }

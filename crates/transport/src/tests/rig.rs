@@ -17,7 +17,7 @@ use std::time::Duration;
 use weft_proto::hello::{Hello, HelloRole};
 use weft_types::{ClusterId, Incarnation, NodeId};
 
-pub(super) const CLUSTER: ClusterId = ClusterId(42);
+pub(crate) const CLUSTER: ClusterId = ClusterId(42);
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 
 /// Runs a test on a single-thread runtime, at most for two minutes.
@@ -139,9 +139,6 @@ pub(super) fn own_address() -> SocketAddr {
     SocketAddr::from(([127, 77, high, low], 0))
 }
 
-/// A busy machine may miss the deadlines of TCP's setup, and then gets QUIC by design.
-pub(super) const TCP_ATTEMPTS: usize = 10;
-
 pub(super) fn endpoint(authority: &Authority, identity: &PeerIdentity) -> Endpoint {
     endpoint_with(authority, identity, Tcp::Never)
 }
@@ -152,16 +149,6 @@ pub(super) fn endpoint_with(authority: &Authority, identity: &PeerIdentity, tcp:
 }
 
 pub(super) async fn connected(kind: LaneKind) -> Pair {
-    for _ in 0..TCP_ATTEMPTS {
-        let pair = connect(kind).await;
-        if pair.client.statistics().is_some_and(|lane| lane.is_tcp) == (kind == LaneKind::Tcp) {
-            return pair;
-        }
-    }
-    panic!("never got the lane {kind:?}");
-}
-
-async fn connect(kind: LaneKind) -> Pair {
     let (client_side, server_side) = (Rc::new(Server::default()), Rc::new(Server::default()));
     let (client_handler, server_handler): (Rc<dyn Handler>, Rc<dyn Handler>) =
         (Rc::clone(&client_side) as _, Rc::clone(&server_side) as _);
@@ -180,6 +167,7 @@ async fn connect(kind: LaneKind) -> Pair {
             drop(there.serve(Rc::new(Cell::new(node_hello(1))), server_handler));
             let address = there.local_address().unwrap();
             let client = here.connect(address, client_hello(), Some(&node(1).role), client_handler).await.unwrap();
+            assert_eq!(client.statistics().unwrap().is_tcp, kind == LaneKind::Tcp);
             Pair { client, client_side, server_side, _endpoints: Some((here, there)) }
         }
     }

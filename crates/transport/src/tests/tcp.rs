@@ -1,11 +1,10 @@
 //! When TCP carries the streams and when QUIC does, and how a lane over TCP ends.
 
 use super::quic::cuttable_path;
-use super::rig::{
-    CLUSTER, SECOND, Server, TCP_ATTEMPTS, client, client_hello, echo, endpoint_with, node, node_hello, run, until,
-};
+use super::rig::{CLUSTER, SECOND, Server, client, client_hello, echo, endpoint_with, node, node_hello, run, until};
 use crate::connection::{Connection, NoService};
 use crate::error::CloseReason;
+use crate::mutants::{Mutant, plant};
 use crate::{Authority, Endpoint, Tcp};
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
@@ -33,16 +32,6 @@ impl Node {
 
     fn client(&self, tcp: Tcp) -> Endpoint {
         endpoint_with(&self.authority, &client(), tcp)
-    }
-
-    async fn dial_over_tcp(&self, address: SocketAddr) -> Connection {
-        for _ in 0..TCP_ATTEMPTS {
-            let connection = dial(&self.client(Tcp::Dial), address).await;
-            if is_tcp(&connection) {
-                return connection;
-            }
-        }
-        panic!("never got TCP");
     }
 }
 
@@ -89,12 +78,12 @@ impl Hop {
 #[test]
 fn tcp_carries_the_streams_only_when_both_sides_want_it() {
     run(async {
-        let node = Node::start(SERVE);
-        node.dial_over_tcp(node.address).await;
-        assert!(node.server.opened.borrow().last().is_some_and(is_tcp));
-        for (there, here) in [(SERVE, Tcp::Never), (Tcp::Never, SERVE)] {
+        for (there, here, expected) in
+            [(SERVE, Tcp::Dial, true), (SERVE, Tcp::Never, false), (Tcp::Never, SERVE, false)]
+        {
             let node = Node::start(there);
-            assert!(!is_tcp(&dial(&node.client(here), node.address).await), "{here:?} to {there:?}");
+            assert_eq!(is_tcp(&dial(&node.client(here), node.address).await), expected, "{here:?} to {there:?}");
+            assert_eq!(is_tcp(&node.server.opened.borrow()[0]), expected);
         }
     });
 }
@@ -103,12 +92,14 @@ fn tcp_carries_the_streams_only_when_both_sides_want_it() {
 fn peers_beyond_the_places_get_quic_and_a_place_comes_back() {
     run(async {
         let node = Node::start(SERVE);
-        let first = node.dial_over_tcp(node.address).await;
-        node.dial_over_tcp(node.address).await;
-        assert!(!is_tcp(&dial(&node.client(Tcp::Dial), node.address).await), "half of the places are for guests");
-        first.close("done");
-        until("it has ended", || !node.server.closed.borrow().is_empty()).await;
-        node.dial_over_tcp(node.address).await;
+        let here = node.client(Tcp::Dial);
+        let (first, second, third) =
+            tokio::join!(dial(&here, node.address), dial(&here, node.address), dial(&here, node.address));
+        let mut all = vec![first, second, third];
+        assert_eq!(all.iter().filter(|connection| is_tcp(connection)).count(), 2, "half of the places are for guests");
+        all.drain(..).for_each(|connection| connection.close("done"));
+        until("all have ended", || node.server.closed.borrow().len() == 3).await;
+        assert!(is_tcp(&dial(&here, node.address).await));
     });
 }
 
@@ -153,6 +144,9 @@ fn another_node_of_the_cluster_at_the_tcp_port_is_not_talked_to() {
             }
         });
         assert!(!is_tcp(&dial(&node.client(Tcp::Dial), path).await));
+        plant(Some(Mutant::AnyListener));
+        let here = node.client(Tcp::Dial);
+        assert!(here.connect(path, client_hello(), None, Rc::new(NoService)).await.is_err());
     });
 }
 
@@ -173,16 +167,18 @@ fn a_lane_ends_when_either_of_its_paths_does() {
         let node = Node::start(SERVE);
         let (path, cut) = cuttable_path(node.address).await;
         let hop = Hop::start(path, node.address, u64::MAX).await;
+        let here = node.client(Tcp::Dial);
 
-        let connection = node.dial_over_tcp(path).await;
-        hop.carried.borrow().last().unwrap().abort();
+        let connection = dial(&here, path).await;
+        assert!(is_tcp(&connection));
+        hop.carried.borrow()[2].abort();
         let reason = tokio::time::timeout(60 * SECOND, connection.closed()).await.unwrap();
         assert!([CloseReason::Reset, CloseReason::Peer(CloseReason::Reset.to_string())].contains(&reason), "{reason}");
 
-        let connection = node.dial_over_tcp(path).await;
+        let connection = dial(&here, path).await;
+        assert!(is_tcp(&connection));
         cut.set(true);
         assert_eq!(connection.closed().await, CloseReason::Silent);
-        until("the sockets are closed", || hop.carried.borrow().iter().rev().take(3).all(JoinHandle::is_finished))
-            .await;
+        until("the sockets are closed", || hop.carried.borrow()[3..].iter().all(JoinHandle::is_finished)).await;
     });
 }

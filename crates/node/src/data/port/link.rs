@@ -3,6 +3,7 @@
 //! Guarantees: envelopes leave in the order in which they were taken, or the connection ends. Must not know: what they mean.
 
 use crate::data::host::Link;
+use crate::mutants::{Mutant, planted};
 use std::cell::RefCell;
 use std::rc::Rc;
 use weft_proto::frame::Service;
@@ -90,7 +91,9 @@ impl Link for PeerLink {
             self.stage(envelope);
             return true;
         }
-        self.send_staged();
+        if !planted(Mutant::OvertakeBundle) {
+            self.send_staged();
+        }
         self.connection
             .send(Channel::Ordered, Service::Replication, envelope, payload_of([envelope].into_iter()))
             .is_ok()
@@ -102,5 +105,66 @@ impl Link for PeerLink {
 
     fn is_open(&self) -> bool {
         self.connection.is_open()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::port::server::envelopes_in;
+    use crate::mutants::plant;
+    use tokio::sync::mpsc;
+    use weft_transport::memory::{End, connect};
+    use weft_transport::{Handler, Hello, HelloRole, PeerIdentity, Replier};
+    use weft_types::{ClusterId, DiskId, Epoch, Incarnation, NodeId, PgId, VolumeId};
+
+    /// Hands the envelopes of each frame on.
+    struct Frames(mpsc::Sender<Vec<Envelope>>);
+
+    impl Handler for Frames {
+        fn on_request(&self, _: &Connection, _: weft_transport::Message, _: Replier) {}
+
+        fn on_message(&self, _: &Connection, message: weft_transport::Message) {
+            self.0.try_send(envelopes_in(message).unwrap()).unwrap();
+        }
+    }
+
+    /// Sends the messages in one turn. Returns the frames that came, each with the places of its messages.
+    async fn frames_of(messages: &[Message]) -> Vec<Vec<usize>> {
+        let (frames, mut came) = mpsc::channel(messages.len());
+        let end = |node| End {
+            identity: PeerIdentity::node(ClusterId(1), node),
+            hello: Hello { cluster: ClusterId(1), role: HelloRole::Node { node, incarnation: Incarnation(1) } },
+            handler: Rc::new(Frames(frames.clone())),
+        };
+        let (here, _there) = connect(end(NodeId(1)), end(NodeId(2))).await.unwrap();
+        let link = PeerLink::new(here);
+        for (index, message) in (0..).zip(messages) {
+            assert!(link.send(&Envelope {
+                pg: PgId { volume: VolumeId(1), index },
+                from: DiskId(1),
+                from_incarnation: Incarnation(1),
+                to: DiskId(2),
+                to_incarnation: Incarnation(1),
+                message: message.clone(),
+            }));
+        }
+        let mut places: Vec<Vec<usize>> = Vec::new();
+        while places.concat().len() < messages.len() {
+            places.push(came.recv().await.unwrap().iter().map(|envelope| envelope.pg.index as usize).collect());
+        }
+        places
+    }
+
+    #[test]
+    fn small_messages_share_a_frame_and_none_overtakes_another() {
+        let (small, other) = (Message::Sync { epoch: Epoch(1) }, Message::Deposed { promised: Epoch(2) });
+        let turn = [small.clone(), small.clone(), other, small];
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        tokio::task::LocalSet::new().block_on(&runtime, async {
+            assert_eq!(frames_of(&turn).await, [vec![0, 1], vec![2], vec![3]]);
+            plant(Some(Mutant::OvertakeBundle));
+            assert_eq!(frames_of(&turn).await, [vec![2], vec![0, 1, 3]]);
+        });
     }
 }

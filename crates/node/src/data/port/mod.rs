@@ -5,6 +5,7 @@
 //! | `thread` | the thread: how it starts, what it waits for, how it ends |
 //! | `thread_host`, `workers` | what the node stands on there; the threads that may block |
 //! | `server`, `dialers` | the data port; connections to the other nodes |
+//! | `link` | what leaves on such a connection in one frame |
 
 pub(crate) mod dialers;
 pub(crate) mod link;

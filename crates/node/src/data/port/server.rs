@@ -155,7 +155,7 @@ fn peer_node(connection: &Connection) -> Option<NodeId> {
     }
 }
 
-fn envelopes_in(message: Message) -> Option<Vec<Envelope>> {
+pub(super) fn envelopes_in(message: Message) -> Option<Vec<Envelope>> {
     let bundle = match message.service {
         Service::Replication => Bundle(vec![(message.decode().ok()?, u32::try_from(message.payload.len()).ok()?)]),
         Service::ReplicationBundle => message.decode().ok()?,

@@ -1,0 +1,10 @@
+//! Planted bugs of the lanes: each drops one safety rule, and a test has to notice. The simulator runs no lane.
+
+weft_types::planted_bugs! {
+    /// Any member that listens at the TCP port gets the streams of a connection (W1).
+    AnyListener,
+    /// A TCP connection of another key is taken if it knows the ticket (W1).
+    TicketIsEnough,
+    /// A TCP connection is given to any QUIC connection of its key (W1).
+    KeyIsEnough,
+}
