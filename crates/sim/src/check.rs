@@ -104,8 +104,15 @@ pub fn build(world: &mut World, options: &Options) {
     world.commit(&Command::SetVoters { voters: world.metadata.voters.clone() });
     for id in 1..=mix.nodes {
         let clock = clock(world);
-        let Mix { segment_bytes, open_chunks, checked_chunks, staged_bytes, .. } = mix;
-        let config = StoreConfig { segment_bytes, open_chunks, checked_chunks, staged_bytes, ..StoreConfig::small() };
+        let Mix { segment_bytes, open_chunks, checked_chunks, staged_bytes, page_bytes, .. } = mix;
+        let config = StoreConfig {
+            segment_bytes,
+            open_chunks,
+            checked_chunks,
+            staged_bytes,
+            page_bytes,
+            ..StoreConfig::small()
+        };
         let mut node = SimNode::new(NodeId(id), clock, config, mix.capacity_bytes);
         #[cfg(feature = "mutants")]
         node.plant(options.bug);

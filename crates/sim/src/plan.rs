@@ -124,6 +124,8 @@ pub struct Mix {
     pub direct_writes: bool,
     /// Of entries, until the end of a turn.
     pub staged_bytes: usize,
+    /// Journals fill each page of this size that they begin.
+    pub page_bytes: u32,
     /// The boxes begin with a release that knows only so much.
     pub earlier_release: Option<FeatureLevel>,
     pub subjects: Subjects,
@@ -417,6 +419,9 @@ impl Plan {
         if seed >= FIRST_SEED_OF_PATIENCE {
             plan.mix.rejoin_patience = weft_replication::REJOIN_PATIENCE;
         }
+        if seed >= FIRST_SEED_OF_PAGES {
+            plan.mix.page_bytes = weft_store::StoreConfig::default().page_bytes;
+        }
         plan
     }
 
@@ -436,6 +441,8 @@ pub fn one_of<T: Copy>(random: &mut Random, all: &[T]) -> T {
 pub const FIRST_SEED_OF_LARGE_DISKS: u64 = 70_000;
 /// From here on primaries wait for members that left in silence. Those of earlier seeds meet more resyncs that break off.
 pub const FIRST_SEED_OF_PATIENCE: u64 = 90_000;
+/// From here on journals fill their pages with zeros. Those of earlier seeds have more old records right behind their end.
+pub const FIRST_SEED_OF_PAGES: u64 = 100_000;
 /// Each of hundreds does little.
 const CROWD_THINK_MS: u64 = 200;
 /// Few: who cuts one is to meet who writes it.
@@ -505,6 +512,7 @@ fn draw_mix(random: &mut Random) -> Mix {
         kernels: false,
         direct_writes: false,
         staged_bytes: 0,
+        page_bytes: 1,
         earlier_release: None,
         subjects: Subjects::default(),
     }

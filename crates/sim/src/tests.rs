@@ -143,6 +143,14 @@ fn no_cache_of_names_gives_an_old_answer_under_faults() {
 }
 
 #[test]
+fn clusters_heal_whose_journals_fill_their_pages() {
+    const FIRST: u64 = crate::plan::FIRST_SEED_OF_PAGES;
+    for seed in FIRST..FIRST + SEEDS / 6 {
+        passes(seed, &Options::default());
+    }
+}
+
+#[test]
 fn clusters_heal_whose_primaries_wait_for_silent_members() {
     const FIRST: u64 = crate::plan::FIRST_SEED_OF_PATIENCE;
     for seed in FIRST..FIRST + SEEDS / 3 {

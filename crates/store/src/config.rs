@@ -23,6 +23,8 @@ pub struct StoreConfig {
     pub checked_chunks: usize,
     /// So much of what is staged may wait for the end of the turn.
     pub staged_bytes: usize,
+    /// The journal fills each page of this size that it begins, so that the kernel need not read the page first.
+    pub page_bytes: u32,
     /// Writes of so many blocks may go past the journal (design 6.1).
     pub direct_blocks: u16,
     /// A sync of incoming files pays when it covers so much.
@@ -44,6 +46,7 @@ impl Default for StoreConfig {
             inventory_bytes: 1 << 20,
             checked_chunks: 4096,
             staged_bytes: 256 << 10,
+            page_bytes: 4096,
             direct_blocks: 16,
             direct_sync_bytes: 2 << 20,
             #[cfg(any(test, feature = "mutants"))]
@@ -67,6 +70,7 @@ impl StoreConfig {
             inventory_bytes: 2 << 10,
             checked_chunks: 4096,
             staged_bytes: 0,
+            page_bytes: 1,
             direct_blocks: 1,
             direct_sync_bytes: 0,
             #[cfg(any(test, feature = "mutants"))]

@@ -29,6 +29,7 @@ pub(crate) struct Journal<D: Disk> {
     salt: u64,
     life: u32,
     segment_bytes: u32,
+    page_bytes: u32,
     /// Where the next record goes. Offset 0: the segment has no header of this lap yet.
     head: JournalPosition,
     /// Where the lap before `head.lap` ended.
@@ -122,6 +123,7 @@ impl<D: Disk> Journal<D> {
             salt: superblock.salt(),
             life,
             segment_bytes: superblock.segment_bytes,
+            page_bytes: 1,
             head,
             previous_end: 0,
             first_live,
@@ -129,6 +131,11 @@ impl<D: Disk> Journal<D> {
             dirty_to: head,
             buffer: Vec::new(),
         })
+    }
+
+    /// See [`StoreConfig::page_bytes`].
+    pub(crate) fn in_pages_of(self, page_bytes: u32) -> Self {
+        Self { page_bytes, ..self }
     }
 
     pub(crate) fn segment(&self, lap: u64) -> &Arc<Segment<D::File>> {
@@ -251,8 +258,10 @@ impl<D: Disk> Journal<D> {
         if self.buffer.is_empty() {
             return Ok(());
         }
-        let offset = u64::from(self.head.offset) - self.buffer.len() as u64;
-        let written = self.segment(self.head.lap).file.write_at(&self.buffer, offset).during("writing the journal");
+        let offset = self.head.offset - self.buffer.len() as u32;
+        self.buffer.resize(self.padded_bytes(offset, self.head.offset), 0);
+        let written =
+            self.segment(self.head.lap).file.write_at(&self.buffer, offset.into()).during("writing the journal");
         self.buffer.clear();
         // One very long batch must not hold its memory for ever.
         if self.buffer.capacity() > 4 << 20 {
@@ -261,8 +270,16 @@ impl<D: Disk> Journal<D> {
         written
     }
 
+    /// The length of a write from `offset` to `end`, with the zeros that fill a page which it begins. Nothing behind the head is needed.
+    fn padded_bytes(&self, offset: u32, end: u32) -> usize {
+        let begins_page = end - end % self.page_bytes >= offset;
+        let end = if begins_page { end.next_multiple_of(self.page_bytes).min(self.segment_bytes) } else { end };
+        (end - offset) as usize
+    }
+
     fn begin_segment(&mut self) -> Result<()> {
-        let header = segment_header(self.salt, self.head.lap, self.life, self.previous_end);
+        let mut header = segment_header(self.salt, self.head.lap, self.life, self.previous_end).to_vec();
+        header.resize(self.padded_bytes(0, SEGMENT_HEADER_BYTES), 0);
         let segment = self.segment(self.head.lap);
         // Readers of the old lap notice that what they read is no longer theirs.
         segment.lap.store(self.head.lap, Ordering::Release);

@@ -80,6 +80,7 @@
 mod checkpoint;
 mod chunk_file;
 mod config;
+mod descriptor;
 pub mod disk;
 mod durability;
 mod error;
@@ -107,6 +108,7 @@ mod tests;
 
 pub use checkpoint::{CheckpointJob, CheckpointOutcome};
 pub use config::{Mutant, StoreConfig};
+pub use descriptor::close_deleted_files_elsewhere;
 pub use disk::{Disk, DiskFile, WriteBack};
 pub use durability::{SyncJob, SyncOutcome};
 pub use error::{Result, StoreError};

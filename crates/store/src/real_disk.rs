@@ -3,12 +3,12 @@
 //! Responsible for: system calls and nothing else. Guarantees: descriptors are close-on-exec; short reads and writes
 //! and EINTR are dealt with here. Must not know: what the files mean.
 
+use crate::descriptor::Descriptor;
 use crate::disk::{DirEntry, DirEntryKind, Disk, DiskFile, Filesystem, OpenMode, Usage, WriteBack};
 use rustix::fs::{self, FallocateFlags, FlockOperation, Mode, OFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 use std::io;
-use std::os::fd::AsRawFd;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -31,13 +31,13 @@ struct Root {
 
 #[derive(Debug)]
 pub struct RealFile {
-    file: OwnedFd,
+    file: Descriptor,
 }
 
 /// An flock, released when dropped.
 #[derive(Debug)]
 pub struct RealLock {
-    _file: OwnedFd,
+    _file: Descriptor,
 }
 
 impl RealDisk {
@@ -69,7 +69,7 @@ impl Disk for RealDisk {
                 OpenMode::Truncate => OFlags::RDWR | OFlags::CREATE | OFlags::TRUNC,
             };
         let file = fs::openat(&self.root.directory, path, flags, Mode::RUSR | Mode::WUSR)?;
-        Ok(RealFile { file })
+        Ok(RealFile { file: file.into() })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -174,7 +174,9 @@ impl DiskFile for RealFile {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let mut done = 0;
         while done < bytes.len() {
-            let end = bytes.len().min(done + MAX_WRITE_BYTES);
+            // A piece that ended within a page would make the kernel read that page.
+            let past_boundary = ((offset + done as u64) % MAX_WRITE_BYTES as u64) as usize;
+            let end = bytes.len().min(done + MAX_WRITE_BYTES - past_boundary);
             match rustix::io::pwrite(&self.file, &bytes[done..end], offset + done as u64) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(n) => done += n,
@@ -192,7 +194,9 @@ impl DiskFile for RealFile {
     fn write_back(&self, how: WriteBack) -> io::Result<()> {
         let wait = if how == WriteBack::Finish { libc::SYNC_FILE_RANGE_WAIT_AFTER } else { 0 };
         // SAFETY: the descriptor is open, and the call touches no memory of this process.
-        if unsafe { libc::sync_file_range(self.file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE | wait) } == 0 {
+        if unsafe { libc::sync_file_range(self.file.as_fd().as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE | wait) }
+            == 0
+        {
             return Ok(());
         }
         match io::Error::last_os_error() {

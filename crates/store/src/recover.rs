@@ -64,7 +64,7 @@ impl<D: Disk> Store<D> {
         disk.sync_all().during("syncing the disk before recovery")?;
         let state = superblock::read_state(&disk)?;
         let life = state.life + 1;
-        let journal = Journal::open(&disk, &superblock, life, state.first_live)?;
+        let journal = Journal::open(&disk, &superblock, life, state.first_live)?.in_pages_of(config.page_bytes);
         let cache = Arc::new(ChunkCache::new(disk.clone(), &config));
         let (inventory, noted) = Inventory::load(disk.clone(), superblock.salt(), &config);
         let usage = disk.usage().during("asking for free space")?;

@@ -56,6 +56,13 @@ fn the_same_holds_for_a_disk_that_opens_by_its_inventory() {
     }
 }
 
+#[test]
+fn the_same_holds_for_a_journal_that_fills_its_pages() {
+    for seed in 0..seeds() {
+        assert_eq!(run_on(World::paged(seed), seed), Ok(()), "seed {seed}");
+    }
+}
+
 /// Histories that found a bug once.
 #[test]
 fn seeds_that_once_failed_pass() {

@@ -11,6 +11,7 @@ mod fills;
 mod inventory;
 mod layers;
 mod model;
+mod pages;
 mod raw_log;
 mod raw_log_crash;
 mod real_crash;

@@ -529,6 +529,11 @@ impl World {
         Self::on(SimDisk::new(64 << 20), StoreConfig { checked_chunks: 1, ..StoreConfig::small() }, seed)
     }
 
+    /// Its journal fills each page that it begins.
+    pub fn paged(seed: u64) -> Self {
+        Self::on(SimDisk::new(64 << 20), StoreConfig { page_bytes: 4096, ..StoreConfig::small() }, seed)
+    }
+
     /// Its writes go to incoming files wherever they can.
     pub fn direct(seed: u64, mutant: Option<Mutant>) -> Self {
         let disk = SimDisk::new(64 << 20);

@@ -115,7 +115,9 @@ fn run(
     started: &std::sync::mpsc::SyncSender<Result<SocketAddr, SpawnError>>,
     mut ended: EndedNotice,
 ) {
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+    let runtime = weft_store::close_deleted_files_elsewhere()
+        .and_then(|()| tokio::runtime::Builder::new_current_thread().enable_all().build());
+    let runtime = match runtime {
         Ok(runtime) => runtime,
         Err(error) => return drop(started.send(Err(error.into()))),
     };
