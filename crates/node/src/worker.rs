@@ -20,6 +20,7 @@ use tokio::sync::{mpsc, oneshot};
 use weft_proto::control::RegisterDisk;
 use weft_raft::{GroupConfig, OpenError};
 use weft_transport::{EndpointConfig, Tcp};
+use weft_types::limits::CONTROL_KEEP_ALIVE;
 
 /// Worth another try by the parent.
 const EXIT_RESTART: u8 = 1;
@@ -176,7 +177,7 @@ fn work(place: &Place, parent: Parent) -> Result<Exit, StartError> {
         identity,
         credentials,
         group,
-        endpoint: endpoint(config.control_address()),
+        endpoint: EndpointConfig { keep_alive: CONTROL_KEEP_ALIVE, ..endpoint(config.control_address()) },
         join_address: config.join_address(),
         disk_changes: DiskChanges::new(place.clone(), cluster, node),
         keys_were_open,

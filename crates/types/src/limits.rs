@@ -75,6 +75,8 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection on which nothing was heard for this long is dead; several keep-alives fit into it.
 pub const CONNECTION_IDLE_TIMEOUT: Duration = Duration::from_millis(3000);
 pub const CONNECTION_KEEP_ALIVE: Duration = Duration::from_millis(500);
+/// Of a control port. Its peers learn of a silence from their heartbeats, and QUIC sends a lost keep-alive again.
+pub const CONTROL_KEEP_ALIVE: Duration = Duration::from_millis(1000);
 /// Pause before dialing again: first and longest.
 pub const RECONNECT_PAUSE_MIN: Duration = Duration::from_millis(20);
 pub const RECONNECT_PAUSE_MAX: Duration = Duration::from_millis(500);

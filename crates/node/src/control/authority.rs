@@ -7,6 +7,7 @@ use super::access::Caller;
 use super::heard;
 use super::leading::commit;
 use super::node::Node;
+use super::registration::until_multiple_of;
 use super::requests::{committed, unreadable};
 use crate::data::boot_time;
 use crate::mutants::{Mutant, planted};
@@ -172,7 +173,7 @@ fn waits_for(node: &Node) -> Result<Vec<String>, StateError> {
 /// Takes each step when everybody has done the one before.
 pub(crate) async fn advance(node: Rc<Node>) {
     loop {
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(until_multiple_of(LOOK_INTERVAL)).await;
         if !node.leader.is_leading() {
             node.certificates.0.take();
             super::leading::until_elected(&node).await;

@@ -6,6 +6,7 @@
 use super::access::Caller;
 use super::leading::commit;
 use super::node::Node;
+use super::registration::until_multiple_of;
 use crate::data::boot_time;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,7 +63,7 @@ pub(crate) async fn tell(node: Rc<Node>) {
     let mut told = BTreeSet::new();
     let mut hour_began = None;
     loop {
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(until_multiple_of(LOOK_INTERVAL)).await;
         if !node.leader.is_leading() || node.has_log_of_protocol_4() {
             (told, hour_began) = (BTreeSet::new(), None);
             node.heard.0.take();

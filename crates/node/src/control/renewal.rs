@@ -3,6 +3,7 @@
 //! Guarantees: new credentials are durable before they are used; connections that are open go on until somebody minds.
 
 use super::node::Node;
+use super::registration::until_multiple_of;
 use super::route::{Retry, ask_leader};
 use crate::bridge::ToData;
 use crate::identity::credentials_file;
@@ -46,7 +47,10 @@ pub(crate) async fn follow(node: Rc<Node>, endpoint: Endpoint, join_server: Rc<J
         }
         if changes_authority {
             tokio::time::sleep(TELL_INTERVAL).await;
-        } else if tokio::time::timeout(TELL_INTERVAL, maps.changed()).await.is_ok_and(|changed| changed.is_err()) {
+        } else if tokio::time::timeout(until_multiple_of(TELL_INTERVAL), maps.changed())
+            .await
+            .is_ok_and(|changed| changed.is_err())
+        {
             return;
         }
     }

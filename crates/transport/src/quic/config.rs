@@ -9,7 +9,7 @@ use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
-use weft_types::limits::{CONNECTION_IDLE_TIMEOUT, CONNECTION_KEEP_ALIVE};
+use weft_types::limits::CONNECTION_IDLE_TIMEOUT;
 
 /// Round trips within a rack take tens of microseconds; until measured, one millisecond keeps the first retransmission
 /// of a lost handshake packet far below the connect timeout.
@@ -24,7 +24,7 @@ const INITIAL_CONGESTION_WINDOW_BYTES: u64 = 1 << 20;
 /// Both directions of the socket. The kernel may grant less.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 
-pub(super) fn transport_config(path: Path, window: Window) -> TransportConfig {
+pub(super) fn transport_config(path: Path, window: Window, keep_alive: Duration) -> TransportConfig {
     let mut cubic = CubicConfig::default();
     cubic.initial_window(INITIAL_CONGESTION_WINDOW_BYTES);
     let mut config = TransportConfig::default();
@@ -36,7 +36,7 @@ pub(super) fn transport_config(path: Path, window: Window) -> TransportConfig {
         .receive_window(VarInt::from_u32(window.connection))
         .send_window(SEND_WINDOW_BYTES)
         .initial_rtt(INITIAL_RTT)
-        .keep_alive_interval(Some(CONNECTION_KEEP_ALIVE))
+        .keep_alive_interval(Some(keep_alive))
         .congestion_controller_factory(Arc::new(cubic));
     if let Ok(timeout) = CONNECTION_IDLE_TIMEOUT.try_into() {
         config.max_idle_timeout(Some(timeout));

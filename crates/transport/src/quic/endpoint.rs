@@ -26,7 +26,8 @@ use tokio::task::JoinHandle;
 use weft_proto::Protocol;
 use weft_proto::hello::Hello;
 use weft_types::limits::{
-    CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT, MAX_CONNECTIONS_PER_ENDPOINT, MAX_GUEST_HANDSHAKES, MAX_HANDSHAKES_PER_ENDPOINT,
+    CONNECT_TIMEOUT, CONNECTION_KEEP_ALIVE, HANDSHAKE_TIMEOUT, MAX_CONNECTIONS_PER_ENDPOINT, MAX_GUEST_HANDSHAKES,
+    MAX_HANDSHAKES_PER_ENDPOINT,
 };
 
 #[derive(Clone, Copy, Debug)]
@@ -38,12 +39,20 @@ pub struct EndpointConfig {
     /// Received on one stream and not read yet: memory, for each peer that sends faster than is read.
     pub window_bytes: u32,
     pub tcp: Tcp,
+    /// A connection on which QUIC has carried nothing for so long gets a packet.
+    pub keep_alive: Duration,
 }
 
 impl EndpointConfig {
     #[must_use]
     pub const fn new(bind: SocketAddr) -> Self {
-        Self { bind, mtu: DEFAULT_MTU, window_bytes: STREAM_WINDOW_BYTES, tcp: Tcp::Never }
+        Self {
+            bind,
+            mtu: DEFAULT_MTU,
+            window_bytes: STREAM_WINDOW_BYTES,
+            tcp: Tcp::Never,
+            keep_alive: CONNECTION_KEEP_ALIVE,
+        }
     }
 }
 
@@ -70,8 +79,8 @@ pub struct Endpoint {
     listener: Rc<Cell<Option<Listener>>>,
 }
 
-fn transport(path: Path, window: Window) -> Arc<quinn::TransportConfig> {
-    let mut transport = transport_config(path, window);
+fn transport(path: Path, window: Window, keep_alive: Duration) -> Arc<quinn::TransportConfig> {
+    let mut transport = transport_config(path, window, keep_alive);
     crypto_limits(&mut transport);
     Arc::new(transport)
 }
@@ -142,7 +151,8 @@ impl Endpoint {
             let (path, papers) = self.towards(address);
             let wants_tcp = self.config.tcp != Tcp::Never && self.dialing.would_try(address);
             let mut client = if wants_tcp { &papers.quic_with_tcp } else { &papers.quic_only }.client.clone();
-            client.transport_config(transport(path, Window::of_streams(self.config.window_bytes)));
+            let window = Window::of_streams(self.config.window_bytes);
+            client.transport_config(transport(path, window, self.config.keep_alive));
             // The name goes unused: identity is in the certificate, and checked there.
             let mut connecting = self
                 .inner
@@ -206,9 +216,10 @@ impl Endpoint {
             } else {
                 (None, windows.of_a_box())
             };
+            let transport = transport(path, window, self.config.keep_alive);
             handshakes.set(handshakes.get() + 1);
             tokio::task::spawn_local(async move {
-                let accepting = accept_one(incoming, (path, papers, offer), (windows, window), hello, handler);
+                let accepting = accept_one(incoming, (transport, papers, offer), windows, hello, handler);
                 match tokio::time::timeout(HANDSHAKE_TIMEOUT, accepting).await {
                     Ok(Ok(_)) => {}
                     Ok(Err(error)) => tracing::info!(%from, %error, "turned a peer away"),
@@ -236,14 +247,14 @@ fn listener(address: SocketAddr, tcp: Tcp) -> Option<Listener> {
 
 async fn accept_one(
     incoming: quinn::Incoming,
-    (path, papers, offer): (Path, Rc<Papers>, Option<Rc<Expected>>),
-    (windows, window): (Option<Rc<Windows>>, Window),
+    (transport, papers, offer): (Arc<quinn::TransportConfig>, Rc<Papers>, Option<Rc<Expected>>),
+    windows: Option<Rc<Windows>>,
     hello: Hello,
     handler: Rc<dyn Handler>,
 ) -> Result<Connection, ConnectError> {
     let closed = |error| ConnectError::Closed(close_reason(error));
     let mut server = if offer.is_some() { &papers.quic_with_tcp } else { &papers.quic_only }.server.clone();
-    server.transport_config(transport(path, window));
+    server.transport_config(transport);
     let connection = incoming.accept_with(Arc::new(server)).map_err(closed)?.await.map_err(closed)?;
     let mut lane = lane_of(connection, &papers)?;
     if let Some(windows) = windows {
