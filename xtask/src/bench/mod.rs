@@ -33,6 +33,9 @@ pub struct BenchArguments {
     /// Measure this as well, in the same run, without TLS and with it, and print ratios
     #[arg(long, value_enum)]
     peer: Option<Peer>,
+    /// Leave the peer's volume with TLS out
+    #[arg(long, requires = "peer")]
+    no_peer_tls: bool,
     /// Measure another build of `weft` as well: the path of that program
     #[arg(long, value_name = "PROGRAM", conflicts_with = "peer")]
     against: Option<PathBuf>,
@@ -135,7 +138,7 @@ pub fn run_bench(arguments: &BenchArguments) -> Result<(), String> {
     let peer = Opponent::start(arguments, &directory)?;
     println!("starting Weft, 3 replicas on 3 nodes");
     let cluster = weft::DevCluster::start(&program, &directory.join("weft"), None)?;
-    let (names, mounts) = sides(&cluster, peer.as_ref());
+    let (names, mounts) = sides(arguments, &cluster, peer.as_ref());
     let rows = alternate(&jobs, arguments.runs, &names, &mounts)?;
     drop(peer);
     let memory = cluster.memory()?;
@@ -181,10 +184,17 @@ impl Opponent {
 }
 
 /// Names and mount points of all that is measured, ours first.
-fn sides(cluster: &weft::DevCluster, opponent: Option<&Opponent>) -> (Vec<&'static str>, Vec<PathBuf>) {
+fn sides(
+    arguments: &BenchArguments,
+    cluster: &weft::DevCluster,
+    opponent: Option<&Opponent>,
+) -> (Vec<&'static str>, Vec<PathBuf>) {
     let others = match opponent {
         None => Vec::new(),
         Some(Opponent::Weft(other)) => vec![("other build", other.mount_point())],
+        Some(Opponent::Gluster(volumes)) if arguments.no_peer_tls => {
+            vec![("GlusterFS", volumes.mount_point(peer::PLAIN))]
+        }
         Some(Opponent::Gluster(volumes)) => vec![
             ("GlusterFS", volumes.mount_point(peer::PLAIN)),
             ("GlusterFS TLS", volumes.mount_point(peer::WITH_TLS)),
@@ -237,7 +247,7 @@ fn run_metadata(arguments: &BenchArguments, program: &Path, directory: &Path) ->
         println!("  idle: {who:8} {:.2} % of a core", share * 100.0);
     }
     let peer = Opponent::start(arguments, directory)?;
-    let (names, mounts) = sides(&cluster, peer.as_ref());
+    let (names, mounts) = sides(arguments, &cluster, peer.as_ref());
     let mut rates = vec![Vec::new(); mounts.len()];
     for run in 0..arguments.runs as usize {
         for side in runs::order(mounts.len(), run) {

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
-/// Shell commands in a new directory. `$1` has the tree as an archive and as a repository.
-const PROGRAMS: [(&str, &str); 3] = [
-    ("tar x", r#"tar xf "$1/tree.tar""#),
-    ("ls -lR", "ls -lR > /dev/null"),
-    ("git clone", r#"git clone -q "file://$1/tree.git" .clone"#),
+/// Shell commands in a new directory, each with the number of copies of the tree that it handles. `$1` has the tree as an archive and as a repository.
+const PROGRAMS: [(&str, &str, usize); 3] = [
+    ("tar x", r#"mkdir tar && tar xf "$1/tree.tar" -C tar"#, 1),
+    ("git clone", r#"git clone -q "file://$1/tree.git" clone"#, 1),
+    ("ls -lR", "ls -lR > /dev/null", 2),
 ];
 /// `$1` is the tree. It prints a byte for each file.
 const PREPARE: &str = r#"tar cf tree.tar -C "$1" . && rm -rf tree.git && git init -q --bare tree.git &&
@@ -32,7 +32,7 @@ pub fn measure(
 ) -> Result<String, String> {
     let files = shell(PREPARE, directory, tree)?.len();
     let mut text = ruled(&format!("| {:12} {}|", format!("{files} files"), heads(names)));
-    for (name, line) in PROGRAMS {
+    for (name, line, copies) in PROGRAMS {
         let mut rates = vec![Vec::new(); mounts.len()];
         for run in 0..runs {
             for side in order(mounts.len(), run) {
@@ -40,7 +40,9 @@ pub fn measure(
                 std::fs::create_dir_all(&room).map_err(|e| format!("could not make {}: {e}", room.display()))?;
                 let began = Instant::now();
                 shell(line, &room, directory)?;
-                rates[side].push(files as f64 / began.elapsed().as_secs_f64());
+                let seconds = began.elapsed().as_secs_f64();
+                println!("  {name:12} {seconds:8.1} s, {}", names[side]);
+                rates[side].push((copies * files) as f64 / seconds);
             }
         }
         let summaries: Vec<_> = rates.into_iter().map(|rates| Summary::of(rates.into_iter())).collect();
