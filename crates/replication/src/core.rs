@@ -23,6 +23,8 @@ pub(crate) struct Core {
     /// Highest position that the store was told is committed.
     pub committed: LogPosition,
     pub refused: Refused,
+    /// As primary of this epoch it could not keep a block that another member gave it (decision 0024).
+    pub gives_way_in: Option<Epoch>,
     next_read: u64,
     next_save: u64,
     saved_to: u64,
@@ -41,6 +43,7 @@ impl Core {
             durable: view.durable(),
             committed: view.committed(),
             refused: Refused::default(),
+            gives_way_in: None,
             next_read: config.last_ticket,
             next_save: config.last_ticket,
             saved_to: config.last_ticket,

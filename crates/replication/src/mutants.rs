@@ -69,6 +69,12 @@ pub enum Mutant {
     RepairUnchecked,
     /// A bad block is repaired as it was when it was found, though it was written before its lock was taken (6, reads).
     RepairAsSeen,
+    /// A block counts as lost when a member that lives has not answered in time (6, reads).
+    SilenceIsLoss,
+    /// A read fails when it has more bad blocks than attempts (6, reads).
+    FewRepairsARead,
+    /// A primary that cannot withdraw fails reads which another member could serve (decision 0024).
+    DamagedReaderLeadsOn,
     /// A member whose disk has lost what it knew of a chunk goes on as if nothing were (decision 0024).
     DamagedStays,
     /// It goes also when the others are not enough for writes to go on (decision 0024).
@@ -173,7 +179,7 @@ pub enum Mutant {
 
 impl Mutant {
     /// Each of them once.
-    pub const ALL: [Self; 83] = [
+    pub const ALL: [Self; 86] = [
         Self::SkipEpochCheck,
         Self::AcknowledgeEarly,
         Self::SkipPeering,
@@ -207,6 +213,9 @@ impl Mutant {
         Self::RepairFromAnybody,
         Self::RepairUnchecked,
         Self::RepairAsSeen,
+        Self::SilenceIsLoss,
+        Self::FewRepairsARead,
+        Self::DamagedReaderLeadsOn,
         Self::DamagedStays,
         Self::WithdrawAlways,
         Self::DamagedSourceLeadsOn,

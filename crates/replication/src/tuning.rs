@@ -73,5 +73,5 @@ pub const RESYNC_STALL: Duration = Duration::from_secs(5);
 
 /// A block that was asked of another member; then the next one is asked.
 pub const REPAIR_TIMEOUT: Duration = Duration::from_secs(1);
-/// Reads tried for one request before it is answered with `Corrupt`.
+/// Reads that may find the same block bad, before the request is refused.
 pub const MAX_READ_ATTEMPTS: u8 = 4;

@@ -40,3 +40,20 @@ pub(crate) fn unreadable(cx: &Context<'_>) -> DataError {
         DataError::Corrupt
     }
 }
+
+/// As [`unreadable`], when another member gave the block and it stays bad here. That member can serve it, also where this one has to stay in the set.
+pub(crate) fn beyond_repair(cx: &mut Context<'_>) -> DataError {
+    let is_cured_by_yield = needs_copying(cx) && !withdraws(cx) && !cx.core.planted(Mutant::DamagedReaderLeadsOn);
+    let Some(map) = cx.core.map.as_ref().filter(|_| is_cured_by_yield) else { return unreadable(cx) };
+    let me = cx.core.config.disk;
+    if map.record.boxes_with(|member| member.disk != me && member.is_level() && map.cluster.is_live(member)) == 0 {
+        return DataError::Corrupt;
+    }
+    cx.core.gives_way_in = Some(map.record.epoch);
+    DataError::NotServing { reason: NotServing::Moving }
+}
+
+/// Whether this primary asks for another one to lead.
+pub(crate) fn gives_way(cx: &Context<'_>) -> bool {
+    withdraws(cx) || cx.core.map.as_ref().is_some_and(|map| cx.core.gives_way_in == Some(map.record.epoch))
+}

@@ -401,8 +401,11 @@ impl Plan {
             plan.mix = mix;
             plan.faults.extend(troubles);
         }
-        let wishes = relocations::draw(seed, &mut plan.mix);
-        plan.faults.extend(wishes);
+        // Nothing can tell that such a disk has old blocks, so nobody may make it lead (SEMANTICS.md, S5).
+        if !plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::Damage(Damage::Forgets { .. }))) {
+            let wishes = relocations::draw(seed, &mut plan.mix);
+            plan.faults.extend(wishes);
+        }
         plan.mix.snapshots = seed >= crate::snapshots::FIRST_SEED && !options.without_files;
         plan.mix.name_leases = seed >= crate::client::race::FIRST_SEED && !options.without_files;
         plan.mix.kernels = plan.mix.name_leases && seed >= crate::client::kernel::FIRST_SEED;

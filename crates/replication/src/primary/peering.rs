@@ -15,7 +15,7 @@ use crate::entries::verifies;
 use crate::history::last_common;
 use crate::mutants::Mutant;
 use crate::tuning::{LEVEL_WAIT, PREPARE_RETRY, PROMISE_PATIENCE};
-use crate::withdrawal::withdraws;
+use crate::withdrawal::gives_way;
 use bytes::Bytes;
 use std::sync::Arc;
 use weft_proto::control::SetChange;
@@ -226,7 +226,7 @@ fn promised(peer: &Peer) -> Option<&Promised> {
 
 /// Who has lost what it knew of a chunk lets another one lead, if it can.
 pub(super) fn hand_over(cx: &mut Context<'_>, phase: Phase, members: &Members, set_changes: &mut SetChanges) -> bool {
-    if !withdraws(cx) {
+    if !gives_way(cx) {
         return false;
     }
     let serves = phase == Phase::Serving;

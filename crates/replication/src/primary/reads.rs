@@ -14,7 +14,7 @@ use crate::mutants::Mutant;
 use crate::request::refuse;
 use crate::scope::Scope;
 use crate::tuning::{MAX_READ_ATTEMPTS, REQUEST_PATIENCE};
-use crate::withdrawal::unreadable;
+use crate::withdrawal::beyond_repair;
 use std::collections::BTreeMap;
 use weft_proto::data::{Contents, ReadRequest, SurveyRequest};
 use weft_types::error::NotServing;
@@ -40,6 +40,8 @@ struct ClientRead {
     lineage: Lineage,
     scope: Scope,
     attempts: u8,
+    /// The furthest block that was found bad. Attempts count from there: those before it are repaired.
+    bad_block: BlockIndex,
     since: BootTime,
     stage: Stage,
 }
@@ -112,6 +114,7 @@ impl Reads {
             lineage: lineage.clone(),
             scope,
             attempts: 0,
+            bad_block: BlockIndex(0),
             since: cx.clock.now,
             stage: Stage::Reading,
         };
@@ -170,12 +173,15 @@ impl Reads {
                 self.have_answer(cx, needs, id, Reply::Read(bytes));
             }
             ReadOutcome::Done { bad, .. } => {
+                if bad[0].block > read.bad_block && !cx.core.planted(Mutant::FewRepairsARead) {
+                    (read.bad_block, read.attempts) = (bad[0].block, 0);
+                }
                 read.attempts += 1;
                 let chunk = ChunkId { object: bad[0].object, ..request.chunk };
                 if read.attempts < MAX_READ_ATTEMPTS {
                     return Some((chunk, bad[0]));
                 }
-                let error = unreadable(cx);
+                let error = beyond_repair(cx);
                 if error == DataError::Corrupt {
                     cx.report(Report::Unrepairable { chunk, block: bad[0].block });
                 }

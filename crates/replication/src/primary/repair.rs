@@ -19,6 +19,7 @@ use crate::withdrawal::unreadable;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use weft_proto::replication::Message;
+use weft_types::error::NotServing;
 use weft_types::{BLOCK_SIZE, BlockHash, BlockRange, BootTime, ChunkId, DataError, DiskId, block_hash};
 
 /// What goes on when the block is good again.
@@ -55,6 +56,18 @@ struct Repair {
     seen: Seen,
     asked: Option<(DiskId, BootTime)>,
     tried: BTreeSet<DiskId>,
+    /// Those who have answered that they have no good copy.
+    lacking: BTreeSet<DiskId>,
+}
+
+impl Repair {
+    /// Whether a member that lives may still have the block: it was slow, or could not be asked yet.
+    fn has_hope(&self, cx: &Context<'_>) -> bool {
+        let Some(map) = cx.core.map.as_ref().filter(|_| !cx.core.planted(Mutant::SilenceIsLoss)) else { return false };
+        let others = map.record.members.iter().filter(|member| member.disk != cx.core.config.disk);
+        let mut unheard = others.filter(|member| !self.lacking.contains(&member.disk));
+        unheard.any(|member| member.is_level() && map.cluster.is_live(member))
+    }
 }
 
 /// A repair is over: the block is good again, or nobody can give it.
@@ -88,7 +101,8 @@ impl Repairs {
         // A merge has held its lock since before it read.
         let locked = matches!(then, Then::Merge { .. }) || cx.core.planted(Mutant::RepairAsSeen);
         let seen = if locked { Seen::UnderTheLock } else { Seen::BeforeTheLock };
-        let repair = Repair { chunk, bad, then, lock: None, seen, asked: None, tried: BTreeSet::new() };
+        let (tried, lacking) = (BTreeSet::new(), BTreeSet::new());
+        let repair = Repair { chunk, bad, then, lock: None, seen, asked: None, tried, lacking };
         self.repairs.insert(id, repair);
         self.go_on(cx, needs, id)
     }
@@ -125,7 +139,8 @@ impl Repairs {
             .find(|p| p.is_joined() && !repair.tried.contains(&p.disk));
         let Some(peer) = next else {
             let (chunk, block) = (repair.chunk, repair.bad.block);
-            let error = unreadable(cx);
+            let ask_again = DataError::NotServing { reason: NotServing::Overloaded };
+            let error = if repair.has_hope(cx) { ask_again } else { unreadable(cx) };
             if error == DataError::Corrupt {
                 cx.report(Report::Unrepairable { chunk, block });
             }
@@ -169,7 +184,7 @@ impl Repairs {
         id: u64,
         (hashes, bytes): (&[BlockHash], &Bytes),
     ) -> Option<Ended> {
-        let repair = self.repairs.get(&id)?;
+        let repair = self.repairs.get_mut(&id)?;
         if repair.asked.is_none_or(|(disk, _)| disk != from) {
             return None;
         }
@@ -180,6 +195,7 @@ impl Repairs {
             hash == hashes[0] && expected.is_none_or(|expected| expected == hash)
         };
         if !good {
+            repair.lacking.insert(from);
             return self.go_on(cx, needs, id);
         }
         cx.act(Action::RepairBlock { chunk, block, hash: hashes[0], bytes: bytes.clone() });

@@ -15,7 +15,7 @@ use crate::primary::store_reads::ReadPurpose;
 use crate::request::{refuse, refuse_change, whole_blocks};
 use crate::scope::Scope;
 use crate::tuning::MAX_READ_ATTEMPTS;
-use crate::withdrawal::unreadable;
+use crate::withdrawal::beyond_repair;
 use bytes::{Bytes, BytesMut};
 use std::collections::BTreeMap;
 use weft_proto::data::{DiscardRequest, TruncateRequest, WriteRequest};
@@ -118,7 +118,7 @@ impl Merges {
                 if block.attempts < MAX_READ_ATTEMPTS && !bad.is_empty() {
                     return Some(Obstacle::BadBlock(block.chunk, bad[0]));
                 }
-                let error = unreadable(cx);
+                let error = beyond_repair(cx);
                 self.fail(cx, needs, id, error);
             }
             ReadOutcome::Failed => self.fail(cx, needs, id, DataError::DiskFailed),

@@ -21,13 +21,28 @@ fn repair_from_stale() {
             store.bad.insert((chunk(0), 0));
             store.trailers_are_lost = true;
             let got = ask(&mut world, read_of(T, (0, 0)), 5000);
-            expect("nobody who may be asked has it", got, Some(Err(DataError::Corrupt)))?;
+            let ask_again = DataError::NotServing { reason: weft_types::error::NotServing::Overloaded };
+            expect("C is not asked, and B may have it", got, Some(Err(ask_again)))?;
             world.lose = None;
             expect("B has it", value_at(&mut world, (0, 0))?, 2)?;
             heal_and_converge(&mut world)
         },
-        &[Mutant::RepairFromAnybody],
+        &[Mutant::RepairFromAnybody, Mutant::SilenceIsLoss],
     );
+}
+
+#[test]
+fn a_block_is_lost_when_every_member_that_lives_says_so() {
+    for dead in [None, Some(C)] {
+        let mut world = serving(3, 3, None);
+        put(&mut world, 1, (0, 0), 5).unwrap();
+        dead.inspect(|node| world.crash(*node));
+        world.run_ms(5000);
+        for node in [A, B, C] {
+            world.nodes.get_mut(&node).unwrap().store.bad.insert((chunk(0), 0));
+        }
+        assert_eq!(ask(&mut world, read_of(T, (0, 0)), 5000), Some(Err(DataError::Corrupt)));
+    }
 }
 
 /// A disk has lost what it knew of a chunk, as its next process finds. While it leads nobody can read the chunk, and no repair of a
@@ -157,6 +172,55 @@ fn a_member_that_has_lost_its_trailers_stays_while_it_is_needed() {
             heal_and_converge(&mut world)
         },
         &[Mutant::WithdrawAlways],
+    );
+}
+
+#[test]
+fn a_read_gets_all_its_bad_blocks_repaired() {
+    const BAD_BLOCKS: u16 = 10;
+    certify(
+        |mutant| {
+            let mut world = serving(3, 3, mutant);
+            for block in 0..BAD_BLOCKS {
+                put(&mut world, 1 + u64::from(block), (0, u32::from(block) * BLOCK_SIZE as u32), 5)?;
+            }
+            world.run_ms(10);
+            world.nodes.get_mut(&A).unwrap().store.bad.extend((0..BAD_BLOCKS).map(|block| (chunk(0), block)));
+            let ClientRequest::Read(one) = read_of(T, (0, 0)) else { unreachable!() };
+            let all = ReadRequest { length_bytes: u32::from(BAD_BLOCKS) * BLOCK_SIZE as u32, ..one };
+            match ask(&mut world, ClientRequest::Read(all), 5000) {
+                Some(Ok(Reply::Read(bytes))) => {
+                    holds("all is read", bytes.chunks(BLOCK_SIZE).all(|block| block[0] == 5))
+                }
+                other => Err(format!("{other:?}")),
+            }
+        },
+        &[Mutant::FewRepairsARead],
+    );
+}
+
+/// Simulator, seed 106193.
+#[test]
+fn a_primary_that_has_to_stay_lets_another_member_serve_what_it_has_lost() {
+    certify(
+        |mutant| {
+            for request in [read_of(T, (0, 0)), write_bytes(S, 2, 0, (0, 0), 512, 5)] {
+                let mut world = serving(3, 3, mutant);
+                world.crash(C);
+                holds("C is removed", world.run_until(6000, |w| !in_sync(w, C)))?;
+                put(&mut world, 1, (0, 0), 5)?;
+                insist(&mut world, &flush_of(S))?;
+                world.run_ms(300);
+                let store = &mut world.nodes.get_mut(&A).unwrap().store;
+                store.trim();
+                store.lost_trailers.insert(chunk(0));
+                insist(&mut world, &request)?;
+                expect("what is read", value_at(&mut world, (0, 0))?, 5)?;
+                holds("A stays in the set", in_sync(&world, A))?;
+            }
+            Ok(())
+        },
+        &[Mutant::DamagedReaderLeadsOn],
     );
 }
 
