@@ -80,6 +80,11 @@ impl GroupMap {
     pub fn is_unheard(&self) -> bool {
         self.cluster.forced.contains(&self.record.pg)
     }
+
+    /// Whether `member` could serve in place of the one on `disk`: it is another one, it is level, and it lives.
+    pub(crate) fn can_stand_in(&self, member: &Member, disk: DiskId) -> bool {
+        member.disk != disk && member.is_level() && self.cluster.is_live(member)
+    }
 }
 
 /// What the map says of this group and of everything it depends on.

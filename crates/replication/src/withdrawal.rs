@@ -27,7 +27,7 @@ pub(crate) fn withdraws(cx: &Context<'_>) -> bool {
     if cx.core.planted(Mutant::WithdrawAlways) {
         return true;
     }
-    let others = map.record.boxes_with(|member| member.disk != me && member.is_level() && map.cluster.is_live(member));
+    let others = map.record.boxes_with(|member| map.can_stand_in(member, me));
     others >= usize::from(map.record.min_in_sync).max(1)
 }
 
@@ -46,7 +46,7 @@ pub(crate) fn beyond_repair(cx: &mut Context<'_>) -> DataError {
     let is_cured_by_yield = needs_copying(cx) && !withdraws(cx) && !cx.core.planted(Mutant::DamagedReaderLeadsOn);
     let Some(map) = cx.core.map.as_ref().filter(|_| is_cured_by_yield) else { return unreadable(cx) };
     let me = cx.core.config.disk;
-    if map.record.boxes_with(|member| member.disk != me && member.is_level() && map.cluster.is_live(member)) == 0 {
+    if map.record.boxes_with(|member| map.can_stand_in(member, me)) == 0 {
         return DataError::Corrupt;
     }
     cx.core.gives_way_in = Some(map.record.epoch);

@@ -174,9 +174,7 @@ impl DiskFile for RealFile {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let mut done = 0;
         while done < bytes.len() {
-            // A piece that ended within a page would make the kernel read that page.
-            let past_boundary = ((offset + done as u64) % MAX_WRITE_BYTES as u64) as usize;
-            let end = bytes.len().min(done + MAX_WRITE_BYTES - past_boundary);
+            let end = bytes.len().min(done + longest_piece_bytes(offset + done as u64));
             match rustix::io::pwrite(&self.file, &bytes[done..end], offset + done as u64) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(n) => done += n,
@@ -250,6 +248,11 @@ impl DiskFile for RealFile {
     }
 }
 
+/// A piece that ended within a page would make the kernel read that page.
+const fn longest_piece_bytes(offset: u64) -> usize {
+    MAX_WRITE_BYTES - (offset % MAX_WRITE_BYTES as u64) as usize
+}
+
 fn zero_fill(file: &RealFile, offset: u64, length: u64) -> io::Result<()> {
     const STEP: u64 = 1 << 20;
     let zeros = vec![0; STEP.min(length) as usize];
@@ -260,4 +263,25 @@ fn zero_fill(file: &RealFile, offset: u64, length: u64) -> io::Result<()> {
         done += step;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_write_is_cut_between_pages_and_arrives_whole() {
+        let bytes: Vec<u8> = (0..200_000u32).map(|number| (number % 251) as u8).collect();
+        for offset in [0, 1, 4095, 65_535, 65_536, 70_001] {
+            let piece_bytes = longest_piece_bytes(offset);
+            assert!((1..=MAX_WRITE_BYTES).contains(&piece_bytes));
+            assert_eq!((offset + piece_bytes as u64) % 4096, 0);
+
+            let file = RealFile { file: OwnedFd::from(tempfile::tempfile().unwrap()).into() };
+            file.write_at(&bytes, offset).unwrap();
+            let mut read = vec![0; bytes.len() + 1];
+            assert_eq!(file.read_at(&mut read, offset).unwrap(), bytes.len());
+            assert!(read[..bytes.len()] == bytes, "at {offset}");
+        }
+    }
 }

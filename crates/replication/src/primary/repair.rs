@@ -64,9 +64,8 @@ impl Repair {
     /// Whether a member that lives may still have the block: it was slow, or could not be asked yet.
     fn has_hope(&self, cx: &Context<'_>) -> bool {
         let Some(map) = cx.core.map.as_ref().filter(|_| !cx.core.planted(Mutant::SilenceIsLoss)) else { return false };
-        let others = map.record.members.iter().filter(|member| member.disk != cx.core.config.disk);
-        let mut unheard = others.filter(|member| !self.lacking.contains(&member.disk));
-        unheard.any(|member| member.is_level() && map.cluster.is_live(member))
+        let mut unheard = map.record.members.iter().filter(|member| !self.lacking.contains(&member.disk));
+        unheard.any(|member| map.can_stand_in(member, cx.core.config.disk))
     }
 }
 

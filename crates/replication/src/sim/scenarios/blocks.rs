@@ -2,6 +2,26 @@
 
 use super::*;
 
+/// The first block is 5, durable, and known to be so by all.
+fn store_a_block(world: &mut World) -> Result<(), String> {
+    put(world, 1, (0, 0), 5)?;
+    insist(world, &flush_of(S))?;
+    world.run_ms(300);
+    Ok(())
+}
+
+/// Neither the journal nor the file of the first chunk tells its hashes any more.
+fn lose_trailers(world: &mut World, node: NodeId) {
+    let store = &mut world.nodes.get_mut(&node).unwrap().store;
+    store.trim();
+    store.lost_trailers.insert(chunk(0));
+}
+
+fn is_copied_to(world: &mut World, node: NodeId, within_ms: u64) -> Result<(), String> {
+    let whole = |w: &World| in_sync(w, node) && w.nodes[&node].store.lost_trailers.is_empty();
+    holds("it is copied to", world.run_until(within_ms, whole))
+}
+
 #[test]
 fn repair_from_stale() {
     certify(
@@ -53,16 +73,11 @@ fn a_member_that_has_lost_its_trailers_is_copied_to() {
         |mutant| {
             for node in [A, B] {
                 let mut world = serving(3, 3, mutant);
-                put(&mut world, 1, (0, 0), 5)?;
-                insist(&mut world, &flush_of(S))?;
-                world.run_ms(300);
+                store_a_block(&mut world)?;
                 world.crash(node);
-                let store = &mut world.nodes.get_mut(&node).unwrap().store;
-                store.trim();
-                store.lost_trailers.insert(chunk(0));
+                lose_trailers(&mut world, node);
                 world.start(node, true);
-                let whole = |w: &World| in_sync(w, node) && w.nodes[&node].store.lost_trailers.is_empty();
-                holds("it is copied to", world.run_until(15_000, whole))?;
+                is_copied_to(&mut world, node, 15_000)?;
                 expect("it is read", value_at(&mut world, (0, 0))?, 5)?;
                 heal_and_converge(&mut world)?;
                 world.meta.begin_move(disk(node));
@@ -84,18 +99,13 @@ fn who_withdraws_says_so() {
         |mutant| {
             for writes in [false, true] {
                 let mut world = serving(3, 3, mutant);
-                put(&mut world, 1, (0, 0), 5)?;
-                insist(&mut world, &flush_of(S))?;
-                world.run_ms(300);
-                let store = &mut world.nodes.get_mut(&B).unwrap().store;
-                store.trim();
-                store.lost_trailers.insert(chunk(0));
+                store_a_block(&mut world)?;
+                lose_trailers(&mut world, B);
                 if writes {
                     let written = ask(&mut world, write_of(S, 2, 0, (1, 0), 6), 1000);
                     expect("a write meanwhile", written, Some(Ok(Reply::Written)))?;
                 }
-                let whole = |w: &World| in_sync(w, B) && w.nodes[&B].store.lost_trailers.is_empty();
-                holds("it is copied to", world.run_until(5000, whole))?;
+                is_copied_to(&mut world, B, 5000)?;
                 heal_and_converge(&mut world)?;
             }
             Ok(())
@@ -111,12 +121,8 @@ fn who_gives_way_says_of_no_block_that_it_is_lost() {
     certify(
         |mutant| {
             let mut world = serving(3, 3, mutant);
-            put(&mut world, 1, (0, 0), 5)?;
-            insist(&mut world, &flush_of(S))?;
-            world.run_ms(300);
-            let store = &mut world.nodes.get_mut(&A).unwrap().store;
-            store.trim();
-            store.lost_trailers.insert(chunk(0));
+            store_a_block(&mut world)?;
+            lose_trailers(&mut world, A);
             // A write of a part reads the rest of its block.
             for request in [read_of(T, (0, 0)), write_bytes(S, 2, 0, (0, 0), 512, 6)] {
                 for _ in 0..60 {
@@ -147,9 +153,7 @@ fn a_member_that_has_lost_its_trailers_stays_while_it_is_needed() {
             world.crash(C);
             holds("C is removed", world.run_until(6000, |w| !in_sync(w, C)))?;
             world.crash(A);
-            let store = &mut world.nodes.get_mut(&A).unwrap().store;
-            store.trim();
-            store.lost_trailers.insert(chunk(0));
+            lose_trailers(&mut world, A);
             world.start(A, true);
             // The write that is answered is on two disks.
             let still = |w: &World| w.meta.record.member(disk(A)).is_some_and(weft_types::Member::is_level);
@@ -166,8 +170,7 @@ fn a_member_that_has_lost_its_trailers_stays_while_it_is_needed() {
             expect("it is read", value_at(&mut world, (1, 0))?, 7)?;
             // With C there are enough.
             world.start(C, true);
-            let whole = |w: &World| in_sync(w, A) && w.nodes[&A].store.lost_trailers.is_empty();
-            holds("it is copied to", world.run_until(30_000, whole))?;
+            is_copied_to(&mut world, A, 30_000)?;
             expect("what was lost is there", value_at(&mut world, (0, 0))?, 5)?;
             heal_and_converge(&mut world)
         },
@@ -208,12 +211,8 @@ fn a_primary_that_has_to_stay_lets_another_member_serve_what_it_has_lost() {
                 let mut world = serving(3, 3, mutant);
                 world.crash(C);
                 holds("C is removed", world.run_until(6000, |w| !in_sync(w, C)))?;
-                put(&mut world, 1, (0, 0), 5)?;
-                insist(&mut world, &flush_of(S))?;
-                world.run_ms(300);
-                let store = &mut world.nodes.get_mut(&A).unwrap().store;
-                store.trim();
-                store.lost_trailers.insert(chunk(0));
+                store_a_block(&mut world)?;
+                lose_trailers(&mut world, A);
                 insist(&mut world, &request)?;
                 expect("what is read", value_at(&mut world, (0, 0))?, 5)?;
                 holds("A stays in the set", in_sync(&world, A))?;
@@ -231,12 +230,8 @@ fn a_primary_that_cannot_copy_a_chunk_lets_another_member_do_it() {
             let mut world = serving(3, 3, mutant);
             world.crash(C);
             holds("C is removed", world.run_until(6000, |w| !in_sync(w, C)))?;
-            put(&mut world, 1, (0, 0), 5)?;
-            insist(&mut world, &flush_of(S))?;
-            world.run_ms(300);
-            let store = &mut world.nodes.get_mut(&A).unwrap().store;
-            store.trim();
-            store.lost_trailers.insert(chunk(0));
+            store_a_block(&mut world)?;
+            lose_trailers(&mut world, A);
             world.start(C, true);
             holds("C is copied to", world.run_until(30_000, |w| in_sync(w, C)))?;
             expect("what was lost is there", value_at(&mut world, (0, 0))?, 5)?;
