@@ -5,7 +5,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use weft_tests::cluster::{Cluster, pattern};
 
 const O_DIRECT: i32 = 0o40000;
@@ -24,7 +24,7 @@ fn room(cluster: &Cluster, name: &str) -> PathBuf {
 fn the_mount_behaves_as_a_local_file_system() {
     let cluster = Cluster::start();
     type Subject = fn(&Path);
-    let subjects: [(&str, Subject); 13] = [
+    let subjects: [(&str, Subject); 14] = [
         ("names", a_name_can_be_made_renamed_exchanged_and_removed),
         ("unlinked", an_open_file_outlives_its_name),
         ("sizes", truncation_cuts_and_growth_reads_as_zeros),
@@ -37,6 +37,7 @@ fn the_mount_behaves_as_a_local_file_system() {
         ("append", appends_of_two_writers_do_not_overwrite_each_other),
         ("errors", refusals_carry_the_right_errno),
         ("random", random_writes_match_a_local_copy),
+        ("rest", times_stay_while_an_open_file_rests),
         ("statfs", free_space_is_true_and_names_have_255_bytes),
     ];
     for (name, subject) in subjects {
@@ -170,6 +171,26 @@ fn mode_owner_and_times_are_kept(room: &Path) {
     file.write_all_at(b"y", 0).unwrap();
     drop(file);
     assert!(fs::metadata(&path).unwrap().modified().unwrap() > time, "a write changes the modification time");
+}
+
+/// `cp -p` and tar set the time before they close, and a log file stays open for good.
+fn times_stay_while_an_open_file_rests(room: &Path) {
+    let set = std::time::UNIX_EPOCH + Duration::from_secs(1000);
+    let files =
+        [("empty", 0, Some(set)), ("written", 5000, Some(set)), ("log", 5000, None)].map(|(name, bytes, time)| {
+            let mut file = File::create_new(room.join(name)).unwrap();
+            file.write_all(&pattern(1, 0, bytes)).unwrap();
+            time.inspect(|time| file.set_modified(*time).unwrap());
+            let modified = time.unwrap_or_else(|| file.metadata().unwrap().modified().unwrap());
+            (name, file, bytes as u64, modified)
+        });
+    // The mount gives back the room behind a file after a second without growth.
+    std::thread::sleep(Duration::from_secs(3));
+    for (name, file, bytes, modified) in files {
+        drop(file);
+        let found = fs::metadata(room.join(name)).unwrap();
+        assert_eq!((found.len(), found.modified().unwrap()), (bytes, modified), "{name}");
+    }
 }
 
 fn extended_attributes_are_kept_and_listed(room: &Path) {

@@ -49,4 +49,6 @@ weft_types::planted_bugs! {
     AloneForEver,
     /// Blocks are reserved behind the first chunk of a small file (design 9.2).
     ReserveWithoutRoom,
+    /// The size that is committed beside a time that a program sets carries the time of the write (design 7).
+    WriteTimeOverSetTime,
 }

@@ -193,4 +193,6 @@ weft_types::planted_bugs! {
     DeadTwinsStay,
     /// A wait that is passed over stays, also when a later grant frees its bytes (S4.7).
     GrantInOnePass,
+    /// Giving back the room behind a file counts as a write (design 7).
+    RestMovesTimes,
 }

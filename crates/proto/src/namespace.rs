@@ -77,6 +77,10 @@ pub enum NewInode {
 /// [`weft_types::FeatureLevel::LAYERS`]; elsewhere it is refused like any other word that is no name.
 pub const NO_NAME: &[u8] = b"/";
 
+/// In the place of the time of a `CommitSize` that gives room back: nothing was written since the last commit, and the times stay. Only where the
+/// cluster uses [`weft_types::FeatureLevel::TIMES_AT_REST`]; elsewhere they move. The time of a write is always told with `To`.
+pub const NOT_WRITTEN: TimeChange = TimeChange::Now;
+
 /// Mutations. Names are bytes without `/` and NUL.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum Mutation {

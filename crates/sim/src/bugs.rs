@@ -113,6 +113,9 @@ pub const NOT_SIMULATED: &[Bug] = &[
     Bug::Node(Node::OvertakeBundle),
     // No oracle judges how many replicas an operator could fall back on.
     Bug::Replication(Replication::ResyncTheSilent),
+    // No oracle judges times.
+    Bug::Meta(Meta::RestMovesTimes),
+    Bug::Client(Client::WriteTimeOverSetTime),
     // The volume is never deleted.
     Bug::Meta(Meta::PurgeForgetsLayers),
 ];
@@ -256,7 +259,7 @@ fn of_meta(mutant: Meta) -> u64 {
         Meta::DeadTwinsStay => 67_565,
         Meta::GrantInOnePass => 77_966,
         Meta::CountOnAfterLoss | Meta::KeepRightsAfterLoss | Meta::GiveUpInVain | Meta::RaiseOnOldWord => 1,
-        Meta::NoGrace | Meta::GraceForEver => 1,
+        Meta::NoGrace | Meta::GraceForEver | Meta::RestMovesTimes => 1,
         Meta::SealUnpaused => 40_001,
         Meta::OpenWhileHeld => 40_000,
         Meta::HoldForEver => 40_001,
@@ -474,6 +477,7 @@ fn of_client(mutant: Client) -> u64 {
         Client::KernelIsPrompt => 80_006,
         Client::AloneForEver => 80_005,
         Client::ReserveWithoutRoom => 50_004,
+        Client::WriteTimeOverSetTime => 1,
         Client::CountTopOnly => 40_002,
         Client::PlaceByTop => 40_003,
     }

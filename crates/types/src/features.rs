@@ -31,8 +31,10 @@ impl FeatureLevel {
     pub const DIRECT_WRITES: Self = Self(9);
     /// A node takes the small messages of a turn in one frame (PROTOCOL.md W2).
     pub const BUNDLES: Self = Self(10);
+    /// A mount gives back the room behind a file without moving the file's times (design 7).
+    pub const TIMES_AT_REST: Self = Self(11);
     /// All that this release knows.
-    pub const KNOWN: Self = Self::BUNDLES;
+    pub const KNOWN: Self = Self::TIMES_AT_REST;
 }
 
 impl fmt::Display for FeatureLevel {

@@ -20,7 +20,8 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::{Mutex, RwLock};
 use weft_proto::namespace::{
-    FileRecord, LockChange, Mutation, NamespaceReply, OtherSessions, Query, Room, SizeKnowledge, TimeChange,
+    FileRecord, LockChange, Mutation, NOT_WRITTEN, NamespaceReply, OtherSessions, Query, Room, SizeKnowledge,
+    TimeChange,
 };
 use weft_types::limits::{CLOSE_INTERVAL, GROWTH_PATIENCE};
 use weft_types::{ErrorKind, InodeNumber, LockOwner, TruncateGeneration};
@@ -272,7 +273,7 @@ impl<S: Session> OpenInode<S> {
         if written.at.is_none() && written.uncommitted_bytes.is_none() && room == Room::Keep {
             return Ok(());
         }
-        let modified = TimeChange::To(written.at.unwrap_or_else(|| self.session().wall_clock()));
+        let modified = written.at.map_or(NOT_WRITTEN, TimeChange::To);
         // A size that another host's holder was asked for is not this session's to commit: 0 says nothing about it.
         let own = written.uncommitted_bytes.unwrap_or(0);
         commit_size(self.session(), self.inode(), written.life, own, modified, room).await?;
@@ -281,6 +282,31 @@ impl<S: Session> OpenInode<S> {
         }
         self.known.committed(&written);
         Ok(())
+    }
+
+    /// Awaits `change`, which sets the modification time to `modified`, and commits what was written. The time that is set stays.
+    pub async fn commit_with<T>(
+        &self,
+        modified: TimeChange,
+        change: impl Future<Output = Result<T, ErrorKind>>,
+    ) -> Result<T, ErrorKind> {
+        // The time of a commit also moves the time of the last change, which must not get into the future.
+        if !matches!(modified, TimeChange::To(time) if time <= self.session().wall_clock()) {
+            self.commit(Room::Keep).await?;
+            return change.await;
+        }
+        let _one_at_a_time = self.known.commits.lock().await;
+        let Some(written) = self.known.written() else { return change.await };
+        // Both name the same time, so their order does not matter, and they can share one round of the metadata group.
+        let size = async {
+            let Some(size_bytes) = written.uncommitted_bytes else { return Ok(()) };
+            let modified =
+                written.at.filter(|_| planted(Mutant::WriteTimeOverSetTime)).map_or(modified, TimeChange::To);
+            commit_size(self.session(), self.inode(), written.life, size_bytes, modified, Room::Keep).await
+        };
+        let (changed, committed) = tokio::join!(biased; change, size);
+        committed?;
+        changed.inspect(|_| self.known.committed(&written))
     }
 
     /// Only the size: what data could not be read back without.

@@ -243,19 +243,19 @@ impl<S: Session> FileTable<S> {
             (Some(file), Some(_)) => Some(file.gate.write().await),
             _ => None,
         };
-        if let Some(file) = &file
-            && (change.size_bytes.is_some() || change.modified.is_some())
-        {
-            // The metadata group decides by the size it knows whether this cuts something off; and a time that is set
-            // now must not be overwritten by the time of an earlier write.
+        if let Some(file) = file.as_ref().filter(|_| change.size_bytes.is_some()) {
+            // The metadata group decides by the size it knows whether this cuts something off.
             file.commit(Room::Keep).await?;
-        }
-        if file.is_some() && change.size_bytes.is_some() {
             // What an application was told has failed may still land: before the cut, not after it.
             settle(session, Some(inode)).await?;
         }
         let new_size_bytes = change.size_bytes.unwrap_or(0);
-        let reply = session.mutate(Mutation::SetAttributes { inode, change }).await?;
+        let modified = change.modified.filter(|_| change.size_bytes.is_none());
+        let mutation = session.mutate(Mutation::SetAttributes { inode, change });
+        let reply = match (&file, modified) {
+            (Some(file), Some(modified)) => file.commit_with(modified, mutation).await?,
+            _ => mutation.await?,
+        };
         let NamespaceReply::Changed { record, cut: cut_to, others } = reply else { return record_in(reply) };
         if let Some(file) = &file {
             file.known.answering(&record);

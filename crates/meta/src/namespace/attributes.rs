@@ -6,14 +6,15 @@
 use super::query::truncation_unknown_to;
 use super::space::{Space, file_record};
 use super::{acl, caps, notices, small};
+use crate::features::feature_level;
 use crate::mutants::{Mutant, planted};
 use crate::reclaim;
 use crate::records::{InodeBody, InodeRecord, ReclaimWhat};
 use crate::txn::{Fault, Txn};
 use crate::{keys, layers};
-use weft_proto::namespace::{AttributeChange, NamespaceReply, OtherSessions, Room, TimeChange};
+use weft_proto::namespace::{AttributeChange, NOT_WRITTEN, NamespaceReply, OtherSessions, Room, TimeChange};
 use weft_types::limits::MAX_FILE_BYTES;
-use weft_types::{ErrorKind, FileKind, InodeNumber, PastCuts, SessionId, Timestamp, TruncateGeneration};
+use weft_types::{ErrorKind, FeatureLevel, FileKind, InodeNumber, PastCuts, SessionId, Timestamp, TruncateGeneration};
 
 const SET_UID: u16 = 0o4000;
 const SET_GID: u16 = 0o2000;
@@ -228,9 +229,13 @@ pub(super) fn commit_size(
     space: &mut Space<'_, '_>,
     session: SessionId,
     number: InodeNumber,
-    known: KnownSize,
+    mut known: KnownSize,
 ) -> Result<NamespaceReply, Fault> {
     let mut inode = space.load(number)?;
+    let only_rests = known.room == Room::GiveBack && known.modified == Some(NOT_WRITTEN);
+    if only_rests && feature_level(space.txn)? >= FeatureLevel::TIMES_AT_REST && !planted(Mutant::RestMovesTimes) {
+        known.modified = None;
+    }
     take_size(space, session, &mut inode, known)?;
     space.store(number, &inode)?;
     Ok(NamespaceReply::Record(file_record(number, &inode)))

@@ -7,10 +7,11 @@ use crate::command::Command;
 use crate::leader::LeaderAction;
 use crate::read;
 use weft_proto::namespace::{
-    AttributeChange, Mutation, NamespaceReply, NewInode, Notice, OtherSessions, Query, Room, SizeKnowledge, TimeChange,
+    AttributeChange, Mutation, NOT_WRITTEN, NamespaceReply, NewInode, Notice, OtherSessions, Query, Room,
+    SizeKnowledge, TimeChange,
 };
 use weft_types::limits::{RECALL_DEADLINE, SIZE_CAP_ROOM_MIN};
-use weft_types::{InodeNumber, SessionId, TruncateGeneration, VolumeId};
+use weft_types::{FeatureLevel, InodeNumber, NodeId, SessionId, Timestamp, TruncateGeneration, VolumeId};
 
 const ROOT: InodeNumber = InodeNumber::ROOT;
 
@@ -34,6 +35,31 @@ fn truncate(inode: InodeNumber, size_bytes: u64) -> Mutation {
 fn commit(inode: InodeNumber, size_bytes: u64, room: Room) -> Mutation {
     let generation = TruncateGeneration(0);
     Mutation::CommitSize { inode, generation, size_bytes, modified: TimeChange::Now, room }
+}
+
+pub(super) fn room_goes_back_and_times_stay() -> Outcome {
+    for level in [FeatureLevel::BUNDLES, FeatureLevel::KNOWN] {
+        let (mut w, [s, ..], inode) = shared_file()?;
+        let known_by = (1..=3).map(|n| (NodeId(n), w.incarnation(n))).collect();
+        w.run(Command::UseFeatures { up_to: level, known_by });
+        let set = Timestamp { seconds: 1000, nanoseconds: 0 };
+        let change = AttributeChange { modified: Some(TimeChange::To(set)), ..AttributeChange::default() };
+        w.mutate(s, Mutation::SetAttributes { inode, change }).map_err(|e| e.to_string())?;
+        let (generation, room) = (TruncateGeneration(0), Room::GiveBack);
+        let rest = Mutation::CommitSize { inode, generation, size_bytes: 0, modified: NOT_WRITTEN, room };
+        let Ok(NamespaceReply::Record(record)) = w.mutate(s, rest) else { return Err("no rest".to_owned()) };
+        must!(record.knowledge == SizeKnowledge::Exact, "the room is not back");
+        // Below the level, every box makes the same of the same log, also one of the release before.
+        let stays = record.attributes.modified == set;
+        must!(stays == (level >= FeatureLevel::TIMES_AT_REST), "level {level}, the time stays: {stays}");
+        w.verdict()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_file_that_comes_to_rest_keeps_its_times() {
+    assert_eq!(room_goes_back_and_times_stay(), Ok(()));
 }
 
 pub(super) fn one_holder_at_a_time() -> Outcome {

@@ -24,6 +24,7 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         Mutant::NoDedupe => attacks::retry_after_leader_change,
         Mutant::SizeOfOldGeneration => attacks::size_of_old_generation,
         Mutant::GrantHeldCap | Mutant::ReleaseForgetsSize => caps::one_holder_at_a_time,
+        Mutant::RestMovesTimes => caps::room_goes_back_and_times_stay,
         Mutant::ServeLastInLine => caps::first_come_first_served,
         Mutant::NoRecallDeadline => caps::a_holder_that_keeps_its_cap_is_struck,
         Mutant::BlameWhoIsHeldUp => caps::who_is_held_up_is_not_blamed,
