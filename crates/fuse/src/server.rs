@@ -105,7 +105,8 @@ impl Server {
         what: &'static str,
         run: impl FnOnce(Rc<Self>) -> F,
     ) {
-        self.spawn_patient(what, |server| told_if_stuck(what, run(server)));
+        // A request's future has many kilobytes, and each wrapper would copy it again.
+        self.spawn_patient(what, |server| told_if_stuck(what, Box::pin(run(server))));
     }
 
     /// As [`Self::spawn`], for a request that may wait as long as its program likes.

@@ -28,13 +28,17 @@ pub type Place = (InodeNumber, Vec<u8>);
 
 pub struct Loans {
     borrower: Rc<dyn Borrower>,
-    attributes: BTreeSet<InodeNumber>,
+    /// Lent attributes with the number of their last loan, and the same by that number.
+    attributes: BTreeMap<InodeNumber, u64>,
+    by_age: BTreeMap<u64, InodeNumber>,
     names: BTreeMap<Place, LentName>,
     /// Lent names that are wrong by now, or may be.
     old: BTreeSet<Place>,
     /// The kernel counts a name's time from when the asking thread runs again. These threads may not have run yet.
     unconfirmed: BTreeMap<KernelThread, Unconfirmed>,
     no_names_until: BootTime,
+    /// Until then a wait for an old name says nothing of other hosts.
+    excused_until: BootTime,
     tidied: BootTime,
 }
 
@@ -54,32 +58,40 @@ impl Loans {
     pub fn new(borrower: Rc<dyn Borrower>) -> Self {
         Self {
             borrower,
-            attributes: BTreeSet::new(),
+            attributes: BTreeMap::new(),
+            by_age: BTreeMap::new(),
             names: BTreeMap::new(),
             old: BTreeSet::new(),
             unconfirmed: BTreeMap::new(),
             no_names_until: BootTime::ZERO,
+            excused_until: BootTime::ZERO,
             tidied: BootTime::ZERO,
         }
     }
 
     pub fn lend_attributes(&mut self, inode: InodeNumber) {
-        if self.attributes.len() >= MAX_LENT_INODES && !self.attributes.contains(&inode) {
-            // The newest inode goes: those of directories are older than what is in them.
-            self.attributes.last().copied().inspect(|newest| self.take_back(*newest));
+        let number = self.by_age.last_key_value().map_or(0, |(last, _)| last + 1);
+        if let Some(before) = self.attributes.insert(inode, number) {
+            self.by_age.remove(&before);
         }
-        self.attributes.insert(inode);
+        self.by_age.insert(number, inode);
+        if self.attributes.len() > MAX_LENT_INODES {
+            // The oldest loan goes. The directories that a program walks through are lent again with each lease, so they stay.
+            self.by_age.values().next().copied().inspect(|oldest| self.take_back(*oldest));
+        }
     }
 
     pub fn take_back(&mut self, inode: InodeNumber) {
-        if self.attributes.remove(&inode) {
+        if let Some(number) = self.attributes.remove(&inode) {
+            self.by_age.remove(&number);
             self.borrower.forget_attributes(inode);
         }
     }
 
     /// The attributes of all inodes. Nobody gets to a lent name then, for the kernel first asks whether he may search its directory.
     pub fn take_all_back(&mut self) {
-        std::mem::take(&mut self.attributes).into_iter().for_each(|inode| self.borrower.forget_attributes(inode));
+        self.by_age.clear();
+        std::mem::take(&mut self.attributes).into_keys().for_each(|inode| self.borrower.forget_attributes(inode));
     }
 
     pub fn has_attributes(&self) -> bool {
@@ -169,7 +181,14 @@ impl Loans {
 
     /// Programs wait because another host changes names that they use.
     pub fn contended(&mut self, now: BootTime) {
-        self.no_names_until = now + CONTENDED_FOR;
+        if now >= self.excused_until {
+            self.no_names_until = now + CONTENDED_FOR;
+        }
+    }
+
+    /// The names that are lent now are in doubt only because the cache is full. A walk through a large tree fills it again and again.
+    pub fn excuse_waits(&mut self) {
+        self.excused_until = self.names_end();
     }
 
     /// From then on the kernel has no name.
@@ -257,5 +276,37 @@ mod tests {
         assert_eq!(forgotten.0.borrow().len(), 10);
         loans.take_all_back();
         assert_eq!(forgotten.0.borrow().iter().collect::<BTreeSet<_>>().len(), MAX_LENT_INODES + 10);
+    }
+
+    #[test]
+    fn names_are_lent_on_after_a_wait_that_a_full_cache_has_caused() {
+        for (is_excused, waits_at_ms, lends) in [(false, 1100, false), (true, 1100, true), (true, 3000, false)] {
+            let mut loans = with_a_name();
+            loans.doubt_all();
+            if is_excused {
+                loans.excuse_waits();
+            }
+            assert_eq!(end_ms(&loans), Some(2225), "the wait itself is never spared");
+            loans.contended(BootTime::from_millis(waits_at_ms));
+            assert_eq!(loans.lend_name(place("b"), FILE, KernelThread(7), TIME, BootTime::from_millis(3100)), lends);
+        }
+    }
+
+    /// `ls -lR` of a large tree.
+    #[test]
+    fn a_directory_that_is_in_use_stays_while_its_files_pass() {
+        let forgotten = Rc::new(Forgotten::default());
+        let mut loans = Loans::new(Rc::clone(&forgotten) as _);
+        let most = MAX_LENT_INODES as u64;
+        for directory in [InodeNumber(0), InodeNumber(u64::MAX)] {
+            for file in 0..3 * most {
+                if file % (most / 2) == 0 {
+                    loans.lend_attributes(directory);
+                }
+                loans.lend_attributes(InodeNumber(1 + file));
+            }
+            assert!(!forgotten.0.borrow().contains(&directory));
+            assert_eq!((loans.attributes.len(), loans.by_age.len()), (MAX_LENT_INODES, MAX_LENT_INODES));
+        }
     }
 }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_proto::names::{Fact, LeasedRequest, NameLease, NamesVersion, Tenant};
 use weft_proto::namespace::{FileRecord, Mutation, NamespaceReply, Query};
-use weft_types::limits::{KERNEL_TICKS, MAX_CACHED_NAMES, MAX_NAME_BYTES, NAME_LEASE};
+use weft_types::limits::{KERNEL_TICKS, MAX_CACHED_INODES, MAX_CACHED_NAMES, MAX_NAME_BYTES, NAME_LEASE};
 use weft_types::{BootTime, ErrorKind, FileKind, InodeNumber, SessionId, VolumeId};
 
 #[derive(Default)]
@@ -166,6 +166,10 @@ impl NameCache {
             return;
         }
         if lease.since != self.since && !planted(Mutant::KeepUnfollowedNames) || self.names.len() >= MAX_CACHED_NAMES {
+            // The leader counts the inodes, and it also counts those whose answers were lost.
+            if self.inodes.len() >= MAX_CACHED_INODES / 2 || self.names.len() >= MAX_CACHED_NAMES {
+                self.loans.iter_mut().for_each(Loans::excuse_waits);
+            }
             self.inodes.clear();
             self.names.clear();
             self.loans.iter_mut().for_each(Loans::doubt_all);
