@@ -3,11 +3,14 @@
 use super::fio::Jobs;
 use super::runs::{Summary, ruled};
 use super::weft::DevCluster;
+use crate::command::{CHECKED, capture, cargo, run, target_directory};
+use crate::test::WITH_PLANTED_BUGS;
 use serde::Serialize;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Instant;
 
 const NODES: [u8; 2] = [3, 6];
@@ -20,6 +23,9 @@ const IMAGE_SIZE: &str = "16M";
 const SPARSE_GIGABYTES: [u64; 2] = [10, 10_000];
 /// The kernel lets one thread of a mount create in a directory; others close their files meanwhile.
 const CREATORS: usize = 2 * MOST_MOUNTS;
+/// The last files of each size of the directory come through mounts. [`FILLER`] makes the others several times as fast.
+const TIMED_CREATES: u64 = 5000;
+const FILLER: &str = "many_files";
 const WRITES: &str = "4 KiB writes a second";
 
 /// One thing that grows.
@@ -131,15 +137,19 @@ impl Scale<'_> {
     }
 
     fn large_directory(&self) -> Result<Vec<Point>, String> {
+        let filler = build_filler()?;
         let mut cluster = self.cluster(NODES[0], "a large directory")?;
         let (room, probe) = (cluster.mount_point().join("many"), cluster.mount_point().join("probe"));
         fs::create_dir(&room).and_then(|()| fs::write(&probe, "data")).map_err(failed(&room))?;
         let (mut made, mut points) = (0, Vec::new());
         for files in [self.files / 100, self.files / 10, self.files] {
+            let first_timed = files.saturating_sub(TIMED_CREATES).max(made);
+            let mut fill = Command::new(&filler);
+            capture(fill.arg(cluster.identity()).args(["vms", "many", &made.to_string(), &first_timed.to_string()]))?;
             let mounts = cluster.mounts(MOST_MOUNTS)?;
             let began = Instant::now();
-            create(&mounts, made, files).map_err(failed(&room))?;
-            let a_second = (files - made) as f64 / began.elapsed().as_secs_f64();
+            create(&mounts, first_timed, files).map_err(failed(&room))?;
+            let a_second = (files - first_timed) as f64 / began.elapsed().as_secs_f64();
             made = files;
             let began = Instant::now();
             let listed = fs::read_dir(&room).and_then(|mut names| names.try_fold(0, |n, name| name.map(|_| n + 1)));
@@ -153,6 +163,14 @@ impl Scale<'_> {
         cluster.stop()?;
         Ok(points)
     }
+}
+
+/// With the profile and the features of the tests, so that nothing that they need is built once more.
+fn build_filler() -> Result<PathBuf, String> {
+    run(cargo()
+        .args(["build", "--quiet", "--profile", CHECKED, "--workspace", "--example", FILLER])
+        .args(WITH_PLANTED_BUGS))?;
+    Ok(target_directory().join(CHECKED).join("examples").join(FILLER))
 }
 
 fn create(mounts: &[PathBuf], from: u64, to: u64) -> io::Result<()> {

@@ -107,6 +107,11 @@ impl DevCluster {
         self.directory.join("mnt")
     }
 
+    /// The directory with which a program connects as the administrator.
+    pub fn identity(&self) -> PathBuf {
+        self.data().join("admin")
+    }
+
     fn data(&self) -> PathBuf {
         self.directory.join("data")
     }
