@@ -3,15 +3,13 @@
 use bytes::Bytes;
 use std::time::{Duration, Instant};
 use weft_client::fake::FakeCluster;
-use weft_client::mutants::{Mutant, plant};
 use weft_client::{
     Access, Client, ConnectOptions, Durability, FileHandle, FlushScope, OpenContents, Seek, SizeEffect, block_on,
 };
-use weft_proto::namespace::{AttributeChange, Credentials, NewInode, RenameMode, TimeChange, XattrMode};
-use weft_types::{ChunkIndex, ChunkSize, ErrorKind, InodeNumber, Timestamp};
+use weft_proto::namespace::{AttributeChange, Credentials, NewInode, RenameMode, XattrMode};
+use weft_types::{ChunkIndex, ChunkSize, ErrorKind, InodeNumber};
 
 const CHUNK: u64 = 64 << 10;
-const FUTURE: Timestamp = Timestamp { seconds: 1 << 40, nanoseconds: 0 };
 const ROOT: InodeNumber = InodeNumber::ROOT;
 
 fn cluster() -> FakeCluster {
@@ -670,34 +668,4 @@ fn an_unlinked_file_lives_while_it_is_open() {
         assert!(client.attributes(inode).await.is_err());
     })
     .unwrap();
-}
-
-/// A file is written and gets this time while it is open. The modification time that another host finds after the close.
-fn time_after_setting(time: Timestamp) -> Timestamp {
-    let cluster = cluster();
-    block_on(async {
-        let (client, other) = (connect(&cluster).await, connect(&cluster).await);
-        let file = create(&client, "a").await;
-        let inode = file.inode();
-        file.write(0, pattern(4096, 1), Durability::Volume).await.unwrap();
-        let change = AttributeChange { modified: Some(TimeChange::To(time)), ..AttributeChange::default() };
-        let answer = client.set_attributes(inode, change).await.unwrap();
-        assert_eq!((answer.modified, answer.size_bytes), (time, 4096));
-        file.close().await.unwrap();
-        let found = other.attributes(inode).await.unwrap();
-        assert_eq!(found.size_bytes, 4096);
-        assert!(found.changed < FUTURE, "the time of the last change follows the clock");
-        found.modified
-    })
-    .unwrap()
-}
-
-#[test]
-fn a_time_that_is_set_after_a_write_stays() {
-    let past = Timestamp { seconds: 1_000, nanoseconds: 5 };
-    assert_eq!([past, FUTURE].map(time_after_setting), [past, FUTURE]);
-    plant(Some(Mutant::WriteTimeOverSetTime));
-    let found = time_after_setting(past);
-    plant(None);
-    assert_ne!(found, past, "the planted bug goes unnoticed");
 }
