@@ -22,6 +22,8 @@ use weft_meta::{Batch, Key, StateError, Value, View};
 
 /// How often sled hands its buffers to the kernel. What a killed process loses is applied again from the log.
 const FLUSH_INTERVAL_MS: u64 = 500;
+/// sled counts a cached page by its size on disk. In memory it is several times as large.
+const CACHE_OVERHEAD: u64 = 4;
 /// A database that was just closed keeps its lock until its threads have ended.
 const OPEN_ATTEMPTS: u32 = 40;
 const OPEN_RETRY: Duration = Duration::from_millis(50);
@@ -92,7 +94,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Applied {
     /// Opens or creates. Blocking.
     pub(crate) fn open(path: &Path, cache_bytes: u64) -> Result<Self, StateError> {
-        let config = sled::Config::new().path(path).cache_capacity(cache_bytes).flush_every_ms(Some(FLUSH_INTERVAL_MS));
+        let config = sled::Config::new()
+            .path(path)
+            .cache_capacity(cache_bytes / CACHE_OVERHEAD)
+            .flush_every_ms(Some(FLUSH_INTERVAL_MS));
         let mut attempt = 1;
         let database = loop {
             match config.open() {
