@@ -158,8 +158,10 @@ fn a_monitor_tells_only_who_may_know_and_is_told_what_it_needs() {
     }
     // Whoever balances load hears whether it is well, and not why.
     cluster.kill_node(3);
-    wait_until("the cluster to be called unhealthy", PATIENCE, || closed.get("/health", "").contains("503"));
-    assert!(!closed.get("/health", "").contains("node-3") && closed.get("/health", right).contains("node-3"));
+    // The cluster can be called unhealthy before the node is called dead.
+    wait_until("the dead node to be named", PATIENCE, || closed.get("/health", right).contains("node-3"));
+    let to_anybody = closed.get("/health", "");
+    assert!(to_anybody.contains("503") && !to_anybody.contains("node-3"), "{to_anybody}");
 
     // A page of another site reaches this machine by a name that it owns itself.
     let open = Monitor::start(&cluster, &[]);
