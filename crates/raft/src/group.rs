@@ -271,7 +271,7 @@ impl MetaGroup {
         Ok(Self {
             node: config.node,
             proposals: Proposals::start(raft.clone()),
-            rounds: Rounds::start(raft.clone(), lease.clone()),
+            rounds: Rounds::start(raft.clone(), config.timing, lease.clone()),
             lease,
             status,
             questions: Arc::default(),

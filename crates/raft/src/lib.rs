@@ -25,6 +25,7 @@ mod applied;
 mod error;
 mod files;
 mod group;
+mod heartbeats;
 mod history;
 mod lease;
 mod log;

@@ -4,13 +4,14 @@
 //! that came before it began. Each renews the read lease. Must not know: what the callers do with it.
 
 use crate::error::GroupError;
-use crate::group::{SharedLease, leader_of};
+use crate::group::{SharedLease, Timing, leader_of};
 use crate::types::TypeConfig;
 use openraft::error::{CheckIsLeaderError, RaftError};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
 use weft_clock::boot_time;
 
 /// Callers of one round, and of the next.
@@ -29,10 +30,12 @@ pub(crate) struct Rounds {
 
 impl Rounds {
     /// Starts the task; it ends when the last handle is dropped.
-    pub(crate) fn start(raft: openraft::Raft<TypeConfig>, lease: SharedLease) -> Self {
+    pub(crate) fn start(raft: openraft::Raft<TypeConfig>, timing: Timing, lease: SharedLease) -> Self {
         let (queue, waiting) = mpsc::channel(MAX_WAITING);
         let taken = Arc::default();
-        tokio::spawn(run(raft, lease, waiting, Arc::clone(&taken)));
+        let (answered, rounds) = watch::channel(Instant::now());
+        tokio::spawn(crate::heartbeats::run(raft.clone(), timing, rounds));
+        tokio::spawn(run(raft, lease, waiting, Arc::clone(&taken), answered));
         Self { queue, taken }
     }
 
@@ -61,6 +64,7 @@ async fn run(
     lease: SharedLease,
     mut waiting: mpsc::Receiver<oneshot::Sender<Answer>>,
     taken: Arc<AtomicU64>,
+    answered: watch::Sender<Instant>,
 ) {
     while let Some(first) = waiting.recv().await {
         let mut callers = vec![first];
@@ -69,7 +73,11 @@ async fn run(
         }
         // From here on nobody joins this round.
         taken.fetch_add(1, Ordering::Relaxed);
+        let began = Instant::now();
         let result = round(&raft, &lease).await;
+        if result.is_ok() {
+            answered.send_replace(began);
+        }
         for caller in callers {
             drop(caller.send(result.clone()));
         }

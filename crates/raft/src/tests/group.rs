@@ -19,7 +19,7 @@ const FAILOVER: Duration = Duration::from_millis(1500);
 pub(super) struct Net {
     groups: Mutex<BTreeMap<NodeId, MetaGroup>>,
     cut: Mutex<BTreeSet<(NodeId, NodeId)>>,
-    rounds: Mutex<u64>,
+    calls: Mutex<BTreeMap<NodeId, u64>>,
 }
 
 impl Net {
@@ -33,6 +33,14 @@ impl Net {
             cut.insert((node, NodeId(other)));
             cut.insert((NodeId(other), node));
         }
+    }
+
+    pub(super) fn calls_to(&self, node: NodeId) -> u64 {
+        self.calls.lock().unwrap().get(&node).copied().unwrap_or(0)
+    }
+
+    fn calls(&self) -> u64 {
+        self.calls.lock().unwrap().values().sum()
     }
 
     fn heal(&self) {
@@ -49,7 +57,7 @@ impl RaftPeers for Wire {
     fn call(&self, to: NodeId, _address: Option<SocketAddr>, message: Vec<u8>, deadline: Duration) -> PeerCall {
         let (net, from) = (self.net.clone(), self.from);
         Box::pin(async move {
-            *net.rounds.lock().unwrap() += 1;
+            *net.calls.lock().unwrap().entry(to).or_default() += 1;
             if net.cut.lock().unwrap().contains(&(from, to)) {
                 return Err(PeerError::Unreachable(to));
             }
@@ -238,7 +246,7 @@ async fn callers_that_wait_together_share_quorum_rounds_and_log_entries() {
     let cluster = Cluster::of_three().await;
     let leader = cluster.group(cluster.leader(&[1, 2, 3]).await);
     let entries_before = leader.status().last_log.unwrap();
-    let calls_before = *cluster.net.rounds.lock().unwrap();
+    let calls_before = cluster.net.calls();
     let mut waiting = Vec::new();
     for n in 0..200 {
         let group = leader.clone();
@@ -254,7 +262,7 @@ async fn callers_that_wait_together_share_quorum_rounds_and_log_entries() {
     }
     until("applied", || leader.read(|view| notes(view)).len() == 100).await;
     assert!(leader.status().last_log.unwrap() - entries_before < 20, "100 proposals took as many log entries");
-    assert!(*cluster.net.rounds.lock().unwrap() - calls_before < 150, "200 reads took as many rounds");
+    assert!(cluster.net.calls() - calls_before < 150, "200 reads took as many rounds");
 }
 
 #[tokio::test]

@@ -5,6 +5,7 @@ mod decoders;
 mod every_write;
 mod group;
 mod half_way;
+mod heartbeats;
 mod lease;
 mod log;
 mod released;

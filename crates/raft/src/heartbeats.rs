@@ -1,0 +1,35 @@
+//! Raft's heartbeats rest while quorum rounds tell every voter the same.
+//!
+//! Guarantees: heartbeats are back before a voter could miss its leader, also when a round hangs. Members that do not
+//! vote take no part in rounds, and still get a heartbeat from time to time. Nothing that is safe depends on this.
+
+use crate::group::Timing;
+use crate::types::TypeConfig;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+
+/// A learner that has missed a commit hears of it after so long.
+const TO_ALL_EVERY: Duration = Duration::from_secs(2);
+
+/// `rounds` tells when the last round began that a majority has answered. This ends with it.
+pub(crate) async fn run(raft: openraft::Raft<TypeConfig>, timing: Timing, mut rounds: watch::Receiver<Instant>) {
+    while rounds.changed().await.is_ok() {
+        raft.runtime_config().heartbeat(false);
+        let mut to_all = Instant::now();
+        loop {
+            // No voter stands before twice that time.
+            let overdue = *rounds.borrow_and_update() + timing.promise();
+            let goes_on = matches!(timeout_at(overdue, rounds.changed()).await, Ok(Ok(())));
+            if !goes_on || to_all.elapsed() >= TO_ALL_EVERY {
+                to_all = Instant::now();
+                // It fails only when Raft has ended.
+                drop(raft.trigger().heartbeat().await);
+            }
+            if !goes_on {
+                break;
+            }
+        }
+        raft.runtime_config().heartbeat(true);
+    }
+}
