@@ -33,7 +33,11 @@ const FROZEN_STEP: usize = 128;
 pub(crate) const MAX_UNDO_BYTES: usize = 32 << 20;
 
 /// Changes gathered for sled; above this, applying waits. Half of it is handed over at once, the rest by the clock.
-const MAX_GATHERED_BYTES: usize = 8 << 20;
+pub(crate) const MAX_GATHERED_BYTES: usize = 8 << 20;
+/// For each key of a batch sled copies a page, and it frees no copy before the batch ends.
+const PAGE_COPY_BYTES: usize = 4 << 10;
+/// Keys at which a step ends. A step is never divided among batches.
+const STEP_KEYS: usize = 256;
 
 /// How far the state is, kept in the state.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Debug, Default)]
@@ -144,7 +148,9 @@ impl Applied {
         }
         for (key, value) in changes {
             gathered.newest_bytes += key.len() + value.as_ref().map_or(0, Vec::len);
-            gathered.newest.insert(key, value);
+            if gathered.newest.insert(key, value).is_none() {
+                gathered.newest_bytes += PAGE_COPY_BYTES;
+            }
         }
         gathered.mark = Some(mark.clone());
         Ok(())
@@ -155,9 +161,9 @@ impl Applied {
         lock(&self.gathered).newest_bytes > MAX_GATHERED_BYTES / 2
     }
 
-    /// Whether applying should wait: for sled, or for a snapshot that has to remember too much.
+    /// Whether applying should wait for sled.
     pub(crate) fn is_full(&self) -> bool {
-        lock(&self.gathered).newest_bytes > MAX_GATHERED_BYTES || self.is_undo_full()
+        lock(&self.gathered).newest_bytes > MAX_GATHERED_BYTES
     }
 
     /// Gives sled everything gathered so far, in one atomic batch with its mark. Blocking, on any thread.
@@ -223,7 +229,7 @@ impl Applied {
     }
 
     /// Whether a picture holds so much that applying should wait for it.
-    fn is_undo_full(&self) -> bool {
+    pub(crate) fn is_undo_full(&self) -> bool {
         let mut frozen = lock(&self.frozen);
         frozen.retain(|picture| Arc::strong_count(picture) > 1);
         frozen.iter().any(|picture| lock(picture).undo_bytes > MAX_UNDO_BYTES)
@@ -366,6 +372,10 @@ impl<'a> Overlay<'a> {
 
     pub(crate) fn add(&mut self, batch: Batch) {
         self.changes.extend(batch);
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.changes.len() >= STEP_KEYS
     }
 
     pub(crate) fn into_changes(self) -> Changes {

@@ -19,7 +19,7 @@ use weft_meta::{Key, StateError, Value, View};
 use weft_types::limits::MAX_NAME_CHANGES;
 use weft_types::{MapVersion, RequestNumber, SessionId};
 
-/// How often applying looks whether sled, or a snapshot being built, has caught up.
+/// How often applying looks whether a snapshot being built has caught up.
 const FULL_WAIT: Duration = Duration::from_millis(5);
 /// How long steps are gathered before sled gets them.
 const GATHER: Duration = Duration::from_millis(100);
@@ -156,8 +156,8 @@ impl Machine {
         Ok(Self { files: Arc::new(files), shared, mark })
     }
 
-    /// Computes and writes one step; synchronous, so that nothing reads half of it.
-    fn step<I: IntoIterator<Item = Entry>>(&mut self, entries: I) -> Result<Vec<Replies>, StorageError> {
+    /// Computes and writes one step of as many entries as fit; synchronous, so that nothing reads half of it.
+    fn step(&mut self, entries: &mut impl Iterator<Item = Entry>) -> Result<Vec<Replies>, StorageError> {
         let applied = self.shared.applied();
         let mut overlay = Overlay::new(&applied);
         let mut mark = self.mark.clone();
@@ -189,6 +189,9 @@ impl Machine {
                 }
             }
             answers.push(replies);
+            if overlay.is_full() {
+                break;
+            }
         }
         let failed = |error: StateError| StorageIoError::write_state_machine(any(&error));
         let changes = overlay.into_changes();
@@ -209,6 +212,18 @@ impl Machine {
             self.publish(&applied, notices_changed)?;
         }
         Ok(answers)
+    }
+
+    /// Back-pressure: what is gathered for sled, and what a snapshot being built remembers, is bounded.
+    async fn make_room(&self) -> Result<(), FilesError> {
+        let applied = self.shared.applied();
+        while applied.is_undo_full() {
+            tokio::time::sleep(FULL_WAIT).await;
+        }
+        if applied.is_full() {
+            blocking("writing the applied state", move || Ok(applied.hand_over()?)).await?;
+        }
+        Ok(())
     }
 
     fn publish(&self, applied: &Applied, notices_changed: bool) -> Result<(), StorageError> {
@@ -274,13 +289,14 @@ impl RaftStateMachine<TypeConfig> for Machine {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        // Back-pressure: what is gathered for sled, and what a snapshot being built remembers, is bounded.
-        while self.shared.applied().is_full() {
-            tokio::time::sleep(FULL_WAIT).await;
-        }
-        let answers = self.step(entries)?;
-        if self.shared.applied().is_half_full() {
-            self.shared.gathering.much.notify_one();
+        let mut entries = entries.into_iter().collect::<Vec<_>>().into_iter();
+        let mut answers = Vec::with_capacity(entries.len());
+        while entries.len() > 0 {
+            self.make_room().await.map_err(|error| StorageIoError::write_state_machine(any(&error)))?;
+            answers.extend(self.step(&mut entries)?);
+            if self.shared.applied().is_half_full() {
+                self.shared.gathering.much.notify_one();
+            }
         }
         Ok(answers)
     }

@@ -288,7 +288,7 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 /// Runs something and tells the most memory that it held at a time.
-fn measured<T>(what: impl FnOnce() -> T) -> (T, usize) {
+pub fn measured<T>(what: impl FnOnce() -> T) -> (T, usize) {
     let before = TAKEN.get();
     PEAK.set(before);
     let result = what();

@@ -8,6 +8,7 @@ mod half_way;
 mod heartbeats;
 mod lease;
 mod log;
+mod memory;
 mod released;
 mod suite;
 mod survivor;
