@@ -3,7 +3,8 @@
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use weft_tests::cluster::Cluster;
+use std::time::Duration;
+use weft_tests::cluster::{Cluster, wait_until};
 use weft_tests::host::Host;
 
 /// The least that a node may be given; a default one takes about 50 MiB of this when it is idle.
@@ -35,4 +36,26 @@ fn nodes_and_mounts_stay_within_the_memory_that_they_were_given() {
     cluster.check_memory();
     cluster.wait_healthy();
     cluster.assert_replicas_identical();
+}
+
+#[test]
+fn so_do_they_when_each_write_begins_a_chunk() {
+    let cluster = Cluster::start_within(MEMORY_MIB);
+    let image = Host::first(&cluster).mount().join("sparse.img");
+    std::fs::File::create(&image).unwrap().set_len(1 << 40).unwrap();
+    let mut fio = Command::new("fio");
+    fio.args(["--name=scattered", "--rw=randwrite", "--bs=4k", "--ioengine=libaio", "--iodepth=32", "--direct=1"]);
+    fio.args(["--number_ios=20000", "--norandommap", "--fallocate=none"]).arg("--filename").arg(&image);
+    let output = fio.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let chunk_files = || {
+        let found = Command::new("find").arg(cluster.data()).args(["-path", "*/chunks/*", "-type", "f"]).output();
+        found.unwrap().stdout.split(|byte| *byte == b'\n').filter(|name| !name.ends_with(b".new")).count()
+    };
+    // Some writes meet in one chunk.
+    wait_until("checkpoints to make the chunk files", Duration::from_secs(120), || {
+        std::thread::sleep(Duration::from_secs(1));
+        chunk_files() > 3 * 19_000
+    });
+    cluster.check_memory();
 }

@@ -410,6 +410,7 @@ fn of_store(mutant: Store) -> u64 {
         Store::KeepEmptyFiles => 33,
         Store::EmptyGoesFirst => 318,
         Store::KeepTail => 325,
+        Store::KeepOldTrailer => 866,
         Store::TrustNames => 1114,
         Store::RemoveInAnyOrder => 1062,
         Store::RemoveBeforeSync => 325,

@@ -6,13 +6,14 @@
 //! memory; a job works on what `begin_checkpoint` copied for it.
 
 mod next_chunk;
+mod touched;
 
-use crate::chunk_file::{ChunkCache, NEW_SUFFIX, OpenChunk, Trailer, chunk_dir, chunk_path, group_dir};
+use crate::chunk_file::{ChunkCache, NEW_SUFFIX, Trailer, chunk_dir, chunk_path, group_dir};
 use crate::config::{Mutant, StoreConfig};
-use crate::disk::{Disk, DiskFile, OpenMode, WriteBack};
+use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::error::{IoContext, Result, StoreError};
 use crate::group::{ChunkBase, EffectKind, EntryRef, end_in_chunk, keep_in_chunk};
-use crate::incoming::{INCOMING_DIR, IncomingFile, Offered, Tag};
+use crate::incoming::{Offered, Tag};
 use crate::inventory::{Change, Inventory, TrailerMark};
 use crate::journal::{Segment, SyncScope};
 use crate::read::read_segment;
@@ -24,14 +25,8 @@ use next_chunk::{NextChunk, Op};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use touched::{FILES_SYNCED_ONE_BY_ONE, NewFile, Touched};
 use weft_types::{BLOCK_SIZE, ChunkId, ChunkSize, Effect, EntryHeader, LogPosition, ObjectId, PgId};
-
-/// Above this many files one syncfs is cheaper than a sync of each.
-const FILES_SYNCED_ONE_BY_ONE: usize = 8;
-/// The same for directories with new names. The first sync commits them all, and the others cost little.
-const DIRECTORIES_SYNCED_ONE_BY_ONE: usize = 64;
-/// A checkpoint waits for the disk after so many blocks. Syncs of journals, which guests wait for, queue behind no more than that.
-const QUEUED_BLOCKS: usize = 1024;
 
 /// Work for any thread. Made by `begin_checkpoint`.
 pub struct CheckpointJob<D: Disk> {
@@ -106,9 +101,23 @@ pub(crate) struct ChunkResult {
     pub pg: PgId,
     pub chunk: ChunkId,
     /// `None`: the chunk has no file any more.
+    pub file: Option<FileFacts>,
+    /// For the open file that the cache has. `None`: the cache has to forget it.
     pub trailer: Option<Arc<Trailer>>,
-    /// The open file is another one now.
-    pub replaced: bool,
+}
+
+/// What the store keeps of a trailer.
+#[derive(Clone, Copy)]
+pub(crate) struct FileFacts {
+    pub base: ChunkBase,
+    pub is_empty: bool,
+    is_damaged: bool,
+}
+
+impl FileFacts {
+    pub(crate) fn of(trailer: &Trailer) -> Self {
+        Self { base: base_of(trailer), is_empty: trailer.is_empty(), is_damaged: trailer.damaged }
+    }
 }
 
 type Work<D> = BTreeMap<(PgId, ChunkId), ChunkWork<D>>;
@@ -121,51 +130,6 @@ struct ChunkWork<D: Disk> {
     ops: Vec<Op<D>>,
     /// The incoming files of its writes.
     incoming: BTreeSet<Tag>,
-}
-
-/// A chunk's next file, before it has the chunk's name.
-enum NewFile<D: Disk> {
-    Made(D::File),
-    Adopted(Arc<IncomingFile<D>>),
-}
-
-impl<D: Disk> NewFile<D> {
-    fn file(&self) -> &D::File {
-        match self {
-            Self::Made(file) => file,
-            Self::Adopted(incoming) => &incoming.segment.file,
-        }
-    }
-
-    fn give_name(&self, disk: &D, path: &str) -> Result<()> {
-        match self {
-            Self::Made(_) => disk.rename(&format!("{path}{NEW_SUFFIX}"), path),
-            Self::Adopted(incoming) => disk.rename(&incoming.path, path).map(|()| incoming.note_adopted()),
-        }
-        .during("renaming a chunk file")
-    }
-}
-
-/// Files written and names changed, to be synced.
-struct Touched<D: Disk> {
-    files: Vec<Arc<OpenChunk<D>>>,
-    fresh: Vec<(NewFile<D>, String)>,
-    removed: BTreeSet<String>,
-    made_dirs: BTreeSet<String>,
-    /// Written since the disk was last waited for.
-    queued_blocks: usize,
-}
-
-impl<D: Disk> Touched<D> {
-    fn write_back(&mut self, file: &D::File, blocks: usize) -> std::io::Result<()> {
-        // The trailer counts too.
-        self.queued_blocks += blocks + 1;
-        if self.queued_blocks < QUEUED_BLOCKS {
-            return file.write_back(WriteBack::Begin);
-        }
-        self.queued_blocks = 0;
-        file.write_back(WriteBack::Finish)
-    }
 }
 
 impl<D: Disk> CheckpointJob<D> {
@@ -222,24 +186,23 @@ impl<D: Disk> CheckpointJob<D> {
             self.disk.remove_tree(&group_dir(*pg)).during("removing a placement group")?;
         }
         let work = self.collect()?;
-        let mut touched = Touched {
-            files: Vec::new(),
-            fresh: Vec::new(),
-            removed: BTreeSet::new(),
-            made_dirs: BTreeSet::new(),
-            queued_blocks: 0,
-        };
-        let mut chunks = Vec::new();
+        let mut touched = Touched::new(!self.removals.is_empty());
+        let mut chunks = Vec::with_capacity(work.len());
+        let mut trailers_left = self.config.open_chunks;
         for ((pg, chunk), work) in work {
-            chunks.extend(self.apply_chunk(pg, chunk, work, &mut touched, removed)?);
+            let Some(mut result) = self.apply_chunk(pg, chunk, work, &mut touched, removed)? else { continue };
+            // A trailer is large, and a checkpoint may write a hundred thousand.
+            result.trailer = result.trailer.filter(|_| trailers_left > 0 && self.cache.has(pg, chunk));
+            trailers_left -= usize::from(result.trailer.is_some());
+            chunks.push(result);
         }
         if self.config.has(Mutant::InventoryBeforeSync) {
             self.inventory.append(self.changes(&chunks), self.state.as_of)?;
         }
         if self.config.has(Mutant::TrimBeforeTrailerSync) {
-            touched.fresh.iter().try_for_each(|(new, path)| new.give_name(&self.disk, path))?;
+            touched.give_names(&self.disk)?;
         } else {
-            self.sync(touched)?;
+            touched.sync(&self.disk, &self.config)?;
         }
         if !self.config.has(Mutant::InventoryBeforeSync) {
             self.inventory.append(self.changes(&chunks), self.state.as_of)?;
@@ -265,7 +228,7 @@ impl<D: Disk> CheckpointJob<D> {
     /// Not before the state file says that these chunks changed: whoever missed that would hear nothing of it. And durable before the
     /// next one, for a name that came back later would bring what its object was before a truncation.
     fn remove_empty(&self, chunks: &[ChunkResult]) -> Result<()> {
-        let anew: Removed = chunks.iter().filter(|r| r.trailer.is_some()).map(|r| (r.pg, r.chunk)).collect();
+        let anew: Removed = chunks.iter().filter(|r| r.file.is_some()).map(|r| (r.pg, r.chunk)).collect();
         let mut dirs = BTreeSet::new();
         for (pg, chunk) in self.emptied.difference(&anew) {
             if self.remove_file(&chunk_path(*pg, *chunk))? {
@@ -292,47 +255,16 @@ impl<D: Disk> CheckpointJob<D> {
             self.unnoted.iter().chain(&self.emptied).map(|(pg, chunk)| Change::Removed { pg: *pg, chunk: *chunk });
         let removed = self.removals.iter().map(|pg| Change::GroupRemoved { pg: *pg });
         let mut changes: Vec<Change> = before.chain(removed).collect();
-        for &ChunkResult { pg, chunk, ref trailer, .. } in chunks {
-            match trailer {
-                Some(trailer) => {
-                    let is_plain = !trailer.is_empty() && (!trailer.damaged || self.config.has(Mutant::SumUpDamage));
-                    changes.extend(Change::written(pg, chunk, &base_of(trailer), self.sums_up && is_plain));
+        for &ChunkResult { pg, chunk, file, .. } in chunks {
+            match file {
+                Some(file) => {
+                    let is_plain = !file.is_empty && (!file.is_damaged || self.config.has(Mutant::SumUpDamage));
+                    changes.extend(Change::written(pg, chunk, &file.base, self.sums_up && is_plain));
                 }
                 None => changes.push(Change::Removed { pg, chunk }),
             }
         }
         changes
-    }
-
-    /// One syncfs at most, unless very many directories get new files. A second one would also wait for all that was written meanwhile.
-    fn sync(&self, touched: Touched<D>) -> Result<()> {
-        // A file must not leave its name for a directory that a loss of power takes away.
-        let trees_changed = !touched.made_dirs.is_empty() || !self.removals.is_empty();
-        let files = touched.files.len() + touched.fresh.len() + touched.removed.len();
-        let mut dirs = touched.removed;
-        if trees_changed || files > FILES_SYNCED_ONE_BY_ONE {
-            self.disk.sync_all().during("syncing chunk files")?;
-            dirs.clear();
-        } else {
-            for open in &touched.files {
-                open.file.sync_data().during("syncing a chunk file")?;
-            }
-            for (new, path) in &touched.fresh {
-                new.file().sync_data().during(path)?;
-            }
-        }
-        touched.fresh.iter().try_for_each(|(new, path)| new.give_name(&self.disk, path))?;
-        if self.config.has(Mutant::SkipNameSync) {
-            return Ok(());
-        }
-        dirs.extend(touched.fresh.iter().map(|(_, path)| crate::disk::parent(path).to_owned()));
-        if dirs.len() > DIRECTORIES_SYNCED_ONE_BY_ONE {
-            return self.disk.sync_all().during("syncing chunk files' names");
-        }
-        // The old names last, so that no file is without one.
-        let adopts = touched.fresh.iter().any(|(new, _)| matches!(new, NewFile::Adopted(_)));
-        let mut dirs = dirs.iter().map(String::as_str).chain(adopts.then_some(INCOMING_DIR));
-        dirs.try_for_each(|dir| self.disk.sync_dir(dir).during("syncing chunk files' names"))
     }
 
     /// Sorts the entries' effects by chunk, each chunk's in log order.
@@ -362,7 +294,8 @@ impl<D: Disk> CheckpointJob<D> {
         let position = planned.entry.position;
         let begun = |chunk: ChunkId| {
             let known = group.marks.get(&chunk).copied();
-            ChunkWork { size: group.size, known, ops: Vec::new(), incoming: BTreeSet::new() }
+            // Where there are very many chunks, most have one entry.
+            ChunkWork { size: group.size, known, ops: Vec::with_capacity(1), incoming: BTreeSet::new() }
         };
         let mut put = |chunk: ChunkId, op: Op<D>| {
             let work = work.entry((group.pg, chunk)).or_insert_with(|| begun(chunk));
@@ -472,7 +405,7 @@ impl<D: Disk> CheckpointJob<D> {
             } else if !gone && lost.is_none() {
                 return Ok(None);
             }
-            return Ok(Some(ChunkResult { pg, chunk, trailer: None, replaced: true }));
+            return Ok(Some(ChunkResult { pg, chunk, file: None, trailer: None }));
         }
         // A second attempt would remove the directory of a removed group again, with the only copy of those blocks.
         let may_adopt = !was_replaced && !self.removals.contains(&pg);
@@ -481,16 +414,15 @@ impl<D: Disk> CheckpointJob<D> {
             next.begin_in(&offered.file.segment);
         }
         let trailer = next.trailer(self.birth());
-        let result = |replaced| Ok(Some(ChunkResult { pg, chunk, trailer: Some(Arc::new(trailer.clone())), replaced }));
+        let result = ChunkResult { pg, chunk, file: Some(FileFacts::of(&trailer)), trailer: None };
         match open.filter(|_| !next.fresh) {
             Some(open) => {
                 self.write(&next, &open.file)?;
                 open.file
                     .write_at(&trailer.encode(size), Trailer::slot_offset(size, trailer.mark.serial))
                     .during(&path)?;
-                touched.write_back(&open.file, next.sources.len()).during(&path)?;
-                touched.files.push(open);
-                result(was_replaced)
+                touched.add_old(open, next.sources.len()).during(&path)?;
+                Ok(Some(ChunkResult { trailer: (!was_replaced).then(|| Arc::new(trailer)), ..result }))
             }
             None => {
                 let new = match adopted {
@@ -505,9 +437,8 @@ impl<D: Disk> CheckpointJob<D> {
                 file.allocate(Trailer::slot_offset(size, 0), 2 * Trailer::slot_bytes(size)).during(&path)?;
                 self.write(&next, file)?;
                 file.write_at(&trailer.encode(size), Trailer::slot_offset(size, trailer.mark.serial)).during(&path)?;
-                touched.write_back(file, next.sources.len()).during(&path)?;
-                touched.fresh.push((new, path.clone()));
-                result(true)
+                touched.add_new(new, path.clone(), next.sources.len()).during(&path)?;
+                Ok(Some(result))
             }
         }
     }
@@ -534,7 +465,7 @@ impl<D: Disk> CheckpointJob<D> {
     fn make_dir(&self, pg: PgId, chunk: ChunkId, touched: &mut Touched<D>) -> Result<()> {
         let dir = chunk_dir(pg, chunk);
         self.disk.make_dirs(&dir).during(&dir)?;
-        touched.made_dirs.insert(dir);
+        touched.trees_changed = true;
         Ok(())
     }
 
@@ -559,7 +490,7 @@ impl<D: Disk> GroupPlan<D> {
     }
 }
 
-pub(crate) fn base_of(trailer: &Trailer) -> ChunkBase {
+fn base_of(trailer: &Trailer) -> ChunkBase {
     ChunkBase {
         version: trailer.version,
         generation: trailer.generation,

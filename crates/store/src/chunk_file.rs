@@ -279,6 +279,10 @@ impl<D: Disk> ChunkCache<D> {
         Some(Arc::clone(open))
     }
 
+    pub(crate) fn has(&self, pg: PgId, chunk: ChunkId) -> bool {
+        self.inner().chunks.contains_key(&(pg, chunk))
+    }
+
     /// Chunk files do not change between two equal answers, except in blocks that the overlay hides.
     pub(crate) fn epoch(&self) -> u64 {
         self.inner().epoch
@@ -342,7 +346,7 @@ impl<D: Disk> ChunkCache<D> {
         Ok(open)
     }
 
-    fn insert(&self, pg: PgId, chunk: ChunkId, open: Arc<OpenChunk<D>>, epoch: u64) {
+    pub(crate) fn insert(&self, pg: PgId, chunk: ChunkId, open: Arc<OpenChunk<D>>, epoch: u64) {
         let mut guard = self.inner();
         let inner = &mut *guard;
         // A checkpoint began or ended since: the file may have been replaced, its trailer be old.

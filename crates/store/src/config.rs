@@ -189,11 +189,13 @@ pub enum Mutant {
     ForgetAdoption,
     /// A checkpoint removes an adopted file before a mark covers its entries.
     AdoptWithoutMark,
+    /// A file that was opened during a checkpoint keeps the trailer that it had then.
+    KeepOldTrailer,
 }
 
 impl Mutant {
     /// Each of them once.
-    pub const ALL: [Self; 48] = [
+    pub const ALL: [Self; 49] = [
         Self::SkipFsync,
         Self::MarkBeforeFsync,
         Self::IgnoreLap,
@@ -242,5 +244,6 @@ impl Mutant {
         Self::AdoptPart,
         Self::ForgetAdoption,
         Self::AdoptWithoutMark,
+        Self::KeepOldTrailer,
     ];
 }

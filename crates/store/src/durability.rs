@@ -354,16 +354,16 @@ impl<D: Disk> Store<D> {
         }
         let births: BTreeMap<PgId, u64> = applied.groups.iter().map(|(pg, birth, _)| (*pg, *birth)).collect();
         for result in applied.chunks {
-            if result.replaced {
-                self.cache.forget(result.pg, result.chunk);
-            } else if let (Some(open), Some(trailer)) = (self.cache.get(result.pg, result.chunk), &result.trailer) {
-                open.set_trailer(Arc::clone(trailer));
+            match (self.cache.get(result.pg, result.chunk), result.trailer) {
+                (Some(open), Some(trailer)) => open.set_trailer(trailer),
+                _ if self.config.has(Mutant::KeepOldTrailer) => {}
+                _ => self.cache.forget(result.pg, result.chunk),
             }
             let Some(group) = self.groups.get_mut(&result.pg).filter(|g| births.get(&g.pg) == Some(&g.birth)) else {
                 continue;
             };
-            match &result.trailer {
-                Some(trailer) => group.put_chunk(result.chunk, trailer),
+            match result.file {
+                Some(file) => group.put_chunk(result.chunk, file),
                 None => group.drop_chunk(result.chunk),
             }
         }

@@ -3,6 +3,7 @@
 //! Guarantees: every file that is there is known, and one that is gone is missed (decision 0031). A large disk reads only the trailers of
 //! which a complete inventory has no summary (decision 0053). Must not know: the journal.
 
+use crate::checkpoint::FileFacts;
 use crate::chunk_file::{NEW_SUFFIX, Trailer, chunk_in, chunk_path, group_dir, parse_group_name};
 use crate::config::Mutant;
 use crate::disk::{DirEntryKind, Disk, OpenMode};
@@ -104,7 +105,7 @@ impl<D: Disk> Store<D> {
                 }
                 report.trailers_read += 1;
                 let trailer = self.load_chunk(pg, chunk, size, known, report)?;
-                self.group_mut(pg)?.put_chunk(chunk, &trailer);
+                self.group_mut(pg)?.put_chunk(chunk, FileFacts::of(&trailer));
             }
         }
         let found = notes.iter().zip(&has_file).filter(|(_, has_file)| **has_file);
@@ -156,7 +157,7 @@ impl<D: Disk> Store<D> {
                     self.unnoted.insert((pg, chunk));
                 } else if !self.config.has(Mutant::GoneIsAbsent) {
                     tracing::error!(%pg, %chunk, "a chunk's file is gone");
-                    group.put_chunk(chunk, &Trailer::lost(pg, chunk, group.chunk_size, mark));
+                    group.put_chunk(chunk, FileFacts::of(&Trailer::lost(pg, chunk, group.chunk_size, mark)));
                     report.damaged_chunks.push((pg, chunk));
                 }
             }

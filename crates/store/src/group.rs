@@ -3,7 +3,7 @@
 //! Responsible for: keeping the four consistent when entries are appended, cut, committed and applied. Guarantees: pure
 //! memory; the caller journals first and calls here afterwards. Must not know: files, the journal's layout.
 
-use crate::checkpoint::base_of;
+use crate::checkpoint::FileFacts;
 use crate::chunk_file::Trailer;
 use crate::incoming::Tag;
 use crate::inventory::TrailerMark;
@@ -258,13 +258,13 @@ impl Group {
     }
 
     /// Takes what a chunk's file has in its trailer now.
-    pub(crate) fn put_chunk(&mut self, chunk: ChunkId, trailer: &Trailer) {
-        if trailer.is_empty() {
+    pub(crate) fn put_chunk(&mut self, chunk: ChunkId, file: FileFacts) {
+        if file.is_empty {
             self.empty.insert(chunk);
         } else {
             self.empty.remove(&chunk);
         }
-        self.chunks.insert(chunk, base_of(trailer));
+        self.chunks.insert(chunk, file.base);
     }
 
     pub(crate) fn drop_chunk(&mut self, chunk: ChunkId) {

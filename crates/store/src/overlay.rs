@@ -3,7 +3,6 @@
 //! Responsible for: answering where a block's newest content is. Guarantees: memory in proportion to the journal (about
 //! 48 bytes a block); uncommitted entries are included. Must not know: files.
 
-use std::collections::BTreeMap;
 use weft_types::{BlockHash, BlockRange, LogPosition, PresentBlocks, TruncateGeneration};
 
 /// Where a journalled block lies.
@@ -44,7 +43,8 @@ impl Mark {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ChunkOverlay {
-    blocks: BTreeMap<u16, JournalBlock>,
+    /// In the order of their numbers. A map would take half a kilobyte for a single one, as scattered writes leave it.
+    blocks: Vec<(u16, JournalBlock)>,
     /// In log order.
     marks: Vec<Mark>,
     pub summary: Summary,
@@ -112,12 +112,17 @@ pub(crate) enum Whereabouts {
 
 impl ChunkOverlay {
     pub(crate) const fn new(summary: Summary) -> Self {
-        Self { blocks: BTreeMap::new(), marks: Vec::new(), summary }
+        Self { blocks: Vec::new(), marks: Vec::new(), summary }
+    }
+
+    /// Where a block stands in the list, or would.
+    fn place_of(&self, block: u16) -> Result<usize, usize> {
+        self.blocks.binary_search_by_key(&block, |(number, _)| *number)
     }
 
     pub(crate) fn find(&self, block: u16) -> Whereabouts {
-        if let Some(found) = self.blocks.get(&block) {
-            return Whereabouts::Journal(*found);
+        if let Ok(place) = self.place_of(block) {
+            return Whereabouts::Journal(self.blocks[place].1);
         }
         let block = u32::from(block);
         let mut marks = self.marks.iter().filter(|mark| mark.covers(block));
@@ -134,7 +139,11 @@ impl ChunkOverlay {
     }
 
     pub(crate) fn put(&mut self, block: u16, content: JournalBlock) {
-        self.blocks.insert(block, content);
+        match self.place_of(block) {
+            Ok(place) => self.blocks[place].1 = content,
+            Err(_) if self.blocks.capacity() == 0 => self.blocks = vec![(block, content)],
+            Err(place) => self.blocks.insert(place, (block, content)),
+        }
     }
 
     pub(crate) fn clear(&mut self, position: LogPosition, from: u32, to: u32) {
@@ -150,13 +159,7 @@ impl ChunkOverlay {
         if from >= to {
             return;
         }
-        if let Ok(first) = u16::try_from(from) {
-            let inside: Vec<u16> =
-                self.blocks.range(first..).map(|(b, _)| *b).take_while(|b| u32::from(*b) < to).collect();
-            for block in inside {
-                self.blocks.remove(&block);
-            }
-        }
+        self.blocks.retain(|(block, _)| !(from..to).contains(&u32::from(*block)));
         // A newer one that covers an older mark replaces it: while the newer is unapplied, its blocks are what it says.
         self.marks.retain(|mark| !(from <= mark.from && mark.to <= to));
         self.marks.push(Mark { position, from, to, made });
@@ -176,14 +179,18 @@ impl ChunkOverlay {
 
     /// Forgets what a checkpoint has brought to the chunk's file.
     pub(crate) fn applied(&mut self, to: LogPosition) {
-        self.blocks.retain(|_, b| b.position > to);
+        self.blocks.retain(|(_, b)| b.position > to);
+        // A chunk that was written whole and is still in use would keep its room for good.
+        self.blocks.shrink_to_fit();
         self.marks.retain(|mark| mark.position > to);
     }
 
     /// Follows an entry that was copied forward in the journal.
     pub(crate) fn relocate(&mut self, position: LogPosition, range: BlockRange, lap: u32, data_offset: u32) {
         for (at, block) in range.blocks().enumerate() {
-            if let Some(found) = self.blocks.get_mut(&block.0).filter(|f| f.position == position) {
+            let Ok(place) = self.place_of(block.0) else { continue };
+            let found = &mut self.blocks[place].1;
+            if found.position == position {
                 found.lap = lap;
                 found.offset = data_offset + (at * weft_types::BLOCK_SIZE) as u32;
             }

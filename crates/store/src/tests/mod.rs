@@ -10,6 +10,7 @@ mod emptied;
 mod fills;
 mod inventory;
 mod layers;
+mod many_chunks;
 mod model;
 mod pages;
 mod raw_log;

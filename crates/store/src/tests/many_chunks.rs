@@ -1,0 +1,58 @@
+//! A checkpoint of more chunks than the store keeps open.
+
+use super::model::{VOLUME, block_bytes, chunk, expected, fresh, identity, pg, small_chunks, write};
+use crate::fault::SimDisk;
+use crate::inventory::TrailerMark;
+use crate::{Disk, Mutant, RealDisk, Store, StoreConfig};
+use weft_types::fuzz::measured;
+use weft_types::{BlockIndex, BlockRange, ChunkId, ChunkSize};
+
+/// The block's contents are those of its tag.
+fn commit<D: Disk>(store: &mut Store<D>, chunk: ChunkId, block: u16, tag: u64) {
+    let entry = write(store.log_end(pg(0)).unwrap(), 1, chunk, block, 1, tag - u64::from(block));
+    let end = entry.header.position;
+    store.append(pg(0), &[entry]).unwrap();
+    store.set_committed(pg(0), end).unwrap();
+}
+
+#[test]
+fn a_checkpoint_takes_less_than_a_kilobyte_for_each_chunk() {
+    const CHUNKS: u32 = 1000;
+    let directory = tempfile::tempdir().unwrap();
+    let config = StoreConfig { segment_bytes: 4 << 20, ..StoreConfig::small() };
+    let disk = RealDisk::new(directory.path()).unwrap();
+    Store::format(&disk, identity(), &config).unwrap();
+    let (mut store, _) = Store::open(disk, expected(), config).unwrap();
+    // A trailer of such a chunk takes 4 KiB of memory.
+    store.register_volume(VOLUME, ChunkSize::new(1 << 20).unwrap()).unwrap();
+    store.create_pg(pg(0)).unwrap();
+    // The first makes the files, and the second changes them.
+    for block in 0..2 {
+        (0..CHUNKS).for_each(|index| commit(&mut store, chunk(1, index), block, 10));
+        let ((), peak_bytes) = measured(|| store.checkpoint_now().unwrap());
+        assert!(peak_bytes < CHUNKS as usize * 1024, "{peak_bytes} for block {block}");
+    }
+}
+
+#[test]
+fn chunks_that_were_opened_during_a_checkpoint_are_read_as_it_left_them() {
+    let is_read_right = |mutant| {
+        let mut store = fresh(&SimDisk::new(64 << 20), &StoreConfig { mutant, ..StoreConfig::small() });
+        let read = |store: &Store<SimDisk>, block| {
+            store.read_now(pg(0), chunk(1, 0), BlockRange::new(BlockIndex(block), 1)).unwrap().0
+        };
+        commit(&mut store, chunk(1, 0), 0, 10);
+        store.checkpoint_now().unwrap();
+        commit(&mut store, chunk(1, 0), 1, 11);
+        let job = store.begin_checkpoint().unwrap().unwrap();
+        // As a reader on another thread: it reads the old trailer before the job writes, and the cache gets it afterwards.
+        let cache = std::sync::Arc::clone(&store.cache);
+        let open = cache.open_uncached(pg(0), chunk(1, 0), small_chunks(), TrailerMark::default()).unwrap();
+        let outcome = job.run();
+        cache.insert(pg(0), chunk(1, 0), open.unwrap(), cache.epoch());
+        store.finish_checkpoint(outcome).unwrap();
+        read(&store, 1) == block_bytes(11) && read(&store, 0) == block_bytes(10)
+    };
+    assert!(is_read_right(None));
+    assert!(!is_read_right(Some(Mutant::KeepOldTrailer)));
+}
