@@ -15,8 +15,9 @@ pub const MOST_MEMORY_MIB: u32 = 65_536;
 const OPEN_CHUNK_BYTES: u64 = 9 << 10;
 /// The buffers of one peer's TCP streams, when all are in use.
 const TCP_PEER_BYTES: u64 = 768 << 10;
-/// Each has three file descriptors.
 const MOST_TCP_PEERS: u64 = 512;
+/// Three streams to each of two ports.
+const DESCRIPTORS_PER_TCP_PEER: usize = 6;
 /// The index of one entry of a journal.
 const JOURNAL_ENTRY_BYTES: u64 = 80;
 /// A checkpoint works on files that are open.
@@ -66,6 +67,17 @@ impl MemoryPlan {
             journal_entries: bounded(entries),
         }
     }
+
+    /// Leaves half of the file descriptors to what cannot do with fewer: a checkpoint that cannot open a file fails its disk.
+    #[must_use]
+    pub fn within_descriptors(self, descriptors: u64, disks: usize) -> Self {
+        let quarter = bounded(descriptors / 4);
+        Self {
+            open_chunks: self.open_chunks.min(quarter / disks.max(1)),
+            tcp_peers: self.tcp_peers.min(quarter / DESCRIPTORS_PER_TCP_PEER),
+            ..self
+        }
+    }
 }
 
 impl Default for MemoryPlan {
@@ -96,6 +108,14 @@ mod tests {
                 assert!(together <= (u64::from(mib) << 20) * 2 / 3, "{mib} MiB, {disks} disks: {together}");
             }
         }
+    }
+
+    #[test]
+    fn few_file_descriptors_mean_fewer_open_chunks_and_tcp_peers() {
+        let plan = MemoryPlan::of(1024, 2);
+        assert_eq!(plan.within_descriptors(1 << 20, 2), plan);
+        let few = plan.within_descriptors(1024, 2);
+        assert_eq!((few.open_chunks, few.tcp_peers), (128, 42));
     }
 
     #[test]

@@ -227,7 +227,9 @@ fn finish(place: &Place, identity: NodeIdentity) -> Result<NodeIdentity, SetupEr
 /// The shares of a node's memory as the configuration wants them.
 #[must_use]
 pub fn memory_plan(config: &NodeConfig) -> MemoryPlan {
-    MemoryPlan::of(config.memory_mib, config.disks.len())
+    // A worker raises its limit to this.
+    let descriptors = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum.unwrap_or(u64::MAX);
+    MemoryPlan::of(config.memory_mib, config.disks.len()).within_descriptors(descriptors, config.disks.len())
 }
 
 /// A disk's store as the configuration wants it.
