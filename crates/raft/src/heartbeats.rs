@@ -17,19 +17,18 @@ pub(crate) async fn run(raft: openraft::Raft<TypeConfig>, timing: Timing, mut ro
     while rounds.changed().await.is_ok() {
         raft.runtime_config().heartbeat(false);
         let mut to_all = Instant::now();
-        loop {
-            // No voter stands before twice that time.
-            let overdue = *rounds.borrow_and_update() + timing.promise();
-            let goes_on = matches!(timeout_at(overdue, rounds.changed()).await, Ok(Ok(())));
-            if !goes_on || to_all.elapsed() >= TO_ALL_EVERY {
+        // No voter stands before twice the promise has passed.
+        while let Ok(Ok(())) = timeout_at(last_began(&mut rounds) + timing.promise(), rounds.changed()).await {
+            if to_all.elapsed() >= TO_ALL_EVERY {
                 to_all = Instant::now();
                 // It fails only when Raft has ended.
                 drop(raft.trigger().heartbeat().await);
             }
-            if !goes_on {
-                break;
-            }
         }
         raft.runtime_config().heartbeat(true);
     }
+}
+
+fn last_began(rounds: &mut watch::Receiver<Instant>) -> Instant {
+    *rounds.borrow_and_update()
 }
