@@ -321,7 +321,7 @@ fn of_replication(mutant: Replication) -> u64 {
         Replication::WithdrawSilently => 466,
         Replication::WithdrawAlways => 466,
         Replication::DamagedSourceLeadsOn => 60_420,
-        Replication::RepairAsSeen => 4306,
+        Replication::RepairAsSeen => 5900,
         Replication::SilenceIsLoss | Replication::DamagedReaderLeadsOn | Replication::FewRepairsARead => 106_193,
         Replication::AdmitWithoutCredits => 239,
         Replication::FillOnOwnCredits => 239,
