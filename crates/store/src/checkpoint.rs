@@ -8,7 +8,7 @@
 mod next_chunk;
 mod touched;
 
-use crate::chunk_file::{ChunkCache, NEW_SUFFIX, Trailer, chunk_dir, chunk_path, group_dir};
+use crate::chunk_file::{ChunkCache, NEW_SUFFIX, Trailer, chunk_dir, chunk_path, group_dir, places_of};
 use crate::config::{Mutant, StoreConfig};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::error::{IoContext, Result, StoreError};
@@ -188,12 +188,13 @@ impl<D: Disk> CheckpointJob<D> {
         let work = self.collect()?;
         let mut touched = Touched::new(!self.removals.is_empty());
         let mut chunks = Vec::with_capacity(work.len());
-        let mut trailers_left = self.config.open_chunks;
+        let mut places_left = self.config.open_chunks;
         for ((pg, chunk), work) in work {
+            let places = places_of(work.size);
             let Some(mut result) = self.apply_chunk(pg, chunk, work, &mut touched, removed)? else { continue };
             // A trailer is large, and a checkpoint may write a hundred thousand.
-            result.trailer = result.trailer.filter(|_| trailers_left > 0 && self.cache.has(pg, chunk));
-            trailers_left -= usize::from(result.trailer.is_some());
+            result.trailer = result.trailer.filter(|_| places <= places_left && self.cache.has(pg, chunk));
+            places_left -= places * usize::from(result.trailer.is_some());
             chunks.push(result);
         }
         if self.config.has(Mutant::InventoryBeforeSync) {

@@ -220,20 +220,39 @@ pub(crate) struct ChunkCache<D: Disk> {
     any_lost: AtomicBool,
 }
 
-/// An open chunk and when it was last used.
-type CachedChunk<D> = (Arc<OpenChunk<D>>, u64);
+struct CachedChunk<D: Disk> {
+    open: Arc<OpenChunk<D>>,
+    used_at: u64,
+    places: usize,
+}
+
+/// How many of the cache's places a chunk takes. A trailer's memory grows with its chunk.
+pub(crate) fn places_of(size: ChunkSize) -> usize {
+    usize::from(size.blocks().div_ceil(ChunkSize::DEFAULT.blocks()))
+}
 
 struct CacheInner<D: Disk> {
     chunks: BTreeMap<(PgId, ChunkId), CachedChunk<D>>,
     by_use: BTreeMap<u64, (PgId, ChunkId)>,
     clock: u64,
+    places_taken: usize,
     /// Rises when a checkpoint begins and when it ends.
     epoch: u64,
 }
 
+impl<D: Disk> CacheInner<D> {
+    fn remove(&mut self, key: (PgId, ChunkId)) {
+        if let Some(cached) = self.chunks.remove(&key) {
+            self.by_use.remove(&cached.used_at);
+            self.places_taken -= cached.places;
+        }
+    }
+}
+
 impl<D: Disk> ChunkCache<D> {
     pub(crate) fn new(disk: D, config: &StoreConfig) -> Self {
-        let inner = CacheInner { chunks: BTreeMap::new(), by_use: BTreeMap::new(), clock: 0, epoch: 0 };
+        let inner =
+            CacheInner { chunks: BTreeMap::new(), by_use: BTreeMap::new(), clock: 0, places_taken: 0, epoch: 0 };
         let (lost, any_lost) = (Mutex::default(), AtomicBool::new(false));
         let (limit, trusting) = (config.open_chunks.max(1), config.has(Mutant::TrustReopened));
         Self { disk, limit, trusting, inner: Mutex::new(inner), lost, any_lost }
@@ -272,11 +291,11 @@ impl<D: Disk> ChunkCache<D> {
         let inner = &mut *guard;
         inner.clock += 1;
         let clock = inner.clock;
-        let (open, used) = inner.chunks.get_mut(&(pg, chunk))?;
-        inner.by_use.remove(used);
+        let cached = inner.chunks.get_mut(&(pg, chunk))?;
+        inner.by_use.remove(&cached.used_at);
         inner.by_use.insert(clock, (pg, chunk));
-        *used = clock;
-        Some(Arc::clone(open))
+        cached.used_at = clock;
+        Some(Arc::clone(&cached.open))
     }
 
     pub(crate) fn has(&self, pg: PgId, chunk: ChunkId) -> bool {
@@ -339,43 +358,41 @@ impl<D: Disk> ChunkCache<D> {
         let epoch = self.epoch();
         let open = self.open_uncached(pg, chunk, size, known)?;
         match &open {
-            Some(open) => self.insert(pg, chunk, Arc::clone(open), epoch),
+            Some(open) => self.insert((pg, chunk), size, Arc::clone(open), epoch),
             // Or a running checkpoint has removed it: whoever asks what is lost looks whether the chunk is to exist.
             None => self.note_lost(pg, chunk),
         }
         Ok(open)
     }
 
-    pub(crate) fn insert(&self, pg: PgId, chunk: ChunkId, open: Arc<OpenChunk<D>>, epoch: u64) {
+    pub(crate) fn insert(&self, key: (PgId, ChunkId), size: ChunkSize, open: Arc<OpenChunk<D>>, epoch: u64) {
         let mut guard = self.inner();
         let inner = &mut *guard;
         // A checkpoint began or ended since: the file may have been replaced, its trailer be old.
         if inner.epoch != epoch {
             return;
         }
+        inner.remove(key);
+        let places = places_of(size);
+        while inner.places_taken + places > self.limit
+            && let Some((_, &oldest)) = inner.by_use.first_key_value()
+        {
+            inner.remove(oldest);
+        }
         inner.clock += 1;
-        let clock = inner.clock;
-        if let Some((_, used)) = inner.chunks.insert((pg, chunk), (open, clock)) {
-            inner.by_use.remove(&used);
-        }
-        inner.by_use.insert(clock, (pg, chunk));
-        while inner.chunks.len() > self.limit {
-            let Some((_, oldest)) = inner.by_use.pop_first() else { break };
-            inner.chunks.remove(&oldest);
-        }
+        inner.chunks.insert(key, CachedChunk { open, used_at: inner.clock, places });
+        inner.by_use.insert(inner.clock, key);
+        inner.places_taken += places;
     }
 
     pub(crate) fn forget(&self, pg: PgId, chunk: ChunkId) {
-        let mut inner = self.inner();
-        if let Some((_, used)) = inner.chunks.remove(&(pg, chunk)) {
-            inner.by_use.remove(&used);
-        }
+        self.inner().remove((pg, chunk));
     }
 
     pub(crate) fn forget_group(&self, pg: PgId) {
         let mut inner = self.inner();
-        inner.chunks.retain(|(group, _), _| *group != pg);
-        inner.by_use.retain(|_, (group, _)| *group != pg);
+        let of_group: Vec<_> = inner.chunks.keys().filter(|(group, _)| *group == pg).copied().collect();
+        of_group.into_iter().for_each(|key| inner.remove(key));
         drop(inner);
         self.lost().retain(|(group, _)| *group != pg);
     }

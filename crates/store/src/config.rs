@@ -13,7 +13,7 @@ pub struct StoreConfig {
     pub ballast_bytes: u64,
     /// Free bytes below which nothing more is admitted.
     pub reserve_bytes: u64,
-    /// Open chunk files, each with its trailer in memory (about 9 KiB at 4 MiB chunks).
+    /// Open chunk files, each with its trailer in memory. A chunk of more than 4 MiB counts as several.
     pub open_chunks: usize,
     /// Entries the journal may index before the checkpoint is due whatever their size (80 bytes of memory each).
     pub max_entries: usize,

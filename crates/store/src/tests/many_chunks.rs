@@ -4,6 +4,7 @@ use super::model::{VOLUME, block_bytes, chunk, expected, fresh, identity, pg, sm
 use crate::fault::SimDisk;
 use crate::inventory::TrailerMark;
 use crate::{Disk, Mutant, RealDisk, Store, StoreConfig};
+use std::path::Path;
 use weft_types::fuzz::measured;
 use weft_types::{BlockIndex, BlockRange, ChunkId, ChunkSize};
 
@@ -15,17 +16,64 @@ fn commit<D: Disk>(store: &mut Store<D>, chunk: ChunkId, block: u16, tag: u64) {
     store.set_committed(pg(0), end).unwrap();
 }
 
+fn real_store(directory: &Path, config: StoreConfig, chunk_bytes: u32) -> Store<RealDisk> {
+    let disk = RealDisk::new(directory).unwrap();
+    Store::format(&disk, identity(), &config).unwrap();
+    let (mut store, _) = Store::open(disk, expected(), config).unwrap();
+    store.register_volume(VOLUME, ChunkSize::new(chunk_bytes).unwrap()).unwrap();
+    store.create_pg(pg(0)).unwrap();
+    store
+}
+
+/// Descriptors of this process for what is in the `chunks` of a disk.
+fn open_chunk_files(directory: &Path) -> usize {
+    let chunks = directory.canonicalize().unwrap().join("chunks");
+    let files = std::fs::read_dir("/proc/self/fd").unwrap().filter_map(|entry| entry.ok()?.path().read_link().ok());
+    files.filter(|file| file.starts_with(&chunks)).count()
+}
+
+#[test]
+fn large_chunks_take_several_places_among_the_open_ones() {
+    for (chunk_mib, open_at_most) in [(1, 16), (4, 16), (16, 4), (128, 1)] {
+        let directory = tempfile::tempdir().unwrap();
+        let config = StoreConfig { open_chunks: 16, ..StoreConfig::small() };
+        let mut store = real_store(directory.path(), config, chunk_mib << 20);
+        (0..20).for_each(|index| commit(&mut store, chunk(1, index), 0, 10));
+        store.checkpoint_now().unwrap();
+        for index in 0..20 {
+            let read = store.read_now(pg(0), chunk(1, index), BlockRange::new(BlockIndex(0), 1)).unwrap();
+            assert!(read.0 == block_bytes(10));
+        }
+        assert_eq!(open_chunk_files(directory.path()), open_at_most, "chunks of {chunk_mib} MiB");
+    }
+}
+
+#[test]
+fn a_checkpoint_holds_only_a_few_files_open() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut store =
+        real_store(directory.path(), StoreConfig { segment_bytes: 4 << 20, ..StoreConfig::small() }, 1 << 20);
+    // The first makes the files, and the second changes them.
+    for block in 0..2 {
+        (0..300).for_each(|index| commit(&mut store, chunk(1, index), block, 10));
+        let job = store.begin_checkpoint().unwrap().unwrap();
+        let running = std::thread::spawn(|| job.run());
+        let mut most = 0;
+        while !running.is_finished() {
+            most = most.max(open_chunk_files(directory.path()));
+        }
+        store.finish_checkpoint(running.join().unwrap()).unwrap();
+        assert!(most <= 16, "{most} for block {block}");
+    }
+}
+
 #[test]
 fn a_checkpoint_takes_less_than_a_kilobyte_for_each_chunk() {
     const CHUNKS: u32 = 1000;
     let directory = tempfile::tempdir().unwrap();
     let config = StoreConfig { segment_bytes: 4 << 20, ..StoreConfig::small() };
-    let disk = RealDisk::new(directory.path()).unwrap();
-    Store::format(&disk, identity(), &config).unwrap();
-    let (mut store, _) = Store::open(disk, expected(), config).unwrap();
     // A trailer of such a chunk takes 4 KiB of memory.
-    store.register_volume(VOLUME, ChunkSize::new(1 << 20).unwrap()).unwrap();
-    store.create_pg(pg(0)).unwrap();
+    let mut store = real_store(directory.path(), config, 1 << 20);
     // The first makes the files, and the second changes them.
     for block in 0..2 {
         (0..CHUNKS).for_each(|index| commit(&mut store, chunk(1, index), block, 10));
@@ -49,7 +97,7 @@ fn chunks_that_were_opened_during_a_checkpoint_are_read_as_it_left_them() {
         let cache = std::sync::Arc::clone(&store.cache);
         let open = cache.open_uncached(pg(0), chunk(1, 0), small_chunks(), TrailerMark::default()).unwrap();
         let outcome = job.run();
-        cache.insert(pg(0), chunk(1, 0), open.unwrap(), cache.epoch());
+        cache.insert((pg(0), chunk(1, 0)), small_chunks(), open.unwrap(), cache.epoch());
         store.finish_checkpoint(outcome).unwrap();
         read(&store, 1) == block_bytes(11) && read(&store, 0) == block_bytes(10)
     };
