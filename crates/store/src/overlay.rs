@@ -159,7 +159,8 @@ impl ChunkOverlay {
         if from >= to {
             return;
         }
-        self.blocks.retain(|(block, _)| !(from..to).contains(&u32::from(*block)));
+        let [first, end] = [from, to].map(|bound| self.blocks.partition_point(|(block, _)| u32::from(*block) < bound));
+        self.blocks.drain(first..end);
         // A newer one that covers an older mark replaces it: while the newer is unapplied, its blocks are what it says.
         self.marks.retain(|mark| !(from <= mark.from && mark.to <= to));
         self.marks.push(Mark { position, from, to, made });
