@@ -68,7 +68,7 @@ impl MemoryPlan {
         }
     }
 
-    /// Leaves half of the file descriptors to what cannot do with fewer: a checkpoint that cannot open a file fails its disk.
+    /// Leaves half of the file descriptors to what cannot do with fewer: a node that cannot open a file starts again.
     #[must_use]
     pub fn within_descriptors(self, descriptors: u64, disks: usize) -> Self {
         let quarter = bounded(descriptors / 4);

@@ -115,6 +115,11 @@ fn allow_all_descriptors() {
     }
 }
 
+fn restart_without_descriptors(error: &std::io::Error) -> ! {
+    tracing::error!(%error, "this incarnation can open no more files and ends; raise `ulimit -Hn` or `fs.file-max`");
+    std::process::exit(EXIT_RESTART.into())
+}
+
 fn work(place: &Place, parent: Parent) -> Result<Exit, StartError> {
     let Place { layout, config, .. } = place;
     let keys_were_open = privacy::close_to_others(place)?;
@@ -146,6 +151,8 @@ fn work(place: &Place, parent: Parent) -> Result<Exit, StartError> {
     let data_status = Arc::clone(&status);
     let start = move || -> Result<(DataThread, Vec<RegisterDisk>), StartError> {
         let disks = data::open_disks(&paths, cluster, node, &store)?;
+        // Not sooner: a limit that is too low to start with needs a person.
+        weft_store::end_when_out_of_descriptors(restart_without_descriptors);
         let registrations = disks.registrations();
         let data_config = DataConfig {
             cluster,

@@ -5,6 +5,7 @@
 
 use crate::descriptor::Descriptor;
 use crate::disk::{DirEntry, DirEntryKind, Disk, DiskFile, Filesystem, OpenMode, Usage, WriteBack};
+use crate::exhaustion::unless_exhausted;
 use rustix::fs::{self, FallocateFlags, FlockOperation, Mode, OFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 use std::io;
@@ -52,7 +53,7 @@ impl RealDisk {
     fn open_dir(&self, path: &str) -> io::Result<OwnedFd> {
         let path = if path.is_empty() { "." } else { path };
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        Ok(fs::openat(&self.root.directory, path, flags, Mode::empty())?)
+        unless_exhausted(fs::openat(&self.root.directory, path, flags, Mode::empty()))
     }
 }
 
@@ -68,7 +69,7 @@ impl Disk for RealDisk {
                 OpenMode::Create => OFlags::RDWR | OFlags::CREATE,
                 OpenMode::Truncate => OFlags::RDWR | OFlags::CREATE | OFlags::TRUNC,
             };
-        let file = fs::openat(&self.root.directory, path, flags, Mode::RUSR | Mode::WUSR)?;
+        let file = unless_exhausted(fs::openat(&self.root.directory, path, flags, Mode::RUSR | Mode::WUSR))?;
         Ok(RealFile { file: file.into() })
     }
 
@@ -81,7 +82,7 @@ impl Disk for RealDisk {
     }
 
     fn remove_tree(&self, path: &str) -> io::Result<()> {
-        match std::fs::remove_dir_all(self.root.path.join(path)) {
+        match unless_exhausted(std::fs::remove_dir_all(self.root.path.join(path))) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         }
@@ -93,7 +94,7 @@ impl Disk for RealDisk {
 
     fn list(&self, path: &str) -> io::Result<Vec<DirEntry>> {
         let mut entries = Vec::new();
-        for entry in std::fs::read_dir(self.root.path.join(path))? {
+        for entry in unless_exhausted(std::fs::read_dir(self.root.path.join(path)))? {
             let entry = entry?;
             let kind = if entry.file_type()?.is_dir() { DirEntryKind::Directory } else { DirEntryKind::File };
             // A name that is not UTF-8 is not ours.
