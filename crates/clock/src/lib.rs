@@ -5,7 +5,7 @@
 //! comes with the event.
 
 use rustix::time::{ClockId, Timespec, clock_gettime};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use weft_types::{BootTime, Timestamp};
 
 /// It goes on counting while the machine sleeps, so a sleeper wakes without its leases.
@@ -30,10 +30,17 @@ pub fn wall_clock() -> Timestamp {
     Timestamp { seconds: i64::try_from(since.as_secs()).unwrap_or(i64::MAX), nanoseconds: since.subsec_nanos() }
 }
 
+/// Machines whose clocks agree send their heartbeats at the same moment, so that they share quorum rounds and wake everybody once.
+/// Whatever the clock says, this is no longer than the interval.
+#[must_use]
+pub fn until_multiple_of(interval: Duration) -> Duration {
+    let past = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() % interval.as_nanos();
+    interval - Duration::from_nanos(past as u64)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
     use weft_types::limits::{NODE_LEASE, SESSION_TTL};
 
     /// What a clock of a machine says that was awake for so long, and slept for so long.

@@ -45,7 +45,8 @@ const MEMBERSHIP_DEADLINE: Duration = Duration::from_secs(10);
 /// timeout), so each node has a window of its own: two nodes do not stand for election at the same time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// Also openraft's deadline for one append, so not shorter than an fsync of a busy disk. Sent every 1.5 intervals.
+    /// Also openraft's deadline for one append, so not shorter than an fsync of a busy disk. Sent every 1.5 intervals,
+    /// unless quorum rounds reach the voters (see `heartbeats`).
     pub heartbeat_ms: u64,
     pub election_base_ms: u64,
     pub election_slot_ms: u64,

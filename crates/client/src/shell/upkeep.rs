@@ -43,9 +43,9 @@ fn in_use(session: &Rc<MountSession>) -> bool {
 
 async fn heartbeats(session: Weak<MountSession>) {
     let mut every = tokio::time::interval(SESSION_HEARTBEAT_INTERVAL);
-    every.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         every.tick().await;
+        every.reset_after(weft_clock::until_multiple_of(SESSION_HEARTBEAT_INTERVAL));
         let Some(session) = session.upgrade().filter(in_use) else { return };
         let sent = boot_time();
         let request =

@@ -105,6 +105,12 @@ impl Leader {
         self.reign.as_ref().map(status).unwrap_or_default()
     }
 
+    /// Whether a node or a session is silent, so that a failover may soon wait for a tick.
+    #[must_use]
+    pub fn misses_somebody(&self, now: BootTime) -> bool {
+        self.reign.as_ref().is_some_and(|r| r.nodes.misses_one(now) || !r.sessions.silent(now).is_empty())
+    }
+
     /// The sessions whose release keeps the cluster from using more features.
     #[must_use]
     pub fn earlier_mounts(&self, now: BootTime) -> BTreeSet<SessionId> {

@@ -6,7 +6,7 @@ use crate::command::Command;
 use crate::mutants::{Mutant, planted};
 use std::collections::{BTreeMap, VecDeque};
 use weft_proto::control::NodeHeartbeat;
-use weft_types::limits::{LEASE_MARGIN, NODE_LEASE};
+use weft_types::limits::{HEARTBEAT_INTERVAL, LEASE_MARGIN, NODE_LEASE};
 use weft_types::map::NodeState;
 use weft_types::{BootTime, DiskId, ErrorKind, Incarnation, MapVersion, NodeId};
 
@@ -145,6 +145,11 @@ impl NodeLeases {
                 propose.propose(Topic::Dead(*node, lease.incarnation), command);
             }
         }
+    }
+
+    /// Whether a live node has been without an answer for two heartbeats.
+    pub fn misses_one(&self, now: BootTime) -> bool {
+        self.leases.values().any(|lease| now.since(lease.answered) >= 2 * HEARTBEAT_INTERVAL)
     }
 
     /// Whether somebody is dead and the map does not say so yet.

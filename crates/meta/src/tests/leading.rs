@@ -219,6 +219,23 @@ fn heartbeats_that_come_together_share_a_round_that_begins_after_them() {
 }
 
 #[test]
+fn a_leader_misses_a_node_long_before_its_lease_lapses() {
+    let w = World::with_group(3, 3);
+    let mut clock = Clock::lead(&w);
+    let mut misses_after_a_beat_of = |nodes: &[u64]| {
+        clock.pass(250);
+        for node in nodes {
+            clock.heartbeat(&w, *node, w.map().version);
+        }
+        clock.leader.misses_somebody(clock.now)
+    };
+    assert!((0..20).all(|_| !misses_after_a_beat_of(&[1, 2, 3])));
+    assert!(!misses_after_a_beat_of(&[1, 2]));
+    assert!(misses_after_a_beat_of(&[1, 2]));
+    assert!(!misses_after_a_beat_of(&[1, 2, 3]));
+}
+
+#[test]
 fn a_failed_quorum_round_answers_nobody_and_the_next_one_begins() {
     let w = World::with_group(3, 3);
     let mut clock = Clock::lead(&w);

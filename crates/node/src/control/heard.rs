@@ -6,12 +6,12 @@
 use super::access::Caller;
 use super::leading::commit;
 use super::node::Node;
-use super::registration::until_multiple_of;
 use crate::data::boot_time;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
+use weft_clock::until_multiple_of;
 use weft_meta::Command;
 use weft_meta::command::HeardMember;
 use weft_raft::GroupError;

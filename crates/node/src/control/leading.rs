@@ -6,7 +6,6 @@
 
 use super::name_leases::NameLeases;
 use super::node::{Exit, Node};
-use super::registration::until_multiple_of;
 use super::requests;
 use crate::bridge::{ReclaimTo, ToData};
 use crate::data::boot_time;
@@ -15,16 +14,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::oneshot;
+use weft_clock::until_multiple_of;
 use weft_meta::leader::{Leader, LeaderAction, LeaderEvent, LeaderStatus, Reclaimed, RoundId, Ticket};
 use weft_meta::records::ReclaimItem;
 use weft_meta::{Command, CommandReply, earlier, read};
-use weft_proto::control::{ControlReply, NodeHeartbeat};
+use weft_proto::control::ControlReply;
 use weft_raft::{Changes, GroupError};
 use weft_types::SessionId;
 use weft_types::limits::{HEARTBEAT_INTERVAL, TIDY_TIMEOUT};
 
-/// Precision of the leader's decisions about time. Every other one falls on the common beat, when the thread wakes anyway.
-const TICK: Duration = HEARTBEAT_INTERVAL.checked_div(2).expect("two is not zero");
+/// Precision of the leader's decisions while somebody is silent. Otherwise it ticks on the common beat, when the thread wakes anyway.
+const ALERT_TICK: Duration = HEARTBEAT_INTERVAL.checked_div(2).expect("two is not zero");
 /// The heartbeats of one beat come within this time, where the clocks of the nodes agree.
 const GATHERING: Duration = Duration::from_millis(4);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -72,7 +72,11 @@ impl LeaderShell {
     }
 
     /// As `ask`, together with the other heartbeats of this beat. To hear one later only makes its lease seem longer here.
-    pub(crate) async fn heartbeat(&self, node: &Rc<Node>, heartbeat: NodeHeartbeat) -> Option<ControlReply> {
+    pub(crate) async fn heartbeat(
+        &self,
+        node: &Rc<Node>,
+        event: impl FnOnce(Ticket) -> LeaderEvent,
+    ) -> Option<ControlReply> {
         if !self.is_leading() {
             return Some(requests::not_leader(node));
         }
@@ -80,7 +84,7 @@ impl LeaderShell {
         if self.gathered.borrow().is_empty() {
             tokio::task::spawn_local(step_gathered(Rc::clone(node)));
         }
-        self.gathered.borrow_mut().push(LeaderEvent::HeartbeatReceived { ticket, heartbeat });
+        self.gathered.borrow_mut().push(event(ticket));
         answer.await.ok()
     }
 
@@ -218,7 +222,8 @@ pub(crate) async fn follow_leadership(node: Rc<Node>) {
 
 pub(crate) async fn tick(node: Rc<Node>) {
     loop {
-        tokio::time::sleep(until_multiple_of(TICK)).await;
+        let is_alert = node.leader.machine.borrow().misses_somebody(boot_time());
+        tokio::time::sleep(until_multiple_of(if is_alert { ALERT_TICK } else { HEARTBEAT_INTERVAL })).await;
         if node.leader.is_leading() {
             node.leader.step(&node, LeaderEvent::Tick);
         } else {

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot};
+use weft_clock::until_multiple_of;
 use weft_meta::read;
 use weft_proto::control::{ControlReply, ControlRequest, NodeHeartbeat, RegisterNode};
 use weft_transport::HelloRole;
@@ -56,13 +57,6 @@ pub(crate) async fn live(node: Rc<Node>, opened: oneshot::Receiver<Result<Opened
             drop(permit);
         });
     }
-}
-
-/// Nodes whose clocks agree send their heartbeats at the same moment, so that they share quorum rounds and wake everybody once.
-/// Whatever the clock says, this is no longer than the interval.
-pub(crate) fn until_multiple_of(interval: Duration) -> Duration {
-    let past = u128::from(weft_clock::wall_clock().nanoseconds) % interval.as_nanos();
-    interval - Duration::from_nanos(past as u64)
 }
 
 /// `None` when the node has to end.

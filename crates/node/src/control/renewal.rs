@@ -3,12 +3,12 @@
 //! Guarantees: new credentials are durable before they are used; connections that are open go on until somebody minds.
 
 use super::node::Node;
-use super::registration::until_multiple_of;
 use super::route::{Retry, ask_leader};
 use crate::bridge::ToData;
 use crate::identity::credentials_file;
 use std::rc::Rc;
 use std::time::Duration;
+use weft_clock::until_multiple_of;
 use weft_meta::read;
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_transport::ca::MemberKey;

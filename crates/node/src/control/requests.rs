@@ -34,11 +34,11 @@ pub(crate) async fn handle(node: Rc<Node>, caller: Caller, request: ControlReque
             if node.leader.is_leading() {
                 know(node, &caller, of).await;
             }
-            return node.leader.heartbeat(node, heartbeat).await;
+            return node.leader.heartbeat(node, |ticket| LeaderEvent::HeartbeatReceived { ticket, heartbeat }).await;
         }
         ControlRequest::SessionHeartbeat { session, .. } => {
             node.leader.step(node, LeaderEvent::SessionKnows { session, features: caller.features });
-            return node.leader.ask(node, |ticket| LeaderEvent::SessionHeartbeat { ticket, session }).await;
+            return node.leader.heartbeat(node, |ticket| LeaderEvent::SessionHeartbeat { ticket, session }).await;
         }
         ControlRequest::ChangeSet(request) => {
             return node.leader.ask(node, |ticket| LeaderEvent::SetChangeRequested { ticket, request }).await;
