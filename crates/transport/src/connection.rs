@@ -26,6 +26,10 @@ use weft_proto::hello::Hello;
 use weft_types::limits::{MAX_QUEUED_REPLY_BYTES, MAX_REQUESTS_PER_CONNECTION};
 use weft_types::{AuthorityId, FeatureLevel, KeyId, SessionOwner};
 
+/// The timer of a longer call runs out after the answer, which is cheaper than to stop it. Those of heartbeats would wake an idle node
+/// several times a second.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Serves what a peer sends. Called inline by the task that reads the stream, so it must not block.
 ///
 /// A connection holds its handler. A handler that keeps connections has to let go of them in [`Handler::on_closed`].
@@ -414,6 +418,10 @@ impl Connection {
         // An unknown id is an answer that came after its deadline.
         let Some(call) = self.0.pending.borrow_mut().remove(&correlation) else { return };
         self.0.room_to_call.notify_one();
+        if call.deadline - call.sent_at < SHORT_TIMEOUT && self.0.pending.borrow().is_empty() {
+            self.0.next_check.set(None);
+            self.0.check_sooner.notify_one();
+        }
         (call.on_reply)(result);
     }
 

@@ -119,6 +119,24 @@ fn a_call_ends_at_its_deadline_and_a_late_answer_is_ignored() {
 }
 
 #[test]
+fn the_answer_to_a_short_call_leaves_the_deadlines_of_other_calls() {
+    on_each_lane(async |pair| {
+        pair.server_side.keep.set(true);
+        let kept = &pair.server_side.kept;
+        let call = |timeout_ms| pair.client.call::<u64, u64>(Service::Data, &1, (), Duration::from_millis(timeout_ms));
+        let answer_the_last_of = async |calls| {
+            until("the calls arrive", || kept.borrow().len() == calls).await;
+            kept.borrow_mut().pop().unwrap().reply(&0u64, ());
+        };
+        // The short call's own result is left open: on a busy machine its answer may be late.
+        drop(tokio::join!(call(900), answer_the_last_of(1)));
+        let both = async { tokio::join!(biased; call(1000), call(900), answer_the_last_of(2)).0 };
+        let unanswered = tokio::time::timeout(20 * SECOND, both).await.expect("its deadline was forgotten");
+        assert!(matches!(unanswered, Err(CallError::DeadlinePassed { .. })), "{unanswered:?}");
+    });
+}
+
+#[test]
 fn a_request_that_is_dropped_is_refused_at_once() {
     on_each_lane(async |pair| {
         pair.server_side.drop_them.set(true);
