@@ -3,6 +3,7 @@
 
 use super::batches::{BoundedBatches, RECEIVED_BYTES};
 use super::config::{STREAM_WINDOW_BYTES, bind_socket, crypto_limits, transport_config};
+use super::keep_alive::{KeepAlive, OnTheBeat};
 use super::lane::close_reason;
 use super::papers::{Papers, both_want_tcp, lane_of};
 use super::path::{DEFAULT_MTU, MAX_MTU, Path, SAFE_MTU};
@@ -39,7 +40,7 @@ pub struct EndpointConfig {
     /// Received on one stream and not read yet: memory, for each peer that sends faster than is read.
     pub window_bytes: u32,
     pub tcp: Tcp,
-    /// A connection on which QUIC has carried nothing for so long gets a packet.
+    /// A connection on which QUIC has carried nothing for so long gets a packet from the side that dialed.
     pub keep_alive: Duration,
 }
 
@@ -101,9 +102,9 @@ impl Endpoint {
         let papers = Papers::of(credentials)?;
         let server = Some(papers.quic_only.server.clone());
         let socket = BoundedBatches::on(socket).map_err(in_use)?;
+        let runtime = Arc::new(OnTheBeat(KeepAlive(config.keep_alive)));
         let inner =
-            quinn::Endpoint::new_with_abstract_socket(endpoint_config, server, socket, Arc::new(quinn::TokioRuntime))
-                .map_err(in_use)?;
+            quinn::Endpoint::new_with_abstract_socket(endpoint_config, server, socket, runtime).map_err(in_use)?;
         Ok(Self {
             inner,
             config,
@@ -152,7 +153,7 @@ impl Endpoint {
             let wants_tcp = self.config.tcp != Tcp::Never && self.dialing.would_try(address);
             let mut client = if wants_tcp { &papers.quic_with_tcp } else { &papers.quic_only }.client.clone();
             let window = Window::of_streams(self.config.window_bytes);
-            client.transport_config(transport(path, window, self.config.keep_alive));
+            client.transport_config(transport(path, window, KeepAlive(self.config.keep_alive).when_dialing()));
             // The name goes unused: identity is in the certificate, and checked there.
             let mut connecting = self
                 .inner
@@ -216,7 +217,7 @@ impl Endpoint {
             } else {
                 (None, windows.of_a_box())
             };
-            let transport = transport(path, window, self.config.keep_alive);
+            let transport = transport(path, window, KeepAlive(self.config.keep_alive).when_accepting());
             handshakes.set(handshakes.get() + 1);
             tokio::task::spawn_local(async move {
                 let accepting = accept_one(incoming, (transport, papers, offer), windows, hello, handler);

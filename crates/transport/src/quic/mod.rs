@@ -3,6 +3,7 @@
 mod batches;
 mod config;
 mod endpoint;
+mod keep_alive;
 mod lane;
 mod papers;
 mod path;
