@@ -21,7 +21,7 @@ use std::time::Duration;
 use weft_meta::{Batch, Key, StateError, Value, View};
 
 /// How often sled hands its buffers to the kernel. What a killed process loses is applied again from the log.
-const FLUSH_INTERVAL_MS: u64 = 500;
+const FLUSH_INTERVAL_MS: u64 = 2000;
 /// sled counts a cached page by its size on disk. In memory it is several times as large.
 const CACHE_OVERHEAD: u64 = 4;
 /// A database that was just closed keeps its lock until its threads have ended.
