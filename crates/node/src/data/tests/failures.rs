@@ -140,7 +140,11 @@ fn damage(root: &Path, needle: &[u8]) -> usize {
             }
             continue;
         }
-        let mut bytes = std::fs::read(&path).unwrap();
+        let mut bytes = match std::fs::read(&path) {
+            // The node runs, and a checkpoint renames its new files.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
+            read => read.unwrap(),
+        };
         let Some(at) = bytes.windows(needle.len()).position(|window| window == needle) else { continue };
         bytes[at] ^= 1;
         std::fs::write(&path, bytes).unwrap();
