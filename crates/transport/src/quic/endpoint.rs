@@ -63,6 +63,8 @@ pub enum BindError {
     Socket { address: SocketAddr, source: io::Error },
     #[error("an MTU is between 1200 and {MAX_MTU} bytes, not {0}")]
     Mtu(u16),
+    #[error("a keep-alive every {0:?} is too often to go with the heartbeats")]
+    KeepAlive(Duration),
     #[error("TLS: {0}")]
     Tls(String),
 }
@@ -95,6 +97,7 @@ impl Endpoint {
         if !(SAFE_MTU..=MAX_MTU).contains(&config.mtu) {
             return Err(BindError::Mtu(config.mtu));
         }
+        let keep_alive = KeepAlive::new(config.keep_alive).ok_or(BindError::KeepAlive(config.keep_alive))?;
         let in_use = |source| BindError::Socket { address: config.bind, source };
         let socket = bind_socket(config.bind).map_err(in_use)?;
         let local = socket.local_addr().map_err(in_use)?;
@@ -102,7 +105,7 @@ impl Endpoint {
         let papers = Papers::of(credentials)?;
         let server = Some(papers.quic_only.server.clone());
         let socket = BoundedBatches::on(socket).map_err(in_use)?;
-        let runtime = Arc::new(OnTheBeat(KeepAlive(config.keep_alive)));
+        let runtime = Arc::new(OnTheBeat(keep_alive));
         let inner =
             quinn::Endpoint::new_with_abstract_socket(endpoint_config, server, socket, runtime).map_err(in_use)?;
         Ok(Self {

@@ -25,6 +25,11 @@ const TURN: Duration = Duration::from_millis(5);
 pub(super) struct KeepAlive(pub Duration);
 
 impl KeepAlive {
+    /// `None`: so short an interval leaves no time to wait for a beat.
+    pub(super) fn new(interval: Duration) -> Option<Self> {
+        (interval > LEEWAY + TURN).then_some(Self(interval))
+    }
+
     /// For quinn. The wait for the beat comes on top.
     pub(super) fn when_dialing(self) -> Duration {
         self.0.saturating_sub(LEEWAY)
@@ -35,7 +40,7 @@ impl KeepAlive {
     }
 
     /// How much later a timer ends that is set to `wait`. Quinn has one timer for all that a connection waits for, so a keep-alive
-    /// is known by its length. What is due soon after it, such as the idle timeout, may be late by `LEEWAY`.
+    /// is known by its length. What is due soon after it, the idle timeout or a retransmission, may be late by `LEEWAY`.
     fn delay(self, wait: Duration, until_multiple_of: impl Fn(Duration) -> Duration) -> Option<Duration> {
         self.when_dialing().checked_sub(wait).filter(|passed| *passed <= TURN)?;
         let delay_to_multiple_of = |interval: Duration| {
@@ -131,6 +136,11 @@ mod tests {
                 assert_eq!((settled_ms % interval_ms, next(settled_ms) - settled_ms), (0, interval_ms));
             }
         }
+    }
+
+    #[test]
+    fn an_interval_that_would_make_quinn_ask_without_a_pause_is_refused() {
+        assert_eq!([0, 300].map(|interval_ms| KeepAlive::new(MS * interval_ms)), [None, None]);
     }
 
     #[test]
