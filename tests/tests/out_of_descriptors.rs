@@ -9,6 +9,7 @@ use weft_tests::cluster::{Cluster, is_dead, pattern, wait_until};
 const CHUNK_BYTES: u64 = 4 << 20;
 const CHUNKS: u64 = 24;
 const PIECE_BYTES: usize = 1 << 20;
+const PATIENCE: Duration = Duration::from_secs(90);
 
 #[test]
 fn all_nodes_run_out_of_descriptors_at_once_and_nothing_is_lost() {
@@ -23,11 +24,14 @@ fn all_nodes_run_out_of_descriptors_at_once_and_nothing_is_lost() {
         prlimit(Some(worker), Resource::Nofile, Rlimit { current: Some(0), maximum: Some(0) }).unwrap();
     }
     let offsets = || (0..CHUNKS).map(|index| index * CHUNK_BYTES);
-    for offset in offsets() {
-        image.write_all_at(&pattern(1, offset, PIECE_BYTES), offset).unwrap();
-    }
-    image.sync_all().unwrap();
-    wait_until("the workers to end", Duration::from_secs(60), || {
+    // On nodes that had given up their disks these writes would wait for ever.
+    let writer = std::thread::spawn(move || {
+        offsets().try_for_each(|offset| image.write_all_at(&pattern(1, offset, PIECE_BYTES), offset))?;
+        image.sync_all()
+    });
+    wait_until("the writes to end", PATIENCE, || writer.is_finished());
+    writer.join().unwrap().unwrap();
+    wait_until("the workers to end", PATIENCE, || {
         workers.iter().all(|worker| is_dead(&worker.as_raw_nonzero().to_string()))
     });
 
