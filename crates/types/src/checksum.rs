@@ -12,8 +12,11 @@ use std::fmt;
 
 /// First 8 bytes, little endian, of a block's keyed BLAKE3 hash.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
-#[serde(transparent)]
+#[repr(C, packed)]
 pub struct BlockHash(pub u64);
+
+// An open chunk keeps one for each of its blocks, and a node's memory plan counts on this size. Aligned it would be 16.
+const _: () = assert!(size_of::<Option<BlockHash>>() == 9);
 
 impl BlockHash {
     /// Stands for a hole in trailers and digests: zeros that take no room and hide the layers below. Data have this hash as seldom as
@@ -23,7 +26,7 @@ impl BlockHash {
 
 impl fmt::Debug for BlockHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "BlockHash({:016x})", self.0)
+        write!(f, "BlockHash({:016x})", { self.0 })
     }
 }
 
