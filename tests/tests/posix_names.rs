@@ -34,13 +34,14 @@ fn names_and_attributes_are_those_of_a_local_file_system_on_every_host() {
     let cluster = Cluster::start();
     let other = cluster.mount().with_file_name("mnt-other");
     let _ = cluster.ok(&["dev", "mount", other.to_str().unwrap()]);
-    let subjects: [(&str, Subject); 13] = [
+    let subjects: [(&str, Subject); 14] = [
         ("coherent", a_change_that_returned_is_seen_on_the_other_host),
         ("reading", a_listing_goes_on_while_names_come_and_go),
         ("umask", the_umask_counts_unless_the_directory_has_a_default_acl),
         ("acl", an_acl_follows_chmod_and_is_seen_on_the_other_host),
         ("setgid", a_set_group_id_directory_gives_its_group),
         ("setid", a_write_of_a_user_takes_the_set_id_bits_away),
+        ("owner", a_chown_right_after_another_change_does_all_that_it_has_to),
         ("kinds", fifos_and_sockets_are_made_and_work),
         ("times", times_are_kept_to_the_nanosecond),
         ("rights", permissions_are_those_of_the_moment_and_root_has_all),
@@ -175,6 +176,35 @@ fn a_write_of_a_user_takes_the_set_id_bits_away(room: &Room) {
     fs::set_permissions(&path, fs::Permissions::from_mode(0o4755)).unwrap();
     OpenOptions::new().append(true).open(&path).and_then(|mut f| std::io::Write::write_all(&mut f, b"y")).unwrap();
     assert_eq!(mode(&path), 0o4755, "after a write of root");
+}
+
+fn a_chown_right_after_another_change_does_all_that_it_has_to(room: &Room) {
+    let (file, there) = (File::create(room.here.join("copy")).unwrap(), room.there.join("copy"));
+    let chmod = |mode| file.set_permissions(fs::Permissions::from_mode(mode)).unwrap();
+    let chown = |owner| std::os::unix::fs::fchown(&file, Some(owner), Some(owner)).unwrap();
+    let ctime = || file.metadata().map(|found| (found.ctime(), found.ctime_nsec())).unwrap();
+    let moves_ctime = |pause| {
+        chmod(0o644);
+        let before = ctime();
+        std::thread::sleep(pause);
+        chown(0);
+        ctime() != before
+    };
+    wait_until("a chown that costs no commit", PATIENCE, || !moves_ctime(Duration::ZERO));
+    assert!(moves_ctime(Duration::from_millis(10)));
+    for _ in 0..20 {
+        chmod(0o6755);
+        chown(0);
+        assert_eq!(mode(&there), 0o755);
+        chmod(0o644);
+        std::os::unix::fs::chown(&there, Some(DAEMON), Some(DAEMON)).unwrap();
+        chown(0);
+        assert_eq!(fs::metadata(&there).unwrap().uid(), 0, "after the other host's chown");
+        chmod(0o644);
+        chown(DAEMON);
+        assert_eq!(fs::metadata(&there).unwrap().uid(), DAEMON);
+        chown(0);
+    }
 }
 
 fn fifos_and_sockets_are_made_and_work(room: &Room) {

@@ -212,8 +212,7 @@ impl Client {
     /// # Errors
     /// What the metadata group refuses.
     pub async fn set_attributes(&self, inode: InodeNumber, change: AttributeChange) -> Result<Attributes, ErrorKind> {
-        let record = self.files.change_attributes(inode, change).await?;
-        Ok(self.files.shown(record).await.attributes)
+        Ok(self.files.change_and_show(inode, change).await?.attributes)
     }
 
     /// Makes an inode of any kind; a regular file is not opened.

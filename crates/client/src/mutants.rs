@@ -51,4 +51,6 @@ weft_types::planted_bugs! {
     ReserveWithoutRoom,
     /// The size that is committed beside a time that a program sets carries the time of the write (design 7).
     WriteTimeOverSetTime,
+    /// A chown to the owner that a file has leaves its set-id bits (design 9.6).
+    SameOwnerKeepsSetId,
 }

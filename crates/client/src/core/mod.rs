@@ -20,6 +20,7 @@ pub mod placement;
 pub mod readers;
 pub mod retry;
 pub mod route;
+pub mod same_owner;
 pub mod session;
 pub mod size;
 

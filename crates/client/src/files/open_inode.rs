@@ -24,7 +24,7 @@ use weft_proto::namespace::{
     TimeChange,
 };
 use weft_types::limits::{CLOSE_INTERVAL, GROWTH_PATIENCE};
-use weft_types::{ErrorKind, InodeNumber, LockOwner, TruncateGeneration};
+use weft_types::{BootTime, ErrorKind, InodeNumber, LockOwner, TruncateGeneration};
 
 pub struct OpenInode<S> {
     pub known: KnownFile<S>,
@@ -36,6 +36,8 @@ pub struct OpenInode<S> {
     /// Held while an append chooses its offset and writes.
     pub appending: Mutex<()>,
     pub locks: RefCell<LockBook>,
+    /// When this session sent its last change of attributes that was answered. The ctime is not older.
+    pub attributes_set_at: Cell<Option<BootTime>>,
     registration: Mutex<Registration>,
     /// Read or written since the last upkeep.
     used: Cell<bool>,
@@ -71,6 +73,7 @@ impl<S: Session> OpenInode<S> {
             sealing: RwLock::new(()),
             appending: Mutex::new(()),
             locks: RefCell::default(),
+            attributes_set_at: Cell::new(None),
             registration: Mutex::default(),
             used: Cell::new(false),
             grew: Cell::new(false),

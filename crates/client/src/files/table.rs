@@ -7,14 +7,16 @@
 use super::allocation::Allocations;
 use super::open_inode::OpenInode;
 use super::requests::{cut, exact_record, record_in, settle, tell_growth, until_truncation_is_known};
+use crate::core::same_owner::keeps_all;
 use crate::core::{Before, DescriptionId, Operation, Placement, before_close};
 use crate::options::{Access, OpenContents};
 use crate::session::Session;
+use futures_util::future::{OptionFuture, join};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use weft_proto::control::ToldSize;
-use weft_proto::namespace::{AttributeChange, FileRecord, Mutation, NamespaceReply, OtherSessions, Room};
+use weft_proto::namespace::{AttributeChange, FileRecord, Mutation, NamespaceReply, OtherSessions, Query, Room};
 use weft_types::limits::MAX_EARLY_NOTICES;
 use weft_types::{ErrorKind, FileKind, InodeNumber};
 
@@ -218,6 +220,25 @@ impl<S: Session> FileTable<S> {
         record
     }
 
+    /// As [`Self::change_attributes`], and the record is as stat shows it.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn change_and_show(&self, inode: InodeNumber, change: AttributeChange) -> Result<FileRecord, ErrorKind> {
+        // Only a new size changes the room that the file takes. Otherwise that is asked for while the change is committed.
+        let is_resized = change.size_bytes.is_some();
+        let mut before = self.cached_record(inode).filter(|_| !is_resized && self.has(inode));
+        before.iter_mut().for_each(|record| self.amend(record));
+        let room = OptionFuture::from(before.as_ref().map(|record| self.allocations.of(&*self.session, record)));
+        let (changed, _) = join(self.change_attributes(inode, change), room).await;
+        Ok(self.shown(changed?).await)
+    }
+
+    fn cached_record(&self, inode: InodeNumber) -> Option<FileRecord> {
+        let found = self.session.names().borrow().find(&Query::Attributes { inode }, self.session.now())?;
+        found.and_then(record_in).ok()
+    }
+
     /// Size and times as they are now, whoever knows them.
     ///
     /// # Errors
@@ -226,6 +247,12 @@ impl<S: Session> FileTable<S> {
         let mut record = exact_record(&*self.session, inode).await?;
         self.amend(&mut record);
         Ok(record)
+    }
+
+    /// The record of a file, if it is known under the lease and `change` leaves it as it is.
+    fn kept_by(&self, file: &OpenInode<S>, change: &AttributeChange) -> Option<FileRecord> {
+        let (set_at, record) = (file.attributes_set_at.get()?, self.cached_record(file.inode())?);
+        keeps_all(change, &record.attributes, self.session.now().since(set_at)).then_some(record)
     }
 
     /// chmod, chown, utimens and truncate. A new size takes effect in the placement groups before this returns.
@@ -238,6 +265,10 @@ impl<S: Session> FileTable<S> {
         change: AttributeChange,
     ) -> Result<FileRecord, ErrorKind> {
         let (session, file) = (&*self.session, self.find(inode));
+        if let Some(record) = file.as_ref().and_then(|file| self.kept_by(file, &change)) {
+            return session.check_fence().map(|()| record);
+        }
+        let began = session.now();
         // Writers of this session hold the gate shared: no write is under way while the file is cut.
         let _gate = match (&file, change.size_bytes) {
             (Some(file), Some(_)) => Some(file.gate.write().await),
@@ -259,6 +290,7 @@ impl<S: Session> FileTable<S> {
         let NamespaceReply::Changed { record, cut: cut_to, others } = reply else { return record_in(reply) };
         if let Some(file) = &file {
             file.known.answering(&record);
+            file.attributes_set_at.set(Some(began));
         }
         if others == OtherSessions::Told {
             // First every session, then the placement groups: one that holds nothing of the object knows nothing of its
