@@ -152,7 +152,9 @@ fn a_stream_that_went_past_the_journals_is_whole_after_all_processes_were_killed
     let mut cluster = Cluster::start();
     cluster.wait_healthy();
     let (path, incoming) = (cluster.mount().join("stream"), cluster.data().join("node-1/disks/0/incoming"));
-    let waiting = || std::fs::read_dir(&incoming).map_or(0, Iterator::count);
+    let files = || std::fs::read_dir(&incoming).into_iter().flatten().flatten();
+    // Spare files are empty.
+    let has_blocks = |file: std::fs::DirEntry| file.metadata().is_ok_and(|found| found.len() > 0);
     let mut round = 0;
     // A checkpoint may come at any time, and on a slow machine the journal takes the writes.
     wait_until("writes that lie in incoming files", Duration::from_secs(180), || {
@@ -160,13 +162,13 @@ fn a_stream_that_went_past_the_journals_is_whole_after_all_processes_were_killed
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path).unwrap();
         file.write_all_at(&weft_tests::cluster::pattern(round, 0, BYTES), 0).unwrap();
         file.sync_all().unwrap();
-        waiting() > 0
+        files().any(has_blocks)
     });
     cluster.kill_everything();
     cluster.run_dev();
     let is_whole = || std::fs::read(&path).unwrap() == weft_tests::cluster::pattern(round, 0, BYTES);
     assert!(is_whole());
-    wait_until("a checkpoint to take them", Duration::from_secs(180), || waiting() == 0);
+    wait_until("a checkpoint to take them", Duration::from_secs(180), || files().count() == 0);
     assert!(is_whole());
     cluster.wait_healthy();
     cluster.assert_replicas_identical();

@@ -104,13 +104,14 @@ pub fn build(world: &mut World, options: &Options) {
     world.commit(&Command::SetVoters { voters: world.metadata.voters.clone() });
     for id in 1..=mix.nodes {
         let clock = clock(world);
-        let Mix { segment_bytes, open_chunks, checked_chunks, staged_bytes, page_bytes, .. } = mix;
+        let Mix { segment_bytes, open_chunks, checked_chunks, staged_bytes, page_bytes, spare_files, .. } = mix;
         let config = StoreConfig {
             segment_bytes,
             open_chunks,
             checked_chunks,
             staged_bytes,
             page_bytes,
+            spare_files,
             ..StoreConfig::small()
         };
         let mut node = SimNode::new(NodeId(id), clock, config, mix.capacity_bytes);

@@ -126,6 +126,8 @@ pub struct Mix {
     pub staged_bytes: usize,
     /// Journals fill each page of this size that they begin.
     pub page_bytes: u32,
+    /// Incoming files that are made in advance.
+    pub spare_files: usize,
     /// The boxes begin with a release that knows only so much.
     pub earlier_release: Option<FeatureLevel>,
     pub subjects: Subjects,
@@ -425,6 +427,9 @@ impl Plan {
         if seed >= FIRST_SEED_OF_PAGES {
             plan.mix.page_bytes = weft_store::StoreConfig::default().page_bytes;
         }
+        if seed >= FIRST_SEED_OF_SPARES {
+            plan.mix.spare_files = one_of(&mut Random::new(seed ^ 0x0073_7061_7265), &[1, 4]);
+        }
         plan
     }
 
@@ -446,6 +451,8 @@ pub const FIRST_SEED_OF_LARGE_DISKS: u64 = 70_000;
 pub const FIRST_SEED_OF_PATIENCE: u64 = 90_000;
 /// From here on journals fill their pages with zeros. Those of earlier seeds have more old records right behind their end.
 pub const FIRST_SEED_OF_PAGES: u64 = 100_000;
+/// From here on syncs make incoming files in advance.
+pub const FIRST_SEED_OF_SPARES: u64 = 110_000;
 /// Each of hundreds does little.
 const CROWD_THINK_MS: u64 = 200;
 /// Few: who cuts one is to meet who writes it.
@@ -516,6 +523,7 @@ fn draw_mix(random: &mut Random) -> Mix {
         direct_writes: false,
         staged_bytes: 0,
         page_bytes: 1,
+        spare_files: 0,
         earlier_release: None,
         subjects: Subjects::default(),
     }

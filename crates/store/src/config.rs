@@ -21,6 +21,8 @@ pub struct StoreConfig {
     pub inventory_bytes: u64,
     /// An opening reads every trailer of a disk with at most so many chunks. A larger disk opens by its inventory (decision 0053).
     pub checked_chunks: usize,
+    /// A larger disk lists the directories of so many placement groups at once.
+    pub survey_threads: usize,
     /// So much of what is staged may wait for the end of the turn.
     pub staged_bytes: usize,
     /// The journal fills each page of this size that it begins, so that the kernel need not read the page first.
@@ -29,6 +31,8 @@ pub struct StoreConfig {
     pub direct_blocks: u16,
     /// A sync of incoming files pays when it covers so much.
     pub direct_sync_bytes: u64,
+    /// While streams are written, each sync makes empty incoming files until so many are ready.
+    pub spare_files: usize,
     #[cfg(any(test, feature = "mutants"))]
     pub mutant: Option<Mutant>,
 }
@@ -45,10 +49,12 @@ impl Default for StoreConfig {
             max_entries: 262_144,
             inventory_bytes: 1 << 20,
             checked_chunks: 4096,
+            survey_threads: 4,
             staged_bytes: 256 << 10,
             page_bytes: 4096,
             direct_blocks: 16,
             direct_sync_bytes: 2 << 20,
+            spare_files: 32,
             #[cfg(any(test, feature = "mutants"))]
             mutant: None,
         }
@@ -69,10 +75,12 @@ impl StoreConfig {
             max_entries: 4096,
             inventory_bytes: 2 << 10,
             checked_chunks: 4096,
+            survey_threads: 1,
             staged_bytes: 0,
             page_bytes: 1,
             direct_blocks: 1,
             direct_sync_bytes: 0,
+            spare_files: 0,
             #[cfg(any(test, feature = "mutants"))]
             mutant: None,
         }

@@ -9,7 +9,7 @@ use crate::config::{Mutant, StoreConfig};
 use crate::disk::Disk;
 use crate::error::{IoContext as _, Result, StoreError};
 use crate::group::{EffectKind, Group};
-use crate::incoming::Tag;
+use crate::incoming::{SpareOrder, Tag};
 use crate::journal::{NewRecord, SyncScope, mark_body};
 use crate::record::Kind;
 use crate::state::{DiskState, GroupSnapshot, JournalPosition};
@@ -23,6 +23,7 @@ use weft_types::{ChunkId, LogPosition, PgId};
 /// Syncs the journal on any thread.
 pub struct SyncJob<D: Disk> {
     scope: SyncScope<D>,
+    spares: Option<SpareOrder<D>>,
     skip: bool,
 }
 
@@ -37,6 +38,7 @@ impl<D: Disk> SyncJob<D> {
     /// One fdatasync per segment with unsynced records. Blocking.
     #[must_use]
     pub fn run(self) -> SyncOutcome {
+        self.spares.into_iter().for_each(SpareOrder::run);
         let result = if self.skip { Ok(()) } else { self.scope.run() };
         SyncOutcome { to: self.scope.to, result }
     }
@@ -91,7 +93,7 @@ impl<D: Disk> Store<D> {
             group.syncing = group.end;
         }
         self.sync_running = true;
-        Ok(Some(SyncJob { scope, skip: self.config.has(Mutant::SkipFsync) }))
+        Ok(Some(SyncJob { scope, spares: self.order_spares(), skip: self.config.has(Mutant::SkipFsync) }))
     }
 
     /// Takes a sync's outcome: raises the durable positions and appends the mark.

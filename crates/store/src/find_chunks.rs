@@ -4,15 +4,16 @@
 //! which a complete inventory has no summary (decision 0053). Must not know: the journal.
 
 use crate::checkpoint::FileFacts;
-use crate::chunk_file::{NEW_SUFFIX, Trailer, chunk_in, chunk_path, group_dir, parse_group_name};
+use crate::chunk_file::{Trailer, chunk_path, parse_group_name};
 use crate::config::Mutant;
 use crate::disk::{DirEntryKind, Disk, OpenMode};
 use crate::error::{IoContext, Result};
-use crate::inventory::{Change, Contents, Note, TrailerMark, place_of};
+use crate::inventory::{Change, Contents, Note, TrailerMark};
 use crate::recover::RecoveryReport;
 use crate::state::JournalPosition;
 use crate::store::Store;
 use crate::superblock::CHUNKS_DIR;
+use crate::survey::{NotedGroup, Survey, survey_together};
 use std::collections::{BTreeMap, BTreeSet};
 use weft_types::{ChunkId, ChunkSize, PgId};
 
@@ -32,8 +33,16 @@ impl<D: Disk> Store<D> {
         // An interrupted checkpoint may have written a newer trailer than a summary tells of. Its entries are in the overlay again.
         let are_current = noted.is_complete(as_of) || self.config.has(Mutant::TrustOldSummaries);
         let by_summaries = are_current && noted.chunks() > self.config.checked_chunks;
-        for pg in self.groups_with_files(report)? {
-            self.load_group(pg, noted.notes.entry(pg).or_default(), by_summaries, report)?;
+        let at_once = if by_summaries { self.config.survey_threads.max(1) } else { 1 };
+        for pgs in self.groups_with_files(report)?.chunks(at_once) {
+            let mut groups = Vec::new();
+            for &pg in pgs {
+                let notes = noted.notes.remove(&pg).unwrap_or_default();
+                groups.push(NotedGroup { pg, size: self.group(pg)?.chunk_size, notes, by_summaries });
+            }
+            for survey in survey_together(&self.disk, groups).during("listing chunks")? {
+                noted.notes.insert(survey.pg, self.load_group(survey, report)?);
+            }
         }
         let read_in_vain = report.trailers_read > self.config.checked_chunks as u64;
         if noted.is_complete(as_of) {
@@ -70,49 +79,22 @@ impl<D: Disk> Store<D> {
         Ok(found)
     }
 
-    /// Leaves those `notes` whose files are not there.
-    fn load_group(
-        &mut self,
-        pg: PgId,
-        notes: &mut Vec<Note>,
-        by_summaries: bool,
-        report: &mut RecoveryReport,
-    ) -> Result<()> {
+    /// Returns the notes whose files are not there.
+    fn load_group(&mut self, survey: Survey, report: &mut RecoveryReport) -> Result<Vec<Note>> {
+        let Survey { pg, mut summed_up, to_read, without_file, unfinished, mut unknown } = survey;
         let size = self.group(pg)?.chunk_size;
-        let mut has_file = vec![false; notes.len()];
-        for fanout in self.disk.list(&group_dir(pg)).during("listing chunks")? {
-            let dir = format!("{}/{}", group_dir(pg), fanout.name);
-            for file in self.disk.list(&dir).during("listing chunks")? {
-                let path = || format!("{dir}/{}", file.name);
-                if file.name.ends_with(NEW_SUFFIX) {
-                    self.disk.remove(&path()).during("removing an unfinished chunk file")?;
-                    continue;
-                }
-                let Some(chunk) = chunk_in(&fanout.name, &file.name) else {
-                    report.unknown_files.push(path());
-                    continue;
-                };
-                let mut known = TrailerMark::default();
-                if let Some(at) = place_of(notes, chunk) {
-                    has_file[at] = true;
-                    let note = &mut notes[at];
-                    note.summary = note.summary.filter(|summary| by_summaries && summary.fits(size));
-                    if note.summary.is_some() {
-                        report.trailers_spared += 1;
-                        continue;
-                    }
-                    known = note.mark;
-                }
-                report.trailers_read += 1;
-                let trailer = self.load_chunk(pg, chunk, size, known, report)?;
-                self.group_mut(pg)?.put_chunk(chunk, FileFacts::of(&trailer));
-            }
+        report.unknown_files.append(&mut unknown);
+        for path in unfinished {
+            self.disk.remove(&path).during("removing an unfinished chunk file")?;
         }
-        let found = notes.iter().zip(&has_file).filter(|(_, has_file)| **has_file);
-        let summed_up = found.filter_map(|(note, _)| Some((note.chunk, note.summary?.base(note.mark))));
-        self.group_mut(pg)?.chunks.append(&mut summed_up.collect());
-        *notes = notes.iter().zip(has_file).filter(|(_, has_file)| !has_file).map(|(note, _)| *note).collect();
-        Ok(())
+        report.trailers_spared += summed_up.len() as u64;
+        self.group_mut(pg)?.chunks.append(&mut summed_up);
+        for (chunk, known) in to_read {
+            report.trailers_read += 1;
+            let trailer = self.load_chunk(pg, chunk, size, known, report)?;
+            self.group_mut(pg)?.put_chunk(chunk, FileFacts::of(&trailer));
+        }
+        Ok(without_file)
     }
 
     fn load_chunk(

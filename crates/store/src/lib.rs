@@ -6,7 +6,7 @@
 //!
 //! # Where things are
 //! `store` and `query` are what the owner calls; `group` and `overlay` its memory; `journal`, `record`, `chunk_file`,
-//! `sealed`, `superblock` the formats; `recover`, `find_chunks`, `durability`, `checkpoint`, `read` the work; `raw_log` stands alone; `fault` and
+//! `sealed`, `superblock` the formats; `recover`, `find_chunks`, `survey`, `durability`, `checkpoint`, `read` the work; `raw_log` stands alone; `fault` and
 //! `inspect` are for tests and for operators.
 //!
 //! # Driving it
@@ -104,6 +104,7 @@ mod sealed;
 mod state;
 mod store;
 mod superblock;
+mod survey;
 #[cfg(test)]
 mod tests;
 

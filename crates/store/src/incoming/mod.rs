@@ -1,12 +1,14 @@
 //! Incoming files: large writes lie there instead of in the journal, each block where a chunk's file has it (design 6.1).
 //!
 //! Responsible for: which files there are, and what a sync has to cover of them. Guarantees: a block of such a file is written once. Must not know:
-//! what a checkpoint does with them. `writing` decides what goes there, and `replay` finds it again.
+//! what a checkpoint does with them. `writing` decides what goes there, `spares` has empty ones ready, and `replay` finds it all again.
 
 mod replay;
+mod spares;
 mod writing;
 
 pub(crate) use replay::DirectEntries;
+pub(crate) use spares::SpareOrder;
 
 use crate::config::{Mutant, StoreConfig};
 use crate::disk::{Disk, DiskFile, WriteBack};
@@ -82,6 +84,9 @@ pub(crate) struct Incoming<D: Disk> {
     left_over: Vec<String>,
     /// The opening has found direct entries, and no checkpoint has ended since.
     was_replayed: bool,
+    spares: spares::Spares<D>,
+    /// A file was begun since the last sync began.
+    wants_spares: bool,
     count: u32,
     bytes: u64,
     pace: writing::Pace,
@@ -115,6 +120,8 @@ impl<D: Disk> Incoming<D> {
             open,
             left_over: Vec::new(),
             was_replayed: false,
+            spares: spares::Spares::new(),
+            wants_spares: false,
             count: 0,
             bytes: 0,
             pace: writing::Pace::default(),

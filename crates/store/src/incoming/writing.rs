@@ -3,7 +3,7 @@
 //! Guarantees: every write can go to the journal instead, and does after any doubt or error. Bounded: files, their bytes, and the files that one
 //! sync has to wait for. Must not know: replay.
 
-use super::{INCOMING_DIR, Tag, path_of};
+use super::{INCOMING_DIR, SpareOrder, Tag, path_of};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::error::{IoContext, Result};
 use crate::store::{Readers, Store};
@@ -99,8 +99,11 @@ impl<D: Disk> Store<D> {
         if !(is_first || begins_stream) || incoming.files.len() >= MAX_FILES || unsynced.count() >= MAX_UNSYNCED_FILES {
             return None;
         }
-        let number = self.next_incoming_number();
-        let file = self.unless_failed(self.disk.open(&path_of(number), OpenMode::Truncate))?;
+        let (number, file) = self.incoming.spares.take().or_else(|| {
+            let number = self.next_incoming_number();
+            Some((number, self.unless_failed(self.disk.open(&path_of(number), OpenMode::Truncate))?))
+        })?;
+        self.incoming.wants_spares = true;
         let tag = self.incoming.hold(number, file, Some(BTreeSet::new()), self.journal.head());
         self.incoming.open.insert((pg, chunk), tag);
         Some(tag)
@@ -108,6 +111,19 @@ impl<D: Disk> Store<D> {
 
     pub(super) fn next_incoming_number(&self) -> u64 {
         u64::from(self.life) << 32 | u64::from(self.incoming.count)
+    }
+
+    /// For a sync that begins. Only one runs at a time, so no earlier order is still being made.
+    pub(crate) fn order_spares(&mut self) -> Option<SpareOrder<D>> {
+        if !std::mem::take(&mut self.incoming.wants_spares) {
+            return None;
+        }
+        let mut numbers = Vec::new();
+        for _ in self.incoming.spares.count()..self.config.spare_files {
+            numbers.push(self.next_incoming_number());
+            self.incoming.count = self.incoming.count.wrapping_add(1);
+        }
+        Some(self.incoming.spares.order(self.disk.clone(), numbers))
     }
 
     /// A sync of the journal begins.

@@ -29,11 +29,6 @@ impl Note {
     }
 }
 
-/// Where a chunk stands among the notes of its group.
-pub(crate) fn place_of(notes: &[Note], chunk: ChunkId) -> Option<usize> {
-    notes.binary_search_by_key(&chunk, |note| note.chunk).ok()
-}
-
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Contents {
     /// Of each group, in the order of its chunks.
@@ -75,7 +70,7 @@ impl Contents {
 
     pub(crate) fn mark(&self, pg: PgId, chunk: ChunkId) -> Option<TrailerMark> {
         let notes = self.notes.get(&pg)?;
-        place_of(notes, chunk).map(|at| notes[at].mark)
+        notes.binary_search_by_key(&chunk, |note| note.chunk).ok().map(|at| notes[at].mark)
     }
 
     /// The fewest records that say the same.

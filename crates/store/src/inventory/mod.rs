@@ -10,7 +10,7 @@ pub(crate) mod records;
 
 #[cfg(test)]
 pub(crate) use contents::Reading;
-pub(crate) use contents::{Contents, Note, place_of};
+pub(crate) use contents::{Contents, Note};
 pub(crate) use records::{Change, TrailerMark};
 
 use crate::config::StoreConfig;

@@ -48,6 +48,29 @@ fn the_blocks_of_a_stream_are_written_once_also_over_an_older_file() {
 }
 
 #[test]
+fn a_stream_takes_the_files_that_syncs_have_made_and_the_next_process_removes_the_rest() {
+    let config = StoreConfig { spare_files: 3, ..StoreConfig::small() };
+    let (disk, mut store) = direct(&config);
+    append(&mut store, 1, 0, 8, 100);
+    store.sync_now().unwrap();
+    let ready = incoming(&disk);
+    assert_eq!(ready.len(), 1 + 3);
+
+    (0..BLOCKS).step_by(8).for_each(|first| append(&mut store, 0, first, 8, 100));
+    append(&mut store, 2, 0, 8, 100);
+    assert_eq!(incoming(&disk), ready, "the owner's thread has made a file");
+    store.sync_now().unwrap();
+    assert_eq!(incoming(&disk).len(), 3 + 3);
+
+    drop(store);
+    disk.power_cycle(PowerLoss::LoseAll);
+    let mut store = reopen(&disk, &config);
+    assert!(has(&store, 100));
+    store.checkpoint_now().unwrap();
+    assert!(has(&store, 100) && incoming(&disk).is_empty());
+}
+
+#[test]
 fn a_disk_keeps_its_format_until_direct_writes_are_allowed() {
     let (disk, config) = (SimDisk::new(64 << 20), StoreConfig::small());
     let mut store = fresh(&disk, &config);

@@ -526,7 +526,12 @@ impl World {
 
     /// Its disk opens by the summaries in the inventory.
     pub fn large(seed: u64) -> Self {
-        Self::on(SimDisk::new(64 << 20), StoreConfig { checked_chunks: 1, ..StoreConfig::small() }, seed)
+        let survey_threads = 1 + (seed % 3) as usize;
+        Self::on(
+            SimDisk::new(64 << 20),
+            StoreConfig { checked_chunks: 1, survey_threads, ..StoreConfig::small() },
+            seed,
+        )
     }
 
     /// Its journal fills each page that it begins.
@@ -538,7 +543,8 @@ impl World {
     pub fn direct(seed: u64, mutant: Option<Mutant>) -> Self {
         let disk = SimDisk::new(64 << 20);
         disk.keep_open_files();
-        let mut world = Self::on(disk, StoreConfig { mutant, ..StoreConfig::small() }, seed);
+        let spare_files = (seed % 3) as usize;
+        let mut world = Self::on(disk, StoreConfig { mutant, spare_files, ..StoreConfig::small() }, seed);
         world.store().allow_direct_writes().unwrap();
         world.streams = true;
         world

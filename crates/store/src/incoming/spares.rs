@@ -1,0 +1,52 @@
+//! Empty incoming files that a sync makes in advance, so that the owner's thread need not wait for the directory.
+//!
+//! Guarantees: no more are held than were asked for, and each is handed out once. Nothing counts on their names being durable: a spare that is
+//! taken is synced like any new file. Those of an earlier process are left over. Must not know: what goes into them.
+
+use super::path_of;
+use crate::disk::{Disk, OpenMode};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// With its number.
+type Spare<D> = (u64, <D as Disk>::File);
+
+pub(super) struct Spares<D: Disk>(Arc<Mutex<Vec<Spare<D>>>>);
+
+impl<D: Disk> Spares<D> {
+    pub(super) fn new() -> Self {
+        Self(Arc::default())
+    }
+
+    pub(super) fn order(&self, disk: D, numbers: Vec<u64>) -> SpareOrder<D> {
+        SpareOrder { disk, numbers, spares: Self(Arc::clone(&self.0)) }
+    }
+
+    pub(super) fn take(&self) -> Option<Spare<D>> {
+        self.lock().pop()
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.lock().len()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<Spare<D>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Spares that are to be made, on any thread.
+pub(crate) struct SpareOrder<D: Disk> {
+    disk: D,
+    numbers: Vec<u64>,
+    spares: Spares<D>,
+}
+
+impl<D: Disk> SpareOrder<D> {
+    /// Blocking. An error only ends it: a write that finds no spare makes its own file, and hears of the error then.
+    pub(crate) fn run(self) {
+        for number in self.numbers {
+            let Ok(file) = self.disk.open(&path_of(number), OpenMode::Truncate) else { return };
+            self.spares.lock().push((number, file));
+        }
+    }
+}
