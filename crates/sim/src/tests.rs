@@ -143,6 +143,20 @@ fn no_cache_of_names_gives_an_old_answer_under_faults() {
 }
 
 #[test]
+fn clusters_heal_whose_streams_take_spare_files() {
+    const FIRST: u64 = crate::plan::FIRST_SEED_OF_SPARES;
+    for seed in FIRST..FIRST + SEEDS / 6 {
+        passes(seed, &Options::default());
+    }
+}
+
+/// In this seed a superblock cannot be written, which fails the disk for its node but not for its store.
+#[test]
+fn no_replica_of_a_failed_disk_is_said_to_come_back_with_a_restart() {
+    passes(110_201, &Options::default());
+}
+
+#[test]
 fn clusters_heal_whose_journals_fill_their_pages() {
     const FIRST: u64 = crate::plan::FIRST_SEED_OF_PAGES;
     for seed in FIRST..FIRST + SEEDS / 6 {

@@ -187,7 +187,7 @@ impl<H: Host> Machines<'_, H> {
             return;
         }
         let disk = self.disks.get(key.disk);
-        let broken = disk.is_some_and(|disk| disk.store.failure().is_some())
+        let broken = disk.is_some_and(|disk| disk.failure().or(disk.store.failure()).is_some())
             || matches!(error, StoreError::Io { .. } | StoreError::Corrupt { .. } | StoreError::JournalCorrupt { .. });
         if broken {
             return self.fail_disk(key.disk, &error.to_string());
