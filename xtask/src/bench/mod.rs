@@ -39,6 +39,9 @@ pub struct BenchArguments {
     /// Measure another build of `weft` as well: the path of that program
     #[arg(long, value_name = "PROGRAM", conflicts_with = "peer")]
     against: Option<PathBuf>,
+    /// Measure this build without TCP as well
+    #[arg(long, conflicts_with_all = ["peer", "against", "resync", "scale", "snapshots"])]
+    against_quic: bool,
     /// Measure this program, and build none
     #[arg(long, value_name = "PROGRAM")]
     program: Option<PathBuf>,
@@ -135,7 +138,7 @@ pub fn run_bench(arguments: &BenchArguments) -> Result<(), String> {
         println!("\n{}", resync::measure(&cluster, &jobs, arguments.runs)?);
         return cluster.stop();
     }
-    let peer = Opponent::start(arguments, &directory)?;
+    let peer = Opponent::start(arguments, &program, &directory)?;
     println!("starting Weft, 3 replicas on 3 nodes");
     let cluster = weft::DevCluster::start(&program, &directory.join("weft"), None)?;
     let (names, mounts) = sides(arguments, &cluster, peer.as_ref());
@@ -169,12 +172,15 @@ enum Opponent {
 }
 
 impl Opponent {
-    fn start(arguments: &BenchArguments, directory: &Path) -> Result<Option<Self>, String> {
-        if let Some(other) = &arguments.against {
+    fn start(arguments: &BenchArguments, program: &Path, directory: &Path) -> Result<Option<Self>, String> {
+        if let Some(other) = arguments.against.as_deref().or(arguments.against_quic.then_some(program)) {
             println!("\nstarting {}, 3 replicas on 3 nodes", other.display());
             let network = Network::new("weft-bench-other")?;
-            return weft::DevCluster::start(other, &directory.join("other"), Some(network))
-                .map(|c| Some(Self::Weft(c)));
+            let mut cluster = weft::DevCluster::start(other, &directory.join("other"), Some(network))?;
+            if arguments.against_quic {
+                cluster.turn_tcp_off()?;
+            }
+            return Ok(Some(Self::Weft(cluster)));
         }
         let Some(Peer::Glusterfs) = arguments.peer else { return Ok(None) };
         let version = machine::first_line(Command::new("glusterfs").arg("--version"));
@@ -191,6 +197,7 @@ fn sides(
 ) -> (Vec<&'static str>, Vec<PathBuf>) {
     let others = match opponent {
         None => Vec::new(),
+        Some(Opponent::Weft(other)) if arguments.against_quic => vec![("QUIC only", other.mount_point())],
         Some(Opponent::Weft(other)) => vec![("other build", other.mount_point())],
         Some(Opponent::Gluster(volumes)) if arguments.no_peer_tls => {
             vec![("GlusterFS", volumes.mount_point(peer::PLAIN))]
@@ -246,7 +253,7 @@ fn run_metadata(arguments: &BenchArguments, program: &Path, directory: &Path) ->
     for (who, share) in &idle {
         println!("  idle: {who:8} {:.2} % of a core", share * 100.0);
     }
-    let peer = Opponent::start(arguments, directory)?;
+    let peer = Opponent::start(arguments, program, directory)?;
     let (names, mounts) = sides(arguments, &cluster, peer.as_ref());
     let mut rates = vec![Vec::new(); mounts.len()];
     for run in 0..arguments.runs as usize {

@@ -86,6 +86,18 @@ impl DevCluster {
         Ok(())
     }
 
+    /// Starts it again with nodes that use QUIC for everything.
+    pub fn turn_tcp_off(&mut self) -> Result<(), String> {
+        self.halt()?;
+        for number in 1..=self.nodes {
+            let path = self.data().join(format!("node-{number}/node.toml"));
+            fs::read_to_string(&path)
+                .and_then(|settings| fs::write(&path, format!("quic_only = true\n{settings}")))
+                .map_err(|e| format!("could not change {}: {e}", path.display()))?;
+        }
+        self.run()
+    }
+
     pub const fn nodes(&self) -> u8 {
         self.nodes
     }
