@@ -158,8 +158,8 @@ fn a_monitor_tells_only_who_may_know_and_is_told_what_it_needs() {
     }
     // Whoever balances load hears whether it is well, and not why.
     cluster.kill_node(3);
-    // The cluster can be called unhealthy before the node is called dead.
-    wait_until("the dead node to be named", PATIENCE, || closed.get("/health", right).contains("node-3"));
+    // The cluster can be called unhealthy before the node is called dead, and a warning can name a node that lives.
+    wait_until("the dead node to be named", PATIENCE, || closed.get("/health", right).contains("node-3 is down"));
     let to_anybody = closed.get("/health", "");
     assert!(to_anybody.contains("503") && !to_anybody.contains("node-3"), "{to_anybody}");
 

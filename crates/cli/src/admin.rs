@@ -91,8 +91,23 @@ impl Admin {
 
     /// The same, of those that are live in this status. All are asked at once: one that has just died takes its time.
     pub fn ask_live_of(&self, status: &ClusterStatus, request: &AdminRequest) -> Vec<NodeAnswer> {
-        let live: Vec<_> = status.map.nodes.iter().filter(|node| node.state == NodeState::Live).collect();
-        self.block_on(self.client.request_nodes(&live, request))
+        self.ask_those(status, |node| node.state == NodeState::Live, request)
+    }
+
+    /// Asks some nodes of this status, all at once.
+    pub fn ask_those(
+        &self,
+        status: &ClusterStatus,
+        is_asked: impl Fn(&NodeRecord) -> bool,
+        request: &AdminRequest,
+    ) -> Vec<NodeAnswer> {
+        let nodes: Vec<_> = status.map.nodes.iter().filter(|node| is_asked(node)).collect();
+        self.block_on(self.client.request_nodes(&nodes, request))
+    }
+
+    /// As `ask_live_of`, but it waits for no node that the leader misses meanwhile. Then the status is the one that says so.
+    pub fn ask_while_live(&self, status: ClusterStatus, request: &AdminRequest) -> (ClusterStatus, Vec<NodeAnswer>) {
+        self.block_on(self.client.request_live_nodes(status, request))
     }
 
     /// Asks one node for what it alone knows.

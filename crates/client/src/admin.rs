@@ -7,12 +7,14 @@ use crate::renewal::Renewal;
 use crate::shell::control::Control;
 use crate::shell::network::Network;
 use crate::shell::quic::QuicNetwork;
-use futures_util::future::join_all;
+use futures_util::future::{Either, join_all, select};
+use std::cell::RefCell;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 use weft_clock::boot_time;
-use weft_proto::admin::{AdminReply, AdminRequest};
+use weft_proto::admin::{AdminReply, AdminRequest, ClusterStatus};
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_types::limits::HOLDER_VERDICT_WAIT;
 use weft_types::map::{ClusterMap, NodeRecord, NodeState};
@@ -24,6 +26,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const NODE_DEADLINE: Duration = Duration::from_secs(60);
 /// After an answer that is none yet.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
+/// While a node is waited for, the leader is asked so often whether it still lives.
+const LOOK_FOR_THE_DEAD: Duration = Duration::from_millis(500);
 
 /// What one of several nodes said, or why it said nothing.
 #[derive(Debug)]
@@ -171,14 +175,47 @@ impl AdminClient {
 
     /// Asks these nodes, all at once.
     pub async fn request_nodes(&self, nodes: &[&NodeRecord], request: &AdminRequest) -> Vec<NodeAnswer> {
-        let ask = |node: &&NodeRecord| {
-            let (node, call) = (node.id, self.request_address(node.control_address, request.clone()));
-            async move {
-                let reply = call.await;
-                NodeAnswer { node, at: SystemTime::now(), reply }
+        join_all(nodes.iter().map(|node| self.answer_of(node, request))).await
+    }
+
+    async fn answer_of(&self, node: &NodeRecord, request: &AdminRequest) -> NodeAnswer {
+        let reply = self.request_address(node.control_address, request.clone()).await;
+        NodeAnswer { node: node.id, at: SystemTime::now(), reply }
+    }
+
+    /// Asks the nodes that are live in `status`, all at once. A connection to a dead node ends seconds after the leader knows of its
+    /// death. So a node that the leader misses meanwhile is left out, and the status that says so is returned in place of the first.
+    pub async fn request_live_nodes(
+        &self,
+        status: ClusterStatus,
+        request: &AdminRequest,
+    ) -> (ClusterStatus, Vec<NodeAnswer>) {
+        let answers = RefCell::new(Vec::<NodeAnswer>::new());
+        let ask = async |node| {
+            let answer = self.answer_of(node, request).await;
+            answers.borrow_mut().push(answer);
+        };
+        let is_awaited = |node: &NodeRecord| {
+            live(&status).any(|asked| asked.id == node.id) && !answers.borrow().iter().any(|had| had.node == node.id)
+        };
+        let others_are_dead = async {
+            loop {
+                tokio::time::sleep(LOOK_FOR_THE_DEAD).await;
+                let reply = self.control(ControlRequest::Admin(AdminRequest::ClusterStatus)).await;
+                if let Ok(AdminReply::Cluster(later)) = reply.and_then(admin_reply)
+                    && !live(&later).any(is_awaited)
+                {
+                    return *later;
+                }
             }
         };
-        join_all(nodes.iter().map(ask)).await
+        let later = match select(pin!(join_all(live(&status).map(ask))), pin!(others_are_dead)).await {
+            Either::Left(_) => None,
+            Either::Right((later, _)) => Some(later),
+        };
+        let mut answers = answers.into_inner();
+        answers.sort_by_key(|answer| answer.node);
+        (later.unwrap_or(status), answers)
     }
 
     /// The current map.
@@ -197,6 +234,10 @@ impl AdminClient {
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
     }
+}
+
+fn live(status: &ClusterStatus) -> impl Iterator<Item = &NodeRecord> {
+    status.map.nodes.iter().filter(|node| node.state == NodeState::Live)
 }
 
 fn admin_reply(reply: ControlReply) -> Result<AdminReply, ErrorKind> {

@@ -13,6 +13,7 @@ use crate::units;
 use clap::{Args, Subcommand};
 use features::Features;
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 use weft_client::NodeAnswer;
@@ -85,6 +86,9 @@ pub struct Shown {
     pub placement: Option<PlacementReport>,
     /// Compared with this machine's.
     pub clocks_ahead_ms: Vec<(NodeId, i64)>,
+    /// How long each answer took. The node read its clock at some time within that, so it may be further ahead by as much.
+    #[serde(skip)]
+    pub clock_doubts_ms: BTreeMap<NodeId, i64>,
     pub mounts: Vec<SessionSummary>,
     pub features: Features,
     #[serde(skip)]
@@ -95,13 +99,16 @@ pub struct Shown {
 /// When no node answers.
 pub fn gather(admin: &Admin) -> Outcome<Shown> {
     let status = admin.status()?;
-    let (mut reports, mut clocks_ahead_ms) = (Vec::new(), Vec::new());
-    for NodeAnswer { node, at, reply } in admin.ask_live_of(&status, &AdminRequest::NodeReport) {
+    let (mut reports, mut clocks_ahead_ms, mut clock_doubts_ms) = (Vec::new(), Vec::new(), BTreeMap::new());
+    let asked = jiff::Timestamp::now().as_millisecond();
+    let (status, answers) = admin.ask_while_live(status, &AdminRequest::NodeReport);
+    for NodeAnswer { node, at, reply } in answers {
         // A node without an answer is shown without its report; `state` tells whether the cluster misses it.
         if let Ok(AdminReply::Node(report)) = reply {
             let here = jiff::Timestamp::try_from(at).unwrap_or_default().as_millisecond();
             let clock = report.counters.iter().find(|(name, _)| name == "wall_clock_ms");
             clocks_ahead_ms.extend(clock.map(|(_, there)| (node, there.cast_signed() - here)));
+            clock_doubts_ms.insert(node, (here - asked).max(0));
             reports.push((node, *report));
         }
     }
@@ -118,7 +125,7 @@ pub fn gather(admin: &Admin) -> Outcome<Shown> {
         _ => Vec::new(),
     };
     let features = Features::ask(admin, &status, &reports);
-    Ok(Shown { status, reports, volumes, placement, clocks_ahead_ms, mounts, features, identities })
+    Ok(Shown { status, reports, volumes, placement, clocks_ahead_ms, clock_doubts_ms, mounts, features, identities })
 }
 
 fn status(context: Context<'_>) -> Outcome {

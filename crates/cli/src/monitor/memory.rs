@@ -11,6 +11,7 @@ use crate::happened::{Happened, told_once};
 use serde::Serialize;
 use std::collections::{BTreeMap, VecDeque};
 use weft_proto::admin::{AdminReply, AdminRequest, NodeReport, WorkReport};
+use weft_types::map::NodeRecord;
 use weft_types::{DiskId, NodeId};
 
 /// Points of the last hour, one for each look.
@@ -47,7 +48,9 @@ impl Seen {
                 events = told_once(&all).into_iter().rev().take(MOST_EVENTS).collect();
             }
         }
-        for answer in admin.ask_live_of(&shown.status, &AdminRequest::BackgroundWork) {
+        // A node that was silent a moment ago would hold up the look a second time.
+        let has_reported = |node: &NodeRecord| shown.reports.iter().any(|(id, _)| *id == node.id);
+        for answer in admin.ask_those(&shown.status, has_reported, &AdminRequest::BackgroundWork) {
             if let Ok(AdminReply::BackgroundWork(reports)) = answer.reply {
                 work.extend(reports.into_iter().map(|report| (answer.node, report)));
             }

@@ -37,7 +37,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use weft_node::place::Place;
 use weft_proto::admin::NodeReport;
 use weft_types::NodeId;
@@ -143,7 +143,6 @@ fn watch(
         if http.is_finished() {
             return Err(Failure::failed("HTTP is not answered any more: see the log"));
         }
-        let began = Instant::now();
         let now = jiff::Timestamp::now().as_second();
         let looked = gather(admin).map(|shown| {
             let mut verdict = verdict::judge(&shown);
@@ -168,7 +167,8 @@ fn watch(
         if let Ok(mut memory) = memory.lock() {
             memory.take(now, looked.map_err(|failure| failure.to_string()), alarms.open());
         }
-        std::thread::sleep(LOOK_EVERY.saturating_sub(began.elapsed()));
+        // A look that waited for a node tells how things were at its end.
+        std::thread::sleep(LOOK_EVERY);
     }
 }
 

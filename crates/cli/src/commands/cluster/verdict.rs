@@ -170,10 +170,12 @@ fn down(shown: &Shown, node: &NodeRecord) -> String {
 /// Milliseconds by which clocks may differ. Times of files come from them, and nothing else.
 const CLOCK_TOLERANCE_MS: i64 = 1000;
 
+/// Only a difference that no slow answer explains.
 fn clocks(shown: &Shown) -> Option<Finding> {
     let name = |id: &NodeId| shown.status.map.nodes.iter().find(|n| n.id == *id).map_or("?", |n| n.name.as_str());
+    let at_most = |(node, ahead): &(NodeId, i64)| (*node, ahead + shown.clock_doubts_ms.get(node).unwrap_or(&0));
     let (first, last) = (
-        shown.clocks_ahead_ms.iter().min_by_key(|(_, ahead)| *ahead)?,
+        shown.clocks_ahead_ms.iter().map(at_most).min_by_key(|(_, ahead)| *ahead)?,
         shown.clocks_ahead_ms.iter().max_by_key(|(_, ahead)| *ahead)?,
     );
     let apart_ms = last.1 - first.1;
@@ -346,6 +348,7 @@ mod tests {
             volumes: Vec::new(),
             placement: None,
             clocks_ahead_ms: Vec::new(),
+            clock_doubts_ms: BTreeMap::new(),
             mounts: Vec::new(),
             identities: Vec::new(),
         }
@@ -406,6 +409,20 @@ mod tests {
         assert!(filling.warnings[1].contains("of box2 is 85 % full, 15.0 GiB are free: "), "{}", filling.describe());
         let full = of(95);
         assert!(!full.healthy && full.problems.len() == 3 && full.problems[0].contains("make room now"));
+    }
+
+    #[test]
+    fn an_answer_that_comes_late_is_no_wrong_clock() {
+        let warnings = |ahead_ms, doubt_ms| {
+            let clocks_ahead_ms = vec![(NodeId(1), 0), (NodeId(2), ahead_ms)];
+            let clock_doubts_ms = BTreeMap::from([(NodeId(1), 2), (NodeId(2), doubt_ms)]);
+            judge(&Shown { clocks_ahead_ms, clock_doubts_ms, ..cluster(3, 3, 0) }).warnings.concat()
+        };
+        assert_eq!(warnings(-2500, 2502), "");
+        assert!(warnings(-2500, 0).starts_with("the clock of box1 is 2.5 s ahead of that of box2"));
+        assert!(warnings(-5500, 2500).starts_with("the clock of box1 is 3.0 s ahead of that of box2"));
+        // A delay makes no clock look fast.
+        assert!(warnings(2500, 4000).starts_with("the clock of box2 is 2.5 s ahead of that of box1"));
     }
 
     #[test]
