@@ -6,7 +6,7 @@
 //!
 //! # Where things are
 //! `store` and `query` are what the owner calls; `group` and `overlay` its memory; `journal`, `record`, `chunk_file`,
-//! `sealed`, `superblock` the formats; `recover`, `find_chunks`, `survey`, `durability`, `checkpoint`, `read` the work; `raw_log` stands alone; `fault` and
+//! `sealed`, `superblock` the formats; `recover`, `find_chunks`, `survey`, `durability`, `checkpoint`, `read` the work; `raw_log` and `together` stand alone; `fault` and
 //! `inspect` are for tests and for operators.
 //!
 //! # Driving it
@@ -107,6 +107,7 @@ mod superblock;
 mod survey;
 #[cfg(test)]
 mod tests;
+mod together;
 
 pub use checkpoint::{CheckpointJob, CheckpointOutcome};
 pub use config::{Mutant, StoreConfig};
@@ -128,6 +129,7 @@ pub use state::{
 };
 pub use store::{JournalMark, JournalPressure, Readers, Space, Store};
 pub use superblock::{Expected, FORMAT_VERSION, Identity, check_disk};
+pub use together::together;
 
 /// Longest entry: one write of the data wire with its header and one hash a block.
 pub const MAX_ENTRY_BYTES: usize = weft_types::limits::MAX_IO_BYTES + (64 << 10);

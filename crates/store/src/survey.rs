@@ -7,10 +7,10 @@ use crate::chunk_file::{NEW_SUFFIX, chunk_in, chunk_path, group_dir};
 use crate::disk::Disk;
 use crate::group::ChunkBase;
 use crate::inventory::{Note, TrailerMark};
+use crate::together::together;
 use std::collections::BTreeMap;
 use std::io;
 use std::iter::from_fn;
-use std::thread::{Builder, scope};
 use weft_types::{ChunkId, ChunkSize, PgId};
 
 /// What the inventory says of one group.
@@ -36,17 +36,9 @@ pub(crate) struct Survey {
     pub unknown: Vec<String>,
 }
 
-/// Surveys the first group on this thread, and each other one on a thread of its own. The results have the order of `groups`.
+/// Surveys all of them at the same time. The results have the order of `groups`.
 pub(crate) fn survey_together<D: Disk>(disk: &D, groups: Vec<NotedGroup>) -> io::Result<Vec<Survey>> {
-    scope(|threads| {
-        let mut groups = groups.into_iter();
-        let first = groups.next();
-        let start = |group| Builder::new().name("weft-survey".to_owned()).spawn_scoped(threads, || survey(disk, group));
-        let others = groups.map(start).collect::<io::Result<Vec<_>>>()?;
-        let others =
-            others.into_iter().map(|other| other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
-        first.map(|group| survey(disk, group)).into_iter().chain(others).collect()
-    })
+    together("weft-survey", groups, |group| survey(disk, group))?.into_iter().collect()
 }
 
 fn survey<D: Disk>(disk: &D, NotedGroup { pg, size, notes, by_summaries }: NotedGroup) -> io::Result<Survey> {

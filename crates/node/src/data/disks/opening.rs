@@ -7,11 +7,14 @@ use super::proof::{self, CacheLife, LastRun, MarkError};
 use std::io;
 use std::path::{Path, PathBuf};
 use weft_proto::control::RegisterDisk;
-use weft_store::{Disk, Expected, Identity, RealDisk, Store, StoreConfig, StoreError};
+use weft_store::{Disk, Expected, Identity, RealDisk, Store, StoreConfig, StoreError, together};
 use weft_types::{ClusterId, DiskId, Incarnation, NodeId};
 
 /// What a node's disks are made of.
 pub type NodeDisk = RealDisk;
+
+/// An opening mostly waits for its own device. Each one holds its disk's inventory in memory meanwhile.
+const DISKS_AT_ONCE: usize = 4;
 
 #[derive(Debug, thiserror::Error)]
 pub enum OpenDiskError {
@@ -23,6 +26,8 @@ pub enum OpenDiskError {
     LastRun { path: PathBuf, source: MarkError },
     #[error("{first} and {second} hold the same disk {disk}")]
     Twice { disk: DiskId, first: PathBuf, second: PathBuf },
+    #[error("cannot start a thread to open a disk: {0}")]
+    Thread(io::Error),
 }
 
 /// One disk, opened and recovered.
@@ -156,7 +161,11 @@ pub fn open_disks(
     node: NodeId,
     config: &StoreConfig,
 ) -> Result<OpenedDisks, OpenDiskError> {
-    OpenedDisks::gather(paths.iter().map(|path| open_disk(path, cluster, node, config)))
+    let open = |some: &[PathBuf]| {
+        together("weft-open", some, |path| open_disk(path, cluster, node, config))
+            .unwrap_or_else(|error| vec![Err(OpenDiskError::Thread(error))])
+    };
+    OpenedDisks::gather(paths.chunks(DISKS_AT_ONCE).flat_map(open))
 }
 
 /// What only a new disk can help.
