@@ -65,19 +65,30 @@ impl Allocations {
 
     /// Bytes of present blocks, over one replica.
     pub async fn of(&self, session: &impl Session, record: &FileRecord) -> u64 {
+        self.told(session, record).await.unwrap_or_else(|| self.guess(record))
+    }
+
+    /// What is shown while the groups do not answer.
+    pub fn guess(&self, record: &FileRecord) -> u64 {
+        let old = self.0.borrow().known.get(&record.attributes.inode).map(|known| known.bytes);
+        old.unwrap_or_else(|| record.attributes.size_bytes.next_multiple_of(BLOCK_SIZE as u64))
+    }
+
+    /// As [`Self::of`], but `None` when the groups did not answer in time.
+    pub async fn told(&self, session: &impl Session, record: &FileRecord) -> Option<u64> {
         if record.attributes.size_bytes == 0 {
-            return 0;
+            return Some(0);
         }
         let now = session.now();
         if let Some(bytes) = self.0.borrow().fresh(record, now) {
-            return bytes;
+            return Some(bytes);
         }
         let following = self.0.borrow_mut().listed_after(record.attributes.inode, now);
         let ahead = join_all(following.iter().map(|next| self.ask(session, next, now)));
         join(self.ask(session, record, now), ahead).await.0
     }
 
-    async fn ask(&self, session: &impl Session, record: &FileRecord, now: BootTime) -> u64 {
+    async fn ask(&self, session: &impl Session, record: &FileRecord, now: BootTime) -> Option<u64> {
         let size = record.attributes.size_bytes;
         let volume = session.volume();
         let chunks = size.div_ceil(u64::from(volume.chunk_size.bytes()));
@@ -90,18 +101,14 @@ impl Allocations {
             };
             group_extents(session, record.object, &lineage, groups).await
         };
-        let asked = within(session, PATIENCE, extents).await;
-        if let Some(Ok(extents)) = asked {
-            let mut bytes: u64 = extents.values().map(|extent| extent.allocated_bytes).sum();
-            if record.object.is_upper() {
-                // A block counts in each layer that has it. To tell which of them show, every trailer would have to be read.
-                bytes = bytes.min(size.next_multiple_of(BLOCK_SIZE as u64));
-            }
-            self.0.borrow_mut().remember(record, now, bytes);
-            return bytes;
+        let extents = within(session, PATIENCE, extents).await?.ok()?;
+        let mut bytes: u64 = extents.values().map(|extent| extent.allocated_bytes).sum();
+        if record.object.is_upper() {
+            // A block counts in each layer that has it. To tell which of them show, every trailer would have to be read.
+            bytes = bytes.min(size.next_multiple_of(BLOCK_SIZE as u64));
         }
-        let old = self.0.borrow().known.get(&record.attributes.inode).map(|known| known.bytes);
-        old.unwrap_or_else(|| size.next_multiple_of(BLOCK_SIZE as u64))
+        self.0.borrow_mut().remember(record, now, bytes);
+        Some(bytes)
     }
 }
 

@@ -229,9 +229,16 @@ impl<S: Session> FileTable<S> {
         let is_resized = change.size_bytes.is_some();
         let mut before = self.cached_record(inode).filter(|_| !is_resized && self.has(inode));
         before.iter_mut().for_each(|record| self.amend(record));
-        let room = OptionFuture::from(before.as_ref().map(|record| self.allocations.of(&*self.session, record)));
-        let (changed, _) = join(self.change_attributes(inode, change), room).await;
-        Ok(self.shown(changed?).await)
+        let room = OptionFuture::from(before.as_ref().map(|record| self.allocations.told(&*self.session, record)));
+        let (changed, room) = join(self.change_attributes(inode, change), room).await;
+        let mut record = changed?;
+        // Groups that have just been silent are not waited for a second time.
+        if let (Some(before), Some(None)) = (&before, room) {
+            record.attributes.allocated_bytes = self.allocations.guess(before);
+            self.amend(&mut record);
+            return Ok(record);
+        }
+        Ok(self.shown(record).await)
     }
 
     fn cached_record(&self, inode: InodeNumber) -> Option<FileRecord> {
