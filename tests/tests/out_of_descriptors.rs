@@ -9,7 +9,7 @@ use weft_tests::cluster::{Cluster, is_dead, pattern, wait_until};
 const CHUNK_BYTES: u64 = 4 << 20;
 const CHUNKS: u64 = 24;
 const PIECE_BYTES: usize = 1 << 20;
-const PATIENCE: Duration = Duration::from_secs(90);
+const PATIENCE: Duration = Duration::from_secs(60);
 
 #[test]
 fn all_nodes_run_out_of_descriptors_at_once_and_nothing_is_lost() {

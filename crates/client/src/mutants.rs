@@ -53,4 +53,6 @@ weft_types::planted_bugs! {
     WriteTimeOverSetTime,
     /// A chown to the owner that a file has leaves its set-id bits (design 9.6).
     SameOwnerKeepsSetId,
+    /// A chown to the owner that a file has leaves a ctime of any age (design 9.6).
+    SameOwnerKeepsOldCtime,
 }

@@ -116,6 +116,7 @@ pub const NOT_SIMULATED: &[Bug] = &[
     // No oracle judges times.
     Bug::Meta(Meta::RestMovesTimes),
     Bug::Client(Client::WriteTimeOverSetTime),
+    Bug::Client(Client::SameOwnerKeepsOldCtime),
     // Nor does one judge owners.
     Bug::Client(Client::SameOwnerKeepsSetId),
     // The volume is never deleted.
@@ -480,7 +481,7 @@ fn of_client(mutant: Client) -> u64 {
         Client::KernelIsPrompt => 80_006,
         Client::AloneForEver => 80_005,
         Client::ReserveWithoutRoom => 50_004,
-        Client::WriteTimeOverSetTime | Client::SameOwnerKeepsSetId => 1,
+        Client::WriteTimeOverSetTime | Client::SameOwnerKeepsSetId | Client::SameOwnerKeepsOldCtime => 1,
         Client::CountTopOnly => 40_002,
         Client::PlaceByTop => 40_003,
     }

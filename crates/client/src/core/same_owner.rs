@@ -23,7 +23,7 @@ pub fn keeps_all(change: &AttributeChange, current: &Attributes, ctime_age: Dura
     };
     *change == same_owner
         && (current.mode & SET_ID_BITS == 0 || planted(Mutant::SameOwnerKeepsSetId))
-        && ctime_age < CTIME_TICK
+        && (ctime_age < CTIME_TICK || planted(Mutant::SameOwnerKeepsOldCtime))
 }
 
 #[cfg(test)]
@@ -76,6 +76,14 @@ mod tests {
         for change in others {
             assert!(!keeps_all(&change, &file(0o644), JUST_NOW), "{change:?}");
         }
+    }
+
+    #[test]
+    fn a_ctime_that_is_a_tick_old_is_moved() {
+        let holds = || !keeps_all(&chown(Some(7), None), &file(0o644), CTIME_TICK);
+        assert!(holds());
+        plant(Some(Mutant::SameOwnerKeepsOldCtime));
+        assert!(!holds());
     }
 
     #[test]
