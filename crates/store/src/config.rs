@@ -33,6 +33,8 @@ pub struct StoreConfig {
     pub direct_sync_bytes: u64,
     /// While streams are written, each sync makes empty incoming files until so many are ready.
     pub spare_files: usize,
+    /// A sync asks for free space again when more than this was appended since the last time. Until then those bytes count as taken.
+    pub unmeasured_bytes: u64,
     #[cfg(any(test, feature = "mutants"))]
     pub mutant: Option<Mutant>,
 }
@@ -55,6 +57,7 @@ impl Default for StoreConfig {
             direct_blocks: 16,
             direct_sync_bytes: 2 << 20,
             spare_files: 32,
+            unmeasured_bytes: 256 << 10,
             #[cfg(any(test, feature = "mutants"))]
             mutant: None,
         }
@@ -81,6 +84,7 @@ impl StoreConfig {
             direct_blocks: 1,
             direct_sync_bytes: 0,
             spare_files: 0,
+            unmeasured_bytes: 0,
             #[cfg(any(test, feature = "mutants"))]
             mutant: None,
         }

@@ -113,7 +113,7 @@ impl<D: Disk> Store<D> {
             group.durable = group.durable.max(group.syncing.min(group.end));
         }
         self.note_synced(outcome.to)?;
-        if self.appended_since > 0 {
+        if self.appended_since > self.config.unmeasured_bytes {
             self.refresh_space()?;
         }
         Ok(())
