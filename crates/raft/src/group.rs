@@ -259,7 +259,7 @@ impl MetaGroup {
         let store = tokio::task::spawn_blocking(move || open_store(&opening))
             .await
             .map_err(|error| OpenError::Raft(error.to_string()))??;
-        let network = Network { id: config.node, peers };
+        let network = Network { id: config.node, peers, appended: store.log.appended() };
         let lease = SharedLease::new(config.timing);
         let raft = openraft::Raft::new(config.node.0, raft_config, network, store.log, store.machine)
             .await

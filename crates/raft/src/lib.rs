@@ -22,6 +22,7 @@
 #![allow(clippy::result_large_err, reason = "openraft's errors are large; they are made when Raft ends")]
 
 mod applied;
+mod commit_notices;
 mod error;
 mod files;
 mod group;

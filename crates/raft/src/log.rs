@@ -19,7 +19,7 @@ use std::fmt::Debug;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use weft_store::{Disk, RawLog, StoreError};
 use weft_types::{ClusterId, NodeId};
 
@@ -161,7 +161,7 @@ impl<D: Disk> LogFile<D> {
             .name("raft-log".to_owned())
             .spawn(move || thread.run(&queue))
             .map_err(|source| OpenError::Io { what: "starting the log thread".to_owned(), source })?;
-        Ok(RaftLog { shared, jobs, durable_snapshot })
+        Ok(RaftLog { shared, jobs, durable_snapshot, appended: watch::Sender::new(None) })
     }
 }
 
@@ -371,11 +371,17 @@ pub struct RaftLog {
     shared: Arc<Mutex<Tail>>,
     jobs: mpsc::Sender<Job>,
     durable_snapshot: DurableSnapshot,
+    appended: watch::Sender<Option<LogId>>,
 }
 
 const GONE: &str = "the log thread has ended";
 
 impl RaftLog {
+    /// Tells of the last entry of each append, before that is durable.
+    pub(crate) fn appended(&self) -> watch::Receiver<Option<LogId>> {
+        self.appended.subscribe()
+    }
+
     async fn write(&self, write: Write) -> Result<(), String> {
         let (reply, answer) = oneshot::channel();
         self.jobs.send(Job::Write(write, Done::Reply(reply))).map_err(|_| GONE.to_owned())?;
@@ -487,6 +493,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
             }
             tail.last = last.or(tail.last);
         }
+        self.appended.send_replace(last);
         self.jobs
             .send(Job::Write(Write::Append(encoded), Done::Flushed(callback)))
             .map_err(|_| StorageIoError::write_logs(any(&GONE)).into())

@@ -11,4 +11,6 @@ weft_types::planted_bugs! {
     SameHistory,
     /// The leader goes on to count on what a member had that has lost its store (decision 0047).
     KeepProgress,
+    /// A quorum round is taken for the notice of a commit, and is answered without a follower (design 3).
+    RoundAsksNobody,
 }

@@ -3,7 +3,8 @@
 //! Guarantees: every call has openraft's deadline; a message that claims to come from another node than its sender is
 //! refused. Must not know: connections, certificates.
 
-use crate::types::{PeerAddress, TypeConfig, decode, encode};
+use crate::commit_notices::{CommitNotices, Told};
+use crate::types::{LogId, PeerAddress, TypeConfig, decode, encode};
 use openraft::error::{InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, Timeout, Unreachable};
 use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{
@@ -17,6 +18,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 use weft_types::NodeId;
 
 /// How long a peer that could not be reached is left alone. Short, because a restarted node should catch up at once.
@@ -77,13 +79,15 @@ pub(crate) enum Answer {
 pub(crate) struct Network {
     pub(crate) id: NodeId,
     pub(crate) peers: Arc<dyn RaftPeers>,
+    pub(crate) appended: watch::Receiver<Option<LogId>>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Peer;
 
     async fn new_client(&mut self, target: u64, node: &PeerAddress) -> Peer {
-        Peer { id: self.id, to: NodeId(target), address: node.control_address, peers: self.peers.clone() }
+        let notices = CommitNotices::new(self.appended.clone());
+        Peer { id: self.id, to: NodeId(target), address: node.control_address, peers: self.peers.clone(), notices }
     }
 }
 
@@ -92,6 +96,7 @@ pub(crate) struct Peer {
     to: NodeId,
     address: Option<SocketAddr>,
     peers: Arc<dyn RaftPeers>,
+    notices: CommitNotices,
 }
 
 type CallError<E> = RPCError<u64, PeerAddress, E>;
@@ -139,7 +144,15 @@ impl RaftNetwork<TypeConfig> for Peer {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, CallError<RaftError<u64>>> {
+        if self.notices.is_needless(&rpc).await {
+            return Ok(AppendEntriesResponse::Success);
+        }
+        let told = Told::by(&rpc);
         match self.call(&Message::Append(rpc), RPCTypes::AppendEntries, &option).await? {
+            Answer::Append(Ok(AppendEntriesResponse::Success)) => {
+                self.notices.acknowledged(told);
+                Ok(AppendEntriesResponse::Success)
+            }
             Answer::Append(result) => self.answered(result),
             other => Err(Self::unexpected(&other)),
         }

@@ -99,6 +99,8 @@ pub const NOT_SIMULATED: &[Bug] = &[
     Bug::Meta(Meta::GiveUpInVain),
     Bug::Raft(Raft::SameHistory),
     Bug::Raft(Raft::KeepProgress),
+    // Openraft and its messages do not run here.
+    Bug::Raft(Raft::RoundAsksNobody),
     // A simulated proposal is never overtaken by a later one.
     Bug::Meta(Meta::RaiseOnOldWord),
     // All simulated mounts have today's release.
@@ -430,6 +432,7 @@ fn of_raft(mutant: Raft) -> u64 {
         Raft::MarkBeforeState => 2,
         // A node's store is never lost there.
         Raft::SameHistory | Raft::KeepProgress => 1,
+        Raft::RoundAsksNobody => 1,
     }
 }
 

@@ -1,5 +1,6 @@
 //! What only tests use: stores in temporary directories, and a network in memory that can be cut.
 
+mod commit_notices;
 mod crash;
 mod decoders;
 mod every_write;
