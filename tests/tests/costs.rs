@@ -58,6 +58,8 @@ fn counts(cluster: &Cluster) -> Counts {
 
 struct Guard<'c> {
     cluster: &'c Cluster,
+    /// What timers may add to each counter in a second.
+    by_timers: Counts,
     too_dear: Vec<String>,
 }
 
@@ -74,7 +76,9 @@ impl Guard<'_> {
             let each: Counts = std::array::from_fn(|at| (after[at] - before[at]) / f64::from(times));
             eprintln!("{kind:24} {each:.2?} in {seconds:.1} s");
             over.clear();
-            for (((name, by_timers), counted), recorded) in COUNTED.iter().zip(each).zip(recorded) {
+            for ((((name, _), by_timers), counted), recorded) in
+                COUNTED.iter().zip(self.by_timers).zip(each).zip(recorded)
+            {
                 let allowed = f64::from(recorded) * (1.0 + SLACK) + SLACK + by_timers * seconds / f64::from(times);
                 // A counter that counts no more would let everything pass.
                 if counted > allowed || (recorded > 0 && counted <= 0.0) {
@@ -95,7 +99,8 @@ fn no_operation_costs_more_than_is_recorded() {
     const MIB: u32 = 1 << 20;
     let cluster = Cluster::start();
     cluster.wait_healthy();
-    let mut guard = Guard { cluster: &cluster, too_dear: Vec::new() };
+    let mut guard =
+        Guard { cluster: &cluster, by_timers: COUNTED.map(|(_, by_timers)| by_timers), too_dear: Vec::new() };
     let path = |name: &str, number: u32| cluster.mount().join(format!("{name}-{number}"));
 
     let mut options = OpenOptions::new();
@@ -116,10 +121,13 @@ fn no_operation_costs_more_than_is_recorded() {
     let write = |n| image.write_all_at(&bytes[..4096], block(n)).unwrap();
     guard.hold("4 KiB write", 200, [1, 4, 3, 3 * 4096, 0, 0, 0], write);
     guard.hold("1 MiB write", 10, [1, 4, 3, 3 * MIB, 0, 0, 0], |_| image.write_all_at(bytes, 0).unwrap());
-    guard.hold("4 KiB write, fsync", 100, [4, 10, 3, 3 * 4096, 3, 0, 0], |n| {
+    // A flush asks two more nodes when a lease on names begins, and when the flush before it ended 25 ms ago.
+    guard.by_timers[0] = 80.0;
+    guard.hold("4 KiB write, fsync", 100, [2, 10, 3, 3 * 4096, 3, 0, 0], |n| {
         write(n);
         image.sync_all().unwrap();
     });
+    guard.by_timers[0] = 0.0;
     drop(image);
 
     // The mount does not know all names of the root, so it asks for a new one. How many closes share a commit is up to timing.

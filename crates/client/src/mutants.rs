@@ -55,4 +55,6 @@ weft_types::planted_bugs! {
     SameOwnerKeepsSetId,
     /// A chown to the owner that a file has leaves a ctime of any age (design 9.6).
     SameOwnerKeepsOldCtime,
+    /// A session that is alone with a file flushes only its own changes, whatever others left there before (design 9.7).
+    FlushOwnAtOnce,
 }

@@ -67,6 +67,17 @@ impl Bug {
     }
 
     #[must_use]
+    pub fn is_simulated(self) -> bool {
+        !NOT_SIMULATED.contains(&self)
+    }
+
+    /// Whether the seed in the table shows it today.
+    #[must_use]
+    pub fn has_seed(self) -> bool {
+        self.is_simulated() && !WITHOUT_SEED.contains(&self)
+    }
+
+    #[must_use]
     pub fn known_seed(self) -> u64 {
         match self {
             Self::Meta(mutant) => of_meta(mutant),
@@ -177,9 +188,9 @@ pub const WITHOUT_SEED: &[Bug] = &[
     Bug::Core(Core::SettleNothing),
     Bug::Core(Core::ForgetReaders),
     Bug::Core(Core::IgnoreRise),
-    Bug::Core(Core::ForgetAtOnce),
     Bug::Core(Core::ForgetUnplaced),
     Bug::Meta(Meta::KeepTwins),
+    Bug::Meta(Meta::GrantInOnePass),
     Bug::Fuse(Fuse::BelieveEveryAnswer),
     Bug::Meta(Meta::BlameWhoIsHeldUp),
     Bug::Replication(Replication::CountLateReads),
@@ -259,7 +270,7 @@ fn of_meta(mutant: Meta) -> u64 {
         Meta::RemoveNeededDisk => 60_000,
         Meta::NewCommandsAtOnce => 60_001,
         Meta::NewEffectsAtOnce => 60_015,
-        Meta::CountDisksOfOneBox => 60_056,
+        Meta::CountDisksOfOneBox => 60_101,
         Meta::KeepTwins => 60_000,
         Meta::DeadTwinsStay => 67_565,
         Meta::GrantInOnePass => 77_966,
@@ -483,6 +494,7 @@ fn of_client(mutant: Client) -> u64 {
         Client::WalkToOldName => 80_004,
         Client::KernelIsPrompt => 80_006,
         Client::AloneForEver => 80_005,
+        Client::FlushOwnAtOnce => 130_005,
         Client::ReserveWithoutRoom => 50_004,
         Client::WriteTimeOverSetTime | Client::SameOwnerKeepsSetId | Client::SameOwnerKeepsOldCtime => 1,
         Client::CountTopOnly => 40_002,
@@ -509,9 +521,10 @@ fn of_core(mutant: Core) -> u64 {
         Core::OvertakeLate => 590,
         Core::ForgetReaders => 672,
         Core::IgnoreRise => 186,
-        // None is known yet of the first; of the second there can be none.
-        Core::ForgetAtOnce | Core::CountAnew => 1,
+        Core::ForgetAtOnce => 19_023,
+        Core::CountAnew => 1,
         Core::ForgetUnplaced => 60_000,
+        Core::FlushNothingKept => 130_001,
     }
 }
 
@@ -646,6 +659,7 @@ const SEEDS_ASKED: u64 = 200_000;
 /// What to run, in order: `budget` seeds that play the scenario of the seed that the table names, then `budget` of any kind.
 fn seeds_of(bug: Bug, budget: u64, order: Order) -> Vec<(u64, &'static [Ways])> {
     let firsts = [
+        crate::client::flushers::FIRST_SEED,
         crate::plan::FIRST_SEED_OF_PATIENCE,
         crate::client::kernel::FIRST_SEED,
         crate::plan::FIRST_SEED_OF_LARGE_DISKS,

@@ -112,6 +112,7 @@ pub fn build(world: &mut World, options: &Options) {
             staged_bytes,
             page_bytes,
             spare_files,
+            unmeasured_bytes: if mix.flushers { 32 << 10 } else { 0 },
             ..StoreConfig::small()
         };
         let mut node = SimNode::new(NodeId(id), clock, config, mix.capacity_bytes);

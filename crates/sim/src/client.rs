@@ -4,6 +4,7 @@
 //! Guarantees: every written value is unique; an operation that was not answered stays open for ever in the history.
 //! Must not know: replication.
 
+pub mod flushers;
 pub mod growing;
 mod images;
 pub mod kernel;
@@ -44,8 +45,8 @@ use weft_proto::data::DataRequest;
 use weft_types::limits::SESSION_HEARTBEAT_INTERVAL;
 use weft_types::map::ClusterMap;
 use weft_types::{
-    AckMode, BLOCK_SIZE, BlockIndex, ChunkId, ChunkIndex, DataError, ErrorKind, NodeId, ObjectId, PgId, PresentBlocks,
-    RequestNumber, SessionId, TruncateGeneration, VolumeId, block_hash,
+    AckMode, BLOCK_SIZE, BlockIndex, ChunkId, ChunkIndex, DataError, ErrorKind, InodeNumber, NodeId, ObjectId, PgId,
+    PresentBlocks, RequestNumber, SessionId, TruncateGeneration, VolumeId, block_hash,
 };
 
 pub const HALF: usize = BLOCK_SIZE / 2;
@@ -126,6 +127,10 @@ enum Op {
     Beside,
     /// Of a task, which is told what came of it.
     Other(&'static str),
+    /// The same, of a change of a file in this group.
+    FileChange(InodeNumber, PgId),
+    /// The same, of a flush that has to cover this.
+    FileFlush(BTreeMap<PgId, Acknowledged>),
     /// Asked by the check in the end.
     Final {
         object: u64,
@@ -152,6 +157,8 @@ impl Op {
             Self::Private(step) => format!("{step:?}"),
             Self::Beside => "discard beside a write".to_owned(),
             Self::Other(what) => (*what).to_owned(),
+            Self::FileChange(inode, pg) => format!("change of file {inode} in group {pg}"),
+            Self::FileFlush(_) => "flush of a file".to_owned(),
             Self::Final { object, chunk, block } => format!("last read of {object}, {chunk}, {block}"),
         }
     }
@@ -452,7 +459,9 @@ impl World {
             }
             _ => None,
         };
+        let placed = flushers::Placed::by(&event, &session.running);
         session.core.step(now, event, &mut actions);
+        placed.into_iter().for_each(|placed| self.ledger.open().file_changes.note(id, placed, &actions));
         for action in actions {
             match action {
                 Action::Send { attempt, node, request, payload, .. } => {
@@ -615,6 +624,9 @@ impl World {
             kernel::start(files.session());
             sole_use::start(files);
         }
+        if self.mix.flushers {
+            flushers::start(files);
+        }
         self.run_tasks(files.session().who);
     }
 
@@ -704,6 +716,7 @@ impl World {
                 let told = self.flushed(index, thread, now, covers, &answers);
                 self.flush_told(told, &acknowledged, &answers);
             }
+            (Op::FileFlush(covers), Ok(_)) => covers.into_iter().for_each(|(pg, last)| self.look_at_flush(pg, last)),
             (Op::Private(step), result) => self.answered_on_private_block((index, life, thread), step, start, result),
             (Op::Read { .. } | Op::Final { .. }, Err(ErrorKind::Io(why))) => {
                 self.read_failed(start, &why);

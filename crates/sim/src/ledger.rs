@@ -4,6 +4,7 @@
 //! were; facts that oracles need of the world; what they found. Guarantees: nothing here is seen by the cluster.
 //! Must not know: the protocol.
 
+use crate::client::flushers::FileChanges;
 use crate::client::kernel::Walked;
 use crate::client::sole_use::Opens;
 use crate::failure::{Failure, Oracle};
@@ -50,6 +51,7 @@ pub struct Pages {
     pub raced: u32,
     pub walked: Walked,
     pub opens: Opens,
+    pub file_changes: FileChanges,
     pub taken: Taken,
     told_of_giving_up: bool,
     found: Option<Failure>,
@@ -76,6 +78,7 @@ impl Ledger {
             raced: 0,
             walked: Walked::default(),
             opens: Opens::default(),
+            file_changes: FileChanges::default(),
             taken: Taken::default(),
             told_of_giving_up: false,
             found: None,

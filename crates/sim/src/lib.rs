@@ -31,6 +31,7 @@
 //! | `client::locks`, `client::growing`, `client::names` | applications that use files |
 //! | `client::race`, `client::scratch` | hosts that change one directory, and cache it; small files that come and go |
 //! | `client::kernel`, `client::sole_use` | what a kernel keeps of names; hosts that would read ahead |
+//! | `client::flushers` | hosts that flush one file often, and what a flush of any file has to cover |
 //! | `client::private_blocks` | threads that have blocks for themselves |
 //! | `weft_history`, `rights`, `registrations`, `membership_oracle`, `members`, `answers`, `room`, `copies`, `check`, `failure` | what must hold |
 //! | `ledger`, `held`, `lock_table`, `grown`, `line`, `named`, `leaks` | what must hold of files |

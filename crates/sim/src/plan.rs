@@ -120,6 +120,8 @@ pub struct Mix {
     pub name_leases: bool,
     /// They lend names to a kernel, and read ahead.
     pub kernels: bool,
+    /// They write to one file in turn, and flush it often.
+    pub flushers: bool,
     /// Writes go past the journal wherever they can.
     pub direct_writes: bool,
     /// Of entries, until the end of a turn.
@@ -411,6 +413,7 @@ impl Plan {
         plan.mix.snapshots = seed >= crate::snapshots::FIRST_SEED && !options.without_files;
         plan.mix.name_leases = seed >= crate::client::race::FIRST_SEED && !options.without_files;
         plan.mix.kernels = plan.mix.name_leases && seed >= crate::client::kernel::FIRST_SEED;
+        plan.mix.flushers = plan.mix.kernels && seed >= crate::client::flushers::FIRST_SEED;
         plan.faults.extend(crate::releases::draw(seed, &mut plan.mix));
         plan.faults.extend(disk_changes::draw(seed, &mut plan.mix, &plan.faults));
         if seed >= FIRST_SEED_OF_LARGE_DISKS {
@@ -520,6 +523,7 @@ fn draw_mix(random: &mut Random) -> Mix {
         snapshots: false,
         name_leases: false,
         kernels: false,
+        flushers: false,
         direct_writes: false,
         staged_bytes: 0,
         page_bytes: 1,

@@ -185,6 +185,18 @@ fn no_kernel_keeps_an_old_name_and_nobody_reads_ahead_beside_another_host() {
 }
 
 #[test]
+fn a_flush_covers_what_any_host_wrote_also_when_it_asks_few_groups() {
+    const FIRST: u64 = crate::client::flushers::FIRST_SEED;
+    let mut stats = crate::Stats::default();
+    for seed in FIRST..FIRST + SEEDS / 6 {
+        stats.merge(&passes(seed, &Options::default()).stats);
+    }
+    for what in ["flushes of own changes only", "flushes of a file in all groups"] {
+        assert!(stats.get(what) > 0, "{what}: never");
+    }
+}
+
+#[test]
 fn disks_and_releases_change_under_faults() {
     const FIRST: u64 = crate::releases::FIRST_SEED;
     let mut stats = crate::Stats::default();
@@ -250,9 +262,9 @@ fn disks_that_only_pretend_to_sync_are_noticed() {
 #[cfg(feature = "mutants")]
 #[test]
 fn planted_bugs_are_noticed() {
-    use crate::bugs::{Bug, NOT_SIMULATED, WITHOUT_SEED, replay_all};
+    use crate::bugs::{Bug, WITHOUT_SEED, replay_all};
     let jobs = std::thread::available_parallelism().map_or(1, usize::from);
-    let bugs: Vec<Bug> = Bug::all().filter(|bug| !WITHOUT_SEED.contains(bug) && !NOT_SIMULATED.contains(bug)).collect();
+    let bugs: Vec<Bug> = Bug::all().filter(|bug| bug.has_seed()).collect();
     assert!(WITHOUT_SEED.len() * 3 < bugs.len(), "too few seeds are known: hunt with `cargo xtask fuzz --mutants`");
     // Other tests here see to it that they do.
     let known = replay_all(&bugs, jobs, 1..2 * SEEDS + 1);

@@ -111,7 +111,7 @@ enum State {
     Settling(BTreeSet<Ticket>),
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct FlushState {
     unsent: BTreeSet<PgId>,
     sent: BTreeMap<u32, SentFlush>,
@@ -305,7 +305,7 @@ impl DataCore {
             }
             // Of this core's own, which never come this way.
             Operation::Again { .. } | Operation::SentAll { .. } => (None, State::Queued),
-            Operation::Flush { .. } => (None, State::Queued),
+            Operation::Flush { .. } | Operation::FlushOwn => (None, State::Queued),
             Operation::Settle => {
                 let earlier = self
                     .pending
@@ -350,9 +350,14 @@ impl DataCore {
     fn admit(&mut self, now: BootTime, ticket: Ticket, actions: &mut Vec<Action>) {
         self.count_in(ticket);
         let Some(pending) = self.pending.get_mut(&ticket) else { return };
+        let mut done = BTreeMap::new();
+        if matches!(pending.operation, Operation::FlushOwn) {
+            done = self.keeping.safe_for(pending.file);
+            pending.operation = Operation::Flush { pgs: self.routes.pgs().collect() };
+        }
         if let Operation::Flush { pgs } = &pending.operation {
-            let flush = FlushState { unsent: pgs.iter().copied().collect(), ..FlushState::default() };
-            pending.state = State::Flushing(flush);
+            let unsent = pgs.iter().copied().filter(|pg| !done.contains_key(pg)).collect();
+            pending.state = State::Flushing(FlushState { unsent, done, sent: BTreeMap::new() });
             return self.send_flush(now, ticket, actions);
         }
         let pg = pending.pg;
@@ -512,7 +517,7 @@ impl DataCore {
                     if group.is_some_and(|group| standing.generation > group.seen) {
                         actions.push(Action::FetchMap { have: self.routes.version() });
                     }
-                    self.keeping.keep(now, pg, *standing, &pending.operation);
+                    self.keeping.keep(now, pg, *standing, pending.file, &pending.operation);
                     self.look_at_kept_bytes(now, actions);
                 } else if let Some(pg) =
                     pending.pg.filter(|_| pending.operation.is_sent_again() && !planted(Mutant::ForgetUnplaced))

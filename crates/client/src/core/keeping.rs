@@ -5,7 +5,7 @@
 //! sent again.
 
 use super::mutants::{Mutant, planted};
-use super::operation::{Operation, Ticket};
+use super::operation::{FileKey, Operation, Ticket};
 use super::route::RouteTable;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use weft_proto::data::Standing;
@@ -39,6 +39,7 @@ pub(super) struct Group {
 struct Kept {
     written: LossGeneration,
     since: BootTime,
+    file: FileKey,
     operation: Operation,
 }
 
@@ -91,12 +92,12 @@ impl Keeping {
     }
 
     /// A change was answered.
-    pub fn keep(&mut self, now: BootTime, pg: PgId, standing: Standing, operation: &Operation) {
+    pub fn keep(&mut self, now: BootTime, pg: PgId, standing: Standing, file: FileKey, operation: &Operation) {
         self.release(pg, standing.generation, standing.durable);
         if standing.position <= standing.durable || !operation.is_sent_again() || planted(Mutant::ForgetAtOnce) {
             return;
         }
-        let kept = Kept { written: standing.generation, since: now, operation: operation.clone() };
+        let kept = Kept { written: standing.generation, since: now, file, operation: operation.clone() };
         self.bytes += kept.operation.memory_bytes();
         if let Some(twin) = self.group(pg).kept.insert(standing.position, kept) {
             self.bytes -= twin.operation.memory_bytes();
@@ -133,6 +134,15 @@ impl Keeping {
             group.kept.values().next().map(|kept| kept.since).or(group.unplaced).is_some_and(|since| since <= before)
         };
         self.groups.iter().filter(|(_, group)| old(group)).map(|(pg, _)| *pg).collect()
+    }
+
+    /// Groups in which no answered change of this file can be lost any more, with the last loss that took something from the session.
+    pub fn safe_for(&self, file: FileKey) -> BTreeMap<PgId, LossGeneration> {
+        let is_safe = |group: &Group| {
+            let has_file = group.kept.values().any(|kept| kept.file == file) && !planted(Mutant::FlushNothingKept);
+            !has_file && group.unplaced.is_none() && group.run.is_none()
+        };
+        self.groups.iter().filter(|(_, group)| is_safe(group)).map(|(pg, group)| (*pg, group.lost)).collect()
     }
 
     pub fn clear(&mut self) {

@@ -27,4 +27,6 @@ weft_types::planted_bugs! {
     CountAnew,
     /// A loss counts as made good although a node of protocol 4 answered a change, which was not kept (design 3.1).
     ForgetUnplaced,
+    /// A flush of own changes asks no group for those that are kept (design 9.7).
+    FlushNothingKept,
 }

@@ -85,6 +85,8 @@ pub enum Operation {
     Flush {
         pgs: Vec<PgId>,
     },
+    /// As a flush of all groups, but only of what this session has changed in the file. Only groups that have some of it are asked.
+    FlushOwn,
     /// Wait until every changing operation of the file that was submitted earlier is answered (design 4.5).
     Settle,
     /// A change that was answered, and that a loss of power may have undone (decision 0037).

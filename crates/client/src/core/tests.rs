@@ -563,6 +563,42 @@ pub(super) fn a_loss_is_made_good() -> Result<(), String> {
     Ok(())
 }
 
+/// Design 9.7.
+pub(super) fn a_flush_of_own_changes_asks_where_they_lie() -> Result<(), String> {
+    let mut bench = Bench::new(None);
+    let own = one(&bench.submit(write(1)).1).attempt;
+    answer_placed(&mut bench, own, 5, 4);
+    let other_file = Event::Submit { ticket: Ticket(bench.next), file: Some(InodeNumber(6)), operation: write(0) };
+    bench.next += 1;
+    let other = one(&bench.step(other_file)).attempt;
+    answer_placed(&mut bench, other, 5, 4);
+
+    let (ticket, actions) = bench.submit(Operation::FlushOwn);
+    let asked = sent(&actions);
+    if !matches!(&asked[..], [Sent { request: DataRequest::Flush(flush), .. }] if flush.pgs == [pg(1)]) {
+        return Err(format!("asked: {asked:?}"));
+    }
+    let flushed = DataReply::Flushed(vec![(pg(1), Ok(LossGeneration(0)))]);
+    let both = Outcome::Flushed(vec![(pg(0), LossGeneration(0)), (pg(1), LossGeneration(0))]);
+    assert_eq!(done(&bench.answer(asked[0].attempt, Ok(flushed))), [(ticket, Ok(both.clone()))]);
+    let (ticket, actions) = bench.submit(Operation::FlushOwn);
+    assert_eq!(done(&actions), [(ticket, Ok(both))], "nothing is left to ask for");
+    Ok(())
+}
+
+#[test]
+fn a_flush_of_own_changes_tells_of_one_that_is_lost_for_good() {
+    let mut bench = Bench::new(None);
+    let attempt = one(&bench.submit(write(0)).1).attempt;
+    answer_placed(&mut bench, attempt, 5, 4);
+    let mut map = (**routes(2, [1, 2], &[SESSION]).map()).clone();
+    map.pgs[0].loss_generation = LossGeneration(1);
+    bench.step(Event::Map(RouteTable::new(VOLUME, Arc::new(map)).unwrap()));
+    let (ticket, actions) = bench.submit(Operation::FlushOwn);
+    let risen = Outcome::Flushed(vec![(pg(0), LossGeneration(1)), (pg(1), LossGeneration(0))]);
+    assert_eq!(done(&actions), [(ticket, Ok(risen))]);
+}
+
 /// Decision 0048: what is under way or may be lost is not left to another process, and the group takes no number for an old one.
 pub(super) fn the_next_core_counts_on() -> Result<(), String> {
     let mut bench = Bench::new(None);

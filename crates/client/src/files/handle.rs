@@ -48,6 +48,7 @@ pub struct OpenFile<S: Session> {
     description: DescriptionId,
     losses: RefCell<LossWatch>,
     ahead: RefCell<read_ahead::ReadAhead>,
+    flushes: flushing::Flushes,
     closed: Cell<bool>,
 }
 
@@ -123,7 +124,8 @@ impl<S: Session> FileHandle<S> {
     fn new(files: &Rc<FileTable<S>>, file: Rc<OpenInode<S>>, losses: LossWatch) -> Self {
         let description = files.next_description();
         let (files, losses, closed) = (Rc::clone(files), RefCell::new(losses), Cell::new(false));
-        Self(Rc::new(OpenFile { files, file, description, losses, ahead: RefCell::default(), closed }))
+        let (ahead, flushes) = Default::default();
+        Self(Rc::new(OpenFile { files, file, description, losses, ahead, flushes, closed }))
     }
 
     /// Waits until everything of the file is answered, commits, closes. Clones must not be used any more.

@@ -67,7 +67,7 @@ struct Arguments {
     #[arg(long)]
     keep_going: bool,
     /// Plant every bug in turn, and print a table of what caught it at which seed: the one that the table of bugs names, or
-    /// the first one from 1 on. `--only` names some.
+    /// the first one from 1 on. `--only` names some. Without it, bugs of which no seed is known are left out.
     #[cfg(feature = "mutants")]
     #[arg(long)]
     mutants: bool,
@@ -75,7 +75,7 @@ struct Arguments {
     #[cfg(feature = "mutants")]
     #[arg(long, default_value_t = 2_000)]
     budget: u64,
-    /// Do not try the seeds that the table names: hunt from 1 on. Takes hours.
+    /// Do not try the seeds that the table names: hunt from 1 on, also for bugs without a known seed. Takes hours.
     #[cfg(feature = "mutants")]
     #[arg(long)]
     afresh: bool,
@@ -311,7 +311,11 @@ mod hunts {
             return ExitCode::from(2);
         }
         println!("{:<40} {:<16} {:>6} {:>8}", "planted bug", "caught by", "seeds", "seconds");
-        let wanted = |bug: &Bug| arguments.only.is_empty() || arguments.only.contains(&bug.name());
+        let wanted = |bug: &Bug| match &arguments.only[..] {
+            [] if arguments.afresh => bug.is_simulated(),
+            [] => bug.has_seed(),
+            names => names.contains(&bug.name()),
+        };
         let (mut caught, mut missed) = (0u32, Vec::new());
         let bugs: Vec<Bug> = Bug::all().filter(wanted).collect();
         let began = Instant::now();
@@ -332,6 +336,10 @@ mod hunts {
                 println!("{:<40} {:<16} {:>6} {seconds:>8.1}", bug.name(), "nobody here", arguments.budget);
                 missed.push(bug.name());
             }
+        }
+        if arguments.only.is_empty() {
+            let left_out = Bug::all().filter(|bug| !wanted(bug)).count();
+            println!("{left_out} left to the tests of their crates: `--only NAME` hunts for one");
         }
         println!("{caught} caught; missed: {}", missed.join(" "));
         if missed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }

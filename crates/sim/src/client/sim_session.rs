@@ -396,7 +396,7 @@ impl Session for SimSession {
 
     fn submit(&self, file: FileKey, operation: Operation) -> impl Future<Output = Answer> + use<> {
         let change = self.about_to_submit(file, &operation);
-        let answer = Self::submit(self, Op::Other("operation on a file"), file, operation);
+        let answer = Self::submit(self, super::flushers::judged_as(self, file, &operation), file, operation);
         let this = self.this();
         async move {
             let answer = answer.await;

@@ -35,16 +35,16 @@ pub fn start(files: &Rc<Files>) {
     });
 }
 
-async fn find_or_make(user: &User) -> Result<InodeNumber, ErrorKind> {
+pub(super) async fn find_or_make(user: &User, name: &str) -> Result<InodeNumber, ErrorKind> {
     let parent = InodeNumber::ROOT;
     loop {
-        match cached_query(&*user.session, Query::Lookup { parent, name: NAME.into() }).await {
+        match cached_query(&*user.session, Query::Lookup { parent, name: name.into() }).await {
             Ok(NamespaceReply::Record(record)) => return Ok(record.attributes.inode),
             Err(ErrorKind::NotFound) => {}
             other => return Err(other.err().unwrap_or_else(|| ErrorKind::Io("a look-up has found no record".into()))),
         }
         let (new, credentials) = (NewInode::Regular, Credentials::default());
-        let make = Mutation::Create { parent, name: NAME.into(), new, mode: 0o600, credentials, open: false };
+        let make = Mutation::Create { parent, name: name.into(), new, mode: 0o600, credentials, open: false };
         match user.session.mutate(make).await {
             Ok(_) | Err(ErrorKind::Exists) => {}
             Err(error) => return Err(error),
@@ -54,7 +54,7 @@ async fn find_or_make(user: &User) -> Result<InodeNumber, ErrorKind> {
 
 async fn one_round(user: &User) -> Done {
     let (session, ledger) = (&user.session, &user.session.ledger);
-    let inode = find_or_make(user).await?;
+    let inode = find_or_make(user, NAME).await?;
     ledger.open().opens.last_asked += 1;
     let number = ledger.open().opens.last_asked;
     let file = File::open(&user.files, inode, Access::Read, OpenContents::Keep).await?;
