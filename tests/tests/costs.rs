@@ -13,7 +13,7 @@ use weft_tests::cluster::{Cluster, HEAL_PATIENCE, pattern, wait_until};
 /// Counters of the nodes, added up, and what timers may add to each in a second while one placement group is written: journals are
 /// synced every 150 ms, backups hear every 50 ms what is committed, and a lease on names lasts 250 ms.
 const COUNTED: [(&str, f64); 7] = [
-    ("requests", 0.0),
+    (REQUESTS, 0.0),
     ("peer_messages", 100.0),
     ("appended_entries", 0.0),
     ("appended_bytes", 0.0),
@@ -21,6 +21,7 @@ const COUNTED: [(&str, f64); 7] = [
     (QUESTIONS, 6.0),
     (COMMITS, 2.0),
 ];
+const REQUESTS: &str = "requests";
 const QUESTIONS: &str = "raft_questions";
 /// `weft cluster status` asks the leader too.
 const QUESTIONS_OF_A_LOOK: u32 = 4;
@@ -56,10 +57,16 @@ fn counts(cluster: &Cluster) -> Counts {
     })
 }
 
+fn with_slack(count: u32) -> f64 {
+    f64::from(count) * (1.0 + SLACK) + SLACK
+}
+
 struct Guard<'c> {
     cluster: &'c Cluster,
     /// What timers may add to each counter in a second.
     by_timers: Counts,
+    /// Timers never excuse more requests than these for one operation, however slow the machine is.
+    most_requests: Option<u32>,
     too_dear: Vec<String>,
 }
 
@@ -79,7 +86,8 @@ impl Guard<'_> {
             for ((((name, _), by_timers), counted), recorded) in
                 COUNTED.iter().zip(self.by_timers).zip(each).zip(recorded)
             {
-                let allowed = f64::from(recorded) * (1.0 + SLACK) + SLACK + by_timers * seconds / f64::from(times);
+                let most = self.most_requests.filter(|_| *name == REQUESTS).map_or(f64::INFINITY, with_slack);
+                let allowed = most.min(with_slack(recorded) + by_timers * seconds / f64::from(times));
                 // A counter that counts no more would let everything pass.
                 if counted > allowed || (recorded > 0 && counted <= 0.0) {
                     over.push(format!("{kind}: {counted:.2} {name} each, and {recorded} are recorded"));
@@ -99,8 +107,8 @@ fn no_operation_costs_more_than_is_recorded() {
     const MIB: u32 = 1 << 20;
     let cluster = Cluster::start();
     cluster.wait_healthy();
-    let mut guard =
-        Guard { cluster: &cluster, by_timers: COUNTED.map(|(_, by_timers)| by_timers), too_dear: Vec::new() };
+    let by_timers = COUNTED.map(|(_, by_timers)| by_timers);
+    let mut guard = Guard { cluster: &cluster, by_timers, most_requests: None, too_dear: Vec::new() };
     let path = |name: &str, number: u32| cluster.mount().join(format!("{name}-{number}"));
 
     let mut options = OpenOptions::new();
@@ -122,12 +130,12 @@ fn no_operation_costs_more_than_is_recorded() {
     guard.hold("4 KiB write", 200, [1, 4, 3, 3 * 4096, 0, 0, 0], write);
     guard.hold("1 MiB write", 10, [1, 4, 3, 3 * MIB, 0, 0, 0], |_| image.write_all_at(bytes, 0).unwrap());
     // A flush asks two more nodes when a lease on names begins, and when the flush before it ended 25 ms ago.
-    guard.by_timers[0] = 80.0;
+    (guard.by_timers[0], guard.most_requests) = (80.0, Some(4));
     guard.hold("4 KiB write, fsync", 100, [2, 10, 3, 3 * 4096, 3, 0, 0], |n| {
         write(n);
         image.sync_all().unwrap();
     });
-    guard.by_timers[0] = 0.0;
+    (guard.by_timers, guard.most_requests) = (by_timers, None);
     drop(image);
 
     // The mount does not know all names of the root, so it asks for a new one. How many closes share a commit is up to timing.
