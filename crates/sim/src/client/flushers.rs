@@ -97,14 +97,7 @@ pub(super) fn judged_as(session: &SimSession, file: FileKey, operation: &Operati
 }
 
 pub fn start(files: &Rc<Files>) {
-    let user = User::of(files);
-    files.session().spawn(async move {
-        for _ in (0..ROUNDS).take_while(|_| user.session.goes_on()) {
-            user.session.think(THINK_MS).await;
-            let _busy = user.session.begins();
-            user.judge(one_round(&user).await);
-        }
-    });
+    User::start_rounds(files, ROUNDS, THINK_MS, one_round);
 }
 
 /// Some rounds flush nothing, and leave that to whoever has the file next.

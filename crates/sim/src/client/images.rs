@@ -76,6 +76,18 @@ impl User {
         Self { files: Rc::clone(files), session: Rc::clone(files.session()) }
     }
 
+    /// A user who pauses before each round.
+    pub fn start_rounds(files: &Rc<Files>, rounds: usize, think_ms: u64, round: impl AsyncFn(&Self) -> Done + 'static) {
+        let user = Self::of(files);
+        files.session().spawn(async move {
+            for _ in (0..rounds).take_while(|_| user.session.goes_on()) {
+                user.session.think(think_ms).await;
+                let _busy = user.session.begins();
+                user.judge(round(&user).await);
+            }
+        });
+    }
+
     /// Disks fill, hosts are fenced or give up, and others delete snapshots. Nothing else may go wrong.
     pub fn judge(&self, done: Done) {
         match done {

@@ -25,14 +25,7 @@ pub struct Opens {
 }
 
 pub fn start(files: &Rc<Files>) {
-    let user = User::of(files);
-    files.session().spawn(async move {
-        for _ in (0..ROUNDS).take_while(|_| user.session.goes_on()) {
-            user.session.think(THINK_MS).await;
-            let _busy = user.session.begins();
-            user.judge(one_round(&user).await);
-        }
-    });
+    User::start_rounds(files, ROUNDS, THINK_MS, one_round);
 }
 
 pub(super) async fn find_or_make(user: &User, name: &str) -> Result<InodeNumber, ErrorKind> {
