@@ -189,6 +189,8 @@ pub const WITHOUT_SEED: &[Bug] = &[
     Bug::Core(Core::ForgetReaders),
     Bug::Core(Core::IgnoreRise),
     Bug::Core(Core::ForgetUnplaced),
+    Bug::Core(Core::FlushSkipsUnplaced),
+    Bug::Core(Core::FlushSkipsRecovery),
     Bug::Meta(Meta::KeepTwins),
     Bug::Meta(Meta::GrantInOnePass),
     Bug::Fuse(Fuse::BelieveEveryAnswer),
@@ -524,7 +526,7 @@ fn of_core(mutant: Core) -> u64 {
         Core::ForgetAtOnce => 19_023,
         Core::CountAnew => 1,
         Core::ForgetUnplaced => 60_000,
-        Core::FlushNothingKept => 130_001,
+        Core::FlushNothingKept | Core::FlushSkipsUnplaced | Core::FlushSkipsRecovery => 130_001,
     }
 }
 

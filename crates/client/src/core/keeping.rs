@@ -140,7 +140,9 @@ impl Keeping {
     pub fn safe_for(&self, file: FileKey) -> BTreeMap<PgId, LossGeneration> {
         let is_safe = |group: &Group| {
             let has_file = group.kept.values().any(|kept| kept.file == file) && !planted(Mutant::FlushNothingKept);
-            !has_file && group.unplaced.is_none() && group.run.is_none()
+            let has_unplaced = group.unplaced.is_some() && !planted(Mutant::FlushSkipsUnplaced);
+            let is_recovering = group.run.is_some() && !planted(Mutant::FlushSkipsRecovery);
+            !has_file && !has_unplaced && !is_recovering
         };
         self.groups.iter().filter(|(_, group)| is_safe(group)).map(|(pg, group)| (*pg, group.lost)).collect()
     }

@@ -29,4 +29,8 @@ weft_types::planted_bugs! {
     ForgetUnplaced,
     /// A flush of own changes asks no group for those that are kept (design 9.7).
     FlushNothingKept,
+    /// A flush of own changes does not ask a group in which a node of protocol 4 answered a change (design 9.7).
+    FlushSkipsUnplaced,
+    /// A flush of own changes is answered before it is known what a loss has taken from the session (design 9.7).
+    FlushSkipsRecovery,
 }

@@ -586,6 +586,33 @@ pub(super) fn a_flush_of_own_changes_asks_where_they_lie() -> Result<(), String>
     Ok(())
 }
 
+/// Design 9.7: such a change is not kept, so nobody knows its file.
+pub(super) fn a_flush_of_own_changes_asks_for_an_unplaced_one() -> Result<(), String> {
+    let mut bench = Bench::new(None);
+    let attempt = one(&bench.submit(write(1)).1).attempt;
+    bench.answer(attempt, Ok(DataReply::Written));
+    match &sent(&bench.submit(Operation::FlushOwn).1)[..] {
+        [Sent { request: DataRequest::Flush(flush), .. }] if flush.pgs == [pg(1)] => Ok(()),
+        asked => Err(format!("asked: {asked:?}")),
+    }
+}
+
+/// Design 9.7.
+pub(super) fn a_flush_of_own_changes_waits_for_a_recovery() -> Result<(), String> {
+    let mut bench = Bench::new(None);
+    let (from, to) = (LossGeneration(0), LossGeneration(1));
+    let open = Recovery { pg: pg(0), from, to, ended: None, before: None };
+    let last_word = one(&bench.step(Event::Map(after_a_loss(2, open))));
+    let (ticket, early) = bench.submit(Operation::FlushOwn);
+    if !done(&early).is_empty() {
+        return Err(format!("answered during the recovery: {early:?}"));
+    }
+    let flush = one(&bench.answer(last_word.attempt, Ok(DataReply::Done)));
+    let answered = done(&bench.answer(flush.attempt, Ok(DataReply::Flushed(vec![(pg(0), Ok(to))]))));
+    assert_eq!(answered, [(ticket, Ok(Outcome::Flushed(vec![(pg(0), from), (pg(1), from)])))]);
+    Ok(())
+}
+
 #[test]
 fn a_flush_of_own_changes_tells_of_one_that_is_lost_for_good() {
     let mut bench = Bench::new(None);
