@@ -54,7 +54,7 @@ enum Told {
 #[derive(Default)]
 pub struct Alarms {
     open: BTreeMap<String, Open>,
-    /// When it looked first, until nothing was wrong.
+    /// When it looked first, until it saw no problem.
     woke: Option<i64>,
     was_well: bool,
 }
@@ -71,7 +71,8 @@ impl Alarms {
     /// Takes in what is wrong now. `tells`: this monitor is the one that tells.
     pub fn look(&mut self, now: i64, findings: &[Finding], tells: bool) -> Vec<Alarm> {
         let woke = *self.woke.get_or_insert(now);
-        self.was_well |= findings.is_empty();
+        // A warning may stand for months.
+        self.was_well |= findings.iter().all(|finding| finding.severity != Severity::Problem);
         // Boxes that start together are not all there in the first moment.
         let tells = tells && (self.was_well || now - woke >= WAKING_SECONDS);
         let mut alarms = Vec::new();
@@ -200,6 +201,16 @@ mod tests {
             told.iter().map(|alarm| (alarm.state, alarm.about.as_str())).collect::<Vec<_>>(),
             [(State::Began, "box2")]
         );
+    }
+
+    #[test]
+    fn a_standing_warning_does_not_delay_the_alarm_for_a_dead_box() {
+        let mut alarms = Alarms::default();
+        let filling = Finding { severity: Severity::Warning, ..finding("disk", "86 %") };
+        alarms.look(0, std::slice::from_ref(&filling), true);
+        let both = [filling, finding("box2", "down")];
+        let all: Vec<_> = [2, 4].into_iter().flat_map(|now| alarms.look(now, &both, true)).collect();
+        assert_eq!(told(&all), [(State::Began, "86 %", 0), (State::Began, "down", 2)]);
     }
 
     #[test]
