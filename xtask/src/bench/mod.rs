@@ -1,11 +1,11 @@
-//! `cargo xtask bench`: one set of fio jobs against `weft dev`, and in the same run against a peer, which may be another build; ratios at
-//! the end.
+//! `cargo xtask bench`: one set of fio jobs against `weft dev`, and in the same run against a peer and another build; ratios at the end.
 
 mod budget;
 mod fio;
 mod machine;
 mod metadata;
 mod network;
+mod opponents;
 mod peer;
 mod plot;
 mod report;
@@ -19,9 +19,8 @@ mod weft;
 use crate::command::{cargo, released_weft, run, target_directory};
 use crate::packages;
 use clap::{Args, ValueEnum};
-use network::Network;
+use opponents::Opponents;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 /// Both kinds of storage free the room of a deleted file a little later; that is not to fall into the next run.
@@ -37,7 +36,7 @@ pub struct BenchArguments {
     #[arg(long, requires = "peer")]
     no_peer_tls: bool,
     /// Measure another build of `weft` as well: the path of that program
-    #[arg(long, value_name = "PROGRAM", conflicts_with = "peer")]
+    #[arg(long, value_name = "PROGRAM")]
     against: Option<PathBuf>,
     /// Measure this build without TCP as well
     #[arg(long, conflicts_with_all = ["peer", "against", "resync", "scale", "snapshots"])]
@@ -138,12 +137,12 @@ pub fn run_bench(arguments: &BenchArguments) -> Result<(), String> {
         println!("\n{}", resync::measure(&cluster, &jobs, arguments.runs)?);
         return cluster.stop();
     }
-    let peer = Opponent::start(arguments, &program, &directory)?;
+    let opponents = Opponents::start(arguments, &program, &directory)?;
     println!("starting Weft, 3 replicas on 3 nodes");
     let cluster = weft::DevCluster::start(&program, &directory.join("weft"), None)?;
-    let (names, mounts) = sides(arguments, &cluster, peer.as_ref());
+    let (names, mounts) = opponents.beside(&cluster);
     let rows = alternate(&jobs, arguments.runs, &names, &mounts)?;
-    drop(peer);
+    drop(opponents);
     let memory = cluster.memory()?;
     let budget = budget::measure(&cluster, &jobs)?;
     cluster.stop()?;
@@ -151,11 +150,17 @@ pub fn run_bench(arguments: &BenchArguments) -> Result<(), String> {
     println!("\nmedians of {} (spread)\n{}", arguments.runs, report::table(&names, &rows));
     println!("{}", report::memory(&memory));
     println!("{budget}");
-    let (weft, peer, peer_tls) = (&rows[0], rows.get(1), rows.get(2));
-    write_json(
-        arguments,
-        &report::Document { weft, peer, peer_tls, machine: &machine, runs: arguments.runs, memory: &memory },
-    )?;
+    let rows_of = |name| names.iter().position(|side| *side == name).map(|side| &rows[side]);
+    let document = report::Document {
+        weft: &rows[0],
+        peer: rows.get(1),
+        peer_tls: rows_of(opponents::GLUSTER_TLS),
+        other_build: rows_of(opponents::OTHER_BUILD),
+        machine: &machine,
+        runs: arguments.runs,
+        memory: &memory,
+    };
+    write_json(arguments, &document)?;
     report::check_memory(&memory)
 }
 
@@ -163,51 +168,6 @@ fn write_json(arguments: &BenchArguments, figures: &impl serde::Serialize) -> Re
     let Some(path) = &arguments.json else { return Ok(()) };
     let text = serde_json::to_string_pretty(figures).map_err(|e| e.to_string())?;
     std::fs::write(path, text).map_err(|e| format!("could not write {}: {e}", path.display()))
-}
-
-/// What is measured beside this build.
-enum Opponent {
-    Gluster(peer::GlusterVolumes),
-    Weft(weft::DevCluster),
-}
-
-impl Opponent {
-    fn start(arguments: &BenchArguments, program: &Path, directory: &Path) -> Result<Option<Self>, String> {
-        if let Some(other) = arguments.against.as_deref().or(arguments.against_quic.then_some(program)) {
-            println!("\nstarting {}, 3 replicas on 3 nodes", other.display());
-            let network = Network::new("weft-bench-other")?;
-            let mut cluster = weft::DevCluster::start(other, &directory.join("other"), Some(network))?;
-            if arguments.against_quic {
-                cluster.turn_tcp_off()?;
-            }
-            return Ok(Some(Self::Weft(cluster)));
-        }
-        let Some(Peer::Glusterfs) = arguments.peer else { return Ok(None) };
-        let version = machine::first_line(Command::new("glusterfs").arg("--version"));
-        println!("\nstarting {version}, replica 3, `virt` profile");
-        peer::GlusterVolumes::start(&directory.join("glusterfs")).map(|volume| Some(Self::Gluster(volume)))
-    }
-}
-
-/// Names and mount points of all that is measured, ours first.
-fn sides(
-    arguments: &BenchArguments,
-    cluster: &weft::DevCluster,
-    opponent: Option<&Opponent>,
-) -> (Vec<&'static str>, Vec<PathBuf>) {
-    let others = match opponent {
-        None => Vec::new(),
-        Some(Opponent::Weft(other)) if arguments.against_quic => vec![("QUIC only", other.mount_point())],
-        Some(Opponent::Weft(other)) => vec![("other build", other.mount_point())],
-        Some(Opponent::Gluster(volumes)) if arguments.no_peer_tls => {
-            vec![("GlusterFS", volumes.mount_point(peer::PLAIN))]
-        }
-        Some(Opponent::Gluster(volumes)) => vec![
-            ("GlusterFS", volumes.mount_point(peer::PLAIN)),
-            ("GlusterFS TLS", volumes.mount_point(peer::WITH_TLS)),
-        ],
-    };
-    [("Weft", cluster.mount_point())].into_iter().chain(others).unzip()
 }
 
 /// The medians of each side. They take turns run by run, so that a machine that gets slower or faster does so for all.
@@ -253,25 +213,23 @@ fn run_metadata(arguments: &BenchArguments, program: &Path, directory: &Path) ->
     for (who, share) in &idle {
         println!("  idle: {who:8} {:.2} % of a core", share * 100.0);
     }
-    let peer = Opponent::start(arguments, program, directory)?;
-    let (names, mounts) = sides(arguments, &cluster, peer.as_ref());
+    let opponents = Opponents::start(arguments, program, directory)?;
+    let (names, mounts) = opponents.beside(&cluster);
     let mut rates = vec![Vec::new(); mounts.len()];
     for run in 0..arguments.runs as usize {
         for side in runs::order(mounts.len(), run) {
             println!("{}", names[side]);
             rates[side].push(metadata::run(&mounts[side], run, arguments.seconds)?);
             // Weft goes on deleting after the last unlink has returned, and whoever came next would pay for it.
-            match (side, &peer) {
-                (0, _) => metadata::wait_for_deletions(&cluster)?,
-                (_, Some(Opponent::Weft(other))) => metadata::wait_for_deletions(other)?,
-                _ => {}
+            if let Some(weft) = (side == 0).then_some(&cluster).or_else(|| opponents.cluster_at(&mounts[side])) {
+                metadata::wait_for_deletions(weft)?;
             }
         }
     }
     if let Some(tree) = &arguments.tree {
         println!("\nfiles a second\n{}", trees::measure(tree, directory, arguments.runs as usize, &names, &mounts)?);
     }
-    drop(peer);
+    drop(opponents);
     println!("Weft");
     println!("  {:12} {:8.0} a second, several clients", "fill", metadata::fill(&cluster, arguments.seconds)?);
     let memory = cluster.memory()?;

@@ -14,6 +14,7 @@ pub struct Document<'a> {
     pub weft: &'a [Row],
     pub peer: Option<&'a Vec<Row>>,
     pub peer_tls: Option<&'a Vec<Row>>,
+    pub other_build: Option<&'a Vec<Row>>,
     pub machine: &'a str,
     pub runs: u32,
     pub memory: &'a [ProcessMemory],
