@@ -3,6 +3,7 @@
 //!
 //! A change that makes something cheaper writes its new numbers here; `--nocapture` shows them.
 
+use rustix::process::Pid;
 use serde_json::Value;
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -12,11 +13,12 @@ use weft_tests::cluster::{Cluster, HEAL_PATIENCE, pattern, wait_until};
 
 /// Counters of the nodes, added up, and what timers may add to each in a second while one placement group is written: journals are
 /// synced every 150 ms, backups hear every 50 ms what is committed, and a lease on names lasts 250 ms.
-const COUNTED: [(&str, f64); 7] = [
+const COUNTED: [(&str, f64); 8] = [
     (REQUESTS, 0.0),
     ("peer_messages", 100.0),
     ("appended_entries", 0.0),
     ("appended_bytes", 0.0),
+    ("blocks_hashed", 0.0),
     ("syncs", 20.0),
     (QUESTIONS, 6.0),
     (COMMITS, 2.0),
@@ -122,16 +124,18 @@ fn no_operation_costs_more_than_is_recorded() {
     image.sync_all().unwrap();
     let block = |number: u32| u64::from(number * 4096 % MIB);
 
-    // Requests, messages between nodes, journal entries, their data, syncs, questions to the leader, commits.
-    guard
-        .hold("4 KiB read", 200, [1, 0, 0, 0, 0, 0, 0], |n| image.read_exact_at(&mut bytes[..4096], block(n)).unwrap());
-    guard.hold("1 MiB read", 20, [1, 0, 0, 0, 0, 0, 0], |_| image.read_exact_at(bytes, 0).unwrap());
+    // Requests, messages between nodes, journal entries, their data, hashes, syncs, questions to the leader, commits.
+    // A block is hashed once where it is read, and once by each member that stores it.
+    guard.hold("4 KiB read", 200, [1, 0, 0, 0, 1, 0, 0, 0], |n| {
+        image.read_exact_at(&mut bytes[..4096], block(n)).unwrap()
+    });
+    guard.hold("1 MiB read", 20, [1, 0, 0, 0, 256, 0, 0, 0], |_| image.read_exact_at(bytes, 0).unwrap());
     let write = |n| image.write_all_at(&bytes[..4096], block(n)).unwrap();
-    guard.hold("4 KiB write", 200, [1, 4, 3, 3 * 4096, 0, 0, 0], write);
-    guard.hold("1 MiB write", 10, [1, 4, 3, 3 * MIB, 0, 0, 0], |_| image.write_all_at(bytes, 0).unwrap());
+    guard.hold("4 KiB write", 200, [1, 4, 3, 3 * 4096, 3, 0, 0, 0], write);
+    guard.hold("1 MiB write", 10, [1, 4, 3, 3 * MIB, 3 * 256, 0, 0, 0], |_| image.write_all_at(bytes, 0).unwrap());
     // A flush asks two more nodes when a lease on names begins, and when the flush before it ended 25 ms ago.
     (guard.by_timers[0], guard.most_requests) = (80.0, Some(4));
-    guard.hold("4 KiB write, fsync", 100, [2, 10, 3, 3 * 4096, 3, 0, 0], |n| {
+    guard.hold("4 KiB write, fsync", 100, [2, 10, 3, 3 * 4096, 3, 3, 0, 0], |n| {
         write(n);
         image.sync_all().unwrap();
     });
@@ -139,17 +143,17 @@ fn no_operation_costs_more_than_is_recorded() {
     drop(image);
 
     // The mount does not know all names of the root, so it asks for a new one. How many closes share a commit is up to timing.
-    guard.hold("create, close", 40, [0, 0, 0, 0, 0, 1, 2], |n| drop(File::create_new(path("empty", n)).unwrap()));
-    guard.hold("stat", 40, [0; 7], |_| assert!(path("empty", 0).is_file()));
+    guard.hold("create, close", 40, [0, 0, 0, 0, 0, 0, 1, 2], |n| drop(File::create_new(path("empty", n)).unwrap()));
+    guard.hold("stat", 40, [0; 8], |_| assert!(path("empty", 0).is_file()));
     // Next to none on a quiet machine. On a busy one the file does not always stay registered until the next open.
-    guard.hold("open, close", 100, [0, 0, 0, 0, 0, 0, 1], |_| drop(File::open(path("empty", 0)).unwrap()));
-    guard.hold("rename", 40, [0, 0, 0, 0, 0, 1, 1], |n| fs::rename(path("image", n), path("image", n + 1)).unwrap());
+    guard.hold("open, close", 100, [0, 0, 0, 0, 0, 0, 0, 1], |_| drop(File::open(path("empty", 0)).unwrap()));
+    guard.hold("rename", 40, [0, 0, 0, 0, 0, 0, 1, 1], |n| fs::rename(path("image", n), path("image", n + 1)).unwrap());
 
     (0..ATTEMPTS).for_each(|n| fs::write(path("doomed", n), b"data").unwrap());
     // Otherwise the mount asks later whether these writes are durable.
     File::open(path("doomed", 0)).unwrap().sync_all().unwrap();
     // One request asks how much room it takes, and one deletes it.
-    guard.hold("unlink", 1, [2, 12, 3, 0, 3, 0, 3], |n| {
+    guard.hold("unlink", 1, [2, 12, 3, 0, 0, 3, 0, 3], |n| {
         let commits = || counts(&cluster)[COUNTED.len() - 1];
         let before = commits();
         fs::remove_file(path("doomed", n)).unwrap();
@@ -157,4 +161,35 @@ fn no_operation_costs_more_than_is_recorded() {
         wait_until("the data to be deleted", Duration::from_secs(120), || commits() >= before + 3.0);
     });
     assert!(guard.too_dear.is_empty(), "{}", guard.too_dear.join("\n"));
+}
+
+/// What the threads of this name have brought into the page cache.
+fn bytes_written_by(processes: &[Pid], thread: &str) -> u64 {
+    let tasks = processes.iter().flat_map(|pid| fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero())).unwrap());
+    let written = |task: std::io::Result<fs::DirEntry>| {
+        let read = |name| fs::read_to_string(task.as_ref().ok()?.path().join(name)).ok();
+        read("comm").filter(|name| name.trim() == thread)?;
+        read("io")?.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse::<u64>().ok())
+    };
+    tasks.filter_map(written).sum()
+}
+
+#[test]
+fn the_data_threads_write_no_page_of_a_stream() {
+    const BYTES: usize = 16 << 20;
+    let cluster = Cluster::start();
+    cluster.wait_healthy();
+    let (file, bytes) = (File::create_new(cluster.mount().join("stream")).unwrap(), pattern(1, 0, BYTES));
+    // Asked once: on a busy machine the question takes so long that the stream would end meanwhile.
+    let nodes: Vec<Pid> = (1..=3).flat_map(|node| cluster.processes_of_node(node)).collect();
+    let written = || ["weft-data", "weft-write"].map(|thread| bytes_written_by(&nodes, thread));
+    let attempt = |number: u32| {
+        let before = written();
+        file.write_all_at(&bytes, u64::from(number) * BYTES as u64).unwrap();
+        file.sync_all().unwrap();
+        let [data, writers] = written();
+        eprintln!("data threads wrote {} bytes, writers {}", data - before[0], writers - before[1]);
+        data == before[0] && writers > before[1]
+    };
+    assert!((0..ATTEMPTS).any(attempt));
 }

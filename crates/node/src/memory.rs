@@ -29,6 +29,9 @@ const MOST_JOURNAL_ENTRIES: u64 = 16 << 20;
 /// A journal of many small writes must not be checkpointed all the time.
 const LEAST_JOURNAL_ENTRIES: u64 = 16 << 10;
 
+/// With less, the data thread would make every write of a mebibyte itself.
+const LEAST_BACKLOG_BYTES: u64 = 2 << 20;
+
 /// Upper bounds, in the units of whoever keeps to them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MemoryPlan {
@@ -42,6 +45,8 @@ pub struct MemoryPlan {
     pub window_bytes: u32,
     /// Peers that dial one port and get TCP; later ones get QUIC.
     pub tcp_peers: usize,
+    /// Data that wait for the writer, per disk.
+    pub backlog_bytes: usize,
     /// Per disk.
     pub open_chunks: usize,
     /// Per disk.
@@ -59,7 +64,8 @@ impl MemoryPlan {
         let entries = (per_disk / JOURNAL_ENTRY_BYTES).clamp(LEAST_JOURNAL_ENTRIES, MOST_JOURNAL_ENTRIES);
         Self {
             metadata_cache_bytes: whole / 16,
-            client_bytes: bounded(whole / 4),
+            client_bytes: bounded(whole / 16 * 3),
+            backlog_bytes: bounded(per_disk.max(LEAST_BACKLOG_BYTES)),
             held_bytes: bounded(whole / 8),
             window_bytes: u32::try_from(whole / 16).unwrap_or(u32::MAX).min(STREAM_WINDOW_BYTES),
             tcp_peers: bounded((whole / 10 / TCP_PEER_BYTES).min(MOST_TCP_PEERS)),
@@ -97,7 +103,9 @@ mod tests {
     fn together(plan: &MemoryPlan, disks: u64) -> u64 {
         let per_disk = plan.open_chunks as u64 * OPEN_CHUNK_BYTES + plan.journal_entries as u64 * JOURNAL_ENTRY_BYTES;
         let tcp = plan.tcp_peers as u64 * TCP_PEER_BYTES;
-        tcp + plan.metadata_cache_bytes + (plan.client_bytes + plan.held_bytes) as u64 + disks * per_disk
+        tcp + plan.metadata_cache_bytes
+            + (plan.client_bytes + plan.held_bytes) as u64
+            + disks * (per_disk + plan.backlog_bytes as u64)
     }
 
     #[test]

@@ -29,6 +29,16 @@ weft_types::planted_bugs! {
     OvertakeBundle,
     /// Entries are acknowledged while they are only in the memory of the process (design 6).
     AnswerStaged,
+    /// Entries are acknowledged while they wait for the writer (design 6.2).
+    AnswerUnwritten,
+    /// A primary says that entries are committed while its own copy waits for the writer (design 6.2).
+    CommitUnwritten,
+    /// What waited for the writer leaves as it is when the disk has failed (design 6.2).
+    AnswerForFailedDisk,
+    /// Messages that waited for the writer leave after their stream has broken (design 6.2).
+    WithholdOverGap,
+    /// An answer that waited for the writer leaves although the lease or the lead has ended (design 6.2).
+    WithheldKeepsRight,
     /// A replica that leaves and comes back takes what its disk did before for answers to its new questions (design 5.11).
     TicketsAnew,
     /// Who asks for a size that only a silent session knows asks for nothing that it holds (design 4.4).

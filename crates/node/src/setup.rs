@@ -244,6 +244,7 @@ pub fn store_config(config: &NodeConfig) -> StoreConfig {
         retained_segments: segments / 4,
         open_chunks: memory.open_chunks,
         max_entries: memory.journal_entries,
+        backlog_bytes: memory.backlog_bytes,
         ..StoreConfig::default()
     }
 }

@@ -124,6 +124,10 @@ pub const NOT_SIMULATED: &[Bug] = &[
     Bug::Node(Node::AnswerStaged),
     // Simulated links carry envelopes one by one.
     Bug::Node(Node::OvertakeBundle),
+    // A simulated disk fails only while every other copy is whole, and these have the entry.
+    Bug::Node(Node::AnswerForFailedDisk),
+    // The receiver refuses what follows a gap, so no oracle sees that it was sent.
+    Bug::Node(Node::WithholdOverGap),
     // No oracle judges how many replicas an operator could fall back on.
     Bug::Replication(Replication::ResyncTheSilent),
     // No oracle judges times.
@@ -208,6 +212,8 @@ pub const WITHOUT_SEED: &[Bug] = &[
     Bug::Meta(Meta::HoldStopsOwing),
     Bug::Meta(Meta::LeaveForEver),
     Bug::Replication(Replication::CoverWithoutRoom),
+    Bug::Store(Store::ApplyUnwritten),
+    Bug::Store(Store::RescueWithoutMark),
 ];
 
 fn of_meta(mutant: Meta) -> u64 {
@@ -429,6 +435,9 @@ fn of_store(mutant: Store) -> u64 {
         Store::EmptyGoesFirst => 318,
         Store::KeepTail => 325,
         Store::KeepOldTrailer => 866,
+        Store::ReadPastBacklog => 140_005,
+        Store::SyncPastBacklog => 140_001,
+        Store::ApplyUnwritten | Store::RescueWithoutMark => 140_000,
         Store::TrustNames => 1114,
         Store::RemoveInAnyOrder => 1062,
         Store::RemoveBeforeSync => 325,
@@ -458,6 +467,9 @@ fn of_node(mutant: Node) -> u64 {
         Node::NoJournalBound => 1371,
         Node::SilentOverflow => 197,
         Node::AnswerStaged | Node::OvertakeBundle => 80_000,
+        Node::AnswerUnwritten => 140_013,
+        Node::CommitUnwritten | Node::AnswerForFailedDisk | Node::WithholdOverGap => 140_000,
+        Node::WithheldKeepsRight => 140_037,
         Node::TicketsAnew => 90_092,
         Node::WantNothing => 112,
         Node::AnyOwner => 112,
@@ -661,6 +673,7 @@ const SEEDS_ASKED: u64 = 200_000;
 /// What to run, in order: `budget` seeds that play the scenario of the seed that the table names, then `budget` of any kind.
 fn seeds_of(bug: Bug, budget: u64, order: Order) -> Vec<(u64, &'static [Ways])> {
     let firsts = [
+        crate::writers::FIRST_SEED,
         crate::client::flushers::FIRST_SEED,
         crate::plan::FIRST_SEED_OF_PATIENCE,
         crate::client::kernel::FIRST_SEED,

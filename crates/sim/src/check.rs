@@ -112,6 +112,9 @@ pub fn build(world: &mut World, options: &Options) {
             staged_bytes,
             page_bytes,
             spare_files,
+            backlog_bytes: mix.backlog_bytes,
+            deferred_blocks: mix.deferred_blocks,
+            reads_trailers_elsewhere: mix.backlog_bytes > 0,
             unmeasured_bytes: if mix.flushers { 32 << 10 } else { 0 },
             ..StoreConfig::small()
         };

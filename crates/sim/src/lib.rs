@@ -21,6 +21,7 @@
 //! | `relocations` | replicas that people want elsewhere |
 //! | `disk_changes`, `releases` | disks that come and go; boxes of earlier releases |
 //! | `snapshots`, `client::images`, `client::moments` | snapshots and clones: what must hold, and who takes them |
+//! | `writers` | processes that die while their writer threads are behind |
 //! | `thieves` | clients that use the sessions of others |
 //! | `targeted_scenarios`, `rare_faults`, `journals`, `damage` | executions that are targeted at one rule each; faults that only they need |
 //! | `metadata` | Raft as a delayed log; committing |
@@ -85,6 +86,7 @@ mod targeted_scenarios;
 mod tasks;
 mod thieves;
 mod world;
+mod writers;
 
 #[cfg(test)]
 mod tests;

@@ -485,7 +485,10 @@ impl World {
 
     fn put_out(&mut self, id: NodeId, life: u64, out: Out) {
         match out {
-            Out::Envelope { link, envelope } => self.transmit(link, envelope),
+            Out::Envelope { link, envelope } => {
+                self.look_at_commit_point(id, &envelope);
+                self.transmit(link, envelope);
+            }
             Out::Reply { request, result, payload } => self.answer_data(id, request, Some((result, payload))),
             Out::NoReply { request } => self.answer_data(id, request, None),
             Out::Call { link, request, deadline, answer } => {
@@ -496,6 +499,9 @@ impl World {
                 let slow = self.nodes.get(&id).map_or(1, |n| n.slowness);
                 let usual = if pool.name == "weft-checkpoint" { CHECKPOINT_US } else { self.mix.disk_us };
                 let takes = self.between(usual * US / 4, usual * US) * slow;
+                if pool.name == "weft-write" {
+                    self.stats.count("jobs of writers");
+                }
                 // The work is done early or late within the time that it takes.
                 let runs = if self.random.chance(50) { 0 } else { takes };
                 let running = std::rc::Rc::clone(&pool);

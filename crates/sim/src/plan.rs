@@ -130,6 +130,9 @@ pub struct Mix {
     pub page_bytes: u32,
     /// Incoming files that are made in advance.
     pub spare_files: usize,
+    /// What may wait for a disk's writer, and the blocks from which a write is left to it.
+    pub backlog_bytes: usize,
+    pub deferred_blocks: u16,
     /// The boxes begin with a release that knows only so much.
     pub earlier_release: Option<FeatureLevel>,
     pub subjects: Subjects,
@@ -433,6 +436,7 @@ impl Plan {
         if seed >= FIRST_SEED_OF_SPARES {
             plan.mix.spare_files = one_of(&mut Random::new(seed ^ 0x0073_7061_7265), &[1, 4]);
         }
+        plan.faults.extend(crate::writers::draw(seed, &mut plan.mix));
         plan
     }
 
@@ -528,6 +532,8 @@ fn draw_mix(random: &mut Random) -> Mix {
         staged_bytes: 0,
         page_bytes: 1,
         spare_files: 0,
+        backlog_bytes: 0,
+        deferred_blocks: 1,
         earlier_release: None,
         subjects: Subjects::default(),
     }

@@ -150,6 +150,16 @@ fn clusters_heal_whose_streams_take_spare_files() {
     }
 }
 
+#[test]
+fn clusters_heal_whose_disks_have_writers() {
+    const FIRST: u64 = crate::writers::FIRST_SEED;
+    let mut stats = crate::Stats::default();
+    for seed in FIRST..FIRST + SEEDS / 3 {
+        stats.merge(&passes(seed, &Options::default()).stats);
+    }
+    assert!(stats.get("jobs of writers") > 0);
+}
+
 /// In this seed a superblock cannot be written, which fails the disk for its node but not for its store.
 #[test]
 fn no_replica_of_a_failed_disk_is_said_to_come_back_with_a_restart() {

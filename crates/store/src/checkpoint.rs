@@ -8,6 +8,7 @@
 mod next_chunk;
 mod touched;
 
+use crate::backlog::Due;
 use crate::chunk_file::{ChunkCache, NEW_SUFFIX, Trailer, chunk_dir, chunk_path, group_dir, places_of};
 use crate::config::{Mutant, StoreConfig};
 use crate::disk::{Disk, DiskFile, OpenMode};
@@ -37,6 +38,7 @@ pub struct CheckpointJob<D: Disk> {
     pub(crate) fills_taken: Arc<AtomicU64>,
     pub(crate) config: StoreConfig,
     pub(crate) salt: u64,
+    pub(crate) deferred: Due<D::File>,
     pub(crate) sync: Option<SyncScope<D>>,
     pub(crate) groups: Vec<GroupPlan<D>>,
     pub(crate) incoming: BTreeMap<Tag, Offered<D>>,
@@ -95,6 +97,8 @@ pub(crate) enum CheckpointFailure {
     Fatal(String),
     /// No space even without what it may take of the ballast: tried again later.
     NoSpace,
+    /// Blocks are not where its plan has them. It has done nothing, and the next one may follow at once.
+    Unwritten,
 }
 
 pub(crate) struct ChunkResult {
@@ -143,6 +147,10 @@ impl<D: Disk> CheckpointJob<D> {
             removals: self.removals.clone(),
             removed: Removed::new(),
         };
+        if self.deferred.write().is_err() && !self.config.has(Mutant::ApplyUnwritten) {
+            outcome.result = Err(CheckpointFailure::Unwritten);
+            return outcome;
+        }
         if let Some(scope) = self.sync.as_ref().filter(|_| !self.config.has(Mutant::ApplyBeforeSync)) {
             if !self.config.has(Mutant::SkipFsync)
                 && let Err(error) = scope.run()

@@ -25,6 +25,12 @@ pub struct StoreConfig {
     pub survey_threads: usize,
     /// So much of what is staged may wait for the end of the turn.
     pub staged_bytes: usize,
+    /// So much may wait for another thread to write it (design 6.2). Zero: the owner's thread makes all writes.
+    pub backlog_bytes: usize,
+    /// A write of so many blocks is worth that other thread.
+    pub deferred_blocks: u16,
+    /// Questions about present blocks leave trailers that are not in memory to another thread.
+    pub reads_trailers_elsewhere: bool,
     /// The journal fills each page of this size that it begins, so that the kernel need not read the page first.
     pub page_bytes: u32,
     /// Writes of so many blocks may go past the journal (design 6.1).
@@ -53,6 +59,9 @@ impl Default for StoreConfig {
             checked_chunks: 4096,
             survey_threads: 4,
             staged_bytes: 256 << 10,
+            backlog_bytes: 16 << 20,
+            deferred_blocks: 16,
+            reads_trailers_elsewhere: true,
             page_bytes: 4096,
             direct_blocks: 16,
             direct_sync_bytes: 2 << 20,
@@ -80,6 +89,9 @@ impl StoreConfig {
             checked_chunks: 4096,
             survey_threads: 1,
             staged_bytes: 0,
+            backlog_bytes: 0,
+            deferred_blocks: 1,
+            reads_trailers_elsewhere: false,
             page_bytes: 1,
             direct_blocks: 1,
             direct_sync_bytes: 0,
@@ -203,11 +215,19 @@ pub enum Mutant {
     AdoptWithoutMark,
     /// A file that was opened during a checkpoint keeps the trailer that it had then.
     KeepOldTrailer,
+    /// A read takes from a file what is still in the backlog.
+    ReadPastBacklog,
+    /// A sync does not wait for the backlog.
+    SyncPastBacklog,
+    /// A checkpoint applies entries whose blocks an incoming file did not take.
+    ApplyUnwritten,
+    /// Such entries count as durable before a durable mark covers them.
+    RescueWithoutMark,
 }
 
 impl Mutant {
     /// Each of them once.
-    pub const ALL: [Self; 49] = [
+    pub const ALL: [Self; 53] = [
         Self::SkipFsync,
         Self::MarkBeforeFsync,
         Self::IgnoreLap,
@@ -257,5 +277,9 @@ impl Mutant {
         Self::ForgetAdoption,
         Self::AdoptWithoutMark,
         Self::KeepOldTrailer,
+        Self::ReadPastBacklog,
+        Self::SyncPastBacklog,
+        Self::ApplyUnwritten,
+        Self::RescueWithoutMark,
     ];
 }

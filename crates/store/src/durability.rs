@@ -4,6 +4,7 @@
 //! positions rise only after a sync returned; segments are freed only after what replaces them is on the disk. Must not
 //! know: threads; jobs run wherever the owner likes.
 
+use crate::backlog::{Due, Unwritten};
 use crate::checkpoint::{CheckpointFailure, CheckpointJob, CheckpointOutcome, GroupPlan, PlannedEntry, Removed};
 use crate::config::{Mutant, StoreConfig};
 use crate::disk::Disk;
@@ -22,6 +23,7 @@ use weft_types::{ChunkId, LogPosition, PgId};
 
 /// Syncs the journal on any thread.
 pub struct SyncJob<D: Disk> {
+    deferred: Option<Due<D::File>>,
     scope: SyncScope<D>,
     spares: Option<SpareOrder<D>>,
     skip: bool,
@@ -31,7 +33,7 @@ pub struct SyncJob<D: Disk> {
 #[derive(Debug)]
 pub struct SyncOutcome {
     to: JournalPosition,
-    result: std::io::Result<()>,
+    result: std::result::Result<std::io::Result<()>, Unwritten>,
 }
 
 impl<D: Disk> SyncJob<D> {
@@ -39,7 +41,8 @@ impl<D: Disk> SyncJob<D> {
     #[must_use]
     pub fn run(self) -> SyncOutcome {
         self.spares.into_iter().for_each(SpareOrder::run);
-        let result = if self.skip { Ok(()) } else { self.scope.run() };
+        let written = self.deferred.iter().try_for_each(Due::write);
+        let result = written.map(|()| if self.skip { Ok(()) } else { self.scope.run() });
         SyncOutcome { to: self.scope.to, result }
     }
 }
@@ -93,7 +96,8 @@ impl<D: Disk> Store<D> {
             group.syncing = group.end;
         }
         self.sync_running = true;
-        Ok(Some(SyncJob { scope, spares: self.order_spares(), skip: self.config.has(Mutant::SkipFsync) }))
+        let deferred = (!self.config.has(Mutant::SyncPastBacklog)).then(|| self.journal.backlog.due());
+        Ok(Some(SyncJob { deferred, scope, spares: self.order_spares(), skip: self.config.has(Mutant::SkipFsync) }))
     }
 
     /// Takes a sync's outcome: raises the durable positions and appends the mark.
@@ -103,7 +107,9 @@ impl<D: Disk> Store<D> {
     pub fn finish_sync(&mut self, outcome: SyncOutcome) -> Result<()> {
         self.sync_running = false;
         self.check()?;
-        if let Err(error) = outcome.result {
+        // A rescue syncs all that this job was to sync.
+        let Ok(result) = outcome.result else { return self.finish_write() };
+        if let Err(error) = result {
             if self.config.has(Mutant::RetryFsync) {
                 return Ok(());
             }
@@ -135,11 +141,19 @@ impl<D: Disk> Store<D> {
         }
     }
 
+    /// Syncs here, whatever jobs run. The store does not defer.
+    pub(crate) fn sync_beside_jobs(&mut self) -> Result<()> {
+        let Some(scope) = self.sync_scope()? else { return Ok(()) };
+        scope.run().map_err(|error| self.poison(format!("journal sync failed: {error}")))?;
+        self.note_synced(scope.to)
+    }
+
     /// Syncs inline, for tools and tests.
     ///
     /// # Errors
     /// As [`Store::finish_sync`].
     pub fn sync_now(&mut self) -> Result<()> {
+        self.stop_deferring()?;
         match self.begin_sync()? {
             Some(job) => self.finish_sync(job.run()),
             None => Ok(()),
@@ -194,6 +208,7 @@ impl<D: Disk> Store<D> {
             fills_taken: Arc::clone(&self.fills_taken),
             config: self.config.clone(),
             salt: self.superblock.salt(),
+            deferred: self.journal.backlog.due(),
             sync,
             groups,
             incoming,
@@ -294,6 +309,11 @@ impl<D: Disk> Store<D> {
         // Oldest first: when there is no room for all, at least the oldest segments are freed.
         moves.sort_by_key(|(_, entry)| entry.lap);
         let Some(oldest) = moves.first().map(|(_, entry)| u64::from(entry.lap)) else { return Ok(()) };
+        if self.is_deferring() {
+            // The copies may take the room that a rescue needs, and a rescue moves entries itself.
+            self.stop_deferring()?;
+            return self.relocate_pinned();
+        }
         for (pg, entry) in moves {
             let copied = self.read_entry(&entry)?;
             let body = encode(&copied.header)?;
@@ -334,6 +354,10 @@ impl<D: Disk> Store<D> {
         let applied = match outcome.result {
             Ok(applied) => applied,
             Err(CheckpointFailure::Fatal(reason)) => return Err(self.poison(reason)),
+            Err(CheckpointFailure::Unwritten) => {
+                self.removals.extend(outcome.removals);
+                return self.finish_write();
+            }
             Err(CheckpointFailure::NoSpace) => {
                 self.removals.extend(outcome.removals);
                 self.forget_files(&outcome.removed);
@@ -442,6 +466,7 @@ impl<D: Disk> Store<D> {
     /// # Errors
     /// As [`Store::finish_checkpoint`].
     pub fn checkpoint_now(&mut self) -> Result<()> {
+        self.stop_deferring()?;
         match self.begin_checkpoint()? {
             Some(job) => self.finish_checkpoint(job.run()),
             None => Ok(()),

@@ -3,6 +3,7 @@
 //! Responsible for: laps, segment headers, where the log ends, and telling a torn tail from corruption (design 6).
 //! Guarantees: see `docs/ON-DISK.md`, "Journal". Must not know: what record bodies mean, except sync marks.
 
+use crate::backlog::{Backlog, Write};
 use crate::config::{Mutant, StoreConfig};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::error::{IoContext, Result, StoreError};
@@ -10,6 +11,7 @@ use crate::incoming::IncomingScope;
 use crate::record::{self, Frame, HEADER_BYTES, Header, Kind, Place, le32, le64};
 use crate::state::JournalPosition;
 use crate::superblock::{Superblock, segment_path};
+use bytes::Bytes;
 use serde::Serialize;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -39,6 +41,9 @@ pub(crate) struct Journal<D: Disk> {
     /// End of the last record that is worth a sync (marks are not).
     dirty_to: JournalPosition,
     buffer: Vec<u8>,
+    /// Its writes go to the backlog.
+    pub is_deferring: bool,
+    pub backlog: Backlog<D::File>,
 }
 
 /// A record to append.
@@ -130,6 +135,8 @@ impl<D: Disk> Journal<D> {
             synced: head,
             dirty_to: head,
             buffer: Vec::new(),
+            is_deferring: false,
+            backlog: Backlog::new(),
         })
     }
 
@@ -243,7 +250,12 @@ impl<D: Disk> Journal<D> {
         self.buffer.len()
     }
 
-    /// The front of a record that is not in its segment yet.
+    /// Where what is staged begins.
+    pub(crate) fn flushed(&self) -> JournalPosition {
+        JournalPosition { lap: self.head.lap, offset: self.head.offset - self.buffer.len() as u32 }
+    }
+
+    /// The front of a record that is staged.
     pub(crate) fn staged(&self, at: JournalPosition, length: usize) -> Option<&[u8]> {
         let behind = self.head.offset.checked_sub(at.offset).filter(|_| at.lap == self.head.lap)?;
         self.buffer.get(self.buffer.len().checked_sub(behind as usize)?..)?.get(..length)
@@ -258,8 +270,13 @@ impl<D: Disk> Journal<D> {
         if self.buffer.is_empty() {
             return Ok(());
         }
-        let offset = self.head.offset - self.buffer.len() as u32;
+        let offset = self.flushed().offset;
         self.buffer.resize(self.padded_bytes(offset, self.head.offset), 0);
+        if self.is_deferring {
+            let bytes = std::mem::take(&mut self.buffer);
+            self.defer(offset, bytes);
+            return Ok(());
+        }
         let written =
             self.segment(self.head.lap).file.write_at(&self.buffer, offset.into()).during("writing the journal");
         self.buffer.clear();
@@ -268,6 +285,20 @@ impl<D: Disk> Journal<D> {
             self.buffer = Vec::new();
         }
         written
+    }
+
+    /// Bytes that end at the head, but for their padding.
+    fn defer(&self, offset: u32, bytes: Vec<u8>) {
+        let JournalPosition { lap, offset: end } = self.head;
+        self.backlog.push(Write {
+            segment: Arc::clone(self.segment(lap)),
+            lap: lap as u32,
+            offset,
+            padding_bytes: bytes.len() - (end - offset) as usize,
+            bytes: Bytes::from(bytes),
+            behind: JournalPosition { lap, offset },
+            entry: None,
+        });
     }
 
     /// The length of a write from `offset` to `end`, with the zeros that fill a page which it begins. Nothing behind the head is needed.
@@ -283,8 +314,13 @@ impl<D: Disk> Journal<D> {
         let segment = self.segment(self.head.lap);
         // Readers of the old lap notice that what they read is no longer theirs.
         segment.lap.store(self.head.lap, Ordering::Release);
-        segment.file.write_at(&header, 0).during("beginning a journal segment")?;
+        if !self.is_deferring {
+            segment.file.write_at(&header, 0).during("beginning a journal segment")?;
+        }
         self.head.offset = SEGMENT_HEADER_BYTES;
+        if self.is_deferring {
+            self.defer(0, header);
+        }
         Ok(())
     }
 

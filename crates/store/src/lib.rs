@@ -6,11 +6,11 @@
 //!
 //! # Where things are
 //! `store` and `query` are what the owner calls; `group` and `overlay` its memory; `journal`, `record`, `chunk_file`,
-//! `sealed`, `superblock` the formats; `recover`, `find_chunks`, `survey`, `durability`, `checkpoint`, `read` the work; `raw_log` and `together` stand alone; `fault` and
+//! `sealed`, `superblock` the formats; `recover`, `find_chunks`, `survey`, `durability`, `deferring`, `checkpoint`, `read`, `presence` the work; `raw_log` and `together` stand alone; `fault` and
 //! `inspect` are for tests and for operators.
 //!
 //! # Driving it
-//! One thread owns [`Store`] and calls it inline. Appends reach the page cache at once. Slow work is split in three:
+//! One thread owns [`Store`] and calls it inline. Appends reach the page cache at once, unless it defers them. Slow work is split in three:
 //! `begin_x` on the owner, `job.run()` on any thread, `finish_x(outcome)` on the owner. The simulator runs the three
 //! inline on [`fault::SimDisk`].
 //!
@@ -37,6 +37,10 @@
 //! store.dedupe(pg) -> Result<&DedupeTable>;  .lookup(session, operation) -> Lookup::{New, Answered(LogPosition), BelowLowWater(OperationId)}
 //! store.replace_dedupe_table(pg, DedupeTable) -> Result<JournalMark>     store.retain_sessions(|SessionId| bool)
 //!
+//! // Deferring. Reads, syncs and checkpoints see what is deferred. Tell nobody of an entry before written_mark() >= its staged_mark().
+//! store.defer_writes(bool), store.stop_deferring() -> Result<()>       the second writes the backlog here
+//! store.begin_write() -> Option<WriteJob<D>>;  WriteJob::run(self);  store.finish_write() -> Result<()>
+//!
 //! // Durability. At most one sync runs at a time: None = nothing to do or one is running (`sync_running()`).
 //! store.begin_sync() -> Result<Option<SyncJob<D>>>;  SyncJob::run(self) -> SyncOutcome;  store.finish_sync(SyncOutcome) -> Result<()>
 //! store.synced_mark() -> JournalMark                     everything appended up to this mark is durable
@@ -61,7 +65,7 @@
 //!     Coverage::RemovalsForgotten: removals that long ago are forgotten; compare all chunks of both sides (`chunks(pg)`)
 //! store.chunks(pg) -> Result<Vec<ChunkId>>        store.chunk_info(pg, chunk) -> Option<ChunkInfo { version, end_bytes, generation }>
 //! store.object_end(pg, ObjectId) -> Option<ObjectEnd { chunk: ChunkIndex, end_bytes: u32, generation }>
-//! store.allocated_blocks(pg, ObjectId) -> Result<u64>
+//! store.prepare_count(pg, objects) -> Result<CountJob<D>>, store.prepare_presence(pg, chunk) -> Result<PresenceJob<D>>    run() elsewhere if may_wait()
 //!
 //! // Space (design 5.10): credits() is what may still be admitted; what was sequenced is never refused for space.
 //! store.space() -> Space { total_bytes, free_bytes, reserved_bytes }     store.credits() -> u64     store.refresh_space() -> Result<()>
@@ -77,9 +81,11 @@
 //! log.put_meta(key: &str, &[u8]) -> Result<()>;  log.meta(key) -> Option<&[u8]>;  log.delete_meta(key)   durable with the next sync
 //! ```
 
+mod backlog;
 mod checkpoint;
 mod chunk_file;
 mod config;
+mod deferring;
 mod descriptor;
 pub mod disk;
 mod durability;
@@ -93,6 +99,7 @@ pub mod inspect;
 mod inventory;
 mod journal;
 mod overlay;
+mod presence;
 mod query;
 pub mod raw_log;
 mod read;
@@ -111,12 +118,14 @@ mod together;
 
 pub use checkpoint::{CheckpointJob, CheckpointOutcome};
 pub use config::{Mutant, StoreConfig};
+pub use deferring::WriteJob;
 pub use descriptor::close_deleted_files_elsewhere;
 pub use disk::{Disk, DiskFile, WriteBack};
 pub use durability::{SyncJob, SyncOutcome};
 pub use error::{Result, StoreError};
 pub use exhaustion::end_when_out_of_descriptors;
 pub use journal::Tail;
+pub use presence::{CountJob, PresenceJob};
 pub use query::{Changes, ChunkHashes, ChunkInfo, Coverage, ObjectEnd, Repaired};
 pub use raw_log::RawLog;
 pub use read::{BadBlock, ReadJob, ReadOutcome};

@@ -5,7 +5,7 @@ use crate::config::Mutant;
 use crate::disk::{Disk, DiskFile};
 use crate::error::{IoContext, Result, StoreError};
 use crate::inventory::TrailerMark;
-use crate::overlay::Whereabouts;
+use crate::overlay::{ChunkOverlay, Whereabouts};
 use crate::read::{BadBlock, Part, ReadJob, ReadOutcome, Source, Trust};
 use crate::state::RemovedChunks;
 use crate::store::Store;
@@ -74,7 +74,7 @@ pub enum Repaired {
 
 /// What the trailer and the journal say of one block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Found {
+pub(crate) enum Found {
     Content(BlockHash),
     /// Filled, or made zeros, and not in the chunk's file yet.
     Zeros,
@@ -99,11 +99,14 @@ impl<D: Disk> Store<D> {
         let mut parts: Vec<Part<D>> = Vec::new();
         for block in range.blocks() {
             let source = match overlay.map_or(Whereabouts::File, |o| o.find(block.0)) {
-                Whereabouts::Journal(found) => Source::Journal {
-                    segment: Arc::clone(self.blocks_at(found.lap)?),
-                    lap: u64::from(found.lap),
-                    offset: found.offset,
-                    hashes: vec![found.hash],
+                Whereabouts::Journal(found) => match self.unwritten(found.lap, found.offset, BLOCK_SIZE) {
+                    Some(bytes) => Source::Backlog { bytes, hash: found.hash },
+                    None => Source::Journal {
+                        segment: Arc::clone(self.blocks_at(found.lap)?),
+                        lap: u64::from(found.lap),
+                        offset: found.offset,
+                        hashes: vec![found.hash],
+                    },
                 },
                 Whereabouts::File if base.is_some() => Source::File,
                 Whereabouts::FileOrZero if base.is_some() => Source::FileOrZeros,
@@ -224,42 +227,11 @@ impl<D: Disk> Store<D> {
         Ok(found.iter().filter(|found| matches!(found, Found::Nothing | Found::Hole | Found::Unknown)).count() as u16)
     }
 
-    /// Which blocks of a chunk are present, without their hashes. Unknown ones count: they are no holes, and who reads them is told.
-    ///
-    /// # Errors
-    /// When the chunk's file cannot be read.
-    pub fn present_blocks(&self, pg: PgId, chunk: ChunkId) -> Result<Vec<bool>> {
-        let whole = BlockRange::new(BlockIndex(0), self.group(pg)?.chunk_size.blocks());
-        let found = self.blocks_found(pg, chunk, whole)?;
-        Ok(found.iter().map(|found| !matches!(found, Found::Nothing | Found::Hole)).collect())
-    }
-
     /// What is known of each block of a range.
     fn blocks_found(&self, pg: PgId, chunk: ChunkId, range: BlockRange) -> Result<Vec<Found>> {
         let group = self.group(pg)?;
-        let trailer = self.open_chunk(pg, chunk)?.map(|open| open.trailer());
-        let lost = trailer.is_none() && group.chunks.contains_key(&chunk);
-        let unknown = lost || trailer.as_ref().is_some_and(|t| t.damaged);
-        let overlay = group.overlay.get(&chunk);
-        let in_file = |block: u16, otherwise: Found| {
-            let hash = trailer.as_ref().and_then(|t| t.hashes.get(usize::from(block)).copied().flatten());
-            match hash {
-                Some(BlockHash::HOLE) if matches!(otherwise, Found::Zeros) => Found::Zeros,
-                Some(BlockHash::HOLE) => Found::Hole,
-                Some(hash) => Found::Content(hash),
-                None if unknown => Found::Unknown,
-                None => otherwise,
-            }
-        };
-        let found = range.blocks().map(|block| match overlay.map_or(Whereabouts::File, |o| o.find(block.0)) {
-            Whereabouts::Journal(found) => Found::Content(found.hash),
-            Whereabouts::Absent => Found::Nothing,
-            Whereabouts::Zero => Found::Zeros,
-            Whereabouts::Hole => Found::Hole,
-            Whereabouts::FileOrZero => in_file(block.0, Found::Zeros),
-            Whereabouts::File => in_file(block.0, Found::Nothing),
-        });
-        Ok(found.collect())
+        let file = group.chunks.contains_key(&chunk).then(|| self.open_chunk(pg, chunk)).transpose()?;
+        Ok(found_in(file, group.overlay.get(&chunk), range))
     }
 
     /// Rewrites a bad block in place and syncs it. Blocking.
@@ -268,6 +240,7 @@ impl<D: Disk> Store<D> {
     /// When the write or its sync fails; a failed sync poisons the disk.
     pub fn repair_block(&mut self, pg: PgId, chunk: ChunkId, block: BlockIndex, bytes: &[u8]) -> Result<Repaired> {
         self.check()?;
+        self.stop_deferring()?;
         self.write_staged()?;
         let group = self.group(pg)?;
         if bytes.len() != BLOCK_SIZE || block.0 >= group.chunk_size.blocks() {
@@ -409,23 +382,36 @@ impl<D: Disk> Store<D> {
         let blocks: u64 = self.group(pg)?.chunks.values().map(|base| u64::from(base.present)).sum();
         Ok(blocks * BLOCK_SIZE as u64)
     }
+}
 
-    /// Blocks of an object that are present. Reads trailers of chunks with journalled changes.
-    ///
-    /// # Errors
-    /// When a trailer cannot be read.
-    pub fn allocated_blocks(&self, pg: PgId, object: ObjectId) -> Result<u64> {
-        let group = self.group(pg)?;
-        let mut total = 0;
-        for chunk in group.existing_chunks(object) {
-            total += if group.overlay.contains_key(&chunk) {
-                self.present_blocks(pg, chunk)?.into_iter().filter(|present| *present).count() as u64
-            } else {
-                group.chunks.get(&chunk).map_or(0, |base| u64::from(base.present))
-            };
+/// `file` is `None` when the chunk has none, and holds `None` when it is gone.
+pub(crate) fn found_in<D: Disk>(
+    file: Option<Option<Arc<OpenChunk<D>>>>,
+    overlay: Option<&ChunkOverlay>,
+    range: BlockRange,
+) -> Vec<Found> {
+    let lost = matches!(file, Some(None));
+    let trailer = file.flatten().map(|open| open.trailer());
+    let unknown = lost || trailer.as_ref().is_some_and(|t| t.damaged);
+    let in_file = |block: u16, otherwise: Found| {
+        let hash = trailer.as_ref().and_then(|t| t.hashes.get(usize::from(block)).copied().flatten());
+        match hash {
+            Some(BlockHash::HOLE) if matches!(otherwise, Found::Zeros) => Found::Zeros,
+            Some(BlockHash::HOLE) => Found::Hole,
+            Some(hash) => Found::Content(hash),
+            None if unknown => Found::Unknown,
+            None => otherwise,
         }
-        Ok(total)
-    }
+    };
+    let found = range.blocks().map(|block| match overlay.map_or(Whereabouts::File, |o| o.find(block.0)) {
+        Whereabouts::Journal(found) => Found::Content(found.hash),
+        Whereabouts::Absent => Found::Nothing,
+        Whereabouts::Zero => Found::Zeros,
+        Whereabouts::Hole => Found::Hole,
+        Whereabouts::FileOrZero => in_file(block.0, Found::Zeros),
+        Whereabouts::File => in_file(block.0, Found::Nothing),
+    });
+    found.collect()
 }
 
 impl<D: Disk> Part<D> {

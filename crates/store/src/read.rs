@@ -61,6 +61,11 @@ pub(crate) enum Source<D: Disk> {
         offset: u32,
         hashes: Vec<BlockHash>,
     },
+    /// One block that is on its way to its file.
+    Backlog {
+        bytes: Bytes,
+        hash: BlockHash,
+    },
 }
 
 /// What a read found.
@@ -169,6 +174,14 @@ impl<D: Disk> ReadJob<D> {
                     Step::Continue
                 }
                 Source::Zeros => Step::Continue,
+                Source::Backlog { bytes, hash } => {
+                    if block_hash(self.pg.volume, self.chunk, run.first, bytes) == *hash {
+                        buffer.copy_from_slice(bytes);
+                    } else {
+                        lacks.bad.push(BadBlock { object: self.chunk.object, block: run.first, expected: Some(*hash) });
+                    }
+                    Step::Continue
+                }
                 Source::Journal { segment, lap, offset, hashes } => {
                     let skipped = usize::from(run.first.0 - part.range.first.0);
                     let offset = u64::from(*offset) + (skipped * BLOCK_SIZE) as u64;

@@ -17,6 +17,7 @@ use crate::record::Kind;
 use crate::room::APPEND_LEAVES_SEGMENTS;
 use crate::state::{Completeness, DedupeTable, GroupSnapshot, JournalPosition, ReplicaState};
 use crate::superblock::{self, Identity, Superblock};
+use bytes::Bytes;
 use serde::Serialize;
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -168,6 +169,9 @@ impl<D: Disk> Store<D> {
     /// Writes one record at once. A failed write poisons the store: what the file holds is then unknown.
     pub(crate) fn journal_record(&mut self, kind: Kind, pg: PgId, body: &[u8]) -> Result<JournalMark> {
         self.check()?;
+        if !matches!(kind, Kind::Committed | Kind::SyncMark) {
+            self.stop_deferring()?;
+        }
         let put = self.journal.put(&NewRecord { kind, pg, body, data: &[] });
         self.written(put)
     }
@@ -251,7 +255,7 @@ impl<D: Disk> Store<D> {
 
     // ---- the log ----
 
-    /// Appends entries: all of them or none. They are in the page cache when this returns.
+    /// Appends entries: all of them or none. They are in the page cache when this returns, or in the backlog.
     ///
     /// # Errors
     /// When they do not follow the log's end, are malformed, or the journal is full; nothing has changed then.
@@ -261,7 +265,7 @@ impl<D: Disk> Store<D> {
         Ok(JournalMark(self.journal.head()))
     }
 
-    /// Brings what was staged into the page cache.
+    /// Brings what was staged into the page cache, or into the backlog while the store defers.
     ///
     /// # Errors
     /// When that fails, and ever after: nobody may be told that this disk has those entries.
@@ -279,6 +283,7 @@ impl<D: Disk> Store<D> {
     /// As `append`.
     pub fn stage<E: Borrow<Entry>>(&mut self, pg: PgId, entries: &[E], readers: Readers) -> Result<()> {
         self.check()?;
+        self.bound_backlog(entries.iter().map(|entry| entry.borrow().data.len()).sum())?;
         let mut bodies = std::mem::take(&mut self.scratch);
         bodies.clear();
         let group = self.group(pg)?;
@@ -404,16 +409,29 @@ impl<D: Disk> Store<D> {
     pub(crate) fn read_entry(&self, entry: &EntryRef) -> Result<Entry> {
         let data_at = usize::from(entry.data_at);
         let length = data_at + if entry.incoming.is_some() { 0 } else { entry.range_bytes() };
-        let record = bytes::Bytes::from(match self.journal.staged(entry.at(), length) {
-            Some(staged) => staged.to_vec(),
-            None => read_segment(self.journal.segment(u64::from(entry.lap)), entry.offset, length)?,
-        });
+        let record = match self.journal.staged(entry.at(), length) {
+            Some(staged) => Bytes::copy_from_slice(staged),
+            None => self.bytes_at(entry.lap, entry.offset, length)?,
+        };
         let header = self.decode(&record, entry)?;
         let data = match entry.incoming {
-            Some(tag) => read_segment(self.blocks_at(tag)?, entry.data_offset(), entry.range_bytes())?.into(),
+            Some(tag) => self.bytes_at(tag, entry.data_offset(), entry.range_bytes())?,
             None => record.slice(data_at..),
         };
         Ok(Entry { header, data })
+    }
+
+    fn bytes_at(&self, lap: u32, offset: u32, length: usize) -> Result<Bytes> {
+        match self.unwritten(lap, offset, length) {
+            Some(bytes) => Ok(bytes),
+            None => read_segment(self.blocks_at(lap)?, offset, length).map(Bytes::from),
+        }
+    }
+
+    /// What the backlog has of a record or a block. Otherwise its file has it.
+    pub(crate) fn unwritten(&self, lap: u32, offset: u32, length: usize) -> Option<Bytes> {
+        let may_wait = self.is_deferring() && !self.config.has(Mutant::ReadPastBacklog);
+        may_wait.then(|| self.journal.backlog.find(lap, offset, length)).flatten()
     }
 
     /// The segment of a lap, or the incoming file of a tag.

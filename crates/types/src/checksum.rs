@@ -9,6 +9,7 @@ use crate::geometry::{BLOCK_SIZE, BlockIndex, BlockRange};
 use crate::ids::{ChunkId, VolumeId};
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// First 8 bytes, little endian, of a block's keyed BLAKE3 hash.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
@@ -32,9 +33,18 @@ impl fmt::Debug for BlockHash {
 
 const DOMAIN: [u8; 14] = *b"weft block v1\0";
 
+static BLOCKS_HASHED: AtomicU64 = AtomicU64::new(0);
+
+/// How many this process has hashed. Only for reports: it shows a check that nothing needs.
+#[must_use]
+pub fn blocks_hashed() -> u64 {
+    BLOCKS_HASHED.load(Ordering::Relaxed)
+}
+
 /// Hash of one block's bytes at its address.
 #[must_use]
 pub fn block_hash(volume: VolumeId, chunk: ChunkId, block: BlockIndex, bytes: &[u8]) -> BlockHash {
+    BLOCKS_HASHED.fetch_add(1, Ordering::Relaxed);
     let mut key = [0u8; 32];
     key[0..14].copy_from_slice(&DOMAIN);
     key[14..18].copy_from_slice(&volume.0.to_le_bytes());

@@ -370,6 +370,7 @@ async fn node_report(node: &Rc<Node>) -> AdminReply {
         count("voters", Some(raft.voters.len() as u64)),
         count("rounds", Some(node.group.rounds_taken())),
         count("questions", Some(node.group.questions_asked())),
+        ("blocks_hashed".to_owned(), weft_types::checksum::blocks_hashed()),
         // Whoever asks compares it with others.
         ("wall_clock_ms".to_owned(), wall_clock_ms()),
         ("features_known".to_owned(), FeatureLevel::KNOWN.0.into()),

@@ -2,7 +2,7 @@
 
 use super::group_key::GroupKey;
 use std::time::Instant;
-use weft_replication::{ReadTicket, RequestToken};
+use weft_replication::{Event, ReadTicket, RequestToken};
 use weft_store::{ReadOutcome, StoreError};
 use weft_types::{BlockRange, ChunkId, DiskId, Lineage};
 
@@ -12,7 +12,16 @@ pub enum Completion {
     Sync(DiskId),
     /// The same of a checkpoint.
     Checkpoint(DiskId),
+    /// The writer of this disk has done what it was given, or has met an error.
+    Write(DiskId),
     Read(ReadDone),
+    Found(Box<Found>),
+}
+
+/// The answer to a machine's question that needed trailers.
+pub struct Found {
+    pub(crate) key: GroupKey,
+    pub(crate) answer: Result<Event, StoreError>,
 }
 
 /// A cold read is done.

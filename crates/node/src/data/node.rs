@@ -116,6 +116,7 @@ impl<H: Host> DataNode<H> {
                 continue;
             }
             machines.write_staged();
+            machines.release_withheld();
             machines.answers.note_sequenced(machines.counters);
             // A sync that has nothing to do is finished at once and may have brought events.
             machines.start_syncs();
@@ -134,6 +135,8 @@ impl<H: Host> DataNode<H> {
         let failures = match completion {
             Completion::Sync(disk) => machines.disks.sync_done(disk, now, machines.counters, &mut machines.groups.news),
             Completion::Checkpoint(disk) => machines.disks.checkpoint_done(disk, now, machines.counters),
+            Completion::Write(disk) => machines.disks.write_done(disk),
+            Completion::Found(found) => return machines.found(*found),
             Completion::Read(done) => {
                 let read = done.read.clone();
                 let Some(outcome) = machines.disks.read_done(done, machines.counters) else { return };

@@ -85,7 +85,7 @@ pub(crate) struct Incoming<D: Disk> {
     /// The opening has found direct entries, and no checkpoint has ended since.
     was_replayed: bool,
     spares: spares::Spares<D>,
-    /// A file was begun since the last sync began.
+    /// A file was begun or lacking since the last sync began.
     wants_spares: bool,
     count: u32,
     bytes: u64,

@@ -42,7 +42,7 @@ pub(crate) struct SpareOrder<D: Disk> {
 }
 
 impl<D: Disk> SpareOrder<D> {
-    /// Blocking. An error only ends it: a write that finds no spare makes its own file, and hears of the error then.
+    /// Blocking. An error only ends it: a write that finds no spare goes to the journal, or makes its own file.
     pub(crate) fn run(self) {
         for number in self.numbers {
             let Ok(file) = self.disk.open(&path_of(number), OpenMode::Truncate) else { return };

@@ -4,12 +4,14 @@
 //! sync has to wait for. Must not know: replay.
 
 use super::{INCOMING_DIR, SpareOrder, Tag, path_of};
+use crate::backlog::Write;
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::error::{IoContext, Result};
 use crate::store::{Readers, Store};
 use crate::superblock;
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::Arc;
 use weft_types::{BLOCK_SIZE, BlockRange, ChunkId, Effect, Entry, PgId};
 
 const MAX_FILES: usize = 256;
@@ -72,17 +74,31 @@ impl<D: Disk> Store<D> {
         // Also after an error, for nobody knows what these blocks hold then.
         held.written.as_mut()?.extend(range.blocks().map(|block| block.0));
         held.written_at = self.journal.head();
-        let written = held.file.segment.file.write_at(&entry.data, u64::from(range.first.0) * BLOCK_SIZE as u64);
-        let number = held.number;
+        let (segment, number) = (&held.file.segment, held.number);
+        let offset = u32::from(range.first.0) * BLOCK_SIZE as u32;
+        if self.journal.is_deferring {
+            self.journal.backlog.push(Write {
+                segment: Arc::clone(segment),
+                lap: tag,
+                offset,
+                bytes: entry.data.clone(),
+                padding_bytes: 0,
+                behind: self.journal.flushed(),
+                entry: Some((pg, entry.header.clone())),
+            });
+            return Some((tag, number));
+        }
+        let written = segment.file.write_at(&entry.data, offset.into());
         self.unless_failed(written).map(|()| (tag, number))
     }
 
     fn unless_failed<T>(&mut self, result: io::Result<T>) -> Option<T> {
-        if let Err(error) = &result {
-            tracing::warn!(%error, disk = %self.disk.describe(), "an incoming file cannot be written: the journal takes large writes for a while");
-            self.incoming.pace.pause_bytes = PAUSE_FACTOR * self.config.direct_sync_bytes;
-        }
-        result.ok()
+        result.inspect_err(|error| self.pause_direct_writes(error)).ok()
+    }
+
+    pub(crate) fn pause_direct_writes(&mut self, error: &io::Error) {
+        tracing::warn!(%error, disk = %self.disk.describe(), "an incoming file cannot be written: the journal takes large writes for a while");
+        self.incoming.pace.pause_bytes = PAUSE_FACTOR * self.config.direct_sync_bytes;
     }
 
     fn file_with_room(&self, pg: PgId, chunk: ChunkId, range: BlockRange) -> Option<Tag> {
@@ -100,6 +116,11 @@ impl<D: Disk> Store<D> {
             return None;
         }
         let (number, file) = self.incoming.spares.take().or_else(|| {
+            // Making a file may wait for the directory.
+            if self.is_deferring() && self.config.spare_files > 0 {
+                self.incoming.wants_spares = true;
+                return None;
+            }
             let number = self.next_incoming_number();
             Some((number, self.unless_failed(self.disk.open(&path_of(number), OpenMode::Truncate))?))
         })?;

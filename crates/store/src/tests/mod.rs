@@ -4,6 +4,7 @@ mod attacks;
 mod crash;
 mod crash_points;
 mod decoders;
+mod deferred_writes;
 mod direct_writes;
 mod disk_identity;
 mod emptied;

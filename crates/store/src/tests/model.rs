@@ -6,8 +6,8 @@
 use crate::disk::Disk;
 use crate::fault::{PowerLoss, Random, RecordingDisk, SimDisk};
 use crate::{
-    CheckpointJob, CheckpointOutcome, Completeness, DedupeTable, Expected, Identity, Lookup, Mutant, ReplicaState,
-    Store, StoreConfig, StoreError, SyncJob, SyncOutcome,
+    CheckpointJob, CheckpointOutcome, Completeness, DedupeTable, Expected, Identity, JournalMark, Lookup, Mutant,
+    ReplicaState, Store, StoreConfig, StoreError, SyncJob, SyncOutcome,
 };
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -229,6 +229,8 @@ pub struct World<D: TestDisk = SimDisk> {
     checkpoint: Option<(CheckpointOrOutcome<D>, usize)>,
     /// How many of `past` were dropped so far, so that indexes stay valid.
     dropped: usize,
+    /// With a backlog: the number of the state after each step, and where the journal stood then.
+    marks: Vec<(usize, JournalMark)>,
 }
 
 enum SyncOrOutcome<D: Disk> {
@@ -265,6 +267,7 @@ impl<D: TestDisk> World<D> {
             sync: None,
             checkpoint: None,
             dropped: 0,
+            marks: Vec::new(),
         }
     }
 
@@ -292,6 +295,17 @@ impl<D: TestDisk> World<D> {
         self.dropped += drop;
     }
 
+    /// Number of the newest state that the journal has whole at this mark.
+    fn state_at(&self, mark: JournalMark) -> usize {
+        self.marks.iter().rfind(|(_, at)| *at <= mark).map_or(0, |(index, _)| *index)
+    }
+
+    /// A rescue syncs without a job.
+    fn follow_rescues(&mut self) {
+        let synced = self.store().synced_mark();
+        self.durable_up_to(self.state_at(synced));
+    }
+
     /// One random operation. `Ok(false)`: the disk lost power in the middle of it.
     pub fn step(&mut self) -> Result<bool, String> {
         let choice = self.random.below(100);
@@ -311,7 +325,14 @@ impl<D: TestDisk> World<D> {
             _ => Ok(()),
         };
         match result {
-            Ok(()) => Ok(true),
+            Ok(()) => {
+                if self.config.backlog_bytes > 0 {
+                    let mark = self.store().staged_mark();
+                    self.marks.push((self.index(), mark));
+                    self.follow_rescues();
+                }
+                Ok(true)
+            }
             Err(_) if self.disk.is_off() => Ok(false),
             Err(error) => Err(format!("operation {choice} failed: {error}")),
         }
@@ -505,6 +526,7 @@ impl<D: TestDisk> World<D> {
 
     /// What is reported as durable must lie on the oldest state that may survive.
     fn check_durable(&mut self) {
+        self.follow_rescues();
         let store = self.store.as_ref().unwrap();
         for (pg, oldest) in &self.past[0].groups {
             let Ok(durable) = store.durable(*pg) else { continue };
@@ -550,11 +572,22 @@ impl World {
         world
     }
 
+    /// The same, and they may be deferred.
+    pub fn deferring(seed: u64, mutant: Option<Mutant>) -> Self {
+        let mut world = Self::direct(seed, mutant);
+        world.config.backlog_bytes = 1 << 20;
+        world.config.page_bytes = if seed.is_multiple_of(2) { 1 } else { 4096 };
+        world.crash(PowerLoss::KeepAll).unwrap();
+        world
+    }
+
     /// Power loss or process death, reopening, and the comparison with every state that may have survived.
     pub fn crash(&mut self, loss: PowerLoss) -> Check {
         self.sync = None;
         self.checkpoint = None;
-        self.store = None;
+        let deferring = self.store.take().filter(Store::is_deferring);
+        let written = deferring.map_or(self.index(), |store| self.state_at(store.written_mark()));
+        self.marks.clear();
         let interrupted = self.disk.is_off();
         self.disk.power_cycle(loss);
         let opened = Store::open(self.disk.clone(), expected(), self.config.clone());
@@ -567,7 +600,7 @@ impl World {
             let ends: Vec<_> = store.pgs().map(|pg| (pg, store.log_end(pg).unwrap())).collect();
             return Err(format!("after {loss:?} the store is in no state that may have survived: {ends:?}"));
         };
-        if loss == PowerLoss::KeepAll && !interrupted && survivor + 1 != self.past.len() {
+        if loss == PowerLoss::KeepAll && !interrupted && self.dropped + survivor < written {
             return Err("a process crash lost something".to_owned());
         }
         let model = self.past.swap_remove(survivor);

@@ -38,6 +38,10 @@ impl<P: Pool> Checkpointing<P> {
         Ok(Self { pool, outcome, outcomes, running: false, ended: host.now(), no_room: false })
     }
 
+    pub(crate) const fn is_running(&self) -> bool {
+        self.running
+    }
+
     pub(crate) fn start_if_due<D: Disk>(
         &mut self,
         disk: DiskId,

@@ -8,17 +8,19 @@ use super::checkpoint::{BLOCKING_WAIT, Checkpointing};
 use super::opening::OpenedDisk;
 use super::proof::{self, CacheLife, MarkError};
 use super::room;
+use super::writing::Writing;
 use crate::data::group_key::GroupKey;
 use crate::data::host::{Host, Pool};
 use crate::data::jobs::Completion;
 use std::collections::{BTreeSet, VecDeque};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 use weft_replication::{Event, SaveTicket, TICK_INTERVAL};
 use weft_store::{JournalMark, Store, StoreError, SyncOutcome};
 use weft_types::limits::JOURNAL_SYNC_INTERVAL;
-use weft_types::{BootTime, DiskId, FeatureLevel, Incarnation, PgId};
+use weft_types::{BootTime, DiskId, Entry, FeatureLevel, Incarnation, PgId};
 
 /// How often free space is asked for.
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,6 +35,7 @@ pub(crate) struct LocalDisk<H: Host> {
     cache_life: CacheLife,
     failed: Option<String>,
     sync: Syncing<H::Pool>,
+    writing: Writing<H::Pool>,
     space_asked: BootTime,
     entries_share: f64,
 }
@@ -79,6 +82,7 @@ impl<H: Host> LocalDisk<H> {
             cache_life,
             failed,
             sync,
+            writing: Writing::new(host)?,
             space_asked: now,
             entries_share: 0.0,
         };
@@ -134,6 +138,28 @@ impl<H: Host> LocalDisk<H> {
         self.checkpointing.finish(&mut self.store, now)?;
         self.measure_journal();
         self.checkpointing.start_if_due(self.id, &mut self.store, now)
+    }
+
+    /// Decides who writes these entries, before they are staged.
+    pub(crate) fn expect(&mut self, entries: &[Arc<Entry>], now: BootTime) -> Result<(), StoreError> {
+        self.writing.note(&self.store, entries, now);
+        if self.is_busy(now) { self.store.defer_writes(true) } else { Ok(()) }
+    }
+
+    /// The file system may hold pages that a write needs.
+    fn is_busy(&self, now: BootTime) -> bool {
+        self.sync.running || self.checkpointing.is_running() || self.writing.has_stream(now)
+    }
+
+    /// The end of a turn.
+    pub(crate) fn write_staged(&mut self, now: BootTime) -> Result<(), StoreError> {
+        self.store.write_staged()?;
+        self.store.defer_writes(self.is_busy(now))?;
+        self.writing.start(self.id, &mut self.store, now)
+    }
+
+    pub(crate) fn finish_write(&mut self) -> Result<(), StoreError> {
+        self.writing.finish(&mut self.store)
     }
 
     /// When the running sync began.
@@ -220,14 +246,17 @@ impl<H: Host> LocalDisk<H> {
         if let Err(no_room) = self.sync.pool.submit(work) {
             // The worker has just sent its outcome and not yet come back for the next job: this one runs here.
             (no_room.0)();
-            return self.finish_sync();
+            return self.finish_sync(now);
         }
         Ok(Vec::new())
     }
 
     /// Takes the outcome of the running sync, if it is there.
-    pub(crate) fn finish_sync(&mut self) -> Result<Vec<(GroupKey, Event)>, StoreError> {
+    pub(crate) fn finish_sync(&mut self, now: BootTime) -> Result<Vec<(GroupKey, Event)>, StoreError> {
         let Ok(outcome) = self.sync.outcomes.try_recv() else { return Ok(Vec::new()) };
+        // Its mark alone is not worth waking the writer.
+        self.sync.running = false;
+        self.store.defer_writes(self.is_busy(now))?;
         self.accept(outcome)
     }
 

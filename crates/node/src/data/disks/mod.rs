@@ -5,6 +5,7 @@
 //! | `opening`, `proof` | opening disks, what can be proven of their last run |
 //! | `local_disk` | one disk: its store, and one sync at a time that answers everybody who waits |
 //! | `checkpoint`, `room` | when a journal is checkpointed; its room for what clients write |
+//! | `writing` | when writes are left to the disk's writer thread |
 //! | `reading` | reads of a store, from memory or on other threads |
 //!
 //! Guarantees: what may block runs on other threads, but for what [`Disks::checkpoint_now`] and the end of a run say; a disk
@@ -16,6 +17,7 @@ pub(crate) mod opening;
 pub(crate) mod proof;
 pub(crate) mod reading;
 pub(crate) mod room;
+mod writing;
 
 use super::counters::Counters;
 use super::group_key::{GroupKey, News};
@@ -25,7 +27,7 @@ use opening::OpenedDisk;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use weft_replication::Event;
-use weft_store::{Store, StoreError};
+use weft_store::{JournalMark, Store, StoreError};
 use weft_types::limits::{MAX_QUEUED_READS, READ_THREADS};
 use weft_types::{BootTime, DiskId, FeatureLevel, Incarnation};
 
@@ -134,7 +136,7 @@ impl<H: Host> Disks<H> {
             counters.syncs += 1;
             counters.journal_sync.took(now.since(began));
         }
-        self.on_one(id, news, LocalDisk::finish_sync)
+        self.on_one(id, news, |disk| disk.finish_sync(now))
     }
 
     pub(crate) fn checkpoint_done(&mut self, id: DiskId, now: BootTime, counters: &mut Counters) -> Failures {
@@ -155,10 +157,24 @@ impl<H: Host> Disks<H> {
         self.on_each(&mut News::new(), |disk| disk.tick(now, features).map(|()| Vec::new()))
     }
 
-    /// One write of each journal for all that a turn has appended.
-    pub(crate) fn write_staged(&mut self) -> Failures {
-        let write = |(id, disk): (DiskId, &mut LocalDisk<H>)| Some((id, disk.store.write_staged().err()?.to_string()));
-        self.healthy_mut().filter_map(write).collect()
+    /// One write of each journal for all that a turn has appended, here or by its writer.
+    pub(crate) fn write_staged(&mut self, now: BootTime) -> Failures {
+        self.on_healthy(|disk| disk.write_staged(now))
+    }
+
+    /// Writes all backlogs, while everything else waits.
+    pub(crate) fn stop_deferring(&mut self) -> Failures {
+        self.on_healthy(|disk| disk.store.stop_deferring())
+    }
+
+    pub(crate) fn write_done(&mut self, id: DiskId) -> Failures {
+        self.on_one(id, &mut News::new(), |disk| disk.finish_write().map(|()| Vec::new()))
+    }
+
+    /// `None` when the disk has failed or is gone.
+    pub(crate) fn written_mark(&self, id: DiskId) -> Option<JournalMark> {
+        let disk = self.disks.get(&id).filter(|disk| disk.failure().or(disk.store.failure()).is_none())?;
+        Some(disk.store.written_mark())
     }
 
     /// Notes on every disk who appends from now on (design 5.4).
@@ -192,6 +208,10 @@ impl<H: Host> Disks<H> {
             disk.finish_jobs();
         }
         self.disks.clear();
+    }
+
+    fn on_healthy(&mut self, act: impl Fn(&mut LocalDisk<H>) -> Result<(), StoreError>) -> Failures {
+        self.healthy_mut().filter_map(|(id, disk)| Some((id, act(disk).err()?.to_string()))).collect()
     }
 
     fn on_each(

@@ -6,12 +6,11 @@
 
 use super::Disks;
 use crate::data::counters::Counters;
-use crate::data::host::{Host, Pool};
+use crate::data::host::{Host, Job, Pool};
 use crate::data::jobs::{BlockRead, Completion, ReadDone, Reader};
 use std::time::Instant;
 use weft_replication::{BadBlock, ReadOutcome};
-use weft_store::{Disk, ReadJob, Store, StoreError};
-use weft_types::{BlockIndex, ChunkId, PgId};
+use weft_store::{ReadJob, StoreError};
 
 /// A read that was overtaken by a checkpoint is prepared anew; more often than this it is not believed any more.
 const MAX_ATTEMPTS: u32 = 16;
@@ -66,10 +65,15 @@ impl<H: Host> Disks<H> {
     ) -> Option<ReadOutcome> {
         let began = Instant::now();
         let work = Box::new(move || Completion::Read(ReadDone { read, attempt, outcome: job.run(), began }));
-        match self.readers.submit(work).map_err(|no_room| (no_room.0)()) {
-            Err(Completion::Read(done)) => self.read_done(done, counters),
+        match self.run_on_a_reader(work) {
+            Some(Completion::Read(done)) => self.read_done(done, counters),
             _ => None,
         }
+    }
+
+    /// Gives the completion at once when the job had to run here.
+    pub(crate) fn run_on_a_reader(&self, job: Job) -> Option<Completion> {
+        self.readers.submit(job).err().map(|no_room| (no_room.0)())
     }
 }
 
@@ -92,46 +96,5 @@ fn told(
             tracing::warn!(pg = %read.key.pg, disk = %read.key.disk, chunk = %read.chunk, %error, "a read failed");
             ReadOutcome::Failed
         }
-    }
-}
-
-/// Runs of present blocks of a chunk.
-pub(crate) fn presence<D: Disk>(
-    store: &Store<D>,
-    pg: PgId,
-    chunk: ChunkId,
-) -> Result<Vec<(BlockIndex, u16)>, StoreError> {
-    if store.chunk_info(pg, chunk).is_none() {
-        return Ok(Vec::new());
-    }
-    Ok(runs(store.present_blocks(pg, chunk)?.into_iter()))
-}
-
-fn runs(present: impl Iterator<Item = bool>) -> Vec<(BlockIndex, u16)> {
-    let mut runs: Vec<(BlockIndex, u16)> = Vec::new();
-    let mut in_run = false;
-    for (block, present) in present.enumerate() {
-        match runs.last_mut() {
-            Some((_, count)) if present && in_run => *count += 1,
-            // A chunk has at most 2^15 blocks.
-            _ if present => runs.push((BlockIndex(block as u16), 1)),
-            _ => {}
-        }
-        in_run = present;
-    }
-    runs
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn present_blocks_are_told_as_runs() {
-        let of = |text: &str| runs(text.chars().map(|c| c == '#'));
-        assert_eq!(of(""), []);
-        assert_eq!(of("..."), []);
-        assert_eq!(of("##.#"), [(BlockIndex(0), 2), (BlockIndex(3), 1)]);
-        assert_eq!(of(".#.##"), [(BlockIndex(1), 1), (BlockIndex(3), 2)]);
     }
 }

@@ -6,8 +6,8 @@
 
 use super::Machines;
 use super::view::{dedupe_table, replica_state};
+use super::withheld::tells_what_is_here;
 use crate::bridge::ToControl;
-use crate::data::disks::reading::presence;
 use crate::data::group_key::GroupKey;
 use crate::data::host::Host;
 use crate::data::jobs::{BlockRead, Reader};
@@ -18,17 +18,8 @@ use std::time::Instant;
 use weft_proto::replication::{Envelope, Message as PeerMessage};
 use weft_replication::{Action, Event, Report};
 use weft_store::{Repaired, StoreError};
-use weft_types::{BLOCK_SIZE, Entry, ObjectId};
-
-/// Whoever hears of it counts on this node's entries, also after its process has died (design 5.4).
-fn tells_what_is_here(action: &Action) -> bool {
-    match action {
-        Action::Send(envelope) => !matches!(envelope.message, PeerMessage::Append(_)),
-        Action::Reply { result, .. } => result.is_ok(),
-        Action::RequestChange(_) => true,
-        _ => false,
-    }
-}
+use weft_types::error::NotServing;
+use weft_types::{DataError, Entry};
 
 impl<H: Host> Machines<'_, H> {
     pub(crate) fn carry_out(&mut self, key: GroupKey, actions: &mut Vec<Action>) {
@@ -43,12 +34,53 @@ impl<H: Host> Machines<'_, H> {
     }
 
     fn carry_out_one(&mut self, key: GroupKey, action: Action) -> Result<(), StoreError> {
+        let written = || self.disks.written_mark(key.disk).unwrap_or_default();
+        let Some(action) = self.groups.withheld.pass(key, action, written) else { return Ok(()) };
         if tells_what_is_here(&action)
             && !planted(Mutant::AnswerStaged)
-            && let Some(disk) = self.disks.get_mut(key.disk)
+            && let Some(disk) = self.disks.get_mut(key.disk).filter(|disk| !disk.store.is_deferring())
         {
             disk.store.write_staged()?;
         }
+        self.act(key, action)
+    }
+
+    /// Lets out what waited for writes that are made by now. Of a disk that has failed, only that is told.
+    pub(crate) fn release_withheld(&mut self) {
+        for key in self.groups.withheld.keys() {
+            let written = self.disks.written_mark(key.disk);
+            while let Some(action) = self.groups.withheld.next(key, written) {
+                let has_failed = written.is_none() && !planted(Mutant::AnswerForFailedDisk);
+                let action = match action {
+                    Action::Reply { token, .. } if has_failed => {
+                        Action::Reply { token, result: Err(DataError::DiskFailed) }
+                    }
+                    Action::Reply { token, result } => {
+                        Action::Reply { token, result: self.may_still_answer(key).and(result) }
+                    }
+                    _ if has_failed => continue,
+                    action => action,
+                };
+                if let Err(error) = self.act(key, action) {
+                    self.give_up(key, &error);
+                }
+            }
+        }
+    }
+
+    /// The right to answer may have ended while an answer waited (design 4.3, 5.6). The client asks again then.
+    fn may_still_answer(&self, key: GroupKey) -> Result<(), DataError> {
+        if planted(Mutant::WithheldKeepsRight) {
+            return Ok(());
+        }
+        if !self.map.goes_on_leading(key) {
+            return Err(DataError::NotPrimary { known: self.map.version() });
+        }
+        let has_lease = self.run.lease.is_held(self.host.now());
+        if has_lease { Ok(()) } else { Err(DataError::NotServing { reason: NotServing::NoLease }) }
+    }
+
+    fn act(&mut self, key: GroupKey, action: Action) -> Result<(), StoreError> {
         match action {
             Action::Append(entries) => self.append(key, &entries)?,
             Action::SetCommitted(position) => self.disks.store(key)?.set_committed(key.pg, position)?,
@@ -81,20 +113,8 @@ impl<H: Host> Machines<'_, H> {
                     self.groups.news.push_back((key, Event::BlocksRead { ticket, outcome }));
                 }
             }
-            Action::ReadPresence { ticket, chunk } => {
-                let runs = presence(self.disks.store(key)?, key.pg, chunk)?;
-                self.groups.news.push_back((key, Event::PresenceRead { ticket, runs }));
-            }
-            Action::ReadObject { ticket, object, lineage } => {
-                let (mut end_bytes, mut allocated_bytes) = self.object_extent(key, object)?;
-                for below in &lineage.0 {
-                    let (end, allocated) = self.object_extent(key, object.in_layer(below.layer))?;
-                    end_bytes = end_bytes.max(below.reach.of(end));
-                    allocated_bytes += allocated;
-                }
-                let generation = self.disks.store(key)?.object_generation(key.pg, object);
-                self.groups.news.push_back((key, Event::ObjectRead { ticket, generation, end_bytes, allocated_bytes }));
-            }
+            Action::ReadPresence { ticket, chunk } => self.read_presence(key, ticket, chunk)?,
+            Action::ReadObject { ticket, object, lineage } => self.read_object(key, ticket, object, &lineage)?,
             Action::RepairBlock { chunk, block, bytes, .. } => {
                 // The store compares the bytes with the hash that it holds, and takes no others.
                 if self.disks.store(key)?.repair_block(key.pg, chunk, block, &bytes)? == Repaired::Done {
@@ -117,6 +137,9 @@ impl<H: Host> Machines<'_, H> {
         }
         let began = Instant::now();
         let readers = self.map.readers(key);
+        if let Some(disk) = self.disks.get_mut(key.disk) {
+            disk.expect(entries, self.host.now())?;
+        }
         let mut result = self.disks.store(key)?.stage(key.pg, entries, readers);
         if matches!(result, Err(StoreError::JournalFull { .. })) {
             // What is sequenced is never refused (design 5.10): wait for the checkpoint, here, with everything else.
@@ -125,19 +148,15 @@ impl<H: Host> Machines<'_, H> {
             result = self.disks.store(key)?.stage(key.pg, entries, readers);
         }
         result?;
+        let store = self.disks.store(key)?;
+        if store.is_deferring() || self.groups.withheld.has(key) {
+            self.groups.withheld.note_staged(key, store.staged_mark());
+        }
         self.disks.note_dirty(key);
         self.counters.appended_entries += entries.len() as u64;
         self.counters.appended_bytes += entries.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
         self.counters.journal_append.took(began.elapsed());
         Ok(())
-    }
-
-    fn object_extent(&mut self, key: GroupKey, object: ObjectId) -> Result<(u64, u64), StoreError> {
-        let chunk_bytes = self.groups.groups.get(&key).map_or(0, |group| u64::from(group.chunk_size.bytes()));
-        let store = self.disks.store(key)?;
-        let end = store.object_end(key.pg, object);
-        let end_bytes = end.map_or(0, |end| u64::from(end.chunk.0) * chunk_bytes + u64::from(end.end_bytes));
-        Ok((end_bytes, store.allocated_blocks(key.pg, object)? * BLOCK_SIZE as u64))
     }
 
     /// To another member: on this node, or over the connection to its own.
@@ -182,7 +201,7 @@ impl<H: Host> Machines<'_, H> {
     /// An action could not be carried out. A failed disk is given up, and the cluster is told. A store that merely
     /// refused (a full journal, an entry out of order) costs this replica its place until the process starts anew: the
     /// disk is not called failed for it, because that is for ever (design 4.6).
-    fn give_up(&mut self, key: GroupKey, error: &StoreError) {
+    pub(super) fn give_up(&mut self, key: GroupKey, error: &StoreError) {
         if self.run.stage == Stage::Stopped {
             return;
         }

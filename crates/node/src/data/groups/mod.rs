@@ -3,17 +3,21 @@
 //! | file | subject |
 //! |---|---|
 //! | `actions` | carrying out what a machine decides |
+//! | `extents` | which blocks are present, and how far an object reaches |
 //! | `peer_messages` | what other nodes say to machines, and whether they are there |
 //! | `placement` | machines that a newer map brings and takes |
 //! | `view` | the store as a machine sees it |
+//! | `withheld` | what machines have said of entries that are not written yet |
 //!
 //! Guarantees: a machine's actions are carried out in order, before the next event. Must not know: requests that no machine
 //! has seen, background work.
 
 pub(crate) mod actions;
+mod extents;
 pub(crate) mod peer_messages;
 pub(crate) mod placement;
 pub(crate) mod view;
+mod withheld;
 mod within_box;
 
 use super::answers::Answers;
@@ -31,6 +35,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use view::GroupView;
 use weft_replication::{Action, ClientRequest, Clock, Event, Replica, Reply, RequestToken};
 use weft_types::{ChunkSize, DataError, DiskId, NodeId, PgId};
+use withheld::Withheld;
 use within_box::WithinBox;
 
 pub(crate) struct Group {
@@ -48,6 +53,7 @@ pub(crate) struct Groups {
     /// Events that actions brought about.
     pub(crate) news: News,
     pub(crate) within_box: WithinBox,
+    withheld: Withheld,
     /// The highest of all machines that have ended.
     last_ticket: u64,
     /// Kept to spare an allocation per step.
@@ -75,6 +81,9 @@ impl<H: Host> Machines<'_, H> {
 
     /// Feeds one event. The machine's batch is ended at the end of the turn.
     pub(crate) fn step(&mut self, key: GroupKey, event: Event) {
+        if let Event::PeerDown(member) = event {
+            self.groups.withheld.forget_messages(key, member);
+        }
         let clock = self.clock();
         let (Some(group), Some(disk)) = (self.groups.groups.get_mut(&key), self.disks.get(key.disk)) else { return };
         let mut actions = std::mem::take(&mut self.groups.actions);
@@ -133,7 +142,11 @@ impl<H: Host> Machines<'_, H> {
     }
 
     pub(crate) fn write_staged(&mut self) {
-        let failures = self.disks.write_staged();
+        let mut failures = self.disks.write_staged(self.host.now());
+        if self.groups.withheld.is_full() {
+            failures.extend(self.disks.stop_deferring());
+        }
+        self.groups.withheld.end_turn();
         self.give_up_disks(failures);
     }
 

@@ -18,6 +18,8 @@ pub(crate) struct AppliedMap {
     pub(crate) facts: Arc<ClusterFacts>,
     /// The local member that leads a group.
     pub(crate) leading: HashMap<PgId, DiskId>,
+    /// Groups whose primary is to make room for another.
+    moving: HashSet<PgId>,
     /// Groups with a member that is not level.
     lagging: HashSet<PgId>,
     /// The node of every disk.
@@ -37,6 +39,7 @@ impl AppliedMap {
             map: Some(Arc::clone(map)),
             facts: Arc::new(facts(map)),
             leading: led.filter(|(_, disk)| is_local(*disk)).collect(),
+            moving: map.pgs.iter().filter(|record| record.pending_move.is_some()).map(|record| record.pg).collect(),
             lagging: map
                 .pgs
                 .iter()
@@ -52,6 +55,11 @@ impl AppliedMap {
     /// The version that rules decisions here.
     pub(crate) fn version(&self) -> MapVersion {
         self.facts.version
+    }
+
+    /// Whether this replica leads, and nobody is about to take over.
+    pub(crate) fn goes_on_leading(&self, key: GroupKey) -> bool {
+        self.leading.get(&key.pg) == Some(&key.disk) && !self.moving.contains(&key.pg)
     }
 
     pub(crate) fn readers(&self, key: GroupKey) -> Readers {

@@ -9,6 +9,7 @@ mod forced;
 mod queue;
 mod rooms;
 mod service;
+mod withheld;
 
 use crate::mutants::{Mutant, plant};
 use client::Client;

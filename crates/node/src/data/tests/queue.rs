@@ -9,7 +9,7 @@ use crate::data::node::DataNode;
 use crate::data::{NodeSettings, OpenedDisks, boot_time};
 use crate::memory::MemoryPlan;
 use crate::mutants::{Mutant, plant};
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::path::Path;
 use std::rc::Rc;
@@ -27,26 +27,41 @@ use weft_types::{
 };
 
 const OWN: NodeId = NodeId(1);
-const OTHER: NodeId = NodeId(2);
-const KEY: GroupKey = GroupKey { pg: PgId { volume: VolumeId(1), index: 0 }, disk: DiskId(1) };
+pub(super) const OTHER: NodeId = NodeId(2);
+pub(super) const KEY: GroupKey = GroupKey { pg: PgId { volume: VolumeId(1), index: 0 }, disk: DiskId(1) };
 
-/// A machine that does nothing but send.
+/// A machine that does nothing but send. Its clock stands still, and jobs wait until the test runs them.
 #[derive(Clone)]
-struct Sender;
+pub(super) struct Sender {
+    now: Rc<Cell<BootTime>>,
+    pub(super) jobs: Rc<RefCell<Vec<Job>>>,
+}
+
+impl Sender {
+    pub(super) fn pass(&self, time: Duration) {
+        self.now.set(self.now.get() + time);
+    }
+}
+
+pub(super) type Told = Rc<RefCell<Vec<Envelope>>>;
 
 /// A connection whose queue has room, or none.
-#[derive(Clone)]
-struct Queue(Rc<Cell<bool>>);
+#[derive(Clone, Default)]
+pub(super) struct Queue {
+    pub(super) has_room: Rc<Cell<bool>>,
+    pub(super) told: Told,
+}
 
 impl PartialEq for Queue {
     fn eq(&self, other: &Self) -> bool {
-        Rc::ptr_eq(&self.0, &other.0)
+        Rc::ptr_eq(&self.told, &other.told)
     }
 }
 
 impl Link for Queue {
-    fn send(&self, _: &Envelope) -> bool {
-        self.0.get()
+    fn send(&self, envelope: &Envelope) -> bool {
+        self.told.borrow_mut().extend(self.has_room.get().then(|| envelope.clone()));
+        self.has_room.get()
     }
 
     fn heard_count(&self) -> Option<u64> {
@@ -58,17 +73,16 @@ impl Link for Queue {
     }
 }
 
-struct NoAnswer;
+pub(super) struct NoAnswer;
 
 impl Replier for NoAnswer {
     fn reply(self, _: &Result<DataReply, DataError>, _: Payload) {}
 }
 
-struct NoThreads;
-
-impl Pool for NoThreads {
+impl Pool for Sender {
     fn submit(&self, job: Job) -> Result<(), NoRoom> {
-        Err(NoRoom(job))
+        self.jobs.borrow_mut().push(job);
+        Ok(())
     }
 
     fn hurry(&self) {}
@@ -78,14 +92,14 @@ impl Host for Sender {
     type Disk = SimDisk;
     type Link = Queue;
     type Replier = NoAnswer;
-    type Pool = NoThreads;
+    type Pool = Self;
 
     fn now(&self) -> BootTime {
-        boot_time()
+        self.now.get()
     }
 
-    fn pool(&self, _: &'static str, _: usize, _: usize) -> std::io::Result<NoThreads> {
-        Ok(NoThreads)
+    fn pool(&self, _: &'static str, _: usize, _: usize) -> std::io::Result<Self> {
+        Ok(self.clone())
     }
 
     fn spawn(&self, _: impl Future<Output = ()> + 'static) {}
@@ -99,7 +113,7 @@ impl Host for Sender {
     }
 }
 
-fn append() -> Envelope {
+pub(super) fn append() -> Envelope {
     let (epoch, committed) = (Epoch(1), LogPosition::ZERO);
     Envelope {
         pg: KEY.pg,
@@ -125,7 +139,8 @@ fn node_with(disks: OpenedDisks<SimDisk>) -> DataNode<Sender> {
     };
     let (to_control, _from_data) = tokio::sync::mpsc::channel(8);
     let status = Arc::new(DataStatus::default());
-    let mut node = DataNode::new(Sender, settings, disks, to_control, status).unwrap();
+    let host = Sender { now: Rc::new(Cell::new(boot_time())), jobs: Rc::default() };
+    let mut node = DataNode::new(host, settings, disks, to_control, status).unwrap();
     node.map.homes.insert(DiskId(2), OTHER);
     node
 }
@@ -134,10 +149,10 @@ fn node_with(disks: OpenedDisks<SimDisk>) -> DataNode<Sender> {
 fn hears_of_it(mutant: Option<Mutant>) -> [bool; 2] {
     plant(mutant);
     let mut node = node_with(OpenedDisks::default());
-    let queue = Queue(Rc::default());
+    let queue = Queue::default();
     drop(node.peers.opened(OTHER, queue.clone(), boot_time()));
     let hears = [true, false].map(|room| {
-        queue.0.set(room);
+        queue.has_room.set(room);
         node.machines().send(append());
         matches!(node.groups.news.pop_front(), Some((KEY, Event::PeerDown(DiskId(2)))))
     });
@@ -151,17 +166,23 @@ fn a_machine_hears_that_its_stream_broke_when_the_queue_to_a_member_is_full() {
     assert_eq!(hears_of_it(Some(Mutant::SilentOverflow)), [false, false], "the planted bug has no effect");
 }
 
-/// Writes to the disk after two appends that are sent on, and after a message that speaks for this replica.
-fn writes_of_a_turn(mutant: Option<Mutant>) -> [u64; 2] {
-    plant(mutant);
-    let (disk, config) = (SimDisk::new(16 << 20), StoreConfig { staged_bytes: 4096, ..StoreConfig::small() });
-    Store::format(&disk, Identity { cluster: ClusterId(1), disk: KEY.disk, node: OWN }, &config).unwrap();
+/// With one disk, and an empty replica on it.
+pub(super) fn node_on(config: &StoreConfig) -> (DataNode<Sender>, SimDisk) {
+    let disk = SimDisk::new(16 << 20);
+    Store::format(&disk, Identity { cluster: ClusterId(1), disk: KEY.disk, node: OWN }, config).unwrap();
     let cache_life = || Ok(CacheLife { boot_id: "boot".to_owned(), mount_id: None });
-    let opened = open_on(disk.clone(), Path::new("disk"), ClusterId(1), &config, cache_life);
+    let opened = open_on(disk.clone(), Path::new("disk"), ClusterId(1), config, cache_life);
     let mut node = node_with(OpenedDisks::gather([opened]).unwrap());
     let store = node.disks.store(KEY).unwrap();
     store.register_volume(KEY.pg.volume, ChunkSize::new(64 << 10).unwrap()).unwrap();
     store.create_pg(KEY.pg).unwrap();
+    (node, disk)
+}
+
+/// Writes to the disk after two appends that are sent on, and after a message that speaks for this replica.
+fn writes_of_a_turn(mutant: Option<Mutant>) -> [u64; 2] {
+    plant(mutant);
+    let (mut node, disk) = node_on(&StoreConfig { staged_bytes: 4096, ..StoreConfig::small() });
     let (before, mut previous) = (disk.writes(), LogPosition::ZERO);
     for sequence in [1, 2] {
         let position = LogPosition::new(Epoch(1), Sequence(sequence));
