@@ -33,6 +33,8 @@ weft_types::planted_bugs! {
     AnswerUnwritten,
     /// A primary says that entries are committed while its own copy waits for the writer (design 6.2).
     CommitUnwritten,
+    /// A primary that is alone in sync says so in the turn that makes the entries (design 6.2).
+    CommitUnwrittenAlone,
     /// What waited for the writer leaves as it is when the disk has failed (design 6.2).
     AnswerForFailedDisk,
     /// Messages that waited for the writer leave after their stream has broken (design 6.2).

@@ -469,7 +469,7 @@ fn of_node(mutant: Node) -> u64 {
         Node::AnswerStaged | Node::OvertakeBundle => 80_000,
         Node::AnswerUnwritten => 140_013,
         Node::CommitUnwritten | Node::AnswerForFailedDisk | Node::WithholdOverGap => 140_000,
-        Node::WithheldKeepsRight => 140_037,
+        Node::CommitUnwrittenAlone | Node::WithheldKeepsRight => 140_037,
         Node::TicketsAnew => 90_092,
         Node::WantNothing => 112,
         Node::AnyOwner => 112,

@@ -150,7 +150,8 @@ impl<H: Host> Machines<'_, H> {
         result?;
         let store = self.disks.store(key)?;
         if store.is_deferring() || self.groups.withheld.has(key) {
-            self.groups.withheld.note_staged(key, store.staged_mark());
+            let first = entries.first().map(|entry| entry.header.position);
+            self.groups.withheld.note_staged(key, first, store.staged_mark());
         }
         self.disks.note_dirty(key);
         self.counters.appended_entries += entries.len() as u64;

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use weft_proto::replication::Message;
 use weft_replication::{Action, Reply};
 use weft_store::JournalMark;
-use weft_types::DiskId;
+use weft_types::{DiskId, LogPosition};
 
 /// Past either of these the data thread waits for the writers.
 const MOST_ACTIONS: usize = 8192;
@@ -38,7 +38,16 @@ struct Waiting {
     latest: JournalMark,
     /// The same when the last turn ended. Only entries up to there can have been acknowledged by other members.
     earlier: JournalMark,
+    first_of_turn: Option<LogPosition>,
     actions: VecDeque<(JournalMark, Action)>,
+}
+
+impl Waiting {
+    /// A primary that is alone in sync commits an entry in the turn that makes it, and tells that to the members that it copies to.
+    fn is_committed_in_this_turn(&self, message: &Message) -> bool {
+        matches!(message, Message::Append(append) if self.first_of_turn.is_some_and(|first| append.committed >= first))
+            && !planted(Mutant::CommitUnwrittenAlone)
+    }
 }
 
 /// Has only groups whose entries were deferred.
@@ -62,12 +71,16 @@ impl Withheld {
         self.actions > MOST_ACTIONS || self.read_bytes > MOST_READ_BYTES
     }
 
-    pub(super) fn note_staged(&mut self, key: GroupKey, mark: JournalMark) {
-        self.groups.entry(key).or_default().latest = mark;
+    pub(super) fn note_staged(&mut self, key: GroupKey, first: Option<LogPosition>, mark: JournalMark) {
+        let waiting = self.groups.entry(key).or_default();
+        waiting.latest = mark;
+        waiting.first_of_turn = waiting.first_of_turn.into_iter().chain(first).min();
     }
 
     pub(super) fn end_turn(&mut self) {
-        self.groups.values_mut().for_each(|waiting| waiting.earlier = waiting.latest);
+        for waiting in self.groups.values_mut() {
+            (waiting.earlier, waiting.first_of_turn) = (waiting.latest, None);
+        }
     }
 
     /// Gives the action back unless it has to wait.
@@ -77,6 +90,7 @@ impl Withheld {
             _ if planted(Mutant::AnswerUnwritten) => return Some(action),
             action if tells_what_is_here(action) => waiting.latest,
             Action::Send(_) if planted(Mutant::CommitUnwritten) => JournalMark::default(),
+            Action::Send(envelope) if waiting.is_committed_in_this_turn(&envelope.message) => waiting.latest,
             // An append says what is committed. Its own entries travel while they are written here.
             Action::Send(_) => waiting.earlier,
             _ => return Some(action),

@@ -160,6 +160,22 @@ fn entries_travel_while_they_are_written_but_a_later_commit_point_waits() {
 }
 
 #[test]
+fn entries_that_are_committed_at_once_wait_for_the_writer() {
+    let sent = |mutant| {
+        let mut bench = Bench::new(mutant);
+        let (write, mut envelope) = (bench.write_of(LARGE_BLOCKS), append());
+        let Message::Append(message) = &mut envelope.message else { panic!("{envelope:?}") };
+        message.committed = LogPosition::new(Epoch(1), Sequence(1));
+        bench.turn(KEY, vec![write, Action::Send(envelope)]);
+        let early = bench.messages();
+        bench.let_the_writer_work();
+        [early, bench.messages()]
+    };
+    assert_eq!(sent(None), [0, 1]);
+    assert_eq!(sent(Some(Mutant::CommitUnwrittenAlone)), [1, 1], "the planted bug has no effect");
+}
+
+#[test]
 fn what_waits_for_a_member_is_lost_with_its_stream() {
     let sent = |mutant| {
         let mut bench = Bench::new(mutant);
