@@ -69,8 +69,13 @@ impl Disk for RealDisk {
                 OpenMode::Create => OFlags::RDWR | OFlags::CREATE,
                 OpenMode::Truncate => OFlags::RDWR | OFlags::CREATE | OFlags::TRUNC,
             };
-        let file = unless_exhausted(fs::openat(&self.root.directory, path, flags, Mode::RUSR | Mode::WUSR))?;
-        Ok(RealFile { file: file.into() })
+        let open = |flags| fs::openat(&self.root.directory, path, flags, Mode::RUSR | Mode::WUSR);
+        // A read that moves the access time writes the inode, and may wait for it. Only a file's owner may turn that off.
+        let file = match open(flags | OFlags::NOATIME) {
+            Err(Errno::PERM) => open(flags),
+            opened => opened,
+        };
+        Ok(RealFile { file: unless_exhausted(file)?.into() })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -269,6 +274,32 @@ fn zero_fill(file: &RealFile, offset: u64, length: u64) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::os::unix::fs::PermissionsExt;
+    use std::time::SystemTime;
+
+    #[test]
+    fn a_read_leaves_the_access_time_and_a_file_of_another_user_opens_too() {
+        const NOBODY: libc::uid_t = 65_534;
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("file");
+        std::fs::write(&path, b"data").unwrap();
+        let file = std::fs::File::open(&path).unwrap();
+        file.set_times(std::fs::FileTimes::new().set_accessed(SystemTime::UNIX_EPOCH)).unwrap();
+        for path in [directory.path(), &path] {
+            std::fs::set_permissions(path, PermissionsExt::from_mode(0o755)).unwrap();
+        }
+        let disk = RealDisk::new(directory.path()).unwrap();
+        let read = move || disk.open("file", OpenMode::ReadOnly).unwrap().read_at(&mut [0; 8], 0).unwrap();
+        assert_eq!(read(), 4);
+        assert_eq!(file.metadata().unwrap().accessed().unwrap(), SystemTime::UNIX_EPOCH);
+
+        let stranger = std::thread::spawn(move || {
+            // SAFETY: the call touches no memory, and changes only this thread.
+            unsafe { libc::setfsuid(NOBODY) };
+            read()
+        });
+        assert_eq!(stranger.join().unwrap(), 4);
+    }
 
     #[test]
     fn a_long_write_is_cut_between_pages_and_arrives_whole() {
