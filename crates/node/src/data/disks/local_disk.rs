@@ -141,7 +141,7 @@ impl<H: Host> LocalDisk<H> {
     }
 
     /// Decides who writes these entries, before they are staged.
-    pub(crate) fn expect(&mut self, entries: &[Arc<Entry>], now: BootTime) -> Result<(), StoreError> {
+    pub(crate) fn choose_writer(&mut self, entries: &[Arc<Entry>], now: BootTime) -> Result<(), StoreError> {
         self.writing.note(&self.store, entries, now);
         if self.is_busy(now) { self.store.defer_writes(true) } else { Ok(()) }
     }

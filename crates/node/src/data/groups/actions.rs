@@ -138,7 +138,7 @@ impl<H: Host> Machines<'_, H> {
         let began = Instant::now();
         let readers = self.map.readers(key);
         if let Some(disk) = self.disks.get_mut(key.disk) {
-            disk.expect(entries, self.host.now())?;
+            disk.choose_writer(entries, self.host.now())?;
         }
         let mut result = self.disks.store(key)?.stage(key.pg, entries, readers);
         if matches!(result, Err(StoreError::JournalFull { .. })) {
