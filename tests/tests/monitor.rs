@@ -89,6 +89,16 @@ fn chat_service() -> (String, Receiver<String>) {
     (address, posts)
 }
 
+/// The disk of the machine that runs the tests may be nearly full, and the monitor rightly tells that too.
+fn next_alarm_but_for_room(posts: &Receiver<String>) -> serde_json::Value {
+    loop {
+        let alarm: serde_json::Value = serde_json::from_str(&posts.recv_timeout(PATIENCE).expect("an alarm")).unwrap();
+        if !alarm["about"].as_str().unwrap().starts_with("room of ") {
+            return alarm;
+        }
+    }
+}
+
 #[test]
 fn a_dead_box_is_told_within_ten_seconds_and_what_people_see_says_so() {
     let cluster = Cluster::start();
@@ -122,10 +132,9 @@ fn a_dead_box_is_told_within_ten_seconds_and_what_people_see_says_so() {
 
     cluster.kill_node(2);
     let killed = Instant::now();
-    let post = posts.recv_timeout(PATIENCE).expect("an alarm");
-    eprintln!("told after {:.1} s: {post}", killed.elapsed().as_secs_f64());
+    let alarm = next_alarm_but_for_room(&posts);
+    eprintln!("told after {:.1} s: {alarm}", killed.elapsed().as_secs_f64());
     assert!(killed.elapsed() < ALARM);
-    let alarm: serde_json::Value = serde_json::from_str(&post).unwrap();
     assert_eq!((alarm["state"].as_str(), alarm["about"].as_str()), (Some("began"), Some("node node-2")));
     assert!(alarm["text"].as_str().unwrap().contains("Reads and writes go on; 2 copies of everything are left"));
     let told = || fs::read_to_string(hook.with_extension("said")).unwrap_or_default();
@@ -134,7 +143,7 @@ fn a_dead_box_is_told_within_ten_seconds_and_what_people_see_says_so() {
     assert!(health.contains("503") && health.contains("NOT healthy") && health.contains("node-2 is down"), "{health}");
 
     cluster.start_node(2);
-    let over: serde_json::Value = serde_json::from_str(&posts.recv_timeout(PATIENCE).expect("its end")).unwrap();
+    let over = next_alarm_but_for_room(&posts);
     assert_eq!((over["state"].as_str(), over["about"].as_str()), (Some("over"), Some("node node-2")));
     let _ = run(cluster.weft(&["unmount"]).arg(&odd));
 }
