@@ -10,6 +10,7 @@ use crate::log::{DurableSnapshot, LogFile, LogIdentity, RaftLog};
 use crate::machine::{Changes, Machine, SettledWait, Shared, StateView};
 use crate::network::{Answer, Message, Network, RaftPeers};
 use crate::proposals::Proposals;
+use crate::restart;
 use crate::rounds::Rounds;
 use crate::snapshots;
 use crate::status::{GroupStatus, watch_status};
@@ -69,6 +70,12 @@ impl Timing {
         (from, from + (self.election_slot_ms * 9 / 10).max(1))
     }
 
+    /// A follower stands when it has heard no leader for so long, at the earliest.
+    pub(crate) fn silence_before_election(self, node: NodeId) -> Duration {
+        let (from, to) = self.election_window_ms(node);
+        Duration::from_millis(from + to)
+    }
+
     /// How long a voter that heard a leader keeps still. Openraft's own leader lease, the end of the election window, is
     /// longer on every node.
     pub(crate) const fn promise(self) -> Duration {
@@ -126,7 +133,7 @@ impl GroupConfig {
             max_in_snapshot_log_to_keep: LOGS_KEPT.min(self.snapshot_every),
             purge_batch_size: PURGE_BATCH.min(self.snapshot_every),
             replication_lag_threshold: u64::MAX / 2,
-            // Only after `Timing::promise`: this node does not know what it promised before it was restarted.
+            // `restart` decides from when on.
             enable_elect: false,
             ..openraft::Config::default()
         };
@@ -243,11 +250,6 @@ impl SharedLease {
     }
 }
 
-async fn elect_after(promise: Duration, raft: openraft::Raft<TypeConfig>) {
-    tokio::time::sleep(promise).await;
-    raft.runtime_config().elect(true);
-}
-
 impl MetaGroup {
     /// Opens the store that [`create_store`] made and takes part. Has to be called on a tokio runtime; opening blocks.
     ///
@@ -259,6 +261,7 @@ impl MetaGroup {
         let store = tokio::task::spawn_blocking(move || open_store(&opening))
             .await
             .map_err(|error| OpenError::Raft(error.to_string()))??;
+        let former_role = restart::step_down(&store.log, config.node);
         let network = Network { id: config.node, peers, appended: store.log.appended() };
         let lease = SharedLease::new(config.timing);
         let raft = openraft::Raft::new(config.node.0, raft_config, network, store.log, store.machine)
@@ -268,7 +271,7 @@ impl MetaGroup {
         let snapshot_file = config.directory.join(crate::files::SNAPSHOT);
         let status = watch_status(&raft);
         tokio::spawn(snapshots::run(raft.clone(), status.clone(), snapshot_file.clone(), config.snapshot_every));
-        tokio::spawn(elect_after(config.timing.promise(), raft.clone()));
+        tokio::spawn(restart::allow_elections(raft.clone(), config.timing, config.node, former_role));
         Ok(Self {
             node: config.node,
             proposals: Proposals::start(raft.clone()),

@@ -35,6 +35,7 @@ mod machine;
 pub mod mutants;
 mod network;
 mod proposals;
+mod restart;
 mod rounds;
 mod saved;
 mod snapshot_file;

@@ -377,6 +377,13 @@ pub struct RaftLog {
 const GONE: &str = "the log thread has ended";
 
 impl RaftLog {
+    /// Keeps a vote for this node, but not that a majority has granted it. Says whether one had. The disk stays as it is.
+    pub(crate) fn forget_election_of(&self, node: NodeId) -> bool {
+        let mut tail = lock(&self.shared);
+        let own = tail.vote.as_mut().filter(|vote| vote.leader_id.node_id == node.0);
+        own.is_some_and(|vote| std::mem::take(&mut vote.committed))
+    }
+
     /// Tells of the last entry of each append, before that is durable.
     pub(crate) fn appended(&self) -> watch::Receiver<Option<LogId>> {
         self.appended.subscribe()

@@ -13,4 +13,6 @@ weft_types::planted_bugs! {
     KeepProgress,
     /// A quorum round is taken for the notice of a commit, and is answered without a follower (design 3).
     RoundAsksNobody,
+    /// A leader that starts again goes on in its old term (design 3).
+    ResumeOldTerm,
 }

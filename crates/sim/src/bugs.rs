@@ -112,6 +112,7 @@ pub const NOT_SIMULATED: &[Bug] = &[
     Bug::Raft(Raft::KeepProgress),
     // Openraft and its messages do not run here.
     Bug::Raft(Raft::RoundAsksNobody),
+    Bug::Raft(Raft::ResumeOldTerm),
     // A simulated proposal is never overtaken by a later one.
     Bug::Meta(Meta::RaiseOnOldWord),
     // All simulated mounts have today's release.
@@ -454,7 +455,7 @@ fn of_raft(mutant: Raft) -> u64 {
         Raft::MarkBeforeState => 2,
         // A node's store is never lost there.
         Raft::SameHistory | Raft::KeepProgress => 1,
-        Raft::RoundAsksNobody => 1,
+        Raft::RoundAsksNobody | Raft::ResumeOldTerm => 1,
     }
 }
 

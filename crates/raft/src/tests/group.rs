@@ -85,18 +85,22 @@ fn small_snapshots(directory: &Path, node: NodeId) -> GroupConfig {
 }
 
 impl Cluster {
+    pub(super) async fn of_one() -> Self {
+        let cluster = Self { net: Arc::default(), directory: tempfile::tempdir().unwrap() };
+        create_store(&cluster.path(1), CLUSTER, NodeId(1)).unwrap();
+        cluster.start(1).await;
+        cluster.group(1).bootstrap(address(1)).await.unwrap();
+        cluster.leader(&[1]).await;
+        cluster
+    }
+
     /// Three voters, one after the other as a real cluster grows.
     pub(super) async fn of_three() -> Self {
-        let cluster = Self { net: Arc::default(), directory: tempfile::tempdir().unwrap() };
-        for node in 1..=3 {
+        let cluster = Self::of_one().await;
+        for node in 2..=3 {
             create_store(&cluster.path(node), CLUSTER, NodeId(node)).unwrap();
             cluster.start(node).await;
-            if node == 1 {
-                cluster.group(1).bootstrap(address(1)).await.unwrap();
-                cluster.leader(&[1]).await;
-            } else {
-                cluster.group(1).add_learner(NodeId(node), address(node)).await.unwrap();
-            }
+            cluster.group(1).add_learner(NodeId(node), address(node)).await.unwrap();
         }
         let voters = BTreeSet::from([NodeId(1), NodeId(2), NodeId(3)]);
         until("learners have caught up", || {
@@ -128,9 +132,18 @@ impl Cluster {
     }
 
     pub(super) async fn start_in(&self, node: u64, directory: &Path) {
-        let wire = Wire { net: self.net.clone(), from: NodeId(node) };
-        let group = MetaGroup::open(small_snapshots(directory, NodeId(node)), Arc::new(wire)).await.unwrap();
-        self.net.groups.lock().unwrap().insert(NodeId(node), group);
+        self.start_with(small_snapshots(directory, NodeId(node))).await;
+    }
+
+    pub(super) async fn start_after_reboot(&self, node: u64) {
+        let boot_id = "the next boot".to_owned();
+        self.start_with(GroupConfig { boot_id, ..small_snapshots(&self.path(node), NodeId(node)) }).await;
+    }
+
+    async fn start_with(&self, config: GroupConfig) {
+        let wire = Wire { net: self.net.clone(), from: config.node };
+        let group = MetaGroup::open(config, Arc::new(wire)).await.unwrap();
+        self.net.groups.lock().unwrap().insert(group.node(), group);
     }
 
     pub(super) async fn stop(&self, node: u64) {

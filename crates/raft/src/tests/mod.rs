@@ -11,6 +11,7 @@ mod lease;
 mod log;
 mod memory;
 mod released;
+mod restart;
 mod suite;
 mod survivor;
 

@@ -1,0 +1,60 @@
+//! A leader that starts again before anybody has taken its place.
+
+use super::group::{Cluster, until};
+use super::{note, notes};
+use crate::mutants::{Mutant, plant};
+
+/// All boxes reboot, and the former leader is back first. Whether the first confirmed state lacks a command that was answered before.
+async fn first_answer_after_a_reboot_is_old() -> bool {
+    let cluster = Cluster::of_three().await;
+    let leader = cluster.leader(&[1, 2, 3]).await;
+    // A reboot takes the state back to this snapshot, which has the first entry of the leader's term.
+    cluster.group(leader).snapshot_now().await.unwrap();
+    until("there is a snapshot", || cluster.group(leader).status().snapshot.is_some()).await;
+    cluster.group(leader).propose(note("answered")).await.unwrap();
+    let mut nodes = [1, 2, 3];
+    nodes.sort_by_key(|node| *node != leader);
+    for node in nodes.into_iter().rev() {
+        cluster.stop(node).await;
+    }
+    for node in nodes {
+        cluster.start_after_reboot(node).await;
+    }
+    cluster.group(cluster.leader(&nodes).await).read(|view| notes(view)) != ["answered"]
+}
+
+/// Whether the only voter leads in the same term before and after a restart.
+async fn only_voter_leads_twice_in_a_term() -> bool {
+    let cluster = Cluster::of_one().await;
+    let term = async || {
+        until("it leads", || cluster.group(1).status().is_leader()).await;
+        cluster.group(1).status().term
+    };
+    let before = term().await;
+    cluster.stop(1).await;
+    cluster.start(1).await;
+    term().await == before
+}
+
+#[tokio::test]
+async fn a_leader_that_starts_again_gives_no_answer_from_the_past() {
+    assert!(!first_answer_after_a_reboot_is_old().await);
+}
+
+#[tokio::test]
+async fn only_one_process_leads_in_a_term() {
+    assert!(!only_voter_leads_twice_in_a_term().await);
+}
+
+#[tokio::test]
+async fn a_leader_that_resumes_its_term_is_noticed() {
+    plant(Some(Mutant::ResumeOldTerm));
+    let repeats_the_term = only_voter_leads_twice_in_a_term().await;
+    let mut is_old = false;
+    // The bug shows only when the round is quicker than the replication.
+    for _ in 0..20 {
+        is_old = is_old || first_answer_after_a_reboot_is_old().await;
+    }
+    plant(None);
+    assert_eq!((repeats_the_term, is_old), (true, true), "the planted bug went unnoticed");
+}
