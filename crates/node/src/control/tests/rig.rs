@@ -297,7 +297,13 @@ impl Cluster {
         answers.filter(Result::is_ok).count() > 0
     }
 
+    /// As the leader has it, with every commit so far.
     pub fn status(&self) -> ClusterStatus {
+        self.wait("somebody leads", |status| status.leader == Some(status.answering))
+    }
+
+    /// A node that knows no leader answers from its own map, which may be old.
+    fn status_of_any_node(&self) -> ClusterStatus {
         match self.admin(AdminRequest::ClusterStatus) {
             AdminReply::Cluster(status) => *status,
             other => panic!("{other:?}"),
@@ -306,20 +312,15 @@ impl Cluster {
 
     /// The node that leads, as it says itself.
     pub fn leader(&self) -> u64 {
-        let mut leader = 0;
-        self.wait("somebody leads", |status| {
-            leader = status.leader.map_or(0, |id| id.0);
-            status.leader == Some(status.answering)
-        });
-        leader
+        self.status().answering.0
     }
 
-    pub fn wait(&self, what: &str, mut condition: impl FnMut(&ClusterStatus) -> bool) {
+    pub fn wait(&self, what: &str, mut condition: impl FnMut(&ClusterStatus) -> bool) -> ClusterStatus {
         let started = Instant::now();
         loop {
-            let status = self.status();
+            let status = self.status_of_any_node();
             if condition(&status) {
-                return;
+                return status;
             }
             assert!(started.elapsed() < PATIENCE, "not in time: {what}; {status:?}");
             std::thread::sleep(Duration::from_millis(20));
