@@ -122,11 +122,13 @@ fn run_everything(told: &mut Told, output: &mut TestOutput) -> Result<(), String
     // Whatever is left waits for most of its time, too, and minds no company.
     let last = std::thread::spawn({
         let told = told.clone();
-        move || compose_and_posix(&posix, &told)
+        move || run_aside(&posix, &told, Share::Full)
     });
     told.environment.push((UNIT_TEST_THREADS.0, UNIT_TEST_THREADS.1.into()));
     run_one_by_one(&left.programs, told, output)?;
     ended(last)?.tell(output);
+    // Its nodes fill three journals of full size. Beside that a sync can take longer than a lease.
+    run_compose(output);
     ended(beside)?.tell(output);
     Ok(())
 }
@@ -141,14 +143,17 @@ struct Left {
     posix_suite: Option<PathBuf>,
 }
 
-fn compose_and_posix(posix: &[TestProgram], told: &Told) -> Result<Aside, String> {
-    let mut aside = Aside::default();
+fn run_compose(output: &mut TestOutput) {
     match compose::run_with_tests(&checked_weft()) {
-        Ok(Composed::Passed) => aside.output.count.passed += 1,
-        Ok(Composed::NoEngine(why)) => aside.said.push(format!("compose-test: not run, for {why}")),
-        Err(why) => aside.output.fail("xtask compose-test", &why),
+        Ok(Composed::Passed) => output.count.passed += 1,
+        Ok(Composed::NoEngine(why)) => println!("compose-test: not run, for {why}"),
+        Err(why) => output.fail("xtask compose-test", &why),
     }
-    posix.iter().try_for_each(|program| aside.run(program, told, Share::Full))?;
+}
+
+fn run_aside(programs: &[TestProgram], told: &Told, share: Share) -> Result<Aside, String> {
+    let mut aside = Aside::default();
+    programs.iter().try_for_each(|program| aside.run(program, told, share))?;
     Ok(aside)
 }
 
@@ -160,9 +165,7 @@ fn build_and_simulate(ran: &BTreeSet<String>, told: &Told, built: &SyncSender<Le
         programs.into_iter().partition::<Vec<_>, _>(|program| program.name == SIMULATOR_LIBRARY);
     // Who no longer waits has failed himself.
     let _ = built.send(Left { programs, posix_suite: posix_suite::ensure(Share::Idle) });
-    let mut aside = Aside::default();
-    simulator.iter().try_for_each(|program| aside.run(program, told, Share::Idle))?;
-    Ok(aside)
+    run_aside(&simulator, told, Share::Idle)
 }
 
 fn run_one_by_one(programs: &[TestProgram], told: &Told, output: &mut TestOutput) -> Result<(), String> {
