@@ -84,9 +84,17 @@ fn small_snapshots(directory: &Path, node: NodeId) -> GroupConfig {
     GroupConfig { snapshot_every: 20, ..config(directory, node) }
 }
 
+/// In memory where there is room. On a busy disk a sync can outlast an election timeout, and the leader changes in the middle of a test.
+fn directory_with_quick_syncs() -> TempDir {
+    const MEMORY: &str = "/dev/shm";
+    const ROOM_BYTES: u64 = 1 << 30;
+    let has_room = rustix::fs::statvfs(MEMORY).is_ok_and(|memory| memory.f_bavail * memory.f_frsize >= ROOM_BYTES);
+    if has_room { tempfile::tempdir_in(MEMORY) } else { tempfile::tempdir() }.unwrap()
+}
+
 impl Cluster {
     pub(super) async fn of_one() -> Self {
-        let cluster = Self { net: Arc::default(), directory: tempfile::tempdir().unwrap() };
+        let cluster = Self { net: Arc::default(), directory: directory_with_quick_syncs() };
         create_store(&cluster.path(1), CLUSTER, NodeId(1)).unwrap();
         cluster.start(1).await;
         cluster.group(1).bootstrap(address(1)).await.unwrap();
