@@ -1,8 +1,10 @@
 //! A leader that starts again before anybody has taken its place.
 
 use super::group::{Cluster, until};
-use super::{note, notes};
+use super::{config, note, notes};
 use crate::mutants::{Mutant, plant};
+use std::time::Instant;
+use weft_types::NodeId;
 
 /// All boxes reboot, and the former leader is back first. Whether the first confirmed state lacks a command that was answered before.
 async fn first_answer_after_a_reboot_is_old() -> bool {
@@ -44,6 +46,23 @@ async fn a_leader_that_starts_again_gives_no_answer_from_the_past() {
 #[tokio::test]
 async fn only_one_process_leads_in_a_term() {
     assert!(!only_voter_leads_twice_in_a_term().await);
+}
+
+#[tokio::test]
+async fn a_former_leader_gives_its_successor_time_to_reach_it() {
+    let cluster = Cluster::of_three().await;
+    let former = cluster.leader(&[1, 2, 3]).await;
+    cluster.net.isolate(NodeId(former));
+    let term = cluster.group(former).status().term;
+    cluster.stop(former).await;
+    let started = Instant::now();
+    cluster.start(former).await;
+    until("it stands", || cluster.group(former).status().term > term).await;
+    // A slow machine only makes it later.
+    assert!(
+        started.elapsed()
+            >= config(&cluster.path(former), NodeId(former)).timing.silence_before_election(NodeId(former))
+    );
 }
 
 #[tokio::test]
