@@ -131,6 +131,8 @@ pub const NOT_SIMULATED: &[Bug] = &[
     Bug::Node(Node::WithholdOverGap),
     // No oracle judges how many replicas an operator could fall back on.
     Bug::Replication(Replication::ResyncTheSilent),
+    // No earlier release opens a simulated disk.
+    Bug::Store(Store::IncomingBeforeFormat),
     // No oracle judges times.
     Bug::Meta(Meta::RestMovesTimes),
     Bug::Client(Client::WriteTimeOverSetTime),
@@ -444,7 +446,11 @@ fn of_store(mutant: Store) -> u64 {
         Store::RemoveBeforeSync => 325,
         Store::TrustOldSummaries | Store::SumUpDamage => 70_000,
         Store::SkipIncomingSync | Store::SkipIncomingNames => 80_021,
-        Store::TrustIncoming | Store::AdoptPart | Store::ForgetAdoption | Store::AdoptWithoutMark => 80_000,
+        Store::TrustIncoming
+        | Store::AdoptPart
+        | Store::ForgetAdoption
+        | Store::AdoptWithoutMark
+        | Store::IncomingBeforeFormat => 80_000,
     }
 }
 

@@ -12,13 +12,12 @@ use crate::backlog::Due;
 use crate::chunk_file::{ChunkCache, NEW_SUFFIX, Trailer, chunk_dir, chunk_path, group_dir, places_of};
 use crate::config::{Mutant, StoreConfig};
 use crate::disk::{Disk, DiskFile, OpenMode};
+use crate::entry_ref::EntryRef;
 use crate::error::{IoContext, Result, StoreError};
-use crate::group::{ChunkBase, EffectKind, EntryRef, end_in_chunk, keep_in_chunk};
+use crate::group::{ChunkBase, end_in_chunk, keep_in_chunk};
 use crate::incoming::{Offered, Tag};
 use crate::inventory::{Change, Inventory, TrailerMark};
 use crate::journal::{Segment, SyncScope};
-use crate::read::read_segment;
-use crate::record::{HEADER_BYTES, Header, Place};
 use crate::sealed;
 use crate::state::DiskState;
 use crate::superblock::{STATE, kept_for_opening, release_ballast};
@@ -27,7 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use touched::{FILES_SYNCED_ONE_BY_ONE, NewFile, Touched};
-use weft_types::{BLOCK_SIZE, ChunkId, ChunkSize, Effect, EntryHeader, LogPosition, ObjectId, PgId};
+use weft_types::{BLOCK_SIZE, ChunkId, ChunkSize, Effect, LogPosition, ObjectId, PgId};
 
 /// Work for any thread. Made by `begin_checkpoint`.
 pub struct CheckpointJob<D: Disk> {
@@ -37,7 +36,6 @@ pub struct CheckpointJob<D: Disk> {
     /// Grows with what is taken for fills.
     pub(crate) fills_taken: Arc<AtomicU64>,
     pub(crate) config: StoreConfig,
-    pub(crate) salt: u64,
     pub(crate) deferred: Due<D::File>,
     pub(crate) sync: Option<SyncScope<D>>,
     pub(crate) groups: Vec<GroupPlan<D>>,
@@ -68,6 +66,7 @@ pub(crate) struct GroupPlan<D: Disk> {
 
 pub(crate) struct PlannedEntry<D: Disk> {
     pub entry: EntryRef,
+    pub long_effect: Option<Arc<Effect>>,
     pub segment: Arc<Segment<D::File>>,
 }
 
@@ -282,10 +281,11 @@ impl<D: Disk> CheckpointJob<D> {
         for group in &self.groups {
             let mut seen: BTreeMap<ObjectId, BTreeSet<ChunkId>> = BTreeMap::new();
             for planned in &group.entries {
-                if planned.entry.kind == EffectKind::Nothing {
-                    continue;
-                }
-                let effect = planned.entry.whole_effect().map_or_else(|| self.read_effect(planned), Ok)?;
+                let effect = planned.entry.effect(planned.long_effect.as_deref()).ok_or(StoreError::Malformed {
+                    pg: group.pg,
+                    position: planned.entry.position,
+                    what: "its effect was forgotten before it was applied",
+                })?;
                 self.sort_entry(group, planned, effect, &mut seen, &mut work);
             }
         }
@@ -348,18 +348,6 @@ impl<D: Disk> CheckpointJob<D> {
                 }
             }
         }
-    }
-
-    fn read_effect(&self, planned: &PlannedEntry<D>) -> Result<Effect> {
-        let entry = &planned.entry;
-        let bytes = read_segment(&planned.segment, entry.offset, usize::from(entry.data_at))?;
-        decode_entry(&bytes, Place { salt: self.salt, lap: u64::from(entry.lap), offset: entry.offset })
-            .filter(|header| header.position == entry.position)
-            .map(|header| header.effect)
-            .ok_or_else(|| StoreError::JournalCorrupt {
-                at: entry.at().to_string(),
-                synced_to: self.state.as_of.to_string(),
-            })
     }
 
     fn apply_chunk(
@@ -507,14 +495,4 @@ fn base_of(trailer: &Trailer) -> ChunkBase {
         present: trailer.present(),
         mark: trailer.mark,
     }
-}
-
-/// Decodes an entry's header from the front of its record.
-pub(crate) fn decode_entry(bytes: &[u8], place: Place) -> Option<EntryHeader> {
-    let header = Header::decode(bytes, place, false)?;
-    let body = bytes.get(HEADER_BYTES..HEADER_BYTES + header.body_bytes as usize)?;
-    if !header.body_verifies(body) {
-        return None;
-    }
-    weft_types::codec::decode(body).ok()
 }

@@ -223,11 +223,13 @@ pub enum Mutant {
     ApplyUnwritten,
     /// Such entries count as durable before a durable mark covers them.
     RescueWithoutMark,
+    /// A disk takes incoming files before its superblock says so.
+    IncomingBeforeFormat,
 }
 
 impl Mutant {
     /// Each of them once.
-    pub const ALL: [Self; 53] = [
+    pub const ALL: [Self; 54] = [
         Self::SkipFsync,
         Self::MarkBeforeFsync,
         Self::IgnoreLap,
@@ -281,5 +283,6 @@ impl Mutant {
         Self::SyncPastBacklog,
         Self::ApplyUnwritten,
         Self::RescueWithoutMark,
+        Self::IncomingBeforeFormat,
     ];
 }

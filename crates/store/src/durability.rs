@@ -8,9 +8,10 @@ use crate::backlog::{Due, Unwritten};
 use crate::checkpoint::{CheckpointFailure, CheckpointJob, CheckpointOutcome, GroupPlan, PlannedEntry, Removed};
 use crate::config::{Mutant, StoreConfig};
 use crate::disk::Disk;
+use crate::entry_ref::EffectKind;
 use crate::error::{IoContext as _, Result, StoreError};
-use crate::group::{EffectKind, Group};
-use crate::incoming::{SpareOrder, Tag};
+use crate::group::Group;
+use crate::incoming::{FormatRaise, SpareOrder, Tag};
 use crate::journal::{NewRecord, SyncScope, mark_body};
 use crate::record::Kind;
 use crate::state::{DiskState, GroupSnapshot, JournalPosition};
@@ -25,6 +26,7 @@ use weft_types::{ChunkId, LogPosition, PgId};
 pub struct SyncJob<D: Disk> {
     deferred: Option<Due<D::File>>,
     scope: SyncScope<D>,
+    format: Option<Box<FormatRaise<D>>>,
     spares: Option<SpareOrder<D>>,
     skip: bool,
 }
@@ -33,6 +35,7 @@ pub struct SyncJob<D: Disk> {
 #[derive(Debug)]
 pub struct SyncOutcome {
     to: JournalPosition,
+    format_raised: Option<Result<()>>,
     result: std::result::Result<std::io::Result<()>, Unwritten>,
 }
 
@@ -40,10 +43,11 @@ impl<D: Disk> SyncJob<D> {
     /// One fdatasync per segment with unsynced records. Blocking.
     #[must_use]
     pub fn run(self) -> SyncOutcome {
+        let format_raised = self.format.as_deref().map(FormatRaise::run);
         self.spares.into_iter().for_each(SpareOrder::run);
         let written = self.deferred.iter().try_for_each(Due::write);
         let result = written.map(|()| if self.skip { Ok(()) } else { self.scope.run() });
-        SyncOutcome { to: self.scope.to, result }
+        SyncOutcome { to: self.scope.to, format_raised, result }
     }
 }
 
@@ -97,7 +101,8 @@ impl<D: Disk> Store<D> {
         }
         self.sync_running = true;
         let deferred = (!self.config.has(Mutant::SyncPastBacklog)).then(|| self.journal.backlog.due());
-        Ok(Some(SyncJob { deferred, scope, spares: self.order_spares(), skip: self.config.has(Mutant::SkipFsync) }))
+        let (format, spares) = (self.order_format_raise().map(Box::new), self.order_spares());
+        Ok(Some(SyncJob { deferred, scope, format, spares, skip: self.config.has(Mutant::SkipFsync) }))
     }
 
     /// Takes a sync's outcome: raises the durable positions and appends the mark.
@@ -107,6 +112,7 @@ impl<D: Disk> Store<D> {
     pub fn finish_sync(&mut self, outcome: SyncOutcome) -> Result<()> {
         self.sync_running = false;
         self.check()?;
+        outcome.format_raised.map_or(Ok(()), |raised| self.finish_format_raise(raised))?;
         // A rescue syncs all that this job was to sync.
         let Ok(result) = outcome.result else { return self.finish_write() };
         if let Err(error) = result {
@@ -207,7 +213,6 @@ impl<D: Disk> Store<D> {
             inventory: Arc::clone(&self.inventory),
             fills_taken: Arc::clone(&self.fills_taken),
             config: self.config.clone(),
-            salt: self.superblock.salt(),
             deferred: self.journal.backlog.due(),
             sync,
             groups,
@@ -249,6 +254,7 @@ impl<D: Disk> Store<D> {
             let marks = touched.into_iter().filter_map(mark_of).collect();
             let entries = group.entries.range(range).map(|entry| PlannedEntry {
                 entry: *entry,
+                long_effect: group.long_effects.of(entry),
                 segment: Arc::clone(self.journal.segment(u64::from(entry.lap))),
             });
             plans.push(GroupPlan {

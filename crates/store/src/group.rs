@@ -5,7 +5,7 @@
 
 use crate::checkpoint::FileFacts;
 use crate::chunk_file::Trailer;
-use crate::incoming::Tag;
+use crate::entry_ref::{EffectKind, EntryRef, LongEffects};
 use crate::inventory::TrailerMark;
 use crate::overlay::{ChunkOverlay, JournalBlock, Summary};
 use crate::state::{DedupeTable, GroupSnapshot, JournalPosition, MAX_REMOVED_PER_GROUP, RemovedChunks, ReplicaState};
@@ -13,118 +13,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use weft_types::limits::MAX_HISTORY_EPOCHS;
 use weft_types::{
-    BLOCK_SIZE, BlockHash, BlockRange, ChunkId, ChunkIndex, ChunkSize, Effect, EntryHeader, LogPosition, ObjectId,
-    PgId, TruncateGeneration,
+    BLOCK_SIZE, ChunkId, ChunkIndex, ChunkSize, Effect, EntryHeader, LogPosition, ObjectId, PgId, TruncateGeneration,
 };
-
-/// Where an entry lies and what it touches, without its data.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct EntryRef {
-    pub position: LogPosition,
-    pub object: ObjectId,
-    pub lap: u32,
-    pub offset: u32,
-    pub index: ChunkIndex,
-    pub range: BlockRange,
-    /// Bytes of the record before its data.
-    pub data_at: u16,
-    pub kind: EffectKind,
-    /// Its blocks lie in this file, and not behind its header.
-    pub incoming: Option<Tag>,
-    /// Of a write: with these a checkpoint need not read the header of one that has a single block.
-    pub first_hash: BlockHash,
-    pub end_bytes: u32,
-    pub generation: TruncateGeneration,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum EffectKind {
-    Nothing,
-    Write,
-    Discard,
-    Truncate,
-    DeleteObject,
-    DeleteChunk,
-    Fill,
-    Cover,
-}
-
-impl EntryRef {
-    pub(crate) fn new(header: &EntryHeader, at: JournalPosition, data_at: u32) -> Self {
-        let none = ChunkId { object: ObjectId(0), index: ChunkIndex(0) };
-        let (kind, chunk, range) = match &header.effect {
-            Effect::Nothing => (EffectKind::Nothing, none, BlockRange::default()),
-            Effect::Write { chunk, range, .. } => (EffectKind::Write, *chunk, *range),
-            Effect::Discard { chunk, range, .. } => (EffectKind::Discard, *chunk, *range),
-            Effect::Truncate { object, .. } => {
-                (EffectKind::Truncate, ChunkId { object: *object, ..none }, BlockRange::default())
-            }
-            Effect::DeleteObject { object } => {
-                (EffectKind::DeleteObject, ChunkId { object: *object, ..none }, BlockRange::default())
-            }
-            Effect::DeleteChunk { chunk } => (EffectKind::DeleteChunk, *chunk, BlockRange::default()),
-            Effect::Fill { chunk, range, .. } => (EffectKind::Fill, *chunk, *range),
-            Effect::Cover { chunk, range, .. } => (EffectKind::Cover, *chunk, *range),
-        };
-        let (first_hash, end_bytes, generation) = match &header.effect {
-            Effect::Write { hashes, end_bytes, generation, .. } => {
-                (hashes.first().copied().unwrap_or_default(), *end_bytes, *generation)
-            }
-            _ => (BlockHash::default(), 0, TruncateGeneration(0)),
-        };
-        Self {
-            incoming: None,
-            first_hash,
-            end_bytes,
-            generation,
-            position: header.position,
-            object: chunk.object,
-            lap: at.lap as u32,
-            offset: at.offset,
-            index: chunk.index,
-            range,
-            data_at: data_at as u16,
-            kind,
-        }
-    }
-
-    pub(crate) const fn chunk(&self) -> ChunkId {
-        ChunkId { object: self.object, index: self.index }
-    }
-
-    pub(crate) const fn at(&self) -> JournalPosition {
-        JournalPosition { lap: self.lap as u64, offset: self.offset }
-    }
-
-    /// The lap of the segment in which its blocks lie, or the tag of their incoming file.
-    pub(crate) fn data_lap(&self) -> u32 {
-        self.incoming.unwrap_or(self.lap)
-    }
-
-    pub(crate) const fn data_offset(&self) -> u32 {
-        match self.incoming {
-            Some(_) => self.range.first.0 as u32 * BLOCK_SIZE as u32,
-            None => self.offset + self.data_at as u32,
-        }
-    }
-
-    /// What it does, if all of that is known here.
-    pub(crate) fn whole_effect(&self) -> Option<Effect> {
-        let Self { range, end_bytes, generation, .. } = *self;
-        (self.kind == EffectKind::Write && range.count == 1).then(|| Effect::Write {
-            chunk: self.chunk(),
-            range,
-            hashes: vec![self.first_hash],
-            end_bytes,
-            generation,
-        })
-    }
-
-    /// Bytes of the data that follow the header and the body.
-    pub(crate) fn range_bytes(&self) -> usize {
-        if self.kind == EffectKind::Write { self.range.byte_len() } else { 0 }
-    }
-}
 
 /// A chunk file's attributes, in memory for every chunk (64 bytes with its key and the map's share).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -143,6 +33,7 @@ pub(crate) struct Group {
     pub birth: u64,
     pub chunk_size: ChunkSize,
     pub entries: VecDeque<EntryRef>,
+    pub long_effects: LongEffects,
     /// Some entries were copied forward: their laps are out of order.
     pub has_relocated: bool,
     pub start: LogPosition,
@@ -175,6 +66,7 @@ impl Group {
             birth,
             chunk_size,
             entries: VecDeque::new(),
+            long_effects: LongEffects::default(),
             has_relocated: false,
             start: snapshot.start,
             end: snapshot.end,
@@ -344,8 +236,16 @@ impl Group {
         self.overlay.entry(chunk).or_insert_with(|| ChunkOverlay::new(base))
     }
 
-    /// Shows an entry's blocks in the overlay.
+    /// Forgets all that [`Self::overlay_entry`] has made.
+    pub(crate) fn clear_overlay(&mut self) {
+        self.overlay.clear();
+        self.fills.clear();
+        self.long_effects = LongEffects::default();
+    }
+
+    /// Shows an entry's blocks in the overlay, and keeps its effect for the checkpoint.
     pub(crate) fn overlay_entry(&mut self, header: &EntryHeader, entry: &EntryRef) {
+        self.long_effects.keep(entry, &header.effect);
         let position = header.position;
         match &header.effect {
             Effect::Nothing => {}
@@ -579,6 +479,7 @@ impl Group {
     pub(crate) fn forget_applied_overlay(&mut self) {
         let applied = self.applied;
         self.fills.retain(|(position, _)| *position > applied);
+        self.long_effects.forget_through(applied);
         self.overlay.retain(|_, overlay| {
             overlay.applied(applied);
             !overlay.is_empty() || overlay.summary.version > applied

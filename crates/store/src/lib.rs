@@ -25,6 +25,7 @@
 //! store.append(pg, &[Entry]) -> Result<JournalMark>      one write for the batch; all or nothing
 //! store.stage(pg, &[Entry], Readers), store.write_staged()the same with one write for many batches; call the second before a read
 //! store.allow_direct_writes() -> Result<()>              for good: large writes may go past the journal (`incoming`)
+//! store.want_direct_writes() -> Result<()>               the same, left to the next sync
 //! store.log_start(pg) / log_end(pg) / committed(pg) / applied(pg) / durable(pg) -> Result<LogPosition>   (entries after log_start are kept)
 //! store.entries_after(pg, LogPosition, max_entries, max_bytes) -> Result<Vec<Entry>>  (blocking read; Err(Trimmed) when before log_start)
 //! store.contains(pg, LogPosition) -> Result<bool>        position lies on this log (exact epoch and sequence; by history where trimmed)
@@ -89,6 +90,7 @@ mod deferring;
 mod descriptor;
 pub mod disk;
 mod durability;
+mod entry_ref;
 mod error;
 mod exhaustion;
 pub mod fault;

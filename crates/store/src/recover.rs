@@ -7,8 +7,9 @@
 use crate::chunk_file::ChunkCache;
 use crate::config::{Mutant, StoreConfig};
 use crate::disk::Disk;
+use crate::entry_ref::EntryRef;
 use crate::error::{IoContext, Result, StoreError};
-use crate::group::{EntryRef, Group};
+use crate::group::Group;
 use crate::incoming::{DirectEntries, Incoming};
 use crate::inventory::Inventory;
 use crate::journal::{Found, Journal, Tail, Verdict};

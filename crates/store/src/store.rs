@@ -3,17 +3,18 @@
 //! Responsible for: putting journal, groups, chunk files and checkpoint together. Guarantees: memory changes only after
 //! the journal has the record; after a failed sync nothing is accepted any more. Must not know: replication's rules.
 
-use crate::checkpoint::{Removed, decode_entry};
+use crate::checkpoint::Removed;
 use crate::chunk_file::ChunkCache;
 use crate::config::{Mutant, StoreConfig};
 use crate::disk::{Disk, Usage};
+use crate::entry_ref::{EffectKind, EntryRef};
 use crate::error::{IoContext, Result, StoreError};
-use crate::group::{EffectKind, EntryRef, Group};
+use crate::group::Group;
 use crate::incoming::Incoming;
 use crate::inventory::Inventory;
 use crate::journal::{Journal, NewRecord, Segment};
 use crate::read::read_segment;
-use crate::record::Kind;
+use crate::record::{HEADER_BYTES, Header, Kind, Place};
 use crate::room::APPEND_LEAVES_SEGMENTS;
 use crate::state::{Completeness, DedupeTable, GroupSnapshot, JournalPosition, ReplicaState};
 use crate::superblock::{self, Identity, Superblock};
@@ -301,9 +302,8 @@ impl<D: Disk> Store<D> {
             sizes.push(bodies.len() - from);
         }
         let records = entries.iter().map(Borrow::borrow).zip(&sizes);
-        let bytes = |(entry, body): (&Entry, &usize)| {
-            crate::record::padded((crate::record::HEADER_BYTES + body + entry.data.len()) as u64)
-        };
+        let bytes =
+            |(entry, body): (&Entry, &usize)| crate::record::padded((HEADER_BYTES + body + entry.data.len()) as u64);
         let needed = records.clone().map(bytes).sum();
         if !self.journal.fits(records.map(bytes), APPEND_LEAVES_SEGMENTS) {
             self.scratch = bodies;
@@ -335,7 +335,7 @@ impl<D: Disk> Store<D> {
                 Ok(at) => at,
                 Err(error) => return Err(self.poison(format!("journal append failed midway: {error}"))),
             };
-            let data_at = (crate::record::HEADER_BYTES + size) as u32;
+            let data_at = (HEADER_BYTES + size) as u32;
             self.pinned.get_or_insert(at.lap);
             let group = self.group_mut(pg)?;
             group.append(&entry.header, EntryRef { incoming, ..EntryRef::new(&entry.header, at, data_at) });
@@ -488,9 +488,7 @@ impl<D: Disk> Store<D> {
         self.write_staged()?;
         let group = self.group(pg)?;
         let unapplied: Vec<_> = group.entries.range(group.first_after(group.applied)..).copied().collect();
-        let group = self.group_mut(pg)?;
-        group.overlay.clear();
-        group.fills.clear();
+        self.group_mut(pg)?.clear_overlay();
         for entry in unapplied {
             if entry.kind == EffectKind::Nothing {
                 continue;
@@ -649,6 +647,16 @@ impl<D: Disk> Store<D> {
 pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>> {
     postcard::to_stdvec(value)
         .map_err(|error| StoreError::Corrupt { file: "journal record".to_owned(), what: error.to_string() })
+}
+
+/// Decodes an entry's header from the front of its record.
+fn decode_entry(bytes: &[u8], place: Place) -> Option<EntryHeader> {
+    let header = Header::decode(bytes, place, false)?;
+    let body = bytes.get(HEADER_BYTES..HEADER_BYTES + header.body_bytes as usize)?;
+    if !header.body_verifies(body) {
+        return None;
+    }
+    weft_types::codec::decode(body).ok()
 }
 
 fn check_entry(group: &Group, entry: &Entry, end: LogPosition) -> Result<()> {

@@ -58,11 +58,9 @@ async fn a_former_leader_gives_its_successor_time_to_reach_it() {
     let started = Instant::now();
     cluster.start(former).await;
     until("it stands", || cluster.group(former).status().term > term).await;
+    let timing = config(&cluster.path(former), NodeId(former)).timing;
     // A slow machine only makes it later.
-    assert!(
-        started.elapsed()
-            >= config(&cluster.path(former), NodeId(former)).timing.silence_before_election(NodeId(former))
-    );
+    assert!(started.elapsed() >= timing.silence_before_election(NodeId(former)));
 }
 
 #[tokio::test]

@@ -1,12 +1,15 @@
 //! Incoming files: large writes lie there instead of in the journal, each block where a chunk's file has it (design 6.1).
 //!
 //! Responsible for: which files there are, and what a sync has to cover of them. Guarantees: a block of such a file is written once. Must not know:
-//! what a checkpoint does with them. `writing` decides what goes there, `spares` has empty ones ready, and `replay` finds it all again.
+//! what a checkpoint does with them. `format` makes a disk ready for them, `writing` decides what goes there,
+//! `spares` has empty ones ready, and `replay` finds it all again.
 
+mod format;
 mod replay;
 mod spares;
 mod writing;
 
+pub(crate) use format::FormatRaise;
 pub(crate) use replay::DirectEntries;
 pub(crate) use spares::SpareOrder;
 
@@ -76,7 +79,7 @@ struct Held<D: Disk> {
 }
 
 pub(crate) struct Incoming<D: Disk> {
-    is_allowed: bool,
+    format: format::Format,
     files: BTreeMap<Tag, Held<D>>,
     /// The file that takes a chunk's next blocks.
     open: BTreeMap<(PgId, ChunkId), Tag>,
@@ -115,7 +118,7 @@ impl<D: Disk> Incoming<D> {
     pub(crate) fn new() -> Self {
         let (files, open) = (BTreeMap::new(), BTreeMap::new());
         Self {
-            is_allowed: false,
+            format: format::Format::Earlier,
             files,
             open,
             left_over: Vec::new(),

@@ -7,8 +7,8 @@ use super::{INCOMING_DIR, Tag, path_of};
 use crate::chunk_file::{Trailer, chunk_path};
 use crate::config::Mutant;
 use crate::disk::{Disk, DiskFile, OpenMode};
+use crate::entry_ref::EntryRef;
 use crate::error::{IoContext, Result};
-use crate::group::EntryRef;
 use crate::store::Store;
 use std::collections::BTreeMap;
 use std::io;
@@ -106,7 +106,7 @@ impl<D: Disk> Store<D> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             found => found.during(INCOMING_DIR)?,
         };
-        self.incoming.is_allowed = true;
+        self.incoming.format = super::format::Format::Raised;
         for file in found {
             let number =
                 u64::from_str_radix(&file.name, 16).ok().filter(|number| format!("{number:016x}") == file.name);

@@ -3,12 +3,11 @@
 //! Guarantees: every write can go to the journal instead, and does after any doubt or error. Bounded: files, their bytes, and the files that one
 //! sync has to wait for. Must not know: replay.
 
-use super::{INCOMING_DIR, SpareOrder, Tag, path_of};
+use super::format::Format;
+use super::{SpareOrder, Tag, path_of};
 use crate::backlog::Write;
 use crate::disk::{Disk, DiskFile, OpenMode};
-use crate::error::{IoContext, Result};
 use crate::store::{Readers, Store};
-use crate::superblock;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
@@ -31,31 +30,19 @@ pub(super) struct Pace {
 }
 
 impl<D: Disk> Store<D> {
-    /// From here on large writes may go past the journal, and no earlier release opens the disk. Blocks the first time; waits for room.
-    ///
-    /// # Errors
-    /// When the disk cannot be written to.
-    pub fn allow_direct_writes(&mut self) -> Result<()> {
-        if self.incoming.is_allowed || !self.has_room_for_incoming() {
-            return Ok(());
-        }
-        self.check()?;
-        superblock::raise_version(&self.disk, &self.config, &self.superblock)?;
-        self.disk.make_dirs(INCOMING_DIR).and_then(|()| self.disk.sync_dir("")).during(INCOMING_DIR)?;
-        self.incoming.is_allowed = true;
-        Ok(())
-    }
-
     /// What lies in incoming files may need its room twice.
-    fn has_room_for_incoming(&self) -> bool {
+    pub(super) fn has_room_for_incoming(&self) -> bool {
         self.space().writable_bytes().saturating_sub(self.appended_since) >= 2 * self.journal.total_bytes()
     }
 
     /// Puts the blocks of an entry into an incoming file if that pays. Says which file, and what its record calls it.
     pub(crate) fn write_directly(&mut self, pg: PgId, entry: &Entry, readers: Readers) -> Option<(Tag, u64)> {
         let Effect::Write { chunk, range, .. } = entry.header.effect else { return None };
-        if !self.incoming.is_allowed || range.count < self.config.direct_blocks || readers == Readers::ClientsAndLaggard
-        {
+        if range.count < self.config.direct_blocks || readers == Readers::ClientsAndLaggard {
+            return None;
+        }
+        if self.incoming.format != Format::Raised {
+            self.incoming.wants_spares |= self.incoming.format == Format::ToBeRaised;
             return None;
         }
         let bytes = entry.data.len() as u64;

@@ -1,6 +1,7 @@
 //! Tests of the whole store on simulated and real disks.
 
 mod attacks;
+mod checkpoint_reads;
 mod crash;
 mod crash_points;
 mod decoders;
@@ -9,6 +10,7 @@ mod direct_writes;
 mod disk_identity;
 mod emptied;
 mod fills;
+mod format_raise;
 mod inventory;
 mod layers;
 mod many_chunks;

@@ -124,9 +124,7 @@ impl<H: Host> LocalDisk<H> {
             self.space_asked = now;
             self.store.refresh_space()?;
             if features >= FeatureLevel::DIRECT_WRITES {
-                self.store
-                    .allow_direct_writes()
-                    .or_else(|error| if error.is_no_space() { Ok(()) } else { Err(error) })?;
+                self.store.want_direct_writes()?;
             }
         }
         self.measure_journal();
