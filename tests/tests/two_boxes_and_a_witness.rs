@@ -76,7 +76,7 @@ fn either_of_two_boxes_may_go_while_a_witness_votes() {
         nodes.matches("\"voter\": true").count() == 3 && nodes.matches("\"state\": \"live\"").count() == 3
     });
     wait_until("what all three know to be used", HEAL_PATIENCE, || {
-        weft(&["events"]).contains("every box knows features")
+        weft(&["events"]).contains("every node supports features")
     });
     let refused = said(&output(&mut weft_on(&admin, &["volume", "create", "vms", "--replica", "3"])));
     assert!(refused.contains("3 live nodes with an active disk, there are 2"), "{refused}");

@@ -2,6 +2,7 @@
 //!
 //! Must not know: who shows them.
 
+use crate::wording::for_display;
 use std::collections::BTreeMap;
 use weft_proto::admin::{AdminReply, Event};
 use weft_proto::events::TypedEvent;
@@ -39,7 +40,7 @@ pub struct Happened {
 impl Happened {
     fn of(typed: &TypedEvent) -> Self {
         let Event { number, at_seconds, node, .. } = typed.event;
-        let what = typed.event.what.split(' ').map(shortened).collect::<Vec<_>>().join(" ");
+        let what = for_display(&typed.event.what).split(' ').map(shortened).collect::<Vec<_>>().join(" ");
         Self { at_seconds, number, node, kind: typed.kind, severity: typed.severity(), what, alike: 0 }
     }
 

@@ -1,5 +1,6 @@
 //! One result of a health rule, and how severe it is.
 
+use crate::wording::for_display;
 use serde::Serialize;
 pub use weft_types::Severity;
 
@@ -31,6 +32,6 @@ impl Finding {
                 other => about.push(other),
             }
         }
-        Self { about, severity, what, passes_within_seconds: 0 }
+        Self { about, severity, what: for_display(&what), passes_within_seconds: 0 }
     }
 }

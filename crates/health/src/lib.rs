@@ -10,6 +10,7 @@
 //! | `finding` | one result of a rule |
 //! | `verdict`, `recovery` | the health rules, and which node may be rebooted |
 //! | `events` | merging events that are alike |
+//! | `wording` | rewording stored texts for display |
 //! | `activity` | the busiest images |
 
 mod activity;
@@ -21,6 +22,7 @@ mod observation;
 mod recovery;
 mod verdict;
 mod volume;
+mod wording;
 
 pub use activity::{Busy, busiest};
 pub use features::Features;
