@@ -79,7 +79,7 @@ fn a_disk_that_is_slow_fills_and_fails_is_told_each_time() {
         shell(files, "fallocate -l 34G inner/logs");
         pager.hears("began", "warning", "% full");
         shell(files, "fallocate -l 37500M inner/logs");
-        pager.hears("began", "problem", "make room now");
+        pager.hears("began", "problem", "free up space now");
         shell(files, "rm inner/logs");
         pager.hears("over", "problem", "% full");
         shell(files, "mount -o remount,abort inner || true");

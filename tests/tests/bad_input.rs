@@ -132,7 +132,7 @@ fn tokens(cluster: &Cluster) {
     // It is part of the certificate.
     refused(
         &mut cluster.weft(&["token", "create", "--role", "client", "--name", "HV_1"]),
-        &["`HV_1` is no name for a client"],
+        &["`HV_1` is not a valid client name"],
     );
 
     // A client's identity opens volumes and administers nothing.
@@ -150,7 +150,7 @@ fn mountpoints(cluster: &Cluster) {
     fs::create_dir(&full).unwrap();
     fs::write(full.join("x"), b"x").unwrap();
     let mount = |path: &Path| cluster.weft(&["dev", "mount", path.to_str().unwrap()]);
-    refused(&mut mount(&file), &["no directory"]);
+    refused(&mut mount(&file), &["not a directory"]);
     refused(&mut mount(&full), &["not empty"]);
     refused(&mut mount(Path::new("/proc")), &["busy"]);
     refused(&mut mount(cluster.mount()), &["busy"]);

@@ -139,7 +139,7 @@ fn without_root_or_dev_fuse_it_says_exactly_what_to_do() {
     let mut unprivileged = Command::new("setpriv");
     unprivileged.args(["--reuid", "65534", "--regid", "65534", "--clear-groups"]).arg(&program);
     unprivileged.args(["dev", "--dir"]).arg(&data).current_dir(&room);
-    refused(&mut unprivileged, &["takes root: run it again with `sudo`"]);
+    refused(&mut unprivileged, &["needs root: run it again with `sudo`"]);
 
     // A machine without the device: /dev is empty, in a mount namespace that ends with the command.
     let script = format!("mount -t tmpfs none /dev && exec '{}' dev --dir '{}'", program.display(), data.display());

@@ -79,9 +79,9 @@ fn a_stale_replica_serves_when_an_operator_gives_up_the_others() {
         let down = |node: &serde_json::Value| node["state"] == "down";
         nodes.is_some_and(|nodes| nodes.as_array().unwrap().iter().filter(|node| down(node)).count() == good.len())
     });
-    refused(&mut cluster.weft(&["cluster", "recover"]), &["gives up what was written", "--yes"]);
+    refused(&mut cluster.weft(&["cluster", "recover"]), &["discards what was written", "--yes"]);
     let looked = cluster.ok(&["cluster", "recover", "--dry-run"]);
-    assert!(looked.contains("would do: gives up"), "{looked}");
+    assert!(looked.contains("would do: discards what was written"), "{looked}");
     eprintln!("{}", cluster.ok(&["cluster", "recover", "--yes"]));
 
     assert_eq!(written(&path("kept"), 1), CHUNKS, "a file that nobody changed is not what it was");

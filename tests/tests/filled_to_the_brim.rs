@@ -71,7 +71,7 @@ fn a_full_volume_says_so_loses_nothing_and_works_again_after_deletion() {
     };
     wait_until("the cluster to speak of its full disks", Duration::from_secs(60), || said_full("error: disk "));
     let health = output(&mut cluster.weft(&["cluster", "health"]));
-    assert!(!health.status.success() && said(&health).contains("make room now"), "{}", said(&health));
+    assert!(!health.status.success() && said(&health).contains("free up space now"), "{}", said(&health));
     // A checkpoint may have given some room back since. What df shows can be written, until it shows none.
     wait_until("df to show no room that cannot be written", Duration::from_secs(60), || {
         written = fill(&filling, written);

@@ -58,5 +58,5 @@ fn other_users_are_told_to_be_root(cluster: &Cluster) {
         command
     };
     refused(as_nobody(&["mount", "vms", "none", "--cluster"]).arg(cluster.data()), &["may not read", "`sudo`"]);
-    fails(as_nobody(&["unmount"]).arg(cluster.mount()), &["takes root"]);
+    fails(as_nobody(&["unmount"]).arg(cluster.mount()), &["needs root"]);
 }

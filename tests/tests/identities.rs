@@ -155,7 +155,7 @@ fn a_client_uses_what_its_token_names_until_it_is_shut_out() {
     let _ = run(&mut again.weft(&["identity", "renew"]));
     wait_until("the mount to use its new key", SHUT_OUT, || {
         let log = fs::read_to_string(cluster.files().join("mount.log")).unwrap();
-        log.contains("this machine has another key")
+        log.contains("this machine has a new key")
     });
     assert_eq!(keys(&cluster).len(), 2);
     let _ = cluster.ok(&["identity", "revoke", "hv", "--key", &old[0], "--yes"]);

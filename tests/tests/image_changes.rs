@@ -32,7 +32,7 @@ fn images_are_changed_without_a_copy_and_not_under_a_vm() {
     assert_eq!(size("a.raw"), 1 << 20);
     let (code, why) = told(&["resize", "vms/a.raw", "--size", "4KiB"]);
     assert!(
-        code == Some(2) && why.contains("cuts the last 1020 KiB off vms/a.raw") && size("a.raw") == 1 << 20,
+        code == Some(2) && why.contains("discards the last 1020 KiB of vms/a.raw") && size("a.raw") == 1 << 20,
         "{why}"
     );
     let (code, why) = told(&["resize", "vms/b.QCOW2", "--size", "2GiB"]);

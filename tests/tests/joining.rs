@@ -20,7 +20,7 @@ fn who_could_not_join_repeats_the_same_command() {
     filter("-I", &JOIN_PORT);
     for attempt in 1..=2 {
         let refused = said(&output(&mut join()));
-        assert!(refused.contains("does its firewall let UDP"), "attempt {attempt}: {refused}");
+        assert!(refused.contains("its firewall allows UDP"), "attempt {attempt}: {refused}");
     }
     filter("-D", &JOIN_PORT);
     assert!(run(&mut join()).starts_with("joined; "));

@@ -141,7 +141,7 @@ fn a_dead_box_is_told_within_ten_seconds_and_what_people_see_says_so() {
     eprintln!("told after {:.1} s: {alarm}", killed.elapsed().as_secs_f64());
     assert!(killed.elapsed() < ALARM);
     assert_eq!((alarm["state"].as_str(), alarm["about"].as_str()), (Some("began"), Some("node node-2")));
-    assert!(alarm["text"].as_str().unwrap().contains("Reads and writes go on; 2 copies of everything are left"));
+    assert!(alarm["text"].as_str().unwrap().contains("Reads and writes continue; 2 copies of everything are left"));
     let told = || fs::read_to_string(hook.with_extension("said")).unwrap_or_default();
     wait_until("the program to be told too", PATIENCE, || told().contains("node-2 is down"));
     let health = monitor.get("/health", "");

@@ -28,7 +28,7 @@ fn one_of_three_boxes_goes_on_with_all_data_when_the_others_are_gone_for_good() 
         cluster.kill_node(node);
     }
     fails(&mut recover(&["--yes"]), &["2 of 3 nodes that vote are left", "nothing was changed"]);
-    refused(&mut recover(&["--gone", "node-3", "--yes"]), &["is to go on"]);
+    refused(&mut recover(&["--gone", "node-3", "--yes"]), &["from which the cluster is to be recovered"]);
     refused(&mut recover(&["--gone", "node-2"]), &["gives up node-1, node-2", "--yes"]);
     for node in 1..=2 {
         fs::remove_dir_all(cluster.data().join(format!("node-{node}"))).unwrap();

@@ -53,7 +53,7 @@ fn is_monday(path: &Path) -> bool {
 fn bad_input(weft: &Typist) {
     for (line, says) in [
         ("snapshot create vms/web monday", "exists already"),
-        ("snapshot create vms/web a/b", "no name for a snapshot"),
+        ("snapshot create vms/web a/b", "not a valid snapshot name"),
         ("snapshot create vms/nothing x", "has no /nothing"),
         ("snapshot create vms/../web x", "not resolved"),
         ("snapshot create vms/.snapshots/monday x", "name a live file"),
@@ -68,7 +68,7 @@ fn bad_input(weft: &Typist) {
         ("image clone vms/web/disk.raw vms/web", "exists already"),
         ("image clone vms/nothing vms/x", "there is no vms/nothing"),
         ("image diff vms/web/disk.raw", "only snapshots"),
-        ("image diff vms/web@monday", "no regular file"),
+        ("image diff vms/web@monday", "not a regular file"),
         ("image diff vms/web/disk.raw@monday --since sunday", "no snapshot `sunday`"),
         ("schedule set vms/nothing --every 1h --keep 3", "has no /nothing"),
         ("schedule remove vms", "has no schedule"),

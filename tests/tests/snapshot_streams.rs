@@ -88,9 +88,9 @@ impl Bench {
         let (whole, bad) = (fs::read(self.file("one")).unwrap(), self.file("bad"));
         let flipped = |at: usize| [&whole[..at], &[whole[at] ^ 2], &whole[at + 1..]].concat();
         for (bytes, says) in [
-            (Vec::new(), "cut off"),
-            (whole[..whole.len() - 1].to_vec(), "cut off"),
-            (flipped(0), "no stream"),
+            (Vec::new(), "is truncated"),
+            (whole[..whole.len() - 1].to_vec(), "is truncated"),
+            (flipped(0), "not a stream"),
             (flipped(8), "format 3"),
             (flipped(3 << 20), "damaged"),
         ] {

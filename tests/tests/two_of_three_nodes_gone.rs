@@ -40,7 +40,7 @@ fn writes_wait_while_two_of_three_nodes_are_gone_and_go_on_when_one_returns() {
     let health = output(&mut cluster.weft(&["cluster", "health"]));
     assert_eq!(health.status.code(), Some(1), "{}", said(&health));
     let log = || fs::read_to_string(cluster.data().join("client-1/log")).unwrap();
-    wait_until("the mount to warn", RETURN_PATIENCE, || log().contains("a request of a program still waits"));
+    wait_until("the mount to warn", RETURN_PATIENCE, || log().contains("an application's request is still waiting"));
 
     cluster.start_node(2);
     let result = finished.recv_timeout(RETURN_PATIENCE).expect("the write goes on when one node returns");

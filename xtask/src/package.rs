@@ -25,8 +25,8 @@ pub struct PackageArguments {
     out: PathBuf,
 }
 
-const DESCRIPTION: &str = "Description: shared storage for virtual machines on commodity boxes
- Boxes pool their disks into replicated volumes. Hypervisors mount a volume
+const DESCRIPTION: &str = "Description: shared storage for virtual machines on commodity servers
+ Nodes pool their disks into replicated volumes. Hypervisors mount a volume
  and keep VM images on it; any host can run any VM.
 ";
 /// Documents that come with it: what an administrator reads.

@@ -78,7 +78,7 @@ impl Admin {
     /// # Errors
     /// When the cluster refuses or does not answer, or the identity cannot be saved.
     pub fn change_key(&self) -> Outcome<KeyId> {
-        self.block_on(self.client.change_key()).map_err(|kind| refused(&kind, "make another key for this machine"))
+        self.block_on(self.client.change_key()).map_err(|kind| refused(&kind, "create a new key for this machine"))
     }
 
     /// Asks every node that should be up; the answers of those that did answer, and who did not.
@@ -180,7 +180,7 @@ impl Admin {
     /// # Errors
     /// As `ask`.
     pub fn placement(&self, drain: Vec<DiskId>) -> Outcome<PlacementReport> {
-        match self.ask(AdminRequest::Placement { drain }, "see where replicas are to go")? {
+        match self.ask(AdminRequest::Placement { drain }, "read the planned replica placement")? {
             AdminReply::Placement(report) => Ok(*report),
             other => Err(unexpected(&other)),
         }
@@ -244,7 +244,7 @@ fn refused(kind: &ErrorKind, doing: &str) -> Failure {
             Failure::input(sentence)
         }
         ErrorKind::TimedOut { .. } | ErrorKind::Unavailable(_) => {
-            Failure::failed(format!("{sentence}; check that a majority of the nodes runs"))
+            Failure::failed(format!("{sentence}; check that a majority of the nodes is running"))
         }
         _ => Failure::failed(sentence),
     }

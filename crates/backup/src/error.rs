@@ -14,10 +14,12 @@ pub enum Error {
     #[error("could not {doing}: {cause}")]
     System { doing: &'static str, cause: std::io::Error },
     #[error(
-        "this cluster does not use snapshots yet: it begins some seconds after every box and mount has a release that knows them (see `weft cluster status`)"
+        "this cluster does not use snapshots yet: it enables them a few seconds after every node and mount runs a \
+         release that supports them (see `weft cluster status`)"
     )]
     NoSnapshotsYet,
-    #[error("`{}` is no name for a snapshot: use up to 128 letters, digits and `-_.:+`, and begin with a letter or a digit", .0.escape_default())]
+    #[error("`{}` is not a valid snapshot name: use up to 128 letters, digits and `-_.:+`, and begin with a letter \
+         or a digit", .0.escape_default())]
     BadName(String),
     #[error("there is no snapshot `{}`: see `weft snapshot list`", .0.escape_default())]
     NoSnapshot(String),
@@ -30,7 +32,8 @@ pub enum Error {
     #[error("snapshot `{name}` does not hold {path}: see `weft snapshot info`")]
     NotInSnapshot { name: String, path: TreePath },
     #[error(
-        "only {free_percent} % of the volume are free, and a snapshot wants {LEAST_FREE_PERCENT} % because overwriting takes room after it: delete something or add a disk"
+        "only {free_percent} % of the volume is free, and a snapshot needs {LEAST_FREE_PERCENT} % because later \
+         overwrites use extra space: delete something or add a disk"
     )]
     LittleRoom { free_percent: u64 },
     #[error(
@@ -41,7 +44,7 @@ pub enum Error {
         "the stream holds the changes since snapshot `{0}`, of which this volume has no copy: import that first, or export without --since"
     )]
     MissingBase(String),
-    #[error("the volume has this snapshot already, as `{0}`: go on with the next stream")]
+    #[error("the volume has this snapshot already, as `{0}`: continue with the next stream")]
     AlreadyThere(String),
     #[error("snapshot `{0}` was deleted or became doubtful while it was used: try again")]
     Vanished(String),
@@ -49,25 +52,27 @@ pub enum Error {
     PathTooLong(TreePath),
 
     #[error(
-        "this is no stream of `weft snapshot export`: unpack it if it is compressed, or use `weft image import` for an image"
+        "this is not a stream from `weft snapshot export`: unpack it if it is compressed, or use `weft image import` \
+         for an image"
     )]
     NoStream,
     #[error("the stream has format {0}, which this release does not know: use the release that wrote it")]
     UnknownVersion(u32),
-    #[error("the stream is cut off after {whole_bytes} good bytes: copy or export it again")]
+    #[error("the stream is truncated after {whole_bytes} good bytes: copy or export it again")]
     CutOff { whole_bytes: u64 },
     #[error("the stream is damaged after {whole_bytes} good bytes: copy or export it again")]
     Damaged { whole_bytes: u64 },
     #[error("something follows the end of the stream at byte {whole_bytes}: import one stream at a time")]
     Trailing { whole_bytes: u64 },
-    #[error("the stream is not valid, for {0}: export it again")]
+    #[error("the stream is not valid ({0}): export it again")]
     Malformed(&'static str),
     /// The other end of the channel has failed, and knows why.
-    #[error("the transfer was broken off: try again")]
+    #[error("the transfer was interrupted: try again")]
     BrokenOff,
 
     #[error(
-        "the setting `{name}` in the volume's root does not read ({cause}): use a later release, or remove it with `setfattr -x`"
+        "the setting `{name}` in the volume's root cannot be parsed ({cause}): use a later release, or remove it with \
+         `setfattr -x`"
     )]
     BadSetting { name: String, cause: serde_json::Error },
     #[error("{0} has no schedule: see `weft schedule list`")]
@@ -85,7 +90,8 @@ pub enum Error {
     #[error("this side is the live one of {0} already: promote on the side that receives")]
     IsLive(TreePath),
     #[error(
-        "the other side was promoted and takes {0} no more: type `weft replicate add` there to turn the direction, or `weft replicate remove` here"
+        "the other side was promoted and no longer accepts {0}: type `weft replicate add` there to reverse the \
+         direction, or `weft replicate remove` here"
     )]
     PeerIsLive(TreePath),
     #[error(

@@ -16,7 +16,7 @@ fn require(holds: bool, otherwise: &'static str) -> Verdict {
 }
 
 fn check_time(time: Timestamp) -> Verdict {
-    require(time.nanoseconds < 1_000_000_000, "a time cannot be")
+    require(time.nanoseconds < 1_000_000_000, "a timestamp is invalid")
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,9 +39,9 @@ impl Order {
         match record {
             Record::Begin(header) => {
                 let mut named = header.base.iter().chain([&header.snapshot]);
-                require(named.all(|named| check_name(&named.name).is_ok()), "a snapshot has a name that cannot be")?;
+                require(named.all(|named| check_name(&named.name).is_ok()), "a snapshot name is invalid")?;
                 check_time(header.taken)?;
-                require(self.header.replace(header.clone()).is_none(), "it begins twice")
+                require(self.header.replace(header.clone()).is_none(), "it has two start records")
             }
             Record::Entry(entry) => self.entry(entry),
             Record::HardLink { path, to } => {
@@ -49,16 +49,19 @@ impl Order {
                 self.name(path, Seen::Other)
             }
             Record::Data { offset, bytes } => {
-                require(bytes.len() as u64 <= MAX_DATA_BYTES, "a record has too many data")?;
+                require(bytes.len() as u64 <= MAX_DATA_BYTES, "a record has too much data")?;
                 self.range(*offset, offset.saturating_add(bytes.len() as u64))
             }
             Record::Zeros(range) => self.range(range.start, range.end),
-            Record::End => require(self.names.contains_key(&self.header()?.path), "it lacks what it was taken of"),
+            Record::End => require(
+                self.names.contains_key(&self.header()?.path),
+                "it lacks the file or directory of which the snapshot was taken",
+            ),
         }
     }
 
     fn header(&self) -> Result<&Header, &'static str> {
-        self.header.as_ref().ok_or("it has no beginning")
+        self.header.as_ref().ok_or("it has no start record")
     }
 
     fn range(&self, start: u64, end: u64) -> Verdict {
@@ -68,7 +71,7 @@ impl Order {
     fn entry(&mut self, entry: &Entry) -> Verdict {
         self.name(&entry.path, if entry.contents == Contents::Directory { Seen::Directory } else { Seen::Other })?;
         check_time(entry.properties.accessed).and(check_time(entry.properties.modified))?;
-        require(entry.properties.mode <= 0o7777, "a mode cannot be")?;
+        require(entry.properties.mode <= 0o7777, "a file mode is invalid")?;
         require(!entry.xattrs.keys().any(|name| settings::is_setting(name)), "it carries settings of a volume")?;
         self.xattr_bytes += entry.xattrs.iter().map(|(name, value)| (name.len() + value.len()) as u64).sum::<u64>();
         require(self.xattr_bytes <= MAX_SNAPSHOT_XATTR_BYTES, "it has too many extended attributes")?;
@@ -77,12 +80,12 @@ impl Order {
                 self.open_bytes = *size_bytes;
                 if let Some(earlier) = earlier {
                     require(self.header()?.base.is_some(), "a file needs a base, and it names none")?;
-                    require(earlier.kept_bytes <= *size_bytes, "a file keeps more than it has")?;
+                    require(earlier.kept_bytes <= *size_bytes, "a file reuses more bytes than it has")?;
                 }
                 require(*size_bytes <= MAX_FILE_BYTES, "a file is too large")
             }
             Contents::Special { kind: FileKind::Regular | FileKind::Directory | FileKind::Symlink, .. } => {
-                Err("a special file is of a plain kind")
+                Err("a special file has an invalid type")
             }
             _ => Ok(()),
         }
@@ -96,7 +99,7 @@ impl Order {
         let above = path.parent().map_or(Some(seen), |parent| self.names.get(&parent).copied());
         require(above == Some(Seen::Directory), "a name lies in no directory")?;
         require(self.names.len() < MAX_SNAPSHOT_NAMES, "it has too many names")?;
-        require(self.names.insert(path.clone(), seen).is_none(), "a name comes twice")
+        require(self.names.insert(path.clone(), seen).is_none(), "a name appears twice")
     }
 }
 
@@ -121,8 +124,8 @@ mod tests {
         let Record::Entry(mut with_setting) = sample().remove(1) else { panic!("the root comes first") };
         with_setting.xattrs.insert(b"trusted.weft.schedule.0".to_vec(), Vec::new());
         for (good, bad, says) in [
-            (0, Record::End, "no beginning"),
-            (1, sample().remove(0), "begins twice"),
+            (0, Record::End, "no start record"),
+            (1, sample().remove(0), "two start records"),
             (1, Record::Entry(with_setting), "settings"),
             (2, Record::End, "lacks"),
             (4, Record::Zeros(99..101), "outside of their file"),

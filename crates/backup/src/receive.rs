@@ -27,7 +27,7 @@ const DISCARD_STEP_BYTES: u64 = 1 << 30;
 pub async fn receive(staging: &Staging, from: mpsc::Receiver<Record>) -> Result<Summary> {
     let (volume, top) = (&staging.volume, staging.directory.as_path());
     let mut records = Records { from, order: Order::default(), summary: Summary::default() };
-    let Record::Begin(header) = records.next().await? else { return Err(Error::Malformed("it has no beginning")) };
+    let Record::Begin(header) = records.next().await? else { return Err(Error::Malformed("it has no start record")) };
     let base = admit(&header, &snapshots::list(volume).await?)?;
     let mut builder = Builder { volume, top, base: base.as_ref(), records };
     builder.tree().await?;
@@ -100,7 +100,7 @@ impl Builder<'_> {
                     self.records.next().await?
                 }
                 Record::End => break,
-                _ => return Err(Error::Malformed("a record is out of its place")),
+                _ => return Err(Error::Malformed("a record is out of order")),
             };
         }
         // Last, because whatever is made in a directory changes its time.

@@ -211,7 +211,7 @@ impl Replication {
         let lag_seconds = lag.map(|lag| lag.as_secs().unsigned_abs());
         let is_late = self.role != Role::Promoted && lag_seconds > Some(LATE_AFTER_INTERVALS * self.every.seconds());
         let cause =
-            failure.or(is_late.then_some("see that `weft replicate run` runs on the side that sends, and keeps up"));
+            failure.or(is_late.then_some("check that `weft replicate run` runs on the sending side and keeps up"));
         let trouble = cause.map(|cause| match lag {
             Some(lag) => format!("the copy is {lag:#} behind; {cause}"),
             None => format!("there is no copy yet; {cause}"),

@@ -105,6 +105,6 @@ pub async fn report<S: Setting>(volume: &Volume, setting: &S, now: Option<&str>)
 /// Only an administrator may add to the events. For others the work goes on without.
 pub async fn tell(volume: &Volume, kind: EventKind, what: &str) {
     if let Err(error) = volume.record_event(kind, what).await {
-        tracing::warn!(%error, what, "this is missing from the events");
+        tracing::warn!(%error, what, "this message could not be added to the event list");
     }
 }

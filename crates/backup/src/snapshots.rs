@@ -26,7 +26,7 @@ pub fn random_id() -> Result<SnapshotId> {
     // A request of up to 256 bytes is never answered in part.
     let mut bytes = [0; 16];
     getrandom(&mut bytes, GetRandomFlags::empty())
-        .map_err(|cause| Error::System { doing: "draw an id", cause: cause.into() })?;
+        .map_err(|cause| Error::System { doing: "generate an id", cause: cause.into() })?;
     Ok(SnapshotId(u128::from_le_bytes(bytes)))
 }
 
@@ -78,7 +78,7 @@ pub async fn check_source(volume: &Volume, path: &TreePath) -> Result {
 /// # Errors
 /// When less than [`LEAST_FREE_PERCENT`] are free.
 pub async fn check_room(volume: &Volume) -> Result {
-    judge_room(volume.space().await.doing("see how much room there is")?)
+    judge_room(volume.space().await.doing("read the free space")?)
 }
 
 fn judge_room(space: VolumeSpace) -> Result {

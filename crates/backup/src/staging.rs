@@ -64,7 +64,7 @@ impl Staging {
         }
         let above = volume.attributes(RECEIVING_DIRECTORY).await?;
         if above.uid != 0 || above.mode & 0o077 != 0 {
-            return Err(ErrorKind::Refused("others than root can enter it, so remove it".to_owned()));
+            return Err(ErrorKind::Refused("users other than root can enter it, so remove it".to_owned()));
         }
         let Some(staging) = Self::lock(volume, directory).await? else { return Ok(None) };
         remove_tree(volume, &staging.directory).await?;
@@ -94,7 +94,7 @@ impl Staging {
             self.volume.remove_directory(RECEIVING_DIRECTORY).await
         };
         if let Err(error) = removed.await {
-            tracing::debug!(%error, "something stays in {RECEIVING_DIRECTORY}");
+            tracing::debug!(%error, "leftover files remain in {RECEIVING_DIRECTORY}");
         }
     }
 }

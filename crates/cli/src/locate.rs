@@ -32,7 +32,8 @@ pub fn identity_directory(given: Option<&Path>) -> Outcome<PathBuf> {
     }
     if all_hold(&PLACES) {
         eprintln!(
-            "weft: this speaks to the cluster of ./{DEV_DIRECTORY}; there is one in {SYSTEM_DIRECTORY} too (--cluster names one)"
+            "weft: using the cluster of ./{DEV_DIRECTORY}; there is one in {SYSTEM_DIRECTORY} too (choose with \
+             --cluster)"
         );
     }
     PLACES.iter().find_map(|place| identity_in(Path::new(place))).ok_or_else(|| {

@@ -28,12 +28,12 @@ static VERSIONS: LazyLock<String> = LazyLock::new(|| {
     format!("{release}\nprotocol {protocol}, disks {}", weft_store::FORMAT_VERSION)
 });
 
-/// Shared storage for virtual machines on commodity boxes
+/// Shared storage for virtual machines on commodity servers
 #[derive(Parser)]
 #[command(name = "weft", version, long_version = VERSIONS.as_str(), propagate_version = true, subcommand_required = true, arg_required_else_help = true)]
 struct CommandLine {
-    /// Directory of the identity with which to speak to the cluster
-    /// [default: ./weft-data of `weft dev`, then /etc/weft]
+    /// Directory of the identity with which to connect to the cluster [default: ./weft-data of `weft dev`, then
+    /// /etc/weft]
     #[arg(long, global = true, env = "WEFT_CLUSTER", value_name = "DIR")]
     cluster: Option<PathBuf>,
     /// Print JSON for programs instead of text for people
@@ -47,19 +47,19 @@ struct CommandLine {
 enum Command {
     /// Run a whole cluster on this machine
     Dev(commands::dev::DevArguments),
-    /// Make a cluster, see how it is
+    /// Create, inspect, back up and recover a cluster
     #[command(subcommand)]
     Cluster(commands::cluster::ClusterCommand),
-    /// Run nodes, let them rest, drain and remove them
+    /// Join, run, drain and remove nodes, and put them into maintenance
     #[command(subcommand)]
     Node(commands::node::NodeCommand),
-    /// What nodes store on: add, drain, replace and remove disks
+    /// Add, drain, replace and remove disks
     #[command(subcommand)]
     Disk(commands::disk::DiskCommand),
-    /// One-time permissions to join
+    /// Create, list and revoke single-use join tokens
     #[command(subcommand)]
     Token(commands::token::TokenCommand),
-    /// See who may speak to the cluster, and shut out who may no longer
+    /// List, renew and revoke the identities of clients and administrators
     #[command(subcommand)]
     Identity(commands::identity::IdentityCommand),
     /// Create, inspect, change, heal and delete volumes
@@ -71,10 +71,10 @@ enum Command {
     /// Take snapshots, roll back to them, export and import them
     #[command(subcommand)]
     Snapshot(commands::snapshot::SnapshotCommand),
-    /// Take and delete snapshots by the clock
+    /// Take and delete snapshots on a schedule
     #[command(subcommand)]
     Schedule(commands::schedule::ScheduleCommand),
-    /// Keep a copy in a second cluster, and go on there
+    /// Replicate to a second cluster, and fail over to it
     #[command(subcommand)]
     Replicate(commands::replicate::ReplicateCommand),
     /// Mount a volume
@@ -84,14 +84,14 @@ enum Command {
     /// Join as a client; list and evict sessions of mounts
     #[command(subcommand)]
     Client(commands::client::ClientCommand),
-    /// Show who holds which locks, and who waits
+    /// Show which sessions hold or wait for locks
     #[command(subcommand)]
     Lock(commands::lock::LockCommand),
-    /// Show what happened lately
+    /// Show recent cluster events
     Events(commands::events::EventsArguments),
     /// Show which images are busy, on which host, and how long their requests take
     Top(commands::top::TopArguments),
-    /// Watch the cluster: a page, metrics, health over HTTP, and alarms
+    /// Serve a status page, metrics and health over HTTP, and send alarms
     Monitor(commands::monitor::MonitorArguments),
     /// Look inside a disk; changes nothing
     #[command(subcommand)]
@@ -154,7 +154,7 @@ fn log_to_standard_error(command: &Command) -> Outcome {
 /// When a log was started before.
 pub fn start_log(default_filter: &str) -> Result<(), String> {
     let filter = std::env::var("WEFT_LOG").unwrap_or_else(|_| default_filter.to_owned());
-    let filter = EnvFilter::try_new(&filter).map_err(|e| format!("`{filter}` is no log filter: {e}"))?;
+    let filter = EnvFilter::try_new(&filter).map_err(|e| format!("`{filter}` is not a valid log filter: {e}"))?;
     let subscriber = tracing_subscriber::fmt()
         // Its report of a failed write goes to the same place, and panics when the terminal is gone or the disk is full.
         .log_internal_errors(false)
@@ -164,6 +164,6 @@ pub fn start_log(default_filter: &str) -> Result<(), String> {
     match std::env::var("WEFT_LOG_FORMAT").as_deref() {
         Ok("json") => subscriber.json().try_init().map_err(|e| e.to_string()),
         Err(_) | Ok("" | "text") => subscriber.try_init().map_err(|e| e.to_string()),
-        Ok(other) => Err(format!("`{other}` is no form of a log: $WEFT_LOG_FORMAT is json or text")),
+        Ok(other) => Err(format!("`{other}` is not a log format: $WEFT_LOG_FORMAT is json or text")),
     }
 }

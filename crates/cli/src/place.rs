@@ -36,7 +36,7 @@ pub fn parse_path(text: impl AsRef<OsStr>) -> Outcome<TreePath> {
         names = rest;
     }
     TreePath::try_from(names.to_vec())
-        .map_err(|why| Failure::input(format!("`{}` is no path in a volume: {why}", text.escape_ascii())))
+        .map_err(|why| Failure::input(format!("`{}` is not a valid path in a volume: {why}", text.escape_ascii())))
 }
 
 impl fmt::Display for Place {

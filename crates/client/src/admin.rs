@@ -97,7 +97,7 @@ impl AdminClient {
                     tokio::time::sleep(ASK_AGAIN).await;
                 }
                 Err(ErrorKind::WouldBlock) => {
-                    let why = "a host that is not heard stands in the way, and could not be fenced yet";
+                    let why = "an unresponsive host blocks the operation, and could not be fenced yet";
                     return Err(ErrorKind::Busy(why.to_owned()));
                 }
                 reply => break reply?,

@@ -118,9 +118,11 @@ impl Client {
         let request = || ControlRequest::StrikeFormer { session };
         match self.session.control.call(Some(FORMER_PATIENCE), request).await {
             Ok(ControlReply::Done) => {
-                tracing::info!(%session, "the session of a mount that crashed here is struck off")
+                tracing::info!(%session, "evicted the session of a mount that crashed here")
             }
-            other => tracing::debug!(%session, ?other, "the session of a mount that crashed here ends by its lease"),
+            other => {
+                tracing::debug!(%session, ?other, "the session of a mount that crashed here ends when its lease expires")
+            }
         }
     }
 

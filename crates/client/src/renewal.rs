@@ -89,7 +89,7 @@ impl Renewal {
             Err(error) => Err(error.to_string()),
         };
         match changed {
-            Ok(()) => tracing::info!("this machine has made itself another key"),
+            Ok(()) => tracing::info!("this machine has generated a new key"),
             Err(why) => tracing::warn!(%why, "this machine keeps its old key, and tries again"),
         }
     }
@@ -136,7 +136,7 @@ impl Renewal {
             }
         } else if has != now {
             match self.adopt(saved) {
-                Ok(()) => tracing::info!(key = %now, "this machine has another key"),
+                Ok(()) => tracing::info!(key = %now, "this machine has a new key"),
                 Err(why) => tracing::warn!(%why, "this machine's new key is not used yet"),
             }
         }
@@ -175,7 +175,7 @@ impl Renewal {
         renewed.save(&self.directory).map_err(|e| e.to_string())?;
         self.network.renew(&renewed.credentials).map_err(|e| e.to_string())?;
         *self.identity.borrow_mut() = renewed;
-        tracing::info!("this machine has another certificate");
+        tracing::info!("this machine has a new certificate");
         Ok(())
     }
 }

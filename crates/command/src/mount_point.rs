@@ -11,7 +11,7 @@ use std::path::Path;
 /// When either is missing.
 pub fn check_machine() -> Outcome {
     if !rustix::process::geteuid().is_root() {
-        return Err(Failure::input("mounting a volume takes root: run it again with `sudo`"));
+        return Err(Failure::input("mounting a volume needs root: run it again with `sudo`"));
     }
     match fs::OpenOptions::new().read(true).write(true).open("/dev/fuse") {
         Ok(_) => Ok(()),
@@ -49,12 +49,12 @@ pub fn prepare(path: &Path) -> Outcome {
             )));
         }
         mounts::unmount(path, rustix::mount::UnmountFlags::DETACH).map_err(|e| {
-            Failure::failed(format!("could not take the dead mount at {shown} away: {e}; try `umount -l {shown}`"))
+            Failure::failed(format!("could not remove the dead mount at {shown}: {e}; try `umount -l {shown}`"))
         })?;
     }
     match fs::metadata(path) {
         Ok(found) if !found.is_dir() => {
-            Err(Failure::input(format!("{shown} is no directory: choose another mountpoint with --mount")))
+            Err(Failure::input(format!("{shown} is not a directory: choose another mountpoint with --mount")))
         }
         Ok(_) => match fs::read_dir(path).map(|mut entries| entries.next().is_some()) {
             Ok(false) => Ok(()),
@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn a_mountpoint_that_is_busy_no_directory_or_not_empty_is_refused() {
         assert!(prepare(Path::new("/proc")).unwrap_err().to_string().contains("busy"));
-        assert!(prepare(Path::new("/etc/hostname")).unwrap_err().to_string().contains("no directory"));
+        assert!(prepare(Path::new("/etc/hostname")).unwrap_err().to_string().contains("not a directory"));
         assert!(prepare(Path::new("/etc")).unwrap_err().to_string().contains("not empty"));
     }
 }

@@ -20,7 +20,8 @@ pub fn bytes(count: u64) -> String {
 /// # Errors
 /// One sentence that says what is accepted.
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
-    let wrong = || format!("`{text}` is no size: write a number with K, M, G or T (of 1024), for example 4MiB");
+    let wrong =
+        || format!("`{text}` is not a size: write a number with K, M, G or T (powers of 1024), for example 4MiB");
     let digits = text.find(|c: char| !(c.is_ascii_digit() || c == '.')).unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
     let scale: u64 = match unit.trim().to_ascii_lowercase().as_str() {
@@ -44,7 +45,7 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
 /// # Errors
 /// One sentence that says what is accepted.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("`{text}` is no duration: write a number with s, m, h or d, for example 2h");
+    let wrong = || format!("`{text}` is not a duration: write a number with s, m, h or d, for example 2h");
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
     let scale = match unit {
         "s" => 1,

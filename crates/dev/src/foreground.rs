@@ -50,7 +50,7 @@ pub fn run(layout: &Layout, options: &RunOptions, progress: Progress) -> Outcome
     progress("stopping: unmounting, then stopping the nodes");
     let stopped = stop::everything(layout, progress);
     served.and(stopped)?;
-    progress("stopped; all data are kept, and `weft dev` goes on with them");
+    progress("stopped; all data are kept, and `weft dev` starts the cluster again");
     Ok(())
 }
 
@@ -65,10 +65,7 @@ fn restore_state(layout: &Layout, asked_nodes: u8, progress: Progress) -> Outcom
         // The power was cut in the first start: who had not joined yet joins now.
         nodes = nodes.max(asked_nodes);
     }
-    progress(&format!(
-        "{} was lost, as by a power cut, and is made anew from the nodes",
-        layout.state_file().display()
-    ));
+    progress(&format!("{} was lost, as by a power loss, and is rebuilt from the nodes", layout.state_file().display()));
     layout.create(nodes, found.memory_mib)?;
     Ok(true)
 }

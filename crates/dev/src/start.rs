@@ -119,7 +119,7 @@ fn restore_configuration(node: &Node, memory_mib: u32, progress: Progress) -> Ou
         fs::read_dir(node.disk.join("journal")).doing(format!("look at the journal of {}", node.disk.display()))?;
     let journal_bytes: u64 = segments.flatten().filter_map(|segment| Some(segment.metadata().ok()?.len())).sum();
     let journal_mib = u32::try_from(journal_bytes >> 20).doing("measure the journal")?;
-    progress(&format!("{} was lost, as by a power cut, and is made anew", file.display()));
+    progress(&format!("{} was lost, as by a power loss, and is rebuilt", file.display()));
     configure(node, Sizes { journal_mib, memory_mib })
 }
 
@@ -210,7 +210,7 @@ fn wait(layout: &Layout, interrupt: &mut Interrupt, what: &str, mut done: impl F
         }
         if Instant::now() > deadline {
             return Err(Failure::failed(format!(
-                "waited {} s for {what}, in vain: see the logs with `weft dev logs N`",
+                "timed out after {} s waiting for {what}: see the logs with `weft dev logs N`",
                 START_PATIENCE.as_secs()
             )));
         }

@@ -63,7 +63,7 @@ fn end_mount(mount: &Mount, progress: Progress) -> Outcome {
         process.signal(Signal::TERM);
         if !process.wait_for_end(UNMOUNT_PATIENCE) {
             progress(&format!(
-                "{} did not unmount in time (is it in use?) and is taken away by force",
+                "{} did not unmount in time (is it in use?) and is unmounted by force",
                 mount.mount_point.display()
             ));
         }

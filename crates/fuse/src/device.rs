@@ -79,7 +79,7 @@ pub fn write_answer(device: &OwnedFd, parts: &[&[u8]]) {
     match rustix::io::writev(device, &slices) {
         Ok(_) => {}
         // The request was given up meanwhile, or the mount is gone.
-        Err(Errno::NOENT | Errno::NODEV) => tracing::trace!("nobody waits for this answer"),
+        Err(Errno::NOENT | Errno::NODEV) => tracing::trace!("the kernel no longer waits for this answer"),
         Err(error) => tracing::warn!(%error, "the kernel did not take an answer"),
     }
 }

@@ -34,7 +34,7 @@ impl Claim {
     /// `None` when there can be no such file, or somebody else serves there.
     pub fn take(mount_point: &Path) -> Option<Self> {
         Self::take_in(Path::new(DIRECTORY), mount_point)
-            .inspect_err(|error| tracing::debug!(%error, "a mount that crashed here is struck off by its lease"))
+            .inspect_err(|error| tracing::debug!(%error, "the session of a mount that crashed here is evicted when its lease expires"))
             .ok()
     }
 
@@ -73,7 +73,7 @@ impl Claim {
     pub fn by(&self, cluster: ClusterId, session: SessionId) {
         let written = self.file.set_len(0).and_then(|()| self.file.write_all_at(line(cluster, session).as_bytes(), 0));
         if let Err(error) = written {
-            tracing::debug!(%error, "should this mount crash, it is struck off by its lease");
+            tracing::debug!(%error, "if this mount crashes, its session is evicted only when its lease expires");
         }
     }
 

@@ -73,7 +73,7 @@ fn send(kernel: &OwnedFd, inode: InodeNumber, notice: &[u8]) {
         Ok(_) | Err(Errno::NOENT | Errno::NODEV) => {}
         // Newer kernels give this answer after an unmount, and all give it to a malformed notice.
         Err(Errno::INVAL) if is_disconnected(kernel) => {}
-        Err(error) => tracing::warn!(%inode, %error, "the kernel was not told of a change elsewhere"),
+        Err(error) => tracing::warn!(%inode, %error, "the kernel could not be notified of a change by another host"),
     }
 }
 

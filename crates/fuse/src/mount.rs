@@ -57,7 +57,7 @@ pub enum MountError {
     #[error("{} already has a {filesystem} file system mounted: unmount it first", .mount_point.display())]
     AlreadyMounted { mount_point: PathBuf, filesystem: String },
     #[error(
-        "{} is a mount whose process is gone and it could not be taken away ({why}): run `umount -l {}`",
+        "{} is a mount whose process is gone and it could not be unmounted ({why}): run `umount -l {}`",
         .mount_point.display(), .mount_point.display()
     )]
     Stale { mount_point: PathBuf, why: String },
@@ -71,7 +71,7 @@ pub enum MountError {
     Thread(io::Error),
     #[error("the mount at {} was not taken over: {why}", .mount_point.display())]
     NotLeft { mount_point: PathBuf, why: String },
-    #[error("{} is still mounted: somebody uses it", .mount_point.display())]
+    #[error("{} is still mounted: a process is using it", .mount_point.display())]
     StillMounted { mount_point: PathBuf },
     #[error("the kernel connection of {} failed: {source}", .mount_point.display())]
     Session { mount_point: PathBuf, source: io::Error },
@@ -226,7 +226,7 @@ fn begin(options: MountOptions, mount_point: PathBuf, way: Way) -> Result<Mounte
     let started = device.map_err(failed).and_then(|device| {
         // The thread ends with the client, which holds the other end of the queue.
         if let Err(error) = device.try_clone().and_then(|kernel| invalidations.run(kernel)) {
-            tracing::error!(%error, "mapped pages of this mount will not follow other hosts");
+            tracing::error!(%error, "memory-mapped pages of this mount will not show changes by other hosts");
         }
         kernel_end.mounted(device.try_clone().map_err(failed)?);
         let served = device::split(device).and_then(|(ours, fusers)| {
@@ -329,7 +329,7 @@ async fn until_closed(closing: oneshot::Receiver<std::thread::Result<End>>) -> i
             End::Lost
         })),
         () = hurried => {
-            tracing::warn!("told to end while the session was being closed: it ends by its lease");
+            tracing::warn!("signalled to stop while the session was being closed: the session ends when its lease expires");
             Ok(End::Lost)
         }
     }
@@ -349,7 +349,7 @@ async fn wait(mount_point: &std::path::Path, end: oneshot::Receiver<io::Result<(
             _ = interrupt.recv() => signals += 1,
         }
         if signals > 1 {
-            tracing::warn!("told twice to stop: ending with files open");
+            tracing::warn!("second signal to stop: exiting with files open");
             return Ok(Served::Abandoned);
         }
         match kernel::unmount(mount_point, UnmountFlags::empty()) {

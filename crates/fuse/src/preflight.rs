@@ -41,11 +41,11 @@ fn remove_stale_mount(mount_point: &Path) -> Result<(), MountError> {
         .map_err(|source| MountError::MountPoint { mount_point: mount_point.to_path_buf(), source })?;
     match kernel::mounted_at(&path).map_err(MountError::MountList)? {
         Some(filesystem) if filesystem == FILESYSTEM => {
-            tracing::warn!(path = %path.display(), "taking away a mount whose process is gone");
+            tracing::warn!(path = %path.display(), "unmounting a mount whose process is gone");
             kernel::unmount(&path, UnmountFlags::DETACH)
                 .map_err(|error| MountError::Stale { mount_point: path, why: error.to_string() })
         }
-        _ => Err(MountError::Stale { mount_point: path, why: "it is no Weft mount".into() }),
+        _ => Err(MountError::Stale { mount_point: path, why: "it is not a Weft mount".into() }),
     }
 }
 

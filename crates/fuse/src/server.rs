@@ -92,7 +92,7 @@ async fn told_if_stuck(what: &'static str, request: impl Future<Output = ()>) {
         tracing::warn!(
             what,
             seconds = STUCK_AFTER.as_secs(),
-            "a request of a program still waits: see `weft cluster status`"
+            "an application's request is still waiting: see `weft cluster status`"
         );
         request.await;
         tracing::info!(what, seconds = began.elapsed().as_secs(), "a request that had waited for long was answered");
@@ -241,7 +241,7 @@ pub async fn serve(
             End::Closed
         }
         Err(error) => {
-            tracing::error!(%error, "the session was not closed; it ends by its lease");
+            tracing::error!(%error, "the session was not closed; it ends when its lease expires");
             End::Lost
         }
     }

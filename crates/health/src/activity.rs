@@ -30,7 +30,7 @@ pub struct Busy {
 /// # Errors
 /// When the cluster does not answer.
 pub fn busiest(admin: &Admin, max: usize) -> Outcome<Vec<Busy>> {
-    let uses = match admin.ask(AdminRequest::Use, "see what programs do")? {
+    let uses = match admin.ask(AdminRequest::Use, "read the I/O activity")? {
         AdminReply::Use(uses) => uses,
         other => return Err(unexpected(&other)),
     };

@@ -42,8 +42,8 @@ impl Features {
     pub fn sentence(&self) -> Option<String> {
         let (kind, names, why) = match (&self.waits_for_boxes[..], &self.waits_for_mounts[..]) {
             ([], []) => return None,
-            ([], mounts) => ("mount", mounts, "has an earlier one"),
-            (boxes, _) => ("box", boxes, "is away or has an earlier one"),
+            ([], mounts) => ("mount", mounts, "runs an earlier release"),
+            (boxes, _) => ("node", boxes, "is down or runs an earlier release"),
         };
         Some(format!("new features wait until every {kind} has this release: {} {why}", names.join(", ")))
     }

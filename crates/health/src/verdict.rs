@@ -71,7 +71,9 @@ pub fn judge(observed: &Observation) -> Verdict {
     }
     for id in observed.placement.iter().flat_map(|placement| &placement.in_maintenance) {
         let name = map.nodes.iter().find(|node| node.id == *id).map_or("?", |node| node.name.as_str());
-        let what = format!("{name} is in maintenance: nobody takes its place until `weft node maintenance off {name}`");
+        let what = format!(
+            "{name} is in maintenance: its replicas are not rebuilt elsewhere until `weft node maintenance off {name}`"
+        );
         add(Finding::new(Severity::Warning, format!("maintenance of {name}"), what));
     }
     let homeless = observed.placement.as_ref().map_or(0, |placement| placement.without_place.len());
@@ -141,8 +143,9 @@ fn disk_name(observed: &Observation, disk: &DiskRecord) -> String {
 fn lost_disks(observed: &Observation) -> impl Iterator<Item = Finding> {
     observed.status.map.disks.iter().filter_map(|disk| {
         let (short, name) = (short(disk.id), disk_name(observed, disk));
-        let replace =
-            format!("`weft disk replace {short} --with PATH` puts another directory of its node in its place");
+        let replace = format!(
+            "`weft disk replace {short} --with PATH --yes` replaces it with an empty directory on the same node"
+        );
         let what = match disk.state {
             DiskState::Failed => format!("{name} failed: {replace}"),
             DiskState::Missing => {
@@ -164,9 +167,11 @@ fn down(observed: &Observation, node: &NodeRecord) -> String {
     let effect = match map.pgs.iter().map(copies).min() {
         None => String::new(),
         Some(0) => ". Some data cannot be reached".to_owned(),
-        Some(_) if map.pgs.iter().any(|pg| copies(pg) < usize::from(pg.min_in_sync)) => ". Some writes wait".to_owned(),
-        Some(1) => ". Reads and writes go on; of some data one copy is left".to_owned(),
-        Some(left) => format!(". Reads and writes go on; {left} copies of everything are left"),
+        Some(_) if map.pgs.iter().any(|pg| copies(pg) < usize::from(pg.min_in_sync)) => {
+            ". Some writes are blocked".to_owned()
+        }
+        Some(1) => ". Reads and writes continue; some data has only one copy left".to_owned(),
+        Some(left) => format!(". Reads and writes continue; {left} copies of everything are left"),
     };
     format!("{} is down{since}: start it again, or replace it{effect}", node.name)
 }
@@ -216,7 +221,10 @@ fn ending_identities(observed: &Observation) -> impl Iterator<Item = Finding> {
         move |identity: &&IdentitySummary| (1..ENDING_HOURS).contains(&identity.hours_left) && !is_renewed(identity);
     observed.identities.iter().filter(ending).map(|identity| {
         let (member, days) = (&identity.member, identity.hours_left.div_ceil(24));
-        let what = format!("{member} was not used for long, and opens nothing any more in {days} days: use it once");
+        let what = format!(
+            "{member} has not been used for a long time and expires in {days} days: run any command with it to renew \
+             it"
+        );
         Finding::new(Severity::Warning, format!("identity {member} {}", identity.key), what)
     })
 }
@@ -250,8 +258,8 @@ fn full_disks(observed: &Observation) -> impl Iterator<Item = Finding> {
             Fullness::Ample => return None,
             Fullness::Filling => "delete what is not needed, or make its file system larger",
             Fullness::NearlyFull => {
-                "make room now: delete what is not needed, or make its file system larger; when it is full writes fail and \
-                 guests are paused until there is room"
+                "free up space now: delete what is not needed, or make its file system larger; when it is full, \
+                 writes fail and guests are paused until space is freed"
             }
         };
         let severity = if used >= DISK_NEARLY_FULL_PERCENT { Severity::Problem } else { Severity::Warning };
@@ -277,8 +285,8 @@ fn voters(map: &ClusterMap) -> Voters {
              and names and sizes are gone if it never is"
         ),
         [only] => format!(
-            "the metadata group has one voter, {only}: when it is lost, no file can be opened, made or locked until it is back, \
-             or another node goes on without it (`weft cluster recover --dir`)"
+            "the metadata group has one voter, {only}: when it is lost, no file can be opened, made or locked until \
+             it is back, or the cluster is recovered from another node (`weft cluster recover --dir`)"
         ),
         [_, _] => format!(
             "the metadata group has two voters, {}: when either is lost, no file can be opened, made or locked until it is back",
@@ -290,7 +298,8 @@ fn voters(map: &ClusterMap) -> Voters {
         Voters::AsFewAsNodes(format!("{lost}; add nodes until there are three"))
     } else {
         Voters::TooFew(format!(
-            "{lost}; others vote as soon as three nodes are up and have caught up: start those that are down"
+            "{lost}; other nodes become voters as soon as three nodes are up and have caught up: start those that are \
+             down"
         ))
     }
 }
@@ -453,7 +462,7 @@ mod tests {
         let warnings = |days: u64| warnings_after(days, KEY_LIFE_HOURS - days * 24);
         assert!(warnings_after(29, KEY_LIFE_HOURS / 3).is_empty(), "it was renewed");
         assert_eq!([31, 29, 0].map(|days| warnings(days).len()), [0, 1, 0]);
-        assert!(warnings(29)[0].contains("in 29 days: use it once"));
+        assert!(warnings(29)[0].contains("in 29 days: run any command with it"));
     }
 
     #[test]
@@ -464,7 +473,7 @@ mod tests {
         assert!(filling.healthy && filling.warnings.len() == 3);
         assert!(filling.warnings[1].contains("of box2 is 85 % full, 15.0 GiB are free: "), "{filling:?}");
         let full = of(95);
-        assert!(!full.healthy && full.problems.len() == 3 && full.problems[0].contains("make room now"));
+        assert!(!full.healthy && full.problems.len() == 3 && full.problems[0].contains("free up space now"));
     }
 
     #[test]

@@ -76,5 +76,5 @@ pub fn open(path: &Path) -> Outcome<File> {
     let opening = format!("open {path:?}");
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = File::from(rustix::fs::open(path, flags, Mode::empty()).doing(&opening)?);
-    file.metadata().doing(&opening)?.is_file().then_some(file).ok_or("it is no plain file").doing(&opening)
+    file.metadata().doing(&opening)?.is_file().then_some(file).ok_or("it is not a regular file").doing(&opening)
 }

@@ -101,7 +101,7 @@ impl Chain {
     fn described(&mut self, file: &File, path: &Path, disk: &Disk) -> Outcome<(Address, Option<Vec<u8>>)> {
         let shown = path.display();
         let wrong = |why: &str| {
-            Failure::input(format!("{shown} is no readable vmdk, for {why}: export the VM as an OVA and import that"))
+            Failure::input(format!("{shown} is not a readable vmdk ({why}): export the VM as an OVA and import that"))
         };
         let length = disk.part.end - disk.part.start;
         if length > MAX_DESCRIPTOR_BYTES {

@@ -67,7 +67,7 @@ async fn finish_one(under_way: &mut JoinSet<Result<(), Failure>>) -> Outcome {
     match under_way.join_next().await {
         None => Ok(()),
         Some(Ok(written)) => written,
-        Some(Err(error)) => Err(Failure::failed(format!("copying was broken off: {error}"))),
+        Some(Err(error)) => Err(Failure::failed(format!("copying was interrupted: {error}"))),
     }
 }
 

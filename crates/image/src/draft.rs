@@ -55,7 +55,7 @@ impl<'v> Draft<'v> {
     /// Half an image must not stay. Should this fail, the next import tries again.
     pub async fn discard(&self) {
         if let Err(error) = self.volume.remove_file(&self.draft).await {
-            tracing::debug!(target: LOG_TARGET, %error, "a draft stays until the next import of its name");
+            tracing::debug!(target: LOG_TARGET, %error, "the unfinished file remains until the next import under this name");
         }
     }
 }

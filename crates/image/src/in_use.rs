@@ -70,6 +70,6 @@ pub async fn warn_of_image(file: &ImageFile, image: &str) {
         Ok(false) => {}
         Ok(true) => warn(image),
         // The copy itself will say what is wrong.
-        Err(error) => tracing::debug!(target: LOG_TARGET, %error, "nobody could say whether the image is in use"),
+        Err(error) => tracing::debug!(target: LOG_TARGET, %error, "could not determine whether the image is in use"),
     }
 }

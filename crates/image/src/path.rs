@@ -21,7 +21,10 @@ impl ImagePath {
     pub fn parse(text: impl AsRef<OsStr>) -> Outcome<Self> {
         let text = text.as_ref();
         let wrong = |why: &str| {
-            Failure::input(format!("`{}` is no VOLUME/PATH: {why}, for example vms/disk.raw", text.display()))
+            Failure::input(format!(
+                "`{}` is not of the form VOLUME/PATH: {why}, for example vms/disk.raw",
+                text.display()
+            ))
         };
         let names: Vec<&OsStr> = text.as_bytes().split(|byte| *byte == b'/').map(OsStr::from_bytes).collect();
         let [volume, directories @ .., name] = &names[..] else { return Err(wrong("it has no `/`")) };

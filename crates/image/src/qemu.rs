@@ -167,7 +167,7 @@ pub fn info(image: &Address) -> Outcome<ImageInfo> {
     let path = image.path.display();
     let output = qemu_img("info", image)?;
     if !output.status.success() {
-        return Err(Failure::input(format!("{path} is no readable image: {}", reason(&output.stderr))));
+        return Err(Failure::input(format!("{path} is not a readable image: {}", reason(&output.stderr))));
     }
     serde_json::from_slice(&output.stdout).doing(format!("understand what qemu-img says of {path}"))
 }

@@ -308,7 +308,7 @@ pub(crate) fn remove_disk(txn: &mut Txn<'_>, disk: DiskId) -> Result<CommandRepl
     if held > 0 && !planted(Mutant::RemoveNeededDisk) {
         let instead = match record.state {
             DiskState::Active => "`weft disk drain` moves them first",
-            _ => "they are made anew elsewhere as soon as there is room: see `weft cluster health`",
+            _ => "they are rebuilt elsewhere as soon as another disk can take them: see `weft cluster health`",
         };
         let text = format!("disk {disk} has replicas of {held} placement groups: {instead}");
         return Err(ErrorKind::Busy(text).into());

@@ -20,7 +20,10 @@ pub(crate) fn raise(
     let nodes: Vec<NodeEntry> = txn.all(keys::NODES)?;
     let mut present = nodes.iter().map(|entry| &entry.record).filter(|node| node.state != NodeState::Removed);
     if !present.all(|node| known_by.contains(&(node.id, node.incarnation))) && !planted(Mutant::RaiseOnOldWord) {
-        return Err(ErrorKind::Refused("a box came or started anew since all were asked".to_owned()).into());
+        return Err(ErrorKind::Refused(
+            "a node joined or restarted after the nodes reported their feature levels".to_owned(),
+        )
+        .into());
     }
     if to <= feature_level(txn)? {
         return Err(ErrorKind::Exists.into());

@@ -23,7 +23,8 @@ pub enum StateError {
     #[error("metadata record {key} is missing")]
     Missing { key: String },
     #[error(
-        "the cluster uses features up to {used}, and this release knows those up to {known}: install the release of the other boxes"
+        "the cluster uses features up to {used}, and this release knows those up to {known}: install the release that \
+         the other nodes run"
     )]
     TooNew { used: FeatureLevel, known: FeatureLevel },
 }

@@ -151,7 +151,8 @@ pub(crate) fn set_replicas(txn: &mut Txn<'_>, name: &str, replicas: u8) -> Resul
         let is_down = !before.members.iter().any(|member| member.is_level() && live.is_live(member));
         if is_careful && is_down && volume.min_in_sync < before.min_in_sync {
             let why = format!(
-                "no good copy of placement group {} is up, and the last one could be given up: start a box that has one",
+                "no good copy of placement group {} is up, and the last one could be deleted: start a node that has \
+                 one",
                 before.pg
             );
             return Err(ErrorKind::Busy(why).into());

@@ -32,13 +32,13 @@ impl Hooks {
     pub fn start(program: Option<PathBuf>, address: Option<String>) -> Outcome<Self> {
         if let Some(program) = program.as_deref().filter(|program| !program.is_file()) {
             return Err(Failure::input(format!(
-                "there is no program {}: --hook wants the path of one",
+                "there is no program {}: --hook needs the path of a program",
                 program.display()
             )));
         }
         if let Some(address) = address.as_deref().filter(|a| !a.starts_with("https://") && !a.starts_with("http://")) {
             return Err(Failure::input(format!(
-                "`{address}` is no address: --webhook wants one that begins with https://"
+                "`{address}` is not a URL: --webhook needs one that begins with https://"
             )));
         }
         let (sender, alarms) = sync_channel(MOST_WAITING);
@@ -51,7 +51,7 @@ impl Hooks {
 
     pub(crate) fn tell(&self, alarm: Alarm) {
         if self.0.try_send(alarm).is_err() {
-            tracing::error!(target: LOG_TARGET, "too many alarms wait to be told: see the log");
+            tracing::error!(target: LOG_TARGET, "too many alarms are waiting for delivery: see the log");
         }
     }
 }
@@ -71,12 +71,12 @@ fn tell_all(alarms: &Receiver<Alarm>, program: Option<&Path>, address: Option<&s
         if let Some(program) = program
             && let Err(error) = run(program, &alarm, &json)
         {
-            tracing::error!(target: LOG_TARGET, program = %program.display(), %error, "the hook did not take an alarm");
+            tracing::error!(target: LOG_TARGET, program = %program.display(), %error, "the hook failed to deliver an alarm");
         }
         if let Some(address) = address
             && let Err(error) = post(address, &json)
         {
-            tracing::error!(target: LOG_TARGET, %error, "the webhook did not take an alarm");
+            tracing::error!(target: LOG_TARGET, %error, "the webhook did not accept an alarm");
         }
     }
 }
@@ -154,6 +154,6 @@ mod tests {
             Hooks::start(program.map(PathBuf::from), address.map(str::to_owned)).err().map(|error| error.to_string())
         };
         assert!(wrong(Some("/nowhere/hook"), None).unwrap().contains("there is no program /nowhere/hook"));
-        assert!(wrong(None, Some("chat.example")).unwrap().contains("is no address"));
+        assert!(wrong(None, Some("chat.example")).unwrap().contains("is not a URL"));
     }
 }

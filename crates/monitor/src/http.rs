@@ -44,7 +44,7 @@ pub fn serve(listener: TcpListener, memory: &Arc<Mutex<Memory>>, password: Optio
         runtime.block_on(accept(listener, door))
     });
     if let Err(error) = served {
-        tracing::error!(target: LOG_TARGET, %error, "HTTP is not answered any more");
+        tracing::error!(target: LOG_TARGET, %error, "the HTTP server has stopped");
     }
 }
 
@@ -83,7 +83,7 @@ impl Door {
         let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
         let method = request.method();
         if method != Method::GET && method != Method::HEAD {
-            return plain(StatusCode::METHOD_NOT_ALLOWED, "this only shows; `weft` changes things\n");
+            return plain(StatusCode::METHOD_NOT_ALLOWED, "the monitor is read-only; use `weft` to make changes\n");
         }
         let lets_in = match &self.password {
             Some(password) => {
@@ -106,7 +106,7 @@ impl Door {
             } else {
                 plain(
                     StatusCode::FORBIDDEN,
-                    "ask by the address, 127.0.0.1 say, or name a password with --token-file\n",
+                    "use an IP address such as 127.0.0.1 in the URL, or set a password with --token-file\n",
                 )
             };
         }

@@ -80,10 +80,10 @@ const OF_NODES: [(&str, &str, &str, f64); 17] = [
     ("weft_node_journal_sync_seconds", "journal_sync_us_sum", "Time that syncs of journals took", 1e6),
     ("weft_node_copied_bytes", "bytes_copied", "Bytes that were copied to or from other replicas", 1.0),
     ("weft_node_requests_refused", "requests_refused", "Requests that the node refused", 1.0),
-    ("weft_node_requests_slowed", "requests_slowed", "Writes that waited for room in a journal", 1.0),
-    ("weft_node_scrubbed_blocks", "scrubbed_blocks", "Blocks whose checksums were read again", 1.0),
-    ("weft_node_bad_blocks", "blocks_bad", "Blocks that were not as they had been written", 1.0),
-    ("weft_node_repaired_blocks", "blocks_repaired", "Bad blocks that another replica mended", 1.0),
+    ("weft_node_requests_slowed", "requests_slowed", "Writes that waited for free space in a journal", 1.0),
+    ("weft_node_scrubbed_blocks", "scrubbed_blocks", "Blocks whose checksums the scrub verified", 1.0),
+    ("weft_node_bad_blocks", "blocks_bad", "Blocks that failed their checksum", 1.0),
+    ("weft_node_repaired_blocks", "blocks_repaired", "Bad blocks that were repaired from another replica", 1.0),
     ("weft_node_lost_blocks", "blocks_unrepairable", "Bad blocks of which no replica has a good copy", 1.0),
 ];
 
@@ -115,13 +115,13 @@ fn of(memory: &Memory) -> Vec<Metric> {
     let is = |yes: bool| f64::from(u8::from(yes));
     let mut metrics = vec![
         one("weft_up", "Whether the cluster answers", is(memory.silence.is_none() && memory.seen.is_some())),
-        one("weft_healthy", "Whether nothing is wrong, as `weft cluster health` has it", is(memory.is_healthy())),
+        one("weft_healthy", "Whether `weft cluster health` reports no problem", is(memory.is_healthy())),
     ];
     let severities = [(Severity::Problem, "problem"), (Severity::Warning, "warning")];
     let count = |severity| memory.open.iter().filter(|(finding, _)| finding.severity == severity).count() as f64;
     let values =
         severities.map(|(severity, name)| (vec![("severity", name.to_owned())], Value::Gauge(count(severity))));
-    metrics.push(Metric { name: "weft_findings", help: "What a person has to know now", values: values.into() });
+    metrics.push(Metric { name: "weft_findings", help: "Current problems and warnings", values: values.into() });
     if let Some(seen) = &memory.seen {
         metrics.extend(of_cluster(seen));
     }
@@ -156,7 +156,7 @@ fn of_cluster(seen: &Seen) -> Vec<Metric> {
     ];
     let reports = || seen.observed.reports.iter().map(|(id, report)| (name(*id), report));
     let memory = reports().map(|(name, report)| (node(&name), Value::Gauge(report.resident_bytes as f64)));
-    let help = "Memory that the node's process has";
+    let help = "Memory that the node's process uses";
     metrics.push(Metric { name: "weft_node_resident_memory_bytes", help, values: memory.collect() });
     for (ours, theirs, help, scale) in OF_NODES {
         let value =
@@ -174,12 +174,12 @@ fn of_cluster(seen: &Seen) -> Vec<Metric> {
     metrics.extend([
         Metric {
             name: "weft_disk_size_bytes",
-            help: "What data can take of a disk",
+            help: "Capacity of a disk for data",
             values: disks().map(|(labels, disk)| (labels, Value::Gauge(disk.total_bytes as f64))).collect(),
         },
         Metric {
             name: "weft_disk_free_bytes",
-            help: "What can still be written to a disk",
+            help: "Free space of a disk",
             values: disks().map(|(labels, disk)| (labels, Value::Gauge(disk.free_bytes as f64))).collect(),
         },
         Metric {
@@ -215,7 +215,7 @@ fn of_cluster(seen: &Seen) -> Vec<Metric> {
             (vec![("volume", volume.clone()), ("state", state.to_owned())], Value::Gauge(count as f64))
         })
     });
-    let help = "Placement groups of a volume, by how they are";
+    let help = "Placement groups of a volume, by state";
     metrics.push(Metric { name: "weft_volume_groups", help, values: groups.collect() });
     let help = "Mounts, those of silent hosts included";
     metrics.push(one("weft_mounts", help, seen.observed.mounts.iter().filter(|mount| !mount.struck).count() as f64));

@@ -75,8 +75,9 @@ struct Pace<'n> {
 
 fn finding(Pace { name, average_ms, over_seconds, .. }: &Pace<'_>) -> Finding {
     let what = format!(
-        "the disks of {name} are slow: a sync took {average_ms} ms on average over {over_seconds} s, and writes wait for it. Look at them with \
-         `dmesg` and `smartctl -a`; `weft disk replace DISK --with PATH` moves the data off one"
+        "the disks of {name} are slow: a sync took {average_ms} ms on average over {over_seconds} s, and writes wait \
+         for it. Check them with `dmesg` and `smartctl -a`; `weft disk replace DISK --with PATH --yes` moves the data \
+         off one"
     );
     Finding { about: format!("slow disks {name}"), severity: Severity::Warning, what, passes_within_seconds: 0 }
 }

@@ -79,7 +79,7 @@ fn watch(mut access: Access, memory: &Mutex<Memory>, hooks: &Hooks, http: &JoinH
     let (mut alarms, mut slow_disks) = (Alarms::default(), SlowDisks::default());
     loop {
         if http.is_finished() {
-            return Err(Failure::failed("HTTP is not answered any more: see the log"));
+            return Err(Failure::failed("the HTTP server has stopped: see the log"));
         }
         let now = jiff::Timestamp::now().as_second();
         let (admin, beside) = access.refreshed();

@@ -25,19 +25,21 @@ pub struct NodeConfig {
     pub join_port: u16,
     /// Directories, one per disk; relative ones lie under the node's directory.
     pub disks: Vec<PathBuf>,
-    /// Vote in the metadata group and keep no data, whatever `disks` says: with two other boxes, either of them may go.
+    /// Vote in the metadata group and keep no data, whatever `disks` says: a cluster with two data nodes then
+    /// survives the loss of either.
     pub witness: bool,
-    /// Where the box stands, outermost first, for example `["rack-2"]`. The node itself is always the innermost domain.
+    /// Failure domain of the node, outermost first, for example `["rack-2"]`. The node itself is always the
+    /// innermost domain.
     pub failure_domain: Vec<String>,
-    /// Journal of each disk: what may be written and not yet be in chunk files.
+    /// Journal size of each disk. It bounds the writes that are not yet in chunk files.
     pub journal_mib: u32,
-    /// Memory that this node may take: bounds what it keeps of requests, caches and indexes.
+    /// Memory budget of the node, for requests, caches and indexes.
     pub memory_mib: u32,
-    /// Pace of resync from this node, per second.
+    /// Rate limit of resync from this node, per second.
     pub resync_mib_per_second: u32,
-    /// Pace of the background scrub, per disk and second; 0 turns it off.
+    /// Rate limit of the background scrub, per disk and second; 0 turns it off.
     pub scrub_mib_per_second: u32,
-    /// Pace of both together while guests use this node.
+    /// Rate limit of resync and scrub together while this node is under client load.
     pub beside_guests_mib_per_second: u32,
     /// Largest UDP packet to try towards other machines. Path discovery settles for less where the network carries less.
     #[serde(skip_serializing_if = "is_default_packet")]

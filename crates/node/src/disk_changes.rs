@@ -22,7 +22,7 @@ pub enum DiskChangeError {
     Known(PathBuf),
     #[error("{} is not empty; a disk is made only of an empty directory, nothing was changed", .0.display())]
     NotEmpty(PathBuf),
-    #[error("{}: name the whole path of the directory, from / on", .0.display())]
+    #[error("{}: name the absolute path of the directory", .0.display())]
     Relative(PathBuf),
     #[error("{}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
@@ -30,7 +30,7 @@ pub enum DiskChangeError {
     Configuration { path: PathBuf, source: TomlError },
     #[error(transparent)]
     Disk(#[from] OpenDiskError),
-    #[error("this node is a witness, which keeps no data: take `witness` out of its node.toml and start it anew first")]
+    #[error("this node is a witness, which keeps no data: remove `witness` from its node.toml and restart it first")]
     Witness,
 }
 

@@ -63,7 +63,7 @@ pub(crate) async fn surrender(place: Place, facts: WorkerFacts) -> Result<(), St
     let own = place.config.control_address();
     let others: Vec<SocketAddr> = identity.control_addresses.into_iter().filter(|address| *address != own).collect();
     if others.is_empty() {
-        return Err("there is no other node to tell".to_owned());
+        return Err("there is no other node to notify".to_owned());
     }
     loop {
         let mut asked = JoinSet::new();

@@ -296,7 +296,7 @@ fn bootstrap(place: &Place, cluster: ClusterId, authority: &Authority) -> Result
     };
     block_on(async { tokio::time::timeout(BOOTSTRAP_TIMEOUT, run).await })
         .map_err(io_at(&place.layout.raft()))?
-        .unwrap_or_else(|_| Err(SetupError::Group("it took too long; is the disk well?".to_owned())))
+        .unwrap_or_else(|_| Err(SetupError::Group("it took too long; check the disk".to_owned())))
 }
 
 async fn first_commit(group: &MetaGroup, address: SocketAddr, command: Command) -> Result<(), SetupError> {

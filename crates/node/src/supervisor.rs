@@ -137,7 +137,9 @@ where
     match tokio::time::timeout(SURRENDER_TIMEOUT, surrender(facts)).await {
         Ok(Ok(())) => tracing::info!(node = %facts.node, incarnation = %facts.incarnation, "lease surrendered"),
         Ok(Err(why)) => tracing::warn!(%why, "the lease could not be surrendered; it lapses by itself"),
-        Err(_) => tracing::warn!("nobody took the lease back in time; it has lapsed by itself"),
+        Err(_) => {
+            tracing::warn!("the metadata leader did not accept the surrendered lease in time; the lease has expired")
+        }
     }
 }
 

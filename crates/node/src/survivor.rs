@@ -63,7 +63,8 @@ pub struct Known {
 pub enum SurvivorError {
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    #[error("{}: is there from another time; remove it when nobody needs it, and repeat this; nothing was changed", .0.display())]
+    #[error("{}: is left over from an earlier recovery; remove it if you no longer need it, and repeat the command; \
+         nothing was changed", .0.display())]
     FormerStoreThere(PathBuf),
     #[error("{}: {source}; nothing was changed", path.display())]
     Io { path: PathBuf, source: io::Error },
@@ -78,8 +79,8 @@ pub enum SurvivorError {
     #[error("{}: these are the metadata of cluster {found}, and the node of this directory belongs to {expected}; nothing was changed", path.display())]
     OtherCluster { path: PathBuf, found: ClusterId, expected: ClusterId },
     #[error(
-        "{}: {source}; the new metadata are in place, the former are in {FORMER_STORE} beside them, and a loss of power may take this back: look \
-         after the disk before you start the node", path.display()
+        "{}: {source}; the new metadata are in place, the former are in {FORMER_STORE} beside them, and a power loss \
+         may undo this: check the disk before you start the node", path.display()
     )]
     NotDurable { path: PathBuf, source: io::Error },
 }
@@ -149,7 +150,7 @@ fn make(
     };
     let chosen = block_on(async { tokio::time::timeout(PATIENCE, run).await })
         .map_err(at(store))?
-        .unwrap_or_else(|_| Err(SurvivorError::Group("it took too long; is the disk well?".to_owned())))?;
+        .unwrap_or_else(|_| Err(SurvivorError::Group("it took too long; check the disk".to_owned())))?;
     std::fs::remove_dir_all(&begins_in).map_err(at(&begins_in))?;
     Ok(chosen)
 }

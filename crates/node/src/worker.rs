@@ -63,7 +63,7 @@ pub fn run(place: &Place, parent: Parent) -> u8 {
     match work(place, parent) {
         Ok(Exit::Stopped) => 0,
         Ok(Exit::Restart(why)) => {
-            tracing::warn!(%why, "this incarnation ends");
+            tracing::warn!(%why, "the worker process exits");
             EXIT_RESTART
         }
         Ok(Exit::NeedsAPerson(why)) => {
@@ -84,7 +84,7 @@ fn leave_last_words(place: &Place, why: &str) {
     let file = place.layout.last_words_file();
     let written = std::fs::create_dir_all(place.layout.run()).and_then(|()| std::fs::write(file, why));
     if let Err(error) = written {
-        tracing::warn!(%error, "the reason stands only here, in the log");
+        tracing::warn!(%error, "the reason could not be passed on and is only in this log");
     }
 }
 
@@ -104,7 +104,7 @@ fn come_first() {
     const NICER_BY: i32 = 10;
     let nice = rustix::process::getpriority_process(None);
     if let Err(error) = nice.and_then(|nice| rustix::process::setpriority_process(None, nice - NICER_BY)) {
-        tracing::debug!(%error, "heartbeats take turns with data");
+        tracing::debug!(%error, "heartbeats have no priority over data");
     }
 }
 
@@ -117,7 +117,7 @@ fn allow_all_descriptors() {
 }
 
 fn restart_without_descriptors(error: &std::io::Error) -> ! {
-    tracing::error!(%error, "this incarnation can open no more files and ends; raise `ulimit -Hn` or `fs.file-max`");
+    tracing::error!(%error, "the worker process can open no more files and exits; raise `ulimit -Hn` or `fs.file-max`");
     std::process::exit(EXIT_RESTART.into())
 }
 

@@ -8,8 +8,8 @@ use weft_types::{ClusterId, NodeId};
 /// Why the store of this node could not be opened. `Display` says what to do next.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    #[error("{}: there is no metadata store here although this is node {node}, which may have voted; \
-             `weft cluster recover --dir {}` gets it another one", directory.display(), node_directory(directory).display())]
+    #[error("{}: there is no metadata store here although this is node {node}, which may have voted; `weft cluster \
+         recover --dir {}` restores it from the other nodes", directory.display(), node_directory(directory).display())]
     EmptyStore { directory: PathBuf, node: NodeId },
     #[error("{}: this metadata store is outdated: {why}; `weft cluster recover --dir {} --yes` replaces it from the other nodes and \
              keeps the disks, then start the node", directory.display(), node_directory(directory).display())]
@@ -21,7 +21,8 @@ pub enum OpenError {
     #[error("{}: this metadata store belongs to node {found}, not to node {expected}; it is not touched", directory.display())]
     ForeignNode { directory: PathBuf, found: NodeId, expected: NodeId },
     #[error(
-        "{what} is damaged: {why}; move the node's directory `raft` away, and `weft cluster recover --dir` gets it another one"
+        "{what} is damaged: {why}; move the node's directory `raft` away, then `weft cluster recover --dir` restores \
+         it from the other nodes"
     )]
     Damaged { what: String, why: String },
     #[error("{}: {why}", path.display())]

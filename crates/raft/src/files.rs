@@ -194,7 +194,7 @@ impl Files {
     fn usable(&self, number: u64, needed: Option<LogId>) -> Result<Applied, String> {
         match fs::read_to_string(self.boot_path(number)) {
             Ok(boot) if boot == self.place.boot => {}
-            Ok(_) => return Err("the machine was started anew since it was written".to_owned()),
+            Ok(_) => return Err("the machine was rebooted since it was written".to_owned()),
             Err(error) => return Err(format!("it is not known under which boot it was written: {error}")),
         }
         let applied =

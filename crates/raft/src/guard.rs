@@ -154,7 +154,7 @@ impl Guard {
         let Some(applied) = self.of_raft(|raft| raft.last_applied) else { return };
         let mut sent = append.prev_log_id.iter().chain(append.entries.iter().map(|entry| &entry.log_id));
         if sent.any(|entry| entry.index <= applied.index && *entry > applied) && !planted(Mutant::MixHistories) {
-            self.give_up("the other voters went on from older metadata than this node has");
+            self.give_up("the other voters were recovered from older metadata than this node has");
         }
     }
 

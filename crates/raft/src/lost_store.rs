@@ -20,7 +20,7 @@ impl MetaGroup {
         self.linearizable().await?;
         let status = self.status();
         if member == self.node() || status.unfinished.is_some() {
-            return Err(GroupError::Refused("who votes is being changed".to_owned()));
+            return Err(GroupError::Refused("the set of voters is being changed".to_owned()));
         }
         if planted(Mutant::KeepProgress) {
             return Ok(());

@@ -32,7 +32,7 @@ impl MetaGroup {
             self.linearizable().await.map_err(|error| error.to_string())?;
             tokio::time::timeout(BUILD_PATIENCE, self.build_newest())
                 .await
-                .map_err(|_| "the snapshot was not built in time; is the disk well?".to_owned())??;
+                .map_err(|_| "the snapshot was not built in time; check the disk".to_owned())??;
         }
         let path = self.snapshot_file.clone();
         tokio::task::spawn_blocking(move || read_piece(&path, snapshot.as_deref(), offset))
@@ -48,7 +48,7 @@ impl MetaGroup {
     pub async fn newest_snapshot(&self) -> Result<(File, u64), String> {
         tokio::time::timeout(BUILD_PATIENCE, self.build_newest())
             .await
-            .map_err(|_| "the snapshot was not built in time; is the disk well?".to_owned())??;
+            .map_err(|_| "the snapshot was not built in time; check the disk".to_owned())??;
         let path = self.snapshot_file.clone();
         let open = move || File::open(path).and_then(|file| Ok((file.metadata()?.len(), file)));
         let opened = tokio::task::spawn_blocking(open).await.map_err(|error| error.to_string())?;

@@ -6,10 +6,14 @@ use weft_types::{ChunkSize, ClusterId, DiskId, LogPosition, NodeId, PgId, Volume
 
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    #[error("{disk}: no Weft disk is here; mount the right one and restart the node, or use `weft disk replace`")]
+    #[error(
+        "{disk}: no Weft disk is here; mount the right one and restart the node, or use `weft disk replace DISK \
+         --with PATH --yes`"
+    )]
     NotFormatted { disk: String },
     #[error(
-        "{disk}: formatting was interrupted, so the disk holds no data; remove what is in the directory and join the node anew"
+        "{disk}: formatting was interrupted, so the disk holds no data; remove what is in the directory and join the \
+         node again"
     )]
     HalfFormatted { disk: String },
     #[error("{disk}: holds files already; a disk is formatted only into an empty directory")]
@@ -28,7 +32,7 @@ pub enum StoreError {
     Locked { disk: String },
     #[error("{disk}: marked as failed ({reason}); replace it, or wipe the directory and add it as a new disk")]
     MarkedFailed { disk: String, reason: String },
-    #[error("disk failed: {reason}; it accepts nothing more until it is wiped and added anew")]
+    #[error("disk failed: {reason}; it accepts nothing more until it is wiped and added again")]
     Poisoned { reason: String },
     #[error(
         "journal is corrupt at {at} although it was synced up to {synced_to}; acknowledged data are gone from this \
@@ -39,7 +43,7 @@ pub enum StoreError {
     JournalUnreadable { at: String },
     #[error("{file} is corrupt: {what}; remove the disk and let the cluster rebuild its replicas elsewhere")]
     Corrupt { file: String, what: String },
-    #[error("the journal has no room for {needed} bytes; the checkpoint does not keep up")]
+    #[error("the journal has no space for {needed} bytes; the checkpoint does not keep up")]
     JournalFull { needed: u64 },
     #[error("placement group {pg} has no replica on this disk")]
     UnknownGroup { pg: PgId },
@@ -51,7 +55,7 @@ pub enum StoreError {
     NotContiguous { pg: PgId, end: LogPosition, got: LogPosition },
     #[error("entry {position} of {pg} is malformed: {what}")]
     Malformed { pg: PgId, position: LogPosition, what: &'static str },
-    #[error("log of {pg} is committed up to {committed} and cannot be cut after {after}")]
+    #[error("log of {pg} is committed up to {committed} and cannot be truncated after {after}")]
     CutBelowCommitted { pg: PgId, after: LogPosition, committed: LogPosition },
     #[error("{position} is not a position of the log of {pg}")]
     NotInLog { pg: PgId, position: LogPosition },

@@ -404,7 +404,7 @@ pub fn identity_of(certificate: &[u8]) -> Result<PeerIdentity, CaError> {
     let names = parsed
         .subject_alternative_name()
         .map_err(|e| CaError::Certificate(e.to_string()))?
-        .ok_or_else(|| CaError::Certificate("names nobody".to_owned()))?;
+        .ok_or_else(|| CaError::Certificate("names no node, client or administrator".to_owned()))?;
     match names.value.general_names.as_slice() {
         [GeneralName::DNSName(name)] => name.parse().map_err(|e| CaError::Certificate(format!("{e}"))),
         _ => Err(CaError::Certificate("has to hold exactly one DNS name".to_owned())),

@@ -46,7 +46,7 @@ pub enum CloseReason {
     #[error("the peer does not know this connection any more")]
     Reset,
     /// The peer serves those who are in already, and takes nobody in at this moment.
-    #[error("the peer is crowded")]
+    #[error("the peer is overloaded")]
     Crowded,
     /// One side has a certificate from before the authority was replaced.
     #[error("{OTHER_AUTHORITY}")]

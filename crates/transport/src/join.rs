@@ -165,7 +165,7 @@ pub enum JoinError {
     NoAddress,
     #[error(transparent)]
     Bind(#[from] BindError),
-    #[error("no answer from {0}: is the box up, and does its firewall let UDP to ports 7400 to 7402 in?")]
+    #[error("no answer from {0}: check that the node is up and that its firewall allows UDP to ports 7400 to 7402")]
     Silent(SocketAddr),
     /// Nobody has read the request.
     #[error("{address}: {source}")]

@@ -104,7 +104,7 @@ pub enum NotServing {
     NoLease,
     #[error("peering at epoch {0}")]
     Peering(Epoch),
-    #[error("fewer in-sync members than the minimum")]
+    #[error("fewer in-sync replicas than the minimum")]
     BelowMinimum,
     #[error("the primary is being moved")]
     Moving,
@@ -115,6 +115,6 @@ pub enum NotServing {
     Truncating,
     #[error("the node is stopping")]
     Stopping,
-    #[error("nobody serves the source of the copy now")]
+    #[error("no primary serves the source of the copy now")]
     NoSource,
 }

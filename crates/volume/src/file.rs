@@ -218,7 +218,7 @@ fn pieces(range: Range<u64>) -> impl Iterator<Item = Range<u64>> {
 }
 
 async fn finished<T>(task: JoinHandle<Result<T, ErrorKind>>) -> Result<T, ErrorKind> {
-    task.await.unwrap_or_else(|error| Err(ErrorKind::Io(format!("a request was broken off: {error}"))))
+    task.await.unwrap_or_else(|error| Err(ErrorKind::Io(format!("a request was interrupted: {error}"))))
 }
 
 async fn read(file: FileHandle, range: Range<u64>) -> Result<Bytes, ErrorKind> {

@@ -17,7 +17,7 @@ const ATTEMPTS: u32 = 5;
 
 #[derive(Args)]
 pub struct BackupArguments {
-    /// Where to; replaces a file that is there
+    /// File to write; an existing file is replaced
     file: PathBuf,
 }
 
@@ -41,8 +41,8 @@ pub fn run(context: Context<'_>, arguments: &BackupArguments) -> Outcome {
     let bytes = std::fs::metadata(path).map_or(0, |file| file.len());
     context.audience.show(&bytes, |bytes| {
         format!(
-            "saved {} of metadata to {}. The key of the cluster's certificate authority is in it: keep it secret, and with it each box's \
-             `identity` directory and node.toml",
+            "saved {} of metadata to {}. The file contains the key of the cluster's certificate authority: keep it \
+             secret, and store each node's `identity` directory and node.toml with it",
             units::bytes(*bytes),
             path.display()
         )
@@ -62,7 +62,7 @@ fn save(admin: &Admin, file: &mut File) -> Outcome {
         }
     }
     file.rewind().map_err(unwritable)?;
-    weft_node::check_saved(file).map_err(|why| Failure::failed(format!("what was saved is not whole: {why}")))
+    weft_node::check_saved(file).map_err(|why| Failure::failed(format!("the saved metadata are incomplete: {why}")))
 }
 
 fn save_one(admin: &Admin, file: &mut File, begun: &mut bool) -> Outcome {

@@ -17,7 +17,7 @@ pub enum ClientCommand {
     Join(JoinArguments),
     /// List the sessions of mounts and image commands
     List,
-    /// Fence a session: its mount answers EIO from then on, its locks become free
+    /// Evict a session: its locks are released, and all I/O on its mount fails with EIO
     Evict(EvictArguments),
 }
 
@@ -28,13 +28,14 @@ pub struct JoinArguments {
     /// Directory for the identity
     #[arg(long, default_value = "/etc/weft")]
     dir: PathBuf,
-    /// Local address to speak from
+    /// Local address to connect from
     #[arg(long)]
     bind: Option<IpAddr>,
 }
 
 #[derive(Args)]
 pub struct EvictArguments {
+    /// Number of the session, from `weft client list`
     session: u64,
     #[command(flatten)]
     consent: Consent,

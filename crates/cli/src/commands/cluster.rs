@@ -16,23 +16,23 @@ use weft_types::map::{DiskState, NodeState};
 
 #[derive(Subcommand)]
 pub enum ClusterCommand {
-    /// Make a new cluster: its certificate authority, its first node and the administrator's identity
+    /// Create a cluster: its certificate authority, its first node and the administrator's identity
     Init(InitArguments),
     /// Show nodes, disks and volumes
     Status,
-    /// Say whether the cluster is healthy, why not, and what may be rebooted now
+    /// Report whether the cluster is healthy, what is wrong, and which nodes may be rebooted now
     Health,
-    /// Give the cluster another certificate authority, and every member a certificate of it, while all goes on
+    /// Replace the cluster's certificate authority and all certificates, without interrupting I/O
     RotateCa(RotateArguments),
-    /// Make an administrator's identity on a machine that runs a node, as its root
+    /// Create an administrator identity; run it as root on a node
     Admin(AdministratorArguments),
     /// Save the metadata to a file, with the key of the cluster's certificate authority
     Backup(backup::BackupArguments),
     /// Compare the metadata with what the disks hold, and name the files that a recovery has repaired or blocked
     Check(check::CheckArguments),
-    /// Go on from what is left when good replicas, metadata, or most nodes that vote are gone for good; says what that gives up
+    /// Recover after the permanent loss of in-sync replicas, metadata or most voters; shows first what would be lost
     Recover(recover::RecoverArguments),
-    /// Tell this machine's node and identity the new addresses of the nodes; run it on every node and every host
+    /// Update the node addresses that this machine's node and identity use; run it on every node and every host
     Readdress(super::readdress::ReaddressArguments),
 }
 
@@ -159,8 +159,8 @@ const ROTATION_LOOK: Duration = Duration::from_millis(500);
 /// Goes on by itself when this command is ended.
 fn rotate(context: Context<'_>, arguments: &RotateArguments) -> Outcome {
     let admin = context.connect()?;
-    let what =
-        "replaces the cluster's certificate authority: hosts that are off or not mounted meanwhile have to join again";
+    let what = "replaces the cluster's certificate authority: hosts that are off or have no mount during the change \
+                must join again";
     if arguments.consent.decide(context, what)? == Decision::OnlySay {
         return Ok(());
     }
@@ -178,7 +178,9 @@ fn rotate(context: Context<'_>, arguments: &RotateArguments) -> Outcome {
         let authorities = admin.leader_status()?.map.authorities;
         if authorities.len() < 2 {
             return context.audience.show(&authorities, |_| {
-                "every member has a certificate of the new authority; the old one opens nothing any more".to_owned()
+                "every node and client has a certificate from the new authority; the old authority is no longer \
+                 trusted"
+                    .to_owned()
             });
         }
         if !waits_for.is_empty() && said.as_ref() != Some(&waits_for) {

@@ -13,9 +13,9 @@ use weft_types::{ChunkId, ChunkIndex, ObjectId, PgId, VolumeId};
 
 #[derive(Subcommand)]
 pub enum DebugCommand {
-    /// Show whose disk a directory is and what is on it
+    /// Show which cluster and node a disk belongs to, and what it holds
     Disk {
-        /// Of the disk, as `weft dev status` and node.toml name it
+        /// Directory of the disk, as `weft dev status` and node.toml name it
         directory: PathBuf,
     },
     /// Check the blocks of one chunk, or of all of them, against their hashes
@@ -26,7 +26,7 @@ pub enum DebugCommand {
 
 #[derive(Args)]
 pub struct ChunkArguments {
-    /// Of the disk, as `weft dev status` and node.toml name it
+    /// Directory of the disk, as `weft dev status` and node.toml name it
     directory: PathBuf,
     /// Placement group, as VOLUME.GROUP; all of them if left out
     #[arg(long, value_parser = parse_group, requires = "chunk")]
@@ -38,15 +38,15 @@ pub struct ChunkArguments {
 
 #[derive(Args)]
 pub struct JournalArguments {
-    /// Of the disk, as `weft dev status` and node.toml name it
+    /// Directory of the disk, as `weft dev status` and node.toml name it
     directory: PathBuf,
     /// Only records of this placement group, as VOLUME.GROUP
     #[arg(long, value_parser = parse_group)]
     group: Option<PgId>,
-    /// Read no more records than this from where the journal begins
+    /// Maximum number of records to read from the start of the journal
     #[arg(long, default_value_t = 1_000_000)]
     max: usize,
-    /// Of those, show so many from the end
+    /// Show only the last so many of the records read
     #[arg(long, default_value_t = 50)]
     last: usize,
 }
@@ -68,7 +68,7 @@ fn open(directory: &Path) -> Outcome<RealDisk> {
 }
 
 fn disk(context: Context<'_>, directory: &Path) -> Outcome {
-    let view = inspect::describe_disk(&open(directory)?).doing(format!("look into {}", directory.display()))?;
+    let view = inspect::describe_disk(&open(directory)?).doing(format!("inspect {}", directory.display()))?;
     context.audience.show(&view, |disk| {
         let head = pairs(&[
             ("disk", disk.identity.disk.to_string()),
@@ -126,7 +126,7 @@ fn chunk(context: Context<'_>, arguments: &ChunkArguments) -> Outcome {
     let mut shown = Vec::new();
     for (pg, chunk) in wanted {
         // One that is gone by now was deleted meanwhile.
-        let found = files.describe(pg, chunk).doing(format!("look into chunk {chunk} of group {pg}"))?;
+        let found = files.describe(pg, chunk).doing(format!("inspect chunk {chunk} of group {pg}"))?;
         shown.extend(found.map(|file| ChunkShown { pg, chunk, file }));
     }
     context.audience.show(&shown, |shown| describe_chunks(shown))?;
@@ -249,13 +249,13 @@ fn effect(effect: &weft_types::Effect) -> String {
 }
 
 fn parse_group(text: &str) -> Result<PgId, String> {
-    let wrong = || format!("`{text}` is no placement group: write VOLUME.GROUP, for example 1.7");
+    let wrong = || format!("`{text}` is not a placement group: write VOLUME.GROUP, for example 1.7");
     let (volume, index) = text.split_once('.').ok_or_else(wrong)?;
     Ok(PgId { volume: VolumeId(volume.parse().map_err(|_| wrong())?), index: index.parse().map_err(|_| wrong())? })
 }
 
 fn parse_chunk(text: &str) -> Result<ChunkId, String> {
-    let wrong = || format!("`{text}` is no chunk: write OBJECT:INDEX, for example 12:0");
+    let wrong = || format!("`{text}` is not a chunk: write OBJECT:INDEX, for example 12:0");
     let (object, index) = text.split_once(':').ok_or_else(wrong)?;
     let object = ObjectId(object.parse().map_err(|_| wrong())?);
     Ok(ChunkId { object, index: ChunkIndex(index.parse().map_err(|_| wrong())?) })

@@ -26,16 +26,16 @@ pub struct RunArguments {
     /// Number of nodes; fixed when the directory is first used [default: 3]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=i64::from(MAX_NODES)))]
     pub nodes: Option<u8>,
-    /// Directory of everything the cluster keeps
+    /// Directory for all data and state of the cluster
     #[arg(long, default_value = "./weft-data")]
     pub dir: PathBuf,
     /// Where volume `vms` is mounted
     #[arg(long, default_value = "./weft-mnt")]
     pub mount: PathBuf,
-    /// Journal of each disk, in MiB; fixed when the directory is first used
+    /// Journal size of each disk, in MiB; fixed when the directory is first used
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(64..=65_536))]
     pub journal_mib: u32,
-    /// Memory that each node and each mount may take, in MiB; fixed when the directory is first used
+    /// Memory budget of each node and each mount, in MiB; fixed when the directory is first used
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(128..=16_384))]
     pub memory_mib: u32,
 }
@@ -70,7 +70,7 @@ enum DevCommand {
     Kill {
         /// Number of the node
         node: u8,
-        /// Kill only the process that does the work; its parent starts it again
+        /// Kill only the worker process; its supervisor restarts it
         #[arg(long)]
         worker_only: bool,
         #[command(flatten)]
@@ -87,10 +87,10 @@ enum DevCommand {
     Logs {
         /// Number of the node
         node: u8,
-        /// Show so many lines from the end
+        /// Number of lines to show from the end of the log
         #[arg(long, default_value_t = 100)]
         lines: usize,
-        /// Go on showing what is added
+        /// Keep printing new lines as they are logged
         #[arg(long, short)]
         follow: bool,
         #[command(flatten)]
@@ -98,6 +98,7 @@ enum DevCommand {
     },
     /// Mount the volume once more, as another client
     Mount {
+        /// An empty directory; it is created if it is missing
         mount_point: PathBuf,
         #[command(flatten)]
         place: Place,
@@ -129,7 +130,7 @@ pub fn run(context: Context<'_>, arguments: &DevArguments) -> Outcome {
         }
         DevCommand::Kill { node, worker_only: true, place } => {
             let pid = place.cluster()?.kill_worker(*node)?.pid;
-            say(&format!("killed the worker of node {node} (pid {pid}); its parent starts another one"))
+            say(&format!("killed the worker of node {node} (pid {pid}); its supervisor starts another one"))
         }
         DevCommand::Start { node, place } => {
             let pid = place.cluster()?.start_node(*node)?.pid;

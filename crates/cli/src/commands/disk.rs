@@ -21,27 +21,27 @@ const LET_GO_PAUSE: Duration = Duration::from_millis(200);
 pub enum DiskCommand {
     /// List the disks, and what is on them
     List {
-        /// Also those that were removed
+        /// Include removed disks
         #[arg(long)]
         all: bool,
     },
-    /// Give a node that runs another disk: an empty directory, best on a file system of its own
+    /// Add a disk to a running node: an empty directory, preferably on its own file system
     Add {
         /// Name or number of the node
         node: String,
-        /// The whole path of the directory on that node
+        /// Absolute path of the directory on that node
         path: PathBuf,
-        /// Say what would move to it, and do nothing
+        /// Show which replicas would move to the disk, and change nothing
         #[arg(long)]
         dry_run: bool,
     },
     /// Move all replicas from a disk to others, and keep it empty
     Drain(DrainArguments),
-    /// Drain a disk and take it out of the cluster; what is in its directory stays
+    /// Drain a disk and remove it from the cluster; the files in its directory are not deleted
     Remove(RemoveArguments),
-    /// Put another disk of the same node in the place of one
+    /// Replace a disk with a new one on the same node
     Replace {
-        /// Id of the disk, or how it begins
+        /// Id of the disk, or a unique prefix of it
         disk: String,
         /// An empty directory on the same node
         #[arg(long, value_name = "PATH")]
@@ -53,7 +53,7 @@ pub enum DiskCommand {
 
 #[derive(Args)]
 pub struct DrainArguments {
-    /// Id of the disk, or how it begins
+    /// Id of the disk, or a unique prefix of it
     disk: String,
     #[command(flatten)]
     how: relocation::Drain,
@@ -61,7 +61,7 @@ pub struct DrainArguments {
 
 #[derive(Args)]
 pub struct RemoveArguments {
-    /// Id of the disk, or how it begins
+    /// Id of the disk, or a unique prefix of it
     disk: String,
     #[command(flatten)]
     consent: Consent,
@@ -82,7 +82,7 @@ pub fn run(context: Context<'_>, command: &DiskCommand) -> Outcome {
             }
             let disk = add(&admin, node, path)?;
             context.audience.show(&disk.to_string(), |disk| {
-                format!("{} has disk {disk} at {}; replicas move to it by themselves", node.name, path.display())
+                format!("{} has disk {disk} at {}; replicas move to it automatically", node.name, path.display())
             })
         }
         DiskCommand::Drain(arguments) => {
@@ -183,7 +183,7 @@ pub fn meant<'m>(map: &'m ClusterMap, text: &str) -> Outcome<&'m DiskRecord> {
     match found.as_slice() {
         [disk] if !text.is_empty() => Ok(disk),
         [] => Err(Failure::input(format!("there is no disk `{text}`: see `weft disk list`"))),
-        _ => Err(Failure::input(format!("the ids of {} disks begin with `{text}`: write more of it", found.len()))),
+        _ => Err(Failure::input(format!("the ids of {} disks begin with `{text}`: give a longer prefix", found.len()))),
     }
 }
 
@@ -195,7 +195,7 @@ fn check_place<'p>(node: &NodeRecord, path: &'p Path) -> Outcome<&'p str> {
             node.name
         )));
     }
-    path.to_str().ok_or_else(|| Failure::input("the path is no text: choose another directory"))
+    path.to_str().ok_or_else(|| Failure::input("the path is not valid UTF-8: choose another directory"))
 }
 
 fn add(admin: &Admin, node: &NodeRecord, path: &Path) -> Outcome<DiskId> {
@@ -208,7 +208,7 @@ fn add(admin: &Admin, node: &NodeRecord, path: &Path) -> Outcome<DiskId> {
 }
 
 fn set_drained(admin: &Admin, disks: Vec<DiskId>, drain: bool) -> Outcome {
-    match admin.ask(AdminRequest::DrainDisks { disks, drain }, "say where replicas may be")? {
+    match admin.ask(AdminRequest::DrainDisks { disks, drain }, "change the replica placement")? {
         AdminReply::Done => Ok(()),
         other => Err(unexpected(&other)),
     }
@@ -249,11 +249,11 @@ pub fn drain<T: Serialize>(
     }
     if how.off {
         set_drained(admin, what.disks.clone(), false)?;
-        return context.audience.show(what.record, |_| format!("replicas may come to {} again", what.name));
+        return context.audience.show(what.record, |_| format!("{} accepts replicas again", what.name));
     }
     begin_to_drain(admin, what.disks.clone())?;
     if how.patience.no_wait {
-        return context.audience.show(what.record, |_| format!("replicas leave {}", what.name));
+        return context.audience.show(what.record, |_| format!("replicas are moving off {}", what.name));
     }
     let moved = relocation::wait(admin, &Goal::Empty(what.disks.iter().copied().collect()))?;
     relocation::show(context, &moved, &what.done)
@@ -281,7 +281,7 @@ fn remove(admin: &Admin, disk: &DiskRecord, map: &ClusterMap) -> Outcome {
             Ok(other) => return Err(unexpected(&other)),
             Err(why) => {
                 eprintln!(
-                    "weft: {} goes on naming the directory in its node.toml ({why}): take it out there",
+                    "weft: {} still lists the directory in its node.toml ({why}): remove it from that file",
                     node.name
                 );
                 return Ok(());
@@ -294,13 +294,13 @@ fn replace(context: Context<'_>, admin: &Admin, (text, with): (&str, &PathBuf), 
     let map = admin.leader_status()?.map;
     let disk = meant(&map, text)?;
     let node = map.nodes.iter().find(|node| node.id == disk.node);
-    let node = node.ok_or_else(|| Failure::failed(format!("nobody knows the node of disk {}", disk.id)))?;
+    let node = node.ok_or_else(|| Failure::failed(format!("the cluster map has no node for disk {}", disk.id)))?;
     let what =
-        format!("makes a disk of {} on {} and takes disk {} out of the cluster", with.display(), node.name, disk.id);
+        format!("adds {} as a disk on {} and takes disk {} out of the cluster", with.display(), node.name, disk.id);
     if consent.decide(context, &what)? == Decision::OnlySay {
         return Ok(());
     }
     let new = add(admin, node, with)?;
     remove(admin, disk, &map)?;
-    context.audience.show(&new.to_string(), |new| format!("disk {new} has taken the place of disk {}", disk.id))
+    context.audience.show(&new.to_string(), |new| format!("disk {new} has replaced disk {}", disk.id))
 }

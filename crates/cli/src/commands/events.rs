@@ -18,7 +18,7 @@ const ALL: u32 = 10_000;
 
 #[derive(Args)]
 pub struct EventsArguments {
-    /// At most this many, the latest ones
+    /// Maximum number of events to show; the latest are shown
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     max: u32,
     /// Only events with a number above this one

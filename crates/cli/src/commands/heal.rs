@@ -18,14 +18,16 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Args)]
 pub struct HealArguments {
+    /// Name of the volume
     name: String,
-    /// Stay until every replica is in sync
+    /// Show progress until every replica is in sync
     #[arg(long)]
     watch: bool,
 }
 
 #[derive(Args)]
 pub struct DigestArguments {
+    /// Name of the volume
     name: String,
     /// Show every placement group, not only those that differ
     #[arg(long)]

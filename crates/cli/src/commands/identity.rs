@@ -14,17 +14,17 @@ use weft_types::access::{Access, Rights};
 pub enum IdentityCommand {
     /// List the keys of clients and administrators, and what each may use
     List,
-    /// Give this machine, or this administrator, another key; mounts take it over while they run
+    /// Replace the key of this machine or administrator; running mounts switch to the new key
     Renew,
-    /// Shut a client or an administrator out for good; its mounts answer EIO from then on
+    /// Permanently revoke a client or an administrator; all I/O on its mounts fails with EIO
     Revoke(RevokeArguments),
 }
 
 #[derive(Args)]
 pub struct RevokeArguments {
-    /// As `weft identity list` shows it, for example client-hv1 or just hv1
+    /// Name as `weft identity list` shows it, for example client-hv1 or just hv1
     member: String,
-    /// Only this key of it: another machine may have joined under the same name
+    /// Revoke only this key; another machine may have joined under the same name
     #[arg(long)]
     key: Option<KeyId>,
     #[command(flatten)]
@@ -39,7 +39,7 @@ pub fn run(context: Context<'_>, command: &IdentityCommand) -> Outcome {
         IdentityCommand::Renew => {
             let old = context.connect()?.change_key()?.to_string();
             context.audience.show(&old, |old| {
-                format!("this identity has another key; an administrator can revoke the old one, {old}")
+                format!("this identity has a new key; an administrator can revoke the old one, {old}")
             })
         }
         IdentityCommand::Revoke(arguments) => revoke(context, arguments),
@@ -73,7 +73,8 @@ fn list(context: Context<'_>) -> Outcome {
     };
     let all: Vec<Shown> = identities(&context.connect()?)?.into_iter().map(shown).collect();
     context.audience.show(&all, |all| {
-        let mut table = Listing::new(&["identity", "key", "volumes", "last used", ">good for"], "nobody was heard yet");
+        let mut table =
+            Listing::new(&["identity", "key", "volumes", "last used", ">expires in"], "no identity has connected yet");
         for known in all {
             table.row([
                 known.identity.clone(),
@@ -98,8 +99,8 @@ pub fn volumes(rights: &Rights) -> String {
     let right = |right: &weft_types::access::VolumeRight| match (right.access, right.root_squash) {
         (Access::Write, false) => right.volume.clone(),
         (Access::Read, false) => format!("{} (read)", right.volume),
-        (Access::Write, true) => format!("{} (root is nobody)", right.volume),
-        (Access::Read, true) => format!("{} (read, root is nobody)", right.volume),
+        (Access::Write, true) => format!("{} (root squash)", right.volume),
+        (Access::Read, true) => format!("{} (read, root squash)", right.volume),
     };
     rights.iter().map(right).collect::<Vec<_>>().join(", ")
 }
@@ -111,13 +112,14 @@ fn revoke(context: Context<'_>, arguments: &RevokeArguments) -> Outcome {
     let names = [wanted.clone(), format!("client-{wanted}"), format!("admin-{wanted}")];
     let Some(member) = names.iter().find(|name| known.iter().any(|known| known.member == **name)) else {
         return Err(Failure::input(format!(
-            "nobody called `{wanted}` was heard by this cluster: see `weft identity list`; nodes are removed with `weft node remove`"
+            "this cluster knows no identity `{wanted}`: see `weft identity list`; nodes are removed with `weft node \
+             remove`"
         )));
     };
     let keys = known.iter().filter(|known| known.member == *member).count();
     let what = match arguments.key {
-        Some(key) => format!("shuts out key {key} of {member} for good"),
-        None => format!("shuts out {member} with its {keys} keys for good, and fails the I/O of its mounts"),
+        Some(key) => format!("permanently revokes key {key} of {member}"),
+        None => format!("permanently revokes {member} with its {keys} keys, and fails the I/O of its mounts"),
     };
     if arguments.consent.decide(context, &what)? == Decision::OnlySay {
         return Ok(());
@@ -125,8 +127,8 @@ fn revoke(context: Context<'_>, arguments: &RevokeArguments) -> Outcome {
     let request = AdminRequest::RevokeIdentity { member: member.clone(), key: arguments.key };
     match admin.ask(request, &format!("revoke {member}"))? {
         AdminReply::Done => context.audience.show(member, |member| match arguments.key {
-            Some(key) => format!("key {key} of {member} opens nothing any more"),
-            None => format!("{member} is shut out; `weft token create` lets it join again"),
+            Some(key) => format!("key {key} of {member} is revoked"),
+            None => format!("{member} is revoked; it can join again with a token from `weft token create`"),
         }),
         other => Err(unexpected(&other)),
     }

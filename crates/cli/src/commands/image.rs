@@ -22,22 +22,26 @@ pub enum ImageCommand {
     Import(ImportArguments),
     /// Copy an image out of a volume
     Export(ExportArguments),
-    /// Make an empty image: raw, or qcow2 where its name ends so
+    /// Create an empty image: qcow2 if its name ends in .qcow2, otherwise raw
     Create(CreateArguments),
-    /// Make a writable copy of an image or directory at once; it takes room only as it is written
+    /// Create an instant writable copy of an image or directory; it uses space only as it is written
     Clone(image_snapshot::CloneArguments),
     /// List the ranges of an image that differ between two snapshots
     Diff(image_snapshot::DiffArguments),
-    /// Make an image longer, or shorter
+    /// Grow or shrink an image
     Resize(image_change::ResizeArguments),
-    /// Give an image another name
+    /// Rename an image
     Rename(image_change::RenameArguments),
     /// Delete an image
     Delete(image_change::DeleteArguments),
     /// List the files of a volume
-    List { volume: String },
+    List {
+        /// Name of the volume
+        volume: String,
+    },
     /// Show size and space of an image
     Info {
+        /// Image to show
         #[arg(value_name = "VOLUME/PATH")]
         image: OsString,
     },
@@ -45,17 +49,18 @@ pub enum ImageCommand {
 
 #[derive(Args)]
 pub struct ImportArguments {
+    /// Local file or block device to read
     source: PathBuf,
-    /// Further disks of an appliance get -2, -3 ... in their names
+    /// Image to create; further disks of an appliance get -2, -3 ... in their names
     #[arg(value_name = "VOLUME/PATH")]
     image: OsString,
-    /// What the bytes are; without this it is found out
+    /// Format of the source; detected if left out
     #[arg(long, value_enum)]
     format: Option<ImportFormat>,
-    /// Also read the backing files, data file and extents that it names, from its own directory only
+    /// Also read the backing files, data file and extents that the source refers to, from its own directory only
     #[arg(long)]
     with_named_files: bool,
-    /// Copy it although a VM writes to it; the file system in the copy may be damaged
+    /// Copy the image even if a VM is writing to it; the file system in the copy may be damaged
     #[arg(long)]
     even_if_running: bool,
 }
@@ -118,21 +123,25 @@ impl From<Format> for TargetFormat {
 
 #[derive(Args)]
 pub struct ExportArguments {
+    /// Image to export
     #[arg(value_name = "VOLUME/PATH")]
     image: OsString,
+    /// Local file to create; it must not exist
     target: PathBuf,
+    /// Format of the exported file
     #[arg(long, value_enum, default_value_t = Format::Raw)]
     format: Format,
 }
 
 #[derive(Args)]
 pub struct CreateArguments {
+    /// Image to create
     #[arg(value_name = "VOLUME/PATH")]
     image: OsString,
     /// Size, for example 20GiB; takes space only as it is written
     #[arg(long, value_parser = units::parse_bytes)]
     size: u64,
-    /// What it is to be [default: what its name says, else raw]
+    /// Format of the image [default: qcow2 if the name ends in .qcow2, otherwise raw]
     #[arg(long, value_enum)]
     format: Option<Format>,
 }
@@ -366,7 +375,11 @@ async fn create(
     let image = path.to_string();
     context.audience.show(&image, |image| {
         let size = units::bytes(size_bytes);
-        let hint = if size_bytes < SMALL_BYTES { ": a size without a unit is in bytes, write 20GiB say" } else { "" };
+        let hint = if size_bytes < SMALL_BYTES {
+            ": a size without a unit is in bytes; for gibibytes write, for example, 20GiB"
+        } else {
+            ""
+        };
         format!("created {image} of {size} ({format}){hint}")
     })
 }
@@ -446,14 +459,16 @@ async fn find(volume: &Volume, path: &ImagePath) -> Outcome<Metadata> {
     if found.kind == FileKind::Regular {
         return Ok(found);
     }
-    Err(Failure::input(format!("{shown} is no regular file: only those are images")))
+    Err(Failure::input(format!("{shown} is not a regular file, so it cannot be an image")))
 }
 
 /// The directory that the image goes into, where it is missing.
 async fn make_directory(volume: &Volume, path: &ImagePath) -> Outcome {
     let directory = path.directory.display();
     volume.create_directories(&path.directory).await.map_err(|error| match error {
-        Error::NotDirectory => Failure::input(format!("a part of `{directory}` is no directory: choose another path")),
+        Error::NotDirectory => {
+            Failure::input(format!("a part of `{directory}` is not a directory: choose another path"))
+        }
         other => Failure::failed(format!("could not make the directory `{directory}`: {other}")),
     })
 }

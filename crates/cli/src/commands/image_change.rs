@@ -14,6 +14,7 @@ const QCOW2_MAGIC: &[u8] = b"QFI\xfb";
 
 #[derive(Args)]
 pub struct ResizeArguments {
+    /// Image to resize
     #[arg(value_name = "VOLUME/PATH")]
     pub image: OsString,
     /// New size, for example 40GiB
@@ -25,6 +26,7 @@ pub struct ResizeArguments {
 
 #[derive(Args)]
 pub struct RenameArguments {
+    /// Image to rename
     #[arg(value_name = "VOLUME/PATH")]
     pub image: OsString,
     /// Its new path, within the same volume
@@ -34,6 +36,7 @@ pub struct RenameArguments {
 
 #[derive(Args)]
 pub struct DeleteArguments {
+    /// Image to delete
     #[arg(value_name = "VOLUME/PATH")]
     pub image: OsString,
     #[command(flatten)]
@@ -41,7 +44,7 @@ pub struct DeleteArguments {
 }
 
 async fn refuse_running(file: &File, image: &str, what: &str) -> Outcome {
-    if weft_image::is_running(file).await.doing(format!("see who uses {image}"))? {
+    if weft_image::is_running(file).await.doing(format!("check whether {image} is in use"))? {
         return Err(Failure::input(format!("{image} is in use by a running VM: shut it down before it is {what}")));
     }
     Ok(())
@@ -58,13 +61,13 @@ pub async fn resize(context: Context<'_>, volume: &Volume, path: &ImagePath, arg
         let before = file.metadata().await.doing(format!("read the size of {image}"))?.size_bytes;
         if file.read(0, QCOW2_MAGIC.len()).await.doing(format!("read {image}"))? == QCOW2_MAGIC {
             return Err(Failure::input(format!(
-                "{image} is a qcow2, which has a size of its own: `qemu-img resize` on a mount changes that"
+                "{image} is a qcow2 image, which records its own virtual size: use `qemu-img resize` on a mount"
             )));
         }
         if arguments.size < before {
             refuse_running(&file, &image, "cut").await?;
             let lost = units::bytes(before - arguments.size);
-            let what = format!("cuts the last {lost} off {image}, with what is in them");
+            let what = format!("discards the last {lost} of {image}, including the data there");
             if arguments.consent.decide(context, &what)? == Decision::OnlySay {
                 return Ok(false);
             }
@@ -81,7 +84,9 @@ pub async fn resize(context: Context<'_>, volume: &Volume, path: &ImagePath, arg
     }
     context.audience.show(&image, |image| {
         let size = units::bytes(arguments.size);
-        format!("{image} has {size} now; a VM that runs sees it after `virsh blockresize` or QEMU's `block_resize`")
+        format!(
+            "{image} has {size} now; a running VM sees the new size after `virsh blockresize` or QEMU's `block_resize`"
+        )
     })
 }
 

@@ -24,13 +24,14 @@ pub struct CloneArguments {
     /// A file or directory, live or as VOLUME/.snapshots/NAME/PATH
     #[arg(value_name = "VOLUME/PATH")]
     source: OsString,
-    /// Several are made one after the other; those before a failure stay
+    /// Clones to create, in order; if one fails, the earlier ones remain
     #[arg(value_name = "VOLUME/NEW", required = true)]
     clones: Vec<OsString>,
 }
 
 #[derive(Args)]
 pub struct DiffArguments {
+    /// The image, in the later of the two snapshots
     #[arg(value_name = "VOLUME/PATH@SNAPSHOT")]
     image: OsString,
     /// The earlier snapshot [default: none, so all data count]
@@ -87,7 +88,7 @@ async fn make_clone(volume: &Volume, source: &Place, clone: &Place) -> Outcome {
     };
     cloned.await.map_err(|cause| match cause {
         Error::Exists => Failure::input(format!("{clone} exists already: remove it or choose another name")),
-        Error::NotDirectory => Failure::input(format!("a part of {directory} is no directory: choose another path")),
+        Error::NotDirectory => Failure::input(format!("a part of {directory} is not a directory: choose another path")),
         cause => weft_backup::Error::of(cause, format!("clone {source}")).into(),
     })
 }
@@ -135,7 +136,7 @@ async fn open_in(volume: &Volume, snapshot: &Snapshot, path: &TreePath) -> Outco
     let doing = format!("open {path} in snapshot `{}`", snapshot.name);
     if volume.metadata(path.in_snapshot(snapshot)).await.doing(&doing)?.kind != FileKind::Regular {
         return Err(Failure::input(format!(
-            "{path} is no regular file in snapshot `{}`: name an image",
+            "{path} is not a regular file in snapshot `{}`: name an image",
             snapshot.name
         )));
     }

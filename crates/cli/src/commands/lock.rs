@@ -13,13 +13,13 @@ use weft_types::{LockKind, LockRange};
 
 #[derive(Subcommand)]
 pub enum LockCommand {
-    /// List locks that are held or waited for; `find MOUNT -inum N` tells the name of an inode
+    /// List held and awaited locks; `find MOUNT -inum N` finds the file of an inode
     List(ListArguments),
 }
 
 #[derive(Args)]
 pub struct ListArguments {
-    /// Only of this volume
+    /// Only the locks of this volume
     volume: Option<String>,
 }
 

@@ -18,12 +18,12 @@ pub fn run(context: Context<'_>, directory: &Path, consent: Consent) -> Outcome 
     let identity = identity::of_node(&place)?;
     setup::check_store_lost(&place).map_err(|error| Failure::input(error.to_string()))?;
     preflight::check_stopped(&place).map_err(|error| Failure::failed(error.to_string()))?;
-    let what = "gives this node an empty metadata store, which the others fill. Its disks stay as they are";
+    let what = "gives this node an empty metadata store, which the other nodes then fill. Its disks stay as they are";
     if consent.decide(context, what)? == Decision::OnlySay {
         return Ok(());
     }
     let admin = Admin::connect_as(&identity, PATIENCE)?;
-    match admin.ask(AdminRequest::BeginAnew, "let this node begin anew")? {
+    match admin.ask(AdminRequest::BeginAnew, "reset this node's metadata store")? {
         AdminReply::Done => {}
         other => return Err(unexpected(&other)),
     }
@@ -37,7 +37,7 @@ pub fn run(context: Context<'_>, directory: &Path, consent: Consent) -> Outcome 
     setup::make_store_anew(&place, known.incarnation).map_err(|error| Failure::failed(error.to_string()))?;
     context.audience.show(&place.layout.raft(), |_| {
         format!(
-            "start the node with `weft node run --dir {}`: it gets its metadata from the others",
+            "start the node with `weft node run --dir {}`: it gets its metadata from the other nodes",
             directory.display()
         )
     })

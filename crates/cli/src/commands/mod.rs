@@ -73,10 +73,10 @@ fn status_to_list(admin: &Admin) -> Outcome<ClusterStatus> {
 /// Answer to "do you mean it?" for commands that destroy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::Args)]
 pub struct Consent {
-    /// Do it without asking
+    /// Confirm the operation
     #[arg(long)]
     pub yes: bool,
-    /// Say what would be done, and do nothing
+    /// Show what would be done, and change nothing
     #[arg(long, conflicts_with = "yes")]
     pub dry_run: bool,
 }
@@ -101,7 +101,7 @@ impl Consent {
                 Ok(Decision::OnlySay)
             }
             (false, false) => Err(Failure::input(format!(
-                "this {what}: repeat the command with --yes to do it, or --dry-run to look"
+                "this {what}: repeat the command with --yes to do it, or --dry-run to preview it"
             ))),
         }
     }

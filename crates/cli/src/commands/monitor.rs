@@ -10,19 +10,19 @@ use weft_monitor::{Access, Endpoint, Hooks, Monitor};
 
 #[derive(Args)]
 pub struct MonitorArguments {
-    /// Directory of this machine's node, as which it then asks [default: the identity of `--cluster`]
+    /// Directory of this machine's node, whose identity the monitor then uses [default: the identity of `--cluster`]
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Where it answers HTTP
+    /// Address and port of the HTTP server
     #[arg(long, default_value = "127.0.0.1:9470", value_name = "ADDRESS:PORT")]
     listen: SocketAddr,
-    /// File with the password that whoever asks has to know; needed for any other address than loopback
+    /// File with the password that HTTP clients must send; required unless the address is loopback
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// Program that is run when something goes wrong, and when it is over; it reads the alarm as JSON
+    /// Program to run when an alarm begins or ends; it reads the alarm as JSON
     #[arg(long, value_name = "PROGRAM")]
     hook: Option<PathBuf>,
-    /// Address to which the same is posted
+    /// URL to which each alarm is posted as JSON
     #[arg(long, value_name = "URL")]
     webhook: Option<String>,
 }

@@ -21,7 +21,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Args)]
 pub struct MountArguments {
+    /// Name of the volume
     volume: String,
+    /// An empty directory; it is created if it is missing
     mount_point: PathBuf,
     /// Options as in fstab: ro, bind=ADDRESS, fail_after=SECONDS, memory_mib=MIB
     #[arg(short = 'o', value_delimiter = ',')]
@@ -29,30 +31,31 @@ pub struct MountArguments {
     /// Local address of every socket
     #[arg(long)]
     bind: Option<IpAddr>,
-    /// Do not change anything through this mount
+    /// Mount read-only
     #[arg(long)]
     read_only: bool,
-    /// Fail operations that wait this long for storage that is gone, instead of waiting for ever
+    /// Fail operations that have waited this long for unavailable storage, instead of waiting indefinitely
     #[arg(long, value_parser = units::parse_duration)]
     fail_after: Option<Duration>,
-    /// Memory that the mount process may take, in MiB (64 to 16384)
+    /// Memory budget of the mount process, in MiB (64 to 16384)
     #[arg(long, value_name = "MIB")]
     memory_mib: Option<String>,
-    /// Go on with a mount that another process serves, of an earlier release say. Programs that use it wait for a moment
+    /// Take over a mount from the process that serves it, for example after an upgrade. I/O pauses briefly
     #[arg(long, conflicts_with = "read_only")]
     take_over: bool,
     /// Stay in the foreground and log to standard error
     #[arg(long)]
     foreground: bool,
-    /// Where the mount process logs
+    /// Log file of the mount process
     #[arg(long, default_value = "/var/log/weft-mount.log", conflicts_with = "foreground")]
     log: PathBuf,
 }
 
 #[derive(Args)]
 pub struct UnmountArguments {
+    /// Directory at which the volume is mounted
     mount_point: PathBuf,
-    /// Take the mount away even if it is in use or its storage is gone; operations under way fail
+    /// Unmount even if the mount is in use or its storage is unavailable; pending operations fail
     #[arg(long)]
     force: bool,
 }
@@ -126,7 +129,9 @@ impl Settings {
                     settings.memory = memory(mebibytes).map_err(|why| wrong(&why))?;
                 }
                 _ => {
-                    return Err(wrong("is not known: ro, rw, bind=ADDRESS, fail_after=SECONDS and memory_mib=MIB are"));
+                    return Err(wrong(
+                        "is not known: the options are ro, rw, bind=ADDRESS, fail_after=SECONDS and memory_mib=MIB",
+                    ));
                 }
             }
         }
@@ -191,7 +196,7 @@ fn served(path: &Path) -> Outcome<PathBuf> {
         return Ok(mount_point);
     }
     let shown = path.display();
-    Err(Failure::input(format!("no Weft volume is mounted at {shown}: without --take-over it is mounted anew")))
+    Err(Failure::input(format!("no Weft volume is mounted at {shown}: leave out --take-over to mount one")))
 }
 
 /// Starts the same command with `--foreground` as a process of its own and waits until the kernel shows the mount.
@@ -262,7 +267,10 @@ pub fn unmount(arguments: &UnmountArguments) -> Outcome {
     match mounts::mounted_at(&mount_point) {
         Some(mounted) if mounted.is_weft() => {}
         Some(mounted) => {
-            return Err(Failure::input(format!("{shown} is no Weft mount but {}: use `umount`", mounted.filesystem)));
+            return Err(Failure::input(format!(
+                "{shown} is not a Weft mount but {}: use `umount`",
+                mounted.filesystem
+            )));
         }
         None => return Err(Failure::input(format!("nothing is mounted at {shown}: see `weft client list`"))),
     }
@@ -271,7 +279,7 @@ pub fn unmount(arguments: &UnmountArguments) -> Outcome {
         rustix::io::Errno::BUSY => Failure::failed(format!(
             "{shown} is in use: end the programs that use it (`fuser -vm {shown}` shows them), or repeat with --force"
         )),
-        rustix::io::Errno::PERM => Failure::failed(format!("unmounting {shown} takes root: run it again with `sudo`")),
+        rustix::io::Errno::PERM => Failure::failed(format!("unmounting {shown} needs root: run it again with `sudo`")),
         other => Failure::failed(format!("could not unmount {shown}: {other}")),
     })?;
     crate::output::say(&format!("unmounted {shown}"))

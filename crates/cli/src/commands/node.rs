@@ -18,30 +18,32 @@ const HAND_OVER_PATIENCE: Duration = Duration::from_secs(30);
 
 #[derive(Subcommand)]
 pub enum NodeCommand {
-    /// Make this machine a member of a cluster, and end: its node is then run by the system
+    /// Join this machine to a cluster as a node, without starting it; systemd then runs the node
     Join(JoinArguments),
     /// Run a node of the cluster on this machine
     Run(RunArguments),
     /// List the nodes
     List(ListArguments),
-    /// Show what live nodes do by themselves: resync, scrub, repair, deletion and more
+    /// Show the background work of live nodes: resync, scrub, repair, deletion and more
     Status(node_status::StatusArguments),
     /// Move all replicas from a node to others, so that it can be removed
     Drain(DrainArguments),
-    /// Let a node be away for a while: no writer waits for it when it stops, and nobody takes its place
+    /// Turn maintenance mode on or off: writes do not wait for the node when it stops, and its replicas are not rebuilt
+    /// elsewhere
     Maintenance {
+        /// Whether the node is in maintenance
         #[arg(value_enum)]
         state: Switch,
         /// Name or number of the node
         node: String,
     },
-    /// Remove a node that is down for good; its id is never used again
+    /// Remove a node that is permanently down; its id is never used again
     Remove(RemoveArguments),
 }
 
 #[derive(Args)]
 pub struct ListArguments {
-    /// Those that were removed, too
+    /// Include removed nodes
     #[arg(long)]
     all: bool,
 }
@@ -87,13 +89,13 @@ pub struct RunArguments {
     /// Configuration file [default: node.toml in the directory]
     #[arg(long)]
     pub config: Option<PathBuf>,
-    /// Join a cluster with this token first; only for a node that is in none yet. @FILE reads it from a file, - from
-    /// standard input, so that nobody sees it in the list of processes
+    /// Join a cluster with this token first; only for a node that is in none yet. @FILE reads it from a file and - from
+    /// standard input, which keeps it out of the process list
     #[arg(long, value_name = "TOKEN")]
     pub join: Option<String>,
     #[command(flatten)]
     pub setup: Setup,
-    /// How the parent process starts the process that does the work; not for people
+    /// Internal: the supervisor starts the worker process with this flag
     #[arg(long, hide = true)]
     pub worker_of: Option<u32>,
 }
@@ -107,13 +109,14 @@ pub struct Setup {
     /// Name of the node [default: the host's name]
     #[arg(long)]
     pub name: Option<String>,
-    /// Directory for data, best on a file system of its own; may be repeated [default: disks/0 in the node's directory]
+    /// Directory for data, preferably on its own file system; may be repeated [default: disks/0 in the node's
+    /// directory]
     #[arg(long)]
     pub disk: Vec<PathBuf>,
-    /// Vote and keep no data, so that either of two other boxes may go
+    /// Vote in the metadata group but store no data, so that a cluster with two data nodes survives the loss of either
     #[arg(long, conflicts_with = "disk")]
     pub witness: bool,
-    /// Where the box stands, outermost first, for example rack-2/box-7
+    /// Failure domain of the node, outermost first, for example rack-2/chassis-7
     #[arg(long)]
     pub domain: Option<String>,
 }
@@ -142,8 +145,10 @@ fn list(context: Context<'_>, arguments: &ListArguments) -> Outcome {
 /// The nodes of a cluster as a table.
 #[must_use]
 pub fn table(nodes: &[&NodeRecord], status: &ClusterStatus) -> String {
-    let mut table =
-        Listing::new(&[">id", "node", "state", "metadata", "address", ">disks", ">free", ">last heard"], "no nodes");
+    let mut table = Listing::new(
+        &[">id", "node", "state", "metadata", "address", ">disks", ">free", ">last heartbeat"],
+        "no nodes",
+    );
     for node in nodes {
         let disks: Vec<_> = status.map.disks.iter().filter(|d| d.node == node.id).collect();
         let free: u64 =
@@ -211,7 +216,8 @@ fn maintenance(context: Context<'_>, state: Switch, text: &str) -> Outcome {
     let (node, on) = (meant(&map.nodes, text)?, state == Switch::On);
     if on && node.state == NodeState::Live && !loses_nothing(&map, node.id) {
         return Err(Failure::input(format!(
-            "writes would wait while {} is away, for too few other replicas are up to date: see `weft cluster health`",
+            "writes would block while {} is down, because too few other replicas are up to date: see `weft cluster \
+             health`",
             node.name
         )));
     }
@@ -225,10 +231,11 @@ fn maintenance(context: Context<'_>, state: Switch, text: &str) -> Outcome {
     }
     context.audience.show(node, |node| match state {
         Switch::On => format!(
-            "{0} can be stopped: no writer waits for it, and nobody takes its place until `weft node maintenance off {0}`",
+            "{0} can be stopped: writes will not wait for it, and its replicas are not rebuilt elsewhere until `weft \
+             node maintenance off {0}`",
             node.name
         ),
-        Switch::Off => format!("{} is on duty again", node.name),
+        Switch::Off => format!("{} is out of maintenance", node.name),
     })
 }
 
@@ -239,7 +246,7 @@ fn remove(context: Context<'_>, arguments: &RemoveArguments) -> Outcome {
     if node.state == NodeState::Live {
         return Err(Failure::input(format!("node {} is live: stop it before you remove it", node.name)));
     }
-    let what = format!("removes node {} for good: it can only come back empty, under a new id", node.name);
+    let what = format!("removes node {} permanently: it can only come back empty, under a new id", node.name);
     if arguments.consent.decide(context, &what)? == Decision::OnlySay {
         return Ok(());
     }

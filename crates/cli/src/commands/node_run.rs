@@ -28,8 +28,9 @@ pub fn init(context: Context<'_>, arguments: &InitArguments) -> Outcome {
     context.audience.show(&identity.cluster.to_string(), |cluster| {
         format!(
             "made cluster {cluster}; start its first node with `weft node run --dir {dir}`, and administer it with \
-             `weft --cluster {admin}`. Keep a copy of {admin}: whoever has it administers the cluster. Every machine with a node can \
-             make another one: `weft cluster admin --dir {dir}`. Let `weft cluster backup FILE` save the metadata every night"
+             `weft --cluster {admin}`. Keep a copy of {admin} and protect it: it gives full control of the cluster. \
+             To create another administrator identity, run `weft cluster admin --dir {dir}` on any node. Schedule \
+             `weft cluster backup FILE` to save the metadata every night"
         )
     })
 }

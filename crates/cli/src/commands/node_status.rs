@@ -26,7 +26,7 @@ fn live<'n>(nodes: &'n [NodeRecord], wanted: Option<&str>) -> Outcome<Vec<&'n No
     let node = meant(nodes, wanted)?;
     if node.state != NodeState::Live {
         let (name, state) = (&node.name, state_name(node.state));
-        return Err(Failure::input(format!("node {name} is {state}: only a live node says what it does")));
+        return Err(Failure::input(format!("node {name} is {state}: only a live node reports its background work")));
     }
     Ok(vec![node])
 }
@@ -51,7 +51,9 @@ pub fn run(context: Context<'_>, arguments: &StatusArguments) -> Outcome {
             Ok(AdminReply::BackgroundWork(work)) => (work, None),
             Ok(other) => return Err(unexpected(&other)),
             // The identity is not good for it: so it is everywhere.
-            Err(why @ ErrorKind::Refused(_)) => return Err(why).doing(format!("ask node {} what it does", node.name)),
+            Err(why @ ErrorKind::Refused(_)) => {
+                return Err(why).doing(format!("ask node {} for its background work", node.name));
+            }
             Err(why) => (Vec::new(), Some(why_silent(&why))),
         };
         Ok(NodeWork { node: node.id, name: node.name.clone(), work, silent_because })
@@ -65,14 +67,14 @@ pub fn run(context: Context<'_>, arguments: &StatusArguments) -> Outcome {
 fn why_silent(why: &ErrorKind) -> String {
     match why {
         ErrorKind::Io(text) if text.ends_with(&Refusal::Malformed.to_string()) => {
-            "it runs an older weft, which does not say what it does".to_owned()
+            "it runs an older release, which does not report its background work".to_owned()
         }
         _ => format!("it does not answer: {why}"),
     }
 }
 
 fn work_table(nodes: &[NodeWork]) -> String {
-    let mut table = Listing::new(&["node", "work", "state", "pace"], "no node is live");
+    let mut table = Listing::new(&["node", "work", "state", "rate limit"], "no node is live");
     for node in nodes {
         for work in &node.work {
             let state = work
@@ -155,7 +157,7 @@ mod tests {
         let gone = ErrorKind::Unavailable("10.0.0.3:7400: not connected".to_owned());
         let nodes = [("box2", older), ("box3", gone)];
         let table = work_table(&nodes.map(|(name, why)| node(name, Vec::new(), Some(why_silent(&why)))));
-        assert!(table.contains("it runs an older weft, which does not say what it does"), "{table}");
+        assert!(table.contains("it runs an older release, which does not report its background work"), "{table}");
         assert!(table.contains("it does not answer") && table.contains("not connected"), "{table}");
     }
 }

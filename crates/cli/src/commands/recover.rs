@@ -19,13 +19,15 @@ use weft_types::{DiskId, LossGeneration, NodeId, PgId};
 
 #[derive(Args)]
 pub struct RecoverArguments {
-    /// Directory of a stopped node that has lost its metadata: it gets them from the others. With --gone or --backup the cluster goes on from it
+    /// Directory of a stopped node that has lost its metadata, which it then gets from the other nodes. With --gone or
+    /// --backup, the cluster is recovered from this node
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// With --dir: go on from metadata that `weft cluster backup` saved, because those of most nodes that vote are lost
+    /// With --dir: restore the metadata from a file that `weft cluster backup` saved, because most voters have lost
+    /// theirs
     #[arg(long, value_name = "FILE", requires = "dir")]
     backup: Option<PathBuf>,
-    /// With --dir: name or number of a node that is gone for good; may be repeated
+    /// With --dir: name or number of a permanently lost node; may be repeated
     #[arg(long, value_name = "NODE", requires = "dir")]
     gone: Vec<String>,
     #[command(flatten)]
@@ -72,14 +74,15 @@ pub fn run(context: Context<'_>, arguments: &RecoverArguments) -> Outcome {
                 .audience
                 .show(&rescues, |_| "nothing to recover: every group has a good replica that is up".to_owned()),
             _ => Err(Failure::failed(format!(
-                "{}\n\nnothing complete is left that is up: bring one of these back",
+                "{}\n\nno complete replica is up: bring one of these back",
                 describe(&rescues)
             ))),
         };
     }
     context.audience.show(&rescues, |rescues| describe(rescues))?;
     let what = format!(
-        "gives up what was written to {able} placement groups while these replicas were away, flushed or not, and makes stale ones good"
+        "discards what was written to {able} placement groups while these replicas were down, flushed or not, and \
+         declares the stale replicas up to date"
     );
     if arguments.consent.decide(context, &what)? == Decision::OnlySay {
         return Ok(());
@@ -87,7 +90,7 @@ pub fn run(context: Context<'_>, arguments: &RecoverArguments) -> Outcome {
     for rescue in &rescues {
         let Some(disk) = rescue.from else { continue };
         let (pg, loss_generation) = (rescue.group, rescue.loss_generation);
-        let doing = format!("let disk {disk} lead group {pg}");
+        let doing = format!("make disk {disk} the primary of group {pg}");
         match admin.ask(AdminRequest::ForceReplica { pg, disk, loss_generation }, &doing)? {
             AdminReply::Done => {}
             other => return Err(unexpected(&other)),
@@ -129,9 +132,9 @@ fn plan(map: &ClusterMap, logs: &[ReplicaReport]) -> Vec<Rescue> {
 
 fn describe(rescues: &[Rescue]) -> String {
     let mut listing =
-        Listing::new(&["group", "volume", "good replicas, all down", "goes on from", "on node"], "no groups");
+        Listing::new(&["group", "volume", "good replicas, all down", "recovers from", "on node"], "no groups");
     for rescue in rescues {
-        let from = rescue.from.map_or_else(|| "nothing complete is up".to_owned(), |disk| disk.to_string());
+        let from = rescue.from.map_or_else(|| "no complete replica is up".to_owned(), |disk| disk.to_string());
         let row =
             [rescue.group.to_string(), rescue.volume.clone(), rescue.given_up.join(", "), from, rescue.node.clone()];
         listing.row(row);

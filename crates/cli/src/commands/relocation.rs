@@ -21,7 +21,7 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Args)]
 pub struct Patience {
-    /// Do not stay until everything has moved
+    /// Return at once instead of waiting until all replicas have moved
     #[arg(long)]
     pub no_wait: bool,
 }
@@ -29,10 +29,10 @@ pub struct Patience {
 /// How to drain what a person named.
 #[derive(Clone, Copy, Args)]
 pub struct Drain {
-    /// Let replicas come back
+    /// Cancel the drain and accept replicas again
     #[arg(long)]
     pub off: bool,
-    /// Say what would move, and do nothing
+    /// Show which replicas would move, and change nothing
     #[arg(long, conflicts_with = "off")]
     pub dry_run: bool,
     #[command(flatten)]
@@ -70,7 +70,7 @@ pub fn describe(report: &PlacementReport, map: &ClusterMap) -> String {
     let gone = report.ahead.iter().filter(|next| next.to.is_none()).count();
     let mut parts: Vec<String> = to.iter().map(|(node, count)| format!("{count} to {node}")).collect();
     if gone > 0 {
-        parts.push(format!("{gone} are given up"));
+        parts.push(format!("{gone} are deleted"));
     }
     format!("{} replicas would move: {}", report.ahead.len(), parts.join(", "))
 }
@@ -241,7 +241,8 @@ pub fn wait_until_it_leads_nothing(admin: &Admin, node: NodeId, patience: Durati
         }
         if Instant::now() >= by {
             return Err(Failure::failed(format!(
-                "it still leads {count} placement groups, for no other replica of them is up to date: see `weft cluster health`"
+                "it is still the primary of {count} placement groups, because they have no other up-to-date replica: \
+                 see `weft cluster health`"
             )));
         }
         std::thread::sleep(LOOK_INTERVAL / 4);

@@ -20,21 +20,25 @@ use weft_volume::Volume;
 
 #[derive(Subcommand)]
 pub enum ReplicateCommand {
-    /// Begin to copy something to another cluster; after a promotion, turn the direction
+    /// Start replicating a volume or path to another cluster; after a promotion, reverse the direction
     Add(AddArguments),
-    /// Send what is due, then end; weft-replicate.timer does this each minute
+    /// Send the snapshots that are due, then exit; weft-replicate.timer runs this every minute
     Run {
         /// Only this volume, or what is at or below this path
         #[arg(value_name = "VOLUME[/PATH]")]
         place: Option<OsString>,
-        /// Send whether it is due or not
+        /// Send now, even if no transfer is due
         #[arg(long)]
         now: bool,
     },
-    /// Show how far the copies are behind; exit code 1 when one is late or fails
-    Status { volume: Option<String> },
-    /// On the side that receives: make the newest copy the live files, and receive no more
+    /// Show the lag of each replication; exit code 1 when one is late or failing
+    Status {
+        /// Only this volume [default: all volumes]
+        volume: Option<String>,
+    },
+    /// On the receiving side: make the newest copy the live files, and stop receiving
     Promote {
+        /// A volume, or a directory or file in it
         #[arg(value_name = "VOLUME[/PATH]")]
         place: OsString,
         #[command(flatten)]
@@ -42,6 +46,7 @@ pub enum ReplicateCommand {
     },
     /// End a replication on this side; its snapshots stay
     Remove {
+        /// A volume, or a directory or file in it
         #[arg(value_name = "VOLUME[/PATH]")]
         place: OsString,
         #[command(flatten)]
@@ -51,18 +56,19 @@ pub enum ReplicateCommand {
 
 #[derive(Args)]
 pub struct AddArguments {
+    /// A volume, or a directory or file in it
     #[arg(value_name = "VOLUME[/PATH]")]
     place: OsString,
     /// Directory with an identity of the other cluster
     #[arg(long, value_name = "DIR")]
     to: PathBuf,
-    /// The volume there [default: the same name]
+    /// Name of the volume in the other cluster [default: the same name]
     #[arg(long, value_name = "VOLUME")]
     to_volume: Option<String>,
     /// How often the changes are sent
     #[arg(long, value_parser = parse_interval, default_value = "15m")]
     every: Interval,
-    /// Which snapshots stay there, as for `weft schedule set`
+    /// Which snapshots the other cluster keeps, as for `weft schedule set`
     #[arg(long, default_value = "3")]
     keep: Retention,
 }
@@ -92,12 +98,16 @@ fn add(context: Context<'_>, sessions: &Sessions, arguments: &AddArguments) -> O
     let volume = arguments.to_volume.clone().unwrap_or_else(|| place.volume.clone());
     let to = Destination { identity, volume, keep: arguments.keep.clone() };
     sessions.in_volume(&place.volume, async |here| {
-        let add = async |there: &Volume| Ok(Replication::add(here, there, &place.path, arguments.every, to.clone()).await?);
+        let add =
+            async |there: &Volume| Ok(Replication::add(here, there, &place.path, arguments.every, to.clone()).await?);
         sessions.with(&to.identity, &to.volume, add).await?;
         let row = Row::of(&place.volume, here, Replication::find(here, &place.path).await?).await?;
         context.audience.show(&row, |_| {
             let (every, to) = (show_interval(arguments.every), show_destination(&to));
-            format!("{place} is sent to {to} every {every}\nat least one box has to do it: systemctl enable --now weft-replicate.timer")
+            format!(
+                "{place} is sent to {to} every {every}\nenable the timer on at least one node: systemctl enable --now \
+                 weft-replicate.timer"
+            )
         })
     })
 }
@@ -224,10 +234,15 @@ fn status(context: Context<'_>, sessions: &Sessions, only: Option<&str>) -> Outc
 fn promote(context: Context<'_>, sessions: &Sessions, place: &Place, replacing: Replacing) -> Outcome {
     sessions.in_volume(&place.volume, async |volume| {
         let replication = Replication::find(volume, &place.path).await?;
-        let Some(replaced) = replacing.decide(context, place, &replication.to_promote(volume).await?)? else { return Ok(()) };
+        let Some(replaced) = replacing.decide(context, place, &replication.to_promote(volume).await?)? else {
+            return Ok(());
+        };
         context.audience.show(&replication.promote(volume, replaced).await?, |done| {
             let (name, kept) = (&done.snapshot, line_of_kept(done.kept_as.as_deref()));
-            format!("{place} is live here, as of {name}{kept}\nsee that its VMs run on this side only; `weft replicate add` sends it back")
+            format!(
+                "{place} is live here, as of {name}{kept}\nmake sure that its VMs run on this side only; `weft \
+                 replicate add` sends it back"
+            )
         })
     })
 }

@@ -16,26 +16,35 @@ use weft_volume::Volume;
 
 #[derive(Subcommand)]
 pub enum ScheduleCommand {
-    /// Say how often snapshots of something are taken, and which of them stay
+    /// Set how often a volume or path gets a snapshot, and which snapshots are kept
     Set {
+        /// A volume, or a directory or file in it
         #[arg(value_name = "VOLUME[/PATH]")]
         place: OsString,
-        /// For example 15m, 1h or 1d
+        /// Interval between snapshots, for example 15m, 1h or 1d
         #[arg(long, value_parser = parse_interval)]
         every: Interval,
-        /// One of each of so many hours (h), days (d), weeks (w) and months (mo); a plain number keeps the last so many
+        /// How many hourly (h), daily (d), weekly (w) and monthly (mo) snapshots to keep; a plain number keeps that
+        /// many of the latest
         #[arg(long, value_name = "24h,7d,4w")]
         keep: Retention,
     },
     /// List the schedules of one volume or of all
-    List { volume: Option<String> },
+    List {
+        /// Only this volume [default: all volumes]
+        volume: Option<String>,
+    },
     /// End a schedule; its snapshots stay
     Remove {
+        /// A volume, or a directory or file in it
         #[arg(value_name = "VOLUME[/PATH]")]
         place: OsString,
     },
-    /// Take and delete what is due, then end; weft-schedule.timer does this each minute
-    Run { volume: Option<String> },
+    /// Take and delete the snapshots that are due, then exit; weft-schedule.timer runs this every minute
+    Run {
+        /// Only this volume [default: all volumes]
+        volume: Option<String>,
+    },
 }
 
 /// # Errors
@@ -66,7 +75,10 @@ pub fn run(context: Context<'_>, command: &ScheduleCommand) -> Outcome {
                 schedule.set(volume).await?;
                 context.audience.show(&Row::of(&place.volume, volume, schedule).await?, |_| {
                     let every = show_interval(*every);
-                    format!("{place} gets a snapshot every {every} and keeps {keep}\nat least one box has to do it: systemctl enable --now weft-schedule.timer")
+                    format!(
+                        "{place} gets a snapshot every {every} and keeps {keep}\nenable the timer on at least one \
+                         node: systemctl enable --now weft-schedule.timer"
+                    )
                 })
             })
         }

@@ -21,7 +21,10 @@ pub enum SnapshotCommand {
     /// Take a snapshot of a volume, a directory or a file, at one moment on all hosts
     Create(create::Arguments),
     /// List the snapshots of a volume
-    List { volume: String },
+    List {
+        /// Name of the volume
+        volume: String,
+    },
     /// Show one snapshot
     Info(Named),
     /// Delete a snapshot; its clones stay
@@ -35,14 +38,15 @@ pub enum SnapshotCommand {
     Protect(Named),
     /// Let a snapshot be deleted again; for administrators only
     Unprotect(Named),
-    /// Make the live files what they are in a snapshot
+    /// Roll the live files back to a snapshot
     RollBack(RollBackArguments),
-    /// Write a snapshot, or what changed since another one, as a checked stream
+    /// Write a snapshot, or its changes since another one, as a checksummed stream
     Export(stream::ExportArguments),
-    /// Make a snapshot of a stream; live files stay as they are
+    /// Create a snapshot from a stream; live files are not changed
     Import(stream::ImportArguments),
-    /// Check that a stream is whole; needs no cluster
+    /// Check that a stream is complete and undamaged; needs no cluster
     Verify {
+        /// A file, or `-` for standard input
         #[arg(value_name = "FILE|-")]
         source: PathBuf,
     },
@@ -50,7 +54,9 @@ pub enum SnapshotCommand {
 
 #[derive(Args)]
 pub struct Named {
+    /// Name of the volume
     volume: String,
+    /// Name of the snapshot
     name: String,
 }
 

@@ -36,16 +36,18 @@ pub fn run(context: Context<'_>, directory: &Path, basis: Basis<'_>, gone: &[Str
     let survivor::Outcome::GoesOn { former } = outcome else { return Ok(()) };
     context.audience.show(&former, |former| {
         let mut said = format!(
-            "the cluster goes on from here: start this node with `weft node run --dir {}`, then the others that are left, and make every mount \
-             anew. Writes wait until enough replicas are there: add boxes, or give volumes fewer replicas",
+            "the cluster is recovered from this node: start this node with `weft node run --dir {}`, then the other \
+             remaining nodes, and remount every mount. Writes block until there are enough replicas: add nodes, or \
+             give volumes fewer replicas",
             directory.display()
         );
         if matches!(basis, Basis::Saved(_)) {
-            said += ". On every other box delete the node's directory `raft`, also one that is well: boxes that remember what was before could go on \
-                     without this one. Once this node runs, `weft cluster recover --dir` fills theirs";
+            said += ". On every other node, even a healthy one, delete the node's directory `raft`: nodes that keep \
+                 the old metadata could form a cluster without this one. Once this node runs, `weft cluster recover \
+                 --dir` on each of them restores their metadata";
         }
-        said += ". A volume can be mounted when it has been checked against the disks, which the cluster does by itself: \
-                 `weft cluster check` then names the files that were repaired or are blocked";
+        said += ". A volume can be mounted when it has been checked against the disks, which the cluster does \
+             automatically: `weft cluster check` then names the files that were repaired or are blocked";
         if let Some(former) = former {
             said += &format!(". The former metadata are in {}: delete them when all is well", former.display());
         }
@@ -94,7 +96,10 @@ fn choose(
     for text in gone {
         let meant = node::meant(&known.nodes, text)?;
         if meant.id == known.node {
-            return Err(Failure::input(format!("{} is the node of this directory, which is to go on", meant.name)));
+            return Err(Failure::input(format!(
+                "{} is the node of this directory, from which the cluster is to be recovered",
+                meant.name
+            )));
         }
         nodes.push(meant);
     }
@@ -104,13 +109,14 @@ fn choose(
         |event| format!("\"{}\" at {} UTC", event.what, units::utc(event.at_seconds)),
     );
     let given_up = match (basis, names.is_empty()) {
-        (_, false) => format!("gives up {} for good and", names.join(", ")),
+        (_, false) => format!("gives up {} permanently and", names.join(", ")),
         (Basis::Saved(_), true) => "gives up the metadata of every node and".to_owned(),
-        (Basis::OwnStore, true) => "gives up nobody and".to_owned(),
+        (Basis::OwnStore, true) => "removes no node and".to_owned(),
     };
     let knows = if basis == Basis::OwnStore { "it" } else { "the backup" };
     let mut what = format!(
-        "{given_up} makes this node the only one that votes. The last event that {knows} knows of is {last}: what others acknowledged since is lost"
+        "{given_up} makes this node the only voter. The last event that {knows} knows of is {last}: what other nodes \
+         acknowledged since is lost"
     );
     what += ", except for what the check afterwards finds on the disks";
     let warnings = warnings(place, known, basis);
@@ -118,16 +124,18 @@ fn choose(
         what += &format!(". {warning}");
     }
     if !names.is_empty() {
-        what += ". Never start what was given up again, not even to look: it would go on as the cluster that it was";
+        what += ". Never start the removed nodes again, not even to inspect them: they would continue as a second \
+             copy of the old cluster";
     }
     if consent.decide(context, &what)? == Decision::OnlySay {
         return Ok(None);
     }
     // The state is being read on a runtime, on which nobody may wait for another one.
     let asked = std::thread::scope(|scope| scope.spawn(|| leader(place)).join());
-    let leader = asked.map_err(|_| Failure::failed("the question who leads the cluster panicked".to_owned()))??;
+    let leader =
+        asked.map_err(|_| Failure::failed("the thread that looks for the metadata leader panicked".to_owned()))??;
     if let Some(leader) = leader {
-        let why = format!("node {leader} leads the cluster, which goes on without this: nothing was changed");
+        let why = format!("node {leader} leads the cluster, so no recovery is needed: nothing was changed");
         return Err(Failure::failed(why));
     }
     for warning in &warnings {

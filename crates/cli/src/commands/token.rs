@@ -16,23 +16,26 @@ pub enum TokenCommand {
     Create(CreateArguments),
     /// List the tokens
     List,
-    /// Make a token useless
-    Revoke { id: String },
+    /// Revoke a token
+    Revoke {
+        /// Id of the token, from `weft token list`
+        id: String,
+    },
 }
 
 #[derive(Args)]
 pub struct CreateArguments {
-    /// What may join with it
+    /// Whether the token is for a node or a client
     #[arg(long, value_enum)]
     role: Role,
-    /// Whom it is for; a client is named so from then on, whatever it calls itself
+    /// Name of the machine that will join; a client gets this name regardless of its host name
     #[arg(long)]
     name: String,
-    /// A volume that the client may use; may be repeated. VOLUME:ro lets it only read, VOLUME:root_squash makes its root a
-    /// user who owns nothing, VOLUME:ro,root_squash both [default: all volumes]
+    /// A volume that the client may use; may be repeated. VOLUME:ro allows only reading, VOLUME:root_squash maps root
+    /// to an unprivileged user, VOLUME:ro,root_squash does both [default: all volumes]
     #[arg(long, value_name = "VOLUME", value_parser = volume_right)]
     volume: Vec<VolumeRight>,
-    /// How long it is valid
+    /// How long the token is valid
     #[arg(long, default_value = "1h", value_parser = units::parse_duration)]
     valid: Duration,
 }
@@ -93,7 +96,7 @@ pub fn run(context: Context<'_>, command: &TokenCommand) -> Outcome {
         TokenCommand::Revoke { id } => {
             let admin = context.connect()?;
             match admin.ask(AdminRequest::RevokeToken { id: id.clone() }, &format!("revoke token `{id}`"))? {
-                AdminReply::Done => context.audience.show(id, |id| format!("token {id} is useless now")),
+                AdminReply::Done => context.audience.show(id, |id| format!("token {id} is revoked")),
                 other => Err(unexpected(&other)),
             }
         }

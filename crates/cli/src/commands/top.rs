@@ -14,10 +14,10 @@ const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 
 #[derive(Args)]
 pub struct TopArguments {
-    /// Show it once, also on a terminal
+    /// Print once and exit, even on a terminal
     #[arg(long)]
     once: bool,
-    /// At most so many images
+    /// Maximum number of images to show
     #[arg(long, default_value_t = 20)]
     max: usize,
 }

@@ -22,12 +22,18 @@ pub enum VolumeCommand {
     /// List the volumes
     List,
     /// Show how a volume is configured
-    Info { name: String },
-    /// Show where a volume's replicas stand, and why it is not healthy
-    Status { name: String },
-    /// Give a volume more replicas, or fewer, while it is in use
+    Info {
+        /// Name of the volume
+        name: String,
+    },
+    /// Show the state of a volume's replicas, and why it is not healthy
+    Status {
+        /// Name of the volume
+        name: String,
+    },
+    /// Change the number of replicas of a volume while it is in use
     Set(SetArguments),
-    /// See whether each disk has its share, and whether replicas move by themselves
+    /// Show whether the disks are balanced, and turn automatic rebalancing on or off
     Rebalance(RebalanceArguments),
     /// Delete a volume with all its files
     Delete(DeleteArguments),
@@ -41,6 +47,7 @@ const MOST_GROUPS_BY_DEFAULT: u16 = 1024;
 
 #[derive(Args)]
 pub struct CreateArguments {
+    /// Name of the volume
     name: String,
     /// Copies of every chunk, each on another node
     #[arg(long, default_value_t = 3)]
@@ -51,18 +58,19 @@ pub struct CreateArguments {
     /// When a write is acknowledged
     #[arg(long, value_enum, default_value_t = Ack::Memory)]
     ack: Ack,
-    /// Placement groups: units in which data are spread and moved [default: by the number of disks]
+    /// Number of placement groups, the units in which data is spread and moved [default: by the number of disks]
     #[arg(long)]
     groups: Option<u16>,
 }
 
 #[derive(Args)]
 pub struct SetArguments {
+    /// Name of the volume
     name: String,
     /// Copies of every chunk, each on another node
     #[arg(long)]
     replica: u8,
-    /// Say how many replicas would be made or deleted, and do nothing
+    /// Show how many replicas would be created or deleted, and change nothing
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -71,16 +79,17 @@ pub struct SetArguments {
 
 #[derive(Args)]
 pub struct RebalanceArguments {
-    /// Whether replicas move by themselves when a node or a disk has come
+    /// Whether replicas move automatically after a node or disk is added
     #[arg(long, value_enum)]
     automatic: Option<Switch>,
-    /// Say what is to move, and do not stay until it has
+    /// Show what has to move, and return without waiting for it
     #[arg(long)]
     dry_run: bool,
 }
 
 #[derive(Args)]
 pub struct DeleteArguments {
+    /// Name of the volume
     name: String,
     #[command(flatten)]
     consent: Consent,
@@ -215,7 +224,7 @@ fn status(context: Context<'_>, name: &str) -> Outcome {
     let room = VolumeRoom::of(&volume, &status.map, &status.free_bytes);
     context.audience.show(&VolumeStatus { volume, health, room, groups }, |shown| {
         let mut table = Listing::new(
-            &["node", ">leads", ">in sync", ">lossy or behind", ">syncing", ">out"],
+            &["node", ">leads", ">in sync", ">unclean or behind", ">syncing", ">out"],
             "no placement groups",
         );
         for node in &status.map.nodes {
@@ -246,12 +255,14 @@ fn status(context: Context<'_>, name: &str) -> Outcome {
 
 /// Room in a sentence, with the disk that ends it.
 fn room_of(room: &VolumeRoom, status: &ClusterStatus) -> String {
-    let free = format!("room: {} free of {}", units::bytes(room.free_bytes), units::bytes(room.total_bytes));
+    let free = format!("space: {} free of {}", units::bytes(room.free_bytes), units::bytes(room.total_bytes));
     let disk = status.map.disks.iter().find(|disk| Some(disk.id) == room.first_full);
     let node = disk.and_then(|disk| status.map.nodes.iter().find(|node| node.id == disk.node));
-    let (Some(disk), Some(node)) = (disk, node) else { return "room: no disk of it is heard from".to_owned() };
+    let (Some(disk), Some(node)) = (disk, node) else {
+        return "space: unknown, because none of the volume's disks has reported".to_owned();
+    };
     let short: String = disk.id.to_string().chars().take(8).collect();
-    format!("{free}; disk {short} of {} is full first", node.name)
+    format!("{free}; disk {short} of {} will be full first", node.name)
 }
 
 fn set(context: Context<'_>, arguments: &SetArguments) -> Outcome {
@@ -285,19 +296,19 @@ fn rebalance(context: Context<'_>, arguments: &RebalanceArguments) -> Outcome {
     let (report, map) = (admin.placement(Vec::new())?, admin.status()?.map);
     if arguments.dry_run || !report.automatic {
         return context.audience.show(&report, |report| {
-            let how = if report.automatic { "by themselves" } else { "only when somebody drains a disk" };
+            let how = if report.automatic { "automatically" } else { "only when an administrator drains a disk" };
             format!("{}; replicas move {how}", relocation::describe(report, &map))
         });
     }
     let moved = relocation::wait(&admin, &Goal::AtRest)?;
-    relocation::show(context, &moved, "each disk has its share")
+    relocation::show(context, &moved, "the disks are balanced")
 }
 
 fn delete(context: Context<'_>, arguments: &DeleteArguments) -> Outcome {
     let admin = context.connect()?;
     let volume = admin.volume(&arguments.name)?;
     let what = format!(
-        "deletes volume {} for good, with the {} files and directories in it",
+        "deletes volume {} permanently, with the {} files and directories in it",
         arguments.name,
         content(volume.inodes)
     );

@@ -3,93 +3,10 @@
 use super::{code, sentence, table};
 use crate::CommandLine;
 use clap::{Arg, Command, CommandFactory as _};
-use std::collections::BTreeMap;
-
-/// Arguments for which `--help` shows only a name: the argument, its meaning, and the commands that have it.
-/// A new argument gets a doc comment instead.
-const WITHOUT_HELP: &[(&str, &str, &[&str])] = &[
-    (
-        "volume",
-        "Name of the volume",
-        &[
-            "mount",
-            "image list",
-            "snapshot list",
-            "snapshot info",
-            "snapshot delete",
-            "snapshot protect",
-            "snapshot unprotect",
-            "snapshot roll-back",
-            "snapshot export",
-            "snapshot import",
-        ],
-    ),
-    ("volume", "Only this volume [default: all volumes]", &["replicate status", "schedule list", "schedule run"]),
-    (
-        "name",
-        "Name of the volume",
-        &[
-            "volume create",
-            "volume info",
-            "volume status",
-            "volume set",
-            "volume delete",
-            "volume heal",
-            "volume digest",
-        ],
-    ),
-    (
-        "name",
-        "Name of the snapshot",
-        &[
-            "snapshot create",
-            "snapshot info",
-            "snapshot delete",
-            "snapshot protect",
-            "snapshot unprotect",
-            "snapshot roll-back",
-            "snapshot export",
-        ],
-    ),
-    (
-        "place",
-        "A volume, or a directory or file in it",
-        &[
-            "snapshot create",
-            "schedule set",
-            "schedule remove",
-            "replicate add",
-            "replicate promote",
-            "replicate remove",
-        ],
-    ),
-    (
-        "image",
-        "The image",
-        &["image info", "image export", "image create", "image resize", "image rename", "image delete"],
-    ),
-    ("image", "The image in a snapshot", &["image diff"]),
-    ("source", "Local file or block device to read", &["image import"]),
-    ("source", "A file, or `-` for standard input", &["snapshot verify"]),
-    ("target", "Local file to create; it must not exist", &["image export"]),
-    ("format", "Format of the exported file", &["image export"]),
-    ("mount_point", "An empty directory; it is created if it is missing", &["mount", "dev mount"]),
-    ("mount_point", "Directory at which the volume is mounted", &["unmount"]),
-    ("session", "Number of the session, from `weft client list`", &["client evict"]),
-    ("state", "Whether the node is in maintenance", &["node maintenance"]),
-    ("id", "Id of the token, from `weft token list`", &["token revoke"]),
-];
-
-/// The entries of [`WITHOUT_HELP`] that were not used yet, by command and argument.
-type Meanings = BTreeMap<(String, String), &'static str>;
 
 pub fn section() -> String {
     let mut root = CommandLine::command();
     root.build();
-    let mut meanings = Meanings::new();
-    for (argument, meaning, commands) in WITHOUT_HELP {
-        meanings.extend(commands.iter().map(|command| ((format!("weft {command}"), (*argument).to_owned()), *meaning)));
-    }
     let index = subcommands(&root).map(|command| {
         let name = command.get_name();
         [format!("[`weft {name}`](#weft-{name})"), sentence(name, command.get_about())]
@@ -100,12 +17,11 @@ pub fn section() -> String {
          The exit code is 0 on success, 1 if the operation failed, and 2 if the request was invalid and nothing was changed.\n\n\
          Every command accepts `--help`, `--version` and these flags:\n\n{}",
         table(["command", "purpose"], index),
-        arguments("weft", &global, &mut meanings)
+        arguments("weft", &global)
     );
     for command in subcommands(&root) {
-        text += &describe("weft", command, &mut meanings);
+        text += &describe("weft", command);
     }
-    assert!(meanings.is_empty(), "remove these from WITHOUT_HELP: {:?}", meanings.keys());
     text
 }
 
@@ -114,7 +30,7 @@ fn subcommands(command: &Command) -> impl Iterator<Item = &Command> {
 }
 
 /// The command with all below it.
-fn describe(parent: &str, command: &Command, meanings: &mut Meanings) -> String {
+fn describe(parent: &str, command: &Command) -> String {
     let path = format!("{parent} {}", command.get_name());
     let level = "#".repeat(path.split(' ').count() + 1);
     let about = sentence(&path, command.get_long_about().or(command.get_about()));
@@ -127,10 +43,10 @@ fn describe(parent: &str, command: &Command, meanings: &mut Meanings) -> String 
     let mut own: Vec<&Arg> = command.get_arguments().filter(is_own).collect();
     own.sort_by_key(|argument| !argument.is_positional());
     if !own.is_empty() {
-        text += &format!("\n```\n{}\n```\n\n{}", usage(&path, &own), arguments(&path, &own, meanings));
+        text += &format!("\n```\n{}\n```\n\n{}", usage(&path, &own), arguments(&path, &own));
     }
     for subcommand in subcommands(command) {
-        text += &describe(&path, subcommand, meanings);
+        text += &describe(&path, subcommand);
     }
     text
 }
@@ -145,11 +61,9 @@ fn usage(path: &str, arguments: &[&Arg]) -> String {
     words.join(" ")
 }
 
-fn arguments(path: &str, arguments: &[&Arg], meanings: &mut Meanings) -> String {
+fn arguments(path: &str, arguments: &[&Arg]) -> String {
     let rows = arguments.iter().map(|argument| {
         let help = argument.get_long_help().or(argument.get_help()).map(ToString::to_string);
-        let key = (path.to_owned(), argument.get_id().to_string());
-        let help = help.or_else(|| meanings.remove(&key).map(str::to_owned));
         row(argument, &sentence(&format!("`{argument}` of `{path}`"), help))
     });
     table(["argument", "default", "meaning"], rows)

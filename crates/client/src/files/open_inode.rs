@@ -147,7 +147,7 @@ impl<S: Session> OpenInode<S> {
         registration.handles += 1;
         drop(registration);
         if is_wanted && let Err(error) = self.refresh().await {
-            tracing::warn!(inode = %self.inode(), %error, "a new file could not be looked at again");
+            tracing::warn!(inode = %self.inode(), %error, "the attributes of a new file could not be refreshed");
         }
     }
 

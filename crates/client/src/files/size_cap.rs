@@ -184,7 +184,7 @@ impl HeldCap {
                 return;
             }
             // Until the metadata group has taken it back nobody knows who holds it: it is not used meanwhile.
-            tracing::warn!(inode = %file.inode, %error, "the size cap could not be given up; trying again");
+            tracing::warn!(inode = %file.inode, %error, "the permission to extend a file could not be released; trying again");
             tries = tries.saturating_add(1);
             session.sleep(pause(tries)).await;
         }
@@ -198,10 +198,10 @@ fn check_patience<S: Session>(file: &KnownFile<S>, began: BootTime, warned: &mut
     session.check_fence()?;
     let waited = session.now().since(began);
     if session.fail_after().is_some_and(|limit| waited >= limit) {
-        return Err(timed_out(waited, "another host makes this file longer and does not let go"));
+        return Err(timed_out(waited, "another host is extending this file and has not released it"));
     }
     if waited > CAP_WARNING && !std::mem::replace(warned, true) {
-        tracing::warn!(inode = %file.inode, "waiting to make a file longer: another host has its size");
+        tracing::warn!(inode = %file.inode, "waiting to extend a file: another host is extending it");
     }
     Ok(())
 }

@@ -97,7 +97,7 @@ impl Engine {
                 self.wake_changed.notify_one();
             }
             Action::SessionFenced => {
-                tracing::error!("this mount was fenced: its session was struck off; every operation fails from now on");
+                tracing::error!("this mount was fenced: its session was evicted; every operation fails from now on");
                 self.fenced.notify_waiters();
             }
         }

@@ -306,6 +306,6 @@ impl Session for MountSession {
     }
 
     fn could_not(&self, notice: Notice, error: &ErrorKind) {
-        tracing::warn!(?notice, %error, "could not do what another host waits for");
+        tracing::warn!(?notice, %error, "could not release what another host is waiting for");
     }
 }

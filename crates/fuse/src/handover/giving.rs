@@ -46,7 +46,7 @@ pub async fn listen(mount: &Mount, place: &Path) -> io::Result<()> {
         match mount.answer(&mut stream).await {
             Ok(End::Taken) => return Ok(()),
             Ok(End::Kept) => {}
-            Err(error) => tracing::debug!(%error, "whoever asked for this mount has gone"),
+            Err(error) => tracing::debug!(%error, "the process that asked to take this mount over has gone"),
         }
     }
 }

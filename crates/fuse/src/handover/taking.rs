@@ -43,14 +43,18 @@ pub fn served_by(mount_point: &Path) -> Option<u32> {
 /// One sentence for a person.
 pub async fn take(mount_point: &Path, options: &ConnectOptions, volume: &str) -> Result<Taken, MountError> {
     let refused = |why: String| MountError::NotLeft { mount_point: mount_point.to_path_buf(), why };
-    let gone = |error: io::Error| refused(format!("its process has not answered ({error}): is the mount still there?"));
+    let gone = |error: io::Error| {
+        refused(format!("its process has not answered ({error}): check that the mount still exists"))
+    };
     let mut stream = UnixStream::connect(Claim::socket(mount_point)).await.map_err(|_| {
         refused(
-            "its process is gone, or of a release that cannot do that: move its guests away and mount it anew".into(),
+            "its process is gone, or its release does not support --take-over: move its guests away, unmount it and \
+             mount it again"
+                .into(),
         )
     })?;
     let Message::Offer { session, .. } = hear(&mut stream).await.map_err(gone)? else {
-        return Err(refused("its process said something else than was expected".into()));
+        return Err(refused("its process sent an unexpected message".into()));
     };
     if session.volume_name != volume {
         return Err(refused(format!("it is volume `{}`", session.volume_name)));
@@ -60,7 +64,7 @@ pub async fn take(mount_point: &Path, options: &ConnectOptions, volume: &str) ->
     let left = match hear(&mut stream).await.map_err(gone)? {
         Message::Left(left) => *left,
         Message::Refused(why) => return Err(refused(why)),
-        _ => return Err(refused("its process said something else than was expected".into())),
+        _ => return Err(refused("its process sent an unexpected message".into())),
     };
     let [device, claim] = receive(&stream).await.map_err(gone)?;
     // Once this is said nobody else serves the mount.

@@ -141,7 +141,7 @@ fn a_release_that_does_not_know_what_is_used_reads_nothing() {
     let record = crate::features::encode_map_version(later, w.map().version).unwrap();
     w.view.write(vec![(crate::keys::MAP_VERSION.to_vec(), Some(record))]);
     let refused = read::map_version(&w.view).unwrap_err().to_string();
-    assert!(refused.contains("install the release of the other boxes"), "{refused}");
+    assert!(refused.contains("install the release that the other nodes run"), "{refused}");
 }
 
 fn nameless() -> Mutation {

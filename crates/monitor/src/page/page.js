@@ -91,15 +91,15 @@ function draw(seen) {
     at("span").textContent = minutes > 1 ? `of the last ${minutes} minutes` : "of the last minute";
   }
   table("nodes", seen.nodes, [
-    ["box", (n) => n.name],
+    ["node", (n) => n.name],
     ["state", (n) => state(n.state, n.state === "up")],
-    ["part", (n) => (n.leads ? "leads the metadata" : n.votes ? "votes" : "")],
+    ["role", (n) => (n.leads ? "metadata leader" : n.votes ? "voter" : "")],
     ["reboot", (n) => (seen.may_reboot.includes(n.name) ? "may be rebooted now" : "would stop writes")],
     ["memory", (n) => bytes(n.memory_bytes), "number"],
     ["address", (n) => n.address],
-  ], "no boxes");
+  ], "no nodes");
   table("disks", seen.disks, [
-    ["box", (d) => d.node],
+    ["node", (d) => d.node],
     ["path", (d) => d.path],
     ["state", (d) => state(d.state, d.state === "active")],
     ["used", (d) => {
@@ -115,7 +115,7 @@ function draw(seen) {
   table("volumes", seen.volumes, [
     ["volume", (v) => v.name],
     ["state", (v) => state(v.state, v.state === "healthy")],
-    ["copies", (v) => String(v.replicas), "number"],
+    ["replicas", (v) => String(v.replicas), "number"],
     ["groups in sync", (v) => `${v.in_sync} of ${v.groups}`, "number"],
   ], "no volumes yet");
   table("busy", seen.busy, [
@@ -125,7 +125,7 @@ function draw(seen) {
     ["writes/s", (b) => number(b.writes_per_second), "number"],
     ["read", (b) => `${bytes(b.read_bytes_per_second)}/s`, "number"],
     ["written", (b) => `${bytes(b.written_bytes_per_second)}/s`, "number"],
-    ["write takes", (b) => ms(b.write_ms), "number"],
+    ["write latency", (b) => ms(b.write_ms), "number"],
   ], "no program reads or writes now");
   table("mounts", seen.mounts, [
     ["host", (m) => m.host],
@@ -134,14 +134,14 @@ function draw(seen) {
     ["state", (m) => state(m.state, m.state === "up")],
   ], "no mounts");
   table("work", seen.work.filter((w) => !/^(idle|none|rests)/.test(w.state)), [
-    ["box", (w) => w.node],
+    ["node", (w) => w.node],
     ["work", (w) => w.work],
     ["state", (w) => w.state],
     ["done", (w) => (w.percent === null ? "" : `${w.percent} %`), "number"],
   ], "nothing to do now");
   table("events", seen.events, [
     ["time", (e) => moment(e.at)],
-    ["box", (e) => e.node],
+    ["node", (e) => e.node],
     ["what", (e) => element("span", e.what, e.severity)],
   ], "no events");
   at("main").hidden = false;
@@ -155,7 +155,7 @@ async function look() {
     if (!answer.ok) throw new Error(await answer.text());
     draw(await answer.json());
   } catch (error) {
-    at("state").textContent = `this page has no answer: ${error.message}`;
+    at("state").textContent = `the monitor does not answer: ${error.message}`;
     at("state").className = "problem";
   }
   setTimeout(look, EVERY_MS);

@@ -17,6 +17,6 @@ use weft_types::ErrorKind;
 /// The refusal of something that has to wait for the end of an upgrade.
 #[must_use]
 pub fn upgrade_first() -> ErrorKind {
-    let why = "this needs the new release on every box and mount: `weft cluster status` names those that lack it";
+    let why = "this needs the new release on every node and mount: `weft cluster status` names those that lack it";
     ErrorKind::Invalid(why.to_owned())
 }

@@ -87,7 +87,7 @@ impl<D: Disk> Inventory<D> {
         if !loaded.is_complete(as_of) || loaded.bad > 0 || loaded.end > limit_bytes || lacks_summaries {
             if loaded.bad > 0 {
                 let (records, disk) = (loaded.bad, self.disk.describe());
-                tracing::warn!(records, disk, "records of the inventory of trailers are damaged; it is written anew");
+                tracing::warn!(records, disk, "records of the inventory of trailers are damaged; it is rewritten");
             }
             return self.replace(records, point(as_of));
         }
@@ -195,7 +195,7 @@ impl<D: Disk> Inventory<D> {
         }
         tracing::warn!(
             disk = self.disk.describe(),
-            "no room for the inventory of trailers: a lost one may go unnoticed"
+            "no space for the inventory of trailers: a lost trailer may go unnoticed"
         );
         Ok(())
     }

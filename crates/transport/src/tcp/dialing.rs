@@ -103,7 +103,7 @@ async fn greet(
     let name = ServerName::from(quic.connection.remote_address().ip());
     let mut stream = TlsStream::from(TlsConnector::from(Arc::clone(tls)).connect(name, tuned(socket)?).await?);
     if proven_key(&stream) != Some(quic.key) && !planted(Mutant::AnyListener) {
-        return Err(io::Error::other("somebody else listens there"));
+        return Err(io::Error::other("another process listens there"));
     }
     stream.write_all(&Ticket::of(quic)?.greeting(number)).await?;
     stream.flush().await?;

@@ -117,7 +117,9 @@ pub fn revoke(turn: &mut Turn<'_>) -> Outcome {
     let write = || cluster.run(Command::new("dd").args(["if=/dev/zero", &target, "count=1", "conv=fsync,notrunc"]));
     cluster.repeat(&format!("a write by {}", host.name), write)?;
     cluster.repeat("image list", || cluster.run(&mut cluster.weft_as(&host.identity, &["image", "list", VOLUME])))?;
-    cluster.administer_unless(&["identity", "revoke", &host.name, "--yes"], |said| said.contains("nobody called"))?;
+    // The second wording is that of earlier releases.
+    let is_unknown = |said: &str| said.contains("knows no identity") || said.contains("nobody called");
+    cluster.administer_unless(&["identity", "revoke", &host.name, "--yes"], is_unknown)?;
     cluster.wait(Check::Access, &format!("the mount of the revoked {} to fail", host.name), || {
         Ok(write()?.code.is_some_and(|code| code != 0))
     })?;

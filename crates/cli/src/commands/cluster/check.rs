@@ -14,10 +14,10 @@ const ASK_AGAIN: Duration = Duration::from_millis(100);
 
 #[derive(Args)]
 pub struct CheckArguments {
-    /// Repair what is found in files that are not open, and put data without a name into lost+found
+    /// Repair files that are not open, and move orphaned data to lost+found
     #[arg(long, conflicts_with_all = ["free", "accept", "dry_run"])]
     repair: bool,
-    /// Delete data without a name
+    /// Delete orphaned data, which belongs to no file
     #[arg(long, conflicts_with = "accept")]
     free: bool,
     /// Unblock the files at or below this path as they are, and stop listing those that were repaired
@@ -55,7 +55,7 @@ pub fn run(context: Context<'_>, arguments: &CheckArguments) -> Outcome {
         report.findings.into_iter().map(|finding| ShownFinding { what: explain(&finding), finding }).collect();
     let shown = Shown { clean, files: report.files, changed: report.changed, unchecked: report.unchecked, findings };
     context.audience.show(&shown, |shown| describe(shown, &action))?;
-    if clean { Ok(()) } else { Err(Failure::failed("the check cannot vouch for everything: see above")) }
+    if clean { Ok(()) } else { Err(Failure::failed("the check could not verify everything: see above")) }
 }
 
 fn action(context: Context<'_>, arguments: &CheckArguments) -> Outcome<CheckAction> {
@@ -66,7 +66,7 @@ fn action(context: Context<'_>, arguments: &CheckArguments) -> Outcome<CheckActi
                 format!("unblocks the files at or below {place}, although parts of them may be old or read as zeros");
             (CheckAction::Accept { volume: volume.to_owned(), path: format!("/{path}") }, what)
         }
-        None if arguments.free => (CheckAction::Free, "deletes all data that no file has".to_owned()),
+        None if arguments.free => (CheckAction::Free, "deletes all data that belongs to no file".to_owned()),
         None if arguments.repair => return Ok(CheckAction::Repair),
         None => return Ok(CheckAction::Report),
     };
@@ -95,9 +95,7 @@ fn explain(finding: &CheckFinding) -> String {
     let size = units::bytes(finding.size_bytes);
     match finding.kind {
         FindingKind::Grown => format!("it had grown, and its data end at {size}"),
-        FindingKind::LayersRestored => {
-            "a snapshot was taken of it, and its newer data are in a layer of their own".into()
-        }
+        FindingKind::LayersRestored => "a snapshot was taken of it, and its newer data are in a separate layer".into(),
         FindingKind::Truncated => {
             format!("it was truncated, and its data end at {size}; if it had a sparse tail, extend it with truncate")
         }
@@ -107,14 +105,14 @@ fn explain(finding: &CheckFinding) -> String {
                                        writes; look for them in lost+found"
                 .into()
         }
-        FindingKind::LayerTruncated => {
-            "it was truncated at an unknown size, so data that were cut off may show again".into()
-        }
+        FindingKind::LayerTruncated => "it was truncated at an unknown size, so truncated data may reappear".into(),
         FindingKind::NoData => {
             "the disks hold none of its own data, or not all: it is sparse or unchanged, or it was deleted".into()
         }
-        FindingKind::SnapshotUnverified => "it is whole only if its snapshot was not deleted after the backup".into(),
-        FindingKind::Guessed => "its layers were put together without proof; they are wrong if it had clones".into(),
+        FindingKind::SnapshotUnverified => "it is intact only if its snapshot was not deleted after the backup".into(),
+        FindingKind::Guessed => {
+            "its layers were reassembled without verification; they are wrong if it had clones".into()
+        }
         FindingKind::Deleted => "its data were deleted; if it was rewritten, the new data are in lost+found".into(),
         FindingKind::SnapshotChanged => "its snapshot was deleted, and its data are partly gone".into(),
     }

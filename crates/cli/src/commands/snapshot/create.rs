@@ -17,19 +17,21 @@ const HOOK_PATIENCE: Duration = Duration::from_secs(300);
 
 #[derive(clap::Args)]
 pub struct Arguments {
+    /// A volume, or a directory or file in it
     #[arg(value_name = "VOLUME[/PATH]")]
     place: OsString,
+    /// Name of the snapshot
     name: String,
-    /// Keep it from being deleted
+    /// Protect the snapshot from deletion
     #[arg(long)]
     protect: bool,
-    /// Run this first, `virsh domfsfreeze VM` say; no snapshot is taken if it fails
+    /// Command to run first, for example `virsh domfsfreeze VM`; no snapshot is taken if it fails
     #[arg(long, value_name = "COMMAND")]
     before: Option<String>,
-    /// Run this afterwards whatever happened, `virsh domfsthaw VM` say
+    /// Command to run afterwards, even after a failure, for example `virsh domfsthaw VM`
     #[arg(long, value_name = "COMMAND")]
     after: Option<String>,
-    /// Take it although less than a tenth of the volume is free
+    /// Take the snapshot even if less than a tenth of the volume is free
     #[arg(long)]
     force: bool,
 }

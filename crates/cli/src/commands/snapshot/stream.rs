@@ -29,7 +29,7 @@ pub struct ExportArguments {
     /// A new file, or `-` for standard output
     #[arg(value_name = "FILE|-")]
     target: PathBuf,
-    /// Leave out the data of this snapshot, which the importing side has
+    /// Export only the changes since this snapshot, which the importing side must have
     #[arg(long, value_name = "NAME")]
     since: Option<String>,
 }
@@ -39,8 +39,9 @@ pub struct ImportArguments {
     /// A file, or `-` for standard input
     #[arg(value_name = "FILE|-")]
     source: PathBuf,
+    /// Name of the volume
     volume: String,
-    /// What the snapshot is called here [default: as where it came from]
+    /// Name of the new snapshot [default: its original name]
     #[arg(long)]
     name: Option<String>,
 }
@@ -139,13 +140,13 @@ fn aside(work: impl FnOnce() -> Outcome + Send + 'static) -> Outcome<oneshot::Re
 }
 
 async fn outcome_of(thread: oneshot::Receiver<Outcome>) -> Outcome {
-    thread.await.doing("hear from the thread of the stream")?
+    thread.await.doing("get the result of the stream's thread")?
 }
 
 /// Standard input or output without the buffers that are meant for lines.
 fn own(standard: BorrowedFd<'_>) -> Outcome<File> {
     if standard.is_terminal() {
-        return Err(Failure::input("a stream is not for a terminal: name a file in the place of `-`, or use a pipe"));
+        return Err(Failure::input("a stream is not for a terminal: name a file instead of `-`, or use a pipe"));
     }
     standard.try_clone_to_owned().map(File::from).doing("use the pipe")
 }

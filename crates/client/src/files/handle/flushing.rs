@@ -43,7 +43,7 @@ impl<S: Session> OpenFile<S> {
         let risen = self.losses.borrow_mut().flushed(&answers?);
         committed?;
         risen.map_err(|risen| {
-            tracing::error!(%inode, pg = %risen.pg, "unflushed writes may be lost: an application was told so");
+            tracing::error!(%inode, pg = %risen.pg, "unflushed writes may be lost: the error was reported to an application");
             ErrorKind::Io(format!("unflushed writes may be lost in placement group {}", risen.pg))
         })
     }

@@ -76,7 +76,7 @@ impl<S: Session> OpenFile<S> {
             && let Err(error) = self.file.refresh().await
         {
             // Reads near the end ask again.
-            tracing::debug!(inode = %self.inode(), %error, "the size was not asked for after locking");
+            tracing::debug!(inode = %self.inode(), %error, "the file size could not be refreshed after locking");
         }
         Ok(outcome)
     }

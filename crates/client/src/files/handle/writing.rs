@@ -146,7 +146,7 @@ impl<S: Session> OpenFile<S> {
         if let (ErrorKind::NoSpace, Some((life, landed))) = (&error, landed)
             && let Err(why) = self.take_back(life, &landed).await
         {
-            tracing::warn!(inode = %self.inode(), %why, "a part of a write that found no room stays behind the end");
+            tracing::warn!(inode = %self.inode(), %why, "part of a write that ran out of space remains beyond the end of the file");
         }
         Err(error)
     }

@@ -18,7 +18,7 @@ use weft_types::map::{ClusterMap, NodeState, VolumeRecord};
 use weft_types::{DiskId, ErrorKind, FeatureLevel, KeyId, NodeId, VolumeId};
 
 /// Why a port closes a connection. The peer reads these texts.
-pub(crate) const FORMER_AUTHORITY: &str = "its certificate is of an authority that is trusted no more";
+pub(crate) const FORMER_AUTHORITY: &str = "its certificate is from an authority that is no longer trusted";
 pub(crate) const FORMER_KEY: &str = "this is not the key by which the node is known";
 
 /// Who asks, by its certificate.
@@ -81,10 +81,10 @@ pub(crate) fn may_ask(caller: &Caller, request: &ControlRequest, map: &ClusterMa
         ControlRequest::OpenSession { volume_name, .. }
             if caller.protocol == Protocol::V4 && access_to(caller, volume_name, map).1 =>
         {
-            Err(refused("this release cannot squash root: install the release of the boxes"))
+            Err(refused("this release cannot squash root: install the release that the nodes run"))
         }
         ControlRequest::Join(_) if peer.as_node().is_some() => Ok(()),
-        ControlRequest::Join(_) => Err(refused("only nodes pass on who wants to join")),
+        ControlRequest::Join(_) => Err(refused("only nodes may forward join requests")),
         ControlRequest::OpenSession { .. }
         | ControlRequest::SessionHeartbeat { .. }
         | ControlRequest::CloseSession { .. }

@@ -119,7 +119,7 @@ impl CaRotation {
         let invalid = |why: String| Ok(AdminReply::Failed(ErrorKind::Invalid(why)));
         let Ok(name) = PeerName::new(name) else {
             return invalid(format!(
-                "`{name}` is no name for an administrator: use lower-case letters, digits and inner hyphens, \
+                "`{name}` is not a valid administrator name: use lower-case letters, digits and inner hyphens, \
                  {MAX_PEER_NAME_BYTES} at most"
             ));
         };
@@ -197,7 +197,7 @@ impl CaRotation {
             }
         }
         if missing.is_empty() && told.values().any(|told| !is_done(told.member) && now.since(told.at) < SESSION_TTL) {
-            missing.push("a command that speaks to the cluster".to_owned());
+            missing.push("a command that is connected to the cluster".to_owned());
         }
         Ok(missing)
     }
@@ -220,9 +220,9 @@ impl CaRotation {
                 Ok(Exchange::Signing) => Command::EndAuthority,
                 Ok(Exchange::None) | Err(_) => continue,
             };
-            tracing::info!(?command, "the exchange of the certificate authority goes on");
+            tracing::info!(?command, "the replacement of the certificate authority continues");
             if let Err(error) = self.leader.commit(command).await {
-                tracing::debug!(%error, "the exchange of the certificate authority is tried again");
+                tracing::debug!(%error, "the replacement of the certificate authority is retried");
             }
         }
     }

@@ -94,7 +94,7 @@ impl KeyUsage {
                         told.clear();
                     }
                 }
-                Err(error) => tracing::debug!(%error, "who was heard is told later"),
+                Err(error) => tracing::debug!(%error, "key usage could not be recorded; it is reported later"),
             }
         }
     }

@@ -83,7 +83,7 @@ impl Renewal {
         }
         let renewed = now.renewed(&certificate, &authorities).map_err(|error| text(&error))?;
         self.install(renewed).await?;
-        tracing::info!("this node has another certificate");
+        tracing::info!("this node has a new certificate");
         Ok(())
     }
 
@@ -100,7 +100,7 @@ impl Renewal {
         self.install(next).await?;
         // The key from before ends when somebody has seen this one.
         self.peers.dial_anew();
-        tracing::info!("this node has another key");
+        tracing::info!("this node has a new key");
         Ok(())
     }
 

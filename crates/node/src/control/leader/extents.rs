@@ -66,11 +66,11 @@ async fn ask(peer: &PeerHandle, request: &DataRequest) -> Option<u64> {
     match answer {
         Ok((Ok(DataReply::ObjectExtent { end_bytes, .. }), _)) => Some(end_bytes),
         Ok((other, _)) => {
-            tracing::debug!(?other, "a placement group did not say how far a file reaches");
+            tracing::debug!(?other, "a placement group did not report where a file's data ends");
             None
         }
         Err(error) => {
-            tracing::debug!(%error, "a placement group did not say how far a file reaches");
+            tracing::debug!(%error, "a placement group did not report where a file's data ends");
             None
         }
     }

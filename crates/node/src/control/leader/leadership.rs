@@ -311,7 +311,7 @@ impl Leadership {
                         && let Err(error) =
                             leader.commit(Command::Event { node: leader.group.node(), kind, what }).await
                     {
-                        tracing::debug!(%error, "an event was not noted");
+                        tracing::debug!(%error, "an event was not recorded");
                     }
                 }
                 // The machine proposes again what is still due.

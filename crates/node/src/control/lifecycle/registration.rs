@@ -113,7 +113,7 @@ impl Registration {
         if let Some(process_id) = self.publish_as_process {
             let facts = WorkerFacts { process_id, node: self.local.id, incarnation };
             if let Err(error) = facts.publish(&self.local.layout) {
-                tracing::warn!(%error, "the parent process cannot be told; a crash will cost a whole lease");
+                tracing::warn!(%error, "the supervisor cannot be notified; after a crash, failover will wait for the lease to expire");
             }
         }
         tracing::info!(%incarnation, "registered");

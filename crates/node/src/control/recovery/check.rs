@@ -210,8 +210,8 @@ impl<'c> Run<'c> {
     fn awaited(&self, volume: VolumeId) -> Result<Option<String>, String> {
         if let Some(nodes) = self.read(recovery::awaited_nodes)?.remove(&volume) {
             return Ok(Some(format!(
-                "its newest data may be only on {}: start them (`weft cluster recover --dir DIR` first, where the metadata \
-                 are lost), or repeat the recovery with --gone for those that are gone for good",
+                "its newest data may be only on {}: start them (`weft cluster recover --dir DIR` first, where the \
+                 metadata are lost), or repeat the recovery with --gone for those that are permanently lost",
                 nodes.join(", ")
             )));
         }

@@ -168,7 +168,7 @@ impl Admin {
             }),
             AdminRequest::RevokeIdentity { member, key } => {
                 if member == who && key.is_none_or(|key| key == caller.key()) {
-                    let why = format!("{member} is the identity that you speak with: use another administrator's");
+                    let why = format!("{member} is the identity that this command uses: use another administrator's");
                     return Ok(AdminReply::Failed(ErrorKind::Invalid(why)));
                 }
                 self.change_for_good(who, Command::RevokeIdentity { member, key }).await
@@ -344,7 +344,8 @@ impl Admin {
         // It becomes part of the certificate.
         if role == TokenRole::Client && PeerName::new(&name).is_err() {
             let why = format!(
-                "`{name}` is no name for a client: use lower-case letters, digits and inner hyphens, {MAX_PEER_NAME_BYTES} at most"
+                "`{name}` is not a valid client name: use lower-case letters, digits and inner hyphens, \
+                 {MAX_PEER_NAME_BYTES} at most"
             );
             return Ok(AdminReply::Failed(ErrorKind::Invalid(why)));
         }

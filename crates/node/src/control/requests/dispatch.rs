@@ -168,7 +168,7 @@ impl Dispatcher {
             return;
         }
         if let Err(error) = self.leader.commit(Command::KnowNode { node: registering, key: caller.key() }).await {
-            tracing::debug!(%error, "the key of a node is written down with its next heartbeat");
+            tracing::debug!(%error, "the key of a node is recorded with its next heartbeat");
         }
     }
 

@@ -29,7 +29,7 @@ use weft_types::FeatureLevel;
 use weft_types::map::NodeState;
 
 const FORMER_RELEASE: &str =
-    "the cluster uses what the release of this box does not know: install the release of the other boxes";
+    "the cluster uses features that this node's release does not support: install the release that the other nodes run";
 
 /// The handler of all connections. Raft dials peers before the [`Port`] exists, and connections may outlive it.
 #[derive(Default)]
@@ -101,7 +101,7 @@ impl Handler for Server {
     }
 
     fn on_message(&self, connection: &Connection, message: Message) {
-        tracing::debug!(peer = %connection.identity(), service = ?message.service, "a message without a question is ignored");
+        tracing::debug!(peer = %connection.identity(), service = ?message.service, "a message that is not a request is ignored");
     }
 }
 

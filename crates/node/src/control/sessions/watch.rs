@@ -178,7 +178,7 @@ impl Watches {
             && tokio::time::timeout(GROWTH_PATIENCE, known).await.is_err()
         {
             self.growths.borrow_mut().end(growth);
-            tracing::info!(inode = %file.1, "a host that has a file open does not say that it knows its new size");
+            tracing::info!(inode = %file.1, "a host that has a file open has not acknowledged the file's new size");
         }
         ControlReply::GrowthTold { readers: others }
     }

@@ -49,7 +49,7 @@ fn rebooted_node_trusts_the_new_authority(mutant: Option<Mutant>) -> bool {
             trusts = matches!(reply, ControlReply::Admin(_) | ControlReply::NotLeader { .. });
             true
         }
-        Err(why) => why.contains("trusted no more"),
+        Err(why) => why.contains("no longer trusted"),
     });
     if trusts {
         cluster.nodes = std::iter::once(first).chain(places[1..].iter().map(RunningNode::start)).map(Some).collect();

@@ -154,7 +154,10 @@ impl<P: Pool> Checkpointing<P> {
         self.no_room = matches!(&result, Err(error) if error.is_no_space()) && store.failure().is_none();
         if self.no_room {
             // Nothing is lost: the entries stay in the journal, credits keep writers out, and files may be deleted.
-            tracing::warn!(retry_seconds = CHECKPOINT_INTERVAL.as_secs(), "a checkpoint found no room on the disk");
+            tracing::warn!(
+                retry_seconds = CHECKPOINT_INTERVAL.as_secs(),
+                "a checkpoint found no free space on the disk"
+            );
             return Ok(());
         }
         result

@@ -79,7 +79,7 @@ impl<H: Host> Disks<H> {
     pub(crate) fn let_go_of(&mut self, id: DiskId) -> Option<PathBuf> {
         let mut disk = self.disks.remove(&id)?;
         disk.finish_jobs();
-        tracing::info!(disk = %id, path = %disk.path.display(), "a disk is let go");
+        tracing::info!(disk = %id, path = %disk.path.display(), "a disk is released");
         Some(disk.path)
     }
 

@@ -204,7 +204,7 @@ pub fn open_disks(
         for (path, result) in some.iter().zip(results.map_err(OpenDiskError::Thread)?) {
             match result {
                 Err(error) if error.is_dead_or_absent() => {
-                    tracing::error!(path = %path.display(), %error, "the node goes on without this disk");
+                    tracing::error!(path = %path.display(), %error, "the node continues without this disk");
                     let (why, event_kind) = (error.to_string(), error.event_kind());
                     opened.left_out.0.push(LeftOutDisk { path: path.clone(), why, event_kind, id: None });
                 }

@@ -216,7 +216,7 @@ impl<H: Host> Machines<'_, H> {
         if broken {
             return self.fail_disk(key.disk, &error.to_string());
         }
-        tracing::error!(pg = %key.pg, disk = %key.disk, %error, "a replica is given up until the node restarts");
+        tracing::error!(pg = %key.pg, disk = %key.disk, %error, "a replica is out of service until the node restarts");
         let text = format!("group {} on disk {}: given up until the node restarts: {error}", key.pg, key.disk);
         self.tell_control(ToControl::Event(EventKind::ReplicaAbandoned, text));
         self.groups.news.push_back((key, Event::DiskFailed));

@@ -38,7 +38,7 @@ impl<N: Access> BackgroundWork<N> for ForcedCatchUp {
     fn state(&self, _: &Rooms<'_, N::Host>) -> (String, Option<WorkProgress>) {
         let groups = self.running.borrow().len();
         let state =
-            if groups == 0 { "none".to_owned() } else { format!("groups that hear what they missed: {groups}") };
+            if groups == 0 { "none".to_owned() } else { format!("forced replicas catching up on deletions: {groups}") };
         (state, None)
     }
 
@@ -61,7 +61,7 @@ impl<N: Access> BackgroundWork<N> for ForcedCatchUp {
                 let (node, running) = (node.clone(), Rc::clone(&self.running));
                 machines.host.spawn(async move {
                     if let Err(why) = catch_up(&node, key, epoch).await {
-                        tracing::info!(pg = %key.pg, disk = %key.disk, %why, "what a forced replica missed is asked for again");
+                        tracing::info!(pg = %key.pg, disk = %key.disk, %why, "the deletions that a forced replica missed are requested again");
                     }
                     running.borrow_mut().remove(&key.pg);
                 });
@@ -94,7 +94,7 @@ async fn catch_up<N: Access>(node: &N, key: GroupKey, epoch: Epoch) -> Result<()
     let gone: Vec<_> = unheard.deleted().collect();
     deleted += gone.len();
     carry_out(node, key.pg, gone).await?;
-    tracing::info!(pg = %key.pg, disk = %key.disk, truncated, deleted, "a forced replica has heard what it missed");
+    tracing::info!(pg = %key.pg, disk = %key.disk, truncated, deleted, "a forced replica has caught up on deletions");
     let text = format!(
         "group {} on disk {}: the forced replica had missed deletions of files: {deleted}, truncations: {truncated}",
         key.pg, key.disk

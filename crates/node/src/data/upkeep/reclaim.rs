@@ -84,7 +84,7 @@ impl<N: Access> BackgroundWork<N> for Reclaims {
         let state = if objects == 0 {
             "idle".to_owned()
         } else {
-            format!("objects that are deleted, cut, pruned or folded: {objects}")
+            format!("objects being deleted, truncated, pruned or folded: {objects}")
         };
         (state, None)
     }
@@ -160,7 +160,7 @@ async fn step_by_step<N: Access>(node: &N, reclaim: Reclaim, done: &Done) -> Res
         let mut next = Some(ChunkIndex(0));
         while let Some(from) = next {
             if done.is_closed() {
-                return Err("nobody waits for it any more".to_owned());
+                return Err("the request was abandoned".to_owned());
             }
             let began = host.now();
             next = in_time(node, one_step(node.clone(), reclaim, pg, from)).await?;
@@ -192,9 +192,9 @@ async fn one_step<N: Access>(
             match ask(&node, leader, reclaim.request(pg, version, from)).await {
                 Some((Ok(DataReply::Tidied(next)), _)) => return Ok(next),
                 Some((Ok(_), _)) => return Ok(None),
-                Some((Err(DataError::NoSpace), _)) => return Err(format!("group {pg} has no room")),
+                Some((Err(DataError::NoSpace), _)) => return Err(format!("group {pg} has no free space")),
                 Some((Err(DataError::Malformed), _)) => {
-                    return Err(format!("group {pg} calls the request malformed"));
+                    return Err(format!("group {pg} rejected the request as malformed"));
                 }
                 Some((Err(error), _)) => tracing::debug!(%pg, %error, "a clean-up is tried again"),
                 None => {}

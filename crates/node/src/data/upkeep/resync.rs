@@ -45,7 +45,7 @@ impl<N: Access> BackgroundWork<N> for Resync {
         let sum = |part: fn(&HealProgress) -> u64| running.iter().map(part).sum();
         let progress =
             WorkProgress { done: sum(|p| p.chunks_done), total: sum(|p| p.chunks_total), unit: WorkUnit::Chunks };
-        (format!("brings members of groups up to date: {}", running.len()), Some(progress))
+        (format!("replicas being brought up to date: {}", running.len()), Some(progress))
     }
 
     fn pace(&self, _: &NodeSettings) -> WorkPace {

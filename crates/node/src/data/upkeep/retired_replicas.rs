@@ -34,7 +34,7 @@ impl<N: Access> BackgroundWork<N> for RetiredReplicas {
 
     fn state(&self, _: &Rooms<'_, N::Host>) -> (String, Option<WorkProgress>) {
         let kept = self.known.len();
-        let state = if kept == 0 { "none".to_owned() } else { format!("kept until nobody can need them: {kept}") };
+        let state = if kept == 0 { "none".to_owned() } else { format!("kept until they are no longer needed: {kept}") };
         (state, None)
     }
 
