@@ -12,6 +12,8 @@ mod privacy;
 #[cfg(test)]
 mod reference;
 mod sessions;
+#[cfg(test)]
+mod vocabulary;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 use commands::Context;
