@@ -221,4 +221,14 @@ weft_types::planted_bugs! {
     TrustFirstSurvey,
     /// A file whose newer writes were folded into a lower layer keeps its old size.
     SizeOfOwnLayer,
+    /// A node is refused whose earlier start registered again after the incarnation that the node kept.
+    RefuseEarlierStart,
+    /// A fence waits for nodes that registered after the eviction.
+    FenceAwaitsNewcomers,
+    /// A truncation that grows a file is answered before all sessions know of the one that shrank it.
+    GrowWithoutNotice,
+    /// A slow Raft round restarts the timeout of every session, so a dead client keeps its locks.
+    SlowRoundRenewsSessions,
+    /// Lowering the replica count keeps a replica that is down and no longer needed.
+    KeepSurplusReplica,
 }

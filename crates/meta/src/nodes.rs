@@ -101,7 +101,12 @@ fn check_previous(entry: &NodeEntry, request: &RegisterNode) -> Result<(), Error
     if record.state == NodeState::Removed {
         return Err(ErrorKind::Refused(format!("node {} was removed: join again, under a new id", record.id)));
     }
-    if planted(Mutant::AcceptEmptyStore) || (entry.registered_from..=record.incarnation).contains(&request.previous) {
+    let is_known = if planted(Mutant::RefuseEarlierStart) {
+        [entry.registered_from, record.incarnation].contains(&request.previous)
+    } else {
+        (entry.registered_from..=record.incarnation).contains(&request.previous)
+    };
+    if is_known || planted(Mutant::AcceptEmptyStore) {
         return Ok(());
     }
     let text = if request.previous == Incarnation(0) {

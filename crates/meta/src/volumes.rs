@@ -160,7 +160,9 @@ pub(crate) fn set_replicas(txn: &mut Txn<'_>, name: &str, replicas: u8) -> Resul
         let mut after = PgRecord { replicas, ..before.clone() };
         after.min_in_sync = after.min_in_sync.min(volume.min_in_sync);
         // A member that is away may be one too many now.
-        groups::settle(&mut after, &live, leavers.of(before.pg), Reign::Keep);
+        if !planted(Mutant::KeepSurplusReplica) {
+            groups::settle(&mut after, &live, leavers.of(before.pg), Reign::Keep);
+        }
         groups::store(txn, &before, after)?;
     }
     txn.put(keys::volume(volume.id), &volume)?;

@@ -5,6 +5,7 @@
 //! whole log and is known to have learnt its incarnation; what an earlier leader began is finished before anything else.
 //! Must not know: Raft's calls, clocks.
 
+use mutants::{Mutant, planted};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use weft_types::limits::REPLACE_AFTER;
@@ -66,10 +67,10 @@ fn wanted_without(nodes: &[NodeRecord], given_up: &BTreeSet<NodeId>) -> BTreeSet
         return voters;
     }
     let mut dead: Vec<NodeId> = voters.intersection(given_up).copied().collect();
-    let may_vote = |n: &&NodeRecord| n.state == NodeState::Live || planted(Bug::PromoteTheDead);
+    let may_vote = |n: &&NodeRecord| n.state == NodeState::Live || planted(Mutant::PromoteTheDead);
     let mut spares: Vec<NodeId> = nodes.iter().filter(|n| !n.voter).filter(may_vote).map(|n| n.id).collect();
     spares.sort_unstable();
-    let at_a_time = if planted(Bug::ReplaceAllAtOnce) { usize::MAX } else { 1 };
+    let at_a_time = if planted(Mutant::ReplaceAllAtOnce) { usize::MAX } else { 1 };
     if !spares.is_empty() {
         for (dead, spare) in dead.into_iter().zip(spares).take(at_a_time) {
             voters.remove(&dead);
@@ -94,9 +95,9 @@ fn wanted_without(nodes: &[NodeRecord], given_up: &BTreeSet<NodeId>) -> BTreeSet
 /// leaves three voters without redundancy.
 fn after_hand_over(group: &Group<'_>) -> Option<BTreeSet<NodeId>> {
     // Openraft does not support a leader that is no voter. Its successor replaces it.
-    let may_go = |id: &&NodeId| Some(**id) != group.leader || planted(Bug::LeaderVotesItselfOut);
+    let may_go = |id: &&NodeId| Some(**id) != group.leader || planted(Mutant::LeaderVotesItselfOut);
     let goes = group.voters.intersection(&group.drained).find(may_go)?;
-    let stays = |n: &&NodeRecord| !group.drained.contains(&n.id) || planted(Bug::HandOverToDrained);
+    let stays = |n: &&NodeRecord| !group.drained.contains(&n.id) || planted(Mutant::HandOverToDrained);
     let live = group.nodes.iter().filter(|n| !n.voter && n.state == NodeState::Live && group.ready.contains(&n.id));
     let comes = live.filter(stays).map(|n| n.id).min()?;
     Some(group.voters.iter().copied().filter(|id| id != goes).chain([comes]).collect())
@@ -113,7 +114,7 @@ impl Absences {
     pub fn given_up(&mut self, nodes: &[NodeRecord], now: BootTime, patience: Duration) -> BTreeSet<NodeId> {
         let down = nodes.iter().filter(|n| n.voter && n.state == NodeState::Down);
         self.since = down.map(|n| (n.id, self.since.get(&n.id).copied().unwrap_or(now))).collect();
-        let patience = if planted(Bug::ReplaceAtOnce) { Duration::ZERO } else { patience };
+        let patience = if planted(Mutant::ReplaceAtOnce) { Duration::ZERO } else { patience };
         self.since.iter().filter(|(_, since)| now.since(**since) >= patience).map(|(id, _)| *id).collect()
     }
 }
@@ -157,7 +158,7 @@ pub enum Step {
 #[must_use]
 pub fn next_step(group: &Group<'_>) -> Step {
     if let Some(voters) = group.unfinished {
-        return if planted(Bug::WaitForTheUnfinished) {
+        return if planted(Mutant::WaitForTheUnfinished) {
             Step::Rest { behind: None }
         } else {
             Step::Finish(voters.clone())
@@ -177,7 +178,7 @@ pub fn next_step(group: &Group<'_>) -> Step {
     let wanted = wanted_without(group.nodes, &group.given_up);
     if wanted != *group.voters && !wanted.is_empty() {
         let behind = wanted.iter().find(|id| !group.voters.contains(id) && !group.ready.contains(id));
-        if let Some(id) = behind.filter(|_| !planted(Bug::VoteBeforeReady)) {
+        if let Some(id) = behind.filter(|_| !planted(Mutant::VoteBeforeReady)) {
             return Step::Rest { behind: Some(*id) };
         }
         return Step::SetVoters(wanted);
@@ -188,47 +189,32 @@ pub fn next_step(group: &Group<'_>) -> Step {
     group.members.iter().find(|id| is_removed(id)).map_or(Step::Rest { behind: None }, |id| Step::RemoveLearner(*id))
 }
 
-/// Planted bugs of this page, each of which a test below notices. The simulator keeps no Raft membership, so they are not in
-/// the crate's list, all of which it has to meet.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Bug {
-    /// A change that is half-way is taken for one that ends by itself.
-    WaitForTheUnfinished,
-    /// A voter that restarts is replaced.
-    ReplaceAtOnce,
-    /// Several voters are replaced in one step.
-    ReplaceAllAtOnce,
-    /// A dead node takes a dead voter's place.
-    PromoteTheDead,
-    /// A node votes that has yet to get the log.
-    VoteBeforeReady,
-    /// A drained leader hands its own vote over.
-    LeaderVotesItselfOut,
-    /// A drained node takes over the vote of another one.
-    HandOverToDrained,
+/// Apart from the crate's other planted bugs, because the simulator keeps no Raft membership.
+#[allow(dead_code)]
+mod mutants {
+    weft_types::planted_bugs! {
+        /// A change that is half-way is taken for one that ends by itself.
+        WaitForTheUnfinished,
+        /// A voter that restarts is replaced.
+        ReplaceAtOnce,
+        /// Several voters are replaced in one step.
+        ReplaceAllAtOnce,
+        /// A dead node takes a dead voter's place.
+        PromoteTheDead,
+        /// A node votes that has yet to get the log.
+        VoteBeforeReady,
+        /// A drained leader hands its own vote over.
+        LeaderVotesItselfOut,
+        /// A drained node takes over the vote of another one.
+        HandOverToDrained,
+    }
 }
-
-#[cfg(not(test))]
-const fn planted(_: Bug) -> bool {
-    false
-}
-
-#[cfg(test)]
-use tests::planted;
 
 #[cfg(test)]
 mod tests {
+    use super::mutants::plant;
     use super::*;
-    use std::cell::Cell;
     use weft_types::Incarnation;
-
-    thread_local! {
-        static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
-    }
-
-    pub(super) fn planted(bug: Bug) -> bool {
-        PLANTED.get() == Some(bug)
-    }
 
     fn node(id: u64, state: NodeState, voter: bool) -> NodeRecord {
         NodeRecord {
@@ -422,27 +408,18 @@ mod tests {
     #[test]
     fn each_planted_bug_is_noticed() {
         let scenario = |bug| match bug {
-            Bug::WaitForTheUnfinished => an_unfinished_change,
-            Bug::ReplaceAtOnce => a_dead_voter_is_replaced,
-            Bug::ReplaceAllAtOnce | Bug::PromoteTheDead => two_dead_voters_are_replaced_one_after_the_other,
-            Bug::VoteBeforeReady => who_has_yet_to_get_the_log_does_not_vote,
-            Bug::LeaderVotesItselfOut | Bug::HandOverToDrained => drained_voters_hand_their_votes_over,
+            Mutant::WaitForTheUnfinished => an_unfinished_change,
+            Mutant::ReplaceAtOnce => a_dead_voter_is_replaced,
+            Mutant::ReplaceAllAtOnce | Mutant::PromoteTheDead => two_dead_voters_are_replaced_one_after_the_other,
+            Mutant::VoteBeforeReady => who_has_yet_to_get_the_log_does_not_vote,
+            Mutant::LeaderVotesItselfOut | Mutant::HandOverToDrained => drained_voters_hand_their_votes_over,
         };
-        let bugs = [
-            Bug::WaitForTheUnfinished,
-            Bug::ReplaceAtOnce,
-            Bug::ReplaceAllAtOnce,
-            Bug::PromoteTheDead,
-            Bug::VoteBeforeReady,
-            Bug::LeaderVotesItselfOut,
-            Bug::HandOverToDrained,
-        ];
-        for bug in bugs {
-            PLANTED.set(None);
+        for bug in Mutant::ALL {
+            plant(None);
             assert_eq!(scenario(bug)(), Ok(()), "{bug:?}: the scenario fails without it");
-            PLANTED.set(Some(bug));
+            plant(Some(bug));
             let outcome = scenario(bug)();
-            PLANTED.set(None);
+            plant(None);
             assert!(outcome.is_err(), "{bug:?} goes unnoticed");
         }
     }

@@ -63,4 +63,8 @@ weft_types::planted_bugs! {
     TellChangesOnce,
     /// A late answer to a recall ends a lease that was given since (design 9.1).
     ReturnLaterLease,
+    /// A replica on a disk that only the node has marked as failed is reported to return with a restart.
+    AbandonOnFailedDisk,
+    /// Two replicas on one node exchange messages without a limit, so a turn may never end.
+    UnboundedLocalMessages,
 }

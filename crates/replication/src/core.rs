@@ -3,7 +3,7 @@
 
 use crate::actions::{Action, Report, SavedState};
 use crate::events::{GroupMap, ReadTicket, SaveTicket};
-use crate::mutants::Mutant;
+use crate::mutants::{Mutant, planted};
 use crate::refused::Refused;
 use crate::view::StoreView;
 use crate::{Clock, ReplicaConfig};
@@ -28,8 +28,6 @@ pub(crate) struct Core {
     next_read: u64,
     next_save: u64,
     saved_to: u64,
-    #[cfg(any(test, feature = "mutants"))]
-    pub mutant: Option<Mutant>,
 }
 
 impl Core {
@@ -47,32 +45,11 @@ impl Core {
             next_read: config.last_ticket,
             next_save: config.last_ticket,
             saved_to: config.last_ticket,
-            #[cfg(any(test, feature = "mutants"))]
-            mutant: None,
         }
     }
 
     pub fn map_version(&self) -> MapVersion {
         self.map.as_ref().map_or(MapVersion(0), |map| map.cluster.version)
-    }
-
-    /// Whether this bug is planted. Always false in production.
-    #[cfg(any(test, feature = "mutants"))]
-    pub fn planted(&self, mutant: Mutant) -> bool {
-        self.mutant == Some(mutant)
-    }
-
-    #[cfg(not(any(test, feature = "mutants")))]
-    pub const fn planted(&self, _mutant: Mutant) -> bool {
-        false
-    }
-
-    pub const fn has_planted_bug(&self) -> bool {
-        #[cfg(any(test, feature = "mutants"))]
-        if self.mutant.is_some() {
-            return true;
-        }
-        false
     }
 
     /// Nothing of an older epoch is accepted.
@@ -137,7 +114,7 @@ impl Context<'_> {
         self.core.next_save += 1;
         let ticket = SaveTicket(self.core.next_save);
         let mut state = self.core.saved;
-        if self.core.planted(Mutant::ForgetCompleteTo) {
+        if planted(Mutant::ForgetCompleteTo) {
             state.complete_to = None;
         }
         self.out.push(Action::SaveState { state, ticket });

@@ -4,8 +4,6 @@ use crate::actions::{Action, SavedState};
 use crate::backup::Backup;
 use crate::core::{Context, Core};
 use crate::events::{ClientRequest, Event, GroupMap, RequestToken};
-#[cfg(any(test, feature = "mutants"))]
-use crate::mutants::Mutant;
 use crate::primary::Primary;
 use crate::view::StoreView;
 use crate::{Clock, ReplicaConfig};
@@ -59,12 +57,6 @@ impl Replica {
     #[must_use]
     pub fn last_ticket(&self) -> u64 {
         self.core.last_ticket()
-    }
-
-    /// Plants a bug, for tests of the tests.
-    #[cfg(any(test, feature = "mutants"))]
-    pub fn plant(&mut self, mutant: Mutant) {
-        self.core.mutant = Some(mutant);
     }
 
     /// Something happened. Carry out `out` before the next call.

@@ -5,7 +5,7 @@
 use crate::actions::{Action, Reply};
 use crate::core::Context;
 use crate::events::{ClientRequest, RequestToken};
-use crate::mutants::Mutant;
+use crate::mutants::{Mutant, planted};
 use crate::scope::Scope;
 use weft_proto::data::{AGAIN, FillRequest};
 use weft_types::error::NotServing;
@@ -90,7 +90,7 @@ impl ClientRequest {
     pub(crate) fn is_of_an_earlier_epoch(&self, cx: &Context<'_>) -> bool {
         let begun = cx.core.map.as_ref().map(|map| map.record.epoch_since);
         begun.is_some_and(|begun| self.map_version().is_some_and(|named| named < begun))
-            && !cx.core.planted(Mutant::TakeFromEarlierEpoch)
+            && !planted(Mutant::TakeFromEarlierEpoch)
     }
 
     pub(crate) fn origin(&self) -> Option<Origin> {
@@ -135,12 +135,12 @@ impl ClientRequest {
     /// A cut or a deletion is answered when it is durable: whoever asked for it tells the metadata group then that it is done,
     /// and nobody carries it out again (design 7, truncate). Lost, it would leave old bytes past the cut, and whoever works under
     /// its generation would wait for it for ever.
-    pub(crate) fn ack_mode(&self, cx: &Context<'_>) -> AckMode {
+    pub(crate) fn ack_mode(&self) -> AckMode {
         match self.bare() {
             Self::Write { request, .. } => request.ack,
             Self::Discard(request) => request.ack,
             Self::Fill(request) => request.ack,
-            Self::Truncate(_) | Self::DeleteObject { .. } if !cx.core.planted(Mutant::CutInMemory) => AckMode::Disk,
+            Self::Truncate(_) | Self::DeleteObject { .. } if !planted(Mutant::CutInMemory) => AckMode::Disk,
             _ => AckMode::Memory,
         }
     }

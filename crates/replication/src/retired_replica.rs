@@ -6,7 +6,7 @@
 
 use crate::Clock;
 use crate::events::ClusterFacts;
-use crate::mutants::Mutant;
+use crate::mutants::{Mutant, planted};
 use weft_types::limits::LEFTOVER_KEPT;
 use weft_types::{BootTime, DiskId, PgRecord, SetVersion};
 
@@ -15,27 +15,9 @@ use weft_types::{BootTime, DiskId, PgRecord, SetVersion};
 pub struct RetiredReplica {
     /// Since when nobody has needed it, at every look.
     whole_since: Option<BootTime>,
-    #[cfg(any(test, feature = "mutants"))]
-    mutant: Option<Mutant>,
 }
 
 impl RetiredReplica {
-    /// Plants a bug, for tests of the tests.
-    #[cfg(any(test, feature = "mutants"))]
-    pub fn plant(&mut self, mutant: Mutant) {
-        self.mutant = Some(mutant);
-    }
-
-    #[cfg(any(test, feature = "mutants"))]
-    fn planted(&self, mutant: Mutant) -> bool {
-        self.mutant == Some(mutant)
-    }
-
-    #[cfg(not(any(test, feature = "mutants")))]
-    const fn planted(&self, _mutant: Mutant) -> bool {
-        false
-    }
-
     /// Looks at the applied map once more. `Some`: the replica may go, and this is the set that makes it superfluous.
     pub fn look(
         &mut self,
@@ -45,8 +27,8 @@ impl RetiredReplica {
         clock: Clock,
     ) -> Option<SetVersion> {
         // Without a lease the map may be of any age, and everybody in it be gone.
-        let certain = clock.has_lease() || self.planted(Mutant::DiscardByOldMap);
-        let whole = is_whole(record, cluster) || self.planted(Mutant::DiscardWhileShort);
+        let certain = clock.has_lease() || planted(Mutant::DiscardByOldMap);
+        let whole = is_whole(record, cluster) || planted(Mutant::DiscardWhileShort);
         if !certain || !whole || record.member(disk).is_some() {
             self.whole_since = None;
             return None;
@@ -107,7 +89,8 @@ mod tests {
     impl Watch {
         fn new(mutant: Option<Mutant>) -> Self {
             let live_nodes = (1..=3).map(NodeId).collect();
-            let retired = RetiredReplica { whole_since: None, mutant };
+            crate::mutants::plant(mutant);
+            let retired = RetiredReplica::default();
             Self {
                 retired,
                 now: BootTime::from_millis(5000),

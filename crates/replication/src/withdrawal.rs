@@ -5,12 +5,12 @@
 //! for writes to go on, as of its map. Must not know: how it is copied to afterwards.
 
 use crate::core::Context;
-use crate::mutants::Mutant;
+use crate::mutants::{Mutant, planted};
 use weft_types::error::NotServing;
 use weft_types::{DataError, Member};
 
 pub(crate) fn needs_copying(cx: &Context<'_>) -> bool {
-    cx.view.is_damaged() && !cx.core.planted(Mutant::DamagedStays)
+    cx.view.is_damaged() && !planted(Mutant::DamagedStays)
 }
 
 /// Whether this member has to be copied to, and others can do without it: they take it out of the set as one that is silent, and it
@@ -24,7 +24,7 @@ pub(crate) fn withdraws(cx: &Context<'_>) -> bool {
     if !map.record.member(me).is_some_and(Member::is_in_sync) {
         return false;
     }
-    if cx.core.planted(Mutant::WithdrawAlways) {
+    if planted(Mutant::WithdrawAlways) {
         return true;
     }
     let others = map.record.boxes_with(|member| map.can_stand_in(member, me));
@@ -34,7 +34,7 @@ pub(crate) fn withdraws(cx: &Context<'_>) -> bool {
 /// What a client is told when no member can give a block. Who is about to withdraw does not know that: what it has to be is what this
 /// member has lost. The client asks again, and another one answers.
 pub(crate) fn unreadable(cx: &Context<'_>) -> DataError {
-    if withdraws(cx) && !cx.core.planted(Mutant::CorruptBeforeYield) {
+    if withdraws(cx) && !planted(Mutant::CorruptBeforeYield) {
         DataError::NotServing { reason: NotServing::Moving }
     } else {
         DataError::Corrupt
@@ -43,7 +43,7 @@ pub(crate) fn unreadable(cx: &Context<'_>) -> DataError {
 
 /// As [`unreadable`], when another member gave the block and it stays bad here. That member can serve it, also where this one has to stay in the set.
 pub(crate) fn beyond_repair(cx: &mut Context<'_>) -> DataError {
-    let is_cured_by_yield = needs_copying(cx) && !withdraws(cx) && !cx.core.planted(Mutant::DamagedReaderLeadsOn);
+    let is_cured_by_yield = needs_copying(cx) && !withdraws(cx) && !planted(Mutant::DamagedReaderLeadsOn);
     let Some(map) = cx.core.map.as_ref().filter(|_| is_cured_by_yield) else { return unreadable(cx) };
     let me = cx.core.config.disk;
     if map.record.boxes_with(|member| map.can_stand_in(member, me)) == 0 {

@@ -40,6 +40,8 @@ pub enum Oracle {
     Panic,
     /// Metadata state and data side can go on.
     Integrity,
+    /// The run ends within [`Options::max_events`](crate::Options::max_events).
+    Budget,
 }
 
 impl fmt::Display for Oracle {
@@ -62,6 +64,7 @@ impl fmt::Display for Oracle {
             Self::Snapshots => "snapshots",
             Self::Panic => "assertion",
             Self::Integrity => "integrity",
+            Self::Budget => "event budget",
         })
     }
 }

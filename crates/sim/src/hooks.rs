@@ -42,8 +42,22 @@ pub fn turn_ended(world: &mut World, id: NodeId) {
 /// The node's control plane has taken over the reports of that turn. A fault may kill the process here.
 pub fn turn_reported(world: &mut World, id: NodeId) {
     world.oracles.space.check_stalls(&world.mix, &world.cluster, &mut world.report, id);
+    count_back_pressure(world, id);
     journals::crash_at_journal_mark(world, id);
     journals::crash_after_lost_write(world, id);
+}
+
+fn count_back_pressure(world: &mut World, id: NodeId) {
+    let Some(node) = world.cluster.node(id) else { return };
+    let Some(process) = &node.process else { return };
+    let refused = process.host.0.refused_sends.take();
+    if refused > 0 {
+        world.report.add("sends refused by a full queue", refused);
+    }
+    let free_bytes = process.turn.look_at_store(node.disk_id, weft_store::Store::journal_room_bytes);
+    if free_bytes.is_some_and(|free_bytes| free_bytes < 2 * u64::from(world.mix.segment_bytes)) {
+        world.report.count("turns with the journal nearly full");
+    }
 }
 
 /// A node sends a replication message, which the network has not yet had a chance to corrupt.

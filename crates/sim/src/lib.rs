@@ -20,6 +20,7 @@
 //! | `faults` | injecting and healing faults; what operators do |
 //! | `workloads` | clients and their applications |
 //! | `oracles` | what must hold |
+//! | `coverage` | which features and scenarios a range of seeds has exercised |
 //! | `hooks` | the points at which oracles and faults observe the cluster |
 //! | `bugs`, `shrink` | planted bugs, which the oracles must catch; reducing a failure to the faults that matter |
 //!
@@ -30,9 +31,11 @@
 #[cfg(feature = "mutants")]
 pub mod bugs;
 mod cluster;
+mod coverage;
 mod failure;
 mod faults;
 mod hooks;
+mod options;
 mod oracles;
 mod plan;
 mod report;
@@ -48,49 +51,21 @@ mod world;
 #[cfg(test)]
 mod tests;
 
+pub use coverage::Coverage;
 pub use failure::{Failure, Oracle};
 pub use faults::fault::Fault;
+pub use options::Options;
 pub use plan::Plan;
+pub use plan::catalog::Scenario;
+pub use plan::features::{Feature, Features};
 pub use plan::file_workloads::{Subject, subject};
 pub use plan::mix::Mix;
-pub use plan::scenarios::rare_theme;
-pub use plan::targeted_scenarios::name_of as targeted_scenario;
 pub use run::run;
 pub use shrink::shrink;
 pub use stats::Stats;
 
-use std::collections::BTreeSet;
-
 /// The volume of every run.
 pub(crate) const VOLUME: &str = "v";
-
-/// How a seed is run.
-#[derive(Clone, Debug, Default)]
-pub struct Options {
-    /// Faults of the plan that are left out, by their place in it.
-    pub without: BTreeSet<usize>,
-    /// No faults at all: a healthy cluster on a good network.
-    pub calm: bool,
-    /// Without scenarios, as seeds were before there were any: seeds that failed once then still mean the same.
-    pub plain: bool,
-    /// Without scenarios that are targeted at one rule, as seeds were before there were any.
-    pub without_targeted: bool,
-    /// Clients use no files, only registers, as seeds were before there were any.
-    pub without_files: bool,
-    /// The cluster grows from three boxes to twenty-four and loses a rack; nothing else goes wrong.
-    pub grows: bool,
-    /// So many clients at once instead of the few that the seed has; zero: those.
-    pub crowd: usize,
-    /// Kinds of faults that are left out, by name ([`Fault::kind`]).
-    pub off: BTreeSet<String>,
-    /// Tells what happens on the error output.
-    pub verbose: bool,
-    /// A bug planted on purpose: files' syncs succeed and make nothing durable, on every disk.
-    pub pretend_to_sync: bool,
-    /// A bug planted on purpose, in one of the crates that run here.
-    #[cfg(feature = "mutants")]
-    pub bug: Option<bugs::Bug>,
-}
 
 /// What came of a run.
 #[derive(Clone, Debug)]
@@ -101,4 +76,6 @@ pub struct Verdict {
     /// Equal for equal seeds and options.
     pub trace: u64,
     pub stats: Stats,
+    pub scenario: &'static Scenario,
+    pub features: Features,
 }

@@ -4,6 +4,7 @@
 
 use crate::Verdict;
 use crate::failure::{Failure, Oracle};
+use crate::plan::Plan;
 use crate::scheduler::Clock;
 use crate::stats::Stats;
 use crate::world::SECOND;
@@ -14,17 +15,25 @@ pub struct Report {
     stats: Stats,
     failure: Option<Failure>,
     verbose: bool,
+    max_events: u64,
 }
 
 impl Report {
     pub fn new(seed: u64, clock: Clock, verbose: bool) -> Self {
-        Self { clock, trace: seed, stats: Stats::default(), failure: None, verbose }
+        Self { clock, trace: seed, stats: Stats::default(), failure: None, verbose, max_events: u64::MAX }
+    }
+
+    pub fn limit_events(&mut self, max_events: u64) {
+        self.max_events = max_events;
     }
 
     /// Counts an event of the scheduler and adds it to the trace.
     pub fn event(&mut self, label: &str, order: u64) {
         self.note(label, order);
         self.stats.events += 1;
+        if self.stats.events > self.max_events {
+            self.fail(Oracle::Budget, format!("has not ended after {} events", self.max_events));
+        }
     }
 
     /// Adds to the trace. Only the length and the first byte of a label count. The trace seeds power losses of Raft logs, so a changed
@@ -70,9 +79,16 @@ impl Report {
         }
     }
 
-    pub fn into_verdict(mut self, seed: u64) -> Verdict {
+    pub fn into_verdict(mut self, seed: u64, plan: Plan) -> Verdict {
         self.stats.simulated_ns = self.clock.get();
-        Verdict { seed, failure: self.failure, trace: self.trace, stats: self.stats }
+        Verdict {
+            seed,
+            failure: self.failure,
+            trace: self.trace,
+            stats: self.stats,
+            scenario: plan.scenario,
+            features: plan.features,
+        }
     }
 }
 

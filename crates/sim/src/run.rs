@@ -21,22 +21,19 @@ const SETTLE: u64 = 780 * SECOND;
 /// Runs one seed.
 #[must_use]
 pub fn run(seed: u64, options: &Options) -> Verdict {
-    run_plan(seed, &Plan::with(seed, options), options)
-}
-
-/// Runs a plan, drawn or written by hand. The seed decides only timing and the clients' operations.
-fn run_plan(seed: u64, plan: &Plan, options: &Options) -> Verdict {
-    let mut world = World::new(seed, plan.mix, options.verbose);
+    let plan = Plan::with(seed, options);
+    let mut world = World::new(seed ^ (options.timing << 32), plan.mix, options.verbose);
+    world.report.limit_events(options.max_events.unwrap_or(u64::MAX));
     #[cfg(feature = "mutants")]
-    let _planted = crate::bugs::Planted::new(options.bug);
-    let result = catch_unwind(AssertUnwindSafe(|| run_phases(&mut world, plan, options)));
+    let _planted = options.bug.map(crate::bugs::Planted::new);
+    let result = catch_unwind(AssertUnwindSafe(|| run_phases(&mut world, &plan, options)));
     if let Err(panic) = result {
         let what = panic.downcast_ref::<String>().map(String::as_str);
         let what = what.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("something");
         world.report.fail(Oracle::Panic, format!("panicked: {what}"));
     }
     world.workloads.end_clients();
-    world.report.into_verdict(seed)
+    world.report.into_verdict(seed, plan)
 }
 
 fn run_phases(world: &mut World, plan: &Plan, options: &Options) {

@@ -64,8 +64,6 @@ pub fn build(world: &mut World, options: &Options) {
             ..StoreConfig::small()
         };
         let mut node = SimNode::new(NodeId(id), clock, config, mix.capacity_bytes);
-        #[cfg(feature = "mutants")]
-        node.plant(options.bug);
         node.disk.set_cold(mix.cold_disks);
         node.installed = mix.earlier_release.unwrap_or(node.installed);
         if mix.names_apart {

@@ -10,7 +10,7 @@ mod touched;
 
 use crate::backlog::Due;
 use crate::chunk_file::{ChunkCache, NEW_SUFFIX, Trailer, chunk_dir, chunk_path, group_dir, places_of};
-use crate::config::{Mutant, StoreConfig};
+use crate::config::StoreConfig;
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::entry_ref::EntryRef;
 use crate::error::{IoContext, Result, StoreError};
@@ -18,6 +18,7 @@ use crate::group::{ChunkBase, end_in_chunk, keep_in_chunk};
 use crate::incoming::{Offered, Tag};
 use crate::inventory::{Change, Inventory, TrailerMark};
 use crate::journal::{Segment, SyncScope};
+use crate::mutants::{Mutant, planted};
 use crate::sealed;
 use crate::state::DiskState;
 use crate::superblock::{STATE, kept_for_opening, release_ballast};
@@ -148,12 +149,12 @@ impl<D: Disk> CheckpointJob<D> {
             removals: self.removals.clone(),
             removed: Removed::new(),
         };
-        if self.deferred.write().is_err() && !self.config.has(Mutant::ApplyUnwritten) {
+        if self.deferred.write().is_err() && !planted(Mutant::ApplyUnwritten) {
             outcome.result = Err(CheckpointFailure::Unwritten);
             return outcome;
         }
-        if let Some(scope) = self.sync.as_ref().filter(|_| !self.config.has(Mutant::ApplyBeforeSync)) {
-            if !self.config.has(Mutant::SkipFsync)
+        if let Some(scope) = self.sync.as_ref().filter(|_| !planted(Mutant::ApplyBeforeSync)) {
+            if !planted(Mutant::SkipFsync)
                 && let Err(error) = scope.run()
             {
                 outcome.result = Err(CheckpointFailure::Fatal(format!("journal sync failed: {error}")));
@@ -185,7 +186,7 @@ impl<D: Disk> CheckpointJob<D> {
 
     /// The second attempt finds done what the first one did to names, and would not sync it.
     fn sync_first_attempt(&self) -> Result<()> {
-        if self.config.has(Mutant::SkipNameSync) {
+        if planted(Mutant::SkipNameSync) {
             return Ok(());
         }
         self.disk.sync_all().during("syncing what the first attempt did")
@@ -210,22 +211,22 @@ impl<D: Disk> CheckpointJob<D> {
             places_left -= places * usize::from(result.trailer.is_some());
             chunks.push(result);
         }
-        if self.config.has(Mutant::InventoryBeforeSync) {
+        if planted(Mutant::InventoryBeforeSync) {
             self.inventory.append(self.changes(&chunks), self.state.as_of)?;
         }
-        if self.config.has(Mutant::TrimBeforeTrailerSync) {
+        if planted(Mutant::TrimBeforeTrailerSync) {
             touched.give_names(&self.disk)?;
         } else {
-            touched.sync(&self.disk, &self.config)?;
+            touched.sync(&self.disk)?;
         }
-        if !self.config.has(Mutant::InventoryBeforeSync) {
+        if !planted(Mutant::InventoryBeforeSync) {
             self.inventory.append(self.changes(&chunks), self.state.as_of)?;
         }
-        if self.config.has(Mutant::EmptyGoesFirst) {
+        if planted(Mutant::EmptyGoesFirst) {
             self.remove_empty(&chunks)?;
         }
         // Only now may segments be freed: data, trailers and names are on the disk.
-        sealed::write(&self.disk, &self.config, STATE, &self.state)?;
+        sealed::write(&self.disk, STATE, &self.state)?;
         self.remove_empty(&chunks)?;
         let spent = || self.incoming.iter().filter(|(_, offered)| offered.is_spent);
         // One that comes back after a loss of power is left over at the next opening.
@@ -269,7 +270,7 @@ impl<D: Disk> CheckpointJob<D> {
         for &ChunkResult { pg, chunk, file, .. } in chunks {
             match file {
                 Some(file) => {
-                    let is_plain = !file.is_empty && (!file.is_damaged || self.config.has(Mutant::SumUpDamage));
+                    let is_plain = !file.is_empty && (!file.is_damaged || planted(Mutant::SumUpDamage));
                     changes.extend(Change::written(pg, chunk, &file.base, self.sums_up && is_plain));
                 }
                 None => changes.push(Change::Removed { pg, chunk }),
@@ -373,7 +374,7 @@ impl<D: Disk> CheckpointJob<D> {
             (false, false) => self.cache.open_uncached(pg, chunk, size, known.unwrap_or_default())?,
         };
         // Its name is gone, and with it what its blocks were: a new file says so.
-        let lost = known.filter(|_| open.is_none() && !gone && !self.config.has(Mutant::GoneIsNew));
+        let lost = known.filter(|_| open.is_none() && !gone && !planted(Mutant::GoneIsNew));
         let base = match (&open, lost) {
             (Some(open), _) => Some(open.trailer()),
             (None, Some(known)) => {
@@ -387,13 +388,13 @@ impl<D: Disk> CheckpointJob<D> {
         for op in ops {
             next.apply(op);
         }
-        if self.config.has(Mutant::ForgetEnds) {
+        if planted(Mutant::ForgetEnds) {
             next.summary.end_bytes = 0;
         }
-        if self.config.has(Mutant::FillIsNoChange) && next.only_filled {
+        if planted(Mutant::FillIsNoChange) && next.only_filled {
             next.summary.version = open.as_ref().map_or(LogPosition::ZERO, |o| o.trailer().version);
         }
-        if self.config.has(Mutant::FillTakesNoRoom) {
+        if planted(Mutant::FillTakesNoRoom) {
             next.filled.clear();
         }
         let path = chunk_path(pg, chunk);
@@ -450,7 +451,7 @@ impl<D: Disk> CheckpointJob<D> {
         let wanted = next.sources.values().filter(|(segment, _)| Arc::ptr_eq(segment, &offered.file.segment));
         offered.is_spent
             && offered.blocks == Some(wanted.count())
-            && (next.fresh || next.needs_nothing_old() || self.config.has(Mutant::AdoptPart))
+            && (next.fresh || next.needs_nothing_old() || planted(Mutant::AdoptPart))
     }
 
     /// No two checkpoints that make a file of the same name have it: between them something was journalled.

@@ -5,10 +5,11 @@
 //! Must not know: the journal, who asks.
 
 use crate::bad_sectors::UncopiedBlocks;
-use crate::config::{Mutant, StoreConfig};
+use crate::config::StoreConfig;
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::error::{IoContext, Result, StoreError, is_device_failure};
 use crate::inventory::TrailerMark;
+use crate::mutants::{Mutant, planted};
 use crate::record::{le16, le32, le64};
 use crate::superblock::CHUNKS_DIR;
 use crate::trim::TrimQueue;
@@ -302,7 +303,7 @@ impl<D: Disk> ChunkCache<D> {
         let inner =
             CacheInner { chunks: BTreeMap::new(), by_use: BTreeMap::new(), clock: 0, places_taken: 0, epoch: 0 };
         let (lost, any_lost) = (Mutex::default(), AtomicBool::new(false));
-        let (limit, trusting) = (config.open_chunks.max(1), config.has(Mutant::TrustReopened));
+        let (limit, trusting) = (config.open_chunks.max(1), planted(Mutant::TrustReopened));
         Self {
             disk,
             limit,

@@ -4,10 +4,10 @@
 //! incoming file that cannot be written costs no entry and no disk. Must not know: when deferring pays, and threads.
 
 use crate::backlog::{Due, Write};
-use crate::config::Mutant;
 use crate::disk::Disk;
 use crate::error::Result;
 use crate::journal::NewRecord;
+use crate::mutants::{Mutant, planted};
 use crate::record::Kind;
 use crate::store::{JournalMark, Store, encode};
 use std::sync::Arc;
@@ -121,7 +121,7 @@ impl<D: Disk> Store<D> {
         }
         self.written(Ok(self.journal.head()))?;
         self.sync_beside_jobs()?;
-        if !self.config.has(Mutant::RescueWithoutMark) {
+        if !planted(Mutant::RescueWithoutMark) {
             self.journal.want_all_synced();
             self.sync_beside_jobs()?;
         }

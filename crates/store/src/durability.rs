@@ -6,13 +6,13 @@
 
 use crate::backlog::{Due, Unwritten};
 use crate::checkpoint::{CheckpointFailure, CheckpointJob, CheckpointOutcome, GroupPlan, PlannedEntry, Removed};
-use crate::config::{Mutant, StoreConfig};
 use crate::disk::Disk;
 use crate::entry_ref::EffectKind;
 use crate::error::{IoContext as _, Result, StoreError};
 use crate::group::Group;
 use crate::incoming::{FormatRaise, SpareOrder, Tag};
 use crate::journal::{NewRecord, SyncScope, mark_body};
+use crate::mutants::{Mutant, planted};
 use crate::record::Kind;
 use crate::state::{DiskState, GroupSnapshot, JournalPosition};
 use crate::store::{JournalMark, Store, encode};
@@ -78,7 +78,7 @@ impl<D: Disk> Store<D> {
 
     fn sync_scope(&mut self) -> Result<Option<SyncScope<D>>> {
         self.write_staged()?;
-        let incoming = self.incoming.scope(&self.disk, self.journal.synced(), &self.config);
+        let incoming = self.incoming.scope(&self.disk, self.journal.synced());
         Ok(self.journal.sync_scope().map(|scope| SyncScope { incoming, ..scope }))
     }
 
@@ -94,16 +94,16 @@ impl<D: Disk> Store<D> {
         self.journal_committed()?;
         let Some(scope) = self.sync_scope()? else { return Ok(None) };
         self.pace_direct_writes();
-        if self.config.has(Mutant::MarkBeforeFsync) {
+        if planted(Mutant::MarkBeforeFsync) {
             self.put_mark(scope.to)?;
         }
         for group in self.groups.values_mut() {
             group.syncing = group.end;
         }
         self.sync_running = true;
-        let deferred = (!self.config.has(Mutant::SyncPastBacklog)).then(|| self.journal.backlog.due());
+        let deferred = (!planted(Mutant::SyncPastBacklog)).then(|| self.journal.backlog.due());
         let (format, spares) = (self.order_format_raise().map(Box::new), self.order_spares());
-        Ok(Some(SyncJob { deferred, scope, format, spares, skip: self.config.has(Mutant::SkipFsync) }))
+        Ok(Some(SyncJob { deferred, scope, format, spares, skip: planted(Mutant::SkipFsync) }))
     }
 
     /// Takes a sync's outcome: raises the durable positions and appends the mark.
@@ -117,7 +117,7 @@ impl<D: Disk> Store<D> {
         // A rescue syncs all that this job was to sync.
         let Ok(result) = outcome.result else { return self.finish_write() };
         if let Err(error) = result {
-            if self.config.has(Mutant::RetryFsync) {
+            if planted(Mutant::RetryFsync) {
                 return Ok(());
             }
             return Err(self.poison(format!("journal sync failed: {error}")));
@@ -135,7 +135,7 @@ impl<D: Disk> Store<D> {
 
     fn note_synced(&mut self, to: JournalPosition) -> Result<()> {
         // Design 6: only now, after the sync returned.
-        if self.journal.note_synced(to) && !self.config.has(Mutant::MarkBeforeFsync) {
+        if self.journal.note_synced(to) && !planted(Mutant::MarkBeforeFsync) {
             self.put_mark(to)?;
         }
         Ok(())
@@ -181,20 +181,20 @@ impl<D: Disk> Store<D> {
         }
         self.leave_unreadable_segment()?;
         self.relocate_pinned()?;
-        if !self.config.has(Mutant::KeepEmptyFiles) {
+        if !planted(Mutant::KeepEmptyFiles) {
             for group in self.groups.values_mut() {
                 let left = group.leave_empty();
                 self.emptied.extend(left.into_iter().map(|chunk| (group.pg, chunk)));
             }
         }
-        let to_apply = self.groups.values().any(|g| apply_to(g, &self.config) > g.applied);
+        let to_apply = self.groups.values().any(|g| apply_to(g) > g.applied);
         let to_free = self.wanted_first_live(|g| g.applied) > self.journal.first_live();
         if !to_apply && !to_free && self.removals.is_empty() && self.emptied.is_empty() && self.incoming.is_empty() {
             return Ok(None);
         }
         // What is applied can never be cut again, so that it is committed has to be durable first: the job syncs it.
         self.journal_committed()?;
-        if self.incoming.may_be_adopted() && !self.config.has(Mutant::AdoptWithoutMark) {
+        if self.incoming.may_be_adopted() && !planted(Mutant::AdoptWithoutMark) {
             // This checkpoint may remove the chunk file that proves to a replay that those entries were synced.
             self.journal_record(Kind::SyncMark, PgId::default(), &mark_body(self.journal.synced()))?;
             self.journal.want_all_synced();
@@ -232,14 +232,14 @@ impl<D: Disk> Store<D> {
 
     /// By entries that the next checkpoint does not apply.
     fn incoming_still_needed(&self) -> BTreeSet<Tag> {
-        let left = self.groups.values().flat_map(|g| g.entries.range(g.first_after(apply_to(g, &self.config))..));
+        let left = self.groups.values().flat_map(|g| g.entries.range(g.first_after(apply_to(g))..));
         left.filter_map(|entry| entry.incoming).collect()
     }
 
     fn plan_groups(&self) -> Vec<GroupPlan<D>> {
         let mut plans = Vec::new();
         for group in self.groups.values() {
-            let applied = apply_to(group, &self.config);
+            let applied = apply_to(group);
             let range = group.first_after(group.applied)..group.first_after(applied);
             let mut existing = BTreeMap::new();
             let mut touched: Vec<ChunkId> = Vec::new();
@@ -277,12 +277,12 @@ impl<D: Disk> Store<D> {
     /// The state file's contents once the planned entries are applied.
     fn disk_state(&self, as_of: JournalPosition) -> DiskState {
         let groups = self.groups.values().map(|g| {
-            let snapshot = GroupSnapshot { applied: apply_to(g, &self.config), ..g.snapshot() };
+            let snapshot = GroupSnapshot { applied: apply_to(g), ..g.snapshot() };
             (g.pg, snapshot)
         });
         DiskState {
             life: self.life,
-            first_live: self.wanted_first_live(|g| apply_to(g, &self.config)),
+            first_live: self.wanted_first_live(apply_to),
             as_of,
             volumes: self.volumes().collect(),
             groups: groups.collect(),
@@ -313,7 +313,7 @@ impl<D: Disk> Store<D> {
         let limit = head.saturating_sub(u64::from(self.config.retained_segments));
         let mut moves = Vec::new();
         for group in self.groups.values() {
-            let first = group.first_after(apply_to(group, &self.config));
+            let first = group.first_after(apply_to(group));
             for entry in group.entries.range(first..).filter(|e| u64::from(e.lap) < limit) {
                 moves.push((group.pg, *entry));
             }
@@ -373,7 +373,7 @@ impl<D: Disk> Store<D> {
             Err(CheckpointFailure::NoSpace) => {
                 self.removals.extend(outcome.removals);
                 self.forget_files(&outcome.removed);
-                if !self.config.has(Mutant::KeepRemovedChunk) {
+                if !planted(Mutant::KeepRemovedChunk) {
                     self.unnoted.extend(outcome.removed);
                 }
                 let source = std::io::ErrorKind::StorageFull.into();
@@ -394,7 +394,7 @@ impl<D: Disk> Store<D> {
         for result in applied.chunks {
             match (self.cache.get(result.pg, result.chunk), result.trailer) {
                 (Some(open), Some(trailer)) => open.set_trailer(trailer),
-                _ if self.config.has(Mutant::KeepOldTrailer) => {}
+                _ if planted(Mutant::KeepOldTrailer) => {}
                 _ => self.cache.forget(result.pg, result.chunk),
             }
             let Some(group) = self.groups.get_mut(&result.pg).filter(|g| births.get(&g.pg) == Some(&g.birth)) else {
@@ -415,7 +415,7 @@ impl<D: Disk> Store<D> {
         self.journal.recycle_before(applied.first_live);
         self.after_recycling();
         self.debug_check_invariants();
-        if outcome.ballast_released || !self.config.has(Mutant::ForgetBallast) {
+        if outcome.ballast_released || !planted(Mutant::ForgetBallast) {
             self.restore_ballast();
         }
         self.refresh_space()
@@ -488,6 +488,6 @@ impl<D: Disk> Store<D> {
 }
 
 /// How far a group may be applied.
-pub(crate) fn apply_to(group: &Group, config: &StoreConfig) -> LogPosition {
-    if config.has(Mutant::ApplyUncommitted) { group.end } else { group.committed.max(group.applied) }
+pub(crate) fn apply_to(group: &Group) -> LogPosition {
+    if planted(Mutant::ApplyUncommitted) { group.end } else { group.committed.max(group.applied) }
 }

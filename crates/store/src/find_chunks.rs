@@ -5,10 +5,10 @@
 
 use crate::checkpoint::FileFacts;
 use crate::chunk_file::{Slots, Trailer, chunk_path, parse_group_name};
-use crate::config::Mutant;
 use crate::disk::{DirEntryKind, Disk, OpenMode};
 use crate::error::{IoContext, Result};
 use crate::inventory::{Change, Contents, Note, TrailerMark};
+use crate::mutants::{Mutant, planted};
 use crate::recover::RecoveryReport;
 use crate::state::JournalPosition;
 use crate::store::Store;
@@ -31,7 +31,7 @@ impl<D: Disk> Store<D> {
         report: &mut RecoveryReport,
     ) -> Result<()> {
         // An interrupted checkpoint may have written a newer trailer than a summary tells of. Its entries are in the overlay again.
-        let are_current = noted.is_complete(as_of) || self.config.has(Mutant::TrustOldSummaries);
+        let are_current = noted.is_complete(as_of) || planted(Mutant::TrustOldSummaries);
         let by_summaries = are_current && noted.chunks() > self.config.checked_chunks;
         let at_once = if by_summaries { self.config.survey_threads.max(1) } else { 1 };
         for pgs in self.groups_with_files(report)?.chunks(at_once) {
@@ -112,7 +112,7 @@ impl<D: Disk> Store<D> {
         let last = if is_current { known } else { TrailerMark::default() };
         let Slots { current: mut found, unreadable } =
             Trailer::read_slots(&file, pg, chunk, size, last).during(&path)?;
-        if unreadable && self.config.has(Mutant::TrustReadableSlot) {
+        if unreadable && planted(Mutant::TrustReadableSlot) {
             found = Trailer::read_readable(&file, pg, chunk, size);
         }
         if unreadable && found.is_some() {
@@ -130,8 +130,8 @@ impl<D: Disk> Store<D> {
 
     fn is_behind(&self, found: TrailerMark, known: TrailerMark) -> bool {
         match () {
-            () if self.config.has(Mutant::IgnoreInventory) => false,
-            () if self.config.has(Mutant::IgnoreBirth) => found.serial < known.serial,
+            () if planted(Mutant::IgnoreInventory) => false,
+            () if planted(Mutant::IgnoreBirth) => found.serial < known.serial,
             () => found.is_behind(known),
         }
     }
@@ -142,9 +142,9 @@ impl<D: Disk> Store<D> {
         for (&pg, notes) in without_file {
             let Some(group) = self.groups.get_mut(&pg).filter(|_| !self.removals.contains(&pg)) else { continue };
             for &Note { chunk, mark, .. } in notes {
-                if group.is_to_remove(chunk) && !self.config.has(Mutant::RemovedIsGone) {
+                if group.is_to_remove(chunk) && !planted(Mutant::RemovedIsGone) {
                     self.unnoted.insert((pg, chunk));
-                } else if !self.config.has(Mutant::GoneIsAbsent) {
+                } else if !planted(Mutant::GoneIsAbsent) {
                     tracing::error!(%pg, %chunk, "a chunk's file is gone");
                     group.put_chunk(chunk, FileFacts::of(&Trailer::lost(pg, chunk, group.chunk_size, mark)));
                     report.damaged_chunks.push((pg, chunk));

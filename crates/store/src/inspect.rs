@@ -5,7 +5,6 @@
 //! know: the store's memory.
 
 use crate::chunk_file::{Trailer, chunk_path};
-use crate::config::StoreConfig;
 use crate::disk::{Disk, DiskFile, Filesystem, OpenMode, Usage, read_file};
 use crate::error::{IoContext, Result, StoreError};
 use crate::inventory::Contents;
@@ -136,7 +135,7 @@ pub fn describe_journal<D: Disk>(disk: &D, max_records: usize) -> Result<Journal
     let mut journal = Journal::open(disk, &superblock, state.life, state.first_live)?;
     let mut records = Vec::new();
     let mut truncated = false;
-    let recovered = journal.recover(state.as_of, &StoreConfig::default(), &mut |found| {
+    let recovered = journal.recover(state.as_of, &mut |found| {
         if records.len() == max_records {
             truncated = true;
             return Ok(Verdict::End);

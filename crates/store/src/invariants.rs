@@ -7,7 +7,7 @@ use crate::store::Store;
 impl<D: Disk> Store<D> {
     pub(crate) fn debug_check_invariants(&self) {
         // A planted bug has to be caught by the test that is meant for it.
-        if cfg!(debug_assertions) && self.config.checks_invariants && !self.config.has_planted_bug() {
+        if cfg!(debug_assertions) && self.config.checks_invariants && crate::mutants::active().is_none() {
             self.groups.values().for_each(check);
         }
     }

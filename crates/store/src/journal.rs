@@ -5,10 +5,10 @@
 
 use crate::backlog::{Backlog, Write};
 use crate::bad_sectors::{BadSectors, MAX_UNREADABLE};
-use crate::config::{Mutant, StoreConfig};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::error::{IoContext, Result, StoreError, is_device_failure};
 use crate::incoming::IncomingScope;
+use crate::mutants::{Mutant, planted};
 use crate::record::{self, Frame, HEADER_BYTES, Header, Kind, Place, le32, le64};
 use crate::state::JournalPosition;
 use crate::superblock::{Superblock, segment_path};
@@ -378,10 +378,9 @@ impl<D: Disk> Journal<D> {
     pub(crate) fn recover(
         &mut self,
         as_of: JournalPosition,
-        config: &StoreConfig,
         visit: &mut dyn FnMut(&Found<'_>) -> Result<Verdict>,
     ) -> Result<Tail> {
-        let mut scan = Scan::new(self, as_of, config);
+        let mut scan = Scan::new(self, as_of);
         let mut synced_to = as_of;
         let intact = scan.walk(&mut |found| {
             if found.header.kind == Kind::SyncMark {
@@ -497,14 +496,14 @@ struct SegmentHeader {
 }
 
 impl<'a, D: Disk> Scan<'a, D> {
-    fn new(journal: &'a Journal<D>, as_of: JournalPosition, config: &StoreConfig) -> Self {
+    fn new(journal: &'a Journal<D>, as_of: JournalPosition) -> Self {
         Self {
             journal,
             previous_end: 0,
             life: 0,
-            ignore_lap: config.has(Mutant::IgnoreLap),
-            ignore_life: config.has(Mutant::IgnoreLife),
-            ignore_unreadable: config.has(Mutant::UnreadableIsEnd),
+            ignore_lap: planted(Mutant::IgnoreLap),
+            ignore_life: planted(Mutant::IgnoreLife),
+            ignore_unreadable: planted(Mutant::UnreadableIsEnd),
             as_of,
             unreadable_laps: RefCell::default(),
         }

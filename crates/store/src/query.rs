@@ -1,10 +1,10 @@
 //! Reading, repairing and comparing chunks: the part of the store that looks at blocks.
 
 use crate::chunk_file::OpenChunk;
-use crate::config::Mutant;
 use crate::disk::{Disk, DiskFile};
 use crate::error::{IoContext, Result, StoreError};
 use crate::inventory::TrailerMark;
+use crate::mutants::{Mutant, planted};
 use crate::overlay::{ChunkOverlay, Whereabouts};
 use crate::read::{BadBlock, Part, ReadJob, ReadOutcome, Source, Trust};
 use crate::state::RemovedChunks;
@@ -94,7 +94,7 @@ impl<D: Disk> Store<D> {
         if range.end() > u32::from(group.chunk_size.blocks()) {
             return Err(StoreError::OutOfRange { what: "read" });
         }
-        let overlay = group.overlay.get(&chunk).filter(|_| !self.config.has(Mutant::IgnoreOverlay));
+        let overlay = group.overlay.get(&chunk).filter(|_| !planted(Mutant::IgnoreOverlay));
         let base = group.chunks.get(&chunk);
         let mut parts: Vec<Part<D>> = Vec::new();
         for block in range.blocks() {
@@ -119,8 +119,8 @@ impl<D: Disk> Store<D> {
         }
         let cache = Arc::clone(&self.cache);
         let trust = match () {
-            () if self.config.has(Mutant::UnverifiedRead) => Trust::Everything,
-            () if self.config.has(Mutant::DamagedIsAbsent) => Trust::Holes,
+            () if planted(Mutant::UnverifiedRead) => Trust::Everything,
+            () if planted(Mutant::DamagedIsAbsent) => Trust::Holes,
             () => Trust::Nothing,
         };
         let known = base.map_or_else(TrailerMark::default, |base| base.mark);

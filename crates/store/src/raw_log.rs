@@ -7,9 +7,9 @@
 //! Files are `<dir>/<number>.log`, zero-filled before use so that a sync changes no metadata. Each names where its
 //! predecessor ended; a bad record before that point, or before the last sync mark, is corruption and is reported.
 
-use crate::config::Mutant;
 use crate::disk::{Disk, DiskFile, OpenMode, read_file, replace_file};
 use crate::error::{IoContext, Result, StoreError};
+use crate::mutants::{Mutant, planted};
 use crate::record::{self, Frame, HEADER_BYTES, Header, Kind, Place, le32, le64};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -41,8 +41,6 @@ pub struct RawLog<D: Disk> {
     unsynced: bool,
     poisoned: Option<String>,
     buffer: Vec<u8>,
-    #[cfg(any(test, feature = "mutants"))]
-    mutant: Option<Mutant>,
 }
 
 struct LogFile<D: Disk> {
@@ -79,15 +77,6 @@ impl<D: Disk> RawLog<D> {
         Self::new(disk, dir, segment_bytes).opened()
     }
 
-    /// With a planted bug.
-    ///
-    /// # Errors
-    /// As [`RawLog::open`].
-    #[cfg(any(test, feature = "mutants"))]
-    pub fn open_mutant(disk: D, dir: &str, segment_bytes: u64, mutant: Option<Mutant>) -> Result<Self> {
-        Self { mutant, ..Self::new(disk, dir, segment_bytes) }.opened()
-    }
-
     fn new(disk: D, dir: &str, segment_bytes: u64) -> Self {
         Self {
             disk,
@@ -101,19 +90,7 @@ impl<D: Disk> RawLog<D> {
             unsynced: false,
             poisoned: None,
             buffer: Vec::new(),
-            #[cfg(any(test, feature = "mutants"))]
-            mutant: None,
         }
-    }
-
-    #[cfg(any(test, feature = "mutants"))]
-    fn has(&self, mutant: Mutant) -> bool {
-        self.mutant == Some(mutant)
-    }
-
-    #[cfg(not(any(test, feature = "mutants")))]
-    const fn has(&self, _mutant: Mutant) -> bool {
-        false
     }
 
     fn opened(mut self) -> Result<Self> {
@@ -125,7 +102,7 @@ impl<D: Disk> RawLog<D> {
         disk.make_dirs(dir).during("creating the raft log's directory")?;
         disk.sync_dir(crate::disk::parent(dir)).during("syncing the raft log's parent directory")?;
         // The name of the newest file may be in the cache only, left there by a process that died before its sync.
-        if !self.has(Mutant::TrustNames) {
+        if !planted(Mutant::TrustNames) {
             disk.sync_dir(dir).during("syncing the raft log's directory")?;
         }
         self.recover()?;
@@ -181,17 +158,17 @@ impl<D: Disk> RawLog<D> {
         }
         let Some(last) = self.files.back() else { return Ok(()) };
         let (number, end) = (last.number, last.end);
-        if self.has(Mutant::MarkBeforeFsync) {
+        if planted(Mutant::MarkBeforeFsync) {
             self.put_mark(number, end)?;
         }
         let Some(last) = self.files.back() else { return Ok(()) };
-        if !self.has(Mutant::SkipFsync)
+        if !planted(Mutant::SkipFsync)
             && let Err(error) = last.file.sync_data()
         {
             return Err(self.poison(&format!("sync failed: {error}")));
         }
         // Only now: a mark that reached the disk proves that what it names was synced before (design 6).
-        if !self.has(Mutant::MarkBeforeFsync) {
+        if !planted(Mutant::MarkBeforeFsync) {
             self.put_mark(number, end)?;
         }
         self.unsynced = false;
@@ -235,7 +212,7 @@ impl<D: Disk> RawLog<D> {
         self.flush_buffer()?;
         if self.files.front().is_some_and(|f| f.live == 0) && self.files.len() > 1 {
             // What makes the old files needless has to be durable before they go.
-            if !self.has(Mutant::RemoveBeforeSync) {
+            if !planted(Mutant::RemoveBeforeSync) {
                 self.sync()?;
             }
             self.remove_dead_files()?;
@@ -456,7 +433,7 @@ impl<D: Disk> RawLog<D> {
         while self.files.len() > 1 && self.files.front().is_some_and(|f| f.live == 0) {
             if let Some(dead) = self.files.pop_front() {
                 self.disk.remove(&self.path(dead.number)).during("removing a purged raft log file")?;
-                if !self.has(Mutant::RemoveInAnyOrder) {
+                if !planted(Mutant::RemoveInAnyOrder) {
                     self.disk.sync_dir(&self.dir).during("syncing the raft log's directory")?;
                 }
             }
@@ -594,7 +571,7 @@ impl<D: Disk> RawLog<D> {
     fn clear_tail(&mut self, bytes: &[u8], end: u64) -> Result<()> {
         let Some(last) = self.files.back() else { return Ok(()) };
         let tail = bytes.get(end as usize..).unwrap_or_default();
-        if let Some(used) = tail.iter().rposition(|b| *b != 0).filter(|_| !self.has(Mutant::KeepTail)) {
+        if let Some(used) = tail.iter().rposition(|b| *b != 0).filter(|_| !planted(Mutant::KeepTail)) {
             last.file.write_at(&vec![0; used + 1], end).during("clearing the raft log's tail")?;
         }
         // What was read may have come from the page cache of a process that died before its sync.

@@ -5,7 +5,7 @@
 //! synced before the first answer. Must not know: replication's rules.
 
 use crate::chunk_file::ChunkCache;
-use crate::config::{Mutant, StoreConfig};
+use crate::config::StoreConfig;
 use crate::disk::Disk;
 use crate::entry_ref::EntryRef;
 use crate::error::{IoContext, Result, StoreError};
@@ -13,6 +13,7 @@ use crate::group::Group;
 use crate::incoming::{DirectEntries, Incoming};
 use crate::inventory::Inventory;
 use crate::journal::{Found, Journal, Tail, Verdict};
+use crate::mutants::{Mutant, planted};
 use crate::record::{Kind, le64};
 use crate::sealed;
 use crate::state::{DedupeTable, DiskState, GroupSnapshot, JournalPosition, ReplicaState};
@@ -59,7 +60,7 @@ impl<D: Disk> Store<D> {
     pub fn open(disk: D, expected: Expected, mut config: StoreConfig) -> Result<(Self, RecoveryReport)> {
         let superblock = superblock::read_superblock(&disk)?;
         let lock = superblock::take_lock(&disk)?;
-        superblock::check(&disk, &superblock, expected, &config)?;
+        superblock::check(&disk, &superblock, expected)?;
         config.segment_bytes = superblock.segment_bytes;
         config.segments = superblock.segments;
         config.retained_segments = config.retained_segments.min(superblock.segments / 2);
@@ -107,7 +108,7 @@ impl<D: Disk> Store<D> {
         let mut report = RecoveryReport { warning, ..RecoveryReport::default() };
         // From here on every record carries a life that no record of an earlier opening has.
         let begun = DiskState { life, ..state.clone() };
-        let begin = || sealed::write(&store.disk, &store.config, STATE, &begun);
+        let begin = || sealed::write(&store.disk, STATE, &begun);
         store.ballast_missing |= superblock::with_ballast(&store.disk, &store.config, begin)?;
         let as_of = state.as_of;
         for (pg, snapshot) in state.groups {
@@ -118,7 +119,7 @@ impl<D: Disk> Store<D> {
         store.settle(seen);
         if let Some(at) = report.resumed_at
             && store.groups.values().any(|group| group.start > group.applied)
-            && !store.config.has(Mutant::SkipUnapplied)
+            && !planted(Mutant::SkipUnapplied)
         {
             return Err(StoreError::JournalUnreadable { at: format!("a record before {at}") });
         }
@@ -133,7 +134,7 @@ impl<D: Disk> Store<D> {
             store.rebuild_overlay(pg)?;
         }
         store.fills_owed = store.groups.values().map(Group::fills_owed).sum();
-        if store.ballast_missing && !store.config.has(Mutant::ForgetBallast) {
+        if store.ballast_missing && !planted(Mutant::ForgetBallast) {
             store.restore_ballast();
             store.refresh_space()?;
         }
@@ -145,14 +146,13 @@ impl<D: Disk> Store<D> {
         as_of: JournalPosition,
         report: &mut RecoveryReport,
     ) -> Result<(BTreeMap<PgId, Seen>, DirectEntries)> {
-        let config = self.config.clone();
         let mut replay = Replay { store: self, as_of, seen: BTreeMap::new(), direct: DirectEntries::new(), report };
         // The journal is walked while the groups change, so it is taken out of the store for the walk.
         let mut journal = std::mem::replace(
             &mut replay.store.journal,
             Journal::open(&replay.store.disk.clone(), &replay.store.superblock, 0, 1)?,
         );
-        let walked = journal.recover(as_of, &config, &mut |found| replay.record(found));
+        let walked = journal.recover(as_of, &mut |found| replay.record(found));
         let found = (replay.seen, replay.direct);
         self.journal = journal;
         report.tail = walked?;
@@ -210,7 +210,7 @@ impl<D: Disk> Replay<'_, D> {
                 let after: LogPosition = body(found)?;
                 self.seen.entry(pg).or_default().retain(|_, (entry, _)| entry.position <= after);
                 if new {
-                    let keep = self.store.config.has(Mutant::KeepCutRecords);
+                    let keep = planted(Mutant::KeepCutRecords);
                     let group = self.group(pg, found)?;
                     let records = keep.then(|| group.dedupe.clone());
                     group.cut_log(after);
@@ -264,7 +264,7 @@ impl<D: Disk> Replay<'_, D> {
         let number = (found.header.kind == Kind::DirectEntry).then(|| le64(found.data, 0));
         let bad = match number {
             None => self.bad_blocks(pg, &header, found.data),
-            Some(_) if found.synced || self.store.config.has(Mutant::TrustIncoming) => 0,
+            Some(_) if found.synced || planted(Mutant::TrustIncoming) => 0,
             Some(number) => {
                 let blocks = self.store.unsynced_blocks(pg, &entry, number)?;
                 blocks.map_or(0, |blocks| self.bad_blocks(pg, &header, &blocks))
@@ -294,7 +294,7 @@ impl<D: Disk> Replay<'_, D> {
             }
         }
         let mut key = header.position;
-        if self.store.config.has(Mutant::SequenceAlone) {
+        if planted(Mutant::SequenceAlone) {
             key.epoch = weft_types::Epoch(0);
         }
         self.seen.entry(pg).or_default().insert(key, (entry, header.previous));
@@ -302,7 +302,7 @@ impl<D: Disk> Replay<'_, D> {
     }
 
     fn bad_blocks(&self, pg: PgId, header: &EntryHeader, data: &[u8]) -> u64 {
-        if self.store.config.has(Mutant::TrustData) {
+        if planted(Mutant::TrustData) {
             return 0;
         }
         let Effect::Write { chunk, range, hashes, .. } = &header.effect else { return 0 };

@@ -71,9 +71,7 @@ impl<D: Disk> Store<D> {
         };
         let now = fit_from(self.journal.first_live());
         match checkpoints {
-            CheckpointsFree::WhatIsCommitted if now < sizes.len() => {
-                fit_from(self.wanted_first_live(|group| apply_to(group, &self.config)))
-            }
+            CheckpointsFree::WhatIsCommitted if now < sizes.len() => fit_from(self.wanted_first_live(apply_to)),
             _ => now,
         }
     }

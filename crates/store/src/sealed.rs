@@ -1,8 +1,8 @@
 //! Small files that are replaced whole: magic, version, length, CRC32C, postcard body.
 
-use crate::config::{Mutant, StoreConfig};
 use crate::disk::{Disk, NEW_SUFFIX, parent, read_file, replace_file, write_file};
 use crate::error::{IoContext, Result, StoreError};
+use crate::mutants::{Mutant, planted};
 use crate::record::le32;
 use crate::superblock::FORMAT_VERSION;
 use serde::Serialize;
@@ -29,7 +29,7 @@ pub(crate) enum Unsealed<T> {
     Value(T),
 }
 
-pub(crate) fn write<D: Disk, T: Serialize>(disk: &D, config: &StoreConfig, seal: Seal, value: &T) -> Result<()> {
+pub(crate) fn write<D: Disk, T: Serialize>(disk: &D, seal: Seal, value: &T) -> Result<()> {
     let mut bytes = vec![0; HEADER_BYTES];
     bytes = postcard::to_extend(value, bytes)
         .map_err(|error| StoreError::Corrupt { file: seal.path.to_owned(), what: error.to_string() })?;
@@ -39,7 +39,7 @@ pub(crate) fn write<D: Disk, T: Serialize>(disk: &D, config: &StoreConfig, seal:
     bytes[12..16].copy_from_slice(&length.to_le_bytes());
     let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[..16]), &bytes[HEADER_BYTES..]);
     bytes[16..20].copy_from_slice(&crc.to_le_bytes());
-    if config.has(Mutant::RenameBeforeSync) {
+    if planted(Mutant::RenameBeforeSync) {
         let temporary = format!("{}{NEW_SUFFIX}", seal.path);
         write_file(disk, &temporary, &bytes).during(seal.path)?;
         disk.rename(&temporary, seal.path).during(seal.path)?;

@@ -5,7 +5,7 @@
 
 use crate::checkpoint::Removed;
 use crate::chunk_file::ChunkCache;
-use crate::config::{Mutant, StoreConfig};
+use crate::config::StoreConfig;
 use crate::disk::{Disk, Usage};
 use crate::entry_ref::{EffectKind, EntryRef};
 use crate::error::{IoContext, Result, StoreError};
@@ -13,6 +13,7 @@ use crate::group::Group;
 use crate::incoming::Incoming;
 use crate::inventory::Inventory;
 use crate::journal::{Journal, NewRecord, Segment};
+use crate::mutants::{Mutant, planted};
 use crate::read::read_segment;
 use crate::record::{HEADER_BYTES, Header, Kind, Place};
 use crate::room::APPEND_LEAVES_SEGMENTS;
@@ -437,7 +438,7 @@ impl<D: Disk> Store<D> {
 
     /// What memory has of a record or a block: the backlog, or the good copy of an unreadable block. Otherwise its file has it.
     pub(crate) fn unwritten(&self, lap: u32, offset: u32, length: usize) -> Option<Bytes> {
-        let may_wait = self.is_deferring() && !self.config.has(Mutant::ReadPastBacklog);
+        let may_wait = self.is_deferring() && !planted(Mutant::ReadPastBacklog);
         let waiting = may_wait.then(|| self.journal.backlog.find(lap, offset, length)).flatten();
         waiting.or_else(|| self.blocks_at(lap).ok()?.patch_at(offset).filter(|_| length == BLOCK_SIZE))
     }
@@ -475,12 +476,12 @@ impl<D: Disk> Store<D> {
         if !group.contains(after) || after > group.end {
             return Err(StoreError::NotInLog { pg, position: after });
         }
-        let mark = if self.config.has(Mutant::ForgetCut) {
+        let mark = if planted(Mutant::ForgetCut) {
             JournalMark(self.journal.head())
         } else {
             self.journal_value(Kind::CutTail, pg, &after)?
         };
-        let keep = self.config.has(Mutant::KeepCutRecords);
+        let keep = planted(Mutant::KeepCutRecords);
         let group = self.group_mut(pg)?;
         let records = keep.then(|| group.dedupe.clone());
         group.cut_log(after);
@@ -554,7 +555,7 @@ impl<D: Disk> Store<D> {
     }
 
     pub(crate) fn take_state(&mut self, pg: PgId, state: ReplicaState) -> Result<()> {
-        let knows_all = self.config.has(Mutant::CopyKnowsAll);
+        let knows_all = planted(Mutant::CopyKnowsAll);
         let group = self.group_mut(pg)?;
         let completed =
             group.state.completeness == Completeness::Partial && state.completeness == Completeness::Complete;
@@ -624,7 +625,7 @@ impl<D: Disk> Store<D> {
 
     pub fn space(&self) -> Space {
         // What a fill will take belongs to it from the moment it is in the journal: nobody else is admitted to it.
-        let fills = if self.config.has(Mutant::FillOwesNothing) { 0 } else { self.fills_owed };
+        let fills = if planted(Mutant::FillOwesNothing) { 0 } else { self.fills_owed };
         let unapplied = self.bytes_from(self.pinned) + self.incoming.bytes() + fills;
         Space {
             total_bytes: self.usage.total_bytes,

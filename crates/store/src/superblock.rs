@@ -4,9 +4,10 @@
 //! superblock is written last when formatting, so that its presence means a complete disk. Must not know: the journal's
 //! records, chunk files.
 
-use crate::config::{Mutant, StoreConfig};
+use crate::config::StoreConfig;
 use crate::disk::{Disk, DiskFile, OpenMode, read_file, replace_file};
 use crate::error::{IoContext, Result, StoreError};
+use crate::mutants::{Mutant, planted};
 use crate::sealed::{self, Seal, Unsealed};
 use crate::state::DiskState;
 use serde::{Deserialize, Serialize};
@@ -105,14 +106,14 @@ pub(crate) fn format<D: Disk>(disk: &D, identity: Identity, config: &StoreConfig
     create_ballast(disk, config.ballast_bytes)?;
     disk.sync_dir(JOURNAL_DIR).during("syncing the journal's directory")?;
     let state = DiskState { first_live: 1, ..DiskState::default() };
-    sealed::write(disk, config, STATE, &state)?;
+    sealed::write(disk, STATE, &state)?;
     let superblock = Superblock { identity, segment_bytes: config.segment_bytes, segments: config.segments };
-    sealed::write(disk, config, SUPERBLOCK, &superblock)
+    sealed::write(disk, SUPERBLOCK, &superblock)
 }
 
 /// From here on no earlier release opens the disk.
-pub(crate) fn raise_version<D: Disk>(disk: &D, config: &StoreConfig, superblock: &Superblock) -> Result<()> {
-    sealed::write(disk, config, Seal { version: FORMAT_VERSION, ..SUPERBLOCK }, superblock)
+pub(crate) fn raise_version<D: Disk>(disk: &D, superblock: &Superblock) -> Result<()> {
+    sealed::write(disk, Seal { version: FORMAT_VERSION, ..SUPERBLOCK }, superblock)
 }
 
 /// Written with zeros, not only allocated: an fdatasync of a record then changes no metadata.
@@ -159,7 +160,7 @@ pub(crate) const fn kept_for_opening(ballast_bytes: u64) -> u64 {
 /// ballast's rest; what it replaces makes room for that again.
 pub(crate) fn with_ballast<D: Disk>(disk: &D, config: &StoreConfig, write: impl Fn() -> Result<()>) -> Result<bool> {
     match write() {
-        Err(error) if error.is_no_space() && !config.has(Mutant::BeginWithoutBallast) => {}
+        Err(error) if error.is_no_space() && !planted(Mutant::BeginWithoutBallast) => {}
         written => return written.map(|()| false),
     }
     release_ballast(disk, 0)?;
@@ -216,18 +217,13 @@ pub(crate) fn read_state<D: Disk>(disk: &D) -> Result<DiskState> {
 /// # Errors
 /// What is wrong with it, as opening it would say.
 pub fn check_disk<D: Disk>(disk: &D, expected: Expected) -> Result<()> {
-    check(disk, &read_superblock(disk)?, expected, &StoreConfig::default())
+    check(disk, &read_superblock(disk)?, expected)
 }
 
-pub(crate) fn check<D: Disk>(
-    disk: &D,
-    superblock: &Superblock,
-    expected: Expected,
-    config: &StoreConfig,
-) -> Result<()> {
+pub(crate) fn check<D: Disk>(disk: &D, superblock: &Superblock, expected: Expected) -> Result<()> {
     let Identity { cluster, disk: id, node } = superblock.identity;
     let any = Expected { cluster, disk: None, node: None };
-    let expected = if config.has(Mutant::AnyDisk) { any } else { expected };
+    let expected = if planted(Mutant::AnyDisk) { any } else { expected };
     if cluster != expected.cluster {
         return Err(StoreError::ForeignCluster { disk: disk.describe(), found: cluster, expected: expected.cluster });
     }
@@ -238,7 +234,7 @@ pub(crate) fn check<D: Disk>(
         return Err(StoreError::OtherNode { disk: disk.describe(), found: node, expected });
     }
     let failed = read_file(disk, FAILED_FILE).during("reading the failure mark")?;
-    if let Some(reason) = failed.filter(|_| !config.has(Mutant::ForgetFailure)) {
+    if let Some(reason) = failed.filter(|_| !planted(Mutant::ForgetFailure)) {
         let reason = String::from_utf8_lossy(&reason).into_owned();
         return Err(StoreError::MarkedFailed { disk: disk.describe(), reason });
     }

@@ -8,10 +8,10 @@
 //! depends on it. Must not know: the journal, clocks.
 
 use crate::chunk_file::{ChunkCache, Slots, Trailer, chunk_path};
-use crate::config::Mutant;
 use crate::disk::{DirEntryKind, Disk, DiskFile, OpenMode};
 use crate::error::Result;
 use crate::group::ChunkBase;
+use crate::mutants::{Mutant, planted};
 use crate::store::Store;
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -285,7 +285,7 @@ impl<D: Disk> Store<D> {
         let Some(targets) = targets else { return Ok(None) };
         self.checkpoint_running = true;
         let (disk, cache) = (self.disk.clone(), Arc::clone(&self.cache));
-        let mutant_punches_all = self.config.has(Mutant::TrimRewritten);
+        let mutant_punches_all = planted(Mutant::TrimRewritten);
         Ok(Some(TrimJob { disk, cache, targets, sweep: self.sweep, work, mutant_punches_all }))
     }
 

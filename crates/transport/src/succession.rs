@@ -4,6 +4,7 @@
 //! member. Guarantees: only who has a key can name the next one. Must not know: which keys are good.
 
 use crate::ca::{CaError, Credentials, public_key_of};
+use mutants::{Mutant, planted};
 use rcgen::{CertificateParams, Issuer, KeyPair};
 use rustls_pki_types::CertificateDer;
 use weft_types::KeyId;
@@ -38,8 +39,8 @@ pub(crate) fn former_keys(certificate: &[u8], proof: &[CertificateDer<'_>]) -> V
             break;
         };
         let is_of_it =
-            named.public_key().subject_public_key.data.as_ref() == last.as_slice() || planted(Bug::NameAnybody);
-        let is_signed = named.verify_signature(Some(former.public_key())).is_ok() || planted(Bug::SignedByAnybody);
+            named.public_key().subject_public_key.data.as_ref() == last.as_slice() || planted(Mutant::NameAnybody);
+        let is_signed = named.verify_signature(Some(former.public_key())).is_ok() || planted(Mutant::SignedByAnybody);
         if !is_of_it || !is_signed {
             break;
         }
@@ -49,40 +50,26 @@ pub(crate) fn former_keys(certificate: &[u8], proof: &[CertificateDer<'_>]) -> V
     found
 }
 
-/// Planted bugs of this page, each of which a test below notices.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Bug {
-    /// The proof of one member serves another one.
-    NameAnybody,
-    /// Who signed a proof is not looked at.
-    SignedByAnybody,
+/// Planted bugs of this module.
+#[allow(dead_code)]
+mod mutants {
+    weft_types::planted_bugs! {
+        /// The proof of one member serves another one.
+        NameAnybody,
+        /// Who signed a proof is not looked at.
+        SignedByAnybody,
+    }
 }
-
-#[cfg(not(test))]
-const fn planted(_: Bug) -> bool {
-    false
-}
-
-#[cfg(test)]
-use tests::planted;
 
 #[cfg(test)]
 mod tests {
+    use super::mutants::plant;
     use super::*;
     use crate::ca::{Authority, MemberKey};
     use crate::identity::{PeerIdentity, PeerName};
-    use std::cell::Cell;
     use weft_types::ClusterId;
 
     const CLUSTER: ClusterId = ClusterId(5);
-
-    thread_local! {
-        static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
-    }
-
-    pub(super) fn planted(bug: Bug) -> bool {
-        PLANTED.get() == Some(bug)
-    }
 
     fn name() -> PeerIdentity {
         PeerIdentity::client(CLUSTER, PeerName::new("hv").unwrap())
@@ -127,10 +114,10 @@ mod tests {
         forged[1] = owner.certificate.clone();
         let found = || [former_keys(&thief.certificate, next.succession()), former_keys(&thief.certificate, &forged)];
         assert_eq!(found(), [[], []]);
-        PLANTED.set(Some(Bug::NameAnybody));
+        plant(Some(Mutant::NameAnybody));
         assert_eq!(found(), [vec![owner.key()], vec![]]);
-        PLANTED.set(Some(Bug::SignedByAnybody));
+        plant(Some(Mutant::SignedByAnybody));
         assert_eq!(found(), [vec![], vec![owner.key()]]);
-        PLANTED.set(None);
+        plant(None);
     }
 }

@@ -39,7 +39,7 @@ impl NodeLease {
     /// Whoever registered later has acted on nothing older. If it were waited for, nodes that start anew in turn and hear
     /// of no map would keep a fence from its end for good.
     fn has_acknowledged(&self, version: MapVersion) -> bool {
-        self.applied.max(self.registered_after) >= version
+        self.applied >= version || (self.registered_after >= version && !planted(Mutant::FenceAwaitsNewcomers))
     }
 }
 

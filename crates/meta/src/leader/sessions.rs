@@ -168,7 +168,8 @@ impl SessionLeases {
     /// anew, or else what a dead session holds would never be free where a round is slow every few seconds.
     pub fn was_deaf(&mut self, now: BootTime, deaf_for: Duration) {
         for lease in self.leases.values_mut() {
-            lease.answered = now.min(lease.answered + deaf_for);
+            lease.answered =
+                if planted(Mutant::SlowRoundRenewsSessions) { now } else { now.min(lease.answered + deaf_for) };
         }
         for owed in self.debts.values_mut() {
             owed.since = now.min(owed.since + deaf_for);

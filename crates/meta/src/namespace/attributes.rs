@@ -129,7 +129,7 @@ fn resize(
         if !ends_life {
             // Who has not heard of the truncation before would still see what lay past this size.
             let unknown = truncation_unknown_to(&*space.txn, space.volume, number)?;
-            let owed = unknown.iter().any(|other| *other != session);
+            let owed = unknown.iter().any(|other| *other != session) && !planted(Mutant::GrowWithoutNotice);
             let others = if owed { OtherSessions::Told } else { OtherSessions::NothingToSay };
             return Ok(Resized { cut: None, others });
         }

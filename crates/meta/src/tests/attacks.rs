@@ -262,7 +262,7 @@ pub(super) fn a_registration_asked_again() -> Outcome {
 /// Simulator, seeds 235, 271 and 325: the request of a start that got no answer is committed after that of the next start.
 /// The node then keeps an incarnation that is not the last one given.
 #[test]
-fn a_late_registration_of_an_earlier_start_locks_nobody_out() {
+pub(super) fn a_late_registration_of_an_earlier_start_locks_nobody_out() {
     let mut w = World::with_group(3, 3);
     let b = w.backups()[0];
     let ran = w.incarnation(b).0;

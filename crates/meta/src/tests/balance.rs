@@ -141,7 +141,7 @@ fn a_volume_gets_more_replicas_and_fewer() {
 }
 
 #[test]
-fn a_member_that_is_away_and_one_too_many_is_a_member_no_more() {
+pub(super) fn a_member_that_is_away_and_one_too_many_is_a_member_no_more() {
     let mut world = World::cluster(4);
     world.volume("v", 4, 2);
     world.do_the_work_of_primaries();

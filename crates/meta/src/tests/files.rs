@@ -450,7 +450,7 @@ fn cuts_are_remembered_for_who_was_away() {
 }
 
 #[test]
-fn who_makes_a_file_longer_waits_for_who_has_not_heard_that_it_was_cut() {
+pub(super) fn who_makes_a_file_longer_waits_for_who_has_not_heard_that_it_was_cut() {
     let (mut w, s) = mounted();
     let (t, u) = (w.session(), w.session());
     let f = w.make(s, ROOT, "f", NewInode::Regular).unwrap();

@@ -273,7 +273,7 @@ fn a_fence_completes_only_when_every_live_node_has_acknowledged() {
 }
 
 #[test]
-fn a_fence_does_not_wait_for_who_registered_after_the_strike() {
+pub(super) fn a_fence_does_not_wait_for_who_registered_after_the_strike() {
     let mut w = World::with_group(3, 3);
     let (one, other) = (w.session(), w.session());
     let mut clock = Clock::lead(&w);
@@ -466,7 +466,7 @@ fn a_leader_without_a_majority_calls_nobody_dead() {
 /// Simulator, seed 8548: every four seconds a round takes two. A mount that lives is answered all the same, and what a dead one holds is
 /// free in time.
 #[test]
-fn slow_rounds_do_not_keep_what_the_dead_hold() {
+pub(super) fn slow_rounds_do_not_keep_what_the_dead_hold() {
     let mut w = World::with_group(3, 3);
     let (lives, died) = (w.session(), w.session());
     let mut clock = Clock::lead(&w);

@@ -112,7 +112,23 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         Mutant::SizeOfOwnLayer => recovery::writes_that_were_folded_down_count_for_the_size,
         Mutant::TrustFirstSurvey => recovery::a_live_check_raises_no_false_alarm,
         Mutant::StrikeWanted => holders::a_live_holder_keeps_its_lock_and_is_found_at_once,
+        Mutant::RefuseEarlierStart => || outcome_of(attacks::a_late_registration_of_an_earlier_start_locks_nobody_out),
+        Mutant::FenceAwaitsNewcomers => {
+            || outcome_of(leading::a_fence_does_not_wait_for_who_registered_after_the_strike)
+        }
+        Mutant::GrowWithoutNotice => {
+            || outcome_of(files::who_makes_a_file_longer_waits_for_who_has_not_heard_that_it_was_cut)
+        }
+        Mutant::SlowRoundRenewsSessions => || outcome_of(leading::slow_rounds_do_not_keep_what_the_dead_hold),
+        Mutant::KeepSurplusReplica => {
+            || outcome_of(balance::a_member_that_is_away_and_one_too_many_is_a_member_no_more)
+        }
     }
+}
+
+/// Runs a test that asserts.
+fn outcome_of(test: fn()) -> Outcome {
+    std::panic::catch_unwind(test).map_err(|_| "an assertion failed".to_owned())
 }
 
 #[test]

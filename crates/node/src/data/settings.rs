@@ -19,7 +19,4 @@ pub struct NodeSettings {
     pub memory: MemoryPlan,
     /// See [`weft_replication::ReplicaConfig`].
     pub rejoin_patience: Duration,
-    /// Planted in every replica machine.
-    #[cfg(feature = "mutants")]
-    pub mutant: Option<weft_replication::Mutant>,
 }

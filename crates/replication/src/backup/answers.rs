@@ -6,7 +6,7 @@ use crate::actions::Action;
 use crate::core::Context;
 use crate::entries::seen_by;
 use crate::events::{ReadOutcome, ReadTicket};
-use crate::mutants::Mutant;
+use crate::mutants::{Mutant, planted};
 use crate::tuning::MAX_LISTED_CHUNKS;
 use crate::view::{LogUnavailable, RemovalMemory};
 use bytes::Bytes;
@@ -86,7 +86,7 @@ pub(super) fn list(cx: &Context<'_>, epoch: Epoch, run: u64, scope: &ListScope, 
                 if !removed_there.is_empty() {
                     // Also those before a cut. The asker may have given up one that is empty, and here it would keep the
                     // generation from before the cut: later writes would wait for that cut for ever (decision 0031).
-                    let only_behind = cx.core.planted(Mutant::EmptyMissesCut);
+                    let only_behind = planted(Mutant::EmptyMissesCut);
                     chunks.extend(cx.view.chunks().into_iter().filter(|chunk| {
                         removed_there
                             .iter()

@@ -6,7 +6,7 @@
 use crate::actions::{Action, Report};
 use crate::core::Context;
 use crate::entries::{ENTRY_COST_BYTES, verifies};
-use crate::mutants::Mutant;
+use crate::mutants::{Mutant, planted};
 use crate::tuning::{APPEND_PART_BYTES, SETTLE_BELOW_BYTES};
 use bytes::Bytes;
 use std::sync::Arc;
@@ -38,11 +38,11 @@ impl Intake {
                 break;
             }
             // design 5.2: contiguous, or not at all.
-            if header.previous != cx.core.log_end && !cx.core.planted(Mutant::AcceptGap) {
+            if header.previous != cx.core.log_end && !planted(Mutant::AcceptGap) {
                 resend = Resend::FromEnd;
                 break;
             }
-            if !verifies(cx.core.config.pg.volume, entry) && !cx.core.planted(Mutant::UnverifiedAppend) {
+            if !verifies(cx.core.config.pg.volume, entry) && !planted(Mutant::UnverifiedAppend) {
                 cx.report(Report::DamagedOnTheWay { from });
                 resend = Resend::FromEnd;
                 break;
@@ -51,7 +51,7 @@ impl Intake {
             resend = Resend::No;
             part.push(Arc::clone(entry));
             part_bytes += entry.data.len() + ENTRY_COST_BYTES;
-            if part_bytes >= APPEND_PART_BYTES {
+            if part_bytes >= APPEND_PART_BYTES && !planted(Mutant::AppendInOnePiece) {
                 cx.act(Action::Append(std::mem::take(&mut part)));
                 taken_bytes += part_bytes;
                 part_bytes = 0;
@@ -70,7 +70,7 @@ impl Intake {
     /// A journal that is full of what no checkpoint may free yet, or whose disk is full too, would refuse an append, which costs
     /// the replica its place: such entries are left to be sent again (decision 0021).
     fn how_many(&mut self, cx: &Context<'_>, new: &[Arc<Entry>]) -> (usize, Resend) {
-        let any = cx.core.planted(Mutant::TakeIntoFullJournal);
+        let any = planted(Mutant::TakeIntoFullJournal);
         let fit = |entries: &[Arc<Entry>]| if any { entries.len() } else { cx.view.journal_takes(entries) };
         match self.declined.take() {
             None => (fit(new), Resend::No),
@@ -96,7 +96,7 @@ impl Intake {
         let settles = cx.core.saved.complete_to.is_some()
             && self.settles
             && cx.view.journal_room_bytes() < SETTLE_BELOW_BYTES + taken_bytes as u64
-            && !cx.core.planted(Mutant::CopiesAwaitCommitment);
+            && !planted(Mutant::CopiesAwaitCommitment);
         let end = cx.core.log_end;
         cx.set_committed(if settles { end } else { committed.min(end) });
     }

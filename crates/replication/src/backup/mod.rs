@@ -11,7 +11,7 @@ mod intake;
 use crate::actions::Action;
 use crate::core::Context;
 use crate::events::{ReadOutcome, ReadTicket};
-use crate::mutants::Mutant;
+use crate::mutants::{Mutant, planted};
 use crate::withdrawal::{needs_copying, withdraws};
 use answers::{BlockReads, BlocksAsked, answer_blocks, fetch, list};
 use intake::Intake;
@@ -140,7 +140,7 @@ impl Backup {
             return;
         }
         // design 5.2: nothing of an older epoch, whatever the connection it waited in.
-        if old && !(cx.core.planted(Mutant::SkipEpochCheck) && matches!(message, Message::Append(_))) {
+        if old && !(planted(Mutant::SkipEpochCheck) && matches!(message, Message::Append(_))) {
             let promised = cx.core.promised();
             cx.send(from, from_incarnation, Message::Deposed { promised });
             return;
@@ -208,7 +208,7 @@ impl Backup {
             cx.core.saved.promised = epoch;
             cx.save();
         }
-        if cx.core.state_is_durable() || cx.core.planted(Mutant::PromiseInMemory) {
+        if cx.core.state_is_durable() || planted(Mutant::PromiseInMemory) {
             self.promise(cx, handshake);
         } else {
             self.after_save.push(AfterSave::Promise { handshake });
@@ -268,7 +268,7 @@ impl Backup {
     }
 
     fn on_append(&mut self, cx: &mut Context<'_>, append: &Append, from: DiskId) {
-        if self.joined().is_none() && !cx.core.planted(Mutant::SkipEpochCheck) {
+        if self.joined().is_none() && !planted(Mutant::SkipEpochCheck) {
             self.report = Some(Resend::Prepare);
             return;
         }
@@ -316,7 +316,7 @@ impl Backup {
     fn on_fetch_blocks(&mut self, cx: &mut Context<'_>, asked: BlocksAsked, at_least: LogPosition) {
         // design 6: a member that is not in the stream, or not far enough, has an old block that verifies.
         let old = self.joined().is_none() || cx.core.log_end < at_least || cx.core.saved.complete_to.is_some();
-        if old && !cx.core.planted(Mutant::RepairFromAnybody) {
+        if old && !planted(Mutant::RepairFromAnybody) {
             answer_blocks(cx, &asked, None);
         } else {
             self.block_reads.begin(cx, asked);
@@ -349,7 +349,7 @@ impl Backup {
 }
 
 fn say_withdrawn(cx: &mut Context<'_>, to: DiskId, to_incarnation: Incarnation, epoch: Epoch) {
-    if !cx.core.planted(Mutant::WithdrawSilently) {
+    if !planted(Mutant::WithdrawSilently) {
         cx.send(to, to_incarnation, Message::Withdrawn { epoch });
     }
 }

@@ -10,7 +10,7 @@ use super::members::Members;
 use crate::actions::{Action, Reply};
 use crate::core::Context;
 use crate::events::RequestToken;
-use crate::mutants::Mutant;
+use crate::mutants::{Mutant, planted};
 use crate::request::refuse;
 use crate::tuning::{FLUSH_PATIENCE, SYNC_RETRY};
 use weft_proto::replication::SyncWish;
@@ -59,10 +59,10 @@ impl Flushes {
         // The position is one of this epoch's log: a larger one of an earlier loss generation cannot meet it. Before anything
         // of this epoch is on every member, what earlier epochs acknowledged is still to be made durable: all of it lies
         // before the first entry of this one.
-        let earlier = if cx.core.planted(Mutant::FlushOfThisEpoch) { LogPosition::ZERO } else { needs.log.first };
+        let earlier = if planted(Mutant::FlushOfThisEpoch) { LogPosition::ZERO } else { needs.log.first };
         // Nobody hears when the last changes of a fenced session are acknowledged, and a snapshot must not get them later (design 8.2).
         let is_fenced = |session| cx.core.map.as_ref().is_some_and(|map| !map.cluster.live_sessions.contains(&session));
-        let left = needs.log.window.last_of(is_fenced).filter(|_| !cx.core.planted(Mutant::FlushBesideFenced));
+        let left = needs.log.window.last_of(is_fenced).filter(|_| !planted(Mutant::FlushBesideFenced));
         let target = needs.log.acked.max(earlier).max(left.unwrap_or_default());
         self.waiting.push(Flush { token, session, target, since: now, asked: now });
         let durable = needs.members.durable_on_all(cx);
@@ -79,7 +79,7 @@ impl Flushes {
             return;
         }
         let of_map = cx.core.map.as_ref().map_or(LossGeneration(0), |map| map.record.loss_generation);
-        let old = cx.core.planted(Mutant::FlushOldGeneration);
+        let old = planted(Mutant::FlushOldGeneration);
         let generation = if old { cx.core.saved.loss_generation } else { of_map };
         let mut at = 0;
         while at < self.waiting.len() {

@@ -24,7 +24,7 @@ impl Primary {
             let (recovery, needs) = &mut self.lend_to_recovery();
             recovery.go_on(cx, needs);
             hand_over(cx, Phase::Serving, &self.members, &mut self.set_changes);
-            if let Some(disk) = self.members.caught_up(cx, &self.log, self.set_changes.set_version) {
+            if let Some(disk) = self.members.caught_up(&self.log, self.set_changes.set_version) {
                 self.set_changes.ask(cx, SetChange::Caught { disk });
             }
             self.members.join(cx, &self.log);
@@ -51,7 +51,7 @@ impl Primary {
         if self.gate.phase != Phase::Serving {
             return;
         }
-        let (acked, readable) = self.members.reach(cx, self.log.appended);
+        let (acked, readable) = self.members.reach(self.log.appended);
         if self.log.reached(cx, acked, readable) {
             let (reads, needs) = &mut self.lend_to_reads();
             reads.release(cx, needs);

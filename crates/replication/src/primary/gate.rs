@@ -8,7 +8,7 @@ use super::log::Log;
 use super::recovery::Recovery;
 use crate::core::Context;
 use crate::events::{ClientRequest, GroupMap};
-use crate::mutants::Mutant;
+use crate::mutants::{Mutant, planted};
 use weft_types::error::NotServing;
 use weft_types::{DataError, Epoch, SessionId};
 
@@ -36,11 +36,11 @@ impl Phase {
         if self == Self::Moved {
             return Passage::Refuse(DataError::NotServing { reason: NotServing::Moving });
         }
-        let leased = cx.clock.has_lease() || cx.core.planted(Mutant::ServeWithoutLease);
+        let leased = cx.clock.has_lease() || planted(Mutant::ServeWithoutLease);
         if self != Self::Serving || !leased || (session.is_some() && map.is_unheard()) {
             return Passage::Wait;
         }
-        match session.filter(|_| !cx.core.planted(Mutant::ServeStruck)) {
+        match session.filter(|_| !planted(Mutant::ServeStruck)) {
             Some(session) if !map.cluster.live_sessions.contains(&session) => Passage::Refuse(DataError::Fenced),
             _ => Passage::Go,
         }
@@ -91,7 +91,7 @@ impl Gate {
 
 /// design 5.3: writes wait while too few members are up to date.
 pub(super) fn has_minimum(cx: &Context<'_>) -> bool {
-    if cx.core.planted(Mutant::NoMinimum) {
+    if planted(Mutant::NoMinimum) {
         return true;
     }
     cx.core.map.as_ref().is_some_and(|map| {

@@ -8,7 +8,7 @@ use crate::core::Context;
 impl Primary {
     pub(super) fn debug_check_invariants(&self, cx: &Context<'_>) {
         // A planted bug has to be caught by the test that is meant for it.
-        if !cfg!(debug_assertions) || cx.core.has_planted_bug() || self.gate.phase != Phase::Serving {
+        if !cfg!(debug_assertions) || crate::mutants::active().is_some() || self.gate.phase != Phase::Serving {
             return;
         }
         let Log { epoch, first, acked, readable, appended, .. } = self.log;

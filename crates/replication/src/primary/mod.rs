@@ -39,7 +39,7 @@ mod store_reads;
 use crate::actions::{Action, Reply, Report};
 use crate::core::Context;
 use crate::events::{GroupMap, ReadOutcome, ReadTicket};
-use crate::mutants::Mutant;
+use crate::mutants::{Mutant, planted};
 use flush::Flushes;
 use gate::{Gate, Phase};
 use log::Log;
@@ -102,8 +102,8 @@ impl Primary {
     pub fn on_map(&mut self, cx: &mut Context<'_>, map: &GroupMap) {
         self.set_changes.on_map(map.record.set_version);
         self.members.update(cx, &map.record, &map.cluster);
-        let waits = cx.core.planted(Mutant::MoveAwaitsWrites) && self.log.window.len() > 0;
-        if map.record.pending_move.is_some() && !waits && !cx.core.planted(Mutant::AnswerWhileMoved) {
+        let waits = planted(Mutant::MoveAwaitsWrites) && self.log.window.len() > 0;
+        if map.record.pending_move.is_some() && !waits && !planted(Mutant::AnswerWhileMoved) {
             self.move_away(cx);
             return;
         }
@@ -197,7 +197,7 @@ impl Primary {
             return;
         }
         let mut further = peer.take_report(report, cx.clock.now);
-        if cx.core.planted(Mutant::SyncedIsEnough) && report.durable == report.end {
+        if planted(Mutant::SyncedIsEnough) && report.durable == report.end {
             peer.durable = self.log.appended;
             further = true;
         }
@@ -302,7 +302,7 @@ impl Primary {
         self.members.catch_up(cx, &self.log);
         if let Some(batch) = self.log.end_batch() {
             for disk in self.members.send_batch(cx, &self.log, &batch) {
-                self.resync.copies_lost(cx, disk);
+                self.resync.copies_lost(disk);
             }
             // The network is under way while the journal is written; acknowledgements follow the append in the list.
             cx.act(Action::Append(batch.entries));

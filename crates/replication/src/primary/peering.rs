@@ -13,7 +13,7 @@ use crate::actions::{Action, Report};
 use crate::core::Context;
 use crate::entries::verifies;
 use crate::history::last_common;
-use crate::mutants::Mutant;
+use crate::mutants::{Mutant, planted};
 use crate::tuning::{LEVEL_WAIT, PREPARE_RETRY, PROMISE_PATIENCE};
 use crate::withdrawal::gives_way;
 use bytes::Bytes;
@@ -74,7 +74,7 @@ impl Peering {
         match self.step {
             Step::Promising => {
                 let patient = now.since(self.began) < PROMISE_PATIENCE;
-                let all = cx.core.planted(Mutant::SyncingAsSource);
+                let all = planted(Mutant::SyncingAsSource);
                 let silent = |p: &Peer| must_promise(p) || (all && p.live && matches!(p.link, Link::Preparing { .. }));
                 if !(patient && needs.members.peers.iter().any(silent)) {
                     self.choose(cx, needs);
@@ -103,7 +103,7 @@ impl Peering {
         let Some(map) = cx.core.map.as_ref() else { return };
         let (me, generation) = (cx.core.config.disk, map.record.loss_generation);
         let own_is_up_to_date = map.record.member(me).is_some_and(weft_types::Member::is_level);
-        let anybody = cx.core.planted(Mutant::LossyAsSource);
+        let anybody = planted(Mutant::LossyAsSource);
         let mut may_be_believed = anybody;
         let mut best: Option<(LogPosition, DiskId)> = None;
         let mut offer = |end: LogPosition, disk: DiskId| {
@@ -115,7 +115,7 @@ impl Peering {
             may_be_believed = true;
             offer(cx.core.log_end, me);
         }
-        let syncing = cx.core.planted(Mutant::SyncingAsSource);
+        let syncing = planted(Mutant::SyncingAsSource);
         let peers = &needs.members.peers;
         for peer in
             peers.iter().filter(|p| p.is_up_to_date() || (anybody && p.is_in_sync()) || (syncing && !p.counts()))
@@ -245,11 +245,11 @@ fn commit_up_to_date(cx: &mut Context<'_>, needs: &mut Needs<'_>, since: BootTim
     let peers = &needs.members.peers;
     let takes_part = |p: &Peer| p.is_in_sync() && p.live && !p.withdrawn && p.link != Link::Apart;
     let waiting = peers.iter().any(|p| takes_part(p) && p.acked < first);
-    if waiting && cx.clock.now.since(since) < LEVEL_WAIT && !cx.core.planted(Mutant::SkipPeering) {
+    if waiting && cx.clock.now.since(since) < LEVEL_WAIT && !planted(Mutant::SkipPeering) {
         return;
     }
     let mut disks = vec![cx.core.config.disk];
-    let skip = cx.core.planted(Mutant::SkipPeering);
+    let skip = planted(Mutant::SkipPeering);
     disks.extend(peers.iter().filter(|p| p.is_in_sync() && p.live && (skip || p.acked >= first)).map(|p| p.disk));
     needs.set_changes.ask(cx, SetChange::Levelled { disks });
 }

@@ -10,7 +10,7 @@ use crate::actions::{Action, Reply, Report};
 use crate::core::Context;
 use crate::events::{BadBlock, ReadOutcome, RequestToken};
 use crate::layers;
-use crate::mutants::Mutant;
+use crate::mutants::{Mutant, planted};
 use crate::request::refuse;
 use crate::scope::Scope;
 use crate::tuning::{MAX_READ_ATTEMPTS, REQUEST_PATIENCE};
@@ -89,7 +89,7 @@ impl Reads {
         }
         if let ReadKind::Bytes(read) = &kind
             && let Some(wanted) = read.contents.generation()
-            && !cx.core.planted(Mutant::ReadAnyGeneration)
+            && !planted(Mutant::ReadAnyGeneration)
         {
             match needs.log.object_generation(cx, read.chunk.object) {
                 // The cut that the reader knows of has to happen here first: what it cuts off is not read any more.
@@ -126,7 +126,7 @@ impl Reads {
     /// Reads the store, or waits until what it would see may be seen.
     pub fn start(&mut self, cx: &mut Context<'_>, needs: &mut Needs<'_>, id: u64) {
         let Some(read) = self.reads.get_mut(&id) else { return };
-        if let Some(until) = read.waits_for(cx, needs.log) {
+        if let Some(until) = read.waits_for(needs.log) {
             read.stage = Stage::Blocked(until);
             self.blocked += 1;
             return;
@@ -173,7 +173,7 @@ impl Reads {
                 self.have_answer(cx, needs, id, Reply::Read(bytes));
             }
             ReadOutcome::Done { bad, .. } => {
-                if bad[0].block > read.bad_block && !cx.core.planted(Mutant::FewRepairsARead) {
+                if bad[0].block > read.bad_block && !planted(Mutant::FewRepairsARead) {
                     (read.bad_block, read.attempts) = (bad[0].block, 0);
                 }
                 read.attempts += 1;
@@ -205,9 +205,9 @@ impl Reads {
         // A cut that has not arrived here yet: these ends are of an earlier life of the contents, and what is left of
         // them after the cut is no longer than the size that was committed with it (attack size-of-old-generation).
         // Not by what is known now: a cut that was sequenced since the lookup says nothing about an end from before it.
-        let beside = cx.core.planted(Mutant::EndBesideLaterCut);
+        let beside = planted(Mutant::EndBesideLaterCut);
         let known = if beside { needs.log.object_generation(cx, *object) } else { looked_up };
-        let old = known.unwrap_or_default() < *generation && !cx.core.planted(Mutant::EndOfOldGeneration);
+        let old = known.unwrap_or_default() < *generation && !planted(Mutant::EndOfOldGeneration);
         let end_bytes = if old { 0 } else { end_bytes };
         self.have_answer(cx, needs, id, Reply::ObjectExtent { end_bytes, allocated_bytes });
     }
@@ -215,7 +215,7 @@ impl Reads {
     /// The bytes may show entries that came while they were read: those have to be readable too before anybody sees them.
     pub fn have_answer(&mut self, cx: &mut Context<'_>, needs: &Needs<'_>, id: u64, reply: Reply) {
         let Some(read) = self.reads.get_mut(&id) else { return };
-        if let Some(until) = read.waits_for(cx, needs.log) {
+        if let Some(until) = read.waits_for(needs.log) {
             read.stage = Stage::Held(until, reply);
             self.blocked += 1;
             return;
@@ -226,7 +226,7 @@ impl Reads {
     fn answer(&mut self, cx: &mut Context<'_>, needs: &Needs<'_>, id: u64, reply: Reply) {
         let Some(read) = self.reads.remove(&id) else { return };
         let result = match needs.gate.check(cx, read.session) {
-            Passage::Wait if cx.core.planted(Mutant::LeaseCheckedOnce) => Ok(reply),
+            Passage::Wait if planted(Mutant::LeaseCheckedOnce) => Ok(reply),
             Passage::Go => Ok(reply),
             Passage::Refuse(error) => Err(error),
             Passage::Wait => Err(DataError::NotServing { reason: NotServing::NoLease }),
@@ -283,8 +283,8 @@ impl Reads {
 impl ClientRead {
     /// The last entry that it would show and that is not readable yet. The end of an object counts every sequenced entry,
     /// readable or not (design 7, size).
-    fn waits_for(&self, cx: &Context<'_>, log: &Log) -> Option<LogPosition> {
-        let waits = !matches!(self.kind, ReadKind::Extent(..)) && !cx.core.planted(Mutant::ReadUncommitted);
+    fn waits_for(&self, log: &Log) -> Option<LogPosition> {
+        let waits = !matches!(self.kind, ReadKind::Extent(..)) && !planted(Mutant::ReadUncommitted);
         log.window.last_conflict(self.scope, log.readable).filter(|_| waits)
     }
 }

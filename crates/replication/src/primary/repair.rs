@@ -12,7 +12,7 @@ use super::store_reads::{ReadPurpose, StoreReads};
 use crate::actions::{Action, Report};
 use crate::core::Context;
 use crate::events::{BadBlock, ReadOutcome};
-use crate::mutants::Mutant;
+use crate::mutants::{Mutant, planted};
 use crate::scope::Scope;
 use crate::tuning::REPAIR_TIMEOUT;
 use crate::withdrawal::unreadable;
@@ -63,7 +63,7 @@ struct Repair {
 impl Repair {
     /// Whether a member that lives may still have the block: it was slow, or could not be asked yet.
     fn has_hope(&self, cx: &Context<'_>) -> bool {
-        let Some(map) = cx.core.map.as_ref().filter(|_| !cx.core.planted(Mutant::SilenceIsLoss)) else { return false };
+        let Some(map) = cx.core.map.as_ref().filter(|_| !planted(Mutant::SilenceIsLoss)) else { return false };
         let mut unheard = map.record.members.iter().filter(|member| !self.lacking.contains(&member.disk));
         unheard.any(|member| map.can_stand_in(member, cx.core.config.disk))
     }
@@ -98,7 +98,7 @@ impl Repairs {
     ) -> Option<Ended> {
         let id = needs.store_reads.new_id();
         // A merge has held its lock since before it read.
-        let locked = matches!(then, Then::Merge { .. }) || cx.core.planted(Mutant::RepairAsSeen);
+        let locked = matches!(then, Then::Merge { .. }) || planted(Mutant::RepairAsSeen);
         let seen = if locked { Seen::UnderTheLock } else { Seen::BeforeTheLock };
         let (tried, lacking) = (BTreeSet::new(), BTreeSet::new());
         let repair = Repair { chunk, bad, then, lock: None, seen, asked: None, tried, lacking };
@@ -134,7 +134,7 @@ impl Repairs {
             .members
             .peers
             .iter()
-            .filter(|p| cx.core.planted(Mutant::RepairFromAnybody) || (p.is_up_to_date() && p.acked >= at_least))
+            .filter(|p| planted(Mutant::RepairFromAnybody) || (p.is_up_to_date() && p.acked >= at_least))
             .find(|p| p.is_joined() && !repair.tried.contains(&p.disk));
         let Some(peer) = next else {
             let (chunk, block) = (repair.chunk, repair.bad.block);
@@ -190,7 +190,7 @@ impl Repairs {
         let (chunk, block) = (repair.chunk, repair.bad.block);
         let good = bytes.len() == BLOCK_SIZE && hashes.len() == 1 && {
             let hash = block_hash(cx.core.config.pg.volume, chunk, block, bytes);
-            let expected = repair.bad.expected.filter(|_| !cx.core.planted(Mutant::RepairUnchecked));
+            let expected = repair.bad.expected.filter(|_| !planted(Mutant::RepairUnchecked));
             hash == hashes[0] && expected.is_none_or(|expected| expected == hash)
         };
         if !good {

@@ -101,7 +101,6 @@ pub struct World {
     pub placed: BTreeMap<RequestToken, Standing>,
     pub reports: Vec<(DiskId, Report)>,
     next_token: u64,
-    mutant: Option<Mutant>,
     pub trim_percent: u64,
     pub network_us: u64,
     pub read_us: u64,
@@ -112,6 +111,7 @@ pub struct World {
 
 impl World {
     pub fn new(seed: u64, members: u64, in_sync: u64, mutant: Option<Mutant>) -> Self {
+        crate::mutants::plant(mutant);
         let mut world = Self {
             now_us: 1,
             order: 0,
@@ -130,7 +130,6 @@ impl World {
             placed: BTreeMap::new(),
             reports: Vec::new(),
             next_token: 0,
-            mutant,
             trim_percent: 0,
             network_us: 100,
             read_us: 100,
@@ -169,7 +168,6 @@ impl World {
     }
 
     fn start_process(&mut self, node: NodeId, incarnation: Incarnation) {
-        let mutant = self.mutant;
         let Some(sim) = self.nodes.get_mut(&node) else { return };
         let config = ReplicaConfig {
             pg: PG,
@@ -180,10 +178,7 @@ impl World {
             last_ticket: 0,
         };
         sim.store.restarted();
-        let mut replica = Replica::new(config, sim.store.saved(), &sim.store);
-        if let Some(mutant) = mutant {
-            replica.plant(mutant);
-        }
+        let replica = Replica::new(config, sim.store.saved(), &sim.store);
         sim.replica = Some(replica);
         sim.incarnation = incarnation;
         sim.map_version = MapVersion(0);

@@ -73,6 +73,8 @@ pub struct Machine {
     pub tasks: Tasks,
     /// One in so many messages to peers finds the send queue full; zero: none.
     pub full_queue_one_in: Cell<u64>,
+    /// Sends that found the queue full and are not yet counted.
+    pub refused_sends: Cell<u64>,
     sends: Cell<u64>,
     streams: RefCell<Streams>,
 }
@@ -100,6 +102,7 @@ impl SimHost {
             outbox: RefCell::default(),
             tasks: Tasks::default(),
             full_queue_one_in: Cell::new(0),
+            refused_sends: Cell::new(0),
             sends: Cell::new(0),
             streams: RefCell::default(),
         }))
@@ -200,6 +203,7 @@ impl Link for SimLink {
         machine.sends.set(sends);
         let one_in = machine.full_queue_one_in.get();
         let full = one_in > 0 && sends.is_multiple_of(one_in);
+        machine.refused_sends.set(machine.refused_sends.get() + u64::from(full));
         self.host.note_send(envelope, full && self.open.get());
         if !self.open.get() || full {
             return false;

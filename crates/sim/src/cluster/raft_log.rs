@@ -88,9 +88,6 @@ pub struct RaftLog {
     /// behind its end must not follow what is written now.
     reopenings: u32,
     applied: AppliedState,
-    /// Planted in the log.
-    #[cfg(feature = "mutants")]
-    pub mutant: Option<weft_store::Mutant>,
 }
 
 impl State {
@@ -143,8 +140,6 @@ impl RaftLog {
             death: None,
             reopenings: 0,
             applied: AppliedState::default(),
-            #[cfg(feature = "mutants")]
-            mutant: None,
         }
     }
 
@@ -155,9 +150,6 @@ impl RaftLog {
 
     /// A process begins, and looks whether everything is there.
     pub fn open(&mut self) -> Result<(), Trouble> {
-        #[cfg(feature = "mutants")]
-        let opened = RawLog::open_mutant(self.disk.clone(), DIRECTORY, FILE_BYTES, self.mutant);
-        #[cfg(not(feature = "mutants"))]
         let opened = RawLog::open_with(self.disk.clone(), DIRECTORY, FILE_BYTES);
         let log = self.answered(opened)?;
         let found = self.answered(State::of(&log))?;

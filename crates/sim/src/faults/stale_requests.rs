@@ -107,6 +107,7 @@ fn lose_metadata_store(world: &mut World, id: NodeId, ms: u64) {
     world.after(ms * MS, "remembers", move |world| {
         let unheard = world.cluster.node(id).is_some_and(|node| node.incarnation == Incarnation(0));
         if unheard {
+            world.report.count("starts without a metadata store refused");
             process::crash(world, id, true);
             if let Some(node) = world.cluster.node_mut(id) {
                 node.incarnation = knew;

@@ -47,6 +47,25 @@ pub enum Moment {
     Written,
 }
 
+impl Moment {
+    const fn counter(self) -> &'static str {
+        match self {
+            Self::Resyncing => "faults when a resync began",
+            Self::Copying => "faults when a resync compared blocks",
+            Self::Promoted => "faults when a replica joined the set",
+            Self::Caught => "faults when a replica caught up",
+            Self::Promising => "faults when a replica promised",
+            Self::Levelled => "faults when peering ended",
+            Self::Flawed => "faults when a replica fell behind",
+            Self::Moving => "faults when a primary was to move",
+            Self::Struck => "faults when a session was evicted",
+            Self::Truncated => "faults when a truncation was answered",
+            Self::Flushed => "faults when a flush was answered",
+            Self::Written => "faults when a write was answered",
+        }
+    }
+}
+
 /// A node, by its role at that moment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
@@ -115,6 +134,7 @@ pub fn fire(world: &mut World, moment: Moment, pg: Option<PgId>, subject: Option
     let any = map.pgs.get(world.random.below(map.pgs.len().max(1) as u64) as usize);
     let Some(record) = map.pgs.iter().find(|record| Some(record.pg) == pg).or(any) else { return };
     world.report.count("ambushes");
+    world.report.count(moment.counter());
     world.report.say(|| format!("ambush at {moment:?} of group {}", record.pg));
     for blow in blows.into_iter().flatten() {
         let Some(fault) = resolve(&world.cluster, &world.workloads, blow, record, subject) else { continue };

@@ -14,12 +14,6 @@ use weft_types::FeatureLevel;
 /// Changes of placement, and nodes that join to receive replicas.
 pub(super) fn draw_replica_moves(seed: u64, mix: &mut Mix) -> Vec<(u64, Fault)> {
     let mut random = Random::new(seed ^ 0x0072_656c_6f63);
-    if mix.nodes == 3 && random.chance(30) {
-        // Two data nodes and a witness: the other faults are enough for such a cluster.
-        mix.witness = true;
-        return Vec::new();
-    }
-    mix.balances = random.chance(70);
     // Time to move, and for what else happens meanwhile.
     mix.faulty_ns = mix.faulty_ns.max(12 * SECOND);
     let mut faults = Vec::new();
@@ -43,12 +37,9 @@ pub(super) fn draw_replica_moves(seed: u64, mix: &mut Mix) -> Vec<(u64, Fault)> 
     faults
 }
 
-/// Upgrades for half of the seeds. Most end while the faults go on.
+/// Upgrades, most of which end while the faults go on.
 pub(super) fn draw_upgrades(seed: u64, mix: &mut Mix) -> Vec<(u64, Fault)> {
     let mut random = Random::new(seed ^ 0x0075_7067_7261_6465);
-    if !mix.name_leases || mix.alone || random.chance(50) {
-        return Vec::new();
-    }
     let earlier = if mix.witness || random.chance(25) { FeatureLevel::REPLICA_COUNTS } else { PROTOCOL_4 };
     mix.earlier_release = Some(earlier);
     let span_ns = mix.faulty_ns * one_of(&mut random, &[2, 4, 6]) / 10;
@@ -79,14 +70,15 @@ pub(super) fn draw_upgrades(seed: u64, mix: &mut Mix) -> Vec<(u64, Fault)> {
     faults
 }
 
-/// Changes of disks, and sometimes a node that is removed meanwhile.
-pub(super) fn draw_disk_changes(seed: u64, mix: &mut Mix, planned: &[(u64, Fault)]) -> Vec<(u64, Fault)> {
-    // These scenarios aim at the only disk of a node.
+/// Whether a scenario relies on a node having only one disk.
+pub(super) fn aims_at_a_disk(mix: &Mix, planned: &[(u64, Fault)]) -> bool {
     let aims =
         |(_, fault): &(u64, Fault)| matches!(fault, Fault::Damage(_) | Fault::MissedWrite(_) | Fault::Fit { .. });
-    if mix.small_disk > 0 || planned.iter().any(aims) {
-        return Vec::new();
-    }
+    mix.small_disk > 0 || planned.iter().any(aims)
+}
+
+/// Changes of disks, and sometimes a node that is removed meanwhile.
+pub(super) fn draw_disk_changes(seed: u64, mix: &mut Mix) -> Vec<(u64, Fault)> {
     let mut random = Random::new(seed ^ 0x0064_6973_6b73);
     let mut faults = Vec::new();
     if seed.is_multiple_of(2) {

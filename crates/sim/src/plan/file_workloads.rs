@@ -36,7 +36,7 @@ pub struct Subjects {
 }
 
 fn random_of(seed: u64) -> Random {
-    Random::new(seed.wrapping_mul(0x9e37_79b9) ^ 0x4649_4c45)
+    super::stream(seed, 0x4649_4c45)
 }
 
 /// What clients of a seed use, unless they are told to use no files.

@@ -132,6 +132,12 @@ pub struct Mix {
 }
 
 impl Mix {
+    /// Whether the faults last so long that clients run no workload that never pauses: each would cost a minute of CPU time.
+    #[must_use]
+    pub const fn is_long(&self) -> bool {
+        self.faulty_ns > 120 * SECOND
+    }
+
     /// The same cluster without anything that goes wrong by itself.
     #[must_use]
     pub fn calm(self) -> Self {

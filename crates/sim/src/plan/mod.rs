@@ -4,18 +4,20 @@
 //! some out (`--without`) leaves all else as it was drawn, which is how a failure is shrunk. Guarantees: the same seed
 //! gives the same plan. Must not know: how faults are injected.
 
+pub mod catalog;
 mod feature_faults;
 pub mod features;
 pub mod file_workloads;
 pub mod mix;
 mod random_faults;
-pub mod scenarios;
+mod scenarios;
 pub mod targeted_scenarios;
 
 use crate::Options;
 use crate::faults::fault::Fault;
 use crate::faults::replica_damage::Damage;
-use feature_faults::{draw_disk_changes, draw_replica_moves, draw_upgrades, draw_writer_threads};
+use catalog::Scenario;
+use feature_faults::{aims_at_a_disk, draw_disk_changes, draw_replica_moves, draw_upgrades, draw_writer_threads};
 use features::{Feature, Features};
 use mix::{Mix, draw_mix, scale_out_mix};
 use random_faults::draw_faults;
@@ -26,6 +28,9 @@ const CROWD_THINK_MS: u64 = 200;
 
 #[derive(Clone, Debug)]
 pub struct Plan {
+    pub scenario: &'static Scenario,
+    /// Without those that the scenario rules out.
+    pub features: Features,
     pub mix: Mix,
     /// When, and what.
     pub faults: Vec<(u64, Fault)>,
@@ -37,7 +42,7 @@ impl Plan {
     pub fn with(seed: u64, options: &Options) -> Self {
         let mut plan = Self::drawn(seed, options);
         if options.grows {
-            return Self { mix: scale_out_mix(&plan.mix), faults: Vec::new() };
+            return Self { mix: scale_out_mix(&plan.mix), faults: Vec::new(), ..plan };
         }
         let mut at = 0;
         plan.faults.retain(|(_, fault)| {
@@ -53,58 +58,38 @@ impl Plan {
         plan
     }
 
-    /// With the scenarios of the seed and with what its clients do with files, unless it is to be as it was before there
-    /// were any. What is left out is in it still.
+    /// The plan of a seed with all its faults. The options may fix its scenario and its features.
     #[must_use]
     pub fn drawn(seed: u64, options: &Options) -> Self {
-        let mut plan = Self::plain(seed);
-        if options.plain {
-            return plan;
+        let mut random = stream(seed, 0x504c_414e);
+        let mut mix = draw_mix(&mut random);
+        let mut faults = draw_faults(&mut random, &mix);
+        let (scenario, scripted) =
+            catalog::play(seed, if options.grows { Some(Scenario::RANDOM_FAULTS) } else { options.scenario }, &mut mix);
+        if mix.alone {
+            faults.clear();
         }
-        if let Some((mix, told)) = scenarios::draw(seed, &plan.mix, options.without_targeted) {
-            plan.mix = mix;
-            if mix.alone {
-                plan.faults.clear();
-            }
-            plan.faults.extend(told);
-        }
-        if !options.without_files
-            && !plan.mix.registers_only
-            && plan.mix.subjects.far.is_none()
-            && let Some((mix, troubles)) = file_workloads::draw(seed, &plan.mix)
-        {
-            plan.mix = mix;
-            plan.faults.extend(troubles);
-        }
-        plan.enable(&Features::of_seed(seed), seed, options);
+        faults.extend(scripted);
+        let features = options.features.clone().unwrap_or_else(|| Features::of_seed(seed));
+        let mut plan = Self { scenario, features, mix, faults };
+        plan.apply_settings(seed);
+        plan.add_workloads(seed);
+        plan.add_operator_actions(seed, options);
         plan
     }
 
-    /// Adds the settings and faults of each feature. Each feature draws from a random stream of its own.
-    fn enable(&mut self, features: &Features, seed: u64, options: &Options) {
-        let Self { mix, faults } = self;
-        // Stale blocks on such a disk cannot be detected, so no move may make it a primary (SEMANTICS.md, S5).
-        let loses_writes = faults.iter().any(|(_, fault)| matches!(fault, Fault::Damage(Damage::Forgets { .. })));
-        if features.has(Feature::ReplicaMoves) && !loses_writes {
-            faults.extend(draw_replica_moves(seed, mix));
+    fn apply_settings(&mut self, seed: u64) {
+        let Self { features, mix, .. } = self;
+        mix.read_leases |= features.has(Feature::ReadLeases);
+        mix.name_leases = features.has(Feature::NameLeases);
+        mix.kernels = features.has(Feature::DentryCaches);
+        mix.rests = features.has(Feature::IdleTicks);
+        mix.direct_writes = features.has(Feature::DirectWrites);
+        if features.has(Feature::Inventories) {
+            mix.checked_chunks = one_of(&mut stream(seed, 0x006c_6172_6765), &[0, 16]);
         }
-        mix.snapshots = features.has(Feature::Snapshots) && !options.without_files;
-        mix.name_leases = features.has(Feature::NameLeases) && !options.without_files;
-        mix.kernels = mix.name_leases && features.has(Feature::DentryCaches);
-        mix.flushers = mix.kernels && features.has(Feature::SharedFlushes);
-        if features.has(Feature::Upgrades) {
-            faults.extend(draw_upgrades(seed, mix));
-        }
-        if features.has(Feature::DiskChanges) {
-            faults.extend(draw_disk_changes(seed, mix, faults));
-        }
-        if features.has(Feature::LargeDisks) {
-            mix.rests = true;
-            mix.checked_chunks = one_of(&mut Random::new(seed ^ 0x006c_6172_6765), &[0, 16, usize::MAX]);
-        }
-        if features.has(Feature::DirectWrites) {
+        if features.has(Feature::StagedEntries) {
             mix.staged_bytes = 32 << 10;
-            mix.direct_writes = Random::new(seed ^ 0x6469_7265_6374).chance(75);
         }
         if features.has(Feature::RejoinPatience) {
             mix.rejoin_patience = weft_replication::REJOIN_PATIENCE;
@@ -113,19 +98,49 @@ impl Plan {
             mix.page_bytes = weft_store::StoreConfig::default().page_bytes;
         }
         if features.has(Feature::SpareFiles) {
-            mix.spare_files = one_of(&mut Random::new(seed ^ 0x0073_7061_7265), &[1, 4]);
+            mix.spare_files = one_of(&mut stream(seed, 0x0073_7061_7265), &[1, 4]);
+        }
+    }
+
+    fn add_workloads(&mut self, seed: u64) {
+        let Self { features, mix, faults, .. } = self;
+        let drawn = file_workloads::draw(seed, mix).filter(|_| !mix.registers_only && mix.subjects.far.is_none());
+        if features.keep_if(Feature::FileWorkloads, drawn.is_some())
+            && let Some((with_files, troubles)) = drawn
+        {
+            *mix = with_files;
+            faults.extend(troubles);
+        }
+        mix.snapshots = features.keep_if(Feature::Snapshots, !mix.is_long());
+        mix.flushers = features.keep_if(Feature::SharedFlushes, !mix.is_long());
+    }
+
+    /// Each feature draws from a random stream of its own.
+    fn add_operator_actions(&mut self, seed: u64, options: &Options) {
+        let Self { features, mix, faults, .. } = self;
+        // Stale blocks on such a disk cannot be detected, so no move may make it a primary (SEMANTICS.md, S5).
+        let may_move = !faults.iter().any(|(_, fault)| matches!(fault, Fault::Damage(Damage::Forgets { .. })));
+        mix.witness = features.keep_if(Feature::Witness, may_move && mix.nodes == 3 && !options.grows);
+        mix.balances = features.has(Feature::Balancing) && may_move;
+        // The other faults are enough for two data nodes.
+        if features.keep_if(Feature::ReplicaMoves, may_move && !mix.witness) {
+            faults.extend(draw_replica_moves(seed, mix));
+        }
+        if features.keep_if(Feature::Upgrades, !mix.alone && !options.calm && !options.grows) {
+            faults.extend(draw_upgrades(seed, mix));
+        }
+        if features.keep_if(Feature::DiskChanges, !aims_at_a_disk(mix, faults)) {
+            faults.extend(draw_disk_changes(seed, mix));
         }
         if features.has(Feature::WriterThreads) {
             faults.extend(draw_writer_threads(seed, mix));
         }
     }
+}
 
-    fn plain(seed: u64) -> Self {
-        let mut random = Random::new(seed.wrapping_mul(0x9e37_79b9) ^ 0x504c_414e);
-        let mix = draw_mix(&mut random);
-        let faults = draw_faults(&mut random, &mix);
-        Self { mix, faults }
-    }
+/// A random stream of a seed. Each part of the plan has its own, so that a change to one leaves the others as they are.
+fn stream(seed: u64, salt: u64) -> Random {
+    Random::new(seed.wrapping_mul(0x9e37_79b9) ^ salt)
 }
 
 pub fn one_of<T: Copy>(random: &mut Random, all: &[T]) -> T {

@@ -1,18 +1,16 @@
 //! Scenarios: faults that belong together, most of them triggered by a step of the protocol.
 //!
 //! A fault at a random time seldom hits the few milliseconds in which a rule matters. Guarantees: what is drawn depends
-//! on the seed alone, and not on the plan that is drawn without scenarios. Must not know: the expected outcome.
+//! on the random stream and the mix alone. Must not know: the expected outcome.
 
 use super::mix::{Mix, SLOW_NETWORK_MS};
-use super::{one_of, targeted_scenarios};
+use super::one_of;
 use crate::faults::fault::Fault;
 use crate::faults::triggers::{Blow, How, Moment, Role};
 use crate::world::{MS, SECOND};
 use weft_store::fault::Random;
 
 const ROLES: [Role; 3] = [Role::Primary, Role::Subject, Role::Other];
-const RARE_THEMES: u64 = 8;
-const THEMES: u64 = 14;
 const MOMENTS: [Moment; 12] = [
     Moment::Promising,
     Moment::Resyncing,
@@ -28,75 +26,89 @@ const MOMENTS: [Moment; 12] = [
     Moment::Written,
 ];
 
-/// The mix that goes with scenarios, and when each begins. `None`: this seed has none.
-pub fn draw(seed: u64, mix: &Mix, without_targeted: bool) -> Option<(Mix, Vec<(u64, Fault)>)> {
-    let mut random = story_chances(seed)?;
-    let rare = rare_of(seed);
-    let mut mix = Mix {
+/// Faults that are injected beside the random ones.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Theme {
+    SplitWithReaders,
+    EvictionDuringMerge,
+    EvictionBesideDeafNode,
+    PowerLossAfterFlush,
+    ResyncTargetFails,
+    UnevenSecondaries,
+    UncleanReplicaAndCrash,
+    WritesDuringResync,
+    UnreportedPromotion,
+    TruncationWhileAway,
+    LateAppendsAfterMove,
+    UnsyncedReplicaAway,
+    PromiseWithoutCatchUp,
+    FaultsAtAnyStep,
+}
+
+const THEMES: [Theme; 14] = [
+    Theme::SplitWithReaders,
+    Theme::EvictionDuringMerge,
+    Theme::EvictionBesideDeafNode,
+    Theme::PowerLossAfterFlush,
+    Theme::ResyncTargetFails,
+    Theme::UnevenSecondaries,
+    Theme::UncleanReplicaAndCrash,
+    Theme::WritesDuringResync,
+    Theme::UnreportedPromotion,
+    Theme::TruncationWhileAway,
+    Theme::LateAppendsAfterMove,
+    Theme::UnsyncedReplicaAway,
+    Theme::PromiseWithoutCatchUp,
+    Theme::FaultsAtAnyStep,
+];
+
+/// Faults that need several coincidences, and so are repeated.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Rare {
+    LongResyncInterrupted,
+    LongResyncTargetFull,
+    PowerLossWithinWrites,
+    FlushAtNewPrimary,
+    PrimaryReachesOnlyReaders,
+    LeaderLosesMajority,
+    LonePrimaryLosesTail,
+    DiskFillsBeforeCheckpoint,
+}
+
+/// Adjusts the mix, and draws faults that mostly have one theme, so that it gets many tries. Returns that theme.
+pub(super) fn play_theme(random: &mut Random, mix: &mut Mix, chosen: Option<Theme>) -> (Theme, Vec<(u64, Fault)>) {
+    *mix = Mix {
         threads: 2 + random.below(4) as usize,
         readers: random.below(2) as usize,
-        think_ms: one_of(&mut random, &[4, 10, 20]),
-        hot_percent: one_of(&mut random, &[0, 30, 70]),
-        late_change_percent: one_of(&mut random, &[0, 10, 40]),
-        cut_percent: one_of(&mut random, &[0, 0, 30]),
-        segment_bytes: one_of(&mut random, &[256 << 10, 128 << 10]),
+        think_ms: one_of(random, &[4, 10, 20]),
+        hot_percent: one_of(random, &[0, 30, 70]),
+        late_change_percent: one_of(random, &[0, 10, 40]),
+        cut_percent: one_of(random, &[0, 0, 30]),
+        segment_bytes: one_of(random, &[256 << 10, 128 << 10]),
         groups: 1 + random.below(3) as u16,
         faulty_ns: mix.faulty_ns.max(10 * SECOND),
         ..*mix
     };
-    let theme = random.below(THEMES);
+    let drawn = one_of(random, &THEMES);
+    let main = chosen.unwrap_or(drawn);
     let mut faults = Vec::new();
     let mut at = 300 * MS;
     for _ in 0..2 + random.below(4) {
         at += random.below(mix.faulty_ns / 5);
-        // Mostly one theme a seed, so that it gets many tries.
-        let theme = if random.chance(75) { theme } else { random.below(THEMES) };
-        faults.extend(faults_of(&mut random, &mut mix, theme).into_iter().map(|fault| (at, fault)));
+        let theme = if random.chance(75) { main } else { one_of(random, &THEMES) };
+        faults.extend(faults_of(random, mix, theme).into_iter().map(|fault| (at, fault)));
     }
-    if let Some((mut random, theme)) = rare {
-        faults = play_rare(&mut random, &mut mix, theme);
-    }
-    if let Some((mut random, scenario)) = targeted_scenarios::of(seed).filter(|_| !without_targeted) {
-        faults = (scenario.faults)(&mut random, &mut mix);
-    }
-    Some((mix, faults))
-}
-
-/// The random stream of a seed that has a scenario.
-fn story_chances(seed: u64) -> Option<Random> {
-    let mut random = Random::new(seed.wrapping_mul(0x9e37_79b9) ^ 0x5354_4f52);
-    random.chance(80).then_some(random)
-}
-
-pub fn has_scenario(seed: u64) -> bool {
-    story_chances(seed).is_some()
-}
-
-/// Which rare execution a seed runs, with its random stream. The stream is separate so that other seeds do not
-/// depend on it.
-fn rare_of(seed: u64) -> Option<(Random, u64)> {
-    let mut random = Random::new(seed.wrapping_mul(0x9e37_79b9) ^ 0x5241_5245);
-    if !random.chance(25) {
-        return None;
-    }
-    let theme = random.below(RARE_THEMES);
-    Some((random, theme))
-}
-
-/// The number of the rare execution that a seed plays, if it plays one.
-#[must_use]
-pub fn rare_theme(seed: u64) -> Option<u64> {
-    rare_of(seed).filter(|_| has_scenario(seed)).map(|(_, theme)| theme)
+    (main, faults)
 }
 
 /// Executions that take several things at once, so that they are played with nothing beside them, and again and again.
-fn play_rare(random: &mut Random, mix: &mut Mix, theme: u64) -> Vec<(u64, Fault)> {
+pub(super) fn play_rare(random: &mut Random, mix: &mut Mix, theme: Rare) -> Vec<(u64, Fault)> {
     let blow = |after_us, how, who, to, ms| Some(Blow { after_us, how, who, to, ms });
     let ambush = |moment, blow| Fault::Ambush { moment, blows: [blow, None, None] };
     let node = 1 + random.below(mix.nodes);
     let tries = match theme {
-        2 => 12,
-        5 | 6 => 5,
+        Rare::PowerLossWithinWrites => 12,
+        Rare::LeaderLosesMajority | Rare::LonePrimaryLosesTail => 5,
         _ => 3,
     };
     let mut faults = Vec::new();
@@ -106,14 +118,14 @@ fn play_rare(random: &mut Random, mix: &mut Mix, theme: u64) -> Vec<(u64, Fault)
         match theme {
             // A member that was away for longer than journals go back is copied to, and interrupted before the end. What
             // it lacks is not written again at once. It fits a journal: copies that cannot be committed, because another
-            // member is away, fill the target's, and it is given up (docs/LIMITS.md; 40 objects and 128 KiB, seed 443).
-            0 | 1 => {
+            // member is away, fill the target's, and it is given up (docs/LIMITS.md).
+            Rare::LongResyncInterrupted | Rare::LongResyncTargetFull => {
                 (mix.groups, mix.segment_bytes, mix.think_ms) = (1, 256 << 10, 4);
                 (mix.cold_disks, mix.disk_us) = (true, 5000);
                 (mix.churn_percent, mix.churn_objects) = (60, 16);
                 let slow = blow(0, How::SlowDisk, Role::Primary, Role::Other, 2000);
-                let after_us = random.below(if theme == 0 { 30_000 } else { 300_000 });
-                let end = if theme == 0 {
+                let after_us = random.below(if theme == Rare::LongResyncInterrupted { 30_000 } else { 300_000 });
+                let end = if theme == Rare::LongResyncInterrupted {
                     let how = one_of(random, &[How::Crash, How::PowerCut]);
                     blow(after_us, how, Role::Subject, Role::Primary, 20 + random.below(300))
                 } else {
@@ -126,7 +138,7 @@ fn play_rare(random: &mut Random, mix: &mut Mix, theme: u64) -> Vec<(u64, Fault)
             }
             // One disk loses its power in the middle of a write, again and again, also while it is opened. All records are
             // of one length, so that an old one may begin where the log ends.
-            2 => {
+            Rare::PowerLossWithinWrites => {
                 (mix.segment_bytes, mix.think_ms, mix.disk_us) = (128 << 10, 4, 5000);
                 (mix.writers, mix.readers, mix.reading_clients) = (mix.threads, 0, 0);
                 let back_ms = 20 + random.below(200);
@@ -141,7 +153,7 @@ fn play_rare(random: &mut Random, mix: &mut Mix, theme: u64) -> Vec<(u64, Fault)
                 }
             }
             // A new primary whose member has promised and has nothing of the epoch yet is asked to flush.
-            3 => {
+            Rare::FlushAtNewPrimary => {
                 mix.groups = 1;
                 let late = blow(0, How::Silence, Role::Primary, Role::Subject, 1501);
                 let end = blow(random.below(50_000), How::PowerCutOfAll, Role::Primary, Role::Other, 300);
@@ -151,19 +163,19 @@ fn play_rare(random: &mut Random, mix: &mut Mix, theme: u64) -> Vec<(u64, Fault)
             }
             // A primary that nobody but readers reach. Others write seldom, so that few blocks wait for a write that was
             // under way, and a reader that meets one of them is not held up for all of the time.
-            4 => {
+            Rare::PrimaryReachesOnlyReaders => {
                 (mix.groups, mix.hot_percent, mix.think_ms) = (1, 0, 40);
                 (mix.clients, mix.readers, mix.threads, mix.reading_clients) = (mix.clients.max(2), 0, 2, 1);
                 add(Fault::Split { group: 0, role: Role::Primary, clients: 1, heal_ms: 6000 });
             }
             // A leader whose majority has answered it, and goes over to another before the answers arrive.
-            5 => {
+            Rare::LeaderLosesMajority => {
                 (mix.slow_message_percent, mix.slow_message_ms) = (15, SLOW_NETWORK_MS);
                 add(Fault::Split { group: 0, role: Role::Leader, clients: 0, heal_ms: 3500 + random.below(2000) });
                 add(Fault::UnseatLeader);
             }
             // What only a primary has, and loses in part, lies behind what the next one has it write there.
-            6 => {
+            Rare::LonePrimaryLosesTail => {
                 (mix.groups, mix.segment_bytes, mix.think_ms, mix.disk_us) = (1, 128 << 10, 4, 5000);
                 (mix.writers, mix.readers, mix.reading_clients) = (mix.threads, 0, 0);
                 let alone = blow(0, How::Alone, Role::Primary, Role::Other, 300);
@@ -173,7 +185,7 @@ fn play_rare(random: &mut Random, mix: &mut Mix, theme: u64) -> Vec<(u64, Fault)
                 add(Fault::Ambush { moment: Moment::Written, blows: [alone, cut, again] });
             }
             // A disk gets full while much waits to be written to files that are not there yet.
-            _ => {
+            Rare::DiskFillsBeforeCheckpoint => {
                 (mix.churn_percent, mix.churn_objects, mix.think_ms) = (80, 60, 4);
                 (mix.readers, mix.reading_clients) = (0, 0);
                 add(Fault::Full { node, ms: 1500 + random.below(3000) });
@@ -190,7 +202,7 @@ fn play_rare(random: &mut Random, mix: &mut Mix, theme: u64) -> Vec<(u64, Fault)
     faults
 }
 
-fn faults_of(random: &mut Random, mix: &mut Mix, theme: u64) -> Vec<Fault> {
+fn faults_of(random: &mut Random, mix: &mut Mix, theme: Theme) -> Vec<Fault> {
     let heal_ms = one_of(random, &[1000, 3000, 5000, 7000]) + random.below(1000);
     let ms = one_of(random, &[20, 300, 2000, 5000]) + random.below(300);
     let blow = |after_us, how, who, to, ms| Some(Blow { after_us, how, who, to, ms });
@@ -209,7 +221,7 @@ fn faults_of(random: &mut Random, mix: &mut Mix, theme: u64) -> Vec<Fault> {
         ambush(Moment::Resyncing, [blow(0, How::SlowDisk, Role::Primary, Role::Other, 2000), None, None])
     };
     match theme {
-        0 => {
+        Theme::SplitWithReaders => {
             let (group, role) = (random.below(4), one_of(random, &[Role::Primary, Role::Primary, Role::Leader]));
             // Somebody reads on each side.
             mix.readers = mix.readers.max(1);
@@ -220,7 +232,7 @@ fn faults_of(random: &mut Random, mix: &mut Mix, theme: u64) -> Vec<Fault> {
             let clients = if alone { 1 } else { (random.below(16) | 1) & !2 };
             vec![Fault::Split { group, role, clients, heal_ms }]
         }
-        1 => {
+        Theme::EvictionDuringMerge => {
             // A write waits for its old block while its session is struck off.
             mix.cold_disks = true;
             mix.disk_us = 5000;
@@ -228,19 +240,19 @@ fn faults_of(random: &mut Random, mix: &mut Mix, theme: u64) -> Vec<Fault> {
             let evict = blow(random.below(300_000), How::Evict, Role::Primary, Role::Other, random.below(4));
             vec![ambush(Moment::Written, [slow, evict, None])]
         }
-        2 => {
+        Theme::EvictionBesideDeafNode => {
             // Somebody has to acknowledge what a node that hears no maps cannot.
             mix.faulty_ns = mix.faulty_ns.max(20 * SECOND);
             let deaf = blow(0, How::Deafen, Role::Other, Role::Primary, 12_000);
             let evict = blow(random.below(300_000), How::Evict, Role::Primary, Role::Other, random.below(4));
             vec![ambush(Moment::Written, [deaf, evict, None])]
         }
-        3 => {
+        Theme::PowerLossAfterFlush => {
             mix.cut_percent = 30;
             let moment = one_of(random, &[Moment::Truncated, Moment::Flushed]);
             vec![ambush(moment, [blow(soon, How::PowerCutOfAll, Role::Primary, Role::Other, ms), None, None])]
         }
-        4 => {
+        Theme::ResyncTargetFails => {
             // The target's copy is interrupted.
             let how = one_of(random, &[How::Crash, How::PowerCut, How::BreakLinks, How::Pause]);
             let most = one_of(random, &[2000, 50_000]);
@@ -248,14 +260,14 @@ fn faults_of(random: &mut Random, mix: &mut Mix, theme: u64) -> Vec<Fault> {
             let end = blow(after_us, how, Role::Subject, Role::Primary, 20 + random.below(300));
             vec![to_copy, slow_copies(mix), ambush(Moment::Copying, [end, None, None])]
         }
-        5 => {
+        Theme::UnevenSecondaries => {
             // What one backup lacks is shown by another that leads, and dies.
             let silence = blow(0, How::Silence, Role::Primary, Role::Other, 4500);
             let crash = blow(soon, How::Crash, Role::Primary, Role::Other, 5000);
             let between = blow(0, How::Silence, Role::Subject, Role::Other, 4500);
             vec![ambush(Moment::Written, [silence, between, crash])]
         }
-        6 => {
+        Theme::UncleanReplicaAndCrash => {
             // One member is lossy for a while, another dies.
             let lossy = blow(0, How::PowerCut, Role::Subject, Role::Primary, 20);
             let silence = blow(100, How::Silence, Role::Primary, Role::Subject, 1000);
@@ -263,12 +275,12 @@ fn faults_of(random: &mut Random, mix: &mut Mix, theme: u64) -> Vec<Fault> {
             vec![ambush(Moment::Written, [lossy, silence, crash])]
         }
         // What is being copied is written meanwhile.
-        7 => {
+        Theme::WritesDuringResync => {
             let full = blow(0, How::Fill, Role::Subject, Role::Primary, 2500).filter(|_| random.chance(50));
             let slow = slow_copies(mix);
             vec![to_copy, ambush(Moment::Resyncing, [full, None, None]), slow]
         }
-        8 => {
+        Theme::UnreportedPromotion => {
             // The primary does not hear that a member is level, and the member does not hear from the primary.
             let moment = one_of(random, &[Moment::Promoted, Moment::Caught]);
             let deaf = blow(0, How::Deafen, Role::Primary, Role::Other, 900);
@@ -278,21 +290,21 @@ fn faults_of(random: &mut Random, mix: &mut Mix, theme: u64) -> Vec<Fault> {
             let first = if moment == Moment::Caught { Fault::PowerCut { node, back_ms: 20 } } else { to_copy };
             vec![ambush(moment, [deaf, silence, end]), first]
         }
-        9 => {
+        Theme::TruncationWhileAway => {
             // What was cut while a member was away, for longer than journals go back.
             mix.cut_percent = 30;
             mix.segment_bytes = 128 << 10;
             mix.groups = 1;
             vec![away]
         }
-        10 => {
+        Theme::LateAppendsAfterMove => {
             // What an old primary sent arrives when the new one has been promised, and has sent nothing.
             let held = blow(0, How::Silence, Role::Primary, Role::Other, 501);
             let promise = blow(0, How::Silence, Role::Other, Role::Subject, 1501);
             let going = Fault::MovePrimary { choice: random.next_u64() };
             vec![ambush(Moment::Moving, [held, promise, None]), going]
         }
-        12 => {
+        Theme::PromiseWithoutCatchUp => {
             // One that has promised is not levelled, is recognised later, and lacks again what is written then.
             let late = blow(0, How::Silence, Role::Primary, Role::Subject, 701);
             let deaf = blow(0, How::Deafen, Role::Primary, Role::Other, 900);
@@ -300,13 +312,13 @@ fn faults_of(random: &mut Random, mix: &mut Mix, theme: u64) -> Vec<Fault> {
             let going = Fault::MovePrimary { choice: random.next_u64() };
             vec![ambush(Moment::Promising, [late, None, None]), ambush(Moment::Caught, [deaf, silence, None]), going]
         }
-        11 => {
+        Theme::UnsyncedReplicaAway => {
             // One that has not synced what was acknowledged is not there when another leads.
             let away = blow(0, How::Pause, Role::Other, Role::Primary, 4500);
             let crash = blow(random.below(20_000), How::Crash, Role::Primary, Role::Other, 5000);
             vec![ambush(Moment::Written, [away, crash, None])]
         }
-        _ => {
+        Theme::FaultsAtAnyStep => {
             let moment = one_of(random, &MOMENTS);
             let count = 1 + random.below(3) as usize;
             let mut blows = [None; 3];

@@ -157,6 +157,7 @@ pub(super) fn query_object_end(world: &mut World, index: usize, operation: &Oper
         let Some(node) = map.pgs.iter().find(|r| r.pg == pg).and_then(|r| r.primary_member()).map(|m| m.node) else {
             return;
         };
+        world.report.count("object ends asked beside a truncation");
         let request = DataRequest::ObjectExtent { pg, map_version: MapVersion(0), object, generation };
         network::send(world, End::Client(index), End::Node(node), "asks for an end", move |world| {
             let Some(life) = world.cluster.life_of(node) else { return };

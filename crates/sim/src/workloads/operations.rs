@@ -106,11 +106,11 @@ pub(super) fn start_file_workloads(world: &mut World, files: &Rc<Files>) {
         images::start(files);
         snapshot_consistency::start(files);
     }
-    if world.mix.name_leases {
+    if world.mix.name_leases && !world.mix.is_long() {
         directory_race::start(files.session());
         small_files::start(files);
     }
-    if world.mix.kernels {
+    if world.mix.kernels && !world.mix.is_long() {
         dentry_cache::start(files.session());
         read_ahead::start(files);
     }

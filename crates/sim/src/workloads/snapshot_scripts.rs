@@ -47,7 +47,13 @@ struct Disks {
 
 impl Shop {
     fn open(bug: Option<Bug>) -> Self {
-        let options = Options { calm: true, plain: true, bug, ..Options::default() };
+        let options = Options {
+            calm: true,
+            scenario: Some(crate::Scenario::RANDOM_FAULTS),
+            features: Some(crate::Features::default()),
+            bug,
+            ..Options::default()
+        };
         let mix = Mix { nodes: 3, clients: 1, threads: 0, groups: 4, ..Plan::with(1, &options).mix };
         let mut world = World::new(1, mix, false);
         build(&mut world, &options);
@@ -110,7 +116,7 @@ async fn make_disks(user: User) -> Result<Disks, ErrorKind> {
 
 fn certify(bug: Bug, script: impl Fn(&mut Shop, Disks) -> Verdict) {
     for bug in [None, Some(bug)] {
-        let _planted = Planted::new(bug);
+        let _planted = bug.map(Planted::new);
         let mut shop = Shop::open(bug);
         let disks = shop.does(make_disks).unwrap();
         let verdict = script(&mut shop, disks);

@@ -3,10 +3,10 @@
 //! Guarantees: however many chunks it writes, it holds only a few files open. Must not know: what was written.
 
 use crate::chunk_file::{NEW_SUFFIX, OpenChunk};
-use crate::config::{Mutant, StoreConfig};
 use crate::disk::{Disk, DiskFile, WriteBack};
 use crate::error::{IoContext, Result};
 use crate::incoming::{INCOMING_DIR, IncomingFile};
+use crate::mutants::{Mutant, planted};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -105,7 +105,7 @@ impl<D: Disk> Touched<D> {
     }
 
     /// One syncfs at most, unless very many directories get new files. A second one would also wait for all that was written meanwhile.
-    pub(super) fn sync(mut self, disk: &D, config: &StoreConfig) -> Result<()> {
+    pub(super) fn sync(mut self, disk: &D) -> Result<()> {
         let mut dirs = std::mem::take(&mut self.removed);
         // A file must not leave its name for a directory that a loss of power takes away.
         if self.trees_changed || self.written + dirs.len() > FILES_SYNCED_ONE_BY_ONE {
@@ -120,7 +120,7 @@ impl<D: Disk> Touched<D> {
             }
         }
         self.give_names(disk)?;
-        if config.has(Mutant::SkipNameSync) {
+        if planted(Mutant::SkipNameSync) {
             return Ok(());
         }
         dirs.extend(self.names.iter().map(|name| crate::disk::parent(&name.path).to_owned()));

@@ -4,9 +4,9 @@
 //! any. Must not know: what goes into them.
 
 use super::INCOMING_DIR;
-use crate::config::{Mutant, StoreConfig};
 use crate::disk::Disk;
 use crate::error::{IoContext, Result};
+use crate::mutants::{Mutant, planted};
 use crate::store::Store;
 use crate::superblock::{self, Superblock};
 
@@ -22,7 +22,6 @@ pub(super) enum Format {
 /// Work for any thread.
 pub(crate) struct FormatRaise<D: Disk> {
     disk: D,
-    config: StoreConfig,
     superblock: Superblock,
 }
 
@@ -31,10 +30,10 @@ impl<D: Disk> FormatRaise<D> {
     pub(crate) fn run(&self) -> Result<()> {
         let make_directory =
             || self.disk.make_dirs(INCOMING_DIR).and_then(|()| self.disk.sync_dir("")).during(INCOMING_DIR);
-        if self.config.has(Mutant::IncomingBeforeFormat) {
+        if planted(Mutant::IncomingBeforeFormat) {
             make_directory()?;
         }
-        superblock::raise_version(&self.disk, &self.config, &self.superblock)?;
+        superblock::raise_version(&self.disk, &self.superblock)?;
         make_directory()
     }
 }
@@ -72,7 +71,7 @@ impl<D: Disk> Store<D> {
     }
 
     fn format_raise(&self) -> FormatRaise<D> {
-        FormatRaise { disk: self.disk.clone(), config: self.config.clone(), superblock: self.superblock }
+        FormatRaise { disk: self.disk.clone(), superblock: self.superblock }
     }
 
     /// For a sync that begins.

@@ -13,9 +13,9 @@ pub(crate) use format::FormatRaise;
 pub(crate) use replay::DirectEntries;
 pub(crate) use spares::SpareOrder;
 
-use crate::config::{Mutant, StoreConfig};
 use crate::disk::{Disk, DiskFile, WriteBack};
 use crate::journal::Segment;
+use crate::mutants::{Mutant, planted};
 use crate::state::JournalPosition;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -153,10 +153,10 @@ impl<D: Disk> Incoming<D> {
     }
 
     /// `None` when the journal alone has to be synced.
-    pub(crate) fn scope(&self, disk: &D, synced: JournalPosition, config: &StoreConfig) -> Option<IncomingScope<D>> {
+    pub(crate) fn scope(&self, disk: &D, synced: JournalPosition) -> Option<IncomingScope<D>> {
         let unsynced = || self.files.values().filter(|held| held.written.is_some() && held.written_at >= synced);
-        let has_new = unsynced().any(|held| held.made_at >= synced) && !config.has(Mutant::SkipIncomingNames);
-        let files = unsynced().filter(|_| !config.has(Mutant::SkipIncomingSync));
+        let has_new = unsynced().any(|held| held.made_at >= synced) && !planted(Mutant::SkipIncomingNames);
+        let files = unsynced().filter(|_| !planted(Mutant::SkipIncomingSync));
         let files: Vec<_> = files.map(|held| Arc::clone(&held.file.segment)).collect();
         let unread = unsynced().filter(|held| held.is_unread).map(|held| Arc::clone(&held.file.segment)).collect();
         (has_new || !files.is_empty()).then(|| IncomingScope { files, unread, names: has_new.then(|| disk.clone()) })

@@ -5,10 +5,10 @@
 
 use super::{INCOMING_DIR, Tag, path_of};
 use crate::chunk_file::{Trailer, chunk_path};
-use crate::config::Mutant;
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::entry_ref::EntryRef;
 use crate::error::{IoContext, Result};
+use crate::mutants::{Mutant, planted};
 use crate::store::Store;
 use std::collections::BTreeMap;
 use std::io;
@@ -88,7 +88,7 @@ impl<D: Disk> Store<D> {
 
     /// A checkpoint may have given the file its chunk's name, and have ended before the state file said so.
     fn adopted_file(&self, pg: PgId, entry: &EntryRef) -> Result<Option<D::File>> {
-        if self.config.has(Mutant::ForgetAdoption) {
+        if planted(Mutant::ForgetAdoption) {
             return Ok(None);
         }
         self.open_if_there(&chunk_path(pg, entry.chunk()))

@@ -2,6 +2,7 @@
 
 use super::model::{at, block_bytes, chunk, entry, expected, fresh, pg, reopen, write};
 use crate::fault::{PowerLoss, SimDisk};
+use crate::mutants::plant;
 use crate::{Completeness, Mutant, ReplicaState, Store, StoreConfig, StoreError};
 use weft_types::{
     BLOCK_SIZE, BlockIndex, BlockRange, Effect, Epoch, LogPosition, ObjectId, OperationId, Origin, SessionId,
@@ -29,7 +30,8 @@ fn attack_reordered_tail() {
 
 fn reordered_tail(mutant: Option<Mutant>) -> bool {
     let disk = disk();
-    let config = StoreConfig { mutant, ..StoreConfig::small() };
+    plant(mutant);
+    let config = StoreConfig::small();
     let mut store = fresh(&disk, &config);
     let mut end = LogPosition::ZERO;
     for tag in [10, 20, 30] {
@@ -119,7 +121,8 @@ fn attack_mark_before_records() {
     // Of what was not synced any part may be lost: in some run a mark that was written too early survives alone, and
     // the disk then looks corrupt.
     let looks_corrupt = |mutant| {
-        let config = StoreConfig { mutant, ..StoreConfig::small() };
+        plant(mutant);
+        let config = StoreConfig::small();
         (0..200).any(|seed| Store::open(power_loss_during_sync(mutant, seed), expected(), config.clone()).is_err())
     };
     assert!(!looks_corrupt(None));
@@ -128,7 +131,8 @@ fn attack_mark_before_records() {
 
 fn power_loss_during_sync(mutant: Option<Mutant>, seed: u64) -> SimDisk {
     let disk = disk();
-    let config = StoreConfig { mutant, ..StoreConfig::small() };
+    plant(mutant);
+    let config = StoreConfig::small();
     let mut store = fresh(&disk, &config);
     store.sync_now().unwrap();
     store.append(pg(0), &[write(LogPosition::ZERO, 1, chunk(1, K), 0, 4, 10)]).unwrap();
@@ -144,7 +148,8 @@ fn power_loss_during_sync(mutant: Option<Mutant>, seed: u64) -> SimDisk {
 fn attack_old_lap() {
     let run = |mutant| {
         let disk = disk();
-        let config = StoreConfig { mutant, retained_segments: 0, ..StoreConfig::small() };
+        plant(mutant);
+        let config = StoreConfig { retained_segments: 0, ..StoreConfig::small() };
         let mut store = fresh(&disk, &config);
         let mut end = LogPosition::ZERO;
         // Records of equal length, more than once around the ring, so that an old record begins where the log ends.
@@ -173,7 +178,8 @@ fn attack_old_lap() {
 fn attack_fsync_then_fine() {
     let run = |mutant| {
         let disk = disk();
-        let config = StoreConfig { mutant, ..StoreConfig::small() };
+        plant(mutant);
+        let config = StoreConfig::small();
         let mut store = fresh(&disk, &config);
         store.append(pg(0), &[write(LogPosition::ZERO, 1, chunk(1, K), 0, 1, 10)]).unwrap();
         disk.fail_syncs(1);
@@ -201,7 +207,8 @@ fn cutting_a_tail_takes_back_its_dedupe_records_also_after_a_crash() {
 /// Of the operation that was cut: at once, and after a loss of power.
 fn records_after_a_cut(mutant: Option<Mutant>) -> [crate::Lookup; 2] {
     let disk = disk();
-    let config = StoreConfig { mutant, ..StoreConfig::small() };
+    plant(mutant);
+    let config = StoreConfig::small();
     let mut store = fresh(&disk, &config);
     let origin = |operation| {
         Some(Origin { session: SessionId(4), operation: OperationId(operation), low_water: OperationId(8) })
@@ -235,7 +242,8 @@ fn attack_size_trimmed() {
 /// After a checkpoint and a loss of power, and after a cut with a late write.
 fn ends(mutant: Option<Mutant>) -> [Option<(u32, u32)>; 2] {
     let disk = disk();
-    let config = StoreConfig { mutant, ..StoreConfig::small() };
+    plant(mutant);
+    let config = StoreConfig::small();
     let end = |store: &Store<SimDisk>| store.object_end(pg(0), ObjectId(1)).map(|end| (end.chunk.0, end.end_bytes));
     let mut store = fresh(&disk, &config);
     store.append(pg(0), &[write(LogPosition::ZERO, 1, chunk(1, 2), 3, 1, 10)]).unwrap();
@@ -327,7 +335,8 @@ fn a_complete_copy_does_not_know_what_went_before_it_was_complete() {
 /// What it knows of positions before: at once, after a crash, after a checkpoint.
 fn coverage_of_a_copy(mutant: Option<Mutant>) -> [[crate::Coverage; 3]; 3] {
     let disk = disk();
-    let config = StoreConfig { mutant, ..StoreConfig::small() };
+    plant(mutant);
+    let config = StoreConfig::small();
     let mut store = fresh(&disk, &config);
     let p = pg(0);
     store.append(p, &[write(LogPosition::ZERO, 1, chunk(1, K), 0, 1, 10)]).unwrap();
@@ -365,7 +374,8 @@ fn what_a_log_held_before_it_was_reset_survives_a_crash() {
 
 fn reset_to_a_smaller_sequence(mutant: Option<Mutant>) -> bool {
     let disk = disk();
-    let config = StoreConfig { mutant, ..StoreConfig::small() };
+    plant(mutant);
+    let config = StoreConfig::small();
     let mut store = fresh(&disk, &config);
     for (sequence, tag) in [(0, 10), (1, 20), (2, 30)] {
         let end = if sequence == 0 { LogPosition::ZERO } else { at(1, sequence) };

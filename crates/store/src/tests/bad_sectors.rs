@@ -5,6 +5,7 @@ use crate::chunk_file::{Trailer, chunk_path};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::{PowerLoss, SimDisk};
 use crate::inventory::INVENTORY_FILE;
+use crate::mutants::plant;
 use crate::superblock::segment_path;
 use crate::{Mutant, Repaired, Store, StoreConfig, StoreError, TrimWork};
 use weft_types::{BLOCK_SIZE, BlockIndex, BlockRange, ChunkId, LogPosition};
@@ -13,7 +14,8 @@ const CHUNK: ChunkId = chunk(1, 0);
 const PAGE: u64 = 4096;
 
 fn config(mutant: Option<Mutant>) -> StoreConfig {
-    StoreConfig { mutant, page_bytes: 4096, ..StoreConfig::small() }
+    plant(mutant);
+    StoreConfig { page_bytes: 4096, ..StoreConfig::small() }
 }
 
 fn put(store: &mut Store<SimDisk>, block: u16, tag: u64) -> LogPosition {

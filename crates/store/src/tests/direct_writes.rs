@@ -4,6 +4,7 @@ use super::crash::{run_on, seeds};
 use super::model::{BLOCKS, Check, World, block_bytes, chunk, entry, fresh, pg, reopen, write};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::{PowerLoss, SimDisk};
+use crate::mutants::plant;
 use crate::{Mutant, Readers, Store, StoreConfig};
 use weft_types::{BLOCK_SIZE, BlockIndex, BlockRange, Effect, LogPosition};
 
@@ -191,7 +192,8 @@ fn planted_bugs_of_direct_writes_are_caught() {
 
 /// No mark covers the stream. One checkpoint adopts its file and the next one removes it, and power fails in both.
 fn is_log_whole_after_two_cuts(points: [u64; 2], mutant: Option<Mutant>) -> bool {
-    let config = StoreConfig { mutant, ..StoreConfig::small() };
+    plant(mutant);
+    let config = StoreConfig::small();
     let (disk, mut store) = direct(&config);
     append(&mut store, 0, 0, 8, 100);
     let stream = store.log_end(pg(0)).unwrap();

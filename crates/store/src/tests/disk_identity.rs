@@ -2,6 +2,7 @@
 
 use super::model::{VOLUME, at, block_bytes, chunk, expected, fresh, identity, pg, small_chunks, write};
 use crate::fault::{PowerLoss, SimDisk, VolatileDisk};
+use crate::mutants::plant;
 use crate::{Disk, DiskFile, Expected, Mutant, RealDisk, Store, StoreConfig, StoreError};
 use weft_types::{BlockIndex, BlockRange, ClusterId, DiskId, LogPosition, NodeId};
 
@@ -20,10 +21,11 @@ fn a_disk_that_is_not_the_expected_one_is_refused() {
     assert!(matches!(open(&disk, other_disk), StoreError::ForeignDisk { .. }));
     let other_node = Expected { disk: None, node: Some(NodeId(9)), ..expected() };
     assert!(matches!(open(&disk, other_node), StoreError::OtherNode { .. }));
+    plant(Some(Mutant::AnyDisk));
     for other in [other_cluster, other_disk, other_node] {
-        let trusting = StoreConfig { mutant: Some(Mutant::AnyDisk), ..StoreConfig::small() };
-        assert!(Store::open(disk.clone(), other, trusting).is_ok(), "the planted bug has no effect");
+        assert!(Store::open(disk.clone(), other, StoreConfig::small()).is_ok(), "the planted bug has no effect");
     }
+    plant(None);
     let again = Store::format(&disk, identity(), &StoreConfig::small()).err().unwrap();
     assert!(matches!(again, StoreError::NotEmpty { .. }));
 }

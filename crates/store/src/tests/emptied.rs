@@ -3,6 +3,7 @@
 use super::model::{block_bytes, chunk, entry, expected, fresh, pg, write};
 use crate::chunk_file::chunk_path;
 use crate::fault::{PowerLoss, SimDisk};
+use crate::mutants::plant;
 use crate::{Disk, Mutant, Store, StoreConfig};
 use weft_types::{BlockIndex, BlockRange, ChunkId, Effect, Entry, LogPosition, ObjectId, TruncateGeneration};
 
@@ -21,7 +22,8 @@ struct Rig {
 impl Rig {
     /// An object of three chunks, in files.
     fn new(mutant: Option<Mutant>) -> Self {
-        let config = StoreConfig { mutant, retained_segments: 0, ..StoreConfig::small() };
+        plant(mutant);
+        let config = StoreConfig { retained_segments: 0, ..StoreConfig::small() };
         let disk = SimDisk::new(64 << 20);
         let store = fresh(&disk, &config);
         let mut rig = Self { disk, store, config, end: LogPosition::ZERO };

@@ -3,6 +3,7 @@
 use super::model::{Check, block_bytes, chunk, entry, expected, fresh, pg, reopen, write};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::{PowerLoss, SimDisk};
+use crate::mutants::plant;
 use crate::superblock::{BALLAST_FILE, STATE, SUPERBLOCK};
 use crate::{Mutant, RealDisk, Store, StoreConfig, StoreError};
 use weft_types::{
@@ -195,7 +196,8 @@ fn zeros_over_what_is_there_need_no_room_and_owe_none() {
 /// Whether a chunk that was filled takes writes on a disk that somebody else has filled up since, without the ballast.
 fn the_room_is_there(mutant: Option<Mutant>) -> Check {
     let disk = SimDisk::new(64 << 20);
-    let config = StoreConfig { mutant, ..StoreConfig::small() };
+    plant(mutant);
+    let config = StoreConfig::small();
     let mut store = fresh(&disk, &config);
     let mut end = take(&mut store, fill(LogPosition::ZERO, chunk(1, 0), range(0, BLOCKS), BLOCKS));
     checkpoint(&mut store);
@@ -222,7 +224,8 @@ fn what_was_filled_has_its_room_when_the_disk_is_full() {
 /// What is left for others after a fill: before its checkpoint, after a crash, and after its checkpoint.
 fn left_for_others(mutant: Option<Mutant>) -> [bool; 3] {
     let disk = SimDisk::new(64 << 20);
-    let config = StoreConfig { mutant, ..StoreConfig::small() };
+    plant(mutant);
+    let config = StoreConfig::small();
     let mut store = fresh(&disk, &config);
     store.refresh_space().unwrap();
     let most = room(&store) - CHUNK_BYTES;
@@ -281,7 +284,8 @@ fn what_a_running_checkpoint_has_taken_for_a_fill_is_not_owed_any_more() {
 /// Whether a resync since the first write would look at the chunk that was filled after it.
 fn is_a_change(mutant: Option<Mutant>) -> bool {
     let disk = SimDisk::new(64 << 20);
-    let mut store = fresh(&disk, &StoreConfig { mutant, ..StoreConfig::small() });
+    plant(mutant);
+    let mut store = fresh(&disk, &StoreConfig::small());
     let end = take(&mut store, write(LogPosition::ZERO, 1, chunk(1, 0), 0, 1, 10));
     checkpoint(&mut store);
     let _ = take(&mut store, fill(end, chunk(1, 0), range(1, 3), 3));

@@ -3,6 +3,7 @@
 use super::model::{block_bytes, chunk, fresh, pg, reopen, write};
 use crate::disk::Disk;
 use crate::fault::{PowerLoss, SimDisk};
+use crate::mutants::plant;
 use crate::superblock::SUPERBLOCK;
 use crate::{Mutant, Store, StoreConfig};
 use weft_types::{BlockIndex, BlockRange};
@@ -10,7 +11,8 @@ use weft_types::{BlockIndex, BlockRange};
 const CAPACITY_BYTES: u64 = 64 << 20;
 
 fn config(mutant: Option<Mutant>) -> StoreConfig {
-    StoreConfig { mutant, backlog_bytes: 1 << 20, spare_files: 2, ..StoreConfig::small() }
+    plant(mutant);
+    StoreConfig { backlog_bytes: 1 << 20, spare_files: 2, ..StoreConfig::small() }
 }
 
 /// A store whose next sync raises the format.

@@ -8,6 +8,7 @@ use crate::chunk_file::{Trailer, chunk_path};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::{PowerLoss, SimDisk};
 use crate::inventory::{Change, Contents, INVENTORY_FILE, Inventory, TrailerMark};
+use crate::mutants::plant;
 use crate::{JournalPosition, Mutant, RecoveryReport, Store, StoreConfig};
 use weft_types::{BlockIndex, BlockRange, ChunkId, Effect, LogPosition, PgId};
 
@@ -33,7 +34,8 @@ struct Rig {
 impl Rig {
     fn new(mutant: Option<Mutant>) -> Self {
         // One open chunk: whoever looks at another one opens the first anew.
-        let config = StoreConfig { mutant, open_chunks: 1, retained_segments: 0, ..StoreConfig::small() };
+        plant(mutant);
+        let config = StoreConfig { open_chunks: 1, retained_segments: 0, ..StoreConfig::small() };
         let disk = SimDisk::new(64 << 20);
         let store = fresh(&disk, &config);
         Self { disk, store, config, end: LogPosition::ZERO }

@@ -3,6 +3,7 @@
 use super::model::{BLOCKS, block_bytes, chunk, entry, fresh, pg, reopen, write};
 use crate::chunk_file::chunk_path;
 use crate::fault::{PowerLoss, Random, SimDisk};
+use crate::mutants::plant;
 use crate::{BadBlock, Mutant, ReadJob, ReadOutcome, Store, StoreConfig};
 use weft_types::{
     BLOCK_SIZE, Below, BlockIndex, BlockRange, ChunkId, Effect, LayerNumber, Lineage, ObjectId, PresentBlocks, Reach,
@@ -117,7 +118,8 @@ fn a_file_of_holes_stays_and_takes_no_blocks() {
 
 fn bad_blocks_with_a_lost_trailer(mutant: Option<Mutant>) -> Vec<BadBlock> {
     let disk = SimDisk::new(64 << 20);
-    let mut store = fresh(&disk, &StoreConfig { mutant, ..config() });
+    plant(mutant);
+    let mut store = fresh(&disk, &config());
     (0..2).for_each(|number| put(&mut store, layer(number), ALL, 1));
     checkpoint(&mut store);
     (0..2).for_each(|slot| {

@@ -3,6 +3,7 @@
 use super::model::{VOLUME, block_bytes, chunk, expected, fresh, identity, pg, small_chunks, write};
 use crate::fault::SimDisk;
 use crate::inventory::TrailerMark;
+use crate::mutants::plant;
 use crate::{Disk, Mutant, RealDisk, Store, StoreConfig};
 use std::path::Path;
 use weft_types::fuzz::measured;
@@ -85,7 +86,8 @@ fn a_checkpoint_takes_less_than_a_kilobyte_for_each_chunk() {
 #[test]
 fn chunks_that_were_opened_during_a_checkpoint_are_read_as_it_left_them() {
     let is_read_right = |mutant| {
-        let mut store = fresh(&SimDisk::new(64 << 20), &StoreConfig { mutant, ..StoreConfig::small() });
+        plant(mutant);
+        let mut store = fresh(&SimDisk::new(64 << 20), &StoreConfig::small());
         let read = |store: &Store<SimDisk>, block| {
             store.read_now(pg(0), chunk(1, 0), BlockRange::new(BlockIndex(block), 1)).unwrap().0
         };

@@ -5,6 +5,7 @@
 
 use crate::disk::Disk;
 use crate::fault::{PowerLoss, Random, RecordingDisk, SimDisk};
+use crate::mutants::plant;
 use crate::{
     CheckpointJob, CheckpointOutcome, Completeness, DedupeTable, Expected, Identity, JournalMark, Lookup, Mutant,
     ReplicaState, Store, StoreConfig, StoreError, SyncJob, SyncOutcome,
@@ -543,7 +544,8 @@ impl<D: TestDisk> World<D> {
 
 impl World {
     pub fn new(seed: u64, mutant: Option<Mutant>) -> Self {
-        Self::on(SimDisk::new(64 << 20), StoreConfig { mutant, ..StoreConfig::small() }, seed)
+        plant(mutant);
+        Self::on(SimDisk::new(64 << 20), StoreConfig::small(), seed)
     }
 
     /// Its disk opens by the summaries in the inventory.
@@ -566,7 +568,8 @@ impl World {
         let disk = SimDisk::new(64 << 20);
         disk.keep_open_files();
         let spare_files = (seed % 3) as usize;
-        let mut world = Self::on(disk, StoreConfig { mutant, spare_files, ..StoreConfig::small() }, seed);
+        plant(mutant);
+        let mut world = Self::on(disk, StoreConfig { spare_files, ..StoreConfig::small() }, seed);
         world.store().allow_direct_writes().unwrap();
         world.streams = true;
         world

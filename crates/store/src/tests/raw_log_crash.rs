@@ -4,6 +4,7 @@ use super::crash_points::{Recorded, crashes, laid_out, scratch};
 use super::model::Check;
 use super::raw_log::{Model, change, state};
 use crate::fault::{Names, Platter, Random, RecordingDisk, Survivors};
+use crate::mutants::plant;
 use crate::raw_log::RawLog;
 use crate::{Mutant, RealDisk};
 
@@ -16,7 +17,8 @@ const DIR: &str = "raft";
 fn record(seed: u64, mutant: Option<Mutant>) -> Result<Recorded<Model>, String> {
     let directory = tempfile::tempdir().unwrap();
     let disk = RecordingDisk::new(RealDisk::new(directory.path()).unwrap(), Names::default(), 1);
-    let mut log = RawLog::open_mutant(disk.clone(), DIR, SEGMENT, mutant).map_err(|e| e.to_string())?;
+    plant(mutant);
+    let mut log = RawLog::open_with(disk.clone(), DIR, SEGMENT).map_err(|e| e.to_string())?;
     let mut random = Random::new(seed);
     let mut past = vec![Model::default()];
     let mut recorded = Recorded::new();
@@ -36,11 +38,11 @@ fn record(seed: u64, mutant: Option<Mutant>) -> Result<Recorded<Model>, String> 
 }
 
 /// Recovers, goes on, and crashes once more in the middle of that.
-fn examine(platter: &Platter, allowed: &[Model], mutant: Option<Mutant>, seed: u64) -> Check {
+fn examine(platter: &Platter, allowed: &[Model], seed: u64) -> Check {
     let root = scratch();
     let disk = laid_out(platter, root.path());
     let open = |disk: &RecordingDisk<RealDisk>| {
-        RawLog::open_mutant(disk.clone(), DIR, SEGMENT, mutant).map_err(|e| format!("opening: {e}"))
+        RawLog::open_with(disk.clone(), DIR, SEGMENT).map_err(|e| format!("opening: {e}"))
     };
     let mut log = open(&disk)?;
     let opened = disk.recorded();
@@ -89,7 +91,7 @@ fn crash_everywhere(seed: u64, mutant: Option<Mutant>) -> Result<u64, String> {
                 continue;
             }
             tried += 1;
-            let outcome = examine(&platter.crash(survivors), allowed.states, mutant, tried);
+            let outcome = examine(&platter.crash(survivors), allowed.states, tried);
             outcome.map_err(|e| format!("seed {seed}, crash after operation {}, {survivors:?}: {e}", at + 1))?;
         }
     }

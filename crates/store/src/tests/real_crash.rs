@@ -3,6 +3,7 @@
 use super::crash_points::{Allowed, Recorded, crashes, laid_out, length, scratch};
 use super::model::{Check, Model, VOLUME, World, chunk, expected, identity, pg, same_log, verify, write};
 use crate::fault::{Names, Platter, Random, RecordingDisk, Survivors};
+use crate::mutants::plant;
 use crate::superblock::BALLAST_FILE;
 use crate::{Mutant, RealDisk, Store, StoreConfig, StoreError};
 use weft_types::LogPosition;
@@ -12,7 +13,8 @@ const STEPS: u64 = 45;
 const SAMPLES: u64 = 3;
 
 fn config(mutant: Option<Mutant>) -> StoreConfig {
-    StoreConfig { mutant, ..StoreConfig::small() }
+    plant(mutant);
+    StoreConfig::small()
 }
 
 /// Runs a random history on a real directory.

@@ -3,6 +3,7 @@
 use super::model::{at, block_bytes, chunk, expected, fresh, pg, reopen, write};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::{PowerLoss, SimDisk};
+use crate::mutants::plant;
 use crate::{CheckpointsFree, Mutant, ReadOutcome, Repaired, Store, StoreConfig, StoreError};
 use weft_types::{BLOCK_SIZE, BlockIndex, BlockRange, ChunkId, Effect, Entry, LogPosition, ObjectId};
 
@@ -41,7 +42,8 @@ fn a_flipped_bit_in_a_chunk_file_is_reported_with_the_hash_that_should_be_and_re
 /// Blocks that read as bad, of a chunk of 16, when the store is opened anew.
 fn bad_blocks(disk: &SimDisk, mutant: Option<Mutant>) -> usize {
     disk.power_cycle(PowerLoss::KeepAll);
-    let config = StoreConfig { mutant, ..StoreConfig::small() };
+    plant(mutant);
+    let config = StoreConfig::small();
     let (store, _) = Store::open(disk.clone(), expected(), config).unwrap();
     store.read_now(pg(0), chunk(1, 0), BlockRange::new(BlockIndex(0), 16)).unwrap().1.len()
 }
@@ -205,7 +207,8 @@ fn ballast_bytes(disk: &SimDisk) -> u64 {
 /// Fills a disk until a checkpoint needs the ballast; then space comes back, and a checkpoint or an opening follows.
 fn ballast_comes_back(mutant: Option<Mutant>, by_opening: bool) -> bool {
     let disk = SimDisk::new(64 << 20);
-    let config = StoreConfig { ballast_bytes: 512 << 10, mutant, ..StoreConfig::small() };
+    plant(mutant);
+    let config = StoreConfig { ballast_bytes: 512 << 10, ..StoreConfig::small() };
     let mut store = fresh(&disk, &config);
     store.append(pg(0), &[write(LogPosition::ZERO, 1, chunk(1, 0), 0, 6, 10)]).unwrap();
     store.set_committed(pg(0), at(1, 1)).unwrap();
@@ -345,7 +348,8 @@ fn a_full_disk_opens_again_and_again() {
 fn what_the_opener_keeps_beside_is_replaced_on_a_full_disk_too() {
     for (mutant, replaced) in [(None, true), (Some(Mutant::BeginWithoutBallast), false)] {
         let disk = SimDisk::new(64 << 20);
-        let config = StoreConfig { mutant, ..StoreConfig::small() };
+        plant(mutant);
+        let config = StoreConfig::small();
         let mut store = fresh(&disk, &config);
         store.replace_beside("mark", b"first").unwrap();
         let usage = crate::Disk::usage(&disk).unwrap();
@@ -414,7 +418,7 @@ fn removed_before_no_room(mutant: Option<Mutant>, ballast_bytes: u64, in_cache: 
     store.checkpoint_now().unwrap();
     drop(store);
     disk.power_cycle(PowerLoss::LoseAll);
-    let config = StoreConfig { mutant, ..config };
+    plant(mutant);
     let mut store = reopen(&disk, &config);
     for chunk in deleted.into_iter().filter(|_| in_cache) {
         store.read_now(pg(0), chunk, one(0)).unwrap();

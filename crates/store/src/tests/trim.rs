@@ -4,6 +4,7 @@ use super::model::{BLOCKS, World, block_bytes, chunk, entry, fresh, pg, write};
 use crate::chunk_file::chunk_path;
 use crate::disk::Disk;
 use crate::fault::{Names, Operation, PowerLoss, Random, RecordingDisk, SimDisk};
+use crate::mutants::plant;
 use crate::trim::TRASH_DIR;
 use crate::{Mutant, Store, StoreConfig, TrimWork};
 use weft_types::{BLOCK_SIZE, BlockIndex, BlockRange, ChunkId, Effect, ObjectId, TruncateGeneration};
@@ -41,8 +42,9 @@ fn write_and_apply<D: Disk>(store: &mut Store<D>, chunk: ChunkId, first: u16, co
 }
 
 fn filled<D: Disk>(disk: &D, frees_per_checkpoint: usize, mutant: Option<Mutant>) -> Store<D> {
+    plant(mutant);
     let config =
-        StoreConfig { frees_per_checkpoint, swept_chunks: 4, segment_bytes: 128 << 10, mutant, ..StoreConfig::small() };
+        StoreConfig { frees_per_checkpoint, swept_chunks: 4, segment_bytes: 128 << 10, ..StoreConfig::small() };
     let mut store = fresh(disk, &config);
     (0..CHUNKS).for_each(|index| write_and_apply(&mut store, chunk(1, index), 0, BLOCKS));
     store

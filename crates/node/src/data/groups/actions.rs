@@ -167,6 +167,12 @@ impl<H: Host> Machines<'_, H> {
             return;
         };
         if node == self.settings.node {
+            if planted(Mutant::UnboundedLocalMessages) {
+                return self
+                    .groups
+                    .news
+                    .push_back((GroupKey { pg: envelope.pg, disk: envelope.to }, Event::Peer(envelope)));
+            }
             self.groups.within_box.send(envelope, &mut self.groups.news);
             return;
         }
@@ -205,14 +211,15 @@ impl<H: Host> Machines<'_, H> {
             return;
         }
         let disk = self.disks.get(key.disk);
-        let broken = disk.is_some_and(|disk| disk.failure().or(disk.store.failure()).is_some())
-            || matches!(
-                error,
-                StoreError::Io { .. }
-                    | StoreError::Corrupt { .. }
-                    | StoreError::JournalCorrupt { .. }
-                    | StoreError::JournalUnreadable { .. }
-            );
+        let broken = disk.is_some_and(|disk| {
+            disk.failure().filter(|_| !planted(Mutant::AbandonOnFailedDisk)).or(disk.store.failure()).is_some()
+        }) || matches!(
+            error,
+            StoreError::Io { .. }
+                | StoreError::Corrupt { .. }
+                | StoreError::JournalCorrupt { .. }
+                | StoreError::JournalUnreadable { .. }
+        );
         if broken {
             return self.fail_disk(key.disk, &error.to_string());
         }

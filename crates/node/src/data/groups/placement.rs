@@ -84,12 +84,7 @@ impl<H: Host> Machines<'_, H> {
             last_ticket: if planted(Mutant::TicketsAnew) { 0 } else { self.groups.last_ticket },
         };
         let view = GroupView { store: &disk.store, pg: key.pg };
-        #[cfg_attr(not(feature = "mutants"), expect(unused_mut, reason = "only a planted bug changes it"))]
-        let mut replica = Replica::new(config, view.saved_state(), &view);
-        #[cfg(feature = "mutants")]
-        if let Some(mutant) = self.settings.mutant {
-            replica.plant(mutant);
-        }
+        let replica = Replica::new(config, view.saved_state(), &view);
         let others = others(map, key.disk);
         self.groups.groups.insert(key, Group { replica, chunk_size: volume.chunk_size, others });
         Ok(())

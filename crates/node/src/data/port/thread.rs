@@ -140,8 +140,6 @@ fn run(
             beside_guests_bytes_per_second: config.beside_guests_bytes_per_second,
             memory: config.memory,
             rejoin_patience: REJOIN_PATIENCE,
-            #[cfg(feature = "mutants")]
-            mutant: None,
         };
         let node = match DataNodeHandle::start(ThreadHost { completed }, settings, config.disks, to_control, status) {
             Ok(node) => node,

@@ -134,8 +134,6 @@ fn node_with(disks: OpenedDisks<SimDisk>) -> DataNode<Sender> {
         beside_guests_bytes_per_second: 1,
         memory: MemoryPlan::default(),
         rejoin_patience: weft_replication::REJOIN_PATIENCE,
-        #[cfg(feature = "mutants")]
-        mutant: None,
     };
     let (to_control, _from_data) = tokio::sync::mpsc::channel(8);
     let status = Arc::new(DataStatus::default());
@@ -202,4 +200,35 @@ fn writes_of_a_turn(mutant: Option<Mutant>) -> [u64; 2] {
 fn entries_of_a_turn_are_written_once_and_before_anybody_hears_that_they_are_here() {
     assert_eq!(writes_of_a_turn(None), [0, 1]);
     assert_eq!(writes_of_a_turn(Some(Mutant::AnswerStaged)), [0, 0], "the planted bug has no effect");
+}
+
+#[test]
+fn no_replica_of_a_failed_disk_is_said_to_come_back_with_a_restart() {
+    let is_abandoned = |mutant| {
+        plant(mutant);
+        let (mut node, _disk) = node_on(&StoreConfig::small());
+        node.machines().fail_disk(KEY.disk, "the superblock cannot be written");
+        let disk = node.disks.get(KEY.disk).unwrap();
+        assert!(disk.failure().is_some() && disk.store.failure().is_none(), "only the node knows of the failure");
+        // No replica runs here, so only abandoning one makes news.
+        assert!(node.groups.news.is_empty());
+        node.machines().carry_out(KEY, &mut vec![Action::SetCommitted(LogPosition::ZERO)]);
+        matches!(node.groups.news.pop_front(), Some((KEY, Event::DiskFailed)))
+    };
+    assert!(!is_abandoned(None));
+    assert!(is_abandoned(Some(Mutant::AbandonOnFailedDisk)), "the planted bug has no effect");
+}
+
+#[test]
+fn a_replica_on_the_same_node_receives_a_limited_number_of_messages_in_one_turn() {
+    const SENT: usize = 1000;
+    let received = |mutant| {
+        plant(mutant);
+        let mut node = node_with(OpenedDisks::default());
+        node.map.homes.insert(DiskId(2), OWN);
+        (0..SENT).for_each(|_| node.machines().send(append()));
+        node.groups.news.len()
+    };
+    assert!((1..SENT).contains(&received(None)));
+    assert_eq!(received(Some(Mutant::UnboundedLocalMessages)), SENT);
 }

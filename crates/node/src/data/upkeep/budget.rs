@@ -73,8 +73,6 @@ mod tests {
             beside_guests_bytes_per_second: beside_guests,
             memory: MemoryPlan::default(),
             rejoin_patience: weft_replication::REJOIN_PATIENCE,
-            #[cfg(feature = "mutants")]
-            mutant: None,
         }
     }
 

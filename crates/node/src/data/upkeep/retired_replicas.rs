@@ -80,10 +80,6 @@ impl RetiredReplicas {
         for key in retired {
             let Some(record) = records.get(&key.pg) else { continue };
             let replica = self.known.entry(key).or_default();
-            #[cfg(feature = "mutants")]
-            if let Some(mutant) = machines.settings.mutant {
-                replica.plant(mutant);
-            }
             superfluous.extend(replica.look(key.disk, record, &machines.map.facts, clock).map(|set| (key, set)));
         }
         superfluous

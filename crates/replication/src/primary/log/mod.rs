@@ -17,7 +17,7 @@ pub(super) use window::{Waiter, Window};
 use crate::actions::Action;
 use crate::core::Context;
 use crate::events::RequestToken;
-use crate::mutants::Mutant;
+use crate::mutants::{Mutant, planted};
 use crate::scope::Scope;
 use crate::view::Lookup;
 use batch::Batch;
@@ -109,7 +109,7 @@ impl Log {
         let position = header.position;
         let copy = Arc::new(Entry { header: header.clone(), data });
         header.effect = Effect::Nothing;
-        if cx.core.planted(Mutant::CopyBlocksReads) {
+        if planted(Mutant::CopyBlocksReads) {
             let cost = Cost::of(&copy.header.effect, copy.data.len());
             self.window.push(position, Scope::of(&copy.header.effect), None, None, cost);
         }
@@ -165,7 +165,7 @@ impl Log {
     pub fn answer_waiters(&mut self, cx: &mut Context<'_>, durable: LogPosition) {
         while let Some(mut entry) = self.window.pop_through(self.acked) {
             if let Some(waiter) = entry.waiter.take() {
-                let in_memory = waiter.ack == AckMode::Memory || cx.core.planted(Mutant::DiskAckInMemory);
+                let in_memory = waiter.ack == AckMode::Memory || planted(Mutant::DiskAckInMemory);
                 if in_memory || entry.position <= durable {
                     answer(cx, waiter, entry.position, durable);
                 } else {
@@ -196,7 +196,7 @@ impl Log {
         waiter: Waiter,
         durable: LogPosition,
     ) {
-        let in_memory = waiter.ack == AckMode::Memory || cx.core.planted(Mutant::DiskAckInMemory);
+        let in_memory = waiter.ack == AckMode::Memory || planted(Mutant::DiskAckInMemory);
         let is_safe = in_memory || position <= durable;
         if position <= self.acked && is_safe {
             answer(cx, waiter, position, durable);
@@ -232,8 +232,8 @@ impl Log {
     }
 
     /// Whether a truncation of the object may still be lost.
-    pub fn is_cut_volatile(&self, cx: &Context<'_>, object: ObjectId) -> bool {
-        self.cuts.iter().any(|(cut, _)| *cut == object) && !cx.core.planted(Mutant::WriteBehindVolatileCut)
+    pub fn is_cut_volatile(&self, object: ObjectId) -> bool {
+        self.cuts.iter().any(|(cut, _)| *cut == object) && !planted(Mutant::WriteBehindVolatileCut)
     }
 
     pub fn is_full(&self) -> bool {

@@ -12,7 +12,7 @@ use super::log::{Log, SentBatch};
 use crate::core::Context;
 use crate::events::ClusterFacts;
 use crate::history::last_common;
-use crate::mutants::Mutant;
+use crate::mutants::{Mutant, planted};
 use weft_proto::replication::{Append, Message, SyncWish};
 use weft_types::limits::BACKUP_PROGRESS_TIMEOUT;
 use weft_types::map::MemberState;
@@ -34,7 +34,7 @@ impl Members {
         for gone in self.peers.extract_if(.., |p| !stays(p)) {
             self.first_handshake = self.first_handshake.max(gone.handshake + 1);
         }
-        let handshake = if cx.core.planted(Mutant::HandshakesAnew) { 0 } else { self.first_handshake };
+        let handshake = if planted(Mutant::HandshakesAnew) { 0 } else { self.first_handshake };
         for member in &record.members {
             if member.disk == cx.core.config.disk {
                 continue;
@@ -44,7 +44,7 @@ impl Members {
                 None => self.peers.push(Peer::new(member, facts, handshake, now)),
             }
         }
-        if cx.core.planted(Mutant::GoneDiskLives) {
+        if planted(Mutant::GoneDiskLives) {
             self.peers.iter_mut().for_each(|p| p.live = facts.live_nodes.contains(&p.node));
         }
         self.peers.sort_by_key(|p| p.disk);
@@ -112,9 +112,7 @@ impl Members {
         let mut without_copies = Vec::new();
         for peer in &mut self.peers {
             let has_copies = batch.has_copies_for(peer.disk);
-            let fits = peer.counts()
-                || cx.core.planted(Mutant::FillSentBlindly)
-                || peer.takes_fills(batch.most_filled_bytes());
+            let fits = peer.counts() || planted(Mutant::FillSentBlindly) || peer.takes_fills(batch.most_filled_bytes());
             if !peer.takes_live() || peer.cursor != batch.previous || !fits {
                 if has_copies {
                     without_copies.push(peer.disk);
@@ -131,11 +129,11 @@ impl Members {
     }
 
     /// Who has what decides what is acknowledged and what is readable, in this order (design 5.1, 5.5).
-    pub fn reach(&self, cx: &Context<'_>, appended: LogPosition) -> (LogPosition, LogPosition) {
+    pub fn reach(&self, appended: LogPosition) -> (LogPosition, LogPosition) {
         let mut acked = appended;
         let mut readable = appended;
         for peer in &self.peers {
-            let counts = if cx.core.planted(Mutant::CandidateNotCounted) { peer.is_in_sync() } else { peer.counts() };
+            let counts = if planted(Mutant::CandidateNotCounted) { peer.is_in_sync() } else { peer.counts() };
             if counts {
                 acked = acked.min(peer.acked);
             }
@@ -143,7 +141,7 @@ impl Members {
                 readable = readable.min(peer.acked);
             }
         }
-        if cx.core.planted(Mutant::AcknowledgeEarly) {
+        if planted(Mutant::AcknowledgeEarly) {
             let mut ends: Vec<_> = self.peers.iter().filter(|p| p.counts()).map(|p| p.acked).collect();
             ends.sort_unstable();
             acked = ends.get(1).copied().unwrap_or(appended).min(appended);
@@ -154,7 +152,7 @@ impl Members {
 
     /// Everything up to here survives the loss of power of every member that counts.
     pub fn durable_on_all(&self, cx: &Context<'_>) -> LogPosition {
-        if cx.core.planted(Mutant::FlushPrimaryOnly) {
+        if planted(Mutant::FlushPrimaryOnly) {
             return cx.core.durable;
         }
         self.peers.iter().filter(|p| p.counts()).map(|p| p.durable).fold(cx.core.durable, LogPosition::min)
@@ -226,12 +224,12 @@ impl Members {
     }
 
     /// A member that was behind, or may have lost writes, and has been brought up to date (design 5.5).
-    pub fn caught_up(&mut self, cx: &Context<'_>, log: &Log, set_version: SetVersion) -> Option<DiskId> {
+    pub fn caught_up(&mut self, log: &Log, set_version: SetVersion) -> Option<DiskId> {
         let mut caught = None;
         for peer in &mut self.peers {
             let flawed = matches!(peer.state, MemberState::InSync { lossy, behind } if lossy || behind);
             if flawed && peer.is_joined() && peer.acked >= log.readable && peer.acked >= log.first {
-                if !cx.core.planted(Mutant::BehindAsLevel) {
+                if !planted(Mutant::BehindAsLevel) {
                     // From now on nothing becomes readable without it.
                     peer.catching = Some(set_version);
                 }

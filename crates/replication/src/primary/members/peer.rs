@@ -6,7 +6,7 @@
 use crate::core::Context;
 use crate::entries::{ENTRY_COST_BYTES, seen_by};
 use crate::events::ClusterFacts;
-use crate::mutants::Mutant;
+use crate::mutants::{Mutant, planted};
 use crate::tuning::{JOURNAL_ROOM_SHARE, MAX_STREAM_BYTES, PREPARE_RETRY, SILENT_FOR};
 use crate::view::LogUnavailable;
 use std::collections::VecDeque;
@@ -141,7 +141,7 @@ impl Peer {
     /// not fall back on it any more (design 5.7).
     pub fn may_be_dead(&self, cx: &Context<'_>) -> bool {
         self.left_in_silence.is_some_and(|at| cx.clock.now.since(at) < cx.core.config.rejoin_patience)
-            && !cx.core.planted(Mutant::ResyncTheSilent)
+            && !planted(Mutant::ResyncTheSilent)
     }
 
     /// The stream has to begin anew. What was acknowledged stays true: same incarnation, same epoch.
@@ -166,7 +166,7 @@ impl Peer {
         let (progress, told) = (self.progress, self.told_committed);
         self.restart(cx.clock.now);
         self.progress = progress;
-        if cx.core.planted(Mutant::ToldForEver) {
+        if planted(Mutant::ToldForEver) {
             self.told_committed = told;
         }
         true
@@ -310,7 +310,7 @@ impl Peer {
             let budget = self.stream_bytes().min(MAX_FRAME_PAYLOAD_BYTES / 2);
             match cx.view.entries_after(self.cursor, MAX_APPEND_ENTRIES, budget) {
                 Ok(mut entries) if !entries.is_empty() => {
-                    if !cx.core.planted(Mutant::FillSentBlindly) {
+                    if !planted(Mutant::FillSentBlindly) {
                         self.keep_what_fits(&mut entries);
                     }
                     if entries.is_empty() {

@@ -22,7 +22,7 @@ use super::store_reads::StoreReads;
 use crate::actions::{Action, Reply, Report};
 use crate::core::Context;
 use crate::events::{ClientRequest, GroupMap, RequestToken};
-use crate::mutants::Mutant;
+use crate::mutants::{Mutant, planted};
 use crate::request::refuse;
 use crate::tuning::{RECOVERY_PATIENCE, RECOVERY_STALL};
 use crate::view::Lookup;
@@ -140,7 +140,7 @@ impl Open {
     /// Whether every session has sent all, or was waited for long enough.
     fn has_all(&mut self, cx: &mut Context<'_>) -> bool {
         let now = cx.clock.now;
-        let patience = if cx.core.planted(Mutant::RecoverInHaste) { Duration::ZERO } else { RECOVERY_PATIENCE };
+        let patience = if planted(Mutant::RecoverInHaste) { Duration::ZERO } else { RECOVERY_PATIENCE };
         let mut late = 0;
         for sender in self.senders.values_mut().filter(|sender| sender.state == SenderState::Sending) {
             if now.since(sender.heard) < patience {
@@ -175,7 +175,7 @@ impl Recovery {
     /// Whether a session that would be served otherwise has to wait, because others may still bring back what it would miss.
     pub fn check(&self, cx: &Context<'_>, epoch: Epoch, session: Option<SessionId>) -> Passage {
         let map = cx.core.map.as_ref().filter(|map| map.recovering().is_some());
-        let Some(map) = map.filter(|_| !cx.core.planted(Mutant::ServeBeforeRecovery)) else { return Passage::Go };
+        let Some(map) = map.filter(|_| !planted(Mutant::ServeBeforeRecovery)) else { return Passage::Go };
         let has_sent = |session| {
             let sender = self.open.as_ref().and_then(|open| open.senders.get(&session));
             sender.is_some_and(|sender| sender.state != SenderState::Sending)
@@ -213,7 +213,7 @@ impl Recovery {
         }
         let Some(open) = self.open_for(cx, written) else { return lost(cx, token) };
         let now = cx.clock.now;
-        let in_order = !cx.core.planted(Mutant::LastSentWins);
+        let in_order = !planted(Mutant::LastSentWins);
         let sender = open.sender(session, now);
         sender.heard = now;
         if sender.state != SenderState::Sending || open.stage != Stage::Taking {
@@ -232,7 +232,7 @@ impl Recovery {
         let reserves = matches!(change.bare(), ClientRequest::Fill(fill) if fill.present == PresentBlocks::Keep);
         let part =
             if reserves || !in_order { Some(range.clone()) } else { open.newest.open_part(chunk, &range, position) };
-        let part = part.filter(|_| !kept || cx.core.planted(Mutant::RedoWhatWasKept));
+        let part = part.filter(|_| !kept || planted(Mutant::RedoWhatWasKept));
         let Some(part) = part else {
             cx.act(Action::Reply { token, result: Ok(change.good_reply()) });
             return Again::Nothing;
@@ -362,7 +362,7 @@ impl Recovery {
         }
         if let Stage::Settling(last) = open.stage {
             let safe = !open.changed || (needs.log.acked >= last && needs.members.durable_on_all(cx) >= last);
-            if safe || cx.core.planted(Mutant::RecoverInMemory) {
+            if safe || planted(Mutant::RecoverInMemory) {
                 needs.set_changes.ask(cx, SetChange::Recovered { outcome: Recovered::Taken });
             }
         }

@@ -8,7 +8,7 @@ use crate::actions::Action;
 use crate::core::Context;
 use crate::events::{BadBlock, ClientRequest, ReadOutcome, RequestToken};
 use crate::layers;
-use crate::mutants::Mutant;
+use crate::mutants::{Mutant, planted};
 use crate::primary::gate::Passage;
 use crate::primary::log::{LockId, Waiter};
 use crate::primary::store_reads::ReadPurpose;
@@ -150,7 +150,7 @@ impl Merges {
                 let Merge { token, request, since, .. } = merge;
                 return Some(Waiting { token, request, since });
             }
-            Passage::Refuse(error) if !cx.core.planted(Mutant::FenceOnlyAtArrival) => {
+            Passage::Refuse(error) if !planted(Mutant::FenceOnlyAtArrival) => {
                 refuse(cx, merge.token, error);
                 return None;
             }
@@ -169,7 +169,7 @@ impl Merges {
 }
 
 fn sequence(cx: &mut Context<'_>, needs: &mut Needs<'_>, merge: Merge) {
-    let waiter = Waiter { token: merge.token, ack: merge.request.ack_mode(cx), reply: merge.request.good_reply() };
+    let waiter = Waiter { token: merge.token, ack: merge.request.ack_mode(), reply: merge.request.good_reply() };
     let origin = merge.request.origin();
     let bytes = |edge: Option<EdgeBlock>| edge.and_then(|e| e.bytes);
     let (head, tail) = (bytes(merge.head), bytes(merge.tail));
@@ -241,7 +241,7 @@ fn discard_merged(
     let effect = if whole.is_empty() {
         Effect::Nothing
     } else if layers::lies_on_something(cx.view, request.chunk, lineage, cx.core.chunk_size())
-        && !cx.core.planted(Mutant::DiscardIsClear)
+        && !planted(Mutant::DiscardIsClear)
     {
         Effect::Cover { chunk: request.chunk, range: whole, generation: request.generation }
     } else {
@@ -258,7 +258,7 @@ fn truncate_merged(
     head: Option<Bytes>,
     waiter: Waiter,
 ) {
-    if let Some(old) = head.filter(|_| !cx.core.planted(Mutant::CutKeepsEdge)) {
+    if let Some(old) = head.filter(|_| !planted(Mutant::CutKeepsEdge)) {
         let (chunk, within) = place(request, chunk_size);
         let block = BlockIndex((within as usize / BLOCK_SIZE) as u16);
         // Under the generation before: the cut itself must still be news to every member.

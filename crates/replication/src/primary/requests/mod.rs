@@ -20,7 +20,7 @@ use crate::actions::Reply;
 use crate::core::Context;
 use crate::events::{ClientRequest, GroupMap, RequestToken};
 use crate::layers;
-use crate::mutants::Mutant;
+use crate::mutants::{Mutant, planted};
 use crate::request::{refuse, refuse_change};
 use crate::scope::Scope;
 use crate::view::Lookup;
@@ -74,11 +74,11 @@ impl Requests {
         if let Some((object, wanted)) = request.generation() {
             let known = needs.log.object_generation(cx, object);
             let truncating = matches!(request, ClientRequest::Truncate(_));
-            let looks = truncating || !cx.core.planted(Mutant::WriteAnyGeneration);
+            let looks = truncating || !planted(Mutant::WriteAnyGeneration);
             match known.filter(|_| looks) {
                 Some(current) if truncating && current >= wanted => {
                     // Cut already; what was written since must stay. The cut may not be durable yet.
-                    let waiter = Waiter { token, ack: request.ack_mode(cx), reply: Reply::Done };
+                    let waiter = Waiter { token, ack: request.ack_mode(), reply: Reply::Done };
                     let durable = needs.members.durable_on_all(cx);
                     needs.log.answer_when_acked(cx, cx.core.log_end, waiter, durable);
                     return None;
@@ -89,7 +89,7 @@ impl Requests {
                 // design 7, truncate: the cut that this client knows of has to happen here first.
                 Some(current) if wanted > current && !truncating => return Some(request),
                 // If power went now, the cut could go and its asker not know; what was written behind it would have no place.
-                _ if !truncating && needs.log.is_cut_volatile(cx, object) => return Some(request),
+                _ if !truncating && needs.log.is_cut_volatile(object) => return Some(request),
                 _ => {}
             }
         }
@@ -98,7 +98,7 @@ impl Requests {
         if !(hears || has_minimum(cx)) || needs.log.is_full() {
             return Some(request);
         }
-        let locked = needs.log.is_locked(scope) && !cx.core.planted(Mutant::MergeWithoutLock);
+        let locked = needs.log.is_locked(scope) && !planted(Mutant::MergeWithoutLock);
         // A cut never queues behind writes: some of them may wait for this very cut.
         // What is sent again is served before all that waits for it.
         let queues = !matches!(request, ClientRequest::Truncate(_))
@@ -131,13 +131,13 @@ impl Requests {
                 write_whole(cx, needs, token, request, data);
             }
             ClientRequest::DeleteObject { origin, object, .. } => {
-                let waiter = Waiter { token, ack: request.ack_mode(cx), reply: Reply::Done };
+                let waiter = Waiter { token, ack: request.ack_mode(), reply: Reply::Done };
                 needs.sequence(cx, Effect::DeleteObject { object }, Bytes::new(), origin, waiter);
             }
             ClientRequest::Fill(request)
                 if request.present == PresentBlocks::Keep
                     && layers::lies_on_something(cx.view, request.chunk, &lineage, chunk_size)
-                    && !cx.core.planted(Mutant::ReserveOverLayers) =>
+                    && !planted(Mutant::ReserveOverLayers) =>
             {
                 reserve_gaps(cx, needs, token, &request, &lineage);
             }
@@ -177,7 +177,7 @@ fn write_whole(cx: &mut Context<'_>, needs: &mut Needs<'_>, token: RequestToken,
 fn fill(cx: &mut Context<'_>, needs: &mut Needs<'_>, token: RequestToken, request: &FillRequest, absent_blocks: u16) {
     let range = BlockRange::covering(&(request.offset_bytes..request.offset_bytes + request.length_bytes));
     let (chunk, generation, present) = (request.chunk, request.generation, request.present);
-    let keeps = present == PresentBlocks::Keep || cx.core.planted(Mutant::ZeroIsNothing);
+    let keeps = present == PresentBlocks::Keep || planted(Mutant::ZeroIsNothing);
     let effect = if absent_blocks == 0 && keeps {
         // Nothing to do but to remember that it was done.
         Effect::Nothing
@@ -222,12 +222,12 @@ impl Needs<'_> {
     /// design 5.8: an operation that has a place in the log is answered from it; one below the low-water mark never runs.
     fn answer_duplicate(&mut self, cx: &mut Context<'_>, token: RequestToken, request: &ClientRequest) -> bool {
         let Some(origin) = request.origin().filter(|origin| origin.operation != AGAIN) else { return false };
-        if cx.core.planted(Mutant::NoDedupe) {
+        if planted(Mutant::NoDedupe) {
             return false;
         }
         match self.log.lookup(cx, origin) {
             // A copy of something that was refused, whose client has gone on.
-            Lookup::New if cx.core.planted(Mutant::ForgetRefusals) => false,
+            Lookup::New if planted(Mutant::ForgetRefusals) => false,
             Lookup::New => cx.core.refused.find(origin).is_some_and(|error| {
                 refuse(cx, token, error);
                 true
@@ -237,7 +237,7 @@ impl Needs<'_> {
                 true
             }
             Lookup::Answered(position) => {
-                let waiter = Waiter { token, ack: request.ack_mode(cx), reply: request.good_reply() };
+                let waiter = Waiter { token, ack: request.ack_mode(), reply: request.good_reply() };
                 let durable = self.members.durable_on_all(cx);
                 self.log.answer_when_acked(cx, position, waiter, durable);
                 true

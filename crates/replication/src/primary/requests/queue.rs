@@ -6,7 +6,7 @@
 use crate::actions::Action;
 use crate::core::Context;
 use crate::events::{ClientRequest, RequestToken};
-use crate::mutants::Mutant;
+use crate::mutants::{Mutant, planted};
 use crate::primary::gate::Gate;
 use crate::primary::log::Log;
 use crate::request::refuse;
@@ -85,7 +85,7 @@ impl Queue {
             .filter(|w| w.request.session().is_some_and(|session| !live.contains(&session)))
             .map(|w| w.token)
             .collect();
-        if !struck.is_empty() && !cx.core.planted(Mutant::FenceOnlyAtArrival) {
+        if !struck.is_empty() && !planted(Mutant::FenceOnlyAtArrival) {
             self.waiting.retain(|w| !struck.contains(&w.token));
             self.waiting_bytes = self.waiting.iter().map(|w| w.request.data_len()).sum();
             for token in struck {

@@ -4,7 +4,7 @@ use super::Needs;
 use crate::core::Context;
 use crate::events::ClientRequest;
 use crate::layers;
-use crate::mutants::Mutant;
+use crate::mutants::{Mutant, planted};
 use crate::scope::Scope;
 use weft_types::BLOCK_SIZE;
 
@@ -31,7 +31,7 @@ pub(super) fn room_for(cx: &Context<'_>, needs: &Needs<'_>, request: &ClientRequ
     let block = BLOCK_SIZE as u64;
     if let ClientRequest::Discard(discard) = request.bare()
         && layers::lies_on_something(cx.view, discard.chunk, request.lineage(), cx.core.chunk_size())
-        && !cx.core.planted(Mutant::CoverWithoutRoom)
+        && !planted(Mutant::CoverWithoutRoom)
     {
         // Holes need a file to stand in, and a block that is discarded in part is copied up.
         let is_whole = (discard.offset_bytes | discard.length_bytes).is_multiple_of(BLOCK_SIZE as u32);
@@ -47,20 +47,20 @@ pub(super) fn room_for(cx: &Context<'_>, needs: &Needs<'_>, request: &ClientRequ
         ClientRequest::Write { data, .. } if has_credits(cx, needs, data.len() as u64 + block) => {
             return Room::NOT_ASKED;
         }
-        ClientRequest::Write { .. } if cx.core.planted(Mutant::ReservedNeedsRoom) => return Room::None,
+        ClientRequest::Write { .. } if planted(Mutant::ReservedNeedsRoom) => return Room::None,
         ClientRequest::Write { .. } => block,
         ClientRequest::Fill(_) => FILE_BLOCKS * block,
         _ => return Room::NOT_ASKED,
     };
     let Scope::Blocks(chunk, range) = scope else { return Room::NOT_ASKED };
     // What the store shows is the log without the open batch, and that may hold a discard of these very blocks.
-    let blind = cx.core.planted(Mutant::PresenceBeforeBatch);
+    let blind = planted(Mutant::PresenceBeforeBatch);
     if !blind && needs.log.window.last_conflict(scope, cx.view.log_end()).is_some() {
         return Room::Later;
     }
     let absent_blocks = cx.view.absent_blocks(chunk, range);
     let bytes = u64::from(absent_blocks) * block + extra;
-    let own_only = matches!(request, ClientRequest::Fill(_)) && cx.core.planted(Mutant::FillOnOwnCredits);
+    let own_only = matches!(request, ClientRequest::Fill(_)) && planted(Mutant::FillOnOwnCredits);
     if absent_blocks == 0 || has_credits(cx, needs, bytes) || (own_only && cx.view.credits_bytes() >= bytes) {
         Room::Enough { absent_blocks }
     } else {
@@ -82,7 +82,7 @@ pub(super) fn room_for_blocks(cx: &Context<'_>, needs: &Needs<'_>, blocks: u64) 
 /// Decision 0018: the journal of every member has room beside what is under way to it. What frees space does not ask. A member
 /// whose disk is full is not waited for: no checkpoint frees its journal, and it leaves (decision 0021).
 fn journals_have_room(cx: &Context<'_>, needs: &Needs<'_>) -> bool {
-    if cx.core.planted(Mutant::WriteIntoFullJournals) {
+    if planted(Mutant::WriteIntoFullJournals) {
         return true;
     }
     let mut counting = needs.members.peers.iter().filter(|p| p.counts() && p.is_joined());
@@ -91,7 +91,7 @@ fn journals_have_room(cx: &Context<'_>, needs: &Needs<'_>) -> bool {
 
 /// Room on every member for what is under way and for this.
 fn has_credits(cx: &Context<'_>, needs: &Needs<'_>, bytes: u64) -> bool {
-    if cx.core.planted(Mutant::AdmitWithoutCredits) {
+    if planted(Mutant::AdmitWithoutCredits) {
         return true;
     }
     let mut counting = needs.members.peers.iter().filter(|p| p.counts() && p.is_joined());

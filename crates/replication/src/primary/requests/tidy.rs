@@ -9,7 +9,7 @@ use crate::actions::Reply;
 use crate::core::Context;
 use crate::events::{BadBlock, GroupMap, ReadOutcome, RequestToken};
 use crate::layers::kind_of;
-use crate::mutants::Mutant;
+use crate::mutants::{Mutant, planted};
 use crate::primary::gate::{Passage, has_minimum};
 use crate::primary::log::{LockId, Waiter};
 use crate::primary::store_reads::ReadPurpose;
@@ -164,9 +164,8 @@ fn prune(cx: &mut Context<'_>, needs: &mut Needs<'_>, step: Step, reach: Reach) 
     if let Some(lower) = cx.view.chunk_digest(chunk) {
         let upper = cx.view.chunk_digest(step.upper);
         let reached = BlockRange::covering(&(0..reach.in_chunk(chunk, cx.core.chunk_size())));
-        let is_covered = |block| {
-            upper.as_ref().is_some_and(|upper| upper.block(block).is_some() || cx.core.planted(Mutant::PruneVisible))
-        };
+        let is_covered =
+            |block| upper.as_ref().is_some_and(|upper| upper.block(block).is_some() || planted(Mutant::PruneVisible));
         let held = BlockRange::new(BlockIndex(0), lower.blocks.len() as u16)
             .blocks()
             .filter(|block| lower.block(*block).is_some());
@@ -191,13 +190,13 @@ fn move_down(cx: &mut Context<'_>, needs: &mut Needs<'_>, fold: &Fold, bytes: &B
                 let hashes = checksum::block_hashes(cx.core.config.pg.volume, chunk, range, &data);
                 (Effect::Write { chunk, range, hashes, end_bytes: digest.end_bytes, generation }, data)
             }
-            RunKind::Zeros if cx.core.planted(Mutant::FoldForgetsHoles) => continue,
+            RunKind::Zeros if planted(Mutant::FoldForgetsHoles) => continue,
             RunKind::Zeros if chunk.object.is_upper() => (Effect::Cover { chunk, range, generation }, Bytes::new()),
             RunKind::Zeros => (Effect::Discard { chunk, range, generation }, Bytes::new()),
         };
         needs.log.sequence(cx, effect, data, None, None);
     }
-    if cx.core.planted(Mutant::FoldLeavesUpper) {
+    if planted(Mutant::FoldLeavesUpper) {
         let waiter = Waiter { token, ack: AckMode::Disk, reply: Reply::Tidied(None) };
         needs.log.sequence(cx, Effect::Nothing, Bytes::new(), None, Some(waiter));
         return;

@@ -10,7 +10,7 @@
 use super::compare::{Difference, compare, runs_to_copy};
 use crate::core::Context;
 use crate::events::{BadBlock, ReadOutcome};
-use crate::mutants::Mutant;
+use crate::mutants::{Mutant, planted};
 use crate::primary::log::{LockId, Log};
 use crate::primary::members::Peer;
 use crate::primary::store_reads::{ReadPurpose, StoreReads};
@@ -142,7 +142,7 @@ impl Copying {
                 self.active.insert(chunk, ChunkCopy::Hashing { asked: cx.clock.now });
             }
             Difference::Blocks(ranges) => self.begin(chunk, ranges, LogPosition::ZERO),
-            Difference::DeleteThen(ranges) if ranges.is_empty() && cx.core.planted(Mutant::KeepAbsent) => {
+            Difference::DeleteThen(ranges) if ranges.is_empty() && planted(Mutant::KeepAbsent) => {
                 self.begin(chunk, ranges, LogPosition::ZERO);
             }
             Difference::DeleteThen(ranges) => {
@@ -167,7 +167,7 @@ impl Copying {
 
     /// Reads what is to be copied, as much as the pace and the target allow.
     pub fn read(&mut self, cx: &mut Context<'_>, log: &mut Log, store_reads: &mut StoreReads, run: u64, target: &Peer) {
-        let lock_free = cx.core.planted(Mutant::CopyWithoutLock);
+        let lock_free = planted(Mutant::CopyWithoutLock);
         // Half of what the target takes: a copy that finds no place beside ordinary entries has to be made again.
         let window = self.window_bytes.min(target.stream_bytes() / 2);
         for (chunk, copy) in &mut self.active {
@@ -207,7 +207,7 @@ impl Copying {
         read: &CopyRead,
         outcome: ReadOutcome,
     ) -> Option<(ChunkId, BadBlock)> {
-        let any_attempt = cx.core.planted(Mutant::CountLateReads);
+        let any_attempt = planted(Mutant::CountLateReads);
         self.under_way_bytes -= read.range.byte_len();
         let (ranges, reading) = match self.active.get_mut(&read.chunk) {
             Some(ChunkCopy::Copying { attempt, ranges, reading, .. }) if *attempt == read.attempt || any_attempt => {
@@ -256,7 +256,7 @@ impl Copying {
                 let data = bytes.slice(start..start + range.byte_len());
                 let hashes = checksum::block_hashes(volume, chunk, range, &data);
                 (Effect::Write { chunk, range, hashes, end_bytes, generation }, data)
-            } else if kind.is_some() && !cx.core.planted(Mutant::HolesNotCopied) {
+            } else if kind.is_some() && !planted(Mutant::HolesNotCopied) {
                 (Effect::Cover { chunk, range, generation }, Bytes::new())
             } else {
                 (Effect::Discard { chunk, range, generation }, Bytes::new())

@@ -18,7 +18,7 @@ use crate::actions::Report;
 use crate::core::Context;
 use crate::events::{BadBlock, ReadOutcome};
 use crate::history::last_common;
-use crate::mutants::Mutant;
+use crate::mutants::{Mutant, planted};
 use crate::tuning::{DAMAGED_SOURCE_PATIENCE, RESYNC_DEFAULT_BYTES_PER_SECOND, RESYNC_RETRY, RESYNC_STALL};
 use crate::view::RemovalMemory;
 use crate::withdrawal::needs_copying;
@@ -94,7 +94,7 @@ impl Resync {
         };
         let target = run.target;
         let asks_again = now.since(run.asked) >= RESYNC_RETRY;
-        let stalled = now.since(run.progress) >= RESYNC_STALL && !cx.core.planted(Mutant::IgnoreStall);
+        let stalled = now.since(run.progress) >= RESYNC_STALL && !planted(Mutant::IgnoreStall);
         let Some(peer) = needs.members.find_mut(target) else {
             self.run = None;
             return;
@@ -116,15 +116,13 @@ impl Resync {
             Stage::Copying if run.copying.has_met_damage && now.since(run.began) >= DAMAGED_SOURCE_PATIENCE => {
                 let other =
                     needs.members.peers.iter().find(|peer| peer.is_up_to_date() && peer.live && peer.is_joined());
-                if let Some(other) =
-                    other.filter(|_| needs_copying(cx) && !cx.core.planted(Mutant::DamagedSourceLeadsOn))
-                {
+                if let Some(other) = other.filter(|_| needs_copying(cx) && !planted(Mutant::DamagedSourceLeadsOn)) {
                     needs.set_changes.ask(cx, SetChange::Yield { to: other.disk });
                 }
             }
             Stage::Dedupe { sent: true } if asks_again => run.stage = Stage::Dedupe { sent: false },
             Stage::Barrier(barrier) => {
-                if durable >= barrier || cx.core.planted(Mutant::PromoteBeforeBarrier) {
+                if durable >= barrier || planted(Mutant::PromoteBeforeBarrier) {
                     run.stage = Stage::Promoting;
                     needs.set_changes.ask(cx, SetChange::Promote { disk: target });
                 } else if asks_again {
@@ -176,7 +174,7 @@ impl Resync {
         let common = last_common(&history, &theirs.history).min(theirs.end);
         // design 5.7: the smaller of what it was complete to and where the logs part.
         let of_theirs = theirs.complete_to.unwrap_or(theirs.end);
-        let complete_to = if cx.core.planted(Mutant::StartAtTheirEnd) { of_theirs } else { of_theirs.min(common) };
+        let complete_to = if planted(Mutant::StartAtTheirEnd) { of_theirs } else { of_theirs.min(common) };
         let cut_allowed = common == theirs.end || common >= theirs.committed;
         let (log, joins_at) = if common >= cx.view.log_start() && cut_allowed {
             (ResyncLog::CutAfter(common), common)
@@ -248,12 +246,12 @@ impl Resync {
     pub fn pump(&mut self, cx: &mut Context<'_>, needs: &mut Needs<'_>) {
         let Some(run) = &mut self.run else { return };
         let Some(peer) = needs.members.find(run.target) else { return };
-        let takes = peer.takes_live() || (peer.is_joined() && cx.core.planted(Mutant::CopyFromJournal));
+        let takes = peer.takes_live() || (peer.is_joined() && planted(Mutant::CopyFromJournal));
         if !takes || peer.cursor != cx.view.log_end() {
             return;
         }
         match run.stage {
-            Stage::Dedupe { sent: false } if cx.core.planted(Mutant::NoDedupeCopy) => run.choose_barrier(cx, needs),
+            Stage::Dedupe { sent: false } if planted(Mutant::NoDedupeCopy) => run.choose_barrier(cx, needs),
             Stage::Dedupe { sent: false } => {
                 // Leaves before this batch's entries: the table is that of `at`.
                 let (epoch, at, table) = (needs.log.epoch, cx.view.log_end(), cx.view.dedupe_table());
@@ -261,7 +259,7 @@ impl Resync {
                 run.asked = cx.clock.now;
                 cx.send(peer.disk, peer.incarnation, Message::Dedupe { epoch, run: run.number, at, table });
             }
-            Stage::Copying if cx.core.planted(Mutant::CopyAwaitsWrites) && needs.log.window.len() > 0 => {}
+            Stage::Copying if planted(Mutant::CopyAwaitsWrites) && needs.log.window.len() > 0 => {}
             Stage::Copying => {
                 if run.copying.refill(cx.clock.now, self.bytes_per_second, self.yields) {
                     run.progress = cx.clock.now;
@@ -325,9 +323,9 @@ impl Resync {
 
     /// A copy leaves with its batch or never: the journal here has nothing in its place, and that is what a target gets that
     /// takes the batch later. Whatever was being copied is compared again then.
-    pub fn copies_lost(&mut self, cx: &Context<'_>, target: DiskId) {
+    pub fn copies_lost(&mut self, target: DiskId) {
         if let Some(run) = self.run.as_mut().filter(|run| run.target == target)
-            && !cx.core.planted(Mutant::CopyFromJournal)
+            && !planted(Mutant::CopyFromJournal)
         {
             run.copying.lost();
         }
@@ -388,7 +386,7 @@ impl Run {
         listing: Listing,
     ) {
         let Stage::Listing { .. } = self.stage else { return };
-        if !cx.core.planted(Mutant::OneSidedDelta) {
+        if !planted(Mutant::OneSidedDelta) {
             self.copying.add(chunks.iter().copied());
             if !removed.is_empty() {
                 // The target dropped them; ours have to be copied.

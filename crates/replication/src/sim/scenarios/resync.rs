@@ -266,18 +266,23 @@ fn a_member_is_promoted_when_everything_up_to_the_barrier_is_on_its_disk() {
 /// Otherwise a member with a small journal could never catch up: a checkpoint frees only what is committed.
 #[test]
 fn a_long_message_is_taken_in_parts_each_with_what_of_it_is_committed() {
-    let mut world = serving(3, 3, None);
-    world.crash(C);
-    assert!(world.run_until(6000, |w| !in_sync(w, C)));
-    let length = usize::from(CHUNK_BLOCKS) * BLOCK_SIZE;
-    for operation in 1..=40 {
-        insist(&mut world, &write_bytes(S, operation, operation, (0, 0), length, operation)).unwrap();
-    }
-    world.start(C, true);
-    heal_and_converge(&mut world).unwrap();
-    let most = world.nodes[&C].store.most_uncommitted_bytes;
-    // A message of the model's journal has seven entries.
-    assert!(most <= 5 * length, "{most} bytes had to fit the journal at once");
+    certify(
+        |mutant| {
+            let mut world = serving(3, 3, mutant);
+            world.crash(C);
+            assert!(world.run_until(6000, |w| !in_sync(w, C)));
+            let length = usize::from(CHUNK_BLOCKS) * BLOCK_SIZE;
+            for operation in 1..=40 {
+                insist(&mut world, &write_bytes(S, operation, operation, (0, 0), length, operation)).unwrap();
+            }
+            world.start(C, true);
+            heal_and_converge(&mut world).unwrap();
+            let most = world.nodes[&C].store.most_uncommitted_bytes;
+            // A message of the model's journal has seven entries.
+            if most <= 5 * length { Ok(()) } else { Err(format!("{most} bytes had to fit the journal at once")) }
+        },
+        &[Mutant::AppendInOnePiece],
+    );
 }
 
 /// C has missed the filling of so many chunks, and its journal holds four of them.

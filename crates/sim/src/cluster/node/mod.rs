@@ -88,9 +88,6 @@ pub struct SimNode {
     pub small: bool,
     /// Since when it has had no room to give, at every look.
     pub full_since: Option<u64>,
-    /// Planted in every replica.
-    #[cfg(feature = "mutants")]
-    mutant: Option<weft_replication::Mutant>,
     disks_made: u64,
 }
 
@@ -121,8 +118,6 @@ impl SimNode {
             fitted: None,
             small: false,
             full_since: None,
-            #[cfg(feature = "mutants")]
-            mutant: None,
             disks_made: 0,
         };
         node.replace_disk(capacity);
@@ -131,25 +126,7 @@ impl SimNode {
 
     /// Another node like this one, with an empty disk.
     pub fn sibling(&self, id: NodeId, clock: NodeClock, capacity: u64) -> Self {
-        #[cfg_attr(not(feature = "mutants"), expect(unused_mut, reason = "only a planted bug changes it"))]
-        let mut node = Self::new(id, clock, self.store_config.clone(), capacity);
-        #[cfg(feature = "mutants")]
-        {
-            (node.mutant, node.raft_log.mutant) = (self.mutant, self.raft_log.mutant);
-        }
-        node
-    }
-
-    /// Plants a bug in the store or in every replica, from the next start on.
-    #[cfg(feature = "mutants")]
-    pub fn plant(&mut self, bug: Option<crate::bugs::Bug>) {
-        match bug {
-            Some(crate::bugs::Bug::Store(mutant)) => {
-                (self.store_config.mutant, self.raft_log.mutant) = (Some(mutant), Some(mutant));
-            }
-            Some(crate::bugs::Bug::Replication(mutant)) => self.mutant = Some(mutant),
-            Some(_) | None => {}
-        }
+        Self::new(id, clock, self.store_config.clone(), capacity)
     }
 
     /// It does nothing until then. Its clock goes on, as CLOCK_BOOTTIME does while a machine sleeps.

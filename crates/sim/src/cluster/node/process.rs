@@ -74,6 +74,9 @@ pub fn start_node(world: &mut World, id: NodeId) -> bool {
         world.report.fail(Oracle::Disks, format!("node {id} misses trailers, and its disk lost nothing but its power"));
         return false;
     }
+    let is_full =
+        weft_store::Disk::usage(&node.disk).is_ok_and(|usage| usage.free_bytes < node.store_config.reserve_bytes);
+    world.report.add("starts on a full disk", u64::from(is_full));
     world.report.add("trailers that openings did not read", disks.trailers_spared());
     let facts = disks.registrations();
     let says_nothing_lost = facts.iter().any(|disk| disk.proof.is_some());
@@ -85,8 +88,6 @@ pub fn start_node(world: &mut World, id: NodeId) -> bool {
         beside_guests_bytes_per_second: world.mix.beside_guests_bytes_per_second,
         memory: MemoryPlan::default(),
         rejoin_patience: world.mix.rejoin_patience,
-        #[cfg(feature = "mutants")]
-        mutant: node.mutant,
     };
     let (to_control, from_turn) = mpsc::channel(BRIDGE_CAPACITY);
     let status = Arc::new(DataStatus::default());
@@ -224,6 +225,8 @@ fn end_process(world: &mut World, id: NodeId) -> Option<Incarnation> {
     process.host.0.tasks.clear();
     let incarnation = process.incarnation;
     drop(process);
+    let left_incoming = node.disk.files().iter().any(|path| path.starts_with("incoming/"));
+    world.report.add("processes that left incoming files", u64::from(left_incoming));
     links::break_links(world, id, None);
     metadata::leader_died(world, id);
     incarnation

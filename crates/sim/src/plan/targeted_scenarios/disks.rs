@@ -3,7 +3,7 @@
 //! Responsible for: scenarios that break rules of the store. Guarantees: chances come from the scenario's own stream. Must not know:
 //! what ought to come of them.
 
-use super::{Targeted, again_and_again};
+use super::again_and_again;
 use crate::faults::disk_failures::DiskFault;
 use crate::faults::fault::Fault;
 use crate::faults::triggers::{Blow, How, Moment, Role};
@@ -11,27 +11,13 @@ use crate::plan::mix::Mix;
 use crate::world::{MS, SECOND};
 use weft_store::fault::Random;
 
-pub const ALL: &[Targeted] = &[
-    Targeted { name: "failed-disk-stays", faults: failed_disk_stays },
-    Targeted { name: "failed-disk-unmarked", faults: failed_disk_unmarked },
-    Targeted { name: "foreign-disk", faults: foreign_disk },
-    Targeted { name: "rot", faults: rot },
-    Targeted { name: "removed-when-full", faults: removed_when_full },
-    Targeted { name: "reset-log", faults: reset_log },
-    Targeted { name: "names-lost", faults: names_lost },
-];
-pub const LATER: &[Targeted] = &[
-    Targeted { name: "reordered-tail", faults: reordered_tail },
-    Targeted { name: "lost-trailers", faults: lost_trailers },
-];
-
 /// A disk whose sync failed once is started on again, and syncs work from then on.
-fn failed_disk_stays(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn failed_disk_stays(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     fail_and_stay(random, mix, 1)
 }
 
 /// Not even the mark that it has failed could be written.
-fn failed_disk_unmarked(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn failed_disk_unmarked(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     fail_and_stay(random, mix, 4)
 }
 
@@ -43,7 +29,7 @@ fn fail_and_stay(random: &mut Random, mix: &mut Mix, syncs: u64) -> Vec<(u64, Fa
 }
 
 /// Somebody puts the disk of another cluster into a node.
-fn foreign_disk(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn foreign_disk(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     let nodes = mix.nodes;
     again_and_again(mix, 3, 2 * SECOND, |_| {
         let node = 1 + random.below(nodes);
@@ -52,7 +38,7 @@ fn foreign_disk(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 }
 
 /// Bits flip where clients read, and no scrub is there before them. Little is written, so that what is read is in files.
-fn rot(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn rot(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     in_files(mix);
     again_and_again(mix, 12, 500 * MS, |_| Fault::Disk(DiskFault::Rot { choice: random.next_u64() }))
 }
@@ -65,7 +51,7 @@ fn in_files(mix: &mut Mix) {
 }
 
 /// Chunks go, and there is no room for others in the same checkpoint.
-fn removed_when_full(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn removed_when_full(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     (mix.churn_percent, mix.churn_objects, mix.cut_percent, mix.think_ms) = (90, 40, 50, 4);
     (mix.clients, mix.threads, mix.readers, mix.reading_clients, mix.writers) = (4, 5, 0, 0, 0);
     (mix.nodes, mix.segment_bytes, mix.disk_us) = (3, 128 << 10, 200);
@@ -76,7 +62,7 @@ fn removed_when_full(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 }
 
 /// A copy is interrupted by the end of its source, and begins anew behind what its target had already.
-fn reset_log(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn reset_log(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     (mix.nodes, mix.groups, mix.segment_bytes, mix.think_ms) = (3, 1, 256 << 10, 4);
     (mix.cold_disks, mix.disk_us) = (true, 5000);
     (mix.churn_percent, mix.churn_objects, mix.readers, mix.reading_clients) = (30, 16, 0, 0);
@@ -104,7 +90,7 @@ fn reset_log(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 }
 
 /// The power goes when new files have been given their names, on disks that write the names of each directory apart.
-fn names_lost(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn names_lost(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     (mix.churn_percent, mix.churn_objects, mix.cut_percent, mix.think_ms) = (80, 60, 40, 4);
     (mix.readers, mix.reading_clients, mix.segment_bytes, mix.names_apart) = (0, 0, 128 << 10, true);
     let nodes = mix.nodes;
@@ -116,7 +102,7 @@ fn names_lost(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 
 /// With its power a disk loses one record of the journal's tail, and keeps what lies behind. The process that then writes there
 /// ends soon, often where a record that was kept begins: all are short.
-fn reordered_tail(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn reordered_tail(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     (mix.nodes, mix.groups, mix.clients, mix.threads, mix.think_ms) = (3, 1, 4, 5, 1);
     (mix.churn_percent, mix.churn_objects, mix.short_changes) = (100, 30, true);
     (mix.readers, mix.reading_clients, mix.writers, mix.segment_bytes) = (0, 0, 0, 256 << 10);
@@ -136,7 +122,7 @@ fn reordered_tail(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 }
 
 /// A process finds chunks without a trailer, or with an old one. Sometimes it leads, sometimes it is to lead later.
-fn lost_trailers(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn lost_trailers(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     // Who gives way goes on to be asked for a while.
     mix.commit_us = 20_000;
     bad_files(random, mix, |node, choice, back_ms| DiskFault::Trailers { node, choice, back_ms })

@@ -1,6 +1,5 @@
 //! What an operator forces, and what goes on afterwards.
 
-use super::Targeted;
 use crate::faults::fault::Fault;
 use crate::faults::triggers::{Blow, How, Moment, Role};
 use crate::plan::file_workloads::Subjects;
@@ -8,12 +7,8 @@ use crate::plan::mix::Mix;
 use crate::world::{MS, SECOND};
 use weft_store::fault::Random;
 
-const FORCED_AFTER_CUTS: Targeted = Targeted { name: "forced-after-cuts", faults: forced_after_cuts };
-/// In half of the plays nobody has to be forced.
-pub const ALL: &[Targeted] = &[FORCED_AFTER_CUTS, FORCED_AFTER_CUTS];
-
 /// A file is cut and emptied while a member is away, which an operator then makes do with (decision 0033).
-fn forced_after_cuts(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn forced_after_cuts(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     // Two members may be off while the metadata group goes on.
     (mix.nodes, mix.groups, mix.clients, mix.threads, mix.think_ms) = (5, 1, 3, 1, 20);
     mix.subjects = Subjects { writers: 2, empties: random.chance(50), ..Subjects::default() };

@@ -2,16 +2,13 @@
 //!
 //! Responsible for: processes and machines that end while their disk is full. Must not know: what they find when they begin again.
 
-use super::Targeted;
 use crate::faults::fault::Fault;
 use crate::plan::mix::Mix;
 use crate::world::{MS, SECOND};
 use weft_store::fault::Random;
 
-pub const ALL: &[Targeted] = &[Targeted { name: "begin-on-a-full-disk", faults: begin_on_a_full_disk }];
-
-/// A disk has no room when its process ends, and none when the next one begins (seed 8119).
-fn begin_on_a_full_disk(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+/// A disk has no room when its process ends, and none when the next one begins.
+pub fn begin_on_a_full_disk(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     // What is written to files that are not there yet takes what room is left.
     (mix.churn_percent, mix.churn_objects, mix.think_ms) = (80, 60, 4);
     (mix.readers, mix.reading_clients, mix.cut_percent) = (0, 0, 0);

@@ -3,7 +3,7 @@
 //! Responsible for: scenarios that break rules of the metadata group. Guarantees: chances come from the scenario's own stream. Must
 //! not know: what ought to come of them.
 
-use super::{Targeted, again_and_again};
+use super::again_and_again;
 use crate::faults::fault::Fault;
 use crate::faults::stale_requests::Stale;
 use crate::faults::triggers::{Blow, How, Moment, Role};
@@ -12,21 +12,8 @@ use crate::plan::mix::Mix;
 use crate::world::{MS, SECOND};
 use weft_store::fault::Random;
 
-pub const ALL: &[Targeted] = &[
-    Targeted { name: "late-surrender", faults: late_surrender },
-    Targeted { name: "start-committed-twice", faults: start_committed_twice },
-    Targeted { name: "earlier-start", faults: earlier_start },
-    Targeted { name: "forgotten-store", faults: forgotten_store },
-    Targeted { name: "late-answers", faults: late_answers },
-    Targeted { name: "lone-accuser", faults: lone_accuser },
-    Targeted { name: "log-not-reached", faults: log_not_reached },
-    Targeted { name: "cut-upon-cut", faults: cut_upon_cut },
-    Targeted { name: "held-up", faults: held_up },
-];
-pub const LATER: &[Targeted] = &[Targeted { name: "unused-cap", faults: unused_cap }];
-
 /// A process is killed, and the word of it comes again when the next one serves.
-fn late_surrender(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn late_surrender(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     let nodes = mix.nodes;
     again_and_again(mix, 3, 3 * SECOND, |_| {
         let (node, back_ms) = (1 + random.below(nodes), 20 + random.below(300));
@@ -35,7 +22,7 @@ fn late_surrender(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 }
 
 /// A start asks again, and both requests are committed.
-fn start_committed_twice(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn start_committed_twice(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     let nodes = mix.nodes;
     again_and_again(mix, 3, 3 * SECOND, |_| {
         let (node, back_ms) = (1 + random.below(nodes), 20 + random.below(300));
@@ -44,7 +31,7 @@ fn start_committed_twice(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)
 }
 
 /// The word of a start that ended at once comes when the next one has lost something.
-fn earlier_start(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn earlier_start(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     let nodes = mix.nodes;
     again_and_again(mix, 3, 3 * SECOND, |_| {
         let node = 1 + random.below(nodes);
@@ -53,7 +40,7 @@ fn earlier_start(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 }
 
 /// A node comes without its store of the metadata group. It has started before, so the group knows that it had one.
-fn forgotten_store(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn forgotten_store(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     let node = 1 + random.below(mix.nodes);
     let mut faults =
         again_and_again(mix, 3, 3 * SECOND, |_| Fault::Stale(Stale::Forgets { node, ms: 500 + random.below(1500) }));
@@ -66,7 +53,7 @@ fn forgotten_store(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 }
 
 /// A leader whose majority has answered is replaced before the answers arrive, and hears of a node that hears of nobody else.
-fn late_answers(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn late_answers(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     (mix.nodes, mix.slow_message_percent, mix.loss_percent) = (5, 0, 0);
     again_and_again(mix, 4, 7 * SECOND, |_| {
         let (choice, slow_ms) = (random.next_u64(), 1200 + random.below(900));
@@ -75,7 +62,7 @@ fn late_answers(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 }
 
 /// A primary reaches clients and no other member, and accuses them. Its word comes to the leader when theirs has.
-fn lone_accuser(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn lone_accuser(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     (mix.nodes, mix.groups, mix.slow_message_percent, mix.loss_percent) = (7, 1, 0, 0);
     let blow = |to, ms| Some(Blow { after_us: 0, how: How::Silence, who: Role::Primary, to, ms });
     again_and_again(mix, 3, 7 * SECOND, |_| {
@@ -86,7 +73,7 @@ fn lone_accuser(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 }
 
 /// A member that was away, kept in the set by the minimum, is to lead when a resync has brought in another.
-fn log_not_reached(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn log_not_reached(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     // With others beside the three, so that there is a majority all the time.
     (mix.nodes, mix.groups, mix.segment_bytes, mix.think_ms) = (5, 1, 256 << 10, 4);
     (mix.clients, mix.threads, mix.churn_percent, mix.churn_objects) = (4, 5, 90, 40);
@@ -107,14 +94,14 @@ fn log_not_reached(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 }
 
 /// A file is emptied while a cut of it waits for a session that sleeps.
-fn cut_upon_cut(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn cut_upon_cut(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     mix.subjects = Subjects { writers: 2, empties: true, ..Subjects::default() };
     (mix.clients, mix.threads, mix.think_ms) = (3, 1, 40);
     again_and_again(mix, 9, 1500 * MS, |_| Fault::PauseClient { client: random.below(3), ms: 500 + random.below(1500) })
 }
 
 /// A session acts on nothing that others want, and holds up another one.
-fn held_up(_: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn held_up(_: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     mix.subjects = Subjects { writers: 2, stuck: true, ..Subjects::default() };
     (mix.clients, mix.threads, mix.think_ms) = (4, 1, 40);
     (mix.alone, mix.faulty_ns) = (true, 60 * SECOND);
@@ -122,7 +109,7 @@ fn held_up(_: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 }
 
 /// Who may make a file longer has not done so yet when others want to. All begin at the same time, and commits take their time.
-fn unused_cap(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn unused_cap(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     mix.subjects = Subjects { writers: 1, anew: true, ..Subjects::default() };
     (mix.clients, mix.threads, mix.think_ms) = (4, 1, 40);
     (mix.commit_us, mix.slow_message_percent, mix.loss_percent) = (150_000 + random.below(100_000), 0, 0);

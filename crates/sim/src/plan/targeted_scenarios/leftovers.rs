@@ -1,23 +1,17 @@
 //! What is left behind on disks: chunk files that are gone, empty or of groups that moved away.
 
-use super::Targeted;
 use super::disks::bad_files;
 use crate::faults::disk_failures::DiskFault;
 use crate::faults::fault::Fault;
 use crate::plan::mix::Mix;
 use weft_store::fault::Random;
 
-pub const ALL: &[Targeted] = &[
-    Targeted { name: "vanished-files", faults: vanished_files },
-    Targeted { name: "vanished-from-process", faults: vanished_from_process },
-];
-
 /// Files vanish on one copy, from a process or before one begins. Sometimes it leads, sometimes it is to lead later.
-fn vanished_files(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn vanished_files(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     bad_files(random, mix, |node, choice, back_ms| DiskFault::Files { node, choice, back_ms })
 }
 
 /// Whoever has the disk open goes on, and writes to chunks whose files are gone.
-fn vanished_from_process(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn vanished_from_process(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     bad_files(random, mix, |node, choice, _| DiskFault::Files { node, choice, back_ms: 0 })
 }

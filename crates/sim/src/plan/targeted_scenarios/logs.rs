@@ -2,7 +2,7 @@
 //!
 //! Guarantees: what a scenario does depends on its chances and on the mix alone. Must not know: what ought to come of it.
 
-use super::{Targeted, again_and_again};
+use super::again_and_again;
 use crate::cluster::raft_log::{Death, Point};
 use crate::faults::fault::Fault;
 use crate::faults::raft::{LeaderFault, LogFault, Whose};
@@ -10,11 +10,6 @@ use crate::plan::mix::Mix;
 use crate::plan::one_of;
 use crate::world::{MS, SECOND};
 use weft_store::fault::Random;
-
-pub const ALL: &[Targeted] = &[
-    Targeted { name: "stopped-logs", faults: stopped_logs },
-    Targeted { name: "forgetful-voters", faults: forgetful_voters },
-];
 
 /// One group that has little to do, and nothing goes wrong by itself.
 const fn quiet_cluster(mix: &mut Mix) {
@@ -27,7 +22,7 @@ const fn quiet_cluster(mix: &mut Mix) {
 
 /// Logs stop where a file has just been begun, within a purge, and within a long write that nobody else has heard of; and once more
 /// when a little was written after that.
-fn stopped_logs(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn stopped_logs(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     quiet_cluster(mix);
     let mut faults = Vec::new();
     let mut at = 500 * MS;
@@ -56,7 +51,7 @@ fn stopped_logs(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 
 /// One voter does not hear the leader, and asks another for its vote that has just heard it, and was started again since. Or the
 /// leader sleeps, and another is elected.
-fn forgetful_voters(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn forgetful_voters(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     quiet_cluster(mix);
     // As much as clocks may differ, and more.
     (mix.read_leases, mix.drift_ppm) = (true, 10_000);

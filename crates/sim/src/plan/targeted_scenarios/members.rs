@@ -2,7 +2,6 @@
 //!
 //! Guarantees: what a scenario does depends on its chances and on the mix alone. Must not know: what ought to come of it.
 
-use super::Targeted;
 use crate::faults::fault::Fault;
 use crate::faults::triggers::{Blow, How, Moment, Role};
 use crate::plan::mix::Mix;
@@ -10,20 +9,6 @@ use crate::plan::one_of;
 use crate::world::{MS, SECOND};
 use weft_store::fault::Random;
 
-pub const ALL: &[Targeted] = &[
-    Targeted { name: "interrupted-copy", faults: interrupted_copy },
-    Targeted { name: "copy-without-room", faults: copy_without_room },
-    Targeted { name: "late-reads-of-copies", faults: late_reads_of_copies },
-    Targeted { name: "slow-barrier", faults: slow_barrier },
-    Targeted { name: "lapped-copy", faults: lapped_copy },
-    Targeted { name: "gone-disk", faults: gone_disk },
-    Targeted { name: "longest-is-copied-to", faults: longest_is_copied_to },
-    Targeted { name: "parted-log", faults: parted_log },
-    Targeted { name: "copy-beside-one-away", faults: copy_beside_one_away },
-    Targeted { name: "too-few-level", faults: too_few_level },
-    Targeted { name: "rotten-source", faults: rotten_source },
-    Targeted { name: "journal-without-room", faults: journal_without_room },
-];
 /// The others go on without a member for so long that no journal goes back to where it stopped.
 const AWAY_MS: u64 = 2500;
 
@@ -77,7 +62,7 @@ fn slow_copies(
 }
 
 /// A member dies while it is copied to, with all that was not copied yet still missing.
-fn interrupted_copy(random: &mut Random, mix: &mut Mix) -> Told {
+pub fn interrupted_copy(random: &mut Random, mix: &mut Mix) -> Told {
     slow_copies(random, mix, 3, |random| {
         let after_us = 20_000 + random.below(600_000);
         let how = one_of(random, &[How::Crash, How::PowerCut]);
@@ -87,7 +72,7 @@ fn interrupted_copy(random: &mut Random, mix: &mut Mix) -> Told {
 }
 
 /// A member's disk is full for a while, and what is being read for it cannot be sent.
-fn copy_without_room(random: &mut Random, mix: &mut Mix) -> Told {
+pub fn copy_without_room(random: &mut Random, mix: &mut Mix) -> Told {
     slow_copies(random, mix, 3, |random| {
         let after_us = 20_000 + random.below(600_000);
         let full = blow(after_us, How::Fill, Role::Subject, Role::Primary, 600 + random.below(800));
@@ -97,7 +82,7 @@ fn copy_without_room(random: &mut Random, mix: &mut Mix) -> Told {
 
 /// Blocks are read slowly for a member that has no room for the first of them, and has room again before the last is read. Of a
 /// chunk some blocks differ, and not those between them.
-fn late_reads_of_copies(random: &mut Random, mix: &mut Mix) -> Told {
+pub fn late_reads_of_copies(random: &mut Random, mix: &mut Mix) -> Told {
     let faults = slow_copies(random, mix, 3, |random| {
         let slow = blow(0, How::SlowDisk, Role::Primary, Role::Other, 3000);
         let full = |random: &mut Random, from_us: u64| {
@@ -114,7 +99,7 @@ fn late_reads_of_copies(random: &mut Random, mix: &mut Mix) -> Told {
 }
 
 /// The disk of a member is slow when everything is copied to it and nothing synced.
-fn slow_barrier(random: &mut Random, mix: &mut Mix) -> Told {
+pub fn slow_barrier(random: &mut Random, mix: &mut Mix) -> Told {
     mix.disk_us = 5000;
     let faults = slow_copies(random, mix, 3, |_| {
         vec![ambush(Moment::Copying, blow(0, How::SlowDisk, Role::Subject, Role::Primary, 3000))]
@@ -125,7 +110,7 @@ fn slow_barrier(random: &mut Random, mix: &mut Mix) -> Told {
 
 /// A member that is copied to gets nothing for so long that the journal of its primary does not go back to what it has, and
 /// nothing happens after that.
-fn lapped_copy(random: &mut Random, mix: &mut Mix) -> Told {
+pub fn lapped_copy(random: &mut Random, mix: &mut Mix) -> Told {
     one_group(mix, 80, 16);
     by_itself(mix);
     (mix.think_ms, mix.segment_bytes, mix.resync_bytes_per_second) = (4, 64 << 10, 256 << 10);
@@ -137,7 +122,7 @@ fn lapped_copy(random: &mut Random, mix: &mut Mix) -> Told {
 }
 
 /// The last level member's disk is gone, and its node lives on with another one.
-fn gone_disk(random: &mut Random, mix: &mut Mix) -> Told {
+pub fn gone_disk(random: &mut Random, mix: &mut Mix) -> Told {
     one_group(mix, 20, 3);
     by_itself(mix);
     mix.faulty_ns = 8 * SECOND;
@@ -154,7 +139,7 @@ fn gone_disk(random: &mut Random, mix: &mut Mix) -> Told {
 }
 
 /// One that is copied to is sent what another member never gets, and joined after that one's end. Then the primary loses its power.
-fn longest_is_copied_to(random: &mut Random, mix: &mut Mix) -> Told {
+pub fn longest_is_copied_to(random: &mut Random, mix: &mut Mix) -> Told {
     one_group(mix, 60, 16);
     by_itself(mix);
     (mix.think_ms, mix.segment_bytes) = (4, 128 << 10);
@@ -171,7 +156,7 @@ fn longest_is_copied_to(random: &mut Random, mix: &mut Mix) -> Told {
 
 /// A primary goes on alone with one client, which dies. When it is back, the log has gone on from where they parted, for longer
 /// than journals go back, and elsewhere than it wrote.
-fn parted_log(random: &mut Random, mix: &mut Mix) -> Told {
+pub fn parted_log(random: &mut Random, mix: &mut Mix) -> Told {
     one_group(mix, 95, 250);
     by_itself(mix);
     (mix.clients, mix.threads) = (mix.clients.max(3), mix.threads.max(4));
@@ -185,7 +170,7 @@ fn parted_log(random: &mut Random, mix: &mut Mix) -> Told {
 }
 
 /// One member is copied to while another is away, and the set cannot do without that one.
-fn copy_beside_one_away(random: &mut Random, mix: &mut Mix) -> Told {
+pub fn copy_beside_one_away(random: &mut Random, mix: &mut Mix) -> Told {
     one_group(mix, 90, 60);
     by_itself(mix);
     (mix.think_ms, mix.segment_bytes, mix.resync_bytes_per_second) = (4, 64 << 10, 256 << 10);
@@ -198,7 +183,7 @@ fn copy_beside_one_away(random: &mut Random, mix: &mut Mix) -> Told {
 }
 
 /// One member is away, and the other comes back lossy and is caught up, which its primary cannot tell anybody for a while.
-fn too_few_level(random: &mut Random, mix: &mut Mix) -> Told {
+pub fn too_few_level(random: &mut Random, mix: &mut Mix) -> Told {
     one_group(mix, 0, 3);
     by_itself(mix);
     // Mostly another node than the primary's leads the metadata group.
@@ -216,7 +201,7 @@ fn too_few_level(random: &mut Random, mix: &mut Mix) -> Told {
 }
 
 /// What is read for a copy is rotten, and whom it is copied to is asked first.
-fn rotten_source(random: &mut Random, mix: &mut Mix) -> Told {
+pub fn rotten_source(random: &mut Random, mix: &mut Mix) -> Told {
     one_group(mix, 60, 8);
     by_itself(mix);
     (mix.think_ms, mix.segment_bytes, mix.scrub_bytes_per_second) = (10, 64 << 10, 0);
@@ -229,7 +214,7 @@ fn rotten_source(random: &mut Random, mix: &mut Mix) -> Told {
 }
 
 /// A disk is filled while much waits to be written to files that are not there yet, and what is there is written over.
-fn journal_without_room(random: &mut Random, mix: &mut Mix) -> Told {
+pub fn journal_without_room(random: &mut Random, mix: &mut Mix) -> Told {
     one_group(mix, 60, 60);
     by_itself(mix);
     (mix.think_ms, mix.segment_bytes) = (4, 128 << 10);

@@ -3,22 +3,17 @@
 //! Responsible for: what is left of a replica goes when nobody can need it, and not before (decision 0032); who never stopped is
 //! called dead by nobody (design 4.1). Must not know: when a node looks at what is left.
 
-use super::{Targeted, again_and_again};
+use super::again_and_again;
 use crate::faults::fault::Fault;
 use crate::plan::mix::Mix;
 use crate::plan::one_of;
 use crate::world::{MS, SECOND};
 use weft_store::fault::Random;
 
-pub const ALL: &[Targeted] = &[
-    Targeted { name: "moved-replicas", faults: moved_replicas },
-    Targeted { name: "lone-leader", faults: lone_leader },
-];
-
 /// A node is away for so long that its members are replaced. When it is back, another member dies for longer than what it has is
 /// kept in a sound cluster; then again, while it hears of nothing. At the end its disk is needed once more, or is not, before or after
 /// what was left there has gone.
-fn moved_replicas(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn moved_replicas(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     // Two may be gone while the metadata group goes on, and most groups have a member on any of the nodes.
     (mix.nodes, mix.groups, mix.registers_only, mix.alone) = (5, 5, true, true);
     // Ten minutes are long, and few writes are enough.
@@ -41,7 +36,7 @@ fn moved_replicas(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 }
 
 /// The leader of the metadata group is left alone for longer than leases last, and then one of the others returns.
-fn lone_leader(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn lone_leader(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     (mix.nodes, mix.groups, mix.registers_only, mix.leader_stays) = (3, 1 + random.below(2) as u16, true, true);
     mix.slow_message_percent = 0;
     let every = 14 * SECOND;

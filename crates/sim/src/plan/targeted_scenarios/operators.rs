@@ -4,7 +4,6 @@
 //! the arrival and the loss of whole nodes does to resyncs. Guarantees: as many nodes join as are to go. Must not know: what
 //! ought to come of it.
 
-use super::Targeted;
 use crate::faults::fault::Fault;
 use crate::faults::operators::Away;
 use crate::faults::triggers::{Blow, How, Moment, Role};
@@ -12,15 +11,6 @@ use crate::plan::mix::Mix;
 use crate::plan::one_of;
 use crate::world::{MS, SECOND};
 use weft_store::fault::Random;
-
-pub const ALL: &[Targeted] = &[
-    Targeted { name: "node-joins", faults: node_joins },
-    Targeted { name: "node-removed", faults: node_removed },
-    Targeted { name: "last-copy", faults: last_copy },
-    Targeted { name: "force-stale", faults: force_stale },
-    Targeted { name: "impostor", faults: impostor },
-];
-pub const LATER: &[Targeted] = &[Targeted { name: "force-broken-copy", faults: force_broken_copy }];
 
 fn blow(after_us: u64, how: How, who: Role, ms: u64) -> Option<Blow> {
     Some(Blow { after_us, how, who, to: Role::Other, ms })
@@ -36,7 +26,7 @@ pub fn away(random_number: u64) -> Away {
 }
 
 /// A node joins while the empty disk of another is being filled; and then a third has to go.
-fn node_joins(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn node_joins(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     (mix.nodes, mix.groups) = (one_of(random, &[3, 3, 4]), 1 + random.below(2) as u16);
     (mix.cold_disks, mix.disk_us) = (true, 5000);
     let tries = 3;
@@ -60,7 +50,7 @@ fn node_joins(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 }
 
 /// A member is removed while clients write, and another one dies.
-fn node_removed(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn node_removed(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     (mix.nodes, mix.groups, mix.think_ms) = (one_of(random, &[4, 5]), 1 + random.below(2) as u16, 10);
     let tries = 3;
     let every = 5 * SECOND;
@@ -97,7 +87,7 @@ fn without_a_set(random: &mut Random, mix: &mut Mix, back_ms: u64) -> Fault {
 }
 
 /// An operator removes all that is down, and must not get rid of the last one that has everything.
-fn last_copy(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn last_copy(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     let tries = 2;
     let every = 11 * SECOND;
     mix.faulty_ns = mix.faulty_ns.max(tries * every);
@@ -112,7 +102,7 @@ fn last_copy(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 }
 
 /// An operator makes do with what a stale member has, while those are away that have more.
-fn force_stale(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn force_stale(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     let tries = 2;
     let every = 11 * SECOND;
     mix.files_only_are_cut = true;
@@ -128,7 +118,7 @@ fn force_stale(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 }
 
 /// The others die while a member is copied to, and an operator would make do with what it has.
-fn force_broken_copy(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn force_broken_copy(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     // With others beside the three, so that there is a majority all the time.
     (mix.nodes, mix.groups, mix.segment_bytes, mix.think_ms) = (5, 1, 128 << 10, 4);
     (mix.cold_disks, mix.disk_us, mix.churn_percent, mix.churn_objects) = (true, 5000, 60, 40);
@@ -150,7 +140,7 @@ fn force_broken_copy(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 }
 
 /// One member of the cluster speaks for the sessions of another.
-fn impostor(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn impostor(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     let mut faults = Vec::new();
     for nth in 0..5 {
         let at = 300 * MS + nth * SECOND + random.below(SECOND);

@@ -2,18 +2,12 @@
 //!
 //! Guarantees: nothing else goes wrong, so that nothing keeps a scenario from its rule. Must not know: what ought to come of it.
 
-use super::{Targeted, again_and_again};
+use super::again_and_again;
 use crate::faults::fault::Fault;
 use crate::faults::replica_damage::Damage;
 use crate::plan::mix::Mix;
 use crate::world::{MS, SECOND};
 use weft_store::fault::{Fate, Random};
-
-pub const ALL: &[Targeted] = &[
-    Targeted { name: "withdrawal", faults: withdrawal },
-    Targeted { name: "forgetful-disk", faults: forgetful_disk },
-    Targeted { name: "made-anew", faults: made_anew },
-];
 
 type Told = Vec<(u64, Fault)>;
 
@@ -26,7 +20,7 @@ fn by_itself(mix: &mut Mix) {
 }
 
 /// A backup loses trailers, first while another one is away and writes need it, then while nobody writes. Its scrub finds it then.
-fn withdrawal(random: &mut Random, mix: &mut Mix) -> Told {
+pub fn withdrawal(random: &mut Random, mix: &mut Mix) -> Told {
     by_itself(mix);
     (mix.registers_only, mix.watch_writes, mix.open_chunks) = (true, true, 1);
     // One client reads, and the other writes whole blocks.
@@ -45,7 +39,7 @@ fn withdrawal(random: &mut Random, mix: &mut Mix) -> Told {
 }
 
 /// A disk has lost writes without a trace, and its old blocks verify. They are what a repair is offered first.
-fn forgetful_disk(random: &mut Random, mix: &mut Mix) -> Told {
+pub fn forgetful_disk(random: &mut Random, mix: &mut Mix) -> Told {
     by_itself(mix);
     (mix.registers_only, mix.clients, mix.threads, mix.reading_clients, mix.think_ms) = (true, 2, 4, 1, 20);
     (mix.churn_percent, mix.churn_objects) = (80, 20);
@@ -56,7 +50,7 @@ fn forgetful_disk(random: &mut Random, mix: &mut Mix) -> Told {
 }
 
 /// Chunks are cut off, emptied and written again, and nodes end within the checkpoints that see to it.
-fn made_anew(random: &mut Random, mix: &mut Mix) -> Told {
+pub fn made_anew(random: &mut Random, mix: &mut Mix) -> Told {
     by_itself(mix);
     (mix.clients, mix.threads, mix.think_ms) = (2, 4, 10);
     // Always the same one, so that the others go on.

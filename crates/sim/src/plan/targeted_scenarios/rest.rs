@@ -2,21 +2,16 @@
 //!
 //! Responsible for: who is alone with such a journal, and when. Must not know: how that is noticed.
 
-use super::{Targeted, again_and_again};
+use super::again_and_again;
 use crate::faults::fault::Fault;
 use crate::faults::journals::Missed;
 use crate::plan::mix::Mix;
 use crate::world::SECOND;
 use weft_store::fault::Random;
 
-pub const ALL: &[Targeted] = &[
-    Targeted { name: "missed-write", faults: missed_write },
-    Targeted { name: "short-journal", faults: short_journal },
-];
-
 /// A write to the journal of one member is answered and does not arrive. Then its process dies while no other member is there; or its
 /// machine loses its power.
-fn missed_write(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn missed_write(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     // The metadata group has a majority without two of the members.
     (mix.nodes, mix.groups, mix.think_ms) = (5, 1, 4);
     (mix.clients, mix.threads, mix.readers, mix.reading_clients, mix.writers) = (2, 4, 1, 0, 1);
@@ -34,7 +29,7 @@ fn missed_write(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 }
 
 /// One disk after the other is slow, while everybody writes as much as they can.
-fn short_journal(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn short_journal(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     (mix.nodes, mix.groups, mix.clients, mix.threads) = (3, 1, 4, 6);
     (mix.think_ms, mix.segment_bytes, mix.disk_us) = (1, 64 << 10, 200);
     (mix.readers, mix.reading_clients, mix.cut_percent) = (0, 0, 0);

@@ -3,26 +3,11 @@
 //! Responsible for: what strikes, and when. Guarantees: what is drawn comes from the chances that it is given. Must not know:
 //! which oracle looks.
 
-use super::Targeted;
 use crate::faults::fault::Fault;
 use crate::faults::triggers::{Blow, How, Moment, Role};
 use crate::plan::mix::Mix;
 use crate::world::{MS, SECOND};
 use weft_store::fault::Random;
-
-pub const ALL: &[Targeted] = &[
-    Targeted { name: "stuck-moves", faults: stuck_moves },
-    Targeted { name: "reads-outlast-lease", faults: reads_outlast_lease },
-    Targeted { name: "deaf-node", faults: deaf_node },
-    Targeted { name: "late-copies-of-refused", faults: late_copies_of_refused },
-    Targeted { name: "ends-beside-cuts", faults: ends_beside_cuts },
-    Targeted { name: "told-of-nothing", faults: told_of_nothing },
-    Targeted { name: "promise-and-power", faults: promise_and_power },
-    Targeted { name: "gaps", faults: gaps },
-    Targeted { name: "damaged-bytes", faults: damaged_bytes },
-    Targeted { name: "all-lose", faults: all_lose },
-];
-pub const LATER: &[Targeted] = &[Targeted { name: "flood", faults: flood }];
 
 const fn blow(after_us: u64, how: How, who: Role, to: Role, ms: u64) -> Option<Blow> {
     Some(Blow { after_us, how, who, to, ms })
@@ -35,7 +20,7 @@ fn times(first: u64, apart: u64, count: u64) -> impl Iterator<Item = u64> {
 
 /// A primary that cannot have its writes acknowledged, because it does not reach a backup, is to make room for another.
 /// Somebody reads all the time.
-fn stuck_moves(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn stuck_moves(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     (mix.groups, mix.hot_percent, mix.think_ms) = (1 + random.below(2) as u16, 0, 4);
     (mix.clients, mix.threads, mix.readers) = (mix.clients.max(2), 4, 2);
     (mix.alone, mix.faulty_ns) = (true, 10 * SECOND);
@@ -49,7 +34,7 @@ fn stuck_moves(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 }
 
 /// A primary that reaches clients and no other node reads from a disk for longer than it has its lease.
-fn reads_outlast_lease(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn reads_outlast_lease(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     (mix.groups, mix.hot_percent, mix.think_ms) = (1, 0, 10);
     (mix.clients, mix.threads, mix.readers) = (mix.clients.max(2), 4, 3);
     (mix.cold_disks, mix.disk_us, mix.batch_us) = (true, 8000, 0);
@@ -63,7 +48,7 @@ fn reads_outlast_lease(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> 
 }
 
 /// A node heartbeats and hears of no map, for longer than anybody waits for it, while a session is struck off.
-fn deaf_node(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn deaf_node(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     mix.groups = mix.groups.max(2);
     mix.clients = mix.clients.max(2);
     mix.faulty_ns = mix.faulty_ns.max(20 * SECOND);
@@ -79,7 +64,7 @@ fn deaf_node(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 /// Changes are refused because a disk is full. Copies of them arrive when there is room again, at a primary that has refused
 /// them or at one that led before and leads again, while an earlier operation of the same session is not answered yet, so
 /// that nobody knows that the client has gone on.
-fn late_copies_of_refused(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn late_copies_of_refused(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     (mix.nodes, mix.groups, mix.clients, mix.threads) = (3, 3, mix.clients.clamp(2, 3), 5);
     (mix.churn_percent, mix.churn_objects, mix.think_ms, mix.hot_percent) = (90, 60, 4, 0);
     (mix.readers, mix.reading_clients, mix.writers, mix.cut_percent) = (0, 0, 0, 0);
@@ -105,7 +90,7 @@ fn late_copies_of_refused(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault
 }
 
 /// Somebody asks how long an object is, as of a cut that comes at the same time.
-fn ends_beside_cuts(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn ends_beside_cuts(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     (mix.groups, mix.clients, mix.threads) = (1, mix.clients.max(2), 4);
     (mix.churn_percent, mix.churn_objects, mix.cut_percent) = (90, 6, 30);
     (mix.readers, mix.reading_clients, mix.writers) = (0, 0, 0);
@@ -114,7 +99,7 @@ fn ends_beside_cuts(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 }
 
 /// What is committed last is told on a connection that is about to break, and nobody writes any more.
-fn told_of_nothing(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn told_of_nothing(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     (mix.groups, mix.clients, mix.threads, mix.writers) = (1, 1, 1, 1);
     (mix.readers, mix.reading_clients, mix.think_ms) = (0, 0, 16_000);
     (mix.alone, mix.faulty_ns) = (true, 50 * SECOND);
@@ -127,7 +112,7 @@ fn told_of_nothing(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 }
 
 /// A member loses its power when it has promised, and again.
-fn promise_and_power(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn promise_and_power(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     (mix.disk_us, mix.alone) = (5000, true);
     let mut faults = Vec::new();
     for at in times(500 * MS, 1200 * MS, 8) {
@@ -139,7 +124,7 @@ fn promise_and_power(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 }
 
 /// Connections break and queues are full under load: an entry is lost, and what was sent after it arrives.
-fn gaps(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn gaps(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     (mix.clients, mix.threads, mix.think_ms) = (mix.clients.max(3), 5, 1);
     (mix.readers, mix.reading_clients, mix.writers) = (0, 0, 4);
     (mix.groups, mix.latency_us, mix.late_percent, mix.full_queue_one_in) = (1, 1000, 60, 200);
@@ -148,14 +133,14 @@ fn gaps(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 }
 
 /// A node damages what it sends.
-fn damaged_bytes(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn damaged_bytes(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     let one = |at| (at, Fault::DamageBytes { node: 1 + random.below(mix.nodes), messages: 1 + random.below(4) });
     times(500 * MS, 500 * MS, 16).map(one).collect()
 }
 
 /// Every member loses what it has not synced. They are waited for a minute, then the longest log wins, and whoever flushes
 /// hears of the loss.
-fn all_lose(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn all_lose(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     (mix.nodes, mix.groups, mix.clients, mix.threads) = (3, 1 + random.below(2) as u16, mix.clients.min(2), 3);
     (mix.readers, mix.reading_clients, mix.writers, mix.think_ms) = (0, 0, 0, 40);
     (mix.alone, mix.faulty_ns) = (true, 70 * SECOND);
@@ -164,7 +149,7 @@ fn all_lose(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 }
 
 /// More is written at a time than a journal has room for beside what is committed, and a member is slow.
-fn flood(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn flood(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     (mix.nodes, mix.groups, mix.clients, mix.threads, mix.writers) = (3, 1 + random.below(3) as u16, 4, 16, 16);
     (mix.readers, mix.reading_clients, mix.hot_percent, mix.think_ms) = (0, 0, 0, 1);
     mix.segment_bytes = 128 << 10;

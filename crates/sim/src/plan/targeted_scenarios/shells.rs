@@ -3,22 +3,15 @@
 //! Responsible for: the rules of design 4.4 and 4.5 for locks, and of design 7 for the size that a kernel has in mind.
 //! Must not know: what ought to come of it.
 
-use super::Targeted;
 use crate::faults::fault::Fault;
 use crate::plan::file_workloads::Subjects;
 use crate::plan::mix::Mix;
 use crate::world::SECOND;
 use weft_store::fault::Random;
 
-const DYING_OWNERS: Targeted = Targeted { name: "dying-owners", faults: dying_owners };
-const KERNEL_ROLLBACK: Targeted = Targeted { name: "kernel-rollback", faults: kernel_rollback };
-const GROWING_READERS: Targeted = Targeted { name: "growing-readers", faults: growing_readers };
-/// Some of their bugs show in few plays, so there are more of these.
-pub const ALL: &[Targeted] = &[DYING_OWNERS, DYING_OWNERS, KERNEL_ROLLBACK, KERNEL_ROLLBACK, GROWING_READERS];
-
 /// Processes end with a write under way that takes its time, and the close of their file frees what they had locked. Now and
 /// then a whole machine sleeps, for longer than its session lasts.
-fn dying_owners(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn dying_owners(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     mix.subjects = Subjects { lock_owners: 2, die: true, ..Subjects::default() };
     (mix.clients, mix.threads, mix.think_ms, mix.loss_percent) = (3, 1, 40, 0);
     (mix.slow_message_percent, mix.slow_message_ms, mix.commit_us) = (20, 300, 300);
@@ -29,7 +22,7 @@ fn dying_owners(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 }
 
 /// Disks are full again and again while several hosts make a file longer, each through a kernel that knows an old size of it.
-fn kernel_rollback(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn kernel_rollback(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     mix.subjects = Subjects { writers: 3, kernel: true, ..Subjects::default() };
     (mix.nodes, mix.clients, mix.threads, mix.think_ms, mix.loss_percent) = (3, 3, 1, 40, 0);
     (mix.alone, mix.faulty_ns) = (true, 40 * SECOND);
@@ -38,7 +31,7 @@ fn kernel_rollback(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 
 /// Several hosts make a file longer, cut it and read it, and their kernels end some reads at the size that they have in mind. Now and then
 /// another node leads the metadata group, which knows nothing of who waits for whom.
-fn growing_readers(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn growing_readers(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     mix.subjects = Subjects { writers: 2, unasked: true, ..Subjects::default() };
     (mix.nodes, mix.clients, mix.threads, mix.think_ms, mix.loss_percent) = (3, 3, 1, 40, 0);
     (mix.alone, mix.faulty_ns) = (true, 20 * SECOND);

@@ -3,7 +3,6 @@
 //! Responsible for: what clients do with a file, and what strikes them. Guarantees: what is drawn comes from the chances that it is
 //! given. Must not know: which oracle looks.
 
-use super::Targeted;
 use crate::faults::fault::Fault;
 use crate::plan::file_workloads::Subjects;
 use crate::plan::mix::Mix;
@@ -11,15 +10,9 @@ use crate::workloads::growing::far::Far;
 use crate::world::{MS, SECOND};
 use weft_store::fault::Random;
 
-pub const ALL: &[Targeted] = &[
-    Targeted { name: "lone-writer", faults: lone_writer },
-    Targeted { name: "failed-far-writes", faults: failed_far_writes },
-    Targeted { name: "written-again", faults: written_again },
-];
-
 /// One client makes a file longer, and dies when only it knows how long the file is. The others only look; and they use each
 /// other's sessions.
-fn lone_writer(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn lone_writer(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     mix.subjects = Subjects { writers: 1, far: Some(Far::Lone), ..Subjects::default() };
     (mix.clients, mix.threads, mix.think_ms) = (3, 1, 40);
     (mix.alone, mix.faulty_ns) = (true, 30 * SECOND);
@@ -29,7 +22,7 @@ fn lone_writer(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 
 /// Messages take longer than one client waits for an answer. What that one wrote far behind the end, and was told has failed, counts
 /// for nobody; it may be there when others are struck off, who had no room to get so far.
-fn failed_far_writes(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn failed_far_writes(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     mix.subjects = Subjects { writers: 1, far: Some(Far::GivesUp), ..Subjects::default() };
     (mix.nodes, mix.clients, mix.threads, mix.think_ms) = (3, 5, 1, 40);
     (mix.alone, mix.faulty_ns) = (true, 30 * SECOND);
@@ -39,7 +32,7 @@ fn failed_far_writes(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 }
 
 /// Requests arrive later than one client waits for an answer: it has written the same place once more by then.
-fn written_again(_: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn written_again(_: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     mix.subjects = Subjects { writers: 1, far: Some(Far::Again), ..Subjects::default() };
     (mix.nodes, mix.clients, mix.threads, mix.think_ms) = (3, 2, 1, 40);
     (mix.alone, mix.faulty_ns) = (true, 30 * SECOND);

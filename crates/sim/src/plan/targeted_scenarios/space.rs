@@ -3,20 +3,11 @@
 //! Responsible for: who runs out of room, and when; which source is slow while its target is led now here and now there.
 //! Guarantees: in all of these, threads have blocks for themselves (`workloads/private_blocks.rs`). Must not know: what ought to come of it.
 
-use super::Targeted;
 use crate::faults::fault::Fault;
 use crate::faults::triggers::{Blow, How, Moment, Role};
 use crate::plan::mix::Mix;
 use crate::world::{MS, SECOND};
 use weft_store::fault::Random;
-
-pub const ALL: &[Targeted] = &[
-    Targeted { name: "reserve-full", faults: reserve_full },
-    Targeted { name: "reserve-small", faults: reserve_small },
-    Targeted { name: "reserve-away", faults: reserve_away },
-    Targeted { name: "reserve-sync", faults: reserve_sync },
-    Targeted { name: "copy-moves", faults: copy_moves },
-];
 
 /// All threads of all clients have private_blocks, in one group on three nodes; nothing else is in their way.
 fn private_blocks(mix: &mut Mix) {
@@ -27,7 +18,7 @@ fn private_blocks(mix: &mut Mix) {
 }
 
 /// Everybody is out of room for long, because somebody else has filled the disks.
-fn reserve_full(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn reserve_full(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     private_blocks(mix);
     // What is sent at once is to be seen at once.
     mix.batch_us = 1000;
@@ -35,7 +26,7 @@ fn reserve_full(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 }
 
 /// The disk of one member is smaller than the others, and gets full by what is written to it.
-fn reserve_small(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn reserve_small(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     private_blocks(mix);
     (mix.small_disk, mix.small_disk_kib) = (1 + random.below(mix.nodes), 1024 + random.below(2048));
     mix.fresh_percent = if random.chance(30) { 70 } else { 0 };
@@ -48,7 +39,7 @@ fn reserve_small(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 }
 
 /// What was reserved while a member was away for longer than journals go back.
-fn reserve_away(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn reserve_away(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     private_blocks(mix);
     let away = |random: &mut Random, mix: &Mix| {
         let heal_ms = 2500 + random.below(1000);
@@ -58,7 +49,7 @@ fn reserve_away(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 }
 
 /// A member that comes back finds its disk small, and is sent what others reserve.
-fn reserve_sync(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn reserve_sync(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     private_blocks(mix);
     (mix.threads, mix.threads_with_private_blocks, mix.think_ms) = (4, 4, 16);
     // No journal goes round before there is room again.
@@ -74,7 +65,7 @@ fn reserve_sync(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 }
 
 /// Sources are slow, and who leads the targets changes there and back while they are read.
-fn copy_moves(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn copy_moves(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     private_blocks(mix);
     (mix.nodes, mix.groups, mix.copies_percent) = (7, 2, 40);
     (mix.cold_disks, mix.disk_us) = (true, 5000);

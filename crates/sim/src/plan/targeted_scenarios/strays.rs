@@ -2,23 +2,22 @@
 //!
 //! Responsible for: lost and misdirected writes, on one copy. Must not know: how that is noticed.
 
-use super::Targeted;
 use crate::faults::fault::Fault;
 use crate::plan::mix::Mix;
 use crate::plan::one_of;
 use crate::world::{MS, SECOND};
 use weft_store::fault::Random;
 
-pub const ALL: &[Targeted] = &[Targeted { name: "strays", faults: strays }];
-
 /// One write to a chunk file strays, then everybody reads what is there; some processes begin anew, and read it from the disk.
-fn strays(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+pub fn strays(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     (mix.think_ms, mix.segment_bytes, mix.disk_us) = (4, 128 << 10, 1000);
-    (mix.churn_percent, mix.cut_percent) = (0, 0);
+    // With three nodes each has chunk files.
+    (mix.nodes, mix.churn_percent, mix.cut_percent) = (3, 0, 0);
     mix.scrub_bytes_per_second = one_of(random, &[0, 1 << 20]);
-    mix.faulty_ns = mix.faulty_ns.max(12 * SECOND);
+    // Beside other faults a replica is mostly missing, and then no disk is damaged.
+    (mix.alone, mix.faulty_ns) = (true, mix.faulty_ns.max(14 * SECOND));
     let node = 1 + random.below(mix.nodes);
-    let at = 1500 * MS + random.below(2 * SECOND);
+    let at = 2500 * MS + random.below(2 * SECOND);
     let lost = random.chance(60);
     // What is not open is read from the disk again.
     mix.open_chunks = 1;

@@ -1,0 +1,120 @@
+//! Planted bugs of the store: each drops one safety rule, and a test has to notice.
+
+weft_types::planted_bugs! {
+    /// A sync reports success without having synced.
+    SkipFsync,
+    /// The sync mark is written before its sync.
+    MarkBeforeFsync,
+    /// Records of a recycled segment's earlier lap are accepted.
+    IgnoreLap,
+    /// The journal is trimmed before data and trailers are synced.
+    TrimBeforeTrailerSync,
+    /// Uncommitted entries are applied to chunk files.
+    ApplyUncommitted,
+    /// A cut is not written to the journal.
+    ForgetCut,
+    /// A failed sync does not poison the store.
+    RetryFsync,
+    /// Records behind a bad one are not told apart from new ones of a later life.
+    IgnoreLife,
+    /// Replay does not check block data against the entry's hashes.
+    TrustData,
+    /// A checkpoint does not sync the names of the files it made and removed.
+    SkipNameSync,
+    /// Files of the Raft log are removed before what makes them needless is synced.
+    RemoveBeforeSync,
+    /// Files of the Raft log are removed without waiting for the removal of the one before.
+    RemoveInAnyOrder,
+    /// The Raft log builds on names that a crashed process may not have synced.
+    TrustNames,
+    /// What a crash left behind the end of the Raft log stays there.
+    KeepTail,
+    /// A small file takes its name before its contents are synced.
+    RenameBeforeSync,
+    /// Recovery tells entries apart by their sequence number alone.
+    SequenceAlone,
+    /// A ballast that does not fit back right after it was given up is forgotten.
+    ForgetBallast,
+    /// What an opening has to write takes no room of the ballast.
+    BeginWithoutBallast,
+    /// A cut leaves the dedupe records of what it cut.
+    KeepCutRecords,
+    /// A checkpoint does not write down where the writes of a chunk ended.
+    ForgetEnds,
+    /// A disk of another cluster, node or identity is taken for the expected one.
+    AnyDisk,
+    /// A disk that is marked as failed is opened again.
+    ForgetFailure,
+    /// Blocks are read without being checked.
+    UnverifiedRead,
+    /// Blocks of a chunk whose trailer is lost read as absent.
+    DamagedIsAbsent,
+    /// Reads do not look at the journal.
+    IgnoreOverlay,
+    /// A checkpoint applies entries whose journal records are not durable.
+    ApplyBeforeSync,
+    /// A checkpoint writes down that blocks are filled and takes no room for them.
+    FillTakesNoRoom,
+    /// What fills have yet to take in chunk files is given to others once more.
+    FillOwesNothing,
+    /// A chunk that was filled does not count as changed, so a resync passes it by.
+    FillIsNoChange,
+    /// A chunk file that a checkpoint removed before it found no room stays in the inventory as if it were there.
+    KeepRemovedChunk,
+    /// A copy that is complete believes to know what went before it was.
+    CopyKnowsAll,
+    /// An opening does not look whether a trailer is the one that was written last.
+    IgnoreInventory,
+    /// A process that opens a chunk's file again does not look at that either.
+    TrustReopened,
+    /// What a checkpoint wrote is noted before it is synced.
+    InventoryBeforeSync,
+    /// A new file's trailers are compared with those of the file that had its name before.
+    IgnoreBirth,
+    /// An opening takes a chunk whose file is gone for one that never was.
+    GoneIsAbsent,
+    /// A checkpoint does the same.
+    GoneIsNew,
+    /// An opening misses chunk files that a checkpoint removed before it was interrupted.
+    RemovedIsGone,
+    /// A chunk's file stays when nothing is in it any more.
+    KeepEmptyFiles,
+    /// Such a file goes before the state file says that its chunk changed.
+    EmptyGoesFirst,
+    /// An opening believes the summaries of an inventory that has missed a checkpoint.
+    TrustOldSummaries,
+    /// A damaged trailer gets a summary, so the next opening forgets the damage.
+    SumUpDamage,
+    /// A sync leaves out incoming files.
+    SkipIncomingSync,
+    /// A sync leaves out the names of incoming files.
+    SkipIncomingNames,
+    /// Replay does not check the blocks in incoming files.
+    TrustIncoming,
+    /// An incoming file takes the place of a chunk's file that has blocks which it lacks.
+    AdoptPart,
+    /// Replay does not look for an incoming file under its chunk's name.
+    ForgetAdoption,
+    /// A checkpoint removes an adopted file before a mark covers its entries.
+    AdoptWithoutMark,
+    /// A file that was opened during a checkpoint keeps the trailer that it had then.
+    KeepOldTrailer,
+    /// A read takes from a file what is still in the backlog.
+    ReadPastBacklog,
+    /// A sync does not wait for the backlog.
+    SyncPastBacklog,
+    /// A checkpoint applies entries whose blocks an incoming file did not take.
+    ApplyUnwritten,
+    /// Such entries count as durable before a durable mark covers them.
+    RescueWithoutMark,
+    /// A disk takes incoming files before its superblock says so.
+    IncomingBeforeFormat,
+    /// A trim job punches blocks that were written again after their discard.
+    TrimRewritten,
+    /// An unreadable sector of the journal passes for the end of the log.
+    UnreadableIsEnd,
+    /// Replay skips an unreadable sector that held entries which are not applied.
+    SkipUnapplied,
+    /// The readable trailer slot is believed although the unreadable one may be newer.
+    TrustReadableSlot,
+}
