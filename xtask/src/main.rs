@@ -21,6 +21,7 @@ mod migrations;
 mod package;
 mod packages;
 mod passed;
+mod planted_bugs;
 mod posix_suite;
 mod test;
 mod test_output;

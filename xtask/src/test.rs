@@ -84,6 +84,7 @@ fn run_and_report(arguments: &TestArguments) -> Result<TestOutput, String> {
     let mut output = TestOutput::default();
     if arguments.leave_nothing_out() {
         run_everything(&mut told, &mut output)?;
+        check_planted_bugs(&mut output);
     } else {
         told.environment.extend(posix_suite::ensure(Share::Full).map(|program| (POSIX_SUITE, program)));
         let programs = build(&selection(arguments), Share::Full)?;
@@ -167,6 +168,16 @@ fn run_compose(output: &mut TestOutput) {
         Ok(Composed::Passed) => output.count.passed += 1,
         Ok(Composed::NoEngine(why)) => output.skipped.push(format!("xtask compose-test: {why}")),
         Err(why) => output.fail("xtask compose-test", &why),
+    }
+}
+
+fn check_planted_bugs(output: &mut TestOutput) {
+    let list = target_directory().join("planted-bugs.txt");
+    match output.catches.check(&workspace(), &list) {
+        Ok(count) => println!("{count} planted bugs, each caught by a test: {}", list.display()),
+        // Their tests may be among those that could not run.
+        Err(why) if !output.skipped.is_empty() => output.skipped.push(format!("planted bugs: {why}")),
+        Err(why) => output.fail("planted bugs", &why),
     }
 }
 

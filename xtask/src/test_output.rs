@@ -5,6 +5,7 @@
 //! failure; what a test or its processes print is not taken for progress of the tests; memory is bounded. Must not know: how
 //! programs are run.
 
+use crate::planted_bugs::{ANNOUNCEMENT, Catches};
 use std::collections::VecDeque;
 
 /// A test that cannot run on this machine prints a line that begins so, says why, and returns. libtest can only call that a pass.
@@ -76,6 +77,7 @@ pub struct TestOutput {
     pub ran: Vec<Ran>,
     /// One for each test that could not run: its program and the reason.
     pub skipped: Vec<String>,
+    pub catches: Catches,
     /// Tests that libtest said run for long, of the program that runs now.
     slow: Vec<String>,
     program: String,
@@ -97,6 +99,10 @@ impl TestOutput {
     }
 
     pub fn line(&mut self, line: &str) {
+        self.catches.line(&self.program, line);
+        if line.starts_with(ANNOUNCEMENT) {
+            return;
+        }
         push(&mut self.tail, line);
         let trimmed = line.trim_start();
         if let Some(program) = trimmed.strip_prefix("Running ") {
@@ -136,6 +142,7 @@ impl TestOutput {
         self.failures.extend(other.failures);
         self.ran.extend(other.ran);
         self.skipped.extend(other.skipped);
+        self.catches.add(other.catches);
     }
 
     /// A test that is of no such program has failed.

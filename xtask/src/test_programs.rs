@@ -6,6 +6,7 @@
 use crate::command::{CHECKED, attempt, cargo, show, workspace};
 use crate::compiler::compile_tests_that_wait_quickly;
 use crate::hang;
+use crate::planted_bugs::{ANNOUNCE_VARIABLE, ANNOUNCEMENT};
 use crate::test_output::TestOutput;
 use serde::Deserialize;
 use std::io::{BufRead, BufReader};
@@ -142,7 +143,7 @@ impl TestProgram {
         let mut command = Command::new(&self.path);
         command.current_dir(&self.directory).env("CARGO_MANIFEST_DIR", &self.directory);
         command.envs(told.environment.iter().map(|(name, value)| (name, value)));
-        command.arg("--show-output").args(&told.filter);
+        command.env(ANNOUNCE_VARIABLE, "1").arg("--show-output").args(&told.filter);
         let mut command = share.of(&command);
         // One pipe for both, so that what a test says stands where it belongs.
         let (reader, writer) = std::io::pipe().map_err(could_not)?;
@@ -159,7 +160,9 @@ impl TestProgram {
             }
         });
         let mut hear = |line: &str, output: &mut TestOutput| {
-            say(line);
+            if !line.starts_with(ANNOUNCEMENT) {
+                say(line);
+            }
             output.line(line);
         };
         hear(&format!("     Running {}", self.source), output);
