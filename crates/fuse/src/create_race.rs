@@ -4,7 +4,8 @@
 //! the open, finds the file, and makes all checks of an ordinary open: mode, groups, ACL, capabilities, `fs.protected_regular`.
 //!
 //! The kernel repeats only once. If the name is gone again by then, a second CREATE could lose too, and the program would get ESTALE. So the
-//! repeated LOOKUP gets the file that won, which had the name during this same system call and can still be opened (decision 0040).
+//! repeated LOOKUP gets the file that won, which had the name during this same system call and can still be opened (decision 0040). The
+//! program still gets ESTALE if that file is removed, this host stalls for over a second, and the name is created again.
 
 #[cfg(test)]
 mod tests;

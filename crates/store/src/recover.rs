@@ -108,6 +108,7 @@ impl<D: Disk> Store<D> {
         let mut report = RecoveryReport { warning, ..RecoveryReport::default() };
         // From here on every record carries a life that no record of an earlier opening has.
         let begun = DiskState { life, ..state.clone() };
+        // A full disk whose ballast a release before disk format 2 has used up opens only after space is freed.
         let begin = || sealed::write(&store.disk, STATE, &begun);
         store.ballast_missing |= superblock::with_ballast(&store.disk, &store.config, begin)?;
         let as_of = state.as_of;

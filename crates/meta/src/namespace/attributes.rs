@@ -234,6 +234,7 @@ pub(super) fn commit_size(
 ) -> Result<NamespaceReply, Fault> {
     let mut inode = space.load(number)?;
     let only_rests = known.room == Room::GiveBack && known.modified == Some(NOT_WRITTEN);
+    // Below that level, and with earlier mounts, the modification time moves once more when the size cap is returned.
     if only_rests && feature_level(space.txn)? >= FeatureLevel::TIMES_AT_REST && !planted(Mutant::RestMovesTimes) {
         known.modified = None;
     }

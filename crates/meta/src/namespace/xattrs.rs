@@ -45,6 +45,7 @@ pub(super) fn set(
         _ => {}
     }
     inode.changed = space.now();
+    // Unlike a local file system, this keeps the set-group-id bit when a user outside the file's group sets an ACL.
     if name == acl::ACCESS && acl::apply_access(&mut inode, value)? == acl::Stored::InModeAlone {
         space.store(number, &inode)?;
         return if old.is_some() { remove(space, number, name) } else { Ok(NamespaceReply::Done) };

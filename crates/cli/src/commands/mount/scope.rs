@@ -1,7 +1,8 @@
 //! Moves a mount process out of the login that started it, into a systemd scope of its own.
 //!
 //! systemd ends a login's processes at logout (`KillUserProcesses=yes`) and at shutdown, in no order with the guests. The scope has the same
-//! order as a mount from fstab. Guarantees: a process that a mount unit or an administrator's own service has started stays in that unit.
+//! order as a mount from fstab. Guarantees: a process that a mount unit or an administrator's own service has started stays in that unit,
+//! and so is stopped in that unit's order.
 
 use std::fs;
 use std::path::Path;
