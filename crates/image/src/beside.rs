@@ -3,6 +3,7 @@
 //! An image may come from a stranger, and can name any file of this host. Guarantees: a name is looked up in the image's own directory and
 //! nowhere else, no link or device is followed, and nothing is opened without consent. Must not know: formats.
 
+use crate::shell::quoted;
 use rustix::fs::{Mode, OFlags};
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -20,9 +21,19 @@ pub enum Beside {
     NotAllowed,
     /// What lies beside the archive does not lie beside the image.
     InArchive,
+    /// The image is a temporary copy of a file in a volume.
+    InVolume,
 }
 
 impl Beside {
+    pub(crate) fn in_volume(image: &Path, needs: &str) -> Failure {
+        Failure::input(format!(
+            "{} {needs}, which export does not read: make one image of them on a mount with `qemu-img convert -O qcow2 IMAGE \
+             NEW.qcow2`, or leave out `--format` to copy only this file",
+            image.display()
+        ))
+    }
+
     /// Where the named files are. `needs` completes "the image ...".
     ///
     /// # Errors
@@ -31,8 +42,12 @@ impl Beside {
         let shown = image.display();
         if self == Self::InArchive {
             return Err(Failure::input(format!(
-                "a disk in {shown} {needs}: unpack it with `tar -xf {shown}` and import the disk with `--with-named-files`"
+                "a disk in {shown} {needs}: unpack it with `tar -xf {}` and import the disk with `--with-named-files`",
+                quoted(image)
             )));
+        }
+        if self == Self::InVolume {
+            return Err(Self::in_volume(image, needs));
         }
         let paths: Vec<PathBuf> = names.iter().map(|name| place_of(image, name)).collect();
         for (name, path) in names.iter().zip(&paths) {

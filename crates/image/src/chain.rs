@@ -6,8 +6,9 @@
 use crate::beside::{self, Beside};
 use crate::in_use::{self, Running};
 use crate::kind::{self, Disk, Format, SECTOR_BYTES};
-use crate::qemu::{self, Address, ImageInfo};
+use crate::qemu::{self, Address, DataFile, ImageInfo};
 use crate::vmdk::{Descriptor, Extent, Layout, MAX_DESCRIPTOR_BYTES};
+use crate::{foreign, qcow2};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::fs::File;
 use std::io::Write;
@@ -62,11 +63,10 @@ impl Chain {
         // This is the one question for which the tool does not open a backing file.
         let info = qemu::info(&address)?;
         if info.encrypted {
-            return Err(Failure::input(format!(
-                "{0} is encrypted: decrypt it first with `qemu-img convert --object secret,id=key,file=PASSWORD_FILE --image-opts \
-                 file.filename={0},encrypt.key-secret=key PLAIN.raw`",
-                path.display()
-            )));
+            return Err(foreign::ENCRYPTED_QCOW2.refuse(path));
+        }
+        if disk.format == Format::Qcow2 {
+            qcow2::check_length(file, &disk.part, path)?;
         }
         if let Some(name) = parent.as_deref().or(info.backing_filename.as_deref().map(str::as_bytes)) {
             address.set_backing(self.backing(path, name, &info)?);
@@ -88,6 +88,11 @@ impl Chain {
         // A guest can write the header of any format into its raw disk.
         let is_raw = info.backing_filename_format.as_deref() == Some("raw");
         let format = if is_raw { Format::Raw } else { kind::disk(&file, part.clone(), &path, None)?.format };
+        if let Some(declared) = info.backing_filename_format.as_deref().filter(|name| *name != format.qemu_name()) {
+            return Err(Failure::input(format!(
+                "{child} builds on a {declared:?} image, but {path:?} is none or is damaged: put the right file in its place"
+            )));
+        }
         let below = self.open(&file, &path, &Disk { format, part })?;
         if !info.fits_on(&below.info) {
             return Err(Failure::input(format!(
@@ -116,12 +121,17 @@ impl Chain {
         // A split disk of 2 TB has a thousand files. Should the limit stay, opening them says so.
         let most = getrlimit(Resource::Nofile).maximum;
         let _ = setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most });
-        let places =
-            descriptor.extents.iter().map(|extent| self.extent(extent, extent.name.and_then(|_| found.next())));
-        let anew = descriptor.written_anew(&places.collect::<Outcome<Vec<_>>>()?);
+        let (mut places, mut files, mut disk_offset) = (Vec::new(), Vec::new(), 0u64);
+        for extent in &descriptor.extents {
+            let place = self.extent(extent, extent.name.and_then(|_| found.next()))?;
+            files.push(DataFile { disk_offset, length_bytes: place.metadata().doing(format!("read {shown}"))?.len() });
+            places.push(place);
+            disk_offset = disk_offset.saturating_add(extent.sectors.saturating_mul(SECTOR_BYTES));
+        }
+        let anew = descriptor.written_anew(&places);
         let mut own = tempfile::tempfile().doing("make a temporary file")?;
         own.write_all(anew.as_bytes()).doing("write a temporary file")?;
-        Ok((Address::of_descriptor(path, &self.hand_over(&own)?), descriptor.parent.map(<[u8]>::to_vec)))
+        Ok((Address::of_descriptor(path, &self.hand_over(&own)?, files), descriptor.parent.map(<[u8]>::to_vec)))
     }
 
     fn extent(&mut self, extent: &Extent<'_>, path: Option<PathBuf>) -> Outcome<PathBuf> {

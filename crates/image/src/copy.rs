@@ -7,6 +7,7 @@ use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressStyle};
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::path::Path;
 use tokio::task::JoinSet;
 use weft_command::{Failure, Outcome, While};
 use weft_volume::{Error, File};
@@ -80,11 +81,44 @@ fn write_failure(error: &Error) -> Failure {
     }
 }
 
-/// Copies what is present of the file into `target`; absent ranges stay holes there.
-///
-/// # Errors
-/// When a read or a write fails.
-pub async fn export(file: &File, ranges: &[Range<u64>], target: &mut Target, bar: &ProgressBar) -> Outcome {
+/// Gives `write` what is present of the file, with its offset; absent ranges are left out. Returns the bytes that are present.
+pub(crate) async fn export(
+    file: &File,
+    size_bytes: u64,
+    image: &Path,
+    write: impl FnMut(u64, &[u8]) -> Outcome,
+) -> Outcome<u64> {
+    let ranges = present_ranges(file, size_bytes).await?;
+    let data_bytes = ranges.iter().map(|range| range.end - range.start).sum();
+    let bar = progress(data_bytes, &image.to_string_lossy());
+    let copied = export_ranges(file, &ranges, write, &bar).await;
+    bar.finish_and_clear();
+    copied.map(|()| data_bytes)
+}
+
+/// Copies the data of one image outside into another.
+pub(crate) async fn convert(source: &mut Source, target: &mut Target, image: &Path) -> Outcome {
+    let bar = progress(source.data_bytes(), &format!("converting {}", image.display()));
+    for piece in pieces(&source.data) {
+        let mut buffer = vec![0; (piece.end - piece.start) as usize];
+        source.read(piece.start, &mut buffer).doing(format!("read the image at byte {}", piece.start))?;
+        if !is_zero(&buffer) {
+            target.write(piece.start, &buffer)?;
+        }
+        bar.inc(piece.end - piece.start);
+        // Lets the caller notice a signal.
+        tokio::task::yield_now().await;
+    }
+    bar.finish_and_clear();
+    Ok(())
+}
+
+async fn export_ranges(
+    file: &File,
+    ranges: &[Range<u64>],
+    mut write: impl FnMut(u64, &[u8]) -> Outcome,
+    bar: &ProgressBar,
+) -> Outcome {
     // Reads run ahead in order, so that the target is written from front to back.
     let mut under_way = VecDeque::new();
     let mut upcoming = pieces(ranges);
@@ -98,7 +132,7 @@ pub async fn export(file: &File, ranges: &[Range<u64>], target: &mut Target, bar
         let Some((piece, read)) = under_way.pop_front() else { return Ok(()) };
         let bytes = read.await.doing("read the volume")?.doing(format!("read the volume at byte {}", piece.start))?;
         if !is_zero(&bytes) {
-            target.write(piece.start, &bytes)?;
+            write(piece.start, &bytes)?;
         }
         bar.inc(piece.end - piece.start);
     }
@@ -114,7 +148,7 @@ async fn read_exactly(file: &File, range: Range<u64>) -> Result<Bytes, Error> {
 ///
 /// # Errors
 /// When the cluster does not answer.
-pub async fn present_ranges(file: &File, size_bytes: u64) -> Outcome<Vec<Range<u64>>> {
+async fn present_ranges(file: &File, size_bytes: u64) -> Outcome<Vec<Range<u64>>> {
     let (mut found, mut ranges) = (file.data_ranges(0..size_bytes), Vec::new());
     while let Some(range) = found.next().await.doing("find the holes of the image")? {
         ranges.push(range);

@@ -15,6 +15,8 @@ const LOG_TARGET: &str = "weft::image::in_use";
 
 /// `RAW_LOCK_PERM_BASE` and the bit of `BLK_PERM_WRITE`.
 const WRITER_BYTE: u64 = 101;
+/// One byte for each permission that QEMU holds, and from `RAW_LOCK_SHARED_BASE` on one for each that it denies to others.
+const PERMISSION_BYTES: std::ops::Range<u64> = 100..204;
 
 fn warn(image: &str) {
     eprintln!(
@@ -62,6 +64,25 @@ pub fn check_file(file: &File, path: &Path, running: Running) -> Outcome {
 /// When nobody can say so.
 pub async fn is_running(file: &ImageFile) -> Result<bool, Error> {
     file.is_locked(WRITER_BYTE..WRITER_BYTE + 1).await
+}
+
+/// What a VM does with an image.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Use {
+    Written,
+    /// As the backing file of an overlay, or as a read-only disk or CD.
+    Read,
+}
+
+/// How VMs use an image in a volume, on whichever host they run.
+///
+/// # Errors
+/// When the cluster does not answer.
+pub async fn use_of(file: &ImageFile) -> Result<Option<Use>, Error> {
+    if is_running(file).await? {
+        return Ok(Some(Use::Written));
+    }
+    Ok(file.is_locked(PERMISSION_BYTES).await?.then_some(Use::Read))
 }
 
 /// Says so on standard error.

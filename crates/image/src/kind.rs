@@ -3,6 +3,8 @@
 //! An image may come from a stranger, and most formats can name other files, whose contents a tool would then read as if they
 //! were the disk. So the formats that do that are recognised here, before a tool can follow a name.
 
+use crate::foreign;
+use crate::shell::{quoted, quoted_option};
 use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
@@ -58,30 +60,12 @@ pub struct Disk {
     pub part: Range<u64>,
 }
 
-/// What lies at the beginning of other things than disks, and how one gets at what is in them.
-const PACKED: [(&[u8], &str, &str); 6] = [
-    (b"\x1f\x8b", "compressed by gzip", "gunzip -k"),
-    (b"\xfd7zXZ\0", "compressed by xz", "unxz -k"),
-    (b"\x28\xb5\x2f\xfd", "compressed by zstd", "unzstd"),
-    (b"BZh", "compressed by bzip2", "bunzip2 -k"),
-    (b"PK\x03\x04", "a zip archive", "unzip"),
-    (b"7z\xbc\xaf\x27\x1c", "a 7-Zip archive", "7z x"),
-];
-
-/// Formats that QEMU knows and that hold no disk we could read without more than the file.
-const FOREIGN: [(&[u8], &str); 5] = [
-    (b"QED\0", "qed"),
-    (b"COWD", "vmdk of VMware 3"),
-    (b"WithoutFreeSpace", "parallels"),
-    (b"WithouFreSpacExt", "parallels"),
-    (b"LUKS\xba\xbe", "luks"),
-];
-
 pub const SECTOR_BYTES: u64 = 512;
 const HEAD_BYTES: usize = 512;
 /// A fixed VHD is a raw disk with this behind it.
 const VHD_FOOTER_BYTES: u64 = 512;
 const VHD_COOKIE: &[u8] = b"conectix";
+const VHD_SIZE_AT: usize = 48;
 const VDI_SIGNATURE: [u8; 4] = [0x7f, 0x10, 0xda, 0xbe];
 const VDI_SIGNATURE_AT: usize = 64;
 const TAR_SIGNATURE: &[u8] = b"ustar";
@@ -95,19 +79,43 @@ pub fn length_of(file: &File, path: &Path) -> Outcome<u64> {
     rustix::fs::seek(file, rustix::fs::SeekFrom::End(0)).doing(format!("find the end of {}", path.display()))
 }
 
+/// The first `bytes` of this part of a file, or all of a shorter part.
+///
+/// # Errors
+/// When they cannot be read.
+pub fn first_bytes(file: &File, part: &Range<u64>, bytes: u64, path: &Path) -> Outcome<Vec<u8>> {
+    let mut head = vec![0; (part.end - part.start).min(bytes) as usize];
+    file.read_exact_at(&mut head, part.start).doing(format!("read {}", path.display()))?;
+    Ok(head)
+}
+
 /// What this part of a file is.
 ///
 /// # Errors
 /// One sentence when it is no disk image that can be read.
 pub fn disk(file: &File, part: Range<u64>, path: &Path, wanted: Option<Format>) -> Outcome<Disk> {
     let head = head_of(file, part.start, part.end).doing(format!("read {}", path.display()))?;
-    let format = wanted.map_or_else(|| told_by(&head, path), Ok)?;
+    if wanted.is_none()
+        && let Some(found) = foreign::recognise(&first_bytes(file, &part, foreign::HEAD_BYTES, path)?)
+    {
+        return Err(found.refuse(path));
+    }
+    let format = wanted.unwrap_or_else(|| told_by(&head));
     refuse_other_files(format, &head, path)?;
     let length = part.end - part.start;
     if matches!(format, Format::Raw | Format::Vhd) && length > VHD_FOOTER_BYTES {
         let footer = head_of(file, part.end - VHD_FOOTER_BYTES, part.end).doing(format!("read {}", path.display()))?;
-        if is_fixed_vhd(&footer) {
+        let (is_fixed, size_bytes) = (is_fixed_vhd(&footer), big_long(&footer, VHD_SIZE_AT));
+        if is_fixed && size_bytes == length - VHD_FOOTER_BYTES {
             return Ok(Disk { format: Format::Vhd, part: part.start..part.end - VHD_FOOTER_BYTES });
+        }
+        let ends_like_vhd = footer.starts_with(VHD_COOKIE) || format == Format::Vhd;
+        if ends_like_vhd && !head.starts_with(VHD_COOKIE) && wanted != Some(Format::Raw) {
+            return Err(Failure::input(format!(
+                "{} is a damaged or truncated vhd: get a whole copy and import that (or, if these bytes are the disk, add \
+                 `--format raw`)",
+                path.display()
+            )));
         }
     }
     Ok(Disk { format, part })
@@ -130,28 +138,27 @@ fn head_of(file: &File, from: u64, end: u64) -> std::io::Result<[u8; HEAD_BYTES]
     Ok(head)
 }
 
-fn told_by(head: &[u8; HEAD_BYTES], path: &Path) -> Outcome<Format> {
-    let path = path.display();
-    if let Some((_, what, tool)) = PACKED.iter().find(|(magic, _, _)| head.starts_with(magic)) {
-        return Err(Failure::input(format!(
-            "{path} is {what}: unpack it first with `{tool} {path}` and import what comes out (or, if these bytes are the disk, \
-             add `--format raw`)"
-        )));
-    }
-    if let Some((_, format)) = FOREIGN.iter().find(|(magic, _)| head.starts_with(magic)) {
-        return Err(Failure::input(format!(
-            "{path} has the format {format}, which is not supported: convert it with `qemu-img convert -O qcow2 {path} NEW.qcow2`"
-        )));
-    }
-    Ok(match head {
+/// The format of a file that begins with these bytes. A fixed VHD begins like a raw disk.
+#[must_use]
+pub fn told_by(first: &[u8]) -> Format {
+    let head = &std::array::from_fn::<u8, HEAD_BYTES, _>(|at| first.get(at).copied().unwrap_or(0));
+    match head {
         _ if head.starts_with(b"QFI\xfb") => Format::Qcow2,
         _ if head.starts_with(b"KDMV") || looks_described(head) => Format::Vmdk,
         _ if head.starts_with(b"vhdxfile") => Format::Vhdx,
         _ if head.starts_with(VHD_COOKIE) => Format::Vhd,
         _ if head[VDI_SIGNATURE_AT..].starts_with(&VDI_SIGNATURE) => Format::Vdi,
-        _ if head[TAR_SIGNATURE_AT..].starts_with(TAR_SIGNATURE) => Format::Ova,
+        _ if head[TAR_SIGNATURE_AT..].starts_with(TAR_SIGNATURE) || is_old_tar(head) => Format::Ova,
         _ => Format::Raw,
-    })
+    }
+}
+
+/// The oldest tar format has no signature, but each header has a checksum.
+fn is_old_tar(head: &[u8; HEAD_BYTES]) -> bool {
+    let stored = tar::Header::from_byte_slice(head);
+    let mut computed = stored.clone();
+    computed.set_cksum();
+    stored.cksum().is_ok_and(|sum| computed.cksum().is_ok_and(|expected| expected == sum))
 }
 
 /// The first line of a descriptor is a comment, which editors put marks before and some tools leave out.
@@ -195,7 +202,7 @@ pub fn data_file(file: &File, disk: &Disk, path: &Path) -> Outcome<Option<Vec<u8
     const DATA_FILE: u64 = 1 << 2;
     /// Extensions of the header lie in the first cluster.
     const LARGEST_CLUSTER_BYTES: u64 = 2 << 20;
-    let path = path.display();
+    let (option, path) = (quoted_option(path), path.display());
     let read = |from| head_of(file, from, disk.part.end).doing(format!("read {path}"));
     let head = read(disk.part.start)?;
     let has_features = disk.format == Format::Qcow2 && head.starts_with(b"QFI\xfb") && big_word(&head, 4) >= 3;
@@ -214,19 +221,19 @@ pub fn data_file(file: &File, disk: &Disk, path: &Path) -> Outcome<Option<Vec<u8
     }
     Err(Failure::input(format!(
         "{path} keeps its data in another file and does not name it: make one image of both with `qemu-img convert --image-opts \
-         driver=qcow2,file.filename={path},data-file.filename=DATA NEW.raw`"
+         driver=qcow2,file.filename={option},data-file.filename=DATA NEW.raw`"
     )))
 }
 
 /// Names that a tool would follow by itself, or would pass over.
 fn refuse_other_files(format: Format, head: &[u8; HEAD_BYTES], path: &Path) -> Outcome {
-    let path = path.display();
+    let (argument, path) = (quoted(path), path.display());
     match format {
         // Without a capacity of its own, the descriptor within the image counts.
         Format::Vmdk if head.starts_with(b"KDMV") && head[12..20] == [0; 8] => {
             return Err(Failure::input(format!(
                 "{path} is a vmdk whose data are in other files: make one image of them with `qemu-img convert -O qcow2 \
-                 {path} NEW.qcow2`, if you trust what it names"
+                 {argument} NEW.qcow2`, if you trust what it names"
             )));
         }
         Format::Vhd if head.starts_with(VHD_COOKIE) && big_word(head, 60) == 4 => {
@@ -271,15 +278,6 @@ mod tests {
         assert_eq!(found(b"KDMV\x01\0\0\0\x03\0\0\0\x08", None), whole(Format::Vmdk));
         assert_eq!(found(b"vhdxfile", None), whole(Format::Vhdx));
         assert_eq!(found(b"conectix", None), whole(Format::Vhd));
-    }
-
-    #[test]
-    fn what_is_packed_is_told_with_the_way_out_and_can_be_taken_as_it_is() {
-        for (magic, what, tool) in PACKED {
-            let why = found(magic, None).unwrap_err();
-            assert!(why.contains(what) && why.contains(tool), "{why}");
-            assert_eq!(found(magic, Some(Format::Raw)), whole(Format::Raw));
-        }
     }
 
     #[test]

@@ -24,8 +24,15 @@ pub struct Address {
     options: Vec<(String, OsString)>,
     /// As people know it.
     path: PathBuf,
-    /// Of the file that has the data, where that is one.
-    length_bytes: Option<u64>,
+    /// The files that have the data, ascending.
+    data_files: Vec<DataFile>,
+}
+
+/// A file that has the data of a disk from some offset on.
+#[derive(Clone, Copy, Debug)]
+pub struct DataFile {
+    pub disk_offset: u64,
+    pub length_bytes: u64,
 }
 
 impl Address {
@@ -35,8 +42,13 @@ impl Address {
         let driver =
             if at.metadata().is_ok_and(|file| file.file_type().is_block_device()) { "host_device" } else { "file" };
         let part = &disk.part;
-        let mut address = Self { options: Vec::new(), path: path.to_owned(), length_bytes: Some(length_bytes) };
+        let data_files = vec![DataFile { disk_offset: 0, length_bytes: part.end - part.start }];
+        let mut address = Self { options: Vec::new(), path: path.to_owned(), data_files };
         address.set("driver", disk.format.qemu_name());
+        if disk.format == Format::Vhd {
+            // By the geometry, which QEMU prefers for some creators, the disk would lose its end and the backup GPT there.
+            address.set("force_size_calc", "current_size");
+        }
         let within = if *part == (0..length_bytes) {
             "file"
         } else {
@@ -52,15 +64,15 @@ impl Address {
 
     /// A VMDK whose descriptor is `at`.
     #[must_use]
-    pub fn of_descriptor(path: &Path, at: &Path) -> Self {
-        Self { length_bytes: None, ..Self::of(path, at, 0, &Disk { format: Format::Vmdk, part: 0..0 }) }
+    pub fn of_descriptor(path: &Path, at: &Path, extents: Vec<DataFile>) -> Self {
+        Self { data_files: extents, ..Self::of(path, at, 0, &Disk { format: Format::Vmdk, part: 0..0 }) }
     }
 
     /// Takes the place of the name in the image.
     pub fn set_data_file(&mut self, at: &Path, length_bytes: u64) {
         self.set("data-file.driver", "file");
         self.set("data-file.filename", at);
-        self.length_bytes = Some(length_bytes);
+        self.data_files = vec![DataFile { disk_offset: 0, length_bytes }];
     }
 
     /// Takes the place of the name in the image. `backing` is a whole file: QEMU passes over that name only for a `backing.file.filename`.
@@ -194,8 +206,12 @@ pub fn data_ranges(image: &Address, info: &ImageInfo) -> Outcome<Vec<Range<u64>>
     }
     let entries: Vec<MapEntry> =
         serde_json::from_slice(&output.stdout).doing(format!("understand the map of {path}"))?;
-    let last = entries.iter().filter(|e| e.data && e.depth == 0).filter_map(|e| e.offset).max();
-    if let Some(length) = image.length_bytes.filter(|length| last >= Some(*length)) {
+    // An entry covers neighbouring clusters, so its end counts. QEMU would read zeros for what is missing.
+    let short_file = entries.iter().filter(|e| e.data && e.depth == 0).find_map(|e| {
+        let file = image.data_files.iter().rfind(|file| file.disk_offset <= e.start)?;
+        (e.offset?.saturating_add(e.length) > file.length_bytes).then_some(file.length_bytes)
+    });
+    if let Some(length) = short_file {
         return Err(Failure::input(format!(
             "{path} is truncated: it refers to data past its end at {length} bytes; get a whole copy and import that"
         )));

@@ -1,11 +1,13 @@
 //! An image outside, to be read: its size, which ranges hold data, and the bytes.
 
+use crate::appliance::{self, Appliance, ApplianceDisk};
 use crate::beside::Beside;
 use crate::chain::Chain;
 use crate::in_use::{self, Running};
 use crate::kind::{self, Disk, Format, SECTOR_BYTES};
+use crate::packed::{self, Unpacked};
 use crate::qemu::{Serve, ServedImage};
-use crate::{appliance, packed};
+use crate::{foreign, ovf, raw};
 use rustix::fs::SeekFrom;
 use std::fs::File;
 use std::ops::Range;
@@ -28,12 +30,15 @@ pub struct Source {
     pub(crate) data: Vec<Range<u64>>,
     /// What is read beside the image.
     pub named_files: Vec<PathBuf>,
+    /// The file of an appliance that holds this disk.
+    pub member: Option<String>,
     reader: Reader,
 }
 
 enum Reader {
     Raw { file: File, start: u64 },
     Served(Box<ServedImage>),
+    Zeros,
 }
 
 /// The disks of an image: mostly one, of an appliance all.
@@ -51,27 +56,77 @@ pub fn open(path: &Path, options: SourceOptions) -> Outcome<Vec<Source>> {
         return Err(Failure::input(format!("{} is empty: there is no image in it", path.display())));
     }
     in_use::check_file(&file, path, options.running)?;
-    let unpacked = if options.format == Some(Format::Raw) { None } else { packed::unpack(&file, &(0..length), path)? };
-    // Compressed files have a checksum. Of others, only an odd length shows that a download broke off.
-    let is_whole = unpacked.is_some() || options.format == Some(Format::Raw);
-    let file = unpacked.unwrap_or(file);
-    let disk = kind::disk(&file, 0..kind::length_of(&file, path)?, path, options.format)?;
-    match disk.format {
-        Format::Ova => {
-            let options = SourceOptions { beside: Beside::InArchive, ..options };
-            appliance::disks(&file, path)?.iter().map(|(file, disk)| Source::open(file, path, disk, options)).collect()
-        }
-        Format::Raw if !is_whole && !length.is_multiple_of(SECTOR_BYTES) => Err(Failure::input(format!(
-            "{} has {length} bytes, which is no whole number of {SECTOR_BYTES}-byte sectors, so it may be truncated: get a whole \
-             copy, or add `--format raw` to import it as it is",
+    let is_declared_raw = options.format == Some(Format::Raw);
+    let unpacked = if is_declared_raw { Unpacked::NotCompressed } else { packed::unpack(&file, &(0..length), path)? };
+    let (file, name, is_compressed) = match unpacked {
+        Unpacked::NotCompressed => (file, path.to_owned(), false),
+        Unpacked::File(content) => (content, packed::without_ending(path), true),
+        Unpacked::Foreign { program, content } => return Err(content.refuse_compressed(path, program)),
+    };
+    let whole = 0..kind::length_of(&file, path)?;
+    if whole.is_empty() {
+        return Err(Failure::input(format!(
+            "{} is empty once it is unpacked: there is no image in it",
             path.display()
-        ))),
-        _ => Ok(vec![Source::open(&file, path, &disk, options)?]),
+        )));
     }
+    let may_be_described = matches!(options.format, None | Some(Format::Ova));
+    if may_be_described && ovf::is_description(&kind::first_bytes(&file, &whole, foreign::HEAD_BYTES, path)?) {
+        return sources_of(appliance::of_description(file, path, options.beside, options.running)?, path, options);
+    }
+    let disk = kind::disk(&file, whole.clone(), path, options.format)?;
+    if disk.format == Format::Ova {
+        let options = SourceOptions { beside: Beside::InArchive, ..options };
+        return sources_of(appliance::of_archive(&file, path)?, path, options);
+    }
+    if disk.format == Format::Raw && !is_declared_raw {
+        // The checksum of a compressed file shows that its download did not break off.
+        let doubt = if is_compressed || length.is_multiple_of(SECTOR_BYTES) {
+            raw::doubt(&file, &whole, &name)?
+        } else {
+            Some(format!(
+                "has {length} bytes, which is no whole number of {SECTOR_BYTES}-byte sectors, so it may be truncated"
+            ))
+        };
+        if let Some(doubt) = doubt {
+            let (subject, first) = if is_compressed { ("the content of ", "unpack it and ") } else { ("", "") };
+            return Err(Failure::input(format!(
+                "{subject}{} {doubt}: get a whole copy, or {first}add `--format raw` to import it as it is",
+                path.display()
+            )));
+        }
+    }
+    Ok(vec![Source::open(&file, path, &disk, options)?])
+}
+
+fn sources_of(mut appliance: Appliance, path: &Path, options: SourceOptions) -> Outcome<Vec<Source>> {
+    let mut sources = Vec::new();
+    for disk in &appliance.disks {
+        let mut source = match disk {
+            ApplianceDisk::Stored { member, disk } => {
+                Source { member: Some(member.name.clone()), ..Source::open(&member.file, path, disk, options)? }
+            }
+            ApplianceDisk::Empty { size_bytes } => Source::new(*size_bytes, Format::Raw, Vec::new(), Reader::Zeros),
+        };
+        source.named_files.append(&mut appliance.named);
+        sources.push(source);
+    }
+    if !appliance.is_described && sources.len() > 1 {
+        eprintln!(
+            "weft: warning: {} does not describe its disks, so they are numbered in the order of the archive: check which one is the \
+             system disk",
+            path.display()
+        );
+    }
+    Ok(sources)
 }
 
 impl Source {
-    fn open(file: &File, path: &Path, disk: &Disk, options: SourceOptions) -> Outcome<Self> {
+    const fn new(size_bytes: u64, format: Format, data: Vec<Range<u64>>, reader: Reader) -> Self {
+        Self { size_bytes, format, data, named_files: Vec::new(), member: None, reader }
+    }
+
+    pub(crate) fn open(file: &File, path: &Path, disk: &Disk, options: SourceOptions) -> Outcome<Self> {
         let is_plain = match disk.format {
             Format::Raw => true,
             Format::Vhd => {
@@ -90,7 +145,7 @@ impl Source {
         let found = data_ranges(file, &disk.part).doing(format!("find the holes of {}", path.display()))?;
         let data = found.into_iter().map(|range| range.start - start..range.end - start).collect();
         let file = file.try_clone().doing(format!("open {}", path.display()))?;
-        Ok(Self { size_bytes, format: disk.format, data, named_files: Vec::new(), reader: Reader::Raw { file, start } })
+        Ok(Self::new(size_bytes, disk.format, data, Reader::Raw { file, start }))
     }
 
     fn open_by_qemu(file: &File, path: &Path, disk: &Disk, options: SourceOptions) -> Outcome<Self> {
@@ -103,6 +158,7 @@ impl Source {
             format: disk.format,
             data: layer.data,
             named_files: chain.named,
+            member: None,
             reader: Reader::Served(Box::new(served)),
         })
     }
@@ -121,6 +177,10 @@ impl Source {
         match &mut self.reader {
             Reader::Raw { file, start } => file.read_exact_at(buffer, *start + offset),
             Reader::Served(served) => served.connection.read(offset, buffer),
+            Reader::Zeros => {
+                buffer.fill(0);
+                Ok(())
+            }
         }
     }
 }

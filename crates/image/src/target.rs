@@ -1,21 +1,32 @@
 //! An image outside, to be written: complete under its name or not there at all.
 //!
 //! The bytes go to `NAME.weft-part` beside it, are synced, and take the name by rename. Its maker keeps that file locked; one that
-//! nobody has locked is left of an export that was killed, and is written anew.
+//! nobody has locked is left of an export that was killed, and is replaced. Only its owner can read a draft.
 
 use crate::kind::{self, Disk};
 use crate::qemu::{self, Address, Serve, ServedImage};
-use rustix::fs::FlockOperation;
+use rustix::fs::{CWD, FlockOperation, RenameFlags};
 use rustix::io::Errno;
 use std::fs::{self, File, OpenOptions};
-use std::os::unix::fs::FileExt;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use weft_command::{Failure, Outcome, While};
+use weft_types::limits::MAX_NAME_BYTES;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TargetFormat {
     Raw,
     Qcow2,
+}
+
+impl From<TargetFormat> for kind::Format {
+    fn from(format: TargetFormat) -> Self {
+        match format {
+            TargetFormat::Raw => Self::Raw,
+            TargetFormat::Qcow2 => Self::Qcow2,
+        }
+    }
 }
 
 pub struct Target {
@@ -24,7 +35,7 @@ pub struct Target {
     /// `None` once the draft has become the image.
     writer: Option<Writer>,
     /// Its lock says that somebody works on the draft.
-    _lock: File,
+    lock: File,
 }
 
 enum Writer {
@@ -36,25 +47,24 @@ impl Target {
     /// # Errors
     /// When the image exists already or cannot be made.
     pub fn create(path: &Path, format: TargetFormat, size_bytes: u64) -> Outcome<Self> {
-        if fs::symlink_metadata(path).is_ok() {
-            return Err(Failure::input(format!("{} exists already: remove it or choose another name", path.display())));
+        match fs::symlink_metadata(path) {
+            Ok(_) => return Err(exists(path)),
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) => return Err(Failure::input(format!("could not create {}: {error}", path.display()))),
         }
-        let mut name =
-            path.file_name().ok_or_else(|| Failure::input(format!("{} names no file", path.display())))?.to_owned();
-        name.push(".weft-part");
-        let draft = path.with_file_name(name);
-        let file = OpenOptions::new().write(true).create(true).truncate(false).open(&draft).map_err(|e| {
-            Failure::input(format!("could not create {}: {e}; free the name or choose another one", draft.display()))
-        })?;
-        if rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(Errno::AGAIN) {
-            return Err(Failure::input(format!(
+        let draft = draft_of(path)?;
+        let file = create_draft(&draft).map_err(|error| match error.kind() {
+            ErrorKind::WouldBlock => Failure::input(format!(
                 "another export writes to {}: wait for it, or choose another name",
                 draft.display()
-            )));
-        }
+            )),
+            _ => Failure::input(format!(
+                "could not create {}: {error}; free the name or choose another one",
+                draft.display()
+            )),
+        })?;
         let lock = file.try_clone().doing(format!("open {}", draft.display()))?;
-        let mut target = Self { path: path.to_path_buf(), draft, writer: None, _lock: lock };
-        file.set_len(0).doing(format!("empty {}", target.draft.display()))?;
+        let mut target = Self { path: path.to_path_buf(), draft, writer: None, lock };
         target.writer = Some(match format {
             TargetFormat::Raw => {
                 file.set_len(size_bytes).doing(format!("set the size of {}", target.draft.display()))?;
@@ -82,6 +92,14 @@ impl Target {
         written.map_err(|error| self.could_not("write", &error))
     }
 
+    /// The group that the image will belong to.
+    ///
+    /// # Errors
+    /// What the file system says.
+    pub fn group(&self) -> Outcome<u32> {
+        Ok(self.lock.metadata().doing(format!("read {}", self.draft.display()))?.gid())
+    }
+
     fn could_not(&self, what: &str, error: &std::io::Error) -> Failure {
         let path = self.path.display();
         if error.kind() == std::io::ErrorKind::StorageFull {
@@ -106,11 +124,51 @@ impl Target {
             }
             None => {}
         }
-        fs::set_permissions(&self.draft, permissions).doing(&doing)?;
-        fs::rename(&self.draft, &self.path).doing(&doing)?;
+        self.lock.set_permissions(permissions).doing(&doing)?;
+        match rustix::fs::renameat_with(CWD, &self.draft, CWD, &self.path, RenameFlags::NOREPLACE) {
+            // NFS and others lack the flag.
+            Err(Errno::INVAL | Errno::NOSYS) if fs::symlink_metadata(&self.path).is_err() => {
+                fs::rename(&self.draft, &self.path).doing(&doing)?;
+            }
+            Err(Errno::EXIST | Errno::INVAL | Errno::NOSYS) => return Err(exists(&self.path)),
+            renamed => renamed.doing(&doing)?,
+        }
         let parent = self.path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
         File::open(parent).and_then(|directory| directory.sync_all()).doing(doing)
     }
+}
+
+fn exists(path: &Path) -> Failure {
+    Failure::input(format!("{} exists already: remove it or choose another name", path.display()))
+}
+
+fn draft_of(path: &Path) -> Outcome<PathBuf> {
+    const ENDING: &str = ".weft-part";
+    let mut name =
+        path.file_name().ok_or_else(|| Failure::input(format!("{} names no file", path.display())))?.to_owned();
+    if name.len() + ENDING.len() > MAX_NAME_BYTES {
+        name = blake3::hash(name.as_encoded_bytes()).to_hex()[..16].into();
+    }
+    name.push(ENDING);
+    Ok(path.with_file_name(name))
+}
+
+/// A new, locked file. A leftover is not reused, because another user may own it or have it open. `WouldBlock`: an export works on it.
+fn create_draft(draft: &Path) -> io::Result<File> {
+    let locked = |file: File| {
+        let is_taken = rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(Errno::AGAIN);
+        // Between the open and the lock, another export may have replaced it.
+        if is_taken || fs::symlink_metadata(draft)?.ino() != file.metadata()?.ino() {
+            return Err(io::Error::from(ErrorKind::WouldBlock));
+        }
+        Ok(file)
+    };
+    match OpenOptions::new().write(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(draft) {
+        Ok(leftover) => locked(leftover).and_then(|_held| fs::remove_file(draft))?,
+        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        Err(error) => return Err(error),
+    }
+    locked(OpenOptions::new().write(true).create_new(true).mode(0o600).open(draft)?)
 }
 
 impl Drop for Target {

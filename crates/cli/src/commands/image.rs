@@ -7,10 +7,12 @@ use crate::{locate, privacy};
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
 use std::ffi::OsString;
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Instant, SystemTime};
 use weft_command::{Failure, Outcome, While, check_name, units};
-use weft_image::{Beside, Draft, ImagePath, Running, Source, SourceOptions, Target, TargetFormat, copy};
+use weft_image::{Beside, Draft, ExportOptions, ImagePath, Running, Source, SourceOptions, TargetFormat, copy};
 use weft_volume::{ConnectError, Error, File, FileKind, Metadata, Options, Volume};
 
 /// Nobody means a disk that small.
@@ -18,7 +20,7 @@ const SMALL_BYTES: u64 = 64 << 10;
 
 #[derive(Subcommand)]
 pub enum ImageCommand {
-    /// Copy an image into a volume (as raw, holes kept): raw, qcow2, vmdk, vdi, vhd, vhdx, or an appliance (ova) with all its disks
+    /// Copy an image into a volume (as raw, holes kept): raw, qcow2, vmdk, vdi, vhd, vhdx, or an appliance (ova, ovf) with all its disks
     Import(ImportArguments),
     /// Copy an image out of a volume
     Export(ExportArguments),
@@ -57,7 +59,7 @@ pub struct ImportArguments {
     /// Format of the source; detected if left out
     #[arg(long, value_enum)]
     format: Option<ImportFormat>,
-    /// Also read the backing files, data file and extents that the source refers to, from its own directory only
+    /// Also read the backing files, data file, extents or disks that the source refers to, from its own directory only
     #[arg(long)]
     with_named_files: bool,
     /// Copy the image even if a VM is writing to it; the file system in the copy may be damaged
@@ -128,9 +130,12 @@ pub struct ExportArguments {
     image: OsString,
     /// Local file to create; it must not exist
     target: PathBuf,
-    /// Format of the exported file
-    #[arg(long, value_enum, default_value_t = Format::Raw)]
-    format: Format,
+    /// Format of the exported file [default: the format that the image has, usually raw]
+    #[arg(long, value_enum)]
+    format: Option<Format>,
+    /// Format of the image in the volume; detected if left out
+    #[arg(long, value_enum, value_name = "FORMAT")]
+    source_format: Option<ImportFormat>,
 }
 
 #[derive(Args)]
@@ -237,13 +242,17 @@ struct Copied {
     size_bytes: u64,
     data_bytes: u64,
     seconds: f64,
+    /// The file of an appliance that held the disk.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    member: Option<String>,
 }
 
 impl Copied {
     fn describe(&self, verb: &str) -> String {
         let rate = self.data_bytes as f64 / self.seconds.max(0.001);
+        let from = self.member.as_ref().map(|member| format!(" from {member:?}")).unwrap_or_default();
         format!(
-            "{verb} {} ({} image, {} with {} of data) in {:.1} s, {}/s",
+            "{verb} {}{from} ({} image, {} with {} of data) in {:.1} s, {}/s",
             self.image,
             self.format,
             units::bytes(self.size_bytes),
@@ -309,6 +318,7 @@ async fn import_disk(file: File, path: &ImagePath, mut source: Source, interrupt
         size_bytes: source.size_bytes,
         data_bytes: source.data_bytes(),
         seconds: began.elapsed().as_secs_f64(),
+        member: source.member,
     })
 }
 
@@ -325,35 +335,48 @@ async fn fill(source: &mut Source, file: File, bar: &indicatif::ProgressBar) -> 
 
 async fn export(context: Context<'_>, volume: &Volume, path: &ImagePath, arguments: &ExportArguments) -> Outcome {
     let began = Instant::now();
-    find(volume, path).await?;
+    let metadata = find(volume, path).await?;
     let mut interrupt = Interrupt::new()?;
     let (file, size_bytes) = image_snapshot::open_for_copy(volume, &arguments.image).await?;
-    let mut target = Target::create(&arguments.target, arguments.format.into(), size_bytes)?;
     weft_image::warn_of_image(&file, &path.to_string()).await;
-    let copying = async {
-        let ranges = copy::present_ranges(&file, size_bytes).await?;
-        let data_bytes = ranges.iter().map(|r| r.end - r.start).sum();
-        let bar = copy::progress(data_bytes, &path.to_string());
-        let copied = copy::export(&file, &ranges, &mut target, &bar).await;
-        bar.finish_and_clear();
-        copied.map(|()| data_bytes)
-    };
+    let options =
+        ExportOptions { stored: arguments.source_format.map(Into::into), wanted: arguments.format.map(Into::into) };
     let copied = tokio::select! {
-        copied = copying => copied,
+        copied = weft_image::export(&file, size_bytes, Path::new(&arguments.image), &arguments.target, options) => copied,
         failure = interrupt.told() => Err(failure),
     };
     let closed = file.close().await.doing("close the image");
-    let data_bytes = copied?;
+    let exported = copied?;
     closed?;
-    target.finish(privacy::permissions_for_caller())?;
+    let allowed = widest_mode(volume, path, &metadata, exported.target.group()?).await;
+    exported.target.finish(Permissions::from_mode(privacy::permissions_for_caller().mode() & allowed))?;
     let result = Copied {
         image: path.to_string(),
-        format: if arguments.format == Format::Raw { "raw" } else { "qcow2" },
-        size_bytes,
-        data_bytes,
+        format: exported.format.name(),
+        size_bytes: exported.size_bytes,
+        data_bytes: exported.data_bytes,
         seconds: began.elapsed().as_secs_f64(),
+        member: None,
     };
     context.audience.show(&result, |r| r.describe("exported"))
+}
+
+/// The mode with which a copy that belongs to `group` is open to no user who cannot reach the image on a mount.
+async fn widest_mode(volume: &Volume, path: &ImagePath, image: &Metadata, group: u32) -> u32 {
+    const OWNER: u32 = 0o600;
+    // If the groups differ, a user in either class of the copy may be in either class of the original.
+    let rights = |of: &Metadata| {
+        let (members, others) = (u32::from(of.mode) >> 3 & 7, u32::from(of.mode) & 7);
+        if of.group == group { [members, others] } else { [members & others; 2] }
+    };
+    let mut allowed = rights(image);
+    for directory in path.directory.ancestors() {
+        let Ok(directory) = volume.metadata(directory).await else { return OWNER };
+        for (allowed, right) in allowed.iter_mut().zip(rights(&directory)) {
+            *allowed *= right & 1;
+        }
+    }
+    OWNER | allowed[0] << 3 | allowed[1]
 }
 
 /// `content`: what a format begins with; a raw image is one hole.

@@ -1,16 +1,16 @@
 //! `weft image resize | rename | delete`, and new images that are qcow2: what needs no copy.
 //!
-//! Guarantees: an image that a VM writes to is neither cut nor deleted. Must not know: what is in an image, but that qcow2 has a size of its own.
+//! Guarantees: an image that a VM uses is neither shrunk nor deleted, and one that a VM only reads, such as the base of an overlay, is
+//! not changed at all. Must not know: what is in an image, except that only a raw one has the size of its file.
 
 use super::{Consent, Context, Decision};
 use clap::Args;
 use std::ffi::OsString;
 use std::fs;
+use std::path::Path;
 use weft_command::{Failure, Outcome, While, units};
-use weft_image::ImagePath;
-use weft_volume::{Access, Error, File, Volume};
-
-const QCOW2_MAGIC: &[u8] = b"QFI\xfb";
+use weft_image::{Format, ImagePath, Use};
+use weft_volume::{Access, Error, File, FileKind, Volume};
 
 #[derive(Args)]
 pub struct ResizeArguments {
@@ -43,29 +43,46 @@ pub struct DeleteArguments {
     pub consent: Consent,
 }
 
-async fn refuse_running(file: &File, image: &str, what: &str) -> Outcome {
-    if weft_image::is_running(file).await.doing(format!("check whether {image} is in use"))? {
-        return Err(Failure::input(format!("{image} is in use by a running VM: shut it down before it is {what}")));
-    }
-    Ok(())
+async fn use_of(file: &File, image: &str) -> Outcome<Option<Use>> {
+    weft_image::use_of(file).await.doing(format!("check whether {image} is in use"))
+}
+
+fn in_use(image: &str, how: Use, what: &str) -> Failure {
+    let role = if how == Use::Read { ", as the base of an overlay or as a read-only disk" } else { "" };
+    Failure::input(format!("{image} is in use by a running VM{role}: shut it down before it is {what}"))
 }
 
 /// Makes it longer at once; shorter only with consent.
 ///
 /// # Errors
-/// When it is a qcow2, or a VM writes to an image that is to be cut.
+/// When it is not raw, a VM only reads it, or a VM writes to an image that is to be shrunk.
 pub async fn resize(context: Context<'_>, volume: &Volume, path: &ImagePath, arguments: &ResizeArguments) -> Outcome {
     let image = path.to_string();
     let file = volume.open(path.within_volume(), Access::Write).await.doing(format!("open {image}"))?;
     let changed = async {
         let before = file.metadata().await.doing(format!("read the size of {image}"))?.size_bytes;
-        if file.read(0, QCOW2_MAGIC.len()).await.doing(format!("read {image}"))? == QCOW2_MAGIC {
-            return Err(Failure::input(format!(
-                "{image} is a qcow2 image, which records its own virtual size: use `qemu-img resize` on a mount"
-            )));
+        match weft_image::stored_format(&file, Path::new(&image)).await? {
+            // A guest can write a tar archive to its raw disk.
+            Format::Raw | Format::Ova => {}
+            Format::Qcow2 => {
+                return Err(Failure::input(format!(
+                    "{image} is a qcow2 image, which records its own virtual size: use `qemu-img resize` on a mount"
+                )));
+            }
+            other => {
+                return Err(Failure::input(format!(
+                    "{image} is a {} image, which records its own virtual size: make a raw image of it with `weft image import` from \
+                     a mount, and resize that",
+                    other.name()
+                )));
+            }
+        }
+        match use_of(&file, &image).await? {
+            Some(Use::Read) => return Err(in_use(&image, Use::Read, "resized")),
+            Some(Use::Written) if arguments.size < before => return Err(in_use(&image, Use::Written, "shrunk")),
+            _ => {}
         }
         if arguments.size < before {
-            refuse_running(&file, &image, "cut").await?;
             let lost = units::bytes(before - arguments.size);
             let what = format!("discards the last {lost} of {image}, including the data there");
             if arguments.consent.decide(context, &what)? == Decision::OnlySay {
@@ -91,12 +108,27 @@ pub async fn resize(context: Context<'_>, volume: &Volume, path: &ImagePath, arg
 }
 
 /// # Errors
-/// When the new name is taken, or of another volume.
+/// When the new name is taken or of another volume, or the image is the base of a running VM.
 pub async fn rename(context: Context<'_>, volume: &Volume, path: &ImagePath, arguments: &RenameArguments) -> Outcome {
     let new = ImagePath::parse(&arguments.new)?;
     if new.volume != path.volume {
         let why = "an image keeps its volume when it is renamed: export it and import it there, or copy it on a mount";
         return Err(Failure::input(why));
+    }
+    // The rename itself reports a missing file, and also takes directories and links.
+    if volume.metadata(path.within_volume()).await.is_ok_and(|found| found.kind == FileKind::Regular) {
+        let image = path.to_string();
+        let file = volume.open(path.within_volume(), Access::Read).await.doing(format!("open {image}"))?;
+        let used = use_of(&file, &image).await;
+        file.close().await.doing(format!("close {image}"))?;
+        match used? {
+            // Its overlays have its name in their headers.
+            Some(Use::Read) => return Err(in_use(&image, Use::Read, "renamed")),
+            Some(Use::Written) => eprintln!(
+                "weft: warning: {image} is in use by a running VM, which cannot restart or migrate until its configuration has the new name"
+            ),
+            None => {}
+        }
     }
     volume.create_directories(&new.directory).await.doing(format!("make the directory of {new}"))?;
     volume.rename_to_free(path.within_volume(), new.within_volume()).await.map_err(|error| match error {
@@ -113,7 +145,9 @@ pub async fn delete(context: Context<'_>, volume: &Volume, path: &ImagePath, con
     let image = path.to_string();
     let file = volume.open(path.within_volume(), Access::Read).await.doing(format!("open {image}"))?;
     let looked = async {
-        refuse_running(&file, &image, "deleted").await?;
+        if let Some(how) = use_of(&file, &image).await? {
+            return Err(in_use(&image, how, "deleted"));
+        }
         file.metadata().await.doing(format!("read the size of {image}"))
     }
     .await;

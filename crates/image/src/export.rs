@@ -1,0 +1,136 @@
+//! A file of a volume becomes an image outside, in the format that was asked for.
+//!
+//! Guarantees: an image that has a format of its own is copied or converted, never wrapped in another. No name in it is followed.
+
+use crate::beside::Beside;
+use crate::in_use::Running;
+use crate::kind::{self, Format};
+use crate::source::{Source, SourceOptions};
+use crate::target::{Target, TargetFormat};
+use crate::{copy, foreign, packed, qcow2};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use weft_command::{Failure, Outcome, While};
+use weft_volume::File;
+
+/// What the operator has specified about an export.
+#[derive(Clone, Copy, Debug)]
+pub struct ExportOptions {
+    /// Of the file in the volume. `None`: it is detected.
+    pub stored: Option<Format>,
+    /// `None`: the format that it has.
+    pub wanted: Option<TargetFormat>,
+}
+
+/// An export whose target has yet to be finished.
+pub struct Exported {
+    pub target: Target,
+    pub format: Format,
+    pub size_bytes: u64,
+    pub data_bytes: u64,
+}
+
+/// The format of a file in a volume.
+///
+/// # Errors
+/// When it cannot be read.
+pub async fn stored_format(file: &File, image: &Path) -> Outcome<Format> {
+    Ok(inspect(file, image).await?.0)
+}
+
+async fn inspect(file: &File, image: &Path) -> Outcome<(Format, bytes::Bytes)> {
+    let reading = format!("read {}", image.display());
+    let head = file.read(0, foreign::HEAD_BYTES as usize).await.doing(&reading)?;
+    let mut format = kind::told_by(&head);
+    if format == Format::Raw && has_ending(image, "vhd") {
+        let size_bytes = file.metadata().await.doing(&reading)?.size_bytes;
+        let footer = file
+            .read(size_bytes.saturating_sub(kind::SECTOR_BYTES), kind::SECTOR_BYTES as usize)
+            .await
+            .doing(&reading)?;
+        if footer.first_chunk().is_some_and(kind::is_fixed_vhd) {
+            format = Format::Vhd;
+        }
+    }
+    Ok((format, head))
+}
+
+fn has_ending(path: &Path, ending: &str) -> bool {
+    path.extension().is_some_and(|found| found.eq_ignore_ascii_case(ending))
+}
+
+/// `image`: the file as people name it.
+///
+/// # Errors
+/// When the result would not be the whole disk in the wanted format, or a read or write fails.
+pub async fn export(
+    file: &File,
+    size_bytes: u64,
+    image: &Path,
+    to: &Path,
+    options: ExportOptions,
+) -> Outcome<Exported> {
+    let shown = image.display();
+    let (detected, head) = inspect(file, image).await?;
+    let stored = options.stored.unwrap_or(detected);
+    if let (None, Some(wanted)) = (options.stored, options.wanted) {
+        // A guest can write any header into its raw disk.
+        if detected != Format::Raw && has_ending(image, "raw") {
+            return Err(Failure::input(format!(
+                "{shown} is named like a raw image but begins like a {0} image: add `--source-format raw` or `--source-format {0}`, \
+                 whichever its VM uses",
+                detected.name()
+            )));
+        }
+        let other = if detected == Format::Ova {
+            Some("an archive")
+        } else {
+            foreign::recognise(&head).map(|found| found.what)
+        };
+        if let Some(what) = other.filter(|_| {
+            !matches!((detected, wanted), (Format::Raw, TargetFormat::Raw) | (Format::Qcow2, TargetFormat::Qcow2))
+        }) {
+            return Err(Failure::input(format!(
+                "{shown} is {what}: leave out `--format` to copy it as it is (or, if these bytes are the disk, add `--source-format raw`)"
+            )));
+        }
+    }
+    let is_partial = stored == Format::Qcow2 && qcow2::names_other_files(&head);
+    let (written_as, format) = match (stored, options.wanted) {
+        (Format::Raw, Some(wanted)) => (wanted, wanted.into()),
+        (_, None) => (TargetFormat::Raw, stored),
+        (Format::Qcow2, Some(TargetFormat::Qcow2)) if !is_partial => (TargetFormat::Raw, stored),
+        _ if is_partial => return Err(Beside::in_volume(image, "builds on another file")),
+        (_, Some(wanted)) => return convert(file, size_bytes, image, stored, to, wanted).await,
+    };
+    let mut target = Target::create(to, written_as, size_bytes)?;
+    if is_partial {
+        eprintln!("weft: warning: {shown} builds on another file, which is not copied with it");
+    }
+    if format == Format::Raw && options.wanted.is_none() && has_ending(to, "qcow2") {
+        eprintln!("weft: warning: {} is written as a raw image: add `--format qcow2` for a qcow2", to.display());
+    }
+    let data_bytes = copy::export(file, size_bytes, image, |offset, bytes| target.write(offset, bytes)).await?;
+    Ok(Exported { target, format, size_bytes, data_bytes })
+}
+
+/// QEMU's tools cannot read a volume, so they get a temporary copy.
+async fn convert(
+    file: &File,
+    length: u64,
+    image: &Path,
+    stored: Format,
+    to: &Path,
+    wanted: TargetFormat,
+) -> Outcome<Exported> {
+    // A target that cannot be made is refused before the long copy.
+    drop(Target::create(to, TargetFormat::Raw, 0)?);
+    let (scratch, copying) = packed::scratch_file("copy", image)?;
+    scratch.set_len(length).doing(&copying)?;
+    copy::export(file, length, image, |offset, bytes| scratch.write_all_at(bytes, offset).doing(&copying)).await?;
+    let options = SourceOptions { format: Some(stored), beside: Beside::InVolume, running: Running::Refuse };
+    let mut source = Source::open(&scratch, image, &kind::disk(&scratch, 0..length, image, Some(stored))?, options)?;
+    let mut target = Target::create(to, wanted, source.size_bytes)?;
+    copy::convert(&mut source, &mut target, image).await?;
+    Ok(Exported { target, format: wanted.into(), size_bytes: source.size_bytes, data_bytes: source.data_bytes() })
+}
