@@ -3,6 +3,8 @@
 //! Guarantees: an unknown key or a value out of bounds is refused with one sentence that names file and key, before
 //! anything is opened or changed. A missing file means the defaults.
 
+mod advice;
+
 use crate::memory::{DEFAULT_MEMORY_MIB, LEAST_MEMORY_MIB, MOST_MEMORY_MIB};
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -10,12 +12,14 @@ use std::path::{Path, PathBuf};
 use weft_transport::quic::{DEFAULT_MTU, MAX_MTU};
 use weft_types::limits::MAX_LABEL_BYTES;
 
+pub const LEAST_JOURNAL_MIB: u32 = 64;
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct NodeConfig {
-    /// Name shown in tables. Empty: the host name.
+    /// Name shown in tables. Empty: the host name. Fixed when the node joins.
     pub name: String,
-    /// Every socket is bound to this address, outgoing ones too. Other nodes must reach it.
+    /// Every socket is bound to this IP address, outgoing ones too. Other nodes must reach it.
     pub listen: IpAddr,
     /// UDP and TCP port for metadata, Raft and administration.
     pub control_port: u16,
@@ -29,9 +33,9 @@ pub struct NodeConfig {
     /// survives the loss of either.
     pub witness: bool,
     /// Failure domain of the node, outermost first, for example `["rack-2"]`. The node itself is always the
-    /// innermost domain.
+    /// innermost domain. Fixed when the node joins.
     pub failure_domain: Vec<String>,
-    /// Journal size of each disk. It bounds the writes that are not yet in chunk files.
+    /// Journal size of each new disk; existing disks keep theirs. It bounds the writes that are not yet in chunk files.
     pub journal_mib: u32,
     /// Memory budget of the node, for requests, caches and indexes.
     pub memory_mib: u32,
@@ -95,9 +99,12 @@ impl NodeConfig {
     /// # Errors
     /// When the file cannot be read, has an unknown key, or a value is out of bounds.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let text = match std::fs::read_to_string(path) {
+        let text = match weft_input::text::read(path) {
             Ok(text) => text,
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Self::default()),
+            Err(e) if e.kind() == std::io::ErrorKind::InvalidData => {
+                return Err(ConfigError::Invalid { path: path.to_owned(), why: e.to_string() });
+            }
             Err(source) => return Err(ConfigError::Unreadable { path: path.to_owned(), source }),
         };
         Self::parse(&text).map_err(|why| ConfigError::Invalid { path: path.to_owned(), why })
@@ -106,12 +113,14 @@ impl NodeConfig {
     /// # Errors
     /// One sentence that names the key.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let config: Self = toml::from_str(text).map_err(|e| one_line(text, &e))?;
+        let config: Self = toml::from_str(text).map_err(|e| advice::explain(text, &e))?;
         config.check()?;
         Ok(config)
     }
 
-    fn check(&self) -> Result<(), String> {
+    /// # Errors
+    /// One sentence that names the key whose value is out of bounds.
+    pub fn check(&self) -> Result<(), String> {
         let ports = [("control_port", self.control_port), ("data_port", self.data_port), ("join_port", self.join_port)];
         for (at, (key, port)) in ports.iter().enumerate() {
             if *port == 0 {
@@ -122,7 +131,10 @@ impl NodeConfig {
             }
         }
         if self.listen.is_unspecified() || self.listen.is_multicast() {
-            return Err(format!("listen = {} is not an address that other nodes can reach", self.listen));
+            return Err(format!(
+                "listen = {} is not an address that other nodes can reach: write one that `ip -brief address` lists",
+                self.listen
+            ));
         }
         if self.disks.is_empty() && !self.witness {
             return Err("disks is empty; name at least one directory".to_owned());
@@ -132,7 +144,7 @@ impl NodeConfig {
                 return Err(format!("disks names {} twice", disk.display()));
             }
         }
-        within("journal_mib", self.journal_mib, 64, 65_536)?;
+        within("journal_mib", self.journal_mib, LEAST_JOURNAL_MIB, 65_536)?;
         within("memory_mib", self.memory_mib, LEAST_MEMORY_MIB, MOST_MEMORY_MIB)?;
         within("resync_mib_per_second", self.resync_mib_per_second, 1, 100_000)?;
         within("scrub_mib_per_second", self.scrub_mib_per_second, 0, 10_000)?;
@@ -174,18 +186,6 @@ fn within(key: &str, value: u32, least: u32, most: u32) -> Result<(), String> {
     Err(format!("{key} = {value} is out of bounds; it may be {least} to {most}"))
 }
 
-/// The parser's message without its drawing of the line, and with the line's number.
-fn one_line(text: &str, error: &toml::de::Error) -> String {
-    let message = error.message().trim().replace('\n', " ");
-    match error.span() {
-        Some(span) => {
-            let line = text.get(..span.start).map_or(1, |before| before.matches('\n').count() + 1);
-            format!("line {line}: {message}")
-        }
-        None => message,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -211,6 +211,16 @@ mod tests {
     fn what_is_written_reads_back() {
         let config = NodeConfig { journal_mib: 128, memory_mib: 1024, ..NodeConfig::default() };
         assert_eq!(NodeConfig::parse(&toml::to_string(&config).unwrap()), Ok(config));
+    }
+
+    #[test]
+    fn a_file_saved_on_windows_reads_the_same() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text = "\u{feff}journal_mib = 64\r\n";
+        for saved in [text.as_bytes().to_vec(), text.encode_utf16().flat_map(u16::to_le_bytes).collect()] {
+            std::fs::write(file.path(), saved).unwrap();
+            assert_eq!(NodeConfig::load(file.path()).unwrap().journal_mib, 64);
+        }
     }
 
     #[test]

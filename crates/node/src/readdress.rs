@@ -51,7 +51,7 @@ pub fn readdress(place: &Place, listen: Option<IpAddr>, moved: &[SocketAddr]) ->
 
 /// Comments and other settings stay.
 fn set_listen(place: &Place, listen: IpAddr) -> io::Result<()> {
-    let text = match std::fs::read_to_string(&place.config_file) {
+    let text = match weft_input::text::read(&place.config_file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         text => text?,
     };

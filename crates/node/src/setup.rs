@@ -5,6 +5,7 @@
 
 use crate::config::NodeConfig;
 use crate::data::{MARK_FILE, OpenDiskError, format_disk};
+use crate::disk_size::{self, TooSmall};
 use crate::identity::{self, IdentityError, NodeIdentity, credentials_file};
 use crate::memory::MemoryPlan;
 use crate::place::Place;
@@ -60,6 +61,10 @@ pub enum SetupError {
     NotANode,
     #[error(transparent)]
     Disk(#[from] OpenDiskError),
+    #[error("{0}; nothing was changed")]
+    TooSmall(#[from] TooSmall),
+    #[error("{why}: set `listen` in {} to an address of that kind; nothing was changed", file.display())]
+    OtherFamily { why: String, file: PathBuf },
     #[error("cannot make certificates: {0}")]
     Certificate(#[from] CaError),
     #[error(transparent)]
@@ -118,6 +123,8 @@ pub fn initialise(
 pub fn join(place: &Place, token: &str) -> Result<NodeIdentity, SetupError> {
     check_empty(place)?;
     let token: Token = token.parse()?;
+    weft_input::address::check_family(place.config.listen, &token.addresses)
+        .map_err(|why| SetupError::OtherFamily { why, file: place.config_file.clone() })?;
     identity::begin_setup(&place.layout, "a join")?;
     let who = JoinAs {
         name: name_of(place),
@@ -204,7 +211,7 @@ fn may_have_happened(error: &JoinError) -> bool {
     }
 }
 
-/// Refuses a place in which anything was set up.
+/// Refuses a place in which anything was set up, or whose disks would not fit.
 fn check_empty(place: &Place) -> Result<(), SetupError> {
     let layout = &place.layout;
     if identity::has_only_begun(layout) && is_empty_or_absent(&layout.raft())? {
@@ -227,6 +234,7 @@ fn check_empty(place: &Place) -> Result<(), SetupError> {
             return Err(SetupError::DiskNotEmpty(path));
         }
     }
+    disk_size::check_new(&place.disks().collect::<Vec<_>>(), place.config.journal_mib)?;
     make_directory(layout.directory())
 }
 
@@ -256,7 +264,7 @@ pub fn memory_plan(config: &NodeConfig) -> MemoryPlan {
     MemoryPlan::of(config.memory_mib, config.disks.len()).within_descriptors(descriptors, config.disks.len())
 }
 
-/// A disk's store as the configuration wants it.
+/// A disk's store as the configuration wants it. Formatting and opening reduce its reserves for a small disk.
 #[must_use]
 pub fn store_config(config: &NodeConfig) -> StoreConfig {
     let segment_mib = (config.journal_mib / 8).clamp(*SEGMENT_MIB.start(), *SEGMENT_MIB.end());

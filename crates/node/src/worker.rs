@@ -150,10 +150,12 @@ fn work(place: &Place, parent: Parent) -> Result<Exit, StartError> {
     let scrub_bytes_per_second = u64::from(config.scrub_mib_per_second) << 20;
     let beside_guests_bytes_per_second = u64::from(config.beside_guests_mib_per_second) << 20;
     let (data_status, disks_layout) = (Arc::clone(&status), layout.clone());
+    let settings = place.clone();
     let keeps_queue_open = to_control.clone();
     let start = move || -> Result<(DataThread, Vec<RegisterDisk>), StartError> {
         let mut disks = data::open_disks(&paths, cluster, node, &store)?;
         disks.match_paths(&disks_layout);
+        crate::ineffective::warn_of_disks(&settings);
         // Not sooner: a limit that is too low to start with needs a person.
         weft_store::end_when_out_of_descriptors(restart_without_descriptors);
         let registrations = disks.registrations();

@@ -6,6 +6,7 @@
 use super::left_out::{LeftOut, LeftOutDisk};
 use super::proof::{self, CacheLife, LastRun, MarkError};
 use crate::disk_changes::paths;
+use crate::disk_size;
 use crate::layout::NodeLayout;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -183,7 +184,7 @@ pub fn format_disk(
     rustix::rand::getrandom(&mut random, rustix::rand::GetRandomFlags::empty()).map_err(|e| source(e.into()))?;
     let id = DiskId(u128::from_le_bytes(random));
     let disk = NodeDisk::new(path).map_err(source)?;
-    Store::format(&disk, Identity { cluster, disk: id, node }, config)?;
+    Store::format(&disk, Identity { cluster, disk: id, node }, &disk_size::for_new(path, config).map_err(source)?)?;
     Ok(id)
 }
 
@@ -237,7 +238,13 @@ pub fn open_disk(
     check_disk(path, cluster, node)?;
     let disk = NodeDisk::new(path).map_err(|source| OpenDiskError::Directory { path: path.to_owned(), source })?;
     let cache_life = || CacheLife::of(path);
-    open_on(disk, path, cluster, config, cache_life)
+    let config = disk_size::for_existing(path, config);
+    let mut opened = open_on(disk, path, cluster, &config, cache_life)?;
+    if let Err(error) = disk_size::trim_ballast(path, &config) {
+        tracing::warn!(%error, path = %path.display(), "the ballast stays larger than this disk needs");
+    }
+    opened.store.refresh_space()?;
+    Ok(opened)
 }
 
 /// Opens and recovers one disk, whatever it is made of.
