@@ -198,7 +198,8 @@ fn weft_dev_and_nodes_refuse_directories_ports_and_configurations_that_cannot_be
     };
     refused(&mut node("jurnal_mib = 64\n"), &["node.toml", "line 1", "jurnal_mib"]);
     refused(&mut node("journal_mib = 1\n"), &["node.toml", "journal_mib = 1 is out of bounds; it may be 64 to 65536"]);
-    refused(&mut node("journal_mib = \"much\"\n"), &["node.toml", "line 1", "expected u32"]);
+    refused(&mut node("journal_mib = \"much\"\n"), &["node.toml", "line 1", "`journal_mib = 512`"]);
+    refused(&mut node("journal_mib = 1G\n"), &["node.toml", "line 1", "write `journal_mib = 1024`"]);
     refused(&mut node("memory_mib = 64\n"), &["node.toml", "memory_mib = 64 is out of bounds; it may be 128 to 65536"]);
     refused(&mut node("listen = \"0.0.0.0\"\n"), &["0.0.0.0 is not an address that other nodes can reach"]);
     refused(&mut node("name = \"a/b\"\n"), &["\"a/b\" is no valid name"]);
@@ -207,5 +208,8 @@ fn weft_dev_and_nodes_refuse_directories_ports_and_configurations_that_cannot_be
     let mut init = Command::new(weft_binary());
     init.args(["cluster", "init", "--listen", "127.1.0.9", "--name", "a/b", "--dir"]).arg(path("fresh"));
     refused(init.arg("--admin").arg(path("fresh-admin")), &["the node name `a/b` contains `/`"]);
+    let mut init = Command::new(weft_binary());
+    init.args(["cluster", "init", "--listen", "0.0.0.0", "--dir"]).arg(path("fresh"));
+    refused(init.arg("--admin").arg(path("fresh-admin")), &["0.0.0.0 is not an address that other nodes can reach"]);
     assert!(!path("fresh").exists() && !path("fresh-admin").exists(), "a refused cluster left something behind");
 }

@@ -1,10 +1,10 @@
 //! The identities with which this machine authenticates to a cluster: that of an identity directory, of a local node, or of a new client.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use weft_client::Identity;
 use weft_client::identity::{CLUSTER_FILE, CREDENTIALS_FILE};
-use weft_command::{Failure, Outcome, While};
+use weft_command::{Failure, Outcome, While, address};
 use weft_node::identity::{NodeIdentity, load_credentials};
 use weft_node::place::Place;
 use weft_transport::join::JoinAs;
@@ -32,6 +32,13 @@ pub fn of_node(place: &Place) -> Outcome<Identity> {
     Ok(Identity { cluster: node.cluster, control_addresses: std::iter::once(own).chain(others).collect(), credentials })
 }
 
+/// # Errors
+/// When a client that binds to this address could reach none of the nodes.
+pub fn check_bind(bind: Option<IpAddr>, nodes: &[SocketAddr]) -> Outcome {
+    bind.map_or(Ok(()), |local| address::check_family(local, nodes))
+        .map_err(|why| Failure::input(format!("{why}: bind to an address of that kind, or to none")))
+}
+
 /// Exchanges a token for an identity of this machine.
 ///
 /// # Errors
@@ -44,7 +51,11 @@ pub fn join_as_client(token: &str, directory: &Path, bind: Option<IpAddr>) -> Ou
         )));
     }
     let token: Token = token.parse().map_err(|error| Failure::input(format!("could not join: {error}")))?;
-    let local = bind.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+    check_bind(bind, &token.addresses)?;
+    let local = bind.unwrap_or(match token.addresses.first() {
+        Some(SocketAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
+        _ => Ipv4Addr::UNSPECIFIED.into(),
+    });
     let who = JoinAs { name: weft_client::options::host_name(), ..JoinAs::default() };
     let joined = weft_client::block_on(weft_transport::join::join(local, &token, &who))
         .doing("start the event loop")?

@@ -12,3 +12,4 @@ pub mod units;
 
 pub use failure::{Failure, Outcome, While};
 pub use names::check_name;
+pub use weft_input::{address, text};

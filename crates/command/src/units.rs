@@ -1,6 +1,7 @@
 //! Sizes and times as people write and read them. Binary units only, named as such.
 
 use std::time::Duration;
+pub use weft_input::size::{bytes as parse_bytes, mebibytes as parse_mebibytes};
 
 const UNITS: [(&str, u64); 5] = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
 
@@ -15,47 +16,34 @@ pub fn bytes(count: u64) -> String {
     if tenths >= 1000 { format!("{} {unit}", count / scale) } else { format!("{}.{} {unit}", tenths / 10, tenths % 10) }
 }
 
-/// Reads `4096`, `64K`, `4MiB`, `1.5G`; K, M, G and T count in 1024.
-///
-/// # Errors
-/// One sentence that says what is accepted.
-pub fn parse_bytes(text: &str) -> Result<u64, String> {
-    let wrong =
-        || format!("`{text}` is not a size: write a number with K, M, G or T (powers of 1024), for example 4MiB");
-    let digits = text.find(|c: char| !(c.is_ascii_digit() || c == '.')).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let scale: u64 = match unit.trim().to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "k" | "kib" => 1 << 10,
-        "m" | "mib" => 1 << 20,
-        "g" | "gib" => 1 << 30,
-        "t" | "tib" => 1 << 40,
-        _ => return Err(wrong()),
-    };
-    if let Ok(whole) = number.parse::<u64>() {
-        return whole.checked_mul(scale).ok_or_else(wrong);
-    }
-    let value: f64 = number.parse().map_err(|_| wrong())?;
-    let product = value * scale as f64;
-    if (0.0..9e18).contains(&product) { Ok(product as u64) } else { Err(wrong()) }
-}
-
-/// Reads `30s`, `15m`, `2h`, `7d`.
+/// Reads `30s`, `15 min`, `1h30m`, `7 days`, `2w`.
 ///
 /// # Errors
 /// One sentence that says what is accepted.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("`{text}` is not a duration: write a number with s, m, h or d, for example 2h");
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    let scale = match unit {
-        "s" => 1,
-        "m" => 60,
-        "h" => 3600,
-        "d" => 86_400,
-        _ => return Err(wrong()),
+    let wrong = || {
+        let text = text.escape_debug();
+        format!("`{text}` is not a duration: write whole numbers with s, m, h, d or w, for example 2h or 1h30m")
     };
-    let count: u64 = number.parse().map_err(|_| wrong())?;
-    count.checked_mul(scale).filter(|s| *s > 0).map(Duration::from_secs).ok_or_else(wrong)
+    let (mut rest, mut seconds) = (text.trim(), 0_u64);
+    while !rest.is_empty() {
+        let (number, tail) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len()));
+        let (unit, tail) = tail.split_at(tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len()));
+        let scale = match unit.trim().to_ascii_lowercase().as_str() {
+            // systemd reads it as months.
+            _ if unit.trim() == "M" => return Err(wrong()),
+            "s" | "sec" | "secs" | "second" | "seconds" => 1,
+            "m" | "min" | "mins" | "minute" | "minutes" => 60,
+            "h" | "hr" | "hour" | "hours" => 3600,
+            "d" | "day" | "days" => 86_400,
+            "w" | "week" | "weeks" => 7 * 86_400,
+            _ => return Err(wrong()),
+        };
+        let part = number.parse::<u64>().ok().and_then(|count| count.checked_mul(scale));
+        seconds = part.and_then(|part| seconds.checked_add(part)).ok_or_else(wrong)?;
+        rest = tail;
+    }
+    if seconds == 0 { Err(wrong()) } else { Ok(Duration::from_secs(seconds)) }
 }
 
 /// `3725` seconds become `1h 2m`.
@@ -105,8 +93,12 @@ mod tests {
     #[test]
     fn a_duration_needs_a_unit_and_is_not_zero() {
         assert_eq!(parse_duration("2h"), Ok(Duration::from_secs(7200)));
-        assert!(parse_duration("2").is_err());
-        assert!(parse_duration("0s").is_err());
+        for text in ["90m", "90 min", "1h30m", " 1 hour 30 minutes ", "1H 1800s"] {
+            assert_eq!(parse_duration(text), Ok(Duration::from_secs(5400)), "{text}");
+        }
+        for wrong in ["", "2", "0s", "h", "1h30", "1.5h", "1M", "500ms", "-1s", "99999999999999999w"] {
+            assert!(parse_duration(wrong).is_err(), "{wrong}");
+        }
         assert_eq!(seconds(3725), "1h 2m");
     }
 

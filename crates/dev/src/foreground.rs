@@ -2,7 +2,7 @@
 
 use crate::interrupt::Interrupt;
 use crate::start::{self, Sizes};
-use crate::state::{Layout, State};
+use crate::state::{Layout, State, default_memory_mib};
 use crate::{Progress, preflight, resume, stop};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,14 +12,15 @@ use weft_command::{Outcome, While, mount_point as place, mounts, process};
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
 const DEFAULT_NODES: u8 = 3;
+const DEFAULT_JOURNAL_MIB: u32 = 256;
 
 /// The number of nodes and both sizes are fixed when the directory is first used.
 pub struct RunOptions {
     /// `None`: as many as the directory has, or three in a new one.
     pub nodes: Option<u8>,
     pub mount_point: PathBuf,
-    pub journal_mib: u32,
-    pub memory_mib: u32,
+    pub journal_mib: Option<u32>,
+    pub memory_mib: Option<u32>,
 }
 
 /// # Errors
@@ -41,10 +42,16 @@ pub fn run(layout: &Layout, options: &RunOptions, progress: Progress) -> Outcome
     place::prepare(&mount_point)?;
     preflight::ports(&nodes)?;
     let _addresses = preflight::claim_addresses()?;
+    let sizes = Sizes {
+        journal_mib: options.journal_mib.unwrap_or(DEFAULT_JOURNAL_MIB),
+        memory_mib: options.memory_mib.unwrap_or_else(default_memory_mib),
+    };
     if fresh {
-        layout.create(asked, options.memory_mib)?;
+        preflight::free_space(&nodes, sizes.journal_mib)?;
+        layout.create(asked, sizes.memory_mib)?;
+    } else {
+        preflight::warn_of_fixed_sizes(&layout.load()?, options, progress);
     }
-    let sizes = Sizes { journal_mib: options.journal_mib, memory_mib: options.memory_mib };
     let mut interrupt = Interrupt::listen()?;
     let served = serve(layout, sizes, &mount_point, &mut interrupt, progress);
     progress("stopping: unmounting, then stopping the nodes");

@@ -1,6 +1,7 @@
 //! What must hold before a development cluster is started; each failure is one sentence with the remedy.
 
-use crate::state::{Layout, Node};
+use crate::state::{Layout, Node, State};
+use crate::{Progress, RunOptions};
 use std::fs;
 use std::net::{SocketAddr, UdpSocket};
 use std::os::linux::net::SocketAddrExt;
@@ -8,6 +9,9 @@ use std::os::unix::net::{SocketAddr as UnixAddress, UnixListener, UnixStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
 use weft_command::{Failure, Outcome, While};
+use weft_node::config::NodeConfig;
+use weft_node::disk_size;
+use weft_node::layout::NodeLayout;
 
 /// Of an abstract Unix socket, which like the addresses of the nodes belongs to a network namespace, and goes with its
 /// process.
@@ -53,6 +57,32 @@ pub fn node_count(nodes: usize, asked: u8, root: &Path) -> Outcome {
         "the cluster in {} has {nodes} nodes, not {asked}: start it without `--nodes`, or delete it with `weft dev reset`",
         root.display()
     )))
+}
+
+/// The disks of all new nodes fit into the file system.
+///
+/// # Errors
+/// When they do not.
+pub fn free_space(nodes: &[Node], journal_mib: u32) -> Outcome {
+    let disks: Vec<_> = nodes.iter().map(|node| node.disk.clone()).collect();
+    disk_size::check_new(&disks, journal_mib)
+        .map_err(|too_small| Failure::input(too_small.sentence(|mib| format!("add `--journal-mib {mib}`"))))
+}
+
+/// Warns of sizes that differ from those with which the cluster was created.
+pub fn warn_of_fixed_sizes(state: &State, options: &RunOptions, progress: Progress) {
+    let first =
+        state.nodes.first().and_then(|node| NodeConfig::load(&NodeLayout::new(&node.directory).config_file()).ok());
+    for (flag, asked, fixed) in [
+        ("--journal-mib", options.journal_mib, first.map(|config| config.journal_mib)),
+        ("--memory-mib", options.memory_mib, Some(state.memory_mib)),
+    ] {
+        if let Some((asked, fixed)) = asked.zip(fixed).filter(|(asked, fixed)| asked != fixed) {
+            progress(&format!(
+                "warning: {flag} {asked} has no effect, because this cluster was created with {fixed}; `weft dev reset` deletes it"
+            ));
+        }
+    }
 }
 
 /// Nobody else uses the nodes' ports.

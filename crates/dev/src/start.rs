@@ -115,9 +115,8 @@ fn restore_configuration(node: &Node, memory_mib: u32, progress: Progress) -> Ou
     if fs::read(&file).is_ok_and(|contents| !weft_files::is_blank(&contents)) {
         return Ok(());
     }
-    let segments =
-        fs::read_dir(node.disk.join("journal")).doing(format!("look at the journal of {}", node.disk.display()))?;
-    let journal_bytes: u64 = segments.flatten().filter_map(|segment| Some(segment.metadata().ok()?.len())).sum();
+    let journal_bytes = weft_node::disk_size::journal_bytes(&node.disk)
+        .doing(format!("look at the journal of {}", node.disk.display()))?;
     let journal_mib = u32::try_from(journal_bytes >> 20).doing("measure the journal")?;
     progress(&format!("{} was lost, as by a power loss, and is rebuilt", file.display()));
     configure(node, Sizes { journal_mib, memory_mib })

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use weft_admin::{Admin, identity, unexpected};
-use weft_command::{Failure, Outcome};
+use weft_command::{Failure, Outcome, address};
 use weft_proto::admin::{AdminReply, AdminRequest, SessionSummary};
 use weft_types::SessionId;
 
@@ -29,7 +29,7 @@ pub struct JoinArguments {
     #[arg(long, default_value = "/etc/weft")]
     dir: PathBuf,
     /// Local address to connect from
-    #[arg(long)]
+    #[arg(long, value_parser = address::ip)]
     bind: Option<IpAddr>,
 }
 

@@ -32,12 +32,17 @@ pub struct RunArguments {
     /// Where volume `vms` is mounted
     #[arg(long, default_value = "./weft-mnt")]
     pub mount: PathBuf,
-    /// Journal size of each disk, in MiB; fixed when the directory is first used
-    #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(64..=65_536))]
-    pub journal_mib: u32,
-    /// Memory budget of each node and each mount, in MiB; fixed when the directory is first used
-    #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(128..=16_384))]
-    pub memory_mib: u32,
+    /// Journal size of each disk, in MiB; fixed when the directory is first used [default: 256]
+    #[arg(long, value_parser = |text: &str| mebibytes(text, 64, 65_536))]
+    pub journal_mib: Option<u32>,
+    /// Memory budget of each node and each mount, in MiB; fixed when the directory is first used [default: 256]
+    #[arg(long, value_parser = |text: &str| mebibytes(text, 128, 16_384))]
+    pub memory_mib: Option<u32>,
+}
+
+fn mebibytes(text: &str, least: u32, most: u32) -> Result<u32, String> {
+    let mib = units::parse_mebibytes(text)?;
+    if (least..=most).contains(&mib) { Ok(mib) } else { Err(format!("write a number of MiB from {least} to {most}")) }
 }
 
 #[derive(Args)]

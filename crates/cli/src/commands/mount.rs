@@ -9,8 +9,8 @@ use rustix::mount::{MountFlags, UnmountFlags};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use weft_client::{ConnectOptions, MemoryLimit};
-use weft_command::{Failure, Outcome, While, check_name, mount_point as place, mounts, process, units};
+use weft_client::{ConnectOptions, Identity, MemoryLimit};
+use weft_command::{Failure, Outcome, While, address, check_name, mount_point as place, mounts, process, units};
 use weft_fuse::MountOptions;
 
 /// Of -1000 to 1000: as systemd has it for what a machine cannot do without.
@@ -29,7 +29,7 @@ pub struct MountArguments {
     #[arg(short = 'o', value_delimiter = ',')]
     options: Vec<String>,
     /// Local address of every socket
-    #[arg(long)]
+    #[arg(long, value_parser = address::ip)]
     bind: Option<IpAddr>,
     /// Mount read-only
     #[arg(long)]
@@ -37,7 +37,7 @@ pub struct MountArguments {
     /// Fail operations that have waited this long for unavailable storage, instead of waiting indefinitely
     #[arg(long, value_parser = units::parse_duration)]
     fail_after: Option<Duration>,
-    /// Memory budget of the mount process, in MiB (64 to 16384)
+    /// Memory budget of the mount process, in MiB (64 to 16384) or with a unit
     #[arg(long, value_name = "MIB")]
     memory_mib: Option<String>,
     /// Take over a mount from the process that serves it, for example after an upgrade. I/O pauses briefly
@@ -106,27 +106,30 @@ impl Settings {
             settings.memory =
                 memory(mebibytes).map_err(|why| Failure::input(format!("--memory-mib {mebibytes} {why}")))?;
         }
-        for option in &arguments.options {
+        for option in arguments.options.iter().map(|option| option.trim()) {
             let wrong = |why: &str| Failure::input(format!("mount option `{option}` {why}"));
-            if option.starts_with("x-") {
+            if option.is_empty() || option.starts_with("x-") {
                 continue;
             }
-            let (name, value) =
-                option.split_once('=').map_or((option.as_str(), None), |(name, value)| (name, Some(value)));
+            let (name, value) = option.split_once('=').map_or((option, None), |(name, value)| (name, Some(value)));
             match (MountOption::from_str(name, false), value) {
                 (Ok(MountOption::Ro), None) => settings.read_only = true,
                 (Ok(MountOption::Rw), None) => settings.read_only = false,
                 (Ok(MountOption::Remount), None) => settings.remount = true,
                 (Ok(MountOption::Defaults | MountOption::Noatime), None) => {}
-                (Ok(MountOption::Bind), Some(address)) => {
-                    settings.bind = Some(address.parse().map_err(|_| wrong("needs an IP address"))?);
+                (Ok(MountOption::Bind), Some(local)) => {
+                    settings.bind = Some(address::ip(local).map_err(|why| wrong(&format!("is not valid: {why}")))?);
                 }
                 (Ok(MountOption::FailAfter), Some(seconds)) => {
-                    let seconds = seconds.parse().map_err(|_| wrong("needs a number of seconds"))?;
-                    settings.fail_after = Some(Duration::from_secs(seconds));
+                    let time = seconds.parse().map(Duration::from_secs).or_else(|_| units::parse_duration(seconds));
+                    let time = time.map_err(|_| wrong("needs a number of seconds, or a duration such as 5m"))?;
+                    settings.fail_after = Some(time);
                 }
                 (Ok(MountOption::MemoryMib), Some(mebibytes)) => {
                     settings.memory = memory(mebibytes).map_err(|why| wrong(&why))?;
+                }
+                (_, Some(directory)) if name == "cluster" => {
+                    return Err(wrong(&format!("is for fstab and `mount -t weft`: write --cluster {directory}")));
                 }
                 _ => {
                     return Err(wrong(
@@ -142,7 +145,7 @@ impl Settings {
 /// Reads mebibytes.
 fn memory(text: &str) -> Result<MemoryLimit, String> {
     let (least, most) = (MemoryLimit::LEAST_MIB, MemoryLimit::MOST_MIB);
-    let limit = text.parse().ok().and_then(MemoryLimit::from_mib);
+    let limit = units::parse_mebibytes(text).ok().and_then(MemoryLimit::from_mib);
     limit.ok_or_else(|| format!("needs a number of MiB from {least} to {most}"))
 }
 
@@ -155,6 +158,9 @@ pub fn mount(context: Context<'_>, arguments: &MountArguments) -> Outcome {
     place::check_machine()?;
     if settings.remount {
         return remount(&served(&arguments.mount_point)?, settings.read_only);
+    }
+    if let Ok(known) = Identity::load(&identity) {
+        weft_admin::identity::check_bind(settings.bind, &known.control_addresses)?;
     }
     let mount_point = if arguments.take_over {
         served(&arguments.mount_point)?
@@ -303,7 +309,11 @@ mod tests {
         assert!(given.read_only && given.remount);
         assert_eq!((given.bind, given.fail_after), (Some([10, 0, 0, 1].into()), Some(Duration::from_secs(30))));
         assert!(!settings("ro,rw").unwrap().read_only);
-        for wrong in ["ro=1", "RO", "bind", "bind=here", "fail-after=30", "memory_mib=1", "atime"] {
+        let with_units = settings("bind=[fd00::1], fail_after=2m,,memory_mib=1G").unwrap();
+        assert_eq!((with_units.bind, with_units.fail_after), ("fd00::1".parse().ok(), Some(Duration::from_secs(120))));
+        assert_eq!(Some(with_units.memory), MemoryLimit::from_mib(1024));
+        for wrong in ["ro=1", "RO", "bind", "bind=10.1", "cluster=/etc/weft", "fail-after=30", "memory_mib=1", "atime"]
+        {
             assert!(settings(wrong).is_err(), "{wrong}");
         }
     }

@@ -4,6 +4,7 @@ use super::cluster::InitArguments;
 use super::node::{JoinArguments, RunArguments, Setup};
 use super::{Context, secret};
 use std::fs;
+use std::net::UdpSocket;
 use std::path::Path;
 use std::process::Command;
 use weft_admin::identity::has_identity;
@@ -24,6 +25,16 @@ pub fn init(context: Context<'_>, arguments: &InitArguments) -> Outcome {
     refuse_existing_admin(&arguments.admin)?;
     let place = prepare(&arguments.dir, arguments.config.as_deref(), &arguments.setup)?;
     let identity = initialise(&place, &arguments.admin)?;
+    let listen = place.config.listen;
+    if UdpSocket::bind((listen, 0)).is_err() {
+        eprintln!(
+            "warning: this machine does not have the address {listen}, so the node cannot start yet. If the address is wrong, run \
+             `weft --cluster {} cluster readdress --dir {} {}=ADDRESS`",
+            arguments.admin.display(),
+            arguments.dir.display(),
+            weft_node::readdress::name_of(&place)
+        );
+    }
     let (dir, admin) = (arguments.dir.display(), arguments.admin.display());
     context.audience.show(&identity.cluster.to_string(), |cluster| {
         format!(
@@ -157,5 +168,7 @@ fn configuration_of(setup: &Setup) -> Outcome<Option<NodeConfig>> {
     if let Some(domain) = domain {
         config.failure_domain = domain.split('/').map(str::to_owned).collect();
     }
+    // Before the file is written: it would stand in the way of the corrected command.
+    config.check().map_err(Failure::input)?;
     Ok(Some(config))
 }

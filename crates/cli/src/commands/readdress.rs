@@ -10,14 +10,14 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use weft_client::Identity;
-use weft_command::{Failure, Outcome};
+use weft_command::{Failure, Outcome, address};
 use weft_node::identity::NodeIdentity;
 use weft_node::place::Place;
 use weft_node::readdress::{name_of, readdress};
 
 #[derive(Args)]
 pub struct ReaddressArguments {
-    /// Each node that moves, with its new address; add `:PORT` when its control port differs from the others'
+    /// Each node that moves, with its new address or host name; add `:PORT` when its control port differs from the others'
     #[arg(required = true, value_name = "NODE=ADDRESS")]
     moves: Vec<Move>,
     /// Directory of this machine's node, which has to be stopped [default: change only the identity]
@@ -38,10 +38,7 @@ impl FromStr for Move {
     fn from_str(text: &str) -> Result<Self, String> {
         let wrong = || "write a node's name and its new IP address, as in box1=10.1.0.1".to_owned();
         let (node, address) = text.rsplit_once('=').filter(|(node, _)| !node.is_empty()).ok_or_else(wrong)?;
-        let (address, control_port) = match address.parse::<SocketAddr>() {
-            Ok(with_port) => (with_port.ip(), Some(with_port.port())),
-            Err(_) => (address.trim_matches(['[', ']']).parse().map_err(|_| wrong())?, None),
-        };
+        let (address, control_port) = address::with_optional_port(address)?;
         if address.is_unspecified() || address.is_multicast() {
             return Err(format!("{address} is not an address that other nodes can reach"));
         }
@@ -63,7 +60,8 @@ fn control_addresses(moves: &[Move], known: &[SocketAddr]) -> Outcome<Vec<Socket
     let mut addresses = Vec::new();
     for (at, Move { node, address, control_port }) in moves.iter().enumerate() {
         let port = control_port.or(usual).ok_or_else(|| {
-            Failure::input(format!("the nodes have different control ports: write {node}={address}:PORT"))
+            let host = if address.is_ipv6() { format!("[{address}]") } else { address.to_string() };
+            Failure::input(format!("the nodes have different control ports: write {node}={host}:PORT"))
         })?;
         let address = SocketAddr::new(*address, port);
         if addresses.contains(&address) || moves[..at].iter().any(|earlier| earlier.node == *node) {
@@ -149,7 +147,7 @@ mod tests {
         assert_eq!(found.unwrap(), "10.1.0.1:7500 10.1.0.2:7400 [fd00::3]:7500 [fd00::4]:7500 [fd00::5]:9");
         for (moves, says) in [
             ("10.1.0.1", "box1=10.1.0.1"),
-            ("a=host", "box1=10.1.0.1"),
+            ("a=10.1.0.1/24", "write 10.1.0.1"),
             ("a=0.0.0.0", "can reach"),
             ("a=10.1.0.1 b=10.1.0.1", "twice"),
             ("a=10.1.0.1 a=10.1.0.2", "twice"),

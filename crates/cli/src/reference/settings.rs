@@ -42,7 +42,7 @@ pub fn node() -> String {
     format!(
         "## node.toml\n\n\
          A node reads `node.toml` in its directory when it starts. A missing file or key means the default. The node refuses to start \
-         with an unknown key or a value outside its limits.\n\n{}\n\
+         with an unknown key or a value outside its limits, and logs a warning for a setting that cannot take effect.\n\n{}\n\
          The three ports must differ. `listen` cannot be a wildcard or multicast address. `disks` cannot name a directory twice, and \
          can be empty only on a witness. `name` and each entry of `failure_domain` have at most {MAX_LABEL_BYTES} bytes and no `/`.\n",
         table(["key", "default", "limits", "meaning"], rows)
@@ -99,7 +99,7 @@ pub fn mount_options() -> String {
     format!(
         "## Mount options\n\n\
          For `weft mount -o`, `mount -t weft -o` and `/etc/fstab`.\n\n{}\n\
-         `memory_mib` is {DEFAULT_MEMORY_MIB} by default, and can be {} to {}. Options that begin with `x-` are ignored, and any other \
+         `memory_mib` is {DEFAULT_MEMORY_MIB} by default, and can be {} to {}. It and `fail_after` also take a unit, as in `1G` and `5m`. Options that begin with `x-` are ignored, and any other \
          option is refused. With `mount -t weft` and in `/etc/fstab`, `cluster=DIR` takes the place of `--cluster`.\n",
         table(["option", "meaning"], rows),
         MemoryLimit::LEAST_MIB,
