@@ -6,11 +6,19 @@ use std::cell::Cell;
 use std::fmt::Write;
 use std::time::Duration;
 
+/// Upper bounds of the latency histograms. A counter has its bound in its name, so a release may choose other ones.
+const BUCKETS_US: [u64; 16] = [
+    100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000,
+    5_000_000, 10_000_000,
+];
+
 /// Number and total time of one hop.
 #[derive(Debug, Default)]
 pub struct Hop {
     count: Cell<u64>,
     nanoseconds: Cell<u64>,
+    /// Not cumulative, so that a request adds to one of them.
+    buckets: [Cell<u64>; BUCKETS_US.len()],
 }
 
 impl Hop {
@@ -18,6 +26,9 @@ impl Hop {
         let nanoseconds = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         self.count.set(self.count.get() + 1);
         self.nanoseconds.set(self.nanoseconds.get().saturating_add(nanoseconds));
+        if let Some(bucket) = self.buckets.get(BUCKETS_US.partition_point(|us| us * 1000 < nanoseconds)) {
+            bucket.set(bucket.get() + 1);
+        }
     }
 }
 
@@ -51,6 +62,13 @@ impl Statistics {
             let _ = writeln!(text, "{name}_count {}", hop.count.get());
             let _ = writeln!(text, "{name}_us_sum {}", hop.nanoseconds.get() / 1000);
         }
+        for (name, hop) in hops.iter().filter(|(name, _)| name.starts_with("mount_")) {
+            let mut at_most = 0;
+            for (bound_us, count) in BUCKETS_US.iter().zip(&hop.buckets) {
+                at_most += count.get();
+                let _ = writeln!(text, "{name}_us_le_{bound_us} {at_most}");
+            }
+        }
         text
     }
 }
@@ -68,6 +86,7 @@ mod tests {
         let lines = statistics.lines();
         assert!(lines.contains("mount_write_count 10\n"), "{lines}");
         assert!(lines.contains("mount_write_us_sum 3\n"), "{lines}");
+        assert!(lines.contains("mount_write_us_le_100 10\nmount_write_us_le_250 10\n"), "{lines}");
         assert!(lines.contains("read_exchange_count 0\n"), "{lines}");
     }
 }

@@ -5,11 +5,19 @@
 
 use std::time::Duration;
 
+/// Upper bounds of the latency histograms. A counter has its bound in its name, so a release may choose other ones.
+const BUCKETS_US: [u64; 16] = [
+    100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000,
+    5_000_000, 10_000_000,
+];
+
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Hop {
     count: u64,
     nanoseconds: u64,
     longest_nanoseconds: u64,
+    /// Not cumulative, so that a request adds to one of them.
+    buckets: [u64; BUCKETS_US.len()],
 }
 
 impl Hop {
@@ -18,12 +26,23 @@ impl Hop {
         self.count += 1;
         self.nanoseconds = self.nanoseconds.saturating_add(nanoseconds);
         self.longest_nanoseconds = self.longest_nanoseconds.max(nanoseconds);
+        if let Some(bucket) = self.buckets.get_mut(BUCKETS_US.partition_point(|us| us * 1000 < nanoseconds)) {
+            *bucket += 1;
+        }
     }
 
     fn list(&self, name: &str, into: &mut Vec<(String, u64)>) {
         into.push((format!("{name}_count"), self.count));
         into.push((format!("{name}_us_sum"), self.nanoseconds / 1000));
         into.push((format!("{name}_us_max"), self.longest_nanoseconds / 1000));
+    }
+
+    fn list_buckets(&self, name: &str, into: &mut Vec<(String, u64)>) {
+        let mut at_most = 0;
+        for (bound_us, count) in BUCKETS_US.iter().zip(self.buckets) {
+            at_most += count;
+            into.push((format!("{name}_us_le_{bound_us}"), at_most));
+        }
     }
 }
 
@@ -39,6 +58,7 @@ macro_rules! counters {
             pub(crate) fn list(&self) -> Vec<(String, u64)> {
                 let mut all = vec![$((stringify!($name).to_owned(), self.$name)),*];
                 $(self.$hop.list(stringify!($hop), &mut all);)*
+                self.list_histograms(&mut all);
                 all
             }
         }
@@ -46,6 +66,14 @@ macro_rules! counters {
 }
 
 impl Counters {
+    /// Only those that the monitor exports, to keep the report short.
+    fn list_histograms(&self, into: &mut Vec<(String, u64)>) {
+        self.read_total.list_buckets("read_total", into);
+        self.write_total.list_buckets("write_total", into);
+        self.flush_total.list_buckets("flush_total", into);
+        self.journal_sync.list_buckets("journal_sync", into);
+    }
+
     /// Grows with all that a node does for clients, for other nodes and by itself.
     pub(crate) const fn work(&self) -> u64 {
         self.requests
@@ -124,6 +152,17 @@ counters! { {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_bucket_counts_the_requests_that_took_at_most_its_bound() {
+        let mut counters = Counters::default();
+        for nanoseconds in [0, 100_000, 100_001, 11_000_000_000] {
+            counters.write_total.took(Duration::from_nanos(nanoseconds));
+        }
+        let list = counters.list();
+        let value = |end: &str| list.iter().find(|(name, _)| *name == format!("write_total_{end}")).unwrap().1;
+        assert_eq!(["us_le_100", "us_le_250", "us_le_10000000", "count"].map(value), [2, 3, 3, 4]);
+    }
 
     #[test]
     fn hops_shorter_than_a_microsecond_add_up() {
