@@ -171,7 +171,7 @@ fn schedules(weft: &Typist, mount: &Path) {
     fs::rename(mount.join("web"), mount.join("away")).unwrap();
     wait_until("the next interval", HEAL_PATIENCE, || !weft.succeeds("schedule run"));
     weft.fails("schedule run", "has no /web");
-    assert!(weft.ok("schedule list").contains("vms/web fails"));
+    weft.fails("schedule list", "the schedule of vms/web does not work");
     assert_eq!(weft.snapshots("vms"), expected);
     fs::rename(mount.join("away"), mount.join("web")).unwrap();
     weft.ok("schedule run");
