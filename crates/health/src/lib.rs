@@ -5,6 +5,8 @@
 //! | file | subject |
 //! |---|---|
 //! | `observation` | what the leader and the nodes report |
+//! | `handover` | waiting for an election or a change of primary to end |
+//! | `backups` | snapshots, schedules and replications |
 //! | `features` | the progress of an upgrade |
 //! | `volume`, `inactive_groups` | the placement groups of one volume, and what those that are down wait for |
 //! | `finding` | one result of a rule |
@@ -14,9 +16,11 @@
 //! | `activity` | the busiest images |
 
 mod activity;
+mod backups;
 pub mod events;
 mod features;
 mod finding;
+mod handover;
 mod inactive_groups;
 mod observation;
 mod recovery;
@@ -25,8 +29,10 @@ mod volume;
 mod wording;
 
 pub use activity::{Busy, busiest};
+pub use backups::{Backups, ReplicationState, ScheduleState, SnapshotState};
 pub use features::Features;
 pub use finding::{Finding, Severity};
-pub use observation::{Observation, observe};
+pub use handover::observe_settled;
+pub use observation::{Observation, known_state, observe, reports_without_leader};
 pub use verdict::{Verdict, judge, loses_nothing};
 pub use volume::{VolumeHealth, wait_until_it_serves};

@@ -1,5 +1,6 @@
 //! Collects the state of a cluster from the metadata leader and all live nodes. The health rules need no other input.
 
+use crate::backups::Backups;
 use crate::features::Features;
 use crate::volume::VolumeHealth;
 use serde::Serialize;
@@ -11,6 +12,7 @@ use weft_proto::admin::{
     AdminReply, AdminRequest, ClusterStatus, IdentitySummary, NodeReport, PlacementReport, SessionSummary,
 };
 use weft_types::NodeId;
+use weft_types::map::{NodeRecord, NodeState};
 
 /// All that is known of a cluster.
 #[derive(Serialize)]
@@ -29,6 +31,43 @@ pub struct Observation {
     pub features: Features,
     #[serde(skip)]
     pub identities: Vec<IdentitySummary>,
+    /// Nodes whose state in the map may be out of date: there is no leader, and they do not answer.
+    pub unknown_nodes: Vec<NodeId>,
+    /// `None` until the caller has filled it from [`Backups::read`], which takes several requests for each volume.
+    #[serde(skip)]
+    pub backups: Option<Backups>,
+}
+
+impl Observation {
+    #[must_use]
+    pub fn is_in_maintenance(&self, node: NodeId) -> bool {
+        self.placement.as_ref().is_some_and(|placement| placement.in_maintenance.contains(&node))
+    }
+}
+
+/// `None` when it is unknown. Only a leader records that a node is down, so without one only the node's own answer counts.
+#[must_use]
+pub fn known_state(node: &NodeRecord, status: &ClusterStatus, reports: &[(NodeId, NodeReport)]) -> Option<NodeState> {
+    if status.leader.is_some() || node.state == NodeState::Removed {
+        return Some(node.state);
+    }
+    (node.id == status.answering || reports.iter().any(|(id, _)| *id == node.id)).then_some(NodeState::Live)
+}
+
+/// The reports that [`known_state`] needs: none while there is a leader.
+#[must_use]
+pub fn reports_without_leader(admin: &Admin, status: &ClusterStatus) -> Vec<(NodeId, NodeReport)> {
+    let reports = ask_without_leader(admin, status).into_iter().filter_map(|answer| match answer.reply {
+        Ok(AdminReply::Node(report)) => Some((answer.node, *report)),
+        _ => None,
+    });
+    reports.collect()
+}
+
+/// A node that the map calls down may be up again.
+fn ask_without_leader(admin: &Admin, status: &ClusterStatus) -> Vec<NodeAnswer> {
+    let is_asked = |node: &NodeRecord| status.leader.is_none() && node.state != NodeState::Removed;
+    admin.ask_those(status, is_asked, &AdminRequest::NodeReport)
 }
 
 /// # Errors
@@ -37,7 +76,12 @@ pub fn observe(admin: &Admin) -> Outcome<Observation> {
     let status = admin.status()?;
     let (mut reports, mut clocks_ahead_ms, mut clock_doubts_ms) = (Vec::new(), Vec::new(), BTreeMap::new());
     let asked = jiff::Timestamp::now().as_millisecond();
-    let (status, answers) = admin.ask_while_live(status, &AdminRequest::NodeReport);
+    let (status, answers) = if status.leader.is_some() {
+        admin.ask_while_live(status, &AdminRequest::NodeReport)
+    } else {
+        let answers = ask_without_leader(admin, &status);
+        (status, answers)
+    };
     for NodeAnswer { node, at, reply } in answers {
         // A node without an answer is shown without its report; `state` tells whether the cluster misses it.
         if let Ok(AdminReply::Node(report)) = reply {
@@ -61,7 +105,11 @@ pub fn observe(admin: &Admin) -> Outcome<Observation> {
         _ => Vec::new(),
     };
     let features = Features::ask(admin, &status, &reports);
+    let unknown = status.map.nodes.iter().filter(|node| known_state(node, &status, &reports).is_none());
+    let unknown_nodes = unknown.map(|node| node.id).collect();
     Ok(Observation {
+        unknown_nodes,
+        backups: None,
         status,
         reports,
         volumes,

@@ -24,9 +24,7 @@ fn of_reports(reports: &[(NodeId, NodeReport)], name: impl Fn(NodeId) -> String)
     };
     let highest = |wanted| reports.iter().map(|(_, report)| counter(report, wanted)).max().unwrap_or(0);
     let mut findings = Vec::new();
-    let mut add = |severity, about: String, what| {
-        findings.push(Finding { about, severity, what, passes_within_seconds: 0 });
-    };
+    let mut add = |severity, about: String, what: String| findings.push(Finding::new(severity, about, what));
     if let volumes @ 1.. = highest(VOLUMES_UNCHECKED) {
         let what = format!(
             "the metadata were recovered, and volumes cannot be mounted until they are checked ({volumes} left): \
@@ -47,7 +45,7 @@ fn of_reports(reports: &[(NodeId, NodeReport)], name: impl Fn(NodeId) -> String)
                 "the copy of the metadata on a disk of {name} is {age} old: the node's log says why it cannot save; \
                  until then run `weft cluster backup FILE`"
             );
-            add(Severity::Warning, format!("metadata copy of {name}"), what);
+            findings.push(Finding::new(Severity::Warning, format!("metadata copy of {name}"), what).on(&name));
         }
     }
     findings

@@ -3,18 +3,20 @@
 //! Guarantees: a problem makes `weft cluster health` fail, a warning does not; each names what it is about. A disk is a
 //! problem before writes fail, and fewer than three voters are never passed over in silence (decision 0039).
 
-use crate::finding::{Finding, Severity};
+use crate::backups::Backups;
+use crate::finding::{Finding, NO_LEADER, Severity};
 use crate::observation::Observation;
 use crate::recovery;
-use crate::volume::VolumeHealth;
+use crate::volume::{VolumeHealth, is_live, serves, up_to_date};
+use crate::wording::for_display;
 use serde::Serialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use weft_command::units;
 use weft_node::preflight::restart;
 use weft_proto::admin::{IdentitySummary, NodeReport, SessionSummary};
 use weft_types::fullness::{Fullness, used_percent};
 use weft_types::limits::{DISK_NEARLY_FULL_PERCENT, KEY_LIFE_HOURS};
-use weft_types::map::{ClusterMap, DiskRecord, DiskState, NodeRecord, NodeState};
+use weft_types::map::{ClusterMap, DiskRecord, DiskState, NodeRecord, NodeState, VolumeRecord, VolumeState};
 use weft_types::{DiskId, NodeId, PgId, PgRecord};
 
 /// From so many nodes on there are as many voters, and the group goes on when one is lost.
@@ -23,6 +25,8 @@ const REDUNDANT_VOTERS: usize = 3;
 const CATCH_UP_SECONDS: i64 = 900;
 /// Groups wait for a box that has just died. The alarm is about that box, unless they go on waiting.
 const FAILOVER_SECONDS: i64 = 10;
+/// Maintenance that lasts longer was probably forgotten.
+const MAINTENANCE_SECONDS: i64 = 24 * 3600;
 
 #[derive(Debug, Serialize)]
 pub struct Verdict {
@@ -41,27 +45,20 @@ pub fn judge(observed: &Observation) -> Verdict {
     let mut findings = Vec::new();
     let mut add = |finding: Finding| findings.push(finding);
     if observed.status.leader.is_none() {
-        let what = "the metadata group has no leader: most of its voters are down";
-        add(Finding::new(Severity::Problem, "metadata leader", what));
-    }
-    for node in map.nodes.iter().filter(|node| node.state == NodeState::Down) {
-        add(Finding::new(Severity::Problem, format!("node {}", node.name), down(observed, node)));
-    }
-    let away = VolumeHealth::away(map);
-    for (name, health) in &observed.volumes {
-        let lacking = map.volumes.iter().find(|volume| volume.name == *name).and_then(|volume| health.lacking(volume));
-        for reason in health.reasons.iter().filter(|reason| Some(*reason) != away.as_ref()) {
-            let finding = Finding::of(Severity::Problem, format!("volume {name}: {reason}"));
-            let passes_within_seconds = if Some(reason) == lacking.as_ref() { CATCH_UP_SECONDS } else { 0 };
-            add(Finding { passes_within_seconds, ..finding });
+        add(no_leader(observed));
+    } else {
+        for node in map.nodes.iter().filter(|node| node.state == NodeState::Down) {
+            let finding = Finding::new(Severity::Problem, format!("node {}", node.name), down(observed, node));
+            add(Finding { planned: observed.is_in_maintenance(node.id), ..finding.on(&node.name) });
+        }
+        for (volume, (_, health)) in map.volumes.iter().zip(&observed.volumes) {
+            of_volume(observed, volume, health).into_iter().for_each(&mut add);
         }
     }
     lost_disks(observed).for_each(&mut add);
     restart_obstacles(observed).for_each(&mut add);
     for (node, report) in &observed.reports {
-        for what in troubled_groups(*node, report) {
-            add(Finding { passes_within_seconds: FAILOVER_SECONDS, ..Finding::of(Severity::Problem, what) });
-        }
+        troubled_groups(*node, name_of(map, *node), report).for_each(&mut add);
     }
     full_disks(observed).for_each(&mut add);
     match voters(map) {
@@ -74,7 +71,8 @@ pub fn judge(observed: &Observation) -> Verdict {
         let what = format!(
             "{name} is in maintenance: its replicas are not rebuilt elsewhere until `weft node maintenance off {name}`"
         );
-        add(Finding::new(Severity::Warning, format!("maintenance of {name}"), what));
+        let finding = Finding::new(Severity::Warning, format!("maintenance of {name}"), what).on(name);
+        add(Finding { passes_within_seconds: MAINTENANCE_SECONDS, ..finding });
     }
     let homeless = observed.placement.as_ref().map_or(0, |placement| placement.without_place.len());
     if homeless > 0 {
@@ -82,6 +80,7 @@ pub fn judge(observed: &Observation) -> Verdict {
             format!("replicas of {homeless} placement groups are to go elsewhere, and no disk can take them: add one");
         add(Finding::of(Severity::Warning, what));
     }
+    observed.backups.iter().flat_map(Backups::findings).for_each(&mut add);
     recovery::findings(observed).into_iter().for_each(&mut add);
     clocks(observed).into_iter().for_each(&mut add);
     silent_hosts(observed).for_each(&mut add);
@@ -91,6 +90,56 @@ pub fn judge(observed: &Observation) -> Verdict {
         |severity| findings.iter().filter(|f| f.severity == severity).map(|f| f.what.clone()).collect::<Vec<String>>();
     let (problems, warnings) = (of(Severity::Problem), of(Severity::Warning));
     Verdict { healthy: problems.is_empty(), problems, warnings, may_reboot, findings }
+}
+
+fn name_of(map: &ClusterMap, node: NodeId) -> &str {
+    map.nodes.iter().find(|known| known.id == node).map_or("?", |known| known.name.as_str())
+}
+
+fn names_of(map: &ClusterMap, nodes: impl IntoIterator<Item = NodeId>) -> String {
+    let names: BTreeSet<&str> = nodes.into_iter().map(|node| name_of(map, node)).collect();
+    Vec::from_iter(names).join(", ")
+}
+
+fn no_leader(observed: &Observation) -> Finding {
+    let silent = names_of(&observed.status.map, observed.unknown_nodes.iter().copied());
+    let mut what = "the metadata group has no leader: most of its voters are down".to_owned();
+    if !silent.is_empty() {
+        what += &format!("; no answer from {silent}");
+    }
+    Finding::new(Severity::Problem, NO_LEADER, what + ". The state of the volumes is unknown").on(&silent)
+}
+
+fn of_volume(observed: &Observation, volume: &VolumeRecord, health: &VolumeHealth) -> Vec<Finding> {
+    let (map, name) = (&observed.status.map, &volume.name);
+    let groups = || map.pgs.iter().filter(|group| group.pg.volume == volume.id);
+    let short = || groups().filter(|group| up_to_date(group, map) < usize::from(group.replicas));
+    let absent = short().flat_map(|group| &group.members).filter(|m| !(m.is_level() && is_live(m.node, map)));
+    let nodes = names_of(map, absent.map(|member| member.node));
+    let only_for_maintenance = short().filter(|group| serves(group, map)).all(|group| {
+        let counted = group.boxes_with(|m| observed.is_in_maintenance(m.node) || m.is_level() && is_live(m.node, map));
+        counted >= usize::from(group.replicas)
+    });
+    let (away, lacking) = (VolumeHealth::away(map), health.lacking(volume));
+    let mut findings = Vec::new();
+    for reason in health.reasons.iter().filter(|reason| Some(*reason) != away.as_ref()) {
+        let mut finding = Finding::of(Severity::Problem, format!("volume {name}: {reason}")).on(&nodes).at(name);
+        if !nodes.is_empty() {
+            finding.what += &format!(" (affected replicas are on {nodes})");
+        }
+        if Some(reason) == lacking.as_ref() {
+            (finding.passes_within_seconds, finding.planned) = (CATCH_UP_SECONDS, only_for_maintenance);
+        }
+        findings.push(finding);
+    }
+    if volume.replicas == 1 && volume.state == VolumeState::Active {
+        let what = format!(
+            "volume {name} keeps only one copy of its data, so a failed disk loses files: with two or more nodes, run \
+             `weft volume set {name} --replica 2`"
+        );
+        findings.push(Finding::new(Severity::Warning, format!("copies of {name}"), what).at(name));
+    }
+    findings
 }
 
 /// Only what the nodes themselves confirm counts: the map calls a node live until a leader has committed its death.
@@ -128,16 +177,28 @@ fn restart_obstacles(observed: &Observation) -> impl Iterator<Item = Finding> {
     observed.status.map.nodes.iter().filter_map(|node| {
         let what =
             format!("{} would not start again after a reboot: {}", node.name, restart_obstacle(observed, node.id)?);
-        Some(Finding::new(Severity::Warning, format!("restart of {}", node.name), what))
+        let finding = Finding::new(Severity::Warning, format!("restart of {}", node.name), what).on(&node.name);
+        Some(Finding { planned: observed.is_in_maintenance(node.id), ..finding })
     })
+}
+
+/// Empty if the node has not answered.
+fn disk_path(observed: &Observation, disk: DiskId) -> &str {
+    let mut reports = observed.reports.iter().flat_map(|(_, report)| &report.disks);
+    reports.find(|report| report.disk == disk).map_or("", |report| &report.path)
 }
 
 /// A disk with its node, and with its path if the node has answered.
 fn disk_name(observed: &Observation, disk: &DiskRecord) -> String {
-    let node = observed.status.map.nodes.iter().find(|n| n.id == disk.node).map_or("?", |n| n.name.as_str());
-    let report = observed.reports.iter().flat_map(|(_, report)| &report.disks).find(|report| report.disk == disk.id);
-    let path = report.map_or_else(String::new, |report| format!(" ({})", report.path));
-    format!("disk {}{path} of {node}", short(disk.id))
+    let path = match disk_path(observed, disk.id) {
+        "" => String::new(),
+        path => format!(" ({path})"),
+    };
+    format!("disk {}{path} of {}", short(disk.id), name_of(&observed.status.map, disk.node))
+}
+
+fn of_disk(observed: &Observation, disk: &DiskRecord, finding: Finding) -> Finding {
+    finding.on(name_of(&observed.status.map, disk.node)).at(disk_path(observed, disk.id))
 }
 
 fn lost_disks(observed: &Observation) -> impl Iterator<Item = Finding> {
@@ -153,7 +214,8 @@ fn lost_disks(observed: &Observation) -> impl Iterator<Item = Finding> {
             }
             DiskState::Active | DiskState::Removed => return None,
         };
-        Some(Finding::new(Severity::Problem, format!("disk {short}"), what))
+        let finding = of_disk(observed, disk, Finding::new(Severity::Problem, format!("disk {short}"), what));
+        Some(Finding { planned: observed.is_in_maintenance(disk.node), ..finding })
     })
 }
 
@@ -173,7 +235,9 @@ fn down(observed: &Observation, node: &NodeRecord) -> String {
         Some(1) => ". Reads and writes continue; some data has only one copy left".to_owned(),
         Some(left) => format!(". Reads and writes continue; {left} copies of everything are left"),
     };
-    format!("{} is down{since}: start it again, or replace it{effect}", node.name)
+    let advice =
+        if observed.is_in_maintenance(node.id) { " (in maintenance)" } else { ": start it again, or replace it" };
+    format!("{} is down{since}{advice}{effect}", node.name)
 }
 
 /// Milliseconds by which clocks may differ. Times of files come from them, and nothing else.
@@ -192,7 +256,7 @@ fn clocks(observed: &Observation) -> Option<Finding> {
         let (behind, ahead, seconds) = (name(&first.0), name(&last.0), apart_ms as f64 / 1000.0);
         let what =
             format!("the clock of {ahead} is {seconds:.1} s ahead of that of {behind}: let chrony or ntpd set both");
-        Finding::new(Severity::Warning, "clocks", what)
+        Finding::new(Severity::Warning, "clocks", what).on(&format!("{ahead}, {behind}"))
     })
 }
 
@@ -207,7 +271,7 @@ fn silent_hosts(observed: &Observation) -> impl Iterator<Item = Finding> {
             "host {host} is silent for {}, with a mount at {place}: if it is dead, start its VMs elsewhere",
             units::seconds(s)
         );
-        Finding::new(Severity::Warning, format!("host {host} {place}"), what)
+        Finding::new(Severity::Warning, format!("host {host} {place}"), what).on(host).at(place)
     })
 }
 
@@ -235,14 +299,20 @@ fn short(disk: DiskId) -> String {
 }
 
 /// What keeps several groups of a node from serving is said once.
-fn troubled_groups(node: NodeId, report: &NodeReport) -> impl Iterator<Item = String> {
+fn troubled_groups(node: NodeId, name: &str, report: &NodeReport) -> impl Iterator<Item = Finding> {
     let mut by_reason: BTreeMap<&str, Vec<PgId>> = BTreeMap::new();
     for (pg, why) in &report.troubled_pgs {
         by_reason.entry(why).or_default().push(*pg);
     }
-    by_reason.into_iter().map(move |(why, groups)| match groups.as_slice() {
-        [pg] => format!("group {pg} on node {node}: {why}"),
-        several => format!("{} groups on node {node}: {why}", several.len()),
+    by_reason.into_iter().map(move |(why, groups)| {
+        let groups = match groups.as_slice() {
+            [pg] => format!("group {pg}"),
+            several => format!("{} groups", several.len()),
+        };
+        // Receivers match on the key, which has the node's number.
+        let keyed = Finding::of(Severity::Problem, format!("{groups} on node {node}: {why}")).on(name);
+        let what = format!("{groups} on {name}: {}", for_display(why));
+        Finding { what, passes_within_seconds: FAILOVER_SECONDS, ..keyed }
     })
 }
 
@@ -263,7 +333,8 @@ fn full_disks(observed: &Observation) -> impl Iterator<Item = Finding> {
             }
         };
         let severity = if used >= DISK_NEARLY_FULL_PERCENT { Severity::Problem } else { Severity::Warning };
-        Some(Finding::new(severity, format!("room of disk {short}"), format!("{what}: {advice}")))
+        let finding = Finding::new(severity, format!("room of disk {short}"), format!("{what}: {advice}"));
+        Some(of_disk(observed, disk, finding))
     })
 }
 
@@ -316,8 +387,12 @@ pub fn loses_nothing(map: &ClusterMap, without: NodeId) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use weft_proto::admin::{ClusterStatus, DiskReport};
-    use weft_types::{ClusterId, Incarnation, MapVersion, VolumeId};
+    use crate::handover::Handovers;
+    use weft_proto::admin::{ClusterStatus, DiskReport, PlacementReport};
+    use weft_types::map::{Member, MemberState};
+    use weft_types::{
+        AckMode, ChunkSize, ClusterId, Epoch, Incarnation, LossGeneration, MapVersion, SetVersion, VolumeId,
+    };
 
     /// Live nodes of which the first few vote, each with a disk of 100 GiB of which so much is used.
     fn cluster(nodes: u64, voters: u64, used_percent: u64) -> Observation {
@@ -363,6 +438,8 @@ mod tests {
             clock_doubts_ms: BTreeMap::new(),
             mounts: Vec::new(),
             identities: Vec::new(),
+            unknown_nodes: Vec::new(),
+            backups: None,
         }
     }
 
@@ -388,6 +465,101 @@ mod tests {
         let counters = vec![(restart::COUNTER.to_owned(), 0)];
         let report = NodeReport { applied: MapVersion(1), lease_held: true, counters, ..NodeReport::default() };
         Observation { reports: (1..=3).map(|id| (NodeId(id), report.clone())).collect(), ..cluster(3, 3, 0) }
+    }
+
+    /// With a volume of two groups that have replicas on the first nodes, after `change`.
+    fn with_volume(replicas: u8, change: impl FnOnce(&mut Observation)) -> Observation {
+        let (mut observed, id, min_in_sync) = (answering(), VolumeId(1), replicas.min(2));
+        let member = |node: u64| Member {
+            disk: DiskId(node.into()),
+            node: NodeId(node),
+            incarnation: Incarnation(1),
+            state: MemberState::InSync { lossy: false, behind: false },
+        };
+        let group = |index| PgRecord {
+            pg: PgId { volume: id, index },
+            epoch: Epoch(1),
+            epoch_since: MapVersion(1),
+            primary: Some(DiskId(1)),
+            levelled_epoch: Epoch(1),
+            set_version: SetVersion(1),
+            members: (1..=replicas.into()).map(member).collect(),
+            loss_generation: LossGeneration(0),
+            min_in_sync,
+            replicas,
+            pending_move: None,
+        };
+        let volume = VolumeRecord {
+            id,
+            name: "vms".to_owned(),
+            replicas,
+            min_in_sync,
+            chunk_size: ChunkSize::new(4 << 20).unwrap(),
+            ack: AckMode::Memory,
+            pg_count: 2,
+            state: VolumeState::Active,
+        };
+        (observed.status.map.pgs, observed.status.map.volumes) = (vec![group(0), group(1)], vec![volume.clone()]);
+        change(&mut observed);
+        observed.volumes = vec![(volume.name.clone(), VolumeHealth::of(&volume, &observed.status))];
+        observed
+    }
+
+    #[test]
+    fn a_volume_with_one_copy_has_a_warning() {
+        let of = |replicas| judge(&with_volume(replicas, |_| {}));
+        assert!(of(1).healthy && of(1).warnings.concat().contains("volume vms keeps only one copy"));
+        assert!(of(2).healthy && of(2).warnings.is_empty());
+    }
+
+    #[test]
+    fn without_a_leader_nothing_is_concluded_from_the_map() {
+        let observed = with_volume(3, |observed| {
+            observed.status.map.nodes[1].state = NodeState::Down;
+            (observed.status.leader, observed.unknown_nodes) = (None, vec![NodeId(2), NodeId(3)]);
+        });
+        let (findings, volume) = (judge(&observed).findings, &observed.volumes[0].1);
+        assert_eq!(findings.iter().map(|f| f.node.as_deref()).collect::<Vec<_>>(), [Some("box2, box3")]);
+        assert!(volume.summary().starts_with("unknown") && (volume.full, volume.unknown) == (0, 2));
+    }
+
+    #[test]
+    fn maintenance_excuses_only_what_that_node_causes_and_is_never_healthy_while_it_is_down() {
+        let unplanned = |in_maintenance: u64, change: fn(&mut ClusterMap)| {
+            let verdict = judge(&with_volume(3, |observed| {
+                let in_maintenance = vec![NodeId(in_maintenance)];
+                observed.placement = Some(PlacementReport { in_maintenance, ..PlacementReport::default() });
+                observed.status.map.nodes[2].state = NodeState::Down;
+                change(&mut observed.status.map);
+            }));
+            assert!(!verdict.healthy);
+            let found = verdict.findings.into_iter().filter(|f| f.severity == Severity::Problem && !f.planned);
+            found.map(|finding| finding.node.unwrap()).collect::<Vec<_>>()
+        };
+        assert!(unplanned(3, |_| {}).is_empty());
+        assert_eq!(unplanned(2, |_| {}), ["box3", "box3"], "the node, and its replicas");
+        assert!(unplanned(3, |map| map.pgs[0].members[1].state = MemberState::Out).contains(&"box2, box3".to_owned()));
+    }
+
+    #[test]
+    fn handovers_that_end_are_healthy_and_one_that_hangs_or_lacks_a_replica_is_not() {
+        let moving = |index: usize, state| {
+            with_volume(3, |observed| {
+                let group = &mut observed.status.map.pgs[index];
+                (group.epoch, group.members[2].state) = (Epoch(2), state);
+                observed.reports[0].1.troubled_pgs = vec![(group.pg, "it has not taken the lead yet".to_owned())];
+            })
+        };
+        let in_sync = MemberState::InSync { lossy: false, behind: false };
+        let after_group_0 = |mut second: Observation| {
+            let mut handovers = Handovers::default();
+            assert!(!handovers.have_ended(&mut moving(0, in_sync)));
+            (handovers.have_ended(&mut second), judge(&second).healthy)
+        };
+        assert_eq!(after_group_0(with_volume(3, |_| {})), (true, true));
+        assert_eq!(after_group_0(moving(1, in_sync)), (true, true));
+        assert_eq!(after_group_0(moving(0, in_sync)), (false, false));
+        assert_eq!(after_group_0(moving(1, MemberState::Out)), (true, false));
     }
 
     #[test]
@@ -444,7 +616,8 @@ mod tests {
             (group(2), "writes wait".to_owned()),
         ];
         observed.reports = vec![(NodeId(2), NodeReport { troubled_pgs, ..NodeReport::default() })];
-        assert_eq!(judge(&observed).problems, ["group 1.1 on node 2: no primary", "2 groups on node 2: writes wait"]);
+        assert_eq!(judge(&observed).problems, ["group 1.1 on box2: no primary", "2 groups on box2: writes wait"]);
+        assert_eq!(judge(&observed).findings[1].about, "# groups on node #: writes wait");
         assert!(
             judge(&observed).findings.iter().all(|finding| finding.passes_within_seconds > 0),
             "a failover wakes nobody"

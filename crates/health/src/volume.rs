@@ -2,18 +2,20 @@
 
 use crate::inactive_groups;
 use serde::Serialize;
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use weft_admin::Admin;
 use weft_command::Outcome;
 use weft_proto::admin::ClusterStatus;
 use weft_types::map::{ClusterMap, NodeState, VolumeRecord};
+use weft_types::{NodeId, PgId, PgRecord};
 
 /// A new volume's groups need a moment until their primaries serve; the command waits so long before it says otherwise.
 const NEW_VOLUME_SERVES_WITHIN: Duration = Duration::from_secs(10);
 const NEW_VOLUME_POLL: Duration = Duration::from_millis(50);
 
 /// Where the groups of a volume stand, in counts and in sentences.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct VolumeHealth {
     pub groups: usize,
     /// All replicas in sync.
@@ -24,21 +26,44 @@ pub struct VolumeHealth {
     pub writes_wait: usize,
     /// Nothing is served.
     pub down: usize,
+    /// All of them while there is no metadata leader: the map then says nothing about the present.
+    pub unknown: usize,
     pub reasons: Vec<String>,
+}
+
+pub(crate) fn is_live(node: NodeId, map: &ClusterMap) -> bool {
+    map.nodes.iter().any(|n| n.id == node && n.state == NodeState::Live)
+}
+
+/// The number of live nodes with a replica that is up to date.
+pub(crate) fn up_to_date(group: &PgRecord, map: &ClusterMap) -> usize {
+    group.boxes_with(|m| m.is_level() && is_live(m.node, map))
+}
+
+pub(crate) fn serves(group: &PgRecord, map: &ClusterMap) -> bool {
+    group.levelled_epoch == group.epoch && group.primary_member().is_some_and(|m| is_live(m.node, map))
 }
 
 impl VolumeHealth {
     #[must_use]
     pub fn of(volume: &VolumeRecord, status: &ClusterStatus) -> Self {
-        let mut health = Self { groups: 0, full: 0, degraded: 0, writes_wait: 0, down: 0, reasons: Vec::new() };
+        Self::excusing(volume, status, &BTreeSet::new())
+    }
+
+    /// The groups in `handovers` count as serving.
+    pub(crate) fn excusing(volume: &VolumeRecord, status: &ClusterStatus, handovers: &BTreeSet<PgId>) -> Self {
+        let mut health = Self::default();
         let map = &status.map;
+        if status.leader.is_none() {
+            let groups = usize::from(volume.pg_count);
+            let why = "the state of the replicas is unknown while a majority of the voters is down or unreachable";
+            return Self { groups, unknown: groups, reasons: vec![why.to_owned()], ..health };
+        }
         let mut silent = Vec::new();
         for group in map.pgs.iter().filter(|g| g.pg.volume == volume.id) {
             health.groups += 1;
-            let live = |node| map.nodes.iter().any(|n| n.id == node && n.state == NodeState::Live);
-            let level = group.boxes_with(|m| m.is_level() && live(m.node));
-            let serves = group.levelled_epoch == group.epoch && group.primary_member().is_some_and(|m| live(m.node));
-            if !serves {
+            let level = up_to_date(group, map);
+            if !serves(group, map) && !handovers.contains(&group.pg) {
                 health.down += 1;
                 silent.push(group);
             } else if level < usize::from(group.min_in_sync) {
@@ -82,7 +107,9 @@ impl VolumeHealth {
 
     #[must_use]
     pub fn summary(&self) -> String {
-        if self.down > 0 {
+        if self.unknown > 0 {
+            "unknown: no metadata leader".to_owned()
+        } else if self.down > 0 {
             format!("{} of {} groups down", self.down, self.groups)
         } else if self.writes_wait > 0 {
             format!("writes wait in {} of {} groups", self.writes_wait, self.groups)
@@ -102,7 +129,7 @@ pub fn wait_until_it_serves(admin: &Admin, volume: &VolumeRecord) -> Outcome<boo
     let by = Instant::now() + NEW_VOLUME_SERVES_WITHIN;
     loop {
         let health = VolumeHealth::of(volume, &admin.status()?);
-        if health.groups > 0 && health.down == 0 {
+        if health.groups > 0 && health.down == 0 && health.unknown == 0 {
             return Ok(true);
         }
         if Instant::now() >= by {

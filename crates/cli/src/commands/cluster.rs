@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use weft_admin::unexpected;
 use weft_command::{Failure, Outcome, units};
-use weft_health::{Observation, Verdict, judge, observe};
+use weft_health::{Backups, Observation, Verdict, judge, observe, observe_settled};
 use weft_proto::admin::{AdminReply, AdminRequest};
 use weft_types::map::{DiskState, NodeState};
 
@@ -109,6 +109,7 @@ fn describe(observed: &Observation) -> String {
             disk.id.to_string().chars().take(8).collect(),
             node,
             match disk.state {
+                DiskState::Active if observed.unknown_nodes.contains(&disk.node) => "unknown",
                 DiskState::Active => "active",
                 DiskState::Missing => "MISSING",
                 DiskState::Failed => "FAILED",
@@ -128,16 +129,19 @@ fn describe(observed: &Observation) -> String {
     let mut volumes =
         Listing::new(&["volume", ">groups", ">all in sync", "state"], "no volumes yet: `weft volume create NAME`");
     for (name, health) in &observed.volumes {
-        volumes.row([name.clone(), health.groups.to_string(), health.full.to_string(), health.summary()]);
+        let in_sync = if health.unknown > 0 { "-".to_owned() } else { health.full.to_string() };
+        volumes.row([name.clone(), health.groups.to_string(), in_sync, health.summary()]);
     }
     let nodes: Vec<_> = status.map.nodes.iter().filter(|node| node.state != NodeState::Removed).collect();
-    let nodes = node::table(&nodes, status);
+    let nodes = node::table(&nodes, status, &observed.reports);
     [head, nodes, disks.finish(), volumes.finish()].join("\n\n")
 }
 
 fn health(context: Context<'_>) -> Outcome {
     let admin = context.connect()?;
-    let verdict = judge(&observe(&admin)?);
+    let mut observed = observe_settled(&admin)?;
+    observed.backups = Backups::read(&admin, &observed);
+    let verdict = judge(&observed);
     context.audience.show(&verdict, describe_verdict)?;
     if verdict.healthy { Ok(()) } else { Err(Failure::failed("the cluster is not healthy: see the reasons above")) }
 }

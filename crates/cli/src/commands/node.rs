@@ -9,8 +9,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 use weft_admin::unexpected;
 use weft_command::{Failure, Outcome, units};
-use weft_health::loses_nothing;
-use weft_proto::admin::{AdminReply, AdminRequest, ClusterStatus};
+use weft_health::{known_state, loses_nothing, reports_without_leader};
+use weft_proto::admin::{AdminReply, AdminRequest, ClusterStatus, NodeReport};
+use weft_types::NodeId;
 use weft_types::map::{DiskState, NodeRecord, NodeState};
 
 /// Each group is handed over within a heartbeat.
@@ -136,28 +137,39 @@ pub fn run(context: Context<'_>, command: &NodeCommand) -> Outcome {
 }
 
 fn list(context: Context<'_>, arguments: &ListArguments) -> Outcome {
-    let status = status_to_list(&context.connect()?)?;
+    let admin = context.connect()?;
+    let status = status_to_list(&admin)?;
+    let reports = reports_without_leader(&admin, &status);
     let is_shown = |node: &&NodeRecord| arguments.all || node.state != NodeState::Removed;
     let nodes: Vec<&NodeRecord> = status.map.nodes.iter().filter(is_shown).collect();
-    context.audience.show(&nodes, |nodes| table(nodes, &status))
+    let listed = nodes.iter().map(|node| {
+        let mut listed = serde_json::json!(node);
+        listed["state"] = known_state_name(node, &status, &reports).into();
+        listed
+    });
+    context.audience.show(&listed.collect::<Vec<_>>(), |_| table(&nodes, &status, &reports))
+}
+
+fn known_state_name(node: &NodeRecord, status: &ClusterStatus, reports: &[(NodeId, NodeReport)]) -> &'static str {
+    known_state(node, status, reports).map_or("unknown", state_name)
 }
 
 /// The nodes of a cluster as a table.
 #[must_use]
-pub fn table(nodes: &[&NodeRecord], status: &ClusterStatus) -> String {
+pub fn table(nodes: &[&NodeRecord], status: &ClusterStatus, reports: &[(NodeId, NodeReport)]) -> String {
     let mut table = Listing::new(
         &[">id", "node", "state", "metadata", "address", ">disks", ">free", ">last heartbeat"],
         "no nodes",
     );
     for node in nodes {
         let disks: Vec<_> = status.map.disks.iter().filter(|d| d.node == node.id).collect();
-        let free: u64 =
-            status.free_bytes.iter().filter(|(id, _)| disks.iter().any(|d| d.id == *id)).map(|(_, b)| b).sum();
+        let free = status.free_bytes.iter().filter(|(id, _)| disks.iter().any(|d| d.id == *id));
+        let free = free.map(|(_, bytes)| *bytes).reduce(u64::saturating_add);
         let heard = status.last_heartbeat_ms.iter().find(|(id, _)| *id == node.id);
         table.row([
             node.id.to_string(),
             node.name.clone(),
-            state_name(node.state).to_owned(),
+            known_state_name(node, status, reports).to_owned(),
             match (status.leader == Some(node.id), node.voter) {
                 (true, _) => "leader",
                 (false, true) => "voter",
@@ -166,7 +178,7 @@ pub fn table(nodes: &[&NodeRecord], status: &ClusterStatus) -> String {
             .to_owned(),
             node.control_address.to_string(),
             disks.len().to_string(),
-            units::bytes(free),
+            free.map_or_else(|| "-".to_owned(), units::bytes),
             heard.map_or_else(|| "-".to_owned(), |(_, ms)| format!("{}.{} s ago", ms / 1000, ms % 1000 / 100)),
         ]);
     }
@@ -259,7 +271,7 @@ fn remove(context: Context<'_>, arguments: &RemoveArguments) -> Outcome {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use weft_types::{Incarnation, NodeId};
+    use weft_types::Incarnation;
 
     #[test]
     fn a_name_means_the_box_that_has_it_now() {
