@@ -29,6 +29,15 @@ pub struct Alarm {
     pub what: String,
     /// Seconds since 1970.
     pub since: i64,
+    pub node: Option<String>,
+    pub path: Option<String>,
+}
+
+impl Alarm {
+    pub fn of(finding: &Finding, state: State, since: i64) -> Self {
+        let Finding { about, severity, what, node, path, .. } = finding.clone();
+        Self { state, severity, about, what, since, node, path }
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -37,6 +46,10 @@ struct Open {
     since: i64,
     /// It was there at the last look.
     there: bool,
+    /// The last look could not see whether it is still there.
+    hidden: bool,
+    /// It has lasted long enough for an alarm, whichever monitor sends that.
+    raised: bool,
     told: Told,
     /// A value that wavers around a limit is not told again and again.
     was_problem: bool,
@@ -63,8 +76,7 @@ const SILENCE: &str = "the cluster does not answer";
 
 /// Nobody answers.
 pub fn silence(failure: &Failure) -> Finding {
-    let about = SILENCE.to_owned();
-    Finding { what: format!("{about}: {failure}"), about, severity: Severity::Problem, passes_within_seconds: 0 }
+    Finding::new(Severity::Problem, SILENCE, format!("{SILENCE}: {failure}"))
 }
 
 impl Alarms {
@@ -72,7 +84,7 @@ impl Alarms {
     pub fn look(&mut self, now: i64, findings: &[Finding], tells: bool) -> Vec<Alarm> {
         let woke = *self.woke.get_or_insert(now);
         // A warning may stand for months.
-        self.was_well |= findings.iter().all(|finding| finding.severity != Severity::Problem);
+        self.was_well |= findings.iter().all(|finding| finding.severity != Severity::Problem || finding.planned);
         // Boxes that start together are not all there in the first moment.
         let tells = tells && (self.was_well || now - woke >= WAKING_SECONDS);
         let mut alarms = Vec::new();
@@ -84,14 +96,24 @@ impl Alarms {
                         finding: finding.clone(),
                         since: now,
                         there: true,
+                        hidden: false,
+                        raised: false,
                         told: Told::NotYet,
                         was_problem: is_problem,
                     };
                     self.open.insert(finding.about.clone(), open);
                 }
                 Some(open) => {
-                    open.finding = finding.clone();
+                    let was_planned = std::mem::replace(&mut open.finding, finding.clone()).planned;
                     open.there = true;
+                    if finding.planned {
+                        continue;
+                    }
+                    // What is left when maintenance ends begins then, and has the usual time to pass.
+                    if was_planned && open.told == Told::NotYet {
+                        open.since = now;
+                        continue;
+                    }
                     let is_worse = is_problem && !std::mem::replace(&mut open.was_problem, true);
                     if open.told != Told::NotYet && !is_worse {
                         continue;
@@ -99,6 +121,7 @@ impl Alarms {
                     if (0..finding.passes_within_seconds).contains(&(now - open.since)) {
                         continue;
                     }
+                    open.raised = true;
                     if tells {
                         open.told = Told::Here;
                         alarms.push(open.alarm(State::Began));
@@ -110,7 +133,9 @@ impl Alarms {
         }
         self.open.retain(|about, open| {
             // While nobody answers, nothing is known to be over.
-            if findings.iter().any(|finding| finding.about == *about || finding.about == SILENCE) {
+            let is_found = findings.iter().any(|finding| finding.about == *about);
+            open.hidden = !is_found && findings.iter().any(|finding| finding.about == SILENCE || finding.hides(about));
+            if is_found || open.hidden {
                 return true;
             }
             // Once more, should it have been missing by chance.
@@ -127,14 +152,20 @@ impl Alarms {
 
     /// What is wrong now, and since when.
     pub fn open(&self) -> Vec<(Finding, i64)> {
-        self.open.values().filter(|open| open.there).map(|open| (open.finding.clone(), open.since)).collect()
+        let known = self.open.values().filter(|open| open.there && !open.hidden);
+        known.map(|open| (open.finding.clone(), open.since)).collect()
+    }
+
+    /// The alarms that have begun and are not over.
+    pub fn raised(&self) -> Vec<Finding> {
+        let raised = self.open.values().filter(|open| open.raised && !open.finding.planned);
+        raised.map(|open| open.finding.clone()).collect()
     }
 }
 
 impl Open {
     fn alarm(&self, state: State) -> Alarm {
-        let Finding { about, severity, what, .. } = self.finding.clone();
-        Alarm { state, severity, about, what, since: self.since }
+        Alarm::of(&self.finding, state, self.since)
     }
 }
 
@@ -143,12 +174,7 @@ mod tests {
     use super::*;
 
     fn finding(about: &str, what: &str) -> Finding {
-        Finding {
-            about: about.to_owned(),
-            severity: Severity::Problem,
-            what: what.to_owned(),
-            passes_within_seconds: 0,
-        }
+        Finding::new(Severity::Problem, about, what)
     }
 
     fn told(alarms: &[Alarm]) -> Vec<(State, &str, i64)> {
@@ -189,6 +215,26 @@ mod tests {
         let found = |now| if now < 3 { finding("box2", "down") } else { silence(&Failure::failed("no")) };
         let all: Vec<_> = (1..9).flat_map(|now| alarms.look(now, &[found(now)], true)).collect();
         assert_eq!(told(&all), [(State::Began, "down", 1), (State::Began, "the cluster does not answer: no", 3)]);
+    }
+
+    #[test]
+    fn without_a_leader_an_alarm_is_neither_over_nor_shown_as_current() {
+        let mut alarms = Alarms::default();
+        alarms.look(0, &[], true);
+        let found = |now| if now < 3 { finding("box2", "down") } else { finding("metadata leader", "none") };
+        let all: Vec<_> = (1..9).flat_map(|now| alarms.look(now, &[found(now)], true)).collect();
+        assert_eq!(told(&all), [(State::Began, "down", 1), (State::Began, "none", 3)]);
+        assert_eq!((alarms.open().len(), alarms.raised().len()), (1, 2));
+    }
+
+    #[test]
+    fn what_maintenance_causes_is_an_alarm_only_if_it_outlasts_the_maintenance() {
+        let mut alarms = Alarms::default();
+        let lacking = |planned| [Finding { planned, passes_within_seconds: 900, ..finding("copies", "missing") }];
+        assert!((0..2000).all(|now| alarms.look(now, &lacking(true), true).is_empty()));
+        assert!((2000..2900).all(|now| alarms.look(now, &lacking(false), true).is_empty()));
+        assert!(alarms.raised().is_empty());
+        assert_eq!(told(&alarms.look(2900, &lacking(false), true)), [(State::Began, "missing", 2000)]);
     }
 
     #[test]

@@ -1,159 +1,144 @@
-//! Whom an alarm is told to: a program on this machine, and an address on the web.
+//! Queues alarms for their receivers, retries deliveries, and counts the results.
 //!
-//! Guarantees: looking at the cluster waits for neither; each has a deadline, and an address is tried three times. Must not know: why there is an
-//! alarm.
+//! Guarantees: polling the cluster waits for no receiver, and no receiver for another; each gets its alarms in order; queues and
+//! retries are bounded; every failure is logged and counted. Must not know: why there is an alarm.
 
-use crate::alarms::{Alarm, State};
+use crate::alarms::Alarm;
+use crate::receiver::{Receiver, Undelivered};
 use serde::Serialize;
-use std::io::Write as _;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-use weft_command::{Failure, Outcome, While, units};
-use weft_health::Severity;
+use weft_command::{Outcome, While};
 
 /// Users' log filters name this, so it does not follow the module path.
 const LOG_TARGET: &str = "weft::monitor::hooks";
 
-/// Alarms that wait to be told. More are in the log only.
+/// Alarms that wait for one receiver. More are in the log only.
 const MOST_WAITING: usize = 256;
-const LONGEST_PROGRAM: Duration = Duration::from_secs(30);
-const LONGEST_POST: Duration = Duration::from_secs(10);
-const TRIES: u32 = 3;
-const PAUSE: Duration = Duration::from_secs(2);
-const LOOK: Duration = Duration::from_millis(20);
+/// Counted from when the alarm was raised. The outage that caused it may also have cut off the receiver.
+const RETRY_FOR: Duration = Duration::from_secs(3600);
+/// An alarm that a receiver rejects must not hold up the next ones for long.
+const MOST_REJECTIONS: u32 = 5;
+const FIRST_PAUSE: Duration = Duration::from_secs(2);
+const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
-pub struct Hooks(SyncSender<Alarm>);
+/// Of one receiver, since the monitor started.
+#[derive(Clone, Default, Debug, Serialize)]
+pub(crate) struct Deliveries {
+    pub receiver: &'static str,
+    pub delivered: u64,
+    pub failed_attempts: u64,
+    pub dropped: u64,
+    /// Why the latest attempt failed, if it did.
+    pub failure: Option<String>,
+}
+
+#[derive(Clone)]
+struct Counted(Arc<Mutex<Deliveries>>);
+
+impl Counted {
+    fn lock(&self) -> MutexGuard<'_, Deliveries> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn drop_alarm(&self, alarm: &Alarm, why: &str) {
+        let receiver = {
+            let mut counted = self.lock();
+            counted.dropped += 1;
+            counted.receiver
+        };
+        tracing::error!(target: LOG_TARGET, receiver, what = alarm.what, why, "an alarm was dropped");
+    }
+}
+
+struct Queue {
+    alarms: SyncSender<(Instant, Alarm)>,
+    counted: Counted,
+}
+
+pub struct Hooks(Vec<Queue>);
 
 impl Hooks {
     /// # Errors
-    /// When the program is not there, or the address is none.
-    pub fn start(program: Option<PathBuf>, address: Option<String>) -> Outcome<Self> {
-        if let Some(program) = program.as_deref().filter(|program| !program.is_file()) {
-            return Err(Failure::input(format!(
-                "there is no program {}: --hook needs the path of a program",
-                program.display()
-            )));
-        }
-        if let Some(address) = address.as_deref().filter(|a| !a.starts_with("https://") && !a.starts_with("http://")) {
-            return Err(Failure::input(format!(
-                "`{address}` is not a URL: --webhook needs one that begins with https://"
-            )));
-        }
-        let (sender, alarms) = sync_channel(MOST_WAITING);
-        std::thread::Builder::new()
-            .name("weft-hooks".into())
-            .spawn(move || tell_all(&alarms, program.as_deref(), address.as_deref()))
-            .doing("start a thread")?;
-        Ok(Self(sender))
+    /// When a thread cannot be started.
+    pub fn start(receivers: Vec<Receiver>) -> Outcome<Self> {
+        let start = |receiver: Receiver| {
+            let (alarms, waiting) = sync_channel::<(Instant, Alarm)>(MOST_WAITING);
+            let counted = Counted(Arc::new(Mutex::new(Deliveries { receiver: receiver.kind(), ..Default::default() })));
+            let queue = Queue { alarms, counted: counted.clone() };
+            let work = move || {
+                for (raised, alarm) in waiting {
+                    deliver(&alarm, raised.elapsed(), &counted, || receiver.send(&alarm), std::thread::sleep);
+                }
+            };
+            std::thread::Builder::new().name("weft-hooks".into()).spawn(work).doing("start a thread").map(|_| queue)
+        };
+        receivers.into_iter().map(start).collect::<Outcome<_>>().map(Self)
     }
 
-    pub(crate) fn tell(&self, alarm: Alarm) {
-        if self.0.try_send(alarm).is_err() {
-            tracing::error!(target: LOG_TARGET, "too many alarms are waiting for delivery: see the log");
-        }
-    }
-}
-
-/// What programs read. `text` is what chat services show.
-#[derive(Serialize)]
-struct Told<'a> {
-    text: String,
-    #[serde(flatten)]
-    alarm: &'a Alarm,
-}
-
-fn tell_all(alarms: &Receiver<Alarm>, program: Option<&Path>, address: Option<&str>) {
-    for alarm in alarms {
-        let text = sentence(&alarm);
-        let Ok(json) = serde_json::to_string(&Told { text, alarm: &alarm }) else { continue };
-        if let Some(program) = program
-            && let Err(error) = run(program, &alarm, &json)
-        {
-            tracing::error!(target: LOG_TARGET, program = %program.display(), %error, "the hook failed to deliver an alarm");
-        }
-        if let Some(address) = address
-            && let Err(error) = post(address, &json)
-        {
-            tracing::error!(target: LOG_TARGET, %error, "the webhook did not accept an alarm");
-        }
-    }
-}
-
-fn sentence(alarm: &Alarm) -> String {
-    let since = units::utc(alarm.since);
-    match (alarm.state, alarm.severity) {
-        (State::Began, Severity::Problem) => format!("Weft, since {since} UTC: {}", alarm.what),
-        (State::Began, Severity::Warning) => format!("Weft, warning since {since} UTC: {}", alarm.what),
-        (State::Over, _) => format!("Weft, over (since {since} UTC): {}", alarm.what),
-    }
-}
-
-fn run(program: &Path, alarm: &Alarm, json: &str) -> Result<(), String> {
-    let text = |error: std::io::Error| error.to_string();
-    let state = if alarm.state == State::Began { "began" } else { "over" };
-    let mut child = Command::new(program)
-        .env("WEFT_ALARM", state)
-        .env("WEFT_ALARM_TEXT", sentence(alarm))
-        .stdin(Stdio::piped())
-        .spawn()
-        .map_err(text)?;
-    if let Some(mut input) = child.stdin.take() {
-        // It fits into a pipe, and need not be read.
-        let _ = input.write_all(json.as_bytes());
-    }
-    let deadline = Instant::now() + LONGEST_PROGRAM;
-    loop {
-        match child.try_wait().map_err(text)? {
-            Some(status) if status.success() => return Ok(()),
-            Some(status) => return Err(status.to_string()),
-            None if Instant::now() > deadline => {
-                let _ = child.kill();
-                let _ = child.wait();
-                return Err(format!("it ran for {} s and was ended", LONGEST_PROGRAM.as_secs()));
+    pub(crate) fn tell(&self, alarm: &Alarm) {
+        for queue in &self.0 {
+            if queue.alarms.try_send((Instant::now(), alarm.clone())).is_err() {
+                queue.counted.drop_alarm(alarm, "too many alarms are waiting for delivery");
             }
-            None => std::thread::sleep(LOOK),
         }
+    }
+
+    pub(crate) fn deliveries(&self) -> Vec<Deliveries> {
+        self.0.iter().map(|queue| queue.counted.lock().clone()).collect()
     }
 }
 
-fn post(address: &str, json: &str) -> Result<(), String> {
-    let roots = ureq::tls::TlsConfig::builder().root_certs(ureq::tls::RootCerts::PlatformVerifier).build();
-    let agent = ureq::Agent::config_builder().timeout_global(Some(LONGEST_POST)).tls_config(roots).build().new_agent();
-    let mut why = String::new();
-    for attempt in 0..TRIES {
-        if attempt > 0 {
-            std::thread::sleep(PAUSE);
+fn deliver(
+    alarm: &Alarm,
+    mut waited: Duration,
+    counted: &Counted,
+    mut attempt: impl FnMut() -> Result<(), Undelivered>,
+    mut sleep: impl FnMut(Duration),
+) {
+    let (mut pause, mut rejections, receiver) = (FIRST_PAUSE, 0, counted.lock().receiver);
+    while let Err(failed) = attempt() {
+        let error = failed.why();
+        tracing::error!(target: LOG_TARGET, receiver, error, "the {receiver} did not accept an alarm");
+        counted.lock().failed_attempts += 1;
+        counted.lock().failure = Some(error.to_owned());
+        rejections += u32::from(matches!(failed, Undelivered::Rejected(_)));
+        if rejections >= MOST_REJECTIONS || waited >= RETRY_FOR {
+            return counted.drop_alarm(alarm, error);
         }
-        match agent.post(address).header("content-type", "application/json").send(json) {
-            Ok(_) => return Ok(()),
-            Err(error) => why = error.to_string(),
-        }
+        sleep(pause);
+        waited += pause;
+        pause = (2 * pause).min(LONGEST_PAUSE);
     }
-    Err(why)
+    let mut counted = counted.lock();
+    counted.delivered += 1;
+    counted.failure = None;
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::alarms::State;
+    use weft_health::{Finding, Severity};
 
-    #[test]
-    fn a_chat_service_shows_one_sentence() {
-        let about = "box2".to_owned();
-        let what = "box2 is down".to_owned();
-        let alarm = |state, severity| Alarm { state, severity, about: about.clone(), what: what.clone(), since: 0 };
-        let said = sentence(&alarm(State::Began, Severity::Problem));
-        assert_eq!(said, "Weft, since 1970-01-01 00:00:00 UTC: box2 is down");
-        assert!(sentence(&alarm(State::Over, Severity::Warning)).contains("over"));
+    /// With a receiver that fails so many times. Delivered, failed attempts, dropped, and the minutes that it took.
+    fn after(failures: usize, how: fn(String) -> Undelivered) -> [u64; 4] {
+        let alarm = Alarm::of(&Finding::new(Severity::Problem, "a", "b"), State::Began, 0);
+        let (counted, mut slept, mut left) = (Counted(Arc::default()), Duration::ZERO, 0..failures);
+        let attempt = || left.next().map_or(Ok(()), |_| Err(how("no".to_owned())));
+        deliver(&alarm, Duration::ZERO, &counted, attempt, |pause| slept += pause);
+        let counted = counted.lock();
+        assert_eq!(counted.failure.is_some(), counted.delivered == 0);
+        [counted.delivered, counted.failed_attempts, counted.dropped, slept.as_secs() / 60]
     }
 
     #[test]
-    fn a_program_that_is_not_there_is_told_before_there_is_an_alarm() {
-        let wrong = |program: Option<&str>, address: Option<&str>| {
-            Hooks::start(program.map(PathBuf::from), address.map(str::to_owned)).err().map(|error| error.to_string())
-        };
-        assert!(wrong(Some("/nowhere/hook"), None).unwrap().contains("there is no program /nowhere/hook"));
-        assert!(wrong(None, Some("chat.example")).unwrap().contains("is not a URL"));
+    fn an_alarm_outlasts_an_outage_of_its_receiver_and_retries_end() {
+        assert_eq!(after(0, Undelivered::Unavailable), [1, 0, 0, 0]);
+        assert_eq!(after(30, Undelivered::Unavailable), [1, 30, 0, 26]);
+        assert_eq!(after(usize::MAX, Undelivered::Unavailable), [0, 65, 1, 60]);
+        assert_eq!(after(4, Undelivered::Rejected), [1, 4, 0, 0]);
+        assert_eq!(after(usize::MAX, Undelivered::Rejected), [0, 5, 1, 0]);
     }
 }

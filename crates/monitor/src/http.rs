@@ -3,6 +3,7 @@
 //! Guarantees: only GET and HEAD; nothing of the cluster is told without the password where there is one, but whether it is healthy; without one only
 //! programs on this machine are answered, and no page of another site in its browser; connections are few and end. Must not know: what is shown.
 
+use crate::exposition::Format;
 use crate::memory::Memory;
 use crate::metrics;
 use crate::picture::Picture;
@@ -119,8 +120,8 @@ impl Door {
                 Err(error) => plain(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
             }),
             "/metrics" => {
-                let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-                self.look(|memory| told_as(kind, metrics::text(memory)))
+                let format = Format::accepted_by(header(header::ACCEPT));
+                self.look(|memory| told_as(format.content_type(), metrics::text(memory, format)))
             }
             _ => plain(StatusCode::NOT_FOUND, "there are /, /health, /metrics and /status.json\n"),
         }
@@ -136,11 +137,16 @@ impl Door {
     /// For load balancers and Nagios. Why it is so, only those hear who are let in.
     fn health(&self, lets_in: bool) -> Response<Full<Bytes>> {
         self.look(|memory| {
-            let mut text = if memory.is_healthy() { "healthy\n" } else { "NOT healthy\n" }.to_owned();
+            let (status, text) = match (memory.is_healthy(), memory.is_as_planned()) {
+                (true, _) => (StatusCode::OK, "healthy\n"),
+                (false, true) => (StatusCode::OK, "in maintenance\n"),
+                (false, false) => (StatusCode::SERVICE_UNAVAILABLE, "NOT healthy\n"),
+            };
+            let mut text = text.to_owned();
             if lets_in {
                 text.extend(memory.open.iter().map(|(finding, _)| format!("- {}\n", finding.what)));
             }
-            plain(if memory.is_healthy() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, text)
+            plain(status, text)
         })
     }
 }

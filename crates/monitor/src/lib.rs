@@ -12,24 +12,30 @@
 //! | `local_mounts` | how long the requests of this machine's mounts take |
 //! | `alarms` | what began and what ended, told once |
 //! | `slow_disks` | boxes for whose disks writes wait |
-//! | `hooks` | whom it is told to: a program, an address on the web |
+//! | `hooks` | the queues and retries of alarm deliveries |
+//! | `receiver` | one delivery to a program or a URL |
 //! | `picture` | what the page shows |
 //! | `metrics` | what Prometheus reads |
+//! | `exposition` | the text formats of the metrics |
 //! | `http` | who may ask for what |
 
 mod access;
 mod alarms;
 mod endpoint;
+mod exposition;
 mod hooks;
 mod http;
 mod local_mounts;
 mod memory;
 mod metrics;
 mod picture;
+mod receiver;
 mod slow_disks;
 mod watch;
 
 pub use access::Access;
 pub use endpoint::Endpoint;
 pub use hooks::Hooks;
+pub use local_mounts::print_mount_statistics;
+pub use receiver::{Receiver, SERVICE_SETTINGS};
 pub use watch::Monitor;

@@ -2,12 +2,14 @@
 //!
 //! Guarantees: bounded, whatever happens; a node that started anew counts from then on. Must not know: who reads it.
 
+use crate::hooks::Deliveries;
 use crate::local_mounts::LocalMount;
 use serde::Serialize;
 use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
 use weft_admin::Admin;
 use weft_health::events::{Happened, listed, told_once};
-use weft_health::{Busy, Finding, Observation, Verdict, busiest};
+use weft_health::{Busy, Finding, Observation, Severity, Verdict, busiest};
 use weft_proto::admin::{AdminReply, AdminRequest, NodeReport, WorkReport};
 use weft_types::map::NodeRecord;
 use weft_types::{DiskId, NodeId};
@@ -20,6 +22,8 @@ const ROOM_EVERY_SECONDS: i64 = 600;
 const MOST_ROOMS: usize = 1008;
 /// What is said of days to come needs some hours behind it.
 const ROOM_KNOWN_AFTER_SECONDS: i64 = 3600;
+/// A poll that hangs for longer leaves the state of the cluster unknown.
+const CURRENT_FOR: Duration = Duration::from_secs(30);
 const MOST_BUSY: usize = 20;
 const MOST_EVENTS: usize = 50;
 /// Among so many of the latest: what happens to each group of a volume is one line.
@@ -78,15 +82,18 @@ pub struct Memory {
     /// Why it does not answer now.
     pub silence: Option<String>,
     pub open: Vec<(Finding, i64)>,
+    pub raised: Vec<Finding>,
+    pub deliveries: Vec<Deliveries>,
     pub points: VecDeque<Point>,
     pub mounts_here: Vec<LocalMount>,
+    polled: Option<Instant>,
     counters: BTreeMap<NodeId, BTreeMap<String, u64>>,
     rooms: BTreeMap<DiskId, VecDeque<(i64, u64)>>,
 }
 
 impl Memory {
     pub fn take(&mut self, now: i64, looked: Result<Seen, String>, open: Vec<(Finding, i64)>) {
-        self.open = open;
+        (self.open, self.polled) = (open, Some(Instant::now()));
         match looked {
             Ok(seen) => {
                 let point = self.point(now, &seen.observed.reports);
@@ -147,9 +154,21 @@ impl Memory {
         (seconds >= ROOM_KNOWN_AFTER_SECONDS).then(|| (*left as f64 / used as f64 * seconds as f64 / 3600.0) as u64)
     }
 
+    /// What was seen last, unless the cluster has stopped answering since.
+    pub fn current(&self) -> Option<&Seen> {
+        let is_recent = self.polled.is_some_and(|polled| polled.elapsed() < CURRENT_FOR);
+        self.seen.as_ref().filter(|_| is_recent && self.silence.is_none())
+    }
+
+    /// Whether the cluster answers, and has no problem other than what a node in maintenance causes.
+    pub fn is_as_planned(&self) -> bool {
+        let is_expected = |finding: &Finding| finding.planned || finding.severity != Severity::Problem;
+        self.current().is_some_and(|seen| seen.verdict.findings.iter().all(is_expected))
+    }
+
     /// Whether the cluster answers and nothing is wrong with it.
     pub fn is_healthy(&self) -> bool {
-        self.silence.is_none() && self.seen.as_ref().is_some_and(|seen| seen.verdict.healthy)
+        self.current().is_some_and(|seen| seen.verdict.healthy)
     }
 }
 

@@ -1,70 +1,16 @@
 //! What Prometheus reads. docs/MONITORING.md lists all of it.
 //!
-//! Names and units follow the conventions of Prometheus: base units, `_total` for what only grows. Labels are names of nodes, disks and volumes; nothing
-//! whose number grows with use, such as images.
+//! Names and units follow the conventions of Prometheus: base units, `_total` for what only grows. Labels are names of nodes, disks, volumes
+//! and schedules; nothing whose number grows with use, such as images. Prometheus takes each value for the present, so what is unknown has none.
 
-use crate::local_mounts::LocalMount;
+use crate::exposition::{self, Format, Labels, Metric, Value};
+use crate::hooks::Deliveries;
 use crate::memory::{Memory, Seen};
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder};
-use prometheus_client::metrics::counter::ConstCounter;
-use prometheus_client::metrics::gauge::ConstGauge;
-use prometheus_client::registry::Registry;
-use std::fmt;
-use weft_health::Severity;
-use weft_proto::admin::NodeReport;
-use weft_types::map::{DiskState, NodeState};
+use weft_health::{Backups, Finding, Observation, Severity, known_state};
+use weft_proto::admin::DiskReport;
+use weft_types::map::{DiskState, NodeRecord, NodeState};
 
-type Labels = Vec<(&'static str, String)>;
-
-#[derive(Debug)]
-enum Value {
-    Gauge(f64),
-    Counter(f64),
-}
-
-impl Value {
-    fn encode(&self, encoder: MetricEncoder<'_>) -> fmt::Result {
-        match self {
-            Self::Gauge(value) => ConstGauge::new(*value).encode(encoder),
-            Self::Counter(value) => ConstCounter::new(*value).encode(encoder),
-        }
-    }
-}
-
-/// One name with its values.
-#[derive(Debug)]
-struct Metric {
-    name: &'static str,
-    help: &'static str,
-    values: Vec<(Labels, Value)>,
-}
-
-#[derive(Debug)]
-struct Metrics(Vec<Metric>);
-
-impl Collector for Metrics {
-    fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
-        for Metric { name, help, values } in &self.0 {
-            let Some((_, first)) = values.first() else { continue };
-            let kind = match first {
-                Value::Gauge(_) => ConstGauge::new(0.0f64).metric_type(),
-                Value::Counter(_) => ConstCounter::new(0.0f64).metric_type(),
-            };
-            let mut metric = encoder.encode_descriptor(name, help, None, kind)?;
-            if let [(labels, value)] = &values[..]
-                && labels.is_empty()
-            {
-                value.encode(metric)?;
-                continue;
-            }
-            for (labels, value) in values {
-                value.encode(metric.encode_family(labels)?)?;
-            }
-        }
-        Ok(())
-    }
-}
+type Counters<'c> = &'c [(String, u64)];
 
 /// Counters of a node: ours, theirs, and by how much to divide it.
 const OF_NODES: [(&str, &str, &str, f64); 17] = [
@@ -97,129 +43,214 @@ const OF_MOUNTS: [(&str, &str, &str, f64); 6] = [
     ("weft_mount_flush_seconds", "mount_flush_us_sum", "Time that all these calls of fsync took", 1e6),
 ];
 
+/// Histograms of a node: ours, and the beginning of the names of its counters.
+const HISTOGRAMS_OF_NODES: [(&str, &str, &str); 4] = [
+    ("weft_node_read_duration_seconds", "read_total", "Time that a read took within the node"),
+    ("weft_node_write_duration_seconds", "write_total", "Time that a write took, replication included"),
+    ("weft_node_flush_duration_seconds", "flush_total", "Time that a flush took within the node"),
+    ("weft_node_journal_sync_duration_seconds", "journal_sync", "Time that a sync of a journal took"),
+];
+
+const HISTOGRAMS_OF_MOUNTS: [(&str, &str, &str); 3] = [
+    ("weft_mount_read_duration_seconds", "mount_read", "Time that a program waited for a read"),
+    ("weft_mount_write_duration_seconds", "mount_write", "Time that a program waited for a write"),
+    ("weft_mount_flush_duration_seconds", "mount_flush", "Time that a program waited for fsync"),
+];
+
 /// The text of all metrics.
-pub fn text(memory: &Memory) -> String {
-    let mut registry = Registry::default();
-    registry.register_collector(Box::new(Metrics(of(memory))));
-    let mut text = String::new();
-    // Writing to a String cannot fail.
-    let _ = prometheus_client::encoding::text::encode(&mut text, &registry);
-    text
+pub fn text(memory: &Memory, format: Format) -> String {
+    let mut metrics = of_monitor(memory);
+    metrics.extend(of_mounts(memory));
+    if let Some(Seen { observed, .. }) = memory.current() {
+        metrics.extend(of_nodes(observed));
+        metrics.extend(of_disks(observed));
+        metrics.extend(of_cluster(observed));
+        metrics.extend(observed.backups.iter().flat_map(of_backups));
+    }
+    exposition::text(metrics, format)
+}
+
+fn gauges(name: &'static str, help: &'static str, values: impl IntoIterator<Item = (Labels, f64)>) -> Metric {
+    Metric { name, help, values: values.into_iter().map(|(labels, value)| (labels, Value::Gauge(value))).collect() }
 }
 
 fn one(name: &'static str, help: &'static str, value: f64) -> Metric {
-    Metric { name, help, values: vec![(Labels::new(), Value::Gauge(value))] }
+    gauges(name, help, [(Labels::new(), value)])
 }
 
-fn of(memory: &Memory) -> Vec<Metric> {
-    let is = |yes: bool| f64::from(u8::from(yes));
-    let mut metrics = vec![
-        one("weft_up", "Whether the cluster answers", is(memory.silence.is_none() && memory.seen.is_some())),
-        one("weft_healthy", "Whether `weft cluster health` reports no problem", is(memory.is_healthy())),
-    ];
-    let severities = [(Severity::Problem, "problem"), (Severity::Warning, "warning")];
+fn is(yes: bool) -> f64 {
+    f64::from(u8::from(yes))
+}
+
+fn label(name: &'static str, value: &str) -> Labels {
+    vec![(name, value.to_owned())]
+}
+
+fn severity_label(severity: Severity) -> Labels {
+    label("severity", if severity == Severity::Problem { "problem" } else { "warning" })
+}
+
+fn counter(counters: Counters<'_>, wanted: &str) -> Option<u64> {
+    counters.iter().find(|(name, _)| name == wanted).map(|(_, value)| *value)
+}
+
+/// `None` for a node or mount of a release that counts no buckets.
+fn histogram(counters: Counters<'_>, hop: &str) -> Option<Value> {
+    let prefix = format!("{hop}_us_le_");
+    let bucket = |(name, count): &(String, u64)| Some((name.strip_prefix(&prefix)?.parse::<f64>().ok()? / 1e6, *count));
+    let buckets: Vec<_> = counters.iter().filter_map(bucket).collect();
+    let (sum_us, count) = (counter(counters, &format!("{hop}_us_sum"))?, counter(counters, &format!("{hop}_count"))?);
+    (!buckets.is_empty()).then_some(Value::Histogram { sum: sum_us as f64 / 1e6, count, buckets })
+}
+
+fn counted(
+    sources: &[(Labels, Counters<'_>)],
+    counters: &[(&'static str, &str, &'static str, f64)],
+    histograms: &[(&'static str, &str, &'static str)],
+) -> Vec<Metric> {
+    let metric = |name, help, value: &dyn Fn(Counters<'_>) -> Option<Value>| {
+        let values = sources.iter().filter_map(|(labels, counters)| Some((labels.clone(), value(counters)?)));
+        Metric { name, help, values: values.collect() }
+    };
+    let counters = counters.iter().map(|&(ours, theirs, help, scale)| {
+        metric(ours, help, &|all| Some(Value::Counter(counter(all, theirs)? as f64 / scale)))
+    });
+    let histograms = histograms.iter().map(|&(ours, hop, help)| metric(ours, help, &|all| histogram(all, hop)));
+    counters.chain(histograms).collect()
+}
+
+fn of_monitor(memory: &Memory) -> Vec<Metric> {
     let count = |severity| memory.open.iter().filter(|(finding, _)| finding.severity == severity).count() as f64;
-    let values =
-        severities.map(|(severity, name)| (vec![("severity", name.to_owned())], Value::Gauge(count(severity))));
-    metrics.push(Metric { name: "weft_findings", help: "Current problems and warnings", values: values.into() });
-    if let Some(seen) = &memory.seen {
-        metrics.extend(of_cluster(seen));
-    }
-    for (ours, theirs, help, scale) in OF_MOUNTS {
-        let of = |mount: &LocalMount| {
-            let (_, value) = mount.counters.iter().find(|(name, _)| name == theirs)?;
-            let labels = vec![("volume", mount.volume.clone()), ("mount_point", mount.mount_point.clone())];
-            Some((labels, Value::Counter(*value as f64 / scale)))
-        };
-        metrics.push(Metric { name: ours, help, values: memory.mounts_here.iter().filter_map(of).collect() });
-    }
+    let findings = [Severity::Problem, Severity::Warning].map(|severity| (severity_label(severity), count(severity)));
+    let alarm = |finding: &Finding| {
+        let (node, path) = (finding.node.clone().unwrap_or_default(), finding.path.clone().unwrap_or_default());
+        let subject = vec![("about", finding.about.clone()), ("node", node), ("path", path)];
+        ([severity_label(finding.severity), subject].concat(), 1.0)
+    };
+    let deliveries = |name, help, value: fn(&Deliveries) -> u64| {
+        let of = |one: &Deliveries| (label("receiver", one.receiver), Value::Counter(value(one) as f64));
+        Metric { name, help, values: memory.deliveries.iter().map(of).collect() }
+    };
+    vec![
+        one("weft_up", "Whether the cluster answers", is(memory.current().is_some())),
+        one("weft_healthy", "Whether `weft cluster health` reports no problem", is(memory.is_healthy())),
+        gauges("weft_findings", "Current problems and warnings", findings),
+        gauges("weft_alarm", "An alarm that has begun and is not over", memory.raised.iter().map(alarm)),
+        deliveries("weft_alarms_delivered", "Alarms that the receiver accepted", |one| one.delivered),
+        deliveries("weft_alarm_delivery_failures", "Failed attempts to deliver an alarm", |one| one.failed_attempts),
+        deliveries("weft_alarms_dropped", "Alarms that never reached the receiver", |one| one.dropped),
+    ]
+}
+
+fn of_mounts(memory: &Memory) -> Vec<Metric> {
+    let mounts = || {
+        memory.mounts_here.iter().map(|mount| {
+            ([label("volume", &mount.volume), label("mount_point", &mount.mount_point)].concat(), &mount.counters)
+        })
+    };
+    let answered: Vec<_> = mounts().filter_map(|(labels, counters)| Some((labels, counters.as_deref()?))).collect();
+    let mut metrics = counted(&answered, &OF_MOUNTS, &HISTOGRAMS_OF_MOUNTS);
+    let up = mounts().map(|(labels, counters)| (labels, is(counters.is_some())));
+    metrics.push(gauges("weft_mount_up", "Whether a mount on this machine answers", up));
     metrics
 }
 
-fn of_cluster(seen: &Seen) -> Vec<Metric> {
-    let (status, map) = (&seen.observed.status, &seen.observed.status.map);
-    let name = |id| map.nodes.iter().find(|node| node.id == id).map_or_else(String::new, |node| node.name.clone());
-    let gauge = |yes: bool| Value::Gauge(f64::from(u8::from(yes)));
-    let present = || map.nodes.iter().filter(|node| node.state != NodeState::Removed);
-    let node = |name: &str| vec![("node", name.to_owned())];
-    let mut metrics = vec![
-        Metric {
-            name: "weft_node_up",
-            help: "Whether the node is up",
-            values: present().map(|n| (node(&n.name), gauge(n.state == NodeState::Live))).collect(),
-        },
-        Metric {
-            name: "weft_node_leader",
-            help: "Whether the node leads the metadata group",
-            values: present().map(|n| (node(&n.name), gauge(status.leader == Some(n.id)))).collect(),
-        },
-    ];
-    let reports = || seen.observed.reports.iter().map(|(id, report)| (name(*id), report));
-    let memory = reports().map(|(name, report)| (node(&name), Value::Gauge(report.resident_bytes as f64)));
-    let help = "Memory that the node's process uses";
-    metrics.push(Metric { name: "weft_node_resident_memory_bytes", help, values: memory.collect() });
-    for (ours, theirs, help, scale) in OF_NODES {
-        let value =
-            |report: &NodeReport| report.counters.iter().find(|(name, _)| name == theirs).map(|(_, value)| *value);
-        let of =
-            |(name, report): (String, &NodeReport)| Some((node(&name), Value::Counter(value(report)? as f64 / scale)));
-        metrics.push(Metric { name: ours, help, values: reports().filter_map(of).collect() });
-    }
-    let disks = || {
-        reports().flat_map(|(node, report)| {
-            let labels = move |path: &str| vec![("node", node.clone()), ("path", path.to_owned())];
-            report.disks.iter().map(move |disk| (labels(&disk.path), disk))
-        })
+fn node_label(observed: &Observation, id: weft_types::NodeId) -> Labels {
+    label("node", observed.status.map.nodes.iter().find(|node| node.id == id).map_or("", |node| &node.name))
+}
+
+fn of_nodes(observed: &Observation) -> Vec<Metric> {
+    let Observation { status, reports, .. } = observed;
+    let flag = |name, help, value: &dyn Fn(&NodeRecord) -> Option<bool>| {
+        let present = status.map.nodes.iter().filter(|node| node.state != NodeState::Removed);
+        gauges(name, help, present.filter_map(|node| Some((label("node", &node.name), is(value(node)?)))))
     };
-    metrics.extend([
-        Metric {
-            name: "weft_disk_size_bytes",
-            help: "Capacity of a disk for data",
-            values: disks().map(|(labels, disk)| (labels, Value::Gauge(disk.total_bytes as f64))).collect(),
-        },
-        Metric {
-            name: "weft_disk_free_bytes",
-            help: "Free space of a disk",
-            values: disks().map(|(labels, disk)| (labels, Value::Gauge(disk.free_bytes as f64))).collect(),
-        },
-        Metric {
-            name: "weft_disk_journal_used_ratio",
-            help: "How full the journal of a disk is",
-            values: disks()
-                .map(|(labels, disk)| {
-                    let ratio = disk.journal_used_bytes as f64 / disk.journal_total_bytes.max(1) as f64;
-                    (labels, Value::Gauge(ratio))
-                })
-                .collect(),
-        },
-        Metric {
-            name: "weft_disks_failed",
-            help: "Disks that failed or are missing",
-            values: vec![(
-                Labels::new(),
-                Value::Gauge(
-                    map.disks.iter().filter(|d| matches!(d.state, DiskState::Failed | DiskState::Missing)).count()
-                        as f64,
-                ),
-            )],
-        },
-    ]);
-    let groups = seen.observed.volumes.iter().flat_map(|(volume, health)| {
-        let states = [
+    let memory = reports.iter().map(|(id, report)| (node_label(observed, *id), report.resident_bytes as f64));
+    let mut metrics = vec![
+        flag("weft_node_up", "Whether the node is up", &|node| {
+            Some(known_state(node, status, reports)? == NodeState::Live)
+        }),
+        flag("weft_node_leader", "Whether the node leads the metadata group", &|node| {
+            Some(status.leader == Some(node.id))
+        }),
+        flag("weft_node_maintenance", "Whether the node is in maintenance", &|node| {
+            observed.placement.as_ref().map(|_| observed.is_in_maintenance(node.id))
+        }),
+        gauges("weft_node_resident_memory_bytes", "Memory that the node's process uses", memory),
+    ];
+    let sources: Vec<_> =
+        reports.iter().map(|(id, report)| (node_label(observed, *id), &report.counters[..])).collect();
+    metrics.extend(counted(&sources, &OF_NODES, &HISTOGRAMS_OF_NODES));
+    metrics
+}
+
+fn of_disks(observed: &Observation) -> [Metric; 3] {
+    let each = |name, help, value: fn(&DiskReport) -> f64| {
+        let disks = observed.reports.iter().flat_map(|(id, report)| report.disks.iter().map(|disk| (*id, disk)));
+        let labels = |id, disk: &DiskReport| [node_label(observed, id), label("path", &disk.path)].concat();
+        gauges(name, help, disks.map(|(id, disk)| (labels(id, disk), value(disk))))
+    };
+    [
+        each("weft_disk_size_bytes", "Capacity of a disk for data", |disk| disk.total_bytes as f64),
+        each("weft_disk_free_bytes", "Free space of a disk", |disk| disk.free_bytes as f64),
+        each("weft_disk_journal_used_ratio", "How full the journal of a disk is", |disk| {
+            disk.journal_used_bytes as f64 / disk.journal_total_bytes.max(1) as f64
+        }),
+    ]
+}
+
+fn of_cluster(observed: &Observation) -> Vec<Metric> {
+    let has_leader = observed.status.leader.is_some();
+    let groups = observed.volumes.iter().flat_map(|(volume, health)| {
+        let known = [
             ("in_sync", health.full),
             ("degraded", health.degraded),
             ("writes_wait", health.writes_wait),
             ("down", health.down),
         ];
-        states.map(|(state, count)| {
-            (vec![("volume", volume.clone()), ("state", state.to_owned())], Value::Gauge(count as f64))
-        })
+        let states = known.into_iter().filter(|_| has_leader).chain([("unknown", health.unknown)]);
+        states.map(|(state, count)| ([label("volume", volume), label("state", state)].concat(), count as f64))
     });
-    let help = "Placement groups of a volume, by state";
-    metrics.push(Metric { name: "weft_volume_groups", help, values: groups.collect() });
-    let help = "Mounts, those of silent hosts included";
-    metrics.push(one("weft_mounts", help, seen.observed.mounts.iter().filter(|mount| !mount.struck).count() as f64));
+    let mut metrics = vec![
+        one("weft_has_leader", "Whether the metadata group has a leader", is(has_leader)),
+        gauges("weft_volume_groups", "Placement groups of a volume, by state", groups),
+    ];
+    if has_leader {
+        let disks = observed.status.map.disks.iter();
+        let failed = disks.filter(|disk| matches!(disk.state, DiskState::Failed | DiskState::Missing));
+        let mounts = observed.mounts.iter().filter(|mount| !mount.struck);
+        metrics.push(one("weft_disks_failed", "Disks that failed or are missing", failed.count() as f64));
+        metrics.push(one("weft_mounts", "Mounts, those of silent hosts included", mounts.count() as f64));
+    }
     metrics
+}
+
+fn of_backups(backups: &Backups) -> [Metric; 5] {
+    let (schedules, replications) = (|| backups.schedules.iter(), || backups.replications.iter());
+    let snapshots = backups.snapshots.iter().map(|(volume, all)| (label("volume", volume), all.len() as f64));
+    [
+        gauges("weft_volume_snapshots", "Snapshots of a volume", snapshots),
+        gauges(
+            "weft_schedule_ok",
+            "Whether a schedule is neither late nor failing",
+            schedules().map(|one| (label("path", &one.of), is(one.trouble.is_none()))),
+        ),
+        gauges(
+            "weft_schedule_last_snapshot_timestamp_seconds",
+            "When a schedule took its newest snapshot",
+            schedules().filter_map(|one| Some((label("path", &one.of), one.newest_seconds? as f64))),
+        ),
+        gauges(
+            "weft_replication_ok",
+            "Whether a replication is neither late nor failing",
+            replications().map(|one| (label("path", &one.of), is(one.trouble.is_none()))),
+        ),
+        gauges(
+            "weft_replication_lag_seconds",
+            "Age of the newest snapshot that both sides have",
+            replications().filter_map(|one| Some((label("path", &one.of), one.lag_seconds? as f64))),
+        ),
+    ]
 }
 
 #[cfg(test)]
@@ -228,10 +259,18 @@ mod tests {
 
     #[test]
     fn a_cluster_that_does_not_answer_is_not_up() {
-        let text = text(&Memory::default());
+        let text = text(&Memory::default(), Format::OpenMetrics);
         assert!(text.contains("# TYPE weft_up gauge\nweft_up 0.0\n"), "{text}");
         assert!(text.contains("weft_findings{severity=\"problem\"} 0.0\n"), "{text}");
         assert!(text.ends_with("# EOF\n"));
+    }
+
+    #[test]
+    fn a_node_of_an_earlier_release_has_no_histogram() {
+        let counters = [("h_count", 3), ("h_us_sum", 9), ("h_us_le_250", 2)].map(|(name, n)| (name.to_owned(), n));
+        assert!(histogram(&counters[..2], "h").is_none());
+        let found = histogram(&counters, "h");
+        assert!(matches!(found, Some(Value::Histogram { count: 3, buckets, .. }) if buckets == [(0.00025, 2)]));
     }
 
     #[test]

@@ -1,16 +1,25 @@
 //! What the page shows, as JSON: names and sentences for people, numbers where the page draws.
 
+use crate::hooks::Deliveries;
 use crate::memory::{Memory, Point};
 use serde::Serialize;
 use weft_command::units;
-use weft_health::{Busy, Severity};
+use weft_health::{Busy, ReplicationState, ScheduleState, Severity, SnapshotState, known_state};
 use weft_types::map::{DiskState, NodeState};
 use weft_types::{EventKind, NodeId};
+
+/// `weft snapshot list` has all of them.
+const MOST_SNAPSHOTS: usize = 20;
+const UNKNOWN: &str = "unknown";
 
 #[derive(Serialize)]
 pub struct Picture<'m> {
     cluster: String,
     healthy: bool,
+    /// Only a node in maintenance keeps it from being healthy.
+    in_maintenance: bool,
+    /// The cluster answers and has a leader. Otherwise the lists that only a leader knows are empty.
+    known: bool,
     /// Why the cluster does not answer now.
     silence: Option<&'m str>,
     seen_at: i64,
@@ -24,6 +33,12 @@ pub struct Picture<'m> {
     work: Vec<Work<'m>>,
     events: Vec<Told<'m>>,
     points: Vec<Point>,
+    /// The newest first.
+    snapshots: Vec<&'m SnapshotState>,
+    snapshot_count: usize,
+    schedules: &'m [ScheduleState],
+    replications: &'m [ReplicationState],
+    deliveries: &'m [Deliveries],
 }
 
 #[derive(Serialize)]
@@ -37,6 +52,7 @@ struct Found<'m> {
 struct Node<'m> {
     name: &'m str,
     state: &'static str,
+    in_maintenance: bool,
     leads: bool,
     votes: bool,
     address: String,
@@ -113,7 +129,17 @@ impl<'m> Picture<'m> {
         let mut picture = Self {
             cluster: String::new(),
             healthy: memory.is_healthy(),
-            silence: memory.silence.as_deref(),
+            in_maintenance: memory.is_as_planned() && !memory.is_healthy(),
+            known: memory.current().is_some_and(|seen| seen.observed.status.leader.is_some()),
+            snapshots: Vec::new(),
+            snapshot_count: 0,
+            schedules: &[],
+            replications: &[],
+            deliveries: &memory.deliveries,
+            silence: memory
+                .silence
+                .as_deref()
+                .or(memory.current().is_none().then_some("the monitor waits for an answer")),
             seen_at: memory.seen_at,
             findings,
             may_reboot: &[],
@@ -129,15 +155,18 @@ impl<'m> Picture<'m> {
         let Some(seen) = &memory.seen else { return picture };
         let (status, map) = (&seen.observed.status, &seen.observed.status.map);
         let name = |id: NodeId| map.nodes.iter().find(|node| node.id == id).map_or("?", |node| node.name.as_str());
-        let report = |id: NodeId| seen.observed.reports.iter().find(|(node, _)| *node == id).map(|(_, report)| report);
+        // Of a cluster that has stopped answering, only the names still hold.
+        let (answers, known) = (memory.current().is_some(), picture.known);
+        let reports = if answers { &seen.observed.reports[..] } else { &[] };
+        let report = |id: NodeId| reports.iter().find(|(node, _)| *node == id).map(|(_, report)| report);
         picture.cluster = map.cluster.to_string();
-        picture.may_reboot = &seen.verdict.may_reboot;
         let present = map.nodes.iter().filter(|node| node.state != NodeState::Removed);
         picture.nodes = present
             .map(|node| Node {
                 name: &node.name,
-                state: node_state(node.state),
-                leads: status.leader == Some(node.id),
+                state: known_state(node, status, reports).filter(|_| answers).map_or(UNKNOWN, node_state),
+                in_maintenance: known && seen.observed.is_in_maintenance(node.id),
+                leads: known && status.leader == Some(node.id),
                 votes: node.voter,
                 address: node.control_address.to_string(),
                 memory_bytes: report(node.id).map(|report| report.resident_bytes),
@@ -152,7 +181,7 @@ impl<'m> Picture<'m> {
                 Disk {
                     node: name(disk.node),
                     path: told.map_or("", |told| told.path.as_str()),
-                    state: disk_state(disk.state),
+                    state: if known || told.is_some() { disk_state(disk.state) } else { UNKNOWN },
                     total_bytes: told.map_or(disk.capacity_bytes, |told| told.total_bytes),
                     free_bytes: told.map(|told| told.free_bytes),
                     full_in_hours: memory.full_in_hours(disk.id),
@@ -168,10 +197,21 @@ impl<'m> Picture<'m> {
                 name,
                 replicas: map.volumes.iter().find(|volume| volume.name == *name).map_or(0, |volume| volume.replicas),
                 groups: health.groups,
-                in_sync: health.full,
-                state: health.summary(),
+                in_sync: if known { health.full } else { 0 },
+                state: if known { health.summary() } else { UNKNOWN.to_owned() },
             })
             .collect();
+        if !answers {
+            return picture;
+        }
+        picture.may_reboot = &seen.verdict.may_reboot;
+        if let Some(backups) = &seen.observed.backups {
+            picture.snapshots = backups.snapshots.iter().flat_map(|(_, of_volume)| of_volume).collect();
+            picture.snapshot_count = picture.snapshots.len();
+            picture.snapshots.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.taken_seconds));
+            picture.snapshots.truncate(MOST_SNAPSHOTS);
+            (picture.schedules, picture.replications) = (&backups.schedules, &backups.replications);
+        }
         picture.mounts = seen
             .observed
             .mounts

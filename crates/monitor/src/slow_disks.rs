@@ -79,7 +79,7 @@ fn finding(Pace { name, average_ms, over_seconds, .. }: &Pace<'_>) -> Finding {
          for it. Check them with `dmesg` and `smartctl -a`; `weft disk replace DISK --with PATH --yes` moves the data \
          off one"
     );
-    Finding { about: format!("slow disks {name}"), severity: Severity::Warning, what, passes_within_seconds: 0 }
+    Finding::new(Severity::Warning, format!("slow disks {name}"), what).on(name)
 }
 
 #[cfg(test)]

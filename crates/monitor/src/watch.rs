@@ -10,17 +10,20 @@ use crate::{http, local_mounts};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use weft_command::{Failure, Outcome, While};
-use weft_health::{Observation, Severity, judge, observe};
+use weft_health::{Backups, Finding, Observation, Severity, judge, observe_settled};
 use weft_proto::admin::NodeReport;
 use weft_types::NodeId;
+use weft_types::map::NodeState;
 
 /// Users' log filters name this, so it does not follow the module path.
 const LOG_TARGET: &str = "weft::monitor";
 
 /// Between two looks. An alarm is told after the second one that sees it.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
+/// Reading snapshots and schedules takes requests for each of them, and they change slowly.
+const READ_BACKUPS_EVERY: Duration = Duration::from_secs(10);
 
 /// A monitor that answers HTTP. It has nothing to show until [`Monitor::run`] has polled the cluster.
 pub struct Monitor {
@@ -74,18 +77,36 @@ fn syncs_of(observed: &Observation) -> Vec<(NodeId, &str, Syncs)> {
     nodes.collect()
 }
 
+/// A node counts the syncs of all its disks together, so a finding about them names all their paths.
+fn with_disks(mut finding: Finding, observed: &Observation) -> Finding {
+    let mut present = observed.status.map.nodes.iter().filter(|node| node.state != NodeState::Removed);
+    let Some(node) = present.find(|node| Some(&node.name) == finding.node.as_ref()) else { return finding };
+    let disks = observed.reports.iter().filter(|(id, _)| *id == node.id).flat_map(|(_, report)| &report.disks);
+    let paths = disks.map(|disk| disk.path.as_str()).collect::<Vec<_>>().join(", ");
+    finding.what += &format!(". Its disks are {paths}");
+    finding.planned = observed.is_in_maintenance(node.id);
+    finding.at(&paths)
+}
+
 /// For as long as HTTP is answered.
 fn watch(mut access: Access, memory: &Mutex<Memory>, hooks: &Hooks, http: &JoinHandle<()>) -> Outcome {
     let (mut alarms, mut slow_disks) = (Alarms::default(), SlowDisks::default());
+    let mut backups: Option<(Instant, Backups)> = None;
     loop {
         if http.is_finished() {
             return Err(Failure::failed("the HTTP server has stopped: see the log"));
         }
         let now = jiff::Timestamp::now().as_second();
         let (admin, beside) = access.refreshed();
-        let looked = observe(admin).map(|observed| {
+        let looked = observe_settled(admin).map(|mut observed| {
+            let is_due = backups.as_ref().is_none_or(|(read, _)| read.elapsed() >= READ_BACKUPS_EVERY);
+            if is_due || observed.status.leader.is_none() {
+                backups = Backups::read(admin, &observed).map(|read| (Instant::now(), read));
+            }
+            observed.backups = backups.as_ref().map(|(_, read)| read.clone());
             let mut verdict = judge(&observed);
             let slow = slow_disks.look(now, &syncs_of(&observed));
+            let slow: Vec<_> = slow.into_iter().map(|finding| with_disks(finding, &observed)).collect();
             verdict.warnings.extend(slow.iter().map(|finding| finding.what.clone()));
             verdict.findings.extend(slow);
             Seen::of(admin, observed, verdict)
@@ -101,10 +122,11 @@ fn watch(mut access: Access, memory: &Mutex<Memory>, hooks: &Hooks, http: &JoinH
         };
         for alarm in alarms.look(now, &findings, tells) {
             log(&alarm);
-            hooks.tell(alarm);
+            hooks.tell(&alarm);
         }
         if let Ok(mut memory) = memory.lock() {
             memory.take(now, looked.map_err(|failure| failure.to_string()), alarms.open());
+            (memory.raised, memory.deliveries) = (alarms.raised(), hooks.deliveries());
         }
         // A look that waited for a node tells how things were at its end.
         std::thread::sleep(LOOK_EVERY);

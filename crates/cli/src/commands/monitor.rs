@@ -1,12 +1,13 @@
 //! `weft monitor`: runs the monitor of `weft_monitor`.
 
 use super::Context;
+use crate::sessions::fail_with;
 use crate::{locate, output};
 use clap::Args;
 use std::net::SocketAddr;
-use std::path::PathBuf;
-use weft_command::Outcome;
-use weft_monitor::{Access, Endpoint, Hooks, Monitor};
+use std::path::{Path, PathBuf};
+use weft_command::{Failure, Outcome};
+use weft_monitor::{Access, Endpoint, Hooks, Monitor, Receiver, SERVICE_SETTINGS, print_mount_statistics};
 
 #[derive(Args)]
 pub struct MonitorArguments {
@@ -25,21 +26,58 @@ pub struct MonitorArguments {
     /// URL to which each alarm is posted as JSON
     #[arg(long, value_name = "URL")]
     webhook: Option<String>,
+    /// Send one test alarm and exit; without --hook and --webhook, use those in /etc/default/weft-monitor
+    #[arg(long)]
+    test_alarm: bool,
+    /// Internal: the monitor reads the counters of a mount in a process with this flag
+    #[arg(long, hide = true, value_name = "MOUNTPOINT")]
+    statistics_of: Option<PathBuf>,
 }
 
 /// # Errors
 /// When it has no identity, or cannot listen.
 pub fn run(context: Context<'_>, arguments: &MonitorArguments) -> Outcome {
+    if let Some(mount_point) = &arguments.statistics_of {
+        return print_mount_statistics(mount_point);
+    }
+    let receivers = Receiver::all(arguments.hook.as_deref(), arguments.webhook.as_deref())?;
+    if arguments.test_alarm {
+        return test_alarm(context, receivers);
+    }
     let endpoint = Endpoint::new(arguments.listen, arguments.token_file.as_deref())?;
     let access = match &arguments.dir {
         Some(directory) => Access::as_node(directory)?,
         None => Access::as_administrator(&locate::identity_directory(context.cluster)?)?,
     };
-    let hooks = Hooks::start(arguments.hook.clone(), arguments.webhook.clone())?;
+    let hooks = Hooks::start(receivers)?;
     let monitor = Monitor::start(endpoint, access, hooks)?;
     let address = monitor.address();
     output::tell(&format!(
         "ready: http://{address}/ shows the cluster, /metrics is for Prometheus, /health for others"
     ));
     monitor.run()
+}
+
+fn test_alarm(context: Context<'_>, mut receivers: Vec<Receiver>) -> Outcome {
+    if receivers.is_empty() {
+        receivers = Receiver::of_service(Path::new(SERVICE_SETTINGS))?;
+    }
+    if receivers.is_empty() {
+        return Err(Failure::input(format!(
+            "alarms have no receiver: give --hook PROGRAM or --webhook URL, here or in {SERVICE_SETTINGS}"
+        )));
+    }
+    let (mut accepted, mut failures) = (Vec::new(), Vec::new());
+    for receiver in &receivers {
+        match receiver.send_test_alarm() {
+            Ok(()) => accepted.push(receiver.kind()),
+            Err(failure) => failures.push(failure.to_string()),
+        }
+    }
+    if !accepted.is_empty() {
+        context.audience.show(&serde_json::json!({ "accepted_by": accepted }), |_| {
+            format!("the {} accepted the test alarm", accepted.join(" and the "))
+        })?;
+    }
+    fail_with(&failures)
 }
