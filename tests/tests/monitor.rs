@@ -1,5 +1,10 @@
 //! What people and other programs see of a cluster: the page in a browser, metrics, health, alarms (docs/MONITORING.md).
 
+#[path = "monitor/prometheus.rs"]
+mod prometheus;
+#[path = "monitor/truth.rs"]
+mod truth;
+
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -41,12 +46,15 @@ impl Monitor {
 
     /// The whole answer to a GET.
     fn get(&self, path: &str, headers: &str) -> String {
-        let mut stream = TcpStream::connect(&self.address).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        write!(stream, "GET {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n{headers}\r\n", self.address).unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).unwrap();
-        answer
+        get(&self.address, path, headers).unwrap()
+    }
+
+    fn body(&self, path: &str) -> String {
+        self.get(path, "").split_once("\r\n\r\n").unwrap().1.to_owned()
+    }
+
+    fn shows(&self, metric: &str) {
+        wait_until(metric, PATIENCE, || self.body("/metrics").contains(metric));
     }
 
     /// The page as a browser has drawn it, so many pixels wide.
@@ -62,14 +70,24 @@ impl Monitor {
     }
 }
 
+fn get(address: &str, path: &str, headers: &str) -> std::io::Result<String> {
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(PATIENCE))?;
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n{headers}\r\n")?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer)?;
+    Ok(answer)
+}
+
 impl Drop for Monitor {
     fn drop(&mut self) {
         end(&mut self.process);
     }
 }
 
-/// A service on the web that takes alarms.
-fn chat_service() -> (String, Receiver<String>) {
+/// A service on the web that takes alarms, after it has given these answers.
+fn chat_service(first_answers: &'static [&str]) -> (String, Receiver<String>) {
+    let mut first_answers = first_answers.iter();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("http://{}/hook", listener.local_addr().unwrap());
     let (sender, posts) = channel();
@@ -85,8 +103,10 @@ fn chat_service() -> (String, Receiver<String>) {
             }
             let mut body = vec![0; length];
             reader.read_exact(&mut body).unwrap();
-            reader.get_mut().write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").unwrap();
-            if sender.send(String::from_utf8(body).unwrap()).is_err() {
+            let refusal = first_answers.next();
+            let answer = format!("HTTP/1.1 {}\r\nContent-Length: 0\r\n\r\n", refusal.unwrap_or(&"200 OK"));
+            reader.get_mut().write_all(answer.as_bytes()).unwrap();
+            if refusal.is_none() && sender.send(String::from_utf8(body).unwrap()).is_err() {
                 return;
             }
         }
@@ -110,7 +130,9 @@ fn a_dead_box_is_told_within_ten_seconds_and_what_people_see_says_so() {
     let hook = cluster.files().join("hook");
     fs::write(&hook, HOOK).unwrap();
     fs::set_permissions(&hook, fs::Permissions::from_mode(0o755)).unwrap();
-    let (address, posts) = chat_service();
+    let _ = cluster.ok(&["snapshot", "create", "vms", "before-update"]);
+    let _ = cluster.ok(&["schedule", "set", "vms", "--every", "1h", "--keep", "3"]);
+    let (address, posts) = chat_service(&[]);
     let monitor = Monitor::start(&cluster, &["--hook", hook.to_str().unwrap(), "--webhook", &address]);
     let odd = cluster.files().join(ODD_NAME);
     eprint!("{}", run(cluster.weft(&["mount", "vms"]).arg(&odd).arg("--log").arg(cluster.files().join("odd.log"))));
@@ -123,6 +145,8 @@ fn a_dead_box_is_told_within_ten_seconds_and_what_people_see_says_so() {
         for width in [390, 1280] {
             let page = monitor.drawn(cluster.files(), width);
             assert!(page.contains("data-too-wide=\"false\""), "at {width} pixels it does not fit:\n{page}");
+            assert!(page.contains(">0/s</text>") && page.contains("B/s</text>"), "the charts have no axes:\n{page}");
+            assert!(page.contains(">before-update<") && page.contains("<span>1 h</span>"), "{page}");
             assert!(page.contains("busy.raw") && page.contains("node-3"), "{page}");
             assert!(
                 page.contains("&lt;img src=x") && !page.contains("<img"),
@@ -141,6 +165,7 @@ fn a_dead_box_is_told_within_ten_seconds_and_what_people_see_says_so() {
     eprintln!("told after {:.1} s: {alarm}", killed.elapsed().as_secs_f64());
     assert!(killed.elapsed() < ALARM);
     assert_eq!((alarm["state"].as_str(), alarm["about"].as_str()), (Some("began"), Some("node node-2")));
+    assert_eq!(alarm["node"], "node-2");
     assert!(alarm["text"].as_str().unwrap().contains("Reads and writes continue; 2 copies of everything are left"));
     let told = || fs::read_to_string(hook.with_extension("said")).unwrap_or_default();
     wait_until("the program to be told too", PATIENCE, || told().contains("node-2 is down"));

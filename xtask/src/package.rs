@@ -55,7 +55,7 @@ const DOCUMENTS: [&str; 22] = [
     "docs/scale.svg",
 ];
 /// From `crates/cli/package` to their places.
-const FILES: [(&str, &str); 8] = [
+const FILES: [(&str, &str); 10] = [
     ("weft.service", "usr/lib/systemd/system/weft.service"),
     ("weft-monitor.service", "usr/lib/systemd/system/weft-monitor.service"),
     ("weft-schedule.service", "usr/lib/systemd/system/weft-schedule.service"),
@@ -63,6 +63,8 @@ const FILES: [(&str, &str); 8] = [
     ("weft-replicate.service", "usr/lib/systemd/system/weft-replicate.service"),
     ("weft-replicate.timer", "usr/lib/systemd/system/weft-replicate.timer"),
     ("mount-order.conf", "usr/lib/weft/mount-order.conf"),
+    ("prometheus-rules.yml", "usr/share/weft/prometheus-rules.yml"),
+    ("grafana-dashboard.json", "usr/share/weft/grafana-dashboard.json"),
     ("weft.logrotate", "etc/logrotate.d/weft"),
 ];
 const COMPLETIONS: [(&str, &str); 3] = [

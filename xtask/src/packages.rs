@@ -42,6 +42,7 @@ const FOR_TESTS: &[Tool] = &[
     tool("bzip2", "bzip2"),
     tool("strip", "binutils"),
     tool("chromium", "chromium"),
+    tool("promtool", "prometheus"),
     tool("systemd-analyze", "systemd"),
     tool("dpkg-deb", "dpkg"),
     tool("ss", "iproute2"),
