@@ -32,6 +32,7 @@ mod cluster;
 mod codec;
 pub mod command;
 mod completions;
+pub mod dry_run;
 pub mod earlier;
 mod events;
 mod features;

@@ -10,14 +10,14 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use tokio::sync::oneshot;
 use weft_meta::records::ReclaimWhat;
-use weft_proto::admin::{HealProgress, NodeReport, ReplicaDigest, WorkReport};
+use weft_proto::admin::{HealProgress, NodeReport, ReplicaDigest, Verified, VerifyReplica, WorkReport};
 use weft_proto::check::Holdings;
 use weft_proto::control::ChangeSetRequest;
 use weft_transport::Credentials;
 use weft_types::map::ClusterMap;
 use weft_types::{
-    BootTime, ChunkId, DiskId, Epoch, EventKind, FeatureLevel, Incarnation, KnownAfter, KnownContents, MapVersion,
-    NodeId, ObjectId, PgId, Tidying, TruncateGeneration, VolumeId,
+    BootTime, ChunkId, DiskId, Epoch, ErrorKind, EventKind, FeatureLevel, Incarnation, KnownAfter, KnownContents,
+    MapVersion, NodeId, ObjectId, PgId, Tidying, TruncateGeneration, VolumeId,
 };
 
 /// Control to data.
@@ -55,6 +55,10 @@ pub enum ToData {
     Digests {
         volume: VolumeId,
         reply: oneshot::Sender<Vec<ReplicaDigest>>,
+    },
+    Verify {
+        request: VerifyReplica,
+        reply: oneshot::Sender<Result<Verified, ErrorKind>>,
     },
     /// One page of what a group holds; `None` unless this node is its primary in that epoch.
     Holdings {

@@ -58,24 +58,14 @@ impl DiskChanges {
     /// # Errors
     /// When the directory holds anything else, or cannot be used.
     pub fn add(&self, path: &Path) -> Result<OpenedDisk, DiskChangeError> {
-        if self.place.config.witness {
-            return Err(DiskChangeError::Witness);
-        }
-        if !path.is_absolute() {
-            return Err(DiskChangeError::Relative(path.to_owned()));
-        }
+        self.check(path)?;
         let mut configuration = self.read()?;
         let at = |source| DiskChangeError::Io { path: path.to_owned(), source };
         let is_named = self.paths(&configuration).iter().any(|(_, known)| known == path);
-        if is_named && !crate::setup::is_empty(path).map_err(at)? {
-            return Err(DiskChangeError::Known(path.to_owned()));
-        }
         weft_files::make_directory(path, Readers::Everybody).map_err(at)?;
         let config = store_config(&self.place.config);
         if crate::setup::is_empty(path).map_err(at)? {
             format_disk(path, self.cluster, self.node, &config)?;
-        } else if crate::data::check_disk(path, self.cluster, self.node).is_err() {
-            return Err(DiskChangeError::NotEmpty(path.to_owned()));
         }
         let disk = open_disk(path, self.cluster, self.node, &config)?;
         let layout = &self.place.layout;
@@ -87,6 +77,28 @@ impl DiskChanges {
             self.write(&mut configuration, named)?;
         }
         Ok(disk)
+    }
+
+    /// What [`Self::add`] refuses before it writes anything.
+    ///
+    /// # Errors
+    /// When the directory cannot become a disk of this node.
+    pub fn check(&self, path: &Path) -> Result<(), DiskChangeError> {
+        if self.place.config.witness {
+            return Err(DiskChangeError::Witness);
+        }
+        if !path.is_absolute() {
+            return Err(DiskChangeError::Relative(path.to_owned()));
+        }
+        let is_named = self.paths(&self.read()?).iter().any(|(_, known)| known == path);
+        if crate::setup::is_empty(path).map_err(|source| DiskChangeError::Io { path: path.to_owned(), source })? {
+            Ok(())
+        } else if is_named {
+            Err(DiskChangeError::Known(path.to_owned()))
+        } else {
+            crate::data::check_disk(path, self.cluster, self.node)
+                .map_err(|_| DiskChangeError::NotEmpty(path.to_owned()))
+        }
     }
 
     /// The node begins without the disk from now on. What is in its directory stays. The configuration keeps the path if another disk

@@ -157,6 +157,48 @@ pub enum AdminRequest {
         had_map: bool,
         saved: Option<SavedMap>,
     },
+    /// Answered by `Verified`, by the node that has the replica.
+    VerifyReplica(VerifyReplica),
+    /// Answered by `Done`, or by the `Failed` that the change itself would get. Changes nothing.
+    DryRun(DryRun),
+}
+
+/// Reads the chunks of a replica from `from` on, as many as fit one request, and checks each block against its checksum.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct VerifyReplica {
+    pub pg: PgId,
+    pub disk: DiskId,
+    pub from: ChunkId,
+    /// Otherwise the node only checks that another replica has a good copy of each damaged block.
+    pub repair: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Verified {
+    /// Damaged blocks of which another replica has a good copy.
+    pub repairable_blocks: u64,
+    /// The verification ends at the first one.
+    pub unrepairable: Option<DamagedBlock>,
+    /// Where the next request begins; `None` at the end of the replica.
+    pub next: Option<ChunkId>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct DamagedBlock {
+    pub chunk: ChunkId,
+    pub block: u16,
+}
+
+/// A change that is only checked: `AddDisk` by the node that would get the disk, the others by the metadata leader.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub enum DryRun {
+    AddDisk { path: String },
+    RemoveDisk { disk: DiskId },
+    RemoveNode { node: NodeId },
+    SetReplicas { name: String, replicas: u8 },
+    DeleteVolume { name: String },
+    RevokeIdentity { member: String, key: Option<KeyId> },
+    RollBack { volume: String, snapshot: String, path: Vec<Vec<u8>> },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -210,6 +252,7 @@ pub enum AdminReply {
     Check(Option<CheckReport>),
     /// In the place of `Events`, for a caller that knows [`weft_types::FeatureLevel::TYPED_EVENTS`].
     TypedEvents(Vec<TypedEvent>),
+    Verified(Verified),
 }
 
 /// What programs did through a mount in the last `over_ms`.

@@ -18,6 +18,7 @@ use super::rights::run::Stage;
 use super::settings::NodeSettings;
 use super::tasks::{Access, Rooms};
 use super::upkeep::background_work::Occasion;
+use super::upkeep::verification;
 use crate::bridge::{DataStatus, ToControl, ToData};
 use bytes::Bytes;
 use std::cell::RefCell;
@@ -101,6 +102,7 @@ impl<H: Host> DataNodeHandle<H> {
                 drop(reply.send(self.act(|rooms| heal_progress(&rooms.machines, volume))))
             }
             ToData::Digests { volume, reply } => digest::start(self, volume, reply),
+            ToData::Verify { request, reply } => verification::start(self, request, reply),
             ToData::Holdings { pg, epoch, from, reply } => {
                 drop(reply.send(self.act(|rooms| holdings::page(&rooms.machines, pg, epoch, from))));
             }

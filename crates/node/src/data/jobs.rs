@@ -2,6 +2,7 @@
 
 use super::group_key::GroupKey;
 use std::time::Instant;
+use tokio::sync::mpsc;
 use weft_replication::{Event, ReadTicket, RequestToken};
 use weft_store::{ReadOutcome, StoreError};
 use weft_types::{BlockRange, ChunkId, DiskId, Lineage};
@@ -42,10 +43,12 @@ pub(crate) struct BlockRead {
 }
 
 /// Who reads.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Reader {
     Machine(ReadTicket),
     Scrub,
+    /// A task that waits for the outcome.
+    Verification(mpsc::Sender<weft_replication::ReadOutcome>),
     /// Another node that repairs a block of its own.
     Peer(RequestToken),
 }

@@ -148,6 +148,7 @@ impl<H: Host> DataNode<H> {
                         machines.groups.news.push_back((read.key, Event::BlocksRead { ticket, outcome }));
                     }
                     Reader::Scrub => upkeep.scrub_read(&read, outcome, machines.counters),
+                    Reader::Verification(task) => drop(task.try_send(outcome)),
                     Reader::Peer(token) => repair_reads::finish(&mut machines, token, outcome),
                 }
                 return;

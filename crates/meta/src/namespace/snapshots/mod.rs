@@ -42,7 +42,7 @@ pub(super) fn change(
         SnapshotChange::Clone { source, to } if space.is_frozen(*source)? => return tree::clone_to(space, *source, to),
         SnapshotChange::Clone { .. } => return Err(ErrorKind::NotFound.into()),
         SnapshotChange::RollBack { name, path } => {
-            roll_back::roll_back(space, &load(space, name)?, path)?;
+            roll_back_to(space, name, path)?;
             record_event(
                 space,
                 Some(EventKind::SnapshotRolledBack),
@@ -55,6 +55,10 @@ pub(super) fn change(
         SnapshotChange::Event { kind, what } => record_event(space, Some(*kind), what)?,
     }
     Ok(NamespaceReply::Done)
+}
+
+pub(crate) fn roll_back_to(space: &mut Space<'_, '_>, name: &str, path: &[Vec<u8>]) -> Result<(), Fault> {
+    roll_back::roll_back(space, &load(space, name)?, path)
 }
 
 pub(super) fn page(view: &dyn View, volume: VolumeId, after: &str) -> Result<Vec<Snapshot>, StateError> {

@@ -46,6 +46,13 @@ impl Disks {
         }
     }
 
+    /// The checks of [`Self::add`], without a change.
+    pub(crate) async fn check(&self, path: PathBuf) -> Result<(), ErrorKind> {
+        let changes = self.changes.clone();
+        let checked = tokio::task::spawn_blocking(move || changes.check(&path)).await.map_err(failed)?;
+        checked.map_err(|error| ErrorKind::Invalid(error.to_string()))
+    }
+
     async fn make(&self, path: PathBuf) -> Result<DiskId, ErrorKind> {
         let Some(incarnation) = self.local.incarnation() else {
             return Err(ErrorKind::Unavailable("this node has yet to open its disks".to_owned()));

@@ -25,7 +25,9 @@ use weft_meta::leader::LeaderEvent;
 use weft_meta::records::Balancing;
 use weft_meta::recovery::Step;
 use weft_meta::{Command, CommandReply, StateError, balance, locks, read};
-use weft_proto::admin::{AdminReply, AdminRequest, ClusterStatus, PlacementReport, ReplicaMove, TokenRole};
+use weft_proto::admin::{
+    AdminReply, AdminRequest, ClusterStatus, PlacementReport, ReplicaMove, SessionSummary, TokenRole,
+};
 use weft_proto::control::ControlReply;
 use weft_proto::protocol4::upgrade_first;
 use weft_raft::{GroupError, MetaGroup, SavedPiece, StateView};
@@ -34,18 +36,20 @@ use weft_transport::identity::{MAX_PEER_NAME_BYTES, PeerName};
 use weft_transport::token::{MAX_TOKEN_ADDRESSES, Token};
 use weft_types::access::Rights;
 use weft_types::map::{NodeState, PgRecord};
-use weft_types::{DiskId, ErrorKind, EventKind, FeatureLevel};
+use weft_types::{DiskId, ErrorKind, EventKind, FeatureLevel, KeyId};
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Digests read the hashes of every block of a volume.
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(300);
+/// A verification reads one page of a replica, and may repair all of it.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(300);
 /// Longest life of a join token.
 const MAX_TOKEN_SECONDS: u64 = 365 * 24 * 3600;
 
 /// The answer is not an administrative one: somebody else leads, or the group does not answer.
 pub(crate) struct Elsewhere(pub(crate) ControlReply);
 
-type Answer = Result<AdminReply, Elsewhere>;
+pub(super) type Answer = Result<AdminReply, Elsewhere>;
 
 /// A token to be made.
 struct NewToken {
@@ -87,6 +91,12 @@ impl Admin {
                 let answer = self.data.ask(DIGEST_TIMEOUT, |reply| ToData::Digests { volume, reply }).await;
                 Ok(answer.map_or_else(no_data, AdminReply::Digests))
             }
+            AdminRequest::VerifyReplica(request) => {
+                let answer = self.data.ask(VERIFY_TIMEOUT, |reply| ToData::Verify { request, reply }).await;
+                Ok(answer
+                    .map_or_else(no_data, |verified| verified.map_or_else(AdminReply::Failed, AdminReply::Verified)))
+            }
+            AdminRequest::DryRun(change) => self.dry_run(caller, change).await,
             AdminRequest::Holdings { pg, epoch, from } => Ok(self.checks.own_holdings(pg, epoch, from).await),
             AdminRequest::NodeReport => {
                 let report = self.reporter.report(REPORT_TIMEOUT).await;
@@ -167,9 +177,8 @@ impl Admin {
                 Err(why) => AdminReply::Failed(ErrorKind::Io(why)),
             }),
             AdminRequest::RevokeIdentity { member, key } => {
-                if member == who && key.is_none_or(|key| key == caller.key()) {
-                    let why = format!("{member} is the identity that this command uses: use another administrator's");
-                    return Ok(AdminReply::Failed(ErrorKind::Invalid(why)));
+                if let Some(why) = refusal_to_revoke(caller, &member, key) {
+                    return Ok(AdminReply::Failed(why));
                 }
                 self.change_for_good(who, Command::RevokeIdentity { member, key }).await
             }
@@ -215,6 +224,8 @@ impl Admin {
             AdminRequest::HealStatus { .. }
             | AdminRequest::Holdings { .. }
             | AdminRequest::ReplicaDigests { .. }
+            | AdminRequest::VerifyReplica(_)
+            | AdminRequest::DryRun(_)
             | AdminRequest::AddDisk { .. }
             | AdminRequest::LetGoOfDisk { .. }
             | AdminRequest::NodeReport
@@ -222,7 +233,10 @@ impl Admin {
         }
     }
 
-    async fn current<T>(&self, question: impl FnOnce(&StateView<'_>) -> Result<T, StateError>) -> Result<T, Elsewhere> {
+    pub(super) async fn current<T>(
+        &self,
+        question: impl FnOnce(&StateView<'_>) -> Result<T, StateError>,
+    ) -> Result<T, Elsewhere> {
         self.leader.current(question).await.map_err(Elsewhere)
     }
 
@@ -285,8 +299,7 @@ impl Admin {
         while let Some(answer) = asked.join_next().await {
             match answer {
                 Ok((mount, Some(ControlReply::SessionAlive { .. }))) => {
-                    let why = format!("volume {name} is mounted on {} at {}", mount.host, mount.mount_point);
-                    return Ok(AdminReply::Failed(ErrorKind::Busy(why)));
+                    return Ok(AdminReply::Failed(still_mounted(&name, &mount)));
                 }
                 Ok((_, Some(ControlReply::Refused(ErrorKind::WouldBlock)))) => silent = true,
                 Ok((_, Some(elsewhere))) => return Err(Elsewhere(elsewhere)),
@@ -381,6 +394,17 @@ impl Admin {
         addresses.truncate(MAX_TOKEN_ADDRESSES);
         addresses
     }
+}
+
+pub(super) fn refusal_to_revoke(caller: &Caller, member: &str, key: Option<KeyId>) -> Option<ErrorKind> {
+    let is_own = member == caller.identity.member() && key.is_none_or(|key| key == caller.key());
+    is_own.then(|| {
+        ErrorKind::Invalid(format!("{member} is the identity that this command uses: use another administrator's"))
+    })
+}
+
+pub(super) fn still_mounted(name: &str, mount: &SessionSummary) -> ErrorKind {
+    ErrorKind::Busy(format!("volume {name} is mounted on {} at {}", mount.host, mount.mount_point))
 }
 
 fn no_data() -> AdminReply {

@@ -2,5 +2,6 @@
 
 pub(crate) mod admin;
 pub(crate) mod dispatch;
+mod dry_run;
 pub(crate) mod node_report;
 pub(crate) mod server;

@@ -64,6 +64,7 @@ impl StandIn {
                 ToData::Reclaim { done, .. } => drop(done.send(Ok(()))),
                 ToData::Heal { reply, .. } => drop(reply.send(Vec::new())),
                 ToData::Digests { reply, .. } => drop(reply.send(Vec::new())),
+                ToData::Verify { reply, .. } => drop(reply),
                 ToData::Holdings { reply, .. } => drop(reply.send(None)),
                 ToData::Report { reply } => drop(reply.send(NodeReport::default())),
                 ToData::BackgroundWork { reply } => drop(reply.send(Vec::new())),

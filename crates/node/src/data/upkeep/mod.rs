@@ -7,6 +7,7 @@
 //! | `budget` | what resync and scrub may take, and how much less beside guests |
 //! | `resync` | shares the pace of resync among the groups that copy to a member |
 //! | `scrub`, `repair` | verifies every block, slowly; fetches those that are bad from other members |
+//! | `verification` | verifies one replica at once, on request; a task, and not in the list |
 //! | `retired_replicas` | gives back the room of replicas that have moved to other disks |
 //! | `forced_catch_up` | tells a replica that an operator forced what it had missed |
 //! | `reclaim` | deletes and cuts objects in all groups, for the metadata leader |
@@ -21,6 +22,7 @@ pub(crate) mod repair;
 pub(crate) mod resync;
 pub(crate) mod retired_replicas;
 pub(crate) mod scrub;
+pub(crate) mod verification;
 
 use super::counters::Counters;
 use super::host::Host;

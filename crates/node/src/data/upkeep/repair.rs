@@ -81,12 +81,20 @@ impl<N: Access> BackgroundWork<N> for Repairs {
     }
 }
 
-async fn repair<N: Access>(node: &N, bad: BadBlock) {
+/// Whether another replica has a good copy of the block.
+pub(super) async fn is_possible<N: Access>(node: &N, bad: BadBlock) -> bool {
+    let Some(expected) = bad.expected else { return false };
+    fetch(node, bad, expected).await.is_some()
+}
+
+/// Returns whether another replica had a good copy of the block.
+pub(super) async fn repair<N: Access>(node: &N, bad: BadBlock) -> bool {
     let BadBlock { key, chunk, block, expected } = bad;
     let fetched = match expected {
         None => Err("its own hash is lost as well"),
         Some(expected) => fetch(node, bad, expected).await.ok_or("no other member has a good copy now"),
     };
+    let has_good_copy = fetched.is_ok();
     node.act(|rooms| {
         let machines = &mut rooms.machines;
         let (kind, what) = match fetched {
@@ -110,6 +118,7 @@ async fn repair<N: Access>(node: &N, bad: BadBlock) {
         tracing::warn!("{text}");
         machines.tell_control(ToControl::Event(kind, text));
     });
+    has_good_copy
 }
 
 /// Asks all members, again after a pause: just after a start nobody is connected yet.
