@@ -29,6 +29,17 @@ pub enum Error {
     NoPath(TreePath),
     #[error("{0} belongs to snapshots: name a live file or directory")]
     NotLive(TreePath),
+    #[error("a symbolic link in {path} {why}: name the link's target as VOLUME/PATH")]
+    UnresolvedLink { path: TreePath, why: &'static str },
+    #[error(
+        "{path} leads through a symbolic link to {target}, which does not exist: name an existing file or directory"
+    )]
+    DanglingLink { path: TreePath, target: TreePath },
+    #[error(
+        "{0} is a symbolic link, so its snapshots would hold no data: remove its schedule or replication, and set that up \
+         again for the link's target"
+    )]
+    IsLink(TreePath),
     #[error("snapshot `{name}` does not hold {path}: see `weft snapshot info`")]
     NotInSnapshot { name: String, path: TreePath },
     #[error(

@@ -5,10 +5,13 @@
 //! The manual is `docs/BACKUP.md`.
 
 mod error;
+mod image_header;
+pub mod links;
 mod order;
 mod path;
 mod receive;
 mod record;
+pub mod references;
 pub mod replication;
 mod retention;
 pub mod schedule;

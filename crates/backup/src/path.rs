@@ -43,6 +43,19 @@ impl TreePath {
         Self(snapshot.path.join(&b'/'))
     }
 
+    /// `None` for a path that is absolute or too long, or has a `..`.
+    #[must_use]
+    pub fn from_path(path: &Path) -> Option<Self> {
+        Self::try_from(path.components().collect::<PathBuf>().as_os_str().as_bytes().to_vec()).ok()
+    }
+
+    /// `.snapshots/NAME` and the rest. The first part is empty for a live path.
+    pub(crate) fn split_at_snapshot(&self) -> (PathBuf, Self) {
+        let mut names = self.as_ref().components();
+        let root = names.by_ref().take(if self.as_ref().starts_with(SNAPSHOTS_DIRECTORY) { 2 } else { 0 }).collect();
+        (root, Self(names.as_path().as_os_str().as_bytes().to_vec()))
+    }
+
     #[must_use]
     pub fn is_root(&self) -> bool {
         self.0.is_empty()

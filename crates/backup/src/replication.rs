@@ -151,6 +151,14 @@ impl Replication {
         .await
     }
 
+    /// For dry runs of [`Replication::remove`] and [`Replication::promote`].
+    ///
+    /// # Errors
+    /// While a transfer into this side is under way.
+    pub async fn check_idle(&self, volume: &Volume) -> Result {
+        Staging::check_free(volume, &self.label()).await
+    }
+
     /// The snapshot that a promotion would make live.
     ///
     /// # Errors

@@ -88,6 +88,7 @@ impl Schedule {
         if snapshots::list(volume).await?.iter().any(|snapshot| snapshot.name == name) {
             return Ok(None);
         }
+        snapshots::check_source(volume, &self.path).await?;
         snapshots::check_room(volume).await?;
         match snapshots::take(volume, &self.path, &name).await {
             // Another box was faster.

@@ -72,6 +72,9 @@ pub async fn check_source(volume: &Volume, path: &TreePath) -> Result {
     if path.is_reserved() {
         return Err(Error::NotLive(path.clone()));
     }
+    if crate::links::target_of(volume, path).await?.is_some() {
+        return Err(Error::IsLink(path.clone()));
+    }
     if exists(volume, path).await? { Ok(()) } else { Err(Error::NoPath(path.clone())) }
 }
 

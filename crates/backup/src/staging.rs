@@ -54,6 +54,21 @@ impl Staging {
         Err(Error::UnderWay)
     }
 
+    /// Fails as [`Self::claim`] would while the name is in use, and writes nothing.
+    pub(crate) async fn check_free(volume: &Volume, name: &str) -> Result {
+        let is_claimed = async {
+            let path = Path::new(RECEIVING_DIRECTORY).join(name).with_extension(LOCK_ENDING);
+            let lock = volume.open(path, Access::Read).await?;
+            let is_locked = lock.is_locked(0..1).await;
+            lock.close().await.and(is_locked)
+        };
+        match is_claimed.await {
+            Ok(true) => Err(Error::UnderWay),
+            Err(ErrorKind::NotFound | ErrorKind::Stale) => Ok(()),
+            other => other.map(drop).doing(format!("read /{RECEIVING_DIRECTORY}")),
+        }
+    }
+
     async fn make(volume: &Volume, directory: PathBuf) -> Answer<Option<Self>> {
         let lock = directory.with_extension(LOCK_ENDING);
         for (path, new) in [(Path::new(RECEIVING_DIRECTORY), NewInode::Directory), (&lock, NewInode::Regular)] {

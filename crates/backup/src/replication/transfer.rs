@@ -44,6 +44,7 @@ impl Replication {
             }
             // What failed rounds have left must not pile up.
             delete_all_but(here, &series, base.as_ref()).await?;
+            snapshots::check_source(here, &self.path).await?;
             snapshots::check_room(here).await?;
             let moment = now.round(Unit::Millisecond).unwrap_or(now);
             let snapshot = snapshots::take(here, &self.path, &series.name_at(moment)).await?;
