@@ -1,7 +1,7 @@
 //! `weft disk`: what nodes store on, and how it comes and goes while everything runs.
 
 use super::relocation::{self, Goal};
-use super::{Consent, Context, Decision, node, status_to_list};
+use super::{Consent, Context, Decision, dry_run, node, status_to_list};
 use crate::output::Listing;
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use weft_admin::{Admin, unexpected};
 use weft_command::{Failure, Outcome, units};
-use weft_proto::admin::{AdminReply, AdminRequest, DiskReport, PlacementReport};
-use weft_types::DiskId;
+use weft_proto::admin::{AdminReply, AdminRequest, DiskReport, DryRun, PlacementReport};
 use weft_types::map::{ClusterMap, DiskRecord, DiskState, NodeRecord, NodeState};
+use weft_types::{DiskId, ErrorKind};
 
 /// A node hears within a lease that a disk was taken out.
 const LET_GO_PATIENCE: Duration = Duration::from_secs(10);
@@ -77,7 +77,7 @@ pub fn run(context: Context<'_>, command: &DiskCommand) -> Outcome {
             let map = admin.leader_status()?.map;
             let node = node::meant(&map.nodes, node)?;
             if *dry_run {
-                check_place(node, path)?;
+                check_add(&admin, node, path)?;
                 return relocation::foresee_disk(context, &admin, &map, node);
             }
             let disk = add(&admin, node, path)?;
@@ -96,8 +96,11 @@ pub fn run(context: Context<'_>, command: &DiskCommand) -> Outcome {
             let map = admin.leader_status()?.map;
             let disk = meant(&map, &arguments.disk)?;
             let what = format!("moves all replicas from disk {} to others and takes it out of the cluster", disk.id);
+            if arguments.consent.dry_run {
+                check_remove(&admin, disk)?;
+            }
             if arguments.consent.decide(context, &what)? == Decision::OnlySay {
-                return say_what_moves(&admin, &map, vec![disk.id]);
+                return crate::output::say(&relocation::describe(&admin.placement(vec![disk.id])?, &map));
             }
             remove(&admin, disk, &map)?;
             context.audience.show(disk, |disk| format!("disk {} is out of the cluster", disk.id))
@@ -203,8 +206,25 @@ fn add(admin: &Admin, node: &NodeRecord, path: &Path) -> Outcome<DiskId> {
     match admin.ask_node(node, AdminRequest::AddDisk { path: path.to_owned() }) {
         Ok(AdminReply::Disk { disk }) => Ok(disk),
         Ok(other) => Err(unexpected(&other)),
-        Err(why) => Err(Failure::failed(format!("could not make a disk on {}: {why}", node.name))),
+        Err(why) => Err(not_added(node, &why)),
     }
+}
+
+fn check_add(admin: &Admin, node: &NodeRecord, path: &Path) -> Outcome {
+    let path = check_place(node, path)?.to_owned();
+    dry_run::ask(admin, node, DryRun::AddDisk { path })?.map_err(|why| not_added(node, &why))
+}
+
+fn not_added(node: &NodeRecord, why: &ErrorKind) -> Failure {
+    Failure::failed(format!("could not make a disk on {}: {why}", node.name))
+}
+
+/// The first check that [`remove`] meets.
+fn check_remove(admin: &Admin, disk: &DiskRecord) -> Outcome {
+    if disk.state == DiskState::Active {
+        return relocation::check_places(&admin.placement(vec![disk.id])?);
+    }
+    dry_run::check(admin, DryRun::RemoveDisk { disk: disk.id }, "take the disk out of the cluster")
 }
 
 fn set_drained(admin: &Admin, disks: Vec<DiskId>, drain: bool) -> Outcome {
@@ -212,12 +232,6 @@ fn set_drained(admin: &Admin, disks: Vec<DiskId>, drain: bool) -> Outcome {
         AdminReply::Done => Ok(()),
         other => Err(unexpected(&other)),
     }
-}
-
-fn say_what_moves(admin: &Admin, map: &ClusterMap, disks: Vec<DiskId>) -> Outcome {
-    let report = admin.placement(disks)?;
-    relocation::check_places(&report)?;
-    crate::output::say(&relocation::describe(&report, map))
 }
 
 /// When replicas have nowhere to go, nothing is changed.
@@ -245,7 +259,9 @@ pub fn drain<T: Serialize>(
     map: &ClusterMap,
 ) -> Outcome {
     if how.dry_run {
-        return say_what_moves(admin, map, what.disks.clone());
+        let report = admin.placement(what.disks.clone())?;
+        relocation::check_places(&report)?;
+        return crate::output::say(&relocation::describe(&report, map));
     }
     if how.off {
         set_drained(admin, what.disks.clone(), false)?;
@@ -297,6 +313,13 @@ fn replace(context: Context<'_>, admin: &Admin, (text, with): (&str, &PathBuf), 
     let node = node.ok_or_else(|| Failure::failed(format!("the cluster map has no node for disk {}", disk.id)))?;
     let what =
         format!("adds {} as a disk on {} and takes disk {} out of the cluster", with.display(), node.name, disk.id);
+    if consent.dry_run {
+        check_add(admin, node, with)?;
+        // The replicas of an active disk have a place in any case: the new disk.
+        if disk.state != DiskState::Active {
+            check_remove(admin, disk)?;
+        }
+    }
     if consent.decide(context, &what)? == Decision::OnlySay {
         return Ok(());
     }

@@ -1,12 +1,12 @@
 //! `weft identity`: who can speak to the cluster besides its nodes, and shutting out who may no longer.
 
-use super::{Consent, Context, Decision};
+use super::{Consent, Context, Decision, dry_run};
 use crate::output::Listing;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use weft_admin::{Admin, unexpected};
 use weft_command::{Failure, Outcome};
-use weft_proto::admin::{AdminReply, AdminRequest, IdentitySummary};
+use weft_proto::admin::{AdminReply, AdminRequest, DryRun, IdentitySummary};
 use weft_types::KeyId;
 use weft_types::access::{Access, Rights};
 
@@ -121,6 +121,10 @@ fn revoke(context: Context<'_>, arguments: &RevokeArguments) -> Outcome {
         Some(key) => format!("permanently revokes key {key} of {member}"),
         None => format!("permanently revokes {member} with its {keys} keys, and fails the I/O of its mounts"),
     };
+    if arguments.consent.dry_run {
+        let change = DryRun::RevokeIdentity { member: member.clone(), key: arguments.key };
+        dry_run::check(&admin, change, &format!("revoke {member}"))?;
+    }
     if arguments.consent.decide(context, &what)? == Decision::OnlySay {
         return Ok(());
     }

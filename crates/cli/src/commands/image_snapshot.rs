@@ -1,6 +1,7 @@
 //! What `weft image` does by way of snapshots: clones, differences, and the copy of an image whose VM runs.
 
 use super::Context;
+use super::links::{follow, tell_if_followed, warn};
 use crate::output::Listing;
 use crate::place::Place;
 use crate::sessions::Sessions;
@@ -9,7 +10,8 @@ use serde::Serialize;
 use serde_json::json;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
-use weft_backup::{TreePath, snapshots};
+use weft_backup::references::{InClone, References};
+use weft_backup::{TreePath, links, snapshots};
 use weft_command::{Failure, Outcome, While, units};
 use weft_volume::{Access, Changes, Error, File, FileKind, RunKind, Snapshot, Volume};
 
@@ -27,6 +29,9 @@ pub struct CloneArguments {
     /// Clones to create, in order; if one fails, the earlier ones remain
     #[arg(value_name = "VOLUME/NEW", required = true)]
     clones: Vec<OsString>,
+    /// Clone even if links, data files or backing files lead out of the source; writes to the clone can then change the source
+    #[arg(long)]
+    allow_outside: bool,
 }
 
 #[derive(Args)]
@@ -42,14 +47,29 @@ pub struct DiffArguments {
 /// # Errors
 /// When the source is missing, or the new name is taken or in another volume.
 pub fn clone(context: Context<'_>, arguments: &CloneArguments) -> Outcome {
-    let source = Place::parse(&arguments.source)?;
-    let clones = arguments.clones.iter().map(|typed| place_of_clone(&source, typed)).collect::<Outcome<Vec<_>>>()?;
-    Sessions::new(context, PROGRAM)?.in_volume(&source.volume, async |volume| {
+    let typed = Place::parse(&arguments.source)?;
+    let mut clones = arguments.clones.iter().map(|clone| place_of_clone(&typed, clone)).collect::<Outcome<Vec<_>>>()?;
+    Sessions::new(context, PROGRAM)?.in_volume(&typed.volume, async |volume| {
+        let source = follow(volume, &typed).await?;
         if !snapshots::exists(volume, &source.path).await? {
             return Err(Failure::input(format!(
                 "there is no {source}: see `weft image list {0}` and `weft snapshot list {0}`",
                 source.volume
             )));
+        }
+        let mut warnings = Vec::new();
+        let references = match References::below(volume, &source.path).await {
+            Ok(references) => references,
+            Err(error) if arguments.allow_outside => {
+                warnings.push(format!("links and backing files were not checked: {error}"));
+                References::default()
+            }
+            Err(error) => return Err(Failure::failed(format!("{error}; --allow-outside clones without this check"))),
+        };
+        for clone in &mut clones {
+            clone.path = links::resolve_parent(volume, &clone.path).await?;
+            check_place_of_clone(&source, clone)?;
+            warnings.extend(check_references(&references, clone, arguments.allow_outside)?);
         }
         for (made, clone) in clones.iter().enumerate() {
             make_clone(volume, &source, clone).await.map_err(|failure| match made {
@@ -57,6 +77,8 @@ pub fn clone(context: Context<'_>, arguments: &CloneArguments) -> Outcome {
                 _ => Failure::failed(format!("{failure}; the clones that are named before {clone} were made")),
             })?;
         }
+        tell_if_followed(&typed, &source);
+        warn(warnings.iter());
         let made = |clone: &Place| json!({ "source": source.to_string(), "clone": clone.to_string() });
         let all = if let [one] = &clones[..] { made(one) } else { clones.iter().map(made).collect() };
         context.audience.show(&all, |_| {
@@ -72,12 +94,39 @@ fn place_of_clone(source: &Place, typed: &OsStr) -> Outcome<Place> {
             "a clone stays in the volume of its source: use `weft snapshot export` and `import` to reach another",
         ));
     }
+    check_place_of_clone(source, &clone).map(|()| clone)
+}
+
+fn check_place_of_clone(source: &Place, clone: &Place) -> Outcome {
     if clone.path.is_root() || clone.path.is_reserved() || clone.path.is_within(&source.path) {
         return Err(Failure::input(format!(
             "a clone cannot be at {clone}: name a new path outside of its source and of snapshots"
         )));
     }
-    Ok(clone)
+    Ok(())
+}
+
+/// Returns the warnings.
+fn check_references(references: &References, clone: &Place, allow_outside: bool) -> Outcome<Vec<String>> {
+    let mut warnings = Vec::new();
+    for (reference, effect) in references.outside_clone(&clone.path) {
+        let (consequence, remedy) = match effect {
+            InClone::SharedBase => (format!("which {clone} shares with its source"), None),
+            InClone::OtherBase => (
+                format!("which is another path when seen from {clone}"),
+                Some("put the clone beside its source, clone a directory that holds both files"),
+            ),
+            InClone::WritesOutside => (
+                format!("so writes to {clone} would change data outside of the clone"),
+                Some("clone a directory that holds the data and names them by a relative path within it"),
+            ),
+        };
+        if let Some(remedy) = remedy.filter(|_| !allow_outside) {
+            return Err(Failure::input(format!("{reference}, {consequence}: {remedy}, or add --allow-outside")));
+        }
+        warnings.push(format!("{reference}, {consequence}"));
+    }
+    Ok(warnings)
 }
 
 async fn make_clone(volume: &Volume, source: &Place, clone: &Place) -> Outcome {
@@ -132,7 +181,7 @@ pub fn diff(context: Context<'_>, arguments: &DiffArguments) -> Outcome {
 }
 
 async fn open_in(volume: &Volume, snapshot: &Snapshot, path: &TreePath) -> Outcome<File> {
-    snapshots::check_holds(volume, snapshot, path).await?;
+    let path = &links::resolve_in(volume, snapshot, path).await?;
     let doing = format!("open {path} in snapshot `{}`", snapshot.name);
     if volume.metadata(path.in_snapshot(snapshot)).await.doing(&doing)?.kind != FileKind::Regular {
         return Err(Failure::input(format!(

@@ -19,6 +19,10 @@ pub fn run(context: Context<'_>, directory: &Path, consent: Consent) -> Outcome 
     setup::check_store_lost(&place).map_err(|error| Failure::input(error.to_string()))?;
     preflight::check_stopped(&place).map_err(|error| Failure::failed(error.to_string()))?;
     let what = "gives this node an empty metadata store, which the other nodes then fill. Its disks stay as they are";
+    if consent.dry_run {
+        // The other nodes have to have a leader, and to accept this node's identity.
+        Admin::connect_as(&identity, PATIENCE)?.leader_status()?;
+    }
     if consent.decide(context, what)? == Decision::OnlySay {
         return Ok(());
     }

@@ -7,12 +7,14 @@ pub mod cluster;
 pub mod debug;
 pub mod dev;
 pub mod disk;
+mod dry_run;
 pub mod events;
 pub mod heal;
 pub mod identity;
 pub mod image;
 mod image_change;
 mod image_snapshot;
+mod links;
 pub mod lock;
 mod lost_store;
 pub mod manual;
@@ -24,6 +26,7 @@ pub mod node_status;
 mod readdress;
 pub mod recover;
 mod relocation;
+mod replica_count;
 pub mod replicate;
 pub mod schedule;
 pub mod secret;
@@ -97,6 +100,7 @@ impl Consent {
         match (self.yes, self.dry_run) {
             (true, _) => locate::only_one(context.cluster).map(|()| Decision::Proceed),
             (false, true) => {
+                locate::only_one(context.cluster)?;
                 crate::output::say(&format!("would do: {what}"))?;
                 Ok(Decision::OnlySay)
             }

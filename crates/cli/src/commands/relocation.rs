@@ -12,7 +12,7 @@ use weft_admin::Admin;
 use weft_command::{Failure, Outcome, units};
 use weft_meta::balance::{Wishes, forecast};
 use weft_meta::records::Balancing;
-use weft_proto::admin::{AdminReply, AdminRequest, PlacementReport};
+use weft_proto::admin::{AdminReply, AdminRequest, PlacementReport, ReplicaMove};
 use weft_types::limits::MAX_REPLICAS;
 use weft_types::map::{ClusterMap, DiskRecord, DiskState, NodeRecord, NodeState, PgRecord, VolumeRecord};
 use weft_types::{DiskId, NodeId, VolumeId};
@@ -95,17 +95,29 @@ pub fn foresee_disk(context: Context<'_>, admin: &Admin, map: &ClusterMap, node:
     let new = DiskRecord { id: DiskId(0), node: node.id, ..like.clone() };
     let mut with_it = map.clone();
     with_it.disks.push(new.clone());
-    let wishes = Wishes {
-        drained: report.drained.iter().copied().collect(),
-        in_maintenance: report.in_maintenance.iter().copied().collect(),
-        balancing: if report.automatic { Balancing::Automatic } else { Balancing::Off },
-        ..Wishes::default()
-    };
-    let replicas = forecast(&with_it, &wishes).moves.iter().filter(|next| next.to == Some(new.id)).count();
+    let replicas = forecast(&with_it, &wishes_of(&report)).moves.iter().filter(|next| next.to == Some(new.id)).count();
     context.audience.show(&Share { assumed_bytes: new.capacity_bytes, replicas }, |share| {
         let size = units::bytes(share.assumed_bytes);
         format!("{replicas} replicas would move to a new disk of {size} on {}; nothing was changed", node.name)
     })
+}
+
+fn wishes_of(report: &PlacementReport) -> Wishes {
+    Wishes {
+        drained: report.drained.iter().copied().collect(),
+        in_maintenance: report.in_maintenance.iter().copied().collect(),
+        balancing: if report.automatic { Balancing::Automatic } else { Balancing::Off },
+        ..Wishes::default()
+    }
+}
+
+/// The report as it would be with automatic rebalancing turned on or off.
+#[must_use]
+pub fn foresee_balancing(report: PlacementReport, map: &ClusterMap, automatic: bool) -> PlacementReport {
+    let report = PlacementReport { automatic, ..report };
+    let plan = forecast(map, &wishes_of(&report));
+    let ahead = plan.moves.iter().map(|next| ReplicaMove { pg: next.pg, from: next.from, to: next.to }).collect();
+    PlacementReport { ahead, without_place: plan.without_place, ..report }
 }
 
 /// What another number of replicas would come to.
@@ -117,7 +129,7 @@ struct Foreseen {
 
 /// # Errors
 /// When the volume cannot have so many replicas.
-pub fn foresee_replicas(context: Context<'_>, map: &ClusterMap, volume: &VolumeRecord, replicas: u8) -> Outcome {
+pub fn check_replicas(map: &ClusterMap, volume: &VolumeRecord, replicas: u8) -> Outcome {
     let has_disk = |node| map.disks.iter().any(|disk| disk.node == node && disk.state == DiskState::Active);
     let usable = map.nodes.iter().filter(|node| node.state == NodeState::Live && has_disk(node.id)).count();
     let (has, wants) = (usize::from(volume.replicas), usize::from(replicas));
@@ -128,11 +140,17 @@ pub fn foresee_replicas(context: Context<'_>, map: &ClusterMap, volume: &VolumeR
             volume.name
         )));
     }
+    Ok(())
+}
+
+/// # Errors
+/// When the output is closed.
+pub fn foresee_replicas(context: Context<'_>, volume: &VolumeRecord, replicas: u8) -> Outcome {
+    let (has, wants) = (usize::from(volume.replicas), usize::from(replicas));
     let groups = usize::from(volume.pg_count);
     let foreseen = Foreseen { made: wants.saturating_sub(has) * groups, deleted: has.saturating_sub(wants) * groups };
     context.audience.show(&foreseen, |Foreseen { made, deleted }| {
-        let risk = if *deleted > 0 { ". A block that is damaged in all copies that stay would be lost" } else { "" };
-        format!("{made} replicas of placement groups would be made, and {deleted} deleted; nothing was changed{risk}")
+        format!("{made} replicas of placement groups would be made, and {deleted} deleted; nothing was changed")
     })
 }
 

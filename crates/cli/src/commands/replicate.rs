@@ -2,7 +2,7 @@
 
 use super::schedule::{parse_interval, show_interval};
 use super::snapshot::{Replacing, line_of_kept};
-use super::{Consent, Context, Decision};
+use super::{Consent, Context, Decision, links};
 use crate::locate;
 use crate::output::Listing;
 use crate::place::Place;
@@ -92,15 +92,18 @@ pub fn run(context: Context<'_>, command: &ReplicateCommand) -> Outcome {
 }
 
 fn add(context: Context<'_>, sessions: &Sessions, arguments: &AddArguments) -> Outcome {
-    let place = Place::parse(&arguments.place)?;
+    let typed = Place::parse(&arguments.place)?;
     let identity =
         std::path::absolute(locate::identity_directory(Some(&arguments.to))?).doing("find the directory of --to")?;
-    let volume = arguments.to_volume.clone().unwrap_or_else(|| place.volume.clone());
+    let volume = arguments.to_volume.clone().unwrap_or_else(|| typed.volume.clone());
     let to = Destination { identity, volume, keep: arguments.keep.clone() };
-    sessions.in_volume(&place.volume, async |here| {
+    sessions.in_volume(&typed.volume, async |here| {
+        let place = links::follow(here, &typed).await?;
         let add =
             async |there: &Volume| Ok(Replication::add(here, there, &place.path, arguments.every, to.clone()).await?);
         sessions.with(&to.identity, &to.volume, add).await?;
+        links::tell_if_followed(&typed, &place);
+        links::warn_of_outside(here, &place.path, "is not replicated").await;
         let row = Row::of(&place.volume, here, Replication::find(here, &place.path).await?).await?;
         context.audience.show(&row, |_| {
             let (every, to) = (show_interval(arguments.every), show_destination(&to));
@@ -127,12 +130,19 @@ fn run_due(context: Context<'_>, sessions: &Sessions, only: Option<&Place>, when
     let (mut sent, mut failed, mut sending) = (Vec::new(), Vec::new(), 0);
     let troubles = sessions.in_each(only.map(|place| place.volume.as_str()), async |name, here| {
         let mut all = Replication::all(here).await?;
-        all.retain(|replication| only.is_none_or(|place| replication.path.is_within(&place.path)));
+        if let Some(typed) = only {
+            let place = links::among(here, typed, all.iter().map(|replication| &replication.path)).await?;
+            all.retain(|replication| replication.path.is_within(&place.path));
+        }
         for replication in all {
             sending += usize::from(matches!(replication.role, Role::Sends(_)));
             let of = Place::new(name, &replication.path).to_string();
             match run_one(sessions, here, &replication, when).await {
-                Ok(summary) => sent.extend(summary.map(|summary| Sent { of, summary })),
+                Ok(None) => {}
+                Ok(Some(summary)) => {
+                    links::warn_of_snapshot(here, &summary.snapshot).await;
+                    sent.push(Sent { of, summary });
+                }
                 Err(failure) => failed.push(format!("{of}: {failure}")),
             }
         }
@@ -231,10 +241,21 @@ fn status(context: Context<'_>, sessions: &Sessions, only: Option<&str>) -> Outc
     fail_with(&troubles)
 }
 
-fn promote(context: Context<'_>, sessions: &Sessions, place: &Place, replacing: Replacing) -> Outcome {
-    sessions.in_volume(&place.volume, async |volume| {
-        let replication = Replication::find(volume, &place.path).await?;
-        let Some(replaced) = replacing.decide(context, place, &replication.to_promote(volume).await?)? else {
+async fn find(volume: &Volume, typed: &Place) -> Outcome<(Place, Replication)> {
+    let all = Replication::all(volume).await?;
+    let place = links::among(volume, typed, all.iter().map(|replication| &replication.path)).await?;
+    let replication = Replication::find(volume, &place.path).await?;
+    Ok((place, replication))
+}
+
+fn promote(context: Context<'_>, sessions: &Sessions, typed: &Place, replacing: Replacing) -> Outcome {
+    sessions.in_volume(&typed.volume, async |volume| {
+        let (place, replication) = find(volume, typed).await?;
+        let snapshot = replication.to_promote(volume).await?;
+        if replacing.is_dry_run() {
+            replication.check_idle(volume).await?;
+        }
+        let Some(replaced) = replacing.decide(context, volume, &place, &snapshot).await? else {
             return Ok(());
         };
         context.audience.show(&replication.promote(volume, replaced).await?, |done| {
@@ -247,9 +268,12 @@ fn promote(context: Context<'_>, sessions: &Sessions, place: &Place, replacing: 
     })
 }
 
-fn remove(context: Context<'_>, sessions: &Sessions, place: &Place, consent: Consent) -> Outcome {
-    sessions.in_volume(&place.volume, async |volume| {
-        let replication = Replication::find(volume, &place.path).await?;
+fn remove(context: Context<'_>, sessions: &Sessions, typed: &Place, consent: Consent) -> Outcome {
+    sessions.in_volume(&typed.volume, async |volume| {
+        let (place, replication) = find(volume, typed).await?;
+        if consent.dry_run {
+            replication.check_idle(volume).await?;
+        }
         if consent.decide(context, &format!("ends the replication of {place} on this side"))? == Decision::OnlySay {
             return Ok(());
         }

@@ -1,6 +1,6 @@
 //! `weft schedule`: snapshots by the clock.
 
-use super::Context;
+use super::{Context, links};
 use crate::output::Listing;
 use crate::place::Place;
 use crate::sessions::{Sessions, fail_with};
@@ -69,10 +69,13 @@ pub fn run(context: Context<'_>, command: &ScheduleCommand) -> Outcome {
     let sessions = Sessions::new(context, "weft schedule")?;
     match command {
         ScheduleCommand::Set { place, every, keep } => {
-            let place = Place::parse(place)?;
-            let schedule = Schedule { path: place.path.clone(), every: *every, keep: keep.clone() };
-            sessions.in_volume(&place.volume, async |volume| {
+            let typed = Place::parse(place)?;
+            sessions.in_volume(&typed.volume, async |volume| {
+                let place = links::follow(volume, &typed).await?;
+                let schedule = Schedule { path: place.path.clone(), every: *every, keep: keep.clone() };
                 schedule.set(volume).await?;
+                links::tell_if_followed(&typed, &place);
+                links::warn_of_outside(volume, &place.path, "is outside of the scheduled snapshots").await;
                 context.audience.show(&Row::of(&place.volume, volume, schedule).await?, |_| {
                     let every = show_interval(*every);
                     format!(
@@ -83,10 +86,14 @@ pub fn run(context: Context<'_>, command: &ScheduleCommand) -> Outcome {
             })
         }
         ScheduleCommand::Remove { place } => {
-            let place = Place::parse(place)?;
-            sessions.in_volume(&place.volume, async |volume| Ok(Schedule::remove(volume, &place.path).await?))?;
-            context.audience.show(&json!({ "of": place.to_string() }), |_| {
-                format!("removed the schedule of {place}; its snapshots stay")
+            let typed = Place::parse(place)?;
+            sessions.in_volume(&typed.volume, async |volume| {
+                let all = Schedule::all(volume).await?;
+                let place = links::among(volume, &typed, all.iter().map(|schedule| &schedule.path)).await?;
+                Schedule::remove(volume, &place.path).await?;
+                context.audience.show(&json!({ "of": place.to_string() }), |_| {
+                    format!("removed the schedule of {place}; its snapshots stay")
+                })
             })
         }
         ScheduleCommand::List { volume } => list(context, &sessions, volume.as_deref()),
@@ -154,12 +161,16 @@ struct Done {
 fn run_due(context: Context<'_>, sessions: &Sessions, only: Option<&str>) -> Outcome {
     let (mut done, mut failed) = (Vec::new(), Vec::new());
     let troubles = sessions.in_each(only, async |name, volume| {
+        let before = done.len();
         for schedule in Schedule::all(volume).await? {
             let of = Place::new(name, &schedule.path).to_string();
             match schedule.run(volume, jiff::Timestamp::now()).await {
                 Ok(run) => done.push(Done { of, run }),
                 Err(error) => failed.push(format!("{of}: {error}")),
             }
+        }
+        for snapshot in done[before..].iter().filter_map(|done| done.run.taken.as_ref()) {
+            links::warn_of_snapshot(volume, snapshot).await;
         }
         Ok(())
     })?;

@@ -1,17 +1,19 @@
 //! `weft snapshot`: its arguments, and the commands that look at snapshots or change them.
 
 mod create;
+mod roll_back;
 mod stream;
+
+pub use roll_back::{Replacing, line_of_kept};
 
 use super::{Consent, Context, Decision};
 use crate::output::{Listing, pairs};
-use crate::place::{Place, parse_path};
+use crate::place::Place;
 use crate::sessions::Sessions;
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use serde_json::json;
 use std::path::PathBuf;
-use weft_backup::snapshots::{self, Replaced};
+use weft_backup::snapshots;
 use weft_backup::{Error, TreePath};
 use weft_command::{Failure, Outcome, units};
 use weft_volume::{SNAPSHOTS_DIRECTORY, Snapshot, SnapshotMark, Volume};
@@ -39,7 +41,7 @@ pub enum SnapshotCommand {
     /// Let a snapshot be deleted again; for administrators only
     Unprotect(Named),
     /// Roll the live files back to a snapshot
-    RollBack(RollBackArguments),
+    RollBack(roll_back::Arguments),
     /// Write a snapshot, or its changes since another one, as a checksummed stream
     Export(stream::ExportArguments),
     /// Create a snapshot from a stream; live files are not changed
@@ -60,47 +62,6 @@ pub struct Named {
     name: String,
 }
 
-#[derive(Args)]
-pub struct RollBackArguments {
-    #[command(flatten)]
-    named: Named,
-    /// Only this file or directory, from the root of the volume [default: all of the snapshot]
-    path: Option<std::ffi::OsString>,
-    #[command(flatten)]
-    replacing: Replacing,
-}
-
-/// For commands that replace live files.
-#[derive(Clone, Copy, Args)]
-pub struct Replacing {
-    /// Do not keep the replaced files as a snapshot NAME-before-rollback
-    #[arg(long)]
-    discard: bool,
-    #[command(flatten)]
-    consent: Consent,
-}
-
-impl Replacing {
-    /// `None`: nothing is to be done.
-    ///
-    /// # Errors
-    /// Without consent.
-    pub fn decide(self, context: Context<'_>, place: &Place, snapshot: &Snapshot) -> Outcome<Option<Replaced>> {
-        let (replaced, fate) =
-            if self.discard { (Replaced::Discard, "is lost") } else { (Replaced::Keep, "is kept as a snapshot") };
-        let (name, taken) = (&snapshot.name, units::utc(snapshot.taken.seconds));
-        let doubt = if snapshot.doubtful { "the doubtful " } else { "" };
-        let what = format!("replaces {place} with {doubt}snapshot {name} of {taken} UTC (what is there now {fate})");
-        Ok((self.consent.decide(context, &what)? == Decision::Proceed).then_some(replaced))
-    }
-}
-
-/// A further line, when a rollback has kept something.
-#[must_use]
-pub fn line_of_kept(kept_as: Option<&str>) -> String {
-    kept_as.map(|name| format!("\nwhat was there is snapshot {name}")).unwrap_or_default()
-}
-
 /// # Errors
 /// As the commands say.
 pub fn run(context: Context<'_>, command: &SnapshotCommand) -> Outcome {
@@ -113,7 +74,7 @@ pub fn run(context: Context<'_>, command: &SnapshotCommand) -> Outcome {
         SnapshotCommand::Delete { named, consent } => delete(context, named, *consent),
         SnapshotCommand::Protect(named) => mark(context, named, SnapshotMark::Protect, "protect"),
         SnapshotCommand::Unprotect(named) => mark(context, named, SnapshotMark::Unprotect, "unprotect"),
-        SnapshotCommand::RollBack(arguments) => roll_back(context, arguments),
+        SnapshotCommand::RollBack(arguments) => roll_back::run(context, arguments),
         SnapshotCommand::Export(arguments) => stream::export(context, arguments),
         SnapshotCommand::Import(arguments) => stream::import(context, arguments),
         SnapshotCommand::Verify { source } => stream::verify(context, source),
@@ -226,19 +187,5 @@ fn mark(context: Context<'_>, named: &Named, mark: SnapshotMark, verb: &str) -> 
             .await
             .map_err(|cause| Error::of(cause, format!("{verb} snapshot `{name}`")))?;
         context.audience.show(&Row::of(&snapshots::find(volume, &name).await?), |_| format!("{verb}ed snapshot {name}"))
-    })
-}
-
-fn roll_back(context: Context<'_>, arguments: &RollBackArguments) -> Outcome {
-    let path = arguments.path.as_deref().map(parse_path).transpose()?;
-    arguments.named.with(context, async |volume, snapshot| {
-        let place = Place::new(&arguments.named.volume, &path.unwrap_or_else(|| TreePath::of(&snapshot)));
-        snapshots::check_holds(volume, &snapshot, &place.path).await?;
-        let Some(replaced) = arguments.replacing.decide(context, &place, &snapshot)? else { return Ok(()) };
-        let kept_as = snapshots::roll_back(volume, &snapshot, &place.path, replaced).await?;
-        let done = json!({ "of": place.to_string(), "snapshot": snapshot.name, "kept_as": kept_as });
-        context
-            .audience
-            .show(&done, |_| format!("rolled {place} back to {}{}", snapshot.name, line_of_kept(kept_as.as_deref())))
     })
 }

@@ -127,21 +127,26 @@ fn choose(
         what += ". Never start the removed nodes again, not even to inspect them: they would continue as a second \
              copy of the old cluster";
     }
+    if consent.dry_run {
+        check_no_leader(place)?;
+    }
     if consent.decide(context, &what)? == Decision::OnlySay {
         return Ok(None);
     }
-    // The state is being read on a runtime, on which nobody may wait for another one.
-    let asked = std::thread::scope(|scope| scope.spawn(|| leader(place)).join());
-    let leader =
-        asked.map_err(|_| Failure::failed("the thread that looks for the metadata leader panicked".to_owned()))??;
-    if let Some(leader) = leader {
-        let why = format!("node {leader} leads the cluster, so no recovery is needed: nothing was changed");
-        return Err(Failure::failed(why));
-    }
+    check_no_leader(place)?;
     for warning in &warnings {
         crate::output::tell(warning);
     }
     Ok(Some(nodes.iter().map(|node| node.id).collect()))
+}
+
+fn check_no_leader(place: &Place) -> Outcome {
+    // The state is being read on a runtime, on which nobody may wait for another one.
+    let asked = std::thread::scope(|scope| scope.spawn(|| leader(place)).join());
+    let leader =
+        asked.map_err(|_| Failure::failed("the thread that looks for the metadata leader panicked".to_owned()))??;
+    let Some(leader) = leader else { return Ok(()) };
+    Err(Failure::failed(format!("node {leader} leads the cluster, so no recovery is needed: nothing was changed")))
 }
 
 fn warnings(place: &Place, known: &Known, basis: Basis<'_>) -> Vec<String> {

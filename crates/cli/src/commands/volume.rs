@@ -2,8 +2,9 @@
 
 use super::heal::{self, DigestArguments, HealArguments};
 use super::node::Switch;
-use super::relocation::{self, Goal, Patience};
-use super::{Consent, Context, Decision};
+use super::relocation::{self, Goal};
+use super::replica_count::{self, SetArguments};
+use super::{Consent, Context, Decision, dry_run};
 use crate::output::{Listing, pairs};
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
@@ -11,7 +12,7 @@ use weft_admin::unexpected;
 use weft_client::VolumeRoom;
 use weft_command::{Failure, Outcome, check_name, units};
 use weft_health::{VolumeHealth, wait_until_it_serves};
-use weft_proto::admin::{AdminReply, AdminRequest, ClusterStatus, VolumeSummary};
+use weft_proto::admin::{AdminReply, AdminRequest, ClusterStatus, DryRun, VolumeSummary};
 use weft_types::map::{DiskRecord, DiskState, PgRecord, VolumeRecord, VolumeState};
 use weft_types::{AckMode, ChunkSize, limits};
 
@@ -64,25 +65,11 @@ pub struct CreateArguments {
 }
 
 #[derive(Args)]
-pub struct SetArguments {
-    /// Name of the volume
-    name: String,
-    /// Copies of every chunk, each on another node
-    #[arg(long)]
-    replica: u8,
-    /// Show how many replicas would be created or deleted, and change nothing
-    #[arg(long)]
-    dry_run: bool,
-    #[command(flatten)]
-    patience: Patience,
-}
-
-#[derive(Args)]
 pub struct RebalanceArguments {
     /// Whether replicas move automatically after a node or disk is added
     #[arg(long, value_enum)]
     automatic: Option<Switch>,
-    /// Show what has to move, and return without waiting for it
+    /// Show what has to move, and change nothing
     #[arg(long)]
     dry_run: bool,
 }
@@ -111,7 +98,7 @@ pub fn run(context: Context<'_>, command: &VolumeCommand) -> Outcome {
         VolumeCommand::List => list(context),
         VolumeCommand::Info { name } => info(context, name),
         VolumeCommand::Status { name } => status(context, name),
-        VolumeCommand::Set(arguments) => set(context, arguments),
+        VolumeCommand::Set(arguments) => replica_count::set(context, arguments),
         VolumeCommand::Rebalance(arguments) => rebalance(context, arguments),
         VolumeCommand::Delete(arguments) => delete(context, arguments),
         VolumeCommand::Heal(arguments) => heal::run(context, arguments),
@@ -265,39 +252,24 @@ fn room_of(room: &VolumeRoom, status: &ClusterStatus) -> String {
     format!("{free}; disk {short} of {} will be full first", node.name)
 }
 
-fn set(context: Context<'_>, arguments: &SetArguments) -> Outcome {
-    let admin = context.connect()?;
-    let (record, replicas) = (admin.volume(&arguments.name)?.record, arguments.replica);
-    if arguments.dry_run {
-        return relocation::foresee_replicas(context, &admin.status()?.map, &record, replicas);
-    }
-    let name = record.name;
-    let request = AdminRequest::SetReplicas { name: name.clone(), replicas };
-    let volume = match admin.ask(request, &format!("change volume `{name}`"))? {
-        AdminReply::Volume(volume) => volume,
-        other => return Err(unexpected(&other)),
-    };
-    if arguments.patience.no_wait {
-        return context.audience.show(&volume, |v| format!("volume {} is to have {} replicas", v.name, v.replicas));
-    }
-    let moved = relocation::wait(&admin, &Goal::AtRest)?;
-    relocation::show(context, &moved, &format!("volume {name} has {replicas} replicas"))
-}
-
 fn rebalance(context: Context<'_>, arguments: &RebalanceArguments) -> Outcome {
     let admin = context.connect()?;
-    if let Some(switch) = arguments.automatic {
-        let automatic = switch == Switch::On;
+    let wanted = arguments.automatic.map(|switch| switch == Switch::On);
+    if let Some(automatic) = wanted.filter(|_| !arguments.dry_run) {
         match admin.ask(AdminRequest::SetBalancing { automatic }, "change how replicas move")? {
             AdminReply::Done => {}
             other => return Err(unexpected(&other)),
         }
     }
-    let (report, map) = (admin.placement(Vec::new())?, admin.status()?.map);
+    let (mut report, map) = (admin.placement(Vec::new())?, admin.status()?.map);
+    if let Some(automatic) = wanted.filter(|automatic| *automatic != report.automatic) {
+        report = relocation::foresee_balancing(report, &map, automatic);
+    }
     if arguments.dry_run || !report.automatic {
         return context.audience.show(&report, |report| {
             let how = if report.automatic { "automatically" } else { "only when an administrator drains a disk" };
-            format!("{}; replicas move {how}", relocation::describe(report, &map))
+            let verb = if arguments.dry_run && wanted.is_some() { "would move" } else { "move" };
+            format!("{}; replicas {verb} {how}", relocation::describe(report, &map))
         });
     }
     let moved = relocation::wait(&admin, &Goal::AtRest)?;
@@ -312,11 +284,15 @@ fn delete(context: Context<'_>, arguments: &DeleteArguments) -> Outcome {
         arguments.name,
         content(volume.inodes)
     );
+    let doing = format!("delete volume `{}`", arguments.name);
+    if arguments.consent.dry_run {
+        dry_run::check(&admin, DryRun::DeleteVolume { name: arguments.name.clone() }, &doing)?;
+    }
     if arguments.consent.decide(context, &what)? == Decision::OnlySay {
         return Ok(());
     }
     let request = AdminRequest::DeleteVolume { name: arguments.name.clone() };
-    match admin.ask(request, &format!("delete volume `{}`", arguments.name))? {
+    match admin.ask(request, &doing)? {
         AdminReply::Done => context.audience.show(&volume, |v| format!("deleted volume {}", v.record.name)),
         other => Err(unexpected(&other)),
     }

@@ -4,6 +4,7 @@ use crate::commands::{Consent, Context, Decision};
 use clap::Args;
 use serde::Serialize;
 use std::hash::{BuildHasher, RandomState};
+use std::path::Path;
 use std::time::Duration;
 use weft_admin::{Admin, unexpected};
 use weft_command::{Failure, Outcome, units};
@@ -48,14 +49,35 @@ struct ShownFinding {
 /// When the cluster does not answer; with exit code 1 when a volume is unchecked or a finding is not repaired.
 pub fn run(context: Context<'_>, arguments: &CheckArguments) -> Outcome {
     let admin = context.connect()?;
-    let action = action(context, arguments)?;
-    let report = ask(&admin, &action)?;
+    let (action, report) = if arguments.consent.dry_run {
+        let report = ask(&admin, &CheckAction::Report)?;
+        check_accept(&admin, arguments, &report)?;
+        (action(context, arguments)?, report)
+    } else {
+        let action = action(context, arguments)?;
+        let report = ask(&admin, &action)?;
+        (action, report)
+    };
     let clean = report.unchecked.is_empty() && report.findings.iter().all(|f| f.state == FindingState::Repaired);
     let findings =
         report.findings.into_iter().map(|finding| ShownFinding { what: explain(&finding), finding }).collect();
     let shown = Shown { clean, files: report.files, changed: report.changed, unchecked: report.unchecked, findings };
     context.audience.show(&shown, |shown| describe(shown, &action))?;
     if clean { Ok(()) } else { Err(Failure::failed("the check could not verify everything: see above")) }
+}
+
+/// The leader accepts only a path at or below which the check has named a file.
+fn check_accept(admin: &Admin, arguments: &CheckArguments, report: &CheckReport) -> Outcome {
+    let Some(place) = &arguments.accept else { return Ok(()) };
+    let (volume, path) = place.split_once('/').unwrap_or((place, ""));
+    admin.volume(volume)?;
+    let path = format!("/{path}");
+    let is_named = |finding: &CheckFinding| finding.volume == volume && Path::new(&finding.path).starts_with(&path);
+    // The report lacks the findings of a volume that could not be checked.
+    if report.findings.iter().any(is_named) || report.unchecked.iter().any(|unchecked| unchecked.volume == volume) {
+        return Ok(());
+    }
+    Err(Failure::input(format!("the check has named no file at or below {volume}{path}: see `weft cluster check`")))
 }
 
 fn action(context: Context<'_>, arguments: &CheckArguments) -> Outcome<CheckAction> {

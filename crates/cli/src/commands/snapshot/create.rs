@@ -1,7 +1,7 @@
 //! `weft snapshot create`, with the commands that freeze and thaw guests. `--after` runs whatever became of the snapshot.
 
 use super::{Row, files_of, in_volume};
-use crate::commands::Context;
+use crate::commands::{Context, links};
 use crate::interrupt::Interrupt;
 use crate::place::Place;
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -46,8 +46,9 @@ pub fn run(context: Context<'_>, arguments: &Arguments) -> Outcome {
 
 /// Takes `after` when it runs it.
 fn create(context: Context<'_>, arguments: &Arguments, after: &mut Option<&str>) -> Outcome {
-    let (place, name) = (Place::parse(&arguments.place)?, &arguments.name);
-    in_volume(context, &place.volume, async |volume| {
+    let (typed, name) = (Place::parse(&arguments.place)?, &arguments.name);
+    in_volume(context, &typed.volume, async |volume| {
+        let place = links::follow(volume, &typed).await?;
         check(volume, &place, arguments).await?;
         let mut interrupt = Interrupt::new()?;
         let taking = async {
@@ -70,6 +71,8 @@ fn create(context: Context<'_>, arguments: &Arguments, after: &mut Option<&str>)
             snapshot.protected = true;
         }
         thawed.map_err(|why| Failure::failed(format!("snapshot `{name}` was taken, but {why}")))?;
+        links::tell_if_followed(&typed, &place);
+        links::warn_of_snapshot(volume, name).await;
         let holds = files_of(snapshot.files.into(), snapshot.size_bytes);
         context.audience.show(&Row::of(&snapshot), |_| format!("took snapshot {name} of {place}: {holds}"))
     })

@@ -3,7 +3,7 @@
 //! The file or pipe has a thread of its own. It hashes there, and a pipe that stands still does not keep Ctrl-C from working.
 
 use super::{Named, files_of, in_volume};
-use crate::commands::Context;
+use crate::commands::{Context, links};
 use crate::output::Audience;
 use crate::privacy;
 use crate::sessions::until_interrupted;
@@ -14,7 +14,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 use tokio::sync::{mpsc, oneshot};
 use weft_backup::stream::{Reader, Writer};
-use weft_backup::{Error, QUEUED_RECORDS, Record, Staging, Summary, snapshots};
+use weft_backup::{Error, QUEUED_RECORDS, Record, Staging, Summary, TreePath, snapshots};
 use weft_command::{Failure, Outcome, While, units};
 use weft_image::{Target, TargetFormat};
 
@@ -79,6 +79,7 @@ pub fn export(context: Context<'_>, arguments: &ExportArguments) -> Outcome {
                 failed??
             }
         };
+        links::warn_of_outside_in(volume, &snapshot, &TreePath::of(&snapshot), "is outside of the stream").await;
         match context.audience {
             Audience::Person if is_pipe => eprintln!("{}", describe("exported", &summary)),
             Audience::Program if is_pipe => eprintln!("{}", serde_json::to_string(&summary).doing("write JSON")?),
@@ -113,7 +114,9 @@ pub fn import(context: Context<'_>, arguments: &ImportArguments) -> Outcome {
         });
         let received = received.await;
         staging.remove().await;
-        context.audience.show(&received?, |summary| describe("imported", summary))
+        let received = received?;
+        links::warn_of_snapshot(volume, &received.snapshot).await;
+        context.audience.show(&received, |summary| describe("imported", summary))
     })
 }
 

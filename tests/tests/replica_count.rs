@@ -1,0 +1,137 @@
+//! Lowering the number of replicas asks on a terminal and never deletes the last good copy of a block. Dry runs are refused where
+//! real runs are.
+
+use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::os::fd::FromRawFd;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::ptr::{null, null_mut};
+use weft_tests::cluster::{Cluster, HEAL_PATIENCE, pattern, wait_until};
+use weft_tests::program::{output, said};
+use weft_tests::snapshots::Typist;
+
+const CHUNK_BYTES: usize = 4 << 20;
+/// More than a node verifies for one request.
+const CHUNKS: usize = 18;
+
+#[test]
+fn fewer_replicas_keep_a_good_copy_of_every_block_and_dry_runs_are_honest() {
+    let cluster = Cluster::start();
+    let weft = Typist::when_ready(cluster.data());
+    weft.ok("volume create few --groups 1");
+    let mount = cluster.files().join("few");
+    weft.mount("few", &mount);
+    let good = pattern(7, 0, CHUNKS * CHUNK_BYTES);
+    fs::write(mount.join("disk.raw"), &good).unwrap();
+    File::open(mount.join("disk.raw")).unwrap().sync_all().unwrap();
+    dry_runs(&cluster, &weft);
+
+    let replicas = || weft.json("volume info few")["record"]["replicas"].as_u64().unwrap();
+    let (code, shown) = on_a_terminal(&weft, "volume set few --replica 1", "\n");
+    assert!(code == Some(2) && shown.contains("deletes 2 of the 3 copies"), "{shown}");
+
+    let flip = |node: u64, chunk: usize| flip_a_byte(&cluster, node, &good[chunk * CHUNK_BYTES..][..4096]);
+    // Each node has the only good copy of one block, so whichever stays needs the other two.
+    for (chunk, nodes) in [(0, [2, 3]), (1, [1, 3]), (CHUNKS - 1, [1, 2])] {
+        nodes.into_iter().for_each(|node| flip(node, chunk));
+    }
+    let dry = output(&mut weft.command("volume set few --replica 1 --dry-run"));
+    assert!(dry.status.success() && said(&dry).contains("6 damaged blocks would be repaired"), "{}", said(&dry));
+    assert_eq!(cluster.counters("blocks_repaired"), [0, 0, 0]);
+
+    (1..=3).for_each(|node| flip(node, 2));
+    weft.fails("volume set few --replica 1", "could not be repaired");
+    assert_eq!(replicas(), 3);
+    flip(3, 2);
+
+    let (code, shown) = on_a_terminal(&weft, "volume set few --replica 1", "y\n");
+    assert!(code == Some(0) && shown.contains("volume few has 1 replicas"), "{shown}");
+    assert_eq!(weft.json("volume status few")["groups"][0]["members"].as_array().unwrap().len(), 1);
+    assert!(fs::read(mount.join("disk.raw")).unwrap() == good, "a block was lost");
+
+    // A script is not asked.
+    weft.ok("volume set vms --replica 2 --no-wait");
+    let holder = weft.json("volume status few")["groups"][0]["members"][0]["node"].as_u64().unwrap();
+    rustix::mount::unmount(&mount, rustix::mount::UnmountFlags::DETACH).unwrap();
+    cluster.kill_node(holder);
+    wait_until("the node to be down", HEAL_PATIENCE, || {
+        !said(&output(&mut weft.command(&format!("node remove node-{holder}")))).contains("is live")
+    });
+    refused_alike(&weft, &format!("node remove node-{holder}"), " --yes", "the only good copy");
+}
+
+fn refused_alike(weft: &Typist, line: &str, consent: &str, says: &str) {
+    let [dry, real] = [" --dry-run", consent].map(|flag| output(&mut weft.command(&format!("{line}{flag}"))));
+    assert!(!real.status.success() && said(&real).contains(says), "{line}: {}", said(&real));
+    assert!(said(&dry).contains(says) && dry.stdout.is_empty(), "{line}: {}", said(&dry));
+    assert_eq!(dry.status.code(), real.status.code(), "{line}");
+}
+
+fn dry_runs(cluster: &Cluster, weft: &Typist) {
+    let used = cluster.files().join("used");
+    fs::create_dir(&used).unwrap();
+    fs::write(used.join("letter"), "dear").unwrap();
+    let disk = weft.json("disk list")[0]["id"].as_str().unwrap().to_owned();
+    let administrator = weft.json("identity list");
+    let mut members = administrator.as_array().unwrap().iter().filter_map(|identity| identity["member"].as_str());
+    let own = members.find(|member| member.starts_with("admin-")).unwrap();
+    for (line, consent, says) in [
+        ("volume delete few".to_owned(), " --yes", "is mounted on"),
+        ("volume set few --replica 0".to_owned(), "", "1 to 3 replicas"),
+        ("disk add node-1 relative".to_owned(), "", "absolute path"),
+        (format!("disk add node-1 {}", used.display()), "", "is not empty"),
+        (format!("disk replace {disk} --with {}", used.display()), " --yes", "is not empty"),
+        (format!("disk remove {disk}"), " --yes", "nowhere to go"),
+        ("node drain node-1".to_owned(), "", "nowhere to go"),
+        (format!("identity revoke {own}"), " --yes", "that this command uses"),
+        ("cluster check --accept few/disk.raw".to_owned(), " --yes", "has named no file"),
+    ] {
+        refused_alike(weft, &line, consent, says);
+    }
+    assert_eq!(weft.json("volume rebalance --automatic off --dry-run")["automatic"], false);
+    assert_eq!(weft.json("volume rebalance --dry-run")["automatic"], true, "a dry run has changed the setting");
+    weft.ok("volume create spare --groups 1");
+    weft.ok("volume delete spare --dry-run");
+    weft.ok("volume delete spare --yes");
+}
+
+/// The exit code, and what the terminal shows.
+fn on_a_terminal(weft: &Typist, line: &str, typed: &str) -> (Option<i32>, String) {
+    let (mut ours, mut theirs) = (0, 0);
+    // SAFETY: the call writes two new descriptors, and each gets one owner.
+    let (mut ours, theirs) = unsafe {
+        assert_eq!(libc::openpty(&raw mut ours, &raw mut theirs, null_mut(), null(), null()), 0);
+        (File::from_raw_fd(ours), File::from_raw_fd(theirs))
+    };
+    let copy = || theirs.try_clone().unwrap();
+    let mut child = weft.command(line).stdin(copy()).stdout(copy()).stderr(copy()).spawn().unwrap();
+    drop(theirs);
+    ours.write_all(typed.as_bytes()).unwrap();
+    let mut shown = Vec::new();
+    // It ends with EIO when the program has exited.
+    let _ = ours.read_to_end(&mut shown);
+    (child.wait().unwrap().code(), String::from_utf8_lossy(&shown).into_owned())
+}
+
+/// In the chunk file that begins with `block`. A second call restores the byte.
+fn flip_a_byte(cluster: &Cluster, node: u64, block: &[u8]) {
+    let (chunks, mut found) = (cluster.data().join(format!("node-{node}/disks/0/chunks")), None);
+    wait_until("the chunk file", HEAL_PATIENCE, || {
+        found = chunk_file(&chunks, block);
+        found.is_some()
+    });
+    let (file, mut byte) = (File::options().read(true).write(true).open(found.unwrap()).unwrap(), [0]);
+    file.read_exact_at(&mut byte, 0).unwrap();
+    file.write_all_at(&[byte[0] ^ 0x10], 0).unwrap();
+    file.sync_all().unwrap();
+}
+
+fn chunk_file(path: &Path, block: &[u8]) -> Option<PathBuf> {
+    if let Ok(entries) = fs::read_dir(path) {
+        return entries.flatten().find_map(|entry| chunk_file(&entry.path(), block));
+    }
+    let mut first = [0; 4096];
+    File::open(path).ok()?.read_exact(&mut first).ok()?;
+    (first[1..] == block[1..]).then(|| path.to_owned())
+}
