@@ -38,6 +38,11 @@ fn advice(line: &str, message: &str) -> Option<String> {
     if line.starts_with('[') && message.starts_with("unknown field") {
         return Some(format!("node.toml has no sections: remove `{}`", line.escape_debug()));
     }
+    if line.starts_with("```") {
+        return Some(
+            "remove the lines with ```, which belong to the page that the settings were copied from".to_owned(),
+        );
+    }
     if line.starts_with(';') || line.starts_with("//") {
         return Some("a comment begins with #".to_owned());
     }
@@ -49,7 +54,7 @@ fn advice(line: &str, message: &str) -> Option<String> {
     }
     let value = value.trim_start().trim_start_matches(['=', ':']).trim().trim_end_matches([';', ',']);
     let corrected = meant(key, example, value).map(|value| format!("{key} = {value}"));
-    Some(match corrected.filter(|corrected| NodeConfig::parse(corrected).is_ok()) {
+    Some(match corrected.filter(|corrected| is_valid(corrected)) {
         // The line is right, and the fault lies before it.
         Some(corrected) if corrected == line => return None,
         Some(corrected) => format!("write `{corrected}`"),
@@ -58,6 +63,11 @@ fn advice(line: &str, message: &str) -> Option<String> {
         }
         None => format!("{key} has an invalid value ({message}): write for example `{key} = {example}`"),
     })
+}
+
+/// Not `NodeConfig::parse`, which would ask for advice again.
+fn is_valid(line: &str) -> bool {
+    toml::from_str::<NodeConfig>(line).is_ok_and(|config| config.check().is_ok())
 }
 
 /// The TOML form of a value whose meaning is clear.
@@ -126,6 +136,7 @@ mod tests {
             ("control_port = 70000", "for example `control_port = 7400`"),
             ("name =", "for example `name = \"box1\"`"),
             ("[node]\nname = \"a\"", "remove `[node]`"),
+            ("```toml", "remove the lines with ```"),
             ("; box", "a comment begins with #"),
             ("witness = true\nwitness = false", "line 2: witness is set twice"),
         ] {
