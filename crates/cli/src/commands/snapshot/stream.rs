@@ -79,7 +79,10 @@ pub fn export(context: Context<'_>, arguments: &ExportArguments) -> Outcome {
                 failed??
             }
         };
-        links::warn_of_outside_in(volume, &snapshot, &TreePath::of(&snapshot), "is outside of the stream").await;
+        // With a pipe and `--json`, standard error is the JSON document.
+        if !is_pipe || context.audience == Audience::Person {
+            links::warn_of_outside_in(volume, &snapshot, &TreePath::of(&snapshot), "is outside of the stream").await;
+        }
         match context.audience {
             Audience::Person if is_pipe => eprintln!("{}", describe("exported", &summary)),
             Audience::Program if is_pipe => eprintln!("{}", serde_json::to_string(&summary).doing("write JSON")?),
