@@ -20,8 +20,9 @@ const RESERVED_BYTES: u64 = 48 << 20;
 const ZEROED_BYTES: u64 = 16 << 20;
 const ENOSPC: i32 = 28;
 const CHUNK_BYTES: u64 = 4 << 20;
-/// For all three disks, including the reserve of a sixteenth of the file system, which they share.
-const ROOM_FOR_DATA: u64 = (512 << 20) + FILESYSTEM_BYTES / 16;
+/// For all three disks, including the reserve of a sixteenth of the file system, which they share. A disk counts as having
+/// free space again only when more than a fifth of it is free.
+const ROOM_FOR_DATA: u64 = (672 << 20) + FILESYSTEM_BYTES / 16;
 /// What a guest writes, and what there is room for before somebody makes more.
 const GUEST_MIB: u64 = 144;
 const ROOM_FOR_GUEST: u64 = 80 << 20;
