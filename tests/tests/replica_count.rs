@@ -72,10 +72,10 @@ fn dry_runs(cluster: &Cluster, weft: &Typist) {
     let used = cluster.files().join("used");
     fs::create_dir(&used).unwrap();
     fs::write(used.join("letter"), "dear").unwrap();
-    let disk = weft.json("disk list")[0]["id"].as_str().unwrap().to_owned();
-    let administrator = weft.json("identity list");
-    let mut members = administrator.as_array().unwrap().iter().filter_map(|identity| identity["member"].as_str());
-    let own = members.find(|member| member.starts_with("admin-")).unwrap();
+    let disk = weft.json("disk list")[0]["id_text"].as_str().unwrap().to_owned();
+    let identity = &weft.json("identity list")[0];
+    let member = identity["identity"].as_str().unwrap();
+    let no_key = identity["key"].as_str().unwrap().replace(|c: char| c.is_ascii_hexdigit(), "1");
     for (line, consent, says) in [
         ("volume delete few".to_owned(), " --yes", "is mounted on"),
         ("volume set few --replica 0".to_owned(), "", "1 to 3 replicas"),
@@ -84,7 +84,7 @@ fn dry_runs(cluster: &Cluster, weft: &Typist) {
         (format!("disk replace {disk} --with {}", used.display()), " --yes", "is not empty"),
         (format!("disk remove {disk}"), " --yes", "nowhere to go"),
         ("node drain node-1".to_owned(), "", "nowhere to go"),
-        (format!("identity revoke {own}"), " --yes", "that this command uses"),
+        (format!("identity revoke {member} --key {no_key}"), " --yes", "has no key"),
         ("cluster check --accept few/disk.raw".to_owned(), " --yes", "has named no file"),
     ] {
         refused_alike(weft, &line, consent, says);
