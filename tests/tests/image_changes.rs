@@ -3,10 +3,11 @@
 use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use weft_tests::cluster::{Cluster, pattern};
 use weft_tests::locker::Locker;
 use weft_tests::program::{output, run, said};
+use weft_tests::refusal::refused;
 use weft_tests::snapshots::Typist;
 
 const LOCKER: &str = env!("CARGO_BIN_EXE_lock-client");
@@ -68,6 +69,30 @@ fn images_are_changed_without_a_copy_and_not_under_a_vm() {
     typist.fails("image clone vms/b.QCOW2 vms/3 vms/2", "named before vms/2 were made");
     assert_eq!(["1", "2", "3"].map(size), [size("b.QCOW2"); 3]);
     names_need_not_be_text(&cluster);
+    the_base_of_a_running_overlay_is_not_changed(&cluster);
+}
+
+fn the_base_of_a_running_overlay_is_not_changed(cluster: &Cluster) {
+    let (base, top) = (cluster.mount().join("base.raw"), cluster.mount().join("top.qcow2"));
+    fs::write(&base, pattern(3, 0, 8192)).unwrap();
+    let _ =
+        run(Command::new("qemu-img").args(["create", "-q", "-f", "qcow2", "-F", "raw", "-b", "base.raw"]).arg(&top));
+    let mut vm = Command::new("qemu-io").arg(&top).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    // The prompt comes when the images are open.
+    std::io::Read::read_exact(vm.stdout.as_mut().unwrap(), &mut [0]).unwrap();
+    for words in [
+        &["delete", "vms/base.raw", "--yes"][..],
+        &["delete", "vms/base.raw", "--dry-run"],
+        &["resize", "vms/base.raw", "--size", "4KiB", "--yes"],
+        &["resize", "vms/base.raw", "--size", "1MiB"],
+        &["rename", "vms/base.raw", "vms/other.raw"],
+    ] {
+        refused(cluster.weft(&["image"]).args(words), &["is in use by a running VM, as the base of an overlay"]);
+    }
+    drop(vm.stdin.take());
+    let _ = vm.wait().unwrap();
+    assert!(fs::read(&base).unwrap() == pattern(3, 0, 8192));
+    let _ = cluster.ok(&["image", "delete", "vms/base.raw", "--yes"]);
 }
 
 /// Names from an old server are in Latin-1, and two of them may differ only in what is no UTF-8.

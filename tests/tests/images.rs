@@ -3,6 +3,7 @@
 use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -28,6 +29,10 @@ fn images_come_in_as_people_have_them() {
     bench.images_that_name_other_files();
     bench.disks_of_several_files(&disk);
     bench.odd_names_and_lengths(&disk);
+    bench.block_device(&disk);
+    bench.own_backups();
+    bench.exports(&disk);
+    bench.modes_of_exports();
     bench.running_guest();
     bench.example_of_the_library();
     bench.interrupted();
@@ -218,10 +223,101 @@ impl Bench<'_> {
         fs::copy(self.path("small.qcow2"), &source).unwrap();
         let _ = run(self.cluster.weft(&["image", "import"]).arg(source).arg(format!("vms/{long}")));
         self.check(&long, disk);
+        for (format, byte) in [("raw", 0xf6), ("qcow2", b',')] {
+            let target = self.files.join(OsStr::from_bytes(&[byte; 255]));
+            let _ =
+                run(self.cluster.weft(&["image", "export", &format!("vms/{long}"), "--format", format]).arg(&target));
+            let _ = run(Command::new("qemu-img")
+                .args(["compare", "-q", "-F", format])
+                .arg(self.path("disk.raw"))
+                .arg(target));
+        }
         fs::write(self.path("odd"), &disk[..1001]).unwrap();
         refused(&mut self.import(&self.path("odd"), "odd.raw"), &["--format raw"]);
         let _ = run(self.import(&self.path("odd"), "odd.raw").args(["--format", "raw"]));
         assert_eq!(fs::read(self.cluster.mount().join("odd.raw")).unwrap(), disk[..1001]);
+    }
+
+    fn block_device(&self, disk: &[u8]) {
+        self.shell("tar -cf device.ova stream.vmdk");
+        let device =
+            run(Command::new("losetup").args(["--find", "--show", "--read-only"]).arg(self.path("device.ova")));
+        let imported = output(&mut self.import(Path::new(device.trim()), "device.raw"));
+        let _ = run(Command::new("losetup").args(["--detach", device.trim()]));
+        assert!(imported.status.success(), "{}", said(&imported));
+        self.check("device.raw", disk);
+    }
+
+    fn weft(&self, line: &str) -> Command {
+        let mut command = self.cluster.weft(&line.split(' ').collect::<Vec<_>>());
+        command.current_dir(&self.files);
+        command
+    }
+
+    fn own_backups(&self) {
+        for line in [
+            "image create vms/small/a.raw --size 1MiB",
+            "snapshot create vms/small monday",
+            "snapshot export vms monday stream",
+            "cluster backup metadata",
+        ] {
+            let _ = run(&mut self.weft(line));
+        }
+        refused(&mut self.weft("image import stream vms/no.raw"), &["`weft snapshot import stream VOLUME`"]);
+        refused(&mut self.weft("image import metadata vms/no.raw"), &["cluster's metadata", "weft cluster recover"]);
+    }
+
+    /// An image with a format of its own is copied or converted, and never wrapped in another.
+    fn exports(&self, disk: &[u8]) {
+        self.shell("qemu-img create -qu -f qcow2 -b small.qcow2 -F qcow2 top.qcow2 3M");
+        for name in ["small.qcow2", "stream.vmdk", "fixed.vhd", "top.qcow2", "box.ova"] {
+            fs::copy(self.path(name), self.cluster.mount().join(name)).unwrap();
+        }
+        let export = |words: &str| {
+            let _ = run(&mut self.weft(&format!("image export vms/{words} copy")));
+            fs::rename(self.path("copy"), self.path("exported")).unwrap();
+            fs::read(self.path("exported")).unwrap()
+        };
+        for name in ["small.qcow2", "stream.vmdk", "fixed.vhd"] {
+            assert!(export(name) == fs::read(self.path(name)).unwrap(), "{name} was changed");
+            assert!(export(&format!("{name} --format raw")) == disk, "{name} is another disk as raw");
+            export(&format!("{name} --format qcow2"));
+            self.shell("qemu-img compare -f raw -F qcow2 disk.raw exported");
+        }
+        refused(&mut self.weft("image export vms/top.qcow2 copy --format qcow2"), &["builds on another file"]);
+        refused(&mut self.weft("image export vms/box.ova copy --format qcow2"), &["is an archive"]);
+        let _ = run(&mut self.weft("image rename vms/box.ova vms/tape.raw"));
+        assert!(export("tape.raw --format raw") == fs::read(self.path("box.ova")).unwrap());
+        // As if a guest had written a qcow2 to its raw disk.
+        let _ = run(&mut self.weft("image rename vms/small.qcow2 vms/guest.raw"));
+        refused(&mut self.weft("image export vms/guest.raw copy --format raw"), &["--source-format raw"]);
+        assert!(export("guest.raw --format raw --source-format raw") == fs::read(self.path("small.qcow2")).unwrap());
+        assert!(export("guest.raw --format raw --source-format qcow2") == disk);
+        refused(&mut self.weft("image resize vms/stream.vmdk --size 1GiB"), &["is a vmdk image"]);
+    }
+
+    fn modes_of_exports(&self) {
+        let (directory, image) = (self.cluster.mount().join("small"), self.cluster.mount().join("small/a.raw"));
+        let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
+        fs::write(self.path("plain"), "").unwrap();
+        for (of_directory, of_image, group, widest) in [
+            (0o755, 0o600, 0, 0o600),
+            (0o755, 0o644, 0, 0o644),
+            (0o755, 0o640, 0, 0o640),
+            (0o755, 0o640, 77, 0o600),
+            (0o700, 0o644, 0, 0o600),
+        ] {
+            fs::set_permissions(&directory, fs::Permissions::from_mode(of_directory)).unwrap();
+            fs::set_permissions(&image, fs::Permissions::from_mode(of_image)).unwrap();
+            std::os::unix::fs::chown(&image, None, Some(group)).unwrap();
+            let _ = run(&mut self.weft("image export vms/small/a.raw copy"));
+            assert_eq!(
+                mode(&self.path("copy")),
+                widest & mode(&self.path("plain")),
+                "{of_directory:o} {of_image:o} {group}"
+            );
+            fs::remove_file(self.path("copy")).unwrap();
+        }
     }
 
     fn running_guest(&self) {

@@ -72,10 +72,13 @@ pub async fn export(
 ) -> Outcome<Exported> {
     let shown = image.display();
     let (detected, head) = inspect(file, image).await?;
-    let stored = options.stored.unwrap_or(detected);
-    if let (None, Some(wanted)) = (options.stored, options.wanted) {
+    // A VM cannot run from an archive or stream. Under such a name it is a guest's data, as is a LUKS header.
+    let is_raw_disk = has_ending(image, "raw") && matches!(detected, Format::Raw | Format::Ova);
+    let known = options.stored.or(is_raw_disk.then_some(Format::Raw));
+    let stored = known.unwrap_or(detected);
+    if let (None, Some(wanted)) = (known, options.wanted) {
         // A guest can write any header into its raw disk.
-        if detected != Format::Raw && has_ending(image, "raw") {
+        if has_ending(image, "raw") {
             return Err(Failure::input(format!(
                 "{shown} is named like a raw image but begins like a {0} image: add `--source-format raw` or `--source-format {0}`, \
                  whichever its VM uses",
