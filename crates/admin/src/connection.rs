@@ -10,6 +10,7 @@ use tokio::task::LocalSet;
 use weft_client::{AdminClient, ConnectOptions, Identity, NodeAnswer};
 use weft_command::{Failure, Outcome, While};
 use weft_proto::admin::{AdminReply, AdminRequest, ClusterStatus, PlacementReport, TokenRole, VolumeSummary};
+use weft_proto::control::{ControlReply, ControlRequest};
 use weft_types::access::Rights;
 use weft_types::map::{NodeRecord, NodeState, VolumeRecord};
 use weft_types::{AckMode, ChunkSize, DiskId, ErrorKind, KeyId, NodeId};
@@ -71,6 +72,14 @@ impl Admin {
     /// When it refuses or does not answer; the sentence begins with what was being `doing`.
     pub fn ask(&self, request: AdminRequest, doing: &str) -> Outcome<AdminReply> {
         self.block_on(self.client.request(request)).map_err(|kind| refused(&kind, doing))
+    }
+
+    /// Sends the metadata leader a request that is not administrative and needs no session.
+    ///
+    /// # Errors
+    /// As `ask`.
+    pub fn control(&self, request: ControlRequest, doing: &str) -> Outcome<ControlReply> {
+        self.block_on(self.client.control(request)).map_err(|kind| refused(&kind, doing))
     }
 
     /// Makes another key for the identity that this command uses; the old one.

@@ -20,6 +20,7 @@ mod series;
 mod settings;
 pub mod snapshots;
 mod staging;
+pub mod status;
 pub mod stream;
 
 pub use error::{Error, Result};

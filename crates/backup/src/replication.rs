@@ -14,14 +14,12 @@ use crate::series::{Interval, Series};
 use crate::settings::{self, Setting};
 use crate::snapshots::{self, Replaced};
 use crate::staging::Staging;
-use jiff::{SignedDuration, Timestamp};
+use crate::status::Stored;
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use weft_types::EventKind;
 use weft_volume::{Snapshot, SnapshotMark, Volume};
-
-/// A copy is up to one interval old when the next transfer begins, and that may take another one.
-const LATE_AFTER_INTERVALS: u64 = 3;
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Replication {
@@ -196,11 +194,7 @@ impl Replication {
     /// # Errors
     /// When the cluster does not answer.
     pub async fn status(&self, volume: &Volume, now: Timestamp) -> Result<Status> {
-        let mut status = self.judge(volume, now, None).await?;
-        if matches!(self.role, Role::Sends(_)) {
-            status.trouble = settings::trouble(volume, self).await?.or(status.trouble);
-        }
-        Ok(status)
+        Ok(self.status_in(&Stored::read(volume).await?, now))
     }
 
     /// Keeps how a run went, and tells the events when trouble begins or ends.
@@ -208,31 +202,18 @@ impl Replication {
     /// # Errors
     /// When the cluster does not answer.
     pub async fn report(&self, volume: &Volume, now: Timestamp, failure: Option<&str>) -> Result {
-        settings::report(volume, self, self.judge(volume, now, failure).await?.trouble.as_deref()).await
+        let status = self.judge(&Stored::read(volume).await?, now, failure);
+        settings::report(volume, self, status.trouble.as_deref()).await
     }
 
-    async fn judge(&self, volume: &Volume, now: Timestamp, failure: Option<&str>) -> Result<Status> {
-        let newest = self.newest(volume).await?;
-        let lag = newest
-            .as_ref()
-            .map(|newest| SignedDuration::from_secs(now.as_second().saturating_sub(newest.taken.seconds).max(0)));
-        let lag_seconds = lag.map(|lag| lag.as_secs().unsigned_abs());
-        let is_late = self.role != Role::Promoted && lag_seconds > Some(LATE_AFTER_INTERVALS * self.every.seconds());
-        let cause =
-            failure.or(is_late.then_some("check that `weft replicate run` runs on the sending side and keeps up"));
-        let trouble = cause.map(|cause| match lag {
-            Some(lag) => format!("the copy is {lag:#} behind; {cause}"),
-            None => format!("there is no copy yet; {cause}"),
-        });
-        Ok(Status { snapshot: newest.map(|newest| newest.name), lag_seconds, trouble })
+    async fn newest(&self, volume: &Volume) -> Result<Option<Snapshot>> {
+        Ok(self.newest_in(&snapshots::list(volume).await?).cloned())
     }
 
     /// A snapshot that has arrived counts even if its sender died before it could mark it.
-    async fn newest(&self, volume: &Volume) -> Result<Option<Snapshot>> {
+    pub(crate) fn newest_in<'s>(&self, snapshots: &'s [Snapshot]) -> Option<&'s Snapshot> {
         let (received, label) = (self.peer.series(&self.path), self.label());
-        let is_common =
-            |snapshot: &Snapshot| snapshot.kept_for.contains(&label) || received.moment_of(snapshot).is_some();
-        Ok(snapshots::list(volume).await?.into_iter().rfind(is_common))
+        snapshots.iter().rfind(|snapshot| snapshot.kept_for.contains(&label) || received.moment_of(snapshot).is_some())
     }
 
     fn label(&self) -> String {

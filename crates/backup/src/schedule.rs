@@ -6,6 +6,7 @@ use crate::retention::Retention;
 use crate::series::{Interval, Series};
 use crate::settings::{self, Setting};
 use crate::snapshots;
+use crate::status::Stored;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use weft_volume::{Snapshot, Volume};
@@ -66,9 +67,7 @@ impl Schedule {
     /// # Errors
     /// When the cluster does not answer.
     pub async fn status(&self, volume: &Volume) -> Result<Status> {
-        let (mut snapshots, series) = (snapshots::list(volume).await?, self.series());
-        snapshots.retain(|snapshot| series.moment_of(snapshot).is_some());
-        Ok(Status { snapshots, trouble: settings::trouble(volume, self).await? })
+        Ok(self.status_in(&Stored::read(volume).await?, Timestamp::now()))
     }
 
     /// Takes the snapshot of this interval unless it is there, and deletes those that are not to stay.
@@ -97,7 +96,7 @@ impl Schedule {
         }
     }
 
-    fn series(&self) -> Series {
+    pub(crate) fn series(&self) -> Series {
         Series { prefix: format!("auto-{}", self.path.tag()), path: self.path.clone() }
     }
 }

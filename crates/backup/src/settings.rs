@@ -3,10 +3,11 @@
 
 use crate::error::{Error, Result, While};
 use crate::path::TreePath;
+use jiff::Timestamp;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use weft_types::{ErrorKind, EventKind};
-use weft_volume::{Volume, XattrMode};
+use weft_volume::{Volume, XattrMode, Xattrs};
 
 const PREFIX: &str = "trusted.weft.";
 const ROOT: &str = "";
@@ -33,13 +34,30 @@ fn trouble_name<S: Setting>(setting: &S) -> Vec<u8> {
     format!("{PREFIX}trouble.{}.{}", S::KIND, setting.path().tag()).into_bytes()
 }
 
+/// When the setting was stored, so that one that never runs becomes late. Earlier releases neither write nor read it.
+fn since_name<S: Setting>(setting: &S) -> Vec<u8> {
+    format!("{PREFIX}since.{}.{}", S::KIND, setting.path().tag()).into_bytes()
+}
+
+pub fn since_seconds_in(root: &Xattrs, setting: &impl Setting) -> Option<i64> {
+    std::str::from_utf8(root.get(&since_name(setting))?).ok()?.parse().ok()
+}
+
+pub async fn of_root(volume: &Volume) -> Result<Xattrs> {
+    volume.xattrs(ROOT).await.doing(READING)
+}
+
 pub async fn all<S: Setting>(volume: &Volume) -> Result<Vec<S>> {
+    all_in(&of_root(volume).await?)
+}
+
+pub fn all_in<S: Setting>(root: &Xattrs) -> Result<Vec<S>> {
     let beginning = format!("{PREFIX}{}.", S::KIND);
     let mut all = Vec::<S>::new();
-    for (name, value) in volume.xattrs(ROOT).await.doing(READING)? {
+    for (name, value) in root {
         if name.starts_with(beginning.as_bytes()) {
             let name = name.escape_ascii().to_string();
-            all.push(serde_json::from_slice(&value).map_err(|cause| Error::BadSetting { name, cause })?);
+            all.push(serde_json::from_slice(value).map_err(|cause| Error::BadSetting { name, cause })?);
         }
     }
     all.sort_by(|a, b| a.path().cmp(b.path()));
@@ -53,11 +71,14 @@ pub async fn find<S: Setting>(volume: &Volume, path: &TreePath) -> Result<Option
 pub async fn store(volume: &Volume, setting: &impl Setting) -> Result {
     let name = name_of(setting);
     let value = serde_json::to_vec(setting).map_err(|cause| Error::BadSetting { name: name.clone(), cause })?;
+    let now = Timestamp::now().as_second().to_string();
+    volume.set_xattr(ROOT, &since_name(setting), now.as_bytes(), XattrMode::CreateOrReplace).await.doing(CHANGING)?;
     volume.set_xattr(ROOT, name.as_bytes(), &value, XattrMode::CreateOrReplace).await.doing(CHANGING)
 }
 
 pub async fn remove(volume: &Volume, setting: &impl Setting) -> Result {
     remove_if_there(volume, name_of(setting).as_bytes()).await?;
+    remove_if_there(volume, &since_name(setting)).await?;
     forget_trouble(volume, setting).await
 }
 
@@ -70,8 +91,11 @@ async fn remove_if_there(volume: &Volume, name: &[u8]) -> Result<bool> {
 
 /// What went wrong in the last run.
 pub async fn trouble(volume: &Volume, setting: &impl Setting) -> Result<Option<String>> {
-    let value = volume.xattrs(ROOT).await.doing(READING)?.remove(&trouble_name(setting));
-    Ok(value.map(|value| String::from_utf8_lossy(&value).replace(char::is_control, " ")))
+    Ok(trouble_in(&of_root(volume).await?, setting))
+}
+
+pub fn trouble_in(root: &Xattrs, setting: &impl Setting) -> Option<String> {
+    root.get(&trouble_name(setting)).map(|value| String::from_utf8_lossy(value).replace(char::is_control, " "))
 }
 
 pub async fn forget_trouble(volume: &Volume, setting: &impl Setting) -> Result {

@@ -26,7 +26,7 @@ impl Endpoint {
 }
 
 fn password(file: &Path) -> Outcome<String> {
-    let text = std::fs::read_to_string(file).doing(format!("read {}", file.display()))?;
+    let text = weft_command::text::read(file).doing(format!("read {}", file.display()))?;
     let password = text.trim();
     if password.is_empty() || password.len() > LONGEST_TOKEN_BYTES {
         return Err(Failure::input(format!("{} has to hold a password in one line", file.display())));

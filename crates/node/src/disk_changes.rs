@@ -5,7 +5,9 @@
 
 pub(crate) mod paths;
 
+use crate::config::{ConfigError, NodeConfig};
 use crate::data::{OpenDiskError, OpenedDisk, format_disk, open_disk};
+use crate::disk_size::{self, TooSmall};
 use crate::place::Place;
 use crate::setup::store_config;
 use std::io;
@@ -30,6 +32,10 @@ pub enum DiskChangeError {
     Configuration { path: PathBuf, source: TomlError },
     #[error(transparent)]
     Disk(#[from] OpenDiskError),
+    #[error(transparent)]
+    Settings(#[from] ConfigError),
+    #[error(transparent)]
+    TooSmall(#[from] TooSmall),
     #[error("this node is a witness, which keeps no data: remove `witness` from its node.toml and restart it first")]
     Witness,
 }
@@ -63,7 +69,7 @@ impl DiskChanges {
         let at = |source| DiskChangeError::Io { path: path.to_owned(), source };
         let is_named = self.paths(&configuration).iter().any(|(_, known)| known == path);
         weft_files::make_directory(path, Readers::Everybody).map_err(at)?;
-        let config = store_config(&self.place.config);
+        let config = store_config(&NodeConfig { journal_mib: self.journal_mib()?, ..self.place.config.clone() });
         if crate::setup::is_empty(path).map_err(at)? {
             format_disk(path, self.cluster, self.node, &config)?;
         }
@@ -92,7 +98,7 @@ impl DiskChanges {
         }
         let is_named = self.paths(&self.read()?).iter().any(|(_, known)| known == path);
         if crate::setup::is_empty(path).map_err(|source| DiskChangeError::Io { path: path.to_owned(), source })? {
-            Ok(())
+            Ok(disk_size::check_new(&[path.to_owned()], self.journal_mib()?)?)
         } else if is_named {
             Err(DiskChangeError::Known(path.to_owned()))
         } else {
@@ -116,9 +122,14 @@ impl DiskChanges {
         if left.is_empty() { Ok(()) } else { self.write(&mut configuration, left) }
     }
 
+    /// From the file, so that the operator can choose the journal of a new disk without a restart.
+    fn journal_mib(&self) -> Result<u32, DiskChangeError> {
+        Ok(NodeConfig::load(&self.place.config_file)?.journal_mib)
+    }
+
     fn read(&self) -> Result<DocumentMut, DiskChangeError> {
         let path = &self.place.config_file;
-        let text = match std::fs::read_to_string(path) {
+        let text = match weft_input::text::read(path) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             Err(source) => return Err(DiskChangeError::Io { path: path.clone(), source }),
@@ -159,7 +170,6 @@ impl std::fmt::Debug for OpenedDisk {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::NodeConfig;
 
     #[test]
     fn the_configuration_follows_the_disks_and_keeps_its_comments() {

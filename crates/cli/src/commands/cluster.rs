@@ -165,10 +165,10 @@ fn rotate(context: Context<'_>, arguments: &RotateArguments) -> Outcome {
     let admin = context.connect()?;
     let what = "replaces the cluster's certificate authority: hosts that are off or have no mount during the change \
                 must join again";
+    let now = admin.leader_status()?.map.authorities;
     if arguments.consent.decide(context, what)? == Decision::OnlySay {
         return Ok(());
     }
-    let now = admin.leader_status()?.map.authorities;
     // One that is under way is watched.
     let mut former = if now.len() < 2 { now.first().copied() } else { None };
     let mut said = None;

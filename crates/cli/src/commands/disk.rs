@@ -131,7 +131,8 @@ fn reports(admin: &Admin) -> Outcome<Vec<DiskReport>> {
 }
 
 fn list(context: Context<'_>, admin: &Admin, all: bool) -> Outcome {
-    let (map, reports) = (status_to_list(admin)?.map, reports(admin)?);
+    let (status, reports) = (status_to_list(admin)?, reports(admin)?);
+    let map = &status.map;
     // A cluster of protocol 4 refuses the question, and one without a leader cannot answer it. The list is of use all the same.
     let placement = admin.placement(Vec::new()).unwrap_or_else(|why| {
         eprintln!("weft: disks that are drained are shown as active ({why})");
@@ -140,6 +141,7 @@ fn list(context: Context<'_>, admin: &Admin, all: bool) -> Outcome {
     let shown = |disk: &DiskRecord| {
         let report = reports.iter().find(|report| report.disk == disk.id);
         let state = match disk.state {
+            DiskState::Active if status.leader.is_none() && report.is_none() => "unknown",
             DiskState::Active if placement.drained.contains(&disk.id) => "drained",
             DiskState::Active => "active",
             DiskState::Missing => "MISSING",

@@ -15,7 +15,7 @@ pub struct MonitorArguments {
     #[arg(long)]
     dir: Option<PathBuf>,
     /// Address and port of the HTTP server
-    #[arg(long, default_value = "127.0.0.1:9470", value_name = "ADDRESS:PORT")]
+    #[arg(long, default_value = "127.0.0.1:9470", value_name = "ADDRESS:PORT", value_parser = weft_command::address::socket)]
     listen: SocketAddr,
     /// File with the password that HTTP clients must send; required unless the address is loopback
     #[arg(long, value_name = "FILE")]

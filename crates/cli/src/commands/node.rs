@@ -104,8 +104,8 @@ pub struct RunArguments {
 /// Shorthand for a configuration file; writes one where there is none yet.
 #[derive(Args, Default)]
 pub struct Setup {
-    /// Address of the node: every socket is bound to it, and other nodes must reach it
-    #[arg(long, value_name = "ADDRESS")]
+    /// Address of the node: every socket is bound to it, and other nodes must reach it. A host name is resolved once
+    #[arg(long, value_name = "ADDRESS", value_parser = weft_command::address::ip)]
     pub listen: Option<IpAddr>,
     /// Name of the node [default: the host's name]
     #[arg(long)]
@@ -259,6 +259,13 @@ fn remove(context: Context<'_>, arguments: &RemoveArguments) -> Outcome {
         return Err(Failure::input(format!("node {} is live: stop it before you remove it", node.name)));
     }
     let what = format!("removes node {} permanently: it can only come back empty, under a new id", node.name);
+    if arguments.consent.dry_run {
+        super::dry_run::check(
+            &admin,
+            weft_proto::admin::DryRun::RemoveNode { node: node.id },
+            &format!("remove node {}", node.name),
+        )?;
+    }
     if arguments.consent.decide(context, &what)? == Decision::OnlySay {
         return Ok(());
     }

@@ -29,7 +29,7 @@ pub enum ScheduleCommand {
         #[arg(long, value_name = "24h,7d,4w")]
         keep: Retention,
     },
-    /// List the schedules of one volume or of all
+    /// List the schedules of one volume or of all; exit code 1 when one is late or failing
     List {
         /// Only this volume [default: all volumes]
         volume: Option<String>,
@@ -127,7 +127,7 @@ impl Row {
 
 fn list(context: Context<'_>, sessions: &Sessions, only: Option<&str>) -> Outcome {
     let mut rows = Vec::new();
-    let troubles = sessions.in_each(only, async |name, volume| {
+    let mut troubles = sessions.in_each(only, async |name, volume| {
         for schedule in Schedule::all(volume).await? {
             rows.push(Row::of(name, volume, schedule).await?);
         }
@@ -148,6 +148,8 @@ fn list(context: Context<'_>, sessions: &Sessions, only: Option<&str>) -> Outcom
         let failing = rows.iter().filter_map(|row| Some(format!("\n{} fails: {}", row.of, row.trouble.as_ref()?)));
         std::iter::once(table.finish()).chain(failing).collect()
     })?;
+    let failing = rows.iter().filter(|row| row.trouble.is_some());
+    troubles.extend(failing.map(|row| format!("the schedule of {} does not work: see above", row.of)));
     fail_with(&troubles)
 }
 
