@@ -20,7 +20,10 @@ const ENVIRONMENT: &[(&str, &str)] = &[
         "Log filter, for example `debug` or `weft_node=debug,info`. It overrides `log` in `node.toml`. Without it, mounts and the monitor log at `info`, and other commands at `error`.",
     ),
     ("WEFT_LOG_FORMAT", "`text` (the default), or `json` for one JSON object per line."),
-    ("TMPDIR", "Where `weft image import` unpacks a compressed image; `/var/tmp` by default."),
+    (
+        "TMPDIR",
+        "Where `weft image import` unpacks or joins an image, and `weft image export` converts one; `/var/tmp` by default.",
+    ),
     ("WEFT_ALARM", "Set by the monitor for its `--hook` program: `began` or `over`."),
     ("WEFT_ALARM_TEXT", "Set by the monitor for its `--hook` program: the alarm as one sentence."),
 ];
