@@ -175,4 +175,6 @@ weft_types::planted_bugs! {
     EmptyMissesCut,
     /// A secondary appends all of a long message before it learns what is committed, which a small journal cannot hold.
     AppendInOnePiece,
+    /// A resync target with a full journal is asked only once a second, so the primary's journal may overtake it (5.7).
+    AskTargetSlowly,
 }

@@ -216,7 +216,7 @@ impl Peer {
     /// nothing by itself, and neither a resync nor a write may wait for room that is there by now.
     pub fn is_short_of_room(&self) -> bool {
         self.credits_bytes < self.taken_room() + ROOM_TO_ASK_AGAIN_BYTES
-            || (self.counts() && self.journal_room_bytes == 0)
+            || (self.journal_room_bytes == 0 && (self.counts() || !planted(Mutant::AskTargetSlowly)))
     }
 
     fn has_room(&self) -> bool {

@@ -323,6 +323,28 @@ fn a_resync_goes_on_while_what_it_copies_cannot_be_committed() {
     );
 }
 
+/// Writes do not wait for the target. While its stream pauses they overwrite what it still needs, and the resync starts again.
+#[test]
+fn a_resync_continues_as_soon_as_the_journal_of_its_target_has_space() {
+    certify(
+        |mutant| {
+            let mut world = serving(3, 3, mutant);
+            stale_c_with_a_small_journal(&mut world, 24)?;
+            world.nodes.get_mut(&C).unwrap().store.checkpoints_hang = true;
+            world.start(C, true);
+            holds("the journal of C fills", world.run_until(5000, |w| w.nodes[&C].store.journal_room_bytes() == 0))?;
+            world.run_ms(300);
+            let store = &mut world.nodes.get_mut(&C).unwrap().store;
+            let end = store.log_end();
+            store.checkpoints_hang = false;
+            store.checkpoint();
+            holds("the stream continues", world.run_until(200, |w| w.nodes[&C].store.log_end() > end))?;
+            heal_and_converge(&mut world)
+        },
+        &[Mutant::AskTargetSlowly],
+    );
+}
+
 /// What an incomplete member settled by itself is not in the log of the next primary.
 #[test]
 fn what_a_resync_settled_and_the_next_primary_lacks_is_undone() {
