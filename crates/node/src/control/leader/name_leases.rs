@@ -240,3 +240,42 @@ impl NameLeases {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mutants::plant;
+
+    const NOW: BootTime = BootTime::from_millis(10_000);
+
+    #[test]
+    fn a_new_leader_answers_only_after_the_leases_of_the_earlier_one_have_ended() {
+        let waits_until = |mutant| {
+            plant(mutant);
+            let leases = NameLeases::new(2, FeatureLevel::NAME_LEASES, NOW);
+            leases.waits_until(&Barrier { debts: Vec::new(), earlier_end: leases.earlier_end }, NOW)
+        };
+        assert!(waits_until(None) > Some(NOW + NAME_LEASE));
+        assert_eq!(waits_until(Some(Mutant::ForgetEarlierLeases)), None);
+    }
+
+    #[test]
+    fn a_late_answer_to_a_recall_does_not_end_a_later_lease() {
+        let next_change_waits = |mutant| {
+            plant(mutant);
+            let (session, version) = (SessionId(1), |changes| NamesVersion { term: 1, changes });
+            let mut leases = NameLeases::new(1, FeatureLevel::NAME_LEASES, BootTime::ZERO);
+            // The mount was recalled at version 3, and got a new lease at version 5 before its answer arrives.
+            leases.version = version(5);
+            leases
+                .holders
+                .insert(session, Holder { granted: version(5), lease_end: lease_end(NOW), ..Holder::default() });
+            leases.returned(session, version(3));
+            leases.changed(None);
+            let debts = vec![(session, leases.holders[&session].debt)];
+            leases.waits_until(&Barrier { debts, earlier_end: BootTime::ZERO }, NOW).is_some()
+        };
+        assert!(next_change_waits(None));
+        assert!(!next_change_waits(Some(Mutant::ReturnLaterLease)), "the planted bug has no effect");
+    }
+}

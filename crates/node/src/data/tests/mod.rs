@@ -6,6 +6,7 @@ mod cluster;
 mod copies;
 mod failures;
 mod forced;
+mod placement;
 mod queue;
 mod rooms;
 mod service;
