@@ -333,7 +333,16 @@ fn a_resync_continues_as_soon_as_the_journal_of_its_target_has_space() {
             world.nodes.get_mut(&C).unwrap().store.checkpoints_hang = true;
             world.start(C, true);
             holds("the journal of C fills", world.run_until(5000, |w| w.nodes[&C].store.journal_room_bytes() == 0))?;
-            world.run_ms(300);
+            // Only these tell the primary of space that a checkpoint has freed.
+            let questions = std::rc::Rc::new(std::cell::Cell::new(0));
+            let counted = std::rc::Rc::clone(&questions);
+            world.lose = Some(Box::new(move |e| {
+                let asks = matches!(&e.message, Message::Append(append) if append.entries.is_empty());
+                counted.set(counted.get() + u32::from(asks && between(A, C, e)));
+                false
+            }));
+            world.run_ms(500);
+            holds("C is asked at each tick", questions.get() >= 8)?;
             let store = &mut world.nodes.get_mut(&C).unwrap().store;
             let end = store.log_end();
             store.checkpoints_hang = false;
