@@ -113,13 +113,14 @@ fn every_rule_names_a_test_and_whatever_it_names_exists() {
     }
 }
 
-/// A name of six words and more is a test's.
+/// A name of six words and more is a test's, unless it is a metric's.
 #[test]
 fn every_test_that_a_page_names_exists() {
     let sources: Vec<String> = sources().into_iter().map(|(_, text)| text).collect();
     let mut missing = Vec::new();
     for (path, text) in pages() {
         let tests = names(&text).filter(|name| name.matches('_').count() >= 5 && **name == name.to_lowercase());
+        let tests = tests.filter(|name| !name.starts_with("weft_"));
         let is_missing = |name: &&str| !sources.iter().any(|text| text.contains(&format!("fn {name}(")));
         missing.extend(tests.filter(is_missing).map(|name| format!("{}: {name}", path.display())));
     }

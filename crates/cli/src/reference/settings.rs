@@ -26,6 +26,7 @@ const ENVIRONMENT: &[(&str, &str)] = &[
     ),
     ("WEFT_ALARM", "Set by the monitor for its `--hook` program: `began` or `over`."),
     ("WEFT_ALARM_TEXT", "Set by the monitor for its `--hook` program: the alarm as one sentence."),
+    ("WEFT_MONITOR", "In the environment file of `weft-monitor.service`: the flags of that monitor."),
 ];
 /// The crates that this package's commands are made of. Those below them read only variables for tests and for Weft's own processes.
 const COMMAND_CRATES: [&str; 7] = ["admin", "cli", "command", "dev", "health", "image", "monitor"];
@@ -125,7 +126,8 @@ fn check_variables_are_listed(path: &Path) {
     if path.is_dir() {
         fs::read_dir(path).unwrap().for_each(|entry| check_variables_are_listed(&entry.unwrap().path()));
     } else if path.extension().is_some_and(|extension| extension == "rs") {
-        for name in fs::read_to_string(path).unwrap().split('"').filter(|text| text.starts_with("WEFT_")) {
+        for text in fs::read_to_string(path).unwrap().split('"').filter(|text| text.starts_with("WEFT_")) {
+            let name = text.split_once('=').map_or(text, |(name, _)| name);
             let is_listed = ENVIRONMENT.iter().any(|(listed, _)| *listed == name);
             assert!(is_listed, "{} uses {name}, which has no description in ENVIRONMENT", path.display());
         }

@@ -1,6 +1,6 @@
 //! Each format is truncated, padded and damaged: the result is the original disk or a refusal.
 //!
-//! The seeds are fixed. `WEFT_IMAGE_ROUNDS=100` tries more of them.
+//! The seeds are fixed. `IMAGE_DAMAGE_ROUNDS=100` tries more of them.
 
 use super::{Bench, description, noise};
 use std::fs;
@@ -40,7 +40,7 @@ fn holds(bench: &Bench, source: &str, victim: &str, shows: Shows) {
     };
     // Cuts just before the last data are those that QEMU's own checks miss.
     let data_end = whole.iter().rposition(|byte| *byte != 0).unwrap();
-    for _ in 0..std::env::var("WEFT_IMAGE_ROUNDS").map_or(2, |rounds| rounds.parse().unwrap()) {
+    for _ in 0..std::env::var("IMAGE_DAMAGE_ROUNDS").map_or(2, |rounds| rounds.parse().unwrap()) {
         let near_end = data_end - below(data_end.min(4096));
         for keep in [below(length), below(length) / 512 * 512, near_end, near_end / 512 * 512] {
             check(format!("cut to {keep}"), &whole[..keep]);
