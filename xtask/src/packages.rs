@@ -77,21 +77,18 @@ const FOR_MACHINES: &[Tool] = &[
 const FOR_BENCH: &[Tool] =
     &[tool("fio", "fio"), tool("fusermount3", "fuse3"), tool("getfattr", "attr"), tool("qemu-img", "qemu-utils")];
 
-const FOR_PEER: &[Tool] = &[
+const FOR_GLUSTERFS: &[Tool] = &[
     tool("glusterd", "glusterfs-server"),
     tool("glusterfs", "glusterfs-client"),
     tool("openssl", "openssl"),
     tool("ip", "iproute2"),
 ];
 
-const FOR_CEPH_AND_ZFS: &[Tool] = &[
-    tool("ceph-mon", "ceph-mon"),
-    tool("ceph-osd", "ceph-osd"),
-    tool("rbd", "ceph-common"),
-    tool("/usr/lib/x86_64-linux-gnu/qemu/block-rbd.so", "qemu-block-extra"),
-    tool("zpool", "zfs-fuse"),
-    tool("ip", "iproute2"),
-];
+const FOR_CEPH: &[Tool] =
+    &[tool("ceph-mon", "ceph-mon"), tool("ceph-osd", "ceph-osd"), tool("rbd", "ceph-common"), tool("ip", "iproute2")];
+
+const FOR_SNAPSHOT_PEERS: &[Tool] =
+    &[tool("/usr/lib/x86_64-linux-gnu/qemu/block-rbd.so", "qemu-block-extra"), tool("zpool", "zfs-fuse")];
 
 /// What `cargo xtask test` needs.
 pub fn ensure_for_tests() -> Result<(), String> {
@@ -116,16 +113,25 @@ pub fn postgres_programs() -> Option<PathBuf> {
     Some(newest.1.join("bin"))
 }
 
-/// What `cargo xtask bench` needs, with the peer if there is to be one.
-pub fn ensure_for_bench(with_peer: bool) -> Result<(), String> {
-    ensure(FOR_BENCH)?;
-    if with_peer { ensure(FOR_PEER) } else { Ok(()) }
+/// What `cargo xtask bench` needs.
+pub fn ensure_for_bench() -> Result<(), String> {
+    ensure(FOR_BENCH)
+}
+
+/// What its peer GlusterFS needs.
+pub fn ensure_for_glusterfs() -> Result<(), String> {
+    ensure(FOR_GLUSTERFS)
+}
+
+/// What its peer Ceph needs.
+pub fn ensure_for_ceph() -> Result<(), String> {
+    ensure(FOR_CEPH)
 }
 
 /// What `cargo xtask bench --snapshots` needs beyond that.
 pub fn ensure_for_snapshots(with_peers: bool) -> Result<(), String> {
     ensure(&[tool("qemu-system-x86_64", "qemu-system-x86")])?;
-    if with_peers { ensure(FOR_CEPH_AND_ZFS) } else { Ok(()) }
+    if with_peers { ensure(FOR_CEPH).and_then(|()| ensure(FOR_SNAPSHOT_PEERS)) } else { Ok(()) }
 }
 
 fn ensure(tools: &[Tool]) -> Result<(), String> {

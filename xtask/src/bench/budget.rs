@@ -13,7 +13,7 @@ use std::fmt::Write;
 use std::process::Command;
 
 /// The job whose time is split.
-const JOB: &str = "w4k-qd1";
+pub const JOB: &str = "w4k-qd1";
 
 type Counters = BTreeMap<String, u64>;
 

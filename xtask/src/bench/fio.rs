@@ -1,5 +1,7 @@
 //! The jobs, and running them with fio. The file is filled first, so that no job writes into holes; all I/O is direct.
 
+use super::ceph::Ceph;
+use super::cost::Cost;
 use super::runs::Summary;
 use crate::command::capture;
 use serde::{Deserialize, Serialize};
@@ -44,6 +46,18 @@ pub const JOBS: &[Job] = &[
     Job { name: "r1m-qd8", pattern: "read", block: "1M", depth: 8, more: &[], first: 1.0, goal: 2.0 },
 ];
 
+/// What fio reads and writes.
+pub enum Image<'a> {
+    File(PathBuf),
+    Rbd(&'a Ceph, &'static str),
+}
+
+/// One of the jobs that a fio runs at the same time.
+pub struct Guest<'a> {
+    pub job: &'a Job,
+    pub image: &'a Image<'a>,
+}
+
 /// How the jobs are run this time.
 pub struct Jobs {
     pub seconds: u32,
@@ -56,6 +70,8 @@ pub struct Row {
     pub name: String,
     pub read: Option<Figures>,
     pub write: Option<Figures>,
+    /// Where it was measured.
+    pub cost: Option<Cost>,
 }
 
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -65,6 +81,8 @@ pub struct Figures {
     pub mean_us: f64,
     pub p50_us: f64,
     pub p99_us: f64,
+    pub requests: f64,
+    pub bytes: f64,
     /// Of the throughput, where these are the medians of several runs.
     pub spread: f64,
 }
@@ -78,6 +96,8 @@ impl Figures {
             mean_us: of(|f| f.mean_us).median,
             p50_us: of(|f| f.p50_us).median,
             p99_us: of(|f| f.p99_us).median,
+            requests: of(|f| f.requests).median,
+            bytes: of(|f| f.bytes).median,
             spread: of(|f| f.iops).spread,
         })
     }
@@ -90,6 +110,7 @@ struct FioOutput {
 
 #[derive(Deserialize)]
 struct FioJob {
+    jobname: String,
     error: i64,
     read: FioSide,
     write: FioSide,
@@ -99,6 +120,8 @@ struct FioJob {
 struct FioSide {
     iops: f64,
     bw_bytes: f64,
+    total_ios: f64,
+    io_bytes: f64,
     lat_ns: FioLatency,
     clat_ns: FioLatency,
 }
@@ -119,6 +142,8 @@ impl FioSide {
             mean_us: self.lat_ns.mean / 1e3,
             p50_us: percentile("50.000000"),
             p99_us: percentile("99.000000"),
+            requests: self.total_ios,
+            bytes: self.io_bytes,
             spread: 0.0,
         })
     }
@@ -129,18 +154,36 @@ pub const FILL: Job =
     Job { name: "fill", pattern: "write", block: "1M", depth: 4, more: &["--end_fsync=1"], first: 0.0, goal: 0.0 };
 
 /// What each of many guests does.
-const GUEST: Job = Job { name: "guest", pattern: "randwrite", block: "4k", depth: 8, more: &[], first: 0.0, goal: 0.0 };
+const GUEST: Job = Job::new("guest", "randwrite", "4k", 8);
 
-impl Jobs {
-    /// The jobs that were asked for, in order, after the one that fills the file.
-    pub fn wanted(&self) -> impl Iterator<Item = &'static Job> {
-        std::iter::once(&FILL).chain(JOBS.iter().filter(|job| self.wants(job.name)))
+impl Job {
+    /// One of which the design asks nothing.
+    pub const fn new(name: &'static str, pattern: &'static str, block: &'static str, depth: u32) -> Self {
+        Self { name, pattern, block, depth, more: &[], first: 0.0, goal: 0.0 }
     }
 
+    pub const fn with(self, more: &'static [&'static str]) -> Self {
+        Self { more, ..self }
+    }
+
+    pub fn named(name: &str) -> Result<&'static Self, String> {
+        JOBS.iter().find(|job| job.name == name).ok_or_else(|| format!("there is no job {name}"))
+    }
+
+    pub fn block_bytes(&self) -> f64 {
+        bytes_of(self.block).map_or(f64::NAN, |bytes| bytes as f64)
+    }
+
+    pub fn only_reads(&self) -> bool {
+        self.pattern.ends_with("read")
+    }
+}
+
+impl Jobs {
     /// Runs a job and prints its line, with what else the machine had to do.
     pub fn run(&self, side: &str, job: &Job, file: &Path) -> Result<Row, String> {
         let row = self.job(job, file)?;
-        println!("{side:13} {}  load {}", row.line(), load_average());
+        row.print(side);
         Ok(row)
     }
 
@@ -158,40 +201,89 @@ impl Jobs {
     }
 
     fn together(&self, job: &Job, files: &[PathBuf]) -> Result<Row, String> {
-        let mut own =
-            vec![format!("--rw={}", job.pattern), format!("--bs={}", job.block), format!("--iodepth={}", job.depth)];
-        if job.name != FILL.name {
-            own.extend([format!("--runtime={}", self.seconds), "--time_based".to_owned()]);
-        }
-        let arguments: Vec<&str> = own.iter().map(String::as_str).chain(job.more.iter().copied()).collect();
-        self.one(job.name, files, &arguments)
+        let images: Vec<Image<'_>> = files.iter().cloned().map(Image::File).collect();
+        let guests: Vec<Guest<'_>> = images.iter().map(|image| Guest { job, image }).collect();
+        let mut options = self.length_of(job);
+        options.push("--group_reporting".to_owned());
+        Ok(self.guests_at_once(&guests, &options)?.swap_remove(0))
     }
 
-    pub fn wants(&self, name: &str) -> bool {
-        self.only.as_ref().is_none_or(|only| only.split('|').any(|part| name.contains(part)))
+    /// The options that say when it ends.
+    pub fn length_of(&self, job: &Job) -> Vec<String> {
+        if job.name == FILL.name { Vec::new() } else { for_seconds(self.seconds) }
     }
 
-    fn one(&self, name: &str, files: &[PathBuf], arguments: &[&str]) -> Result<Row, String> {
-        let mut command = Command::new("fio");
+    /// One job on one image.
+    pub fn on(&self, job: &Job, image: &Image<'_>, options: &[String]) -> Result<Row, String> {
+        Ok(self.guests_at_once(&[Guest { job, image }], options)?.swap_remove(0))
+    }
+
+    /// Gives a row for each, and at least one.
+    pub fn guests_at_once(&self, guests: &[Guest<'_>], options: &[String]) -> Result<Vec<Row>, String> {
+        rows(&String::from_utf8_lossy(&capture(&mut self.command(guests, options))?.stdout))
+    }
+
+    /// The images are of one system; `options` hold for all guests.
+    pub fn command(&self, guests: &[Guest<'_>], options: &[String]) -> Command {
+        let mut command = if let Some(Guest { image: Image::Rbd(ceph, _), .. }) = guests.first() {
+            ceph.fio()
+        } else {
+            let mut command = Command::new("fio");
+            command.arg("--ioengine=libaio");
+            command
+        };
         command
             .arg(format!("--size={}", self.size))
-            .args(["--ioengine=libaio", "--direct=1", "--randseed=7", "--norandommap", "--refill_buffers"])
-            .args(["--output-format=json", "--group_reporting"])
-            .args(arguments);
-        for file in files {
-            command.arg(format!("--name={name}")).arg(format!("--filename={}", file.display()));
+            .args(["--direct=1", "--randseed=7", "--norandommap", "--refill_buffers", "--output-format=json"])
+            .args(options);
+        for Guest { job, image } in guests {
+            command.arg(format!("--name={}", job.name)).arg(match image {
+                Image::File(file) => format!("--filename={}", file.display()),
+                Image::Rbd(_, name) => format!("--rbdname={name}"),
+            });
+            command.args([format!("--rw={}", job.pattern), format!("--bs={}", job.block)]);
+            command.arg(format!("--iodepth={}", job.depth)).args(job.more);
         }
-        let output = capture(&mut command)?;
-        let text = String::from_utf8_lossy(&output.stdout).into_owned();
-        // fio may put notes in front of the document.
-        let document = text.find('{').map_or("", |at| &text[at..]);
-        let parsed: FioOutput = serde_json::from_str(document).map_err(|e| format!("{name}: fio's output: {e}"))?;
-        let job = parsed.jobs.first().ok_or_else(|| format!("{name}: fio reported no job"))?;
-        if job.error != 0 {
-            return Err(format!("{name}: fio met the I/O error {}", job.error));
-        }
-        Ok(Row { name: name.to_owned(), read: job.read.figures(), write: job.write.figures() })
+        command
     }
+
+    /// The whole name of a job means that job alone, though it may be a part of another's.
+    pub fn wants(&self, name: &str) -> bool {
+        let means = |part: &str| if Job::named(part).is_ok() { name == part } else { name.contains(part) };
+        self.only.as_ref().is_none_or(|only| only.split(['|', ',']).any(means))
+    }
+
+    pub fn size_bytes(&self) -> Result<u64, String> {
+        bytes_of(&self.size).ok_or_else(|| format!("{} is no size: write it like 256M or 3G", self.size))
+    }
+}
+
+pub fn for_seconds(seconds: u32) -> Vec<String> {
+    vec![format!("--runtime={seconds}"), "--time_based".to_owned()]
+}
+
+/// As fio takes it, for which `M` and `MB` are powers of two and `MiB` is a power of ten.
+fn bytes_of(size: &str) -> Option<u64> {
+    let size = size.to_ascii_lowercase();
+    let (number, unit) = size.split_at(size.find(|c: char| !c.is_ascii_digit()).unwrap_or(size.len()));
+    let unit = unit.strip_suffix('b').unwrap_or(unit);
+    let (unit, base) = unit.strip_suffix('i').map_or((unit, 1024_u64), |unit| (unit, 1000));
+    let (power, _) = (0..).zip(["", "k", "m", "g", "t"]).find(|(_, known)| *known == unit)?;
+    number.parse::<u64>().ok()?.checked_mul(base.pow(power))
+}
+
+fn rows(output: &str) -> Result<Vec<Row>, String> {
+    // fio may put notes in front of the document.
+    let document = output.find('{').map_or("", |at| &output[at..]);
+    let parsed: FioOutput = serde_json::from_str(document).map_err(|e| format!("fio's output: {e}"))?;
+    if parsed.jobs.is_empty() {
+        return Err("fio reported no job".to_owned());
+    }
+    let row = |job: FioJob| match job.error {
+        0 => Ok(Row { read: job.read.figures(), write: job.write.figures(), name: job.jobname, cost: None }),
+        error => Err(format!("{}: fio met the I/O error {error}", job.jobname)),
+    };
+    parsed.jobs.into_iter().map(row).collect()
 }
 
 /// Of the last minute, as the kernel writes it.
@@ -204,7 +296,23 @@ impl Row {
     pub fn median(name: &str, runs: &[Self]) -> Self {
         let of =
             |side: fn(&Self) -> Option<Figures>| Figures::median(&runs.iter().filter_map(side).collect::<Vec<_>>());
-        Self { name: name.to_owned(), read: of(|row| row.read), write: of(|row| row.write) }
+        let cost = Cost::median(&runs.iter().filter_map(|row| row.cost).collect::<Vec<_>>());
+        Self { name: name.to_owned(), read: of(|row| row.read), write: of(|row| row.write), cost }
+    }
+
+    /// Of reads and writes together.
+    pub fn sum(&self, figure: fn(&Figures) -> f64) -> f64 {
+        self.read.iter().chain(&self.write).map(figure).sum()
+    }
+
+    /// Of reads or writes, whichever is longer.
+    pub fn p99_us(&self) -> f64 {
+        self.read.iter().chain(&self.write).map(|figures| figures.p99_us).fold(0.0, f64::max)
+    }
+
+    /// With what else the machine had to do.
+    pub fn print(&self, side: &str) {
+        println!("{side:13} {}  load {}", self.line(), load_average());
     }
 
     fn line(&self) -> String {
@@ -220,5 +328,41 @@ impl Row {
             })
             .collect();
         format!("{:15} {}", self.name, text.join("  "))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_whole_name_means_one_job_and_a_part_means_all_that_have_it() {
+        let chosen = |only: &str| {
+            let jobs = Jobs { seconds: 1, size: String::new(), only: Some(only.to_owned()) };
+            JOBS.iter().map(|job| job.name).filter(|name| jobs.wants(name)).collect::<Vec<_>>()
+        };
+        assert_eq!(chosen("w4k-qd1,r1m-qd8"), ["w4k-qd1", "r1m-qd8"]);
+        assert_eq!(chosen("fsync|qd32"), ["w4k-qd1-fsync", "w4k-qd32", "r4k-qd32"]);
+    }
+
+    #[test]
+    fn sizes_mean_what_they_mean_to_fio() {
+        assert_eq!(["3G", "64mb", "2MiB", "512"].map(bytes_of), [3 << 30, 64 << 20, 2_000_000, 512].map(Some));
+        assert_eq!(["", "G", "1.5G", "50%", "99999999999T"].map(bytes_of), [None; 5]);
+    }
+
+    #[test]
+    fn each_guest_has_its_row_and_an_io_error_fails_them_all() {
+        let side = |iops| {
+            let latency = serde_json::json!({ "mean": 1000, "percentile": { "99.000000": 5000 } });
+            serde_json::json!({ "iops": iops, "bw_bytes": 0, "total_ios": 8, "io_bytes": 0, "lat_ns": latency, "clat_ns": latency })
+        };
+        let job =
+            |name, error| serde_json::json!({ "jobname": name, "error": error, "read": side(0), "write": side(4) });
+        let output =
+            |error| format!("a note\n{}", serde_json::json!({ "jobs": [job("quiet", 0), job("greedy", error)] }));
+        let both = rows(&output(0)).unwrap();
+        assert_eq!((both[1].name.as_str(), both[1].sum(|f| f.requests), both[1].p99_us()), ("greedy", 8.0, 5.0));
+        assert_eq!(rows(&output(5)).unwrap_err(), "greedy: fio met the I/O error 5");
     }
 }

@@ -1,5 +1,6 @@
 //! Metadata operations a second on a mount, by one thread and by many, and what an idle cluster costs.
 
+use super::cost;
 use super::runs::{Summary, cells, heads, ruled};
 use super::weft::DevCluster;
 use std::fs::{self, File, OpenOptions};
@@ -156,25 +157,14 @@ pub fn fill(cluster: &DevCluster, seconds: u32) -> Result<f64, String> {
 
 /// Share of a core that each process uses while nothing happens.
 pub fn idle(processes: &[(String, i32)]) -> Result<Vec<(String, f64)>, String> {
-    let before = processes.iter().map(|(_, pid)| ticks(*pid)).collect::<Result<Vec<_>, _>>()?;
+    let used = |pid: &i32| cost::process_seconds(pid.unsigned_abs());
+    let before = processes.iter().map(|(_, pid)| used(pid)).collect::<Result<Vec<_>, _>>()?;
     std::thread::sleep(IDLE);
     let mut shares = Vec::new();
     for ((who, pid), before) in processes.iter().zip(before) {
-        let used = ticks(*pid)?.saturating_sub(before);
-        // USER_HZ is 100 on every Linux that Weft runs on.
-        shares.push((who.clone(), used as f64 / 100.0 / IDLE.as_secs_f64()));
+        shares.push((who.clone(), (used(pid)? - before) / IDLE.as_secs_f64()));
     }
     Ok(shares)
-}
-
-/// Processor time of a process in hundredths of a second.
-fn ticks(pid: i32) -> Result<u64, String> {
-    let path = format!("/proc/{pid}/stat");
-    let text = fs::read_to_string(&path).map_err(|e| format!("{path}: {e}"))?;
-    // The second field is a name in parentheses and may hold anything; utime and stime are the 12th and 13th after it.
-    let fields: Vec<&str> = text.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace().collect();
-    let field = |at: usize| fields.get(at).and_then(|f| f.parse::<u64>().ok()).ok_or(format!("{path} is malformed"));
-    Ok(field(11)? + field(12)?)
 }
 
 /// `sides` has the runs of each; ours is the first.
@@ -185,19 +175,4 @@ pub fn table(names: &[&str], sides: &[Vec<Rates>]) -> String {
         text += &format!("| {name:12} {}|\n", cells(&summaries));
     }
     text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_processor_time_of_this_process_can_be_read() {
-        let pid = i32::try_from(std::process::id()).unwrap();
-        let before = ticks(pid).unwrap();
-        let began = Instant::now();
-        while ticks(pid).unwrap() == before {
-            assert!(began.elapsed() < Duration::from_secs(30), "no processor time was counted");
-        }
-    }
 }

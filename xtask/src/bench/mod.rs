@@ -1,61 +1,84 @@
 //! `cargo xtask bench`: one set of fio jobs against `weft dev`, and in the same run against a peer and another build; ratios at the end.
 
 mod budget;
+mod cache;
+mod cap;
+mod ceph;
+mod cost;
 mod fio;
+mod image_jobs;
 mod machine;
 mod metadata;
+mod neighbour;
 mod network;
 mod opponents;
 mod peer;
 mod plot;
+mod projection;
 mod report;
 mod resync;
 mod runs;
 mod scale;
+mod scratch;
+mod shards;
 mod snapshots;
+mod system;
 mod trees;
 mod weft;
 
 use crate::command::{DIST, cargo, released_weft, run, target_directory};
 use crate::packages;
+use cache::Cache;
 use clap::{Args, ValueEnum};
 use opponents::Opponents;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use weft::DevCluster;
 
-/// Both kinds of storage free the room of a deleted file a little later; that is not to fall into the next run.
-const DELETIONS_END: Duration = Duration::from_secs(3);
+type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 #[derive(Args)]
 #[allow(clippy::struct_excessive_bools, reason = "they are flags of a command line")]
 pub struct BenchArguments {
-    /// Measure this as well, in the same run, without TLS and with it, and print ratios
-    #[arg(long, value_enum)]
-    peer: Option<Peer>,
-    /// Leave the peer's volume with TLS out
+    /// Measure these as well, in the same run, and print ratios; GlusterFS without TLS and with it
+    #[arg(long, value_enum, value_delimiter = ',')]
+    peer: Vec<Peer>,
+    /// Leave the GlusterFS volume with TLS out
     #[arg(long, requires = "peer")]
     no_peer_tls: bool,
     /// Measure another build of `weft` as well: the path of that program
     #[arg(long, value_name = "PROGRAM")]
     against: Option<PathBuf>,
     /// Measure this build without TCP as well
-    #[arg(long, conflicts_with_all = ["peer", "against", "resync", "scale", "snapshots"])]
+    #[arg(long, conflicts_with_all = ["peer", "against", "resync", "scale", "snapshots", "shards"])]
     against_quic: bool,
     /// Measure this program, and build none
     #[arg(long, value_name = "PROGRAM")]
     program: Option<PathBuf>,
-    /// Seconds a job
-    #[arg(long, default_value_t = 8)]
-    seconds: u32,
-    /// Runs of each job; tables show their median and spread
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
-    runs: u32,
-    /// Size of the file, as fio takes it
-    #[arg(long, default_value = "1G")]
-    size: String,
-    /// Only jobs whose name contains one of these, separated by `|`
-    #[arg(long, value_name = "NAMES")]
+    /// Seconds a job [default: 8; 4 for the neighbour]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    seconds: Option<u32>,
+    /// Runs of each job; tables show their median and spread [default: 3; 1 with --resync]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    runs: Option<u32>,
+    /// Size of the image, as fio takes it [default: 3G; 128M with --neighbour; 1G with --warm and the other modes]
+    #[arg(long)]
+    size: Option<String>,
+    /// Only these jobs, separated by `,` or `|`: whole names, parts of names, or `neighbour`
+    #[arg(long, value_name = "JOBS")]
     only: Option<String>,
+    /// Journal of each of Weft's disks; w4k-qd32 writes twice as much, unless --warm
+    #[arg(long, value_name = "MIB", default_value_t = 256, value_parser = clap::value_parser!(u32).range(64..))]
+    #[arg(conflicts_with_all = ["scale", "snapshots"])]
+    journal_mib: u32,
+    /// A small image that stays in the page cache, and all jobs for the same time
+    #[arg(long, conflicts_with_all = ["metadata", "resync", "scale", "snapshots", "shards", "neighbour"])]
+    warm: bool,
+    /// What a quiet guest keeps of its rate beside a greedy one, instead of all jobs
+    #[arg(long, conflicts_with_all = ["metadata", "resync", "scale", "snapshots", "shards", "only"])]
+    neighbour: bool,
+    /// Four data threads a node against one, each capped at 5 % of a core and uncapped, instead of all jobs
+    #[arg(long, conflicts_with_all = ["metadata", "resync", "scale", "snapshots", "peer"])]
+    shards: bool,
     /// Directory for the data of both; on the disk that is to be measured
     #[arg(long)]
     dir: Option<PathBuf>,
@@ -65,8 +88,8 @@ pub struct BenchArguments {
     /// With --metadata: also unpack, list and clone a copy of this tree of files
     #[arg(long, value_name = "DIR", requires = "metadata")]
     tree: Option<PathBuf>,
-    /// What guests feel while a disk is replaced, instead of all jobs; the file has to be large enough to last, 4G say
-    #[arg(long, conflicts_with = "metadata")]
+    /// How fast a disk is replaced, and what guests feel of it, instead of all jobs
+    #[arg(long, conflicts_with_all = ["metadata", "peer"])]
     resync: bool,
     /// Throughput, memory and time to start as images, mounts, nodes, an image and a directory grow, instead of all jobs
     #[arg(long, conflicts_with_all = ["metadata", "resync", "peer", "against", "only", "size"])]
@@ -91,10 +114,51 @@ pub struct BenchArguments {
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Peer {
     Glusterfs,
+    Ceph,
+}
+
+impl BenchArguments {
+    fn cache(&self) -> Cache {
+        let other_modes =
+            [self.warm, self.neighbour, self.shards, self.resync, self.snapshots, self.metadata, self.scale];
+        if other_modes.contains(&true) { Cache::Warm } else { Cache::Cold }
+    }
+
+    fn runs(&self) -> u32 {
+        self.runs.unwrap_or(if self.resync { 1 } else { 3 })
+    }
+
+    fn seconds(&self) -> u32 {
+        self.seconds.unwrap_or(8)
+    }
+
+    fn jobs(&self) -> fio::Jobs {
+        let usual = match self.cache() {
+            Cache::Cold => "3G",
+            Cache::Warm if self.neighbour => neighbour::SIZE,
+            Cache::Warm => "1G",
+        };
+        let size = self.size.clone().unwrap_or_else(|| usual.to_owned());
+        fio::Jobs { seconds: self.seconds(), size, only: self.only.clone() }
+    }
+
+    /// For `weft dev`; older builds know them too.
+    fn dev_flags(&self) -> Vec<String> {
+        vec![format!("--journal-mib={}", self.journal_mib)]
+    }
 }
 
 pub fn run_bench(arguments: &BenchArguments) -> Result<(), String> {
-    packages::ensure_for_bench(arguments.peer.is_some())?;
+    if arguments.metadata && arguments.peer.contains(&Peer::Ceph) {
+        return Err("Ceph RBD has no files: leave it out of --metadata".to_owned());
+    }
+    packages::ensure_for_bench()?;
+    for peer in &arguments.peer {
+        match peer {
+            Peer::Glusterfs => packages::ensure_for_glusterfs()?,
+            Peer::Ceph => packages::ensure_for_ceph()?,
+        }
+    }
     let program = match &arguments.program {
         Some(program) => program.clone(),
         None => {
@@ -104,6 +168,8 @@ pub fn run_bench(arguments: &BenchArguments) -> Result<(), String> {
     };
     let directory = arguments.dir.clone().unwrap_or_else(|| target_directory().join("bench"));
     std::fs::create_dir_all(&directory).map_err(|e| format!("could not create {}: {e}", directory.display()))?;
+    // The peers' processes are found by it, and some work in another directory.
+    let directory = directory.canonicalize().map_err(|e| format!("{}: {e}", directory.display()))?;
     let machine = machine::describe(&directory);
     println!("machine: {machine}");
     if arguments.scale {
@@ -112,16 +178,23 @@ pub fn run_bench(arguments: &BenchArguments) -> Result<(), String> {
     if arguments.metadata {
         return run_metadata(arguments, &program, &directory);
     }
-    let jobs = fio::Jobs { seconds: arguments.seconds, size: arguments.size.clone(), only: arguments.only.clone() };
-
+    if arguments.shards {
+        let measured = shards::measure(arguments, &program, &directory)?;
+        println!("\nmedians of {} (spread)\n{}", arguments.runs(), shards::table(&measured));
+        return write_json(
+            arguments,
+            &serde_json::json!({ "machine": machine, "runs": arguments.runs(), "shards": measured }),
+        );
+    }
+    let jobs = arguments.jobs();
     if arguments.snapshots {
         let ceph_and_zfs = arguments.ceph_and_zfs;
         packages::ensure_for_snapshots(ceph_and_zfs)?;
-        let cluster = weft::DevCluster::start(&program, &directory.join("weft"), None)?;
+        let cluster = DevCluster::start(&program, &directory.join("weft"), None)?;
         snapshots::Bench {
             cluster: &cluster,
             jobs: &jobs,
-            runs: arguments.runs as usize,
+            runs: arguments.runs() as usize,
             directory: &directory,
             ceph_and_zfs,
         }
@@ -133,31 +206,78 @@ pub fn run_bench(arguments: &BenchArguments) -> Result<(), String> {
         return report::check_memory(&memory);
     }
     if arguments.resync {
-        let cluster = weft::DevCluster::start(&program, &directory.join("weft"), None)?;
-        println!("\n{}", resync::measure(&cluster, &jobs, arguments.runs)?);
-        return cluster.stop();
+        return run_resync(arguments, &program, &directory, &machine);
     }
-    let opponents = Opponents::start(arguments, &program, &directory)?;
+    run_images(arguments, &program, &directory, &machine)
+}
+
+fn start_ours(arguments: &BenchArguments, program: &Path, directory: &Path) -> Result<DevCluster, String> {
     println!("starting Weft, 3 replicas on 3 nodes");
-    let cluster = weft::DevCluster::start(&program, &directory.join("weft"), None)?;
-    let (names, mounts) = opponents.beside(&cluster);
-    let rows = alternate(&jobs, arguments.runs, &names, &mounts)?;
+    DevCluster::with_flags(arguments.dev_flags(), program, &directory.join("weft"), None)
+}
+
+fn run_resync(arguments: &BenchArguments, program: &Path, directory: &Path, machine: &str) -> Result<(), String> {
+    let opponents = Opponents::start(arguments, program, directory)?;
+    let cluster = start_ours(arguments, program, directory)?;
+    let measured = resync::measure(&opponents.systems(&cluster), &arguments.jobs(), arguments.runs())?;
+    println!("\nmedians of {}\n{}", arguments.runs(), resync::table(&measured));
+    write_json(arguments, &serde_json::json!({ "machine": machine, "runs": arguments.runs(), "resync": measured }))?;
+    cluster.stop()
+}
+
+/// The jobs on one image, the neighbour, or both.
+fn run_images(arguments: &BenchArguments, program: &Path, directory: &Path, machine: &str) -> Result<(), String> {
+    let (jobs, runs, cache, journal_mib) =
+        (arguments.jobs(), arguments.runs(), arguments.cache(), arguments.journal_mib);
+    let plan = image_jobs::Plan { jobs: &jobs, runs, cache, journal_mib, directory };
+    let with_neighbour = arguments.neighbour || (cache == Cache::Cold && jobs.wants(neighbour::NAME));
+    let with_jobs = !arguments.neighbour && plan.has_jobs();
+    if !with_jobs && !with_neighbour {
+        return Err(format!("--only names no job of these: {}", plan.names().join(", ")));
+    }
+    // Fails at once for who is not root, and not after the fill.
+    cache.prepare()?;
+    let opponents = Opponents::start(arguments, program, directory)?;
+    let cluster = start_ours(arguments, program, directory)?;
+    let systems = opponents.systems(&cluster);
+    let names: Vec<&str> = systems.iter().map(|system| system.name).collect();
+    let rows = if with_jobs { plan.measure(&systems)? } else { vec![Vec::new(); systems.len()] };
+    let neighbours = if with_neighbour { neighbour::measure(&systems, arguments)? } else { Vec::new() };
     drop(opponents);
     let memory = cluster.memory()?;
-    let budget = budget::measure(&cluster, &jobs)?;
+    let budget = (with_jobs && jobs.wants(budget::JOB)).then(|| budget::measure(&cluster, &jobs)).transpose()?;
     cluster.stop()?;
 
-    println!("\nmedians of {} (spread)\n{}", arguments.runs, report::table(&names, &rows));
+    if with_jobs {
+        println!("\nmedians of {runs} (spread)\n{}", report::table(&names, &rows));
+        println!("{}\n{}", report::costs(&names, &rows), plan.conditions(&names, &rows));
+    }
+    if with_neighbour {
+        println!("\nthe neighbour, medians of {runs}\n{}", neighbour::table(&neighbours));
+    }
+    if names.contains(&opponents::CEPH) {
+        println!("{}\n", ceph::DIFFERENCES);
+    }
     println!("{}", report::memory(&memory));
-    println!("{budget}");
+    if let Some(budget) = budget {
+        println!("{budget}");
+    }
+    let projection = if cache == Cache::Cold { projection::of(&rows[0]) } else { Vec::new() };
+    print!("{}", projection::text(&projection));
     let rows_of = |name| names.iter().position(|side| *side == name).map(|side| &rows[side]);
     let document = report::Document {
         weft: &rows[0],
         peer: rows.get(1),
         peer_tls: rows_of(opponents::GLUSTER_TLS),
         other_build: rows_of(opponents::OTHER_BUILD),
-        machine: &machine,
-        runs: arguments.runs,
+        ceph: rows_of(opponents::CEPH),
+        cache,
+        size: &jobs.size,
+        journal_mib,
+        neighbour: &neighbours,
+        projection: &projection,
+        machine,
+        runs,
         memory: &memory,
     };
     write_json(arguments, &document)?;
@@ -170,33 +290,8 @@ fn write_json(arguments: &BenchArguments, figures: &impl serde::Serialize) -> Re
     std::fs::write(path, text).map_err(|e| format!("could not write {}: {e}", path.display()))
 }
 
-/// The medians of each side. They take turns run by run, so that a machine that gets slower or faster does so for all.
-fn alternate(jobs: &fio::Jobs, runs: u32, names: &[&str], mounts: &[PathBuf]) -> Result<Vec<Vec<fio::Row>>, String> {
-    let files: Vec<PathBuf> = mounts.iter().map(|mount| mount.join("bench.fio")).collect();
-    let mut medians = vec![Vec::new(); files.len()];
-    for (at, job) in jobs.wanted().enumerate() {
-        let mut rows = vec![Vec::new(); files.len()];
-        for run in 0..runs as usize {
-            if job.name == fio::FILL.name && run > 0 {
-                files
-                    .iter()
-                    .try_for_each(std::fs::remove_file)
-                    .map_err(|e| format!("could not delete bench.fio: {e}"))?;
-                std::thread::sleep(DELETIONS_END);
-            }
-            for side in runs::order(files.len(), at + run) {
-                rows[side].push(jobs.run(names[side], job, &files[side])?);
-            }
-        }
-        for (medians, rows) in medians.iter_mut().zip(&rows) {
-            medians.push(fio::Row::median(job.name, rows));
-        }
-    }
-    Ok(medians)
-}
-
 fn run_scale(arguments: &BenchArguments, program: &Path, directory: &Path, machine: &str) -> Result<(), String> {
-    let &BenchArguments { seconds, runs, files, .. } = arguments;
+    let (seconds, runs, files) = (arguments.seconds(), arguments.runs(), arguments.files);
     let series = scale::Scale { program, directory: &directory.join("weft"), seconds, runs, files }.measure()?;
     println!("\n{}", scale::table(&series));
     write_json(arguments, &serde_json::json!({ "machine": machine, "runs": runs, "scale": series }))?;
@@ -207,34 +302,35 @@ fn run_scale(arguments: &BenchArguments, program: &Path, directory: &Path, machi
 }
 
 fn run_metadata(arguments: &BenchArguments, program: &Path, directory: &Path) -> Result<(), String> {
-    println!("\nWeft, 3 replicas on 3 nodes");
-    let cluster = weft::DevCluster::start(program, &directory.join("weft"), None)?;
+    let cluster = start_ours(arguments, program, directory)?;
     let idle = metadata::idle(&cluster.processes()?)?;
     for (who, share) in &idle {
         println!("  idle: {who:8} {:.2} % of a core", share * 100.0);
     }
     let opponents = Opponents::start(arguments, program, directory)?;
-    let (names, mounts) = opponents.beside(&cluster);
+    let systems = opponents.systems(&cluster);
+    let (names, mounts): (Vec<_>, Vec<_>) =
+        systems.iter().filter_map(|system| Some((system.name, system.mount_point()?))).unzip();
     let mut rates = vec![Vec::new(); mounts.len()];
-    for run in 0..arguments.runs as usize {
+    for run in 0..arguments.runs() as usize {
         for side in runs::order(mounts.len(), run) {
             println!("{}", names[side]);
-            rates[side].push(metadata::run(&mounts[side], run, arguments.seconds)?);
+            rates[side].push(metadata::run(&mounts[side], run, arguments.seconds())?);
             // Weft goes on deleting after the last unlink has returned, and whoever came next would pay for it.
-            if let Some(weft) = (side == 0).then_some(&cluster).or_else(|| opponents.cluster_at(&mounts[side])) {
+            if let Some(weft) = systems[side].cluster() {
                 metadata::wait_for_deletions(weft)?;
             }
         }
     }
     if let Some(tree) = &arguments.tree {
-        println!("\nfiles a second\n{}", trees::measure(tree, directory, arguments.runs as usize, &names, &mounts)?);
+        println!("\nfiles a second\n{}", trees::measure(tree, directory, arguments.runs() as usize, &names, &mounts)?);
     }
     drop(opponents);
     println!("Weft");
-    println!("  {:12} {:8.0} a second, several clients", "fill", metadata::fill(&cluster, arguments.seconds)?);
+    println!("  {:12} {:8.0} a second, several clients", "fill", metadata::fill(&cluster, arguments.seconds())?);
     let memory = cluster.memory()?;
     cluster.stop()?;
-    println!("\nmedians of {} (spread)\n{}", arguments.runs, metadata::table(&names, &rates));
+    println!("\nmedians of {} (spread)\n{}", arguments.runs(), metadata::table(&names, &rates));
     println!("{}", report::memory(&memory));
     report::check_memory(&memory)
 }

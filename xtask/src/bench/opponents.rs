@@ -1,56 +1,65 @@
-//! What is measured beside this build: GlusterFS, another build of Weft, or both.
+//! What is measured beside this build: GlusterFS, Ceph, another build of Weft, or several of them.
 
+use super::ceph::Ceph;
 use super::network::Network;
+use super::system::{Storage, System};
 use super::weft::DevCluster;
-use super::{BenchArguments, machine, peer};
-use std::path::{Path, PathBuf};
+use super::{BenchArguments, Peer, machine, peer};
+use std::path::Path;
 use std::process::Command;
 
 const GLUSTER: &str = "GlusterFS";
 pub const GLUSTER_TLS: &str = "GlusterFS TLS";
+pub const CEPH: &str = "Ceph RBD";
 pub const OTHER_BUILD: &str = "other build";
 const QUIC_ONLY: &str = "QUIC only";
 
 pub struct Opponents {
     gluster: Option<peer::GlusterVolumes>,
-    other: Option<DevCluster>,
-    /// Names and mount points, in the order of the table's columns.
-    sides: Vec<(&'static str, PathBuf)>,
+    /// Those that are measured: the name in the tables, and GlusterFS's.
+    volumes: Vec<(&'static str, &'static str)>,
+    ceph: Option<Ceph>,
+    other: Option<(&'static str, DevCluster)>,
 }
 
 impl Opponents {
     pub fn start(arguments: &BenchArguments, program: &Path, directory: &Path) -> Result<Self, String> {
-        let mut opponents = Self { gluster: None, other: None, sides: Vec::new() };
-        if arguments.peer.is_some() {
+        let mut opponents = Self { gluster: None, volumes: Vec::new(), ceph: None, other: None };
+        if arguments.peer.contains(&Peer::Glusterfs) {
             let version = machine::first_line(Command::new("glusterfs").arg("--version"));
             println!("\nstarting {version}, replica 3, `virt` profile");
             let volumes = peer::GlusterVolumes::start(&directory.join("glusterfs"))?;
-            opponents.sides.push((GLUSTER, volumes.mount_point(peer::PLAIN)));
+            opponents.volumes.push((GLUSTER, peer::PLAIN));
             if !arguments.no_peer_tls {
-                opponents.sides.push((GLUSTER_TLS, volumes.mount_point(peer::WITH_TLS)));
+                opponents.volumes.push((GLUSTER_TLS, peer::WITH_TLS));
             }
             opponents.gluster = Some(volumes);
+        }
+        if arguments.peer.contains(&Peer::Ceph) {
+            let ceph = Ceph::start(&directory.join("ceph"), arguments.jobs().size_bytes()?, arguments.cache());
+            opponents.ceph = Some(ceph.map_err(|e| e.to_string())?);
         }
         if let Some(other) = arguments.against.as_deref().or(arguments.against_quic.then_some(program)) {
             println!("\nstarting {}, 3 replicas on 3 nodes", other.display());
             let network = Network::new("weft-bench-other")?;
-            let mut cluster = DevCluster::start(other, &directory.join("other"), Some(network))?;
+            let mut cluster =
+                DevCluster::with_flags(arguments.dev_flags(), other, &directory.join("other"), Some(network))?;
             if arguments.against_quic {
                 cluster.turn_tcp_off()?;
             }
-            opponents.sides.push((if arguments.against_quic { QUIC_ONLY } else { OTHER_BUILD }, cluster.mount_point()));
-            opponents.other = Some(cluster);
+            opponents.other = Some((if arguments.against_quic { QUIC_ONLY } else { OTHER_BUILD }, cluster));
         }
         Ok(opponents)
     }
 
-    /// Names and mount points of all that is measured, ours first.
-    pub fn beside(&self, ours: &DevCluster) -> (Vec<&'static str>, Vec<PathBuf>) {
-        [("Weft", ours.mount_point())].into_iter().chain(self.sides.iter().cloned()).unzip()
-    }
-
-    /// The cluster of Weft that is mounted there.
-    pub fn cluster_at(&self, mount: &Path) -> Option<&DevCluster> {
-        self.other.as_ref().filter(|other| other.mount_point() == mount)
+    /// All that is measured, in the order of the tables: ours first.
+    pub fn systems<'a>(&'a self, ours: &'a DevCluster) -> Vec<System<'a>> {
+        let mut all = vec![("Weft", Storage::Weft(ours))];
+        if let Some(gluster) = &self.gluster {
+            all.extend(self.volumes.iter().map(|(name, volume)| (*name, Storage::Gluster(gluster, volume))));
+        }
+        all.extend(self.ceph.iter().map(|ceph| (CEPH, Storage::Ceph(ceph))));
+        all.extend(self.other.iter().map(|(name, cluster)| (*name, Storage::Weft(cluster))));
+        all.into_iter().map(|(name, storage)| System { name, storage }).collect()
     }
 }

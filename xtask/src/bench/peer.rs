@@ -3,6 +3,7 @@
 //!
 //! It has an address of its own, because GlusterFS refuses loopback addresses. All of it is taken away when the value is dropped.
 
+use super::cost::Processes;
 use super::network::Network;
 use crate::command::{attempt, capture};
 use std::fs;
@@ -32,6 +33,24 @@ impl GlusterVolumes {
 
     pub fn mount_point(&self, volume: &str) -> PathBuf {
         self.directory.join(volume).join("mnt")
+    }
+
+    /// The process behind the mount of a volume, and those of its bricks.
+    pub fn processes(&self, volume: &str) -> Result<Processes, String> {
+        let inside = self.directory.join(volume);
+        let called = |name: &str| -> Vec<u32> {
+            let is_ours = |pid: &u32| {
+                let read = |file| fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
+                read("comm").trim() == name
+                    && read("cmdline").split('\0').any(|word| Path::new(word).starts_with(&inside))
+            };
+            let all = fs::read_dir("/proc").into_iter().flatten().flatten();
+            all.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(is_ours).collect()
+        };
+        match (called("glusterfs").as_slice(), called("glusterfsd")) {
+            (&[mount], servers) if servers.len() == BRICKS.len() => Ok(Processes { mount: Some(mount), servers }),
+            _ => Err(format!("the GlusterFS volume {volume} does not have one mount and three bricks running")),
+        }
     }
 
     fn set_up(&self) -> Result<(), String> {

@@ -1,6 +1,10 @@
-//! The figures as a table: ours, the peer's, the ratio, and what design 10 asks for.
+//! The figures as a table: ours, the peer's, the ratio, and what design 10 asks for; and what a request costs.
 
+use super::cache::Cache;
+use super::cost::Cost;
 use super::fio::{Figures, JOBS, Row};
+use super::neighbour::Neighbours;
+use super::projection::Projection;
 use super::runs::{Summary, cells, heads, ruled};
 use super::weft::ProcessMemory;
 use serde::Serialize;
@@ -15,6 +19,12 @@ pub struct Document<'a> {
     pub peer: Option<&'a Vec<Row>>,
     pub peer_tls: Option<&'a Vec<Row>>,
     pub other_build: Option<&'a Vec<Row>>,
+    pub ceph: Option<&'a Vec<Row>>,
+    pub cache: Cache,
+    pub size: &'a str,
+    pub journal_mib: u32,
+    pub neighbour: &'a [Neighbours],
+    pub projection: &'a [Projection],
     pub machine: &'a str,
     pub runs: u32,
     pub memory: &'a [ProcessMemory],
@@ -43,6 +53,39 @@ pub fn table(names: &[&str], sides: &[Vec<Row>]) -> String {
         }
     }
     text
+}
+
+/// What a request costs each side, and behind the others how many times ours that is.
+pub fn costs(names: &[&str], sides: &[Vec<Row>]) -> String {
+    let mut text = ruled(&format!(
+        "| {:13} | {:13} | client us |  ratio | servers us |  ratio | busiest data thread us | mount's thread us | device reads |",
+        "job", "system"
+    ));
+    for (at, ours) in sides[0].iter().enumerate() {
+        for (side, (name, rows)) in names.iter().zip(sides).enumerate() {
+            let (Some(cost), Some(our_cost)) = (rows[at].cost, ours.cost) else { continue };
+            let ratio = |of: fn(&Cost) -> f64| {
+                let has_one = side > 0 && of(&our_cost) > 0.0;
+                if has_one { format!("{:.2}x", of(&cost) / of(&our_cost)) } else { String::new() }
+            };
+            let shown =
+                |figure: Option<f64>, digits: usize| figure.map(|f| format!("{f:.digits$}")).unwrap_or_default();
+            let _ = writeln!(
+                text,
+                "| {:13} | {name:13} | {:9.1} | {:>6} | {:10.1} | {:>6} | {:>22} | {:>17} | {:>12} |",
+                ours.name,
+                cost.client_us,
+                ratio(|cost| cost.client_us),
+                cost.servers_us,
+                ratio(|cost| cost.servers_us),
+                shown(cost.busiest_data_thread_us, 1),
+                shown(cost.mount_thread_us, 1),
+                shown(cost.device_reads_per_read, 2),
+            );
+        }
+    }
+    text + "Processor time per request; the servers' is of all three together. A ratio above 1 means that Weft needs less.\n\
+            Device reads are per read of the guest, and count all that the machine read from that device meanwhile.\n"
 }
 
 pub fn memory(processes: &[ProcessMemory]) -> String {

@@ -1,8 +1,11 @@
 //! The thing measured: a `weft dev` cluster in a directory of its own, stopped and deleted afterwards.
 
+use super::cost::Processes;
 use super::network::Network;
 use crate::command::{attempt, capture};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -12,6 +15,8 @@ pub struct DevCluster {
     directory: PathBuf,
     program: PathBuf,
     nodes: u8,
+    /// More words for `weft dev`.
+    flags: Vec<String>,
     /// Where it runs when there is another cluster.
     network: Option<Network>,
     foreground: Option<Child>,
@@ -41,6 +46,7 @@ struct NodeStatus {
 #[derive(Deserialize)]
 struct MountStatus {
     client: u8,
+    pid: Option<u32>,
     memory: Memory,
 }
 
@@ -56,8 +62,28 @@ impl DevCluster {
     }
 
     pub fn of_nodes(nodes: u8, program: &Path, directory: &Path, network: Option<Network>) -> Result<Self, String> {
+        Self::launch(nodes, Vec::new(), program, directory, network)
+    }
+
+    /// Three nodes, with more words for `weft dev`.
+    pub fn with_flags(
+        flags: Vec<String>,
+        program: &Path,
+        directory: &Path,
+        network: Option<Network>,
+    ) -> Result<Self, String> {
+        Self::launch(3, flags, program, directory, network)
+    }
+
+    fn launch(
+        nodes: u8,
+        flags: Vec<String>,
+        program: &Path,
+        directory: &Path,
+        network: Option<Network>,
+    ) -> Result<Self, String> {
         let (directory, program) = (directory.to_path_buf(), program.to_path_buf());
-        let mut cluster = Self { directory, program, nodes, network, foreground: None };
+        let mut cluster = Self { directory, program, nodes, flags, network, foreground: None };
         cluster.delete();
         fs::create_dir_all(&cluster.directory)
             .map_err(|e| format!("could not create {}: {e}", cluster.directory.display()))?;
@@ -69,6 +95,7 @@ impl DevCluster {
     pub fn run(&mut self) -> Result<(), String> {
         let mut child = self
             .weft(&["dev", "--nodes", &self.nodes.to_string()])
+            .args(&self.flags)
             .arg("--mount")
             .arg(self.mount_point())
             .stdin(Stdio::null())
@@ -124,6 +151,11 @@ impl DevCluster {
         self.data().join("admin")
     }
 
+    /// Where disks that are added later belong; deleted with the cluster.
+    pub fn new_disks(&self) -> PathBuf {
+        self.directory.join("new-disks")
+    }
+
     fn data(&self) -> PathBuf {
         self.directory.join("data")
     }
@@ -131,8 +163,8 @@ impl DevCluster {
     /// Brings the blocks of every replica into the page cache, also of those that serve no reads now.
     pub fn read_all_replicas(&self) -> Result<(), String> {
         // A checkpoint may move a file away meanwhile, so there are two passes and errors do not count.
-        let line = r#"for files in incoming chunks; do find "$1"/node-*/disks/*/$files -type f -exec cat {} + > /dev/null; done; true"#;
-        capture(Command::new("sh").args(["-c", line, "sh"]).arg(self.data())).map(drop)
+        let line = r#"for files in incoming chunks; do find "$1"/node-*/disks/*/$files "$2"/*/$files -type f -exec cat {} + > /dev/null; done; true"#;
+        capture(Command::new("sh").args(["-c", line, "sh"]).arg(self.data()).arg(self.new_disks())).map(drop)
     }
 
     /// A `weft` command on this cluster; `dev` commands get its directory.
@@ -165,6 +197,25 @@ impl DevCluster {
         Ok(status.nodes.iter().filter_map(|n| Some((format!("node {}", n.number), n.worker_pid?))).collect())
     }
 
+    /// Those, and the process behind the first mount.
+    pub fn working(&self) -> Result<Processes, String> {
+        let status = self.status()?;
+        let mount = status.mounts.first().and_then(|mount| mount.pid).ok_or("the mount is not running")?;
+        let servers = status.nodes.iter().map(|node| u32::try_from(node.worker_pid?).ok()).collect::<Option<_>>();
+        Ok(Processes { mount: Some(mount), servers: servers.ok_or("a node is not running")? })
+    }
+
+    /// One counter of each node, by the node's number. A build that does not have it gives none.
+    pub fn counter(&self, name: &str) -> Result<BTreeMap<u64, u64>, String> {
+        let output = capture(&mut self.weft(&["cluster", "status", "--json"]))?;
+        let status: Value = serde_json::from_slice(&output.stdout).map_err(|e| format!("weft cluster status: {e}"))?;
+        let of_node = |report: &Value| {
+            let counter = report[1]["counters"].as_array()?.iter().find(|pair| pair[0] == name)?;
+            Some((report[0].as_u64()?, counter[1].as_u64()?))
+        };
+        Ok(status["reports"].as_array().into_iter().flatten().filter_map(of_node).collect())
+    }
+
     fn status(&self) -> Result<Status, String> {
         let output = capture(&mut self.weft(&["dev", "status", "--json"]))?;
         serde_json::from_slice(&output.stdout).map_err(|e| format!("weft dev status: {e}"))
@@ -193,6 +244,8 @@ impl DevCluster {
             let _ = child.kill();
             let _ = child.wait();
         }
+        // Most clusters have none.
+        let _ = fs::remove_dir_all(self.new_disks());
     }
 }
 

@@ -1,9 +1,12 @@
 //! The time of a snapshot, the first write after it, a clone and a deletion, each as people type it, beside other kinds of storage.
 
-use super::peers::{Ceph, Zfs, typed};
+use super::peers::{Zfs, typed};
 use super::{Bench, Outcome, milliseconds_of};
+use crate::bench::cache::Cache;
+use crate::bench::ceph::Ceph;
 use crate::bench::runs::{self, Summary};
 use crate::command::capture;
+use std::fs::File;
 use std::process::Command;
 
 const ROWS: [&str; 4] = ["snapshot", "first write after it", "clone", "delete"];
@@ -45,7 +48,9 @@ impl Side<'_> {
 pub fn compare(bench: &Bench<'_>) -> Outcome {
     let (image, place) = (bench.path("image"), |name| bench.directory.join(name));
     let peers = if bench.ceph_and_zfs {
-        Some((Ceph::start(&place("ceph"), &image)?, Zfs::start(&place("zfs"), &image)?))
+        let ceph = Ceph::start(&place("ceph"), image.metadata()?.len(), Cache::Warm)?;
+        capture(ceph.command("rbd import - image").stdin(File::open(&image)?))?;
+        Some((ceph, Zfs::start(&place("zfs"), &image)?))
     } else {
         None
     };

@@ -2,9 +2,10 @@
 //!
 //! A guest is one boot sector that writes to its disk. The boot of a whole system would measure the processors, and not the storage.
 
-use super::peers::{Scratch, typed};
+use super::peers::typed;
 use super::{Bench, Outcome};
 use crate::bench::runs::Summary;
+use crate::bench::scratch::Scratch;
 use std::fs::{self, File};
 use std::io::Read;
 use std::os::unix::fs::FileExt;

@@ -4,6 +4,7 @@ mod commands;
 mod guests;
 mod peers;
 
+use super::Outcome;
 use super::fio::{JOBS, Jobs};
 use super::runs::{self, Summary};
 use super::weft::DevCluster;
@@ -15,8 +16,6 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
-
-type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 const BLOCK_BYTES: u64 = 4096;
 const BLOCK: [u8; BLOCK_BYTES as usize] = [7; BLOCK_BYTES as usize];
