@@ -24,6 +24,10 @@ use std::sync::LazyLock;
 use tracing_subscriber::EnvFilter;
 use weft_command::Outcome;
 
+/// Buffers of requests are allocated on one thread and freed on another, which costs glibc's allocator locks and fresh pages.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Who upgrades has to know whether two releases understand each other (docs/UPGRADE.md).
 static VERSIONS: LazyLock<String> = LazyLock::new(|| {
     let (release, protocol) = (env!("CARGO_PKG_VERSION"), weft_proto::PROTOCOL_VERSION);
