@@ -93,6 +93,11 @@ impl Host {
     }
 
     #[must_use]
+    pub fn address(&self) -> &str {
+        &self.address
+    }
+
+    #[must_use]
     pub fn mount(&self) -> &Path {
         &self.mount
     }

@@ -230,10 +230,7 @@ fn unreadable_sectors_are_read_around_and_repaired() {
     wait_until_healthy(&cluster);
 
     // Found by the opening and by the scrub: a trailer, a block, the inventory, and records of the journal that are applied.
-    let mut others: Vec<PathBuf> = chunk_files(&disk).into_iter().filter(|file| !led.contains(file)).collect();
-    // The scrub begins with the lowest group.
-    others
-        .sort_by_key(|file| file.ancestors().nth(2).and_then(|group| group.extension()?.to_str()?.parse::<u16>().ok()));
+    let others: Vec<PathBuf> = chunk_files(&disk).into_iter().filter(|file| !led.contains(file)).collect();
     restart(&cluster, 1, || {
         medium.spoil(&others[0], 0);
         medium.spoil(&others[1], CHUNK_BYTES + SLOT_BYTES);
@@ -241,6 +238,7 @@ fn unreadable_sectors_are_read_around_and_repaired() {
         medium.spoil(&disk.join("journal/0001"), SECTOR_BYTES);
     });
     assert_eq!(disk_of(&cluster, "node-1")["state"], "active");
+    eprint!("{}", cluster.ok(&["volume", "scrub", "vms"]));
     wait_until_readable(&[others[0].clone(), others[1].clone(), disk.join("inventory")]);
     wait_until_healthy(&cluster);
     read_all();

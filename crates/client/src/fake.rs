@@ -464,6 +464,7 @@ impl State {
     ) -> Result<(DataReply, Bytes), DataError> {
         let empty = Bytes::new();
         match request {
+            DataRequest::Shards | DataRequest::Feedback { .. } | DataRequest::Scrub(_) => Err(DataError::Malformed),
             DataRequest::Write(write) => {
                 lead(write.pg)?;
                 live(write.origin.session)?;

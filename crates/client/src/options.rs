@@ -62,6 +62,8 @@ pub struct ConnectOptions {
     pub memory: MemoryLimit,
     /// Whether its connections stay long enough to pay for the handshakes of TCP streams.
     pub is_long_lived: bool,
+    /// Threads for the TLS and hashing of large requests and of deep queues. With 0 the session's thread does that.
+    pub io_threads: usize,
 }
 
 impl ConnectOptions {
@@ -74,8 +76,17 @@ impl ConnectOptions {
             fail_after: None,
             memory: MemoryLimit::default(),
             is_long_lived: false,
+            io_threads: 0,
         }
     }
+}
+
+pub const MOST_IO_THREADS: usize = 8;
+
+/// For a mount on this machine. A hypervisor's cores are for its guests first, and the session's thread feeds no more than two.
+#[must_use]
+pub fn default_io_threads() -> usize {
+    (std::thread::available_parallelism().map_or(1, usize::from) / 4).min(2)
 }
 
 /// Name of this machine as the kernel knows it.

@@ -44,6 +44,15 @@ pub trait Session: Sized + 'static {
     /// Puts an operation under way. It goes on even if nobody waits for the answer.
     fn submit(&self, file: FileKey, operation: Operation) -> impl Future<Output = OperationResult> + use<Self>;
 
+    /// Computes on another thread, if the session has one and so many bytes are worth it.
+    async fn elsewhere<T: Send + 'static>(
+        &self,
+        _bytes: usize,
+        _work: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        None
+    }
+
     /// Every mutation goes through it.
     fn names(&self) -> &RefCell<NameCache>;
     /// # Errors

@@ -14,13 +14,16 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 const DEFAULT_NODES: u8 = 3;
 const DEFAULT_JOURNAL_MIB: u32 = 256;
 
-/// The number of nodes and both sizes are fixed when the directory is first used.
+/// The number of nodes and all sizes are fixed when the directory is first used.
 pub struct RunOptions {
     /// `None`: as many as the directory has, or three in a new one.
     pub nodes: Option<u8>,
     pub mount_point: PathBuf,
     pub journal_mib: Option<u32>,
     pub memory_mib: Option<u32>,
+    /// Both of each node.
+    pub disks: Option<u8>,
+    pub data_threads: Option<u8>,
 }
 
 /// # Errors
@@ -45,9 +48,11 @@ pub fn run(layout: &Layout, options: &RunOptions, progress: Progress) -> Outcome
     let sizes = Sizes {
         journal_mib: options.journal_mib.unwrap_or(DEFAULT_JOURNAL_MIB),
         memory_mib: options.memory_mib.unwrap_or_else(default_memory_mib),
+        disks: options.disks.unwrap_or(1),
+        data_threads: options.data_threads.unwrap_or(1),
     };
     if fresh {
-        preflight::free_space(&nodes, sizes.journal_mib)?;
+        preflight::free_space(&nodes, sizes)?;
         layout.create(asked, sizes.memory_mib)?;
     } else {
         preflight::warn_of_fixed_sizes(&layout.load()?, options, progress);

@@ -1,5 +1,6 @@
 //! What must hold before a development cluster is started; each failure is one sentence with the remedy.
 
+use crate::start::Sizes;
 use crate::state::{Layout, Node, State};
 use crate::{Progress, RunOptions};
 use std::fs;
@@ -63,9 +64,10 @@ pub fn node_count(nodes: usize, asked: u8, root: &Path) -> Outcome {
 ///
 /// # Errors
 /// When they do not.
-pub fn free_space(nodes: &[Node], journal_mib: u32) -> Outcome {
-    let disks: Vec<_> = nodes.iter().map(|node| node.disk.clone()).collect();
-    disk_size::check_new(&disks, journal_mib)
+pub fn free_space(nodes: &[Node], sizes: Sizes) -> Outcome {
+    let of_node =
+        |node: &Node| Vec::from_iter((0..sizes.disks).map(|number| node.disk.with_file_name(number.to_string())));
+    disk_size::check_new(&nodes.iter().flat_map(of_node).collect::<Vec<_>>(), sizes.journal_mib)
         .map_err(|too_small| Failure::input(too_small.sentence(|mib| format!("add `--journal-mib {mib}`"))))
 }
 
@@ -74,7 +76,13 @@ pub fn warn_of_fixed_sizes(state: &State, options: &RunOptions, progress: Progre
     let first =
         state.nodes.first().and_then(|node| NodeConfig::load(&NodeLayout::new(&node.directory).config_file()).ok());
     for (flag, asked, fixed) in [
-        ("--journal-mib", options.journal_mib, first.map(|config| config.journal_mib)),
+        ("--journal-mib", options.journal_mib, first.as_ref().map(|config| config.journal_mib)),
+        ("--disks", options.disks.map(u32::from), first.as_ref().map(|config| config.disks.len() as u32)),
+        (
+            "--data-threads",
+            options.data_threads.map(u32::from),
+            first.as_ref().map(|config| config.data_threads.into()),
+        ),
         ("--memory-mib", options.memory_mib, Some(state.memory_mib)),
     ] {
         if let Some((asked, fixed)) = asked.zip(fixed).filter(|(asked, fixed)| asked != fixed) {

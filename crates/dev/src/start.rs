@@ -32,6 +32,8 @@ const LOG_LINES_IN_ERRORS: usize = 5;
 pub struct Sizes {
     pub journal_mib: u32,
     pub memory_mib: u32,
+    pub disks: u8,
+    pub data_threads: u8,
 }
 
 /// Name of a node in the cluster's tables.
@@ -104,6 +106,8 @@ fn configure(node: &Node, sizes: Sizes) -> Outcome {
         listen: node.control_address.ip(),
         journal_mib: sizes.journal_mib,
         memory_mib: sizes.memory_mib,
+        disks: (0..sizes.disks).map(|number| format!("disks/{number}").into()).collect(),
+        data_threads: sizes.data_threads,
         ..NodeConfig::default()
     };
     node_directory::configure(&node.directory, &config)
@@ -119,7 +123,8 @@ fn restore_configuration(node: &Node, memory_mib: u32, progress: Progress) -> Ou
         .doing(format!("look at the journal of {}", node.disk.display()))?;
     let journal_mib = u32::try_from(journal_bytes >> 20).doing("measure the journal")?;
     progress(&format!("{} was lost, as by a power loss, and is rebuilt", file.display()));
-    configure(node, Sizes { journal_mib, memory_mib })
+    let disks = (1..u8::MAX).find(|number| !node.disk.with_file_name(number.to_string()).exists()).unwrap_or(1);
+    configure(node, Sizes { journal_mib, memory_mib, disks, data_threads: 1 })
 }
 
 fn live_nodes(status: &ClusterStatus) -> usize {

@@ -17,6 +17,7 @@
 
 mod activity;
 mod backups;
+mod data_threads;
 pub mod events;
 mod features;
 mod finding;

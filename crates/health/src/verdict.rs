@@ -58,6 +58,7 @@ pub fn judge(observed: &Observation) -> Verdict {
     lost_disks(observed).for_each(&mut add);
     restart_obstacles(observed).for_each(&mut add);
     for (node, report) in &observed.reports {
+        crate::data_threads::findings(name_of(&observed.status.map, *node), report).into_iter().for_each(&mut add);
         troubled_groups(*node, name_of(map, *node), report).for_each(&mut add);
     }
     full_disks(observed).for_each(&mut add);

@@ -13,7 +13,7 @@ use weft_types::map::{DiskState, NodeRecord, NodeState};
 type Counters<'c> = &'c [(String, u64)];
 
 /// Counters of a node: ours, theirs, and by how much to divide it.
-const OF_NODES: [(&str, &str, &str, f64); 17] = [
+const OF_NODES: [(&str, &str, &str, f64); 20] = [
     ("weft_node_reads", "read_total_count", "Reads that the node served as primary", 1.0),
     ("weft_node_writes", "write_total_count", "Writes that the node served as primary", 1.0),
     ("weft_node_flushes", "flush_total_count", "Flushes that the node served", 1.0),
@@ -27,6 +27,24 @@ const OF_NODES: [(&str, &str, &str, f64); 17] = [
     ("weft_node_copied_bytes", "bytes_copied", "Bytes that were copied to or from other replicas", 1.0),
     ("weft_node_requests_refused", "requests_refused", "Requests that the node refused", 1.0),
     ("weft_node_requests_slowed", "requests_slowed", "Writes that waited for free space in a journal", 1.0),
+    (
+        "weft_node_requests_queued",
+        "requests_queued_for_fairness",
+        "Requests that waited because a guest of another mount was delayed",
+        1.0,
+    ),
+    (
+        "weft_node_requests_forwarded",
+        "requests_forwarded",
+        "Requests that came to the wrong data thread of the node",
+        1.0,
+    ),
+    (
+        "weft_node_outvoted_chunks",
+        "chunks_outvoted",
+        "Chunks in which a replica of the node differed from the majority",
+        1.0,
+    ),
     ("weft_node_scrubbed_blocks", "scrubbed_blocks", "Blocks whose checksums the scrub verified", 1.0),
     ("weft_node_bad_blocks", "blocks_bad", "Blocks that failed their checksum", 1.0),
     ("weft_node_repaired_blocks", "blocks_repaired", "Bad blocks that were repaired from another replica", 1.0),

@@ -13,6 +13,7 @@ use weft_meta::records::ReclaimWhat;
 use weft_proto::admin::{HealProgress, NodeReport, ReplicaDigest, Verified, VerifyReplica, WorkReport};
 use weft_proto::check::Holdings;
 use weft_proto::control::ChangeSetRequest;
+use weft_proto::scrub::{ReplicaScrub, ScrubAction};
 use weft_transport::Credentials;
 use weft_types::map::ClusterMap;
 use weft_types::{
@@ -59,6 +60,11 @@ pub enum ToData {
     Verify {
         request: VerifyReplica,
         reply: oneshot::Sender<Result<Verified, ErrorKind>>,
+    },
+    Scrub {
+        volume: VolumeId,
+        action: ScrubAction,
+        reply: oneshot::Sender<Vec<ReplicaScrub>>,
     },
     /// One page of what a group holds; `None` unless this node is its primary in that epoch.
     Holdings {

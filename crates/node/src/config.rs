@@ -10,9 +10,15 @@ use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use weft_transport::quic::{DEFAULT_MTU, MAX_MTU};
-use weft_types::limits::MAX_LABEL_BYTES;
+use weft_types::ShardIndex;
+use weft_types::limits::{MAX_LABEL_BYTES, MAX_SHARDS};
 
 pub const LEAST_JOURNAL_MIB: u32 = 64;
+/// Every release writes these two into a new `node.toml`, so they are no choice of the administrator's, and mean "automatic".
+const AUTOMATIC_SCRUB_MIB: u32 = 8;
+const AUTOMATIC_BESIDE_GUESTS_MIB: u32 = 10;
+/// Leaves the other cores to a data thread's helpers, to the kernel, and to guests.
+const CORES_PER_DATA_THREAD: usize = 4;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -39,11 +45,20 @@ pub struct NodeConfig {
     pub journal_mib: u32,
     /// Memory budget of the node, for requests, caches and indexes.
     pub memory_mib: u32,
+    /// Memory beyond `memory_mib` for the checksums of cold chunks. With 2400 for each TiB of which this node is the primary, a random
+    /// read costs one device read.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub checksum_cache_mib: u32,
+    /// Threads that serve the disks; each disk belongs to one. The second listens at `data_port` + 9, the third at the next port, and so
+    /// on. They share `memory_mib`.
+    #[serde(skip_serializing_if = "is_one")]
+    pub data_threads: u8,
     /// Rate limit of resync from this node, per second.
     pub resync_mib_per_second: u32,
-    /// Rate limit of the background scrub, per disk and second; 0 turns it off.
+    /// Rate of the background scrub, per disk and second. 0 turns it off. The default stands for the rate that finishes a round in 14 days.
     pub scrub_mib_per_second: u32,
-    /// Rate limit of resync and scrub together while this node is under client load.
+    /// Rate limit of resync and scrub together while this node is under client load. The default stands for a rate that follows the
+    /// latency of the guests, and is never lower.
     pub beside_guests_mib_per_second: u32,
     /// Largest UDP packet to try towards other machines. Path discovery settles for less where the network carries less.
     #[serde(skip_serializing_if = "is_default_packet")]
@@ -69,9 +84,11 @@ impl Default for NodeConfig {
             failure_domain: Vec::new(),
             journal_mib: 512,
             memory_mib: DEFAULT_MEMORY_MIB,
+            checksum_cache_mib: 0,
+            data_threads: 1,
             resync_mib_per_second: 200,
-            scrub_mib_per_second: 8,
-            beside_guests_mib_per_second: 10,
+            scrub_mib_per_second: AUTOMATIC_SCRUB_MIB,
+            beside_guests_mib_per_second: AUTOMATIC_BESIDE_GUESTS_MIB,
             max_packet_bytes: DEFAULT_MTU,
             quic_only: false,
             log: "info,openraft=off".to_owned(),
@@ -146,6 +163,8 @@ impl NodeConfig {
         }
         within("journal_mib", self.journal_mib, LEAST_JOURNAL_MIB, 65_536)?;
         within("memory_mib", self.memory_mib, LEAST_MEMORY_MIB, MOST_MEMORY_MIB)?;
+        within("checksum_cache_mib", self.checksum_cache_mib, 0, 1 << 20)?;
+        self.check_data_threads()?;
         within("resync_mib_per_second", self.resync_mib_per_second, 1, 100_000)?;
         within("scrub_mib_per_second", self.scrub_mib_per_second, 0, 10_000)?;
         within("beside_guests_mib_per_second", self.beside_guests_mib_per_second, 1, 100_000)?;
@@ -156,6 +175,45 @@ impl NodeConfig {
             }
         }
         Ok(())
+    }
+
+    fn check_data_threads(&self) -> Result<(), String> {
+        let threads = self.data_threads;
+        within("data_threads", threads.into(), 1, MAX_SHARDS.into())?;
+        for index in 1..threads {
+            match ShardIndex(index).port(self.data_port) {
+                None => {
+                    return Err(format!("data_port = {} leaves no ports for {threads} data threads", self.data_port));
+                }
+                Some(port) if [self.control_port, self.join_port].contains(&port) => {
+                    return Err(format!(
+                        "data_threads = {threads} needs port {port}: choose another control_port or join_port"
+                    ));
+                }
+                Some(_) => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// For a new node on a machine with so many cores: a data thread for each disk as far as they go, each with the default memory.
+    #[must_use]
+    pub fn fitted_to(self, cores: usize) -> Self {
+        let threads = self.disks.len().min(cores / CORES_PER_DATA_THREAD).clamp(1, MAX_SHARDS.into()) as u8;
+        Self { data_threads: threads, memory_mib: self.memory_mib * u32::from(threads), ..self }
+    }
+
+    /// `None` when the scrub paces itself.
+    #[must_use]
+    pub fn scrub_bytes_per_second(&self) -> Option<u64> {
+        (self.scrub_mib_per_second != AUTOMATIC_SCRUB_MIB).then(|| u64::from(self.scrub_mib_per_second) << 20)
+    }
+
+    /// `None` when it follows the guests' latency.
+    #[must_use]
+    pub fn beside_guests_bytes_per_second(&self) -> Option<u64> {
+        let mib = self.beside_guests_mib_per_second;
+        (mib != AUTOMATIC_BESIDE_GUESTS_MIB).then(|| u64::from(mib) << 20)
     }
 
     #[must_use]
@@ -177,6 +235,14 @@ impl NodeConfig {
 /// The default is not written down: the release before refuses so large a value, and may be put back.
 const fn is_default_packet(bytes: &u16) -> bool {
     *bytes == DEFAULT_MTU
+}
+
+const fn is_zero(value: &u32) -> bool {
+    *value == 0
+}
+
+const fn is_one(value: &u8) -> bool {
+    *value == 1
 }
 
 fn within(key: &str, value: u32, least: u32, most: u32) -> Result<(), String> {
@@ -205,6 +271,32 @@ mod tests {
         assert!(NodeConfig::parse("control_port = 7401").unwrap_err().contains("both 7401"));
         assert!(NodeConfig::parse("listen = \"0.0.0.0\"").unwrap_err().contains("0.0.0.0"));
         assert!(NodeConfig::parse("disks = [\"a\", \"a\"]").unwrap_err().contains("twice"));
+    }
+
+    #[test]
+    fn a_new_node_has_a_data_thread_for_four_cores_and_no_more_than_disks() {
+        let fitted = |disks: usize, cores| {
+            let disks = (0..disks).map(|disk| disk.to_string().into()).collect();
+            let config = NodeConfig { disks, ..NodeConfig::default() }.fitted_to(cores);
+            (config.data_threads, config.memory_mib)
+        };
+        assert_eq!(
+            [fitted(4, 2), fitted(1, 64), fitted(0, 64), fitted(12, 16)],
+            [(1, 256), (1, 256), (1, 256), (4, 1024)]
+        );
+        // An earlier release refuses the key.
+        assert!(!toml::to_string(&NodeConfig::default()).unwrap().contains("data_threads"));
+        assert!(NodeConfig::parse("data_threads = 2\njoin_port = 7410").unwrap_err().contains("needs port 7410"));
+    }
+
+    #[test]
+    fn only_paces_that_differ_from_the_written_defaults_are_fixed() {
+        let paces = |text| {
+            let config = NodeConfig::parse(text).unwrap();
+            (config.scrub_bytes_per_second(), config.beside_guests_bytes_per_second())
+        };
+        assert_eq!(paces("scrub_mib_per_second = 8\nbeside_guests_mib_per_second = 10"), (None, None));
+        assert_eq!(paces("scrub_mib_per_second = 0\nbeside_guests_mib_per_second = 2"), (Some(0), Some(2 << 20)));
     }
 
     #[test]

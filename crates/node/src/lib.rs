@@ -37,6 +37,7 @@ pub mod preflight;
 mod privacy;
 pub mod readdress;
 pub mod setup;
+pub mod shards;
 pub mod supervisor;
 pub mod survivor;
 mod watchdog;

@@ -84,6 +84,18 @@ impl MemoryPlan {
             ..self
         }
     }
+
+    /// What one of so many shards may take. The shares of a disk stay.
+    #[must_use]
+    pub fn of_shard(self, shards: u8) -> Self {
+        let shards = usize::from(shards);
+        Self {
+            client_bytes: self.client_bytes / shards,
+            held_bytes: self.held_bytes / shards,
+            tcp_peers: self.tcp_peers / shards,
+            ..self
+        }
+    }
 }
 
 impl Default for MemoryPlan {

@@ -26,7 +26,7 @@ use weft_transport::identity::PeerName;
 use weft_transport::join::{JoinAs, JoinError, join as join_cluster};
 use weft_transport::token::{Token, TokenError};
 use weft_transport::{Credentials, PeerIdentity};
-use weft_types::{ClusterId, Incarnation, NodeId};
+use weft_types::{ClusterId, FeatureLevel, Incarnation, NodeId};
 
 /// The first node's id: `Command::Bootstrap` gives it.
 const FIRST_NODE: NodeId = NodeId(1);
@@ -275,6 +275,7 @@ pub fn store_config(config: &NodeConfig) -> StoreConfig {
         segments,
         retained_segments: segments / 4,
         open_chunks: memory.open_chunks,
+        closed_trailer_bytes: ((config.checksum_cache_mib as usize) << 20) / config.disks.len().max(1),
         max_entries: memory.journal_entries,
         backlog_bytes: memory.backlog_bytes,
         ..StoreConfig::default()
@@ -298,7 +299,13 @@ fn bootstrap(place: &Place, cluster: ClusterId, authority: &Authority) -> Result
     };
     let run = async {
         let group = MetaGroup::open(config, Arc::new(Nobody)).await?;
-        let done = first_commit(&group, address, command).await;
+        let mut done = first_commit(&group, address, command).await;
+        if done.is_ok() && place.config.data_threads > 1 {
+            // Otherwise the level rises after the first registration, too late for the threads of that start.
+            let raise =
+                Command::UseFeatures { up_to: FeatureLevel::KNOWN, known_by: vec![(FIRST_NODE, Incarnation(0))] };
+            done = group.propose(raise).await.map(drop).map_err(|error| SetupError::Group(error.to_string()));
+        }
         group.shutdown().await;
         done
     };

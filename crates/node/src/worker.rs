@@ -5,12 +5,13 @@
 
 use crate::bridge::{BRIDGE_CAPACITY, DataStatus};
 use crate::control::{self, ControlConfig, ControlError, DataSide, Exit, OpenedData};
-use crate::data::{self, DataConfig, DataThread, OpenDiskError, SpawnError};
+use crate::data::{self, DataConfig, DataThread, NodeSettings, OpenDiskError, SpawnError};
 use crate::disk_changes::DiskChanges;
 use crate::identity::{IdentityError, NodeIdentity, load_credentials};
 use crate::place::Place;
 use crate::privacy;
 use crate::setup::{memory_plan, store_config};
+use crate::shards::Shards;
 use crate::supervisor::{EXIT_NEEDS_A_PERSON, die_with_parent};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::path::PathBuf;
@@ -21,6 +22,7 @@ use weft_proto::control::RegisterDisk;
 use weft_raft::{GroupConfig, OpenError};
 use weft_transport::{EndpointConfig, Tcp};
 use weft_types::limits::CONTROL_KEEP_ALIVE;
+use weft_types::{FeatureLevel, ShardIndex};
 
 /// Worth another try by the parent.
 const EXIT_RESTART: u8 = 1;
@@ -141,53 +143,58 @@ fn work(place: &Place, parent: Parent) -> Result<Exit, StartError> {
         window_bytes: memory.window_bytes,
         ..EndpointConfig::new(bind)
     };
-    let (to_data, for_data) = mpsc::channel(BRIDGE_CAPACITY);
+    let (queues, for_data): (Vec<_>, Vec<_>) = (0..config.data_threads).map(|_| mpsc::channel(BRIDGE_CAPACITY)).unzip();
     let (to_control, from_data) = mpsc::channel(BRIDGE_CAPACITY);
-    let status = Arc::new(DataStatus::default());
+    let status: Vec<Arc<DataStatus>> = queues.iter().map(|_| Arc::default()).collect();
+    let (features, used) = (config.data_threads > 1).then(oneshot::channel).unzip();
     let (cluster, node) = (identity.cluster, identity.node);
     let (data_endpoint, data_credentials) = (endpoint(config.data_address()), credentials.clone());
-    let resync_bytes_per_second = u64::from(config.resync_mib_per_second) << 20;
-    let scrub_bytes_per_second = u64::from(config.scrub_mib_per_second) << 20;
-    let beside_guests_bytes_per_second = u64::from(config.beside_guests_mib_per_second) << 20;
-    let (data_status, disks_layout) = (Arc::clone(&status), layout.clone());
-    let settings = place.clone();
+    let whole = NodeSettings {
+        resync_bytes_per_second: u64::from(config.resync_mib_per_second) << 20,
+        scrub_bytes_per_second: config.scrub_bytes_per_second(),
+        beside_guests_bytes_per_second: config.beside_guests_bytes_per_second(),
+        memory,
+        ..NodeSettings::new(cluster, node)
+    };
+    let (data_status, disks_layout) = (status.clone(), layout.clone());
+    let (settings, quic_only) = (place.clone(), config.quic_only);
     let keeps_queue_open = to_control.clone();
-    let start = move || -> Result<(DataThread, Vec<RegisterDisk>), StartError> {
+    let start = move || -> Result<(Vec<DataThread>, Vec<RegisterDisk>), StartError> {
         let mut disks = data::open_disks(&paths, cluster, node, &store)?;
         disks.match_paths(&disks_layout);
         crate::ineffective::warn_of_disks(&settings);
         // Not sooner: a limit that is too low to start with needs a person.
         weft_store::end_when_out_of_descriptors(restart_without_descriptors);
         let registrations = disks.registrations();
-        let data_config = DataConfig {
-            cluster,
-            node,
-            endpoint: data_endpoint,
-            credentials: data_credentials,
-            disks,
-            resync_bytes_per_second,
-            scrub_bytes_per_second,
-            beside_guests_bytes_per_second,
-            memory,
-        };
-        Ok((data::spawn(data_config, for_data, to_control, data_status)?, registrations))
+        let may_shard = used.is_some_and(|used| used.blocking_recv().is_ok_and(|used| used >= FeatureLevel::SHARDS));
+        let count = if may_shard { settings.config.data_threads } else { 1 };
+        let mut threads = Vec::new();
+        let shards = disks.split(count).into_iter().zip(for_data).zip(data_status);
+        for (((disks, for_data), status), shard) in shards.zip((0..).map(ShardIndex)) {
+            let settings = whole.of_shard(shard, count);
+            let tcp = if quic_only { Tcp::Never } else { Tcp::Serve { peers: settings.memory.tcp_peers } };
+            let endpoint = EndpointConfig { bind: shard.address(data_endpoint.bind), tcp, ..data_endpoint };
+            let config = DataConfig { settings, endpoint, credentials: data_credentials.clone(), disks };
+            threads.push(data::spawn(config, for_data, to_control.clone(), status)?);
+        }
+        Ok((threads, registrations))
     };
     let (opened, opening) = oneshot::channel();
     // The metadata group does not wait for disks: on a busy one their recovery takes seconds.
     let starter = std::thread::Builder::new().name("weft-open".to_owned()).spawn(move || {
-        let (told, thread) = match start() {
-            Ok((thread, disks)) => (Ok(OpenedData { address: thread.address, disks }), Some(thread)),
+        let (told, threads) = match start() {
+            Ok((threads, disks)) => (Ok(OpenedData { address: threads[0].address, disks }), threads),
             Err(error) => {
                 // The control thread has to end for this reason, and not because the data thread's queue has closed.
                 std::mem::forget(keeps_queue_open);
-                (Err(error.to_string()), None)
+                (Err(error.to_string()), Vec::new())
             }
         };
         // Without a receiver the node is ending; the data thread then ends with its queue.
         drop(opened.send(told));
-        thread
+        threads
     })?;
-    let data = DataSide { to_data, from_data, status, opened: opening };
+    let data = DataSide { shards: Shards { queues, status }, features, from_data, opened: opening };
     let control = ControlConfig {
         layout: layout.clone(),
         identity,
@@ -217,7 +224,7 @@ fn work(place: &Place, parent: Parent) -> Result<Exit, StartError> {
     }
     // The data thread ends with its queue; a clean stop has waited for it already.
     if exit == Exit::Stopped
-        && !starter.join().is_ok_and(|thread| thread.is_none_or(|thread| thread.join.join().is_ok()))
+        && !starter.join().is_ok_and(|threads| threads.into_iter().all(|thread| thread.join.join().is_ok()))
     {
         tracing::error!("the data thread panicked while it stopped");
     }

@@ -3,6 +3,7 @@
 use crate::check::{CheckAction, CheckReport, Holdings, SavedMap};
 use crate::control::FileUse;
 use crate::events::TypedEvent;
+use crate::scrub::{ReplicaScrub, ScrubAction};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use weft_types::access::Rights;
@@ -161,6 +162,11 @@ pub enum AdminRequest {
     VerifyReplica(VerifyReplica),
     /// Answered by `Done`, or by the `Failed` that the change itself would get. Changes nothing.
     DryRun(DryRun),
+    /// Answered by `Scrub`, by each node for its replicas of the volume.
+    Scrub {
+        volume: VolumeId,
+        action: ScrubAction,
+    },
 }
 
 /// Reads the chunks of a replica from `from` on, as many as fit one request, and checks each block against its checksum.
@@ -253,6 +259,7 @@ pub enum AdminReply {
     /// In the place of `Events`, for a caller that knows [`weft_types::FeatureLevel::TYPED_EVENTS`].
     TypedEvents(Vec<TypedEvent>),
     Verified(Verified),
+    Scrub(Vec<ReplicaScrub>),
 }
 
 /// What programs did through a mount in the last `over_ms`.

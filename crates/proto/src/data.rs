@@ -3,11 +3,13 @@
 //! Every request names the map version its sender routed by; a node behind it waits for it (design 4.2). Data travel as
 //! the frame's payload, never inside these headers. The answer is `Result<DataReply, DataError>`.
 
+use crate::scrub::{ChunkSums, ScrubRequest};
 use serde::{Deserialize, Serialize};
+use weft_types::fair_queue::Load;
 use weft_types::{
-    AckMode, BlockHash, BlockIndex, BlockRange, ChunkId, ChunkIndex, DataError, Lineage, LogPosition, LossGeneration,
-    MapVersion, ObjectId, OperationId, Origin, PgId, PresentBlocks, RunKind, SessionId, Tidying, TruncateGeneration,
-    VolumeId,
+    AckMode, BlockHash, BlockIndex, BlockRange, ChunkId, ChunkIndex, DataError, DiskId, Lineage, LogPosition,
+    LossGeneration, MapVersion, ObjectId, OperationId, Origin, PgId, PresentBlocks, RunKind, SessionId, ShardIndex,
+    Tidying, TruncateGeneration, VolumeId,
 };
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -56,7 +58,28 @@ pub enum DataRequest {
     },
     Survey(SurveyRequest),
     Tidy(TidyRequest),
+    /// Which data thread of the node has which disk. This and those after it only to a node that knows
+    /// [`weft_types::FeatureLevel::SHARDS`].
+    Shards,
+    /// How the guests of a mount fare. Answered by `Done`.
+    Feedback {
+        session: SessionId,
+        feedback: Feedback,
+    },
+    Scrub(ScrubRequest),
 }
+
+/// Only a mount sees the whole latency of a request, so nodes go by what it says (decision 0056).
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub enum Feedback {
+    /// A guest is delayed by others. For [`FEEDBACK_LASTS`], each other session should have no more than this under way at the node.
+    Window(Load),
+    /// The guests wait for storage much of the time. Sent every [`BUSY_INTERVAL`] while that lasts.
+    Busy { p99_us: u32 },
+}
+
+pub const FEEDBACK_LASTS: std::time::Duration = std::time::Duration::from_millis(250);
+pub const BUSY_INTERVAL: std::time::Duration = std::time::Duration::from_millis(500);
 
 impl DataRequest {
     /// Without its lineage.
@@ -82,9 +105,10 @@ impl DataRequest {
             Self::SentAll(r) => r.pg,
             Self::Survey(r) => r.pg,
             Self::Tidy(r) => r.pg,
+            Self::Scrub(r) => r.pg,
             Self::DeleteObject { pg, .. } | Self::ObjectExtent { pg, .. } | Self::Presence { pg, .. } => *pg,
             Self::Layered { request, .. } => return request.pg(),
-            Self::Flush(_) => return None,
+            Self::Flush(_) | Self::Shards | Self::Feedback { .. } => return None,
         })
     }
 
@@ -103,6 +127,8 @@ impl DataRequest {
             Self::SentAll(r) => r.map_version,
             Self::Survey(r) => r.map_version,
             Self::Tidy(r) => r.map_version,
+            Self::Scrub(r) => r.map_version,
+            Self::Shards | Self::Feedback { .. } => MapVersion(0),
             Self::Layered { request, .. } => request.map_version(),
             Self::DeleteObject { map_version, .. }
             | Self::ObjectExtent { map_version, .. }
@@ -126,6 +152,8 @@ impl DataRequest {
             Self::DeleteObject { origin, .. } => origin.as_ref().map(of).unwrap_or_default(),
             Self::Read(r) => (r.session, OperationId(0)),
             Self::Flush(r) => (r.session, OperationId(0)),
+            Self::Feedback { session, .. } => (*session, OperationId(0)),
+            Self::Shards | Self::Scrub(_) => Default::default(),
             Self::ObjectExtent { .. } | Self::Survey(_) | Self::Tidy(_) | Self::Presence { .. } => Default::default(),
             Self::Layered { request, .. } => request.asked_by(),
         }
@@ -142,7 +170,13 @@ impl DataRequest {
     pub fn changes_data(&self) -> bool {
         !matches!(
             self.bare(),
-            Self::Survey(_) | Self::Read(_) | Self::Flush(_) | Self::ObjectExtent { .. } | Self::Presence { .. }
+            Self::Shards
+                | Self::Feedback { .. }
+                | Self::Survey(_)
+                | Self::Read(_)
+                | Self::Flush(_)
+                | Self::ObjectExtent { .. }
+                | Self::Presence { .. }
         )
     }
 
@@ -164,6 +198,9 @@ impl DataRequest {
             Self::SentAll(_) => "sent all",
             Self::Survey(_) => "survey",
             Self::Tidy(_) => "tidy",
+            Self::Shards => "shards",
+            Self::Feedback { .. } => "feedback",
+            Self::Scrub(_) => "scrub",
             Self::Layered { request, .. } => request.name(),
         }
     }
@@ -363,6 +400,9 @@ pub enum DataReply {
     Surveyed(Survey),
     /// Where the next step begins. `None`: all is done in this group, and durable.
     Tidied(Option<ChunkIndex>),
+    /// The shard of each disk of the node, as far as the answering shard knows it.
+    Shards(Vec<(DiskId, ShardIndex)>),
+    ChunkSums(ChunkSums),
 }
 
 /// Where a change stands in its group's log, and how far that is safe. Until `durable` has passed it under the same generation,

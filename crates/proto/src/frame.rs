@@ -67,6 +67,8 @@ pub enum Service {
     Join = 5,
     /// [`crate::replication::Bundle`].
     ReplicationBundle = 6,
+    /// One-way: a [`weft_types::shard::ShardFacts`], first on a link and again when it changes.
+    Shard = 7,
 }
 
 impl Service {
@@ -79,6 +81,7 @@ impl Service {
             4 => Self::Raft,
             5 => Self::Join,
             6 => Self::ReplicationBundle,
+            7 => Self::Shard,
             _ => return None,
         })
     }

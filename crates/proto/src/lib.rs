@@ -20,6 +20,7 @@ pub mod protocol4;
 #[cfg(test)]
 mod released;
 pub mod replication;
+pub mod scrub;
 pub mod snapshots;
 
 /// Version of every message in this crate. Raise it with any change that an older peer would misread.

@@ -35,5 +35,6 @@ pub(crate) fn messages() -> Vec<Message> {
         Message::of::<Envelope>("envelope"),
         Message::of::<Bundle>("bundle"),
         Message::of::<Replication>("replication"),
+        Message::of::<weft_types::shard::ShardFacts>("shard"),
     ]
 }

@@ -25,6 +25,10 @@ pub(crate) struct Core {
     pub refused: Refused,
     /// As primary of this epoch it could not keep a block that another member gave it (decision 0024).
     pub gives_way_in: Option<Epoch>,
+    /// As primary of this epoch it was outvoted, and only that member may lead in its place.
+    pub successor: Option<(Epoch, DiskId)>,
+    /// Its contents are wrong, and no resync that compares all of them has begun.
+    pub is_outvoted: bool,
     next_read: u64,
     next_save: u64,
     saved_to: u64,
@@ -42,6 +46,8 @@ impl Core {
             committed: view.committed(),
             refused: Refused::default(),
             gives_way_in: None,
+            successor: None,
+            is_outvoted: false,
             next_read: config.last_ticket,
             next_save: config.last_ticket,
             saved_to: config.last_ticket,

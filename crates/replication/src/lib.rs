@@ -46,7 +46,7 @@ pub use events::{
 pub use mutants::Mutant;
 pub use replica::{Replica, RoleStatus, Status};
 pub use retired_replica::RetiredReplica;
-pub use tuning::REJOIN_PATIENCE;
+pub use tuning::{REJOIN_PATIENCE, RESYNC_DEFAULT_BYTES_PER_SECOND};
 pub use view::{Changes, LogUnavailable, Lookup, RemovalMemory, StoreView};
 
 use std::time::Duration;

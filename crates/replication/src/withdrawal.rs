@@ -7,10 +7,10 @@
 use crate::core::Context;
 use crate::mutants::{Mutant, planted};
 use weft_types::error::NotServing;
-use weft_types::{DataError, Member};
+use weft_types::{DataError, DiskId, Member};
 
 pub(crate) fn needs_copying(cx: &Context<'_>) -> bool {
-    cx.view.is_damaged() && !planted(Mutant::DamagedStays)
+    cx.core.is_outvoted || (cx.view.is_damaged() && !planted(Mutant::DamagedStays))
 }
 
 /// Whether this member has to be copied to, and others can do without it: they take it out of the set as one that is silent, and it
@@ -55,5 +55,14 @@ pub(crate) fn beyond_repair(cx: &mut Context<'_>) -> DataError {
 
 /// Whether this primary asks for another one to lead.
 pub(crate) fn gives_way(cx: &Context<'_>) -> bool {
-    withdraws(cx) || cx.core.map.as_ref().is_some_and(|map| cx.core.gives_way_in == Some(map.record.epoch))
+    withdraws(cx)
+        || successor(cx).is_some()
+        || cx.core.map.as_ref().is_some_and(|map| cx.core.gives_way_in == Some(map.record.epoch))
+}
+
+/// The member that has to lead next, if it matters which.
+pub(crate) fn successor(cx: &Context<'_>) -> Option<DiskId> {
+    let ((epoch, to), map) = (cx.core.successor?, cx.core.map.as_ref()?);
+    let can_lead = map.record.member(to).is_some_and(|member| map.can_stand_in(member, cx.core.config.disk));
+    (epoch == map.record.epoch && can_lead).then_some(to)
 }

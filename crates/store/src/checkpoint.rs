@@ -206,6 +206,7 @@ impl<D: Disk> CheckpointJob<D> {
         for ((pg, chunk), work) in work {
             let places = places_of(work.size);
             let Some(mut result) = self.apply_chunk(pg, chunk, work, &mut touched, removed)? else { continue };
+            result.trailer.iter().for_each(|trailer| self.cache.closed().update(trailer));
             // A trailer is large, and a checkpoint may write a hundred thousand.
             result.trailer = result.trailer.filter(|_| places <= places_left && self.cache.has(pg, chunk));
             places_left -= places * usize::from(result.trailer.is_some());

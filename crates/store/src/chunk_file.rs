@@ -5,6 +5,7 @@
 //! Must not know: the journal, who asks.
 
 use crate::bad_sectors::UncopiedBlocks;
+use crate::closed_trailers::ClosedTrailers;
 use crate::config::StoreConfig;
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::error::{IoContext, Result, StoreError, is_device_failure};
@@ -265,6 +266,7 @@ pub(crate) struct ChunkCache<D: Disk> {
     /// Chunks that were found without a trailer, and whether there are any.
     lost: Mutex<BTreeSet<(PgId, ChunkId)>>,
     any_lost: AtomicBool,
+    closed: Mutex<ClosedTrailers>,
     pub trims: TrimQueue,
     pub uncopied: UncopiedBlocks,
 }
@@ -290,11 +292,11 @@ struct CacheInner<D: Disk> {
 }
 
 impl<D: Disk> CacheInner<D> {
-    fn remove(&mut self, key: (PgId, ChunkId)) {
-        if let Some(cached) = self.chunks.remove(&key) {
-            self.by_use.remove(&cached.used_at);
-            self.places_taken -= cached.places;
-        }
+    fn remove(&mut self, key: (PgId, ChunkId)) -> Option<Arc<OpenChunk<D>>> {
+        let cached = self.chunks.remove(&key)?;
+        self.by_use.remove(&cached.used_at);
+        self.places_taken -= cached.places;
+        Some(cached.open)
     }
 }
 
@@ -311,6 +313,7 @@ impl<D: Disk> ChunkCache<D> {
             inner: Mutex::new(inner),
             lost,
             any_lost,
+            closed: Mutex::new(ClosedTrailers::new(config.closed_trailer_bytes)),
             trims: TrimQueue::default(),
             uncopied: UncopiedBlocks::default(),
         }
@@ -354,6 +357,27 @@ impl<D: Disk> ChunkCache<D> {
         inner.by_use.insert(clock, (pg, chunk));
         cached.used_at = clock;
         Some(Arc::clone(&cached.open))
+    }
+
+    pub(crate) fn closed(&self) -> std::sync::MutexGuard<'_, ClosedTrailers> {
+        self.closed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A chunk whose trailer is in memory and whose file opens without waiting.
+    pub(crate) fn try_open(&self, pg: PgId, chunk: ChunkId, known: TrailerMark) -> Option<Arc<OpenChunk<D>>> {
+        self.get(pg, chunk).or_else(|| self.reopen(pg, chunk, known, |path| self.disk.try_open(path)))
+    }
+
+    /// The file is not kept open: a checkpoint that runs would not know that it has to replace the trailer.
+    fn reopen(
+        &self,
+        pg: PgId,
+        chunk: ChunkId,
+        known: TrailerMark,
+        open: impl FnOnce(&str) -> Option<D::File>,
+    ) -> Option<Arc<OpenChunk<D>>> {
+        let trailer = self.closed().get((pg, chunk), known)?;
+        Some(Arc::new(OpenChunk { file: open(&chunk_path(pg, chunk))?, trailer: Mutex::new(trailer) }))
     }
 
     pub(crate) fn has(&self, pg: PgId, chunk: ChunkId) -> bool {
@@ -416,6 +440,10 @@ impl<D: Disk> ChunkCache<D> {
         size: ChunkSize,
         known: TrailerMark,
     ) -> Result<Option<Arc<OpenChunk<D>>>> {
+        let reopened = || self.reopen(pg, chunk, known, |path| self.disk.open(path, OpenMode::Existing).ok());
+        if let Some(open) = self.get(pg, chunk).or_else(reopened) {
+            return Ok(Some(open));
+        }
         let epoch = self.epoch();
         let open = self.open_uncached(pg, chunk, size, known)?;
         match &open {
@@ -424,6 +452,27 @@ impl<D: Disk> ChunkCache<D> {
             None => self.note_lost(pg, chunk),
         }
         Ok(open)
+    }
+
+    /// As `open`, and the chunks that guests use stay in the cache.
+    pub(crate) fn open_for_scrub(
+        &self,
+        pg: PgId,
+        chunk: ChunkId,
+        size: ChunkSize,
+        known: TrailerMark,
+    ) -> Result<Option<Arc<OpenChunk<D>>>> {
+        let open = self.open_uncached(pg, chunk, size, known)?;
+        if open.is_none() {
+            self.note_lost(pg, chunk);
+        }
+        Ok(open)
+    }
+
+    pub(crate) fn drop_cached_pages(&self, pg: PgId, chunk: ChunkId) {
+        if let Ok(file) = self.disk.open(&chunk_path(pg, chunk), OpenMode::ReadOnly) {
+            file.drop_cached_pages();
+        }
     }
 
     pub(crate) fn insert(&self, key: (PgId, ChunkId), size: ChunkSize, open: Arc<OpenChunk<D>>, epoch: u64) {
@@ -438,7 +487,7 @@ impl<D: Disk> ChunkCache<D> {
         while inner.places_taken + places > self.limit
             && let Some((_, &oldest)) = inner.by_use.first_key_value()
         {
-            inner.remove(oldest);
+            inner.remove(oldest).into_iter().for_each(|open| self.closed().keep(open.trailer()));
         }
         inner.clock += 1;
         inner.chunks.insert(key, CachedChunk { open, used_at: inner.clock, places });
@@ -453,8 +502,9 @@ impl<D: Disk> ChunkCache<D> {
     pub(crate) fn forget_group(&self, pg: PgId) {
         let mut inner = self.inner();
         let of_group: Vec<_> = inner.chunks.keys().filter(|(group, _)| *group == pg).copied().collect();
-        of_group.into_iter().for_each(|key| inner.remove(key));
+        of_group.into_iter().for_each(|key| drop(inner.remove(key)));
         drop(inner);
+        self.closed().remove_group(pg);
         self.lost().retain(|(group, _)| *group != pg);
     }
 }

@@ -15,6 +15,8 @@ pub struct StoreConfig {
     pub reserve_bytes: u64,
     /// Open chunk files, each with its trailer in memory. A chunk of more than 4 MiB counts as several.
     pub open_chunks: usize,
+    /// Memory for the trailers of chunk files that are not open.
+    pub closed_trailer_bytes: usize,
     /// Entries the journal may index before the checkpoint is due whatever their size (80 bytes of memory each).
     pub max_entries: usize,
     /// The inventory of trailers is not written anew before it is longer than this.
@@ -58,6 +60,7 @@ impl Default for StoreConfig {
             ballast_bytes: 256 << 20,
             reserve_bytes: 512 << 20,
             open_chunks: 1024,
+            closed_trailer_bytes: 0,
             max_entries: 262_144,
             inventory_bytes: 1 << 20,
             checked_chunks: 4096,
@@ -89,6 +92,7 @@ impl StoreConfig {
             ballast_bytes: 64 << 10,
             reserve_bytes: 256 << 10,
             open_chunks: 16,
+            closed_trailer_bytes: 16 << 10,
             max_entries: 4096,
             inventory_bytes: 2 << 10,
             checked_chunks: 4096,

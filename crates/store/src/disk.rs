@@ -5,6 +5,7 @@
 //! has returned `Ok`. Must not know: what the files mean.
 
 use std::io;
+use std::os::fd::BorrowedFd;
 
 /// One directory tree on one filesystem. Clones share it.
 pub trait Disk: Clone + Send + Sync + 'static {
@@ -14,6 +15,10 @@ pub trait Disk: Clone + Send + Sync + 'static {
 
     /// Opens a file for reading and writing.
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<Self::File>;
+    /// Opens an existing file, unless that would have to wait for the disk or fails.
+    fn try_open(&self, _path: &str) -> Option<Self::File> {
+        None
+    }
     /// Renames a file, replacing what has the new name. Durable after `sync_dir` of the directory.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     fn remove(&self, path: &str) -> io::Result<()>;
@@ -43,6 +48,10 @@ pub trait DiskFile: Send + Sync + 'static {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
     /// As `read_at`, but `None` when it would have to wait for the disk.
     fn try_read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<Option<usize>>;
+    /// For reads that the kernel carries out by itself; `None` for a file that is not the kernel's alone.
+    fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+        None
+    }
     /// Writes all of it.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
     /// Makes the contents and the length durable (fdatasync).

@@ -58,6 +58,7 @@
 //! // Reads. Zeros where absent. Every block verified.
 //! store.prepare_read(pg, ChunkId, BlockRange) -> Result<ReadJob<D>>
 //! ReadJob::try_now(&self) -> Option<Result<ReadOutcome, StoreError>>   None: would block, call run() elsewhere
+//! ReadJob::plan(&self) -> Option<PlannedRead<D>>                       for a `ReadRing`; None as above
 //! ReadJob::run(&self) -> Result<ReadOutcome, StoreError>
 //! ReadOutcome::Done { bytes: Bytes, bad: Vec<BadBlock { block, expected: Option<BlockHash> }> } | ReadOutcome::Retry (prepare again)
 //! store.read_now(pg, chunk, range) -> Result<(Bytes, Vec<BadBlock>)>    prepare, run, retry; for tools and tests
@@ -89,6 +90,7 @@ mod backlog;
 mod bad_sectors;
 mod checkpoint;
 mod chunk_file;
+mod closed_trailers;
 mod config;
 mod deferring;
 mod descriptor;
@@ -107,14 +109,17 @@ mod inventory;
 mod journal;
 pub mod mutants;
 mod overlay;
+mod planned_read;
 mod presence;
 mod query;
 pub mod raw_log;
 mod read;
+mod read_ring;
 mod real_disk;
 mod record;
 mod recover;
 mod room;
+pub mod scrub;
 mod sealed;
 mod state;
 mod store;
@@ -136,10 +141,12 @@ pub use error::{Result, StoreError, is_device_failure};
 pub use exhaustion::end_when_out_of_descriptors;
 pub use journal::Tail;
 pub use mutants::Mutant;
+pub use planned_read::PlannedRead;
 pub use presence::{CountJob, PresenceJob};
 pub use query::{Changes, ChunkHashes, ChunkInfo, Coverage, ObjectEnd, Repaired};
 pub use raw_log::RawLog;
 pub use read::{BadBlock, ReadJob, ReadOutcome};
+pub use read_ring::ReadRing;
 pub use real_disk::RealDisk;
 pub use recover::RecoveryReport;
 pub use room::CheckpointsFree;

@@ -117,4 +117,6 @@ weft_types::planted_bugs! {
     SkipUnapplied,
     /// The readable trailer slot is believed although the unreadable one may be newer.
     TrustReadableSlot,
+    /// The cached trailer of a closed file is used although a checkpoint has written a newer one.
+    OutdatedClosedTrailer,
 }

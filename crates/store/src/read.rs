@@ -9,8 +9,10 @@ use crate::disk::{Disk, DiskFile};
 use crate::error::{IoContext, Result, StoreError, is_device_failure};
 use crate::inventory::TrailerMark;
 use crate::journal::Segment;
+use crate::planned_read::{Holder, PlannedRead, Run};
 use bytes::Bytes;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use weft_types::{BLOCK_SIZE, BlockHash, BlockIndex, BlockRange, ChunkId, ChunkSize, ObjectId, PgId, block_hash};
@@ -90,7 +92,10 @@ pub struct BadBlock {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Waiting {
     Allowed,
+    /// Runs are listed, and read later.
     Refused,
+    /// As `Allowed`, and the file is not kept open.
+    ForScrub,
 }
 
 enum Step {
@@ -100,16 +105,18 @@ enum Step {
 }
 
 /// What a read has not got so far.
-#[derive(Default)]
-struct Lacks {
+struct Lacks<D: Disk> {
     /// No layer so far has these runs.
     clear: Vec<BlockRange>,
     bad: Vec<BadBlock>,
     /// The device failed a read of the last run.
     unreadable: bool,
+    /// See [`PlannedRead`].
+    unread: Vec<Run<D>>,
+    hidden: Vec<Range<usize>>,
 }
 
-impl Lacks {
+impl<D: Disk> Lacks<D> {
     /// The trailer is lost. That ends the search: what lies below may be old, and would verify.
     fn unknown(&mut self, object: ObjectId, run: BlockRange) {
         self.bad.extend(run.blocks().map(|block| BadBlock { object, block, expected: None }));
@@ -119,7 +126,13 @@ impl Lacks {
 impl<D: Disk> ReadJob<D> {
     /// Reads without waiting for the disk. `None`: it would have to; call [`ReadJob::run`] on a thread that may wait.
     pub fn try_now(&self) -> Option<Result<ReadOutcome>> {
-        self.execute(Waiting::Refused).transpose()
+        self.plan()?.read_cached().map(Ok)
+    }
+
+    /// Finds where the blocks lie, and reads none. `None` as for [`ReadJob::try_now`].
+    #[must_use]
+    pub fn plan(&self) -> Option<PlannedRead<D>> {
+        self.execute(Waiting::Refused).ok()?
     }
 
     /// Reads, waiting for the disk.
@@ -127,12 +140,30 @@ impl<D: Disk> ReadJob<D> {
     /// # Errors
     /// When a file cannot be opened. Blocks that cannot be read are no error but listed as bad.
     pub fn run(&self) -> Result<ReadOutcome> {
-        Ok(self.execute(Waiting::Allowed)?.unwrap_or(ReadOutcome::Retry))
+        Ok(self.execute(Waiting::Allowed)?.and_then(PlannedRead::verify).unwrap_or(ReadOutcome::Retry))
     }
 
-    fn execute(&self, waiting: Waiting) -> Result<Option<ReadOutcome>> {
+    /// As [`ReadJob::run`], for a scrub that reads a chunk from its first block to its last. The blocks come from the device, and stay
+    /// in no cache.
+    ///
+    /// # Errors
+    /// As [`ReadJob::run`].
+    pub fn run_from_device(&self) -> Result<ReadOutcome> {
+        if self.range.first.0 == 0 {
+            self.cache.drop_cached_pages(self.pg, self.chunk);
+        }
+        let read = self.execute(Waiting::ForScrub)?;
+        if self.range.end() == u32::from(self.size.blocks()) {
+            self.cache.drop_cached_pages(self.pg, self.chunk);
+        }
+        Ok(read.and_then(PlannedRead::verify).unwrap_or(ReadOutcome::Retry))
+    }
+
+    /// `None` when it lost a race, or would have to wait.
+    fn execute(&self, waiting: Waiting) -> Result<Option<PlannedRead<D>>> {
         let mut bytes = vec![0u8; self.range.byte_len()];
-        let mut lacks = Lacks::default();
+        let (clear, bad, unread, hidden) = Default::default();
+        let mut lacks = Lacks { clear, bad, unreadable: false, unread, hidden };
         let mut step = self.read_layer(&[self.range], &mut bytes, waiting, &mut lacks)?;
         for (lower, reach_bytes) in &self.below {
             if !matches!(step, Step::Continue) || lacks.clear.is_empty() {
@@ -142,33 +173,42 @@ impl<D: Disk> ReadJob<D> {
             let wanted: Vec<_> = lacks.clear.drain(..).filter_map(|run| run.within(shown)).collect();
             step = lower.read_layer(&wanted, &mut bytes, waiting, &mut lacks)?;
             if let Some(last) = wanted.last().filter(|last| last.end() == shown.end()) {
-                let past_reach = shown.byte_len() - *reach_bytes as usize;
-                self.place_of(*last, &mut bytes)[last.byte_len() - past_reach..].fill(0);
+                let end = self.place_of(*last).end;
+                lacks.hidden.push(end - (shown.byte_len() - *reach_bytes as usize)..end);
             }
         }
-        // A block may have gone from one layer to another between the looks at the two.
-        let overtaken = !self.below.is_empty() && self.cache.epoch() != self.epoch;
-        Ok(match step {
-            Step::Continue if !overtaken => Some(ReadOutcome::Done { bytes: Bytes::from(bytes), bad: lacks.bad }),
-            Step::Continue | Step::Retry => Some(ReadOutcome::Retry),
-            Step::WouldBlock => None,
-        })
+        Ok(matches!(step, Step::Continue).then(|| PlannedRead {
+            volume: self.pg.volume,
+            bytes,
+            runs: lacks.unread,
+            hidden: lacks.hidden,
+            bad: lacks.bad,
+            trust: self.trust,
+            layered: (!self.below.is_empty()).then(|| (Arc::clone(&self.cache), self.epoch)),
+        }))
     }
 
     /// Where a run lies in the bytes of the whole read.
-    fn place_of<'b>(&self, run: BlockRange, bytes: &'b mut [u8]) -> &'b mut [u8] {
-        &mut bytes[usize::from(run.first.0 - self.range.first.0) * BLOCK_SIZE..][..run.byte_len()]
+    fn place_of(&self, run: BlockRange) -> Range<usize> {
+        let start = usize::from(run.first.0 - self.range.first.0) * BLOCK_SIZE;
+        start..start + run.byte_len()
     }
 
     /// Reads what this job's own chunk has of some runs, which come in rising order.
-    fn read_layer(&self, wanted: &[BlockRange], bytes: &mut [u8], waiting: Waiting, lacks: &mut Lacks) -> Result<Step> {
+    fn read_layer(
+        &self,
+        wanted: &[BlockRange],
+        bytes: &mut [u8],
+        waiting: Waiting,
+        lacks: &mut Lacks<D>,
+    ) -> Result<Step> {
         let mut open = None;
         let runs = self
             .parts
             .iter()
             .flat_map(|part| wanted.iter().filter_map(move |run| Some((part, run.within(part.range)?))));
         for (part, run) in runs {
-            let buffer = self.place_of(run, bytes);
+            let buffer = &mut bytes[self.place_of(run)];
             let clear_before = lacks.clear.len();
             let step = match &part.source {
                 Source::Absent => {
@@ -193,7 +233,8 @@ impl<D: Disk> ReadJob<D> {
                         segment.lap.load(Ordering::Acquire) != *lap || is_incoming && self.cache.epoch() != self.epoch
                     };
                     let hash = |at: usize| hashes.get(skipped + at).copied();
-                    let step = self.read_verified(&segment.file, run, offset, buffer, waiting, &hash, &moved, lacks);
+                    let file = Holder::Segment(Arc::clone(segment));
+                    let step = self.read_verified(file, run, offset, buffer, waiting, &hash, &moved, lacks);
                     if lacks.unreadable {
                         segment.note_unreadable();
                     }
@@ -202,15 +243,18 @@ impl<D: Disk> ReadJob<D> {
                 Source::File | Source::FileOrZeros => {
                     if open.is_none() {
                         open = match waiting {
-                            Waiting::Refused => self.cache.get(self.pg, self.chunk),
+                            Waiting::Refused => self.cache.try_open(self.pg, self.chunk, self.known),
+                            Waiting::ForScrub => {
+                                self.cache.open_for_scrub(self.pg, self.chunk, self.size, self.known)?
+                            }
                             Waiting::Allowed => self.cache.open(self.pg, self.chunk, self.size, self.known)?,
                         };
                     }
                     match (&open, waiting) {
                         (Some(open), _) => self.read_file(open, run, buffer, waiting, lacks),
                         (None, Waiting::Refused) => Step::WouldBlock,
-                        (None, Waiting::Allowed) if self.cache.epoch() != self.epoch => Step::Retry,
-                        (None, Waiting::Allowed) => {
+                        (None, _) if self.cache.epoch() != self.epoch => Step::Retry,
+                        (None, _) => {
                             lacks.unknown(self.chunk.object, run);
                             Step::Continue
                         }
@@ -229,11 +273,11 @@ impl<D: Disk> ReadJob<D> {
 
     fn read_file(
         &self,
-        open: &OpenChunk<D>,
+        open: &Arc<OpenChunk<D>>,
         range: BlockRange,
         buffer: &mut [u8],
         waiting: Waiting,
-        lacks: &mut Lacks,
+        lacks: &mut Lacks<D>,
     ) -> Step {
         let trailer = open.trailer();
         let moved = || self.cache.epoch() != self.epoch;
@@ -253,7 +297,16 @@ impl<D: Disk> ReadJob<D> {
                 let buffer = &mut buffer[from..from + run.byte_len()];
                 let hash = |i: usize| hash_of(BlockIndex((at as usize + i) as u16));
                 let offset = u64::from(at) * BLOCK_SIZE as u64;
-                let step = self.read_verified(&open.file, run, offset, buffer, waiting, &hash, &moved, lacks);
+                let step = self.read_verified(
+                    Holder::Chunk(Arc::clone(open)),
+                    run,
+                    offset,
+                    buffer,
+                    waiting,
+                    &hash,
+                    &moved,
+                    lacks,
+                );
                 if !matches!(step, Step::Continue) {
                     return step;
                 }
@@ -271,25 +324,23 @@ impl<D: Disk> ReadJob<D> {
     #[expect(clippy::too_many_arguments, reason = "one private loop, three callers' worth of context")]
     fn read_verified(
         &self,
-        file: &D::File,
+        holder: Holder<D>,
         range: BlockRange,
         offset: u64,
         buffer: &mut [u8],
         waiting: Waiting,
         hash: &dyn Fn(usize) -> Option<BlockHash>,
         moved: &dyn Fn() -> bool,
-        lacks: &mut Lacks,
+        lacks: &mut Lacks<D>,
     ) -> Step {
         lacks.unreadable = false;
-        let got = match waiting {
-            Waiting::Refused => match file.try_read_at(buffer, offset) {
-                Ok(Some(got)) => Ok(got),
-                // An error is met again, and told apart block by block, where waiting is allowed.
-                Ok(None) | Err(_) => return Step::WouldBlock,
-            },
-            Waiting::Allowed => file.read_at(buffer, offset),
-        };
-        let whole_run_failed = match got {
+        if waiting == Waiting::Refused {
+            let (place, hashes) = (self.place_of(range), (0..usize::from(range.count)).map(hash).collect());
+            lacks.unread.push(Run { holder, offset, chunk: self.chunk, blocks: range, place, hashes });
+            return Step::Continue;
+        }
+        let file = holder.file();
+        let whole_run_failed = match file.read_at(buffer, offset) {
             Ok(got) => {
                 buffer[got..].fill(0);
                 false

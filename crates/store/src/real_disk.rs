@@ -9,7 +9,7 @@ use crate::exhaustion::unless_exhausted;
 use rustix::fs::{self, FallocateFlags, FlockOperation, Mode, OFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -88,6 +88,12 @@ impl Disk for RealDisk {
             opened => opened,
         };
         Ok(RealFile { file: unless_exhausted(file)?.into() })
+    }
+
+    fn try_open(&self, path: &str) -> Option<RealFile> {
+        let flags = OFlags::CLOEXEC | OFlags::RDWR | OFlags::NOATIME;
+        let file = fs::openat2(&self.root.directory, path, flags, Mode::empty(), fs::ResolveFlags::CACHED).ok()?;
+        Some(RealFile { file: file.into() })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -191,6 +197,10 @@ impl DiskFile for RealFile {
             }
         }
         Ok(Some(done))
+    }
+
+    fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+        Some(self.file.as_fd())
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

@@ -108,6 +108,10 @@ pub enum EventKind {
     /// The check after a recovery found files that may be damaged.
     VolumeHasBlockedFiles,
     BlockedFilesAccepted,
+    /// The scrub found a replica that differs from the majority, and has it resynced.
+    ReplicaOutvoted,
+    /// The scrub found replicas that differ, and cannot tell which is right.
+    ReplicasDiffer,
 }
 
 impl EventKind {
@@ -125,6 +129,7 @@ impl EventKind {
             | Self::UncleanLogAccepted
             | Self::ReplayTimedOut
             | Self::BlockUnrepairable
+            | Self::ReplicasDiffer
             | Self::ScrubUnrepairable => Some(Severity::Problem),
             Self::KeysExposed
             | Self::NodeStopped
@@ -142,6 +147,7 @@ impl EventKind {
             | Self::ReplicaStalled
             | Self::DataDamagedInTransit
             | Self::BlockRepaired
+            | Self::ReplicaOutvoted
             | Self::ScrubRepaired => Some(Severity::Warning),
             Self::ClusterCreated
             | Self::FeatureLevelRaised

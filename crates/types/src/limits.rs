@@ -230,10 +230,16 @@ pub const PROPOSE_RETRY: Duration = Duration::from_millis(1000);
 pub const MAX_HELD_REQUESTS: usize = 4096;
 /// A request that names a map version which has not arrived by then is sent back.
 pub const MAP_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Cold reads that wait for a thread, per node; each holds a file handle and a buffer only once it runs.
+/// Cold reads that wait for a thread, per disk; each holds a file handle and a buffer only once it runs.
 pub const MAX_QUEUED_READS: usize = 1024;
-/// Threads for cold reads: enough to keep a fast disk's queue busy.
-pub const READ_THREADS: usize = 4;
+/// Threads for the cold reads of one disk, started as they are needed: the queue depth of a SATA device.
+pub const READ_THREADS: usize = 32;
+/// Reads of one disk that are in the kernel's ring at a time: about the depth at which an NVMe device is saturated.
+pub const RING_READS_PER_DISK: usize = 128;
+/// Data threads of one node.
+pub const MAX_SHARDS: u8 = 32;
+/// Every replica is verified, and compared with the others of its group, once in this time.
+pub const SCRUB_PERIOD: Duration = Duration::from_secs(14 * 24 * 3600);
 /// Events and disk failures that wait for the control thread.
 pub const MAX_UNSENT_TO_CONTROL: usize = 256;
 /// Copies from chunk to chunk that a node works on at a time; each keeps up to `MAX_IO_BYTES` in memory.

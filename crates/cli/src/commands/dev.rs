@@ -38,6 +38,12 @@ pub struct RunArguments {
     /// Memory budget of each node and each mount, in MiB; fixed when the directory is first used [default: 256]
     #[arg(long, value_parser = |text: &str| mebibytes(text, 128, 16_384))]
     pub memory_mib: Option<u32>,
+    /// Disks of each node; fixed when the directory is first used [default: 1]
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=8))]
+    pub disks: Option<u8>,
+    /// Data threads of each node; fixed when the directory is first used [default: 1]
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=8))]
+    pub data_threads: Option<u8>,
 }
 
 fn mebibytes(text: &str, least: u32, most: u32) -> Result<u32, String> {
@@ -114,8 +120,8 @@ enum DevCommand {
 /// As the commands say.
 pub fn run(context: Context<'_>, arguments: &DevArguments) -> Outcome {
     let Some(command) = &arguments.command else {
-        let RunArguments { nodes, ref dir, ref mount, journal_mib, memory_mib } = arguments.run;
-        let options = RunOptions { nodes, mount_point: mount.clone(), journal_mib, memory_mib };
+        let RunArguments { nodes, ref dir, ref mount, journal_mib, memory_mib, disks, data_threads } = arguments.run;
+        let options = RunOptions { nodes, mount_point: mount.clone(), journal_mib, memory_mib, disks, data_threads };
         return DevCluster::at(dir, tell)?.run(&options);
     };
     match command {

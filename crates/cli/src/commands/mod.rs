@@ -29,6 +29,7 @@ mod relocation;
 mod replica_count;
 pub mod replicate;
 pub mod schedule;
+mod scrub;
 pub mod secret;
 pub mod snapshot;
 mod survivor;

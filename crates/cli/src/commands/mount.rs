@@ -9,6 +9,7 @@ use rustix::mount::{MountFlags, UnmountFlags};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use weft_client::options::{MOST_IO_THREADS, default_io_threads};
 use weft_client::{ConnectOptions, Identity, MemoryLimit};
 use weft_command::{Failure, Outcome, While, address, check_name, mount_point as place, mounts, process, units};
 use weft_fuse::MountOptions;
@@ -25,7 +26,7 @@ pub struct MountArguments {
     volume: String,
     /// An empty directory; it is created if it is missing
     mount_point: PathBuf,
-    /// Options as in fstab: ro, bind=ADDRESS, fail_after=SECONDS, memory_mib=MIB
+    /// Options as in fstab: ro, bind=ADDRESS, fail_after=SECONDS, memory_mib=MIB, io_threads=NUMBER
     #[arg(short = 'o', value_delimiter = ',')]
     options: Vec<String>,
     /// Local address of every socket
@@ -76,6 +77,8 @@ pub enum MountOption {
     FailAfter,
     /// `memory_mib=MIB` is the memory budget of the mount process
     MemoryMib,
+    /// `io_threads=NUMBER` is how many threads encrypt and hash large requests and deep queues (0 to 8); by default one for every four cores, and at most two
+    IoThreads,
     /// Ignored by Weft: these are for mount(8) and systemd
     #[value(aliases = ["_netdev", "nofail", "auto", "noauto"])]
     Defaults,
@@ -91,6 +94,7 @@ struct Settings {
     remount: bool,
     fail_after: Option<Duration>,
     memory: MemoryLimit,
+    io_threads: usize,
 }
 
 impl Settings {
@@ -101,6 +105,7 @@ impl Settings {
             remount: false,
             fail_after: arguments.fail_after,
             memory: MemoryLimit::default(),
+            io_threads: default_io_threads(),
         };
         if let Some(mebibytes) = &arguments.memory_mib {
             settings.memory =
@@ -128,12 +133,17 @@ impl Settings {
                 (Ok(MountOption::MemoryMib), Some(mebibytes)) => {
                     settings.memory = memory(mebibytes).map_err(|why| wrong(&why))?;
                 }
+                (Ok(MountOption::IoThreads), Some(number)) => {
+                    let number = number.parse().ok().filter(|number| *number <= MOST_IO_THREADS);
+                    settings.io_threads =
+                        number.ok_or_else(|| wrong(&format!("needs a number from 0 to {MOST_IO_THREADS}")))?;
+                }
                 (_, Some(directory)) if name == "cluster" => {
                     return Err(wrong(&format!("is for fstab and `mount -t weft`: write --cluster {directory}")));
                 }
                 _ => {
                     return Err(wrong(
-                        "is not known: the options are ro, rw, bind=ADDRESS, fail_after=SECONDS and memory_mib=MIB",
+                        "is not known: the options are ro, rw, bind=ADDRESS, fail_after=SECONDS, memory_mib=MIB and io_threads=NUMBER",
                     ));
                 }
             }
@@ -177,6 +187,7 @@ pub fn mount(context: Context<'_>, arguments: &MountArguments) -> Outcome {
     connect.fail_after = settings.fail_after;
     connect.memory = settings.memory;
     connect.is_long_lived = true;
+    connect.io_threads = settings.io_threads;
     let mut options = MountOptions::new(connect, &arguments.volume, &mount_point);
     options.read_only = settings.read_only;
     let what = || format!("mount volume `{}` at {}", arguments.volume, mount_point.display());

@@ -168,6 +168,7 @@ fn configuration_of(setup: &Setup) -> Outcome<Option<NodeConfig>> {
     if let Some(domain) = domain {
         config.failure_domain = domain.split('/').map(str::to_owned).collect();
     }
+    let config = config.fitted_to(std::thread::available_parallelism().map_or(1, usize::from));
     // Before the file is written: it would stand in the way of the corrected command.
     config.check().map_err(Failure::input)?;
     Ok(Some(config))

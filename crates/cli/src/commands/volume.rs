@@ -4,6 +4,7 @@ use super::heal::{self, DigestArguments, HealArguments};
 use super::node::Switch;
 use super::relocation::{self, Goal};
 use super::replica_count::{self, SetArguments};
+use super::scrub::{self, ScrubArguments};
 use super::{Consent, Context, Decision, dry_run};
 use crate::output::{Listing, pairs};
 use clap::{Args, Subcommand, ValueEnum};
@@ -42,6 +43,8 @@ pub enum VolumeCommand {
     Heal(HealArguments),
     /// Compare the replicas by hash
     Digest(DigestArguments),
+    /// Verify every block now, compare the replicas, and repair what is damaged
+    Scrub(ScrubArguments),
 }
 
 const MOST_GROUPS_BY_DEFAULT: u16 = 1024;
@@ -103,6 +106,7 @@ pub fn run(context: Context<'_>, command: &VolumeCommand) -> Outcome {
         VolumeCommand::Delete(arguments) => delete(context, arguments),
         VolumeCommand::Heal(arguments) => heal::run(context, arguments),
         VolumeCommand::Digest(arguments) => heal::digest(context, arguments),
+        VolumeCommand::Scrub(arguments) => scrub::run(context, arguments),
     }
 }
 

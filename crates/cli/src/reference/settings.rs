@@ -71,8 +71,11 @@ fn node_keys() -> Vec<(&'static str, String)> {
 fn node_defaults() -> BTreeMap<String, String> {
     let config = NodeConfig::default();
     let written = toml::to_string(&config).unwrap();
-    // These two are left out of the file while they have their defaults.
-    let text = format!("{written}max_packet_bytes = {}\nquic_only = {}", config.max_packet_bytes, config.quic_only);
+    // These are left out of the file while they have their defaults.
+    let text = format!(
+        "{written}max_packet_bytes = {}\nquic_only = {}\nchecksum_cache_mib = {}\ndata_threads = {}",
+        config.max_packet_bytes, config.quic_only, config.checksum_cache_mib, config.data_threads
+    );
     text.lines()
         .filter_map(|line| line.split_once(" = "))
         .map(|(key, value)| (key.to_owned(), value.to_owned()))

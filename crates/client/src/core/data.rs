@@ -11,8 +11,10 @@
 //!
 //! Must not know: connections, timers. `WakeAt` asks to be stepped at a time.
 
+mod fairness;
 mod recovery;
 
+use self::fairness::Fairness;
 use self::recovery::{LOOK_AT_KEPT, is_own};
 use super::keeping::Keeping;
 use super::mutants::{Mutant, planted};
@@ -20,12 +22,13 @@ use super::numbers::OperationWindow;
 use super::operation::{AttemptId, FileKey, Operation, Outcome, Ticket};
 use super::retry::{Verdict, judge, pause, timed_out};
 use super::route::{RouteTable, Target};
+use super::shards::{NodeShards, ShardTable};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
-use weft_proto::data::{DataReply, DataRequest, FlushRequest};
+use weft_proto::data::{DataReply, DataRequest, Feedback, FlushRequest};
 use weft_types::limits::MAX_CLIENT_OPERATIONS_IN_FLIGHT;
 use weft_types::{
     BootTime, DataError, ErrorKind, LogPosition, LossGeneration, MapVersion, NodeId, OperationId, Origin, PgId,
@@ -39,6 +42,8 @@ pub struct DataCoreConfig {
     pub fail_after: Option<Duration>,
     /// Data of operations that are not answered; more wait.
     pub bytes_in_flight: usize,
+    /// Whether files are held to windows for each other's sake (decision 0056). Always, but in tests that need deep queues.
+    pub is_fair: bool,
 }
 
 /// What a core leaves to the next one of its session.
@@ -68,6 +73,8 @@ pub enum Event {
     },
     /// A map, of any version.
     Map(RouteTable),
+    /// What a node said of its shards.
+    Shards(NodeShards),
     /// The metadata group struck the session off.
     Fenced,
     /// Time has passed.
@@ -86,6 +93,12 @@ pub enum Action {
     Done {
         ticket: Ticket,
         result: Result<Outcome, ErrorKind>,
+    },
+    /// Needs no answer, and may be lost. Not for a node of an earlier release.
+    Tell {
+        node: NodeId,
+        address: SocketAddr,
+        feedback: Feedback,
     },
     /// The map is probably older than what some node routes by.
     FetchMap {
@@ -137,6 +150,8 @@ struct Pending {
     failures: u32,
     state: State,
     submitted: BootTime,
+    /// Of a read or write: when it left the queue of its file.
+    turn_began: Option<BootTime>,
     wake: Option<BootTime>,
     /// The caller was told that it timed out.
     told: bool,
@@ -146,6 +161,8 @@ struct Pending {
 pub struct DataCore {
     config: DataCoreConfig,
     routes: RouteTable,
+    shards: ShardTable,
+    fairness: Fairness,
     fenced: bool,
     next_number: OperationId,
     windows: BTreeMap<PgId, OperationWindow>,
@@ -175,6 +192,8 @@ impl DataCore {
         Self {
             config,
             routes,
+            shards: ShardTable::default(),
+            fairness: Fairness::default(),
             fenced: false,
             next_number: OperationId(1),
             windows: BTreeMap::new(),
@@ -197,6 +216,11 @@ impl DataCore {
     #[must_use]
     pub fn routes(&self) -> &RouteTable {
         &self.routes
+    }
+
+    #[must_use]
+    pub fn session(&self) -> SessionId {
+        self.config.session
     }
 
     #[must_use]
@@ -241,13 +265,33 @@ impl DataCore {
             Event::Submit { ticket, file, operation } => self.submit(now, ticket, file, operation, actions),
             Event::Answer { attempt, result, payload } => self.answer(now, attempt, result, payload, actions),
             Event::Unreachable { attempt } => {
+                self.forget_shard(attempt);
                 self.failed_attempt(now, attempt, Verdict::RetryWithNewMap, actions);
             }
+            Event::Shards(shards) => self.shards.learn(shards),
             Event::Map(routes) => self.new_map(now, routes, actions),
             Event::Fenced => self.fence(actions),
             Event::Wake => self.wake(now, actions),
         }
-        self.ask_wake(actions);
+        self.take_turns(now, actions);
+        self.ask_wake(now, actions);
+    }
+
+    /// One target on each node for which a shard is not known.
+    #[must_use]
+    pub fn targets_without_shard(&self) -> Vec<Target> {
+        let unknown =
+            self.routes.pgs().filter_map(|pg| self.routes.target(pg)).filter(|target| !self.shards.knows(target));
+        unknown.map(|target| (target.node, target)).collect::<BTreeMap<_, _>>().into_values().collect()
+    }
+
+    fn forget_shard(&mut self, attempt: AttemptId) {
+        let target = match self.pending.get(&attempt.ticket).map(|pending| &pending.state) {
+            Some(State::Sent(target)) => Some(target),
+            Some(State::Flushing(flush)) => flush.sent.get(&attempt.count).map(|sent| &sent.target),
+            _ => None,
+        };
+        target.into_iter().for_each(|target| self.shards.forget(target));
     }
 
     fn submit(
@@ -274,6 +318,7 @@ impl DataCore {
             failures: 0,
             state,
             submitted: now,
+            turn_began: None,
             wake,
             told: false,
         };
@@ -284,7 +329,13 @@ impl DataCore {
         if settling {
             self.settling.insert(ticket);
             self.settle_if_done(ticket, actions);
-        } else if self.queued.is_empty() && self.has_room(ticket) {
+        } else if self.has_its_turn(now, ticket) {
+            self.admit_or_queue(now, ticket, actions);
+        }
+    }
+
+    fn admit_or_queue(&mut self, now: BootTime, ticket: Ticket, actions: &mut Vec<Action>) {
+        if self.queued.is_empty() && self.has_room(ticket) {
             self.admit(now, ticket, actions);
         } else {
             self.queued.push_back(ticket);
@@ -348,6 +399,10 @@ impl DataCore {
     }
 
     fn admit(&mut self, now: BootTime, ticket: Ticket, actions: &mut Vec<Action>) {
+        // Its caller may have given up while it was queued.
+        if !self.pending.contains_key(&ticket) {
+            return;
+        }
         self.count_in(ticket);
         let Some(pending) = self.pending.get_mut(&ticket) else { return };
         let mut done = BTreeMap::new();
@@ -426,7 +481,13 @@ impl DataCore {
         pending.attempts += 1;
         pending.state = State::Sent(target);
         let attempt = AttemptId { ticket, count: pending.attempts };
-        actions.push(Action::Send { attempt, node: target.node, address: target.address, request, payload });
+        actions.push(Action::Send {
+            attempt,
+            node: target.node,
+            address: self.shards.address(&target),
+            request,
+            payload,
+        });
         let deadline = self.deadline(ticket);
         self.arm(ticket, deadline);
     }
@@ -464,17 +525,21 @@ impl DataCore {
     fn send_flush(&mut self, now: BootTime, ticket: Ticket, actions: &mut Vec<Action>) {
         let Some(pending) = self.pending.get_mut(&ticket) else { return };
         let State::Flushing(flush) = &mut pending.state else { return };
-        let mut nodes: BTreeMap<NodeId, (Target, Vec<PgId>)> = BTreeMap::new();
+        let mut nodes: BTreeMap<(NodeId, SocketAddr), (Target, Vec<PgId>)> = BTreeMap::new();
         for pg in std::mem::take(&mut flush.unsent) {
             let recovering = self.keeping.find(pg).is_some_and(|group| group.run.is_some());
             match self.routes.target(pg).filter(|_| !recovering) {
-                Some(target) => nodes.entry(target.node).or_insert_with(|| (target, Vec::new())).1.push(pg),
+                Some(target) => nodes
+                    .entry((target.node, self.shards.address(&target)))
+                    .or_insert_with(|| (target, Vec::new()))
+                    .1
+                    .push(pg),
                 None => {
                     flush.unsent.insert(pg);
                 }
             }
         }
-        for (node, (target, pgs)) in nodes {
+        for ((node, address), (target, pgs)) in nodes {
             pending.attempts += 1;
             let attempt = AttemptId { ticket, count: pending.attempts };
             let request = DataRequest::Flush(FlushRequest {
@@ -485,7 +550,7 @@ impl DataCore {
             let last = |pg: &PgId| Some((*pg, self.keeping.find(*pg)?.last()?));
             let through = pgs.iter().filter_map(last).collect();
             flush.sent.insert(pending.attempts, SentFlush { target, pgs, through });
-            actions.push(Action::Send { attempt, node, address: target.address, request, payload: Bytes::new() });
+            actions.push(Action::Send { attempt, node, address, request, payload: Bytes::new() });
         }
         if !flush.unsent.is_empty() {
             pending.failures = pending.failures.saturating_add(1);
@@ -634,6 +699,7 @@ impl DataCore {
 
     fn finish(&mut self, now: BootTime, ticket: Ticket, result: Result<Outcome, ErrorKind>, actions: &mut Vec<Action>) {
         let Some(pending) = self.remove(ticket) else { return };
+        self.end_turn(now, &pending, actions);
         let admitted = !matches!(pending.state, State::Queued | State::Settling(_));
         if admitted {
             self.count_out(&pending);
@@ -776,6 +842,7 @@ impl DataCore {
                 actions.push(Action::Done { ticket, result: Err(ErrorKind::Fenced) });
             }
         }
+        self.fairness = Fairness::default();
         self.windows.clear();
         self.queued.clear();
         self.held.clear();
@@ -834,8 +901,11 @@ impl DataCore {
         }
     }
 
-    fn ask_wake(&mut self, actions: &mut Vec<Action>) {
-        let Some((at, _)) = self.wakes.first().copied() else { return };
+    fn ask_wake(&mut self, now: BootTime, actions: &mut Vec<Action>) {
+        let Some(at) = self.wakes.first().map(|(at, _)| *at).into_iter().chain(self.fairness.next_wake(now)).min()
+        else {
+            return;
+        };
         if self.asked_wake.is_none_or(|asked| at < asked) {
             self.asked_wake = Some(at);
             actions.push(Action::WakeAt(at));

@@ -7,6 +7,7 @@
 pub mod awaited_lock;
 pub mod cap;
 pub mod data;
+mod delays;
 mod keeping;
 pub mod leader;
 mod loans;
@@ -22,7 +23,9 @@ pub mod retry;
 pub mod route;
 pub mod same_owner;
 pub mod session;
+mod shards;
 pub mod size;
+mod tail;
 
 #[cfg(test)]
 mod tests;
@@ -41,4 +44,5 @@ pub use placement::Placement;
 pub use readers::Readers;
 pub use route::{RouteTable, Target};
 pub use session::{SessionClock, SessionState};
+pub use shards::NodeShards;
 pub use size::{CapUse, Extension, FileSize, Life};

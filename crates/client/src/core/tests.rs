@@ -96,7 +96,7 @@ struct Sent {
 
 impl Bench {
     fn new(fail_after: Option<Duration>) -> Self {
-        let config = DataCoreConfig { session: SESSION, fail_after, bytes_in_flight: BYTES_IN_FLIGHT };
+        let config = DataCoreConfig { session: SESSION, fail_after, bytes_in_flight: BYTES_IN_FLIGHT, is_fair: true };
         Self { core: DataCore::new(config, routes(1, [1, 2], &[SESSION])), now: BootTime::from_millis(1_000), next: 1 }
     }
 
@@ -661,7 +661,7 @@ fn a_file_that_has_not_heard_of_a_loss_hears_of_it_from_the_next_process() {
     bench.step(Event::Map(after_a_loss(2, over)));
     let left = bench.core.left().expect("nothing is under way");
     let mut next = Bench::new(None);
-    let config = DataCoreConfig { session: SESSION, fail_after: None, bytes_in_flight: BYTES_IN_FLIGHT };
+    let config = DataCoreConfig { session: SESSION, fail_after: None, bytes_in_flight: BYTES_IN_FLIGHT, is_fair: true };
     next.core = DataCore::new(config, after_a_loss(2, over)).after(&left);
     let (ticket, actions) = next.submit(Operation::Flush { pgs: vec![pg(0)] });
     let answered = done(&next.answer(one(&actions).attempt, Ok(DataReply::Flushed(vec![(pg(0), Ok(to))]))));

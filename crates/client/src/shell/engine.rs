@@ -2,7 +2,7 @@
 
 use super::network::{DataCall, Network};
 use crate::core::{
-    Action, AttemptId, CoreLeft, DataCore, Event, FileKey, Operation, OperationResult, RouteTable, Ticket,
+    Action, AttemptId, CoreLeft, DataCore, Event, FileKey, Operation, OperationResult, RouteTable, Target, Ticket,
 };
 use crate::statistics::{Hop, Statistics};
 use bytes::Bytes;
@@ -83,6 +83,10 @@ impl Engine {
         match action {
             Action::Send { attempt, node, address, request, payload } => {
                 self.send(attempt, node, address, request, payload);
+            }
+            Action::Tell { node, address, feedback } => {
+                let request = DataRequest::Feedback { session: self.core.borrow().session(), feedback };
+                self.network.tell(node, address, &request);
             }
             Action::Done { ticket, result } => {
                 let waiter = self.waiters.borrow_mut().remove(&ticket);
@@ -171,6 +175,10 @@ impl Engine {
     /// Reads the routes of the newest map.
     pub fn with_routes<T>(&self, read: impl FnOnce(&RouteTable) -> T) -> T {
         read(self.core.borrow().routes())
+    }
+
+    pub fn targets_without_shard(&self) -> Vec<Target> {
+        self.core.borrow().targets_without_shard()
     }
 
     /// What another process needs to go on with the session; `None` while something is under way.

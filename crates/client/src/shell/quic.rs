@@ -1,5 +1,6 @@
 //! The network of a real client: one endpoint, and one kept connection per address.
 
+use super::io_threads::IoThreads;
 use super::network::{DataAnswer, DataCall, LocalFuture, Network, NoAnswer};
 use crate::identity::Identity;
 use crate::options::ConnectOptions;
@@ -18,7 +19,8 @@ use weft_transport::{
     CallError, Channel, Connection, Credentials, Endpoint, EndpointConfig, Hello, HelloRole, PeerHandle, PeerRole,
     Service, Tcp,
 };
-use weft_types::{DataError, ErrorKind, FeatureLevel, NodeId};
+use weft_types::limits::DEFAULT_CALL_TIMEOUT;
+use weft_types::{DataError, DiskId, ErrorKind, FeatureLevel, NodeId, ShardIndex};
 
 /// How long a request waits for a connection that is not up before it counts as unanswered. A handshake takes a few
 /// milliseconds; a dead node must not hold up the search for a live one.
@@ -29,6 +31,9 @@ pub struct QuicNetwork {
     hello: Rc<Cell<Hello>>,
     /// By who has to be there as well, for nodes can exchange their addresses.
     peers: RefCell<BTreeMap<(SocketAddr, Option<NodeId>), PeerHandle>>,
+    io_threads: Option<IoThreads>,
+    /// Data requests, counted only where there are I/O threads.
+    in_flight: Rc<Cell<usize>>,
 }
 
 impl QuicNetwork {
@@ -52,7 +57,13 @@ impl QuicNetwork {
             PeerRole::Admin(_) | PeerRole::Node(_) => HelloRole::Admin,
         };
         let hello = Rc::new(Cell::new(Hello { cluster: identity.cluster, role }));
-        Ok(Rc::new(Self { endpoint, hello, peers: RefCell::default() }))
+        Ok(Rc::new(Self {
+            endpoint,
+            hello,
+            peers: RefCell::default(),
+            io_threads: IoThreads::start(identity, options),
+            in_flight: Rc::default(),
+        }))
     }
 
     /// For connections to come.
@@ -60,11 +71,14 @@ impl QuicNetwork {
     /// # Errors
     /// When the credentials cannot be used.
     pub fn renew(&self, credentials: &Credentials) -> Result<(), BindError> {
-        self.endpoint.renew(credentials)
+        self.endpoint.renew(credentials)?;
+        self.io_threads.iter().for_each(|threads| threads.renew(credentials));
+        Ok(())
     }
 
     /// Ends every connection; each is made again at once.
     pub fn dial_anew(&self) {
+        self.io_threads.iter().for_each(IoThreads::dial_anew);
         let peers: Vec<PeerHandle> = self.peers.borrow().values().cloned().collect();
         peers.iter().for_each(|peer| peer.reset("this side has another key"));
     }
@@ -82,9 +96,21 @@ impl QuicNetwork {
 }
 
 impl Network for QuicNetwork {
-    fn data(&self, call: DataCall, on_answer: Box<dyn FnOnce(DataAnswer)>) {
+    fn data(&self, call: DataCall, mut on_answer: Box<dyn FnOnce(DataAnswer)>) {
+        let bytes = bytes_moved(&call.request, call.payload.len());
+        if let Some(threads) = &self.io_threads {
+            let in_flight = Rc::clone(&self.in_flight);
+            let others = in_flight.replace(in_flight.get() + 1);
+            on_answer = Box::new(move |answer| {
+                in_flight.update(|count| count - 1);
+                on_answer(answer);
+            });
+            if IoThreads::takes(bytes, others) {
+                return threads.call(call, bytes, on_answer);
+            }
+        }
         let peer = self.peer(call.address, Some(call.node));
-        let channel = channel_for(&call.request, call.payload.len());
+        let channel = Channel::for_size(bytes);
         // The usual case: connected, and room in the queue.
         if let Some(connection) = peer.connection() {
             let on_answer = Rc::new(Cell::new(Some(on_answer)));
@@ -103,6 +129,32 @@ impl Network for QuicNetwork {
         } else {
             tokio::task::spawn_local(send_later(peer, call, on_answer));
         }
+    }
+
+    fn tell(&self, node: NodeId, address: SocketAddr, request: &DataRequest) {
+        let connection = self.peer(address, Some(node)).connection();
+        if let Some(connection) = connection.filter(|connection| connection.features() >= FeatureLevel::FEEDBACK) {
+            // The next one follows soon.
+            let _ = connection.call_with(Channel::Small, Service::Data, request, (), DEFAULT_CALL_TIMEOUT, drop);
+        }
+    }
+
+    fn shards(&self, node: NodeId, address: SocketAddr) -> LocalFuture<Option<Vec<(DiskId, ShardIndex)>>> {
+        let peer = self.peer(address, Some(node));
+        Box::pin(async move {
+            let connection = up(&peer, DEFAULT_CALL_TIMEOUT).await.ok()?;
+            if connection.features() < FeatureLevel::SHARDS {
+                return Some(Vec::new());
+            }
+            match answered(connection.call(Service::Data, &DataRequest::Shards, (), DEFAULT_CALL_TIMEOUT).await) {
+                Ok((Ok(DataReply::Shards(disks)), _)) => Some(disks),
+                _ => None,
+            }
+        })
+    }
+
+    fn io_threads(&self) -> Option<&IoThreads> {
+        self.io_threads.as_ref()
     }
 
     fn control(
@@ -130,6 +182,7 @@ impl Network for QuicNetwork {
     }
 
     fn keep_only(&self, addresses: &[SocketAddr]) {
+        self.io_threads.iter().for_each(|threads| threads.keep_only(addresses));
         // Closing a connection answers its calls, which may come back here: not while the map is borrowed.
         let dropped: Vec<PeerHandle> = {
             let mut peers = self.peers.borrow_mut();
@@ -141,10 +194,10 @@ impl Network for QuicNetwork {
 }
 
 /// Large answers travel apart from small ones too, so the request decides for its answer.
-fn channel_for(request: &DataRequest, payload_bytes: usize) -> Channel {
+fn bytes_moved(request: &DataRequest, payload_bytes: usize) -> usize {
     match request.bare() {
-        DataRequest::Read(read) => Channel::for_size(read.length_bytes as usize),
-        _ => Channel::for_size(payload_bytes),
+        DataRequest::Read(read) => read.length_bytes as usize,
+        _ => payload_bytes,
     }
 }
 

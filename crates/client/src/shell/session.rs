@@ -143,6 +143,7 @@ impl MountSession {
             session: id,
             fail_after: options.fail_after,
             bytes_in_flight: options.memory.bytes_in_flight(),
+            is_fair: true,
         };
         let (mut core, mut numbers) = (DataCore::new(config, routes), RequestNumbers::default());
         if let Some(left) = left {
@@ -248,6 +249,10 @@ impl Session for MountSession {
 
     fn losses(&self) -> LossWatch {
         LossWatch::new(self.engine.with_routes(RouteTable::losses))
+    }
+
+    async fn elsewhere<T: Send + 'static>(&self, bytes: usize, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+        self.control.network().io_threads()?.run(bytes, work).await
     }
 
     fn submit(&self, file: FileKey, operation: Operation) -> impl Future<Output = OperationResult> + use<> {

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use weft_clock::boot_time;
 use weft_proto::control::{ControlReply, ControlRequest};
-use weft_types::ErrorKind;
-use weft_types::limits::SESSION_HEARTBEAT_INTERVAL;
-use weft_types::map::{ClusterMap, NodeState};
+use weft_types::limits::{MAX_SHARDS, SESSION_HEARTBEAT_INTERVAL};
+use weft_types::map::{ClusterMap, NodeRecord, NodeState};
+use weft_types::{ErrorKind, ShardIndex};
 
 /// How long the leader may hold an answer to GetMap while nothing changes.
 const MAP_POLL_WAIT: Duration = Duration::from_secs(20);
@@ -31,13 +31,14 @@ const KEY_INTERVAL_HOURS: u32 = 6;
 /// Starts the tasks; each ends when the session is gone.
 pub fn start(session: &Rc<MountSession>) {
     tokio::task::spawn_local(heartbeats(Rc::downgrade(session)));
+    tokio::task::spawn_local(super::shards::follow(Rc::downgrade(session)));
     tokio::task::spawn_local(follow_map(Rc::downgrade(session)));
     tokio::task::spawn_local(fetch_wanted_maps(Rc::downgrade(session)));
 }
 
 /// A fenced session takes no newer map and never lives again: it asks for nothing more. (A map that is newer than the one
 /// it keeps would be answered at once, again and again.)
-fn in_use(session: &Rc<MountSession>) -> bool {
+pub(super) fn in_use(session: &Rc<MountSession>) -> bool {
     session.is_open() && !session.engine.is_fenced()
 }
 
@@ -135,7 +136,11 @@ fn take_map(session: &Rc<MountSession>, map: ClusterMap) {
     }
     let present = || map.nodes.iter().filter(|n| n.state != NodeState::Removed);
     session.control.learned(present().map(|n| n.control_address).collect());
-    let used: Vec<_> = present().flat_map(|n| [n.control_address, n.data_address]).collect();
+    let ports = |n: &NodeRecord| {
+        let data = n.data_address;
+        (0..MAX_SHARDS).map(move |shard| ShardIndex(shard).address(data)).chain([n.control_address])
+    };
+    let used: Vec<_> = present().flat_map(ports).collect();
     session.control.network().keep_only(&used);
     if let Some(routes) = RouteTable::new(session.volume.id, Arc::new(map)) {
         session.engine.step(Event::Map(routes));

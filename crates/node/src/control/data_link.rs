@@ -3,21 +3,23 @@
 //! Must not know: what the messages mean.
 
 use super::exit::{Exit, ExitSignal};
-use crate::bridge::{DataFacts, DataStatus, ToControl, ToData};
+use crate::bridge::{DataFacts, ToControl, ToData};
+use crate::shards::{Shards, applied_by_all, facts_of_all};
+use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use weft_proto::control::RegisterDisk;
-use weft_types::MapVersion;
+use weft_types::{FeatureLevel, MapVersion};
 
 /// The data thread as the control thread sees it.
 pub struct DataSide {
-    pub to_data: mpsc::Sender<ToData>,
+    /// As many as are configured. All but the first stay unused if `features` is too low for them.
+    pub shards: Shards,
+    /// For a node that is to have several data threads: they wait for the cluster's feature level.
+    pub features: Option<oneshot::Sender<FeatureLevel>>,
     pub from_data: mpsc::Receiver<ToControl>,
-    pub status: Arc<DataStatus>,
     /// Opening disks takes long on a busy one; Raft does not wait for it. Why it failed is for a person.
     pub opened: oneshot::Receiver<Result<OpenedData, String>>,
 }
@@ -30,19 +32,28 @@ pub struct OpenedData {
 }
 
 pub(crate) struct DataLink {
-    to_data: mpsc::Sender<ToData>,
-    status: Arc<DataStatus>,
+    shards: RefCell<Rc<Shards>>,
     exit: Rc<ExitSignal>,
 }
 
 impl DataLink {
-    pub(crate) fn new(to_data: mpsc::Sender<ToData>, status: Arc<DataStatus>, exit: Rc<ExitSignal>) -> Self {
-        Self { to_data, status, exit }
+    pub(crate) fn new(shards: Shards, exit: Rc<ExitSignal>) -> Self {
+        Self { shards: RefCell::new(Rc::new(shards)), exit }
+    }
+
+    fn shards(&self) -> Rc<Shards> {
+        Rc::clone(&self.shards.borrow())
+    }
+
+    /// Before any data thread starts.
+    pub(crate) fn use_only_the_first_shard(&self) {
+        let all = self.shards();
+        self.shards.replace(Rc::new(Shards { queues: all.queues[..1].to_vec(), status: all.status[..1].to_vec() }));
     }
 
     /// Hands a message to the data thread, waiting while its queue is full. Ends the node if the thread is gone.
     pub(crate) async fn send(&self, message: ToData) {
-        if self.to_data.send(message).await.is_err() {
+        if self.shards().send(message).await.is_err() {
             self.exit.end(Exit::Restart("the data thread is gone".to_owned()));
         }
     }
@@ -64,16 +75,15 @@ impl DataLink {
     /// Waits until the data thread has served a request. `false` when the thread is gone, which does not end the node.
     pub(crate) async fn responds(&self) -> bool {
         let (reply, answered) = oneshot::channel();
-        self.to_data.send(ToData::BackgroundWork { reply }).await.is_ok() && answered.await.is_ok()
+        self.shards().send(ToData::BackgroundWork { reply }).await.is_ok() && answered.await.is_ok()
     }
 
     /// The version of the map that the data thread has applied.
     pub(crate) fn applied(&self) -> MapVersion {
-        MapVersion(self.status.applied.load(Ordering::Acquire))
+        applied_by_all(&self.shards().status)
     }
 
-    /// The data thread takes the same lock: copy what is needed and drop the guard.
-    pub(crate) fn facts(&self) -> MutexGuard<'_, DataFacts> {
-        self.status.facts.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn facts(&self) -> DataFacts {
+        facts_of_all(&self.shards().status)
     }
 }

@@ -1,5 +1,6 @@
 //! Start and stop of the control thread: binds its ports, opens Raft, spawns the tasks, and shuts them down in order.
 
+use super::cluster::compatibility;
 use super::cluster::maps::Maps;
 use super::cluster::peers::{Peers, carry_raft, raft_wire};
 use super::data_link::{DataLink, DataSide};
@@ -102,7 +103,7 @@ pub async fn run(config: ControlConfig, data: DataSide, stop: impl Future<Output
     peers.learn(&maps.current());
     let (ending, ended) = oneshot::channel();
     let exit = Rc::new(ExitSignal::new(ending));
-    let link = Rc::new(DataLink::new(data.to_data, data.status, exit.clone()));
+    let link = Rc::new(DataLink::new(data.shards, exit.clone()));
     let extents = Extents::new(endpoint.clone(), Rc::clone(&hello));
     let base = Base { local, group, peers, maps, data: link, exit };
     let node = Node::new(base, extents, config.disk_changes, config.publish_as_process);
@@ -115,7 +116,15 @@ pub async fn run(config: ControlConfig, data: DataSide, stop: impl Future<Output
     let Base { local, group, peers, maps, data: link, .. } = &node.base;
     tasks.spawn_local(node.leader.clone().follow_leadership());
     tasks.spawn_local(node.admission.clone().end_when_outdated());
-    tasks.spawn_local(progress::report(local.clone(), group.clone(), link.clone()));
+    let (report, allowed) = (progress::report(local.clone(), group.clone(), link.clone()), data.features);
+    let allowed = allowed.map(|tell| compatibility::allow_shards(group.clone(), link.clone(), tell));
+    tasks.spawn_local(async move {
+        // The report asks every shard, so it has to be known first which of them start.
+        if let Some(allowed) = allowed {
+            allowed.await;
+        }
+        report.await;
+    });
     tasks.spawn_local(node.leader.clone().tick());
     tasks.spawn_local(node.map_feed.clone().follow_changes());
     tasks.spawn_local(membership::keep(group.clone(), node.leader.clone(), maps.clone()));

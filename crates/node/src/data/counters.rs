@@ -31,6 +31,10 @@ impl Hop {
         }
     }
 
+    pub(crate) const fn total(&self) -> Duration {
+        Duration::from_nanos(self.nanoseconds)
+    }
+
     fn list(&self, name: &str, into: &mut Vec<(String, u64)>) {
         into.push((format!("{name}_count"), self.count));
         into.push((format!("{name}_us_sum"), self.nanoseconds / 1000));
@@ -102,6 +106,10 @@ counters! { {
     request_bytes_most,
     /// Slowed down because a journal was filling up.
     requests_slowed,
+    /// Waited because a guest of another session was delayed.
+    requests_queued_for_fairness,
+    /// Came to another shard than the one that leads their group.
+    requests_forwarded,
     bytes_written,
     bytes_read,
     /// Read from another group's primary, or this node's own, and written here.
@@ -127,6 +135,10 @@ counters! { {
     leftovers_deleted,
     scrubbed_blocks,
     scrub_rounds,
+    /// Groups whose replicas were compared to the end.
+    scrub_comparisons,
+    /// Chunks in which a replica of this node differed from the majority.
+    chunks_outvoted,
     events_dropped,
 } hops {
     /// From the frame's arrival to its place in the log, appended here and queued to the backups.

@@ -10,7 +10,7 @@ use super::group_key::GroupKey;
 use super::host::Host;
 use super::jobs::Completion;
 use super::node::DataNode;
-use super::report::{digest, heal_progress, holdings, report};
+use super::report::{digest, heal_progress, holdings, report, shards_of_disks};
 use super::requests::refuse;
 use super::requests::request::{Request, Speaker};
 use super::rights::doors::Doors;
@@ -22,17 +22,19 @@ use super::upkeep::verification;
 use crate::bridge::{DataStatus, ToControl, ToData};
 use bytes::Bytes;
 use std::cell::RefCell;
+use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::Sender;
 use weft_proto::admin::{NodeReport, WorkReport};
-use weft_proto::data::DataRequest;
+use weft_proto::data::{DataReply, DataRequest, Feedback};
 use weft_proto::hello::{Hello, HelloRole};
 use weft_proto::replication::Envelope;
 use weft_replication::Status;
 use weft_store::Store;
 use weft_types::map::ClusterMap;
+use weft_types::shard::ShardFacts;
 use weft_types::{DataError, DiskId, NodeId, PgId};
 
 /// Clones are the same node.
@@ -103,6 +105,12 @@ impl<H: Host> DataNodeHandle<H> {
             }
             ToData::Digests { volume, reply } => digest::start(self, volume, reply),
             ToData::Verify { request, reply } => verification::start(self, request, reply),
+            ToData::Scrub { volume, action, reply } => {
+                let mut node = self.shared.borrow_mut();
+                node.rest.end();
+                let (mut rooms, upkeep) = node.rooms();
+                drop(reply.send(upkeep.scrub.on_request(&mut rooms.machines, volume, action)));
+            }
             ToData::Holdings { pg, epoch, from, reply } => {
                 drop(reply.send(self.act(|rooms| holdings::page(&rooms.machines, pg, epoch, from))));
             }
@@ -136,8 +144,24 @@ impl<H: Host> DataNodeHandle<H> {
     pub fn request(&self, body: DataRequest, payload: Bytes, replier: H::Replier, from: Speaker) {
         let mut node = self.shared.borrow_mut();
         node.begin_turn();
-        let (Rooms { mut machines, requests }, _) = node.rooms();
-        let request = Request::new(body, payload, Answer::Wire(replier), from);
+        let (Rooms { mut machines, requests }, upkeep) = node.rooms();
+        let answer = Answer::Wire(replier);
+        match body {
+            DataRequest::Shards => return answer.send(Ok(DataReply::Shards(shards_of_disks(&machines)))),
+            DataRequest::Feedback { session, feedback } => {
+                let now = machines.host.now();
+                if machines.map.owners.get(&session).is_none_or(|owner| from != Speaker::Client(*owner)) {
+                    return answer.send(Err(DataError::Malformed));
+                }
+                match feedback {
+                    Feedback::Window(window) => requests.ask_for_window(session, window, now),
+                    Feedback::Busy { p99_us } => upkeep.budget.guests.heard(session, p99_us, now),
+                }
+                return answer.send(Ok(DataReply::Done));
+            }
+            _ => {}
+        }
+        let request = Request::new(body, payload, answer, from);
         if request.is_proper() {
             requests.admit(&mut machines, request);
         } else {
@@ -157,13 +181,32 @@ impl<H: Host> DataNodeHandle<H> {
         self.shared.borrow_mut().counters.peer_messages_refused += 1;
     }
 
-    /// A link in the place of an earlier one to this node, if there was one. That is left to end by itself.
-    pub fn link_opened(&self, peer: NodeId, link: H::Link) {
-        self.shared.borrow_mut().machines().link_opened(peer, link);
+    /// A link in the place of an earlier one to this shard, if there was one. That is left to end by itself.
+    pub fn link_opened(&self, peer: NodeId, facts: ShardFacts, link: H::Link) {
+        self.shared.borrow_mut().machines().link_opened(peer, facts, link);
     }
 
     pub fn link_closed(&self, peer: NodeId, link: &H::Link) {
         self.shared.borrow_mut().machines().link_closed(peer, link);
+    }
+
+    #[must_use]
+    pub fn links(&self) -> Vec<H::Link> {
+        self.shared.borrow().peers.all().cloned().collect()
+    }
+
+    /// What this shard says of itself on its links.
+    #[must_use]
+    pub fn shard_facts(&self) -> ShardFacts {
+        let node = self.shared.borrow();
+        let NodeSettings { shard: index, shards: count, .. } = node.settings;
+        ShardFacts { index, count, disks: node.disks.all().map(|(id, _)| id).filter(|_| count > 1).collect() }
+    }
+
+    /// Becomes readable when reads have ended that a turn has to take up.
+    #[must_use]
+    pub fn ring_descriptor(&self) -> Option<OwnedFd> {
+        self.shared.borrow().disks.ring_descriptor()
     }
 
     pub fn complete(&self, completion: Completion) {
@@ -192,7 +235,7 @@ impl<H: Host> DataNodeHandle<H> {
     #[must_use]
     pub fn next_release_in(&self) -> Option<Duration> {
         let node = self.shared.borrow();
-        node.requests.next_release().map(|at| at.since(node.host.now()))
+        node.requests.next_release(|| node.host.now()).map(|at| at.since(node.host.now()))
     }
 
     pub fn begin_stop(&self) {
@@ -222,7 +265,7 @@ impl<H: Host> DataNodeHandle<H> {
         // Dropping them may call back, so the state must not be in use then.
         let links = std::mem::take(&mut node.peers);
         let answers = std::mem::take(&mut node.answers);
-        let copies = std::mem::take(&mut node.requests.copies);
+        let copies = (std::mem::take(&mut node.requests.copies), std::mem::take(&mut node.requests.for_scrub));
         drop(node);
         drop((links, answers, copies));
     }
@@ -256,6 +299,7 @@ impl<H: Host> DataNodeHandle<H> {
     pub fn report(&self) -> NodeReport {
         let mut report = self.act(|rooms| report(&rooms.machines));
         let node = self.shared.borrow();
+        report.counters.extend(node.upkeep.scrub.counters(node.host.wall_seconds(), &node.settings));
         report.disks.extend(node.map.map.iter().flat_map(|map| node.left_out.reports(map)));
         report
     }

@@ -13,7 +13,7 @@ use std::task::Poll;
 use std::time::Duration;
 use weft_proto::data::{DataReply, DataRequest};
 use weft_proto::replication::Envelope;
-use weft_store::Disk;
+use weft_store::{Disk, ReadRing};
 use weft_transport::Payload;
 use weft_types::{BootTime, DataError};
 
@@ -30,6 +30,18 @@ pub trait Host: Clone + 'static {
     /// CLOCK_BOOTTIME, or the simulated one. The only clock that decides anything.
     fn now(&self) -> BootTime;
 
+    /// Since 1970. Only the schedule of the scrub goes by it.
+    fn wall_seconds(&self) -> u64 {
+        self.now().since(BootTime::ZERO).as_secs()
+    }
+
+    /// Without one, helper threads carry out cold reads.
+    fn read_ring<T>(&self) -> Option<ReadRing<Self::Disk, T>> {
+        None
+    }
+
+    /// At most so many threads.
+    ///
     /// # Errors
     /// When a thread cannot be started.
     fn pool(&self, name: &'static str, threads: usize, queue: usize) -> io::Result<Self::Pool>;
@@ -43,6 +55,7 @@ pub trait Host: Clone + 'static {
         &self,
         link: &Self::Link,
         request: &DataRequest,
+        payload: Bytes,
         deadline: Duration,
     ) -> impl Future<Output = CallAnswer> + 'static;
 }

@@ -17,6 +17,8 @@ pub enum Completion {
     Write(DiskId),
     Read(ReadDone),
     Found(Box<Found>),
+    /// A task has its result, and goes on by itself.
+    ForTask,
 }
 
 /// The answer to a machine's question that needed trailers.
@@ -46,8 +48,7 @@ pub(crate) struct BlockRead {
 #[derive(Clone, Debug)]
 pub(crate) enum Reader {
     Machine(ReadTicket),
-    Scrub,
-    /// A task that waits for the outcome.
+    /// A task that waits for the outcome, which comes from the device.
     Verification(mpsc::Sender<weft_replication::ReadOutcome>),
     /// Another node that repairs a block of its own.
     Peer(RequestToken),

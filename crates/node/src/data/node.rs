@@ -13,7 +13,7 @@ use super::disks::left_out::LeftOut;
 use super::disks::opening::{OpenedDisk, OpenedDisks};
 use super::groups::{Groups, Machines};
 use super::host::Host;
-use super::jobs::{Completion, Reader};
+use super::jobs::{BlockRead, Completion, Reader};
 use super::peers::Peers;
 use super::report::facts;
 use super::requests::{Requests, repair_reads};
@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 use tokio::sync::mpsc::Sender;
-use weft_replication::Event;
+use weft_replication::{Event, ReadOutcome};
 use weft_types::map::{ClusterMap, Member, PgRecord};
 use weft_types::{BootTime, DiskId, Incarnation, MapVersion};
 
@@ -44,7 +44,7 @@ pub(crate) struct DataNode<H: Host> {
     pub(crate) answers: Answers<H::Replier>,
     pub(crate) peers: Peers<H::Link>,
     pub(crate) requests: Requests<H>,
-    upkeep: Upkeep,
+    pub(crate) upkeep: Upkeep,
     control: ControlLink,
     pub(crate) counters: Counters,
     pub(crate) rest: Rest,
@@ -118,12 +118,17 @@ impl<H: Host> DataNode<H> {
             if machines.end_next_batch() {
                 continue;
             }
+            let ended = machines.disks.poll_ring(machines.counters);
+            if !ended.is_empty() {
+                ended.into_iter().for_each(|(read, outcome)| tell_reader(&mut machines, read, outcome));
+                continue;
+            }
             machines.write_staged();
             machines.release_withheld();
             machines.answers.note_sequenced(machines.counters);
             // A sync that has nothing to do is finished at once and may have brought events.
             machines.start_syncs();
-            if machines.groups.news.is_empty() {
+            if !requests.release_in_turn(&mut machines) && machines.groups.news.is_empty() {
                 break;
             }
         }
@@ -133,25 +138,18 @@ impl<H: Host> DataNode<H> {
     }
 
     pub(crate) fn complete(&mut self, completion: Completion) {
-        let (Rooms { mut machines, .. }, upkeep) = self.rooms();
+        let mut machines = self.machines();
         let now = machines.host.now();
         let failures = match completion {
             Completion::Sync(disk) => machines.disks.sync_done(disk, now, machines.counters, &mut machines.groups.news),
             Completion::Checkpoint(disk) => machines.disks.checkpoint_done(disk, now, machines.counters),
             Completion::Write(disk) => machines.disks.write_done(disk),
             Completion::Found(found) => return machines.found(*found),
+            Completion::ForTask => return,
             Completion::Read(done) => {
                 let read = done.read.clone();
                 let Some(outcome) = machines.disks.read_done(done, machines.counters) else { return };
-                match read.reader {
-                    Reader::Machine(ticket) => {
-                        machines.groups.news.push_back((read.key, Event::BlocksRead { ticket, outcome }));
-                    }
-                    Reader::Scrub => upkeep.scrub_read(&read, outcome, machines.counters),
-                    Reader::Verification(task) => drop(task.try_send(outcome)),
-                    Reader::Peer(token) => repair_reads::finish(&mut machines, token, outcome),
-                }
-                return;
+                return tell_reader(&mut machines, read, outcome);
             }
         };
         machines.give_up_disks(failures);
@@ -210,8 +208,10 @@ impl<H: Host> DataNode<H> {
             return;
         }
         self.rest.end();
-        self.map = AppliedMap::of(map, |disk| self.disks.has(disk));
-        self.left_out.identify(map, self.settings.node, |disk| self.disks.has(disk));
+        self.map = AppliedMap::of(map, self.settings.node, |disk| self.disks.has(disk));
+        self.left_out.identify(map, self.settings.node, |disk| {
+            self.disks.has(disk) || self.peers.link(self.settings.node, disk).is_some()
+        });
         let (Rooms { mut machines, requests }, _) = self.rooms();
         machines.take_in(map);
         requests.limit_clients(&machines, map);
@@ -234,6 +234,7 @@ impl<H: Host> DataNode<H> {
     /// The end of a clean stop. Blocks.
     pub(crate) fn sync_and_mark(&mut self) {
         self.run.stage = Stage::Stopped;
+        self.upkeep.scrub.save_at_stop(&self.disks);
         self.disks.sync_and_mark(self.run.incarnation);
     }
 
@@ -242,5 +243,13 @@ impl<H: Host> DataNode<H> {
         self.run.stage = Stage::Stopped;
         self.groups = Groups::default();
         self.disks.let_go();
+    }
+}
+
+fn tell_reader<H: Host>(machines: &mut Machines<'_, H>, read: BlockRead, outcome: ReadOutcome) {
+    match read.reader {
+        Reader::Machine(ticket) => machines.groups.news.push_back((read.key, Event::BlocksRead { ticket, outcome })),
+        Reader::Verification(task) => drop(task.try_send(outcome)),
+        Reader::Peer(token) => repair_reads::finish(machines, token, outcome),
     }
 }

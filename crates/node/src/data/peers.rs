@@ -1,73 +1,98 @@
-//! Which connection leads to which other node, and who was heard from lately.
+//! Which connection leads to which disk of which other shard, and who was heard from lately.
 //!
-//! Guarantees: everything to one node leaves on the ordered channel of one connection, in order; a broken connection is known
+//! Guarantees: everything to one disk leaves on the ordered channel of one connection, in order; a broken connection is known
 //! at once. Must not know: how connections are made, what the messages mean.
 
 use super::host::Link;
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use weft_proto::replication::Envelope;
-use weft_types::{BootTime, NodeId};
+use weft_types::shard::ShardFacts;
+use weft_types::{BootTime, DiskId, NodeId, ShardIndex};
 
 /// A node heard from within this time is reachable (design 5.3); two keep-alives fit.
 const HEARD_WITHIN: Duration = Duration::from_millis(1000);
 
 pub(crate) struct Peers<L> {
-    links: HashMap<NodeId, Heard<L>>,
+    /// One for each shard of a node, the newest first: after a restart with other settings an old link may name the same disk.
+    links: BTreeMap<NodeId, Vec<Heard<L>>>,
 }
 
 struct Heard<L> {
     link: L,
+    facts: ShardFacts,
     count: u64,
     at: BootTime,
 }
 
 impl<L> Default for Peers<L> {
     fn default() -> Self {
-        Self { links: HashMap::new() }
+        Self { links: BTreeMap::new() }
     }
 }
 
 impl<L: Link> Peers<L> {
-    /// Takes a new connection into use; gives back the one that it replaces.
-    pub(crate) fn opened(&mut self, node: NodeId, link: L, now: BootTime) -> Option<L> {
-        self.links.insert(node, Heard { link, count: 0, at: now }).map(|old| old.link)
-    }
-
-    /// Whether this was the connection in use.
-    pub(crate) fn closed(&mut self, node: NodeId, link: &L) -> bool {
-        let in_use = self.links.get(&node).is_some_and(|heard| heard.link == *link);
-        if in_use {
-            self.links.remove(&node);
+    /// Takes a new connection into use in the place of an earlier one to that shard, or notes new facts of one that is in use.
+    pub(crate) fn opened(&mut self, node: NodeId, facts: ShardFacts, link: L, now: BootTime) {
+        let links = self.links.entry(node).or_default();
+        if let Some(known) = links.iter_mut().find(|known| known.link == link) {
+            known.facts = facts;
+            return;
         }
-        in_use
+        links.retain(|known| known.facts.index != facts.index);
+        links.insert(0, Heard { link, facts, count: 0, at: now });
     }
 
-    pub(crate) fn link(&self, node: NodeId) -> Option<L> {
-        self.links.get(&node).map(|heard| heard.link.clone())
+    pub(crate) fn closed(&mut self, node: NodeId, link: &L) {
+        self.links.entry(node).or_default().retain(|known| known.link != *link);
+    }
+
+    /// To the shard that has this disk of that node.
+    pub(crate) fn link(&self, node: NodeId, disk: DiskId) -> Option<&L> {
+        self.links.get(&node)?.iter().find(|known| known.facts.has(disk)).map(|known| &known.link)
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = &L> {
+        self.links.values().flatten().map(|known| &known.link)
+    }
+
+    /// The disks of a node's shards that have a link.
+    pub(crate) fn disks_of(&self, node: NodeId) -> impl Iterator<Item = (DiskId, ShardIndex)> {
+        let shards = self.links.get(&node).into_iter().flatten().map(|known| &known.facts);
+        shards.flat_map(|facts| facts.disks.iter().map(|disk| (*disk, facts.index)))
+    }
+
+    /// Shards without a link, of nodes to which another link works: a firewall blocks their ports.
+    pub(crate) fn unlinked_shards(&self, own: NodeId) -> usize {
+        let unlinked = |(node, links): (&NodeId, &Vec<Heard<L>>)| {
+            let count = links.first().map_or(0, |newest| usize::from(newest.facts.count));
+            count.saturating_sub(links.len() + usize::from(*node == own))
+        };
+        self.links.iter().map(unlinked).sum()
     }
 
     /// Whether it was queued.
     pub(crate) fn send(&self, node: NodeId, envelope: &Envelope) -> bool {
-        self.links.get(&node).is_some_and(|heard| heard.link.send(envelope))
+        self.link(node, envelope.to).is_some_and(|link| link.send(envelope))
     }
 
     /// Nodes heard from lately. Called at every tick.
     pub(crate) fn reachable(&mut self, now: BootTime) -> Vec<NodeId> {
         let mut reachable = Vec::with_capacity(self.links.len());
-        for (node, heard) in &mut self.links {
-            match heard.link.heard_count() {
-                Some(count) if count == heard.count => {}
-                count => {
-                    heard.count = count.unwrap_or_default();
-                    heard.at = now;
+        for (node, links) in &mut self.links {
+            for heard in links.iter_mut() {
+                match heard.link.heard_count() {
+                    Some(count) if count == heard.count => {}
+                    count => {
+                        heard.count = count.unwrap_or_default();
+                        heard.at = now;
+                    }
                 }
             }
-            if heard.link.is_open() && now.since(heard.at) < HEARD_WITHIN {
+            if links.iter().any(|heard| heard.link.is_open() && now.since(heard.at) < HEARD_WITHIN) {
                 reachable.push(*node);
             }
         }
-        reachable.sort_unstable();
         reachable
     }
 }

@@ -11,8 +11,8 @@ use super::requests::request::{Request, Speaker};
 use bytes::Bytes;
 use tokio::sync::oneshot;
 use weft_proto::data::DataRequest;
-use weft_types::NodeId;
 use weft_types::limits::DEFAULT_CALL_TIMEOUT;
+use weft_types::{DiskId, NodeId};
 
 /// What background work and tasks act on.
 pub(crate) struct Rooms<'a, H: Host> {
@@ -35,9 +35,12 @@ pub(crate) trait Access: Clone + 'static {
     }
 }
 
-/// Asks the data service of a node, this one or another.
-pub(crate) async fn ask<N: Access>(node: &N, whom: NodeId, request: DataRequest) -> CallAnswer {
-    if node.act(|rooms| rooms.machines.settings.node == whom) {
+/// A disk, and the node that has it.
+pub(crate) type Place = (DiskId, NodeId);
+
+/// Asks the data service of the shard that has a disk, this one or another.
+pub(crate) async fn ask<N: Access>(node: &N, whom: Place, request: DataRequest) -> CallAnswer {
+    if node.act(|rooms| rooms.machines.is_here(whom.1, whom.0)) {
         ask_here(node, request).await
     } else {
         ask_there(node, whom, &request).await
@@ -52,8 +55,8 @@ async fn ask_here<N: Access>(node: &N, body: DataRequest) -> CallAnswer {
     within(&node.host(), DEFAULT_CALL_TIMEOUT, answered).await?.ok()
 }
 
-/// Asks another node; nobody answers for one without a connection.
-pub(crate) async fn ask_there<N: Access>(node: &N, whom: NodeId, request: &DataRequest) -> CallAnswer {
-    let link = node.act(|rooms| rooms.machines.peers.link(whom))?;
-    node.host().call(&link, request, DEFAULT_CALL_TIMEOUT).await
+/// Asks another shard; nobody answers for one without a connection.
+pub(crate) async fn ask_there<N: Access>(node: &N, (disk, home): Place, request: &DataRequest) -> CallAnswer {
+    let link = node.act(|rooms| rooms.machines.peers.link(home, disk).cloned())?;
+    node.host().call(&link, request, Bytes::new(), DEFAULT_CALL_TIMEOUT).await
 }

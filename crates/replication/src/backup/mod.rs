@@ -294,6 +294,7 @@ impl Backup {
             cx.core.saved.complete_to = Some(complete_to);
             cx.save();
         }
+        cx.core.is_outvoted &= begin.complete_to != LogPosition::ZERO;
         match begin.log {
             ResyncLog::CutAfter(after) if after == cx.core.log_end => {}
             ResyncLog::CutAfter(after) if after >= cx.view.committed() => cx.cut_log(after),

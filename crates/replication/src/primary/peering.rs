@@ -15,7 +15,7 @@ use crate::entries::verifies;
 use crate::history::last_common;
 use crate::mutants::{Mutant, planted};
 use crate::tuning::{LEVEL_WAIT, PREPARE_RETRY, PROMISE_PATIENCE};
-use crate::withdrawal::gives_way;
+use crate::withdrawal::{gives_way, successor};
 use bytes::Bytes;
 use std::sync::Arc;
 use weft_proto::control::SetChange;
@@ -231,7 +231,9 @@ pub(super) fn hand_over(cx: &mut Context<'_>, phase: Phase, members: &Members, s
     }
     let serves = phase == Phase::Serving;
     let able = |p: &&Peer| p.is_up_to_date() && p.live && (p.is_joined() || (!serves && promised(p).is_some()));
-    let Some(to) = members.peers.iter().find(able).map(|peer| peer.disk) else { return false };
+    let wanted = successor(cx);
+    let mut peers = members.peers.iter().filter(|peer| wanted.is_none_or(|disk| disk == peer.disk));
+    let Some(to) = peers.find(able).map(|peer| peer.disk) else { return false };
     set_changes.ask(cx, SetChange::Yield { to });
     true
 }

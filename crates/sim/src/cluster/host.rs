@@ -17,7 +17,7 @@ use weft_proto::data::{DataReply, DataRequest};
 use weft_proto::replication::{Envelope, Message};
 use weft_store::fault::SimDisk;
 use weft_transport::Payload;
-use weft_types::{BootTime, DataError, DiskId, PgId};
+use weft_types::{BootTime, DataError, DiskId, PgId, ShardIndex};
 
 /// One node's CLOCK_BOOTTIME: starts anywhere, runs a little fast or slow.
 #[derive(Clone, Debug)]
@@ -57,6 +57,7 @@ pub enum Out {
     Call {
         link: u64,
         request: DataRequest,
+        payload: Bytes,
         deadline: Duration,
         answer: oneshot::Sender<CallAnswer>,
     },
@@ -93,19 +94,27 @@ struct Streams {
 type Stream = (PgId, DiskId, DiskId);
 
 #[derive(Clone)]
-pub struct SimHost(pub Rc<Machine>);
+pub struct SimHost(pub Rc<Machine>, pub ShardIndex);
 
 impl SimHost {
     pub fn new(clock: NodeClock) -> Self {
-        Self(Rc::new(Machine {
-            clock,
-            outbox: RefCell::default(),
-            tasks: Tasks::default(),
-            full_queue_one_in: Cell::new(0),
-            refused_sends: Cell::new(0),
-            sends: Cell::new(0),
-            streams: RefCell::default(),
-        }))
+        Self(
+            Rc::new(Machine {
+                clock,
+                outbox: RefCell::default(),
+                tasks: Tasks::default(),
+                full_queue_one_in: Cell::new(0),
+                refused_sends: Cell::new(0),
+                sends: Cell::new(0),
+                streams: RefCell::default(),
+            }),
+            ShardIndex::FIRST,
+        )
+    }
+
+    /// The same machine, under another of its data threads.
+    pub fn of_shard(&self, shard: ShardIndex) -> Self {
+        Self(Rc::clone(&self.0), shard)
     }
 
     /// Everything was acted on and is put out. Tells of a stream that went on behind what is missing in it.
@@ -155,7 +164,7 @@ impl Host for SimHost {
     }
 
     fn pool(&self, name: &'static str, _threads: usize, _queue: usize) -> std::io::Result<SimPool> {
-        let state = Rc::new(PoolState { name, jobs: RefCell::default(), next: Cell::new(0) });
+        let state = Rc::new(PoolState { name, shard: self.1, jobs: RefCell::default(), next: Cell::new(0) });
         Ok(SimPool { host: self.clone(), state })
     }
 
@@ -173,10 +182,11 @@ impl Host for SimHost {
         &self,
         link: &SimLink,
         request: &DataRequest,
+        payload: Bytes,
         deadline: Duration,
     ) -> impl Future<Output = CallAnswer> + 'static {
         let (answer, answered) = oneshot::channel();
-        self.out(Out::Call { link: link.id, request: request.clone(), deadline, answer });
+        self.out(Out::Call { link: link.id, request: request.clone(), payload, deadline, answer });
         async move { answered.await.ok().flatten() }
     }
 }
@@ -264,6 +274,7 @@ enum JobState {
 
 pub struct PoolState {
     pub name: &'static str,
+    pub shard: ShardIndex,
     jobs: RefCell<BTreeMap<u64, JobState>>,
     next: Cell<u64>,
 }

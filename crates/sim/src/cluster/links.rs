@@ -1,4 +1,4 @@
-//! Replication links: one ordered, reliable connection per pair of nodes, dialed by the lower id.
+//! Replication links: one ordered, reliable connection per pair of shards, dialed by the lower id.
 //!
 //! A blocked direction holds its messages back, as retransmission does; after `CONNECTION_IDLE_TIMEOUT` the connection
 //! breaks. Guarantees: order within a connection; messages in flight when it breaks are lost, or arrive among those of
@@ -6,7 +6,8 @@
 
 use super::host::{SimHost, SimLink};
 use super::network::End;
-use super::node::data_plane;
+use super::node::data_plane::Port;
+use super::node::shards::shard_at;
 use super::{Cluster, network};
 use crate::hooks;
 use crate::report::short;
@@ -17,13 +18,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 use weft_proto::replication::{Envelope, Message};
 use weft_types::limits::{CONNECTION_IDLE_TIMEOUT, CONNECTION_KEEP_ALIVE};
-use weft_types::{Entry, NodeId};
+use weft_types::{Entry, NodeId, ShardIndex};
+
+type Peer = (NodeId, ShardIndex);
 
 #[derive(Default)]
 pub struct Links {
     /// One end each; the other end is `other`.
     ends: BTreeMap<u64, LinkEnd>,
-    pairs: BTreeMap<(NodeId, NodeId), u64>,
+    pairs: BTreeMap<(Peer, Peer), u64>,
     next: u64,
 }
 
@@ -47,7 +50,9 @@ pub fn start(world: &mut World) {
 }
 
 fn dial(world: &mut World) {
-    let ids: Vec<NodeId> = world.cluster.nodes.keys().copied().collect();
+    let running = world.cluster.nodes().filter_map(|node| Some((node.id, node.process.as_ref()?)));
+    let ids: Vec<Peer> =
+        running.flat_map(|(id, process)| process.turn.indexes().map(move |shard| (id, shard))).collect();
     for (at, low) in ids.iter().enumerate() {
         for high in &ids[at + 1..] {
             dial_pair(world, *low, *high);
@@ -57,8 +62,9 @@ fn dial(world: &mut World) {
     world.after(pause, "dial", dial);
 }
 
-fn dial_pair(world: &mut World, low: NodeId, high: NodeId) {
-    let open = world.cluster.links.pairs.get(&(low, high)).and_then(|id| world.cluster.links.ends.get(id));
+fn dial_pair(world: &mut World, from: Peer, to: Peer) {
+    let (low, high) = (from.0, to.0);
+    let open = world.cluster.links.pairs.get(&(from, to)).and_then(|id| world.cluster.links.ends.get(id));
     if open.is_some_and(|end| end.link.open.get()) {
         return;
     }
@@ -75,11 +81,13 @@ fn dial_pair(world: &mut World, low: NodeId, high: NodeId) {
     }
     let (one, two) = (world.cluster.links.next + 1, world.cluster.links.next + 2);
     world.cluster.links.next += 2;
-    world.cluster.links.pairs.insert((low, high), one);
+    world.cluster.links.pairs.insert((from, to), one);
     world.report.count("links made");
     world.report.say(|| format!("link {one}/{two} from node {low} to node {high}"));
-    for (id, other, node, life, peer) in [(one, two, low, low_life, high), (two, one, high, high_life, low)] {
-        let Some(host) = host_of(&world.cluster, node) else { continue };
+    for (id, other, (node, shard), life, (peer, peer_shard)) in
+        [(one, two, from, low_life, to), (two, one, to, high_life, from)]
+    {
+        let Some(host) = host_of(&world.cluster, node).map(|host| host.of_shard(shard)) else { continue };
         let link = SimLink { id, host, open: Rc::new(Cell::new(true)), heard: Rc::new(Cell::new(1)) };
         let end = LinkEnd {
             other,
@@ -98,10 +106,37 @@ fn dial_pair(world: &mut World, low: NodeId, high: NodeId) {
             if !link.open.get() {
                 return;
             }
-            data_plane::turn_at(world, node, life, move |world, turn| {
-                world.report.say(|| format!("node {node} hears that link {id} to node {peer} is open"));
-                turn.link_opened(peer, link);
-            });
+            greet(world, (node, life), (peer, peer_shard), link);
+        });
+    }
+}
+
+/// The shard at one end of a link hears what the one at the other end has.
+fn greet(world: &mut World, (node, life): (NodeId, u64), (peer, peer_shard): Peer, link: SimLink) {
+    let facts = world.cluster.process(peer).and_then(|process| process.turn.get(peer_shard)).map(|it| it.shard_facts());
+    let Some(facts) = facts else { return };
+    shard_at(world, node, life, link.host.1, move |world, turn| {
+        world.report.say(|| format!("node {node} hears that link {} to node {peer} is open", link.id));
+        turn.link_opened(peer, facts, link);
+    });
+}
+
+/// A node with several shards has another disk.
+pub fn announce_disks(world: &mut World, node: NodeId) {
+    if world.cluster.process(node).is_none_or(|process| process.turn.all().count() == 1) {
+        return;
+    }
+    let ends = &world.cluster.links.ends;
+    let own = ends.values().filter(|end| end.node == node && end.link.open.get());
+    let others: Vec<_> = own
+        .filter_map(|end| ends.get(&end.other).map(|it| ((it.node, it.life), end.link.host.1, it.link.clone())))
+        .collect();
+    for (hearer, shard, link) in others {
+        let delay = network::latency(world);
+        world.after(delay, "disks announced", move |world| {
+            if link.open.get() {
+                greet(world, hearer, (node, shard), link);
+            }
         });
     }
 }
@@ -178,7 +213,7 @@ pub(super) fn transmit(world: &mut World, id: u64, mut envelope: Envelope) {
 
 fn receive(world: &mut World, id: u64, from: NodeId, envelope: Envelope) {
     let Some(end) = world.cluster.links.ends.get(&id) else { return };
-    let (node, life) = (end.node, end.life);
+    let (node, life, shard) = (end.node, end.life, end.link.host.1);
     if !end.link.open.get() {
         // The connection broke while this was on its way: mostly it is lost; what was read already comes late.
         if !world.random.chance(world.mix.late_percent) {
@@ -190,7 +225,7 @@ fn receive(world: &mut World, id: u64, from: NodeId, envelope: Envelope) {
     if let Some(end) = world.cluster.links.ends.get(&id) {
         end.link.heard.set(end.link.heard.get() + 1);
     }
-    data_plane::turn_at(world, node, life, move |world, turn| {
+    shard_at(world, node, life, shard, move |world, turn| {
         world.report.say(|| format!("node {node} hears from node {from}: {}", short(&envelope)));
         hooks::deliver_message(world, from, turn, envelope);
     });
@@ -227,7 +262,7 @@ fn break_link(world: &mut World, id: u64) {
         world.cluster.links.pairs.retain(|_, open| *open != id);
         let delay = world.between(MS, 40 * MS);
         world.after(delay, "link closes", move |world| {
-            data_plane::turn_at(world, node, life, move |world, turn| {
+            shard_at(world, node, life, link.host.1, move |world, turn| {
                 world.report.say(|| format!("node {node} hears that link {id} to node {peer} is closed"));
                 turn.link_closed(peer, &link);
             });
@@ -248,8 +283,8 @@ pub fn break_links(world: &mut World, node: NodeId, other: Option<NodeId>) {
 }
 
 /// The other end of a link, if both processes are still those that made it.
-pub(super) fn other_end(cluster: &Cluster, id: u64) -> Option<(NodeId, u64)> {
+pub(super) fn other_end(cluster: &Cluster, id: u64) -> Option<Port> {
     let end = cluster.links.ends.get(&id).filter(|end| end.link.open.get())?;
     let other = cluster.links.ends.get(&end.other)?;
-    Some((other.node, other.life))
+    Some((other.node, other.life, other.link.host.1))
 }

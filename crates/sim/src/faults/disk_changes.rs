@@ -6,7 +6,8 @@
 use super::fault::Fault;
 use super::injection;
 use super::placement::Wish;
-use crate::cluster::node::{control, data_plane};
+use crate::cluster::links;
+use crate::cluster::node::{control, shards};
 use crate::cluster::{has_replicas_on_one_node, metadata};
 use crate::failure::Oracle;
 use crate::world::{MS, SECOND, World};
@@ -57,6 +58,7 @@ pub(super) fn change_disks(world: &mut World, id: NodeId, change: DiskChange) {
         match node.add_disk(capacity) {
             Ok((disk, capacity_bytes)) => {
                 world.report.count("disks added");
+                links::announce_disks(world, id);
                 let request = ControlRequest::DiskAdded { node: id, incarnation, disk, capacity_bytes };
                 control::ask_leader(world, id, life, request, world.now() + 500 * SECOND, Box::new(|_, _| {}));
             }
@@ -105,7 +107,7 @@ fn detach_disk(world: &mut World, id: NodeId, disk: DiskId) -> bool {
     }
     let life = node.life;
     world.report.count("disks taken out");
-    data_plane::turn_at(world, id, life, move |_, turn| {
+    shards::each_shard_at(world, id, life, move |_, turn| {
         turn.control(ToData::DropDisk { disk, done: oneshot::channel().0 })
     });
     true

@@ -43,14 +43,15 @@ impl Answers {
         mix: &Mix,
         cluster: &Cluster,
         report: &mut Report,
-        id: NodeId,
+        shard: &DataNodeHandle<SimHost>,
         body: &DataRequest,
         result: &Result<DataReply, DataError>,
     ) {
-        let Some(pg) = group_of(body) else { return };
+        let Some(pg) = group_of(body).filter(|pg| !was_forwarded(shard, *pg)) else { return };
+        let id = shard.node();
         match result {
             Ok(reply) => {
-                if let Err(what) = check_successful_answer(mix, cluster, id, pg, body, reply) {
+                if let Err(what) = check_successful_answer(mix, cluster, shard, pg, body, reply) {
                     report.fail(Oracle::Rights, format!("group {pg}: node {id} {what}"));
                 }
             }
@@ -139,21 +140,32 @@ impl Answers {
 /// An operation of a session.
 pub type OperationOf = (SessionId, OperationId);
 
+/// Another shard has answered, and that answer was checked.
+fn was_forwarded(shard: &DataNodeHandle<SimHost>, pg: PgId) -> bool {
+    let facts = shard.shard_facts();
+    let leads = |disk: &DiskId| {
+        shard
+            .replica_status(pg, *disk)
+            .is_some_and(|it| matches!(it.role, weft_replication::RoleStatus::Primary { .. }))
+    };
+    facts.count > 1 && !facts.disks.iter().any(leads)
+}
+
 fn check_successful_answer(
     mix: &Mix,
     cluster: &Cluster,
-    id: NodeId,
+    shard: &DataNodeHandle<SimHost>,
     pg: PgId,
     body: &DataRequest,
     reply: &DataReply,
 ) -> Result<(), String> {
-    let Some(process) = cluster.process(id) else { return Ok(()) };
+    let Some(process) = cluster.process(shard.node()) else { return Ok(()) };
     // A primary that knows of a move answers nothing any more (design 4.3). What it put out before it knew is out.
     if process.moved_away.contains(&pg) {
         return Err(format!("answered a {} although it knew that another takes over", body.name()));
     }
     // It has waited for the map that the request names (design 4.2).
-    if process.turn.map().is_none_or(|map| map.version < body.map_version()) {
+    if shard.map().is_none_or(|map| map.version < body.map_version()) {
         return Err(format!("answered a {} that names a newer map than it has", body.name()));
     }
     // Lease and bytes are there at the same moment (design 4.2, 5.6). Where answers wait for the end of a batch, the
@@ -162,12 +174,12 @@ fn check_successful_answer(
         matches!(body.bare(), DataRequest::Read(_) | DataRequest::ObjectExtent { .. } | DataRequest::Presence { .. });
     // A scrub takes a block from any member, for it knows the hash that the block must have.
     let repairs = matches!(body, DataRequest::Read(read) if read.session == REPAIR_SESSION);
-    if reads && !repairs && mix.batch_us == 0 && !process.turn.holds_lease() {
+    if reads && !repairs && mix.batch_us == 0 && !shard.holds_lease() {
         return Err(format!("answered a {} without a lease", body.name()));
     }
     match (body, reply) {
         (DataRequest::ObjectExtent { object, generation, .. }, DataReply::ObjectExtent { end_bytes, .. }) => {
-            check_object_end(&process.turn, pg, *object, *generation, *end_bytes)
+            check_object_end(shard, pg, *object, *generation, *end_bytes)
         }
         _ => Ok(()),
     }
@@ -225,7 +237,9 @@ pub(super) fn check_commit_point_known(cluster: &Cluster) -> Result<(), String> 
 /// Groups whose primary is on this node and knows of a pending move.
 pub fn moved_away(turn: &DataNodeHandle<SimHost>) -> BTreeSet<PgId> {
     let Some(map) = turn.map() else { return BTreeSet::new() };
-    let leads = |record: &&weft_types::PgRecord| record.primary_member().is_some_and(|m| m.node == turn.node());
+    let leads = |record: &&weft_types::PgRecord| {
+        record.primary_member().is_some_and(|m| m.node == turn.node() && turn.shard_facts().has(m.disk))
+    };
     map.pgs.iter().filter(|record| record.pending_move.is_some()).filter(leads).map(|record| record.pg).collect()
 }
 
@@ -234,6 +248,8 @@ fn group_of(body: &DataRequest) -> Option<PgId> {
     match body.bare() {
         // The node gathers the answers of several groups, some of which are older.
         DataRequest::Flush(_) | DataRequest::Copy(_) | DataRequest::Again(_) | DataRequest::SentAll(_) => None,
+        // Any replica answers it.
+        DataRequest::Scrub(_) => None,
         other => other.pg(),
     }
 }

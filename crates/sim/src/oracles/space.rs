@@ -63,8 +63,9 @@ impl Space {
         let Some(process) = &node.process else { return };
         let Some(journal_bytes) = process.turn.look_at_store(node.disk_id, Store::journal_bytes) else { return };
         let most = journal_bytes * UNCOMMITTED_PERCENT / 100 / nodes as u64;
-        let (writes, bytes) = process.turn.writes_under_way();
-        if writes > 1 && bytes as u64 > most {
+        let most = most / process.turn.all().count() as u64;
+        let mut under_way = process.turn.all().map(DataNodeHandle::writes_under_way);
+        if let Some((writes, bytes)) = under_way.find(|(writes, bytes)| *writes > 1 && *bytes as u64 > most) {
             let what = format!("node {id} works on {writes} writes of {bytes} bytes at a time, its share is {most}");
             report.fail(Oracle::Room, what);
         }
@@ -159,7 +160,7 @@ impl Space {
         }
         let Some(node) = cluster.node(id) else { return };
         let Some(process) = &node.process else { return };
-        let waits = process.turn.checkpoint_waits();
+        let waits = process.turn.all().map(DataNodeHandle::checkpoint_waits).sum::<u64>();
         let before = self.checkpoint_waits.insert((id, node.life), waits).unwrap_or(0);
         let stalled_ms = (waits - before) * CHECKPOINT_US / 1000 * node.slowness;
         if stalled_ms > mix.longest_stall_ms {

@@ -53,6 +53,10 @@ pub enum Feature {
     Upgrades,
     /// Operators add, replace and remove disks.
     DiskChanges,
+    /// Nodes have two data threads, which are paused one at a time.
+    Shards,
+    /// Mounts and nodes hold greedy guests to windows, and resync follows the guests' latency. In production that needs contention.
+    Fairness,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -90,7 +94,7 @@ impl Row {
 }
 
 /// In the order of [`Feature`].
-const TABLE: [Row; 19] = {
+const TABLE: [Row; 21] = {
     use Feature::*;
     [
         setting(Balancing, "balancing").shown_by("replicas that are to move"),
@@ -112,6 +116,8 @@ const TABLE: [Row; 19] = {
         activity(ReplicaMoves, "replica-moves", 50).shown_by("moves complete"),
         activity(Upgrades, "upgrades", 35).needs(NameLeases).shown_by("boxes upgraded"),
         activity(DiskChanges, "disk-changes", 50).shown_by("disks added"),
+        activity(Shards, "shards", 45).needs(NameLeases).shown_by("calls between shards"),
+        activity(Fairness, "fairness", 35).shown_by("windows that mounts asked for"),
     ]
 };
 

@@ -68,6 +68,8 @@ pub struct Mix {
     pub checked_chunks: usize,
     /// A node that has nothing to do gets few ticks.
     pub rests: bool,
+    pub shards: bool,
+    pub is_fair: bool,
     /// Of requests for a change of a set, how many arrive a second time, long after.
     pub late_change_percent: u64,
     /// Of clients' requests to nodes, so many are held back on the way.
@@ -191,6 +193,8 @@ pub(super) fn draw_mix(random: &mut Random) -> Mix {
         open_chunks: 16,
         checked_chunks: usize::MAX,
         rests: false,
+        shards: false,
+        is_fair: false,
         late_change_percent: 0,
         late_request_percent: 0,
         ends_asked: 0,

@@ -84,6 +84,8 @@ impl Plan {
         mix.name_leases = features.has(Feature::NameLeases);
         mix.kernels = features.has(Feature::DentryCaches);
         mix.rests = features.has(Feature::IdleTicks);
+        mix.shards = features.has(Feature::Shards);
+        mix.is_fair = features.has(Feature::Fairness);
         mix.direct_writes = features.has(Feature::DirectWrites);
         if features.has(Feature::Inventories) {
             mix.checked_chunks = one_of(&mut stream(seed, 0x006c_6172_6765), &[0, 16]);

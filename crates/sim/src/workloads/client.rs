@@ -2,6 +2,7 @@
 //!
 //! Must not know: how data is replicated, or which operations the workloads choose.
 
+use super::hints;
 use super::operations;
 use super::operations::Running;
 use super::shared_flushes::Placed;
@@ -9,7 +10,7 @@ use super::sim_session::{Files, SimSession, Who};
 use crate::cluster::host::NodeClock;
 use crate::cluster::network;
 use crate::cluster::network::End;
-use crate::cluster::node::{OnReply, control, control_address, data_plane, node_at, owner_of};
+use crate::cluster::node::{OnReply, control, control_address, data_plane, node_at, owner_of, shard_of};
 use crate::oracles::answers::OperationOf;
 use crate::world::{MS, World};
 use bytes::Bytes;
@@ -23,6 +24,7 @@ use weft_client::core::{
 use weft_node::data::Speaker;
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_proto::data::DataRequest;
+use weft_types::ShardIndex;
 use weft_types::limits::SESSION_HEARTBEAT_INTERVAL;
 use weft_types::map::ClusterMap;
 use weft_types::{DataError, ErrorKind, NodeId, RequestNumber, SessionId, VolumeId};
@@ -156,7 +158,8 @@ fn open_session(world: &mut World, index: usize, life: u64) {
             let Some(routes) = RouteTable::new(volume, Arc::new(*map)) else { return };
             let losses = routes.losses();
             let fail_after = world.mix.subjects.far.and_then(|far| far.fail_after(index));
-            let config = DataCoreConfig { session, fail_after, bytes_in_flight: BYTES_IN_FLIGHT };
+            let config =
+                DataCoreConfig { session, fail_after, is_fair: world.mix.is_fair, bytes_in_flight: BYTES_IN_FLIGHT };
             let who = Who { index, life, id: session };
             let Some(clock) = world.workloads.clients.get(index).map(|client| client.clock.clone()) else { return };
             let sim = SimSession::new(who, sent, &routes, fail_after, world.oracles.ledger.clone(), clock);
@@ -356,8 +359,12 @@ pub(super) fn step_client(world: &mut World, index: usize, life: u64, id: Sessio
     placed.into_iter().for_each(|placed| world.oracles.ledger.open().file_changes.note(id, placed, &actions));
     for action in actions {
         match action {
-            Action::Send { attempt, node, request, payload, .. } => {
-                send_request(world, index, life, id, attempt, node, request, payload);
+            Action::Send { attempt, node, address, request, payload } => {
+                send_request(world, index, life, id, attempt, (node, shard_of(address)), request, payload);
+                hints::ask_for_shards_by_chance(world, (index, life, id), node);
+            }
+            Action::Tell { node, address, feedback } => {
+                hints::tell(world, (index, id), (node, shard_of(address)), feedback)
             }
             Action::Done { ticket, result } => {
                 if let Some((_, operation)) = refused.filter(|(attempt, _)| attempt.ticket == ticket) {
@@ -395,7 +402,7 @@ fn send_request(
     life: u64,
     id: SessionId,
     attempt: AttemptId,
-    node: NodeId,
+    (node, shard): (NodeId, ShardIndex),
     request: DataRequest,
     payload: Bytes,
 ) {
@@ -421,7 +428,14 @@ fn send_request(
         world.after(late, "late copy", move |world| {
             if let Some(node_life) = world.cluster.life_of(node).filter(|now| Some(*now) == life) {
                 let speaker = Speaker::Client(owner_of(index));
-                data_plane::data_request(world, node, node_life, request, payload, speaker, Box::new(|_, _| {}));
+                data_plane::shard_request(
+                    world,
+                    (node, node_life, shard),
+                    request,
+                    payload,
+                    speaker,
+                    Box::new(|_, _| {}),
+                );
             }
         });
     }
@@ -446,10 +460,9 @@ fn send_request(
                 });
             });
         };
-        data_plane::data_request(
+        data_plane::shard_request(
             world,
-            node,
-            node_life,
+            (node, node_life, shard),
             request,
             payload,
             Speaker::Client(owner_of(index)),

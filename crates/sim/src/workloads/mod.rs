@@ -9,6 +9,7 @@ pub mod client;
 pub mod dentry_cache;
 mod directory_race;
 pub mod growing;
+mod hints;
 mod images;
 mod locks;
 mod names;

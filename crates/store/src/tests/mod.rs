@@ -3,6 +3,7 @@
 mod attacks;
 mod bad_sectors;
 mod checkpoint_reads;
+mod cold_reads;
 mod crash;
 mod crash_points;
 mod decoders;

@@ -115,6 +115,12 @@ impl Machine {
         run(Command::new("sync").arg("-f").arg(self.directory()))
     }
 
+    pub fn set_data_threads(&self, threads: u8) -> Outcome {
+        let text = fs::read_to_string(Path::new(&self.directory()).join("node.toml")).doing("read node.toml")?;
+        let others: Vec<&str> = text.lines().filter(|line| !line.starts_with("data_threads")).collect();
+        self.write_settings(&format!("{}\ndata_threads = {threads}\n", others.join("\n")))
+    }
+
     /// Changes `listen` in `node.toml`.
     pub fn set_address(&mut self, address: String) -> Outcome {
         let text = fs::read_to_string(Path::new(&self.directory()).join("node.toml")).doing("read node.toml")?;

@@ -76,6 +76,23 @@ pub fn maintenance(turn: &mut Turn<'_>) -> Outcome {
     in_maintenance(turn, &node, Machine::shut_down, Machine::switch_on)
 }
 
+/// No step damages data on a disk, so whatever the scrub finds is a false alarm or a lost write.
+pub fn scrub(turn: &mut Turn<'_>) -> Outcome {
+    let cluster = turn.cluster;
+    cluster.administer(&["volume", "scrub", VOLUME, "--wait"])?;
+    let events = cluster.administer(&["events"])?.stdout;
+    match events.lines().find(|line| line.contains("scrub: ")) {
+        Some(line) => Err(Check::Data.violated(line.to_owned())),
+        None => Ok(()),
+    }
+}
+
+pub fn data_threads(turn: &mut Turn<'_>) -> Outcome {
+    let (node, threads) = (turn.victim()?, if turn.coin() { 2 } else { 3 });
+    let change = |machine: &mut Machine| machine.set_data_threads(threads).and_then(|()| machine.stop());
+    in_maintenance(turn, &node, change, Machine::start)
+}
+
 /// As docs/UPGRADE.md has it. A node that joins meanwhile gets the new release.
 pub fn upgrade(turn: &mut Turn<'_>) -> Outcome {
     let (cluster, weft) = (turn.cluster, &turn.life.weft);

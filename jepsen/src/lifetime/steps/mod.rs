@@ -74,6 +74,8 @@ pub static ALL: &[Step] = &[
     step("rotate-ca", Command, commands::rotate_ca, "the certificate authority is replaced"),
     step("revoke", Command, commands::revoke, "a third host joins, mounts, and is revoked").on_any_release(),
     step("snapshot", Command, commands::snapshot, "a snapshot is taken; older ones may be deleted").on_any_release(),
+    step("scrub", Command, commands::scrub, "the volume is scrubbed, and no replica differs"),
+    step("data-threads", Command, commands::data_threads, "a node restarts with another number of data threads"),
     step("backup", Command, restore::backup, "the metadata are saved"),
     step(UPGRADE, Command, commands::upgrade, "nodes, then mounts, get the release under test").only_if(|shape| shape.runs_earlier_release).on_any_release(),
     step("restore", Exclusive, restore::restore, "all nodes lose their metadata, and go on from a backup"),

@@ -110,6 +110,7 @@ impl DataCore {
             failures: 0,
             state: State::Waiting,
             submitted: now,
+            turn_began: None,
             wake: None,
             told: true,
         };

@@ -40,7 +40,7 @@ impl<S: Session> OpenFile<S> {
             .into_iter()
             .map(|part| {
                 self.session().submit(
-                    None,
+                    Some(self.inode()),
                     Operation::Read {
                         chunk: part.chunk,
                         offset_bytes: part.bytes.start,

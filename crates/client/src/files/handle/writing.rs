@@ -15,6 +15,9 @@ use weft_types::checksum::block_hashes;
 use weft_types::geometry::ChunkPart;
 use weft_types::{BLOCK_SIZE, BlockHash, BlockIndex, BlockRange, ErrorKind, VolumeId};
 
+/// Less is hashed in the time that two threads take to wake each other.
+const HASHED_ELSEWHERE_BYTES: usize = 128 << 10;
+
 impl<S: Session> OpenFile<S> {
     /// Writes all of `data` at `offset`. Returns how much that is. The kernel makes an I/O error of a short asynchronous
     /// write, so there is none.
@@ -96,6 +99,7 @@ impl<S: Session> OpenFile<S> {
     /// The parts go to their placement groups side by side, so any of them may have landed when another is refused.
     async fn write_once(&self, offset: u64, data: Bytes, durability: Durability) -> Result<usize, Failure> {
         let end = end_of(offset, data.len() as u64)?;
+        let mut hashed = self.hash_elsewhere(offset..end, &data).await?;
         let life = self.life()?;
         let lineage = self.file.known.lineage(life).await?;
         let ack = self.ack(durability);
@@ -103,15 +107,15 @@ impl<S: Session> OpenFile<S> {
         let answers: Vec<_> = parts
             .iter()
             .map(|part| {
-                let start = usize::try_from(part.file_offset - offset).unwrap_or(usize::MAX);
-                let length = (part.bytes.end - part.bytes.start) as usize;
-                let data = data.slice(start..start + length);
+                let data = data_of(part, offset, &data);
+                // The file may have become another object while they were computed.
+                let ready = hashed.iter_mut().find(|(of, _)| of == part).map(|(_, hashes)| std::mem::take(hashes));
                 let operation = Operation::Write {
                     chunk: part.chunk,
                     offset_bytes: part.bytes.start,
                     generation: life.generation,
                     ack,
-                    hashes: whole_block_hashes(self.session().volume().id, part, &data),
+                    hashes: ready.unwrap_or_else(|| whole_block_hashes(self.session().volume().id, part, &data)),
                     data,
                 };
                 self.session().submit(Some(self.inode()), operation.on(&lineage))
@@ -134,6 +138,24 @@ impl<S: Session> OpenFile<S> {
         }
         self.file.wrote(life, end).await?;
         Ok(data.len())
+    }
+
+    /// Nothing for a small write, or where the session has no other thread.
+    async fn hash_elsewhere(
+        &self,
+        bytes: Range<u64>,
+        data: &Bytes,
+    ) -> Result<Vec<(ChunkPart, Vec<BlockHash>)>, ErrorKind> {
+        if data.len() < HASHED_ELSEWHERE_BYTES {
+            return Ok(Vec::new());
+        }
+        let (volume, offset, parts, data) = (self.session().volume().id, bytes.start, self.parts(bytes)?, data.clone());
+        let length = data.len();
+        let hash = move |part: ChunkPart| {
+            let hashes = whole_block_hashes(volume, &part, &data_of(&part, offset, &data));
+            (part, hashes)
+        };
+        Ok(self.session().elsewhere(length, move || parts.into_iter().map(hash).collect()).await.unwrap_or_default())
     }
 
     /// What the caller is told. When there was no room for all of a write, what landed of it behind the end of the file becomes
@@ -195,6 +217,12 @@ fn behind_the_end(part: &ChunkPart, size_bytes: u64) -> Option<Range<u64>> {
 fn without_set_id(mode: u16) -> u16 {
     let set_gid = if mode & 0o010 != 0 { 0o2000 } else { 0 };
     mode & !(0o4000 | set_gid)
+}
+
+/// Of a write of `data` at `offset`.
+fn data_of(part: &ChunkPart, offset: u64, data: &Bytes) -> Bytes {
+    let start = usize::try_from(part.file_offset - offset).unwrap_or(usize::MAX);
+    data.slice(start..start + (part.bytes.end - part.bytes.start) as usize)
 }
 
 /// Hashes of the blocks that a part covers whole, in order.

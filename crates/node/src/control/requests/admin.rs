@@ -96,6 +96,10 @@ impl Admin {
                 Ok(answer
                     .map_or_else(no_data, |verified| verified.map_or_else(AdminReply::Failed, AdminReply::Verified)))
             }
+            AdminRequest::Scrub { volume, action } => {
+                let answer = self.data.ask(REPORT_TIMEOUT, |reply| ToData::Scrub { volume, action, reply }).await;
+                Ok(answer.map_or_else(no_data, AdminReply::Scrub))
+            }
             AdminRequest::DryRun(change) => self.dry_run(caller, change).await,
             AdminRequest::Holdings { pg, epoch, from } => Ok(self.checks.own_holdings(pg, epoch, from).await),
             AdminRequest::NodeReport => {
@@ -225,6 +229,7 @@ impl Admin {
             | AdminRequest::Holdings { .. }
             | AdminRequest::ReplicaDigests { .. }
             | AdminRequest::VerifyReplica(_)
+            | AdminRequest::Scrub { .. }
             | AdminRequest::DryRun(_)
             | AdminRequest::AddDisk { .. }
             | AdminRequest::LetGoOfDisk { .. }

@@ -64,6 +64,7 @@ impl StandIn {
                 ToData::Reclaim { done, .. } => drop(done.send(Ok(()))),
                 ToData::Heal { reply, .. } => drop(reply.send(Vec::new())),
                 ToData::Digests { reply, .. } => drop(reply.send(Vec::new())),
+                ToData::Scrub { reply, .. } => drop(reply.send(Vec::new())),
                 ToData::Verify { reply, .. } => drop(reply),
                 ToData::Holdings { reply, .. } => drop(reply.send(None)),
                 ToData::Report { reply } => drop(reply.send(NodeReport::default())),
@@ -148,7 +149,12 @@ fn node_thread(place: &Place, stand_in: StandIn, ended: oneshot::Receiver<Ending
     let address = place.config.data_address();
     let (opened, opening) = oneshot::channel();
     assert!(opened.send(Ok(OpenedData { address, disks })).is_ok());
-    let data = DataSide { to_data, from_data, status: Arc::clone(&status), opened: opening };
+    let data = DataSide {
+        shards: crate::shards::Shards { queues: vec![to_data], status: vec![Arc::clone(&status)] },
+        features: None,
+        from_data,
+        opened: opening,
+    };
     let config = ControlConfig {
         layout: place.layout.clone(),
         group: GroupConfig::new(place.layout.raft(), identity.cluster, identity.node).unwrap(),

@@ -3,12 +3,12 @@
 //! Guarantees: the answer names every group in the order asked, each with its own result; nothing is called flushed that
 //! its machine did not call so. Must not know: what makes a flush durable.
 
+use super::Answer;
 use crate::data::counters::Counters;
 use crate::data::host::Replier;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Instant;
 use weft_proto::data::{DataReply, FlushRequest};
-use weft_transport::Payload;
 use weft_types::limits::MAX_PGS_PER_VOLUME;
 use weft_types::{DataError, LossGeneration, PgId};
 
@@ -18,7 +18,7 @@ pub(crate) struct Flushes<R> {
 }
 
 struct Gather<R> {
-    answer: R,
+    answer: Answer<R>,
     received: Instant,
     asked: Vec<PgId>,
     missing: usize,
@@ -46,15 +46,15 @@ impl FlushPart {
 
 impl<R: Replier> Flushes<R> {
     /// The number of a flush, and the groups that have to answer; none when it is answered already.
-    pub(crate) fn begin(&mut self, flush: FlushRequest, answer: R, received: Instant) -> (u64, BTreeSet<PgId>) {
+    pub(crate) fn begin(&mut self, flush: FlushRequest, answer: Answer<R>, received: Instant) -> (u64, BTreeSet<PgId>) {
         let groups: BTreeSet<PgId> = flush.pgs.iter().copied().collect();
         self.last += 1;
         if flush.pgs.len() > usize::from(MAX_PGS_PER_VOLUME) {
-            answer.reply(&Err(DataError::Malformed), Payload::None);
+            answer.send(Err(DataError::Malformed));
             return (self.last, BTreeSet::new());
         }
         if groups.is_empty() {
-            answer.reply(&Ok(DataReply::Flushed(Vec::new())), Payload::None);
+            answer.send(Ok(DataReply::Flushed(Vec::new())));
             return (self.last, groups);
         }
         let (asked, missing, results) = (flush.pgs, groups.len(), BTreeMap::new());
@@ -81,6 +81,6 @@ impl<R: Replier> Flushes<R> {
         // Every group has answered, so the lookup finds one; a hole would have to be a refusal, never a success.
         let result = |pg: &PgId| (*pg, gather.results.get(pg).cloned().unwrap_or(Err(DataError::Malformed)));
         let all = gather.asked.iter().map(result).collect();
-        gather.answer.reply(&Ok(DataReply::Flushed(all)), Payload::None);
+        gather.answer.send(Ok(DataReply::Flushed(all)));
     }
 }

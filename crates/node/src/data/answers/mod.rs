@@ -15,7 +15,8 @@ use tokio::sync::oneshot;
 use weft_proto::data::{DataReply, FlushRequest, Standing};
 use weft_replication::{Reply, RequestToken};
 use weft_transport::Payload;
-use weft_types::{DataError, PgId};
+use weft_types::fair_queue::Load;
+use weft_types::{BootTime, DataError, PgId, SessionId};
 
 /// Where an answer goes.
 pub(crate) enum Answer<R> {
@@ -28,10 +29,14 @@ pub(crate) enum Answer<R> {
 impl<R: Replier> Answer<R> {
     /// An answer without data.
     pub(crate) fn send(self, result: Result<DataReply, DataError>) {
+        self.send_with(result, Bytes::new());
+    }
+
+    pub(crate) fn send_with(self, result: Result<DataReply, DataError>, bytes: Bytes) {
         match self {
-            Self::Wire(replier) => replier.reply(&result, Payload::None),
+            Self::Wire(replier) => replier.reply(&result, if bytes.is_empty() { Payload::None } else { bytes.into() }),
             // The asker may have given up.
-            Self::Local(sender) => drop(sender.send((result, Bytes::new()))),
+            Self::Local(sender) => drop(sender.send((result, bytes))),
             // Parts of a flush are gathered by `Answers`.
             Self::FlushPart(_) => {}
         }
@@ -47,6 +52,14 @@ pub(crate) enum Kind {
     Other,
 }
 
+/// What a request takes of its session's window.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Share {
+    pub(crate) session: SessionId,
+    pub(crate) load: Load,
+    pub(crate) began: BootTime,
+}
+
 /// A request that has been looked at and not been answered.
 pub(crate) struct Pending<R> {
     answer: Answer<R>,
@@ -57,17 +70,31 @@ pub(crate) struct Pending<R> {
     sequenced: Option<Instant>,
     /// Of a change: its place in the log, just before it is answered.
     standing: Option<Standing>,
+    share: Option<Share>,
     span: tracing::Span,
 }
 
 impl<R> Pending<R> {
     pub(crate) fn new(answer: Answer<R>, kind: Kind, received: Instant) -> Self {
-        Self { answer, bytes: 0, kind, received, sequenced: None, standing: None, span: tracing::Span::none() }
+        Self {
+            answer,
+            bytes: 0,
+            kind,
+            received,
+            sequenced: None,
+            standing: None,
+            share: None,
+            span: tracing::Span::none(),
+        }
     }
 
     /// One that brought so much data, and what is logged of it.
     pub(crate) fn bringing(self, bytes: usize, span: tracing::Span) -> Self {
         Self { bytes, span, ..self }
+    }
+
+    pub(crate) fn counted_as(self, share: Option<Share>) -> Self {
+        Self { share, ..self }
     }
 }
 
@@ -79,11 +106,20 @@ pub(crate) struct Answers<R> {
     /// Writes that this turn gave to machines.
     fresh: Vec<RequestToken>,
     flushes: Flushes<R>,
+    /// Of requests that were answered, until their sessions' queues hear of it.
+    pub(crate) finished: Vec<Share>,
 }
 
 impl<R> Default for Answers<R> {
     fn default() -> Self {
-        Self { pending: HashMap::new(), bytes: 0, last_token: 0, fresh: Vec::new(), flushes: Flushes::default() }
+        Self {
+            pending: HashMap::new(),
+            bytes: 0,
+            last_token: 0,
+            fresh: Vec::new(),
+            flushes: Flushes::default(),
+            finished: Vec::new(),
+        }
     }
 }
 
@@ -138,7 +174,8 @@ impl<R: Replier> Answers<R> {
     /// Carries a machine's answer to whoever asked.
     pub(crate) fn reply(&mut self, token: RequestToken, result: Result<Reply, DataError>, counters: &mut Counters) {
         let Some(pending) = self.pending.remove(&token) else { return };
-        let Pending { answer, bytes, kind, received, sequenced, standing, span } = pending;
+        let Pending { answer, bytes, kind, received, sequenced, standing, share, span } = pending;
+        self.finished.extend(share);
         self.bytes -= bytes;
         let took = received.elapsed();
         span.in_scope(|| tracing::debug!(took_us = took.as_micros(), refused = ?result.as_ref().err(), "answered"));
@@ -180,7 +217,12 @@ impl<R: Replier> Answers<R> {
     }
 
     /// The groups that have to answer a flush; none when it is answered already.
-    pub(crate) fn begin_flush(&mut self, flush: FlushRequest, answer: R, received: Instant) -> (u64, BTreeSet<PgId>) {
+    pub(crate) fn begin_flush(
+        &mut self,
+        flush: FlushRequest,
+        answer: Answer<R>,
+        received: Instant,
+    ) -> (u64, BTreeSet<PgId>) {
         self.flushes.begin(flush, answer, received)
     }
 }

@@ -18,8 +18,10 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 use weft_replication::{Event, SaveTicket, TICK_INTERVAL};
+use weft_store::scrub::Progress;
 use weft_store::{JournalMark, Store, StoreError, SyncOutcome};
 use weft_types::limits::JOURNAL_SYNC_INTERVAL;
+use weft_types::limits::{MAX_QUEUED_READS, READ_THREADS};
 use weft_types::{BootTime, DiskId, Entry, FeatureLevel, Incarnation, PgId};
 
 /// How often free space is asked for.
@@ -31,6 +33,10 @@ pub(crate) struct LocalDisk<H: Host> {
     pub(crate) disk: H::Disk,
     pub(crate) store: Store<H::Disk>,
     pub(crate) checkpointing: Checkpointing<H::Pool>,
+    pub(super) readers: H::Pool,
+    pub(super) ring_reads: usize,
+    /// As the disk had it when it was opened. The scrub takes it over.
+    pub(crate) scrub_progress: Option<Progress>,
     id: DiskId,
     cache_life: CacheLife,
     failed: Option<String>,
@@ -74,6 +80,9 @@ impl<H: Host> LocalDisk<H> {
         let checkpointing = Checkpointing::new(host)?;
         let failed = None;
         let mut disk = Self {
+            readers: host.pool("weft-read", READ_THREADS, MAX_QUEUED_READS)?,
+            ring_reads: 0,
+            scrub_progress: Some(Progress::load(&disk)),
             path,
             disk,
             store,

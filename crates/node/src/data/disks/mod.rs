@@ -26,11 +26,11 @@ use super::group_key::{GroupKey, News};
 use super::host::Host;
 use local_disk::LocalDisk;
 use opening::OpenedDisk;
+use reading::RingRead;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use weft_replication::Event;
-use weft_store::{JournalMark, Store, StoreError};
-use weft_types::limits::{MAX_QUEUED_READS, READ_THREADS};
+use weft_store::{JournalMark, ReadRing, Store, StoreError};
 use weft_types::{BootTime, DiskId, FeatureLevel, Incarnation};
 
 /// Disks that failed just now, and why. They have yet to be given up.
@@ -38,7 +38,8 @@ pub(crate) type Failures = Vec<(DiskId, String)>;
 
 pub(crate) struct Disks<H: Host> {
     disks: BTreeMap<DiskId, LocalDisk<H>>,
-    readers: H::Pool,
+    ring: Option<ReadRing<H::Disk, RingRead<H::Disk>>>,
+    ring_polls: u64,
     /// Disks on which a read could not open a file. The next tick gives them up.
     failed_reads: BTreeMap<DiskId, String>,
     /// What the cluster uses.
@@ -53,8 +54,13 @@ impl<H: Host> Disks<H> {
         for disk in opened {
             disks.insert(disk.id, LocalDisk::new(disk, host)?);
         }
-        let readers = host.pool("weft-read", READ_THREADS, MAX_QUEUED_READS)?;
-        Ok(Self { disks, readers, failed_reads: BTreeMap::new(), features: FeatureLevel::default() })
+        Ok(Self {
+            disks,
+            ring: host.read_ring(),
+            ring_polls: 0,
+            failed_reads: BTreeMap::new(),
+            features: FeatureLevel::default(),
+        })
     }
 
     /// Takes up another one, on which this run appends from now on. Blocks for a moment.
@@ -217,6 +223,7 @@ impl<H: Host> Disks<H> {
         for disk in self.disks.values_mut() {
             disk.finish_jobs();
         }
+        self.ring = None;
         self.disks.clear();
     }
 

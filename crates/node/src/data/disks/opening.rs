@@ -134,6 +134,17 @@ impl<D: Disk> OpenedDisks<D> {
         }
     }
 
+    /// Deals the disks out to so many shards. The first reports those that are left out.
+    #[must_use]
+    pub fn split(self, shards: u8) -> Vec<Self> {
+        let mut parts: Vec<Self> = (0..shards.max(1)).map(|_| Self::default()).collect();
+        parts[0].left_out = self.left_out;
+        for (disk, shard) in self.disks.into_iter().zip((0..parts.len()).cycle()) {
+            parts[shard].disks.push(disk);
+        }
+        parts
+    }
+
     /// Chunks whose trailers were lost, as of the opening.
     #[must_use]
     pub fn damaged_chunks(&self) -> usize {

@@ -1,22 +1,36 @@
 //! Reads of a store: for machines, for the scrub, for another node's repair.
 //!
-//! Guarantees: a read that the page cache can answer is answered at once; any other runs on a thread of a small pool.
-//! When the pool's queue is full the read runs here, which slows the node down and refuses nobody. Must not know: why
-//! somebody reads.
+//! Guarantees: a read that the page cache can answer is answered in the same turn. Any other is left to the kernel's ring, or else to
+//! a thread of its disk, so a slow disk delays no other. When that disk's queue is full the read runs here, which slows the node down and
+//! refuses nobody. Must not know: why somebody reads.
 
 use super::Disks;
 use crate::data::counters::Counters;
 use crate::data::host::{Host, Job, Pool};
 use crate::data::jobs::{BlockRead, Completion, ReadDone, Reader};
+use std::os::fd::OwnedFd;
 use std::time::Instant;
+use tokio::sync::oneshot;
 use weft_replication::{BadBlock, ReadOutcome};
 use weft_store::{ReadJob, StoreError};
+use weft_types::DiskId;
+use weft_types::limits::RING_READS_PER_DISK;
 
 /// A read that was overtaken by a checkpoint is prepared anew; more often than this it is not believed any more.
 const MAX_ATTEMPTS: u32 = 16;
 
+/// A read that the ring has. Its job runs on a thread if the ring's result does not verify.
+pub(crate) struct RingRead<D: weft_store::Disk> {
+    read: BlockRead,
+    attempt: u32,
+    job: ReadJob<D>,
+    began: Instant,
+    /// How often the ring had been polled before.
+    polls: u64,
+}
+
 impl<H: Host> Disks<H> {
-    /// What the reader hears, if that is known at once. Otherwise it comes with [`Disks::read_done`].
+    /// What the reader hears, if that is known at once. Otherwise it comes with [`Disks::read_done`] or [`Disks::poll_ring`].
     pub(crate) fn read(&mut self, read: BlockRead, counters: &mut Counters) -> Option<ReadOutcome> {
         self.attempt(read, 0, counters)
     }
@@ -36,6 +50,44 @@ impl<H: Host> Disks<H> {
         }
     }
 
+    /// Submits the reads of this turn, and returns all that have ended.
+    pub(crate) fn poll_ring(&mut self, counters: &mut Counters) -> Vec<(BlockRead, ReadOutcome)> {
+        let mut heard = Vec::new();
+        loop {
+            let Some(ring) = &mut self.ring else { return heard };
+            let mut ended = Vec::new();
+            ring.poll(|read, outcome| ended.push((read, outcome)));
+            self.ring_polls += 1;
+            let mut is_queued_again = false;
+            for (RingRead { read, attempt, job, began, polls }, outcome) in ended {
+                self.disks
+                    .get_mut(&read.key.disk)
+                    .into_iter()
+                    .for_each(|disk| disk.ring_reads = disk.ring_reads.saturating_sub(1));
+                let outcome = match outcome {
+                    None => self.read_elsewhere(read.clone(), attempt, job, counters),
+                    Some(done @ weft_store::ReadOutcome::Done { .. }) if polls + 1 == self.ring_polls => {
+                        counters.reads_from_memory += 1;
+                        Some(told(&read, Ok(done), counters))
+                    }
+                    Some(outcome) => {
+                        self.read_done(ReadDone { read: read.clone(), attempt, outcome: Ok(outcome), began }, counters)
+                    }
+                };
+                is_queued_again |= outcome.is_none();
+                heard.extend(outcome.map(|outcome| (read, outcome)));
+            }
+            if !is_queued_again {
+                return heard;
+            }
+        }
+    }
+
+    /// Readable when [`Disks::poll_ring`] has something to return.
+    pub(crate) fn ring_descriptor(&self) -> Option<OwnedFd> {
+        self.ring.as_ref()?.descriptor().try_clone_to_owned().ok()
+    }
+
     fn attempt(&mut self, read: BlockRead, first: u32, counters: &mut Counters) -> Option<ReadOutcome> {
         for attempt in first..MAX_ATTEMPTS {
             let job = self.store(read.key).and_then(|store| {
@@ -48,12 +100,22 @@ impl<H: Host> Disks<H> {
                 Err(error) => return Some(told(&read, Err(error), counters)),
             };
             // The scrub goes to the threads at once: its reads are long and nobody waits for them.
-            let now = if matches!(read.reader, Reader::Machine(_)) { job.try_now() } else { None };
-            match now {
-                Some(Ok(weft_store::ReadOutcome::Retry)) => {}
+            let Some(planned) = matches!(read.reader, Reader::Machine(_)).then(|| job.plan()).flatten() else {
+                return self.read_elsewhere(read, attempt, job, counters);
+            };
+            if let (Some(ring), Some(disk)) = (&mut self.ring, self.disks.get_mut(&read.key.disk))
+                && disk.ring_reads < RING_READS_PER_DISK
+                && let Some(place) = ring.place_for(&planned)
+            {
+                disk.ring_reads += 1;
+                place.push(planned, RingRead { read, attempt, job, began: Instant::now(), polls: self.ring_polls });
+                return None;
+            }
+            match planned.read_cached() {
+                Some(weft_store::ReadOutcome::Retry) => {}
                 Some(outcome) => {
                     counters.reads_from_memory += 1;
-                    return Some(told(&read, outcome, counters));
+                    return Some(told(&read, Ok(outcome), counters));
                 }
                 None => return self.read_elsewhere(read, attempt, job, counters),
             }
@@ -68,17 +130,40 @@ impl<H: Host> Disks<H> {
         job: ReadJob<H::Disk>,
         counters: &mut Counters,
     ) -> Option<ReadOutcome> {
-        let began = Instant::now();
-        let work = Box::new(move || Completion::Read(ReadDone { read, attempt, outcome: job.run(), began }));
-        match self.run_on_a_reader(work) {
+        let (disk, began) = (read.key.disk, Instant::now());
+        let work = Box::new(move || {
+            let outcome =
+                if matches!(read.reader, Reader::Verification(_)) { job.run_from_device() } else { job.run() };
+            Completion::Read(ReadDone { read, attempt, outcome, began })
+        });
+        match self.run_on_a_reader(disk, work) {
             Some(Completion::Read(done)) => self.read_done(done, counters),
             _ => None,
         }
     }
 
     /// Gives the completion at once when the job had to run here.
-    pub(crate) fn run_on_a_reader(&self, job: Job) -> Option<Completion> {
-        self.readers.submit(job).err().map(|no_room| (no_room.0)())
+    pub(crate) fn run_on_a_reader(&self, disk: DiskId, job: Job) -> Option<Completion> {
+        match self.disks.get(&disk) {
+            Some(disk) => disk.readers.submit(job).err().map(|no_room| (no_room.0)()),
+            None => Some(job()),
+        }
+    }
+
+    /// Blocking work on a disk, for a task that waits for it.
+    pub(crate) fn run_for_task<T: Send + 'static>(
+        &self,
+        disk: DiskId,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> oneshot::Receiver<T> {
+        let (done, result) = oneshot::channel();
+        let job = move || {
+            // The task may have ended.
+            drop(done.send(work()));
+            Completion::ForTask
+        };
+        self.run_on_a_reader(disk, Box::new(job));
+        result
     }
 }
 

@@ -166,7 +166,7 @@ impl<H: Host> Machines<'_, H> {
             self.counters.peer_messages_unsent += 1;
             return;
         };
-        if node == self.settings.node {
+        if self.is_here(node, envelope.to) {
             if planted(Mutant::UnboundedLocalMessages) {
                 return self
                     .groups

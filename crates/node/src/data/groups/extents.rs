@@ -57,7 +57,7 @@ impl<H: Host> Machines<'_, H> {
     ) -> Result<(), StoreError> {
         let found = if may_wait {
             let job = move || Completion::Found(Box::new(Found { key, answer: find() }));
-            match self.disks.run_on_a_reader(Box::new(job)) {
+            match self.disks.run_on_a_reader(key.disk, Box::new(job)) {
                 Some(Completion::Found(found)) => found.answer,
                 _ => return Ok(()),
             }

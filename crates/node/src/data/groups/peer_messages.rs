@@ -5,10 +5,12 @@
 use super::Machines;
 use crate::data::group_key::GroupKey;
 use crate::data::host::Host;
+use crate::data::peers::Peers;
 use crate::data::rights::run::Stage;
 use std::time::Instant;
 use weft_proto::replication::{Envelope, Message};
 use weft_replication::Event;
+use weft_types::shard::ShardFacts;
 use weft_types::{DiskId, NodeId};
 
 impl<H: Host> Machines<'_, H> {
@@ -33,29 +35,34 @@ impl<H: Host> Machines<'_, H> {
         }
     }
 
-    /// A link in the place of an earlier one to this node, if there was one. That is left to end by itself.
-    pub(crate) fn link_opened(&mut self, peer: NodeId, link: H::Link) {
-        if self.peers.opened(peer, link, self.host.now()).is_some() {
-            self.peer_changed(peer, Event::PeerDown);
-        }
-        self.peer_changed(peer, Event::PeerUp);
+    /// A link in the place of an earlier one to this shard, if there was one. That is left to end by itself.
+    pub(crate) fn link_opened(&mut self, peer: NodeId, facts: ShardFacts, link: H::Link) {
+        let now = self.host.now();
+        self.change_links(peer, |peers| peers.opened(peer, facts, link, now));
     }
 
     pub(crate) fn link_closed(&mut self, peer: NodeId, link: &H::Link) {
-        if self.peers.closed(peer, link) {
-            self.peer_changed(peer, Event::PeerDown);
-        }
+        self.change_links(peer, |peers| peers.closed(peer, link));
     }
 
-    /// Tells every machine with a member on that node.
-    fn peer_changed(&mut self, node: NodeId, event: fn(DiskId) -> Event) {
-        for (key, group) in &self.groups.groups {
-            for (disk, home) in &group.others {
-                if *home == node {
-                    self.groups.news.push_back((*key, event(*disk)));
-                }
-            }
-        }
+    /// Tells every machine whose way to a member on that node changes by it.
+    fn change_links(&mut self, node: NodeId, change: impl FnOnce(&mut Peers<H::Link>)) {
+        let groups = self.groups.groups.iter();
+        let members = groups.flat_map(|(key, group)| group.others.iter().map(move |(disk, home)| (*key, *disk, *home)));
+        let members = members.filter(|(_, _, home)| *home == node);
+        let mut ways: Vec<_> =
+            members.map(|(key, disk, _)| (key, disk, self.peers.link(node, disk).cloned())).collect();
+        change(self.peers);
+        ways.retain(|(_, disk, before)| self.peers.link(node, *disk) != before.as_ref());
+        let lost = ways.iter().filter(|(_, _, before)| before.is_some());
+        self.groups.news.extend(lost.map(|(key, disk, _)| (*key, Event::PeerDown(*disk))));
+        let gained = ways.iter().filter(|(_, disk, _)| self.peers.link(node, *disk).is_some());
+        self.groups.news.extend(gained.map(|(key, disk, _)| (*key, Event::PeerUp(*disk))));
+    }
+
+    /// Whether this shard speaks for a disk of that node.
+    pub(crate) fn is_here(&self, node: NodeId, disk: DiskId) -> bool {
+        node == self.settings.node && (self.settings.shards == 1 || self.disks.has(disk))
     }
 }
 

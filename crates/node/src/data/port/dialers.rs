@@ -1,45 +1,69 @@
-//! Connections to the other nodes: one per pair, dialed by the node with the lower id.
+//! Connections to the other shards: one per pair, dialed by the one with the lower node id, and within a node by the lower shard.
 //!
 //! Other parts of a node (its control thread) may hold connections to a data port as well, under the same certificate. So
-//! the dialer of the one connection that carries replication greets first, with an empty message of that service. Must not
-//! know: what the messages mean.
+//! the dialer of the one connection that carries replication greets first. Must not know: what the messages mean.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use weft_proto::frame::Service;
 use weft_transport::{Channel, Connection, Message, Payload, PeerHandle, SendError};
-use weft_types::NodeId;
+use weft_types::limits::MAX_SHARDS;
 use weft_types::map::{ClusterMap, NodeState};
+use weft_types::shard::ShardFacts;
+use weft_types::{FeatureLevel, NodeId, ShardIndex};
 
-/// Says on a dialed connection that it is the one for replication.
-pub(crate) fn greet(connection: &Connection) -> Result<(), SendError> {
-    connection.send(Channel::Ordered, Service::Replication, &(), Payload::None)
+/// Whether the peer greets back. One of an earlier release has one shard, and knows only the dialer's empty greeting.
+pub(crate) fn knows_shards(connection: &Connection) -> bool {
+    connection.features() >= FeatureLevel::SHARDS
 }
 
-pub(crate) fn is_greeting(message: &Message) -> bool {
-    message.service == Service::Replication && message.header.is_empty() && message.payload.is_empty()
+/// Says that a connection is the one for replication, and for which disks.
+pub(crate) fn greet(connection: &Connection, own: &ShardFacts) -> Result<(), SendError> {
+    if knows_shards(connection) {
+        connection.send(Channel::Ordered, Service::Shard, own, Payload::None)
+    } else {
+        connection.send(Channel::Ordered, Service::Replication, &(), Payload::None)
+    }
 }
 
-/// The connections that this node keeps up. Lives outside the node's state, because dropping a handle closes its
+/// What the peer says of itself, if the message is a greeting.
+pub(crate) fn greeting_in(message: &Message) -> Option<ShardFacts> {
+    match message.service {
+        Service::Shard => {
+            message.decode().ok().filter(|it: &ShardFacts| it.index.0 < it.count && it.count <= MAX_SHARDS)
+        }
+        Service::Replication if message.header.is_empty() && message.payload.is_empty() => Some(ShardFacts::ONLY),
+        _ => None,
+    }
+}
+
+/// The connections that this shard keeps up. Lives outside the node's state, because dropping a handle closes its
 /// connection, and closing calls back.
 #[derive(Default)]
 pub(crate) struct Dialers {
-    dialed: BTreeMap<NodeId, (SocketAddr, PeerHandle)>,
+    dialed: BTreeMap<(NodeId, ShardIndex), (SocketAddr, PeerHandle)>,
+    /// How many shards each node has, by the last greeting of its first one.
+    pub(crate) counts: BTreeMap<NodeId, u8>,
 }
 
 impl Dialers {
     /// Dials whom the map names anew, forgets whom it names no more.
-    pub(crate) fn follow(&mut self, own: NodeId, map: &ClusterMap, dial: impl Fn(NodeId, SocketAddr) -> PeerHandle) {
-        // Two nodes that dialed each other would have two connections, and two orders.
-        let wanted: BTreeMap<NodeId, SocketAddr> = map
-            .nodes
-            .iter()
-            .filter(|node| node.id > own && node.state != NodeState::Removed && node.incarnation.0 != 0)
-            .map(|node| (node.id, node.data_address))
-            .collect();
-        self.dialed.retain(|node, (address, _)| wanted.get(node) == Some(address));
-        for (node, address) in wanted {
-            self.dialed.entry(node).or_insert_with(|| (address, dial(node, address)));
+    pub(crate) fn follow(
+        &mut self,
+        own: (NodeId, ShardIndex),
+        map: &ClusterMap,
+        dial: impl Fn(NodeId, SocketAddr) -> PeerHandle,
+    ) {
+        let nodes = map.nodes.iter().filter(|node| node.state != NodeState::Removed && node.incarnation.0 != 0);
+        let shards = nodes.flat_map(|node| {
+            let indexes = (0..self.counts.get(&node.id).copied().unwrap_or(1)).map(ShardIndex);
+            indexes.map(|index| ((node.id, index), index.address(node.data_address)))
+        });
+        // Two shards that dialed each other would have two connections, and two orders.
+        let wanted: BTreeMap<_, _> = shards.filter(|(peer, _)| *peer > own).collect();
+        self.dialed.retain(|peer, (address, _)| wanted.get(peer) == Some(address));
+        for (peer, address) in wanted {
+            self.dialed.entry(peer).or_insert_with(|| (address, dial(peer.0, address)));
         }
     }
 

@@ -3,7 +3,7 @@
 //! Responsible for: decoding, who speaks, dialing the other nodes, and the shell of a [`DataNodeHandle`] in its thread.
 //! Guarantees: news of connections are taken up between turns, in order. Must not know: what a request or a message means.
 
-use super::dialers::{Dialers, greet, is_greeting};
+use super::dialers::{Dialers, greet, greeting_in, knows_shards};
 use super::link::PeerLink;
 use super::thread_host::ThreadHost;
 use crate::control::{FORMER_AUTHORITY, FORMER_KEY};
@@ -13,8 +13,10 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::rc::{Rc, Weak};
+use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
+use tokio::time::Instant;
 use weft_proto::data::{DataReply, DataRequest};
 use weft_proto::frame::{Refusal, Service};
 use weft_proto::hello::{Hello, HelloRole};
@@ -24,10 +26,13 @@ use weft_transport::{
     CloseReason, Connection, Credentials, Endpoint, Gate, Handler, Message, PeerHandle, PeerRole, Replier,
     connection::Side,
 };
-use weft_types::{DataError, NodeId};
+use weft_types::shard::ShardFacts;
+use weft_types::{DataError, NodeId, ShardIndex};
+
+const TIMER_GRAIN: Duration = Duration::from_millis(1);
 
 enum LinkNews {
-    Opened(NodeId, Connection),
+    Opened(NodeId, ShardFacts, Connection),
     Closed(NodeId, Connection),
 }
 
@@ -45,6 +50,8 @@ pub(crate) struct Server {
     news: Notify,
     /// The loop waits without ticks.
     rests: Cell<bool>,
+    /// When the loop wakes by itself for requests that wait.
+    wakes_at: Cell<Option<Instant>>,
     accepting: RefCell<Option<AbortHandle>>,
     this: Weak<Self>,
 }
@@ -61,6 +68,7 @@ impl Server {
             links: RefCell::default(),
             news: Notify::new(),
             rests: Cell::new(false),
+            wakes_at: Cell::new(None),
             accepting: RefCell::default(),
             this: Weak::clone(this),
         });
@@ -78,8 +86,42 @@ impl Server {
         self.take_up_links();
         self.node.settle();
         self.gate.set_room(self.node.room_for_large_requests());
-        if self.rests.get() && !self.may_rest() {
+        let wakes_too_late =
+            |wait: Duration| self.wakes_at.get().is_none_or(|at| at > Instant::now() + wait + TIMER_GRAIN);
+        if (self.rests.get() && !self.may_rest()) || self.node.next_release_in().is_some_and(wakes_too_late) {
             self.news.notify_one();
+        }
+    }
+
+    /// How long the loop may wait. It gets [`Self::news`] when a request has to be released sooner.
+    pub(crate) fn next_release_in(&self) -> Option<Duration> {
+        let wait = self.node.next_release_in();
+        self.wakes_at.set(wait.map(|wait| Instant::now() + wait));
+        wait
+    }
+
+    /// Tells every peer which disks this shard has now.
+    pub(crate) fn announce_disks(&self) {
+        let own = self.node.shard_facts();
+        for link in self.node.links().iter().filter(|_| own.count > 1) {
+            greet_or_close(&link.connection, &own);
+        }
+    }
+
+    fn take_up_link(&self, peer: NodeId, facts: ShardFacts, connection: Connection) {
+        let link = PeerLink::new(connection);
+        if !link.connection.is_open() {
+            return;
+        }
+        let is_new = !self.node.links().contains(&link);
+        // The dialer's greeting may be older than a disk that was added since.
+        if is_new && knows_shards(&link.connection) {
+            greet_or_close(&link.connection, &self.node.shard_facts());
+        }
+        let (index, count) = (facts.index, facts.count);
+        self.node.link_opened(peer, facts, link);
+        if index == ShardIndex::FIRST && self.dialers.borrow_mut().counts.insert(peer, count).unwrap_or(1) != count {
+            self.connect_peers();
         }
     }
 
@@ -93,7 +135,7 @@ impl Server {
         loop {
             let Some(news) = self.links.borrow_mut().pop_front() else { return };
             match news {
-                LinkNews::Opened(peer, connection) => self.node.link_opened(peer, PeerLink::new(connection)),
+                LinkNews::Opened(peer, facts, connection) => self.take_up_link(peer, facts, connection),
                 LinkNews::Closed(peer, connection) => self.node.link_closed(peer, &PeerLink::new(connection)),
             }
         }
@@ -102,9 +144,11 @@ impl Server {
     /// Dials the nodes of a newer map.
     pub(crate) fn connect_peers(&self) {
         self.hello.set(self.node.hello());
-        let own = self.node.node();
+        let ShardFacts { index, count, .. } = self.node.shard_facts();
+        let own = (self.node.node(), index);
         let (Some(map), Some(this)) = (self.node.map(), self.this.upgrade()) else { return };
         let mut dialers = self.dialers.borrow_mut();
+        dialers.counts.insert(own.0, count);
         dialers.follow(own, &map, |peer, address| {
             let target = DialTarget { address, expect: Some(PeerRole::Node(peer)), hello: Rc::clone(&self.hello) };
             PeerHandle::dial(&self.endpoint, target, Rc::clone(&this) as Rc<dyn Handler>)
@@ -147,6 +191,13 @@ impl Server {
     }
 }
 
+/// A peer that missed a greeting would never send to the disks that it names.
+fn greet_or_close(connection: &Connection, own: &ShardFacts) {
+    if let Err(error) = greet(connection, own) {
+        connection.close(&error.to_string());
+    }
+}
+
 /// The node at the other end, if the peer speaks as one.
 fn peer_node(connection: &Connection) -> Option<NodeId> {
     match connection.hello().role {
@@ -174,9 +225,11 @@ impl Handler for Server {
             && let Some(peer) = self.node_behind(connection)
         {
             // If it cannot be queued the connection is over, and that is told too.
-            let _ = greet(connection);
-            self.links.borrow_mut().push_back(LinkNews::Opened(peer, connection.clone()));
-            self.news.notify_one();
+            let _ = greet(connection, &self.node.shard_facts());
+            if !knows_shards(connection) {
+                self.links.borrow_mut().push_back(LinkNews::Opened(peer, ShardFacts::ONLY, connection.clone()));
+                self.news.notify_one();
+            }
         }
     }
 
@@ -222,9 +275,9 @@ impl Handler for Server {
             return connection.close(FORMER_KEY);
         }
         if let Some(peer) = from
-            && is_greeting(&message)
+            && let Some(facts) = greeting_in(&message)
         {
-            self.links.borrow_mut().push_back(LinkNews::Opened(peer, connection.clone()));
+            self.links.borrow_mut().push_back(LinkNews::Opened(peer, facts, connection.clone()));
             return;
         }
         let (Some(from), Some(envelopes)) = (from, envelopes_in(message)) else { return self.node.malformed() };

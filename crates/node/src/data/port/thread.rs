@@ -12,21 +12,23 @@ use crate::data::handle::DataNodeHandle;
 use crate::data::jobs::Completion;
 use crate::data::rest::RESTING_TICK_INTERVAL;
 use crate::data::settings::NodeSettings;
-use crate::memory::MemoryPlan;
 use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::oneshot;
 use tokio::task::LocalSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
-use weft_replication::{REJOIN_PATIENCE, TICK_INTERVAL};
+use weft_replication::TICK_INTERVAL;
 use weft_transport::quic::BindError;
 use weft_transport::{Credentials, Endpoint, EndpointConfig};
+use weft_types::ShardIndex;
 use weft_types::limits::STOP_DRAIN_TIMEOUT;
-use weft_types::{ClusterId, NodeId};
 
 /// Finished jobs on their way back. Jobs in flight are bounded elsewhere; a worker that finds this full waits.
 const COMPLETIONS: usize = 1024;
@@ -38,19 +40,11 @@ const LAST_ANSWERS: Duration = Duration::from_millis(20);
 
 /// What a data thread is started with.
 pub struct DataConfig {
-    pub cluster: ClusterId,
-    pub node: NodeId,
+    pub settings: NodeSettings,
     /// Address of the data port. Port 0 picks a free one (tests).
     pub endpoint: EndpointConfig,
     pub credentials: Credentials,
     pub disks: OpenedDisks,
-    /// Pace of resync from the groups that this node leads, together.
-    pub resync_bytes_per_second: u64,
-    /// Pace of the background scrub per disk; 0 turns it off.
-    pub scrub_bytes_per_second: u64,
-    /// Pace of both together while guests use the node.
-    pub beside_guests_bytes_per_second: u64,
-    pub memory: MemoryPlan,
 }
 
 /// A running data thread.
@@ -82,7 +76,11 @@ pub fn spawn(
 ) -> Result<DataThread, SpawnError> {
     let (started, starting) = std::sync::mpsc::sync_channel(1);
     let planted = crate::mutants::active();
-    let join = std::thread::Builder::new().name("weft-data".to_owned()).spawn(move || {
+    let name = match config.settings.shard {
+        ShardIndex::FIRST => "weft-data".to_owned(),
+        shard => format!("weft-data-{shard}"),
+    };
+    let join = std::thread::Builder::new().name(name).spawn(move || {
         crate::mutants::plant(planted);
         let ended = EndedNotice { to_control: to_control.clone(), asked_to: false };
         run(config, to_data, to_control, status, &started, ended);
@@ -132,19 +130,11 @@ fn run(
             Ok(address) => address,
             Err(error) => return start_failed(started, SpawnError::Thread(error)),
         };
-        let settings = NodeSettings {
-            cluster: config.cluster,
-            node: config.node,
-            resync_bytes_per_second: config.resync_bytes_per_second,
-            scrub_bytes_per_second: config.scrub_bytes_per_second,
-            beside_guests_bytes_per_second: config.beside_guests_bytes_per_second,
-            memory: config.memory,
-            rejoin_patience: REJOIN_PATIENCE,
-        };
-        let node = match DataNodeHandle::start(ThreadHost { completed }, settings, config.disks, to_control, status) {
-            Ok(node) => node,
-            Err(error) => return start_failed(started, error.into()),
-        };
+        let node =
+            match DataNodeHandle::start(ThreadHost { completed }, config.settings, config.disks, to_control, status) {
+                Ok(node) => node,
+                Err(error) => return start_failed(started, error.into()),
+            };
         let server = Server::start(node, endpoint.clone());
         if started.send(Ok(address)).is_err() {
             return None;
@@ -182,10 +172,14 @@ async fn serve(
     let node = server.node();
     let mut tick = interval(TICK_INTERVAL);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    // SAFETY: it owns the descriptor, which nothing closes or replaces before it is dropped.
+    let ring = node
+        .ring_descriptor()
+        .and_then(|ring| unsafe { AsyncFd::register_with_interest(ring, Interest::READABLE) }.ok());
     let mut stopping: Option<(oneshot::Sender<()>, Instant)> = None;
     loop {
         let rests = server.may_rest();
-        let wait = node.next_release_in().or(rests.then_some(RESTING_TICK_INTERVAL));
+        let wait = server.next_release_in().or(rests.then_some(RESTING_TICK_INTERVAL));
         let timer = async {
             match wait {
                 Some(wait) => sleep(wait).await,
@@ -205,7 +199,11 @@ async fn serve(
                             stopping.get_or_insert((done, Instant::now() + STOP_DRAIN_TIMEOUT));
                         }
                         ToData::Credentials(credentials) => server.renew(&credentials),
-                        ToData::AddDisk { disk, done } => drop(done.send(node.add_disk(*disk))),
+                        ToData::AddDisk { disk, done } => {
+                            let added = node.add_disk(*disk);
+                            server.announce_disks();
+                            drop(done.send(added));
+                        }
                         message => control_message(server, message),
                     }
                     taken += 1;
@@ -221,6 +219,7 @@ async fn serve(
                     node.complete(completion);
                 }
             }
+            () = reads_done(ring.as_ref()) => {}
             _ = tick.tick(), if !rests => node.tick(),
             () = timer => {}
             () = server.news() => {}
@@ -238,6 +237,14 @@ async fn serve(
             node.sync_and_mark();
             return stopping.map(|(done, _)| done);
         }
+    }
+}
+
+/// The turn that follows takes them from the ring.
+async fn reads_done(ring: Option<&AsyncFd<OwnedFd>>) {
+    match ring {
+        Some(ring) => drop(ring.readable().await.map(|mut ready| ready.clear_ready())),
+        None => std::future::pending().await,
     }
 }
 

@@ -5,6 +5,7 @@ use super::workers::Workers;
 use crate::data::disks::opening::NodeDisk;
 use crate::data::host::{self, CallAnswer, Host};
 use crate::data::jobs::Completion;
+use bytes::Bytes;
 use std::future::Future;
 use std::io;
 use std::time::Duration;
@@ -13,8 +14,12 @@ use weft_clock::boot_time;
 use weft_proto::data::{DataReply, DataRequest};
 use weft_proto::frame::Service;
 use weft_proto::{Protocol, protocol4};
+use weft_store::ReadRing;
 use weft_transport::{Payload, Replier};
 use weft_types::{BootTime, DataError};
+
+/// For tests and benchmarks of the threads that take the place of io_uring.
+const NO_RING_VARIABLE: &str = "WEFT_NO_IO_URING";
 
 #[derive(Clone)]
 pub(crate) struct ThreadHost {
@@ -29,6 +34,19 @@ impl Host for ThreadHost {
 
     fn now(&self) -> BootTime {
         boot_time()
+    }
+
+    fn wall_seconds(&self) -> u64 {
+        u64::try_from(weft_clock::wall_clock().seconds).unwrap_or(0)
+    }
+
+    fn read_ring<T>(&self) -> Option<ReadRing<NodeDisk, T>> {
+        if std::env::var_os(NO_RING_VARIABLE).is_some() {
+            return None;
+        }
+        ReadRing::new()
+            .inspect_err(|error| tracing::info!(%error, "io_uring is not available: threads carry out cold reads"))
+            .ok()
     }
 
     fn pool(&self, name: &'static str, threads: usize, queue: usize) -> io::Result<Self::Pool> {
@@ -47,10 +65,11 @@ impl Host for ThreadHost {
         &self,
         link: &PeerLink,
         request: &DataRequest,
+        payload: Bytes,
         deadline: Duration,
     ) -> impl Future<Output = CallAnswer> + 'static {
         let (link, request) = (link.connection.clone(), request.clone());
-        async move { link.call::<_, Result<DataReply, DataError>>(Service::Data, &request, (), deadline).await.ok() }
+        async move { link.call::<_, Result<DataReply, DataError>>(Service::Data, &request, payload, deadline).await.ok() }
     }
 }
 

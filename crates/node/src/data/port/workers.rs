@@ -6,13 +6,26 @@
 
 use crate::data::host::{Job, NoRoom, Pool};
 use crate::data::jobs::Completion;
+use std::cell::Cell;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::mpsc;
 
-/// Some threads that share one bounded queue of jobs. They end when the last handle is dropped.
+/// Some threads that share one bounded queue of jobs. All but the first start when they are needed. They end when the last handle is
+/// dropped.
 pub(crate) struct Workers<C> {
     jobs: SyncSender<Job<C>>,
+    name: String,
+    most_threads: usize,
+    threads: Cell<usize>,
+    shared: Arc<Shared<C>>,
+}
+
+struct Shared<C> {
+    jobs: Mutex<Receiver<Job<C>>>,
+    unfinished: AtomicUsize,
+    completions: mpsc::Sender<C>,
 }
 
 impl<C: Send + 'static> Workers<C> {
@@ -25,22 +38,40 @@ impl<C: Send + 'static> Workers<C> {
         completions: &mpsc::Sender<C>,
     ) -> std::io::Result<Self> {
         let (jobs, receiver) = sync_channel(queue);
-        let receiver = Arc::new(Mutex::new(receiver));
-        for _ in 0..threads.max(1) {
-            let receiver = Arc::clone(&receiver);
-            let completions = completions.clone();
-            std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-                wake_politely();
-                run(&receiver, &completions);
-            })?;
-        }
-        Ok(Self { jobs })
+        let shared = Shared { jobs: Mutex::new(receiver), unfinished: 0.into(), completions: completions.clone() };
+        let workers = Self {
+            jobs,
+            name: name.to_owned(),
+            most_threads: threads,
+            threads: Cell::new(0),
+            shared: Arc::new(shared),
+        };
+        workers.add_thread()?;
+        Ok(workers)
+    }
+
+    fn add_thread(&self) -> std::io::Result<()> {
+        let shared = Arc::clone(&self.shared);
+        std::thread::Builder::new().name(self.name.clone()).spawn(move || {
+            wake_politely();
+            run(&shared);
+        })?;
+        self.threads.set(self.threads.get() + 1);
+        Ok(())
     }
 
     fn hand_over(&self, job: Job<C>) -> Result<(), NoRoom<C>> {
-        self.jobs.try_send(job).map_err(|error| match error {
-            TrySendError::Full(job) | TrySendError::Disconnected(job) => NoRoom(job),
-        })
+        let unfinished = self.shared.unfinished.fetch_add(1, Ordering::Relaxed) + 1;
+        if let Err(TrySendError::Full(job) | TrySendError::Disconnected(job)) = self.jobs.try_send(job) {
+            self.shared.unfinished.fetch_sub(1, Ordering::Relaxed);
+            return Err(NoRoom(job));
+        }
+        if self.threads.get() < unfinished.min(self.most_threads)
+            && let Err(error) = self.add_thread()
+        {
+            tracing::debug!(%error, "a job waits for the threads that there are");
+        }
+        Ok(())
     }
 }
 
@@ -64,12 +95,14 @@ fn wake_politely() {
     }
 }
 
-fn run<C>(jobs: &Mutex<Receiver<Job<C>>>, completions: &mpsc::Sender<C>) {
+fn run<C>(Shared { jobs, unfinished, completions }: &Shared<C>) {
     loop {
         // The lock is held while waiting: the other threads of the pool wait for it instead of for the queue.
         let job = jobs.lock().unwrap_or_else(PoisonError::into_inner).recv();
         let Ok(job) = job else { return };
-        if completions.blocking_send(job()).is_err() {
+        let completion = job();
+        unfinished.fetch_sub(1, Ordering::Relaxed);
+        if completions.blocking_send(completion).is_err() {
             return;
         }
     }

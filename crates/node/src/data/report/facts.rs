@@ -12,7 +12,8 @@ const TICKS_PER_LOOK: u64 = 5;
 
 /// At every tick, which are counted.
 pub(crate) fn publish<H: Host>(machines: &mut Machines<'_, H>, ticks: u64) {
-    let reachable = machines.peers.reachable(machines.host.now());
+    let mut reachable = machines.peers.reachable(machines.host.now());
+    reachable.retain(|node| *node != machines.settings.node);
     let troubled = (ticks % TICKS_PER_LOOK == 1).then(|| troubled(machines));
     let free_bytes = machines.disks.healthy().map(|(id, disk)| (id, disk.store.space().writable_bytes())).collect();
     let mut facts = machines.control.status.facts.lock().unwrap_or_else(PoisonError::into_inner);

@@ -13,7 +13,7 @@ use super::host::Host;
 use facts::troubled;
 use weft_proto::admin::{DiskReport, HealProgress, NodeReport, ReplicaReport};
 use weft_store::Disk;
-use weft_types::{DiskId, VolumeId};
+use weft_types::{DiskId, ShardIndex, VolumeId};
 
 /// Resync of the members of a volume's groups that are led here.
 pub(crate) fn heal_progress<H: Host>(machines: &Machines<'_, H>, volume: VolumeId) -> Vec<HealProgress> {
@@ -22,12 +22,21 @@ pub(crate) fn heal_progress<H: Host>(machines: &Machines<'_, H>, volume: VolumeI
     of_volume.filter_map(|(_, group)| group.replica.heal_progress(clock)).collect()
 }
 
+/// For a client that wants to send each request to the shard that answers it.
+pub(crate) fn shards_of_disks<H: Host>(machines: &Machines<'_, H>) -> Vec<(DiskId, ShardIndex)> {
+    let own = machines.disks.all().map(|(id, _)| (id, machines.settings.shard));
+    own.chain(machines.peers.disks_of(machines.settings.node)).collect()
+}
+
 pub(crate) fn report<H: Host>(machines: &Machines<'_, H>) -> NodeReport {
     let (resident_bytes, resident_peak_bytes) = resident();
     let mut counters = machines.counters.list();
     counters.push(("groups".to_owned(), machines.groups.groups.len() as u64));
     counters.push(("groups_led".to_owned(), machines.map.leading.len() as u64));
     counters.push(("requests_in_flight".to_owned(), machines.answers.len() as u64));
+    counters.push(("data_threads".to_owned(), 1));
+    counters
+        .push(("data_threads_unlinked_most".to_owned(), machines.peers.unlinked_shards(machines.settings.node) as u64));
     let replicas = machines.groups.groups.iter();
     NodeReport {
         node: machines.settings.node,

@@ -4,6 +4,8 @@
 //! |---|---|
 //! | `request` | a request as it comes in |
 //! | `waiting` | those that wait for a newer map, or because a journal fills up |
+//! | `fairness` | those of greedy sessions that wait because another guest is delayed |
+//! | `forwarding` | those that another shard of this node has to answer |
 //! | `copies` | copies that were taken on and wait for their source |
 //! | `repair_reads` | what another node reads to repair a block of its own |
 //!
@@ -12,31 +14,41 @@
 //! Must not know: how a machine decides, frames and sockets.
 
 pub(crate) mod copies;
+mod fairness;
+mod forwarding;
 pub(crate) mod repair_reads;
 pub(crate) mod request;
 pub(crate) mod waiting;
 
 use super::answers::flush::FlushPart;
-use super::answers::{Answer, Kind, Pending};
+use super::answers::{Answer, Kind, Pending, Share};
 use super::disks::room;
 use super::groups::Machines;
 use super::host::Host;
 use super::rights::run::Stage;
 use crate::mutants::{Mutant, planted};
 use copies::Copies;
+use fairness::Fairness;
+use forwarding::{Forwarding, is_for_sibling};
 use request::{REPAIR_SESSION, Request, Speaker};
 use std::time::{Duration, Instant};
 use waiting::{Full, Waiting, delay_under_pressure, must_wait};
 use weft_proto::data::{AgainChange, AgainRequest, DataRequest, FlushRequest, SentAllRequest};
+use weft_proto::scrub::ScrubRequest;
 use weft_replication::{ClientRequest, TICK_INTERVAL};
 use weft_types::error::NotServing;
-use weft_types::limits::MAP_WAIT_TIMEOUT;
+use weft_types::fair_queue::Load;
+use weft_types::limits::{MAP_WAIT_TIMEOUT, MAX_HELD_REQUESTS};
 use weft_types::map::{ClusterMap, NodeState};
 use weft_types::{BootTime, DataError, Lineage, SessionId};
 
 pub(crate) struct Requests<H: Host> {
     waiting: Waiting<Request<H::Replier>>,
     pub(crate) copies: Copies<H::Replier>,
+    fairness: Fairness<Request<H::Replier>>,
+    forwarding: Forwarding,
+    /// For the scrub, which takes them at the end of the turn.
+    pub(crate) for_scrub: Vec<(ScrubRequest, Answer<H::Replier>)>,
     /// How much data of writes may be worked on at a time.
     limit_bytes: usize,
 }
@@ -44,7 +56,33 @@ pub(crate) struct Requests<H: Host> {
 impl<H: Host> Requests<H> {
     /// With room for so much data of requests that wait, and of writes that are worked on.
     pub(crate) fn new(held_bytes: usize, limit_bytes: usize) -> Self {
-        Self { waiting: Waiting::new(held_bytes), copies: Copies::default(), limit_bytes }
+        Self {
+            waiting: Waiting::new(held_bytes),
+            copies: Copies::default(),
+            fairness: Fairness::default(),
+            forwarding: Forwarding::default(),
+            for_scrub: Vec::new(),
+            limit_bytes,
+        }
+    }
+
+    /// A guest of this session is delayed by others.
+    pub(crate) fn ask_for_window(&mut self, session: SessionId, window: Load, now: BootTime) {
+        self.fairness.ask_for(session, window, now);
+    }
+
+    /// Starts what waited for its session's window; whether there was any.
+    pub(crate) fn release_in_turn(&mut self, machines: &mut Machines<'_, H>) -> bool {
+        if machines.answers.finished.is_empty() && !self.fairness.is_active() {
+            return false;
+        }
+        let (now, mut any) = (machines.host.now(), false);
+        machines.answers.finished.drain(..).for_each(|share| self.fairness.finished(share, now));
+        while let Some((share, request)) = self.fairness.next(now) {
+            self.give_to_machine(machines, request, Some(share));
+            any = true;
+        }
+        any
     }
 
     /// Looks at a request now, or holds it until that is allowed.
@@ -98,12 +136,14 @@ impl<H: Host> Requests<H> {
     }
 
     /// When the next one is released by time.
-    pub(crate) fn next_release(&self) -> Option<BootTime> {
-        self.waiting.next_release()
+    pub(crate) fn next_release(&self, now: impl FnOnce() -> BootTime) -> Option<BootTime> {
+        let paused = self.fairness.is_active().then(|| self.fairness.next_wake(now()));
+        self.waiting.next_release().into_iter().chain(paused.flatten()).min()
     }
 
     /// Every `TICK_INTERVAL`: refuses those whose map has not come in time.
     pub(crate) fn expire(&mut self, machines: &mut Machines<'_, H>) {
+        self.fairness.tick(machines.host.now());
         for request in self.waiting.expired(machines.host.now()) {
             refuse(machines, request, DataError::NotServing { reason: NotServing::Overloaded });
         }
@@ -111,7 +151,7 @@ impl<H: Host> Requests<H> {
 
     /// Refuses whatever waits, because the node stops.
     pub(crate) fn refuse_all(&mut self, machines: &mut Machines<'_, H>) {
-        for request in self.waiting.all() {
+        for request in self.waiting.all().into_iter().chain(self.fairness.all(machines.host.now())) {
             refuse(machines, request, DataError::NotServing { reason: NotServing::Stopping });
         }
         self.copies.refuse_queued(machines.counters);
@@ -122,8 +162,9 @@ impl<H: Host> Requests<H> {
     /// waiting for room in the next one's, would never be freed.
     pub(crate) fn limit_clients(&mut self, machines: &Machines<'_, H>, map: &ClusterMap) {
         let nodes = map.nodes.iter().filter(|node| node.state != NodeState::Removed).count().max(1);
+        let shards = if planted(Mutant::JournalPartPerShard) { 1 } else { usize::from(machines.settings.shards) };
         let journal = machines.disks.all().map(|(_, disk)| disk.store.journal_bytes()).min();
-        let part = journal.map_or(usize::MAX, |bytes| room::under_way_bytes(bytes) as usize / nodes);
+        let part = journal.map_or(usize::MAX, |bytes| room::under_way_bytes(bytes) as usize / nodes / shards);
         let part = if planted(Mutant::NoJournalBound) { usize::MAX } else { part };
         self.limit_bytes = machines.settings.memory.client_bytes.min(part);
     }
@@ -134,36 +175,54 @@ impl<H: Host> Requests<H> {
         self.limit_bytes / 4 * 3
     }
 
-    /// Gives a request to its machine.
+    /// Gives a request to its machine, to the shard that has that, or to the queue of its session.
     fn start(&mut self, machines: &mut Machines<'_, H>, request: Request<H::Replier>) {
-        let kind = request.kind();
-        let (session, operation) = request.body.asked_by();
-        let what = request.body.name();
-        if !speaks_for(machines, request.from, session) {
+        let (session, _) = request.body.asked_by();
+        let is_for_sibling = is_for_sibling(machines, &request);
+        let is_unchecked = is_for_sibling && planted(Mutant::ForwardForAnySession);
+        if !speaks_for(machines, request.from, session) && !is_unchecked {
             machines.counters.requests_of_other_sessions += 1;
             return refuse(machines, request, DataError::Malformed);
         }
-        let (bytes, under_way) = (request.payload.len(), machines.answers.bytes());
+        let (queued, queued_bytes) = self.fairness.waiting();
+        let (bytes, under_way) =
+            (request.payload.len(), machines.answers.bytes() + queued_bytes + self.forwarding.bytes());
         // One write always has room.
-        if bytes > 0 && under_way > 0 && under_way + bytes > self.limit_bytes {
+        if (bytes > 0 && under_way > 0 && under_way + bytes > self.limit_bytes)
+            || (is_for_sibling && self.forwarding.is_full())
+        {
             machines.counters.requests_without_room += 1;
             return refuse(machines, request, DataError::NotServing { reason: NotServing::Overloaded });
         }
+        if is_for_sibling {
+            return self.forwarding.start(machines, request);
+        }
+        let Some(load) = request.load().filter(|_| self.fairness.is_active() && queued < MAX_HELD_REQUESTS) else {
+            return self.give_to_machine(machines, request, None);
+        };
+        match self.fairness.offer(session, load, bytes, request, machines.host.now()) {
+            Some((share, request)) => self.give_to_machine(machines, request, Some(share)),
+            None => machines.counters.requests_queued_for_fairness += 1,
+        }
+    }
+
+    fn give_to_machine(&mut self, machines: &mut Machines<'_, H>, request: Request<H::Replier>, share: Option<Share>) {
+        let (kind, bytes) = (request.kind(), request.payload.len());
+        let (session, operation) = request.body.asked_by();
+        let what = request.body.name();
         let Request { body, payload, answer, received, from, .. } = request;
         let (body, lineage) = match body {
             DataRequest::Layered { lineage, request } => (*request, lineage),
             bare => (bare, Lineage::NONE),
         };
         let (pg, request) = match body {
-            DataRequest::Layered { .. } => return answer.send(Err(DataError::Malformed)),
+            DataRequest::Scrub(request) => return self.for_scrub.push((request, answer)),
+            DataRequest::Layered { .. } | DataRequest::Shards | DataRequest::Feedback { .. } => {
+                return answer.send(Err(DataError::Malformed));
+            }
             DataRequest::Survey(request) => (request.pg, ClientRequest::Survey(request)),
             DataRequest::Tidy(request) => (request.pg, ClientRequest::Tidy(request)),
-            DataRequest::Flush(flush) => {
-                if let Answer::Wire(replier) = answer {
-                    start_flush(machines, flush, replier, received);
-                }
-                return;
-            }
+            DataRequest::Flush(flush) => return start_flush(machines, flush, answer, received),
             DataRequest::Write(request) => {
                 machines.counters.bytes_written += payload.len() as u64;
                 (request.pg, ClientRequest::Write { request, data: payload })
@@ -197,7 +256,7 @@ impl<H: Host> Requests<H> {
             DataRequest::Presence { pg, chunk, .. } => (pg, ClientRequest::Presence { chunk }),
         };
         let span = tracing::debug_span!("request", what, %session, %operation, %pg);
-        let pending = Pending::new(answer, kind, received).bringing(bytes, span);
+        let pending = Pending::new(answer, kind, received).bringing(bytes, span).counted_as(share);
         let token = machines.answers.expect(pending, machines.counters);
         machines.request(pg, token, request.on(lineage));
     }
@@ -239,9 +298,14 @@ fn speaks_for<H: Host>(machines: &Machines<'_, H>, from: Speaker, session: Sessi
 }
 
 /// Asks every group that a flush names; their answers are gathered.
-fn start_flush<H: Host>(machines: &mut Machines<'_, H>, flush: FlushRequest, replier: H::Replier, received: Instant) {
+fn start_flush<H: Host>(
+    machines: &mut Machines<'_, H>,
+    flush: FlushRequest,
+    answer: Answer<H::Replier>,
+    received: Instant,
+) {
     let session = flush.session;
-    let (gather, groups) = machines.answers.begin_flush(flush, replier, received);
+    let (gather, groups) = machines.answers.begin_flush(flush, answer, received);
     for pg in groups {
         let part = Pending::new(Answer::FlushPart(FlushPart::of(gather, pg)), Kind::Flush, received);
         let token = machines.answers.expect(part, machines.counters);

@@ -4,6 +4,7 @@ use crate::data::answers::{Answer, Kind};
 use bytes::Bytes;
 use std::time::Instant;
 use weft_proto::data::{AgainChange, AgainRequest, DataRequest};
+use weft_types::fair_queue::Load;
 use weft_types::limits::{MAX_IO_BYTES, MAX_LAYERS};
 use weft_types::{BootTime, SessionId, SessionOwner};
 
@@ -47,6 +48,17 @@ impl<R> Request<R> {
         }
     }
 
+    /// Of a guest's read or write. Nothing else waits for fairness.
+    pub(super) fn load(&self) -> Option<Load> {
+        match self.body.bare() {
+            DataRequest::Write(_) => Some(Load::of_request(self.payload.len())),
+            DataRequest::Read(read) if read.session != REPAIR_SESSION => {
+                Some(Load::of_request(read.length_bytes as usize))
+            }
+            _ => None,
+        }
+    }
+
     /// Only nodes act without a client behind them, and a write brings what it writes.
     pub(crate) fn is_proper(&self) -> bool {
         let from_node = self.from == Speaker::Node;
@@ -75,6 +87,7 @@ impl<R> Request<R> {
             DataRequest::Tidy(r) => {
                 self.payload.is_empty() && from_node && r.from.object.in_layer(r.tidying.upper) > r.from.object
             }
+            DataRequest::Scrub(_) => self.payload.is_empty() && from_node,
             // The layers of two files.
             DataRequest::Survey(r) => self.payload.is_empty() && r.layers.0.len() <= 2 * (MAX_LAYERS + 1),
             _ => self.payload.is_empty(),

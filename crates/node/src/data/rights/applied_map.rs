@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use weft_replication::ClusterFacts;
 use weft_store::Readers;
-use weft_types::map::{ClusterMap, DiskState, Member, NodeState};
+use weft_types::map::{ClusterMap, DiskState, Member, MemberState, NodeState};
 use weft_types::{DiskId, MapVersion, NodeId, PgId, PgRecord, SessionId, SessionOwner, VolumeId};
 
 #[derive(Default)]
@@ -18,6 +18,10 @@ pub(crate) struct AppliedMap {
     pub(crate) facts: Arc<ClusterFacts>,
     /// The local member that leads a group.
     pub(crate) leading: HashMap<PgId, DiskId>,
+    /// The same of groups that other shards of this node lead.
+    pub(crate) led_by_siblings: HashMap<PgId, DiskId>,
+    /// Whether a replica is being resynced anywhere in the cluster.
+    pub(crate) has_resync: bool,
     /// Groups whose primary is to make room for another.
     moving: HashSet<PgId>,
     /// Groups with a member that is not level.
@@ -31,14 +35,21 @@ pub(crate) struct AppliedMap {
 }
 
 impl AppliedMap {
-    pub(crate) fn of(map: &Arc<ClusterMap>, is_local: impl Fn(DiskId) -> bool) -> Self {
+    pub(crate) fn of(map: &Arc<ClusterMap>, own: NodeId, is_local: impl Fn(DiskId) -> bool) -> Self {
         let volumes: HashSet<VolumeId> = map.volumes.iter().map(|volume| volume.id).collect();
         let led = map.pgs.iter().filter(|record| volumes.contains(&record.pg.volume));
-        let led = led.filter_map(|record| Some((record.pg, record.primary_member()?.disk)));
+        let led = led.filter_map(|record| Some((record.pg, record.primary_member()?)));
+        let of_siblings = led.clone().filter(|(_, primary)| primary.node == own && !is_local(primary.disk));
         Self {
             map: Some(Arc::clone(map)),
             facts: Arc::new(facts(map)),
-            leading: led.filter(|(_, disk)| is_local(*disk)).collect(),
+            leading: led.map(|(pg, primary)| (pg, primary.disk)).filter(|(_, disk)| is_local(*disk)).collect(),
+            led_by_siblings: of_siblings.map(|(pg, primary)| (pg, primary.disk)).collect(),
+            has_resync: map
+                .pgs
+                .iter()
+                .flat_map(|record| &record.members)
+                .any(|member| member.state == MemberState::Syncing),
             moving: map.pgs.iter().filter(|record| record.pending_move.is_some()).map(|record| record.pg).collect(),
             lagging: map
                 .pgs

@@ -137,7 +137,7 @@ impl Client {
         let hello = Hello { cluster: CLUSTER, role: self.role };
         let expect = PeerRole::Node(node);
         let connecting = self.endpoint.connect(address, hello, Some(&expect), Rc::clone(&overheard) as Rc<dyn Handler>);
-        dialers::greet(&connecting.await.expect("a connection")).unwrap();
+        dialers::greet(&connecting.await.expect("a connection"), &weft_types::shard::ShardFacts::ONLY).unwrap();
         overheard
     }
 

@@ -147,15 +147,16 @@ impl Cluster {
         let key = credentials.key();
         let status = Arc::new(DataStatus::default());
         let config = DataConfig {
-            cluster: CLUSTER,
-            node,
+            settings: crate::data::NodeSettings {
+                resync_bytes_per_second: 256 << 20,
+                scrub_bytes_per_second: Some(self.scrub_bytes_per_second.get()),
+                beside_guests_bytes_per_second: Some(u64::MAX),
+                memory: self.memory,
+                ..crate::data::NodeSettings::new(CLUSTER, node)
+            },
             endpoint: EndpointConfig::new(([127, 0, 0, 1], 0).into()),
             credentials,
             disks,
-            resync_bytes_per_second: 256 << 20,
-            scrub_bytes_per_second: self.scrub_bytes_per_second.get(),
-            beside_guests_bytes_per_second: u64::MAX,
-            memory: self.memory,
         };
         let thread = spawn(config, from_control, to_control, Arc::clone(&status)).unwrap();
         let reply = self.command(Command::RegisterNode(RegisterNode {

@@ -7,7 +7,6 @@ use crate::data::group_key::GroupKey;
 use crate::data::host::{CallAnswer, Host, Job, Link, NoRoom, Pool, Replier};
 use crate::data::node::DataNode;
 use crate::data::{NodeSettings, OpenedDisks, boot_time};
-use crate::memory::MemoryPlan;
 use crate::mutants::{Mutant, plant};
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -108,7 +107,13 @@ impl Host for Sender {
         std::future::pending()
     }
 
-    fn call(&self, _: &Queue, _: &DataRequest, _: Duration) -> impl Future<Output = CallAnswer> + 'static {
+    fn call(
+        &self,
+        _: &Queue,
+        _: &DataRequest,
+        _: bytes::Bytes,
+        _: Duration,
+    ) -> impl Future<Output = CallAnswer> + 'static {
         std::future::ready(None)
     }
 }
@@ -127,13 +132,10 @@ pub(super) fn append() -> Envelope {
 
 fn node_with(disks: OpenedDisks<SimDisk>) -> DataNode<Sender> {
     let settings = NodeSettings {
-        cluster: ClusterId(1),
-        node: OWN,
         resync_bytes_per_second: 1,
-        scrub_bytes_per_second: 0,
-        beside_guests_bytes_per_second: 1,
-        memory: MemoryPlan::default(),
-        rejoin_patience: weft_replication::REJOIN_PATIENCE,
+        scrub_bytes_per_second: Some(0),
+        beside_guests_bytes_per_second: Some(1),
+        ..NodeSettings::new(ClusterId(1), OWN)
     };
     let (to_control, _from_data) = tokio::sync::mpsc::channel(8);
     let status = Arc::new(DataStatus::default());
@@ -148,7 +150,7 @@ fn hears_of_it(mutant: Option<Mutant>) -> [bool; 2] {
     plant(mutant);
     let mut node = node_with(OpenedDisks::default());
     let queue = Queue::default();
-    drop(node.peers.opened(OTHER, queue.clone(), boot_time()));
+    node.peers.opened(OTHER, weft_types::shard::ShardFacts::ONLY, queue.clone(), boot_time());
     let hears = [true, false].map(|room| {
         queue.has_room.set(room);
         node.machines().send(append());

@@ -46,7 +46,7 @@ impl Bench {
         let queue = Queue::default();
         queue.has_room.set(true);
         let told = queue.told.clone();
-        drop(node.peers.opened(OTHER, queue, boot_time()));
+        node.peers.opened(OTHER, weft_types::shard::ShardFacts::ONLY, queue, boot_time());
         node.map.leading.insert(KEY.pg, KEY.disk);
         node.lease_granted(node.host.now() + LEASE, MapVersion::default());
         Self { node, disk, told }

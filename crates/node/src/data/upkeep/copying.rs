@@ -93,7 +93,7 @@ async fn source_bytes<N: Access>(node: &N, copy: &CopyRequest) -> Result<Bytes, 
     let (source, request) = node.act(|rooms| {
         let map = rooms.machines.map;
         let source = map.record(copy.source.pg).and_then(|record| record.primary_member());
-        (source.map(|member| member.node), DataRequest::Read(read_of(copy, map.version())))
+        (source.map(|member| (member.disk, member.node)), DataRequest::Read(read_of(copy, map.version())))
     });
     let answer = match source {
         Some(source) => ask(node, source, request).await,

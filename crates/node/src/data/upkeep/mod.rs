@@ -4,9 +4,9 @@
 //!
 //! | file | work |
 //! |---|---|
-//! | `budget` | what resync and scrub may take, and how much less beside guests |
+//! | `budget` | what resync and scrub may take, by how the `guests` fare |
 //! | `resync` | shares the pace of resync among the groups that copy to a member |
-//! | `scrub`, `repair` | verifies every block, slowly; fetches those that are bad from other members |
+//! | `scrub`, `repair` | verifies every block and compares the replicas, slowly; fetches those that are bad from other members |
 //! | `verification` | verifies one replica at once, on request; a task, and not in the list |
 //! | `retired_replicas` | gives back the room of replicas that have moved to other disks |
 //! | `forced_catch_up` | tells a replica that an operator forced what it had missed |
@@ -17,6 +17,7 @@ pub(crate) mod background_work;
 pub(crate) mod budget;
 pub(crate) mod copying;
 pub(crate) mod forced_catch_up;
+mod guests;
 pub(crate) mod reclaim;
 pub(crate) mod repair;
 pub(crate) mod resync;
@@ -24,12 +25,10 @@ pub(crate) mod retired_replicas;
 pub(crate) mod scrub;
 pub(crate) mod verification;
 
-use super::counters::Counters;
 use super::host::Host;
-use super::jobs::BlockRead;
 use super::tasks::{Access, Rooms};
 use background_work::{BackgroundWork, Occasion};
-use budget::Budget;
+use budget::{Budget, Observed};
 use copying::Copying;
 use forced_catch_up::ForcedCatchUp;
 use reclaim::Reclaims;
@@ -38,14 +37,13 @@ use resync::Resync;
 use retired_replicas::RetiredReplicas;
 use scrub::Scrub;
 use weft_proto::admin::WorkReport;
-use weft_replication::ReadOutcome;
 
 /// All background work of a node.
 #[derive(Default)]
 pub(crate) struct Upkeep {
-    budget: Budget,
+    pub(crate) budget: Budget,
     resync: Resync,
-    scrub: Scrub,
+    pub(crate) scrub: Scrub,
     retired_replicas: RetiredReplicas,
     forced_catch_up: ForcedCatchUp,
     pub(crate) reclaims: Reclaims,
@@ -70,14 +68,20 @@ impl Upkeep {
         if occasion == Occasion::Tick {
             let machines = &rooms.machines;
             let (now, disks) = (machines.host.now(), machines.disks.healthy().count());
-            self.budget.look(now, machines.counters.requests);
+            let observed = Observed {
+                requests: machines.counters.requests,
+                service_time: machines.counters.read_total.total() + machines.counters.write_total.total(),
+                is_disturbed: machines.map.has_resync || self.scrub.hurries(),
+            };
+            self.budget.look(now, observed, machines.settings);
             let paces = self.budget.paces(now, machines.settings, self.resync.copies(), disks);
-            (self.resync.paces, self.scrub.pace) = (paces, paces.scrub);
+            self.resync.paces = paces;
+            self.scrub.allow(paces);
+            self.repairs.take_uncopied_blocks(machines);
         }
         for work in self.list::<N>() {
             work.step(occasion, rooms, node);
         }
-        self.repairs.want(self.scrub.take_bad_blocks());
     }
 
     pub(crate) fn report<N: Access>(&mut self, rooms: &Rooms<'_, N::Host>) -> Vec<WorkReport> {
@@ -86,11 +90,5 @@ impl Upkeep {
             WorkReport { work: work.name().to_owned(), state, progress, pace: work.pace(rooms.machines.settings) }
         };
         self.list::<N>().map(report).into()
-    }
-
-    /// A read of the scrub came back.
-    pub(crate) fn scrub_read(&mut self, read: &BlockRead, outcome: ReadOutcome, counters: &mut Counters) {
-        self.scrub.read_done(read, outcome, counters);
-        self.repairs.want(self.scrub.take_bad_blocks());
     }
 }

@@ -9,7 +9,7 @@ use super::background_work::{BackgroundWork, Occasion};
 use crate::bridge::ReclaimTo;
 use crate::data::host::{Host, Together, within};
 use crate::data::settings::NodeSettings;
-use crate::data::tasks::{Access, Rooms, ask};
+use crate::data::tasks::{Access, Place, Rooms, ask};
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -18,9 +18,7 @@ use weft_proto::admin::{WorkPace, WorkProgress};
 use weft_proto::data::{DataReply, DataRequest, TidyRequest, TruncateRequest};
 use weft_types::limits::{MAX_RECLAIM_FAN_OUT, RECLAIM_TIMEOUT};
 use weft_types::map::pg_of_chunk;
-use weft_types::{
-    ChunkId, ChunkIndex, DataError, MapVersion, NodeId, ObjectId, PgId, Reach, TidyWay, Tidying, VolumeId,
-};
+use weft_types::{ChunkId, ChunkIndex, DataError, MapVersion, ObjectId, PgId, Reach, TidyWay, Tidying, VolumeId};
 
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -205,13 +203,13 @@ async fn one_step<N: Access>(
     }
 }
 
-/// Map version, and the node that leads the group if it may be asked now; `None` when the map does not know the group.
-fn route<N: Access>(node: &N, pg: PgId, errand: Errand) -> Option<(MapVersion, Option<NodeId>)> {
+/// Map version, and the member that leads the group if it may be asked now; `None` when the map does not know the group.
+fn route<N: Access>(node: &N, pg: PgId, errand: Errand) -> Option<(MapVersion, Option<Place>)> {
     node.act(|rooms| {
         let map = rooms.machines.map;
         let record = map.record(pg)?;
         let waits = errand == Errand::OfLeader && map.facts.forced.contains(&pg);
-        let leader = record.primary_member().filter(|_| !waits).map(|member| member.node);
+        let leader = record.primary_member().filter(|_| !waits).map(|member| (member.disk, member.node));
         Some((map.version(), leader))
     })
 }

@@ -11,6 +11,7 @@
 use super::background_work::{BackgroundWork, Occasion};
 use crate::bridge::ToControl;
 use crate::data::group_key::GroupKey;
+use crate::data::groups::Machines;
 use crate::data::host::Host;
 use crate::data::requests::request::REPAIR_SESSION;
 use crate::data::settings::NodeSettings;
@@ -46,9 +47,17 @@ pub(crate) struct Repairs {
 }
 
 impl Repairs {
-    pub(crate) fn want(&mut self, found: Vec<BadBlock>) {
-        let room = MAX_QUEUED_REPAIRS - self.queued.len();
-        self.queued.extend(found.into_iter().take(room));
+    /// What checkpoints could not read is repaired now, and not when the scrub gets there.
+    pub(crate) fn take_uncopied_blocks<H: Host>(&mut self, machines: &Machines<'_, H>) {
+        for (disk, local) in machines.disks.healthy() {
+            let room = MAX_QUEUED_REPAIRS - self.queued.len();
+            self.queued.extend(local.store.take_uncopied_blocks().into_iter().take(room).map(|it| BadBlock {
+                key: GroupKey { pg: it.pg, disk },
+                chunk: it.chunk,
+                block: it.block,
+                expected: Some(it.expected),
+            }));
+        }
     }
 }
 
@@ -150,10 +159,10 @@ async fn ask_members<N: Access>(node: &N, bad: BadBlock, expected: BlockHash) ->
         length_bytes: BLOCK_SIZE as u32,
         contents: Contents::Any,
     });
-    for (_, member) in members {
+    for member in members {
         let Some((Ok(DataReply::Read), bytes)) = ask_there(node, member, &request).await else { continue };
         if bytes.len() == BLOCK_SIZE && block_hash(key.pg.volume, chunk, block, &bytes) == expected {
-            return Some((member, bytes));
+            return Some((member.1, bytes));
         }
     }
     None

@@ -72,7 +72,7 @@ async fn first_unrepairable<N: Access>(
     }
 }
 
-async fn damaged_in<N: Access>(
+pub(super) async fn damaged_in<N: Access>(
     node: &N,
     key: GroupKey,
     chunk: ChunkId,

@@ -4,9 +4,9 @@
 //! not know: how the leader decides.
 
 use super::name_leases::after_recalls;
+use super::shards::{each_shard_at, pause_one_by_chance, shard_at};
 use super::{
-    OnReply, Process, control_address, data_address, data_plane, lock_waits, name_leases, node_at, owner_of, process,
-    watches,
+    OnReply, Process, control_address, data_address, lock_waits, name_leases, node_at, owner_of, process, watches,
 };
 use crate::cluster::metadata::NoAnswer;
 use crate::cluster::network::End;
@@ -19,13 +19,15 @@ use crate::workloads::FIRST_OBJECT;
 use crate::world::{MS, World};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
 use weft_meta::leader::{LeaderAction, LeaderEvent, Reclaimed, Ticket};
 use weft_meta::records::ReclaimItem;
 use weft_meta::{Command, CommandReply, namespace, read};
+use weft_node::bridge::DataFacts;
 use weft_node::bridge::{ReclaimTo, ToControl, ToData};
+use weft_node::shards::{applied_by_all, facts_of_all};
 use weft_proto::control::{ControlReply, ControlRequest, NodeHeartbeat, RegisterNode};
+use weft_types::ShardIndex;
 use weft_types::access::Access;
 use weft_types::limits::{HEARTBEAT_INTERVAL, KNOWN_CONTENTS_PAGE, NODE_LEASE};
 use weft_types::map::ClusterMap;
@@ -81,8 +83,8 @@ pub(super) fn register(world: &mut World, id: NodeId, life: u64) {
     );
 }
 
-fn features_for_disks(mix: &Mix, cluster: &Cluster) -> ToData {
-    ToData::Features(if mix.direct_writes { cluster.feature_level() } else { weft_types::FeatureLevel::default() })
+fn features_for_disks(mix: &Mix, cluster: &Cluster) -> weft_types::FeatureLevel {
+    if mix.direct_writes { cluster.feature_level() } else { weft_types::FeatureLevel::default() }
 }
 
 fn registered(world: &mut World, id: NodeId, life: u64, incarnation: Incarnation, map_version: MapVersion) {
@@ -94,10 +96,10 @@ fn registered(world: &mut World, id: NodeId, life: u64, incarnation: Incarnation
     let map = Arc::clone(&process.map);
     world.report.say(|| format!("node {id} is registered as {incarnation}"));
     let features = features_for_disks(&world.mix, &world.cluster);
-    data_plane::turn_at(world, id, life, move |_, turn| {
+    each_shard_at(world, id, life, move |_, turn| {
         turn.control(ToData::Registered { incarnation, map_version });
-        turn.control(ToData::Map(map));
-        turn.control(features);
+        turn.control(ToData::Map(Arc::clone(&map)));
+        turn.control(ToData::Features(features));
     });
     heartbeats(world, id, life, incarnation);
 }
@@ -112,17 +114,14 @@ fn heartbeats(world: &mut World, id: NodeId, life: u64, incarnation: Incarnation
         return;
     }
     let Some(process) = world.cluster.process(id) else { return };
-    let applied = MapVersion(process.status.applied.load(Ordering::Acquire));
-    let (reachable, free_bytes) = {
-        let facts = process.status.facts.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        (facts.reachable.clone(), facts.free_bytes.clone())
-    };
+    let (applied, DataFacts { reachable, free_bytes, .. }) =
+        (applied_by_all(&process.status), facts_of_all(&process.status));
     let sent = process.host.0.clock.read();
     let heartbeat = NodeHeartbeat { node: id, incarnation, applied, reachable, free_bytes };
     let deadline = world.now() + 1500 * MS;
     let done = move |world: &mut World, reply: Option<ControlReply>| match reply {
         Some(ControlReply::HeartbeatAnswer { map_version }) => {
-            data_plane::turn_at(world, id, life, move |world, turn| {
+            each_shard_at(world, id, life, move |world, turn| {
                 let until = sent + NODE_LEASE;
                 world.oracles.answers.record_lease(id, life, until, map_version);
                 turn.control(ToData::Lease { until, map_version });
@@ -474,7 +473,7 @@ fn start_reclaim(world: &mut World, id: NodeId, life: u64, item: ReclaimItem) {
     let keep = ReclaimTo::from(item.what);
     let (done, finished) = oneshot::channel();
     world.report.count("deletions begun");
-    data_plane::turn_at(world, id, life, move |_, turn| {
+    shard_at(world, id, life, ShardIndex::FIRST, move |_, turn| {
         turn.control(ToData::Reclaim { volume: item.volume, object: item.object, keep, done });
     });
     await_reclaim(world, id, life, item, finished);
@@ -565,6 +564,9 @@ fn event_reported(world: &mut World, id: NodeId, text: &str) {
     if text.contains("given up until the node restarts") {
         world.report.fail(Oracle::Disks, format!("node {id}: {text}"));
     }
+    if text.starts_with("scrub: the replica") && !world.cluster.node_ids().any(|node| world.cluster.is_damaged(node)) {
+        world.report.fail(Oracle::Integrity, format!("node {id}, although no disk was damaged: {text}"));
+    }
     for (part, name) in [
         ("was repaired", "blocks repaired by the scrub"),
         ("was not repaired", "blocks that could not be repaired"),
@@ -589,9 +591,10 @@ pub fn publish_map(world: &mut World, id: NodeId, map: Arc<ClusterMap>) {
     if process.incarnation.is_some() {
         let map = Arc::clone(&map);
         let features = features_for_disks(&world.mix, &world.cluster);
-        data_plane::turn_at(world, id, life, move |_, turn| {
-            turn.control(ToData::Map(map));
-            turn.control(features);
+        pause_one_by_chance(world, id, life);
+        each_shard_at(world, id, life, move |_, turn| {
+            turn.control(ToData::Map(Arc::clone(&map)));
+            turn.control(ToData::Features(features));
         });
     }
     for (_, answer) in ready {

@@ -2,8 +2,9 @@
 //!
 //! Must not know: how data is replicated.
 
+use super::shards::{Shard, Shards, shard_at};
 use super::{CHECKPOINT_US, OnData, control, process};
-use crate::cluster::host::{Out, SimHost, SimReplier};
+use crate::cluster::host::{Out, SimReplier};
 use crate::cluster::network::End;
 use crate::cluster::{links, network, versions};
 use crate::failure::Oracle;
@@ -13,18 +14,16 @@ use crate::oracles::replication;
 use crate::world::{US, World};
 use bytes::Bytes;
 use tokio::sync::oneshot;
+use weft_node::data::Speaker;
 use weft_node::data::host::CallAnswer;
-use weft_node::data::{DataNodeHandle, Speaker};
 use weft_proto::data::{DataReply, DataRequest};
-use weft_types::{DataError, NodeId};
+use weft_types::{DataError, NodeId, ShardIndex};
+
+/// A node, the life of its process, and one of its shards.
+pub type Port = (NodeId, u64, ShardIndex);
 
 /// Lets something happen to a node's data side, now or when it is awake, if the process is still the same.
-pub fn turn_at(
-    world: &mut World,
-    id: NodeId,
-    life: u64,
-    act: impl FnOnce(&mut World, &DataNodeHandle<SimHost>) + 'static,
-) {
+pub fn turn_at(world: &mut World, id: NodeId, life: u64, act: impl FnOnce(&mut World, &Shards) + 'static) {
     if world.cluster.life_of(id) != Some(life) {
         return;
     }
@@ -84,7 +83,7 @@ pub(super) fn drain_outbox(world: &mut World, id: NodeId, life: u64) {
         }
     }
     if let Some(process) = world.cluster.process_mut(id) {
-        process.moved_away = moved_away(&process.turn);
+        process.moved_away = process.turn.all().flat_map(moved_away).collect();
         let broken = process.host.all_is_out();
         if let Some(what) = broken {
             world.report.fail(Oracle::Membership, format!("node {id}: {what}"));
@@ -104,9 +103,9 @@ fn dispatch(world: &mut World, id: NodeId, life: u64, out: Out) {
         }
         Out::Reply { request, result, payload } => answer_data(world, id, request, Some((result, payload))),
         Out::NoReply { request } => answer_data(world, id, request, None),
-        Out::Call { link, request, deadline, answer } => {
-            let Some((peer, peer_life)) = links::other_end(&world.cluster, link) else { return };
-            call_node(world, id, life, peer, peer_life, request, deadline, answer);
+        Out::Call { link, request, payload, deadline, answer } => {
+            let Some(peer) = links::other_end(&world.cluster, link) else { return };
+            call_node(world, id, life, peer, (request, payload), deadline, answer);
         }
         Out::Job { pool, job } => {
             let slow = world.cluster.nodes.get(&id).map_or(1, |n| n.slowness);
@@ -128,7 +127,7 @@ fn dispatch(world: &mut World, id: NodeId, life: u64, out: Out) {
                 }
             });
             world.after(takes, "job done", move |world| {
-                turn_at(world, id, life, move |_, turn| {
+                shard_at(world, id, life, pool.shard, move |_, turn| {
                     if let Some(completion) = pool.finish(job) {
                         turn.complete(completion);
                     }
@@ -140,9 +139,9 @@ fn dispatch(world: &mut World, id: NodeId, life: u64, out: Out) {
 
 fn answer_data(world: &mut World, id: NodeId, request: u64, answer: Option<(Result<DataReply, DataError>, Bytes)>) {
     let Some(process) = world.cluster.process_mut(id) else { return };
-    if let Some((body, done)) = process.requests.remove(&request) {
-        if let Some((result, _)) = &answer {
-            world.oracles.answers.check_answer(&world.mix, &world.cluster, &mut world.report, id, &body, result);
+    if let Some((shard, body, done)) = process.requests.remove(&request) {
+        if let (Some((result, _)), Some(shard)) = (&answer, process.turn.get(shard).cloned()) {
+            world.oracles.answers.check_answer(&world.mix, &world.cluster, &mut world.report, &shard, &body, result);
         }
         let is_earlier = versions::speaks_protocol_4(&world.mix, &world.cluster, id);
         let as_sent = |result| if is_earlier { weft_proto::protocol4::data_reply(&result).clone() } else { result };
@@ -160,29 +159,40 @@ pub fn data_request(
     from: Speaker,
     done: OnData,
 ) {
-    turn_at(world, to, life, move |world, turn| {
+    shard_request(world, (to, life, ShardIndex::FIRST), body, payload, from, done);
+}
+
+/// The same at the port of any shard.
+pub fn shard_request(
+    world: &mut World,
+    (to, life, shard): Port,
+    body: DataRequest,
+    payload: Bytes,
+    from: Speaker,
+    done: OnData,
+) {
+    shard_at(world, to, life, shard, move |world, turn| {
         let Some(process) = world.cluster.process_mut(to) else { return };
         process.last_ticket += 1;
         let request = process.last_ticket;
-        process.requests.insert(request, (body.clone(), done));
+        process.requests.insert(request, (shard, body.clone(), done));
         let replier = SimReplier::new(request, process.host.clone());
         turn.request(body, payload, replier, from);
     });
 }
 
-#[allow(clippy::too_many_arguments)]
 fn call_node(
     world: &mut World,
     from: NodeId,
     life: u64,
-    to: NodeId,
-    to_life: u64,
-    request: DataRequest,
+    to: Port,
+    (request, payload): (DataRequest, Bytes),
     deadline: std::time::Duration,
     answer: oneshot::Sender<CallAnswer>,
 ) {
+    world.report.add("calls between shards", u64::from(from == to.0));
     let attempt = world.oracles.copies.read_began(world.now(), &mut world.report, from, life, &request);
-    let (a, b) = (End::Node(from), End::Node(to));
+    let (a, b) = (End::Node(from), End::Node(to.0));
     let slot = std::rc::Rc::new(std::cell::RefCell::new(Some(answer)));
     let late = std::rc::Rc::clone(&slot);
     let deadline = u64::try_from(deadline.as_nanos()).unwrap_or(0);
@@ -204,15 +214,19 @@ fn call_node(
                 turn_at(world, from, life, |_, _| {});
             });
         });
-        data_request(world, to, to_life, request, Bytes::new(), Speaker::Node, back);
+        shard_request(world, to, request, payload, Speaker::Node, back);
     });
 }
 
 fn arm_timer(world: &mut World, id: NodeId, life: u64) {
     let now = world.now();
     let Some(process) = world.cluster.process_mut(id) else { return };
-    let release =
-        process.turn.next_release_in().map(|wait| now + u64::try_from(wait.as_nanos()).unwrap_or(0) + 10 * US);
+    let release = process
+        .turn
+        .awake()
+        .filter_map(Shard::next_release_in)
+        .min()
+        .map(|wait| now + u64::try_from(wait.as_nanos()).unwrap_or(0) + 10 * US);
     let timer = process.host.0.tasks.next_timer();
     let Some(at) = [release, timer].into_iter().flatten().min() else { return };
     if process.timer.is_some_and(|armed| armed <= at && armed > now) {

@@ -57,7 +57,8 @@ impl SimNode {
         let (id, disk) = self.make_disk(capacity);
         let opened = self.open(&disk).map_err(|error| error.to_string())?;
         let usable_bytes = opened.usable_bytes();
-        self.process.as_ref().ok_or("it does not run")?.turn.add_disk(opened)?;
+        let shards = &self.process.as_ref().ok_or("it does not run")?.turn;
+        shards.all().min_by_key(|shard| shard.shard_facts().disks.len()).ok_or("it has no shard")?.add_disk(opened)?;
         self.added_disks.insert(id, disk);
         Ok((id, usable_bytes))
     }

@@ -1,6 +1,6 @@
 //! The state of a storage node: its machine and disks, and the process that runs on them.
 //!
-//! A process consists of the production [`DataNodeHandle`] and the production `Leader`. Must not know: how data is
+//! A process consists of the production data threads ([`Shards`]) and the production `Leader`. Must not know: how data is
 //! replicated, or how the leader decides.
 
 pub mod control;
@@ -9,6 +9,7 @@ pub mod disks;
 pub mod lock_waits;
 mod name_leases;
 pub mod process;
+pub mod shards;
 pub mod watches;
 
 use super::host::{NodeClock, SimHost};
@@ -19,6 +20,7 @@ use crate::world::{SECOND, World};
 use bytes::Bytes;
 use lock_waits::LockPoll;
 use name_leases::HeldAnswer;
+use shards::Shards;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -29,19 +31,22 @@ use weft_node::bridge::{DataStatus, ToControl};
 use weft_node::control::growths::Growths;
 use weft_node::control::name_leases::NameLeases;
 use weft_node::control::questions::Questions;
-use weft_node::data::DataNodeHandle;
 use weft_proto::control::{ControlReply, Readers, RegisterDisk};
 use weft_proto::data::{DataReply, DataRequest};
 use weft_store::StoreConfig;
 use weft_store::fault::SimDisk;
 use weft_types::map::ClusterMap;
-use weft_types::{ClusterId, DataError, DiskId, FeatureLevel, Incarnation, MapVersion, NodeId, PgId, SessionOwner};
+use weft_types::{
+    ClusterId, DataError, DiskId, FeatureLevel, Incarnation, MapVersion, NodeId, PgId, SessionOwner, ShardIndex,
+};
 
 /// Where a store writes down that a sync has failed.
 const FAILURE_MARK: &str = "failed";
 /// Longest that a checkpoint takes on a disk that is not slow.
 pub const CHECKPOINT_US: u64 = 3000;
 pub const CLUSTER: ClusterId = ClusterId(0xc1);
+/// Of a node, in runs that have several.
+pub const SHARDS: u8 = 2;
 pub const RACKS: u64 = 3;
 
 pub type OnReply = Box<dyn FnOnce(&mut World, Option<ControlReply>)>;
@@ -155,11 +160,11 @@ impl SimNode {
 }
 
 pub struct Process {
-    pub turn: DataNodeHandle<SimHost>,
+    pub turn: Shards,
     pub host: SimHost,
     pub knows: FeatureLevel,
     from_turn: mpsc::Receiver<ToControl>,
-    status: Arc<DataStatus>,
+    status: Vec<Arc<DataStatus>>,
     disks: Vec<RegisterDisk>,
     incarnation: Option<Incarnation>,
     /// As applied by this node's control side.
@@ -185,7 +190,7 @@ pub struct Process {
     asked: Vec<Question>,
     pub name_leases: NameLeases,
     held_answers: Vec<HeldAnswer>,
-    requests: BTreeMap<u64, (DataRequest, OnData)>,
+    requests: BTreeMap<u64, (ShardIndex, DataRequest, OnData)>,
     /// Groups of which this one knew, when it last had put everything out, that another is to lead them.
     pub moved_away: BTreeSet<PgId>,
 
@@ -216,6 +221,11 @@ pub fn control_address(node: NodeId) -> std::net::SocketAddr {
 
 pub fn data_address(node: NodeId) -> std::net::SocketAddr {
     std::net::SocketAddr::from(([10, 0, 0, node.0 as u8], 2))
+}
+
+pub fn shard_of(address: std::net::SocketAddr) -> ShardIndex {
+    let first = data_address(node_at(address));
+    (0..SHARDS).map(ShardIndex).find(|shard| shard.address(first) == address).unwrap_or_default()
 }
 
 pub fn node_at(address: std::net::SocketAddr) -> NodeId {

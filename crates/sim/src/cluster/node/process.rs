@@ -2,7 +2,8 @@
 //!
 //! Guarantees: what a process sent before it ended is delivered, and nothing after that.
 
-use super::{CLUSTER, Process, control, control_address, data_plane};
+use super::shards::{Shard, Shards};
+use super::{CLUSTER, Process, SHARDS, control, control_address, data_plane};
 use crate::cluster::host::SimHost;
 use crate::cluster::metadata::Metadata;
 use crate::cluster::network::End;
@@ -22,11 +23,13 @@ use weft_node::control::growths::Growths;
 use weft_node::control::name_leases::NameLeases;
 use weft_node::control::questions::Questions;
 use weft_node::data::{DataNodeHandle, NodeSettings, RESTING_TICK_INTERVAL};
-use weft_node::memory::MemoryPlan;
 use weft_proto::control::ControlRequest;
 use weft_replication::TICK_INTERVAL;
 use weft_store::fault::PowerLoss;
-use weft_types::{Incarnation, NodeId};
+use weft_types::{FeatureLevel, Incarnation, NodeId, ShardIndex};
+
+/// So that a run sees several rounds.
+const SCRUB_PERIOD: std::time::Duration = std::time::Duration::from_secs(16);
 
 /// Starts the process of a node. `false` when its disk does not open.
 pub fn start_node(world: &mut World, id: NodeId) -> bool {
@@ -35,6 +38,7 @@ pub fn start_node(world: &mut World, id: NodeId) -> bool {
     let (scrub, resync) = (world.mix.scrub_bytes_per_second, world.mix.resync_bytes_per_second);
     let map = Arc::clone(&Metadata::default().map);
     let addresses: Vec<_> = world.cluster.metadata.voters.iter().map(|voter| control_address(*voter)).collect();
+    let shards = if world.mix.shards && world.cluster.feature_level() >= FeatureLevel::SHARDS { SHARDS } else { 1 };
     let is_damaged = world.cluster.is_damaged(id);
     let Some(node) = world.cluster.nodes.get_mut(&id) else { return false };
     if node.process.is_some() || node.disk_lost {
@@ -81,19 +85,30 @@ pub fn start_node(world: &mut World, id: NodeId) -> bool {
     let facts = disks.registrations();
     let says_nothing_lost = facts.iter().any(|disk| disk.proof.is_some());
     let settings = NodeSettings {
-        cluster: CLUSTER,
-        node: id,
         resync_bytes_per_second: resync,
-        scrub_bytes_per_second: scrub,
-        beside_guests_bytes_per_second: world.mix.beside_guests_bytes_per_second,
-        memory: MemoryPlan::default(),
+        scrub_bytes_per_second: Some(scrub),
+        scrub_period: SCRUB_PERIOD,
+        beside_guests_bytes_per_second: Some(world.mix.beside_guests_bytes_per_second).filter(|_| !world.mix.is_fair),
         rejoin_patience: world.mix.rejoin_patience,
+        ..NodeSettings::new(CLUSTER, id)
     };
     let (to_control, from_turn) = mpsc::channel(BRIDGE_CAPACITY);
-    let status = Arc::new(DataStatus::default());
-    let Ok(turn) = DataNodeHandle::start(host.clone(), settings, disks, to_control, Arc::clone(&status)) else {
-        return false;
+    let mut parts = disks.split(shards);
+    // The first disk is not always that of the first shard.
+    parts.rotate_left(((id.0 + node.life) % u64::from(shards)) as usize);
+    let status: Vec<Arc<DataStatus>> = parts.iter().map(|_| Arc::default()).collect();
+    let start = |((disks, status), index): ((_, &Arc<DataStatus>), ShardIndex)| {
+        DataNodeHandle::start(
+            host.of_shard(index),
+            settings.of_shard(index, shards),
+            disks,
+            to_control.clone(),
+            Arc::clone(status),
+        )
     };
+    let started = parts.into_iter().zip(&status).zip((0..).map(ShardIndex)).map(start);
+    let Ok(turn) = started.collect::<Result<_, _>>().map(Shards::new) else { return false };
+    world.report.add("processes with several shards", u64::from(shards > 1));
     node.paused_until = now;
     let voter = world.mix.read_leases.then(|| Voter::new(host.0.clock.read()));
     node.process = Some(Process {
@@ -151,13 +166,13 @@ fn node_ticks(world: &mut World, id: NodeId, life: u64, last: u64) {
             return;
         }
         let process = world.cluster.process(id);
-        let rests = world.mix.rests && process.is_some_and(|process| process.turn.rests());
+        let rests = world.mix.rests && process.is_some_and(|process| process.turn.all().all(Shard::rests));
         if rests && u128::from(world.now() - last) < RESTING_TICK_INTERVAL.as_nanos() {
             world.report.count("ticks spared at rest");
             return node_ticks(world, id, life, last);
         }
         node_ticks(world, id, life, world.now());
-        data_plane::turn_at(world, id, life, |_, turn| turn.tick());
+        data_plane::turn_at(world, id, life, |_, turn| turn.awake().for_each(Shard::tick));
     });
 }
 
@@ -236,7 +251,7 @@ fn end_process(world: &mut World, id: NodeId) -> Option<Incarnation> {
 pub fn stop_cleanly(world: &mut World, id: NodeId) {
     let Some(process) = world.cluster.process(id) else { return };
     let (turn, life) = (process.turn.clone(), world.cluster.life_of(id));
-    turn.begin_stop();
+    turn.all().for_each(Shard::begin_stop);
     turn.settle();
     let Some(life) = life else { return };
     data_plane::drain_outbox(world, id, life);
@@ -245,12 +260,12 @@ pub fn stop_cleanly(world: &mut World, id: NodeId) {
         if world.cluster.life_of(id) != Some(life) {
             return;
         }
-        turn.stop_appending();
+        turn.all().for_each(Shard::stop_appending);
         // If the power goes from here on, the mark may be on the disk, and everything before it.
         if let Some(node) = world.cluster.nodes.get_mut(&id) {
             node.ran = None;
         }
-        turn.sync_and_mark();
+        turn.all().for_each(Shard::sync_and_mark);
         data_plane::drain_outbox(world, id, life);
         world.report.count("clean stops");
         let incarnation = end_process(world, id);

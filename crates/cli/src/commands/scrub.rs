@@ -1,0 +1,192 @@
+//! `weft volume scrub`: has every replica of a volume verified and compared now, and says what came of it.
+
+use super::{Context, disk};
+use clap::Args;
+use indicatif::{ProgressBar, ProgressStyle};
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+use weft_admin::Admin;
+use weft_command::{Failure, Outcome};
+use weft_proto::admin::{AdminReply, AdminRequest, ClusterStatus};
+use weft_proto::scrub::{ReplicaScrub, ScrubAction};
+use weft_types::map::{NodeState, PgRecord, VolumeRecord};
+use weft_types::{DiskId, FeatureLevel, Incarnation, NodeId, PgId};
+
+const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+/// Longer than a failover, and than an outvoted replica takes to leave the in-sync set and begin its resync.
+const ABSENCE_PATIENCE: Duration = Duration::from_secs(30);
+
+#[derive(Args)]
+pub struct ScrubArguments {
+    /// Name of the volume
+    name: String,
+    /// Wait until it has ended, and fail if damage remains
+    #[arg(long)]
+    wait: bool,
+    /// Where replicas differ, take the one on this disk for right, and overwrite the others
+    #[arg(long, value_name = "DISK")]
+    trust: Option<String>,
+}
+
+#[derive(Serialize)]
+struct Started {
+    volume: String,
+    replicas: usize,
+}
+
+#[derive(Serialize, Default, PartialEq, Eq, Debug)]
+struct Scrubbed {
+    volume: String,
+    replicas: usize,
+    /// On nodes that are down, or on failed disks.
+    replicas_not_scrubbed: usize,
+    repaired_blocks: u64,
+    outvoted_chunks: u64,
+    unrepairable_blocks: u64,
+    undecided_chunks: u64,
+}
+
+/// # Errors
+/// When the scrub cannot begin; with `--wait`, also when damage remains or a replica could not be scrubbed.
+pub fn run(context: Context<'_>, arguments: &ScrubArguments) -> Outcome {
+    let admin = context.connect()?;
+    let (volume, status) = (admin.volume(&arguments.name)?.record, admin.status()?);
+    let trust =
+        arguments.trust.as_deref().map(|text| disk::meant(&status.map, text).map(|disk| disk.id)).transpose()?;
+    if let Some(disk) = trust.filter(|disk| !groups(&status, &volume).any(|group| group.member(*disk).is_some())) {
+        return Err(Failure::input(format!(
+            "disk {disk} has no replica of volume {}: `weft volume status {0}` lists them",
+            volume.name
+        )));
+    }
+    wait_for_features(&admin)?;
+    let mut scrub = Scrub { admin: &admin, volume: &volume, trust, started: BTreeMap::new(), seen: BTreeMap::new() };
+    let replicas = scrub.look(&status).len();
+    if !arguments.wait {
+        return context.audience.show(&Started { volume: volume.name.clone(), replicas }, |started| {
+            format!("volume {}: the scrub of {} replicas has begun; `weft node status` shows its progress, and `weft events` what it finds", started.volume, started.replicas)
+        });
+    }
+    let scrubbed = scrub.wait()?;
+    context.audience.show(&scrubbed, describe)?;
+    failure(&scrubbed).map_or(Ok(()), |why| Err(Failure::failed(why)))
+}
+
+fn groups<'s>(status: &'s ClusterStatus, volume: &VolumeRecord) -> impl Iterator<Item = &'s PgRecord> + use<'s> {
+    let id = volume.id;
+    status.map.pgs.iter().filter(move |group| group.pg.volume == id)
+}
+
+/// A new cluster raises its level a moment after its nodes have registered.
+fn wait_for_features(admin: &Admin) -> Outcome {
+    let is_enough =
+        |(name, used): &(String, u64)| name == "features_used" && *used >= u64::from(FeatureLevel::COMPARED_REPLICAS.0);
+    for _ in 0..8 {
+        let mut reports = admin.ask_live_nodes(&AdminRequest::NodeReport)?.into_iter();
+        if reports
+            .any(|(_, reply)| matches!(reply, Ok(AdminReply::Node(report)) if report.counters.iter().any(is_enough)))
+        {
+            return Ok(());
+        }
+        std::thread::sleep(LOOK_INTERVAL);
+    }
+    Err(Failure::failed(
+        "a scrub on request needs this release on every node and mount: `weft cluster status` names those that lack it",
+    ))
+}
+
+struct Scrub<'a> {
+    admin: &'a Admin,
+    volume: &'a VolumeRecord,
+    trust: Option<DiskId>,
+    /// A node that restarts forgets the request, and is asked again.
+    started: BTreeMap<NodeId, Incarnation>,
+    seen: BTreeMap<(PgId, DiskId), ReplicaScrub>,
+}
+
+impl Scrub<'_> {
+    /// What the nodes say now.
+    fn look(&mut self, status: &ClusterStatus) -> Vec<ReplicaScrub> {
+        let mut all = Vec::new();
+        for node in status.map.nodes.iter().filter(|node| node.state == NodeState::Live) {
+            let has_started = self.started.get(&node.id) == Some(&node.incarnation);
+            let action = if has_started { ScrubAction::Status } else { ScrubAction::Start { trust: self.trust } };
+            if let Ok(AdminReply::Scrub(replicas)) =
+                self.admin.ask_node(node, AdminRequest::Scrub { volume: self.volume.id, action })
+            {
+                self.started.insert(node.id, node.incarnation);
+                all.extend(replicas);
+            }
+        }
+        self.seen.extend(all.iter().map(|replica| ((replica.pg, replica.disk), *replica)));
+        all
+    }
+
+    fn wait(&mut self) -> Outcome<Scrubbed> {
+        let bar = ProgressBar::new(0);
+        if let Ok(style) = ProgressStyle::with_template("{bar:30} {pos}/{len} replicas") {
+            bar.set_style(style);
+        }
+        let mut last_work = Instant::now();
+        loop {
+            let status = self.admin.status()?;
+            let now = self.look(&status);
+            let is_pending = |replica: &&ReplicaScrub| replica.verifies || (replica.is_primary && replica.compares);
+            let pending = now.iter().filter(is_pending).count();
+            let replicas: usize = groups(&status, self.volume).map(|group| usize::from(group.replicas)).sum();
+            let has_primary = |group: &PgRecord| now.iter().any(|replica| replica.pg == group.pg && replica.is_primary);
+            let is_whole = now.len() >= replicas && groups(&status, self.volume).all(has_primary);
+            if pending > 0 {
+                last_work = Instant::now();
+            } else if is_whole || last_work.elapsed() >= ABSENCE_PATIENCE {
+                bar.finish_and_clear();
+                let of_all = |part: fn(&ReplicaScrub) -> u64| self.seen.values().map(part).sum();
+                return Ok(Scrubbed {
+                    volume: self.volume.name.clone(),
+                    replicas,
+                    replicas_not_scrubbed: replicas.saturating_sub(now.len()),
+                    repaired_blocks: of_all(|replica| replica.repaired_blocks),
+                    outvoted_chunks: of_all(|replica| replica.outvoted_chunks),
+                    unrepairable_blocks: now.iter().map(|replica| replica.unrepairable_blocks).sum(),
+                    undecided_chunks: now
+                        .iter()
+                        .filter(|it| it.is_primary)
+                        .map(|replica| replica.undecided_chunks)
+                        .sum(),
+                });
+            }
+            bar.set_length(replicas as u64);
+            bar.set_position((now.len() - pending) as u64);
+            std::thread::sleep(LOOK_INTERVAL);
+        }
+    }
+}
+
+fn describe(scrubbed: &Scrubbed) -> String {
+    let Scrubbed { volume, replicas, replicas_not_scrubbed, repaired_blocks, outvoted_chunks, .. } = scrubbed;
+    format!(
+        "volume {volume}: {} of {replicas} replicas scrubbed; {repaired_blocks} damaged blocks and {outvoted_chunks} outvoted chunks repaired",
+        replicas - replicas_not_scrubbed
+    )
+}
+
+fn failure(scrubbed: &Scrubbed) -> Option<String> {
+    let Scrubbed { volume, replicas_not_scrubbed, unrepairable_blocks, undecided_chunks, .. } = scrubbed;
+    if *undecided_chunks > 0 {
+        return Some(format!(
+            "the replicas differ in {undecided_chunks} chunks, and no majority decides: `weft events` names their disks; \
+             run `weft volume scrub {volume} --wait --trust DISK` with the one that is right"
+        ));
+    }
+    if *unrepairable_blocks > 0 {
+        return Some(format!(
+            "{unrepairable_blocks} damaged blocks have no good copy on a replica that is up: `weft events` names them"
+        ));
+    }
+    (*replicas_not_scrubbed > 0).then(|| {
+        format!(
+            "{replicas_not_scrubbed} replicas are not available: run this again when `weft cluster health` is clear"
+        )
+    })
+}

@@ -1,0 +1,283 @@
+//! The scrub: every replica is verified, and compared with the others of its group, once in a period (decision 0058).
+//!
+//! | file | subject |
+//! |---|---|
+//! | `state` | what is known of each replica |
+//! | `schedule` | which replica is verified next, and how fast |
+//! | `verify` | reads a replica from its device |
+//! | `compare`, `votes` | the primary compares the replicas, and decides |
+//! | `answers` | the part of the other replicas in that |
+//!
+//! This file starts the tasks and saves their progress. Guarantees: one verification per disk, and one comparison, at a time.
+
+mod answers;
+mod compare;
+mod schedule;
+mod state;
+mod verify;
+mod votes;
+
+use super::background_work::{BackgroundWork, Occasion};
+use super::budget::Paces;
+use crate::data::disks::Disks;
+use crate::data::group_key::GroupKey;
+use crate::data::groups::Machines;
+use crate::data::host::Host;
+use crate::data::settings::NodeSettings;
+use crate::data::tasks::{Access, Rooms};
+use state::{DiskScrub, Replica, Shared};
+use std::rc::Rc;
+use std::time::Duration;
+use weft_proto::admin::{WorkPace, WorkProgress, WorkUnit};
+use weft_proto::scrub::{ReplicaScrub, ScrubAction};
+use weft_store::scrub::{Progress, ReplicaProgress};
+use weft_types::{BLOCK_SIZE, BootTime, DiskId, VolumeId};
+
+/// With less than this each second it would never read anything.
+pub(super) const LEAST_PACE: u64 = verify::SMALL_READ_BLOCKS as u64 * BLOCK_SIZE as u64;
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// The kernel has written the one file back by the time that the other is replaced.
+const SAVE_INTERVAL: Duration = Duration::from_secs(60);
+
+#[derive(Default)]
+pub(crate) struct Scrub {
+    state: Shared,
+    looked: BootTime,
+}
+
+impl Scrub {
+    pub(super) fn allow(&self, paces: Paces) {
+        self.state.borrow_mut().paces = paces;
+    }
+
+    /// Whether a replica is verified for an administrator who waits.
+    pub(super) fn hurries(&self) -> bool {
+        let hurries =
+            |disk: &DiskScrub| disk.running.and_then(|pg| disk.replicas.get(&pg)).is_some_and(|it| it.verify_now);
+        self.state.borrow().disks.values().any(hurries)
+    }
+
+    pub(crate) fn on_request<H: Host>(
+        &self,
+        machines: &mut Machines<'_, H>,
+        volume: VolumeId,
+        action: ScrubAction,
+    ) -> Vec<ReplicaScrub> {
+        self.follow_groups(machines);
+        let state = &mut *self.state.borrow_mut();
+        let mut all = Vec::new();
+        for (&disk, scrub) in &mut state.disks {
+            for (&pg, replica) in scrub.replicas.iter_mut().filter(|(pg, _)| pg.volume == volume) {
+                let is_primary = machines.map.leading.get(&pg) == Some(&disk);
+                if let ScrubAction::Start { trust } = action {
+                    let progress = ReplicaProgress { resume: None, unrepairable_so_far: 0, ..replica.progress };
+                    // A secondary would keep it until it leads, which may be long after the administrator meant it.
+                    let (trust, asked) = (trust.filter(|_| is_primary), replica.asked + 1);
+                    *replica =
+                        Replica { progress, verify_now: true, compare_now: true, trust, asked, ..Replica::default() };
+                    state.has_news = true;
+                }
+                all.push(ReplicaScrub {
+                    pg,
+                    disk,
+                    is_primary,
+                    verifies: replica.verify_now,
+                    compares: replica.compare_now,
+                    repaired_blocks: replica.repaired_blocks,
+                    outvoted_chunks: replica.outvoted_chunks,
+                    unrepairable_blocks: replica.progress.unrepairable_blocks,
+                    undecided_chunks: replica.progress.undecided_chunks,
+                });
+            }
+        }
+        all
+    }
+
+    /// For health and metrics.
+    pub(crate) fn counters(&self, now_seconds: u64, settings: &NodeSettings) -> Vec<(String, u64)> {
+        let state = self.state.borrow();
+        let all = || state.disks.values().flat_map(|disk| disk.replicas.values()).map(|replica| replica.progress);
+        let ages = || all().map(|progress| now_seconds.saturating_sub(progress.verified_at));
+        let is_on = settings.scrub_bytes_per_second != Some(0);
+        let counters = [
+            ("scrub_age_seconds_max", ages().max().unwrap_or(0)),
+            (
+                "scrub_overdue_replicas",
+                ages().filter(|age| is_on && *age > settings.scrub_period.as_secs()).count() as u64,
+            ),
+            ("scrub_unrepairable_blocks", all().map(|progress| progress.unrepairable_blocks).sum()),
+            ("scrub_undecided_chunks", all().map(|progress| progress.undecided_chunks).sum()),
+        ];
+        counters.map(|(name, value)| (name.to_owned(), value)).into()
+    }
+
+    /// Blocks.
+    pub(crate) fn save_at_stop<H: Host>(&self, disks: &Disks<H>) {
+        for (id, disk) in disks.healthy() {
+            if let Some(progress) = self.state.borrow_mut().disks.get_mut(&id).and_then(take_unsaved) {
+                save(&progress, &disk.disk);
+            }
+        }
+    }
+
+    /// Keeps one entry for each replica that the node has now.
+    fn follow_groups<H: Host>(&self, machines: &mut Machines<'_, H>) {
+        if machines.map.map.is_none() {
+            return;
+        }
+        let (now_seconds, state) = (machines.host.wall_seconds(), &mut *self.state.borrow_mut());
+        state.disks.retain(|id, _| machines.disks.get(*id).is_some_and(|disk| disk.failure().is_none()));
+        for (id, disk) in machines.disks.healthy_mut() {
+            let scrub = state.disks.entry(id).or_default();
+            if let Some(Progress { serial, replicas }) = disk.scrub_progress.take() {
+                scrub.serial = serial;
+                scrub.replicas.extend(
+                    replicas.into_iter().map(|(pg, progress)| (pg, Replica { progress, ..Replica::default() })),
+                );
+            }
+            scrub.replicas.retain(|&pg, _| machines.groups.groups.contains_key(&GroupKey { pg, disk: id }));
+        }
+        for key in machines.groups.groups.keys() {
+            let Some(scrub) = state.disks.get_mut(&key.disk) else { continue };
+            let replica = scrub.replicas.entry(key.pg).or_insert_with(|| {
+                scrub.is_unsaved |= machines.settings.scrub_bytes_per_second != Some(0);
+                Replica {
+                    progress: ReplicaProgress { verified_at: now_seconds, ..ReplicaProgress::default() },
+                    ..Replica::default()
+                }
+            });
+            // The clock was set back, or was far ahead.
+            replica.progress.verified_at = replica.progress.verified_at.min(now_seconds);
+            replica.progress.compared_at = replica.progress.compared_at.min(now_seconds);
+            if machines.map.leading.get(&key.pg) != Some(&key.disk) && replica.progress.undecided_chunks > 0 {
+                // The next primary may repair it, and this one would never hear.
+                (replica.progress.undecided_chunks, replica.progress.compared_at, scrub.is_unsaved) = (0, 0, true);
+            }
+        }
+    }
+
+    fn verify_on<N: Access>(&self, id: DiskId, machines: &mut Machines<'_, N::Host>, node: &N) {
+        let (now, settings, state) = (machines.host.now(), machines.settings, &mut *self.state.borrow_mut());
+        let disks = state.disks.len() as u64;
+        let (Some(scrub), Some(disk)) = (state.disks.get_mut(&id), machines.disks.get(id)) else { return };
+        let ready = || scrub.replicas.iter().filter(|(_, replica)| now >= replica.verify_after);
+        let asked_for = ready().find(|(_, replica)| replica.verify_now).map(|(&pg, _)| {
+            // The pace of resync is of all disks, which matters only beside guests.
+            (pg, state.paces.resync / if state.paces.yields { disks } else { 1 })
+        });
+        let next = asked_for.or_else(|| {
+            let replicas = ready().map(|(&pg, it)| schedule::Replica {
+                pg,
+                bytes: disk.store.bytes_to_scrub(pg),
+                progress: it.progress,
+            });
+            let next =
+                schedule::next(replicas.collect(), machines.host.wall_seconds(), settings.scrub_period.as_secs())?;
+            let pace = settings.scrub_bytes_per_second.unwrap_or(next.bytes_per_second).min(state.paces.scrub);
+            (pace > 0).then_some((next.pg, pace))
+        });
+        machines.counters.scrub_rounds += u64::from(scrub.chosen.is_some() && next.is_none());
+        (scrub.chosen, scrub.bytes_per_second) = (next.map(|next| next.0), next.map_or(0, |next| next.1));
+        if let (None, Some(pg)) = (scrub.running, scrub.chosen) {
+            scrub.running = Some(pg);
+            machines.host.spawn(verify::replica(node.clone(), Rc::clone(&self.state), GroupKey { pg, disk: id }));
+        }
+        if now.since(scrub.saved) >= SAVE_INTERVAL.min(settings.scrub_period / 4)
+            && let Some(progress) = take_unsaved(scrub)
+        {
+            scrub.saved = now;
+            let files = disk.disk.clone();
+            drop(machines.disks.run_for_task(id, move || save(&progress, &files)));
+        }
+    }
+
+    fn compare_next<N: Access>(&self, machines: &Machines<'_, N::Host>, node: &N) {
+        let (now, settings, state) = (machines.host.now(), machines.settings, &mut *self.state.borrow_mut());
+        if state.compares {
+            return;
+        }
+        let due_before = machines.host.wall_seconds().saturating_sub(settings.scrub_period.as_secs() / 2);
+        let is_due = |replica: &Replica| {
+            let is_old = replica.progress.compared_at <= due_before && settings.scrub_bytes_per_second != Some(0);
+            now >= replica.compare_after && (replica.compare_now || is_old)
+        };
+        let replicas = state
+            .disks
+            .iter()
+            .flat_map(|(&disk, scrub)| scrub.replicas.iter().map(move |(&pg, it)| (GroupKey { pg, disk }, it)));
+        let mut due: Vec<_> =
+            replicas.filter(|(key, replica)| is_due(replica) && machines.map.goes_on_leading(*key)).collect();
+        due.sort_by_key(|(_, replica)| (!replica.compare_now, replica.progress.compared_at));
+        if let Some(panel) = due.into_iter().find_map(|(key, _)| compare::panel(machines, key)) {
+            state.compares = true;
+            machines.host.spawn(compare::group(node.clone(), Rc::clone(&self.state), panel));
+        }
+    }
+}
+
+fn take_unsaved(scrub: &mut DiskScrub) -> Option<Progress> {
+    std::mem::take(&mut scrub.is_unsaved).then(|| {
+        scrub.serial += 1;
+        Progress { serial: scrub.serial, replicas: scrub.replicas.iter().map(|(pg, it)| (*pg, it.progress)).collect() }
+    })
+}
+
+fn save(progress: &Progress, disk: &impl weft_store::Disk) {
+    if let Err(error) = progress.save(disk) {
+        tracing::warn!(%error, "the progress of the scrub is not saved: after a restart it reads some replicas again");
+    }
+}
+
+impl<N: Access> BackgroundWork<N> for Scrub {
+    fn name(&self) -> &'static str {
+        "scrub"
+    }
+
+    fn state(&self, rooms: &Rooms<'_, N::Host>) -> (String, Option<WorkProgress>) {
+        let (state, settings) = (self.state.borrow(), rooms.machines.settings);
+        if state.disks.values().all(|disk| disk.chosen.is_none()) {
+            let words = match () {
+                () if state.compares => "compares replicas",
+                () if settings.scrub_bytes_per_second == Some(0) => "turned off",
+                () => "rests until the next round",
+            };
+            return (words.to_owned(), None);
+        }
+        let lately = rooms.machines.host.wall_seconds().saturating_sub(settings.scrub_period.as_secs() / 2);
+        let replicas = || state.disks.values().flat_map(|disk| disk.replicas.values());
+        let done =
+            replicas().filter(|it| it.progress.was_verified && it.progress.verified_at > lately && !it.verify_now);
+        let progress =
+            WorkProgress { done: done.count() as u64, total: replicas().count() as u64, unit: WorkUnit::Groups };
+        ("verifies every block".to_owned(), Some(progress))
+    }
+
+    fn pace(&self, settings: &NodeSettings) -> WorkPace {
+        let running =
+            self.state.borrow().disks.values().map(|disk| disk.bytes_per_second).max().filter(|pace| *pace > 0);
+        WorkPace::BytesPerSecondAndDisk(
+            running.or(settings.scrub_bytes_per_second).unwrap_or(schedule::USUAL_BYTES_PER_SECOND),
+        )
+    }
+
+    fn step(&mut self, occasion: Occasion, Rooms { machines, requests }: &mut Rooms<'_, N::Host>, node: &N) {
+        for (request, answer) in requests.for_scrub.drain(..) {
+            let (node, state) = (node.clone(), Rc::clone(&self.state));
+            machines.host.spawn(async move { answer.send(answers::answer(&node, &state, request).await) });
+        }
+        if occasion != Occasion::Tick || !machines.run.is_running() {
+            return;
+        }
+        let now = machines.host.now();
+        if now.since(self.looked) >= LOOK_INTERVAL {
+            self.looked = now;
+            self.follow_groups(machines);
+        } else if !self.state.borrow().has_news {
+            return;
+        }
+        self.state.borrow_mut().has_news = false;
+        let disks: Vec<DiskId> = self.state.borrow().disks.keys().copied().collect();
+        disks.into_iter().for_each(|disk| self.verify_on(disk, machines, node));
+        self.compare_next(machines, node);
+    }
+}

@@ -1,0 +1,66 @@
+//! What the scrub knows of each replica. Its tasks share it with the ticks that start them.
+
+use super::super::budget::Paces;
+use crate::data::group_key::GroupKey;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+use weft_store::scrub::ReplicaProgress;
+use weft_types::{BootTime, DiskId, PgId};
+
+pub(super) type Shared = Rc<RefCell<State>>;
+
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) disks: BTreeMap<DiskId, DiskScrub>,
+    /// What the budget allows.
+    pub(super) paces: Paces,
+    /// One group is compared at a time.
+    pub(super) compares: bool,
+    /// A task has ended, or an administrator has asked: the next tick looks for work.
+    pub(super) has_news: bool,
+}
+
+#[derive(Default)]
+pub(super) struct DiskScrub {
+    pub(super) replicas: BTreeMap<PgId, Replica>,
+    /// The replica whose task runs.
+    pub(super) running: Option<PgId>,
+    /// The replica that is to be verified now, and its pace. The task of any other ends after its chunk.
+    pub(super) chosen: Option<PgId>,
+    pub(super) bytes_per_second: u64,
+    pub(super) serial: u64,
+    pub(super) saved: BootTime,
+    pub(super) is_unsaved: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Replica {
+    pub(super) progress: ReplicaProgress,
+    /// An administrator waits for these.
+    pub(super) verify_now: bool,
+    pub(super) compare_now: bool,
+    /// Whose replica is right where they differ, until the comparison has ended.
+    pub(super) trust: Option<DiskId>,
+    /// Counts the administrator's requests, so that a task that began earlier does not answer a later one.
+    pub(super) asked: u64,
+    /// A verification or comparison that could not end waits until then, and twice as long the next time.
+    pub(super) verify_after: BootTime,
+    pub(super) compare_after: BootTime,
+    pub(super) compare_pause: Duration,
+    pub(super) repaired_blocks: u64,
+    pub(super) outvoted_chunks: u64,
+}
+
+impl State {
+    pub(super) fn replica(&mut self, key: GroupKey) -> Option<&mut Replica> {
+        self.disks.get_mut(&key.disk)?.replicas.get_mut(&key.pg)
+    }
+
+    /// For a change that has to be saved.
+    pub(super) fn change(&mut self, key: GroupKey) -> Option<&mut Replica> {
+        self.disks.get_mut(&key.disk)?.is_unsaved = true;
+        self.replica(key)
+    }
+}

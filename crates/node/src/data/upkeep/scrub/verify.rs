@@ -1,0 +1,105 @@
+//! Reads every block of one replica from its device, checks it against its hash, and repairs what is damaged.
+//!
+//! Guarantees: one read at a time, within the pace; the position is noted after each chunk. Must not know: why it is this replica's turn.
+
+use super::super::repair;
+use super::super::verification::damaged_in;
+use super::state::Shared;
+use crate::data::group_key::GroupKey;
+use crate::data::host::Host;
+use crate::data::tasks::Access;
+use std::time::Duration;
+use weft_types::{BlockIndex, BlockRange, BootTime, ChunkId, ChunkIndex, ObjectId};
+
+pub(super) const FIRST_CHUNK: ChunkId = ChunkId { object: ObjectId(0), index: ChunkIndex(0) };
+/// One read: large enough to be sequential, small enough not to delay a guest's read on the same disk.
+pub(super) const SMALL_READ_BLOCKS: u16 = 64;
+/// From this pace on, seeks would cost a hard disk more than the reads do.
+const LARGE_READS_FROM: u64 = 16 << 20;
+const LARGE_READ_BLOCKS: u16 = 256;
+/// After a stall the scrub makes up for no more than this.
+const CATCH_UP: Duration = Duration::from_millis(100);
+const RETRY: Duration = Duration::from_secs(5);
+
+pub(super) async fn replica<N: Access>(node: N, state: Shared, key: GroupKey) {
+    let ended = chunks(&node, &state, key).await;
+    let mut state = state.borrow_mut();
+    state.has_news = true;
+    state.disks.entry(key.disk).and_modify(|disk| disk.running = None);
+    if let (None, Some(replica)) = (ended, state.replica(key)) {
+        replica.verify_after = node.host().now() + RETRY;
+    }
+}
+
+/// `None` when the replica cannot be read now.
+async fn chunks<N: Access>(node: &N, state: &Shared, key: GroupKey) -> Option<()> {
+    let mut due = node.host().now();
+    while state.borrow().disks.get(&key.disk)?.chosen == Some(key.pg) {
+        let (asked, from) =
+            state.borrow_mut().replica(key).map(|it| (it.asked, it.progress.resume.unwrap_or(FIRST_CHUNK)))?;
+        let (blocks, listed) = node.act(|rooms| {
+            let machines = &mut rooms.machines;
+            let blocks = machines.groups.groups.get(&key).filter(|_| machines.run.is_running())?.chunk_size.blocks();
+            let store = machines.disks.store(key).ok()?;
+            let listed = store.chunks_from(key.pg, from, 2).ok()?;
+            listed.first().into_iter().for_each(|(chunk, _)| store.verify_trailer(key.pg, *chunk));
+            Some((blocks, listed))
+        })?;
+        let (repaired, unrepairable) = match listed.first() {
+            Some((first, _)) => chunk(node, state, key, (*first, blocks), &mut due).await?,
+            None => (0, 0),
+        };
+        let mut state = state.borrow_mut();
+        let replica = state.change(key)?;
+        replica.repaired_blocks += repaired;
+        if replica.asked != asked {
+            continue;
+        }
+        let progress = &mut replica.progress;
+        progress.unrepairable_so_far += unrepairable;
+        progress.resume = listed.get(1).map(|(chunk, _)| *chunk);
+        if progress.resume.is_none() {
+            progress.unrepairable_blocks = std::mem::take(&mut progress.unrepairable_so_far);
+            (progress.verified_at, progress.was_verified) = (node.host().wall_seconds(), true);
+            replica.verify_now = false;
+            break;
+        }
+    }
+    Some(())
+}
+
+/// Returns how many blocks were repaired, and how many could not be.
+async fn chunk<N: Access>(
+    node: &N,
+    state: &Shared,
+    key: GroupKey,
+    (chunk, blocks): (ChunkId, u16),
+    due: &mut BootTime,
+) -> Option<(u64, u64)> {
+    let (host, mut first, mut repaired, mut unrepairable) = (node.host(), 0, 0, 0);
+    while first < blocks {
+        let pace = state.borrow().disks.get(&key.disk)?.bytes_per_second.max(super::LEAST_PACE);
+        let most = if pace >= LARGE_READS_FROM { LARGE_READ_BLOCKS } else { SMALL_READ_BLOCKS };
+        let range = BlockRange::new(BlockIndex(first), most.min(blocks - first));
+        first += range.count;
+        let damaged = damaged_in(node, key, chunk, range).await.ok()?;
+        node.act(|rooms| rooms.machines.counters.scrubbed_blocks += u64::from(range.count));
+        for (at, bad) in damaged.iter().enumerate() {
+            if repair::repair(node, *bad).await {
+                repaired += 1;
+                continue;
+            }
+            // Each failure takes seconds and makes an event. What guests have overwritten meanwhile is no loss.
+            unrepairable +=
+                damaged_in(node, key, chunk, range).await.map_or(damaged.len() - at, |still| still.len()) as u64;
+            break;
+        }
+        let now = host.now();
+        let cost = Duration::from_secs_f64(range.byte_len() as f64 / pace as f64);
+        *due = if now.since(*due) > CATCH_UP { now } else { *due } + cost;
+        if *due > now {
+            host.sleep(due.since(now)).await;
+        }
+    }
+    Some((repaired, unrepairable))
+}

@@ -1,0 +1,78 @@
+//! Messages of the scrub: between the replicas of a group, and to the administrator (decision 0058).
+
+use serde::{Deserialize, Serialize};
+use weft_types::{ChunkId, DiskId, Epoch, LogPosition, MapVersion, PgId};
+
+/// From the primary of a group to one of its replicas. Refused in any other epoch.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct ScrubRequest {
+    pub pg: PgId,
+    pub map_version: MapVersion,
+    pub epoch: Epoch,
+    pub disk: DiskId,
+    pub step: ScrubStep,
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub enum ScrubStep {
+    /// Answered by [`ChunkSums`] of the chunks from `from` up to `until`, once the replica's log contains `at_least`.
+    Sums { from: ChunkId, until: Option<ChunkId>, at_least: LogPosition },
+    /// The replica is wrong in these chunks. It saves them aside, leaves the in-sync set, and is resynced in full.
+    Outvoted { chunks: Vec<ChunkId> },
+    /// The replica is about to become the primary, and compares the group then.
+    Compare { trust: Option<DiskId> },
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct ChunkSums {
+    pub chunks: Vec<ChunkSum>,
+    /// The first chunk that the answer does not cover, if that lies before the end that was asked for.
+    pub next: Option<ChunkId>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct ChunkSum {
+    pub chunk: ChunkId,
+    /// Of the last entry that changed it.
+    pub version: LogPosition,
+    pub contents: SummedContents,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub enum SummedContents {
+    /// No block is present, which equals no chunk.
+    Empty,
+    /// BLAKE3 over the numbers and hashes of its blocks.
+    Sum([u8; 16]),
+    /// Its trailer is lost.
+    Unknown,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub enum ScrubAction {
+    Status,
+    /// Scrub now. Where the replicas differ and this disk has one, it counts as right.
+    Start {
+        trust: Option<DiskId>,
+    },
+}
+
+/// Where the scrub of one replica stands.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct ReplicaScrub {
+    pub pg: PgId,
+    pub disk: DiskId,
+    pub is_primary: bool,
+    /// A verification that an administrator asked for has not ended.
+    pub verifies: bool,
+    /// The same of a comparison and its repairs. It counts only on the primary.
+    pub compares: bool,
+    /// Found and repaired since the administrator asked.
+    pub repaired_blocks: u64,
+    /// Chunks in which this replica was outvoted since then.
+    pub outvoted_chunks: u64,
+    /// As of the last verification.
+    pub unrepairable_blocks: u64,
+    /// As of the last comparison: chunks that differ, and of which the scrub cannot tell the right copy.
+    pub undecided_chunks: u64,
+}

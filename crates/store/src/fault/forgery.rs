@@ -1,0 +1,24 @@
+//! Changes a block of a chunk file together with its hash, as bad memory or a bug may. No check of a single replica can find that.
+
+use crate::chunk_file::{Trailer, chunk_path};
+use crate::disk::{Disk, DiskFile, OpenMode};
+use std::io;
+use weft_types::{BLOCK_SIZE, BlockIndex, ChunkId, ChunkSize, PgId, block_hash};
+
+/// On a disk that is not open.
+///
+/// # Errors
+/// When the chunk has no file, or that has no trailer.
+pub fn forge_block<D: Disk>(
+    disk: &D,
+    (pg, chunk, size): (PgId, ChunkId, ChunkSize),
+    block: BlockIndex,
+    byte: u8,
+) -> io::Result<()> {
+    let (file, bytes) = (disk.open(&chunk_path(pg, chunk), OpenMode::Existing)?, [byte; BLOCK_SIZE]);
+    let mut trailer = Trailer::read(&file, pg, chunk, size)?.ok_or(io::ErrorKind::InvalidData)?;
+    trailer.hashes[usize::from(block.0)] = Some(block_hash(pg.volume, chunk, block, &bytes));
+    file.write_at(&bytes, u64::from(block.0) * BLOCK_SIZE as u64)?;
+    file.write_at(&trailer.encode(size), Trailer::slot_offset(size, trailer.mark.serial))?;
+    file.sync_data()
+}

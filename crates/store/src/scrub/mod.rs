@@ -1,0 +1,11 @@
+//! What the scrub needs of a disk (decision 0058): sums over the contents of chunks, copies of outvoted chunks, and its own progress.
+//!
+//! Must not know: other replicas, the pace.
+
+mod aside;
+mod progress;
+mod sums;
+
+pub use aside::{ASIDE_DIR, AsideJob};
+pub use progress::{Progress, ReplicaProgress};
+pub use sums::{ContentSum, SumJob};

@@ -1,0 +1,82 @@
+//! One sum over the block hashes of a chunk. No data are read.
+//!
+//! Guarantees: replicas with the same blocks have the same sum, whether a block is in the journal or in its chunk file.
+
+use crate::chunk_file::ChunkCache;
+use crate::disk::Disk;
+use crate::error::Result;
+use crate::inventory::TrailerMark;
+use crate::overlay::ChunkOverlay;
+use crate::query::{Found, found_in};
+use crate::store::Store;
+use std::sync::Arc;
+use weft_types::checksum::zero_hash;
+use weft_types::{BlockHash, BlockIndex, BlockRange, ChunkId, ChunkSize, PgId};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ContentSum {
+    Empty,
+    Of([u8; 16]),
+    /// The trailer is lost, or cannot be read.
+    Unknown,
+}
+
+/// Knows the journal as it was when the job was made. May run on any thread.
+pub struct SumJob<D: Disk> {
+    pg: PgId,
+    chunk: ChunkId,
+    size: ChunkSize,
+    /// `None`: the chunk has no file.
+    known: Option<TrailerMark>,
+    overlay: Option<ChunkOverlay>,
+    cache: Arc<ChunkCache<D>>,
+}
+
+impl<D: Disk> SumJob<D> {
+    #[must_use]
+    pub fn run(&self) -> ContentSum {
+        let open = self.known.map(|known| self.cache.open_uncached(self.pg, self.chunk, self.size, known));
+        let Ok(open) = open.transpose() else { return ContentSum::Unknown };
+        let whole = BlockRange::new(BlockIndex(0), self.size.blocks());
+        let mut listed = Vec::new();
+        for (block, found) in whole.blocks().zip(found_in(open, self.overlay.as_ref(), whole)) {
+            let hash = match found {
+                Found::Content(hash) => hash,
+                Found::Zeros => zero_hash(self.pg.volume, self.chunk, block),
+                Found::Hole => BlockHash::HOLE,
+                Found::Nothing => continue,
+                Found::Unknown => return ContentSum::Unknown,
+            };
+            listed.extend_from_slice(&block.0.to_le_bytes());
+            listed.extend_from_slice(&hash.0.to_le_bytes());
+        }
+        if listed.is_empty() {
+            return ContentSum::Empty;
+        }
+        let mut sum = [0; 16];
+        blake3::Hasher::new().update(&listed).finalize_xof().fill(&mut sum);
+        ContentSum::Of(sum)
+    }
+}
+
+impl<D: Disk> Store<D> {
+    /// # Errors
+    /// When there is no such replica.
+    pub fn prepare_sum(&self, pg: PgId, chunk: ChunkId) -> Result<SumJob<D>> {
+        let group = self.group(pg)?;
+        Ok(SumJob {
+            pg,
+            chunk,
+            size: group.chunk_size,
+            known: group.chunks.get(&chunk).map(|base| base.mark),
+            overlay: group.overlay.get(&chunk).cloned(),
+            cache: Arc::clone(&self.cache),
+        })
+    }
+
+    /// What a scrub of the replica reads at most. Costs nothing.
+    #[must_use]
+    pub fn bytes_to_scrub(&self, pg: PgId) -> u64 {
+        self.groups.get(&pg).map_or(0, |group| group.chunks.len() as u64 * u64::from(group.chunk_size.bytes()))
+    }
+}

@@ -1,0 +1,91 @@
+//! Reads of chunks that are not open, and reads through the kernel's ring.
+
+use super::model::{VOLUME, block_bytes, chunk, expected, fresh, identity, pg, small_chunks, write};
+use crate::chunk_file::chunk_path;
+use crate::disk::OpenMode;
+use crate::fault::SimDisk;
+use crate::mutants::plant;
+use crate::{Disk, DiskFile, Mutant, ReadOutcome, ReadRing, RealDisk, Store, StoreConfig};
+use weft_types::{BlockIndex, BlockRange};
+
+const CHUNKS: u32 = 4;
+
+fn config() -> StoreConfig {
+    StoreConfig { open_chunks: 1, ..StoreConfig::small() }
+}
+
+/// Writes the block of every chunk with the contents of this tag.
+fn commit<D: Disk>(store: &mut Store<D>, block: u16, tag: u64) {
+    for index in 0..CHUNKS {
+        let entry = write(store.log_end(pg(0)).unwrap(), 1, chunk(1, index), block, 1, tag - u64::from(block));
+        let end = entry.header.position;
+        store.append(pg(0), &[entry]).unwrap();
+        store.set_committed(pg(0), end).unwrap();
+    }
+}
+
+fn all_read_as<D: Disk>(store: &Store<D>, block: u16, tag: u64) -> bool {
+    let range = BlockRange::new(BlockIndex(block), 1);
+    (0..CHUNKS).all(|index| store.read_now(pg(0), chunk(1, index), range).unwrap().0 == block_bytes(tag))
+}
+
+#[test]
+fn a_closed_chunk_is_read_without_its_trailer_and_as_the_last_checkpoint_left_it() {
+    let is_read_right = |mutant| {
+        plant(mutant);
+        let disk = SimDisk::new(64 << 20);
+        let mut store = fresh(&disk, &config());
+        commit(&mut store, 0, 10);
+        store.checkpoint_now().unwrap();
+        assert!(all_read_as(&store, 0, 10));
+        commit(&mut store, 1, 11);
+        store.checkpoint_now().unwrap();
+        let is_current = all_read_as(&store, 1, 11);
+        for index in 0..CHUNKS {
+            let file = disk.open(&chunk_path(pg(0), chunk(1, index)), OpenMode::Existing).unwrap();
+            file.set_len(small_chunks().bytes().into()).unwrap();
+        }
+        is_current && all_read_as(&store, 0, 10)
+    };
+    assert!(is_read_right(None));
+    assert!(!is_read_right(Some(Mutant::OutdatedClosedTrailer)));
+}
+
+#[test]
+fn the_ring_reads_from_journal_and_chunk_file_and_gives_no_damaged_block() {
+    let Ok(mut ring) = ReadRing::new() else {
+        return eprintln!("io_uring is forbidden here, and threads take its place");
+    };
+    let directory = tempfile::tempdir().unwrap();
+    let disk = RealDisk::new(directory.path()).unwrap();
+    let config = StoreConfig::small();
+    Store::format(&disk, identity(), &config).unwrap();
+    let mut store = Store::open(disk.clone(), expected(), config).unwrap().0;
+    store.register_volume(VOLUME, small_chunks()).unwrap();
+    store.create_pg(pg(0)).unwrap();
+    commit(&mut store, 0, 10);
+    store.checkpoint_now().unwrap();
+    assert!(all_read_as(&store, 0, 10));
+    commit(&mut store, 2, 12);
+    let file = |index| disk.open(&chunk_path(pg(0), chunk(1, index)), OpenMode::Existing).unwrap();
+    file(0).drop_cached_pages();
+    file(1).write_at(b"rot", 100).unwrap();
+    file(2).set_len(100).unwrap();
+    for index in 0..CHUNKS {
+        let job = store.prepare_read(pg(0), chunk(1, index), BlockRange::new(BlockIndex(0), 3)).unwrap();
+        let planned = job.plan().unwrap();
+        ring.place_for(&planned).unwrap().push(planned, index);
+    }
+    let (whole, mut ended) = ([&block_bytes(10)[..], &[0; 4096], &block_bytes(12)].concat(), Vec::new());
+    while ended.len() < CHUNKS as usize {
+        ring.poll(|index, outcome| {
+            ended.push((
+                index,
+                outcome.map(|it| matches!(it, ReadOutcome::Done { bytes, bad } if bytes == whole && bad.is_empty())),
+            ));
+        });
+        std::thread::yield_now();
+    }
+    ended.sort_unstable();
+    assert_eq!(ended, [(0, Some(true)), (1, None), (2, None), (3, Some(true))]);
+}
