@@ -67,22 +67,22 @@ weft_types::planted_bugs! {
     AbandonOnFailedDisk,
     /// Two replicas on one node exchange messages without a limit, so a turn may never end.
     UnboundedLocalMessages,
-    /// A node confirms a map that only its first shard has applied (decision 0057).
+    /// A node confirms a map that only its first shard has applied (decision 0058).
     AppliedOfFirstShard,
-    /// A shard forwards a request without checking that its client speaks for the session (decision 0057).
+    /// A shard forwards a request without checking that its client speaks for the session (decision 0058).
     ForwardForAnySession,
-    /// A flush counts the groups of other shards as flushed (decision 0057).
+    /// A flush counts the groups of other shards as flushed (decision 0058).
     FlushOnlyHere,
-    /// A clean stop is over when the first shard has stopped (decision 0057).
+    /// A clean stop is over when the first shard has stopped (decision 0058).
     StopWithFirstShard,
-    /// Each shard takes the whole part of the journals that its node has (decisions 0018, 0057).
+    /// Each shard takes the whole part of the journals that its node has (decisions 0018, 0058).
     JournalPartPerShard,
-    /// The scrub compares a chunk that was written while the replicas answered (decision 0058).
+    /// The scrub compares a chunk that was written while the replicas answered (decision 0059).
     CompareTouched,
-    /// The scrub takes the primary for right where the replicas differ (decision 0058).
+    /// The scrub takes the primary for right where the replicas differ (decision 0059).
     PrimaryIsRight,
-    /// The scrub repairs although no majority agrees (decision 0058).
+    /// The scrub repairs although no majority agrees (decision 0059).
     TieIsMajority,
-    /// The scrub has a replica resynced from a primary that is wrong in another chunk (decision 0058).
+    /// The scrub has a replica resynced from a primary that is wrong in another chunk (decision 0059).
     ResyncFromOddPrimary,
 }

@@ -69,7 +69,7 @@ pub enum DataRequest {
     Scrub(ScrubRequest),
 }
 
-/// Only a mount sees the whole latency of a request, so nodes go by what it says (decision 0056).
+/// Only a mount sees the whole latency of a request, so nodes go by what it says (decision 0057).
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum Feedback {
     /// A guest is delayed by others. For [`FEEDBACK_LASTS`], each other session should have no more than this under way at the node.

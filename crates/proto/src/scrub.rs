@@ -1,4 +1,4 @@
-//! Messages of the scrub: between the replicas of a group, and to the administrator (decision 0058).
+//! Messages of the scrub: between the replicas of a group, and to the administrator (decision 0059).
 
 use serde::{Deserialize, Serialize};
 use weft_types::{ChunkId, DiskId, Epoch, LogPosition, MapVersion, PgId};

@@ -70,7 +70,7 @@ pub enum Event {
         /// Guests use the node, so copies go in small pieces, one at a time.
         yields: bool,
     },
-    /// The scrub found that this member's contents differ from the majority's. It withdraws, and is resynced in full (decision 0058).
+    /// The scrub found that this member's contents differ from the majority's. It withdraws, and is resynced in full (decision 0059).
     Outvoted,
     /// The scrub found the same of this primary, and that member is right in everything: it is to lead.
     GiveWay(DiskId),

@@ -1,4 +1,4 @@
-//! One queue for each flow of requests, and a window on what each flow has under way (decision 0056).
+//! One queue for each flow of requests, and a window on what each flow has under way (decision 0057).
 //!
 //! A mount's flows are files, a node's are sessions. Guarantees: the requests of one flow start in order; a flow never waits for
 //! another one; under any window a flow is served an eighth of the time. Must not know: what a request is, who sets the window.

@@ -39,11 +39,11 @@ impl FeatureLevel {
     pub const DISK_RESIZE: Self = Self(12);
     /// Events are recorded with their [`crate::EventKind`].
     pub const TYPED_EVENTS: Self = Self(12);
-    /// A node may have several data threads, each with a port of its own (decision 0057).
+    /// A node may have several data threads, each with a port of its own (decision 0058).
     pub const SHARDS: Self = Self(13);
-    /// Mounts tell nodes of their guests' latency (decision 0056).
+    /// Mounts tell nodes of their guests' latency (decision 0057).
     pub const FEEDBACK: Self = Self(13);
-    /// The scrub compares the replicas of a group (decision 0058).
+    /// The scrub compares the replicas of a group (decision 0059).
     pub const COMPARED_REPLICAS: Self = Self(13);
     /// All that this release knows.
     pub const KNOWN: Self = Self::SHARDS;

@@ -1,4 +1,4 @@
-//! Shards: the data threads of one node, each with some of its disks and a port of its own (decision 0057).
+//! Shards: the data threads of one node, each with some of its disks and a port of its own (decision 0058).
 
 use crate::ids::DiskId;
 use serde::{Deserialize, Serialize};

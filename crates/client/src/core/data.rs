@@ -42,7 +42,7 @@ pub struct DataCoreConfig {
     pub fail_after: Option<Duration>,
     /// Data of operations that are not answered; more wait.
     pub bytes_in_flight: usize,
-    /// Whether files are held to windows for each other's sake (decision 0056). Always, but in tests that need deep queues.
+    /// Whether files are held to windows for each other's sake (decision 0057). Always, but in tests that need deep queues.
     pub is_fair: bool,
 }
 

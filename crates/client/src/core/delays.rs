@@ -1,4 +1,4 @@
-//! Notices guests that others delay, and finds the window that protects them (decision 0056).
+//! Notices guests that others delay, and finds the window that protects them (decision 0057).
 //!
 //! A guest is a file. One with little under way is watched: its latencies, against those that it has when it is left alone, give the share
 //! of its rate that it keeps. Its window narrows while that share is below the target, and widens above it. Guarantees: a file is never

@@ -1,4 +1,4 @@
-//! Which port of a node serves which of its disks (decision 0057).
+//! Which port of a node serves which of its disks (decision 0058).
 //!
 //! A node forwards what comes to the wrong one of its ports, so what is known here may be incomplete or old.
 

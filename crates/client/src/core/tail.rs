@@ -1,4 +1,4 @@
-//! The 99th percentile of a mount's latencies, for the nodes that pace their background work by it (decision 0056).
+//! The 99th percentile of a mount's latencies, for the nodes that pace their background work by it (decision 0057).
 
 use std::time::Duration;
 use weft_proto::data::BUSY_INTERVAL;

@@ -1,4 +1,4 @@
-//! Threads that take TLS, sockets and hashing off a session's own thread (decision 0057).
+//! Threads that take TLS, sockets and hashing off a session's own thread (decision 0058).
 //!
 //! Each has its own connections. Numbers, routes and retries stay with the session. Guarantees: every call is answered once, on the
 //! session's thread, so it counts as under way until then; the core bounds how many there are. Must not know: what a request means.

@@ -1,4 +1,4 @@
-//! Finds the ports of each node's data threads, so that requests need not be forwarded (decision 0057).
+//! Finds the ports of each node's data threads, so that requests need not be forwarded (decision 0058).
 //!
 //! Guarantees: the core hears only of ports that have answered. A firewall that blocks one costs speed, and no request.
 

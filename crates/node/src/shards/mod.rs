@@ -1,4 +1,4 @@
-//! The data threads of a node as one data side (decision 0057).
+//! The data threads of a node as one data side (decision 0058).
 //!
 //! | file | subject |
 //! |---|---|

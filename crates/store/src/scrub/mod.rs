@@ -1,4 +1,4 @@
-//! What the scrub needs of a disk (decision 0058): sums over the contents of chunks, copies of outvoted chunks, and its own progress.
+//! What the scrub needs of a disk (decision 0059): sums over the contents of chunks, copies of outvoted chunks, and its own progress.
 //!
 //! Must not know: other replicas, the pace.
 

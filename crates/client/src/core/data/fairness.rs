@@ -1,4 +1,4 @@
-//! Reads and writes wait in the queue of their file while another guest is delayed, and the nodes hear how the guests fare (decision 0056).
+//! Reads and writes wait in the queue of their file while another guest is delayed, and the nodes hear how the guests fare (decision 0057).
 //!
 //! Guarantees: nothing waits here without a window. An operation that waits has not been sent, and has no number.
 

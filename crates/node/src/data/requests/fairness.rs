@@ -1,4 +1,4 @@
-//! Holds greedy sessions to the window that the mount of a delayed guest asks for (decision 0056).
+//! Holds greedy sessions to the window that the mount of a delayed guest asks for (decision 0057).
 //!
 //! Guarantees: nothing waits here while no mount asks; no request waits for longer than [`LONGEST_WAIT`]; a session that asks for the
 //! narrowest window is not held to it, for its mount does that file by file. Must not know: how a mount finds its window.

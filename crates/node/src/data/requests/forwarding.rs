@@ -1,4 +1,4 @@
-//! Requests that came to another shard of this node than the one that leads their group (decision 0057).
+//! Requests that came to another shard of this node than the one that leads their group (decision 0058).
 //!
 //! Mounts of earlier releases send everything to the first shard, and so do those that cannot reach the other ports. Guarantees: the client
 //! hears the answer of the leading shard, or that there is none; what is under way is bounded. Must not know: what a request means.

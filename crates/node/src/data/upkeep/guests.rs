@@ -1,4 +1,4 @@
-//! How the guests of a node fare beside its background work, by what their mounts report (decision 0056).
+//! How the guests of a node fare beside its background work, by what their mounts report (decision 0057).
 //!
 //! A mount reports only while its guests wait for storage much of the time. Must not know: what the background work is.
 

@@ -1,4 +1,4 @@
-//! The primary compares the replicas of its group, page by page, and has a wrong one resynced (decision 0058).
+//! The primary compares the replicas of its group, page by page, and has a wrong one resynced (decision 0059).
 //!
 //! Guarantees: a chunk counts only if nothing changed it between the position that the primary noted and the last answer, so a write
 //! under way is never taken for damage. Must not know: when a group is due.

@@ -1,4 +1,4 @@
-//! The scrub: every replica is verified, and compared with the others of its group, once in a period (decision 0058).
+//! The scrub: every replica is verified, and compared with the others of its group, once in a period (decision 0059).
 //!
 //! | file | subject |
 //! |---|---|

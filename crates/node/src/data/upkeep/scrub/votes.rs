@@ -1,4 +1,4 @@
-//! Which replicas of a group are wrong, by the sums of their chunks, and what follows from it (decision 0058).
+//! Which replicas of a group are wrong, by the sums of their chunks, and what follows from it (decision 0059).
 //!
 //! Guarantees: nothing is repaired unless every chunk that differs has a majority, or a replica that the administrator trusts; the source
 //! of a repair is right in every chunk. Must not know: how sums are gathered.
