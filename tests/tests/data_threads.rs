@@ -37,7 +37,7 @@ fn forwarded(cluster: &Cluster) -> u64 {
 
 #[test]
 fn two_data_threads_serve_through_a_failover_a_new_disk_and_a_firewall() {
-    let cluster = Cluster::start_with(&["--disks", "2", "--data-threads", "2", "--journal-mib", "64"]);
+    let cluster = Cluster::start_with(&["--disks", "2", "--data-threads", "2"]);
     assert_eq!(cluster.counters("data_threads"), [2; 3]);
     let threaded = cluster.files().join("threaded");
     let log = cluster.files().join("threaded.log");

@@ -41,7 +41,7 @@ fn chunk_of(path: &Path) -> (PgId, ChunkId, ChunkSize) {
 
 /// A cluster whose one file lies in chunk files, and the contents of that.
 fn with_a_file() -> (Cluster, Vec<u8>) {
-    let cluster = Cluster::start_with(&["--journal-mib", "64"]);
+    let cluster = Cluster::start();
     let good = pattern(7, 0, CHUNKS << 22);
     fs::write(cluster.mount().join("file"), &good).unwrap();
     File::open(cluster.mount().join("file")).unwrap().sync_all().unwrap();

@@ -16,7 +16,7 @@ fn severity(what: &str) -> Option<Severity> {
     event(None, what).severity()
 }
 
-/// Each kind with a text that release 0.1 has for it.
+/// Each kind with a text that release 0.1 has for it, or `-` if that release has no such event.
 fn kinds() -> Vec<(EventKind, &'static str)> {
     let kinds: Vec<EventKind> = (0..128).filter_map(|position| decode(&[position]).ok()).collect();
     let texts = include_str!("../../released/untyped-events.txt").lines().map(|line| line.split_once(' ').unwrap());
@@ -30,7 +30,7 @@ fn kinds() -> Vec<(EventKind, &'static str)> {
 
 #[test]
 fn every_kind_is_classified_as_its_text_was() {
-    for (kind, text) in kinds() {
+    for (kind, text) in kinds().into_iter().filter(|(_, text)| *text != "-") {
         let untyped = event(None, text);
         assert_eq!((kind.severity(), kind.is_of_a_group()), (untyped.severity(), untyped.is_of_a_group()), "{kind:?}");
     }

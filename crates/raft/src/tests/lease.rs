@@ -62,6 +62,10 @@ async fn a_node_that_hears_its_leader_does_not_depose_it() {
         cluster.group(follower).status().leader.is_some_and(|(id, _)| id == NodeId(leader))
     })
     .await;
+    // Heartbeats rest after a quorum round for as long as a candidate waits, so right after one a follower hears nothing.
+    tokio::time::sleep(super::config(std::path::Path::new(""), NodeId(leader)).timing.promise()).await;
+    let calls = cluster.net.calls_to(NodeId(follower));
+    until("heartbeats are back", || cluster.net.calls_to(NodeId(follower)) >= calls + 2).await;
     // It waits for the leader's silence, which does not come.
     cluster.group(follower).campaign().await.unwrap();
     assert_eq!(cluster.group(follower).status().term, term);

@@ -100,19 +100,22 @@ impl Progress {
     pub fn record_minimum(&mut self, cluster: &Cluster, node: NodeId) {
         let now = cluster.now();
         let Some(life) = cluster.life_of(node) else { return };
-        let Some(map) = cluster.process(node).and_then(|p| p.turn.map()) else {
-            return;
-        };
-        for record in &map.pgs {
-            let leads = record.primary_member().is_some_and(|member| member.node == node);
-            let level = record.boxes_with(weft_types::Member::is_level);
-            let known = self.short.get(&record.pg).is_some_and(|(by, of, _)| (*by, *of) == (node, life));
-            if !leads || level >= usize::from(record.min_in_sync) {
+        let Some(process) = cluster.process(node) else { return };
+        let maps: Vec<_> = process.turn.all().filter_map(|shard| Some((shard.shard_facts(), shard.map()?))).collect();
+        let mut short: BTreeMap<PgId, bool> = BTreeMap::new();
+        for (facts, record) in maps.iter().flat_map(|(facts, map)| map.pgs.iter().map(move |record| (facts, record))) {
+            let leads = record.primary_member().is_some_and(|member| member.node == node && facts.has(member.disk));
+            let is_short = record.boxes_with(weft_types::Member::is_level) < usize::from(record.min_in_sync);
+            *short.entry(record.pg).or_default() |= leads && is_short;
+        }
+        for (pg, is_short) in short {
+            let known = self.short.get(&pg).is_some_and(|(by, of, _)| (*by, *of) == (node, life));
+            if !is_short {
                 if known {
-                    self.short.remove(&record.pg);
+                    self.short.remove(&pg);
                 }
             } else if !known {
-                self.short.insert(record.pg, (node, life, now));
+                self.short.insert(pg, (node, life, now));
             }
         }
     }

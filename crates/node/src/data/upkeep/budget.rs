@@ -172,6 +172,7 @@ mod tests {
     fn a_guest_that_starts_during_a_resync_is_measured_at_the_least_pace() {
         let mut node = Node::new(None);
         node.observed.is_disturbed = true;
+        node.run(2, 0, |_| None);
         let pace = node.run(40, 5000, |pace| Some(1000 + pace * 10));
         assert!((15..100).contains(&pace), "{pace}");
     }

@@ -17,14 +17,14 @@ mod state;
 mod verify;
 mod votes;
 
-use super::background_work::{BackgroundWork, Occasion};
-use super::budget::Paces;
 use crate::data::disks::Disks;
 use crate::data::group_key::GroupKey;
 use crate::data::groups::Machines;
 use crate::data::host::Host;
 use crate::data::settings::NodeSettings;
 use crate::data::tasks::{Access, Rooms};
+use crate::data::upkeep::background_work::{BackgroundWork, Occasion};
+use crate::data::upkeep::budget::Paces;
 use state::{DiskScrub, Replica, Shared};
 use std::rc::Rc;
 use std::time::Duration;
@@ -245,10 +245,11 @@ impl<N: Access> BackgroundWork<N> for Scrub {
         }
         let lately = rooms.machines.host.wall_seconds().saturating_sub(settings.scrub_period.as_secs() / 2);
         let replicas = || state.disks.values().flat_map(|disk| disk.replicas.values());
-        let done =
-            replicas().filter(|it| it.progress.was_verified && it.progress.verified_at > lately && !it.verify_now);
-        let progress =
-            WorkProgress { done: done.count() as u64, total: replicas().count() as u64, unit: WorkUnit::Groups };
+        let is_done = |it: &Replica| it.progress.was_verified && it.progress.verified_at > lately && !it.verify_now;
+        let done_on =
+            |disk: &DiskScrub| disk.replicas.iter().filter(|(pg, it)| disk.chosen != Some(**pg) && is_done(it)).count();
+        let done = state.disks.values().map(done_on).sum::<usize>() as u64;
+        let progress = WorkProgress { done, total: replicas().count() as u64, unit: WorkUnit::Groups };
         ("verifies every block".to_owned(), Some(progress))
     }
 
