@@ -103,7 +103,7 @@ fn a_majority_repairs_a_block_that_was_changed_with_its_hash_and_an_administrato
     assert!(fs::read(&chunk_files(&cluster, 1)[1]).unwrap() == before, "a replica was changed without a majority");
     let disks = cluster.json(&["disk", "list"]);
     let right = disks.as_array().unwrap().iter().find(|disk| disk["node"] == "node-3").unwrap();
-    eprint!("{}", cluster.ok(&["volume", "scrub", "vms", "--wait", "--trust", right["disk"].as_str().unwrap()]));
+    eprint!("{}", cluster.ok(&["volume", "scrub", "vms", "--wait", "--trust", right["id_text"].as_str().unwrap()]));
     assert_whole(&cluster, &good);
 }
 

@@ -9,7 +9,9 @@ mod forced;
 mod placement;
 mod queue;
 mod rooms;
+mod scrub;
 mod service;
+mod shards;
 mod withheld;
 
 use crate::mutants::{Mutant, plant};
