@@ -69,7 +69,14 @@ fn two_data_threads_serve_through_a_failover_a_new_disk_and_a_firewall() {
     fs::create_dir(&new).unwrap();
     eprint!(
         "{}",
-        cluster.ok(&["disk", "replace", second.unwrap()["id_text"].as_str().unwrap(), "--with", new.to_str().unwrap()])
+        cluster.ok(&[
+            "disk",
+            "replace",
+            second.unwrap()["id_text"].as_str().unwrap(),
+            "--yes",
+            "--with",
+            new.to_str().unwrap()
+        ])
     );
     cluster.wait_healthy();
     assert!(fs::read(&here).unwrap() == data);

@@ -223,6 +223,13 @@ impl Cluster {
         }
     }
 
+    /// Tells the nodes that run.
+    pub(super) async fn use_features(&self, level: weft_types::FeatureLevel) {
+        for sender in self.senders() {
+            sender.send(ToData::Features(level)).await.unwrap();
+        }
+    }
+
     fn senders(&self) -> Vec<Sender<ToData>> {
         self.inner.nodes.borrow().values().map(|node| node.to_data.clone()).collect()
     }

@@ -4,9 +4,7 @@ use super::client::pattern;
 use super::{Client, Cluster, scenario, scenario_with};
 use crate::bridge::ToData;
 use crate::mutants::Mutant;
-use std::rc::Rc;
 use std::time::Duration;
-use weft_meta::Command;
 use weft_proto::scrub::ScrubAction;
 use weft_types::FeatureLevel;
 
@@ -16,10 +14,9 @@ const WRITERS: u32 = 8;
 /// Returns what the scrub took for damage.
 async fn false_alarm(comparisons: u64) -> Option<String> {
     let cluster = Cluster::start(1).await;
-    let known_by = cluster.running().into_iter().map(|node| (node, cluster.incarnation(node))).collect();
-    cluster.command(Command::UseFeatures { up_to: FeatureLevel::COMPARED_REPLICAS, known_by });
+    cluster.use_features(FeatureLevel::COMPARED_REPLICAS).await;
     for index in 0..WRITERS {
-        let client = Rc::new(Client::open(&cluster).await);
+        let client = Client::open(&cluster).await;
         tokio::task::spawn_local(async move {
             for round in 0.. {
                 client.write(client.chunk(1, index), 0, &pattern(round, 1)).await;
@@ -27,12 +24,16 @@ async fn false_alarm(comparisons: u64) -> Option<String> {
         });
     }
     let (volume, primary) = (cluster.volume(), cluster.leader_of(cluster.map().pgs[0].pg));
+    let first = cluster.map().pgs[0].primary;
     while cluster.counter(primary, "scrub_comparisons").await < comparisons {
         let ask = |action| cluster.ask(primary, move |reply| ToData::Scrub { volume, action, reply });
         if !ask(ScrubAction::Status).await.iter().any(|replica| replica.compares) {
             ask(ScrubAction::Start { trust: None }).await;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
+        if cluster.map().pgs[0].primary != first {
+            return Some("the primary was outvoted".to_owned());
+        }
         if let Some(alarm) = cluster.events().into_iter().find(|event| event.starts_with("scrub:")) {
             return Some(alarm);
         }
