@@ -200,7 +200,8 @@ impl Jobs {
         Ok(self.together(&GUEST, images)?.write.map_or(0.0, |figures| figures.iops))
     }
 
-    fn together(&self, job: &Job, files: &[PathBuf]) -> Result<Row, String> {
+    /// The same job on each file, as one row.
+    pub fn together(&self, job: &Job, files: &[PathBuf]) -> Result<Row, String> {
         let images: Vec<Image<'_>> = files.iter().cloned().map(Image::File).collect();
         let guests: Vec<Guest<'_>> = images.iter().map(|image| Guest { job, image }).collect();
         let mut options = self.length_of(job);

@@ -5,7 +5,7 @@
 use super::BenchArguments;
 use super::cap::{self, Caps};
 use super::cost::{self, Processes};
-use super::fio::{Image, Job, Jobs, Row, for_seconds};
+use super::fio::{Job, Jobs, Row};
 use super::network::Network;
 use super::opponents::OTHER_BUILD;
 use super::runs::{self, ruled};
@@ -24,6 +24,8 @@ const VOLUME: &str = "shards";
 /// Enough groups, and chunks in the image, that each of twelve disks gets about a twelfth of the requests.
 const LAYOUT: [&str; 2] = ["--groups=256", "--chunk=1MiB"];
 static JOBS: [Job; 2] = [Job::new("r4k-qd128", "randread", "4k", 128), Job::new("w4k-qd128", "randwrite", "4k", 128)];
+/// A mount has at most 64 writes under way, which would leave each of twelve threads too few to batch. Each has its own image.
+const MOUNTS: u64 = 4;
 const FORWARDED: &str = "requests_forwarded";
 
 #[derive(Serialize)]
@@ -40,15 +42,16 @@ pub struct Measured {
 /// A cluster with a filled image.
 struct Side {
     name: &'static str,
-    /// Before the cluster, so that it ends first.
-    mount: Mount,
+    /// Before the cluster, so that they end first.
+    mounts: Vec<Mount>,
     cluster: DevCluster,
     processes: Processes,
 }
 
 pub fn measure(arguments: &BenchArguments, program: &Path, directory: &Path) -> Result<Vec<Measured>, String> {
     Caps::check()?;
-    let jobs = arguments.jobs();
+    let whole = arguments.jobs();
+    let jobs = Jobs { size: (whole.size_bytes()? / MOUNTS).to_string(), ..whole };
     let wanted: Vec<&Job> = JOBS.iter().filter(|job| jobs.wants(job.name)).collect();
     if wanted.is_empty() {
         return Err(format!("--only names neither {} nor {}", JOBS[0].name, JOBS[1].name));
@@ -114,17 +117,17 @@ impl Side {
             ));
         }
         capture(cluster.weft(&["volume", "create", VOLUME]).args(LAYOUT))?;
-        let mount = Mount::start(&cluster)?;
-        jobs.fill(&[mount.image()])?;
+        let mounts = (0..MOUNTS).map(|number| Mount::start(&cluster, number)).collect::<Result<Vec<_>, _>>()?;
+        jobs.fill(&images(&mounts))?;
         // Reads are to wait for the data threads, and not for the device.
         cluster.read_all_replicas()?;
-        Ok(Self { name, processes: Processes { mount: Some(mount.process.id()), servers }, mount, cluster })
+        Ok(Self { name, processes: Processes { mount: Some(mounts[0].process.id()), servers }, mounts, cluster })
     }
 
     fn run(&self, case: &Case<'_>) -> Result<Row, String> {
         let threads = self.processes.servers.iter().flat_map(|pid| cost::data_threads(*pid).into_keys());
         let _caps = case.capped.then(|| Caps::on(threads)).transpose()?;
-        let fio = || case.jobs.on(case.job, &Image::File(self.mount.image()), &for_seconds(case.jobs.seconds));
+        let fio = || case.jobs.together(case.job, &images(&self.mounts));
         let row = self.processes.measure(case.directory, fio)?;
         row.print(&format!("{:11} {:8}", self.name, if case.capped { "capped" } else { "uncapped" }));
         Ok(row)
@@ -134,17 +137,22 @@ impl Side {
 /// Of [`VOLUME`]: `weft dev` mounts only its own.
 struct Mount {
     point: PathBuf,
+    image: PathBuf,
     process: Child,
 }
 
 impl Mount {
-    fn start(cluster: &DevCluster) -> Result<Self, String> {
-        let point = cluster.mount_point().with_file_name(VOLUME);
+    fn start(cluster: &DevCluster, number: u64) -> Result<Self, String> {
+        let point = cluster.mount_point().with_file_name(format!("{VOLUME}-{number}"));
         let log = point.with_extension("log");
         let file = std::fs::File::create(&log).map_err(|e| format!("could not create {}: {e}", log.display()))?;
         let mut command = cluster.weft(&["mount", "--foreground", VOLUME]);
         command.arg(&point).stdout(Stdio::null()).stderr(file);
-        let mut mount = Self { point, process: command.spawn().map_err(|e| format!("could not run weft: {e}"))? };
+        let mut mount = Self {
+            image: point.join(format!("bench-{number}.fio")),
+            point,
+            process: command.spawn().map_err(|e| format!("could not run weft: {e}"))?,
+        };
         for _ in 0..600 {
             if attempt(Command::new("mountpoint").arg(&mount.point)) {
                 return Ok(mount);
@@ -156,10 +164,10 @@ impl Mount {
         }
         Err(format!("the volume was not mounted: see {}", log.display()))
     }
+}
 
-    fn image(&self) -> PathBuf {
-        self.point.join("bench.fio")
-    }
+fn images(mounts: &[Mount]) -> Vec<PathBuf> {
+    mounts.iter().map(|mount| mount.image.clone()).collect()
 }
 
 impl Drop for Mount {
@@ -191,7 +199,8 @@ pub fn table(all: &[Measured]) -> String {
         );
     }
     text + &format!(
-        "A node has {DISKS} disks; one of another build has one. The cap is of a core, for each data thread. Ratios are to 1 thread.\n\
+        "The depth is that of each of {MOUNTS} mounts.\n\
+         A node has {DISKS} disks; one of another build has one. The cap is of a core, for each data thread. Ratios are to 1 thread.\n\
          The time is per request, of all data threads. The share is of a node's data threads, on the most uneven node.\n\
          Forwarded requests are of each node, in all runs together.\n"
     )

@@ -14,7 +14,9 @@ const GUESTS_GONE: Duration = Duration::from_millis(250);
 /// The scrub gets one part in so many while replicas are copied: what lacks a copy is in more danger than what nobody has read lately.
 const SCRUB_PARTS: u64 = 10;
 /// Of a whole node, whatever the guests suffer.
-const LEAST_BYTES_PER_SECOND: u64 = 9 << 20;
+const LEAST_BYTES_PER_SECOND: u64 = 2 << 20;
+/// The same beside guests whose latency is unknown: nothing would raise the pace again.
+const LEAST_UNMEASURED_BYTES_PER_SECOND: u64 = 9 << 20;
 /// Mounts of earlier releases report nothing. They count as busy with so many requests in one [`BUSY_INTERVAL`], or with one in
 /// service for half of it.
 const BUSY_REQUESTS: u64 = 100;
@@ -72,13 +74,15 @@ impl Budget {
         let (are_busy, suffered) = (self.guests.are_busy(now), self.guests.take_suffering());
         let seem_busy = observed.requests - before.requests >= BUSY_REQUESTS
             || observed.service_time.saturating_sub(before.service_time) >= now.since(at) / 2;
+        let unmeasured = LEAST_UNMEASURED_BYTES_PER_SECOND / u64::from(settings.shards);
         let next = match (observed.is_disturbed, are_busy) {
             // Work that begins beside busy guests begins slowly.
-            (false, _) if are_busy || seem_busy => least,
-            (false, _) => full,
+            (false, true) => least,
+            (false, false) if seem_busy => unmeasured,
+            (false, false) => full,
             (true, true) if suffered => left / 2,
             (true, true) => left + left / 4,
-            (true, false) if seem_busy => left / 2,
+            (true, false) if seem_busy => (left / 2).max(unmeasured),
             (true, false) => left.saturating_mul(4),
         };
         self.left_bytes_per_second = (next < full).then_some(next.max(least));
@@ -175,6 +179,15 @@ mod tests {
         node.run(2, 0, |_| None);
         let pace = node.run(40, 5000, |pace| Some(1000 + pace * 10));
         assert!((15..100).contains(&pace), "{pace}");
+    }
+
+    #[test]
+    fn a_guest_whose_latency_doubles_by_itself_holds_a_resync_back_for_five_minutes() {
+        let mut node = Node::new(None);
+        node.run(3, 5000, |_| Some(1000));
+        node.observed.is_disturbed = true;
+        assert_eq!(node.run(280, 5000, |_| Some(2000)), 2);
+        assert_eq!(node.run(80, 5000, |_| Some(2000)), 200);
     }
 
     #[test]

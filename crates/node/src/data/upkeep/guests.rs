@@ -13,6 +13,9 @@ const TOLERATED: f64 = 1.6;
 const OTHER_WORKLOAD: f64 = 3.0;
 /// What the least pace is taken to cost a guest that was never seen without background work.
 const AT_LEAST_PACE: f64 = 1.3;
+/// A guest that has suffered in so many reports at the least pace, five minutes of them, is taken to have another workload too.
+/// Otherwise a modest change of it would hold healing at that pace for days.
+const PATIENT_REPORTS: u32 = 600;
 const LEARNING_RATE: f64 = 0.25;
 /// A report covers the time before it, and caches take a moment to settle.
 const SETTLING: Duration = Duration::from_secs(1);
@@ -31,6 +34,7 @@ pub(super) enum Disturbance {
 struct Guest {
     heard: BootTime,
     usual_p99_us: Option<f64>,
+    reports_in_vain: u32,
 }
 
 #[derive(Default)]
@@ -43,7 +47,7 @@ pub(crate) struct Guests {
 
 impl Guests {
     pub(crate) fn heard(&mut self, session: SessionId, p99_us: u32, now: BootTime) {
-        let guest = self.busy.entry(session).or_insert(Guest { heard: now, usual_p99_us: None });
+        let guest = self.busy.entry(session).or_insert(Guest { heard: now, usual_p99_us: None, reports_in_vain: 0 });
         guest.heard = now;
         let p99 = f64::from(p99_us.max(1));
         let settled = Some(self.disturbance.0).filter(|_| now.since(self.disturbance.1) >= SETTLING);
@@ -57,7 +61,13 @@ impl Guests {
             (Some(usual), _) if p99 < usual => Some(learn(usual, p99)),
             (usual, _) => usual,
         };
-        self.has_suffered |= guest.usual_p99_us.is_none_or(|usual| p99 > usual * TOLERATED);
+        let suffers = guest.usual_p99_us.is_none_or(|usual| p99 > usual * TOLERATED);
+        guest.reports_in_vain += u32::from(suffers && self.disturbance.0 == Disturbance::LeastPace);
+        if guest.reports_in_vain >= PATIENT_REPORTS {
+            guest.usual_p99_us = guest.usual_p99_us.map(|usual| (p99 / AT_LEAST_PACE).min(2.0 * usual));
+            guest.reports_in_vain = 0;
+        }
+        self.has_suffered |= suffers;
     }
 
     pub(super) fn look(&mut self, now: BootTime, disturbance: Disturbance) {
