@@ -129,6 +129,8 @@ fn no_operation_costs_more_than_is_recorded() {
     const MIB: u32 = 1 << 20;
     let cluster = Cluster::start();
     cluster.wait_healthy();
+    // The first round of the scrub would be counted with the operations.
+    eprint!("{}", cluster.ok(&["volume", "scrub", "vms", "--wait"]));
     let by_timers = COUNTED.map(|(_, by_timers)| by_timers);
     let mut guard = Guard { cluster: &cluster, by_timers, most_requests: None, stall: STALL, too_dear: Vec::new() };
     let path = |name: &str, number: u32| cluster.mount().join(format!("{name}-{number}"));

@@ -182,12 +182,12 @@ mod tests {
     }
 
     #[test]
-    fn a_guest_whose_latency_doubles_by_itself_holds_a_resync_back_for_five_minutes() {
+    fn a_guest_whose_latency_rises_by_itself_holds_a_resync_back_for_five_minutes() {
         let mut node = Node::new(None);
         node.run(3, 5000, |_| Some(1000));
         node.observed.is_disturbed = true;
-        assert_eq!(node.run(280, 5000, |_| Some(2000)), 2);
-        assert_eq!(node.run(80, 5000, |_| Some(2000)), 200);
+        assert_eq!(node.run(280, 5000, |_| Some(2500)), 2);
+        assert_eq!(node.run(80, 5000, |_| Some(2500)), 200);
     }
 
     #[test]
