@@ -67,7 +67,7 @@ fn healthy_clusters_serve_and_their_replicas_agree() {
 fn two_hundred_mounts_that_come_at_once_are_served_under_faults() {
     const MOUNTS: usize = 200;
     let options = Options { crowd: MOUNTS, ..bare() };
-    let verdict = passes(2, &options);
+    let verdict = passes(4, &options);
     assert!(verdict.stats.get("writes answered") > 10 * MOUNTS as u64, "{:?}", verdict.stats);
 }
 
