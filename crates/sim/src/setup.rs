@@ -82,7 +82,9 @@ pub fn build(world: &mut World, options: &Options) {
     if mix.snapshots {
         metadata::prune_periodically(world);
     }
-    if mix.subjects != Subjects::default() {
+    if mix.subjects == Subjects::default() {
+        periodic::sample_debts(world);
+    } else {
         periodic::check_files(world);
     }
     let registered = |world: &World| {

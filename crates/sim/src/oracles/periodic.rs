@@ -43,6 +43,12 @@ pub fn compare_soon(world: &mut World, pg: PgId, tries: u32) {
     }
 }
 
+/// For runs without [`check_files`]: the workload of name leases has size caps recalled too.
+pub fn sample_debts(world: &mut World) {
+    world.oracles.sessions.sample_debts(&world.cluster);
+    world.after(LOOK_EVERY, "look at recalls", sample_debts);
+}
+
 /// Runs the periodic checks of locks and recalls for as long as the run lasts.
 pub fn check_files(world: &mut World) {
     world.oracles.locks.check_table(&world.cluster, &world.workloads, &world.oracles.ledger, &mut world.report);
