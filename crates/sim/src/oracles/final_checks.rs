@@ -34,8 +34,13 @@ pub fn check_healed_cluster(world: &mut World) {
     // leaves the set and is resynced.
     let patience = if world.cluster.damaged_nodes().is_empty() { 5 * SECOND } else { 30 * SECOND };
     let by = world.now() + patience;
-    world.run(by, |world| contents::check_replicas_equal(&world.cluster).is_ok());
-    if let Err(what) = contents::check_replicas_equal(&world.cluster) {
+    let mut verdict = Ok(());
+    world.run(by, |world| {
+        // The first look may get a cached trailer and evict it. Only the second then finds the damage on the disk.
+        verdict = (0..2).try_for_each(|_| contents::check_replicas_equal(&world.cluster));
+        verdict.is_ok()
+    });
+    if let Err(what) = verdict {
         return world.report.fail(Oracle::Replicas, what);
     }
     // An idle member is told again, on a connection that may have to be made first.

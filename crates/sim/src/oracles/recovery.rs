@@ -10,8 +10,8 @@ use weft_types::{ChunkId, DiskId, LogPosition, NodeId, PgId};
 
 #[derive(Default)]
 pub struct Recovery {
-    /// The changed chunks that a killed process would have reported for a resync.
-    changes: BTreeMap<NodeId, BTreeMap<PgId, Changes>>,
+    /// The changed chunks that a killed process would have reported for a resync, each with its last change.
+    changes: BTreeMap<NodeId, Vec<(PgId, ChunkId, LogPosition)>>,
     /// Where a group's log ended on nodes that were killed after their journal lost a write.
     log_ends: BTreeMap<NodeId, (PgId, LogPosition)>,
     /// Disks whose journal has lost a write, or will.
@@ -25,8 +25,10 @@ impl Recovery {
 
     /// Records the changed chunks that a process knows of, just before it is killed.
     pub fn record_changes(&mut self, cluster: &Cluster, id: NodeId) {
-        let told = changes_on(cluster, id);
-        self.changes.insert(id, told);
+        let changes = changes_on(cluster, id).into_iter();
+        let told = changes.flat_map(|(pg, changes)| changes.chunks.into_iter().map(move |chunk| (pg, chunk)));
+        let told = told.map(|(pg, chunk)| (pg, chunk, last_change(cluster, id, pg, chunk).unwrap_or_default()));
+        self.changes.insert(id, told.collect());
     }
 
     /// A new process knows every change that its predecessor knew. Otherwise a resync would leave stale blocks on its
@@ -34,14 +36,18 @@ impl Recovery {
     pub fn check_changes_remembered(&mut self, cluster: &Cluster, report: &mut Report, id: NodeId) {
         let Some(before) = self.changes.remove(&id) else { return };
         let now = changes_on(cluster, id);
-        for (pg, before) in before {
+        for (pg, chunk, changed) in before {
             let Some(now) = now.get(&pg).filter(|now| now.coverage == Coverage::Complete) else { continue };
-            let tells =
-                |chunk: &ChunkId| now.chunks.contains(chunk) || now.removed.iter().any(|run| run.contains(*chunk));
-            if let Some(chunk) = before.chunks.iter().find(|chunk| !tells(chunk)) {
-                let what = format!("node {id} has forgotten that {chunk} of group {pg} has changed");
-                return report.fail(Oracle::Disks, what);
+            if now.chunks.contains(&chunk) || now.removed.iter().any(|run| run.contains(chunk)) {
+                continue;
             }
+            // The entry was still in the process's memory, and is no part of this replica's log.
+            if log_end(cluster, id, pg).is_some_and(|end| end < changed) {
+                report.count("changes that died with their process");
+                continue;
+            }
+            let what = format!("node {id} has forgotten that {chunk} of group {pg} has changed at {changed}");
+            return report.fail(Oracle::Disks, what);
         }
     }
 
@@ -72,6 +78,14 @@ impl Recovery {
 fn log_end(cluster: &Cluster, id: NodeId, pg: PgId) -> Option<LogPosition> {
     let node = cluster.node(id)?;
     node.process.as_ref()?.turn.look_at_store(node.disk_id, |store| store.log_end(pg).ok())?
+}
+
+fn last_change(cluster: &Cluster, id: NodeId, pg: PgId, chunk: ChunkId) -> Option<LogPosition> {
+    let node = cluster.node(id)?;
+    node.process.as_ref()?.turn.look_at_store(node.disk_id, |store| {
+        let removal = || store.removals(pg).ok()?.0.iter().rfind(|run| run.contains(chunk)).map(|run| run.position);
+        store.chunk_info(pg, chunk).map(|info| info.version).or_else(removal)
+    })?
 }
 
 fn changes_on(cluster: &Cluster, id: NodeId) -> BTreeMap<PgId, Changes> {
