@@ -57,6 +57,7 @@ pub struct Machine {
     log: PathBuf,
     disks_made: usize,
     has_copy: bool,
+    pub copy_lacks_rotation: bool,
     /// Keeps the mount namespace of this boot.
     boot: Option<Child>,
     switched_off: usize,
@@ -79,6 +80,7 @@ impl Machine {
             damage: None,
             disks_made: 0,
             has_copy: false,
+            copy_lacks_rotation: false,
             boot: None,
             switched_off: 1,
             service: Service::Disabled,
@@ -323,13 +325,19 @@ impl Machine {
         };
         let copied = self.filesystems.iter().enumerate().try_for_each(copy);
         self.signal(Signal::CONT);
-        self.has_copy = true;
+        (self.has_copy, self.copy_lacks_rotation) = (true, false);
         copied
     }
 
     /// Puts the copy of the first `count` file systems back. The machine has to be off.
     pub fn put_copy_back(&mut self, count: usize) -> Outcome {
         self.has_copy = false;
+        if self.copy_lacks_rotation {
+            // RECOVERY.md: the cluster refuses an identity from before `rotate-ca`, so the operator restores a newer one.
+            self.filesystems[0].mount()?;
+            let (newer, older) = (Path::new(&self.directory()).join("identity"), self.copy_of(0).join("weft/identity"));
+            run(Command::new("cp").arg("-aT").arg(newer).arg(older))?;
+        }
         for at in 0..self.filesystems.len() {
             let copy = self.copy_of(at);
             if at < count {

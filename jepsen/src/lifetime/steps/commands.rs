@@ -120,7 +120,12 @@ pub fn upgrade(turn: &mut Turn<'_>) -> Outcome {
 }
 
 pub fn rotate_ca(turn: &mut Turn<'_>) -> Outcome {
-    turn.cluster.administer(&["cluster", "rotate-ca", "--yes"]).map(drop)
+    let outdate_copies = || turn.cluster.nodes().iter().for_each(|node| node.machine().copy_lacks_rotation = true);
+    outdate_copies();
+    turn.cluster.administer(&["cluster", "rotate-ca", "--yes"])?;
+    // Another step may have taken one meanwhile.
+    outdate_copies();
+    Ok(())
 }
 
 pub fn revoke(turn: &mut Turn<'_>) -> Outcome {
