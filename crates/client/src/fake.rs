@@ -464,7 +464,10 @@ impl State {
     ) -> Result<(DataReply, Bytes), DataError> {
         let empty = Bytes::new();
         match request {
-            DataRequest::Shards | DataRequest::Feedback { .. } | DataRequest::Scrub(_) => Err(DataError::Malformed),
+            DataRequest::Shards
+            | DataRequest::Feedback { .. }
+            | DataRequest::Scrub(_)
+            | DataRequest::CompressedWrite { .. } => Err(DataError::Malformed),
             DataRequest::Write(write) => {
                 lead(write.pg)?;
                 live(write.origin.session)?;

@@ -71,7 +71,9 @@ pub use files::{Change, Difference, FileLeft, LockRequest, Seek};
 pub use identity::{IDENTITY_FILES, Identity, IdentityError};
 pub use options::{
     Access, ConnectOptions, DEFAULT_MEMORY_MIB, Durability, FlushScope, MemoryLimit, OpenContents, SizeEffect,
+    host_name,
 };
+pub use shell::compression::Compression;
 pub use shell::session::{Kernel, NumbersLeft};
 pub use space::{VolumeRoom, VolumeSpace};
 pub use statistics::Statistics;

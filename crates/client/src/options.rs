@@ -64,6 +64,8 @@ pub struct ConnectOptions {
     pub is_long_lived: bool,
     /// Threads for the TLS and hashing of large requests and of deep queues. With 0 the session's thread does that.
     pub io_threads: usize,
+    /// For a slow link to the cluster. I/O threads do not compress.
+    pub compression: Option<crate::Compression>,
 }
 
 impl ConnectOptions {
@@ -77,6 +79,7 @@ impl ConnectOptions {
             memory: MemoryLimit::default(),
             is_long_lived: false,
             io_threads: 0,
+            compression: None,
         }
     }
 }

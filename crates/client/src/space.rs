@@ -67,15 +67,7 @@ impl Client {
         {
             return Ok(space);
         }
-        let status = match session.control.ask(ControlRequest::Admin(AdminRequest::ClusterStatus)).await? {
-            ControlReply::Admin(reply) => match *reply {
-                AdminReply::Cluster(status) => *status,
-                AdminReply::Failed(error) => return Err(error),
-                other => return Err(ErrorKind::Io(format!("unexpected answer to a status request: {other:?}"))),
-            },
-            ControlReply::Refused(error) => return Err(error),
-            other => return Err(ErrorKind::Io(format!("unexpected answer to a status request: {other:?}"))),
-        };
+        let status = self.cluster_status().await?;
         let inodes = match session.query(Query::VolumeUsage).await? {
             NamespaceReply::Usage { inodes, .. } => inodes,
             other => return Err(unexpected(&other)),
@@ -85,6 +77,28 @@ impl Client {
         let space = VolumeSpace { total_bytes, free_bytes, inodes };
         self.space.set(Some((now, space)));
         Ok(space)
+    }
+
+    /// Changes whenever a placement group of the volume may have gone back in time.
+    ///
+    /// # Errors
+    /// When no leader answers.
+    pub async fn loss_count(&self) -> Result<u64, ErrorKind> {
+        let groups = self.cluster_status().await?.map.pgs.into_iter();
+        let groups = groups.filter(|group| group.pg.volume == self.session.volume.id);
+        Ok(groups.fold(0, |sum, group| sum.wrapping_add(group.loss_generation.0)))
+    }
+
+    async fn cluster_status(&self) -> Result<weft_proto::admin::ClusterStatus, ErrorKind> {
+        match self.session.control.ask(ControlRequest::Admin(AdminRequest::ClusterStatus)).await? {
+            ControlReply::Admin(reply) => match *reply {
+                AdminReply::Cluster(status) => Ok(*status),
+                AdminReply::Failed(error) => Err(error),
+                other => Err(ErrorKind::Io(format!("unexpected answer to a status request: {other:?}"))),
+            },
+            ControlReply::Refused(error) => Err(error),
+            other => Err(ErrorKind::Io(format!("unexpected answer to a status request: {other:?}"))),
+        }
     }
 }
 

@@ -131,7 +131,10 @@ fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Result<CommandReply, Fault>
                 .map(|()| CommandReply::Done)
         }
         Command::KeepLeaver { pg, set_version } => groups::keep_leaver(txn, *pg, *set_version),
-        Command::PruneAgain => chores::prune_again(txn).map(|()| CommandReply::Done),
+        Command::PruneAgain => chores::prune_again(txn, chores::Again::All).map(|()| CommandReply::Done),
+        Command::PruneWritten => {
+            chores::prune_again(txn, chores::Again::BelowWrittenFiles).map(|()| CommandReply::Done)
+        }
         Command::ReclaimDone { volume, object, generation } => completions::done(txn, *volume, *object, *generation),
         Command::SizeRecovered { volume, inode, generation, end_bytes } => {
             completions::size_recovered(txn, *volume, *inode, *generation, *end_bytes)

@@ -312,7 +312,7 @@ pub enum Command {
         volume: VolumeId,
         hold: HoldId,
     },
-    /// Folded layers leave the lineages, if all replicas of the volume are level (design 8.4).
+    /// Empty layers leave the lineages, unless a stale replica needs them (design 8.4).
     ForgetLayers {
         volume: VolumeId,
     },
@@ -332,6 +332,8 @@ pub enum Command {
         kind: EventKind,
         what: String,
     },
+    /// As `PruneAgain`, only below files that were written since their last prune.
+    PruneWritten,
 }
 
 impl Command {
@@ -363,6 +365,7 @@ impl Command {
             | Self::EndHold { .. }
             | Self::ForgetLayers { .. }
             | Self::PruneAgain => FeatureLevel::SNAPSHOTS,
+            Self::PruneWritten => FeatureLevel::BOUNDED_LAYERS,
             Self::Recovery(_) => FeatureLevel::CHECKED_RECOVERY,
             Self::KeepLeaver { .. } => FeatureLevel::REPLICA_COUNTS,
             _ => FeatureLevel(0),

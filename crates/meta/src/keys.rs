@@ -45,8 +45,12 @@
 //! | `B` | `Balancing`: whether replicas move by themselves to where there is room |
 //! | `Y` volume object | `Layer` |
 //! | `U` volume lower upper | (nothing): the second object lies on the first |
-//! | `F`, `O` volume object | `ReclaimItem`: a layer is folded into this one; this one is pruned |
+//! | `F`, `O` volume object | `ReclaimItem`: a layer is folded into this one, or this one is lifted; this one is pruned |
 //! | `Q`, `G` volume object | volume and object: it is pruned again later; it is to leave the lineages |
+//! | `1` volume index disk | number of the departure by which the replica became stale |
+//! | `2` volume object | the number of the last departure before the layer was made |
+//! | `3` volume object | the ctime and mtime of the file above when the layer was last pruned |
+//! | `4` volume object | the deleted layer into which this one was being lifted |
 //! | `Z` volume name | `Snapshot` |
 //! | `C` volume | how many snapshots it has |
 //! | `E` volume inode | (nothing): the inode belongs to a snapshot |
@@ -105,6 +109,7 @@ pub(crate) const PRUNE_FROM: &[u8] = b"kprune";
 pub(crate) const HOLDS: &[u8] = b"H";
 pub(crate) const RECOVERY: &[u8] = b"krecovery";
 pub(crate) const LAST_TIDYING: &[u8] = b"ktidying";
+pub(crate) const LAST_DEPARTURE: &[u8] = b"kdeparture";
 
 /// What is to be done about a layer that no file has.
 #[derive(Clone, Copy)]
@@ -117,7 +122,7 @@ pub(crate) enum Chore {
 }
 
 /// Letters under which a volume's own records lie, each followed by the volume id.
-pub(crate) const OF_VOLUME: &[u8] = b"efxizqbjyPKRWTYUFOQGZCEHXJ";
+pub(crate) const OF_VOLUME: &[u8] = b"efxizqbjyPKRWTYUFOQGZCEHXJ1234";
 
 fn key(letter: u8, parts: &[&[u8]]) -> Key {
     let mut key = Vec::with_capacity(1 + parts.iter().map(|p| p.len()).sum::<usize>());
@@ -305,6 +310,26 @@ pub(crate) fn upper(volume: VolumeId, lower: ObjectId, upper: ObjectId) -> Key {
 
 pub(crate) fn uppers_of(volume: VolumeId, lower: ObjectId) -> Key {
     key(b'U', &[&volume.0.to_be_bytes(), &lower.0.to_be_bytes()])
+}
+
+pub(crate) fn departure(id: PgId, disk: DiskId) -> Key {
+    key(b'1', &[&id.volume.0.to_be_bytes(), &id.index.to_be_bytes(), &disk.0.to_be_bytes()])
+}
+
+pub(crate) fn departures_of(volume: VolumeId) -> Key {
+    key(b'1', &[&volume.0.to_be_bytes()])
+}
+
+pub(crate) fn layer_birth(volume: VolumeId, object: ObjectId) -> Key {
+    key(b'2', &[&volume.0.to_be_bytes(), &object.0.to_be_bytes()])
+}
+
+pub(crate) fn pruned_at(volume: VolumeId, object: ObjectId) -> Key {
+    key(b'3', &[&volume.0.to_be_bytes(), &object.0.to_be_bytes()])
+}
+
+pub(crate) fn abandoned_lift(volume: VolumeId, object: ObjectId) -> Key {
+    key(b'4', &[&volume.0.to_be_bytes(), &object.0.to_be_bytes()])
 }
 
 pub(crate) fn chore(chore: Chore, volume: VolumeId, object: ObjectId) -> Key {

@@ -231,4 +231,10 @@ weft_types::planted_bugs! {
     SlowRoundRenewsSessions,
     /// Lowering the replica count keeps a replica that is down and no longer needed.
     KeepSurplusReplica,
+    /// A layer that a stale replica holds is lifted, so a delayed step can empty it there after a force (design 8.4).
+    LiftStaleLayer,
+    /// A lifted layer leaves the lineages, and what it had cut off of the layers below shows again (design 8.4).
+    ForgetDropsReach,
+    /// What a lift has moved into a layer after that layer's deletion stays for ever (design 8.4).
+    LeakAbandonedLift,
 }

@@ -418,8 +418,12 @@ pub fn facts(view: &dyn View) -> Result<Facts, StateError> {
     let unchecked = recovery::unchecked(view)?;
     let mut reclaims = [reclaims(view, MAX_RECLAIMS_LISTED)?, chores::handed_out(view)?].concat();
     reclaims.retain(|item| !unchecked.contains(&item.volume));
-    let mut to_forget = chores::volumes_with(view, Chore::Forget)?;
-    to_forget.retain(|volume| !unchecked.contains(volume));
+    let mut to_forget = Vec::new();
+    for volume in chores::volumes_with(view, Chore::Forget)? {
+        if !unchecked.contains(&volume) && !chores::to_forget(view, volume, 1)?.is_empty() {
+            to_forget.push(volume);
+        }
+    }
     Ok(Facts {
         map: cluster_map(view, None)?,
         sessions: sessions.into_iter().map(fact).collect(),

@@ -44,6 +44,7 @@ fn begin(txn: &mut Txn<'_>, nodes: Vec<NodeEntry>, gone: &BTreeSet<NodeId>) -> R
     }
     for volume in txn.all::<VolumeRecord>(keys::VOLUMES)? {
         snapshots::doubt_all(&mut Space::new(txn, volume.id))?;
+        crate::layers::stale::forget_departures(txn, volume.id)?;
         leap_in_volume(txn, volume.id, leaps)?;
         if let Some(mut space) = Space::of_active(txn, volume.id)? {
             lost_and_found::name_nameless(&mut space)?;

@@ -67,6 +67,12 @@ pub enum DataRequest {
         feedback: Feedback,
     },
     Scrub(ScrubRequest),
+    /// `Write`, or `Layered` with it if the lineage has layers. Payload: the bytes as one zstd frame. Only to a node that knows
+    /// [`weft_types::FeatureLevel::COMPRESSED_WRITES`].
+    CompressedWrite {
+        lineage: Lineage,
+        write: WriteRequest,
+    },
 }
 
 /// Only a mount sees the whole latency of a request, so nodes go by what it says (decision 0057).
@@ -95,7 +101,7 @@ impl DataRequest {
     #[must_use]
     pub fn pg(&self) -> Option<PgId> {
         Some(match self {
-            Self::Write(r) => r.pg,
+            Self::Write(r) | Self::CompressedWrite { write: r, .. } => r.pg,
             Self::Read(r) => r.pg,
             Self::Discard(r) => r.pg,
             Self::Fill(r) => r.pg,
@@ -116,7 +122,7 @@ impl DataRequest {
     #[must_use]
     pub fn map_version(&self) -> MapVersion {
         match self {
-            Self::Write(r) => r.map_version,
+            Self::Write(r) | Self::CompressedWrite { write: r, .. } => r.map_version,
             Self::Read(r) => r.map_version,
             Self::Discard(r) => r.map_version,
             Self::Fill(r) => r.map_version,
@@ -142,7 +148,7 @@ impl DataRequest {
     pub fn asked_by(&self) -> (SessionId, OperationId) {
         let of = |origin: &Origin| (origin.session, origin.operation);
         match self {
-            Self::Write(r) => of(&r.origin),
+            Self::Write(r) | Self::CompressedWrite { write: r, .. } => of(&r.origin),
             Self::Discard(r) => of(&r.origin),
             Self::Copy(r) => of(&r.origin),
             Self::Fill(r) => of(&r.origin),
@@ -184,7 +190,7 @@ impl DataRequest {
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
-            Self::Write(_) => "write",
+            Self::Write(_) | Self::CompressedWrite { .. } => "write",
             Self::Read(_) => "read",
             Self::Discard(_) => "discard",
             Self::Truncate(_) => "truncate",

@@ -5,7 +5,7 @@
 
 use crate::control::ToldSize;
 use crate::names::NamesVersion;
-use crate::snapshots::{HoldState, Snapshot, SnapshotChange};
+use crate::snapshots::{HoldState, OwnLayers, Snapshot, SnapshotChange};
 use serde::{Deserialize, Serialize};
 use weft_types::{
     Attributes, FileKind, HoldId, InodeNumber, Lineage, LockKind, LockOwner, LockRange, ObjectId, RequestNumber,
@@ -339,6 +339,11 @@ pub enum Query {
     Snapshots {
         after: String,
     },
+    /// What decides how much space the deletion of a snapshot's file would free. Answer: `OwnLayers`. Only for a node that knows
+    /// [`weft_types::FeatureLevel::BOUNDED_LAYERS`].
+    OwnLayers {
+        inode: InodeNumber,
+    },
 }
 
 /// A file as data operations need it.
@@ -411,4 +416,5 @@ pub enum NamespaceReply {
     },
     Hold(Option<HoldState>),
     Snapshots(Vec<Snapshot>),
+    OwnLayers(OwnLayers),
 }

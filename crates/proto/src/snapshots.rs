@@ -3,7 +3,7 @@
 //! All of it is understood only where the cluster uses [`weft_types::FeatureLevel::SNAPSHOTS`].
 
 use serde::{Deserialize, Serialize};
-use weft_types::{EventKind, HoldId, InodeNumber, SnapshotId, Timestamp};
+use weft_types::{EventKind, HoldId, InodeNumber, Lineage, ObjectId, Reach, SnapshotId, Timestamp};
 
 /// The directory in the root of a volume that has one directory for each snapshot. No listing of the root shows it.
 pub const SNAPSHOTS_DIRECTORY: &str = ".snapshots";
@@ -118,4 +118,17 @@ pub struct HoldState {
     pub to_pause: Vec<InodeNumber>,
     /// What the hold waits for, in words. `None`: it is ready, and nothing changes any more.
     pub awaited: Option<String>,
+}
+
+/// A file of a snapshot alone holds the blocks that show in `own`, and that `above` covers or that lie past `reach`.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct OwnLayers {
+    pub family: ObjectId,
+    pub size_bytes: u64,
+    /// Its object and the layers below that no earlier file has. None if several clones lie on it.
+    pub own: Lineage,
+    /// The layers from there to the next file.
+    pub above: Lineage,
+    /// How much of `own` that file can see.
+    pub reach: Reach,
 }

@@ -177,4 +177,8 @@ weft_types::planted_bugs! {
     AppendInOnePiece,
     /// A resync target with a full journal is asked only once a second, so the primary's journal may overtake it (5.7).
     AskTargetSlowly,
+    /// A lift replaces blocks that the upper layer has (8.4).
+    LiftOverUpper,
+    /// A lift brings back the bytes that a truncation has cut off in the middle of a block (8.4).
+    LiftWholeLastBlock,
 }

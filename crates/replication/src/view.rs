@@ -43,6 +43,8 @@ pub trait StoreView {
     fn journal_takes(&self, entries: &[Arc<Entry>]) -> usize;
     fn has_chunk(&self, chunk: ChunkId) -> bool;
 
+    /// Of the last entry that changed it. `None` when there is no such chunk.
+    fn chunk_version(&self, chunk: ChunkId) -> Option<LogPosition>;
     /// The first chunk of an object at or behind `from`.
     fn next_chunk(&self, from: ChunkId) -> Option<ChunkIndex>;
     /// Hashes of a chunk's blocks, from its trailer and the overlay. `None` when there is no such chunk.

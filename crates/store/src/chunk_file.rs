@@ -363,6 +363,10 @@ impl<D: Disk> ChunkCache<D> {
         self.closed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(crate) fn trailer_in_memory(&self, pg: PgId, chunk: ChunkId, known: TrailerMark) -> Option<Arc<Trailer>> {
+        self.get(pg, chunk).map(|open| open.trailer()).or_else(|| self.closed().get((pg, chunk), known))
+    }
+
     /// A chunk whose trailer is in memory and whose file opens without waiting.
     pub(crate) fn try_open(&self, pg: PgId, chunk: ChunkId, known: TrailerMark) -> Option<Arc<OpenChunk<D>>> {
         self.get(pg, chunk).or_else(|| self.reopen(pg, chunk, known, |path| self.disk.try_open(path)))

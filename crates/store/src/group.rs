@@ -7,8 +7,11 @@ use crate::checkpoint::FileFacts;
 use crate::chunk_file::Trailer;
 use crate::entry_ref::{EffectKind, EntryRef, LongEffects};
 use crate::inventory::TrailerMark;
+use crate::layer_maps::LayerMaps;
+use crate::mutants::{Mutant, planted};
 use crate::overlay::{ChunkOverlay, JournalBlock, Summary};
 use crate::state::{DedupeTable, GroupSnapshot, JournalPosition, MAX_REMOVED_PER_GROUP, RemovedChunks, ReplicaState};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use weft_types::limits::MAX_HISTORY_EPOCHS;
@@ -57,6 +60,7 @@ pub(crate) struct Group {
     pub overlay: BTreeMap<ChunkId, ChunkOverlay>,
     /// Room that chunk files have yet to take for fills, and new ones for themselves, by entry, in log order.
     pub fills: VecDeque<(LogPosition, u64)>,
+    pub layer_maps: RefCell<LayerMaps>,
 }
 
 impl Group {
@@ -85,6 +89,7 @@ impl Group {
             empty: BTreeSet::new(),
             overlay: BTreeMap::new(),
             fills: VecDeque::new(),
+            layer_maps: RefCell::default(),
         }
     }
 
@@ -239,6 +244,7 @@ impl Group {
     /// Forgets all that [`Self::overlay_entry`] has made.
     pub(crate) fn clear_overlay(&mut self) {
         self.overlay.clear();
+        self.layer_maps = RefCell::default();
         self.fills.clear();
         self.long_effects = LongEffects::default();
     }
@@ -246,6 +252,7 @@ impl Group {
     /// Shows an entry's blocks in the overlay, and keeps its effect for the checkpoint.
     pub(crate) fn overlay_entry(&mut self, header: &EntryHeader, entry: &EntryRef) {
         self.long_effects.keep(entry, &header.effect);
+        self.drop_layer_maps(&header.effect);
         let position = header.position;
         match &header.effect {
             Effect::Nothing => {}
@@ -309,6 +316,20 @@ impl Group {
                     self.overlay_delete(*chunk, position);
                 }
             }
+        }
+    }
+
+    fn drop_layer_maps(&mut self, effect: &Effect) {
+        let maps = self.layer_maps.get_mut();
+        match effect {
+            _ if planted(Mutant::StaleLayerMap) => {}
+            Effect::Nothing => {}
+            Effect::Write { chunk, .. }
+            | Effect::Discard { chunk, .. }
+            | Effect::Cover { chunk, .. }
+            | Effect::Fill { chunk, .. }
+            | Effect::DeleteChunk { chunk } => maps.chunk_changed(*chunk),
+            Effect::Truncate { object, .. } | Effect::DeleteObject { object } => maps.object_changed(*object),
         }
     }
 

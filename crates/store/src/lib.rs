@@ -107,6 +107,7 @@ pub mod inspect;
 mod invariants;
 mod inventory;
 mod journal;
+mod layer_maps;
 pub mod mutants;
 mod overlay;
 mod planned_read;

@@ -119,4 +119,6 @@ weft_types::planted_bugs! {
     TrustReadableSlot,
     /// The cached trailer of a closed file is used although a checkpoint has written a newer one.
     OutdatedClosedTrailer,
+    /// A read goes by a map of the lower layers from before one of them changed.
+    StaleLayerMap,
 }

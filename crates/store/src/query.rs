@@ -4,6 +4,7 @@ use crate::chunk_file::OpenChunk;
 use crate::disk::{Disk, DiskFile};
 use crate::error::{IoContext, Result, StoreError};
 use crate::inventory::TrailerMark;
+use crate::layer_maps::LEAST_LAYERS;
 use crate::mutants::{Mutant, planted};
 use crate::overlay::{ChunkOverlay, Whereabouts};
 use crate::read::{BadBlock, Part, ReadJob, ReadOutcome, Source, Trust};
@@ -12,10 +13,14 @@ use crate::store::Store;
 use bytes::Bytes;
 use serde::Serialize;
 use std::sync::Arc;
+use weft_types::limits::MAX_LAYERS;
 use weft_types::{
     BLOCK_SIZE, BlockHash, BlockIndex, BlockRange, ChunkId, ChunkIndex, Lineage, LogPosition, ObjectId, PgId,
     TruncateGeneration, block_hash, checksum::zero_hash,
 };
+
+/// Of a disk, also where no trailers of closed files are kept.
+const LEAST_LAYER_MAP_BYTES: usize = 1 << 20;
 
 /// Presence and hashes of a chunk's blocks, journalled ones included.
 #[derive(Clone, PartialEq, Eq, Serialize, Debug)]
@@ -135,6 +140,7 @@ impl<D: Disk> Store<D> {
             cache,
             trust,
             below: Vec::new(),
+            to_map: None,
         })
     }
 
@@ -150,10 +156,36 @@ impl<D: Disk> Store<D> {
         lineage: &Lineage,
     ) -> Result<ReadJob<D>> {
         let mut job = self.prepare_read(pg, chunk, range)?;
-        for (lower, reach_bytes) in lineage.chunks(chunk, job.size) {
-            if self.chunk_info(pg, lower).is_some() {
+        let (group, size) = (self.group(pg)?, job.size);
+        let layer_at = |place: usize| {
+            let below = lineage.0.get(place)?;
+            let lower = ChunkId { object: chunk.object.in_layer(below.layer), ..chunk };
+            Some((place, lower, below.reach.in_chunk(chunk, size))).filter(|(.., reach_bytes)| *reach_bytes > 0)
+        };
+        let mut maps = group.layer_maps.borrow_mut();
+        if let Some(places) = maps.get(chunk, lineage).and_then(|map| map.places_in(range)) {
+            for (_, lower, reach_bytes) in places.filter_map(layer_at) {
                 job.below.push((self.prepare_read(pg, lower, range)?, reach_bytes));
             }
+            return Ok(job);
+        }
+        // Trailers tell all only of chunks that have nothing in the journal.
+        let mut is_mappable = (LEAST_LAYERS..=MAX_LAYERS).contains(&lineage.0.len())
+            && lineage.0.iter().all(|below| below.layer < chunk.object.layer());
+        let mut places = Vec::new();
+        for (place, lower, reach_bytes) in (0..lineage.0.len()).filter_map(layer_at) {
+            is_mappable &= !group.overlay.contains_key(&lower);
+            if group.summary(lower).exists {
+                job.below.push((self.prepare_read(pg, lower, range)?, reach_bytes));
+                places.push(place as u8);
+            }
+        }
+        if is_mappable {
+            // A map has a byte for each block, and a trailer has 16. So the maps take an eighth of what the trailers may.
+            let bytes = (self.config.closed_trailer_bytes / 8).max(LEAST_LAYER_MAP_BYTES) / self.groups.len();
+            let begun = maps.get(chunk, lineage).cloned();
+            let map = begun.unwrap_or_else(|| maps.begin(chunk, lineage, bytes / usize::from(size.blocks())));
+            job.to_map = Some((map, places));
         }
         Ok(job)
     }

@@ -9,6 +9,7 @@ use crate::disk::{Disk, DiskFile};
 use crate::error::{IoContext, Result, StoreError, is_device_failure};
 use crate::inventory::TrailerMark;
 use crate::journal::Segment;
+use crate::layer_maps::{LayerMap, NO_LAYER};
 use crate::planned_read::{Holder, PlannedRead, Run};
 use bytes::Bytes;
 use std::io;
@@ -32,6 +33,8 @@ pub struct ReadJob<D: Disk> {
     pub(crate) trust: Trust,
     /// The same read of the layers below, the nearest first, each with the bytes of its chunk that show.
     pub(crate) below: Vec<(Self, u32)>,
+    /// A map that the trailers of `below` complete, with the place of each of them in the lineage.
+    pub(crate) to_map: Option<(Arc<LayerMap>, Vec<u8>)>,
 }
 
 /// What is believed without proof: more than nothing only with a planted bug.
@@ -161,6 +164,7 @@ impl<D: Disk> ReadJob<D> {
 
     /// `None` when it lost a race, or would have to wait.
     fn execute(&self, waiting: Waiting) -> Result<Option<PlannedRead<D>>> {
+        self.complete_map(waiting);
         let mut bytes = vec![0u8; self.range.byte_len()];
         let (clear, bad, unread, hidden) = Default::default();
         let mut lacks = Lacks { clear, bad, unreadable: false, unread, hidden };
@@ -186,6 +190,27 @@ impl<D: Disk> ReadJob<D> {
             trust: self.trust,
             layered: (!self.below.is_empty()).then(|| (Arc::clone(&self.cache), self.epoch)),
         }))
+    }
+
+    /// Gives up where a trailer is lost or not at hand. A later read tries again.
+    fn complete_map(&self, waiting: Waiting) -> Option<()> {
+        let (map, places) = self.to_map.as_ref().filter(|(map, _)| map.0.get().is_none())?;
+        let trailer_of = |(lower, _): &(Self, u32)| {
+            let trailer = match self.cache.trailer_in_memory(self.pg, lower.chunk, lower.known) {
+                None if waiting == Waiting::Allowed => {
+                    self.cache.open(self.pg, lower.chunk, self.size, lower.known).ok()??.trailer()
+                }
+                in_memory => in_memory?,
+            };
+            (!trailer.damaged).then_some(trailer)
+        };
+        let trailers = self.below.iter().map(trailer_of).collect::<Option<Vec<_>>>()?;
+        let mut nearest = vec![NO_LAYER; usize::from(self.size.blocks())];
+        for ((trailer, (_, reach_bytes)), place) in trailers.iter().zip(&self.below).zip(places).rev() {
+            let shown = nearest.iter_mut().zip(&trailer.hashes).take(reach_bytes.div_ceil(BLOCK_SIZE as u32) as usize);
+            shown.filter(|(_, hash)| hash.is_some()).for_each(|(nearest, _)| *nearest = *place);
+        }
+        map.0.set(nearest.into()).ok()
     }
 
     /// Where a run lies in the bytes of the whole read.

@@ -6,13 +6,19 @@ use std::time::Duration;
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_proto::events::request_without_kind;
 use weft_proto::frame::Service;
+use weft_proto::namespace::Query;
 use weft_proto::{Protocol, protocol4};
-use weft_types::FeatureLevel;
+use weft_types::{ErrorKind, FeatureLevel};
 
 impl Connection {
     /// # Errors
     /// See [`CallError`].
     pub async fn call_control(&self, request: &ControlRequest, timeout: Duration) -> Result<ControlReply, CallError> {
+        if self.features() < FeatureLevel::BOUNDED_LAYERS
+            && matches!(request, ControlRequest::Query { query: Query::OwnLayers { .. }, .. })
+        {
+            return Ok(ControlReply::Refused(ErrorKind::NotSupported));
+        }
         let untyped = if self.features() < FeatureLevel::TYPED_EVENTS { request_without_kind(request) } else { None };
         let request = untyped.as_ref().unwrap_or(request);
         if self.protocol() == Protocol::V5 {

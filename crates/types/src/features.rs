@@ -45,8 +45,12 @@ impl FeatureLevel {
     pub const FEEDBACK: Self = Self(13);
     /// The scrub compares the replicas of a group (decision 0059).
     pub const COMPARED_REPLICAS: Self = Self(13);
+    /// Layers of deleted snapshots also go after a truncation and beside a stale replica, and are pruned within seconds (decision 0060).
+    pub const BOUNDED_LAYERS: Self = Self(14);
+    /// A node takes writes whose payload is compressed.
+    pub const COMPRESSED_WRITES: Self = Self(14);
     /// All that this release knows.
-    pub const KNOWN: Self = Self::SHARDS;
+    pub const KNOWN: Self = Self::BOUNDED_LAYERS;
 }
 
 impl fmt::Display for FeatureLevel {

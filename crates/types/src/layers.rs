@@ -108,7 +108,7 @@ pub enum RunKind {
     Zeros,
 }
 
-/// How a layer that no file has any more gives its room back, when only one other lies on it. Neither way changes what anybody reads.
+/// How a layer that no file has any more gives its room back, when only one other lies on it. No way changes what anybody reads.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Tidying {
     pub upper: LayerNumber,
@@ -123,6 +123,13 @@ pub enum TidyWay {
     Prune(Reach),
     /// Everything of the upper layer, which is sealed, moves down.
     Fold,
+    /// What shows of the lower layer moves into the upper one, which is sealed. For an upper layer that hides the lower one from
+    /// `reach_bytes` on: clients that have this reach cached would not see blocks that a fold moves there.
+    Lift {
+        reach_bytes: u64,
+        /// Of the upper layer, which may still be read as the object of a snapshot.
+        generation: TruncateGeneration,
+    },
 }
 
 #[cfg(test)]

@@ -319,8 +319,12 @@ pub const MAX_TIDYINGS_RUNNING: usize = 4;
 pub const MAX_TIDYINGS_LISTED: usize = 32;
 /// One attempt to prune or fold a layer. Each of its steps has `RECLAIM_TIMEOUT`.
 pub const TIDY_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-/// So often a layer below a file that is written is pruned again. It costs a look at two trailers for each chunk.
+/// So often every layer that lies below one file only is pruned again.
 pub const PRUNE_AGAIN: Duration = Duration::from_secs(3600);
+/// The same where the file was written meanwhile. It costs a look at two trailers for each chunk that was.
+pub const PRUNE_WRITTEN: Duration = Duration::from_secs(15);
+/// In the place of that while a disk is nearly full.
+pub const PRUNE_WRITTEN_WHEN_SHORT: Duration = Duration::from_secs(2);
 /// About so many trailers are read for one page of differences, on the thread that serves guests.
 pub const SURVEY_TRAILERS: usize = 16;
 

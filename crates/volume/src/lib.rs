@@ -45,7 +45,7 @@ pub use options::Options;
 pub use session::MAX_REQUEST_BYTES;
 pub use volume::Volume;
 
-pub use weft_client::{Access, Change, ConnectError, MemoryLimit, VolumeSpace};
+pub use weft_client::{Access, Change, Compression, ConnectError, MemoryLimit, VolumeSpace};
 pub use weft_proto::namespace::{AttributeChange, NewInode, TimeChange, XattrMode};
 pub use weft_proto::snapshots::{NewSnapshot, RECEIVING_DIRECTORY, SNAPSHOTS_DIRECTORY, Snapshot, SnapshotMark};
 pub use weft_types::ErrorKind as Error;

@@ -67,6 +67,11 @@ impl Entry {
     }
 
     #[must_use]
+    pub fn inode(&self) -> InodeNumber {
+        self.inode
+    }
+
+    #[must_use]
     pub fn kind(&self) -> FileKind {
         self.kind
     }

@@ -3,7 +3,7 @@
 use crate::volume::Volume;
 use std::path::Path;
 use std::time::Duration;
-use weft_client::{Client, ConnectError, ConnectOptions, MemoryLimit};
+use weft_client::{Client, Compression, ConnectError, ConnectOptions, MemoryLimit};
 
 /// How long a request waits for an answer unless something else is asked for. A node that dies is replaced in a few seconds.
 const DEFAULT_DEADLINE: Duration = Duration::from_secs(30);
@@ -39,6 +39,13 @@ impl Options {
     #[must_use]
     pub fn memory(mut self, memory: MemoryLimit) -> Self {
         self.connect.memory = memory;
+        self
+    }
+
+    /// Compresses what is written on its way to the nodes, for a slow link. It is stored as it was written.
+    #[must_use]
+    pub fn compression(mut self, compression: Compression) -> Self {
+        self.connect.compression = Some(compression);
         self
     }
 

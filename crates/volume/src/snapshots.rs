@@ -49,6 +49,27 @@ impl Volume {
         self.ask(|session| async move { session.client.snapshots().list().await }).await
     }
 
+    /// The space that only this file of a snapshot holds: what the snapshot's deletion would free of it, on each replica. The time that
+    /// this takes is in proportion to what changed until the next snapshot.
+    ///
+    /// # Errors
+    /// `NotFound`; `NotSupported` from a node of an earlier release.
+    pub async fn own_bytes(&self, file: impl AsRef<Path>) -> Result<u64, ErrorKind> {
+        let path = Names::of(file.as_ref())?;
+        self.ask(move |session| async move {
+            session.client.snapshots().own_bytes(find(&session.client, path.all()).await?).await
+        })
+        .await
+    }
+
+    /// A number that changes whenever the volume may have lost writes, flushed ones too.
+    ///
+    /// # Errors
+    /// When no leader answers.
+    pub async fn loss_count(&self) -> Result<u64, ErrorKind> {
+        self.ask(|session| async move { session.client.loss_count().await }).await
+    }
+
     /// Its room comes back in the background. Clones of it, and programs that have its files open, go on.
     ///
     /// # Errors

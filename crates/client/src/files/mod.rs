@@ -23,6 +23,7 @@ mod allocation;
 mod handle;
 mod known_file;
 mod open_inode;
+mod own_space;
 mod pausing;
 mod requests;
 mod size_cap;

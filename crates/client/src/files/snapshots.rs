@@ -75,6 +75,14 @@ impl<S: Session> Snapshots<'_, S> {
         }
     }
 
+    /// The space that only this file of a snapshot holds, on each replica.
+    ///
+    /// # Errors
+    /// `NotSupported` from a node of an earlier release; `TimedOut`.
+    pub async fn own_bytes(&self, file: InodeNumber) -> Result<u64, ErrorKind> {
+        super::own_space::own_bytes(self.0, file).await
+    }
+
     /// # Errors
     /// What the metadata group refuses.
     pub async fn change(&self, change: SnapshotChange) -> Result<NamespaceReply, ErrorKind> {

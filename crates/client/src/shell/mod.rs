@@ -2,6 +2,7 @@
 //!
 //! Everything runs on one thread, in a tokio `LocalSet`: no locks, and no hops between threads but to `io_threads`.
 
+pub(crate) mod compression;
 pub mod control;
 pub mod engine;
 pub mod io_threads;

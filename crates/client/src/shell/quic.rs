@@ -1,5 +1,6 @@
 //! The network of a real client: one endpoint, and one kept connection per address.
 
+use super::compression::Compression;
 use super::io_threads::IoThreads;
 use super::network::{DataAnswer, DataCall, LocalFuture, Network, NoAnswer};
 use crate::identity::Identity;
@@ -34,6 +35,7 @@ pub struct QuicNetwork {
     io_threads: Option<IoThreads>,
     /// Data requests, counted only where there are I/O threads.
     in_flight: Rc<Cell<usize>>,
+    compression: Option<Compression>,
 }
 
 impl QuicNetwork {
@@ -63,6 +65,7 @@ impl QuicNetwork {
             peers: RefCell::default(),
             io_threads: IoThreads::start(identity, options),
             in_flight: Rc::default(),
+            compression: options.compression.clone(),
         }))
     }
 
@@ -113,10 +116,14 @@ impl Network for QuicNetwork {
         let channel = Channel::for_size(bytes);
         // The usual case: connected, and room in the queue.
         if let Some(connection) = peer.connection() {
+            let compress = |with: &Compression| with.of(&call.request, &call.payload, connection.features());
+            let compressed = self.compression.as_ref().and_then(compress);
+            let (request, payload) =
+                compressed.as_ref().map_or((&call.request, &call.payload), |both| (&both.0, &both.1));
             let on_answer = Rc::new(Cell::new(Some(on_answer)));
             let answered = Rc::clone(&on_answer);
-            let (payload, deadline) = (call.payload.clone(), call.deadline);
-            let sent = connection.call_with(channel, Service::Data, &call.request, payload, deadline, move |result| {
+            let (payload, deadline) = (payload.clone(), call.deadline);
+            let sent = connection.call_with(channel, Service::Data, request, payload, deadline, move |result| {
                 if let Some(on_answer) = answered.take() {
                     on_answer(decode(result));
                 }
@@ -124,10 +131,10 @@ impl Network for QuicNetwork {
             if sent.is_err()
                 && let Some(on_answer) = on_answer.take()
             {
-                tokio::task::spawn_local(send_later(peer, call, on_answer));
+                tokio::task::spawn_local(send_later(peer, call, compressed, None, on_answer));
             }
         } else {
-            tokio::task::spawn_local(send_later(peer, call, on_answer));
+            tokio::task::spawn_local(send_later(peer, call, None, self.compression.clone(), on_answer));
         }
     }
 
@@ -228,10 +235,23 @@ async fn up(peer: &PeerHandle, deadline: Duration) -> Result<Connection, NoAnswe
 }
 
 /// Waits for a connection, and for room in its queue.
-async fn send_later(peer: PeerHandle, call: DataCall, on_answer: Box<dyn FnOnce(DataAnswer)>) {
+async fn send_later(
+    peer: PeerHandle,
+    call: DataCall,
+    compressed: Option<(DataRequest, Bytes)>,
+    compression: Option<Compression>,
+    on_answer: Box<dyn FnOnce(DataAnswer)>,
+) {
     let DataCall { request, payload, deadline, .. } = call;
     let answer = match up(&peer, deadline).await {
-        Ok(connection) => answered(connection.call(Service::Data, &request, payload, deadline).await),
+        Ok(connection) => {
+            // This may be a new connection, to an earlier release.
+            let features = connection.features();
+            let compressed = compressed.filter(|_| features >= FeatureLevel::COMPRESSED_WRITES);
+            let compressed = compressed.or_else(|| compression?.of(&request, &payload, features));
+            let (request, payload) = compressed.unwrap_or((request, payload));
+            answered(connection.call(Service::Data, &request, payload, deadline).await)
+        }
         Err(error) => Err(error),
     };
     on_answer(answer);

@@ -45,6 +45,7 @@ pub(crate) fn store(txn: &mut Txn<'_>, before: &PgRecord, mut after: PgRecord) -
         after.epoch_since = version;
     }
     describe(txn, before, &after)?;
+    crate::layers::stale::note_departures(txn, before, &after)?;
     txn.put(keys::group(after.pg), &after)?;
     Ok(())
 }

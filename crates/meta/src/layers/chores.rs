@@ -1,8 +1,9 @@
-//! What becomes of a layer that no file has: it is deleted, pruned, folded into, or leaves the lineages (design 8.4).
+//! What becomes of a layer that no file has: it is deleted, pruned, folded into, lifted, or leaves the lineages (design 8.4).
 //!
 //! Guarantees: whatever is handed out here stays harmless for ever, because a request may reach its group long after the work was called done.
 //! Must not know: how a group does it.
 
+use super::stale::StaleLayers;
 use super::{Layer, find, is_unwritten, load, store};
 use crate::codec::fetch_all;
 use crate::features::feature_level;
@@ -15,7 +16,7 @@ use crate::space::Space;
 use crate::txn::{Fault, Txn};
 use crate::view::{StateError, View};
 use weft_types::limits::{MAX_SNAPSHOT_NAMES, MAX_TIDYINGS_LISTED};
-use weft_types::{Below, FeatureLevel, ObjectId, PgRecord, Reach, TidyWay, Tidying, TruncateGeneration, VolumeId};
+use weft_types::{Below, FeatureLevel, ObjectId, Reach, TidyWay, Tidying, Timestamp, TruncateGeneration, VolumeId};
 
 /// Layers that one command deals with: those of the largest snapshot.
 const LAYERS_AT_ONCE: usize = MAX_SNAPSHOT_NAMES;
@@ -49,32 +50,48 @@ fn tidy(space: &mut Space<'_, '_>, layer: &Layer, upper: &Layer) -> Result<(), F
     // Sessions that have not heard of a cut still read past it. And beside a file that nobody wrote to, a clone may be laid.
     let live = upper.inode.filter(|_| upper.sealed.is_none()).map(|file| space.load(file)).transpose()?;
     let may_branch = live.as_ref().is_some_and(is_unwritten) && !planted(Mutant::PruneBelowUnwritten);
-    if may_branch || queued(space, upper.object)?.is_some() || findings::blocks_family(space, layer.object)? {
+    let is_bounded = feature_level(space.txn)? >= FeatureLevel::BOUNDED_LAYERS;
+    if queued(space, upper.object)?.is_some() || findings::blocks_family(space, layer.object)? {
+        return note(space, Chore::PruneLater, layer.object);
+    }
+    if is_bounded {
+        space.txn.put(keys::pruned_at(space.volume, layer.object), &live.map(|file| (file.changed, file.modified)))?;
+    }
+    if may_branch {
         return note(space, Chore::PruneLater, layer.object);
     }
     // A layer that is called empty must get nothing from a fold that is still under way.
     let beside_fold = is_folded_into(space, upper.object)?
         || layer.lower().map_or(Ok(false), |lower| is_folded_into(space, lower))?;
-    let folds = upper.sealed.is_some()
-        && (reach == Reach::All || planted(Mutant::FoldPastReach))
-        && (!beside_fold || planted(Mutant::FoldBesideFold));
-    let way = if folds { TidyWay::Fold } else { TidyWay::Prune(reach) };
+    let way = match (upper.sealed.as_ref().filter(|_| !beside_fold || planted(Mutant::FoldBesideFold)), reach) {
+        (Some(_), _) if reach == Reach::All || planted(Mutant::FoldPastReach) => TidyWay::Fold,
+        (Some(above), Reach::Bytes(reach_bytes)) if is_bounded && may_lift(space, layer.object)? => {
+            TidyWay::Lift { reach_bytes, generation: above.generation }
+        }
+        _ => TidyWay::Prune(reach),
+    };
     let marks = feature_level(space.txn)? >= FeatureLevel::CHECKED_RECOVERY && !planted(Mutant::TidyWithoutMark);
     let generation = if marks { sealed.generation.with_tidy_mark() } else { sealed.generation };
     hand_out(space, layer.object, Tidying { upper: upper.object.layer(), way, generation })
 }
 
+/// A delayed lift that reaches a forced replica would move its blocks into a layer that has left the lineages meanwhile.
+fn may_lift(space: &Space<'_, '_>, object: ObjectId) -> Result<bool, Fault> {
+    let is_stale = StaleLayers::of(space.txn, space.volume)?.contain(space.txn, space.volume, object)?;
+    Ok(!is_stale || planted(Mutant::LiftStaleLayer))
+}
+
 fn hand_out(space: &mut Space<'_, '_>, object: ObjectId, tidying: Tidying) -> Result<(), Fault> {
     // Above the generation of every cut that the object had, for the end of one is told by the same command.
     let turn = space.txn.count_up(keys::LAST_TIDYING)? + tidying.generation.without_tidy_mark().0;
-    let chore = if tidying.way == TidyWay::Fold { Chore::Fold } else { Chore::Prune };
+    let chore = if matches!(tidying.way, TidyWay::Prune(_)) { Chore::Prune } else { Chore::Fold };
     let item =
         ReclaimItem { volume: space.volume, object, what: ReclaimWhat::Tidy { tidying, turn }, since: space.now() };
     space.txn.touch_work();
     Ok(space.txn.put(keys::chore(chore, space.volume, object), &item)?)
 }
 
-/// Every group has pruned or folded.
+/// Every group has pruned, folded or lifted.
 pub(crate) fn tidied(space: &mut Space<'_, '_>, object: ObjectId, turn: TruncateGeneration) -> Result<(), Fault> {
     for chore in [Chore::Fold, Chore::Prune] {
         let item = space.txn.fetch::<ReclaimItem>(&keys::chore(chore, space.volume, object))?;
@@ -86,12 +103,24 @@ pub(crate) fn tidied(space: &mut Space<'_, '_>, object: ObjectId, turn: Truncate
         drop_chores(space, object);
         let upper = object.in_layer(tidying.upper);
         let layer = load(space, upper)?;
-        if tidying.way == TidyWay::Fold {
-            store(space, &Layer { folded: true, ..layer })?;
-            review(space, upper)?;
-            review_below(space, &load(space, object)?)?;
-        } else if layer.sealed.is_none() {
-            note(space, Chore::PruneLater, object)?;
+        match tidying.way {
+            TidyWay::Fold => {
+                store(space, &Layer { folded: true, ..layer })?;
+                review(space, upper)?;
+                review_below(space, &load(space, object)?)?;
+            }
+            TidyWay::Lift { .. } => {
+                store(space, &Layer { folded: true, ..load(space, object)? })?;
+                review(space, object)?;
+                review(space, upper)?;
+            }
+            // Behind a cut, the lift may be possible later.
+            TidyWay::Prune(reach) => {
+                let may_be_lifted = reach != Reach::All && feature_level(space.txn)? >= FeatureLevel::BOUNDED_LAYERS;
+                if layer.sealed.is_none() || may_be_lifted {
+                    note(space, Chore::PruneLater, object)?;
+                }
+            }
         }
     }
     Ok(())
@@ -101,29 +130,60 @@ pub(crate) fn tidied(space: &mut Space<'_, '_>, object: ObjectId, turn: Truncate
 pub(crate) fn deleted(space: &mut Space<'_, '_>, object: ObjectId) -> Result<(), Fault> {
     let Some(layer) = find(space, object)? else { return Ok(()) };
     space.txn.remove(keys::layer(space.volume, object));
+    remove_notes(space, object)?;
     let Some(lower) = layer.lower() else { return Ok(()) };
+    let running = space.txn.fetch::<ReclaimItem>(&keys::chore(Chore::Fold, space.volume, lower))?.map(|item| item.what);
+    if matches!(running, Some(ReclaimWhat::Tidy { tidying: Tidying { way: TidyWay::Lift { .. }, .. }, .. })) {
+        space.txn.put(keys::abandoned_lift(space.volume, lower), &object)?;
+    }
     space.txn.remove(keys::upper(space.volume, lower, object));
     drop_chores(space, lower);
     if planted(Mutant::ForgetUpper) { Ok(()) } else { review(space, lower) }
 }
 
-/// Whether no replica that could be made to lead has missed anything.
-pub(crate) fn is_whole(group: &PgRecord) -> bool {
-    let all_level = group.members.iter().all(|member| member.is_level());
-    (all_level && group.members.len() >= usize::from(group.replicas)) || planted(Mutant::ForgetBeforeLevel)
-}
-
-/// Folded layers leave the lineages. Whoever still names one finds it empty.
-pub(crate) fn forget(space: &mut Space<'_, '_>) -> Result<(), Fault> {
-    if !space.txn.all::<PgRecord>(&keys::groups_of(space.volume))?.iter().all(is_whole) {
+fn remove_notes(space: &mut Space<'_, '_>, object: ObjectId) -> Result<(), Fault> {
+    if feature_level(space.txn)? < FeatureLevel::BOUNDED_LAYERS {
         return Ok(());
     }
-    for (volume, object) in fetch_all(space.txn, &keys::chores_of(Chore::Forget, space.volume), LAYERS_AT_ONCE)? {
+    let lift = keys::abandoned_lift(space.volume, object);
+    // Steps of the lift may have come after that deletion. No further one finds a block to move.
+    if let Some(upper) = space.txn.fetch(&lift)?.filter(|_| !planted(Mutant::LeakAbandonedLift)) {
+        reclaim::queue_object(space.txn, space.volume, upper)?;
+    }
+    for key in [lift, keys::layer_birth(space.volume, object), keys::pruned_at(space.volume, object)] {
+        space.txn.remove(key);
+    }
+    Ok(())
+}
+
+/// The first empty layers that no stale replica needs.
+pub(crate) fn to_forget(view: &dyn View, volume: VolumeId, limit: usize) -> Result<Vec<ObjectId>, StateError> {
+    let (stale, mut found) = (StaleLayers::of(view, volume)?, Vec::new());
+    let listed = match stale {
+        StaleLayers::None => limit,
+        StaleLayers::MadeBefore { .. } => usize::MAX,
+        StaleLayers::All => return Ok(found),
+    };
+    for (_, object) in fetch_all::<(VolumeId, ObjectId)>(view, &keys::chores_of(Chore::Forget, volume), listed)? {
+        if found.len() < limit && !stale.contain(view, volume, object)? {
+            found.push(object);
+        }
+    }
+    Ok(found)
+}
+
+/// Empty layers leave the lineages. Whoever still names one finds it empty.
+pub(crate) fn forget(space: &mut Space<'_, '_>) -> Result<(), Fault> {
+    let volume = space.volume;
+    for object in to_forget(space.txn, volume, LAYERS_AT_ONCE)? {
         drop_chores(space, object);
-        let Some(lower) = load(space, object)?.lower() else { continue };
+        // A root that was lifted stays, as the empty record of its family.
+        let Some(Below { layer: lower, reach }) = load(space, object)?.below else { continue };
+        let (lower, reach) =
+            (object.in_layer(lower), if planted(Mutant::ForgetDropsReach) { Reach::All } else { reach });
         for upper in uppers(space, object, usize::MAX)? {
             let layer = load(space, upper)?;
-            let below = layer.below.map(|below| Below { layer: lower.layer(), ..below });
+            let below = layer.below.map(|below| Below { layer: lower.layer(), reach: reach.min(below.reach) });
             store(space, &Layer { below, ..layer })?;
             space.txn.remove(keys::upper(volume, object, upper));
             space.txn.put(keys::upper(volume, lower, upper), &())?;
@@ -135,8 +195,14 @@ pub(crate) fn forget(space: &mut Space<'_, '_>) -> Result<(), Fault> {
     Ok(())
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Again {
+    All,
+    BelowWrittenFiles,
+}
+
 /// Files have been written since the layers below them were pruned. Goes on where the last time ended.
-pub(crate) fn prune_again(txn: &mut Txn<'_>) -> Result<(), Fault> {
+pub(crate) fn prune_again(txn: &mut Txn<'_>, which: Again) -> Result<(), Fault> {
     let all = [Chore::PruneLater as u8];
     let from: Vec<u8> = txn.fetch(keys::PRUNE_FROM)?.unwrap_or_else(|| all.to_vec());
     let mut due = txn.scan(&from, &keys::after_prefix(&all), LAYERS_AT_ONCE + 1)?;
@@ -144,11 +210,24 @@ pub(crate) fn prune_again(txn: &mut Txn<'_>) -> Result<(), Fault> {
     txn.put(keys::PRUNE_FROM.to_vec(), &next)?;
     for (key, bytes) in due {
         let (volume, object) = crate::codec::decode(&key, &bytes)?;
-        if let Some(mut space) = Space::of_active(txn, volume)? {
+        if let Some(mut space) = Space::of_active(txn, volume)?
+            && (which == Again::All || is_due(&space, object)?)
+        {
             review(&mut space, object)?;
         }
     }
     Ok(())
+}
+
+/// Whether another look at a layer that was pruned may free more.
+fn is_due(space: &Space<'_, '_>, object: ObjectId) -> Result<bool, Fault> {
+    let pruned_at = space.txn.fetch::<Option<(Timestamp, Timestamp)>>(&keys::pruned_at(space.volume, object))?;
+    let (Some(pruned_at), [upper]) = (pruned_at, &uppers(space, object, 2)?[..]) else { return Ok(true) };
+    let upper = load(space, *upper)?;
+    match upper.inode.filter(|_| upper.sealed.is_none()) {
+        Some(file) => space.load(file).map(|file| Some((file.changed, file.modified)) != pruned_at),
+        None => Ok(pruned_at.is_some() || may_lift(space, object)?),
+    }
 }
 
 /// A stale replica leads, which may have missed any fold: all are done again.
@@ -163,6 +242,10 @@ pub(crate) fn fold_anew(space: &mut Space<'_, '_>) -> Result<(), Fault> {
         store(space, &layer)?;
         drop_chores(space, layer.object);
         review_below(space, &layer)?;
+        if feature_level(space.txn)? >= FeatureLevel::BOUNDED_LAYERS {
+            // It may have been lifted.
+            review(space, layer.object)?;
+        }
     }
     Ok(())
 }
@@ -197,6 +280,7 @@ fn queued(space: &Space<'_, '_>, object: ObjectId) -> Result<Option<ReclaimWhat>
     Ok(space.txn.fetch::<ReclaimItem>(&keys::reclaim(space.volume, object))?.map(|item| item.what))
 }
 
+/// Or lifted: a fold or lift runs between the layer and the one above it.
 fn is_folded_into(space: &Space<'_, '_>, object: ObjectId) -> Result<bool, Fault> {
     Ok(space.txn.get(&keys::chore(Chore::Fold, space.volume, object))?.is_some())
 }

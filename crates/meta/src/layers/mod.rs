@@ -5,6 +5,8 @@
 
 pub(crate) mod chores;
 pub(crate) mod found;
+pub(crate) mod own;
+pub(crate) mod stale;
 
 use crate::codec::fetch;
 use crate::keys;
@@ -29,7 +31,7 @@ pub(crate) struct Layer {
     pub inode: Option<InodeNumber>,
     /// No session writes to it any more. With what was known of it then.
     pub sealed: Option<KnownContents>,
-    /// All of it has moved to the layer below, and nothing moves into it any more.
+    /// All of it has moved to the layer below or above, and nothing moves into it any more.
     pub folded: bool,
     /// Of a root, which is the last of its family to go: how many layers the family has had.
     pub layers_made: u64,
@@ -69,13 +71,13 @@ pub fn lineage(view: &dyn View, volume: VolumeId, mut object: ObjectId) -> Resul
     Ok(lineage)
 }
 
-/// Refuses an object on which no further one may lie.
-pub(crate) fn check_depth(space: &Space<'_, '_>, object: ObjectId) -> Result<(), Fault> {
+/// Refuses an object on which no further one may lie. `file` names it for the user.
+pub(crate) fn check_depth(space: &Space<'_, '_>, object: ObjectId, file: impl FnOnce() -> String) -> Result<(), Fault> {
     if lineage(space.txn, space.volume, object)?.0.len() < MAX_LAYERS {
         return Ok(());
     }
-    let remedy = "delete snapshots of it and let the cluster become healthy, or put a full copy (cp) in its place";
-    Err(ErrorKind::Invalid(format!("a file has {MAX_LAYERS} layers, which is the most: {remedy}")).into())
+    let remedy = "delete snapshots of it and try again in a minute, or put a full copy (cp) in its place";
+    Err(ErrorKind::Invalid(format!("{} has {MAX_LAYERS} layers, which is the most: {remedy}", file())).into())
 }
 
 /// What is added to the number of each new layer.
@@ -96,6 +98,7 @@ pub(crate) fn lay_on(space: &mut Space<'_, '_>, lower: ObjectId, file: InodeNumb
     let below = Some(Below { layer: lower.layer(), reach: Reach::All });
     store(space, &Layer { object, below, inode: Some(file), sealed: None, folded: false, layers_made: 0 })?;
     space.txn.put(keys::upper(space.volume, lower, object), &())?;
+    stale::note_birth(space.txn, space.volume, object)?;
     Ok(object)
 }
 

@@ -84,7 +84,7 @@ pub enum Unnamed {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct LayerFacts {
     pub holds: Vec<(VolumeId, HoldId)>,
-    /// Volumes with layers that are folded and that no file has.
+    /// Volumes with empty layers that no file has and no stale replica needs.
     pub to_forget: Vec<VolumeId>,
     /// Volumes with layers that lie below one file only.
     pub to_prune_again: Vec<VolumeId>,

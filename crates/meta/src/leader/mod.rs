@@ -317,7 +317,7 @@ impl Reign {
         }
         self.groups.repair(&self.facts, &self.live, now, &mut propose);
         self.relocations.run(&self.facts, &self.live, &self.nodes, now, &mut propose);
-        self.work.run(&self.facts, now, &mut propose);
+        self.work.run(&self.facts, &self.nodes, now, &mut propose);
         self.knowledge.spread(&self.facts, &self.sessions, &mut propose);
         self.holders.look(|session| self.sessions.is_gone(session), now, out);
         self.complete_acknowledged(now, out);

@@ -3,6 +3,7 @@
 use super::events::{Debt, DebtKind, Facts, LeaderAction, Reclaimed};
 use super::graces::Graces;
 use super::layers::LayerWatch;
+use super::nodes::NodeLeases;
 use super::proposals::{Proposer, Topic};
 use crate::command::Command;
 use crate::mutants::{Mutant, planted};
@@ -94,10 +95,10 @@ impl Work {
         }
     }
 
-    pub fn run(&mut self, facts: &Facts, now: BootTime, propose: &mut Proposer<'_>) {
+    pub fn run(&mut self, facts: &Facts, nodes: &NodeLeases, now: BootTime, propose: &mut Proposer<'_>) {
         self.run_reclaims(facts, now, propose);
         self.run_sizes(facts, now, propose);
-        self.layers.run(facts, now, propose);
+        self.layers.run(facts, nodes, now, propose);
         self.graces.run(facts.unnamed, now, propose);
         for volume in facts.map.volumes.iter().filter(|v| v.state == VolumeState::Deleting) {
             let command = Command::PurgeVolume { volume: volume.id, max_records: MAX_PURGE_RECORDS };

@@ -82,6 +82,10 @@ fn answer(view: &dyn View, volume: VolumeId, query: &Query) -> Result<NamespaceR
             let record = file_record(*inode, &load(view, volume, *inode)?);
             Ok(NamespaceReply::Layered { lineage: layers::lineage(view, volume, record.object)?, record })
         }
+        Query::OwnLayers { inode } => {
+            let InodeRecord { object, size_bytes, .. } = load(view, volume, *inode)?;
+            Ok(NamespaceReply::OwnLayers(layers::own::own_layers(view, volume, object, size_bytes)?))
+        }
         Query::Hold { session } => Ok(NamespaceReply::Hold(snapshots::hold::state(view, volume, *session)?)),
         Query::Snapshots { after } => Ok(NamespaceReply::Snapshots(snapshots::page(view, volume, after)?)),
         Query::VolumeUsage => {

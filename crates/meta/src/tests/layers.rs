@@ -6,8 +6,8 @@ use super::{Outcome, must};
 use crate::records::ReclaimWhat;
 use crate::{Command, layers, read};
 use weft_proto::control::SetChange;
-use weft_proto::namespace::{Mutation, NamespaceReply, Query};
-use weft_types::{KnownAfter, Reach, TidyWay};
+use weft_proto::namespace::{Mutation, NamespaceReply, Query, Room, TimeChange};
+use weft_types::{FeatureLevel, KnownAfter, ObjectId, Reach, TidyWay, Timestamp};
 
 impl Shop {
     /// As the leader and the groups do it, until nothing is left.
@@ -44,6 +44,21 @@ impl Shop {
         self.ask(Mutation::Close { inode: self.disk }).unwrap();
     }
 
+    /// [`Shop::new`] has the feature level of the first release with snapshots.
+    fn upgraded() -> Self {
+        let mut shop = Self::new();
+        let known_by = shop.w.map().nodes.iter().map(|node| (node.id, node.incarnation)).collect();
+        shop.w.run(Command::UseFeatures { up_to: FeatureLevel::BOUNDED_LAYERS, known_by });
+        shop
+    }
+
+    fn cut_and_grow(&mut self, size_bytes: u64) {
+        for size_bytes in [size_bytes, 1000] {
+            self.ask(resize(self.disk, size_bytes)).unwrap();
+            self.do_the_work();
+        }
+    }
+
     fn with_two_of_three_deleted() -> Self {
         let mut shop = Self::new();
         ["a", "b", "c"].into_iter().for_each(|name| shop.take(name).unwrap());
@@ -64,6 +79,99 @@ pub(super) fn what_a_cut_has_hidden_stays_hidden() -> Outcome {
     shop.delete("a").unwrap();
     must!(shop.tidyings() == [TidyWay::Prune(Reach::Bytes(10))], "{:?}", shop.tidyings());
     Ok(())
+}
+
+pub(super) fn a_lifted_layer_passes_its_cut_on() -> Outcome {
+    let mut shop = Shop::upgraded();
+    for (name, size_bytes) in [("a", 1000), ("b", 10), ("c", 500)] {
+        shop.cut_and_grow(size_bytes);
+        shop.take(name).unwrap();
+    }
+    shop.delete("b").unwrap();
+    must!(matches!(shop.tidyings()[..], [TidyWay::Lift { reach_bytes: 500, .. }]), "{:?}", shop.tidyings());
+    shop.do_the_work();
+    must!(shop.reaches() == [Reach::All, Reach::Bytes(10)], "{:?}", shop.reaches());
+    Ok(())
+}
+
+pub(super) fn a_layer_that_is_deleted_under_a_lift_is_deleted_again() -> Outcome {
+    let mut shop = Shop::upgraded();
+    shop.take("a").unwrap();
+    shop.cut_and_grow(10);
+    let upper = shop.w.record(shop.disk).object;
+    shop.take("b").unwrap();
+    shop.delete("a").unwrap();
+    shop.delete("b").unwrap();
+    shop.ask(resize(shop.disk, 0)).unwrap();
+    let mut deleted = Vec::new();
+    while let Some(item) = read::facts(&shop.w.view).unwrap().reclaims.first().copied() {
+        deleted.push(item.object);
+        shop.w.run(Command::ReclaimDone { volume: VOLUME, object: item.object, generation: item.generation() });
+    }
+    must!(deleted.ends_with(&[upper, upper.root(), upper]), "{deleted:?}");
+    must!(shop.w.view.pairs().all(|(key, _)| !b"YUFOQG234".contains(&key[0])), "a record is left");
+    Ok(())
+}
+
+pub(super) fn a_dead_node_leaves_a_bounded_number_of_layers() -> Outcome {
+    let mut shop = Shop::upgraded();
+    let (mut held_by_dead, mut deepest) = (Vec::new(), 0);
+    for round in 0..2000 {
+        if round == 1000 {
+            let top = shop.w.record(shop.disk).object;
+            let lineage = layers::lineage(&shop.w.view, VOLUME, top).unwrap().with_top(top);
+            held_by_dead = lineage.0.iter().map(|below| top.in_layer(below.layer)).collect();
+            shop.w.change(SetChange::Remove { disk: disk(shop.w.backups()[0]) });
+        }
+        // Shorter each time, longer each time, and not at all, in turns of several rounds.
+        match round / 7 % 3 {
+            0 => shop.cut_and_grow(900 - round % 7),
+            1 => shop.cut_and_grow(100 + round % 7),
+            _ => shop.write(),
+        }
+        shop.take(&round.to_string()).unwrap();
+        round.checked_sub(2).into_iter().for_each(|old| shop.delete(&old.to_string()).unwrap());
+        for item in read::facts(&shop.w.view).unwrap().reclaims {
+            let lifts =
+                matches!(item.what, ReclaimWhat::Tidy { tidying, .. } if matches!(tidying.way, TidyWay::Lift { .. }));
+            must!(!lifts || !held_by_dead.contains(&item.object), "a layer of the stale replica is lifted");
+        }
+        shop.do_the_work();
+        deepest = deepest.max(shop.reaches().len());
+        must!(round >= 1000 || deepest <= 4, "{deepest} layers in round {round}");
+    }
+    must!(deepest <= 8, "{deepest} layers beside a dead node");
+    let top = shop.w.record(shop.disk).object;
+    let lineage = layers::lineage(&shop.w.view, VOLUME, top).unwrap().0;
+    let is_there = |object: &ObjectId| lineage.iter().any(|below| below.layer == object.layer());
+    must!(held_by_dead.iter().all(is_there), "the stale replica has lost a layer");
+    Ok(())
+}
+
+#[test]
+fn only_a_layer_below_a_file_that_was_written_is_pruned_within_seconds() {
+    let mut shop = Shop::upgraded();
+    shop.take("a").unwrap();
+    shop.write();
+    shop.delete("a").unwrap();
+    for seconds in 1..3 {
+        shop.do_the_work();
+        shop.w.run(Command::PruneWritten);
+        assert_eq!(shop.tidyings(), []);
+        let (inode, generation) = (shop.disk, shop.w.record(shop.disk).generation);
+        let modified = TimeChange::To(Timestamp { seconds: (1 << 40) + seconds, nanoseconds: 0 });
+        shop.w.open(shop.admin, inode, true).unwrap();
+        shop.ask(Mutation::CommitSize { inode, generation, size_bytes: 1000, modified, room: Room::Keep }).unwrap();
+        shop.w.run(Command::PruneWritten);
+        assert_eq!(shop.tidyings(), [TidyWay::Prune(Reach::All)]);
+    }
+}
+
+#[test]
+fn the_refusal_at_the_most_layers_names_the_file() {
+    let mut shop = Shop::new();
+    let refusal = (0..200).find_map(|number| shop.take(&number.to_string()).err()).unwrap();
+    assert!(refusal.to_string().contains("/vm/disk has 128 layers"), "{refusal}");
 }
 
 pub(super) fn a_layer_stays_for_its_clones_and_goes_with_the_last() -> Outcome {

@@ -24,9 +24,10 @@ pub fn control_request(request: ControlRequest) -> Result<ControlRequest, Contro
         // A leader of protocol 4 tells no reader. The writer only has to learn that this node is the leader.
         Request::TellGrowth { volume, .. } => Ok(Request::Query { volume, query: Query::VolumeUsage }),
         Request::Mutate { mutation, .. } if !knows_mutation(&mutation) => not_supported,
-        Request::Query { query: Query::Lineage { .. } | Query::Hold { .. } | Query::Snapshots { .. }, .. } => {
-            not_supported
-        }
+        Request::Query {
+            query: Query::Lineage { .. } | Query::Hold { .. } | Query::Snapshots { .. } | Query::OwnLayers { .. },
+            ..
+        } => not_supported,
         Request::ChangeSet(request) if matches!(request.change, SetChange::Recovered { .. }) => not_supported,
         // These only hurry something on, or inform people.
         Request::RoomWanted { .. }

@@ -477,6 +477,10 @@ impl StoreView for ModelStore {
         self.state.chunks.contains_key(&chunk)
     }
 
+    fn chunk_version(&self, chunk: ChunkId) -> Option<LogPosition> {
+        self.state.chunks.get(&chunk).map(|chunk| chunk.version)
+    }
+
     fn next_chunk(&self, from: ChunkId) -> Option<ChunkIndex> {
         self.state
             .chunks

@@ -249,7 +249,7 @@ fn group_of(body: &DataRequest) -> Option<PgId> {
         // The node gathers the answers of several groups, some of which are older.
         DataRequest::Flush(_) | DataRequest::Copy(_) | DataRequest::Again(_) | DataRequest::SentAll(_) => None,
         // Any replica answers it.
-        DataRequest::Scrub(_) => None,
+        DataRequest::Scrub(_) | DataRequest::CompressedWrite { .. } => None,
         other => other.pg(),
     }
 }

@@ -103,7 +103,7 @@ impl User {
             Err(ErrorKind::NotSupported) if self.session.ledger.open().began_with_protocol_4 => {
                 self.session.ledger.count("snapshots refused before the upgrade")
             }
-            // Folded layers stay while a box is away, which it is for ten minutes in some seeds.
+            // Layers stay while a group is down, and below feature level 14 while a node is.
             Err(ErrorKind::Invalid(why)) if why.contains("layers, which is the most") => {
                 self.session.ledger.count("snapshots refused at the most layers")
             }

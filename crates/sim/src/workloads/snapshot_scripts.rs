@@ -215,3 +215,28 @@ fn a_clone_is_read_in_the_groups_of_its_template() {
         shop.reads(clone, [OLD, OLD])
     });
 }
+
+#[test]
+fn a_lift_keeps_what_the_upper_layer_has_and_what_a_cut_has_hidden() {
+    const CUT: u64 = HALF + 5000;
+    for bug in [Replication::LiftOverUpper, Replication::LiftWholeLastBlock] {
+        certify(Bug::Replication(bug), |shop, Disks { live, snapshot, .. }| {
+            let live = shop.does(async move |user| {
+                live.truncate(CUT).await?;
+                live.truncate(WHOLE).await?;
+                for at in [0, WHOLE - 4096] {
+                    live.write(at, vec![NEW; 4096].into(), Durability::Volume).await?;
+                }
+                user.take(b"disk").await?;
+                Snapshots(&*user.session).change(SnapshotChange::Delete { name: snapshot }).await.map(|_| live)
+            })?;
+            snapshots::await_layer_cleanup(&mut shop.world);
+            let found = shop.does(async move |_| read_all(&live).await)?;
+            let mut expected = vec![OLD; CUT as usize];
+            expected.resize(WHOLE as usize - 4096, 0);
+            expected.extend([NEW; 4096]);
+            expected[..4096].fill(NEW);
+            (found == expected).then_some(()).ok_or_else(|| "the disk has changed".to_owned())
+        });
+    }
+}

@@ -154,3 +154,21 @@ fn a_read_that_a_write_and_a_prune_overtake_is_made_again() {
     checkpoint(&mut store);
     assert!(matches!(job.run().unwrap(), ReadOutcome::Retry));
 }
+
+#[test]
+fn a_read_follows_a_block_that_has_moved_to_another_layer() {
+    let follows = |mutant: Option<Mutant>| {
+        plant(mutant);
+        let mut store = fresh(&SimDisk::new(64 << 20), &config());
+        let (first, second) = (BlockRange::new(BlockIndex(0), 1), BlockRange::new(BlockIndex(1), 1));
+        put(&mut store, layer(0), second, 10);
+        put(&mut store, layer(1), first, 20);
+        checkpoint(&mut store);
+        read(&store, first, Reach::All).run().unwrap();
+        assert_eq!(read(&store, first, Reach::All).below.len(), 1, "the second read goes by the map");
+        put(&mut store, layer(0), first, 20);
+        apply(&mut store, Effect::DeleteChunk { chunk: layer(1) });
+        matches!(read(&store, first, Reach::All).run().unwrap(), ReadOutcome::Done { bytes, .. } if bytes == block_bytes(20))
+    };
+    assert_eq!([None, Some(Mutant::StaleLayerMap)].map(follows), [true, false]);
+}

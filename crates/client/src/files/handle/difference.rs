@@ -8,6 +8,7 @@ use crate::core::{Operation, Outcome, Placement};
 use crate::files::requests::layered_record;
 use crate::mutants::{Mutant, planted};
 use crate::session::Session;
+use std::collections::BTreeSet;
 use std::ops::Range;
 use weft_types::{BLOCK_SIZE, ChunkId, ChunkIndex, ErrorKind, InodeNumber, Lineage, ObjectId, PgId, RunKind};
 
@@ -24,6 +25,8 @@ pub struct Difference {
     /// The earlier file is cut to this before the changes are carried out.
     pub kept_bytes: u64,
     family: ObjectId,
+    chunk_bytes: u64,
+    /// In the order of their bytes.
     parts: Vec<Part>,
 }
 
@@ -33,14 +36,31 @@ struct Part {
     layers: Lineage,
     /// What a hole in these layers means for the copy.
     hole: Option<RunKind>,
-    /// Each with the chunk at which it goes on.
-    groups: Vec<(PgId, ChunkIndex)>,
+    /// Each behind the chunk at which it goes on. The one that is furthest behind is asked next.
+    groups: BTreeSet<(ChunkIndex, PgId)>,
 }
 
 impl Difference {
     #[must_use]
     pub fn is_done(&self) -> bool {
         self.parts.iter().all(|part| part.groups.is_empty())
+    }
+
+    /// All changes before this byte have been returned.
+    #[must_use]
+    pub fn complete_bytes(&self) -> u64 {
+        let rest = |part: &Part| Some(part.bytes.start.max(u64::from(part.groups.first()?.0.0) * self.chunk_bytes));
+        self.parts.iter().find_map(rest).unwrap_or(u64::MAX)
+    }
+
+    /// Leaves out what lies before this byte. Call it before the first page.
+    pub fn skip_to(&mut self, offset: u64) {
+        let first = ChunkIndex(u32::try_from(offset / self.chunk_bytes).unwrap_or(u32::MAX));
+        for part in &mut self.parts {
+            part.bytes.start = part.bytes.start.max(offset);
+            let groups = part.groups.iter().filter(|_| !part.bytes.is_empty());
+            part.groups = groups.map(|(next, pg)| (first.max(*next), *pg)).collect();
+        }
     }
 }
 
@@ -53,7 +73,8 @@ impl<S: Session> OpenFile<S> {
         let (record, below) = layered_record(self.session(), self.inode()).await?;
         let (family, size_bytes, ours) =
             (record.object.root(), record.attributes.size_bytes, below.with_top(record.object));
-        let mut difference = Difference { kept_bytes: 0, family, parts: Vec::new() };
+        let chunk_bytes = self.session().volume().chunk_size.bytes().into();
+        let mut difference = Difference { kept_bytes: 0, family, chunk_bytes, parts: Vec::new() };
         if let Some(earlier) = earlier {
             let (record, below) = layered_record(self.session(), earlier).await?;
             let theirs = below.with_top(record.object).0;
@@ -83,7 +104,7 @@ impl<S: Session> OpenFile<S> {
         let chunk_bytes = u64::from(volume.chunk_size.bytes());
         let chunks = if bytes.is_empty() { 0 } else { bytes.end.div_ceil(chunk_bytes) };
         let first = ChunkIndex(u32::try_from(bytes.start / chunk_bytes).unwrap_or(u32::MAX));
-        let groups = Placement::of(volume).groups_of_object(family, chunks).into_iter().map(|pg| (pg, first)).collect();
+        let groups = Placement::of(volume).groups_of_object(family, chunks).into_iter().map(|pg| (first, pg)).collect();
         Part { bytes, layers, hole, groups }
     }
 
@@ -92,16 +113,16 @@ impl<S: Session> OpenFile<S> {
     /// # Errors
     /// As `read`.
     pub async fn next_changes(&self, difference: &mut Difference) -> Result<Vec<Change>, ErrorKind> {
-        let next = difference.parts.iter_mut().find_map(|part| Some((*part.groups.last()?, part)));
-        let Some(((pg, index), part)) = next else { return Ok(Vec::new()) };
+        let next = difference.parts.iter_mut().find_map(|part| Some((*part.groups.first()?, part)));
+        let Some(((index, pg), part)) = next else { return Ok(Vec::new()) };
         let survey =
             Operation::Survey { pg, from: ChunkId { object: difference.family, index }, layers: part.layers.clone() };
         let Outcome::Surveyed(page) = self.session().submit(None, survey).await? else {
             return Err(ErrorKind::Io("a survey was answered with something else".into()));
         };
         let start_of = |chunk: ChunkIndex| u64::from(chunk.0) * u64::from(self.session().volume().chunk_size.bytes());
-        part.groups.pop();
-        part.groups.extend(page.next.filter(|next| start_of(*next) < part.bytes.end).map(|next| (pg, next)));
+        part.groups.pop_first();
+        part.groups.extend(page.next.filter(|next| start_of(*next) < part.bytes.end).map(|next| (next, pg)));
         let changes = page.runs.into_iter().filter_map(|(chunk, run, kind)| {
             let start = start_of(chunk) + u64::from(run.first.0) * BLOCK_SIZE as u64;
             let bytes = start.max(part.bytes.start)..(start + run.byte_len() as u64).min(part.bytes.end);

@@ -64,7 +64,7 @@ pub(super) fn begin(
     let way = names[..=path.len()].iter().filter_map(|name| name.place.clone()).collect();
     for name in &names[path.len()..] {
         if name.inode.kind == FileKind::Regular {
-            layers::check_depth(space, name.inode.object)?;
+            layers::check_depth(space, name.inode.object, || tree::path_of(&names, name))?;
             owing.extend(openers(space.txn, space.volume, name.number)?);
             files.insert(name.number);
         } else if name.inode.kind == FileKind::Directory {

@@ -111,6 +111,14 @@ impl Tree {
     }
 }
 
+/// From the top of the tree, for messages.
+pub(super) fn path_of(names: &[Name], name: &Name) -> String {
+    let parent = |place: &&NewName| names.iter().find(|other| other.number == place.parent)?.place.as_ref();
+    let mut steps: Vec<_> = std::iter::successors(name.place.as_ref(), parent).map(|place| &place.name[..]).collect();
+    steps.reverse();
+    format!("/{}", String::from_utf8_lossy(&steps.join(&b'/')).replace(char::is_control, "?"))
+}
+
 fn too_much(limit: &str) -> Fault {
     ErrorKind::Invalid(format!("there are more than {limit} in it: take its directories one by one")).into()
 }

@@ -131,6 +131,10 @@ impl<D: Disk> StoreView for GroupView<'_, D> {
         self.store.chunk_info(self.pg, chunk).is_some()
     }
 
+    fn chunk_version(&self, chunk: ChunkId) -> Option<LogPosition> {
+        self.store.chunk_info(self.pg, chunk).map(|info| info.version)
+    }
+
     fn next_chunk(&self, from: ChunkId) -> Option<ChunkIndex> {
         self.store.next_chunk(self.pg, from)
     }

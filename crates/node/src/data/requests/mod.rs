@@ -216,6 +216,8 @@ impl<H: Host> Requests<H> {
             bare => (bare, Lineage::NONE),
         };
         let (pg, request) = match body {
+            // It was expanded when it arrived.
+            DataRequest::CompressedWrite { .. } => return answer.send(Err(DataError::Malformed)),
             DataRequest::Scrub(request) => return self.for_scrub.push((request, answer)),
             DataRequest::Layered { .. } | DataRequest::Shards | DataRequest::Feedback { .. } => {
                 return answer.send(Err(DataError::Malformed));

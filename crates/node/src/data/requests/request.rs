@@ -34,6 +34,7 @@ pub(crate) struct Request<R> {
 
 impl<R> Request<R> {
     pub(crate) fn new(body: DataRequest, payload: Bytes, answer: Answer<R>, from: Speaker) -> Self {
+        let (body, payload) = expanded(body, payload);
         Self { body, payload, answer, from, received: Instant::now(), slowed: None }
     }
 
@@ -87,12 +88,22 @@ impl<R> Request<R> {
             DataRequest::Tidy(r) => {
                 self.payload.is_empty() && from_node && r.from.object.in_layer(r.tidying.upper) > r.from.object
             }
+            DataRequest::CompressedWrite { .. } => false,
             DataRequest::Scrub(_) => self.payload.is_empty() && from_node,
             // The layers of two files.
             DataRequest::Survey(r) => self.payload.is_empty() && r.layers.0.len() <= 2 * (MAX_LAYERS + 1),
             _ => self.payload.is_empty(),
         }
     }
+}
+
+/// A compressed write as a plain one. One that does not expand, or not within the limit, gets no payload and is refused for that.
+fn expanded(body: DataRequest, payload: Bytes) -> (DataRequest, Bytes) {
+    let DataRequest::CompressedWrite { lineage, write } = body else { return (body, payload) };
+    let payload = zstd::bulk::decompress(&payload, MAX_IO_BYTES).map(|bytes| bytes.into_boxed_slice().into());
+    let write = DataRequest::Write(write);
+    let body = if lineage.0.is_empty() { write } else { DataRequest::Layered { lineage, request: Box::new(write) } };
+    (body, payload.unwrap_or_default())
 }
 
 /// Whoever uses an upper layer without its lineage would get zeros for what lies below.

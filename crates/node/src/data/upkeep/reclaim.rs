@@ -140,11 +140,16 @@ async fn in_time<N: Access, T>(node: &N, work: impl Future<Output = Result<T, St
     within(&node.host(), RECLAIM_TIMEOUT, work).await.unwrap_or_else(late)
 }
 
-/// A fold needs some room. Where it fails the layer is pruned, which needs none and gives most of it back.
+/// A fold or lift needs some room. Where it fails the layer is pruned, which needs none and gives most of it back.
 async fn tidy<N: Access>(node: &N, reclaim: Reclaim, tidying: Tidying, done: &Done) -> Result<(), String> {
     let result = step_by_step(node, reclaim, done).await;
-    if result.is_err() && tidying.way == TidyWay::Fold {
-        let keep = ReclaimTo::Shown(Tidying { way: TidyWay::Prune(Reach::All), ..tidying });
+    let reach = match tidying.way {
+        TidyWay::Fold => Reach::All,
+        TidyWay::Lift { reach_bytes, .. } => Reach::Bytes(reach_bytes),
+        TidyWay::Prune(_) => return result,
+    };
+    if result.is_err() {
+        let keep = ReclaimTo::Shown(Tidying { way: TidyWay::Prune(reach), ..tidying });
         step_by_step(node, Reclaim { keep, ..reclaim }, done).await?;
     }
     result

@@ -1,7 +1,10 @@
-//! Pruning and folding a layer, one chunk a step (design 8.4).
+//! Pruning, folding and lifting a layer, one chunk a step (design 8.4).
 //!
-//! Owns: the folds whose blocks are being read. Guarantees: after each single entry, whoever reads through the upper layer sees the same; the
-//! last step is answered when all before it are durable. Must not know: why nobody needs the lower layer as it is.
+//! Owns: the moves whose blocks are being read. Guarantees: after each single entry, whoever reads through the upper layer sees the same; the
+//! last step of a fold or lift is answered when all before it are durable. Must not know: why nobody needs the lower layer as it is.
+
+mod lift;
+mod prune;
 
 use super::Needs;
 use super::room::{Room, room_for_blocks};
@@ -41,7 +44,8 @@ struct Step {
 
 struct Fold {
     step: Step,
-    /// Of the upper chunk, which is locked.
+    way: TidyWay,
+    /// Of the chunk whose blocks move. Both chunks are locked.
     digest: ChunkDigest,
     window: BlockRange,
     locks: [(Scope, LockId); 2],
@@ -50,6 +54,7 @@ struct Fold {
 #[derive(Default)]
 pub(crate) struct Tidy {
     folds: BTreeMap<u64, Fold>,
+    prunes: prune::Prunes,
 }
 
 impl Tidy {
@@ -69,37 +74,59 @@ impl Tidy {
             }
             Passage::Go => {}
         }
-        let Some(step) = next_step(cx, token, request) else {
-            let waiter = Waiter { token, ack: AckMode::Disk, reply: Reply::Tidied(None) };
-            // An entry of its own makes every member sync what is before it.
-            needs.log.sequence(cx, Effect::Nothing, Bytes::new(), None, Some(waiter));
+        let (way, generation) = (request.tidying.way, request.tidying.generation);
+        let at = |index| {
+            let lower = ChunkId { index, ..request.from };
+            Step {
+                token,
+                lower,
+                upper: ChunkId { object: lower.object.in_layer(request.tidying.upper), index },
+                generation,
+            }
+        };
+        let next = match way {
+            // From the start each time: a loss of power may have undone earlier steps.
+            TidyWay::Fold => cx.view.next_chunk(at(ChunkIndex(0)).upper),
+            // Each step was durable before it was answered.
+            TidyWay::Lift { .. } => cx.view.next_chunk(request.from),
+            TidyWay::Prune(reach) => self.prunes.next_chunk(cx, request, reach),
+        };
+        let Some(step) = next.map(at) else {
+            // What a loss of power brings back of a prune goes with the next one.
+            let is_needless = matches!(way, TidyWay::Prune(_)) && self.prunes.finish(request);
+            answer_when(cx, needs, token, None, if is_needless { AckMode::Memory } else { AckMode::Disk });
             return true;
         };
         // The store does not show the open batch.
         let is_busy =
             |scope| needs.log.is_locked(scope) || needs.log.window.last_conflict(scope, cx.view.log_end()).is_some();
-        match request.tidying.way {
+        match way {
             _ if is_busy(whole(step.lower)) => return false,
             // What the upper layer hides it hides for good, so a guest that writes there is not waited for.
-            TidyWay::Prune(reach) => prune(cx, needs, step, reach),
-            TidyWay::Fold if is_busy(whole(step.upper)) => return false,
-            TidyWay::Fold => self.begin_fold(cx, needs, step),
+            TidyWay::Prune(reach) => self.prunes.step(cx, needs, step, reach),
+            _ if is_busy(whole(step.upper)) => return false,
+            TidyWay::Fold | TidyWay::Lift { .. } => self.begin_move(cx, needs, step, way),
         }
         true
     }
 
-    fn begin_fold(&mut self, cx: &mut Context<'_>, needs: &mut Needs<'_>, step: Step) {
-        let Some(digest) = cx.view.chunk_digest(step.upper).filter(|digest| digest.health == ChunkHealth::Good) else {
+    fn begin_move(&mut self, cx: &mut Context<'_>, needs: &mut Needs<'_>, step: Step, way: TidyWay) {
+        let source = source_of(step, way);
+        let Some(digest) = cx.view.chunk_digest(source).filter(|digest| digest.health == ChunkHealth::Good) else {
             refuse(cx, step.token, NOT_NOW);
             return;
         };
-        let first = digest.blocks.iter().position(Option::is_some).unwrap_or(0);
+        let first = digest.blocks.iter().position(Option::is_some);
+        if first.is_none() && way != TidyWay::Fold {
+            return answer_when(cx, needs, step.token, after(source), AckMode::Disk);
+        }
+        let first = first.unwrap_or(0);
         let count = (digest.blocks.len() - first).clamp(1, MAX_IO_BYTES / BLOCK_SIZE);
         let window = BlockRange::new(BlockIndex(first as u16), count as u16);
         let locks = [step.upper, step.lower].map(whole).map(|scope| (scope, needs.log.lock(scope)));
         let id = needs.store_reads.new_id();
-        self.folds.insert(id, Fold { step, digest, window, locks });
-        needs.store_reads.read_blocks(cx, needs.log, ReadPurpose::Fold(id), step.upper, window);
+        self.folds.insert(id, Fold { step, way, digest, window, locks });
+        needs.store_reads.read_blocks(cx, needs.log, ReadPurpose::Fold(id), source, window);
     }
 
     /// Returns a block that has to be repaired before the step can be made.
@@ -114,9 +141,16 @@ impl Tidy {
         fold.locks.into_iter().for_each(|(scope, lock)| needs.log.unlock(scope, lock));
         let room = room_for_blocks(cx, needs, fold.window.count.into());
         let (error, bad) = match (outcome, passage(cx, needs), room) {
-            (ReadOutcome::Done { bad, .. }, ..) if !bad.is_empty() => (NOT_NOW, Some((fold.step.upper, bad[0]))),
+            (ReadOutcome::Done { bad, .. }, ..) if !bad.is_empty() => {
+                (NOT_NOW, Some((source_of(fold.step, fold.way), bad[0])))
+            }
             (ReadOutcome::Done { bytes, .. }, Passage::Go, Room::Enough { .. }) => {
-                move_down(cx, needs, &fold, &bytes);
+                match fold.way {
+                    TidyWay::Lift { reach_bytes, generation } => {
+                        lift::move_up(cx, needs, &fold, &bytes, Reach::Bytes(reach_bytes), generation);
+                    }
+                    _ => move_down(cx, needs, &fold, &bytes),
+                }
                 return None;
             }
             (_, Passage::Go, Room::None) => (DataError::NoSpace, None),
@@ -144,39 +178,29 @@ const fn whole(chunk: ChunkId) -> Scope {
     Scope::Blocks(chunk, BlockRange::new(BlockIndex(0), u16::MAX))
 }
 
-fn next_step(cx: &Context<'_>, token: RequestToken, request: &TidyRequest) -> Option<Step> {
-    let lower = |index| ChunkId { index, ..request.from };
-    let upper = |index| ChunkId { object: request.from.object.in_layer(request.tidying.upper), index };
-    let index = match request.tidying.way {
-        // From the start each time: a loss of power may have undone earlier steps.
-        TidyWay::Fold => cx.view.next_chunk(upper(ChunkIndex(0)))?,
-        TidyWay::Prune(reach) => {
-            let first_cut = u32::try_from(reach.of(u64::MAX) / u64::from(cx.core.chunk_size().bytes())).ok();
-            let cut = first_cut.and_then(|first| cx.view.next_chunk(lower(request.from.index.max(ChunkIndex(first)))));
-            cx.view.next_chunk(upper(request.from.index)).into_iter().chain(cut).min()?
-        }
-    };
-    Some(Step { token, upper: upper(index), lower: lower(index), generation: request.tidying.generation })
+fn source_of(step: Step, way: TidyWay) -> ChunkId {
+    if way == TidyWay::Fold { step.upper } else { step.lower }
 }
 
-fn prune(cx: &mut Context<'_>, needs: &mut Needs<'_>, step: Step, reach: Reach) {
-    let Step { token, lower: chunk, generation, .. } = step;
-    if let Some(lower) = cx.view.chunk_digest(chunk) {
-        let upper = cx.view.chunk_digest(step.upper);
-        let reached = BlockRange::covering(&(0..reach.in_chunk(chunk, cx.core.chunk_size())));
-        let is_covered =
-            |block| upper.as_ref().is_some_and(|upper| upper.block(block).is_some() || planted(Mutant::PruneVisible));
-        let held = BlockRange::new(BlockIndex(0), lower.blocks.len() as u16)
-            .blocks()
-            .filter(|block| lower.block(*block).is_some());
-        let runs = BlockRange::runs(held.map(|block| (block, is_covered(block) || !reached.contains(block))));
-        for (range, _) in runs.into_iter().filter(|(_, is_hidden)| *is_hidden) {
-            needs.log.sequence(cx, Effect::Discard { chunk, range, generation }, Bytes::new(), None, None);
-        }
+fn after(chunk: ChunkId) -> Option<ChunkIndex> {
+    chunk.index.0.checked_add(1).map(ChunkIndex)
+}
+
+/// Answers a step when all that is in the log is as safe as `ack` says.
+fn answer_when(
+    cx: &mut Context<'_>,
+    needs: &mut Needs<'_>,
+    token: RequestToken,
+    next: Option<ChunkIndex>,
+    ack: AckMode,
+) {
+    let (waiter, durable) = (Waiter { token, ack, reply: Reply::Tidied(next) }, needs.members.durable_on_all(cx));
+    if ack == AckMode::Disk && durable < cx.core.log_end {
+        // An entry of its own makes every member sync what is before it.
+        needs.log.sequence(cx, Effect::Nothing, Bytes::new(), None, Some(waiter));
+    } else {
+        needs.log.answer_when_acked(cx, cx.core.log_end, waiter, durable);
     }
-    let reply = Reply::Tidied(chunk.index.0.checked_add(1).map(ChunkIndex));
-    let durable = needs.members.durable_on_all(cx);
-    needs.log.answer_when_acked(cx, cx.core.log_end, Waiter { token, ack: AckMode::Memory, reply }, durable);
 }
 
 /// The blocks leave the upper chunk only behind the entries that bring them to the lower one.
@@ -197,9 +221,7 @@ fn move_down(cx: &mut Context<'_>, needs: &mut Needs<'_>, fold: &Fold, bytes: &B
         needs.log.sequence(cx, effect, data, None, None);
     }
     if planted(Mutant::FoldLeavesUpper) {
-        let waiter = Waiter { token, ack: AckMode::Disk, reply: Reply::Tidied(None) };
-        needs.log.sequence(cx, Effect::Nothing, Bytes::new(), None, Some(waiter));
-        return;
+        return answer_when(cx, needs, token, None, AckMode::Disk);
     }
     let effect = if (window.end() as usize) < digest.blocks.len() {
         Effect::Discard { chunk: upper, range: window, generation: digest.generation }

@@ -1,0 +1,92 @@
+//! How much space only one file of a snapshot holds: what its deletion would free on each replica.
+//!
+//! Guarantees: no data are read, and only the trailers of chunks that changed after the snapshot. Must not know: which snapshot it is.
+
+use super::requests::unexpected;
+use crate::core::{Operation, Outcome, Placement};
+use crate::session::Session;
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+use weft_proto::data::Survey;
+use weft_proto::namespace::{NamespaceReply, Query};
+use weft_proto::snapshots::OwnLayers;
+use weft_types::{BLOCK_SIZE, BlockRange, ChunkId, ChunkIndex, ErrorKind, InodeNumber, Lineage, PgId, RunKind};
+
+/// Each of them has a node read trailers on the thread that serves guests.
+const GROUPS_AT_ONCE: usize = 4;
+
+/// # Errors
+/// `NotSupported` from a node of an earlier release; `TimedOut`.
+pub async fn own_bytes(session: &impl Session, inode: InodeNumber) -> Result<u64, ErrorKind> {
+    let reply = session.query(Query::OwnLayers { inode }).await?;
+    let NamespaceReply::OwnLayers(layers) = reply else { return Err(unexpected(&reply)) };
+    if layers.own.0.is_empty() || layers.size_bytes == 0 {
+        return Ok(0);
+    }
+    let chunks = layers.size_bytes.div_ceil(session.volume().chunk_size.bytes().into());
+    let groups = Placement::of(session.volume()).groups_of_object(layers.family, chunks);
+    let counts = stream::iter(groups).map(|pg| own_blocks(session, &layers, pg)).buffer_unordered(GROUPS_AT_ONCE);
+    counts.try_fold(0, async |sum, blocks| Ok(sum + blocks * BLOCK_SIZE as u64)).await
+}
+
+async fn own_blocks(session: &impl Session, layers: &OwnLayers, pg: PgId) -> Result<u64, ErrorKind> {
+    let size = session.volume().chunk_size;
+    let first_cut = u32::try_from(layers.reach.of(u64::MAX) / u64::from(size.bytes())).ok().map(ChunkIndex);
+    let mut own = Cursor::new(session, layers, pg, &layers.own);
+    let mut above = Cursor::new(session, layers, pg, &layers.above);
+    let (mut from, mut blocks) = (ChunkIndex(0), 0);
+    loop {
+        // Only where the next file has something, or sees nothing, can this one be alone.
+        let changed = above.next_from(from).await?.into_iter().chain(first_cut.map(|first| first.max(from))).min();
+        let Some(changed) = changed else { return Ok(blocks) };
+        let Some(index) = own.next_from(changed).await? else { return Ok(blocks) };
+        above.next_from(index).await?;
+        let reached = BlockRange::covering(&(0..layers.reach.in_chunk(ChunkId { object: layers.family, index }, size)));
+        let mut is_covered = vec![false; size.blocks().into()];
+        for block in above.runs_of(index).flat_map(|(run, _)| run.blocks()) {
+            is_covered.get_mut(usize::from(block.0)).into_iter().for_each(|is_covered| *is_covered = true);
+        }
+        let held = own.runs_of(index).filter(|(_, kind)| *kind == RunKind::Data).flat_map(|(run, _)| run.blocks());
+        let is_hidden = |block: &weft_types::BlockIndex| {
+            is_covered.get(usize::from(block.0)) == Some(&true) || !reached.contains(*block)
+        };
+        blocks += held.filter(is_hidden).count() as u64;
+        let Some(next) = index.0.checked_add(1) else { return Ok(blocks) };
+        from = ChunkIndex(next);
+    }
+}
+
+/// Walks forward through what some layers have in one group.
+struct Cursor<'a, S> {
+    session: &'a S,
+    of: &'a OwnLayers,
+    pg: PgId,
+    layers: &'a Lineage,
+    page: Survey,
+}
+
+impl<'a, S: Session> Cursor<'a, S> {
+    fn new(session: &'a S, of: &'a OwnLayers, pg: PgId, layers: &'a Lineage) -> Self {
+        let page = Survey { runs: Vec::new(), next: (!layers.0.is_empty()).then_some(ChunkIndex(0)) };
+        Self { session, of, pg, layers, page }
+    }
+
+    /// The first chunk at or behind `from` in which they have something.
+    async fn next_from(&mut self, from: ChunkIndex) -> Result<Option<ChunkIndex>, ErrorKind> {
+        loop {
+            self.page.runs.retain(|(index, ..)| *index >= from);
+            let (None, Some(next)) = (self.page.runs.first(), self.page.next) else {
+                return Ok(self.page.runs.first().map(|(index, ..)| *index));
+            };
+            let from = ChunkId { object: self.of.family, index: next.max(from) };
+            let survey = Operation::Survey { pg: self.pg, from, layers: self.layers.clone() };
+            let Outcome::Surveyed(page) = self.session.submit(None, survey).await? else {
+                return Err(ErrorKind::Io("a survey was answered with something else".into()));
+            };
+            self.page = page;
+        }
+    }
+
+    fn runs_of(&self, chunk: ChunkIndex) -> impl Iterator<Item = (BlockRange, RunKind)> {
+        self.page.runs.iter().take_while(move |(index, ..)| *index == chunk).map(|(_, run, kind)| (*run, *kind))
+    }
+}
