@@ -1,0 +1,189 @@
+//! The objects of a repository: their names, and what is in them. To change a type here is to make a new [`VERSION`].
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use weft_backup::record::{Contents, Entry, Named};
+use weft_backup::{Record, TreePath};
+use weft_types::{SnapshotId, Timestamp};
+
+pub(crate) const MAGIC: &[u8; 8] = b"WEFTREPO";
+pub(crate) const VERSION: u32 = 1;
+
+/// A change costs the segment that it lies in.
+pub(crate) const SEGMENT_BYTES: u64 = 64 << 10;
+pub(crate) const SEGMENTS_PER_PAGE: u64 = 1024;
+pub(crate) const PAGE_SPAN_BYTES: u64 = SEGMENT_BYTES * SEGMENTS_PER_PAGE;
+/// Of anything but a segment, once it is expanded.
+pub(crate) const MAX_INDEX_BYTES: usize = 1 << 30;
+
+pub(crate) const CONFIG: &str = "config";
+pub(crate) const INTENTS: &str = "intents";
+pub(crate) const PACKS: &str = "packs";
+pub(crate) const MANIFESTS: &str = "manifests";
+/// A backup counts when it has its manifest and, here, its [`Summary`].
+pub(crate) const COMMITS: &str = "commits";
+pub(crate) const DAMAGED: &str = "damaged";
+/// Rewritten by each sweep, for its time.
+pub(crate) const SWEPT: &str = "swept";
+
+/// Names a backup, and before its commit the run that makes it. It sorts behind that of its parent.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
+pub struct BackupId {
+    pub(crate) milliseconds: u64,
+    /// The same for all backups of a path, so that a run reads no others.
+    pub(crate) path_tag: u32,
+    pub(crate) random: u32,
+}
+
+impl BackupId {
+    /// What users see and type.
+    #[must_use]
+    pub fn short(self) -> String {
+        format!("{:08x}", self.random)
+    }
+
+    pub(crate) fn name_in(self, prefix: &str) -> String {
+        format!("{prefix}/{:012x}-{:08x}-{:08x}", self.milliseconds, self.path_tag, self.random)
+    }
+
+    /// Of any object that belongs to a backup. `None` for what Weft has not written.
+    pub(crate) fn of_object(name: &str) -> Option<Self> {
+        let mut parts = name.split('/').nth(1)?.split('-').map(|part| u64::from_str_radix(part, 16).ok());
+        let (milliseconds, path_tag, random) = (parts.next()??, parts.next()??, parts.next()??);
+        let id = Self { milliseconds, path_tag: path_tag.try_into().ok()?, random: random.try_into().ok()? };
+        (name.split('/').nth(1) == id.name_in("").get(1..)).then_some(id)
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
+pub(crate) struct PackId {
+    pub run: BackupId,
+    pub random: [u8; 12],
+}
+
+impl PackId {
+    pub fn name(self) -> String {
+        let digits: String = self.random.iter().map(|byte| format!("{byte:02x}")).collect();
+        format!("{}/{digits}", self.run.name_in(PACKS))
+    }
+
+    pub fn of_object(name: &str) -> Option<Self> {
+        let random = u128::from_str_radix(name.rsplit('/').next()?, 16).ok()?.to_be_bytes()[4..].try_into().ok()?;
+        Some(Self { run: BackupId::of_object(name)?, random }).filter(|pack| pack.name() == name)
+    }
+}
+
+/// A segment or a page, compressed and encrypted, in a pack.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
+pub(crate) struct Blob {
+    pub pack: PackId,
+    pub offset: u32,
+    pub bytes: u32,
+}
+
+impl Blob {
+    pub fn range(self) -> std::ops::Range<u64> {
+        u64::from(self.offset)..u64::from(self.offset) + u64::from(self.bytes)
+    }
+}
+
+/// A segment of one of a manifest's names.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
+pub(crate) struct SegmentId {
+    pub name: u32,
+    pub index: u64,
+}
+
+/// The last blob of a pack. It lists the others in order, each with its length, and with its id if it is a segment. The last four bytes
+/// of the pack's body are its offset.
+pub(crate) type TableOfContents = Vec<(Option<SegmentId>, u32)>;
+
+/// The segments of a span of a file, by their index in the file. Those that are missing are zeros, as is the rest of a short one.
+pub(crate) type Page = BTreeMap<u64, Blob>;
+
+#[derive(Clone, Serialize, Deserialize, Debug)]
+pub(crate) struct PageRef {
+    pub blob: Blob,
+    /// The bytes that the page and its segments take in each pack. With this a backup need not read the pages that it takes over.
+    pub uses: BTreeMap<PackId, u32>,
+}
+
+#[derive(Clone, Serialize, Deserialize, Debug)]
+pub(crate) struct Name {
+    /// `Entry` or `HardLink`. No file refers to an earlier one.
+    pub record: Record,
+    pub pages: BTreeMap<u64, PageRef>,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize, Debug)]
+pub(crate) struct PackSize {
+    pub blob_bytes: u32,
+    pub object_bytes: u32,
+}
+
+/// All that a restore needs. It names only packs of its own run, and packs that its parent's manifest names.
+#[derive(Clone, Serialize, Deserialize, Debug)]
+pub(crate) struct Manifest {
+    pub summary: Summary,
+    pub packs: BTreeMap<PackId, PackSize>,
+    pub names: Vec<Name>,
+}
+
+impl Manifest {
+    /// The regular file that a path names, also through hard links, with its size.
+    pub fn file<'m>(&'m self, path: &TreePath) -> Option<(&'m Entry, &'m Name, u64)> {
+        let mut path = path.clone();
+        // A link comes behind the name that it leads to.
+        for name in self.names.iter().rev() {
+            match &name.record {
+                Record::HardLink { path: at, to } if *at == path => path.clone_from(to),
+                Record::Entry(entry @ Entry { contents: Contents::File { size_bytes, .. }, .. })
+                    if entry.path == path =>
+                {
+                    return Some((entry, name, *size_bytes));
+                }
+                _ => {}
+            }
+        }
+        None
+    }
+}
+
+/// What is backed up again and again.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
+pub struct Origin {
+    /// The ids of the cluster and of the volume.
+    pub site: String,
+    pub volume: String,
+    pub path: TreePath,
+}
+
+#[derive(Clone, Serialize, Deserialize, Debug)]
+pub struct Summary {
+    pub id: BackupId,
+    pub origin: Origin,
+    pub snapshot: Named,
+    pub taken: Timestamp,
+    pub parent: Option<BackupId>,
+    pub files: u64,
+    pub size_bytes: u64,
+    /// What a restore of all of it has to fetch.
+    pub stored_bytes: u64,
+    /// Of the packs that it has added.
+    pub added_bytes: u64,
+}
+
+/// A run that has begun. No sweep deletes its packs while this exists.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub(crate) struct Intent {
+    pub origin: Origin,
+    pub snapshot: SnapshotId,
+    pub parent: Option<BackupId>,
+}
+
+/// Left for the next run by whoever has found an object damaged.
+#[derive(Serialize, Deserialize, Debug)]
+pub(crate) struct DamageNote {
+    pub object: String,
+    pub is_repairable: bool,
+}
