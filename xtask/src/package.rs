@@ -55,13 +55,15 @@ const DOCUMENTS: [&str; 22] = [
     "docs/scale.svg",
 ];
 /// From `crates/cli/package` to their places.
-const FILES: [(&str, &str); 10] = [
+const FILES: [(&str, &str); 12] = [
     ("weft.service", "usr/lib/systemd/system/weft.service"),
     ("weft-monitor.service", "usr/lib/systemd/system/weft-monitor.service"),
     ("weft-schedule.service", "usr/lib/systemd/system/weft-schedule.service"),
     ("weft-schedule.timer", "usr/lib/systemd/system/weft-schedule.timer"),
     ("weft-replicate.service", "usr/lib/systemd/system/weft-replicate.service"),
     ("weft-replicate.timer", "usr/lib/systemd/system/weft-replicate.timer"),
+    ("weft-backup.service", "usr/lib/systemd/system/weft-backup.service"),
+    ("weft-backup.timer", "usr/lib/systemd/system/weft-backup.timer"),
     ("mount-order.conf", "usr/lib/weft/mount-order.conf"),
     ("prometheus-rules.yml", "usr/share/weft/prometheus-rules.yml"),
     ("grafana-dashboard.json", "usr/share/weft/grafana-dashboard.json"),

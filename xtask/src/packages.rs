@@ -100,6 +100,14 @@ pub fn ensure_for_workloads() -> Result<(), String> {
     ensure(FOR_WORKLOADS)
 }
 
+/// What `cargo xtask workloads --only backups` needs beyond that. Debian has no SeaweedFS.
+pub fn ensure_for_backups() -> Result<(), String> {
+    if !is_installed("weed") {
+        return Err("`weed` is not on the path: install SeaweedFS, for example from conda-forge".to_owned());
+    }
+    ensure(&[tool("restic", "restic"), tool("curl", "curl")])
+}
+
 /// What `cargo xtask package --test` needs: machines to install on.
 pub fn ensure_for_machines() -> Result<(), String> {
     ensure(FOR_MACHINES)

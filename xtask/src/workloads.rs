@@ -38,6 +38,10 @@ enum Workload {
     Copy,
     /// A guest with PostgreSQL gets a snapshot every ten seconds while nodes die; each is cloned and booted
     Snapshots,
+    /// 2,000 snapshots with two kept, under truncation, discard and a dead node
+    Layers,
+    /// Backups to a real S3 server, and their bytes beside restic; needs `weed` of SeaweedFS on the path, and runs only when named
+    Backups,
     /// A disk is slow, fills and fails, a clock is wrong, a host falls silent: a hook has to hear of each
     Alarms,
     /// Three boxes grow to six and shrink back, and a disk fails, while fio verifies what it writes
@@ -64,6 +68,14 @@ pub fn run_workloads(arguments: &WorkloadArguments) -> Result<(), String> {
     }
     if wanted(Workload::Discards) {
         run_ignored(&["dying_disks"], "", &[])?;
+    }
+    if wanted(Workload::Layers) {
+        run_ignored(&["snapshots_for_ever"], "", &[])?;
+    }
+    if arguments.only == Some(Workload::Backups) {
+        packages::ensure_for_backups()?;
+        let programs = packages::postgres_programs().ok_or("PostgreSQL is not where Debian puts it")?;
+        run_ignored(&["backups_to_s3"], "", &[("WEFT_POSTGRES", programs.as_ref())])?;
     }
     let of_postgres = [(Workload::Postgres, "postgres"), (Workload::Snapshots, "snapshots_of_a_database")];
     for (_, test) in of_postgres.into_iter().filter(|(workload, _)| wanted(*workload)) {

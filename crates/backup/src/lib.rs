@@ -4,13 +4,17 @@
 //! channel ([`replication`]), or a file or pipe ([`stream`]). All of it stands on [`weft_volume`]: nodes know nothing of it.
 //! The manual is `docs/BACKUP.md`.
 
+pub mod backups;
 mod error;
+pub mod freeze;
 mod image_header;
 pub mod links;
 mod order;
 mod path;
+mod rate_limit;
+pub mod reader;
 mod receive;
-mod record;
+pub mod record;
 pub mod references;
 pub mod replication;
 mod retention;
@@ -22,9 +26,11 @@ pub mod snapshots;
 mod staging;
 pub mod status;
 pub mod stream;
+pub mod usage;
 
 pub use error::{Error, Result};
 pub use path::TreePath;
+pub use rate_limit::RateLimit;
 pub use receive::receive;
 pub use record::{Header, Record, Summary};
 pub use retention::Retention;

@@ -6,10 +6,14 @@
 use crate::error::{Error, Result, While};
 use crate::order::Order;
 use crate::path::TreePath;
+use crate::rate_limit::RateLimit;
+use crate::reader::Position;
 use crate::record::{Contents, Earlier, Entry, Header, Properties, Record, Summary};
-use crate::staging::{PRIVATE_MODE, Staging};
+use crate::staging::{Checkpoint, PRIVATE_MODE, Staging};
 use crate::{REQUESTS_IN_FLIGHT, snapshots};
+use std::ops::Range;
 use std::path::Path;
+use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use weft_types::{ErrorKind, FileKind};
@@ -20,21 +24,50 @@ use weft_volume::{
 /// Zeros are made in steps, because a request has a part for each chunk and a deadline.
 const DISCARD_STEP_BYTES: u64 = 1 << 30;
 
+/// A checkpoint idles the link for two round trips.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(3);
+
 /// Makes the snapshot that the records describe, with its id and time. The caller removes `staging` whatever happens.
 ///
 /// # Errors
 /// When the base is missing or doubtful, the name is taken or the volume fails; [`Error::BrokenOff`] when the records end early.
 pub async fn receive(staging: &Staging, from: mpsc::Receiver<Record>) -> Result<Summary> {
+    receive_as(staging, from, RateLimit::new(None), None).await
+}
+
+/// Makes a transfer one that can be resumed. Its records have to come in the order of their paths and offsets.
+pub(crate) struct Resumable {
+    pub loss_count: u64,
+    /// Of an earlier run. Records leave out the data that it covers.
+    pub from: Option<Checkpoint>,
+}
+
+pub(crate) async fn receive_as(
+    staging: &Staging,
+    from: mpsc::Receiver<Record>,
+    limit: RateLimit,
+    resumable: Option<Resumable>,
+) -> Result<Summary> {
     let (volume, top) = (&staging.volume, staging.directory.as_path());
     let mut records = Records { from, order: Order::default(), summary: Summary::default() };
     let Record::Begin(header) = records.next().await? else { return Err(Error::Malformed("it has no start record")) };
     let base = admit(&header, &snapshots::list(volume).await?)?;
-    let mut builder = Builder { volume, top, base: base.as_ref(), records };
+    let mut builder = Builder {
+        staging,
+        volume,
+        top,
+        header: &header,
+        base: base.as_ref(),
+        records,
+        limit,
+        resumable,
+        saved: Instant::now(),
+    };
     builder.tree().await?;
     if let Some(base) = &base {
         snapshots::check_unchanged(volume, base).await?;
     }
-    let name = header.snapshot.name;
+    let name = header.snapshot.name.clone();
     let new = NewSnapshot { name: name.clone(), id: header.snapshot.id, taken: Some(header.taken) };
     match volume.take_snapshot_below(top, &header.path, new).await {
         Err(ErrorKind::Exists) => Err(Error::NameTaken(name)),
@@ -76,8 +109,14 @@ impl Records {
 struct Builder<'a> {
     volume: &'a Volume,
     top: &'a Path,
+    staging: &'a Staging,
+    header: &'a Header,
     base: Option<&'a Snapshot>,
     records: Records,
+    limit: RateLimit,
+    resumable: Option<Resumable>,
+    /// When the last checkpoint was.
+    saved: Instant,
 }
 
 impl Builder<'_> {
@@ -86,6 +125,11 @@ impl Builder<'_> {
         let mut record = self.records.next().await?;
         loop {
             record = match record {
+                Record::Entry(Entry { path, properties, .. }) if self.is_complete(&path) => {
+                    made.push((path, properties));
+                    self.records.next().await?
+                }
+                Record::HardLink { path, .. } if self.is_complete(&path) => self.records.next().await?,
                 Record::Entry(Entry { path, contents, properties, xattrs }) => {
                     let following = self.inode(&path, contents).await?;
                     self.set_xattrs(&path, &xattrs).await?;
@@ -93,6 +137,7 @@ impl Builder<'_> {
                     following
                 }
                 Record::HardLink { path, to } => {
+                    self.remove_left_over(&path).await?;
                     self.volume
                         .hard_link(self.top.join(to), self.top.join(&path))
                         .await
@@ -118,18 +163,56 @@ impl Builder<'_> {
         Ok(())
     }
 
+    fn resumed(&self) -> Option<&Checkpoint> {
+        self.resumable.as_ref()?.from.as_ref()
+    }
+
+    fn is_complete(&self, path: &TreePath) -> bool {
+        self.resumed().is_some_and(|checkpoint| *path < checkpoint.done.path)
+    }
+
+    /// An earlier run may have got further than its checkpoint says.
+    async fn remove_left_over(&self, path: &TreePath) -> Result {
+        if self.resumed().is_none() {
+            return Ok(());
+        }
+        match self.volume.remove_file(self.top.join(path)).await {
+            Err(ErrorKind::NotFound) => Ok(()),
+            removed => removed.doing(format!("make {path}")),
+        }
+    }
+
     /// Makes it, and returns the first record that does not belong to it.
     async fn inode(&mut self, path: &TreePath, contents: Contents) -> Result<Record> {
         let new = match contents {
             Contents::File { size_bytes, earlier } => {
-                let file = self.begin_file(path, size_bytes, earlier).await?;
-                return self.fill(path, file).await;
+                let kept_bytes = earlier.as_ref().map_or(0, |earlier| earlier.kept_bytes);
+                let file = match self.resumed().filter(|checkpoint| checkpoint.done.path == *path) {
+                    Some(checkpoint) if checkpoint.kept_bytes != kept_bytes => {
+                        return Err(Error::Malformed("a file does not fit the part that was sent before"));
+                    }
+                    Some(_) => {
+                        self.volume.open(self.top.join(path), Access::Write).await.doing(format!("open {path}"))?
+                    }
+                    None => {
+                        self.remove_left_over(path).await?;
+                        self.begin_file(path, size_bytes, earlier).await?
+                    }
+                };
+                return self.fill(path, file, kept_bytes).await;
             }
             Contents::Directory => NewInode::Directory,
             Contents::Symlink { target } => NewInode::Symlink { target },
             Contents::Special { kind, device } => NewInode::Device { kind, device },
         };
-        self.volume.make(self.top.join(path), new, PRIVATE_MODE).await.doing(format!("make {path}"))?;
+        let is_directory = new == NewInode::Directory;
+        if !is_directory {
+            self.remove_left_over(path).await?;
+        }
+        match self.volume.make(self.top.join(path), new, PRIVATE_MODE).await {
+            Err(ErrorKind::Exists) if is_directory && self.resumed().is_some() => {}
+            made => made.doing(format!("make {path}"))?,
+        }
         self.records.next().await
     }
 
@@ -158,22 +241,40 @@ impl Builder<'_> {
         Ok(file)
     }
 
-    async fn fill(&mut self, path: &TreePath, file: File) -> Result<Record> {
+    async fn fill(&mut self, path: &TreePath, file: File, kept_bytes: u64) -> Result<Record> {
         let doing = format!("write {path}");
         let mut under_way = JoinSet::new();
         let following = loop {
-            let file = file.clone();
-            match self.records.next().await? {
-                Record::Data { offset, bytes } => under_way.spawn(async move { file.write(offset, bytes).await }),
-                Record::Zeros(range) => under_way.spawn(async move {
-                    for start in range.clone().step_by(DISCARD_STEP_BYTES as usize) {
-                        file.discard(start..range.end.min(start + DISCARD_STEP_BYTES)).await?;
-                    }
-                    Ok(())
-                }),
+            let to = file.clone();
+            let end = match self.records.next().await? {
+                Record::Data { offset, bytes } => {
+                    let end = offset + bytes.len() as u64;
+                    self.limit.admit(bytes.len()).await;
+                    under_way.spawn(async move { to.write(offset, bytes).await });
+                    end
+                }
+                Record::Zeros(Range { start, end }) => {
+                    under_way.spawn(async move {
+                        for start in (start..end).step_by(DISCARD_STEP_BYTES as usize) {
+                            to.discard(start..end.min(start + DISCARD_STEP_BYTES)).await?;
+                        }
+                        Ok(())
+                    });
+                    end
+                }
                 other => break other,
             };
             wait_for_all_but(REQUESTS_IN_FLIGHT - 1, &mut under_way).await.doing(&doing)?;
+            if let Some(&Resumable { loss_count, .. }) = self.resumable.as_ref()
+                && self.saved.elapsed() >= CHECKPOINT_INTERVAL
+            {
+                wait_for_all_but(0, &mut under_way).await.doing(&doing)?;
+                file.flush().await.doing(&doing)?;
+                let (snapshot, base) = (self.header.snapshot.id, self.header.base.as_ref().map(|base| base.id));
+                let done = Position { path: path.clone(), offset: end };
+                self.staging.save(&Checkpoint { snapshot, base, loss_count, done, kept_bytes }).await?;
+                self.saved = Instant::now();
+            }
         };
         wait_for_all_but(0, &mut under_way).await.doing(&doing)?;
         // Only a flush of the file itself tells of acknowledged writes that were lost.

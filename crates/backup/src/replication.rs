@@ -5,7 +5,7 @@
 
 mod transfer;
 
-pub use transfer::When;
+pub use transfer::{Link, When};
 
 use crate::error::{Error, Result, While};
 use crate::path::TreePath;
@@ -17,6 +17,7 @@ use crate::staging::Staging;
 use crate::status::Stored;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use std::num::NonZeroU64;
 use std::path::PathBuf;
 use weft_types::EventKind;
 use weft_volume::{Snapshot, SnapshotMark, Volume};
@@ -45,6 +46,12 @@ pub struct Destination {
     pub volume: String,
     /// Which snapshots stay there.
     pub keep: Retention,
+    /// Of what is left after compression.
+    #[serde(default)]
+    pub limit_bytes_per_second: Option<NonZeroU64>,
+    /// Guests are frozen for each snapshot.
+    #[serde(default)]
+    pub freeze: bool,
 }
 
 /// One volume of one cluster, by their ids.
@@ -142,7 +149,8 @@ impl Replication {
     /// # Errors
     /// While a transfer into this side is under way.
     pub async fn remove(&self, volume: &Volume) -> Result {
-        self.alone_in(volume, async |_| {
+        self.alone_in(volume, async |staging| {
+            staging.start_over().await?;
             self.release_all_but(volume, None).await?;
             settings::remove(volume, self).await
         })
@@ -173,9 +181,10 @@ impl Replication {
     /// # Errors
     /// As [`Replication::to_promote`]; while a transfer is under way or the files are open.
     pub async fn promote(&self, volume: &Volume, replaced: Replaced) -> Result<Promotion> {
-        self.alone_in(volume, async |_| {
+        self.alone_in(volume, async |staging| {
             let current = Self::find(volume, &self.path).await?;
             let snapshot = current.to_promote(volume).await?;
+            staging.start_over().await?;
             self.mark(volume, &snapshot.name, SnapshotMark::KeepFor).await?;
             let kept_as = snapshots::roll_back(volume, &snapshot, &self.path, replaced).await?;
             settings::store(volume, &Self { role: Role::Promoted, ..current }).await?;
@@ -221,9 +230,9 @@ impl Replication {
     }
 
     async fn alone_in<T>(&self, volume: &Volume, work: impl AsyncFnOnce(&Staging) -> Result<T>) -> Result<T> {
-        let staging = Staging::claim(volume, &self.label()).await?;
+        let staging = Staging::claim_as_left(volume, &self.label()).await?;
         let done = work(&staging).await;
-        staging.remove().await;
+        staging.leave().await;
         done
     }
 

@@ -1,6 +1,7 @@
 //! Snapshots by the clock. A snapshot is named after its interval, so any number of boxes may run a schedule at once.
 
 use crate::error::{Error, Result};
+use crate::freeze::{self, Guests};
 use crate::path::TreePath;
 use crate::retention::Retention;
 use crate::series::{Interval, Series};
@@ -16,6 +17,9 @@ pub struct Schedule {
     pub path: TreePath,
     pub every: Interval,
     pub keep: Retention,
+    /// Guests are frozen for each snapshot.
+    #[serde(default)]
+    pub freeze: bool,
 }
 
 impl Setting for Schedule {
@@ -74,8 +78,8 @@ impl Schedule {
     ///
     /// # Errors
     /// What is then also kept as its trouble.
-    pub async fn run(&self, volume: &Volume, now: Timestamp) -> Result<Run> {
-        let taken = self.take(volume, self.series().name_at(self.every.slot(now))).await;
+    pub async fn run(&self, volume: &Volume, now: Timestamp, guests: &impl Guests) -> Result<Run> {
+        let taken = self.take(volume, self.series().name_at(self.every.slot(now)), guests).await;
         // Also after a failure: to keep fewer may be what makes room again.
         let deleted = self.series().thin_out(volume, &self.keep, now).await;
         let run = taken.and_then(|taken| Ok(Run { taken, deleted: deleted? }));
@@ -83,13 +87,13 @@ impl Schedule {
         run.and_then(|run| reported.map(|()| run))
     }
 
-    async fn take(&self, volume: &Volume, name: String) -> Result<Option<String>> {
+    async fn take(&self, volume: &Volume, name: String, guests: &impl Guests) -> Result<Option<String>> {
         if snapshots::list(volume).await?.iter().any(|snapshot| snapshot.name == name) {
             return Ok(None);
         }
         snapshots::check_source(volume, &self.path).await?;
         snapshots::check_room(volume).await?;
-        match snapshots::take(volume, &self.path, &name).await {
+        match freeze::take(volume, self, &name, self.freeze.then_some(guests)).await {
             // Another box was faster.
             Err(Error::NameTaken(_)) => Ok(None),
             taken => taken.map(|_| Some(name)),

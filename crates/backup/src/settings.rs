@@ -18,25 +18,35 @@ pub fn is_setting(name: &[u8]) -> bool {
     name.starts_with(PREFIX.as_bytes())
 }
 
-/// A path has at most one setting of each kind.
+/// A path has at most one schedule and one replication, and a backup for each repository.
 pub trait Setting: Serialize + DeserializeOwned {
     const KIND: &str;
 
     fn path(&self) -> &TreePath;
+
+    /// Tells it from the others of its kind.
+    fn tag(&self) -> String {
+        self.path().tag()
+    }
 }
 
 fn name_of<S: Setting>(setting: &S) -> String {
-    format!("{PREFIX}{}.{}", S::KIND, setting.path().tag())
+    format!("{PREFIX}{}.{}", S::KIND, setting.tag())
 }
 
 /// An attribute of its own, so that a run never writes over what a person has just set.
 fn trouble_name<S: Setting>(setting: &S) -> Vec<u8> {
-    format!("{PREFIX}trouble.{}.{}", S::KIND, setting.path().tag()).into_bytes()
+    format!("{PREFIX}trouble.{}.{}", S::KIND, setting.tag()).into_bytes()
+}
+
+/// A run that takes no snapshot ends the other trouble, and must not end this one.
+fn unfrozen_name<S: Setting>(setting: &S) -> Vec<u8> {
+    format!("{PREFIX}unfrozen.{}.{}", S::KIND, setting.tag()).into_bytes()
 }
 
 /// When the setting was stored, so that one that never runs becomes late. Earlier releases neither write nor read it.
 fn since_name<S: Setting>(setting: &S) -> Vec<u8> {
-    format!("{PREFIX}since.{}.{}", S::KIND, setting.path().tag()).into_bytes()
+    format!("{PREFIX}since.{}.{}", S::KIND, setting.tag()).into_bytes()
 }
 
 pub fn since_seconds_in(root: &Xattrs, setting: &impl Setting) -> Option<i64> {
@@ -89,22 +99,34 @@ async fn remove_if_there(volume: &Volume, name: &[u8]) -> Result<bool> {
     }
 }
 
-/// What went wrong in the last run.
-pub async fn trouble(volume: &Volume, setting: &impl Setting) -> Result<Option<String>> {
-    Ok(trouble_in(&of_root(volume).await?, setting))
+fn text_in(root: &Xattrs, name: &[u8]) -> Option<String> {
+    root.get(name).map(|value| String::from_utf8_lossy(value).replace(char::is_control, " "))
 }
 
+/// What went wrong in the last run, or else with the freeze of the last snapshot.
 pub fn trouble_in(root: &Xattrs, setting: &impl Setting) -> Option<String> {
-    root.get(&trouble_name(setting)).map(|value| String::from_utf8_lossy(value).replace(char::is_control, " "))
+    text_in(root, &trouble_name(setting)).or_else(|| text_in(root, &unfrozen_name(setting)))
 }
 
 pub async fn forget_trouble(volume: &Volume, setting: &impl Setting) -> Result {
+    remove_if_there(volume, &unfrozen_name(setting)).await?;
     remove_if_there(volume, &trouble_name(setting)).await.map(drop)
+}
+
+pub async fn note_freeze(volume: &Volume, setting: &impl Setting, trouble: Option<&str>) -> Result {
+    let name = unfrozen_name(setting);
+    match trouble {
+        _ if text_in(&of_root(volume).await?, &name).as_deref() == trouble => Ok(()),
+        Some(trouble) => {
+            volume.set_xattr(ROOT, &name, trouble.as_bytes(), XattrMode::CreateOrReplace).await.doing(CHANGING)
+        }
+        None => remove_if_there(volume, &name).await.map(drop),
+    }
 }
 
 /// Keeps how a run went. Only a change between good and bad is an event, and of all boxes only the one tells it that made the change.
 pub async fn report<S: Setting>(volume: &Volume, setting: &S, now: Option<&str>) -> Result {
-    if trouble(volume, setting).await?.as_deref() == now {
+    if text_in(&of_root(volume).await?, &trouble_name(setting)).as_deref() == now {
         return Ok(());
     }
     let (name, subject) = (trouble_name(setting), format!("the {} of {}", S::KIND, setting.path()));

@@ -1,18 +1,34 @@
 //! The directory in which a snapshot is put together: `.weft-receiving/NAME`, which only root can enter.
 //!
 //! Its user keeps `NAME.lock` beside it locked. That file comes first and goes last, so whoever can lock it knows that the directory
-//! is left of a transfer that was killed.
+//! is left of a transfer that was killed. If the lock file has a [`Checkpoint`], the next run of that transfer goes on from there.
 
 use crate::error::{Error, Result, While};
+use crate::reader::Position;
 use crate::snapshots;
+use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use weft_types::{ErrorKind, FileKind};
-use weft_volume::{Access, File, NewInode, RECEIVING_DIRECTORY, Volume};
+use weft_volume::{Access, File, NewInode, RECEIVING_DIRECTORY, SnapshotId, Volume, XattrMode};
 
 pub const PRIVATE_MODE: u16 = 0o700;
 const LOCK_ENDING: &str = "lock";
 /// An attempt is lost when somebody else clears up at that very moment.
 const ATTEMPTS: usize = 8;
+
+const CHECKPOINT_XATTR: &[u8] = b"trusted.weft.checkpoint";
+
+/// What is durable of a transfer.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub(crate) struct Checkpoint {
+    pub snapshot: SnapshotId,
+    pub base: Option<SnapshotId>,
+    /// Of the receiving volume when the transfer began. With another, flushed data may be gone.
+    pub loss_count: u64,
+    pub done: Position,
+    /// What the file at that position took over from the base.
+    pub kept_bytes: u64,
+}
 
 type Answer<T = ()> = std::result::Result<T, ErrorKind>;
 
@@ -40,6 +56,13 @@ impl Staging {
 
     /// The same with a name that one user has at a time, on whichever host. Others get [`Error::UnderWay`].
     pub(crate) async fn claim(volume: &Volume, name: &str) -> Result<Self> {
+        let staging = Self::claim_as_left(volume, name).await?;
+        staging.start_over().await?;
+        Ok(staging)
+    }
+
+    /// The same, and what an earlier transfer has left stays.
+    pub(crate) async fn claim_as_left(volume: &Volume, name: &str) -> Result<Self> {
         let doing = format!("prepare /{RECEIVING_DIRECTORY}");
         match clear_left_over(volume).await {
             Err(ErrorKind::NotFound | ErrorKind::Stale) => {}
@@ -81,9 +104,43 @@ impl Staging {
         if above.uid != 0 || above.mode & 0o077 != 0 {
             return Err(ErrorKind::Refused("users other than root can enter it, so remove it".to_owned()));
         }
-        let Some(staging) = Self::lock(volume, directory).await? else { return Ok(None) };
-        remove_tree(volume, &staging.directory).await?;
-        Ok(Some(staging))
+        Self::lock(volume, directory).await
+    }
+
+    fn lock_path(&self) -> PathBuf {
+        self.directory.with_extension(LOCK_ENDING)
+    }
+
+    pub(crate) async fn checkpoint(&self) -> Result<Option<Checkpoint>> {
+        let xattrs = self.volume.xattrs(self.lock_path()).await.doing("read the progress of the transfer")?;
+        Ok(xattrs.get(CHECKPOINT_XATTR).and_then(|value| serde_json::from_slice(value).ok()))
+    }
+
+    pub(crate) async fn save(&self, checkpoint: &Checkpoint) -> Result {
+        let value = serde_json::to_vec(checkpoint).unwrap_or_default();
+        let saved = self.volume.set_xattr(self.lock_path(), CHECKPOINT_XATTR, &value, XattrMode::CreateOrReplace);
+        saved.await.doing("save the progress of the transfer")
+    }
+
+    pub(crate) async fn start_over(&self) -> Result {
+        self.empty().await.doing(format!("prepare /{RECEIVING_DIRECTORY}"))
+    }
+
+    /// The checkpoint goes first, so that none outlives its data.
+    async fn empty(&self) -> Answer {
+        if self.volume.xattrs(self.lock_path()).await?.contains_key(CHECKPOINT_XATTR) {
+            self.volume.remove_xattr(self.lock_path(), CHECKPOINT_XATTR).await?;
+        }
+        remove_tree(&self.volume, &self.directory).await
+    }
+
+    /// Gives the lock back, and removes the directory unless a transfer can go on in it.
+    pub(crate) async fn leave(self) {
+        if matches!(self.checkpoint().await, Ok(None)) {
+            self.remove().await;
+        } else if let Err(error) = self.lock.close().await {
+            tracing::debug!(%error, "the lock of the transfer ends with the session");
+        }
     }
 
     async fn lock(volume: &Volume, directory: PathBuf) -> Answer<Option<Self>> {
@@ -103,8 +160,8 @@ impl Staging {
     /// Should this fail, the next transfer into the volume does it.
     pub async fn remove(self) {
         let removed = async {
-            remove_tree(&self.volume, &self.directory).await?;
-            self.volume.remove_file(self.directory.with_extension(LOCK_ENDING)).await?;
+            self.empty().await?;
+            self.volume.remove_file(self.lock_path()).await?;
             self.lock.close().await?;
             self.volume.remove_directory(RECEIVING_DIRECTORY).await
         };
@@ -119,9 +176,10 @@ async fn clear_left_over(volume: &Volume) -> Answer {
     while let Some(entry) = entries.next().await? {
         let path = Path::new(RECEIVING_DIRECTORY).join(entry.name());
         if path.extension().is_some_and(|ending| ending == LOCK_ENDING)
+            && volume.xattrs(&path).await.is_ok_and(|xattrs| !xattrs.contains_key(CHECKPOINT_XATTR))
             && let Ok(Some(left)) = Staging::lock(volume, path.with_extension("")).await
         {
-            left.remove().await;
+            left.leave().await;
         }
     }
     Ok(())

@@ -1,7 +1,8 @@
-//! Whether the schedules and replications of a volume work: they fail when their last run failed, and when no run comes.
+//! Whether the schedules, replications and backups of a volume work: they fail when their last run failed, and when no run comes.
 //!
 //! The rules are pure, so that the listings and `weft cluster health`, which opens no session, judge alike.
 
+use crate::backups::{self, Backup};
 use crate::error::Result;
 use crate::replication::{self, Replication, Role};
 use crate::schedule::{self, Schedule};
@@ -44,6 +45,12 @@ impl Stored {
     /// # Errors
     /// When one does not parse.
     pub fn replications(&self) -> Result<Vec<Replication>> {
+        settings::all_in(&self.root)
+    }
+
+    /// # Errors
+    /// When one does not parse.
+    pub fn backups(&self) -> Result<Vec<Backup>> {
         settings::all_in(&self.root)
     }
 }
@@ -108,6 +115,23 @@ impl Replication {
     }
 }
 
+impl Backup {
+    #[must_use]
+    pub fn status_in(&self, stored: &Stored, now: Timestamp) -> backups::Status {
+        let age = self.last_seconds.map(|last| age_seconds(last, now));
+        let waited = age.or_else(|| Some(age_seconds(settings::since_seconds_in(&stored.root, self)?, now)));
+        let is_late =
+            self.every.is_some_and(|every| waited > Some(COPY_LATE_AFTER_INTERVALS * every.seconds() + TIMER_SECONDS));
+        let late = is_late.then(|| "check that `weft backup run` runs and keeps up (weft-backup.timer)".to_owned());
+        let cause = settings::trouble_in(&stored.root, self).filter(|_| self.every.is_some()).or(late);
+        let trouble = cause.map(|cause| match age {
+            Some(age) => format!("the last good backup is {} old; {cause}", shown(age)),
+            None => format!("there is no backup yet; {cause}"),
+        });
+        backups::Status { age_seconds: age, trouble }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -128,7 +152,7 @@ mod tests {
     #[test]
     fn a_schedule_is_late_once_an_interval_has_no_snapshot_also_if_it_never_ran() {
         let every = Interval(3600.try_into().unwrap());
-        let schedule = Schedule { path: TreePath::default(), every, keep: "3".parse().unwrap() };
+        let schedule = Schedule { path: TreePath::default(), every, keep: "3".parse().unwrap(), freeze: false };
         let snapshot = |seconds| Snapshot {
             name: schedule.series().name_at(at(seconds)),
             id: SnapshotId(1),
@@ -149,6 +173,18 @@ mod tests {
         stored.snapshots = vec![snapshot(9000 * HOUR), snapshot(10 * HOUR)];
         assert_eq!(trouble(&stored, 12 * HOUR), "");
         assert!(trouble(&stored, 45 * HOUR).contains("its newest snapshot is 35h old"));
+    }
+
+    #[test]
+    fn only_a_scheduled_backup_becomes_late() {
+        let trouble = |every, now| {
+            let backup =
+                Backup { path: TreePath::default(), repository: "far".to_owned(), every, last_seconds: Some(0) };
+            backup.status_in(&Stored::default(), at(now)).trouble.unwrap_or_default()
+        };
+        let hourly = Some(Interval(3600.try_into().unwrap()));
+        assert_eq!([trouble(hourly, 3 * HOUR), trouble(None, 900 * HOUR)], ["", ""]);
+        assert!(trouble(hourly, 4 * HOUR).contains("the last good backup is 4h old"));
     }
 
     #[test]

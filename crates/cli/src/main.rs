@@ -3,6 +3,7 @@
 //! Exit codes: 0 done, 1 could not be done, 2 the request was wrong and nothing was changed.
 
 mod commands;
+mod guests;
 mod interrupt;
 mod locate;
 mod mount_helper;
@@ -83,6 +84,11 @@ enum Command {
     /// Replicate to a second cluster, and fail over to it
     #[command(subcommand)]
     Replicate(commands::replicate::ReplicateCommand),
+    /// Back up to S3 or a directory, and restore
+    Backup(commands::repository::BackupArguments),
+    /// Freeze and thaw the guests of this host
+    #[command(subcommand)]
+    Guest(commands::guest::GuestCommand),
     /// Mount a volume
     Mount(commands::mount::MountArguments),
     /// Unmount a volume
@@ -132,6 +138,8 @@ fn run(line: &CommandLine) -> Outcome {
         Command::Snapshot(command) => commands::snapshot::run(context, command),
         Command::Schedule(command) => commands::schedule::run(context, command),
         Command::Replicate(command) => commands::replicate::run(context, command),
+        Command::Backup(arguments) => commands::repository::run(context, arguments),
+        Command::Guest(command) => commands::guest::run(command),
         Command::Mount(arguments) => commands::mount::mount(context, arguments),
         Command::Unmount(arguments) => commands::mount::unmount(arguments),
         Command::Client(command) => commands::client::run(context, command),

@@ -2,6 +2,7 @@
 //! locks would stay until its lease ends.
 
 use crate::commands::Context;
+use crate::guests::ClusterGuests;
 use crate::interrupt::Interrupt;
 use crate::locate;
 use std::cell::RefCell;
@@ -38,11 +39,7 @@ impl Sessions {
     ///
     /// # Errors
     /// When the named volume fails, the volumes cannot be listed, or the process is told to end.
-    pub fn in_each(
-        &self,
-        only: Option<&str>,
-        mut work: impl AsyncFnMut(&str, &Volume) -> Outcome,
-    ) -> Outcome<Vec<String>> {
+    pub fn in_each(&self, only: Option<&str>, work: impl AsyncFnMut(&str, &Volume) -> Outcome) -> Outcome<Vec<String>> {
         let names = match only {
             Some(name) => vec![name.to_owned()],
             None => {
@@ -51,12 +48,34 @@ impl Sessions {
                 volumes.filter(|volume| volume.state == VolumeState::Active).map(|volume| volume.name).collect()
             }
         };
+        self.in_all_of(&names, only.is_none(), work)
+    }
+
+    /// Works in each of these volumes, and goes on after one that fails. Returns what went wrong, a sentence for each.
+    ///
+    /// # Errors
+    /// When the process is told to end.
+    pub fn in_these(&self, names: &[String], work: impl AsyncFnMut(&str, &Volume) -> Outcome) -> Outcome<Vec<String>> {
+        self.in_all_of(names, true, work)
+    }
+
+    #[must_use]
+    pub fn guests(&self) -> ClusterGuests<'_> {
+        ClusterGuests(&self.identity)
+    }
+
+    fn in_all_of(
+        &self,
+        names: &[String],
+        goes_on: bool,
+        mut work: impl AsyncFnMut(&str, &Volume) -> Outcome,
+    ) -> Outcome<Vec<String>> {
         single_thread_runtime()?.block_on(async {
             let all = async {
                 let mut troubles = Vec::new();
-                for name in &names {
+                for name in names {
                     match self.with(&self.identity, name, async |volume| work(name, volume).await).await {
-                        Err(failure) if only.is_none() => troubles.push(format!("{name}: {failure}")),
+                        Err(failure) if goes_on => troubles.push(format!("{name}: {failure}")),
                         done => done?,
                     }
                 }
@@ -81,8 +100,22 @@ impl Sessions {
         name: &str,
         work: impl AsyncFnOnce(&Volume) -> Outcome<T>,
     ) -> Outcome<T> {
+        self.with_options(Options::new(identity), identity, name, work).await
+    }
+
+    /// The same with other than the usual options, which name `identity`.
+    ///
+    /// # Errors
+    /// As [`Sessions::with`].
+    pub async fn with_options<T>(
+        &self,
+        options: Options,
+        identity: &Path,
+        name: &str,
+        work: impl AsyncFnOnce(&Volume) -> Outcome<T>,
+    ) -> Outcome<T> {
         check_name("volume", name)?;
-        let volume = Options::new(identity).program(self.program).connect(name).await.map_err(|error| {
+        let volume = options.program(self.program).connect(name).await.map_err(|error| {
             let sentence = format!("could not open volume `{name}` of {}: {error}", identity.display());
             if matches!(error, ConnectError::NoVolume(_)) {
                 Failure::input(sentence)

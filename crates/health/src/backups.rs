@@ -1,4 +1,4 @@
-//! The snapshots, schedules and replications of all volumes, and the findings about those that are late or fail.
+//! The snapshots, schedules, replications and backups of all volumes, and the findings about those that are late or fail.
 //!
 //! They are read without a session: a health check commits nothing, and appears in no list of clients.
 
@@ -21,6 +21,7 @@ use weft_types::{ErrorKind, FeatureLevel, InodeNumber, VolumeId};
 const RETRY_SECONDS: i64 = 150;
 const SCHEDULE: &str = "schedule of ";
 const REPLICATION: &str = "replication of ";
+const BACKUP: &str = "backup of ";
 const UNKNOWN: &str = "backups of ";
 
 /// Of the volumes that could be read.
@@ -30,6 +31,7 @@ pub struct Backups {
     pub snapshots: Vec<(String, Vec<SnapshotState>)>,
     pub schedules: Vec<ScheduleState>,
     pub replications: Vec<ReplicationState>,
+    pub backups: Vec<BackupState>,
     /// The other volumes, each with the reason.
     pub unknown: Vec<(String, String)>,
 }
@@ -59,6 +61,15 @@ pub struct ReplicationState {
     pub role: &'static str,
     pub every_seconds: u64,
     pub lag_seconds: Option<u64>,
+    pub trouble: Option<String>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub struct BackupState {
+    pub of: String,
+    pub repository: String,
+    pub every_seconds: Option<u64>,
+    pub age_seconds: Option<u64>,
     pub trouble: Option<String>,
 }
 
@@ -117,6 +128,16 @@ impl Backups {
                 trouble: status.trouble,
             }
         }));
+        self.backups.extend(stored.backups()?.into_iter().map(|backup| {
+            let status = backup.status_in(stored, now);
+            BackupState {
+                of: of(&backup.path),
+                repository: backup.repository.replace(char::is_control, "?"),
+                every_seconds: backup.every.map(weft_backup::Interval::seconds),
+                age_seconds: status.age_seconds,
+                trouble: status.trouble,
+            }
+        }));
         Ok(())
     }
 
@@ -127,18 +148,22 @@ impl Backups {
             let what = format!("the {kind}{of} does not work: {}", trouble.as_ref()?);
             Some(Finding::new(Severity::Problem, format!("{kind}{of}"), what).at(of))
         });
+        let backups = self.backups.iter().filter_map(|BackupState { of, repository, trouble, .. }| {
+            let what = format!("the {BACKUP}{of} to {repository} does not work: {}", trouble.as_ref()?);
+            Some(Finding::new(Severity::Problem, format!("{BACKUP}{of} to {repository}"), what).at(of))
+        });
         let unknown = self.unknown.iter().map(|(volume, why)| {
             let what = format!("it is unknown whether the schedules and replications of {volume} work: {why}");
             Finding::new(Severity::Warning, format!("{UNKNOWN}{volume}"), what).at(volume)
         });
-        failing.chain(unknown).map(|finding| Finding { passes_within_seconds: RETRY_SECONDS, ..finding })
+        failing.chain(backups).chain(unknown).map(|finding| Finding { passes_within_seconds: RETRY_SECONDS, ..finding })
     }
 }
 
 /// Whether the finding `unknown` says that the volume could not be read which the finding `about` concerns.
 pub(crate) fn hides(unknown: &str, about: &str) -> bool {
-    let place = about.strip_prefix(SCHEDULE).or_else(|| about.strip_prefix(REPLICATION));
-    place.is_some_and(|place| place.split('/').next() == unknown.strip_prefix(UNKNOWN))
+    let place = [SCHEDULE, REPLICATION, BACKUP].into_iter().find_map(|kind| about.strip_prefix(kind));
+    place.is_some_and(|place| place.split(['/', ' ']).next() == unknown.strip_prefix(UNKNOWN))
 }
 
 fn read(admin: &Admin, volume: VolumeId) -> Outcome<Stored> {

@@ -30,7 +30,7 @@ mod volume;
 mod wording;
 
 pub use activity::{Busy, busiest};
-pub use backups::{Backups, ReplicationState, ScheduleState, SnapshotState};
+pub use backups::{BackupState, Backups, ReplicationState, ScheduleState, SnapshotState};
 pub use features::Features;
 pub use finding::{Finding, Severity};
 pub use handover::observe_settled;

@@ -243,7 +243,9 @@ fn of_cluster(observed: &Observation) -> Vec<Metric> {
     metrics
 }
 
-fn of_backups(backups: &Backups) -> [Metric; 5] {
+fn of_backups(backups: &Backups) -> [Metric; 7] {
+    let of_backup =
+        |one: &weft_health::BackupState| [label("path", &one.of), label("repository", &one.repository)].concat();
     let (schedules, replications) = (|| backups.schedules.iter(), || backups.replications.iter());
     let snapshots = backups.snapshots.iter().map(|(volume, all)| (label("volume", volume), all.len() as f64));
     [
@@ -267,6 +269,16 @@ fn of_backups(backups: &Backups) -> [Metric; 5] {
             "weft_replication_lag_seconds",
             "Age of the newest snapshot that both sides have",
             replications().filter_map(|one| Some((label("path", &one.of), one.lag_seconds? as f64))),
+        ),
+        gauges(
+            "weft_backup_ok",
+            "Whether the backups of a path are neither late nor failing",
+            backups.backups.iter().map(|one| (of_backup(one), is(one.trouble.is_none()))),
+        ),
+        gauges(
+            "weft_backup_age_seconds",
+            "Age of the snapshot in the last good backup",
+            backups.backups.iter().filter_map(|one| Some((of_backup(one), one.age_seconds? as f64))),
         ),
     ]
 }

@@ -4,7 +4,7 @@ use crate::hooks::Deliveries;
 use crate::memory::{Memory, Point};
 use serde::Serialize;
 use weft_command::units;
-use weft_health::{Busy, ReplicationState, ScheduleState, Severity, SnapshotState, known_state};
+use weft_health::{BackupState, Busy, ReplicationState, ScheduleState, Severity, SnapshotState, known_state};
 use weft_types::map::{DiskState, NodeState};
 use weft_types::{EventKind, NodeId};
 
@@ -38,6 +38,7 @@ pub struct Picture<'m> {
     snapshot_count: usize,
     schedules: &'m [ScheduleState],
     replications: &'m [ReplicationState],
+    backups: &'m [BackupState],
     deliveries: &'m [Deliveries],
 }
 
@@ -135,6 +136,7 @@ impl<'m> Picture<'m> {
             snapshot_count: 0,
             schedules: &[],
             replications: &[],
+            backups: &[],
             deliveries: &memory.deliveries,
             silence: memory
                 .silence
@@ -211,6 +213,7 @@ impl<'m> Picture<'m> {
             picture.snapshots.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.taken_seconds));
             picture.snapshots.truncate(MOST_SNAPSHOTS);
             (picture.schedules, picture.replications) = (&backups.schedules, &backups.replications);
+            picture.backups = &backups.backups;
         }
         picture.mounts = seen
             .observed

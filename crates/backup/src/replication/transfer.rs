@@ -1,18 +1,31 @@
 //! One round of a replication: take a snapshot, send what changed, let go of the one before.
 //!
-//! It remembers nothing: both lists of snapshots say where it stands. It may be killed anywhere, because the new common snapshot is
-//! kept on both sides before the old one is released on either.
+//! Both lists of snapshots say where it stands, and a checkpoint on the receiving side how far a broken round got. It may be killed
+//! anywhere, because the new common snapshot is kept on both sides before the old one is released on either.
 
-use super::{Replication, Role, Site};
-use crate::error::{Error, Result};
+use super::{Destination, Replication, Role, Site};
+use crate::error::{Error, Result, While};
+use crate::freeze::{self, Guests};
 use crate::path::TreePath;
+use crate::rate_limit::RateLimit;
+use crate::receive::{Resumable, receive_as};
 use crate::record::Summary;
+use crate::send::send_from;
 use crate::series::Series;
-use crate::staging::Staging;
-use crate::{QUEUED_RECORDS, receive, send, settings, snapshots};
+use crate::staging::{Checkpoint, Staging};
+use crate::{QUEUED_RECORDS, settings, snapshots};
 use jiff::{Timestamp, Unit};
-use weft_types::EventKind;
-use weft_volume::{Snapshot, SnapshotMark, Volume};
+use weft_types::{ErrorKind, EventKind};
+use weft_volume::{Compression, Snapshot, SnapshotMark, Volume};
+
+/// The two volumes of a transfer.
+#[derive(Clone, Copy)]
+pub struct Link<'a> {
+    pub here: &'a Volume,
+    pub there: &'a Volume,
+    /// Of the session with `there`.
+    pub compression: &'a Compression,
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum When {
@@ -22,50 +35,41 @@ pub enum When {
 }
 
 impl Replication {
-    /// Brings the other side up to date. `None`: nothing was due.
+    /// Finishes a broken transfer, and brings the other side up to date. Returns what was sent: nothing, if nothing was due.
     ///
     /// # Errors
     /// [`Error::UnderWay`] while another box does it; when the other side does not receive from here; when either fails.
-    pub async fn transfer(&self, here: &Volume, there: &Volume, now: Timestamp, when: When) -> Result<Option<Summary>> {
+    pub async fn transfer(&self, link: Link<'_>, when: When, guests: &impl Guests) -> Result<Vec<Summary>> {
         let Role::Sends(destination) = &self.role else { return Err(Error::Receives(self.path.clone())) };
+        let Link { here, there, .. } = link;
         let this = Site::of(here).await?;
         let series = this.series(&self.path);
         // Not even a lock is made in a volume that has not agreed.
         self.check_expected(there, &this).await?;
         self.alone_in(there, async |staging| {
             self.check_expected(there, &this).await?;
-            let base = self.newest_common(here, there).await?;
+            let round = Round { replication: self, destination, link, series: &series, staging };
+            let (mut base, mut sent) = (self.newest_common(here, there).await?, Vec::new());
+            if let Some((snapshot, checkpoint)) = round.broken(base.as_ref()).await? {
+                sent.push(round.send(&snapshot, base.as_ref(), Some(checkpoint)).await?);
+                base = self.newest_common(here, there).await?;
+            }
+            let now = Timestamp::now();
             let last = base
                 .as_ref()
                 .filter(|base| base.kept_for.contains(&self.label()))
                 .and_then(|base| series.moment_of(base));
             if when == When::Due && last.is_some_and(|last| self.every.slot(last) == self.every.slot(now)) {
-                return Ok(None);
+                return Ok(sent);
             }
             // What failed rounds have left must not pile up.
             delete_all_but(here, &series, base.as_ref()).await?;
             snapshots::check_source(here, &self.path).await?;
             snapshots::check_room(here).await?;
-            let moment = now.round(Unit::Millisecond).unwrap_or(now);
-            let snapshot = snapshots::take(here, &self.path, &series.name_at(moment)).await?;
-            let summary = copy(here, &snapshot, base.as_ref(), staging).await?;
-            if base.is_none() {
-                settings::tell(
-                    here,
-                    EventKind::BackupCopiedInFull,
-                    &format!("{} was replicated in full: the two sides had no snapshot in common", self.path),
-                )
-                .await;
-            }
-            for volume in [there, here] {
-                self.mark(volume, &snapshot.name, SnapshotMark::KeepFor).await?;
-            }
-            for volume in [there, here] {
-                self.release_all_but(volume, Some(&snapshot)).await?;
-            }
-            delete_all_but(here, &series, Some(&snapshot)).await?;
-            series.thin_out(there, &destination.keep, moment).await?;
-            Ok(Some(summary))
+            let name = series.name_at(now.round(Unit::Millisecond).unwrap_or(now));
+            let snapshot = freeze::take(here, self, &name, destination.freeze.then_some(guests)).await?;
+            sent.push(round.send(&snapshot, base.as_ref(), None).await?);
+            Ok(sent)
         })
         .await
     }
@@ -88,12 +92,74 @@ impl Replication {
     }
 }
 
-async fn copy(here: &Volume, snapshot: &Snapshot, base: Option<&Snapshot>, staging: &Staging) -> Result<Summary> {
-    let (to, from) = tokio::sync::mpsc::channel(QUEUED_RECORDS);
-    match tokio::join!(send(here, snapshot, base, to), receive(staging, from)) {
-        (Err(cause), Err(Error::BrokenOff)) => Err(cause),
-        (_, received) => received,
+struct Round<'a> {
+    replication: &'a Replication,
+    destination: &'a Destination,
+    link: Link<'a>,
+    series: &'a Series,
+    staging: &'a Staging,
+}
+
+impl Round<'_> {
+    async fn loss_count(&self) -> Result<u64> {
+        self.link.there.loss_count().await.doing("read the state of the other side")
     }
+
+    /// The transfer that can go on. What is left of any other is removed.
+    async fn broken(&self, base: Option<&Snapshot>) -> Result<Option<(Snapshot, Checkpoint)>> {
+        if let Some(checkpoint) = self.staging.checkpoint().await?
+            && checkpoint.base == base.map(|base| base.id)
+            && checkpoint.loss_count == self.loss_count().await?
+            && let Some(snapshot) = snapshots::list(self.link.here).await?.into_iter().find(|snapshot| {
+                snapshot.id == checkpoint.snapshot && !snapshot.doubtful && self.series.moment_of(snapshot).is_some()
+            })
+        {
+            return Ok(Some((snapshot, checkpoint)));
+        }
+        self.staging.start_over().await.map(|()| None)
+    }
+
+    async fn send(&self, snapshot: &Snapshot, base: Option<&Snapshot>, from: Option<Checkpoint>) -> Result<Summary> {
+        let (Link { here, there, .. }, replication) = (self.link, self.replication);
+        let copied = self.copy(snapshot, base, from).await;
+        if !copied.as_ref().is_err_and(can_resume_after) {
+            self.staging.start_over().await?;
+        }
+        let summary = copied?;
+        if base.is_none() {
+            let what = format!("{} was replicated in full: the two sides had no snapshot in common", replication.path);
+            settings::tell(here, EventKind::BackupCopiedInFull, &what).await;
+        }
+        for volume in [there, here] {
+            replication.mark(volume, &snapshot.name, SnapshotMark::KeepFor).await?;
+        }
+        for volume in [there, here] {
+            replication.release_all_but(volume, Some(snapshot)).await?;
+        }
+        delete_all_but(here, self.series, Some(snapshot)).await?;
+        let moment = self.series.moment_of(snapshot).unwrap_or_else(Timestamp::now);
+        self.series.thin_out(there, &self.destination.keep, moment).await?;
+        Ok(summary)
+    }
+
+    async fn copy(&self, snapshot: &Snapshot, base: Option<&Snapshot>, from: Option<Checkpoint>) -> Result<Summary> {
+        let done = from.as_ref().map(|checkpoint| checkpoint.done.clone());
+        let resumable = Resumable { loss_count: self.loss_count().await?, from };
+        let limit = RateLimit::new(self.destination.limit_bytes_per_second).after(self.link.compression);
+        let (to, records) = tokio::sync::mpsc::channel(QUEUED_RECORDS);
+        let sending = send_from(self.link.here, snapshot, base, done, to);
+        match tokio::join!(sending, receive_as(self.staging, records, limit, Some(resumable))) {
+            (Err(cause), Err(Error::BrokenOff)) => Err(cause),
+            (_, received) => received,
+        }
+    }
+}
+
+/// A link or a cluster that is down comes back. Files that are missing do not, and those of a full volume should go.
+const fn can_resume_after(error: &Error) -> bool {
+    use ErrorKind::{Exists, NoSpace, NotFound};
+    !error.is_of_request()
+        && !matches!(error, Error::Vanished(_) | Error::Volume { cause: NotFound | Exists | NoSpace, .. })
 }
 
 async fn delete_all_but(volume: &Volume, series: &Series, kept: Option<&Snapshot>) -> Result {

@@ -1,8 +1,7 @@
 //! `weft image`: images in and out of volumes, without a mount.
 
-use super::{Context, image_change, image_snapshot};
+use super::{Context, image_change, image_list, image_snapshot};
 use crate::interrupt::Interrupt;
-use crate::output::{Listing, pairs};
 use crate::{locate, privacy};
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
@@ -10,7 +9,7 @@ use std::ffi::OsString;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::time::{Instant, SystemTime};
+use std::time::Instant;
 use weft_command::{Failure, Outcome, While, check_name, units};
 use weft_image::{Beside, Draft, ExportOptions, ImagePath, Running, Source, SourceOptions, TargetFormat, copy};
 use weft_volume::{ConnectError, Error, File, FileKind, Metadata, Options, Volume};
@@ -36,7 +35,7 @@ pub enum ImageCommand {
     Rename(image_change::RenameArguments),
     /// Delete an image
     Delete(image_change::DeleteArguments),
-    /// List the files of a volume
+    /// List the files of a volume, with their space, their snapshots and the hosts that run them
     List {
         /// Name of the volume
         volume: String,
@@ -211,11 +210,14 @@ pub fn run(context: Context<'_>, command: &ImageCommand) -> Outcome {
         }
         ImageCommand::List { volume } => {
             check_name("volume", volume)?;
-            with_volume(&identity?, volume, async |opened| list(context, opened, volume).await)
+            with_volume(&identity?, volume, async |opened| image_list::list(context, opened).await)
         }
         ImageCommand::Info { image } => {
             let path = ImagePath::parse(image)?;
-            with_volume(&identity?, &path.volume, async |volume| info(context, volume, &path).await)
+            with_volume(&identity?, &path.volume, async |volume| {
+                find(volume, &path).await?;
+                image_list::info(context, volume, &path).await
+            })
         }
     }
 }
@@ -404,70 +406,6 @@ async fn create(
             ""
         };
         format!("created {image} of {size} ({format}){hint}")
-    })
-}
-
-#[derive(Serialize)]
-struct ImageRow {
-    path: String,
-    size_bytes: u64,
-    allocated_bytes: u64,
-    modified_seconds: i64,
-}
-
-async fn list(context: Context<'_>, volume: &Volume, name: &str) -> Outcome {
-    let mut rows = Vec::new();
-    let mut directories = vec![PathBuf::new()];
-    while let Some(directory) = directories.pop() {
-        let listing = || format!("list {name}/{}", directory.display());
-        let mut entries = volume.list(&directory).await.doing(listing())?;
-        while let Some(entry) = entries.next().await.doing(listing())? {
-            let path = directory.join(entry.name());
-            match entry.kind() {
-                FileKind::Directory => directories.push(path),
-                FileKind::Regular => {
-                    let metadata = entry.metadata().await;
-                    let path = path.to_string_lossy().into_owned();
-                    let metadata = metadata.doing(format!("read the attributes of {path}"))?;
-                    rows.push(row(&metadata, path));
-                }
-                _ => {}
-            }
-        }
-    }
-    rows.sort_by(|a, b| a.path.cmp(&b.path));
-    context.audience.show(&rows, |rows| {
-        let mut table =
-            Listing::new(&["image", ">size", ">space per replica", "modified (UTC)"], "no files in this volume");
-        for row in rows {
-            table.row([
-                row.path.clone(),
-                units::bytes(row.size_bytes),
-                units::bytes(row.allocated_bytes),
-                units::utc(row.modified_seconds),
-            ]);
-        }
-        table.finish()
-    })
-}
-
-fn row(metadata: &Metadata, path: String) -> ImageRow {
-    let modified_seconds = match metadata.modified.duration_since(SystemTime::UNIX_EPOCH) {
-        Ok(since) => i64::try_from(since.as_secs()).unwrap_or(i64::MAX),
-        Err(before) => -before.duration().as_secs_f64().ceil() as i64,
-    };
-    ImageRow { path, size_bytes: metadata.size_bytes, allocated_bytes: metadata.allocated_bytes, modified_seconds }
-}
-
-async fn info(context: Context<'_>, volume: &Volume, path: &ImagePath) -> Outcome {
-    let row = row(&find(volume, path).await?, path.within_volume().display().to_string());
-    context.audience.show(&row, |row| {
-        pairs(&[
-            ("image", format!("{}/{}", path.volume, row.path)),
-            ("size", format!("{} ({} bytes)", units::bytes(row.size_bytes), row.size_bytes)),
-            ("space per replica", units::bytes(row.allocated_bytes)),
-            ("modified (UTC)", units::utc(row.modified_seconds)),
-        ])
     })
 }
 

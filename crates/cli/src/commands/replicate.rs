@@ -1,6 +1,6 @@
 //! `weft replicate`: a copy at a second site, and the way there and back.
 
-use super::schedule::{parse_interval, show_interval};
+use super::schedule::{parse_interval, parse_limit, show_interval};
 use super::snapshot::{Replacing, line_of_kept};
 use super::{Consent, Context, Decision, links};
 use crate::locate;
@@ -12,11 +12,12 @@ use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::json;
 use std::ffi::OsString;
+use std::num::NonZeroU64;
 use std::path::PathBuf;
-use weft_backup::replication::{Destination, Replication, Role, Status, When};
+use weft_backup::replication::{Destination, Link, Replication, Role, Status, When};
 use weft_backup::{Error, Interval, Retention, Summary};
 use weft_command::{Failure, Outcome, While, units};
-use weft_volume::Volume;
+use weft_volume::{Compression, Options, Volume};
 
 #[derive(Subcommand)]
 pub enum ReplicateCommand {
@@ -71,6 +72,12 @@ pub struct AddArguments {
     /// Which snapshots the other cluster keeps, as for `weft schedule set`
     #[arg(long, default_value = "3")]
     keep: Retention,
+    /// Send at most this many bytes per second after compression, for example 10MiB
+    #[arg(long, value_name = "SIZE", value_parser = parse_limit)]
+    limit: Option<NonZeroU64>,
+    /// Freeze the file systems of running guests for each snapshot
+    #[arg(long)]
+    freeze: bool,
 }
 
 /// # Errors
@@ -96,7 +103,13 @@ fn add(context: Context<'_>, sessions: &Sessions, arguments: &AddArguments) -> O
     let identity =
         std::path::absolute(locate::identity_directory(Some(&arguments.to))?).doing("find the directory of --to")?;
     let volume = arguments.to_volume.clone().unwrap_or_else(|| typed.volume.clone());
-    let to = Destination { identity, volume, keep: arguments.keep.clone() };
+    let to = Destination {
+        identity,
+        volume,
+        keep: arguments.keep.clone(),
+        limit_bytes_per_second: arguments.limit,
+        freeze: arguments.freeze,
+    };
     sessions.in_volume(&typed.volume, async |here| {
         let place = links::follow(here, &typed).await?;
         let add =
@@ -138,10 +151,11 @@ fn run_due(context: Context<'_>, sessions: &Sessions, only: Option<&Place>, when
             sending += usize::from(matches!(replication.role, Role::Sends(_)));
             let of = Place::new(name, &replication.path).to_string();
             match run_one(sessions, here, &replication, when).await {
-                Ok(None) => {}
-                Ok(Some(summary)) => {
-                    links::warn_of_snapshot(here, &summary.snapshot).await;
-                    sent.push(Sent { of, summary });
+                Ok(summaries) => {
+                    for summary in summaries {
+                        links::warn_of_snapshot(here, &summary.snapshot).await;
+                        sent.push(Sent { of: of.clone(), summary });
+                    }
                 }
                 Err(failure) => failed.push(format!("{of}: {failure}")),
             }
@@ -166,23 +180,23 @@ fn run_due(context: Context<'_>, sessions: &Sessions, only: Option<&Place>, when
     fail_with(&[troubles, failed].concat())
 }
 
-async fn run_one(
-    sessions: &Sessions,
-    here: &Volume,
-    replication: &Replication,
-    when: When,
-) -> Outcome<Option<Summary>> {
+async fn run_one(sessions: &Sessions, here: &Volume, replication: &Replication, when: When) -> Outcome<Vec<Summary>> {
     let transferred = match &replication.role {
         Role::Sends(to) => {
-            let transfer = async |there: &Volume| Ok(replication.transfer(here, there, Timestamp::now(), when).await);
-            sessions.with(&to.identity, &to.volume, transfer).await
+            let (compression, guests) = (&Compression::default(), &sessions.guests());
+            let transfer =
+                async |there: &Volume| Ok(replication.transfer(Link { here, there, compression }, when, guests).await);
+            let options = Options::new(&to.identity).compression(compression.clone());
+            sessions.with_options(options, &to.identity, &to.volume, transfer).await
         }
         // A sender that is gone tells nobody, so this side looks at the lag too.
-        Role::Receives | Role::Promoted => Ok(Ok(None)),
+        Role::Receives | Role::Promoted => Ok(Ok(Vec::new())),
     };
     let sent = match transferred {
         // The box that is at it tells how it went.
-        Ok(Err(Error::UnderWay)) => return if when == When::Due { Ok(None) } else { Err(Error::UnderWay.into()) },
+        Ok(Err(Error::UnderWay)) => {
+            return if when == When::Due { Ok(Vec::new()) } else { Err(Error::UnderWay.into()) };
+        }
         other => other.and_then(|sent| Ok(sent?)),
     };
     let reported =

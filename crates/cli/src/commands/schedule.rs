@@ -8,7 +8,7 @@ use clap::Subcommand;
 use serde::Serialize;
 use serde_json::json;
 use std::ffi::OsString;
-use std::num::NonZeroU32;
+use std::num::{NonZeroU32, NonZeroU64};
 use weft_backup::schedule::{Run, Schedule};
 use weft_backup::{Interval, Retention};
 use weft_command::{Outcome, units};
@@ -28,6 +28,9 @@ pub enum ScheduleCommand {
         /// many of the latest
         #[arg(long, value_name = "24h,7d,4w")]
         keep: Retention,
+        /// Freeze the file systems of running guests for each snapshot
+        #[arg(long)]
+        freeze: bool,
     },
     /// List the schedules of one volume or of all; exit code 1 when one is late or failing
     List {
@@ -54,6 +57,21 @@ pub fn parse_interval(text: &str) -> Result<Interval, String> {
     seconds.map(Interval).ok_or_else(|| format!("`{text}` is too long: write for example 1d"))
 }
 
+/// Bytes per second.
+///
+/// # Errors
+/// One sentence that says what is accepted.
+pub fn parse_limit(text: &str) -> Result<NonZeroU64, String> {
+    /// A number without a unit is most likely meant otherwise.
+    const LEAST_BYTES: u64 = 32 << 10;
+    let size = text.trim().trim_end_matches("/s");
+    // `Mb` and `Mbit` are bits, and eight times too much is no limit.
+    let bytes = units::parse_bytes(size).ok().filter(|bytes| *bytes >= LEAST_BYTES && !size.ends_with('b'));
+    bytes
+        .and_then(NonZeroU64::new)
+        .ok_or_else(|| "write bytes per second, at least 32KiB, for example 10MiB for 84 Mbit/s".to_owned())
+}
+
 /// As it is typed.
 #[must_use]
 pub fn show_interval(interval: Interval) -> String {
@@ -68,11 +86,12 @@ pub fn show_interval(interval: Interval) -> String {
 pub fn run(context: Context<'_>, command: &ScheduleCommand) -> Outcome {
     let sessions = Sessions::new(context, "weft schedule")?;
     match command {
-        ScheduleCommand::Set { place, every, keep } => {
+        ScheduleCommand::Set { place, every, keep, freeze } => {
             let typed = Place::parse(place)?;
             sessions.in_volume(&typed.volume, async |volume| {
                 let place = links::follow(volume, &typed).await?;
-                let schedule = Schedule { path: place.path.clone(), every: *every, keep: keep.clone() };
+                let schedule =
+                    Schedule { path: place.path.clone(), every: *every, keep: keep.clone(), freeze: *freeze };
                 schedule.set(volume).await?;
                 links::tell_if_followed(&typed, &place);
                 links::warn_of_outside(volume, &place.path, "is outside of the scheduled snapshots").await;
@@ -106,6 +125,7 @@ struct Row {
     of: String,
     every_seconds: Interval,
     keep: Retention,
+    freeze: bool,
     snapshots: usize,
     newest_seconds: Option<i64>,
     trouble: Option<String>,
@@ -118,6 +138,7 @@ impl Row {
             of: Place::new(name, &schedule.path).to_string(),
             every_seconds: schedule.every,
             keep: schedule.keep,
+            freeze: schedule.freeze,
             snapshots: status.snapshots.len(),
             newest_seconds: status.snapshots.last().map(|newest| newest.taken.seconds),
             trouble: status.trouble,
@@ -166,7 +187,7 @@ fn run_due(context: Context<'_>, sessions: &Sessions, only: Option<&str>) -> Out
         let before = done.len();
         for schedule in Schedule::all(volume).await? {
             let of = Place::new(name, &schedule.path).to_string();
-            match schedule.run(volume, jiff::Timestamp::now()).await {
+            match schedule.run(volume, jiff::Timestamp::now(), &sessions.guests()).await {
                 Ok(run) => done.push(Done { of, run }),
                 Err(error) => failed.push(format!("{of}: {error}")),
             }
@@ -185,4 +206,19 @@ fn run_due(context: Context<'_>, sessions: &Sessions, only: Option<&str>) -> Out
         if lines.is_empty() { "no snapshot was taken".to_owned() } else { lines.join("\n") }
     })?;
     fail_with(&[troubles, failed].concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_limit_is_in_bytes_and_never_taken_for_bits() {
+        for text in ["10MiB", "10M", " 10 MiB/s"] {
+            assert_eq!(parse_limit(text).map(NonZeroU64::get), Ok(10 << 20), "{text}");
+        }
+        for text in ["10", "0", "10Mb", "10Mb/s", "10Mbit", "10Mbps", ""] {
+            assert!(parse_limit(text).is_err(), "{text}");
+        }
+    }
 }

@@ -11,18 +11,24 @@ use crate::output::{Listing, pairs};
 use crate::place::Place;
 use crate::sessions::Sessions;
 use clap::{Args, Subcommand};
+use futures_util::stream::{self as futures, StreamExt};
 use serde::Serialize;
 use std::path::PathBuf;
-use weft_backup::snapshots;
+use std::time::Duration;
 use weft_backup::{Error, TreePath};
+use weft_backup::{backups, snapshots, usage};
 use weft_command::{Failure, Outcome, units};
 use weft_volume::{SNAPSHOTS_DIRECTORY, Snapshot, SnapshotMark, Volume};
+
+/// Counting reads trailers, which takes minutes for many large snapshots. A listing does not wait for that.
+const COUNT_PATIENCE: Duration = Duration::from_secs(5);
+const COUNTED_AT_ONCE: usize = 2;
 
 #[derive(Subcommand)]
 pub enum SnapshotCommand {
     /// Take a snapshot of a volume, a directory or a file, at one moment on all hosts
     Create(create::Arguments),
-    /// List the snapshots of a volume
+    /// List the snapshots of a volume, with the space that each alone uses
     List {
         /// Name of the volume
         volume: String,
@@ -69,7 +75,12 @@ pub fn run(context: Context<'_>, command: &SnapshotCommand) -> Outcome {
         SnapshotCommand::Create(arguments) => create::run(context, arguments),
         SnapshotCommand::List { volume } => list(context, volume),
         SnapshotCommand::Info(named) => {
-            named.with(context, async |_, found| context.audience.show(&Row::of(&found), Row::describe))
+            named.with(context, async |volume, found| {
+                // The rest is of use while a placement group is down, too.
+                let counted = usage::own_bytes(volume, &found).await;
+                let used_bytes = counted.inspect_err(|why| eprintln!("weft: warning: {why}")).ok().flatten();
+                context.audience.show(&Row { used_bytes, ..Row::of(&found) }, Row::describe)
+            })
         }
         SnapshotCommand::Delete { named, consent } => delete(context, named, *consent),
         SnapshotCommand::Protect(named) => mark(context, named, SnapshotMark::Protect, "protect"),
@@ -99,6 +110,8 @@ struct Row {
     taken_seconds: i64,
     files: u32,
     size_bytes: u64,
+    /// What its deletion would free on each replica. `None`: it was not counted.
+    used_bytes: Option<u64>,
     protected: bool,
     kept_for: Vec<String>,
     doubtful: bool,
@@ -113,6 +126,7 @@ impl Row {
             taken_seconds: snapshot.taken.seconds,
             files: snapshot.files,
             size_bytes: snapshot.size_bytes,
+            used_bytes: None,
             protected: snapshot.protected,
             kept_for: snapshot.kept_for.clone(),
             doubtful: snapshot.doubtful,
@@ -132,6 +146,11 @@ impl Row {
             ("read at", format!("/{SNAPSHOTS_DIRECTORY}/{}{}", self.name, self.path)),
             ("taken (UTC)", units::utc(self.taken_seconds)),
             ("holds", files_of(self.files.into(), self.size_bytes)),
+            (
+                "used",
+                self.used_bytes
+                    .map_or_else(|| "unknown".to_owned(), |used| format!("{} per replica", units::bytes(used))),
+            ),
             ("protected", if self.protected { "yes" } else { "no" }.to_owned()),
         ];
         lines.extend(self.kept_for.iter().map(|who| ("kept for", who.escape_default().to_string())));
@@ -148,13 +167,26 @@ fn files_of(files: u64, size_bytes: u64) -> String {
 
 fn list(context: Context<'_>, name: &str) -> Outcome {
     in_volume(context, name, async |volume| {
-        let rows: Vec<Row> = snapshots::list(volume).await?.iter().map(Row::of).collect();
+        let all = snapshots::list(volume).await?;
+        let mut rows: Vec<Row> = all.iter().map(Row::of).collect();
+        let counting =
+            futures::iter(rows.iter_mut().zip(&all)).for_each_concurrent(COUNTED_AT_ONCE, async |(row, snapshot)| {
+                row.used_bytes = usage::own_bytes(volume, snapshot).await.ok().flatten();
+            });
+        let is_late = tokio::time::timeout(COUNT_PATIENCE, counting).await.is_err();
         context.audience.show(&rows, |rows| {
-            let mut table = Listing::new(&["snapshot", "of", "taken (UTC)", "marks"], "no snapshots in this volume");
+            let mut table =
+                Listing::new(&["snapshot", "of", "taken (UTC)", ">used", "marks"], "no snapshots in this volume");
             for row in rows {
-                table.row([row.name.clone(), row.path.clone(), units::utc(row.taken_seconds), row.marks()]);
+                let used = row.used_bytes.map_or_else(|| "?".to_owned(), units::bytes);
+                table.row([row.name.clone(), row.path.clone(), units::utc(row.taken_seconds), used, row.marks()]);
             }
-            table.finish()
+            let hint = if is_late {
+                format!("\n?: not counted in time; type `weft snapshot info {name} NAME`")
+            } else {
+                String::new()
+            };
+            table.finish() + &hint
         })
     })
 }
@@ -165,6 +197,11 @@ fn delete(context: Context<'_>, named: &Named, consent: Consent) -> Outcome {
         if snapshot.protected {
             let volume = &named.volume;
             return Err(Failure::input(format!("snapshot `{name}` is protected: type `weft snapshot unprotect {volume} {name}` first")));
+        }
+        if snapshot.kept_for.iter().any(|keeper| backups::is_keeper(keeper)) {
+            return Err(Failure::input(format!(
+                "snapshot `{name}` is the base of the next backup: wait for that, or type `weft backup remove REPOSITORY {place}`"
+            )));
         }
         if !snapshot.kept_for.is_empty() {
             return Err(Failure::input(format!(

@@ -24,6 +24,17 @@ const ENVIRONMENT: &[(&str, &str)] = &[
         "TMPDIR",
         "Where `weft image import` unpacks or joins an image, and `weft image export` converts one; `/var/tmp` by default.",
     ),
+    ("WEFT_REPOSITORIES", "The default of `weft backup --repositories`."),
+    (
+        "AWS_ACCESS_KEY_ID",
+        "With `AWS_SECRET_ACCESS_KEY`: the default of `weft backup init --keys-file`. No other command reads them.",
+    ),
+    ("WEFT_SSH", "The program with which `--freeze` reaches other hosts, in the place of `ssh`."),
+    (
+        "WEFT_FREEZE_HOOK",
+        "The program that freezes and thaws this host's guests, if it exists; `/etc/weft-freeze-hook` by default.",
+    ),
+    ("WEFT_FREEZE_STATE", "The file that names this host's frozen guests; `/run/weft-frozen` by default."),
     ("WEFT_ALARM", "Set by the monitor for its `--hook` program: `began` or `over`."),
     ("WEFT_ALARM_TEXT", "Set by the monitor for its `--hook` program: the alarm as one sentence."),
     ("WEFT_MONITOR", "In the environment file of `weft-monitor.service`: the flags of that monitor."),

@@ -170,6 +170,13 @@ function draw(seen) {
     ["lag", (r) => (r.lag_seconds === null ? "no copy yet" : duration(r.lag_seconds)), "number"],
     ["state", (r) => state(r.trouble ? "late or failing" : "ok", !r.trouble)],
   ], none("no replications"));
+  table("backups", seen.backups, [
+    ["of", (b) => b.of],
+    ["repository", (b) => b.repository],
+    ["every", (b) => (b.every_seconds === null ? "by hand" : duration(b.every_seconds))],
+    ["age", (b) => (b.age_seconds === null ? "none yet" : duration(b.age_seconds)), "number"],
+    ["state", (b) => state(b.trouble ? "late or failing" : "ok", !b.trouble)],
+  ], none("no backups"));
   at("snapshot-count").textContent = seen.snapshot_count > seen.snapshots.length ? `the newest ${seen.snapshots.length} of ${seen.snapshot_count}` : "";
   table("snapshots", seen.snapshots, [
     ["snapshot", (s) => s.name],

@@ -2,12 +2,15 @@
 
 use super::{Row, files_of, in_volume};
 use crate::commands::{Context, links};
+use crate::guests::ClusterGuests;
 use crate::interrupt::Interrupt;
+use crate::locate;
 use crate::place::Place;
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::ffi::OsString;
 use std::process::Stdio;
 use std::time::Duration;
+use weft_backup::freeze::Guests;
 use weft_backup::{Error, snapshots};
 use weft_command::{Failure, Outcome, While};
 use weft_volume::{SnapshotMark, Volume};
@@ -25,6 +28,9 @@ pub struct Arguments {
     /// Protect the snapshot from deletion
     #[arg(long)]
     protect: bool,
+    /// Freeze the file systems of running guests for the snapshot; exit code 1 if that fails
+    #[arg(long)]
+    freeze: bool,
     /// Command to run first, for example `virsh domfsfreeze VM`; no snapshot is taken if it fails
     #[arg(long, value_name = "COMMAND")]
     before: Option<String>,
@@ -55,14 +61,20 @@ fn create(context: Context<'_>, arguments: &Arguments, after: &mut Option<&str>)
             hook("--before", arguments.before.as_deref())
                 .await
                 .map_err(|why| Failure::failed(format!("no snapshot was taken: {why}")))?;
-            Ok(snapshots::take(volume, &place.path, name).await?)
+            let taking = snapshots::take(volume, &place.path, name);
+            if !arguments.freeze {
+                return Ok((taking.await?, None));
+            }
+            let identity = locate::identity_directory(context.cluster)?;
+            let (taken, unfrozen) = ClusterGuests(&identity).frozen(volume, &place.path, taking).await;
+            Ok((taken?, unfrozen))
         };
         let taken = tokio::select! {
             taken = taking => taken,
             failure = interrupt.told() => Err(failure.saying("interrupted: `weft snapshot list` shows whether the snapshot was taken")),
         };
         let thawed = hook("--after", after.take()).await;
-        let mut snapshot = taken.map_err(|failure| with_hook(failure, &thawed))?;
+        let (mut snapshot, unfrozen) = taken.map_err(|failure| with_hook(failure, &thawed))?;
         if arguments.protect {
             let marked = volume.mark_snapshot(name, SnapshotMark::Protect).await;
             marked
@@ -71,6 +83,11 @@ fn create(context: Context<'_>, arguments: &Arguments, after: &mut Option<&str>)
             snapshot.protected = true;
         }
         thawed.map_err(|why| Failure::failed(format!("snapshot `{name}` was taken, but {why}")))?;
+        if unfrozen.is_some() {
+            return Err(Failure::failed(format!(
+                "snapshot `{name}` was taken, but not all guests were frozen: see above"
+            )));
+        }
         links::tell_if_followed(&typed, &place);
         links::warn_of_snapshot(volume, name).await;
         let holds = files_of(snapshot.files.into(), snapshot.size_bytes);

@@ -1,0 +1,165 @@
+//! The cluster's side of backups to a repository: their snapshots, their lock, and the status that health and metrics show.
+//!
+//! Any host that writes to the volume can change this status. So nothing in it says where a backup goes, or which backups are kept.
+
+use crate::error::{Result, While};
+use crate::freeze::{self, Guests};
+use crate::path::TreePath;
+use crate::series::{Interval, Series};
+use crate::settings::{self, Setting};
+use crate::snapshots;
+use crate::staging::Staging;
+use crate::status::Stored;
+use jiff::{Timestamp, Unit};
+use serde::{Deserialize, Serialize};
+use weft_volume::{Snapshot, SnapshotMark, Volume};
+
+const KEEPER: &str = "backup-";
+
+/// The backups of one path in one repository.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Backup {
+    pub path: TreePath,
+    /// Its name on the machines that run the backups.
+    pub repository: String,
+    /// `None`: they are run by hand, and are never late.
+    pub every: Option<Interval>,
+    /// When the snapshot of the last good one was taken.
+    pub last_seconds: Option<i64>,
+}
+
+impl Setting for Backup {
+    const KIND: &str = "backup";
+
+    fn path(&self) -> &TreePath {
+        &self.path
+    }
+
+    fn tag(&self) -> String {
+        blake3::hash(format!("{}/{}", self.repository, self.path.tag()).as_bytes()).to_hex()[..10].to_owned()
+    }
+}
+
+#[derive(Serialize, Debug)]
+pub struct Status {
+    /// Of the last good backup's snapshot.
+    pub age_seconds: Option<u64>,
+    pub trouble: Option<String>,
+}
+
+/// Whether a snapshot's `kept_for` names a backup.
+#[must_use]
+pub fn is_keeper(name: &str) -> bool {
+    name.starts_with(KEEPER)
+}
+
+impl Backup {
+    /// What the volume has stored of it, or a new one.
+    ///
+    /// # Errors
+    /// When the cluster does not answer.
+    pub async fn of(volume: &Volume, repository: &str, path: &TreePath) -> Result<Self> {
+        let mut all = Self::all(volume).await?.into_iter();
+        let new = || Self { path: path.clone(), repository: repository.to_owned(), every: None, last_seconds: None };
+        Ok(all.find(|one| one.repository == repository && one.path == *path).unwrap_or_else(new))
+    }
+
+    /// # Errors
+    /// When the cluster does not answer.
+    pub async fn all(volume: &Volume) -> Result<Vec<Self>> {
+        settings::all(volume).await
+    }
+
+    /// # Errors
+    /// When the cluster does not answer.
+    pub async fn store(&self, volume: &Volume) -> Result {
+        settings::store(volume, self).await
+    }
+
+    /// Whether the interval that `now` lies in has no backup yet. One from a clock that was ahead does not count.
+    #[must_use]
+    pub fn is_due(&self, every: Interval, now: Timestamp) -> bool {
+        let last = self.last_seconds.and_then(|seconds| Timestamp::from_second(seconds).ok());
+        last.is_none_or(|last| every.slot(last) != every.slot(now))
+    }
+
+    /// # Errors
+    /// When the cluster does not answer.
+    pub async fn status(&self, volume: &Volume) -> Result<Status> {
+        Ok(self.status_in(&Stored { root: settings::of_root(volume).await?, snapshots: Vec::new() }, Timestamp::now()))
+    }
+
+    /// Keeps how a scheduled run went, and tells the events when trouble begins or ends.
+    ///
+    /// # Errors
+    /// When the cluster does not answer.
+    pub async fn report(&self, volume: &Volume, failure: Option<&str>) -> Result {
+        settings::report(volume, self, failure).await
+    }
+
+    /// One machine at a time backs a path up to a repository. [`Staging::remove`] gives the lock back.
+    ///
+    /// # Errors
+    /// [`crate::Error::UnderWay`] while another one does.
+    pub async fn lock(&self, volume: &Volume) -> Result<Staging> {
+        Staging::claim(volume, &self.label()).await
+    }
+
+    /// # Errors
+    /// When the path is missing, or the volume is nearly full.
+    pub async fn take_snapshot(&self, volume: &Volume, guests: Option<&impl Guests>) -> Result<Snapshot> {
+        snapshots::check_source(volume, &self.path).await?;
+        snapshots::check_room(volume).await?;
+        let now = Timestamp::now();
+        freeze::take(volume, self, &self.series().name_at(now.round(Unit::Millisecond).unwrap_or(now)), guests).await
+    }
+
+    /// Keeps `base` for the next backup, and releases or deletes the snapshots that earlier runs have left.
+    ///
+    /// # Errors
+    /// When the cluster does not answer.
+    pub async fn keep_only(&self, volume: &Volume, base: Option<&Snapshot>) -> Result {
+        let mark = async |name: &str, mark: fn(String) -> SnapshotMark| {
+            volume.mark_snapshot(name, mark(self.label())).await.doing(format!("mark snapshot `{name}`"))
+        };
+        if let Some(base) = base {
+            mark(&base.name, SnapshotMark::KeepFor).await?;
+        }
+        for mut snapshot in snapshots::list(volume).await? {
+            if base.is_some_and(|base| base.directory == snapshot.directory) {
+                continue;
+            }
+            if snapshot.kept_for.contains(&self.label()) {
+                mark(&snapshot.name, SnapshotMark::ReleaseFor).await?;
+                snapshot.kept_for.retain(|keeper| *keeper != self.label());
+            }
+            if self.series().moment_of(&snapshot).is_some() {
+                snapshots::delete_if_free(volume, &snapshot).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes its status and its snapshots from the volume.
+    ///
+    /// # Errors
+    /// While a backup is under way.
+    pub async fn remove(&self, volume: &Volume) -> Result {
+        let lock = self.lock(volume).await?;
+        let removed = async {
+            self.keep_only(volume, None).await?;
+            settings::remove(volume, self).await
+        };
+        let removed = removed.await;
+        lock.remove().await;
+        removed
+    }
+
+    fn label(&self) -> String {
+        format!("{KEEPER}{}", self.tag())
+    }
+
+    fn series(&self) -> Series {
+        Series { prefix: self.label(), path: self.path.clone() }
+    }
+}

@@ -1,0 +1,196 @@
+//! `weft guest`: freezes and thaws the file systems of this host's guests, through libvirt or a hook of root's.
+//!
+//! Guarantees: what was frozen is thawed when standard input ends, at a signal, and after a minute. A file names it until then, so
+//! the next `weft guest` thaws what a killed one has left. One freeze at a time runs on a host.
+
+use crate::interrupt::Interrupt;
+use crate::output::tell;
+use clap::Subcommand;
+use futures_util::future::join_all;
+use rustix::fs::{FlockOperation, flock};
+use serde::{Deserialize, Serialize};
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::io::{Read, Seek};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+use weft_command::{Failure, Outcome, While};
+
+/// The line that says that the snapshot can be taken.
+pub const FROZEN: &str = "frozen";
+/// Windows gives up on its own freeze after this long.
+const MOST_FROZEN: Duration = Duration::from_secs(60);
+const COMMAND_PATIENCE: Duration = Duration::from_secs(60);
+const THAW_ATTEMPTS: usize = 3;
+
+#[derive(Subcommand)]
+pub enum GuestCommand {
+    /// Freeze guests of this host until standard input ends; `--freeze` runs this on each guest's host
+    Freeze,
+    /// Thaw the guests that a killed `weft guest freeze` has left frozen on this host
+    Thaw,
+}
+
+/// The first line of standard input.
+#[derive(Serialize, Deserialize)]
+pub struct Request {
+    pub images: Vec<PathBuf>,
+}
+
+/// What one command freezes.
+#[derive(Serialize, Deserialize)]
+enum Target {
+    Domain(String),
+    Hook { program: PathBuf, images: Vec<PathBuf> },
+}
+
+/// # Errors
+/// When a guest could not be frozen or thawed.
+pub fn run(command: &GuestCommand) -> Outcome {
+    weft_admin::single_thread_runtime()?.block_on(async {
+        match command {
+            GuestCommand::Freeze => freeze().await,
+            // Whoever has the lock is alive, and thaws.
+            GuestCommand::Thaw => match State::lock(Duration::from_secs(2)).await? {
+                Some(mut state) => state.thaw().await,
+                None => Ok(()),
+            },
+        }
+    })
+}
+
+async fn freeze() -> Outcome {
+    let mut line = String::new();
+    std::io::stdin().read_line(&mut line).doing("read the list of images")?;
+    let Request { images } = serde_json::from_str(&line)
+        .map_err(|_| Failure::input("this is not for typing: add --freeze to `weft snapshot create` instead"))?;
+    let (ended, input_ended) = tokio::sync::oneshot::channel();
+    let wait = move || ended.send(std::io::copy(&mut std::io::stdin(), &mut std::io::sink()));
+    std::thread::Builder::new().spawn(wait).doing("start a thread")?;
+    let (targets, mut failures) = targets_of(images).await?;
+    let busy = || Failure::failed("another freeze on this host does not end: see `ps -C weft`");
+    let mut state = State::lock(2 * MOST_FROZEN).await?.ok_or_else(busy)?;
+    // A guest that has stopped since cannot be thawed, and must not block the others for ever.
+    let _ = state.thaw().await;
+    let mut interrupt = Interrupt::new()?;
+    state.write(&targets)?;
+    let limit = tokio::time::sleep(MOST_FROZEN);
+    let frozen = join_all(targets.iter().map(|target| target.order("freeze", Some(&state.file)))).await;
+    failures.extend(frozen.into_iter().filter_map(Result::err));
+    tell(FROZEN);
+    tokio::select! {
+        _ = input_ended => {}
+        _ = interrupt.told() => failures.push(Failure::failed("the guests were thawed early, by a signal")),
+        () = limit => failures.push(Failure::failed(format!("the guests were thawed after {} s", MOST_FROZEN.as_secs()))),
+    }
+    failures.extend(state.thaw().await.err());
+    let failures: Vec<String> = failures.iter().map(Failure::to_string).collect();
+    if failures.is_empty() { Ok(()) } else { Err(Failure::failed(failures.join("; "))) }
+}
+
+/// With a failure for each image that no guest is found for.
+async fn targets_of(mut images: Vec<PathBuf>) -> Outcome<(Vec<Target>, Vec<Failure>)> {
+    if !images.iter().all(|image| image.is_absolute()) {
+        return Err(Failure::input("the images have to be named by absolute paths"));
+    }
+    let program = PathBuf::from(std::env::var_os("WEFT_FREEZE_HOOK").unwrap_or_else(|| "/etc/weft-freeze-hook".into()));
+    if let Ok(hook) = program.metadata() {
+        if ![0, rustix::process::geteuid().as_raw()].contains(&hook.uid()) || hook.mode() & 0o022 != 0 {
+            let path = program.display();
+            return Err(Failure::failed(format!(
+                "other users can change {path}: type `chown root {path}; chmod 755 {path}`"
+            )));
+        }
+        return Ok((vec![Target::Hook { program, images }], Vec::new()));
+    }
+    let file_of = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
+    let mut targets = Vec::new();
+    for domain in call("virsh".as_ref(), &["list", "--name"], None).await?.lines().filter(|name| !name.is_empty()) {
+        // It may have stopped meanwhile.
+        let Ok(disks) = call("virsh".as_ref(), &["-q", "domblklist", "--domain", domain], None).await else { continue };
+        let disks: Vec<_> =
+            disks.lines().filter_map(|line| file_of(Path::new(line[line.find('/')?..].trim_end()))).collect();
+        if images.extract_if(.., |image| file_of(image).is_some_and(|file| disks.contains(&file))).count() > 0 {
+            targets.push(Target::Domain(domain.to_owned()));
+        }
+    }
+    let unknown = |image| {
+        Failure::failed(format!("no libvirt domain has the disk {image:?}: write a hook in {}", program.display()))
+    };
+    Ok((targets, images.into_iter().map(unknown).collect()))
+}
+
+impl Target {
+    async fn order(&self, verb: &str, lock: Option<&File>) -> Outcome {
+        match self {
+            Self::Domain(name) => call("virsh".as_ref(), &[&format!("domfs{verb}")[..], "--domain", name], lock).await,
+            Self::Hook { program, images } => {
+                let words: Vec<&OsStr> = [verb.as_ref()].into_iter().chain(images.iter().map(AsRef::as_ref)).collect();
+                call(program, &words, lock).await
+            }
+        }
+        .map(drop)
+    }
+}
+
+/// Returns what the program printed. With `lock` as its standard input, a freeze that outlives this process ends before any thaw begins.
+async fn call(program: &Path, words: &[impl AsRef<OsStr>], lock: Option<&File>) -> Outcome<String> {
+    let shown =
+        words.iter().fold(program.display().to_string(), |line, word| format!("{line} {}", word.as_ref().display()));
+    let doing = format!("run `{}`", shown.escape_debug());
+    let input = lock.map(File::try_clone).transpose().doing(&doing)?.map_or_else(Stdio::null, Stdio::from);
+    let mut command = tokio::process::Command::new(program);
+    command.args(words).stdin(input).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+    let child = command.spawn().doing(&doing)?;
+    let output = tokio::time::timeout(COMMAND_PATIENCE, child.wait_with_output()).await.doing(&doing)?.doing(&doing)?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+    let said = String::from_utf8_lossy(&output.stderr).split_whitespace().take(60).collect::<Vec<_>>().join(" ");
+    Err(Failure::failed(format!("could not {doing} ({}): {said}", output.status)))
+}
+
+/// Names the targets that may be frozen. It is locked while this process may freeze or thaw.
+struct State {
+    file: File,
+}
+
+impl State {
+    async fn lock(patience: Duration) -> Outcome<Option<Self>> {
+        let path = PathBuf::from(std::env::var_os("WEFT_FREEZE_STATE").unwrap_or_else(|| "/run/weft-frozen".into()));
+        let opened = fs::OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
+        let (file, began) = (opened.doing(format!("open {}", path.display()))?, Instant::now());
+        while flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
+            if began.elapsed() >= patience {
+                return Ok(None);
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        Ok(Some(Self { file }))
+    }
+
+    fn write(&self, targets: &[Target]) -> Outcome {
+        let text = serde_json::to_vec(targets).doing("note the frozen guests")?;
+        self.file.set_len(0).and_then(|()| self.file.write_all_at(&text, 0)).doing("note the frozen guests")
+    }
+
+    /// Also those whose freeze has failed: it may have taken effect. What cannot be thawed stays noted.
+    async fn thaw(&mut self) -> Outcome {
+        let mut text = Vec::new();
+        self.file.rewind().and_then(|()| self.file.read_to_end(&mut text)).doing("read the frozen guests")?;
+        let (mut targets, mut last): (Vec<Target>, Outcome) =
+            (serde_json::from_slice(&text).unwrap_or_default(), Ok(()));
+        for _ in 0..THAW_ATTEMPTS {
+            let outcomes = join_all(targets.iter().map(|target| target.order("thaw", None))).await;
+            let (left, failures): (Vec<_>, Vec<_>) =
+                targets.into_iter().zip(outcomes).filter(|(_, outcome)| outcome.is_err()).unzip();
+            (targets, last) = (left, failures.into_iter().collect());
+        }
+        self.write(&targets)?;
+        last.map_err(|why| {
+            Failure::failed(format!("{why}; a guest may still be frozen, so type `weft guest thaw` on that host"))
+        })
+    }
+}

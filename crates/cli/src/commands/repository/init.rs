@@ -1,0 +1,152 @@
+//! `weft backup init`: reads a location, keys and a passphrase as people bring them, and creates or opens the repository.
+
+use super::settings::{Directory, Settings};
+use super::{Context, block_on, failure};
+use serde_json::json;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use weft_command::{Failure, Outcome, While};
+use weft_files::Readers;
+use weft_repository::{Location, Opened, Repository, S3};
+
+/// A bundle of all public certificate authorities has a quarter of this.
+const MAX_FILE_BYTES: u64 = 1 << 20;
+const KEY_NAMES: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
+
+#[derive(clap::Args)]
+pub struct Arguments {
+    /// Name of the repository on this machine, for example offsite
+    name: String,
+    /// s3://BUCKET[/PREFIX], or a directory
+    location: String,
+    /// File whose first line is the passphrase, or `-` for standard input; no backup can be restored without it
+    #[arg(long, value_name = "FILE|-")]
+    passphrase_file: PathBuf,
+    /// URL of the S3 server, for example https://s3.eu-central-1.amazonaws.com
+    #[arg(long, value_name = "URL")]
+    endpoint: Option<String>,
+    /// Region of the bucket
+    #[arg(long, default_value = "us-east-1")]
+    region: String,
+    /// File with the lines AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=... [default: these environment variables]
+    #[arg(long, value_name = "FILE")]
+    keys_file: Option<PathBuf>,
+    /// PEM file of the certificate authority of the S3 server, if the system does not trust it
+    #[arg(long, value_name = "FILE")]
+    ca_file: Option<PathBuf>,
+}
+
+pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments) -> Outcome {
+    let (name, file) = (&arguments.name, directory.file_of(&arguments.name)?);
+    let passphrase = read_text(&arguments.passphrase_file)?.lines().next().unwrap_or_default().to_owned();
+    if passphrase.trim().is_empty() {
+        return Err(Failure::input("the first line of --passphrase-file is empty: write the passphrase there"));
+    }
+    let location = location_of(arguments)?;
+    let _lock = directory.lock()?;
+    let earlier = directory.find(name)?;
+    if let Some(earlier) = earlier.as_ref().filter(|earlier| earlier.location.to_string() != location.to_string()) {
+        let (place, file) = (&earlier.location, file.display());
+        return Err(Failure::input(format!(
+            "`{name}` names {place} already: choose another name, or save its passphrase and delete {file}"
+        )));
+    }
+    // A directory that has gone missing may be a disk that is not mounted.
+    if let (Location::Directory(path), None) = (&location, &earlier) {
+        weft_files::make_directory(path, Readers::OwnerOnly).doing(format!("create {}", path.display()))?;
+    }
+    let opened = block_on(async {
+        match earlier {
+            Some(_) => Repository::open(&location, &passphrase).await.map(|_| Opened::Existing),
+            None => Repository::init(&location, &passphrase).await.map(|(_, opened)| opened),
+        }
+        .map_err(failure)
+    })?;
+    let (place, schedules) = (location.to_string(), earlier.map(|earlier| earlier.schedules).unwrap_or_default());
+    directory.store(name, &Settings { location, passphrase, schedules })?;
+    let created = opened == Opened::Created;
+    context.audience.show(&json!({ "repository": name, "location": place, "created": created }), |_| {
+        if created {
+            format!("created repository {name} in {place}\nkeep the passphrase somewhere else too: no backup can be restored without it")
+        } else {
+            format!("opened the existing repository in {place} as {name}: see `weft backup list {name}`")
+        }
+    })
+}
+
+fn location_of(arguments: &Arguments) -> Outcome<Location> {
+    let Some((scheme, rest)) = arguments.location.split_once("://") else {
+        if arguments.endpoint.is_some() || arguments.location.starts_with("s3:") {
+            return Err(Failure::input("write a bucket as s3://BUCKET[/PREFIX], and its server as --endpoint URL"));
+        }
+        return std::path::absolute(&arguments.location)
+            .map(Location::Directory)
+            .map_err(|_| Failure::input("the location is empty: name a bucket or a directory"));
+    };
+    let (true, Some(endpoint)) = (scheme.eq_ignore_ascii_case("s3"), &arguments.endpoint) else {
+        return Err(Failure::input("write a bucket as s3://BUCKET[/PREFIX], and its server as --endpoint URL"));
+    };
+    let endpoint = endpoint.trim().trim_end_matches('/');
+    let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+    let file = arguments.keys_file.as_deref().map(read_text).transpose()?;
+    let [access_key_id, secret_access_key] = KEY_NAMES.map(|name| {
+        let found = file.as_ref().map_or_else(|| std::env::var(name).ok(), |text| key_in(text, name));
+        found.ok_or_else(|| {
+            Failure::input(format!(
+                "{name} is missing, or there are several: give --keys-file a file with one line {name}=..."
+            ))
+        })
+    });
+    Ok(Location::S3(S3 {
+        endpoint: if endpoint.contains("://") { endpoint.to_owned() } else { format!("https://{endpoint}") },
+        region: arguments.region.clone(),
+        bucket: bucket.to_owned(),
+        prefix: prefix.trim_matches('/').to_owned(),
+        access_key_id: access_key_id?,
+        secret_access_key: secret_access_key?,
+        authorities: arguments.ca_file.as_deref().map(read_text).transpose()?,
+    }))
+}
+
+/// From a shell's `export` lines, a file for systemd, or `~/.aws/credentials` with one profile.
+fn key_in(text: &str, name: &str) -> Option<String> {
+    let mut values = text.lines().filter_map(|line| {
+        let (key, value) = line.trim().trim_start_matches("export ").split_once('=')?;
+        key.trim().eq_ignore_ascii_case(name).then(|| value.trim().trim_matches(['"', '\'']).to_owned())
+    });
+    values.next().filter(|_| values.next().is_none())
+}
+
+/// Without the byte order mark that Windows puts in front.
+fn read_text(path: &Path) -> Outcome<String> {
+    let mut bytes = Vec::new();
+    let read = if path == Path::new("-") {
+        std::io::stdin().take(MAX_FILE_BYTES).read_to_end(&mut bytes)
+    } else {
+        std::fs::File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes))
+    };
+    read.map_err(|error| Failure::input(format!("could not read {}: {error}", path.display())))?;
+    let text =
+        String::from_utf8(bytes).ok().filter(|text| !text.contains('\0') && (text.len() as u64) < MAX_FILE_BYTES);
+    let text = text
+        .ok_or_else(|| Failure::input(format!("{} is no small text file in UTF-8: save it as one", path.display())))?;
+    Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_is_found_in_each_usual_kind_of_file_unless_there_are_two() {
+        let key = |text| key_in(text, KEY_NAMES[1]);
+        for text in [
+            "[default]\naws_secret_access_key = a/b=\n",
+            "export AWS_SECRET_ACCESS_KEY='a/b='",
+            "# x\nAWS_SECRET_ACCESS_KEY=\"a/b=\"",
+        ] {
+            assert_eq!(key(text).as_deref(), Some("a/b="), "{text}");
+        }
+        assert_eq!(key("[a]\naws_secret_access_key=1\n[b]\naws_secret_access_key=2"), None);
+    }
+}

@@ -1,0 +1,147 @@
+//! Which hosts run guests from which images, and freezing those guests for a snapshot.
+//!
+//! On each such host it starts `weft guest freeze`, there or through ssh, and keeps its standard input open. That process thaws when the
+//! input ends, so a guest is thawed however this one ends. Must not know: how a guest is frozen.
+
+use crate::commands::guest::{FROZEN, Request};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::process::{Child, Command};
+use weft_admin::{Admin, PATIENCE, unexpected};
+use weft_backup::freeze::Guests;
+use weft_backup::{TreePath, usage};
+use weft_command::{Failure, Outcome, While};
+use weft_proto::admin::{AdminReply, AdminRequest, LockState, LockSummary};
+use weft_types::{InodeNumber, LockRange};
+use weft_volume::Volume;
+
+/// QEMU locks this byte of each image that it writes to.
+const WRITER_BYTE: LockRange = LockRange { first: 101, last: 101 };
+/// It may wait for another freeze on its host, and then for a slow guest.
+const HOST_PATIENCE: Duration = Duration::from_secs(200);
+
+/// The lock of the guest that writes to each image of a volume.
+///
+/// # Errors
+/// When the cluster does not answer, or this identity may not list locks.
+pub async fn writers(identity: &Path, volume: &Volume) -> Outcome<BTreeMap<InodeNumber, LockSummary>> {
+    let (identity, (_, volume)) = (identity.to_owned(), volume.ids().await.doing("identify the volume")?);
+    // `Admin` has a runtime of its own, which cannot run within that of the session.
+    let list = move || match Admin::connect_with(&identity, PATIENCE)?
+        .ask(AdminRequest::ListLocks { volume: Some(volume) }, "list the locks")?
+    {
+        AdminReply::Locks(locks) => Ok(locks),
+        other => Err(unexpected(&other)),
+    };
+    let (answer, answered) = tokio::sync::oneshot::channel();
+    std::thread::Builder::new().spawn(move || answer.send(list())).doing("start a thread")?;
+    let locks = answered.await.doing("list the locks")??.into_iter();
+    let held = locks.filter(|lock| lock.state == LockState::Held && lock.range.overlaps(WRITER_BYTE));
+    Ok(held.map(|lock| (lock.inode, lock)).collect())
+}
+
+/// The guests of the cluster that has this identity.
+pub struct ClusterGuests<'a>(pub &'a Path);
+
+impl ClusterGuests<'_> {
+    /// As each host names them. All machines freeze hosts in this order, so that no two wait for each other.
+    async fn images_by_host(&self, volume: &Volume, path: &TreePath) -> Outcome<BTreeMap<String, Vec<PathBuf>>> {
+        let (writers, mut hosts) = (writers(self.0, volume).await?, BTreeMap::<_, Vec<_>>::new());
+        for (file, inode) in usage::files_below(volume, path.as_ref()).await? {
+            if let Some(lock) = writers.get(&inode) {
+                hosts.entry(lock.host.clone()).or_default().push(Path::new(&lock.mount_point).join(file));
+            }
+        }
+        Ok(hosts)
+    }
+}
+
+impl Guests for ClusterGuests<'_> {
+    async fn frozen<T>(&self, volume: &Volume, path: &TreePath, work: impl Future<Output = T>) -> (T, Option<String>) {
+        let (mut holders, mut failures) = (Vec::new(), Vec::new());
+        match self.images_by_host(volume, path).await {
+            Ok(hosts) => {
+                for (host, images) in hosts {
+                    holders.push((freeze(&host, images).await, host));
+                }
+            }
+            Err(why) => failures.push(why.to_string()),
+        }
+        let done = work.await;
+        // All thaw at once.
+        holders.iter_mut().filter_map(|(holder, _)| holder.as_mut().ok()).for_each(|holder| holder.stdin = None);
+        for (holder, host) in holders {
+            let thawed = async { thawed(&host, holder?).await };
+            failures.extend(thawed.await.err().map(|why| format!("on {}, {why}", host.escape_default())));
+        }
+        let failure = (!failures.is_empty()).then(|| failures.join("; "));
+        failure
+            .iter()
+            .for_each(|why| eprintln!("weft: warning: the snapshot of {path} may be only crash-consistent: {why}"));
+        (done, failure)
+    }
+}
+
+/// `weft guest VERB` on a host.
+fn start_on(host: &str, verb: &str) -> Outcome<Child> {
+    let mut command = if host == weft_client::host_name() {
+        Command::new(std::env::current_exe().doing("find this program")?)
+    } else {
+        // Each mount says itself what its host is called. So ssh goes only to hosts whose key it knows.
+        if host.starts_with('-') || !host.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c)) {
+            return Err(Failure::failed("ssh cannot take the host's name: rename the host"));
+        }
+        let mut ssh = Command::new(std::env::var_os("WEFT_SSH").unwrap_or_else(|| "ssh".into()));
+        ssh.args([
+            "-oBatchMode=yes",
+            "-oStrictHostKeyChecking=yes",
+            "-oConnectTimeout=10",
+            "-oServerAliveInterval=10",
+            host,
+            "weft",
+        ]);
+        ssh
+    };
+    // In a group of its own, what kills this process does not reach the thaw.
+    command.args(["guest", verb]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
+    command.spawn().doing("start `weft guest`")
+}
+
+/// Returns when the guests are frozen, or the process has given up. [`thawed`] tells which.
+async fn freeze(host: &str, images: Vec<PathBuf>) -> Outcome<Child> {
+    let mut request = serde_json::to_vec(&Request { images }).doing("name the images")?;
+    request.push(b'\n');
+    let mut holder = start_on(host, "freeze")?;
+    let (Some(input), Some(output)) = (&mut holder.stdin, holder.stdout.take()) else { return Ok(holder) };
+    let answer = async {
+        input.write_all(&request).await?;
+        let mut lines = BufReader::new(output).lines();
+        // A login shell may print something first.
+        while lines.next_line().await?.is_some_and(|line| line != FROZEN) {}
+        Ok::<_, std::io::Error>(())
+    };
+    match tokio::time::timeout(HOST_PATIENCE, answer).await {
+        Ok(_) => Ok(holder),
+        Err(_) => Err(Failure::failed(format!("the guests were not frozen within {} s", HOST_PATIENCE.as_secs()))),
+    }
+}
+
+async fn thawed(host: &str, holder: Child) -> Outcome {
+    let ended = async |child: Child| {
+        tokio::time::timeout(HOST_PATIENCE, child.wait_with_output()).await.doing("thaw")?.doing("thaw")
+    };
+    let output = ended(holder).await?;
+    if output.status.success() {
+        return Ok(());
+    }
+    if output.status.code() != Some(1) {
+        // It was killed, or ssh has failed.
+        ended(start_on(host, "thaw")?).await?;
+    }
+    let said = String::from_utf8_lossy(&output.stderr);
+    let said = said.lines().last().map(|line| line.trim_start_matches("weft: ").replace(char::is_control, " "));
+    Err(Failure::failed(said.unwrap_or_else(|| format!("`weft guest freeze` ended with {}", output.status))))
+}
