@@ -5,6 +5,7 @@
 //! address with it; nothing is left running or mounted when a test ends, however it ends. Must not know: anything but the
 //! command line and the mount.
 
+pub mod backups;
 pub mod cluster;
 pub mod fsx;
 pub mod guest;

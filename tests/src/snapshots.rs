@@ -1,13 +1,13 @@
 //! What tests of snapshots share: waiting until a cluster uses them, and comparing trees.
 
 use crate::cluster::{HEAL_PATIENCE, wait_until, weft_on};
-use crate::program::{output, run};
+use crate::program::{output, run, weft_binary};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
 
 /// `weft` with an identity, typed as one line. No word has a blank in it.
 pub struct Typist(pub PathBuf);
@@ -113,4 +113,24 @@ fn xattrs(path: &Path) -> BTreeMap<String, Vec<u8>> {
         (name.to_owned(), value[..length].to_vec())
     };
     String::from_utf8_lossy(&names[..length]).split_terminator('\0').map(with_value).collect()
+}
+
+/// A cluster of one node beside that of `weft dev`, with the volume `vms`.
+///
+/// # Panics
+/// When it does not start.
+#[must_use]
+pub fn second_cluster(files: &Path) -> (Child, Typist) {
+    let (directory, admin) = (files.join("far-box"), files.join("far"));
+    let mut init = Command::new(weft_binary());
+    init.args(["cluster", "init", "--listen", "127.1.0.99", "--name", "far", "--admin"]).arg(&admin);
+    let _ = run(init.arg("--dir").arg(&directory));
+    let settings = directory.join("node.toml");
+    fs::write(&settings, fs::read_to_string(&settings).unwrap().replace("journal_mib = 512", "journal_mib = 64"))
+        .unwrap();
+    let mut node = Command::new(weft_binary());
+    node.args(["node", "run", "--dir"]).arg(&directory).stdin(Stdio::null()).stdout(Stdio::null());
+    let node = node.stderr(fs::File::create(files.join("far.log")).unwrap()).spawn().unwrap();
+    wait_until("the second cluster", HEAL_PATIENCE, || Typist(admin.clone()).succeeds("volume create vms --replica 1"));
+    (node, Typist::when_ready(&admin))
 }

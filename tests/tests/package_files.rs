@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use weft_tests::program::run;
 
-const UNITS: [&str; 4] = ["weft.service", "weft-monitor.service", "weft-schedule.timer", "weft-replicate.timer"];
+const UNITS: [&str; 5] =
+    ["weft.service", "weft-monitor.service", "weft-schedule.timer", "weft-replicate.timer", "weft-backup.timer"];
 
 fn source(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/cli/package").join(name)
@@ -65,7 +66,7 @@ fn mounts_from_fstab_come_after_the_node_and_before_the_guests() {
 fn timers_fire_in_the_hour_that_repeats_in_autumn() {
     // In Berlin this is 02:59:30 summer time, and the next minute is 02:00 again.
     const BEFORE_THE_CHANGE: &str = "--base-time=2026-10-25 00:59:30 UTC";
-    for timer in ["weft-schedule.timer", "weft-replicate.timer"] {
+    for timer in ["weft-schedule.timer", "weft-replicate.timer", "weft-backup.timer"] {
         let text = fs::read_to_string(source(timer)).unwrap();
         let calendar = text.lines().find_map(|line| line.strip_prefix("OnCalendar=")).unwrap();
         let mut command = Command::new("systemd-analyze");
@@ -106,16 +107,16 @@ fn units_are_enabled_after_a_reinstallation_and_stay_as_they_are_in_an_upgrade()
         UNITS.map(|unit| is_wanted(unit, "multi-user.target.wants") || is_wanted(unit, "timers.target.wants"))
     };
     install();
-    assert_eq!(enabled(), [true, true, false, false]);
+    assert_eq!(enabled(), [true, true, false, false, false]);
     systemctl(&["disable", "weft-monitor.service"]);
     systemctl(&["enable", "weft-schedule.timer"]);
     install();
-    assert_eq!(enabled(), [true, false, true, false], "an upgrade keeps the administrator's choice");
+    assert_eq!(enabled(), [true, false, true, false, false], "an upgrade keeps the administrator's choice");
     // The prerm of earlier releases does this.
     systemctl(&["disable", "weft.service"]);
     dpkg(&["--remove", "weft"]);
     install();
-    assert_eq!(enabled(), [true, true, true, false]);
+    assert_eq!(enabled(), [true, true, true, false, false]);
     dpkg(&["--purge", "weft"]);
-    assert_eq!(enabled(), [false; 4]);
+    assert_eq!(enabled(), [false; 5]);
 }

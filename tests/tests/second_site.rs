@@ -1,32 +1,18 @@
 //! A directory is replicated to a second cluster, goes on there, and comes back. Only the first transfer is a full one.
 
 use serde_json::json;
-use std::fs::{self, File};
+use std::fs;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Stdio;
+use std::time::{Duration, Instant};
 use weft_tests::cluster::{Cluster, HEAL_PATIENCE, pattern, wait_until};
-use weft_tests::program::{end, run, weft_binary};
-use weft_tests::snapshots::{Typist, overwrite, tree};
+use weft_tests::program::end;
+use weft_tests::random::noise;
+use weft_tests::snapshots::{Typist, overwrite, second_cluster, tree};
 
 const IMAGE_BYTES: usize = 8 << 20;
 /// No such interval ends during the test.
 const SELDOM: &str = "--every 40000d";
-
-/// A cluster of one box beside that of `weft dev`.
-fn second_cluster(files: &Path) -> (Child, Typist) {
-    let (directory, admin) = (files.join("far-box"), files.join("far"));
-    let mut init = Command::new(weft_binary());
-    init.args(["cluster", "init", "--listen", "127.1.0.99", "--name", "far", "--admin"]).arg(&admin);
-    let _ = run(init.arg("--dir").arg(&directory));
-    let settings = directory.join("node.toml");
-    fs::write(&settings, fs::read_to_string(&settings).unwrap().replace("journal_mib = 512", "journal_mib = 64"))
-        .unwrap();
-    let mut node = Command::new(weft_binary());
-    node.args(["node", "run", "--dir"]).arg(&directory).stdin(Stdio::null()).stdout(Stdio::null());
-    let node = node.stderr(File::create(files.join("far.log")).unwrap()).spawn().unwrap();
-    wait_until("the second cluster", HEAL_PATIENCE, || Typist(admin.clone()).succeeds("volume create vms --replica 1"));
-    (node, Typist::when_ready(&admin))
-}
 
 fn add(to: &Typist, every: &str) -> String {
     format!("replicate add vms/web --to {} --keep 2 {every}", to.0.display())
@@ -131,4 +117,53 @@ fn trouble_is_told_once(near: &Typist, far: &Typist) {
             (1, 1)
         );
     }
+}
+
+/// What has crossed the loopback interface of this test's network namespace.
+fn network_bytes() -> u64 {
+    let table = fs::read_to_string("/proc/thread-self/net/dev").unwrap();
+    table.split_once("lo:").unwrap().1.split_whitespace().next().unwrap().parse().unwrap()
+}
+
+#[test]
+fn a_transfer_is_compressed_keeps_to_its_limit_and_resumes_after_a_kill() {
+    const MIB: usize = 1 << 20;
+    let cluster = Cluster::start();
+    let ((mut node, far), near) = (second_cluster(cluster.files()), Typist::when_ready(cluster.data()));
+    let here = cluster.mount().join("web");
+    fs::create_dir_all(here.join("z")).unwrap();
+    fs::write(here.join("a.conf"), "before the image").unwrap();
+    fs::write(here.join("disk.raw"), noise(1, 24 * MIB)).unwrap();
+    fs::hard_link(here.join("a.conf"), here.join("z/link")).unwrap();
+    near.ok(&add(&far, &format!("{SELDOM} --limit 1MiB")));
+
+    let (began, mut killed) = (Instant::now(), near.command("replicate run").stdout(Stdio::null()).spawn().unwrap());
+    let staged = || {
+        let files = far.json("image list vms");
+        files.as_array().unwrap().iter().map(|file| file["allocated_bytes"].as_u64().unwrap()).sum::<u64>() as usize
+    };
+    wait_until("a third of the image", HEAL_PATIENCE, || staged() >= 8 * MIB);
+    killed.kill().unwrap();
+    killed.wait().unwrap();
+    assert!(began.elapsed() >= Duration::from_secs(6), "the limit does not hold");
+    overwrite(&here.join("disk.raw"), 0, b"after the snapshot");
+    wait_until("the lock of the killed transfer", HEAL_PATIENCE, || near.succeeds(&add(&far, SELDOM)));
+    let sent = near.json("replicate run --now");
+    let [resumed, fresh] = [0, 1].map(|at| sent[at]["data_bytes"].as_u64().unwrap() as usize);
+    assert!(resumed <= 21 * MIB && fresh == 4096, "{sent}");
+
+    // The sender reads these bytes once from its own cluster.
+    fs::write(here.join("log.txt"), "the same line again\n".repeat(MIB)).unwrap();
+    let before = network_bytes();
+    let data_bytes = sent_bytes(&near);
+    let crossed = network_bytes() - before;
+    assert!(crossed < data_bytes * 3 / 2, "{crossed} bytes for {data_bytes}");
+
+    let far_mount = cluster.files().join("far-mnt");
+    far.mount("vms", &far_mount);
+    far.ok("replicate promote vms/web --yes");
+    assert_eq!(tree(&far_mount.join("web")), tree(&here));
+    assert_eq!(fs::read_dir(&far_mount).unwrap().count(), 1, "something is left of the broken transfer");
+    far.ok(&format!("unmount {}", far_mount.display()));
+    end(&mut node);
 }
