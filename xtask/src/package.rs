@@ -55,7 +55,7 @@ const DOCUMENTS: [&str; 22] = [
     "docs/scale.svg",
 ];
 /// From `crates/cli/package` to their places.
-const FILES: [(&str, &str); 12] = [
+const FILES: [(&str, &str); 13] = [
     ("weft.service", "usr/lib/systemd/system/weft.service"),
     ("weft-monitor.service", "usr/lib/systemd/system/weft-monitor.service"),
     ("weft-schedule.service", "usr/lib/systemd/system/weft-schedule.service"),
@@ -67,6 +67,7 @@ const FILES: [(&str, &str); 12] = [
     ("mount-order.conf", "usr/lib/weft/mount-order.conf"),
     ("prometheus-rules.yml", "usr/share/weft/prometheus-rules.yml"),
     ("grafana-dashboard.json", "usr/share/weft/grafana-dashboard.json"),
+    ("WeftPlugin.pm", "usr/share/perl5/PVE/Storage/Custom/WeftPlugin.pm"),
     ("weft.logrotate", "etc/logrotate.d/weft"),
 ];
 const COMPLETIONS: [(&str, &str); 3] = [

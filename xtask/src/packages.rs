@@ -108,6 +108,26 @@ pub fn ensure_for_backups() -> Result<(), String> {
     ensure(&[tool("restic", "restic"), tool("curl", "curl")])
 }
 
+/// What `cargo xtask workloads --only proxmox` needs beyond that: the Perl modules that Proxmox's sources use.
+pub fn ensure_for_proxmox() -> Result<(), String> {
+    ensure(&[
+        tool("/usr/share/doc/libanyevent-perl/copyright", "libanyevent-perl"),
+        tool("/usr/share/doc/libclone-perl/copyright", "libclone-perl"),
+        tool("/usr/share/doc/libdevel-cycle-perl/copyright", "libdevel-cycle-perl"),
+        tool("/usr/share/doc/libfile-chdir-perl/copyright", "libfile-chdir-perl"),
+        tool("/usr/share/doc/libfilesys-df-perl/copyright", "libfilesys-df-perl"),
+        tool("/usr/share/doc/libjson-perl/copyright", "libjson-perl"),
+        tool("/usr/share/doc/liblinux-inotify2-perl/copyright", "liblinux-inotify2-perl"),
+        tool("/usr/share/doc/libnet-ip-perl/copyright", "libnet-ip-perl"),
+        tool("/usr/share/doc/libnetaddr-ip-perl/copyright", "libnetaddr-ip-perl"),
+        tool("/usr/share/doc/libposix-strptime-perl/copyright", "libposix-strptime-perl"),
+        tool("/usr/share/doc/libstring-shellquote-perl/copyright", "libstring-shellquote-perl"),
+        tool("/usr/share/doc/libtimedate-perl/copyright", "libtimedate-perl"),
+        tool("/usr/share/doc/libwww-perl/copyright", "libwww-perl"),
+        tool("/usr/share/doc/libxml-libxml-perl/copyright", "libxml-libxml-perl"),
+    ])
+}
+
 /// What `cargo xtask package --test` needs: machines to install on.
 pub fn ensure_for_machines() -> Result<(), String> {
     ensure(FOR_MACHINES)

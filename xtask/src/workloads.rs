@@ -42,6 +42,8 @@ enum Workload {
     Layers,
     /// Backups to a real S3 server, and their bytes beside restic; needs `weed` of SeaweedFS on the path, and runs only when named
     Backups,
+    /// The storage plugin under the sources of Proxmox VE that `WEFT_PROXMOX` names; runs only when named
+    Proxmox,
     /// A disk is slow, fills and fails, a clock is wrong, a host falls silent: a hook has to hear of each
     Alarms,
     /// Three boxes grow to six and shrink back, and a disk fails, while fio verifies what it writes
@@ -76,6 +78,12 @@ pub fn run_workloads(arguments: &WorkloadArguments) -> Result<(), String> {
         packages::ensure_for_backups()?;
         let programs = packages::postgres_programs().ok_or("PostgreSQL is not where Debian puts it")?;
         run_ignored(&["backups_to_s3"], "", &[("WEFT_POSTGRES", programs.as_ref())])?;
+    }
+    if arguments.only == Some(Workload::Proxmox) {
+        let sources = std::env::var_os("WEFT_PROXMOX")
+            .ok_or("set WEFT_PROXMOX to a directory with checkouts of pve-storage and pve-common")?;
+        packages::ensure_for_proxmox()?;
+        run_ignored(&["proxmox"], "", &[("WEFT_PROXMOX", sources.as_ref())])?;
     }
     let of_postgres = [(Workload::Postgres, "postgres"), (Workload::Snapshots, "snapshots_of_a_database")];
     for (_, test) in of_postgres.into_iter().filter(|(workload, _)| wanted(*workload)) {

@@ -1,0 +1,258 @@
+# The storage type `weft` of Proxmox VE: a directory on a Weft mount, whose raw images have Weft's snapshots and clones.
+#
+# Guarantees: nothing is written below a path that is not on a Weft mount; an image and its snapshots go together. Images of other
+# formats behave as on a directory storage. The plugin never mounts: a mount that a Proxmox daemon started would die with that daemon.
+package PVE::Storage::Custom::WeftPlugin;
+
+use strict;
+use warnings;
+
+use Digest::SHA qw(sha256_hex);
+use File::Basename qw(basename dirname);
+use File::Path qw(make_path);
+use List::Util qw(min);
+
+use PVE::ProcFSTools;
+use PVE::Tools qw(run_command);
+
+use base qw(PVE::Storage::DirPlugin);
+
+use constant NEWEST_API => 15;
+use constant DEFAULT_IDENTITY => '/etc/weft';
+# Proxmox ends whatever holds a storage's cluster lock for 60 s.
+use constant COMMAND_TIMEOUT_S => 50;
+
+sub api { return min(PVE::Storage::APIVER(), NEWEST_API); }
+
+sub type { return 'weft'; }
+
+sub plugindata {
+    my $data = PVE::Storage::DirPlugin->plugindata();
+    $data->{format} = [{ raw => 1, qcow2 => 1, vmdk => 1 }, 'raw'];
+    return $data;
+}
+
+sub properties {
+    return {
+        'weft-identity' => {
+            description => "Directory of the identity with which each host connects to the Weft cluster.",
+            type => 'string',
+            format => 'pve-storage-path',
+            default => DEFAULT_IDENTITY,
+        },
+    };
+}
+
+sub options {
+    my @optional = qw(weft-identity content content-dirs create-subdirs format nodes shared disable bwlimit
+        prune-backups max-protected-backups);
+    return { path => { fixed => 1 }, map { $_ => { optional => 1 } } @optional };
+}
+
+sub check_config {
+    my ($class, @arguments) = @_;
+    my $options = $class->SUPER::check_config(@arguments);
+    # Proxmox migrates a guest on a storage that is not shared by copying its images, here onto themselves, and deleting the source.
+    $options->{shared} = 1;
+    return $options;
+}
+
+# The Weft volume that holds the storage, and where it is mounted; nothing if the path lies on another file system.
+# It asks only the kernel's table, so a mount that waits for its cluster does not hold up pvestatd.
+my sub find_mount {
+    my ($scfg) = @_;
+    my ($source, $mountpoint, $type) = ('', '', '');
+    for my $mount (PVE::ProcFSTools::parse_proc_mounts()->@*) {
+        my $prefix = $mount->[1] =~ s!/?$!/!r;
+        next if index("$scfg->{path}/", $prefix) != 0 || length($mount->[1]) < length($mountpoint);
+        ($source, $mountpoint, $type) = $mount->@*;
+    }
+    my ($volume) = $source =~ /^weft:(.+)$/ or return;
+    return $type eq 'fuse.weft' ? ($volume, substr($scfg->{path}, 0, length $mountpoint)) : ();
+}
+
+my sub require_mount {
+    my ($scfg) = @_;
+    my @mount = find_mount($scfg)
+        or die "'$scfg->{path}' is not on a Weft mount on this host: add the volume to /etc/fstab and mount it\n";
+    return @mount;
+}
+
+my sub weft {
+    my ($scfg, @words) = @_;
+    my @said;
+    my $command = ['weft', '--cluster', $scfg->{'weft-identity'} // DEFAULT_IDENTITY, @words];
+    my %options = (timeout => COMMAND_TIMEOUT_S, outfunc => sub { }, errfunc => sub { push @said, $_[0] });
+    my $code = run_command($command, %options, noerr => 1);
+    die join(' ', @said ? @said : "weft @words[0, 1] did not finish") . "\n" if $code != 0;
+    warn "$_\n" for @said;
+}
+
+my sub is_raw_image {
+    my ($class, $volname) = @_;
+    my ($type, $format) = ($class->parse_volname($volname))[0, 6];
+    return $type eq 'images' && $format eq 'raw';
+}
+
+# Where an image is. A volume has one list of snapshots for all its images and storages, so the name of each snapshot begins with
+# `prefix`, which is the image's name for people and a hash of its path.
+my sub locate {
+    my ($class, $scfg, $volname) = @_;
+    my ($volume, $mountpoint) = require_mount($scfg);
+    my $file = $class->filesystem_path($scfg, $volname);
+    my $path = substr($file, length $mountpoint) =~ s!/+!/!gr =~ s!^/!!r;
+    my $label = substr(basename($path, '.raw'), 0, 60) =~ s/[^A-Za-z0-9-]/_/gr;
+    my $prefix = "pve.$label." . substr(sha256_hex($path), 0, 12) . '.';
+    return { volume => $volume, snapshots => "$mountpoint/.snapshots", file => $file, path => $path, prefix => $prefix };
+}
+
+my sub snapshot_name {
+    my ($image, $snapshot) = @_;
+    my ($name) = $snapshot =~ /\A([A-Za-z0-9_-]{1,50})\z/
+        or die "'$snapshot' cannot name a snapshot: use up to 50 letters, digits, '-' and '_'\n";
+    return $image->{prefix} . $name;
+}
+
+# Proxmox's names of an image's snapshots.
+my sub snapshots_of {
+    my ($image) = @_;
+    opendir(my $directory, $image->{snapshots}) or die "cannot list '$image->{snapshots}': $!\n";
+    local $! = 0;
+    my @names = readdir $directory;
+    die "cannot list '$image->{snapshots}': $!\n" if $!;
+    return map { /\A\Q$image->{prefix}\E(.+)\z/ } sort @names;
+}
+
+my sub has_snapshot {
+    my ($image, $snapshot) = @_;
+    return scalar grep { $_ eq $snapshot } snapshots_of($image);
+}
+
+# A snapshot is found by the image's path, so it would be lost to an image with a new name.
+my sub refuse_snapshots {
+    my ($class, $scfg, $volname) = @_;
+    return if !is_raw_image($class, $volname);
+    my @snapshots = snapshots_of(locate($class, $scfg, $volname));
+    die "'$volname' has snapshots (@snapshots): delete them first\n" if @snapshots;
+}
+
+sub status {
+    my ($class, $storeid, $scfg, @rest) = @_;
+    return find_mount($scfg) ? $class->SUPER::status($storeid, $scfg, @rest) : undef;
+}
+
+sub activate_storage {
+    my ($class, $storeid, $scfg, @rest) = @_;
+    require_mount($scfg);
+    # The directory storage would look at the path without a time limit first.
+    my $is_there = PVE::Tools::run_fork_with_timeout(2, sub { make_path($scfg->{path}); -d $scfg->{path} });
+    die "'$scfg->{path}' does not answer: see `weft cluster health`\n" if !$is_there;
+    return PVE::Storage::Plugin::activate_storage($class, $storeid, $scfg, @rest);
+}
+
+sub filesystem_path {
+    my ($class, $scfg, $volname, $snapshot) = @_;
+    return $class->SUPER::filesystem_path($scfg, $volname, $snapshot) if !$snapshot || !is_raw_image($class, $volname);
+    my $image = locate($class, $scfg, $volname);
+    my $path = join('/', $image->{snapshots}, snapshot_name($image, $snapshot), $image->{path});
+    return wantarray ? ($path, ($class->parse_volname($volname))[2], 'images') : $path;
+}
+
+sub volume_has_feature {
+    my ($class, $scfg, $feature, $storeid, $volname, $snapshot, $running, $options) = @_;
+    if (is_raw_image($class, $volname)) {
+        return 1 if $feature eq 'snapshot' || $feature eq 'copy';
+        if ($feature eq 'clone') {
+            my $is_base = ($class->parse_volname($volname))[5];
+            my $formats = $options->{valid_target_formats} // ['raw'];
+            return ($is_base || $snapshot) && grep({ $_ eq 'raw' } @$formats) ? 1 : 0;
+        }
+    }
+    return $class->SUPER::volume_has_feature($scfg, $feature, $storeid, $volname, $snapshot, $running, $options);
+}
+
+# A container's file system has writes in the host's page cache.
+sub volume_snapshot_needs_fsfreeze { return 1; }
+
+sub volume_snapshot {
+    my ($class, $scfg, $storeid, $volname, $snapshot) = @_;
+    return $class->SUPER::volume_snapshot($scfg, $storeid, $volname, $snapshot) if !is_raw_image($class, $volname);
+    my $image = locate($class, $scfg, $volname);
+    weft($scfg, 'snapshot', 'create', "$image->{volume}/$image->{path}", snapshot_name($image, $snapshot));
+    die "the snapshot is not in '$image->{snapshots}': set weft-identity to an identity of the mount's cluster\n"
+        if !has_snapshot($image, $snapshot);
+    return undef;
+}
+
+sub volume_rollback_is_possible {
+    my ($class, $scfg, $storeid, $volname, $snapshot) = @_;
+    die "'$volname' has no snapshot '$snapshot'\n"
+        if is_raw_image($class, $volname) && !has_snapshot(locate($class, $scfg, $volname), $snapshot);
+    return 1;
+}
+
+sub volume_snapshot_rollback {
+    my ($class, $scfg, $storeid, $volname, $snapshot) = @_;
+    return $class->SUPER::volume_snapshot_rollback($scfg, $storeid, $volname, $snapshot)
+        if !is_raw_image($class, $volname);
+    my $image = locate($class, $scfg, $volname);
+    # Proxmox would never show or delete the snapshot in which Weft saves what a rollback replaces.
+    my @words = ($image->{volume}, snapshot_name($image, $snapshot), $image->{path}, '--discard', '--yes');
+    weft($scfg, 'snapshot', 'roll-back', @words);
+    return undef;
+}
+
+sub volume_snapshot_delete {
+    my ($class, $scfg, $storeid, $volname, $snapshot, $running) = @_;
+    return $class->SUPER::volume_snapshot_delete($scfg, $storeid, $volname, $snapshot, $running)
+        if !is_raw_image($class, $volname);
+    my $image = locate($class, $scfg, $volname);
+    # Proxmox also cleans up after a snapshot that it could not take, and repeats a deletion that was interrupted.
+    weft($scfg, 'snapshot', 'delete', $image->{volume}, snapshot_name($image, $snapshot), '--yes')
+        if has_snapshot($image, $snapshot);
+    return undef;
+}
+
+sub free_image {
+    my ($class, $storeid, $scfg, $volname, $is_base, $format) = @_;
+    if (is_raw_image($class, $volname)) {
+        # First, so that a later image of this name never inherits one, and a protected snapshot keeps its image.
+        $class->volume_snapshot_delete($scfg, $storeid, $volname, $_) for snapshots_of(locate($class, $scfg, $volname));
+    }
+    # Of a base, the directory storage would clear the immutable flag, which FUSE does not have.
+    return $class->SUPER::free_image($storeid, $scfg, $volname, 0, $format);
+}
+
+sub create_base {
+    my ($class, $storeid, $scfg, $volname) = @_;
+    my ($type, $name, undef, undef, undef, $is_base) = $class->parse_volname($volname);
+    die "'$volname' cannot become a template's image\n" if $type ne 'images' || $is_base || $name !~ /^vm-/;
+    refuse_snapshots($class, $scfg, $volname);
+    my $base = $volname =~ s!/vm-([^/]+)$!/base-$1!r;
+    my ($from, $to) = map { scalar $class->filesystem_path($scfg, $_) } $volname, $base;
+    die "'$base' exists already\n" if -e $to;
+    rename($from, $to) or die "cannot rename '$from' to '$to': $!\n";
+    chmod(0444, $to) or warn "cannot make '$to' read-only: $!\n";
+    return $base;
+}
+
+# A clone shares blocks with its source and does not need it, so its name does not mention the source.
+sub clone_image {
+    my ($class, $scfg, $storeid, $volname, $vmid, $snapshot) = @_;
+    return $class->SUPER::clone_image($scfg, $storeid, $volname, $vmid, $snapshot) if !is_raw_image($class, $volname);
+    my $cloned = "$vmid/" . $class->find_free_diskname($storeid, $scfg, $vmid, 'raw', 1);
+    my ($source, $clone) = map { locate($class, $scfg, $_) } $volname, $cloned;
+    my $from = $snapshot ? '.snapshots/' . snapshot_name($source, $snapshot) . "/$source->{path}" : $source->{path};
+    make_path(dirname($clone->{file}));
+    weft($scfg, 'image', 'clone', "$source->{volume}/$from", "$clone->{volume}/$clone->{path}");
+    chmod(0640, $clone->{file}) or die "cannot make '$clone->{file}' writable: $!\n";
+    return $cloned;
+}
+
+sub rename_volume {
+    my ($class, $scfg, $storeid, $volname, @rest) = @_;
+    refuse_snapshots($class, $scfg, $volname);
+    return $class->SUPER::rename_volume($scfg, $storeid, $volname, @rest);
+}
+
+1;
