@@ -94,7 +94,7 @@ pub struct BenchArguments {
     /// Throughput, memory and time to start as images, mounts, nodes, an image and a directory grow, instead of all jobs
     #[arg(long, conflicts_with_all = ["metadata", "resync", "peer", "against", "only", "size"])]
     scale: bool,
-    /// What snapshots, clones and backups cost, instead of all jobs; --only chooses among jobs, pause, qcow2, clones and backup
+    /// What snapshots, clones and backups cost, instead of all jobs; --only chooses among jobs (or some by name), pause, qcow2, clones and backup
     #[arg(long, conflicts_with_all = ["metadata", "resync", "scale", "peer", "against", "json"])]
     snapshots: bool,
     /// Time the commands of Ceph RBD and ZFS too, in the same run

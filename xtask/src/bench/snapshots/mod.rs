@@ -5,7 +5,7 @@ mod guests;
 mod peers;
 
 use super::Outcome;
-use super::fio::{JOBS, Jobs};
+use super::fio::{JOBS, Job, Jobs};
 use super::runs::{self, Summary};
 use super::weft::DevCluster;
 use crate::command::capture;
@@ -40,9 +40,10 @@ impl Bench<'_> {
             ("pause", Self::pause),
             ("qcow2", commands::compare),
             ("clones", guests::start_clones),
-            ("jobs", Self::on_layers),
         ];
-        parts.into_iter().filter(|(name, _)| self.jobs.wants(name)).try_for_each(|(_, part)| part(self))
+        parts.into_iter().filter(|(name, _)| self.jobs.wants(name)).try_for_each(|(_, part)| part(self))?;
+        let jobs: Vec<_> = JOBS.iter().filter(|job| self.jobs.wants("jobs") || self.jobs.wants(job.name)).collect();
+        if jobs.is_empty() { Ok(()) } else { self.on_layers(jobs) }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -120,7 +121,7 @@ impl Bench<'_> {
     }
 
     /// Each write of `fresh` goes to a layer that is seconds old, which is the worst case.
-    fn on_layers(&self) -> Outcome {
+    fn on_layers(&self, mut jobs: Vec<&Job>) -> Outcome {
         let names = ["plain", "fresh", "deep"];
         self.jobs.fill(&names.map(|name| self.path(name)))?;
         for layer in 0..LAYERS {
@@ -130,7 +131,6 @@ impl Bench<'_> {
         self.weft("snapshot create vms/fresh fresh")?;
         let mut table = runs::ruled(&format!("| IOPS | without a snapshot | right after one | on {LAYERS} layers |"));
         // Reads come first, because writes cover the layers.
-        let mut jobs: Vec<_> = JOBS.iter().collect();
         jobs.sort_by_key(|job| job.name);
         for job in jobs {
             let mut figures = names.map(|_| Vec::new());
