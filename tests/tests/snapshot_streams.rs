@@ -51,7 +51,12 @@ impl Bench {
     fn assert_same(&self, name: &str) {
         let of = |mount: &Path| tree(&mount.join(".snapshots").join(name).join("site/vm"));
         assert_eq!(of(&self.copy), of(self.cluster.mount()));
-        let info = |volume| self.weft.json(&format!("snapshot info {volume} {name}"));
+        let info = |volume| {
+            let mut info = self.weft.json(&format!("snapshot info {volume} {name}"));
+            // It depends on what else the volume holds.
+            assert!(info["used_bytes"].take().is_u64());
+            info
+        };
         assert_eq!(info("copy"), info("vms"));
     }
 

@@ -75,6 +75,15 @@ impl Listing {
         Self { table, empty, rows: 0 }
     }
 
+    /// For a table that would pass 80 columns with the usual gaps.
+    #[must_use]
+    pub fn compact(mut self) -> Self {
+        for column in self.table.column_iter_mut() {
+            column.set_padding((0, 1));
+        }
+        self
+    }
+
     /// Names come from people, and from programs that may mean the reader's terminal harm.
     pub fn row<I: IntoIterator<Item = String>>(&mut self, cells: I) {
         self.table.add_row(cells.into_iter().map(|cell| without_control(&cell)));

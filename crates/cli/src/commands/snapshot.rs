@@ -176,7 +176,8 @@ fn list(context: Context<'_>, name: &str) -> Outcome {
         let is_late = tokio::time::timeout(COUNT_PATIENCE, counting).await.is_err();
         context.audience.show(&rows, |rows| {
             let mut table =
-                Listing::new(&["snapshot", "of", "taken (UTC)", ">used", "marks"], "no snapshots in this volume");
+                Listing::new(&["snapshot", "of", "taken (UTC)", ">used", "marks"], "no snapshots in this volume")
+                    .compact();
             for row in rows {
                 let used = row.used_bytes.map_or_else(|| "?".to_owned(), units::bytes);
                 table.row([row.name.clone(), row.path.clone(), units::utc(row.taken_seconds), used, row.marks()]);
