@@ -99,10 +99,11 @@ pub(super) fn start_file_workloads(world: &mut World, files: &Rc<Files>) {
     if subjects.writers > 0 {
         growing::start(files, subjects);
     }
+    // Like a mount, a session whose files others want has to listen for recalls. The writers start that themselves.
+    if subjects.writers == 0 && (world.mix.snapshots || world.mix.flushers) {
+        weft_client::files::upkeep::start(files);
+    }
     if world.mix.snapshots {
-        if subjects.writers == 0 {
-            weft_client::files::upkeep::start(files);
-        }
         images::start(files);
         snapshot_consistency::start(files);
     }
