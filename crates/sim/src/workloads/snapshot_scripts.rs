@@ -230,6 +230,8 @@ fn a_lift_keeps_what_the_upper_layer_has_and_what_a_cut_has_hidden() {
                 user.take(b"disk").await?;
                 Snapshots(&*user.session).change(SnapshotChange::Delete { name: snapshot }).await.map(|_| live)
             })?;
+            // The lift waits for the end of the cut, and then for the leader's next look at the layers.
+            shop.world.run(shop.world.now() + 60 * SECOND, |_| false);
             snapshots::await_layer_cleanup(&mut shop.world);
             let found = shop.does(async move |_| read_all(&live).await)?;
             let mut expected = vec![OLD; CUT as usize];
