@@ -54,7 +54,8 @@ impl Shop {
             bug,
             ..Options::default()
         };
-        let mix = Mix { nodes: 3, clients: 1, threads: 0, groups: 4, ..Plan::with(1, &options).mix };
+        // Only with name leases does the cluster go to the newest feature level.
+        let mix = Mix { nodes: 3, clients: 1, threads: 0, groups: 4, name_leases: true, ..Plan::with(1, &options).mix };
         let mut world = World::new(1, mix, false);
         build(&mut world, &options);
         world.run(PATIENCE, |world| world.workloads.clients[0].is_open());
@@ -230,8 +231,6 @@ fn a_lift_keeps_what_the_upper_layer_has_and_what_a_cut_has_hidden() {
                 user.take(b"disk").await?;
                 Snapshots(&*user.session).change(SnapshotChange::Delete { name: snapshot }).await.map(|_| live)
             })?;
-            // The lift waits for the end of the cut, and then for the leader's next look at the layers.
-            shop.world.run(shop.world.now() + 60 * SECOND, |_| false);
             snapshots::await_layer_cleanup(&mut shop.world);
             let found = shop.does(async move |_| read_all(&live).await)?;
             let mut expected = vec![OLD; CUT as usize];
