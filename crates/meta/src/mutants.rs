@@ -237,4 +237,6 @@ weft_types::planted_bugs! {
     ForgetDropsReach,
     /// What a lift has moved into a layer after that layer's deletion stays for ever (design 8.4).
     LeakAbandonedLift,
+    /// A lift that ends while its upper layer is being deleted leaves what it has moved there (design 8.4).
+    LeakLiftBesideDeletion,
 }

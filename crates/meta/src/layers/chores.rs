@@ -109,6 +109,10 @@ pub(crate) fn tidied(space: &mut Space<'_, '_>, object: ObjectId, turn: Truncate
                 review(space, upper)?;
                 review_below(space, &load(space, object)?)?;
             }
+            // The deletion of the upper layer may have passed a group before the last step of the lift did.
+            TidyWay::Lift { .. } if queued(space, upper)?.is_some() && !planted(Mutant::LeakLiftBesideDeletion) => {
+                space.txn.put(keys::abandoned_lift(space.volume, object), &upper)?;
+            }
             TidyWay::Lift { .. } => {
                 store(space, &Layer { folded: true, ..load(space, object)? })?;
                 review(space, object)?;

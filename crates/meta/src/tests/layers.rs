@@ -95,6 +95,23 @@ pub(super) fn a_lifted_layer_passes_its_cut_on() -> Outcome {
 }
 
 pub(super) fn a_layer_that_is_deleted_under_a_lift_is_deleted_again() -> Outcome {
+    deleted_under_a_lift(|_| {})
+}
+
+pub(super) fn a_lift_that_ends_during_the_deletion_has_it_repeated() -> Outcome {
+    deleted_under_a_lift(|shop| {
+        let first = |shop: &Shop, is_lift: bool| {
+            let mut items = read::facts(&shop.w.view).unwrap().reclaims.into_iter();
+            let item = items.find(|item| matches!(item.what, ReclaimWhat::Tidy { .. }) == is_lift).unwrap();
+            Command::ReclaimDone { volume: VOLUME, object: item.object, generation: item.generation() }
+        };
+        // First the layer above the one that the lift fills.
+        shop.w.run(first(shop, false));
+        shop.w.run(first(shop, true));
+    })
+}
+
+fn deleted_under_a_lift(before_the_deletion_ends: fn(&mut Shop)) -> Outcome {
     let mut shop = Shop::upgraded();
     shop.take("a").unwrap();
     shop.cut_and_grow(10);
@@ -103,6 +120,7 @@ pub(super) fn a_layer_that_is_deleted_under_a_lift_is_deleted_again() -> Outcome
     shop.delete("a").unwrap();
     shop.delete("b").unwrap();
     shop.ask(resize(shop.disk, 0)).unwrap();
+    before_the_deletion_ends(&mut shop);
     let mut deleted = Vec::new();
     while let Some(item) = read::facts(&shop.w.view).unwrap().reclaims.first().copied() {
         deleted.push(item.object);

@@ -95,6 +95,7 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         }
         Mutant::LiftStaleLayer => layers::a_dead_node_leaves_a_bounded_number_of_layers,
         Mutant::ForgetDropsReach => layers::a_lifted_layer_passes_its_cut_on,
+        Mutant::LeakLiftBesideDeletion => layers::a_lift_that_ends_during_the_deletion_has_it_repeated,
         Mutant::LeakAbandonedLift => layers::a_layer_that_is_deleted_under_a_lift_is_deleted_again,
         Mutant::FoldBesideFold => layers::neighbouring_folds_take_turns,
         Mutant::PurgeForgetsLayers => snapshots::a_deleted_volume_leaves_no_record_of_its_snapshots,
