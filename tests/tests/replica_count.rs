@@ -31,7 +31,11 @@ fn fewer_replicas_keep_a_good_copy_of_every_block_and_dry_runs_are_honest() {
     let (code, shown) = on_a_terminal(&weft, "volume set few --replica 1", "\n");
     assert!(code == Some(2) && shown.contains("deletes 2 of the 3 copies"), "{shown}");
 
-    let flip = |node: u64, chunk: usize| flip_a_byte(&cluster, node, &good[chunk * CHUNK_BYTES..][..4096]);
+    let block = |chunk: usize| &good[chunk * CHUNK_BYTES..][..4096];
+    // The first scrub of a new replica would repair the damage before the command finds it.
+    (1..=3).for_each(|node| drop(checkpointed(&cluster, node, block(CHUNKS - 1))));
+    weft.ok("volume scrub few --wait");
+    let flip = |node: u64, chunk: usize| flip_a_byte(&cluster, node, block(chunk));
     // Each node has the only good copy of one block, so whichever stays needs the other two.
     for (chunk, nodes) in [(0, [2, 3]), (1, [1, 3]), (CHUNKS - 1, [1, 2])] {
         nodes.into_iter().for_each(|node| flip(node, chunk));
@@ -115,13 +119,18 @@ fn on_a_terminal(weft: &Typist, line: &str, typed: &str) -> (Option<i32>, String
 }
 
 /// In the chunk file that begins with `block`. A second call restores the byte.
-fn flip_a_byte(cluster: &Cluster, node: u64, block: &[u8]) {
+fn checkpointed(cluster: &Cluster, node: u64, block: &[u8]) -> PathBuf {
     let (chunks, mut found) = (cluster.data().join(format!("node-{node}/disks/0/chunks")), None);
     wait_until("the chunk file", HEAL_PATIENCE, || {
         found = chunk_file(&chunks, block);
         found.is_some()
     });
-    let (file, mut byte) = (File::options().read(true).write(true).open(found.unwrap()).unwrap(), [0]);
+    found.unwrap()
+}
+
+fn flip_a_byte(cluster: &Cluster, node: u64, block: &[u8]) {
+    let path = checkpointed(cluster, node, block);
+    let (file, mut byte) = (File::options().read(true).write(true).open(path).unwrap(), [0]);
     file.read_exact_at(&mut byte, 0).unwrap();
     file.write_all_at(&[byte[0] ^ 0x10], 0).unwrap();
     file.sync_all().unwrap();

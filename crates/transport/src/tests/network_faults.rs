@@ -24,6 +24,8 @@ fn in_own_network<T: Send>(bug: Option<Mutant>, test: impl AsyncFnOnce(Hosts) ->
     let on_a_thread = || {
         // SAFETY: only the network namespace is unshared; the table of descriptors stays common.
         unsafe { rustix::thread::unshare_unsafe(rustix::thread::UnshareFlags::NEWNET) }.expect("this test needs root");
+        // A dial falls back to QUIC when its thread is kept waiting for a tenth of a second.
+        rustix::process::setpriority_process(Some(rustix::thread::gettid()), -20).unwrap();
         shell(
             "ip link set lo mtu 9000 gso_max_segs 1 up; ip address add 10.77.0.1/32 dev lo; ip address add 10.77.0.2/32 dev lo",
         );
@@ -60,11 +62,12 @@ impl Hosts {
     }
 }
 
-/// Drops the TCP flows that exist, and lets new ones through.
+/// Drops the TCP flows that exist, and lets new ones through. No new flow gets the port of a dropped one.
 fn forget_flows() {
     shell(
         "ss -tnH state established src 10.77.0.2 | awk '{ sub(/.*:/, \"\", $3); print $3 }' | while read port; do
-           iptables -A INPUT -p tcp -s 10.77.0.2 --sport $port -j DROP; iptables -A INPUT -p tcp -d 10.77.0.2 --dport $port -j DROP; done",
+           iptables -A INPUT -p tcp -s 10.77.0.2 --sport $port -j DROP; iptables -A INPUT -p tcp -d 10.77.0.2 --dport $port -j DROP
+           reserved=/proc/sys/net/ipv4/ip_local_reserved_ports; ports=$(cat $reserved); echo $port${ports:+,$ports} > $reserved; done",
     );
 }
 
