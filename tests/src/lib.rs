@@ -8,11 +8,13 @@
 pub mod backups;
 pub mod cluster;
 pub mod fsx;
+pub mod gateways;
 pub mod guest;
 pub mod host;
 pub mod isolation;
 pub mod locker;
 pub mod postgres;
+pub mod power;
 pub mod program;
 pub mod random;
 pub mod records;

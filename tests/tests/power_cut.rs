@@ -1,84 +1,21 @@
 //! All boxes lose power at once while a host goes on writing. Their file system is a real one that loses what was not synced.
 
-use rustix::ioctl::{Setter, ioctl, opcode};
 use std::collections::BTreeMap;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use weft_tests::cluster::{Cluster, wait_until};
-use weft_tests::program::run;
+use weft_tests::power::{Boxes, NODES};
 
-const NODES: u64 = 3;
-const FILESYSTEM_BYTES: u64 = 6 << 30;
 const BLOCK: usize = 4096;
 const BLOCKS: u64 = 512;
 /// Writes between two fsyncs.
 const BATCH: u64 = 8;
 /// On a machine of its own it takes a few seconds; on a busy one nodes may lose their leases meanwhile.
 const SERVED_AGAIN_WITHIN: Duration = Duration::from_secs(240);
-
-/// `FS_IOC_SHUTDOWN`, and to do it without writing the journal of the file system first.
-const SHUTDOWN: rustix::ioctl::Opcode = opcode::read::<u32>(b'X', 125);
-const WITHOUT_LOG: u32 = 2;
-
-/// One file system below the directories of all nodes, so that they lose power in the same instant.
-struct Boxes {
-    image: PathBuf,
-    mounted: PathBuf,
-    nodes: Vec<PathBuf>,
-}
-
-impl Boxes {
-    /// Moves the nodes of a stopped cluster onto it.
-    fn take_in(cluster: &Cluster) -> Self {
-        let (image, mounted) = (cluster.files().join("boxes.img"), cluster.files().join("boxes"));
-        File::create(&image).unwrap().set_len(FILESYSTEM_BYTES).unwrap();
-        let _ = run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&image));
-        fs::create_dir(&mounted).unwrap();
-        let nodes = (1..=NODES).map(|number| cluster.data().join(format!("node-{number}"))).collect();
-        let boxes = Self { image, mounted, nodes };
-        let _ = run(Command::new("mount").args(["-o", "loop"]).arg(&boxes.image).arg(&boxes.mounted));
-        for node in &boxes.nodes {
-            let _ = run(Command::new("cp").arg("-a").arg(node).arg(&boxes.mounted));
-            fs::remove_dir_all(node).unwrap();
-            fs::create_dir(node).unwrap();
-        }
-        boxes.bind();
-        boxes
-    }
-
-    fn bind(&self) {
-        for node in &self.nodes {
-            let _ =
-                run(Command::new("mount").arg("--bind").arg(self.mounted.join(node.file_name().unwrap())).arg(node));
-        }
-    }
-
-    /// What was not synced is gone from here on.
-    fn cut_power(&self) {
-        let directory = File::open(&self.mounted).unwrap();
-        // SAFETY: the opcode takes a pointer to a 32-bit number, which is what `Setter` passes.
-        unsafe { ioctl(&directory, Setter::<SHUTDOWN, u32>::new(WITHOUT_LOG)) }.unwrap();
-    }
-
-    /// Mounts what had reached the device. From a copy: another mount namespace may still hold the file system that was shut down, and
-    /// the same device would be mounted as that.
-    fn start_up(&mut self) {
-        for place in self.nodes.iter().chain([&self.mounted]) {
-            // Threads of a killed process may hold it for another moment.
-            let _ = run(Command::new("umount").arg("--lazy").arg(place));
-        }
-        let survived = self.image.with_extension("survived");
-        let _ = run(Command::new("cp").args(["--sparse=always", "--reflink=auto"]).arg(&self.image).arg(&survived));
-        self.image = survived;
-        let _ = run(Command::new("mount").args(["-o", "loop"]).arg(&self.image).arg(&self.mounted));
-        self.bind();
-    }
-}
 
 /// What a host knows of the blocks that it writes.
 #[derive(Default)]
@@ -150,16 +87,7 @@ fn a_power_cut_of_all_boxes_costs_a_living_host_seconds_and_nothing_else() {
     let syncs = || written.lock().unwrap().syncs;
     wait_until("fsyncs", Duration::from_secs(120), || syncs() >= 50 || host.is_finished());
 
-    let processes: Vec<String> = (1..=NODES)
-        .flat_map(|number| cluster.processes_of_node(number))
-        .map(|process| process.as_raw_nonzero().to_string())
-        .collect();
-    let _ = run(Command::new("kill").arg("-9").args(&processes));
-    boxes.cut_power();
-    wait_until("the boxes to be off", Duration::from_secs(30), || {
-        processes.iter().all(|process| weft_tests::cluster::is_dead(process))
-    });
-    boxes.start_up();
+    boxes.lose_power(&cluster);
     let last = || written.lock().unwrap().last.unwrap();
     let before = last();
     (1..=NODES).for_each(|number| cluster.start_node(number));

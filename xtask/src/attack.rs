@@ -4,8 +4,19 @@ use crate::command::{CHECKED, cargo, run};
 use clap::Args;
 
 /// Crates that decode bytes of a peer or a disk; each lists its decoders in a test module of that name.
-const DECODING: [&str; 7] =
-    ["weft-types", "weft-proto", "weft-meta", "weft-store", "weft-raft", "weft-transport", "weft-node"];
+const DECODING: [&str; 11] = [
+    "weft-types",
+    "weft-proto",
+    "weft-meta",
+    "weft-store",
+    "weft-raft",
+    "weft-transport",
+    "weft-node",
+    "weft-nbd",
+    "weft-nfs",
+    "weft-scsi",
+    "weft-iscsi",
+];
 
 #[derive(Args)]
 pub struct DecoderArguments {

@@ -30,7 +30,7 @@ const DESCRIPTION: &str = "Description: shared storage for virtual machines on c
  and keep VM images on it; any host can run any VM.
 ";
 /// Documents that come with it: what an administrator reads.
-const DOCUMENTS: [&str; 22] = [
+const DOCUMENTS: [&str; 23] = [
     "README.md",
     "CHANGELOG.md",
     "LICENSE",
@@ -38,6 +38,7 @@ const DOCUMENTS: [&str; 22] = [
     "docs/BACKUP.md",
     "docs/BOOT.md",
     "docs/DISKS.md",
+    "docs/GATEWAYS.md",
     "docs/GLOSSARY.md",
     "docs/IMAGES.md",
     "docs/LIMITS.md",
@@ -55,9 +56,10 @@ const DOCUMENTS: [&str; 22] = [
     "docs/scale.svg",
 ];
 /// From `crates/cli/package` to their places.
-const FILES: [(&str, &str); 13] = [
+const FILES: [(&str, &str); 14] = [
     ("weft.service", "usr/lib/systemd/system/weft.service"),
     ("weft-monitor.service", "usr/lib/systemd/system/weft-monitor.service"),
+    ("weft-gateway@.service", "usr/lib/systemd/system/weft-gateway@.service"),
     ("weft-schedule.service", "usr/lib/systemd/system/weft-schedule.service"),
     ("weft-schedule.timer", "usr/lib/systemd/system/weft-schedule.timer"),
     ("weft-replicate.service", "usr/lib/systemd/system/weft-replicate.service"),

@@ -52,6 +52,11 @@ const FOR_TESTS: &[Tool] = &[
     tool("dpkg-deb", "dpkg"),
     tool("ss", "iproute2"),
     tool("nft", "nftables"),
+    tool("nbdinfo", "libnbd-bin"),
+    tool("iscsi-test-cu", "libiscsi-bin"),
+    tool("iscsiadm", "open-iscsi"),
+    tool("sg_persist", "sg3-utils"),
+    tool("openssl", "openssl"),
     tool("nsenter", "util-linux"),
 ];
 
@@ -106,6 +111,17 @@ pub fn ensure_for_backups() -> Result<(), String> {
         return Err("`weed` is not on the path: install SeaweedFS, for example from conda-forge".to_owned());
     }
     ensure(&[tool("restic", "restic"), tool("curl", "curl")])
+}
+
+/// What `cargo xtask workloads --only gateway-speed` needs beyond that.
+pub fn ensure_for_gateway_speed() -> Result<(), String> {
+    ensure(&[
+        tool("tgtd", "tgt"),
+        tool("rpcbind", "rpcbind"),
+        tool("ganesha.nfsd", "nfs-ganesha"),
+        tool("/usr/share/doc/nfs-ganesha-vfs/copyright", "nfs-ganesha-vfs"),
+        tool("/usr/lib/x86_64-linux-gnu/qemu/block-nfs.so", "qemu-block-extra"),
+    ])
 }
 
 /// What `cargo xtask workloads --only proxmox` needs beyond that: the Perl modules that Proxmox's sources use.

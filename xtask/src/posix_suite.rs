@@ -1,26 +1,34 @@
-//! The POSIX suite pjdfstest: a program from crates.io, built once below the target directory.
+//! The file system suites pjdfstest and fsx: programs from crates.io, built once below the target directory.
 
 use crate::command::{cargo, run, target_directory};
 use crate::test_programs::Share;
 use std::path::PathBuf;
 
-/// Pinned: a newer suite may ask for more than docs/SEMANTICS.md promises.
-const VERSION: &str = "0.2.2";
+/// The variable that names each to the tests, its crate, and its version. Pinned: a newer suite may ask for more than docs/SEMANTICS.md
+/// promises.
+const SUITES: [(&str, &str, &str); 2] = [("WEFT_PJDFSTEST", "pjdfstest", "0.2.2"), ("WEFT_FSX", "fsx", "0.3.2")];
 
-/// The program; `None`, and why on standard error, when it cannot be built (no network, say).
-pub fn ensure(share: Share) -> Option<PathBuf> {
-    let root = target_directory().join("tools").join(format!("pjdfstest-{VERSION}"));
-    let program = root.join("bin/pjdfstest");
+/// The variables and the programs. One that cannot be built (no network, say) is left out, with the reason on standard error.
+pub fn ensure(share: Share) -> Vec<(&'static str, PathBuf)> {
+    SUITES
+        .into_iter()
+        .filter_map(|(variable, name, version)| Some((variable, install(name, version, share)?)))
+        .collect()
+}
+
+fn install(name: &str, version: &str, share: Share) -> Option<PathBuf> {
+    let root = target_directory().join("tools").join(format!("{name}-{version}"));
+    let program = root.join("bin").join(name);
     if program.is_file() {
         return Some(program);
     }
     let mut command = cargo();
-    command.args(["install", "pjdfstest", "--locked", "--debug", "--version", VERSION, "--root"]).arg(&root);
-    command.arg("--target-dir").arg(target_directory().join("tools/build"));
+    command.args(["install", name, "--locked", "--debug", "--version", version, "--root"]).arg(&root);
+    command.arg("--target-dir").arg(target_directory().join("tools/build")).env("CARGO_PROFILE_DEV_DEBUG", "0");
     match run(&mut share.of(&command)) {
         Ok(()) => Some(program),
         Err(error) => {
-            eprintln!("the POSIX suite is NOT RUN: {error}");
+            eprintln!("{name} is NOT RUN: {error}");
             None
         }
     }

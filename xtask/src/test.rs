@@ -25,9 +25,8 @@ use std::time::Instant;
 const SLOWEST: usize = 12;
 /// Unit tests wait for timers and disks too.
 const UNIT_TEST_THREADS: (&str, &str) = ("RUST_TEST_THREADS", "6");
-/// The test that needs the POSIX suite, and how it is told where that is.
-const POSIX_TEST: &str = "pjdfstest";
-const POSIX_SUITE: &str = "WEFT_PJDFSTEST";
+/// The tests that need the suites of `posix_suite`.
+const POSIX_TESTS: [&str; 2] = ["pjdfstest", "gateways"];
 const SIMULATOR: &str = "weft-sim";
 const SIMULATOR_LIBRARY: &str = "weft_sim";
 /// The simulator's tests plant every bug. Everything is built with room for them, so that it is built once: what is released has none, and
@@ -86,7 +85,7 @@ fn run_and_report(arguments: &TestArguments) -> Result<TestOutput, String> {
         run_everything(&mut told, &mut output)?;
         check_planted_bugs(&mut output);
     } else {
-        told.environment.extend(posix_suite::ensure(Share::Full).map(|program| (POSIX_SUITE, program)));
+        told.environment.extend(posix_suite::ensure(Share::Full));
         let programs = build(&selection(arguments), Share::Full)?;
         run_one_by_one(&programs, &told, &mut output)?;
     }
@@ -126,7 +125,8 @@ fn selection(arguments: &TestArguments) -> Vec<&str> {
 
 fn run_everything(told: &mut Told, output: &mut TestOutput) -> Result<(), String> {
     let clusters = build(&[&["--workspace", "--test", "*"], &WITH_PLANTED_BUGS[..]].concat(), Share::Full)?;
-    let (posix, clusters): (Vec<_>, Vec<_>) = clusters.into_iter().partition(|program| program.name == POSIX_TEST);
+    let (posix, clusters): (Vec<_>, Vec<_>) =
+        clusters.into_iter().partition(|program| POSIX_TESTS.contains(&program.name.as_str()));
     // What the compiler wrote is written back now, not while the first tests wait for their fsyncs.
     run(&mut Command::new("sync"))?;
     let (built, is_built) = mpsc::sync_channel(1);
@@ -138,7 +138,7 @@ fn run_everything(told: &mut Told, output: &mut TestOutput) -> Result<(), String
     run_side_by_side(&clusters, told, output)?;
     // Without an answer it has failed, and says why when it is joined.
     let Ok(left) = is_built.recv() else { return ended(beside).map(|_| ()) };
-    told.environment.extend(left.posix_suite.map(|program| (POSIX_SUITE, program)));
+    told.environment.extend(left.posix_suite);
     // Whatever is left waits for most of its time, too, and minds no company.
     let last = std::thread::spawn({
         let told = told.clone();
@@ -160,7 +160,7 @@ fn ended(beside: JoinHandle<Result<Aside, String>>) -> Result<Aside, String> {
 /// What was built and is still to be run.
 struct Left {
     programs: Vec<TestProgram>,
-    posix_suite: Option<PathBuf>,
+    posix_suite: Vec<(&'static str, PathBuf)>,
 }
 
 fn run_compose(output: &mut TestOutput) {

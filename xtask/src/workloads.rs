@@ -44,6 +44,10 @@ enum Workload {
     Backups,
     /// The storage plugin under the sources of Proxmox VE that `WEFT_PROXMOX` names; runs only when named
     Proxmox,
+    /// The whole suites of the NFS and iSCSI judges, and a guest that verifies its writes through every kind of failover
+    Gateways,
+    /// The speed of NBD, iSCSI and NFS beside the mount, tgt and NFS-Ganesha; runs only when named
+    GatewaySpeed,
     /// A disk is slow, fills and fails, a clock is wrong, a host falls silent: a hook has to hear of each
     Alarms,
     /// Three boxes grow to six and shrink back, and a disk fails, while fio verifies what it writes
@@ -73,6 +77,15 @@ pub fn run_workloads(arguments: &WorkloadArguments) -> Result<(), String> {
     }
     if wanted(Workload::Layers) {
         run_ignored(&["snapshots_for_ever"], "", &[])?;
+    }
+    if wanted(Workload::Gateways) {
+        let suites = crate::posix_suite::ensure(crate::test_programs::Share::Full);
+        let suites: Vec<_> = suites.iter().map(|(variable, program)| (*variable, program.as_os_str())).collect();
+        ["libiscsi", "failover"].into_iter().try_for_each(|part| run_ignored(&["gateways"], part, &suites))?;
+    }
+    if arguments.only == Some(Workload::GatewaySpeed) {
+        packages::ensure_for_gateway_speed()?;
+        run_ignored(&["gateways"], "speed", &[])?;
     }
     if arguments.only == Some(Workload::Backups) {
         packages::ensure_for_backups()?;

@@ -61,10 +61,12 @@ impl TreePath {
         self.0.is_empty()
     }
 
-    /// Whether it lies where snapshots are read or put together.
+    /// Whether it lies where snapshots are read or put together, or where gateways keep their services.
     #[must_use]
     pub fn is_reserved(&self) -> bool {
-        [SNAPSHOTS_DIRECTORY, RECEIVING_DIRECTORY].iter().any(|name| self.as_ref().starts_with(name))
+        [SNAPSHOTS_DIRECTORY, RECEIVING_DIRECTORY, weft_volume::GATEWAYS_DIRECTORY]
+            .iter()
+            .any(|name| self.as_ref().starts_with(name))
     }
 
     /// Whether it is `other` or lies below it.

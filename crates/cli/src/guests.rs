@@ -51,7 +51,11 @@ impl ClusterGuests<'_> {
     async fn images_by_host(&self, volume: &Volume, path: &TreePath) -> Outcome<BTreeMap<String, Vec<PathBuf>>> {
         let (writers, mut hosts) = (writers(self.0, volume).await?, BTreeMap::<_, Vec<_>>::new());
         for (file, inode) in usage::files_below(volume, path.as_ref()).await? {
-            if let Some(lock) = writers.get(&inode) {
+            // The guests behind a gateway run on other hosts, out of reach.
+            let is_of_mount = |lock: &&LockSummary| {
+                weft_types::SessionKind::of(&lock.mount_point) == weft_types::SessionKind::Ordinary
+            };
+            if let Some(lock) = writers.get(&inode).filter(is_of_mount) {
                 hosts.entry(lock.host.clone()).or_default().push(Path::new(&lock.mount_point).join(file));
             }
         }

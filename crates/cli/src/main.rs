@@ -89,6 +89,9 @@ enum Command {
     /// Freeze and thaw the guests of this host
     #[command(subcommand)]
     Guest(commands::guest::GuestCommand),
+    /// Serve volumes over NFS, iSCSI and NBD
+    #[command(subcommand)]
+    Gateway(commands::gateway::GatewayCommand),
     /// Mount a volume
     Mount(commands::mount::MountArguments),
     /// Unmount a volume
@@ -139,6 +142,7 @@ fn run(line: &CommandLine) -> Outcome {
         Command::Schedule(command) => commands::schedule::run(context, command),
         Command::Replicate(command) => commands::replicate::run(context, command),
         Command::Backup(arguments) => commands::repository::run(context, arguments),
+        Command::Gateway(command) => commands::gateway::run(context, command),
         Command::Guest(command) => commands::guest::run(command),
         Command::Mount(arguments) => commands::mount::mount(context, arguments),
         Command::Unmount(arguments) => commands::mount::unmount(arguments),
@@ -158,7 +162,7 @@ fn log_to_standard_error(command: &Command) -> Outcome {
     let daemon = match command {
         // A node reads its filter from its configuration.
         Command::Node(commands::node::NodeCommand::Run(_)) => return Ok(()),
-        Command::Mount(_) | Command::Monitor(_) => true,
+        Command::Mount(_) | Command::Monitor(_) | Command::Gateway(commands::gateway::GatewayCommand::Run(_)) => true,
         _ => false,
     };
     start_log(if daemon { "info" } else { "error" }).doing("start the log")

@@ -178,6 +178,12 @@ impl Client {
         self.session.engine.is_fenced()
     }
 
+    /// Whether the session's lease runs. Until it ends, no other session gets this one's locks, unless an administrator evicts it.
+    #[must_use]
+    pub fn is_live(&self) -> bool {
+        !self.is_fenced() && self.session.state() == crate::core::SessionState::Live
+    }
+
     /// Ends when the session is fenced.
     pub async fn until_fenced(&self) {
         self.session.engine.until_fenced().await;

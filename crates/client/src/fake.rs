@@ -487,7 +487,7 @@ impl State {
                     self.counts.synced_writes += 1;
                 }
                 self.put(write.chunk, write.offset_bytes, payload);
-                self.end(write.pg, write.origin);
+                self.end(write.pg, write.origin, write.ack);
                 Ok((DataReply::Written, empty))
             }
             DataRequest::Read(read) => {
@@ -506,7 +506,7 @@ impl State {
                     self.check_generation(copy.chunk.object, copy.generation)?;
                     let bytes = self.get(copy.source.chunk, copy.source.offset_bytes, copy.length_bytes);
                     self.put(copy.chunk, copy.offset_bytes, &bytes);
-                    self.end(copy.pg, copy.origin);
+                    self.end(copy.pg, copy.origin, copy.ack);
                 }
                 self.counts.copies += 1;
                 Ok((DataReply::Written, empty))
@@ -517,7 +517,7 @@ impl State {
                 if self.begin(discard.pg, discard.origin)? {
                     self.check_generation(discard.chunk.object, discard.generation)?;
                     self.discard(discard.chunk, discard.offset_bytes, discard.length_bytes);
-                    self.end(discard.pg, discard.origin);
+                    self.end(discard.pg, discard.origin, discard.ack);
                 }
                 Ok((DataReply::Done, empty))
             }
@@ -541,7 +541,7 @@ impl State {
                             held.fill(0);
                         }
                     }
-                    self.end(fill.pg, fill.origin);
+                    self.end(fill.pg, fill.origin, fill.ack);
                     self.counts.fills += 1;
                 }
                 Ok((DataReply::Done, empty))
@@ -613,9 +613,9 @@ impl State {
         Ok(new)
     }
 
-    fn end(&mut self, pg: PgId, origin: Origin) {
+    fn end(&mut self, pg: PgId, origin: Origin, ack: AckMode) {
         self.counts.writes_applied += 1;
-        self.groups.entry(pg).or_default().unflushed = true;
+        self.groups.entry(pg).or_default().unflushed |= ack != AckMode::Disk;
         self.groups.entry(pg).or_default().done.entry(origin.session).or_default().insert(origin.operation);
     }
 

@@ -21,7 +21,7 @@ use std::time::Duration;
 use weft_clock::boot_time;
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_types::access::Access;
-use weft_types::{ErrorKind, MapVersion, RequestNumber, SessionId, VolumeId};
+use weft_types::{ErrorKind, MapVersion, RequestNumber, SessionId, SessionKind, VolumeId};
 
 /// A person waits, and guests do not yet.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -142,7 +142,8 @@ impl Successor {
             return Err(ConnectError::NoVolume(name.volume_name.clone()));
         }
         let &SessionName { session: id, volume, access, root_is_nobody, .. } = name;
-        let begun = Begun { id, volume, map, access, root_is_nobody, heard: sent.get() };
+        let timing = SessionKind::Ordinary.timing();
+        let begun = Begun { id, volume, map, access, root_is_nobody, heard: sent.get(), timing };
         Ok(Self { control, renewal, options: options.clone(), begun })
     }
 

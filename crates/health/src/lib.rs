@@ -7,6 +7,7 @@
 //! | `observation` | what the leader and the nodes report |
 //! | `handover` | waiting for an election or a change of primary to end |
 //! | `backups` | snapshots, schedules and replications |
+//! | `gateways` | the services of gateways |
 //! | `features` | the progress of an upgrade |
 //! | `volume`, `inactive_groups` | the placement groups of one volume, and what those that are down wait for |
 //! | `finding` | one result of a rule |
@@ -21,6 +22,7 @@ mod data_threads;
 pub mod events;
 mod features;
 mod finding;
+mod gateways;
 mod handover;
 mod inactive_groups;
 mod observation;
@@ -33,6 +35,7 @@ pub use activity::{Busy, busiest};
 pub use backups::{BackupState, Backups, ReplicationState, ScheduleState, SnapshotState};
 pub use features::Features;
 pub use finding::{Finding, Severity};
+pub use gateways::{Gateways, ServiceState};
 pub use handover::observe_settled;
 pub use observation::{Observation, known_state, observe, reports_without_leader};
 pub use verdict::{Verdict, judge, loses_nothing};

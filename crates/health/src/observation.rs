@@ -36,6 +36,9 @@ pub struct Observation {
     /// `None` until the caller has filled it from [`Backups::read`], which takes several requests for each volume.
     #[serde(skip)]
     pub backups: Option<Backups>,
+    /// Likewise, from [`crate::Gateways::read`].
+    #[serde(skip)]
+    pub gateways: Option<crate::Gateways>,
 }
 
 impl Observation {
@@ -110,6 +113,7 @@ pub fn observe(admin: &Admin) -> Outcome<Observation> {
     Ok(Observation {
         unknown_nodes,
         backups: None,
+        gateways: None,
         status,
         reports,
         volumes,

@@ -82,6 +82,7 @@ pub fn judge(observed: &Observation) -> Verdict {
         add(Finding::of(Severity::Warning, what));
     }
     observed.backups.iter().flat_map(Backups::findings).for_each(&mut add);
+    observed.gateways.iter().flat_map(crate::Gateways::findings).for_each(&mut add);
     recovery::findings(observed).into_iter().for_each(&mut add);
     clocks(observed).into_iter().for_each(&mut add);
     silent_hosts(observed).for_each(&mut add);
@@ -266,7 +267,10 @@ const SILENT_HOST_MS: u64 = 15_000;
 
 fn silent_hosts(observed: &Observation) -> impl Iterator<Item = Finding> {
     let silent = |mount: &&SessionSummary| !mount.struck && mount.silent_ms.is_some_and(|ms| ms > SILENT_HOST_MS);
-    observed.mounts.iter().filter(silent).map(|mount| {
+    // A dead gateway has a session for each service, and one more that is reported.
+    let is_ordinary =
+        |mount: &&SessionSummary| weft_types::SessionKind::of(&mount.mount_point) == weft_types::SessionKind::Ordinary;
+    observed.mounts.iter().filter(silent).filter(is_ordinary).map(|mount| {
         let (host, place, s) = (&mount.host, &mount.mount_point, mount.silent_ms.unwrap_or(0) / 1000);
         let what = format!(
             "host {host} is silent for {}, with a mount at {place}: if it is dead, start its VMs elsewhere",
@@ -441,6 +445,7 @@ mod tests {
             identities: Vec::new(),
             unknown_nodes: Vec::new(),
             backups: None,
+            gateways: None,
         }
     }
 

@@ -409,6 +409,7 @@ pub fn facts(view: &dyn View) -> Result<Facts, StateError> {
     let fact = |s: SessionRecord| SessionFact {
         session: s.id,
         volume: s.volume,
+        ttl: weft_types::SessionKind::of(&s.mount_point).timing().ttl,
         struck_since: match s.state {
             SessionState::Live => None,
             SessionState::Struck { since } => Some(since),

@@ -84,6 +84,7 @@ pub fn text(memory: &Memory, format: Format) -> String {
         metrics.extend(of_disks(observed));
         metrics.extend(of_cluster(observed));
         metrics.extend(observed.backups.iter().flat_map(of_backups));
+        metrics.extend(observed.gateways.iter().flat_map(of_gateways));
     }
     exposition::text(metrics, format)
 }
@@ -279,6 +280,30 @@ fn of_backups(backups: &Backups) -> [Metric; 7] {
             "weft_backup_age_seconds",
             "Age of the snapshot in the last good backup",
             backups.backups.iter().filter_map(|one| Some((of_backup(one), one.age_seconds? as f64))),
+        ),
+    ]
+}
+
+fn of_gateways(gateways: &weft_health::Gateways) -> [Metric; 3] {
+    let each = |value: fn(&weft_health::ServiceState) -> f64| {
+        gateways.services.iter().map(move |one| {
+            (
+                [label("service", &one.name), label("protocol", one.protocol), label("volume", &one.volume)].concat(),
+                value(one),
+            )
+        })
+    };
+    [
+        gauges("weft_gateway_service_up", "Whether a gateway serves the service", each(|one| is(one.owner.is_some()))),
+        gauges(
+            "weft_gateway_service_ok",
+            "Whether all of the service is served",
+            each(|one| is(one.owner.is_some() && one.troubles.is_empty())),
+        ),
+        gauges(
+            "weft_gateway_service_standbys",
+            "Gateways that can take the service over",
+            each(|one| one.standbys.len() as f64),
         ),
     ]
 }

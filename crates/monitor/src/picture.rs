@@ -39,6 +39,7 @@ pub struct Picture<'m> {
     schedules: &'m [ScheduleState],
     replications: &'m [ReplicationState],
     backups: &'m [BackupState],
+    services: &'m [weft_health::ServiceState],
     deliveries: &'m [Deliveries],
 }
 
@@ -137,6 +138,7 @@ impl<'m> Picture<'m> {
             schedules: &[],
             replications: &[],
             backups: &[],
+            services: &[],
             deliveries: &memory.deliveries,
             silence: memory
                 .silence
@@ -215,6 +217,7 @@ impl<'m> Picture<'m> {
             (picture.schedules, picture.replications) = (&backups.schedules, &backups.replications);
             picture.backups = &backups.backups;
         }
+        picture.services = seen.observed.gateways.as_ref().map_or(&[], |gateways| &gateways.services);
         picture.mounts = seen
             .observed
             .mounts

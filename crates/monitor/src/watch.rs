@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use weft_command::{Failure, Outcome, While};
-use weft_health::{Backups, Finding, Observation, Severity, judge, observe_settled};
+use weft_health::{Backups, Finding, Gateways, Observation, Severity, judge, observe_settled};
 use weft_proto::admin::NodeReport;
 use weft_types::NodeId;
 use weft_types::map::NodeState;
@@ -92,6 +92,7 @@ fn with_disks(mut finding: Finding, observed: &Observation) -> Finding {
 fn watch(mut access: Access, memory: &Mutex<Memory>, hooks: &Hooks, http: &JoinHandle<()>) -> Outcome {
     let (mut alarms, mut slow_disks) = (Alarms::default(), SlowDisks::default());
     let mut backups: Option<(Instant, Backups)> = None;
+    let mut gateways = None;
     loop {
         if http.is_finished() {
             return Err(Failure::failed("the HTTP server has stopped: see the log"));
@@ -102,8 +103,10 @@ fn watch(mut access: Access, memory: &Mutex<Memory>, hooks: &Hooks, http: &JoinH
             let is_due = backups.as_ref().is_none_or(|(read, _)| read.elapsed() >= READ_BACKUPS_EVERY);
             if is_due || observed.status.leader.is_none() {
                 backups = Backups::read(admin, &observed).map(|read| (Instant::now(), read));
+                gateways = Gateways::read(admin, &observed);
             }
             observed.backups = backups.as_ref().map(|(_, read)| read.clone());
+            observed.gateways.clone_from(&gateways);
             let mut verdict = judge(&observed);
             let slow = slow_disks.look(now, &syncs_of(&observed));
             let slow: Vec<_> = slow.into_iter().map(|finding| with_disks(finding, &observed)).collect();

@@ -11,6 +11,9 @@ pub const SNAPSHOTS_DIRECTORY: &str = ".snapshots";
 /// The directory in the root of a volume where copies of snapshots are put together. A snapshot of the volume leaves it out.
 pub const RECEIVING_DIRECTORY: &str = ".weft-receiving";
 
+/// The directory in the root of a volume that has one file for each service of its gateways. Snapshots and rollbacks leave it out.
+pub const GATEWAYS_DIRECTORY: &str = ".weft-gateways";
+
 /// The names that lead from a directory to something in it. None lead to the directory itself.
 pub type NamePath = Vec<Vec<u8>>;
 

@@ -49,6 +49,8 @@ impl FeatureLevel {
     pub const BOUNDED_LAYERS: Self = Self(14);
     /// A node takes writes whose payload is compressed.
     pub const COMPRESSED_WRITES: Self = Self(14);
+    /// Snapshots and rollbacks leave out the services of gateways (decision 0062).
+    pub const GATEWAYS: Self = Self(14);
     /// All that this release knows.
     pub const KNOWN: Self = Self::BOUNDED_LAYERS;
 }

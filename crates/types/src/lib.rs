@@ -26,6 +26,7 @@ pub mod map;
 pub mod planted;
 pub mod position;
 pub mod released;
+pub mod session_kind;
 pub mod shard;
 pub mod time;
 
@@ -45,5 +46,6 @@ pub use layers::{Below, LayerNumber, Lineage, Reach, RunKind, TidyWay, Tidying};
 pub use lock::{LockKind, LockOwner, LockRange};
 pub use map::{AckMode, Member, PgRecord};
 pub use position::{Epoch, LogPosition, LossGeneration, MapVersion, Sequence, SetVersion, TruncateGeneration};
+pub use session_kind::{SessionKind, SessionTiming};
 pub use shard::ShardIndex;
 pub use time::BootTime;

@@ -54,6 +54,8 @@ pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// A client session (design 4.4).
 pub const SESSION_TTL: Duration = Duration::from_millis(10_000);
 pub const SESSION_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(1000);
+/// The session of a gateway's service: hypervisors give up on a datastore after some 15 s.
+pub const SERVICE_SESSION_TTL: Duration = Duration::from_millis(3000);
 /// A backup without progress for this long is removed from the set (design 5.3).
 pub const BACKUP_PROGRESS_TIMEOUT: Duration = Duration::from_millis(1000);
 /// Journals are synced at least this often (design 5, "Acknowledged").

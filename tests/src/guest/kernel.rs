@@ -35,6 +35,8 @@ exec $bb switch_root /newroot /sbin/init
 pub struct Kernel {
     pub image: PathBuf,
     pub initramfs: PathBuf,
+    /// The tree of all its modules.
+    pub modules: PathBuf,
 }
 
 /// Prepares both on first use.
@@ -48,13 +50,19 @@ pub fn prepare() -> Kernel {
     // Test programs may run at the same time.
     let lock = File::create(directory.join("lock")).unwrap();
     flock(&lock, FlockOperation::LockExclusive).unwrap();
-    let kernel = Kernel { image: directory.join("vmlinuz"), initramfs: directory.join("initramfs.gz") };
+    let kernel = Kernel {
+        image: directory.join("vmlinuz"),
+        initramfs: directory.join("initramfs.gz"),
+        modules: directory.join("modules"),
+    };
     let complete = directory.join("complete");
-    if !complete.exists() {
+    if !(complete.exists() && kernel.modules.exists()) {
         let unpacked = isolation::outside(|| unpack(&directory));
         build_initramfs(&unpacked, &directory, &kernel.initramfs);
         let image = only_file(&unpacked.join("boot"), "vmlinuz-");
         fs::copy(image, &kernel.image).unwrap();
+        let _ = fs::remove_dir_all(&kernel.modules);
+        fs::rename(only_file(&unpacked.join("lib/modules"), ""), &kernel.modules).unwrap();
         fs::remove_dir_all(unpacked).unwrap();
         File::create(complete).unwrap();
     }

@@ -176,7 +176,7 @@ impl Machine {
     /// When QEMU cannot be started.
     #[must_use]
     pub fn boot(image: &Path, aio: Aio, workload: Workload) -> Self {
-        let Kernel { image: kernel, initramfs } = kernel::prepare();
+        let Kernel { image: kernel, initramfs, .. } = kernel::prepare();
         let (mode, mebibytes, seed) = match workload {
             Workload::Write { mebibytes, seed } => ("write", mebibytes, seed),
             Workload::Verify { mebibytes, seed } => ("verify", mebibytes, seed),

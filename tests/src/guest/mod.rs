@@ -8,6 +8,7 @@ pub mod kernels;
 pub mod machine;
 pub mod movable;
 pub mod qmp;
+pub mod shell;
 
 pub use machine::{Aio, Console, Machine, Workload, field};
 pub use movable::{Blueprint, Move, Vm, prepare_memory};

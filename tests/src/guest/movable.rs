@@ -97,7 +97,7 @@ pub struct Move {
 
 impl Blueprint {
     fn start(&self, image: &Path, console: &Console, arrival: Arrival) -> Vm {
-        let Kernel { image: kernel, initramfs } = kernel::prepare();
+        let Kernel { image: kernel, initramfs, .. } = kernel::prepare();
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let memory = match &arrival {
             Arrival::Boot => Arc::new(Memory::new(&self.directory, number)),

@@ -141,6 +141,7 @@ fn health(context: Context<'_>) -> Outcome {
     let admin = context.connect()?;
     let mut observed = observe_settled(&admin)?;
     observed.backups = Backups::read(&admin, &observed);
+    observed.gateways = weft_health::Gateways::read(&admin, &observed);
     let verdict = judge(&observed);
     context.audience.show(&verdict, describe_verdict)?;
     if verdict.healthy { Ok(()) } else { Err(Failure::failed("the cluster is not healthy: see the reasons above")) }

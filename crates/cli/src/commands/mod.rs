@@ -9,6 +9,7 @@ pub mod dev;
 pub mod disk;
 mod dry_run;
 pub mod events;
+pub mod gateway;
 pub mod guest;
 pub mod heal;
 pub mod identity;

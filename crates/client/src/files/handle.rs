@@ -171,6 +171,11 @@ impl<S: Session> OpenFile<S> {
         self.file.known.size_bytes()
     }
 
+    /// Brings attributes that were read earlier up to date with the size and the times that this session knows.
+    pub fn amend(&self, attributes: &mut weft_types::Attributes) {
+        self.file.known.amend(attributes);
+    }
+
     /// Contents that the session works on now.
     ///
     /// # Errors

@@ -26,9 +26,11 @@ use weft_clock::{boot_time, wall_clock};
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_proto::namespace::{Mutation, NamespaceReply, Notice, Query};
 use weft_types::access::Access;
-use weft_types::limits::SESSION_TTL;
 use weft_types::map::{ClusterMap, VolumeRecord};
-use weft_types::{BootTime, ClusterId, ErrorKind, InodeNumber, RequestNumber, SessionId, Timestamp, VolumeId};
+use weft_types::{
+    BootTime, ClusterId, ErrorKind, InodeNumber, RequestNumber, SessionId, SessionKind, SessionTiming, Timestamp,
+    VolumeId,
+};
 
 /// How long a leader is looked for when no `fail_after` is given. Starting is not a write: it may fail.
 const CONNECT_PATIENCE: Duration = Duration::from_secs(30);
@@ -51,6 +53,7 @@ pub struct Begun {
     pub root_is_nobody: bool,
     /// When the request was sent that it answered last.
     pub heard: BootTime,
+    pub timing: SessionTiming,
 }
 
 /// Where the next process of a session begins to count.
@@ -72,6 +75,7 @@ pub struct MountSession {
     pub control: Rc<Control>,
     pub(super) mutations: Rc<Mutations>,
     pub(super) clock: RefCell<SessionClock>,
+    pub(super) heartbeat_interval: Duration,
     /// Something found no room, and the metadata group has not been told.
     pub(super) met_full: Rc<Cell<bool>>,
     fail_after: Option<Duration>,
@@ -112,7 +116,8 @@ impl MountSession {
             })?;
         let begun = match reply {
             ControlReply::SessionOpened { session: id, volume, map, access, root_squash: root_is_nobody } => {
-                Begun { id, volume, map: *map, access, root_is_nobody, heard: sent.get() }
+                let timing = SessionKind::of(mount_point).timing();
+                Begun { id, volume, map: *map, access, root_is_nobody, heard: sent.get(), timing }
             }
             ControlReply::Refused(ErrorKind::NotFound) => return Err(ConnectError::NoVolume(volume.to_owned())),
             ControlReply::Refused(error) => return Err(ConnectError::Refused(error)),
@@ -131,7 +136,7 @@ impl MountSession {
         begun: Begun,
         left: Option<&NumbersLeft>,
     ) -> Result<Rc<Self>, ConnectError> {
-        let Begun { id, volume: volume_id, map, access, root_is_nobody, heard } = begun;
+        let Begun { id, volume: volume_id, map, access, root_is_nobody, heard, timing } = begun;
         let cluster = map.cluster;
         let routes = RouteTable::new(volume_id, Arc::new(map))
             .ok_or_else(|| ConnectError::Protocol("the map does not hold the volume".into()))?;
@@ -159,7 +164,8 @@ impl MountSession {
             engine: Engine::start(core, Rc::clone(control.network())),
             mutations: Rc::new(Mutations::new(Rc::clone(&control), id, volume_id, numbers)),
             control,
-            clock: RefCell::new(SessionClock::new(SESSION_TTL, heard)),
+            clock: RefCell::new(SessionClock::new(timing.ttl, heard)),
+            heartbeat_interval: timing.heartbeat_interval,
             met_full: Rc::default(),
             fail_after: options.fail_after,
             kernel: RefCell::default(),

@@ -30,7 +30,7 @@ const KEY_INTERVAL_HOURS: u32 = 6;
 
 /// Starts the tasks; each ends when the session is gone.
 pub fn start(session: &Rc<MountSession>) {
-    tokio::task::spawn_local(heartbeats(Rc::downgrade(session)));
+    tokio::task::spawn_local(heartbeats(Rc::downgrade(session), session.heartbeat_interval));
     tokio::task::spawn_local(super::shards::follow(Rc::downgrade(session)));
     tokio::task::spawn_local(follow_map(Rc::downgrade(session)));
     tokio::task::spawn_local(fetch_wanted_maps(Rc::downgrade(session)));
@@ -42,11 +42,11 @@ pub(super) fn in_use(session: &Rc<MountSession>) -> bool {
     session.is_open() && !session.engine.is_fenced()
 }
 
-async fn heartbeats(session: Weak<MountSession>) {
-    let mut every = tokio::time::interval(SESSION_HEARTBEAT_INTERVAL);
+async fn heartbeats(session: Weak<MountSession>, interval: Duration) {
+    let mut every = tokio::time::interval(interval);
     loop {
         every.tick().await;
-        every.reset_after(weft_clock::until_multiple_of(SESSION_HEARTBEAT_INTERVAL));
+        every.reset_after(weft_clock::until_multiple_of(interval));
         let Some(session) = session.upgrade().filter(in_use) else { return };
         let sent = boot_time();
         let request =

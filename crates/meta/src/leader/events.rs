@@ -115,6 +115,7 @@ pub struct SessionFact {
     pub volume: VolumeId,
     /// Set while it is struck and its fence is not complete.
     pub struck_since: Option<MapVersion>,
+    pub ttl: std::time::Duration,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -16,6 +16,7 @@ use weft_types::{BootTime, SessionId, VolumeId};
 
 #[derive(Clone, Copy, Debug)]
 struct SessionLease {
+    ttl: Duration,
     /// Receipt of the last heartbeat that was answered, later by as long as nobody could be answered since.
     answered: BootTime,
     /// Receipt of its last sign of life, answered or not.
@@ -91,13 +92,20 @@ impl SessionLeases {
     }
 
     pub fn sync(&mut self, facts: &Facts, now: BootTime) {
-        let known: BTreeMap<SessionId, bool> =
-            facts.sessions.iter().map(|s| (s.session, s.struck_since.is_some())).collect();
+        let known: BTreeMap<SessionId, (bool, Duration)> =
+            facts.sessions.iter().map(|s| (s.session, (s.struck_since.is_some(), s.ttl))).collect();
         self.leases.retain(|session, _| known.contains_key(session));
-        for (session, struck) in known {
+        for (session, (struck, ttl)) in known {
             self.highest = self.highest.max(session);
-            let fresh =
-                SessionLease { answered: now, heard: None, wanted: false, evicted: false, condemned: false, struck };
+            let fresh = SessionLease {
+                ttl,
+                answered: now,
+                heard: None,
+                wanted: false,
+                evicted: false,
+                condemned: false,
+                struck,
+            };
             self.leases.entry(session).or_insert(fresh).struck = struck;
         }
         let held_up = if planted(Mutant::BlameWhoIsHeldUp) { BTreeSet::new() } else { facts.held_up() };
@@ -218,7 +226,7 @@ impl SessionLeases {
         let keep_room = self.in_the_way_of_room(now);
         for (session, lease) in self.leases.iter_mut().filter(|(_, lease)| !lease.struck) {
             let silent_for = now.since(lease.answered);
-            let lapsed = silent_for >= SESSION_TTL + LEASE_MARGIN;
+            let lapsed = silent_for >= lease.ttl + LEASE_MARGIN;
             let mut owed = self.debts.range((*session, 0)..=(*session, u64::MAX)).map(|(_, owed)| owed).peekable();
             let asked =
                 lease.wanted || owed.peek().is_some() || keep_room.contains(session) || planted(Mutant::StrikeLapsed);

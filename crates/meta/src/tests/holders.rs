@@ -57,6 +57,21 @@ fn is_locked(two: &Two) -> bool {
     matches!(two.w.query(query), Ok(NamespaceReply::LockConflict(Some(_))))
 }
 
+#[test]
+fn the_session_of_a_service_has_a_short_lease_at_every_leader() {
+    let mut w = World::with_group(3, 3);
+    let mount_point = weft_types::SessionKind::mount_point_of_service("san");
+    let (owner, volume_name, host) = (weft_types::SessionOwner(1), "v".to_owned(), "host".to_owned());
+    let CommandReply::SessionOpened { session, .. } =
+        w.run(Command::OpenSession { owner, volume_name, host, mount_point })
+    else {
+        panic!("no session")
+    };
+    let mut clock = Clock::lead(&w);
+    ask(&mut clock, session);
+    assert_eq!(live(&mut clock, &w, &[], 20), Some((session, 4)));
+}
+
 /// S4.14, for who asks once.
 pub(super) fn a_test_outlasts_a_dead_holder() -> Outcome {
     let mut two = Two::new();

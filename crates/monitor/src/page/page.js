@@ -170,6 +170,15 @@ function draw(seen) {
     ["lag", (r) => (r.lag_seconds === null ? "no copy yet" : duration(r.lag_seconds)), "number"],
     ["state", (r) => state(r.trouble ? "late or failing" : "ok", !r.trouble)],
   ], none("no replications"));
+  table("services", seen.services, [
+    ["service", (s) => s.name],
+    ["protocol", (s) => s.protocol],
+    ["volume", (s) => s.volume],
+    ["addresses", (s) => s.addresses.join(", ") || "Unix socket"],
+    ["owner", (s) => s.owner || "none"],
+    ["standbys", (s) => s.standbys.join(", ") || "none"],
+    ["state", (s) => state(!s.owner ? "down" : s.troubles.length ? "in part" : "ok", !!s.owner && !s.troubles.length)],
+  ], none("no services"));
   table("backups", seen.backups, [
     ["of", (b) => b.of],
     ["repository", (b) => b.repository],

@@ -5,6 +5,7 @@
 
 mod accidents;
 mod commands;
+mod gateway;
 mod repository;
 mod restore;
 mod sabotage;
@@ -77,6 +78,7 @@ pub static ALL: &[Step] = &[
     step("snapshot", Command, commands::snapshot, "a snapshot is taken; older ones may be deleted").on_any_release(),
     step("shrink", Command, repository::shrink, "a file is cut between snapshots that are deleted"),
     step("repository", Command, repository::back_up, "an image is backed up twice, pruned, verified and restored"),
+    step("gateway", Command, gateway::serve, "an NBD service is created, moved, failed over and deleted"),
     step("scrub", Command, commands::scrub, "the volume is scrubbed, and no replica differs"),
     step("data-threads", Command, commands::data_threads, "a node restarts with another number of data threads"),
     step("backup", Command, restore::backup, "the metadata are saved"),

@@ -131,6 +131,7 @@ pub fn restore(turn: &mut Turn<'_>) -> Outcome {
     }
     life.workload.ask(&Request::Audit)?;
     super::repository::remove(turn)?;
+    super::gateway::remove(turn)?;
     for name in listed.into_iter().filter(|name| !known.iter().any(|known| known == name)) {
         delete_snapshot(turn, name)?;
     }

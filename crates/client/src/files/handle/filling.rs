@@ -18,10 +18,16 @@ impl<S: Session> OpenFile<S> {
     /// # Errors
     /// As `write`.
     pub async fn discard(&self, range: Range<u64>) -> Result<(), ErrorKind> {
+        self.discard_with(range, Durability::Volume).await
+    }
+
+    /// # Errors
+    /// As `write`.
+    pub async fn discard_with(&self, range: Range<u64>, durability: Durability) -> Result<(), ErrorKind> {
         let _shared = self.file.gate.read().await;
         loop {
             let life = self.life()?;
-            match self.discard_once(range.clone(), life).await {
+            match self.discard_once(range.clone(), life, durability).await {
                 Err(ErrorKind::Stale) => self.file.known.refresh_past(life).await?,
                 result => {
                     self.contents_changed();
@@ -31,7 +37,7 @@ impl<S: Session> OpenFile<S> {
         }
     }
 
-    async fn discard_once(&self, range: Range<u64>, life: Life) -> Result<(), ErrorKind> {
+    async fn discard_once(&self, range: Range<u64>, life: Life, durability: Durability) -> Result<(), ErrorKind> {
         self.session().check_fence()?;
         if range.end > self.size_bytes() {
             // Somebody else may have made it longer.
@@ -50,7 +56,7 @@ impl<S: Session> OpenFile<S> {
                         offset_bytes: part.bytes.start,
                         length_bytes: part.bytes.end - part.bytes.start,
                         generation: life.generation,
-                        ack: self.ack(Durability::Volume),
+                        ack: self.ack(durability),
                     };
                     self.session().submit(Some(self.inode()), operation.on(&lineage))
                 })
@@ -69,7 +75,18 @@ impl<S: Session> OpenFile<S> {
     /// # Errors
     /// As `write`.
     pub async fn zero(&self, range: Range<u64>, size: SizeEffect) -> Result<(), ErrorKind> {
-        self.fill(range, size, PresentBlocks::Zero).await
+        self.zero_with(range, size, Durability::Volume).await
+    }
+
+    /// # Errors
+    /// As `write`.
+    pub async fn zero_with(
+        &self,
+        range: Range<u64>,
+        size: SizeEffect,
+        durability: Durability,
+    ) -> Result<(), ErrorKind> {
+        self.fill(range, size, PresentBlocks::Zero, durability).await
     }
 
     /// fallocate(2) without a flag that says otherwise: absent blocks of the range become zeros that are there, so that later
@@ -78,15 +95,21 @@ impl<S: Session> OpenFile<S> {
     /// # Errors
     /// As `write`.
     pub async fn reserve(&self, range: Range<u64>, size: SizeEffect) -> Result<(), ErrorKind> {
-        self.fill(range, size, PresentBlocks::Keep).await
+        self.fill(range, size, PresentBlocks::Keep, Durability::Volume).await
     }
 
-    async fn fill(&self, range: Range<u64>, size: SizeEffect, present: PresentBlocks) -> Result<(), ErrorKind> {
+    async fn fill(
+        &self,
+        range: Range<u64>,
+        size: SizeEffect,
+        present: PresentBlocks,
+        durability: Durability,
+    ) -> Result<(), ErrorKind> {
         end_of(range.end, 0)?;
         let _shared = self.file.gate.read().await;
         loop {
             let life = self.life()?;
-            let filled = self.fill_and_extend(range.clone(), size, present, life).await;
+            let filled = self.fill_and_extend(range.clone(), size, present, life, durability).await;
             self.contents_changed();
             match filled {
                 // Another host has truncated it meanwhile, and cut off some of what was reserved.
@@ -102,6 +125,7 @@ impl<S: Session> OpenFile<S> {
         size: SizeEffect,
         present: PresentBlocks,
         life: Life,
+        durability: Durability,
     ) -> Result<(), ErrorKind> {
         let chunk_bytes = u64::from(self.session().volume().chunk_size.bytes());
         if range.end > chunk_bytes && self.session().names().borrow().is_used() && !planted(Mutant::ReserveWithoutRoom)
@@ -110,8 +134,8 @@ impl<S: Session> OpenFile<S> {
             drop(self.file.permission_to_reach(chunk_bytes + 1).await?);
         }
         match present {
-            PresentBlocks::Keep => self.fill_once(range.clone(), life).await?,
-            PresentBlocks::Zero => self.zero_once(range.clone(), life).await?,
+            PresentBlocks::Keep => self.fill_once(range.clone(), life, durability).await?,
+            PresentBlocks::Zero => self.zero_once(range.clone(), life, durability).await?,
         }
         if self.life()? != life {
             return Err(ErrorKind::Stale);
@@ -124,28 +148,39 @@ impl<S: Session> OpenFile<S> {
         }
     }
 
-    async fn fill_once(&self, range: Range<u64>, life: Life) -> Result<(), ErrorKind> {
-        self.submit_fills(life, self.fills(range, PresentBlocks::Keep, life)).await
+    async fn fill_once(&self, range: Range<u64>, life: Life, durability: Durability) -> Result<(), ErrorKind> {
+        self.submit_fills(life, self.fills(range, PresentBlocks::Keep, life, durability)).await
     }
 
     /// Whole blocks become zeros at once. Of a block at either end only a part may: it is zeroed as a discard does that, for a
     /// write would claim that the file reaches there (decision 0020), and reserved. Which of the two comes first makes no
     /// difference.
-    pub(super) async fn zero_once(&self, range: Range<u64>, life: Life) -> Result<(), ErrorKind> {
-        let (generation, ack) = (life.generation, self.ack(Durability::Volume));
+    pub(super) async fn zero_once(
+        &self,
+        range: Range<u64>,
+        life: Life,
+        durability: Durability,
+    ) -> Result<(), ErrorKind> {
+        let (generation, ack) = (life.generation, self.ack(durability));
         let (whole, ragged) = whole_and_ragged(&range);
         let parts = ragged.into_iter().flat_map(|part| {
             let zeroed = self.session().volume().chunk_size.split(life.object, part.clone()).map(move |part| {
                 let (offset_bytes, length_bytes) = (part.bytes.start, part.bytes.end - part.bytes.start);
                 Operation::Discard { chunk: part.chunk, offset_bytes, length_bytes, generation, ack }
             });
-            zeroed.chain(self.fills(part, PresentBlocks::Keep, life))
+            zeroed.chain(self.fills(part, PresentBlocks::Keep, life, durability))
         });
-        self.submit_fills(life, parts.chain(self.fills(whole, PresentBlocks::Zero, life))).await
+        self.submit_fills(life, parts.chain(self.fills(whole, PresentBlocks::Zero, life, durability))).await
     }
 
-    fn fills(&self, range: Range<u64>, present: PresentBlocks, life: Life) -> impl Iterator<Item = Operation> + use<S> {
-        let (generation, ack) = (life.generation, self.ack(Durability::Volume));
+    fn fills(
+        &self,
+        range: Range<u64>,
+        present: PresentBlocks,
+        life: Life,
+        durability: Durability,
+    ) -> impl Iterator<Item = Operation> + use<S> {
+        let (generation, ack) = (life.generation, self.ack(durability));
         let parts = self.session().volume().chunk_size.split(life.object, range);
         parts.flat_map(|part| fill_pieces(&part)).map(move |(chunk, bytes)| {
             let (offset_bytes, length_bytes) = (bytes.start, bytes.end - bytes.start);

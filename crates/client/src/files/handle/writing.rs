@@ -187,7 +187,7 @@ impl<S: Session> OpenFile<S> {
             return Ok(());
         }
         for range in behind_now() {
-            self.zero_once(range, now).await?;
+            self.zero_once(range, now, Durability::Volume).await?;
         }
         Ok(())
     }

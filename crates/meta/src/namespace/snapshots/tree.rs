@@ -4,6 +4,7 @@
 //! know: whether the files stand still.
 
 use crate::codec::{self, fetch_all};
+use crate::features::feature_level;
 use crate::keys;
 use crate::layers;
 use crate::namespace::remove;
@@ -13,9 +14,9 @@ use crate::txn::Fault;
 use crate::view::View;
 use std::collections::BTreeMap;
 use weft_proto::namespace::NamespaceReply;
-use weft_proto::snapshots::{NewName, RECEIVING_DIRECTORY};
+use weft_proto::snapshots::{GATEWAYS_DIRECTORY, NewName, RECEIVING_DIRECTORY};
 use weft_types::limits::{MAX_SNAPSHOT_NAMES, MAX_SNAPSHOT_PATH_BYTES, MAX_SNAPSHOT_XATTR_BYTES};
-use weft_types::{ErrorKind, FileKind, InodeNumber};
+use weft_types::{ErrorKind, FeatureLevel, FileKind, InodeNumber};
 
 pub(super) struct Name {
     /// The top of the tree has none.
@@ -59,7 +60,7 @@ impl Tree {
                 None => fetch_all(space.txn, &keys::cookies_of(space.volume, parent), MAX_SNAPSHOT_NAMES + 1)?,
             };
             for (name, number) in entries {
-                if !(path.is_empty() && parent == InodeNumber::ROOT && name == RECEIVING_DIRECTORY.as_bytes()) {
+                if !(path.is_empty() && parent == InodeNumber::ROOT && is_left_out(space, &name)?) {
                     names.push(Name { place: Some(NewName { parent, name }), number, inode: space.load(number)? });
                 }
             }
@@ -109,6 +110,12 @@ impl Tree {
         }
         Ok(())
     }
+}
+
+/// Of the names in the root of a volume.
+fn is_left_out(space: &Space<'_, '_>, name: &[u8]) -> Result<bool, Fault> {
+    let is_of_gateways = name == GATEWAYS_DIRECTORY.as_bytes() && feature_level(space.txn)? >= FeatureLevel::GATEWAYS;
+    Ok(is_of_gateways || name == RECEIVING_DIRECTORY.as_bytes())
 }
 
 /// From the top of the tree, for messages.

@@ -1,0 +1,8 @@
+//! Planted bugs of gateways: each drops one safety rule, and a test has to notice.
+
+weft_types::planted_bugs! {
+    /// A unit's identifier follows from its path, so multipath joins a clone with its original (design 11.4).
+    IdFromPath,
+    /// A floating address takes the place of an address that the host has for itself (design 11.1).
+    FloatOwnAddress,
+}

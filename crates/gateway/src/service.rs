@@ -1,0 +1,268 @@
+//! The definition of a service, and the rules that a valid one follows.
+//!
+//! A gateway refuses a definition with a field that it does not know, because the field may restrict access.
+
+use crate::mutants::{Mutant, planted};
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::net::IpAddr;
+use weft_iscsi::{LunNumber, MAX_NAME_BYTES};
+use weft_scsi::UnitId;
+
+pub const MAX_LUNS: usize = 64;
+pub const MAX_ADDRESSES: usize = 4;
+/// Of networks, and of initiators.
+pub const MAX_ALLOWED: usize = 128;
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[serde(deny_unknown_fields)]
+pub struct Service {
+    pub protocol: Protocol,
+    pub endpoint: Endpoint,
+    pub port: u16,
+    pub allow: Vec<Network>,
+    pub read_only: bool,
+}
+
+/// Paths lie within the volume, and have no slash at either end.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[serde(deny_unknown_fields, rename_all = "snake_case")]
+pub enum Protocol {
+    Nbd { path: String, tls: bool },
+    Nfs { path: String, handle_key: [u8; 32] },
+    Iscsi { target: String, units: Vec<Unit>, initiators: Vec<String>, chap: bool },
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[serde(deny_unknown_fields)]
+pub struct Unit {
+    pub lun: LunNumber,
+    pub path: String,
+    pub id: UnitId,
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[serde(rename_all = "snake_case")]
+pub enum Endpoint {
+    /// They move with the service.
+    Floating(Vec<IpAddr>),
+    /// Only a gateway that has them serves.
+    Fixed(Vec<IpAddr>),
+    /// A Unix socket for root of the owner.
+    Socket,
+}
+
+/// Clients that may connect: one address, or a network.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[serde(try_from = "String", into = "String")]
+pub struct Network(IpNet);
+
+impl Network {
+    /// # Errors
+    /// One sentence that says what is accepted.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let wrong = || {
+            format!(
+                "`{}` is neither an address nor a network: write for example 10.0.0.21 or 10.0.0.0/24",
+                text.escape_debug()
+            )
+        };
+        let (address, prefix) =
+            text.trim().split_once('/').map_or((text, None), |(address, prefix)| (address, Some(prefix)));
+        let address = weft_input::address::literal(address.trim()).ok_or_else(wrong)?.to_canonical();
+        let prefix =
+            prefix.map(|prefix| prefix.parse().ok().or_else(|| ipnet::ip_mask_to_prefix(prefix.parse().ok()?).ok()));
+        let network =
+            prefix.map_or(Some(address.into()), |prefix| IpNet::new(address, prefix?).ok()).ok_or_else(wrong)?;
+        if network.trunc() != network {
+            return Err(format!(
+                "{network} may mean one host or its whole network: write {address} or {}",
+                network.trunc()
+            ));
+        }
+        Ok(Self(network))
+    }
+
+    #[must_use]
+    pub fn contains(self, address: IpAddr) -> bool {
+        self.0.contains(&address.to_canonical())
+    }
+}
+
+impl TryFrom<String> for Network {
+    type Error = String;
+    fn try_from(text: String) -> Result<Self, String> {
+        Self::parse(&text)
+    }
+}
+
+impl From<Network> for String {
+    fn from(network: Network) -> Self {
+        network.to_string()
+    }
+}
+
+impl fmt::Display for Network {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.0.prefix_len() == self.0.max_prefix_len() { self.0.addr().fmt(f) } else { self.0.fmt(f) }
+    }
+}
+
+/// # Errors
+/// When the kernel gives no random bytes.
+pub fn random<const BYTES: usize>() -> Result<[u8; BYTES], String> {
+    let mut bytes = [0; BYTES];
+    rustix::rand::getrandom(&mut bytes[..], rustix::rand::GetRandomFlags::empty())
+        .map_err(|error| format!("could not draw a key: {error}"))?;
+    Ok(bytes)
+}
+
+/// Adds an image at the lowest free LUN, with an identifier that no other unit ever has (design 11.4).
+///
+/// # Errors
+/// When it is there already, or there are too many.
+pub fn add_unit(units: &mut Vec<Unit>, path: &str) -> Result<(), String> {
+    if units.iter().any(|unit| unit.path == path) {
+        return Err(format!("the service has {} already", path.escape_debug()));
+    }
+    let is_free = |lun: &LunNumber| units.iter().all(|unit| unit.lun != *lun);
+    let lun = (0..MAX_LUNS as u8)
+        .map(LunNumber)
+        .find(is_free)
+        .ok_or(format!("a service has at most {MAX_LUNS} images: create another one"))?;
+    let drawn = if planted(Mutant::IdFromPath) {
+        std::array::from_fn(|at| blake3::hash(path.as_bytes()).as_bytes()[at])
+    } else {
+        random()?
+    };
+    units.push(Unit { lun, path: path.to_owned(), id: UnitId::drawn(drawn) });
+    units.sort_by_key(|unit| unit.lun);
+    Ok(())
+}
+
+/// An iSCSI name, in the lower case in which names are compared.
+///
+/// # Errors
+/// One sentence that says what is accepted.
+pub fn parse_iscsi_name(text: &str) -> Result<String, String> {
+    let name = text.trim().trim_start_matches("InitiatorName=").to_ascii_lowercase();
+    let has_type = ["iqn.", "eui.", "naa."].iter().any(|kind| name.starts_with(kind));
+    if has_type && name.len() <= MAX_NAME_BYTES && name.chars().all(|c| c.is_ascii_alphanumeric() || "-.:_".contains(c))
+    {
+        return Ok(name);
+    }
+    Err(format!("`{}` is no iSCSI name: write for example iqn.1991-05.com.microsoft:host1", text.escape_debug()))
+}
+
+impl Protocol {
+    #[must_use]
+    pub const fn name(&self) -> &'static str {
+        match self {
+            Self::Nbd { .. } => "nbd",
+            Self::Nfs { .. } => "nfs",
+            Self::Iscsi { .. } => "iscsi",
+        }
+    }
+
+    #[must_use]
+    pub const fn usual_port(&self) -> u16 {
+        match self {
+            Self::Nbd { .. } => 10_809,
+            Self::Nfs { .. } => 2049,
+            Self::Iscsi { .. } => 3260,
+        }
+    }
+}
+
+impl Endpoint {
+    #[must_use]
+    pub fn addresses(&self) -> &[IpAddr] {
+        match self {
+            Self::Floating(addresses) | Self::Fixed(addresses) => addresses,
+            Self::Socket => &[],
+        }
+    }
+}
+
+impl Service {
+    /// # Errors
+    /// One sentence with what to type.
+    pub fn check(&self) -> Result<(), String> {
+        let (addresses, is_socket) = (self.endpoint.addresses(), self.endpoint == Endpoint::Socket);
+        let floats = matches!(self.endpoint, Endpoint::Floating(_));
+        let is_unusable =
+            |address: &&IpAddr| address.is_unspecified() || address.is_multicast() || floats && address.is_loopback();
+        let initiators = if let Protocol::Iscsi { initiators, .. } = &self.protocol { initiators.len() } else { 0 };
+        let why = match addresses.iter().find(is_unusable) {
+            Some(address) if address.is_loopback() => {
+                format!("{address} cannot move between hosts: use --listen {address}")
+            }
+            Some(address) => format!("{address} is not the address of one host: name the one that clients connect to"),
+            None if is_socket && !matches!(self.protocol, Protocol::Nbd { .. }) => {
+                "only NBD is served on a Unix socket: use --address".to_owned()
+            }
+            None if is_socket && !self.allow.is_empty() => {
+                "only root can use a Unix socket: leave out --allow".to_owned()
+            }
+            None if is_socket => return Ok(()),
+            None if !(1..=MAX_ADDRESSES).contains(&addresses.len()) => {
+                format!("a service has 1 to {MAX_ADDRESSES} addresses")
+            }
+            None if (1..addresses.len()).any(|at| addresses[..at].contains(&addresses[at])) => {
+                "an address is named twice".to_owned()
+            }
+            None if self.port == 0 => "0 is no port".to_owned(),
+            None if self.allow.is_empty() => {
+                "a service needs a list of its clients: add for example --allow 10.0.0.0/24".to_owned()
+            }
+            None if self.allow.len().max(initiators) > MAX_ALLOWED => {
+                format!("a service has at most {MAX_ALLOWED} networks and initiators")
+            }
+            None => return Ok(()),
+        };
+        Err(why)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mutants::plant;
+
+    #[test]
+    fn a_network_is_read_as_people_write_it_and_a_doubtful_one_is_refused() {
+        for (typed, shown) in
+            [(" 10.0.0.21 ", "10.0.0.21"), ("10.0.0.0/255.255.255.0", "10.0.0.0/24"), ("FD00::/64", "fd00::/64")]
+        {
+            assert_eq!(Network::parse(typed).unwrap().to_string(), shown);
+        }
+        for (typed, says) in [
+            ("10.0.0.21/24", "write 10.0.0.21 or 10.0.0.0/24"),
+            ("esx1", "neither"),
+            ("10.0.0.0/33", "neither"),
+            ("*", "neither"),
+        ] {
+            assert!(Network::parse(typed).unwrap_err().contains(says), "{typed}");
+        }
+    }
+
+    #[test]
+    fn an_image_that_takes_the_path_of_another_gets_its_own_identifier() {
+        for planted in [Some(Mutant::IdFromPath), None] {
+            plant(planted);
+            let [mut original, mut clone] = [Vec::new(), Vec::new()];
+            add_unit(&mut original, "disk.raw").unwrap();
+            add_unit(&mut clone, "disk.raw").unwrap();
+            assert_eq!(original[0].id != clone[0].id, planted.is_none());
+        }
+    }
+
+    #[test]
+    fn a_stored_definition_stays_readable_and_an_unknown_field_is_refused() {
+        let stored = r#"{"protocol":{"iscsi":{"target":"iqn.a","units":[{"lun":0,"path":"a.raw","id":[96,37,116,96,1,2,3,4,5,6,7,8,9,10,11,12]}],
+            "initiators":[],"chap":true}},"endpoint":{"floating":["10.0.0.9"]},"port":3260,"allow":["10.0.0.0/24"],"read_only":false}"#;
+        assert_eq!(serde_json::from_str::<Service>(stored).unwrap().check(), Ok(()));
+        assert!(serde_json::from_str::<Service>(&stored.replace("\"port\"", "\"deny\":[],\"port\"")).is_err());
+    }
+}

@@ -1,0 +1,238 @@
+//! How a volume keeps a service: as an empty file in `/.weft-gateways`, with its records in extended attributes (ON-DISK.md).
+
+use crate::service::Service;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::future::pending;
+use weft_client::{Access, Client, FileHandle, LockOutcome, LockRequest, OpenContents};
+use weft_proto::namespace::{
+    Credentials, DirectoryEntry, LockWait, NO_NAME, NamespaceReply, NewInode, Query, XattrMode,
+};
+use weft_proto::snapshots::GATEWAYS_DIRECTORY;
+use weft_types::limits::MAX_LABEL_BYTES;
+use weft_types::{ErrorKind, FileKind, InodeNumber, LockKind, LockOwner, LockRange, SessionId};
+
+/// Of one volume. Each takes a thread and a session on every gateway.
+pub const MAX_SERVICES: usize = 32;
+
+/// What one extended attribute of a service's file holds, as JSON.
+pub trait Record: Serialize + DeserializeOwned {
+    const ATTRIBUTE: &'static [u8];
+}
+
+impl Record for Service {
+    const ATTRIBUTE: &'static [u8] = b"trusted.weft.service";
+}
+
+/// What the last owner has said. It serves only while its session lives.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Ownership {
+    pub host: String,
+    pub session: SessionId,
+    pub is_serving: bool,
+    pub troubles: Vec<String>,
+}
+
+impl Record for Ownership {
+    const ATTRIBUTE: &'static [u8] = b"trusted.weft.owner";
+}
+
+/// An administrator's request that an owner gives the service up.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Handover {
+    pub from: SessionId,
+    pub to_host: Option<String>,
+}
+
+impl Record for Handover {
+    const ATTRIBUTE: &'static [u8] = b"trusted.weft.handover";
+}
+
+fn decode<R: Record>(stored: Result<Vec<u8>, ErrorKind>) -> Result<Option<R>, ErrorKind> {
+    match stored {
+        Err(ErrorKind::NoAttribute) => Ok(None),
+        stored => serde_json::from_slice(&stored?)
+            .map(Some)
+            .map_err(|error| ErrorKind::Invalid(format!("this release of weft cannot read the service: {error}"))),
+    }
+}
+
+/// The name becomes part of local paths, so a file with any other name than a label is no service.
+fn service_in(entry: &DirectoryEntry) -> Option<(String, InodeNumber)> {
+    let (name, file) = (&entry.name, &entry.record.attributes);
+    let is_label = name.len() <= MAX_LABEL_BYTES
+        && name.first() != Some(&b'.')
+        && name.iter().all(|c| c.is_ascii_alphanumeric() || b"-_.".contains(c));
+    (is_label && file.kind == FileKind::Regular).then(|| (String::from_utf8_lossy(name).into_owned(), file.inode))
+}
+
+/// The file of one service.
+#[derive(Clone)]
+pub struct ServiceFile {
+    client: Client,
+    pub inode: InodeNumber,
+}
+
+/// An open [`ServiceFile`], whose lock is the ownership.
+pub struct OwnerLock(FileHandle);
+
+const LOCK_OWNER: LockOwner = LockOwner(0);
+
+impl ServiceFile {
+    #[must_use]
+    pub fn new(client: &Client, inode: InodeNumber) -> Self {
+        Self { client: client.clone(), inode }
+    }
+
+    /// # Errors
+    /// What the cluster refuses.
+    pub async fn list(client: &Client) -> Result<Vec<(String, InodeNumber)>, ErrorKind> {
+        let listed = async { client.read_directory(directory(client).await?, 0, 2 * MAX_SERVICES as u32).await };
+        match listed.await {
+            Err(ErrorKind::NotFound | ErrorKind::Stale) => Ok(Vec::new()),
+            page => Ok(page?.entries.iter().filter_map(service_in).take(MAX_SERVICES).collect()),
+        }
+    }
+
+    /// The file gets its name and its definition in one step.
+    ///
+    /// # Errors
+    /// `Exists`, and what else the cluster refuses.
+    pub async fn create(client: &Client, name: &str, service: &Service) -> Result<(), ErrorKind> {
+        match client
+            .create(
+                InodeNumber::ROOT,
+                GATEWAYS_DIRECTORY.as_bytes(),
+                NewInode::Directory,
+                0o700,
+                Credentials::default(),
+            )
+            .await
+        {
+            Ok(_) | Err(ErrorKind::Exists) => {}
+            Err(error) => return Err(error),
+        }
+        let directory = directory(client).await?;
+        let (draft, open) = client.create_file(directory, NO_NAME, 0o600, Credentials::default(), Access::Read).await?;
+        Self::new(client, draft.attributes.inode).write(service).await?;
+        client.link(draft.attributes.inode, directory, name.as_bytes()).await?;
+        open.close().await
+    }
+
+    /// # Errors
+    /// What the cluster refuses.
+    pub async fn delete(client: &Client, name: &str) -> Result<(), ErrorKind> {
+        client.unlink(directory(client).await?, name.as_bytes()).await
+    }
+
+    /// # Errors
+    /// `Invalid` for a record of a later release, and what the cluster refuses.
+    pub async fn read<R: Record>(&self) -> Result<Option<R>, ErrorKind> {
+        decode(self.client.get_xattr(self.inode, R::ATTRIBUTE).await)
+    }
+
+    /// # Errors
+    /// Also when it breaks the rules of [`Service::check`].
+    pub async fn definition(&self) -> Result<Service, ErrorKind> {
+        checked(self.read().await?)
+    }
+
+    /// # Errors
+    /// What the cluster refuses.
+    pub async fn write<R: Record>(&self, record: &R) -> Result<(), ErrorKind> {
+        let value = serde_json::to_vec(record).map_err(|error| ErrorKind::Invalid(error.to_string()))?;
+        self.client.set_xattr(self.inode, R::ATTRIBUTE, &value, XattrMode::CreateOrReplace).await
+    }
+
+    /// # Errors
+    /// What the cluster refuses.
+    pub async fn remove(&self, attribute: &[u8]) -> Result<(), ErrorKind> {
+        match self.client.remove_xattr(self.inode, attribute).await {
+            Err(ErrorKind::NoAttribute) => Ok(()),
+            removed => removed,
+        }
+    }
+
+    /// # Errors
+    /// What the cluster refuses.
+    pub async fn open(&self) -> Result<OwnerLock, ErrorKind> {
+        self.client.open(self.inode, Access::Read, OpenContents::Keep).await.map(OwnerLock)
+    }
+}
+
+fn checked(service: Option<Service>) -> Result<Service, ErrorKind> {
+    let service =
+        service.ok_or_else(|| ErrorKind::Invalid("its file has no definition: delete the service".to_owned()))?;
+    service.check().map(|()| service).map_err(ErrorKind::Invalid)
+}
+
+async fn directory(client: &Client) -> Result<InodeNumber, ErrorKind> {
+    Ok(client.lookup(InodeNumber::ROOT, GATEWAYS_DIRECTORY.as_bytes()).await?.attributes.inode)
+}
+
+impl OwnerLock {
+    /// If the holder is silent, this waits until it is heard again or fenced. The question is what gets it fenced.
+    ///
+    /// # Errors
+    /// What the cluster refuses.
+    pub async fn is_held_elsewhere(&self) -> Result<bool, ErrorKind> {
+        match self.0.lock_conflict(LOCK_OWNER, LockRange::WHOLE_FILE, LockKind::Exclusive).await {
+            Err(ErrorKind::WouldBlock) => Ok(true),
+            holder => Ok(holder?.is_some()),
+        }
+    }
+
+    /// Never waits in line, because the lock could then go to a standby that has died meanwhile. It ends with the session.
+    pub(crate) async fn try_take(&self) -> Result<bool, ErrorKind> {
+        let request = LockRequest {
+            owner: LOCK_OWNER,
+            range: LockRange::WHOLE_FILE,
+            kind: LockKind::Exclusive,
+            process_id: std::process::id(),
+            wait: LockWait::No,
+        };
+        Ok(self.0.lock(request, pending()).await? == LockOutcome::Locked)
+    }
+}
+
+/// A service as [`read_all`] finds it.
+#[derive(Clone, Debug)]
+pub struct Stored {
+    pub name: String,
+    pub inode: InodeNumber,
+    pub service: Result<Service, ErrorKind>,
+    pub ownership: Option<Ownership>,
+}
+
+/// The services of a volume, read without a session.
+///
+/// # Errors
+/// Those of `ask`.
+pub fn read_all(ask: &dyn Fn(Query) -> Result<NamespaceReply, ErrorKind>) -> Result<Vec<Stored>, ErrorKind> {
+    let unexpected = || ErrorKind::Io("the leader's answer is not understood".to_owned());
+    let inode = match ask(Query::Lookup { parent: InodeNumber::ROOT, name: GATEWAYS_DIRECTORY.into() }) {
+        Ok(NamespaceReply::Record(record)) if record.attributes.kind == FileKind::Directory => record.attributes.inode,
+        Ok(_) | Err(ErrorKind::NotFound) => return Ok(Vec::new()),
+        Err(error) => return Err(error),
+    };
+    let NamespaceReply::Directory { entries, .. } =
+        ask(Query::ReadDirectory { inode, after: 0, max_entries: 2 * MAX_SERVICES as u32 })?
+    else {
+        return Err(unexpected());
+    };
+    let mut all = Vec::new();
+    for (name, inode) in entries.iter().filter_map(service_in).take(MAX_SERVICES) {
+        let attribute = |name: &[u8]| match ask(Query::GetXattr { inode, name: name.to_vec() })? {
+            NamespaceReply::Xattr(value) => Ok(value),
+            _ => Err(unexpected()),
+        };
+        let service = match decode(attribute(Service::ATTRIBUTE)).and_then(checked) {
+            // It was deleted since the listing.
+            Err(ErrorKind::NotFound | ErrorKind::Stale) => continue,
+            service @ (Ok(_) | Err(ErrorKind::Invalid(_))) => service,
+            Err(error) => return Err(error),
+        };
+        all.push(Stored { name, inode, service, ownership: decode(attribute(Ownership::ATTRIBUTE)).ok().flatten() });
+    }
+    Ok(all)
+}

@@ -1,0 +1,90 @@
+//! Power cuts of all nodes of a cluster, on a real file system that loses what was not synced.
+
+use crate::cluster::{Cluster, is_dead, wait_until};
+use crate::program::run;
+use rustix::ioctl::{Setter, ioctl, opcode};
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+pub const NODES: u64 = 3;
+const FILESYSTEM_BYTES: u64 = 6 << 30;
+
+/// `FS_IOC_SHUTDOWN`, and to do it without writing the journal of the file system first.
+const SHUTDOWN: rustix::ioctl::Opcode = opcode::read::<u32>(b'X', 125);
+const WITHOUT_LOG: u32 = 2;
+
+/// One file system below the directories of all nodes, so that they lose power in the same instant.
+pub struct Boxes {
+    image: PathBuf,
+    mounted: PathBuf,
+    nodes: Vec<PathBuf>,
+}
+
+impl Boxes {
+    /// Moves the nodes of a stopped cluster onto it.
+    ///
+    /// # Panics
+    /// When a tool fails.
+    #[must_use]
+    pub fn take_in(cluster: &Cluster) -> Self {
+        let (image, mounted) = (cluster.files().join("boxes.img"), cluster.files().join("boxes"));
+        File::create(&image).unwrap().set_len(FILESYSTEM_BYTES).unwrap();
+        let _ = run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&image));
+        fs::create_dir(&mounted).unwrap();
+        let nodes = (1..=NODES).map(|number| cluster.data().join(format!("node-{number}"))).collect();
+        let boxes = Self { image, mounted, nodes };
+        let _ = run(Command::new("mount").args(["-o", "loop"]).arg(&boxes.image).arg(&boxes.mounted));
+        for node in &boxes.nodes {
+            let _ = run(Command::new("cp").arg("-a").arg(node).arg(&boxes.mounted));
+            fs::remove_dir_all(node).unwrap();
+            fs::create_dir(node).unwrap();
+        }
+        boxes.bind();
+        boxes
+    }
+
+    fn bind(&self) {
+        for node in &self.nodes {
+            let _ =
+                run(Command::new("mount").arg("--bind").arg(self.mounted.join(node.file_name().unwrap())).arg(node));
+        }
+    }
+
+    /// What was not synced is gone from here on.
+    fn cut_power(&self) {
+        let directory = File::open(&self.mounted).unwrap();
+        // SAFETY: the opcode takes a pointer to a 32-bit number, which is what `Setter` passes.
+        unsafe { ioctl(&directory, Setter::<SHUTDOWN, u32>::new(WITHOUT_LOG)) }.unwrap();
+    }
+
+    /// Mounts what had reached the device. From a copy: another mount namespace may still hold the file system that was shut down, and
+    /// the same device would be mounted as that.
+    fn start_up(&mut self) {
+        for place in self.nodes.iter().chain([&self.mounted]) {
+            // Threads of a killed process may hold it for another moment.
+            let _ = run(Command::new("umount").arg("--lazy").arg(place));
+        }
+        let survived = self.image.with_extension("survived");
+        let _ = run(Command::new("cp").args(["--sparse=always", "--reflink=auto"]).arg(&self.image).arg(&survived));
+        self.image = survived;
+        let _ = run(Command::new("mount").args(["-o", "loop"]).arg(&self.image).arg(&self.mounted));
+        self.bind();
+    }
+
+    /// Kills all nodes and cuts their power in one instant. What had reached their disks is there afterwards, and no node runs.
+    ///
+    /// # Panics
+    /// When a node does not run or does not end.
+    pub fn lose_power(&mut self, cluster: &Cluster) {
+        let processes: Vec<String> = (1..=NODES)
+            .flat_map(|number| cluster.processes_of_node(number))
+            .map(|process| process.as_raw_nonzero().to_string())
+            .collect();
+        let _ = run(Command::new("kill").arg("-9").args(&processes));
+        self.cut_power();
+        wait_until("the boxes to be off", Duration::from_secs(30), || processes.iter().all(|process| is_dead(process)));
+        self.start_up();
+    }
+}
