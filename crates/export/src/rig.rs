@@ -15,7 +15,7 @@ use weft_types::{ChunkSize, InodeNumber, SessionKind};
 pub const IMAGE: &str = "disk.raw";
 pub const IMAGE_BYTES: u64 = 4 << 20;
 /// The latency of a request that stalls. Others take microseconds.
-pub const STALL: Duration = Duration::from_millis(400);
+pub const STALL: Duration = Duration::from_millis(900);
 
 pub struct Rig {
     pub cluster: FakeCluster,

@@ -322,9 +322,17 @@ impl Session {
         let mut tasks = self.tasks.borrow_mut();
         // Its command was aborted or refused.
         let Some(entry) = tasks.get_mut(&pdu.get(Field::TASK_TAG)) else { return Ok(()) };
+        if let Some(Transfer { to, .. }) =
+            entry.transfer.take_if(|transfer| transfer.next_data_sn != pdu.get(Field::DATA_SN))
+        {
+            tasks.remove(&to.task_tag);
+            self.replies.open_window(tasks.len());
+            self.replies.refuse(to, Sense::DATA_LOST_IN_TRANSIT.into(), 0);
+            return Ok(());
+        }
         let is_expected = |transfer: &Transfer| {
-            let place = [Field::TRANSFER_TAG, Field::DATA_SN, Field::OFFSET].map(|field| pdu.get(field));
-            place == [transfer.number, transfer.next_data_sn, transfer.data.len() as u32]
+            [Field::TRANSFER_TAG, Field::OFFSET].map(|field| pdu.get(field))
+                == [transfer.number, transfer.data.len() as u32]
                 && transfer.data.len() + pdu.data.len() <= transfer.burst_end
         };
         let mut transfer =

@@ -166,8 +166,7 @@ impl Command {
             0x89 => Self::CompareAndWrite(blocks(cdb[13].into(), MAX_TRANSFER_BLOCKS)?),
             0x41 | 0x93 => {
                 // ANCHOR, PBDATA and LBDATA; only the longer command has NDOB.
-                require(flags & (if opcode == 0x41 { 0x17 } else { 0x16 }) == 0)?;
-                let count = if count == 0 { unit_blocks.saturating_sub(first).max(1) } else { count };
+                require(flags & (if opcode == 0x41 { 0x17 } else { 0x16 }) == 0 && count > 0)?;
                 Self::WriteSame {
                     blocks: blocks(count, MAX_WRITE_SAME_BLOCKS)?,
                     may_unmap: flags & 8 != 0,

@@ -83,7 +83,8 @@ fn identification(unit: UnitId, port: Port<'_>) -> Vec<u8> {
 
 fn block_limits() -> Vec<u8> {
     const ALIGNED_AT_ZERO: u32 = 1 << 31;
-    let mut page = vec![0, MAX_COMPARED_BLOCKS, 0, BLOCKS_PER_PHYSICAL as u8];
+    const WRITE_SAME_NEEDS_A_COUNT: u8 = 1;
+    let mut page = vec![WRITE_SAME_NEEDS_A_COUNT, MAX_COMPARED_BLOCKS, 0, BLOCKS_PER_PHYSICAL as u8];
     let limits = [
         MAX_TRANSFER_BLOCKS,
         OPTIMAL_TRANSFER_BLOCKS,

@@ -118,7 +118,7 @@ impl OpcodeQuery {
                 let list: Vec<u8> = SUPPORTED.iter().flat_map(descriptor).collect();
                 Ok([&(list.len() as u32).to_be_bytes(), &list[..]].concat())
             }
-            (1, Some(true)) | (2, Some(false)) | (4.., _) => Err(Sense::INVALID_FIELD),
+            (1, Some(true)) | (2, Some(false)) | (4.., _) => Err(Sense::invalid_field_at(2)),
             _ => Ok(match u8::try_from(self.action).ok().and_then(|action| find(self.opcode, action).ok()) {
                 Some(command) => {
                     [&[0, u8::from(self.has_timeouts) << 7 | 3, 0, command.usage.len() as u8], command.usage, timeouts]

@@ -9,6 +9,8 @@ pub struct Sense {
     code: u8,
     qualifier: u8,
     information: Option<u32>,
+    /// The byte of the descriptor block that is wrong.
+    field: Option<u8>,
 }
 
 impl Sense {
@@ -34,9 +36,15 @@ impl Sense {
     pub const CAPACITY_CHANGED: Self = Self::new(6, 0x2a, 9);
     pub const WRITE_PROTECTED: Self = Self::new(7, 0x27, 0);
     pub const SPACE_ALLOCATION_FAILED: Self = Self::new(7, 0x27, 7);
+    /// Initiators repeat the command.
+    pub const DATA_LOST_IN_TRANSIT: Self = Self::new(0x0b, 0x47, 5);
 
     const fn new(key: u8, code: u8, qualifier: u8) -> Self {
-        Self { key, code, qualifier, information: None }
+        Self { key, code, qualifier, information: None, field: None }
+    }
+
+    pub(crate) const fn invalid_field_at(byte: u8) -> Self {
+        Self { field: Some(byte), ..Self::INVALID_FIELD }
     }
 
     #[must_use]
@@ -57,6 +65,9 @@ impl Sense {
         data[0] = if self.information.is_some() { 0xf0 } else { 0x70 };
         data[3..7].copy_from_slice(&self.information.unwrap_or(0).to_be_bytes());
         (data[2], data[7], data[12], data[13]) = (self.key, 10, self.code, self.qualifier);
+        if let Some(byte) = self.field {
+            (data[15], data[17]) = (0xc0, byte);
+        }
         data
     }
 

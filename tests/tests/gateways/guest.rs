@@ -14,7 +14,7 @@ pub const IMAGE_BYTES: u64 = 4 << 20;
 pub const DISKS: [(&str, &str, &str); 3] =
     [("nbd", "nbd.raw", "/dev/vdb"), ("iscsi", "iscsi.raw", "/dev/sda"), ("nfs", "nfs/nfs.raw", "/mnt/nfs.raw")];
 
-/// NFS version 3 has no `posix_fallocate`. A client stores its own clock's time for "now" until it next asks the server.
+/// NFS version 3 has no `posix_fallocate`.
 const PJDFSTEST: &str = r#"
 [features]
 rename_ctime = {}
