@@ -166,7 +166,7 @@ fn a_guest_loses_nothing_when_the_owner_hangs_and_its_nfs_client_agrees() {
     guest::judge_nfs(
         &mut site.guest,
         300,
-        "rename::preserve unlink::remove chmod::change_perm link::changed symlink::create truncate::extend eacces",
+        "rename::preserve unlink::remove chmod::change_perm link::changed symlink::create truncate::extend eacces y2038 open_file_not_freed",
     );
 }
 
