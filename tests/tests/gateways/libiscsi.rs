@@ -12,7 +12,7 @@ use weft_tests::snapshots::Typist;
 
 const SKIPS: &str = include_str!("libiscsi-skips.txt");
 /// What ESXi and Windows clusters depend on, without the cases that sleep or repeat a command hundreds of times.
-const SHORT: &str = "ALL.CompareAndWrite,ALL.Prin*,ALL.Prout*,ALL.Reserve6.2Initiators,ALL.Unmap.VPD,ALL.WriteSame16.Unmap*,ALL.Inquiry,\
+const SHORT: &str = "ALL.CompareAndWrite,ALL.Prin*,ALL.Prout*,ALL.Reserve6.2Initiators,ALL.Unmap.VPD,ALL.WriteSame16.Unmap*,ALL.WriteSame*.ZeroBlocks,ALL.Inquiry,\
                      ALL.ModeSense6,ALL.Read10,ALL.Write16,ALL.iSCSIResiduals,ALL.iSCSITMF,ALL.MultipathIO.Reset";
 
 /// `CASE: REASON` for each skip, and the cases that ran.

@@ -52,7 +52,7 @@ impl Peers {
             "mount -t tmpfs run /run; mkdir /run/rpcbind; rpcbind; tgtd --iscsi portal=127.0.0.1:3260; admin='tgtadm --lld iscsi --tid 1'
              until $admin --mode target --op new -T iqn.2026-12.test:tgt; do sleep 0.2; done
              $admin --mode logicalunit --op new --lun 1 --bsoflags direct:sync -b {mount}/tgt/disk.raw; $admin --mode target --op bind -I 127.0.0.1
-             exec ganesha.nfsd -F -f {files}/ganesha.conf -L /dev/stderr -N NIV_WARN -p /run/ganesha.pid"
+             exec ganesha.nfsd -F -f {files}/ganesha.conf -L {files}/ganesha.log -p /run/ganesha.pid"
         );
         let mut command = host.command("unshare");
         let servers = vec![
