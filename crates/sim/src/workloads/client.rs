@@ -25,6 +25,7 @@ use weft_node::data::Speaker;
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_proto::data::DataRequest;
 use weft_types::ShardIndex;
+use weft_types::error::NotServing;
 use weft_types::limits::SESSION_HEARTBEAT_INTERVAL;
 use weft_types::map::ClusterMap;
 use weft_types::{DataError, ErrorKind, NodeId, RequestNumber, SessionId, VolumeId};
@@ -452,6 +453,13 @@ fn send_request(
         let back = move |world: &mut World, answer: Option<_>| {
             network::send(world, to, from, "answer", move |world| {
                 client_at(world, index, life, move |world| {
+                    if let Some((Err(DataError::NotServing { reason: NotServing::Overloaded }), _)) = answer {
+                        let now = world.now();
+                        let session = world.workloads.session(index, life, id);
+                        if let Some(running) = session.and_then(|session| session.running.get_mut(&attempt.ticket)) {
+                            running.refused = now;
+                        }
+                    }
                     let event = match answer {
                         Some((result, payload)) => Event::Answer { attempt, result, payload },
                         None => Event::Unreachable { attempt },

@@ -99,12 +99,13 @@ impl Workloads {
         reads
     }
 
-    /// When the oldest write of a client that is awake began, or the client woke.
+    /// When the oldest write of a client that is awake began, or the client woke. A write that an overloaded node has refused
+    /// waits for other writes, and begins again with each refusal.
     pub fn oldest_write(&self, now: u64) -> Option<u64> {
         let awake = self.clients.iter().filter(|client| client.paused_until <= now);
         let running = awake.flat_map(|client| {
             let of_session = client.session.iter().flat_map(|session| session.running.values());
-            of_session.map(|running| (&running.op, running.start.max(client.paused_until)))
+            of_session.map(|running| (&running.op, running.start.max(running.refused).max(client.paused_until)))
         });
         running.filter(|(op, _)| matches!(op, Op::Write { .. })).map(|(_, began)| began).min()
     }

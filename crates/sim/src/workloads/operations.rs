@@ -83,6 +83,8 @@ pub(super) struct Running {
     pub(super) op: Op,
     pub(super) thread: usize,
     pub(super) start: u64,
+    /// When a node last refused it as overloaded.
+    pub(super) refused: u64,
     /// A task that is told what came of it; others are of a thread.
     pub(super) answer: Option<oneshot::Sender<Answer>>,
 }
@@ -164,7 +166,7 @@ fn submit(world: &mut World, index: usize, life: u64, id: SessionId, thread: usi
     let Some(session) = world.workloads.session(index, life, id) else { return };
     session.next_ticket += 1;
     let ticket = Ticket(session.next_ticket);
-    session.running.insert(ticket, Running { op, thread, start, answer: None });
+    session.running.insert(ticket, Running { op, thread, start, refused: 0, answer: None });
     if let Some(thread) = world.workloads.clients.get_mut(index).and_then(|c| c.threads.get_mut(thread)) {
         thread.busy = true;
     }
@@ -182,7 +184,7 @@ pub(super) fn operation_done(
     let now = world.now();
     world.report.note(if result.is_ok() { "answered" } else { "refused" }, ticket.0);
     let Some(session) = world.workloads.session(index, life, id) else { return };
-    let Some(Running { op, thread, start, answer }) = session.running.remove(&ticket) else { return };
+    let Some(Running { op, thread, start, answer, .. }) = session.running.remove(&ticket) else { return };
     if matches!(op, Op::Beside) {
         return;
     }

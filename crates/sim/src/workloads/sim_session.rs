@@ -511,7 +511,7 @@ fn fulfil(world: &mut World, who: Who, wish: Wish) {
             let Some(session) = world.workloads.session(who.index, who.life, who.id) else { return };
             session.next_ticket += 1;
             let ticket = Ticket(session.next_ticket);
-            session.running.insert(ticket, Running { op, thread: usize::MAX, start, answer: Some(answer) });
+            session.running.insert(ticket, Running { op, thread: usize::MAX, start, refused: 0, answer: Some(answer) });
             client::step_client(world, who.index, who.life, who.id, Event::Submit { ticket, file, operation });
         }
         Wish::Struck => {
