@@ -7,9 +7,10 @@ use crate::space::Space;
 use crate::txn::{Fault, Txn};
 use crate::view::{StateError, View};
 use crate::{
-    authority, cluster, completions, events, groups, identities, namespace, nodes, sessions, survivor, upgrade,
-    volumes, wishes,
+    authority, cluster, completions, events, groups, identities, namespace, nodes, provisioning, quota, sessions,
+    survivor, upgrade, volumes, wishes,
 };
+use weft_proto::provisioning::NewVolume;
 use weft_types::ErrorKind;
 
 /// Applies one committed command. Deterministic. A refused command writes nothing but its remembered reply.
@@ -70,9 +71,9 @@ fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Result<CommandReply, Fault>
         Command::ForceStale { pg, disk, loss_generation } => groups::force_stale(txn, *pg, *disk, *loss_generation),
 
         Command::CreateVolume { name, replicas, chunk_size, ack, pg_count } => {
-            let wish =
-                volumes::Wish { name, replicas: *replicas, chunk_size: *chunk_size, ack: *ack, pg_count: *pg_count };
-            volumes::create(txn, &wish)
+            let (replicas, chunk_size, ack, pg_count) = (*replicas, *chunk_size, *ack, *pg_count);
+            let (policy, quota) = Default::default();
+            volumes::create(txn, &NewVolume { name: name.clone(), replicas, chunk_size, ack, pg_count, policy, quota })
         }
         Command::DeleteVolume { name } => volumes::delete(txn, name),
         Command::PurgeVolume { volume, max_records } => volumes::purge(txn, *volume, *max_records),
@@ -134,6 +135,13 @@ fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Result<CommandReply, Fault>
         Command::PruneAgain => chores::prune_again(txn, chores::Again::All).map(|()| CommandReply::Done),
         Command::PruneWritten => {
             chores::prune_again(txn, chores::Again::BelowWrittenFiles).map(|()| CommandReply::Done)
+        }
+        Command::Provision(change) => provisioning::change(txn, change),
+        Command::DescribeDisk { node, disk, detected, label } => {
+            provisioning::describe_disk(txn, *node, *disk, *detected, *label)
+        }
+        Command::CountQuota { volume, max_files } => {
+            quota::count(txn, *volume, *max_files).map(|()| CommandReply::Done)
         }
         Command::ReclaimDone { volume, object, generation } => completions::done(txn, *volume, *object, *generation),
         Command::SizeRecovered { volume, inode, generation, end_bytes } => {

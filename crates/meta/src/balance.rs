@@ -11,6 +11,7 @@ pub use crate::placement::Wishes;
 use crate::groups::Liveness;
 use crate::mutants::{Mutant, planted};
 use crate::placement::{self, Candidate};
+use crate::policy::Fit;
 use crate::records::Balancing;
 use std::collections::{BTreeMap, BTreeSet};
 use weft_types::map::{ClusterMap, Member, MemberState, NodeState, PgRecord, VolumeState};
@@ -57,6 +58,7 @@ fn plan_at(pace: Pace, map: &ClusterMap, wishes: &Wishes, is_full: impl Fn(DiskI
     let is_there = |state| matches!(state, NodeState::Live | NodeState::Removed);
     let all_there = map.nodes.iter().all(|node| is_there(node.state)) && wishes.in_maintenance.is_empty();
     if planner.plan == Plan::default() && all_there && wishes.balancing == Balancing::Automatic {
+        planner.return_to_preferred();
         planner.spread();
         planner.level_out();
     }
@@ -154,10 +156,17 @@ impl Loads {
     }
 
     /// Disks for a new group: in as many failure domains as there are, and those that have least for their size. They are counted.
-    pub fn place(&mut self, candidates: &[Candidate], pg: PgId, replicas: u8) -> Vec<DiskId> {
+    pub fn place(
+        &mut self,
+        candidates: &[Candidate],
+        pg: PgId,
+        replicas: u8,
+        admits: impl Fn(&[&Candidate], &Candidate) -> bool,
+    ) -> Vec<DiskId> {
         let mut chosen: Vec<&Candidate> = Vec::new();
         while chosen.len() < usize::from(replicas) {
-            let free = candidates.iter().filter(|c| chosen.iter().all(|other| other.node != c.node));
+            let free =
+                candidates.iter().filter(|c| chosen.iter().all(|other| other.node != c.node) && admits(&chosen, c));
             let shared = |c: &Candidate| chosen.iter().filter(|other| other.domain == c.domain).count();
             let Some(next) = free.min_by_key(|c| (shared(c), self.order(pg, c))) else { break };
             self.count(pg.volume, next.disk);
@@ -265,19 +274,50 @@ impl<'m> Planner<'m> {
             if has > wants {
                 self.begin(pg, goes.or_else(|| self.least_needed(pg)), None);
             } else if has < wants || goes.is_some() {
-                let from = goes.filter(|_| has == wants);
-                let places = self.disks.iter().filter(|(to, takes_more)| *takes_more && Self::is_free(pg, from, to));
-                let places: Vec<&Candidate> = places.map(|(to, _)| to).collect();
-                if places.is_empty() {
+                if !self.replace(pg, &[goes.filter(|_| has == wants)], Fit::Tolerated) {
                     self.plan.without_place.push(pg.pg);
                 }
-                let free = places.into_iter().filter(|to| !self.busy.contains(&to.disk));
-                let best = free.min_by_key(|to| (self.shared(pg, from, &to.domain), self.loads.order(pg.pg, to)));
-                if let Some(to) = best.map(|to| to.disk) {
-                    self.begin(pg, from, Some(to));
+            } else {
+                let misplaced = self.members_that_fit(pg, Fit::Never);
+                if !misplaced.is_empty() && !self.replace(pg, &misplaced, Fit::Tolerated) {
+                    self.plan.without_place.push(pg.pg);
                 }
             }
         }
+    }
+
+    fn members_that_fit(&self, pg: &PgRecord, fit: Fit) -> Vec<Option<DiskId>> {
+        let disks = pg.members.iter().map(|member| member.disk);
+        disks.filter(|disk| self.wishes.policies.fit_of_member(pg, *disk) == fit).map(Some).collect()
+    }
+
+    /// Gives the group a disk that fits no worse than `worst`, in the place of one of `sources`. Whether there is such a disk, busy or not.
+    fn replace(&mut self, pg: &PgRecord, sources: &[Option<DiskId>], worst: Fit) -> bool {
+        let ways = sources.iter().flat_map(|from| {
+            let free = self.disks.iter().filter(|(to, takes_more)| *takes_more && Self::is_free(pg, *from, to));
+            free.map(|(to, _)| (self.wishes.policies.fit_instead_of(pg, *from, to.disk), *from, to))
+        });
+        let ways: Vec<(Fit, Option<DiskId>, &Candidate)> = ways.collect();
+        let Some(best_fit) = ways.iter().map(|(fit, ..)| *fit).min().filter(|fit| *fit <= worst) else { return false };
+        let free = ways.into_iter().filter(|(fit, _, to)| *fit == best_fit && !self.busy.contains(&to.disk));
+        let best = free.min_by_key(|(_, from, to)| (self.shared(pg, *from, &to.domain), self.loads.order(pg.pg, to)));
+        if let Some((from, to)) = best.map(|(_, from, to)| (from, to.disk)) {
+            self.begin(pg, from, Some(to));
+        }
+        true
+    }
+
+    /// Replicas that a repair or a drain has put on a disk of second choice.
+    fn return_to_preferred(&mut self) {
+        for pg in self.calm.clone() {
+            let tolerated = self.members_that_fit(pg, Fit::Tolerated);
+            self.replace(pg, &tolerated, Fit::Wanted);
+        }
+    }
+
+    /// Whether balancing may move the replica on `from` to this disk.
+    fn may_balance(&self, pg: &PgRecord, from: Option<DiskId>, to: &Candidate) -> bool {
+        Self::is_free(pg, from, to) && self.wishes.policies.fit_instead_of(pg, from, to.disk) == Fit::Wanted
     }
 
     /// One of two members in the same box. A move between its disks that was called off leaves such a pair.
@@ -287,12 +327,13 @@ impl<'m> Planner<'m> {
         twins.max_by_key(|disk| (self.wishes.drained.contains(disk), pg.primary != Some(*disk)))
     }
 
-    /// The member that a group can do without: one that shares its failure domain, then one whose disk has most; rather not who leads.
+    /// The member that a group can do without: one that its policy does not want, one that shares its failure domain, then one whose disk has most; rather not who leads.
     fn least_needed(&self, pg: &PgRecord) -> Option<DiskId> {
         let order = |member: &&Member| {
             let shared = self.domain_of(member).map_or(0, |domain| self.shared(pg, Some(member.disk), domain));
             let load = self.loads.in_volume(pg.pg.volume, member.disk);
-            (shared, pg.primary != Some(member.disk), load, placement::rank(pg.pg, member.disk))
+            let fit = self.wishes.policies.fit_of_member(pg, member.disk);
+            (fit, shared, pg.primary != Some(member.disk), load, placement::rank(pg.pg, member.disk))
         };
         pg.members.iter().max_by_key(order).map(|member| member.disk)
     }
@@ -308,7 +349,7 @@ impl<'m> Planner<'m> {
             let alone = self.disks.iter().filter(|(to, takes_more)| {
                 *takes_more
                     && !self.busy.contains(&to.disk)
-                    && Self::is_free(pg, Some(from), to)
+                    && self.may_balance(pg, Some(from), to)
                     && self.shared(pg, Some(from), &to.domain) == 0
             });
             if let Some(to) = alone.min_by_key(|(to, _)| self.loads.order(pg.pg, to)).map(|(to, _)| to.disk) {

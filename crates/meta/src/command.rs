@@ -15,8 +15,10 @@ use std::net::SocketAddr;
 use weft_proto::admin::TokenRole;
 use weft_proto::control::{ChangeSetRequest, RegisterNode};
 use weft_proto::namespace::{Mutation, NamespaceReply, RenameMode};
+use weft_proto::provisioning::ProvisioningChange;
 use weft_proto::snapshots::SnapshotChange;
 use weft_types::access::Rights;
+use weft_types::devices::{Detected, DeviceClass};
 use weft_types::map::{VolumeRecord, VolumeState};
 use weft_types::{
     AckMode, ChunkSize, ClusterId, DiskId, Epoch, ErrorKind, EventKind, FeatureLevel, HoldId, Incarnation, InodeNumber,
@@ -334,6 +336,20 @@ pub enum Command {
     },
     /// As `PruneAgain`, only below files that were written since their last prune.
     PruneWritten,
+    /// Reply: `Volume` or `Done`.
+    Provision(ProvisioningChange),
+    /// A `label` of `None` keeps the recorded one.
+    DescribeDisk {
+        node: NodeId,
+        disk: DiskId,
+        detected: Detected,
+        label: Option<DeviceClass>,
+    },
+    /// Adds the next files of the volume to its quota.
+    CountQuota {
+        volume: VolumeId,
+        max_files: u32,
+    },
 }
 
 impl Command {
@@ -366,6 +382,7 @@ impl Command {
             | Self::ForgetLayers { .. }
             | Self::PruneAgain => FeatureLevel::SNAPSHOTS,
             Self::PruneWritten => FeatureLevel::BOUNDED_LAYERS,
+            Self::Provision(_) | Self::DescribeDisk { .. } | Self::CountQuota { .. } => FeatureLevel::PROVISIONING,
             Self::Recovery(_) => FeatureLevel::CHECKED_RECOVERY,
             Self::KeepLeaver { .. } => FeatureLevel::REPLICA_COUNTS,
             _ => FeatureLevel(0),

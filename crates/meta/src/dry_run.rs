@@ -5,7 +5,7 @@ use crate::namespace::snapshots;
 use crate::space::Space;
 use crate::txn::{Fault, Txn};
 use crate::view::{StateError, View};
-use crate::volumes;
+use crate::{quota, volumes};
 use weft_types::{ErrorKind, Timestamp};
 
 /// Why the command would be refused.
@@ -31,8 +31,9 @@ pub fn refusal_of_rollback(
     path: &[Vec<u8>],
 ) -> Result<Option<ErrorKind>, StateError> {
     let mut txn = Txn::new(view, Timestamp::default());
-    let rolled = volumes::by_name(&txn, volume)
-        .and_then(|volume| snapshots::roll_back_to(&mut Space::new(&mut txn, volume.id), snapshot, path));
+    let rolled = volumes::by_name(&txn, volume).and_then(|volume| {
+        quota::within(&mut Space::new(&mut txn, volume.id), |space| snapshots::roll_back_to(space, snapshot, path))
+    });
     match rolled {
         Ok(()) => Ok(None),
         Err(Fault::Refused(why)) => Ok(Some(why)),

@@ -51,6 +51,9 @@
 //! | `2` volume object | the number of the last departure before the layer was made |
 //! | `3` volume object | the ctime and mtime of the file above when the layer was last pruned |
 //! | `4` volume object | the deleted layer into which this one was being lifted |
+//! | `5` volume | `QuotaRecord` |
+//! | `6` volume | volume and `VolumePolicy` |
+//! | `7` disk | disk and `DiskTraits` |
 //! | `Z` volume name | `Snapshot` |
 //! | `C` volume | how many snapshots it has |
 //! | `E` volume inode | (nothing): the inode belongs to a snapshot |
@@ -85,6 +88,9 @@ pub(crate) const LEAVING: &[u8] = b"W";
 pub(crate) const DRAINED: &[u8] = b"D";
 pub(crate) const IN_MAINTENANCE: &[u8] = b"M";
 pub(crate) const BALANCING: &[u8] = b"B";
+pub(crate) const QUOTAS: &[u8] = b"5";
+pub(crate) const POLICIES: &[u8] = b"6";
+pub(crate) const DISK_TRAITS: &[u8] = b"7";
 
 pub(crate) const IDENTITIES: &[u8] = b"I";
 pub(crate) const SUCCESSIONS: &[u8] = b"S";
@@ -122,7 +128,7 @@ pub(crate) enum Chore {
 }
 
 /// Letters under which a volume's own records lie, each followed by the volume id.
-pub(crate) const OF_VOLUME: &[u8] = b"efxizqbjyPKRWTYUFOQGZCEHXJ1234";
+pub(crate) const OF_VOLUME: &[u8] = b"efxizqbjyPKRWTYUFOQGZCEHXJ123456";
 
 fn key(letter: u8, parts: &[&[u8]]) -> Key {
     let mut key = Vec::with_capacity(1 + parts.iter().map(|p| p.len()).sum::<usize>());
@@ -330,6 +336,18 @@ pub(crate) fn pruned_at(volume: VolumeId, object: ObjectId) -> Key {
 
 pub(crate) fn abandoned_lift(volume: VolumeId, object: ObjectId) -> Key {
     key(b'4', &[&volume.0.to_be_bytes(), &object.0.to_be_bytes()])
+}
+
+pub(crate) fn quota(volume: VolumeId) -> Key {
+    key(b'5', &[&volume.0.to_be_bytes()])
+}
+
+pub(crate) fn policy(volume: VolumeId) -> Key {
+    key(b'6', &[&volume.0.to_be_bytes()])
+}
+
+pub(crate) fn disk_traits(disk: DiskId) -> Key {
+    key(b'7', &[&disk.0.to_be_bytes()])
 }
 
 pub(crate) fn chore(chore: Chore, volume: VolumeId, object: ObjectId) -> Key {

@@ -239,4 +239,24 @@ weft_types::planted_bugs! {
     LeakAbandonedLift,
     /// A lift that ends while its upper layer is being deleted leaves what it has moved there (design 8.4).
     LeakLiftBesideDeletion,
+    /// A volume that requires one class gets disks of any (design 12.1).
+    IgnoreClass,
+    /// A volume that requires encryption gets plain disks (design 12.1).
+    PlaceOnPlainDisk,
+    /// The first hard disk takes its share of a volume that was on SSDs (design 12.1).
+    LeaveFlashForHardDisk,
+    /// A disk takes replicas off SSDs before its node has described it (design 12.1).
+    BalanceToUndescribed,
+    /// A hard disk stays primary beside an SSD that is in sync (design 12.1).
+    LeadFromHardDisk,
+    /// A move that was planned under an earlier policy is carried out (design 12.1).
+    TrustStalePlan,
+    /// Space that a mount was granted behind the end of a file does not count, so two hosts get the last bytes (design 12.4).
+    GrantUncharged,
+    /// A volume over its quota refuses changes that take nothing more (design 12.4).
+    RefuseOverQuota,
+    /// Files that the count has yet to reach report their changes, and count twice (design 12.4).
+    CountAheadOfCursor,
+    /// A file that goes with its last close stays in the count (design 12.4).
+    KeepChargeOfDeleted,
 }

@@ -320,6 +320,7 @@ pub(crate) fn remove_disk(txn: &mut Txn<'_>, disk: DiskId) -> Result<CommandRepl
     }
     record.state = DiskState::Removed;
     txn.put(keys::disk(disk), &record)?;
+    txn.remove_all(&keys::disk_traits(disk), 1)?;
     txn.remove(keys::drained(disk));
     txn.record_event(record.node, EventKind::DiskRemoved, format!("disk {disk} of node {} is removed", record.node))?;
     txn.touch_map()?;

@@ -6,6 +6,7 @@
 //! Source: Mosharaf, "weighted rendezvous hashing" as used by Ceph's straw2 buckets: each disk draws -ln(u)/weight, the
 //! smallest wins.
 
+use crate::policy::{Fit, Policies};
 use crate::records::Balancing;
 use std::collections::{BTreeMap, BTreeSet};
 use weft_types::map::{ClusterMap, DiskRecord, DiskState, Member, NodeRecord, NodeState, PgRecord};
@@ -20,6 +21,7 @@ pub struct Wishes {
     pub drained: BTreeSet<DiskId>,
     pub in_maintenance: BTreeSet<NodeId>,
     pub balancing: Balancing,
+    pub policies: Policies,
 }
 
 impl Wishes {
@@ -69,28 +71,46 @@ pub fn domain_of(node: &NodeRecord) -> String {
 /// Disks for a new group, best first; fewer than `replicas` when there are not enough nodes.
 #[must_use]
 pub fn choose(candidates: &[Candidate], pg: PgId, replicas: u8) -> Vec<DiskId> {
+    choose_admitted(candidates, pg, replicas, |_, _| true)
+}
+
+/// The same among the disks that `admits` lets join those chosen so far.
+pub(crate) fn choose_admitted(
+    candidates: &[Candidate],
+    pg: PgId,
+    replicas: u8,
+    admits: impl Fn(&[&Candidate], &Candidate) -> bool,
+) -> Vec<DiskId> {
     let mut chosen: Vec<&Candidate> = Vec::new();
     while chosen.len() < usize::from(replicas) {
-        let Some(next) = best(candidates, pg, &chosen) else { break };
+        let Some(next) = best(candidates.iter().filter(|c| admits(&chosen, c)), pg, &chosen) else { break };
         chosen.push(next);
     }
     chosen.iter().map(|c| c.disk).collect()
 }
 
 /// The best further disk beside `taken`: in the domain with the fewest of them, then the smallest draw.
-fn best<'c>(candidates: &'c [Candidate], pg: PgId, taken: &[&Candidate]) -> Option<&'c Candidate> {
-    let free = candidates.iter().filter(|c| taken.iter().all(|t| t.node != c.node));
+fn best<'c>(candidates: impl Iterator<Item = &'c Candidate>, pg: PgId, taken: &[&Candidate]) -> Option<&'c Candidate> {
+    let free = candidates.filter(|c| taken.iter().all(|t| t.node != c.node));
     free.min_by_key(|c| (taken.iter().filter(|t| t.domain == c.domain).count(), draw(pg, c), c.disk))
 }
 
-/// A disk to take the place of a dead member, in a box that has none of `others`.
+/// A disk to take the place of a dead member, in a box that has none of `others`. `staying` are the members whose classes count.
 #[must_use]
-pub fn choose_spare(map: &ClusterMap, wishes: &Wishes, pg: &PgRecord, others: &[&Member]) -> Option<DiskId> {
+pub fn choose_spare(
+    map: &ClusterMap,
+    wishes: &Wishes,
+    pg: &PgRecord,
+    others: &[&Member],
+    staying: &[DiskId],
+) -> Option<DiskId> {
     let all = candidates(&map.nodes, &map.disks);
     let taken: Vec<&Candidate> = all.iter().filter(|c| others.iter().any(|member| member.node == c.node)).collect();
-    let fresh: Vec<Candidate> =
-        all.iter().filter(|c| pg.member(c.disk).is_none() && wishes.welcomes(c.disk, c.node)).cloned().collect();
-    best(&fresh, pg.pg, &taken).map(|c| c.disk)
+    [Fit::Wanted, Fit::Tolerated].into_iter().find_map(|fit| {
+        let fresh = all.iter().filter(|c| pg.member(c.disk).is_none() && wishes.welcomes(c.disk, c.node));
+        let fitting = fresh.filter(|c| wishes.policies.fit(pg, staying.iter().copied(), c.disk) == fit);
+        best(fitting, pg.pg, &taken).map(|c| c.disk)
+    })
 }
 
 /// -log2(u) / weight, in fixed point.

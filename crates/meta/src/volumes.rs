@@ -8,41 +8,33 @@ use crate::features::feature_level;
 use crate::groups::{self, Leavers, Liveness, Reign, minimum};
 use crate::keys;
 use crate::mutants::{Mutant, planted};
-use crate::placement::{self, PrimaryLoad};
+use crate::placement::{self, Candidate, PrimaryLoad};
 use crate::records::{Balancing, NodeEntry, SessionRecord};
-use crate::space;
 use crate::txn::{Fault, Txn};
 use crate::wishes::wishes;
+use crate::{provisioning, quota, space};
+use weft_proto::provisioning::NewVolume;
+use weft_types::devices::{ClassRule, VolumePolicy};
 use weft_types::limits::{MAX_PGS_PER_VOLUME, MAX_REPLICAS, MAX_VOLUMES};
 use weft_types::map::{DiskRecord, Member, MemberState, NodeRecord, PgRecord, VolumeRecord, VolumeState};
 use weft_types::{
-    AckMode, ChunkSize, DiskId, Epoch, ErrorKind, EventKind, FeatureLevel, LossGeneration, MapVersion, NodeId, PgId,
-    SetVersion, VolumeId,
+    DiskId, Epoch, ErrorKind, EventKind, FeatureLevel, LossGeneration, MapVersion, NodeId, PgId, SetVersion, VolumeId,
 };
 
-pub(crate) struct Wish<'c> {
-    pub name: &'c str,
-    pub replicas: u8,
-    pub chunk_size: ChunkSize,
-    pub ack: AckMode,
-    pub pg_count: u16,
-}
-
-pub(crate) fn create(txn: &mut Txn<'_>, wish: &Wish<'_>) -> Result<CommandReply, Fault> {
+pub(crate) fn create(txn: &mut Txn<'_>, wish: &NewVolume) -> Result<CommandReply, Fault> {
     check(txn, wish)?;
     let nodes: Vec<NodeRecord> = txn.all::<NodeEntry>(keys::NODES)?.into_iter().map(|n| n.record).collect();
     let disks: Vec<DiskRecord> = txn.all(keys::DISKS)?;
     let mut candidates = placement::candidates(&nodes, &disks);
-    let wishes = wishes(txn)?;
+    let mut wishes = wishes(txn)?;
     candidates.retain(|c| wishes.welcomes(c.disk, c.node));
-    let usable = usable_nodes(&candidates);
-    if usable < usize::from(wish.replicas) {
-        return Err(too_few_nodes(wish.replicas, usable).into());
+    if let Some(shortage) = wishes.policies.supply(wish.policy, wish.replicas, &candidates).shortage() {
+        return Err(ErrorKind::Invalid(shortage).into());
     }
     let id = VolumeId(u32::try_from(txn.count_up(keys::LAST_VOLUME)?).map_err(|_| ErrorKind::NoSpace)?);
     let record = VolumeRecord {
         id,
-        name: wish.name.to_owned(),
+        name: wish.name.clone(),
         replicas: wish.replicas,
         min_in_sync: minimum(wish.replicas),
         chunk_size: wish.chunk_size,
@@ -56,25 +48,32 @@ pub(crate) fn create(txn: &mut Txn<'_>, wish: &Wish<'_>) -> Result<CommandReply,
     let mut loads = Loads::of(groups.iter());
     let balancing = if acts_as_protocol_4(txn)? { Balancing::Off } else { wishes.balancing };
     let of_disk = |disk: DiskId| candidates.iter().find(|c| c.disk == disk).map(|c| c.node);
+    wishes.policies.volumes.insert(id, wish.policy);
+    let supply = wishes.policies.supply(wish.policy, wish.replicas, &candidates);
+    let admits = |chosen: &[&Candidate], next: &Candidate| supply.admits(chosen, next);
     for index in 0..wish.pg_count {
         let pg = PgId { volume: id, index };
         let chosen = match balancing {
-            Balancing::Automatic => loads.place(&candidates, pg, wish.replicas),
-            Balancing::Off => placement::choose(&candidates, pg, wish.replicas),
+            Balancing::Automatic => loads.place(&supply.candidates, pg, wish.replicas, admits),
+            Balancing::Off => placement::choose_admitted(&supply.candidates, pg, wish.replicas, admits),
         };
         let placed: Vec<(DiskId, NodeId)> = chosen.iter().filter_map(|d| Some((*d, of_disk(*d)?))).collect();
-        let group = new_group(&record, pg, &placed, &nodes, load.take(pg, &placed));
+        let mut leaders = placed.clone();
+        leaders.retain(|(disk, _)| wishes.policies.may_lead(id, *disk));
+        let group = new_group(&record, pg, &placed, &nodes, load.take(pg, &leaders));
         txn.put(keys::group(pg), &PgRecord { epoch_since: version, ..group })?;
     }
     txn.put(keys::volume(id), &record)?;
-    txn.put(keys::volume_name(wish.name), &id)?;
+    txn.put(keys::volume_name(&wish.name), &id)?;
     space::make_root(txn, id)?;
     txn.record_event(NodeId(0), EventKind::VolumeCreated, format!("volume {} is created", wish.name))?;
+    provisioning::store_policy(txn, id, wish.policy)?;
+    quota::set(txn, &record, wish.quota)?;
     Ok(CommandReply::Volume(record))
 }
 
-fn check(txn: &Txn<'_>, wish: &Wish<'_>) -> Result<(), Fault> {
-    check_label(wish.name, "a volume name")?;
+fn check(txn: &Txn<'_>, wish: &NewVolume) -> Result<(), Fault> {
+    check_label(&wish.name, "a volume name")?;
     let invalid = |text: String| Err(Fault::Refused(ErrorKind::Invalid(text)));
     if wish.replicas == 0 {
         return invalid("a volume has at least 1 replica, not 0".to_owned());
@@ -85,7 +84,7 @@ fn check(txn: &Txn<'_>, wish: &Wish<'_>) -> Result<(), Fault> {
     if wish.pg_count == 0 || wish.pg_count > MAX_PGS_PER_VOLUME {
         return invalid(format!("a volume has 1 to {MAX_PGS_PER_VOLUME} placement groups, not {}", wish.pg_count));
     }
-    if txn.fetch::<VolumeId>(&keys::volume_name(wish.name))?.is_some() {
+    if txn.fetch::<VolumeId>(&keys::volume_name(&wish.name))?.is_some() {
         return Err(ErrorKind::Exists.into());
     }
     if txn.all::<VolumeRecord>(keys::VOLUMES)?.len() >= MAX_VOLUMES {
@@ -134,10 +133,8 @@ pub(crate) fn set_replicas(txn: &mut Txn<'_>, name: &str, replicas: u8) -> Resul
     if replicas == 0 || replicas > MAX_REPLICAS {
         return Err(ErrorKind::Invalid(format!("a volume has 1 to {MAX_REPLICAS} replicas, not {replicas}")).into());
     }
-    let nodes: Vec<NodeRecord> = txn.all::<NodeEntry>(keys::NODES)?.into_iter().map(|n| n.record).collect();
-    let usable = usable_nodes(&placement::candidates(&nodes, &txn.all::<DiskRecord>(keys::DISKS)?));
-    if replicas > volume.replicas && usable < usize::from(replicas) {
-        return Err(too_few_nodes(replicas, usable).into());
+    if replicas > volume.replicas {
+        check_supply(txn, provisioning::policies(txn)?.of(volume.id), replicas)?;
     }
     let before = std::mem::replace(&mut volume.replicas, replicas);
     if before == replicas {
@@ -175,14 +172,15 @@ pub(crate) fn set_replicas(txn: &mut Txn<'_>, name: &str, replicas: u8) -> Resul
     Ok(CommandReply::Volume(volume))
 }
 
-fn usable_nodes(candidates: &[placement::Candidate]) -> usize {
-    candidates.iter().map(|candidate| candidate.node).collect::<std::collections::BTreeSet<_>>().len()
-}
-
-fn too_few_nodes(replicas: u8, usable: usize) -> ErrorKind {
-    ErrorKind::Invalid(format!(
-        "{replicas} replicas need {replicas} live nodes with an active disk, there are {usable}"
-    ))
+/// Refuses a policy that the live disks cannot satisfy.
+pub(crate) fn check_supply(txn: &Txn<'_>, mut policy: VolumePolicy, replicas: u8) -> Result<(), Fault> {
+    if policy.classes == ClassRule::PreferSsd {
+        policy.classes = ClassRule::Any;
+    }
+    let nodes: Vec<NodeRecord> = txn.all::<NodeEntry>(keys::NODES)?.into_iter().map(|n| n.record).collect();
+    let candidates = placement::candidates(&nodes, &txn.all::<DiskRecord>(keys::DISKS)?);
+    let shortage = provisioning::policies(txn)?.supply(policy, replicas, &candidates).shortage();
+    shortage.map_or(Ok(()), |shortage| Err(ErrorKind::Invalid(shortage).into()))
 }
 
 /// A volume by its name.

@@ -23,6 +23,7 @@ pub(crate) fn wishes(view: &dyn View) -> Result<Wishes, StateError> {
         drained: fetch_all::<DiskId>(view, keys::DRAINED, usize::MAX)?.into_iter().collect(),
         in_maintenance: fetch_all::<NodeId>(view, keys::IN_MAINTENANCE, usize::MAX)?.into_iter().collect(),
         balancing: fetch(view, keys::BALANCING)?.unwrap_or_default(),
+        policies: crate::provisioning::policies(view)?,
     })
 }
 

@@ -3,6 +3,7 @@
 use crate::check::{CheckAction, CheckReport, Holdings, SavedMap};
 use crate::control::FileUse;
 use crate::events::TypedEvent;
+use crate::provisioning::{NewDisk, Provisioning, ProvisioningChange};
 use crate::scrub::{ReplicaScrub, ScrubAction};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -167,6 +168,12 @@ pub enum AdminRequest {
         volume: VolumeId,
         action: ScrubAction,
     },
+    /// Answered by `Provisioning`.
+    Provisioning,
+    /// Answered by `Volume` or `Done`.
+    Provision(ProvisioningChange),
+    /// As `AddDisk`, with a class or a journal directory.
+    AddDiskWith(NewDisk),
 }
 
 /// Reads the chunks of a replica from `from` on, as many as fit one request, and checks each block against its checksum.
@@ -205,6 +212,8 @@ pub enum DryRun {
     DeleteVolume { name: String },
     RevokeIdentity { member: String, key: Option<KeyId> },
     RollBack { volume: String, snapshot: String, path: Vec<Vec<u8>> },
+    Provision(ProvisioningChange),
+    AddDiskWith(NewDisk),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -260,6 +269,7 @@ pub enum AdminReply {
     TypedEvents(Vec<TypedEvent>),
     Verified(Verified),
     Scrub(Vec<ReplicaScrub>),
+    Provisioning(Box<Provisioning>),
 }
 
 /// What programs did through a mount in the last `over_ms`.

@@ -2,15 +2,18 @@
 //!
 //! Any node accepts these; one that does not lead the metadata group answers `NotLeader` with what it knows.
 
+use crate::admin::{AdminRequest, DryRun};
 use crate::names::{LeasedRequest, NameLease, NamesVersion, Tenant};
 use crate::namespace::{Mutation, NamespaceReply, Notice, Query};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use weft_types::access::Access;
+use weft_types::devices::{Detected, DeviceClass};
 use weft_types::map::ClusterMap;
 use weft_types::{
-    AuthorityId, DiskId, Epoch, ErrorKind, EventKind, Incarnation, InodeNumber, LossGeneration, MapVersion, NodeId,
-    ObjectId, PgId, RequestNumber, SessionId, SetVersion, StartId, Timestamp, TruncateGeneration, VolumeId,
+    AuthorityId, DiskId, Epoch, ErrorKind, EventKind, FeatureLevel, Incarnation, InodeNumber, LossGeneration,
+    MapVersion, NodeId, ObjectId, PgId, RequestNumber, SessionId, SetVersion, StartId, Timestamp, TruncateGeneration,
+    VolumeId,
 };
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -162,9 +165,33 @@ pub enum ControlRequest {
         kind: EventKind,
         what: String,
     },
+    /// What a node has found out about one of its disks, or one that it is about to add. A `label` of `None` keeps the recorded one.
+    DescribeDisk {
+        node: NodeId,
+        disk: DiskId,
+        detected: Detected,
+        label: Option<DeviceClass>,
+    },
 }
 
 impl ControlRequest {
+    /// What a node has to know to decode the request, where no older form of it exists.
+    #[must_use]
+    pub const fn needs(&self) -> FeatureLevel {
+        match self {
+            Self::Query { query: Query::OwnLayers { .. }, .. } => FeatureLevel::BOUNDED_LAYERS,
+            Self::DescribeDisk { .. }
+            | Self::Query { query: Query::Quota, .. }
+            | Self::Admin(
+                AdminRequest::Provisioning
+                | AdminRequest::Provision(_)
+                | AdminRequest::AddDiskWith(_)
+                | AdminRequest::DryRun(DryRun::Provision(_) | DryRun::AddDiskWith(_)),
+            ) => FeatureLevel::PROVISIONING,
+            _ => FeatureLevel(0),
+        }
+    }
+
     /// The request as every release knows it, and who wants a lease with its answer.
     #[must_use]
     pub fn without_lease(self) -> (Self, Option<Tenant>) {
@@ -211,6 +238,7 @@ impl ControlRequest {
             | Self::AnotherKey { .. }
             | Self::KeyAge
             | Self::DiskAdded { .. }
+            | Self::DescribeDisk { .. }
             | Self::Join(_) => None,
         }
     }
@@ -248,6 +276,7 @@ impl ControlRequest {
             | Self::AnotherKey { .. }
             | Self::KeyAge
             | Self::DiskAdded { .. }
+            | Self::DescribeDisk { .. }
             | Self::Join(_) => None,
         }
     }

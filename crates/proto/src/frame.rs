@@ -69,6 +69,8 @@ pub enum Service {
     ReplicationBundle = 6,
     /// One-way: a [`weft_types::shard::ShardFacts`], first on a link and again when it changes.
     Shard = 7,
+    /// A call between data ports, with any payload. The reply is the callee's address on the replication network, if it has one.
+    Probe = 8,
 }
 
 impl Service {
@@ -82,6 +84,7 @@ impl Service {
             5 => Self::Join,
             6 => Self::ReplicationBundle,
             7 => Self::Shard,
+            8 => Self::Probe,
             _ => return None,
         })
     }

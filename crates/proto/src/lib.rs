@@ -17,6 +17,7 @@ pub mod hello;
 pub mod names;
 pub mod namespace;
 pub mod protocol4;
+pub mod provisioning;
 #[cfg(test)]
 mod released;
 pub mod replication;

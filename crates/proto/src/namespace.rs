@@ -344,6 +344,8 @@ pub enum Query {
     OwnLayers {
         inode: InodeNumber,
     },
+    /// Answer: `Quota`. Only for a node that knows [`weft_types::FeatureLevel::PROVISIONING`].
+    Quota,
 }
 
 /// A file as data operations need it.
@@ -417,4 +419,5 @@ pub enum NamespaceReply {
     Hold(Option<HoldState>),
     Snapshots(Vec<Snapshot>),
     OwnLayers(OwnLayers),
+    Quota(Option<weft_types::quota::Quota>),
 }

@@ -163,6 +163,11 @@ pub enum Message {
     Withdrawn {
         epoch: Epoch,
     },
+    /// To a primary's node, about the sender's whole disk: leave so much time between writes to it. Holds for a second. Only at
+    /// [`weft_types::FeatureLevel::EXTERNAL_JOURNALS`].
+    JournalPressure {
+        spacing_us: u32,
+    },
 }
 
 /// What a member promises with, and what its log is.

@@ -112,6 +112,11 @@ pub enum EventKind {
     ReplicaOutvoted,
     /// The scrub found replicas that differ, and cannot tell which is right.
     ReplicasDiffer,
+    /// A disk's class or encryption state differs from what was recorded.
+    DiskTraitsChanged,
+    /// The classes or the encryption that a volume requires of its disks.
+    VolumePolicyChanged,
+    VolumeQuotaChanged,
 }
 
 impl EventKind {
@@ -193,8 +198,17 @@ impl EventKind {
             | Self::RecoveryDroppedVolume
             | Self::VolumeChecked
             | Self::VolumeHasBlockedFiles
+            | Self::DiskTraitsChanged
+            | Self::VolumePolicyChanged
+            | Self::VolumeQuotaChanged
             | Self::BlockedFilesAccepted => None,
         }
+    }
+
+    /// Whether a release that knows `features` can decode the kind.
+    #[must_use]
+    pub fn is_known_at(self, features: crate::FeatureLevel) -> bool {
+        features >= crate::FeatureLevel::PROVISIONING || (self as u8) < Self::DiskTraitsChanged as u8
     }
 
     /// Whether the event is about one placement group. A failure causes such an event in many groups at once.

@@ -51,8 +51,14 @@ impl FeatureLevel {
     pub const COMPRESSED_WRITES: Self = Self(14);
     /// Snapshots and rollbacks leave out the services of gateways (decision 0062).
     pub const GATEWAYS: Self = Self(14);
+    /// Disks have a class and an encryption state; volumes have a placement policy and a quota (decision 0063).
+    pub const PROVISIONING: Self = Self(15);
+    /// A disk may have its journal on another device, and its node paces the writers (decision 0063).
+    pub const EXTERNAL_JOURNALS: Self = Self(15);
+    /// A node answers probes, which also carry its address on the replication network (decision 0063).
+    pub const REPLICATION_NETWORK: Self = Self(15);
     /// All that this release knows.
-    pub const KNOWN: Self = Self::BOUNDED_LAYERS;
+    pub const KNOWN: Self = Self::PROVISIONING;
 }
 
 impl fmt::Display for FeatureLevel {

@@ -88,7 +88,7 @@ impl Planner<'_> {
         let member = Some(from.disk);
         let may_go = |pg: &PgRecord| {
             !self.moving.contains(&pg.pg)
-                && Self::is_free(pg, member, to)
+                && self.may_balance(pg, member, to)
                 && self.shared(pg, member, &to.domain) <= self.shared(pg, member, &from.domain)
         };
         let better = |group: &usize| {

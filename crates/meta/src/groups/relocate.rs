@@ -9,6 +9,7 @@ use super::{load, store};
 use crate::command::{CommandReply, SetRefusal};
 use crate::keys;
 use crate::mutants::{Mutant, planted};
+use crate::policy::Fit;
 use crate::records::Leaving;
 use crate::txn::{Fault, Txn};
 use crate::view::StateError;
@@ -59,6 +60,7 @@ pub(crate) fn relocate(
         if before.members.iter().any(|m| m.disk == to || shares_node(m)) {
             return Err(SetRefusal::UnfitSpare(to).into());
         }
+        check_policy(txn, &before, to)?;
         after.members.push(Member { disk: to, node, incarnation, state: MemberState::Incomplete });
     }
     if let Some(from) = from {
@@ -70,6 +72,15 @@ pub(crate) fn relocate(
     settle(&mut after, &live, from, Reign::Keep);
     store(txn, &before, after)?;
     Ok(CommandReply::SetChanged { map_version: txn.pending_map_version()? })
+}
+
+/// The policy, or the disk's traits, may have changed since the leader chose the disk.
+pub(super) fn check_policy(txn: &Txn<'_>, pg: &PgRecord, disk: DiskId) -> Result<(), Fault> {
+    let fit = crate::provisioning::policies(txn)?.fit(pg, std::iter::empty(), disk);
+    if fit == Fit::Never && !planted(Mutant::TrustStalePlan) {
+        return Err(SetRefusal::UnfitSpare(disk).into());
+    }
+    Ok(())
 }
 
 pub(crate) fn keep_leaver(txn: &mut Txn<'_>, pg: PgId, set_version: SetVersion) -> Result<CommandReply, Fault> {

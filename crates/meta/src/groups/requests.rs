@@ -338,6 +338,7 @@ pub(crate) fn replace_member(
     if before.member(spare).is_some() || others.iter().any(|member| member.node == node) {
         return Err(SetRefusal::UnfitSpare(spare).into());
     }
+    super::relocate::check_policy(txn, &before, spare)?;
     let mut after = before.clone();
     // A dead member that is out of the set makes room; one that the minimum keeps in it stays until the promotion.
     after.members.retain(|m| m.disk != dead || m.is_in_sync());

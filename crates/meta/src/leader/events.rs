@@ -40,6 +40,8 @@ pub struct Facts {
     pub layers: LayerFacts,
     /// Volumes whose groups get no primary until more nodes are back after a recovery.
     pub awaiting_nodes: BTreeSet<VolumeId>,
+    /// Volumes whose files are still being added up for a new quota.
+    pub counting_quotas: Vec<VolumeId>,
 }
 
 impl Facts {

@@ -77,7 +77,10 @@ impl GroupWatch {
             let dead = pg.members.iter().filter(|m| !live.is_live(m)).filter(due);
             let mut pairs = dead.filter_map(|member| {
                 let others = in_the_way(pg, member, live, facts.features);
-                Some((member.disk, placement::choose_spare(&facts.map, &facts.wishes, pg, &others)?))
+                let leaving = facts.wishes.leaving.get(&pg.pg);
+                let staying = pg.members.iter().filter(|m| live.is_live(m) && Some(&m.disk) != leaving);
+                let staying: Vec<DiskId> = staying.map(|m| m.disk).collect();
+                Some((member.disk, placement::choose_spare(&facts.map, &facts.wishes, pg, &others, &staying)?))
             });
             if let Some((dead, spare)) = pairs.next() {
                 let command = Command::ReplaceMember { pg: pg.pg, set_version: pg.set_version, dead, spare };

@@ -59,6 +59,7 @@ pub(super) fn moves(facts: &Facts, live: &Liveness) -> Vec<Command> {
         let better = |pg: &PgRecord| {
             let from = pg.primary_member()?.node;
             let others = pg.members.iter().filter(may_lead).filter(|member| member.node != from);
+            let others = others.filter(|member| facts.wishes.policies.may_lead(pg.pg.volume, member.disk));
             let best = others.map(|member| (led.gain(pg, from, member.node), member.disk, member.node)).max()?;
             (best.0 > 0).then_some((best.0, pg.pg, best.1, from, best.2))
         };

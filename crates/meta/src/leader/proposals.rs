@@ -30,6 +30,7 @@ pub(super) enum Topic {
     Forget(VolumeId),
     PruneAgain,
     KeepLeaver(PgId),
+    CountQuota(VolumeId),
 }
 
 #[derive(Debug, Default)]

@@ -39,6 +39,7 @@ impl Relocations {
             return;
         }
         keep_needed_leavers(facts, propose);
+        lead_from_ssds(facts, live, propose);
         // Boxes that join one after the other are waited for, so that nothing moves twice.
         let settled = now.since(self.there_since(facts, now)) >= BALANCE_AFTER;
         let balancing = if settled { facts.wishes.balancing } else { Balancing::Off };
@@ -85,6 +86,23 @@ fn keep_needed_leavers(facts: &Facts, propose: &mut Proposer<'_>) {
             !is_replaced(pg, facts.wishes.leaving.get(&pg.pg).copied()) && pg.members.iter().all(Member::is_level);
         if nobody_comes && !planted(Mutant::LeaveForEver) {
             propose.propose(Topic::KeepLeaver(pg.pg), Command::KeepLeaver { pg: pg.pg, set_version: pg.set_version });
+        }
+    }
+}
+
+/// After a failover or a move, an SSD takes the lead back from a hard disk.
+fn lead_from_ssds(facts: &Facts, live: &Liveness, propose: &mut Proposer<'_>) {
+    let wishes = &facts.wishes;
+    for pg in facts.map.pgs.iter().filter(|pg| pg.pending_move.is_none() && pg.levelled_epoch == pg.epoch) {
+        let may_lead = |disk: DiskId| wishes.policies.may_lead(pg.pg.volume, disk);
+        if pg.primary.is_none_or(may_lead) {
+            continue;
+        }
+        let stays =
+            |m: &Member| wishes.leaving.get(&pg.pg) != Some(&m.disk) && !wishes.in_maintenance.contains(&m.node);
+        if let Some(to) = pg.members.iter().find(|m| may_lead(m.disk) && m.is_level() && live.is_live(m) && stays(m)) {
+            let (pg, epoch, set_version, to) = (pg.pg, pg.epoch, pg.set_version, to.disk);
+            propose.propose(Topic::HandOver(pg, epoch), Command::MovePrimary { pg, epoch, set_version, to });
         }
     }
 }

@@ -100,6 +100,10 @@ impl Work {
         self.run_sizes(facts, now, propose);
         self.layers.run(facts, nodes, now, propose);
         self.graces.run(facts.unnamed, now, propose);
+        for &volume in &facts.counting_quotas {
+            let command = Command::CountQuota { volume, max_files: crate::quota::COUNT_PAGE };
+            propose.propose_every(PURGE_PAUSE, Topic::CountQuota(volume), command);
+        }
         for volume in facts.map.volumes.iter().filter(|v| v.state == VolumeState::Deleting) {
             let command = Command::PurgeVolume { volume: volume.id, max_records: MAX_PURGE_RECORDS };
             propose.propose_every(PURGE_PAUSE, Topic::Purge(volume.id), command);

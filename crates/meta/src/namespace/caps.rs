@@ -18,11 +18,12 @@ use weft_types::{ErrorKind, InodeNumber, SessionId};
 
 /// How far a holder may extend that asks for `end_bytes`: further than it asked, so that it asks seldom.
 pub(super) fn room_for(space: &Space<'_, '_>, number: InodeNumber, end_bytes: u64) -> Result<u64, Fault> {
+    let most = crate::quota::max_grant_bytes(space, number, end_bytes)?;
     if let Some(limit) = small::limit_bytes(space, number)?.filter(|limit| end_bytes <= *limit) {
-        return Ok(limit);
+        return Ok(limit.min(most));
     }
     let room = (end_bytes / 4).clamp(SIZE_CAP_ROOM_MIN, SIZE_CAP_ROOM_MAX);
-    Ok(end_bytes.saturating_add(room).min(MAX_FILE_BYTES))
+    Ok(end_bytes.saturating_add(room).min(MAX_FILE_BYTES).min(most))
 }
 
 /// Whether nobody holds the cap and the size is known.

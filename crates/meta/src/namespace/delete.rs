@@ -5,7 +5,7 @@ use crate::records::{InodeBody, InodeRecord, ReclaimWhat};
 use crate::space::{Space, small};
 use crate::txn::Fault;
 use crate::view::View as _;
-use crate::{findings, keys, layers, reclaim};
+use crate::{findings, keys, layers, quota, reclaim};
 use weft_types::InodeNumber;
 
 /// Stores an inode that lost a link or an open; one that has neither goes for good.
@@ -13,6 +13,9 @@ pub(super) fn store_or_drop(space: &mut Space<'_, '_>, number: InodeNumber, inod
     let wanted = inode.open_sessions > 0 && !planted(Mutant::DropOpenFile);
     if inode.links > 0 || wanted {
         return space.store(number, inode);
+    }
+    if !planted(Mutant::KeepChargeOfDeleted) {
+        quota::account(space, number, None)?;
     }
     space.txn.remove(keys::inode(space.volume, number));
     if inode.xattrs > 0 {

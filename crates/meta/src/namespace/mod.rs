@@ -28,9 +28,9 @@ pub(crate) use opens::{Ending, release};
 pub use query::{query, size_holder, truncation_unknown_to};
 
 use crate::features::feature_level;
-use crate::locks;
 use crate::space::Space;
 use crate::txn::{Fault, Txn};
+use crate::{locks, quota};
 use weft_proto::namespace::{Mutation, NO_NAME, NamespaceReply, OtherSessions, Room};
 use weft_types::{FeatureLevel, RequestNumber, SessionId, VolumeId};
 
@@ -46,7 +46,7 @@ pub(crate) fn mutate(
     snapshots::guard::check(&space, session, mutation)?;
     crate::findings::guard(&space, mutation)?;
     match mutation {
-        Mutation::Snapshots(change) => snapshots::change(&mut space, session, change),
+        Mutation::Snapshots(change) => quota::within(&mut space, |space| snapshots::change(space, session, change)),
         Mutation::Create { parent, name, new, mode, credentials, open } => {
             let wish = create::Wish { name, new, mode: *mode, credentials: *credentials };
             if name == NO_NAME && *open && feature_level(space.txn)? >= FeatureLevel::LAYERS {
@@ -70,7 +70,9 @@ pub(crate) fn mutate(
                 (rename::Place { parent: *parent, name }, rename::Place { parent: *new_parent, name: new_name });
             rename::rename(&mut space, from, to, *mode)
         }
-        Mutation::SetAttributes { inode, change } => attributes::set(&mut space, session, *inode, change),
+        Mutation::SetAttributes { inode, change } => {
+            quota::within(&mut space, |space| attributes::set(space, session, *inode, change))
+        }
         Mutation::FinishTruncate { inode, generation } => {
             crate::reclaim::finish_cut(space.txn, volume, *inode, *generation)?;
             Ok(NamespaceReply::Done)
@@ -80,7 +82,9 @@ pub(crate) fn mutate(
             let known = attributes::KnownSize { generation, size_bytes, modified, room: *room };
             attributes::commit_size(&mut space, session, *inode, known)
         }
-        Mutation::AcquireSizeCap { inode, end_bytes } => caps::acquire(&mut space, session, *inode, *end_bytes),
+        Mutation::AcquireSizeCap { inode, end_bytes } => {
+            quota::within(&mut space, |space| caps::acquire(space, session, *inode, *end_bytes))
+        }
         Mutation::ReleaseSizeCap { inode, generation, size_bytes, modified } => {
             let (generation, size_bytes, modified) = (*generation, *size_bytes, *modified);
             let known = attributes::KnownSize { generation, size_bytes, modified, room: Room::GiveBack };

@@ -86,6 +86,7 @@ fn answer(view: &dyn View, volume: VolumeId, query: &Query) -> Result<NamespaceR
             let InodeRecord { object, size_bytes, .. } = load(view, volume, *inode)?;
             Ok(NamespaceReply::OwnLayers(layers::own::own_layers(view, volume, object, size_bytes)?))
         }
+        Query::Quota => Ok(NamespaceReply::Quota(crate::quota::of(view, volume)?)),
         Query::Hold { session } => Ok(NamespaceReply::Hold(snapshots::hold::state(view, volume, *session)?)),
         Query::Snapshots { after } => Ok(NamespaceReply::Snapshots(snapshots::page(view, volume, after)?)),
         Query::VolumeUsage => {

@@ -9,17 +9,18 @@ use super::record::RecoveryRecord;
 use crate::codec::{fetch, fetch_all};
 use crate::features::map_version;
 use crate::mutants::{Mutant, planted};
+use crate::policy::Policies;
 use crate::records::{ClusterRecord, IdentityRecord, NodeEntry, OtherAuthority, Succession};
 use crate::txn::{Fault, Txn};
 use crate::view::{MemoryView, StateError, View};
-use crate::{cluster, groups, keys, nodes, space};
+use crate::{cluster, groups, keys, nodes, provisioning, space};
 use std::collections::BTreeMap;
 use weft_proto::check::SavedMap;
 use weft_types::access::{ListedKey, ListedMember};
 use weft_types::map::{DiskRecord, DiskState, MemberState, NodeState, PgRecord, VolumeRecord, VolumeState};
 use weft_types::{ClusterId, Epoch, ErrorKind, EventKind, Incarnation, MapVersion, NodeId, SetVersion, StartId};
 
-const PREFIXES: [&[u8]; 10] = [
+const PREFIXES: [&[u8]; 12] = [
     keys::MAP_VERSION,
     keys::CLUSTER,
     keys::OTHER_AUTHORITY,
@@ -30,6 +31,8 @@ const PREFIXES: [&[u8]; 10] = [
     keys::LISTED,
     keys::IDENTITIES,
     keys::SUCCESSIONS,
+    keys::POLICIES,
+    keys::DISK_TRAITS,
 ];
 
 /// # Errors
@@ -58,6 +61,7 @@ pub(super) struct Contents {
     groups: Vec<PgRecord>,
     listed: Vec<ListedMember>,
     identities: Vec<(IdentityRecord, Option<Succession>)>,
+    policies: Policies,
 }
 
 impl Contents {
@@ -83,6 +87,7 @@ impl Contents {
             groups: fetch_all(view, keys::GROUPS, usize::MAX)?,
             listed: fetch_all(view, keys::LISTED, usize::MAX)?,
             identities: identities.collect::<Result<_, _>>()?,
+            policies: provisioning::policies(view)?,
         })
     }
 
@@ -156,6 +161,9 @@ fn merge_nodes(txn: &mut Txn<'_>, record: &RecoveryRecord, saved: &Contents) -> 
             let ours: Option<DiskRecord> = txn.fetch(&keys::disk(disk.id))?;
             if ours.is_none_or(|ours| ours.state != DiskState::Removed && ours.node == id) {
                 txn.put(keys::disk(disk.id), disk)?;
+                if let Some(traits) = saved.policies.disks.get(&disk.id) {
+                    txn.put(keys::disk_traits(disk.id), &(disk.id, traits))?;
+                }
             }
         }
         if theirs.record.state == NodeState::Removed {
@@ -174,6 +182,7 @@ fn merge_volumes(txn: &mut Txn<'_>, record: &mut RecoveryRecord, saved: &Content
             Some(theirs) if is_untouched => {
                 let volume = VolumeRecord { replicas: theirs.replicas, min_in_sync: theirs.min_in_sync, ..ours };
                 txn.put(keys::volume(volume.id), &volume)?;
+                provisioning::store_policy(txn, volume.id, saved.policies.of(volume.id))?;
             }
             // Its data went with it, and a newer volume may have its name.
             None if is_untouched || (ours.state == VolumeState::Deleting && record.volumes.contains(&ours.id)) => {
@@ -202,6 +211,7 @@ fn merge_volumes(txn: &mut Txn<'_>, record: &mut RecoveryRecord, saved: &Content
         txn.put(keys::volume(volume.id), &volume)?;
         txn.put(keys::volume_name(&volume.name), &volume.id)?;
         space::make_root(txn, volume.id)?;
+        provisioning::store_policy(txn, volume.id, saved.policies.of(volume.id))?;
         if record.began.is_some() {
             leap_in_volume(txn, volume.id, record.leaps)?;
         }

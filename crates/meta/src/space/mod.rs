@@ -53,6 +53,7 @@ impl<'s, 'v> Space<'s, 'v> {
 
     pub fn store(&mut self, inode: InodeNumber, record: &InodeRecord) -> Result<(), Fault> {
         small::review(self, inode, record)?;
+        crate::quota::account(self, inode, Some(record))?;
         Ok(self.txn.put(keys::inode(self.volume, inode), record)?)
     }
 

@@ -12,12 +12,12 @@ use weft_proto::control::{RegisterDisk, SetChange};
 use weft_types::map::{Member, PgRecord};
 use weft_types::{BootTime, ClusterId, DiskId, FeatureLevel, NodeId};
 
-fn plan_of(world: &World) -> Plan {
+pub(super) fn plan_of(world: &World) -> Plan {
     plan(&world.map(), &read::wishes(&world.view).unwrap(), |_| false)
 }
 
 /// Carries moves out until there are none; how many there were.
-fn settle(world: &mut World) -> usize {
+pub(super) fn settle(world: &mut World) -> usize {
     let mut moves = 0;
     for _ in 0..1000 {
         let plan = plan_of(world);

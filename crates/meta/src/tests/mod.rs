@@ -19,6 +19,8 @@ mod lock_model;
 mod locks;
 mod model;
 mod mutants;
+mod policies;
+mod quotas;
 mod recovery;
 mod released;
 mod sets;

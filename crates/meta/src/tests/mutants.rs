@@ -1,8 +1,8 @@
 //! Each planted bug is noticed by a scenario that passes without it.
 
 use super::{
-    Outcome, attacks, balance, caps, earlier, features, files, holders, identities, layers, leading, locks, recovery,
-    small, snapshots, survivor,
+    Outcome, attacks, balance, caps, earlier, features, files, holders, identities, layers, leading, locks, policies,
+    quotas, recovery, small, snapshots, survivor,
 };
 use crate::mutants::{Mutant, plant};
 
@@ -115,6 +115,13 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         Mutant::TidyWithoutMark | Mutant::IgnoreTidyMark => recovery::a_snapshot_that_was_deleted_since_is_not_served,
         Mutant::SizeOfOwnLayer => recovery::writes_that_were_folded_down_count_for_the_size,
         Mutant::TrustFirstSurvey => recovery::a_live_check_raises_no_false_alarm,
+        Mutant::IgnoreClass | Mutant::PlaceOnPlainDisk => policies::a_repair_waits_for_a_disk_that_the_policy_admits,
+        Mutant::LeaveFlashForHardDisk | Mutant::BalanceToUndescribed => policies::a_volume_stays_on_ssds,
+        Mutant::LeadFromHardDisk => policies::the_ssd_leads_a_mixed_group,
+        Mutant::TrustStalePlan => policies::a_move_under_an_earlier_policy_is_refused,
+        Mutant::GrantUncharged => quotas::two_hosts_cannot_both_have_the_last_bytes,
+        Mutant::RefuseOverQuota | Mutant::KeepChargeOfDeleted => quotas::a_full_quota_stops_only_growth,
+        Mutant::CountAheadOfCursor => quotas::files_that_change_during_the_count_are_counted_once,
         Mutant::StrikeWanted => holders::a_live_holder_keeps_its_lock_and_is_found_at_once,
         Mutant::RefuseEarlierStart => || outcome_of(attacks::a_late_registration_of_an_earlier_start_locks_nobody_out),
         Mutant::FenceAwaitsNewcomers => {

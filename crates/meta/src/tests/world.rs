@@ -62,6 +62,13 @@ impl World {
         self
     }
 
+    /// Uses all features from here on.
+    pub fn with_all_features(mut self) -> Self {
+        let known_by = self.map().nodes.iter().map(|node| (node.id, node.incarnation)).collect();
+        self.run(Command::UseFeatures { up_to: weft_types::FeatureLevel::KNOWN, known_by });
+        self
+    }
+
     /// As `cluster`, at feature level 0.
     pub fn of_protocol_4(count: u64) -> Self {
         let mut world = Self::empty();

@@ -25,7 +25,12 @@ pub fn control_request(request: ControlRequest) -> Result<ControlRequest, Contro
         Request::TellGrowth { volume, .. } => Ok(Request::Query { volume, query: Query::VolumeUsage }),
         Request::Mutate { mutation, .. } if !knows_mutation(&mutation) => not_supported,
         Request::Query {
-            query: Query::Lineage { .. } | Query::Hold { .. } | Query::Snapshots { .. } | Query::OwnLayers { .. },
+            query:
+                Query::Lineage { .. }
+                | Query::Hold { .. }
+                | Query::Snapshots { .. }
+                | Query::OwnLayers { .. }
+                | Query::Quota,
             ..
         } => not_supported,
         Request::ChangeSet(request) if matches!(request.change, SetChange::Recovered { .. }) => not_supported,

@@ -71,6 +71,10 @@ pub(super) fn begin(
             directories.insert(name.number);
         }
     }
+    if matches!(into, SealInto::Clone(_)) {
+        let sizes = names.iter().filter(|name| files.contains(&name.number)).map(|name| name.inode.size_bytes);
+        crate::quota::check_free(space, sizes.fold(0, u64::saturating_add))?;
+    }
     let mut suspects = BTreeSet::new();
     for session in &owing {
         suspects.extend(space.txn.get(&keys::unpaused(*session))?.map(|_| *session));
