@@ -5,14 +5,12 @@
 //! later overwrites the page whole, which makes the device remap it. Must not know: where good copies come from.
 
 use crate::disk::Disk;
-use crate::error::{IoContext, Result, StoreError, is_device_failure};
+use crate::error::{Result, StoreError};
 use crate::journal::{Segment, mark_body};
 use crate::record::Kind;
 use crate::store::Store;
-use crate::superblock::segment_path;
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use weft_types::{BlockHash, BlockIndex, ChunkId, PgId};
@@ -128,13 +126,6 @@ impl<D: Disk> Store<D> {
         if let Some(lap) = laps.find(|lap| self.journal.segment(*lap).bad.blocks_log.load(Ordering::Acquire)) {
             return Err(StoreError::JournalUnreadable { at: format!("an uncommitted entry of lap {lap}") });
         }
-        let path = segment_path(0);
-        match self.disk.probe(&path) {
-            Err(error) if is_device_failure(&error) || error.kind() == io::ErrorKind::NotFound => {
-                Err(error).during(&path)
-            }
-            // A lack of memory or descriptors says nothing about the disk.
-            _ => Ok(()),
-        }
+        self.probe_devices()
     }
 }

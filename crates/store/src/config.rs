@@ -19,6 +19,8 @@ pub struct StoreConfig {
     pub closed_trailer_bytes: usize,
     /// Entries the journal may index before the checkpoint is due whatever their size (80 bytes of memory each).
     pub max_entries: usize,
+    /// With an external journal, one checkpoint applies about so many entries: 14 s of random writes on a disk of 150 IOPS.
+    pub entries_per_slow_checkpoint: usize,
     /// The inventory of trailers is not written anew before it is longer than this.
     pub inventory_bytes: u64,
     /// An opening reads every trailer of a disk with at most so many chunks. A larger disk opens by its inventory (decision 0053).
@@ -62,6 +64,7 @@ impl Default for StoreConfig {
             open_chunks: 1024,
             closed_trailer_bytes: 0,
             max_entries: 262_144,
+            entries_per_slow_checkpoint: 1024,
             inventory_bytes: 1 << 20,
             checked_chunks: 4096,
             survey_threads: 4,
@@ -94,6 +97,7 @@ impl StoreConfig {
             open_chunks: 16,
             closed_trailer_bytes: 16 << 10,
             max_entries: 4096,
+            entries_per_slow_checkpoint: 8,
             inventory_bytes: 2 << 10,
             checked_chunks: 4096,
             survey_threads: 1,

@@ -39,6 +39,10 @@ pub trait Disk: Clone + Send + Sync + 'static {
     fn probe(&self, _path: &str) -> io::Result<()> {
         Ok(())
     }
+    /// An existing directory of the same machine, by its absolute path.
+    fn elsewhere(&self, _location: &str) -> io::Result<Self> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
     /// For messages: where the tree is.
     fn describe(&self) -> String;
 }

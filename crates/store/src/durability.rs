@@ -6,6 +6,7 @@
 
 use crate::backlog::{Due, Unwritten};
 use crate::checkpoint::{CheckpointFailure, CheckpointJob, CheckpointOutcome, GroupPlan, PlannedEntry, Removed};
+use crate::checkpoint_extent::Extent;
 use crate::disk::Disk;
 use crate::entry_ref::EffectKind;
 use crate::error::{IoContext as _, Result, StoreError};
@@ -201,9 +202,10 @@ impl<D: Disk> Store<D> {
         }
         let sync = self.sync_scope()?;
         let as_of = sync.as_ref().map_or(self.journal.synced(), |scope| scope.to);
-        let groups = self.plan_groups();
-        let state = self.disk_state(as_of);
-        let incoming = self.incoming.offer(&self.incoming_still_needed());
+        let extent = self.checkpoint_extent();
+        let groups = self.plan_groups(&extent);
+        let state = self.disk_state(as_of, &extent);
+        let incoming = self.incoming.offer(&self.incoming_still_needed(&extent));
         for group in self.groups.values_mut() {
             group.checkpointing = group.end;
         }
@@ -231,15 +233,15 @@ impl<D: Disk> Store<D> {
     }
 
     /// By entries that the next checkpoint does not apply.
-    fn incoming_still_needed(&self) -> BTreeSet<Tag> {
-        let left = self.groups.values().flat_map(|g| g.entries.range(g.first_after(apply_to(g))..));
+    fn incoming_still_needed(&self, extent: &Extent) -> BTreeSet<Tag> {
+        let left = self.groups.values().flat_map(|g| g.entries.range(g.first_after(extent.end_of(g))..));
         left.filter_map(|entry| entry.incoming).collect()
     }
 
-    fn plan_groups(&self) -> Vec<GroupPlan<D>> {
+    fn plan_groups(&self, extent: &Extent) -> Vec<GroupPlan<D>> {
         let mut plans = Vec::new();
         for group in self.groups.values() {
-            let applied = apply_to(group);
+            let applied = extent.end_of(group);
             let range = group.first_after(group.applied)..group.first_after(applied);
             let mut existing = BTreeMap::new();
             let mut touched: Vec<ChunkId> = Vec::new();
@@ -275,14 +277,14 @@ impl<D: Disk> Store<D> {
     }
 
     /// The state file's contents once the planned entries are applied.
-    fn disk_state(&self, as_of: JournalPosition) -> DiskState {
+    fn disk_state(&self, as_of: JournalPosition, extent: &Extent) -> DiskState {
         let groups = self.groups.values().map(|g| {
-            let snapshot = GroupSnapshot { applied: apply_to(g), ..g.snapshot() };
+            let snapshot = GroupSnapshot { applied: extent.end_of(g), ..g.snapshot() };
             (g.pg, snapshot)
         });
         DiskState {
             life: self.life,
-            first_live: self.wanted_first_live(apply_to),
+            first_live: self.wanted_first_live(|g| extent.end_of(g)),
             as_of,
             volumes: self.volumes().collect(),
             groups: groups.collect(),

@@ -41,6 +41,10 @@ pub enum StoreError {
     JournalCorrupt { at: String, synced_to: String },
     #[error("the journal has an unreadable sector at {at}, where acknowledged writes may be; replace the disk")]
     JournalUnreadable { at: String },
+    #[error(
+        "{disk}: its journal in {location} {why}; mount the journal's device and restart the node, or replace the disk"
+    )]
+    JournalMissing { disk: String, location: String, why: &'static str },
     #[error("{file} is corrupt: {what}; remove the disk and let the cluster rebuild its replicas elsewhere")]
     Corrupt { file: String, what: String },
     #[error("the journal has no space for {needed} bytes; the checkpoint does not keep up")]

@@ -9,6 +9,7 @@ use crate::disk::{Disk, DiskFile, Filesystem, OpenMode, Usage, read_file};
 use crate::error::{IoContext, Result, StoreError};
 use crate::inventory::Contents;
 use crate::journal::{Journal, Verdict};
+use crate::journal_home::{JournalHome, journal_facts};
 use crate::record::Kind;
 use crate::state::{DiskState, JournalPosition};
 use crate::superblock::{self, FAILED_FILE, Identity};
@@ -27,6 +28,9 @@ pub struct DiskDescription {
     pub usage: Usage,
     pub segment_bytes: u32,
     pub segments: u32,
+    /// The directory on another device that holds the journal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub journal_location: Option<String>,
     /// Why the disk was marked as failed.
     pub failed: Option<String>,
     pub openings: u32,
@@ -117,6 +121,7 @@ pub fn describe_disk<D: Disk>(disk: &D) -> Result<DiskDescription> {
         usage: disk.usage().during("asking for free space")?,
         segment_bytes: superblock.segment_bytes,
         segments: superblock.segments,
+        journal_location: journal_facts(disk)?.location,
         failed: failed.map(|reason| String::from_utf8_lossy(&reason).into_owned()),
         openings: state.life,
         first_live_lap: state.first_live,
@@ -132,7 +137,8 @@ pub fn describe_disk<D: Disk>(disk: &D) -> Result<DiskDescription> {
 pub fn describe_journal<D: Disk>(disk: &D, max_records: usize) -> Result<JournalDescription> {
     let superblock = superblock::read_superblock(disk)?;
     let state: DiskState = superblock::read_state(disk)?;
-    let mut journal = Journal::open(disk, &superblock, state.life, state.first_live)?;
+    let mut journal =
+        Journal::open(&JournalHome::find(disk, superblock.identity.disk)?, &superblock, state.life, state.first_live)?;
     let mut records = Vec::new();
     let mut truncated = false;
     let recovered = journal.recover(state.as_of, &mut |found| {

@@ -8,10 +8,11 @@ use crate::bad_sectors::{BadSectors, MAX_UNREADABLE};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::error::{IoContext, Result, StoreError, is_device_failure};
 use crate::incoming::IncomingScope;
+use crate::journal_home::JournalHome;
 use crate::mutants::{Mutant, planted};
 use crate::record::{self, Frame, HEADER_BYTES, Header, Kind, Place, le32, le64};
 use crate::state::JournalPosition;
-use crate::superblock::{Superblock, segment_path};
+use crate::superblock::Superblock;
 use bytes::Bytes;
 use serde::Serialize;
 use std::cell::RefCell;
@@ -124,11 +125,11 @@ impl<D: Disk> SyncScope<D> {
 }
 
 impl<D: Disk> Journal<D> {
-    pub(crate) fn open(disk: &D, superblock: &Superblock, life: u32, first_live: u64) -> Result<Self> {
+    pub(crate) fn open(home: &JournalHome<D>, superblock: &Superblock, life: u32, first_live: u64) -> Result<Self> {
         let mut segments = Vec::new();
         for index in 0..superblock.segments {
-            let path = segment_path(index);
-            let file = disk.open(&path, OpenMode::Existing).during(&path)?;
+            let path = home.segment_path(index);
+            let file = home.device.open(&path, OpenMode::Existing).during(&path)?;
             let length = file.len().during(&path)?;
             if length != u64::from(superblock.segment_bytes) {
                 return Err(StoreError::Corrupt { file: path, what: format!("it has {length} bytes") });

@@ -121,4 +121,12 @@ weft_types::planted_bugs! {
     OutdatedClosedTrailer,
     /// A read goes by a map of the lower layers from before one of them changed.
     StaleLayerMap,
+    /// An opening syncs the data device, and not the one with the journal (design 12.2).
+    SyncDataDeviceOnly,
+    /// A disk opens with an old copy of its external journal (design 12.2).
+    AcceptOldJournal,
+    /// A disk points to its new journal before that is copied (design 12.2).
+    SwitchJournalFirst,
+    /// Large writes bypass an external journal, and their flushes wait for the data device (design 12.2).
+    DirectWritesToSlowDisk,
 }

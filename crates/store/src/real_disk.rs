@@ -73,6 +73,10 @@ impl Disk for RealDisk {
     type File = RealFile;
     type Lock = RealLock;
 
+    fn elsewhere(&self, location: &str) -> io::Result<Self> {
+        unless_exhausted(Self::new(location))
+    }
+
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<RealFile> {
         let flags = OFlags::CLOEXEC
             | match mode {

@@ -13,6 +13,7 @@ use crate::group::Group;
 use crate::incoming::{DirectEntries, Incoming};
 use crate::inventory::Inventory;
 use crate::journal::{Found, Journal, Tail, Verdict};
+use crate::journal_home::JournalHome;
 use crate::mutants::{Mutant, planted};
 use crate::record::{Kind, le64};
 use crate::sealed;
@@ -67,9 +68,12 @@ impl<D: Disk> Store<D> {
         // What is read below may be in the page cache only, left there by a process that died. Nothing may be built on
         // it, and no trailer slot be overwritten, before it is on the disk.
         disk.sync_all().during("syncing the disk before recovery")?;
+        let home = JournalHome::find(&disk, superblock.identity.disk)?;
+        let journal_lock = home.lock()?;
+        home.sync_external()?;
         let state = superblock::read_state(&disk)?;
         let life = state.life + 1;
-        let journal = Journal::open(&disk, &superblock, life, state.first_live)?.in_pages_of(config.page_bytes);
+        let journal = Journal::open(&home, &superblock, life, state.first_live)?.in_pages_of(config.page_bytes);
         let cache = Arc::new(ChunkCache::new(disk.clone(), &config));
         let (inventory, noted) = Inventory::load(disk.clone(), superblock.salt(), &config);
         let usage = disk.usage().during("asking for free space")?;
@@ -80,6 +84,7 @@ impl<D: Disk> Store<D> {
             config,
             superblock,
             journal,
+            home,
             incoming: Incoming::new(),
             cache,
             inventory: Arc::new(inventory),
@@ -104,6 +109,7 @@ impl<D: Disk> Store<D> {
             pinned: None,
             scratch: Vec::new(),
             _lock: lock,
+            _journal_lock: journal_lock,
         };
         let mut report = RecoveryReport { warning, ..RecoveryReport::default() };
         // From here on every record carries a life that no record of an earlier opening has.
@@ -111,6 +117,8 @@ impl<D: Disk> Store<D> {
         // A full disk whose ballast a release before disk format 2 has used up opens only after space is freed.
         let begin = || sealed::write(&store.disk, STATE, &begun);
         store.ballast_missing |= superblock::with_ballast(&store.disk, &store.config, begin)?;
+        store.stamp_journal()?;
+        store.remove_unused_journal();
         let as_of = state.as_of;
         for (pg, snapshot) in state.groups {
             let size = *store.volumes.get(&pg.volume).ok_or(StoreError::UnknownVolume { volume: pg.volume })?;
@@ -151,7 +159,7 @@ impl<D: Disk> Store<D> {
         // The journal is walked while the groups change, so it is taken out of the store for the walk.
         let mut journal = std::mem::replace(
             &mut replay.store.journal,
-            Journal::open(&replay.store.disk.clone(), &replay.store.superblock, 0, 1)?,
+            Journal::open(&replay.store.home, &replay.store.superblock, 0, 1)?,
         );
         let walked = journal.recover(as_of, &mut |found| replay.record(found));
         let found = (replay.seen, replay.direct);

@@ -13,6 +13,7 @@ use crate::group::Group;
 use crate::incoming::Incoming;
 use crate::inventory::Inventory;
 use crate::journal::{Journal, NewRecord, Segment};
+use crate::journal_home::JournalHome;
 use crate::mutants::{Mutant, planted};
 use crate::read::read_segment;
 use crate::record::{HEADER_BYTES, Header, Kind, Place};
@@ -34,6 +35,7 @@ pub struct Store<D: Disk> {
     pub(crate) config: StoreConfig,
     pub(crate) superblock: Superblock,
     pub(crate) journal: Journal<D>,
+    pub(crate) home: JournalHome<D>,
     pub(crate) incoming: Incoming<D>,
     pub(crate) cache: Arc<ChunkCache<D>>,
     pub(crate) inventory: Arc<Inventory<D>>,
@@ -70,6 +72,7 @@ pub struct Store<D: Disk> {
     pub(crate) pinned: Option<u64>,
     pub(crate) scratch: Vec<u8>,
     pub(crate) _lock: D::Lock,
+    pub(crate) _journal_lock: Option<D::Lock>,
 }
 
 /// A point of the journal; compare with [`Store::synced_mark`].
@@ -135,7 +138,7 @@ impl<D: Disk> Store<D> {
     /// # Errors
     /// When the directory is not empty, or on I/O errors.
     pub fn format(disk: &D, identity: Identity, config: &StoreConfig) -> Result<()> {
-        superblock::format(disk, identity, config)
+        superblock::format(disk, identity, config, None)
     }
 
     pub const fn identity(&self) -> &Identity {
@@ -636,7 +639,8 @@ impl<D: Disk> Store<D> {
 
     /// What data could take if nothing else lay on the disk: all but the journal, the ballast and what is kept free.
     pub fn usable_bytes(&self) -> u64 {
-        let never = self.journal.total_bytes() + self.config.ballast_bytes + self.config.reserve_bytes;
+        let journal_bytes = if self.has_external_journal() { 0 } else { self.journal.total_bytes() };
+        let never = journal_bytes + self.config.ballast_bytes + self.config.reserve_bytes;
         self.usage.total_bytes.saturating_sub(never)
     }
 

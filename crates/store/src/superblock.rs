@@ -7,14 +7,17 @@
 use crate::config::StoreConfig;
 use crate::disk::{Disk, DiskFile, OpenMode, read_file, replace_file};
 use crate::error::{IoContext, Result, StoreError};
+use crate::journal_home::{FIRST_GENERATION, JournalHome};
 use crate::mutants::{Mutant, planted};
 use crate::sealed::{self, Seal, Unsealed};
 use crate::state::DiskState;
 use serde::{Deserialize, Serialize};
 use weft_types::{ClusterId, DiskId, NodeId};
 
-/// Version of everything on the disk. 3: the data of entries may lie in incoming files. The superblock says so before the first of them.
-pub const FORMAT_VERSION: u32 = 3;
+/// Version of everything on the disk. 4: the journal may be on another device. Only such a disk gets this version.
+pub const FORMAT_VERSION: u32 = 4;
+/// The data of entries may lie in incoming files. The superblock says so before the first of them.
+const VERSION_WITH_INCOMING: u32 = 3;
 /// Until then. 2: entries may fill blocks. An opening writes the state file anew, so a program that does not know such entries never opens a
 /// disk that may have them.
 const VERSION_WITHOUT_INCOMING: u32 = 2;
@@ -81,12 +84,19 @@ impl Superblock {
     }
 }
 
+/// Of a journal in the disk's own directory.
+#[cfg(test)]
 pub(crate) fn segment_path(index: u32) -> String {
     format!("{JOURNAL_DIR}/{index:04}")
 }
 
-/// Makes an empty directory a disk.
-pub(crate) fn format<D: Disk>(disk: &D, identity: Identity, config: &StoreConfig) -> Result<()> {
+/// Makes an empty directory a disk, with its journal in a directory below `journal_location` if that is given.
+pub(crate) fn format<D: Disk>(
+    disk: &D,
+    identity: Identity,
+    config: &StoreConfig,
+    journal_location: Option<&str>,
+) -> Result<()> {
     let found = disk.list("").during("listing the directory")?;
     if found.iter().any(|e| e.name == SUPERBLOCK.path) {
         return Err(StoreError::NotEmpty { disk: disk.describe() });
@@ -98,22 +108,27 @@ pub(crate) fn format<D: Disk>(disk: &D, identity: Identity, config: &StoreConfig
         return Err(StoreError::NotEmpty { disk: disk.describe() });
     }
     let _lock = take_lock(disk)?;
+    let home = JournalHome::new(disk, identity.disk, journal_location, FIRST_GENERATION)?;
+    // Also beside an external journal: it marks a formatting that has begun.
     disk.make_dirs(JOURNAL_DIR).during("creating the journal")?;
+    home.device.make_dirs(&home.dir).during("creating the journal")?;
     disk.make_dirs(CHUNKS_DIR).during("creating the chunk directory")?;
     for index in 0..config.segments {
-        fill(disk, &segment_path(index), u64::from(config.segment_bytes))?;
+        fill(&home.device, &home.segment_path(index), u64::from(config.segment_bytes))?;
     }
     create_ballast(disk, config.ballast_bytes)?;
-    disk.sync_dir(JOURNAL_DIR).during("syncing the journal's directory")?;
+    home.complete(identity.disk)?;
+    home.write_link(disk)?;
     let state = DiskState { first_live: 1, ..DiskState::default() };
     sealed::write(disk, STATE, &state)?;
     let superblock = Superblock { identity, segment_bytes: config.segment_bytes, segments: config.segments };
-    sealed::write(disk, SUPERBLOCK, &superblock)
+    let version = if home.is_external() { FORMAT_VERSION } else { SUPERBLOCK.version };
+    sealed::write(disk, Seal { version, ..SUPERBLOCK }, &superblock)
 }
 
 /// From here on no earlier release opens the disk.
 pub(crate) fn raise_version<D: Disk>(disk: &D, superblock: &Superblock) -> Result<()> {
-    sealed::write(disk, Seal { version: FORMAT_VERSION, ..SUPERBLOCK }, superblock)
+    sealed::write(disk, Seal { version: VERSION_WITH_INCOMING, ..SUPERBLOCK }, superblock)
 }
 
 /// Written with zeros, not only allocated: an fdatasync of a record then changes no metadata.

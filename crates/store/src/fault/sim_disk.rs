@@ -97,6 +97,8 @@ struct Sim {
     /// By file, what is to happen to one of its writes.
     strays: BTreeMap<u64, ToStray>,
     missed_writes: u64,
+    /// Other devices of the same machine, by their mount points.
+    attached: BTreeMap<String, SimDisk>,
 }
 
 #[derive(Default)]
@@ -123,6 +125,12 @@ impl SimDisk {
     /// Ends the life of every open file and lock; unsynced state survives as `loss` says. Power is on afterwards.
     pub fn power_cycle(&self, loss: PowerLoss) {
         let mut sim = lock(&self.sim);
+        for (device, salt) in sim.attached.values().zip(1..) {
+            device.power_cycle(match loss {
+                PowerLoss::Random { seed } => PowerLoss::Random { seed: seed.wrapping_add(salt) },
+                same => same,
+            });
+        }
         sim.off = false;
         sim.power_off_at = None;
         sim.power_off_at_names = false;
@@ -161,7 +169,18 @@ impl SimDisk {
 
     #[must_use]
     pub fn is_off(&self) -> bool {
-        lock(&self.sim).off
+        let sim = lock(&self.sim);
+        sim.off || sim.attached.values().any(Self::is_off)
+    }
+
+    /// Mounts another device at `location`, in the place of what was there. It has a cache of its own, and loses power with this one.
+    pub fn attach(&self, location: &str, device: Self) {
+        lock(&self.sim).attached.insert(location.to_owned(), device);
+    }
+
+    #[must_use]
+    pub fn attached(&self, location: &str) -> Option<Self> {
+        lock(&self.sim).attached.get(location).cloned()
     }
 
     /// Changing operations so far.
@@ -478,6 +497,10 @@ impl Inode {
 impl Disk for SimDisk {
     type File = SimFile;
     type Lock = SimLock;
+
+    fn elsewhere(&self, location: &str) -> io::Result<Self> {
+        self.attached(location).ok_or_else(|| io::ErrorKind::NotFound.into())
+    }
 
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<SimFile> {
         self.with(|sim| {

@@ -67,7 +67,9 @@ impl<D: Disk> Store<D> {
     }
 
     fn may_raise_format(&self) -> bool {
-        self.incoming.format == Format::Earlier && self.has_room_for_incoming()
+        // Incoming files lie on the data device, so each flush would wait for it.
+        let is_slow = self.has_external_journal() && !planted(Mutant::DirectWritesToSlowDisk);
+        !is_slow && self.incoming.format == Format::Earlier && self.has_room_for_incoming()
     }
 
     fn format_raise(&self) -> FormatRaise<D> {

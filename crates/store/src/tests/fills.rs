@@ -376,7 +376,7 @@ fn the_room_of_a_filled_range_is_taken_on_a_real_filesystem_and_old_bytes_go() {
 /// A disk as it was formatted, or last opened, by a program that knew no fills.
 #[test]
 fn a_disk_of_the_version_before_opens_and_one_of_a_later_version_does_not() {
-    for (version, opens) in [(1, true), (2, true), (3, true), (4, false)] {
+    for (version, opens) in [(1, true), (2, true), (3, true), (4, true), (5, false)] {
         let disk = SimDisk::new(64 << 20);
         let config = StoreConfig::small();
         drop(fresh(&disk, &config));

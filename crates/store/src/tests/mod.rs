@@ -11,6 +11,7 @@ mod deferred_writes;
 mod direct_writes;
 mod disk_identity;
 mod emptied;
+mod external_journal;
 mod file_systems;
 mod fills;
 mod format_raise;
