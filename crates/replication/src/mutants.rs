@@ -69,6 +69,8 @@ weft_types::planted_bugs! {
     RepairAsSeen,
     /// A block counts as lost when a member that lives has not answered in time (6, reads).
     SilenceIsLoss,
+    /// A block counts as lost while the other members in sync are away or behind (6, reads).
+    BehindIsLoss,
     /// A read fails when it has more bad blocks than attempts (6, reads).
     FewRepairsARead,
     /// A primary that cannot withdraw fails reads which another member could serve (decision 0024).

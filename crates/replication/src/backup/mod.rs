@@ -378,6 +378,7 @@ fn epoch_of_primary(message: &Message) -> Option<Epoch> {
         | Message::ChunkHashed { .. }
         | Message::DedupeTaken { .. }
         | Message::FetchedBlocks { .. }
+        | Message::JournalPressure { .. }
         | Message::Withdrawn { .. } => None,
     }
 }

@@ -61,11 +61,15 @@ struct Repair {
 }
 
 impl Repair {
-    /// Whether a member that lives may still have the block: it was slow, or could not be asked yet.
+    /// Whether a member in sync may still have the block: it was slow, is away, or has yet to be levelled.
     fn has_hope(&self, cx: &Context<'_>) -> bool {
         let Some(map) = cx.core.map.as_ref().filter(|_| !planted(Mutant::SilenceIsLoss)) else { return false };
         let mut unheard = map.record.members.iter().filter(|member| !self.lacking.contains(&member.disk));
-        unheard.any(|member| map.can_stand_in(member, cx.core.config.disk))
+        let own = cx.core.config.disk;
+        if planted(Mutant::BehindIsLoss) {
+            return unheard.any(|member| map.can_stand_in(member, own));
+        }
+        unheard.any(|member| member.disk != own && member.is_in_sync())
     }
 }
 

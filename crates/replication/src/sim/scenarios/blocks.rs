@@ -51,6 +51,32 @@ fn repair_from_stale() {
     );
 }
 
+/// All nodes restart, and the first one back serves reads alone.
+#[test]
+fn a_bad_block_waits_for_members_that_are_behind() {
+    certify(
+        |mutant| {
+            let mut world = serving(3, 3, mutant);
+            put(&mut world, 1, (0, 0), 5)?;
+            world.run_ms(200);
+            for node in [A, B, C] {
+                world.crash(node);
+                world.meta.node_dead(node);
+            }
+            world.start(A, true);
+            world.run_ms(6000);
+            expect("A serves alone", value_at(&mut world, (0, 0))?, 5)?;
+            world.nodes.get_mut(&A).unwrap().store.bad.insert((chunk(0), 0));
+            let ask_again = DataError::NotServing { reason: weft_types::error::NotServing::Overloaded };
+            expect("B and C have it", ask(&mut world, read_of(T, (0, 0)), 5000), Some(Err(ask_again)))?;
+            world.start(B, true);
+            world.start(C, true);
+            expect("it is repaired", value_at(&mut world, (0, 0))?, 5)
+        },
+        &[Mutant::BehindIsLoss],
+    );
+}
+
 #[test]
 fn a_block_is_lost_when_every_member_that_lives_says_so() {
     for dead in [None, Some(C)] {
