@@ -81,7 +81,7 @@ pub async fn check_source(volume: &Volume, path: &TreePath) -> Result {
 /// # Errors
 /// When less than [`LEAST_FREE_PERCENT`] are free.
 pub async fn check_room(volume: &Volume) -> Result {
-    judge_room(volume.space().await.doing("read the free space")?)
+    judge_room(volume.disk_space().await.doing("read the free space")?)
 }
 
 fn judge_room(space: VolumeSpace) -> Result {

@@ -16,7 +16,7 @@ use crate::shell::network::Network;
 use crate::shell::quic::QuicNetwork;
 use crate::shell::session::{Kernel, MountSession};
 use crate::shell::upkeep;
-use crate::space::VolumeSpace;
+use crate::space::SpaceAndQuota;
 use crate::statistics::Statistics;
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
@@ -57,7 +57,7 @@ pub struct Client {
     pub(crate) session: Rc<MountSession>,
     pub(crate) files: Rc<FileTable<MountSession>>,
     /// What statfs was told last, and when.
-    pub(crate) space: Rc<Cell<Option<(BootTime, VolumeSpace)>>>,
+    pub(crate) space: Rc<Cell<Option<(BootTime, SpaceAndQuota)>>>,
 }
 
 impl Client {

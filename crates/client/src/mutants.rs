@@ -57,4 +57,10 @@ weft_types::planted_bugs! {
     SameOwnerKeepsOldCtime,
     /// A session that is alone with a file flushes only its own changes, whatever others left there before (design 9.7).
     FlushOwnAtOnce,
+    /// Answers that are held back stay so when the program has stopped to send requests, as before a migration (design 12.3).
+    HoldThroughDrain,
+    /// The answers that a drain releases are never paid for (design 12.3).
+    ForgiveDrainedDebt,
+    /// An image that was idle may use all the time since then (design 12.3).
+    UnboundedBurst,
 }

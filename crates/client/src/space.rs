@@ -1,4 +1,4 @@
-//! Space of a volume as statfs shows it: how much can be written before the first disk is full.
+//! Space of a volume as statfs shows it: how much can be written before the first disk or the quota is full.
 
 use crate::client::Client;
 use crate::files::unexpected;
@@ -10,7 +10,10 @@ use weft_proto::admin::{AdminReply, AdminRequest};
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_proto::namespace::{NamespaceReply, Query};
 use weft_types::map::{ClusterMap, DiskState, VolumeRecord};
+use weft_types::quota::Quota;
 use weft_types::{DiskId, ErrorKind};
+
+pub(crate) type SpaceAndQuota = (VolumeSpace, Option<Quota>);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct VolumeSpace {
@@ -57,9 +60,28 @@ impl VolumeRoom {
 const SERVES_FOR: Duration = Duration::from_secs(1);
 
 impl Client {
+    /// What both the disks and the quota allow.
+    ///
     /// # Errors
     /// When no leader answers.
     pub async fn space(&self) -> Result<VolumeSpace, ErrorKind> {
+        let (disks, quota) = self.disk_space_and_quota().await?;
+        Ok(quota.map_or(disks, |quota| VolumeSpace {
+            total_bytes: quota.limit_bytes,
+            free_bytes: quota.free_bytes().min(disks.free_bytes),
+            ..disks
+        }))
+    }
+
+    /// For what takes blocks and no quota: snapshots, and reservations within a file's size.
+    ///
+    /// # Errors
+    /// When no leader answers.
+    pub async fn disk_space(&self) -> Result<VolumeSpace, ErrorKind> {
+        Ok(self.disk_space_and_quota().await?.0)
+    }
+
+    async fn disk_space_and_quota(&self) -> Result<SpaceAndQuota, ErrorKind> {
         let session = &self.session;
         let now = boot_time();
         if let Some((at, space)) = self.space.get()
@@ -74,7 +96,13 @@ impl Client {
         };
         let VolumeRoom { total_bytes, free_bytes, .. } =
             VolumeRoom::of(&session.volume, &status.map, &status.free_bytes);
-        let space = VolumeSpace { total_bytes, free_bytes, inodes };
+        let quota = match session.query(Query::Quota).await {
+            Ok(NamespaceReply::Quota(quota)) => quota,
+            Err(ErrorKind::NotSupported) => None,
+            Ok(other) => return Err(unexpected(&other)),
+            Err(error) => return Err(error),
+        };
+        let space = (VolumeSpace { total_bytes, free_bytes, inodes }, quota);
         self.space.set(Some((now, space)));
         Ok(space)
     }

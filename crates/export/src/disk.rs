@@ -167,6 +167,9 @@ impl Started {
     /// What the cluster refuses.
     pub async fn read(&self, offset: u64, length_bytes: usize) -> Result<Bytes, ErrorKind> {
         let file = self.disk().file(Access::Read).await?;
+        if let Some(delay) = file.charge(length_bytes as u64) {
+            delay.wait().await;
+        }
         let read = |piece: Range<usize>| file.read(offset.saturating_add(piece.start as u64), piece.len() as u32);
         if length_bytes <= MAX_IO_BYTES {
             return read(0..length_bytes).await;
@@ -189,14 +192,19 @@ impl Started {
         let write = |piece: Range<usize>| {
             file.write(offset.saturating_add(piece.start as u64), data.slice(piece), durability())
         };
-        match data.len() {
+        let delay = file.charge(data.len() as u64);
+        let written = match data.len() {
             0 => Ok(()),
             length_bytes @ ..=MAX_IO_BYTES => write(0..length_bytes).await.map(drop),
             length_bytes => {
                 let errors = join_all(pieces(length_bytes).map(write)).await.into_iter().filter_map(Result::err);
                 errors.min_by_key(|error| *error == ErrorKind::NoSpace).map_or(Ok(()), Err)
             }
+        };
+        if let Some(delay) = delay {
+            delay.wait().await;
         }
+        written
     }
 
     /// Fills a range with copies of one block.

@@ -27,8 +27,9 @@ use weft_proto::namespace::{AttributeChange, Credentials, NewInode, XattrMode};
 use weft_types::InodeNumber;
 use weft_types::limits::MAX_IO_BYTES;
 
-/// The kernel's default of 16 would hold a guest back long before the network does.
-const MAX_BACKGROUND: u16 = 512;
+/// The kernel's default of 16 would hold a guest back long before the network does. Guests that wait for their I/O limits keep
+/// their slots, and must leave enough for the others.
+const MAX_BACKGROUND: u16 = 8192;
 
 /// Asked of the kernel where it offers them. Left out on purpose: WRITEBACK_CACHE (breaks coherence between hosts);
 /// SETXATTR_EXT, SECURITY_CTX, CREATE_SUPP_GROUP, HANDLE_KILLPRIV_V2 (fuser 0.18 misreads the requests they change).

@@ -53,6 +53,12 @@ impl Intake {
         }
     }
 
+    pub async fn until_closed(&self) {
+        while self.is_open() {
+            self.changed.notified().await;
+        }
+    }
+
     pub fn leaves_waits(&self) -> bool {
         self.closed.get() == Some(LockWaits::AreLeft)
     }

@@ -59,7 +59,7 @@ impl Server {
     /// What cannot be had at all is refused before anything is reserved: a volume that was filled in vain is full for
     /// everybody. What the file has already it need not find.
     async fn check_space(&self, file: &FileHandle, length: u64) -> Result<(), ErrorKind> {
-        let free = self.client.space().await?.free_bytes;
+        let free = self.client.disk_space().await?.free_bytes;
         if length <= free {
             return Ok(());
         }

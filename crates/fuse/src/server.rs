@@ -29,8 +29,7 @@ pub const TTL: Duration = Duration::ZERO;
 /// Longer than any failover. A Linux guest gives a SCSI command up after as long.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
 
-/// Requests that fuser's thread has read and the client's thread has not begun. The kernel sends 512 in the background
-/// and one for each waiting thread; past this fuser's thread waits.
+/// Requests that fuser's thread has read and the client's thread has not begun. Past this fuser's thread waits.
 pub const JOBS: usize = 1024;
 
 /// One kernel request, decoded.

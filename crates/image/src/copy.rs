@@ -75,7 +75,7 @@ async fn finish_one(under_way: &mut JoinSet<Result<(), Failure>>) -> Outcome {
 fn write_failure(error: &Error) -> Failure {
     match error {
         Error::NoSpace => Failure::failed(
-            "the cluster's disks are full: delete something or add disks (see `weft cluster status`), then import again",
+            "the cluster's disks are full, or the volume's quota: delete something, add disks or raise the quota (see `weft cluster health`), then import again",
         ),
         other => Failure::failed(format!("could not write to the volume: {other}")),
     }

@@ -187,6 +187,14 @@ impl Volume {
         self.ask(|session| async move { session.client.space().await }).await
     }
 
+    /// Room on the volume's disks, whatever its quota is.
+    ///
+    /// # Errors
+    /// When no leader answers.
+    pub async fn disk_space(&self) -> Result<VolumeSpace, ErrorKind> {
+        self.ask(|session| async move { session.client.disk_space().await }).await
+    }
+
     /// Makes everything durable that was written, closes the files, and ends the session for all clones. A session that is
     /// only dropped ends as well, if the program lives on for a moment.
     ///

@@ -10,6 +10,7 @@ pub mod data;
 mod delays;
 mod keeping;
 pub mod leader;
+pub mod limiter;
 mod loans;
 pub mod lock_book;
 pub mod loss;

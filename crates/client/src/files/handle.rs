@@ -165,6 +165,11 @@ impl<S: Session> OpenFile<S> {
         self.file.inode()
     }
 
+    /// Counts a guest's read or write against the image's limits. A read waits for the delay first; a write is done at once, and its answer waits.
+    pub fn charge(&self, bytes: u64) -> Option<super::LimitDelay> {
+        super::throttle::charge(&self.file, bytes)
+    }
+
     /// Size as this session knows it now.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {

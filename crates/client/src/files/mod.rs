@@ -12,6 +12,7 @@
 //! | `known_file` | what this session knows of an open file, and who else knows it |
 //! | `size_cap` | the right to make one file longer: asking for it, giving it up |
 //! | `open_inode` | one open inode: who may do what at the same time |
+//! | `throttle` | the I/O limits of one image |
 //! | `allocation` | the room that files take |
 //! | `table` | all files that the session has open |
 //! | `snapshots` | taking snapshots and clones |
@@ -29,11 +30,13 @@ mod requests;
 mod size_cap;
 mod snapshots;
 mod table;
+mod throttle;
 pub mod upkeep;
 
 pub use handle::{Change, Difference, FileHandle, FileLeft, LockRequest, OpenFile, Seek};
 pub use requests::cached_query;
 pub use snapshots::Snapshots;
 pub use table::FileTable;
+pub use throttle::LimitDelay;
 
 pub(crate) use requests::{exact_record, record_in, record_of, unexpected};

@@ -41,9 +41,18 @@ pub fn serve(server: &Rc<Server>, device: &Rc<Device>, request: Request<'_>) {
             let data = Bytes::copy_from_slice(data);
             let write = Write { handle: FileHandle(handle), offset, data, flags: OpenFlags(flags), set_id };
             server.spawn("write", move |server| async move {
-                answer.with("write", server.write(write).await.map(answer::written));
+                let delay = server.charge(&write);
+                let written = server.write(write).await.map(answer::written);
                 drop(permit);
                 server.client.statistics().mount_write.took(taken.elapsed());
+                match delay {
+                    // A task of its own, so that thousands of waiting answers do not keep a write's large future each.
+                    Some(delay) => server.spawn_patient("write", move |server| async move {
+                        server.wait_for_limit(delay).await;
+                        answer.with("write", written);
+                    }),
+                    None => answer.with("write", written),
+                }
             });
         }
         Operation::Fsync { handle, scope } => server.spawn("fsync", move |server| async move {
