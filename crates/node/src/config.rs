@@ -27,6 +27,10 @@ pub struct NodeConfig {
     pub name: String,
     /// Every socket is bound to this IP address, outgoing ones too. Other nodes must reach it.
     pub listen: IpAddr,
+    /// IP address on a second network that carries the replication between nodes that both have one, at the same data ports. They fall
+    /// back to `listen` when it fails.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replication_listen: Option<IpAddr>,
     /// UDP and TCP port for metadata, Raft and administration.
     pub control_port: u16,
     /// UDP and TCP port for chunk data and replication.
@@ -76,6 +80,7 @@ impl Default for NodeConfig {
         Self {
             name: String::new(),
             listen: IpAddr::V4(Ipv4Addr::LOCALHOST),
+            replication_listen: None,
             control_port: 7400,
             data_port: 7401,
             join_port: 7402,
@@ -151,6 +156,13 @@ impl NodeConfig {
             return Err(format!(
                 "listen = {} is not an address that other nodes can reach: write one that `ip -brief address` lists",
                 self.listen
+            ));
+        }
+        if let Some(ip) =
+            self.replication_listen.filter(|ip| ip.is_unspecified() || ip.is_multicast() || *ip == self.listen)
+        {
+            return Err(format!(
+                "replication_listen = {ip} is not an address on a second network: write one that `ip -brief address` lists, other than listen"
             ));
         }
         if self.disks.is_empty() && !self.witness {

@@ -6,8 +6,10 @@
 pub(crate) mod paths;
 
 use crate::config::{ConfigError, NodeConfig};
-use crate::data::{OpenDiskError, OpenedDisk, format_disk, open_disk};
+use crate::data::{OpenDiskError, OpenedDisk, format_disk_with, open_disk};
 use crate::disk_size::{self, TooSmall};
+use crate::journal_move::{JournalError, check_directory};
+use crate::mount_points::{NotMounted, check_mounted};
 use crate::place::Place;
 use crate::setup::store_config;
 use std::io;
@@ -38,6 +40,14 @@ pub enum DiskChangeError {
     TooSmall(#[from] TooSmall),
     #[error("this node is a witness, which keeps no data: remove `witness` from its node.toml and restart it first")]
     Witness,
+    #[error(transparent)]
+    NotMounted(#[from] NotMounted),
+    #[error("{} held an encrypted disk and is not encrypted now: unlock and mount its device, or name another directory", .0.display())]
+    Locked(PathBuf),
+    #[error(transparent)]
+    Journal(#[from] JournalError),
+    #[error("{} is a disk with a journal already: add it without --journal, then use `weft disk move-journal`", .0.display())]
+    HasJournal(PathBuf),
 }
 
 /// Changes the disks of one node. Everything here blocks.
@@ -63,15 +73,15 @@ impl DiskChanges {
     ///
     /// # Errors
     /// When the directory holds anything else, or cannot be used.
-    pub fn add(&self, path: &Path) -> Result<OpenedDisk, DiskChangeError> {
-        self.check(path)?;
+    pub fn add(&self, path: &Path, journal: Option<&Path>) -> Result<OpenedDisk, DiskChangeError> {
+        self.check(path, journal)?;
         let mut configuration = self.read()?;
         let at = |source| DiskChangeError::Io { path: path.to_owned(), source };
         let is_named = self.paths(&configuration).iter().any(|(_, known)| known == path);
         weft_files::make_directory(path, Readers::Everybody).map_err(at)?;
         let config = store_config(&NodeConfig { journal_mib: self.journal_mib()?, ..self.place.config.clone() });
         if crate::setup::is_empty(path).map_err(at)? {
-            format_disk(path, self.cluster, self.node, &config)?;
+            format_disk_with(path, journal.and_then(Path::to_str), self.cluster, self.node, &config)?;
         }
         let disk = open_disk(path, self.cluster, self.node, &config)?;
         let layout = &self.place.layout;
@@ -89,7 +99,7 @@ impl DiskChanges {
     ///
     /// # Errors
     /// When the directory cannot become a disk of this node.
-    pub fn check(&self, path: &Path) -> Result<(), DiskChangeError> {
+    pub fn check(&self, path: &Path, journal: Option<&Path>) -> Result<(), DiskChangeError> {
         if self.place.config.witness {
             return Err(DiskChangeError::Witness);
         }
@@ -98,12 +108,24 @@ impl DiskChanges {
         }
         let is_named = self.paths(&self.read()?).iter().any(|(_, known)| known == path);
         if crate::setup::is_empty(path).map_err(|source| DiskChangeError::Io { path: path.to_owned(), source })? {
+            check_mounted(path)?;
+            if paths::was_encrypted(&self.place.layout, path) && !crate::devices::is_encrypted(path) {
+                return Err(DiskChangeError::Locked(path.to_owned()));
+            }
+            if let Some(journal) = journal {
+                check_directory(path, journal, u64::from(self.journal_mib()?) << 20)?;
+            }
             Ok(disk_size::check_new(&[path.to_owned()], self.journal_mib()?)?)
         } else if is_named {
             Err(DiskChangeError::Known(path.to_owned()))
         } else {
             crate::data::check_disk(path, self.cluster, self.node)
-                .map_err(|_| DiskChangeError::NotEmpty(path.to_owned()))
+                .map_err(|_| DiskChangeError::NotEmpty(path.to_owned()))?;
+            let location = crate::devices::journal_of(path).and_then(|journal| journal.location).map(PathBuf::from);
+            if journal.is_some_and(|journal| Some(journal) != location.as_deref()) {
+                return Err(DiskChangeError::HasJournal(path.to_owned()));
+            }
+            Ok(())
         }
     }
 
@@ -179,23 +201,23 @@ mod tests {
         let place = Place::open(directory.path(), None).unwrap();
         let changes = DiskChanges::new(place, ClusterId(1), NodeId(3));
         let (second, full) = (directory.path().join("second"), directory.path().join("full"));
-        let id = changes.add(&second).unwrap().id;
+        let id = changes.add(&second, None).unwrap().id;
         let now = || Place::open(directory.path(), None).unwrap().config;
         assert_eq!(now().disks, [PathBuf::from("disks/0"), second.clone()]);
-        assert!(matches!(changes.add(&second), Err(DiskChangeError::Known(_))));
-        assert!(matches!(changes.add(Path::new("third")), Err(DiskChangeError::Relative(_))));
+        assert!(matches!(changes.add(&second, None), Err(DiskChangeError::Known(_))));
+        assert!(matches!(changes.add(Path::new("third"), None), Err(DiskChangeError::Relative(_))));
         std::fs::create_dir(&full).unwrap();
         std::fs::write(full.join("letter"), b"dear").unwrap();
-        assert!(matches!(changes.add(&full), Err(DiskChangeError::NotEmpty(_))));
+        assert!(matches!(changes.add(&full, None), Err(DiskChangeError::NotEmpty(_))));
 
         changes.forget(id, &second).unwrap();
         assert_eq!(now(), NodeConfig { listen: [10, 0, 0, 3].into(), journal_mib: 64, ..NodeConfig::default() });
         let text = std::fs::read_to_string(&file).unwrap();
         assert!(text.contains("# of box 3") && text.contains("# the fast network"), "{text}");
-        assert_eq!(changes.add(&second).unwrap().id, id, "a disk that was forgotten is taken up again");
+        assert_eq!(changes.add(&second, None).unwrap().id, id, "a disk that was forgotten is taken up again");
 
         std::fs::remove_dir_all(&second).unwrap();
-        let successor = changes.add(&second).unwrap().id;
+        let successor = changes.add(&second, None).unwrap().id;
         changes.forget(id, &second).unwrap();
         assert_eq!(now().disks, [PathBuf::from("disks/0"), second.clone()], "a new disk keeps the path of a dead one");
         changes.forget(DiskId(1), &directory.path().join("disks/0")).unwrap();

@@ -68,6 +68,16 @@ pub(crate) fn write_copy(disk: &Path, snapshot: &File) -> io::Result<()> {
     })
 }
 
+/// With `only_encrypted`, a plain disk gets no copies and loses those that it has: they hold file names and the authority's key. Whether this is one.
+pub(crate) fn is_withheld_from(disk: &Path, only_encrypted: bool) -> io::Result<bool> {
+    if !only_encrypted || crate::devices::is_encrypted(disk) {
+        return Ok(false);
+    }
+    let present = [MAP_FILE, COPY_FILE].map(|name| disk.join(name));
+    present.iter().filter(|path| path.exists()).try_for_each(|path| weft_files::remove(path).map(drop))?;
+    Ok(true)
+}
+
 pub(crate) fn copy_time(disk: &Path) -> Option<SystemTime> {
     fs::metadata(disk.join(COPY_FILE)).and_then(|copy| copy.modified()).ok()
 }

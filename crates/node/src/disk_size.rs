@@ -16,8 +16,7 @@ use std::path::{Path, PathBuf};
 use weft_store::StoreConfig;
 use weft_types::limits::{FILLS_AT_A_TIME, MAX_FILL_BYTES};
 
-/// Names in a disk's directory (ON-DISK.md).
-const JOURNAL_DIRECTORY: &str = "journal";
+/// In a disk's directory (ON-DISK.md).
 const BALLAST_FILE: &str = "ballast";
 /// The reserve is at least one part in so many of the file system, so that it has its full size from 8 GiB on.
 const RESERVE_PARTS: u64 = 16;
@@ -120,7 +119,11 @@ pub(crate) fn configured_journal_bytes(config: &StoreConfig) -> u64 {
 /// # Errors
 /// When it has none, or cannot be read.
 pub fn journal_bytes(path: &Path) -> io::Result<u64> {
-    fs::read_dir(path.join(JOURNAL_DIRECTORY))?.map(|segment| Ok(segment?.metadata()?.len())).sum()
+    crate::devices::journal_of(path).map(|journal| journal.bytes).ok_or_else(|| io::ErrorKind::NotFound.into())
+}
+
+pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
+    Ok(FileSystem::at(path)?.free_bytes)
 }
 
 /// The configuration with which to format a disk at `path`.

@@ -6,6 +6,8 @@ use crate::config::NodeConfig;
 use crate::disk_size::{configured_journal_bytes, journal_bytes};
 use crate::place::Place;
 use crate::setup::store_config;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::time::Duration;
 use weft_types::map::NodeRecord;
 
@@ -21,6 +23,14 @@ pub(crate) fn warn_of_disks(place: &Place) {
     }
     let wanted_bytes = configured_journal_bytes(&store_config(config));
     for path in place.disks() {
+        let device_of = |path: &Path| std::fs::metadata(path).map(|found| found.dev()).ok();
+        if device_of(&path.join("journal")).is_some_and(|device| Some(device) != device_of(&path)) {
+            tracing::warn!(
+                "{0}/journal is linked or mounted to another file system, which a restart does not sync, so a power cut may lose \
+                 writes: stop the node and run `weft disk move-journal {0} --to DIR`",
+                path.display()
+            );
+        }
         if let Some(bytes) = journal_bytes(&path).ok().filter(|bytes| *bytes != wanted_bytes) {
             tracing::warn!(
                 "journal_mib = {} has no effect on the disk {}, which was formatted with a journal of {} MiB. It applies to new disks: \

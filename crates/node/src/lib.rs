@@ -22,14 +22,17 @@ pub mod control;
 pub mod data;
 #[cfg(test)]
 mod decoders;
+pub mod devices;
 pub mod disk_changes;
 pub mod disk_copies;
 pub mod disk_size;
 pub mod identity;
 mod ineffective;
+pub mod journal_move;
 mod known;
 pub mod layout;
 pub mod memory;
+pub mod mount_points;
 pub mod mutants;
 pub mod parent;
 pub mod place;

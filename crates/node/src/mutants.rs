@@ -85,4 +85,14 @@ weft_types::planted_bugs! {
     TieIsMajority,
     /// The scrub has a replica resynced from a primary that is wrong in another chunk (decision 0059).
     ResyncFromOddPrimary,
+    /// A process that was killed is proven whole although the journal's file system was mounted again (design 12.2).
+    IgnoreJournalMount,
+    /// Primaries are not told to slow down for a disk whose external journal fills (design 12.2).
+    NeverPace,
+    /// A disk is made in the empty mount point of a locked device (design 12.6).
+    FormatMountPoint,
+    /// Replication stays on a network that has gone silent (design 12.5).
+    NeverFallBack,
+    /// Replication returns at the first answer to a network that has failed (design 12.5).
+    ReturnAtOnce,
 }

@@ -63,6 +63,8 @@ pub enum SetupError {
     Disk(#[from] OpenDiskError),
     #[error("{0}; nothing was changed")]
     TooSmall(#[from] TooSmall),
+    #[error("{0}; nothing was changed")]
+    NotMounted(#[from] crate::mount_points::NotMounted),
     #[error("{why}: set `listen` in {} to an address of that kind; nothing was changed", file.display())]
     OtherFamily { why: String, file: PathBuf },
     #[error("cannot make certificates: {0}")]
@@ -234,6 +236,10 @@ fn check_empty(place: &Place) -> Result<(), SetupError> {
             return Err(SetupError::DiskNotEmpty(path));
         }
     }
+    place
+        .disks()
+        .chain([layout.directory().to_owned()])
+        .try_for_each(|path| crate::mount_points::check_mounted(&path))?;
     disk_size::check_new(&place.disks().collect::<Vec<_>>(), place.config.journal_mib)?;
     make_directory(layout.directory())
 }

@@ -158,6 +158,7 @@ fn work(place: &Place, parent: Parent) -> Result<Exit, StartError> {
     };
     let (data_status, disks_layout) = (status.clone(), layout.clone());
     let (settings, quic_only) = (place.clone(), config.quic_only);
+    let replication_listen = config.replication_listen;
     let keeps_queue_open = to_control.clone();
     let start = move || -> Result<(Vec<DataThread>, Vec<RegisterDisk>), StartError> {
         let mut disks = data::open_disks(&paths, cluster, node, &store)?;
@@ -174,7 +175,8 @@ fn work(place: &Place, parent: Parent) -> Result<Exit, StartError> {
             let settings = whole.of_shard(shard, count);
             let tcp = if quic_only { Tcp::Never } else { Tcp::Serve { peers: settings.memory.tcp_peers } };
             let endpoint = EndpointConfig { bind: shard.address(data_endpoint.bind), tcp, ..data_endpoint };
-            let config = DataConfig { settings, endpoint, credentials: data_credentials.clone(), disks };
+            let config =
+                DataConfig { settings, endpoint, replication_listen, credentials: data_credentials.clone(), disks };
             threads.push(data::spawn(config, for_data, to_control.clone(), status)?);
         }
         Ok((threads, registrations))

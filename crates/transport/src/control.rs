@@ -6,7 +6,6 @@ use std::time::Duration;
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_proto::events::request_without_kind;
 use weft_proto::frame::Service;
-use weft_proto::namespace::Query;
 use weft_proto::{Protocol, protocol4};
 use weft_types::{ErrorKind, FeatureLevel};
 
@@ -14,10 +13,13 @@ impl Connection {
     /// # Errors
     /// See [`CallError`].
     pub async fn call_control(&self, request: &ControlRequest, timeout: Duration) -> Result<ControlReply, CallError> {
-        if self.features() < FeatureLevel::BOUNDED_LAYERS
-            && matches!(request, ControlRequest::Query { query: Query::OwnLayers { .. }, .. })
-        {
-            return Ok(ControlReply::Refused(ErrorKind::NotSupported));
+        if self.features() < request.needs() {
+            let is_of_operator = matches!(request, ControlRequest::Admin(_));
+            return Ok(ControlReply::Refused(if is_of_operator {
+                protocol4::upgrade_first()
+            } else {
+                ErrorKind::NotSupported
+            }));
         }
         let untyped = if self.features() < FeatureLevel::TYPED_EVENTS { request_without_kind(request) } else { None };
         let request = untyped.as_ref().unwrap_or(request);

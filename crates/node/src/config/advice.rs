@@ -4,9 +4,10 @@ use super::NodeConfig;
 use weft_input::{address, size};
 
 /// Every key, with a valid value.
-const EXAMPLES: [(&str, &str); 16] = [
+const EXAMPLES: [(&str, &str); 17] = [
     ("name", "\"box1\""),
     ("listen", "\"10.0.0.1\""),
+    ("replication_listen", "\"10.1.0.1\""),
     ("control_port", "7400"),
     ("data_port", "7401"),
     ("join_port", "7402"),

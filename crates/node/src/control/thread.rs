@@ -129,6 +129,7 @@ pub async fn run(config: ControlConfig, data: DataSide, stop: impl Future<Output
     tasks.spawn_local(node.map_feed.clone().follow_changes());
     tasks.spawn_local(membership::keep(group.clone(), node.leader.clone(), maps.clone()));
     tasks.spawn_local(fullness::watch(node_id, maps.clone(), link.clone(), node.route.clone(), node.disks.clone()));
+    tasks.spawn_local(node.disks.clone().keep_described());
     let known = maps.clone();
     let own_record = move || known.current().nodes.iter().find(|record| record.id == node_id).cloned();
     tasks.spawn_local(crate::ineffective::warn_of_membership(node.disks.changes.place().config.clone(), own_record));

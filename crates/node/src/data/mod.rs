@@ -53,12 +53,14 @@ mod upkeep;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use disks::opening::format_disk_with;
 pub use disks::opening::{
     NodeDisk, OpenDiskError, OpenedDisk, OpenedDisks, check_disk, format_disk, open_disk, open_disks, open_on,
 };
 pub use disks::proof::{CacheLife, MARK_FILE};
 pub use handle::DataNodeHandle;
 pub use jobs::Completion;
+pub use port::network_choice::{Network, NetworkChoice, PROBE_INTERVAL};
 pub use port::thread::{DataConfig, DataThread, SpawnError, spawn};
 pub use requests::request::{REPAIR_SESSION, Speaker};
 pub use rest::RESTING_TICK_INTERVAL;

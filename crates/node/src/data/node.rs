@@ -164,6 +164,7 @@ impl<H: Host> DataNode<H> {
         requests.expire(&mut machines);
         let failures = machines.disks.tick(machines.host.now());
         machines.give_up_disks(failures);
+        machines.announce_journal_pressure();
         machines.control.send_kept();
         facts::publish(&mut machines, ticks);
         let now = self.host.now();

@@ -17,6 +17,8 @@ struct Entry {
     /// Relative where it is below the node's directory, which may be moved.
     path: PathBuf,
     disk: DiskId,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    encrypted: bool,
 }
 
 fn load(layout: &NodeLayout) -> Vec<Entry> {
@@ -28,12 +30,18 @@ pub(crate) fn disk_at(layout: &NodeLayout, path: &Path) -> Option<DiskId> {
     load(layout).iter().find(|entry| layout.disk(&entry.path) == path).map(|entry| entry.disk)
 }
 
+/// Whether the disk that was last opened at this path was on dm-crypt.
+pub(crate) fn was_encrypted(layout: &NodeLayout, path: &Path) -> bool {
+    load(layout).iter().any(|entry| entry.encrypted && layout.disk(&entry.path) == path)
+}
+
 /// Records that these disks are at these paths now. Blocks.
 pub(crate) fn record<'p>(layout: &NodeLayout, disks: impl IntoIterator<Item = (&'p Path, DiskId)>) -> io::Result<()> {
     let before = load(layout);
     let mut entries = before.clone();
     for (path, disk) in disks {
-        let new = Entry { path: path.strip_prefix(layout.directory()).unwrap_or(path).to_owned(), disk };
+        let encrypted = crate::devices::is_encrypted(path);
+        let new = Entry { path: path.strip_prefix(layout.directory()).unwrap_or(path).to_owned(), disk, encrypted };
         if !entries.contains(&new) {
             entries.retain(|entry| entry.disk != disk && entry.path != new.path);
             entries.push(new);

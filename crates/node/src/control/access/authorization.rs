@@ -61,7 +61,7 @@ pub(crate) fn may_ask(caller: &Caller, request: &ControlRequest, map: &ClusterMa
         ControlRequest::SurrenderLease { node, .. }
         | ControlRequest::Note { node, .. }
         | ControlRequest::Event { node, .. } => is_node(peer, *node),
-        ControlRequest::DiskAdded { node, .. } => is_node(peer, *node),
+        ControlRequest::DiskAdded { node, .. } | ControlRequest::DescribeDisk { node, .. } => is_node(peer, *node),
         ControlRequest::ChangeSet(change) => has_disk(peer, change.requester, map),
         ControlRequest::DiskFailed { disk, .. } => has_disk(peer, *disk, map),
         // It names all members.

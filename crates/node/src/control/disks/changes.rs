@@ -10,18 +10,19 @@ use crate::control::data_link::DataLink;
 use crate::control::leader::route::{Retry, Route};
 use crate::control::local_node::LocalNode;
 use crate::disk_changes::DiskChanges;
-use std::path::PathBuf;
+use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use weft_proto::admin::{AdminReply, DiskReport};
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_proto::protocol4::upgrade_first;
+use weft_proto::provisioning::NewDisk;
 use weft_raft::MetaGroup;
 use weft_types::map::{DiskRecord, DiskState};
 use weft_types::{DiskId, ErrorKind, FeatureLevel};
 
-const ASK_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn failed(why: impl std::fmt::Display) -> ErrorKind {
     ErrorKind::Io(why.to_string())
@@ -39,35 +40,55 @@ pub(crate) struct Disks {
 
 impl Disks {
     /// Makes a disk of an empty directory of this machine.
-    pub(crate) async fn add(&self, path: PathBuf) -> AdminReply {
-        match self.make(path).await {
+    pub(crate) async fn add(&self, new: NewDisk) -> AdminReply {
+        match self.make(new).await {
             Ok(disk) => AdminReply::Disk { disk },
             Err(why) => AdminReply::Failed(why),
         }
     }
 
     /// The checks of [`Self::add`], without a change.
-    pub(crate) async fn check(&self, path: PathBuf) -> Result<(), ErrorKind> {
+    pub(crate) async fn check(&self, new: NewDisk) -> Result<(), ErrorKind> {
+        self.check_features(&new)?;
         let changes = self.changes.clone();
-        let checked = tokio::task::spawn_blocking(move || changes.check(&path)).await.map_err(failed)?;
+        let check = move || changes.check(Path::new(&new.path), new.journal.as_deref().map(Path::new));
+        let checked = tokio::task::spawn_blocking(check).await.map_err(failed)?;
         checked.map_err(|error| ErrorKind::Invalid(error.to_string()))
     }
 
-    async fn make(&self, path: PathBuf) -> Result<DiskId, ErrorKind> {
+    fn check_features(&self, new: &NewDisk) -> Result<(), ErrorKind> {
+        let is_plain = new.class.is_none() && new.journal.is_none();
+        if is_plain || features_in_use(&self.group) >= FeatureLevel::PROVISIONING {
+            Ok(())
+        } else {
+            Err(upgrade_first())
+        }
+    }
+
+    async fn make(&self, new: NewDisk) -> Result<DiskId, ErrorKind> {
         let Some(incarnation) = self.local.incarnation() else {
             return Err(ErrorKind::Unavailable("this node has yet to open its disks".to_owned()));
         };
         if has_log_of_protocol_4(&self.group) {
             return Err(upgrade_first());
         }
-        let changes = self.changes.clone();
+        self.check_features(&new)?;
+        let (changes, label) = (self.changes.clone(), new.class);
         // Its journal is filled with zeros, which takes seconds.
-        let made = tokio::task::spawn_blocking(move || changes.add(&path)).await.map_err(failed)?;
+        let add = move || changes.add(Path::new(&new.path), new.journal.as_deref().map(Path::new));
+        let made = tokio::task::spawn_blocking(add).await.map_err(failed)?;
         let opened = made.map_err(|error| ErrorKind::Invalid(error.to_string()))?;
-        let (disk, capacity_bytes) = (opened.id, opened.usable_bytes());
+        let (disk, capacity_bytes, path) = (opened.id, opened.usable_bytes(), opened.path.clone());
         let (done, taken) = oneshot::channel();
         self.data.send(ToData::AddDisk { disk: Box::new(opened), done }).await;
         taken.await.map_err(failed)?.map_err(failed)?;
+        if features_in_use(&self.group) >= FeatureLevel::PROVISIONING
+            && let Some(detected) = self.detect(path).await
+            && let Err(why) = self.describe(disk, detected, label).await
+        {
+            // Without its label the disk could take the wrong replicas. It registers with the node's next start.
+            return Err(ErrorKind::Unavailable(why));
+        }
         let request = ControlRequest::DiskAdded { node: self.local.id, incarnation, disk, capacity_bytes };
         match self.route.ask_leader(request, ASK_TIMEOUT, Retry::Always).await {
             Ok(ControlReply::Done) => Ok(disk),

@@ -124,6 +124,11 @@ impl MetadataCopies {
         Some(self.data.ask(ASK_TIMEOUT, |reply| ToData::Report { reply }).await?.disks)
     }
 
+    fn has_encrypted_volume(&self) -> bool {
+        let policies = self.group.read(|view| weft_meta::provisioning::policies(view));
+        policies.is_ok_and(|policies| policies.volumes.values().any(|policy| policy.encrypted))
+    }
+
     async fn active_disks(&self) -> Option<Vec<DiskReport>> {
         let (mut disks, map) = (self.disks().await?, self.maps.current());
         disks.retain(|disk| map.disks.iter().any(|known| known.id == disk.disk && known.state == DiskState::Active));
@@ -139,8 +144,10 @@ impl MetadataCopies {
 
     pub(crate) async fn keep_map(self: Rc<Self>) {
         let (jobs, mut maps, mut written) = (DiskJobs::default(), self.maps.watch(), None::<Arc<ClusterMap>>);
+        let mut written_policies = None;
         loop {
             let map = maps.borrow_and_update().clone();
+            let policies = self.group.read(|view| weft_meta::provisioning::policies(view)).ok();
             if !self.is_current(&map) {
                 sleep(LOOK).await;
             } else if !is_merged_into(&self.group, &map) {
@@ -148,10 +155,11 @@ impl MetadataCopies {
                     tracing::info!(%why, "the saved map is offered again");
                 }
                 sleep(LOOK).await;
-            } else if written.as_ref().is_none_or(|written| differs(written, &map)) {
+            } else if written.as_ref().is_none_or(|written| differs(written, &map)) || written_policies != policies {
                 let is_written = self.write_map(&jobs).await;
                 self.saved.send_replace(map.version);
                 written = is_written.then(|| Arc::clone(&map));
+                written_policies = policies;
                 let pause = if is_written { MAP_PAUSE } else { RETRY };
                 drop(timeout(pause, maps.wait_for(|now| differs_urgently(&map, now))).await);
             } else {
@@ -166,9 +174,12 @@ impl MetadataCopies {
     /// Whether every disk has it.
     async fn write_map(&self, jobs: &DiskJobs) -> bool {
         let Some(disks) = self.active_disks().await else { return false };
+        let only_encrypted = self.has_encrypted_volume();
         let Ok(map) = self.group.read(|view| saved_map::of(view)).map(Arc::new) else { return false };
         let write = move |disk: &DiskReport| {
-            let written = disk_copies::write_map(disk.path.as_ref(), &map);
+            let written = disk_copies::is_withheld_from(disk.path.as_ref(), only_encrypted).and_then(|is_withheld| {
+                if is_withheld { Ok(()) } else { disk_copies::write_map(disk.path.as_ref(), &map) }
+            });
             written.inspect_err(|error| tracing::warn!(path = %disk.path, %error, "the map could not be saved")).is_ok()
         };
         jobs.run(&disks, MAP_TIMEOUT, write).await.iter().all(|written| *written == Some(true))
@@ -244,13 +255,15 @@ impl MetadataCopies {
             return Ok(0);
         }
         let (snapshot, bytes) = self.group.newest_snapshot().await.map_err(|why| (why, None))?;
-        let snapshot = Arc::new(snapshot);
+        let (snapshot, only_encrypted) = (Arc::new(snapshot), self.has_encrypted_volume());
         let write = move |disk: &DiskReport| {
             // Guests need the last free space more.
             let written = if disk.free_bytes / 2 < bytes {
                 Err(std::io::ErrorKind::StorageFull.into())
             } else {
-                disk_copies::write_copy(disk.path.as_ref(), &snapshot)
+                disk_copies::is_withheld_from(disk.path.as_ref(), only_encrypted).and_then(|is_withheld| {
+                    if is_withheld { Ok(()) } else { disk_copies::write_copy(disk.path.as_ref(), &snapshot) }
+                })
             };
             written.map_err(|error| (format!("{}: {error}", disk.path), disk_copies::copy_time(disk.path.as_ref())))
         };

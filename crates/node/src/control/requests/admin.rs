@@ -24,12 +24,13 @@ use weft_clock::boot_time;
 use weft_meta::leader::LeaderEvent;
 use weft_meta::records::Balancing;
 use weft_meta::recovery::Step;
-use weft_meta::{Command, CommandReply, StateError, balance, locks, read};
+use weft_meta::{Command, CommandReply, StateError, balance, locks, provisioning, read};
 use weft_proto::admin::{
     AdminReply, AdminRequest, ClusterStatus, PlacementReport, ReplicaMove, SessionSummary, TokenRole,
 };
 use weft_proto::control::ControlReply;
 use weft_proto::protocol4::upgrade_first;
+use weft_proto::provisioning::NewDisk;
 use weft_raft::{GroupError, MetaGroup, SavedPiece, StateView};
 use weft_transport::ca::fingerprint;
 use weft_transport::identity::{MAX_PEER_NAME_BYTES, PeerName};
@@ -110,7 +111,8 @@ impl Admin {
                 let answer = self.data.ask(REPORT_TIMEOUT, |reply| ToData::BackgroundWork { reply }).await;
                 Ok(answer.map_or_else(no_data, AdminReply::BackgroundWork))
             }
-            AdminRequest::AddDisk { path } => Ok(self.disks.add(path.into()).await),
+            AdminRequest::AddDisk { path } => Ok(self.disks.add(NewDisk { path, ..NewDisk::default() }).await),
+            AdminRequest::AddDiskWith(new) => Ok(self.disks.add(new).await),
             AdminRequest::LetGoOfDisk { disk } => Ok(self.disks.let_go(disk).await),
             AdminRequest::ClusterStatus if self.group.status().leader.is_none() => {
                 // Nobody leads: what this node has is better than nothing, and says that nobody leads.
@@ -147,7 +149,11 @@ impl Admin {
             }
             AdminRequest::ListTokens => self.current(|view| read::tokens(view)).await.map(AdminReply::Tokens),
             AdminRequest::Events { after, max } if caller.features >= FeatureLevel::TYPED_EVENTS => {
-                self.current(|view| read::typed_events(view, after, max)).await.map(AdminReply::TypedEvents)
+                let mut events = self.current(|view| read::typed_events(view, after, max)).await?;
+                for event in &mut events {
+                    event.kind = event.kind.filter(|kind| kind.is_known_at(caller.features));
+                }
+                Ok(AdminReply::TypedEvents(events))
             }
             AdminRequest::Events { after, max } => {
                 self.current(|view| read::events(view, after, max)).await.map(AdminReply::Events)
@@ -155,6 +161,11 @@ impl Admin {
             AdminRequest::CreateVolume { name, replicas, chunk_size, ack, pg_count } => {
                 self.change(who, Command::CreateVolume { name, replicas, chunk_size, ack, pg_count }).await
             }
+            AdminRequest::Provisioning => self
+                .current(|view| provisioning::report(view))
+                .await
+                .map(|report| AdminReply::Provisioning(Box::new(report))),
+            AdminRequest::Provision(change) => self.change(who, Command::Provision(change)).await,
             AdminRequest::DeleteVolume { name } => self.delete_volume(who, name).await,
             AdminRequest::EvictSession { session } => {
                 if self.current(|view| read::session(view, session)).await?.is_none() {
@@ -232,6 +243,7 @@ impl Admin {
             | AdminRequest::Scrub { .. }
             | AdminRequest::DryRun(_)
             | AdminRequest::AddDisk { .. }
+            | AdminRequest::AddDiskWith(_)
             | AdminRequest::LetGoOfDisk { .. }
             | AdminRequest::NodeReport
             | AdminRequest::BackgroundWork => Ok(AdminReply::Failed(ErrorKind::NotSupported)),

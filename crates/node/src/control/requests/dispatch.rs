@@ -108,6 +108,9 @@ impl Dispatcher {
             ControlRequest::DiskAdded { node: of, incarnation, disk, capacity_bytes } => {
                 self.leader.change(Command::AddDisk { disk, node: of, incarnation, capacity_bytes }).await
             }
+            ControlRequest::DescribeDisk { node: of, disk, detected, label } => {
+                self.leader.change(Command::DescribeDisk { node: of, disk, detected, label }).await
+            }
             ControlRequest::Note { node: of, what } => self.leader.change(Command::Note { node: of, what }).await,
             ControlRequest::Event { node: of, kind, what } => {
                 self.leader.change(Command::Event { node: of, kind, what }).await

@@ -43,6 +43,7 @@ impl NodeReporter {
             // Whoever asks compares it with others.
             ("wall_clock_ms".to_owned(), wall_clock_ms()),
             ("features_known".to_owned(), FeatureLevel::KNOWN.0.into()),
+            ("directory_encrypted".to_owned(), crate::devices::is_encrypted(self.place.layout.directory()).into()),
             ("features_used".to_owned(), features_used.0.into()),
         ]);
         report.counters.push(crate::preflight::restart::counter(&self.place).await);

@@ -80,7 +80,8 @@ impl<P: Pool> Checkpointing<P> {
     ) -> Result<(), StoreError> {
         // The smaller a journal, the larger the part of it that clients may not have: they would wait before 0.3 of it is used.
         let short = || room::share_in_use(store) >= CHECKPOINT_FROM_SHARE;
-        let pressed = !self.no_room && (store.journal_pressure().fraction() >= CHECKPOINT_FROM || short());
+        let pressed = !self.no_room
+            && (store.journal_pressure().fraction() >= CHECKPOINT_FROM || short() || store.has_checkpoint_backlog());
         if self.running {
             return Ok(());
         }

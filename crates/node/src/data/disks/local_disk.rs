@@ -156,7 +156,8 @@ impl<H: Host> LocalDisk<H> {
 
     /// The file system may hold pages that a write needs.
     fn is_busy(&self, now: BootTime) -> bool {
-        self.sync.running || self.checkpointing.is_running() || self.writing.has_stream(now)
+        let shares_device = !self.store.has_external_journal();
+        self.sync.running || shares_device && self.checkpointing.is_running() || self.writing.has_stream(now)
     }
 
     /// The end of a turn.
@@ -177,7 +178,9 @@ impl<H: Host> LocalDisk<H> {
 
     /// Share in use of what the journal has for clients.
     pub(crate) fn journal_share(&self) -> f64 {
-        room::share_in_use(&self.store).max(self.entries_share)
+        let share = room::share_in_use(&self.store).max(self.entries_share);
+        // Until an external journal is full, its writers are paced instead.
+        if self.store.has_external_journal() && share < 1.0 { 0.0 } else { share }
     }
 
     /// The store walks its groups for the number of entries, so that is measured a few times per second and not per write.

@@ -16,6 +16,7 @@ pub(crate) mod checkpoint;
 pub(crate) mod left_out;
 pub(crate) mod local_disk;
 pub(crate) mod opening;
+pub(crate) mod pacing;
 pub(crate) mod proof;
 pub(crate) mod reading;
 pub(crate) mod room;
@@ -44,6 +45,8 @@ pub(crate) struct Disks<H: Host> {
     failed_reads: BTreeMap<DiskId, String>,
     /// What the cluster uses.
     pub(crate) features: FeatureLevel,
+    /// Of the disks of any node to which this shard's primaries write.
+    pub(crate) pacing: pacing::Pacing,
 }
 
 impl<H: Host> Disks<H> {
@@ -60,6 +63,7 @@ impl<H: Host> Disks<H> {
             ring_polls: 0,
             failed_reads: BTreeMap::new(),
             features: FeatureLevel::default(),
+            pacing: pacing::Pacing::default(),
         })
     }
 

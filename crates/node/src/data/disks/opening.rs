@@ -49,6 +49,7 @@ impl OpenDiskError {
                 | StoreError::Poisoned { .. }
                 | StoreError::JournalCorrupt { .. }
                 | StoreError::JournalUnreadable { .. }
+                | StoreError::JournalMissing { .. }
                 | StoreError::Corrupt { .. } => true,
                 _ => false,
             },
@@ -190,12 +191,27 @@ pub fn format_disk(
     node: NodeId,
     config: &StoreConfig,
 ) -> Result<DiskId, OpenDiskError> {
+    format_disk_with(path, None, cluster, node, config)
+}
+
+/// The same, with the journal below the directory `journal` if that is given.
+pub(crate) fn format_disk_with(
+    path: &Path,
+    journal: Option<&str>,
+    cluster: ClusterId,
+    node: NodeId,
+    config: &StoreConfig,
+) -> Result<DiskId, OpenDiskError> {
     let source = |source| OpenDiskError::Directory { path: path.to_owned(), source };
     let mut random = [0; 16];
     rustix::rand::getrandom(&mut random, rustix::rand::GetRandomFlags::empty()).map_err(|e| source(e.into()))?;
     let id = DiskId(u128::from_le_bytes(random));
     let disk = NodeDisk::new(path).map_err(source)?;
-    Store::format(&disk, Identity { cluster, disk: id, node }, &disk_size::for_new(path, config).map_err(source)?)?;
+    let (identity, config) = (Identity { cluster, disk: id, node }, disk_size::for_new(path, config).map_err(source)?);
+    match journal {
+        Some(journal) => Store::format_with_journal(&disk, identity, &config, journal)?,
+        None => Store::format(&disk, identity, &config)?,
+    }
     Ok(id)
 }
 
@@ -248,7 +264,11 @@ pub fn open_disk(
 ) -> Result<OpenedDisk, OpenDiskError> {
     check_disk(path, cluster, node)?;
     let disk = NodeDisk::new(path).map_err(|source| OpenDiskError::Directory { path: path.to_owned(), source })?;
-    let cache_life = || CacheLife::of(path);
+    let journal = weft_store::journal_facts(&disk)?.location;
+    let cache_life = || match &journal {
+        Some(journal) => Ok(CacheLife::of(path)?.with_journal(&CacheLife::of(Path::new(journal))?)),
+        None => CacheLife::of(path),
+    };
     let config = disk_size::for_existing(path, config);
     let mut opened = open_on(disk, path, cluster, &config, cache_life)?;
     if let Err(error) = disk_size::trim_ballast(path, &config) {

@@ -35,6 +35,9 @@ pub struct CacheLife {
     pub boot_id: String,
     /// `None` on kernels that cannot tell one mount from the next: such a disk proves nothing after a crash.
     pub mount_id: Option<u64>,
+    /// The same of an external journal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub journal_mount_id: Option<u64>,
 }
 
 impl CacheLife {
@@ -47,7 +50,16 @@ impl CacheLife {
         let wanted = StatxFlags::from_bits_retain(STATX_MNT_ID_UNIQUE);
         let answer = statx(rustix::fs::CWD, directory, AtFlags::empty(), wanted)?;
         let mount_id = (answer.stx_mask & STATX_MNT_ID_UNIQUE != 0).then_some(answer.stx_mnt_id);
-        Ok(Self { boot_id, mount_id })
+        Ok(Self { boot_id, mount_id, journal_mount_id: None })
+    }
+
+    /// Of a disk whose journal is on the mount of `journal`.
+    #[must_use]
+    pub fn with_journal(self, journal: &Self) -> Self {
+        if planted(Mutant::IgnoreJournalMount) {
+            return self;
+        }
+        Self { mount_id: journal.mount_id.and(self.mount_id), journal_mount_id: journal.mount_id, ..self }
     }
 
     fn survived_into(&self, now: &Self) -> bool {
@@ -141,6 +153,7 @@ pub fn begin_run<D: Disk>(store: &mut Store<D>, incarnation: Incarnation, now: &
 /// # Errors
 /// When the mark cannot be made durable; the next start then proves by cache life or not at all.
 pub fn end_run<D: Disk>(store: &mut Store<D>, incarnation: Incarnation, now: &CacheLife) -> Result<(), MarkError> {
+    store.stamp_journal()?;
     note(store, incarnation, now, Ended::CleanStop)
 }
 
@@ -171,7 +184,7 @@ mod tests {
     const IDENTITY: Identity = Identity { cluster: ClusterId(1), disk: DiskId(7), node: NodeId(1) };
 
     fn life(boot: &str, mount: Option<u64>) -> CacheLife {
-        CacheLife { boot_id: boot.to_owned(), mount_id: mount }
+        CacheLife { boot_id: boot.to_owned(), mount_id: mount, journal_mount_id: None }
     }
 
     fn proof_of(incarnation: u64) -> Option<NothingLost> {
@@ -239,6 +252,18 @@ mod tests {
         assert_eq!(bench.examine(&now), proof_of(5));
         assert_eq!(bench.examine(&life("b", Some(1))), None, "another boot");
         assert_eq!(bench.examine(&life("a", Some(2))), None, "another mount");
+    }
+
+    #[test]
+    fn a_journal_that_was_mounted_again_proves_nothing_after_a_kill() {
+        let proves = |before: u64, after: Option<u64>| {
+            let mut bench = Bench::new();
+            bench.begin(5, &life("a", Some(1)).with_journal(&life("a", Some(before))));
+            bench.examine(&life("a", Some(1)).with_journal(&life("a", after))).is_some()
+        };
+        assert_eq!((proves(2, Some(2)), proves(2, Some(3)), proves(2, None)), (true, false, false));
+        plant(Some(Mutant::IgnoreJournalMount));
+        assert!(proves(2, Some(3)));
     }
 
     #[test]

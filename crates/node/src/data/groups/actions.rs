@@ -147,6 +147,17 @@ impl<H: Host> Machines<'_, H> {
             self.disks.checkpoint_now(key.disk, self.host, &mut self.groups.news)?;
             result = self.disks.store(key)?.stage(key.pg, entries, readers);
         }
+        // A checkpoint applies only a part of an external journal.
+        let mut backlog_bytes = u64::MAX;
+        while matches!(result, Err(StoreError::JournalFull { .. })) {
+            let store = self.disks.store(key)?;
+            let before_bytes = std::mem::replace(&mut backlog_bytes, store.journal_backlog_bytes());
+            if !store.has_external_journal() || backlog_bytes >= before_bytes {
+                break;
+            }
+            self.disks.checkpoint_now(key.disk, self.host, &mut self.groups.news)?;
+            result = self.disks.store(key)?.stage(key.pg, entries, readers);
+        }
         result?;
         let store = self.disks.store(key)?;
         if store.is_deferring() || self.groups.withheld.has(key) {

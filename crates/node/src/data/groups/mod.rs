@@ -14,6 +14,7 @@
 
 pub(crate) mod actions;
 mod extents;
+mod journal_pressure;
 pub(crate) mod peer_messages;
 pub(crate) mod placement;
 pub(crate) mod view;

@@ -7,7 +7,7 @@ use crate::data::group_key::GroupKey;
 use crate::data::host::Host;
 use crate::data::peers::Peers;
 use crate::data::rights::run::Stage;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use weft_proto::replication::{Envelope, Message};
 use weft_replication::Event;
 use weft_types::shard::ShardFacts;
@@ -24,6 +24,9 @@ impl<H: Host> Machines<'_, H> {
         {
             self.counters.peer_messages_refused += 1;
             return;
+        }
+        if let Message::JournalPressure { spacing_us } = envelope.message {
+            return self.disks.pacing.heard(envelope.from, Duration::from_micros(spacing_us.into()), self.host.now());
         }
         let key = GroupKey { pg: envelope.pg, disk: envelope.to };
         let began = Instant::now();

@@ -3,6 +3,7 @@
 //! The machine of a group exists only while its group is open in the store, so `UnknownGroup` cannot come; an empty answer
 //! stands for it.
 
+use crate::data::disks::pacing::RESYNC_UNTIL_SHARE;
 use crate::data::disks::room;
 use std::sync::Arc;
 use weft_proto::replication::{ChunkDigest, ChunkHealth, RemovedChunks, SessionRecords};
@@ -118,11 +119,20 @@ impl<D: Disk> StoreView for GroupView<'_, D> {
     }
 
     fn journal_room_bytes(&self) -> u64 {
+        let is_being_resynced =
+            || self.store.replica_state(self.pg).is_some_and(|state| state.completeness == Completeness::Partial);
+        if self.store.has_external_journal()
+            && is_being_resynced()
+            && room::backlog_share(self.store) >= RESYNC_UNTIL_SHARE
+        {
+            return 0;
+        }
         room::for_clients_bytes(self.store)
     }
 
     fn journal_takes(&self, entries: &[Arc<Entry>]) -> usize {
-        let full = self.credits_bytes() == 0;
+        // Nobody can wait for the checkpoints of a hard disk.
+        let full = self.credits_bytes() == 0 || self.store.has_external_journal();
         let checkpoints = if full { CheckpointsFree::Nothing } else { CheckpointsFree::WhatIsCommitted };
         self.store.journal_takes(entries, checkpoints)
     }

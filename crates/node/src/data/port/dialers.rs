@@ -3,10 +3,11 @@
 //! Other parts of a node (its control thread) may hold connections to a data port as well, under the same certificate. So
 //! the dialer of the one connection that carries replication greets first. Must not know: what the messages mean.
 
+use super::route::Route;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use weft_proto::frame::Service;
-use weft_transport::{Channel, Connection, Message, Payload, PeerHandle, SendError};
+use weft_transport::{Channel, Connection, Message, Payload, SendError};
 use weft_types::limits::MAX_SHARDS;
 use weft_types::map::{ClusterMap, NodeState};
 use weft_types::shard::ShardFacts;
@@ -41,7 +42,7 @@ pub(crate) fn greeting_in(message: &Message) -> Option<ShardFacts> {
 /// connection, and closing calls back.
 #[derive(Default)]
 pub(crate) struct Dialers {
-    dialed: BTreeMap<(NodeId, ShardIndex), (SocketAddr, PeerHandle)>,
+    pub(crate) dialed: BTreeMap<(NodeId, ShardIndex), Route>,
     /// How many shards each node has, by the last greeting of its first one.
     pub(crate) counts: BTreeMap<NodeId, u8>,
 }
@@ -52,7 +53,7 @@ impl Dialers {
         &mut self,
         own: (NodeId, ShardIndex),
         map: &ClusterMap,
-        dial: impl Fn(NodeId, SocketAddr) -> PeerHandle,
+        dial: impl Fn(NodeId, SocketAddr) -> Option<Route>,
     ) {
         let nodes = map.nodes.iter().filter(|node| node.state != NodeState::Removed && node.incarnation.0 != 0);
         let shards = nodes.flat_map(|node| {
@@ -61,18 +62,16 @@ impl Dialers {
         });
         // Two shards that dialed each other would have two connections, and two orders.
         let wanted: BTreeMap<_, _> = shards.filter(|(peer, _)| *peer > own).collect();
-        self.dialed.retain(|peer, (address, _)| wanted.get(peer) == Some(address));
+        self.dialed.retain(|peer, route| wanted.get(peer) == Some(&route.address));
         for (peer, address) in wanted {
-            self.dialed.entry(peer).or_insert_with(|| (address, dial(peer.0, address)));
+            if !self.dialed.contains_key(&peer) {
+                self.dialed.extend(dial(peer.0, address).map(|route| (peer, route)));
+            }
         }
     }
 
     /// News that a node is back: it is dialed without a pause.
     pub(crate) fn hurry(&self) {
-        for (_, handle) in self.dialed.values() {
-            if handle.connection().is_none() {
-                handle.hurry();
-            }
-        }
+        self.dialed.values().for_each(Route::hurry);
     }
 }

@@ -5,18 +5,23 @@
 
 use super::dialers::{Dialers, greet, greeting_in, knows_shards};
 use super::link::PeerLink;
+use super::network_choice::{Network, PROBE_INTERVAL};
+use super::replication_port::{NodeHandler, ReplicationPort};
+use super::route::{Findings, Route};
 use super::thread_host::ThreadHost;
 use crate::control::{FORMER_AUTHORITY, FORMER_KEY};
 use crate::data::handle::DataNodeHandle;
 use crate::data::requests::request::Speaker;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
+use weft_clock::boot_time;
+use weft_proto::admin::NodeReport;
 use weft_proto::data::{DataReply, DataRequest};
 use weft_proto::frame::{Refusal, Service};
 use weft_proto::hello::{Hello, HelloRole};
@@ -24,7 +29,6 @@ use weft_proto::replication::{Bundle, Envelope};
 use weft_transport::dialer::DialTarget;
 use weft_transport::{
     CloseReason, Connection, Credentials, Endpoint, Gate, Handler, Message, PeerHandle, PeerRole, Replier,
-    connection::Side,
 };
 use weft_types::shard::ShardFacts;
 use weft_types::{DataError, NodeId, ShardIndex};
@@ -40,6 +44,7 @@ enum LinkNews {
 pub(crate) struct Server {
     node: DataNodeHandle<ThreadHost>,
     endpoint: Endpoint,
+    second: Option<ReplicationPort>,
     hello: Rc<Cell<Hello>>,
     dialers: RefCell<Dialers>,
     /// For large writes of clients.
@@ -52,16 +57,22 @@ pub(crate) struct Server {
     rests: Cell<bool>,
     /// When the loop wakes by itself for requests that wait.
     wakes_at: Cell<Option<Instant>>,
-    accepting: RefCell<Option<AbortHandle>>,
+    /// Accepting connections, and probing the networks.
+    tasks: RefCell<Vec<AbortHandle>>,
     this: Weak<Self>,
 }
 
 impl Server {
-    pub(crate) fn start(node: DataNodeHandle<ThreadHost>, endpoint: Endpoint) -> Rc<Self> {
+    pub(crate) fn start(
+        node: DataNodeHandle<ThreadHost>,
+        endpoint: Endpoint,
+        second: Option<ReplicationPort>,
+    ) -> Rc<Self> {
         let hello = node.hello();
         let server = Rc::new_cyclic(|this| Self {
             node,
             endpoint,
+            second,
             hello: Rc::new(Cell::new(hello)),
             dialers: RefCell::default(),
             gate: Gate::new(0),
@@ -69,12 +80,73 @@ impl Server {
             news: Notify::new(),
             rests: Cell::new(false),
             wakes_at: Cell::new(None),
-            accepting: RefCell::default(),
+            tasks: RefCell::default(),
             this: Weak::clone(this),
         });
         let accepting = server.endpoint.serve(Rc::clone(&server.hello), Rc::clone(&server) as Rc<dyn Handler>);
-        *server.accepting.borrow_mut() = Some(accepting.abort_handle());
+        let probing = server.second.as_ref().map(|_| tokio::task::spawn_local(Rc::clone(&server).probe_networks()));
+        server.tasks.borrow_mut().extend([accepting].iter().chain(&probing).map(|task| task.abort_handle()));
         server
+    }
+
+    async fn probe_networks(self: Rc<Self>) {
+        let (Some(second), own) = (&self.second, self.node.node()) else { return };
+        loop {
+            second.bind(&self.hello, &self);
+            let mut switches = Vec::new();
+            for ((peer, _), route) in self.dialers.borrow_mut().dialed.iter_mut().filter(|((peer, _), _)| *peer != own)
+            {
+                let dial = |network, address, findings: &Rc<Findings>| self.dial(*peer, network, address, findings);
+                switches.extend(route.look(boot_time(), &dial).map(|switch| (*peer, switch)));
+            }
+            for (peer, (network, connection)) in switches {
+                tracing::info!(%peer, ?network, "replication changes its network");
+                connection.iter().for_each(|connection| self.begin_link(connection));
+            }
+            tokio::time::sleep(PROBE_INTERVAL).await;
+        }
+    }
+
+    fn dial(&self, peer: NodeId, network: Network, address: SocketAddr, findings: &Rc<Findings>) -> Option<PeerHandle> {
+        let endpoint = match network {
+            Network::Client => self.endpoint.clone(),
+            Network::Replication => self.second.as_ref()?.endpoint()?,
+        };
+        let target = DialTarget { address, expect: Some(PeerRole::Node(peer)), hello: Rc::clone(&self.hello) };
+        let handler = NodeHandler { server: self.this.upgrade()?, dialed: Some((network, Rc::clone(findings))) };
+        Some(PeerHandle::dial(&endpoint, target, Rc::new(handler)))
+    }
+
+    /// Offers a connection that this shard has dialed as the link for replication.
+    pub(super) fn begin_link(&self, connection: &Connection) {
+        if let Some(peer) = self.node_behind(connection) {
+            // If it cannot be queued the connection is over, and that is told too.
+            let _ = greet(connection, &self.node.shard_facts());
+            if !knows_shards(connection) {
+                self.links.borrow_mut().push_back(LinkNews::Opened(peer, ShardFacts::ONLY, connection.clone()));
+                self.news.notify_one();
+            }
+        }
+    }
+
+    /// The node's report, with the state of the replication network.
+    pub(crate) fn report(&self) -> NodeReport {
+        let mut report = self.node.report();
+        let Some(second) = &self.second else { return report };
+        let (routes, now) = (&self.dialers.borrow().dialed, boot_time());
+        let in_use = routes.values().filter(|route| route.in_use() == Network::Replication).count();
+        report.counters.push(("replication_network_links".to_owned(), in_use as u64));
+        report.counters.push(("replication_network_unbound".to_owned(), second.address().is_none().into()));
+        let fallen_back = routes.iter().filter(|(_, route)| route.has_fallen_back(now) && second.address().is_some());
+        let peers: std::collections::BTreeSet<NodeId> = fallen_back.map(|((peer, _), _)| *peer).collect();
+        report.counters.extend(peers.into_iter().map(|peer| (format!("replication_fallback_to_{peer}"), 1)));
+        report
+    }
+
+    pub(crate) async fn close_replication_port(&self) {
+        if let Some(endpoint) = self.second.as_ref().and_then(ReplicationPort::endpoint) {
+            endpoint.close("the node is stopping").await;
+        }
     }
 
     pub(crate) const fn node(&self) -> &DataNodeHandle<ThreadHost> {
@@ -113,13 +185,20 @@ impl Server {
         if !link.connection.is_open() {
             return;
         }
-        let is_new = !self.node.links().contains(&link);
+        let before = self.node.links();
+        let is_new = !before.contains(&link);
         // The dialer's greeting may be older than a disk that was added since.
         if is_new && knows_shards(&link.connection) {
             greet_or_close(&link.connection, &self.node.shard_facts());
         }
         let (index, count) = (facts.index, facts.count);
         self.node.link_opened(peer, facts, link);
+        if self.second.is_some() {
+            // What is still on its way over the other network must not arrive among the newer messages.
+            let after = self.node.links();
+            let replaced = before.iter().filter(|link| !after.contains(link));
+            replaced.for_each(|link| link.connection.close("another connection carries the replication"));
+        }
         if index == ShardIndex::FIRST && self.dialers.borrow_mut().counts.insert(peer, count).unwrap_or(1) != count {
             self.connect_peers();
         }
@@ -146,12 +225,11 @@ impl Server {
         self.hello.set(self.node.hello());
         let ShardFacts { index, count, .. } = self.node.shard_facts();
         let own = (self.node.node(), index);
-        let (Some(map), Some(this)) = (self.node.map(), self.this.upgrade()) else { return };
+        let Some(map) = self.node.map() else { return };
         let mut dialers = self.dialers.borrow_mut();
         dialers.counts.insert(own.0, count);
         dialers.follow(own, &map, |peer, address| {
-            let target = DialTarget { address, expect: Some(PeerRole::Node(peer)), hello: Rc::clone(&self.hello) };
-            PeerHandle::dial(&self.endpoint, target, Rc::clone(&this) as Rc<dyn Handler>)
+            Route::new(address, &|network, address, findings| self.dial(peer, network, address, findings))
         });
         dialers.hurry();
     }
@@ -161,6 +239,7 @@ impl Server {
         if let Err(error) = self.endpoint.renew(credentials) {
             tracing::error!(%error, "the data port keeps its old certificate");
         }
+        self.second.iter().for_each(|second| second.renew(credentials));
     }
 
     /// The node at the other end, if this is one that is let in: others may have a certificate with its name.
@@ -183,9 +262,8 @@ impl Server {
     }
 
     pub(crate) fn disconnect(&self) {
-        if let Some(accepting) = self.accepting.borrow_mut().take() {
-            accepting.abort();
-        }
+        self.tasks.take().iter().for_each(AbortHandle::abort);
+        self.second.iter().for_each(ReplicationPort::stop_accepting);
         let dialers = std::mem::take(&mut *self.dialers.borrow_mut());
         drop(dialers);
     }
@@ -220,19 +298,6 @@ impl Handler for Server {
         self.node.map().is_some_and(|map| map.nodes.iter().any(|node| node.data_address.ip() == address))
     }
 
-    fn on_open(&self, connection: &Connection) {
-        if connection.side() == Side::Dialed
-            && let Some(peer) = self.node_behind(connection)
-        {
-            // If it cannot be queued the connection is over, and that is told too.
-            let _ = greet(connection, &self.node.shard_facts());
-            if !knows_shards(connection) {
-                self.links.borrow_mut().push_back(LinkNews::Opened(peer, ShardFacts::ONLY, connection.clone()));
-                self.news.notify_one();
-            }
-        }
-    }
-
     fn gate(&self, connection: &Connection, header: &[u8]) -> Option<Gate> {
         // What others wait for is not held up by them: requests of nodes, and what a session sends again.
         let is_waited_for = || {
@@ -243,6 +308,9 @@ impl Handler for Server {
     }
 
     fn on_request(&self, connection: &Connection, message: Message, replier: Replier) {
+        if message.service == Service::Probe && self.node_behind(connection).is_some() {
+            return replier.reply(&self.second.as_ref().and_then(ReplicationPort::address), ());
+        }
         if message.service != Service::Data {
             return replier.refuse(&Refusal::NoSuchService);
         }
@@ -265,6 +333,9 @@ impl Handler for Server {
     }
 
     fn on_message(&self, connection: &Connection, message: Message) {
+        if self.second.is_some() && !connection.is_open() {
+            return;
+        }
         if !self.node.doors(|doors| doors.trusts(connection.issuer())) {
             return connection.close(FORMER_AUTHORITY);
         }

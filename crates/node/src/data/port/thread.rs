@@ -4,6 +4,7 @@
 //! loss of the control thread, or by a panic, and says so with `ToControl::Ended` unless it was asked to. A clean stop
 //! marks the disks only after everything is synced and nothing more can be appended.
 
+use super::replication_port::ReplicationPort;
 use super::server::Server;
 use super::thread_host::ThreadHost;
 use crate::bridge::{DataStatus, ToControl, ToData};
@@ -43,6 +44,8 @@ pub struct DataConfig {
     pub settings: NodeSettings,
     /// Address of the data port. Port 0 picks a free one (tests).
     pub endpoint: EndpointConfig,
+    /// A second address for the same port, which only nodes use.
+    pub replication_listen: Option<std::net::IpAddr>,
     pub credentials: Credentials,
     pub disks: OpenedDisks,
 }
@@ -135,13 +138,19 @@ fn run(
                 Ok(node) => node,
                 Err(error) => return start_failed(started, error.into()),
             };
-        let server = Server::start(node, endpoint.clone());
+        let second = config.replication_listen.map(|ip| {
+            ReplicationPort::new(
+                EndpointConfig { bind: (ip, address.port()).into(), ..config.endpoint },
+                config.credentials,
+            )
+        });
+        let server = Server::start(node, endpoint.clone(), second);
         if started.send(Ok(address)).is_err() {
             return None;
         }
         let answer = serve(&server, to_data, completions).await;
         server.dismantle();
-        endpoint.close("the node is stopping").await;
+        tokio::join!(endpoint.close("the node is stopping"), server.close_replication_port());
         answer
     });
     // Dropping the set ends every task of this thread before the answer says that it has ended.
@@ -199,6 +208,7 @@ async fn serve(
                             stopping.get_or_insert((done, Instant::now() + STOP_DRAIN_TIMEOUT));
                         }
                         ToData::Credentials(credentials) => server.renew(&credentials),
+                        ToData::Report { reply } => drop(reply.send(server.report())),
                         ToData::AddDisk { disk, done } => {
                             let added = node.add_disk(*disk);
                             server.announce_disks();

@@ -22,6 +22,7 @@ pub(crate) mod waiting;
 
 use super::answers::flush::FlushPart;
 use super::answers::{Answer, Kind, Pending, Share};
+use super::disks::pacing::Slot;
 use super::disks::room;
 use super::groups::Machines;
 use super::host::Host;
@@ -104,7 +105,15 @@ impl<H: Host> Requests<H> {
             let held = self.waiting.for_map(version, deadline, bytes, request);
             return refuse_overloaded(machines, held);
         }
-        if let Some(delay) = slowing(machines, &request) {
+        let written = request.body.pg().filter(|_| request.kind() == Kind::Write);
+        let paced = match written.map(|pg| machines.book_write(pg, bytes)) {
+            Some(Slot::At(at)) => Some(at.since(machines.host.now())),
+            Some(Slot::TooLate) => {
+                return refuse(machines, request, DataError::NotServing { reason: NotServing::Overloaded });
+            }
+            Some(Slot::Now) | None => None,
+        };
+        if let Some(delay) = paced.max(slowing(machines, &request)) {
             machines.counters.requests_slowed += 1;
             let now = machines.host.now();
             request.slowed = Some(now);

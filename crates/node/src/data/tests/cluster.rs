@@ -155,6 +155,7 @@ impl Cluster {
                 ..crate::data::NodeSettings::new(CLUSTER, node)
             },
             endpoint: EndpointConfig::new(([127, 0, 0, 1], 0).into()),
+            replication_listen: None,
             credentials,
             disks,
         };

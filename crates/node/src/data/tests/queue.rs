@@ -170,7 +170,7 @@ fn a_machine_hears_that_its_stream_broke_when_the_queue_to_a_member_is_full() {
 pub(super) fn node_on(config: &StoreConfig) -> (DataNode<Sender>, SimDisk) {
     let disk = SimDisk::new(16 << 20);
     Store::format(&disk, Identity { cluster: ClusterId(1), disk: KEY.disk, node: OWN }, config).unwrap();
-    let cache_life = || Ok(CacheLife { boot_id: "boot".to_owned(), mount_id: None });
+    let cache_life = || Ok(CacheLife { boot_id: "boot".to_owned(), mount_id: None, journal_mount_id: None });
     let opened = open_on(disk.clone(), Path::new("disk"), ClusterId(1), config, cache_life);
     let mut node = node_with(OpenedDisks::gather([opened]).unwrap());
     let store = node.disks.store(KEY).unwrap();

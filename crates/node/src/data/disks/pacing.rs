@@ -1,0 +1,132 @@
+//! Paces the writes to disks whose external journals fill up, on this node and on others (design 12.2).
+//!
+//! A hard disk drains its journal a hundred times slower than guests can fill it. Without pacing they would run at full speed and then stand
+//! still until a checkpoint ends. Guarantees: the pace settles at the rate of the disk, before the journal is full; no write waits longer than
+//! `MAX_WAIT`. Must not know: what is written.
+
+use crate::mutants::{Mutant, planted};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use weft_types::{BootTime, DiskId};
+
+/// Share of the journal from which writes are paced.
+const PACE_FROM_SHARE: f64 = 0.7;
+/// A resync stops here, so that it leaves the guests a part of the disk's rate.
+pub(crate) const RESYNC_UNTIL_SHARE: f64 = 0.75;
+/// Halfway between `PACE_FROM_SHARE` and a full journal: about what three primaries together can write to a hard disk.
+const MIDDLE_SPACING: Duration = Duration::from_millis(20);
+const MAX_SPACING: Duration = Duration::from_secs(1);
+const MAX_WAIT: Duration = Duration::from_secs(2);
+/// The sender repeats its word with every tick.
+const HOLDS_FOR: Duration = Duration::from_secs(1);
+/// So many bytes take a hard disk about as long as one seek.
+const BYTES_PER_SEEK: u32 = 512 << 10;
+
+/// The time between two writes of one primary's node, as in the write throttle of ZFS. `None` below `PACE_FROM_SHARE`.
+pub(crate) fn spacing_at(share: f64) -> Option<Duration> {
+    let x = ((share - PACE_FROM_SHARE) / (1.0 - PACE_FROM_SHARE)).min(0.999);
+    (x > 0.0 && !planted(Mutant::NeverPace)).then(|| MIDDLE_SPACING.mul_f64(x / (1.0 - x)).min(MAX_SPACING))
+}
+
+struct Pace {
+    spacing: Duration,
+    heard_at: BootTime,
+    next_slot: BootTime,
+}
+
+/// When a write may begin.
+#[derive(PartialEq, Eq, Debug)]
+pub(crate) enum Slot {
+    Now,
+    At(BootTime),
+    /// Its client has to ask again.
+    TooLate,
+}
+
+#[derive(Default)]
+pub(crate) struct Pacing {
+    disks: BTreeMap<DiskId, Pace>,
+}
+
+impl Pacing {
+    pub(crate) fn is_idle(&self) -> bool {
+        self.disks.is_empty()
+    }
+
+    pub(crate) fn heard(&mut self, disk: DiskId, spacing: Duration, now: BootTime) {
+        let next_slot = self.disks.get(&disk).map_or(now, |pace| pace.next_slot);
+        self.disks.insert(disk, Pace { spacing: spacing.min(MAX_SPACING), heard_at: now, next_slot });
+    }
+
+    pub(crate) fn expire(&mut self, now: BootTime) {
+        self.disks.retain(|_, pace| now.since(pace.heard_at) < HOLDS_FOR);
+    }
+
+    /// Books the next slot of each paced disk among `members`.
+    pub(crate) fn book(&mut self, members: &[DiskId], bytes: usize, now: BootTime) -> Slot {
+        let slots = members.iter().filter_map(|disk| self.disks.get(disk)).map(|pace| pace.next_slot);
+        let at = slots.fold(now, BootTime::max);
+        if at.since(now) > MAX_WAIT {
+            return Slot::TooLate;
+        }
+        let seeks = 1.0 + bytes as f64 / f64::from(BYTES_PER_SEEK);
+        for (_, pace) in self.disks.iter_mut().filter(|(disk, _)| members.contains(disk)) {
+            pace.next_slot = pace.next_slot.max(now) + pace.spacing.mul_f64(seeks);
+        }
+        if at > now { Slot::At(at) } else { Slot::Now }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mutants::plant;
+
+    const DISK: DiskId = DiskId(1);
+
+    /// 32 writers fill a journal of 20,000 entries that drains 750 every ten seconds. Returns the fewest writes in a second of the last minute.
+    fn slowest_second() -> u32 {
+        let (mut pacing, mut backlog, mut seconds) = (Pacing::default(), 0_u32, [0; 180]);
+        let mut booked: [Option<BootTime>; 32] = [None; 32];
+        for ms in 0..180_000 {
+            let now = BootTime::from_millis(ms);
+            if ms % 10_000 == 0 {
+                backlog = backlog.saturating_sub(750);
+            }
+            if let Some(spacing) = spacing_at(f64::from(backlog) / 20_000.0).filter(|_| ms % 50 == 0) {
+                pacing.heard(DISK, spacing, now);
+            }
+            pacing.expire(now);
+            for slot in &mut booked {
+                *slot = slot.or_else(|| match pacing.book(&[DISK], 4096, now) {
+                    Slot::Now => Some(now),
+                    Slot::At(at) => Some(at),
+                    Slot::TooLate => None,
+                });
+                if backlog < 20_000 && slot.take_if(|at| *at <= now).is_some() {
+                    backlog += 1;
+                    seconds[ms as usize / 1000] += 1;
+                }
+            }
+        }
+        seconds[120..].iter().copied().min().unwrap()
+    }
+
+    #[test]
+    fn writers_settle_at_the_rate_of_the_disk_and_never_stand_still() {
+        assert!((50..=75).contains(&slowest_second()), "{}", slowest_second());
+        plant(Some(Mutant::NeverPace));
+        assert_eq!(slowest_second(), 0);
+    }
+
+    #[test]
+    fn only_groups_on_the_disk_wait_and_only_while_it_asks() {
+        let (mut pacing, now) = (Pacing::default(), BootTime::from_millis(1000));
+        pacing.heard(DISK, Duration::MAX, now);
+        let slots = [DISK, DISK, DiskId(2), DISK, DISK].map(|disk| pacing.book(&[disk], 0, now));
+        let (second, third) = (Slot::At(now + MAX_SPACING), Slot::At(now + MAX_WAIT));
+        assert_eq!(slots, [Slot::Now, second, Slot::Now, third, Slot::TooLate]);
+        pacing.expire(now + HOLDS_FOR);
+        assert!(pacing.is_idle());
+    }
+}

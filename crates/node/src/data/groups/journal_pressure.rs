@@ -1,0 +1,57 @@
+//! Tells the primaries of a disk's groups how fast they may write, and looks up what a write of a local primary has to wait for.
+//!
+//! Must not know: how the pace is computed (`crate::data::disks::pacing`).
+
+use super::Machines;
+use crate::data::disks::pacing::{Slot, spacing_at};
+use crate::data::disks::room;
+use crate::data::group_key::GroupKey;
+use crate::data::host::Host;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use weft_proto::replication::{Envelope, Message};
+use weft_types::{DiskId, FeatureLevel, PgId};
+
+impl<H: Host> Machines<'_, H> {
+    /// Every `TICK_INTERVAL`.
+    pub(crate) fn announce_journal_pressure(&mut self) {
+        let now = self.host.now();
+        self.disks.pacing.expire(now);
+        let external =
+            self.disks.all().filter(|(_, disk)| disk.store.has_external_journal() && disk.failure().is_none());
+        let pressed = external.filter_map(|(id, disk)| Some((id, spacing_at(room::backlog_share(&disk.store))?)));
+        for (disk, spacing) in pressed.collect::<Vec<_>>() {
+            self.disks.pacing.heard(disk, spacing, now);
+            if self.disks.features >= FeatureLevel::EXTERNAL_JOURNALS {
+                self.tell_primaries(disk, spacing);
+            }
+        }
+    }
+
+    fn tell_primaries(&self, disk: DiskId, spacing: Duration) {
+        let spacing_us = u32::try_from(spacing.as_micros()).unwrap_or(u32::MAX);
+        let mut told = BTreeSet::new();
+        for record in self.map.map.iter().flat_map(|map| &map.pgs).filter(|record| record.member(disk).is_some()) {
+            let primary = record.primary_member().filter(|primary| !self.is_here(primary.node, primary.disk));
+            let Some(primary) = primary.filter(|primary| told.insert(primary.disk)) else { continue };
+            let envelope = Envelope {
+                pg: record.pg,
+                from: disk,
+                from_incarnation: self.run.incarnation,
+                to: primary.disk,
+                to_incarnation: primary.incarnation,
+                message: Message::JournalPressure { spacing_us },
+            };
+            // One that finds no room is repeated with the next tick.
+            self.peers.send(primary.node, &envelope);
+        }
+    }
+
+    /// For a write to a group that is led here.
+    pub(crate) fn book_write(&mut self, pg: PgId, bytes: usize) -> Slot {
+        let Some(&disk) = self.map.leading.get(&pg).filter(|_| !self.disks.pacing.is_idle()) else { return Slot::Now };
+        let others = self.groups.groups.get(&GroupKey { pg, disk }).into_iter().flat_map(|group| &group.others);
+        let members: Vec<DiskId> = others.map(|(other, _)| *other).chain([disk]).collect();
+        self.disks.pacing.book(&members, bytes, self.host.now())
+    }
+}

@@ -1,0 +1,120 @@
+//! Finds out from sysfs what lies under a directory: flash or a hard disk, and whether all of it is on dm-crypt. Everything here blocks.
+//!
+//! Guarantees: in doubt the class is unknown, and the directory counts as not encrypted. Must not know: what the cluster makes of it.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use weft_store::{JournalFacts, RealDisk};
+use weft_types::devices::{Detected, DeviceClass};
+
+const BLOCK_DEVICES: &str = "/sys/dev/block";
+/// Device mapper ids of the targets that encrypt. dm-verity and dm-integrity also begin with `CRYPT-`.
+const ENCRYPTING_UUIDS: [&str; 2] = ["CRYPT-LUKS", "CRYPT-PLAIN"];
+
+/// The sysfs directory of a block device.
+struct BlockDevice(PathBuf);
+
+impl BlockDevice {
+    /// Under the directory, or under the one in which it would be created.
+    fn under(path: &Path) -> Option<Self> {
+        let device = std::path::absolute(path).ok()?.ancestors().find_map(|at| fs::metadata(at).ok())?.dev();
+        Self::at(&Path::new(BLOCK_DEVICES).join(format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device))))
+    }
+
+    /// A partition has the traits of its disk.
+    fn at(link: &Path) -> Option<Self> {
+        let directory = link.canonicalize().ok()?;
+        Some(Self(if directory.join("partition").exists() { directory.parent()?.to_owned() } else { directory }))
+    }
+
+    /// What a RAID or a mapped device is made of.
+    fn parts(&self) -> Vec<Option<Self>> {
+        let entries = fs::read_dir(self.0.join("slaves")).into_iter().flatten();
+        entries.map(|entry| Self::at(&entry.ok()?.path())).collect()
+    }
+
+    /// That of its slowest part.
+    fn class(&self) -> Option<DeviceClass> {
+        let parts = self.parts();
+        if !parts.is_empty() {
+            let classes: Option<Vec<DeviceClass>> = parts.iter().map(|part| part.as_ref()?.class()).collect();
+            return classes?.into_iter().max();
+        }
+        let is_rotational = fs::read_to_string(self.0.join("queue/rotational")).ok()?.trim() != "0";
+        Some(if is_rotational { DeviceClass::Hdd } else { DeviceClass::Ssd })
+    }
+
+    fn is_encrypted(&self) -> bool {
+        let uuid = fs::read_to_string(self.0.join("dm/uuid")).unwrap_or_default();
+        let parts = self.parts();
+        ENCRYPTING_UUIDS.iter().any(|prefix| uuid.starts_with(prefix))
+            || !parts.is_empty() && parts.iter().all(|part| part.as_ref().is_some_and(Self::is_encrypted))
+    }
+}
+
+#[must_use]
+pub fn is_encrypted(path: &Path) -> bool {
+    BlockDevice::under(path).is_some_and(|device| device.is_encrypted())
+}
+
+/// `None` when the directory is not a disk.
+#[must_use]
+pub fn journal_of(disk: &Path) -> Option<JournalFacts> {
+    weft_store::journal_facts(&RealDisk::new(disk).ok()?).ok()
+}
+
+/// `None` when the directory is not a disk, for it may be a mount point without its file system.
+pub(crate) fn detect(disk: &Path, node_directory: &Path) -> Option<Detected> {
+    let location = journal_of(disk)?.location;
+    // An administrator may have linked or mounted the journal elsewhere by hand.
+    let journal = location.as_ref().map_or_else(|| disk.join("journal"), PathBuf::from);
+    Some(Detected {
+        class: BlockDevice::under(disk).and_then(|device| device.class()),
+        encrypted: [disk, &journal, node_directory].into_iter().all(is_encrypted),
+        external_journal: location.is_some(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stacked_devices_have_the_class_of_their_slowest_part_and_are_encrypted_only_as_a_whole() {
+        let sys = tempfile::tempdir().unwrap();
+        let put = |path: &str, text: &str| {
+            let path = sys.path().join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+        };
+        let map = |name: &str, uuid: &str, parts: &[&str]| {
+            put(&format!("{name}/dm/uuid"), uuid);
+            fs::create_dir(sys.path().join(name).join("slaves")).unwrap();
+            for (at, part) in parts.iter().enumerate() {
+                std::os::unix::fs::symlink(sys.path().join(part), sys.path().join(format!("{name}/slaves/{at}")))
+                    .unwrap();
+            }
+        };
+        put("nvme/queue/rotational", "0\n");
+        put("nvme/p1/partition", "1\n");
+        put("sda/queue/rotational", "1\n");
+        map("luks", "CRYPT-LUKS2-0f-data\n", &["nvme/p1"]);
+        map("lvm-on-luks", "LVM-a\n", &["luks"]);
+        map("half", "LVM-b\n", &["luks", "sda"]);
+        map("integrity", "CRYPT-INTEGRITY-x\n", &["sda"]);
+        map("broken", "LVM-c\n", &["luks", "gone"]);
+        let (ssd, hdd) = (Some(DeviceClass::Ssd), Some(DeviceClass::Hdd));
+        for (name, class, encrypted) in [
+            ("nvme/p1", ssd, false),
+            ("luks", ssd, true),
+            ("lvm-on-luks", ssd, true),
+            ("half", hdd, false),
+            ("integrity", hdd, false),
+            ("broken", None, false),
+        ] {
+            let device = BlockDevice::at(&sys.path().join(name)).unwrap();
+            assert_eq!((device.class(), device.is_encrypted()), (class, encrypted), "{name}");
+        }
+    }
+}

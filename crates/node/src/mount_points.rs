@@ -1,0 +1,84 @@
+//! Refuses to create anything in the empty mount point of a file system that is locked or not mounted.
+//!
+//! The data would fill the root file system, unencrypted, and vanish under the next mount. Must not know: what was to be created.
+
+use crate::mutants::{Mutant, planted};
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{} is in /etc/fstab but not mounted, so {} would be on another device: unlock and mount it first, or remove its line",
+    mount_point.display(), path.display()
+)]
+pub struct NotMounted {
+    path: PathBuf,
+    mount_point: PathBuf,
+}
+
+/// `path` need not exist yet.
+///
+/// # Errors
+/// When a file system that `/etc/fstab` puts at or above it is not mounted.
+pub fn check_mounted(path: &Path) -> Result<(), NotMounted> {
+    // Listing it first lets an automount happen.
+    drop(resolved(path).ancestors().find_map(|at| std::fs::read_dir(at).ok()));
+    let Ok(mounts) = std::fs::read("/proc/self/mounts") else { return Ok(()) };
+    check(path, &std::fs::read("/etc/fstab").unwrap_or_default(), &mounts)
+}
+
+fn check(path: &Path, fstab: &[u8], mounts: &[u8]) -> Result<(), NotMounted> {
+    let path = resolved(path);
+    let mounted: Vec<PathBuf> = mount_points(mounts).filter(|at| path.starts_with(at)).collect();
+    let is_missing = |at: &PathBuf| path.starts_with(at) && !mounted.iter().any(|other| other.starts_with(at));
+    match mount_points(fstab).map(|at| resolved(&at)).filter(|at| at.parent().is_some()).find(is_missing) {
+        Some(mount_point) if !planted(Mutant::FormatMountPoint) => Err(NotMounted { path, mount_point }),
+        _ => Ok(()),
+    }
+}
+
+/// Absolute, and without symbolic links as far as it exists.
+pub(crate) fn resolved(path: &Path) -> PathBuf {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let real = |at: &Path| Some(at.canonicalize().ok()?.join(path.strip_prefix(at).ok()?).components().collect());
+    path.ancestors().find_map(real).unwrap_or(path.clone())
+}
+
+/// Of a table in the format of fstab(5).
+fn mount_points(table: &[u8]) -> impl Iterator<Item = PathBuf> {
+    table.split(|byte| *byte == b'\n').filter_map(|line| {
+        let fields: Vec<&[u8]> = line.split(u8::is_ascii_whitespace).filter(|field| !field.is_empty()).collect();
+        let [source, target, kind, ..] = fields[..] else { return None };
+        (!source.starts_with(b"#") && target.starts_with(b"/") && kind != b"autofs").then(|| unescaped(target))
+    })
+}
+
+fn unescaped(mut field: &[u8]) -> PathBuf {
+    let mut bytes = Vec::new();
+    while let Some((first, rest)) = field.split_first() {
+        let octal = rest.get(..3).filter(|_| *first == b'\\');
+        let escaped = octal.and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 8).ok());
+        bytes.push(escaped.unwrap_or(*first));
+        field = if escaped.is_some() { &rest[3..] } else { rest };
+    }
+    OsString::from_vec(bytes).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mutants::plant;
+
+    #[test]
+    fn only_a_path_below_a_missing_mount_is_refused() {
+        let fstab = b"# /dev/x /no/old ext4\nUUID=1 / ext4 rw\n/dev/y none swap sw\n/dev/mapper/a\t/no/disk\\0401/ xfs nofail\n\
+            /dev/mapper/b /no/b ext4 noauto\n/dev/c /no/c ext4 x-systemd.automount\n";
+        let mounts = b"/dev/mapper/b /no/b ext4 rw 0 0\nsystemd-1 /no/c autofs rw 0 0\n";
+        let is_refused = |path: &str| check(Path::new(path), fstab, mounts).is_err();
+        assert_eq!(["/no/disk 1", "/no/disk 1/weft", "/no/c"].map(is_refused), [true; 3]);
+        assert_eq!(["/no/disk 10", "/no/b/weft", "/no/old", "/no"].map(is_refused), [false; 4]);
+        plant(Some(Mutant::FormatMountPoint));
+        assert!(!is_refused("/no/disk 1"));
+    }
+}
