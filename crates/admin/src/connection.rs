@@ -11,6 +11,7 @@ use weft_client::{AdminClient, ConnectOptions, Identity, NodeAnswer};
 use weft_command::{Failure, Outcome, While};
 use weft_proto::admin::{AdminReply, AdminRequest, ClusterStatus, PlacementReport, TokenRole, VolumeSummary};
 use weft_proto::control::{ControlReply, ControlRequest};
+use weft_proto::provisioning::Provisioning;
 use weft_types::access::Rights;
 use weft_types::map::{NodeRecord, NodeState, VolumeRecord};
 use weft_types::{AckMode, ChunkSize, DiskId, ErrorKind, KeyId, NodeId};
@@ -192,6 +193,19 @@ impl Admin {
         match self.ask(AdminRequest::Placement { drain }, "read the planned replica placement")? {
             AdminReply::Placement(report) => Ok(*report),
             other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Classes, policies and quotas. A cluster of an earlier release has none.
+    ///
+    /// # Errors
+    /// As `ask`.
+    pub fn provisioning(&self) -> Outcome<Provisioning> {
+        match self.block_on(self.client.request(AdminRequest::Provisioning)) {
+            Ok(AdminReply::Provisioning(report)) => Ok(*report),
+            Ok(other) => Err(unexpected(&other)),
+            Err(kind) if kind == weft_proto::protocol4::upgrade_first() => Ok(Provisioning::default()),
+            Err(kind) => Err(refused(&kind, "read the classes and quotas")),
         }
     }
 

@@ -4,8 +4,11 @@ use serde::Serialize;
 use weft_admin::{Admin, unexpected};
 use weft_command::Outcome;
 use weft_proto::admin::{AdminReply, AdminRequest, MountUse, SessionSummary};
-use weft_proto::control::FileUse;
+use weft_proto::control::{ControlReply, ControlRequest, FileUse};
+use weft_proto::namespace::{NamespaceReply, Query};
+use weft_types::io_limits::{IoLimits, LIMITS_ATTRIBUTE};
 use weft_types::map::VolumeRecord;
+use weft_types::{InodeNumber, VolumeId};
 
 /// What happens to one image on one host, a second.
 #[derive(Clone, PartialEq, Debug, Default, Serialize)]
@@ -23,6 +26,8 @@ pub struct Busy {
     pub read_ms: Option<f64>,
     pub write_ms: Option<f64>,
     pub sync_ms: Option<f64>,
+    /// With the volume's default; `None` when there are none, or the file has another name by now.
+    pub limits: Option<IoLimits>,
 }
 
 /// The busiest first.
@@ -39,7 +44,32 @@ pub fn busiest(admin: &Admin, max: usize) -> Outcome<Vec<Busy>> {
         other => return Err(unexpected(&other)),
     };
     let volumes: Vec<VolumeRecord> = admin.volumes()?.into_iter().map(|volume| volume.record).collect();
-    Ok(judge(&uses, &sessions, &volumes, max))
+    let mut busy = judge(&uses, &sessions, &volumes, max);
+    for volume in &volumes {
+        let mut default = None;
+        for image in busy.iter_mut().filter(|image| image.volume == volume.name) {
+            let default = *default.get_or_insert_with(|| limits_at(admin, volume.id, "").unwrap_or_default());
+            let limits = limits_at(admin, volume.id, &image.path).map(|own| own.or(default));
+            image.limits = limits.filter(|limits| !limits.is_unlimited());
+        }
+    }
+    Ok(busy)
+}
+
+fn limits_at(admin: &Admin, volume: VolumeId, path: &str) -> Option<IoLimits> {
+    let ask = |query: Query| match admin.control(ControlRequest::Query { volume, query }, "read the limits") {
+        Ok(ControlReply::Namespace(reply)) => reply.ok(),
+        _ => None,
+    };
+    let look_up = |parent: InodeNumber, name: &str| match ask(Query::Lookup { parent, name: name.into() })? {
+        NamespaceReply::Record(record) => Some(record.attributes.inode),
+        _ => None,
+    };
+    let inode = path.split('/').filter(|name| !name.is_empty()).try_fold(InodeNumber::ROOT, look_up)?;
+    Some(match ask(Query::GetXattr { inode, name: LIMITS_ATTRIBUTE.into() }) {
+        Some(NamespaceReply::Xattr(value)) => IoLimits::decode(&value),
+        _ => IoLimits::default(),
+    })
 }
 
 fn judge(uses: &[MountUse], sessions: &[SessionSummary], volumes: &[VolumeRecord], max: usize) -> Vec<Busy> {
@@ -78,13 +108,14 @@ fn rates(file: &FileUse, seconds: f64, session: &SessionSummary, volume: &str) -
         read_ms: average(file.read_us, file.reads),
         write_ms: average(file.write_us, file.writes),
         sync_ms: average(file.sync_us, file.syncs),
+        limits: None,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use weft_types::{SessionId, VolumeId};
+    use weft_types::SessionId;
 
     #[test]
     fn the_busiest_image_comes_first_with_its_host_and_what_a_request_takes() {

@@ -10,6 +10,7 @@
 //! | `gateways` | the services of gateways |
 //! | `features` | the progress of an upgrade |
 //! | `volume`, `inactive_groups` | the placement groups of one volume, and what those that are down wait for |
+//! | `provisioning` | space by device class, quotas, encryption, the replication network |
 //! | `finding` | one result of a rule |
 //! | `verdict`, `recovery` | the health rules, and which node may be rebooted |
 //! | `events` | merging events that are alike |
@@ -26,6 +27,7 @@ mod gateways;
 mod handover;
 mod inactive_groups;
 mod observation;
+mod provisioning;
 mod recovery;
 mod verdict;
 mod volume;
@@ -38,5 +40,6 @@ pub use finding::{Finding, Severity};
 pub use gateways::{Gateways, ServiceState};
 pub use handover::observe_settled;
 pub use observation::{Observation, known_state, observe, reports_without_leader};
+pub use provisioning::{ClassSpace, space_by_class};
 pub use verdict::{Verdict, judge, loses_nothing};
 pub use volume::{VolumeHealth, wait_until_it_serves};

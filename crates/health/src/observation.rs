@@ -22,6 +22,9 @@ pub struct Observation {
     pub volumes: Vec<(String, VolumeHealth)>,
     /// None of a cluster of an earlier release.
     pub placement: Option<PlacementReport>,
+    /// Empty without a leader, and of a cluster of an earlier release.
+    #[serde(skip)]
+    pub provisioning: weft_proto::provisioning::Provisioning,
     /// Compared with this machine's.
     pub clocks_ahead_ms: Vec<(NodeId, i64)>,
     /// How long each answer took. The node read its clock at some time within that, so it may be further ahead by as much.
@@ -111,6 +114,7 @@ pub fn observe(admin: &Admin) -> Outcome<Observation> {
     let unknown = status.map.nodes.iter().filter(|node| known_state(node, &status, &reports).is_none());
     let unknown_nodes = unknown.map(|node| node.id).collect();
     Ok(Observation {
+        provisioning: status.leader.and_then(|_| admin.provisioning().ok()).unwrap_or_default(),
         unknown_nodes,
         backups: None,
         gateways: None,

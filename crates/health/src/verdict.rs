@@ -38,6 +38,7 @@ pub struct Verdict {
     pub may_reboot: Vec<String>,
     /// The same reasons, for programs that follow them.
     pub findings: Vec<Finding>,
+    pub space_by_class: Vec<crate::ClassSpace>,
 }
 
 pub fn judge(observed: &Observation) -> Verdict {
@@ -62,6 +63,7 @@ pub fn judge(observed: &Observation) -> Verdict {
         troubled_groups(*node, name_of(map, *node), report).for_each(&mut add);
     }
     full_disks(observed).for_each(&mut add);
+    crate::provisioning::findings(observed).into_iter().for_each(&mut add);
     match voters(map) {
         Voters::Redundant => {}
         Voters::AsFewAsNodes(what) => add(Finding::new(Severity::Warning, "voters", what)),
@@ -91,7 +93,14 @@ pub fn judge(observed: &Observation) -> Verdict {
     let of =
         |severity| findings.iter().filter(|f| f.severity == severity).map(|f| f.what.clone()).collect::<Vec<String>>();
     let (problems, warnings) = (of(Severity::Problem), of(Severity::Warning));
-    Verdict { healthy: problems.is_empty(), problems, warnings, may_reboot, findings }
+    Verdict {
+        healthy: problems.is_empty(),
+        problems,
+        warnings,
+        may_reboot,
+        findings,
+        space_by_class: crate::space_by_class(observed),
+    }
 }
 
 fn name_of(map: &ClusterMap, node: NodeId) -> &str {
@@ -390,7 +399,7 @@ pub fn loses_nothing(map: &ClusterMap, without: NodeId) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use crate::handover::Handovers;
     use weft_proto::admin::{ClusterStatus, DiskReport, PlacementReport};
@@ -434,6 +443,7 @@ mod tests {
         let (leader, answering) = (Some(NodeId(1)), NodeId(1));
         let status = ClusterStatus { map, leader, answering, last_heartbeat_ms: Vec::new(), free_bytes };
         Observation {
+            provisioning: Default::default(),
             features: crate::features::Features::default(),
             status,
             reports: Vec::new(),
@@ -474,7 +484,7 @@ mod tests {
     }
 
     /// With a volume of two groups that have replicas on the first nodes, after `change`.
-    fn with_volume(replicas: u8, change: impl FnOnce(&mut Observation)) -> Observation {
+    pub(crate) fn with_volume(replicas: u8, change: impl FnOnce(&mut Observation)) -> Observation {
         let (mut observed, id, min_in_sync) = (answering(), VolumeId(1), replicas.min(2));
         let member = |node: u64| Member {
             disk: DiskId(node.into()),

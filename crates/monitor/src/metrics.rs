@@ -6,9 +6,10 @@
 use crate::exposition::{self, Format, Labels, Metric, Value};
 use crate::hooks::Deliveries;
 use crate::memory::{Memory, Seen};
-use weft_health::{Backups, Finding, Observation, Severity, known_state};
+use weft_health::{Backups, ClassSpace, Finding, Observation, Severity, known_state, space_by_class};
 use weft_proto::admin::DiskReport;
 use weft_types::map::{DiskState, NodeRecord, NodeState};
+use weft_types::quota::Quota;
 
 type Counters<'c> = &'c [(String, u64)];
 
@@ -83,6 +84,7 @@ pub fn text(memory: &Memory, format: Format) -> String {
         metrics.extend(of_nodes(observed));
         metrics.extend(of_disks(observed));
         metrics.extend(of_cluster(observed));
+        metrics.extend(of_provisioning(observed));
         metrics.extend(observed.backups.iter().flat_map(of_backups));
         metrics.extend(observed.gateways.iter().flat_map(of_gateways));
     }
@@ -242,6 +244,26 @@ fn of_cluster(observed: &Observation) -> Vec<Metric> {
         metrics.push(one("weft_mounts", "Mounts, those of silent hosts included", mounts.count() as f64));
     }
     metrics
+}
+
+fn of_provisioning(observed: &Observation) -> [Metric; 4] {
+    let classes = space_by_class(observed);
+    let of_classes = |name, help, value: fn(&ClassSpace) -> u64| {
+        gauges(name, help, classes.iter().map(|space| (label("class", &space.class), value(space) as f64)))
+    };
+    let of_quotas = |name, help, value: fn(&Quota) -> u64| {
+        let volumes = observed.status.map.volumes.iter();
+        let quotas = volumes.filter_map(|volume| Some((&volume.name, observed.provisioning.quotas.get(&volume.id)?)));
+        gauges(name, help, quotas.map(|(volume, quota)| (label("volume", volume), value(quota) as f64)))
+    };
+    [
+        of_classes("weft_class_size_bytes", "Capacity of the disks of a class", |space| space.total_bytes),
+        of_classes("weft_class_free_bytes", "Free space of the disks of a class", |space| space.free_bytes),
+        of_quotas("weft_volume_quota_bytes", "Quota of a volume", |quota| quota.limit_bytes),
+        of_quotas("weft_volume_quota_used_bytes", "Provisioned bytes that count against the quota", |quota| {
+            quota.used_bytes
+        }),
+    ]
 }
 
 fn of_backups(backups: &Backups) -> [Metric; 7] {

@@ -5,7 +5,9 @@ use crate::memory::{Memory, Point};
 use serde::Serialize;
 use weft_command::units;
 use weft_health::{BackupState, Busy, ReplicationState, ScheduleState, Severity, SnapshotState, known_state};
+use weft_types::devices::DeviceClass;
 use weft_types::map::{DiskState, NodeState};
+use weft_types::quota::Quota;
 use weft_types::{EventKind, NodeId};
 
 /// `weft snapshot list` has all of them.
@@ -27,6 +29,7 @@ pub struct Picture<'m> {
     may_reboot: &'m [String],
     nodes: Vec<Node<'m>>,
     disks: Vec<Disk<'m>>,
+    classes: &'m [weft_health::ClassSpace],
     volumes: Vec<Volume<'m>>,
     mounts: Vec<Mount<'m>>,
     busy: &'m [Busy],
@@ -69,6 +72,8 @@ struct Disk<'m> {
     total_bytes: u64,
     free_bytes: Option<u64>,
     full_in_hours: Option<u64>,
+    class: Option<DeviceClass>,
+    encrypted: bool,
 }
 
 #[derive(Serialize)]
@@ -77,6 +82,9 @@ struct Volume<'m> {
     replicas: u8,
     groups: usize,
     in_sync: usize,
+    class: String,
+    encrypted: bool,
+    quota: Option<Quota>,
     state: String,
 }
 
@@ -149,6 +157,7 @@ impl<'m> Picture<'m> {
             may_reboot: &[],
             nodes: Vec::new(),
             disks: Vec::new(),
+            classes: &[],
             volumes: Vec::new(),
             mounts: Vec::new(),
             busy: &[],
@@ -189,26 +198,35 @@ impl<'m> Picture<'m> {
                     total_bytes: told.map_or(disk.capacity_bytes, |told| told.total_bytes),
                     free_bytes: told.map(|told| told.free_bytes),
                     full_in_hours: memory.full_in_hours(disk.id),
+                    class: seen.observed.provisioning.class_of(disk.id),
+                    encrypted: seen.observed.provisioning.is_encrypted(disk.id),
                 }
             })
             .collect();
         picture.disks.sort_by_key(|disk| (disk.node, disk.path));
-        picture.volumes = seen
-            .observed
+        picture.volumes = map
             .volumes
             .iter()
-            .map(|(name, health)| Volume {
-                name,
-                replicas: map.volumes.iter().find(|volume| volume.name == *name).map_or(0, |volume| volume.replicas),
-                groups: health.groups,
-                in_sync: if known { health.full } else { 0 },
-                state: if known { health.summary() } else { UNKNOWN.to_owned() },
+            .zip(&seen.observed.volumes)
+            .map(|(volume, (name, health))| {
+                let policy = seen.observed.provisioning.policy_of(volume.id);
+                Volume {
+                    name,
+                    replicas: volume.replicas,
+                    groups: health.groups,
+                    in_sync: if known { health.full } else { 0 },
+                    class: if known { policy.classes.text(volume.replicas) } else { UNKNOWN.to_owned() },
+                    encrypted: policy.encrypted,
+                    quota: seen.observed.provisioning.quotas.get(&volume.id).copied(),
+                    state: if known { health.summary() } else { UNKNOWN.to_owned() },
+                }
             })
             .collect();
         if !answers {
             return picture;
         }
         picture.may_reboot = &seen.verdict.may_reboot;
+        picture.classes = &seen.verdict.space_by_class;
         if let Some(backups) = &seen.observed.backups {
             picture.snapshots = backups.snapshots.iter().flat_map(|(_, of_volume)| of_volume).collect();
             picture.snapshot_count = picture.snapshots.len();

@@ -151,6 +151,13 @@ fn describe_verdict(verdict: &Verdict) -> String {
     let mut lines = vec![if verdict.healthy { "healthy".to_owned() } else { "NOT healthy:".to_owned() }];
     lines.extend(verdict.problems.iter().map(|problem| format!("- {problem}")));
     lines.extend(verdict.warnings.iter().map(|warning| format!("- warning: {warning}")));
+    if verdict.space_by_class.len() > 1 {
+        lines.extend(verdict.space_by_class.iter().map(|space| {
+            let (free, total) =
+                (weft_command::units::bytes(space.free_bytes), weft_command::units::bytes(space.total_bytes));
+            format!("{}: {free} free of {total} on {} disks", space.class, space.disks)
+        }));
+    }
     lines.push(match verdict.may_reboot.as_slice() {
         [] => "no node may be rebooted now without stopping writes".to_owned(),
         nodes => format!("any one of these may be rebooted now: {}", nodes.join(", ")),

@@ -1,7 +1,7 @@
 //! `weft disk`: what nodes store on, and how it comes and goes while everything runs.
 
 use super::relocation::{self, Goal};
-use super::{Consent, Context, Decision, dry_run, node, status_to_list};
+use super::{Consent, Context, Decision, disk_class, disk_journal, dry_run, node, status_to_list};
 use crate::output::Listing;
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 use weft_admin::{Admin, unexpected};
 use weft_command::{Failure, Outcome, units};
 use weft_proto::admin::{AdminReply, AdminRequest, DiskReport, DryRun, PlacementReport};
+use weft_proto::provisioning::NewDisk;
+use weft_types::devices::{DeviceClass, DiskTraits};
 use weft_types::map::{ClusterMap, DiskRecord, DiskState, NodeRecord, NodeState};
 use weft_types::{DiskId, ErrorKind};
 
@@ -31,10 +33,16 @@ pub enum DiskCommand {
         node: String,
         /// Absolute path of the directory on that node
         path: PathBuf,
+        #[command(flatten)]
+        options: DiskOptions,
         /// Show which replicas would move to the disk, and change nothing
         #[arg(long)]
         dry_run: bool,
     },
+    /// Label a disk as ssd or hdd where the detected class is wrong
+    Set(disk_class::SetArguments),
+    /// Move the journal of a disk to another device, on its machine and while its node is stopped
+    MoveJournal(disk_journal::MoveArguments),
     /// Move all replicas from a disk to others, and keep it empty
     Drain(DrainArguments),
     /// Drain a disk and remove it from the cluster; the files in its directory are not deleted
@@ -47,8 +55,28 @@ pub enum DiskCommand {
         #[arg(long, value_name = "PATH")]
         with: PathBuf,
         #[command(flatten)]
+        options: DiskOptions,
+        #[command(flatten)]
         consent: Consent,
     },
+}
+
+#[derive(Args, Clone)]
+pub struct DiskOptions {
+    /// Label the new disk as ssd or hdd [default: as detected, or the label of the disk that it replaces]
+    #[arg(long)]
+    class: Option<DeviceClass>,
+    /// Keep its journal in this directory of the node, on an SSD that several disks may share
+    #[arg(long, value_name = "DIR")]
+    journal: Option<String>,
+}
+
+impl DiskOptions {
+    /// `None` for a plain disk, which an earlier release can add too.
+    fn new_disk(&self, path: &str) -> Option<NewDisk> {
+        let new = NewDisk { path: path.to_owned(), class: self.class, journal: self.journal.clone() };
+        (new.class.is_some() || new.journal.is_some()).then_some(new)
+    }
 }
 
 #[derive(Args)]
@@ -70,22 +98,33 @@ pub struct RemoveArguments {
 /// # Errors
 /// As the cluster says.
 pub fn run(context: Context<'_>, command: &DiskCommand) -> Outcome {
-    let admin = context.connect()?;
     match command {
-        DiskCommand::List { all } => list(context, &admin, *all),
-        DiskCommand::Add { node, path, dry_run } => {
+        DiskCommand::List { all } => list(context, &context.connect()?, *all),
+        DiskCommand::Add { node, path, options, dry_run } => {
+            let admin = context.connect()?;
             let map = admin.leader_status()?.map;
             let node = node::meant(&map.nodes, node)?;
             if *dry_run {
-                check_add(&admin, node, path)?;
-                return relocation::foresee_disk(context, &admin, &map, node);
+                check_add(&admin, node, path, options)?;
+                return relocation::foresee_disk(context, &admin, &map, node, options.class);
             }
-            let disk = add(&admin, node, path)?;
+            let before = admin.provisioning()?;
+            let disk = add(&admin, node, path, options)?;
+            let after = admin.provisioning().unwrap_or_else(|_| before.clone());
+            for name in map.volumes.iter().filter(|v| before.policy_of(v.id) != after.policy_of(v.id)).map(|v| &v.name)
+            {
+                eprintln!(
+                    "weft: volume {name} stays on SSDs; `weft volume set {name} --class any` lets it use all disks"
+                );
+            }
             context.audience.show(&disk.to_string(), |disk| {
                 format!("{} has disk {disk} at {}; replicas move to it automatically", node.name, path.display())
             })
         }
+        DiskCommand::Set(arguments) => disk_class::set(context, &context.connect()?, arguments),
+        DiskCommand::MoveJournal(arguments) => disk_journal::move_journal(context, arguments),
         DiskCommand::Drain(arguments) => {
+            let admin = context.connect()?;
             let map = admin.leader_status()?.map;
             let disk = meant(&map, &arguments.disk)?;
             let name = format!("disk {}", disk.id);
@@ -93,6 +132,7 @@ pub fn run(context: Context<'_>, command: &DiskCommand) -> Outcome {
             drain(context, &admin, arguments.how, &Drained { record: disk, name, disks: vec![disk.id], done }, &map)
         }
         DiskCommand::Remove(arguments) => {
+            let admin = context.connect()?;
             let map = admin.leader_status()?.map;
             let disk = meant(&map, &arguments.disk)?;
             let what = format!("moves all replicas from disk {} to others and takes it out of the cluster", disk.id);
@@ -105,7 +145,9 @@ pub fn run(context: Context<'_>, command: &DiskCommand) -> Outcome {
             remove(&admin, disk, &map)?;
             context.audience.show(disk, |disk| format!("disk {} is out of the cluster", disk.id))
         }
-        DiskCommand::Replace { disk, with, consent } => replace(context, &admin, (disk, with), *consent),
+        DiskCommand::Replace { disk, with, options, consent } => {
+            replace(context, &context.connect()?, (disk, with), options, *consent)
+        }
     }
 }
 
@@ -118,6 +160,11 @@ struct Shown {
     total_bytes: u64,
     free_bytes: Option<u64>,
     path: Option<String>,
+    class: Option<DeviceClass>,
+    encrypted: bool,
+    external_journal: bool,
+    #[serde(skip)]
+    traits: Option<DiskTraits>,
 }
 
 fn reports(admin: &Admin) -> Outcome<Vec<DiskReport>> {
@@ -138,7 +185,9 @@ fn list(context: Context<'_>, admin: &Admin, all: bool) -> Outcome {
         eprintln!("weft: disks that are drained are shown as active ({why})");
         PlacementReport::default()
     });
+    let provisioning = status.leader.and_then(|_| admin.provisioning().ok()).unwrap_or_default();
     let shown = |disk: &DiskRecord| {
+        let traits = provisioning.disks.get(&disk.id).copied();
         let report = reports.iter().find(|report| report.disk == disk.id);
         let state = match disk.state {
             DiskState::Active if status.leader.is_none() && report.is_none() => "unknown",
@@ -156,12 +205,17 @@ fn list(context: Context<'_>, admin: &Admin, all: bool) -> Outcome {
             total_bytes: report.map_or(disk.capacity_bytes, |report| report.total_bytes),
             free_bytes: report.map(|report| report.free_bytes),
             path: report.map(|report| report.path.clone()),
+            class: provisioning.class_of(disk.id),
+            encrypted: provisioning.is_encrypted(disk.id),
+            external_journal: traits.is_some_and(|traits| traits.detected.external_journal),
+            traits,
         }
     };
     let disks: Vec<Shown> =
         map.disks.iter().filter(|disk| all || disk.state != DiskState::Removed).map(shown).collect();
     context.audience.show(&disks, |disks| {
-        let mut table = Listing::new(&["disk", "node", "state", ">replicas", ">size", ">free", "path"], "no disks");
+        let mut table =
+            Listing::new(&["disk", "node", "state", ">replicas", ">size", ">free", "path", "class"], "no disks");
         for disk in disks {
             let unknown = || "-".to_owned();
             table.row([
@@ -172,6 +226,7 @@ fn list(context: Context<'_>, admin: &Admin, all: bool) -> Outcome {
                 units::bytes(disk.total_bytes),
                 disk.free_bytes.map_or_else(unknown, units::bytes),
                 disk.path.clone().unwrap_or_else(unknown),
+                disk.traits.map_or_else(unknown, disk_class::describe),
             ]);
         }
         table.finish()
@@ -203,18 +258,21 @@ fn check_place<'p>(node: &NodeRecord, path: &'p Path) -> Outcome<&'p str> {
     path.to_str().ok_or_else(|| Failure::input("the path is not valid UTF-8: choose another directory"))
 }
 
-fn add(admin: &Admin, node: &NodeRecord, path: &Path) -> Outcome<DiskId> {
-    let path = check_place(node, path)?;
-    match admin.ask_node(node, AdminRequest::AddDisk { path: path.to_owned() }) {
+fn add(admin: &Admin, node: &NodeRecord, path: &Path, options: &DiskOptions) -> Outcome<DiskId> {
+    let path = check_place(node, path)?.to_owned();
+    match admin
+        .ask_node(node, options.new_disk(&path).map_or(AdminRequest::AddDisk { path }, AdminRequest::AddDiskWith))
+    {
         Ok(AdminReply::Disk { disk }) => Ok(disk),
         Ok(other) => Err(unexpected(&other)),
         Err(why) => Err(not_added(node, &why)),
     }
 }
 
-fn check_add(admin: &Admin, node: &NodeRecord, path: &Path) -> Outcome {
+fn check_add(admin: &Admin, node: &NodeRecord, path: &Path, options: &DiskOptions) -> Outcome {
     let path = check_place(node, path)?.to_owned();
-    dry_run::ask(admin, node, DryRun::AddDisk { path })?.map_err(|why| not_added(node, &why))
+    dry_run::ask(admin, node, options.new_disk(&path).map_or(DryRun::AddDisk { path }, DryRun::AddDiskWith))?
+        .map_err(|why| not_added(node, &why))
 }
 
 fn not_added(node: &NodeRecord, why: &ErrorKind) -> Failure {
@@ -308,15 +366,28 @@ fn remove(admin: &Admin, disk: &DiskRecord, map: &ClusterMap) -> Outcome {
     }
 }
 
-fn replace(context: Context<'_>, admin: &Admin, (text, with): (&str, &PathBuf), consent: Consent) -> Outcome {
+fn replace(
+    context: Context<'_>,
+    admin: &Admin,
+    (text, with): (&str, &PathBuf),
+    options: &DiskOptions,
+    consent: Consent,
+) -> Outcome {
     let map = admin.leader_status()?.map;
     let disk = meant(&map, text)?;
     let node = map.nodes.iter().find(|node| node.id == disk.node);
     let node = node.ok_or_else(|| Failure::failed(format!("the cluster map has no node for disk {}", disk.id)))?;
     let what =
         format!("adds {} as a disk on {} and takes disk {} out of the cluster", with.display(), node.name, disk.id);
+    let former = admin.provisioning()?.disks.remove(&disk.id).unwrap_or_default();
+    if former.detected.external_journal && options.journal.is_none() {
+        eprintln!(
+            "weft: warning: the old disk has its journal on another device, and the new one gets none without --journal DIR"
+        );
+    }
+    let options = &DiskOptions { class: options.class.or(former.label), ..options.clone() };
     if consent.dry_run {
-        check_add(admin, node, with)?;
+        check_add(admin, node, with, options)?;
         // The replicas of an active disk have a place in any case: the new disk.
         if disk.state != DiskState::Active {
             check_remove(admin, disk)?;
@@ -325,7 +396,7 @@ fn replace(context: Context<'_>, admin: &Admin, (text, with): (&str, &PathBuf), 
     if consent.decide(context, &what)? == Decision::OnlySay {
         return Ok(());
     }
-    let new = add(admin, node, with)?;
+    let new = add(admin, node, with, options)?;
     remove(admin, disk, &map)?;
     context.audience.show(&new.to_string(), |new| format!("disk {new} has replaced disk {}", disk.id))
 }

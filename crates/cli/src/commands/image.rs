@@ -1,6 +1,6 @@
 //! `weft image`: images in and out of volumes, without a mount.
 
-use super::{Context, image_change, image_list, image_snapshot};
+use super::{Context, image_change, image_limit, image_list, image_snapshot};
 use crate::interrupt::Interrupt;
 use crate::{locate, privacy};
 use clap::{Args, Subcommand, ValueEnum};
@@ -31,6 +31,8 @@ pub enum ImageCommand {
     Diff(image_snapshot::DiffArguments),
     /// Grow or shrink an image
     Resize(image_change::ResizeArguments),
+    /// Show or change the IOPS and bandwidth limits of an image, or the default of a volume
+    Limit(image_limit::LimitArguments),
     /// Rename an image
     Rename(image_change::RenameArguments),
     /// Delete an image
@@ -187,6 +189,7 @@ pub fn run(context: Context<'_>, command: &ImageCommand) -> Outcome {
             with_volume(&identity?, &path.volume, async |volume| create(context, volume, &path, what).await)
         }
         ImageCommand::Clone(arguments) => image_snapshot::clone(context, arguments),
+        ImageCommand::Limit(arguments) => image_limit::run(context, arguments),
         ImageCommand::Diff(arguments) => image_snapshot::diff(context, arguments),
         ImageCommand::Resize(arguments) => {
             let path = ImagePath::parse(&arguments.image)?;

@@ -11,8 +11,10 @@ use std::time::{Duration, Instant};
 use weft_admin::Admin;
 use weft_command::{Failure, Outcome, units};
 use weft_meta::balance::{Wishes, forecast};
+use weft_meta::policy::Policies;
 use weft_meta::records::Balancing;
 use weft_proto::admin::{AdminReply, AdminRequest, PlacementReport, ReplicaMove};
+use weft_types::devices::{DeviceClass, DiskTraits};
 use weft_types::limits::MAX_REPLICAS;
 use weft_types::map::{ClusterMap, DiskRecord, DiskState, NodeRecord, NodeState, PgRecord, VolumeRecord};
 use weft_types::{DiskId, NodeId, VolumeId};
@@ -86,8 +88,14 @@ struct Share {
 ///
 /// # Errors
 /// When the cluster does not answer.
-pub fn foresee_disk(context: Context<'_>, admin: &Admin, map: &ClusterMap, node: &NodeRecord) -> Outcome {
-    let report = admin.placement(Vec::new())?;
+pub fn foresee_disk(
+    context: Context<'_>,
+    admin: &Admin,
+    map: &ClusterMap,
+    node: &NodeRecord,
+    class: Option<DeviceClass>,
+) -> Outcome {
+    let (report, mut policies) = (admin.placement(Vec::new())?, Policies::from(admin.provisioning()?));
     let active = map.disks.iter().filter(|disk| disk.state == DiskState::Active);
     let like = active.max_by_key(|disk| (disk.node == node.id, disk.capacity_bytes));
     let like = like.ok_or_else(|| Failure::failed("no disk of the cluster is active: see `weft disk list`"))?;
@@ -95,15 +103,20 @@ pub fn foresee_disk(context: Context<'_>, admin: &Admin, map: &ClusterMap, node:
     let new = DiskRecord { id: DiskId(0), node: node.id, ..like.clone() };
     let mut with_it = map.clone();
     with_it.disks.push(new.clone());
-    let replicas = forecast(&with_it, &wishes_of(&report)).moves.iter().filter(|next| next.to == Some(new.id)).count();
+    if let Some(traits) = policies.disks.get(&like.id).copied() {
+        super::disk_class::assume(map, &mut policies, new.id, DiskTraits { label: class.or(traits.label), ..traits });
+    }
+    let replicas =
+        forecast(&with_it, &wishes_of(&report, policies)).moves.iter().filter(|next| next.to == Some(new.id)).count();
     context.audience.show(&Share { assumed_bytes: new.capacity_bytes, replicas }, |share| {
         let size = units::bytes(share.assumed_bytes);
         format!("{replicas} replicas would move to a new disk of {size} on {}; nothing was changed", node.name)
     })
 }
 
-fn wishes_of(report: &PlacementReport) -> Wishes {
+fn wishes_of(report: &PlacementReport, policies: Policies) -> Wishes {
     Wishes {
+        policies,
         drained: report.drained.iter().copied().collect(),
         in_maintenance: report.in_maintenance.iter().copied().collect(),
         balancing: if report.automatic { Balancing::Automatic } else { Balancing::Off },
@@ -113,9 +126,29 @@ fn wishes_of(report: &PlacementReport) -> Wishes {
 
 /// The report as it would be with automatic rebalancing turned on or off.
 #[must_use]
-pub fn foresee_balancing(report: PlacementReport, map: &ClusterMap, automatic: bool) -> PlacementReport {
-    let report = PlacementReport { automatic, ..report };
-    let plan = forecast(map, &wishes_of(&report));
+pub fn foresee_balancing(
+    report: PlacementReport,
+    map: &ClusterMap,
+    policies: Policies,
+    automatic: bool,
+) -> PlacementReport {
+    with_forecast(PlacementReport { automatic, ..report }, map, policies)
+}
+
+/// Says what would move after `change`. Changes nothing.
+///
+/// # Errors
+/// When replicas would have nowhere to go.
+pub fn foresee(context: Context<'_>, admin: &Admin, change: impl FnOnce(&mut ClusterMap, &mut Policies)) -> Outcome {
+    let (mut map, mut policies) = (admin.leader_status()?.map, Policies::from(admin.provisioning()?));
+    change(&mut map, &mut policies);
+    let report = with_forecast(admin.placement(Vec::new())?, &map, policies);
+    check_places(&report)?;
+    context.audience.show(&report, |report| format!("{}; nothing was changed", describe(report, &map)))
+}
+
+fn with_forecast(report: PlacementReport, map: &ClusterMap, policies: Policies) -> PlacementReport {
+    let plan = forecast(map, &wishes_of(&report, policies));
     let ahead = plan.moves.iter().map(|next| ReplicaMove { pg: next.pg, from: next.from, to: next.to }).collect();
     PlacementReport { ahead, without_place: plan.without_place, ..report }
 }
@@ -162,8 +195,8 @@ pub fn check_places(report: &PlacementReport) -> Outcome {
     match report.without_place.len() {
         0 => Ok(()),
         count => Err(Failure::failed(format!(
-            "replicas of {count} placement groups have nowhere to go: every other node has one, is drained, or has no disk; add a \
-             node or a disk, or give the volume fewer replicas"
+            "replicas of {count} placement groups have nowhere to go: every other node has one, is drained, or has no disk that suits \
+             the volume; add a node or a disk, or give the volume fewer replicas"
         ))),
     }
 }

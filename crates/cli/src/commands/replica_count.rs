@@ -1,11 +1,12 @@
-//! `weft volume set --replica`: asks before copies are deleted, and has the nodes verify the copies that may stay.
+//! `weft volume set`: asks before copies are deleted, and has the nodes verify the copies that may stay.
 //!
 //! The metadata leader chooses which replicas to delete only later, so every in-sync replica is verified.
 
 use super::relocation::{self, Goal, Patience};
+use super::volume_policy::{self, PolicyArguments};
 use super::{Context, dry_run};
 use crate::locate;
-use clap::Args;
+use clap::{ArgGroup, Args};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal;
@@ -23,19 +24,22 @@ const DISKS_AT_ONCE: usize = 16;
 const MAX_ROUNDS: usize = 5;
 
 #[derive(Args)]
+#[command(group = ArgGroup::new("change").args(["replica", "class", "encrypted", "quota"]).required(true).multiple(true))]
 pub struct SetArguments {
     /// Name of the volume
     name: String,
     /// Copies of every chunk, each on another node
     #[arg(long)]
-    replica: u8,
+    replica: Option<u8>,
+    #[command(flatten)]
+    policy: PolicyArguments,
     /// Do not ask on a terminal before copies are deleted
     #[arg(long, conflicts_with = "dry_run")]
     yes: bool,
     /// Delete copies without reading the others first; this can delete the last good copy of a block
     #[arg(long)]
     no_verify: bool,
-    /// Make all checks, show how many replicas would be created or deleted, and change nothing
+    /// Make all checks, show how many replicas would be created, moved or deleted, and change nothing
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -47,10 +51,14 @@ pub struct SetArguments {
 pub fn set(context: Context<'_>, arguments: &SetArguments) -> Outcome {
     let identity = locate::identity_directory(context.cluster)?;
     let admin = Admin::connect_with(&identity, PATIENCE)?;
-    let (volume, replicas) = (admin.volume(&arguments.name)?.record, arguments.replica);
+    let (volume, change) =
+        (admin.volume(&arguments.name)?.record, arguments.policy.change(&arguments.name, arguments.replica)?);
+    let (replicas, only_count) = (change.replicas.unwrap_or(volume.replicas), arguments.policy.is_empty());
     let (name, doing) = (&volume.name, format!("change volume `{}`", volume.name));
     let lowers = replicas < volume.replicas;
-    if lowers || arguments.dry_run {
+    if !only_count {
+        volume_policy::check(&admin, &change)?;
+    } else if lowers || arguments.dry_run {
         relocation::check_replicas(&admin.leader_status()?.map, &volume, replicas)?;
         dry_run::check(&admin, DryRun::SetReplicas { name: name.clone(), replicas }, &doing)?;
     }
@@ -60,8 +68,11 @@ pub fn set(context: Context<'_>, arguments: &SetArguments) -> Outcome {
     if lowers && !arguments.no_verify {
         verify(&admin, &identity, &volume, !arguments.dry_run)?;
     }
-    if arguments.dry_run {
-        return relocation::foresee_replicas(context, &volume, replicas);
+    match (only_count, arguments.dry_run) {
+        (true, true) => return relocation::foresee_replicas(context, &volume, replicas),
+        (false, true) => return volume_policy::foresee(context, &admin, &volume, &change),
+        (false, false) => return volume_policy::apply(context, &admin, &change, arguments.patience),
+        (true, false) => {}
     }
     let changed = match admin.ask(AdminRequest::SetReplicas { name: name.clone(), replicas }, &doing)? {
         AdminReply::Volume(changed) => changed,

@@ -43,10 +43,13 @@ pub fn run(context: Context<'_>, arguments: &TopArguments) -> Outcome {
 
 fn table(busy: &[Busy]) -> String {
     let headings = ["image", "host", ">reads/s", ">writes/s", ">read", ">written", ">ms r/w/sync"];
+    let has_limits = busy.iter().any(|image| image.limits.is_some());
+    let headings: Vec<&str> = headings.into_iter().chain(has_limits.then_some("limit")).collect();
     let mut table = Listing::new(&headings, "no program reads or writes now");
     for image in busy {
         let ms = |time: Option<f64>| time.map_or_else(|| "-".to_owned(), |time| format!("{time:.1}"));
-        table.row([
+        let limit = has_limits.then(|| image.limits.unwrap_or_default().to_string());
+        let cells = [
             format!("{}/{}", image.volume, image.path),
             image.host.clone(),
             format!("{:.0}", image.reads_per_second),
@@ -54,7 +57,8 @@ fn table(busy: &[Busy]) -> String {
             format!("{}/s", units::bytes(image.read_bytes_per_second)),
             format!("{}/s", units::bytes(image.written_bytes_per_second)),
             [image.read_ms, image.write_ms, image.sync_ms].map(ms).join(" / "),
-        ]);
+        ];
+        table.row(cells.into_iter().chain(limit));
     }
     table.finish()
 }

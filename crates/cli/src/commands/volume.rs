@@ -5,6 +5,7 @@ use super::node::Switch;
 use super::relocation::{self, Goal};
 use super::replica_count::{self, SetArguments};
 use super::scrub::{self, ScrubArguments};
+use super::volume_policy::{self, PolicyArguments};
 use super::{Consent, Context, Decision, dry_run};
 use crate::output::{Listing, pairs};
 use clap::{Args, Subcommand, ValueEnum};
@@ -14,7 +15,10 @@ use weft_client::VolumeRoom;
 use weft_command::{Failure, Outcome, check_name, units};
 use weft_health::{VolumeHealth, wait_until_it_serves};
 use weft_proto::admin::{AdminReply, AdminRequest, ClusterStatus, DryRun, VolumeSummary};
+use weft_proto::provisioning::{NewVolume, ProvisioningChange};
+use weft_types::devices::VolumePolicy;
 use weft_types::map::{DiskRecord, DiskState, PgRecord, VolumeRecord, VolumeState};
+use weft_types::quota::Quota;
 use weft_types::{AckMode, ChunkSize, limits};
 
 #[derive(Subcommand)]
@@ -33,7 +37,7 @@ pub enum VolumeCommand {
         /// Name of the volume
         name: String,
     },
-    /// Change the number of replicas of a volume while it is in use
+    /// Change the replicas, device classes, encryption or quota of a volume while it is in use
     Set(SetArguments),
     /// Show whether the disks are balanced, and turn automatic rebalancing on or off
     Rebalance(RebalanceArguments),
@@ -47,15 +51,18 @@ pub enum VolumeCommand {
     Scrub(ScrubArguments),
 }
 
+const DEFAULT_REPLICAS: u8 = 3;
 const MOST_GROUPS_BY_DEFAULT: u16 = 1024;
 
 #[derive(Args)]
 pub struct CreateArguments {
     /// Name of the volume
     name: String,
-    /// Copies of every chunk, each on another node
-    #[arg(long, default_value_t = 3)]
-    replica: u8,
+    /// Copies of every chunk, each on another node [default: 3, or as many as --class lists]
+    #[arg(long)]
+    replica: Option<u8>,
+    #[command(flatten)]
+    policy: PolicyArguments,
     /// Chunk size, a power of two from 64KiB to 128MiB
     #[arg(long, default_value = "4MiB", value_parser = parse_chunk_size)]
     chunk: ChunkSize,
@@ -112,10 +119,11 @@ pub fn run(context: Context<'_>, command: &VolumeCommand) -> Outcome {
 
 fn create(context: Context<'_>, arguments: &CreateArguments) -> Outcome {
     check_name("volume", &arguments.name)?;
-    if arguments.replica == 0 || arguments.replica > limits::MAX_REPLICAS {
+    let wanted = arguments.policy.change(&arguments.name, arguments.replica)?;
+    let replicas = wanted.replicas.unwrap_or(DEFAULT_REPLICAS);
+    if replicas == 0 || replicas > limits::MAX_REPLICAS {
         return Err(Failure::input(format!(
-            "--replica {} is out of range: 1 to {} copies are possible",
-            arguments.replica,
+            "--replica {replicas} is out of range: 1 to {} copies are possible",
             limits::MAX_REPLICAS
         )));
     }
@@ -130,13 +138,31 @@ fn create(context: Context<'_>, arguments: &CreateArguments) -> Outcome {
     let admin = context.connect()?;
     let groups = match arguments.groups {
         Some(groups) => groups,
-        None => groups_for(&admin.leader_status()?.map.disks, arguments.replica),
+        None => groups_for(&admin.leader_status()?.map.disks, replicas),
     };
     let ack = match arguments.ack {
         Ack::Memory => AckMode::Memory,
         Ack::Disk => AckMode::Disk,
     };
-    let record = admin.create_volume(&arguments.name, arguments.replica, arguments.chunk, ack, groups)?;
+    let record = if arguments.policy.is_empty() {
+        admin.create_volume(&arguments.name, replicas, arguments.chunk, ack, groups)?
+    } else {
+        let (policy, quota) = (wanted.applied_to(VolumePolicy::default()), wanted.quota.unwrap_or_default());
+        let new = NewVolume {
+            name: wanted.name,
+            replicas,
+            chunk_size: arguments.chunk,
+            ack,
+            pg_count: groups,
+            policy,
+            quota,
+        };
+        let doing = format!("create volume `{}`", new.name);
+        match admin.ask(AdminRequest::Provision(ProvisioningChange::CreateVolume(new)), &doing)? {
+            AdminReply::Volume(record) => record,
+            other => return Err(unexpected(&other)),
+        }
+    };
     let serves = wait_until_it_serves(&admin, &record)?;
     context.audience.show(&record, |record| {
         let created = format!("created volume {} with {} replicas; ", record.name, record.replicas);
@@ -181,10 +207,31 @@ fn list(context: Context<'_>) -> Outcome {
     })
 }
 
+#[derive(Serialize)]
+struct VolumeInfo {
+    #[serde(flatten)]
+    summary: VolumeSummary,
+    /// These three are missing for an identity that may not read them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    class: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    encrypted: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    quota: Option<Quota>,
+}
+
 fn info(context: Context<'_>, name: &str) -> Outcome {
-    let volume = context.connect()?.volume(name)?;
-    context.audience.show(&volume, |VolumeSummary { record, inodes }| {
-        pairs(&[
+    let admin = context.connect()?;
+    let (summary, provisioning) = (admin.volume(name)?, admin.provisioning().ok());
+    let policy = provisioning.as_ref().map(|known| known.policy_of(summary.record.id));
+    let info = VolumeInfo {
+        class: policy.map(|policy| policy.classes.text(summary.record.replicas)),
+        encrypted: policy.map(|policy| policy.encrypted),
+        quota: provisioning.as_ref().and_then(|known| known.quotas.get(&summary.record.id).copied()),
+        summary,
+    };
+    context.audience.show(&info, |VolumeInfo { summary: VolumeSummary { record, inodes }, .. }| {
+        let mut rows = vec![
             ("volume", record.name.clone()),
             ("id", record.id.to_string()),
             ("replicas", record.replicas.to_string()),
@@ -194,7 +241,9 @@ fn info(context: Context<'_>, name: &str) -> Outcome {
             ("placement groups", record.pg_count.to_string()),
             ("files, directories", content(*inodes).to_string()),
             ("state", if record.state == VolumeState::Active { "active" } else { "being deleted" }.to_owned()),
-        ])
+        ];
+        rows.extend(provisioning.iter().flat_map(|known| volume_policy::describe(record, known)));
+        pairs(&rows)
     })
 }
 
@@ -267,7 +316,7 @@ fn rebalance(context: Context<'_>, arguments: &RebalanceArguments) -> Outcome {
     }
     let (mut report, map) = (admin.placement(Vec::new())?, admin.status()?.map);
     if let Some(automatic) = wanted.filter(|automatic| *automatic != report.automatic) {
-        report = relocation::foresee_balancing(report, &map, automatic);
+        report = relocation::foresee_balancing(report, &map, admin.provisioning()?.into(), automatic);
     }
     if arguments.dry_run || !report.automatic {
         return context.audience.show(&report, |report| {

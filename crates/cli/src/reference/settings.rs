@@ -12,6 +12,8 @@ use weft_types::limits::MAX_LABEL_BYTES;
 
 /// Doc comments do not exist at run time, so the descriptions of the keys are read from here.
 const NODE_CONFIG_SOURCE: &str = include_str!("../../../node/src/config.rs");
+/// The default of a key that has no effect while it is absent.
+const UNSET: &str = "none";
 
 const ENVIRONMENT: &[(&str, &str)] = &[
     ("WEFT_CLUSTER", "The default of `--cluster`."),
@@ -48,6 +50,10 @@ pub fn node() -> String {
         .into_iter()
         .map(|(key, comment)| {
             let default = defaults.remove(key).unwrap_or_else(|| panic!("add `{key}` to `node_defaults`"));
+            if default == UNSET {
+                let meaning = sentence(&format!("`{key}` of node.toml"), Some(comment));
+                return [code(key), default, String::new(), meaning];
+            }
             assert_eq!(NodeConfig::parse(&format!("{key} = {default}")), Ok(NodeConfig::default()), "{key}");
             let limits = default.parse().map(|default| accepted_range(key, default)).unwrap_or_default();
             [code(key), code(default), limits, sentence(&format!("`{key}` of node.toml"), Some(comment))]
@@ -84,7 +90,7 @@ fn node_defaults() -> BTreeMap<String, String> {
     let written = toml::to_string(&config).unwrap();
     // These are left out of the file while they have their defaults.
     let text = format!(
-        "{written}max_packet_bytes = {}\nquic_only = {}\nchecksum_cache_mib = {}\ndata_threads = {}",
+        "{written}max_packet_bytes = {}\nquic_only = {}\nchecksum_cache_mib = {}\ndata_threads = {}\nreplication_listen = {UNSET}",
         config.max_packet_bytes, config.quic_only, config.checksum_cache_mib, config.data_threads
     );
     text.lines()

@@ -138,6 +138,7 @@ function draw(seen) {
   table("disks", seen.disks, [
     ["node", (d) => d.node],
     ["path", (d) => d.path],
+    ["class", (d) => `${d.class ?? "unknown"}${d.encrypted ? ", encrypted" : ""}`],
     ["state", (d) => state(d.state, d.state === "active")],
     ["used", (d) => {
       if (d.free_bytes === null) return "-";
@@ -149,10 +150,17 @@ function draw(seen) {
     ["free", (d) => `${bytes(d.free_bytes)} of ${bytes(d.total_bytes)}`, "number"],
     ["full", (d) => hours(d.full_in_hours)],
   ], "no disks");
+  table("classes", seen.classes, [
+    ["class", (c) => c.class],
+    ["disks", (c) => String(c.disks), "number"],
+    ["free, for all replicas", (c) => `${bytes(c.free_bytes)} of ${bytes(c.total_bytes)}`, "number"],
+  ], none("no disks"));
   table("volumes", seen.volumes, [
     ["volume", (v) => v.name],
     ["state", (v) => state(v.state, v.state === "healthy")],
     ["replicas", (v) => String(v.replicas), "number"],
+    ["class", (v) => `${v.class}${v.encrypted ? ", encrypted" : ""}`],
+    ["quota", (v) => (v.quota ? `${bytes(v.quota.used_bytes)} of ${bytes(v.quota.limit_bytes)}` : ""), "number"],
     ["groups in sync", (v) => none(`${v.in_sync} of ${v.groups}`), "number"],
   ], none("no volumes yet"));
   table("schedules", seen.schedules, [
@@ -201,6 +209,7 @@ function draw(seen) {
     ["read", (b) => `${bytes(b.read_bytes_per_second)}/s`, "number"],
     ["written", (b) => `${bytes(b.written_bytes_per_second)}/s`, "number"],
     ["write latency", (b) => ms(b.write_ms), "number"],
+    ["limit", (b) => [b.limits?.iops && `${b.limits.iops} IOPS`, b.limits?.bytes_per_second && `${bytes(b.limits.bytes_per_second)}/s`].filter(Boolean).join(", ")],
   ], none("no program reads or writes now"));
   table("mounts", seen.mounts, [
     ["host", (m) => m.host],
