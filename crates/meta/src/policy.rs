@@ -165,7 +165,7 @@ impl Supply<'_> {
         let all = || chosen.iter().copied().chain([next]);
         [(DeviceClass::Ssd, &self.ssd_nodes), (DeviceClass::Hdd, &self.hdd_nodes)].into_iter().all(|(class, nodes)| {
             let has = all().filter(|candidate| self.policies.class_of(candidate.disk) == Some(class)).count();
-            let free_nodes = nodes.len() - all().filter(|candidate| nodes.contains(&candidate.node)).count();
+            let free_nodes = nodes.iter().filter(|node| all().all(|taken| taken.node != **node)).count();
             counts.of(class).checked_sub(has).is_some_and(|missing| missing <= free_nodes)
         })
     }

@@ -100,7 +100,9 @@ pub(super) fn files_that_change_during_the_count_are_counted_once() -> Outcome {
     for file in [files[0], files[files.len() - 1]] {
         shop.resize(file, 1001).unwrap();
     }
-    for action in Clock::lead(&shop.w).tick() {
+    let mut clock = Clock::lead(&shop.w);
+    clock.pass(100);
+    for action in clock.tick() {
         if let LeaderAction::Propose(command @ Command::CountQuota { .. }) = action {
             shop.w.run(command);
         }
@@ -124,9 +126,10 @@ fn snapshots_are_free_and_clones_and_rollbacks_are_charged() {
 
     shop.resize(image, 0).unwrap();
     let filler = shop.file("filler", 2 * GIB);
-    let roll_back = || Mutation::Snapshots(SnapshotChange::RollBack { name: "s".to_owned(), path: Vec::new() });
+    let path = vec![b"image".to_vec()];
+    let roll_back = || Mutation::Snapshots(SnapshotChange::RollBack { name: "s".to_owned(), path: path.clone() });
     assert_eq!(shop.w.mutate(shop.session, roll_back()), Err(ErrorKind::NoSpace));
-    assert_eq!(crate::dry_run::refusal_of_rollback(&shop.w.view, "v", "s", &[]).unwrap(), Some(ErrorKind::NoSpace));
+    assert_eq!(crate::dry_run::refusal_of_rollback(&shop.w.view, "v", "s", &path).unwrap(), Some(ErrorKind::NoSpace));
     shop.resize(filler, 0).unwrap();
     shop.w.mutate(shop.session, roll_back()).unwrap();
     shop.limit(4 * GIB);

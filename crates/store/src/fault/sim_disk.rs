@@ -169,8 +169,7 @@ impl SimDisk {
 
     #[must_use]
     pub fn is_off(&self) -> bool {
-        let sim = lock(&self.sim);
-        sim.off || sim.attached.values().any(Self::is_off)
+        lock(&self.sim).powered().is_err()
     }
 
     /// Mounts another device at `location`, in the place of what was there. It has a cache of its own, and loses power with this one.
@@ -276,7 +275,8 @@ impl SimDisk {
 
 impl Sim {
     fn powered(&self) -> io::Result<()> {
-        if self.off { Err(io::Error::other("power is off")) } else { Ok(()) }
+        let is_off = self.off || self.attached.values().any(SimDisk::is_off);
+        if is_off { Err(io::Error::other("power is off")) } else { Ok(()) }
     }
 
     /// Counts a changing operation; the power may fail at it.

@@ -51,7 +51,7 @@ fn repair_from_stale() {
     );
 }
 
-/// All nodes restart, and the first one back serves reads alone.
+/// All nodes restart, and one serves reads before it reaches the others.
 #[test]
 fn a_bad_block_waits_for_members_that_are_behind() {
     certify(
@@ -63,14 +63,20 @@ fn a_bad_block_waits_for_members_that_are_behind() {
                 world.crash(node);
                 world.meta.node_dead(node);
             }
-            world.start(A, true);
-            world.run_ms(6000);
+            world.partition(A, B);
+            world.partition(A, C);
+            for node in [A, B, C] {
+                world.start(node, true);
+            }
+            holds("A levels alone", world.run_until(8000, |w| w.meta.record.levelled_epoch == w.meta.record.epoch))?;
+            world.lose_changes = true;
+            holds("another member is in sync", in_sync(&world, B) || in_sync(&world, C))?;
             expect("A serves alone", value_at(&mut world, (0, 0))?, 5)?;
             world.nodes.get_mut(&A).unwrap().store.bad.insert((chunk(0), 0));
             let ask_again = DataError::NotServing { reason: weft_types::error::NotServing::Overloaded };
             expect("B and C have it", ask(&mut world, read_of(T, (0, 0)), 5000), Some(Err(ask_again)))?;
-            world.start(B, true);
-            world.start(C, true);
+            world.heal();
+            world.lose_changes = false;
             expect("it is repaired", value_at(&mut world, (0, 0))?, 5)
         },
         &[Mutant::BehindIsLoss],
