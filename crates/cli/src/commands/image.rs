@@ -399,6 +399,16 @@ async fn create(
     let filled = if content.is_empty() { file.set_size(size_bytes).await } else { file.write(0, content).await };
     let flushed = file.flush().await.doing(&what);
     let closed = file.close().await.doing(&what);
+    if let Err(error) = &filled {
+        // An empty file would block the name. The first failure is the one worth telling.
+        let _ = volume.remove_file(path.within_volume()).await;
+        if *error == Error::NoSpace {
+            let info = format!("`weft volume info {}`", path.volume);
+            return Err(Failure::failed(format!(
+                "could not {what}: no space left in the quota or on the disks: see {info}"
+            )));
+        }
+    }
     filled.doing(&what).and(flushed).and(closed)?;
     let image = path.to_string();
     context.audience.show(&image, |image| {
