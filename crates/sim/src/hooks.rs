@@ -255,6 +255,7 @@ pub fn map_changed(world: &mut World, before: &Arc<ClusterMap>, command: &Comman
     registrations::check_node_states(&world.cluster, &mut world.report, before);
     world.oracles.registrations.check_registration(&world.cluster, &mut world.report, before, command, reply);
     placement_rules::check_relocation(&world.cluster, &mut world.report, before, command);
+    placement_rules::check_policy(&world.cluster, &mut world.report, before, command);
     placement_rules::check_removed_disk(&mut world.report, before, command);
     placement_rules::check_node_count(&world.cluster, &mut world.report, before, command);
     disk_changes::disturb_move_within_node(world, command);

@@ -2,9 +2,9 @@
 
 use crate::cluster::node::{CLUSTER, SimNode, control_address, data_address, process, random_clock};
 use crate::cluster::versions::PROTOCOL_4;
-use crate::cluster::{links, metadata, node};
+use crate::cluster::{links, metadata, node, second_network};
 use crate::failure::Oracle;
-use crate::faults::disk_space;
+use crate::faults::{disk_space, provisioning};
 use crate::oracles::{liveness, periodic};
 use crate::plan::file_workloads::Subjects;
 use crate::plan::mix::{Mix, SLOW_NETWORK_MS};
@@ -64,6 +64,9 @@ pub fn build(world: &mut World, options: &Options) {
             ..StoreConfig::small()
         };
         let mut node = SimNode::new(NodeId(id), clock, config, mix.capacity_bytes);
+        if mix.external_journals && id % 3 != 0 {
+            node.keep_journals_apart(mix.capacity_bytes);
+        }
         node.disk.set_cold(mix.cold_disks);
         node.installed = mix.earlier_release.unwrap_or(node.installed);
         if mix.names_apart {
@@ -127,6 +130,12 @@ pub fn build(world: &mut World, options: &Options) {
         world.cluster.nodes_mut().for_each(|node| node.small = node.fitted.is_some());
         // By then every primary knows the free space.
         world.run(world.now() + 3 * SECOND, |_| false);
+    }
+    if mix.second_network {
+        second_network::probe(world);
+    }
+    if mix.classes || mix.quotas {
+        provisioning::start(world);
     }
     let nodes: Vec<NodeId> = world.cluster.node_ids().collect();
     for index in 0..mix.clients {

@@ -5,9 +5,9 @@
 //! the next connection. Must not know: what the messages mean.
 
 use super::host::{SimHost, SimLink};
-use super::network::End;
 use super::node::data_plane::Port;
 use super::node::shards::shard_at;
+use super::second_network::is_link_blocked;
 use super::{Cluster, network};
 use crate::hooks;
 use crate::report::short;
@@ -68,9 +68,8 @@ fn dial_pair(world: &mut World, from: Peer, to: Peer) {
     if open.is_some_and(|end| end.link.open.get()) {
         return;
     }
-    let (a, b) = (End::Node(low), End::Node(high));
-    if world.cluster.network.is_blocked(a, b)
-        || world.cluster.network.is_blocked(b, a)
+    if is_link_blocked(&world.cluster.network, low, high)
+        || is_link_blocked(&world.cluster.network, high, low)
         || !knows_peer(&world.cluster, low, high)
     {
         return;
@@ -166,7 +165,7 @@ fn watch_end(world: &mut World, id: u64) {
     let Some(end) = world.cluster.links.ends.get(&id).filter(|end| end.link.open.get()) else { return };
     let (node, peer, other) = (end.node, end.peer, end.other);
     let alive = world.cluster.life_of(node) == Some(end.life);
-    let blocked = world.cluster.network.is_blocked(End::Node(node), End::Node(peer)) || !alive;
+    let blocked = is_link_blocked(&world.cluster.network, node, peer) || !alive;
     let Some(end) = world.cluster.links.ends.get_mut(&id) else { return };
     if blocked {
         let since = *end.blocked_since.get_or_insert(now);
@@ -194,10 +193,13 @@ pub(super) fn transmit(world: &mut World, id: u64, mut envelope: Envelope) {
     let Some(end) = world.cluster.links.ends.get(&id) else { return };
     let (from, to, other) = (end.node, end.peer, end.other);
     let held = !end.held.is_empty();
+    if matches!(envelope.message, Message::JournalPressure { .. }) {
+        world.report.count("requests to slow down for a journal");
+    }
     if let Message::Append(append) = &envelope.message {
         world.oracles.copies.check_copied(&mut world.report, from, envelope.pg, append);
     }
-    let blocked = world.cluster.network.is_blocked(End::Node(from), End::Node(to));
+    let blocked = is_link_blocked(&world.cluster.network, from, to);
     let latency = if blocked { 0 } else { network::latency(world) };
     let now = world.now();
     let Some(end) = world.cluster.links.ends.get_mut(&id) else { return };

@@ -13,6 +13,7 @@ pub mod node;
 pub mod raft_log;
 pub mod raft_writes;
 pub mod read_leases;
+pub mod second_network;
 mod size_recovery;
 pub mod versions;
 pub mod voter_changes;

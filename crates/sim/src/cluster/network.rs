@@ -18,6 +18,7 @@ pub struct Network {
     pub(super) corrupted_messages: u64,
     /// Added to the second half of each quorum round.
     pub(super) quorum_answer_delay_ns: u64,
+    pub(super) second: super::second_network::SecondNetwork,
 }
 
 impl Network {

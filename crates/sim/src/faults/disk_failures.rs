@@ -50,7 +50,7 @@ fn fail_and_stay(world: &mut World, id: NodeId, syncs: u64, back_ms: u64) {
         return world.report.count("damage withheld");
     }
     let Some(node) = world.cluster.node_mut(id) else { return };
-    node.disk.fail_syncs(syncs);
+    node.journal_device().fail_syncs(syncs);
     node.disk_doomed = true;
     let disk = node.disk_id;
     world.report.count("failing fsyncs of disks that stay");

@@ -24,6 +24,10 @@ pub fn heal(world: &mut World) {
         node.disk.fail_syncs(0);
         node.disk.writes_stray_no_more();
         node.disk.power_off_after(u64::MAX / 2);
+        if let Some(journal) = node.external_journal() {
+            journal.fail_syncs(0);
+            journal.power_off_after(u64::MAX / 2);
+        }
         node.raft_log.spare();
         if let Some(process) = &node.process {
             process.host.0.full_queue_one_in.set(0);

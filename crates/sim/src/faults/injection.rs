@@ -52,7 +52,8 @@ pub fn inject(world: &mut World, fault: Fault) {
         }
         Fault::PowerCutWithin { node, operations, back_ms } => {
             if let Some(found) = world.cluster.node(NodeId(node)) {
-                found.disk.power_off_after(operations);
+                let device = if operations.is_multiple_of(2) { found.disk.clone() } else { found.journal_device() };
+                device.power_off_after(operations);
             }
             world.report.count("power cuts within an operation");
             process::restart_later(world, NodeId(node), back_ms + 1000);
@@ -185,7 +186,7 @@ fn inject_disk_damage(world: &mut World, fault: Fault) {
     match fault {
         Fault::FailSync { node } => {
             if let Some(node) = world.cluster.node_mut(NodeId(node)) {
-                node.disk.fail_syncs(1);
+                node.journal_device().fail_syncs(1);
                 node.disk_doomed = true;
                 world.report.count("failing fsyncs");
             }

@@ -16,6 +16,7 @@ pub mod journals;
 pub mod operators;
 mod partitions;
 pub mod placement;
+pub mod provisioning;
 pub mod raft;
 pub mod replica_damage;
 pub mod scale_out;

@@ -143,6 +143,12 @@ pub fn check_no_empty_files(disk: &SimDisk, store: &mut Store<SimDisk>) -> Resul
             let end = store.log_end(*pg)?;
             store.set_committed(*pg, end)?;
         }
+        // With an external journal each checkpoint takes only the oldest entries.
+        let mut backlog = u64::MAX;
+        while store.has_external_journal() && (1..backlog).contains(&store.journal_backlog_bytes()) {
+            backlog = store.journal_backlog_bytes();
+            store.checkpoint_now()?;
+        }
         // One applies what there is, the next one takes away what that emptied.
         store.checkpoint_now()?;
         store.checkpoint_now()?;

@@ -5,6 +5,7 @@ use crate::failure::Oracle;
 use crate::report::Report;
 use weft_meta::Command;
 use weft_meta::groups::level_count;
+use weft_types::devices::{ClassRule, VolumePolicy};
 use weft_types::map::{ClusterMap, Member, PgRecord};
 
 /// A move gives up no replica before its replacement is up to date.
@@ -49,5 +50,28 @@ pub fn check_node_count(cluster: &Cluster, report: &mut Report, before: &Cluster
         if before.members.iter().any(has_left) && now.boxes_with(Member::is_level) < usize::from(now.min_in_sync) {
             report.fail(Oracle::Membership, format!("group {} goes on in too few boxes: {:?}", now.pg, now.members));
         }
+    }
+}
+
+/// No disk becomes a member that the volume's policy rules out (design 12.1).
+pub fn check_policy(cluster: &Cluster, report: &mut Report, before: &ClusterMap, command: &Command) {
+    let (&Command::Relocate { pg, to: Some(disk), .. } | &Command::ReplaceMember { pg, spare: disk, .. }) = command
+    else {
+        return;
+    };
+    let has = |map: &ClusterMap| map.pgs.iter().any(|record| record.pg == pg && record.member(disk).is_some());
+    let Ok(recorded) = weft_meta::provisioning::report(cluster.view()) else { return };
+    let policy = recorded.policy_of(pg.volume);
+    if has(before) || !has(cluster.map()) || policy == VolumePolicy::default() {
+        return;
+    }
+    report.count("replicas placed by a policy");
+    let is_of_another_class =
+        matches!(policy.classes, ClassRule::Only(class) if recorded.class_of(disk) != Some(class));
+    if is_of_another_class || policy.encrypted && !recorded.is_encrypted(disk) {
+        report.fail(
+            Oracle::Membership,
+            format!("group {pg} with {policy:?} gets a disk with {:?}", recorded.disks.get(&disk)),
+        );
     }
 }

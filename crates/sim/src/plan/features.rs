@@ -57,6 +57,16 @@ pub enum Feature {
     Shards,
     /// Mounts and nodes hold greedy guests to windows, and resync follows the guests' latency. In production that needs contention.
     Fairness,
+    /// Disks have classes and encryption, and an operator changes what the volume requires of them.
+    Classes,
+    /// Some nodes keep their journals on devices of their own.
+    ExternalJournals,
+    /// The volume gets a quota, which clients fill with sparse files.
+    Quotas,
+    /// Clients write to files that have an IOPS limit.
+    IoLimits,
+    /// Nodes replicate over a second network, which fails on its own.
+    SecondNetwork,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -94,7 +104,7 @@ impl Row {
 }
 
 /// In the order of [`Feature`].
-const TABLE: [Row; 21] = {
+const TABLE: [Row; 26] = {
     use Feature::*;
     [
         setting(Balancing, "balancing").shown_by("replicas that are to move"),
@@ -118,6 +128,13 @@ const TABLE: [Row; 21] = {
         activity(DiskChanges, "disk-changes", 50).shown_by("disks added"),
         activity(Shards, "shards", 45).needs(NameLeases).shown_by("calls between shards"),
         activity(Fairness, "fairness", 35).shown_by("windows that mounts asked for"),
+        activity(Classes, "classes", 25).needs(NameLeases).shown_by("replicas placed by a policy"),
+        activity(ExternalJournals, "external-journals", 30)
+            .needs(NameLeases)
+            .shown_by("starts with an external journal"),
+        activity(Quotas, "quotas", 25).needs(NameLeases).shown_by("changes refused by the quota"),
+        activity(IoLimits, "io-limits", 20).shown_by("requests held back by a limit"),
+        activity(SecondNetwork, "second-network", 25).needs(NameLeases).shown_by("fallbacks to the client network"),
     ]
 };
 

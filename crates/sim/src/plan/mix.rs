@@ -131,6 +131,12 @@ pub struct Mix {
     /// The boxes begin with a release that knows only so much.
     pub earlier_release: Option<FeatureLevel>,
     pub subjects: Subjects,
+    /// See the features of these names.
+    pub classes: bool,
+    pub external_journals: bool,
+    pub quotas: bool,
+    pub io_limits: bool,
+    pub second_network: bool,
 }
 
 impl Mix {
@@ -229,6 +235,11 @@ pub(super) fn draw_mix(random: &mut Random) -> Mix {
         deferred_blocks: 1,
         earlier_release: None,
         subjects: Subjects::default(),
+        classes: false,
+        external_journals: false,
+        quotas: false,
+        io_limits: false,
+        second_network: false,
     }
 }
 

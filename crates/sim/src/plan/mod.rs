@@ -137,6 +137,15 @@ impl Plan {
         if features.has(Feature::WriterThreads) {
             faults.extend(draw_writer_threads(seed, mix));
         }
+        // A scenario that plays alone counts on its own faults and on no others.
+        let is_open = !mix.alone && !mix.is_long() && !options.calm && !options.grows;
+        mix.classes = features.keep_if(Feature::Classes, is_open && may_move && !mix.witness);
+        mix.quotas = features.keep_if(Feature::Quotas, is_open && mix.subjects.far.is_none());
+        mix.io_limits = features.keep_if(Feature::IoLimits, is_open);
+        let is_upgraded = mix.earlier_release.is_none();
+        mix.second_network = features.keep_if(Feature::SecondNetwork, is_open && is_upgraded);
+        mix.external_journals =
+            features.keep_if(Feature::ExternalJournals, is_open && is_upgraded && !aims_at_a_disk(mix, faults));
     }
 }
 

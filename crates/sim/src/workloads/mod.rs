@@ -11,6 +11,7 @@ mod directory_race;
 pub mod growing;
 mod hints;
 mod images;
+pub mod limited_files;
 mod locks;
 mod names;
 pub mod operations;

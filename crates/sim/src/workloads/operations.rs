@@ -102,7 +102,7 @@ pub(super) fn start_file_workloads(world: &mut World, files: &Rc<Files>) {
         growing::start(files, subjects);
     }
     // Like a mount, a session whose files others want has to listen for recalls. The writers start that themselves.
-    if subjects.writers == 0 && (world.mix.snapshots || world.mix.flushers) {
+    if subjects.writers == 0 && (world.mix.snapshots || world.mix.flushers || world.mix.quotas || world.mix.io_limits) {
         weft_client::files::upkeep::start(files);
     }
     if world.mix.snapshots {
@@ -119,6 +119,12 @@ pub(super) fn start_file_workloads(world: &mut World, files: &Rc<Files>) {
     }
     if world.mix.flushers {
         shared_flushes::start(files);
+    }
+    if world.mix.quotas {
+        super::limited_files::start_filling(files);
+    }
+    if world.mix.io_limits {
+        super::limited_files::start_limited_writes(files);
     }
     sim_session::run_tasks(world, files.session().who);
 }

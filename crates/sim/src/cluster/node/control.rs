@@ -301,6 +301,9 @@ pub fn control_request(world: &mut World, at: NodeId, from: End, request: Contro
         ControlRequest::DiskAdded { node, incarnation, disk, capacity_bytes } => {
             Command::AddDisk { disk, node, incarnation, capacity_bytes }
         }
+        ControlRequest::DescribeDisk { node, disk, detected, label } => {
+            Command::DescribeDisk { node, disk, detected, label }
+        }
         ControlRequest::Note { node, what } => Command::Note { node, what },
         ControlRequest::Event { node, kind, what } => Command::Event { node, kind, what },
         ControlRequest::OpenSession { volume_name, host, mount_point } => {

@@ -7,7 +7,25 @@ use weft_store::fault::{PowerLoss, SimDisk};
 use weft_store::{Identity, Store};
 use weft_types::DiskId;
 
+const JOURNAL_LOCATION: &str = "/ssd";
+
 impl SimNode {
+    /// Before its first start. Each disk gets a second device for its journal.
+    pub fn keep_journals_apart(&mut self, capacity: u64) {
+        (self.external_journals, self.disks_made) = (true, 0);
+        self.replace_disk(capacity);
+    }
+
+    /// Of the first disk.
+    pub fn external_journal(&self) -> Option<SimDisk> {
+        self.disk.attached(JOURNAL_LOCATION)
+    }
+
+    /// The device of the first disk that its next sync goes to.
+    pub fn journal_device(&self) -> SimDisk {
+        self.external_journal().unwrap_or_else(|| self.disk.clone())
+    }
+
     /// The first one, and then those that were added.
     pub fn disks(&self) -> impl Iterator<Item = (DiskId, &SimDisk)> {
         std::iter::once((self.disk_id, &self.disk)).chain(self.added_disks.iter().map(|(id, disk)| (*id, disk)))
@@ -32,8 +50,14 @@ impl SimNode {
         if self.store_config.staged_bytes > 0 {
             disk.keep_open_files();
         }
+        let identity = Identity { cluster: CLUSTER, disk: id, node: self.id };
         // A simulated disk without faults does not fail.
-        let _ = Store::format(&disk, Identity { cluster: CLUSTER, disk: id, node: self.id }, &self.store_config);
+        let _ = if self.external_journals {
+            disk.attach(JOURNAL_LOCATION, SimDisk::new(capacity));
+            Store::format_with_journal(&disk, identity, &self.store_config, JOURNAL_LOCATION)
+        } else {
+            Store::format(&disk, identity, &self.store_config)
+        };
         if self.names_apart {
             disk.keep_names_apart();
         }
@@ -72,7 +96,8 @@ impl SimNode {
     }
 
     fn open(&self, disk: &SimDisk) -> Result<OpenedDisk<SimDisk>, OpenDiskError> {
-        let life = || Ok(CacheLife { boot_id: format!("boot-{}", self.boot), mount_id: Some(1) });
+        let life =
+            || Ok(CacheLife { boot_id: format!("boot-{}", self.boot), mount_id: Some(1), journal_mount_id: None });
         open_on(disk.clone(), Path::new(&format!("/node-{}", self.id)), CLUSTER, &self.store_config, life)
     }
 

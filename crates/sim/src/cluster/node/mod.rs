@@ -77,6 +77,7 @@ pub struct SimNode {
     /// The process is killed when its journal has no more room than this.
     pub killed_at_room: Option<u64>,
     names_apart: bool,
+    external_journals: bool,
     /// Raft's, on a disk of its own.
     pub raft_log: RaftLog,
     pub paused_until: u64,
@@ -114,6 +115,7 @@ impl SimNode {
             own_disk: None,
             killed_at_room: None,
             names_apart: false,
+            external_journals: false,
             raft_log: RaftLog::new(),
             paused_until: 0,
             slowness: 1,

@@ -143,6 +143,9 @@ pub fn start_node(world: &mut World, id: NodeId) -> bool {
     let life = node.life;
     world.report.say(|| format!("node {id} starts, life {life}"));
     world.report.count("processes started");
+    if world.cluster.node(id).is_some_and(|node| node.external_journal().is_some()) {
+        world.report.count("starts with an external journal");
+    }
     raft_writes::open_log(world, id);
     hooks::process_started(world, id, says_nothing_lost);
     node_ticks(world, id, life, world.now());
