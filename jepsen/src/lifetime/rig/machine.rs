@@ -117,10 +117,11 @@ impl Machine {
         run(Command::new("sync").arg("-f").arg(self.directory()))
     }
 
-    pub fn set_data_threads(&self, threads: u8) -> Outcome {
+    /// Changes a key of `node.toml`.
+    pub fn set(&self, key: &str, value: impl std::fmt::Debug) -> Outcome {
         let text = fs::read_to_string(Path::new(&self.directory()).join("node.toml")).doing("read node.toml")?;
-        let others: Vec<&str> = text.lines().filter(|line| !line.starts_with("data_threads")).collect();
-        self.write_settings(&format!("{}\ndata_threads = {threads}\n", others.join("\n")))
+        let others: Vec<&str> = text.lines().filter(|line| !line.starts_with(key)).collect();
+        self.write_settings(&format!("{}\n{key} = {value:?}\n", others.join("\n")))
     }
 
     /// Changes `listen` in `node.toml`.

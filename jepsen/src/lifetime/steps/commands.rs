@@ -56,7 +56,7 @@ pub fn replica_count(turn: &mut Turn<'_>) -> Outcome {
     turn.cluster.administer(&["volume", "set", VOLUME, "--replica", &replicas.to_string()]).map(drop)
 }
 
-fn in_maintenance(
+pub fn in_maintenance(
     turn: &Turn<'_>,
     node: &Node,
     begin: impl FnOnce(&mut Machine) -> Outcome,
@@ -89,7 +89,7 @@ pub fn scrub(turn: &mut Turn<'_>) -> Outcome {
 
 pub fn data_threads(turn: &mut Turn<'_>) -> Outcome {
     let (node, threads) = (turn.victim()?, if turn.coin() { 2 } else { 3 });
-    let change = |machine: &mut Machine| machine.set_data_threads(threads).and_then(|()| machine.stop());
+    let change = |machine: &mut Machine| machine.set("data_threads", threads).and_then(|()| machine.stop());
     in_maintenance(turn, &node, change, Machine::start)
 }
 

@@ -6,6 +6,7 @@
 mod accidents;
 mod commands;
 mod gateway;
+mod provisioning;
 mod repository;
 mod restore;
 mod sabotage;
@@ -81,6 +82,11 @@ pub static ALL: &[Step] = &[
     step("gateway", Command, gateway::serve, "an NBD service is created, moved, failed over and deleted"),
     step("scrub", Command, commands::scrub, "the volume is scrubbed, and no replica differs"),
     step("data-threads", Command, commands::data_threads, "a node restarts with another number of data threads"),
+    step("classes", Command, provisioning::classes, "disks are labelled, and the volume prefers, then requires, a class"),
+    step("quota", Command, provisioning::quota, "the volume gets a quota, which refuses a large image"),
+    step("limits", Command, provisioning::limits, "the writers run under a default I/O limit"),
+    step("move-journal", Command, provisioning::move_journal, "a journal moves to another file system, and back"),
+    step("second-network", Command, provisioning::second_network, "all nodes get a replication network, and one loses it"),
     step("backup", Command, restore::backup, "the metadata are saved"),
     step(UPGRADE, Command, commands::upgrade, "nodes, then mounts, get the release under test").only_if(|shape| shape.runs_earlier_release).on_any_release(),
     step("restore", Exclusive, restore::restore, "all nodes lose their metadata, and go on from a backup"),
