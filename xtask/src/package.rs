@@ -30,14 +30,16 @@ const DESCRIPTION: &str = "Description: shared storage for virtual machines on c
  and keep VM images on it; any host can run any VM.
 ";
 /// Documents that come with it: what an administrator reads.
-const DOCUMENTS: [&str; 23] = [
+const DOCUMENTS: [&str; 26] = [
     "README.md",
     "CHANGELOG.md",
     "LICENSE",
     "SECURITY.md",
     "docs/BACKUP.md",
     "docs/BOOT.md",
+    "docs/CLASSES.md",
     "docs/DISKS.md",
+    "docs/ENCRYPTION.md",
     "docs/GATEWAYS.md",
     "docs/GLOSSARY.md",
     "docs/IMAGES.md",
@@ -46,6 +48,7 @@ const DOCUMENTS: [&str; 23] = [
     "docs/NETWORK.md",
     "docs/OPERATIONS.md",
     "docs/PERFORMANCE.md",
+    "docs/QUOTAS.md",
     "docs/RECOVERY.md",
     "docs/REFERENCE.md",
     "docs/SEMANTICS.md",

@@ -67,6 +67,8 @@ const FOR_WORKLOADS: &[Tool] = &[
     tool("pg_dump", "postgresql-client"),
     tool("make", "make"),
     tool("faketime", "faketime"),
+    tool("/sbin/cryptsetup", "cryptsetup-bin"),
+    tool("qemu-storage-daemon", "qemu-system-common"),
     tool("gcc", "gcc"),
     tool("xz", "xz-utils"),
     tool("bzip2", "bzip2"),

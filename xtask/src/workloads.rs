@@ -48,6 +48,10 @@ enum Workload {
     Gateways,
     /// The speed of NBD, iSCSI and NFS beside the mount, tgt and NFS-Ganesha; runs only when named
     GatewaySpeed,
+    /// LUKS under a node and its disk, in a guest
+    Encryption,
+    /// Disks of 150 IOPS with their journals on flash, and I/O limits beside what fio measures; runs only when named
+    HardDisks,
     /// A disk is slow, fills and fails, a clock is wrong, a host falls silent: a hook has to hear of each
     Alarms,
     /// Three boxes grow to six and shrink back, and a disk fails, while fio verifies what it writes
@@ -82,6 +86,14 @@ pub fn run_workloads(arguments: &WorkloadArguments) -> Result<(), String> {
         let suites = crate::posix_suite::ensure(crate::test_programs::Share::Full);
         let suites: Vec<_> = suites.iter().map(|(variable, program)| (*variable, program.as_os_str())).collect();
         ["libiscsi", "failover"].into_iter().try_for_each(|part| run_ignored(&["gateways"], part, &suites))?;
+    }
+    if wanted(Workload::Encryption) {
+        run_ignored(&["provisioning"], "encryption", &[])?;
+    }
+    if arguments.only == Some(Workload::HardDisks) {
+        for benchmark in ["speed::hard_disks", "speed::limits"] {
+            run_ignored(&["provisioning"], benchmark, &[])?;
+        }
     }
     if arguments.only == Some(Workload::GatewaySpeed) {
         packages::ensure_for_gateway_speed()?;

@@ -1,0 +1,93 @@
+//! A cluster with a replication network, and either network cut under a program that checks what it wrote. The stalls are printed.
+
+use super::{NODES, administrator, node_directory, wait_for_health_to_say};
+use std::fs::{self, File};
+use std::io::Write;
+use std::process::Command;
+use std::time::Duration;
+use weft_tests::cluster::{Cluster, HEAL_PATIENCE, pattern, wait_until};
+use weft_tests::host::filter;
+use weft_tests::program::{output, run, said};
+use weft_tests::records::while_working;
+
+const BYTES: usize = 32 << 20;
+/// The nodes' addresses on each.
+const CLIENT_NETWORK: &str = "127.1.0.0/24";
+const REPLICATION_NETWORK: &str = "127.200.0.0/24";
+
+/// How many times the bytes of a new file reach the nodes on the client network and on the replication network.
+fn crossings(cluster: &Cluster) -> [usize; 2] {
+    let iptables = |words: &[&str]| run(Command::new("iptables").arg("-w").args(words));
+    for network in [CLIENT_NETWORK, REPLICATION_NETWORK] {
+        iptables(&["-A", "OUTPUT", "-d", network]);
+    }
+    let mut file = File::create(cluster.mount().join("image")).unwrap();
+    file.write_all(&pattern(1, 0, BYTES)).unwrap();
+    file.sync_all().unwrap();
+    let counters = iptables(&["-nvxL", "OUTPUT"]);
+    iptables(&["-F", "OUTPUT"]);
+    [CLIENT_NETWORK, REPLICATION_NETWORK].map(|network| {
+        let line = counters.lines().find(|line| line.contains(network)).unwrap();
+        line.split_whitespace().nth(1).unwrap().parse::<usize>().unwrap() / BYTES
+    })
+}
+
+/// Cuts these addresses off until `noticed` returns.
+fn cut(cluster: &Cluster, what: &str, addresses: &str, noticed: impl FnOnce()) {
+    let change = |how: &str| ["-s", "-d"].into_iter().for_each(|side| filter(how, &[side, addresses]));
+    let ((), work) = while_working(&cluster.mount().join(what), || {
+        std::thread::sleep(Duration::from_secs(1));
+        change("-I");
+        noticed();
+        std::thread::sleep(Duration::from_secs(3));
+    });
+    change("-D");
+    eprintln!("cut of {what}: the longest stall was {:.2?}", work.longest);
+    cluster.wait_healthy();
+}
+
+#[test]
+fn replication_takes_its_own_network_and_either_network_may_fail() {
+    let cluster = Cluster::start();
+    let weft = administrator(&cluster);
+    for node in NODES {
+        let path = node_directory(&cluster, node).join("node.toml");
+        let settings = fs::read_to_string(&path).unwrap();
+        cluster.kill_node(node);
+        fs::write(path, format!("replication_listen = \"127.200.0.{node}\"\n{settings}")).unwrap();
+        cluster.start_node(node);
+    }
+    let wait_for_all_links = || {
+        wait_until("all nodes to use the replication network", HEAL_PATIENCE, || {
+            // Of two nodes, the one that dials counts their link.
+            let links = cluster.counters("replication_network_links");
+            links.len() == NODES.len() && links.iter().sum::<u64>() == 3
+        });
+        cluster.wait_healthy();
+    };
+    wait_for_all_links();
+    assert_eq!(crossings(&cluster), [1, 2]);
+
+    let deaths = weft.events("node_dead");
+    cut(&cluster, "the replication network", REPLICATION_NETWORK, || {
+        wait_for_health_to_say(&weft, "the replication network failed");
+    });
+    assert_eq!(weft.events("node_dead"), deaths);
+    wait_for_all_links();
+    assert!(!said(&output(&mut weft.command("cluster health"))).contains("replication network"));
+
+    for (whose, is_leader) in [("a follower", false), ("the leader", true)] {
+        let leader = cluster.leader();
+        let node = NODES.into_iter().find(|node| (*node == leader) == is_leader).unwrap();
+        let deaths = weft.events("node_dead");
+        cut(&cluster, &format!("the client link of {whose}"), &format!("127.1.0.{node}"), || {
+            wait_until("the node to be declared dead", HEAL_PATIENCE, || {
+                cluster
+                    .try_json(&["events", "--max", "10000"])
+                    .is_some_and(|all| all.to_string().matches("node_dead").count() > deaths)
+            });
+        });
+    }
+    assert!(fs::read(cluster.mount().join("image")).unwrap() == pattern(1, 0, BYTES));
+    cluster.assert_replicas_identical();
+}
