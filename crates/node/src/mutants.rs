@@ -11,6 +11,8 @@ weft_types::planted_bugs! {
     TrustGap,
     /// What primaries have sequenced and not every member has is not bounded by the journals (decision 0018).
     NoJournalBound,
+    /// Writes that too few replicas are up for wait in the node, and keep its room from other groups (design 5.3).
+    StoppedGroupKeepsRoom,
     /// Any member of the cluster speaks for any session at the data port (W5).
     AnyOwner,
     /// The certificate of a removed node goes on to open everything (W5).

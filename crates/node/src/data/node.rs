@@ -216,6 +216,7 @@ impl<H: Host> DataNode<H> {
         let (Rooms { mut machines, requests }, _) = self.rooms();
         machines.take_in(map);
         requests.limit_clients(&machines, map);
+        requests.find_stopped_groups(&machines, map);
         self.settle();
         self.run.lease.applied(map.version);
         self.control.status.applied.store(map.version.0, Ordering::Release);

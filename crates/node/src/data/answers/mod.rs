@@ -71,6 +71,7 @@ pub(crate) struct Pending<R> {
     /// Of a change: its place in the log, just before it is answered.
     standing: Option<Standing>,
     share: Option<Share>,
+    written: Option<PgId>,
     span: tracing::Span,
 }
 
@@ -84,6 +85,7 @@ impl<R> Pending<R> {
             sequenced: None,
             standing: None,
             share: None,
+            written: None,
             span: tracing::Span::none(),
         }
     }
@@ -95,6 +97,10 @@ impl<R> Pending<R> {
 
     pub(crate) fn counted_as(self, share: Option<Share>) -> Self {
         Self { share, ..self }
+    }
+
+    pub(crate) fn writing_to(self, written: Option<PgId>) -> Self {
+        Self { written, ..self }
     }
 }
 
@@ -151,6 +157,12 @@ impl<R: Replier> Answers<R> {
         (self.pending.values().filter(|pending| pending.bytes > 0).count(), self.bytes)
     }
 
+    /// The writes to such groups, oldest first.
+    pub(crate) fn writes_to(&self, is_such: impl Fn(PgId) -> bool) -> BTreeSet<RequestToken> {
+        let such = self.pending.iter().filter(|(_, pending)| pending.written.is_some_and(&is_such));
+        such.map(|(token, _)| *token).collect()
+    }
+
     /// The turn is over: what it took from its requests is appended here and on its way to the backups.
     pub(crate) fn note_sequenced(&mut self, counters: &mut Counters) {
         if self.fresh.is_empty() {
@@ -174,7 +186,7 @@ impl<R: Replier> Answers<R> {
     /// Carries a machine's answer to whoever asked.
     pub(crate) fn reply(&mut self, token: RequestToken, result: Result<Reply, DataError>, counters: &mut Counters) {
         let Some(pending) = self.pending.remove(&token) else { return };
-        let Pending { answer, bytes, kind, received, sequenced, standing, share, span } = pending;
+        let Pending { answer, bytes, kind, received, sequenced, standing, share, span, .. } = pending;
         self.finished.extend(share);
         self.bytes -= bytes;
         let took = received.elapsed();

@@ -5,6 +5,7 @@
 //! | `request` | a request as it comes in |
 //! | `waiting` | those that wait for a newer map, or because a journal fills up |
 //! | `fairness` | those of greedy sessions that wait because another guest is delayed |
+//! | `stopped_groups` | groups whose writes are refused, because they could only wait |
 //! | `forwarding` | those that another shard of this node has to answer |
 //! | `copies` | copies that were taken on and wait for their source |
 //! | `repair_reads` | what another node reads to repair a block of its own |
@@ -18,6 +19,7 @@ mod fairness;
 mod forwarding;
 pub(crate) mod repair_reads;
 pub(crate) mod request;
+mod stopped_groups;
 pub(crate) mod waiting;
 
 use super::answers::flush::FlushPart;
@@ -33,6 +35,7 @@ use fairness::Fairness;
 use forwarding::{Forwarding, is_for_sibling};
 use request::{REPAIR_SESSION, Request, Speaker};
 use std::time::{Duration, Instant};
+use stopped_groups::StoppedGroups;
 use waiting::{Full, Waiting, delay_under_pressure, must_wait};
 use weft_proto::data::{AgainChange, AgainRequest, DataRequest, FlushRequest, SentAllRequest};
 use weft_proto::scrub::ScrubRequest;
@@ -43,11 +46,14 @@ use weft_types::limits::{MAP_WAIT_TIMEOUT, MAX_HELD_REQUESTS};
 use weft_types::map::{ClusterMap, NodeState};
 use weft_types::{BootTime, DataError, Lineage, SessionId};
 
+const BELOW_MINIMUM: DataError = DataError::NotServing { reason: NotServing::BelowMinimum };
+
 pub(crate) struct Requests<H: Host> {
     waiting: Waiting<Request<H::Replier>>,
     pub(crate) copies: Copies<H::Replier>,
     fairness: Fairness<Request<H::Replier>>,
     forwarding: Forwarding,
+    stopped: StoppedGroups,
     /// For the scrub, which takes them at the end of the turn.
     pub(crate) for_scrub: Vec<(ScrubRequest, Answer<H::Replier>)>,
     /// How much data of writes may be worked on at a time.
@@ -62,6 +68,7 @@ impl<H: Host> Requests<H> {
             copies: Copies::default(),
             fairness: Fairness::default(),
             forwarding: Forwarding::default(),
+            stopped: StoppedGroups::default(),
             for_scrub: Vec::new(),
             limit_bytes,
         }
@@ -104,6 +111,9 @@ impl<H: Host> Requests<H> {
             let deadline = machines.host.now() + MAP_WAIT_TIMEOUT;
             let held = self.waiting.for_map(version, deadline, bytes, request);
             return refuse_overloaded(machines, held);
+        }
+        if request.new_write_to().is_some_and(|pg| self.stopped.refuses(pg, || machines.host.now())) {
+            return refuse(machines, request, BELOW_MINIMUM);
         }
         let written = request.body.pg().filter(|_| request.kind() == Kind::Write);
         let paced = match written.map(|pg| machines.book_write(pg, bytes)) {
@@ -150,9 +160,15 @@ impl<H: Host> Requests<H> {
         self.waiting.next_release().into_iter().chain(paused.flatten()).min()
     }
 
-    /// Every `TICK_INTERVAL`: refuses those whose map has not come in time.
+    /// Every `TICK_INTERVAL`: refuses those whose map has not come in time, and the writes of groups that have stopped.
     pub(crate) fn expire(&mut self, machines: &mut Machines<'_, H>) {
         self.fairness.tick(machines.host.now());
+        if !self.stopped.is_empty() {
+            // One that has its place in the log keeps it, and its client is answered from there when it asks again (design 5.8).
+            for token in machines.answers.writes_to(|pg| self.stopped.refuses(pg, || machines.host.now())) {
+                machines.answers.reply(token, Err(BELOW_MINIMUM), machines.counters);
+            }
+        }
         for request in self.waiting.expired(machines.host.now()) {
             refuse(machines, request, DataError::NotServing { reason: NotServing::Overloaded });
         }
@@ -176,6 +192,13 @@ impl<H: Host> Requests<H> {
         let part = journal.map_or(usize::MAX, |bytes| room::under_way_bytes(bytes) as usize / nodes / shards);
         let part = if planted(Mutant::NoJournalBound) { usize::MAX } else { part };
         self.limit_bytes = machines.settings.memory.client_bytes.min(part);
+    }
+
+    /// At every new map.
+    pub(crate) fn find_stopped_groups(&mut self, machines: &Machines<'_, H>, map: &ClusterMap) {
+        if !planted(Mutant::StoppedGroupKeepsRoom) {
+            self.stopped.take_in(map, machines.map, machines.host.now());
+        }
     }
 
     /// What large writes of clients may take, so that they wait at their clients: refused ones would have come in vain. The rest is for small
@@ -218,7 +241,7 @@ impl<H: Host> Requests<H> {
     fn give_to_machine(&mut self, machines: &mut Machines<'_, H>, request: Request<H::Replier>, share: Option<Share>) {
         let (kind, bytes) = (request.kind(), request.payload.len());
         let (session, operation) = request.body.asked_by();
-        let what = request.body.name();
+        let (what, written) = (request.body.name(), request.new_write_to());
         let Request { body, payload, answer, received, from, .. } = request;
         let (body, lineage) = match body {
             DataRequest::Layered { lineage, request } => (*request, lineage),
@@ -267,7 +290,7 @@ impl<H: Host> Requests<H> {
             DataRequest::Presence { pg, chunk, .. } => (pg, ClientRequest::Presence { chunk }),
         };
         let span = tracing::debug_span!("request", what, %session, %operation, %pg);
-        let pending = Pending::new(answer, kind, received).bringing(bytes, span).counted_as(share);
+        let pending = Pending::new(answer, kind, received).bringing(bytes, span).counted_as(share).writing_to(written);
         let token = machines.answers.expect(pending, machines.counters);
         machines.request(pg, token, request.on(lineage));
     }

@@ -6,7 +6,7 @@ use std::time::Instant;
 use weft_proto::data::{AgainChange, AgainRequest, DataRequest};
 use weft_types::fair_queue::Load;
 use weft_types::limits::{MAX_IO_BYTES, MAX_LAYERS};
-use weft_types::{BootTime, SessionId, SessionOwner};
+use weft_types::{BootTime, PgId, SessionId, SessionOwner};
 
 /// The session that nodes read under when they repair. The metadata group never gives it to a client.
 pub const REPAIR_SESSION: SessionId = SessionId(0);
@@ -47,6 +47,12 @@ impl<R> Request<R> {
             DataRequest::Flush(_) => Kind::Flush,
             _ => Kind::Other,
         }
+    }
+
+    /// The group of a write that was never acknowledged.
+    pub(super) fn new_write_to(&self) -> Option<PgId> {
+        let is_new = self.kind() == Kind::Write && !matches!(self.body.bare(), DataRequest::Again(_));
+        self.body.pg().filter(|_| is_new)
     }
 
     /// Of a guest's read or write. Nothing else waits for fairness.

@@ -1,9 +1,11 @@
 //! Kills, returns, damage.
 
 use super::client::pattern;
-use super::{Client, Cluster, scenario};
+use super::{Client, Cluster, scenario, scenario_with};
 use crate::bridge::ToData;
 use crate::data::{MARK_FILE, open_disks};
+use crate::mutants::Mutant;
+use bytes::Bytes;
 use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
@@ -11,7 +13,8 @@ use tokio::time::{Instant, sleep};
 use weft_proto::admin::WorkPace;
 use weft_proto::control::NothingLost;
 use weft_store::StoreConfig;
-use weft_types::{BLOCK_SIZE, NodeId};
+use weft_types::error::NotServing;
+use weft_types::{BLOCK_SIZE, DataError, NodeId};
 
 #[test]
 fn service_goes_on_after_the_primary_is_killed_and_it_is_brought_up_to_date_when_it_returns() {
@@ -37,6 +40,33 @@ fn service_goes_on_after_the_primary_is_killed_and_it_is_brought_up_to_date_when
             let bytes = client.read(client.chunk(1, index), 8192, 4 * BLOCK_SIZE).await;
             assert_eq!(bytes, pattern(100 + u64::from(index), 4));
         }
+    });
+}
+
+/// Whether a write is given back to its client while only its primary is up. It takes effect when a replica returns.
+async fn is_write_given_back() -> bool {
+    let cluster = Cluster::start(1).await;
+    let client = Client::open(&cluster).await;
+    let (chunk, data) = (client.chunk(1, 0), Bytes::from(pattern(1, 4)));
+    let primary = cluster.leader_of(client.pg(chunk));
+    let others: Vec<NodeId> = cluster.running().into_iter().filter(|node| *node != primary).collect();
+    for node in &others {
+        cluster.kill(*node).await;
+    }
+    let origin = client.next_origin();
+    let write = |version| client.write_request(chunk, 0, &data, origin, version);
+    let answer = client.call(primary, &write(client.version()), data.clone()).await;
+    cluster.start_node(others[1]).await;
+    assert!(client.persist(client.pg(chunk), write, data.clone()).await.is_ok());
+    assert_eq!(client.read(chunk, 0, data.len()).await, data);
+    matches!(answer, Some(Err(DataError::NotServing { reason: NotServing::BelowMinimum })))
+}
+
+#[test]
+fn a_write_that_too_few_replicas_are_up_for_waits_at_its_client() {
+    scenario(|| async { assert!(is_write_given_back().await) });
+    scenario_with(Mutant::StoppedGroupKeepsRoom, || async {
+        assert!(!is_write_given_back().await, "the planted bug has no effect");
     });
 }
 
