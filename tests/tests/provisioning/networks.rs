@@ -11,6 +11,8 @@ use weft_tests::program::{output, run, said};
 use weft_tests::records::while_working;
 
 const BYTES: usize = 32 << 20;
+/// Longer than a node's lease.
+const OUTAGE: Duration = Duration::from_secs(5);
 /// The nodes' addresses on each.
 const CLIENT_NETWORK: &str = "127.1.0.0/24";
 const REPLICATION_NETWORK: &str = "127.200.0.0/24";
@@ -32,16 +34,21 @@ fn crossings(cluster: &Cluster) -> [usize; 2] {
     })
 }
 
+fn drop_packets(how: &str, addresses: &str) {
+    for side in ["-s", "-d"] {
+        filter(how, &[side, addresses]);
+    }
+}
+
 /// Cuts these addresses off until `noticed` returns.
 fn cut(cluster: &Cluster, what: &str, addresses: &str, noticed: impl FnOnce()) {
-    let change = |how: &str| ["-s", "-d"].into_iter().for_each(|side| filter(how, &[side, addresses]));
     let ((), work) = while_working(&cluster.mount().join(what), || {
         std::thread::sleep(Duration::from_secs(1));
-        change("-I");
+        drop_packets("-I", addresses);
         noticed();
         std::thread::sleep(Duration::from_secs(3));
     });
-    change("-D");
+    drop_packets("-D", addresses);
     eprintln!("cut of {what}: the longest stall was {:.2?}", work.longest);
     cluster.wait_healthy();
 }
@@ -88,6 +95,16 @@ fn replication_takes_its_own_network_and_either_network_may_fail() {
             });
         });
     }
+    // No host reaches a node, so the program waits. It must meet no error afterwards.
+    let ((), work) = while_working(&cluster.mount().join("outage"), || {
+        std::thread::sleep(Duration::from_secs(1));
+        drop_packets("-I", CLIENT_NETWORK);
+        std::thread::sleep(OUTAGE);
+        drop_packets("-D", CLIENT_NETWORK);
+        cluster.wait_healthy();
+        std::thread::sleep(Duration::from_secs(2));
+    });
+    eprintln!("cut of the whole client network for {OUTAGE:?}: the longest stall was {:.2?}", work.longest);
     assert!(fs::read(cluster.mount().join("image")).unwrap() == pattern(1, 0, BYTES));
     cluster.assert_replicas_identical();
 }

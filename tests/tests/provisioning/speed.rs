@@ -33,7 +33,8 @@ impl HardDisk {
         daemon.arg(format!("type=fuse,id=disk,node-name=slow,writable=on,mountpoint={}", served.display()));
         let disk = Self(daemon.spawn().unwrap());
         wait_until("the device", HEAL_PATIENCE, || is_mounted(&served));
-        let device = run(Command::new("losetup").args(["--find", "--show", "--direct-io=on"]).arg(&served));
+        // No direct I/O, so that one write is under way at a time: QEMU 7.2 reads the next request into the buffer of a throttled one.
+        let device = run(Command::new("losetup").args(["--find", "--show", "--direct-io=off"]).arg(&served));
         let _ = run(Command::new("mount").arg(device.trim()).arg(at));
         // The device goes with its mount.
         let _ = run(Command::new("losetup").args(["--detach", device.trim()]));
