@@ -9,7 +9,7 @@ use std::time::Duration;
 use weft_tests::cluster::{Cluster, HEAL_PATIENCE, is_mounted, wait_until};
 use weft_tests::program::{end, run};
 
-const RUNS: usize = 7;
+const RUNS: usize = 15;
 /// More blocks than a journal has entries, so that a checkpoint finds few neighbours.
 const IMAGE: &str = "--size=512M";
 
@@ -77,8 +77,8 @@ fn median(mut values: Vec<f64>) -> f64 {
     values[values.len() / 2]
 }
 
-fn sustain(what: &str, file: &Path, block: &str, seconds: u32) {
-    let timed = format!("--time_based --ramp_time={} --runtime={seconds}", seconds / 2);
+fn sustain(what: &str, file: &Path, block: &str, [ramp_seconds, seconds]: [u32; 2]) {
+    let timed = format!("--time_based --ramp_time={ramp_seconds} --runtime={seconds}");
     let job = &fio(file, &format!("{block} --ioengine=libaio --iodepth=8 --fsync=8 {timed}"))["write"];
     let (iops, mib, longest) =
         (number(&job["iops"]), number(&job["bw"]) / 1024.0, number(&job["clat_ns"]["max"]) / 1e9);
@@ -107,7 +107,7 @@ fn hard_disks_with_a_journal_on_flash() {
     for file in [&flash, &slow] {
         fio(file, "--rw=write --bs=1M --end_fsync=1");
     }
-    let own_ms = median((0..3).map(|_| synced_write_ms(&slow, 50)).collect());
+    let own_ms = median((0..3).map(|_| synced_write_ms(&slow, 200)).collect());
     eprintln!("write with fsync, journal on the hard disk: {own_ms:.2} ms");
 
     for node in NODES {
@@ -117,9 +117,9 @@ fn hard_disks_with_a_journal_on_flash() {
         cluster.start_node(node);
         cluster.wait_healthy();
     }
-    weft.ok("volume heal slow --wait");
+    weft.ok("volume heal slow --watch");
     std::thread::sleep(Duration::from_secs(10));
-    let pairs: Vec<[f64; 2]> = (0..RUNS).map(|_| [&flash, &slow].map(|file| synced_write_ms(file, 500))).collect();
+    let pairs: Vec<[f64; 2]> = (0..RUNS).map(|_| [&flash, &slow].map(|file| synced_write_ms(file, 250))).collect();
     let [flash_ms, slow_ms] = [0, 1].map(|side| median(pairs.iter().map(|pair| pair[side]).collect()));
     eprintln!(
         "write with fsync: flash {flash_ms:.2} ms, journal on flash {slow_ms:.2} ms, {:.2}x; runs {pairs:.2?}",
@@ -127,8 +127,10 @@ fn hard_disks_with_a_journal_on_flash() {
     );
 
     let evictions = weft.events("replica_out_of_sync");
-    sustain("random 4 KiB", &slow, "--rw=randwrite --bs=4k", 60);
-    sustain("sequential 1 MiB", &slow, "--rw=write --bs=1M", 40);
+    // Its ramp outlasts the random writes that the journal still has.
+    sustain("sequential 1 MiB", &slow, "--rw=write --bs=1M", [40, 20]);
+    sustain("random 4 KiB", &slow, "--rw=randwrite --bs=4k", [30, 40]);
+    sustain("sequential 1 MiB into a journal full of random writes", &slow, "--rw=write --bs=1M", [0, 20]);
     assert_eq!(weft.events("replica_out_of_sync"), evictions, "a full journal cost a replica");
     weft.ok(&format!("unmount {}", cluster.files().join("slow").display()));
 }
