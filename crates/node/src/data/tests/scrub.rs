@@ -31,7 +31,8 @@ async fn false_alarm(comparisons: u64) -> Option<String> {
             ask(ScrubAction::Start { trust: None }).await;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
-        if cluster.map().pgs[0].primary != first {
+        // Nobody here completes a move.
+        if cluster.map().pgs.iter().any(|pg| pg.primary != first || pg.pending_move.is_some()) {
             return Some("the primary was outvoted".to_owned());
         }
         if let Some(alarm) = cluster.events().into_iter().find(|event| event.starts_with("scrub:")) {
