@@ -32,6 +32,18 @@ pub struct ReadAhead {
     paused_until: BootTime,
 }
 
+impl ReadAhead {
+    /// Notes a read, and gives the size of a window that would begin with it.
+    ///
+    /// A run ends when its window has lapsed. Where a window takes longer than the lease, each small read would fetch a whole one otherwise.
+    fn window_bytes_for(&mut self, offset: u64, length: u32, has_lapsed: bool) -> u64 {
+        let run_bytes = if offset == self.next_offset && !has_lapsed { self.run_bytes } else { 0 };
+        self.next_offset = offset.saturating_add(length.into());
+        self.run_bytes = run_bytes.saturating_add(length.into());
+        run_bytes.saturating_mul(WINDOW_FACTOR).min(MAX_IO_BYTES as u64)
+    }
+}
+
 struct Window {
     sole_use: (SoleUse, Life),
     offset: u64,
@@ -56,12 +68,11 @@ impl<S: Session> OpenFile<S> {
         self.session().check_fence()?;
         let (window, window_bytes) = {
             let mut ahead = self.ahead.borrow_mut();
-            let run_bytes = if offset == ahead.next_offset { ahead.run_bytes } else { 0 };
-            ahead.next_offset = offset.saturating_add(length.into());
-            ahead.run_bytes = run_bytes.saturating_add(length.into());
-            (ahead.window.take(), run_bytes.saturating_mul(WINDOW_FACTOR).min(MAX_IO_BYTES as u64))
+            let window = ahead.window.take();
+            let has_lapsed = window.as_ref().is_some_and(|window| self.sole_use() != Some(window.sole_use));
+            (window.filter(|_| !has_lapsed), ahead.window_bytes_for(offset, length, has_lapsed))
         };
-        if let Some(window) = window.filter(|window| self.sole_use() == Some(window.sole_use))
+        if let Some(window) = window
             && let Some(part) = window.part(offset, length)
         {
             self.file.used();
@@ -106,5 +117,19 @@ impl<S: Session> OpenFile<S> {
             .sole_use(self.inode(), session.now())
             .filter(|_| self.file.is_only_read())
             .zip(self.life().ok())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_window_grows_with_the_run_and_begins_anew_after_it_has_lapsed() {
+        let mut ahead = ReadAhead::default();
+        let mut window_kib = |block: u64, has_lapsed| ahead.window_bytes_for(block * 4096, 4096, has_lapsed) >> 10;
+        let grown = (0..1000).map(|block| window_kib(block, false)).max();
+        assert_eq!(grown, Some(MAX_IO_BYTES as u64 >> 10));
+        assert_eq!([window_kib(1000, true), window_kib(1001, false), window_kib(1002, false)], [0, 16, 32]);
     }
 }
