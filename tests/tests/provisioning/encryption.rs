@@ -95,7 +95,7 @@ fn an_encrypted_volume_reaches_no_raw_device_and_a_locked_disk_is_not_formatted(
     mount(&mut guest, "secret");
     // /dev is in memory. The guest would need minutes for small writes.
     guest.run(&format!("yes {SECRET} | head -c 9000000 > /dev/image && dd if=/dev/image of=/mnt/secret/{SECRET} bs=1M && sync /mnt/secret/{SECRET}"));
-    let sum = guest.run(&format!("md5sum /mnt/secret/{SECRET}"));
+    let sum = guest.run("md5sum < /dev/image");
     guest.run(&format!("{WEFT} snapshot create secret before && weft unmount /mnt/secret"));
     stop(&mut guest);
     drop(guest);
@@ -118,5 +118,5 @@ fn an_encrypted_volume_reaches_no_raw_device_and_a_locked_disk_is_not_formatted(
     guest.run(START);
     until(&mut guest, &format!("{WEFT} disk list 2> /dev/null | grep -q 'active.*luks'"));
     mount(&mut guest, "secret");
-    assert_eq!(guest.run(&format!("md5sum /mnt/secret/{SECRET}")), sum);
+    assert_eq!(guest.run(&format!("dd if=/mnt/secret/{SECRET} bs=1M 2> /dev/null | md5sum")), sum);
 }
