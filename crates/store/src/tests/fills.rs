@@ -392,7 +392,7 @@ fn a_disk_of_the_version_before_opens_and_one_of_a_later_version_does_not() {
         let opened = Store::open(disk.clone(), expected(), config);
         assert_eq!(opened.is_ok(), opens, "version {version}");
         if let Err(error) = opened {
-            assert!(matches!(error, StoreError::OtherVersion { found: 4, .. }), "{error}");
+            assert!(matches!(error, StoreError::OtherVersion { found: 5, .. }), "{error}");
         } else {
             let state = crate::disk::read_file(&disk, STATE.path).unwrap().unwrap();
             assert_eq!(state[8], 2, "an older program must not open it again");
