@@ -26,7 +26,7 @@ const COUNTED: [(&str, f64); 8] = [
 const REQUESTS: &str = "requests";
 const QUESTIONS: &str = "raft_questions";
 /// `weft cluster status` asks the leader too.
-const QUESTIONS_OF_A_LOOK: u32 = 4;
+const QUESTIONS_OF_A_LOOK: u32 = 5;
 static LOOKS: AtomicU32 = AtomicU32::new(0);
 /// A timer can fire once however short the time is.
 const TIMER_PERIOD: Duration = Duration::from_millis(150);
