@@ -6,6 +6,7 @@ use weft_client::fake::FakeCluster;
 use weft_client::{AdminClient, block_on};
 use weft_proto::admin::{AdminReply, AdminRequest};
 use weft_types::map::NodeState;
+use weft_types::time_limits::patience;
 use weft_types::{ChunkSize, NodeId};
 
 /// The leader is asked several times in it.
@@ -24,7 +25,7 @@ fn a_silent_node_is_waited_for_until_the_leader_calls_it_down() {
         assert!(timeout(A_WHILE, &mut asking).await.is_err(), "a node that may be only slow was given up");
 
         cluster.declare_dead(2);
-        let (status, answers) = timeout(PATIENCE, asking).await.expect("a dead node is waited for");
+        let (status, answers) = timeout(patience(PATIENCE), asking).await.expect("a dead node is waited for");
         assert_eq!(answers.iter().map(|answer| answer.node).collect::<Vec<_>>(), [NodeId(1), NodeId(3)]);
         let states: Vec<_> = status.map.nodes.iter().map(|node| node.state).collect();
         assert_eq!(states, [NodeState::Live, NodeState::Down, NodeState::Live]);

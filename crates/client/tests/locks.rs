@@ -15,6 +15,7 @@ use weft_proto::admin::LockState;
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_proto::namespace::{Credentials, LockWait};
 use weft_types::error::NotServing;
+use weft_types::time_limits::patience;
 use weft_types::{ChunkSize, DataError, ErrorKind, InodeNumber, LockKind, LockOwner, LockRange};
 
 const ROOT: InodeNumber = InodeNumber::ROOT;
@@ -68,7 +69,7 @@ fn count(cluster: &FakeCluster, state: LockState) -> usize {
 }
 
 async fn until(what: &str, holds: impl Fn() -> bool) {
-    for _ in 0..2000 {
+    for _ in 0..patience(PATIENCE).as_millis() / 10 {
         if holds() {
             return;
         }
@@ -87,7 +88,7 @@ fn a_waiting_session_gets_the_lock_when_the_other_frees_it_and_asks_rarely() {
         let (_interrupt, wait) = waiting(&there, 1);
         until("it waits", || count(&cluster, LockState::Waiting) == 1).await;
         here.unlock(LockOwner(1), WHOLE).await.unwrap();
-        let outcome = tokio::time::timeout(PATIENCE, wait).await.unwrap().unwrap().unwrap();
+        let outcome = tokio::time::timeout(patience(PATIENCE), wait).await.unwrap().unwrap().unwrap();
         assert_eq!(outcome, LockOutcome::Locked);
         let holder = here.lock_conflict(LockOwner(1), WHOLE, LockKind::Shared).await.unwrap().unwrap();
         assert!(!here.is_of_this_host(&holder) && there.is_of_this_host(&holder));
@@ -108,7 +109,7 @@ fn a_wait_survives_a_leader_that_vanishes_and_lost_answers_lock_once() {
         cluster.cut_off(1);
         cluster.declare_dead(1);
         here.unlock(LockOwner(1), WHOLE).await.unwrap();
-        let outcome = tokio::time::timeout(PATIENCE, wait).await.unwrap().unwrap().unwrap();
+        let outcome = tokio::time::timeout(patience(PATIENCE), wait).await.unwrap().unwrap().unwrap();
         assert_eq!(outcome, LockOutcome::Locked);
     })
     .unwrap();
@@ -123,7 +124,7 @@ fn gives_up_cleanly() -> bool {
         let (interrupt, wait) = waiting(&there, 9);
         until("it waits", || count(&cluster, LockState::Waiting) == 1).await;
         drop(interrupt);
-        let outcome = tokio::time::timeout(PATIENCE, wait).await.unwrap().unwrap().unwrap();
+        let outcome = tokio::time::timeout(patience(PATIENCE), wait).await.unwrap().unwrap().unwrap();
         assert_eq!(outcome, LockOutcome::Interrupted);
         here.unlock(LockOwner(1), WHOLE).await.unwrap();
         cluster.locks().is_empty()
@@ -276,7 +277,7 @@ fn what_stays(how: LetsGo, refusals: u32) -> u8 {
                 LetsGo::Unmounts => first.close().await.unwrap(),
             }
         });
-        let outcome = tokio::time::timeout(PATIENCE, next).await.unwrap().unwrap().unwrap();
+        let outcome = tokio::time::timeout(patience(PATIENCE), next).await.unwrap().unwrap().unwrap();
         assert_eq!(outcome, LockOutcome::Locked);
         there.write(0, Bytes::from(vec![2; 4096]), Durability::Volume).await.unwrap();
         network.writes.set(0);
@@ -319,10 +320,10 @@ fn a_fenced_session_fails_for_good_and_asks_for_nothing_more() {
         cluster.strike(first.session());
         assert_eq!(count(&cluster, LockState::Held), 1, "free before the fence is complete");
         cluster.complete_fence(first.session());
-        let outcome = tokio::time::timeout(PATIENCE, wait).await.unwrap().unwrap().unwrap();
+        let outcome = tokio::time::timeout(patience(PATIENCE), wait).await.unwrap().unwrap().unwrap();
         assert_eq!(outcome, LockOutcome::Locked);
         assert_eq!(there.read(0, 8192).await.unwrap().len(), 4096);
-        tokio::time::timeout(PATIENCE, first.until_fenced()).await.unwrap();
+        tokio::time::timeout(patience(PATIENCE), first.until_fenced()).await.unwrap();
         let refused = here.lock(request(1, LockWait::Yes), std::future::pending()).await;
         assert_eq!(refused, Err(ErrorKind::Fenced));
         assert_eq!(here.write(0, Bytes::from(vec![1; 4096]), Durability::Volume).await, Err(ErrorKind::Fenced));

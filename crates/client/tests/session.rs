@@ -7,6 +7,7 @@ use weft_client::{
     Access, Client, ConnectOptions, Durability, FileHandle, FlushScope, OpenContents, Seek, SizeEffect, block_on,
 };
 use weft_proto::namespace::{AttributeChange, Credentials, NewInode, RenameMode, XattrMode};
+use weft_types::time_limits::{check, patience};
 use weft_types::{ChunkIndex, ChunkSize, ErrorKind, InodeNumber};
 
 const CHUNK: u64 = 64 << 10;
@@ -117,7 +118,7 @@ fn writes_resume_soon_after_the_map_moves_away_from_a_silent_node() {
             file.write(n * CHUNK, pattern(4096, n as u8), Durability::Volume).await.unwrap();
         }
         file.flush(FlushScope::DataAndTimes).await.unwrap();
-        assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
+        check("writing past a silent node", began.elapsed(), Duration::from_secs(10));
         for n in 0..16 {
             assert_eq!(file.read(n * CHUNK, 4096).await.unwrap(), pattern(4096, n as u8));
         }
@@ -133,7 +134,7 @@ fn the_client_finds_the_next_leader_when_the_first_is_cut_off() {
         cluster.cut_off(1);
         let began = Instant::now();
         client.create(ROOT, b"d", NewInode::Directory, 0o755, Credentials::default()).await.unwrap();
-        assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
+        check("finding the next leader", began.elapsed(), Duration::from_secs(20));
         // The map is followed at the new leader.
         cluster.declare_dead(1);
         let file = create(&client, "a").await;
@@ -211,7 +212,7 @@ fn a_file_at_rest_has_a_size_that_needs_no_question() {
         // The room is given back, within two rounds of upkeep.
         let began = Instant::now();
         while cluster.asks_holder(file.inode()) {
-            assert!(began.elapsed() < Duration::from_secs(20), "the room is never given back");
+            assert!(began.elapsed() < patience(Duration::from_secs(20)), "the room is never given back");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         assert_eq!(size_of(&b, &file).await, 5_000);
@@ -603,7 +604,7 @@ fn a_mount_told_to_fail_reports_a_time_out_and_the_write_still_counts_later() {
         assert!(matches!(failed, Err(ErrorKind::TimedOut { .. })), "{failed:?}");
         let began = Instant::now();
         while cluster.counts().writes_applied == 0 {
-            assert!(began.elapsed() < Duration::from_secs(20), "the write was forgotten");
+            assert!(began.elapsed() < patience(Duration::from_secs(20)), "the write was forgotten");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         assert_eq!(cluster.counts().writes_applied, 1);

@@ -1,13 +1,13 @@
 //! What sessions do between a hold and its seal (design 8.2), against a cluster in memory.
 
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use weft_client::fake::FakeCluster;
 use weft_client::mutants::{Mutant, plant};
 use weft_client::{Access, Client, ConnectOptions, Durability, FileHandle, block_on};
 use weft_proto::namespace::{Credentials, NamespaceReply};
 use weft_proto::snapshots::{NewSnapshot, SealInto, SnapshotChange};
-use weft_types::{ChunkSize, InodeNumber, SnapshotId};
+use weft_types::{ChunkSize, ErrorKind, InodeNumber, SnapshotId};
 
 const ROOT: InodeNumber = InodeNumber::ROOT;
 /// A cluster in memory answers within microseconds.
@@ -17,6 +17,13 @@ async fn connect(cluster: &FakeCluster) -> Client {
     let mut options = ConnectOptions::new("/unused");
     options.fail_after = Some(4 * WAITS);
     Client::connect_over(cluster.network(), cluster.control_addresses(), &options, "vms", "/mnt").await.unwrap()
+}
+
+/// Lasts [`WAITS`] or longer. Unlike a single timer, it lets other tasks run even if the thread is held up.
+async fn many_turns() {
+    for _ in 0..20 {
+        sleep(WAITS / 20).await;
+    }
 }
 
 fn snapshot() -> NewSnapshot {
@@ -54,9 +61,13 @@ fn a_session_that_has_paused_shows_nothing_that_it_reads() {
         let hold = SnapshotChange::Hold { base: ROOT, path: Vec::new(), into: SealInto::Snapshot(snapshot()) };
         taker.snapshots().change(hold).await.unwrap();
         for _ in 0..200 {
-            match timeout(WAITS, file.read(0, 1)).await {
-                Ok(read) => assert_eq!(read.unwrap()[..], [7]),
-                Err(_waits) => return true,
+            tokio::select! {
+                biased;
+                read = file.read(0, 1) => match read {
+                    Err(ErrorKind::TimedOut { .. }) => return true,
+                    read => assert_eq!(read.unwrap()[..], [7]),
+                },
+                () = many_turns() => return true,
             }
             sleep(Duration::from_millis(5)).await;
         }

@@ -198,6 +198,7 @@ fn read_stat(pid: i32) -> Option<Stat> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use weft_types::time_limits::patience;
 
     fn sleeper() -> (std::process::Child, ProcessName) {
         let child = Command::new("sleep").arg("60").spawn().unwrap();
@@ -220,9 +221,9 @@ mod tests {
 
     #[test]
     fn killing_takes_the_grandchildren_along() {
-        let mut shell = Command::new("sh").args(["-c", "sleep 61 & wait"]).spawn().unwrap();
+        let mut shell = Command::new("sh").args(["-c", "sleep 301 & wait"]).spawn().unwrap();
         let name = ProcessName::of(i32::try_from(shell.id()).unwrap()).unwrap();
-        let deadline = Instant::now() + Duration::from_secs(5);
+        let deadline = Instant::now() + patience(Duration::from_secs(5));
         while name.descendants().is_empty() && Instant::now() < deadline {
             std::thread::sleep(POLL_INTERVAL);
         }
@@ -230,7 +231,7 @@ mod tests {
         assert_eq!(below.len(), 1);
         name.kill_with_descendants();
         shell.wait().unwrap();
-        let deadline = Instant::now() + Duration::from_secs(5);
+        let deadline = Instant::now() + patience(Duration::from_secs(5));
         while below[0].is_alive() && Instant::now() < deadline {
             std::thread::sleep(POLL_INTERVAL);
         }

@@ -168,6 +168,7 @@ mod decoders {
     use super::*;
     use crate::call::Call;
     use weft_types::fuzz::{Counting, Decoder, Outcome, run};
+    use weft_types::time_limits::patience;
 
     #[global_allocator]
     static COUNTING: Counting = Counting;
@@ -186,7 +187,7 @@ mod decoders {
             tokio::select! {
                 _ = server.serve(socket, SocketAddr::from(([10, 0, 0, 1], 700)), budget) => Outcome::Refused,
                 // A request that panics sends no reply.
-                reply = tokio::time::timeout(weft_export::CLIENT_PATIENCE, own.read_u32()) => {
+                reply = tokio::time::timeout(patience(weft_export::CLIENT_PATIENCE), own.read_u32()) => {
                     reply.map_or(Outcome::Broken("a call is not answered".to_owned()), |_| Outcome::Accepted)
                 }
             }

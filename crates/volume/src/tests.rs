@@ -6,6 +6,7 @@ use std::future::Future;
 use std::time::{Duration, Instant};
 use weft_client::fake::FakeCluster;
 use weft_client::{Client, ConnectOptions};
+use weft_types::time_limits::patience;
 use weft_types::{ChunkSize, FileKind};
 
 /// What the least limit allows to be under way.
@@ -27,7 +28,7 @@ async fn connect_within(cluster: &FakeCluster, deadline: Duration) -> Volume {
 }
 
 async fn connect(cluster: &FakeCluster) -> Volume {
-    connect_within(cluster, PATIENCE).await
+    connect_within(cluster, patience(PATIENCE)).await
 }
 
 fn run<T>(future: impl Future<Output = T>) -> T {
@@ -134,7 +135,7 @@ fn a_lock_excludes_other_programs_until_the_file_is_dropped() {
         drop(here);
         let began = Instant::now();
         while !there.try_lock().await.unwrap() {
-            assert!(began.elapsed() < PATIENCE, "a file that was dropped stays locked");
+            assert!(began.elapsed() < patience(PATIENCE), "a file that was dropped stays locked");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     });

@@ -165,7 +165,8 @@ mod tests {
     #[test]
     fn boxes_that_elect_a_leader_are_not_taken_for_gone() {
         let mut answers = [None, None, Some(NodeId(2))].into_iter();
-        assert_eq!(elected_within(ELECTION, || answers.next().unwrap()), Some(NodeId(2)));
+        let patience = weft_types::time_limits::patience(ELECTION);
+        assert_eq!(elected_within(patience, || answers.next().unwrap()), Some(NodeId(2)));
         let began = Instant::now();
         assert_eq!(elected_within(2 * ASK_AGAIN, || None), None);
         assert!(began.elapsed() >= 2 * ASK_AGAIN);

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
-use weft_types::NodeId;
+use weft_types::{NodeId, time_limits};
 
 /// For a machine where everybody compiles.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -135,6 +135,18 @@ impl Cluster {
         self.leader(&[node]).await;
     }
 
+    /// Lets these nodes stand until one of them leads.
+    pub(super) async fn elect_among(&self, among: &[u64]) -> u64 {
+        for node in among {
+            self.group(*node).raft.runtime_config().tick(true);
+        }
+        let leader = self.leader(among).await;
+        for node in among.iter().filter(|node| **node != leader) {
+            self.group(*node).raft.runtime_config().tick(self.has_timers);
+        }
+        leader
+    }
+
     async fn with_one(self) -> Self {
         let cluster = self;
         create_store(&cluster.path(1), CLUSTER, NodeId(1)).unwrap();
@@ -145,8 +157,9 @@ impl Cluster {
     }
 
     /// Three voters, one after the other as a real cluster grows.
+    /// Only the full tier runs the followers' timers, because with them a pause of this thread changes the leader.
     pub(super) async fn of_three() -> Self {
-        Self::of_one().await.with_three().await
+        Self::new(None, time_limits::are_enforced()).with_one().await.with_three().await
     }
 
     async fn with_three(self) -> Self {
@@ -254,7 +267,7 @@ async fn three_nodes_apply_the_same_commands_and_survive_the_death_of_the_leader
         assert_eq!(error, GroupError::NotLeader { leader: Some((NodeId(leader), Some(address(leader)))) });
     }
     cluster.stop(leader).await;
-    let new = cluster.leader(&others).await;
+    let new = cluster.elect_among(&others).await;
     cluster.group(new).propose(note("after")).await.unwrap();
     cluster.start(leader).await;
     until("the old leader catches up", || cluster.group(leader).read(|view| notes(view)).len() == 6).await;
@@ -269,7 +282,7 @@ async fn a_leader_without_majority_confirms_nothing_and_its_command_does_not_sur
     assert!(old.linearizable().await.is_err());
     let ghost = tokio::spawn(async move { old.propose(note("ghost")).await });
     let others: Vec<u64> = (1..=3).filter(|node| *node != leader).collect();
-    let new = cluster.leader(&others).await;
+    let new = cluster.elect_among(&others).await;
     cluster.group(new).propose(note("real")).await.unwrap();
     cluster.net.heal();
     assert!(ghost.await.unwrap().is_err());

@@ -53,7 +53,7 @@ async fn the_next_leader_finishes_a_change_of_voters_that_a_dead_one_began() {
     .await;
     cluster.stop(old).await;
 
-    let new = cluster.leader(&stays).await;
+    let new = cluster.elect_among(&stays).await;
     let group = cluster.group(new);
     // It has not ended by itself.
     let Step::Finish(voters) = decide(&group.status()) else { panic!("{:?}", group.status()) };

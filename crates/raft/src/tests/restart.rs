@@ -67,6 +67,7 @@ async fn a_former_leader_gives_its_successor_time_to_reach_it() {
     cluster.stop(former).await;
     let started = Instant::now();
     cluster.start(former).await;
+    cluster.group(former).raft.runtime_config().tick(true);
     until("it stands", || cluster.group(former).status().term > term).await;
     let timing = config(&cluster.path(former), NodeId(former)).timing;
     // A slow machine only makes it later.

@@ -9,6 +9,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use weft_types::NodeId;
+use weft_types::time_limits::patience;
 
 /// More than the log keeps behind a snapshot.
 const NOTED: usize = 60;
@@ -24,13 +25,13 @@ async fn noted(cluster: &Cluster, leader: u64, texts: impl Iterator<Item = usize
 /// Starts `node` alone, with a history of its own that begins with what is in `basis`.
 async fn begin_history(cluster: &Cluster, node: u64, basis: &Path) {
     cluster.start_in(node, basis).await;
-    cluster.leader(&[node]).await;
+    cluster.elect(node).await;
     let store = basis.with_extension("new");
     fs::create_dir(&store).unwrap();
     cluster.group(node).begin_history(&store, CLUSTER, address(node)).unwrap();
     cluster.stop(node).await;
     cluster.start_in(node, &store).await;
-    cluster.leader(&[node]).await;
+    cluster.elect(node).await;
 }
 
 fn new_directory(cluster: &Cluster, number: u64) -> PathBuf {
@@ -65,7 +66,7 @@ async fn a_copy_of_one_store_leads_alone_with_all_that_the_node_had() {
 }
 
 /// Whether a learner that has heard more than the node that goes on alone ends with what that one knows, and nothing else.
-async fn who_is_left_has_the_same_history() -> bool {
+async fn who_is_left_has_the_same_history(limit: Duration) -> bool {
     let cluster = Cluster::of_three_and_a_learner().await;
     let leader = cluster.leader(&[1, 2, 3]).await;
     let left = (1..=3).find(|node| *node != leader).unwrap();
@@ -94,14 +95,14 @@ async fn who_is_left_has_the_same_history() -> bool {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(NEVER, same).await.is_ok()
+    tokio::time::timeout(limit, same).await.is_ok()
 }
 
 #[tokio::test]
 async fn who_comes_back_with_a_log_from_before_keeps_nothing_of_it() {
-    assert!(who_is_left_has_the_same_history().await);
+    assert!(who_is_left_has_the_same_history(patience(NEVER)).await);
     plant(Some(Mutant::SameHistory));
-    assert!(!who_is_left_has_the_same_history().await, "the planted bug has no effect");
+    assert!(!who_is_left_has_the_same_history(NEVER).await, "the planted bug has no effect");
     plant(None);
 }
 
@@ -135,7 +136,7 @@ async fn a_saved_state_leads_alone_and_who_still_has_a_log_gets_that_state() {
 }
 
 /// Whether a voter whose store is lost has everything again, and votes.
-async fn a_lost_store_is_filled_again() -> bool {
+async fn a_lost_store_is_filled_again(limit: Duration) -> bool {
     let cluster = Cluster::of_three().await;
     let leader = cluster.leader(&[1, 2, 3]).await;
     let lost = (1..=3).find(|node| *node != leader).unwrap();
@@ -156,13 +157,13 @@ async fn a_lost_store_is_filled_again() -> bool {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(NEVER, filled).await.is_ok() && group.set_voters(&[1, 2, 3].map(NodeId).into()).await.is_ok()
+    tokio::time::timeout(limit, filled).await.is_ok() && group.set_voters(&[1, 2, 3].map(NodeId).into()).await.is_ok()
 }
 
 #[tokio::test]
 async fn a_voter_that_lost_its_store_comes_back_with_an_empty_one_when_the_others_know() {
-    assert!(a_lost_store_is_filled_again().await);
+    assert!(a_lost_store_is_filled_again(patience(NEVER)).await);
     plant(Some(Mutant::KeepProgress));
-    assert!(!a_lost_store_is_filled_again().await, "the planted bug has no effect");
+    assert!(!a_lost_store_is_filled_again(NEVER).await, "the planted bug has no effect");
     plant(None);
 }

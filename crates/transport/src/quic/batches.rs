@@ -71,6 +71,7 @@ mod tests {
     use super::*;
     use crate::quic::{DEFAULT_MTU, bind_socket};
     use std::time::Duration;
+    use weft_types::time_limits::patience;
 
     #[test]
     fn ten_jumbo_packets_in_one_batch_all_arrive() {
@@ -78,7 +79,7 @@ mod tests {
             let bind = || bind_socket(([127, 0, 0, 1], 0).into()).unwrap();
             let (sender, receiver) = (BoundedBatches::on(bind()).unwrap(), bind());
             receiver.set_nonblocking(false).unwrap();
-            receiver.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+            receiver.set_read_timeout(Some(patience(Duration::from_secs(30)))).unwrap();
             let mut poller = Arc::clone(&sender).create_io_poller();
             std::future::poll_fn(|context| poller.as_mut().poll_writable(context)).await.unwrap();
             let size = usize::from(DEFAULT_MTU);

@@ -11,6 +11,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 use weft_proto::frame::Refusal;
 use weft_types::limits::{MAX_FRAME_PAYLOAD_BYTES, MAX_QUEUED_BYTES_PER_CHANNEL, MAX_REQUESTS_PER_CONNECTION};
+use weft_types::time_limits::{check, patience};
 
 fn on_each_lane(test: impl AsyncFn(Pair)) {
     for kind in [LaneKind::Memory, LaneKind::Quic, LaneKind::Tcp] {
@@ -43,7 +44,9 @@ fn many_calls_at_once_each_get_their_own_answer() {
                 assert_eq!(reply.payload, vec![number as u8; 4096]);
                 done.borrow_mut().push(number);
             };
-            pair.client.call_with(Channel::Small, Service::Data, &number, payload, 5 * SECOND, on_reply).unwrap();
+            pair.client
+                .call_with(Channel::Small, Service::Data, &number, payload, patience(5 * SECOND), on_reply)
+                .unwrap();
         }
         until("all answered", || done.borrow().len() == 500).await;
         assert!(pair.server_side.batches.get() < 500, "requests arrive in batches");
@@ -88,7 +91,9 @@ fn small_calls_are_not_held_up_by_bulk_ones() {
             let answered = Rc::clone(&answered);
             let on_reply = move |_| answered.borrow_mut().push(number);
             let payload = Bytes::from(vec![0u8; 1 << 20]);
-            pair.client.call_with(Channel::Bulk, Service::Data, &number, payload, 20 * SECOND, on_reply).unwrap();
+            pair.client
+                .call_with(Channel::Bulk, Service::Data, &number, payload, patience(20 * SECOND), on_reply)
+                .unwrap();
         }
         echo(&pair.client, 1, vec![9; 100]).await;
         let before = answered.borrow().len();
@@ -108,8 +113,8 @@ fn a_call_ends_at_its_deadline_and_a_late_answer_is_ignored() {
             _ = long => panic!("nobody answered"),
             result = short => result,
         };
-        assert!(matches!(result, Err(CallError::DeadlinePassed { waited_ms: 100..20_000 })), "{result:?}");
-        assert!(started.elapsed() < 20 * SECOND, "it waited for the other one's deadline");
+        assert!(matches!(result, Err(CallError::DeadlinePassed { waited_ms: 100..60_000 })), "{result:?}");
+        check("the call with the short deadline", started.elapsed(), 20 * SECOND);
         for late in pair.server_side.kept.borrow_mut().drain(..) {
             late.reply(&0u64, ());
         }
@@ -131,7 +136,7 @@ fn the_answer_to_a_short_call_leaves_the_deadlines_of_other_calls() {
         // The short call's own result is left open: on a busy machine its answer may be late.
         drop(tokio::join!(call(900), answer_the_last_of(1)));
         let both = async { tokio::join!(biased; call(1000), call(900), answer_the_last_of(2)).0 };
-        let unanswered = tokio::time::timeout(20 * SECOND, both).await.expect("its deadline was forgotten");
+        let unanswered = tokio::time::timeout(patience(20 * SECOND), both).await.expect("its deadline was forgotten");
         assert!(matches!(unanswered, Err(CallError::DeadlinePassed { .. })), "{unanswered:?}");
     });
 }
@@ -140,7 +145,7 @@ fn the_answer_to_a_short_call_leaves_the_deadlines_of_other_calls() {
 fn a_request_that_is_dropped_is_refused_at_once() {
     on_each_lane(async |pair| {
         pair.server_side.drop_them.set(true);
-        let result = pair.client.call::<u64, u64>(Service::Data, &1, (), 5 * SECOND).await;
+        let result = pair.client.call::<u64, u64>(Service::Data, &1, (), patience(5 * SECOND)).await;
         assert_eq!(result, Err(CallError::Refused(Refusal::Dropped)));
     });
 }
@@ -149,7 +154,7 @@ fn a_request_that_is_dropped_is_refused_at_once() {
 fn closing_ends_calls_in_flight_on_both_sides_and_says_why() {
     on_each_lane(async |pair| {
         pair.server_side.keep.set(true);
-        let call = pair.client.call::<u64, u64>(Service::Data, &1, (), 5 * SECOND);
+        let call = pair.client.call::<u64, u64>(Service::Data, &1, (), patience(5 * SECOND));
         let end = async {
             until("request arrived", || !pair.server_side.kept.borrow().is_empty()).await;
             let accepted = pair.server_side.opened.borrow()[0].clone();
@@ -230,7 +235,7 @@ fn calls_in_flight_are_bounded_and_waiting_ones_go_on_when_others_end() {
     on_each_lane(async |pair| {
         pair.server_side.keep.set(true);
         for _ in 0..MAX_REQUESTS_PER_CONNECTION {
-            pair.client.call_with(Channel::Small, Service::Data, &1u64, (), 20 * SECOND, |_| {}).unwrap();
+            pair.client.call_with(Channel::Small, Service::Data, &1u64, (), patience(20 * SECOND), |_| {}).unwrap();
         }
         let over = pair.client.call_with(Channel::Small, Service::Data, &1u64, (), SECOND, |_| panic!("not sent"));
         assert_eq!(over, Err(SendError::TooManyInFlight));

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use weft_proto::frame::{self, FrameError, FrameKind};
 use weft_proto::hello::{Hello, encode_hello, encode_hello_as};
 use weft_types::limits::{CONNECTION_IDLE_TIMEOUT, MAX_FRAME_PAYLOAD_BYTES};
+use weft_types::time_limits::{check, patience};
 use weft_types::{ClusterId, NodeId};
 
 fn serving(authority: &Authority, id: u64) -> (Endpoint, SocketAddr, Rc<Server>) {
@@ -56,7 +57,7 @@ fn a_peer_without_a_certificate_gets_a_closed_connection_and_nothing_else() {
         tls.dangerous().set_certificate_verifier(Arc::new(crate::quic::TrustAnyServer));
         // The client side of TLS 1.3 is done before the server has looked for its certificate.
         if let Ok(connection) = raw_with(tls, address).await {
-            let ended = tokio::time::timeout(2 * SECOND, connection.closed()).await.unwrap();
+            let ended = tokio::time::timeout(patience(2 * SECOND), connection.closed()).await.unwrap();
             assert!(matches!(ended, quinn::ConnectionError::ConnectionClosed(_)), "{ended:?}");
         }
         assert!(server.opened.borrow().is_empty());
@@ -172,7 +173,7 @@ fn garbage_and_oversize_frames_close_the_connection_with_a_reason() {
             }
             until("accepted", || server.opened.borrow().len() == 1).await;
             channels[0].0.write_all(&bytes).await.unwrap();
-            match tokio::time::timeout(2 * SECOND, connection.closed()).await.unwrap() {
+            match tokio::time::timeout(patience(2 * SECOND), connection.closed()).await.unwrap() {
                 quinn::ConnectionError::ApplicationClosed(close) => {
                     assert_eq!(String::from_utf8_lossy(&close.reason), error.to_string());
                 }
@@ -204,7 +205,7 @@ fn a_handle_fails_fast_while_the_peer_is_down_and_works_again_when_it_is_back() 
         let here = endpoint(&authority, &client());
         let peer = PeerHandle::dial(&here, target(address, 1), Rc::new(NoService));
         assert_eq!(peer.state(), PeerState::Connecting);
-        let connection = peer.wait_up(2 * SECOND).await.unwrap();
+        let connection = peer.wait_up(patience(2 * SECOND)).await.unwrap();
         assert_eq!(echo(&connection, 1, vec![1; 5000]).await.0, 2);
 
         there.close("the node is stopping").await;
@@ -213,7 +214,7 @@ fn a_handle_fails_fast_while_the_peer_is_down_and_works_again_when_it_is_back() 
         let started = Instant::now();
         let result = peer.call::<u64, u64>(Service::Data, &1, (), 60 * SECOND).await;
         assert_eq!(result, Err(CallError::NotSent(SendError::Down)));
-        assert!(started.elapsed() < 20 * SECOND, "it waited for its deadline");
+        check("the call to a peer that is down", started.elapsed(), 20 * SECOND);
 
         tokio::time::sleep(Duration::from_millis(50)).await;
         let again = loop {
@@ -224,7 +225,7 @@ fn a_handle_fails_fast_while_the_peer_is_down_and_works_again_when_it_is_back() 
             }
         };
         drop(again.serve(Rc::new(Cell::new(node_hello(1))), Rc::new(Server::default())));
-        let connection = peer.wait_up(30 * SECOND).await.unwrap();
+        let connection = peer.wait_up(patience(30 * SECOND)).await.unwrap();
         assert_eq!(echo(&connection, 1, vec![1; 5000]).await.0, 2);
     });
 }
@@ -272,7 +273,7 @@ fn a_silent_peer_is_noticed_within_the_idle_timeout() {
         cut.set(true);
         let started = Instant::now();
         assert_eq!(connection.closed().await, CloseReason::Silent);
-        assert!(started.elapsed() < CONNECTION_IDLE_TIMEOUT + 5 * SECOND);
+        check("noticing the silence", started.elapsed(), CONNECTION_IDLE_TIMEOUT + 5 * SECOND);
         until("the server notices too", || *server.closed.borrow() == [CloseReason::Silent]).await;
     });
 }

@@ -15,6 +15,7 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 use weft_proto::hello::{Hello, HelloRole};
+use weft_types::time_limits::patience;
 use weft_types::{ClusterId, Incarnation, NodeId};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(42);
@@ -135,7 +136,9 @@ pub(super) struct Pair {
 /// With an IP address that no other test has: a free UDP port there is a free TCP port too.
 pub(super) fn own_address() -> SocketAddr {
     static LAST: AtomicU16 = AtomicU16::new(0);
-    let [high, low] = (LAST.fetch_add(1, Ordering::Relaxed) + 1).to_be_bytes();
+    // Tests also run in several processes at once.
+    let first = (std::process::id() as u16).wrapping_mul(64);
+    let [high, low] = first.wrapping_add(LAST.fetch_add(1, Ordering::Relaxed) + 1).to_be_bytes();
     SocketAddr::from(([127, 77, high, low], 0))
 }
 
@@ -174,5 +177,8 @@ pub(super) async fn connected(kind: LaneKind) -> Pair {
 }
 
 pub(super) async fn echo(connection: &Connection, number: u64, payload: Vec<u8>) -> (u64, bytes::Bytes) {
-    connection.call::<u64, u64>(Service::Data, &number, bytes::Bytes::from(payload), 5 * SECOND).await.unwrap()
+    connection
+        .call::<u64, u64>(Service::Data, &number, bytes::Bytes::from(payload), patience(5 * SECOND))
+        .await
+        .unwrap()
 }

@@ -48,13 +48,13 @@ fn every_member_makes_another_key_in_time_and_old_ones_open_nothing() {
     let others: Vec<u64> = (1..=3).filter(|number| *number != away).collect();
     let former: Vec<Credentials> = others.iter().map(|number| credentials_of(cluster.node(*number))).collect();
     let age = |hour| (1..=3).for_each(|number| hours::set(cluster.place(number).config.control_address(), hour));
-    age(Some(HOUR));
     let is_let_in = |credentials: &Credentials| {
         let reply =
             ask(credentials, cluster.node(leader).control(), ControlRequest::Admin(AdminRequest::ClusterStatus));
         matches!(reply, Ok(ControlReply::Admin(_) | ControlReply::NotLeader { .. }))
     };
     assert!(former.iter().chain([&first]).all(is_let_in));
+    age(Some(HOUR));
     until("what they had at first opens nothing", || {
         look(&options);
         !former.iter().chain([&first]).any(is_let_in)

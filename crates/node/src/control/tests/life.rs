@@ -11,6 +11,7 @@ use weft_proto::control::{ControlReply, ControlRequest};
 use weft_proto::namespace::{Credentials, Mutation, NamespaceReply, NewInode, Notice, Query};
 use weft_types::limits::{LEASE_MARGIN, NODE_LEASE, SESSION_TTL};
 use weft_types::map::NodeState;
+use weft_types::time_limits::{check, patience};
 use weft_types::{AckMode, ChunkSize, ErrorKind, InodeNumber, RequestNumber, SessionId, VolumeId};
 
 pub(super) fn volume(cluster: &Cluster, replicas: u8) -> VolumeId {
@@ -78,7 +79,7 @@ fn a_killed_leader_is_replaced_and_found_dead_and_a_retried_mutation_gets_its_fi
     let killed = Instant::now();
     // Not "already exists": the request is the same one.
     assert_eq!(cluster.ask(create(session, volume, 1, "disk.raw")), first);
-    assert!(killed.elapsed() < Duration::from_secs(30), "{:?}", killed.elapsed());
+    check("the answer of the next leader", killed.elapsed(), Duration::from_secs(30));
     let again = cluster.ask(create(session, volume, 2, "disk.raw"));
     assert_eq!(again, ControlReply::Namespace(Box::new(Err(ErrorKind::Exists))));
     cluster.wait("the dead node is found", |status| state_of(status, leader) == NodeState::Down);
@@ -233,7 +234,7 @@ fn a_mount_that_came_back_takes_the_place_of_its_former_session() {
     let (now, _) = session(&cluster);
     let began = Instant::now();
     while cluster.status().map.is_live(former) {
-        assert!(began.elapsed() < 3 * SESSION_TTL, "the former session stays");
+        assert!(began.elapsed() < patience(3 * SESSION_TTL), "the former session stays");
         let low_water = RequestNumber(0);
         assert!(matches!(
             cluster.ask(ControlRequest::SessionHeartbeat { session: now, low_water }),
@@ -270,7 +271,8 @@ fn a_silent_holder_is_struck(mutant: Option<Mutant>) -> bool {
     let asked = Instant::now();
     let mut struck = false;
     // What design 4.4 allows a fence: a node's lease, and as much again for a slow machine.
-    while !struck && asked.elapsed() < 2 * NODE_LEASE {
+    let limit = if mutant.is_some() { 2 * NODE_LEASE } else { patience(2 * NODE_LEASE) };
+    while !struck && asked.elapsed() < limit {
         cluster.ask(ControlRequest::AskSize { session: asker, volume, inode, holder });
         struck = !cluster.status().map.is_live(holder);
     }

@@ -6,6 +6,7 @@ use crate::identity::NodeIdentity;
 use crate::mutants::{Mutant, plant};
 use crate::setup::{self, SetupError};
 use std::fs;
+use std::time::Duration;
 use weft_proto::admin::{AdminReply, AdminRequest, TokenRole};
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_transport::identity::PeerName;
@@ -14,6 +15,7 @@ use weft_transport::token::Token;
 use weft_transport::{Credentials, PeerIdentity};
 use weft_types::ErrorKind;
 use weft_types::map::NodeState;
+use weft_types::time_limits::patience;
 
 fn join_client(cluster: &Cluster, token: &str) -> Result<Credentials, String> {
     let token: Token = token.parse().unwrap();
@@ -136,7 +138,7 @@ fn a_removed_node_leaves_the_group_and_is_not_taken_back() {
 }
 
 /// Whether a member that has yet to hear of the new authority is waited for.
-fn a_laggard_is_waited_for() -> bool {
+fn a_laggard_is_waited_for(watched: Duration) -> bool {
     let cluster = Cluster::of(3);
     let former = cluster.status().map.authorities[0];
     let replace = |former| ControlRequest::Admin(AdminRequest::ReplaceAuthority { former });
@@ -145,21 +147,22 @@ fn a_laggard_is_waited_for() -> bool {
     let signing_request = cluster.credentials().signing_request().unwrap();
     let says_what_it_trusts = ControlRequest::RenewCertificate { signing_request, trusts: vec![former] };
     let began = std::time::Instant::now();
-    while began.elapsed() < std::time::Duration::from_secs(4) {
+    while began.elapsed() < watched {
         // Nodes that trust another authority only do not let it in.
         if !cluster.tell_all(&says_what_it_trusts) {
             return false;
         }
-        std::thread::sleep(std::time::Duration::from_millis(100));
+        std::thread::sleep(Duration::from_millis(100));
     }
     cluster.status().map.authorities.contains(&former)
 }
 
 #[test]
 fn no_step_of_the_exchange_is_taken_before_everybody_has_done_the_one_before() {
-    assert!(a_laggard_is_waited_for());
+    const WATCHED: Duration = Duration::from_secs(4);
+    assert!(a_laggard_is_waited_for(WATCHED));
     plant(Some(Mutant::HurryExchange));
-    let waited = a_laggard_is_waited_for();
+    let waited = a_laggard_is_waited_for(patience(WATCHED));
     plant(None);
     assert!(!waited, "the planted bug has no effect");
 }
@@ -182,8 +185,8 @@ fn the_certificate_authority_is_replaced_while_everything_runs() {
             assert_ne!(now[0], former);
             break;
         }
-        assert!(began.elapsed() < std::time::Duration::from_secs(60), "still {:?}", cluster.ask(replace(None)));
-        std::thread::sleep(std::time::Duration::from_millis(100));
+        assert!(began.elapsed() < Duration::from_secs(60), "still {:?}", cluster.ask(replace(None)));
+        std::thread::sleep(Duration::from_millis(100));
     }
     cluster.renew();
     // Nobody noticed.

@@ -21,6 +21,7 @@ use weft_transport::{
 };
 use weft_types::geometry::BLOCK_SIZE;
 use weft_types::map::pg_of_chunk;
+use weft_types::time_limits::patience;
 use weft_types::{
     AckMode, BlockIndex, BlockRange, ChunkId, ChunkIndex, DataError, KeyId, LossGeneration, MapVersion, NodeId,
     ObjectId, OperationId, Origin, PgId, SessionId, TruncateGeneration, VolumeId, block_hash,
@@ -143,7 +144,7 @@ impl Client {
 
     /// One attempt at a given node; `None` when there was no answer.
     pub(super) async fn call(&self, node: NodeId, request: &DataRequest, payload: Bytes) -> Option<Answer> {
-        self.call_within(CALL, node, request, payload).await
+        self.call_within(patience(CALL), node, request, payload).await
     }
 
     async fn call_within(

@@ -21,6 +21,7 @@ use weft_store::{StoreConfig, StoreError};
 use weft_transport::identity::PeerName;
 use weft_transport::{Authority, EndpointConfig, PeerIdentity};
 use weft_types::map::{ClusterMap, MemberState};
+use weft_types::time_limits::patience;
 use weft_types::{
     AckMode, ChunkSize, ClusterId, Incarnation, KeyId, MapVersion, NodeId, PgId, SessionId, StartId, Timestamp,
     VolumeId,
@@ -72,6 +73,16 @@ impl Cluster {
 
     /// The same with nodes that may not take more.
     pub(super) async fn start_within(pg_count: u16, memory: MemoryPlan) -> Self {
+        // A lease must not run out merely because the thread that renews it is held up.
+        Self::start_with(pg_count, memory, patience(LEASE)).await
+    }
+
+    /// For a test that waits for the end of a lease.
+    pub(super) async fn start_with_short_leases(pg_count: u16) -> Self {
+        Self::start_with(pg_count, MemoryPlan::default(), LEASE).await
+    }
+
+    async fn start_with(pg_count: u16, memory: MemoryPlan, lease: Duration) -> Self {
         let authority = Rc::new(Authority::create(CLUSTER).unwrap());
         let inner = Rc::new(Inner {
             view: RefCell::default(),
@@ -109,7 +120,7 @@ impl Cluster {
         });
         assert!(matches!(reply, CommandReply::Volume(_)), "{reply:?}");
         cluster.publish().await;
-        cluster.renew_leases();
+        cluster.renew_leases(lease);
         cluster
             .until("every group serves with three level members", |map| {
                 map.pgs.iter().all(|pg| pg.levelled_epoch == pg.epoch && pg.members.iter().all(|m| m.is_level()))
@@ -235,12 +246,12 @@ impl Cluster {
         self.inner.nodes.borrow().values().map(|node| node.to_data.clone()).collect()
     }
 
-    fn renew_leases(&self) {
+    fn renew_leases(&self, lease: Duration) {
         let cluster = self.clone();
         tokio::task::spawn_local(async move {
             loop {
                 if cluster.inner.leases.get() {
-                    let until = boot_time() + LEASE;
+                    let until = boot_time() + lease;
                     let map_version = cluster.map().version;
                     for sender in cluster.senders() {
                         let _ = sender.send(ToData::Lease { until, map_version }).await;

@@ -2,6 +2,7 @@
 
 use super::client::{Answer, pattern};
 use super::{Client, Cluster, scenario, scenario_with};
+use crate::bridge::ToData;
 use crate::mutants::Mutant;
 use bytes::Bytes;
 use std::rc::Rc;
@@ -11,6 +12,7 @@ use tokio::time::sleep;
 use weft_meta::{Command, CommandReply};
 use weft_proto::data::{CopyRequest, DataReply, DataRequest, TruncateRequest};
 use weft_types::error::NotServing;
+use weft_types::time_limits::patience;
 use weft_types::{ChunkId, DataError, MapVersion, NodeId, ObjectId, PgId, TruncateGeneration};
 
 const SOURCE: u64 = 1;
@@ -143,6 +145,11 @@ fn copies_go_on_when_the_primary_of_either_side_is_killed() {
     });
 }
 
+async fn is_copying(cluster: &Cluster, node: NodeId) -> bool {
+    let work = cluster.ask(node, |reply| ToData::BackgroundWork { reply }).await;
+    work.iter().any(|work| work.work == "copying" && work.state != "idle")
+}
+
 /// A copy whose source waits for a cut: the test decides when it goes on.
 struct Held {
     cluster: Cluster,
@@ -171,6 +178,9 @@ impl Held {
             let (client, copy) = (Rc::clone(&client), DataRequest::Copy(copy.clone()));
             tokio::task::spawn_local(async move { client.call(target_primary, &copy, Bytes::new()).await })
         };
+        while !answer.is_finished() && !is_copying(&cluster, target_primary).await {
+            sleep(Duration::from_millis(5)).await;
+        }
         sleep(Duration::from_millis(200)).await;
         assert!(!answer.is_finished(), "the source did not wait");
         Self { cluster, client, from, to, target_primary, copy, answer }
@@ -194,12 +204,12 @@ impl Held {
 }
 
 /// The second attempt of a copy that is under way: what it is answered, if at all.
-async fn a_second_attempt() -> Option<DataError> {
+async fn a_second_attempt(limit: Duration) -> Option<DataError> {
     let held = Held::start().await;
     let other = Client::open(&held.cluster).await;
     let copy = DataRequest::Copy(held.copy.clone());
     let again = held.client.call(held.target_primary, &copy, Bytes::new());
-    let again = tokio::time::timeout(Duration::from_millis(500), again).await.ok().flatten();
+    let again = tokio::time::timeout(limit, again).await.ok().flatten();
     let to = held.to;
     let answer = held.released(&other).await;
     assert!(matches!(answer, Ok(DataReply::Placed(_))), "{answer:?}");
@@ -212,13 +222,18 @@ async fn a_second_attempt() -> Option<DataError> {
 
 #[test]
 fn a_copy_waits_for_the_cut_that_it_knows_of_and_a_second_attempt_for_the_first() {
+    const AT_ONCE: Duration = Duration::from_millis(500);
     let busy = DataError::NotServing { reason: NotServing::Overloaded };
     let expected = busy.clone();
     scenario(|| async move {
-        assert_eq!(a_second_attempt().await, Some(expected), "two attempts of one operation at a time");
+        assert_eq!(
+            a_second_attempt(patience(AT_ONCE)).await,
+            Some(expected),
+            "two attempts of one operation at a time"
+        );
     });
     scenario_with(Mutant::CopyTwiceAtOnce, || async move {
-        assert_ne!(a_second_attempt().await, Some(busy), "the planted bug goes unnoticed");
+        assert_ne!(a_second_attempt(AT_ONCE).await, Some(busy), "the planted bug goes unnoticed");
     });
 }
 

@@ -14,6 +14,7 @@ use weft_proto::admin::WorkPace;
 use weft_proto::control::NothingLost;
 use weft_store::StoreConfig;
 use weft_types::error::NotServing;
+use weft_types::time_limits::patience;
 use weft_types::{BLOCK_SIZE, DataError, NodeId};
 
 #[test]
@@ -212,7 +213,7 @@ fn a_flipped_byte_is_never_returned_and_is_repaired_from_another_member() {
         let second_block = &pattern(42, 4)[BLOCK_SIZE..BLOCK_SIZE + 64];
         assert_eq!(damage(&cluster.disk_path(primary), second_block), 1, "the block is in one chunk file");
         assert_eq!(client.read(chunk, 0, 4 * BLOCK_SIZE).await, pattern(42, 4));
-        let deadline = Instant::now() + Duration::from_secs(30);
+        let deadline = Instant::now() + patience(Duration::from_secs(30));
         while cluster.counter(primary, "blocks_repaired").await == 0 {
             assert!(Instant::now() < deadline, "not repaired");
             sleep(Duration::from_millis(20)).await;
@@ -239,7 +240,7 @@ fn the_scrub_finds_and_repairs_damage_on_a_backup() {
         assert_eq!(damage(&cluster.disk_path(backup), &pattern(43, 4)[..64]), 1);
         cluster.scrub_bytes_per_second.set(64 << 20);
         cluster.start_node(backup).await;
-        let deadline = Instant::now() + Duration::from_secs(30);
+        let deadline = Instant::now() + patience(Duration::from_secs(30));
         while cluster.counter(backup, "blocks_repaired").await == 0 {
             assert!(Instant::now() < deadline, "not repaired: {:?}", cluster.report(backup).await.counters);
             sleep(Duration::from_millis(20)).await;

@@ -15,6 +15,7 @@ use weft_meta::{Command, CommandReply};
 use weft_proto::data::{DataReply, DataRequest, FillRequest, TruncateRequest};
 use weft_types::error::NotServing;
 use weft_types::limits::{BACKUP_PROGRESS_TIMEOUT, KEY_LIFE_HOURS, MAX_FILL_BYTES};
+use weft_types::time_limits::patience;
 use weft_types::{
     AckMode, BLOCK_SIZE, BlockIndex, DataError, MapVersion, NodeId, ObjectId, Origin, PresentBlocks, TruncateGeneration,
 };
@@ -82,7 +83,14 @@ async fn is_answered_by_an_old_map() -> bool {
     client.write(chunk, 0, &pattern(1, 1)).await;
     let next = MapVersion(client.version().0 + 1);
     let request = client.read_request(chunk, 0, BLOCK_SIZE, next);
+    let waited = || cluster.counter(primary, "requests_waited_for_map");
+    let before = waited().await;
     let mut early = std::pin::pin!(client.call(primary, &request, Bytes::new()));
+    while waited().await == before {
+        if tokio::time::timeout(Duration::from_millis(5), &mut early).await.is_ok() {
+            return true;
+        }
+    }
     if tokio::time::timeout(Duration::from_millis(300), &mut early).await.is_ok() {
         return true;
     }
@@ -91,7 +99,7 @@ async fn is_answered_by_an_old_map() -> bool {
     let (reply, bytes) = early.await.unwrap().unwrap();
     assert_eq!((reply, &bytes[..]), (DataReply::Read, &pattern(1, 1)[..]));
     assert!(cluster.applied(primary) >= next);
-    assert_eq!(cluster.counter(primary, "requests_waited_for_map").await, 1);
+    assert_eq!(waited().await, before + 1);
     false
 }
 
@@ -237,13 +245,13 @@ fn a_fenced_session_is_refused_and_others_are_not() {
 #[test]
 fn without_a_lease_nothing_is_served() {
     scenario(|| async {
-        let cluster = Cluster::start(1).await;
+        let cluster = Cluster::start_with_short_leases(1).await;
         let client = Client::open(&cluster).await;
         let chunk = client.chunk(1, 0);
         client.write(chunk, 0, &pattern(1, 1)).await;
         cluster.stop_leases();
         let primary = cluster.leader_of(client.pg(chunk));
-        let deadline = Instant::now() + Duration::from_secs(3);
+        let deadline = Instant::now() + patience(Duration::from_secs(3));
         while cluster.report(primary).await.lease_held {
             assert!(Instant::now() < deadline, "the lease does not run out");
             sleep(Duration::from_millis(50)).await;
@@ -422,7 +430,7 @@ fn deleting_a_volume_gives_its_space_back() {
         let disk = cluster.disk_path(NodeId(1));
         let began = Instant::now();
         while chunk_files(&disk) < 8 {
-            assert!(began.elapsed() < Duration::from_secs(30), "the checkpoint made no chunk files");
+            assert!(began.elapsed() < patience(Duration::from_secs(30)), "the checkpoint made no chunk files");
             sleep(Duration::from_millis(100)).await;
         }
         let volume = cluster.volume();
@@ -434,7 +442,7 @@ fn deleting_a_volume_gives_its_space_back() {
         ) {}
         cluster.publish().await;
         while chunk_files(&disk) > 0 {
-            assert!(began.elapsed() < Duration::from_secs(60), "{} chunk files are left", chunk_files(&disk));
+            assert!(began.elapsed() < patience(Duration::from_secs(60)), "{} chunk files are left", chunk_files(&disk));
             sleep(Duration::from_millis(100)).await;
         }
     });
