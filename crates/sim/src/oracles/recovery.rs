@@ -4,18 +4,25 @@ use crate::cluster::Cluster;
 use crate::failure::Oracle;
 use crate::report::Report;
 use std::collections::{BTreeMap, BTreeSet};
-use weft_store::fault::SimDisk;
+use weft_store::fault::{SimDisk, first_change};
 use weft_store::{Changes, Coverage, Store};
 use weft_types::{ChunkId, DiskId, LogPosition, NodeId, PgId};
 
 #[derive(Default)]
 pub struct Recovery {
-    /// The changed chunks that a killed process would have reported for a resync, each with its last change.
-    changes: BTreeMap<NodeId, Vec<(PgId, ChunkId, LogPosition)>>,
+    /// The changed chunks that a killed process would have reported for a resync.
+    changes: BTreeMap<NodeId, Vec<Told>>,
     /// Where a group's log ended on nodes that were killed after their journal lost a write.
     log_ends: BTreeMap<NodeId, (PgId, LogPosition)>,
     /// Disks whose journal has lost a write, or will.
     lost_writes: BTreeSet<DiskId>,
+}
+
+struct Told {
+    pg: PgId,
+    chunk: ChunkId,
+    /// `None`: some change of the chunk has reached the disk.
+    unwritten_since: Option<LogPosition>,
 }
 
 impl Recovery {
@@ -27,26 +34,30 @@ impl Recovery {
     pub fn record_changes(&mut self, cluster: &Cluster, id: NodeId) {
         let changes = changes_on(cluster, id).into_iter();
         let told = changes.flat_map(|(pg, changes)| changes.chunks.into_iter().map(move |chunk| (pg, chunk)));
-        let told = told.map(|(pg, chunk)| (pg, chunk, last_change(cluster, id, pg, chunk).unwrap_or_default()));
+        let told = told.map(|(pg, chunk)| Told { pg, chunk, unwritten_since: unwritten_since(cluster, id, pg, chunk) });
         self.changes.insert(id, told.collect());
     }
 
-    /// A new process knows every change that its predecessor knew. Otherwise a resync would leave stale blocks on its
+    /// A new process knows every change that its predecessor had written. Otherwise a resync would leave stale blocks on its
     /// target.
+    ///
+    /// It may forget a chunk only if all changes of it were still in memory and its log ends before the first. Such entries were
+    /// neither acknowledged nor applied to a file, so the replica is as one that never got them: whoever has them lists the chunk,
+    /// for a resync begins no later than where the two logs part. That the last change is lost excuses nothing: a replica that is
+    /// behind may have missed an earlier one.
     pub fn check_changes_remembered(&mut self, cluster: &Cluster, report: &mut Report, id: NodeId) {
         let Some(before) = self.changes.remove(&id) else { return };
         let now = changes_on(cluster, id);
-        for (pg, chunk, changed) in before {
+        for Told { pg, chunk, unwritten_since } in before {
             let Some(now) = now.get(&pg).filter(|now| now.coverage == Coverage::Complete) else { continue };
             if now.chunks.contains(&chunk) || now.removed.iter().any(|run| run.contains(chunk)) {
                 continue;
             }
-            // The entry was still in the process's memory, and is no part of this replica's log.
-            if log_end(cluster, id, pg).is_some_and(|end| end < changed) {
+            if log_end(cluster, id, pg).zip(unwritten_since).is_some_and(|(end, first)| end < first) {
                 report.count("changes that died with their process");
                 continue;
             }
-            let what = format!("node {id} has forgotten that {chunk} of group {pg} has changed at {changed}");
+            let what = format!("node {id} has forgotten that {chunk} of group {pg} has changed");
             return report.fail(Oracle::Disks, what);
         }
     }
@@ -80,11 +91,12 @@ fn log_end(cluster: &Cluster, id: NodeId, pg: PgId) -> Option<LogPosition> {
     node.process.as_ref()?.turn.look_at_store(node.disk_id, |store| store.log_end(pg).ok())?
 }
 
-fn last_change(cluster: &Cluster, id: NodeId, pg: PgId, chunk: ChunkId) -> Option<LogPosition> {
+/// The first change of a chunk, if even that is still in the process's memory.
+fn unwritten_since(cluster: &Cluster, id: NodeId, pg: PgId, chunk: ChunkId) -> Option<LogPosition> {
     let node = cluster.node(id)?;
     node.process.as_ref()?.turn.look_at_store(node.disk_id, |store| {
-        let removal = || store.removals(pg).ok()?.0.iter().rfind(|run| run.contains(chunk)).map(|run| run.position);
-        store.chunk_info(pg, chunk).map(|info| info.version).or_else(removal)
+        // A store whose write has failed no longer knows how far it got.
+        first_change(store, pg, chunk).filter(|first| store.is_unwritten(pg, *first) || store.failure().is_some())
     })?
 }
 

@@ -3,6 +3,7 @@
 //! Responsible for: losing, tearing and refusing exactly what a real disk may. Guarantees: decided by a seed alone.
 //! Must not know: formats of the files on it.
 
+mod first_change;
 mod forgery;
 mod name_changes;
 mod platter;
@@ -11,6 +12,7 @@ mod recording_disk;
 mod sim_disk;
 mod volatile_disk;
 
+pub use first_change::first_change;
 pub use forgery::forge_block;
 pub use platter::{Platter, Survivors};
 pub use random::Random;

@@ -26,3 +26,4 @@ mod real_crash;
 mod sim_disk;
 mod space_and_reads;
 mod trim;
+mod unwritten_changes;
