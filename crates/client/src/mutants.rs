@@ -64,3 +64,14 @@ weft_types::planted_bugs! {
     /// An image that was idle may use all the time since then (design 12.3).
     UnboundedBurst,
 }
+
+/// What a script gives without the bug, and with it.
+#[cfg(test)]
+pub(crate) fn without_and_with<T>(bug: Mutant, script: impl Fn() -> T) -> [T; 2] {
+    let results = [None, Some(bug)].map(|bug| {
+        plant(bug);
+        script()
+    });
+    plant(None);
+    results
+}

@@ -31,6 +31,8 @@ mod ineffective;
 pub mod journal_move;
 mod known;
 pub mod layout;
+#[cfg(test)]
+mod lone_metadata;
 pub mod memory;
 pub mod mount_points;
 pub mod mutants;

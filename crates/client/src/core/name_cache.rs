@@ -4,6 +4,8 @@
 //! open files, and how a request travels.
 
 mod lending;
+#[cfg(test)]
+mod tests;
 
 use super::loans::Loans;
 use crate::mutants::{Mutant, planted};

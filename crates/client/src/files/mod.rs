@@ -30,6 +30,8 @@ mod requests;
 mod size_cap;
 mod snapshots;
 mod table;
+#[cfg(test)]
+mod tests;
 mod throttle;
 pub mod upkeep;
 

@@ -5,6 +5,7 @@ pub(crate) mod hours;
 mod keys;
 mod life;
 mod members;
+mod name_caches;
 mod restarts;
 mod rig;
 mod rights;

@@ -12,6 +12,7 @@ mod rooms;
 mod scrub;
 mod service;
 mod shards;
+mod sleep;
 mod withheld;
 
 use crate::mutants::{Mutant, plant};

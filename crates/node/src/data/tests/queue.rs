@@ -29,12 +29,15 @@ const OWN: NodeId = NodeId(1);
 pub(super) const OTHER: NodeId = NodeId(2);
 pub(super) const KEY: GroupKey = GroupKey { pg: PgId { volume: VolumeId(1), index: 0 }, disk: DiskId(1) };
 
-/// A machine that does nothing but send. Its clock stands still, and jobs wait until the test runs them.
+/// A machine that does nothing but send. Its clock stands still, and jobs and tasks wait until the test runs them.
 #[derive(Clone)]
 pub(super) struct Sender {
     now: Rc<Cell<BootTime>>,
     pub(super) jobs: Rc<RefCell<Vec<Job>>>,
+    pub(super) tasks: Rc<RefCell<Vec<Task>>>,
 }
+
+type Task = std::pin::Pin<Box<dyn Future<Output = ()>>>;
 
 impl Sender {
     pub(super) fn pass(&self, time: Duration) {
@@ -101,7 +104,9 @@ impl Host for Sender {
         Ok(self.clone())
     }
 
-    fn spawn(&self, _: impl Future<Output = ()> + 'static) {}
+    fn spawn(&self, task: impl Future<Output = ()> + 'static) {
+        self.tasks.borrow_mut().push(Box::pin(task));
+    }
 
     fn sleep(&self, _: Duration) -> impl Future<Output = ()> + 'static {
         std::future::pending()
@@ -139,7 +144,7 @@ fn node_with(disks: OpenedDisks<SimDisk>) -> DataNode<Sender> {
     };
     let (to_control, _from_data) = tokio::sync::mpsc::channel(8);
     let status = Arc::new(DataStatus::default());
-    let host = Sender { now: Rc::new(Cell::new(boot_time())), jobs: Rc::default() };
+    let host = Sender { now: Rc::new(Cell::new(boot_time())), jobs: Rc::default(), tasks: Rc::default() };
     let mut node = DataNode::new(host, settings, disks, to_control, status).unwrap();
     node.map.homes.insert(DiskId(2), OTHER);
     node

@@ -1,19 +1,24 @@
 //! What one shard of a node does for the others (decision 0058).
 
 use super::cluster::CLUSTER;
-use super::queue::{KEY, node_on};
+use super::queue::{KEY, Queue, node_on};
 use crate::data::answers::Answer;
+use crate::data::host::Host;
 use crate::data::requests::request::{Request, Speaker};
+use crate::data::rights::applied_map::AppliedMap;
 use crate::data::rights::run::Stage;
+use crate::lone_metadata::LoneMetadata;
 use crate::mutants::{Mutant, plant};
 use bytes::Bytes;
+use std::task::{Context, Waker};
 use tokio::sync::oneshot;
 use weft_meta::{MemoryView, read};
-use weft_proto::data::{DataRequest, FlushRequest};
+use weft_proto::data::{DataReply, DataRequest, FlushRequest};
 use weft_store::StoreConfig;
 use weft_transport::PeerIdentity;
 use weft_transport::identity::PeerName;
-use weft_types::{DiskId, SessionId, SessionOwner};
+use weft_types::shard::ShardFacts;
+use weft_types::{DiskId, SessionId, SessionOwner, ShardIndex};
 
 fn owner(name: &str) -> SessionOwner {
     PeerIdentity::client(CLUSTER, PeerName::new(name).unwrap()).session_owner()
@@ -58,4 +63,33 @@ fn the_shards_of_a_node_together_take_no_more_of_a_journal_than_one_would() {
         together_bytes(4, Some(Mutant::JournalPartPerShard)) > together_bytes(1, None),
         "the planted bug has no effect"
     );
+}
+
+#[test]
+fn a_group_whose_shard_does_not_answer_is_not_called_flushed() {
+    let is_called_flushed = |mutant| {
+        plant(mutant);
+        let (mut node, _disk) = node_on(&StoreConfig::small());
+        let mut metadata = LoneMetadata::new();
+        let session = metadata.open_session();
+        (node.settings.shards, node.run.stage) = (2, Stage::Running);
+        node.map = AppliedMap::of(&metadata.map(), node.settings.node, |_| false);
+        // No call of this host is ever answered.
+        let sibling = ShardFacts { index: ShardIndex(1), count: 2, disks: vec![KEY.disk] };
+        node.peers.opened(node.settings.node, sibling, Queue::default(), node.host.now());
+
+        let flush = DataRequest::Flush(FlushRequest { session, map_version: node.map.version(), pgs: vec![KEY.pg] });
+        let (answer, mut answered) = oneshot::channel();
+        let request = Request::new(flush, Bytes::new(), Answer::Local(answer), Speaker::Client(SessionOwner(1)));
+        let (mut rooms, _) = node.rooms();
+        rooms.requests.admit(&mut rooms.machines, request);
+        for mut task in node.host.tasks.take() {
+            assert!(task.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready());
+        }
+        plant(None);
+        let Ok((Ok(DataReply::Flushed(groups)), _)) = answered.try_recv() else { panic!("the flush is not answered") };
+        groups[0].1.is_ok()
+    };
+    assert!(!is_called_flushed(None));
+    assert!(is_called_flushed(Some(Mutant::FlushOnlyHere)), "the planted bug has no effect");
 }

@@ -55,3 +55,30 @@ fn guests_that_trim_make_no_files_on_a_full_disk() {
     };
     certify(script, &[Mutant::CoverWithoutRoom]);
 }
+
+/// The lower layer after it was tidied. It had 1 in each of its first two blocks, and `change` has hidden the first one.
+fn lower_after(mutant: Option<Mutant>, change: ClientRequest, way: TidyWay) -> Result<[u64; 2], String> {
+    let (world, second) = (&mut serving(3, 3, mutant), (0, BLOCK_SIZE as u32));
+    put(world, 1, (0, 0), 1)?;
+    put(world, 2, second, 1)?;
+    insist(world, &above(change))?;
+    tidy(world, way)?;
+    Ok([value_at(world, (0, 0))?, value_at(world, second)?])
+}
+
+#[test]
+fn what_a_guest_has_trimmed_does_not_come_back_with_a_fold() {
+    let script = |mutant| {
+        expect("the only layer that is left", lower_after(mutant, discard_of(3, 0, (0, 1)), TidyWay::Fold)?, [0, 1])
+    };
+    certify(script, &[Mutant::FoldForgetsHoles]);
+}
+
+#[test]
+fn a_prune_keeps_the_blocks_that_show_through_the_upper_layer() {
+    let script = |mutant| {
+        let lower = lower_after(mutant, write_of(S, 3, 0, (0, 0), 2), TidyWay::Prune(Reach::All))?;
+        expect("the hidden block and the one that shows", lower, [0, 1])
+    };
+    certify(script, &[Mutant::PruneVisible]);
+}
