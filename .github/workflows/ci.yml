@@ -4,18 +4,21 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 1 * * *"
+  workflow_dispatch:
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: true
 
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: ${{ (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') && 330 || 90 }}
     container:
       # The tests install Debian's packages. The compiler is pinned, because a newer clippy brings new warnings.
       image: rust:1.95-bookworm
@@ -23,6 +26,7 @@ jobs:
       options: --privileged --init --volume /dev:/dev --volume /var/lib/docker
     env:
       DOCKER_HOST: unix:///run/docker-for-tests.sock
+      FULL_TIER: ${{ github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' }}
     steps:
       - uses: actions/checkout@v4
         with:
@@ -31,14 +35,27 @@ jobs:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-nextest@0.9.143
+      - run: .ci/run
+        if: env.FULL_TIER != 'true'
       # Debian's Docker client can be too old for the runner's engine, so the job starts its own.
       - name: Start a container engine for the test of docker-compose.yml
+        if: env.FULL_TIER == 'true'
         run: |
           apt-get update
           apt-get install -y --no-install-recommends docker.io docker-compose iptables
           nohup dockerd --host "$DOCKER_HOST" >/var/log/dockerd.log 2>&1 &
           timeout 60 sh -c 'until docker info >/dev/null 2>&1; do sleep 1; done'
-      - run: .ci/run
+      - run: cargo xtask test --full --seeds 2000 --lifetime-minutes 45
+        if: env.FULL_TIER == 'true'
+      - uses: actions/upload-artifact@v4
+        if: failure() && env.FULL_TIER == 'true'
+        with:
+          name: lifetime-logs
+          path: target/checked/lifetime/
+          if-no-files-found: ignore
 
   dependencies:
     runs-on: ubuntu-24.04

@@ -542,7 +542,6 @@ fn same(found: &[u8], wanted: &[u8], offset: usize) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::{Duration, Instant};
 
     fn plan(seed: u64) -> (tempfile::TempDir, Plan) {
         let directory = tempfile::tempdir().unwrap();
@@ -562,8 +561,7 @@ mod tests {
         if probed.is_err() {
             return;
         }
-        let deadline = Instant::now() + Duration::from_secs(20);
-        let steps = run(&plan, |steps| steps >= 400 || Instant::now() > deadline).unwrap_or_else(|why| panic!("{why}"));
+        let steps = run(&plan, |steps| steps >= 400).unwrap_or_else(|why| panic!("{why}"));
         assert!(steps > 10);
     }
 

@@ -4,7 +4,8 @@ use crate::cluster::{Cluster, HEAL_PATIENCE, wait_until};
 use crate::program::{end, has_ended, run, weft_binary};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use std::fs;
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::{Child, Command};
 
@@ -144,4 +145,24 @@ pub fn wait_for_services(cluster: &Cluster, standbys: usize) -> Vec<Value> {
         !services.is_empty() && services.iter().all(is_ready)
     });
     services
+}
+
+pub const CHAP_USER: &str = "host";
+pub const CHAP_SECRET: &str = "the-host-secret";
+
+/// # Panics
+/// When the mount refuses it.
+pub fn make_image(cluster: &Cluster, name: &str, size_bytes: u64) {
+    File::create(cluster.mount().join(name)).unwrap().set_len(size_bytes).unwrap();
+}
+
+/// # Panics
+/// When the file cannot be written.
+pub fn write_chap_secrets(cluster: &Cluster, service: &str) {
+    let path = cluster.files().join("secrets").join(service).join("chap.toml");
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    let text = format!(
+        "user = '{CHAP_USER}'\nsecret = '{CHAP_SECRET}'\ntarget_user = 'san'\ntarget_secret = 'the-target-secret'\n"
+    );
+    fs::write(&path, text).and_then(|()| fs::set_permissions(&path, Permissions::from_mode(0o600))).unwrap();
 }

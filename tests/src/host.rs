@@ -10,6 +10,7 @@ use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
+use weft_types::time_limits;
 
 const EXIT_PATIENCE: Duration = Duration::from_secs(30);
 
@@ -44,12 +45,12 @@ impl Takeover {
     /// The other host has the locks now.
     ///
     /// # Panics
-    /// When that is later than promised.
+    /// When that is later than promised, and time limits are enforced.
     pub fn is_done(self, cluster: &Cluster) {
         let took = self.began.elapsed();
         let elections = u32::try_from(Self::term(cluster).saturating_sub(self.term)).unwrap();
         eprintln!("another host had the dead one's locks after {took:.1?} and {elections} elections");
-        assert!(took <= Self::LIMIT + Self::PER_ELECTION * elections, "{took:?} with {elections} elections");
+        time_limits::check("the takeover", took, Self::LIMIT + Self::PER_ELECTION * elections);
     }
 }
 

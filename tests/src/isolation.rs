@@ -1,8 +1,8 @@
 //! A network namespace and a directory for one test, and the certainty that nothing of it stays behind.
 //!
 //! Responsible for: moving the thread of a test, and so every process and thread it starts, into a namespace of its own,
-//! where 127.1.0.N and 127.1.1.K belong to nobody else; a directory for its files; one cluster at a time within a test
-//! program, because two of them would spoil each other's timing. Guarantees: when the test ends, fails or is killed, its
+//! where 127.1.0.N and 127.1.1.K belong to nobody else; a directory for its files; two clusters at a time within a test
+//! program, because more of them would spoil each other's timing. Guarantees: when the test ends, fails or is killed, its
 //! processes, the mounts below its directory and the directory go (`weft-test-guard` does that: it outlives the test).
 //! The mount namespace is shared with the rest of the machine. Must not know: what runs in it.
 
@@ -16,8 +16,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::{Condvar, Mutex, MutexGuard, OnceLock};
 
-/// Held by the test whose turn it is. Who runs test programs decides how many go at a time; this is for those within a program.
-static TURN: Mutex<bool> = Mutex::new(false);
+/// With more clusters at a time, leases expire for want of a processor. `.config/nextest.toml` has the same limit across processes.
+const CLUSTERS_AT_A_TIME: usize = 2;
+/// The number of tests whose turn it is.
+static TURN: Mutex<usize> = Mutex::new(0);
 static TURN_ENDED: Condvar = Condvar::new();
 /// The namespace of this program before a test moved.
 static OUTSIDE: OnceLock<File> = OnceLock::new();
@@ -28,15 +30,17 @@ struct Turn;
 impl Turn {
     fn wait() -> Self {
         let taken = TURN.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        let mut taken = TURN_ENDED.wait_while(taken, |taken| *taken).unwrap_or_else(std::sync::PoisonError::into_inner);
-        *taken = true;
+        let mut taken = TURN_ENDED
+            .wait_while(taken, |taken| *taken == CLUSTERS_AT_A_TIME)
+            .unwrap_or_else(std::sync::PoisonError::into_inner);
+        *taken += 1;
         Self
     }
 }
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        *TURN.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = false;
+        *TURN.lock().unwrap_or_else(std::sync::PoisonError::into_inner) -= 1;
         TURN_ENDED.notify_one();
     }
 }
@@ -76,6 +80,7 @@ impl Isolation {
     fn new(turn: Option<Turn>) -> Self {
         let home = own_namespace();
         OUTSIDE.get_or_init(own_namespace);
+        crate::hang::report_before_timeout();
         // Made for good: the guard deletes it, so that it goes even if this process is killed.
         let files = tempfile::Builder::new().prefix("weft-test-").tempdir().unwrap().keep();
         let files = files.canonicalize().unwrap();

@@ -10,6 +10,7 @@ pub mod cluster;
 pub mod fsx;
 pub mod gateways;
 pub mod guest;
+mod hang;
 pub mod host;
 pub mod isolation;
 pub mod locker;

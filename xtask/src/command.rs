@@ -22,10 +22,10 @@ pub fn released_weft() -> PathBuf {
     target_directory().join(DIST).join("weft")
 }
 
-/// The cargo profile of the tests, see `Cargo.toml`.
+/// The cargo profile of the full tier and the long runs, see `Cargo.toml`.
 pub const CHECKED: &str = "checked";
 
-/// The program under test.
+/// The program that those test.
 pub fn checked_weft() -> PathBuf {
     target_directory().join(CHECKED).join("weft")
 }

@@ -5,7 +5,8 @@
 //! volumes, network and image are taken away, whatever happened; one such test at a time on a machine, for the compose file
 //! has addresses of its own. Must not know: how a cluster works inside.
 
-use crate::command::{CHECKED, attempt, capture, cargo, checked_weft, is_installed, run, target_directory, workspace};
+use crate::command::{attempt, capture, checked_weft, is_installed, run, target_directory, workspace};
+use crate::test_runner::Build;
 use clap::Args;
 use rustix::fs::{FlockOperation, flock};
 use std::fs::{self, File, OpenOptions};
@@ -29,37 +30,21 @@ pub struct ComposeArguments {
     binary: Option<PathBuf>,
 }
 
-/// What became of the test as a part of all tests.
-pub enum Composed {
-    Passed,
-    /// Most machines have none. The text says why not.
-    NoEngine(String),
-}
-
 pub fn run_compose_test(arguments: &ComposeArguments) -> Result<(), String> {
-    let binary = match &arguments.binary {
-        Some(binary) => binary.clone(),
-        None => {
-            run(cargo().args(["build", "--profile", CHECKED, "--package", "weft-cli"]))?;
-            checked_weft()
-        }
-    };
-    match run_with_tests(&binary)? {
-        Composed::Passed => Ok(()),
-        Composed::NoEngine(why) => Err(why),
+    match &arguments.binary {
+        Some(binary) => run_with(binary),
+        None => Build::Checked.programs().and_then(|()| run_with(&checked_weft())),
     }
 }
 
-/// Runs it with a program that is built already, if there is a container engine.
-pub fn run_with_tests(binary: &Path) -> Result<Composed, String> {
-    if let Some(why) = no_engine() {
-        return Ok(Composed::NoEngine(why));
-    }
+/// Runs it with a program that is built already.
+pub fn run_with(binary: &Path) -> Result<(), String> {
+    no_engine().map_or(Ok(()), Err)?;
     let _turn = wait_for_turn()?;
     let composition = Composition::start(binary)?;
     composition.survives_the_death_of_a_node()?;
     println!("compose-test: the cluster of docker-compose.yml survived the death of a node with all data");
-    Ok(Composed::Passed)
+    Ok(())
 }
 
 fn no_engine() -> Option<String> {

@@ -1,7 +1,7 @@
 //! `cargo xtask fsx`: random operations on a file against a model, for as long as wanted.
 
-use crate::command::{CHECKED, cargo, checked_weft, run};
-use crate::packages;
+use crate::command::run;
+use crate::long_tests;
 use clap::Args;
 
 #[derive(Args)]
@@ -18,11 +18,7 @@ pub struct FsxArguments {
 }
 
 pub fn run_fsx(arguments: &FsxArguments) -> Result<(), String> {
-    packages::ensure_for_tests()?;
-    run(cargo().args(["build", "--profile", CHECKED, "--package", "weft-cli"]))?;
-    let mut command = cargo();
-    command.args(["test", "--profile", CHECKED, "--package", "weft-tests", "--test", "fsx", "--", "--nocapture"]);
-    command.env("WEFT_BIN", checked_weft());
+    let mut command = long_tests::command("test(full_tier::fsx::)")?;
     command.env("WEFT_FSX_SECONDS", (arguments.minutes * 60).to_string());
     command.env("WEFT_FSX_MOUNTS", arguments.mounts.max(1).to_string());
     if let Some(seed) = arguments.seed {

@@ -1,8 +1,7 @@
 //! `cargo xtask lifetime`: the long run of the lifetime test, which is in `jepsen/src/lifetime`.
 
-use crate::command::{CHECKED, cargo, checked_weft, run};
-use crate::compiler::compile_tests_that_wait_quickly;
-use crate::test::{WITH_PLANTED_BUGS, build_programs};
+use crate::command::{checked_weft, run};
+use crate::test_runner::{Build, Tier};
 use crate::{packages, upgrade};
 use clap::Args;
 use std::path::PathBuf;
@@ -33,13 +32,17 @@ pub struct LifetimeArguments {
     keep_going: bool,
 }
 
+impl LifetimeArguments {
+    /// Clusters with consecutive seeds, until `minutes` have passed.
+    pub fn from_seed(seed: u64, minutes: u64) -> Self {
+        let from = LAST_RELEASE.to_owned();
+        Self { minutes: Some(minutes), seed: Some(seed), from, steps: None, list: false, keep_going: false }
+    }
+}
+
 pub fn run_lifetime(arguments: &LifetimeArguments) -> Result<(), String> {
-    packages::ensure_for_tests()?;
-    // All as the test command builds it: nothing is built twice.
-    build_programs()?;
-    let mut build = cargo();
-    compile_tests_that_wait_quickly(&mut build);
-    run(build.args(["build", "--profile", CHECKED, "--workspace", "--bin", PROGRAM]).args(WITH_PLANTED_BUGS))?;
+    packages::ensure_for_tier(Tier::Full)?;
+    Build::Checked.programs()?;
 
     let mut command = Command::new(checked_weft().with_file_name(PROGRAM));
     command.arg("--weft").arg(checked_weft());

@@ -1,22 +1,23 @@
-//! Tests that take too long for every day: each is ignored by the test command, and a task of its own runs it.
+//! Tests that take too long for any tier: each is ignored, and a task of its own runs it on the optimised program.
 
-use crate::command::{CHECKED, cargo, checked_weft, run};
-use crate::compiler::compile_tests_that_wait_quickly;
+use crate::command::run;
 use crate::packages;
-use crate::test::{WITH_PLANTED_BUGS, build_programs};
+use crate::test_runner::{Build, Tier, require_nextest};
 use std::ffi::OsStr;
+use std::process::Command;
 
-/// Runs those of these test programs whose names contain `name`, and shows all that they say.
-pub fn run_ignored(programs: &[&str], name: &str, environment: &[(&str, &OsStr)]) -> Result<(), String> {
-    packages::ensure_for_tests()?;
-    // All as the test command builds it: nothing is built twice.
-    build_programs()?;
-    let mut tests = cargo();
-    compile_tests_that_wait_quickly(&mut tests);
-    tests.args(["test", "--profile", CHECKED, "--workspace"]).args(WITH_PLANTED_BUGS);
-    for program in programs {
-        tests.args(["--test", program]);
-    }
-    tests.args([name, "--", "--ignored", "--nocapture"]);
-    run(tests.env("WEFT_BIN", checked_weft()).envs(environment.iter().copied()))
+/// Builds, and returns the command that runs the tests of a nextest filterset with no timeout and shows all that they print.
+pub fn command(filterset: &str) -> Result<Command, String> {
+    require_nextest()?;
+    packages::ensure_for_tier(Tier::Full)?;
+    Build::Checked.programs()?;
+    let mut command = Build::Checked.nextest(filterset);
+    command.args(["--profile", "long", "--no-capture"]).env(crate::test::TIME_LIMITS_VARIABLE, "1");
+    Ok(command)
+}
+
+/// Runs the ignored cluster tests of these modules whose names contain `name`.
+pub fn run_ignored(modules: &[&str], name: &str, environment: &[(&str, &OsStr)]) -> Result<(), String> {
+    let filterset = format!("test(/_tier::({})::.*{name}/)", modules.join("|"));
+    run(command(&filterset)?.args(["--run-ignored", "only"]).envs(environment.iter().copied()))
 }

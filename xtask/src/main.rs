@@ -1,31 +1,29 @@
 //! `cargo xtask`: what a developer and CI run.
 //!
-//! `test` runs every test, `fuzz` attacks simulated clusters, `bench` measures, `ci` is what CI runs, `fix` is the only one that changes files.
+//! `test` runs the first or the full tier of tests, `fuzz` attacks simulated clusters, `bench` measures, `ci` is what CI runs, `fix` is the only one that changes files.
 
 mod attack;
 mod bench;
 mod command;
-mod compiler;
 mod compose;
 mod crowd;
 #[cfg(test)]
 mod documents;
 mod fsx;
 mod fuzz;
-mod hang;
 mod jepsen;
-mod lanes;
 mod lifetime;
 mod long_tests;
 mod migrations;
 mod package;
 mod packages;
 mod passed;
+mod phases;
 mod planted_bugs;
 mod posix_suite;
 mod test;
-mod test_output;
-mod test_programs;
+mod test_notes;
+mod test_runner;
 mod upgrade;
 mod workloads;
 
@@ -42,7 +40,7 @@ struct CommandLine {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Install what the tests need (when root), build, run every test
+    /// Install what the tests need (when root), build, and run the first tier, the full tier, or tests by name
     Test(test::TestArguments),
     /// Run simulated clusters under faults, one per seed; see `--help` of what it starts
     #[command(disable_help_flag = true)]
@@ -69,19 +67,15 @@ enum Task {
     FuzzDecoders(attack::DecoderArguments),
     /// A Debian package and a tarball with one static program
     Package(package::PackageArguments),
-    /// Formatting, lints, tests, of which none may be skipped: what CI runs; changes nothing
+    /// What CI runs: formatting, lints, and the first two tiers, of which no test may be skipped; changes nothing
     Ci,
     /// Format, and apply what the linter can fix by itself
     Fix,
 }
 
 fn main() -> ExitCode {
-    if let Some(why) = compiler::become_compiler(std::env::args_os()) {
-        eprintln!("xtask: {why}");
-        return ExitCode::FAILURE;
-    }
     let outcome = match CommandLine::parse().task {
-        Task::Test(arguments) => test::run_tests(&arguments, test::Skips::Allowed),
+        Task::Test(arguments) => test::run_tests(&arguments),
         Task::Fuzz(arguments) => fuzz::run_fuzz(&arguments),
         Task::Bench(arguments) => bench::run_bench(&arguments),
         Task::ComposeTest(arguments) => compose::run_compose_test(&arguments),
@@ -94,7 +88,7 @@ fn main() -> ExitCode {
         Task::Lifetime(arguments) => lifetime::run_lifetime(&arguments),
         Task::FuzzDecoders(arguments) => attack::fuzz_decoders(&arguments),
         Task::Package(arguments) => package::run_package(&arguments),
-        Task::Ci => ci(),
+        Task::Ci => test::run_ci(),
         Task::Fix => fix(),
     };
     match outcome {
@@ -106,31 +100,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn ci() -> Result<(), String> {
-    run(cargo().args(["fmt", "--all", "--check"]))?;
-    run(cargo().args([
-        "clippy",
-        "--profile",
-        command::CHECKED,
-        "--workspace",
-        "--all-targets",
-        "--",
-        "-D",
-        "warnings",
-    ]))?;
-    test::run_tests(&test::TestArguments::default(), test::Skips::Fail)
-}
-
 fn fix() -> Result<(), String> {
-    run(cargo().args([
-        "clippy",
-        "--profile",
-        command::CHECKED,
-        "--workspace",
-        "--all-targets",
-        "--fix",
-        "--allow-dirty",
-        "--allow-staged",
-    ]))?;
+    run(test::clippy().args(["--fix", "--allow-dirty", "--allow-staged"]))?;
     run(cargo().args(["fmt", "--all"]))
 }

@@ -1,11 +1,13 @@
 //! Debian packages that the tests and the bench need. Installed when missing and we are root; named otherwise.
 
 use crate::command::{capture, is_installed};
+use crate::test_runner::Tier;
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
 /// A program that must be there, and the package that brings it.
+#[derive(Clone, Copy)]
 struct Tool {
     program: &'static str,
     package: &'static str,
@@ -15,15 +17,13 @@ const fn tool(program: &'static str, package: &'static str) -> Tool {
     Tool { program, package }
 }
 
-const FOR_TESTS: &[Tool] = &[
+const FOR_FIRST_TIER: &[Tool] = &[
     tool("fio", "fio"),
     tool("qemu-img", "qemu-utils"),
     tool("qemu-nbd", "qemu-utils"),
-    tool("qemu-system-x86_64", "qemu-system-x86"),
     tool("fusermount3", "fuse3"),
     tool("ip", "iproute2"),
     tool("iptables", "iptables"),
-    tool("busybox", "busybox-static"),
     tool("mkfs.ext4", "e2fsprogs"),
     tool("mkfs.xfs", "xfsprogs"),
     tool("getfattr", "attr"),
@@ -34,9 +34,7 @@ const FOR_TESTS: &[Tool] = &[
     tool("setpriv", "util-linux"),
     tool("mount", "mount"),
     tool("git", "git"),
-    tool("sqlite3", "sqlite3"),
     tool("tar", "tar"),
-    tool("rsync", "rsync"),
     tool("xz", "xz-utils"),
     tool("zstd", "zstd"),
     tool("bzip2", "bzip2"),
@@ -45,19 +43,29 @@ const FOR_TESTS: &[Tool] = &[
     tool("zip", "zip"),
     tool("unzip", "unzip"),
     tool("cryptsetup", "cryptsetup-bin"),
+];
+
+const FOR_SECOND_TIER: &[Tool] = &[
+    tool("qemu-system-x86_64", "qemu-system-x86"),
+    tool("busybox", "busybox-static"),
     tool("strip", "binutils"),
-    tool("chromium", "chromium"),
-    tool("promtool", "prometheus"),
     tool("systemd-analyze", "systemd"),
     tool("dpkg-deb", "dpkg"),
     tool("ss", "iproute2"),
     tool("nft", "nftables"),
     tool("nbdinfo", "libnbd-bin"),
     tool("iscsi-test-cu", "libiscsi-bin"),
-    tool("iscsiadm", "open-iscsi"),
-    tool("sg_persist", "sg3-utils"),
     tool("openssl", "openssl"),
     tool("nsenter", "util-linux"),
+];
+
+const FOR_FULL_TIER: &[Tool] = &[
+    tool("sqlite3", "sqlite3"),
+    tool("rsync", "rsync"),
+    tool("chromium", "chromium"),
+    tool("promtool", "prometheus"),
+    tool("iscsiadm", "open-iscsi"),
+    tool("sg_persist", "sg3-utils"),
 ];
 
 const FOR_WORKLOADS: &[Tool] = &[
@@ -79,6 +87,7 @@ const FOR_MACHINES: &[Tool] = &[
     tool("systemd-nspawn", "systemd-container"),
     tool("nsenter", "util-linux"),
     tool("dbus-daemon", "dbus"),
+    tool("lintian", "lintian"),
 ];
 
 const FOR_BENCH: &[Tool] =
@@ -97,9 +106,11 @@ const FOR_CEPH: &[Tool] =
 const FOR_SNAPSHOT_PEERS: &[Tool] =
     &[tool("/usr/lib/x86_64-linux-gnu/qemu/block-rbd.so", "qemu-block-extra"), tool("zpool", "zfs-fuse")];
 
-/// What `cargo xtask test` needs.
-pub fn ensure_for_tests() -> Result<(), String> {
-    ensure(FOR_TESTS)
+/// What the tests up to this tier need.
+pub fn ensure_for_tier(tier: Tier) -> Result<(), String> {
+    let tiers = [(Tier::First, FOR_FIRST_TIER), (Tier::Second, FOR_SECOND_TIER), (Tier::Full, FOR_FULL_TIER)];
+    let needed = tiers.into_iter().filter(|(own, _)| *own <= tier);
+    ensure(&needed.flat_map(|(_, tools)| tools.iter().copied()).collect::<Vec<_>>())
 }
 
 /// What `cargo xtask workloads` needs beyond that.
@@ -346,7 +357,7 @@ Description: x
     #[test]
     fn a_newer_qemu_utils_steps_back_instead_of_being_removed() {
         if !is_installed("apt-get") {
-            eprintln!("SKIPPED: this machine has no apt");
+            weft_types::test_notes::skipped("this machine has no apt");
             return;
         }
         let root = tempfile::tempdir().unwrap();
@@ -365,7 +376,7 @@ Description: x
     #[test]
     fn what_apt_cannot_bring_is_said() {
         if !is_installed("apt-get") {
-            eprintln!("SKIPPED: this machine has no apt");
+            weft_types::test_notes::skipped("this machine has no apt");
             return;
         }
         let root = tempfile::tempdir().unwrap();

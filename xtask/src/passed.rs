@@ -1,159 +1,53 @@
-//! `target/passed`: on which tree the whole test command last passed.
-//!
-//! One line, the id of the tree of the commit (`git rev-parse HEAD^{tree}`), so that anybody can see whether what is handed
-//! in is what was tested. Guarantees: it is written only by a run of everything that passed and found every tracked file as
-//! committed, before and after; any other run takes the note of its tree away.
+//! `target/passed`: the id of the git tree on which `.ci/run` last passed, so that anybody can check that what is submitted was tested.
 
 use crate::command::capture;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
-const NOTE: &str = "passed";
-
-/// What a run of the tests was.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Run {
-    PassedWhole,
-    /// Some tests were left out, or one failed.
-    Less,
-}
-
-/// The tree at the beginning of a run.
-pub struct Tree {
-    repository: PathBuf,
-    note: PathBuf,
-    before: Result<Found, String>,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-struct Found {
-    id: String,
-    /// Tracked files that differ from the commit.
-    changed: String,
-}
-
-impl Tree {
-    pub fn look(repository: &Path, target: &Path) -> Self {
-        let before = look(repository);
-        Self { repository: repository.to_owned(), note: target.join(NOTE), before }
-    }
-
-    /// Writes the note or takes it away; the sentence says which.
-    ///
-    /// # Errors
-    /// When the note cannot be changed.
-    pub fn note(self, run: Run) -> Result<String, String> {
-        let before = match self.before {
-            Ok(found) => found,
-            Err(why) => return Ok(format!("no note of what was tested: git does not tell the tree ({why})")),
-        };
-        let failed = |error: std::io::Error| format!("{}: {error}", self.note.display());
-        let after = look(&self.repository);
-        let is_clean = before.changed.is_empty() && after.as_ref() == Ok(&before);
-        if run == Run::PassedWhole && is_clean {
-            if let Some(directory) = self.note.parent() {
-                fs::create_dir_all(directory).map_err(failed)?;
-            }
-            fs::write(&self.note, format!("{}\n", before.id)).map_err(failed)?;
-            return Ok(format!("{} names the tree that passed: {}", self.note.display(), before.id));
-        }
-        let noted = fs::read_to_string(&self.note).unwrap_or_default();
-        let is_of_this = |found: &Found| found.id == noted.trim();
-        // One that was noted with other files in place proves nothing against this run, so it goes only with its own tree.
-        if is_of_this(&before) || after.as_ref().is_ok_and(is_of_this) {
-            fs::remove_file(&self.note).map_err(failed)?;
-        }
-        let why = match run {
-            Run::Less => "not every test ran and passed",
-            Run::PassedWhole => "tracked files differ from the commit, or changed meanwhile",
-        };
-        Ok(format!("no note of what was tested: {why}"))
+/// Runs `tests`, and leaves `note` only if they passed with every tracked file as committed, before and after.
+pub fn noting(repository: &Path, note: &Path, tests: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
+    // There may be none.
+    let _ = fs::remove_file(note);
+    let before = clean_tree(repository);
+    tests()?;
+    match before.filter(|tree| clean_tree(repository).as_ref() == Some(tree)) {
+        Some(tree) => fs::write(note, tree).map_err(|error| format!("{}: {error}", note.display())),
+        None => Ok(()),
     }
 }
 
-/// git on this repository, also when a hook of another one runs us.
-fn git_in(repository: &Path) -> Command {
+fn git(repository: &Path, words: &[&str]) -> Option<Vec<u8>> {
     let mut git = Command::new("git");
-    git.arg("-C").arg(repository);
-    for variable in ["GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE"] {
-        git.env_remove(variable);
-    }
-    git
+    // A git hook of another repository sets these.
+    git.env_remove("GIT_DIR").env_remove("GIT_WORK_TREE").env_remove("GIT_INDEX_FILE");
+    Some(capture(git.arg("-C").arg(repository).args(words)).ok()?.stdout)
 }
 
-fn look(repository: &Path) -> Result<Found, String> {
-    let git = |words: &[&str]| {
-        let output = capture(git_in(repository).args(words))?;
-        Ok::<_, String>(String::from_utf8_lossy(&output.stdout).trim().to_owned())
-    };
-    let id = git(&["rev-parse", "--verify", "HEAD^{tree}"])?;
-    Ok(Found { id, changed: git(&["status", "--porcelain", "--untracked-files=no"])? })
+fn clean_tree(repository: &Path) -> Option<Vec<u8>> {
+    let is_clean = git(repository, &["status", "--porcelain", "--untracked-files=no"])?.is_empty();
+    git(repository, &["rev-parse", "--verify", "HEAD^{tree}"]).filter(|_| is_clean)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    struct Repository(tempfile::TempDir);
-
-    impl Repository {
-        fn new() -> Self {
-            let repository = Self(tempfile::tempdir().unwrap());
-            repository.git(&["init", "-q"]);
-            repository.commit("one");
-            repository
-        }
-
-        fn git(&self, words: &[&str]) {
-            let who = ["-c", "user.name=a", "-c", "user.email=a@example.org", "-c", "commit.gpgsign=false"];
-            capture(git_in(self.0.path()).args(who).args(words)).unwrap();
-        }
-
-        fn write(&self, text: &str) {
-            fs::write(self.0.path().join("file"), text).unwrap();
-        }
-
-        fn commit(&self, text: &str) {
-            self.write(text);
-            self.git(&["add", "file"]);
-            self.git(&["commit", "-q", "-m", text]);
-        }
-
-        /// A run during which `meanwhile` happens; the note after it.
-        fn run(&self, run: Run, meanwhile: impl FnOnce()) -> Option<String> {
-            let target = self.0.path().join("target");
-            let tree = Tree::look(self.0.path(), &target);
-            meanwhile();
-            let said = tree.note(run).unwrap();
-            let note = fs::read_to_string(target.join(NOTE)).ok();
-            assert_eq!(said.starts_with("no note"), run == Run::Less || note.is_none(), "{said}");
-            note
-        }
-    }
-
     #[test]
-    fn only_a_whole_run_on_committed_files_is_noted_and_any_other_takes_the_note_of_its_tree_away() {
-        let repository = Repository::new();
-        let note = repository.run(Run::PassedWhole, || {}).unwrap();
-        assert!(note.trim().len() >= 40 && note.ends_with('\n'), "{note:?}");
-        assert_eq!(repository.run(Run::Less, || {}), None);
-        assert_eq!(repository.run(Run::PassedWhole, || repository.write("changed meanwhile")), None);
-        assert_eq!(repository.run(Run::PassedWhole, || {}), None, "a file differs from the commit");
-        repository.write("one");
-        fs::write(repository.0.path().join("untracked"), "x").unwrap();
-        assert_eq!(repository.run(Run::PassedWhole, || {}), Some(note.clone()));
-        // The note of another tree is as true as before.
-        repository.commit("two");
-        assert_eq!(repository.run(Run::Less, || {}), Some(note.clone()));
-        assert_ne!(repository.run(Run::PassedWhole, || {}), Some(note));
-    }
-
-    #[test]
-    fn without_git_it_says_so_and_passes() {
+    fn only_a_passing_run_on_committed_files_is_noted() {
         let directory = tempfile::tempdir().unwrap();
-        let said = Tree::look(directory.path(), directory.path()).note(Run::PassedWhole).unwrap();
-        assert!(said.contains("git does not tell"), "{said}");
-        assert!(!directory.path().join(NOTE).exists());
+        let (repository, note) = (directory.path(), directory.path().join("passed"));
+        let is_noted =
+            |tests: &dyn Fn() -> Result<(), String>| (noting(repository, &note, tests).is_ok(), note.exists());
+        let write = |text| fs::write(repository.join("file"), text).map_err(|error| error.to_string());
+        assert_eq!(is_noted(&|| write("one")), (true, false), "without git");
+        let commit = "-c user.name=a -c user.email=a@example.org -c commit.gpgsign=false commit -qm one";
+        for words in ["init -q", "add file", commit] {
+            git(repository, &words.split(' ').collect::<Vec<_>>()).unwrap();
+        }
+        assert_eq!(is_noted(&|| Ok(())), (true, true));
+        assert_eq!(is_noted(&|| Err("a test failed".to_owned())), (false, false));
+        assert_eq!(is_noted(&|| write("changed meanwhile")), (true, false));
+        assert_eq!(is_noted(&|| write("one")), (true, false), "it was changed before");
     }
 }

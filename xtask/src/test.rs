@@ -1,242 +1,220 @@
-//! `cargo xtask test`: every test there is. What failed, and the count, come at the very end.
+//! The three tiers of tests: `cargo xtask test`, `cargo xtask ci` and `cargo xtask test --full` (docs/internals/TESTING.md).
 //!
-//! Tests in `tests` directories start clusters and wait for most of their time: for leases to end, for guests, for disks. Meanwhile the unit
-//! tests are built and the simulator runs, with what they leave of the processors. Guarantees: beside a test program whose timing matters there is one other at
-//! most, and nothing else that would not give way.
+//! No cluster competes with the compiler. After a failed phase the others still run, unless it was a lint or the build.
 
 use crate::command::{CHECKED, cargo, checked_weft, run, target_directory, workspace};
-use crate::compiler::{EXAMPLE, compile_tests_that_wait_quickly};
-use crate::compose::{self, Composed};
-use crate::lanes::{Aside, run_side_by_side};
-use crate::packages;
-use crate::passed::{Run, Tree};
-use crate::posix_suite;
-use crate::test_output::TestOutput;
-use crate::test_programs::{Share, TestProgram, Told, build};
+use crate::fuzz::{self, FuzzArguments};
+use crate::jepsen::{JepsenArguments, run_jepsen};
+use crate::lifetime::{LifetimeArguments, run_lifetime};
+use crate::phases::Phases;
+use crate::test_notes::{self, NotesFile};
+use crate::test_runner::{ALL_FEATURES, Build, Tier, has_nextest, require_nextest};
+use crate::{compose, packages, passed, planted_bugs, posix_suite};
 use clap::Args;
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::mpsc::{self, SyncSender};
-use std::thread::JoinHandle;
-use std::time::Instant;
+use std::time::SystemTime;
 
-/// Test programs named at the end as the slowest.
-const SLOWEST: usize = 12;
-/// Unit tests wait for timers and disks too.
-const UNIT_TEST_THREADS: (&str, &str) = ("RUST_TEST_THREADS", "6");
-/// The tests that need the suites of `posix_suite`.
-const POSIX_TESTS: [&str; 2] = ["pjdfstest", "gateways"];
-const SIMULATOR: &str = "weft-sim";
-const SIMULATOR_LIBRARY: &str = "weft_sim";
-/// The simulator's tests plant every bug. Everything is built with room for them, so that it is built once: what is released has none, and
-/// nothing plants one in a program that runs by itself.
-pub const WITH_PLANTED_BUGS: [&str; 2] = ["--features", "weft-sim/mutants"];
+/// As in `weft_types::time_limits`.
+pub const TIME_LIMITS_VARIABLE: &str = "WEFT_TIME_LIMITS";
+const JEPSEN_SECONDS: u64 = 60;
+const LOWEST_PRIORITY: i32 = 19;
+const SIMULATOR_TESTS: [&str; 5] = ["--workspace", "--features", ALL_FEATURES, "--test", "full_tier"];
 
-#[derive(Args, Default)]
+// Filtersets of nextest.
+const SIMULATOR: &str = "package(weft-sim)";
+const CLUSTERS: &str = "(binary_id(weft-tests::cluster) | binary_id(weft-jepsen::lifetime))";
+const SECOND_TIER: &str = "test(second_tier::)";
+const FULL_TIER: &str = "test(full_tier::)";
+
+#[derive(Args)]
 pub struct TestArguments {
-    /// Only tests whose name contains this
-    filter: Option<String>,
-    /// Only this package
+    /// Only tests whose name contains this, of any tier
+    name: Option<String>,
+    /// Only the tests of this package, of any tier
     #[arg(long, short)]
     package: Option<String>,
+    /// The full tier: an optimised program, time limits, fresh seeds. With NAME: those cluster tests, run in that way
+    #[arg(long, conflicts_with = "package")]
+    full: bool,
+    /// Fresh seeds for the simulator in the full tier
+    #[arg(long, default_value_t = 200, requires = "full")]
+    seeds: u64,
+    /// Minutes for which the full tier starts new clusters of the lifetime test
+    #[arg(long, default_value_t = 5, requires = "full")]
+    lifetime_minutes: u64,
 }
 
-impl TestArguments {
-    const fn leave_nothing_out(&self) -> bool {
-        self.filter.is_none() && self.package.is_none()
-    }
-}
-
-/// What becomes of a test that cannot run on this machine.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Skips {
-    Allowed,
-    /// For CI, which has to run everything.
-    Fail,
-}
-
-pub fn run_tests(arguments: &TestArguments, skips: Skips) -> Result<(), String> {
-    let tree = Tree::look(&workspace(), &target_directory());
-    let outcome = run_and_report(arguments).and_then(|output| judge(&output, skips));
-    let passed_whole = outcome == Ok(Run::PassedWhole) && arguments.leave_nothing_out();
-    eprintln!("{}", tree.note(if passed_whole { Run::PassedWhole } else { Run::Less })?);
-    outcome.map(drop)
-}
-
-fn judge(output: &TestOutput, skips: Skips) -> Result<Run, String> {
-    match (output.count.failed, output.skipped.len(), skips) {
-        (0, 0, _) => Ok(Run::PassedWhole),
-        (0, _, Skips::Allowed) => Ok(Run::Less),
-        (0, skipped, Skips::Fail) => Err(format!("CI has to run every test, and {skipped} could not run: see above")),
-        _ => Err("not all tests passed".to_owned()),
-    }
-}
-
-fn run_and_report(arguments: &TestArguments) -> Result<TestOutput, String> {
-    let began = Instant::now();
-    // The compiler needs none of them.
-    let packages = std::thread::spawn(packages::ensure_for_tests);
-    build_programs()?;
-    packages.join().map_err(|_| "the installation of packages panicked".to_owned())??;
-    let mut told = Told { environment: vec![("WEFT_BIN", checked_weft())], filter: arguments.filter.clone() };
-    let mut output = TestOutput::default();
-    if arguments.leave_nothing_out() {
-        run_everything(&mut told, &mut output)?;
-        check_planted_bugs(&mut output);
+pub fn run_tests(arguments: &TestArguments) -> Result<(), String> {
+    let mut run = TestRun::new()?;
+    if arguments.name.is_some() || arguments.package.is_some() {
+        run.selected(arguments)?;
+    } else if arguments.full {
+        require_nextest()?;
+        run.full_tier(arguments);
     } else {
-        told.environment.extend(posix_suite::ensure(Share::Full));
-        let programs = build(&selection(arguments), Share::Full)?;
-        run_one_by_one(&programs, &told, &mut output)?;
+        run.first_tier();
     }
-    eprintln!("{} ignored; took {} s", output.count.ignored, began.elapsed().as_secs());
-    report_slowest(&output);
-    report_failures(&output);
-    output.skipped.iter().for_each(|skipped| println!("skipped: {skipped}"));
-    let skipped = if output.skipped.is_empty() { String::new() } else { format!(", {} skipped", output.skipped.len()) };
-    println!("{} passed, {} failed{skipped}", output.count.passed, output.count.failed);
-    Ok(output)
+    run.notes.read()?.skipped.iter().for_each(|skipped| println!("skipped: {skipped}"));
+    run.phases.report()
 }
 
-/// Builds what tests run. Always for the whole workspace: what all of it needs of a library is built once.
-///
-/// # Errors
-/// When it does not compile.
-pub fn build_programs() -> Result<(), String> {
-    let programs = ["--bin", "weft", "--example", EXAMPLE];
+pub fn run_ci() -> Result<(), String> {
+    require_nextest()?;
+    passed::noting(&workspace(), &target_directory().join("passed"), || {
+        let mut test_run = TestRun::new()?;
+        let is_clean = test_run.phases.run("format", || run(cargo().args(["fmt", "--all", "--check"])))
+            && test_run.phases.run("clippy", || run(clippy().args(["--", "-D", "warnings"])));
+        if is_clean && test_run.first_tier() {
+            test_run.second_tier();
+        }
+        test_run.phases.report()
+    })
+}
+
+/// In the profile of the tests, which then reuse its macros and build scripts.
+pub fn clippy() -> Command {
     let mut command = cargo();
-    command.args(["build", "--profile", CHECKED, "--workspace"]).args(programs).args(WITH_PLANTED_BUGS);
-    compile_tests_that_wait_quickly(&mut command);
-    run(&mut command)
+    command.args(["clippy", "--profile", "test", "--workspace", "--all-targets", "--features", ALL_FEATURES]);
+    command
 }
 
-fn selection(arguments: &TestArguments) -> Vec<&str> {
-    // No documentation tests: there are none that run, and looking for them takes half a minute.
-    let mut selection = vec!["--tests"];
-    match arguments.package.as_deref() {
-        Some(package) => selection.extend(["--package", package]),
-        None => selection.push("--workspace"),
+struct TestRun {
+    phases: Phases,
+    notes: NotesFile,
+    /// For every test.
+    environment: Vec<(&'static str, PathBuf)>,
+}
+
+impl TestRun {
+    fn new() -> Result<Self, String> {
+        let notes = NotesFile::create()?;
+        let environment = vec![(test_notes::FILE_VARIABLE, notes.0.clone())];
+        Ok(Self { phases: Phases::new(), notes, environment })
     }
-    if arguments.package.as_deref().is_none_or(|package| package == SIMULATOR) {
-        selection.extend(WITH_PLANTED_BUGS);
+
+    /// Installs the packages of a tier while `build` compiles.
+    fn prepare(&mut self, name: &'static str, tier: Tier, build: impl FnOnce() -> Result<(), String>) -> bool {
+        let environment = &mut self.environment;
+        self.phases.run(name, || {
+            let packages = std::thread::spawn(move || packages::ensure_for_tier(tier));
+            let built = build();
+            if built.is_ok() && tier > Tier::First {
+                environment.extend(posix_suite::ensure());
+            }
+            packages.join().map_err(|_| "the installation of packages panicked".to_owned())?.and(built)
+        })
     }
-    selection
-}
 
-fn run_everything(told: &mut Told, output: &mut TestOutput) -> Result<(), String> {
-    let clusters = build(&[&["--workspace", "--test", "*"], &WITH_PLANTED_BUGS[..]].concat(), Share::Full)?;
-    let (posix, clusters): (Vec<_>, Vec<_>) =
-        clusters.into_iter().partition(|program| POSIX_TESTS.contains(&program.name.as_str()));
-    // What the compiler wrote is written back now, not while the first tests wait for their fsyncs.
-    run(&mut Command::new("sync"))?;
-    let (built, is_built) = mpsc::sync_channel(1);
-    let beside = std::thread::spawn({
-        let told = told.clone();
-        let ran = clusters.iter().chain(&posix).map(|program| program.source.clone()).collect();
-        move || build_and_simulate(&ran, &told, &built)
-    });
-    run_side_by_side(&clusters, told, output)?;
-    // Without an answer it has failed, and says why when it is joined.
-    let Ok(left) = is_built.recv() else { return ended(beside).map(|_| ()) };
-    told.environment.extend(left.posix_suite);
-    // Whatever is left waits for most of its time, too, and minds no company.
-    let last = std::thread::spawn({
-        let told = told.clone();
-        move || run_aside(&posix, &told, Share::Full)
-    });
-    told.environment.push((UNIT_TEST_THREADS.0, UNIT_TEST_THREADS.1.into()));
-    run_one_by_one(&left.programs, told, output)?;
-    ended(last)?.tell(output);
-    // Its nodes fill three journals of full size. Beside that a sync can take longer than a lease.
-    run_compose(output);
-    ended(beside)?.tell(output);
-    Ok(())
-}
+    fn test(&mut self, name: &'static str, command: &mut Command) -> bool {
+        command.envs(self.environment.iter().cloned());
+        self.phases
+            .run(name, || run(command).map_err(|_| "not all tests passed; the output above names them".to_owned()))
+    }
 
-fn ended(beside: JoinHandle<Result<Aside, String>>) -> Result<Aside, String> {
-    beside.join().map_err(|_| "what ran beside other tests panicked".to_owned())?
-}
+    /// Returns whether it could be built.
+    fn first_tier(&mut self) -> bool {
+        if !self.prepare("packages and build", Tier::First, || Build::Quick.programs()) {
+            return false;
+        }
+        if has_nextest() {
+            let later = format!("{SECOND_TIER} - {FULL_TIER}");
+            self.test("tests of the crates", &mut Build::Quick.nextest(&format!("all() - {CLUSTERS} - {later}")));
+            self.test("clusters of the first tier", &mut Build::Quick.nextest(&format!("{CLUSTERS} - {later}")));
+        } else {
+            let later = ["--skip", "second_tier::", "--skip", "full_tier::"];
+            self.test("tests of the crates, and clusters", Build::Quick.cargo_test().args(later));
+        }
+        true
+    }
 
-/// What was built and is still to be run.
-struct Left {
-    programs: Vec<TestProgram>,
-    posix_suite: Vec<(&'static str, PathBuf)>,
-}
+    fn second_tier(&mut self) {
+        let build = Build::WithSimulator;
+        if !self.prepare("packages and build of the second tier", Tier::Second, || build.programs()) {
+            return;
+        }
+        self.test("simulator", &mut build.nextest(&format!("{SIMULATOR} - {FULL_TIER}")));
+        self.test("clusters of the second tier", &mut build.nextest(&format!("{SECOND_TIER} - {FULL_TIER}")));
+        self.phases.run("no test skipped, and every planted bug caught", || {
+            let (notes, list) = (self.notes.read()?, target_directory().join("planted-bugs.txt"));
+            notes.require_no_skip()?;
+            let count = planted_bugs::check(&notes.catches, &workspace(), &list)?;
+            println!("{count} planted bugs, each caught by a test: {}", list.display());
+            Ok(())
+        });
+    }
 
-fn run_compose(output: &mut TestOutput) {
-    match compose::run_with_tests(&checked_weft()) {
-        Ok(Composed::Passed) => output.count.passed += 1,
-        Ok(Composed::NoEngine(why)) => output.skipped.push(format!("xtask compose-test: {why}")),
-        Err(why) => output.fail("xtask compose-test", &why),
+    fn full_tier(&mut self, arguments: &TestArguments) {
+        let build = || {
+            Build::Quick.programs()?;
+            Build::Checked.programs()?;
+            run(cargo().arg("build").args(SIMULATOR_TESTS).args(["--profile", CHECKED]))
+        };
+        if !self.prepare("packages and build", Tier::Full, build) {
+            return;
+        }
+        let seed = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs());
+        let seeds = arguments.seeds;
+        let simulator = std::thread::spawn(move || simulate_on_idle_processors(seed, seeds));
+
+        self.environment.push((TIME_LIMITS_VARIABLE, "1".into()));
+        self.test("tests of the crates, with time limits", &mut Build::Quick.nextest(&format!("all() - {CLUSTERS}")));
+        self.test("clusters of all tiers, with time limits", &mut Build::Checked.nextest(CLUSTERS));
+        self.phases.run("docker-compose.yml", || compose::run_with(&checked_weft()));
+        self.phases.run("jepsen", || run_jepsen(&JepsenArguments { seconds: JEPSEN_SECONDS, seed }));
+        // An even seed begins on an earlier release.
+        let lifetime = LifetimeArguments::from_seed(seed & !1, arguments.lifetime_minutes);
+        self.phases.run("lifetime", || run_lifetime(&lifetime));
+        self.phases.run("no test skipped", || self.notes.read()?.require_no_skip());
+        self.phases.extend(simulator.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+    }
+
+    fn selected(&mut self, TestArguments { name, package, full, .. }: &TestArguments) -> Result<(), String> {
+        let build = if *full { Build::Checked } else { Build::WithSimulator };
+        if *full {
+            self.environment.push((TIME_LIMITS_VARIABLE, "1".into()));
+        }
+        let mut command = if has_nextest() || package.is_some() {
+            require_nextest()?;
+            let mut command = build.nextest(&format!("package({})", package.as_deref().unwrap_or("*")));
+            command.args(name.is_some().then_some("--success-output=final")).arg("--");
+            command
+        } else {
+            let mut command = build.cargo_test();
+            command.arg("--show-output");
+            command
+        };
+        if self.prepare("packages and build", Tier::Full, || build.programs()) {
+            self.test("selected tests", command.args(name));
+        }
+        Ok(())
     }
 }
 
-fn check_planted_bugs(output: &mut TestOutput) {
-    let list = target_directory().join("planted-bugs.txt");
-    match output.catches.check(&workspace(), &list) {
-        Ok(count) => println!("{count} planted bugs, each caught by a test: {}", list.display()),
-        // Their tests may be among those that could not run.
-        Err(why) if !output.skipped.is_empty() => output.skipped.push(format!("planted bugs: {why}")),
-        Err(why) => output.fail("planted bugs", &why),
-    }
+fn simulator_tests() -> Command {
+    let mut command = cargo();
+    command.args(["nextest", "run", "--cargo-profile", CHECKED]).args(SIMULATOR_TESTS);
+    command.args(["--profile", "long", "--no-capture"]);
+    command
 }
 
-fn run_aside(programs: &[TestProgram], told: &Told, share: Share) -> Result<Aside, String> {
-    let mut aside = Aside::default();
-    programs.iter().try_for_each(|program| aside.run(program, told, share))?;
-    Ok(aside)
-}
-
-/// Whatever has tests and is not among those that `ran`.
-fn build_and_simulate(ran: &BTreeSet<String>, told: &Told, built: &SyncSender<Left>) -> Result<Aside, String> {
-    let mut programs = build(&[&["--workspace", "--tests"], &WITH_PLANTED_BUGS[..]].concat(), Share::Idle)?;
-    programs.retain(|program| !ran.contains(&program.source));
-    let (simulator, programs) =
-        programs.into_iter().partition::<Vec<_>, _>(|program| program.name == SIMULATOR_LIBRARY);
-    // Who no longer waits has failed himself.
-    let _ = built.send(Left { programs, posix_suite: posix_suite::ensure(Share::Idle) });
-    run_aside(&simulator, told, Share::Idle)
-}
-
-fn run_one_by_one(programs: &[TestProgram], told: &Told, output: &mut TestOutput) -> Result<(), String> {
-    programs.iter().try_for_each(|program| program.run(told, Share::Full, output, |line| println!("{line}")))
-}
-
-fn report_slowest(output: &TestOutput) {
-    let mut ran: Vec<_> = output.ran.iter().collect();
-    ran.sort_by(|a, b| b.seconds.total_cmp(&a.seconds));
-    for program in ran.iter().take(SLOWEST) {
-        eprintln!("{:7.1} s  {}", program.seconds, program.program);
-    }
-}
-
-fn report_failures(output: &TestOutput) {
-    for failure in &output.failures {
-        println!("\n==== failed: {} {} ====", failure.program, failure.test);
-        failure.output.iter().for_each(|line| println!("{line}"));
-    }
-    if !output.failures.is_empty() {
-        println!("\nfailed tests:");
-    }
-    for failure in &output.failures {
-        let test = if failure.test.is_empty() { "(the program as a whole)" } else { &failure.test };
-        println!("  {}: {test}", failure.program);
-        failure.why.iter().for_each(|line| println!("      {line}"));
-    }
+/// The simulator reads no clock, so it can use the processor time that the clusters leave.
+fn simulate_on_idle_processors(first_seed: u64, seeds: u64) -> Phases {
+    // On Linux this lowers the priority of this thread alone, and of what it starts. If it is refused, the tests still hold.
+    let _ = rustix::process::nice(LOWEST_PRIORITY);
+    let jobs = std::thread::available_parallelism().map_or(1, usize::from);
+    let words = format!("--seed {first_seed} --seeds {seeds} --jobs {jobs} --keep-going");
+    let fresh = FuzzArguments { arguments: words.split(' ').map(str::to_owned).collect() };
+    let mut phases = Phases::new();
+    phases.run("beside those, simulator: fresh seeds", || fuzz::run_fuzz(&fresh));
+    phases.run("beside those, simulator: coverage and planted bugs", || run(&mut simulator_tests()));
+    phases
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-
     #[test]
-    fn a_skipped_test_fails_ci_and_nothing_else() {
-        let mut output = TestOutput::default();
-        assert_eq!(judge(&output, Skips::Fail), Ok(Run::PassedWhole));
-        output.skipped.push("a.rs: no root".to_owned());
-        assert_eq!(judge(&output, Skips::Allowed), Ok(Run::Less));
-        assert!(judge(&output, Skips::Fail).is_err());
-        output.fail("b.rs", "it panicked");
-        assert!(judge(&output, Skips::Allowed).is_err());
+    fn the_full_tier_sets_the_variable_that_enforces_time_limits() {
+        assert_eq!(super::TIME_LIMITS_VARIABLE, weft_types::time_limits::ENFORCE_VARIABLE);
     }
 }

@@ -41,5 +41,7 @@ pub fn build(commit: &str) -> Result<PathBuf, String> {
 fn build_in(source: &Path) -> Result<(), String> {
     let mut command = cargo();
     command.current_dir(source).env("CARGO_TARGET_DIR", source.join("target"));
+    // Earlier releases optimise this profile for speed, which takes twice as long to compile.
+    command.env("CARGO_PROFILE_CHECKED_OPT_LEVEL", "s");
     run(command.args(["build", "--profile", CHECKED, "--package", "weft-cli"]))
 }

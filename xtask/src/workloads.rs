@@ -1,5 +1,5 @@
-//! `cargo xtask workloads`: big programs on a mount, under the worst that may happen to them. Minutes each, so not part of
-//! `cargo xtask test`.
+//! `cargo xtask workloads`: big programs on a mount, under the worst that may happen to them. Minutes each, so in no
+//! tier of `cargo xtask test`.
 //!
 //! Responsible for: bringing the programs and the source of the project, and naming them to the tests (`postgres` and
 //! `real_project` in `tests/tests`). Guarantees: nothing but apt's repositories is asked, and apt's own settings and lists
@@ -83,7 +83,7 @@ pub fn run_workloads(arguments: &WorkloadArguments) -> Result<(), String> {
         run_ignored(&["snapshots_for_ever"], "", &[])?;
     }
     if wanted(Workload::Gateways) {
-        let suites = crate::posix_suite::ensure(crate::test_programs::Share::Full);
+        let suites = crate::posix_suite::ensure();
         let suites: Vec<_> = suites.iter().map(|(variable, program)| (*variable, program.as_os_str())).collect();
         ["libiscsi", "failover"].into_iter().try_for_each(|part| run_ignored(&["gateways"], part, &suites))?;
     }

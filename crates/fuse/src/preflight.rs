@@ -57,7 +57,7 @@ mod tests {
     fn a_mountpoint_that_is_a_file_is_refused_with_a_sentence() {
         // Without the rights or the device another sentence comes first.
         if !rustix::process::geteuid().is_root() || !Path::new("/dev/fuse").exists() {
-            eprintln!("SKIPPED: the check of a mount point needs root and /dev/fuse");
+            weft_types::test_notes::skipped("the check of a mount point needs root and /dev/fuse");
             return;
         }
         let error = check(Path::new("/proc/version")).unwrap_err();

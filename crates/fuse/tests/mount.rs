@@ -39,7 +39,7 @@ impl Drop for Mount {
 
 fn cluster() -> Option<FakeCluster> {
     if !rustix::process::geteuid().is_root() || !Path::new("/dev/fuse").exists() {
-        eprintln!("SKIPPED: mounting needs root and /dev/fuse");
+        weft_types::test_notes::skipped("mounting needs root and /dev/fuse");
         return None;
     }
     Some(FakeCluster::new("vms", ChunkSize::DEFAULT, 16))

@@ -1,4 +1,4 @@
-//! Dirty maps, the requests that no well-behaved client sends, and the decoders with wrong bytes. `tests/tests/gateway_nbd.rs` has real clients.
+//! Dirty maps, the requests that no well-behaved client sends, and the decoders with wrong bytes. The cluster test `gateways::nbd` has real clients.
 
 use crate::Server;
 use crate::dirty::DirtyMap;

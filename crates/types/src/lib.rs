@@ -31,7 +31,9 @@ pub mod quota;
 pub mod released;
 pub mod session_kind;
 pub mod shard;
+pub mod test_notes;
 pub mod time;
+pub mod time_limits;
 
 pub use attributes::{Attributes, FileKind, Timestamp};
 pub use checksum::{BlockHash, block_hash};

@@ -1,17 +1,5 @@
 //! Planted bugs: each drops one safety rule of a crate, and a test has to notice.
 
-/// When this variable is set, a test prints each bug that it plants. The test command uses that to find bugs without a test.
-pub const ANNOUNCE_VARIABLE: &str = "WEFT_ANNOUNCE_PLANTED";
-/// Begins such a line. The file that defines the bug and its name follow.
-pub const ANNOUNCEMENT: &str = "PLANTED: ";
-
-#[doc(hidden)]
-pub fn announce(file: &str, bug: &dyn std::fmt::Debug) {
-    if std::env::var_os(ANNOUNCE_VARIABLE).is_some() {
-        println!("{ANNOUNCEMENT}{file} {bug:?}");
-    }
-}
-
 /// Makes `Mutant`, the planted bugs of a crate by the rules that they drop, and the switch for them: `planted(bug)` at the rule itself, and
 /// `plant` for tests. One is on at a time, for the current thread. Without the feature `mutants` of the crate (and outside of its tests)
 /// `planted` is constant, and the compiler removes every trace.
@@ -47,7 +35,7 @@ macro_rules! planted_bugs {
             /// Plants a bug on this thread, or removes it.
             pub fn plant(mutant: Option<Mutant>) {
                 if let Some(mutant) = mutant.filter(|mutant| !planted(*mutant)) {
-                    $crate::planted::announce(file!(), &mutant);
+                    $crate::test_notes::planted(file!(), &mutant);
                 }
                 ACTIVE.set(mutant);
             }

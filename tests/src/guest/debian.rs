@@ -14,7 +14,8 @@ pub fn install(tree: &Path) {
     let package = std::env::var_os("WEFT_PACKAGE").expect("WEFT_PACKAGE names the package");
     let _ = run(Command::new("cp").arg("-a").arg(isolation::outside(debian)).arg(tree));
     fs::copy(package, tree.join("root/weft.deb")).unwrap();
-    eprint!("{}", run(Command::new("chroot").arg(tree).args(["dpkg", "-i", "/root/weft.deb"])));
+    let apt = ["apt-get", "install", "-y", "--no-install-recommends", "/root/weft.deb"];
+    eprint!("{}", isolation::outside(|| run(Command::new("chroot").arg(tree).args(apt))));
 }
 
 /// A machine that was installed and never had a Weft.
@@ -29,6 +30,9 @@ fn debian() -> PathBuf {
         let _ = run(command.args(["--variant=minbase", packages, RELEASE]).arg(&begun));
         let qemu = "apt-get install -y --no-install-recommends qemu-system-x86 qemu-utils && apt-get clean";
         let _ = run(Command::new("chroot").arg(&begun).args(["sh", "-c", qemu]));
+        // Not installed, for the package has to bring it. Fetched now, for the mirror drops the version that these lists name.
+        let fetch = ["apt-get", "install", "-y", "--no-install-recommends", "--download-only", "ca-certificates"];
+        let _ = run(Command::new("chroot").arg(&begun).args(fetch));
         fs::rename(begun, &tree).unwrap();
     }
     tree

@@ -4,7 +4,7 @@ use super::fio::Jobs;
 use super::runs::{Summary, ruled};
 use super::weft::DevCluster;
 use crate::command::{CHECKED, capture, cargo, run, target_directory};
-use crate::test::WITH_PLANTED_BUGS;
+use crate::test_runner::ALL_FEATURES;
 use serde::Serialize;
 use std::fs::{self, File};
 use std::io;
@@ -169,7 +169,7 @@ impl Scale<'_> {
 fn build_filler() -> Result<PathBuf, String> {
     run(cargo()
         .args(["build", "--quiet", "--profile", CHECKED, "--workspace", "--example", FILLER])
-        .args(WITH_PLANTED_BUGS))?;
+        .args(["--features", ALL_FEATURES]))?;
     Ok(target_directory().join(CHECKED).join("examples").join(FILLER))
 }
 

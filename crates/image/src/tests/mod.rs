@@ -23,7 +23,7 @@ impl Bench {
     fn with(programs: &[&str]) -> Option<Self> {
         let is_installed = |program: &&str| Command::new(program).arg("--help").output().is_ok();
         if let Some(missing) = ["qemu-img", "qemu-nbd"].iter().chain(programs).find(|program| !is_installed(program)) {
-            eprintln!("SKIPPED: {missing} is not installed");
+            weft_types::test_notes::skipped(&format!("{missing} is not installed"));
             return None;
         }
         let bench = Self { directory: tempfile::tempdir().unwrap(), disk: partitioned_disk() };

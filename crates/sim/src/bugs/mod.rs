@@ -1,6 +1,6 @@
 //! The planted bugs of the crates that run in the simulator, and planting one for a run.
 //!
-//! `cases` lists the runs that catch them, and `hunt` finds such runs. Each bug also has a test in its own crate.
+//! `cases` lists the runs that catch them, and `hunt` finds such runs. Each bug also has a scripted test, which needs no seed.
 
 mod cases;
 mod hunt;

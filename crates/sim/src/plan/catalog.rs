@@ -1,6 +1,6 @@
 //! Every scenario by name, with the critical state that it has to reach, and which one a seed plays.
 //!
-//! Guarantees: each scenario has a test of its name, which fails when the scenario no longer reaches that state or no longer
+//! Guarantees: each scenario has a test of its name, and the full tier fails when a scenario no longer reaches that state or no longer
 //! catches its planted bugs. Must not know: how a scenario gets there.
 
 use super::mix::Mix;

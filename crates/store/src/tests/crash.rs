@@ -63,16 +63,19 @@ fn the_same_holds_for_a_journal_that_fills_its_pages() {
     }
 }
 
-/// Histories that found a bug once.
-#[test]
-#[ignore = "full tier: pinned seeds"]
-fn seeds_that_once_failed_pass() {
-    // 729: a record rejected for its torn data stayed behind the end of a lap, and the next recovery followed it.
-    for seed in [14, 729] {
-        // As they were found: nothing was filled then.
-        let mut world = World::new(seed, None);
-        world.fills = false;
-        assert_eq!(run_on(world, seed), Ok(()), "seed {seed}");
+mod full_tier {
+    use super::*;
+
+    /// Histories that found a bug once.
+    #[test]
+    fn seeds_that_once_failed_pass() {
+        // 729: a record rejected for its torn data stayed behind the end of a lap, and the next recovery followed it.
+        for seed in [14, 729] {
+            // As they were found: nothing was filled then.
+            let mut world = World::new(seed, None);
+            world.fills = false;
+            assert_eq!(run_on(world, seed), Ok(()), "seed {seed}");
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Device classes, quotas, I/O limits, external journals and the replication network, as an administrator sets them up.
 //!
-//! The machines have no device mapper, so `--encrypted` can only be refused here. `tests/tests/provisioning/encryption.rs` runs LUKS in a guest.
+//! The machines have no device mapper, so `--encrypted` can only be refused here. The cluster test `provisioning::encryption` runs LUKS in a guest.
 
 use super::commands::in_maintenance;
 use crate::lifetime::operator;

@@ -27,7 +27,7 @@ use weft_types::{
     ObjectId, OperationId, Origin, PgId, SessionId, TruncateGeneration, VolumeId, block_hash,
 };
 
-const CALL: Duration = Duration::from_secs(5);
+pub(super) const CALL: Duration = Duration::from_secs(5);
 /// The same for one of very many: on a busy machine the last is not answered in time otherwise, and all are sent again for ever.
 const CALL_AMONG_OTHERS: Duration = Duration::from_secs(60);
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -147,7 +147,7 @@ impl Client {
         self.call_within(patience(CALL), node, request, payload).await
     }
 
-    async fn call_within(
+    pub(super) async fn call_within(
         &self,
         limit: Duration,
         node: NodeId,

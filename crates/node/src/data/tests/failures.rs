@@ -1,6 +1,6 @@
 //! Kills, returns, damage.
 
-use super::client::pattern;
+use super::client::{CALL, pattern};
 use super::{Client, Cluster, scenario, scenario_with};
 use crate::bridge::ToData;
 use crate::data::{MARK_FILE, open_disks};
@@ -45,7 +45,7 @@ fn service_goes_on_after_the_primary_is_killed_and_it_is_brought_up_to_date_when
 }
 
 /// Whether a write is given back to its client while only its primary is up. It takes effect when a replica returns.
-async fn is_write_given_back() -> bool {
+async fn is_write_given_back(within: Duration) -> bool {
     let cluster = Cluster::start(1).await;
     let client = Client::open(&cluster).await;
     let (chunk, data) = (client.chunk(1, 0), Bytes::from(pattern(1, 4)));
@@ -56,7 +56,7 @@ async fn is_write_given_back() -> bool {
     }
     let origin = client.next_origin();
     let write = |version| client.write_request(chunk, 0, &data, origin, version);
-    let answer = client.call(primary, &write(client.version()), data.clone()).await;
+    let answer = client.call_within(within, primary, &write(client.version()), data.clone()).await;
     cluster.start_node(others[1]).await;
     assert!(client.persist(client.pg(chunk), write, data.clone()).await.is_ok());
     assert_eq!(client.read(chunk, 0, data.len()).await, data);
@@ -65,9 +65,9 @@ async fn is_write_given_back() -> bool {
 
 #[test]
 fn a_write_that_too_few_replicas_are_up_for_waits_at_its_client() {
-    scenario(|| async { assert!(is_write_given_back().await) });
+    scenario(|| async { assert!(is_write_given_back(patience(CALL)).await) });
     scenario_with(Mutant::StoppedGroupKeepsRoom, || async {
-        assert!(!is_write_given_back().await, "the planted bug has no effect");
+        assert!(!is_write_given_back(CALL).await, "the planted bug has no effect");
     });
 }
 

@@ -2,11 +2,10 @@
 //!
 //! The suite counts a skipped case as passed, so every skip has to stand in `libiscsi-skips.txt`, with the reason that the suite gives.
 
-use super::{CHAP_SECRET, CHAP_USER, make_image, write_chap_secrets};
 use std::collections::BTreeSet;
 use std::process::Command;
 use weft_tests::cluster::Cluster;
-use weft_tests::gateways::{Gateway, wait_for_services};
+use weft_tests::gateways::{CHAP_SECRET, CHAP_USER, Gateway, make_image, wait_for_services, write_chap_secrets};
 use weft_tests::program::{output, said};
 use weft_tests::snapshots::Typist;
 

@@ -1,6 +1,5 @@
 //! Disks on real file systems: bad sectors, EIO, EROFS, a lost directory, a file system that grows, and large discards.
 
-#[path = "dying_disks/medium.rs"]
 mod medium;
 
 use medium::{Medium, SECTOR_BYTES};

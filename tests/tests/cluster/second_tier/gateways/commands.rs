@@ -1,12 +1,11 @@
 //! `weft gateway` as an administrator uses it, and what its ports do to clients that are not allowed or are too many.
 
-use super::{make_image, write_chap_secrets};
 use std::fs;
 use std::io::Read;
 use std::net::TcpStream;
 use std::process::Command;
 use weft_tests::cluster::{Cluster, HEAL_PATIENCE, wait_until};
-use weft_tests::gateways::{Gateway, Namespace, make_bridge, shell, wait_for_services};
+use weft_tests::gateways::{Gateway, Namespace, make_bridge, make_image, shell, wait_for_services, write_chap_secrets};
 use weft_tests::program::{end, output, said};
 use weft_tests::snapshots::Typist;
 

@@ -30,7 +30,7 @@ entries = [["daemon", "daemon"], ["bin", "bin"]]
 #[test]
 fn the_posix_suite_passes_on_a_mount() {
     let Some(program) = std::env::var_os("WEFT_PJDFSTEST").map(PathBuf::from) else {
-        eprintln!("SKIPPED: WEFT_PJDFSTEST names no program; `cargo xtask test` installs it");
+        weft_types::test_notes::skipped("WEFT_PJDFSTEST names no program; `cargo xtask test` installs it");
         return;
     };
     let cluster = Cluster::start();

@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use weft_tests::cluster::{Cluster, is_mounted, pattern, wait_until};
 use weft_tests::program::{end, output, run, said};
+use weft_types::time_limits;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 /// A session is struck off after ten seconds of silence.
@@ -67,7 +68,7 @@ fn crashed_mounts_do_not_add_up(cluster: &Cluster) {
         let began = Instant::now();
         wait_until("the session of the mount before to go", PATIENCE, || sessions() == 1);
         eprintln!("round {round}: one session after {:?}", began.elapsed());
-        assert!(began.elapsed() < WELL_BEFORE_ITS_LEASE, "it went by its lease");
+        time_limits::check("the end of the earlier session", began.elapsed(), WELL_BEFORE_ITS_LEASE);
         end(&mut mount);
     }
     let _ = run(Command::new("umount").arg("-l").arg(&place));

@@ -1,11 +1,10 @@
 //! A Linux guest on the bridge that uses all three protocols: its kernel's NFS client, open-iscsi, and QEMU's NBD client for a virtio disk.
 
-use super::{CHAP_SECRET, CHAP_USER, make_image, write_chap_secrets};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use weft_tests::cluster::Cluster;
-use weft_tests::gateways::{BRIDGE, NETWORK, shell};
+use weft_tests::gateways::{BRIDGE, CHAP_SECRET, CHAP_USER, NETWORK, make_image, shell, write_chap_secrets};
 use weft_tests::guest::shell::Shell;
 use weft_tests::snapshots::Typist;
 

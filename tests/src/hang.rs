@@ -7,7 +7,11 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
+use std::sync::Once;
+use std::time::Duration;
 
+/// A minute before nextest kills a test (`.config/nextest.toml`).
+const REPORT_AFTER: Duration = Duration::from_secs(9 * 60);
 const MOST_PROCESSES: usize = 60;
 const LOG_LINES: usize = 6;
 const MOST_LINE_CHARS: usize = 240;
@@ -19,9 +23,21 @@ struct Process {
     command: String,
 }
 
+/// Prints the report if this process still runs shortly before nextest kills it.
+pub fn report_before_timeout() {
+    static STARTED: Once = Once::new();
+    if std::env::var("NEXTEST_PROFILE").is_ok_and(|profile| profile == "default") {
+        STARTED.call_once(|| {
+            std::thread::spawn(|| {
+                std::thread::sleep(REPORT_AFTER);
+                eprintln!("this test seems to hang:\n{}", describe(std::process::id()).join("\n"));
+            });
+        });
+    }
+}
+
 /// Lines about the descendants of a process and about whatever of Weft runs beside them (a mount is a daemon).
-#[must_use]
-pub fn describe(root: u32) -> Vec<String> {
+fn describe(root: u32) -> Vec<String> {
     let processes = processes();
     let descends = |pid: u32| {
         // A chain of parents is shorter than there are processes.
@@ -88,7 +104,7 @@ fn shortened(line: &str) -> String {
 mod tests {
     use super::*;
     use std::process::{Command, Stdio};
-    use std::time::{Duration, Instant};
+    use std::time::Instant;
 
     const PATIENCE: Duration = Duration::from_secs(60);
 

@@ -47,7 +47,7 @@ fn a_test_that_is_killed_leaves_no_process_mount_namespace_or_directory() {
     }
     let _turn = Isolation::enter();
     let mut victim = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "--nocapture", "a_test_that_is_killed_leaves_no_process_mount_namespace_or_directory"])
+        .args(["--exact", "--nocapture", std::thread::current().name().unwrap()])
         .env(VICTIM, "1")
         .stdout(Stdio::piped())
         // Its guard must not depend on ours.

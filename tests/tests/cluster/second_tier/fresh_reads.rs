@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use weft_tests::cluster::{Cluster, pattern, wait_until};
 use weft_tests::transfers::{Transfers, Way};
+use weft_types::time_limits;
 
 const PIECE: usize = 64 << 10;
 /// Appends in each way of reading.
@@ -105,7 +106,7 @@ fn what_another_host_overwrote_is_read_at_once_where_no_page_is_kept() {
             here.write(way, &writer, &bytes, 0).unwrap();
             let began = Instant::now();
             let fresh = || there.read(way, &reader, PIECE, 0).unwrap() == bytes;
-            wait_until("pages of an open file to follow another host", PAGES_PATIENCE, fresh);
+            wait_until("pages of an open file to follow another host", time_limits::patience(PAGES_PATIENCE), fresh);
             eprintln!("{way:?}, {mode:?}: an open file's pages followed after {} ms", began.elapsed().as_millis());
         }
     }

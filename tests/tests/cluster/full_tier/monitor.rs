@@ -1,8 +1,6 @@
 //! What people and other programs see of a cluster: the page in a browser, metrics, health, alarms (docs/MONITORING.md).
 
-#[path = "monitor/prometheus.rs"]
 mod prometheus;
-#[path = "monitor/truth.rs"]
 mod truth;
 
 use std::fs;

@@ -96,7 +96,7 @@ fn fill(path: &Path) -> u64 {
 fn a_small_disk_on_an_ipv6_network_fills_up_restarts_and_is_written_again() {
     let isolation = Isolation::enter();
     if !output(Command::new("ip").args(["address", "add", ADDRESS, "dev", "lo", "nodad"])).status.success() {
-        eprintln!("SKIPPED: this kernel has no IPv6");
+        weft_types::test_notes::skipped("this kernel has no IPv6");
         return;
     }
     let mut site = Site { files: isolation.files().to_owned(), node: None };

@@ -3,6 +3,7 @@
 use std::time::Duration;
 use weft_tests::cluster::Cluster;
 use weft_tests::guest::{Aio, Machine, Workload, image};
+use weft_types::time_limits;
 
 const MEBIBYTES: u64 = 64;
 const KILL_AT: u64 = 16;
@@ -46,7 +47,7 @@ fn run_guest(cluster: &Cluster, source: &std::path::Path, name: &str, node: u64,
     cluster.start_node(node);
     let report = guest.finish_writing(PATIENCE);
     eprintln!("longest stall: {} ms", report.longest_gap.as_millis());
-    assert!(report.longest_gap < LONGEST_STALL, "the guest stalled for {:?}", report.longest_gap);
+    time_limits::check("the longest stall of the guest", report.longest_gap, LONGEST_STALL);
 
     cluster.wait_healthy();
     cluster.assert_replicas_identical();

@@ -7,6 +7,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use weft_tests::cluster::{Cluster, pattern};
+use weft_types::time_limits;
 
 /// A record of an append: who, which, and bytes that tell both.
 const RECORD: usize = 64;
@@ -88,7 +89,7 @@ fn the_size_that_a_killed_host_knew_is_found_again() {
     let waited = began.elapsed();
     eprintln!("stat of a file whose size a dead host knew: {:.1} s", waited.as_secs_f64());
     assert_eq!(size, written, "an acknowledged append is lost");
-    assert!(waited < FENCE_PATIENCE, "{waited:?}");
+    time_limits::check("the stat", waited, FENCE_PATIENCE);
     for round in 0..40u64 {
         assert_eq!(read_at(&File::open(&mine).unwrap(), round * 5000, 5000), pattern(9, round * 5000, 5000));
     }

@@ -1,12 +1,11 @@
 //! The NBD server, judged by libnbd's tools, qemu-img and fio.
 
-use super::make_image;
 use serde_json::Value;
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 use weft_tests::cluster::{Cluster, HEAL_PATIENCE, pattern, wait_until};
-use weft_tests::gateways::{Gateway, shell, wait_for_services};
+use weft_tests::gateways::{Gateway, make_image, shell, wait_for_services};
 use weft_tests::program::{end, output, said};
 use weft_tests::snapshots::{Typist, overwrite};
 

@@ -1,0 +1,163 @@
+//! The simulator in the full tier: runs reach the states that they aim at, and the oracles catch the planted bugs.
+//!
+//! Both depend on the luck of seeds, which any change of the protocol reshuffles. Nothing here reads a real clock.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::path::Path;
+use std::sync::Mutex;
+use weft_sim::bugs::{Bug, Case, Cases};
+use weft_sim::{Coverage, Feature, Features, Options, Scenario, Verdict, run};
+
+/// So many seeds have to exercise every feature.
+const SEEDS: u64 = 90;
+/// A planted bug has to be seen within so many seeds.
+const SEEDS_FOR_A_BUG: u64 = 12;
+/// A scenario has to reach its critical state within so many seeds.
+const SEEDS_FOR_A_SCENARIO: u64 = 10;
+
+fn passes(seed: u64, options: &Options) -> Verdict {
+    let verdict = run(seed, options);
+    assert_eq!(verdict.failure, None, "replay: cargo xtask fuzz --seed {seed}{} --verbose", options.arguments());
+    verdict
+}
+
+/// Random faults, and no feature that the test does not ask for.
+fn bare() -> Options {
+    Options { scenario: Some(Scenario::RANDOM_FAULTS), features: Some(Features::default()), ..Options::default() }
+}
+
+/// Maps `items` on all processors. The results come in any order.
+fn in_parallel<T: Send, R: Send>(items: impl Iterator<Item = T> + Send, work: impl Fn(T) -> R + Sync) -> Vec<R> {
+    let items = Mutex::new(items);
+    let worker = || std::iter::from_fn(|| items.lock().unwrap().next()).map(&work).collect::<Vec<R>>();
+    std::thread::scope(|scope| {
+        let count = std::thread::available_parallelism().map_or(1, usize::from);
+        let workers: Vec<_> = (0..count).map(|_| scope.spawn(worker)).collect();
+        workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect()
+    })
+}
+
+#[test]
+fn every_scenario_reaches_its_critical_state() {
+    let missed = in_parallel(Scenario::all(), |scenario| {
+        let options =
+            Options { scenario: Some(scenario), features: Some(Features::production()), ..Options::default() };
+        let is_reached = (1..=SEEDS_FOR_A_SCENARIO).any(|seed| scenario.is_reached(&passes(seed, &options).stats));
+        (!is_reached).then(|| format!("{} no longer reaches {:?}", scenario.name, scenario.reaches))
+    });
+    assert_eq!(missed.into_iter().flatten().collect::<Vec<_>>(), [""; 0]);
+}
+
+#[test]
+fn the_oracles_catch_every_listed_bug() {
+    let mut cases = Cases::load().unwrap();
+    let listed: Vec<(Bug, Case)> = cases.iter().map(|(bug, case)| (bug, case.clone())).collect();
+    let found = in_parallel(listed.into_iter(), |(bug, hint)| {
+        let found = hint.and_neighbours().enumerate().find(|(_, case)| case.failure_with(bug).is_some());
+        if let Some((misses @ 1.., case)) = &found {
+            println!("{:<40} {case}  # after {misses} runs that missed it", bug.name());
+        }
+        (bug, found.map(|(_, case)| case))
+    });
+    let (mut controls, mut missed) = (BTreeMap::new(), Vec::new());
+    for (bug, case) in found {
+        match case {
+            Some(case) => {
+                controls.insert(case.to_string(), case.clone());
+                cases.set(bug, case);
+            }
+            None => missed.push(bug.name()),
+        }
+    }
+    // Copied over the list, it saves the next run the search.
+    std::fs::write(Path::new(env!("CARGO_TARGET_TMPDIR")).join("planted-bugs.txt"), cases.to_string()).unwrap();
+    // Otherwise the failure might not be the bug's doing.
+    in_parallel(controls.into_values(), |case| drop(passes(case.seed, &case.options(None))));
+    assert!(missed.is_empty(), "no longer caught: cargo xtask fuzz --mutants --write --only {}", missed.join(","));
+}
+
+#[test]
+fn two_hundred_mounts_that_come_at_once_are_served_under_faults() {
+    const MOUNTS: usize = 200;
+    let options = Options { crowd: MOUNTS, ..bare() };
+    let verdict = passes(4, &options);
+    assert!(verdict.stats.get("writes answered") > 10 * MOUNTS as u64, "{:?}", verdict.stats);
+}
+
+#[test]
+fn a_cluster_grows_to_twenty_four_boxes_loses_a_rack_and_is_level_again() {
+    let verdict = passes(1, &Options { grows: true, ..bare() });
+    assert_eq!(verdict.stats.get("times that everybody had his share"), 2);
+    assert_eq!(verdict.stats.get("nodes removed"), 8);
+}
+
+/// Some of what each range of seeds has to count.
+const EXERCISED: [&str; 36] = [
+    "processes killed",
+    "power cuts",
+    "nodes isolated",
+    "failovers",
+    "flushes",
+    "reads",
+    "resyncs begun",
+    "locks granted",
+    "locks waited for",
+    "waits for locks given up",
+    "locks refused because of a deadlock",
+    "appends",
+    "cuts of a growing file",
+    "size caps recalled",
+    "sizes told",
+    "truncations acknowledged",
+    "names changed or read",
+    "files kept open",
+    "replicas that had moved deleted",
+    "wishes where replicas are to be",
+    "differences compared",
+    "clones made",
+    "images rolled back",
+    "folded layers forgotten",
+    "holds ended by the leader",
+    "snapshots of files that several hosts write",
+    "leases on names returned",
+    "metadata leaders unseated",
+    "small files deleted",
+    "waits for an old name",
+    "reads that could have been made ahead",
+    "flushes of a file in all groups",
+    "disks taken out",
+    "upgrades taken back",
+    "snapshots refused before the upgrade",
+    "levels raised under faults",
+];
+
+fn pass_with_every_feature(seeds: RangeInclusive<u64>) {
+    let mut coverage = Coverage::default();
+    in_parallel(seeds.clone(), |seed| passes(seed, &Options::default()))
+        .iter()
+        .for_each(|verdict| coverage.add(verdict));
+    for feature in Feature::all() {
+        assert!(coverage.of_feature(feature).effective > 0, "{feature:?}: no effect in seeds {seeds:?}");
+    }
+    for what in EXERCISED {
+        assert!(coverage.stats.get(what) > 0, "{what}: never, in seeds {seeds:?}");
+    }
+}
+
+#[test]
+fn the_first_seeds_pass_and_exercise_every_feature() {
+    pass_with_every_feature(1..=SEEDS);
+}
+
+#[test]
+fn further_seeds_pass_and_exercise_every_feature() {
+    pass_with_every_feature(SEEDS + 1..=2 * SEEDS);
+}
+
+#[test]
+fn disks_that_only_pretend_to_sync_are_noticed() {
+    let options = Options { pretend_to_sync: true, ..Options::default() };
+    let caught = (1..=SEEDS_FOR_A_BUG).find(|seed| run(*seed, &options).failure.is_some());
+    assert!(caught.is_some(), "not noticed in {SEEDS_FOR_A_BUG} seeds");
+}

@@ -1,0 +1,5 @@
+//! NBD, iSCSI and NFS under a guest. The ignored tests are the long forms: `cargo xtask workloads --only gateways`.
+
+mod failover;
+mod guest;
+mod speed;

@@ -1,0 +1,20 @@
+//! Clusters that CI runs too: failing disks, power losses, recovery, one guest, gateways and backups.
+
+mod backups;
+mod bad_directories;
+mod bad_input;
+mod dying_disks;
+mod fresh_reads;
+mod gateways;
+mod guest_survives_a_node;
+mod isolation;
+mod joining;
+mod lost_metadata;
+mod package_files;
+mod pjdfstest;
+mod posix_basics;
+mod power_cut;
+mod private_files;
+mod scrub;
+mod stopped_volume;
+mod two_of_three_nodes_gone;

@@ -1,0 +1,95 @@
+//! The cargo and nextest commands that build and run tests.
+//!
+//! Guarantees: every command selects the whole workspace with the same features, so that cargo builds no library twice in a profile.
+
+use crate::command::{CHECKED, attempt, cargo, run};
+use std::process::Command;
+
+/// A test belongs to the first tier unless a module in its path is called `second_tier` or `full_tier`. The simulator's begin in the second.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Tier {
+    First,
+    Second,
+    Full,
+}
+
+/// The simulator plants bugs in these crates. A program that runs by itself never plants one.
+const MUTANTS: &str = "weft-node/mutants,weft-client/mutants,weft-fuse/mutants,weft-raft/mutants";
+/// The same, and the simulator's own switch.
+const ALL_MUTANTS: &str = "weft-sim/mutants";
+/// The same, and the simulator's tests of the full tier.
+pub const ALL_FEATURES: &str = "weft-sim/full-tier";
+
+#[derive(Clone, Copy)]
+pub enum Build {
+    /// The `test` profile, without the simulator.
+    Quick,
+    /// The `test` profile.
+    WithSimulator,
+    /// The optimised profile, without the unit tests, which take long to optimise.
+    Checked,
+}
+
+impl Build {
+    const fn profile(self) -> &'static str {
+        match self {
+            Self::Quick | Self::WithSimulator => "test",
+            Self::Checked => CHECKED,
+        }
+    }
+
+    const fn tests(self) -> &'static [&'static str] {
+        match self {
+            Self::Quick => &["--workspace", "--exclude", "weft-sim", "--features", MUTANTS, "--tests"],
+            Self::WithSimulator => &["--workspace", "--features", ALL_MUTANTS, "--tests"],
+            Self::Checked => &[
+                "--workspace",
+                "--features",
+                ALL_FEATURES,
+                "--test",
+                "cluster",
+                "--test",
+                "faults",
+                "--test",
+                "lifetime",
+            ],
+        }
+    }
+
+    /// Builds the tests and the programs that they run.
+    pub fn programs(self) -> Result<(), String> {
+        let programs = ["--bin", "weft", "--example", "first_steps"];
+        run(cargo().args(["build", "--profile", self.profile()]).args(self.tests()).args(programs))?;
+        // Otherwise the first tests' fsyncs wait until the compiler's output is written back.
+        run(&mut Command::new("sync"))
+    }
+
+    /// Runs the tests that match a nextest filterset.
+    pub fn nextest(self, filterset: &str) -> Command {
+        let mut command = cargo();
+        command.args(["nextest", "run", "--cargo-profile", self.profile()]).args(self.tests());
+        command.args(["--filterset", filterset]);
+        command
+    }
+
+    /// Runs the tests with cargo's own runner. Arguments that the caller adds go to the test programs.
+    pub fn cargo_test(self) -> Command {
+        let mut command = cargo();
+        command.args(["test", "--quiet", "--no-fail-fast", "--profile", self.profile()]).args(self.tests()).arg("--");
+        command
+    }
+}
+
+pub fn has_nextest() -> bool {
+    attempt(cargo().args(["nextest", "--version"]))
+}
+
+/// # Errors
+/// When nextest is not installed.
+pub fn require_nextest() -> Result<(), String> {
+    if has_nextest() {
+        Ok(())
+    } else {
+        Err("this needs nextest: run `cargo install --locked cargo-nextest`".to_owned())
+    }
+}
