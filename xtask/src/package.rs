@@ -3,6 +3,8 @@
 //! Guarantees: the program runs on any Linux of the machine's kind, whatever libraries it has; manual pages and completions are those of that very
 //! program; symbols are beside it in a file of their own. Must not know: what the program does.
 
+mod copyright;
+
 use crate::command::{DIST, capture, cargo, is_installed, run, target_directory, workspace};
 use crate::long_tests::run_ignored;
 use crate::packages;
@@ -17,7 +19,7 @@ pub struct PackageArguments {
     /// Pack this program instead of building one
     #[arg(long, value_name = "PATH")]
     program: Option<PathBuf>,
-    /// Install it on three machines in containers, run a VM there, and see them through a loss of power; minutes
+    /// Run lintian on it, install it on three machines in containers, run a VM there, and see them through a loss of power; minutes
     #[arg(long)]
     test: bool,
     /// Directory for what is made
@@ -29,37 +31,11 @@ const DESCRIPTION: &str = "Description: shared storage for virtual machines on c
  Nodes pool their disks into replicated volumes. Hypervisors mount a volume
  and keep VM images on it; any host can run any VM.
 ";
-/// Documents that come with it: what an administrator reads.
-const DOCUMENTS: [&str; 26] = [
-    "README.md",
-    "CHANGELOG.md",
-    "LICENSE",
-    "SECURITY.md",
-    "docs/BACKUP.md",
-    "docs/BOOT.md",
-    "docs/CLASSES.md",
-    "docs/DISKS.md",
-    "docs/ENCRYPTION.md",
-    "docs/GATEWAYS.md",
-    "docs/GLOSSARY.md",
-    "docs/IMAGES.md",
-    "docs/LIMITS.md",
-    "docs/MONITORING.md",
-    "docs/NETWORK.md",
-    "docs/OPERATIONS.md",
-    "docs/PERFORMANCE.md",
-    "docs/QUOTAS.md",
-    "docs/RECOVERY.md",
-    "docs/REFERENCE.md",
-    "docs/SEMANTICS.md",
-    "docs/SNAPSHOTS.md",
-    "docs/TROUBLESHOOTING.md",
-    "docs/UPGRADE.md",
-    "docs/monitor.png",
-    "docs/scale.svg",
-];
+/// These come with it, and the files directly in `docs`: what an administrator reads.
+const DOCUMENTS: [&str; 4] = ["README.md", "CHANGELOG.md", "LICENSE", "SECURITY.md"];
+const DOCUMENTS_DIRECTORY: &str = "usr/share/doc/weft";
 /// From `crates/cli/package` to their places.
-const FILES: [(&str, &str); 14] = [
+const FILES: [(&str, &str); 16] = [
     ("weft.service", "usr/lib/systemd/system/weft.service"),
     ("weft-monitor.service", "usr/lib/systemd/system/weft-monitor.service"),
     ("weft-gateway@.service", "usr/lib/systemd/system/weft-gateway@.service"),
@@ -70,6 +46,8 @@ const FILES: [(&str, &str); 14] = [
     ("weft-backup.service", "usr/lib/systemd/system/weft-backup.service"),
     ("weft-backup.timer", "usr/lib/systemd/system/weft-backup.timer"),
     ("mount-order.conf", "usr/lib/weft/mount-order.conf"),
+    ("unconfined.conf", "usr/lib/weft/unconfined.conf"),
+    ("lintian-overrides", "usr/share/lintian/overrides/weft"),
     ("prometheus-rules.yml", "usr/share/weft/prometheus-rules.yml"),
     ("grafana-dashboard.json", "usr/share/weft/grafana-dashboard.json"),
     ("WeftPlugin.pm", "usr/share/perl5/PVE/Storage/Custom/WeftPlugin.pm"),
@@ -101,6 +79,7 @@ pub fn run_package(arguments: &PackageArguments) -> Result<(), String> {
     let architecture = said(Command::new("dpkg").arg("--print-architecture"))?;
     let name = format!("weft_{version}_{architecture}");
     lay_out(&tree, &built, &out.join(format!("{name}.debug")))?;
+    describe(&tree.join(DOCUMENTS_DIRECTORY), &version)?;
     control(&tree, &version, &architecture)?;
 
     let package = out.join(format!("{name}.deb"));
@@ -112,6 +91,7 @@ pub fn run_package(arguments: &PackageArguments) -> Result<(), String> {
     println!("{}\n{}", package.display(), tarball.display());
     if arguments.test {
         packages::ensure_for_machines()?;
+        run(Command::new("lintian").args(["--fail-on", "error", "--tag-display-limit", "3"]).arg(&package))?;
         run_ignored(
             &["installed_package", "package_at_boot", "login_and_shutdown"],
             "",
@@ -123,19 +103,35 @@ pub fn run_package(arguments: &PackageArguments) -> Result<(), String> {
 
 /// With the C library in it: the same file runs everywhere.
 fn build() -> Result<PathBuf, String> {
-    let host = said(Command::new("rustc").arg("-vV"))?;
-    let host = host.lines().find_map(|line| line.strip_prefix("host: ")).ok_or("rustc does not say where it runs")?;
+    let host = host()?;
     let mut command = cargo();
     // With a target of its own, so that macros and build scripts are compiled as ever.
-    command.args(["build", "--profile", DIST, "--locked", "--package", "weft-cli", "--target", host]);
+    command.args(["build", "--profile", DIST, "--locked", "--package", "weft-cli", "--target", &host]);
     run(command.env("RUSTFLAGS", "-C target-feature=+crt-static"))?;
     Ok(target_directory().join(host).join(DIST).join("weft"))
+}
+
+fn host() -> Result<String, String> {
+    let about = said(Command::new("rustc").arg("-vV"))?;
+    let host = about.lines().find_map(|line| line.strip_prefix("host: "));
+    host.map(str::to_owned).ok_or_else(|| "rustc does not say where it runs".to_owned())
+}
+
+fn git(words: &[&str]) -> Result<String, String> {
+    said(Command::new("git").arg("-C").arg(workspace()).args(words))
+}
+
+/// Whoever builds the package, if they say so as for any Debian package. Nobody can own the domain otherwise.
+fn maintainer() -> String {
+    let setting = |name, otherwise: &str| std::env::var(name).unwrap_or_else(|_| otherwise.to_owned());
+    let address = setting("DEBEMAIL", "weft@example.org");
+    // DEBEMAIL may hold the name too.
+    if address.contains('<') { address } else { format!("{} <{address}>", setting("DEBFULLNAME", "Weft maintainers")) }
 }
 
 /// Rises with every commit, so that a later package takes the place of an earlier one.
 fn version() -> Result<String, String> {
     let release = env!("CARGO_PKG_VERSION");
-    let git = |words: &[&str]| said(Command::new("git").arg("-C").arg(workspace()).args(words));
     let tag = git(&["tag", "--points-at", "HEAD"])?;
     if tag.lines().any(|tag| tag.trim_start_matches('v') == release) {
         return Ok(release.to_owned());
@@ -180,10 +176,12 @@ fn lay_out(tree: &Path, built: &Path, symbols: &Path) -> Result<(), String> {
         put(&source.join(from), &tree.join(to), 0o644)?;
     }
     put(&source.join("weft-generator"), &tree.join("usr/lib/systemd/system-generators/weft-generator"), 0o755)?;
-    for document in DOCUMENTS {
-        let name = Path::new(document).file_name().unwrap_or_default();
-        let installed = tree.join("usr/share/doc/weft").join(name);
-        put(&workspace().join(document), &installed, 0o644)?;
+    put(&source.join("test-alarm"), &tree.join("usr/lib/weft/test-alarm"), 0o755)?;
+    let guides = fs::read_dir(workspace().join("docs")).map_err(|error| error.to_string())?;
+    let guides = guides.flatten().map(|entry| entry.path()).filter(|path| path.is_file());
+    for document in guides.chain(DOCUMENTS.map(|name| workspace().join(name))) {
+        let installed = tree.join(DOCUMENTS_DIRECTORY).join(document.file_name().unwrap_or_default());
+        put(&document, &installed, 0o644)?;
         flatten_links(&installed).map_err(|error| format!("{}: {error}", installed.display()))?;
     }
     let manual = tree.with_file_name("manual");
@@ -195,13 +193,34 @@ fn lay_out(tree: &Path, built: &Path, symbols: &Path) -> Result<(), String> {
     for page in pages.flatten() {
         let to = tree.join("usr/share/man/man1").join(page.file_name());
         put(&page.path(), &to, 0o644)?;
-        run_quietly(Command::new("gzip").args(["-9nf"]).arg(&to))?;
+        compress(&to)?;
     }
     fs::remove_dir_all(manual).map_err(|error| error.to_string())
 }
 
-fn run_quietly(command: &mut Command) -> Result<(), String> {
-    capture(command).map(drop)
+fn compress(file: &Path) -> Result<(), String> {
+    capture(Command::new("gzip").arg("-9nf").arg(file)).map(drop)
+}
+
+fn write(file: &Path, text: &str) -> Result<(), String> {
+    let written = fs::write(file, text).and_then(|()| fs::set_permissions(file, fs::Permissions::from_mode(0o644)));
+    written.map_err(|error| format!("{}: {error}", file.display()))
+}
+
+/// The documents that Debian's policy demands.
+fn describe(directory: &Path, version: &str) -> Result<(), String> {
+    let copyright = copyright::collect()?;
+    write(&directory.join("copyright"), &copyright.summary)?;
+    let changelog = format!(
+        "weft ({version}) unstable; urgency=medium\n\n  * CHANGELOG.md in this directory lists the changes.\n\n -- {}  {}\n",
+        maintainer(),
+        git(&["log", "-1", "--format=%cD"])?
+    );
+    for (name, text) in [("changelog", changelog), ("third-party-licenses", copyright.notices)] {
+        write(&directory.join(name), &text)?;
+        compress(&directory.join(name))?;
+    }
+    Ok(())
 }
 
 fn control(tree: &Path, version: &str, architecture: &str) -> Result<(), String> {
@@ -211,11 +230,22 @@ fn control(tree: &Path, version: &str, architecture: &str) -> Result<(), String>
     }
     let kibibytes = said(Command::new("du").args(["-sk", "--exclude=DEBIAN"]).arg(tree))?;
     let size = kibibytes.split_whitespace().next().unwrap_or("0");
-    let control = format!(
-        "Package: weft\nVersion: {version}\nArchitecture: {architecture}\nMaintainer: Weft <weft@localhost>\nInstalled-Size: {size}\n\
-         Section: admin\nPriority: optional\nRecommends: qemu-utils\n{DESCRIPTION}"
+    // The LGPL obliges a distribution to keep the source of this very C library. A builder without Debian's has none to name.
+    let library = said(
+        Command::new("dpkg-query")
+            .args(["-Wf", "${source:Package} (= ${source:Version})"])
+            .arg(format!("libc6-dev:{architecture}")),
     );
-    let write = |name: &str, text: &str| fs::write(directory.join(name), text).map_err(|error| error.to_string());
-    write("control", &control)?;
-    write("conffiles", "/etc/logrotate.d/weft\n")
+    let built_using = library.map(|library| format!("Built-Using: {library}\n")).unwrap_or_default();
+    // S3 servers and webhooks are verified with the system's authorities.
+    let control = format!(
+        "Package: weft\nVersion: {version}\nArchitecture: {architecture}\nMaintainer: {}\nInstalled-Size: {size}\n\
+         Section: admin\nPriority: optional\nDepends: ca-certificates\nRecommends: qemu-utils\n{built_using}{DESCRIPTION}",
+        maintainer()
+    );
+    write(&directory.join("control"), &control)?;
+    write(&directory.join("conffiles"), "/etc/logrotate.d/weft\n")?;
+    // For `dpkg --verify`.
+    let sums = said(Command::new("find").current_dir(tree).args(["usr", "-type", "f", "-exec", "md5sum", "{}", "+"]))?;
+    write(&directory.join("md5sums"), &format!("{sums}\n"))
 }

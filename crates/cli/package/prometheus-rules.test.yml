@@ -213,7 +213,7 @@ tests:
         exp_alerts:
           - exp_labels: { job: weft, instance: a, receiver: webhook, severity: warning }
             exp_annotations:
-              summary: "The webhook of a does not accept alarms: run `weft monitor --test-alarm` there."
+              summary: "The webhook of a does not accept alarms: run `/usr/lib/weft/test-alarm` there."
   - interval: 1m
     input_series:
       - { series: 'weft_alarm_delivery_failures_total{job="weft",instance="a",receiver="webhook"}', values: '0x10 1x20' }

@@ -83,4 +83,4 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The {{ $labels.receiver }} of {{ $labels.instance }} does not accept alarms: run `weft monitor --test-alarm` there."
+          summary: "The {{ $labels.receiver }} of {{ $labels.instance }} does not accept alarms: run `/usr/lib/weft/test-alarm` there."
