@@ -99,7 +99,7 @@ impl TestRun {
         self.phases.run(name, || {
             let packages = std::thread::spawn(move || packages::ensure_for_tier(tier));
             let built = build();
-            if built.is_ok() && tier > Tier::First {
+            if built.is_ok() && tier == Tier::Full {
                 environment.extend(posix_suite::ensure());
             }
             packages.join().map_err(|_| "the installation of packages panicked".to_owned())?.and(built)

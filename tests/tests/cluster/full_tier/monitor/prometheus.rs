@@ -20,7 +20,7 @@ fn shipped(name: &str) -> PathBuf {
 fn is_installed() -> bool {
     let found = ["prometheus", "promtool"].iter().all(|name| Command::new(name).arg("--version").output().is_ok());
     if !found {
-        weft_types::test_notes::skipped("prometheus is not installed; `cargo xtask test` installs it");
+        weft_types::test_notes::skipped("prometheus is not installed; `cargo xtask test --full` installs it");
     }
     found
 }

@@ -1,6 +1,6 @@
 //! The POSIX suite pjdfstest on a mount: names, attributes, permissions, limits, errno.
 //!
-//! The program comes from crates.io; `cargo xtask test` installs it below the target directory and names it here.
+//! The program comes from crates.io; `cargo xtask test --full` installs it below the target directory and names it here.
 
 use std::fs;
 use std::path::PathBuf;
@@ -30,7 +30,7 @@ entries = [["daemon", "daemon"], ["bin", "bin"]]
 #[test]
 fn the_posix_suite_passes_on_a_mount() {
     let Some(program) = std::env::var_os("WEFT_PJDFSTEST").map(PathBuf::from) else {
-        weft_types::test_notes::skipped("WEFT_PJDFSTEST names no program; `cargo xtask test` installs it");
+        weft_types::test_notes::skipped("WEFT_PJDFSTEST names no program; `cargo xtask test --full` installs it");
         return;
     };
     let cluster = Cluster::start();
