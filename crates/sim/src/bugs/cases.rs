@@ -17,8 +17,9 @@ const HEADER: &str = "\
 /// Runs that are tried beside the listed one.
 const NEIGHBOURS: u64 = 100;
 
-/// A bug can keep a cluster retrying for minutes of CPU time, which is too slow for a test. A typical run has a tenth of this.
-const MAX_EVENTS: u64 = 1_000_000;
+/// Bounds a run in which a bug keeps the cluster retrying. It leaves room for the 11 million events after which the liveness oracle
+/// reports `store::TrustData`; a typical run has 100,000.
+const MAX_EVENTS: u64 = 20_000_000;
 
 /// One run.
 #[derive(Clone, Debug)]
