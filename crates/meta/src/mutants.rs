@@ -173,6 +173,8 @@ weft_types::planted_bugs! {
     HoldStopsOwing,
     /// A member that is to leave waits for a replacement that never comes (design 5.11).
     LeaveForEver,
+    /// A member that is to leave waits for a replacement whose disk or node is gone for good (design 5.11).
+    AwaitGoneReplacement,
     /// A volume gets fewer replicas while no good one is up (design 5.11).
     ShrinkBlindly,
     /// A file that has grown is deleted only in the group of its first chunk (design 9.2).

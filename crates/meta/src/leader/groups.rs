@@ -91,7 +91,7 @@ impl GroupWatch {
     }
 }
 
-fn gone_for_good(facts: &Facts, member: &Member) -> bool {
+pub(super) fn gone_for_good(facts: &Facts, member: &Member) -> bool {
     let disk = facts.map.disks.iter().find(|d| d.id == member.disk);
     let node = facts.map.nodes.iter().find(|n| n.id == member.node);
     disk.is_none_or(|d| matches!(d.state, DiskState::Failed | DiskState::Removed))

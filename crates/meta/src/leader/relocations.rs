@@ -4,6 +4,7 @@
 //! Must not know: what moves where (`crate::balance`).
 
 use super::events::Facts;
+use super::groups::gone_for_good;
 use super::nodes::NodeLeases;
 use super::primaries;
 use super::proposals::{Proposer, Topic};
@@ -79,11 +80,17 @@ impl Relocations {
     }
 }
 
-/// A volume got more replicas while one was moving. That one would wait for ever to be replaced, and no other move could use its disk.
+/// Ends a move that no replica will complete: the volume got more replicas meanwhile, or the target's disk or node is gone for good.
+/// Otherwise the replica that is to leave would wait for ever, and the group could make no other move.
 fn keep_needed_leavers(facts: &Facts, propose: &mut Proposer<'_>) {
     for pg in facts.map.pgs.iter().filter(|pg| facts.wishes.leaving.contains_key(&pg.pg)) {
+        let leaving = facts.wishes.leaving.get(&pg.pg).copied();
+        let never_comes = |member: &Member| {
+            let is_out = !member.is_in_sync() && Some(member.disk) != leaving;
+            is_out && gone_for_good(facts, member) && !planted(Mutant::AwaitGoneReplacement)
+        };
         let nobody_comes =
-            !is_replaced(pg, facts.wishes.leaving.get(&pg.pg).copied()) && pg.members.iter().all(Member::is_level);
+            !is_replaced(pg, leaving) && pg.members.iter().all(|member| member.is_level() || never_comes(member));
         if nobody_comes && !planted(Mutant::LeaveForEver) {
             propose.propose(Topic::KeepLeaver(pg.pg), Command::KeepLeaver { pg: pg.pg, set_version: pg.set_version });
         }

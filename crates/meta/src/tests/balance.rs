@@ -203,6 +203,16 @@ pub(super) fn who_leads_hands_over_before_it_leaves() -> Outcome {
     w.verdict()
 }
 
+fn run_a_new_leader_once(w: &mut World) {
+    let mut leader = Leader::new();
+    let events = [LeaderEvent::BecameLeader { facts: read::facts(&w.view).unwrap() }, LeaderEvent::Tick];
+    for action in events.into_iter().flat_map(|event| leader.step(event, BootTime::ZERO)) {
+        if let LeaderAction::Propose(command) = action {
+            w.run(command);
+        }
+    }
+}
+
 pub(super) fn a_move_ends_when_the_volume_gets_more_replicas() -> Outcome {
     let mut w = World::with_group(5, 3);
     let (from, spare) = (w.backups()[0], (1..=5).find(|n| w.state(*n).is_none()).unwrap_or(0));
@@ -211,17 +221,33 @@ pub(super) fn a_move_ends_when_the_volume_gets_more_replicas() -> Outcome {
     w.run(Command::SetReplicas { name: "v".to_owned(), replicas: 4 });
     w.change(SetChange::BeginSync { disk: disk(spare) });
     w.change(SetChange::Promote { disk: disk(spare) });
-    let mut leader = Leader::new();
-    let events = [LeaderEvent::BecameLeader { facts: read::facts(&w.view).unwrap() }, LeaderEvent::Tick];
-    for action in events.into_iter().flat_map(|event| leader.step(event, BootTime::ZERO)) {
-        if let LeaderAction::Propose(command) = action {
-            w.run(command);
-        }
-    }
+    run_a_new_leader_once(&mut w);
     must!(!plan_of(&w).moves.is_empty(), "the drain stands still");
     settle(&mut w);
     must!(w.state(from).is_none() && level_count(&w.pg()) == 4, "{:?}", w.pg());
     w.verdict()
+}
+
+pub(super) fn a_move_ends_when_its_target_is_gone_and_no_disk_can_replace_it() -> Outcome {
+    for is_node_removed in [true, false] {
+        let mut w = World::with_group(4, 3);
+        let (from, target) = (w.backups()[0], (1..=4).find(|n| w.state(*n).is_none()).unwrap_or(0));
+        relocate(&mut w, from, disk(target));
+        w.change(SetChange::BeginSync { disk: disk(target) });
+        if is_node_removed {
+            w.kill(target);
+            run_a_new_leader_once(&mut w);
+            must!(w.state(target).is_some(), "the move ended although its target may return");
+            w.run(Command::RemoveNode { node: NodeId(target) });
+        } else {
+            w.run(Command::DiskFailed { disk: disk(target), incarnation: w.incarnation(target) });
+        }
+        run_a_new_leader_once(&mut w);
+        must!(read::wishes(&w.view).unwrap().leaving.is_empty(), "the move never ends: {:?}", w.pg());
+        must!(w.state(target).is_none() && level_count(&w.pg()) == 3, "{:?}", w.pg());
+        w.verdict()?;
+    }
+    Ok(())
 }
 
 pub(super) fn fewer_replicas_never_cost_the_last_good_one() -> Outcome {

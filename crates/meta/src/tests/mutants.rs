@@ -65,6 +65,7 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         Mutant::WelcomeBack => identities::revoked_for_good,
         Mutant::GoodForEver => identities::forgotten_after_a_year,
         Mutant::LeaveForEver => balance::a_move_ends_when_the_volume_gets_more_replicas,
+        Mutant::AwaitGoneReplacement => balance::a_move_ends_when_its_target_is_gone_and_no_disk_can_replace_it,
         Mutant::ShrinkBlindly => balance::fewer_replicas_never_cost_the_last_good_one,
         Mutant::LeaveTooEarly => balance::who_leaves_stays_until_another_has_its_replica,
         Mutant::LeaveWhileLeading => balance::who_leads_hands_over_before_it_leaves,
