@@ -63,7 +63,9 @@ impl Receiver {
             return Err(Failure::input(format!("there is no program {shown}: --hook needs the path of a program")));
         }
         if rustix::fs::access(program, Access::EXEC_OK).is_err() {
-            return Err(Failure::input(format!("the hook {shown} is not executable: run `chmod +x` on it")));
+            return Err(Failure::input(format!(
+                "the hook {shown} is not executable for the monitor: run `chmod a+rx` on it"
+            )));
         }
         // A bare name would be looked up in $PATH.
         std::path::absolute(program).map(Self::Program).doing("find the program of --hook")
@@ -209,7 +211,7 @@ mod tests {
     fn a_program_that_is_not_there_is_told_before_there_is_an_alarm() {
         let wrong = |program: Option<&str>, url| Receiver::all(program.map(Path::new), url).unwrap_err().to_string();
         assert!(wrong(Some("/nowhere/hook"), None).contains("there is no program /nowhere/hook"));
-        assert!(wrong(Some(concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml")), None).contains("chmod +x"));
+        assert!(wrong(Some(concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml")), None).contains("chmod a+rx"));
         assert!(wrong(None, Some("chat.example")).contains("is not a URL"));
     }
 

@@ -304,6 +304,19 @@ fn a_hook_has_the_rights_of_root_only_when_it_is_given_them(machine: &Machine) {
     machine.types("echo 'WEFT_MONITOR=\"--hook /root/tell-us\"' > /etc/default/weft-monitor");
     machine.types("/usr/lib/weft/test-alarm");
 
+    // A test alarm leaves the running monitor its directory.
+    let drop_in = "/etc/systemd/system/weft-monitor.service.d";
+    machine.types(&format!(
+        "mkdir -p {drop_in}; printf '[Service]\\nStateDirectory=weft-monitor\\n' > {drop_in}/state.conf"
+    ));
+    machine.types("systemctl daemon-reload && systemctl restart weft-monitor");
+    wait_until("the monitor to serve", PATIENCE, || machine.monitor_says("/metrics", "^weft_up 1"));
+    let owner = || machine.types("stat -L -c %u /var/lib/weft-monitor");
+    let before = owner();
+    machine.types("/usr/lib/weft/test-alarm");
+    assert_eq!(owner(), before);
+    machine.types(&format!("rm {drop_in}/state.conf && systemctl daemon-reload"));
+
     machine
         .has_script("root/tell-us", "#!/bin/sh -e\necho \"$WEFT_ALARM_TEXT\" >> /root/said\nrunuser -u nobody true\n");
     let refused = machine.types("! /usr/lib/weft/test-alarm 2>&1");
