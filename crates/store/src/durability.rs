@@ -195,8 +195,11 @@ impl<D: Disk> Store<D> {
         }
         // What is applied can never be cut again, so that it is committed has to be durable first: the job syncs it.
         self.journal_committed()?;
-        if self.incoming.may_be_adopted() && !planted(Mutant::AdoptWithoutMark) {
-            // This checkpoint may remove the chunk file that proves to a replay that those entries were synced.
+        // This checkpoint may remove the chunk file that proves to a replay that those entries were synced.
+        let may_adopt = self.incoming.may_be_adopted() && !planted(Mutant::AdoptWithoutMark);
+        // Trailers and the inventory identify a checkpoint by `as_of`. The partial ones of an external journal need no new entry between them.
+        let may_repeat_position = self.has_external_journal() && !planted(Mutant::CheckpointsSharePosition);
+        if may_adopt || may_repeat_position {
             self.journal_record(Kind::SyncMark, PgId::default(), &mark_body(self.journal.synced()))?;
             self.journal.want_all_synced();
         }

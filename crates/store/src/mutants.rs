@@ -129,4 +129,6 @@ weft_types::planted_bugs! {
     SwitchJournalFirst,
     /// Large writes bypass an external journal, and their flushes wait for the data device (design 12.2).
     DirectWritesToSlowDisk,
+    /// Partial checkpoints of an external journal have the same position, so a new chunk file passes for an old copy of the former one (design 12.2).
+    CheckpointsSharePosition,
 }

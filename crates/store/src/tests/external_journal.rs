@@ -1,12 +1,14 @@
 //! A journal on another device: crashes, a journal that is missing or old, and moves (design 12.2).
 
 use super::crash::{run_on, seeds};
-use super::model::{Check, VOLUME, World, block_bytes, chunk, expected, identity, pg, reopen, small_chunks, write};
+use super::model::{
+    Check, VOLUME, World, block_bytes, chunk, entry, expected, identity, pg, reopen, small_chunks, write,
+};
 use crate::disk::{Disk, read_file, replace_file};
 use crate::fault::{PowerLoss, SimDisk};
 use crate::mutants::plant;
 use crate::{Mutant, Store, StoreConfig, StoreError, journal_facts, move_journal};
-use weft_types::{BlockIndex, BlockRange};
+use weft_types::{BlockIndex, BlockRange, Effect};
 
 const SSD: &str = "/ssd";
 const OTHER_SSD: &str = "/other";
@@ -182,4 +184,22 @@ fn checkpoints_take_the_oldest_entries_a_few_at_a_time() {
     assert!(!store.has_checkpoint_backlog());
     drop(store);
     assert_eq!(opens_with(&disk, 7), Ok(()));
+}
+
+#[test]
+fn a_chunk_that_is_deleted_and_written_again_within_one_backlog_is_whole_after_a_restart() {
+    certify(Mutant::CheckpointsSharePosition, || {
+        let (disk, mut store) = formatted();
+        // Two checkpoints give the first file its second trailer, and the third one replaces the file.
+        (0..2 * StoreConfig::small().entries_per_slow_checkpoint).for_each(|_| append(&mut store, 0, 1));
+        let deletion = entry(store.log_end(pg(0)).unwrap(), 1, Effect::DeleteChunk { chunk: chunk(1, 0) }, Vec::new());
+        store.append(pg(0), &[&deletion]).unwrap();
+        append(&mut store, 0, 7);
+        store.sync_now().unwrap();
+        while store.applied(pg(0)).unwrap() < store.log_end(pg(0)).unwrap() {
+            store.checkpoint_now().unwrap();
+        }
+        drop(store);
+        opens_with(&disk, 7)
+    });
 }
