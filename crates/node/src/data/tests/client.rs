@@ -36,6 +36,8 @@ pub(super) struct Client {
     cluster: Cluster,
     endpoint: Endpoint,
     connections: RefCell<BTreeMap<NodeId, (SocketAddr, Connection)>>,
+    /// One handshake at a time with each node: on a busy machine, one for each of many calls makes all of them time out.
+    dialing: RefCell<BTreeMap<NodeId, Rc<tokio::sync::Mutex<()>>>>,
     pub(super) session: SessionId,
     /// Of its certificate.
     pub(super) key: KeyId,
@@ -88,6 +90,7 @@ impl Client {
             cluster: cluster.clone(),
             endpoint,
             connections,
+            dialing: RefCell::default(),
             session,
             key: credentials.key(),
             role,
@@ -116,6 +119,8 @@ impl Client {
     }
 
     async fn connection(&self, node: NodeId) -> Option<Connection> {
+        let dialing = Rc::clone(self.dialing.borrow_mut().entry(node).or_default());
+        let _turn = dialing.lock().await;
         let map = self.cluster.map();
         let address = map.nodes.iter().find(|record| record.id == node)?.data_address;
         if let Some((at, connection)) = self.connections.borrow().get(&node)
