@@ -467,7 +467,6 @@ impl State {
             DataRequest::Shards
             | DataRequest::Feedback { .. }
             | DataRequest::Scrub(_)
-            | DataRequest::Relay { .. }
             | DataRequest::CompressedWrite { .. } => Err(DataError::Malformed),
             DataRequest::Write(write) => {
                 lead(write.pg)?;

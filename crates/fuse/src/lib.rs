@@ -22,7 +22,6 @@ mod files;
 mod former;
 mod handles;
 mod handover;
-mod held_answers;
 mod intake;
 mod invalidate;
 mod kernel;

@@ -7,12 +7,11 @@ use crate::device::{self, Descriptors, Served};
 use crate::former::Claim;
 use crate::handles::Handles;
 use crate::handover::{self, MountLeft};
-use crate::held_answers::HeldAnswers;
 use crate::intake::{Intake, Running, Runs};
 use crate::invalidate::KernelEnd;
 use crate::signals::Interrupts;
 use crate::uses::TOLD_EVERY;
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::future::Future;
 use std::path::PathBuf;
 use std::pin::{Pin, pin};
@@ -40,7 +39,6 @@ pub struct Server {
     pub client: Client,
     pub handles: Handles,
     pub budget: Budget,
-    pub held_answers: RefCell<HeldAnswers>,
     pub interrupts: Interrupts,
     pub intake: Intake,
     pub lost_creates: LostCreates,
@@ -184,8 +182,7 @@ pub async fn serve(
     notices: Notices,
 ) -> End {
     let Beginning { memory, claim, socket, left } = beginning;
-    let budget = Budget::new(memory.burst_bytes());
-    let held_answers = RefCell::new(HeldAnswers::new(memory.bytes_in_flight() / 2));
+    let budget = Budget::new(memory.bytes_in_flight());
     let Notices { kernel, invalid } = notices;
     let (handles, interrupts, intake) = (Handles::default(), Interrupts::default(), Intake::new());
     client.names().borrow_mut().lend_to(Rc::new(kernel.clone()));
@@ -194,7 +191,6 @@ pub async fn serve(
         client,
         handles,
         budget,
-        held_answers,
         interrupts,
         intake,
         lost_creates: LostCreates::default(),

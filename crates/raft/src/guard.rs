@@ -8,7 +8,6 @@ use crate::log::RaftLog;
 use crate::marks::{KnownLogs, LeaderView, Marks};
 use crate::mutants::{Mutant, planted};
 use crate::network::{Answer, Message, RaftPeers};
-use crate::slowness::Slowness;
 use crate::types::{LogId, PeerAddress, TypeConfig, Vote, decode, encode};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::{RaftMetrics, ServerState};
@@ -44,8 +43,8 @@ pub(crate) struct Guard {
     directory: PathBuf,
     peers: Arc<dyn RaftPeers>,
     known: Mutex<KnownLogs>,
-    /// The marks as the log has them on disk. `None` when they have to be written in any case.
-    saved: Mutex<Option<Marks>>,
+    /// The marks as the log has them on disk.
+    saved: Mutex<Marks>,
     /// Raft is made after its network, which has this guard.
     metrics: OnceLock<watch::Receiver<RaftMetrics<u64, PeerAddress>>>,
     /// Why this node's own store is outdated.
@@ -54,7 +53,7 @@ pub(crate) struct Guard {
 
 impl Guard {
     pub(crate) fn new(node: NodeId, directory: PathBuf, peers: Arc<dyn RaftPeers>, saved: Marks) -> Self {
-        let (known, saved) = (Mutex::new(KnownLogs::new(saved.clone())), Mutex::new(Some(saved)));
+        let (known, saved) = (Mutex::new(KnownLogs::new(saved.clone())), Mutex::new(saved));
         Self { node, directory, peers, known, saved, metrics: OnceLock::new(), outdated: watch::Sender::new(None) }
     }
 
@@ -67,7 +66,7 @@ impl Guard {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn of_raft<T>(&self, read: impl FnOnce(&RaftMetrics<u64, PeerAddress>) -> Option<T>) -> Option<T> {
+    fn of_raft<T>(&self, read: impl FnOnce(&RaftMetrics<u64, PeerAddress>) -> Option<T>) -> Option<T> {
         read(&self.metrics.get()?.borrow())
     }
 
@@ -118,7 +117,7 @@ impl Guard {
         why
     }
 
-    pub(crate) async fn ask(
+    async fn ask(
         &self,
         (member, address): (NodeId, Option<SocketAddr>),
         message: &Message,
@@ -143,17 +142,11 @@ impl Guard {
     pub(crate) async fn save(&self, log: &RaftLog) {
         let saved = || self.saved.lock().unwrap_or_else(PoisonError::into_inner);
         let marks = self.known().marks.clone();
-        let has_changed = saved().as_ref() != Some(&marks);
+        let has_changed = *saved() != marks;
         // A log that cannot be written ends Raft with its next entry.
         if has_changed && log.save_marks(&marks).await.is_ok() {
-            *saved() = Some(marks);
+            *saved() = marks;
         }
-    }
-
-    /// Saves the marks although they may not have changed, which measures a sync.
-    async fn measure_sync(&self, log: &RaftLog) {
-        *self.saved.lock().unwrap_or_else(PoisonError::into_inner) = None;
-        self.save(log).await;
     }
 
     /// Every leader has all committed entries. One that has a later term at such a place was elected by members that lost them.
@@ -221,8 +214,6 @@ impl Guard {
 
 /// Shares and saves the marks, and holds this node to its own, until Raft has ended.
 pub(crate) async fn keep(guard: Arc<Guard>, raft: openraft::Raft<TypeConfig>, log: RaftLog) {
-    // A node that starts during a slow election must know that before it stands itself.
-    guard.measure_sync(&log).await;
     let mut sent = BTreeMap::new();
     for round in 1u64.. {
         tokio::time::sleep(weft_clock::until_multiple_of(SHARE_INTERVAL)).await;
@@ -238,12 +229,7 @@ pub(crate) async fn keep(guard: Arc<Guard>, raft: openraft::Raft<TypeConfig>, lo
             return raft.runtime_config().elect(false);
         }
         if round % SAVE_EVERY == 0 {
-            // An idle follower that forgot its slow disk would stand for election during the leader's next sync.
-            if log.slowness.read(Slowness::own).is_zero() || planted(Mutant::ForgetSlowDisk) {
-                guard.save(&log).await;
-            } else {
-                guard.measure_sync(&log).await;
-            }
+            guard.save(&log).await;
         }
         match guard.leader_view().filter(|leader| leader.members.len() > 1) {
             Some(leader) => guard.share(&leader, &mut sent).await,

@@ -23,7 +23,6 @@
 
 mod applied;
 mod commit_notices;
-mod elections;
 mod error;
 mod files;
 mod group;
@@ -40,14 +39,11 @@ mod network;
 mod proposals;
 mod restart;
 mod rounds;
-mod runtime;
 mod saved;
-mod slowness;
 mod snapshot_file;
 mod snapshots;
 mod status;
 pub mod steps;
-mod survey;
 mod survivor;
 mod types;
 

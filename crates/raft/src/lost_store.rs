@@ -6,7 +6,6 @@ use crate::error::GroupError;
 use crate::group::MetaGroup;
 use crate::guard::Unverified;
 use crate::mutants::{Mutant, planted};
-use crate::slowness::Slowness;
 use std::time::Duration;
 use weft_types::NodeId;
 
@@ -44,8 +43,7 @@ impl MetaGroup {
     pub async fn verify_member(&self, member: NodeId) -> Result<(), Unverified> {
         match self.guard.leader_view().filter(|_| member != self.node()) {
             Some(leader) => {
-                let deadline = VERIFY_DEADLINE + self.log.slowness.read(Slowness::message_allowance);
-                self.guard.verify((member, self.guard.address_of(member)), leader.leadership, deadline).await
+                self.guard.verify((member, self.guard.address_of(member)), leader.leadership, VERIFY_DEADLINE).await
             }
             None => Ok(()),
         }

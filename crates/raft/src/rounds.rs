@@ -5,7 +5,6 @@
 
 use crate::error::GroupError;
 use crate::group::{SharedLease, Timing, leader_of};
-use crate::slowness::{SharedSlowness, Slowness};
 use crate::types::TypeConfig;
 use openraft::error::{CheckIsLeaderError, RaftError};
 use std::sync::Arc;
@@ -31,17 +30,12 @@ pub(crate) struct Rounds {
 
 impl Rounds {
     /// Starts the task; it ends when the last handle is dropped.
-    pub(crate) fn start(
-        raft: openraft::Raft<TypeConfig>,
-        timing: Timing,
-        lease: SharedLease,
-        slowness: SharedSlowness,
-    ) -> Self {
+    pub(crate) fn start(raft: openraft::Raft<TypeConfig>, timing: Timing, lease: SharedLease) -> Self {
         let (queue, waiting) = mpsc::channel(MAX_WAITING);
         let taken = Arc::default();
         let (answered, rounds) = watch::channel(Instant::now());
         tokio::spawn(crate::heartbeats::run(raft.clone(), timing, rounds));
-        tokio::spawn(run(raft, lease, slowness, waiting, Arc::clone(&taken), answered));
+        tokio::spawn(run(raft, lease, waiting, Arc::clone(&taken), answered));
         Self { queue, taken }
     }
 
@@ -68,7 +62,6 @@ fn stopped() -> GroupError {
 async fn run(
     raft: openraft::Raft<TypeConfig>,
     lease: SharedLease,
-    slowness: SharedSlowness,
     mut waiting: mpsc::Receiver<oneshot::Sender<Answer>>,
     taken: Arc<AtomicU64>,
     answered: watch::Sender<Instant>,
@@ -81,7 +74,7 @@ async fn run(
         // From here on nobody joins this round.
         taken.fetch_add(1, Ordering::Relaxed);
         let began = Instant::now();
-        let result = round(&raft, &lease, ROUND_DEADLINE + slowness.read(Slowness::commit_allowance)).await;
+        let result = round(&raft, &lease).await;
         if result.is_ok() {
             answered.send_replace(began);
         }
@@ -91,7 +84,7 @@ async fn run(
     }
 }
 
-async fn round(raft: &openraft::Raft<TypeConfig>, lease: &SharedLease, deadline: Duration) -> Answer {
+async fn round(raft: &openraft::Raft<TypeConfig>, lease: &SharedLease) -> Answer {
     let attempts = async {
         loop {
             let begun = lease.lock().round_begins(boot_time());
@@ -111,7 +104,7 @@ async fn round(raft: &openraft::Raft<TypeConfig>, lease: &SharedLease, deadline:
             }
         }
     };
-    tokio::time::timeout(deadline, attempts)
+    tokio::time::timeout(ROUND_DEADLINE, attempts)
         .await
-        .unwrap_or(Err(GroupError::TimedOut { waited_ms: deadline.as_millis() as u64 }))
+        .unwrap_or(Err(GroupError::TimedOut { waited_ms: ROUND_DEADLINE.as_millis() as u64 }))
 }

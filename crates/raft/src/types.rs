@@ -35,7 +35,6 @@ openraft::declare_raft_types!(
         NodeId = u64,
         Node = PeerAddress,
         SnapshotData = tokio::fs::File,
-        AsyncRuntime = crate::runtime::Runtime,
 );
 
 pub(crate) type Entry = openraft::Entry<TypeConfig>;

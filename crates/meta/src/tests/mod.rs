@@ -8,7 +8,6 @@ mod cluster;
 mod decoders;
 mod earlier;
 mod events;
-mod failure_domains;
 mod features;
 mod files;
 mod holders;
@@ -25,10 +24,8 @@ mod quotas;
 mod recovery;
 mod released;
 mod sets;
-mod sickness;
 mod small;
 mod snapshots;
-mod spares;
 mod survivor;
 mod world;
 

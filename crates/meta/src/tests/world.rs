@@ -234,7 +234,7 @@ impl World {
         Self::request_of(&self.pg(), change)
     }
 
-    pub fn request_of(pg: &PgRecord, change: SetChange) -> ChangeSetRequest {
+    fn request_of(pg: &PgRecord, change: SetChange) -> ChangeSetRequest {
         let primary = pg.primary_member().copied();
         ChangeSetRequest {
             pg: pg.pg,

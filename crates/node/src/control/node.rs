@@ -130,7 +130,6 @@ impl Node {
         let reporter = NodeReporter {
             place,
             group: group.clone(),
-            peers: peers.clone(),
             data: data.clone(),
             checks: checks.clone(),
             copies: copies.clone(),

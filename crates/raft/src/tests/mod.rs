@@ -13,7 +13,6 @@ mod memory;
 mod released;
 mod restart;
 mod reverted;
-mod slow_disks;
 mod suite;
 mod survivor;
 

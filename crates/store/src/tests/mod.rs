@@ -1,6 +1,5 @@
 //! Tests of the whole store on simulated and real disks.
 
-mod aside;
 mod attacks;
 mod bad_sectors;
 mod checkpoint_reads;

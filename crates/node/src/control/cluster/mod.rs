@@ -2,6 +2,4 @@
 
 pub(crate) mod compatibility;
 pub(crate) mod maps;
-pub(crate) mod network_probes;
 pub(crate) mod peers;
-pub(crate) mod second_network;

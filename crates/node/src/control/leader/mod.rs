@@ -4,6 +4,5 @@ pub(crate) mod extents;
 pub(crate) mod leadership;
 pub(crate) mod membership;
 pub mod name_leases;
-mod repeats;
 pub(crate) mod replies;
 pub(crate) mod route;

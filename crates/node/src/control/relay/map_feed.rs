@@ -62,8 +62,5 @@ impl MapFeed {
         if let Ok(used) = self.group.read(|view| read::feature_level(view)) {
             self.data.send(ToData::Features(used)).await;
         }
-        if let Ok(suspects) = self.group.read(|view| weft_meta::quarantine::suspects(view)) {
-            self.data.send(ToData::Quarantined(suspects)).await;
-        }
     }
 }

@@ -13,9 +13,7 @@ mod scrub;
 mod service;
 mod shards;
 mod sleep;
-mod verification;
 mod withheld;
-mod write_budget;
 
 use crate::mutants::{Mutant, plant};
 use client::Client;

@@ -10,7 +10,6 @@ mod dedupe;
 mod epochs;
 mod fills;
 mod flush;
-mod headroom;
 mod layers;
 mod lossy;
 mod peering;
