@@ -14,6 +14,7 @@ mod hang;
 pub mod host;
 pub mod isolation;
 pub mod locker;
+pub mod nodes;
 pub mod postgres;
 pub mod power;
 pub mod program;

@@ -467,6 +467,7 @@ impl State {
             DataRequest::Shards
             | DataRequest::Feedback { .. }
             | DataRequest::Scrub(_)
+            | DataRequest::Relay { .. }
             | DataRequest::CompressedWrite { .. } => Err(DataError::Malformed),
             DataRequest::Write(write) => {
                 lead(write.pg)?;

@@ -38,6 +38,12 @@ impl MemoryLimit {
     pub const fn bytes_in_flight(self) -> usize {
         ((self.mebibytes as usize) << 20) / SHARE_IN_FLIGHT
     }
+
+    /// Data of writes that a mount takes from the kernel before it has answered any. The least memory has nothing to spare for a burst.
+    #[must_use]
+    pub const fn burst_bytes(self) -> usize {
+        self.bytes_in_flight() + (((self.mebibytes - Self::LEAST_MIB) as usize) << 20) / 6
+    }
 }
 
 impl Default for MemoryLimit {
@@ -149,6 +155,7 @@ mod tests {
         assert_eq!(MemoryLimit::from_mib(MemoryLimit::LEAST_MIB - 1), None);
         assert_eq!(MemoryLimit::from_mib(MemoryLimit::MOST_MIB + 1), None);
         assert_eq!(MemoryLimit::default().bytes_in_flight(), 64 << 20);
+        assert_eq!(MemoryLimit::default().burst_bytes(), 96 << 20);
         assert_eq!(MemoryLimit::from_mib(64).map(MemoryLimit::bytes_in_flight), Some(16 << 20));
         assert_eq!(MemoryLimit::from_mib(MemoryLimit::MOST_MIB).map(MemoryLimit::bytes_in_flight), Some(4 << 30));
     }

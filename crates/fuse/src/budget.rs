@@ -33,6 +33,10 @@ impl Budget {
         }
     }
 
+    pub fn used_bytes(&self) -> usize {
+        self.0.used.get()
+    }
+
     pub fn take(&self, bytes: usize) -> Permit {
         self.0.used.set(self.0.used.get() + bytes);
         Permit { budget: self.clone(), bytes }

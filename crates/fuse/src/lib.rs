@@ -22,6 +22,7 @@ mod files;
 mod former;
 mod handles;
 mod handover;
+mod held_answers;
 mod intake;
 mod invalidate;
 mod kernel;

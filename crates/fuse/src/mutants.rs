@@ -7,4 +7,6 @@ weft_types::planted_bugs! {
     IgnoreForEver,
     /// The kernel is believed to take every size that it is told (decision 0027).
     BelieveEveryAnswer,
+    /// A guest with a deep queue gets every answer at once, and fills the mount's budget with further writes (design 5.14).
+    AnswerDeepQueueAtOnce,
 }

@@ -7,11 +7,12 @@ use crate::device::{self, Descriptors, Served};
 use crate::former::Claim;
 use crate::handles::Handles;
 use crate::handover::{self, MountLeft};
+use crate::held_answers::HeldAnswers;
 use crate::intake::{Intake, Running, Runs};
 use crate::invalidate::KernelEnd;
 use crate::signals::Interrupts;
 use crate::uses::TOLD_EVERY;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::path::PathBuf;
 use std::pin::{Pin, pin};
@@ -39,6 +40,7 @@ pub struct Server {
     pub client: Client,
     pub handles: Handles,
     pub budget: Budget,
+    pub held_answers: RefCell<HeldAnswers>,
     pub interrupts: Interrupts,
     pub intake: Intake,
     pub lost_creates: LostCreates,
@@ -182,7 +184,8 @@ pub async fn serve(
     notices: Notices,
 ) -> End {
     let Beginning { memory, claim, socket, left } = beginning;
-    let budget = Budget::new(memory.bytes_in_flight());
+    let budget = Budget::new(memory.burst_bytes());
+    let held_answers = RefCell::new(HeldAnswers::new(memory.bytes_in_flight() / 2));
     let Notices { kernel, invalid } = notices;
     let (handles, interrupts, intake) = (Handles::default(), Interrupts::default(), Intake::new());
     client.names().borrow_mut().lend_to(Rc::new(kernel.clone()));
@@ -191,6 +194,7 @@ pub async fn serve(
         client,
         handles,
         budget,
+        held_answers,
         interrupts,
         intake,
         lost_creates: LostCreates::default(),

@@ -21,7 +21,7 @@ pub(crate) fn findings(name: &str, report: &NodeReport) -> Vec<Finding> {
     let days = count("scrub_age_seconds_max") / DAY_SECONDS;
     let overdue = finding(Severity::Warning, "scrub_overdue_replicas", &|replicas| {
         format!(
-            "the scrub of {replicas} replicas is overdue, the oldest was verified {days} days ago: run `weft volume scrub VOLUME`, and remove any limit on the scrub from node.toml"
+            "the scrub of {replicas} replicas is overdue, the oldest was verified {days} days ago: run `weft volume scrub VOLUME`, and remove from node.toml what limits the scrub or turns it off"
         )
     });
     let unrepairable = finding(Severity::Problem, "scrub_unrepairable_blocks", &|blocks| {
@@ -30,6 +30,11 @@ pub(crate) fn findings(name: &str, report: &NodeReport) -> Vec<Finding> {
         )
     });
     let undecided = finding(Severity::Problem, "scrub_undecided_chunks", &|chunks| {
+        if count("scrub_stopped_repairs") > 0 {
+            return format!(
+                "replicas differ in {chunks} chunks, and their repair was refused: `weft events` says why, and what to run"
+            );
+        }
         format!(
             "replicas differ in {chunks} chunks, and no majority decides: `weft events` names their disks; run `weft volume scrub VOLUME --wait --trust DISK` with the one that is right"
         )
@@ -64,5 +69,7 @@ mod tests {
             [Severity::Warning, Severity::Problem]
         );
         assert!(all[0].what.contains("3 replicas is overdue, the oldest was verified 15 days ago"), "{}", all[0].what);
+        let refused = found(&[("scrub_undecided_chunks", 100), ("scrub_stopped_repairs", 1)]);
+        assert!(refused[0].what.contains("their repair was refused"), "{}", refused[0].what);
     }
 }

@@ -1,7 +1,6 @@
 //! One result of a health rule, and how severe it is.
 
 use crate::backups;
-use crate::wording::for_display;
 use serde::Serialize;
 pub use weft_types::Severity;
 
@@ -48,17 +47,25 @@ impl Finding {
     pub fn hides(&self, about: &str) -> bool {
         self.about == NO_LEADER || backups::hides(&self.about, about) || crate::gateways::hides(&self.about, about)
     }
+}
 
-    /// About what it says, but for numbers.
-    pub(crate) fn of(severity: Severity, what: String) -> Self {
-        let mut about = String::new();
-        for c in what.chars() {
-            match c {
-                '0'..='9' if about.ends_with('#') => {}
-                '0'..='9' => about.push('#'),
-                other => about.push(other),
-            }
+/// One reason why a volume is not healthy.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Reason {
+    /// The end of its finding's key. Receivers of alarms match on it, so it stays as it is when the text is reworded.
+    pub key: String,
+    pub text: String,
+}
+
+/// A name or a node's report as some keys have it: with `#` for each number.
+pub(crate) fn without_numbers(text: &str) -> String {
+    let mut masked = String::new();
+    for c in text.chars() {
+        match c {
+            '0'..='9' if masked.ends_with('#') => {}
+            '0'..='9' => masked.push('#'),
+            other => masked.push(other),
         }
-        Self::new(severity, about, for_display(&what))
     }
+    masked
 }

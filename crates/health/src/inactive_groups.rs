@@ -1,12 +1,13 @@
 //! What placement groups that serve nothing wait for, in words for an administrator.
 
+use crate::finding::{Reason, without_numbers};
 use std::collections::BTreeSet;
 use weft_types::limits::LOSSLESS_WAIT;
 use weft_types::map::{ClusterMap, DiskState, Member, NodeRecord, NodeState, PgRecord};
 
 /// One reason for each kind of wait.
 #[must_use]
-pub fn reasons(down: &[&PgRecord], map: &ClusterMap) -> Vec<String> {
+pub(crate) fn reasons(down: &[&PgRecord], map: &ClusterMap) -> Vec<Reason> {
     let (mut settling, mut gone) = (0, 0);
     let (mut waiting, mut awaited) = (0, BTreeSet::new());
     for group in down {
@@ -23,23 +24,31 @@ pub fn reasons(down: &[&PgRecord], map: &ClusterMap) -> Vec<String> {
     }
     let mut reasons = Vec::new();
     if gone > 0 {
-        reasons.push(format!(
+        let key = "# placement groups serve nothing: their in-sync replicas are not up; bring them back (`weft cluster recover` if \
+                   they are gone for good)";
+        let text = format!(
             "{gone} placement groups serve nothing: their in-sync replicas are not up; bring them back (`weft cluster recover` if \
              they are gone for good)"
-        ));
+        );
+        reasons.push(Reason { key: key.to_owned(), text });
     }
     if waiting > 0 {
-        let names: Vec<String> = awaited.into_iter().collect();
-        reasons.push(format!(
-            "{waiting} placement groups wait for {}, up to {} s: the replicas that are up lost power, and one there may have what \
-             they lost",
-            names.join(", "),
+        let names = Vec::from_iter(awaited).join(", ");
+        let key = format!(
+            "# placement groups wait for {}, up to # s: the replicas that are up lost power, and one there may have what they lost",
+            without_numbers(&names)
+        );
+        let text = format!(
+            "{waiting} placement groups wait for {names}, up to {} s: the replicas that are up lost power, and one there may have \
+             what they lost",
             LOSSLESS_WAIT.as_secs()
-        ));
+        );
+        reasons.push(Reason { key, text });
     }
     if settling > 0 {
-        reasons
-            .push(format!("{settling} placement groups compare their replicas, which are up, and serve in a moment"));
+        let key = "# placement groups compare their replicas, which are up, and serve in a moment";
+        let text = format!("{settling} placement groups compare their replicas, which are up, and serve in a moment");
+        reasons.push(Reason { key: key.to_owned(), text });
     }
     reasons
 }
@@ -120,7 +129,8 @@ mod tests {
     fn replicas_that_are_up_are_not_called_missing() {
         let said = |back: u64| {
             let map = after_a_power_cut(back);
-            reasons(&map.pgs.iter().collect::<Vec<_>>(), &map).join("; ")
+            let reasons = reasons(&map.pgs.iter().collect::<Vec<_>>(), &map);
+            reasons.into_iter().map(|reason| reason.text).collect::<Vec<_>>().join("; ")
         };
         assert!(said(0).contains("are not up; bring them back"), "{}", said(0));
         assert!(said(1).contains("wait for n2, n3, up to 60 s"), "{}", said(1));

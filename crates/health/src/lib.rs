@@ -11,6 +11,12 @@
 //! | `features` | the progress of an upgrade |
 //! | `volume`, `inactive_groups` | the placement groups of one volume, and what those that are down wait for |
 //! | `provisioning` | space by device class, quotas, encryption, the replication network |
+//! | `failure_domains` | the domains whose loss would stop the cluster |
+//! | `rebuilds` | when rebuilds begin, and the free space for them |
+//! | `client_network` | control traffic that has fallen back to the replication network |
+//! | `sickness` | quarantines, nodes that flap, parties that cannot reach each other |
+//! | `slow_disks` | nodes for whose disks writes wait |
+//! | `system_disks` | nodes whose metadata log syncs slowly |
 //! | `finding` | one result of a rule |
 //! | `verdict`, `recovery` | the health rules, and which node may be rebooted |
 //! | `events` | merging events that are alike |
@@ -19,16 +25,24 @@
 
 mod activity;
 mod backups;
+mod client_network;
 mod data_threads;
 pub mod events;
+mod failure_domains;
 mod features;
 mod finding;
 mod gateways;
 mod handover;
 mod inactive_groups;
+#[cfg(test)]
+mod key_tests;
 mod observation;
 mod provisioning;
+mod rebuilds;
 mod recovery;
+mod sickness;
+mod slow_disks;
+mod system_disks;
 mod verdict;
 mod volume;
 mod wording;
@@ -39,7 +53,7 @@ pub use features::Features;
 pub use finding::{Finding, Severity};
 pub use gateways::{Gateways, ServiceState};
 pub use handover::observe_settled;
-pub use observation::{Observation, known_state, observe, reports_without_leader};
+pub use observation::{Observation, known_state, observe, reports_without_leader, sickness};
 pub use provisioning::{ClassSpace, space_by_class};
 pub use verdict::{Verdict, judge, loses_nothing};
 pub use volume::{VolumeHealth, wait_until_it_serves};

@@ -9,8 +9,10 @@ use weft_admin::Admin;
 use weft_client::NodeAnswer;
 use weft_command::Outcome;
 use weft_proto::admin::{
-    AdminReply, AdminRequest, ClusterStatus, IdentitySummary, NodeReport, PlacementReport, SessionSummary,
+    AdminReply, AdminRequest, ClusterStatus, IdentitySummary, NodeReport, PendingRebuild, PlacementReport,
+    SessionSummary,
 };
+use weft_proto::sickness::SicknessReport;
 use weft_types::NodeId;
 use weft_types::map::{NodeRecord, NodeState};
 
@@ -25,6 +27,12 @@ pub struct Observation {
     /// Empty without a leader, and of a cluster of an earlier release.
     #[serde(skip)]
     pub provisioning: weft_proto::provisioning::Provisioning,
+    /// Likewise.
+    #[serde(skip)]
+    pub rebuilds: Vec<PendingRebuild>,
+    /// Likewise.
+    #[serde(skip)]
+    pub sickness: SicknessReport,
     /// Compared with this machine's.
     pub clocks_ahead_ms: Vec<(NodeId, i64)>,
     /// How long each answer took. The node read its clock at some time within that, so it may be further ahead by as much.
@@ -76,6 +84,15 @@ fn ask_without_leader(admin: &Admin, status: &ClusterStatus) -> Vec<NodeAnswer> 
     admin.ask_those(status, is_asked, &AdminRequest::NodeReport)
 }
 
+/// Empty without a leader, and of a cluster of an earlier release.
+#[must_use]
+pub fn sickness(admin: &Admin, status: &ClusterStatus) -> SicknessReport {
+    match status.leader.and_then(|_| admin.ask(AdminRequest::Sickness, "read the latencies").ok()) {
+        Some(AdminReply::Sickness(report)) => *report,
+        _ => SicknessReport::default(),
+    }
+}
+
 /// # Errors
 /// When no node answers.
 pub fn observe(admin: &Admin) -> Outcome<Observation> {
@@ -110,6 +127,11 @@ pub fn observe(admin: &Admin) -> Outcome<Observation> {
         Some(AdminReply::Identities(identities)) => identities,
         _ => Vec::new(),
     };
+    let rebuilds = match led(AdminRequest::PendingRebuilds, "list the pending rebuilds") {
+        Some(AdminReply::PendingRebuilds(rebuilds)) => rebuilds,
+        _ => Vec::new(),
+    };
+    let sickness = sickness(admin, &status);
     let features = Features::ask(admin, &status, &reports);
     let unknown = status.map.nodes.iter().filter(|node| known_state(node, &status, &reports).is_none());
     let unknown_nodes = unknown.map(|node| node.id).collect();
@@ -122,6 +144,8 @@ pub fn observe(admin: &Admin) -> Outcome<Observation> {
         reports,
         volumes,
         placement,
+        rebuilds,
+        sickness,
         clocks_ahead_ms,
         clock_doubts_ms,
         mounts,

@@ -4,7 +4,7 @@
 //! problem before writes fail, and fewer than three voters are never passed over in silence (decision 0039).
 
 use crate::backups::Backups;
-use crate::finding::{Finding, NO_LEADER, Severity};
+use crate::finding::{Finding, NO_LEADER, Severity, without_numbers};
 use crate::observation::Observation;
 use crate::recovery;
 use crate::volume::{VolumeHealth, is_live, serves, up_to_date};
@@ -60,15 +60,23 @@ pub fn judge(observed: &Observation) -> Verdict {
     restart_obstacles(observed).for_each(&mut add);
     for (node, report) in &observed.reports {
         crate::data_threads::findings(name_of(&observed.status.map, *node), report).into_iter().for_each(&mut add);
-        troubled_groups(*node, name_of(map, *node), report).for_each(&mut add);
+        troubled_groups(name_of(map, *node), report).for_each(&mut add);
+        crate::system_disks::finding(name_of(map, *node), report).into_iter().for_each(&mut add);
+        crate::client_network::finding(name_of(map, *node), report, |id| name_of(map, id))
+            .into_iter()
+            .for_each(&mut add);
     }
+    crate::sickness::findings(observed).into_iter().for_each(&mut add);
+    crate::slow_disks::findings(observed).into_iter().for_each(&mut add);
     full_disks(observed).for_each(&mut add);
+    crate::rebuilds::findings(observed).into_iter().for_each(&mut add);
     crate::provisioning::findings(observed).into_iter().for_each(&mut add);
     match voters(map) {
         Voters::Redundant => {}
         Voters::AsFewAsNodes(what) => add(Finding::new(Severity::Warning, "voters", what)),
         Voters::TooFew(what) => add(Finding::new(Severity::Problem, "voters", what)),
     }
+    crate::failure_domains::findings(observed).into_iter().for_each(&mut add);
     for id in observed.placement.iter().flat_map(|placement| &placement.in_maintenance) {
         let name = map.nodes.iter().find(|node| node.id == *id).map_or("?", |node| node.name.as_str());
         let what = format!(
@@ -81,7 +89,8 @@ pub fn judge(observed: &Observation) -> Verdict {
     if homeless > 0 {
         let what =
             format!("replicas of {homeless} placement groups are to go elsewhere, and no disk can take them: add one");
-        add(Finding::of(Severity::Warning, what));
+        let key = "replicas of # placement groups are to go elsewhere, and no disk can take them: add one";
+        add(Finding::new(Severity::Warning, key, what));
     }
     observed.backups.iter().flat_map(Backups::findings).for_each(&mut add);
     observed.gateways.iter().flat_map(crate::Gateways::findings).for_each(&mut add);
@@ -103,11 +112,11 @@ pub fn judge(observed: &Observation) -> Verdict {
     }
 }
 
-fn name_of(map: &ClusterMap, node: NodeId) -> &str {
+pub(crate) fn name_of(map: &ClusterMap, node: NodeId) -> &str {
     map.nodes.iter().find(|known| known.id == node).map_or("?", |known| known.name.as_str())
 }
 
-fn names_of(map: &ClusterMap, nodes: impl IntoIterator<Item = NodeId>) -> String {
+pub(crate) fn names_of(map: &ClusterMap, nodes: impl IntoIterator<Item = NodeId>) -> String {
     let names: BTreeSet<&str> = nodes.into_iter().map(|node| name_of(map, node)).collect();
     Vec::from_iter(names).join(", ")
 }
@@ -126,20 +135,27 @@ fn of_volume(observed: &Observation, volume: &VolumeRecord, health: &VolumeHealt
     let groups = || map.pgs.iter().filter(|group| group.pg.volume == volume.id);
     let short = || groups().filter(|group| up_to_date(group, map) < usize::from(group.replicas));
     let absent = short().flat_map(|group| &group.members).filter(|m| !(m.is_level() && is_live(m.node, map)));
+    // Scripts turn maintenance on and expect health to pass for as long as the node runs.
+    let all_absent_run = absent.clone().all(|member| is_live(member.node, map));
     let nodes = names_of(map, absent.map(|member| member.node));
     let only_for_maintenance = short().filter(|group| serves(group, map)).all(|group| {
         let counted = group.boxes_with(|m| observed.is_in_maintenance(m.node) || m.is_level() && is_live(m.node, map));
         counted >= usize::from(group.replicas)
     });
-    let (away, lacking) = (VolumeHealth::away(map), health.lacking(volume));
+    let lacking = health.lacking(volume);
     let mut findings = Vec::new();
-    for reason in health.reasons.iter().filter(|reason| Some(*reason) != away.as_ref()) {
-        let mut finding = Finding::of(Severity::Problem, format!("volume {name}: {reason}")).on(&nodes).at(name);
+    for reason in &health.of_groups {
+        let key = format!("volume {}: {}", without_numbers(name), reason.key);
+        let what = format!("volume {name}: {}", for_display(&reason.text));
+        let mut finding = Finding::new(Severity::Problem, key, what).on(&nodes).at(name);
         if !nodes.is_empty() {
             finding.what += &format!(" (affected replicas are on {nodes})");
         }
         if Some(reason) == lacking.as_ref() {
             (finding.passes_within_seconds, finding.planned) = (CATCH_UP_SECONDS, only_for_maintenance);
+            if only_for_maintenance && all_absent_run {
+                finding.severity = Severity::Warning;
+            }
         }
         findings.push(finding);
     }
@@ -194,13 +210,13 @@ fn restart_obstacles(observed: &Observation) -> impl Iterator<Item = Finding> {
 }
 
 /// Empty if the node has not answered.
-fn disk_path(observed: &Observation, disk: DiskId) -> &str {
+pub(crate) fn disk_path(observed: &Observation, disk: DiskId) -> &str {
     let mut reports = observed.reports.iter().flat_map(|(_, report)| &report.disks);
     reports.find(|report| report.disk == disk).map_or("", |report| &report.path)
 }
 
 /// A disk with its node, and with its path if the node has answered.
-fn disk_name(observed: &Observation, disk: &DiskRecord) -> String {
+pub(crate) fn disk_name(observed: &Observation, disk: &DiskRecord) -> String {
     let path = match disk_path(observed, disk.id) {
         "" => String::new(),
         path => format!(" ({path})"),
@@ -208,7 +224,7 @@ fn disk_name(observed: &Observation, disk: &DiskRecord) -> String {
     format!("disk {}{path} of {}", short(disk.id), name_of(&observed.status.map, disk.node))
 }
 
-fn of_disk(observed: &Observation, disk: &DiskRecord, finding: Finding) -> Finding {
+pub(crate) fn of_disk(observed: &Observation, disk: &DiskRecord, finding: Finding) -> Finding {
     finding.on(name_of(&observed.status.map, disk.node)).at(disk_path(observed, disk.id))
 }
 
@@ -225,7 +241,9 @@ fn lost_disks(observed: &Observation) -> impl Iterator<Item = Finding> {
             }
             DiskState::Active | DiskState::Removed => return None,
         };
-        let finding = of_disk(observed, disk, Finding::new(Severity::Problem, format!("disk {short}"), what));
+        let rebuild = crate::rebuilds::outlook(observed, |lost| lost.id == disk.id);
+        let finding = Finding::new(Severity::Problem, format!("disk {short}"), format!("{what}{rebuild}"));
+        let finding = of_disk(observed, disk, finding);
         Some(Finding { planned: observed.is_in_maintenance(disk.node), ..finding })
     })
 }
@@ -248,7 +266,8 @@ fn down(observed: &Observation, node: &NodeRecord) -> String {
     };
     let advice =
         if observed.is_in_maintenance(node.id) { " (in maintenance)" } else { ": start it again, or replace it" };
-    format!("{} is down{since}{advice}{effect}", node.name)
+    let rebuild = crate::rebuilds::outlook(observed, |disk| disk.node == node.id);
+    format!("{} is down{since}{advice}{effect}{rebuild}", node.name)
 }
 
 /// Milliseconds by which clocks may differ. Times of files come from them, and nothing else.
@@ -308,25 +327,25 @@ fn ending_identities(observed: &Observation) -> impl Iterator<Item = Finding> {
 }
 
 /// As people type it.
-fn short(disk: DiskId) -> String {
+pub(crate) fn short(disk: DiskId) -> String {
     disk.to_string().chars().take(8).collect()
 }
 
 /// What keeps several groups of a node from serving is said once.
-fn troubled_groups(node: NodeId, name: &str, report: &NodeReport) -> impl Iterator<Item = Finding> {
+fn troubled_groups(name: &str, report: &NodeReport) -> impl Iterator<Item = Finding> {
     let mut by_reason: BTreeMap<&str, Vec<PgId>> = BTreeMap::new();
     for (pg, why) in &report.troubled_pgs {
         by_reason.entry(why).or_default().push(*pg);
     }
     by_reason.into_iter().map(move |(why, groups)| {
-        let groups = match groups.as_slice() {
-            [pg] => format!("group {pg}"),
-            several => format!("{} groups", several.len()),
+        let (key, groups) = match groups.as_slice() {
+            [pg] => ("group #.# on node #", format!("group {pg}")),
+            several => ("# groups on node #", format!("{} groups", several.len())),
         };
-        // Receivers match on the key, which has the node's number.
-        let keyed = Finding::of(Severity::Problem, format!("{groups} on node {node}: {why}")).on(name);
-        let what = format!("{groups} on {name}: {}", for_display(why));
-        Finding { what, passes_within_seconds: FAILOVER_SECONDS, ..keyed }
+        // The reason is part of the node's report, which has no other name for it.
+        let key = format!("{key}: {}", without_numbers(why));
+        let finding = Finding::new(Severity::Problem, key, format!("{groups} on {name}: {}", for_display(why)));
+        Finding { passes_within_seconds: FAILOVER_SECONDS, ..finding.on(name) }
     })
 }
 
@@ -449,6 +468,8 @@ pub(crate) mod tests {
             reports: Vec::new(),
             volumes: Vec::new(),
             placement: None,
+            rebuilds: Vec::new(),
+            sickness: weft_proto::sickness::SicknessReport::default(),
             clocks_ahead_ms: Vec::new(),
             clock_doubts_ms: BTreeMap::new(),
             mounts: Vec::new(),
@@ -701,7 +722,6 @@ pub(crate) mod tests {
         assert!(verdict.warnings[1].starts_with("host hv1 is silent for 40s"));
         observed.status.last_heartbeat_ms = vec![(NodeId(2), 99_000)];
         assert_eq!(judge(&observed).findings[0].about, verdict.findings[0].about);
-        let numbered = |what: &str| Finding::of(Severity::Problem, what.to_owned()).about;
-        assert_eq!(numbered("12 groups of 32 wait"), numbered("7 groups of 32 wait"));
+        assert_eq!(without_numbers("12 groups of 32 wait"), without_numbers("7 groups of 32 wait"));
     }
 }

@@ -1,5 +1,6 @@
 //! The health of one volume: how many of its placement groups are in sync, degraded, blocked for writes or down, and why.
 
+use crate::finding::{Reason, without_numbers};
 use crate::inactive_groups;
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -29,6 +30,9 @@ pub struct VolumeHealth {
     /// All of them while there is no metadata leader: the map then says nothing about the present.
     pub unknown: usize,
     pub reasons: Vec<String>,
+    /// The reasons that are about placement groups, with their keys.
+    #[serde(skip)]
+    pub(crate) of_groups: Vec<Reason>,
 }
 
 pub(crate) fn is_live(node: NodeId, map: &ClusterMap) -> bool {
@@ -74,26 +78,33 @@ impl VolumeHealth {
                 health.full += 1;
             }
         }
-        health.reasons.extend(Self::away(map));
-        health.reasons.extend(inactive_groups::reasons(&silent, map));
+        health.of_groups = inactive_groups::reasons(&silent, map);
         if health.writes_wait > 0 {
-            health.reasons.push(format!(
+            let key = "writes to # placement groups wait: fewer than # in-sync replicas are up (reads go on)";
+            let text = format!(
                 "writes to {} placement groups wait: fewer than {} in-sync replicas are up (reads go on)",
                 health.writes_wait, volume.min_in_sync
-            ));
+            );
+            health.of_groups.push(Reason { key: key.to_owned(), text });
         }
-        health.reasons.extend(health.lacking(volume));
+        health.of_groups.extend(health.lacking(volume));
+        health.reasons.extend(Self::away(map));
+        health.reasons.extend(health.of_groups.iter().map(|reason| reason.text.clone()));
         health
     }
 
     /// That copies are missing, which are mostly being made.
     #[must_use]
-    pub(crate) fn lacking(&self, volume: &VolumeRecord) -> Option<String> {
-        (self.degraded > 0).then(|| {
-            format!(
+    pub(crate) fn lacking(&self, volume: &VolumeRecord) -> Option<Reason> {
+        (self.degraded > 0).then(|| Reason {
+            key: format!(
+                "# placement groups have fewer than # replicas in sync: see `weft volume heal {}`",
+                without_numbers(&volume.name)
+            ),
+            text: format!(
                 "{} placement groups have fewer than {} replicas in sync: see `weft volume heal {}`",
                 self.degraded, volume.replicas, volume.name
-            )
+            ),
         })
     }
 

@@ -1,7 +1,7 @@
 //! Rewords texts for display that cannot be reworded where they are written.
 //!
 //! Events are replicated state, and earlier releases classify them by their text.
-//! Some findings take their alarm key from their text.
+//! The reason that a node reports for a placement group is part of an alarm key.
 
 /// A phrase as it is stored or reported, and as it is shown. Each has several words, so that no name matches.
 const PHRASES: &[(&str, &str)] = &[
@@ -44,7 +44,7 @@ pub(crate) fn for_display(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use crate::events::told_once;
-    use crate::finding::{Finding, Severity};
+    use crate::finding::Severity;
     use weft_proto::admin::Event;
     use weft_proto::events::TypedEvent;
     use weft_types::NodeId;
@@ -55,12 +55,5 @@ mod tests {
         let shown = told_once(&[TypedEvent::without_kind(Event { number: 1, at_seconds: 0, node: NodeId(2), what })]);
         assert_eq!(shown[0].severity, Some(Severity::Problem));
         assert_eq!(shown[0].sentence(), "node 2 (box2) is permanently lost");
-    }
-
-    #[test]
-    fn rewording_a_finding_keeps_its_alarm_key() {
-        let finding = Finding::of(Severity::Problem, "2 in-sync members are level".to_owned());
-        assert_eq!(finding.about, "# in-sync members are level");
-        assert_eq!(finding.what, "2 in-sync replicas are up to date");
     }
 }

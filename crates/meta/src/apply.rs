@@ -109,6 +109,7 @@ fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Result<CommandReply, Fault>
         Command::Relocate { pg, set_version, from, to } => groups::relocate(txn, *pg, *set_version, *from, *to),
         Command::DrainDisks { disks, drain } => wishes::drain(txn, disks, *drain),
         Command::SetMaintenance { node, on } => wishes::set_maintenance(txn, *node, *on),
+        Command::SetFailureDomain { node, failure_domain } => crate::failure_domains::set(txn, *node, failure_domain),
         Command::SetBalancing(balancing) => wishes::set_balancing(txn, *balancing),
         Command::SetReplicas { name, replicas } => volumes::set_replicas(txn, name, *replicas),
         Command::RemoveDisk { disk } => nodes::remove_disk(txn, *disk),
@@ -143,6 +144,9 @@ fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Result<CommandReply, Fault>
         Command::CountQuota { volume, max_files } => {
             quota::count(txn, *volume, *max_files).map(|()| CommandReply::Done)
         }
+        Command::Quarantine { suspect, symptom, stage } => crate::quarantine::impose(txn, *suspect, *symptom, *stage),
+        Command::Release { suspect } => crate::quarantine::release(txn, *suspect),
+        Command::Readmit { node } => crate::quarantine::readmit(txn, *node),
         Command::ReclaimDone { volume, object, generation } => completions::done(txn, *volume, *object, *generation),
         Command::SizeRecovered { volume, inode, generation, end_bytes } => {
             completions::size_recovered(txn, *volume, *inode, *generation, *end_bytes)

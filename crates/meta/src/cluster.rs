@@ -59,12 +59,7 @@ pub(crate) fn owner_of(txn: &Txn<'_>, member: &str) -> Result<SessionOwner, Faul
 
 fn add_node(txn: &mut Txn<'_>, node: &NewNode, voter: bool) -> Result<NodeId, Fault> {
     check_label(&node.name, "a node name")?;
-    if node.failure_domain.len() > MAX_DOMAIN_LABELS {
-        return Err(ErrorKind::Invalid(format!("a failure domain has at most {MAX_DOMAIN_LABELS} labels")).into());
-    }
-    for label in &node.failure_domain {
-        check_label(label, "a failure domain label")?;
-    }
+    check_failure_domain(&node.failure_domain)?;
     let others: Vec<NodeEntry> = txn.all(keys::NODES)?;
     let removed = others.iter().filter(|other| other.record.state == NodeState::Removed).count();
     if others.len() - removed >= MAX_NODES {
@@ -98,6 +93,13 @@ fn add_node(txn: &mut Txn<'_>, node: &NewNode, voter: bool) -> Result<NodeId, Fa
     )?;
     txn.touch_map()?;
     Ok(id)
+}
+
+pub(crate) fn check_failure_domain(labels: &[String]) -> Result<(), ErrorKind> {
+    if labels.len() > MAX_DOMAIN_LABELS {
+        return Err(ErrorKind::Invalid(format!("a failure domain has at most {MAX_DOMAIN_LABELS} labels")));
+    }
+    labels.iter().try_for_each(|label| check_label(label, "a failure domain label"))
 }
 
 /// A name for tables, paths and certificates.

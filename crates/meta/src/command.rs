@@ -16,6 +16,7 @@ use weft_proto::admin::TokenRole;
 use weft_proto::control::{ChangeSetRequest, RegisterNode};
 use weft_proto::namespace::{Mutation, NamespaceReply, RenameMode};
 use weft_proto::provisioning::ProvisioningChange;
+use weft_proto::sickness::{QuarantineStage, Suspect, Symptom};
 use weft_proto::snapshots::SnapshotChange;
 use weft_types::access::Rights;
 use weft_types::devices::{Detected, DeviceClass};
@@ -350,6 +351,25 @@ pub enum Command {
         volume: VolumeId,
         max_files: u32,
     },
+    /// Outermost first. Without labels the node is a failure domain of its own.
+    SetFailureDomain {
+        node: NodeId,
+        failure_domain: Vec<String>,
+    },
+    /// Begins a quarantine, or takes it to its next stage.
+    Quarantine {
+        suspect: Suspect,
+        symptom: Symptom,
+        stage: QuarantineStage,
+    },
+    /// The suspect has been well for long enough.
+    Release {
+        suspect: Suspect,
+    },
+    /// Operator: the node and its disks are repaired.
+    Readmit {
+        node: NodeId,
+    },
 }
 
 impl Command {
@@ -383,7 +403,9 @@ impl Command {
             | Self::PruneAgain => FeatureLevel::SNAPSHOTS,
             Self::PruneWritten => FeatureLevel::BOUNDED_LAYERS,
             Self::Provision(_) | Self::DescribeDisk { .. } | Self::CountQuota { .. } => FeatureLevel::PROVISIONING,
+            Self::SetFailureDomain { .. } => FeatureLevel::NODE_DESCRIPTIONS,
             Self::Recovery(_) => FeatureLevel::CHECKED_RECOVERY,
+            Self::Quarantine { .. } | Self::Release { .. } | Self::Readmit { .. } => FeatureLevel::QUARANTINE,
             Self::KeepLeaver { .. } => FeatureLevel::REPLICA_COUNTS,
             _ => FeatureLevel(0),
         }

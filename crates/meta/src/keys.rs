@@ -87,6 +87,8 @@ pub(crate) const RECOVERIES: &[u8] = b"R";
 pub(crate) const LEAVING: &[u8] = b"W";
 pub(crate) const DRAINED: &[u8] = b"D";
 pub(crate) const IN_MAINTENANCE: &[u8] = b"M";
+pub(crate) const QUARANTINES: &[u8] = b"8";
+pub(crate) const OUTAGES: &[u8] = b"9";
 pub(crate) const BALANCING: &[u8] = b"B";
 pub(crate) const QUOTAS: &[u8] = b"5";
 pub(crate) const POLICIES: &[u8] = b"6";
@@ -255,6 +257,15 @@ pub(crate) fn leaving(id: PgId) -> Key {
 }
 pub(crate) fn drained(id: DiskId) -> Key {
     key(b'D', &[&id.0.to_be_bytes()])
+}
+pub(crate) fn quarantine(suspect: weft_proto::sickness::Suspect) -> Key {
+    match suspect {
+        weft_proto::sickness::Suspect::Disk(id) => key(b'8', &[b"d", &id.0.to_be_bytes()]),
+        weft_proto::sickness::Suspect::Node(id) => key(b'8', &[b"n", &id.0.to_be_bytes()]),
+    }
+}
+pub(crate) fn outages(id: NodeId) -> Key {
+    key(b'9', &[&id.0.to_be_bytes()])
 }
 pub(crate) fn in_maintenance(id: NodeId) -> Key {
     key(b'M', &[&id.0.to_be_bytes()])

@@ -261,4 +261,50 @@ weft_types::planted_bugs! {
     CountAheadOfCursor,
     /// A file that goes with its last close stays in the count (design 12.4).
     KeepChargeOfDeleted,
+    /// A failure domain with half of the voters is not reported (design 3.4).
+    OverlookVotersOfDomain,
+    /// A failure domain that a group needs for its minimum is not reported (design 3.4).
+    OverlookReplicasOfDomain,
+    /// A disk that is nearly full is chosen as a spare (design 5.12).
+    SpareWithoutSpace,
+    /// A group below its minimum waits for a spare with more free space (design 5.12).
+    NoShortSpareBelowMinimum,
+    /// A rebuild that has stopped stays on its disk, although another one has free space (design 5.12).
+    LeaveRebuildStopped,
+    /// All stopped rebuilds move to one disk at the same time (design 5.12).
+    RedirectAllAtOnce,
+    /// The headroom of a disk counts as space for rebuilds (design 5.12).
+    CountHeadroomAsSpare,
+    /// A replica that no disk may take counts as a lack of free space (design 5.12).
+    BlameSpaceWithoutSpare,
+    /// A disk that owes a sync for seconds stays in the write path (design 13.1).
+    AwaitHungDisk,
+    /// A disk is called hung although its peers stall too (design 13.1).
+    BlameAllStalledDisks,
+    /// A disk is called slow although its peers are as slow (design 13.1).
+    BlameAllSlowDisks,
+    /// A disk is called slow under much more load than its peers have (design 13.1).
+    BlameBusyDisk,
+    /// A hard disk is compared with SSDs although there are other hard disks (design 13.1).
+    CompareAcrossClasses,
+    /// A node is blamed for late probes although all links are as bad (design 13.1).
+    BlameAllLinks,
+    /// One short outage of a link quarantines its node (design 13.1).
+    BlameOneOutage,
+    /// A link that fails again and again is never noticed (design 13.1).
+    ForgetOutages,
+    /// A node whose lease expires again and again returns to the write path at once (design 13.1).
+    ForgetLapses,
+    /// A replica in quarantine stays a primary (design 13.2).
+    SickPrimaryStays,
+    /// A replica in quarantine is kept out although its group is below the minimum (design 13.2).
+    ExcludeBelowMinimum,
+    /// A replica in quarantine is resynced and returns to the write path (design 13.2).
+    ResyncIntoQuarantine,
+    /// A node in maintenance stays in the write path (design 13.2).
+    MaintenanceStaysInSet,
+    /// A suspect of which nothing is measured is released (design 13.2).
+    ReleaseWithoutProbe,
+    /// The wait does not grow with relapses (design 13.2).
+    SameWaitAfterRelapse,
 }

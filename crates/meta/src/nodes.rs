@@ -203,6 +203,7 @@ pub(crate) fn down(txn: &mut Txn<'_>, node: NodeId, incarnation: Incarnation, wh
         Why::Lapsed => (EventKind::NodeDead, "is dead: its lease lapsed"),
     };
     txn.record_event(node, kind, format!("node {node} ({}) {how}", entry.record.name))?;
+    crate::quarantine::note_outage(txn, node, why)?;
     txn.touch_map()?;
     settle_groups(txn, |m| m == node)?;
     Ok(CommandReply::Done)
@@ -264,6 +265,7 @@ pub(crate) fn retire(txn: &mut Txn<'_>, mut entry: NodeEntry) -> Result<(), Faul
         }
     }
     txn.remove(keys::in_maintenance(node));
+    crate::quarantine::forget(txn, node)?;
     txn.touch_map()?;
     Ok(())
 }

@@ -20,6 +20,8 @@ pub struct Wishes {
     /// Replicas leave these disks, and none come.
     pub drained: BTreeSet<DiskId>,
     pub in_maintenance: BTreeSet<NodeId>,
+    /// Sick disks, and those of sick nodes.
+    pub quarantined: BTreeSet<DiskId>,
     pub balancing: Balancing,
     pub policies: Policies,
 }
@@ -28,7 +30,7 @@ impl Wishes {
     /// Whether replicas may come to a disk.
     #[must_use]
     pub fn welcomes(&self, disk: DiskId, node: NodeId) -> bool {
-        !self.drained.contains(&disk) && !self.in_maintenance.contains(&node)
+        !self.drained.contains(&disk) && !self.in_maintenance.contains(&node) && !self.quarantined.contains(&disk)
     }
 }
 
@@ -103,12 +105,14 @@ pub fn choose_spare(
     pg: &PgRecord,
     others: &[&Member],
     staying: &[DiskId],
+    admits: impl Fn(DiskId) -> bool,
 ) -> Option<DiskId> {
     let all = candidates(&map.nodes, &map.disks);
     let taken: Vec<&Candidate> = all.iter().filter(|c| others.iter().any(|member| member.node == c.node)).collect();
     [Fit::Wanted, Fit::Tolerated].into_iter().find_map(|fit| {
         let fresh = all.iter().filter(|c| pg.member(c.disk).is_none() && wishes.welcomes(c.disk, c.node));
-        let fitting = fresh.filter(|c| wishes.policies.fit(pg, staying.iter().copied(), c.disk) == fit);
+        let fitting =
+            fresh.filter(|c| admits(c.disk) && wishes.policies.fit(pg, staying.iter().copied(), c.disk) == fit);
         best(fitting, pg.pg, &taken).map(|c| c.disk)
     })
 }

@@ -443,6 +443,8 @@ pub fn facts(view: &dyn View) -> Result<Facts, StateError> {
         unnamed: unnamed(view)?,
         keepers: fetch_all::<Keeper>(view, keys::KEEPERS, MAX_KEEPERS_LISTED)?,
         wishes: wishes(view)?,
+        quarantines: crate::quarantine::quarantines(view)?,
+        outages: crate::quarantine::outages(view)?,
         counting_quotas: crate::quota::all(view)?.iter().filter(|(_, q)| q.is_counting).map(|(id, _)| *id).collect(),
         features: feature_level(view)?,
     })

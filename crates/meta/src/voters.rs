@@ -5,6 +5,8 @@
 //! whole log and is known to have learnt its incarnation; what an earlier leader began is finished before anything else.
 //! Must not know: Raft's calls, clocks.
 
+mod spread;
+
 use mutants::{Mutant, planted};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -31,7 +33,7 @@ pub const fn wanted_count(nodes: usize) -> usize {
 #[must_use]
 pub fn wanted(nodes: &[NodeRecord]) -> BTreeSet<NodeId> {
     let known = nodes.iter().filter(|n| n.state != NodeState::Removed);
-    let count = wanted_count(count_known(nodes));
+    let count = wanted_count_of(nodes);
     let mut voters: BTreeSet<NodeId> = known.clone().filter(|n| n.voter).map(|n| n.id).collect();
     let mut live: Vec<NodeId> = known.filter(|n| !n.voter && n.state == NodeState::Live).map(|n| n.id).collect();
     live.sort_unstable();
@@ -52,10 +54,14 @@ pub fn wanted(nodes: &[NodeRecord]) -> BTreeSet<NodeId> {
 }
 
 /// Nodes that count towards the size of the group: one that joined and never registered does not yet.
-#[must_use]
-pub fn count_known(nodes: &[NodeRecord]) -> usize {
+fn counted(nodes: &[NodeRecord]) -> impl Iterator<Item = &NodeRecord> {
     let known = nodes.iter().filter(|n| n.state != NodeState::Removed);
-    known.filter(|n| n.voter || n.state != NodeState::Joined).count()
+    known.filter(|n| n.voter || n.state != NodeState::Joined)
+}
+
+/// As [`wanted_count`], unless the failure domains of these nodes call for three voters instead of five.
+fn wanted_count_of(nodes: &[NodeRecord]) -> usize {
+    if spread::suits_only_three(counted(nodes)) { 3 } else { wanted_count(counted(nodes).count()) }
 }
 
 /// The same once the voters in `given_up` are known not to come back soon. A live node that learns takes the place of one;
@@ -183,7 +189,7 @@ pub fn next_step(group: &Group<'_>) -> Step {
         }
         return Step::SetVoters(wanted);
     }
-    if let Some(voters) = after_hand_over(group) {
+    if let Some(voters) = after_hand_over(group).or_else(|| spread::next_voters(group, wanted_count_of(group.nodes))) {
         return Step::SetVoters(voters);
     }
     group.members.iter().find(|id| is_removed(id)).map_or(Step::Rest { behind: None }, |id| Step::RemoveLearner(*id))
@@ -207,6 +213,16 @@ mod mutants {
         LeaderVotesItselfOut,
         /// A drained node takes over the vote of another one.
         HandOverToDrained,
+        /// The voters stay in the failure domains of the nodes that joined first.
+        VotersIgnoreDomains,
+        /// The leader gives up its own vote to spread the voters.
+        SpreadOustsLeader,
+        /// A node that is down, drained or without the log gets a vote for the sake of its failure domain.
+        SpreadToAnyNode,
+        /// Five nodes vote although three of them share a failure domain.
+        FiveVotersInAnyDomains,
+        /// A live voter gives up its vote while another one is down.
+        ShrinkBesideDeadVoter,
     }
 }
 
@@ -278,6 +294,15 @@ mod tests {
             let (absences, now) = (Absences::default(), BootTime { nanoseconds: 1 << 40 });
             let (behind, drained) = (BTreeSet::new(), BTreeSet::new());
             Self { nodes, members, voters, unfinished: None, behind, absences, now, drained, leader: None }
+        }
+
+        /// One letter for the failure domain of each node.
+        fn in_racks(racks: &str, voters: u64, leader: u64) -> Self {
+            let mut world = Self { leader: Some(NodeId(leader)), ..Self::of(racks.len() as u64, voters) };
+            for (node, rack) in world.nodes.iter_mut().zip(racks.chars()) {
+                node.failure_domain = vec![rack.to_string()];
+            }
+            world
         }
 
         fn becomes(&mut self, id: u64, state: NodeState) {
@@ -405,6 +430,42 @@ mod tests {
         expect(world.settle(), &[3, 4, 5, 7, 8])
     }
 
+    fn voters_spread_over_failure_domains_and_stay_spread() -> Result<(), String> {
+        let mut world = World::in_racks("aabc", 3, 2);
+        expect(world.settle(), &[2, 3, 4])?;
+        world.becomes(4, NodeState::Down);
+        expect(world.after(VOTER_REPLACED_AFTER), &[1, 2, 3])?;
+        world.becomes(4, NodeState::Live);
+        expect(world.settle(), &[2, 3, 4])?;
+        world.nodes[1].failure_domain = vec!["b".to_owned()];
+        expect(world.settle(), &[1, 2, 4])?;
+        expect(World::in_racks("aaaabbcc", 5, 1).settle(), &[1, 2, 5, 6, 7])?;
+        expect(World::in_racks("aabb", 3, 1).settle(), &[1, 2, 3])
+    }
+
+    fn only_an_able_node_gets_a_vote_for_its_failure_domain() -> Result<(), String> {
+        let mut world = World::in_racks("aabc", 3, 1);
+        world.behind = set(&[4]);
+        expect(world.settle(), &[1, 2, 3])?;
+        (world.behind, world.drained) = (set(&[]), set(&[4]));
+        expect(world.settle(), &[1, 2, 3])?;
+        world.drained.clear();
+        world.becomes(4, NodeState::Down);
+        expect(world.settle(), &[1, 2, 3])
+    }
+
+    fn three_nodes_vote_where_five_would_not_survive_a_failure_domain() -> Result<(), String> {
+        expect(World::in_racks("abcaa", 3, 1).settle(), &[1, 2, 3])?;
+        expect(World::in_racks("abcab", 3, 1).settle(), &[1, 2, 3, 4, 5])?;
+        expect(World::in_racks("aaabb", 3, 1).settle(), &[1, 2, 3, 4, 5])?;
+        expect(World::in_racks("aabc", 4, 1).settle(), &[1, 3, 4])?;
+        let mut world = World::in_racks("aaabc", 5, 1);
+        world.becomes(5, NodeState::Down);
+        expect(world.settle(), &[1, 2, 3, 4, 5])?;
+        world.becomes(5, NodeState::Live);
+        expect(world.settle(), &[1, 4, 5])
+    }
+
     #[test]
     fn each_planted_bug_is_noticed() {
         let scenario = |bug| match bug {
@@ -413,6 +474,13 @@ mod tests {
             Mutant::ReplaceAllAtOnce | Mutant::PromoteTheDead => two_dead_voters_are_replaced_one_after_the_other,
             Mutant::VoteBeforeReady => who_has_yet_to_get_the_log_does_not_vote,
             Mutant::LeaderVotesItselfOut | Mutant::HandOverToDrained => drained_voters_hand_their_votes_over,
+            Mutant::VotersIgnoreDomains | Mutant::SpreadOustsLeader => {
+                voters_spread_over_failure_domains_and_stay_spread
+            }
+            Mutant::SpreadToAnyNode => only_an_able_node_gets_a_vote_for_its_failure_domain,
+            Mutant::FiveVotersInAnyDomains | Mutant::ShrinkBesideDeadVoter => {
+                three_nodes_vote_where_five_would_not_survive_a_failure_domain
+            }
         };
         for bug in Mutant::ALL {
             plant(None);

@@ -22,6 +22,7 @@ pub(crate) fn wishes(view: &dyn View) -> Result<Wishes, StateError> {
         leaving: fetch_all::<Leaving>(view, keys::LEAVING, usize::MAX)?.iter().map(|l| (l.pg, l.disk)).collect(),
         drained: fetch_all::<DiskId>(view, keys::DRAINED, usize::MAX)?.into_iter().collect(),
         in_maintenance: fetch_all::<NodeId>(view, keys::IN_MAINTENANCE, usize::MAX)?.into_iter().collect(),
+        quarantined: crate::quarantine::disks(view)?,
         balancing: fetch(view, keys::BALANCING)?.unwrap_or_default(),
         policies: crate::provisioning::policies(view)?,
     })

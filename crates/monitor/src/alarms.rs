@@ -3,7 +3,7 @@
 //! Pure: `look(findings) -> alarms`. Guarantees: what lasts is told once when it has been seen twice, again when a warning becomes a problem, and once when it is over; what went away at once
 //! is not told at all. Must not know: who is told.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use weft_command::Failure;
 use weft_health::{Finding, Severity};
@@ -14,14 +14,14 @@ const TOLD_BY_ANOTHER_SECONDS: i64 = 30;
 /// A monitor that has just started tells nothing for so long, unless all was well since.
 const WAKING_SECONDS: i64 = 20;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum State {
     Began,
     Over,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Alarm {
     pub state: State,
     pub severity: Severity,

@@ -1,144 +1,127 @@
-//! Queues alarms for their receivers, retries deliveries, and counts the results.
+//! Gives each alarm to the outbox of every receiver, and runs the threads that deliver and save them.
 //!
-//! Guarantees: polling the cluster waits for no receiver, and no receiver for another; each gets its alarms in order; queues and
-//! retries are bounded; every failure is logged and counted. Must not know: why there is an alarm.
+//! Guarantees: polling the cluster waits for no receiver, no receiver for another, and neither for the disk. Must not know: why there is an alarm.
 
-use crate::alarms::Alarm;
-use crate::receiver::{Receiver, Undelivered};
-use serde::Serialize;
-use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
-use weft_command::{Outcome, While};
+use crate::alarms::{Alarm, State};
+use crate::mutants::{Mutant, planted};
+pub(crate) use crate::outbox::Deliveries;
+use crate::outbox::{Outbox, Queued};
+use crate::receiver::Receiver;
+use crate::spool::Spool;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::mpsc::sync_channel;
+use weft_command::{Failure, Outcome, While};
+use weft_health::{Finding, Severity};
 
-/// Users' log filters name this, so it does not follow the module path.
-const LOG_TARGET: &str = "weft::monitor::hooks";
-
-/// Alarms that wait for one receiver. More are in the log only.
-const MOST_WAITING: usize = 256;
-/// Counted from when the alarm was raised. The outage that caused it may also have cut off the receiver.
-const RETRY_FOR: Duration = Duration::from_secs(3600);
-/// An alarm that a receiver rejects must not hold up the next ones for long.
-const MOST_REJECTIONS: u32 = 5;
-const FIRST_PAUSE: Duration = Duration::from_secs(2);
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
-
-/// Of one receiver, since the monitor started.
-#[derive(Clone, Default, Debug, Serialize)]
-pub(crate) struct Deliveries {
-    pub receiver: &'static str,
-    pub delivered: u64,
-    pub failed_attempts: u64,
-    pub dropped: u64,
-    /// Why the latest attempt failed, if it did.
-    pub failure: Option<String>,
-}
-
-#[derive(Clone)]
-struct Counted(Arc<Mutex<Deliveries>>);
-
-impl Counted {
-    fn lock(&self) -> MutexGuard<'_, Deliveries> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn drop_alarm(&self, alarm: &Alarm, why: &str) {
-        let receiver = {
-            let mut counted = self.lock();
-            counted.dropped += 1;
-            counted.receiver
-        };
-        tracing::error!(target: LOG_TARGET, receiver, what = alarm.what, why, "an alarm was dropped");
-    }
-}
-
-struct Queue {
-    alarms: SyncSender<(Instant, Alarm)>,
-    counted: Counted,
-}
-
-pub struct Hooks(Vec<Queue>);
+pub struct Hooks(Vec<Arc<Outbox>>);
 
 impl Hooks {
+    /// Undelivered alarms are kept in `state`. A receiver that cannot work is an alarm itself: the others, the page and the metrics go on.
+    ///
     /// # Errors
     /// When a thread cannot be started.
-    pub fn start(receivers: Vec<Receiver>) -> Outcome<Self> {
-        let start = |receiver: Receiver| {
-            let (alarms, waiting) = sync_channel::<(Instant, Alarm)>(MOST_WAITING);
-            let counted = Counted(Arc::new(Mutex::new(Deliveries { receiver: receiver.kind(), ..Default::default() })));
-            let queue = Queue { alarms, counted: counted.clone() };
-            let work = move || {
-                for (raised, alarm) in waiting {
-                    deliver(&alarm, raised.elapsed(), &counted, || receiver.send(&alarm), std::thread::sleep);
-                }
-            };
-            std::thread::Builder::new().name("weft-hooks".into()).spawn(work).doing("start a thread").map(|_| queue)
-        };
-        receivers.into_iter().map(start).collect::<Outcome<_>>().map(Self)
+    pub fn start(receivers: Vec<Receiver>, state: Option<&Path>) -> Outcome<Self> {
+        let (mut outboxes, mut alarms) = (Vec::new(), Vec::new());
+        for receiver in receivers {
+            let broken = receiver.check().err().filter(|_| !planted(Mutant::HideBrokenHook));
+            let outbox = start_outbox(receiver, state)?;
+            if let Some(failure) = broken {
+                outbox.note_failure(&failure.to_string());
+                alarms.push(alarm_about(&failure));
+            }
+            outboxes.push(outbox);
+        }
+        let hooks = Self(outboxes);
+        alarms.iter().for_each(|alarm| hooks.tell(alarm));
+        Ok(hooks)
     }
 
     pub(crate) fn tell(&self, alarm: &Alarm) {
-        for queue in &self.0 {
-            if queue.alarms.try_send((Instant::now(), alarm.clone())).is_err() {
-                queue.counted.drop_alarm(alarm, "too many alarms are waiting for delivery");
-            }
+        for outbox in &self.0 {
+            outbox.push(Queued { raised: now_seconds(), alarm: alarm.clone() });
         }
     }
 
     pub(crate) fn deliveries(&self) -> Vec<Deliveries> {
-        self.0.iter().map(|queue| queue.counted.lock().clone()).collect()
+        self.0.iter().map(|outbox| outbox.deliveries()).collect()
     }
 }
 
-fn deliver(
-    alarm: &Alarm,
-    mut waited: Duration,
-    counted: &Counted,
-    mut attempt: impl FnMut() -> Result<(), Undelivered>,
-    mut sleep: impl FnMut(Duration),
-) {
-    let (mut pause, mut rejections, receiver) = (FIRST_PAUSE, 0, counted.lock().receiver);
-    while let Err(failed) = attempt() {
-        let error = failed.why();
-        tracing::error!(target: LOG_TARGET, receiver, error, "the {receiver} did not accept an alarm");
-        counted.lock().failed_attempts += 1;
-        counted.lock().failure = Some(error.to_owned());
-        rejections += u32::from(matches!(failed, Undelivered::Rejected(_)));
-        if rejections >= MOST_REJECTIONS || waited >= RETRY_FOR {
-            return counted.drop_alarm(alarm, error);
-        }
-        sleep(pause);
-        waited += pause;
-        pause = (2 * pause).min(LONGEST_PAUSE);
+fn now_seconds() -> i64 {
+    jiff::Timestamp::now().as_second()
+}
+
+fn alarm_about(failure: &Failure) -> Alarm {
+    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let what = format!("the monitor on {host} started with a hook that it could not run: {failure}");
+    Alarm::of(&Finding::new(Severity::Warning, format!("hook on {host}"), what).on(&host), State::Began, now_seconds())
+}
+
+fn start_outbox(receiver: Receiver, state: Option<&Path>) -> Outcome<Arc<Outbox>> {
+    let spool = state.map(|directory| Spool::new(directory, receiver.kind()));
+    let (changed, changes) = sync_channel(1);
+    let outbox = Arc::new(Outbox::new(receiver.kind(), spool.as_ref().map(Spool::load).unwrap_or_default(), changed));
+    let thread = |name: &str| std::thread::Builder::new().name(name.into());
+    if let Some(spool) = spool {
+        let outbox = Arc::clone(&outbox);
+        let save = move || changes.iter().for_each(|()| spool.save(&outbox.waiting()));
+        thread("weft-spool").spawn(save).doing("start a thread")?;
     }
-    let mut counted = counted.lock();
-    counted.delivered += 1;
-    counted.failure = None;
+    let delivering = Arc::clone(&outbox);
+    let deliver = move || {
+        loop {
+            delivering.deliver_first(|alarm| receiver.send(alarm), std::thread::sleep, now_seconds);
+        }
+    };
+    let _: std::thread::JoinHandle<()> = thread("weft-hooks").spawn(deliver).doing("start a thread")?;
+    Ok(outbox)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::alarms::State;
-    use weft_health::{Finding, Severity};
+    use crate::mutants::plant;
+    use std::time::{Duration, Instant};
 
-    /// With a receiver that fails so many times. Delivered, failed attempts, dropped, and the minutes that it took.
-    fn after(failures: usize, how: fn(String) -> Undelivered) -> [u64; 4] {
-        let alarm = Alarm::of(&Finding::new(Severity::Problem, "a", "b"), State::Began, 0);
-        let (counted, mut slept, mut left) = (Counted(Arc::default()), Duration::ZERO, 0..failures);
-        let attempt = || left.next().map_or(Ok(()), |_| Err(how("no".to_owned())));
-        deliver(&alarm, Duration::ZERO, &counted, attempt, |pause| slept += pause);
-        let counted = counted.lock();
-        assert_eq!(counted.failure.is_some(), counted.delivered == 0);
-        [counted.delivered, counted.failed_attempts, counted.dropped, slept.as_secs() / 60]
+    fn wait_until(what: &str, condition: impl Fn() -> bool) {
+        let deadline = Instant::now() + Duration::from_secs(120);
+        while !condition() {
+            assert!(Instant::now() < deadline, "in vain: {what}");
+            std::thread::sleep(Duration::from_millis(10));
+        }
     }
 
     #[test]
-    fn an_alarm_outlasts_an_outage_of_its_receiver_and_retries_end() {
-        assert_eq!(after(0, Undelivered::Unavailable), [1, 0, 0, 0]);
-        assert_eq!(after(30, Undelivered::Unavailable), [1, 30, 0, 26]);
-        assert_eq!(after(usize::MAX, Undelivered::Unavailable), [0, 65, 1, 60]);
-        assert_eq!(after(4, Undelivered::Rejected), [1, 4, 0, 0]);
-        assert_eq!(after(usize::MAX, Undelivered::Rejected), [0, 5, 1, 0]);
+    fn an_undelivered_alarm_outlives_a_restart_of_the_monitor() {
+        let delivered = |mutant| {
+            let state = tempfile::tempdir().unwrap();
+            let start = |hook: &str| Hooks::start(vec![Receiver::Program(hook.into())], Some(state.path())).unwrap();
+            let saved = || Spool::new(state.path(), "hook").load().len();
+            let alarm = |about: &str| Alarm::of(&Finding::new(Severity::Problem, about, "down"), State::Began, 0);
+            start("/bin/false").tell(&alarm("before"));
+            wait_until("the alarm is saved", || saved() == 1);
+            plant(mutant);
+            let hooks = start("/bin/true");
+            plant(None);
+            hooks.tell(&alarm("after"));
+            wait_until("nothing is left", || hooks.0[0].waiting().is_empty() && saved() == 0);
+            hooks.deliveries()[0].delivered
+        };
+        assert_eq!(delivered(None), 2);
+        assert_eq!(delivered(Some(Mutant::ForgetAlarmsAtRestart)), 1);
+    }
+
+    #[test]
+    fn a_hook_that_cannot_be_run_is_an_alarm_and_stops_nothing() {
+        let is_reported = |mutant| {
+            plant(mutant);
+            let directory = tempfile::tempdir().unwrap();
+            let hooks = Hooks::start(vec![Receiver::Program(directory.path().join("missing"))], None).unwrap();
+            let is_alarm = hooks.0[0].waiting().iter().any(|queued| queued.alarm.what.contains("there is no program"));
+            [is_alarm, hooks.deliveries()[0].failure.is_some()]
+        };
+        assert_eq!(is_reported(None), [true; 2]);
+        assert_eq!(is_reported(Some(Mutant::HideBrokenHook)), [false; 2]);
     }
 }

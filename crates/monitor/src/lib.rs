@@ -11,8 +11,9 @@
 //! | `memory` | what was seen last, and how it changed over time |
 //! | `local_mounts` | how long the requests of this machine's mounts take |
 //! | `alarms` | what began and what ended, told once |
-//! | `slow_disks` | boxes for whose disks writes wait |
-//! | `hooks` | the queues and retries of alarm deliveries |
+//! | `hooks` | the threads that deliver alarms |
+//! | `outbox` | the queue and the retries of one receiver |
+//! | `spool` | undelivered alarms on the disk |
 //! | `receiver` | one delivery to a program or a URL |
 //! | `picture` | what the page shows |
 //! | `metrics` | what Prometheus reads |
@@ -28,9 +29,11 @@ mod http;
 mod local_mounts;
 mod memory;
 mod metrics;
+pub mod mutants;
+mod outbox;
 mod picture;
 mod receiver;
-mod slow_disks;
+mod spool;
 mod watch;
 
 pub use access::Access;

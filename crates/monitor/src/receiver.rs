@@ -54,10 +54,27 @@ impl Receiver {
     /// # Errors
     /// When the program cannot be run, or the URL is none.
     pub fn all(program: Option<&Path>, url: Option<&str>) -> Outcome<Vec<Self>> {
+        program.map_or(Ok(()), Self::check_program)?;
+        Self::unchecked(program, url)
+    }
+
+    /// For a monitor that has to run also while its program cannot.
+    ///
+    /// # Errors
+    /// When the URL is none.
+    pub fn unchecked(program: Option<&Path>, url: Option<&str>) -> Outcome<Vec<Self>> {
         program.map(Self::program).into_iter().chain(url.map(Self::url)).collect()
     }
 
-    fn program(program: &Path) -> Outcome<Self> {
+    /// Whether its program can be run now.
+    pub(crate) fn check(&self) -> Outcome {
+        match self {
+            Self::Program(program) => Self::check_program(program),
+            Self::Url(_) => Ok(()),
+        }
+    }
+
+    fn check_program(program: &Path) -> Outcome {
         let shown = program.display();
         if !program.is_file() {
             return Err(Failure::input(format!("there is no program {shown}: --hook needs the path of a program")));
@@ -67,6 +84,10 @@ impl Receiver {
                 "the hook {shown} is not executable for the monitor: run `chmod a+rx` on it"
             )));
         }
+        Ok(())
+    }
+
+    fn program(program: &Path) -> Outcome<Self> {
         // A bare name would be looked up in $PATH.
         std::path::absolute(program).map(Self::Program).doing("find the program of --hook")
     }

@@ -5,7 +5,6 @@ use crate::alarms::{self, Alarms};
 use crate::endpoint::Endpoint;
 use crate::hooks::Hooks;
 use crate::memory::{Memory, Seen};
-use crate::slow_disks::{SlowDisks, Syncs};
 use crate::{http, local_mounts};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -65,32 +64,9 @@ impl Monitor {
     }
 }
 
-fn syncs_of(observed: &Observation) -> Vec<(NodeId, &str, Syncs)> {
-    let of = |report: &NodeReport, wanted: &str| {
-        report.counters.iter().find(|(name, _)| name == wanted).map_or(0, |(_, value)| *value)
-    };
-    let nodes = observed.reports.iter().filter_map(|(id, report)| {
-        let node = observed.status.map.nodes.iter().find(|node| node.id == *id)?;
-        let syncs = Syncs { count: of(report, "journal_sync_count"), microseconds: of(report, "journal_sync_us_sum") };
-        Some((*id, node.name.as_str(), syncs))
-    });
-    nodes.collect()
-}
-
-/// A node counts the syncs of all its disks together, so a finding about them names all their paths.
-fn with_disks(mut finding: Finding, observed: &Observation) -> Finding {
-    let mut present = observed.status.map.nodes.iter().filter(|node| node.state != NodeState::Removed);
-    let Some(node) = present.find(|node| Some(&node.name) == finding.node.as_ref()) else { return finding };
-    let disks = observed.reports.iter().filter(|(id, _)| *id == node.id).flat_map(|(_, report)| &report.disks);
-    let paths = disks.map(|disk| disk.path.as_str()).collect::<Vec<_>>().join(", ");
-    finding.what += &format!(". Its disks are {paths}");
-    finding.planned = observed.is_in_maintenance(node.id);
-    finding.at(&paths)
-}
-
 /// For as long as HTTP is answered.
 fn watch(mut access: Access, memory: &Mutex<Memory>, hooks: &Hooks, http: &JoinHandle<()>) -> Outcome {
-    let (mut alarms, mut slow_disks) = (Alarms::default(), SlowDisks::default());
+    let mut alarms = Alarms::default();
     let mut backups: Option<(Instant, Backups)> = None;
     let mut gateways = None;
     loop {
@@ -107,11 +83,7 @@ fn watch(mut access: Access, memory: &Mutex<Memory>, hooks: &Hooks, http: &JoinH
             }
             observed.backups = backups.as_ref().map(|(_, read)| read.clone());
             observed.gateways.clone_from(&gateways);
-            let mut verdict = judge(&observed);
-            let slow = slow_disks.look(now, &syncs_of(&observed));
-            let slow: Vec<_> = slow.into_iter().map(|finding| with_disks(finding, &observed)).collect();
-            verdict.warnings.extend(slow.iter().map(|finding| finding.what.clone()));
-            verdict.findings.extend(slow);
+            let verdict = judge(&observed);
             Seen::of(admin, observed, verdict)
         });
         let (findings, leader) = match &looked {

@@ -5,6 +5,7 @@
 //! either sequenced or refused (design 4.3).
 
 use crate::data::OpenedDisk;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -14,6 +15,7 @@ use weft_proto::admin::{HealProgress, NodeReport, ReplicaDigest, Verified, Verif
 use weft_proto::check::Holdings;
 use weft_proto::control::ChangeSetRequest;
 use weft_proto::scrub::{ReplicaScrub, ScrubAction};
+use weft_proto::sickness::{Suspect, Vitals};
 use weft_transport::Credentials;
 use weft_types::map::ClusterMap;
 use weft_types::{
@@ -34,6 +36,8 @@ pub enum ToData {
     },
     /// What the cluster uses: no box goes back to a release that does not know it.
     Features(FeatureLevel),
+    /// The disks and nodes that are in quarantine. Comes with each map.
+    Quarantined(BTreeSet<Suspect>),
     /// A newer map.
     Map(Arc<ClusterMap>),
     /// The lease runs until `until`, but counts only once the map of `map_version` is applied (design 4.2).
@@ -161,6 +165,7 @@ pub struct DataFacts {
     pub free_bytes: Vec<(DiskId, u64)>,
     /// Groups that this node leads and that do not serve fully, and why.
     pub troubled: Vec<(PgId, String)>,
+    pub vitals: Vitals,
 }
 
 /// Messages in flight per direction; the sender waits (control) or keeps the newest state and retries (data).

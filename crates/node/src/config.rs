@@ -28,7 +28,7 @@ pub struct NodeConfig {
     /// Every socket is bound to this IP address, outgoing ones too. Other nodes must reach it.
     pub listen: IpAddr,
     /// IP address on a second network that carries the replication between nodes that both have one, at the same data ports. They fall
-    /// back to `listen` when it fails.
+    /// back to `listen` when it fails. Raft and heartbeats fall back to this address, at the control port, when `listen` fails.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replication_listen: Option<IpAddr>,
     /// UDP and TCP port for metadata, Raft and administration.
@@ -43,7 +43,7 @@ pub struct NodeConfig {
     /// survives the loss of either.
     pub witness: bool,
     /// Failure domain of the node, outermost first, for example `["rack-2"]`. The node itself is always the
-    /// innermost domain. Fixed when the node joins.
+    /// innermost domain. Used when the node joins; `weft node set` changes it afterwards.
     pub failure_domain: Vec<String>,
     /// Journal size of each new disk; existing disks keep theirs. It bounds the writes that are not yet in chunk files.
     pub journal_mib: u32,

@@ -57,15 +57,19 @@ pub(crate) async fn warn_of_membership(config: NodeConfig, record: impl Fn() -> 
 }
 
 fn fixed_at_join(config: &NodeConfig, name: &str, failure_domain: &[String]) -> Vec<String> {
-    let warning = |key: &str, joined: String| {
+    let renamed = (!config.name.is_empty() && config.name != name).then(|| {
         format!(
-            "{key} in node.toml has no effect, because the node joined with `{key} = {joined}`: write that, or drain and remove the \
+            "name in node.toml has no effect, because the node joined with `name = {name:?}`: write that, or drain and remove the \
              node and let it join again"
         )
-    };
-    let renamed = (!config.name.is_empty() && config.name != name).then(|| warning("name", format!("{name:?}")));
-    let moved =
-        (config.failure_domain != failure_domain).then(|| warning("failure_domain", format!("{failure_domain:?}")));
+    });
+    let moved = (!config.failure_domain.is_empty() && config.failure_domain != failure_domain).then(|| {
+        format!(
+            "failure_domain in node.toml has no effect after the join, and the cluster has `failure_domain = {failure_domain:?}`: \
+             remove the setting, or run `weft node set {name} --failure-domain {}`",
+            config.failure_domain.join("/")
+        )
+    });
     renamed.into_iter().chain(moved).collect()
 }
 
@@ -78,6 +82,7 @@ mod tests {
         let warnings = |text| fixed_at_join(&NodeConfig::parse(text).unwrap(), "box1", &["rack-1".to_owned()]);
         assert!(warnings("failure_domain = [\"rack-1\"]").is_empty());
         assert!(warnings("name = \"box1\"\nfailure_domain = [\"rack-1\"]").is_empty());
+        assert!(warnings("name = \"box1\"").is_empty(), "`weft node set` gave it its failure domain");
         let both = warnings("name = \"box2\"\nfailure_domain = [\"rack-2\"]");
         assert!(
             both[0].contains("`name = \"box1\"`") && both[1].contains("`failure_domain = [\"rack-1\"]`"),

@@ -41,6 +41,7 @@ pub mod place;
 pub mod preflight;
 mod privacy;
 pub mod readdress;
+mod replication_peers;
 pub mod setup;
 pub mod shards;
 pub mod supervisor;

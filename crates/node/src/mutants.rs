@@ -13,6 +13,16 @@ weft_types::planted_bugs! {
     NoJournalBound,
     /// Writes that too few replicas are up for wait in the node, and keep its room from other groups (design 5.3).
     StoppedGroupKeepsRoom,
+    /// Writes that make no progress keep the write budget from other groups (design 5.14).
+    StalledGroupKeepsBudget,
+    /// A group that always has writes waiting counts as stalled, although it answers them (design 5.14).
+    BusyIsStalled,
+    /// Stalled groups leave any amount of uncommitted writes in the journal (design 5.14).
+    GiveBackUnbounded,
+    /// Writes wait in the node for a journal that stays full, and keep the write budget from other disks (design 5.14).
+    FullJournalKeepsBudget,
+    /// A write that fits into the write budget overtakes one that waits for it (design 5.14).
+    OvertakeForBudget,
     /// Any member of the cluster speaks for any session at the data port (W5).
     AnyOwner,
     /// The certificate of a removed node goes on to open everything (W5).
@@ -27,6 +37,10 @@ weft_types::planted_bugs! {
     TrustReplayedAuthority,
     /// A copy of a running node registers at another address (design 3.2).
     AdmitClone,
+    /// On slow disks the leader commits every repeat of a proposal (design 3.5).
+    CommitRepeats,
+    /// A node sends no heartbeat until its incarnation is durable (design 3.5).
+    SilentWhileSaving,
     /// A key that is limited to some volumes opens the others too (W5).
     AnyVolume,
     /// A machine is not told that entries did not leave because the queue to their member was full (design 5.2).
@@ -87,14 +101,34 @@ weft_types::planted_bugs! {
     TieIsMajority,
     /// The scrub has a replica resynced from a primary that is wrong in another chunk (decision 0059).
     ResyncFromOddPrimary,
+    /// The disk that the administrator trusts overwrites a majority without `--against-majority` (design 5.13).
+    TrustOverMajority,
+    /// A repair overwrites a chunk that was written during the comparison, without a copy of it (design 5.13).
+    SaveOnlyCompared,
+    /// A repair goes on although a chunk could not be saved (design 5.13).
+    RepairUnsaved,
     /// A process that was killed is proven whole although the journal's file system was mounted again (design 12.2).
     IgnoreJournalMount,
     /// Primaries are not told to slow down for a disk whose external journal fills (design 12.2).
     NeverPace,
     /// A disk is made in the empty mount point of a locked device (design 12.6).
     FormatMountPoint,
+    /// Raft and heartbeats stay on a client network that has gone silent (design 12.5).
+    ControlNeverFallsBack,
+    /// A node that starts knows no address on the replication network (design 12.5).
+    ForgetReplicationPeers,
+    /// The control port on the replication network serves hosts and administrators (design 12.5).
+    HostsOnReplicationNetwork,
     /// Replication stays on a network that has gone silent (design 12.5).
     NeverFallBack,
     /// Replication returns at the first answer to a network that has failed (design 12.5).
     ReturnAtOnce,
+    /// The data thread writes to a disk that stalls, and waits with it (design 13.3).
+    TouchStalledDisk,
+    /// A replica that was suspended serves the requests that waited before it learns the newest map (design 13.3).
+    ResumeOnOldMap,
+    /// A node relays a request for a session whose owner it does not know (design 13.4).
+    RelayUnknownSession,
+    /// The leader takes a request on another's behalf from a client (design 13.4).
+    AnybodyOnBehalf,
 }

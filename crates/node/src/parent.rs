@@ -65,9 +65,17 @@ pub(crate) async fn surrender(place: Place, facts: WorkerFacts) -> Result<(), St
     if others.is_empty() {
         return Err("there is no other node to notify".to_owned());
     }
+    let mut targets: Vec<_> = others.into_iter().map(|address| (endpoint.clone(), address)).collect();
+    // The client network may be down. If the second address cannot be bound, the worker has reported that.
+    if let Some(ip) = place.config.replication_listen
+        && let Ok(second) = Endpoint::bind(EndpointConfig::new(SocketAddr::new(ip, 0)), &credentials)
+    {
+        let stored = crate::replication_peers::load(&place.layout);
+        targets.extend(stored.values().map(|ports| (second.clone(), ports.replication)));
+    }
     loop {
         let mut asked = JoinSet::new();
-        for address in &others {
+        for (endpoint, address) in &targets {
             let (endpoint, address, request) = (endpoint.clone(), *address, Rc::clone(&request));
             asked.spawn_local(async move { ask(&endpoint, address, hello, &request).await });
         }

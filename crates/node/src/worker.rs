@@ -159,6 +159,7 @@ fn work(place: &Place, parent: Parent) -> Result<Exit, StartError> {
     let (data_status, disks_layout) = (status.clone(), layout.clone());
     let (settings, quic_only) = (place.clone(), config.quic_only);
     let replication_listen = config.replication_listen;
+    let stored_peers = replication_listen.map(|_| crate::replication_peers::load(layout)).unwrap_or_default();
     let keeps_queue_open = to_control.clone();
     let start = move || -> Result<(Vec<DataThread>, Vec<RegisterDisk>), StartError> {
         let mut disks = data::open_disks(&paths, cluster, node, &store)?;
@@ -175,8 +176,9 @@ fn work(place: &Place, parent: Parent) -> Result<Exit, StartError> {
             let settings = whole.of_shard(shard, count);
             let tcp = if quic_only { Tcp::Never } else { Tcp::Serve { peers: settings.memory.tcp_peers } };
             let endpoint = EndpointConfig { bind: shard.address(data_endpoint.bind), tcp, ..data_endpoint };
-            let config =
-                DataConfig { settings, endpoint, replication_listen, credentials: data_credentials.clone(), disks };
+            let replication_peers = stored_peers.iter().map(|(peer, ports)| (*peer, ports.replication.ip())).collect();
+            let credentials = data_credentials.clone();
+            let config = DataConfig { settings, endpoint, replication_listen, replication_peers, credentials, disks };
             threads.push(data::spawn(config, for_data, to_control.clone(), status)?);
         }
         Ok((threads, registrations))
@@ -203,6 +205,7 @@ fn work(place: &Place, parent: Parent) -> Result<Exit, StartError> {
         credentials,
         group,
         endpoint: EndpointConfig { keep_alive: CONTROL_KEEP_ALIVE, ..endpoint(config.control_address()) },
+        replication_listen,
         join_address: config.join_address(),
         disk_changes: DiskChanges::new(place.clone(), cluster, node),
         keys_were_open,

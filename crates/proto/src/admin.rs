@@ -174,6 +174,19 @@ pub enum AdminRequest {
     Provision(ProvisioningChange),
     /// As `AddDisk`, with a class or a journal directory.
     AddDiskWith(NewDisk),
+    /// Outermost first; may be empty.
+    SetFailureDomain {
+        node: NodeId,
+        failure_domain: Vec<String>,
+    },
+    /// Answered by `PendingRebuilds`.
+    PendingRebuilds,
+    /// Answered by `Sickness`.
+    Sickness,
+    /// Ends the quarantines of a node and its disks, and forgets their history.
+    Readmit {
+        node: NodeId,
+    },
 }
 
 /// Reads the chunks of a replica from `from` on, as many as fit one request, and checks each block against its checksum.
@@ -270,6 +283,28 @@ pub enum AdminReply {
     Verified(Verified),
     Scrub(Vec<ReplicaScrub>),
     Provisioning(Box<Provisioning>),
+    PendingRebuilds(Vec<PendingRebuild>),
+    Sickness(Box<crate::sickness::SicknessReport>),
+}
+
+/// A replica on a dead node or disk whose rebuild has yet to begin.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct PendingRebuild {
+    pub pg: PgId,
+    pub disk: DiskId,
+    pub wait: RebuildWait,
+}
+
+/// What a rebuild waits for. The least value begins first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
+pub enum RebuildWait {
+    /// The node or disk may still return for so long.
+    Seconds(u64),
+    /// Every disk that could take the replica is nearly full.
+    NoSpace,
+    /// No disk could take it.
+    NoSpare,
+    Maintenance,
 }
 
 /// What programs did through a mount in the last `over_ms`.

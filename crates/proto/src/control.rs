@@ -5,13 +5,14 @@
 use crate::admin::{AdminRequest, DryRun};
 use crate::names::{LeasedRequest, NameLease, NamesVersion, Tenant};
 use crate::namespace::{Mutation, NamespaceReply, Notice, Query};
+use crate::sickness::Vitals;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use weft_types::access::Access;
 use weft_types::devices::{Detected, DeviceClass};
 use weft_types::map::ClusterMap;
 use weft_types::{
-    AuthorityId, DiskId, Epoch, ErrorKind, EventKind, FeatureLevel, Incarnation, InodeNumber, LossGeneration,
+    AuthorityId, DiskId, Epoch, ErrorKind, EventKind, FeatureLevel, Incarnation, InodeNumber, KeyId, LossGeneration,
     MapVersion, NodeId, ObjectId, PgId, RequestNumber, SessionId, SetVersion, StartId, Timestamp, TruncateGeneration,
     VolumeId,
 };
@@ -172,6 +173,24 @@ pub enum ControlRequest {
         detected: Detected,
         label: Option<DeviceClass>,
     },
+    /// As `Heartbeat`. Only where the cluster uses [`FeatureLevel::QUARANTINE`].
+    HeartbeatWithVitals(NodeHeartbeat, Vitals),
+    /// The caller cannot reach the leader, and asks this node to pass the request on.
+    Relay(Box<ControlRequest>),
+    /// A request that a node passes on for a client or an administrator, with what that one's connection has proven.
+    OnBehalf {
+        /// The name in its certificate.
+        identity: String,
+        keys: Vec<KeyId>,
+        address: Option<SocketAddr>,
+        features: FeatureLevel,
+        request: Box<ControlRequest>,
+    },
+    /// The session reaches these live nodes only through another one. Repeated with each heartbeat while that lasts.
+    Unreached {
+        session: SessionId,
+        nodes: Vec<NodeId>,
+    },
 }
 
 impl ControlRequest {
@@ -188,6 +207,13 @@ impl ControlRequest {
                 | AdminRequest::AddDiskWith(_)
                 | AdminRequest::DryRun(DryRun::Provision(_) | DryRun::AddDiskWith(_)),
             ) => FeatureLevel::PROVISIONING,
+            Self::Admin(AdminRequest::SetFailureDomain { .. } | AdminRequest::PendingRebuilds) => {
+                FeatureLevel::NODE_DESCRIPTIONS
+            }
+            Self::HeartbeatWithVitals(..) | Self::Admin(AdminRequest::Sickness | AdminRequest::Readmit { .. }) => {
+                FeatureLevel::QUARANTINE
+            }
+            Self::Relay(_) | Self::OnBehalf { .. } | Self::Unreached { .. } => FeatureLevel::RELAYS,
             _ => FeatureLevel(0),
         }
     }
@@ -222,6 +248,7 @@ impl ControlRequest {
             | Self::TellUse { session, .. }
             | Self::Leased { tenant: Tenant { session, .. }, .. }
             | Self::ReturnNames { session, .. }
+            | Self::Unreached { session, .. }
             | Self::GrowthSeen { session, .. } => Some(*session),
             Self::Heartbeat(_)
             | Self::ChangeSet(_)
@@ -239,6 +266,9 @@ impl ControlRequest {
             | Self::KeyAge
             | Self::DiskAdded { .. }
             | Self::DescribeDisk { .. }
+            | Self::HeartbeatWithVitals(..)
+            | Self::Relay(_)
+            | Self::OnBehalf { .. }
             | Self::Join(_) => None,
         }
     }
@@ -263,6 +293,7 @@ impl ControlRequest {
             | Self::Watch { .. }
             | Self::TellUse { .. }
             | Self::ReturnNames { .. }
+            | Self::Unreached { .. }
             | Self::Heartbeat(_)
             | Self::ChangeSet(_)
             | Self::Admin(_)
@@ -277,6 +308,9 @@ impl ControlRequest {
             | Self::KeyAge
             | Self::DiskAdded { .. }
             | Self::DescribeDisk { .. }
+            | Self::HeartbeatWithVitals(..)
+            | Self::Relay(_)
+            | Self::OnBehalf { .. }
             | Self::Join(_) => None,
         }
     }

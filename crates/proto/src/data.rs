@@ -73,6 +73,9 @@ pub enum DataRequest {
         lineage: Lineage,
         write: WriteRequest,
     },
+    /// The client cannot reach the primary, and asks this node to pass the request on. Only to a node that knows
+    /// [`weft_types::FeatureLevel::RELAYS`].
+    Relay(Box<DataRequest>),
 }
 
 /// Only a mount sees the whole latency of a request, so nodes go by what it says (decision 0057).
@@ -88,11 +91,12 @@ pub const FEEDBACK_LASTS: std::time::Duration = std::time::Duration::from_millis
 pub const BUSY_INTERVAL: std::time::Duration = std::time::Duration::from_millis(500);
 
 impl DataRequest {
-    /// Without its lineage.
+    /// Without its lineage, and as the primary gets it from a relay.
     #[must_use]
     pub fn bare(&self) -> &Self {
         match self {
             Self::Layered { request, .. } => request,
+            Self::Relay(request) => request.bare(),
             bare => bare,
         }
     }
@@ -113,7 +117,7 @@ impl DataRequest {
             Self::Tidy(r) => r.pg,
             Self::Scrub(r) => r.pg,
             Self::DeleteObject { pg, .. } | Self::ObjectExtent { pg, .. } | Self::Presence { pg, .. } => *pg,
-            Self::Layered { request, .. } => return request.pg(),
+            Self::Layered { request, .. } | Self::Relay(request) => return request.pg(),
             Self::Flush(_) | Self::Shards | Self::Feedback { .. } => return None,
         })
     }
@@ -135,7 +139,7 @@ impl DataRequest {
             Self::Tidy(r) => r.map_version,
             Self::Scrub(r) => r.map_version,
             Self::Shards | Self::Feedback { .. } => MapVersion(0),
-            Self::Layered { request, .. } => request.map_version(),
+            Self::Layered { request, .. } | Self::Relay(request) => request.map_version(),
             Self::DeleteObject { map_version, .. }
             | Self::ObjectExtent { map_version, .. }
             | Self::Presence { map_version, .. } => *map_version,
@@ -161,7 +165,7 @@ impl DataRequest {
             Self::Feedback { session, .. } => (*session, OperationId(0)),
             Self::Shards | Self::Scrub(_) => Default::default(),
             Self::ObjectExtent { .. } | Self::Survey(_) | Self::Tidy(_) | Self::Presence { .. } => Default::default(),
-            Self::Layered { request, .. } => request.asked_by(),
+            Self::Layered { request, .. } | Self::Relay(request) => request.asked_by(),
         }
     }
 
@@ -207,7 +211,7 @@ impl DataRequest {
             Self::Shards => "shards",
             Self::Feedback { .. } => "feedback",
             Self::Scrub(_) => "scrub",
-            Self::Layered { request, .. } => request.name(),
+            Self::Layered { request, .. } | Self::Relay(request) => request.name(),
         }
     }
 }

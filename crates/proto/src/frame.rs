@@ -69,7 +69,7 @@ pub enum Service {
     ReplicationBundle = 6,
     /// One-way: a [`weft_types::shard::ShardFacts`], first on a link and again when it changes.
     Shard = 7,
-    /// A call between data ports, with any payload. The reply is the callee's address on the replication network, if it has one.
+    /// A call between data ports or between control ports, with any payload. The reply is the callee's address on the replication network, if it has one.
     Probe = 8,
 }
 

@@ -22,6 +22,7 @@ pub mod provisioning;
 mod released;
 pub mod replication;
 pub mod scrub;
+pub mod sickness;
 pub mod snapshots;
 
 /// Version of every message in this crate. Raise it with any change that an older peer would misread.

@@ -21,6 +21,13 @@ pub enum ScrubStep {
     Outvoted { chunks: Vec<ChunkId> },
     /// The replica is about to become the primary, and compares the group then.
     Compare { trust: Option<DiskId> },
+    /// The replica saves this chunk aside, if its disk has space for `chunks_left` of them. This step and the following ones need
+    /// `FeatureLevel::SAVED_REPAIRS`.
+    Save { chunk: ChunkId, chunks_left: u64 },
+    /// As `Outvoted`, when the replica has saved all that the resync overwrites. It is wrong in so many chunks.
+    Withdraw { chunks: u64 },
+    /// As `Compare`, for [`ScrubAction::StartAgainstMajority`].
+    CompareAgainstMajority { trust: DiskId },
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -51,10 +58,25 @@ pub enum SummedContents {
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum ScrubAction {
     Status,
-    /// Scrub now. Where the replicas differ and this disk has one, it counts as right.
+    /// Scrub now. Where the replicas differ and this disk has one, it counts as right, unless a majority disagrees with it.
     Start {
         trust: Option<DiskId>,
     },
+    /// As `Start`, and the disk counts as right against a majority too.
+    StartAgainstMajority {
+        trust: DiskId,
+    },
+    /// As `Status`, of only those primaries whose last comparison ended at this obstacle.
+    StoppedBy(Obstacle),
+}
+
+/// Why replicas still differ although a majority or the administrator has said which is right.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub enum Obstacle {
+    /// A majority disagrees with the disk that the administrator trusts.
+    MajorityAgainstTrust,
+    /// What the repair would overwrite cannot be saved.
+    NotSaved,
 }
 
 /// Where the scrub of one replica stands.
@@ -73,6 +95,6 @@ pub struct ReplicaScrub {
     pub outvoted_chunks: u64,
     /// As of the last verification.
     pub unrepairable_blocks: u64,
-    /// As of the last comparison: chunks that differ, and of which the scrub cannot tell the right copy.
+    /// As of the last comparison: chunks that differ, and of which the scrub cannot tell the right copy or met an [`Obstacle`].
     pub undecided_chunks: u64,
 }

@@ -3,6 +3,7 @@
 //! Guarantees: a store is used only by the node and the cluster it was made for, by one process at a time; an empty store
 //! is never used (design 3). Every call ends by a deadline. Must not know: connections, leases, what commands mean.
 
+use crate::elections::{self, Campaigns};
 use crate::error::{GroupError, OpenError};
 use crate::files::{Files, LogFacts, Place};
 use crate::guard::{self, Guard};
@@ -14,8 +15,10 @@ use crate::network::{Answer, Message, Network, RaftPeers};
 use crate::proposals::Proposals;
 use crate::restart;
 use crate::rounds::Rounds;
+use crate::slowness::Slowness;
 use crate::snapshots;
 use crate::status::{GroupStatus, watch_status};
+use crate::survey::{self, Surveyor};
 use crate::types::{PeerAddress, TypeConfig, decode, encode};
 use openraft::error::{ClientWriteError, ForwardToLeader, RaftError};
 use openraft::{ChangeMembers, SnapshotPolicy};
@@ -48,7 +51,7 @@ const MEMBERSHIP_DEADLINE: Duration = Duration::from_secs(10);
 /// timeout), so each node has a window of its own: two nodes do not stand for election at the same time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// Also openraft's deadline for one append, so not shorter than an fsync of a busy disk. Sent every 1.5 intervals,
+    /// Also the deadline for one append or survey while syncs are quick. Sent every 1.5 intervals,
     /// unless quorum rounds reach the voters (see `heartbeats`).
     pub heartbeat_ms: u64,
     pub election_base_ms: u64,
@@ -56,7 +59,7 @@ pub struct Timing {
 }
 
 /// Slots of election windows: as many as there are voters at most.
-const ELECTION_SLOTS: u64 = 5;
+pub(crate) const ELECTION_SLOTS: u64 = 5;
 
 impl Default for Timing {
     /// A leader is replaced within a second: the first node stands after 655 ms of silence, the second after 775 ms.
@@ -232,13 +235,16 @@ pub(crate) fn open_store(config: &GroupConfig) -> Result<OpenStore, OpenError> {
 pub struct MetaGroup {
     node: NodeId,
     pub(crate) raft: openraft::Raft<TypeConfig>,
-    log: RaftLog,
+    pub(crate) log: RaftLog,
     pub(crate) guard: Arc<Guard>,
     guarding: tokio::task::AbortHandle,
+    electing: [tokio::task::AbortHandle; 2],
+    campaigns: Campaigns,
+    surveyor: Surveyor,
     pub(crate) shared: Arc<Shared>,
     proposals: Proposals,
     rounds: Rounds,
-    lease: SharedLease,
+    pub(crate) lease: SharedLease,
     status: watch::Receiver<GroupStatus>,
     questions: Arc<AtomicU64>,
     pub(crate) snapshot_file: PathBuf,
@@ -274,7 +280,8 @@ impl MetaGroup {
         let former_role = restart::step_down(&store.log, config.node);
         let guard = Arc::new(Guard::new(config.node, config.directory.clone(), peers.clone(), store.marks));
         let (log, appended) = (store.log.clone(), store.log.appended());
-        let network = Network { id: config.node, peers, appended, guard: guard.clone(), timing: config.timing };
+        let (node, timing, slowness) = (config.node, config.timing, log.slowness.clone());
+        let network = Network { id: node, peers, appended, guard: guard.clone(), timing, slowness: slowness.clone() };
         let lease = SharedLease::new(config.timing);
         let raft = openraft::Raft::new(config.node.0, raft_config, network, store.log, store.machine)
             .await
@@ -285,14 +292,24 @@ impl MetaGroup {
         let snapshot_file = config.directory.join(crate::files::SNAPSHOT);
         let status = watch_status(&raft);
         tokio::spawn(snapshots::run(raft.clone(), status.clone(), snapshot_file.clone(), config.snapshot_every));
-        tokio::spawn(restart::allow_elections(raft.clone(), config.timing, config.node, former_role));
+        let allowed = restart::allow_elections(raft.clone(), timing, node, former_role);
+        let backing_off = elections::back_off(raft.clone(), guard.clone(), slowness.clone(), timing, node);
+        let standing = tokio::spawn(async move {
+            allowed.await;
+            backing_off.await;
+        });
+        let surveyor = Surveyor { node, timing, guard: guard.clone(), log: log.clone() };
+        let surveying = tokio::spawn(surveyor.clone().while_candidate(status.clone()));
         Ok(Self {
             node: config.node,
-            proposals: Proposals::start(raft.clone()),
-            rounds: Rounds::start(raft.clone(), config.timing, lease.clone()),
+            proposals: Proposals::start(raft.clone(), slowness.clone()),
+            rounds: Rounds::start(raft.clone(), config.timing, lease.clone(), slowness),
             log,
             guard,
             guarding,
+            electing: [standing.abort_handle(), surveying.abort_handle()],
+            campaigns: Campaigns::default(),
+            surveyor,
             lease,
             status,
             questions: Arc::default(),
@@ -336,6 +353,36 @@ impl MetaGroup {
     /// When this node does not lead, or there is no majority.
     pub async fn linearizable(&self) -> Result<(), GroupError> {
         self.rounds.wait().await
+    }
+
+    /// For heartbeats: waits for proof that no later leader was elected before this call, and does not wait for syncs (design 3.5).
+    /// [`MetaGroup::linearizable`] must have succeeded in `term`. What [`MetaGroup::read`] then says includes every change that was answered.
+    ///
+    /// # Errors
+    /// As [`MetaGroup::linearizable`].
+    pub async fn confirm_lead(&self, term: u64) -> Result<(), GroupError> {
+        tokio::select! {
+            answer = self.rounds.wait() => answer,
+            () = self.surveyor.until_confirmed(term) => Ok(()),
+        }
+    }
+
+    /// How long a sync of this node, or of the quickest majority, may take by recent measurements. Zero on quick disks.
+    #[must_use]
+    pub fn slowness(&self) -> Duration {
+        self.log.slowness.read(Slowness::current)
+    }
+
+    /// How much longer than on quick disks a commit may take.
+    #[must_use]
+    pub fn commit_allowance(&self) -> Duration {
+        self.log.slowness.read(Slowness::commit_allowance)
+    }
+
+    /// The shortest of the last three syncs of this node's log.
+    #[must_use]
+    pub fn sustained_sync(&self) -> Duration {
+        self.log.slowness.read(|known, _| known.sustained())
     }
 
     /// Quorum rounds that this node has begun.
@@ -408,6 +455,7 @@ impl MetaGroup {
             && append.vote.leader_id.term >= self.status.borrow().term
         {
             self.guard.check_leader(append);
+            self.log.slowness.record(Slowness::leader_sent);
         }
         let answer = match message {
             Err(error) => Answer::Refused(error.to_string()),
@@ -420,6 +468,9 @@ impl MetaGroup {
             Ok(Message::Marks(_, marks)) => {
                 self.guard.learn(marks);
                 Answer::Marks(Marks::default())
+            }
+            Ok(Message::Survey { vote, majority_slowness_ms }) => {
+                Answer::Survey(survey::answer(&self.log, vote, majority_slowness_ms))
             }
             Ok(Message::Vote(request)) if self.guard.is_below_mark(from, request.last_log_id) => {
                 Answer::Marks(self.guard.known().marks.clone())
@@ -480,7 +531,8 @@ impl MetaGroup {
                 return Ok(());
             }
         }
-        let told = self.raft.trigger().elect().await;
+        let is_first = self.campaigns.may_begin(self.log.newest_vote());
+        let told = if is_first { self.raft.trigger().elect().await } else { Ok(()) };
         self.lease.lock().has_stood();
         told.map_err(|error| GroupError::Stopped(error.to_string()))
     }
@@ -505,6 +557,7 @@ impl MetaGroup {
     pub async fn shutdown(&self) {
         // Openraft logs an error for each question that it gets while it ends.
         self.guarding.abort();
+        self.electing.iter().for_each(tokio::task::AbortHandle::abort);
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(%error, "Raft did not end cleanly");
         }

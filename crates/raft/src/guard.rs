@@ -8,6 +8,7 @@ use crate::log::RaftLog;
 use crate::marks::{KnownLogs, LeaderView, Marks};
 use crate::mutants::{Mutant, planted};
 use crate::network::{Answer, Message, RaftPeers};
+use crate::slowness::Slowness;
 use crate::types::{LogId, PeerAddress, TypeConfig, Vote, decode, encode};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::{RaftMetrics, ServerState};
@@ -43,8 +44,8 @@ pub(crate) struct Guard {
     directory: PathBuf,
     peers: Arc<dyn RaftPeers>,
     known: Mutex<KnownLogs>,
-    /// The marks as the log has them on disk.
-    saved: Mutex<Marks>,
+    /// The marks as the log has them on disk. `None` when they have to be written in any case.
+    saved: Mutex<Option<Marks>>,
     /// Raft is made after its network, which has this guard.
     metrics: OnceLock<watch::Receiver<RaftMetrics<u64, PeerAddress>>>,
     /// Why this node's own store is outdated.
@@ -53,7 +54,7 @@ pub(crate) struct Guard {
 
 impl Guard {
     pub(crate) fn new(node: NodeId, directory: PathBuf, peers: Arc<dyn RaftPeers>, saved: Marks) -> Self {
-        let (known, saved) = (Mutex::new(KnownLogs::new(saved.clone())), Mutex::new(saved));
+        let (known, saved) = (Mutex::new(KnownLogs::new(saved.clone())), Mutex::new(Some(saved)));
         Self { node, directory, peers, known, saved, metrics: OnceLock::new(), outdated: watch::Sender::new(None) }
     }
 
@@ -66,7 +67,7 @@ impl Guard {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn of_raft<T>(&self, read: impl FnOnce(&RaftMetrics<u64, PeerAddress>) -> Option<T>) -> Option<T> {
+    pub(crate) fn of_raft<T>(&self, read: impl FnOnce(&RaftMetrics<u64, PeerAddress>) -> Option<T>) -> Option<T> {
         read(&self.metrics.get()?.borrow())
     }
 
@@ -117,7 +118,7 @@ impl Guard {
         why
     }
 
-    async fn ask(
+    pub(crate) async fn ask(
         &self,
         (member, address): (NodeId, Option<SocketAddr>),
         message: &Message,
@@ -142,11 +143,17 @@ impl Guard {
     pub(crate) async fn save(&self, log: &RaftLog) {
         let saved = || self.saved.lock().unwrap_or_else(PoisonError::into_inner);
         let marks = self.known().marks.clone();
-        let has_changed = *saved() != marks;
+        let has_changed = saved().as_ref() != Some(&marks);
         // A log that cannot be written ends Raft with its next entry.
         if has_changed && log.save_marks(&marks).await.is_ok() {
-            *saved() = marks;
+            *saved() = Some(marks);
         }
+    }
+
+    /// Saves the marks although they may not have changed, which measures a sync.
+    async fn measure_sync(&self, log: &RaftLog) {
+        *self.saved.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        self.save(log).await;
     }
 
     /// Every leader has all committed entries. One that has a later term at such a place was elected by members that lost them.
@@ -214,6 +221,8 @@ impl Guard {
 
 /// Shares and saves the marks, and holds this node to its own, until Raft has ended.
 pub(crate) async fn keep(guard: Arc<Guard>, raft: openraft::Raft<TypeConfig>, log: RaftLog) {
+    // A node that starts during a slow election must know that before it stands itself.
+    guard.measure_sync(&log).await;
     let mut sent = BTreeMap::new();
     for round in 1u64.. {
         tokio::time::sleep(weft_clock::until_multiple_of(SHARE_INTERVAL)).await;
@@ -229,7 +238,12 @@ pub(crate) async fn keep(guard: Arc<Guard>, raft: openraft::Raft<TypeConfig>, lo
             return raft.runtime_config().elect(false);
         }
         if round % SAVE_EVERY == 0 {
-            guard.save(&log).await;
+            // An idle follower that forgot its slow disk would stand for election during the leader's next sync.
+            if log.slowness.read(Slowness::own).is_zero() || planted(Mutant::ForgetSlowDisk) {
+                guard.save(&log).await;
+            } else {
+                guard.measure_sync(&log).await;
+            }
         }
         match guard.leader_view().filter(|leader| leader.members.len() > 1) {
             Some(leader) => guard.share(&leader, &mut sent).await,

@@ -23,6 +23,7 @@
 
 mod applied;
 mod commit_notices;
+mod elections;
 mod error;
 mod files;
 mod group;
@@ -39,11 +40,14 @@ mod network;
 mod proposals;
 mod restart;
 mod rounds;
+mod runtime;
 mod saved;
+mod slowness;
 mod snapshot_file;
 mod snapshots;
 mod status;
 pub mod steps;
+mod survey;
 mod survivor;
 mod types;
 

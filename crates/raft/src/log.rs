@@ -11,6 +11,7 @@
 
 use crate::error::OpenError;
 use crate::marks::Marks;
+use crate::slowness::{SharedSlowness, Slowness};
 use crate::types::{Entry, LogId, PeerAddress, StorageError, StorageIoError, TypeConfig, Vote, any, decode, encode};
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{CommittedLeaderId, EntryPayload, LogState, Membership, OptionalSend, RaftLogId, RaftLogReader};
@@ -160,15 +161,25 @@ impl<D: Disk> LogFile<D> {
     pub(crate) fn start(mut self, durable_snapshot: DurableSnapshot) -> Result<RaftLog, OpenError> {
         let last = self.last_log_id()?;
         let vote = self.vote()?;
-        let tail = Tail { entries: BTreeMap::new(), bytes: 0, last, purged: self.purged, vote, flushed: 0 };
+        let tail = Tail {
+            entries: BTreeMap::new(),
+            bytes: 0,
+            last,
+            purged: self.purged,
+            vote,
+            newest_vote: None,
+            newest_membership: None,
+            flushed: 0,
+        };
         let shared = Arc::new(Mutex::new(tail));
         let (jobs, queue) = mpsc::channel();
-        let thread = LogThread { raw: self.raw, shared: shared.clone(), failed: None };
+        let slowness = SharedSlowness::starting_now();
+        let thread = LogThread { raw: self.raw, shared: shared.clone(), slowness: slowness.clone(), failed: None };
         std::thread::Builder::new()
             .name("raft-log".to_owned())
             .spawn(move || thread.run(&queue))
             .map_err(|source| OpenError::Io { what: "starting the log thread".to_owned(), source })?;
-        Ok(RaftLog { shared, jobs, durable_snapshot, appended: watch::Sender::new(None) })
+        Ok(RaftLog { shared, jobs, durable_snapshot, appended: watch::Sender::new(None), slowness })
     }
 }
 
@@ -188,6 +199,9 @@ struct Tail {
     last: Option<LogId>,
     purged: Option<LogId>,
     vote: Option<Vote>,
+    /// The last vote and the last membership entry that this process was given, durable or not.
+    newest_vote: Option<Vote>,
+    newest_membership: Option<LogId>,
     /// Entries up to here are on disk and may leave memory.
     flushed: u64,
 }
@@ -267,6 +281,7 @@ impl Done {
 struct LogThread<D: Disk> {
     raw: RawLog<D>,
     shared: Arc<Mutex<Tail>>,
+    slowness: SharedSlowness,
     failed: Option<String>,
 }
 
@@ -299,6 +314,9 @@ impl<D: Disk> LogThread<D> {
         if writes.is_empty() {
             return;
         }
+        // Marks are saved at intervals, also without a leader, so they must not delay an election.
+        let is_progress = writes.iter().any(|(write, _)| !matches!(write, Write::Marks(_)));
+        self.slowness.record(Slowness::sync_began);
         let mut result = Ok(());
         let mut highest = 0;
         let mut answers = Vec::with_capacity(writes.len());
@@ -310,6 +328,14 @@ impl<D: Disk> LogThread<D> {
             answers.push(done);
         }
         result = result.and_then(|()| self.sync());
+        #[cfg(test)]
+        self.slowness.delay_for_test();
+        self.slowness.record(|known, now| {
+            known.sync_ended(now);
+            if is_progress {
+                known.progressed(now);
+            }
+        });
         if let Err(why) = &result
             && self.failed.is_none()
         {
@@ -381,6 +407,7 @@ pub struct RaftLog {
     jobs: mpsc::Sender<Job>,
     durable_snapshot: DurableSnapshot,
     appended: watch::Sender<Option<LogId>>,
+    pub(crate) slowness: SharedSlowness,
 }
 
 const GONE: &str = "the log thread has ended";
@@ -400,6 +427,17 @@ impl RaftLog {
 
     pub(crate) fn last(&self) -> Option<LogId> {
         lock(&self.shared).last
+    }
+
+    /// Changes before the sync of a vote begins, and so before any other node can count that vote.
+    pub(crate) fn newest_vote(&self) -> Option<Vote> {
+        let tail = lock(&self.shared);
+        tail.newest_vote.or(tail.vote)
+    }
+
+    /// The last membership entry that this process has appended, unless it was truncated.
+    pub(crate) fn newest_membership(&self) -> Option<LogId> {
+        lock(&self.shared).newest_membership
     }
 
     pub(crate) async fn save_marks(&self, marks: &Marks) -> Result<(), String> {
@@ -489,6 +527,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
         let bytes = encode(vote).map_err(|error| StorageIoError::write_vote(any(&error)))?;
+        lock(&self.shared).newest_vote = Some(*vote);
         self.write(Write::Vote(bytes)).await.map_err(|why| StorageIoError::write_vote(any(&why)))?;
         lock(&self.shared).vote = Some(*vote);
         Ok(())
@@ -504,10 +543,13 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
         I::IntoIter: OptionalSend,
     {
         let mut encoded: Vec<(u64, Arc<[u8]>)> = Vec::new();
-        let mut last = None;
+        let (mut last, mut membership) = (None, None);
         for entry in entries {
             let bytes = encode(&entry).map_err(|error| StorageIoError::write_logs(any(&error)))?;
             last = Some(*entry.get_log_id());
+            if matches!(entry.payload, EntryPayload::Membership(_)) {
+                membership = last;
+            }
             encoded.push((entry.log_id.index, bytes.into()));
         }
         {
@@ -516,6 +558,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
                 tail.insert(*index, bytes.clone());
             }
             tail.last = last.or(tail.last);
+            tail.newest_membership = membership.or(tail.newest_membership);
         }
         self.appended.send_replace(last);
         self.jobs
@@ -530,6 +573,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
         let purged = {
             let mut tail = lock(&self.shared);
             tail.retain(|index| index < from);
+            tail.newest_membership = tail.newest_membership.filter(|entry| entry.index < from);
             tail.flushed = tail.flushed.min(from.saturating_sub(1));
             tail.purged
         };

@@ -6,6 +6,7 @@ use crate::error::GroupError;
 use crate::group::MetaGroup;
 use crate::guard::Unverified;
 use crate::mutants::{Mutant, planted};
+use crate::slowness::Slowness;
 use std::time::Duration;
 use weft_types::NodeId;
 
@@ -43,7 +44,8 @@ impl MetaGroup {
     pub async fn verify_member(&self, member: NodeId) -> Result<(), Unverified> {
         match self.guard.leader_view().filter(|_| member != self.node()) {
             Some(leader) => {
-                self.guard.verify((member, self.guard.address_of(member)), leader.leadership, VERIFY_DEADLINE).await
+                let deadline = VERIFY_DEADLINE + self.log.slowness.read(Slowness::message_allowance);
+                self.guard.verify((member, self.guard.address_of(member)), leader.leadership, deadline).await
             }
             None => Ok(()),
         }

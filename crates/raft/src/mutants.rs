@@ -21,4 +21,30 @@ weft_types::planted_bugs! {
     CountRevertedVoter,
     /// A follower takes entries from a leader that lacks committed ones (design 3.2).
     MixHistories,
+    /// A candidate waits for a vote no longer than its election timeout (design 3.5).
+    VotesExpireEarly,
+    /// Appends, quorum rounds and commits have the deadlines of quick disks (design 3.5).
+    DeadlinesIgnoreSyncs,
+    /// A node stands for election as early on slow disks as on quick ones (design 3.5).
+    StandWhileSlow,
+    /// A slow candidate that cannot win stands as often as the voter that can (design 3.5).
+    ShorterLogKeepsStanding,
+    /// A node with a quick disk ignores that every majority includes a slow one (design 3.5).
+    QuickVoterIgnoresMajority,
+    /// Each report of a leader's death begins another term (design 3.5).
+    CampaignAgain,
+    /// An idle node stops measuring a slow disk, and so takes it for quick (design 3.5).
+    ForgetSlowDisk,
+    /// Heartbeats are answered only after a quorum round, which waits for syncs (design 3.5).
+    HeartbeatsAwaitSyncs,
+    /// A survey counts a voter that has voted for another node (design 3.5).
+    SurveyAnyVote,
+    /// A survey counts a voter that lacks entries it has acknowledged (design 3.5).
+    SurveyRevertedVoter,
+    /// A survey counts the voters of a membership that the log has replaced (design 3.5).
+    SurveyOldMembership,
+    /// During a change of voters, a survey needs a majority of the former ones only (design 3.5).
+    SurveyOneConfig,
+    /// A leader whose sync hangs keeps its followers from electing another (design 3.5).
+    SurveyWhileHung,
 }

@@ -1,11 +1,14 @@
 //! Raft's own messages between nodes: encoding, and the trait through which the node carries them.
 //!
-//! Guarantees: every call has openraft's deadline; a message that claims to come from another node than its sender is
+//! Guarantees: every call has a deadline, which allows for slow syncs (design 3.5); a message that claims to come from another node than its sender is
 //! refused. Must not know: connections, certificates.
 
 use crate::commit_notices::{CommitNotices, Told};
 use crate::guard::{Guard, Unverified};
 use crate::marks::Marks;
+use crate::mutants::{Mutant, planted};
+use crate::slowness::{SharedSlowness, Slowness};
+use crate::survey::VoterState;
 use crate::types::{LogId, PeerAddress, TypeConfig, Vote, decode, encode};
 use openraft::error::{InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, Timeout, Unreachable};
 use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetwork, RaftNetworkFactory};
@@ -25,6 +28,8 @@ use weft_types::NodeId;
 
 /// How long a peer that could not be reached is left alone. Short, because a restarted node should catch up at once.
 const UNREACHABLE_BACKOFF: Duration = Duration::from_millis(200);
+/// A voter syncs before it answers, and the candidate may not know yet how long that takes. No timer waits for this deadline.
+const VOTE_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Why a message did not get an answer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -57,6 +62,11 @@ pub(crate) enum Message {
     Vote(VoteRequest<u64>),
     /// With the sender's own vote.
     Marks(Vote, Marks),
+    /// From a leader or a candidate, with the result of its last survey.
+    Survey {
+        vote: Vote,
+        majority_slowness_ms: u32,
+    },
 }
 
 impl Message {
@@ -66,7 +76,7 @@ impl Message {
             Self::Append(request) => &request.vote,
             Self::Snapshot(request) => &request.vote,
             Self::Vote(request) => &request.vote,
-            Self::Marks(vote, _) => vote,
+            Self::Marks(vote, _) | Self::Survey { vote, .. } => vote,
         };
         NodeId(vote.leader_id().node_id)
     }
@@ -81,6 +91,7 @@ pub(crate) enum Answer {
     Refused(String),
     /// To marks, and to a candidate that is below its mark.
     Marks(Marks),
+    Survey(VoterState),
 }
 
 pub(crate) struct Network {
@@ -89,6 +100,7 @@ pub(crate) struct Network {
     pub(crate) appended: watch::Receiver<Option<LogId>>,
     pub(crate) guard: Arc<Guard>,
     pub(crate) timing: crate::Timing,
+    pub(crate) slowness: SharedSlowness,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -96,8 +108,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
     async fn new_client(&mut self, target: u64, node: &PeerAddress) -> Peer {
         let notices = CommitNotices::new(self.appended.clone(), self.timing);
-        let (peers, guard) = (self.peers.clone(), self.guard.clone());
-        Peer { id: self.id, to: NodeId(target), address: node.control_address, peers, guard, notices }
+        let (peers, guard, slowness) = (self.peers.clone(), self.guard.clone(), self.slowness.clone());
+        Peer { id: self.id, to: NodeId(target), address: node.control_address, peers, guard, notices, slowness }
     }
 }
 
@@ -108,6 +120,7 @@ pub(crate) struct Peer {
     peers: Arc<dyn RaftPeers>,
     guard: Arc<Guard>,
     notices: CommitNotices,
+    slowness: SharedSlowness,
 }
 
 type CallError<E> = RPCError<u64, PeerAddress, E>;
@@ -140,26 +153,7 @@ impl Peer {
         verified.map_err(|why| Unreachable::new(&why).into())
     }
 
-    fn answered<T, E: std::error::Error>(&self, result: Result<T, E>) -> Result<T, CallError<E>> {
-        result.map_err(|error| RemoteError::new(self.to.0, error).into())
-    }
-
-    /// Refusals are for a person to look at (a removed node, another cluster): no use in asking again at once.
-    fn unexpected<E: std::error::Error>(answer: &Answer) -> CallError<E> {
-        let why = match answer {
-            Answer::Refused(why) => why.clone(),
-            _ => "an answer to another question".to_owned(),
-        };
-        Unreachable::new(&PeerError::Failed(why)).into()
-    }
-}
-
-fn network<E: std::error::Error, F: std::error::Error + 'static>(error: &F) -> CallError<E> {
-    NetworkError::new(error).into()
-}
-
-impl RaftNetwork<TypeConfig> for Peer {
-    async fn append_entries(
+    async fn append(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
@@ -187,6 +181,40 @@ impl RaftNetwork<TypeConfig> for Peer {
         }
     }
 
+    fn answered<T, E: std::error::Error>(&self, result: Result<T, E>) -> Result<T, CallError<E>> {
+        result.map_err(|error| RemoteError::new(self.to.0, error).into())
+    }
+
+    /// Refusals are for a person to look at (a removed node, another cluster): no use in asking again at once.
+    fn unexpected<E: std::error::Error>(answer: &Answer) -> CallError<E> {
+        let why = match answer {
+            Answer::Refused(why) => why.clone(),
+            _ => "an answer to another question".to_owned(),
+        };
+        Unreachable::new(&PeerError::Failed(why)).into()
+    }
+}
+
+fn network<E: std::error::Error, F: std::error::Error + 'static>(error: &F) -> CallError<E> {
+    NetworkError::new(error).into()
+}
+
+impl RaftNetwork<TypeConfig> for Peer {
+    async fn append_entries(
+        &mut self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<AppendEntriesResponse<u64>, CallError<RaftError<u64>>> {
+        let deadline = option.hard_ttl() + self.slowness.read(Slowness::message_allowance);
+        let timed_out =
+            Timeout { action: RPCTypes::AppendEntries, id: self.id.0, target: self.to.0, timeout: deadline };
+        // One deadline for the check of the follower's log and the append together.
+        match tokio::time::timeout(deadline, self.append(rpc, RPCOption::new(deadline))).await {
+            Ok(answer) => answer,
+            Err(_) => Err(timed_out.into()),
+        }
+    }
+
     async fn install_snapshot(
         &mut self,
         rpc: InstallSnapshotRequest<TypeConfig>,
@@ -209,7 +237,8 @@ impl RaftNetwork<TypeConfig> for Peer {
         rpc: VoteRequest<u64>,
         option: RPCOption,
     ) -> Result<VoteResponse<u64>, CallError<RaftError<u64>>> {
-        let own_vote = rpc.vote;
+        let (own_vote, own_last) = (rpc.vote, rpc.last_log_id);
+        let option = if planted(Mutant::VotesExpireEarly) { option } else { RPCOption::new(VOTE_DEADLINE) };
         match self.call(&Message::Vote(rpc), RPCTypes::Vote, &option).await? {
             Answer::Vote(Ok(answer)) if self.guard.is_below_mark(self.to, answer.last_log_id) => {
                 // If they do not arrive, the next election sends them again.
@@ -219,6 +248,10 @@ impl RaftNetwork<TypeConfig> for Peer {
             Answer::Marks(marks) => {
                 self.guard.learn(marks);
                 Err(Unreachable::new(&Unverified::WentBack(self.id)).into())
+            }
+            Answer::Vote(Ok(answer)) if answer.last_log_id > own_last => {
+                self.slowness.record(|known, _| known.met_longer_log());
+                Ok(answer)
             }
             Answer::Vote(result) => self.answered(result),
             other => Err(Self::unexpected(&other)),

@@ -1,11 +1,13 @@
 //! Proposals that arrive while some are under way share the next log entry: one fsync and one round for all of them.
 //! A few entries are under way at a time, so that one is synced while the one before it is on its way to the followers.
 //!
-//! Guarantees: every waiting caller hears a reply, or why there is none, within [`PROPOSE_DEADLINE`] of its turn.
+//! Guarantees: every waiting caller hears a reply, or why there is none, within [`PROPOSE_DEADLINE`] of its turn, and later by
+//! the allowance for slow syncs.
 //! Must not know: what a command means.
 
 use crate::error::GroupError;
 use crate::group::leader_of;
+use crate::slowness::{SharedSlowness, Slowness};
 use crate::types::{Commands, TypeConfig};
 use openraft::error::{ClientWriteError, RaftError};
 use std::sync::Arc;
@@ -36,9 +38,9 @@ pub(crate) struct Proposals {
 
 impl Proposals {
     /// Starts the task; it ends when the last handle is dropped.
-    pub(crate) fn start(raft: openraft::Raft<TypeConfig>) -> Self {
+    pub(crate) fn start(raft: openraft::Raft<TypeConfig>, slowness: SharedSlowness) -> Self {
         let (queue, waiting) = mpsc::channel(MAX_WAITING);
-        tokio::spawn(run(raft, waiting));
+        tokio::spawn(run(raft, slowness, waiting));
         Self { queue }
     }
 
@@ -57,7 +59,7 @@ fn stopped() -> GroupError {
     GroupError::Stopped("the proposing task has ended".to_owned())
 }
 
-async fn run(raft: openraft::Raft<TypeConfig>, mut waiting: mpsc::Receiver<Waiting>) {
+async fn run(raft: openraft::Raft<TypeConfig>, slowness: SharedSlowness, mut waiting: mpsc::Receiver<Waiting>) {
     let slots = Arc::new(Semaphore::new(MAX_ENTRIES_IN_FLIGHT));
     // The semaphore is never closed.
     while let Ok(slot) = Arc::clone(&slots).acquire_owned().await
@@ -75,9 +77,9 @@ async fn run(raft: openraft::Raft<TypeConfig>, mut waiting: mpsc::Receiver<Waiti
             continue;
         }
         let (commands, replies): (Vec<_>, Vec<_>) = turn.into_iter().map(|w| (w.command, w.reply)).unzip();
-        let raft = raft.clone();
+        let (raft, deadline) = (raft.clone(), PROPOSE_DEADLINE + slowness.read(Slowness::commit_allowance));
         tokio::spawn(async move {
-            tell(replies, write(&raft, Commands { commands }).await);
+            tell(replies, write(&raft, Commands { commands }, deadline).await);
             drop(slot);
         });
     }
@@ -98,14 +100,18 @@ fn tell(replies: Vec<oneshot::Sender<Answer>>, result: Result<Vec<CommandReply>,
     }
 }
 
-async fn write(raft: &openraft::Raft<TypeConfig>, commands: Commands) -> Result<Vec<CommandReply>, GroupError> {
-    match tokio::time::timeout(PROPOSE_DEADLINE, raft.client_write(commands)).await {
+async fn write(
+    raft: &openraft::Raft<TypeConfig>,
+    commands: Commands,
+    deadline: Duration,
+) -> Result<Vec<CommandReply>, GroupError> {
+    match tokio::time::timeout(deadline, raft.client_write(commands)).await {
         Ok(Ok(response)) => Ok(response.data.replies),
         Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => {
             Err(GroupError::NotLeader { leader: leader_of(&forward) })
         }
         Ok(Err(RaftError::APIError(error))) => Err(GroupError::Refused(error.to_string())),
         Ok(Err(RaftError::Fatal(error))) => Err(GroupError::Stopped(error.to_string())),
-        Err(_) => Err(GroupError::TimedOut { waited_ms: PROPOSE_DEADLINE.as_millis() as u64 }),
+        Err(_) => Err(GroupError::TimedOut { waited_ms: deadline.as_millis() as u64 }),
     }
 }

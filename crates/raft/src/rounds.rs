@@ -5,6 +5,7 @@
 
 use crate::error::GroupError;
 use crate::group::{SharedLease, Timing, leader_of};
+use crate::slowness::{SharedSlowness, Slowness};
 use crate::types::TypeConfig;
 use openraft::error::{CheckIsLeaderError, RaftError};
 use std::sync::Arc;
@@ -30,12 +31,17 @@ pub(crate) struct Rounds {
 
 impl Rounds {
     /// Starts the task; it ends when the last handle is dropped.
-    pub(crate) fn start(raft: openraft::Raft<TypeConfig>, timing: Timing, lease: SharedLease) -> Self {
+    pub(crate) fn start(
+        raft: openraft::Raft<TypeConfig>,
+        timing: Timing,
+        lease: SharedLease,
+        slowness: SharedSlowness,
+    ) -> Self {
         let (queue, waiting) = mpsc::channel(MAX_WAITING);
         let taken = Arc::default();
         let (answered, rounds) = watch::channel(Instant::now());
         tokio::spawn(crate::heartbeats::run(raft.clone(), timing, rounds));
-        tokio::spawn(run(raft, lease, waiting, Arc::clone(&taken), answered));
+        tokio::spawn(run(raft, lease, slowness, waiting, Arc::clone(&taken), answered));
         Self { queue, taken }
     }
 
@@ -62,6 +68,7 @@ fn stopped() -> GroupError {
 async fn run(
     raft: openraft::Raft<TypeConfig>,
     lease: SharedLease,
+    slowness: SharedSlowness,
     mut waiting: mpsc::Receiver<oneshot::Sender<Answer>>,
     taken: Arc<AtomicU64>,
     answered: watch::Sender<Instant>,
@@ -74,7 +81,7 @@ async fn run(
         // From here on nobody joins this round.
         taken.fetch_add(1, Ordering::Relaxed);
         let began = Instant::now();
-        let result = round(&raft, &lease).await;
+        let result = round(&raft, &lease, ROUND_DEADLINE + slowness.read(Slowness::commit_allowance)).await;
         if result.is_ok() {
             answered.send_replace(began);
         }
@@ -84,7 +91,7 @@ async fn run(
     }
 }
 
-async fn round(raft: &openraft::Raft<TypeConfig>, lease: &SharedLease) -> Answer {
+async fn round(raft: &openraft::Raft<TypeConfig>, lease: &SharedLease, deadline: Duration) -> Answer {
     let attempts = async {
         loop {
             let begun = lease.lock().round_begins(boot_time());
@@ -104,7 +111,7 @@ async fn round(raft: &openraft::Raft<TypeConfig>, lease: &SharedLease) -> Answer
             }
         }
     };
-    tokio::time::timeout(ROUND_DEADLINE, attempts)
+    tokio::time::timeout(deadline, attempts)
         .await
-        .unwrap_or(Err(GroupError::TimedOut { waited_ms: ROUND_DEADLINE.as_millis() as u64 }))
+        .unwrap_or(Err(GroupError::TimedOut { waited_ms: deadline.as_millis() as u64 }))
 }

@@ -35,6 +35,7 @@ openraft::declare_raft_types!(
         NodeId = u64,
         Node = PeerAddress,
         SnapshotData = tokio::fs::File,
+        AsyncRuntime = crate::runtime::Runtime,
 );
 
 pub(crate) type Entry = openraft::Entry<TypeConfig>;

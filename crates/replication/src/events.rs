@@ -112,6 +112,7 @@ pub struct ClusterFacts {
     pub live_nodes: BTreeSet<NodeId>,
     /// Failed, removed, or not there when their node registered: whatever node they belong to, nobody answers for them.
     pub gone_disks: BTreeSet<DiskId>,
+    pub capacities_bytes: BTreeMap<DiskId, u64>,
     /// Groups that lead on from a forced replica, which has yet to hear what it missed (decision 0033).
     pub forced: BTreeSet<PgId>,
     /// Losses that sessions may make good, or were waited for to do so (decision 0037).

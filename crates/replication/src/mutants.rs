@@ -183,4 +183,22 @@ weft_types::planted_bugs! {
     LiftOverUpper,
     /// A lift brings back the bytes that a truncation has cut off in the middle of a block (8.4).
     LiftWholeLastBlock,
+    /// A resync copies until the disk of its target is full (5.12).
+    ResyncFillsDisk,
+    /// The target of a stopped resync is still sent new writes, which fill its disk (5.12).
+    StreamToStoppedTarget,
+    /// A stopped resync begins again at once, over and over (5.12).
+    RestartStoppedResync,
+    /// A stopped resync begins again as soon as one byte above the headroom is free (5.12).
+    ResumeWithoutMargin,
+    /// The target of a stopped resync is not asked for its free space any more (5.12).
+    ForgetStoppedTarget,
+    /// A replica that returns has to leave as much free space as a new one (5.12).
+    CatchUpStopsEarly,
+    /// A resync stays stopped although its group is below its minimum (5.12).
+    StopBelowMinimum,
+    /// A resync stops although the in-sync replicas have no more free space than its target (5.12).
+    StopBesideFullReplicas,
+    /// A resync stops although it only overwrites blocks (5.12).
+    OverwritesNeedHeadroom,
 }

@@ -169,6 +169,15 @@ impl Replica {
         }
     }
 
+    /// The disks to which this replica, as primary, has stopped a resync for lack of free space.
+    #[must_use]
+    pub fn resyncs_awaiting_space(&self) -> Vec<DiskId> {
+        match &self.role {
+            Role::Primary(primary) => primary.resyncs_awaiting_space(),
+            Role::Member(_) | Role::Ended(_) => Vec::new(),
+        }
+    }
+
     fn on_map(&mut self, map: GroupMap, clock: Clock, view: &dyn StoreView, out: &mut Vec<Action>) {
         if map.cluster.version < self.core.map_version() {
             return;
@@ -231,6 +240,12 @@ impl Replica {
             primary.refuse_all(&mut cx, &error);
         }
         self.role = Role::Ended(error);
+    }
+
+    /// From [`Event::Outvoted`] until its resync begins.
+    #[must_use]
+    pub const fn is_outvoted(&self) -> bool {
+        self.core.is_outvoted
     }
 
     /// Disk of this replica.

@@ -101,13 +101,16 @@ impl<D: Disk> Store<D> {
         if failed.is_empty() { Ok(()) } else { self.rescue(&failed) }
     }
 
-    /// Before entries with so much data are staged.
-    pub(crate) fn bound_backlog(&mut self, more_bytes: usize) -> Result<()> {
+    /// Whether staging entries with so much data would write the backlog here first.
+    pub fn is_backlog_full(&self, more_bytes: usize) -> bool {
         // Entries leave a segment free, so a rescue always has room.
         let most_bytes = self.config.backlog_bytes.min(self.journal.segment_bytes() as usize / 2);
-        let is_full =
-            self.is_deferring() && self.journal.backlog.bytes() + self.journal.staged_bytes() + more_bytes > most_bytes;
-        if is_full { self.stop_deferring() } else { Ok(()) }
+        self.is_deferring() && self.journal.backlog.bytes() + self.journal.staged_bytes() + more_bytes > most_bytes
+    }
+
+    /// Before entries with so much data are staged.
+    pub(crate) fn bound_backlog(&mut self, more_bytes: usize) -> Result<()> {
+        if self.is_backlog_full(more_bytes) { self.stop_deferring() } else { Ok(()) }
     }
 
     /// Journals the blocks that their incoming files did not take. A replay ends at the first record of such an entry unless a mark covers it,

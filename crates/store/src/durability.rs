@@ -150,6 +150,16 @@ impl<D: Disk> Store<D> {
         }
     }
 
+    /// Gives the next sync something to write, so that it measures the device.
+    ///
+    /// # Errors
+    /// When the disk has failed.
+    pub fn want_probing_sync(&mut self) -> Result<()> {
+        self.put_mark(self.journal.synced())?;
+        self.journal.want_all_synced();
+        Ok(())
+    }
+
     /// Syncs here, whatever jobs run. The store does not defer.
     pub(crate) fn sync_beside_jobs(&mut self) -> Result<()> {
         let Some(scope) = self.sync_scope()? else { return Ok(()) };

@@ -159,7 +159,7 @@ pub use state::{
     SessionRecord,
 };
 pub use store::{JournalMark, JournalPressure, Readers, Space, Store};
-pub use superblock::{Expected, FORMAT_VERSION, Identity, check_disk};
+pub use superblock::{Expected, FORMAT_VERSION, Identity, check_disk, read_from_device};
 pub use together::together;
 pub use trim::{TrimJob, TrimOutcome, TrimWork};
 

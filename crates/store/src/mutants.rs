@@ -131,4 +131,6 @@ weft_types::planted_bugs! {
     DirectWritesToSlowDisk,
     /// Partial checkpoints of an external journal have the same position, so a new chunk file passes for an old copy of the former one (design 12.2).
     CheckpointsSharePosition,
+    /// The copies of outvoted chunks take whatever space the disk has (design 5.13).
+    AsideFillsDisk,
 }

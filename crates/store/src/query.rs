@@ -441,6 +441,11 @@ impl<D: Disk> Store<D> {
         let blocks: u64 = self.group(pg)?.chunks.values().map(|base| u64::from(base.present)).sum();
         Ok(blocks * BLOCK_SIZE as u64)
     }
+
+    /// What the chunk files of all replicas would hold if none were sparse. Walks over no chunks.
+    pub fn most_bytes_in_files(&self) -> u64 {
+        self.groups.values().map(|group| group.chunks.len() as u64 * u64::from(group.chunk_size.bytes())).sum()
+    }
 }
 
 /// `file` is `None` when the chunk has none, and holds `None` when it is gone.

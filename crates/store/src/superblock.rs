@@ -262,3 +262,13 @@ pub(crate) fn mark_failed<D: Disk>(disk: &D, reason: &str) {
         tracing::error!(%error, disk = %disk.describe(), "the disk failed and the failure could not be recorded on it");
     }
 }
+
+/// Reads a few bytes past the page cache, and so returns only when the device has answered.
+///
+/// # Errors
+/// When they cannot be read.
+pub fn read_from_device<D: Disk>(disk: &D) -> std::io::Result<()> {
+    let file = disk.open(SUPERBLOCK.path, OpenMode::ReadOnly)?;
+    file.drop_cached_pages();
+    file.read_at(&mut [0; 8], 0).map(drop)
+}

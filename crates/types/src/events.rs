@@ -5,7 +5,7 @@
 use serde::{Deserialize, Serialize};
 
 /// How urgently an event or a health finding needs the operator.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
     Problem,
@@ -117,6 +117,10 @@ pub enum EventKind {
     /// The classes or the encryption that a volume requires of its disks.
     VolumePolicyChanged,
     VolumeQuotaChanged,
+    FailureDomainChanged,
+    /// A disk or node that hangs, is slow or flaps leaves the write path.
+    QuarantineBegan,
+    QuarantineEnded,
 }
 
 impl EventKind {
@@ -153,8 +157,10 @@ impl EventKind {
             | Self::DataDamagedInTransit
             | Self::BlockRepaired
             | Self::ReplicaOutvoted
+            | Self::QuarantineBegan
             | Self::ScrubRepaired => Some(Severity::Warning),
             Self::ClusterCreated
+            | Self::QuarantineEnded
             | Self::FeatureLevelRaised
             | Self::CaRotationBegan
             | Self::CaRotationEnded
@@ -201,6 +207,7 @@ impl EventKind {
             | Self::DiskTraitsChanged
             | Self::VolumePolicyChanged
             | Self::VolumeQuotaChanged
+            | Self::FailureDomainChanged
             | Self::BlockedFilesAccepted => None,
         }
     }
@@ -208,6 +215,9 @@ impl EventKind {
     /// Whether a release that knows `features` can decode the kind.
     #[must_use]
     pub fn is_known_at(self, features: crate::FeatureLevel) -> bool {
+        if (self as u8) > Self::VolumeQuotaChanged as u8 {
+            return features >= crate::FeatureLevel::NODE_DESCRIPTIONS;
+        }
         features >= crate::FeatureLevel::PROVISIONING || (self as u8) < Self::DiskTraitsChanged as u8
     }
 

@@ -57,8 +57,16 @@ impl FeatureLevel {
     pub const EXTERNAL_JOURNALS: Self = Self(15);
     /// A node answers probes, which also carry its address on the replication network (decision 0063).
     pub const REPLICATION_NETWORK: Self = Self(15);
+    /// Nodes report the latency of their disks and links, and the leader quarantines those that are sick (decision 0064).
+    pub const QUARANTINE: Self = Self(16);
+    /// A node relays the requests of a host that cannot reach the primary or the leader (decision 0064).
+    pub const RELAYS: Self = Self(16);
+    /// A node's failure domain can be changed, and its control port answers probes with its address on the replication network.
+    pub const NODE_DESCRIPTIONS: Self = Self(16);
+    /// An outvoted replica saves any number of chunks, and a majority stands against `--trust` (design 5.12).
+    pub const SAVED_REPAIRS: Self = Self(16);
     /// All that this release knows.
-    pub const KNOWN: Self = Self::PROVISIONING;
+    pub const KNOWN: Self = Self::QUARANTINE;
 }
 
 impl fmt::Display for FeatureLevel {

@@ -40,6 +40,24 @@ pub fn used_percent(capacity_bytes: u64, free_bytes: u64) -> u8 {
     (used * 100).checked_div(u128::from(capacity_bytes)).map_or(100, |percent| percent as u8)
 }
 
+/// The free space that a rebuild or a move leaves on its target, for the writes to the disk's other replicas (design 5.12).
+#[must_use]
+pub const fn rebuild_headroom_bytes(capacity_bytes: u64) -> u64 {
+    capacity_bytes / 10
+}
+
+/// The same for a replica that returns. It is smaller, so that a reboot does not leave a well-filled disk's replicas out of sync.
+#[must_use]
+pub const fn catch_up_headroom_bytes(capacity_bytes: u64) -> u64 {
+    capacity_bytes / 50
+}
+
+/// The free space at which a stopped resync begins again. Free space varies with every checkpoint, and each new resync compares all chunks again.
+#[must_use]
+pub const fn resume_at_bytes(headroom_bytes: u64) -> u64 {
+    headroom_bytes + headroom_bytes / 4
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

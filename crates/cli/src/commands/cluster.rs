@@ -133,7 +133,7 @@ fn describe(observed: &Observation) -> String {
         volumes.row([name.clone(), health.groups.to_string(), in_sync, health.summary()]);
     }
     let nodes: Vec<_> = status.map.nodes.iter().filter(|node| node.state != NodeState::Removed).collect();
-    let nodes = node::table(&nodes, status, &observed.reports);
+    let nodes = node::table(&nodes, status, &observed.reports, &observed.sickness);
     [head, nodes, disks.finish(), volumes.finish()].join("\n\n")
 }
 

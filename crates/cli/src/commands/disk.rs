@@ -163,6 +163,8 @@ struct Shown {
     class: Option<DeviceClass>,
     encrypted: bool,
     external_journal: bool,
+    #[serde(flatten)]
+    latency: super::latency::DiskLatency,
     #[serde(skip)]
     traits: Option<DiskTraits>,
 }
@@ -186,6 +188,7 @@ fn list(context: Context<'_>, admin: &Admin, all: bool) -> Outcome {
         PlacementReport::default()
     });
     let provisioning = status.leader.and_then(|_| admin.provisioning().ok()).unwrap_or_default();
+    let sickness = weft_health::sickness(admin, &status);
     let shown = |disk: &DiskRecord| {
         let traits = provisioning.disks.get(&disk.id).copied();
         let report = reports.iter().find(|report| report.disk == disk.id);
@@ -208,14 +211,17 @@ fn list(context: Context<'_>, admin: &Admin, all: bool) -> Outcome {
             class: provisioning.class_of(disk.id),
             encrypted: provisioning.is_encrypted(disk.id),
             external_journal: traits.is_some_and(|traits| traits.detected.external_journal),
+            latency: super::latency::DiskLatency::of(&sickness, disk),
             traits,
         }
     };
     let disks: Vec<Shown> =
         map.disks.iter().filter(|disk| all || disk.state != DiskState::Removed).map(shown).collect();
     context.audience.show(&disks, |disks| {
-        let mut table =
-            Listing::new(&["disk", "node", "state", ">replicas", ">size", ">free", "path", "class"], "no disks");
+        let mut table = Listing::new(
+            &["disk", "node", "state", ">replicas", ">size", ">free", "path", "class", ">latency", "quarantine"],
+            "no disks",
+        );
         for disk in disks {
             let unknown = || "-".to_owned();
             table.row([
@@ -227,6 +233,8 @@ fn list(context: Context<'_>, admin: &Admin, all: bool) -> Outcome {
                 disk.free_bytes.map_or_else(unknown, units::bytes),
                 disk.path.clone().unwrap_or_else(unknown),
                 disk.traits.map_or_else(unknown, disk_class::describe),
+                disk.latency.cell(),
+                disk.latency.quarantine.map_or_else(unknown, str::to_owned),
             ]);
         }
         table.finish()

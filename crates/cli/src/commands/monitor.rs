@@ -26,6 +26,9 @@ pub struct MonitorArguments {
     /// URL to which each alarm is posted as JSON
     #[arg(long, value_name = "URL")]
     webhook: Option<String>,
+    /// Directory that keeps undelivered alarms across a restart [default: they are only in memory]
+    #[arg(long, value_name = "DIRECTORY")]
+    state_dir: Option<PathBuf>,
     /// Send one test alarm and exit; without --hook and --webhook, use those in /etc/default/weft-monitor
     #[arg(long)]
     test_alarm: bool,
@@ -40,16 +43,17 @@ pub fn run(context: Context<'_>, arguments: &MonitorArguments) -> Outcome {
     if let Some(mount_point) = &arguments.statistics_of {
         return print_mount_statistics(mount_point);
     }
-    let receivers = Receiver::all(arguments.hook.as_deref(), arguments.webhook.as_deref())?;
+    let (hook, webhook) = (arguments.hook.as_deref(), arguments.webhook.as_deref());
     if arguments.test_alarm {
-        return test_alarm(context, receivers);
+        return test_alarm(context, Receiver::all(hook, webhook)?);
     }
+    let receivers = Receiver::unchecked(hook, webhook)?;
     let endpoint = Endpoint::new(arguments.listen, arguments.token_file.as_deref())?;
     let access = match &arguments.dir {
         Some(directory) => Access::as_node(directory)?,
         None => Access::as_administrator(&locate::identity_directory(context.cluster)?)?,
     };
-    let hooks = Hooks::start(receivers)?;
+    let hooks = Hooks::start(receivers, arguments.state_dir.as_deref())?;
     let monitor = Monitor::start(endpoint, access, hooks)?;
     let address = monitor.address();
     output::tell(&format!(

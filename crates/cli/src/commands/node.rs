@@ -1,7 +1,7 @@
 //! `weft node`: run a node, list them, let one rest, drain it, remove it.
 
 use super::disk::{self, Drained};
-use super::{Consent, Context, Decision, node_status, relocation, status_to_list};
+use super::{Consent, Context, Decision, latency, node_domain, node_status, relocation, status_to_list};
 use crate::output::Listing;
 use clap::{Args, Subcommand, ValueEnum};
 use std::net::IpAddr;
@@ -11,6 +11,7 @@ use weft_admin::unexpected;
 use weft_command::{Failure, Outcome, units};
 use weft_health::{known_state, loses_nothing, reports_without_leader};
 use weft_proto::admin::{AdminReply, AdminRequest, ClusterStatus, NodeReport};
+use weft_proto::sickness::SicknessReport;
 use weft_types::NodeId;
 use weft_types::map::{DiskState, NodeRecord, NodeState};
 
@@ -27,6 +28,8 @@ pub enum NodeCommand {
     List(ListArguments),
     /// Show the background work of live nodes: resync, scrub, repair, deletion and more
     Status(node_status::StatusArguments),
+    /// Change the failure domain of a node; voters and replicas follow
+    Set(node_domain::SetArguments),
     /// Move all replicas from a node to others, so that it can be removed
     Drain(DrainArguments),
     /// Turn maintenance mode on or off: writes do not wait for the node when it stops, and its replicas are not rebuilt
@@ -35,6 +38,11 @@ pub enum NodeCommand {
         /// Whether the node is in maintenance
         #[arg(value_enum)]
         state: Switch,
+        /// Name or number of the node
+        node: String,
+    },
+    /// End the quarantine of a repaired node and its disks at once, and forget their relapses and outages
+    Readmit {
         /// Name or number of the node
         node: String,
     },
@@ -130,8 +138,10 @@ pub fn run(context: Context<'_>, command: &NodeCommand) -> Outcome {
         NodeCommand::Run(arguments) => super::node_run::run(arguments),
         NodeCommand::List(arguments) => list(context, arguments),
         NodeCommand::Status(arguments) => node_status::run(context, arguments),
+        NodeCommand::Set(arguments) => node_domain::set(context, arguments),
         NodeCommand::Drain(arguments) => drain(context, arguments),
         NodeCommand::Maintenance { state, node } => maintenance(context, *state, node),
+        NodeCommand::Readmit { node } => readmit(context, node),
         NodeCommand::Remove(arguments) => remove(context, arguments),
     }
 }
@@ -140,14 +150,19 @@ fn list(context: Context<'_>, arguments: &ListArguments) -> Outcome {
     let admin = context.connect()?;
     let status = status_to_list(&admin)?;
     let reports = reports_without_leader(&admin, &status);
+    let sickness = weft_health::sickness(&admin, &status);
     let is_shown = |node: &&NodeRecord| arguments.all || node.state != NodeState::Removed;
     let nodes: Vec<&NodeRecord> = status.map.nodes.iter().filter(is_shown).collect();
     let listed = nodes.iter().map(|node| {
         let mut listed = serde_json::json!(node);
         listed["state"] = known_state_name(node, &status, &reports).into();
+        let link = latency::Link::of(&sickness, node.id);
+        listed["round_trip_us"] = link.round_trip_us.into();
+        listed["late_percent"] = link.late_percent.into();
+        listed["quarantine"] = link.quarantine.into();
         listed
     });
-    context.audience.show(&listed.collect::<Vec<_>>(), |_| table(&nodes, &status, &reports))
+    context.audience.show(&listed.collect::<Vec<_>>(), |_| table(&nodes, &status, &reports, &sickness))
 }
 
 fn known_state_name(node: &NodeRecord, status: &ClusterStatus, reports: &[(NodeId, NodeReport)]) -> &'static str {
@@ -156,9 +171,26 @@ fn known_state_name(node: &NodeRecord, status: &ClusterStatus, reports: &[(NodeI
 
 /// The nodes of a cluster as a table.
 #[must_use]
-pub fn table(nodes: &[&NodeRecord], status: &ClusterStatus, reports: &[(NodeId, NodeReport)]) -> String {
+pub fn table(
+    nodes: &[&NodeRecord],
+    status: &ClusterStatus,
+    reports: &[(NodeId, NodeReport)],
+    sickness: &SicknessReport,
+) -> String {
     let mut table = Listing::new(
-        &[">id", "node", "state", "metadata", "address", ">disks", ">free", ">last heartbeat"],
+        &[
+            ">id",
+            "node",
+            "state",
+            "metadata",
+            "address",
+            ">disks",
+            ">free",
+            ">last heartbeat",
+            ">latency",
+            ">loss",
+            "quarantine",
+        ],
         "no nodes",
     );
     for node in nodes {
@@ -166,6 +198,7 @@ pub fn table(nodes: &[&NodeRecord], status: &ClusterStatus, reports: &[(NodeId, 
         let free = status.free_bytes.iter().filter(|(id, _)| disks.iter().any(|d| d.id == *id));
         let free = free.map(|(_, bytes)| *bytes).reduce(u64::saturating_add);
         let heard = status.last_heartbeat_ms.iter().find(|(id, _)| *id == node.id);
+        let link = latency::Link::of(sickness, node.id);
         table.row([
             node.id.to_string(),
             node.name.clone(),
@@ -180,6 +213,9 @@ pub fn table(nodes: &[&NodeRecord], status: &ClusterStatus, reports: &[(NodeId, 
             disks.len().to_string(),
             free.map_or_else(|| "-".to_owned(), units::bytes),
             heard.map_or_else(|| "-".to_owned(), |(_, ms)| format!("{}.{} s ago", ms / 1000, ms % 1000 / 100)),
+            latency::milliseconds(link.round_trip_us),
+            link.late_percent.map_or_else(|| "-".to_owned(), |percent| format!("{percent} %")),
+            link.quarantine.unwrap_or("-").to_owned(),
         ]);
     }
     table.finish()
@@ -249,6 +285,18 @@ fn maintenance(context: Context<'_>, state: Switch, text: &str) -> Outcome {
         ),
         Switch::Off => format!("{} is out of maintenance", node.name),
     })
+}
+
+fn readmit(context: Context<'_>, text: &str) -> Outcome {
+    let admin = context.connect()?;
+    let map = admin.leader_status()?.map;
+    let node = meant(&map.nodes, text)?;
+    match admin.ask(AdminRequest::Readmit { node: node.id }, &format!("readmit {}", node.name))? {
+        AdminReply::Done => {
+            context.audience.show(node, |node| format!("{} and its disks are out of quarantine", node.name))
+        }
+        other => Err(unexpected(&other)),
+    }
 }
 
 fn remove(context: Context<'_>, arguments: &RemoveArguments) -> Outcome {

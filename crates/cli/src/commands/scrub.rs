@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use weft_admin::Admin;
 use weft_command::{Failure, Outcome};
 use weft_proto::admin::{AdminReply, AdminRequest, ClusterStatus};
-use weft_proto::scrub::{ReplicaScrub, ScrubAction};
+use weft_proto::scrub::{Obstacle, ReplicaScrub, ScrubAction};
 use weft_types::map::{NodeState, PgRecord, VolumeRecord};
-use weft_types::{DiskId, FeatureLevel, Incarnation, NodeId, PgId};
+use weft_types::{DiskId, ErrorKind, FeatureLevel, Incarnation, NodeId, PgId};
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 /// Longer than a failover, and than an outvoted replica takes to leave the in-sync set and begin its resync.
@@ -24,9 +24,12 @@ pub struct ScrubArguments {
     /// Wait until it has ended, and fail if damage remains
     #[arg(long)]
     wait: bool,
-    /// Where replicas differ, take the one on this disk for right, and overwrite the others
+    /// Where replicas differ, take the one on this disk for right, and overwrite the others; refused where a majority disagrees with it
     #[arg(long, value_name = "DISK")]
     trust: Option<String>,
+    /// Overwrite the others even where they are a majority that agrees
+    #[arg(long, requires = "trust")]
+    against_majority: bool,
 }
 
 #[derive(Serialize)]
@@ -60,8 +63,16 @@ pub fn run(context: Context<'_>, arguments: &ScrubArguments) -> Outcome {
             volume.name
         )));
     }
-    wait_for_features(&admin)?;
-    let mut scrub = Scrub { admin: &admin, volume: &volume, trust, started: BTreeMap::new(), seen: BTreeMap::new() };
+    let start = match trust {
+        Some(trust) if arguments.against_majority => ScrubAction::StartAgainstMajority { trust },
+        _ => ScrubAction::Start { trust },
+    };
+    match trust {
+        // A primary of an earlier release would overwrite a majority, and save only a part of it.
+        Some(_) => wait_for_features(&admin, FeatureLevel::SAVED_REPAIRS, "--trust")?,
+        None => wait_for_features(&admin, FeatureLevel::COMPARED_REPLICAS, "a scrub on request")?,
+    }
+    let mut scrub = Scrub { admin: &admin, volume: &volume, start, started: BTreeMap::new(), seen: BTreeMap::new() };
     let replicas = scrub.look(&status).len();
     if !arguments.wait {
         return context.audience.show(&Started { volume: volume.name.clone(), replicas }, |started| {
@@ -70,7 +81,8 @@ pub fn run(context: Context<'_>, arguments: &ScrubArguments) -> Outcome {
     }
     let scrubbed = scrub.wait()?;
     context.audience.show(&scrubbed, describe)?;
-    failure(&scrubbed).map_or(Ok(()), |why| Err(Failure::failed(why)))
+    let refusal = if scrubbed.undecided_chunks > 0 { scrub.refusal()? } else { None };
+    refusal.or_else(|| failure(&scrubbed)).map_or(Ok(()), |why| Err(Failure::failed(why)))
 }
 
 fn groups<'s>(status: &'s ClusterStatus, volume: &VolumeRecord) -> impl Iterator<Item = &'s PgRecord> + use<'s> {
@@ -79,9 +91,8 @@ fn groups<'s>(status: &'s ClusterStatus, volume: &VolumeRecord) -> impl Iterator
 }
 
 /// A new cluster raises its level a moment after its nodes have registered.
-fn wait_for_features(admin: &Admin) -> Outcome {
-    let is_enough =
-        |(name, used): &(String, u64)| name == "features_used" && *used >= u64::from(FeatureLevel::COMPARED_REPLICAS.0);
+fn wait_for_features(admin: &Admin, level: FeatureLevel, what: &str) -> Outcome {
+    let is_enough = |(name, used): &(String, u64)| name == "features_used" && *used >= u64::from(level.0);
     for _ in 0..8 {
         let mut reports = admin.ask_live_nodes(&AdminRequest::NodeReport)?.into_iter();
         if reports
@@ -91,15 +102,15 @@ fn wait_for_features(admin: &Admin) -> Outcome {
         }
         std::thread::sleep(LOOK_INTERVAL);
     }
-    Err(Failure::failed(
-        "a scrub on request needs this release on every node and mount: `weft cluster status` names those that lack it",
-    ))
+    Err(Failure::failed(format!(
+        "{what} needs this release on every node and mount: `weft cluster status` names those that lack it"
+    )))
 }
 
 struct Scrub<'a> {
     admin: &'a Admin,
     volume: &'a VolumeRecord,
-    trust: Option<DiskId>,
+    start: ScrubAction,
     /// A node that restarts forgets the request, and is asked again.
     started: BTreeMap<NodeId, Incarnation>,
     seen: BTreeMap<(PgId, DiskId), ReplicaScrub>,
@@ -111,7 +122,7 @@ impl Scrub<'_> {
         let mut all = Vec::new();
         for node in status.map.nodes.iter().filter(|node| node.state == NodeState::Live) {
             let has_started = self.started.get(&node.id) == Some(&node.incarnation);
-            let action = if has_started { ScrubAction::Status } else { ScrubAction::Start { trust: self.trust } };
+            let action = if has_started { ScrubAction::Status } else { self.start };
             if let Ok(AdminReply::Scrub(replicas)) =
                 self.admin.ask_node(node, AdminRequest::Scrub { volume: self.volume.id, action })
             {
@@ -121,6 +132,22 @@ impl Scrub<'_> {
         }
         self.seen.extend(all.iter().map(|replica| ((replica.pg, replica.disk), *replica)));
         all
+    }
+
+    /// Why a repair was refused, if one was.
+    fn refusal(&self) -> Outcome<Option<String>> {
+        for obstacle in [Obstacle::MajorityAgainstTrust, Obstacle::NotSaved] {
+            let request = AdminRequest::Scrub { volume: self.volume.id, action: ScrubAction::StoppedBy(obstacle) };
+            let chunks_of = |(_, reply): (NodeId, Result<AdminReply, ErrorKind>)| match reply {
+                Ok(AdminReply::Scrub(replicas)) => replicas.iter().map(|replica| replica.undecided_chunks).sum::<u64>(),
+                _ => 0,
+            };
+            let chunks: u64 = self.admin.ask_live_nodes(&request)?.into_iter().map(chunks_of).sum();
+            if chunks > 0 {
+                return Ok(Some(refused(obstacle, &self.volume.name, chunks)));
+            }
+        }
+        Ok(None)
     }
 
     fn wait(&mut self) -> Outcome<Scrubbed> {
@@ -169,6 +196,19 @@ fn describe(scrubbed: &Scrubbed) -> String {
         "volume {volume}: {} of {replicas} replicas scrubbed; {repaired_blocks} damaged blocks and {outvoted_chunks} outvoted chunks repaired",
         replicas - replicas_not_scrubbed
     )
+}
+
+fn refused(obstacle: Obstacle, volume: &str, chunks: u64) -> String {
+    match obstacle {
+        Obstacle::MajorityAgainstTrust => format!(
+            "a majority of the replicas disagrees with the trusted disk in {chunks} chunks, and was not overwritten: run \
+             `weft volume scrub {volume} --wait` to repair that disk from the majority, or add --against-majority to overwrite the majority"
+        ),
+        Obstacle::NotSaved => format!(
+            "{chunks} outvoted chunks were not repaired, because they could not be saved first: `weft events` names the disk and \
+             the remedy; then run `weft volume scrub {volume} --wait` again"
+        ),
+    }
 }
 
 fn failure(scrubbed: &Scrubbed) -> Option<String> {

@@ -13,14 +13,17 @@
 
 mod fairness;
 mod recovery;
+mod stalls;
 
 use self::fairness::Fairness;
 use self::recovery::{LOOK_AT_KEPT, is_own};
+use self::stalls::{LOOK_AT_STALLS, Stalls, pause_of};
+use super::detours::Detours;
 use super::keeping::Keeping;
 use super::mutants::{Mutant, planted};
 use super::numbers::OperationWindow;
 use super::operation::{AttemptId, FileKey, Operation, Outcome, Ticket};
-use super::retry::{Verdict, judge, pause, timed_out};
+use super::retry::{Verdict, judge, timed_out};
 use super::route::{RouteTable, Target};
 use super::shards::{NodeShards, ShardTable};
 use bytes::Bytes;
@@ -134,6 +137,7 @@ struct FlushState {
 #[derive(Debug)]
 struct SentFlush {
     target: Target,
+    via: Option<NodeId>,
     pgs: Vec<PgId>,
     /// The last changes that were answered before: all up to them will be durable.
     through: BTreeMap<PgId, LogPosition>,
@@ -147,6 +151,8 @@ struct Pending {
     pg: Option<PgId>,
     number: Option<OperationId>,
     attempts: u32,
+    /// The relay of the latest attempt, unless that is a flush.
+    via: Option<NodeId>,
     failures: u32,
     state: State,
     submitted: BootTime,
@@ -155,6 +161,8 @@ struct Pending {
     wake: Option<BootTime>,
     /// The caller was told that it timed out.
     told: bool,
+    /// Its group is stuck, so it does not count against the limits.
+    is_overdue: bool,
 }
 
 #[derive(Debug)]
@@ -162,7 +170,9 @@ pub struct DataCore {
     config: DataCoreConfig,
     routes: RouteTable,
     shards: ShardTable,
+    detours: Detours,
     fairness: Fairness,
+    stalls: Stalls,
     fenced: bool,
     next_number: OperationId,
     windows: BTreeMap<PgId, OperationWindow>,
@@ -193,7 +203,9 @@ impl DataCore {
             config,
             routes,
             shards: ShardTable::default(),
+            detours: Detours::default(),
             fairness: Fairness::default(),
+            stalls: Stalls::default(),
             fenced: false,
             next_number: OperationId(1),
             windows: BTreeMap::new(),
@@ -265,10 +277,14 @@ impl DataCore {
             Event::Submit { ticket, file, operation } => self.submit(now, ticket, file, operation, actions),
             Event::Answer { attempt, result, payload } => self.answer(now, attempt, result, payload, actions),
             Event::Unreachable { attempt } => {
-                self.forget_shard(attempt);
+                self.avoid_path(now, attempt);
                 self.failed_attempt(now, attempt, Verdict::RetryWithNewMap, actions);
             }
-            Event::Shards(shards) => self.shards.learn(shards),
+            Event::Shards(shards) => {
+                if self.detours.reached(shards.node, shards.incarnation, now) {
+                    self.shards.learn(shards);
+                }
+            }
             Event::Map(routes) => self.new_map(now, routes, actions),
             Event::Fenced => self.fence(actions),
             Event::Wake => self.wake(now, actions),
@@ -285,13 +301,30 @@ impl DataCore {
         unknown.map(|target| (target.node, target)).collect::<BTreeMap<_, _>>().into_values().collect()
     }
 
-    fn forget_shard(&mut self, attempt: AttemptId) {
-        let target = match self.pending.get(&attempt.ticket).map(|pending| &pending.state) {
-            Some(State::Sent(target)) => Some(target),
-            Some(State::Flushing(flush)) => flush.sent.get(&attempt.count).map(|sent| &sent.target),
-            _ => None,
+    /// The live nodes that this mount reaches only through another one.
+    #[must_use]
+    pub fn unreached_nodes(&self) -> Vec<NodeId> {
+        self.detours.unreached(self.routes.map())
+    }
+
+    fn avoid_path(&mut self, now: BootTime, attempt: AttemptId) {
+        let Some(pending) = self.pending.get(&attempt.ticket) else { return };
+        let (target, via) = match &pending.state {
+            State::Sent(target) if pending.attempts == attempt.count => (*target, pending.via),
+            State::Sent(target) => return self.shards.forget(target),
+            State::Flushing(flush) => match flush.sent.get(&attempt.count) {
+                Some(sent) => (sent.target, sent.via),
+                None => return,
+            },
+            _ => return,
         };
-        target.into_iter().for_each(|target| self.shards.forget(target));
+        // A connection that has just ended is made again at once, and a node forwards between its own ports.
+        if pending.failures > 0 && self.shards.address(&target) == target.address && !planted(Mutant::NeverRelay) {
+            self.detours.failed(&target, via, self.routes.map(), now);
+            // Whoever looks for its shards then finds out when the direct path works again.
+            self.shards.forget_node(target.node);
+        }
+        self.shards.forget(&target);
     }
 
     fn submit(
@@ -315,12 +348,14 @@ impl DataCore {
             pg,
             number: None,
             attempts: 0,
+            via: None,
             failures: 0,
             state,
             submitted: now,
             turn_began: None,
             wake,
             told: false,
+            is_overdue: false,
         };
         if let Some(at) = wake {
             self.wakes.insert((at, ticket));
@@ -335,10 +370,11 @@ impl DataCore {
     }
 
     fn admit_or_queue(&mut self, now: BootTime, ticket: Ticket, actions: &mut Vec<Action>) {
-        if self.queued.is_empty() && self.has_room(ticket) {
+        if (self.queued.is_empty() && self.has_room(ticket)) || self.may_pass_queue(ticket) {
             self.admit(now, ticket, actions);
         } else {
             self.queued.push_back(ticket);
+            self.arm_look_at_stalls(now);
         }
     }
 
@@ -394,6 +430,10 @@ impl DataCore {
     }
 
     fn count_out(&mut self, pending: &Pending) {
+        if pending.is_overdue {
+            self.stalls.overdue_bytes -= pending.operation.memory_bytes();
+            return;
+        }
         self.operations_in_flight -= 1;
         self.bytes_in_flight -= pending.operation.memory_bytes();
     }
@@ -481,13 +521,9 @@ impl DataCore {
         pending.attempts += 1;
         pending.state = State::Sent(target);
         let attempt = AttemptId { ticket, count: pending.attempts };
-        actions.push(Action::Send {
-            attempt,
-            node: target.node,
-            address: self.shards.address(&target),
-            request,
-            payload,
-        });
+        let relay = self.detours.relay(&target, self.routes.map());
+        pending.via = relay.map(|(via, _)| via);
+        actions.push(send_to(relay, (target.node, self.shards.address(&target)), attempt, request, payload));
         let deadline = self.deadline(ticket);
         self.arm(ticket, deadline);
     }
@@ -517,7 +553,7 @@ impl DataCore {
         if !matches!(pending.state, State::Flushing(_)) {
             pending.state = State::Waiting;
         }
-        let at = now + pause(pending.failures);
+        let at = now + pause_of(pending);
         let at = self.deadline(ticket).map_or(at, |deadline| at.min(deadline));
         self.arm(ticket, Some(at));
     }
@@ -549,8 +585,9 @@ impl DataCore {
             });
             let last = |pg: &PgId| Some((*pg, self.keeping.find(*pg)?.last()?));
             let through = pgs.iter().filter_map(last).collect();
-            flush.sent.insert(pending.attempts, SentFlush { target, pgs, through });
-            actions.push(Action::Send { attempt, node, address, request, payload: Bytes::new() });
+            let relay = self.detours.relay(&target, self.routes.map());
+            flush.sent.insert(pending.attempts, SentFlush { target, via: relay.map(|(via, _)| via), pgs, through });
+            actions.push(send_to(relay, (node, address), attempt, request, Bytes::new()));
         }
         if !flush.unsent.is_empty() {
             pending.failures = pending.failures.saturating_add(1);
@@ -843,6 +880,7 @@ impl DataCore {
             }
         }
         self.fairness = Fairness::default();
+        self.stalls = Stalls::default();
         self.windows.clear();
         self.queued.clear();
         self.held.clear();
@@ -864,6 +902,10 @@ impl DataCore {
             self.wakes.remove(&(at, ticket));
             if ticket == LOOK_AT_KEPT {
                 self.look_at_old(now, actions);
+                continue;
+            }
+            if ticket == LOOK_AT_STALLS {
+                self.look_at_stalls(now, actions);
                 continue;
             }
             let Some(pending) = self.pending.get_mut(&ticket) else { continue };
@@ -911,6 +953,18 @@ impl DataCore {
             actions.push(Action::WakeAt(at));
         }
     }
+}
+
+fn send_to(
+    relay: Option<(NodeId, SocketAddr)>,
+    primary: (NodeId, SocketAddr),
+    attempt: AttemptId,
+    request: DataRequest,
+    payload: Bytes,
+) -> Action {
+    let (node, address) = relay.unwrap_or(primary);
+    let request = if relay.is_some() { DataRequest::Relay(Box::new(request)) } else { request };
+    Action::Send { attempt, node, address, request, payload }
 }
 
 /// A reply of another kind than was asked for is an error, never a success.

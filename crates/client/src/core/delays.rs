@@ -19,7 +19,7 @@ const FIRST_WINDOW: f64 = Load::of_request(1 << 20).0 as f64;
 /// Above this a window holds nobody back.
 const WIDEST_WINDOW: f64 = 32.0 * FIRST_WINDOW;
 /// A file with more under way causes its own delay.
-const MOST_WATCHED_LOAD: u32 = 32 * Load::BLOCK.0;
+pub(super) const MOST_WATCHED_LOAD: u32 = 32 * Load::BLOCK.0;
 /// Latency grows with a file's own load from here on.
 const PARALLEL_LOAD: u32 = 4 * Load::BLOCK.0;
 const INTERVAL: Duration = Duration::from_millis(25);

@@ -1,5 +1,6 @@
 //! Which control address to ask: follow redirects, else try every known node in turn.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 /// Guarantees: as long as nobody answers, every known address is tried before one is tried again.
@@ -9,13 +10,17 @@ pub struct LeaderFinder {
     current: usize,
     /// Failures since somebody last answered as leader.
     failures: u32,
+    /// Addresses that gave no answer when they were last asked.
+    silent: BTreeSet<SocketAddr>,
+    /// The leader, while it is asked through the node at the current address.
+    relayed_to: Option<SocketAddr>,
 }
 
 impl LeaderFinder {
     /// `known` must not be empty; an empty list yields no address.
     #[must_use]
     pub fn new(known: Vec<SocketAddr>) -> Self {
-        Self { known, current: 0, failures: 0 }
+        Self { known, current: 0, failures: 0, silent: BTreeSet::new(), relayed_to: None }
     }
 
     #[must_use]
@@ -31,6 +36,38 @@ impl LeaderFinder {
     #[must_use]
     pub fn failures(&self) -> u32 {
         self.failures
+    }
+
+    /// The leader's address, if the node at the current one is to relay requests to it (design 13.4).
+    #[must_use]
+    pub const fn relayed_to(&self) -> Option<SocketAddr> {
+        self.relayed_to
+    }
+
+    /// As [`Self::redirected`], for a caller that can have its requests relayed.
+    pub fn redirected_or_relayed(&mut self, from: SocketAddr, to: Option<SocketAddr>) {
+        self.silent.remove(&from);
+        let is_cut_off = to.is_some_and(|to| self.silent.contains(&to));
+        match self.current() == Some(from) {
+            true if is_cut_off && self.relayed_to.is_none() => self.relayed_to = to,
+            // A request that left before the relay began.
+            true if is_cut_off && self.relayed_to == to => {}
+            _ => self.redirected(from, to),
+        }
+    }
+
+    /// As [`Self::unreachable`], when not even a refusal came.
+    pub fn was_silent(&mut self, from: SocketAddr) {
+        self.silent.insert(from);
+        self.unreachable(from);
+    }
+
+    /// The leader has answered a probe on the direct path.
+    pub fn reached(&mut self, leader: SocketAddr) {
+        self.silent.remove(&leader);
+        if self.relayed_to == Some(leader) {
+            self.prefer(leader);
+        }
     }
 
     /// `from` answered that it does not lead and whom it believes to.
@@ -58,6 +95,7 @@ impl LeaderFinder {
 
     /// `from` answered as leader.
     pub fn answered(&mut self, from: SocketAddr) {
+        self.silent.remove(&from);
         // A late answer from an old leader does not bring it back.
         if self.current() == Some(from) {
             self.failures = 0;
@@ -71,10 +109,12 @@ impl LeaderFinder {
         }
         let current = self.current();
         self.known = addresses;
+        self.silent.retain(|address| self.known.contains(address));
         self.current = current.and_then(|c| self.known.iter().position(|a| *a == c)).unwrap_or(0);
     }
 
     fn prefer(&mut self, address: SocketAddr) {
+        self.relayed_to = None;
         self.current = self.known.iter().position(|a| *a == address).unwrap_or_else(|| {
             self.known.push(address);
             self.known.len() - 1
@@ -84,6 +124,7 @@ impl LeaderFinder {
     // Many calls share the finder: only the first that failed at an address moves on from it.
     fn skip(&mut self, from: SocketAddr) {
         if self.current() == Some(from) {
+            self.relayed_to = None;
             self.current = (self.current + 1) % self.known.len();
         }
     }
@@ -157,6 +198,20 @@ mod tests {
             }
         }
         assert!(asked.contains(&address(3)));
+    }
+
+    #[test]
+    fn a_leader_that_is_out_of_reach_is_asked_through_another_node_until_a_probe_reaches_it() {
+        let mut finder = LeaderFinder::new(vec![address(1), address(2), address(3)]);
+        finder.was_silent(address(1));
+        finder.redirected_or_relayed(address(2), Some(address(1)));
+        assert_eq!((finder.current(), finder.relayed_to()), (Some(address(2)), Some(address(1))));
+        finder.was_silent(address(2));
+        assert_eq!((finder.current(), finder.relayed_to()), (Some(address(3)), None));
+        finder.redirected_or_relayed(address(3), Some(address(1)));
+        assert_eq!(finder.relayed_to(), Some(address(1)));
+        finder.reached(address(1));
+        assert_eq!((finder.current(), finder.relayed_to()), (Some(address(1)), None));
     }
 
     #[test]

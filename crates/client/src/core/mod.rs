@@ -8,6 +8,7 @@ pub mod awaited_lock;
 pub mod cap;
 pub mod data;
 mod delays;
+mod detours;
 mod keeping;
 pub mod leader;
 pub mod limiter;

@@ -33,4 +33,14 @@ weft_types::planted_bugs! {
     FlushSkipsUnplaced,
     /// A flush of own changes is answered before it is known what a loss has taken from the session (design 9.7).
     FlushSkipsRecovery,
+    /// Operations that a stuck group does not answer count against the limits of all groups (design 5.14).
+    StuckGroupKeepsLimits,
+    /// A file with little under way waits for the limits behind a busy one (design 5.14).
+    LightFileQueues,
+    /// Large writes that a group keeps refusing are sent five times a second (design 5.14).
+    RetryStuckAtFullRate,
+    /// No kept change is flushed while one such flush waits for a stuck group (design 5.14).
+    OneFlushForAllKept,
+    /// A mount that cannot reach a primary keeps trying the direct path (design 13.4).
+    NeverRelay,
 }

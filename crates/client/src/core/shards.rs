@@ -39,6 +39,10 @@ impl ShardTable {
         known.disks.retain(|_, other| *other != shard);
     }
 
+    pub(super) fn forget_node(&mut self, node: NodeId) {
+        self.0.remove(&node);
+    }
+
     /// Whether the shard of this target is known.
     pub(super) fn knows(&self, target: &Target) -> bool {
         self.0

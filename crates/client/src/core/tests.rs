@@ -724,3 +724,92 @@ fn the_last_changes_are_asked_about_when_nothing_follows() {
     bench.answer(flush.attempt, Ok(DataReply::Flushed(vec![(pg(0), Ok(LossGeneration(0)))])));
     assert!(sent(&bench.wake_after(5000)).is_empty(), "nothing is kept any more");
 }
+
+fn write_of(group: u16, bytes: usize) -> Operation {
+    let mut operation = write(group);
+    if let Operation::Write { data, .. } = &mut operation {
+        *data = Bytes::from(vec![1; bytes]);
+    }
+    operation
+}
+
+/// Design 5.14.
+pub(super) fn a_stuck_group_leaves_the_limits_to_others() -> Result<(), String> {
+    let mut bench = Bench::new(None);
+    let stuck = one(&bench.submit(write_of(0, BYTES_IN_FLIGHT)).1);
+    assert!(sent(&bench.submit(write_of(1, BYTES_IN_FLIGHT)).1).is_empty());
+    assert!(sent(&bench.wake_after(1_000)).is_empty());
+    let other = sent(&bench.wake_after(1_000)).pop().ok_or("a write waits for another group")?;
+    // Both are stuck now, and memory is bounded all the same.
+    bench.submit(write_of(1, BYTES_IN_FLIGHT));
+    assert!((0..5).all(|_| sent(&bench.wake_after(1_000)).is_empty()));
+    assert!(sent(&bench.answer(stuck.attempt, Ok(DataReply::Written))).is_empty());
+    one(&bench.answer(other.attempt, Ok(DataReply::Written)));
+    Ok(())
+}
+
+#[test]
+fn a_group_that_answers_slowly_stays_within_the_limits() {
+    let mut bench = Bench::new(None);
+    let mut in_flight = Vec::new();
+    for _ in 0..16 {
+        in_flight.extend(sent(&bench.submit(write_of(0, BYTES_IN_FLIGHT / 4)).1));
+    }
+    for _ in 0..8 {
+        in_flight.extend(sent(&bench.wake_after(1_000)));
+        let oldest = in_flight.remove(0).attempt;
+        in_flight.extend(sent(&answer_placed(&mut bench, oldest, 1, 1)));
+        assert_eq!(in_flight.len(), 4);
+    }
+}
+
+/// Design 5.14.
+pub(super) fn a_light_file_passes_the_queue_of_a_busy_one() -> Result<(), String> {
+    let mut bench = Bench::new(None);
+    one(&bench.submit(write_of(0, BYTES_IN_FLIGHT)).1);
+    assert!(sent(&bench.submit(write(0)).1).is_empty());
+    let light = Event::Submit { ticket: Ticket(1_000), file: Some(InodeNumber(6)), operation: write(0) };
+    if sent(&bench.step(light)).is_empty() { Err("it waits behind the busy file".into()) } else { Ok(()) }
+}
+
+/// Design 5.14.
+pub(super) fn a_large_write_that_is_always_refused_is_sent_seldom() -> Result<(), String> {
+    let mut bench = Bench::new(None);
+    let mut attempts = vec![one(&bench.submit(write_of(0, 64 << 10)).1).attempt];
+    // For a minute.
+    for _ in 0..300 {
+        bench.answer(attempts[attempts.len() - 1], Err(DataError::NotServing { reason: NotServing::Overloaded }));
+        attempts.extend(sent(&bench.wake_after(200)).iter().map(|again| again.attempt));
+    }
+    if (60..100).contains(&attempts.len()) { Ok(()) } else { Err(format!("{} attempts", attempts.len())) }
+}
+
+/// Design 5.14.
+pub(super) fn kept_changes_are_flushed_beside_a_stuck_group() -> Result<(), String> {
+    let mut bench = Bench::new(None);
+    for group in [0, 1] {
+        let attempt = one(&bench.submit(write(group)).1).attempt;
+        answer_placed(&mut bench, attempt, 5, 4);
+        // No flush is ever answered.
+        let asked = sent(&bench.wake_after(2_000));
+        if !matches!(&asked[..], [Sent { request: DataRequest::Flush(flush), .. }] if flush.pgs == [pg(group)]) {
+            return Err(format!("asked: {asked:?}"));
+        }
+    }
+    Ok(())
+}
+
+/// Design 13.4.
+pub(super) fn an_unreachable_primary_is_reached_through_another_node() -> Result<(), String> {
+    let mut bench = Bench::new(None);
+    let mut last = one(&bench.submit(write(0)).1);
+    for _ in 0..2 {
+        let mut actions = bench.step(Event::Unreachable { attempt: last.attempt });
+        actions.extend(bench.wake_after(1_000));
+        last = one(&actions);
+    }
+    if !matches!(last.request, DataRequest::Relay(_)) || bench.core.unreached_nodes() != [NodeId(1)] {
+        return Err(format!("the third attempt is {last:?}"));
+    }
+    Ok(())
+}

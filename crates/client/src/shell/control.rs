@@ -96,11 +96,18 @@ impl Control {
             return Err("no control address is known".into());
         };
         tracing::debug!(%address, session = ?request.session(), number = ?request.number(), "asking");
+        let relayed_to = self.finder.borrow().relayed_to();
+        let request = if relayed_to.is_some() { ControlRequest::Relay(Box::new(request)) } else { request };
         let reply = self.network.control(address, request, deadline).await;
         self.note_authority(address, &reply);
         let failed = match reply {
             Ok(ControlReply::NotLeader { leader }) => {
-                self.finder.borrow_mut().redirected(address, leader.map(|(_, at)| at));
+                let (mut finder, leader) = (self.finder.borrow_mut(), leader.map(|(_, at)| at));
+                if relayed_to.is_some() {
+                    finder.redirected(address, leader);
+                } else {
+                    finder.redirected_or_relayed(address, leader);
+                }
                 Err(format!("{address} does not lead the metadata group"))
             }
             Ok(ControlReply::Refused(ErrorKind::Unavailable(why))) => {
@@ -113,7 +120,7 @@ impl Control {
                 return Ok(reply);
             }
             Err(error) => {
-                self.finder.borrow_mut().unreachable(address);
+                self.finder.borrow_mut().was_silent(address);
                 Err(format!("{address}: {error}"))
             }
         };
@@ -121,6 +128,21 @@ impl Control {
             self.moved.notify_waiters();
         }
         failed
+    }
+
+    /// While the leader is asked through a relay: tries the direct path, and returns the leader's address if that still fails.
+    pub async fn unreached_leader(&self, deadline: Duration) -> Option<SocketAddr> {
+        let leader = self.finder.borrow().relayed_to()?;
+        let is_reached = self.network.control(leader, ControlRequest::KeyAge, deadline).await.is_ok();
+        if is_reached {
+            self.finder.borrow_mut().reached(leader);
+        }
+        (!is_reached).then_some(leader)
+    }
+
+    /// Whether the leader is asked through another node.
+    pub fn is_relayed(&self) -> bool {
+        self.finder.borrow().relayed_to().is_some()
     }
 
     /// Ends when somebody found that the leader is elsewhere.

@@ -115,7 +115,7 @@ impl Engine {
         request: DataRequest,
         payload: Bytes,
     ) {
-        let deadline = match request {
+        let deadline = match request.bare() {
             DataRequest::Flush(_) | DataRequest::Truncate(_) => SLOW_ATTEMPT_DEADLINE,
             _ if payload.len() >= BULK_BYTES => SLOW_ATTEMPT_DEADLINE,
             _ => ATTEMPT_DEADLINE,
@@ -179,6 +179,10 @@ impl Engine {
 
     pub fn targets_without_shard(&self) -> Vec<Target> {
         self.core.borrow().targets_without_shard()
+    }
+
+    pub fn unreached_nodes(&self) -> Vec<NodeId> {
+        self.core.borrow().unreached_nodes()
     }
 
     /// What another process needs to go on with the session; `None` while something is under way.

@@ -27,6 +27,8 @@ use weft_types::{DataError, DiskId, ErrorKind, FeatureLevel, NodeId, ShardIndex}
 /// milliseconds; a dead node must not hold up the search for a live one.
 const WAIT_FOR_CONNECTION: Duration = Duration::from_millis(300);
 
+const NO_RELAY: &str = "the node's release relays no requests";
+
 pub struct QuicNetwork {
     endpoint: Endpoint,
     hello: Rc<Cell<Hello>>,
@@ -115,7 +117,7 @@ impl Network for QuicNetwork {
         let peer = self.peer(call.address, Some(call.node));
         let channel = Channel::for_size(bytes);
         // The usual case: connected, and room in the queue.
-        if let Some(connection) = peer.connection() {
+        if let Some(connection) = peer.connection().filter(|connection| can_carry(connection, &call.request)) {
             let compress = |with: &Compression| with.of(&call.request, &call.payload, connection.features());
             let compressed = self.compression.as_ref().and_then(compress);
             let (request, payload) =
@@ -175,6 +177,14 @@ impl Network for QuicNetwork {
         let is_needed = !matches!(request, ControlRequest::TellUse { .. });
         Box::pin(async move {
             let connection = up(&peer, deadline).await?;
+            let request = match request {
+                // It answers with the leader's address, as to any request.
+                ControlRequest::Relay(request) if connection.features() < FeatureLevel::RELAYS => *request,
+                request => request,
+            };
+            if matches!(request, ControlRequest::Unreached { .. }) && connection.features() < FeatureLevel::RELAYS {
+                return Ok(ControlReply::Done);
+            }
             let request =
                 if connection.features() < FeatureLevel::NAME_LEASES { request.without_lease().0 } else { request };
             match connection.call_control(&request, deadline).await {
@@ -198,6 +208,10 @@ impl Network for QuicNetwork {
         };
         drop(dropped);
     }
+}
+
+fn can_carry(connection: &Connection, request: &DataRequest) -> bool {
+    !matches!(request, DataRequest::Relay(_)) || connection.features() >= FeatureLevel::RELAYS
 }
 
 /// Large answers travel apart from small ones too, so the request decides for its answer.
@@ -244,6 +258,7 @@ async fn send_later(
 ) {
     let DataCall { request, payload, deadline, .. } = call;
     let answer = match up(&peer, deadline).await {
+        Ok(connection) if !can_carry(&connection, &request) => Err(NoAnswer(NO_RELAY.to_owned())),
         Ok(connection) => {
             // This may be a new connection, to an earlier release.
             let features = connection.features();

@@ -63,6 +63,9 @@ async fn heartbeats(session: Weak<MountSession>, interval: Duration) {
             Ok(other) => tracing::warn!(?other, "unexpected answer to a session heartbeat"),
             Err(why) => tracing::debug!(why, "session heartbeat was not answered"),
         }
+        if session.control.is_relayed() || !session.engine.unreached_nodes().is_empty() {
+            tokio::task::spawn_local(report_unreached(Rc::clone(&session)));
+        }
         if session.met_full.take() {
             let request = ControlRequest::RoomWanted { session: session.id, volume: session.volume.id };
             // Whoever still finds no room says so again. Beside the heartbeats, which must not wait.
@@ -70,6 +73,25 @@ async fn heartbeats(session: Weak<MountSession>, interval: Duration) {
                 async move { session.control.try_once(request, SESSION_HEARTBEAT_INTERVAL).await },
             );
         }
+    }
+}
+
+/// For health, which names the nodes that this host reaches only through a relay.
+async fn report_unreached(session: Rc<MountSession>) {
+    let leader = session.control.unreached_leader(SESSION_HEARTBEAT_INTERVAL).await;
+    let mut nodes = session.engine.unreached_nodes();
+    session.engine.with_routes(|routes| {
+        let is_leader = |node: &&NodeRecord| Some(node.control_address) == leader && !nodes.contains(&node.id);
+        nodes.extend(routes.map().nodes.iter().find(is_leader).map(|node| node.id));
+    });
+    if !nodes.is_empty() {
+        // The next heartbeat repeats it.
+        drop(
+            session
+                .control
+                .try_once(ControlRequest::Unreached { session: session.id, nodes }, SESSION_HEARTBEAT_INTERVAL)
+                .await,
+        );
     }
 }
 

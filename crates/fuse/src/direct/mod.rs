@@ -38,6 +38,7 @@ pub fn serve(server: &Rc<Server>, device: &Rc<Device>, request: Request<'_>) {
         }),
         Operation::Write { handle, offset, flags, set_id, data } => {
             let permit = server.budget.take(data.len());
+            let counted = server.count_write(FileHandle(handle), data.len());
             let data = Bytes::copy_from_slice(data);
             let write = Write { handle: FileHandle(handle), offset, data, flags: OpenFlags(flags), set_id };
             server.spawn("write", move |server| async move {
@@ -45,14 +46,20 @@ pub fn serve(server: &Rc<Server>, device: &Rc<Device>, request: Request<'_>) {
                 let written = server.write(write).await.map(answer::written);
                 drop(permit);
                 server.client.statistics().mount_write.took(taken.elapsed());
-                match delay {
-                    // A task of its own, so that thousands of waiting answers do not keep a write's large future each.
-                    Some(delay) => server.spawn_patient("write", move |server| async move {
-                        server.wait_for_limit(delay).await;
-                        answer.with("write", written);
-                    }),
-                    None => answer.with("write", written),
+                let held = counted.and_then(|counted| server.hold_answer(counted));
+                if held.is_none() && delay.is_none() {
+                    return answer.with("write", written);
                 }
+                // A task of its own, so that thousands of waiting answers do not keep a write's large future each.
+                server.spawn_patient("write", move |server| async move {
+                    if let Some(released) = held {
+                        server.wait_for_release(released).await;
+                    }
+                    if let Some(delay) = delay {
+                        server.wait_for_limit(delay).await;
+                    }
+                    answer.with("write", written);
+                });
             });
         }
         Operation::Fsync { handle, scope } => server.spawn("fsync", move |server| async move {

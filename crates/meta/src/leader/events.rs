@@ -6,6 +6,7 @@ use crate::kept::Keeper;
 use crate::records::{ReclaimItem, ReclaimWhat, SizeRecovery};
 use std::collections::{BTreeMap, BTreeSet};
 use weft_proto::control::{ChangeSetRequest, NodeHeartbeat};
+use weft_proto::sickness::{Outages, Quarantine, Vitals};
 use weft_types::map::ClusterMap;
 use weft_types::{
     DiskId, ErrorKind, FeatureLevel, HoldId, Incarnation, InodeNumber, MapVersion, NodeId, ObjectId, SessionId,
@@ -35,6 +36,8 @@ pub struct Facts {
     /// Sessions that have deleted files open, file by file; at most `MAX_KEEPERS_LISTED`.
     pub keepers: Vec<Keeper>,
     pub wishes: Wishes,
+    pub quarantines: Vec<Quarantine>,
+    pub outages: Vec<Outages>,
     /// What the cluster uses.
     pub features: FeatureLevel,
     pub layers: LayerFacts,
@@ -151,6 +154,17 @@ pub enum LeaderEvent {
     SessionKnows {
         session: SessionId,
         features: FeatureLevel,
+    },
+    /// What came with a heartbeat.
+    VitalsReceived {
+        node: NodeId,
+        incarnation: Incarnation,
+        vitals: Vitals,
+    },
+    /// A session reaches these nodes only through a relay.
+    SessionRelayed {
+        session: SessionId,
+        nodes: Vec<NodeId>,
     },
     SessionHeartbeat {
         ticket: Ticket,

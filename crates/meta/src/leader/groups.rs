@@ -4,11 +4,12 @@
 use super::events::Facts;
 use super::nodes::NodeLeases;
 use super::proposals::{Proposer, Topic};
+use super::spares::{self, StoppedRebuilds};
 use crate::command::Command;
-use crate::groups::{Liveness, in_the_way};
+use crate::groups::Liveness;
 use crate::mutants::{Mutant, planted};
-use crate::placement;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use weft_proto::admin::{PendingRebuild, RebuildWait};
 use weft_proto::control::{ChangeSetRequest, SetChange};
 use weft_types::limits::{LOSSLESS_WAIT, REPLACE_AFTER};
 use weft_types::map::{DiskState, Member, NodeState, PgRecord, VolumeState};
@@ -20,6 +21,7 @@ pub(super) struct GroupWatch {
     no_level: BTreeMap<PgId, BootTime>,
     /// Since when the member is not live.
     dead: BTreeMap<(PgId, DiskId), BootTime>,
+    stopped: StoppedRebuilds,
 }
 
 impl GroupWatch {
@@ -58,7 +60,16 @@ impl GroupWatch {
     }
 
     /// A dead member is replaced when it has been dead for long, or cannot come back.
-    pub fn repair(&mut self, facts: &Facts, live: &Liveness, now: BootTime, propose: &mut Proposer<'_>) {
+    pub fn repair(
+        &mut self,
+        facts: &Facts,
+        live: &Liveness,
+        nodes: &NodeLeases,
+        now: BootTime,
+        propose: &mut Proposer<'_>,
+    ) {
+        self.stopped.redirect(facts, live, nodes, now, propose);
+        let short = spares::short_disks(facts, nodes);
         let mut still = BTreeMap::new();
         for pg in &facts.map.pgs {
             for member in pg.members.iter().filter(|m| !live.is_live(m)) {
@@ -75,19 +86,44 @@ impl GroupWatch {
             }
             // Not only the first: the place of one may be taken by another dead member on the only node with a spare disk.
             let dead = pg.members.iter().filter(|m| !live.is_live(m)).filter(due);
-            let mut pairs = dead.filter_map(|member| {
-                let others = in_the_way(pg, member, live, facts.features);
-                let leaving = facts.wishes.leaving.get(&pg.pg);
-                let staying = pg.members.iter().filter(|m| live.is_live(m) && Some(&m.disk) != leaving);
-                let staying: Vec<DiskId> = staying.map(|m| m.disk).collect();
-                Some((member.disk, placement::choose_spare(&facts.map, &facts.wishes, pg, &others, &staying)?))
-            });
+            let mut pairs =
+                dead.filter_map(|member| Some((member.disk, spares::for_dead(facts, live, pg, member, &short)?)));
             if let Some((dead, spare)) = pairs.next() {
                 let command = Command::ReplaceMember { pg: pg.pg, set_version: pg.set_version, dead, spare };
                 propose.propose(Topic::Replace(pg.pg, pg.set_version), command);
             }
         }
         self.dead = still;
+    }
+
+    /// What [`Self::repair`] waits for, for each dead member that is to be replaced.
+    pub fn pending_rebuilds(
+        &self,
+        facts: &Facts,
+        live: &Liveness,
+        nodes: &NodeLeases,
+        now: BootTime,
+    ) -> Vec<PendingRebuild> {
+        let short = spares::short_disks(facts, nodes);
+        let mut pending = Vec::new();
+        for pg in facts.map.pgs.iter().filter(|pg| wants_spare(facts, pg, live)) {
+            for member in pg.members.iter().filter(|m| !live.is_live(m)) {
+                let is_gone = gone_for_good(facts, member);
+                let wait = if !is_gone && facts.wishes.in_maintenance.contains(&member.node) {
+                    RebuildWait::Maintenance
+                } else if spares::for_dead(facts, live, pg, member, &short).is_some() {
+                    let since = self.dead.get(&(pg.pg, member.disk)).copied().unwrap_or(now);
+                    let left = REPLACE_AFTER.saturating_sub(now.since(since));
+                    RebuildWait::Seconds(if is_gone { 0 } else { left.as_secs() })
+                } else if spares::for_dead(facts, live, pg, member, &BTreeSet::new()).is_some() {
+                    RebuildWait::NoSpace
+                } else {
+                    RebuildWait::NoSpare
+                };
+                pending.push(PendingRebuild { pg: pg.pg, disk: member.disk, wait });
+            }
+        }
+        pending
     }
 }
 

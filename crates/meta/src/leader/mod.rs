@@ -24,6 +24,8 @@ mod proposals;
 mod relocations;
 mod rounds;
 mod sessions;
+mod sickness;
+mod spares;
 mod work;
 
 pub use events::{
@@ -41,7 +43,10 @@ use proposals::{Proposals, Proposer};
 use relocations::Relocations;
 use rounds::{Majority, Rounds, Waiting, Who};
 use sessions::SessionLeases;
+use sickness::Sickness;
 use std::collections::BTreeSet;
+use weft_proto::admin::PendingRebuild;
+use weft_proto::sickness::SicknessReport;
 use weft_types::limits::LEADER_STALL;
 use weft_types::{BootTime, ErrorKind, SessionId};
 use work::Work;
@@ -64,6 +69,7 @@ struct Reign {
     holders: Holders,
     groups: GroupWatch,
     relocations: Relocations,
+    sickness: Sickness,
     work: Work,
     knowledge: Knowledge,
     rounds: Rounds,
@@ -100,6 +106,19 @@ impl Leader {
     #[must_use]
     pub fn earlier_mounts(&self, now: BootTime) -> BTreeSet<SessionId> {
         self.reign.iter().flat_map(|r| r.knowledge.earlier_mounts(&r.facts, &r.sessions, now).into_keys()).collect()
+    }
+
+    /// The replicas on dead nodes and disks whose rebuild has yet to begin.
+    #[must_use]
+    pub fn pending_rebuilds(&self, now: BootTime) -> Vec<PendingRebuild> {
+        self.reign.iter().flat_map(|r| r.groups.pending_rebuilds(&r.facts, &r.live, &r.nodes, now)).collect()
+    }
+
+    /// `now_seconds` is the wall clock, by which the records of the state have their times.
+    #[must_use]
+    pub fn sickness(&self, now: BootTime, now_seconds: i64) -> SicknessReport {
+        let report = self.reign.as_ref().map(|r| r.sickness.report(&r.facts, now));
+        SicknessReport { now_seconds, ..report.unwrap_or_default() }
     }
 
     /// Forgets everything but the last round's number.
@@ -164,6 +183,7 @@ impl Reign {
             holders: Holders::default(),
             groups: GroupWatch::default(),
             relocations: Relocations::default(),
+            sickness: Sickness::default(),
             work: Work::default(),
             knowledge: Knowledge::default(),
             rounds: Rounds::new(last_round),
@@ -200,6 +220,12 @@ impl Reign {
                 self.complete_acknowledged(now, out);
             }
             LeaderEvent::NodeKnows { node, incarnation, features } => self.knowledge.hear(node, incarnation, features),
+            LeaderEvent::VitalsReceived { node, incarnation, vitals } => {
+                if self.live.incarnation(node) == Some(incarnation) {
+                    self.sickness.hear(&self.live, node, &vitals, now);
+                }
+            }
+            LeaderEvent::SessionRelayed { session, nodes } => self.sickness.hear_session(session, nodes, now),
             LeaderEvent::SessionKnows { session, features } => {
                 self.knowledge.hear_session(&self.facts, session, features)
             }
@@ -229,10 +255,17 @@ impl Reign {
             LeaderEvent::Applied { facts } => {
                 self.live = Liveness::of_map(&facts.map);
                 self.nodes.sync(&facts, now);
+                self.sickness.sync(&self.facts, &facts);
                 self.sessions.sync(&facts, now);
                 self.work.sync(&facts, now);
                 self.facts = facts;
                 self.evaluate(now, out);
+            }
+            LeaderEvent::SetChangeRequested { ticket, request }
+                if self.sickness.forbids(&request, &self.facts, &self.live) =>
+            {
+                let why = ErrorKind::Refused("the replica is in quarantine or maintenance".to_owned());
+                out.push(LeaderAction::Refuse { ticket, why });
             }
             LeaderEvent::SetChangeRequested { ticket, request } => {
                 let command = groups::judge(request, &self.facts, &self.live, &self.nodes, now);
@@ -266,6 +299,8 @@ impl Reign {
             }
             LeaderEvent::Tick => {
                 self.proposals.forget_old(now);
+                let mut propose = Proposer { proposals: &mut self.proposals, now, out };
+                self.sickness.judge(&self.facts, &self.live, &mut propose);
                 self.evaluate(now, out);
             }
             // Handled by `Leader::step`.
@@ -315,7 +350,8 @@ impl Reign {
         if !self.nodes.buries() {
             self.groups.elect_lossy(&self.facts, &self.live, now, &mut propose);
         }
-        self.groups.repair(&self.facts, &self.live, now, &mut propose);
+        self.groups.repair(&self.facts, &self.live, &self.nodes, now, &mut propose);
+        self.sickness.enforce(&self.facts, &self.live, &self.nodes, &mut propose);
         self.relocations.run(&self.facts, &self.live, &self.nodes, now, &mut propose);
         self.work.run(&self.facts, &self.nodes, now, &mut propose);
         self.knowledge.spread(&self.facts, &self.sessions, &mut propose);

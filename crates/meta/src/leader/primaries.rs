@@ -53,7 +53,11 @@ pub(super) fn moves(facts: &Facts, live: &Liveness) -> Vec<Command> {
             led.count(pg, primary.node, 1);
         }
     }
-    let may_lead = |member: &&Member| member.is_level() && !facts.wishes.in_maintenance.contains(&member.node);
+    let may_lead = |member: &&Member| {
+        member.is_level()
+            && !facts.wishes.in_maintenance.contains(&member.node)
+            && !facts.wishes.quarantined.contains(&member.disk)
+    };
     let mut moves = Vec::new();
     for _ in 0..=groups.len() / GROUPS_PER_MOVE {
         let better = |pg: &PgRecord| {

@@ -4,6 +4,7 @@ use super::events::LeaderAction;
 use crate::command::Command;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use weft_proto::sickness::{QuarantineStage, Suspect};
 use weft_types::limits::PROPOSE_RETRY;
 use weft_types::{
     BootTime, Epoch, FeatureLevel, HoldId, Incarnation, InodeNumber, NodeId, ObjectId, PgId, SessionId, SetVersion,
@@ -31,6 +32,8 @@ pub(super) enum Topic {
     PruneAgain,
     KeepLeaver(PgId),
     CountQuota(VolumeId),
+    Quarantine(Suspect, Option<QuarantineStage>),
+    Exclude(PgId, SetVersion),
 }
 
 #[derive(Debug, Default)]

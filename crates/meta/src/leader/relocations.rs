@@ -105,8 +105,11 @@ fn lead_from_ssds(facts: &Facts, live: &Liveness, propose: &mut Proposer<'_>) {
         if pg.primary.is_none_or(may_lead) {
             continue;
         }
-        let stays =
-            |m: &Member| wishes.leaving.get(&pg.pg) != Some(&m.disk) && !wishes.in_maintenance.contains(&m.node);
+        let stays = |m: &Member| {
+            wishes.leaving.get(&pg.pg) != Some(&m.disk)
+                && !wishes.in_maintenance.contains(&m.node)
+                && !wishes.quarantined.contains(&m.disk)
+        };
         if let Some(to) = pg.members.iter().find(|m| may_lead(m.disk) && m.is_level() && live.is_live(m) && stays(m)) {
             let (pg, epoch, set_version, to) = (pg.pg, pg.epoch, pg.set_version, to.disk);
             propose.propose(Topic::HandOver(pg, epoch), Command::MovePrimary { pg, epoch, set_version, to });
@@ -129,7 +132,13 @@ fn hand_over(facts: &Facts, live: &Liveness, propose: &mut Proposer<'_>) {
         };
         let leaving = wishes.leaving.get(&pg.pg).copied();
         let rests = |member: &Member| wishes.in_maintenance.contains(&member.node);
-        let able = |m: &&Member| m.is_level() && live.is_live(m) && Some(m.disk) != leaving && !rests(m);
+        let able = |m: &&Member| {
+            m.is_level()
+                && live.is_live(m)
+                && Some(m.disk) != leaving
+                && !rests(m)
+                && !wishes.quarantined.contains(&m.disk)
+        };
         let others: Vec<(DiskId, NodeId)> =
             pg.members.iter().filter(able).filter(|m| m.disk != primary.disk).map(|m| (m.disk, m.node)).collect();
         let gives_way = if leaving == Some(primary.disk) { is_replaced(pg, leaving) } else { rests(primary) };

@@ -8,11 +8,13 @@ use crate::read;
 use weft_proto::control::{ChangeSetRequest, NodeHeartbeat};
 use weft_proto::namespace::{Mutation, NewInode};
 use weft_types::map::NodeState;
-use weft_types::{BootTime, InodeNumber, MapVersion, NodeId, SessionId};
+use weft_types::{BootTime, DiskId, InodeNumber, MapVersion, NodeId, SessionId};
 
 pub(super) struct Clock {
     pub leader: Leader,
     pub now: BootTime,
+    /// What every heartbeat reports.
+    pub free_bytes: Vec<(DiskId, u64)>,
     tickets: u64,
     /// What ticks asked for while time passed; `tick` gives it.
     backlog: Vec<LeaderAction>,
@@ -21,7 +23,7 @@ pub(super) struct Clock {
 impl Clock {
     pub fn lead(world: &World) -> Self {
         let now = BootTime::from_millis(100_000_000);
-        let mut clock = Self { leader: Leader::new(), now, tickets: 0, backlog: Vec::new() };
+        let mut clock = Self { leader: Leader::new(), now, free_bytes: Vec::new(), tickets: 0, backlog: Vec::new() };
         let facts = read::facts(&world.view).unwrap();
         clock.step(LeaderEvent::BecameLeader { facts });
         clock
@@ -72,7 +74,7 @@ impl Clock {
             incarnation: world.incarnation(node),
             applied,
             reachable: reachable.iter().map(|n| NodeId(*n)).collect(),
-            free_bytes: Vec::new(),
+            free_bytes: self.free_bytes.clone(),
         };
         LeaderEvent::HeartbeatReceived { ticket: self.ticket(), heartbeat }
     }

@@ -8,6 +8,7 @@ mod cluster;
 mod decoders;
 mod earlier;
 mod events;
+mod failure_domains;
 mod features;
 mod files;
 mod holders;
@@ -24,8 +25,10 @@ mod quotas;
 mod recovery;
 mod released;
 mod sets;
+mod sickness;
 mod small;
 mod snapshots;
+mod spares;
 mod survivor;
 mod world;
 

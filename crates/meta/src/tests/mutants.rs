@@ -1,13 +1,28 @@
 //! Each planted bug is noticed by a scenario that passes without it.
 
 use super::{
-    Outcome, attacks, balance, caps, earlier, features, files, holders, identities, layers, leading, locks, policies,
-    quotas, recovery, small, snapshots, survivor,
+    Outcome, attacks, balance, caps, earlier, failure_domains, features, files, holders, identities, layers, leading,
+    locks, policies, quotas, recovery, sickness, small, snapshots, spares, survivor,
 };
 use crate::mutants::{Mutant, plant};
 
 fn scenario(mutant: Mutant) -> fn() -> Outcome {
     match mutant {
+        Mutant::AwaitHungDisk | Mutant::SickPrimaryStays | Mutant::ResyncIntoQuarantine => {
+            sickness::a_hung_disk_leaves_the_write_path
+        }
+        Mutant::BlameAllStalledDisks | Mutant::BlameAllSlowDisks | Mutant::BlameAllLinks => {
+            sickness::an_overloaded_cluster_evicts_nothing
+        }
+        Mutant::BlameBusyDisk => sickness::a_disk_with_more_load_may_be_slower,
+        Mutant::CompareAcrossClasses => sickness::hard_disks_are_compared_with_hard_disks,
+        Mutant::BlameOneOutage | Mutant::ForgetOutages => sickness::the_third_outage_of_a_link_is_flapping,
+        Mutant::ForgetLapses => sickness::the_third_lapse_of_a_lease_is_flapping,
+        Mutant::ExcludeBelowMinimum => sickness::a_group_keeps_its_minimum,
+        Mutant::MaintenanceStaysInSet => sickness::maintenance_leaves_the_write_path,
+        Mutant::ReleaseWithoutProbe | Mutant::SameWaitAfterRelapse => {
+            sickness::a_release_needs_evidence_and_more_after_a_relapse
+        }
         Mutant::SkipCompareAndSet => attacks::stale_set_request,
         Mutant::RemoveLastLevel => attacks::last_lossless,
         Mutant::CountLossyTowardsMinimum => attacks::lossy_members_do_not_count,
@@ -123,6 +138,16 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         Mutant::GrantUncharged => quotas::two_hosts_cannot_both_have_the_last_bytes,
         Mutant::RefuseOverQuota | Mutant::KeepChargeOfDeleted => quotas::a_full_quota_stops_only_growth,
         Mutant::CountAheadOfCursor => quotas::files_that_change_during_the_count_are_counted_once,
+        Mutant::OverlookVotersOfDomain | Mutant::OverlookReplicasOfDomain => {
+            failure_domains::replicas_follow_a_change_of_failure_domain
+        }
+        Mutant::SpareWithoutSpace | Mutant::NoShortSpareBelowMinimum => {
+            spares::a_spare_needs_free_space_unless_its_group_is_below_the_minimum
+        }
+        Mutant::LeaveRebuildStopped | Mutant::RedirectAllAtOnce => {
+            spares::a_stopped_rebuild_moves_to_a_disk_with_free_space
+        }
+        Mutant::CountHeadroomAsSpare | Mutant::BlameSpaceWithoutSpare => spares::only_free_space_makes_a_shortfall,
         Mutant::StrikeWanted => holders::a_live_holder_keeps_its_lock_and_is_found_at_once,
         Mutant::RefuseEarlierStart => || outcome_of(attacks::a_late_registration_of_an_earlier_start_locks_nobody_out),
         Mutant::FenceAwaitsNewcomers => {

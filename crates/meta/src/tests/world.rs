@@ -234,7 +234,7 @@ impl World {
         Self::request_of(&self.pg(), change)
     }
 
-    fn request_of(pg: &PgRecord, change: SetChange) -> ChangeSetRequest {
+    pub fn request_of(pg: &PgRecord, change: SetChange) -> ChangeSetRequest {
         let primary = pg.primary_member().copied();
         ChangeSetRequest {
             pg: pg.pg,

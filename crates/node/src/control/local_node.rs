@@ -70,6 +70,24 @@ impl LocalNode {
         Ok(())
     }
 
+    /// Writes a new incarnation to `node.json` without blocking this thread, which also runs Raft. Nothing else changes that file before the node
+    /// is registered.
+    ///
+    /// # Errors
+    /// As [`Self::change_identity`].
+    pub(crate) async fn save_incarnation(&self, incarnation: Incarnation) -> Result<(), IdentityError> {
+        #[cfg(test)]
+        while super::tests::cut::holds_incarnation(self.control_address) {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+        let (mut changed, layout) = (self.identity.borrow().clone(), self.layout.clone());
+        changed.incarnation = incarnation;
+        let saving = tokio::task::spawn_blocking(move || changed.save(&layout));
+        saving.await.map_err(|error| IdentityError::Io { path: self.layout.identity(), source: error.into() })??;
+        self.identity.borrow_mut().incarnation = incarnation;
+        Ok(())
+    }
+
     pub(crate) fn credentials(&self) -> Ref<'_, Credentials> {
         self.credentials.borrow()
     }

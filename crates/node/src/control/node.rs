@@ -130,6 +130,7 @@ impl Node {
         let reporter = NodeReporter {
             place,
             group: group.clone(),
+            peers: peers.clone(),
             data: data.clone(),
             checks: checks.clone(),
             copies: copies.clone(),

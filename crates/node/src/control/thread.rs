@@ -2,7 +2,9 @@
 
 use super::cluster::compatibility;
 use super::cluster::maps::Maps;
+use super::cluster::network_probes;
 use super::cluster::peers::{Peers, carry_raft, raft_wire};
+use super::cluster::second_network::SecondNetwork;
 use super::data_link::{DataLink, DataSide};
 use super::disks::fullness;
 use super::exit::{Exit, ExitSignal};
@@ -20,7 +22,7 @@ use crate::identity::{IdentityError, NodeIdentity};
 use crate::layout::NodeLayout;
 use std::cell::Cell;
 use std::future::Future;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,6 +47,8 @@ pub struct ControlConfig {
     pub credentials: Credentials,
     pub group: GroupConfig,
     pub endpoint: EndpointConfig,
+    /// A second address for the control port, which only nodes use.
+    pub replication_listen: Option<IpAddr>,
     pub join_address: SocketAddr,
     pub disk_changes: DiskChanges,
     /// Other users of this machine could read the node's files until now.
@@ -84,7 +88,13 @@ pub async fn run(config: ControlConfig, data: DataSide, stop: impl Future<Output
         return Ok(Exit::NeedsAPerson(why));
     }
     let server = Rc::new(Server::default());
-    let peers = Rc::new(Peers::new(endpoint.clone(), Rc::clone(&hello), Rc::downgrade(&server) as Weak<dyn Handler>));
+    let second = config.replication_listen.map(|ip| {
+        let port = EndpointConfig { bind: SocketAddr::new(ip, control_address.port()), ..config.endpoint };
+        let known = crate::replication_peers::load(&config.layout);
+        Rc::new(SecondNetwork::new(port, Rc::clone(&hello), Rc::clone(&server) as Rc<dyn Handler>, known))
+    });
+    let dialed_handler = Rc::downgrade(&server) as Weak<dyn Handler>;
+    let peers = Rc::new(Peers::new(endpoint.clone(), Rc::clone(&hello), dialed_handler, second.clone()));
     let (wire, raft_calls) = raft_wire();
     let group = MetaGroup::open(config.group, Arc::new(wire)).await?;
     let mut tasks = tokio::task::JoinSet::new();
@@ -104,7 +114,7 @@ pub async fn run(config: ControlConfig, data: DataSide, stop: impl Future<Output
     let (ending, ended) = oneshot::channel();
     let exit = Rc::new(ExitSignal::new(ending));
     let link = Rc::new(DataLink::new(data.shards, exit.clone()));
-    let extents = Extents::new(endpoint.clone(), Rc::clone(&hello));
+    let extents = Extents::new(endpoint.clone(), Rc::clone(&hello), second.clone());
     let base = Base { local, group, peers, maps, data: link, exit };
     let node = Node::new(base, extents, config.disk_changes, config.publish_as_process);
     server.serve_for(&node.port);
@@ -114,6 +124,10 @@ pub async fn run(config: ControlConfig, data: DataSide, stop: impl Future<Output
     tracing::info!(node = %node_id, control = %control_address, "node starts");
 
     let Base { local, group, peers, maps, data: link, .. } = &node.base;
+    if let Some(second) = &second {
+        tasks.spawn_local(network_probes::send(second.clone(), local.clone(), peers.clone(), maps.clone()));
+        tasks.spawn_local(network_probes::save_addresses(second.clone(), local.clone()));
+    }
     tasks.spawn_local(node.leader.clone().follow_leadership());
     tasks.spawn_local(node.admission.clone().end_when_outdated());
     let (report, allowed) = (progress::report(local.clone(), group.clone(), link.clone()), data.features);
@@ -158,6 +172,9 @@ pub async fn run(config: ControlConfig, data: DataSide, stop: impl Future<Output
     // Ends every task, also those that wait for a peer.
     tasks.shutdown().await;
     peers.close();
+    if let Some(second) = &second {
+        second.close("the node is stopping").await;
+    }
     if exit == Exit::Stopped {
         group.shutdown().await;
     } else if tokio::time::timeout(FAILED_STOP_TIMEOUT, group.shutdown()).await.is_err() {

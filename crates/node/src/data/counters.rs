@@ -124,6 +124,8 @@ counters! { {
     syncs,
     checkpoints,
     checkpoint_waits,
+    /// Replicas that were stopped because their disk could not take an append.
+    replica_suspensions,
     /// Short jobs that gave unused space back to the file system, or looked for some.
     trim_jobs,
     reads_from_memory,

@@ -18,7 +18,6 @@ use super::rights::run::Stage;
 use super::settings::NodeSettings;
 use super::tasks::{Access, Rooms};
 use super::upkeep::background_work::Occasion;
-use super::upkeep::verification;
 use crate::bridge::{DataStatus, ToControl, ToData};
 use bytes::Bytes;
 use std::cell::RefCell;
@@ -93,6 +92,7 @@ impl<H: Host> DataNodeHandle<H> {
                 self.shared.borrow_mut().registered(incarnation, map_version);
             }
             ToData::Features(used) => self.shared.borrow_mut().disks.features = used,
+            ToData::Quarantined(suspects) => self.shared.borrow_mut().probe(&suspects),
             ToData::Map(map) => self.shared.borrow_mut().apply(&map),
             ToData::Lease { until, map_version } => self.shared.borrow_mut().lease_granted(until, map_version),
             ToData::Reclaim { volume, object, keep, done } => {
@@ -104,7 +104,10 @@ impl<H: Host> DataNodeHandle<H> {
                 drop(reply.send(self.act(|rooms| heal_progress(&rooms.machines, volume))))
             }
             ToData::Digests { volume, reply } => digest::start(self, volume, reply),
-            ToData::Verify { request, reply } => verification::start(self, request, reply),
+            ToData::Verify { request, reply } => {
+                let verifications = self.shared.borrow().upkeep.verifications.clone();
+                verifications.start(self, request, reply);
+            }
             ToData::Scrub { volume, action, reply } => {
                 let mut node = self.shared.borrow_mut();
                 node.rest.end();

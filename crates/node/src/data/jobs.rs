@@ -1,5 +1,6 @@
 //! What helper threads hand back when a job is done, and for whom blocks are read.
 
+use super::disks::latency::ReadAge;
 use super::group_key::GroupKey;
 use std::time::Instant;
 use tokio::sync::mpsc;
@@ -33,6 +34,7 @@ pub struct ReadDone {
     pub(crate) attempt: u32,
     pub(crate) outcome: Result<ReadOutcome, StoreError>,
     pub(crate) began: Instant,
+    pub(crate) age: ReadAge,
 }
 
 #[derive(Clone, Debug)]

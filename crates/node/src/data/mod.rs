@@ -18,6 +18,7 @@
 //! |---|---|
 //! | `group_key`, `jobs`, `host`, `settings`, `counters` | words that all use; what a node stands on, which the thread and the simulator are |
 //! | `control_link`, `peers` | what the control thread hears; connections between nodes |
+//! | `probes` | the round trips to the other nodes |
 //! | `rights` | the run of the node, its lease, the applied map, whom the port serves |
 //! | `disks` | opening disks, syncs, checkpoints, reads: what may block, on other threads |
 //! | `answers` | who waits for an answer |
@@ -42,6 +43,7 @@ mod jobs;
 mod node;
 mod peers;
 mod port;
+mod probes;
 mod report;
 mod requests;
 mod rest;
@@ -62,6 +64,7 @@ pub use handle::DataNodeHandle;
 pub use jobs::Completion;
 pub use port::network_choice::{Network, NetworkChoice, PROBE_INTERVAL};
 pub use port::thread::{DataConfig, DataThread, SpawnError, spawn};
+pub use report::disk_counters::{chunk_bytes_counter, stopped_resyncs_counter};
 pub use requests::request::{REPAIR_SESSION, Speaker};
 pub use rest::RESTING_TICK_INTERVAL;
 pub use settings::NodeSettings;

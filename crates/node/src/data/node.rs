@@ -15,6 +15,7 @@ use super::groups::{Groups, Machines};
 use super::host::Host;
 use super::jobs::{BlockRead, Completion, Reader};
 use super::peers::Peers;
+use super::probes::Probes;
 use super::report::facts;
 use super::requests::{Requests, repair_reads};
 use super::rest::Rest;
@@ -24,14 +25,16 @@ use super::settings::NodeSettings;
 use super::tasks::Rooms;
 use super::upkeep::Upkeep;
 use crate::bridge::{DataStatus, ToControl};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 use tokio::sync::mpsc::Sender;
+use weft_proto::sickness::Suspect;
 use weft_replication::{Event, ReadOutcome};
 use weft_types::map::{ClusterMap, Member, PgRecord};
-use weft_types::{BootTime, DiskId, Incarnation, MapVersion};
+use weft_types::{BootTime, DiskId, FeatureLevel, Incarnation, MapVersion};
 
 pub(crate) struct DataNode<H: Host> {
     pub(crate) host: H,
@@ -48,6 +51,7 @@ pub(crate) struct DataNode<H: Host> {
     control: ControlLink,
     pub(crate) counters: Counters,
     pub(crate) rest: Rest,
+    probes: Probes,
     ticks: u64,
     turn_began: Option<Instant>,
 }
@@ -76,6 +80,7 @@ impl<H: Host> DataNode<H> {
             left_out: opened.left_out,
             counters: Counters::default(),
             rest: Rest::default(),
+            probes: Probes::default(),
             ticks: 0,
             turn_began: None,
         })
@@ -113,6 +118,7 @@ impl<H: Host> DataNode<H> {
         let (Rooms { mut machines, requests }, _) = self.rooms();
         machines.groups.within_box.next_turn(&mut machines.groups.news);
         loop {
+            machines.resume();
             requests.release(&mut machines);
             machines.step_news();
             if machines.end_next_batch() {
@@ -162,11 +168,19 @@ impl<H: Host> DataNode<H> {
         let (Rooms { mut machines, requests }, _) = self.rooms();
         machines.step_all(|| Event::Tick);
         requests.expire(&mut machines);
+        machines.expire_suspended();
+        machines.take_in_missed();
         let failures = machines.disks.tick(machines.host.now());
         machines.give_up_disks(failures);
         machines.announce_journal_pressure();
         machines.control.send_kept();
         facts::publish(&mut machines, ticks);
+        if self.disks.features >= FeatureLevel::QUARANTINE && self.settings.probes_links && self.run.is_running() {
+            let is_idle = self.rest.goes_on(self.counters.work());
+            self.probes.tick(&self.host, &self.map.facts.live_nodes, self.settings.node, &self.peers, is_idle);
+            self.control.status.facts.lock().unwrap_or_else(PoisonError::into_inner).vitals.links =
+                self.probes.counts();
+        }
         let now = self.host.now();
         let is_whole = |pg: &PgRecord| pg.levelled_epoch == pg.epoch && pg.members.iter().all(Member::is_level);
         self.rest.look(now, self.counters.work(), || {
@@ -174,6 +188,14 @@ impl<H: Host> DataNode<H> {
                 && self.answers.len() == 0
                 && self.map.map.as_ref().is_some_and(|map| map.pgs.iter().all(is_whole))
         });
+    }
+
+    /// A suspect has no other work that could show that it is well again.
+    pub(crate) fn probe(&mut self, suspects: &BTreeSet<Suspect>) {
+        self.probes.has_suspect = suspects.iter().any(|suspect| matches!(suspect, Suspect::Node(_)));
+        for (id, disk) in self.disks.healthy_mut() {
+            disk.latency.is_probed = suspects.contains(&Suspect::Disk(id));
+        }
     }
 
     /// The process is registered: the disks are marked with its incarnation before anything is appended.

@@ -52,6 +52,10 @@ impl<L: Link> Peers<L> {
         self.links.get(&node)?.iter().find(|known| known.facts.has(disk)).map(|known| &known.link)
     }
 
+    pub(crate) fn links_to(&self, node: NodeId) -> impl Iterator<Item = &L> {
+        self.links.get(&node).into_iter().flatten().map(|known| &known.link)
+    }
+
     pub(crate) fn all(&self) -> impl Iterator<Item = &L> {
         self.links.values().flatten().map(|known| &known.link)
     }

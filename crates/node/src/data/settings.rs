@@ -23,6 +23,8 @@ pub struct NodeSettings {
     pub memory: MemoryPlan,
     /// See [`weft_replication::ReplicaConfig`].
     pub rejoin_patience: Duration,
+    /// Always, but in the simulated runs whose subject is not sickness: probes double their events.
+    pub probes_links: bool,
 }
 
 impl NodeSettings {
@@ -40,6 +42,7 @@ impl NodeSettings {
             beside_guests_bytes_per_second: None,
             memory: MemoryPlan::default(),
             rejoin_patience: weft_replication::REJOIN_PATIENCE,
+            probes_links: true,
         }
     }
 

@@ -9,6 +9,7 @@ use super::host::{CallAnswer, Host, within};
 use super::requests::Requests;
 use super::requests::request::{Request, Speaker};
 use bytes::Bytes;
+use std::time::Duration;
 use tokio::sync::oneshot;
 use weft_proto::data::DataRequest;
 use weft_types::limits::DEFAULT_CALL_TIMEOUT;
@@ -56,7 +57,16 @@ async fn ask_here<N: Access>(node: &N, body: DataRequest) -> CallAnswer {
 }
 
 /// Asks another shard; nobody answers for one without a connection.
-pub(crate) async fn ask_there<N: Access>(node: &N, (disk, home): Place, request: &DataRequest) -> CallAnswer {
+pub(crate) async fn ask_there<N: Access>(node: &N, whom: Place, request: &DataRequest) -> CallAnswer {
+    ask_there_within(node, whom, request, DEFAULT_CALL_TIMEOUT).await
+}
+
+pub(crate) async fn ask_there_within<N: Access>(
+    node: &N,
+    (disk, home): Place,
+    request: &DataRequest,
+    deadline: Duration,
+) -> CallAnswer {
     let link = node.act(|rooms| rooms.machines.peers.link(home, disk).cloned())?;
-    node.host().call(&link, request, Bytes::new(), DEFAULT_CALL_TIMEOUT).await
+    node.host().call(&link, request, Bytes::new(), deadline).await
 }

@@ -22,6 +22,13 @@ pub fn facts_of_all(shards: &[Arc<DataStatus>]) -> DataFacts {
         all.reachable.retain(|node| one.reachable.contains(node));
         all.free_bytes.extend(one.free_bytes);
         all.troubled.extend(one.troubled);
+        all.vitals.disks.extend(one.vitals.disks);
+        for (node, counts) in one.vitals.links {
+            match all.vitals.links.iter_mut().find(|(known, _)| *known == node) {
+                Some((_, sum)) => *sum = sum.plus(counts),
+                None => all.vitals.links.push((node, counts)),
+            }
+        }
         all
     });
     all.unwrap_or_default()

@@ -13,6 +13,7 @@ mod memory;
 mod released;
 mod restart;
 mod reverted;
+mod slow_disks;
 mod suite;
 mod survivor;
 

@@ -4,7 +4,7 @@ use super::Primary;
 use super::gate::Phase;
 use crate::events::GroupMap;
 use weft_proto::admin::HealProgress;
-use weft_types::{BootTime, Epoch, LogPosition, PgId};
+use weft_types::{BootTime, DiskId, Epoch, LogPosition, PgId};
 
 impl Primary {
     pub const fn epoch(&self) -> Epoch {
@@ -21,6 +21,10 @@ impl Primary {
 
     pub fn heal_progress(&self, pg: PgId, now: BootTime) -> Option<HealProgress> {
         self.resync.heal_progress(pg, now)
+    }
+
+    pub fn resyncs_awaiting_space(&self) -> Vec<DiskId> {
+        self.members.peers.iter().filter(|peer| peer.live && peer.awaits_space()).map(|peer| peer.disk).collect()
     }
 
     /// Why the group does not serve fully.

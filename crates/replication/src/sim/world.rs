@@ -102,6 +102,8 @@ pub struct World {
     pub reports: Vec<(DiskId, Report)>,
     next_token: u64,
     pub trim_percent: u64,
+    /// Of every disk, as the map says. With 0 a resync leaves no headroom.
+    pub capacity_bytes: u64,
     pub network_us: u64,
     pub read_us: u64,
     /// Longest sync of a disk.
@@ -131,6 +133,7 @@ impl World {
             reports: Vec::new(),
             next_token: 0,
             trim_percent: 0,
+            capacity_bytes: 0,
             network_us: 100,
             read_us: 100,
             sync_us: 3000,
@@ -440,6 +443,7 @@ impl World {
                 live_sessions,
                 live_nodes,
                 gone_disks: self.meta.gone_disks.clone(),
+                capacities_bytes: self.nodes.keys().map(|node| (disk(*node), self.capacity_bytes)).collect(),
                 forced: std::collections::BTreeSet::new(),
                 recoveries: self.meta.recovery.iter().map(|recovery| (PG, *recovery)).collect(),
                 sessions_of: [(PG.volume, self.meta.sessions.clone())].into(),

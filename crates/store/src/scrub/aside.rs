@@ -1,58 +1,89 @@
 //! Saves a chunk of an outvoted replica before a resync overwrites it, for the majority may be wrong too.
 //!
-//! Guarantees: a job succeeds only when its copy is durable. Nothing reads or deletes the copies; they are the administrator's.
+//! Guarantees: a job succeeds only when its copy is durable, and the copies never fill the disk (design 5.13).
+//! Nothing reads or deletes the copies; they are the administrator's.
 
-use crate::disk::{Disk, DiskFile, write_file};
+use crate::disk::{Disk, DiskFile, NEW_SUFFIX, OpenMode};
 use crate::error::{IoContext, Result, StoreError};
+use crate::mutants::{Mutant, planted};
 use crate::read::{ReadJob, ReadOutcome};
 use crate::store::Store;
 use std::io;
-use weft_types::{BlockIndex, BlockRange, ChunkId, PgId};
+use weft_types::limits::DISK_NEARLY_FULL_PERCENT;
+use weft_types::{BLOCK_SIZE, BlockIndex, BlockRange, ChunkId, PgId};
 
 /// Under the disk's directory.
 pub const ASIDE_DIR: &str = "outvoted";
+/// A whole chunk may be as large as the memory of a node.
+const BLOCKS_PER_READ: u16 = 256;
 
 /// May run on any thread.
 pub struct AsideJob<D: Disk> {
     disk: D,
-    read: ReadJob<D>,
+    reads: Vec<ReadJob<D>>,
     path: String,
 }
 
 impl<D: Disk> AsideJob<D> {
+    /// `false` when a checkpoint moved the blocks meanwhile: prepare the job again.
+    ///
     /// # Errors
     /// When the copy cannot be made now.
-    pub fn run(&self) -> Result<()> {
-        let ReadOutcome::Done { bytes, .. } = self.read.run()? else {
-            return Err(StoreError::Io { what: self.path.clone(), source: io::ErrorKind::Interrupted.into() });
-        };
-        let save = || {
-            self.disk.make_dirs(ASIDE_DIR)?;
-            write_file(&self.disk, &self.path, &bytes)?.sync_data()?;
-            self.disk.sync_dir(ASIDE_DIR)?;
-            self.disk.sync_dir("")
-        };
-        save().during(&self.path)
+    pub fn run(&self) -> Result<bool> {
+        // A job that fails must not truncate the copy that an earlier one made.
+        let temporary = format!("{}{NEW_SUFFIX}", self.path);
+        let saved = self.save_through(&temporary);
+        if !matches!(saved, Ok(true)) {
+            // It may never have been created.
+            let _ = self.disk.remove(&temporary);
+        }
+        saved
+    }
+
+    fn save_through(&self, temporary: &str) -> Result<bool> {
+        self.disk.make_dirs(ASIDE_DIR).during(ASIDE_DIR)?;
+        let file = self.disk.open(temporary, OpenMode::Truncate).during(temporary)?;
+        for read in &self.reads {
+            let ReadOutcome::Done { bytes, .. } = read.run()? else { return Ok(false) };
+            file.write_at(&bytes, u64::from(read.range.first.0) * BLOCK_SIZE as u64).during(temporary)?;
+        }
+        file.sync_data().during(temporary)?;
+        file.drop_cached_pages();
+        self.disk.rename(temporary, &self.path).during(&self.path)?;
+        self.disk.sync_dir(ASIDE_DIR).and_then(|()| self.disk.sync_dir("")).during(&self.path)?;
+        Ok(true)
     }
 }
 
 impl<D: Disk> Store<D> {
-    /// While nothing is staged. `None` when the chunk does not exist here.
+    /// While nothing is staged. `None` when the chunk does not exist here. The repair has yet to save `chunks_left`, this one included.
     ///
     /// # Errors
-    /// When there is no such replica, or the disk has no free space for the copy.
-    pub fn prepare_aside(&self, pg: PgId, chunk: ChunkId) -> Result<Option<AsideJob<D>>> {
+    /// When there is no such replica, or the disk has no free space for all those copies.
+    pub fn prepare_aside(&mut self, pg: PgId, chunk: ChunkId, chunks_left: u64) -> Result<Option<AsideJob<D>>> {
         let size = self.group(pg)?.chunk_size;
         let Some(info) = self.chunk_info(pg, chunk) else { return Ok(None) };
         let (epoch, sequence) = (info.version.epoch.0, info.version.sequence.0);
         let name = format!("{}.{}-{:016x}-{:08x}", pg.volume.0, pg.index, chunk.object.0, chunk.index.0);
         let path = format!("{ASIDE_DIR}/{name}-{epoch}.{sequence}");
-        if self.credits() < 2 * u64::from(size.bytes()) {
+        let needed_bytes = chunks_left.max(1).saturating_mul(u64::from(size.bytes()));
+        if needed_bytes > self.bytes_for_aside() && !planted(Mutant::AsideFillsDisk) {
             return Err(StoreError::Io { what: path, source: io::ErrorKind::StorageFull.into() });
         }
+        // Writes must not be admitted to this space before the file system is asked again.
+        self.appended_since += u64::from(size.bytes());
         // The copy and the resync must see the trailer that was outvoted, and not one that was cached before it changed.
         self.cache.closed().remove((pg, chunk));
-        let read = self.prepare_read(pg, chunk, BlockRange::new(BlockIndex(0), size.blocks()))?;
-        Ok(Some(AsideJob { disk: self.disk.clone(), read, path }))
+        let piece = |first: u16| BlockRange::new(BlockIndex(first), BLOCKS_PER_READ.min(size.blocks() - first));
+        let firsts = (0..size.blocks()).step_by(usize::from(BLOCKS_PER_READ));
+        let reads = firsts.map(|first| self.prepare_read(pg, chunk, piece(first))).collect::<Result<Vec<_>>>()?;
+        Ok(Some(AsideJob { disk: self.disk.clone(), reads, path }))
+    }
+
+    /// Half of what the disk takes before it is nearly full. The other half is for guests and for the resync.
+    fn bytes_for_aside(&self) -> u64 {
+        let space = self.space();
+        let kept_free = space.total_bytes / 100 * u64::from(100 - DISK_NEARLY_FULL_PERCENT);
+        space.writable_bytes().saturating_sub(self.appended_since + kept_free) / 2
     }
 }

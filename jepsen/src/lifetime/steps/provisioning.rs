@@ -1,4 +1,4 @@
-//! Device classes, quotas, I/O limits, external journals and the replication network, as an administrator sets them up.
+//! Device classes, failure domains, quotas, I/O limits, external journals and the replication network, as an administrator sets them up.
 //!
 //! The machines have no device mapper, so `--encrypted` can only be refused here. The cluster test `provisioning::encryption` runs LUKS in a guest.
 
@@ -44,6 +44,23 @@ pub fn classes(turn: &mut Turn<'_>) -> Outcome {
     turn.expect_progress()?;
     expect_refusal(cluster, &["volume", "set", VOLUME, "--encrypted"], "encrypted")?;
     cluster.administer(&set("any")).map(drop)
+}
+
+/// From four nodes on, votes and replicas move. The racks go again, because later steps add and remove nodes without regard to them.
+pub fn failure_domains(turn: &mut Turn<'_>) -> Outcome {
+    let (cluster, first) = (turn.cluster, turn.random.below(3));
+    let set = |node: &Node, domain: &str| {
+        // Another step may remove the node meanwhile.
+        let words = ["node", "set", node.name.as_str(), "--failure-domain", domain];
+        cluster.administer_unless(&words, |said| said.contains("was removed")).map(drop)
+    };
+    let nodes = cluster.nodes();
+    for (index, node) in nodes.iter().enumerate() {
+        set(node, &format!("rack-{}", index.saturating_sub(first) % 3))?;
+    }
+    turn.expect_progress()?;
+    turn.linger(5000);
+    nodes.iter().try_for_each(|node| set(node, ""))
 }
 
 /// The quota stays for the rest of the life.

@@ -108,6 +108,37 @@ fn a_majority_repairs_a_block_that_was_changed_with_its_hash_and_an_administrato
 }
 
 #[test]
+fn trust_overwrites_a_majority_only_when_the_administrator_insists() {
+    let (mut cluster, good) = with_a_file();
+    // The background scrub would repair the one right replica first.
+    while_stopped(&mut cluster, |cluster| {
+        for node in 1..=3 {
+            let settings = cluster.data().join(format!("node-{node}/node.toml"));
+            let text = fs::read_to_string(&settings).unwrap();
+            fs::write(&settings, text.replace("scrub_mib_per_second = 8", "scrub_mib_per_second = 0")).unwrap();
+        }
+        (1..=2).for_each(|node| forge(cluster, node, 0, 0xee));
+    });
+    let disks = cluster.json(&["disk", "list"]);
+    let right = disks.as_array().unwrap().iter().find(|disk| disk["node"] == "node-3").unwrap();
+    let right = right["id_text"].as_str().unwrap();
+    let saved = |node| files_below(&disk(&cluster, node).join("outvoted")).len();
+
+    let refused = output(&mut cluster.weft(&["volume", "scrub", "vms", "--wait", "--trust", right]));
+    assert!(
+        refused.status.code() == Some(1) && said(&refused).contains("add --against-majority"),
+        "{}",
+        said(&refused)
+    );
+    assert!(said(&output(&mut cluster.weft(&["cluster", "health"]))).contains("their repair was refused"));
+    assert_eq!([1, 2, 3].map(saved), [0; 3]);
+
+    eprint!("{}", cluster.ok(&["volume", "scrub", "vms", "--wait", "--trust", right, "--against-majority"]));
+    assert_eq!([1, 2, 3].map(saved), [1, 1, 0]);
+    assert_whole(&cluster, &good);
+}
+
+#[test]
 fn the_scrub_reads_the_device_goes_on_after_a_restart_and_says_when_it_is_overdue() {
     let (mut cluster, good) = with_a_file();
     for file in chunk_files(&cluster, 2) {

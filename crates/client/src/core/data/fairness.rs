@@ -2,7 +2,7 @@
 //!
 //! Guarantees: nothing waits here without a window. An operation that waits has not been sent, and has no number.
 
-use super::super::delays::{Class, Delays};
+use super::super::delays::{Class, Delays, MOST_WATCHED_LOAD};
 use super::super::operation::{FileKey, Operation, Ticket};
 use super::super::tail::Tail;
 use super::{Action, DataCore, Pending};
@@ -58,6 +58,11 @@ impl DataCore {
         }
         pending.turn_began = queue.offer(pending.file, load, ticket, delays.window_for(pending.file), now).map(|_| now);
         pending.turn_began.is_some()
+    }
+
+    /// Whether the file has so little waiting and under way that only others can delay it.
+    pub(super) fn is_light(&self, file: FileKey) -> bool {
+        self.config.is_fair && self.fairness.queue.load(file).0 <= MOST_WATCHED_LOAD
     }
 
     /// The operation has ended, in whatever way.

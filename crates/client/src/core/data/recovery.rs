@@ -5,6 +5,7 @@
 
 use super::{Action, DataCore, Pending, State};
 use crate::core::keeping::RunOutcome;
+use crate::core::mutants::{Mutant, planted};
 use crate::core::operation::{Operation, Outcome, Ticket};
 use std::time::Duration;
 use weft_types::{BootTime, ErrorKind, PgId};
@@ -113,6 +114,8 @@ impl DataCore {
             turn_began: None,
             wake: None,
             told: true,
+            is_overdue: false,
+            via: None,
         };
         self.pending.insert(ticket, pending);
         match pg {
@@ -189,6 +192,11 @@ impl DataCore {
     /// Nobody writes any more, so no answer tells that the last changes are durable.
     pub(super) fn look_at_old(&mut self, now: BootTime, actions: &mut Vec<Action>) {
         self.looks = false;
+        // A flush that waits for a stuck group must not keep the others from being flushed (design 5.14).
+        let is_stuck = |flush: &Pending| now.since(flush.submitted) >= KEPT_FOR && !planted(Mutant::OneFlushForAllKept);
+        if self.releasing.and_then(|ticket| self.pending.get(&ticket)).is_some_and(is_stuck) {
+            self.releasing = None;
+        }
         if let Some(before) = now.nanoseconds.checked_sub(u64::try_from(KEPT_FOR.as_nanos()).unwrap_or(u64::MAX)) {
             self.release_kept(now, BootTime { nanoseconds: before }, actions);
         }
@@ -204,8 +212,17 @@ impl DataCore {
 
     fn release_kept(&mut self, now: BootTime, before: BootTime, actions: &mut Vec<Action>) {
         let recovering = |pg: &PgId| self.keeping.find(*pg).is_some_and(|group| group.run.is_some());
-        let pgs: Vec<PgId> = self.keeping.kept_since(before).into_iter().filter(|pg| !recovering(pg)).collect();
-        if self.releasing.is_some() || pgs.is_empty() {
+        if self.releasing.is_some() {
+            return;
+        }
+        let mut pgs: Vec<PgId> = self.keeping.kept_since(before).into_iter().filter(|pg| !recovering(pg)).collect();
+        for (_, own) in self.pending.range(Ticket(OWN_TICKETS)..) {
+            if let (Operation::Flush { pgs: asked }, State::Flushing(flush)) = (&own.operation, &own.state) {
+                // `kept_since` has sorted them.
+                pgs.retain(|pg| asked.binary_search(pg).is_err() || flush.done.contains_key(pg));
+            }
+        }
+        if pgs.is_empty() {
             return;
         }
         let ticket = self.own_ticket();

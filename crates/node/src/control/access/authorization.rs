@@ -57,7 +57,13 @@ pub(crate) fn may_ask(caller: &Caller, request: &ControlRequest, map: &ClusterMa
     }
     match request {
         ControlRequest::RegisterNode(register) => is_node(peer, register.node),
-        ControlRequest::Heartbeat(heartbeat) => is_node(peer, heartbeat.node),
+        ControlRequest::OnBehalf { .. } if peer.as_node().is_some() || planted(Mutant::AnybodyOnBehalf) => Ok(()),
+        ControlRequest::OnBehalf { .. } => Err(refused("only nodes may relay requests")),
+        ControlRequest::Relay(_) if peer.as_node().is_some() => Err(refused("a node asks the leader itself")),
+        ControlRequest::Relay(request) => may_ask(caller, request, map),
+        ControlRequest::Heartbeat(heartbeat) | ControlRequest::HeartbeatWithVitals(heartbeat, _) => {
+            is_node(peer, heartbeat.node)
+        }
         ControlRequest::SurrenderLease { node, .. }
         | ControlRequest::Note { node, .. }
         | ControlRequest::Event { node, .. } => is_node(peer, *node),
@@ -103,6 +109,7 @@ pub(crate) fn may_ask(caller: &Caller, request: &ControlRequest, map: &ClusterMa
         | ControlRequest::AnotherKey { .. }
         | ControlRequest::KeyAge
         | ControlRequest::TellUse { .. }
+        | ControlRequest::Unreached { .. }
         | ControlRequest::RoomWanted { .. } => Ok(()),
         ControlRequest::Admin(request) => may_administer(peer, request),
         ControlRequest::Leased { .. } => may_ask(caller, &request.clone().without_lease().0, map),
@@ -183,7 +190,10 @@ pub(crate) fn shown_to(caller: &Caller, map: &ClusterMap, mut reply: AdminReply)
 const fn speaks_of_itself(request: &ControlRequest) -> bool {
     matches!(
         request,
-        ControlRequest::RegisterNode(_) | ControlRequest::Heartbeat(_) | ControlRequest::SurrenderLease { .. }
+        ControlRequest::RegisterNode(_)
+            | ControlRequest::Heartbeat(_)
+            | ControlRequest::HeartbeatWithVitals(..)
+            | ControlRequest::SurrenderLease { .. }
     )
 }
 

@@ -2,4 +2,6 @@
 
 pub(crate) mod compatibility;
 pub(crate) mod maps;
+pub(crate) mod network_probes;
 pub(crate) mod peers;
+pub(crate) mod second_network;

@@ -1,9 +1,11 @@
 //! Connections to other nodes' control ports, and Raft's messages over them.
 //!
-//! Guarantees: at most one connection is kept per address; a Raft message reaches only the node it is for (by
+//! Guarantees: at most one connection is kept per address and network; a Raft message reaches only the node it is for (by
 //! certificate); queues and waits are bounded by the caller's deadline. Must not know: what a message means.
 
+use super::second_network::SecondNetwork;
 use crate::control::access::authorization::FORMER_KEY;
+use crate::data::PROBE_INTERVAL;
 use crate::known::is_known_by;
 use bytes::Bytes;
 use std::cell::{Cell, RefCell};
@@ -36,10 +38,17 @@ pub(crate) struct Peers {
     announced: RefCell<BTreeMap<NodeId, SocketAddr>>,
     /// By which keys members are known, as it says too.
     listed: RefCell<Vec<ListedMember>>,
+    /// `None` on a node without a replication network.
+    pub(crate) second: Option<Rc<SecondNetwork>>,
 }
 
 impl Peers {
-    pub(crate) fn new(endpoint: Endpoint, hello: Rc<Cell<Hello>>, handler: Weak<dyn Handler>) -> Self {
+    pub(crate) fn new(
+        endpoint: Endpoint,
+        hello: Rc<Cell<Hello>>,
+        handler: Weak<dyn Handler>,
+        second: Option<Rc<SecondNetwork>>,
+    ) -> Self {
         Self {
             endpoint,
             hello,
@@ -48,6 +57,7 @@ impl Peers {
             addresses: RefCell::default(),
             announced: RefCell::default(),
             listed: RefCell::default(),
+            second,
         }
     }
 
@@ -117,8 +127,36 @@ impl Peers {
         Some(handle)
     }
 
+    /// The connection on the client network, if it is open now. It is dialed if need be.
+    pub(crate) fn on_client_network(&self, address: SocketAddr) -> Option<Connection> {
+        #[cfg(test)]
+        if crate::control::tests::cut::is_cut(self.endpoint.local_address().ok()?, address) {
+            return None;
+        }
+        self.handle(address)?.connection()
+    }
+
+    /// An open connection to the node that has this address on the client network, over whichever network reaches it.
+    pub(crate) async fn connection(&self, address: SocketAddr, timeout: Duration) -> Option<Connection> {
+        let Some(second) = &self.second else { return self.client_connection(address, timeout).await };
+        // A node that starts during an outage would wait for the whole timeout on the client network.
+        let replacement = async {
+            loop {
+                if let Some(connection) = second.replacement_for(address) {
+                    return connection;
+                }
+                tokio::time::sleep(PROBE_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            connection = replacement => Some(connection),
+            connection = self.client_connection(address, timeout) => connection,
+        }
+    }
+
     /// An open connection. A first attempt is waited for; a peer that was down before is given up at once.
-    async fn connection(&self, address: SocketAddr, timeout: Duration) -> Option<Connection> {
+    async fn client_connection(&self, address: SocketAddr, timeout: Duration) -> Option<Connection> {
         #[cfg(test)]
         if crate::control::tests::cut::is_cut(self.endpoint.local_address().ok()?, address) {
             return None;
@@ -176,7 +214,8 @@ impl Peers {
 
     /// Makes every connection anew, so that the others see the key that this node has by now.
     pub(crate) fn dial_anew(&self) {
-        let all: Vec<PeerHandle> = self.connections.borrow().values().cloned().collect();
+        let mut all: Vec<PeerHandle> = self.connections.borrow().values().cloned().collect();
+        all.extend(self.second.iter().flat_map(|second| second.handles()));
         all.iter().for_each(|peer| peer.reset("this side has another key"));
     }
 

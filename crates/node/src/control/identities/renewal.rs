@@ -116,6 +116,9 @@ impl Renewal {
         let text = |error: &dyn std::fmt::Display| error.to_string();
         credentials.save(&credentials_file(&self.local.layout)).map_err(|error| text(&error))?;
         self.endpoint.renew(&credentials).map_err(|error| text(&error))?;
+        if let Some(second) = &self.peers.second {
+            second.renew(&credentials).map_err(|error| text(&error))?;
+        }
         self.join_server.renew(&credentials).map_err(|error| text(&error))?;
         self.local.set_credentials(credentials.clone());
         self.data.send(ToData::Credentials(Box::new(credentials))).await;

@@ -3,6 +3,7 @@
 //! Responsible for: collecting the highest end of any sequenced entry after the holder of a size cap was fenced.
 //! Guarantees: an end is told only if every group has answered at the present map.
 
+use crate::control::cluster::second_network::SecondNetwork;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,8 +15,8 @@ use weft_proto::data::{DataReply, DataRequest};
 use weft_transport::connection::NoService;
 use weft_transport::dialer::DialTarget;
 use weft_transport::{Endpoint, Hello, PeerHandle, Service};
-use weft_types::DataError;
 use weft_types::map::ClusterMap;
+use weft_types::{DataError, NodeId};
 
 /// One group's answer; it may wait for its writes first.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,18 +26,21 @@ pub(crate) struct Extents {
     endpoint: Endpoint,
     hello: Rc<Cell<Hello>>,
     connections: RefCell<BTreeMap<SocketAddr, PeerHandle>>,
+    second: Option<Rc<SecondNetwork>>,
 }
 
 impl Extents {
-    pub(crate) fn new(endpoint: Endpoint, hello: Rc<Cell<Hello>>) -> Self {
-        Self { endpoint, hello, connections: RefCell::default() }
+    pub(crate) fn new(endpoint: Endpoint, hello: Rc<Cell<Hello>>, second: Option<Rc<SecondNetwork>>) -> Self {
+        Self { endpoint, hello, connections: RefCell::default(), second }
     }
 
-    fn connection(&self, address: SocketAddr) -> PeerHandle {
+    fn connection(&self, node: NodeId, address: SocketAddr) -> PeerHandle {
+        let fallback = self.second.as_ref().and_then(|second| second.route_to(node, address.port()));
+        let (endpoint, address) = fallback.unwrap_or_else(|| (self.endpoint.clone(), address));
         let mut connections = self.connections.borrow_mut();
         let dial = || {
             let target = DialTarget { address, expect: None, hello: Rc::clone(&self.hello) };
-            PeerHandle::dial(&self.endpoint, target, Rc::new(NoService))
+            PeerHandle::dial(&endpoint, target, Rc::new(NoService))
         };
         connections.entry(address).or_insert_with(dial).clone()
     }
@@ -48,7 +52,7 @@ impl Extents {
         for pg in map.pgs.iter().filter(|pg| pg.pg.volume == volume) {
             let primary = pg.primary_member()?.node;
             let address = map.nodes.iter().find(|node| node.id == primary)?.data_address;
-            let peer = self.connection(address);
+            let peer = self.connection(primary, address);
             let request = DataRequest::ObjectExtent { pg: pg.pg, map_version: map.version, object, generation };
             asked.spawn_local(async move { ask(&peer, &request).await });
         }

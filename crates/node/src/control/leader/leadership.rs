@@ -6,6 +6,7 @@
 
 use super::extents::Extents;
 use super::name_leases::NameLeases;
+use super::repeats::Repeats;
 use super::replies::{self, unreadable};
 use crate::bridge::{ReclaimTo, ToData};
 use crate::control::cluster::maps::Maps;
@@ -21,6 +22,7 @@ use weft_clock::{boot_time, until_multiple_of};
 use weft_meta::leader::{Leader, LeaderAction, LeaderEvent, LeaderStatus, Reclaimed, RoundId, Ticket};
 use weft_meta::records::ReclaimItem;
 use weft_meta::{Command, CommandReply, StateError, earlier, read};
+use weft_proto::admin::PendingRebuild;
 use weft_proto::control::ControlReply;
 use weft_raft::{Changes, GroupError, MetaGroup, StateView};
 use weft_types::limits::{HEARTBEAT_INTERVAL, TIDY_TIMEOUT};
@@ -49,6 +51,7 @@ pub(crate) struct Leadership {
     /// Reset when a term begins or ends.
     name_leases: RefCell<NameLeases>,
     signs: broadcast::Sender<SessionId>,
+    repeats: Repeats,
     extents: Extents,
     group: MetaGroup,
     peers: Rc<Peers>,
@@ -75,6 +78,7 @@ impl Leadership {
             gathered: RefCell::default(),
             name_leases: RefCell::default(),
             signs: broadcast::Sender::new(SIGNS_QUEUED),
+            repeats: Repeats::default(),
             extents,
             group,
             peers,
@@ -98,6 +102,14 @@ impl Leadership {
 
     pub(crate) fn earlier_mounts(&self) -> BTreeSet<SessionId> {
         self.machine.borrow().earlier_mounts(boot_time())
+    }
+
+    pub(crate) fn pending_rebuilds(&self) -> Vec<PendingRebuild> {
+        self.machine.borrow().pending_rebuilds(boot_time())
+    }
+
+    pub(crate) fn sickness(&self) -> weft_proto::sickness::SicknessReport {
+        self.machine.borrow().sickness(boot_time(), weft_clock::wall_clock().seconds)
     }
 
     pub(crate) fn name_leases(&self) -> &RefCell<NameLeases> {
@@ -280,9 +292,10 @@ impl Leadership {
     }
 
     fn start_round(self: &Rc<Self>, round: RoundId) {
+        let Some(term) = self.term.get() else { return };
         let leader = Rc::clone(self);
         tokio::task::spawn_local(async move {
-            let event = match leader.group.linearizable().await {
+            let event = match leader.group.confirm_lead(term).await {
                 Ok(()) => {
                     // An answer names the newest version: a change that was answered to anybody is in it.
                     leader.on_applied();
@@ -298,8 +311,10 @@ impl Leadership {
     }
 
     fn propose(self: &Rc<Self>, command: Command) {
+        let Some(waiting) = self.repeats.admit(&command, self.group.slowness()) else { return };
         let leader = Rc::clone(self);
         tokio::task::spawn_local(async move {
+            let _waiting = waiting;
             let (shown, silence) = (format!("{command:?}"), leader.word_of_silence(&command));
             match leader.commit(command).await {
                 Ok(CommandReply::Refused(why)) => tracing::debug!(command = %shown, %why, "a proposal had no effect"),
@@ -343,9 +358,14 @@ impl Leadership {
     }
 
     fn propose_for(self: &Rc<Self>, ticket: Ticket, command: Command) {
+        let Some(waiting) = self.repeats.admit(&command, self.group.slowness()) else {
+            let why = ErrorKind::Unavailable("the same change is being committed".to_owned());
+            return self.answer(ticket, ControlReply::Refused(why));
+        };
         let leader = Rc::clone(self);
         tokio::task::spawn_local(async move {
             let reply = leader.change(command).await;
+            drop(waiting);
             leader.answer(ticket, reply);
         });
     }

@@ -4,5 +4,6 @@ pub(crate) mod extents;
 pub(crate) mod leadership;
 pub(crate) mod membership;
 pub mod name_leases;
+mod repeats;
 pub(crate) mod replies;
 pub(crate) mod route;

@@ -102,17 +102,20 @@ impl Route {
     /// Asks the leader, wherever it is, here included. The answer is never `NotLeader`.
     ///
     /// # Errors
-    /// When no leader answers within `timeout`; why the last attempt failed.
+    /// When no leader answers within `timeout` and the allowance for slow syncs; why the last attempt failed.
     pub(crate) async fn ask_leader(
         &self,
         request: ControlRequest,
         timeout: Duration,
         retry: Retry,
     ) -> Result<ControlReply, String> {
-        let deadline = Instant::now() + timeout;
+        let began = Instant::now();
         let mut why = "no leader is known".to_owned();
         loop {
-            let left = deadline.saturating_duration_since(Instant::now());
+            // An attempt that gives up on a slow commit is followed by another commit. A heartbeat waits for none (design 3.5).
+            let is_heartbeat = matches!(request, ControlRequest::Heartbeat(_));
+            let allowance = if is_heartbeat { Duration::ZERO } else { self.group.commit_allowance() };
+            let left = (timeout + allowance).saturating_sub(began.elapsed());
             if left.is_zero() {
                 return Err(why);
             }
@@ -124,7 +127,7 @@ impl Route {
                     Err(_) => return Err("the metadata group did not answer in time".to_owned()),
                 }
             } else if let Some(address) = self.next() {
-                match self.peers.ask(address, &request, left.min(attempt_timeout(&request))).await {
+                match self.peers.ask(address, &request, left.min(attempt_timeout(&request) + allowance)).await {
                     Ok(ControlReply::NotLeader { leader }) => {
                         why = format!("{address} does not lead");
                         let said = leader

@@ -4,7 +4,8 @@
 //! sent, by CLOCK_BOOTTIME (design 4.1), so a suspended machine resumes without one. Must not know: what a lease permits.
 
 use super::admission::Admission;
-use crate::bridge::ToData;
+use crate::bridge::{DataFacts, ToData};
+use crate::control::cluster::compatibility::features_in_use;
 use crate::control::cluster::maps::Maps;
 use crate::control::data_link::{DataLink, OpenedData};
 use crate::control::exit::{Exit, ExitSignal};
@@ -19,7 +20,7 @@ use tokio::sync::{Semaphore, oneshot};
 use weft_clock::{boot_time, until_multiple_of};
 use weft_proto::control::{ControlReply, ControlRequest, NodeHeartbeat, RegisterNode};
 use weft_types::limits::{HEARTBEAT_INTERVAL, NODE_LEASE};
-use weft_types::{ErrorKind, Incarnation, StartId};
+use weft_types::{ErrorKind, FeatureLevel, Incarnation, StartId};
 
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -105,7 +106,7 @@ impl Registration {
             tokio::time::sleep(RETRY_PAUSE).await;
         };
         // Durable first: the next registration has to name it (design 3, 5.4).
-        if let Err(error) = self.local.change_identity(|identity| identity.incarnation = incarnation) {
+        if let Err(error) = super::incarnation::save(self, incarnation, map_version).await {
             self.exit.end(Exit::NeedsAPerson(format!("the incarnation could not be made durable: {error}")));
             return None;
         }
@@ -125,15 +126,17 @@ impl Registration {
     }
 
     async fn heartbeat(&self, incarnation: Incarnation) {
-        let (reachable, free_bytes) = {
-            let facts = self.data.facts();
-            (facts.reachable.clone(), facts.free_bytes.clone())
-        };
+        let DataFacts { reachable, free_bytes, vitals, .. } = self.data.facts();
         let applied = self.data.applied();
         let request = NodeHeartbeat { node: self.local.id, incarnation, applied, reachable, free_bytes };
+        let request = if features_in_use(&self.map_feed.group) >= FeatureLevel::QUARANTINE {
+            ControlRequest::HeartbeatWithVitals(request, vitals)
+        } else {
+            ControlRequest::Heartbeat(request)
+        };
         // Before anything else happens to it: the lease runs from here.
         let sent = boot_time();
-        match self.route.ask_leader(ControlRequest::Heartbeat(request), HEARTBEAT_TIMEOUT, Retry::Always).await {
+        match self.route.ask_leader(request, HEARTBEAT_TIMEOUT, Retry::Always).await {
             Ok(ControlReply::HeartbeatAnswer { map_version }) => {
                 self.data.send(ToData::Lease { until: sent + NODE_LEASE, map_version }).await;
             }

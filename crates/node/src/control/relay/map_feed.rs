@@ -62,5 +62,8 @@ impl MapFeed {
         if let Ok(used) = self.group.read(|view| read::feature_level(view)) {
             self.data.send(ToData::Features(used)).await;
         }
+        if let Ok(suspects) = self.group.read(|view| weft_meta::quarantine::suspects(view)) {
+            self.data.send(ToData::Quarantined(suspects)).await;
+        }
     }
 }

@@ -5,7 +5,7 @@
 use super::node_report::NodeReporter;
 use crate::bridge::ToData;
 use crate::control::access::authorization::{Caller, shown_to};
-use crate::control::cluster::compatibility::has_log_of_protocol_4;
+use crate::control::cluster::compatibility::{features_in_use, has_log_of_protocol_4};
 use crate::control::cluster::maps::Maps;
 use crate::control::data_link::DataLink;
 use crate::control::disks::changes::Disks;
@@ -214,9 +214,21 @@ impl Admin {
                 Ok(AdminReply::Failed(upgrade_first()))
             }
             AdminRequest::Placement { drain } => self.placement(drain).await,
+            AdminRequest::Sickness => Ok(AdminReply::Sickness(Box::new(self.leader.sickness()))),
+            AdminRequest::Readmit { .. } if features_in_use(&self.group) < FeatureLevel::QUARANTINE => {
+                Ok(AdminReply::Failed(upgrade_first()))
+            }
+            AdminRequest::Readmit { node: of } => self.change(who, Command::Readmit { node: of }).await,
+            AdminRequest::PendingRebuilds => Ok(AdminReply::PendingRebuilds(self.leader.pending_rebuilds())),
             AdminRequest::DrainDisks { disks, drain } => self.change(who, Command::DrainDisks { disks, drain }).await,
             AdminRequest::SetMaintenance { node: of, on } => {
                 self.change(who, Command::SetMaintenance { node: of, on }).await
+            }
+            AdminRequest::SetFailureDomain { .. } if features_in_use(&self.group) < FeatureLevel::NODE_DESCRIPTIONS => {
+                Ok(AdminReply::Failed(upgrade_first()))
+            }
+            AdminRequest::SetFailureDomain { node: of, failure_domain } => {
+                self.change(who, Command::SetFailureDomain { node: of, failure_domain }).await
             }
             AdminRequest::SetReplicas { name, replicas } => {
                 self.change(who, Command::SetReplicas { name, replicas }).await

@@ -56,7 +56,14 @@ impl Dispatcher {
         {
             return Some(refusal);
         }
-        let (request, tenant) = request.without_lease();
+        let (request, tenant) = match request {
+            ControlRequest::HeartbeatWithVitals(heartbeat, vitals) => {
+                let (node, incarnation) = (heartbeat.node, heartbeat.incarnation);
+                self.leader.step(LeaderEvent::VitalsReceived { node, incarnation, vitals });
+                (ControlRequest::Heartbeat(heartbeat), None)
+            }
+            request => request.without_lease(),
+        };
         Some(match request {
             ControlRequest::Heartbeat(heartbeat) => {
                 let (of, incarnation, features) = (heartbeat.node, heartbeat.incarnation, caller.features);
@@ -130,7 +137,13 @@ impl Dispatcher {
             ControlRequest::Query { volume, query } => return self.names.query(&caller, tenant, volume, query).await,
             ControlRequest::ReturnNames { session, version } => self.names.returned(session, version),
             // It was taken apart above.
-            ControlRequest::Leased { .. } => return None,
+            ControlRequest::Leased { .. } | ControlRequest::HeartbeatWithVitals(..) => return None,
+            // The port takes one of each apart, and no more.
+            ControlRequest::Relay(_) | ControlRequest::OnBehalf { .. } => return None,
+            ControlRequest::Unreached { session, nodes } => {
+                self.leader.step(LeaderEvent::SessionRelayed { session, nodes });
+                ControlReply::Done
+            }
             ControlRequest::AwaitLock { session, inode, request, wait_ms } => {
                 locks::await_lock(&self.group, &self.leader, session, inode, request, wait_ms).await
             }

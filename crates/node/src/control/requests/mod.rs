@@ -4,4 +4,5 @@ pub(crate) mod admin;
 pub(crate) mod dispatch;
 mod dry_run;
 pub(crate) mod node_report;
+mod relaying;
 pub(crate) mod server;

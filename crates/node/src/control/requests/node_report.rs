@@ -2,6 +2,7 @@
 
 use crate::bridge::ToData;
 use crate::control::cluster::compatibility::features_in_use;
+use crate::control::cluster::peers::Peers;
 use crate::control::data_link::DataLink;
 use crate::control::recovery::check::Checks;
 use crate::control::recovery::metadata_copies::MetadataCopies;
@@ -16,6 +17,7 @@ use weft_types::FeatureLevel;
 pub(crate) struct NodeReporter {
     pub(crate) place: Place,
     pub(crate) group: MetaGroup,
+    pub(crate) peers: Rc<Peers>,
     pub(crate) data: Rc<DataLink>,
     pub(crate) checks: Rc<Checks>,
     pub(crate) copies: Rc<MetadataCopies>,
@@ -39,6 +41,8 @@ impl NodeReporter {
             count("voters", Some(raft.voters.len() as u64)),
             count("rounds", Some(self.group.rounds_taken())),
             count("questions", Some(self.group.questions_asked())),
+            count("slowness_ms", Some(self.group.slowness().as_millis() as u64)),
+            ("system_disk_sync_ms".to_owned(), self.group.sustained_sync().as_millis() as u64),
             ("blocks_hashed".to_owned(), weft_types::checksum::blocks_hashed()),
             // Whoever asks compares it with others.
             ("wall_clock_ms".to_owned(), wall_clock_ms()),
@@ -48,6 +52,8 @@ impl NodeReporter {
         ]);
         report.counters.push(crate::preflight::restart::counter(&self.place).await);
         report.counters.extend(self.checks.counters(&self.copies));
+        let fallen_back = self.peers.second.iter().flat_map(|second| second.fallen_back());
+        report.counters.extend(fallen_back.map(|peer| (format!("control_fallback_to_{peer}"), 1)));
         Some(report)
     }
 }

@@ -96,6 +96,9 @@ impl Handler for Server {
         match request.service {
             Service::Control => control(port, connection, &request, replier),
             Service::Raft => raft(port, connection, request.payload, replier),
+            Service::Probe if connection.identity().as_node().is_some() => {
+                replier.reply(&port.peers.second.as_ref().map(|second| second.address()), ());
+            }
             _ => replier.refuse(&Refusal::NoSuchService),
         }
     }
@@ -117,12 +120,32 @@ fn caller(connection: &Connection) -> Caller {
 
 fn control(port: Rc<Port>, connection: &Connection, request: &Message, replier: Replier) {
     let Ok(request) = request.decode::<ControlRequest>() else { return replier.refuse(&Refusal::Malformed) };
-    let caller = caller(connection);
+    admit(port, caller(connection), request, replier);
+}
+
+fn admit(port: Rc<Port>, caller: Caller, request: ControlRequest, replier: Replier) {
     if let Err(why) = authorization::may_ask(&caller, &request, &port.maps.current()) {
         port.refusals.note(boot_time(), &caller.identity, &why);
         return replier.reply_control(ControlReply::Refused(why));
     }
     port.key_usage.note(&caller);
+    let request = match request {
+        ControlRequest::OnBehalf { .. } => {
+            let Some((host, request)) = super::relaying::unwrap(&caller, request) else {
+                return replier.refuse(&Refusal::Malformed);
+            };
+            return admit(port, host, request, replier);
+        }
+        ControlRequest::Relay(request) if port.group.status().is_leader() => *request,
+        ControlRequest::Relay(request) => {
+            tokio::task::spawn_local(async move {
+                let reply = super::relaying::to_leader(&port.group, &port.peers, caller, *request).await;
+                replier.reply_control(reply.unwrap_or_else(|| port.dispatcher.leader.not_leader()));
+            });
+            return;
+        }
+        request => request,
+    };
     match &request {
         // On every node: there may be no leader until the voters have found one another.
         ControlRequest::RegisterNode(register) => port.peers.announce(register.node, register.control_address),

@@ -39,3 +39,23 @@ impl Drop for HeldSizeQuestions {
         HELD.lock().unwrap().remove(&self.0);
     }
 }
+
+static SAVING: Mutex<BTreeSet<SocketAddr>> = Mutex::new(BTreeSet::new());
+
+/// While this lives, the node does not finish storing a new incarnation.
+pub(crate) struct HeldIncarnation(SocketAddr);
+
+pub(crate) fn hold_incarnation(address: SocketAddr) -> HeldIncarnation {
+    SAVING.lock().unwrap().insert(address);
+    HeldIncarnation(address)
+}
+
+pub(crate) fn holds_incarnation(address: SocketAddr) -> bool {
+    SAVING.lock().unwrap().contains(&address)
+}
+
+impl Drop for HeldIncarnation {
+    fn drop(&mut self) {
+        SAVING.lock().unwrap().remove(&self.0);
+    }
+}

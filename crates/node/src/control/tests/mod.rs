@@ -9,4 +9,6 @@ mod name_caches;
 mod restarts;
 mod rig;
 mod rights;
+mod second_network;
+mod slow_system_disk;
 mod voters;

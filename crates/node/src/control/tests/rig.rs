@@ -159,6 +159,7 @@ fn node_thread(place: &Place, stand_in: StandIn, ended: oneshot::Receiver<Ending
         layout: place.layout.clone(),
         group: GroupConfig::new(place.layout.raft(), identity.cluster, identity.node).unwrap(),
         endpoint: EndpointConfig::new(place.config.control_address()),
+        replication_listen: place.config.replication_listen,
         join_address: place.config.join_address(),
         disk_changes: DiskChanges::new(place.clone(), identity.cluster, identity.node),
         keys_were_open: false,

@@ -261,3 +261,19 @@ fn who_wants_a_lease_on_names_has_no_more_rights() {
     let (request, mutation) = (RequestNumber(1), Mutation::Open { inode, write: true, truncate: false });
     assert_eq!(may(LeasedRequest::Mutate { request, low_water: request, mutation }), [true, false, false]);
 }
+
+#[test]
+fn only_a_node_asks_on_behalf_of_others() {
+    let request = ControlRequest::OnBehalf {
+        identity: "admin".to_owned(),
+        keys: Vec::new(),
+        address: None,
+        features: FeatureLevel::KNOWN,
+        request: Box::new(ControlRequest::Admin(AdminRequest::ListSessions)),
+    };
+    let is_allowed = |caller: &Caller| may_ask(caller, &request, &map()).is_ok();
+    assert!(is_allowed(&node(1)) && !is_allowed(&client("hv", 2)));
+    plant(Some(Mutant::AnybodyOnBehalf));
+    assert!(is_allowed(&client("hv", 2)), "the planted bug has no effect");
+    plant(None);
+}

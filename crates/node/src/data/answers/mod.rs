@@ -114,6 +114,8 @@ pub(crate) struct Answers<R> {
     flushes: Flushes<R>,
     /// Of requests that were answered, until their sessions' queues hear of it.
     pub(crate) finished: Vec<Share>,
+    /// What machines have answered to writes that were given back before, until the end of the turn.
+    pub(crate) late: Vec<(RequestToken, Option<DataError>)>,
 }
 
 impl<R> Default for Answers<R> {
@@ -125,6 +127,7 @@ impl<R> Default for Answers<R> {
             fresh: Vec::new(),
             flushes: Flushes::default(),
             finished: Vec::new(),
+            late: Vec::new(),
         }
     }
 }
@@ -163,6 +166,15 @@ impl<R: Replier> Answers<R> {
         such.map(|(token, _)| *token).collect()
     }
 
+    /// The group and bytes of each new write, in no order.
+    pub(crate) fn new_writes(&self) -> impl Iterator<Item = (RequestToken, PgId, usize)> {
+        self.pending.iter().filter_map(|(token, pending)| Some((*token, pending.written?, pending.bytes)))
+    }
+
+    pub(crate) fn awaits(&self, token: RequestToken) -> bool {
+        self.pending.contains_key(&token)
+    }
+
     /// The turn is over: what it took from its requests is appended here and on its way to the backups.
     pub(crate) fn note_sequenced(&mut self, counters: &mut Counters) {
         if self.fresh.is_empty() {
@@ -185,7 +197,7 @@ impl<R: Replier> Answers<R> {
 
     /// Carries a machine's answer to whoever asked.
     pub(crate) fn reply(&mut self, token: RequestToken, result: Result<Reply, DataError>, counters: &mut Counters) {
-        let Some(pending) = self.pending.remove(&token) else { return };
+        let Some(pending) = self.pending.remove(&token) else { return self.late.push((token, result.err())) };
         let Pending { answer, bytes, kind, received, sequenced, standing, share, span, .. } = pending;
         self.finished.extend(share);
         self.bytes -= bytes;

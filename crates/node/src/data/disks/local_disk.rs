@@ -5,6 +5,7 @@
 //! of what a finished sync covers; a failed sync is never tried again (design 4.6). Must not know: what the records mean.
 
 use super::checkpoint::{BLOCKING_WAIT, Checkpointing};
+use super::latency::Latency;
 use super::opening::OpenedDisk;
 use super::proof::{self, CacheLife, MarkError};
 use super::room;
@@ -12,20 +13,24 @@ use super::writing::Writing;
 use crate::data::group_key::GroupKey;
 use crate::data::host::{Host, Pool};
 use crate::data::jobs::Completion;
+use crate::mutants::{Mutant, planted};
 use std::collections::{BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
-use weft_replication::{Event, SaveTicket, TICK_INTERVAL};
+use weft_replication::{Action, Event, SaveTicket, TICK_INTERVAL};
 use weft_store::scrub::Progress;
-use weft_store::{JournalMark, Store, StoreError, SyncOutcome};
+use weft_store::{CheckpointsFree, JournalMark, Store, StoreError, SyncOutcome};
 use weft_types::limits::JOURNAL_SYNC_INTERVAL;
 use weft_types::limits::{MAX_QUEUED_READS, READ_THREADS};
 use weft_types::{BootTime, DiskId, Entry, FeatureLevel, Incarnation, PgId};
 
 /// How often free space is asked for.
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The data thread keeps off a disk that has owed something for this long, for it might wait as long.
+const STALLED_AFTER: Duration = Duration::from_millis(300);
 
 /// A disk of this node, and what runs on it.
 pub(crate) struct LocalDisk<H: Host> {
@@ -35,6 +40,7 @@ pub(crate) struct LocalDisk<H: Host> {
     pub(crate) checkpointing: Checkpointing<H::Pool>,
     pub(super) readers: H::Pool,
     pub(super) ring_reads: usize,
+    pub(crate) latency: Latency,
     /// As the disk had it when it was opened. The scrub takes it over.
     pub(crate) scrub_progress: Option<Progress>,
     id: DiskId,
@@ -82,6 +88,7 @@ impl<H: Host> LocalDisk<H> {
         let mut disk = Self {
             readers: host.pool("weft-read", READ_THREADS, MAX_QUEUED_READS)?,
             ring_reads: 0,
+            latency: Latency::new(now),
             scrub_progress: Some(Progress::load(&disk)),
             path,
             disk,
@@ -126,9 +133,14 @@ impl<H: Host> LocalDisk<H> {
         if self.failed.is_some() {
             return Ok(());
         }
+        self.latency.tick(now);
         // One tick early, because the next one comes too late.
         let due = now.since(self.sync.began) + TICK_INTERVAL >= JOURNAL_SYNC_INTERVAL;
         self.sync.wanted |= due && !self.sync.dirty.is_empty();
+        if self.is_stalled(now) {
+            return Ok(());
+        }
+        self.probe(now)?;
         if now.since(self.space_asked) >= SPACE_INTERVAL {
             self.space_asked = now;
             self.store.probe()?;
@@ -141,23 +153,102 @@ impl<H: Host> LocalDisk<H> {
         self.checkpointing.start_if_due(self.id, &mut self.store, now)
     }
 
+    /// Gives the disk work that shows whether it answers, where it has none that would.
+    fn probe(&mut self, now: BootTime) -> Result<(), StoreError> {
+        let is_probed = self.latency.is_probed;
+        // No sync reaches the data device of an external journal, and a checkpoint may take long on a healthy one.
+        let reads_device = self.store.has_external_journal() && (is_probed || self.checkpointing.is_running());
+        if !(is_probed || reads_device) || !self.latency.is_probe_due(now) {
+            return Ok(());
+        }
+        if reads_device {
+            let (disk, ended) = (self.disk.clone(), self.latency.device_probe_begins());
+            let read = move || {
+                // Only the time counts. A device that fails is noticed by the store.
+                drop((weft_store::read_from_device(&disk), ended));
+                Completion::ForTask
+            };
+            // A full queue has reads that measure the device.
+            let _ = self.readers.submit(Box::new(read));
+        }
+        if is_probed {
+            self.store.defer_writes(true)?;
+            self.store.want_probing_sync()?;
+            self.sync.wanted = true;
+        }
+        Ok(())
+    }
+
+    /// For how long the disk has owed its oldest sync, write or read.
+    pub(crate) fn stalled_for(&self, now: BootTime) -> Duration {
+        let jobs = self.sync_began().into_iter().chain(self.writing.running_since());
+        jobs.map(|began| now.since(began)).fold(self.latency.reads_stalled_for(now), Duration::max)
+    }
+
+    pub(crate) fn is_stalled(&self, now: BootTime) -> bool {
+        self.stalled_for(now) >= STALLED_AFTER && !planted(Mutant::TouchStalledDisk)
+    }
+
+    /// Whether the data thread can carry out the action without waiting for a stalled device. May wait a moment for the writer.
+    pub(crate) fn can_take(&mut self, action: &Action, now: impl Fn() -> BootTime) -> Result<bool, StoreError> {
+        match action {
+            _ if self.failed.is_some() => Ok(true),
+            Action::Append(entries) => {
+                let now = now();
+                if self.is_stalled(now) && self.store.journal_takes(entries, CheckpointsFree::Nothing) < entries.len() {
+                    return Ok(false);
+                }
+                let is_full = self.store.is_backlog_full(entries.iter().map(|entry| entry.data.len()).sum());
+                Ok(!is_full || self.drain(now)?)
+            }
+            Action::SaveState { .. }
+            | Action::CutTail { .. }
+            | Action::ResetLog { .. }
+            | Action::ReplaceDedupe(_)
+            | Action::RepairBlock { .. } => self.can_write_here(now()),
+            // Beyond the queue of the reader threads, the data thread would read.
+            Action::ReadBlocks { .. } | Action::ReadPresence { .. } | Action::ReadObject { .. } => {
+                Ok(self.latency.reads_under_way() < MAX_QUEUED_READS / 2 || !self.is_stalled(now()))
+            }
+            _ => Ok(true),
+        }
+    }
+
+    /// Whether the data thread may write a record that is never deferred.
+    pub(crate) fn can_write_here(&mut self, now: BootTime) -> Result<bool, StoreError> {
+        Ok(self.failed.is_some() || !self.is_stalled(now) && self.drain(now)?)
+    }
+
+    /// Has the writer empty the backlog. False when it takes too long.
+    pub(crate) fn drain(&mut self, now: BootTime) -> Result<bool, StoreError> {
+        self.writing.drain(self.id, &mut self.store, now)
+    }
+
     /// Takes the outcome of a checkpoint, and begins the next one if that is due.
     pub(crate) fn finish_checkpoint(&mut self, now: BootTime) -> Result<(), StoreError> {
         self.checkpointing.finish(&mut self.store, now)?;
         self.measure_journal();
+        if self.is_stalled(now) {
+            return Ok(());
+        }
         self.checkpointing.start_if_due(self.id, &mut self.store, now)
     }
 
     /// Decides who writes these entries, before they are staged.
     pub(crate) fn choose_writer(&mut self, entries: &[Arc<Entry>], now: BootTime) -> Result<(), StoreError> {
         self.writing.note(&self.store, entries, now);
+        self.latency.work.appended_bytes += entries.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
         if self.is_busy(now) { self.store.defer_writes(true) } else { Ok(()) }
     }
 
     /// The file system may hold pages that a write needs.
     fn is_busy(&self, now: BootTime) -> bool {
         let shares_device = !self.store.has_external_journal();
-        self.sync.running || shares_device && self.checkpointing.is_running() || self.writing.has_stream(now)
+        self.sync.running
+            || shares_device && self.checkpointing.is_running()
+            || self.writing.has_stream(now)
+            || self.latency.is_probed
+            || self.is_stalled(now)
     }
 
     /// The end of a turn.
@@ -265,6 +356,7 @@ impl<H: Host> LocalDisk<H> {
     /// Takes the outcome of the running sync, if it is there.
     pub(crate) fn finish_sync(&mut self, now: BootTime) -> Result<Vec<(GroupKey, Event)>, StoreError> {
         let Ok(outcome) = self.sync.outcomes.try_recv() else { return Ok(Vec::new()) };
+        self.latency.sync_took(now.since(self.sync.began));
         // Its mark alone is not worth waking the writer.
         self.sync.running = false;
         self.store.defer_writes(self.is_busy(now))?;

@@ -7,12 +7,14 @@
 //! | `local_disk` | one disk: its store, and one sync at a time that answers everybody who waits |
 //! | `checkpoint`, `room` | when a journal is checkpointed; its room for what clients write |
 //! | `writing` | when writes are left to the disk's writer thread |
+//! | `latency` | what a disk owes, and how long its syncs take |
 //! | `reading` | reads of a store, from memory or on other threads |
 //!
 //! Guarantees: what may block runs on other threads, but for what [`Disks::checkpoint_now`] and the end of a run say; a disk
 //! that failed is not used again (design 4.6). Must not know: how a machine decides, who told the node to do something.
 
 pub(crate) mod checkpoint;
+pub(crate) mod latency;
 pub(crate) mod left_out;
 pub(crate) mod local_disk;
 pub(crate) mod opening;
@@ -182,9 +184,9 @@ impl<H: Host> Disks<H> {
         self.on_healthy(|disk| disk.write_staged(now))
     }
 
-    /// Writes all backlogs, while everything else waits.
-    pub(crate) fn stop_deferring(&mut self) -> Failures {
-        self.on_healthy(|disk| disk.store.stop_deferring())
+    /// Waits for the writers of all disks that are not stalled.
+    pub(crate) fn drain(&mut self, now: BootTime) -> Failures {
+        self.on_healthy(|disk| disk.drain(now).map(drop))
     }
 
     pub(crate) fn write_done(&mut self, id: DiskId) -> Failures {

@@ -5,6 +5,7 @@
 //! refuses nobody. Must not know: why somebody reads.
 
 use super::Disks;
+use super::latency::ReadAge;
 use crate::data::counters::Counters;
 use crate::data::host::{Host, Job, Pool};
 use crate::data::jobs::{BlockRead, Completion, ReadDone, Reader};
@@ -25,6 +26,7 @@ pub(crate) struct RingRead<D: weft_store::Disk> {
     attempt: u32,
     job: ReadJob<D>,
     began: Instant,
+    age: ReadAge,
     /// How often the ring had been polled before.
     polls: u64,
 }
@@ -37,6 +39,11 @@ impl<H: Host> Disks<H> {
 
     /// What the reader hears, unless it has to be read again.
     pub(crate) fn read_done(&mut self, done: ReadDone, counters: &mut Counters) -> Option<ReadOutcome> {
+        self.disks.get_mut(&done.read.key.disk).into_iter().for_each(|disk| disk.latency.read_ended(done.age));
+        self.take_outcome(done, counters)
+    }
+
+    fn take_outcome(&mut self, done: ReadDone, counters: &mut Counters) -> Option<ReadOutcome> {
         counters.reads_from_disk += 1;
         counters.cold_read.took(done.began.elapsed());
         match done.outcome {
@@ -59,20 +66,21 @@ impl<H: Host> Disks<H> {
             ring.poll(|read, outcome| ended.push((read, outcome)));
             self.ring_polls += 1;
             let mut is_queued_again = false;
-            for (RingRead { read, attempt, job, began, polls }, outcome) in ended {
-                self.disks
-                    .get_mut(&read.key.disk)
-                    .into_iter()
-                    .for_each(|disk| disk.ring_reads = disk.ring_reads.saturating_sub(1));
+            for (RingRead { read, attempt, job, began, age, polls }, outcome) in ended {
+                if let Some(disk) = self.disks.get_mut(&read.key.disk) {
+                    disk.ring_reads = disk.ring_reads.saturating_sub(1);
+                    disk.latency.read_ended(age);
+                }
                 let outcome = match outcome {
                     None => self.read_elsewhere(read.clone(), attempt, job, counters),
                     Some(done @ weft_store::ReadOutcome::Done { .. }) if polls + 1 == self.ring_polls => {
                         counters.reads_from_memory += 1;
                         Some(told(&read, Ok(done), counters))
                     }
-                    Some(outcome) => {
-                        self.read_done(ReadDone { read: read.clone(), attempt, outcome: Ok(outcome), began }, counters)
-                    }
+                    Some(outcome) => self.take_outcome(
+                        ReadDone { read: read.clone(), attempt, outcome: Ok(outcome), began, age },
+                        counters,
+                    ),
                 };
                 is_queued_again |= outcome.is_none();
                 heard.extend(outcome.map(|outcome| (read, outcome)));
@@ -108,7 +116,9 @@ impl<H: Host> Disks<H> {
                 && let Some(place) = ring.place_for(&planned)
             {
                 disk.ring_reads += 1;
-                place.push(planned, RingRead { read, attempt, job, began: Instant::now(), polls: self.ring_polls });
+                let age = disk.latency.read_begins();
+                place
+                    .push(planned, RingRead { read, attempt, job, began: Instant::now(), age, polls: self.ring_polls });
                 return None;
             }
             match planned.read_cached() {
@@ -131,10 +141,11 @@ impl<H: Host> Disks<H> {
         counters: &mut Counters,
     ) -> Option<ReadOutcome> {
         let (disk, began) = (read.key.disk, Instant::now());
+        let age = self.disks.get_mut(&disk).map(|disk| disk.latency.read_begins()).unwrap_or_default();
         let work = Box::new(move || {
             let outcome =
                 if matches!(read.reader, Reader::Verification(_)) { job.run_from_device() } else { job.run() };
-            Completion::Read(ReadDone { read, attempt, outcome, began })
+            Completion::Read(ReadDone { read, attempt, outcome, began, age })
         });
         match self.run_on_a_reader(disk, work) {
             Some(Completion::Read(done)) => self.read_done(done, counters),

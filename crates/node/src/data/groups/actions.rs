@@ -23,14 +23,18 @@ use weft_types::{DataError, Entry, EventKind};
 
 impl<H: Host> Machines<'_, H> {
     pub(crate) fn carry_out(&mut self, key: GroupKey, actions: &mut Vec<Action>) {
-        for action in actions.drain(..) {
-            if let Err(error) = self.carry_out_one(key, action) {
+        let mut rest = actions.drain(..);
+        while let Some(action) = rest.next() {
+            let outcome = match self.can_take(key, &action) {
+                Ok(true) => self.carry_out_one(key, action),
+                Ok(false) => return self.suspend(key, std::iter::once(action).chain(rest).collect()),
+                Err(error) => Err(error),
+            };
+            if let Err(error) = outcome {
                 // The rest of the list is dropped with the drain.
-                self.give_up(key, &error);
-                break;
+                return self.give_up(key, &error);
             }
         }
-        actions.clear();
     }
 
     fn carry_out_one(&mut self, key: GroupKey, action: Action) -> Result<(), StoreError> {
@@ -69,7 +73,7 @@ impl<H: Host> Machines<'_, H> {
     }
 
     /// The right to answer may have ended while an answer waited (design 4.3, 5.6). The client asks again then.
-    fn may_still_answer(&self, key: GroupKey) -> Result<(), DataError> {
+    pub(super) fn may_still_answer(&self, key: GroupKey) -> Result<(), DataError> {
         if planted(Mutant::WithheldKeepsRight) {
             return Ok(());
         }

@@ -6,6 +6,7 @@
 //! | `extents` | which blocks are present, and how far an object reaches |
 //! | `peer_messages` | what other nodes say to machines, and whether they are there |
 //! | `placement` | machines that a newer map brings and takes |
+//! | `suspension` | replicas that wait for a stalled disk |
 //! | `view` | the store as a machine sees it |
 //! | `withheld` | what machines have said of entries that are not written yet |
 //!
@@ -17,6 +18,7 @@ mod extents;
 mod journal_pressure;
 pub(crate) mod peer_messages;
 pub(crate) mod placement;
+mod suspension;
 pub(crate) mod view;
 mod withheld;
 mod within_box;
@@ -55,6 +57,9 @@ pub(crate) struct Groups {
     pub(crate) news: News,
     pub(crate) within_box: WithinBox,
     withheld: Withheld,
+    suspended: suspension::Suspensions,
+    /// A stalled disk has yet to get the replicas of the applied map, or to lose those of deleted volumes.
+    pub(crate) owes_map: BTreeSet<DiskId>,
     /// The highest of all machines that have ended.
     last_ticket: u64,
     /// Kept to spare an allocation per step.
@@ -85,6 +90,7 @@ impl<H: Host> Machines<'_, H> {
         if let Event::PeerDown(member) = event {
             self.groups.withheld.forget_messages(key, member);
         }
+        let Some(event) = self.unless_suspended(key, event) else { return };
         let clock = self.clock();
         let (Some(group), Some(disk)) = (self.groups.groups.get_mut(&key), self.disks.get(key.disk)) else { return };
         let mut actions = std::mem::take(&mut self.groups.actions);
@@ -116,6 +122,9 @@ impl<H: Host> Machines<'_, H> {
     }
 
     fn end_batch(&mut self, key: GroupKey) {
+        if self.groups.suspended.contains_key(&key) {
+            return;
+        }
         let clock = self.clock();
         let (Some(group), Some(disk)) = (self.groups.groups.get_mut(&key), self.disks.get(key.disk)) else { return };
         let mut actions = std::mem::take(&mut self.groups.actions);
@@ -145,7 +154,7 @@ impl<H: Host> Machines<'_, H> {
     pub(crate) fn write_staged(&mut self) {
         let mut failures = self.disks.write_staged(self.host.now());
         if self.groups.withheld.is_full() {
-            failures.extend(self.disks.stop_deferring());
+            failures.extend(self.disks.drain(self.host.now()));
         }
         self.groups.withheld.end_turn();
         self.give_up_disks(failures);

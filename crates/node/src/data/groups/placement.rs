@@ -18,6 +18,7 @@ use weft_types::{DiskId, NodeId, PgId, VolumeId};
 /// Why a group cannot be had here.
 enum OpenGroupError {
     DiskFailed,
+    DiskStalled,
     Store(StoreError),
 }
 
@@ -51,12 +52,26 @@ impl<H: Host> Machines<'_, H> {
         self.forget_sessions();
     }
 
+    /// Every `TICK_INTERVAL`: takes the applied map in again once a disk that missed it has stopped stalling.
+    pub(crate) fn take_in_missed(&mut self) {
+        let (map, now) = (self.map, self.host.now());
+        let is_back = |id: &DiskId| self.disks.get(*id).is_none_or(|disk| !disk.is_stalled(now));
+        if let Some(map) = map.map.as_ref().filter(|_| self.groups.owes_map.iter().any(is_back)) {
+            self.groups.owes_map.clear();
+            self.take_in(map);
+        }
+    }
+
     fn take_in_group(&mut self, key: GroupKey, volume: &VolumeRecord, map: GroupMap) {
         match self.groups.groups.get_mut(&key) {
             Some(group) => group.others = others(&map, key.disk),
             None => match self.open_group(key, volume, &map) {
                 Ok(()) => tracing::info!(pg = %key.pg, disk = %key.disk, "group placed here"),
                 Err(OpenGroupError::DiskFailed) => return,
+                Err(OpenGroupError::DiskStalled) => {
+                    self.groups.owes_map.insert(key.disk);
+                    return;
+                }
                 Err(OpenGroupError::Store(error)) => {
                     self.fail_disk(key.disk, &format!("cannot open group {}: {error}", key.pg));
                     return;
@@ -72,6 +87,9 @@ impl<H: Host> Machines<'_, H> {
         let disk = self.disks.get_mut(key.disk).ok_or(OpenGroupError::DiskFailed)?;
         if disk.failure().is_some() {
             return Err(OpenGroupError::DiskFailed);
+        }
+        if !disk.can_write_here(self.host.now())? {
+            return Err(OpenGroupError::DiskStalled);
         }
         disk.store.register_volume(volume.id, volume.chunk_size)?;
         disk.store.create_pg(key.pg)?;
@@ -111,6 +129,10 @@ impl<H: Host> Machines<'_, H> {
         let mut failed: Vec<(DiskId, String)> = Vec::new();
         for (id, disk) in self.disks.healthy_mut() {
             let gone: Vec<PgId> = disk.store.pgs().filter(|pg| !volumes.contains_key(&pg.volume)).collect();
+            if !gone.is_empty() && matches!(disk.can_write_here(self.host.now()), Ok(false)) {
+                self.groups.owes_map.insert(id);
+                continue;
+            }
             for pg in gone {
                 match disk.store.remove_pg(pg) {
                     Ok(_) => {

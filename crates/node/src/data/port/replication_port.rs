@@ -12,22 +12,29 @@ use std::rc::Rc;
 use tokio::task::AbortHandle;
 use weft_proto::hello::Hello;
 use weft_transport::{CloseReason, Connection, Credentials, Endpoint, EndpointConfig, Handler, Message, Replier};
+use weft_types::NodeId;
 
 pub(crate) struct ReplicationPort {
     config: EndpointConfig,
     credentials: RefCell<Credentials>,
     bound: RefCell<Option<(Endpoint, AbortHandle)>>,
     has_complained: Cell<bool>,
+    stored_peers: Vec<(NodeId, IpAddr)>,
 }
 
 impl ReplicationPort {
-    pub(crate) fn new(config: EndpointConfig, credentials: Credentials) -> Self {
+    pub(crate) fn new(config: EndpointConfig, credentials: Credentials, stored_peers: Vec<(NodeId, IpAddr)>) -> Self {
         Self {
             config,
             credentials: RefCell::new(credentials),
             bound: RefCell::default(),
             has_complained: Cell::new(false),
+            stored_peers,
         }
+    }
+
+    pub(crate) fn stored_address(&self, peer: NodeId) -> Option<IpAddr> {
+        self.stored_peers.iter().find(|(node, _)| *node == peer).map(|(_, ip)| *ip)
     }
 
     pub(crate) fn endpoint(&self) -> Option<Endpoint> {

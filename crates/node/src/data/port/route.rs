@@ -5,7 +5,7 @@
 use super::network_choice::{Network, NetworkChoice};
 use bytes::Bytes;
 use std::cell::{Cell, RefCell};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
 use weft_clock::boot_time;
@@ -48,8 +48,10 @@ pub(crate) struct Route {
 pub(crate) type Dial<'d> = &'d dyn Fn(Network, SocketAddr, &Rc<Findings>) -> Option<PeerHandle>;
 
 impl Route {
-    pub(crate) fn new(address: SocketAddr, dial: Dial<'_>) -> Option<Self> {
-        let findings = Rc::default();
+    /// `stored` is the peer's address on the replication network until the peer answers a probe.
+    pub(crate) fn new(address: SocketAddr, stored: Option<IpAddr>, dial: Dial<'_>) -> Option<Self> {
+        let findings = Rc::new(Findings::default());
+        findings.address.set(stored.map(|ip| SocketAddr::new(ip, address.port())));
         Some(Self { address, client: dial(Network::Client, address, &findings)?, replication: None, findings })
     }
 

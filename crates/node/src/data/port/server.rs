@@ -229,7 +229,8 @@ impl Server {
         let mut dialers = self.dialers.borrow_mut();
         dialers.counts.insert(own.0, count);
         dialers.follow(own, &map, |peer, address| {
-            Route::new(address, &|network, address, findings| self.dial(peer, network, address, findings))
+            let stored = self.second.as_ref().and_then(|second| second.stored_address(peer));
+            Route::new(address, stored, &|network, address, findings| self.dial(peer, network, address, findings))
         });
         dialers.hurry();
     }

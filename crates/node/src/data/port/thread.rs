@@ -46,6 +46,8 @@ pub struct DataConfig {
     pub endpoint: EndpointConfig,
     /// A second address for the same port, which only nodes use.
     pub replication_listen: Option<std::net::IpAddr>,
+    /// Where the other nodes were on that network when this one last ran.
+    pub replication_peers: Vec<(weft_types::NodeId, std::net::IpAddr)>,
     pub credentials: Credentials,
     pub disks: OpenedDisks,
 }
@@ -142,6 +144,7 @@ fn run(
             ReplicationPort::new(
                 EndpointConfig { bind: (ip, address.port()).into(), ..config.endpoint },
                 config.credentials,
+                config.replication_peers,
             )
         });
         let server = Server::start(node, endpoint.clone(), second);

@@ -4,6 +4,7 @@
 //! Must not know: who asks.
 
 pub(crate) mod digest;
+pub(crate) mod disk_counters;
 pub(crate) mod facts;
 pub(crate) mod holdings;
 
@@ -37,6 +38,7 @@ pub(crate) fn report<H: Host>(machines: &Machines<'_, H>) -> NodeReport {
     counters.push(("data_threads".to_owned(), 1));
     counters
         .push(("data_threads_unlinked_most".to_owned(), machines.peers.unlinked_shards(machines.settings.node) as u64));
+    counters.extend(disk_counters::list(machines));
     let replicas = machines.groups.groups.iter();
     NodeReport {
         node: machines.settings.node,

@@ -1,12 +1,14 @@
 //! Requests that came to another shard of this node than the one that leads their group (decision 0058).
 //!
-//! Mounts of earlier releases send everything to the first shard, and so do those that cannot reach the other ports. Guarantees: the client
+//! Mounts of earlier releases send everything to the first shard, and so do those that cannot reach the other ports. A client that cannot reach
+//! a node at all has another one relay its requests in the same way (design 13.4). Guarantees: the client
 //! hears the answer of the leading shard, or that there is none; what is under way is bounded. Must not know: what a request means.
 
 use super::request::{REPAIR_SESSION, Request, Speaker};
 use crate::data::answers::Answer;
 use crate::data::groups::Machines;
 use crate::data::host::{CallAnswer, Host, Together};
+use crate::data::tasks::Place;
 use crate::mutants::{Mutant, planted};
 use bytes::Bytes;
 use std::cell::Cell;
@@ -17,7 +19,7 @@ use tokio::sync::oneshot;
 use weft_proto::data::{DataReply, DataRequest, FlushRequest};
 use weft_types::error::NotServing;
 use weft_types::limits::MAX_HELD_REQUESTS;
-use weft_types::{DataError, DiskId, PgId, ShardIndex};
+use weft_types::{DataError, PgId, ShardIndex};
 
 /// As long as a client waits for its slowest requests.
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -29,15 +31,19 @@ pub(super) struct Forwarding {
     under_way: Rc<Cell<(usize, usize)>>,
 }
 
-/// The disk of another shard of this node that leads the group.
-fn led_by_sibling<H: Host>(machines: &Machines<'_, H>, pg: PgId) -> Option<DiskId> {
-    machines.map.led_by_siblings.get(&pg).copied()
+/// The primary of the group, if that is on another shard of this node or, for a relayed request, anywhere but here.
+fn led_elsewhere<H: Host>(machines: &Machines<'_, H>, pg: PgId, is_relayed: bool) -> Option<Place> {
+    let sibling = machines.map.led_by_siblings.get(&pg).map(|disk| (*disk, machines.settings.node));
+    sibling.or_else(|| {
+        let primary = is_relayed.then(|| machines.map.record(pg)?.primary_member())??;
+        (primary.node != machines.settings.node).then_some((primary.disk, primary.node))
+    })
 }
 
 /// The control thread of a node knows only the first shard. No other forwards for a node, so no request goes round in a circle.
 pub(super) fn is_for_sibling<H: Host>(machines: &Machines<'_, H>, request: &Request<H::Replier>) -> bool {
-    let is_elsewhere = |pg: &PgId| led_by_sibling(machines, *pg).is_some();
-    machines.settings.shards > 1
+    let is_elsewhere = |pg: &PgId| led_elsewhere(machines, *pg, request.is_relayed).is_some();
+    (machines.settings.shards > 1 || request.is_relayed)
         && (request.from != Speaker::Node || machines.settings.shard == ShardIndex::FIRST)
         && match &request.body {
             DataRequest::Flush(flush) => flush.pgs.iter().any(is_elsewhere),
@@ -60,11 +66,14 @@ impl Forwarding {
     /// For a request that [`is_for_sibling`], and whose client speaks for its session.
     pub(super) fn start<H: Host>(&self, machines: &mut Machines<'_, H>, request: Request<H::Replier>) {
         machines.counters.requests_forwarded += 1;
-        let Request { body, payload, answer, received, .. } = request;
+        let Request { body, payload, answer, received, is_relayed, .. } = request;
         let bytes = payload.len();
         if let DataRequest::Flush(flush) = body {
-            let mut parts: BTreeMap<Option<DiskId>, Vec<PgId>> = BTreeMap::new();
-            flush.pgs.iter().for_each(|pg| parts.entry(led_by_sibling(machines, *pg)).or_default().push(*pg));
+            let mut parts: BTreeMap<Option<Place>, Vec<PgId>> = BTreeMap::new();
+            flush
+                .pgs
+                .iter()
+                .for_each(|pg| parts.entry(led_elsewhere(machines, *pg, is_relayed)).or_default().push(*pg));
             let (own, flushed_here) = oneshot::channel();
             let here = FlushRequest { pgs: parts.remove(&None).unwrap_or_default(), ..flush };
             super::start_flush(machines, here, Answer::Local(own), received);
@@ -75,7 +84,11 @@ impl Forwarding {
             }
             let ask =
                 |(disk, pgs)| call(machines, disk, &DataRequest::Flush(FlushRequest { pgs, ..flush }), Bytes::new());
+            let count = parts.len();
             let elsewhere: Vec<_> = parts.into_iter().filter_map(ask).collect();
+            if is_relayed && elsewhere.len() < count {
+                return drop(answer);
+            }
             return self.spawn(machines, bytes, async move {
                 let mut answers = Together::default();
                 answers.add(async { flushed_here.await.ok() });
@@ -90,8 +103,11 @@ impl Forwarding {
                 answer.send(Ok(DataReply::Flushed(flush.pgs.iter().map(result).collect())));
             });
         }
-        let disk = body.pg().and_then(|pg| led_by_sibling(machines, pg));
-        let Some(call) = call(machines, disk, &body, payload) else { return answer.send(Err(UNANSWERED)) };
+        let disk = body.pg().and_then(|pg| led_elsewhere(machines, pg, is_relayed));
+        let Some(call) = call(machines, disk, &body, payload) else {
+            // A client that gets no answer tries another relay.
+            return if is_relayed { drop(answer) } else { answer.send(Err(UNANSWERED)) };
+        };
         self.spawn(machines, bytes, async move {
             // Otherwise the answer is dropped. A refusal would say that nothing was done, which is not known.
             if let Some((result, bytes)) = call.await {
@@ -113,11 +129,11 @@ impl Forwarding {
 /// `None` without a link.
 fn call<H: Host>(
     machines: &Machines<'_, H>,
-    disk: Option<DiskId>,
+    place: Option<Place>,
     request: &DataRequest,
     payload: Bytes,
 ) -> Option<impl Future<Output = CallAnswer> + use<H>> {
-    let (host, link, request) =
-        (machines.host.clone(), machines.peers.link(machines.settings.node, disk?)?.clone(), request.clone());
+    let (disk, node) = place?;
+    let (host, link, request) = (machines.host.clone(), machines.peers.link(node, disk)?.clone(), request.clone());
     Some(async move { host.call(&link, &request, payload, DEADLINE).await })
 }

@@ -6,7 +6,11 @@
 //! | `waiting` | those that wait for a newer map, or because a journal fills up |
 //! | `fairness` | those of greedy sessions that wait because another guest is delayed |
 //! | `stopped_groups` | groups whose writes are refused, because they could only wait |
-//! | `forwarding` | those that another shard of this node has to answer |
+//! | `stalled_groups` | groups whose writes are given back, because they make no progress |
+//! | `full_journals` | disks whose writes are refused, because their journal stays full |
+//! | `budget_queue` | writes that wait for the write budget |
+//! | `write_budget` | who gets the write budget, and who gives it back |
+//! | `forwarding` | those that another shard of this node has to answer, or another node for a client that cannot reach it |
 //! | `copies` | copies that were taken on and wait for their source |
 //! | `repair_reads` | what another node reads to repair a block of its own |
 //!
@@ -14,13 +18,17 @@
 //! then happen in one step of the machine (design 4.2, 4.4); every request is answered once, or its connection has ended.
 //! Must not know: how a machine decides, frames and sockets.
 
+mod budget_queue;
 pub(crate) mod copies;
 mod fairness;
 mod forwarding;
+mod full_journals;
 pub(crate) mod repair_reads;
 pub(crate) mod request;
+pub(crate) mod stalled_groups;
 mod stopped_groups;
 pub(crate) mod waiting;
+mod write_budget;
 
 use super::answers::flush::FlushPart;
 use super::answers::{Answer, Kind, Pending, Share};
@@ -30,10 +38,13 @@ use super::groups::Machines;
 use super::host::Host;
 use super::rights::run::Stage;
 use crate::mutants::{Mutant, planted};
+use budget_queue::BudgetQueue;
 use copies::Copies;
 use fairness::Fairness;
 use forwarding::{Forwarding, is_for_sibling};
+use full_journals::FullJournals;
 use request::{REPAIR_SESSION, Request, Speaker};
+use stalled_groups::StalledGroups;
 use std::time::{Duration, Instant};
 use stopped_groups::StoppedGroups;
 use waiting::{Full, Waiting, delay_under_pressure, must_wait};
@@ -47,6 +58,7 @@ use weft_types::map::{ClusterMap, NodeState};
 use weft_types::{BootTime, DataError, Lineage, SessionId};
 
 const BELOW_MINIMUM: DataError = DataError::NotServing { reason: NotServing::BelowMinimum };
+const OVERLOADED: DataError = DataError::NotServing { reason: NotServing::Overloaded };
 
 pub(crate) struct Requests<H: Host> {
     waiting: Waiting<Request<H::Replier>>,
@@ -54,6 +66,9 @@ pub(crate) struct Requests<H: Host> {
     fairness: Fairness<Request<H::Replier>>,
     forwarding: Forwarding,
     stopped: StoppedGroups,
+    stalled: StalledGroups,
+    full_journals: FullJournals,
+    budget_queue: BudgetQueue<H::Replier>,
     /// For the scrub, which takes them at the end of the turn.
     pub(crate) for_scrub: Vec<(ScrubRequest, Answer<H::Replier>)>,
     /// How much data of writes may be worked on at a time.
@@ -69,6 +84,9 @@ impl<H: Host> Requests<H> {
             fairness: Fairness::default(),
             forwarding: Forwarding::default(),
             stopped: StoppedGroups::default(),
+            stalled: StalledGroups::default(),
+            full_journals: FullJournals::default(),
+            budget_queue: BudgetQueue::new(held_bytes / 2),
             for_scrub: Vec::new(),
             limit_bytes,
         }
@@ -79,12 +97,13 @@ impl<H: Host> Requests<H> {
         self.fairness.ask_for(session, window, now);
     }
 
-    /// Starts what waited for its session's window; whether there was any.
+    /// Starts what waited for the write budget or for its session's window; whether there was any.
     pub(crate) fn release_in_turn(&mut self, machines: &mut Machines<'_, H>) -> bool {
+        let mut any = self.release_for_budget(machines);
         if machines.answers.finished.is_empty() && !self.fairness.is_active() {
-            return false;
+            return any;
         }
-        let (now, mut any) = (machines.host.now(), false);
+        let now = machines.host.now();
         machines.answers.finished.drain(..).for_each(|share| self.fairness.finished(share, now));
         while let Some((share, request)) = self.fairness.next(now) {
             self.give_to_machine(machines, request, Some(share));
@@ -115,6 +134,9 @@ impl<H: Host> Requests<H> {
         if request.new_write_to().is_some_and(|pg| self.stopped.refuses(pg, || machines.host.now())) {
             return refuse(machines, request, BELOW_MINIMUM);
         }
+        if self.is_for_stalled_group(&request) {
+            return refuse(machines, request, OVERLOADED);
+        }
         let written = request.body.pg().filter(|_| request.kind() == Kind::Write);
         let paced = match written.map(|pg| machines.book_write(pg, bytes)) {
             Some(Slot::At(at)) => Some(at.since(machines.host.now())),
@@ -124,6 +146,9 @@ impl<H: Host> Requests<H> {
             Some(Slot::Now) | None => None,
         };
         if let Some(delay) = paced.max(slowing(machines, &request)) {
+            if self.is_for_full_journal(machines, &request) {
+                return refuse(machines, request, OVERLOADED);
+            }
             machines.counters.requests_slowed += 1;
             let now = machines.host.now();
             request.slowed = Some(now);
@@ -169,6 +194,7 @@ impl<H: Host> Requests<H> {
                 machines.answers.reply(token, Err(BELOW_MINIMUM), machines.counters);
             }
         }
+        self.reclaim_budget(machines);
         for request in self.waiting.expired(machines.host.now()) {
             refuse(machines, request, DataError::NotServing { reason: NotServing::Overloaded });
         }
@@ -176,7 +202,8 @@ impl<H: Host> Requests<H> {
 
     /// Refuses whatever waits, because the node stops.
     pub(crate) fn refuse_all(&mut self, machines: &mut Machines<'_, H>) {
-        for request in self.waiting.all().into_iter().chain(self.fairness.all(machines.host.now())) {
+        let queued = std::iter::from_fn(|| self.budget_queue.pop());
+        for request in self.waiting.all().into_iter().chain(self.fairness.all(machines.host.now())).chain(queued) {
             refuse(machines, request, DataError::NotServing { reason: NotServing::Stopping });
         }
         self.copies.refuse_queued(machines.counters);
@@ -192,10 +219,17 @@ impl<H: Host> Requests<H> {
         let part = journal.map_or(usize::MAX, |bytes| room::under_way_bytes(bytes) as usize / nodes / shards);
         let part = if planted(Mutant::NoJournalBound) { usize::MAX } else { part };
         self.limit_bytes = machines.settings.memory.client_bytes.min(part);
+        self.stalled.bounds = stalled_groups::Bounds {
+            large_bytes: self.room_for_large_requests(),
+            // Well below the share of a journal from which writers are slowed down.
+            given_back_bytes: journal.map_or(0, |bytes| bytes as usize / 3 / shards),
+            probe_bytes: machines.settings.memory.held_bytes / 2,
+        };
     }
 
     /// At every new map.
     pub(crate) fn find_stopped_groups(&mut self, machines: &Machines<'_, H>, map: &ClusterMap) {
+        self.stalled.keep_only(|pg| machines.map.leading.contains_key(&pg));
         if !planted(Mutant::StoppedGroupKeepsRoom) {
             self.stopped.take_in(map, machines.map, machines.host.now());
         }
@@ -212,17 +246,20 @@ impl<H: Host> Requests<H> {
         let (session, _) = request.body.asked_by();
         let is_for_sibling = is_for_sibling(machines, &request);
         let is_unchecked = is_for_sibling && planted(Mutant::ForwardForAnySession);
+        // The primary takes this node's word, and may know a session that is not known here yet.
+        let is_unknown = request.is_relayed && session != REPAIR_SESSION && !machines.map.owners.contains_key(&session);
+        if is_unknown && !planted(Mutant::RelayUnknownSession) {
+            return refuse(machines, request, DataError::NotPrimary { known: machines.map.version() });
+        }
         if !speaks_for(machines, request.from, session) && !is_unchecked {
             machines.counters.requests_of_other_sessions += 1;
             return refuse(machines, request, DataError::Malformed);
         }
-        let (queued, queued_bytes) = self.fairness.waiting();
-        let (bytes, under_way) =
-            (request.payload.len(), machines.answers.bytes() + queued_bytes + self.forwarding.bytes());
-        // One write always has room.
-        if (bytes > 0 && under_way > 0 && under_way + bytes > self.limit_bytes)
-            || (is_for_sibling && self.forwarding.is_full())
-        {
+        let ((queued, _), bytes) = (self.fairness.waiting(), request.payload.len());
+        if bytes > 0 && !self.gets_budget(machines, &request) {
+            return self.wait_for_budget(machines, request);
+        }
+        if is_for_sibling && self.forwarding.is_full() {
             machines.counters.requests_without_room += 1;
             return refuse(machines, request, DataError::NotServing { reason: NotServing::Overloaded });
         }
@@ -239,6 +276,10 @@ impl<H: Host> Requests<H> {
     }
 
     fn give_to_machine(&mut self, machines: &mut Machines<'_, H>, request: Request<H::Replier>, share: Option<Share>) {
+        // The group may have stalled while the request waited.
+        if self.is_for_stalled_group(&request) {
+            return refuse(machines, request, OVERLOADED);
+        }
         let (kind, bytes) = (request.kind(), request.payload.len());
         let (session, operation) = request.body.asked_by();
         let (what, written) = (request.body.name(), request.new_write_to());
@@ -251,7 +292,10 @@ impl<H: Host> Requests<H> {
             // It was expanded when it arrived.
             DataRequest::CompressedWrite { .. } => return answer.send(Err(DataError::Malformed)),
             DataRequest::Scrub(request) => return self.for_scrub.push((request, answer)),
-            DataRequest::Layered { .. } | DataRequest::Shards | DataRequest::Feedback { .. } => {
+            DataRequest::Layered { .. }
+            | DataRequest::Relay(_)
+            | DataRequest::Shards
+            | DataRequest::Feedback { .. } => {
                 return answer.send(Err(DataError::Malformed));
             }
             DataRequest::Survey(request) => (request.pg, ClientRequest::Survey(request)),
@@ -293,6 +337,10 @@ impl<H: Host> Requests<H> {
         let pending = Pending::new(answer, kind, received).bringing(bytes, span).counted_as(share).writing_to(written);
         let token = machines.answers.expect(pending, machines.counters);
         machines.request(pg, token, request.on(lineage));
+        if written.is_some() && self.stalled.contains(pg) && machines.answers.awaits(token) {
+            self.stalled.probe_with((token, pg, bytes), machines.host.now());
+            machines.answers.reply(token, Err(OVERLOADED), machines.counters);
+        }
     }
 }
 

@@ -26,16 +26,24 @@ pub(crate) struct Request<R> {
     pub(crate) payload: Bytes,
     pub(crate) answer: Answer<R>,
     pub(super) from: Speaker,
+    /// The client cannot reach the primary, and wants it passed on.
+    pub(super) is_relayed: bool,
     /// For the measure of time.
     pub(crate) received: Instant,
     /// Since when it is held back because a journal fills up.
     pub(super) slowed: Option<BootTime>,
+    /// It has had its place in the queue for the write budget.
+    pub(super) has_queued: bool,
 }
 
 impl<R> Request<R> {
     pub(crate) fn new(body: DataRequest, payload: Bytes, answer: Answer<R>, from: Speaker) -> Self {
+        let (body, is_relayed) = match body {
+            DataRequest::Relay(request) => (*request, true),
+            body => (body, false),
+        };
         let (body, payload) = expanded(body, payload);
-        Self { body, payload, answer, from, received: Instant::now(), slowed: None }
+        Self { body, payload, answer, from, is_relayed, received: Instant::now(), slowed: None, has_queued: false }
     }
 
     pub(super) fn kind(&self) -> Kind {
@@ -69,7 +77,11 @@ impl<R> Request<R> {
     /// Only nodes act without a client behind them, and a write brings what it writes.
     pub(crate) fn is_proper(&self) -> bool {
         let from_node = self.from == Speaker::Node;
-        if !has_proper_lineage(&self.body) {
+        let under_lineage = if let DataRequest::Layered { request, .. } = &self.body { request } else { &self.body };
+        if !has_proper_lineage(&self.body)
+            || matches!(under_lineage, DataRequest::Relay(_))
+            || (self.is_relayed && from_node)
+        {
             return false;
         }
         match self.body.bare() {

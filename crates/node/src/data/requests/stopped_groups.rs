@@ -31,6 +31,10 @@ impl StoppedGroups {
         self.since.is_empty()
     }
 
+    pub(super) fn contains(&self, pg: PgId) -> bool {
+        self.since.contains_key(&pg)
+    }
+
     pub(super) fn refuses(&self, pg: PgId, now: impl FnOnce() -> BootTime) -> bool {
         self.since.get(&pg).is_some_and(|since| now().since(*since) >= PATIENCE)
     }

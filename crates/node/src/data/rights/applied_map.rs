@@ -96,6 +96,7 @@ fn facts(map: &ClusterMap) -> ClusterFacts {
         live_sessions: map.live_sessions.iter().map(|live| live.id).collect(),
         live_nodes: map.nodes.iter().filter(|n| n.state == NodeState::Live).map(|n| n.id).collect(),
         gone_disks: map.disks.iter().filter(|disk| disk.state != DiskState::Active).map(|disk| disk.id).collect(),
+        capacities_bytes: map.disks.iter().map(|disk| (disk.id, disk.capacity_bytes)).collect(),
         forced: map.forced.iter().copied().collect(),
         recoveries: map.recoveries.iter().map(|recovery| (recovery.pg, *recovery)).collect(),
         sessions_of,

@@ -62,6 +62,7 @@ pub(super) struct Cluster {
     pub(super) authority: Rc<Authority>,
     directory: Rc<tempfile::TempDir>,
     pub(super) scrub_bytes_per_second: Rc<Cell<u64>>,
+    pub(super) resync_bytes_per_second: Rc<Cell<u64>>,
     memory: MemoryPlan,
 }
 
@@ -92,7 +93,8 @@ impl Cluster {
         });
         let directory = Rc::new(tempfile::tempdir().unwrap());
         let scrub_bytes_per_second = Rc::new(Cell::new(0));
-        let cluster = Self { inner, authority, directory, scrub_bytes_per_second, memory };
+        let resync_bytes_per_second = Rc::new(Cell::new(256 << 20));
+        let cluster = Self { inner, authority, directory, scrub_bytes_per_second, resync_bytes_per_second, memory };
         let first = cluster.new_node("n1");
         cluster.command(Command::Bootstrap {
             cluster: CLUSTER,
@@ -159,7 +161,7 @@ impl Cluster {
         let status = Arc::new(DataStatus::default());
         let config = DataConfig {
             settings: crate::data::NodeSettings {
-                resync_bytes_per_second: 256 << 20,
+                resync_bytes_per_second: self.resync_bytes_per_second.get(),
                 scrub_bytes_per_second: Some(self.scrub_bytes_per_second.get()),
                 beside_guests_bytes_per_second: Some(u64::MAX),
                 memory: self.memory,
@@ -167,6 +169,7 @@ impl Cluster {
             },
             endpoint: EndpointConfig::new(([127, 0, 0, 1], 0).into()),
             replication_listen: None,
+            replication_peers: Vec::new(),
             credentials,
             disks,
         };

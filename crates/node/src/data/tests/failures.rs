@@ -185,7 +185,7 @@ fn damage(root: &Path, needle: &[u8]) -> usize {
 }
 
 /// Writes until the first chunk has gone from the journal to its file on every node.
-async fn fill_until_checkpointed(cluster: &Cluster, client: &Client) {
+pub(super) async fn fill_until_checkpointed(cluster: &Cluster, client: &Client) {
     for round in 0..100u64 {
         client.write(client.chunk(2, (round % 20) as u32), 0, &pattern(1000 + round, 15)).await;
     }

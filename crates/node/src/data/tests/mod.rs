@@ -13,7 +13,9 @@ mod scrub;
 mod service;
 mod shards;
 mod sleep;
+mod verification;
 mod withheld;
+mod write_budget;
 
 use crate::mutants::{Mutant, plant};
 use client::Client;

@@ -127,7 +127,7 @@ fn a_request_that_names_a_map_which_never_comes_is_sent_back() {
 #[test]
 fn writes_beyond_the_nodes_memory_are_sent_back_and_come_through_later() {
     scenario(|| async {
-        let memory = MemoryPlan { client_bytes: 8 * BLOCK_SIZE, ..MemoryPlan::default() };
+        let memory = MemoryPlan { client_bytes: 8 * BLOCK_SIZE, held_bytes: 8 * BLOCK_SIZE, ..MemoryPlan::default() };
         let cluster = Cluster::start_within(1, memory).await;
         let client = Rc::new(Client::open(&cluster).await);
         client.write(client.chunk(1, 0), 0, &pattern(3, 1)).await;

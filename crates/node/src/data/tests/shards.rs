@@ -42,6 +42,28 @@ fn is_forwarded(speaker: &str, mutant: Option<Mutant>) -> bool {
 }
 
 #[test]
+fn a_node_relays_only_for_a_session_whose_owner_it_knows() {
+    let is_relayed = |owner_is_known: bool, mutant| {
+        plant(mutant);
+        let (mut node, _disk) = node_on(&StoreConfig::small());
+        let session = SessionId(7);
+        (node.settings.shards, node.run.stage) = (2, Stage::Running);
+        node.map.led_by_siblings.insert(KEY.pg, DiskId(9));
+        node.map.owners.extend(owner_is_known.then(|| (session, owner("bob"))));
+        let flush = DataRequest::Flush(FlushRequest { session, map_version: node.map.version(), pgs: vec![KEY.pg] });
+        let (relay, answer) = (DataRequest::Relay(Box::new(flush)), Answer::Local(oneshot::channel().0));
+        let (mut rooms, _) = node.rooms();
+        rooms
+            .requests
+            .admit(&mut rooms.machines, Request::new(relay, Bytes::new(), answer, Speaker::Client(owner("bob"))));
+        plant(None);
+        node.counters.requests_forwarded == 1
+    };
+    assert!(is_relayed(true, None) && !is_relayed(false, None));
+    assert!(is_relayed(false, Some(Mutant::RelayUnknownSession)), "the planted bug has no effect");
+}
+
+#[test]
 fn a_shard_forwards_only_for_the_owner_of_a_session() {
     assert!(is_forwarded("alice", None) && !is_forwarded("bob", None));
     assert!(is_forwarded("bob", Some(Mutant::ForwardForAnySession)), "the planted bug has no effect");

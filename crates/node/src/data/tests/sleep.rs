@@ -19,16 +19,16 @@ use weft_types::limits::NODE_LEASE;
 use weft_types::{BLOCK_SIZE, ChunkId, ChunkIndex, ObjectId, SessionId, SessionOwner};
 
 /// More than a group of one member needs to begin serving, or to answer.
-const TURNS: usize = 10;
+pub(super) const TURNS: usize = 10;
 
-fn turn(node: &mut DataNode<Sender>) {
+pub(super) fn turn(node: &mut DataNode<Sender>) {
     node.host.jobs.take().into_iter().for_each(|job| node.complete(job()));
     node.tick();
     node.settle();
 }
 
 /// It leads the only group, under a lease that has just begun.
-fn serving(metadata: &mut LoneMetadata) -> DataNode<Sender> {
+pub(super) fn serving(metadata: &mut LoneMetadata) -> DataNode<Sender> {
     let (mut node, _disk) = node_on(&StoreConfig::small());
     let (to_control, mut from_data) = mpsc::channel(BRIDGE_CAPACITY);
     *node.machines().control = ControlLink::new(to_control, Default::default(), Vec::new());

@@ -268,3 +268,26 @@ fn a_trailer_that_is_not_in_memory_is_read_by_another_thread() {
         }
     }
 }
+
+#[test]
+fn a_replica_waits_for_a_stalled_disk_and_the_data_thread_does_not() {
+    let is_suspended = |mutant| {
+        let mut bench = Bench::new(mutant);
+        bench.acknowledge(1);
+        // The sync runs only when the test says so.
+        bench.turn(KEY, vec![Action::RequestSync]);
+        bench.node.host.pass(Duration::from_secs(1));
+        let (before, told) = (bench.disk.writes(), bench.messages());
+        let end = bench.node.disks.store(KEY).unwrap().log_end(KEY.pg).unwrap();
+        bench.turn(KEY, vec![Action::CutTail { after: end }, word()]);
+        if bench.node.counters.replica_suspensions == 0 {
+            return false;
+        }
+        assert_eq!((bench.disk.writes(), bench.messages()), (before, told));
+        (0..3).for_each(|_| bench.let_the_writer_work());
+        assert_eq!(bench.messages(), told + 1, "it goes on with the disk");
+        true
+    };
+    assert!(is_suspended(None));
+    assert!(!is_suspended(Some(Mutant::TouchStalledDisk)), "the planted bug has no effect");
+}

@@ -3,7 +3,7 @@
 //! Guarantees: the pace is never zero, so that replicas get whole under any load. Must not know: what the work does.
 
 use super::guests::{Disturbance, Guests};
-use super::scrub::LEAST_PACE;
+use super::read_limit::LEAST_PACE;
 use crate::data::settings::NodeSettings;
 use std::time::Duration;
 use weft_proto::data::BUSY_INTERVAL;
@@ -50,6 +50,14 @@ pub(crate) struct Paces {
     pub(crate) scrub: u64,
     /// Guests use the node, and have it slower than it could be.
     pub(crate) yields: bool,
+}
+
+impl Paces {
+    /// Of each disk that is verified for an administrator who waits.
+    pub(super) fn on_request(self, disks: u64) -> u64 {
+        // The pace of resync is of all disks, which matters only beside guests.
+        self.resync / if self.yields { disks.max(1) } else { 1 }
+    }
 }
 
 impl Budget {

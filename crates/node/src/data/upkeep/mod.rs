@@ -7,7 +7,8 @@
 //! | `budget` | what resync and scrub may take, by how the `guests` fare |
 //! | `resync` | shares the pace of resync among the groups that copy to a member |
 //! | `scrub`, `repair` | verifies every block and compares the replicas, slowly; fetches those that are bad from other members |
-//! | `verification` | verifies one replica at once, on request; a task, and not in the list |
+//! | `verification` | verifies one replica on request; a task, and not in the list |
+//! | `read_limit` | the rate limit of the reads of `scrub` and `verification` |
 //! | `retired_replicas` | gives back the room of replicas that have moved to other disks |
 //! | `forced_catch_up` | tells a replica that an operator forced what it had missed |
 //! | `reclaim` | deletes and cuts objects in all groups, for the metadata leader |
@@ -18,6 +19,7 @@ pub(crate) mod budget;
 pub(crate) mod copying;
 pub(crate) mod forced_catch_up;
 mod guests;
+mod read_limit;
 pub(crate) mod reclaim;
 pub(crate) mod repair;
 pub(crate) mod resync;
@@ -36,6 +38,7 @@ use repair::Repairs;
 use resync::Resync;
 use retired_replicas::RetiredReplicas;
 use scrub::Scrub;
+use verification::Verifications;
 use weft_proto::admin::WorkReport;
 
 /// All background work of a node.
@@ -44,6 +47,7 @@ pub(crate) struct Upkeep {
     pub(crate) budget: Budget,
     resync: Resync,
     pub(crate) scrub: Scrub,
+    pub(crate) verifications: Verifications,
     retired_replicas: RetiredReplicas,
     forced_catch_up: ForcedCatchUp,
     pub(crate) reclaims: Reclaims,
@@ -71,12 +75,13 @@ impl Upkeep {
             let observed = Observed {
                 requests: machines.counters.requests,
                 service_time: machines.counters.read_total.total() + machines.counters.write_total.total(),
-                is_disturbed: machines.map.has_resync || self.scrub.hurries(),
+                is_disturbed: machines.map.has_resync || self.scrub.hurries() || self.verifications.are_running(now),
             };
             self.budget.look(now, observed, machines.settings);
             let paces = self.budget.paces(now, machines.settings, self.resync.copies(), disks);
             self.resync.paces = paces;
             self.scrub.allow(paces);
+            self.verifications.allow(paces.on_request(disks as u64));
             self.repairs.take_uncopied_blocks(machines);
         }
         for work in self.list::<N>() {

@@ -107,6 +107,8 @@ pub(super) async fn repair<N: Access>(node: &N, bad: BadBlock) -> bool {
     node.act(|rooms| {
         let machines = &mut rooms.machines;
         let (kind, what) = match fetched {
+            // The next read or scrub finds the block again.
+            Ok(_) if machines.disks.get(key.disk).is_some_and(|disk| disk.is_stalled(machines.host.now())) => return,
             Ok((from, bytes)) => {
                 let store = machines.disks.store(key);
                 match store.and_then(|store| store.repair_block(key.pg, chunk, block, &bytes)) {

@@ -67,7 +67,7 @@ impl<N: Access> BackgroundWork<N> for RetiredReplicas {
 impl RetiredReplicas {
     /// Looks at each of them. Those that may go, and the set that makes them superfluous.
     fn superfluous<H: Host>(&mut self, machines: &Machines<'_, H>, map: &ClusterMap) -> Vec<(GroupKey, SetVersion)> {
-        let kept = machines.disks.healthy();
+        let kept = machines.disks.healthy().filter(|(_, disk)| !disk.is_stalled(machines.host.now()));
         let kept = kept.flat_map(|(id, disk)| disk.store.pgs().map(move |pg| GroupKey { pg, disk: id }));
         let retired: BTreeSet<GroupKey> = kept.filter(|key| !machines.groups.groups.contains_key(key)).collect();
         self.known.retain(|key, _| retired.contains(key));

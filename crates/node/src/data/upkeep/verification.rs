@@ -1,31 +1,63 @@
 //! Verification on request: reads one page of a replica, checks every block, and repairs damaged blocks from other replicas.
 //!
-//! Unlike the scrub it has no rate limit, because an administrator waits for it. Guarantees: one read at a time, and bounded work
-//! per request. Must not know: why the replica is verified.
+//! It has the rate limit of a scrub that an administrator asked for. Guarantees: one read at a time, and bounded work per request.
+//! Must not know: why the replica is verified.
 
+use super::read_limit::{next_read, pause_after};
 use super::repair::{self, BadBlock};
 use crate::data::group_key::GroupKey;
 use crate::data::host::Host;
 use crate::data::jobs::{BlockRead, Reader};
 use crate::data::tasks::Access;
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use weft_proto::admin::{DamagedBlock, Verified, VerifyReplica};
 use weft_replication::ReadOutcome;
-use weft_types::{BlockIndex, BlockRange, ChunkId, ErrorKind, Lineage};
+use weft_types::{BLOCK_SIZE, BlockRange, BootTime, ChunkId, ErrorKind, Lineage};
 
 /// 64 MiB, which even a busy hard disk reads well within the deadline of a request.
 const BLOCKS_PER_PAGE: usize = 16 << 10;
-const BLOCKS_PER_READ: u16 = 256;
+/// At a low rate a page ends early, with the chunk that passes this time. The command waits a minute for it.
+const PAGE_TIME: Duration = Duration::from_secs(10);
+/// A page cannot end within a chunk, so the rate is never too low to read one in this time.
+const MOST_SECONDS_PER_CHUNK: u64 = 20;
+/// Longer than the pause after a read at the least rate, and than the command takes to ask for the next page.
+const RUNS_AFTER_READ: Duration = Duration::from_secs(2);
 
-pub(crate) fn start<N: Access>(node: &N, request: VerifyReplica, reply: oneshot::Sender<Result<Verified, ErrorKind>>) {
-    let (host, node) = (node.host(), node.clone());
-    host.spawn(async move {
-        // The caller may have given up.
-        let _ = reply.send(page(&node, request).await);
-    });
+/// What the verifications of a shard share with the budget. Clones are the same one.
+#[derive(Clone, Default)]
+pub(crate) struct Verifications {
+    /// Of each disk.
+    bytes_per_second: Rc<Cell<u64>>,
+    run_until: Rc<Cell<BootTime>>,
 }
 
-async fn page<N: Access>(node: &N, request: VerifyReplica) -> Result<Verified, ErrorKind> {
+impl Verifications {
+    pub(super) fn allow(&self, bytes_per_second: u64) {
+        self.bytes_per_second.set(bytes_per_second);
+    }
+
+    pub(super) fn are_running(&self, now: BootTime) -> bool {
+        now < self.run_until.get()
+    }
+
+    pub(crate) fn start<N: Access>(
+        self,
+        node: &N,
+        request: VerifyReplica,
+        reply: oneshot::Sender<Result<Verified, ErrorKind>>,
+    ) {
+        let (host, node) = (node.host(), node.clone());
+        host.spawn(async move {
+            // The caller may have given up.
+            let _ = reply.send(page(&node, &self, request).await);
+        });
+    }
+}
+
+async fn page<N: Access>(node: &N, shared: &Verifications, request: VerifyReplica) -> Result<Verified, ErrorKind> {
     let key = GroupKey { pg: request.pg, disk: request.disk };
     let listed = node.act(|rooms| {
         let blocks = rooms.machines.groups.groups.get(&key)?.chunk_size.blocks();
@@ -36,10 +68,22 @@ async fn page<N: Access>(node: &N, request: VerifyReplica) -> Result<Verified, E
     });
     let (blocks, chunks, next) = listed.ok_or(ErrorKind::NotFound)?;
     let mut verified = Verified { repairable_blocks: 0, unrepairable: None, next };
+    let host = node.host();
+    let began = host.now();
+    let mut due = began;
+    let least_bytes_per_second = u64::from(blocks) * BLOCK_SIZE as u64 / MOST_SECONDS_PER_CHUNK;
     for (chunk, _) in chunks {
-        for first in (0..blocks).step_by(BLOCKS_PER_READ.into()) {
-            let range = BlockRange::new(BlockIndex(first), BLOCKS_PER_READ.min(blocks - first));
+        if host.now().since(began) >= PAGE_TIME {
+            return Ok(Verified { next: Some(chunk), ..verified });
+        }
+        let mut first = 0;
+        while first < blocks {
+            shared.run_until.set(host.now() + RUNS_AFTER_READ);
+            let bytes_per_second = shared.bytes_per_second.get().max(least_bytes_per_second);
+            let range = next_read(first, blocks, bytes_per_second);
+            first += range.count;
             let damaged = damaged_in(node, key, chunk, range).await?;
+            pause_after(&host, range, bytes_per_second, &mut due).await;
             if damaged.is_empty() {
                 continue;
             }

@@ -60,6 +60,8 @@ pub(crate) struct Peer {
     pub credits_bytes: u64,
     /// In its journal, as it last told.
     pub journal_room_bytes: u64,
+    /// Its resync has stopped to keep this much of its disk free. It is sent no entries until the stream restarts (design 5.12).
+    pub awaited_headroom_bytes: Option<u64>,
     /// When it is asked where it stands unless it tells before.
     ask_at: BootTime,
     /// When it last got further, or had nothing to do.
@@ -96,6 +98,7 @@ impl Peer {
             durable: LogPosition::ZERO,
             credits_bytes: 0,
             journal_room_bytes: 0,
+            awaited_headroom_bytes: None,
             ask_at: now + SILENT_FOR,
             progress: now,
             left_in_silence: None,
@@ -148,6 +151,7 @@ impl Peer {
     pub fn restart(&mut self, now: BootTime) {
         self.link = Link::Preparing { asked: None };
         self.handshake += 1;
+        self.awaited_headroom_bytes = None;
         self.withdrawn = false;
         // It may not have heard it.
         self.told_committed = LogPosition::ZERO;
@@ -205,7 +209,9 @@ impl Peer {
     /// It has entries to store, or is sent none because its journal had no room, and has said nothing for a while. Asked once;
     /// again when that may be lost, because on a slow network more questions make it slower.
     pub fn is_to_be_asked(&mut self, now: BootTime) -> bool {
-        let silent = (self.acked < self.cursor || self.stream_bytes() == 0) && now >= self.ask_at;
+        // The question also tells a stopped target what is committed, so that it can free its journal.
+        let is_stopped = self.awaits_space() && !planted(Mutant::ForgetStoppedTarget);
+        let silent = (self.acked < self.cursor || self.stream_bytes() == 0 || is_stopped) && now >= self.ask_at;
         if silent {
             self.ask_at = now + BACKUP_PROGRESS_TIMEOUT;
         }
@@ -219,8 +225,12 @@ impl Peer {
             || (self.journal_room_bytes == 0 && (self.counts() || !planted(Mutant::AskTargetSlowly)))
     }
 
+    pub const fn awaits_space(&self) -> bool {
+        self.awaited_headroom_bytes.is_some()
+    }
+
     fn has_room(&self) -> bool {
-        self.credits_bytes > self.taken_room()
+        self.credits_bytes > self.taken_room() && (!self.awaits_space() || planted(Mutant::StreamToStoppedTarget))
     }
 
     /// Of what it has told, for what it was sent since.

@@ -48,6 +48,12 @@ pub(crate) fn compare(ours: Option<&ChunkDigest>, theirs: Option<&ChunkDigest>) 
     (Difference::Blocks(grouped(different.into_iter())), equal)
 }
 
+/// Whether the target's chunk grows when it becomes ours. A damaged one is replaced, which frees what it had.
+pub(crate) fn adds_blocks(ours: Option<&ChunkDigest>, theirs: Option<&ChunkDigest>) -> bool {
+    let blocks = |digest: Option<&ChunkDigest>| digest.map_or(0, |digest| present(digest).count());
+    theirs.is_none_or(|theirs| theirs.health != ChunkHealth::Damaged) && blocks(ours) > blocks(theirs)
+}
+
 fn present(digest: &ChunkDigest) -> impl Iterator<Item = BlockIndex> + '_ {
     digest.blocks.iter().enumerate().filter(|(_, hash)| hash.is_some()).map(|(at, _)| BlockIndex(at as u16))
 }

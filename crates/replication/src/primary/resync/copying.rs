@@ -7,7 +7,7 @@
 //! Owns: what is still to be compared and copied, and how much is under way. Guarantees: it keeps to the pace, and to what the
 //! target has room for. Must not know: how the target joined, and what comes after the contents.
 
-use super::compare::{Difference, compare, runs_to_copy};
+use super::compare::{Difference, adds_blocks, compare, runs_to_copy};
 use crate::core::Context;
 use crate::events::{BadBlock, ReadOutcome};
 use crate::mutants::{Mutant, planted};
@@ -40,6 +40,8 @@ pub(super) struct Copying {
     refilled: BootTime,
     /// Our own trailer of a chunk to copy does not verify.
     pub has_met_damage: bool,
+    /// Some chunk has more blocks here than on the target.
+    pub adds_blocks: bool,
     pub chunks_total: u64,
     pub bytes_copied: u64,
     pub bytes_equal: u64,
@@ -87,6 +89,7 @@ impl Copying {
             window_bytes: RESYNC_WINDOW_BYTES,
             refilled: now,
             has_met_damage: false,
+            adds_blocks: false,
             chunks_total: 0,
             bytes_copied: 0,
             bytes_equal: 0,
@@ -133,7 +136,9 @@ impl Copying {
         if !matches!(self.active.get(&chunk), Some(ChunkCopy::Hashing { .. })) {
             return;
         }
-        let (difference, equal_blocks) = compare(cx.view.chunk_digest(chunk).as_ref(), theirs);
+        let ours = cx.view.chunk_digest(chunk);
+        let (difference, equal_blocks) = compare(ours.as_ref(), theirs);
+        self.adds_blocks |= adds_blocks(ours.as_ref(), theirs);
         self.bytes_equal += equal_blocks * BLOCK_SIZE as u64;
         match difference {
             Difference::Unknown => {

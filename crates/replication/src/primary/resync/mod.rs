@@ -7,6 +7,7 @@
 
 mod compare;
 mod copying;
+mod space;
 
 pub(super) use copying::CopyRead;
 
@@ -89,10 +90,18 @@ impl Resync {
     pub fn go_on(&mut self, cx: &mut Context<'_>, needs: &mut Needs<'_>) {
         let now = cx.clock.now;
         let Some(run) = &mut self.run else {
+            space::resume(cx, needs.members);
             self.begin_next(cx, needs);
             return;
         };
         let target = run.target;
+        let takes_space =
+            run.stage == Stage::Copying && (run.copying.adds_blocks || planted(Mutant::OverwritesNeedHeadroom));
+        if takes_space && space::stop_if_short(cx, needs.members, target, run.complete_to) {
+            // Ended and not paused, so that another member of the group can be resynced meanwhile.
+            self.run = None;
+            return;
+        }
         let asks_again = now.since(run.asked) >= RESYNC_RETRY;
         let stalled = now.since(run.progress) >= RESYNC_STALL && !planted(Mutant::IgnoreStall);
         let Some(peer) = needs.members.find_mut(target) else {
@@ -143,6 +152,8 @@ impl Resync {
         let mut out = None;
         for peer in needs.members.peers.iter_mut().filter(|p| p.live) {
             match (peer.state, &peer.link) {
+                (MemberState::Syncing, Link::Joined)
+                    if peer.awaits_space() && !planted(Mutant::RestartStoppedResync) => {}
                 (MemberState::Syncing, Link::Promised(_)) if peer.candidate.is_none() => begin = Some(peer.disk),
                 // Joined by an earlier run that broke off, or by a promotion that was refused.
                 (MemberState::Syncing, Link::Joined | Link::Apart | Link::Joining { .. })

@@ -10,6 +10,7 @@ mod dedupe;
 mod epochs;
 mod fills;
 mod flush;
+mod headroom;
 mod layers;
 mod lossy;
 mod peering;

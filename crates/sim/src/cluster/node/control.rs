@@ -285,6 +285,15 @@ pub fn control_request(world: &mut World, at: NodeId, from: End, request: Contro
             world.oracles.registrations.record_heartbeat(world.now(), at, term, &heartbeat);
             return step_leader(world, at, LeaderEvent::HeartbeatReceived { ticket, heartbeat });
         }
+        ControlRequest::HeartbeatWithVitals(heartbeat, vitals) => {
+            let (node, incarnation) = (heartbeat.node, heartbeat.incarnation);
+            step_leader(world, at, LeaderEvent::VitalsReceived { node, incarnation, vitals });
+            return control_request(world, at, from, ControlRequest::Heartbeat(heartbeat), answer);
+        }
+        ControlRequest::Unreached { session, nodes } => {
+            step_leader(world, at, LeaderEvent::SessionRelayed { session, nodes });
+            return answer(world, Some(ControlReply::Done));
+        }
         ControlRequest::SessionHeartbeat { session, .. } => {
             let ticket = ask(process, answer);
             return step_leader(world, at, LeaderEvent::SessionHeartbeat { ticket, session });
@@ -357,6 +366,8 @@ pub fn control_request(world: &mut World, at: NodeId, from: End, request: Contro
         ControlRequest::RenewCertificate { .. }
         | ControlRequest::AnotherKey { .. }
         | ControlRequest::KeyAge
+        | ControlRequest::Relay(_)
+        | ControlRequest::OnBehalf { .. }
         | ControlRequest::TellUse { .. } => return,
         ControlRequest::GetMap { .. }
         | ControlRequest::Admin(_)

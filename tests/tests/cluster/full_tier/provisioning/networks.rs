@@ -1,6 +1,8 @@
 //! A cluster with a replication network, and either network cut under a program that checks what it wrote. The stalls are printed.
 
 use super::{NODES, administrator, node_directory, wait_for_health_to_say};
+use rustix::process::{Signal, kill_process};
+use serde_json::Value;
 use std::fs::{self, File};
 use std::io::Write;
 use std::process::Command;
@@ -53,26 +55,31 @@ fn cut(cluster: &Cluster, what: &str, addresses: &str, noticed: impl FnOnce()) {
     cluster.wait_healthy();
 }
 
-#[test]
-fn replication_takes_its_own_network_and_either_network_may_fail() {
-    let cluster = Cluster::start();
-    let weft = administrator(&cluster);
+fn wait_for_all_links(cluster: &Cluster) {
+    wait_until("all nodes to use the replication network", HEAL_PATIENCE, || {
+        // Of two nodes, the one that dials counts their link.
+        let links = cluster.counters("replication_network_links");
+        links.len() == NODES.len() && links.iter().sum::<u64>() == 3
+    });
+    cluster.wait_healthy();
+}
+
+fn add_replication_network(cluster: &Cluster) {
     for node in NODES {
-        let path = node_directory(&cluster, node).join("node.toml");
+        let path = node_directory(cluster, node).join("node.toml");
         let settings = fs::read_to_string(&path).unwrap();
         cluster.kill_node(node);
         fs::write(path, format!("replication_listen = \"127.200.0.{node}\"\n{settings}")).unwrap();
         cluster.start_node(node);
     }
-    let wait_for_all_links = || {
-        wait_until("all nodes to use the replication network", HEAL_PATIENCE, || {
-            // Of two nodes, the one that dials counts their link.
-            let links = cluster.counters("replication_network_links");
-            links.len() == NODES.len() && links.iter().sum::<u64>() == 3
-        });
-        cluster.wait_healthy();
-    };
-    wait_for_all_links();
+    wait_for_all_links(cluster);
+}
+
+#[test]
+fn replication_takes_its_own_network_and_either_network_may_fail() {
+    let cluster = Cluster::start();
+    let weft = administrator(&cluster);
+    add_replication_network(&cluster);
     assert_eq!(crossings(&cluster), [1, 2]);
 
     let deaths = weft.events("node_dead");
@@ -80,7 +87,7 @@ fn replication_takes_its_own_network_and_either_network_may_fail() {
         wait_for_health_to_say(&weft, "the replication network failed");
     });
     assert_eq!(weft.events("node_dead"), deaths);
-    wait_for_all_links();
+    wait_for_all_links(&cluster);
     assert!(!said(&output(&mut weft.command("cluster health"))).contains("replication network"));
 
     for (whose, is_leader) in [("a follower", false), ("the leader", true)] {
@@ -88,12 +95,9 @@ fn replication_takes_its_own_network_and_either_network_may_fail() {
         let node = NODES.into_iter().find(|node| (*node == leader) == is_leader).unwrap();
         let deaths = weft.events("node_dead");
         cut(&cluster, &format!("the client link of {whose}"), &format!("127.1.0.{node}"), || {
-            wait_until("the node to be declared dead", HEAL_PATIENCE, || {
-                cluster
-                    .try_json(&["events", "--max", "10000"])
-                    .is_some_and(|all| all.to_string().matches("node_dead").count() > deaths)
-            });
+            std::thread::sleep(OUTAGE);
         });
+        assert_eq!(weft.events("node_dead"), deaths, "{whose} was declared dead");
     }
     // No host reaches a node, so the program waits. It must meet no error afterwards.
     let ((), work) = while_working(&cluster.mount().join("outage"), || {
@@ -105,6 +109,37 @@ fn replication_takes_its_own_network_and_either_network_may_fail() {
         std::thread::sleep(Duration::from_secs(2));
     });
     eprintln!("cut of the whole client network for {OUTAGE:?}: the longest stall was {:.2?}", work.longest);
+    assert_eq!(weft.events("node_dead"), deaths);
     assert!(fs::read(cluster.mount().join("image")).unwrap() == pattern(1, 0, BYTES));
+    cluster.assert_replicas_identical();
+}
+
+#[test]
+fn a_node_without_its_client_link_is_named_by_health_and_restarts_over_the_replication_network() {
+    let cluster = Cluster::start();
+    let weft = administrator(&cluster);
+    add_replication_network(&cluster);
+    let node = cluster.leader() % 3 + 1;
+    wait_until("the node to store the addresses of both others", HEAL_PATIENCE, || {
+        let stored = fs::read_to_string(node_directory(&cluster, node).join("replication-peers.json"));
+        stored.is_ok_and(|text| text.matches("127.200.0.").count() == 2)
+    });
+    let (worker, deaths) = (cluster.processes_of_node(node)[1], weft.events("node_dead"));
+    let address = format!("127.1.0.{node}");
+    drop_packets("-I", &address);
+    wait_for_health_to_say(&weft, "because the client network failed");
+    assert_eq!(weft.events("node_dead"), deaths);
+
+    kill_process(worker, Signal::KILL).unwrap();
+    // A worker writes this file when it has registered.
+    wait_until("the next worker to register", HEAL_PATIENCE, || {
+        let facts = fs::read(node_directory(&cluster, node).join("run/worker.json")).unwrap();
+        serde_json::from_slice::<Value>(&facts).unwrap()["process_id"] != worker.as_raw_nonzero().get()
+    });
+    cluster.wait_healthy();
+    drop_packets("-D", &address);
+    wait_until("the warning to end", HEAL_PATIENCE, || {
+        !said(&output(&mut weft.command("cluster health"))).contains("the client network failed")
+    });
     cluster.assert_replicas_identical();
 }

@@ -4,11 +4,13 @@
 //! withdraws only after its differing chunks are saved. Must not know: what the other replicas say.
 
 use super::state::Shared;
+use super::votes::Trust;
 use crate::bridge::ToControl;
 use crate::data::group_key::GroupKey;
 use crate::data::groups::Machines;
 use crate::data::host::Host;
 use crate::data::tasks::Access;
+use crate::mutants::{Mutant, planted};
 use weft_proto::data::DataReply;
 use weft_proto::scrub::{ChunkSum, ChunkSums, ScrubRequest, ScrubStep, SummedContents};
 use weft_replication::Event;
@@ -18,6 +20,8 @@ use weft_types::{BootTime, ChunkId, DataError, Epoch, EventKind, LogPosition, Me
 
 /// Their trailers are under 1 % of their data, and a hard disk reads them in a second.
 pub(super) const CHUNKS_PER_PAGE: usize = 64;
+/// A checkpoint may move the blocks of a chunk while they are read.
+const SAVE_ATTEMPTS: u32 = 10;
 const NOT_NOW: DataError = DataError::NotServing { reason: NotServing::Moving };
 
 pub(super) fn is_up_to_date<H: Host>(machines: &Machines<'_, H>, key: GroupKey, epoch: Epoch) -> bool {
@@ -36,15 +40,27 @@ pub(super) async fn answer<N: Access>(node: &N, state: &Shared, request: ScrubRe
             sums(node, key, from, until, at_least).await.map(DataReply::ChunkSums).ok_or(NOT_NOW)
         }
         ScrubStep::Outvoted { chunks } => {
-            outvoted(node, state, key, request.epoch, &chunks).await.map(|()| DataReply::Done)
+            for (saved, chunk) in chunks.iter().enumerate() {
+                save(node, key, *chunk, (chunks.len() - saved) as u64).await?;
+            }
+            withdraw(node, state, key, request.epoch, chunks.len() as u64).map(|()| DataReply::Done)
         }
+        ScrubStep::Save { chunk, chunks_left } => save(node, key, chunk, chunks_left).await.map(|()| DataReply::Done),
+        ScrubStep::Withdraw { chunks } => withdraw(node, state, key, request.epoch, chunks).map(|()| DataReply::Done),
         ScrubStep::Compare { trust } => {
-            let mut state = state.borrow_mut();
-            let replica = state.replica(key).ok_or(NOT_NOW)?;
-            (replica.compare_now, replica.trust, replica.compare_after) = (true, trust, BootTime::ZERO);
-            Ok(DataReply::Done)
+            compare_soon(state, key, trust.map(|disk| Trust { disk, against_majority: false }))
+        }
+        ScrubStep::CompareAgainstMajority { trust } => {
+            compare_soon(state, key, Some(Trust { disk: trust, against_majority: true }))
         }
     }
+}
+
+fn compare_soon(state: &Shared, key: GroupKey, trust: Option<Trust>) -> Result<DataReply, DataError> {
+    let mut state = state.borrow_mut();
+    let replica = state.replica(key).ok_or(NOT_NOW)?;
+    (replica.compare_now, replica.trust, replica.compare_after) = (true, trust, BootTime::ZERO);
+    Ok(DataReply::Done)
 }
 
 /// `None` while the log does not reach `at_least`.
@@ -87,39 +103,43 @@ const fn on_the_wire(sum: ContentSum) -> SummedContents {
     }
 }
 
-async fn outvoted<N: Access>(
-    node: &N,
-    state: &Shared,
-    key: GroupKey,
-    epoch: Epoch,
-    chunks: &[ChunkId],
-) -> Result<(), DataError> {
-    for chunk in chunks {
+/// `NoSpace` stands for every failure that ends the repair.
+async fn save<N: Access>(node: &N, key: GroupKey, chunk: ChunkId, chunks_left: u64) -> Result<(), DataError> {
+    for _ in 0..SAVE_ATTEMPTS {
         let saving = node.act(|rooms| {
+            // The primary may compare again before a replica that withdrew has left the in-sync set. Its chunks are saved already.
+            rooms.machines.groups.groups.get(&key).filter(|group| !group.replica.is_outvoted())?;
             let disks = &mut *rooms.machines.disks;
             let job = disks
                 .store(key)
-                .and_then(|store| store.write_staged().and_then(|()| store.prepare_aside(key.pg, *chunk)));
-            disks.run_for_task(key.disk, move || job?.map_or(Ok(()), |job| job.run()))
+                .and_then(|store| store.write_staged().and_then(|()| store.prepare_aside(key.pg, chunk, chunks_left)));
+            Some(disks.run_for_task(key.disk, move || job?.map_or(Ok(true), |job| job.run())))
         });
-        if let Err(error) = saving.await.map_err(|_| NOT_NOW)? {
-            tracing::warn!(pg = %key.pg, disk = %key.disk, %error, "an outvoted chunk cannot be saved, so its replica is not repaired");
-            return Err(DataError::NoSpace);
+        match saving.ok_or(NOT_NOW)?.await.map_err(|_| NOT_NOW)? {
+            Ok(false) => {}
+            Err(error) if !planted(Mutant::RepairUnsaved) => {
+                tracing::warn!(pg = %key.pg, disk = %key.disk, %error, "an outvoted chunk cannot be saved, so its replica is not repaired");
+                return Err(DataError::NoSpace);
+            }
+            _ => return Ok(()),
         }
     }
+    Err(NOT_NOW)
+}
+
+fn withdraw<N: Access>(node: &N, state: &Shared, key: GroupKey, epoch: Epoch, chunks: u64) -> Result<(), DataError> {
     node.act(|rooms| {
         let machines = &mut rooms.machines;
         let disk = machines.disks.get(key.disk).filter(|_| is_up_to_date(machines, key, epoch)).ok_or(NOT_NOW)?;
         let text = format!(
-            "scrub: the replica of group {} on disk {} differs from the others in {} chunks and is resynced; its copies of them are in {}",
+            "scrub: the replica of group {} on disk {} differs from the others in {chunks} chunks and is resynced; its copies of them are in {}",
             key.pg,
             key.disk,
-            chunks.len(),
             disk.path.join(ASIDE_DIR).display()
         );
         tracing::warn!("{text}");
         machines.tell_control(ToControl::Event(EventKind::ReplicaOutvoted, text));
-        machines.counters.chunks_outvoted += chunks.len() as u64;
+        machines.counters.chunks_outvoted += chunks;
         machines.step(key, Event::Outvoted);
         Ok(())
     })?;
@@ -127,7 +147,7 @@ async fn outvoted<N: Access>(
         .borrow_mut()
         .replica(key)
         .into_iter()
-        .for_each(|replica| replica.outvoted_chunks = replica.outvoted_chunks.max(chunks.len() as u64));
+        .for_each(|replica| replica.outvoted_chunks = replica.outvoted_chunks.max(chunks));
     node.settle();
     Ok(())
 }

@@ -1,23 +1,25 @@
 //! The primary compares the replicas of its group, page by page, and has a wrong one resynced (decision 0059).
 //!
 //! Guarantees: a chunk counts only if nothing changed it between the position that the primary noted and the last answer, so a write
-//! under way is never taken for damage. Must not know: when a group is due.
+//! under way is never taken for damage; a replica is told to withdraw only when it has saved all that the resync may overwrite
+//! (design 5.13). Must not know: when a group is due.
 
 use super::answers::{CHUNKS_PER_PAGE, is_up_to_date, sums};
 use super::state::Shared;
 use super::verify::FIRST_CHUNK;
-use super::votes::{Verdict, Votes};
+use super::votes::{Trust, Verdict, Votes, Wrong, has_to_be_saved};
 use crate::bridge::ToControl;
 use crate::data::group_key::GroupKey;
 use crate::data::groups::Machines;
 use crate::data::host::{Host, Together};
-use crate::data::tasks::{Access, Place, ask_there};
+use crate::data::tasks::{Access, Place, ask_there_within};
 use crate::mutants::{Mutant, planted};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use weft_proto::data::{DataReply, DataRequest};
-use weft_proto::scrub::{ChunkSum, ChunkSums, ScrubRequest, ScrubStep, SummedContents};
+use weft_proto::scrub::{ChunkSum, ChunkSums, Obstacle, ScrubRequest, ScrubStep, SummedContents};
 use weft_replication::Event;
+use weft_types::limits::DEFAULT_CALL_TIMEOUT;
 use weft_types::map::MemberState;
 use weft_types::{ChunkId, ChunkIndex, DataError, DiskId, Epoch, EventKind, FeatureLevel, Member, PgRecord};
 
@@ -30,6 +32,13 @@ const CHUNK_ATTEMPTS: u32 = 3;
 const REST_FACTOR: u32 = 9;
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(600);
+/// A busy hard disk reads, writes and syncs the largest chunk in this time.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Below `FeatureLevel::SAVED_REPAIRS` a replica saves all its chunks within one request.
+const MOST_LISTED_CHUNKS: usize = 64;
+
+/// The sums of a chunk in the order of the replicas; `None` if it was written while they answered.
+type Compared = (ChunkId, Option<Vec<SummedContents>>);
 
 /// Who takes part in a comparison. It ends when that changes.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -64,14 +73,14 @@ pub(super) async fn group<N: Access>(node: N, state: Shared, panel: Panel) {
     let asked = state.borrow_mut().replica(key).map(|replica| (replica.asked, replica.compare_now, replica.trust));
     let (asked, hurries, trust) = asked.unwrap_or_default();
     let verdict = judge(&node, &panel, hurries, trust).await;
-    let undecided = match &verdict {
-        Some(verdict) => carry_out(&node, &panel, verdict.clone(), trust).await,
+    let undecided = match verdict {
+        Some(verdict) => carry_out(&node, &panel, verdict, hurries, trust).await,
         None => None,
     };
     let mut state = state.borrow_mut();
     (state.compares, state.has_news) = (false, true);
     let Some(replica) = state.change(key).filter(|replica| replica.asked == asked) else { return };
-    let Some(undecided) = undecided else {
+    let Some((undecided, obstacle)) = undecided else {
         // A repair has begun, or the comparison was cut short. Only the next one shows that the replicas are equal.
         replica.compare_now |= verdict.is_some();
         replica.compare_pause =
@@ -85,22 +94,40 @@ pub(super) async fn group<N: Access>(node: N, state: Shared, panel: Panel) {
     };
     (replica.compare_now, replica.trust, replica.compare_pause) = (false, None, Duration::ZERO);
     (replica.progress.compared_at, replica.progress.undecided_chunks) = (host.wall_seconds(), undecided);
+    replica.obstacle = obstacle;
 }
 
-/// How many chunks stay different, if the comparison ends with this.
-async fn carry_out<N: Access>(node: &N, panel: &Panel, verdict: Verdict, trust: Option<DiskId>) -> Option<u64> {
+/// How many chunks stay different and why, if the comparison ends with this.
+async fn carry_out<N: Access>(
+    node: &N,
+    panel: &Panel,
+    verdict: Verdict,
+    hurries: bool,
+    trust: Option<Trust>,
+) -> Option<(u64, Option<Obstacle>)> {
     let key = panel.key;
-    let place = |disk| panel.others.iter().copied().find(|place| place.0 == disk);
-    let chunks = match verdict {
-        Verdict::Equal => 0,
-        Verdict::Undecided { chunks } => chunks,
-        Verdict::Outvoted(disk, chunks) => {
-            let count = chunks.len() as u64;
-            let told = ask(node, panel, place(disk)?, ScrubStep::Outvoted { chunks }).await;
-            told.filter(|told| *told == Err(DataError::NoSpace)).map(|_| count)?
+    let (chunks, obstacle, why) = match verdict {
+        Verdict::Equal => (0, None, String::new()),
+        Verdict::Undecided { chunks } => (chunks, None, String::new()),
+        Verdict::MajorityAgainstTrust { chunks } => {
+            let why = ": a majority disagrees with the trusted disk; run `weft volume scrub VOLUME` without --trust, or add \
+                       --against-majority";
+            (chunks, Some(Obstacle::MajorityAgainstTrust), why.to_owned())
+        }
+        Verdict::Outvoted(disk, wrong) => {
+            let remedy = repair(node, panel, disk, wrong, hurries).await?.err()?;
+            let why = format!(
+                ": disk {disk} is outvoted and cannot save its copies; {remedy}, and run `weft volume scrub VOLUME`"
+            );
+            (wrong.chunks, Some(Obstacle::NotSaved), why)
         }
         Verdict::GiveWay(disk) => {
-            ask(node, panel, place(disk)?, ScrubStep::Compare { trust }).await?.ok()?;
+            let step = match trust {
+                Some(trust) if trust.against_majority => ScrubStep::CompareAgainstMajority { trust: trust.disk },
+                _ => ScrubStep::Compare { trust: trust.map(|trust| trust.disk) },
+            };
+            let place = panel.others.iter().copied().find(|place| place.0 == disk)?;
+            ask(node, panel, place, step).await?.ok()?;
             node.act(|rooms| {
                 is_unchanged(&rooms.machines, panel).then(|| rooms.machines.step(key, Event::GiveWay(disk)))
             });
@@ -114,7 +141,7 @@ async fn carry_out<N: Access>(node: &N, panel: &Panel, verdict: Verdict, trust: 
             let disks: Vec<String> =
                 panel.others.iter().map(|place| place.0).chain([key.disk]).map(|disk| disk.to_string()).collect();
             let text = format!(
-                "scrub: the replicas of group {} on disks {} differ in {chunks} chunks, and nothing was changed",
+                "scrub: the replicas of group {} on disks {} differ in {chunks} chunks, and nothing was changed{why}",
                 key.pg,
                 disks.join(", ")
             );
@@ -122,30 +149,83 @@ async fn carry_out<N: Access>(node: &N, panel: &Panel, verdict: Verdict, trust: 
             rooms.machines.tell_control(ToControl::Event(EventKind::ReplicasDiffer, text));
         }
     });
-    Some(chunks)
+    Some((chunks, obstacle))
+}
+
+/// Has a replica save what a resync may overwrite, and withdraw. The error says what the administrator can do if it cannot save that;
+/// `None` when the repair was cut short.
+///
+/// The chunks are found by comparing the group again, because a list from the first comparison would have no bound.
+async fn repair<N: Access>(
+    node: &N,
+    panel: &Panel,
+    disk: DiskId,
+    wrong: Wrong,
+    hurries: bool,
+) -> Option<Result<(), &'static str>> {
+    let (place, at) = panel.others.iter().copied().zip(1..).find(|(place, _)| place.0 == disk)?;
+    let saves_singly = node.act(|rooms| rooms.machines.disks.features >= FeatureLevel::SAVED_REPAIRS);
+    let (host, mut next, mut chunks_left, mut listed) = (node.host(), Some(FIRST_CHUNK), wrong.to_save, Vec::new());
+    while let Some(from) = next {
+        let began = host.now();
+        let compared;
+        (compared, next) = page_with_retries(node, panel, from).await?;
+        for (chunk, sums) in compared {
+            if !has_to_be_saved(sums.as_deref(), at) {
+                continue;
+            }
+            if saves_singly {
+                if let Err(remedy) = ask_to_save(node, panel, place, ScrubStep::Save { chunk, chunks_left }).await? {
+                    return Some(Err(remedy));
+                }
+                chunks_left = chunks_left.saturating_sub(1);
+            } else if listed.len() < MOST_LISTED_CHUNKS {
+                listed.push(chunk);
+            } else {
+                return Some(Err("finish the upgrade of all nodes and mounts"));
+            }
+        }
+        if !hurries && next.is_some() {
+            host.sleep(host.now().since(began) * REST_FACTOR).await;
+        }
+    }
+    node.act(|rooms| is_unchanged(&rooms.machines, panel)).then_some(())?;
+    let step = if saves_singly {
+        ScrubStep::Withdraw { chunks: wrong.chunks }
+    } else {
+        ScrubStep::Outvoted { chunks: listed }
+    };
+    ask_to_save(node, panel, place, step).await
+}
+
+/// The result is that of [`repair`].
+async fn ask_to_save<N: Access>(
+    node: &N,
+    panel: &Panel,
+    place: Place,
+    step: ScrubStep,
+) -> Option<Result<(), &'static str>> {
+    match ask(node, panel, place, step).await? {
+        Ok(_) => Some(Ok(())),
+        Err(DataError::NoSpace) => Some(Err("free space on that disk or see the log of its node")),
+        Err(_) => None,
+    }
 }
 
 fn is_unchanged<H: Host>(machines: &Machines<'_, H>, before: &Panel) -> bool {
     panel(machines, before.key).as_ref() == Some(before)
 }
 
-async fn judge<N: Access>(node: &N, panel: &Panel, hurries: bool, trust: Option<DiskId>) -> Option<Verdict> {
+async fn judge<N: Access>(node: &N, panel: &Panel, hurries: bool, trust: Option<Trust>) -> Option<Verdict> {
     let host = node.host();
     let replicas = [panel.key.disk].into_iter().chain(panel.others.iter().map(|place| place.0));
     let mut votes = Votes::new(replicas.collect(), panel.wanted_replicas, trust);
     let mut next = Some(FIRST_CHUNK).filter(|_| !panel.others.is_empty());
     while let Some(from) = next {
         let began = host.now();
-        let touched;
-        (touched, next) = page(node, panel, &mut votes, from, None).await?;
-        for chunk in touched {
-            let until = chunk.index.0.checked_add(1).map(|index| ChunkId { index: ChunkIndex(index), ..chunk });
-            for _ in 1..CHUNK_ATTEMPTS {
-                if until.is_none() || page(node, panel, &mut votes, chunk, until).await?.0.is_empty() {
-                    break;
-                }
-            }
-        }
+        let compared;
+        (compared, next) = page_with_retries(node, panel, from).await?;
+        compared.into_iter().filter_map(|(_, sums)| sums).for_each(|sums| votes.count(&sums));
         if !hurries && next.is_some() {
             host.sleep(host.now().since(began) * REST_FACTOR).await;
         }
@@ -153,14 +233,36 @@ async fn judge<N: Access>(node: &N, panel: &Panel, hurries: bool, trust: Option<
     Some(votes.verdict())
 }
 
-/// Counts the votes on some chunks from `from` on. Returns those that were written meanwhile, and where the next page begins.
+/// As [`page`], and asks again for each chunk that was written meanwhile.
+async fn page_with_retries<N: Access>(
+    node: &N,
+    panel: &Panel,
+    from: ChunkId,
+) -> Option<(Vec<Compared>, Option<ChunkId>)> {
+    let (mut compared, next) = page(node, panel, from, None).await?;
+    for (chunk, sums) in &mut compared {
+        let until = chunk.index.0.checked_add(1).map(|index| ChunkId { index: ChunkIndex(index), ..*chunk });
+        for _ in 1..CHUNK_ATTEMPTS {
+            if sums.is_some() || until.is_none() {
+                break;
+            }
+            let (mut again, _) = page(node, panel, *chunk, until).await?;
+            *sums = match again.pop() {
+                Some((_, sums)) => sums,
+                None => Some(vec![SummedContents::Empty; panel.others.len() + 1]),
+            };
+        }
+    }
+    Some((compared, next))
+}
+
+/// Compares some chunks from `from` on. Also returns where the next page begins.
 async fn page<N: Access>(
     node: &N,
     panel: &Panel,
-    votes: &mut Votes,
     from: ChunkId,
     until: Option<ChunkId>,
-) -> Option<(Vec<ChunkId>, Option<ChunkId>)> {
+) -> Option<(Vec<Compared>, Option<ChunkId>)> {
     let key = panel.key;
     // `sums` lists the chunks before it first waits, so they are those of this position.
     let at_least = node.act(|rooms| rooms.machines.disks.store(key).ok()?.log_end(key.pg).ok())?;
@@ -184,7 +286,7 @@ async fn page<N: Access>(
     node.act(|rooms| {
         is_unchanged(&rooms.machines, panel).then_some(())?;
         let store = rooms.machines.disks.store(key).ok()?;
-        let mut touched = Vec::new();
+        let mut compared: Vec<Compared> = Vec::new();
         for chunk in chunks {
             let of_each: Vec<Option<&ChunkSum>> =
                 answers.iter().map(|answer| answer.chunks.iter().find(|sum| sum.chunk == chunk)).collect();
@@ -192,13 +294,13 @@ async fn page<N: Access>(
                 != of_each[0].map(|then| then.version)
                 || of_each.iter().flatten().any(|sum| sum.version > at_least);
             if is_touched && !planted(Mutant::CompareTouched) {
-                touched.push(chunk);
+                compared.push((chunk, None));
             } else {
                 let contents = of_each.iter().map(|sum| sum.map_or(SummedContents::Empty, |sum| sum.contents));
-                votes.count(chunk, &contents.collect::<Vec<_>>());
+                compared.push((chunk, Some(contents.collect())));
             }
         }
-        Some((touched, next))
+        Some((compared, next))
     })
 }
 
@@ -219,6 +321,8 @@ async fn ask<N: Access>(
     step: ScrubStep,
 ) -> Option<Result<DataReply, DataError>> {
     let map_version = node.act(|rooms| rooms.machines.map.version());
+    let saves = matches!(step, ScrubStep::Save { .. } | ScrubStep::Outvoted { .. });
+    let deadline = if saves { SAVE_TIMEOUT } else { DEFAULT_CALL_TIMEOUT };
     let request = ScrubRequest { pg: panel.key.pg, map_version, epoch: panel.epoch, disk: place.0, step };
-    ask_there(node, place, &DataRequest::Scrub(request)).await.map(|(result, _)| result)
+    ask_there_within(node, place, &DataRequest::Scrub(request), deadline).await.map(|(result, _)| result)
 }

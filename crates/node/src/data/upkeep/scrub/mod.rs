@@ -28,13 +28,12 @@ use crate::data::upkeep::budget::Paces;
 use state::{DiskScrub, Replica, Shared};
 use std::rc::Rc;
 use std::time::Duration;
+use votes::Trust;
 use weft_proto::admin::{WorkPace, WorkProgress, WorkUnit};
 use weft_proto::scrub::{ReplicaScrub, ScrubAction};
 use weft_store::scrub::{Progress, ReplicaProgress};
-use weft_types::{BLOCK_SIZE, BootTime, DiskId, VolumeId};
+use weft_types::{BootTime, DiskId, VolumeId};
 
-/// With less than this each second it would never read anything.
-pub(super) const LEAST_PACE: u64 = verify::SMALL_READ_BLOCKS as u64 * BLOCK_SIZE as u64;
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// The kernel has written the one file back by the time that the other is replaced.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
@@ -66,10 +65,18 @@ impl Scrub {
         self.follow_groups(machines);
         let state = &mut *self.state.borrow_mut();
         let mut all = Vec::new();
+        let start = match action {
+            ScrubAction::Start { trust } => Some(trust.map(|disk| Trust { disk, against_majority: false })),
+            ScrubAction::StartAgainstMajority { trust } => Some(Some(Trust { disk: trust, against_majority: true })),
+            ScrubAction::Status | ScrubAction::StoppedBy(_) => None,
+        };
         for (&disk, scrub) in &mut state.disks {
             for (&pg, replica) in scrub.replicas.iter_mut().filter(|(pg, _)| pg.volume == volume) {
                 let is_primary = machines.map.leading.get(&pg) == Some(&disk);
-                if let ScrubAction::Start { trust } = action {
+                if matches!(action, ScrubAction::StoppedBy(obstacle) if replica.obstacle != Some(obstacle)) {
+                    continue;
+                }
+                if let Some(trust) = start {
                     let progress = ReplicaProgress { resume: None, unrepairable_so_far: 0, ..replica.progress };
                     // A secondary would keep it until it leads, which may be long after the administrator meant it.
                     let (trust, asked) = (trust.filter(|_| is_primary), replica.asked + 1);
@@ -96,17 +103,15 @@ impl Scrub {
     /// For health and metrics.
     pub(crate) fn counters(&self, now_seconds: u64, settings: &NodeSettings) -> Vec<(String, u64)> {
         let state = self.state.borrow();
-        let all = || state.disks.values().flat_map(|disk| disk.replicas.values()).map(|replica| replica.progress);
+        let replicas = || state.disks.values().flat_map(|disk| disk.replicas.values());
+        let all = || replicas().map(|replica| replica.progress);
         let ages = || all().map(|progress| now_seconds.saturating_sub(progress.verified_at));
-        let is_on = settings.scrub_bytes_per_second != Some(0);
         let counters = [
             ("scrub_age_seconds_max", ages().max().unwrap_or(0)),
-            (
-                "scrub_overdue_replicas",
-                ages().filter(|age| is_on && *age > settings.scrub_period.as_secs()).count() as u64,
-            ),
+            ("scrub_overdue_replicas", ages().filter(|age| *age > settings.scrub_period.as_secs()).count() as u64),
             ("scrub_unrepairable_blocks", all().map(|progress| progress.unrepairable_blocks).sum()),
             ("scrub_undecided_chunks", all().map(|progress| progress.undecided_chunks).sum()),
+            ("scrub_stopped_repairs", replicas().filter(|replica| replica.obstacle.is_some()).count() as u64),
         ];
         counters.map(|(name, value)| (name.to_owned(), value)).into()
     }
@@ -140,7 +145,8 @@ impl Scrub {
         for key in machines.groups.groups.keys() {
             let Some(scrub) = state.disks.get_mut(&key.disk) else { continue };
             let replica = scrub.replicas.entry(key.pg).or_insert_with(|| {
-                scrub.is_unsaved |= machines.settings.scrub_bytes_per_second != Some(0);
+                // Also while the scrub is turned off, or each restart would put off the warning that it is overdue.
+                scrub.is_unsaved = true;
                 Replica {
                     progress: ReplicaProgress { verified_at: now_seconds, ..ReplicaProgress::default() },
                     ..Replica::default()
@@ -152,6 +158,7 @@ impl Scrub {
             if machines.map.leading.get(&key.pg) != Some(&key.disk) && replica.progress.undecided_chunks > 0 {
                 // The next primary may repair it, and this one would never hear.
                 (replica.progress.undecided_chunks, replica.progress.compared_at, scrub.is_unsaved) = (0, 0, true);
+                replica.obstacle = None;
             }
         }
     }
@@ -161,10 +168,8 @@ impl Scrub {
         let disks = state.disks.len() as u64;
         let (Some(scrub), Some(disk)) = (state.disks.get_mut(&id), machines.disks.get(id)) else { return };
         let ready = || scrub.replicas.iter().filter(|(_, replica)| now >= replica.verify_after);
-        let asked_for = ready().find(|(_, replica)| replica.verify_now).map(|(&pg, _)| {
-            // The pace of resync is of all disks, which matters only beside guests.
-            (pg, state.paces.resync / if state.paces.yields { disks } else { 1 })
-        });
+        let asked_for =
+            ready().find(|(_, replica)| replica.verify_now).map(|(&pg, _)| (pg, state.paces.on_request(disks)));
         let next = asked_for.or_else(|| {
             let replicas = ready().map(|(&pg, it)| schedule::Replica {
                 pg,
@@ -280,5 +285,21 @@ impl<N: Access> BackgroundWork<N> for Scrub {
         let disks: Vec<DiskId> = self.state.borrow().disks.keys().copied().collect();
         disks.into_iter().for_each(|disk| self.verify_on(disk, machines, node));
         self.compare_next(machines, node);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use weft_types::{ClusterId, NodeId, PgId};
+
+    #[test]
+    fn a_scrub_that_is_turned_off_becomes_overdue() {
+        let settings = NodeSettings { scrub_bytes_per_second: Some(0), ..NodeSettings::new(ClusterId(1), NodeId(1)) };
+        let (scrub, pg) = (Scrub::default(), PgId { volume: VolumeId(1), index: 0 });
+        scrub.state.borrow_mut().disks.entry(DiskId(1)).or_default().replicas.insert(pg, Replica::default());
+        let is_overdue = |now| scrub.counters(now, &settings).contains(&("scrub_overdue_replicas".to_owned(), 1));
+        assert!(!is_overdue(settings.scrub_period.as_secs()));
+        assert!(is_overdue(settings.scrub_period.as_secs() + 1));
     }
 }

@@ -1,11 +1,13 @@
 //! What the scrub knows of each replica. Its tasks share it with the ticks that start them.
 
 use super::super::budget::Paces;
+use super::votes::Trust;
 use crate::data::group_key::GroupKey;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
+use weft_proto::scrub::Obstacle;
 use weft_store::scrub::ReplicaProgress;
 use weft_types::{BootTime, DiskId, PgId};
 
@@ -42,7 +44,9 @@ pub(super) struct Replica {
     pub(super) verify_now: bool,
     pub(super) compare_now: bool,
     /// Whose replica is right where they differ, until the comparison has ended.
-    pub(super) trust: Option<DiskId>,
+    pub(super) trust: Option<Trust>,
+    /// Why the last comparison left its undecided chunks, unless it found no majority.
+    pub(super) obstacle: Option<Obstacle>,
     /// Counts the administrator's requests, so that a task that began earlier does not answer a later one.
     pub(super) asked: u64,
     /// A verification or comparison that could not end waits until then, and twice as long the next time.

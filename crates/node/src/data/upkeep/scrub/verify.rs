@@ -2,6 +2,7 @@
 //!
 //! Guarantees: one read at a time, within the pace; the position is noted after each chunk. Must not know: why it is this replica's turn.
 
+use super::super::read_limit::{next_read, pause_after};
 use super::super::repair;
 use super::super::verification::damaged_in;
 use super::state::Shared;
@@ -9,16 +10,9 @@ use crate::data::group_key::GroupKey;
 use crate::data::host::Host;
 use crate::data::tasks::Access;
 use std::time::Duration;
-use weft_types::{BlockIndex, BlockRange, BootTime, ChunkId, ChunkIndex, ObjectId};
+use weft_types::{BootTime, ChunkId, ChunkIndex, ObjectId};
 
 pub(super) const FIRST_CHUNK: ChunkId = ChunkId { object: ObjectId(0), index: ChunkIndex(0) };
-/// One read: large enough to be sequential, small enough not to delay a guest's read on the same disk.
-pub(super) const SMALL_READ_BLOCKS: u16 = 64;
-/// From this pace on, seeks would cost a hard disk more than the reads do.
-const LARGE_READS_FROM: u64 = 16 << 20;
-const LARGE_READ_BLOCKS: u16 = 256;
-/// After a stall the scrub makes up for no more than this.
-const CATCH_UP: Duration = Duration::from_millis(100);
 const RETRY: Duration = Duration::from_secs(5);
 
 pub(super) async fn replica<N: Access>(node: N, state: Shared, key: GroupKey) {
@@ -78,9 +72,8 @@ async fn chunk<N: Access>(
 ) -> Option<(u64, u64)> {
     let (host, mut first, mut repaired, mut unrepairable) = (node.host(), 0, 0, 0);
     while first < blocks {
-        let pace = state.borrow().disks.get(&key.disk)?.bytes_per_second.max(super::LEAST_PACE);
-        let most = if pace >= LARGE_READS_FROM { LARGE_READ_BLOCKS } else { SMALL_READ_BLOCKS };
-        let range = BlockRange::new(BlockIndex(first), most.min(blocks - first));
+        let pace = state.borrow().disks.get(&key.disk)?.bytes_per_second;
+        let range = next_read(first, blocks, pace);
         first += range.count;
         let damaged = damaged_in(node, key, chunk, range).await.ok()?;
         node.act(|rooms| rooms.machines.counters.scrubbed_blocks += u64::from(range.count));
@@ -94,12 +87,7 @@ async fn chunk<N: Access>(
                 damaged_in(node, key, chunk, range).await.map_or(damaged.len() - at, |still| still.len()) as u64;
             break;
         }
-        let now = host.now();
-        let cost = Duration::from_secs_f64(range.byte_len() as f64 / pace as f64);
-        *due = if now.since(*due) > CATCH_UP { now } else { *due } + cost;
-        if *due > now {
-            host.sleep(due.since(now)).await;
-        }
+        pause_after(&host, range, pace, due).await;
     }
     Some((repaired, unrepairable))
 }

@@ -1,0 +1,98 @@
+//! Takes replicas that are in quarantine or maintenance out of the write path: first as primaries, then out of the in-sync set.
+//!
+//! Guarantees: a group keeps its minimum of live, up-to-date replicas that are not sick, and gets a sick one back when it has fewer.
+//! Must not know: why a disk or node is in quarantine.
+
+use crate::command::Command;
+use crate::groups::Liveness;
+use crate::leader::events::Facts;
+use crate::leader::nodes::NodeLeases;
+use crate::leader::proposals::{Proposer, Topic};
+use crate::leader::spares;
+use crate::mutants::{Mutant, planted};
+use crate::placement::PrimaryLoad;
+use std::collections::BTreeMap;
+use weft_proto::control::{ChangeSetRequest, SetChange};
+use weft_proto::sickness::{QuarantineStage, Suspect};
+use weft_types::map::{Member, PgRecord};
+use weft_types::{DiskId, NodeId};
+
+/// The stage of every disk and node that has one.
+pub(super) struct Stages<'f> {
+    stages: BTreeMap<Suspect, QuarantineStage>,
+    facts: &'f Facts,
+    live: &'f Liveness,
+}
+
+impl<'f> Stages<'f> {
+    pub fn of(facts: &'f Facts, live: &'f Liveness) -> Self {
+        let sick = facts.quarantines.iter().filter_map(|record| Some((record.suspect, record.stage?)));
+        let resting = facts.wishes.in_maintenance.iter().filter(|_| !planted(Mutant::MaintenanceStaysInSet));
+        let resting = resting.map(|node| (Suspect::Node(*node), QuarantineStage::Excluded));
+        Self { stages: sick.chain(resting).collect(), facts, live }
+    }
+
+    fn stage(&self, member: &Member) -> Option<QuarantineStage> {
+        let of = |suspect| self.stages.get(&suspect).copied();
+        of(Suspect::Disk(member.disk)).max(of(Suspect::Node(member.node)))
+    }
+
+    fn is_excluded(&self, member: &Member) -> bool {
+        self.stage(member) == Some(QuarantineStage::Excluded)
+    }
+
+    fn is_up(&self, member: &Member) -> bool {
+        member.is_level() && self.live.is_live(member)
+    }
+
+    /// Whether the replica is to be out of the set, and the group can do without it.
+    pub fn keeps_out(&self, pg: &PgRecord, member: &Member) -> bool {
+        // Of two replicas that are to be out, one may have to stay: a node in maintenance is at least well.
+        let rank = |of: &Member| (self.facts.wishes.quarantined.contains(&of.disk), of.disk);
+        let stays = |other: &Member| !self.is_excluded(other) || rank(other) < rank(member);
+        let left = pg.boxes_with(|other| other.disk != member.disk && self.is_up(other) && stays(other));
+        self.is_excluded(member) && (left >= usize::from(pg.min_in_sync).max(1) || planted(Mutant::ExcludeBelowMinimum))
+    }
+
+    /// `is_given_up` says which suspects have been out for so long that their replicas are rebuilt elsewhere.
+    pub fn enforce(&self, nodes: &NodeLeases, is_given_up: impl Fn(Suspect) -> bool, propose: &mut Proposer<'_>) {
+        if self.stages.is_empty() {
+            return;
+        }
+        let (mut load, short) = (PrimaryLoad::of(self.facts.map.pgs.iter()), spares::short_disks(self.facts, nodes));
+        for pg in self.facts.map.pgs.iter().filter(|pg| pg.pending_move.is_none()) {
+            let Some(primary) = pg.primary_member() else { continue };
+            let (epoch, set_version) = (pg.epoch, pg.set_version);
+            let is_better = |member: &&Member| self.is_up(member) && self.stage(member).is_none();
+            let better: Vec<(DiskId, NodeId)> = pg.members.iter().filter(is_better).map(|m| (m.disk, m.node)).collect();
+            if self.stage(primary).is_some() && !better.is_empty() && !planted(Mutant::SickPrimaryStays) {
+                if let Some(to) = load.take(pg.pg, &better) {
+                    propose.propose(
+                        Topic::HandOver(pg.pg, epoch),
+                        Command::MovePrimary { pg: pg.pg, epoch, set_version, to },
+                    );
+                }
+                continue;
+            }
+            let unwanted =
+                pg.members.iter().filter(|m| m.disk != primary.disk && self.live.is_live(m) && self.keeps_out(pg, m));
+            for member in unwanted {
+                if !member.state.is_out() {
+                    // In the primary's name, so that the same compare-and-set and the same minimum apply.
+                    let (requester, incarnation, change) =
+                        (primary.disk, primary.incarnation, SetChange::Remove { disk: member.disk });
+                    let request = ChangeSetRequest { pg: pg.pg, epoch, set_version, requester, incarnation, change };
+                    propose.propose(Topic::Exclude(pg.pg, set_version), Command::ChangeSet(request));
+                } else if (is_given_up(Suspect::Disk(member.disk)) || is_given_up(Suspect::Node(member.node)))
+                    && !self.facts.wishes.in_maintenance.contains(&member.node)
+                    && !self.facts.wishes.leaving.contains_key(&pg.pg)
+                    && let Some(spare) = spares::for_dead(self.facts, self.live, pg, member, &short)
+                {
+                    let command =
+                        Command::Relocate { pg: pg.pg, set_version, from: Some(member.disk), to: Some(spare) };
+                    propose.propose(Topic::Relocate(pg.pg, set_version), command);
+                }
+            }
+        }
+    }
+}

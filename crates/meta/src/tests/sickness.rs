@@ -1,0 +1,242 @@
+//! Whom the leader puts in quarantine, what that does to a group, and when it ends (design 13.1 and 13.2).
+
+use super::leading::Clock;
+use super::world::{World, disk};
+use super::{Outcome, must};
+use crate::command::Command;
+use crate::leader::{LeaderAction, LeaderEvent};
+use crate::quarantine;
+use std::collections::BTreeMap;
+use weft_proto::control::SetChange;
+use weft_proto::sickness::{DiskVitals, DiskWork, ProbeCounts, Suspect, Vitals};
+use weft_types::NodeId;
+use weft_types::devices::{Detected, DeviceClass};
+
+const BEAT_MS: u64 = 500;
+const PROBES_PER_BEAT: u64 = 10;
+
+/// How a node and its disk behave.
+#[derive(Clone, Copy, Default)]
+struct Behaviour {
+    /// `None`: the disk is idle.
+    sync_ms: Option<u64>,
+    bytes_per_beat: u64,
+    hangs: bool,
+    /// Of the probes of each beat, to and from it.
+    late: u64,
+    is_cut: bool,
+}
+
+const WELL: Behaviour = Behaviour { sync_ms: Some(1), bytes_per_beat: 4096, hangs: false, late: 0, is_cut: false };
+const HUNG: Behaviour = Behaviour { hangs: true, ..WELL };
+
+/// A leader with one group of three replicas, whose proposals are applied at once.
+struct Ward {
+    world: World,
+    clock: Clock,
+    behaviours: BTreeMap<u64, Behaviour>,
+    disks: BTreeMap<u64, DiskVitals>,
+    links: BTreeMap<(u64, u64), ProbeCounts>,
+}
+
+impl Ward {
+    fn new(nodes: u64) -> Self {
+        let world = World::with_group(nodes, 3).with_all_features();
+        let idle = |node| (node, DiskVitals { disk: disk(node), work: DiskWork::default(), stalled_ms: 0 });
+        let (behaviours, disks) = ((1..=nodes).map(|node| (node, WELL)).collect(), (1..=nodes).map(idle).collect());
+        let mut ward = Self { clock: Clock::lead(&world), world, behaviours, disks, links: BTreeMap::new() };
+        ward.pass_seconds(5);
+        ward
+    }
+
+    fn set(&mut self, nodes: &[u64], behaviour: Behaviour) {
+        self.behaviours.extend(nodes.iter().map(|node| (*node, behaviour)));
+    }
+
+    fn run(&mut self, command: Command) {
+        self.world.run(command);
+        self.clock.applied(&self.world);
+    }
+
+    fn measure(&mut self, node: u64) -> Vitals {
+        let (own, disk) = (self.behaviours[&node], self.disks.get_mut(&node).unwrap());
+        disk.stalled_ms = if own.hangs { disk.stalled_ms + BEAT_MS } else { 0 };
+        if let Some(ms) = own.sync_ms.filter(|_| !own.hangs) {
+            disk.work.syncs += 1;
+            disk.work.sync_us += ms * 1000;
+            disk.work.appended_bytes += own.bytes_per_beat;
+        }
+        let links = self.behaviours.iter().filter(|(peer, _)| **peer != node).map(|(peer, other)| {
+            let unanswered = if own.is_cut || other.is_cut { PROBES_PER_BEAT } else { 0 };
+            let late = own.late.max(other.late).max(unanswered);
+            let counts = self.links.entry((node, *peer)).or_default();
+            *counts = counts.plus(ProbeCounts { probes: PROBES_PER_BEAT, late, unanswered, round_trip_us: 1000 });
+            (NodeId(*peer), *counts)
+        });
+        Vitals { disks: vec![*disk], links: links.collect() }
+    }
+
+    fn pass_seconds(&mut self, seconds: u64) {
+        for _ in 0..seconds * 1000 / BEAT_MS {
+            self.clock.pass(BEAT_MS);
+            for node in 1..=self.behaviours.len() as u64 {
+                let (incarnation, vitals) = (self.world.incarnation(node), self.measure(node));
+                self.clock.step(LeaderEvent::VitalsReceived { node: NodeId(node), incarnation, vitals });
+            }
+            let mut actions = self.clock.heartbeat_all(&self.world);
+            while let Some(action) = actions.pop() {
+                if let LeaderAction::Propose(command) = action {
+                    self.world.run(command);
+                    actions.extend(self.clock.applied(&self.world));
+                }
+            }
+            let pg = self.world.pg();
+            if pg.levelled_epoch != pg.epoch {
+                self.world.level();
+                self.clock.applied(&self.world);
+            }
+        }
+    }
+
+    fn suspects(&self) -> Vec<Suspect> {
+        quarantine::suspects(&self.world.view).unwrap().into_iter().collect()
+    }
+
+    fn was_anybody_blamed(&self) -> bool {
+        !quarantine::quarantines(&self.world.view).unwrap().is_empty()
+    }
+
+    fn is_in_sync(&self, node: u64) -> bool {
+        self.world.pg().in_sync().any(|member| member.disk == disk(node))
+    }
+
+    fn may_resync(&mut self, node: u64) -> bool {
+        self.clock.ask(self.world.request(SetChange::BeginSync { disk: disk(node) })).is_some()
+    }
+}
+
+pub(super) fn a_hung_disk_leaves_the_write_path() -> Outcome {
+    let mut ward = Ward::new(3);
+    let sick = ward.world.leader_node();
+    ward.set(&[sick], HUNG);
+    ward.pass_seconds(4);
+    must!(ward.suspects() == [Suspect::Disk(disk(sick))], "suspects: {:?}", ward.suspects());
+    must!(ward.world.leader_node() != sick && !ward.is_in_sync(sick), "writes wait for it: {:?}", ward.world.pg());
+    must!(!ward.may_resync(sick), "it returns while it hangs");
+    ward.set(&[sick], WELL);
+    ward.pass_seconds(15);
+    must!(ward.suspects().is_empty() && ward.may_resync(sick), "it does not return by itself");
+    Ok(())
+}
+
+pub(super) fn an_overloaded_cluster_evicts_nothing() -> Outcome {
+    for behaviour in [HUNG, Behaviour { sync_ms: Some(400), ..WELL }, Behaviour { late: 4, ..WELL }] {
+        let mut ward = Ward::new(3);
+        ward.set(&[1, 2, 3], behaviour);
+        ward.pass_seconds(40);
+        must!(!ward.was_anybody_blamed(), "all are as slow, and {:?} is blamed", ward.suspects());
+    }
+    Ok(())
+}
+
+pub(super) fn a_disk_with_more_load_may_be_slower() -> Outcome {
+    let mut ward = Ward::new(3);
+    ward.set(&[2], Behaviour { sync_ms: Some(100), bytes_per_beat: 32 << 20, ..WELL });
+    ward.pass_seconds(40);
+    must!(!ward.was_anybody_blamed(), "the target of a rebuild is blamed");
+    ward.set(&[2], Behaviour { sync_ms: Some(100), ..WELL });
+    ward.pass_seconds(40);
+    must!(ward.suspects() == [Suspect::Disk(disk(2))] && !ward.is_in_sync(2), "a slow disk stays in the write path");
+    Ok(())
+}
+
+pub(super) fn hard_disks_are_compared_with_hard_disks() -> Outcome {
+    let mut ward = Ward::new(5);
+    for node in 1..=5 {
+        let class = Some(if node <= 2 { DeviceClass::Hdd } else { DeviceClass::Ssd });
+        let detected = Detected { class, encrypted: false, external_journal: false };
+        ward.run(Command::DescribeDisk { node: NodeId(node), disk: disk(node), detected, label: None });
+    }
+    ward.set(&[1, 2], Behaviour { sync_ms: Some(80), ..WELL });
+    ward.pass_seconds(40);
+    must!(!ward.was_anybody_blamed(), "{:?} is blamed for being a hard disk", ward.suspects());
+    Ok(())
+}
+
+pub(super) fn the_third_outage_of_a_link_is_flapping() -> Outcome {
+    let mut ward = Ward::new(3);
+    for outage in 1..=3 {
+        must!(!ward.was_anybody_blamed(), "a node is blamed before outage {outage}");
+        ward.set(&[3], Behaviour { is_cut: true, ..WELL });
+        ward.pass_seconds(2);
+        ward.set(&[3], WELL);
+        ward.pass_seconds(if outage < 3 { 40 } else { 3 });
+    }
+    must!(ward.suspects() == [Suspect::Node(NodeId(3))], "suspects: {:?}", ward.suspects());
+    Ok(())
+}
+
+pub(super) fn the_third_lapse_of_a_lease_is_flapping() -> Outcome {
+    let mut ward = Ward::new(3);
+    for lapse in 1..=3 {
+        must!(!ward.was_anybody_blamed(), "a node is blamed before lapse {lapse}");
+        ward.world.kill(3);
+        ward.world.restart(3, true);
+        ward.clock.applied(&ward.world);
+        ward.pass_seconds(2);
+    }
+    must!(ward.suspects() == [Suspect::Node(NodeId(3))], "suspects: {:?}", ward.suspects());
+    ward.run(Command::Readmit { node: NodeId(3) });
+    ward.pass_seconds(2);
+    must!(!ward.was_anybody_blamed(), "a node that was readmitted keeps its record");
+    Ok(())
+}
+
+pub(super) fn a_group_keeps_its_minimum() -> Outcome {
+    let mut ward = Ward::new(5);
+    let [sick, lost] = ward.world.backups()[..] else { return Err("not two backups".to_owned()) };
+    ward.set(&[sick], Behaviour { sync_ms: Some(300), ..WELL });
+    ward.pass_seconds(30);
+    must!(!ward.is_in_sync(sick) && !ward.may_resync(sick), "the slow disk stays in the write path");
+    ward.world.kill(lost);
+    ward.clock.applied(&ward.world);
+    must!(ward.may_resync(sick), "writes stop although a slow replica could take them");
+    Ok(())
+}
+
+pub(super) fn maintenance_leaves_the_write_path() -> Outcome {
+    let mut ward = Ward::new(3);
+    let node = ward.world.backups()[0];
+    ward.run(Command::SetMaintenance { node: NodeId(node), on: true });
+    ward.pass_seconds(2);
+    must!(!ward.is_in_sync(node) && !ward.may_resync(node), "writes wait for a node in maintenance");
+    ward.run(Command::SetMaintenance { node: NodeId(node), on: false });
+    must!(ward.may_resync(node), "it does not return");
+    Ok(())
+}
+
+pub(super) fn a_release_needs_evidence_and_more_after_a_relapse() -> Outcome {
+    let mut ward = Ward::new(3);
+    for wait_seconds in [10, 20] {
+        ward.set(&[2], HUNG);
+        ward.pass_seconds(15);
+        ward.set(&[2], Behaviour { sync_ms: None, ..WELL });
+        ward.pass_seconds(60);
+        must!(!ward.suspects().is_empty(), "a disk is released that has not synced anything");
+        ward.set(&[2], WELL);
+        ward.pass_seconds(wait_seconds - 1);
+        must!(!ward.suspects().is_empty(), "it is released before {wait_seconds} s");
+        ward.pass_seconds(5);
+        must!(ward.suspects().is_empty(), "it is not released after {wait_seconds} s");
+    }
+    Ok(())
+}
+
+#[test]
+fn the_node_with_the_bad_cable_is_blamed_and_not_its_peers() {
+    let mut ward = Ward::new(3);
+    ward.set(&[2], Behaviour { late: 3, ..WELL });
+    ward.pass_seconds(30);
+    assert_eq!(ward.suspects(), [Suspect::Node(NodeId(2))]);
+    assert!(!ward.is_in_sync(2) && ward.is_in_sync(1) && ward.is_in_sync(3));
+}

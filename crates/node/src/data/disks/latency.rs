@@ -1,0 +1,89 @@
+//! What a disk owes, for how long, and how long its syncs have taken (design 13.1).
+//!
+//! Guarantees: a read costs no look at the clock. Must not know: whether that is too long; only the leader can compare disks.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use weft_proto::sickness::DiskWork;
+use weft_types::BootTime;
+
+/// A read may wait in a deep queue, so it counts as stalled so much later than a sync.
+const READ_ALLOWANCE: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The tick after which a read began.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(crate) struct ReadAge(BootTime);
+
+#[derive(Default)]
+pub(crate) struct Latency {
+    pub(crate) work: DiskWork,
+    /// The disk is in quarantine, and has no other work that could show that it is well.
+    pub(crate) is_probed: bool,
+    last_tick: BootTime,
+    reads: BTreeMap<ReadAge, usize>,
+    last_probe: BootTime,
+    /// A read of the data device of a disk whose syncs go to another device.
+    device_probe: Option<(ReadAge, oneshot::Receiver<()>)>,
+}
+
+impl Latency {
+    pub(super) fn new(now: BootTime) -> Self {
+        Self { last_tick: now, ..Self::default() }
+    }
+
+    pub(super) fn tick(&mut self, now: BootTime) {
+        self.last_tick = now;
+        let has_ended = |(_, ended): &mut (ReadAge, oneshot::Receiver<()>)| {
+            ended.try_recv() != Err(oneshot::error::TryRecvError::Empty)
+        };
+        if let Some((age, _)) = self.device_probe.take_if(has_ended) {
+            self.read_ended(age);
+        }
+    }
+
+    pub(super) fn sync_took(&mut self, time: Duration) {
+        self.work.syncs += 1;
+        self.work.sync_us += u64::try_from(time.as_micros()).unwrap_or(0);
+    }
+
+    pub(super) fn read_begins(&mut self) -> ReadAge {
+        let age = ReadAge(self.last_tick);
+        *self.reads.entry(age).or_default() += 1;
+        age
+    }
+
+    pub(super) fn read_ended(&mut self, age: ReadAge) {
+        if let Some(count) = self.reads.get_mut(&age) {
+            *count -= 1;
+            if *count == 0 {
+                self.reads.remove(&age);
+            }
+        }
+    }
+
+    pub(super) fn reads_under_way(&self) -> usize {
+        self.reads.values().sum()
+    }
+
+    pub(super) fn reads_stalled_for(&self, now: BootTime) -> Duration {
+        self.reads.first_key_value().map_or(Duration::ZERO, |(age, _)| now.since(age.0).saturating_sub(READ_ALLOWANCE))
+    }
+
+    /// True once in each interval.
+    pub(super) fn is_probe_due(&mut self, now: BootTime) -> bool {
+        let is_due = now.since(self.last_probe) >= PROBE_INTERVAL && self.device_probe.is_none();
+        if is_due {
+            self.last_probe = now;
+        }
+        is_due
+    }
+
+    /// The probe has ended when the sender is dropped.
+    pub(super) fn device_probe_begins(&mut self) -> oneshot::Sender<()> {
+        let (sender, ended) = oneshot::channel();
+        self.device_probe = Some((self.read_begins(), ended));
+        sender
+    }
+}

@@ -1,0 +1,71 @@
+//! One of a node's two disks dies, and its replicas do not fit on the other: the rebuild stops, and guests go on writing (design 5.12).
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::process::Command;
+use weft_tests::cluster::{HEAL_PATIENCE, pattern, wait_until};
+use weft_tests::isolation::Isolation;
+use weft_tests::nodes::Nodes;
+use weft_tests::program::run;
+
+const MIB: u64 = 1 << 20;
+const STOPPED: &str = "has stopped, to keep its last free space";
+
+fn shell(directory: &Path, script: &str) {
+    let _ = run(Command::new("sh").args(["-ec", script]).current_dir(directory));
+}
+
+fn mount_xfs(files: &Path, name: &str, mib: u64) {
+    let image = format!("{name}.img");
+    shell(
+        files,
+        &format!("truncate -s {mib}M {image}; mkfs.xfs -q {image}; mkdir {name}; mount -o loop {image} {name}"),
+    );
+}
+
+#[test]
+fn a_rebuild_stops_short_of_a_full_disk_and_ends_on_a_new_one() {
+    let isolation = Isolation::enter();
+    let files = isolation.files().to_owned();
+    mount_xfs(&files, "first", 480);
+    mount_xfs(&files, "second", 480);
+    let disks = format!("disks = [\"{0}/first/d\", \"{0}/second/d\"]", files.display());
+    let nodes = Nodes::start(isolation, &[String::new(), String::new(), disks]);
+    let mount = nodes.mount_new_volume();
+    assert!(!nodes.health().contains("absorb"), "{}", nodes.health());
+
+    let stat = rustix::fs::statvfs(&mount).unwrap();
+    let old = File::create(mount.join("old")).unwrap();
+    for offset in (0..stat.f_bavail * stat.f_frsize * 3 / 5 / MIB).map(|piece| piece * MIB) {
+        old.write_all_at(&pattern(1, offset, MIB as usize), offset).unwrap();
+        old.sync_data().unwrap();
+    }
+    wait_until("the warning", HEAL_PATIENCE, || nodes.health().contains("to absorb the loss of disk "));
+
+    // Every write takes a new block, in one of 32 chunks.
+    let thin = File::create(mount.join("thin")).unwrap();
+    thin.set_len(128 * MIB).unwrap();
+    let mut written = 0_u64;
+    let mut write = || {
+        let offset = written % 32 * 4 * MIB + written / 32 * 4096;
+        thin.write_all_at(&pattern(2, offset, 4096), offset).and_then(|()| thin.sync_data()).unwrap();
+        written += 1;
+    };
+    shell(&files, "xfs_io -x -c shutdown second");
+    wait_until("the rebuild to stop", HEAL_PATIENCE, || {
+        write();
+        nodes.health().contains(STOPPED)
+    });
+    (0..256).for_each(|_| write());
+    assert!(nodes.health().contains("/first/d) of box3 has stopped"), "{}", nodes.health());
+
+    mount_xfs(&files, "third", 1024);
+    shell(&files, "mkdir third/d");
+    let _ = run(nodes.weft(&["disk", "add", "box3"]).arg(files.join("third/d")));
+    wait_until("the rebuild to end on the new disk", HEAL_PATIENCE, || {
+        let health = nodes.health();
+        health.contains("/second/d) of box3 failed") && !health.contains(STOPPED) && !health.contains("have fewer than")
+    });
+    write();
+}
