@@ -21,6 +21,13 @@ impl Cut {
         Self::begin(&["-s", source, "-d", destination])
     }
 
+    /// Only this share of the packets from and to the address.
+    pub fn lossy(address: &str, percent: u8) -> [Self; 2] {
+        let share = (f64::from(percent) / 100.0).to_string();
+        ["-s", "-d"]
+            .map(|end| Self::begin(&[end, address, "-m", "statistic", "--mode", "random", "--probability", &share]))
+    }
+
     fn begin(packets: &[&str]) -> Self {
         let cut = Self(packets.iter().map(ToString::to_string).collect());
         cut.filter("-I");

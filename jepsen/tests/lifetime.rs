@@ -43,6 +43,16 @@ mod full_tier {
         survives(&["--seed", "2", "--rounds", "3"]);
     }
 
+    #[test]
+    fn an_old_cluster_survives_sick_disks() {
+        survives(&["--seed", "3", "--steps", "hung-disk,slow-disk,hung-disk+crash"]);
+    }
+
+    #[test]
+    fn an_old_cluster_survives_sick_links() {
+        survives(&["--seed", "7", "--steps", "packet-loss,half-cut-host,flapping-link"]);
+    }
+
     /// The life has to fail by `check`, and keep its logs.
     fn is_noticed(sabotage: &str, check: &str, saying: &str) {
         let logs = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{sabotage}-{}", std::process::id()));

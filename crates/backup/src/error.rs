@@ -152,3 +152,9 @@ impl<T> While<T> for std::result::Result<T, ErrorKind> {
         self.map_err(|cause| Error::of(cause, doing))
     }
 }
+
+impl From<Error> for weft_command::Failure {
+    fn from(error: Error) -> Self {
+        if error.is_of_request() { Self::input(error.to_string()) } else { Self::failed(error.to_string()) }
+    }
+}

@@ -42,12 +42,6 @@ impl Failure {
     }
 }
 
-impl From<weft_backup::Error> for Failure {
-    fn from(error: weft_backup::Error) -> Self {
-        if error.is_of_request() { Self::input(error.to_string()) } else { Self::failed(error.to_string()) }
-    }
-}
-
 /// Adds to an error of a lower layer what was being done.
 pub trait While<T> {
     /// # Errors

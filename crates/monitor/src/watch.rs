@@ -11,10 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use weft_command::{Failure, Outcome, While};
-use weft_health::{Backups, Finding, Gateways, Observation, Severity, judge, observe_settled};
-use weft_proto::admin::NodeReport;
-use weft_types::NodeId;
-use weft_types::map::NodeState;
+use weft_health::{Backups, Gateways, Severity, judge, observe_settled};
 
 /// Users' log filters name this, so it does not follow the module path.
 const LOG_TARGET: &str = "weft::monitor";

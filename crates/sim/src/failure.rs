@@ -36,6 +36,8 @@ pub enum Oracle {
     Names,
     /// A snapshot is of one moment and stays so; taking and deleting one changes no other file.
     Snapshots,
+    /// A sick component holds guests up no longer than a dead one, and no healthy one is blamed.
+    Pauses,
     /// The program's own assertions.
     Panic,
     /// Metadata state and data side can go on.
@@ -47,6 +49,7 @@ pub enum Oracle {
 impl fmt::Display for Oracle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+            Self::Pauses => "pauses",
             Self::Linearizable => "linearizable",
             Self::Flushed => "flushed",
             Self::Torn => "torn blocks",

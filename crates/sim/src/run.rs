@@ -7,7 +7,7 @@ use crate::failure::Oracle;
 use crate::faults::{healing, injection, scale_out};
 use crate::oracles::final_checks::check_healed_cluster;
 use crate::oracles::liveness::{settled, settled_where_it_fits};
-use crate::oracles::{liveness, lone_replicas};
+use crate::oracles::{liveness, lone_replicas, pauses};
 use crate::plan::Plan;
 use crate::setup::build;
 use crate::world::{SECOND, World};
@@ -41,6 +41,9 @@ fn run_phases(world: &mut World, plan: &Plan, options: &Options) {
     let began = world.now();
     let faults: Vec<_> = plan.faults.iter().map(|(at, fault)| (began + at, *fault)).collect();
     injection::schedule(world, &faults);
+    if let Some(bound) = plan.mix.pause_bound.filter(|_| options.without.is_empty() && !options.calm) {
+        pauses::watch(world, bound, began);
+    }
     world.run(began + plan.mix.faulty_ns, |_| false);
     if options.grows {
         scale_out::grow_and_lose_rack(world);

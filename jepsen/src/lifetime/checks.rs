@@ -35,17 +35,18 @@ impl LogWatch {
     }
 }
 
-fn names(sentence: &str, node: &str) -> bool {
+pub fn names(sentence: &str, node: &str) -> bool {
     sentence.split(|c: char| !c.is_alphanumeric() && c != '/').any(|word| word == node)
 }
 
 fn shows(health: &Health, node: &str, symptom: Symptom<'_>) -> bool {
     let fits = |problem: &String| match symptom {
         Symptom::Down => problem.contains("down") && !health.may_reboot.iter().any(|name| name == node),
-        Symptom::Disk(path) => problem.contains(path),
+        Symptom::Disk(words) | Symptom::Sick(words) => problem.contains(words),
         Symptom::None | Symptom::Problem => true,
     };
-    !health.healthy && health.problems.iter().any(|problem| names(problem, node) && fits(problem))
+    let tells = |sentences: &[String]| sentences.iter().any(|sentence| names(sentence, node) && fits(sentence));
+    !health.healthy && tells(&health.problems) || matches!(symptom, Symptom::Sick(_)) && tells(&health.warnings)
 }
 
 /// Waits until `cluster health` reports an accident, unless the cluster is `excused` first. Whether it did.

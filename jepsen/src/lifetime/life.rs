@@ -225,6 +225,7 @@ impl Life {
             })
         };
         heal()?;
+        operator::readmit_repaired(cluster)?;
         self.workload.expect_progress(Check::Hang, "in a healthy cluster", || false)?;
         self.workload.ask(&Request::Pause)?;
         self.workload.ask(&Request::AllowNoSpace(false))?;

@@ -41,6 +41,18 @@ pub fn wait_until_healthy(cluster: &Cluster) -> Outcome {
     cluster.wait_for(Check::Recovery, "the cluster to be healthy", || checks::is_healthy(cluster))
 }
 
+/// The accidents are over, so the nodes that health remembers for them count as repaired. Otherwise their waits would grow without end.
+pub fn readmit_repaired(cluster: &Cluster) -> Outcome {
+    let warnings = cluster.health()?.map(|health| health.warnings).unwrap_or_default();
+    for node in cluster.nodes() {
+        if warnings.iter().any(|warning| warning.contains("within an hour") && checks::names(warning, &node.name)) {
+            cluster.administer(&["node", "readmit", &node.name])?;
+            cluster.tally.event("nodes readmitted", 1);
+        }
+    }
+    Ok(())
+}
+
 /// Plugs a new disk into a node and puts it in the place of the one that the node has.
 pub fn replace_disk(cluster: &Cluster, node: &Node, random: &mut Random) -> Outcome {
     let old = cluster.disks()?.into_iter().find(|disk| disk.node == node.name);

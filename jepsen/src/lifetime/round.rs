@@ -52,6 +52,8 @@ pub enum Symptom<'a> {
     Problem,
     /// A problem that names the node and this path.
     Disk(&'a str),
+    /// A problem or a warning that names the node and has these words.
+    Sick(&'a str),
 }
 
 impl Round {
@@ -101,6 +103,10 @@ pub struct Turn<'a> {
 impl Turn<'_> {
     pub fn coin(&mut self) -> bool {
         self.random.below(2) == 0
+    }
+
+    pub const fn is_alone(&self) -> bool {
+        self.round.steps.len() == 1
     }
 
     /// Lets a drawn time pass. No check depends on it.
@@ -208,7 +214,8 @@ impl Turn<'_> {
             let is_undone = other.is_some_and(|other| other.kind == Kind::Outage);
             for node in nodes.iter().filter(|_| !is_undone) {
                 let was_reported = checks::health_reports(self.cluster, node, symptom, || !self.is_majority_well())?;
-                lock(&self.round.state).was_reported = was_reported;
+                // A node that flaps is well in between, so the advice of that moment says nothing about the next.
+                lock(&self.round.state).was_reported = was_reported && !matches!(symptom, Symptom::Sick(_));
             }
             if self.round.is_known_to_health() {
                 checks::follow_reboot_advice(self.life, &mut self.random)?;

@@ -276,6 +276,7 @@ fn maintenance(context: Context<'_>, state: Switch, text: &str) -> Outcome {
     }
     if on {
         relocation::wait_until_it_leads_nothing(&admin, node.id, HAND_OVER_PATIENCE)?;
+        relocation::wait_until_writes_avoid(&admin, node.id)?;
     }
     context.audience.show(node, |node| match state {
         Switch::On => format!(

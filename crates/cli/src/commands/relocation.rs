@@ -300,6 +300,23 @@ pub fn wait_until_it_leads_nothing(admin: &Admin, node: NodeId, patience: Durati
     }
 }
 
+/// Waits until the replicas of a node in maintenance have left the in-sync sets that can do without them.
+///
+/// # Errors
+/// When the cluster does not answer. A replica that stays is no error: a leader of an earlier release takes none out.
+pub fn wait_until_writes_avoid(admin: &Admin, node: NodeId) -> Outcome {
+    const PATIENCE: Duration = Duration::from_secs(2);
+    let by = Instant::now() + PATIENCE;
+    let is_spare = |pg: &PgRecord| {
+        pg.members.iter().any(|member| member.node == node && !member.state.is_out())
+            && pg.boxes_with(|member| member.node != node && member.is_level()) >= usize::from(pg.min_in_sync)
+    };
+    while admin.leader_status()?.map.pgs.iter().any(is_spare) && Instant::now() < by {
+        std::thread::sleep(LOOK_INTERVAL / 4);
+    }
+    Ok(())
+}
+
 /// The sentence for people, after `done`.
 ///
 /// # Errors

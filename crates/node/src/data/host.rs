@@ -88,6 +88,10 @@ pub trait Pool: 'static {
     fn submit(&self, job: Job) -> Result<(), NoRoom>;
     /// The caller is about to block until a job of this pool has run.
     fn hurry(&self);
+    /// For how long to block on the real clock. In simulated time a job that has not run after `hurry` does not run meanwhile.
+    fn patience(&self, wanted: Duration) -> Duration {
+        wanted
+    }
 }
 
 /// `None` when the time is over first.

@@ -164,7 +164,13 @@ impl Host for SimHost {
     }
 
     fn pool(&self, name: &'static str, _threads: usize, _queue: usize) -> std::io::Result<SimPool> {
-        let state = Rc::new(PoolState { name, shard: self.1, jobs: RefCell::default(), next: Cell::new(0) });
+        let state = Rc::new(PoolState {
+            name,
+            shard: self.1,
+            jobs: RefCell::default(),
+            held: RefCell::default(),
+            next: Cell::new(0),
+        });
         Ok(SimPool { host: self.clone(), state })
     }
 
@@ -276,10 +282,21 @@ pub struct PoolState {
     pub name: &'static str,
     pub shard: ShardIndex,
     jobs: RefCell<BTreeMap<u64, JobState>>,
+    /// Jobs that wait for a disk that hangs.
+    held: RefCell<BTreeSet<u64>>,
     next: Cell<u64>,
 }
 
 impl PoolState {
+    pub fn hold(&self, id: u64, is_held: bool) {
+        let mut held = self.held.borrow_mut();
+        if is_held {
+            held.insert(id)
+        } else {
+            held.remove(&id)
+        };
+    }
+
     /// Runs a job if it has not run yet.
     pub fn run(&self, id: u64) {
         let job = self.jobs.borrow_mut().remove(&id);
@@ -316,9 +333,17 @@ impl Pool for SimPool {
     }
 
     fn hurry(&self) {
+        // Only the wait for the writer has a deadline. Elsewhere the data thread would block, which simulated time cannot show.
+        if self.state.name == "weft-write" && !self.state.held.borrow().is_empty() {
+            return;
+        }
         let waiting: Vec<u64> = self.state.jobs.borrow().keys().copied().collect();
         for id in waiting {
             self.state.run(id);
         }
+    }
+
+    fn patience(&self, _wanted: Duration) -> Duration {
+        Duration::ZERO
     }
 }

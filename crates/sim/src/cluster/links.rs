@@ -5,6 +5,7 @@
 //! the next connection. Must not know: what the messages mean.
 
 use super::host::{SimHost, SimLink};
+use super::network::End;
 use super::node::data_plane::Port;
 use super::node::shards::shard_at;
 use super::second_network::is_link_blocked;
@@ -200,7 +201,11 @@ pub(super) fn transmit(world: &mut World, id: u64, mut envelope: Envelope) {
         world.oracles.copies.check_copied(&mut world.report, from, envelope.pg, append);
     }
     let blocked = is_link_blocked(&world.cluster.network, from, to);
-    let latency = if blocked { 0 } else { network::latency(world) };
+    let latency = if blocked {
+        0
+    } else {
+        network::latency(world) + network::retransmissions(world, End::Node(from), End::Node(to))
+    };
     let now = world.now();
     let Some(end) = world.cluster.links.ends.get_mut(&id) else { return };
     if blocked || held {

@@ -6,11 +6,17 @@ use crate::world::{MS, US, World};
 use std::collections::{BTreeMap, BTreeSet};
 use weft_types::NodeId;
 
+/// As TCP waits.
+const RETRANSMITTED_AFTER: u64 = 200 * MS;
+const MOST_RETRANSMISSIONS: u32 = 3;
+
 /// What is currently wrong with the network.
 #[derive(Default)]
 pub struct Network {
-    /// Directions in which nothing gets through.
-    blocked: BTreeSet<(End, End)>,
+    /// Directions in which nothing gets through, and since when.
+    blocked: BTreeMap<(End, End), u64>,
+    /// The share of the packets from and to a node that are lost.
+    loss_percent: BTreeMap<NodeId, u64>,
     /// Nodes that receive no maps.
     without_maps: BTreeSet<NodeId>,
     /// How many more messages with client data each node corrupts.
@@ -22,8 +28,8 @@ pub struct Network {
 }
 
 impl Network {
-    pub fn block(&mut self, from: End, to: End) {
-        self.blocked.insert((from, to));
+    pub fn block(&mut self, from: End, to: End, now: u64) {
+        self.blocked.entry((from, to)).or_insert(now);
     }
 
     pub fn unblock(&mut self, from: End, to: End) {
@@ -31,12 +37,21 @@ impl Network {
     }
 
     pub fn is_blocked(&self, from: End, to: End) -> bool {
-        self.blocked.contains(&(from, to))
+        self.blocked.contains_key(&(from, to))
+    }
+
+    /// Since when either direction is blocked.
+    pub fn cut_since(&self, one: End, other: End) -> Option<u64> {
+        [(one, other), (other, one)].iter().filter_map(|direction| self.blocked.get(direction)).copied().min()
+    }
+
+    pub fn lose_packets(&mut self, node: NodeId, percent: u64) {
+        self.loss_percent.insert(node, percent);
     }
 
     /// Whether any direction from or to this end is blocked.
     pub fn is_partitioned(&self, end: End) -> bool {
-        self.blocked.iter().any(|(from, to)| *from == end || *to == end)
+        self.blocked.keys().any(|(from, to)| *from == end || *to == end)
     }
 
     pub fn withhold_maps(&mut self, node: NodeId) {
@@ -66,6 +81,7 @@ impl Network {
     /// Ends partitions, withheld maps and corruption.
     pub fn heal(&mut self) {
         self.blocked.clear();
+        self.loss_percent.clear();
         self.without_maps.clear();
         self.corrupting.clear();
     }
@@ -91,12 +107,21 @@ pub(super) fn latency(world: &mut World) -> u64 {
     base + jitter
 }
 
+/// For how long a message waits until its lost packets have been sent again.
+pub(super) fn retransmissions(world: &mut World, from: End, to: End) -> u64 {
+    let of =
+        |end| if let End::Node(node) = end { world.cluster.network.loss_percent.get(&node).copied() } else { None };
+    let percent = of(from).max(of(to)).filter(|percent| *percent > 0 && from != to);
+    let is_lost = |_: &u32| percent.is_some_and(|percent| world.random.chance(percent));
+    (0..MOST_RETRANSMISSIONS).take_while(is_lost).map(|earlier| RETRANSMITTED_AFTER << earlier).sum()
+}
+
 /// Sends one message outside of the replication links. It may be lost or delayed.
 pub fn send(world: &mut World, from: End, to: End, label: &'static str, act: impl FnOnce(&mut World) + 'static) {
     if from != to && (world.cluster.network.is_blocked(from, to) || world.random.chance(world.mix.loss_percent)) {
         world.report.count("messages lost");
         return;
     }
-    let latency = if from == to { 1 } else { latency(world) };
+    let latency = if from == to { 1 } else { latency(world) + retransmissions(world, from, to) };
     world.after(latency, label, act);
 }

@@ -29,7 +29,7 @@ pub(super) fn as_understood(
         return Ok(request);
     }
     match &request {
-        ControlRequest::Heartbeat(beat) => {
+        ControlRequest::Heartbeat(beat) | ControlRequest::HeartbeatWithVitals(beat, _) => {
             let (node, incarnation) = (beat.node, beat.incarnation);
             let sender = world.cluster.process(node);
             if sender.is_some_and(|process| process.incarnation() == Some(incarnation)) {

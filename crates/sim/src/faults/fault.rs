@@ -7,6 +7,7 @@ use super::operators::Away;
 use super::placement::Wish;
 use super::raft::{LeaderFault, LogFault};
 use super::replica_damage::Damage;
+use super::sickness::Sickness;
 use super::stale_requests::Stale;
 use super::triggers::{Blows, Moment, Role};
 use weft_types::FeatureLevel;
@@ -190,6 +191,7 @@ pub enum Fault {
     Log(LogFault),
     /// And to whoever leads the metadata group.
     Leader(LeaderFault),
+    Sick(Sickness),
     /// Somebody wants replicas elsewhere.
     Wish(Wish),
     /// The next process of a box is of a release that knows so much.

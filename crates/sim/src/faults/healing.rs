@@ -18,7 +18,7 @@ pub fn heal(world: &mut World) {
     world.mix.late_change_percent = 0;
     let capacity = world.mix.capacity_bytes;
     for node in world.cluster.nodes_mut() {
-        node.slowness = 1;
+        (node.slowness, node.disk_hangs_until) = (1, 0);
         (node.fitted, node.small, node.full_since) = (None, false, None);
         node.disk.set_capacity(capacity);
         node.disk.fail_syncs(0);

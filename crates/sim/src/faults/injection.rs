@@ -4,7 +4,7 @@ use super::fault::Fault;
 use super::triggers::Role;
 use super::{
     corruption, disk_changes, disk_failures, disk_space, impersonation, journals, operators, partitions, placement,
-    raft, replica_damage, stale_requests, triggers, upgrades,
+    raft, replica_damage, sickness, stale_requests, triggers, upgrades,
 };
 use crate::cluster::network::End;
 use crate::cluster::node::{control, process};
@@ -153,6 +153,7 @@ pub fn inject(world: &mut World, fault: Fault) {
         Fault::Disk(fault) => disk_failures::inject(world, fault),
         Fault::MissedWrite(missed) => journals::lose_write(world, missed),
         Fault::Damage(damage) => replica_damage::inject(world, damage),
+        Fault::Sick(fault) => sickness::inject(world, fault),
         Fault::Stale(fault) => stale_requests::inject(world, fault),
         Fault::Log(fault) => raft::inject_log_fault(world, fault),
         Fault::Leader(fault) => raft::inject_leader_fault(world, fault),

@@ -20,6 +20,7 @@ pub mod provisioning;
 pub mod raft;
 pub mod replica_damage;
 pub mod scale_out;
+pub mod sickness;
 pub mod stale_requests;
 pub mod triggers;
 pub mod upgrades;

@@ -6,7 +6,8 @@ use crate::cluster::network::End;
 use crate::world::{MS, World};
 
 pub(super) fn block(world: &mut World, from: End, to: End, heal_ms: u64) {
-    world.cluster.network.block(from, to);
+    let now = world.now();
+    world.cluster.network.block(from, to, now);
     world.after(heal_ms * MS, "heal", move |world| {
         world.cluster.network.unblock(from, to);
         world.oracles.progress.record_disturbance(world.now());

@@ -6,6 +6,7 @@ use crate::workloads::client::SimClient;
 use crate::world::World;
 use weft_store::fault::SimDisk;
 use weft_store::{Disk as _, Store};
+use weft_types::fullness::{rebuild_headroom_bytes, resume_at_bytes};
 use weft_types::{BLOCK_SIZE, ChunkId, Member, PgRecord};
 
 /// Every node serves, every replica is up to date, and every operation is answered.
@@ -35,16 +36,17 @@ pub fn settled_where_it_fits(world: &World) -> bool {
         })
 }
 
-/// Whether a disk is large enough for all the groups that are placed on it.
+/// Whether a disk is large enough for all the groups that are placed on it, and for the headroom that a rebuild leaves.
 fn fits(cluster: &Cluster, member: &Member) -> bool {
     let Some(node) = cluster.node(member.node) else { return true };
     let kept = cluster.map().pgs.iter().filter(|record| record.member(member.disk).is_some());
     let groups: u64 = kept.map(|record| most_bytes(cluster, record)).sum();
     let config = &node.store_config;
     let journal = u64::from(config.segments) * u64::from(config.segment_bytes);
+    let taken = groups + journal + config.ballast_bytes + config.reserve_bytes;
     node.disk
         .usage()
-        .map_or(true, |usage| groups + journal + config.ballast_bytes + config.reserve_bytes <= usage.total_bytes)
+        .map_or(true, |usage| taken + resume_at_bytes(rebuild_headroom_bytes(usage.total_bytes)) <= usage.total_bytes)
 }
 
 /// The size of the group's largest up-to-date replica.

@@ -20,6 +20,7 @@ pub mod lock_holders;
 pub mod lock_table;
 pub mod lone_replicas;
 pub mod namespace_model;
+pub mod pauses;
 pub mod periodic;
 pub mod placement_rules;
 pub mod progress;

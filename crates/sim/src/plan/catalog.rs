@@ -6,8 +6,8 @@
 use super::mix::Mix;
 use super::scenarios::{Rare, Theme, play_rare, play_theme};
 use super::targeted_scenarios::{
-    disks, forced, full, group, leftovers, logs, members, moved, operators, repairs, rest, rules, shells, sizes, space,
-    strays,
+    disks, forced, full, group, leftovers, logs, members, moved, operators, repairs, rest, rules, shells, sickness,
+    sizes, space, strays,
 };
 use super::{one_of, stream};
 use crate::faults::fault::Fault;
@@ -194,6 +194,16 @@ scenarios! {
         => ["sizes that a kernel took back", "sizes that a kernel dropped"];
     growing_readers: Script::Targeted(shells::growing_readers)
         => ["reads that a kernel may end", "growths that readers were told of"];
+    hung_disk: Script::Targeted(sickness::hung_disk) => ["hung disks", "maps with a quarantine"];
+    slow_disk: Script::Targeted(sickness::slow_disk) => ["slow disks", "maps with a quarantine"];
+    packet_loss: Script::Targeted(sickness::packet_loss) => ["links that lose packets", "maps with a quarantine"];
+    flapping_link: Script::Targeted(sickness::flapping_link) => ["nodes isolated", "maps with a quarantine"];
+    half_cut_host: Script::Targeted(sickness::half_cut_host) => ["requests relayed", "control requests relayed"];
+    half_cut_nodes: Script::Targeted(sickness::half_cut_nodes) => ["links timed out", "members removed"];
+    lost_rack: Script::Targeted(sickness::lost_rack) => ["racks lost", "failovers"];
+    rebuild_beside_full_disk: Script::Targeted(sickness::rebuild_beside_full_disk) => ["disks made small", "disks given up", "resyncs begun"];
+    all_disks_slow: Script::Targeted(sickness::all_disks_slow) => ["slow disks", "flushes"];
+    all_links_lossy: Script::Targeted(sickness::all_links_lossy) => ["links that lose packets", "flushes"];
     lone_writer: Script::Targeted(sizes::lone_writer)
         => ["clients killed", "sizes collected", "requests of thieves refused"];
     failed_far_writes: Script::Targeted(sizes::failed_far_writes) => ["far writes that failed", "sizes collected"];

@@ -1,12 +1,14 @@
-//! The settings and faults that a seed draws for replica moves, upgrades, disk changes and writer threads.
+//! The settings and faults that a seed draws for replica moves, upgrades, disk changes, writer threads and sickness.
 
 use super::mix::Mix;
 use super::one_of;
+use crate::cluster::node::RACKS;
 use crate::cluster::versions::PROTOCOL_4;
 use crate::faults::disk_changes::DiskChange;
 use crate::faults::fault::Fault;
 use crate::faults::operators::Away;
 use crate::faults::placement::Wish;
+use crate::faults::sickness::Sickness;
 use crate::world::{MS, SECOND};
 use weft_store::fault::Random;
 use weft_types::FeatureLevel;
@@ -122,4 +124,21 @@ fn all_die_behind(random: &mut Random, mix: &Mix) -> Vec<(u64, Fault)> {
         faults.push((at + ms * MS, Fault::Crash { node, parent: true, back_ms: 20 + random.below(300) }));
     }
     faults
+}
+
+/// Faults that last long enough for a quarantine, beside all others.
+pub(super) fn draw_sickness(seed: u64, mix: &Mix) -> Vec<(u64, Fault)> {
+    let mut random = Random::new(seed ^ 0x7369_636b);
+    let draw = |_| {
+        let (node, client) = (1 + random.below(mix.nodes), random.below(mix.clients as u64));
+        let ms = one_of(&mut random, &[400, 2500, 6000, 15_000]);
+        let sickness = match random.below(6) {
+            0..=2 => Sickness::HungDisk { node, ms },
+            3 => Sickness::PacketLoss { node, percent: one_of(&mut random, &[2, 10, 30]), ms: 4 * ms },
+            4 => Sickness::AnswersLost { node, client, ms },
+            _ => Sickness::RackLost { rack: node % RACKS, back_ms: ms },
+        };
+        (random.below(mix.faulty_ns * 2 / 3), Fault::Sick(sickness))
+    };
+    (0..3).map(draw).collect()
 }

@@ -67,6 +67,8 @@ pub enum Feature {
     IoLimits,
     /// Nodes replicate over a second network, which fails on its own.
     SecondNetwork,
+    /// Disks hang, links lose packets and flap, and the leader puts them in quarantine.
+    Sickness,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -104,7 +106,7 @@ impl Row {
 }
 
 /// In the order of [`Feature`].
-const TABLE: [Row; 26] = {
+const TABLE: [Row; 27] = {
     use Feature::*;
     [
         setting(Balancing, "balancing").shown_by("replicas that are to move"),
@@ -135,6 +137,7 @@ const TABLE: [Row; 26] = {
         activity(Quotas, "quotas", 25).needs(NameLeases).shown_by("changes refused by the quota"),
         activity(IoLimits, "io-limits", 20).shown_by("requests held back by a limit"),
         activity(SecondNetwork, "second-network", 25).needs(NameLeases).shown_by("fallbacks to the client network"),
+        activity(Sickness, "sickness", 45).needs(DirectWrites).shown_by("maps with a quarantine"),
     ]
 };
 
@@ -204,6 +207,11 @@ impl Features {
     #[must_use]
     pub fn in_production(&self) -> Self {
         Self(self.0.union(&Self::production().0).copied().collect())
+    }
+
+    /// All production settings, `added`, and of the activities only those in `kept`.
+    pub(super) fn narrowed(&self, kept: &[Feature], added: Feature) -> Self {
+        Self(self.0.iter().copied().filter(|feature| kept.contains(feature)).chain([added]).collect()).in_production()
     }
 
     /// Whether the feature is on. Turns it off unless it is `possible`, so that no report counts it.

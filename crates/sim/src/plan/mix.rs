@@ -3,6 +3,7 @@
 use super::file_workloads::Subjects;
 use super::one_of;
 use crate::cluster::node::RACKS;
+use crate::oracles::pauses::PauseBound;
 use crate::world::SECOND;
 use std::time::Duration;
 use weft_store::fault::Random;
@@ -137,6 +138,9 @@ pub struct Mix {
     pub quotas: bool,
     pub io_limits: bool,
     pub second_network: bool,
+    /// Nodes report how their disks and links work, and the leader puts sick ones in quarantine.
+    pub is_judged: bool,
+    pub pause_bound: Option<PauseBound>,
 }
 
 impl Mix {
@@ -240,6 +244,8 @@ pub(super) fn draw_mix(random: &mut Random) -> Mix {
         quotas: false,
         io_limits: false,
         second_network: false,
+        is_judged: false,
+        pause_bound: None,
     }
 }
 

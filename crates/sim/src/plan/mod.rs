@@ -17,7 +17,9 @@ use crate::Options;
 use crate::faults::fault::Fault;
 use crate::faults::replica_damage::Damage;
 use catalog::Scenario;
-use feature_faults::{aims_at_a_disk, draw_disk_changes, draw_replica_moves, draw_upgrades, draw_writer_threads};
+use feature_faults::{
+    aims_at_a_disk, draw_disk_changes, draw_replica_moves, draw_sickness, draw_upgrades, draw_writer_threads,
+};
 use features::{Feature, Features};
 use mix::{Mix, draw_mix, scale_out_mix};
 use random_faults::draw_faults;
@@ -70,7 +72,11 @@ impl Plan {
             faults.clear();
         }
         faults.extend(scripted);
-        let features = options.features.clone().unwrap_or_else(|| Features::of_seed(seed));
+        let mut features = options.features.clone().unwrap_or_else(|| Features::of_seed(seed));
+        if mix.pause_bound.is_some() {
+            // The bound is that of one fault, so no activity may add another.
+            features = features.narrowed(&[Feature::Fairness], Feature::Sickness);
+        }
         let mut plan = Self { scenario, features, mix, faults };
         plan.apply_settings(seed);
         plan.add_workloads(seed);
@@ -144,6 +150,11 @@ impl Plan {
         mix.io_limits = features.keep_if(Feature::IoLimits, is_open);
         let is_upgraded = mix.earlier_release.is_none();
         mix.second_network = features.keep_if(Feature::SecondNetwork, is_open && is_upgraded);
+        mix.is_judged = features
+            .keep_if(Feature::Sickness, is_open && !mix.watch_copies && !mix.watch_writes || mix.pause_bound.is_some());
+        if mix.is_judged && is_open {
+            faults.extend(draw_sickness(seed, mix));
+        }
         mix.external_journals =
             features.keep_if(Feature::ExternalJournals, is_open && is_upgraded && !aims_at_a_disk(mix, faults));
     }

@@ -2,6 +2,7 @@
 //!
 //! Must not know: how data is replicated, or which operations the workloads choose.
 
+use super::connections::{self, Connections};
 use super::hints;
 use super::operations;
 use super::operations::Running;
@@ -40,7 +41,7 @@ pub struct SimClient {
     pub life: u64,
     clock: NodeClock,
     pub paused_until: u64,
-    finder: LeaderFinder,
+    pub(super) finder: LeaderFinder,
     pub(super) session: Option<Session>,
     pub(super) threads: Vec<Thread>,
 }
@@ -95,6 +96,7 @@ pub(super) struct Session {
     fetching: bool,
     /// Numbers of the changes that were asked for.
     asked: BTreeMap<AttemptId, OperationOf>,
+    pub(super) connections: Connections,
     /// What tasks use. It does what others want of the session also when nothing is open.
     pub(super) files: Rc<Files>,
 }
@@ -185,6 +187,7 @@ fn open_session(world: &mut World, index: usize, life: u64) {
                 running: BTreeMap::new(),
                 fetching: false,
                 asked: BTreeMap::new(),
+                connections: Connections::default(),
                 files: Rc::clone(&files),
             });
             let threads = client.threads.len();
@@ -209,11 +212,22 @@ pub(super) fn ask_leader(
     done: OnReply,
 ) {
     let Some(address) = world.workloads.clients.get(index).and_then(|c| c.finder.current()) else { return };
+    let is_relayed = world.workloads.clients.get(index).is_some_and(|c| c.finder.relayed_to().is_some());
+    let request = if is_relayed { ControlRequest::Relay(Box::new(request)) } else { request };
     let heard: OnReply = Box::new(move |world, reply| {
         client_at(world, index, life, move |world| {
+            let is_cut = world.cluster.network.cut_since(End::Client(index), End::Node(node_at(address))).is_some();
             let Some(client) = world.workloads.clients.get_mut(index) else { return };
             let believed = client.finder.current();
             let reply = match reply {
+                None if is_cut && world.mix.is_judged => {
+                    client.finder.was_silent(address);
+                    None
+                }
+                Some(ControlReply::NotLeader { leader }) if !is_relayed => {
+                    client.finder.redirected_or_relayed(address, leader.map(|(_, at)| at));
+                    None
+                }
                 Some(ControlReply::NotLeader { leader }) => {
                     client.finder.redirected(address, leader.map(|(_, at)| at));
                     None
@@ -329,6 +343,7 @@ fn watch_stalls(world: &mut World, index: usize, life: u64, id: SessionId) {
     if stalled {
         fetch_map(world, index, life, id);
     }
+    connections::watch(world, (index, life, id));
     world.after(200 * MS, "stalls", move |world| {
         client_at(world, index, life, move |world| watch_stalls(world, index, life, id));
     });
@@ -355,6 +370,7 @@ pub(super) fn step_client(world: &mut World, index: usize, life: u64, id: Sessio
         }
         _ => None,
     };
+    session.connections.note(&event);
     let placed = Placed::by(&event, &session.running);
     session.core.step(now, event, &mut actions);
     placed.into_iter().for_each(|placed| world.oracles.ledger.open().file_changes.note(id, placed, &actions));
@@ -407,13 +423,25 @@ fn send_request(
     request: DataRequest,
     payload: Bytes,
 ) {
+    let now = world.now();
     if let Some(session) = world.workloads.session(index, life, id) {
         session.asked.insert(attempt, request.asked_by());
+        session.connections.sent(attempt, node, now);
     }
-    if let DataRequest::Copy(copy) = &request {
+    let is_relayed = matches!(request, DataRequest::Relay(_));
+    if is_relayed && world.cluster.feature_level_of(node) < weft_types::FeatureLevel::RELAYS {
+        return world.after(MS, "no relay", move |world| {
+            client_at(world, index, life, move |world| {
+                step_client(world, index, life, id, Event::Unreachable { attempt });
+            });
+        });
+    }
+    world.report.add("requests relayed", u64::from(is_relayed));
+    let unwrapped = if let DataRequest::Relay(request) = &request { request } else { &request };
+    if let DataRequest::Copy(copy) = unwrapped {
         world.oracles.copies.sent(copy);
     }
-    let slow = matches!(request, DataRequest::Flush(_) | DataRequest::Truncate(_));
+    let slow = matches!(unwrapped, DataRequest::Flush(_) | DataRequest::Truncate(_));
     let deadline = if slow { 30_000 } else { 10_000 } * MS;
     let give_up = move |world: &mut World| {
         client_at(world, index, life, move |world| {

@@ -37,14 +37,13 @@ pub(super) fn tell(
 }
 
 /// Every second client never asks, as a mount of an earlier release.
-pub(super) fn ask_for_shards_by_chance(
-    world: &mut World,
-    (client, life, session): (usize, u64, SessionId),
-    node: NodeId,
-) {
-    if !world.mix.shards || client % 2 == 1 || !world.random.chance(3) {
-        return;
+pub(super) fn ask_for_shards_by_chance(world: &mut World, who: (usize, u64, SessionId), node: NodeId) {
+    if world.mix.shards && who.0.is_multiple_of(2) && world.random.chance(3) {
+        ask_for_shards(world, who, node);
     }
+}
+
+pub(super) fn ask_for_shards(world: &mut World, (client, life, session): (usize, u64, SessionId), node: NodeId) {
     let learn = move |world: &mut World, answer| {
         let incarnation = world.cluster.process(node).and_then(|process| process.incarnation());
         let (Some((Ok(DataReply::Shards(disks)), _)), Some(incarnation)) = (answer, incarnation) else { return };

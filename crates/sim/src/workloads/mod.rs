@@ -6,6 +6,7 @@
 
 mod churn;
 pub mod client;
+mod connections;
 pub mod dentry_cache;
 mod directory_race;
 pub mod growing;
@@ -109,6 +110,13 @@ impl Workloads {
             of_session.map(|running| (&running.op, running.start.max(running.refused).max(client.paused_until)))
         });
         running.filter(|(op, _)| matches!(op, Op::Write { .. })).map(|(_, began)| began).min()
+    }
+
+    /// The operation that has waited longest, and when it began.
+    pub fn oldest_operation(&self) -> Option<(u64, String)> {
+        let running =
+            self.clients.iter().flat_map(|client| &client.session).flat_map(|session| session.running.values());
+        running.min_by_key(|running| running.start).map(|running| (running.start, running.op.name()))
     }
 
     /// Clients whose tasks have begun something and not ended it.

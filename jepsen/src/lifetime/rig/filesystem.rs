@@ -1,7 +1,8 @@
 //! A real file system on a loop device, which can lose power, fail with EIO, or fill up.
 
+use super::device::Device;
 use super::process::run;
-use crate::lifetime::report::{Doing, Outcome};
+use crate::lifetime::report::{Check, Doing, Outcome};
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 use rustix::ioctl::{Opcode, Setter, ioctl, opcode};
@@ -39,12 +40,27 @@ pub struct FileSystem {
     /// It is not mounted at the next boot.
     pub is_dead: bool,
     state: State,
+    device: Option<Device>,
 }
 
 impl FileSystem {
     pub fn create(mount_point: PathBuf, format: Format) -> Outcome<Self> {
+        Self::create_on(None, mount_point, format)
+    }
+
+    /// On a device that can hang.
+    pub fn create_for_data(mount_point: PathBuf, format: Format) -> Outcome<Self> {
+        let device = Device::create(mount_point.with_extension("device"), 2 * IMAGE_BYTES)?;
+        Self::create_on(Some(device), mount_point, format)
+    }
+
+    pub fn device(&self) -> Outcome<Device> {
+        self.device.clone().ok_or_else(|| Check::Rig.violated("this file system has no device that can hang"))
+    }
+
+    fn create_on(device: Option<Device>, mount_point: PathBuf, format: Format) -> Outcome<Self> {
         fs::create_dir_all(&mount_point).doing("create a mount point")?;
-        let this = Self { mount_point, is_dead: false, state: State::Unmounted };
+        let this = Self { mount_point, is_dead: false, state: State::Unmounted, device };
         File::create(this.image()).and_then(|image| image.set_len(IMAGE_BYTES)).doing("create an image")?;
         match format {
             Format::Ext4 => run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(this.image()))?,
@@ -54,7 +70,9 @@ impl FileSystem {
     }
 
     fn image(&self) -> PathBuf {
-        self.mount_point.with_extension("img")
+        self.device
+            .as_ref()
+            .map_or_else(|| self.mount_point.with_extension("img"), |device| device.directory().join("img"))
     }
 
     pub fn mount(&mut self) -> Outcome {
@@ -128,6 +146,7 @@ impl FileSystem {
         if self.state != State::Unmounted {
             unmount(&self.mount_point, UnmountFlags::DETACH).doing("unmount a discarded disk")?;
         }
-        fs::remove_file(self.image()).doing("delete an image")
+        fs::remove_file(self.image()).doing("delete an image")?;
+        self.device.map_or(Ok(()), Device::discard)
     }
 }

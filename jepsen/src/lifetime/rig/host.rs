@@ -13,7 +13,7 @@ pub struct Host {
     pub name: String,
     pub identity: PathBuf,
     pub mount_point: PathBuf,
-    address: String,
+    pub address: String,
     process: Option<Child>,
 }
 

@@ -140,7 +140,7 @@ impl Machine {
     pub fn add_disk(&mut self, format: Format) -> Outcome {
         self.disks_made += 1;
         self.has_copy = false;
-        let mut disk = FileSystem::create(self.root.join(format!("disk{}", self.disks_made)), format)?;
+        let mut disk = FileSystem::create_for_data(self.root.join(format!("disk{}", self.disks_made)), format)?;
         if self.is_on() {
             disk.mount()?;
         }

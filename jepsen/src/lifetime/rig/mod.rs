@@ -2,6 +2,7 @@
 //!
 //! Guarantees: every wait is bounded, and ends at once when any thread has found a violation. Must not know: steps.
 
+pub mod device;
 pub mod filesystem;
 pub mod host;
 pub mod machine;
@@ -50,6 +51,8 @@ impl Node {
 pub struct Health {
     pub healthy: bool,
     pub problems: Vec<String>,
+    #[serde(default)]
+    pub warnings: Vec<String>,
     pub may_reboot: Vec<String>,
 }
 

@@ -10,6 +10,7 @@ mod provisioning;
 mod repository;
 mod restore;
 mod sabotage;
+mod sickness;
 
 use super::plan::Shape;
 use super::report::Outcome;
@@ -98,6 +99,11 @@ pub static ALL: &[Step] = &[
     step("pause", Fault, accidents::pause, "a node's processes stand still").on_any_release(),
     step("starve", Fault, accidents::starve, "a node gets the processor only in short bursts"),
     step("partition", Fault, accidents::partition, "a node is cut off: wholly, one way, from all nodes, or from one"),
+    step("hung-disk", Fault, sickness::hung_disk, "the device of a data disk stops answering, without an error"),
+    step("slow-disk", Fault, sickness::slow_disk, "the device of a data disk works only for moments"),
+    step("packet-loss", Fault, sickness::packet_loss, "a node's link loses a fifth of its packets"),
+    step("flapping-link", Fault, sickness::flapping_link, "a node's link fails and returns, again and again"),
+    step("half-cut-host", Fault, sickness::half_cut_host, "a host and one node are cut off from each other, one way or both"),
     step("full-disk", Fault, accidents::full_disk, "another program fills a file system of a node"),
     step("new-address", Fault, accidents::new_address, "a node comes back at another address"),
     step("reboot-all", Outage, accidents::reboot_all, "all nodes shut down and boot"),

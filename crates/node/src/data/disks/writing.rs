@@ -95,7 +95,7 @@ impl<P: Pool> Writing<P> {
             self.pool.hurry();
             let patience =
                 if self.is_stuck { Duration::ZERO } else { WRITER_PATIENCE.saturating_sub(now.since(since)) };
-            self.is_stuck = self.done.1.recv_timeout(patience).is_err();
+            self.is_stuck = self.done.1.recv_timeout(self.pool.patience(patience)).is_err();
             if self.is_stuck {
                 return Ok(false);
             }

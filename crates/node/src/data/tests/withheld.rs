@@ -227,11 +227,13 @@ fn a_small_write_waits_for_the_writer_only_beside_a_stream_or_a_sync() {
 }
 
 #[test]
-fn the_data_thread_waits_for_a_writer_that_hangs_or_has_too_much_behind_it() {
+fn the_data_thread_waits_for_a_writer_with_too_much_behind_it_and_not_for_one_that_hangs() {
     let mut bench = Bench::new(None);
     bench.acknowledge(LARGE_BLOCKS);
     bench.node.host.pass(Duration::from_secs(1));
     bench.node.settle();
+    assert_eq!(bench.messages(), 0);
+    bench.let_the_writer_work();
     assert_eq!(bench.messages(), 1);
 
     let mut bench = Bench::new(None);

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 use weft_meta::leader::{LeaderAction, LeaderEvent, Reclaimed, Ticket};
 use weft_meta::records::ReclaimItem;
-use weft_meta::{Command, CommandReply, namespace, read};
+use weft_meta::{Command, CommandReply, namespace, quarantine, read};
 use weft_node::bridge::DataFacts;
 use weft_node::bridge::{ReclaimTo, ToControl, ToData};
 use weft_node::shards::{applied_by_all, facts_of_all};
@@ -96,10 +96,12 @@ fn registered(world: &mut World, id: NodeId, life: u64, incarnation: Incarnation
     let map = Arc::clone(&process.map);
     world.report.say(|| format!("node {id} is registered as {incarnation}"));
     let features = features_for_disks(&world.mix, &world.cluster);
+    let suspects = quarantine::suspects(world.cluster.view()).unwrap_or_default();
     each_shard_at(world, id, life, move |_, turn| {
         turn.control(ToData::Registered { incarnation, map_version });
         turn.control(ToData::Map(Arc::clone(&map)));
         turn.control(ToData::Features(features));
+        turn.control(ToData::Quarantined(suspects.clone()));
     });
     heartbeats(world, id, life, incarnation);
 }
@@ -114,7 +116,7 @@ fn heartbeats(world: &mut World, id: NodeId, life: u64, incarnation: Incarnation
         return;
     }
     let Some(process) = world.cluster.process(id) else { return };
-    let (applied, DataFacts { reachable, free_bytes, .. }) =
+    let (applied, DataFacts { reachable, free_bytes, vitals, .. }) =
         (applied_by_all(&process.status), facts_of_all(&process.status));
     let sent = process.host.0.clock.read();
     let heartbeat = NodeHeartbeat { node: id, incarnation, applied, reachable, free_bytes };
@@ -138,7 +140,12 @@ fn heartbeats(world: &mut World, id: NodeId, life: u64, incarnation: Incarnation
         }
         _ => {}
     };
-    ask_leader(world, id, life, ControlRequest::Heartbeat(heartbeat), deadline, Box::new(done));
+    let request = if world.mix.is_judged && world.cluster.feature_level() >= weft_types::FeatureLevel::QUARANTINE {
+        ControlRequest::HeartbeatWithVitals(heartbeat, vitals)
+    } else {
+        ControlRequest::Heartbeat(heartbeat)
+    };
+    ask_leader(world, id, life, request, deadline, Box::new(done));
 }
 
 /// Sends a request to the leader, retrying until `until`. `done` is called at the node if its process still lives.
@@ -270,6 +277,9 @@ pub fn control_request(world: &mut World, at: NodeId, from: End, request: Contro
         }
         return process.polls.push((have, answer));
     }
+    if let ControlRequest::Relay(request) = request {
+        return relay(world, at, from, *request, answer);
+    }
     let Some(term) = process.term else { return answer(world, Some(not_leader)) };
     let (request, tenant) = request.without_lease();
     let answer = after_recalls((at, term), &request, tenant, answer);
@@ -384,6 +394,23 @@ pub fn control_request(world: &mut World, at: NodeId, from: End, request: Contro
             answer(world, Some(reply));
         }),
     );
+}
+
+/// A node passes a client's request on to the leader, which takes it as the client's own.
+fn relay(world: &mut World, at: NodeId, from: End, request: ControlRequest, answer: OnReply) {
+    let relays = world.cluster.feature_level() >= weft_types::FeatureLevel::RELAYS;
+    let Some(leader) = world.cluster.leader().filter(|leader| relays && *leader != at) else {
+        return control_request(world, at, from, request, answer);
+    };
+    world.report.count("control requests relayed");
+    network::send(world, End::Node(at), End::Node(leader), "relayed control", move |world| {
+        let back: OnReply = Box::new(move |world, reply| {
+            network::send(world, End::Node(leader), End::Node(at), "relayed answer", move |world| answer(world, reply));
+        });
+        if world.cluster.is_awake(leader) {
+            control_request(world, leader, from, request, back);
+        }
+    });
 }
 
 fn reply_to_commit(cluster: &Cluster, reply: Result<CommandReply, NoAnswer>) -> ControlReply {
@@ -605,10 +632,13 @@ pub fn publish_map(world: &mut World, id: NodeId, map: Arc<ClusterMap>) {
     if process.incarnation.is_some() {
         let map = Arc::clone(&map);
         let features = features_for_disks(&world.mix, &world.cluster);
+        let suspects = quarantine::suspects(world.cluster.view()).unwrap_or_default();
+        world.report.add("maps with a quarantine", u64::from(!suspects.is_empty()));
         pause_one_by_chance(world, id, life);
         each_shard_at(world, id, life, move |_, turn| {
             turn.control(ToData::Map(Arc::clone(&map)));
             turn.control(ToData::Features(features));
+            turn.control(ToData::Quarantined(suspects.clone()));
         });
     }
     for (_, answer) in ready {

@@ -4,20 +4,23 @@
 
 use super::shards::{Shard, Shards, shard_at};
 use super::{CHECKPOINT_US, OnData, control, process};
-use crate::cluster::host::{Out, SimReplier};
+use crate::cluster::host::{Out, PoolState, SimReplier};
 use crate::cluster::network::End;
 use crate::cluster::{links, network, versions};
 use crate::failure::Oracle;
 use crate::hooks;
 use crate::oracles::answers::moved_away;
 use crate::oracles::replication;
-use crate::world::{US, World};
+use crate::world::{MS, US, World};
 use bytes::Bytes;
+use std::rc::Rc;
 use tokio::sync::oneshot;
 use weft_node::data::Speaker;
 use weft_node::data::host::CallAnswer;
 use weft_proto::data::{DataReply, DataRequest};
 use weft_types::{DataError, NodeId, ShardIndex};
+
+const HUNG_JOB_POLL: u64 = 50 * MS;
 
 /// A node, the life of its process, and one of its shards.
 pub type Port = (NodeId, u64, ShardIndex);
@@ -107,34 +110,42 @@ fn dispatch(world: &mut World, id: NodeId, life: u64, out: Out) {
             let Some(peer) = links::other_end(&world.cluster, link) else { return };
             call_node(world, id, life, peer, (request, payload), deadline, answer);
         }
-        Out::Job { pool, job } => {
-            let slow = world.cluster.nodes.get(&id).map_or(1, |n| n.slowness);
-            let usual = if pool.name == "weft-checkpoint" { CHECKPOINT_US } else { world.mix.disk_us };
-            let takes = world.between(usual * US / 4, usual * US) * slow;
-            if pool.name == "weft-write" {
-                world.report.count("jobs of writers");
-            }
-            // The work is done early or late within the time that it takes.
-            let runs = if world.random.chance(50) { 0 } else { takes };
-            let running = std::rc::Rc::clone(&pool);
-            world.after(runs, "job", move |world| {
-                if world.cluster.life_of(id) == Some(life) {
-                    running.run(job);
-                    world.oracles.space.sample_fullness(&world.mix, &mut world.cluster, id);
-                    if world.cluster.nodes.get(&id).is_some_and(|n| n.disk.is_off()) {
-                        process::power_off(world, id);
-                    }
-                }
-            });
-            world.after(takes, "job done", move |world| {
-                shard_at(world, id, life, pool.shard, move |_, turn| {
-                    if let Some(completion) = pool.finish(job) {
-                        turn.complete(completion);
-                    }
-                });
-            });
-        }
+        Out::Job { pool, job } => start_job(world, id, life, pool, job),
     }
+}
+
+/// A job that comes while the disk hangs begins when the disk answers again.
+fn start_job(world: &mut World, id: NodeId, life: u64, pool: Rc<PoolState>, job: u64) {
+    let hangs = world.cluster.node(id).is_some_and(|node| node.disk_hangs_until > world.now());
+    pool.hold(job, hangs);
+    if hangs && world.cluster.life_of(id) == Some(life) {
+        return world.after(HUNG_JOB_POLL, "hung job", move |world| start_job(world, id, life, pool, job));
+    }
+    let slow = world.cluster.nodes.get(&id).map_or(1, |n| n.slowness);
+    let usual = if pool.name == "weft-checkpoint" { CHECKPOINT_US } else { world.mix.disk_us };
+    let takes = world.between(usual * US / 4, usual * US) * slow;
+    if pool.name == "weft-write" {
+        world.report.count("jobs of writers");
+    }
+    // The work is done early or late within the time that it takes.
+    let runs = if world.random.chance(50) { 0 } else { takes };
+    let running = Rc::clone(&pool);
+    world.after(runs, "job", move |world| {
+        if world.cluster.life_of(id) == Some(life) {
+            running.run(job);
+            world.oracles.space.sample_fullness(&world.mix, &mut world.cluster, id);
+            if world.cluster.nodes.get(&id).is_some_and(|n| n.disk.is_off()) {
+                process::power_off(world, id);
+            }
+        }
+    });
+    world.after(takes, "job done", move |world| {
+        shard_at(world, id, life, pool.shard, move |_, turn| {
+            if let Some(completion) = pool.finish(job) {
+                turn.complete(completion);
+            }
+        });
+    });
 }
 
 fn answer_data(world: &mut World, id: NodeId, request: u64, answer: Option<(Result<DataReply, DataError>, Bytes)>) {
@@ -193,8 +204,8 @@ fn call_node(
     world.report.add("calls between shards", u64::from(from == to.0));
     let attempt = world.oracles.copies.read_began(world.now(), &mut world.report, from, life, &request);
     let (a, b) = (End::Node(from), End::Node(to.0));
-    let slot = std::rc::Rc::new(std::cell::RefCell::new(Some(answer)));
-    let late = std::rc::Rc::clone(&slot);
+    let slot = Rc::new(std::cell::RefCell::new(Some(answer)));
+    let late = Rc::clone(&slot);
     let deadline = u64::try_from(deadline.as_nanos()).unwrap_or(0);
     world.after(deadline, "call deadline", move |world| {
         // Dropping it ends the wait.

@@ -83,6 +83,7 @@ pub struct SimNode {
     pub paused_until: u64,
     /// How many times slower than usual the disk is.
     pub slowness: u64,
+    pub disk_hangs_until: u64,
     /// The disk is of no more use; it has to be replaced.
     pub disk_lost: bool,
     /// Its next sync fails, or has failed.
@@ -119,6 +120,7 @@ impl SimNode {
             raft_log: RaftLog::new(),
             paused_until: 0,
             slowness: 1,
+            disk_hangs_until: 0,
             disk_lost: false,
             disk_doomed: false,
             store_config,

@@ -90,7 +90,7 @@ pub fn start_node(world: &mut World, id: NodeId) -> bool {
         scrub_period: SCRUB_PERIOD,
         beside_guests_bytes_per_second: Some(world.mix.beside_guests_bytes_per_second).filter(|_| !world.mix.is_fair),
         rejoin_patience: world.mix.rejoin_patience,
-        probes_links: false,
+        probes_links: world.mix.is_judged,
         ..NodeSettings::new(CLUSTER, id)
     };
     let (to_control, from_turn) = mpsc::channel(BRIDGE_CAPACITY);

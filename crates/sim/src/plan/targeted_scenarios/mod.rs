@@ -16,6 +16,7 @@ pub mod repairs;
 pub mod rest;
 pub mod rules;
 pub mod shells;
+pub mod sickness;
 pub mod sizes;
 pub mod space;
 pub mod strays;
