@@ -437,10 +437,13 @@ impl State {
             return (Err(DataError::NotServing { reason: NotServing::NoLease }), Bytes::new());
         }
         let map = self.map(None);
+        let down = self.down.clone();
+        let (request, is_relayed) =
+            if let DataRequest::Relay(request) = request { (&**request, true) } else { (request, false) };
         let lead = |pg: PgId| {
             let record = map.pgs.iter().find(|record| record.pg == pg);
             match record.and_then(|record| record.primary_member()) {
-                Some(member) if member.node == node => Ok(()),
+                Some(member) if member.node == node || is_relayed && !down.contains(&member.node) => Ok(()),
                 _ => Err(DataError::NotPrimary { known: map.version }),
             }
         };

@@ -1,12 +1,15 @@
 //! What helper threads hand back when a job is done, and for whom blocks are read.
 
-use super::disks::latency::ReadAge;
 use super::group_key::GroupKey;
 use std::time::Instant;
 use tokio::sync::mpsc;
 use weft_replication::{Event, ReadTicket, RequestToken};
 use weft_store::{ReadOutcome, StoreError};
-use weft_types::{BlockRange, ChunkId, DiskId, Lineage};
+use weft_types::{BlockRange, BootTime, ChunkId, DiskId, Lineage};
+
+/// The tick after which a read began.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(crate) struct ReadAge(pub(crate) BootTime);
 
 /// What comes back from the workers.
 pub enum Completion {

@@ -15,8 +15,8 @@ const LOOK_EVERY: u64 = 50 * MS;
 pub struct PauseBound {
     /// Of any operation.
     pub longest_wait_ms: u64,
-    /// Only this node, or a disk of it, may be in quarantine.
-    pub sick_node: Option<NodeId>,
+    /// Only these nodes, or their disks, may be in quarantine.
+    pub sick_nodes: [Option<NodeId>; 2],
     /// From then on the sick one is in quarantine, and no operation that begins waits longer than `UNHINDERED_MS`.
     pub left_out_after_ms: Option<u64>,
 }
@@ -44,10 +44,12 @@ pub fn watch(world: &mut World, bound: PauseBound, began: u64) {
         Suspect::Node(node) => Some(*node),
         Suspect::Disk(disk) => world.cluster.nodes().find(|node| node.has_disk(*disk)).map(|node| node.id),
     };
-    if let Some(blamed) = suspects.iter().find(|suspect| node_of(suspect) != bound.sick_node) {
+    if let Some(blamed) =
+        suspects.iter().find(|suspect| !node_of(suspect).is_some_and(|node| bound.sick_nodes.contains(&Some(node))))
+    {
         world.report.fail(Oracle::Pauses, format!("{blamed:?} is in quarantine, and is no worse than its peers"));
     } else if suspects.is_empty() && world.now() >= left_out_at {
-        world.report.fail(Oracle::Pauses, format!("{:?} is sick, and not in quarantine", bound.sick_node));
+        world.report.fail(Oracle::Pauses, format!("{:?} is sick, and not in quarantine", bound.sick_nodes[0]));
     }
     world.after(LOOK_EVERY, "look at pauses", move |world| watch(world, bound, began));
 }

@@ -69,7 +69,11 @@ impl StandIn {
                 ToData::Holdings { reply, .. } => drop(reply.send(None)),
                 ToData::Report { reply } => drop(reply.send(NodeReport::default())),
                 ToData::BackgroundWork { reply } => drop(reply.send(Vec::new())),
-                ToData::Features(_) | ToData::Credentials(_) | ToData::AddDisk { .. } | ToData::DropDisk { .. } => {}
+                ToData::Features(_)
+                | ToData::Quarantined(_)
+                | ToData::Credentials(_)
+                | ToData::AddDisk { .. }
+                | ToData::DropDisk { .. } => {}
                 ToData::Stop { done } => {
                     done.send(()).ok();
                     return;

@@ -2,6 +2,7 @@
 //!
 //! Guarantees: a read costs no look at the clock. Must not know: whether that is too long; only the leader can compare disks.
 
+use crate::data::jobs::ReadAge;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -11,10 +12,6 @@ use weft_types::BootTime;
 /// A read may wait in a deep queue, so it counts as stalled so much later than a sync.
 const READ_ALLOWANCE: Duration = Duration::from_secs(1);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The tick after which a read began.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub(crate) struct ReadAge(BootTime);
 
 #[derive(Default)]
 pub(crate) struct Latency {

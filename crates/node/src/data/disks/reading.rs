@@ -5,9 +5,9 @@
 //! refuses nobody. Must not know: why somebody reads.
 
 use super::Disks;
-use super::latency::ReadAge;
 use crate::data::counters::Counters;
 use crate::data::host::{Host, Job, Pool};
+use crate::data::jobs::ReadAge;
 use crate::data::jobs::{BlockRead, Completion, ReadDone, Reader};
 use std::os::fd::OwnedFd;
 use std::time::Instant;

@@ -227,7 +227,7 @@ fn a_small_write_waits_for_the_writer_only_beside_a_stream_or_a_sync() {
 }
 
 #[test]
-fn the_data_thread_waits_for_a_writer_with_too_much_behind_it_and_not_for_one_that_hangs() {
+fn a_writer_that_hangs_holds_up_its_replicas_and_what_waits_for_it_is_bounded() {
     let mut bench = Bench::new(None);
     bench.acknowledge(LARGE_BLOCKS);
     bench.node.host.pass(Duration::from_secs(1));
@@ -239,8 +239,10 @@ fn the_data_thread_waits_for_a_writer_with_too_much_behind_it_and_not_for_one_th
     let mut bench = Bench::new(None);
     bench.acknowledge(LARGE_BLOCKS);
     bench.turn(KEY, (0..8000).map(|_| word()).collect());
-    assert_eq!(bench.messages(), 0);
+    assert_eq!((bench.messages(), bench.node.counters.replica_suspensions), (0, 0));
     bench.turn(KEY, (0..1000).map(|_| word()).collect());
+    assert_eq!((bench.messages(), bench.node.counters.replica_suspensions), (0, 1));
+    (0..2).for_each(|_| bench.let_the_writer_work());
     assert_eq!(bench.messages(), 9001);
 }
 

@@ -21,7 +21,8 @@ const DISK_US: u64 = 1000;
 fn quiet_cluster(random: &mut Random, mix: &mut Mix, seconds: u64, left_out_after_ms: Option<u64>) -> u64 {
     let nodes = one_of(random, &[3, 3, 5]);
     let node = 1 + random.below(nodes);
-    let bound = PauseBound { longest_wait_ms: AS_IF_DEAD_MS, sick_node: Some(NodeId(node)), left_out_after_ms };
+    let bound =
+        PauseBound { longest_wait_ms: AS_IF_DEAD_MS, sick_nodes: [Some(NodeId(node)), None], left_out_after_ms };
     *mix = Mix {
         nodes,
         groups: 4,
@@ -40,8 +41,12 @@ fn quiet_cluster(random: &mut Random, mix: &mut Mix, seconds: u64, left_out_afte
     node
 }
 
+fn blame_only(mix: &mut Mix, sick_nodes: [Option<NodeId>; 2]) {
+    mix.pause_bound = mix.pause_bound.map(|bound| PauseBound { sick_nodes, ..bound });
+}
+
 fn blame_nobody(mix: &mut Mix) {
-    mix.pause_bound = mix.pause_bound.map(|bound| PauseBound { sick_node: None, ..bound });
+    blame_only(mix, [None; 2]);
 }
 
 /// Until after the faults are over.
@@ -83,11 +88,11 @@ pub fn half_cut_host(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     vec![(BEGINS, fault)]
 }
 
-/// Two nodes, in one direction or both. Either may be left out, so nobody is blamed.
+/// Two nodes, in one direction or both. Nobody can tell which of them is at fault.
 pub fn half_cut_nodes(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     let from = quiet_cluster(random, mix, 20, None);
-    blame_nobody(mix);
     let to = 1 + (from + random.below(mix.nodes - 1)) % mix.nodes;
+    blame_only(mix, [from, to].map(|node| Some(NodeId(node))));
     vec![(BEGINS, Fault::Partition { from, to, both: random.chance(50), heal_ms: whole_run_ms(mix) })]
 }
 
