@@ -52,6 +52,7 @@ mod replica_count;
 mod restored_metadata;
 mod scrub;
 mod second_site;
+mod sick_components;
 mod sick_nodes;
 mod signals;
 mod slow_system_disks;
