@@ -129,6 +129,13 @@ impl Admin {
         self.block_on(self.client.request_address(node.control_address, request))
     }
 
+    /// Whether the process of a node answers at all. A refusal is no answer.
+    #[must_use]
+    pub fn answers_within(&self, node: &NodeRecord, patience: Duration) -> bool {
+        let answer = self.client.request_address(node.control_address, AdminRequest::ClusterStatus);
+        self.block_on(async { tokio::time::timeout(patience, answer).await }).is_ok_and(|answer| answer.is_ok())
+    }
+
     /// The status as the metadata leader has it, for commands that act on it or report that something is done.
     ///
     /// # Errors

@@ -44,6 +44,9 @@ pub struct Observation {
     pub identities: Vec<IdentitySummary>,
     /// Nodes whose state in the map may be out of date: there is no leader, and they do not answer.
     pub unknown_nodes: Vec<NodeId>,
+    /// Nodes that the leader has declared down, and that answer this machine.
+    #[serde(skip)]
+    pub down_and_running: Vec<NodeId>,
     /// `None` until the caller has filled it from [`Backups::read`], which takes several requests for each volume.
     #[serde(skip)]
     pub backups: Option<Backups>,
@@ -82,6 +85,13 @@ pub fn reports_without_leader(admin: &Admin, status: &ClusterStatus) -> Vec<(Nod
 fn ask_without_leader(admin: &Admin, status: &ClusterStatus) -> Vec<NodeAnswer> {
     let is_asked = |node: &NodeRecord| status.leader.is_none() && node.state != NodeState::Removed;
     admin.ask_those(status, is_asked, &AdminRequest::NodeReport)
+}
+
+fn down_and_running(admin: &Admin, status: &ClusterStatus) -> Vec<NodeId> {
+    /// Every poll of a cluster with a dead node takes this much longer.
+    const PATIENCE: std::time::Duration = std::time::Duration::from_millis(200);
+    let down = status.map.nodes.iter().filter(|node| status.leader.is_some() && node.state == NodeState::Down);
+    down.take(3).filter(|node| admin.answers_within(node, PATIENCE)).map(|node| node.id).collect()
 }
 
 /// Empty without a leader, and of a cluster of an earlier release.
@@ -138,6 +148,7 @@ pub fn observe(admin: &Admin) -> Outcome<Observation> {
     Ok(Observation {
         provisioning: status.leader.and_then(|_| admin.provisioning().ok()).unwrap_or_default(),
         unknown_nodes,
+        down_and_running: down_and_running(admin, &status),
         backups: None,
         gateways: None,
         status,

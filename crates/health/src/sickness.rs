@@ -4,8 +4,8 @@ use crate::finding::{Finding, Severity};
 use crate::observation::Observation;
 use crate::verdict::{disk_name, name_of, names_of, of_disk};
 use weft_proto::sickness::{Quarantine, QuarantineStage, Suspect, Symptom};
-use weft_types::NodeId;
 use weft_types::map::{DiskState, NodeState};
+use weft_types::{DiskId, NodeId};
 
 /// So many outages or quarantines within [`MEMORY_SECONDS`] are reported, also between them.
 const REPEATS: usize = 3;
@@ -35,6 +35,14 @@ const fn effect(stage: Option<QuarantineStage>) -> &'static str {
     }
 }
 
+fn stalled_ms(observed: &Observation, disk: DiskId) -> Option<u64> {
+    observed.sickness.disks.iter().find(|vitals| vitals.disk == disk).map(|vitals| vitals.stalled_ms)
+}
+
+pub(crate) fn hangs(observed: &Observation, disk: DiskId) -> bool {
+    stalled_ms(observed, disk).is_some_and(|ms| ms >= HUNG_MS)
+}
+
 /// Slow disks have a finding of their own.
 fn of_disks(observed: &Observation) -> Vec<Finding> {
     let report = &observed.sickness;
@@ -42,11 +50,14 @@ fn of_disks(observed: &Observation) -> Vec<Finding> {
     let findings = active.filter_map(|disk| {
         let record = report.quarantines.iter().find(|record| record.suspect == Suspect::Disk(disk.id));
         let stage = record.and_then(|record| record.stage);
-        let stalled_ms = report.disks.iter().find(|vitals| vitals.disk == disk.id).map_or(0, |v| v.stalled_ms);
+        let measured = stalled_ms(observed, disk.id);
+        let stalled_ms = measured.unwrap_or(0);
         let is_held = stage.is_some() && record.is_some_and(|record| record.symptom == Symptom::HungDisk);
         let times = record.map_or(0, |record| recent(observed, &record.began_at_seconds));
         let (severity, state) = if stalled_ms >= HUNG_MS || (is_held && stalled_ms >= 1000) {
             (Severity::Problem, format!("hangs: it has not answered for {} s", stalled_ms / 1000))
+        } else if is_held && measured.is_none() {
+            (Severity::Warning, "hung when its node last reported".to_owned())
         } else if is_held {
             (Severity::Warning, "hung, and answers again".to_owned())
         } else if times >= REPEATS {
@@ -57,7 +68,11 @@ fn of_disks(observed: &Observation) -> Vec<Finding> {
         let what = format!(
             "{} {state}. {}. Check it with `dmesg` and `smartctl -a`",
             disk_name(observed, disk),
-            effect(stage)
+            if stage.is_none() && severity == Severity::Problem {
+                "Writes to its replicas wait for it"
+            } else {
+                effect(stage)
+            }
         );
         let finding = Finding::new(severity, format!("latency of disk {}", disk.id), what);
         Some(Finding { planned: observed.is_in_maintenance(disk.node), ..of_disk(observed, disk, finding) })
@@ -73,7 +88,8 @@ fn of_link(observed: &Observation, record: &Quarantine) -> Option<Finding> {
         (None, _) if times < REPEATS => return None,
         (None, _) => format!("was in quarantine {times} times within an hour"),
         (Some(_), Symptom::Flapping) => "flaps: it fails and returns again and again".to_owned(),
-        (Some(_), _) => format!("loses packets or answers late ({} % of probes)", late.unwrap_or(0)),
+        // A node that is dying answers late too, and has a finding of its own once it is down.
+        (Some(_), _) => format!("loses packets or answers late ({} % of probes)", late?),
     };
     let what = format!("{name} {state}. {}. Check its cable, switch port and load", effect(record.stage));
     let finding = Finding::new(Severity::Warning, format!("link of node {name}"), what).on(name);

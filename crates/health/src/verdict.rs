@@ -180,6 +180,8 @@ fn may_reboot(observed: &Observation) -> Vec<String> {
             node.state = NodeState::Down;
         }
     }
+    // The leader leaves a hung replica in its set when the group cannot do without it.
+    map.pgs.iter_mut().for_each(|pg| pg.members.retain(|member| !crate::sickness::hangs(observed, member.disk)));
     let may = |node: &&NodeRecord| node.state == NodeState::Live && loses_nothing(&map, node.id);
     let nodes = map.nodes.iter().filter(may).filter(|node| restart_obstacle(observed, node.id).is_none());
     nodes.map(|node| node.name.clone()).collect()
@@ -264,8 +266,16 @@ fn down(observed: &Observation, node: &NodeRecord) -> String {
         Some(1) => ". Reads and writes continue; some data has only one copy left".to_owned(),
         Some(left) => format!(". Reads and writes continue; {left} copies of everything are left"),
     };
-    let advice =
-        if observed.is_in_maintenance(node.id) { " (in maintenance)" } else { ": start it again, or replace it" };
+    let advice = if observed.is_in_maintenance(node.id) {
+        " (in maintenance)".to_owned()
+    } else if let Some(leader) = observed.status.leader.filter(|_| observed.down_and_running.contains(&node.id)) {
+        let leader = name_of(map, leader);
+        format!(
+            ", although it runs: unless it is just starting, check its system disk and its path to the leader {leader}"
+        )
+    } else {
+        ": start it again, or replace it".to_owned()
+    };
     let rebuild = crate::rebuilds::outlook(observed, |disk| disk.node == node.id);
     format!("{} is down{since}{advice}{effect}{rebuild}", node.name)
 }
@@ -475,6 +485,7 @@ pub(crate) mod tests {
             mounts: Vec::new(),
             identities: Vec::new(),
             unknown_nodes: Vec::new(),
+            down_and_running: Vec::new(),
             backups: None,
             gateways: None,
         }
@@ -558,6 +569,31 @@ pub(crate) mod tests {
         let (findings, volume) = (judge(&observed).findings, &observed.volumes[0].1);
         assert_eq!(findings.iter().map(|f| f.node.as_deref()).collect::<Vec<_>>(), [Some("box2, box3")]);
         assert!(volume.summary().starts_with("unknown") && (volume.full, volume.unknown) == (0, 2));
+    }
+
+    #[test]
+    fn no_node_may_reboot_while_the_other_replicas_hang() {
+        let may_reboot = |hung: &[u128]| {
+            let vitals = |disk: &u128| weft_proto::sickness::DiskVitals {
+                disk: DiskId(*disk),
+                work: Default::default(),
+                stalled_ms: 9000,
+            };
+            judge(&with_volume(3, |observed| observed.sickness.disks = hung.iter().map(vitals).collect())).may_reboot
+        };
+        assert_eq!(may_reboot(&[3]), ["box3"]);
+        assert_eq!(may_reboot(&[1, 2, 3]), [""; 0]);
+    }
+
+    #[test]
+    fn a_node_that_is_down_and_answers_is_not_to_be_started() {
+        let mut observed = Observation { down_and_running: vec![NodeId(2)], ..cluster(3, 3, 0) };
+        observed.status.map.nodes[1].state = NodeState::Down;
+        let problems = judge(&observed).problems;
+        assert!(
+            problems[0].starts_with("box2 is down, although it runs") && problems[0].ends_with("leader box1"),
+            "{problems:?}"
+        );
     }
 
     #[test]

@@ -303,6 +303,8 @@ weft_types::planted_bugs! {
     ResyncIntoQuarantine,
     /// A node in maintenance stays in the write path (design 13.2).
     MaintenanceStaysInSet,
+    /// The replicas of a disk in quarantine do not move when it is drained.
+    DrainAwaitsSickDisk,
     /// A suspect of which nothing is measured is released (design 13.2).
     ReleaseWithoutProbe,
     /// The wait does not grow with relapses (design 13.2).

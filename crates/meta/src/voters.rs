@@ -105,8 +105,11 @@ fn after_hand_over(group: &Group<'_>) -> Option<BTreeSet<NodeId>> {
     let goes = group.voters.intersection(&group.drained).find(may_go)?;
     let stays = |n: &&NodeRecord| !group.drained.contains(&n.id) || planted(Mutant::HandOverToDrained);
     let live = group.nodes.iter().filter(|n| !n.voter && n.state == NodeState::Live && group.ready.contains(&n.id));
-    let comes = live.filter(stays).map(|n| n.id).min()?;
-    Some(group.voters.iter().copied().filter(|id| id != goes).chain([comes]).collect())
+    let with = |comes: NodeId| group.voters.iter().copied().filter(|id| id != goes).chain([comes]).collect();
+    let survives = |voters: &BTreeSet<NodeId>| spread::survives_any_domain(group.nodes, voters);
+    let best = live.filter(stays).min_by_key(|n| (!survives(&with(n.id)), n.id)).map(|n| with(n.id))?;
+    // A node without disks votes as well as any other.
+    (survives(&best) || !survives(group.voters) || planted(Mutant::HandOverAcrossDomains)).then_some(best)
 }
 
 /// Since when voters are down, as this leader knows it: a new one begins anew.
@@ -213,6 +216,8 @@ mod mutants {
         LeaderVotesItselfOut,
         /// A drained node takes over the vote of another one.
         HandOverToDrained,
+        /// A drained voter hands its vote to a failure domain that then has the majority.
+        HandOverAcrossDomains,
         /// The voters stay in the failure domains of the nodes that joined first.
         VotersIgnoreDomains,
         /// The leader gives up its own vote to spread the voters.
@@ -430,6 +435,15 @@ mod tests {
         expect(world.settle(), &[3, 4, 5, 7, 8])
     }
 
+    fn a_drained_voter_hands_no_domain_the_majority() -> Result<(), String> {
+        let mut world = World::in_racks("abcaa", 3, 1);
+        world.drained = set(&[2]);
+        expect(world.settle(), &[1, 2, 3])?;
+        let mut world = World::in_racks("abca", 3, 2);
+        world.drained = set(&[1]);
+        expect(world.settle(), &[2, 3, 4])
+    }
+
     fn voters_spread_over_failure_domains_and_stay_spread() -> Result<(), String> {
         let mut world = World::in_racks("aabc", 3, 2);
         expect(world.settle(), &[2, 3, 4])?;
@@ -477,6 +491,7 @@ mod tests {
             Mutant::VotersIgnoreDomains | Mutant::SpreadOustsLeader => {
                 voters_spread_over_failure_domains_and_stay_spread
             }
+            Mutant::HandOverAcrossDomains => a_drained_voter_hands_no_domain_the_majority,
             Mutant::SpreadToAnyNode => only_an_able_node_gets_a_vote_for_its_failure_domain,
             Mutant::FiveVotersInAnyDomains | Mutant::ShrinkBesideDeadVoter => {
                 three_nodes_vote_where_five_would_not_survive_a_failure_domain

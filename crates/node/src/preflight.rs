@@ -30,7 +30,7 @@ pub enum PreflightError {
     Metadata(#[from] OpenError),
     #[error(
         "UDP port {address} is in use ({key} in node.toml): stop the process that has it (`ss -ulnp` shows it), or choose \
-         another one"
+         another one. A worker that waits for a hung disk keeps its ports until the disk answers or the machine reboots"
     )]
     PortInUse { key: &'static str, address: SocketAddr },
     #[error("UDP port {address} cannot be used ({key} in node.toml): {source}; is this an address of this machine?")]

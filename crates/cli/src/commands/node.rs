@@ -293,9 +293,12 @@ fn readmit(context: Context<'_>, text: &str) -> Outcome {
     let map = admin.leader_status()?.map;
     let node = meant(&map.nodes, text)?;
     match admin.ask(AdminRequest::Readmit { node: node.id }, &format!("readmit {}", node.name))? {
-        AdminReply::Done => {
-            context.audience.show(node, |node| format!("{} and its disks are out of quarantine", node.name))
-        }
+        AdminReply::Done => context.audience.show(node, |node| {
+            format!(
+                "{} and its disks are out of quarantine; one that is still sick returns to it within a minute",
+                node.name
+            )
+        }),
         other => Err(unexpected(&other)),
     }
 }

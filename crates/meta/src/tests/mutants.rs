@@ -11,6 +11,7 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         Mutant::AwaitHungDisk | Mutant::SickPrimaryStays | Mutant::ResyncIntoQuarantine => {
             sickness::a_hung_disk_leaves_the_write_path
         }
+        Mutant::DrainAwaitsSickDisk => sickness::a_hung_disk_that_is_drained_is_rebuilt_at_once,
         Mutant::BlameAllStalledDisks | Mutant::BlameAllSlowDisks | Mutant::BlameAllLinks => {
             sickness::an_overloaded_cluster_evicts_nothing
         }

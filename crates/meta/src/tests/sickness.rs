@@ -129,6 +129,18 @@ pub(super) fn a_hung_disk_leaves_the_write_path() -> Outcome {
     Ok(())
 }
 
+pub(super) fn a_hung_disk_that_is_drained_is_rebuilt_at_once() -> Outcome {
+    let mut ward = Ward::new(4);
+    let (sick, members) = (ward.world.pg().members[1].node.0, |ward: &Ward| ward.world.pg().members.len());
+    ward.set(&[sick], HUNG);
+    ward.pass_seconds(15);
+    must!(members(&ward) == 3, "a replica is rebuilt after seconds of quarantine");
+    ward.run(Command::DrainDisks { disks: vec![disk(sick)], drain: true });
+    ward.pass_seconds(5);
+    must!(members(&ward) == 4, "the drain waits for the disk");
+    Ok(())
+}
+
 pub(super) fn an_overloaded_cluster_evicts_nothing() -> Outcome {
     for behaviour in [HUNG, Behaviour { sync_ms: Some(400), ..WELL }, Behaviour { late: 4, ..WELL }] {
         let mut ward = Ward::new(3);

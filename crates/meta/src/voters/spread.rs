@@ -17,6 +17,13 @@ fn count_by_domain<'n>(nodes: impl Iterator<Item = &'n NodeRecord>) -> BTreeMap<
     counts
 }
 
+/// Whether these voters keep a majority without any one domain.
+pub(super) fn survives_any_domain(nodes: &[NodeRecord], voters: &BTreeSet<NodeId>) -> bool {
+    count_by_domain(nodes.iter().filter(|node| voters.contains(&node.id)))
+        .values()
+        .all(|count| 2 * count < voters.len())
+}
+
 /// Whether three voters among these nodes survive the loss of any domain, and five do not: five may have at most two in each.
 pub(super) fn suits_only_three<'n>(nodes: impl Iterator<Item = &'n NodeRecord>) -> bool {
     let counts = count_by_domain(nodes);

@@ -216,7 +216,11 @@ impl<H: Host> DataNode<H> {
     /// Where the disk was, if no group has a replica on it.
     pub(crate) fn drop_disk(&mut self, disk: DiskId) -> Option<PathBuf> {
         let is_needed = self.groups.groups.keys().any(|key| key.disk == disk);
-        if is_needed { None } else { self.disks.let_go_of(disk).or_else(|| self.left_out.remove(disk)) }
+        if is_needed {
+            None
+        } else {
+            self.disks.let_go_of(disk, self.host.now()).or_else(|| self.left_out.remove(disk))
+        }
     }
 
     pub(crate) fn lease_granted(&mut self, until: BootTime, map_version: MapVersion) {
@@ -258,8 +262,8 @@ impl<H: Host> DataNode<H> {
     /// The end of a clean stop. Blocks.
     pub(crate) fn sync_and_mark(&mut self) {
         self.run.stage = Stage::Stopped;
-        self.upkeep.scrub.save_at_stop(&self.disks);
-        self.disks.sync_and_mark(self.run.incarnation);
+        self.upkeep.scrub.save_at_stop(&self.disks, self.host.now());
+        self.disks.sync_and_mark(self.run.incarnation, self.host.now());
     }
 
     /// Lets go of everything, so that nothing of this run touches a disk afterwards.

@@ -139,6 +139,21 @@ fn a_node_serves_its_other_disk_while_one_hangs_under_xfs() {
 }
 
 #[test]
+fn a_disk_is_removed_while_it_hangs() {
+    let nodes = with_a_disk_that_can_stall("ext4");
+    beside_a_guest("a hung disk that is removed", &nodes.mount_new_volume(), |goes_on| {
+        shell(nodes.files(), "fsfreeze -f under");
+        let _thaw = Finally(|| shell(nodes.files(), "fsfreeze -u under"));
+        is_left_out(&nodes, "disk");
+        let disks = run(&mut nodes.weft(&["disk", "list"]));
+        let id = disks.lines().find(|line| line.contains("/sick/d")).and_then(|line| line.split_whitespace().next());
+        let _ = run(&mut nodes.weft(&["disk", "remove", id.unwrap(), "--yes"]));
+        (0..3).for_each(|_| goes_on());
+        returns_by_itself(&nodes);
+    });
+}
+
+#[test]
 fn a_slow_disk_leaves_the_write_path_and_returns() {
     let nodes = with_a_disk_that_can_stall("ext4");
     let is_slow = AtomicBool::new(true);

@@ -83,7 +83,9 @@ impl<'f> Stages<'f> {
                         (primary.disk, primary.incarnation, SetChange::Remove { disk: member.disk });
                     let request = ChangeSetRequest { pg: pg.pg, epoch, set_version, requester, incarnation, change };
                     propose.propose(Topic::Exclude(pg.pg, set_version), Command::ChangeSet(request));
-                } else if (is_given_up(Suspect::Disk(member.disk)) || is_given_up(Suspect::Node(member.node)))
+                } else if (is_given_up(Suspect::Disk(member.disk))
+                    || is_given_up(Suspect::Node(member.node))
+                    || self.facts.wishes.drained.contains(&member.disk) && !planted(Mutant::DrainAwaitsSickDisk))
                     && !self.facts.wishes.in_maintenance.contains(&member.node)
                     && !self.facts.wishes.leaving.contains_key(&pg.pg)
                     && let Some(spare) = spares::for_dead(self.facts, self.live, pg, member, &short)

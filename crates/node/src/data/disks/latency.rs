@@ -11,6 +11,8 @@ use weft_types::BootTime;
 
 /// A read may wait in a deep queue, so it counts as stalled so much later than a sync.
 const READ_ALLOWANCE: Duration = Duration::from_secs(1);
+/// As the leader judges it.
+pub(super) const HUNG_AFTER: Duration = Duration::from_secs(2);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -42,7 +44,8 @@ impl Latency {
 
     pub(super) fn sync_took(&mut self, time: Duration) {
         self.work.syncs += 1;
-        self.work.sync_us += u64::try_from(time.as_micros()).unwrap_or(0);
+        // A hang is reported as such, and must not make the disk look slow for the next minute.
+        self.work.sync_us += u64::try_from(time.min(HUNG_AFTER).as_micros()).unwrap_or(0);
     }
 
     pub(super) fn read_begins(&mut self) -> ReadAge {

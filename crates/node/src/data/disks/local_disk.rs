@@ -5,7 +5,7 @@
 //! of what a finished sync covers; a failed sync is never tried again (design 4.6). Must not know: what the records mean.
 
 use super::checkpoint::{BLOCKING_WAIT, Checkpointing};
-use super::latency::Latency;
+use super::latency::{HUNG_AFTER, Latency};
 use super::opening::OpenedDisk;
 use super::proof::{self, CacheLife, MarkError};
 use super::room;
@@ -187,6 +187,11 @@ impl<H: Host> LocalDisk<H> {
 
     pub(crate) fn is_stalled(&self, now: BootTime) -> bool {
         self.stalled_for(now) >= STALLED_AFTER && !planted(Mutant::TouchStalledDisk)
+    }
+
+    /// The leader has found it sick, and it still does not answer. Waiting for it would hold up the other disks.
+    pub(crate) fn hangs_in_quarantine(&self, now: BootTime) -> bool {
+        self.latency.is_probed && self.stalled_for(now) >= HUNG_AFTER
     }
 
     /// Whether the data thread can carry out the action without waiting for a stalled device. May wait a moment for the writer.

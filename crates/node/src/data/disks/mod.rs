@@ -43,6 +43,8 @@ pub(crate) struct Disks<H: Host> {
     disks: BTreeMap<DiskId, LocalDisk<H>>,
     ring: Option<ReadRing<H::Disk, RingRead<H::Disk>>>,
     ring_polls: u64,
+    /// Closing one would wait for its device.
+    hung_and_removed: Vec<LocalDisk<H>>,
     /// Disks on which a read could not open a file. The next tick gives them up.
     failed_reads: BTreeMap<DiskId, String>,
     /// What the cluster uses.
@@ -60,6 +62,7 @@ impl<H: Host> Disks<H> {
             disks.insert(disk.id, LocalDisk::new(disk, host)?);
         }
         Ok(Self {
+            hung_and_removed: Vec::new(),
             disks,
             ring: host.read_ring(),
             ring_polls: 0,
@@ -88,8 +91,14 @@ impl<H: Host> Disks<H> {
     }
 
     /// Where it was.
-    pub(crate) fn let_go_of(&mut self, id: DiskId) -> Option<PathBuf> {
+    pub(crate) fn let_go_of(&mut self, id: DiskId, now: BootTime) -> Option<PathBuf> {
         let mut disk = self.disks.remove(&id)?;
+        if disk.stalled_for(now) >= latency::HUNG_AFTER {
+            let path = disk.path.clone();
+            tracing::warn!(disk = %id, path = %path.display(), "a removed disk hangs: it stays open until the node stops");
+            self.hung_and_removed.push(disk);
+            return Some(path);
+        }
         disk.finish_jobs();
         tracing::info!(disk = %id, path = %disk.path.display(), "a disk is released");
         Some(disk.path)
@@ -209,8 +218,12 @@ impl<H: Host> Disks<H> {
     }
 
     /// The end of a clean stop: nothing is appended any more; sync, then mark. Blocks, as nothing else is left to do.
-    pub(crate) fn sync_and_mark(&mut self, incarnation: Incarnation) {
+    pub(crate) fn sync_and_mark(&mut self, incarnation: Incarnation, now: BootTime) {
         for (id, disk) in self.healthy_mut() {
+            if disk.hangs_in_quarantine(now) {
+                tracing::error!(disk = %id, path = %disk.path.display(), "the disk hangs: it is not marked as cleanly stopped");
+                continue;
+            }
             if let Err(error) = disk.sync_blocking() {
                 tracing::error!(disk = %id, %error, "the last sync failed: the disk is not marked as cleanly stopped");
                 continue;
@@ -226,10 +239,11 @@ impl<H: Host> Disks<H> {
 
     /// Lets go of all disks, so that nothing of this run touches one afterwards and its lock is free.
     pub(crate) fn let_go(&mut self) {
-        for disk in self.disks.values_mut() {
+        for disk in self.disks.values_mut().chain(&mut self.hung_and_removed) {
             disk.finish_jobs();
         }
         self.ring = None;
+        self.hung_and_removed.clear();
         self.disks.clear();
     }
 

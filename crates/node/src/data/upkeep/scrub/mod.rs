@@ -117,8 +117,8 @@ impl Scrub {
     }
 
     /// Blocks.
-    pub(crate) fn save_at_stop<H: Host>(&self, disks: &Disks<H>) {
-        for (id, disk) in disks.healthy() {
+    pub(crate) fn save_at_stop<H: Host>(&self, disks: &Disks<H>, now: weft_types::BootTime) {
+        for (id, disk) in disks.healthy().filter(|(_, disk)| !disk.hangs_in_quarantine(now)) {
             if let Some(progress) = self.state.borrow_mut().disks.get_mut(&id).and_then(take_unsaved) {
                 save(&progress, &disk.disk);
             }
