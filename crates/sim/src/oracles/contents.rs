@@ -67,8 +67,11 @@ pub(super) fn compare_replicas(cluster: &Cluster, report: &mut Report, pg: PgId)
     }
     let mut at: BTreeMap<LogPosition, Vec<&Member>> = BTreeMap::new();
     for member in record.members.iter().filter(|member| member.is_level()) {
-        if let Some(status) = cluster.replica_status(pg, member) {
-            at.entry(status.log_end).or_default().push(member);
+        // The store's end, because a replica that waits for a stalled disk has entries that its store has yet to get.
+        let stored =
+            || cluster.process(member.node)?.turn.look_at_store(member.disk, |store| store.log_end(pg).ok())?;
+        if let Some(log_end) = cluster.replica_status(pg, member).and_then(|_| stored()) {
+            at.entry(log_end).or_default().push(member);
         }
     }
     for members in at.values() {
