@@ -122,7 +122,10 @@ fn survives_a_hung_disk(format: &str) {
         is_left_out(&nodes, "disk");
         (0..5).for_each(|_| goes_on());
         let health = nodes.health();
-        assert!(health.contains(" 4 of 8 ") && !health.contains("/good/d"), "the good disk has to serve: {health}");
+        assert!(
+            health.contains(": 4 placement groups") && !health.contains("/good/d"),
+            "the good disk has to serve: {health}"
+        );
         drop(thaw);
         returns_by_itself(&nodes);
     });

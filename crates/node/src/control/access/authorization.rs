@@ -59,7 +59,6 @@ pub(crate) fn may_ask(caller: &Caller, request: &ControlRequest, map: &ClusterMa
         ControlRequest::RegisterNode(register) => is_node(peer, register.node),
         ControlRequest::OnBehalf { .. } if peer.as_node().is_some() || planted(Mutant::AnybodyOnBehalf) => Ok(()),
         ControlRequest::OnBehalf { .. } => Err(refused("only nodes may relay requests")),
-        ControlRequest::Relay(_) if peer.as_node().is_some() => Err(refused("a node asks the leader itself")),
         ControlRequest::Relay(request) => may_ask(caller, request, map),
         ControlRequest::Heartbeat(heartbeat) | ControlRequest::HeartbeatWithVitals(heartbeat, _) => {
             is_node(peer, heartbeat.node)

@@ -136,7 +136,10 @@ fn admit(port: Rc<Port>, caller: Caller, request: ControlRequest, replier: Repli
             };
             return admit(port, host, request, replier);
         }
-        ControlRequest::Relay(request) if port.group.status().is_leader() => *request,
+        // No node speaks on behalf of another, so a command with a node's identity is told who leads.
+        ControlRequest::Relay(request) if port.group.status().is_leader() || caller.identity.as_node().is_some() => {
+            *request
+        }
         ControlRequest::Relay(request) => {
             tokio::task::spawn_local(async move {
                 let reply = super::relaying::to_leader(&port.group, &port.peers, caller, *request).await;
