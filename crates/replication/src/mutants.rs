@@ -185,6 +185,8 @@ weft_types::planted_bugs! {
     LiftWholeLastBlock,
     /// A resync copies until the disk of its target is full (5.12).
     ResyncFillsDisk,
+    /// No member is resynced while the leader refuses the resync of another one (13.2).
+    RefusedTargetBlocksOthers,
     /// The target of a stopped resync is still sent new writes, which fill its disk (5.12).
     StreamToStoppedTarget,
     /// A stopped resync begins again at once, over and over (5.12).

@@ -78,6 +78,10 @@ impl SetChanges {
         }));
     }
 
+    pub fn was_repeated(&self, change: &SetChange) -> bool {
+        self.asked.iter().any(|asked| asked.change == *change && asked.times > 0)
+    }
+
     /// A candidate counts until a newer set is known, so its promotion is asked for until then (design 5.7).
     pub fn ask_again(&mut self, cx: &mut Context<'_>) {
         let promotion = self.asked.iter().find(|asked| matches!(asked.change, SetChange::Promote { .. }));

@@ -28,6 +28,8 @@ pub struct Meta {
     pub recovery: Option<Recovery>,
     /// Refused requests, for scenarios.
     pub refused: u64,
+    /// May not begin a resync.
+    pub quarantined: Option<DiskId>,
 }
 
 pub const LEASE_MS: u64 = 2000;
@@ -71,6 +73,7 @@ impl Meta {
             no_level_since_ms: None,
             recovery: None,
             refused: 0,
+            quarantined: None,
         }
     }
 
@@ -219,7 +222,9 @@ impl Meta {
             .record
             .primary_member()
             .is_some_and(|m| m.disk == request.requester && m.incarnation == request.incarnation);
-        if !known || request.epoch != self.record.epoch || request.set_version != self.record.set_version {
+        let is_kept_out = self.quarantined.is_some_and(|disk| request.change == SetChange::BeginSync { disk });
+        if !known || is_kept_out || request.epoch != self.record.epoch || request.set_version != self.record.set_version
+        {
             self.refused += 1;
             return;
         }

@@ -8,7 +8,6 @@ use super::request::{REPAIR_SESSION, Request, Speaker};
 use crate::data::answers::Answer;
 use crate::data::groups::Machines;
 use crate::data::host::{CallAnswer, Host, Together};
-use crate::data::tasks::Place;
 use crate::mutants::{Mutant, planted};
 use bytes::Bytes;
 use std::cell::Cell;
@@ -19,11 +18,13 @@ use tokio::sync::oneshot;
 use weft_proto::data::{DataReply, DataRequest, FlushRequest};
 use weft_types::error::NotServing;
 use weft_types::limits::MAX_HELD_REQUESTS;
-use weft_types::{DataError, PgId, ShardIndex};
+use weft_types::{DataError, DiskId, NodeId, PgId, ShardIndex};
 
 /// As long as a client waits for its slowest requests.
 const DEADLINE: Duration = Duration::from_secs(30);
 const UNANSWERED: DataError = DataError::NotServing { reason: NotServing::Overloaded };
+
+type Place = (DiskId, NodeId);
 
 #[derive(Default)]
 pub(super) struct Forwarding {

@@ -149,7 +149,7 @@ impl Resync {
     fn begin_next(&mut self, cx: &mut Context<'_>, needs: &mut Needs<'_>) {
         let now = cx.clock.now;
         let mut begin = None;
-        let mut out = None;
+        let mut out = Vec::new();
         for peer in needs.members.peers.iter_mut().filter(|p| p.live) {
             match (peer.state, &peer.link) {
                 (MemberState::Syncing, Link::Joined)
@@ -161,14 +161,19 @@ impl Resync {
                 {
                     peer.restart(now);
                 }
-                (state, _) if state.is_out() && !peer.may_be_dead(cx) => out = Some(peer.disk),
+                (state, _) if state.is_out() && !peer.may_be_dead(cx) => out.push(peer.disk),
                 _ => {}
             }
         }
         if let Some(disk) = begin {
-            self.begin(cx, needs, disk);
-        } else if let Some(disk) = out {
-            needs.set_changes.ask(cx, SetChange::BeginSync { disk });
+            return self.begin(cx, needs, disk);
+        }
+        for change in out.into_iter().rev().map(|disk| SetChange::BeginSync { disk }) {
+            needs.set_changes.ask(cx, change.clone());
+            // The leader refuses a member in quarantine or maintenance for as long as that lasts.
+            if !needs.set_changes.was_repeated(&change) || planted(Mutant::RefusedTargetBlocksOthers) {
+                break;
+            }
         }
     }
 

@@ -154,3 +154,17 @@ fn a_member_that_left_and_comes_back_in_the_same_epoch_is_copied_to() {
     };
     certify(script, &[Mutant::HandshakesAnew]);
 }
+
+#[test]
+fn a_member_in_quarantine_does_not_hold_up_the_resync_of_another() {
+    certify(
+        |mutant| {
+            let mut world = World::new(7, 4, 2, mutant);
+            world.meta.quarantined = Some(disk(NodeId(4)));
+            holds("C is resynced", world.run_until(10_000, |w| in_sync(w, C)))?;
+            world.meta.quarantined = None;
+            heal_and_converge(&mut world)
+        },
+        &[Mutant::RefusedTargetBlocksOthers],
+    );
+}
