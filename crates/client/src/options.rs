@@ -42,7 +42,7 @@ impl MemoryLimit {
     /// Data of writes that a mount takes from the kernel before it has answered any. The least memory has nothing to spare for a burst.
     #[must_use]
     pub const fn burst_bytes(self) -> usize {
-        self.bytes_in_flight() + (((self.mebibytes - Self::LEAST_MIB) as usize) << 20) / 6
+        self.bytes_in_flight() + (((self.mebibytes - Self::LEAST_MIB) as usize) << 20) / 8 * 3
     }
 }
 
@@ -155,7 +155,7 @@ mod tests {
         assert_eq!(MemoryLimit::from_mib(MemoryLimit::LEAST_MIB - 1), None);
         assert_eq!(MemoryLimit::from_mib(MemoryLimit::MOST_MIB + 1), None);
         assert_eq!(MemoryLimit::default().bytes_in_flight(), 64 << 20);
-        assert_eq!(MemoryLimit::default().burst_bytes(), 96 << 20);
+        assert_eq!(MemoryLimit::default().burst_bytes(), 136 << 20, "a guest's first 128 requests of 1 MiB all fit");
         assert_eq!(MemoryLimit::from_mib(64).map(MemoryLimit::bytes_in_flight), Some(16 << 20));
         assert_eq!(MemoryLimit::from_mib(MemoryLimit::MOST_MIB).map(MemoryLimit::bytes_in_flight), Some(4 << 30));
     }
