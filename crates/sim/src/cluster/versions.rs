@@ -46,7 +46,8 @@ pub(super) fn as_understood(
         _ => {}
     }
     match world.cluster.feature_level_of(at) {
-        PROTOCOL_4 => protocol4::control_request(request),
+        // A client's shell asks such a node for no relay.
+        PROTOCOL_4 => protocol4::control_request(if let ControlRequest::Relay(own) = request { *own } else { request }),
         FeatureLevel::KNOWN => Ok(request),
         _ => Ok(request.without_lease().0),
     }

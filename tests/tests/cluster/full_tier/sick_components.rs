@@ -237,3 +237,18 @@ fn health_names_two_nodes_that_cannot_reach_each_other() {
         returns_by_itself(&nodes);
     });
 }
+
+#[test]
+fn a_node_that_cannot_hear_the_leader_costs_no_more_than_a_dead_one() {
+    let nodes = three_nodes();
+    beside_a_guest("a node that cannot hear the leader", &nodes.mount_new_volume(), |goes_on| {
+        let status: Value = serde_json::from_str(&run(&mut nodes.weft(&["cluster", "status", "--json"]))).unwrap();
+        let leader = status["status"]["leader"].as_u64().unwrap();
+        let [from, to] = [leader, leader % 3 + 1].map(|number| format!("127.1.0.{number}"));
+        let rules: [&[&str]; 1] = [&["-s", &from, "-d", &to]];
+        let cut = drop_packets(&rules);
+        (0..3).for_each(|_| goes_on());
+        drop(cut);
+        returns_by_itself(&nodes);
+    });
+}

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_raft::MetaGroup;
-use weft_transport::CallError;
+use weft_transport::{CallError, SendError};
 
 /// One attempt at one node.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(700);
@@ -43,6 +43,8 @@ pub(crate) struct Route {
     turn: Cell<usize>,
     /// Whether the last attempt went to the leader that Raft names.
     asked_named: Cell<bool>,
+    /// A node from which nothing at all came while a heartbeat waited, and the count of its packets then.
+    unheard: Cell<Option<(SocketAddr, u64)>>,
     /// Weak, because the handler holds this route.
     handler: RefCell<Option<Weak<dyn LocalHandler>>>,
     local: Rc<LocalNode>,
@@ -59,6 +61,7 @@ impl Route {
             known,
             turn: Cell::new(0),
             asked_named: Cell::new(false),
+            unheard: Cell::new(None),
             handler: RefCell::new(None),
             local,
             group,
@@ -99,6 +102,36 @@ impl Route {
         all.get(turn.checked_rem(all.len())?).copied()
     }
 
+    async fn packets_from(&self, address: SocketAddr) -> Option<(SocketAddr, u64)> {
+        Some((address, self.peers.connection(address, Duration::ZERO).await?.datagrams_received()?))
+    }
+
+    /// A node that cannot hear the leader has no lease. Its heartbeats would keep it alive, and its groups without a primary, until the
+    /// connection times out. So it sends none until a packet comes (design 13.4).
+    async fn ask(
+        &self,
+        address: SocketAddr,
+        request: &ControlRequest,
+        timeout: Duration,
+    ) -> Result<ControlReply, CallError> {
+        if !matches!(request, ControlRequest::HeartbeatWithVitals(..)) {
+            return self.peers.ask(address, request, timeout).await;
+        }
+        let before = self.packets_from(address).await;
+        if before.is_some() && before == self.unheard.get() {
+            return Err(CallError::NotSent(SendError::Down));
+        }
+        let reply = self.peers.ask(address, request, timeout).await;
+        if reply.is_err()
+            && timeout >= ATTEMPT_TIMEOUT
+            && before.is_some()
+            && before == self.packets_from(address).await
+        {
+            self.unheard.set(before);
+        }
+        reply
+    }
+
     /// Asks the leader, wherever it is, here included. The answer is never `NotLeader`.
     ///
     /// # Errors
@@ -113,7 +146,8 @@ impl Route {
         let mut why = "no leader is known".to_owned();
         loop {
             // An attempt that gives up on a slow commit is followed by another commit. A heartbeat waits for none (design 3.5).
-            let is_heartbeat = matches!(request, ControlRequest::Heartbeat(_));
+            let is_heartbeat =
+                matches!(request, ControlRequest::Heartbeat(_) | ControlRequest::HeartbeatWithVitals(..));
             let allowance = if is_heartbeat { Duration::ZERO } else { self.group.commit_allowance() };
             let left = (timeout + allowance).saturating_sub(began.elapsed());
             if left.is_zero() {
@@ -127,7 +161,7 @@ impl Route {
                     Err(_) => return Err("the metadata group did not answer in time".to_owned()),
                 }
             } else if let Some(address) = self.next() {
-                match self.peers.ask(address, &request, left.min(attempt_timeout(&request) + allowance)).await {
+                match self.ask(address, &request, left.min(attempt_timeout(&request) + allowance)).await {
                     Ok(ControlReply::NotLeader { leader }) => {
                         why = format!("{address} does not lead");
                         let said = leader

@@ -225,6 +225,13 @@ pub fn call_control(
             done(world, None);
         }
     });
+    // As a real node, which sends no heartbeat to a leader from which no packet has come during the last one.
+    let network = &world.cluster.network;
+    let is_unheard = !network.is_blocked(from, End::Node(to))
+        && network.cut_since(from, End::Node(to)).is_some_and(|since| world.now() - since >= 1000 * MS);
+    if is_unheard && matches!(request, ControlRequest::HeartbeatWithVitals(..)) {
+        return;
+    }
     network::send(world, from, End::Node(to), "control", move |world| {
         control_arrives(world, from, to, request, slot);
     });
