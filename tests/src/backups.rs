@@ -1,14 +1,14 @@
 //! A machine's repository for tests, and the accidents that its backups have to survive on any back end.
 
-use crate::cluster::{HEAL_PATIENCE, wait_until};
-use crate::program::{output, run, said};
+use crate::cluster::{HEAL_PATIENCE, is_mounted, wait_until};
+use crate::program::{end, output, run, said};
 use crate::random::{Random, noise};
 use crate::refusal;
 use crate::snapshots::{Typist, overwrite};
 use serde_json::Value;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 /// Types `weft backup` on one machine, whose repository is called `offsite`.
@@ -89,6 +89,38 @@ impl Operator {
             ran.status.success()
         });
         made
+    }
+}
+
+/// A running `weft backup mount`.
+pub struct Mounted {
+    process: Child,
+    pub at: PathBuf,
+}
+
+impl Mounted {
+    /// # Panics
+    /// When it does not mount.
+    #[must_use]
+    pub fn start(operator: &Operator, at: &Path, options: &str) -> Self {
+        fs::create_dir_all(at).unwrap();
+        let line = format!("mount offsite {} {options}", at.display());
+        let mounted = Self { process: operator.command(line.trim_end()).spawn().unwrap(), at: at.to_owned() };
+        wait_until("the mount of the backups", HEAL_PATIENCE, || is_mounted(at));
+        mounted
+    }
+
+    /// # Panics
+    /// When it shows no backup.
+    #[must_use]
+    pub fn newest(&self) -> PathBuf {
+        fs::read_dir(&self.at).unwrap().map(|entry| entry.unwrap().path()).last().unwrap()
+    }
+}
+
+impl Drop for Mounted {
+    fn drop(&mut self) {
+        end(&mut self.process);
     }
 }
 

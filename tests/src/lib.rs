@@ -21,5 +21,6 @@ pub mod program;
 pub mod random;
 pub mod records;
 pub mod refusal;
+pub mod s3_servers;
 pub mod snapshots;
 pub mod transfers;

@@ -118,12 +118,14 @@ pub fn ensure_for_workloads() -> Result<(), String> {
     ensure(FOR_WORKLOADS)
 }
 
-/// What `cargo xtask workloads --only backups` needs beyond that. Debian has no SeaweedFS.
+/// What `cargo xtask workloads --only backups` needs beyond that. Debian has none of the S3 servers.
 pub fn ensure_for_backups() -> Result<(), String> {
-    if !is_installed("weed") {
-        return Err("`weed` is not on the path: install SeaweedFS, for example from conda-forge".to_owned());
+    if let Some(missing) = ["weed", "minio", "mc", "garage"].into_iter().find(|program| !is_installed(program)) {
+        return Err(format!(
+            "`{missing}` is not on the path: install seaweedfs, minio-server, minio-client and garage from conda-forge"
+        ));
     }
-    ensure(&[tool("restic", "restic"), tool("curl", "curl")])
+    ensure(&[tool("restic", "restic"), tool("curl", "curl"), tool("socat", "socat")])
 }
 
 /// What `cargo xtask workloads --only gateway-speed` needs beyond that.

@@ -40,7 +40,7 @@ enum Workload {
     Snapshots,
     /// 2,000 snapshots with two kept, under truncation, discard and a dead node
     Layers,
-    /// Backups to a real S3 server, and their bytes beside restic; needs `weed` of SeaweedFS on the path, and runs only when named
+    /// Backups to SeaweedFS, MinIO and Garage, which have to be on the path, and an index of 10 TiB; runs only when named
     Backups,
     /// The storage plugin under the sources of Proxmox VE that `WEFT_PROXMOX` names; runs only when named
     Proxmox,
@@ -102,7 +102,9 @@ pub fn run_workloads(arguments: &WorkloadArguments) -> Result<(), String> {
     if arguments.only == Some(Workload::Backups) {
         packages::ensure_for_backups()?;
         let programs = packages::postgres_programs().ok_or("PostgreSQL is not where Debian puts it")?;
-        run_ignored(&["backups_to_s3"], "", &[("WEFT_POSTGRES", programs.as_ref())])?;
+        run_ignored(&["backups_to_s3", "backups_over_tls"], "", &[("WEFT_POSTGRES", programs.as_ref())])?;
+        let index = ["--package", "weft-repository", "--lib", "--", "--ignored", "--nocapture"];
+        crate::command::run(crate::command::cargo().args(["test", "--profile", crate::command::CHECKED]).args(index))?;
     }
     if arguments.only == Some(Workload::Proxmox) {
         let sources = std::env::var_os("WEFT_PROXMOX")

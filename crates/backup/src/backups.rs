@@ -2,7 +2,7 @@
 //!
 //! Any host that writes to the volume can change this status. So nothing in it says where a backup goes, or which backups are kept.
 
-use crate::error::{Result, While};
+use crate::error::{Error, Result, While};
 use crate::freeze::{self, Guests};
 use crate::path::TreePath;
 use crate::series::{Interval, Series};
@@ -10,6 +10,7 @@ use crate::settings::{self, Setting};
 use crate::snapshots;
 use crate::staging::Staging;
 use crate::status::Stored;
+use crate::time_of_day::TimeOfDay;
 use jiff::{Timestamp, Unit};
 use serde::{Deserialize, Serialize};
 use weft_volume::{Snapshot, SnapshotMark, Volume};
@@ -17,7 +18,7 @@ use weft_volume::{Snapshot, SnapshotMark, Volume};
 const KEEPER: &str = "backup-";
 
 /// The backups of one path in one repository.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize, Debug)]
 pub struct Backup {
     pub path: TreePath,
     /// Its name on the machines that run the backups.
@@ -26,6 +27,27 @@ pub struct Backup {
     pub every: Option<Interval>,
     /// When the snapshot of the last good one was taken.
     pub last_seconds: Option<i64>,
+    /// The identity of the repository, which a name on another machine has to lead to as well.
+    #[serde(default)]
+    pub repository_id: Option<String>,
+    /// What the newest backup lacks, because the volume could not read it.
+    #[serde(default)]
+    pub unreadable: Option<String>,
+    /// The ids of the newest few backups that cannot be restored in full.
+    #[serde(default)]
+    pub damaged: Vec<String>,
+    #[serde(default)]
+    pub verification: Verification,
+}
+
+/// How far a schedule has got with reading its backups back.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Debug)]
+pub struct Verification {
+    /// When the round that is under way began.
+    pub round_seconds: Option<i64>,
+    pub steps_done: u16,
+    /// All that was in the repository at this time has been read back since.
+    pub complete_seconds: Option<i64>,
 }
 
 impl Setting for Backup {
@@ -44,6 +66,8 @@ impl Setting for Backup {
 pub struct Status {
     /// Of the last good backup's snapshot.
     pub age_seconds: Option<u64>,
+    /// Of the last full verification.
+    pub verified_age_seconds: Option<u64>,
     pub trouble: Option<String>,
 }
 
@@ -60,7 +84,7 @@ impl Backup {
     /// When the cluster does not answer.
     pub async fn of(volume: &Volume, repository: &str, path: &TreePath) -> Result<Self> {
         let mut all = Self::all(volume).await?.into_iter();
-        let new = || Self { path: path.clone(), repository: repository.to_owned(), every: None, last_seconds: None };
+        let new = || Self { path: path.clone(), repository: repository.to_owned(), ..Self::default() };
         Ok(all.find(|one| one.repository == repository && one.path == *path).unwrap_or_else(new))
     }
 
@@ -76,11 +100,33 @@ impl Backup {
         settings::store(volume, self).await
     }
 
+    /// Changes what the volume has stored of it now, and returns the result.
+    ///
+    /// # Errors
+    /// When the cluster does not answer.
+    pub async fn update(&self, volume: &Volume, change: impl FnOnce(&mut Self)) -> Result<Self> {
+        let stored = Self::of(volume, &self.repository, &self.path).await?;
+        let mut changed = stored.clone();
+        change(&mut changed);
+        if changed != stored {
+            changed.store(volume).await?;
+        }
+        Ok(changed)
+    }
+
+    /// # Errors
+    /// When earlier backups under this name went to another repository.
+    pub fn check_repository(&self, id: &str) -> Result {
+        match &self.repository_id {
+            Some(known) if known != id => Err(Error::OtherRepository(self.repository.clone())),
+            _ => Ok(()),
+        }
+    }
+
     /// Whether the interval that `now` lies in has no backup yet. One from a clock that was ahead does not count.
     #[must_use]
-    pub fn is_due(&self, every: Interval, now: Timestamp) -> bool {
-        let last = self.last_seconds.and_then(|seconds| Timestamp::from_second(seconds).ok());
-        last.is_none_or(|last| every.slot(last) != every.slot(now))
+    pub fn is_due(&self, every: Interval, at: Option<&TimeOfDay>, now: Timestamp) -> bool {
+        every.is_due(at, self.last_seconds.and_then(|seconds| Timestamp::from_second(seconds).ok()), now)
     }
 
     /// # Errors
@@ -103,6 +149,14 @@ impl Backup {
     /// [`crate::Error::UnderWay`] while another one does.
     pub async fn lock(&self, volume: &Volume) -> Result<Staging> {
         Staging::claim(volume, &self.label()).await
+    }
+
+    /// The same for a verification. One session holds only one of the two at a time.
+    ///
+    /// # Errors
+    /// [`crate::Error::UnderWay`] while another machine has it.
+    pub async fn lock_verification(&self, volume: &Volume) -> Result<Staging> {
+        Staging::claim(volume, &format!("verify-{}", self.tag())).await
     }
 
     /// # Errors

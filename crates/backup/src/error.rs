@@ -111,6 +111,11 @@ pub enum Error {
     NotExpected(TreePath),
     #[error("no snapshot of {0} has arrived yet: type `weft replicate run` on the side that sends")]
     NothingReceived(TreePath),
+    #[error(
+        "this machine's `{0}` is not the repository that earlier backups of this path went to: mount the right disk and repeat \
+         `weft backup init`, give this one another name, or switch to it with `weft backup remove {0} VOLUME/PATH --yes`"
+    )]
+    OtherRepository(String),
     #[error("another transfer into this volume is under way: wait for it or stop it, and try again")]
     UnderWay,
 }

@@ -4,6 +4,7 @@
 //! channel ([`replication`]), or a file or pipe ([`stream`]). All of it stands on [`weft_volume`]: nodes know nothing of it.
 //! The manual is `docs/BACKUP.md`.
 
+mod arrival;
 pub mod backups;
 mod error;
 pub mod freeze;
@@ -26,17 +27,20 @@ pub mod snapshots;
 mod staging;
 pub mod status;
 pub mod stream;
+mod time_of_day;
 pub mod usage;
 
+pub use arrival::Arrival;
 pub use error::{Error, Result};
 pub use path::TreePath;
 pub use rate_limit::RateLimit;
 pub use receive::receive;
 pub use record::{Header, Record, Summary};
-pub use retention::Retention;
+pub use retention::{LongRetention, Retention};
 pub use send::send;
 pub use series::Interval;
 pub use staging::Staging;
+pub use time_of_day::TimeOfDay;
 
 /// Reads or writes under way at once, of up to 1 MiB each. Scattered changes are small, so it takes many to keep nodes busy.
 const REQUESTS_IN_FLIGHT: usize = 24;

@@ -28,7 +28,7 @@ pub struct FileData {
 
 /// How far an earlier transfer got: through all names before `path`, and through `offset` bytes of that file.
 #[derive(Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize, Debug)]
-pub(crate) struct Position {
+pub struct Position {
     pub path: TreePath,
     pub offset: u64,
 }

@@ -13,6 +13,8 @@ use crate::staging::{Checkpoint, PRIVATE_MODE, Staging};
 use crate::{REQUESTS_IN_FLIGHT, snapshots};
 use std::ops::Range;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -40,6 +42,8 @@ pub(crate) struct Resumable {
     pub loss_count: u64,
     /// Of an earlier run. Records leave out the data that it covers.
     pub from: Option<Checkpoint>,
+    /// The sender has left data out.
+    pub has_gaps: Arc<AtomicBool>,
 }
 
 pub(crate) async fn receive_as(
@@ -244,9 +248,24 @@ impl Builder<'_> {
     async fn fill(&mut self, path: &TreePath, file: File, kept_bytes: u64) -> Result<Record> {
         let doing = format!("write {path}");
         let mut under_way = JoinSet::new();
+        let mut unsaved_end = None;
         let following = loop {
+            if let (Some(end), Some(&Resumable { loss_count, ref has_gaps, .. })) =
+                (unsaved_end, self.resumable.as_ref())
+                && !has_gaps.load(Ordering::SeqCst)
+                && self.saved.elapsed() >= CHECKPOINT_INTERVAL
+            {
+                wait_for_all_but(0, &mut under_way).await.doing(&doing)?;
+                file.flush().await.doing(&doing)?;
+                let (snapshot, base) = (self.header.snapshot.id, self.header.base.as_ref().map(|base| base.id));
+                let done = Position { path: path.clone(), offset: end };
+                self.staging.save(&Checkpoint { snapshot, base, loss_count, done, kept_bytes }).await?;
+                (self.saved, unsaved_end) = (Instant::now(), None);
+            }
+            // What has arrived is also saved while the sender stalls.
+            let Ok(record) = tokio::time::timeout(CHECKPOINT_INTERVAL, self.records.next()).await else { continue };
             let to = file.clone();
-            let end = match self.records.next().await? {
+            let end = match record? {
                 Record::Data { offset, bytes } => {
                     let end = offset + bytes.len() as u64;
                     self.limit.admit(bytes.len()).await;
@@ -265,16 +284,7 @@ impl Builder<'_> {
                 other => break other,
             };
             wait_for_all_but(REQUESTS_IN_FLIGHT - 1, &mut under_way).await.doing(&doing)?;
-            if let Some(&Resumable { loss_count, .. }) = self.resumable.as_ref()
-                && self.saved.elapsed() >= CHECKPOINT_INTERVAL
-            {
-                wait_for_all_but(0, &mut under_way).await.doing(&doing)?;
-                file.flush().await.doing(&doing)?;
-                let (snapshot, base) = (self.header.snapshot.id, self.header.base.as_ref().map(|base| base.id));
-                let done = Position { path: path.clone(), offset: end };
-                self.staging.save(&Checkpoint { snapshot, base, loss_count, done, kept_bytes }).await?;
-                self.saved = Instant::now();
-            }
+            unsaved_end = Some(end);
         };
         wait_for_all_but(0, &mut under_way).await.doing(&doing)?;
         // Only a flush of the file itself tells of acknowledged writes that were lost.

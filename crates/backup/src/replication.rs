@@ -5,6 +5,7 @@
 
 mod transfer;
 
+pub(crate) use transfer::can_resume_after;
 pub use transfer::{Link, When};
 
 use crate::error::{Error, Result, While};
@@ -15,6 +16,7 @@ use crate::settings::{self, Setting};
 use crate::snapshots::{self, Replaced};
 use crate::staging::Staging;
 use crate::status::Stored;
+use crate::time_of_day::TimeOfDay;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::num::NonZeroU64;
@@ -52,6 +54,8 @@ pub struct Destination {
     /// Guests are frozen for each snapshot.
     #[serde(default)]
     pub freeze: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub at: Option<TimeOfDay>,
 }
 
 /// One volume of one cluster, by their ids.

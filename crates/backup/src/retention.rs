@@ -3,7 +3,9 @@
 //! Only periods that have a snapshot count, so nothing expires while no new ones come. Of a period the first one stays: that choice
 //! never changes, so boxes that decide at different moments agree.
 
+use crate::time_of_day::TimeOfDay;
 use jiff::Timestamp;
+use jiff::tz::TimeZone;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -20,10 +22,11 @@ enum Period {
     Day,
     Week,
     Month,
+    Year,
 }
 
 impl Period {
-    const ALL: [Self; 5] = [Self::Each, Self::Hour, Self::Day, Self::Week, Self::Month];
+    const ALL: [Self; 6] = [Self::Each, Self::Hour, Self::Day, Self::Week, Self::Month, Self::Year];
 
     const fn unit(self) -> &'static str {
         match self {
@@ -32,22 +35,22 @@ impl Period {
             Self::Day => "d",
             Self::Week => "w",
             Self::Month => "mo",
+            Self::Year => "y",
         }
     }
 
-    /// A number that all moments of one period have, in UTC.
-    fn of(self, moment: Timestamp) -> i128 {
-        let seconds = moment.as_second();
+    /// A number that all moments of one period have.
+    fn of(self, moment: Timestamp, zone: &TimeZone) -> i128 {
+        let (seconds, date) =
+            (moment.as_second() + i64::from(zone.to_offset(moment).seconds()), zone.to_datetime(moment));
         match self {
             Self::Each => moment.as_nanosecond(),
-            Self::Hour => seconds.div_euclid(3600).into(),
+            Self::Hour => moment.as_second().div_euclid(3600).into(),
             Self::Day => seconds.div_euclid(DAY_SECONDS).into(),
             // Weeks begin on Monday, and 1970 began on a Thursday.
             Self::Week => (seconds + 3 * DAY_SECONDS).div_euclid(7 * DAY_SECONDS).into(),
-            Self::Month => {
-                let date = jiff::tz::Offset::UTC.to_datetime(moment);
-                i128::from(date.year()) * 12 + i128::from(date.month())
-            }
+            Self::Month => i128::from(date.year()) * 12 + i128::from(date.month()),
+            Self::Year => date.year().into(),
         }
     }
 }
@@ -58,24 +61,44 @@ impl Period {
 pub struct Retention(BTreeMap<Period, u16>);
 
 impl Retention {
-    /// The moments whose snapshots stay.
+    /// The moments whose snapshots stay. Days are those of the zone of `at`, or else of UTC.
     #[must_use]
-    pub fn kept(&self, moments: &BTreeSet<Timestamp>) -> BTreeSet<Timestamp> {
+    pub fn kept(&self, moments: &BTreeSet<Timestamp>, at: Option<&TimeOfDay>) -> BTreeSet<Timestamp> {
+        let zone = at.map_or(TimeZone::UTC, TimeOfDay::zone);
         let mut kept: BTreeSet<_> = moments.last().copied().into_iter().collect();
         for (period, count) in &self.0 {
             let mut firsts: Vec<_> = moments.iter().copied().collect();
-            firsts.dedup_by_key(|moment| period.of(*moment));
+            firsts.dedup_by_key(|moment| period.of(*moment, &zone));
             kept.extend(firsts.iter().rev().take(usize::from(*count)));
         }
         kept
     }
 }
 
-impl FromStr for Retention {
+/// The same for backups, of which any number can stay.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[serde(try_from = "String", into = "String")]
+pub struct LongRetention(pub Retention);
+
+impl TryFrom<String> for LongRetention {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        text.parse()
+    }
+}
+
+impl From<LongRetention> for String {
+    fn from(retention: LongRetention) -> Self {
+        retention.0.to_string()
+    }
+}
+
+impl FromStr for LongRetention {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || "write counts with h, d, w, mo or no unit, each once, for example 24h,7d,4w".to_owned();
+        let wrong = || "write counts with h, d, w, mo, y or no unit, each once, for example 24h,7d,4w".to_owned();
         let mut rules = BTreeMap::new();
         for rule in text.split(',') {
             let (count, unit) = rule.split_at(rule.find(|c: char| !c.is_ascii_digit()).unwrap_or(rule.len()));
@@ -85,6 +108,15 @@ impl FromStr for Retention {
                 return Err(wrong());
             }
         }
+        Ok(Self(Retention(rules)))
+    }
+}
+
+impl FromStr for Retention {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let LongRetention(Self(rules)) = text.parse()?;
         match rules.values().copied().map(usize::from).sum() {
             ..=MAX_KEPT => Ok(Self(rules)),
             sum => Err(format!(
@@ -132,18 +164,29 @@ mod tests {
         let mut left = BTreeSet::new();
         for moment in &all {
             left.insert(*moment);
-            left = retention.kept(&left);
+            left = retention.kept(&left, None);
         }
         let days = ["02-01", "03-01", "03-03", "03-10", "03-12", "03-13"].map(|day| at(&format!("{day}T00:00")));
         let today = ["08:00", "09:00", "10:00", "10:30", "10:45"].map(|time| at(&format!("03-13T{time}")));
         assert_eq!(left, days.into_iter().chain(today).collect());
-        assert_eq!(left, retention.kept(&all));
+        assert_eq!(left, retention.kept(&all, None));
     }
 
     #[test]
     fn a_long_pause_expires_nothing_and_the_newest_stays() {
         let moments = ["01-01T01:00", "01-01T02:00", "09-01T00:00", "09-01T00:30"].map(at).into();
-        assert_eq!("3h".parse::<Retention>().unwrap().kept(&moments), moments);
+        assert_eq!("3h".parse::<Retention>().unwrap().kept(&moments, None), moments);
+    }
+
+    #[test]
+    fn backups_stay_for_years_and_their_days_are_those_of_the_schedule() {
+        let LongRetention(keep) = "90d,3y".parse().unwrap();
+        let nights: BTreeSet<_> = at("01-01T01:00").series(24.hours()).take(2000).collect();
+        assert_eq!(keep.kept(&nights, None).len(), 93);
+        // 01:30 in Berlin, before and after summer time begins, lies in one day of UTC.
+        let nights = ["03-30T00:30", "03-30T23:30", "03-31T23:30"].map(at).into();
+        assert_eq!(keep.kept(&nights, Some(&"01:30 Europe/Berlin".parse().unwrap())), nights);
+        assert_eq!(keep.kept(&nights, None).len(), 2);
     }
 
     #[test]

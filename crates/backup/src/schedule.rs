@@ -8,6 +8,7 @@ use crate::series::{Interval, Series};
 use crate::settings::{self, Setting};
 use crate::snapshots;
 use crate::status::Stored;
+use crate::time_of_day::TimeOfDay;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use weft_volume::{Snapshot, Volume};
@@ -20,6 +21,8 @@ pub struct Schedule {
     /// Guests are frozen for each snapshot.
     #[serde(default)]
     pub freeze: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub at: Option<TimeOfDay>,
 }
 
 impl Setting for Schedule {
@@ -79,9 +82,12 @@ impl Schedule {
     /// # Errors
     /// What is then also kept as its trouble.
     pub async fn run(&self, volume: &Volume, now: Timestamp, guests: &impl Guests) -> Result<Run> {
-        let taken = self.take(volume, self.series().name_at(self.every.slot(now)), guests).await;
+        let taken = match self.every.slot_at(self.at.as_ref(), now) {
+            Some(slot) => self.take(volume, self.series().name_at(slot), guests).await,
+            None => Ok(None),
+        };
         // Also after a failure: to keep fewer may be what makes room again.
-        let deleted = self.series().thin_out(volume, &self.keep, now).await;
+        let deleted = self.series().thin_out(volume, &self.keep, self.at.as_ref(), now).await;
         let run = taken.and_then(|taken| Ok(Run { taken, deleted: deleted? }));
         let reported = settings::report(volume, self, run.as_ref().err().map(Error::to_string).as_deref()).await;
         run.and_then(|run| reported.map(|()| run))

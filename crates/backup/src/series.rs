@@ -4,6 +4,7 @@ use crate::error::Result;
 use crate::path::TreePath;
 use crate::retention::Retention;
 use crate::snapshots;
+use crate::time_of_day::TimeOfDay;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::num::NonZeroU32;
@@ -51,11 +52,17 @@ impl Series {
 
     /// Deletes those that are not to stay, and names them. What lies after `now` neither goes nor counts: a clock that was once ahead
     /// must not push out the snapshots of today.
-    pub async fn thin_out(&self, volume: &Volume, keep: &Retention, now: Timestamp) -> Result<Vec<String>> {
+    pub async fn thin_out(
+        &self,
+        volume: &Volume,
+        keep: &Retention,
+        at: Option<&TimeOfDay>,
+        now: Timestamp,
+    ) -> Result<Vec<String>> {
         let all = snapshots::list(volume).await?;
         let own = all.iter().filter_map(|snapshot| Some((self.moment_of(snapshot)?, snapshot)));
         let own: Vec<_> = own.filter(|(moment, _)| *moment <= now).collect();
-        let kept = keep.kept(&own.iter().map(|(moment, _)| *moment).collect());
+        let kept = keep.kept(&own.iter().map(|(moment, _)| *moment).collect(), at);
         let mut deleted = Vec::new();
         for (moment, snapshot) in own {
             if !kept.contains(&moment) && snapshots::delete_if_free(volume, snapshot).await? {

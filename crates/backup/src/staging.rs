@@ -107,6 +107,15 @@ impl Staging {
         Self::lock(volume, directory).await
     }
 
+    /// When it was claimed, by the clock that also dates snapshots.
+    ///
+    /// # Errors
+    /// When the cluster does not answer.
+    pub async fn claimed_at(&self) -> Result<jiff::Timestamp> {
+        let created = self.volume.attributes(self.lock_path()).await.doing("read the cluster's clock")?.created;
+        Ok(jiff::Timestamp::from_second(created.seconds).unwrap_or_default())
+    }
+
     fn lock_path(&self) -> PathBuf {
         self.directory.with_extension(LOCK_ENDING)
     }

@@ -128,7 +128,19 @@ impl Backup {
             Some(age) => format!("the last good backup is {} old; {cause}", shown(age)),
             None => format!("there is no backup yet; {cause}"),
         });
-        backups::Status { age_seconds: age, trouble }
+        let damaged = self.damaged.first().map(|first| {
+            let (ids, name) = (self.damaged.join(", "), &self.repository);
+            format!(
+                "these backups cannot be restored in full: {ids}; see `weft backup verify {name} --read 0%`, and delete each as in \
+                 `weft backup prune {name} --delete {first} --yes`"
+            )
+        });
+        let lacks = self.unreadable.clone().or(damaged).filter(|_| self.every.is_some());
+        backups::Status {
+            age_seconds: age,
+            verified_age_seconds: self.verification.complete_seconds.map(|then| age_seconds(then, now)),
+            trouble: trouble.or(lacks.map(|lacks| lacks.replace(char::is_control, " "))),
+        }
     }
 }
 
@@ -152,7 +164,8 @@ mod tests {
     #[test]
     fn a_schedule_is_late_once_an_interval_has_no_snapshot_also_if_it_never_ran() {
         let every = Interval(3600.try_into().unwrap());
-        let schedule = Schedule { path: TreePath::default(), every, keep: "3".parse().unwrap(), freeze: false };
+        let schedule =
+            Schedule { path: TreePath::default(), every, keep: "3".parse().unwrap(), freeze: false, at: None };
         let snapshot = |seconds| Snapshot {
             name: schedule.series().name_at(at(seconds)),
             id: SnapshotId(1),
@@ -178,8 +191,7 @@ mod tests {
     #[test]
     fn only_a_scheduled_backup_becomes_late() {
         let trouble = |every, now| {
-            let backup =
-                Backup { path: TreePath::default(), repository: "far".to_owned(), every, last_seconds: Some(0) };
+            let backup = Backup { every, last_seconds: Some(0), ..Backup::default() };
             backup.status_in(&Stored::default(), at(now)).trouble.unwrap_or_default()
         };
         let hourly = Some(Interval(3600.try_into().unwrap()));

@@ -90,6 +90,14 @@ impl Sessions {
         })
     }
 
+    /// Works in a further volume of this cluster.
+    ///
+    /// # Errors
+    /// As [`Sessions::with`].
+    pub async fn with_own<T>(&self, name: &str, work: impl AsyncFnOnce(&Volume) -> Outcome<T>) -> Outcome<T> {
+        self.with(&self.identity, name, work).await
+    }
+
     /// Works in a volume of whichever cluster.
     ///
     /// # Errors

@@ -70,6 +70,8 @@ pub struct BackupState {
     pub repository: String,
     pub every_seconds: Option<u64>,
     pub age_seconds: Option<u64>,
+    /// Of the last full verification.
+    pub verified_age_seconds: Option<u64>,
     pub trouble: Option<String>,
 }
 
@@ -135,6 +137,7 @@ impl Backups {
                 repository: backup.repository.replace(char::is_control, "?"),
                 every_seconds: backup.every.map(weft_backup::Interval::seconds),
                 age_seconds: status.age_seconds,
+                verified_age_seconds: status.verified_age_seconds,
                 trouble: status.trouble,
             }
         }));

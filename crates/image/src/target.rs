@@ -36,6 +36,15 @@ pub struct Target {
     writer: Option<Writer>,
     /// Its lock says that somebody works on the draft.
     lock: File,
+    /// Of a draft that a later attempt can go on with.
+    resumption: Option<Resumption>,
+}
+
+/// The draft has its `contents` and the offset up to which it is synced behind the image's last byte.
+struct Resumption {
+    contents: blake3::Hash,
+    size_bytes: u64,
+    has_checkpoint: bool,
 }
 
 enum Writer {
@@ -64,7 +73,7 @@ impl Target {
             )),
         })?;
         let lock = file.try_clone().doing(format!("open {}", draft.display()))?;
-        let mut target = Self { path: path.to_path_buf(), draft, writer: None, lock };
+        let mut target = Self { path: path.to_path_buf(), draft, writer: None, lock, resumption: None };
         target.writer = Some(match format {
             TargetFormat::Raw => {
                 file.set_len(size_bytes).doing(format!("set the size of {}", target.draft.display()))?;
@@ -81,6 +90,46 @@ impl Target {
         Ok(target)
     }
 
+    /// A raw image that goes on from the checkpoint of an earlier attempt with the same `contents`. Returns the offset of that.
+    ///
+    /// # Errors
+    /// As [`Target::create`].
+    pub fn resume(path: &Path, size_bytes: u64, contents: &[u8]) -> Outcome<(Self, u64)> {
+        let (draft, contents) = (draft_of(path)?, blake3::hash(contents));
+        let resumption = |has_checkpoint| Some(Resumption { contents, size_bytes, has_checkpoint });
+        if fs::symlink_metadata(path).is_err()
+            && let Some((file, done_bytes)) = open_to_resume(&draft, size_bytes, contents)
+        {
+            let lock = file.try_clone().doing(format!("open {}", draft.display()))?;
+            let writer = Some(Writer::Raw(file));
+            return Ok((
+                Self { path: path.to_path_buf(), draft, writer, lock, resumption: resumption(true) },
+                done_bytes,
+            ));
+        }
+        let mut target = Self::create(path, TargetFormat::Raw, size_bytes)?;
+        target.resumption = resumption(false);
+        Ok((target, 0))
+    }
+
+    /// All before `done_bytes` is written. From now on the draft stays after a failure, unless its file system is full.
+    ///
+    /// # Errors
+    /// What the file system says.
+    pub fn checkpoint(&mut self, done_bytes: u64) -> Outcome {
+        let Some(resumption) = &mut self.resumption else { return Ok(()) };
+        let trailer = [&resumption.contents.as_bytes()[..], &done_bytes.to_le_bytes()].concat();
+        let saved = self.lock.sync_data().and_then(|()| self.lock.write_all_at(&trailer, resumption.size_bytes));
+        resumption.has_checkpoint = saved.is_ok();
+        saved.map_err(|error| self.could_not("write", &error))
+    }
+
+    /// The file that stays if this attempt ends now.
+    #[must_use]
+    pub fn kept_draft(&self) -> Option<&Path> {
+        self.resumption.as_ref().filter(|resumption| resumption.has_checkpoint).map(|_| self.draft.as_path())
+    }
+
     /// # Errors
     /// What the file system says.
     pub fn write(&mut self, offset: u64, bytes: &[u8]) -> Outcome {
@@ -89,6 +138,7 @@ impl Target {
             Some(Writer::Served(served)) => served.connection.write(offset, bytes),
             None => return Err(Failure::failed("the image is finished already")),
         };
+        self.resumption.take_if(|_| written.is_err());
         written.map_err(|error| self.could_not("write", &error))
     }
 
@@ -116,6 +166,9 @@ impl Target {
     /// What the file system says; then nothing is left behind.
     pub fn finish(mut self, permissions: fs::Permissions) -> Outcome {
         let doing = format!("finish {}", self.draft.display());
+        if let Some(Resumption { size_bytes, .. }) = self.resumption.take() {
+            self.lock.set_len(size_bytes).doing(&doing)?;
+        }
         match self.writer.take() {
             Some(Writer::Raw(file)) => file.sync_all().map_err(|error| self.could_not("finish", &error))?,
             Some(Writer::Served(mut served)) => {
@@ -171,10 +224,24 @@ fn create_draft(draft: &Path) -> io::Result<File> {
     locked(OpenOptions::new().write(true).create_new(true).mode(0o600).open(draft)?)
 }
 
+/// Only a leftover that no other user can have opened.
+fn open_to_resume(draft: &Path, size_bytes: u64, contents: blake3::Hash) -> Option<(File, u64)> {
+    let file =
+        OpenOptions::new().read(true).write(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(draft).ok()?;
+    rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive).ok()?;
+    let (found, mut trailer) = (file.metadata().ok()?, [0; blake3::OUT_LEN + 8]);
+    file.read_exact_at(&mut trailer, size_bytes).ok()?;
+    let (hash, done_bytes) = trailer.split_last_chunk()?;
+    let is_own = found.uid() == rustix::process::geteuid().as_raw() && found.mode() & 0o077 == 0 && found.nlink() == 1;
+    (is_own && contents == *hash).then_some((file, u64::from_le_bytes(*done_bytes)))
+}
+
 impl Drop for Target {
     fn drop(&mut self) {
         // After a rename there is no draft any more; after a failure it must not stay.
         self.writer = None;
-        let _ = fs::remove_file(&self.draft);
+        if self.kept_draft().is_none() {
+            let _ = fs::remove_file(&self.draft);
+        }
     }
 }

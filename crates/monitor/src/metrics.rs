@@ -266,7 +266,7 @@ fn of_provisioning(observed: &Observation) -> [Metric; 4] {
     ]
 }
 
-fn of_backups(backups: &Backups) -> [Metric; 7] {
+fn of_backups(backups: &Backups) -> [Metric; 8] {
     let of_backup =
         |one: &weft_health::BackupState| [label("path", &one.of), label("repository", &one.repository)].concat();
     let (schedules, replications) = (|| backups.schedules.iter(), || backups.replications.iter());
@@ -302,6 +302,11 @@ fn of_backups(backups: &Backups) -> [Metric; 7] {
             "weft_backup_age_seconds",
             "Age of the snapshot in the last good backup",
             backups.backups.iter().filter_map(|one| Some((of_backup(one), one.age_seconds? as f64))),
+        ),
+        gauges(
+            "weft_backup_verified_age_seconds",
+            "Time since the beginning of the last full verification of the backups",
+            backups.backups.iter().filter_map(|one| Some((of_backup(one), one.verified_age_seconds? as f64))),
         ),
     ]
 }

@@ -1,46 +1,42 @@
 //! Where a repository's objects are, and the five requests for them.
 //!
-//! Guarantees: an S3 client always has an endpoint and keys, so it never asks a cloud's metadata address; a put into a directory is
-//! durable; retries are bounded. Must not know: what is in an object.
+//! Guarantees: a put into a directory is durable; a request that fails for a cause that may pass is repeated for a bounded time; an
+//! append-only bucket gets no request that deletes or replaces an object. Must not know: what is in an object.
 
+use crate::directory;
 use crate::error::{Error, Result};
+use crate::s3::{Past, Reel, Refusal, S3, Server, element};
+use crate::upload::aside;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
-use object_store::aws::AmazonS3Builder;
+use http::StatusCode;
+use jiff::Timestamp;
+use object_store::client::HttpError;
 use object_store::local::LocalFileSystem;
-use object_store::prefix::PrefixStore;
-use object_store::{Certificate, ClientOptions, ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
+use object_store::{GetOptions, ObjectStore, ObjectStoreExt, PutMode};
 use serde::{Deserialize, Serialize};
 use std::fmt;
-use std::fs::{self, File};
+use std::fs::File;
+use std::io;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::time::Instant;
 
-/// For a whole pack, at about half a megabit per second.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
-const RETRIES: usize = 7;
-/// No put of a run that is alive takes this long.
-const LEFT_OVER_AFTER: Duration = Duration::from_secs(24 * 3600);
+/// Until the repository has answered once, a failure is more likely a wrong setting than an outage.
+const FIRST_PATIENCE: Duration = Duration::from_secs(8);
+const FIRST_PAUSE: Duration = Duration::from_millis(100);
+const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+const STALL: Range<Duration> = Duration::from_secs(2)..Duration::from_secs(60);
+const PROBE: &str = "probe";
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Location {
     Directory(PathBuf),
     S3(S3),
-}
-
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct S3 {
-    pub endpoint: String,
-    pub region: String,
-    pub bucket: String,
-    pub prefix: String,
-    pub access_key_id: String,
-    pub secret_access_key: String,
-    /// PEM. Trusted beside those of the system.
-    pub authorities: Option<String>,
 }
 
 impl fmt::Display for Location {
@@ -52,44 +48,23 @@ impl fmt::Display for Location {
     }
 }
 
-impl S3 {
-    fn client(&self) -> Result<impl ObjectStore + use<>> {
-        let bad = |why: &dyn fmt::Display| Error::BadLocation(format!("the S3 settings cannot be used: {why}"));
-        // The library panics on what does not fit into a URL or a header.
-        let host = ["https://", "http://"].iter().find_map(|scheme| self.endpoint.strip_prefix(scheme));
-        if host.is_none_or(|host| host.contains(['@', '?', '#'])) || self.endpoint.parse::<http::Uri>().is_err() {
-            return Err(bad(&"write the endpoint as https://HOST or https://HOST:PORT"));
-        }
-        let is_name =
-            |text: &str| !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
-        if !is_name(&self.bucket) || !is_name(&self.region) {
-            return Err(bad(&"write the bucket and the region with letters, digits, `-`, `_` and `.`"));
-        }
-        if [&self.access_key_id, &self.secret_access_key]
-            .iter()
-            .any(|key| key.is_empty() || !key.chars().all(|c| c.is_ascii_graphic()))
-        {
-            return Err(bad(&"a key is empty, or has spaces or special characters in it"));
-        }
-        let mut options =
-            ClientOptions::new().with_timeout(REQUEST_TIMEOUT).with_allow_http(self.endpoint.starts_with("http://"));
-        if let Some(pem) = &self.authorities {
-            let certificates = Certificate::from_pem_bundle(pem.as_bytes()).map_err(|why| bad(&why))?;
-            options = certificates.into_iter().fold(options, ClientOptions::with_root_certificate);
-        }
-        let client = AmazonS3Builder::new()
-            .with_client_options(options)
-            .with_endpoint(self.endpoint.trim_end_matches('/'))
-            .with_region(&self.region)
-            .with_bucket_name(&self.bucket)
-            .with_access_key_id(&self.access_key_id)
-            .with_secret_access_key(&self.secret_access_key)
-            .with_retry(RetryConfig { max_retries: RETRIES, ..RetryConfig::default() })
-            // Not every server has it.
-            .with_disable_bulk_delete(true);
-        let prefix = object_store::path::Path::parse(&self.prefix).map_err(|why| bad(&why))?;
-        Ok(PrefixStore::new(client.build().map_err(|why| bad(&why))?, prefix))
-    }
+/// How a command uses a repository.
+#[derive(Clone, Copy, Default)]
+pub struct Access {
+    pub is_append_only: bool,
+    /// It reads the versions that a bucket had at this time.
+    pub as_of: Option<Timestamp>,
+    /// For so long a request is repeated.
+    pub patience: Duration,
+}
+
+/// What keys were seen to be able to do.
+#[derive(Clone, Copy, Serialize, Debug)]
+pub struct Powers {
+    pub can_delete: bool,
+    pub can_overwrite: bool,
+    /// `None`: the keys may not ask.
+    pub keeps_versions: Option<bool>,
 }
 
 #[derive(Clone, Debug)]
@@ -107,29 +82,75 @@ pub(crate) type Gate = std::rc::Rc<dyn Fn() -> futures_util::future::LocalBoxFut
 pub(crate) struct Bucket {
     store: Arc<dyn ObjectStore>,
     directory: Option<PathBuf>,
+    server: Option<Arc<Server>>,
+    past: Option<Arc<Past>>,
+    pub access: Access,
+    has_answered: Arc<AtomicBool>,
+    is_waiting: Arc<AtomicBool>,
     #[cfg(test)]
     pub gate: Option<Gate>,
 }
 
 impl Bucket {
-    pub fn open(location: &Location) -> Result<Self> {
-        Ok(match location {
-            Location::S3(s3) => Self::of(Arc::new(s3.client()?)),
+    pub async fn open(location: &Location, access: Access) -> Result<Self> {
+        let mut bucket = match location {
+            Location::S3(s3) => {
+                let server = Server::new(s3, (access.patience / 4).clamp(STALL.start, STALL.end))?;
+                let store = Arc::clone(server.store());
+                Self { server: Some(Arc::new(server)), access, ..Self::of(store) }
+            }
             Location::Directory(path) if !path.is_dir() => return Err(Error::NoRepository(location.to_string())),
             Location::Directory(path) => {
                 let store = LocalFileSystem::new_with_prefix(path)
-                    .map_err(|why| failure("open", &location.to_string(), why))?;
-                Self { directory: Some(path.clone()), ..Self::of(Arc::new(store.with_fsync(true))) }
+                    .map_err(|why| failure("open", &location.to_string(), &why))?;
+                Self { directory: Some(path.clone()), access, ..Self::of(Arc::new(store.with_fsync(true))) }
             }
-        })
+        };
+        if let Some(as_of) = access.as_of {
+            bucket.past = Some(Arc::new(bucket.versions_at(as_of).await?));
+        }
+        Ok(bucket)
     }
 
     pub fn of(store: Arc<dyn ObjectStore>) -> Self {
         Self {
             store,
             directory: None,
+            server: None,
+            past: None,
+            access: Access::default(),
+            has_answered: Arc::default(),
+            is_waiting: Arc::default(),
             #[cfg(test)]
             gate: None,
+        }
+    }
+
+    /// The outer error is that of a test's gate.
+    async fn attempts<T>(&self, request: impl AsyncFn() -> object_store::Result<T>) -> Result<object_store::Result<T>> {
+        #[cfg(test)]
+        if let Some(gate) = &self.gate {
+            gate().await?;
+        }
+        let (mut first_failure, mut pause) = (None, FIRST_PAUSE);
+        loop {
+            let answer = request().await;
+            let has_answered = self.has_answered.fetch_or(answer.is_ok(), Ordering::Relaxed);
+            let Some(why) = answer.as_ref().err().filter(|why| may_pass(why, has_answered)) else {
+                self.is_waiting.store(false, Ordering::Relaxed);
+                return Ok(answer);
+            };
+            let patience = if has_answered { self.access.patience } else { self.access.patience.min(FIRST_PATIENCE) };
+            let waited = first_failure.get_or_insert_with(Instant::now).elapsed();
+            if waited >= patience {
+                return Ok(answer);
+            }
+            if waited >= FIRST_PATIENCE && !self.is_waiting.swap(true, Ordering::Relaxed) {
+                let left = jiff::SignedDuration::from_secs((patience - waited).as_secs().cast_signed());
+                tracing::error!("the repository does not answer ({}); trying for another {left:#}", cause_of(why));
+            }
+            tokio::time::sleep(pause.min(patience - waited)).await;
+            pause = (pause * 2).min(LONGEST_PAUSE);
         }
     }
 
@@ -137,41 +158,106 @@ impl Bucket {
         &self,
         verb: &str,
         name: &str,
-        request: impl Future<Output = object_store::Result<T>>,
+        request: impl AsyncFn() -> object_store::Result<T>,
     ) -> Result<T> {
-        #[cfg(test)]
-        if let Some(gate) = &self.gate {
-            gate().await?;
-        }
-        request.await.map_err(|why| failure(verb, name, why))
+        self.attempts(request).await?.map_err(|why| failure(verb, name, &why))
     }
 
+    /// # Errors
+    /// Unless objects can be deleted and replaced.
+    pub fn check_can_destroy(&self) -> Result {
+        match self.access {
+            Access { as_of: Some(_), .. } => Err(Error::InThePast),
+            Access { is_append_only: true, .. } => Err(Error::AppendOnly),
+            _ => Ok(()),
+        }
+    }
+
+    async fn put_as(&self, name: &str, bytes: &Bytes, mode: &PutMode) -> Result<object_store::Result<()>> {
+        if self.past.is_some() {
+            return Err(Error::InThePast);
+        }
+        let put = async || {
+            let store = self.server.as_ref().map_or(&self.store, |server| server.store());
+            store.put_opts(&name.into(), bytes.clone().into(), mode.clone().into()).await.map(drop)
+        };
+        match (self.attempts(&put).await?, &self.server) {
+            (Err(why), Some(server)) if within::<Refusal>(&why).is_some_and(Refusal::asks_for_checksum) => {
+                server.send_checksums();
+                self.attempts(&put).await
+            }
+            (answer, _) => Ok(answer),
+        }
+    }
+
+    /// In an append-only bucket it leaves an object that is there.
     pub async fn put(&self, name: &str, bytes: Bytes) -> Result {
-        self.request("write", name, self.store.put(&name.into(), bytes.into())).await.map(drop)
+        if self.access.is_append_only {
+            return self.put_new(name, bytes).await;
+        }
+        self.put_as(name, &bytes, &PutMode::Overwrite).await?.map_err(|why| failure("write", name, &why))
     }
 
     /// Leaves an object that is there, if the server can do that.
     pub async fn put_new(&self, name: &str, bytes: Bytes) -> Result {
-        let (path, mode) = (name.into(), PutMode::Create.into());
-        let created = self.request("write", name, self.store.put_opts(&path, bytes.clone().into(), mode)).await;
-        if created.is_ok() || self.exists(name).await? { Ok(()) } else { self.put(name, bytes).await }
+        let answer = match self.put_as(name, &bytes, &PutMode::Create).await? {
+            Err(object_store::Error::AlreadyExists { .. }) => Ok(()),
+            // The server has no conditional put, or the file system has no hard links.
+            Err(why) if !may_pass(&why, true) => {
+                if self.exists(name).await? {
+                    Ok(())
+                } else {
+                    self.put_as(name, &bytes, &PutMode::Overwrite).await?
+                }
+            }
+            answer => answer,
+        };
+        answer.map_err(|why| failure("write", name, &why))
+    }
+
+    fn version_of(&self, name: &str) -> Result<Option<&(String, Listed)>> {
+        self.past.as_ref().map(|past| past.get(name).ok_or_else(|| Error::Missing(name.to_owned()))).transpose()
+    }
+
+    async fn read(&self, name: &str, range: Option<Range<u64>>) -> Result<Bytes> {
+        let version = self.version_of(name)?.map(|(version, _)| version.clone());
+        let options = GetOptions { version, range: range.clone().map(Into::into), ..GetOptions::default() };
+        let get = async || self.store.get_opts(&name.into(), options.clone()).await?.bytes().await;
+        match (self.attempts(get).await?, &self.directory) {
+            (Err(why), Some(directory)) if within(&why).is_some_and(directory::is_bad_sector) => {
+                let path = directory.join(name);
+                match aside(move || directory::salvage(&path, range.unwrap_or(0..u64::MAX))).await? {
+                    Err(why) if directory::is_bad_sector(&why) => Err(Error::Damaged(name.to_owned())),
+                    salvaged => salvaged.map_err(|why| Error::store(format!("read {name} in the repository"), why)),
+                }
+            }
+            (answer, _) => answer.map_err(|why| failure("read", name, &why)),
+        }
     }
 
     pub async fn get(&self, name: &str) -> Result<Bytes> {
-        self.request("read", name, async { self.store.get(&name.into()).await?.bytes().await }).await
+        self.read(name, None).await
     }
 
     /// An object that ends before the range does is damaged.
     pub async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
-        match self.request("read", name, self.store.get_range(&name.into(), range.clone())).await {
+        match self.read(name, Some(range.clone())).await {
             Ok(bytes) if bytes.len() as u64 == range.end - range.start => Ok(bytes),
-            Err(error) if error.is_damage() || self.size_of(name).await? >= range.end => Err(error),
-            _ => Err(Error::Damaged(name.to_owned())),
+            Ok(_) => Err(Error::Damaged(name.to_owned())),
+            Err(error) if error.is_damage() => Err(error),
+            Err(error) => {
+                let brief = Self { access: Access { patience: Duration::ZERO, ..self.access }, ..self.clone() };
+                let is_short = brief.size_of(name).await.is_ok_and(|bytes| bytes < range.end);
+                Err(if is_short { Error::Damaged(name.to_owned()) } else { error })
+            }
         }
     }
 
     async fn size_of(&self, name: &str) -> Result<u64> {
-        Ok(self.request("look for", name, self.store.head(&name.into())).await?.size)
+        match self.version_of(name)? {
+            Some((_, listed)) => Ok(listed.bytes),
+            None => Ok(self.request("look for", name, async || self.store.head(&name.into()).await).await?.size),
+        }
     }
 
     pub async fn exists(&self, name: &str) -> Result<bool> {
@@ -182,73 +268,155 @@ impl Bucket {
     }
 
     pub async fn delete(&self, name: &str) -> Result {
-        match self.request("delete", name, self.store.delete(&name.into())).await {
+        self.check_can_destroy()?;
+        match self.request("delete", name, async || self.store.delete(&name.into()).await).await {
             Err(Error::Missing(_)) => Ok(()),
+            deleted => deleted,
+        }
+    }
+
+    /// Deletes an object that does no harm if the keys cannot. A prune then does it.
+    pub async fn tidy(&self, name: &str) -> Result {
+        match self.delete(name).await {
+            Err(Error::AppendOnly | Error::InThePast | Error::Denied { .. }) => Ok(()),
             deleted => deleted,
         }
     }
 
     /// In the order of their names.
     pub async fn list(&self, prefix: &str) -> Result<Vec<Listed>> {
-        let listing = async {
-            let listed = self.store.list(Some(&prefix.into())).map_ok(|object| Listed {
-                name: object.location.to_string(),
-                bytes: object.size,
-                modified_seconds: object.last_modified.timestamp(),
-            });
-            listed.try_collect::<Vec<_>>().await
+        if let Some(past) = &self.past {
+            let prefix = format!("{prefix}/");
+            let below = past.range(prefix.clone()..).take_while(|(name, _)| name.starts_with(&prefix));
+            return Ok(below.map(|(_, (_, listed))| listed.clone()).collect());
+        }
+        // A listing of many pages goes on where it was interrupted. That of a directory is never repeated.
+        let all = std::cell::RefCell::new(Vec::<Listed>::new());
+        let listing = async || {
+            let (prefix, last) = (prefix.into(), all.borrow().last().map(|last| last.name.as_str().into()));
+            let mut objects = match last {
+                Some(last) => self.store.list_with_offset(Some(&prefix), &last),
+                None => self.store.list(Some(&prefix)),
+            };
+            while let Some(object) = objects.try_next().await? {
+                let (name, modified_seconds) = (object.location.to_string(), object.last_modified.timestamp());
+                all.borrow_mut().push(Listed { name, bytes: object.size, modified_seconds });
+            }
+            Ok(())
         };
-        let mut all = self.request("list", prefix, listing).await?;
+        self.request("list", prefix, listing).await?;
+        let mut all = all.into_inner();
         all.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        all.dedup_by(|a, b| a.name == b.name);
         Ok(all)
     }
 
-    /// A sweep relies on listings in the order of names. A directory gives none, so only one prune at a time deletes manifests there.
+    /// Whether a deleted object goes on taking space. `None`: the keys may not ask.
+    pub async fn keeps_versions(&self) -> Result<Option<bool>> {
+        let Some(server) = &self.server else { return Ok(Some(false)) };
+        match self.attempts(async || server.ask("versioning=").await).await? {
+            Ok(xml) => Ok(Some(matches!(element(&xml, "Status"), Some("Enabled" | "Suspended")))),
+            Err(why) => match within::<Refusal>(&why).map(|refusal| refusal.status) {
+                Some(StatusCode::NOT_IMPLEMENTED) => Ok(Some(false)),
+                Some(status) if status.is_client_error() => Ok(None),
+                _ => Err(failure("ask about", "versioning", &why)),
+            },
+        }
+    }
+
+    async fn versions_at(&self, as_of: Timestamp) -> Result<Past> {
+        let none = || {
+            Error::BadLocation("--as-of needs an S3 bucket with versioning, and this repository has none".to_owned())
+        };
+        let server = self.server.as_ref().ok_or_else(none)?;
+        if self.keeps_versions().await? == Some(false) {
+            return Err(none());
+        }
+        let mut reel = Reel::new(&server.settings.prefix, as_of);
+        loop {
+            let page = self.request("list", "the versions", async || server.ask(&reel.query()).await).await?;
+            if !reel.take(&page).ok_or_else(none)? {
+                return Ok(reel.finish());
+            }
+        }
+    }
+
+    /// Tries them on an object of no use.
+    pub async fn powers(&self) -> Result<Powers> {
+        let unbound = Self { access: Access { is_append_only: false, ..self.access }, ..self.clone() };
+        let is_allowed = |tried: Result| match tried {
+            Err(Error::Denied { .. }) => Ok(false),
+            tried => tried.map(|()| true),
+        };
+        self.put_new(PROBE, PROBE.into()).await?;
+        let can_overwrite = is_allowed(unbound.put(PROBE, PROBE.into()).await)?;
+        let can_delete = is_allowed(unbound.delete(PROBE).await)?;
+        Ok(Powers { can_delete, can_overwrite, keeps_versions: self.keeps_versions().await? })
+    }
+
     pub fn exclude_other_prunes(&self) -> Result<Option<File>> {
-        let Some(directory) = &self.directory else { return Ok(None) };
-        let lock = File::create(directory.join("prune.lock")).map_err(|why| Error::store("create prune.lock", why))?;
-        match rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
-            Err(rustix::io::Errno::WOULDBLOCK) => Err(Error::PruneRunning),
-            locked => locked.map(|()| Some(lock)).map_err(|why| Error::store("lock prune.lock", why)),
-        }
+        self.directory.as_deref().map(directory::exclude_other_prunes).transpose()
     }
 
-    /// In a directory, a killed put leaves a file `NAME#1` that no listing shows, and a swept run leaves its empty directory.
     pub fn remove_left_overs(&self, prefix: &str) {
-        self.directory.iter().for_each(|directory| remove_left_overs(&directory.join(prefix)));
+        self.directory.iter().for_each(|top| directory::remove_left_overs(&top.join(prefix)));
     }
 }
 
-/// What cannot be removed now is tried again by the next sweep.
-fn remove_left_overs(directory: &Path) {
-    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-        let Ok(metadata) = entry.metadata() else { continue };
-        let is_old = metadata.modified().is_ok_and(|at| at.elapsed().is_ok_and(|age| age > LEFT_OVER_AFTER));
-        if metadata.is_dir() {
-            remove_left_overs(&entry.path());
-            let _ = is_old && fs::remove_dir(entry.path()).is_ok();
-        } else if is_old && entry.file_name().as_encoded_bytes().contains(&b'#') {
-            let _ = fs::remove_file(entry.path());
-        }
+fn causes(why: &object_store::Error) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
+    std::iter::successors(Some(why as &dyn std::error::Error), |error| error.source())
+}
+
+fn within<E: std::error::Error + 'static>(why: &object_store::Error) -> Option<&E> {
+    causes(why).find_map(|cause| cause.downcast_ref())
+}
+
+/// The outer errors repeat the request, and only the innermost has the cause.
+fn cause_of(why: &object_store::Error) -> String {
+    let cause = causes(why).last().map(ToString::to_string).unwrap_or_default();
+    cause.chars().take(300).map(|c| if c.is_control() { ' ' } else { c }).collect()
+}
+
+fn may_pass(why: &object_store::Error, has_answered: bool) -> bool {
+    match within::<Refusal>(why) {
+        Some(refusal) => refusal.may_pass(),
+        None => within::<HttpError>(why).is_some() && (has_answered || hint_about_tls(&cause_of(why)).is_none()),
     }
 }
 
-fn failure(verb: &str, name: &str, why: object_store::Error) -> Error {
-    use object_store::Error::{NotFound, PermissionDenied, Unauthenticated};
-    // The outer errors repeat the request, and only the innermost has the cause.
-    let causes = std::iter::successors(Some(&why as &dyn std::error::Error), |error| error.source());
-    let cause = causes.last().map(ToString::to_string).unwrap_or_default();
-    let code = cause.split_once("<Code>").and_then(|(_, rest)| rest.split_once("</Code>")).map(|(code, _)| code);
-    let cause: String =
-        code.unwrap_or(&cause).chars().take(300).map(|c| if c.is_control() { ' ' } else { c }).collect();
-    let doing = format!("{verb} {name} in the repository");
-    match why {
-        _ if code == Some("NoSuchBucket") => Error::store(doing, "the bucket does not exist; create it first"),
-        NotFound { .. } if !["write", "list"].contains(&verb) => Error::Missing(name.to_owned()),
-        PermissionDenied { .. } | Unauthenticated { .. } => Error::store(
-            doing,
-            format!("access is denied ({cause}); check the keys, the region and this machine's clock"),
+fn hint_about_tls(cause: &str) -> Option<&'static str> {
+    let hints = [
+        (
+            "CaUsedAsEndEntity",
+            "the server's self-signed certificate is marked as an authority; make one with `-addext basicConstraints=CA:FALSE`, \
+             and give that to the server and to --ca-file",
         ),
+        ("UnknownIssuer", "give --ca-file the certificate of the server's authority, or its self-signed one"),
+        ("not valid for name", "write --endpoint with a name that the certificate has as its subjectAltName"),
+        ("certificate", "check the server's certificate, --ca-file and this machine's clock"),
+        ("InvalidContentType", "the server does not speak TLS at this port; write --endpoint http://HOST:PORT"),
+    ];
+    hints.into_iter().find(|(sign, _)| cause.contains(sign)).map(|(_, hint)| hint)
+}
+
+fn failure(verb: &str, name: &str, why: &object_store::Error) -> Error {
+    let (doing, cause) = (format!("{verb} {name} in the repository"), cause_of(why));
+    if let Some(refusal) = within::<Refusal>(why) {
+        return refusal.error(doing);
+    }
+    match (why, within::<io::Error>(why).map(io::Error::kind)) {
+        (_, Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)) => Error::Full,
+        (object_store::Error::NotFound { .. }, _) if !["write", "list"].contains(&verb) => {
+            Error::Missing(name.to_owned())
+        }
+        _ if verb == "list" && cause.contains("NoSuchKey") => {
+            Error::store(doing, "the server takes the bucket for an object; write --endpoint without the bucket's name")
+        }
+        _ if within::<HttpError>(why).is_some() => {
+            let hint =
+                hint_about_tls(&cause).unwrap_or("check that the server runs, and --endpoint of `weft backup init`");
+            Error::store(doing, format!("{cause}; {hint}"))
+        }
         _ => Error::store(doing, cause),
     }
 }

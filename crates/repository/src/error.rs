@@ -8,13 +8,35 @@ pub enum Error {
     Volume(#[from] weft_backup::Error),
     #[error("could not {doing}: {cause}")]
     Store { doing: String, cause: String },
+    #[error("could not {doing}: access is denied ({cause}); check the keys, the region and this machine's clock")]
+    Denied { doing: String, cause: String },
+    #[error(
+        "the repository is full: delete backups with `weft backup prune`, enlarge it, or move large files out of the path that is \
+         backed up"
+    )]
+    Full,
+    #[error("a repository that is read as it was at an earlier time cannot be changed: leave out --as-of")]
+    InThePast,
+    #[error("this machine's keys for the repository only add to it: type this on the machine that prunes")]
+    AppendOnly,
+    #[error("{0}")]
+    NotClear(String),
+    #[error("backup {0} is protected: first type `weft backup unprotect REPOSITORY {0}`")]
+    Protected(String),
+    #[error(
+        "the index of backup {0} is missing or damaged, so it is unknown which data it needs: finish copying the repository, or \
+         delete that backup with `weft backup prune REPOSITORY --delete {0} --yes`"
+    )]
+    IndexLost(String),
+    #[error("the index of this backup would exceed 1 GiB: back up the directories of the path one by one")]
+    TooLarge,
     #[error("{0}")]
     BadLocation(String),
     #[error("{0} holds no repository: check that it is mounted, or create one with `weft backup init`")]
     NoRepository(String),
-    #[error("{0} has backups, but its object `config` is missing: put that back, for it holds the key")]
+    #[error("{0} has backups, but `config` and `copies/config` are missing: put one back, for it holds the key")]
     KeyMissing(String),
-    #[error("the passphrase does not open this repository: give the one with which it was created")]
+    #[error("the passphrase does not open this repository: give the one that was set last")]
     WrongPassphrase,
     #[error("the repository has format {0}, which this release does not know: use the release that wrote it")]
     UnknownVersion(u32),
@@ -22,7 +44,14 @@ pub enum Error {
     Missing(String),
     #[error("the object {0} is damaged: type `weft backup verify` to see which backups need it")]
     Damaged(String),
-    #[error("the backup has no {0}: see `weft backup list`")]
+    #[error("the volume could not read these data when the backup was made")]
+    NeverRead,
+    #[error(
+        "the backup has lost {path} at byte {offset} ({cause}): name an older backup with --backup, or add --skip-lost to restore all \
+         that is left"
+    )]
+    Lost { path: weft_backup::TreePath, offset: u64, cause: Box<Self> },
+    #[error("the backup has no {0}: see `weft backup files`, or name an older one with --backup")]
     NotInBackup(weft_backup::TreePath),
     #[error("a prune has removed the base of this backup, or gave the backup up: run it again")]
     Overtaken,
@@ -37,6 +66,7 @@ impl Error {
         match self {
             Self::Volume(error) => error.is_of_request(),
             Self::BadLocation(_) | Self::WrongPassphrase | Self::UnknownVersion(_) | Self::NotInBackup(_) => true,
+            Self::InThePast | Self::AppendOnly | Self::NotClear(_) | Self::Protected(_) => true,
             _ => false,
         }
     }

@@ -1,4 +1,5 @@
 //! The objects of a repository: their names, and what is in them. To change a type here is to make a new [`VERSION`].
+//! Fields that serde skips are stored by `extension`, or not at all.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -22,12 +23,19 @@ pub(crate) const PACKS: &str = "packs";
 pub(crate) const MANIFESTS: &str = "manifests";
 /// A backup counts when it has its manifest and, here, its [`Summary`].
 pub(crate) const COMMITS: &str = "commits";
+/// A second copy of `config` and of each manifest, byte for byte.
+pub(crate) const COPIES: &str = "copies";
+pub(crate) const CONFIG_COPY: &str = "copies/config";
+pub(crate) const TOMBSTONES: &str = "deleted";
+pub(crate) const PROTECTED: &str = "protected";
+/// Each is named after the second in which a verification of everything began that found nothing lost.
+pub(crate) const VERIFIED: &str = "verified";
 pub(crate) const DAMAGED: &str = "damaged";
 /// Rewritten by each sweep, for its time.
 pub(crate) const SWEPT: &str = "swept";
 
 /// Names a backup, and before its commit the run that makes it. It sorts behind that of its parent.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug)]
 pub struct BackupId {
     pub(crate) milliseconds: u64,
     /// The same for all backups of a path, so that a run reads no others.
@@ -55,16 +63,20 @@ impl BackupId {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug)]
 pub(crate) struct PackId {
     pub run: BackupId,
     pub random: [u8; 12],
 }
 
 impl PackId {
+    /// No such pack exists. It stands for the segments that the volume could not read, so that no release restores them as zeros.
+    pub const UNREADABLE: Self = Self { run: BackupId { milliseconds: 0, path_tag: 0, random: 0 }, random: [0; 12] };
+
     pub fn name(self) -> String {
-        let digits: String = self.random.iter().map(|byte| format!("{byte:02x}")).collect();
-        format!("{}/{digits}", self.run.name_in(PACKS))
+        let mut number = [0; 16];
+        number[4..].copy_from_slice(&self.random);
+        format!("{}/{:024x}", self.run.name_in(PACKS), u128::from_be_bytes(number))
     }
 
     pub fn of_object(name: &str) -> Option<Self> {
@@ -96,16 +108,38 @@ pub(crate) struct SegmentId {
 
 /// The last blob of a pack. It lists the others in order, each with its length, and with its id if it is a segment. The last four bytes
 /// of the pack's body are its offset.
-pub(crate) type TableOfContents = Vec<(Option<SegmentId>, u32)>;
+pub(crate) type TableOfContents = Vec<Packed>;
+
+#[derive(Clone, Copy, Serialize, Deserialize, Debug)]
+pub(crate) struct Packed {
+    pub segment: Option<SegmentId>,
+    pub bytes: u32,
+    #[serde(skip)]
+    pub digest: Option<Digest>,
+}
+
+/// A keyed hash of a segment's bytes.
+pub(crate) type Digest = [u8; 16];
+/// A few of a page's digests, cut short. Pages that share many segments agree in some of them.
+pub(crate) type Sketch = [u16; 8];
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub(crate) struct Segment {
+    pub blob: Blob,
+    #[serde(skip)]
+    pub digest: Option<Digest>,
+}
 
 /// The segments of a span of a file, by their index in the file. Those that are missing are zeros, as is the rest of a short one.
-pub(crate) type Page = BTreeMap<u64, Blob>;
+pub(crate) type Page = BTreeMap<u64, Segment>;
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
 pub(crate) struct PageRef {
     pub blob: Blob,
-    /// The bytes that the page and its segments take in each pack. With this a backup need not read the pages that it takes over.
+    /// Empty, except in a stored manifest without an extension: the bytes that the page and its segments take in each pack.
     pub uses: BTreeMap<PackId, u32>,
+    #[serde(skip)]
+    pub sketch: Option<Sketch>,
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -119,9 +153,12 @@ pub(crate) struct Name {
 pub(crate) struct PackSize {
     pub blob_bytes: u32,
     pub object_bytes: u32,
+    /// By all pages of the manifest and their segments. What two files share counts twice.
+    #[serde(skip)]
+    pub used_bytes: u64,
 }
 
-/// All that a restore needs. It names only packs of its own run, and packs that its parent's manifest names.
+/// All that a restore needs. It names only packs of its own run, and packs that the manifests of its parent and its lenders name.
 #[derive(Clone, Serialize, Deserialize, Debug)]
 pub(crate) struct Manifest {
     pub summary: Summary,
@@ -130,6 +167,10 @@ pub(crate) struct Manifest {
 }
 
 impl Manifest {
+    pub fn pages(&self) -> impl Iterator<Item = (u64, &PageRef)> {
+        self.names.iter().flat_map(|name| &name.pages).map(|(index, page)| (*index, page))
+    }
+
     /// The regular file that a path names, also through hard links, with its size.
     pub fn file<'m>(&'m self, path: &TreePath) -> Option<(&'m Entry, &'m Name, u64)> {
         let mut path = path.clone();
@@ -171,6 +212,45 @@ pub struct Summary {
     pub stored_bytes: u64,
     /// Of the packs that it has added.
     pub added_bytes: u64,
+    #[serde(skip)]
+    pub facts: Facts,
+    #[serde(skip)]
+    pub is_protected: bool,
+    /// When its marker was written, by the clock of the repository's server, which no backup machine can set.
+    #[serde(skip)]
+    pub stored_seconds: i64,
+}
+
+impl Summary {
+    /// What the volume could not read, and what to do about it.
+    #[must_use]
+    pub fn lack(&self) -> Option<String> {
+        let ((path, bytes), others) = self.facts.unreadable.split_first()?;
+        let others =
+            if others.is_empty() { String::new() } else { format!(" and parts of {} more files", others.len()) };
+        Some(format!(
+            "backup {} lacks {bytes} bytes of {path}{others}, which no replica could read, and has all the rest: restore that file \
+             from an older backup, overwrite the bad blocks, or delete it",
+            self.id.short()
+        ))
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[serde(rename_all = "lowercase")]
+pub enum Author {
+    Hand,
+    Schedule,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize, Debug)]
+pub struct Facts {
+    /// `None`: the release that made it did not record this.
+    pub author: Option<Author>,
+    /// The files of which the volume could not read so many bytes.
+    pub unreadable: Vec<(TreePath, u64)>,
+    /// The other backups whose segments it shares.
+    pub(crate) lenders: Vec<BackupId>,
 }
 
 /// A run that has begun. No sweep deletes its packs while this exists.
@@ -179,6 +259,14 @@ pub(crate) struct Intent {
     pub origin: Origin,
     pub snapshot: SnapshotId,
     pub parent: Option<BackupId>,
+    #[serde(skip)]
+    pub author: Option<Author>,
+}
+
+/// Written before a backup is deleted or a run is given up: a sweep may delete those packs of these runs that nothing names.
+#[derive(Default, Serialize, Deserialize, Debug)]
+pub(crate) struct Tombstone {
+    pub runs: std::collections::BTreeSet<BackupId>,
 }
 
 /// Left for the next run by whoever has found an object damaged.

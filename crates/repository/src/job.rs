@@ -3,17 +3,19 @@
 //! Guarantees: a doubtful snapshot is no base and is not resumed; snapshots of failed runs do not pile up.
 
 use crate::error::{Error, Result};
-use crate::format::{BackupId, COMMITS, INTENTS, Manifest, Origin, PackId, Summary};
+use crate::format::{Author, BackupId, Manifest, Origin, PackId, Summary};
 use crate::repository::Repository;
 use crate::run::{Run, pack_bytes};
 use crate::upload::Progress;
+use futures_util::TryStreamExt;
+use jiff::Timestamp;
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 use std::sync::atomic::Ordering;
 use weft_backup::backups::Backup;
 use weft_backup::freeze::Guests;
 use weft_backup::reader::Reader;
-use weft_backup::{Interval, TreePath, snapshots};
+use weft_backup::{Interval, TimeOfDay, TreePath, snapshots};
 use weft_volume::{Snapshot, SnapshotId, Volume};
 
 pub struct Job<'a> {
@@ -23,8 +25,10 @@ pub struct Job<'a> {
     pub backup: &'a Backup,
     /// This one is backed up. `None`: a new one is taken.
     pub snapshot: Option<&'a Snapshot>,
-    /// No new snapshot is taken if this interval has its backup.
-    pub unless_within: Option<Interval>,
+    /// A schedule takes no new snapshot if this interval has its backup. `None`: the backup is made by hand.
+    pub unless_within: Option<(Interval, Option<&'a TimeOfDay>)>,
+    /// An interrupted backup is given up, and not resumed.
+    pub starts_over: bool,
     pub limit_bytes_per_second: Option<NonZeroU64>,
     pub progress: &'a Progress,
 }
@@ -47,36 +51,61 @@ impl Job<'_> {
     /// # Errors
     /// [`weft_backup::Error::UnderWay`] while another machine does the same; when the volume or the repository fails.
     pub async fn run(&self, guests: Option<&impl Guests>) -> Result<Vec<Summary>> {
+        self.backup.check_repository(&self.repository.identity())?;
         let lock = self.backup.lock(self.volume).await?;
-        let made = self.run_alone(guests).await;
+        let made = async { self.run_alone(guests, lock.claimed_at().await?).await }.await;
         lock.remove().await;
         made
     }
 
-    async fn run_alone(&self, guests: Option<&impl Guests>) -> Result<Vec<Summary>> {
+    /// `now` is the cluster's time. With this machine's, a wrong clock would make a backup at every tick.
+    async fn run_alone(&self, guests: Option<&impl Guests>, now: Timestamp) -> Result<Vec<Summary>> {
+        self.repository.complete().await?;
         let (origin, bad_packs) = (self.origin().await?, self.repository.repair_noted().await?);
         let mut made = Vec::new();
-        if let Some((snapshot, base)) = self.interrupted(&origin).await? {
-            made.push(self.back_up(&origin, &snapshot, base, &bad_packs).await?);
+        if let Some((snapshot, base, author)) = self.interrupted(&origin).await?.filter(|_| !self.starts_over) {
+            match self.back_up((&origin, author), &snapshot, base, &bad_packs).await {
+                // It was given up, and a new snapshot may not have its cause.
+                Err(_) if self.interrupted(&origin).await?.is_none() => {}
+                resumed => made.push(resumed?),
+            }
         }
         let is_done = match (self.snapshot, self.unless_within) {
             (Some(wanted), _) => made.iter().any(|made| made.snapshot.id == wanted.id),
-            (None, Some(every)) => !self.status().await?.is_due(every, jiff::Timestamp::now()),
+            (None, Some((every, at))) => !self.status().await?.is_due(every, at, now),
             (None, None) => false,
         };
         if is_done {
             return Ok(made);
         }
-        let base = self.newest_base(&origin).await?;
+        let mut bases = self.bases(&origin).await?;
         let snapshot = match self.snapshot {
             Some(snapshot) => snapshot.clone(),
             None => {
-                self.backup.keep_only(self.volume, base.as_ref().map(|(base, _)| base)).await?;
+                self.backup.keep_only(self.volume, bases.first().map(|(base, _)| base)).await?;
                 self.backup.take_snapshot(self.volume, guests).await?
             }
         };
-        made.push(self.back_up(&origin, &snapshot, base, &bad_packs).await?);
+        if let [(newest, _), (restored, _)] = &bases[..]
+            && find(&self.trusted_snapshots().await?, restored.id).is_some()
+            && self.changed_bytes(&snapshot, restored).await? < self.changed_bytes(&snapshot, newest).await?
+        {
+            bases.reverse();
+        }
+        let author = if self.unless_within.is_some() { Author::Schedule } else { Author::Hand };
+        made.push(self.back_up((&origin, author), &snapshot, bases.into_iter().next(), &bad_packs).await?);
         Ok(made)
+    }
+
+    async fn changed_bytes(&self, snapshot: &Snapshot, base: &Snapshot) -> Result<u64> {
+        let ((_, mut reader), mut bytes) = (Reader::open(self.volume, snapshot, Some(base)).await?, 0);
+        while let Some((_, data)) = reader.next_name().await? {
+            let Some(mut data) = data else { continue };
+            while let Some(change) = data.changes.try_next().await? {
+                bytes += change.bytes.end - change.bytes.start;
+            }
+        }
+        Ok(bytes)
     }
 
     async fn status(&self) -> Result<Backup> {
@@ -96,29 +125,32 @@ impl Job<'_> {
         }
     }
 
-    /// A backup from another cluster will do, if its snapshot was restored or replicated to this one.
-    async fn newest_base(&self, origin: &Origin) -> Result<Option<Base>> {
-        let (snapshots, path_tag) = (self.trusted_snapshots().await?, self.repository.path_tag(origin));
-        let backups = self.repository.list_where(|id| id.path_tag == path_tag).await?.backups;
-        for backup in backups.iter().rev().filter(|backup| find(&snapshots, backup.snapshot.id).is_some()) {
-            if let Some(base) = self.base(backup.id, &snapshots).await? {
-                return Ok(Some(base));
+    /// The newest backup whose snapshot is here, and then an older one whose snapshot has come here later, as by a restore. A backup from
+    /// another cluster will do.
+    async fn bases(&self, origin: &Origin) -> Result<Vec<Base>> {
+        let (snapshots, tags) = (self.trusted_snapshots().await?, self.repository.path_tags(origin));
+        let backups = self.repository.list_where(|id| tags.contains(&id.path_tag)).await?.backups;
+        let arrival = |backup: &&Summary| find(&snapshots, backup.snapshot.id).map(|snapshot| snapshot.directory);
+        let (here, mut bases) = (backups.iter().filter(|backup| arrival(backup).is_some()), Vec::new());
+        for backup in here.clone().rev() {
+            if let Some(newest) = self.base(backup.id, &snapshots).await? {
+                bases.push(newest);
+                if let Some(last) = here.max_by_key(arrival).filter(|last| arrival(last) > arrival(&backup)) {
+                    bases.extend(self.base(last.id, &snapshots).await?);
+                }
+                break;
             }
         }
-        Ok(None)
+        Ok(bases)
     }
 
-    async fn interrupted(&self, origin: &Origin) -> Result<Option<(Snapshot, Option<Base>)>> {
-        let (snapshots, bucket) = (self.trusted_snapshots().await?, &self.repository.bucket);
-        for (id, intent) in self.repository.intents_of(origin).await? {
-            if bucket.exists(&id.name_in(COMMITS)).await? {
-                bucket.delete(&id.name_in(INTENTS)).await?;
-                continue;
-            }
-            let Some(snapshot) = find(&snapshots, intent.snapshot) else { continue };
-            let Some(parent) = intent.parent else { return Ok(Some((snapshot, None))) };
+    async fn interrupted(&self, origin: &Origin) -> Result<Option<(Snapshot, Option<Base>, Author)>> {
+        let snapshots = self.trusted_snapshots().await?;
+        for (_, intent) in self.repository.intents_of(origin).await? {
+            let (Some(snapshot), Some(author)) = (find(&snapshots, intent.snapshot), intent.author) else { continue };
+            let Some(parent) = intent.parent else { return Ok(Some((snapshot, None, author))) };
             if let Some(base) = self.base(parent, &snapshots).await? {
-                return Ok(Some((snapshot, Some(base))));
+                return Ok(Some((snapshot, Some(base), author)));
             }
         }
         Ok(None)
@@ -126,7 +158,7 @@ impl Job<'_> {
 
     async fn back_up(
         &self,
-        origin: &Origin,
+        (origin, author): (&Origin, Author),
         snapshot: &Snapshot,
         base: Option<Base>,
         bad_packs: &BTreeSet<PackId>,
@@ -139,6 +171,7 @@ impl Job<'_> {
         let run = Run {
             repository,
             origin,
+            author,
             header: &header,
             parent: parent.as_ref(),
             bad_packs,
@@ -147,7 +180,12 @@ impl Job<'_> {
             progress,
         };
         let summary = run.carry_out(&mut reader).await?;
-        Backup { last_seconds: Some(summary.taken.seconds), ..self.status().await? }.store(volume).await?;
+        let made = |backup: &mut Backup| {
+            backup.last_seconds = Some(summary.taken.seconds);
+            backup.repository_id = Some(repository.identity());
+            backup.unreadable = summary.lack();
+        };
+        self.backup.update(volume, made).await?;
         self.backup.keep_only(volume, Some(snapshot)).await.map_err(Error::from).map(|()| summary)
     }
 }

@@ -4,12 +4,14 @@
 //! and no object passes for another. Must not know: which objects there are.
 
 use crate::error::{Error, Result};
+use crate::format::Digest;
 use argon2::{Algorithm, Argon2, Params, Version};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use serde::{Deserialize, Serialize};
 use std::io::Read;
 
 const ZSTD_LEVEL: i32 = 3;
+pub(crate) const TAG_BYTES: usize = 16;
 const SALT_BYTES: usize = 32;
 /// No setting in a bucket makes a machine give more than this to Argon2.
 const MAX_COST: Cost = Cost { memory_kib: 1 << 20, passes: 16 };
@@ -85,8 +87,12 @@ pub(crate) struct WrappedKey {
 
 impl WrappedKey {
     pub fn generate(passphrase: &str, cost: Cost) -> Result<Self> {
+        Self::of(&RepositoryKey(random()?), passphrase, cost)
+    }
+
+    pub fn of(key: &RepositoryKey, passphrase: &str, cost: Cost) -> Result<Self> {
         let mut wrapped = Self { cost, salt: random()?, sealed: Vec::new() };
-        wrapped.sealed = wrapped.key_of(passphrase)?.seal(0, random::<32>()?.into())?;
+        wrapped.sealed = wrapped.key_of(passphrase)?.seal(0, key.0.into())?;
         Ok(wrapped)
     }
 
@@ -127,6 +133,18 @@ impl RepositoryKey {
     pub fn open(&self, name: &str, body: &[u8]) -> Option<Vec<u8>> {
         let (salt, sealed) = body.split_at_checked(SALT_BYTES)?;
         ObjectKey::new(&self.derive(2, salt, name.as_bytes())).ok()?.open(0, sealed)
+    }
+
+    /// Equal for equal bytes, and of no use without the key.
+    pub fn digest(&self, bytes: &[u8]) -> Digest {
+        let mut digest = Digest::default();
+        blake3::Hasher::new_keyed(&self.derive(4, &[], &[])).update(bytes).finalize_xof().fill(&mut digest);
+        digest
+    }
+
+    /// Tells this repository, and its copies, from all others.
+    pub fn identity(&self) -> String {
+        blake3::Hash::from(self.derive(5, &[], &[])).to_hex()[..16].to_owned()
     }
 
     /// Stands for something in the names of objects, and tells nothing of it.

@@ -17,4 +17,26 @@ weft_types::planted_bugs! {
     KeepBadPack,
     /// The segment in which a file was cut keeps its old end.
     KeepCutSegment,
+    /// A run takes it for granted that the packs of its parent exist.
+    TrustParentPacks,
+    /// A run commits without looking whether its own packs have arrived.
+    TrustOwnPacks,
+    /// A sweep deletes a manifest that has lost its marker, although no prune has asked for that.
+    EraseWithoutTombstone,
+    /// A sweep deletes a backup that has its marker, because a tombstone names it.
+    TombstoneBeatsMarker,
+    /// A sweep deletes packs that no deletion accounts for.
+    SweepStrays,
+    /// A sweep does not read the index of a backup whose manifest is not listed.
+    SweepManifestsOnly,
+    /// A run commits although a backup from which it has borrowed segments is deleted.
+    CommitWithoutLender,
+    /// A backup shares a segment that lies in a damaged pack.
+    ShareBadPack,
+    /// A backup does not count the packs of a page that a second file has taken over.
+    CountPagesOnce,
+    /// A segment that the volume could not read is not read again by the next backup.
+    KeepUnreadable,
+    /// Retention counts backups that lack data, and deletes the last complete one.
+    ExpireLastComplete,
 }

@@ -2,24 +2,32 @@
 //!
 //! Guarantees: the key of an existing repository is never replaced; what is read was decrypted, so it is what was written.
 
-use crate::bucket::{Bucket, Location};
+use crate::bucket::{Access, Bucket, Location, Powers};
 use crate::error::{Error, Result};
-use crate::format::{BackupId, COMMITS, CONFIG, MAGIC, MANIFESTS, MAX_INDEX_BYTES, Manifest, Summary, VERSION};
-use crate::keys::{self, Cost, RepositoryKey, WrappedKey};
-use crate::mutants::{Mutant, planted};
+use crate::extension::{Extended, decode, decode_packs, encode};
+use crate::format::{
+    BackupId, COMMITS, CONFIG, CONFIG_COPY, COPIES, MAGIC, MANIFESTS, Manifest, PACKS, PackId, PackSize, VERSION,
+};
+use crate::keys::{Cost, RepositoryKey, WrappedKey};
 use crate::parity;
-use futures_util::stream::{self, StreamExt};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use crate::upload::aside;
+use bytes::Bytes;
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use tokio::sync::Mutex;
 
 /// Small objects that are read or deleted at a time.
 pub(crate) const REQUESTS_AT_ONCE: usize = 16;
+pub(crate) const MANIFESTS_AT_ONCE: usize = 4;
 
 #[derive(Clone)]
 pub struct Repository {
     pub(crate) bucket: Bucket,
     pub(crate) key: RepositoryKey,
+    /// The body from which the key came.
+    pub(crate) config: Bytes,
+    /// The last damaged pack, as far as it could be repaired. One at a time is fetched whole.
+    pub(crate) salvaged: Arc<Mutex<Option<(PackId, Bytes)>>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,20 +36,21 @@ pub enum Opened {
     Existing,
 }
 
-#[derive(Default)]
-pub struct Listing {
-    /// By the time of their snapshots.
-    pub backups: Vec<Summary>,
-    /// Backups whose summary is damaged beyond repair.
-    pub unreadable: Vec<BackupId>,
+fn config_of(wrapped: &WrappedKey) -> Result<Bytes> {
+    let wrapped = postcard::to_stdvec(wrapped).map_err(|why| Error::store("encode the key", why))?;
+    Ok(parity::protect([&MAGIC[..], &VERSION.to_le_bytes(), &wrapped].concat()).into())
 }
 
-pub(crate) fn encode(value: &impl Serialize) -> Result<Vec<u8>> {
-    keys::compress(&postcard::to_stdvec(value).map_err(|why| Error::store("encode an index", why))?)
-}
-
-pub(crate) fn decode<T: DeserializeOwned>(frame: &[u8]) -> Option<T> {
-    postcard::from_bytes(&keys::expand(frame, MAX_INDEX_BYTES)?).ok()
+/// The key in one of the two objects that hold it, and the object's body.
+async fn key_in(bucket: &Bucket, name: &str, passphrase: &str) -> Result<(RepositoryKey, Bytes)> {
+    let damaged = || Error::Damaged(name.to_owned());
+    let (body, is_intact) = parity::recover(bucket.get(name).await?.into()).ok_or_else(damaged)?;
+    let (version, wrapped) = body.strip_prefix(MAGIC).and_then(<[u8]>::split_first_chunk).ok_or_else(damaged)?;
+    let key = match u32::from_le_bytes(*version) {
+        VERSION => postcard::from_bytes::<WrappedKey>(wrapped).map_err(|_| damaged())?.unwrap_with(passphrase),
+        other => Err(Error::UnknownVersion(other)),
+    };
+    Ok((key.map_err(|error| if is_intact { error } else { damaged() })?, body.into()))
 }
 
 impl Repository {
@@ -49,8 +58,8 @@ impl Repository {
     ///
     /// # Errors
     /// As [`Repository::open`].
-    pub async fn init(location: &Location, passphrase: &str) -> Result<(Self, Opened)> {
-        Self::init_in(Bucket::open(location)?, &location.to_string(), passphrase, Cost::USUAL).await
+    pub async fn init(location: &Location, passphrase: &str, access: Access) -> Result<(Self, Opened)> {
+        Self::init_in(Bucket::open(location, access).await?, &location.to_string(), passphrase, Cost::USUAL).await
     }
 
     pub(crate) async fn init_in(bucket: Bucket, place: &str, passphrase: &str, cost: Cost) -> Result<(Self, Opened)> {
@@ -58,94 +67,118 @@ impl Repository {
             Err(Error::NoRepository(_)) => {}
             opened => return Ok((opened?, Opened::Existing)),
         }
-        let wrapped = postcard::to_stdvec(&WrappedKey::generate(passphrase, cost)?);
-        let wrapped = wrapped.map_err(|why| Error::store("encode the key", why))?;
-        bucket.put_new(CONFIG, parity::protect([&MAGIC[..], &VERSION.to_le_bytes(), &wrapped].concat()).into()).await?;
+        bucket.put_new(CONFIG, config_of(&WrappedKey::generate(passphrase, cost)?)?).await?;
         // Another machine may have been faster.
-        Ok((Self::open_in(bucket, place, passphrase).await?, Opened::Created))
+        let repository = Self::open_in(bucket, place, passphrase).await?;
+        repository.bucket.put_new(CONFIG_COPY, parity::protect(repository.config.to_vec()).into()).await?;
+        Ok((repository, Opened::Created))
     }
 
     /// # Errors
     /// When it cannot be reached, there is none, or the passphrase is wrong.
-    pub async fn open(location: &Location, passphrase: &str) -> Result<Self> {
-        Self::open_in(Bucket::open(location)?, &location.to_string(), passphrase).await
+    pub async fn open(location: &Location, passphrase: &str, access: Access) -> Result<Self> {
+        Self::open_in(Bucket::open(location, access).await?, &location.to_string(), passphrase).await
     }
 
     pub(crate) async fn open_in(bucket: Bucket, place: &str, passphrase: &str) -> Result<Self> {
-        let object = match bucket.get(CONFIG).await {
-            Err(Error::Missing(_)) if bucket.list(MANIFESTS).await?.is_empty() => {
-                return Err(Error::NoRepository(place.to_owned()));
+        let first = key_in(&bucket, CONFIG, passphrase).await;
+        let is_missing = matches!(first, Err(Error::Missing(_)));
+        let found = match first {
+            Err(error) if error.is_damage() => key_in(&bucket, CONFIG_COPY, passphrase).await,
+            found => found,
+        };
+        match found {
+            Ok((key, config)) => Ok(Self { bucket, key, config, salvaged: Arc::default() }),
+            Err(Error::Missing(_)) if is_missing => {
+                for prefix in [MANIFESTS, COMMITS, PACKS] {
+                    if bucket.list(prefix).await?.iter().any(|object| BackupId::of_object(&object.name).is_some()) {
+                        return Err(Error::KeyMissing(place.to_owned()));
+                    }
+                }
+                Err(match bucket.access.as_of {
+                    Some(time) => {
+                        Error::BadLocation(format!("{place} held no repository at {time}: give --as-of another time"))
+                    }
+                    None => Error::NoRepository(place.to_owned()),
+                })
             }
-            Err(Error::Missing(_)) => return Err(Error::KeyMissing(place.to_owned())),
-            object => object?,
-        };
-        let damaged = || {
-            Error::BadLocation(format!(
-                "the object `config` of {place} is damaged or not Weft's: restore it, or choose an empty place"
-            ))
-        };
-        let (body, _) = parity::recover(object.into()).ok_or_else(damaged)?;
-        let (version, wrapped) = body.strip_prefix(MAGIC).and_then(<[u8]>::split_first_chunk).ok_or_else(damaged)?;
-        if u32::from_le_bytes(*version) != VERSION {
-            return Err(Error::UnknownVersion(u32::from_le_bytes(*version)));
+            Err(error) if error.is_damage() => Err(Error::BadLocation(format!(
+                "the object `config` of {place} is damaged or not Weft's: restore it, read a versioned bucket with --as-of, or \
+                 choose an empty place"
+            ))),
+            Err(error) => Err(error),
         }
-        let wrapped: WrappedKey = postcard::from_bytes(wrapped).map_err(|_| damaged())?;
-        Ok(Self { bucket, key: wrapped.unwrap_with(passphrase)? })
     }
 
-    pub(crate) async fn write(&self, name: &str, value: &impl Serialize) -> Result {
-        self.bucket.put(name, parity::protect(self.key.seal(name, encode(value)?)?).into()).await
+    /// The same for a repository and its copies, wherever they are.
+    #[must_use]
+    pub fn identity(&self) -> String {
+        self.key.identity()
     }
 
-    pub(crate) async fn read<T: DeserializeOwned>(&self, name: &str) -> Result<T> {
-        let body = parity::recover(self.bucket.get(name).await?.into());
-        body.and_then(|(body, _)| decode(&self.key.open(name, &body)?)).ok_or_else(|| Error::Damaged(name.to_owned()))
+    /// # Errors
+    /// When the keys cannot even add an object.
+    pub async fn powers(&self) -> Result<Powers> {
+        self.bucket.powers().await
+    }
+
+    /// The key stays the same. Until the last request the old passphrase holds.
+    ///
+    /// # Errors
+    /// When objects cannot be replaced.
+    pub async fn change_passphrase(&self, passphrase: &str) -> Result {
+        self.bucket.check_can_destroy()?;
+        let config = config_of(&WrappedKey::of(&self.key, passphrase, Cost::USUAL)?)?;
+        self.bucket.put(CONFIG_COPY, config.clone()).await?;
+        self.bucket.put(CONFIG, config).await
+    }
+
+    pub(crate) fn sealed(&self, name: &str, value: &impl Extended) -> Result<Bytes> {
+        Ok(parity::protect(self.key.seal(name, encode(value)?)?).into())
+    }
+
+    pub(crate) async fn write(&self, name: &str, value: &impl Extended) -> Result {
+        self.bucket.put(name, self.sealed(name, value)?).await
+    }
+
+    pub(crate) async fn read<T: Extended + Send + 'static>(&self, name: &str) -> Result<T> {
+        self.read_as(name, name, decode).await
+    }
+
+    /// `sealed_as` is the name from which the object's key follows.
+    async fn read_as<T: Send + 'static>(
+        &self,
+        name: &str,
+        sealed_as: &str,
+        decode: fn(&[u8]) -> Option<T>,
+    ) -> Result<T> {
+        let (object, key, sealed_as) = (self.bucket.get(name).await?, self.key.clone(), sealed_as.to_owned());
+        let open = move || decode(&key.open(&sealed_as, &parity::recover(object.into())?.0)?);
+        aside(open).await?.ok_or_else(|| Error::Damaged(name.to_owned()))
+    }
+
+    /// From whichever of its two copies can be read. It is missing only if both are.
+    async fn index<T: Send + 'static>(&self, id: BackupId, decode: fn(&[u8]) -> Option<T>) -> Result<T> {
+        let name = id.name_in(MANIFESTS);
+        match self.read_as(&name, &name, decode).await {
+            Err(error) if error.is_damage() => match self.read_as(&id.name_in(COPIES), &name, decode).await {
+                Err(Error::Missing(_)) => Err(error),
+                copy => copy,
+            },
+            read => read,
+        }
     }
 
     pub(crate) async fn manifest(&self, id: BackupId) -> Result<Manifest> {
-        self.read(&id.name_in(MANIFESTS)).await
+        self.index(id, decode).await
+    }
+
+    /// In the order of their ids, and without their used bytes.
+    pub(crate) async fn packs_of(&self, id: BackupId) -> Result<Vec<(PackId, PackSize)>> {
+        self.index(id, decode_packs).await
     }
 
     pub(crate) async fn ids_in(&self, prefix: &str) -> Result<BTreeSet<BackupId>> {
         Ok(self.bucket.list(prefix).await?.iter().filter_map(|object| BackupId::of_object(&object.name)).collect())
-    }
-
-    pub(crate) async fn committed(&self) -> Result<BTreeSet<BackupId>> {
-        let (markers, manifests) = (self.ids_in(COMMITS).await?, self.ids_in(MANIFESTS).await?);
-        Ok(if planted(Mutant::CountWithoutMarker) { manifests } else { &markers & &manifests })
-    }
-
-    /// # Errors
-    /// When the repository does not answer.
-    pub async fn list(&self) -> Result<Listing> {
-        self.list_where(|_| true).await
-    }
-
-    /// The backup with this short id, also if it is damaged.
-    ///
-    /// # Errors
-    /// When the repository does not answer.
-    pub async fn find(&self, short: &str) -> Result<Option<BackupId>> {
-        Ok(self.ids_in(COMMITS).await?.into_iter().rfind(|id| id.short().eq_ignore_ascii_case(short)))
-    }
-
-    pub(crate) async fn list_where(&self, is_wanted: impl Fn(&BackupId) -> bool) -> Result<Listing> {
-        let read = async |id: BackupId| match self.read(&id.name_in(COMMITS)).await {
-            // The manifest has the same summary.
-            Err(error) if error.is_damage() => (id, self.manifest(id).await.map(|manifest| manifest.summary)),
-            summary => (id, summary),
-        };
-        let ids = self.committed().await?.into_iter().filter(is_wanted);
-        let mut listing = Listing::default();
-        for (id, summary) in stream::iter(ids).map(read).buffered(REQUESTS_AT_ONCE).collect::<Vec<_>>().await {
-            match summary {
-                // It has expired since the listing.
-                Err(Error::Missing(_)) => {}
-                Err(Error::Damaged(_)) => listing.unreadable.push(id),
-                summary => listing.backups.push(summary?),
-            }
-        }
-        listing.backups.sort_by_key(|backup| (backup.taken.seconds, backup.taken.nanoseconds, backup.id));
-        Ok(listing)
     }
 }

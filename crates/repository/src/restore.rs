@@ -1,86 +1,207 @@
 //! Turns a backup, or a part of it, into the records of a snapshot.
 //!
-//! Guarantees: only decrypted bytes are passed on, and the last record only after all others. Must not know: who takes the records.
+//! Guarantees: only decrypted bytes are passed on, in the order of their offsets, and the last record only after all others. Data that
+//! are lost end the restore, unless the caller asks for their ranges. Must not know: who takes the records.
 
 use crate::error::{Error, Result};
-use crate::format::{BackupId, Blob, Manifest, Name, Page, SEGMENT_BYTES};
+use crate::format::{BackupId, Blob, Manifest, Name, PAGE_SPAN_BYTES, PackId, Page, PageRef, SEGMENT_BYTES};
 use crate::keys;
 use crate::repository::Repository;
 use crate::upload::{Progress, aside};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::pin::pin;
-use std::sync::atomic::Ordering;
-use tokio::sync::mpsc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::sync::{Semaphore, mpsc};
+use weft_backup::reader::Position;
 use weft_backup::record::{Contents, Entry, MAX_DATA_BYTES, Named};
 use weft_backup::{Header, Record, TreePath};
 
-const PAGES_AT_ONCE: usize = 4;
-const READS_AT_ONCE: usize = 8;
+const PAGES_AT_ONCE: usize = 8;
+/// So many segments are fetched and put in order together: 16 MiB.
+const SEGMENTS_PER_WINDOW: usize = 256;
+const WINDOWS_AT_ONCE: usize = 6;
+const REQUESTS_AT_ONCE: usize = 64;
 const SEGMENTS_PER_READ: usize = 64;
 /// To fetch this much in vain is cheaper than another request.
 const MAX_GAP_BYTES: u64 = 128 << 10;
 
-impl Repository {
-    /// Sends what the backup has at and below `path`, as a snapshot of that path.
-    ///
+/// Segments by their index in the file, expanded. An error says why one is lost.
+pub(crate) type Segments = BTreeMap<u64, Result<Vec<u8>>>;
+
+/// What a restore has left as zeros.
+#[derive(Default)]
+pub struct Losses {
+    pub ranges: RefCell<Vec<(TreePath, Range<u64>)>>,
+    /// Set before any record behind the first range is sent.
+    pub any: Arc<AtomicBool>,
+}
+
+pub struct Restore<'a> {
+    pub repository: &'a Repository,
+    pub backup: BackupId,
+    /// What the backup has at and below this is sent, as a snapshot of this path.
+    pub path: &'a TreePath,
+    pub snapshot: Named,
+    /// The data before this are left out.
+    pub from: Option<Position>,
+    /// With this it goes on past lost data.
+    pub losses: Option<&'a Losses>,
+    pub progress: &'a Progress,
+}
+
+impl Restore<'_> {
     /// # Errors
-    /// When it has no such path, or is damaged; [`weft_backup::Error::BrokenOff`] when nobody takes the records.
-    pub async fn restore(
-        &self,
-        backup: BackupId,
-        path: &TreePath,
-        snapshot: Named,
-        progress: &Progress,
-        to: mpsc::Sender<Record>,
-    ) -> Result {
-        let manifest = self.manifest(backup).await?;
+    /// When the backup has no such path, or is damaged; [`weft_backup::Error::BrokenOff`] when the records are not taken.
+    pub async fn send(&self, to: mpsc::Sender<Record>) -> Result {
+        let Self { path, progress, .. } = *self;
+        let manifest = self.repository.manifest(self.backup).await?;
         let names = select(&manifest, path)?;
         progress.total_bytes.store(names.iter().map(|(record, _)| size_of(record)).sum(), Ordering::Relaxed);
         let put = async |record| to.send(record).await.map_err(|_| Error::from(weft_backup::Error::BrokenOff));
-        put(Record::Begin(Header { snapshot, taken: manifest.summary.taken, path: path.clone(), base: None })).await?;
+        let (snapshot, taken) = (self.snapshot.clone(), manifest.summary.taken);
+        put(Record::Begin(Header { snapshot, taken, path: path.clone(), base: None })).await?;
         let mut done_bytes = 0;
         for (record, name) in names {
-            let size_bytes = size_of(&record);
-            put(record).await?;
-            let pages = stream::iter(name.pages.values()).map(|page| self.read_page(page)).buffered(PAGES_AT_ONCE);
-            let reads = pages.map_ok(|page| stream::iter(reads_of(page).into_iter().map(Ok))).try_flatten();
-            let mut reads =
-                pin!(reads.map_ok(|read| self.fetch(read, size_bytes, progress)).try_buffered(READS_AT_ONCE));
-            while let Some(pieces) = reads.try_next().await? {
-                for (offset, bytes) in pieces {
+            put(record.clone()).await?;
+            if let Record::Entry(Entry { path, contents: Contents::File { size_bytes, .. }, .. }) = &record {
+                let put_data = async |offset, bytes: Vec<u8>| {
                     progress.done_bytes.fetch_max(done_bytes + offset, Ordering::Relaxed);
-                    put(Record::Data { offset, bytes: bytes.into() }).await?;
-                }
+                    put(Record::Data { offset, bytes: bytes.into() }).await
+                };
+                self.file(path, name, *size_bytes, put_data).await?;
+                done_bytes += size_bytes;
             }
-            done_bytes += size_bytes;
         }
         put(Record::End).await
     }
 
-    /// Returns bytes of the file behind their offsets, neighbours joined.
-    async fn fetch(&self, read: Vec<(Blob, u64)>, size_bytes: u64, progress: &Progress) -> Result<Vec<(u64, Vec<u8>)>> {
-        let (blobs, segments): (Vec<Blob>, Vec<u64>) = read.into_iter().unzip();
-        let frames = self.read_blobs(&blobs).await?;
-        progress.transferred_bytes.fetch_add(blobs.iter().map(|blob| u64::from(blob.bytes)).sum(), Ordering::Relaxed);
-        let expand = move || {
-            let mut pieces: Vec<(u64, Vec<u8>)> = Vec::new();
-            for (segment, frame) in segments.into_iter().zip(frames) {
-                let offset = segment.checked_mul(SEGMENT_BYTES)?;
-                let mut bytes = keys::expand(&frame, SEGMENT_BYTES as usize)?;
-                bytes.truncate(size_bytes.saturating_sub(offset).min(SEGMENT_BYTES) as usize);
-                match pieces.last_mut() {
-                    Some((start, joined))
-                        if *start + joined.len() as u64 == offset && !offset.is_multiple_of(MAX_DATA_BYTES) =>
-                    {
-                        joined.extend(bytes);
-                    }
-                    _ => pieces.push((offset, bytes)),
+    async fn file(
+        &self,
+        path: &TreePath,
+        name: &Name,
+        size_bytes: u64,
+        put: impl AsyncFn(u64, Vec<u8>) -> Result,
+    ) -> Result {
+        let start = match &self.from {
+            Some(done) if *path < done.path => return Ok(()),
+            Some(done) if *path == done.path => done.offset,
+            _ => 0,
+        };
+        let (repository, requests) = (self.repository, Semaphore::new(REQUESTS_AT_ONCE));
+        let windows_of = async |(index, page): (&u64, &PageRef)| match repository.read_page(page.blob).await {
+            Ok(page) => {
+                let segments: Vec<_> =
+                    page.into_iter().filter(|(segment, _)| segment * SEGMENT_BYTES >= start).collect();
+                segments
+                    .chunks(SEGMENTS_PER_WINDOW)
+                    .map(|window| Ok(window.iter().copied().collect::<Page>()))
+                    .collect()
+            }
+            Err(error) => vec![Err((*index, error))],
+        };
+        let pages = stream::iter(name.pages.range(start / PAGE_SPAN_BYTES..)).map(windows_of).buffered(PAGES_AT_ONCE);
+        let fetch = async |window: std::result::Result<Page, (u64, Error)>| match window {
+            Ok(window) => Ok(Ok(repository.fetch(&window, &requests, self.progress).await?)),
+            Err((index, error)) if error.is_damage() => Ok(Err((index, error))),
+            Err((_, error)) => Err(error),
+        };
+        // Requests go on while the receiver is busy.
+        let (fetched, mut windows) = mpsc::channel(1);
+        let fetching = async move {
+            let mut all = pin!(pages.flat_map(stream::iter).map(fetch).buffered(WINDOWS_AT_ONCE));
+            while let Some(window) = all.next().await {
+                if fetched.send(window).await.is_err() {
+                    break;
                 }
             }
-            Some(pieces)
+            Ok(())
         };
-        aside(expand).await?.ok_or_else(|| Error::Damaged(blobs[0].pack.name()))
+        let sending = async {
+            while let Some(window) = windows.recv().await {
+                match window? {
+                    Ok(segments) => self.window(path, segments, size_bytes, &put).await?,
+                    Err((page, error)) => {
+                        self.lose(path, page * PAGE_SPAN_BYTES..size_bytes.min((page + 1) * PAGE_SPAN_BYTES), error)?
+                    }
+                }
+            }
+            Ok(())
+        };
+        tokio::try_join!(fetching, sending).map(drop)
+    }
+
+    /// Neighbouring segments go as one record.
+    async fn window(
+        &self,
+        path: &TreePath,
+        segments: Segments,
+        size_bytes: u64,
+        put: &impl AsyncFn(u64, Vec<u8>) -> Result,
+    ) -> Result {
+        let (mut start, mut joined) = (0, Vec::new());
+        for (segment, bytes) in segments {
+            let offset = segment * SEGMENT_BYTES;
+            let is_joined =
+                bytes.is_ok() && start + joined.len() as u64 == offset && !offset.is_multiple_of(MAX_DATA_BYTES);
+            if !is_joined && !joined.is_empty() {
+                put(start, std::mem::take(&mut joined)).await?;
+            }
+            start = offset - joined.len() as u64;
+            let length = size_bytes.saturating_sub(offset).min(SEGMENT_BYTES);
+            match bytes {
+                Ok(bytes) => joined.extend_from_slice(&bytes[..bytes.len().min(length as usize)]),
+                Err(error) => self.lose(path, offset..offset + length, error)?,
+            }
+        }
+        if joined.is_empty() { Ok(()) } else { put(start, joined).await }
+    }
+
+    fn lose(&self, path: &TreePath, bytes: Range<u64>, cause: Error) -> Result {
+        let Some(losses) = self.losses else {
+            return Err(Error::Lost { path: path.clone(), offset: bytes.start, cause: Box::new(cause) });
+        };
+        losses.any.store(true, Ordering::SeqCst);
+        let mut ranges = losses.ranges.borrow_mut();
+        match ranges.last_mut() {
+            Some((of, last)) if of == path && last.end == bytes.start => last.end = bytes.end,
+            _ => ranges.push((path.clone(), bytes)),
+        }
+        Ok(())
+    }
+}
+
+impl Repository {
+    pub(crate) async fn fetch(&self, segments: &Page, requests: &Semaphore, progress: &Progress) -> Result<Segments> {
+        let read = async |read: Vec<(Blob, u64)>| {
+            let (blobs, indexes): (Vec<Blob>, Vec<u64>) = read.into_iter().unzip();
+            let (pack, _turn) = (blobs[0].pack, requests.acquire().await);
+            let lost = |why: fn(String) -> Error| {
+                indexes.iter().map(|index| (*index, Err(why(pack.name())))).collect::<Vec<_>>()
+            };
+            if pack == PackId::UNREADABLE {
+                return Ok(lost(|_| Error::NeverRead));
+            }
+            let frames = match self.read_each(&blobs).await {
+                Err(Error::Missing(_)) => return Ok(lost(Error::Missing)),
+                Err(Error::Damaged(_)) => return Ok(lost(Error::Damaged)),
+                frames => frames?,
+            };
+            progress
+                .transferred_bytes
+                .fetch_add(blobs.iter().map(|blob| u64::from(blob.bytes)).sum(), Ordering::Relaxed);
+            let expand = move |frame: Option<Vec<u8>>| {
+                frame
+                    .and_then(|frame| keys::expand(&frame, SEGMENT_BYTES as usize))
+                    .ok_or_else(|| Error::Damaged(pack.name()))
+            };
+            aside(move || indexes.into_iter().zip(frames.into_iter().map(expand)).collect()).await
+        };
+        let reads = stream::iter(reads_of(segments)).map(read).buffer_unordered(REQUESTS_AT_ONCE);
+        Ok(reads.try_concat().await?.into_iter().collect())
     }
 }
 
@@ -113,8 +234,8 @@ fn select<'m>(manifest: &'m Manifest, top: &TreePath) -> Result<Vec<(Record, &'m
 }
 
 /// The segments of a page, those together that lie near one another in one pack.
-fn reads_of(page: Page) -> Vec<Vec<(Blob, u64)>> {
-    let mut blobs: Vec<(Blob, u64)> = page.into_iter().map(|(segment, blob)| (blob, segment)).collect();
+fn reads_of(page: &Page) -> Vec<Vec<(Blob, u64)>> {
+    let mut blobs: Vec<(Blob, u64)> = page.iter().map(|(index, segment)| (segment.blob, *index)).collect();
     blobs.sort_unstable();
     let is_near =
         |a: &(Blob, u64), b: &(Blob, u64)| a.0.pack == b.0.pack && b.0.range().start <= a.0.range().end + MAX_GAP_BYTES;

@@ -1,32 +1,38 @@
 //! Makes the index of a backup from that of its parent, and uploads the segments that it cannot take over.
 //!
 //! A segment is uploaded if it has changed, or lies in a pack that is damaged or less than half in use. Its bytes always come from the
-//! snapshot. Must not know: when a backup counts.
+//! snapshot, and are not uploaded if the repository has them at the same offset of a file that is alike. Must not know: when a backup counts.
 
 use crate::error::{Error, Result};
+use crate::extension::encode;
 use crate::format::{
-    Blob, Manifest, Name, PAGE_SPAN_BYTES, PackId, Page, PageRef, SEGMENT_BYTES, SEGMENTS_PER_PAGE, SegmentId,
+    BackupId, Blob, Digest, Manifest, Name, PAGE_SPAN_BYTES, PackId, Page, PageRef, SEGMENT_BYTES, SEGMENTS_PER_PAGE,
+    Segment, SegmentId,
 };
-use crate::keys;
+use crate::keys::{self, RepositoryKey};
 use crate::mutants::{Mutant, planted};
 use crate::packs::{Packer, Uploaded};
-use crate::repository::{Repository, decode, encode};
+use crate::repository::Repository;
+use crate::sharing::{Donors, sketch_of};
+use crate::usage::Usage;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use weft_backup::Record;
 use weft_backup::reader::{FileData, ReadRange, Reader};
 use weft_backup::record::{Contents, Earlier, Entry};
+use weft_backup::{Record, TreePath};
+use weft_types::ErrorKind;
 use weft_volume::{Change, RunKind};
 
 /// One read has up to 1 MiB.
 const SEGMENTS_PER_READ: u64 = 16;
 const READS_AT_ONCE: usize = 16;
 /// Pages of the parent that are fetched ahead.
-const PAGES_AT_ONCE: usize = 8;
+const PAGES_AT_ONCE: usize = 32;
+const UNREADABLE: Segment = Segment { blob: Blob { pack: PackId::UNREADABLE, offset: 0, bytes: 1 }, digest: None };
 
 /// For a progress bar.
 #[derive(Default, Debug)]
@@ -48,23 +54,26 @@ impl Source for Reader<'_> {
     }
 }
 
-/// The bytes of each pack that some names use.
-pub(crate) fn uses_of(names: &[Name]) -> BTreeMap<PackId, u64> {
-    let mut uses = BTreeMap::new();
-    for (pack, bytes) in names.iter().flat_map(|name| name.pages.values()).flat_map(|page| &page.uses) {
-        *uses.entry(*pack).or_default() += u64::from(*bytes);
-    }
-    uses
+/// The packs whose segments are uploaded again.
+#[derive(Default)]
+pub(crate) struct Retired {
+    pub packs: BTreeSet<PackId>,
+    /// Every page of the parent is searched for them. Otherwise only those that change are.
+    pub is_searched: bool,
 }
 
 pub(crate) struct Upload<'a> {
     pub repository: &'a Repository,
+    pub run: BackupId,
     pub parent: Option<&'a Manifest>,
-    /// The new index names none of these.
-    pub retired: BTreeSet<PackId>,
+    pub retired: Retired,
     pub uploaded: Uploaded,
     pub packer: Packer<'a>,
     pub progress: &'a Progress,
+    pub usage: Usage,
+    pub donors: Donors,
+    /// For each file, the bytes that the volume could not read.
+    pub unreadable: BTreeMap<TreePath, u64>,
 }
 
 /// What has to be done about one page.
@@ -114,7 +123,10 @@ impl<'a> Plans<'a> {
 /// One file on its way.
 struct File<'a> {
     name: u32,
+    path: &'a TreePath,
     size_bytes: u64,
+    /// It has no earlier version.
+    is_new: bool,
     /// From here on the earlier version does not count. `None`: all of it does.
     cut_bytes: Option<u64>,
     read: &'a ReadRange,
@@ -125,8 +137,8 @@ impl<'a> Upload<'a> {
         let mut names = Vec::new();
         while let Some((mut record, data)) = source.next_name().await? {
             let pages = match (&mut record, data) {
-                (Record::Entry(Entry { contents: Contents::File { size_bytes, earlier }, .. }), Some(data)) => {
-                    self.file(names.len() as u32, *size_bytes, earlier.take(), data).await?
+                (Record::Entry(Entry { path, contents: Contents::File { size_bytes, earlier }, .. }), Some(data)) => {
+                    self.file((names.len() as u32, path), *size_bytes, earlier.take(), data).await?
                 }
                 _ => BTreeMap::new(),
             };
@@ -145,7 +157,7 @@ impl<'a> Upload<'a> {
 
     async fn file(
         &mut self,
-        name: u32,
+        (name, path): (u32, &TreePath),
         size_bytes: u64,
         earlier: Option<Earlier>,
         data: FileData,
@@ -155,13 +167,12 @@ impl<'a> Upload<'a> {
         let kept = earlier.into_iter().flat_map(|pages| pages.range(..kept_bytes.div_ceil(PAGE_SPAN_BYTES)));
         let earlier = kept.map(|(index, page)| (*index, page)).collect::<Vec<_>>().into_iter().peekable();
         let cut_bytes = (Some(kept_bytes) < earlier_bytes).then_some(kept_bytes);
-        let file = File { name, size_bytes, cut_bytes, read: &data.read };
+        let file = File { name, path, size_bytes, is_new: kept_bytes == 0, cut_bytes, read: &data.read };
 
-        let (repository, retired) = (self.repository, self.retired.clone());
+        let (repository, is_searched) = (self.repository, self.retired.is_searched);
         let load = async |plan: PagePlan<'a>| {
             let is_cut = cut_bytes.is_some_and(|cut| cut < (plan.index + 1) * PAGE_SPAN_BYTES);
-            let stays = |page: &PageRef| !page.uses.keys().any(|pack| retired.contains(pack));
-            if plan.to_read.is_empty() && plan.zeros.is_empty() && !is_cut && plan.earlier.is_some_and(stays) {
+            if plan.to_read.is_empty() && plan.zeros.is_empty() && !is_cut && !is_searched {
                 return Ok((plan, None));
             }
             load_page(repository, plan, size_bytes).await.map(|(plan, page)| (plan, Some(page)))
@@ -172,7 +183,7 @@ impl<'a> Upload<'a> {
         while let Some((plan, loaded)) = plans.try_next().await? {
             let index = plan.index;
             let page = match loaded {
-                Some(page) => self.page(&file, plan, page).await?,
+                Some(earlier) => self.page(&file, plan, earlier).await?,
                 None => plan.earlier.cloned(),
             };
             pages.extend(page.map(|page| (index, page)));
@@ -184,37 +195,107 @@ impl<'a> Upload<'a> {
         Ok(pages)
     }
 
-    async fn page(&mut self, file: &File<'_>, plan: PagePlan<'_>, mut page: Page) -> Result<Option<PageRef>> {
-        let PagePlan { index, mut to_read, zeros, .. } = plan;
+    async fn page(&mut self, file: &File<'_>, plan: PagePlan<'_>, earlier: Page) -> Result<Option<PageRef>> {
+        let PagePlan { index, mut to_read, zeros, earlier: known } = plan;
+        let mut page = earlier.clone();
         if let Some(cut_bytes) = file.cut_bytes {
             page.split_off(&cut_bytes.div_ceil(SEGMENT_BYTES));
             let halved = cut_bytes / SEGMENT_BYTES;
             to_read.extend(page.contains_key(&halved).then_some(halved).filter(|_| !planted(Mutant::KeepCutSegment)));
         }
         page.retain(|segment, _| !zeros.contains(segment));
-        to_read.extend(page.iter().filter(|(_, blob)| self.retired.contains(&blob.pack)).map(|(segment, _)| *segment));
+        let moved: Vec<u64> = page.iter().filter(|(_, old)| self.is_retired(old.blob)).map(|(at, _)| *at).collect();
+        to_read.extend(&moved);
         page.retain(|segment, _| !to_read.contains(segment));
 
         let end = SegmentId { name: file.name, index: (index + 1) * SEGMENTS_PER_PAGE };
-        for (segment, blob) in self.uploaded.take_before(self.repository, end).await? {
-            if segment.name == file.name && to_read.remove(&segment.index) {
-                page.insert(segment.index, blob);
+        for (id, segment) in self.uploaded.take_before(self.repository, end).await? {
+            if id.name == file.name && to_read.remove(&id.index) {
+                page.insert(id.index, segment);
             }
         }
-        let reads = stream::iter(runs(&to_read)).map(|run| compressed(file, run)).buffered(READS_AT_ONCE);
-        let mut reads = pin!(reads);
-        while let Some(segments) = reads.try_next().await? {
-            for (index, frame) in segments {
-                page.insert(index, self.packer.add(Some(SegmentId { name: file.name, index }), frame).await?);
+        let mut fresh = self.read(file, &to_read, &mut page).await?;
+        self.share(&mut fresh, &earlier, &mut page);
+        let sketch = sketch_of(page.values().filter_map(|kept| kept.digest).chain(fresh.iter().map(|new| new.digest)));
+        if let Some(sketch) = sketch.filter(|_| !fresh.is_empty() && (fresh.len() >= page.len() || !moved.is_empty())) {
+            self.parent.iter().for_each(|parent| self.donors.add_parent(parent));
+            if file.is_new {
+                self.donors.add_lenders(self.repository, self.run, self.parent).await?;
             }
+            for donor in self.donors.like(self.repository, index, sketch, known.map(|known| known.blob)).await? {
+                self.share(&mut fresh, &donor, &mut page);
+            }
+        }
+        for Fresh { index, digest, frame } in fresh {
+            let blob = self.packer.add(Some((SegmentId { name: file.name, index }, digest)), frame).await?;
+            page.insert(index, Segment { blob, digest: Some(digest) });
+        }
+
+        if let Some(known) = known {
+            if page == earlier && !self.is_retired(known.blob) {
+                return Ok(Some(known.clone()));
+            }
+            self.usage.count(known.blob, &earlier, -1);
         }
         if page.is_empty() {
             return Ok(None);
         }
-        let (blob, mut uses) = (self.packer.add(None, encode(&page)?).await?, BTreeMap::new());
-        page.values().chain([&blob]).for_each(|blob: &Blob| *uses.entry(blob.pack).or_default() += blob.bytes);
-        Ok(Some(PageRef { blob, uses }))
+        let blob = self.packer.add(None, encode(&page)?).await?;
+        self.usage.count(blob, &page, 1);
+        if let Some(sketch) = sketch {
+            self.donors.add(index, blob, sketch, page);
+        }
+        Ok(Some(PageRef { blob, uses: BTreeMap::new(), sketch }))
     }
+
+    fn is_retired(&self, blob: Blob) -> bool {
+        (blob.pack == PackId::UNREADABLE && !planted(Mutant::KeepUnreadable)) || self.retired.packs.contains(&blob.pack)
+    }
+
+    /// Marks in the page those that the volume cannot read.
+    async fn read(&mut self, file: &File<'_>, segments: &BTreeSet<u64>, page: &mut Page) -> Result<Vec<Fresh>> {
+        let key = &self.repository.key;
+        let read = async |run: Range<u64>| match compressed(key, file, run.clone()).await {
+            Err(error) if is_unreadable(&error) => {
+                let (mut fresh, mut lost) = (Vec::new(), Vec::new());
+                for index in run {
+                    match compressed(key, file, index..index + 1).await {
+                        Err(error) if is_unreadable(&error) => lost.push(index),
+                        one => fresh.extend(one?),
+                    }
+                }
+                Ok((fresh, lost))
+            }
+            fresh => fresh.map(|fresh| (fresh, Vec::new())),
+        };
+        let (mut reads, mut all) = (pin!(stream::iter(runs(segments)).map(read).buffered(READS_AT_ONCE)), Vec::new());
+        while let Some((fresh, lost)) = reads.try_next().await? {
+            all.extend(fresh);
+            for index in lost {
+                page.insert(index, UNREADABLE);
+                *self.unreadable.entry(file.path.clone()).or_default() +=
+                    SEGMENT_BYTES.min(file.size_bytes - index * SEGMENT_BYTES);
+            }
+        }
+        Ok(all)
+    }
+
+    /// Puts those into the page that the donor has already.
+    fn share(&self, fresh: &mut Vec<Fresh>, donor: &Page, page: &mut Page) {
+        let is_usable = |blob: Blob| {
+            planted(Mutant::ShareBadPack) || !(self.is_retired(blob) || self.donors.absent.contains(&blob.pack))
+        };
+        fresh.retain(|new| {
+            let same = donor.get(&new.index).filter(|old| old.digest == Some(new.digest) && is_usable(old.blob));
+            page.extend(same.map(|same| (new.index, *same)));
+            same.is_none()
+        });
+    }
+}
+
+/// No replica has a good copy. An outage gives other errors.
+const fn is_unreadable(error: &Error) -> bool {
+    matches!(error, Error::Volume(weft_backup::Error::Volume { cause: ErrorKind::Io(_), .. }))
 }
 
 /// Without the earlier page, every segment of its span has to be read.
@@ -224,20 +305,13 @@ async fn load_page<'a>(
     size_bytes: u64,
 ) -> Result<(PagePlan<'a>, Page)> {
     let Some(earlier) = plan.earlier else { return Ok((plan, Page::new())) };
-    match repository.read_page(earlier).await {
+    match repository.read_page(earlier.blob).await {
         Err(error) if error.is_damage() => {
             let first = plan.index * SEGMENTS_PER_PAGE;
             plan.to_read.extend(first..size_bytes.div_ceil(SEGMENT_BYTES).min(first + SEGMENTS_PER_PAGE));
-            Ok((plan, Page::new()))
+            Ok((PagePlan { earlier: None, ..plan }, Page::new()))
         }
         page => Ok((plan, page?)),
-    }
-}
-
-impl Repository {
-    pub(crate) async fn read_page(&self, page: &PageRef) -> Result<Page> {
-        let frames = self.read_blobs(&[page.blob]).await?;
-        frames.first().and_then(|frame| decode(frame)).ok_or_else(|| Error::Damaged(page.blob.pack.name()))
     }
 }
 
@@ -253,13 +327,23 @@ fn runs(segments: &BTreeSet<u64>) -> Vec<Range<u64>> {
     runs
 }
 
+/// A segment as the snapshot has it.
+struct Fresh {
+    index: u64,
+    digest: Digest,
+    frame: Vec<u8>,
+}
+
 /// The segments of a run that are not all zeros.
-async fn compressed(file: &File<'_>, run: Range<u64>) -> Result<Vec<(u64, Vec<u8>)>> {
+async fn compressed(key: &RepositoryKey, file: &File<'_>, run: Range<u64>) -> Result<Vec<Fresh>> {
     let bytes: Bytes = (file.read)(run.start * SEGMENT_BYTES..file.size_bytes.min(run.end * SEGMENT_BYTES)).await?;
+    let key = key.clone();
     aside(move || {
         let segments = run.zip(bytes.chunks(SEGMENT_BYTES as usize));
         let with_data = segments.filter(|(_, bytes)| bytes.iter().any(|byte| *byte != 0));
-        with_data.map(|(index, bytes)| Ok((index, keys::compress(bytes)?))).collect()
+        with_data
+            .map(|(index, bytes)| Ok(Fresh { index, digest: key.digest(bytes), frame: keys::compress(bytes)? }))
+            .collect()
     })
     .await?
 }

@@ -1,18 +1,22 @@
-//! Finds missing and damaged objects, notes them in the repository, and repairs at the next run those that their parity can.
+//! Finds missing and damaged objects and the backups that need them, and notes them in the repository for the next run.
 //!
-//! Guarantees: a repair writes only bytes that decrypt, so an object gets the contents that it had. Needs no cluster.
+//! Guarantees: an object that could not be looked at is an error, and never counts as sound. Needs no cluster.
 
 use crate::error::{Error, Result};
-use crate::format::{BackupId, COMMITS, CONFIG, DAMAGED, DamageNote, MANIFESTS, PACKS, PackId, PackSize};
-use crate::repository::Repository;
-use crate::upload::{Progress, aside};
-use crate::{packs, parity};
-use futures_util::stream::{self, StreamExt};
+use crate::format::{
+    BackupId, COMMITS, CONFIG, CONFIG_COPY, COPIES, MANIFESTS, Origin, PACKS, PackId, PackSize, VERIFIED,
+};
+use crate::repair::{Condition, State, note_name};
+use crate::repository::{MANIFESTS_AT_ONCE, Repository};
+use crate::upload::Progress;
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+use jiff::Timestamp;
 use serde::Serialize;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::pin::pin;
 use std::sync::atomic::Ordering;
 
-const PACKS_AT_ONCE: usize = 3;
+const PACKS_AT_ONCE: usize = 4;
 
 #[derive(Default, Serialize, Debug)]
 pub struct Verdict {
@@ -21,6 +25,8 @@ pub struct Verdict {
     pub packs_read: usize,
     pub read_bytes: u64,
     pub damage: Vec<Damage>,
+    /// The short ids of the backups that lack data which the volume could not read.
+    pub incomplete: Vec<String>,
 }
 
 #[derive(Serialize, Debug)]
@@ -33,147 +39,198 @@ pub struct Damage {
     pub backups: Vec<String>,
 }
 
-enum State {
-    Sound,
-    /// With the body that it had.
-    Repairable(Vec<u8>),
-    Lost,
-    Missing,
+#[derive(Clone, Copy)]
+pub enum Scope<'a> {
+    All,
+    Backup(BackupId),
+    Origin(&'a Origin),
 }
 
-fn note_name(object: &str) -> String {
-    format!("{DAMAGED}/{}", &blake3::hash(object.as_bytes()).to_hex()[..32])
+/// The packs that are read: `count` of `of` equal parts, from the part `first` on and round again.
+#[derive(Clone, Copy, Debug)]
+pub struct Share {
+    pub first: u16,
+    pub count: u16,
+    pub of: u16,
 }
 
-/// Day by day the window moves on by its own width, so 5 % cover everything in 20 days.
-fn is_read_today(pack: PackId, percent: u8) -> bool {
-    let day = jiff::Timestamp::now().as_second().div_euclid(24 * 3600);
-    let place = i64::from(u16::from_le_bytes([pack.random[0], pack.random[1]]));
-    (place - day * i64::from(percent)).rem_euclid(100) < i64::from(percent)
+impl Share {
+    /// Day by day it moves on by its own width, so 5 % cover everything in 20 days.
+    #[must_use]
+    pub fn of_today(percent: u8) -> Self {
+        let day = Timestamp::now().as_second().div_euclid(24 * 3600);
+        Self { first: (day * i64::from(percent)).rem_euclid(100) as u16, count: percent.into(), of: 100 }
+    }
+
+    fn holds(self, pack: PackId) -> bool {
+        let place = i64::from(crc32c::crc32c(&pack.random));
+        (place - i64::from(self.first)).rem_euclid(self.of.into()) < i64::from(self.count)
+    }
 }
 
 impl Repository {
-    /// Checks that all packs of the backups exist, and decrypts `percent` of them. `only`: of this backup.
+    /// Checks that all packs of the backups exist, and decrypts a share of them.
     ///
     /// # Errors
-    /// When the repository does not answer. Damage is no error.
-    pub async fn verify(&self, only: Option<BackupId>, percent: u8, progress: &Progress) -> Result<Verdict> {
-        let mut verdict = Verdict::default();
-        self.examine(CONFIG, &[], &mut verdict).await?;
-        let mut needed = BTreeMap::<PackId, (PackSize, Vec<BackupId>)>::new();
-        // A marker alone is a backup whose manifest is missing: an expired backup loses its marker first.
-        for id in self.ids_in(COMMITS).await?.into_iter().filter(|id| only.is_none_or(|only| only == *id)) {
-            verdict.backups += 1;
-            for prefix in [COMMITS, MANIFESTS] {
-                self.examine(&id.name_in(prefix), &[id], &mut verdict).await?;
+    /// When the repository does not answer, or has packs and no backup. Damage is no error.
+    pub async fn verify(&self, scope: Scope<'_>, share: Share, progress: &Progress) -> Result<Verdict> {
+        let (began, mut verdict) = (Timestamp::now(), Verdict::default());
+        let mut found = BTreeMap::<String, Condition>::new();
+        let (ids, noted) = (self.ids_within(scope).await?, self.damage_notes().await?);
+        let noted: BTreeSet<String> = noted.into_iter().map(|(_, note)| note.object).collect();
+        let mut examined = async |name: String, condition: Condition| {
+            match condition.state {
+                State::Sound if noted.contains(&name) => self.bucket.tidy(&note_name(&name)).await?,
+                State::Sound => {}
+                // The next run writes it, and no backup depends on it.
+                _ if condition.is_missing && name.starts_with(COPIES) => {}
+                State::Repairable(_) => {
+                    drop(found.insert(name, Condition { state: State::Repairable(Default::default()), ..condition }))
+                }
+                State::Lost => drop(found.insert(name, condition)),
             }
-            match self.manifest(id).await {
-                Err(error) if error.is_damage() => {}
-                manifest => manifest?
-                    .packs
-                    .into_iter()
-                    .for_each(|(pack, size)| needed.entry(pack).or_insert((size, Vec::new())).1.push(id)),
-            }
+            Ok::<_, Error>(())
+        };
+        let of_backups = ids.iter().flat_map(|id| [COMMITS, MANIFESTS, COPIES].map(|prefix| id.name_in(prefix)));
+        let examine = async |name: String| self.condition_of(&name).await.map(|condition| (name, condition));
+        let indexes = stream::iter([CONFIG, CONFIG_COPY].map(str::to_owned).into_iter().chain(of_backups));
+        let mut indexes = pin!(indexes.map(examine).buffered(MANIFESTS_AT_ONCE));
+        while let Some((name, condition)) = indexes.try_next().await? {
+            examined(name, condition).await?;
         }
-        let listed: BTreeMap<String, u64> =
-            self.bucket.list(PACKS).await?.into_iter().map(|it| (it.name, it.bytes)).collect();
-        verdict.packs = needed.len();
-        needed.retain(|pack, (size, _)| {
-            is_read_today(*pack, percent) || listed.get(&pack.name()) != Some(&size.object_bytes.into())
+
+        let mut needed = HashMap::<PackId, PackSize>::new();
+        self.for_packs_of(&ids, |_, packs| needed.extend(packs)).await?;
+        let absent = self.absent(needed.iter().map(|(pack, size)| (*pack, *size))).await?;
+        (verdict.backups, verdict.packs) = (ids.len(), needed.len());
+        needed.retain(|pack, _| {
+            share.holds(*pack) || absent.contains(pack) || (!noted.is_empty() && noted.contains(&pack.name()))
         });
         verdict.packs_read = needed.len();
-        verdict.read_bytes = needed.values().map(|(size, _)| u64::from(size.object_bytes)).sum();
+        verdict.read_bytes = needed.values().map(|size| u64::from(size.object_bytes)).sum();
         progress.total_bytes.store(verdict.read_bytes, Ordering::Relaxed);
-        let check = async |(pack, needs): (&PackId, _)| (pack.name(), self.state_of(&pack.name()).await, needs);
-        let mut states = std::pin::pin!(
-            stream::iter(needed.clone())
-                .map(|(pack, needs)| async move { check((&pack, needs)).await })
-                .buffered(PACKS_AT_ONCE)
-        );
-        while let Some((name, state, (size, backups))) = states.next().await {
-            self.record(&name, &state?, &backups, &mut verdict).await?;
+        let check = async |(pack, size): (PackId, PackSize)| examine(pack.name()).await.map(|found| (found, size));
+        let mut packs = pin!(stream::iter(BTreeMap::from_iter(needed)).map(check).buffered(PACKS_AT_ONCE));
+        while let Some(((name, condition), size)) = packs.try_next().await? {
+            examined(name, condition).await?;
             for counter in [&progress.done_bytes, &progress.transferred_bytes] {
                 counter.fetch_add(size.object_bytes.into(), Ordering::Relaxed);
             }
         }
+
+        verdict.damage = self.damage_of(found, scope).await?;
+        let backups = self.list_where(|id| ids.contains(id)).await?.backups.into_iter();
+        verdict.incomplete = backups.filter(|one| !one.facts.unreadable.is_empty()).map(|one| one.id.short()).collect();
+        if matches!(scope, Scope::All)
+            && share.count >= share.of
+            && verdict.damage.iter().all(|damage| damage.repairable)
+        {
+            // It only tells the schedules, and keys that may only read still verify.
+            let _ = self.write(&format!("{VERIFIED}/{:012}", began.as_second()), &()).await;
+        }
         Ok(verdict)
     }
 
-    async fn examine(&self, name: &str, backups: &[BackupId], verdict: &mut Verdict) -> Result {
-        self.record(name, &self.state_of(name).await?, backups, verdict).await
+    async fn ids_within(&self, scope: Scope<'_>) -> Result<BTreeSet<BackupId>> {
+        let census = self.census().await?;
+        let mut ids = census.backups();
+        match scope {
+            Scope::Backup(only) => ids.retain(|id| *id == only),
+            Scope::Origin(origin) => {
+                let tags = self.path_tags(origin);
+                ids.retain(|id| tags.contains(&id.path_tag));
+                for other in
+                    self.list_where(|id| ids.contains(id)).await?.backups.iter().filter(|one| one.origin != *origin)
+                {
+                    ids.remove(&other.id);
+                }
+            }
+            Scope::All if ids.is_empty() && census.intents.is_empty() && census.tombstones.is_empty() => {
+                if self.bucket.list(PACKS).await?.iter().any(|listed| PackId::of_object(&listed.name).is_some()) {
+                    let cause = "it has data and no index; finish copying `manifests` and `commits`, or put them back";
+                    return Err(Error::store("verify the repository", cause));
+                }
+            }
+            Scope::All => {}
+        }
+        Ok(ids)
     }
 
-    async fn record(&self, name: &str, state: &State, backups: &[BackupId], verdict: &mut Verdict) -> Result {
-        if matches!(state, State::Sound) {
-            return Ok(());
-        }
-        // A prune may have run meanwhile.
-        let left = self.ids_in(COMMITS).await?;
-        let affected: Vec<String> = backups.iter().filter(|id| left.contains(id)).map(|id| id.short()).collect();
-        if !affected.is_empty() || backups.is_empty() {
-            let (missing, repairable) = (matches!(state, State::Missing), matches!(state, State::Repairable(_)));
-            self.note_damage(name, repairable).await;
-            verdict.damage.push(Damage { object: name.to_owned(), missing, repairable, backups: affected });
+    /// Leaves out the backups whose index is lost.
+    async fn for_packs_of(
+        &self,
+        ids: &BTreeSet<BackupId>,
+        mut take: impl FnMut(BackupId, Vec<(PackId, PackSize)>),
+    ) -> Result {
+        let read = async |id: &BackupId| (*id, self.packs_of(*id).await);
+        let mut manifests = pin!(stream::iter(ids).map(read).buffered(MANIFESTS_AT_ONCE));
+        while let Some((id, packs)) = manifests.next().await {
+            match packs {
+                Err(error) if error.is_damage() => {}
+                packs => take(id, packs?),
+            }
         }
         Ok(())
     }
 
-    async fn state_of(&self, name: &str) -> Result<State> {
-        let object = match self.bucket.get(name).await {
-            Err(Error::Missing(_)) => return Ok(State::Missing),
-            object => object?,
-        };
-        let (key, name) = (self.key.clone(), name.to_owned());
-        aside(move || {
-            let Some((body, is_intact)) = parity::recover(object.into()) else { return State::Lost };
-            let decrypts = match PackId::of_object(&name) {
-                Some(pack) => packs::is_sound(&key, pack, &body),
-                // The repository was opened with it.
-                None => name == CONFIG || key.open(&name, &body).is_some(),
-            };
-            match (decrypts, is_intact) {
-                (true, true) => State::Sound,
-                (true, false) => State::Repairable(body),
-                (false, _) => State::Lost,
-            }
-        })
-        .await
-    }
-
-    /// Keys that may only read cannot leave a note, and still verify and restore.
-    pub(crate) async fn note_damage(&self, object: &str, is_repairable: bool) {
-        if let Err(error) =
-            self.write(&note_name(object), &DamageNote { object: object.to_owned(), is_repairable }).await
-        {
-            tracing::error!(%error, object, "the next backup will not hear of this damage");
+    /// For each of these objects, the backups that need it. A prune may have run meanwhile, so they are listed again.
+    async fn needing(
+        &self,
+        objects: impl Iterator<Item = &String>,
+        scope: Scope<'_>,
+    ) -> Result<BTreeMap<String, Vec<BackupId>>> {
+        let mut needing: BTreeMap<String, Vec<BackupId>> = objects.map(|name| (name.clone(), Vec::new())).collect();
+        if needing.is_empty() {
+            return Ok(needing);
         }
-    }
-
-    pub(crate) async fn damage_notes(&self) -> Result<Vec<(String, DamageNote)>> {
-        let mut notes = Vec::new();
-        for listed in self.bucket.list(DAMAGED).await? {
-            match self.read(&listed.name).await {
-                Err(error) if error.is_damage() => {}
-                note => notes.push((listed.name, note?)),
+        let (ids, mut packs) = (self.ids_within(scope).await?, HashMap::new());
+        for (name, backups) in &mut needing {
+            match PackId::of_object(name) {
+                Some(pack) => drop(packs.insert(pack, backups)),
+                None => backups.extend(BackupId::of_object(name).filter(|id| ids.contains(id))),
             }
         }
-        Ok(notes)
-    }
-
-    /// Rewrites the noted objects that can be repaired. Returns the packs that cannot, which no new backup may name.
-    pub(crate) async fn repair_noted(&self) -> Result<BTreeSet<PackId>> {
-        let mut lost = BTreeSet::new();
-        for (name, DamageNote { object, is_repairable }) in self.damage_notes().await? {
-            match if is_repairable { self.state_of(&object).await? } else { State::Lost } {
-                State::Sound => {}
-                State::Repairable(body) => self.bucket.put(&object, parity::protect(body).into()).await?,
-                State::Lost | State::Missing => {
-                    lost.extend(PackId::of_object(&object));
-                    continue;
+        if !packs.is_empty() {
+            let note = |id, named: Vec<(PackId, PackSize)>| {
+                for (pack, _) in named {
+                    packs.get_mut(&pack).into_iter().for_each(|backups| backups.push(id));
                 }
-            }
-            self.bucket.delete(&name).await?;
+            };
+            self.for_packs_of(&ids, note).await?;
         }
-        Ok(lost)
+        Ok(needing)
+    }
+
+    async fn damage_of(&self, found: BTreeMap<String, Condition>, scope: Scope<'_>) -> Result<Vec<Damage>> {
+        let (needing, mut damage) = (self.needing(found.keys(), scope).await?, Vec::new());
+        for ((object, condition), backups) in found.into_iter().zip(needing.into_values()) {
+            if !backups.is_empty() || BackupId::of_object(&object).is_none() {
+                let repairable = matches!(condition.state, State::Repairable(_));
+                // A listing shows which indexes are missing, and a run writes them again.
+                if !(repairable && condition.is_missing) {
+                    self.note_damage(&object, repairable).await;
+                }
+                let backups = backups.into_iter().map(BackupId::short).collect();
+                damage.push(Damage { object, missing: condition.is_missing, repairable, backups });
+            }
+        }
+        Ok(damage)
+    }
+
+    /// The backups of an origin that need an object which is known to be lost.
+    pub(crate) async fn damaged_of(&self, origin: &Origin) -> Result<BTreeSet<BackupId>> {
+        let mut notes = self.damage_notes().await?;
+        notes.retain(|(_, note)| !note.is_repairable);
+        let needing = self.needing(notes.iter().map(|(_, note)| &note.object), Scope::Origin(origin)).await?;
+        let tags = self.path_tags(origin);
+        let unreadable = self.list_where(|id| tags.contains(&id.path_tag)).await?.unreadable;
+        Ok(needing.into_values().flatten().chain(unreadable).collect())
+    }
+
+    /// When the last verification of everything began that found nothing lost.
+    pub(crate) async fn verified_seconds(&self, now: Timestamp) -> Result<Option<i64>> {
+        let all = self.bucket.list(VERIFIED).await?;
+        let times = all.iter().filter_map(|listed| listed.name.rsplit('/').next()?.parse::<i64>().ok());
+        Ok(times.filter(|seconds| *seconds <= now.as_second()).max())
     }
 }

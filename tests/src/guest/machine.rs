@@ -185,6 +185,7 @@ impl Machine {
             Workload::Own => ("own", 0, 0),
         };
         let aio = aio.name();
+        let format = if image.extension().is_some_and(|ending| ending == "qcow2") { "qcow2" } else { "raw" };
         let mut qemu = Command::new("qemu-system-x86_64")
             .args(["-machine", "q35", "-accel", "tcg", "-cpu", "qemu64", "-m", "384", "-smp", "1"])
             .args(["-nographic", "-no-reboot", "-nic", "none"])
@@ -197,7 +198,7 @@ impl Machine {
                 "console=ttyS0 panic=-1 quiet loglevel=4 no_timer_check weft.mode={mode} weft.mib={mebibytes} weft.seed={seed}"
             ))
             .arg("-drive")
-            .arg(format!("file={},format=raw,if=none,id=disk,cache=none,aio={aio}", image.display()))
+            .arg(format!("file={},format={format},if=none,id=disk,cache=none,aio={aio}", image.display()))
             .args(["-device", "virtio-blk-pci,drive=disk"])
             .stdin(Stdio::null())
             .stdout(Stdio::piped())

@@ -59,7 +59,7 @@ impl Replication {
                 .as_ref()
                 .filter(|base| base.kept_for.contains(&self.label()))
                 .and_then(|base| series.moment_of(base));
-            if when == When::Due && last.is_some_and(|last| self.every.slot(last) == self.every.slot(now)) {
+            if when == When::Due && !self.every.is_due(destination.at.as_ref(), last, now) {
                 return Ok(sent);
             }
             // What failed rounds have left must not pile up.
@@ -138,13 +138,13 @@ impl Round<'_> {
         }
         delete_all_but(here, self.series, Some(snapshot)).await?;
         let moment = self.series.moment_of(snapshot).unwrap_or_else(Timestamp::now);
-        self.series.thin_out(there, &self.destination.keep, moment).await?;
+        self.series.thin_out(there, &self.destination.keep, self.destination.at.as_ref(), moment).await?;
         Ok(summary)
     }
 
     async fn copy(&self, snapshot: &Snapshot, base: Option<&Snapshot>, from: Option<Checkpoint>) -> Result<Summary> {
         let done = from.as_ref().map(|checkpoint| checkpoint.done.clone());
-        let resumable = Resumable { loss_count: self.loss_count().await?, from };
+        let resumable = Resumable { loss_count: self.loss_count().await?, from, has_gaps: Default::default() };
         let limit = RateLimit::new(self.destination.limit_bytes_per_second).after(self.link.compression);
         let (to, records) = tokio::sync::mpsc::channel(QUEUED_RECORDS);
         let sending = send_from(self.link.here, snapshot, base, done, to);
@@ -156,7 +156,7 @@ impl Round<'_> {
 }
 
 /// A link or a cluster that is down comes back. Files that are missing do not, and those of a full volume should go.
-const fn can_resume_after(error: &Error) -> bool {
+pub(crate) const fn can_resume_after(error: &Error) -> bool {
     use ErrorKind::{Exists, NoSpace, NotFound};
     !error.is_of_request()
         && !matches!(error, Error::Vanished(_) | Error::Volume { cause: NotFound | Exists | NoSpace, .. })

@@ -143,8 +143,31 @@ fn health(context: Context<'_>) -> Outcome {
     observed.backups = Backups::read(&admin, &observed);
     observed.gateways = weft_health::Gateways::read(&admin, &observed);
     let verdict = judge(&observed);
-    context.audience.show(&verdict, describe_verdict)?;
+    let backups = observed.backups.as_ref().map_or(&[][..], |read| &read.backups);
+    context
+        .audience
+        .show(&Health { verdict: &verdict, backups }, |_| describe_verdict(&verdict) + &describe_backups(backups))?;
     if verdict.healthy { Ok(()) } else { Err(Failure::failed("the cluster is not healthy: see the reasons above")) }
+}
+
+#[derive(serde::Serialize)]
+struct Health<'a> {
+    #[serde(flatten)]
+    verdict: &'a Verdict,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    backups: &'a [weft_health::BackupState],
+}
+
+/// A line for the scheduled backups that were read back longest ago.
+fn describe_backups(backups: &[weft_health::BackupState]) -> String {
+    let scheduled = backups.iter().filter(|backup| backup.every_seconds.is_some());
+    scheduled.max_by_key(|backup| backup.verified_age_seconds.unwrap_or(u64::MAX)).map_or_else(String::new, |oldest| {
+        let (of, to) = (&oldest.of, &oldest.repository);
+        match oldest.verified_age_seconds.map(weft_command::units::seconds) {
+            Some(age) => format!("\nthe oldest full verification of backups is {age} old: that of {of} in {to}"),
+            None => format!("\nthe backups of {of} in {to} have had no full verification yet"),
+        }
+    })
 }
 
 fn describe_verdict(verdict: &Verdict) -> String {

@@ -1,6 +1,6 @@
 //! `weft replicate`: a copy at a second site, and the way there and back.
 
-use super::schedule::{parse_interval, parse_limit, show_interval};
+use super::schedule::{At, parse_interval, parse_limit, show_interval, show_times};
 use super::snapshot::{Replacing, line_of_kept};
 use super::{Consent, Context, Decision, links};
 use crate::locate;
@@ -69,6 +69,8 @@ pub struct AddArguments {
     /// How often the changes are sent
     #[arg(long, value_parser = parse_interval, default_value = "15m")]
     every: Interval,
+    #[command(flatten)]
+    at: At,
     /// Which snapshots the other cluster keeps, as for `weft schedule set`
     #[arg(long, default_value = "3")]
     keep: Retention,
@@ -109,6 +111,7 @@ fn add(context: Context<'_>, sessions: &Sessions, arguments: &AddArguments) -> O
         keep: arguments.keep.clone(),
         limit_bytes_per_second: arguments.limit,
         freeze: arguments.freeze,
+        at: arguments.at.of(arguments.every)?,
     };
     sessions.in_volume(&typed.volume, async |here| {
         let place = links::follow(here, &typed).await?;
@@ -119,7 +122,7 @@ fn add(context: Context<'_>, sessions: &Sessions, arguments: &AddArguments) -> O
         links::warn_of_outside(here, &place.path, "is not replicated").await;
         let row = Row::of(&place.volume, here, Replication::find(here, &place.path).await?).await?;
         context.audience.show(&row, |_| {
-            let (every, to) = (show_interval(arguments.every), show_destination(&to));
+            let (every, to) = (show_times(arguments.every, to.at.as_ref()), show_destination(&to));
             format!(
                 "{place} is sent to {to} every {every}\nenable the timer on at least one node: systemctl enable --now \
                  weft-replicate.timer"

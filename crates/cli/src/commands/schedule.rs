@@ -10,8 +10,8 @@ use serde_json::json;
 use std::ffi::OsString;
 use std::num::{NonZeroU32, NonZeroU64};
 use weft_backup::schedule::{Run, Schedule};
-use weft_backup::{Interval, Retention};
-use weft_command::{Outcome, units};
+use weft_backup::{Interval, Retention, TimeOfDay};
+use weft_command::{Failure, Outcome, units};
 use weft_volume::Volume;
 
 #[derive(Subcommand)]
@@ -24,7 +24,9 @@ pub enum ScheduleCommand {
         /// Interval between snapshots, for example 15m, 1h or 1d
         #[arg(long, value_parser = parse_interval)]
         every: Interval,
-        /// How many hourly (h), daily (d), weekly (w) and monthly (mo) snapshots to keep; a plain number keeps that
+        #[command(flatten)]
+        at: At,
+        /// How many hourly (h), daily (d), weekly (w), monthly (mo) and yearly (y) snapshots to keep; a plain number keeps that
         /// many of the latest
         #[arg(long, value_name = "24h,7d,4w")]
         keep: Retention,
@@ -48,6 +50,28 @@ pub enum ScheduleCommand {
         /// Only this volume [default: all volumes]
         volume: Option<String>,
     },
+}
+
+#[derive(clap::Args)]
+pub struct At {
+    /// Time at which intervals begin, in this machine's zone or a named one: 02:30, "sat 23:00", "02:30 Europe/Berlin"
+    /// [default: midnight UTC]
+    #[arg(long, value_name = "TIME")]
+    at: Option<TimeOfDay>,
+}
+
+impl At {
+    /// # Errors
+    /// When the interval does not keep to the time.
+    pub fn of(&self, every: Interval) -> Outcome<Option<TimeOfDay>> {
+        self.at.iter().try_for_each(|at| at.check(every)).map_err(Failure::input).map(|()| self.at.clone())
+    }
+}
+
+/// As in "every 1d at 02:30 Europe/Berlin".
+#[must_use]
+pub fn show_times(every: Interval, at: Option<&TimeOfDay>) -> String {
+    show_interval(every) + &at.map(|at| format!(" at {at}")).unwrap_or_default()
 }
 
 /// # Errors
@@ -86,17 +110,22 @@ pub fn show_interval(interval: Interval) -> String {
 pub fn run(context: Context<'_>, command: &ScheduleCommand) -> Outcome {
     let sessions = Sessions::new(context, "weft schedule")?;
     match command {
-        ScheduleCommand::Set { place, every, keep, freeze } => {
-            let typed = Place::parse(place)?;
+        ScheduleCommand::Set { place, every, at, keep, freeze } => {
+            let (typed, at) = (Place::parse(place)?, at.of(*every)?);
             sessions.in_volume(&typed.volume, async |volume| {
                 let place = links::follow(volume, &typed).await?;
-                let schedule =
-                    Schedule { path: place.path.clone(), every: *every, keep: keep.clone(), freeze: *freeze };
+                let schedule = Schedule {
+                    path: place.path.clone(),
+                    every: *every,
+                    keep: keep.clone(),
+                    freeze: *freeze,
+                    at: at.clone(),
+                };
                 schedule.set(volume).await?;
                 links::tell_if_followed(&typed, &place);
                 links::warn_of_outside(volume, &place.path, "is outside of the scheduled snapshots").await;
                 context.audience.show(&Row::of(&place.volume, volume, schedule).await?, |_| {
-                    let every = show_interval(*every);
+                    let every = show_times(*every, at.as_ref());
                     format!(
                         "{place} gets a snapshot every {every} and keeps {keep}\nenable the timer on at least one \
                          node: systemctl enable --now weft-schedule.timer"
@@ -124,6 +153,7 @@ pub fn run(context: Context<'_>, command: &ScheduleCommand) -> Outcome {
 struct Row {
     of: String,
     every_seconds: Interval,
+    at: Option<String>,
     keep: Retention,
     freeze: bool,
     snapshots: usize,
@@ -137,6 +167,7 @@ impl Row {
         Ok(Self {
             of: Place::new(name, &schedule.path).to_string(),
             every_seconds: schedule.every,
+            at: schedule.at.as_ref().map(TimeOfDay::to_string),
             keep: schedule.keep,
             freeze: schedule.freeze,
             snapshots: status.snapshots.len(),
@@ -160,7 +191,7 @@ fn list(context: Context<'_>, sessions: &Sessions, only: Option<&str>) -> Outcom
             let newest = row.newest_seconds.map_or_else(|| "none yet".to_owned(), units::utc);
             table.row([
                 row.of.clone(),
-                show_interval(row.every_seconds),
+                show_interval(row.every_seconds) + &row.at.as_ref().map(|at| format!(" at {at}")).unwrap_or_default(),
                 row.keep.to_string(),
                 row.snapshots.to_string(),
                 newest,

@@ -192,6 +192,7 @@ function draw(seen) {
     ["repository", (b) => b.repository],
     ["every", (b) => (b.every_seconds === null ? "by hand" : duration(b.every_seconds))],
     ["age", (b) => (b.age_seconds === null ? "none yet" : duration(b.age_seconds)), "number"],
+    ["verified", (b) => (b.verified_age_seconds === null ? "not yet" : duration(b.verified_age_seconds)), "number"],
     ["state", (b) => state(b.trouble ? "late or failing" : "ok", !b.trouble)],
   ], none("no backups"));
   at("snapshot-count").textContent = seen.snapshot_count > seen.snapshots.length ? `the newest ${seen.snapshots.length} of ${seen.snapshot_count}` : "";

@@ -5,8 +5,7 @@ use super::{block_on, certify, require};
 use crate::bucket::Bucket;
 use crate::format::PAGE_SPAN_BYTES;
 use crate::mutants::Mutant;
-use crate::{Error, Progress, Repository, Sweep};
-use jiff::Timestamp;
+use crate::{Error, Repository};
 use object_store::memory::InMemory;
 use std::sync::Arc;
 
@@ -35,7 +34,7 @@ fn each_backup_of_an_image_that_is_written_trimmed_and_cut_restores_and_old_pack
             kept.push(shop.back_up(&image, kept.last()).await.unwrap());
             shop.check(&kept[kept.len() - 1]).await?;
             let old: Vec<_> = kept.drain(..kept.len().saturating_sub(2)).map(|old| old.id).collect();
-            shop.repository.prune(&old, Sweep::Always, Timestamp::now()).await.unwrap();
+            shop.prune(&old).await.unwrap();
             let (stored, needed) =
                 (shop.pack_bytes().await, kept.iter().map(|backup| backup.stored_bytes).sum::<u64>());
             require(stored <= 2 * needed + (1 << 20), format!("{stored} bytes are stored for {needed}"))?;
@@ -49,17 +48,16 @@ fn a_flipped_bit_in_any_object_is_found_spoils_no_restore_and_is_repaired_by_the
     block_on(async {
         let (shop, mut image) = (Shop::new().await, Image::of(0).write(0..40));
         let mut last = shop.back_up(&image, None).await.unwrap();
-        let (bucket, progress) = (&shop.repository.bucket, Progress::default());
+        let bucket = &shop.repository.bucket;
         for object in bucket.list("").await.unwrap() {
             let whole = bucket.get(&object.name).await.unwrap();
             for at in [0, whole.len() / 2, whole.len() - 1100, whole.len() - 1] {
                 let mut damaged = whole.to_vec();
                 damaged[at] ^= 4;
                 bucket.put(&object.name, damaged.into()).await.unwrap();
-                let found = shop.repository.verify(None, 100, &progress).await.unwrap().damage;
+                let found = shop.verify(100).await.unwrap().damage;
                 assert!(matches!(&found[..], [one] if one.object == object.name && one.repairable), "{found:?}");
-                Repository::open_in(bucket.clone(), "memory", PASSPHRASE).await.unwrap();
-                shop.check(&last).await.unwrap();
+                shop.reopened(bucket.clone()).await.unwrap().check(&last).await.unwrap();
                 image = image.next();
                 last = shop.back_up(&image, Some(&last)).await.unwrap();
                 assert_eq!(bucket.get(&object.name).await.unwrap(), whole);
@@ -85,12 +83,12 @@ fn the_next_run_uploads_again_what_a_lost_pack_held() {
             }
             .unwrap();
             let percent = if is_deleted { 0 } else { 100 };
-            let found = shop.repository.verify(None, percent, &Progress::default()).await.unwrap().damage;
+            let found = shop.verify(percent).await.unwrap().damage;
             assert!(matches!(&found[..], [one] if !one.repairable && one.backups == [first.id.short()]), "{found:?}");
             shop.check(&first).await.unwrap_err();
-            shop.check(&shop.back_up(&image.next(), Some(&first)).await.unwrap()).await?;
-            shop.repository.prune(&[first.id], Sweep::Always, Timestamp::now()).await.unwrap();
-            assert!(shop.repository.verify(None, 100, &Progress::default()).await.unwrap().damage.is_empty());
+            shop.check(&shop.back_up(&image.next(), Some(&first)).await.map_err(|error| error.to_string())?).await?;
+            shop.prune(&[first.id]).await.unwrap();
+            assert!(shop.verify(100).await.unwrap().damage.is_empty());
             assert!(bucket.list("damaged").await.unwrap().is_empty());
         }
         Ok(())
@@ -104,15 +102,16 @@ fn a_repository_without_its_key_gets_no_new_one_and_no_object_passes_for_another
         let first = shop.back_up(&image, None).await.unwrap();
         let second = shop.back_up(&image.next().write(0..1), Some(&first)).await.unwrap();
         let bucket = &shop.repository.bucket;
-        bucket
-            .put(&second.id.name_in("manifests"), bucket.get(&first.id.name_in("manifests")).await.unwrap())
-            .await
-            .unwrap();
+        for prefix in ["manifests", "copies"] {
+            bucket.put(&second.id.name_in(prefix), bucket.get(&first.id.name_in(prefix)).await.unwrap()).await.unwrap();
+        }
         assert!(matches!(shop.repository.manifest(second.id).await, Err(Error::Damaged(_))));
         let init =
             async || Repository::init_in(bucket.clone(), "memory", "other", crate::keys::Cost::USUAL).await.err();
         assert!(matches!(init().await, Some(Error::WrongPassphrase)));
-        bucket.delete("config").await.unwrap();
+        for name in ["config", "copies/config"] {
+            bucket.delete(name).await.unwrap();
+        }
         assert!(matches!(init().await, Some(Error::KeyMissing(_))));
     });
 }
@@ -133,7 +132,14 @@ fn a_repository_of_format_1_restores_and_takes_further_backups() {
         [&first, &second].into_iter().for_each(|image| shop.expect(image));
         let parent = shop.repository.list().await.unwrap().backups.pop();
         shop.back_up(&second.next().write([4]), parent.as_ref()).await.unwrap();
-        assert_eq!(shop.check_all().await.unwrap().len(), 3);
-        assert!(shop.repository.verify(None, 100, &Progress::default()).await.unwrap().damage.is_empty());
+        let all = shop.check_all().await.unwrap();
+        assert!(all.len() == 3 && shop.verify(100).await.unwrap().damage.is_empty());
+        for name in ["config".to_owned(), all[0].name_in("manifests")] {
+            shop.repository.bucket.delete(&name).await.unwrap();
+        }
+        let shop = shop.reopened(shop.repository.bucket.clone()).await.unwrap();
+        assert_eq!(shop.check_all().await.unwrap(), all, "the run has given the old objects their copies");
+        assert_eq!(shop.prune(&all[..2]).await.unwrap().stray_bytes, 0);
+        assert_eq!(shop.check_all().await.unwrap(), all[2..]);
     });
 }

@@ -1,15 +1,20 @@
 //! Backups of a modelled image into a bucket in memory, killed, paused and damaged at every request. Each rule's planted bug is noticed.
 
+mod accidents;
 mod contents;
 mod model;
 mod races;
+mod scale;
+mod server;
+mod servers;
+mod sharing;
 
 use crate::mutants::{Mutant, plant};
 
 type Verdict<T = ()> = Result<T, String>;
 
 fn block_on<T>(work: impl Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(work)
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work)
 }
 
 /// The scenario holds, and fails with each of the bugs.

@@ -3,11 +3,12 @@
 use super::{Verdict, require};
 use crate::bucket::{Bucket, Gate};
 use crate::error::{Error, Result};
-use crate::format::{BackupId, Origin, Summary};
+use crate::format::{Author, BackupId, Origin, Summary};
 use crate::keys::Cost;
 use crate::repository::Repository;
 use crate::run::Run;
 use crate::upload::{Progress, Source};
+use crate::{Losses, Pruned, Restore, Scope, Share, Strays, Sweep};
 use futures_util::{FutureExt, StreamExt, stream};
 use object_store::memory::InMemory;
 use std::cell::{Cell, RefCell};
@@ -19,7 +20,7 @@ use tokio::sync::{Notify, mpsc};
 use weft_backup::reader::FileData;
 use weft_backup::record::{Contents, Earlier, Entry, Named, Properties};
 use weft_backup::{Header, Record, TreePath};
-use weft_types::{SnapshotId, Timestamp};
+use weft_types::{ErrorKind, SnapshotId, Timestamp};
 use weft_volume::{Change, RunKind};
 
 pub const BLOCK: u64 = 4096;
@@ -38,6 +39,10 @@ pub struct Image {
     blocks: BTreeMap<u64, Vec<u8>>,
     /// Of the snapshot before.
     kept_bytes: u64,
+    /// A further file `twin`. When it first appears, it is a clone of `disk` in the snapshot before.
+    pub twin: Option<Box<Image>>,
+    /// A block that gives an I/O error.
+    pub unreadable: Option<u64>,
 }
 
 impl Image {
@@ -75,15 +80,19 @@ impl Image {
         Self { size_bytes, kept_bytes: self.kept_bytes.min(size_bytes), ..self }
     }
 
-    fn read(&self, range: &Range<u64>) -> Vec<u8> {
+    pub fn has_bytes_of(&self, other: &Self) -> bool {
+        self.size_bytes == other.size_bytes && self.blocks == other.blocks
+    }
+
+    pub fn read(&self, range: &Range<u64>) -> Vec<u8> {
         let zeros = vec![0; BLOCK as usize];
         let blocks = (range.start / BLOCK..range.end.div_ceil(BLOCK))
             .map(|block| &self.blocks.get(&block).unwrap_or(&zeros)[..]);
         blocks.collect::<Vec<_>>().concat()[..(range.end - range.start) as usize].to_vec()
     }
 
-    /// Its names, for a backup that has `base`.
-    fn names(&self, base: Option<&Self>) -> Names {
+    /// As a file that was `base`, at the path `earlier`.
+    fn file(&self, base: Option<&Self>, earlier: &str) -> (Contents, FileData) {
         let kept_bytes = base.map_or(0, |_| self.kept_bytes);
         let kept = base.cloned().unwrap_or_default().resize(kept_bytes).blocks;
         let mut changes: Vec<Change> = Vec::new();
@@ -97,8 +106,20 @@ impl Image {
             }
         }
         let image = self.clone();
-        let read = Box::new(move |range| std::future::ready(Ok(image.read(&range).into())).boxed());
-        let data = FileData { changes: stream::iter(changes).map(Ok).boxed(), read };
+        let read = Box::new(move |range: Range<u64>| {
+            let is_bad = image.unreadable.is_some_and(|block| range.contains(&(block * BLOCK)));
+            let error = || weft_backup::Error::of(ErrorKind::Io("no good copy".to_owned()), "read");
+            std::future::ready(if is_bad { Err(error()) } else { Ok(image.read(&range).into()) }).boxed()
+        });
+        let earlier = (kept_bytes > 0).then(|| Earlier { path: path(earlier), kept_bytes });
+        (
+            Contents::File { size_bytes: self.size_bytes, earlier },
+            FileData { changes: stream::iter(changes).map(Ok).boxed(), read },
+        )
+    }
+
+    /// Its names, for a backup that has `base`.
+    fn names(&self, base: Option<&Self>) -> Names {
         let entry = |at, contents| {
             Record::Entry(Entry {
                 path: path(at),
@@ -107,12 +128,17 @@ impl Image {
                 xattrs: BTreeMap::new(),
             })
         };
-        let earlier = (kept_bytes > 0).then(|| Earlier { path: path("link"), kept_bytes });
-        Names(vec![
+        let file = |at, (contents, data)| (entry(at, contents), Some(data));
+        let twin = self.twin.as_ref().map(|twin| match base.and_then(|base| base.twin.as_deref()) {
+            Some(earlier) => file("twin", twin.file(Some(earlier), "twin")),
+            None => file("twin", twin.file(base, "disk")),
+        });
+        let others = [
             (Record::HardLink { path: path("link"), to: path("disk") }, None),
-            (entry("disk", Contents::File { size_bytes: self.size_bytes, earlier }), Some(data)),
+            file("disk", self.file(base, "link")),
             (entry("", Contents::Directory), None),
-        ])
+        ];
+        Names(twin.into_iter().chain(others).collect())
     }
 }
 
@@ -130,6 +156,11 @@ pub struct Shop {
     pub repository: Repository,
     /// By the ids of their snapshots.
     images: Rc<RefCell<BTreeMap<u128, Image>>>,
+    pub volume: &'static str,
+    /// Further files, which each backup takes over from its parent.
+    pub untouched: Vec<Record>,
+    /// Makes the repairs before a run, where only the run's own requests are of interest.
+    repairer: Option<Repository>,
 }
 
 impl Shop {
@@ -139,7 +170,41 @@ impl Shop {
     }
 
     pub fn of(repository: Repository) -> Self {
-        Self { repository, images: Rc::default() }
+        Self { repository, images: Rc::default(), volume: "vms", untouched: Vec::new(), repairer: None }
+    }
+
+    /// Another bucket with the same objects, and no key yet.
+    pub async fn copy_of_bucket(&self) -> Bucket {
+        let (from, to) = (&self.repository.bucket, Bucket::of(Arc::new(InMemory::new())));
+        for object in from.list("").await.unwrap() {
+            to.put(&object.name, from.get(&object.name).await.unwrap()).await.unwrap();
+        }
+        to
+    }
+
+    /// A new process that expects the same backups in this bucket.
+    pub async fn reopened(&self, bucket: Bucket) -> Verdict<Self> {
+        let repository = Repository::open_in(bucket, "memory", PASSPHRASE).await.map_err(|error| error.to_string())?;
+        Ok(Self { repository, ..self.clone() })
+    }
+
+    /// A process of which this request alone fails. The cell counts its requests.
+    pub fn failing_at(&self, request: usize) -> (Self, Rc<Cell<usize>>) {
+        let made = Rc::new(Cell::new(0));
+        let counted = Rc::clone(&made);
+        let gate = move || {
+            let fails = counted.replace(counted.get() + 1) == request;
+            std::future::ready(if fails { Err(Error::store("go on", "refused")) } else { Ok(()) }).boxed_local()
+        };
+        (self.through(Rc::new(gate)), made)
+    }
+
+    pub async fn prune(&self, backups: &[BackupId]) -> Result<Pruned> {
+        self.repository.prune(backups, Sweep::Always, Strays::Keep, jiff::Timestamp::now()).await
+    }
+
+    pub async fn verify(&self, percent: u8) -> Result<crate::Verdict> {
+        self.repository.verify(Scope::All, Share::of_today(percent), &Progress::default()).await
     }
 
     fn through(&self, gate: Gate) -> Self {
@@ -172,7 +237,7 @@ impl Shop {
             }
             .boxed_local()
         };
-        (self.through(Rc::new(gate)), pause)
+        (Self { repairer: Some(self.repository.clone()), ..self.through(Rc::new(gate)) }, pause)
     }
 
     pub fn expect(&self, image: &Image) {
@@ -186,7 +251,9 @@ impl Shop {
     pub async fn back_up_with(&self, image: &Image, parent: Option<&Summary>, progress: &Progress) -> Result<Summary> {
         self.expect(image);
         let base = parent.map(|parent| self.images.borrow()[&parent.snapshot.id.0].clone());
-        let bad_packs = &self.repository.repair_noted().await?;
+        let repairer = self.repairer.as_ref().unwrap_or(&self.repository);
+        repairer.complete().await?;
+        let bad_packs = &repairer.repair_noted().await?;
         let manifest = match parent {
             Some(parent) => Some(self.repository.manifest(parent.id).await?),
             None => None,
@@ -195,7 +262,8 @@ impl Shop {
         let taken = Timestamp { seconds: image.number.into(), nanoseconds: 0 };
         let run = Run {
             repository: &self.repository,
-            origin: &Origin { site: "site".to_owned(), volume: "vms".to_owned(), path: path("") },
+            origin: &Origin { site: "site".to_owned(), volume: self.volume.to_owned(), path: path("") },
+            author: Author::Schedule,
             header: &Header { snapshot, taken, path: path(""), base: None },
             parent: manifest.as_ref(),
             bad_packs,
@@ -203,18 +271,29 @@ impl Shop {
             pack_bytes: 100 << 10,
             progress,
         };
-        run.carry_out(&mut image.names(base.as_ref())).await
+        let Names(names) = image.names(base.as_ref());
+        let untouched = self.untouched.iter().rev().cloned().map(|mut record| {
+            if let Record::Entry(Entry { path, contents: Contents::File { size_bytes, earlier }, .. }) = &mut record {
+                *earlier = Some(Earlier { path: path.clone(), kept_bytes: *size_bytes });
+            }
+            (record, Some(Image::default().file(None, "").1))
+        });
+        run.carry_out(&mut Names(untouched.chain(names).collect())).await
     }
 
-    /// By its second name, which a restore of one path has to follow.
-    pub async fn check(&self, backup: &Summary) -> Verdict {
-        let ((to, mut from), link, progress) = (mpsc::channel(4), path("link"), Progress::default());
+    /// One file's size and its blocks that are not zeros.
+    pub async fn restore(&self, backup: &Summary, file: &str, from: u64, losses: Option<&Losses>) -> Result<Image> {
+        let ((to, mut records), path, progress) = (mpsc::channel(4), &path(file), &Progress::default());
+        let from = Some(weft_backup::reader::Position { path: path.clone(), offset: from });
+        let (repository, snapshot) = (&self.repository, backup.snapshot.clone());
+        let restore = Restore { repository, backup: backup.id, path, snapshot, from, losses, progress };
         let (mut size, mut blocks) = (0, BTreeMap::new());
         let taking = async {
-            while let Some(record) = from.recv().await {
+            while let Some(record) = records.recv().await {
                 match record {
                     Record::Entry(Entry { contents: Contents::File { size_bytes, .. }, .. }) => size = size_bytes,
                     Record::Data { offset, bytes } => {
+                        assert!(blocks.last_key_value().is_none_or(|(last, _)| last * BLOCK < offset), "out of order");
                         let padded = bytes
                             .chunks(BLOCK as usize)
                             .map(|bytes| [bytes, &vec![0; BLOCK as usize - bytes.len()]].concat());
@@ -226,14 +305,19 @@ impl Shop {
                 }
             }
         };
-        let (sent, ()) =
-            tokio::join!(self.repository.restore(backup.id, &link, backup.snapshot.clone(), &progress, to), taking);
-        sent.map_err(|error| format!("backup {}: {error}", backup.snapshot.name))?;
-        let image = &self.images.borrow()[&backup.snapshot.id.0];
-        require(
-            size == image.size_bytes && blocks == image.blocks,
-            format!("backup {} has other bytes", backup.snapshot.name),
-        )
+        let (sent, ()) = tokio::join!(restore.send(to), taking);
+        sent.map(|()| Image { size_bytes: size, blocks, ..Image::default() })
+    }
+
+    /// The image by its second name, which a restore of one path has to follow.
+    pub async fn check(&self, backup: &Summary) -> Verdict {
+        let (image, name) = (self.images.borrow()[&backup.snapshot.id.0].clone(), &backup.snapshot.name);
+        for (file, image) in [("link", &image)].into_iter().chain(image.twin.as_deref().map(|twin| ("twin", twin))) {
+            let restored =
+                self.restore(backup, file, 0, None).await.map_err(|error| format!("backup {name}: {error}"))?;
+            require(restored.has_bytes_of(image), format!("backup {name} has other bytes in {file}"))?;
+        }
+        Ok(())
     }
 
     /// Every backup that is listed restores. Returns them.

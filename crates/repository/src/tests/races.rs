@@ -3,7 +3,7 @@
 use super::model::{BLOCK, Image, Shop};
 use super::{Verdict, certify, require};
 use crate::mutants::Mutant;
-use crate::{Progress, Summary, Sweep};
+use crate::{Progress, Strays, Summary, Sweep};
 use jiff::{SignedDuration, Timestamp};
 use std::pin::pin;
 use std::sync::atomic::Ordering;
@@ -26,12 +26,16 @@ fn a_run_that_is_killed_after_any_request_resumes_and_sends_no_pack_twice() {
             }
             let markers = shop.repository.bucket.list("commits").await.unwrap().len();
             require(shop.check_all().await?.len() == markers, "a backup without a marker is listed")?;
-            shop.repository.prune(&[], Sweep::Always, Timestamp::now()).await.unwrap();
+            if markers == 2 {
+                continue;
+            }
+            shop.prune(&[]).await.unwrap();
             let made = shop.back_up_with(&image, Some(&parent), &progress).await.map_err(|error| error.to_string())?;
             require(shop.check_all().await? == [parent.id, made.id], format!("killed after {requests}"))?;
             let sent_bytes = progress.transferred_bytes.load(Ordering::Relaxed);
             require(
-                sent_bytes < 70 * BLOCK && shop.pack_bytes().await == before + sent_bytes,
+                sent_bytes < 70 * BLOCK + 3 * crate::parity::GUARD_BYTES as u64
+                    && shop.pack_bytes().await == before + sent_bytes,
                 format!("{sent_bytes} bytes were sent"),
             )?;
         }
@@ -43,11 +47,17 @@ fn a_run_that_is_killed_after_any_request_resumes_and_sends_no_pack_twice() {
 fn the_packs_of_a_run_for_another_snapshot_are_swept_and_not_used() {
     certify(&[Mutant::ResumeOtherSnapshot], async || {
         let (shop, parent, abandoned) = with_a_backup().await;
-        shop.killed_after(7).back_up(&abandoned, Some(&parent)).await.unwrap_err();
-        shop.back_up(&abandoned.next().write(32..96), Some(&parent)).await.unwrap();
+        let before = shop.pack_bytes().await;
+        for requests in 0.. {
+            shop.killed_after(requests).back_up(&abandoned, Some(&parent)).await.unwrap_err();
+            if shop.pack_bytes().await > before {
+                break;
+            }
+        }
+        let made = shop.back_up(&abandoned.next().write(32..96), Some(&parent)).await.unwrap();
         shop.check_all().await?;
-        let pruned = shop.repository.prune(&[], Sweep::Always, Timestamp::now()).await.unwrap();
-        require(pruned.deleted_packs > 0, "nothing was left of the first run")?;
+        shop.prune(&[]).await.unwrap();
+        require(shop.pack_bytes().await == before + made.added_bytes, "packs of the first run are left")?;
         shop.check_all().await.map(drop)
     });
 }
@@ -56,21 +66,32 @@ fn the_packs_of_a_run_for_another_snapshot_are_swept_and_not_used() {
 enum Prune {
     SweepsOnly,
     DeletesParent,
+    /// The run has no parent, and shares the segments of that backup.
+    DeletesLender,
     GivesTheRunUp,
 }
 
 /// The run pauses, the prune begins and pauses, the run ends, the prune ends. Returns which of them did pause.
-async fn race(prune: Prune, run_requests: usize, prune_requests: usize) -> Verdict<(bool, bool)> {
-    let (shop, parent, image) = with_a_backup().await;
+async fn race(
+    (start, parent, image): &(Shop, Summary, Image),
+    prune: Prune,
+    run_requests: usize,
+    prune_requests: usize,
+) -> Verdict<(bool, bool)> {
+    let (parent, image) = (parent.clone(), image.clone());
+    let shop = start.reopened(start.copy_of_bucket().await).await?;
     let ((runner, run_pause), (pruner, prune_pause)) =
         (shop.paused_after(run_requests), shop.paused_after(prune_requests));
     let (deleted, now) = match prune {
         Prune::SweepsOnly => (vec![], Timestamp::now()),
-        Prune::DeletesParent => (vec![parent.id], Timestamp::now()),
+        Prune::DeletesParent | Prune::DeletesLender => (vec![parent.id], Timestamp::now()),
         Prune::GivesTheRunUp => (vec![], Timestamp::now() + SignedDuration::from_hours(24 * 8)),
     };
-    let (mut running, mut pruning) =
-        (pin!(runner.back_up(&image, Some(&parent))), pin!(pruner.repository.prune(&deleted, Sweep::Always, now)));
+    let base = Some(&parent).filter(|_| !matches!(prune, Prune::DeletesLender));
+    let (mut running, mut pruning) = (
+        pin!(runner.back_up(&image, base)),
+        pin!(pruner.repository.prune(&deleted, Sweep::Always, Strays::Delete, now)),
+    );
     let ran = run_pause.until_reached(&mut running).await;
     let pruned = prune_pause.until_reached(&mut pruning).await;
     let paused = (ran.is_none(), pruned.is_none());
@@ -90,9 +111,19 @@ async fn race(prune: Prune, run_requests: usize, prune_requests: usize) -> Verdi
 }
 
 async fn race_at_every_pair_of_requests(prune: Prune) -> Verdict {
+    let start = match prune {
+        Prune::DeletesLender => {
+            let (shop, first) = (Shop::new().await, Image::of(0).write((0..16).map(|segment| segment * 16)));
+            let lender = shop.back_up(&first, None).await.unwrap();
+            // A lender has to be of an earlier millisecond.
+            tokio::time::sleep(std::time::Duration::from_millis(2)).await;
+            (shop, lender, first.next().write([1]))
+        }
+        _ => with_a_backup().await,
+    };
     for run_requests in 0.. {
         for prune_requests in 0.. {
-            match race(prune, run_requests, prune_requests).await? {
+            match race(&start, prune, run_requests, prune_requests).await? {
                 (_, true) => {}
                 (true, false) => break,
                 (false, false) => return Ok(()),
@@ -113,6 +144,11 @@ fn a_run_whose_parent_expires_is_whole_or_fails() {
 }
 
 #[test]
+fn a_run_whose_lender_expires_is_whole_or_fails() {
+    certify(&[Mutant::CommitWithoutLender], async || race_at_every_pair_of_requests(Prune::DeletesLender).await);
+}
+
+#[test]
 fn a_run_that_was_given_up_is_whole_or_fails() {
     certify(&[Mutant::CommitWithoutIntent], async || race_at_every_pair_of_requests(Prune::GivesTheRunUp).await);
 }
@@ -123,12 +159,12 @@ fn a_prune_that_is_killed_or_cannot_read_a_manifest_deletes_nothing_that_is_need
         for requests in 0.. {
             let (shop, parent, image) = with_a_backup().await;
             let made = shop.back_up(&image, Some(&parent)).await.unwrap();
-            if shop.killed_after(requests).repository.prune(&[parent.id], Sweep::Always, Timestamp::now()).await.is_ok()
-            {
+            if shop.killed_after(requests).prune(&[parent.id]).await.is_ok() {
                 let (bucket, name) = (&shop.repository.bucket, made.id.name_in("manifests"));
                 let manifest = bucket.get(&name).await.unwrap();
                 bucket.put(&name, manifest.slice(..100)).await.unwrap();
-                let swept = shop.repository.prune(&[], Sweep::Always, Timestamp::now()).await;
+                bucket.delete(&made.id.name_in("copies")).await.unwrap();
+                let swept = shop.repository.prune(&[], Sweep::Always, Strays::Delete, Timestamp::now()).await;
                 bucket.put(&name, manifest).await.unwrap();
                 return shop.check(&made).await.and(require(swept.is_err(), "the sweep went on"));
             }

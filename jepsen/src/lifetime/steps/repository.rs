@@ -41,6 +41,11 @@ pub fn back_up(turn: &mut Turn<'_>) -> Outcome {
     let made: Vec<Value> = serde_json::from_str(&made).doing("read what was backed up")?;
     let name = made.last().and_then(|last| last["snapshot"].as_str()).unwrap_or_default();
     let snapshot = lock(&turn.life.hosts)[0].mount_point.join(".snapshots").join(name);
+    let id = made.last().and_then(|last| last["id"].as_str()).unwrap_or_default();
+    backup(&["protect", "offsite", id])?;
+    backup(&["passphrase", "offsite", "--passphrase-file", &passphrase])?;
+    backup(&["files", "offsite", "--backup", id])?;
+    backup(&["unprotect", "offsite", id])?;
     backup(&["prune", "offsite", "--keep", "1", "--yes"])?;
     backup(&["verify", "offsite"])?;
     backup(&["restore", "offsite", &image, "--output", &restored])?;

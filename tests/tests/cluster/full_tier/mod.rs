@@ -1,6 +1,8 @@
 //! Clusters that only `cargo xtask test --full` runs. A new test goes here unless it replaces one of an earlier tier.
 
 mod alarms;
+mod backup_accidents;
+mod backups_over_tls;
 mod backups_to_s3;
 mod boxes_come_and_go;
 mod cached_names;

@@ -85,7 +85,7 @@ fn a_directory_is_backed_up_on_a_schedule_and_restored_into_a_new_cluster() {
         });
         assert!(made[0]["added_bytes"].as_u64().unwrap() < 200 << 10, "{made}");
     }
-    assert_eq!(operator.json("list offsite").as_array().unwrap().len(), 2);
+    assert_eq!(operator.json("list offsite").as_array().unwrap().len(), 3, "two of the schedule, and the one by hand");
     let saved = tree(&web);
     trouble_shows_in_health(&typist, &operator, &bucket);
 

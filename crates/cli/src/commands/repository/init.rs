@@ -1,13 +1,14 @@
 //! `weft backup init`: reads a location, keys and a passphrase as people bring them, and creates or opens the repository.
 
 use super::settings::{Directory, Settings};
-use super::{Context, block_on, failure};
+use super::{Context, block_on, failure, inside};
+use crate::sessions::Sessions;
 use serde_json::json;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use weft_command::{Failure, Outcome, While};
 use weft_files::Readers;
-use weft_repository::{Location, Opened, Repository, S3};
+use weft_repository::{Error, Location, Opened, Powers, Repository, S3};
 
 /// A bundle of all public certificate authorities has a quarter of this.
 const MAX_FILE_BYTES: u64 = 1 << 20;
@@ -34,15 +35,58 @@ pub struct Arguments {
     /// PEM file of the certificate authority of the S3 server, if the system does not trust it
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
+    /// The keys can only add objects: this machine never deletes or replaces one, and another machine prunes
+    #[arg(long)]
+    append_only: bool,
+}
+
+#[derive(clap::Args)]
+pub struct PassphraseArguments {
+    /// Name of the repository
+    repository: String,
+    /// File whose first line is the new passphrase, or `-` for standard input
+    #[arg(long, value_name = "FILE|-")]
+    passphrase_file: PathBuf,
+}
+
+fn passphrase_in(file: &Path) -> Outcome<String> {
+    let passphrase = read_text(file)?.lines().next().unwrap_or_default().to_owned();
+    if passphrase.trim().is_empty() {
+        return Err(Failure::input("the first line of --passphrase-file is empty: write the passphrase there"));
+    }
+    Ok(passphrase)
+}
+
+pub fn change_passphrase(context: Context<'_>, directory: Directory<'_>, arguments: &PassphraseArguments) -> Outcome {
+    let (name, passphrase, _lock) =
+        (&arguments.repository, passphrase_in(&arguments.passphrase_file)?, directory.lock()?);
+    let settings = directory.load(name)?;
+    block_on(async { directory.open(&settings).await?.change_passphrase(&passphrase).await.map_err(failure) })?;
+    directory.store(name, &Settings { passphrase, ..settings })?;
+    context.audience.show(&json!({ "repository": name }), |_| {
+        format!("changed the passphrase of {name}\nrepeat `weft backup init` with it on each other machine that uses this repository")
+    })
+}
+
+/// What keys that should only add objects can do besides.
+fn warning_about(powers: Powers) -> Option<&'static str> {
+    match powers {
+        Powers { can_delete: true, .. } => {
+            Some("these keys can delete backups: restrict them with the policy in the manual")
+        }
+        Powers { can_overwrite: true, keeps_versions: Some(false), .. } => {
+            Some("these keys can overwrite backups, and the bucket keeps no versions: enable its versioning")
+        }
+        Powers { can_overwrite: true, keeps_versions: None, .. } => {
+            Some("these keys can overwrite backups: check that the bucket's versioning is enabled")
+        }
+        _ => None,
+    }
 }
 
 pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments) -> Outcome {
     let (name, file) = (&arguments.name, directory.file_of(&arguments.name)?);
-    let passphrase = read_text(&arguments.passphrase_file)?.lines().next().unwrap_or_default().to_owned();
-    if passphrase.trim().is_empty() {
-        return Err(Failure::input("the first line of --passphrase-file is empty: write the passphrase there"));
-    }
-    let location = location_of(arguments)?;
+    let (passphrase, location) = (passphrase_in(&arguments.passphrase_file)?, location_of(arguments)?);
     let _lock = directory.lock()?;
     let earlier = directory.find(name)?;
     if let Some(earlier) = earlier.as_ref().filter(|earlier| earlier.location.to_string() != location.to_string()) {
@@ -55,17 +99,39 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments
     if let (Location::Directory(path), None) = (&location, &earlier) {
         weft_files::make_directory(path, Readers::OwnerOnly).doing(format!("create {}", path.display()))?;
     }
-    let opened = block_on(async {
-        match earlier {
-            Some(_) => Repository::open(&location, &passphrase).await.map(|_| Opened::Existing),
-            None => Repository::init(&location, &passphrase).await.map(|(_, opened)| opened),
+    let append_only = arguments.append_only;
+    let (identity, opened, powers) = block_on(async {
+        if let Ok(sessions) = Sessions::new(context, "weft backup") {
+            inside::refuse(&sessions, &location).await?;
         }
-        .map_err(failure)
+        let access = directory.access(append_only);
+        let (repository, opened) = match (&earlier, directory.as_of) {
+            (None, None) => Repository::init(&location, &passphrase, access).await,
+            _ => Repository::open(&location, &passphrase, access).await.map(|opened| (opened, Opened::Existing)),
+        }
+        .map_err(|error| match error {
+            Error::NoRepository(place) if earlier.is_some() => Failure::failed(format!(
+                "`{name}` is known, and {place} holds no repository: mount its disk, or give a further disk another name"
+            )),
+            error => failure(error),
+        })?;
+        let is_tried = append_only && directory.as_of.is_none();
+        let powers = if is_tried { Some(repository.powers().await.map_err(failure)?) } else { None };
+        Ok((repository.identity(), opened, powers))
     })?;
+    if earlier.as_ref().and_then(|earlier| earlier.identity.as_ref()).is_some_and(|known| *known != identity) {
+        return Err(Failure::input(format!(
+            "{location} holds another repository than `{name}` was: give it another name"
+        )));
+    }
     let (place, schedules) = (location.to_string(), earlier.map(|earlier| earlier.schedules).unwrap_or_default());
-    directory.store(name, &Settings { location, passphrase, schedules })?;
+    directory
+        .store(name, &Settings { location, passphrase, identity: Some(identity.clone()), append_only, schedules })?;
+    powers.and_then(warning_about).inspect(|warning| eprintln!("weft: warning: {warning}"));
     let created = opened == Opened::Created;
-    context.audience.show(&json!({ "repository": name, "location": place, "created": created }), |_| {
+    let done =
+        json!({ "repository": name, "location": place, "created": created, "identity": identity, "keys": powers });
+    context.audience.show(&done, |_| {
         if created {
             format!("created repository {name} in {place}\nkeep the passphrase somewhere else too: no backup can be restored without it")
         } else {

@@ -1,18 +1,16 @@
-//! `weft backup list`, `verify` and `prune`: the commands that need only the repository.
+//! `weft backup list`, `files` and `verify`: the commands that only look at a repository.
 
 use super::settings::Directory;
-use super::{Context, Row, block_on, failure, find, with_bar};
-use crate::commands::Consent;
+use super::{Context, Row, block_on, choose, failure, find, summary_of, with_bar};
 use crate::output::Listing;
 use crate::place::Place;
 use crate::sessions::fail_with;
 use clap::Args;
-use jiff::Timestamp;
-use serde_json::json;
+use serde::Serialize;
 use std::ffi::OsString;
-use weft_backup::Retention;
+use weft_backup::record::{Contents, Entry};
 use weft_command::{Failure, Outcome, units};
-use weft_repository::{BackupId, Damage, Progress, Summary, Sweep, expired};
+use weft_repository::{Author, BackupId, Browser, Damage, Progress, Scope, Share, Summary, Verdict};
 
 /// A lost bucket has thousands.
 const DAMAGE_SHOWN: usize = 20;
@@ -21,9 +19,21 @@ const DAMAGE_SHOWN: usize = 20;
 pub struct ListArguments {
     /// Name of the repository
     repository: String,
-    /// Only the backups of this volume, or of what is at or below this path
+    /// Only the backups that hold this volume or path, or a part of it
     #[arg(value_name = "VOLUME[/PATH]")]
     place: Option<OsString>,
+}
+
+#[derive(Args)]
+pub struct FilesArguments {
+    /// Name of the repository
+    repository: String,
+    /// Only what is at or below this path
+    #[arg(value_name = "VOLUME[/PATH]", required_unless_present = "backup")]
+    place: Option<OsString>,
+    /// Id of the backup [default: the newest that holds the path]
+    #[arg(long, value_name = "ID")]
+    backup: Option<String>,
 }
 
 #[derive(Args)]
@@ -38,124 +48,161 @@ pub struct VerifyArguments {
     read: u8,
 }
 
-#[derive(Args)]
-pub struct PruneArguments {
-    #[command(flatten)]
-    of: ListArguments,
-    /// Which backups of each path to keep, as for `weft schedule set` [default: all]
-    #[arg(long, value_name = "24h,7d,4w")]
-    keep: Option<Retention>,
-    /// Delete the backup with this id; the others stay complete
-    #[arg(long, value_name = "ID")]
-    delete: Vec<String>,
-    #[command(flatten)]
-    consent: Consent,
-}
-
 fn parse_percent(text: &str) -> Result<u8, String> {
     let percent = text.trim().trim_end_matches('%').trim_end().parse().ok().filter(|percent| *percent <= 100);
     percent.ok_or_else(|| "write a whole number from 0% to 100%".to_owned())
 }
 
-impl ListArguments {
-    fn among(&self, mut backups: Vec<Summary>) -> Outcome<Vec<Summary>> {
-        if let Some(place) = self.place.as_deref().map(Place::parse).transpose()? {
-            backups.retain(|backup| backup.origin.volume == place.volume && backup.origin.path.is_within(&place.path));
-        }
-        Ok(backups)
-    }
-}
-
-fn table(rows: &[Row]) -> String {
-    let mut table = Listing::new(&["id", "of", "taken (UTC)", ">size", ">stored", ">added"], "no backups");
+pub fn table(rows: &[Row]) -> String {
+    let mut table = Listing::new(&["id", "of", "taken (UTC)", ">size", ">stored", ">added", "notes"], "no backups");
     for row in rows {
         let sizes = [row.size_bytes, row.stored_bytes, row.added_bytes].map(units::bytes);
-        table.row([row.id.clone(), row.of.clone(), units::utc(row.taken_seconds)].into_iter().chain(sizes));
+        let notes = [
+            (row.made_by == Some(Author::Hand), "by hand"),
+            (row.protected, "protected"),
+            (row.lacks_bytes > 0, "incomplete"),
+        ];
+        let notes: Vec<_> = notes.into_iter().filter(|(holds, _)| *holds).map(|(_, note)| note).collect();
+        table.row(
+            [row.id.clone(), row.of.clone(), units::utc(row.taken_seconds)]
+                .into_iter()
+                .chain(sizes)
+                .chain([notes.join(", ")]),
+        );
     }
     table.finish()
 }
 
 pub fn list(context: Context<'_>, directory: Directory<'_>, arguments: &ListArguments) -> Outcome {
     let (name, settings) = (&arguments.repository, directory.load(&arguments.repository)?);
-    let listing = block_on(async { settings.open().await?.list().await.map_err(failure) })?;
-    let rows: Vec<Row> = arguments.among(listing.backups)?.iter().map(Row::of).collect();
+    let place = arguments.place.as_deref().map(Place::parse).transpose()?;
+    let listing = block_on(async { directory.open(&settings).await?.list().await.map_err(failure) })?;
+    let is_wanted = |Summary { origin, .. }: &&Summary| {
+        place.as_ref().is_none_or(|Place { volume, path }| {
+            origin.volume == *volume && (origin.path.is_within(path) || path.is_within(&origin.path))
+        })
+    };
+    let rows: Vec<Row> = listing.backups.iter().filter(is_wanted).map(Row::of).collect();
     context.audience.show(&rows, |rows| table(rows))?;
     let unreadable = |id: &BackupId| {
-        format!("backup {0} cannot be read: type `weft backup prune {name} --delete {0} --yes`", id.short())
+        format!(
+            "backup {0} cannot be read: finish copying the repository, or type `weft backup prune {name} --delete {0} --yes`",
+            id.short()
+        )
     };
-    fail_with(&listing.unreadable.iter().map(unreadable).collect::<Vec<_>>())
+    let unconfirmed = |backup: &Summary| {
+        format!(
+            "backup {0} of {1} has lost its commit marker, which the next `weft backup run` writes again if all its data are there: \
+             see `weft backup verify {name} --backup {0}`",
+            backup.id.short(),
+            Row::of(backup).of
+        )
+    };
+    let unconfirmed = listing.unconfirmed.iter().filter(is_wanted).map(unconfirmed);
+    fail_with(&listing.unreadable.iter().map(unreadable).chain(unconfirmed).collect::<Vec<_>>())
+}
+
+#[derive(Serialize)]
+struct FileRow {
+    path: String,
+    kind: &'static str,
+    size_bytes: Option<u64>,
+    modified_seconds: i64,
+    backup: String,
+}
+
+pub fn files(context: Context<'_>, directory: Directory<'_>, arguments: &FilesArguments) -> Outcome {
+    let (name, settings) = (&arguments.repository, directory.load(&arguments.repository)?);
+    let place = arguments.place.as_deref().map(Place::parse).transpose()?;
+    let (backup, tree) = block_on(async {
+        let repository = directory.open(&settings).await?;
+        let backup = match (&arguments.backup, &place) {
+            (None, Some(place)) => choose(&repository, name, place, None).await?,
+            (id, _) => {
+                let id = find(&repository, name, id.as_deref().unwrap_or_default()).await?;
+                summary_of(&repository.list().await.map_err(failure)?, id)?.clone()
+            }
+        };
+        let tree = Browser::new(repository).tree(backup.id).await.map_err(failure)?;
+        Ok((backup, tree))
+    })?;
+    let origin = &backup.origin;
+    let wanted = tree.all().filter(|(path, _)| {
+        path.is_within(&origin.path)
+            && place.as_ref().is_none_or(|place| place.volume == origin.volume && path.is_within(&place.path))
+    });
+    let row = |(path, Entry { contents, properties, .. }): (_, &Entry)| {
+        let (kind, size_bytes) = match contents {
+            Contents::File { size_bytes, .. } => ("file", Some(*size_bytes)),
+            Contents::Directory => ("directory", None),
+            Contents::Symlink { .. } => ("link", None),
+            Contents::Special { .. } => ("special", None),
+        };
+        let path = Place::new(&origin.volume, path).to_string();
+        FileRow { path, kind, size_bytes, modified_seconds: properties.modified.seconds, backup: backup.id.short() }
+    };
+    let rows: Vec<FileRow> = wanted.map(row).collect();
+    if let Some(place) = place.as_ref().filter(|_| rows.is_empty()) {
+        let id = backup.id.short();
+        return Err(Failure::input(format!(
+            "backup {id} has no {place}: see `weft backup files {name} --backup {id}`"
+        )));
+    }
+    context.audience.show(&rows, |rows| {
+        let mut table = Listing::new(&["path", "kind", ">size", "modified (UTC)"], "no files");
+        for row in rows {
+            let size = row.size_bytes.map(units::bytes).unwrap_or_default();
+            table.row([row.path.clone(), row.kind.to_owned(), size, units::utc(row.modified_seconds)]);
+        }
+        format!("backup {} of {} UTC\n{}", backup.id.short(), units::utc(backup.taken.seconds), table.finish())
+    })
+}
+
+fn describe(verdict: &Verdict) -> String {
+    let (read, damaged) = (units::bytes(verdict.read_bytes), verdict.damage.len());
+    let head = format!(
+        "backups: {}; packs: {}, of which {} were read ({read}); damaged objects: {damaged}",
+        verdict.backups, verdict.packs, verdict.packs_read
+    );
+    let line = |damage: &Damage| {
+        let state = match (damage.missing, damage.repairable) {
+            (true, true) => "is missing, and can be repaired",
+            (true, false) => "is missing",
+            (false, true) => "is damaged, and can be repaired",
+            (false, false) => "is damaged beyond repair",
+        };
+        let needed = if damage.backups.is_empty() { "all backups".to_owned() } else { damage.backups.join(", ") };
+        format!("\n{} {state}; needed by {needed}", damage.object)
+    };
+    let incomplete =
+        verdict.incomplete.iter().map(|id| format!("\nbackup {id} lacks data that the volume could not read"));
+    std::iter::once(head)
+        .chain(verdict.damage.iter().take(DAMAGE_SHOWN).map(line))
+        .chain(incomplete.take(DAMAGE_SHOWN))
+        .collect()
 }
 
 pub fn verify(context: Context<'_>, directory: Directory<'_>, arguments: &VerifyArguments) -> Outcome {
     let (name, settings) = (&arguments.repository, directory.load(&arguments.repository)?);
     let verdict = block_on(async {
-        let (repository, progress) = (settings.open().await?, Progress::default());
-        let only = match &arguments.backup {
-            Some(id) => Some(find(&repository, name, id).await?),
-            None => None,
+        let (repository, progress) = (directory.open(&settings).await?, Progress::default());
+        let scope = match &arguments.backup {
+            Some(id) => Scope::Backup(find(&repository, name, id).await?),
+            None => Scope::All,
         };
-        with_bar(&progress, name, repository.verify(only, arguments.read, &progress)).await.map_err(failure)
+        with_bar(&progress, name, repository.verify(scope, Share::of_today(arguments.read), &progress))
+            .await
+            .map_err(failure)
     })?;
-    context.audience.show(&verdict, |verdict| {
-        let (read, damaged) = (units::bytes(verdict.read_bytes), verdict.damage.len());
-        let head = format!(
-            "backups: {}; packs: {}, of which {} were read ({read}); damaged objects: {damaged}",
-            verdict.backups, verdict.packs, verdict.packs_read
-        );
-        let line = |damage: &Damage| {
-            let state = if damage.missing {
-                "is missing"
-            } else if damage.repairable {
-                "is damaged, and can be repaired"
-            } else {
-                "is damaged beyond repair"
-            };
-            let needed = if damage.backups.is_empty() { "all backups".to_owned() } else { damage.backups.join(", ") };
-            format!("\n{} {state}; needed by {needed}", damage.object)
-        };
-        std::iter::once(head).chain(verdict.damage.iter().take(DAMAGE_SHOWN).map(line)).collect()
-    })?;
-    match &verdict.damage[..] {
-        [] => Ok(()),
-        all if all.iter().all(|damage| damage.repairable) => {
-            Err(Failure::failed("all backups can still be restored, and the next `weft backup run` repairs the damage"))
-        }
-        _ => Err(Failure::failed(format!(
+    context.audience.show(&verdict, describe)?;
+    if !verdict.incomplete.is_empty() || verdict.damage.iter().any(|damage| !damage.repairable) {
+        return Err(Failure::failed(format!(
             "some backups are incomplete: type `weft backup run` for one that is whole, and then `weft backup prune {name} --delete ID --yes` for each of them"
-        ))),
+        )));
     }
-}
-
-pub fn prune(context: Context<'_>, directory: Directory<'_>, arguments: &PruneArguments) -> Outcome {
-    let (name, settings) = (&arguments.of.repository, directory.load(&arguments.of.repository)?);
-    block_on(async {
-        let (repository, now) = (settings.open().await?, Timestamp::now());
-        let backups = arguments.of.among(repository.list().await.map_err(failure)?.backups)?;
-        let mut ids: Vec<BackupId> =
-            arguments.keep.iter().flat_map(|keep| expired(&backups, keep, now)).map(|backup| backup.id).collect();
-        for id in &arguments.delete {
-            ids.push(find(&repository, name, id).await?);
-        }
-        ids.sort_unstable();
-        ids.dedup();
-        let deleted: Vec<String> = ids.iter().map(|id| id.short()).collect();
-        if arguments.consent.dry_run {
-            let rows: Vec<Row> = backups.iter().filter(|backup| ids.contains(&backup.id)).map(Row::of).collect();
-            return context
-                .audience
-                .show(&json!({ "would_delete": deleted }), |_| format!("would delete:\n{}", table(&rows)));
-        }
-        if !ids.is_empty() && !arguments.consent.yes {
-            return Err(Failure::input(format!(
-                "this deletes {} of the backups in {name}: repeat the command with --yes to do it, or --dry-run to preview it",
-                ids.len()
-            )));
-        }
-        let pruned = repository.prune(&ids, Sweep::Always, now).await.map_err(failure)?;
-        let done =
-            json!({ "deleted": deleted, "deleted_packs": pruned.deleted_packs, "freed_bytes": pruned.freed_bytes });
-        context
-            .audience
-            .show(&done, |_| format!("deleted backups: {}; freed {}", ids.len(), units::bytes(pruned.freed_bytes)))
-    })
+    if verdict.damage.is_empty() {
+        return Ok(());
+    }
+    let repairer = if settings.append_only { "`weft backup prune`" } else { "`weft backup run`" };
+    Err(Failure::failed(format!("all backups can still be restored, and the next {repairer} repairs the damage")))
 }

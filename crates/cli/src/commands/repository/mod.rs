@@ -1,28 +1,41 @@
 //! `weft backup`: its arguments, and what its commands share.
 
 mod init;
+mod inside;
 mod inspect;
+mod mount;
+mod prune;
 mod restore;
 mod run;
 mod settings;
+mod status;
 
 use super::Context;
+use crate::commands::schedule::parse_interval;
 use crate::place::Place;
 use crate::sessions::until_interrupted;
 use clap::{Args, Subcommand};
+use jiff::Timestamp;
 use serde::Serialize;
 use settings::Directory;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use weft_backup::Interval;
 use weft_command::{Failure, Outcome, units};
-use weft_repository::{BackupId, Progress, Repository, Summary};
+use weft_repository::{Author, BackupId, Progress, Repository, Summary};
 
 #[derive(Args)]
 pub struct BackupArguments {
     /// Directory with the keys, passphrases and schedules of this machine's repositories
     #[arg(long, global = true, env = "WEFT_REPOSITORIES", value_name = "DIR", default_value = "/etc/weft-backup")]
     repositories: PathBuf,
+    /// Read a versioned bucket as it was at this time, in UTC unless it has an offset, for example "2026-03-01 18:00"
+    #[arg(long, global = true, value_name = "TIME", value_parser = parse_time)]
+    as_of: Option<Timestamp>,
+    /// How long a request is repeated while the S3 server is away
+    #[arg(long, global = true, value_name = "DURATION", default_value = "20m", value_parser = parse_interval)]
+    retry_for: Interval,
     #[command(subcommand)]
     command: BackupCommand,
 }
@@ -44,28 +57,64 @@ enum BackupCommand {
     },
     /// List the backups in a repository; needs no cluster
     List(inspect::ListArguments),
+    /// List the files in a backup; needs no cluster
+    Files(inspect::FilesArguments),
+    /// Show the backups of a repository as read-only files, until it is unmounted; needs no cluster
+    Mount(mount::Arguments),
     /// Restore a backup, or one image of it, into a volume or a local file
     Restore(restore::Arguments),
     /// Check that all data of the backups exist and decrypt; needs no cluster
     Verify(inspect::VerifyArguments),
     /// Delete old backups, and the data that no backup needs; needs no cluster
-    Prune(inspect::PruneArguments),
+    Prune(prune::Arguments),
+    /// Keep a backup from being deleted by any prune or schedule; needs no cluster
+    Protect(prune::ProtectArguments),
+    /// End the protection of a backup; needs no cluster
+    Unprotect(prune::ProtectArguments),
+    /// Change the passphrase of a repository; needs no cluster
+    Passphrase(init::PassphraseArguments),
+}
+
+fn parse_time(text: &str) -> Result<Timestamp, String> {
+    let text = text.trim().trim_end_matches("UTC").trim_end();
+    let in_utc = || jiff::tz::Offset::UTC.to_timestamp(text.parse()?);
+    text.parse()
+        .or_else(|_| in_utc())
+        .map_err(|_| "write it as \"2026-03-01 18:00\" or 2026-03-01T19:00+01:00".to_owned())
 }
 
 /// # Errors
 /// As the commands say.
 pub fn run(context: Context<'_>, arguments: &BackupArguments) -> Outcome {
-    let directory = Directory(&arguments.repositories);
+    let patience = Duration::from_secs(arguments.retry_for.seconds());
+    let directory = Directory { path: &arguments.repositories, as_of: arguments.as_of, patience };
+    let reads_only = matches!(
+        arguments.command,
+        BackupCommand::Init(_)
+            | BackupCommand::List(_)
+            | BackupCommand::Files(_)
+            | BackupCommand::Mount(_)
+            | BackupCommand::Restore(_)
+            | BackupCommand::Verify(_)
+    );
+    if arguments.as_of.is_some() && !reads_only {
+        return Err(failure(weft_repository::Error::InThePast));
+    }
     match &arguments.command {
         BackupCommand::Init(arguments) => init::run(context, directory, arguments),
         BackupCommand::Run(arguments) => run::run(context, directory, arguments),
         BackupCommand::Schedule(arguments) => run::schedule(context, directory, arguments),
         BackupCommand::Remove(arguments) => run::remove(context, directory, arguments),
-        BackupCommand::Status { volume } => run::status(context, volume.as_deref()),
+        BackupCommand::Status { volume } => status::run(context, volume.as_deref()),
         BackupCommand::List(arguments) => inspect::list(context, directory, arguments),
         BackupCommand::Restore(arguments) => restore::run(context, directory, arguments),
         BackupCommand::Verify(arguments) => inspect::verify(context, directory, arguments),
-        BackupCommand::Prune(arguments) => inspect::prune(context, directory, arguments),
+        BackupCommand::Prune(arguments) => prune::run(context, directory, arguments),
+        BackupCommand::Files(arguments) => inspect::files(context, directory, arguments),
+        BackupCommand::Mount(arguments) => mount::run(context, directory, arguments),
+        BackupCommand::Protect(arguments) => prune::protect(context, directory, arguments, true),
+        BackupCommand::Unprotect(arguments) => prune::protect(context, directory, arguments, false),
+        BackupCommand::Passphrase(arguments) => init::change_passphrase(context, directory, arguments),
     }
 }
 
@@ -82,6 +131,26 @@ async fn find(repository: &Repository, name: &str, id: &str) -> Outcome<BackupId
     found.ok_or_else(|| {
         Failure::input(format!("there is no backup `{}`: see `weft backup list {name}`", id.escape_default()))
     })
+}
+
+/// The backup with this id, or else the newest that holds the place.
+async fn choose(repository: &Repository, name: &str, place: &Place, id: Option<&str>) -> Outcome<Summary> {
+    let listing = repository.list().await.map_err(failure)?;
+    let found = match id {
+        Some(id) => Some(summary_of(&listing, find(repository, name, id).await?)?),
+        None => weft_repository::choose(&listing, &place.volume, &place.path, Timestamp::now()).map_err(failure)?,
+    };
+    let holds = |backup: &&Summary| backup.origin.volume == place.volume && place.path.is_within(&backup.origin.path);
+    found.filter(holds).cloned().ok_or_else(|| {
+        Failure::input(format!(
+            "no such backup holds all of {place}: name a path that `weft backup list {name}` shows, or one below it"
+        ))
+    })
+}
+
+fn summary_of(listing: &weft_repository::Listing, id: BackupId) -> Outcome<&Summary> {
+    let found = listing.backups.iter().chain(&listing.unconfirmed).find(|backup| backup.id == id);
+    found.ok_or_else(|| Failure::failed(format!("the index of backup {} is lost: name another backup", id.short())))
 }
 
 /// Shows a bar on a terminal while the work runs.
@@ -112,6 +181,10 @@ struct Row {
     size_bytes: u64,
     stored_bytes: u64,
     added_bytes: u64,
+    made_by: Option<Author>,
+    protected: bool,
+    /// That the volume could not read.
+    lacks_bytes: u64,
 }
 
 impl Row {
@@ -126,6 +199,9 @@ impl Row {
             size_bytes: backup.size_bytes,
             stored_bytes: backup.stored_bytes,
             added_bytes: backup.added_bytes,
+            made_by: backup.facts.author,
+            protected: backup.is_protected,
+            lacks_bytes: backup.facts.unreadable.iter().map(|(_, bytes)| bytes).sum(),
         }
     }
 }

@@ -1,22 +1,29 @@
 //! `weft backup restore`: a backup becomes a snapshot of a volume, or one image of it a local file. Nothing that exists is replaced.
 
 use super::settings::Directory;
-use super::{Context, Row, block_on, failure, find, with_bar};
+use super::{Context, Row, block_on, choose, failure, with_bar};
 use crate::place::Place;
 use crate::sessions::{Sessions, until_interrupted};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
+use weft_backup::reader::Position;
 use weft_backup::record::{Contents, Entry, Named};
 use weft_backup::snapshots::{self, Replaced};
-use weft_backup::{Error, QUEUED_RECORDS, Record, Staging, TreePath};
+use weft_backup::{Arrival, Error, QUEUED_RECORDS, Record, TreePath};
 use weft_command::{Failure, Outcome, While, units};
-use weft_image::{Target, TargetFormat};
-use weft_repository::{Progress, Repository, Summary};
+use weft_image::Target;
+use weft_repository::{Browser, Losses, Progress, Repository, Summary};
 use weft_volume::Volume;
+
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(3);
+/// `--json` has all.
+const LOSSES_SHOWN: usize = 50;
 
 #[derive(clap::Args)]
 pub struct Arguments {
@@ -37,65 +44,110 @@ pub struct Arguments {
     /// Write one image to this new local file instead; needs no cluster
     #[arg(long, value_name = "FILE", conflicts_with_all = ["to_volume", "name"])]
     output: Option<PathBuf>,
+    /// Go on past data that the backup has lost, leave zeros there, name the ranges, and exit with 1
+    #[arg(long)]
+    skip_lost: bool,
+    /// Restore nothing, and delete what this restore has left in the volume when it was interrupted
+    #[arg(long, conflicts_with_all = ["output", "skip_lost"])]
+    abandon: bool,
 }
 
 struct Restore<'a> {
     repository: Repository,
     backup: Summary,
     place: &'a Place,
+    losses: Losses,
+    skips_lost: bool,
 }
 
 pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments) -> Outcome {
     let (place, settings) = (Place::parse(&arguments.place)?, directory.load(&arguments.repository)?);
     arguments.name.as_deref().map(snapshots::check_name).transpose()?;
     let choose = async {
-        let repository = settings.open().await?;
-        let backup = choose(&repository, &place, arguments).await?;
-        Ok::<_, Failure>(Restore { repository, backup, place: &place })
+        let repository = directory.open(&settings).await?;
+        let backup = choose(&repository, &arguments.repository, &place, arguments.backup.as_deref()).await?;
+        Ok::<_, Failure>(Restore {
+            repository,
+            backup,
+            place: &place,
+            losses: Losses::default(),
+            skips_lost: arguments.skip_lost,
+        })
     };
     match &arguments.output {
         Some(path) => block_on(async { choose.await?.to_file(context, path).await }),
         None => {
             let name = arguments.to_volume.as_ref().unwrap_or(&place.volume);
             Sessions::new(context, "weft backup")?.in_volume(name, async |volume| {
-                choose.await?.to_volume(context, (name, volume), arguments.name.as_deref()).await
+                let restore = until_interrupted(choose).await?;
+                if !arguments.abandon {
+                    return restore.to_volume(context, (name, volume), arguments.name.as_deref()).await;
+                }
+                Arrival::claim(volume, &restore.contents()).await?.remove().await;
+                let done = json!({ "backup": Row::of(&restore.backup) });
+                context.audience.show(&done, |_| format!("nothing is left of a restore of {}", restore.source()))
             })
         }
     }
 }
 
-async fn choose(repository: &Repository, place: &Place, arguments: &Arguments) -> Outcome<Summary> {
-    let name = &arguments.repository;
-    let id = match &arguments.backup {
-        Some(id) => Some(find(repository, name, id).await?),
-        None => None,
-    };
-    let listing = repository.list().await.map_err(failure)?;
-    if let (None, Some(unreadable)) = (id, listing.unreadable.last()) {
-        eprintln!("weft: warning: backup {} cannot be read, and may be a newer one", unreadable.short());
-    }
-    let holds = |backup: &Summary| backup.origin.volume == place.volume && place.path.is_within(&backup.origin.path);
-    let found = listing.backups.into_iter().rfind(|backup| holds(backup) && id.is_none_or(|id| id == backup.id));
-    found.ok_or_else(|| {
-        Failure::input(format!(
-            "no such backup holds all of {place}: name a path that `weft backup list {name}` shows, or one below it"
-        ))
-    })
-}
-
 impl Restore<'_> {
+    /// The same for all attempts that restore the same bytes.
+    fn contents(&self) -> Vec<u8> {
+        let backup =
+            format!("{} {} {}/", self.repository.identity(), self.backup.id.short(), self.backup.snapshot.id.0);
+        [backup.as_bytes(), self.place.path.as_ref().as_os_str().as_encoded_bytes()].concat()
+    }
+
     /// Passes the records to `take`, and reports the first of the two that fails.
     async fn feed<T>(
         &self,
         snapshot: Named,
+        from: Option<Position>,
         take: impl AsyncFnOnce(mpsc::Receiver<Record>) -> Outcome<T>,
     ) -> Outcome<T> {
-        let ((to, from), progress) = (mpsc::channel(QUEUED_RECORDS), Progress::default());
-        let sending = self.repository.restore(self.backup.id, &self.place.path, snapshot, &progress, to);
-        match with_bar(&progress, &self.place.to_string(), async { tokio::join!(sending, take(from)) }).await {
+        let ((to, records), progress) = (mpsc::channel(QUEUED_RECORDS), &Progress::default());
+        if let Some(Position { path, offset }) = &from {
+            eprintln!("resuming at {} of {}", units::bytes(*offset), Place::new(&self.place.volume, path));
+        }
+        let restore = weft_repository::Restore {
+            repository: &self.repository,
+            backup: self.backup.id,
+            path: &self.place.path,
+            snapshot,
+            from,
+            losses: self.skips_lost.then_some(&self.losses),
+            progress,
+        };
+        match with_bar(progress, &self.place.to_string(), async { tokio::join!(restore.send(to), take(records)) }).await
+        {
             (Ok(()) | Err(weft_repository::Error::Volume(Error::BrokenOff)), taken) => taken,
             (Err(cause), _) => Err(failure(cause)),
         }
+    }
+
+    /// Adds the ranges that are lost, and fails if there are any.
+    fn report(&self, context: Context<'_>, mut done: Value, text: &str) -> Outcome {
+        let ranges = self.losses.ranges.borrow();
+        let lost = || {
+            ranges.iter().map(|(path, range)| {
+                (Place::new(&self.place.volume, path).to_string(), range.start, range.end - range.start)
+            })
+        };
+        done["lost"] =
+            lost().map(|(path, offset, bytes)| json!({ "path": path, "offset": offset, "bytes": bytes })).collect();
+        let lines = lost()
+            .take(LOSSES_SHOWN)
+            .map(|(path, offset, bytes)| format!("\nlost: {bytes} bytes at offset {offset} of {path}"));
+        let text = text.to_owned() + &lines.collect::<String>();
+        context.audience.show(&done, |_| text.clone())?;
+        if ranges.is_empty() {
+            return Ok(());
+        }
+        let (bytes, count) = (units::bytes(lost().map(|(_, _, bytes)| bytes).sum()), ranges.len());
+        Err(Failure::failed(format!(
+            "{bytes} in {count} ranges are lost, and read as zeros: check the guests' file systems; --json lists all ranges"
+        )))
     }
 
     fn source(&self) -> String {
@@ -108,28 +160,48 @@ impl Restore<'_> {
     }
 
     async fn to_file(&self, context: Context<'_>, path: &Path) -> Outcome {
-        let write = async |mut from: mpsc::Receiver<Record>| {
-            let mut target = None;
+        let tree = Browser::new(self.repository.clone()).tree(self.backup.id).await.map_err(failure)?;
+        let size_bytes = match tree.number_of(&self.place.path).and_then(|number| tree.entry(number)) {
+            Some(Entry { contents: Contents::File { size_bytes, .. }, .. }) => *size_bytes,
+            Some(_) => {
+                return Err(Failure::input(format!(
+                    "{} is no regular file: name one image for --output; `weft backup files` lists them",
+                    self.place
+                )));
+            }
+            None => return Err(failure(weft_repository::Error::NotInBackup(self.place.path.clone()))),
+        };
+        drop(tree);
+        let (mut target, done_bytes) = Target::resume(path, size_bytes, &self.contents())?;
+        let write = async |mut records: mpsc::Receiver<Record>| {
+            let (mut saved, mut unsaved_end) = (Instant::now(), None);
             loop {
-                match (from.recv().await.ok_or(Error::BrokenOff)?, &mut target) {
-                    (Record::Entry(Entry { path: at, contents, .. }), _) if at == self.place.path => {
-                        let Contents::File { size_bytes, .. } = contents else {
-                            return Err(Failure::input(format!(
-                                "{} is no regular file: name one image for --output",
-                                self.place
-                            )));
-                        };
-                        target = Some(Target::create(path, TargetFormat::Raw, size_bytes)?);
+                // The next attempt has to find what is lost again.
+                let is_due = saved.elapsed() >= CHECKPOINT_INTERVAL && !self.losses.any.load(Ordering::SeqCst);
+                if let Some(end) = unsaved_end.take_if(|_| is_due) {
+                    target.checkpoint(end)?;
+                    saved = Instant::now();
+                }
+                let Ok(record) = tokio::time::timeout(CHECKPOINT_INTERVAL, records.recv()).await else { continue };
+                match record.ok_or(Error::BrokenOff)? {
+                    Record::Data { offset, bytes } => {
+                        target.write(offset, &bytes)?;
+                        unsaved_end = Some(offset + bytes.len() as u64);
                     }
-                    (Record::Data { offset, bytes }, Some(target)) => target.write(offset, &bytes)?,
-                    (Record::End, _) => return target.ok_or(Error::BrokenOff)?.finish(Permissions::from_mode(0o600)),
+                    Record::End => return Ok(()),
                     _ => {}
                 }
             }
         };
-        self.feed(self.backup.snapshot.clone(), write).await?;
+        let from = (done_bytes > 0).then(|| Position { path: self.place.path.clone(), offset: done_bytes });
+        let written = self.feed(self.backup.snapshot.clone(), from, write).await;
+        if let (Err(_), Some(draft)) = (&written, target.kept_draft()) {
+            eprintln!("{} stays, so that this restore resumes when it is typed again", draft.display());
+        }
+        written?;
+        target.finish(Permissions::from_mode(0o600))?;
         let done = json!({ "backup": Row::of(&self.backup), "output": path.to_string_lossy() });
-        context.audience.show(&done, |_| format!("restored {} to {}", self.source(), path.display()))
+        self.report(context, done, &format!("restored {} to {}", self.source(), path.display()))
     }
 
     async fn to_volume(
@@ -139,9 +211,10 @@ impl Restore<'_> {
         name: Option<&str>,
     ) -> Outcome {
         let (path, here) = (&self.place.path, snapshots::list(volume).await?);
-        // With its own id, the whole backup can be the base of the next one. A part has other contents, and must not have that id.
-        let keeps_id =
-            *path == self.backup.origin.path && !here.iter().any(|other| other.id == self.backup.snapshot.id);
+        // With its own id, the whole backup can be the base of the next one. A part, or one with gaps, must not have that id.
+        let keeps_id = *path == self.backup.origin.path
+            && !self.skips_lost
+            && !here.iter().any(|other| other.id == self.backup.snapshot.id);
         let id = if keeps_id { self.backup.snapshot.id } else { snapshots::random_id()? };
         let numbered = (1..).map(|number| {
             format!(
@@ -155,10 +228,18 @@ impl Restore<'_> {
         };
         let name = name.map_or_else(free, str::to_owned);
 
-        let staging = Staging::new(volume).await?;
-        let receive = async |from| Ok(weft_backup::receive(&staging, from).await?);
-        let received = until_interrupted(self.feed(Named { name: name.clone(), id }, receive)).await;
-        staging.remove().await;
+        let arrival = Arrival::claim(volume, &self.contents()).await?;
+        let receive = async |records| Ok(arrival.receive(records, self.losses.any.clone()).await?);
+        let received =
+            until_interrupted(self.feed(Named { name: name.clone(), id }, arrival.done().cloned(), receive)).await;
+        if received.is_ok() {
+            arrival.remove().await;
+        } else if arrival.leave().await {
+            let id = self.backup.id.short();
+            eprintln!(
+                "what has arrived stays in the volume: repeat the command with --backup {id} to resume, and add --abandon to delete it"
+            );
+        }
         received?;
 
         let (live, target) = (is_vacant(volume, path).await?, Place::new(volume_name, path));
@@ -171,14 +252,14 @@ impl Restore<'_> {
             snapshots::roll_back(volume, &snapshots::find(volume, &name).await?, path, Replaced::Discard).await?;
         }
         let done = json!({ "backup": Row::of(&self.backup), "of": target.to_string(), "snapshot": name, "live": live });
-        context.audience.show(&done, |_| {
-            let next = if live {
-                format!("{target} is ready to use")
-            } else {
-                format!("{target} exists and was not changed: to replace it, stop its VMs and type `weft snapshot roll-back {volume_name} {name} --yes`")
-            };
-            format!("restored {} as snapshot {name}\n{next}", self.source())
-        })
+        let next = if live {
+            format!("{target} is ready to use")
+        } else {
+            format!(
+                "{target} exists and was not changed: to replace it, stop its VMs and type `weft snapshot roll-back {volume_name} {name} --yes`"
+            )
+        };
+        self.report(context, done, &format!("restored {} as snapshot {name}\n{next}", self.source()))
     }
 }
 

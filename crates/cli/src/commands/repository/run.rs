@@ -1,25 +1,24 @@
-//! `weft backup run`, `schedule`, `remove` and `status`: making backups, by hand and by the clock.
+//! `weft backup run`, `schedule` and `remove`: making backups, by hand and by the clock.
 
 use super::settings::{Directory, Schedule, Settings};
-use super::{Context, Row, failure, with_bar};
-use crate::commands::schedule::{parse_interval, parse_limit, show_interval};
+use super::status::StatusRow;
+use super::{Context, Row, failure, inside, with_bar};
+use crate::commands::schedule::{At, parse_interval, parse_limit, show_times};
 use crate::commands::{Consent, Decision, links};
-use crate::output::Listing;
 use crate::place::Place;
 use crate::sessions::{Sessions, fail_with, until_interrupted};
 use clap::Args;
 use jiff::Timestamp;
-use serde::Serialize;
 use serde_json::json;
 use std::ffi::OsString;
 use std::num::NonZeroU64;
-use weft_backup::backups::{Backup, Status};
-use weft_backup::{Error, Interval, Retention, TreePath, snapshots};
+use weft_backup::backups::Backup;
+use weft_backup::{Error, Interval, LongRetention, TreePath, snapshots};
 use weft_command::{Failure, Outcome, units};
-use weft_repository::{Job, Progress, Sweep, expired};
+use weft_repository::{Job, Progress, Summary, Upkeep, is_verification_due};
 use weft_volume::Volume;
 
-const PROGRAM: &str = "weft backup";
+pub const PROGRAM: &str = "weft backup";
 
 #[derive(Args)]
 pub struct Options {
@@ -41,6 +40,9 @@ pub struct RunArguments {
     /// Back up this existing snapshot of the path instead of a new one
     #[arg(long, value_name = "NAME", requires = "place", conflicts_with = "freeze")]
     snapshot: Option<String>,
+    /// Give up an interrupted backup of the path instead of resuming it
+    #[arg(long, requires = "place")]
+    start_over: bool,
     #[command(flatten)]
     options: Options,
 }
@@ -55,11 +57,24 @@ pub struct ScheduleArguments {
     /// Interval between backups, for example 1h or 1d
     #[arg(long, value_parser = parse_interval)]
     every: Interval,
-    /// Which backups to keep, as for `weft schedule set`
+    #[command(flatten)]
+    at: At,
+    /// How many hourly (h), daily (d), weekly (w), monthly (mo) and yearly (y) backups to keep; a plain number keeps that many of
+    /// the latest. Required, unless the repository is append-only
     #[arg(long, value_name = "24h,7d,4w")]
-    keep: Retention,
+    keep: Option<LongRetention>,
+    /// Read all backups of the path back within this time, a share each day, or `never`
+    #[arg(long, value_name = "DURATION", default_value = "30d", value_parser = parse_verification)]
+    verify_every: Verification,
     #[command(flatten)]
     options: Options,
+}
+
+#[derive(Clone, Copy)]
+struct Verification(Option<Interval>);
+
+fn parse_verification(text: &str) -> Result<Verification, String> {
+    (text.trim() != "never").then(|| parse_interval(text)).transpose().map(Verification)
 }
 
 #[derive(Args)]
@@ -91,13 +106,16 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &RunArgume
             )));
         }
         let (backup, progress) = (Backup::of(volume, name, &place.path).await?, Progress::default());
+        inside::refuse(&sessions, &settings.location).await?;
+        let repository = &until_interrupted(directory.open(&settings)).await?;
         let job = Job {
-            repository: &settings.open().await?,
+            repository,
             volume,
             volume_name: &place.volume,
             backup: &backup,
             snapshot: snapshot.as_ref(),
             unless_within: None,
+            starts_over: arguments.start_over,
             limit_bytes_per_second: arguments.options.limit,
             progress: &progress,
         };
@@ -111,14 +129,30 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &RunArgume
             }
             made => made.map_err(failure)?,
         };
+        let origin = &job.origin().await.map_err(failure)?;
+        warn_of_damage(
+            &place,
+            &Upkeep { repository, volume, backup: &backup, origin }.record().await.map_err(failure)?,
+        );
         backup.report(volume, None).await?;
         links::tell_if_followed(&typed, &place);
         links::warn_of_outside(volume, &place.path, "is not backed up").await;
-        show_made(context, &made.iter().map(Row::of).collect::<Vec<_>>())
+        show_made(context, &made)?;
+        fail_with(made.last().and_then(Summary::lack).as_slice())
     })
 }
 
-fn show_made(context: Context<'_>, made: &[Row]) -> Outcome {
+fn warn_of_damage(place: &Place, backup: &Backup) {
+    if !backup.damaged.is_empty() {
+        let (ids, name) = (backup.damaged.join(", "), &backup.repository);
+        eprintln!(
+            "weft: warning: these backups of {place} cannot be restored in full: {ids}; see `weft backup verify {name} --read 0%`"
+        );
+    }
+}
+
+fn show_made(context: Context<'_>, made: &[Summary]) -> Outcome {
+    let made: Vec<Row> = made.iter().map(Row::of).collect();
     let line = |row: &Row| {
         let what = if row.parent.is_some() { "of changes" } else { "in full" };
         format!(
@@ -154,7 +188,7 @@ fn run_due(context: Context<'_>, directory: Directory<'_>, only: Option<&str>) -
     let unopened = sessions.in_these(&volumes, async |volume_name, volume| {
         for (name, settings) in &all {
             for schedule in settings.schedules.iter().filter(|schedule| schedule.volume == volume_name) {
-                let outcome = run_schedule(&sessions, volume, (name, settings), schedule, &mut made).await;
+                let outcome = run_schedule(&sessions, volume, (directory, name, settings), schedule, &mut made).await;
                 troubles.extend(
                     outcome.err().map(|why| format!("{} to {name}: {why}", Place::new(volume_name, &schedule.path))),
                 );
@@ -169,60 +203,101 @@ fn run_due(context: Context<'_>, directory: Directory<'_>, only: Option<&str>) -
 async fn run_schedule(
     sessions: &Sessions,
     volume: &Volume,
-    (name, settings): (&str, &Settings),
+    (directory, name, settings): (Directory<'_>, &str, &Settings),
     schedule: &Schedule,
-    made: &mut Vec<Row>,
+    made: &mut Vec<Summary>,
 ) -> Outcome {
-    let mut backup = Backup::of(volume, name, &schedule.path).await?;
-    if backup.every.is_none() {
-        backup.every = Some(schedule.every);
-        backup.store(volume).await?;
-    }
-    if !backup.is_due(schedule.every, Timestamp::now()) {
+    let scheduled = |backup: &mut Backup| backup.every = backup.every.or(Some(schedule.every));
+    let backup = Backup::of(volume, name, &schedule.path).await?.update(volume, scheduled).await?;
+    let (at, now, before) = (schedule.at.as_ref(), Timestamp::now(), made.len());
+    let is_due = backup.is_due(schedule.every, at, now);
+    let verifies = schedule.verify_every.is_some_and(|every| is_verification_due(backup.verification, every, now));
+    if !is_due && !verifies && backup.damaged.is_empty() {
         return Ok(());
     }
     let run = async {
-        let repository = weft_repository::Repository::open(&settings.location, &settings.passphrase).await?;
+        inside::refuse(sessions, &settings.location).await?;
+        let repository = &directory.open(settings).await?;
+        backup.check_repository(&repository.identity())?;
         let job = Job {
-            repository: &repository,
+            repository,
             volume,
             volume_name: &schedule.volume,
             backup: &backup,
             snapshot: None,
-            unless_within: Some(schedule.every),
+            unless_within: Some((schedule.every, at)),
+            starts_over: false,
             limit_bytes_per_second: schedule.limit_bytes_per_second,
             progress: &Progress::default(),
         };
-        made.extend(job.run(schedule.freeze.then_some(&sessions.guests())).await?.iter().map(Row::of));
-        let (backups, now) = (repository.list_of(&job.origin().await?).await?, Timestamp::now());
-        let old: Vec<_> = expired(&backups, &schedule.keep, now).iter().map(|backup| backup.id).collect();
-        if old.is_empty() { Ok(()) } else { repository.prune(&old, Sweep::IfDue, now).await.map(drop) }
+        let work = async {
+            let upkeep = Upkeep { repository, volume, backup: &backup, origin: &job.origin().await? };
+            if is_due {
+                made.extend(job.run(schedule.freeze.then_some(&sessions.guests())).await?);
+            } else if !verifies && !upkeep.is_record_outdated().await? {
+                return Ok(false);
+            }
+            let expired = match schedule.keep.as_ref().filter(|_| made.len() > before && !settings.append_only) {
+                Some(keep) => upkeep.expire(keep, at).await,
+                None => Ok(()),
+            };
+            if let Some(every) = schedule.verify_every {
+                upkeep.verify(every).await?;
+            }
+            warn_of_damage(&Place::new(&schedule.volume, &schedule.path), &upkeep.record().await?);
+            expired.map(|()| true)
+        };
+        match work.await {
+            // The machine that is at it tells how it went.
+            Err(weft_repository::Error::Volume(Error::UnderWay)) => Ok(false),
+            // The next run catches up.
+            Err(weft_repository::Error::PruneRunning) => Ok(true),
+            Err(weft_repository::Error::Denied { doing, cause }) if doing.starts_with("delete") => {
+                Err(Failure::failed(format!(
+                    "could not {doing} ({cause}): if these keys only add objects, repeat `weft backup init` with --append-only"
+                )))
+            }
+            outcome => outcome.map_err(failure),
+        }
     };
     let outcome = match run.await {
-        // The machine that is at it tells how it went.
-        Err(weft_repository::Error::Volume(Error::UnderWay)) => return Ok(()),
-        // The next run catches up.
-        Err(weft_repository::Error::PruneRunning) => Ok(()),
-        outcome => outcome.map_err(failure),
+        Ok(false) => return Ok(()),
+        outcome => outcome.map(drop),
     };
     let reported = backup.report(volume, outcome.as_ref().err().map(Failure::to_string).as_deref()).await;
-    outcome.and(reported.map_err(Failure::from))
+    outcome.and(reported.map_err(Failure::from))?;
+    fail_with(made[before..].last().and_then(Summary::lack).as_slice())
 }
 
 pub fn schedule(context: Context<'_>, directory: Directory<'_>, arguments: &ScheduleArguments) -> Outcome {
     let (ScheduleArguments { repository: name, every, keep, options, .. }, typed) =
         (arguments, Place::parse(&arguments.place)?);
-    directory.load(name)?;
+    let (settings, at) = (directory.load(name)?, arguments.at.of(*every)?);
+    let keeps = match (keep, settings.append_only) {
+        (Some(keep), false) => format!("and keeps {}", keep.0),
+        (None, true) => "and another machine has to prune".to_owned(),
+        (None, false) => return Err(Failure::input("say which backups stay, for example with --keep 7d,4w,12mo")),
+        (Some(_), true) => {
+            return Err(Failure::input(format!(
+                "this machine only adds to {name}: leave out --keep, and give it to `weft backup prune` on the machine that prunes"
+            )));
+        }
+    };
     Sessions::new(context, PROGRAM)?.in_volume(&typed.volume, async |volume| {
         let place = links::follow(volume, &typed).await?;
         snapshots::check_source(volume, &place.path).await?;
-        let backup = Backup { every: Some(*every), ..Backup::of(volume, name, &place.path).await? };
+        let backup = Backup::of(volume, name, &place.path).await?;
+        settings.identity.iter().try_for_each(|identity| backup.check_repository(identity))?;
+        let repository_id = settings.identity.clone().or(backup.repository_id.clone());
+        let backup = Backup { every: Some(*every), repository_id, ..backup };
         backup.store(volume).await?;
         let schedule = Schedule {
             volume: place.volume.clone(),
             path: place.path.clone(),
             every: *every,
+            at: at.clone(),
             keep: keep.clone(),
+            verify_every: arguments.verify_every.0,
             limit_bytes_per_second: options.limit,
             freeze: options.freeze,
         };
@@ -230,8 +305,8 @@ pub fn schedule(context: Context<'_>, directory: Directory<'_>, arguments: &Sche
         links::tell_if_followed(&typed, &place);
         links::warn_of_outside(volume, &place.path, "is not backed up").await;
         context.audience.show(&StatusRow::of(&place.volume, volume, backup).await?, |_| {
-            let every = show_interval(*every);
-            format!("{place} is backed up to {name} every {every} and keeps {keep}\nenable the timer on this machine: systemctl enable --now weft-backup.timer")
+            let every = show_times(*every, at.as_ref());
+            format!("{place} is backed up to {name} every {every} {keeps}\nenable the timer on this machine: systemctl enable --now weft-backup.timer")
         })
     })
 }
@@ -250,7 +325,7 @@ pub fn remove(context: Context<'_>, directory: Directory<'_>, arguments: &Remove
     directory.file_of(name)?;
     if arguments
         .consent
-        .decide(context, &format!("ends the backups of {typed} to {name}, so that the next one is a full one"))?
+        .decide(context, &format!("ends the backups of {typed} to {name}, and deletes the snapshot that they keep"))?
         == Decision::OnlySay
     {
         return Ok(());
@@ -270,41 +345,4 @@ pub fn remove(context: Context<'_>, directory: Directory<'_>, arguments: &Remove
             format!("ended the backups of {place} to {name}; those in the repository stay\ntype the same on other machines that have this schedule")
         })
     })
-}
-
-#[derive(Serialize)]
-struct StatusRow {
-    of: String,
-    repository: String,
-    every_seconds: Option<Interval>,
-    #[serde(flatten)]
-    status: Status,
-}
-
-impl StatusRow {
-    async fn of(name: &str, volume: &Volume, backup: Backup) -> Outcome<Self> {
-        let (of, status) = (Place::new(name, &backup.path).to_string(), backup.status(volume).await?);
-        Ok(Self { of, repository: backup.repository, every_seconds: backup.every, status })
-    }
-}
-
-pub fn status(context: Context<'_>, only: Option<&str>) -> Outcome {
-    let mut rows = Vec::new();
-    let mut troubles = Sessions::new(context, PROGRAM)?.in_each(only, async |name, volume| {
-        for backup in Backup::all(volume).await? {
-            rows.push(StatusRow::of(name, volume, backup).await?);
-        }
-        Ok(())
-    })?;
-    context.audience.show(&rows, |rows| {
-        let mut table = Listing::new(&["of", "repository", ">every", ">age"], "no backups");
-        for row in rows {
-            let every = row.every_seconds.map_or_else(|| "by hand".to_owned(), show_interval);
-            let age = row.status.age_seconds.map_or_else(|| "none yet".to_owned(), units::seconds);
-            table.row([row.of.clone(), row.repository.clone(), every, age]);
-        }
-        table.finish()
-    })?;
-    troubles.extend(rows.iter().filter_map(|row| Some(format!("{}: {}", row.of, row.status.trouble.as_ref()?))));
-    fail_with(&troubles)
 }

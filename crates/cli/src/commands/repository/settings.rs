@@ -9,10 +9,11 @@ use std::io::{ErrorKind, Read};
 use std::num::NonZeroU64;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use weft_backup::{Interval, Retention, TreePath};
+use std::time::Duration;
+use weft_backup::{Interval, LongRetention, TimeOfDay, TreePath};
 use weft_command::{Failure, Outcome, While, check_name};
 use weft_files::Readers;
-use weft_repository::{Location, Repository};
+use weft_repository::{Access, Location, Repository};
 
 const ENDING: &str = "json";
 
@@ -20,6 +21,11 @@ const ENDING: &str = "json";
 pub struct Settings {
     pub location: Location,
     pub passphrase: String,
+    /// Of the repository that `init` found there.
+    #[serde(default)]
+    pub identity: Option<String>,
+    #[serde(default)]
+    pub append_only: bool,
     #[serde(default)]
     pub schedules: Vec<Schedule>,
 }
@@ -29,29 +35,60 @@ pub struct Schedule {
     pub volume: String,
     pub path: TreePath,
     pub every: Interval,
-    pub keep: Retention,
+    #[serde(default)]
+    pub at: Option<TimeOfDay>,
+    /// `None`: another machine prunes.
+    pub keep: Option<LongRetention>,
     pub limit_bytes_per_second: Option<NonZeroU64>,
     pub freeze: bool,
+    #[serde(default = "usual_verification")]
+    pub verify_every: Option<Interval>,
 }
 
-impl Settings {
-    pub async fn open(&self) -> Outcome<Repository> {
-        Repository::open(&self.location, &self.passphrase).await.map_err(super::failure)
-    }
+fn usual_verification() -> Option<Interval> {
+    std::num::NonZeroU32::new(30 * 86_400).map(Interval)
 }
 
-/// One file for each repository.
+/// One file for each repository, and how this command uses them.
 #[derive(Clone, Copy)]
-pub struct Directory<'a>(pub &'a Path);
+pub struct Directory<'a> {
+    pub path: &'a Path,
+    pub as_of: Option<jiff::Timestamp>,
+    pub patience: Duration,
+}
 
 impl Directory<'_> {
+    pub const fn access(self, is_append_only: bool) -> Access {
+        Access { is_append_only, as_of: self.as_of, patience: self.patience }
+    }
+
+    pub async fn open(self, settings: &Settings) -> Outcome<Repository> {
+        let opened =
+            Repository::open(&settings.location, &settings.passphrase, self.access(settings.append_only)).await;
+        let repository = opened.map_err(|error| match error {
+            weft_repository::Error::WrongPassphrase => Failure::input(format!(
+                "this machine's passphrase does not open {}: if it was changed, repeat `weft backup init` with the one that it has{}",
+                settings.location,
+                if self.as_of.is_some() { " had then, and with --as-of" } else { "" }
+            )),
+            error => super::failure(error),
+        })?;
+        if settings.identity.as_ref().is_some_and(|known| *known != repository.identity()) {
+            return Err(Failure::failed(format!(
+                "{} holds another repository than before: mount the right disk, or give this one a name of its own with `weft backup init`",
+                settings.location
+            )));
+        }
+        Ok(repository)
+    }
+
     pub fn file_of(self, name: &str) -> Outcome<PathBuf> {
         if name.contains('/') {
             return Err(Failure::input(
                 "name the repository as it was named in `weft backup init NAME LOCATION`, and not by its location",
             ));
         }
-        check_name("repository", name).map(|()| self.0.join(format!("{name}.{ENDING}")))
+        check_name("repository", name).map(|()| self.path.join(format!("{name}.{ENDING}")))
     }
 
     pub fn find(self, name: &str) -> Outcome<Option<Settings>> {
@@ -82,16 +119,16 @@ impl Directory<'_> {
         self.find(name)?.ok_or_else(|| {
             Failure::input(format!(
                 "{} has no repository `{name}`: type `weft backup init {name} LOCATION` on this machine",
-                self.0.display()
+                self.path.display()
             ))
         })
     }
 
     /// Held from reading a file to writing it, so that two commands lose no schedule.
     pub fn lock(self) -> Outcome<File> {
-        let doing = format!("lock {}", self.0.display());
-        weft_files::make_directory(self.0, Readers::OwnerOnly).doing(&doing)?;
-        let lock = File::create(self.0.join("lock")).doing(&doing)?;
+        let doing = format!("lock {}", self.path.display());
+        weft_files::make_directory(self.path, Readers::OwnerOnly).doing(&doing)?;
+        let lock = File::create(self.path.join("lock")).doing(&doing)?;
         rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockExclusive).doing(&doing).map(|()| lock)
     }
 
@@ -101,9 +138,9 @@ impl Directory<'_> {
     }
 
     pub fn names(self) -> Outcome<Vec<String>> {
-        let entries = match fs::read_dir(self.0) {
+        let entries = match fs::read_dir(self.path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-            entries => entries.doing(format!("list {}", self.0.display()))?,
+            entries => entries.doing(format!("list {}", self.path.display()))?,
         };
         let paths = entries
             .flatten()

@@ -1,0 +1,137 @@
+//! `weft backup prune`, `protect` and `unprotect`: which backups stay.
+
+use super::inspect::table;
+use super::settings::Directory;
+use super::{Context, Row, block_on, failure, find};
+use crate::commands::Consent;
+use crate::commands::schedule::parse_interval;
+use crate::place::Place;
+use clap::Args;
+use jiff::Timestamp;
+use serde::Serialize;
+use serde_json::json;
+use std::ffi::OsString;
+use weft_backup::{Interval, LongRetention};
+use weft_command::{Failure, Outcome, units};
+use weft_repository::{BackupId, Error, Pruned, Strays, Summary, Sweep, expired};
+
+#[derive(Args)]
+pub struct Arguments {
+    /// Name of the repository
+    repository: String,
+    /// Only the backups of this volume, or of what is at or below this path
+    #[arg(value_name = "VOLUME[/PATH]")]
+    place: Option<OsString>,
+    /// Which backups of each path to keep, as for `weft backup schedule`; this also counts those made by hand [default: all]
+    #[arg(long, value_name = "24h,7d,4w")]
+    keep: Option<LongRetention>,
+    /// Also keep every backup that the server has stored within this time, whatever its own date, for example 30d
+    #[arg(long, value_name = "DURATION", value_parser = parse_interval, requires = "keep")]
+    keep_within: Option<Interval>,
+    /// Delete the backup with this id; the others stay complete
+    #[arg(long, value_name = "ID")]
+    delete: Vec<String>,
+    /// Also delete data that no backup names and no deletion accounts for
+    #[arg(long)]
+    strays: bool,
+    #[command(flatten)]
+    consent: Consent,
+}
+
+#[derive(Args)]
+pub struct ProtectArguments {
+    /// Name of the repository
+    repository: String,
+    /// Id of the backup
+    id: String,
+}
+
+#[derive(Serialize)]
+struct Done {
+    deleted: Vec<String>,
+    #[serde(flatten)]
+    pruned: Pruned,
+}
+
+pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments) -> Outcome {
+    let (name, settings) = (&arguments.repository, directory.load(&arguments.repository)?);
+    let place = arguments.place.as_deref().map(Place::parse).transpose()?;
+    if settings.append_only && !arguments.consent.dry_run {
+        return Err(failure(Error::AppendOnly));
+    }
+    block_on(async {
+        let (repository, now) = (directory.open(&settings).await?, Timestamp::now());
+        let all = repository.list().await.map_err(failure)?.backups;
+        let is_meant = |Summary { origin, .. }: &&Summary| {
+            place.as_ref().is_none_or(|place| origin.volume == place.volume && origin.path.is_within(&place.path))
+        };
+        let is_old = |backup: &&Summary| {
+            arguments
+                .keep_within
+                .is_none_or(|within| now.as_second() - backup.stored_seconds > within.seconds().cast_signed())
+        };
+        let old = arguments.keep.iter().flat_map(|keep| expired(all.iter().filter(is_meant), (keep, None), now));
+        let mut ids: Vec<BackupId> = old.filter(is_old).map(|backup| backup.id).collect();
+        for id in &arguments.delete {
+            ids.push(find(&repository, name, id).await?);
+        }
+        ids.sort_unstable();
+        ids.dedup();
+        let rows: Vec<Row> = all.iter().filter(|backup| ids.contains(&backup.id)).map(Row::of).collect();
+        if let Some(row) = rows.iter().find(|row| row.protected) {
+            return Err(failure(Error::Protected(row.id.clone())));
+        }
+        let deleted: Vec<String> = ids.iter().map(|id| id.short()).collect();
+        if arguments.consent.dry_run {
+            return context
+                .audience
+                .show(&json!({ "would_delete": deleted }), |_| format!("would delete:\n{}", table(&rows)));
+        }
+        if (!ids.is_empty() || arguments.strays) && !arguments.consent.yes {
+            let what = if ids.is_empty() { "stray data".to_owned() } else { format!("{} of the backups", ids.len()) };
+            return Err(Failure::input(format!(
+                "this deletes {what} in {name}: repeat the command with --yes to do it, or --dry-run to preview it"
+            )));
+        }
+        let strays = if arguments.strays { Strays::Delete } else { Strays::Keep };
+        let pruned = repository.prune(&ids, Sweep::Always, strays, now).await.map_err(failure)?;
+        repository.repair_all().await.map_err(failure)?;
+        context.audience.show(&Done { deleted, pruned }, |done| describe(name, done))
+    })
+}
+
+fn describe(name: &str, Done { deleted, pruned }: &Done) -> String {
+    let bytes = units::bytes(pruned.deleted_bytes);
+    let space = match pruned.keeps_versions {
+        Some(true) if pruned.deleted_bytes > 0 => format!(
+            "deleted {bytes}, which is not freed yet: the bucket keeps versions until a lifecycle rule expires those that are not current"
+        ),
+        None if pruned.deleted_bytes > 0 => format!("deleted {bytes}, which is freed unless the bucket keeps versions"),
+        _ => format!("freed {bytes}"),
+    };
+    let strays = (pruned.stray_bytes > 0).then(|| {
+        format!(
+            "\nkept {} that no backup names: if the repository is not being copied and has lost no index, type `weft backup prune {name} \
+             --strays --yes`",
+            units::bytes(pruned.stray_bytes)
+        )
+    });
+    format!("deleted backups: {}; {space}{}", deleted.len(), strays.unwrap_or_default())
+}
+
+pub fn protect(
+    context: Context<'_>,
+    directory: Directory<'_>,
+    arguments: &ProtectArguments,
+    is_protected: bool,
+) -> Outcome {
+    let (name, settings) = (&arguments.repository, directory.load(&arguments.repository)?);
+    let id = block_on(async {
+        let repository = directory.open(&settings).await?;
+        let id = find(&repository, name, &arguments.id).await?;
+        repository.protect(id, is_protected).await.map_err(failure).map(|()| id.short())
+    })?;
+    context.audience.show(&json!({ "id": id, "protected": is_protected }), |_| {
+        format!("backup {id} is {}", if is_protected { "protected" } else { "not protected" })
+    })
+}

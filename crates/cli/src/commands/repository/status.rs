@@ -1,0 +1,51 @@
+//! `weft backup status`: what the cluster has recorded about the backups of each path.
+
+use super::Context;
+use super::run::PROGRAM;
+use crate::commands::schedule::show_interval;
+use crate::output::Listing;
+use crate::place::Place;
+use crate::sessions::{Sessions, fail_with};
+use serde::Serialize;
+use weft_backup::Interval;
+use weft_backup::backups::{Backup, Status};
+use weft_command::{Outcome, units};
+use weft_volume::Volume;
+
+#[derive(Serialize)]
+pub struct StatusRow {
+    of: String,
+    repository: String,
+    every_seconds: Option<Interval>,
+    #[serde(flatten)]
+    status: Status,
+}
+
+impl StatusRow {
+    pub async fn of(name: &str, volume: &Volume, backup: Backup) -> Outcome<Self> {
+        let (of, status) = (Place::new(name, &backup.path).to_string(), backup.status(volume).await?);
+        Ok(Self { of, repository: backup.repository, every_seconds: backup.every, status })
+    }
+}
+
+pub fn run(context: Context<'_>, only: Option<&str>) -> Outcome {
+    let mut rows = Vec::new();
+    let mut troubles = Sessions::new(context, PROGRAM)?.in_each(only, async |name, volume| {
+        for backup in Backup::all(volume).await? {
+            rows.push(StatusRow::of(name, volume, backup).await?);
+        }
+        Ok(())
+    })?;
+    context.audience.show(&rows, |rows| {
+        let mut table = Listing::new(&["of", "repository", ">every", ">age", ">verified"], "no backups");
+        for row in rows {
+            let every = row.every_seconds.map_or_else(|| "by hand".to_owned(), show_interval);
+            let age = row.status.age_seconds.map_or_else(|| "none yet".to_owned(), units::seconds);
+            let verified = row.status.verified_age_seconds.map_or_else(|| "not yet".to_owned(), units::seconds);
+            table.row([row.of.clone(), row.repository.clone(), every, age, verified]);
+        }
+        table.finish()
+    })?;
+    troubles.extend(rows.iter().filter_map(|row| Some(format!("{}: {}", row.of, row.status.trouble.as_ref()?))));
+    fail_with(&troubles)
+}
