@@ -38,6 +38,9 @@ pub struct Backup {
     pub damaged: Vec<String>,
     #[serde(default)]
     pub verification: Verification,
+    /// When all this was last compared with the repository.
+    #[serde(default)]
+    pub compared_milliseconds: Option<i64>,
 }
 
 /// How far a schedule has got with reading its backups back.
@@ -109,7 +112,9 @@ impl Backup {
         let mut changed = stored.clone();
         change(&mut changed);
         if changed != stored {
-            changed.store(volume).await?;
+            // A new date would keep a schedule that has no backup yet from ever becoming late.
+            let is_same_schedule = changed.every == stored.every;
+            if is_same_schedule { settings::store_value(volume, &changed).await } else { changed.store(volume).await }?;
         }
         Ok(changed)
     }

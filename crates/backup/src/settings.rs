@@ -79,10 +79,14 @@ pub async fn find<S: Setting>(volume: &Volume, path: &TreePath) -> Result<Option
 }
 
 pub async fn store(volume: &Volume, setting: &impl Setting) -> Result {
-    let name = name_of(setting);
-    let value = serde_json::to_vec(setting).map_err(|cause| Error::BadSetting { name: name.clone(), cause })?;
     let now = Timestamp::now().as_second().to_string();
     volume.set_xattr(ROOT, &since_name(setting), now.as_bytes(), XattrMode::CreateOrReplace).await.doing(CHANGING)?;
+    store_value(volume, setting).await
+}
+
+pub async fn store_value(volume: &Volume, setting: &impl Setting) -> Result {
+    let name = name_of(setting);
+    let value = serde_json::to_vec(setting).map_err(|cause| Error::BadSetting { name: name.clone(), cause })?;
     volume.set_xattr(ROOT, name.as_bytes(), &value, XattrMode::CreateOrReplace).await.doing(CHANGING)
 }
 

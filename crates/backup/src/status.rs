@@ -116,6 +116,19 @@ impl Replication {
 }
 
 impl Backup {
+    /// What its backups are known to lack, and what to do.
+    #[must_use]
+    pub fn lack(&self) -> Option<String> {
+        let damaged = self.damaged.first().map(|first| {
+            let (ids, name) = (self.damaged.join(", "), &self.repository);
+            format!(
+                "these backups cannot be restored in full: {ids}; see `weft backup verify {name} --read 0%`, and delete each as in \
+                 `weft backup prune {name} --delete {first} --yes`"
+            )
+        });
+        self.unreadable.clone().or(damaged).map(|lack| lack.replace(char::is_control, " "))
+    }
+
     #[must_use]
     pub fn status_in(&self, stored: &Stored, now: Timestamp) -> backups::Status {
         let age = self.last_seconds.map(|last| age_seconds(last, now));
@@ -128,18 +141,11 @@ impl Backup {
             Some(age) => format!("the last good backup is {} old; {cause}", shown(age)),
             None => format!("there is no backup yet; {cause}"),
         });
-        let damaged = self.damaged.first().map(|first| {
-            let (ids, name) = (self.damaged.join(", "), &self.repository);
-            format!(
-                "these backups cannot be restored in full: {ids}; see `weft backup verify {name} --read 0%`, and delete each as in \
-                 `weft backup prune {name} --delete {first} --yes`"
-            )
-        });
-        let lacks = self.unreadable.clone().or(damaged).filter(|_| self.every.is_some());
+        let lacks = self.lack().filter(|_| self.every.is_some());
         backups::Status {
             age_seconds: age,
             verified_age_seconds: self.verification.complete_seconds.map(|then| age_seconds(then, now)),
-            trouble: trouble.or(lacks.map(|lacks| lacks.replace(char::is_control, " "))),
+            trouble: trouble.or(lacks),
         }
     }
 }

@@ -324,6 +324,15 @@ impl Bucket {
         }
     }
 
+    /// Whether a bucket has earlier versions of objects below a prefix, as far as the keys may ask.
+    pub async fn has_versions_in(&self, prefix: &str) -> bool {
+        let Some(server) = &self.server else { return false };
+        let top =
+            [&server.settings.prefix, prefix].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/");
+        let query = Reel::new(&top, Timestamp::MAX).query() + "&max-keys=1";
+        server.ask(&query).await.is_ok_and(|xml| element(&xml, "VersionId").is_some())
+    }
+
     async fn versions_at(&self, as_of: Timestamp) -> Result<Past> {
         let none = || {
             Error::BadLocation("--as-of needs an S3 bucket with versioning, and this repository has none".to_owned())

@@ -32,7 +32,9 @@ pub enum Error {
     TooLarge,
     #[error("{0}")]
     BadLocation(String),
-    #[error("{0} holds no repository: check that it is mounted, or create one with `weft backup init`")]
+    #[error(
+        "{0} holds no repository: check that it is mounted, read a versioned bucket --as-of an earlier time, or create one with `weft backup init`"
+    )]
     NoRepository(String),
     #[error("{0} has backups, but `config` and `copies/config` are missing: put one back, for it holds the key")]
     KeyMissing(String),

@@ -50,6 +50,21 @@ impl BackupId {
         format!("{:08x}", self.random)
     }
 
+    /// An id for a snapshot that is restored from this backup and cannot have the original one. It tells the next backup where the
+    /// repository has the snapshot's data.
+    #[must_use]
+    pub const fn mark(self, random: SnapshotId) -> SnapshotId {
+        SnapshotId(self.as_mark() << 64 | random.0 & u64::MAX as u128)
+    }
+
+    pub(crate) const fn is_marked_in(self, snapshot: SnapshotId) -> bool {
+        snapshot.0 >> 64 == self.as_mark()
+    }
+
+    const fn as_mark(self) -> u128 {
+        (self.milliseconds << 32 | self.random as u64) as u128
+    }
+
     pub(crate) fn name_in(self, prefix: &str) -> String {
         format!("{prefix}/{:012x}-{:08x}-{:08x}", self.milliseconds, self.path_tag, self.random)
     }
@@ -216,6 +231,9 @@ pub struct Summary {
     pub facts: Facts,
     #[serde(skip)]
     pub is_protected: bool,
+    /// It was looked at, and needs an object that is lost.
+    #[serde(skip)]
+    pub is_damaged: bool,
     /// When its marker was written, by the clock of the repository's server, which no backup machine can set.
     #[serde(skip)]
     pub stored_seconds: i64,

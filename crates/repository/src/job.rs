@@ -36,14 +36,21 @@ pub struct Job<'a> {
 /// A snapshot of the volume, and its backup.
 type Base = (Snapshot, Manifest);
 
+impl Origin {
+    /// # Errors
+    /// When the cluster does not answer.
+    pub async fn of(volume: &Volume, name: &str, path: &TreePath) -> Result<Self> {
+        let (cluster, volume) =
+            volume.ids().await.map_err(|cause| weft_backup::Error::of(cause, "identify the volume"))?;
+        Ok(Self { site: format!("{cluster}/{volume}"), volume: name.to_owned(), path: path.clone() })
+    }
+}
+
 impl Job<'_> {
     /// # Errors
     /// When the cluster does not answer.
     pub async fn origin(&self) -> Result<Origin> {
-        let (cluster, volume) =
-            self.volume.ids().await.map_err(|cause| weft_backup::Error::of(cause, "identify the volume"))?;
-        let (site, path) = (format!("{cluster}/{volume}"), self.backup.path.clone());
-        Ok(Origin { site, volume: self.volume_name.to_owned(), path })
+        Origin::of(self.volume, self.volume_name, &self.backup.path).await
     }
 
     /// Returns the backups that it has made: first the resumed one, if there was any.
@@ -168,7 +175,9 @@ impl Job<'_> {
         progress.done_bytes.store(0, Ordering::Relaxed);
         let (base, parent) = base.unzip();
         let (header, mut reader) = Reader::open(volume, snapshot, base.as_ref()).await?;
+        let here: Vec<SnapshotId> = snapshots::list(volume).await?.iter().map(|snapshot| snapshot.id).collect();
         let run = Run {
+            snapshots: &here,
             repository,
             origin,
             author,

@@ -39,4 +39,6 @@ weft_types::planted_bugs! {
     KeepUnreadable,
     /// Retention counts backups that lack data, and deletes the last complete one.
     ExpireLastComplete,
+    /// Retention takes the newest backup for whole without looking.
+    ExpireOnTrust,
 }

@@ -49,7 +49,7 @@ pub struct Pruned {
 }
 
 /// The backups that `keep` does not retain, of each origin by itself. Protected ones and those from after `now` neither go nor count.
-/// The newest one that lacks no data stays.
+/// The newest one that lacks no data stays: see [`Repository::find_last_whole`].
 #[must_use]
 pub fn expired<'s>(
     backups: impl IntoIterator<Item = &'s Summary>,
@@ -66,7 +66,7 @@ pub fn expired<'s>(
     }
     let expired = series.into_values().flat_map(|backups| {
         let mut kept = keep.0.kept(&backups.iter().map(|(taken, _)| *taken).collect(), at);
-        let complete = backups.iter().filter(|(_, backup)| backup.facts.unreadable.is_empty());
+        let complete = backups.iter().filter(|(_, backup)| backup.facts.unreadable.is_empty() && !backup.is_damaged);
         kept.extend(complete.map(|(taken, _)| *taken).max().filter(|_| !planted(Mutant::ExpireLastComplete)));
         backups.into_iter().filter(move |(taken, _)| !kept.contains(taken))
     });
@@ -150,10 +150,10 @@ impl Repository {
                 Some(committed) if age(*committed) <= DAY_SECONDS => {}
                 Some(_) => self.bucket.delete(&intent.name).await?,
                 None if census.tombstones.contains(&id) => self.bucket.delete(&intent.name).await?,
-                None if is_old(intent.modified_seconds) => {
-                    if self.bucket.list(&id.name_in(PACKS)).await?.iter().all(|pack| is_old(pack.modified_seconds)) {
-                        unless_full(self.give_up(id).await)?;
-                    }
+                None if is_old(intent.modified_seconds)
+                    && self.bucket.list(&id.name_in(PACKS)).await?.iter().all(|pack| is_old(pack.modified_seconds)) =>
+                {
+                    unless_full(self.give_up(id).await)?;
                 }
                 None => {}
             }

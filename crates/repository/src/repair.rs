@@ -49,7 +49,7 @@ impl Repository {
     }
 
     /// An object that is lost by itself, made again from others.
-    async fn from_twin(&self, name: &str) -> Result<Option<Bytes>> {
+    async fn rebuilt(&self, name: &str) -> Result<Option<Bytes>> {
         let protected = |body: Vec<u8>| Bytes::from(parity::protect(body));
         let (Some(id), Some((prefix, _))) = (BackupId::of_object(name), name.split_once('/')) else {
             return Ok([CONFIG, CONFIG_COPY].contains(&name).then(|| protected(self.config.to_vec())));
@@ -77,7 +77,7 @@ impl Repository {
         let state = match if is_missing { None } else { body? } {
             Some((_, true)) => State::Sound,
             Some((body, false)) => State::Repairable(parity::protect(body).into()),
-            None => self.from_twin(name).await?.map_or(State::Lost, State::Repairable),
+            None => self.rebuilt(name).await?.map_or(State::Lost, State::Repairable),
         };
         Ok(Condition { is_missing, state })
     }

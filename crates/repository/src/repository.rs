@@ -122,6 +122,11 @@ impl Repository {
         self.bucket.powers().await
     }
 
+    /// For a new repository: whether its place keeps versions of the backups of a deleted one.
+    pub async fn has_predecessor(&self) -> bool {
+        self.bucket.has_versions_in(COMMITS).await
+    }
+
     /// The key stays the same. Until the last request the old passphrase holds.
     ///
     /// # Errors

@@ -45,6 +45,8 @@ pub(crate) struct Run<'a> {
     /// The backup of the header's base.
     pub parent: Option<&'a Manifest>,
     pub bad_packs: &'a BTreeSet<PackId>,
+    /// All of the volume. Some may have been restored from backups.
+    pub snapshots: &'a [weft_types::SnapshotId],
     pub limit_bytes_per_second: Option<NonZeroU64>,
     /// A pack is closed when it has this much.
     pub pack_bytes: usize,
@@ -176,7 +178,7 @@ impl Run<'_> {
             packer: Packer::new(&repository.key, id, self.pack_bytes, full)?,
             progress,
             usage: parent.map(Usage::of).unwrap_or_default(),
-            donors: Donors::default(),
+            donors: Donors::beside(self.snapshots),
             unreadable: BTreeMap::new(),
         };
         let indexing = async move {
@@ -220,6 +222,7 @@ impl Run<'_> {
                 lenders: lenders.into_iter().collect(),
             },
             is_protected: false,
+            is_damaged: false,
             stored_seconds: 0,
         };
         Ok(Manifest { summary, packs: packs.into_iter().collect(), names })

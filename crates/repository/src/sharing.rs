@@ -7,6 +7,7 @@ use crate::format::{BackupId, Blob, Digest, Manifest, PackId, PackSize, Page, Sk
 use crate::repository::Repository;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::rc::Rc;
+use weft_types::SnapshotId;
 
 /// For fewer segments it is not worth a request.
 const LEAST_SEGMENTS: usize = 16;
@@ -34,6 +35,7 @@ pub(crate) struct Donors {
     pages: HashMap<(u64, u8, u16), Blob>,
     page_count: usize,
     recent: VecDeque<(Blob, Rc<Page>)>,
+    snapshots: Vec<SnapshotId>,
     has_parent: bool,
     has_lenders: bool,
     /// The packs of other backups that exist, each with a backup that names it.
@@ -47,6 +49,11 @@ fn keys_of(index: u64, sketch: Sketch) -> impl Iterator<Item = (u64, u8, u16)> {
 }
 
 impl Donors {
+    /// For a volume that has these snapshots.
+    pub fn beside(snapshots: &[SnapshotId]) -> Self {
+        Self { snapshots: snapshots.to_vec(), ..Self::default() }
+    }
+
     /// A page of this run.
     pub fn add(&mut self, index: u64, blob: Blob, sketch: Sketch, page: Page) {
         self.pages.extend(keys_of(index, sketch).map(|key| (key, blob)));
@@ -69,14 +76,16 @@ impl Donors {
         }
     }
 
-    /// The newest backup of each origin, as far as a sweep lists it before `run`.
+    /// The backups from which snapshots of the volume were restored, and the newest of each origin, as far as a sweep lists them before `run`.
     pub async fn add_lenders(&mut self, repository: &Repository, run: BackupId, parent: Option<&Manifest>) -> Result {
         if std::mem::replace(&mut self.has_lenders, true) {
             return Ok(());
         }
         let backups = repository.list_where(|id| id.milliseconds < run.milliseconds).await?.backups;
         let newest: BTreeMap<_, &Summary> = backups.iter().map(|backup| (&backup.origin, backup)).collect();
-        for lender in newest.into_values().filter(|lender| parent.is_none_or(|parent| parent.summary.id != lender.id)) {
+        let is_restored = |backup: &&Summary| self.snapshots.iter().any(|snapshot| backup.id.is_marked_in(*snapshot));
+        let lenders: Vec<&Summary> = backups.iter().rev().filter(is_restored).chain(newest.into_values()).collect();
+        for lender in lenders.into_iter().filter(|lender| parent.is_none_or(|parent| parent.summary.id != lender.id)) {
             if self.page_count >= MOST_PAGES {
                 break;
             }

@@ -45,13 +45,15 @@ impl Upkeep<'_> {
             Some(author) => author == Author::Schedule,
             None => weft_backup::backups::is_keeper(&backup.snapshot.name),
         };
-        let (backups, now) = (self.repository.list_of(self.origin).await?, Timestamp::now());
+        let (mut backups, now) = (self.repository.list_of(self.origin).await?, Timestamp::now());
         // The cluster's clock has dated them, and this machine's may be behind.
         let newest = backups
             .iter()
             .max_by_key(|backup| backup.id)
             .and_then(|last| Timestamp::from_second(last.taken.seconds + 1).ok());
-        let old = expired(backups.iter().filter(is_own), (keep, at), newest.unwrap_or(now));
+        backups.retain(|backup| is_own(&backup));
+        self.repository.find_last_whole(&mut backups).await?;
+        let old = expired(&backups, (keep, at), newest.unwrap_or(now));
         let old: Vec<_> = old.iter().map(|backup| backup.id).collect();
         if old.is_empty() {
             Ok(())
@@ -104,16 +106,26 @@ impl Upkeep<'_> {
         self.backup.update(self.volume, |backup| backup.verification = after).await.map(drop).map_err(Error::from)
     }
 
-    /// Stores which backups are known to be damaged, and when all were last verified. Returns the cluster's record.
+    /// Stores what the repository has now: its newest backup that is not known to be damaged, those that are, and when all were last
+    /// verified. A path that has lost its newest backup becomes due by that. Returns the cluster's record.
     ///
     /// # Errors
     /// When the repository or the cluster does not answer.
     pub async fn record(&self) -> Result<Backup> {
-        let damaged = self.repository.damaged_of(self.origin).await?;
-        let verified_seconds = self.repository.verified_seconds(Timestamp::now()).await?;
+        let (before, now) = (self.backup.update(self.volume, |_| {}).await?.last_seconds, Timestamp::now());
+        let (damaged, backups) =
+            (self.repository.damaged_of(self.origin).await?, self.repository.list_of(self.origin).await?);
+        let last_good = backups.iter().filter(|backup| !damaged.contains(&backup.id)).max_by_key(|backup| backup.id);
+        let verified_seconds = self.repository.verified_seconds(now).await?;
         let record = |backup: &mut Backup| {
+            // Otherwise another machine has made one since the listing.
+            if backup.last_seconds == before {
+                backup.last_seconds = last_good.map(|last| last.taken.seconds);
+                backup.unreadable = last_good.and_then(Summary::lack);
+            }
             backup.damaged = damaged.iter().rev().take(DAMAGED_NAMED).map(|id| id.short()).collect();
             backup.verification.complete_seconds = backup.verification.complete_seconds.max(verified_seconds);
+            backup.compared_milliseconds = Some(now.as_millisecond());
         };
         Ok(self.backup.update(self.volume, record).await?)
     }

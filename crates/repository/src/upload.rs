@@ -218,10 +218,10 @@ impl<'a> Upload<'a> {
         self.share(&mut fresh, &earlier, &mut page);
         let sketch = sketch_of(page.values().filter_map(|kept| kept.digest).chain(fresh.iter().map(|new| new.digest)));
         if let Some(sketch) = sketch.filter(|_| !fresh.is_empty() && (fresh.len() >= page.len() || !moved.is_empty())) {
-            self.parent.iter().for_each(|parent| self.donors.add_parent(parent));
             if file.is_new {
                 self.donors.add_lenders(self.repository, self.run, self.parent).await?;
             }
+            self.parent.iter().for_each(|parent| self.donors.add_parent(parent));
             for donor in self.donors.like(self.repository, index, sketch, known.map(|known| known.blob)).await? {
                 self.share(&mut fresh, &donor, &mut page);
             }

@@ -4,8 +4,9 @@
 
 use crate::error::{Error, Result};
 use crate::format::{
-    BackupId, COMMITS, CONFIG, CONFIG_COPY, COPIES, MANIFESTS, Origin, PACKS, PackId, PackSize, VERIFIED,
+    BackupId, COMMITS, CONFIG, CONFIG_COPY, COPIES, MANIFESTS, Origin, PACKS, PackId, PackSize, Summary, VERIFIED,
 };
+use crate::mutants::{Mutant, planted};
 use crate::repair::{Condition, State, note_name};
 use crate::repository::{MANIFESTS_AT_ONCE, Repository};
 use crate::upload::Progress;
@@ -217,14 +218,53 @@ impl Repository {
         Ok(damage)
     }
 
-    /// The backups of an origin that need an object which is known to be lost.
-    pub(crate) async fn damaged_of(&self, origin: &Origin) -> Result<BTreeSet<BackupId>> {
+    /// Marks the backups that need an object which is known to be lost.
+    ///
+    /// # Errors
+    /// When the repository does not answer.
+    pub async fn mark_damaged(&self, backups: &mut [Summary]) -> Result {
+        let damaged = self.known_damaged(Scope::All).await?;
+        backups.iter_mut().for_each(|backup| backup.is_damaged |= damaged.contains(&backup.id));
+        Ok(())
+    }
+
+    /// Goes back from the newest backup of each origin to one whose packs all exist and are not known to be lost, and marks those that it
+    /// passes. Before a prune, so that it keeps one that restores.
+    ///
+    /// # Errors
+    /// When the repository does not answer.
+    pub async fn find_last_whole(&self, backups: &mut [Summary]) -> Result {
+        let notes = self.damage_notes().await?.into_iter().filter(|(_, note)| !note.is_repairable);
+        let (lost, mut found): (BTreeSet<PackId>, _) =
+            (notes.filter_map(|(_, note)| PackId::of_object(&note.object)).collect(), BTreeSet::new());
+        for backup in
+            backups.iter_mut().rev().filter(|backup| backup.facts.unreadable.is_empty() && !backup.is_protected)
+        {
+            if found.contains(&backup.origin) {
+                continue;
+            }
+            backup.is_damaged = match self.packs_of(backup.id).await {
+                Err(error) if error.is_damage() => true,
+                Ok(packs) if packs.iter().any(|(pack, _)| lost.contains(pack)) => true,
+                packs => !self.absent(packs?).await?.is_empty(),
+            } && !planted(Mutant::ExpireOnTrust);
+            found.extend((!backup.is_damaged).then(|| backup.origin.clone()));
+        }
+        Ok(())
+    }
+
+    async fn known_damaged(&self, scope: Scope<'_>) -> Result<BTreeSet<BackupId>> {
         let mut notes = self.damage_notes().await?;
         notes.retain(|(_, note)| !note.is_repairable);
-        let needing = self.needing(notes.iter().map(|(_, note)| &note.object), Scope::Origin(origin)).await?;
+        Ok(self.needing(notes.iter().map(|(_, note)| &note.object), scope).await?.into_values().flatten().collect())
+    }
+
+    /// The backups of an origin that need an object which is known to be lost.
+    pub(crate) async fn damaged_of(&self, origin: &Origin) -> Result<BTreeSet<BackupId>> {
+        let damaged = self.known_damaged(Scope::Origin(origin)).await?;
         let tags = self.path_tags(origin);
         let unreadable = self.list_where(|id| tags.contains(&id.path_tag)).await?.unreadable;
-        Ok(needing.into_values().flatten().chain(unreadable).collect())
+        Ok(damaged.into_iter().chain(unreadable).collect())
     }
 
     /// When the last verification of everything began that found nothing lost.

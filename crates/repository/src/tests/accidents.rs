@@ -270,3 +270,15 @@ fn no_backup_is_chosen_by_a_guess_and_a_protected_one_stays() {
         assert!(matches!(shop.prune(&[backups[0].id]).await, Err(Error::Protected(_))));
     });
 }
+
+#[test]
+fn retention_keeps_the_last_backup_that_restores() {
+    certify(&[Mutant::ExpireOnTrust], async || {
+        let (shop, [_, newer], _) = history().await;
+        let bucket = &shop.repository.bucket;
+        bucket.delete(&bucket.list(&newer.id.name_in("packs")).await.unwrap()[0].name).await.unwrap();
+        let mut listed = shop.repository.list().await.unwrap().backups;
+        shop.repository.find_last_whole(&mut listed).await.unwrap();
+        require(expired(&listed, (&"1".parse().unwrap(), None), Timestamp::now()).is_empty(), "the whole one expires")
+    });
+}

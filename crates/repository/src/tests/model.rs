@@ -267,6 +267,7 @@ impl Shop {
             header: &Header { snapshot, taken, path: path(""), base: None },
             parent: manifest.as_ref(),
             bad_packs,
+            snapshots: &[],
             limit_bytes_per_second: None,
             pack_bytes: 100 << 10,
             progress,

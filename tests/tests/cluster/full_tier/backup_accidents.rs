@@ -78,6 +78,16 @@ fn a_schedule_notices_lost_data_keeps_what_is_not_its_own_and_knows_its_reposito
     assert!(fs::read(&pack).unwrap() == whole, "the schedule has repaired it");
     assert!(typist.ok("cluster health").contains("the oldest full verification of backups is"));
 
+    // All its data are lost, and no backup is due for years.
+    packs(&bucket).iter().for_each(|pack| fs::remove_file(pack).unwrap());
+    assert!(!output(&mut operator.command("verify offsite --read 0%")).status.success());
+    operator.fails("status", "cannot be restored in full");
+    assert_eq!(operator.json("list offsite")[0]["damaged"], true);
+    scheduled(&operator);
+    assert!(operator.restored(IMAGE, None) == fs::read(&image).unwrap());
+    operator.refused("prune offsite vms/typo --keep 1 --yes", "has no backups of vms/typo");
+    operator.ok("status");
+
     let bare = cluster.files().join("bare-mountpoint");
     let second = Operator::init(cluster.data(), &cluster.files().join("second"), bare.to_str().unwrap());
     for line in ["schedule offsite vms/web --every 1d --keep 7d", "run offsite vms/web"] {
@@ -101,7 +111,7 @@ fn backups_go_on_after_a_rollback_and_after_the_disk_was_full() {
     let cluster = Cluster::start();
     let bucket = cluster.files().join("bucket");
     fs::create_dir(&bucket).unwrap();
-    let _ = run(Command::new("mount").args(["-t", "tmpfs", "-o", "size=12M", "none"]).arg(&bucket));
+    let _ = run(Command::new("mount").args(["-t", "tmpfs", "-o", "size=14M", "none"]).arg(&bucket));
     let (typist, operator, _, image) = begin(&cluster, 4 << 20);
     let first = id_of(&operator.json("run offsite vms/web"));
     overwrite(&image, 0, &noise(2, 2 << 20));
@@ -110,6 +120,12 @@ fn backups_go_on_after_a_rollback_and_after_the_disk_was_full() {
     typist.ok("snapshot roll-back vms old --yes");
     let after = operator.json("run offsite vms/web");
     assert_eq!((&after[0]["parent"], &after[0]["added_bytes"]), (&json!(first), &json!(0)));
+
+    overwrite(&image, 0, &noise(5, 2 << 20));
+    operator.ok("run offsite vms/web");
+    operator.ok(&format!("restore offsite {IMAGE} --backup {first} --name one"));
+    typist.ok("snapshot roll-back vms one --yes");
+    assert!(operator.json("run offsite vms/web")[0]["added_bytes"].as_u64() < Some(64 << 10), "also after one image");
 
     let mistake = image.with_file_name("mistake.iso");
     fs::write(&mistake, noise(3, 10 << 20)).unwrap();

@@ -38,6 +38,9 @@ pub struct Arguments {
     /// The keys can only add objects: this machine never deletes or replaces one, and another machine prunes
     #[arg(long)]
     append_only: bool,
+    /// Undo --append-only, which otherwise stays when init is repeated
+    #[arg(long, conflicts_with = "append_only")]
+    may_delete: bool,
 }
 
 #[derive(clap::Args)]
@@ -99,7 +102,8 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments
     if let (Location::Directory(path), None) = (&location, &earlier) {
         weft_files::make_directory(path, Readers::OwnerOnly).doing(format!("create {}", path.display()))?;
     }
-    let append_only = arguments.append_only;
+    let append_only =
+        arguments.append_only || (earlier.as_ref().is_some_and(|earlier| earlier.append_only) && !arguments.may_delete);
     let (identity, opened, powers) = block_on(async {
         if let Ok(sessions) = Sessions::new(context, "weft backup") {
             inside::refuse(&sessions, &location).await?;
@@ -115,11 +119,18 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments
             )),
             error => failure(error),
         })?;
+        if opened == Opened::Created && repository.has_predecessor().await {
+            eprintln!(
+                "weft: warning: the bucket keeps versions of deleted backups here: read them with --as-of, and a time before they were deleted"
+            );
+        }
         let is_tried = append_only && directory.as_of.is_none();
         let powers = if is_tried { Some(repository.powers().await.map_err(failure)?) } else { None };
         Ok((repository.identity(), opened, powers))
     })?;
-    if earlier.as_ref().and_then(|earlier| earlier.identity.as_ref()).is_some_and(|known| *known != identity) {
+    if directory.as_of.is_none()
+        && earlier.as_ref().and_then(|earlier| earlier.identity.as_ref()).is_some_and(|known| *known != identity)
+    {
         return Err(Failure::input(format!(
             "{location} holds another repository than `{name}` was: give it another name"
         )));

@@ -60,6 +60,7 @@ pub fn table(rows: &[Row]) -> String {
         let notes = [
             (row.made_by == Some(Author::Hand), "by hand"),
             (row.protected, "protected"),
+            (row.damaged, "damaged"),
             (row.lacks_bytes > 0, "incomplete"),
         ];
         let notes: Vec<_> = notes.into_iter().filter(|(holds, _)| *holds).map(|(_, note)| note).collect();
@@ -76,7 +77,11 @@ pub fn table(rows: &[Row]) -> String {
 pub fn list(context: Context<'_>, directory: Directory<'_>, arguments: &ListArguments) -> Outcome {
     let (name, settings) = (&arguments.repository, directory.load(&arguments.repository)?);
     let place = arguments.place.as_deref().map(Place::parse).transpose()?;
-    let listing = block_on(async { directory.open(&settings).await?.list().await.map_err(failure) })?;
+    let listing = block_on(async {
+        let repository = directory.open(&settings).await?;
+        let mut listing = repository.list().await.map_err(failure)?;
+        repository.mark_damaged(&mut listing.backups).await.map_err(failure).map(|()| listing)
+    })?;
     let is_wanted = |Summary { origin, .. }: &&Summary| {
         place.as_ref().is_none_or(|Place { volume, path }| {
             origin.volume == *volume && (origin.path.is_within(path) || path.is_within(&origin.path))
@@ -194,15 +199,18 @@ pub fn verify(context: Context<'_>, directory: Directory<'_>, arguments: &Verify
             .await
             .map_err(failure)
     })?;
+    directory.note_change(name);
     context.audience.show(&verdict, describe)?;
     if !verdict.incomplete.is_empty() || verdict.damage.iter().any(|damage| !damage.repairable) {
         return Err(Failure::failed(format!(
-            "some backups are incomplete: type `weft backup run` for one that is whole, and then `weft backup prune {name} --delete ID --yes` for each of them"
+            "some backups are incomplete: type `weft backup run {name} VOLUME/PATH` for one that is whole, and then `weft backup prune {name} --delete ID --yes` for each of them"
         )));
     }
     if verdict.damage.is_empty() {
         return Ok(());
     }
-    let repairer = if settings.append_only { "`weft backup prune`" } else { "`weft backup run`" };
-    Err(Failure::failed(format!("all backups can still be restored, and the next {repairer} repairs the damage")))
+    let there = if settings.append_only { " on the machine that prunes" } else { "" };
+    Err(Failure::failed(format!(
+        "all backups can still be restored, and `weft backup prune {name}`{there} repairs the damage"
+    )))
 }

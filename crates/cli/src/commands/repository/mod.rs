@@ -105,7 +105,7 @@ pub fn run(context: Context<'_>, arguments: &BackupArguments) -> Outcome {
         BackupCommand::Run(arguments) => run::run(context, directory, arguments),
         BackupCommand::Schedule(arguments) => run::schedule(context, directory, arguments),
         BackupCommand::Remove(arguments) => run::remove(context, directory, arguments),
-        BackupCommand::Status { volume } => status::run(context, volume.as_deref()),
+        BackupCommand::Status { volume } => status::run(context, directory, volume.as_deref()),
         BackupCommand::List(arguments) => inspect::list(context, directory, arguments),
         BackupCommand::Restore(arguments) => restore::run(context, directory, arguments),
         BackupCommand::Verify(arguments) => inspect::verify(context, directory, arguments),
@@ -183,6 +183,8 @@ struct Row {
     added_bytes: u64,
     made_by: Option<Author>,
     protected: bool,
+    /// Known to need an object that is lost.
+    damaged: bool,
     /// That the volume could not read.
     lacks_bytes: u64,
 }
@@ -201,6 +203,7 @@ impl Row {
             added_bytes: backup.added_bytes,
             made_by: backup.facts.author,
             protected: backup.is_protected,
+            damaged: backup.is_damaged,
             lacks_bytes: backup.facts.unreadable.iter().map(|(_, bytes)| bytes).sum(),
         }
     }

@@ -61,19 +61,35 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments
     }
     block_on(async {
         let (repository, now) = (directory.open(&settings).await?, Timestamp::now());
-        let all = repository.list().await.map_err(failure)?.backups;
-        let is_meant = |Summary { origin, .. }: &&Summary| {
+        let is_meant = |Summary { origin, .. }: &Summary| {
             place.as_ref().is_none_or(|place| origin.volume == place.volume && origin.path.is_within(&place.path))
         };
+        let (mut all, others): (Vec<_>, Vec<_>) =
+            repository.list().await.map_err(failure)?.backups.into_iter().partition(is_meant);
+        if let Some(place) = place.as_ref().filter(|_| all.is_empty() && arguments.delete.is_empty()) {
+            return Err(Failure::input(format!("{name} has no backups of {place}: see `weft backup list {name}`")));
+        }
+        if arguments.keep.is_some() {
+            repository.find_last_whole(&mut all).await.map_err(failure)?;
+        }
+        for damaged in all.iter().filter(|backup| backup.is_damaged) {
+            eprintln!(
+                "weft: warning: backup {} has lost data, so the last whole one before it stays",
+                damaged.id.short()
+            );
+        }
         let is_old = |backup: &&Summary| {
             arguments
                 .keep_within
                 .is_none_or(|within| now.as_second() - backup.stored_seconds > within.seconds().cast_signed())
         };
-        let old = arguments.keep.iter().flat_map(|keep| expired(all.iter().filter(is_meant), (keep, None), now));
+        let old = arguments.keep.iter().flat_map(|keep| expired(&all, (keep, None), now));
         let mut ids: Vec<BackupId> = old.filter(is_old).map(|backup| backup.id).collect();
         for id in &arguments.delete {
             ids.push(find(&repository, name, id).await?);
+        }
+        if let Some(Row { id, of, .. }) = others.iter().find(|other| ids.contains(&other.id)).map(Row::of) {
+            return Err(Failure::input(format!("backup {id} is of {of}: check the id, or leave the path out")));
         }
         ids.sort_unstable();
         ids.dedup();
@@ -94,7 +110,9 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments
             )));
         }
         let strays = if arguments.strays { Strays::Delete } else { Strays::Keep };
-        let pruned = repository.prune(&ids, Sweep::Always, strays, now).await.map_err(failure)?;
+        let pruned = repository.prune(&ids, Sweep::Always, strays, now).await;
+        directory.note_change(name);
+        let pruned = pruned.map_err(failure)?;
         repository.repair_all().await.map_err(failure)?;
         context.audience.show(&Done { deleted, pruned }, |done| describe(name, done))
     })

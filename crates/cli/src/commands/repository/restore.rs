@@ -215,7 +215,7 @@ impl Restore<'_> {
         let keeps_id = *path == self.backup.origin.path
             && !self.skips_lost
             && !here.iter().any(|other| other.id == self.backup.snapshot.id);
-        let id = if keeps_id { self.backup.snapshot.id } else { snapshots::random_id()? };
+        let id = if keeps_id { self.backup.snapshot.id } else { self.backup.id.mark(snapshots::random_id()?) };
         let numbered = (1..).map(|number| {
             format!(
                 "restored-{}{}",

@@ -18,6 +18,8 @@ use weft_command::{Failure, Outcome, units};
 use weft_repository::{Job, Progress, Summary, Upkeep, is_verification_due};
 use weft_volume::Volume;
 
+/// So soon a schedule notices what other machines have deleted or found damaged.
+const COMPARED_EVERY_MILLISECONDS: i64 = 3_600_000;
 pub const PROGRAM: &str = "weft backup";
 
 #[derive(Args)]
@@ -212,12 +214,16 @@ async fn run_schedule(
     let (at, now, before) = (schedule.at.as_ref(), Timestamp::now(), made.len());
     let is_due = backup.is_due(schedule.every, at, now);
     let verifies = schedule.verify_every.is_some_and(|every| is_verification_due(backup.verification, every, now));
-    if !is_due && !verifies && backup.damaged.is_empty() {
+    let is_old = |compared: i64| (now.as_millisecond() - compared).abs() > COMPARED_EVERY_MILLISECONDS;
+    let compares = directory.has_changed(&backup) || backup.compared_milliseconds.is_none_or(is_old);
+    if !is_due && !verifies && !compares && backup.damaged.is_empty() {
         return Ok(());
     }
+    let mut has_opened = false;
     let run = async {
         inside::refuse(sessions, &settings.location).await?;
         let repository = &directory.open(settings).await?;
+        has_opened = true;
         backup.check_repository(&repository.identity())?;
         let job = Job {
             repository,
@@ -232,10 +238,14 @@ async fn run_schedule(
         };
         let work = async {
             let upkeep = Upkeep { repository, volume, backup: &backup, origin: &job.origin().await? };
-            if is_due {
-                made.extend(job.run(schedule.freeze.then_some(&sessions.guests())).await?);
-            } else if !verifies && !upkeep.is_record_outdated().await? {
+            if !is_due && !verifies && !compares && !upkeep.is_record_outdated().await? {
                 return Ok(false);
+            }
+            if !is_due {
+                repository.repair_all().await?;
+            }
+            if is_due || upkeep.record().await?.is_due(schedule.every, at, now) {
+                made.extend(job.run(schedule.freeze.then_some(&sessions.guests())).await?);
             }
             let expired = match schedule.keep.as_ref().filter(|_| made.len() > before && !settings.append_only) {
                 Some(keep) => upkeep.expire(keep, at).await,
@@ -245,7 +255,7 @@ async fn run_schedule(
                 upkeep.verify(every).await?;
             }
             warn_of_damage(&Place::new(&schedule.volume, &schedule.path), &upkeep.record().await?);
-            expired.map(|()| true)
+            expired.map(|()| is_due || verifies || made.len() > before)
         };
         match work.await {
             // The machine that is at it tells how it went.
@@ -260,8 +270,14 @@ async fn run_schedule(
             outcome => outcome.map_err(failure),
         }
     };
-    let outcome = match run.await {
+    let outcome = run.await;
+    let outcome = match outcome {
         Ok(false) => return Ok(()),
+        // A disk may be connected only while it is needed.
+        Err(why) if !is_due && !verifies && !has_opened => {
+            eprintln!("weft: warning: {why}");
+            return Ok(());
+        }
         outcome => outcome.map(drop),
     };
     let reported = backup.report(volume, outcome.as_ref().err().map(Failure::to_string).as_deref()).await;
@@ -301,6 +317,9 @@ pub fn schedule(context: Context<'_>, directory: Directory<'_>, arguments: &Sche
             limit_bytes_per_second: options.limit,
             freeze: options.freeze,
         };
+        if let Some(old) = settings.schedules.iter().find(|old| old.volume == place.volume && old.path == place.path) {
+            warn_of_dropped(old, &schedule);
+        }
         replace_schedule(directory, name, &place, Some(schedule))?;
         links::tell_if_followed(&typed, &place);
         links::warn_of_outside(volume, &place.path, "is not backed up").await;
@@ -309,6 +328,24 @@ pub fn schedule(context: Context<'_>, directory: Directory<'_>, arguments: &Sche
             format!("{place} is backed up to {name} every {every} {keeps}\nenable the timer on this machine: systemctl enable --now weft-backup.timer")
         })
     })
+}
+
+fn warn_of_dropped(old: &Schedule, new: &Schedule) {
+    let options = |schedule: &Schedule| {
+        [
+            ("--at", schedule.at.is_some()),
+            ("--limit", schedule.limit_bytes_per_second.is_some()),
+            ("--freeze", schedule.freeze),
+        ]
+    };
+    let dropped: Vec<_> =
+        options(old).into_iter().zip(options(new)).filter(|(old, new)| old.1 && !new.1).map(|(old, _)| old.0).collect();
+    if !dropped.is_empty() {
+        eprintln!(
+            "weft: warning: this replaces a schedule that had {}: repeat the command with all options that it should have",
+            dropped.join(", ")
+        );
+    }
 }
 
 /// Returns whether this machine had one.

@@ -10,12 +10,14 @@ use std::num::NonZeroU64;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use weft_backup::backups::Backup;
 use weft_backup::{Interval, LongRetention, TimeOfDay, TreePath};
 use weft_command::{Failure, Outcome, While, check_name};
 use weft_files::Readers;
 use weft_repository::{Access, Location, Repository};
 
 const ENDING: &str = "json";
+const CHANGED: &str = "changed";
 
 #[derive(Serialize, Deserialize)]
 pub struct Settings {
@@ -73,7 +75,7 @@ impl Directory<'_> {
             )),
             error => super::failure(error),
         })?;
-        if settings.identity.as_ref().is_some_and(|known| *known != repository.identity()) {
+        if self.as_of.is_none() && settings.identity.as_ref().is_some_and(|known| *known != repository.identity()) {
             return Err(Failure::failed(format!(
                 "{} holds another repository than before: mount the right disk, or give this one a name of its own with `weft backup init`",
                 settings.location
@@ -122,6 +124,19 @@ impl Directory<'_> {
                 self.path.display()
             ))
         })
+    }
+
+    /// After a command without a cluster that may have found damage or deleted backups. The next one with a cluster passes that on.
+    pub fn note_change(self, name: &str) {
+        // A schedule looks each hour anyway.
+        let _ =
+            fs::write(self.path.join(format!("{name}.{CHANGED}")), jiff::Timestamp::now().as_millisecond().to_string());
+    }
+
+    /// Whether that has happened since the cluster's record was compared with the repository.
+    pub fn has_changed(self, backup: &Backup) -> bool {
+        let noted = fs::read_to_string(self.path.join(format!("{}.{CHANGED}", backup.repository)));
+        noted.is_ok_and(|noted| noted.parse().ok() >= backup.compared_milliseconds)
     }
 
     /// Held from reading a file to writing it, so that two commands lose no schedule.

@@ -1,7 +1,8 @@
 //! `weft backup status`: what the cluster has recorded about the backups of each path.
 
-use super::Context;
 use super::run::PROGRAM;
+use super::settings::Directory;
+use super::{Context, failure};
 use crate::commands::schedule::show_interval;
 use crate::output::Listing;
 use crate::place::Place;
@@ -10,6 +11,7 @@ use serde::Serialize;
 use weft_backup::Interval;
 use weft_backup::backups::{Backup, Status};
 use weft_command::{Outcome, units};
+use weft_repository::{Origin, Upkeep};
 use weft_volume::Volume;
 
 #[derive(Serialize)]
@@ -28,11 +30,30 @@ impl StatusRow {
     }
 }
 
-pub fn run(context: Context<'_>, only: Option<&str>) -> Outcome {
+/// The record with what `verify` and `prune` on this machine have found and done since it was stored.
+async fn brought_up_to_date(directory: Directory<'_>, name: &str, volume: &Volume, backup: &Backup) -> Outcome<Backup> {
+    let known = directory.file_of(&backup.repository).is_ok() && directory.has_changed(backup);
+    let Some(settings) = known.then(|| directory.find(&backup.repository)).transpose()?.flatten() else {
+        return Ok(backup.clone());
+    };
+    let repository = &directory.open(&settings).await?;
+    backup.check_repository(&repository.identity())?;
+    let origin = &Origin::of(volume, name, &backup.path).await.map_err(failure)?;
+    Upkeep { repository, volume, backup, origin }.record().await.map_err(failure)
+}
+
+pub fn run(context: Context<'_>, directory: Directory<'_>, only: Option<&str>) -> Outcome {
     let mut rows = Vec::new();
     let mut troubles = Sessions::new(context, PROGRAM)?.in_each(only, async |name, volume| {
         for backup in Backup::all(volume).await? {
-            rows.push(StatusRow::of(name, volume, backup).await?);
+            let (backup, unknown) = match brought_up_to_date(directory, name, volume, &backup).await {
+                Ok(backup) => (backup, None),
+                Err(why) => (backup, Some(why.to_string())),
+            };
+            // Also of backups by hand, about which health is silent.
+            let (lack, mut row) = (backup.lack(), StatusRow::of(name, volume, backup).await?);
+            row.status.trouble = row.status.trouble.or(lack).or(unknown);
+            rows.push(row);
         }
         Ok(())
     })?;

@@ -43,9 +43,7 @@ fn failed(error: &weft_repository::Error) -> Errno {
 }
 
 fn time_of(time: Timestamp) -> SystemTime {
-    UNIX_EPOCH
-        .checked_add(Duration::new(time.seconds.max(0).unsigned_abs(), time.nanoseconds % 1_000_000_000))
-        .unwrap_or(UNIX_EPOCH)
+    jiff::Timestamp::new(time.seconds, time.nanoseconds.cast_signed()).map_or(UNIX_EPOCH, SystemTime::from)
 }
 
 fn kind_and_size(contents: &Contents) -> (FileType, u64) {
