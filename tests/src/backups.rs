@@ -120,6 +120,7 @@ impl Mounted {
 
 impl Drop for Mounted {
     fn drop(&mut self) {
+        let _ = Command::new("umount").arg("--lazy").arg(&self.at).status();
         end(&mut self.process);
     }
 }

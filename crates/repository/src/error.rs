@@ -36,7 +36,9 @@ pub enum Error {
         "{0} holds no repository: check that it is mounted, read a versioned bucket --as-of an earlier time, or create one with `weft backup init`"
     )]
     NoRepository(String),
-    #[error("{0} has backups, but `config` and `copies/config` are missing: put one back, for it holds the key")]
+    #[error(
+        "{0} has backups, but `config` and `copies/config` are missing: put one back, for it holds the key, or read a versioned bucket --as-of an earlier time"
+    )]
     KeyMissing(String),
     #[error("the passphrase does not open this repository: give the one that was set last")]
     WrongPassphrase,

@@ -248,20 +248,20 @@ impl Run<'_> {
     /// A pack that is mostly unused can be deleted once no backup needs the rest of it. That of another path stays for that path.
     fn retired(&self, bad: &BTreeSet<PackId>) -> Retired {
         let mut packs = if planted(Mutant::KeepBadPack) { BTreeSet::new() } else { bad.clone() };
-        let Some(parent) = self.parent else { return Retired { packs, is_searched: false } };
+        let Some(parent) = self.parent else { return Retired { packs, ..Retired::default() } };
         let is_damaged =
             !parent.summary.facts.unreadable.is_empty() || packs.iter().any(|pack| parent.packs.contains_key(pack));
-        let (tags, mut unused_bytes) = (self.repository.path_tags(self.origin), 0);
+        let (tags, mut unused_bytes, mut sparse) = (self.repository.path_tags(self.origin), 0, BTreeSet::new());
         for (pack, size) in parent.packs.iter().filter(|(pack, _)| tags.contains(&pack.run.path_tag)) {
             let data_bytes = u64::from(size.blob_bytes).saturating_sub(parity::GUARD_BYTES as u64);
             if 2 * size.used_bytes < data_bytes {
-                packs.insert(*pack);
+                sparse.extend(packs.insert(*pack).then_some(*pack));
                 unused_bytes += data_bytes - size.used_bytes;
             }
         }
         let is_worth =
             parent.pages().count() <= FEW_PAGES || unused_bytes >= parent.summary.stored_bytes / WORTH_A_SEARCH;
-        Retired { packs, is_searched: is_damaged || (unused_bytes > 0 && is_worth) }
+        Retired { packs, sparse, is_searched: is_damaged || (unused_bytes > 0 && is_worth) }
     }
 
     /// The manifest exists. If the intent, the parent and the lenders do too, no sweep has begun that could miss it and delete what it

@@ -58,6 +58,8 @@ impl Source for Reader<'_> {
 #[derive(Default)]
 pub(crate) struct Retired {
     pub packs: BTreeSet<PackId>,
+    /// Those among them that are sound and mostly unused. A new file may share their segments, which uses them again.
+    pub sparse: BTreeSet<PackId>,
     /// Every page of the parent is searched for them. Otherwise only those that change are.
     pub is_searched: bool,
 }
@@ -215,7 +217,7 @@ impl<'a> Upload<'a> {
             }
         }
         let mut fresh = self.read(file, &to_read, &mut page).await?;
-        self.share(&mut fresh, &earlier, &mut page);
+        self.share(file, &mut fresh, &earlier, &mut page);
         let sketch = sketch_of(page.values().filter_map(|kept| kept.digest).chain(fresh.iter().map(|new| new.digest)));
         if let Some(sketch) = sketch.filter(|_| !fresh.is_empty() && (fresh.len() >= page.len() || !moved.is_empty())) {
             if file.is_new {
@@ -223,7 +225,7 @@ impl<'a> Upload<'a> {
             }
             self.parent.iter().for_each(|parent| self.donors.add_parent(parent));
             for donor in self.donors.like(self.repository, index, sketch, known.map(|known| known.blob)).await? {
-                self.share(&mut fresh, &donor, &mut page);
+                self.share(file, &mut fresh, &donor, &mut page);
             }
         }
         for Fresh { index, digest, frame } in fresh {
@@ -281,9 +283,10 @@ impl<'a> Upload<'a> {
     }
 
     /// Puts those into the page that the donor has already.
-    fn share(&self, fresh: &mut Vec<Fresh>, donor: &Page, page: &mut Page) {
+    fn share(&self, file: &File<'_>, fresh: &mut Vec<Fresh>, donor: &Page, page: &mut Page) {
         let is_usable = |blob: Blob| {
-            planted(Mutant::ShareBadPack) || !(self.is_retired(blob) || self.donors.absent.contains(&blob.pack))
+            let is_left = self.is_retired(blob) && !(file.is_new && self.retired.sparse.contains(&blob.pack));
+            planted(Mutant::ShareBadPack) || !(is_left || self.donors.absent.contains(&blob.pack))
         };
         fresh.retain(|new| {
             let same = donor.get(&new.index).filter(|old| old.digest == Some(new.digest) && is_usable(old.blob));

@@ -9,7 +9,7 @@ use weft_tests::backups::{Mounted, Operator};
 use weft_tests::cluster::{Cluster, HEAL_PATIENCE, is_mounted, wait_until};
 use weft_tests::program::{end, output, run, said};
 use weft_tests::random::noise;
-use weft_tests::snapshots::{Typist, overwrite, tree};
+use weft_tests::snapshots::{Typist, overwrite};
 
 const IMAGE: &str = "vms/web/disk.raw";
 
@@ -86,6 +86,7 @@ fn a_schedule_notices_lost_data_keeps_what_is_not_its_own_and_knows_its_reposito
     scheduled(&operator);
     assert!(operator.restored(IMAGE, None) == fs::read(&image).unwrap());
     operator.refused("prune offsite vms/typo --keep 1 --yes", "has no backups of vms/typo");
+    operator.ok("prune offsite --keep 1 --yes");
     operator.ok("status");
 
     let bare = cluster.files().join("bare-mountpoint");
@@ -156,7 +157,7 @@ fn a_restore_resumes_gets_past_lost_data_and_needs_no_cluster() {
     }
     symlink("disk.raw", image.with_file_name("current")).unwrap();
     let id = id_of(&operator.json("run offsite vms/web"));
-    let (saved, target) = (tree(image.parent().unwrap()), cluster.files().join("restored.raw"));
+    let target = cluster.files().join("restored.raw");
     let is_same = |other: &Path| output(Command::new("cmp").arg(&image).arg(other)).status.success();
     let last_pack = packs(&bucket).pop().unwrap();
     for line in [
@@ -194,7 +195,8 @@ fn a_restore_resumes_gets_past_lost_data_and_needs_no_cluster() {
     assert!(operator.ok(&format!("files offsite --backup {id}")).contains(IMAGE));
     let mounted = Mounted::start(&operator, &cluster.files().join("backups"), "");
     let web = mounted.newest().join("vms/web");
-    assert_eq!(tree(&web), saved);
+    assert!(output(Command::new("cmp").arg(&target).arg(web.join("current"))).status.success());
+    assert_eq!(fs::read_dir(&web).unwrap().count(), 2);
     assert_eq!(fs::write(web.join("disk.raw"), "x").unwrap_err().kind(), std::io::ErrorKind::ReadOnlyFilesystem);
     drop(mounted);
     assert!(!is_mounted(&cluster.files().join("backups")));

@@ -88,7 +88,7 @@ fn ransomware_with_every_key_destroys_no_backup_in_a_locked_bucket() {
     assert!(
         !output(&mut minio.mc(MINIO_KEYS, "rm --recursive --force --versions s3/backups/weft/packs")).status.success()
     );
-    pruner.fails("list offsite", "holds no repository");
+    pruner.fails("list offsite", "--as-of");
 
     let rescuer = machine(&cluster, "rescuer", &format!("{all_keys} --as-of {before}"));
     assert_eq!(rescuer.json(&format!("list offsite --as-of {before}")).as_array().unwrap().len(), 2);

@@ -249,6 +249,6 @@ fn a_node_that_cannot_hear_the_leader_costs_no_more_than_a_dead_one() {
         let cut = drop_packets(&rules);
         (0..3).for_each(|_| goes_on());
         drop(cut);
-        returns_by_itself(&nodes);
+        wait_until("the node to return", HEAL_PATIENCE, || nodes.health().starts_with("healthy"));
     });
 }
