@@ -42,6 +42,7 @@ const FOR_FIRST_TIER: &[Tool] = &[
     tool("lzop", "lzop"),
     tool("zip", "zip"),
     tool("unzip", "unzip"),
+    tool("/usr/share/zoneinfo/Europe/Berlin", "tzdata"),
     tool("cryptsetup", "cryptsetup-bin"),
 ];
 
