@@ -58,6 +58,7 @@ impl Channel {
 pub struct LaneStatistics {
     /// Packets received so far, keep-alives included: one that grows shows a live peer.
     pub received_packets: u64,
+    pub sent_packets: u64,
     pub lost_packets: u64,
     pub round_trip: std::time::Duration,
     pub congestion_window_bytes: u64,

@@ -67,6 +67,17 @@ pub trait Link: Clone + PartialEq + 'static {
     /// Counts up whenever the other end was heard from; `None` when nobody knows.
     fn heard_count(&self) -> Option<u64>;
     fn is_open(&self) -> bool;
+    /// Zeros where the transport does not count them.
+    fn packets(&self) -> Packets {
+        Packets::default()
+    }
+}
+
+/// Of a connection so far.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Packets {
+    pub sent: u64,
+    pub lost: u64,
 }
 
 /// Where the answer to one request goes. One that is dropped tells the caller so.

@@ -3,7 +3,7 @@
 //! Guarantees: an idle node sends nothing, unless a node is in quarantine; the rate is bounded, however many nodes there are. Must not know:
 //! which end of a bad link is at fault.
 
-use super::host::{Host, Link};
+use super::host::{Host, Link, Packets};
 use super::peers::Peers;
 use bytes::Bytes;
 use std::cell::RefCell;
@@ -18,6 +18,8 @@ const INTERVAL: Duration = Duration::from_millis(200);
 const MOST_PER_TICK: usize = 2;
 /// Less than TCP waits before it retransmits, and far more than a busy node takes.
 const LATE: Duration = Duration::from_millis(150);
+/// QUIC retransmits well within that, so its own count has to tell. Congestion costs far less than one packet in so many.
+const LOSSY_ONE_IN: u64 = 10;
 /// A primary waits as long for a replica.
 const DEADLINE: Duration = Duration::from_secs(1);
 const UNANSWERED: ProbeCounts = ProbeCounts { probes: 1, late: 1, unanswered: 1, round_trip_us: 0 };
@@ -27,6 +29,13 @@ struct Target {
     probed: BootTime,
     /// When it last had a link, or became live.
     linked: BootTime,
+    /// At the last probe.
+    packets: Packets,
+}
+
+const fn is_lossy(before: Packets, now: Packets) -> bool {
+    let lost = now.lost.saturating_sub(before.lost);
+    lost > 0 && lost * LOSSY_ONE_IN >= now.sent.saturating_sub(before.sent)
 }
 
 #[derive(Default)]
@@ -57,7 +66,11 @@ impl Probes {
         self.targets.retain(|node, _| live.contains(node));
         let mut due = Vec::new();
         for node in live.iter().copied().filter(|node| *node != own) {
-            let target = self.targets.entry(node).or_insert(Target { probed: BootTime::ZERO, linked: now });
+            let target = self.targets.entry(node).or_insert(Target {
+                probed: BootTime::ZERO,
+                linked: now,
+                packets: Packets::default(),
+            });
             let link = peers.links_to(node).find(|link| link.is_open());
             if link.is_some() {
                 target.linked = now;
@@ -74,7 +87,9 @@ impl Probes {
         }
         due.sort_by_key(|(probed, node, _)| (*probed, *node));
         for (_, node, link) in due.into_iter().take(MOST_PER_TICK) {
-            self.targets.insert(node, Target { probed: now, linked: now });
+            let packets = link.packets();
+            let before = self.targets.insert(node, Target { probed: now, linked: now, packets });
+            let has_lost = before.is_some_and(|before| is_lossy(before.packets, packets));
             let (answer, clock, counts) =
                 (host.call(link, &DataRequest::Shards, Bytes::new(), DEADLINE), host.clone(), Rc::clone(&self.counts));
             host.spawn(async move {
@@ -85,7 +100,12 @@ impl Probes {
                     count(
                         &counts,
                         node,
-                        ProbeCounts { probes: 1, late: (took >= LATE).into(), unanswered: 0, round_trip_us },
+                        ProbeCounts {
+                            probes: 1,
+                            late: (took >= LATE || has_lost).into(),
+                            unanswered: 0,
+                            round_trip_us,
+                        },
                     );
                 } else if took >= LATE {
                     // A connection that is replaced ends its calls at once.

@@ -115,6 +115,7 @@ impl Lane for QuicLane {
         let stats = self.connection.stats();
         Some(LaneStatistics {
             received_packets: stats.udp_rx.datagrams,
+            sent_packets: stats.path.sent_packets,
             lost_packets: stats.path.lost_packets,
             round_trip: stats.path.rtt,
             congestion_window_bytes: stats.path.cwnd,

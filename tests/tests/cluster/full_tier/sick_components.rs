@@ -202,6 +202,22 @@ fn a_node_that_loses_packets_leaves_the_write_path_and_returns() {
 }
 
 #[test]
+fn a_node_that_loses_packets_is_also_named_while_quic_carries_the_data() {
+    let nodes = three_nodes();
+    beside_a_guest("a link without TCP that loses 10 % of its packets", &nodes.mount_new_volume(), |goes_on| {
+        let no_tcp = drop_packets(&[&["-p", "tcp"]]);
+        (0..3).for_each(|_| goes_on());
+        let [from, to] =
+            ["-s", "-d"].map(|end| [end, BOX3, "-m", "statistic", "--mode", "random", "--probability", "0.1"]);
+        let rules: [&[&str]; 2] = [&from, &to];
+        let loss = drop_packets(&rules);
+        health_says(&nodes, &["box3 loses packets"]);
+        drop((loss, no_tcp));
+        wait_until("box3 to return", HEAL_PATIENCE, || nodes.health().starts_with("healthy"));
+    });
+}
+
+#[test]
 fn a_host_that_cannot_reach_the_leader_goes_through_another_node() {
     let nodes = three_nodes();
     let _ = nodes.mount_new_volume();

@@ -3,6 +3,7 @@
 //! Guarantees: envelopes leave in the order in which they were taken, or the connection ends. Must not know: what they mean.
 
 use crate::data::host::Link;
+use crate::data::host::Packets;
 use crate::mutants::{Mutant, planted};
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -105,6 +106,11 @@ impl Link for PeerLink {
 
     fn is_open(&self) -> bool {
         self.connection.is_open()
+    }
+
+    fn packets(&self) -> Packets {
+        let of_quic = self.connection.statistics().filter(|counted| !counted.is_tcp);
+        of_quic.map(|counted| Packets { sent: counted.sent_packets, lost: counted.lost_packets }).unwrap_or_default()
     }
 }
 
