@@ -141,6 +141,11 @@ impl FileSystem {
         self.unmount()
     }
 
+    /// For a file system that is unmounted for good. Its device is a mount of its own.
+    pub fn discard_device(&mut self) -> Outcome {
+        self.device.take().map_or(Ok(()), Device::discard)
+    }
+
     /// Pulls the disk out, even if a process still has files open on it.
     pub fn discard(self) -> Outcome {
         if self.state != State::Unmounted {

@@ -353,6 +353,7 @@ impl Machine {
     pub fn scrap(&mut self) -> Outcome {
         self.service = Service::Disabled;
         self.filesystems.iter_mut().for_each(|filesystem| filesystem.is_dead = true);
+        self.filesystems.iter_mut().try_for_each(FileSystem::discard_device)?;
         fs::remove_dir_all(&self.root).doing("delete the disks of a machine")
     }
 }
