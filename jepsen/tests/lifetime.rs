@@ -24,7 +24,7 @@ mod second_tier {
 
     #[test]
     fn an_old_cluster_survives_a_rotation_a_reboot_a_join_and_a_move() {
-        survives(&["--seed", "5", "--steps", "rotate-ca,reboot-all,join,revert,new-subnet"]);
+        survives(&["--seed", "5", "--steps", "rotate-ca,reboot-all,crash-mount,join,revert,new-subnet"]);
     }
 }
 

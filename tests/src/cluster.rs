@@ -246,11 +246,7 @@ impl Cluster {
         let status = self.json(&["dev", "status"]);
         let nodes = status["nodes"].as_array().into_iter().flatten();
         let mounts = status["mounts"].as_array().into_iter().flatten();
-        nodes
-            .flat_map(|n| [&n["pid"], &n["worker_pid"]])
-            .chain(mounts.map(|m| &m["pid"]))
-            .filter_map(Value::as_i64)
-            .collect()
+        nodes.chain(mounts).flat_map(|n| [&n["pid"], &n["worker_pid"]]).filter_map(Value::as_i64).collect()
     }
 
     /// Waits until every replica is in sync.

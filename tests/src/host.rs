@@ -4,8 +4,8 @@
 //! SIGKILL to the mount. Guarantees: nothing outside the test's network namespace is filtered. Must not know: guests.
 
 use crate::cluster::{Cluster, wait_until};
-use crate::program::run;
-use rustix::process::{Pid, Signal, kill_process};
+use crate::program::{children, run, signal_family};
+use rustix::process::{Pid, Signal};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -119,13 +119,10 @@ impl Host {
     }
 
     /// The mount's process stands still meanwhile, and its kernel goes on.
-    ///
-    /// # Panics
-    /// When the process is gone.
     pub fn while_stopped<T>(&self, act: impl FnOnce() -> T) -> T {
-        kill_process(self.pid, Signal::STOP).unwrap();
+        signal_family(self.pid, Signal::STOP);
         let result = act();
-        kill_process(self.pid, Signal::CONT).unwrap();
+        signal_family(self.pid, Signal::CONT);
         result
     }
 
@@ -134,9 +131,15 @@ impl Host {
     /// # Panics
     /// When it does not go.
     pub fn kill(&self) {
-        kill_process(self.pid, Signal::KILL).unwrap();
-        let pid = self.pid.as_raw_nonzero().to_string();
-        wait_until("the killed mount to be gone", EXIT_PATIENCE, || crate::cluster::is_dead(&pid));
+        let processes: Vec<Pid> = std::iter::once(self.pid).chain(children(self.pid)).collect();
+        signal_family(self.pid, Signal::KILL);
+        let is_dead = |pid: &Pid| crate::cluster::is_dead(&pid.as_raw_pid().to_string());
+        wait_until("the killed mount to be gone", EXIT_PATIENCE, || processes.iter().all(is_dead));
+    }
+
+    #[must_use]
+    pub const fn supervisor(&self) -> Pid {
+        self.pid
     }
 
     /// Takes the mountpoint of a mount away that is dead or good for nothing any more.

@@ -13,6 +13,7 @@ pub mod guest;
 mod hang;
 pub mod host;
 pub mod isolation;
+pub mod libvirt;
 pub mod locker;
 pub mod nodes;
 pub mod postgres;

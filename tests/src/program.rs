@@ -1,5 +1,6 @@
 //! Running programs from tests: a failure shows the command and all it said.
 
+use rustix::process::{Pid, Signal, kill_process};
 use std::path::PathBuf;
 use std::process::{Child, Command, Output};
 use std::time::{Duration, Instant};
@@ -67,10 +68,29 @@ pub fn has_ended(process: &mut Child, patience: Duration) -> bool {
     }
 }
 
-/// SIGKILL, and not for ever waiting for the end: while a test fails, what the process waits for may be cut off. What
+/// The processes that this one has started, the newest last.
+#[must_use]
+pub fn children(parent: Pid) -> Vec<Pid> {
+    let threads = std::fs::read_dir(format!("/proc/{}/task", parent.as_raw_pid())).into_iter().flatten().flatten();
+    let listed: String =
+        threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok()).collect();
+    listed.split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)).collect()
+}
+
+/// Signals a process and its children, as what befalls their host: the supervisor and the worker of a mount each replace the other.
+pub fn signal_family(parent: Pid, signal: Signal) {
+    for process in std::iter::once(parent).chain(children(parent)) {
+        // It may have ended.
+        let _ = kill_process(process, signal);
+    }
+}
+
+/// SIGKILL, also to its children, and not for ever waiting for the end: while a test fails, what the process waits for may be cut off. What
 /// stays then goes with the test's namespace.
 pub fn end(process: &mut Child) {
-    let _ = process.kill();
+    if matches!(process.try_wait(), Ok(None)) {
+        signal_family(Pid::from_child(process), Signal::KILL);
+    }
     if !has_ended(process, DEATH_PATIENCE) {
         eprintln!("process {} stays although it was killed", process.id());
     }

@@ -35,10 +35,11 @@ const DESCRIPTION: &str = "Description: shared storage for virtual machines on c
 const DOCUMENTS: [&str; 4] = ["README.md", "CHANGELOG.md", "LICENSE", "SECURITY.md"];
 const DOCUMENTS_DIRECTORY: &str = "usr/share/doc/weft";
 /// From `crates/cli/package` to their places.
-const FILES: [(&str, &str); 16] = [
+const FILES: [(&str, &str); 17] = [
     ("weft.service", "usr/lib/systemd/system/weft.service"),
     ("weft-monitor.service", "usr/lib/systemd/system/weft-monitor.service"),
     ("weft-gateway@.service", "usr/lib/systemd/system/weft-gateway@.service"),
+    ("weft-ha.service", "usr/lib/systemd/system/weft-ha.service"),
     ("weft-schedule.service", "usr/lib/systemd/system/weft-schedule.service"),
     ("weft-schedule.timer", "usr/lib/systemd/system/weft-schedule.timer"),
     ("weft-replicate.service", "usr/lib/systemd/system/weft-replicate.service"),
@@ -240,7 +241,7 @@ fn control(tree: &Path, version: &str, architecture: &str) -> Result<(), String>
     // S3 servers and webhooks are verified with the system's authorities.
     let control = format!(
         "Package: weft\nVersion: {version}\nArchitecture: {architecture}\nMaintainer: {}\nInstalled-Size: {size}\n\
-         Section: admin\nPriority: optional\nDepends: ca-certificates\nRecommends: qemu-utils\n{built_using}{DESCRIPTION}",
+         Section: admin\nPriority: optional\nDepends: ca-certificates\nRecommends: qemu-utils\nSuggests: libvirt-clients, nftables\n{built_using}{DESCRIPTION}",
         maintainer()
     );
     write(&directory.join("control"), &control)?;

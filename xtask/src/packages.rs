@@ -67,6 +67,11 @@ const FOR_FULL_TIER: &[Tool] = &[
     tool("promtool", "prometheus"),
     tool("iscsiadm", "open-iscsi"),
     tool("sg_persist", "sg3-utils"),
+    tool("/usr/sbin/libvirtd", "libvirt-daemon"),
+    tool("/usr/lib/x86_64-linux-gnu/libvirt/connection-driver/libvirt_driver_qemu.so", "libvirt-daemon-driver-qemu"),
+    tool("virsh", "libvirt-clients"),
+    tool("/usr/sbin/qemu-ga", "qemu-guest-agent"),
+    tool("tcpdump", "tcpdump"),
 ];
 
 const FOR_WORKLOADS: &[Tool] = &[

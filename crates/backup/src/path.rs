@@ -64,7 +64,7 @@ impl TreePath {
     /// Whether it lies where snapshots are read or put together, or where gateways keep their services.
     #[must_use]
     pub fn is_reserved(&self) -> bool {
-        [SNAPSHOTS_DIRECTORY, RECEIVING_DIRECTORY, weft_volume::GATEWAYS_DIRECTORY]
+        [SNAPSHOTS_DIRECTORY, RECEIVING_DIRECTORY, weft_volume::GATEWAYS_DIRECTORY, weft_volume::HA_DIRECTORY]
             .iter()
             .any(|name| self.as_ref().starts_with(name))
     }

@@ -1,5 +1,9 @@
 //! What the files below a path refer to by name, and which of those references a snapshot or a clone of the path does not cover.
 
+mod dependents;
+
+pub use dependents::{Change, Dependents};
+
 use crate::REQUESTS_IN_FLIGHT;
 use crate::error::{Error, Result, While};
 use crate::image_header::{self, HEADER_BYTES, MAGIC_BYTES, Named};
@@ -67,7 +71,8 @@ impl References {
     pub async fn below(volume: &Volume, path: &TreePath) -> Result<Self> {
         let (root, top) = path.split_at_snapshot();
         let root = &root;
-        let files = stream::iter(files_below(volume, root, &top).await?);
+        // No snapshot or clone has more names, so the cluster refuses a larger tree anyway.
+        let files = stream::iter(files_below(volume, root, &top, MAX_SNAPSHOT_NAMES).await?);
         let read = files.map(|(file, kind)| async move { references_of(volume, root, file, kind).await });
         let all = read.buffered(REQUESTS_IN_FLIGHT).try_concat().await?;
         Ok(Self { top, all })
@@ -129,12 +134,16 @@ impl References {
 }
 
 /// Everything but directories, in order.
-async fn files_below(volume: &Volume, root: &Path, top: &TreePath) -> Result<Vec<(TreePath, FileKind)>> {
+async fn files_below(
+    volume: &Volume,
+    root: &Path,
+    top: &TreePath,
+    most_names: usize,
+) -> Result<Vec<(TreePath, FileKind)>> {
     let doing = format!("list {top}");
     let mut found = vec![(top.clone(), volume.metadata(root.join(top)).await.doing(&doing)?.kind)];
     let mut at = 0;
-    // No snapshot or clone has more names, so the cluster refuses a larger tree anyway.
-    while let Some((path, kind)) = found.get(at).cloned().filter(|_| found.len() <= MAX_SNAPSHOT_NAMES) {
+    while let Some((path, kind)) = found.get(at).cloned().filter(|_| found.len() <= most_names) {
         at += 1;
         if kind != FileKind::Directory || path.as_ref() == Path::new(RECEIVING_DIRECTORY) {
             continue;
@@ -143,7 +152,7 @@ async fn files_below(volume: &Volume, root: &Path, top: &TreePath) -> Result<Vec
             Err(ErrorKind::NotFound | ErrorKind::Stale) => continue,
             entries => entries.doing(&doing)?,
         };
-        while let Some(entry) = entries.next().await.doing(&doing)?.filter(|_| found.len() <= MAX_SNAPSHOT_NAMES) {
+        while let Some(entry) = entries.next().await.doing(&doing)?.filter(|_| found.len() <= most_names) {
             found.push((path.child(entry.name()).ok_or_else(|| Error::PathTooLong(path.clone()))?, entry.kind()));
         }
     }

@@ -10,6 +10,7 @@ use weft_types::{ErrorKind, EventKind};
 use weft_volume::{Volume, XattrMode, Xattrs};
 
 const PREFIX: &str = "trusted.weft.";
+const GUEST_STATES: &[u8] = b"trusted.weft.guest-states";
 const ROOT: &str = "";
 const READING: &str = "read the settings of the volume";
 const CHANGING: &str = "change the settings of the volume";
@@ -81,6 +82,8 @@ pub async fn find<S: Setting>(volume: &Volume, path: &TreePath) -> Result<Option
 pub async fn store(volume: &Volume, setting: &impl Setting) -> Result {
     let now = Timestamp::now().as_second().to_string();
     volume.set_xattr(ROOT, &since_name(setting), now.as_bytes(), XattrMode::CreateOrReplace).await.doing(CHANGING)?;
+    // The administrator has acted on it, for example by leaving out --freeze. The next snapshot shows whether that has helped.
+    remove_if_there(volume, &unfrozen_name(setting)).await?;
     store_value(volume, setting).await
 }
 
@@ -126,6 +129,14 @@ pub async fn note_freeze(volume: &Volume, setting: &impl Setting, trouble: Optio
         }
         None => remove_if_there(volume, &name).await.map(drop),
     }
+}
+
+pub async fn guest_states(volume: &Volume) -> Result<Vec<u8>> {
+    Ok(of_root(volume).await?.remove(GUEST_STATES).unwrap_or_default())
+}
+
+pub async fn store_guest_states(volume: &Volume, entries: &[u8]) -> Result {
+    volume.set_xattr(ROOT, GUEST_STATES, entries, XattrMode::CreateOrReplace).await.doing(CHANGING)
 }
 
 /// Keeps how a run went. Only a change between good and bad is an event, and of all boxes only the one tells it that made the change.

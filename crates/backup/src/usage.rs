@@ -46,6 +46,7 @@ pub async fn files_below(volume: &Volume, top: &std::path::Path) -> Result<Vec<(
         while let Some(entry) = entries.next().await.doing(&doing)? {
             match entry.kind() {
                 FileKind::Directory if directory.join(entry.name()).as_os_str() == weft_volume::GATEWAYS_DIRECTORY => {}
+                FileKind::Directory if directory.join(entry.name()).as_os_str() == weft_volume::HA_DIRECTORY => {}
                 FileKind::Directory => directories.push(directory.join(entry.name())),
                 FileKind::Regular => files.push((directory.join(entry.name()), entry.inode())),
                 _ => {}

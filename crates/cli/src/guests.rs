@@ -3,7 +3,7 @@
 //! On each such host it starts `weft guest freeze`, there or through ssh, and keeps its standard input open. That process thaws when the
 //! input ends, so a guest is thawed however this one ends. Must not know: how a guest is frozen.
 
-use crate::commands::guest::{FROZEN, Request};
+use crate::commands::guest::{FROZEN, Request, SKIPPED};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 use weft_admin::{Admin, PATIENCE, unexpected};
-use weft_backup::freeze::Guests;
+use weft_backup::freeze::{Freeze, GuestState, Guests};
 use weft_backup::{TreePath, usage};
 use weft_command::{Failure, Outcome, While};
 use weft_proto::admin::{AdminReply, AdminRequest, LockState, LockSummary};
@@ -64,17 +64,17 @@ impl ClusterGuests<'_> {
 }
 
 impl Guests for ClusterGuests<'_> {
-    async fn frozen<T>(&self, volume: &Volume, path: &TreePath, work: impl Future<Output = T>) -> (T, Option<String>) {
-        let (mut holders, mut failures) = (Vec::new(), Vec::new());
+    async fn frozen<T>(&self, volume: &Volume, path: &TreePath, work: impl Future<Output = T>) -> (T, Freeze) {
+        let (mut holders, mut failures, mut skipped) = (Vec::new(), Vec::new(), Vec::new());
         match self.images_by_host(volume, path).await {
             Ok(hosts) => {
                 for (host, images) in hosts {
-                    holders.push((freeze(&host, images).await, host));
+                    holders.push((freeze(&host, images, &mut skipped).await, host));
                 }
             }
             Err(why) => failures.push(why.to_string()),
         }
-        let done = work.await;
+        let (done, has_guests) = (work.await, !holders.is_empty());
         // All thaw at once.
         holders.iter_mut().filter_map(|(holder, _)| holder.as_mut().ok()).for_each(|holder| holder.stdin = None);
         for (holder, host) in holders {
@@ -82,10 +82,15 @@ impl Guests for ClusterGuests<'_> {
             failures.extend(thawed.await.err().map(|why| format!("on {}, {why}", host.escape_default())));
         }
         let failure = (!failures.is_empty()).then(|| failures.join("; "));
-        failure
-            .iter()
-            .for_each(|why| eprintln!("weft: warning: the snapshot of {path} may be only crash-consistent: {why}"));
-        (done, failure)
+        for why in failure.iter().chain(&skipped) {
+            eprintln!("weft: warning: the snapshot of {path} may be only crash-consistent: {why}");
+        }
+        let guests = match has_guests {
+            _ if failure.is_some() || !skipped.is_empty() => GuestState::NotFrozen,
+            true => GuestState::Frozen,
+            false => GuestState::NoneRunning,
+        };
+        (done, Freeze { guests, failure })
     }
 }
 
@@ -114,8 +119,9 @@ fn start_on(host: &str, verb: &str) -> Outcome<Child> {
     command.spawn().doing("start `weft guest`")
 }
 
-/// Returns when the guests are frozen, or the process has given up. [`thawed`] tells which.
-async fn freeze(host: &str, images: Vec<PathBuf>) -> Outcome<Child> {
+/// Returns when the guests are frozen, or the process has given up. [`thawed`] tells which. `skipped` gets the guests that cannot
+/// be frozen for the moment.
+async fn freeze(host: &str, images: Vec<PathBuf>, skipped: &mut Vec<String>) -> Outcome<Child> {
     let mut request = serde_json::to_vec(&Request { images }).doing("name the images")?;
     request.push(b'\n');
     let mut holder = start_on(host, "freeze")?;
@@ -124,7 +130,12 @@ async fn freeze(host: &str, images: Vec<PathBuf>) -> Outcome<Child> {
         input.write_all(&request).await?;
         let mut lines = BufReader::new(output).lines();
         // A login shell may print something first.
-        while lines.next_line().await?.is_some_and(|line| line != FROZEN) {}
+        while let Some(line) = lines.next_line().await?.filter(|line| line != FROZEN) {
+            skipped.extend(
+                line.strip_prefix(SKIPPED)
+                    .map(|why| format!("on {}, {}", host.escape_default(), why.replace(char::is_control, " "))),
+            );
+        }
         Ok::<_, std::io::Error>(())
     };
     match tokio::time::timeout(HOST_PATIENCE, answer).await {

@@ -89,6 +89,9 @@ enum Command {
     /// Freeze and thaw the guests of this host
     #[command(subcommand)]
     Guest(commands::guest::GuestCommand),
+    /// Restart the VMs of a dead libvirt host on another one
+    #[command(subcommand)]
+    Ha(commands::ha::HaCommand),
     /// Serve volumes over NFS, iSCSI and NBD
     #[command(subcommand)]
     Gateway(commands::gateway::GatewayCommand),
@@ -144,6 +147,7 @@ fn run(line: &CommandLine) -> Outcome {
         Command::Backup(arguments) => commands::repository::run(context, arguments),
         Command::Gateway(command) => commands::gateway::run(context, command),
         Command::Guest(command) => commands::guest::run(command),
+        Command::Ha(command) => commands::ha::run(context, command),
         Command::Mount(arguments) => commands::mount::mount(context, arguments),
         Command::Unmount(arguments) => commands::mount::unmount(arguments),
         Command::Client(command) => commands::client::run(context, command),
@@ -163,6 +167,7 @@ fn log_to_standard_error(command: &Command) -> Outcome {
         // A node reads its filter from its configuration.
         Command::Node(commands::node::NodeCommand::Run(_)) => return Ok(()),
         Command::Mount(_) | Command::Monitor(_) | Command::Gateway(commands::gateway::GatewayCommand::Run(_)) => true,
+        Command::Ha(commands::ha::HaCommand::Run) => true,
         _ => false,
     };
     start_log(if daemon { "info" } else { "error" }).doing("start the log")

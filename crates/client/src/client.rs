@@ -184,6 +184,23 @@ impl Client {
         !self.is_fenced() && self.session.state() == crate::core::SessionState::Live
     }
 
+    /// When the session's lease ends unless it is renewed, by this machine's clock.
+    #[must_use]
+    pub fn lease_end(&self) -> BootTime {
+        self.session.lease_end()
+    }
+
+    /// Asks the metadata leader something that changes no file.
+    ///
+    /// # Errors
+    /// What the leader refuses; `TimedOut` after `patience`.
+    pub async fn ask_leader(&self, request: ControlRequest, patience: Duration) -> Result<ControlReply, ErrorKind> {
+        match self.session.control.call(Some(patience), || request.clone()).await? {
+            ControlReply::Refused(why) => Err(why),
+            reply => Ok(reply),
+        }
+    }
+
     /// Ends when the session is fenced.
     pub async fn until_fenced(&self) {
         self.session.engine.until_fenced().await;

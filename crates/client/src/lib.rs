@@ -48,6 +48,7 @@
 pub mod admin;
 pub mod client;
 pub mod core;
+pub mod crash;
 pub mod error;
 pub mod files;
 pub mod identity;

@@ -63,6 +63,18 @@ weft_types::planted_bugs! {
     ForgiveDrainedDebt,
     /// An image that was idle may use all the time since then (design 12.3).
     UnboundedBurst,
+    /// A create, unlink or rename that the kernel sends again after a crash is carried out again (design 4.7).
+    RepeatAfterCrash,
+    /// An append that the kernel sends again after a crash goes to the end of the file once more (design 4.7).
+    AppendAgain,
+    /// An extending write is acknowledged although only the memory of its process has the size (design 4.7).
+    ForgetSizeInCrash,
+    /// A write of a crashed process can land after its successor has begun (design 4.7).
+    AdmitLateWrites,
+    /// An unlock of a crashed process can be applied after its successor has begun (design 4.7).
+    AdmitLateMutations,
+    /// The successor of a process that had paused for a snapshot writes to the objects that are being sealed (design 4.7).
+    WriteIntoHold,
 }
 
 /// What a script gives without the bug, and with it.

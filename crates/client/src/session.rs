@@ -12,7 +12,7 @@ use std::time::Duration;
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_proto::namespace::{Mutation, NamespaceReply, Notice, Query};
 use weft_types::map::VolumeRecord;
-use weft_types::{BootTime, ErrorKind, InodeNumber, SessionId, Timestamp};
+use weft_types::{BootTime, ErrorKind, InodeNumber, SessionId, Timestamp, TruncateGeneration};
 
 #[allow(async_fn_in_trait, reason = "everything of a session lives on one thread")]
 pub trait Session: Sized + 'static {
@@ -80,6 +80,15 @@ pub trait Session: Sized + 'static {
     async fn try_once(&self, request: ControlRequest, deadline: Duration) -> Result<ControlReply, String>;
     /// Ends when somebody found that the leader is elsewhere.
     async fn leader_moved(&self);
+
+    /// For a successor after a crash (design 4.7): the generation and the size of a file whose size or time is not committed.
+    fn log_written(&self, _inode: InodeNumber, _uncommitted: Option<(TruncateGeneration, u64)>) {}
+    /// Likewise: where the append of the current task goes.
+    fn log_append(&self, _inode: InodeNumber, _generation: TruncateGeneration, _offset: u64) {}
+    /// Where a crashed process has put the append of the current task.
+    fn earlier_append(&self) -> Option<(TruncateGeneration, u64)> {
+        None
+    }
 
     /// What the kernel keeps of the inode is old.
     fn invalidate(&self, inode: InodeNumber);

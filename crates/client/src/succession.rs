@@ -13,7 +13,7 @@ use crate::renewal::Renewal;
 use crate::shell::control::Control;
 use crate::shell::network::Network;
 use crate::shell::quic::QuicNetwork;
-use crate::shell::session::{Begun, MountSession, NumbersLeft};
+use crate::shell::session::{Begun, Continued, MountSession, NumbersLeft};
 use serde::{Deserialize, Serialize};
 use std::cell::Cell;
 use std::rc::Rc;
@@ -101,10 +101,10 @@ impl Client {
 
 /// A process that knows the cluster and may go on with a session, and has not begun.
 pub struct Successor {
-    control: Rc<Control>,
-    renewal: Renewal,
+    pub(crate) control: Rc<Control>,
+    renewal: Option<Renewal>,
     options: ConnectOptions,
-    begun: Begun,
+    pub(crate) begun: Begun,
 }
 
 impl Successor {
@@ -119,8 +119,21 @@ impl Successor {
         }
         let network = QuicNetwork::bind(&identity, options)?;
         let (addresses, kept) = (identity.control_addresses.clone(), Rc::clone(&network) as Rc<dyn Network>);
-        let control = Rc::new(Control::new(kept, addresses, options.fail_after));
-        let renewal = Renewal::new(options.identity.clone(), identity, network);
+        let successor = Self::prepare_over(kept, addresses, options, name).await?;
+        Ok(Self { renewal: Some(Renewal::new(options.identity.clone(), identity, network)), ..successor })
+    }
+
+    /// The same over any network; what tests use.
+    ///
+    /// # Errors
+    /// When no leader answers, or the session is not there any more.
+    pub async fn prepare_over(
+        network: Rc<dyn Network>,
+        control_addresses: Vec<std::net::SocketAddr>,
+        options: &ConnectOptions,
+        name: &SessionName,
+    ) -> Result<Self, ConnectError> {
+        let control = Rc::new(Control::new(network, control_addresses, options.fail_after));
         let sent = Cell::new(boot_time());
         let alive = || {
             sent.set(boot_time());
@@ -144,7 +157,7 @@ impl Successor {
         let &SessionName { session: id, volume, access, root_is_nobody, .. } = name;
         let timing = SessionKind::Ordinary.timing();
         let begun = Begun { id, volume, map, access, root_is_nobody, heard: sent.get(), timing };
-        Ok(Self { control, renewal, options: options.clone(), begun })
+        Ok(Self { control, renewal: None, options: options.clone(), begun })
     }
 
     /// Begins. Whoever had the session must not go on.
@@ -152,7 +165,11 @@ impl Successor {
     /// # Errors
     /// When the volume was deleted.
     pub fn begin(self, left: &NumbersLeft) -> Result<Client, ConnectError> {
-        let session = MountSession::start(self.control, &self.options, self.begun, Some(left))?;
-        Ok(Client::of(session, Some(self.renewal)))
+        self.go_on(Continued::HandedOver(left))
+    }
+
+    pub(crate) fn go_on(self, before: Continued<'_>) -> Result<Client, ConnectError> {
+        let session = MountSession::start(self.control, &self.options, self.begun, Some(before))?;
+        Ok(Client::of(session, self.renewal))
     }
 }

@@ -5,6 +5,7 @@
 
 mod failure;
 pub mod mount_point;
+pub mod mount_status;
 pub mod mounts;
 mod names;
 pub mod process;

@@ -45,7 +45,9 @@ pub struct NodeStatus {
 pub struct MountStatus {
     pub client: u8,
     pub running: bool,
+    /// Of its supervisor.
     pub pid: Option<i32>,
+    pub worker_pid: Option<i32>,
     pub address: Ipv4Addr,
     pub mount_point: PathBuf,
     pub mounted: bool,
@@ -86,7 +88,10 @@ pub fn of(layout: &Layout) -> Outcome<Status> {
     });
     let mounts = state.mounts.iter().map(|mount| {
         let process = mount.process.filter(|p| p.is_alive());
+        let worker =
+            process.and_then(|supervisor| supervisor.descendants().into_iter().rfind(|child| child.is_alive()));
         MountStatus {
+            worker_pid: worker.map(|worker| worker.pid),
             client: mount.client,
             running: process.is_some(),
             pid: process.map(|p| p.pid),
@@ -94,7 +99,7 @@ pub fn of(layout: &Layout) -> Outcome<Status> {
             mount_point: mount.mount_point.clone(),
             mounted: mounts::mounted_at(&mount.mount_point).is_some_and(|m| m.is_weft()),
             log: mount.log.clone(),
-            memory: process.and_then(process::ProcessName::memory).unwrap_or_default(),
+            memory: worker.or(process).and_then(process::ProcessName::memory).unwrap_or_default(),
         }
     });
     Ok(Status {

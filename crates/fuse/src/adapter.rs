@@ -7,6 +7,7 @@ use crate::locks::{Asking, Wish};
 use crate::names::{Place, new_inode, rename_mode};
 use crate::nobody::{ADD, NOBODY, Need, READ, Refuse, WRITE};
 use crate::ranges::CopyRange;
+use crate::recovery::kernel_request;
 use crate::server::{Job, Server};
 use fuser::{
     BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags, INodeNo, InitFlags, IoctlFlags,
@@ -84,21 +85,22 @@ impl Adapter {
         if self.is_nobody(request) { need() } else { None }
     }
 
-    /// Runs a request if what it needs is there.
+    /// Runs a request once, if what it needs is there.
     fn run_if<R: Refuse + Send + 'static, F: Future<Output = ()> + 'static>(
         &self,
-        need: Option<Need>,
+        (request, need): (&Request, Option<Need>),
         what: &'static str,
         reply: R,
         run: impl FnOnce(Rc<Server>, R) -> F + Send + 'static,
     ) {
+        let request = kernel_request(request.unique().0);
         self.run(what, move |server| async move {
-            if let Some(need) = need
+            if let Some(need) = need.filter(|_| !server.client.has_done(request))
                 && let Err(error) = need.check(&server.client).await
             {
                 return reply.refuse(what, &error);
             }
-            run(server, reply).await;
+            server.serve_once(request, run(Rc::clone(&server), reply)).await;
         });
     }
 
@@ -183,7 +185,7 @@ impl Filesystem for Adapter {
         };
         let to_this_moment = ![atime, mtime].iter().any(|time| matches!(time, Some(TimeOrNow::SpecificTime(_))));
         let need = self.need(request, || Need::to_change(inode(ino), &change, fh.is_some(), to_this_moment));
-        self.run_if(need, "setattr", reply, move |server, reply| async move {
+        self.run_if((request, need), "setattr", reply, move |server, reply| async move {
             server.setattr(inode(ino), fh, change, reply).await;
         });
     }
@@ -205,7 +207,7 @@ impl Filesystem for Adapter {
         let Some(new) = new_inode(mode, rdev) else { return reply.error(Errno::from_i32(libc::EINVAL)) };
         let (place, credentials) = (place(parent, name), self.credentials(request, umask));
         let need = self.need(request, || Some(Need::Bits(inode(parent), ADD)));
-        self.run_if(need, "mknod", reply, move |server, reply| async move {
+        self.run_if((request, need), "mknod", reply, move |server, reply| async move {
             server.make(place, new, permissions(mode), credentials, reply).await;
         });
     }
@@ -213,7 +215,7 @@ impl Filesystem for Adapter {
     fn mkdir(&self, request: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, reply: ReplyEntry) {
         let (place, credentials) = (place(parent, name), self.credentials(request, umask));
         let need = self.need(request, || Some(Need::Bits(inode(parent), ADD)));
-        self.run_if(need, "mkdir", reply, move |server, reply| async move {
+        self.run_if((request, need), "mkdir", reply, move |server, reply| async move {
             server.make(place, NewInode::Directory, permissions(mode), credentials, reply).await;
         });
     }
@@ -222,7 +224,7 @@ impl Filesystem for Adapter {
         let (place, credentials) = (place(parent, link_name), self.credentials(request, 0));
         let new = NewInode::Symlink { target: target.as_os_str().as_bytes().to_vec() };
         let need = self.need(request, || Some(Need::Bits(inode(parent), ADD)));
-        self.run_if(need, "symlink", reply, move |server, reply| async move {
+        self.run_if((request, need), "symlink", reply, move |server, reply| async move {
             server.make(place, new, 0o777, credentials, reply).await;
         });
     }
@@ -230,7 +232,7 @@ impl Filesystem for Adapter {
     fn link(&self, request: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
         let place = place(newparent, newname);
         let need = self.need(request, || Some(Need::Bits(inode(newparent), ADD)));
-        self.run_if(need, "link", reply, move |server, reply| async move {
+        self.run_if((request, need), "link", reply, move |server, reply| async move {
             server.link(inode(ino), place, reply).await;
         });
     }
@@ -238,7 +240,7 @@ impl Filesystem for Adapter {
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let place = place(parent, name);
         let need = self.need(request, || Some(Need::Take(place.clone())));
-        self.run_if(need, "unlink", reply, move |server, reply| async move {
+        self.run_if((request, need), "unlink", reply, move |server, reply| async move {
             server.unlink(place, reply).await;
         });
     }
@@ -246,7 +248,7 @@ impl Filesystem for Adapter {
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let place = place(parent, name);
         let need = self.need(request, || Some(Need::Take(place.clone())));
-        self.run_if(need, "rmdir", reply, move |server, reply| async move {
+        self.run_if((request, need), "rmdir", reply, move |server, reply| async move {
             server.rmdir(place, reply).await;
         });
     }
@@ -266,7 +268,7 @@ impl Filesystem for Adapter {
         };
         let (from, to) = (place(parent, name), place(newparent, newname));
         let need = self.need(request, || Some(Need::Rename { from: from.clone(), to: to.clone() }));
-        self.run_if(need, "rename", reply, move |server, reply| async move {
+        self.run_if((request, need), "rename", reply, move |server, reply| async move {
             server.rename(from, to, mode, reply).await;
         });
     }
@@ -290,7 +292,7 @@ impl Filesystem for Adapter {
             thread: Some(KernelThread(request.pid())).filter(|thread| thread.0 != 0),
         };
         let need = self.need(request, || Some(Need::Bits(inode(parent), ADD)));
-        self.run_if(need, "create", reply, move |server, reply| async move {
+        self.run_if((request, need), "create", reply, move |server, reply| async move {
             server.create(wish, reply).await;
         });
     }
@@ -326,14 +328,17 @@ impl Filesystem for Adapter {
     ) {
         let asking = Asking { request: request.unique().0, process: pid, sleeps: sleep };
         let wish = Wish { owner, start, end, kind };
-        let request = move |server: Rc<Server>| async move { server.setlk(fh, wish, asking, reply).await };
+        let request = move |server: Rc<Server>| async move {
+            server.serve_once(kernel_request(asking.request), server.setlk(fh, wish, asking, reply)).await;
+        };
         self.hand_over(move |server| server.spawn_patient("setlk", request));
     }
 
     fn opendir(&self, request: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
         let need = self.need(request, || Some(Need::Bits(inode(ino), READ)));
-        self.run_if(need, "opendir", reply, move |server, reply| async move {
+        self.run_if((request, need), "opendir", reply, move |server, reply| async move {
             let handle = server.handles.add_directory(DirectoryStream::new(inode(ino)));
+            server.log_directory(handle, inode(ino));
             reply.opened(handle, FopenFlags::empty());
         });
     }
@@ -349,6 +354,7 @@ impl Filesystem for Adapter {
     fn releasedir(&self, _request: &Request, _ino: INodeNo, fh: FileHandle, _flags: OpenFlags, reply: ReplyEmpty) {
         self.run("releasedir", move |server| async move {
             server.handles.remove_directory(fh);
+            server.log_closed(fh);
             reply.ok();
         });
     }
@@ -380,7 +386,7 @@ impl Filesystem for Adapter {
         };
         let (name, value) = (name.as_bytes().to_vec(), value.to_vec());
         let need = self.need(request, || Some(to_set(inode(ino), &name)));
-        self.run_if(need, "setxattr", reply, move |server, reply| async move {
+        self.run_if((request, need), "setxattr", reply, move |server, reply| async move {
             server.setxattr(inode(ino), name, value, mode, reply).await;
         });
     }
@@ -392,7 +398,7 @@ impl Filesystem for Adapter {
     fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = name.as_bytes().to_vec();
         let need = self.need(request, || Some(to_set(inode(ino), &name)));
-        self.run_if(need, "removexattr", reply, move |server, reply| async move {
+        self.run_if((request, need), "removexattr", reply, move |server, reply| async move {
             server.removexattr(inode(ino), name, reply).await;
         });
     }

@@ -20,6 +20,7 @@ use std::rc::Rc;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::task::JoinHandle;
+use weft_client::crash::CrashLog;
 use weft_types::limits::MAX_IO_BYTES;
 
 /// A request is its data and some headers; the kernel insists on room for more than it will ever send.
@@ -64,6 +65,7 @@ pub fn split(device: OwnedFd) -> io::Result<(Descriptors, OwnedFd)> {
 /// The way back to the kernel.
 pub struct Device {
     device: AsyncFd<OwnedFd>,
+    pub log: CrashLog,
 }
 
 impl Device {
@@ -138,9 +140,10 @@ async fn end_fuser(link: &Link) {
 /// When the descriptors cannot be watched.
 pub fn start(server: &Rc<Server>, descriptors: Descriptors, init: Option<Vec<u8>>) -> io::Result<Served> {
     let Descriptors { device, link } = descriptors;
-    let link = Rc::new(Link::start(link, device.try_clone()?)?);
+    let link = Rc::new(Link::start(link, device.try_clone()?, server.log.clone())?);
     // SAFETY: it owns the descriptor, which nothing closes or replaces before it is dropped.
-    let device = Rc::new(Device { device: unsafe { AsyncFd::register_with_interest(device, TO_READ)? } });
+    let device = unsafe { AsyncFd::register_with_interest(device, TO_READ)? };
+    let device = Rc::new(Device { device, log: server.log.clone() });
     let reading = (Rc::clone(server), Rc::clone(&device), Rc::clone(&link));
     let reading = tokio::task::spawn_local(async move {
         let (server, device, link) = reading;
@@ -163,7 +166,8 @@ pub fn start(server: &Rc<Server>, descriptors: Descriptors, init: Option<Vec<u8>
 
 /// Until the mount is gone.
 async fn take_requests(server: &Rc<Server>, device: &Rc<Device>, link: &Link) -> io::Result<()> {
-    let mut buffer = vec![0; REQUEST_BYTES];
+    // Not zeros, whose pages would be missing: the kernel fails a request if a killed reader has to fault a page in.
+    let mut buffer = vec![1; REQUEST_BYTES];
     loop {
         server.budget.room().await;
         let mut ready = device.device.ready(TO_READ).await?;

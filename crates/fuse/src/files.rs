@@ -7,6 +7,7 @@ use crate::names::Place;
 use crate::rollback::SizeChange;
 use crate::server::{Server, TTL};
 use fuser::{FopenFlags, Generation, OpenAccMode, OpenFlags, ReplyAttr, ReplyCreate, ReplyEmpty};
+use weft_client::crash::Key;
 use weft_client::{Access, KernelThread, OpenContents};
 use weft_proto::namespace::{AttributeChange, Credentials, NO_NAME};
 use weft_types::{ErrorKind, InodeNumber, LockOwner};
@@ -47,6 +48,7 @@ impl Server {
         let file = self.client.open(inode, access(flags), contents(flags)).await.map_err(look_again)?;
         self.show_size(inode, file.size_bytes()).await;
         let handle = self.handles.add_file(file);
+        self.log_file(handle, access(flags));
         if contents(flags) == OpenContents::Truncate {
             self.handles.emptied(inode);
         }
@@ -61,6 +63,7 @@ impl Server {
                     self.handles.uses.named(attributes.inode, wish.parent, &wish.name);
                 }
                 let handle = self.handles.add_file(file);
+                self.log_file(handle, access(wish.flags));
                 let attributes = kernel_attributes(&attributes);
                 reply.created(&TTL, &attributes, Generation(0), handle, OPEN_FLAGS);
             }
@@ -103,6 +106,7 @@ impl Server {
         let published = open.file.publish_size().await;
         // The descriptor is gone whatever became of the size.
         open.file.descriptor_closed(owner).await?;
+        self.log_owner_gone(handle, owner);
         published
     }
 
@@ -111,10 +115,19 @@ impl Server {
     /// # Errors
     /// When the cluster could not be told.
     pub async fn release(&self, handle: fuser::FileHandle) -> Result<(), ErrorKind> {
-        match self.handles.remove_file(handle) {
-            Some(open) => open.file.clone().close().await,
+        self.log_released(handle);
+        let closed = match self.handles.remove_file(handle) {
+            Some(open) => {
+                // All handles of a file share it.
+                if std::rc::Rc::strong_count(&open.used) == 1 {
+                    self.log.remove(Key::KernelSize(open.file.inode()));
+                }
+                open.file.clone().close().await
+            }
             None => Ok(()),
-        }
+        };
+        self.log_closed(handle);
+        closed
     }
 
     pub async fn setattr(
@@ -130,6 +143,13 @@ impl Server {
         {
             tracing::debug!(%inode, size, "the kernel rolls back a failed write: the size stays");
             change.size_bytes = None;
+        }
+        if let (Some(size), Some(handle)) = (change.size_bytes, handle)
+            && self.may_be_rollback()
+            && self.handles.file(handle).is_ok_and(|open| size < open.file.size_bytes())
+        {
+            let why = "a file cannot be shrunk in the first second after a restart of the mount that failed requests";
+            return reply.error(reported("setattr", &ErrorKind::Io(why.to_owned())));
         }
         let attributes = if change == AttributeChange::default() {
             self.client.attributes(inode).await

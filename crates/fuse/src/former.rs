@@ -10,10 +10,8 @@ use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use weft_command::mount_status::{DIRECTORY, EXTENSION};
 use weft_types::{ClusterId, SessionId};
-
-/// Is empty when the machine has started: what was mounted then is gone, and so is its lease.
-const DIRECTORY: &str = "/run/weft/mounts";
 
 /// The file of a place, held for as long as the mount is served.
 pub struct Claim {
@@ -61,6 +59,11 @@ impl Claim {
     /// Where the process that serves a place can be asked.
     pub fn socket(mount_point: &Path) -> PathBuf {
         Path::new(DIRECTORY).join(name(mount_point)).with_extension("socket")
+    }
+
+    /// Only the process that has the claim writes it.
+    pub fn status_file(mount_point: &Path) -> PathBuf {
+        Path::new(DIRECTORY).join(name(mount_point)).with_extension(EXTENSION)
     }
 
     /// The session that the process before had with this cluster, and did not close.

@@ -26,7 +26,7 @@ pub struct OpenFile {
 pub struct HandlesLeft {
     next: u64,
     files: Vec<(u64, FileLeft)>,
-    directories: Vec<(u64, InodeNumber)>,
+    pub directories: Vec<(u64, InodeNumber)>,
     sizes: Vec<(InodeNumber, KernelSize)>,
     /// Of open files, for people.
     #[serde(default)]
@@ -55,6 +55,15 @@ impl Handles {
         let number = self.next.get() + 1;
         self.next.set(number);
         number
+    }
+
+    pub fn last_number(&self) -> u64 {
+        self.next.get()
+    }
+
+    /// Goes on above the numbers of a crashed process.
+    pub fn count_from(&self, last_number: u64) {
+        self.next.set(last_number);
     }
 
     pub fn add_file(&self, file: FileHandle) -> fuser::FileHandle {
@@ -122,6 +131,10 @@ impl Handles {
         self.files.borrow().get(&handle.0).cloned().ok_or(ErrorKind::Stale)
     }
 
+    pub fn files(&self) -> Vec<Rc<OpenFile>> {
+        self.files.borrow().values().cloned().collect()
+    }
+
     pub fn remove_file(&self, handle: fuser::FileHandle) -> Option<Rc<OpenFile>> {
         self.files.borrow_mut().remove(&handle.0)
     }
@@ -130,6 +143,10 @@ impl Handles {
         let number = self.number();
         self.directories.borrow_mut().insert(number, Rc::new(Mutex::new(stream)));
         fuser::FileHandle(number)
+    }
+
+    pub fn add_directory_again(&self, number: u64, stream: DirectoryStream) {
+        self.directories.borrow_mut().insert(number, Rc::new(Mutex::new(stream)));
     }
 
     /// # Errors

@@ -39,6 +39,20 @@ pub fn mount(source: &str, mount_point: &Path, writable: Writable) -> io::Result
     Ok(device)
 }
 
+/// Another descriptor of the same mount. When the first one is closed, the requests that were read from it fail with ECONNABORTED, and
+/// the mount goes on.
+///
+/// # Errors
+/// What open(2) and ioctl(2) say.
+pub fn clone_device(device: &OwnedFd) -> io::Result<OwnedFd> {
+    const FUSE_DEV_IOC_CLONE: libc::Ioctl = libc::_IOR::<u32>(229, 0);
+    let (clone, original) =
+        (rustix::fs::open(DEVICE, OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())?, device.as_raw_fd());
+    // SAFETY: the kernel reads one descriptor number at the pointer, which is valid during the call.
+    let result = unsafe { libc::ioctl(clone.as_raw_fd(), FUSE_DEV_IOC_CLONE, &raw const original) };
+    if result == 0 { Ok(clone) } else { Err(io::Error::last_os_error()) }
+}
+
 /// # Errors
 /// `BUSY` while somebody uses it.
 pub fn unmount(mount_point: &Path, flags: UnmountFlags) -> Result<(), Errno> {

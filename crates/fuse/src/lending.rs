@@ -6,11 +6,16 @@
 use crate::server::Server;
 use std::rc::Rc;
 use std::time::Duration;
+use weft_client::crash::Key;
 use weft_client::{KernelThread, boot_time};
 use weft_types::{Attributes, ErrorKind, InodeNumber};
 
 /// An old name may go before its time: its thread shows up, or the change was this host's own.
 const LOOK_AGAIN: Duration = Duration::from_millis(2);
+/// The kernel counts the time of a name from when the thread that asked runs again (design 9.4).
+const LATEST_START: Duration = Duration::from_secs(1);
+/// So that few answers write to the crash log.
+const LOGGED_AHEAD: Duration = Duration::from_millis(50);
 
 impl Server {
     /// The answer to GETATTR, and how long it holds. The kernel has to get it without a wait.
@@ -29,6 +34,7 @@ impl Server {
             return Ok((attributes, Duration::ZERO));
         }
         let time = names.borrow_mut().lend_attributes(&attributes, boot_time());
+        self.log_loan(time, Duration::ZERO);
         if !time.is_zero() && !self.watches_lease.replace(true) {
             tokio::task::spawn_local(Rc::clone(self).watch_lease());
         }
@@ -45,7 +51,18 @@ impl Server {
     ) -> Duration {
         // The kernel lets root search every directory: where root is nobody, only a look-up can refuse him.
         let Some(thread) = thread.filter(|_| !self.client.root_is_nobody()) else { return Duration::ZERO };
-        self.client.names().borrow_mut().lend_name((parent, name), inode, thread, boot_time())
+        let time = self.client.names().borrow_mut().lend_name((parent, name), inode, thread, boot_time());
+        self.log_loan(time, LATEST_START);
+        time
+    }
+
+    /// A successor after a crash waits until the kernel has cached nothing.
+    fn log_loan(&self, time: Duration, late_by: Duration) {
+        let end = boot_time() + time + late_by;
+        if !time.is_zero() && end > self.logged_loans_end.get() {
+            self.logged_loans_end.set(end + LOGGED_AHEAD);
+            self.log.put(Key::Loans, &self.logged_loans_end.get());
+        }
     }
 
     /// Returns when the kernel asks for everything again.

@@ -67,6 +67,7 @@ impl Server {
                 open.file.unlock(wish.owner(), range).await?;
                 return Ok(LockOutcome::Locked);
             };
+            self.log_owner(handle, wish.owner());
             let wait = if asking.sleeps { LockWait::Yes } else { LockWait::No };
             let request = LockRequest { owner: wish.owner(), range, kind, process_id: asking.process, wait };
             let signals = self.interrupts.listen(asking.request);

@@ -3,11 +3,13 @@
 use crate::adapter::{Adapter, Root};
 use crate::device;
 use crate::former::Claim;
-use crate::handover::{self, MountLeft};
+use crate::handover;
 use crate::invalidate::{self, KernelEnd};
 use crate::kernel::{self, Writable};
 use crate::preflight;
-use crate::server::{Beginning, End, JOBS, Notices, serve};
+use crate::recovery;
+use crate::server::{Before, Beginning, End, JOBS, Notices, serve};
+use crate::supervision::{Inherited, Worker};
 use fuser::{BackgroundSession, Config, Session, SessionACL};
 use rustix::io::Errno;
 use rustix::mount::UnmountFlags;
@@ -17,10 +19,12 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
+use weft_client::crash::{CrashLog, Key};
 use weft_client::{Client, ConnectError, ConnectOptions, LocalRuntime};
 use weft_types::access::Access;
 
@@ -69,6 +73,8 @@ pub enum MountError {
     Kernel { mount_point: PathBuf, source: io::Error },
     #[error("cannot start a thread: {0}")]
     Thread(io::Error),
+    #[error("cannot set up the supervision of the mount: {0}")]
+    Supervision(io::Error),
     #[error("the mount at {} was not taken over: {why}", .mount_point.display())]
     NotLeft { mount_point: PathBuf, why: String },
     #[error("{} is still mounted: a process is using it", .mount_point.display())]
@@ -88,6 +94,7 @@ pub struct Mounted {
     session: BackgroundSession,
     client: JoinHandle<End>,
     stop: watch::Sender<bool>,
+    worker: Option<Arc<Worker>>,
 }
 
 /// Connects to the cluster and mounts. Returns when the mount can be used.
@@ -95,11 +102,13 @@ pub struct Mounted {
 /// # Errors
 /// One sentence for a person.
 pub fn mount(options: MountOptions) -> Result<Mounted, MountError> {
-    let connect = |options: ConnectOptions, volume: String, mount_point: String| {
-        let connecting = async move { Client::connect(&options, &volume, &mount_point).await };
-        Box::pin(connecting) as Pin<Box<dyn Future<Output = _>>>
-    };
-    mount_with(options, Box::new(connect))
+    mount_with(options, connector())
+}
+
+fn connector() -> Connector {
+    Box::new(|options, volume, mount_point| {
+        Box::pin(async move { Client::connect(&options, &volume, &mount_point).await })
+    })
 }
 
 /// The same with a client from elsewhere; what tests use.
@@ -108,21 +117,32 @@ pub fn mount(options: MountOptions) -> Result<Mounted, MountError> {
 /// As `mount`.
 pub fn mount_with(options: MountOptions, connector: Connector) -> Result<Mounted, MountError> {
     let mount_point = preflight::check(&options.mount_point)?;
-    begin(options, mount_point, Way::Mount(connector))
+    begin(options, mount_point, Way::Mount(connector), None)
 }
 
-/// Goes on with a mount that another process serves, which ends. Programs that use it wait for a moment.
+/// The whole life of a worker. It mounts, takes the mount over from another process, or succeeds a crashed one, as its supervisor says.
+/// `command` is as for [`crate::supervise`].
 ///
 /// # Errors
-/// One sentence for a person. The other process goes on then.
-pub fn take_over(options: MountOptions) -> Result<Mounted, MountError> {
-    let mount_point = options.mount_point.clone();
-    begin(options, mount_point, Way::TakeOver)
+/// One sentence for a person. After a failed take-over the other process goes on.
+pub fn serve_supervised(options: MountOptions, command: &[String]) -> Result<(), MountError> {
+    let (worker, take_over, inherited) = Worker::begin(command).map_err(MountError::Supervision)?;
+    // A look at a mount point that nobody serves would wait for this very process.
+    let (way, mount_point) = match inherited {
+        Some(inherited) => (Way::Recover(inherited), options.mount_point.clone()),
+        None if take_over => (Way::TakeOver, options.mount_point.clone()),
+        None => (Way::Mount(connector()), preflight::check(&options.mount_point)?),
+    };
+    let mounted = begin(options, mount_point, way, Some(Arc::clone(&worker)));
+    let served = mounted.and_then(Mounted::run_until_unmounted_or_signalled);
+    worker.log.put(Key::Leaving, &());
+    served
 }
 
 enum Way {
     Mount(Connector),
     TakeOver,
+    Recover(Inherited),
 }
 
 /// What the client's thread tells when it is connected.
@@ -138,7 +158,8 @@ async fn connect(
     way: Way,
     options: &MountOptions,
     mount_point: &Path,
-) -> Result<(Client, Option<Claim>, Option<(OwnedFd, MountLeft)>), MountError> {
+    log: &CrashLog,
+) -> Result<(Client, Option<Claim>, Option<(OwnedFd, Before)>), MountError> {
     match way {
         Way::Mount(connector) => {
             let claim = Claim::take(mount_point);
@@ -154,19 +175,30 @@ async fn connect(
         }
         Way::TakeOver => {
             let taken = handover::take(mount_point, &options.connect, &options.volume).await?;
-            Ok((taken.client, Some(taken.claim), Some((taken.device, taken.left))))
+            Ok((taken.client, Some(taken.claim), Some((taken.device, Before::HandedOver(Box::new(taken.left))))))
+        }
+        Way::Recover(Inherited { device, claim }) => {
+            let recovery = recovery::connect(&options.connect, log).await?;
+            Ok((recovery.client().clone(), claim.map(Claim::after), Some((device, Before::Crashed(recovery)))))
         }
     }
 }
 
 /// The end of a login sends SIGHUP, and guests of other logins may use the mount.
-fn ignore_hangups() {
+pub(crate) fn ignore_hangups() {
     // SAFETY: SIG_IGN runs no code, and nothing else in a mount's process handles this signal.
     unsafe { libc::signal(libc::SIGHUP, libc::SIG_IGN) };
 }
 
-fn begin(options: MountOptions, mount_point: PathBuf, way: Way) -> Result<Mounted, MountError> {
+fn begin(
+    options: MountOptions,
+    mount_point: PathBuf,
+    way: Way,
+    worker: Option<Arc<Worker>>,
+) -> Result<Mounted, MountError> {
     ignore_hangups();
+    let log =
+        worker.as_ref().map_or_else(CrashLog::new, |worker| Ok(worker.log.clone())).map_err(MountError::Supervision)?;
     let (jobs, job_queue) = mpsc::channel(JOBS);
     let (stop, stopping) = watch::channel(false);
     let (descriptors, mounted) = oneshot::channel();
@@ -176,7 +208,7 @@ fn begin(options: MountOptions, mount_point: PathBuf, way: Way) -> Result<Mounte
     let (connected, outcome) = std::sync::mpsc::sync_channel(1);
     let source = format!("weft:{}", options.volume);
     let read_only = options.read_only;
-    let place = mount_point.clone();
+    let (place, supervised) = (mount_point.clone(), worker.clone());
     let client = std::thread::Builder::new()
         .name("weft-client".into())
         .spawn(move || {
@@ -188,25 +220,39 @@ fn begin(options: MountOptions, mount_point: PathBuf, way: Way) -> Result<Mounte
                 }
             };
             runtime.block_on(async move {
-                let (client, claim, before) = match connect(way, &options, &place).await {
+                let worker = supervised;
+                if let Some(worker) = worker.clone() {
+                    tokio::task::spawn_local(worker.pulse());
+                }
+                let (client, claim, before) = match connect(way, &options, &place, &log).await {
                     Ok(connected) => connected,
                     Err(error) => {
                         drop(connected.send(Err(error)));
                         return End::Lost;
                     }
                 };
-                let (device, left) = before.unzip();
+                let (device, before) = before.unzip();
                 let claim = claim.map(Rc::new);
                 // The other side waits for exactly this.
                 let told = Connected { access: client.access(), root_is_nobody: client.root_is_nobody(), device };
                 let _ = connected.send(Ok(told));
                 let (memory, socket) = (options.connect.memory, Claim::socket(&place));
-                let beginning = Beginning { memory, claim: claim.clone(), socket, left };
+                let status_file = Claim::status_file(&place);
+                if let Some(worker) = worker.clone() {
+                    tokio::task::spawn_local(Arc::clone(&worker).report_restarts(client.clone()));
+                    if claim.is_some() {
+                        let options = MountOptions { mount_point: place, ..options };
+                        tokio::task::spawn_local(worker.publish_status(client.clone(), options, status_file.clone()));
+                    }
+                }
+                let beginning = Beginning { memory, claim: claim.clone(), socket, before, log, worker };
                 let end = serve(client, beginning, mounted, job_queue, stopping, notices).await;
                 if end == End::Closed
                     && let Some(claim) = claim
                 {
                     claim.ended();
+                    // There may be none.
+                    let _ = std::fs::remove_file(status_file);
                 }
                 end
             })
@@ -245,7 +291,7 @@ fn begin(options: MountOptions, mount_point: PathBuf, way: Way) -> Result<Mounte
     match started {
         Ok(session) => {
             tracing::info!(mount_point = %mount_point.display(), source, "mounted");
-            Ok(Mounted { mount_point, session, client, stop })
+            Ok(Mounted { mount_point, session, client, stop, worker })
         }
         Err(error) => {
             // Ends the session with the cluster.
@@ -263,14 +309,16 @@ impl Mounted {
     /// # Errors
     /// When the kernel connection failed or the mount could not be taken away.
     pub fn run_until_unmounted_or_signalled(self) -> Result<(), MountError> {
-        let Self { mount_point, session, client, stop } = self;
+        let Self { mount_point, session, client, stop, worker } = self;
         let (ended, end) = oneshot::channel();
         let watcher = std::thread::Builder::new()
             .name("weft-watch".into())
             .spawn(move || drop(ended.send(session.join())))
             .map_err(MountError::Thread)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(MountError::Thread)?;
-        let served = runtime.block_on(wait(&mount_point, end)).map_err(MountError::Thread)?;
+        let orders = worker.as_ref().map_or_else(|| watch::channel(0).1, |worker| worker.stop_orders.clone());
+        let served = runtime.block_on(wait(&mount_point, end, orders)).map_err(MountError::Thread)?;
+        worker.iter().for_each(|worker| worker.log.put(Key::Leaving, &()));
         // The client's thread ends the session.
         let _ = stop.send(true);
         let (closed, closing) = oneshot::channel();
@@ -335,10 +383,15 @@ async fn until_closed(closing: oneshot::Receiver<std::thread::Result<End>>) -> i
     }
 }
 
-async fn wait(mount_point: &std::path::Path, end: oneshot::Receiver<io::Result<()>>) -> io::Result<Served> {
+/// systemd and a terminal signal the supervisor and the worker alike, so the two counts are not added.
+async fn wait(
+    mount_point: &std::path::Path,
+    end: oneshot::Receiver<io::Result<()>>,
+    mut orders: watch::Receiver<u32>,
+) -> io::Result<Served> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut signals = 0u32;
+    let (mut signals, mut obeyed) = (0u32, 0);
     tokio::pin!(end);
     loop {
         tokio::select! {
@@ -347,8 +400,13 @@ async fn wait(mount_point: &std::path::Path, end: oneshot::Receiver<io::Result<(
             }
             _ = terminate.recv() => signals += 1,
             _ = interrupt.recv() => signals += 1,
+            Ok(()) = orders.changed() => {}
         }
-        if signals > 1 {
+        let count = signals.max(*orders.borrow());
+        if std::mem::replace(&mut obeyed, count) == count {
+            continue;
+        }
+        if count > 1 {
             tracing::warn!("second signal to stop: exiting with files open");
             return Ok(Served::Abandoned);
         }

@@ -34,6 +34,11 @@ fn limit(message: &mut [u8], at: usize, flags: u32) {
     }
 }
 
+/// Whether the kernel that has sent this `FUSE_INIT` asks again what was not answered.
+pub fn resends(init: &[u8]) -> bool {
+    word(init, ASKED_MORE_FLAGS_AT).is_some_and(|flags| flags & HAS_RESEND != 0)
+}
+
 impl Negotiated {
     /// A request on its way to whoever negotiates.
     pub fn asked(&self, request: &[u8]) {
@@ -51,8 +56,7 @@ impl Negotiated {
 
     /// Whether the kernel asks again what was not answered: Linux 6.9 and later.
     pub fn resends(&self) -> bool {
-        let further = self.asked.get().and_then(|asked| word(asked, ASKED_MORE_FLAGS_AT));
-        further.is_some_and(|flags| flags & HAS_RESEND != 0)
+        self.asked.get().is_some_and(|asked| resends(asked))
     }
 
     /// The request as the next process is to see it. It has no number, so its answer goes nowhere.

@@ -10,25 +10,33 @@ use crate::handover::{self, MountLeft};
 use crate::held_answers::HeldAnswers;
 use crate::intake::{Intake, Running, Runs};
 use crate::invalidate::KernelEnd;
+use crate::recovery::Aftermath;
 use crate::signals::Interrupts;
+use crate::supervision::Worker;
 use crate::uses::TOLD_EVERY;
 use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::path::PathBuf;
 use std::pin::{Pin, pin};
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::Instrument as _;
+use weft_client::crash::{CrashLog, Key, Recovery};
 use weft_client::{Client, Kernel, MemoryLimit, boot_time};
-use weft_types::InodeNumber;
+use weft_types::{BootTime, InodeNumber};
 
 /// How long the kernel may use attributes and entries that are not lent to it (see `lending`).
 pub const TTL: Duration = Duration::ZERO;
 
 /// Longer than any failover. A Linux guest gives a SCSI command up after as long.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
+
+const LOG_PROGRESS_EVERY: Duration = Duration::from_secs(1);
+/// The kernel sends `FUSE_INIT` when it mounts, and fuser answers it at once.
+const NEGOTIATION_PATIENCE: Duration = Duration::from_secs(10);
 
 /// Requests that fuser's thread has read and the client's thread has not begun. Past this fuser's thread waits.
 pub const JOBS: usize = 1024;
@@ -46,6 +54,9 @@ pub struct Server {
     pub lost_creates: LostCreates,
     /// A task takes back what the kernel has borrowed when the lease ends.
     pub watches_lease: Cell<bool>,
+    pub log: CrashLog,
+    pub logged_loans_end: Cell<BootTime>,
+    pub aftermath: Aftermath,
     /// For spans.
     requests: Cell<u64>,
     kernel: KernelEnd,
@@ -159,8 +170,16 @@ pub struct Beginning {
     pub claim: Option<Rc<Claim>>,
     /// Where that one asks.
     pub socket: PathBuf,
-    /// What another process has left, which served the mount until now.
-    pub left: Option<MountLeft>,
+    pub before: Option<Before>,
+    pub log: CrashLog,
+    /// `None` without a supervisor.
+    pub worker: Option<Arc<Worker>>,
+}
+
+/// What another process has left, which served the mount until now.
+pub enum Before {
+    HandedOver(Box<MountLeft>),
+    Crashed(Recovery),
 }
 
 /// How serving ended.
@@ -183,7 +202,8 @@ pub async fn serve(
     mut stop: watch::Receiver<bool>,
     notices: Notices,
 ) -> End {
-    let Beginning { memory, claim, socket, left } = beginning;
+    let Beginning { memory, claim, socket, before, log, worker } = beginning;
+    client.log_to(&log);
     let budget = Budget::new(memory.burst_bytes());
     let held_answers = RefCell::new(HeldAnswers::new(memory.bytes_in_flight() / 2));
     let Notices { kernel, invalid } = notices;
@@ -199,22 +219,36 @@ pub async fn serve(
         intake,
         lost_creates: LostCreates::default(),
         watches_lease,
+        log,
+        logged_loans_end: Cell::new(BootTime::ZERO),
+        aftermath: Aftermath::default(),
         requests,
         kernel,
     });
     server.client.serves(Rc::new(Cache { server: Rc::downgrade(&server), invalid: invalid.clone() }));
     let passed_on = Rc::new(Cell::new(false));
     tokio::task::spawn_local(tell_uses(Rc::downgrade(&server)));
+    tokio::task::spawn_local(log_progress(Rc::downgrade(&server)));
     // Nothing comes when mounting failed; then it is stopped.
     if let Ok(descriptors) = mounted.await {
-        match device::start(&server, descriptors, left.as_ref().map(|left| left.init.clone())) {
+        let init = match &before {
+            Some(Before::HandedOver(left)) => Some(left.init.clone()),
+            _ => server.log.get(Key::Negotiated),
+        };
+        match device::start(&server, descriptors, init) {
             Ok(served) => {
-                if let Some(left) = left {
-                    server.go_on(left, &served, &invalid).await;
+                match before {
+                    Some(Before::HandedOver(left)) => server.go_on(*left, &served, &invalid).await,
+                    Some(Before::Crashed(recovery)) => server.recover(recovery, &served, &invalid).await,
+                    None => {}
                 }
                 server.intake.open();
+                if let Some(worker) = &worker {
+                    server.admit_successor(worker, &served, claim.as_deref()).await;
+                }
                 if let Some(claim) = claim {
-                    let mount = handover::Mount { server: Rc::clone(&server), served, claim };
+                    let process_id = worker.map_or_else(std::process::id, |worker| worker.supervisor_id());
+                    let mount = handover::Mount { server: Rc::clone(&server), served, claim, process_id };
                     tokio::task::spawn_local(pass_on(mount, socket, Rc::clone(&passed_on)));
                 }
             }
@@ -250,6 +284,15 @@ pub async fn serve(
     }
 }
 
+async fn log_progress(server: Weak<Server>) {
+    loop {
+        tokio::time::sleep(LOG_PROGRESS_EVERY).await;
+        let Some(server) = server.upgrade() else { return };
+        server.client.log_progress();
+        server.handles.files().iter().for_each(|open| server.log_kernel_size(open));
+    }
+}
+
 /// What programs did lately, while there is something to tell.
 async fn tell_uses(server: Weak<Server>) {
     let mut told = Instant::now();
@@ -276,14 +319,35 @@ async fn pass_on(mount: handover::Mount, socket: PathBuf, passed_on: Rc<Cell<boo
 }
 
 impl Server {
+    /// From here on a crash of this process does not end the mount.
+    async fn admit_successor(&self, worker: &Worker, served: &Served, claim: Option<&Claim>) {
+        let negotiated = async {
+            loop {
+                match served.negotiated().again() {
+                    Some(init) => return init,
+                    None => tokio::time::sleep(Duration::from_millis(1)).await,
+                }
+            }
+        };
+        let admitted = tokio::time::timeout(NEGOTIATION_PATIENCE, negotiated).await.map(|init| {
+            self.log.put(Key::Negotiated, &init);
+            worker.can_be_replaced(served.device(), claim)
+        });
+        if let Err(error) = admitted.unwrap_or_else(|late| Err(late.into())) {
+            tracing::error!(%error, "this mount will not survive a crash of its process");
+        }
+    }
+
     /// Goes on with what another process has left. Programs wait for it.
     async fn go_on(&self, left: MountLeft, served: &Served, invalid: &SyncSender<InodeNumber>) {
+        let directories = left.handles.directories.clone();
         let opened = self.handles.begin_with(left.handles).into_iter().map(|(number, file)| async move {
-            let inode = file.inode;
+            let (inode, access) = (file.inode, file.access());
             match self.client.open_after(file).await {
                 Ok(file) => {
                     let size_bytes = file.size_bytes();
                     self.handles.add_file_again(number, file);
+                    self.log_file(fuser::FileHandle(number), access);
                     self.show_size(inode, size_bytes).await;
                 }
                 Err(error) => tracing::error!(%inode, %error, "a file that programs have open cannot be opened again"),
@@ -292,6 +356,7 @@ impl Server {
             let _ = invalid.try_send(inode);
         });
         futures_util::future::join_all(opened).await;
+        directories.into_iter().for_each(|(number, inode)| self.log_directory(fuser::FileHandle(number), inode));
         if left.has_unanswered {
             served.ask_again();
         }

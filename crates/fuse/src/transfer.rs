@@ -72,7 +72,11 @@ impl Server {
         if set_id == SetId::Drop {
             open.file.drop_set_id().await?;
         }
+        let believed_bytes = open.kernel_size.borrow().at_least();
         let written = write_to(&open, offset, data, flags).await;
+        if open.kernel_size.borrow().at_least() != believed_bytes && self.handles.file(handle).is_ok() {
+            self.log_kernel_size(&open);
+        }
         open.used.written(*written.as_ref().unwrap_or(&0), began.elapsed());
         written
     }
@@ -82,6 +86,9 @@ impl Server {
         open.rollback.borrow_mut().other_request();
         let flushed = open.file.flush(scope).await;
         open.used.synced(began.elapsed());
+        if flushed.is_err() {
+            self.log_reported_loss(handle, open.file.left());
+        }
         flushed
     }
 }

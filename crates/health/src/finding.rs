@@ -45,7 +45,10 @@ impl Finding {
     /// Whether this finding leaves it unknown if the one with the key `about` has ended.
     #[must_use]
     pub fn hides(&self, about: &str) -> bool {
-        self.about == NO_LEADER || backups::hides(&self.about, about) || crate::gateways::hides(&self.about, about)
+        self.about == NO_LEADER
+            || backups::hides(&self.about, about)
+            || crate::gateways::hides(&self.about, about)
+            || crate::protected_vms::hides(&self.about, about)
     }
 }
 

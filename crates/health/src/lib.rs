@@ -8,6 +8,8 @@
 //! | `handover` | waiting for an election or a change of primary to end |
 //! | `backups` | snapshots, schedules and replications |
 //! | `gateways` | the services of gateways |
+//! | `hosts` | the guests of each mount, silent hosts, restarts of mounts |
+//! | `protected_vms` | the VMs of `weft ha` |
 //! | `features` | the progress of an upgrade |
 //! | `volume`, `inactive_groups` | the placement groups of one volume, and what those that are down wait for |
 //! | `provisioning` | space by device class, quotas, encryption, the replication network |
@@ -33,10 +35,12 @@ mod features;
 mod finding;
 mod gateways;
 mod handover;
+mod hosts;
 mod inactive_groups;
 #[cfg(test)]
 mod key_tests;
 mod observation;
+mod protected_vms;
 mod provisioning;
 mod rebuilds;
 mod recovery;
@@ -53,7 +57,9 @@ pub use features::Features;
 pub use finding::{Finding, Severity};
 pub use gateways::{Gateways, ServiceState};
 pub use handover::observe_settled;
+pub use hosts::Hosts;
 pub use observation::{Observation, known_state, observe, reports_without_leader, sickness};
+pub use protected_vms::ProtectedVms;
 pub use provisioning::{ClassSpace, space_by_class};
 pub use verdict::{Verdict, judge, loses_nothing};
 pub use volume::{VolumeHealth, wait_until_it_serves};

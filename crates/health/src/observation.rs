@@ -53,6 +53,9 @@ pub struct Observation {
     /// Likewise, from [`crate::Gateways::read`].
     #[serde(skip)]
     pub gateways: Option<crate::Gateways>,
+    /// Likewise, from [`crate::Hosts::read`].
+    #[serde(skip)]
+    pub hosts: Option<crate::Hosts>,
 }
 
 impl Observation {
@@ -151,6 +154,7 @@ pub fn observe(admin: &Admin) -> Outcome<Observation> {
         down_and_running: down_and_running(admin, &status),
         backups: None,
         gateways: None,
+        hosts: None,
         status,
         reports,
         volumes,

@@ -13,7 +13,7 @@ use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use weft_command::units;
 use weft_node::preflight::restart;
-use weft_proto::admin::{IdentitySummary, NodeReport, SessionSummary};
+use weft_proto::admin::{IdentitySummary, NodeReport};
 use weft_types::fullness::{Fullness, used_percent};
 use weft_types::limits::{DISK_NEARLY_FULL_PERCENT, KEY_LIFE_HOURS};
 use weft_types::map::{ClusterMap, DiskRecord, DiskState, NodeRecord, NodeState, VolumeRecord, VolumeState};
@@ -36,9 +36,20 @@ pub struct Verdict {
     pub warnings: Vec<String>,
     /// Nodes of which any one may be rebooted now without stopping writes.
     pub may_reboot: Vec<String>,
+    /// The images of the guests that run on the machine of a node, and would stop with it.
+    pub guests_on_nodes: std::collections::BTreeMap<String, Vec<String>>,
     /// The same reasons, for programs that follow them.
     pub findings: Vec<Finding>,
     pub space_by_class: Vec<crate::ClassSpace>,
+}
+
+impl Verdict {
+    /// What has to be done before a node of `may_reboot` is rebooted.
+    #[must_use]
+    pub fn before_reboot(&self, node: &str) -> Option<String> {
+        let images = crate::hosts::enumerate(self.guests_on_nodes.get(node)?);
+        Some(format!("{node} runs guests from {images}: migrate them or shut them down first"))
+    }
 }
 
 pub fn judge(observed: &Observation) -> Verdict {
@@ -96,7 +107,7 @@ pub fn judge(observed: &Observation) -> Verdict {
     observed.gateways.iter().flat_map(crate::Gateways::findings).for_each(&mut add);
     recovery::findings(observed).into_iter().for_each(&mut add);
     clocks(observed).into_iter().for_each(&mut add);
-    silent_hosts(observed).for_each(&mut add);
+    crate::hosts::findings(observed).for_each(&mut add);
     ending_identities(observed).for_each(&mut add);
     let may_reboot = may_reboot(observed);
     let of =
@@ -107,6 +118,7 @@ pub fn judge(observed: &Observation) -> Verdict {
         problems,
         warnings,
         may_reboot,
+        guests_on_nodes: crate::hosts::guests_on_nodes(observed),
         findings,
         space_by_class: crate::space_by_class(observed),
     }
@@ -300,24 +312,6 @@ fn clocks(observed: &Observation) -> Option<Finding> {
     })
 }
 
-/// A mount says something every few seconds.
-const SILENT_HOST_MS: u64 = 15_000;
-
-fn silent_hosts(observed: &Observation) -> impl Iterator<Item = Finding> {
-    let silent = |mount: &&SessionSummary| !mount.struck && mount.silent_ms.is_some_and(|ms| ms > SILENT_HOST_MS);
-    // A dead gateway has a session for each service, and one more that is reported.
-    let is_ordinary =
-        |mount: &&SessionSummary| weft_types::SessionKind::of(&mount.mount_point) == weft_types::SessionKind::Ordinary;
-    observed.mounts.iter().filter(silent).filter(is_ordinary).map(|mount| {
-        let (host, place, s) = (&mount.host, &mount.mount_point, mount.silent_ms.unwrap_or(0) / 1000);
-        let what = format!(
-            "host {host} is silent for {}, with a mount at {place}: if it is dead, start its VMs elsewhere",
-            units::seconds(s)
-        );
-        Finding::new(Severity::Warning, format!("host {host} {place}"), what).on(host).at(place)
-    })
-}
-
 /// An identity that nobody uses for a year opens nothing any more.
 const ENDING_HOURS: u64 = 30 * 24;
 
@@ -431,6 +425,7 @@ pub fn loses_nothing(map: &ClusterMap, without: NodeId) -> bool {
 pub(crate) mod tests {
     use super::*;
     use crate::handover::Handovers;
+    use weft_proto::admin::SessionSummary;
     use weft_proto::admin::{ClusterStatus, DiskReport, PlacementReport};
     use weft_types::map::{Member, MemberState};
     use weft_types::{
@@ -488,6 +483,7 @@ pub(crate) mod tests {
             down_and_running: Vec::new(),
             backups: None,
             gateways: None,
+            hosts: None,
         }
     }
 

@@ -87,6 +87,7 @@ pub fn text(memory: &Memory, format: Format) -> String {
         metrics.extend(of_provisioning(observed));
         metrics.extend(observed.backups.iter().flat_map(of_backups));
         metrics.extend(observed.gateways.iter().flat_map(of_gateways));
+        metrics.extend(observed.hosts.iter().flat_map(|hosts| of_hosts(observed, hosts)));
     }
     exposition::text(metrics, format)
 }
@@ -332,6 +333,45 @@ fn of_gateways(gateways: &weft_health::Gateways) -> [Metric; 3] {
             "Gateways that can take the service over",
             each(|one| one.standbys.len() as f64),
         ),
+    ]
+}
+
+fn of_hosts(observed: &Observation, hosts: &weft_health::Hosts) -> [Metric; 4] {
+    use weft_ha::overview::{State, VmState};
+    let each = |value: fn(&VmState) -> f64| {
+        hosts
+            .protected
+            .vms
+            .iter()
+            .map(move |vm| ([label("vm", &vm.name), label("volume", &vm.volume)].concat(), value(vm)))
+    };
+    // A host that has mounted again may have two sessions at one place.
+    let restarts: std::collections::BTreeMap<_, _> = (observed.mounts.iter())
+        .filter(|mount| mount.mount_point.starts_with('/'))
+        .map(|mount| {
+            ((&mount.host, &mount.mount_point), hosts.restarts.get(&mount.session).map_or(0, |restarts| restarts.count))
+        })
+        .collect();
+    let restarts = restarts
+        .into_iter()
+        .map(|((host, place), count)| ([label("host", host), label("mount_point", place)].concat(), count.into()));
+    [
+        gauges(
+            "weft_ha_vm_running",
+            "Whether a protected VM is known to run",
+            each(|vm| is(matches!(vm.state, State::Running | State::Migrating | State::Stopping))),
+        ),
+        gauges(
+            "weft_ha_vm_down",
+            "Whether a protected VM is to run and does not",
+            each(|vm| is(matches!(vm.state, State::Down | State::Failed))),
+        ),
+        gauges(
+            "weft_ha_vm_standbys",
+            "Other hosts that could start a protected VM",
+            each(|vm| vm.standbys.len() as f64),
+        ),
+        gauges("weft_mount_restarts", "How often the process of a mount was replaced since it was mounted", restarts),
     ]
 }
 

@@ -43,6 +43,8 @@ pub struct Picture<'m> {
     replications: &'m [ReplicationState],
     backups: &'m [BackupState],
     services: &'m [weft_health::ServiceState],
+    vms: &'m [weft_ha::overview::VmState],
+    guests_on_nodes: Option<&'m std::collections::BTreeMap<String, Vec<String>>>,
     deliveries: &'m [Deliveries],
 }
 
@@ -147,6 +149,8 @@ impl<'m> Picture<'m> {
             replications: &[],
             backups: &[],
             services: &[],
+            vms: &[],
+            guests_on_nodes: None,
             deliveries: &memory.deliveries,
             silence: memory
                 .silence
@@ -236,6 +240,8 @@ impl<'m> Picture<'m> {
             picture.backups = &backups.backups;
         }
         picture.services = seen.observed.gateways.as_ref().map_or(&[], |gateways| &gateways.services);
+        picture.vms = seen.observed.hosts.as_ref().map_or(&[], |hosts| &hosts.protected.vms);
+        picture.guests_on_nodes = Some(&seen.verdict.guests_on_nodes);
         picture.mounts = seen
             .observed
             .mounts

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use weft_command::{Failure, Outcome, While};
-use weft_health::{Backups, Gateways, Severity, judge, observe_settled};
+use weft_health::{Backups, Gateways, Hosts, Severity, judge, observe_settled};
 
 /// Users' log filters name this, so it does not follow the module path.
 const LOG_TARGET: &str = "weft::monitor";
@@ -65,7 +65,7 @@ impl Monitor {
 fn watch(mut access: Access, memory: &Mutex<Memory>, hooks: &Hooks, http: &JoinHandle<()>) -> Outcome {
     let mut alarms = Alarms::default();
     let mut backups: Option<(Instant, Backups)> = None;
-    let mut gateways = None;
+    let (mut gateways, mut hosts) = (None, None);
     loop {
         if http.is_finished() {
             return Err(Failure::failed("the HTTP server has stopped: see the log"));
@@ -77,9 +77,11 @@ fn watch(mut access: Access, memory: &Mutex<Memory>, hooks: &Hooks, http: &JoinH
             if is_due || observed.status.leader.is_none() {
                 backups = Backups::read(admin, &observed).map(|read| (Instant::now(), read));
                 gateways = Gateways::read(admin, &observed);
+                hosts = Hosts::read(admin, &observed, hosts.as_ref());
             }
             observed.backups = backups.as_ref().map(|(_, read)| read.clone());
             observed.gateways.clone_from(&gateways);
+            observed.hosts.clone_from(&hosts);
             let verdict = judge(&observed);
             Seen::of(admin, observed, verdict)
         });

@@ -5,7 +5,7 @@
 use crate::mutants::{Mutant, planted};
 use std::rc::Rc;
 use weft_export::{Disks, Permission};
-use weft_proto::snapshots::{GATEWAYS_DIRECTORY, RECEIVING_DIRECTORY, SNAPSHOTS_DIRECTORY, Snapshot};
+use weft_proto::snapshots::{GATEWAYS_DIRECTORY, HA_DIRECTORY, RECEIVING_DIRECTORY, SNAPSHOTS_DIRECTORY, Snapshot};
 use weft_types::{ErrorKind, FileKind, InodeNumber};
 
 const MAX_LISTED: usize = 4096;
@@ -32,7 +32,7 @@ pub fn is_comparable(snapshot: &Snapshot) -> bool {
 
 fn is_reserved(path: &str) -> bool {
     let first = path.split('/').find(|name| !name.is_empty() && *name != ".").unwrap_or_default();
-    [SNAPSHOTS_DIRECTORY, RECEIVING_DIRECTORY, GATEWAYS_DIRECTORY].contains(&first)
+    [SNAPSHOTS_DIRECTORY, RECEIVING_DIRECTORY, GATEWAYS_DIRECTORY, HA_DIRECTORY].contains(&first)
 }
 
 impl Exports {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use weft_client::Client;
 use weft_export::{Disks, Permission};
-use weft_proto::snapshots::GATEWAYS_DIRECTORY;
+use weft_proto::snapshots::{GATEWAYS_DIRECTORY, HA_DIRECTORY};
 use weft_types::{Attributes, ErrorKind, FileKind, InodeNumber};
 
 /// READ and WRITE go by a mode and an owner that are at most about so old, if another host than this gateway has changed them.
@@ -39,7 +39,7 @@ pub(crate) struct Export {
 
 /// The services of the volume, with their keys and lists of clients, are not for any client to see or change.
 pub(crate) fn is_hidden(directory: InodeNumber, name: &[u8]) -> bool {
-    directory == InodeNumber::ROOT && name == GATEWAYS_DIRECTORY.as_bytes()
+    directory == InodeNumber::ROOT && [GATEWAYS_DIRECTORY, HA_DIRECTORY].map(str::as_bytes).contains(&name)
 }
 
 impl Export {

@@ -52,3 +52,12 @@ pub mod worker;
 pub use identity::is_initialised;
 pub use place::Place;
 pub use weft_raft::check_saved;
+
+/// The counter of a node's report by which health finds the mounts on the node's machine.
+pub const HOST_NAME_COUNTER: &str = "host_name_hash";
+
+/// Fits into a number of JSON.
+#[must_use]
+pub fn host_name_hash(name: &str) -> u64 {
+    blake3::hash(name.as_bytes()).as_bytes()[..6].iter().fold(0, |hash, byte| hash << 8 | u64::from(*byte))
+}

@@ -191,6 +191,46 @@ pub enum ControlRequest {
         session: SessionId,
         nodes: Vec<NodeId>,
     },
+    /// Answered by `SessionLives`. Only an administrator or a node may ask for those of all volumes.
+    SessionLives {
+        volume: Option<VolumeId>,
+    },
+    /// Evicts another session of the volume if this leader has not heard it for `silent_ms`. Answered by `Done` in either case.
+    EvictSilent {
+        session: SessionId,
+        volume: VolumeId,
+        other: SessionId,
+        silent_ms: u64,
+    },
+    /// Repeated every few seconds by a mount whose process was restarted.
+    Restarted {
+        session: SessionId,
+        restarts: Restarts,
+    },
+    /// For the event list: what happened to a host's mount or VM.
+    HostEvent {
+        session: SessionId,
+        kind: EventKind,
+        what: String,
+    },
+}
+
+/// How often the supervisor of a mount has replaced its process.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Restarts {
+    pub count: u32,
+    pub last_seconds_ago: u64,
+}
+
+/// What the leader has heard of a session. It names no host, because every client of the volume may read it.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct SessionLife {
+    pub session: SessionId,
+    /// It is being fenced.
+    pub struck: bool,
+    /// `None` while its heartbeats arrive. A new leader counts from its election.
+    pub silent_ms: Option<u64>,
+    pub restarts: Option<Restarts>,
 }
 
 impl ControlRequest {
@@ -214,6 +254,9 @@ impl ControlRequest {
                 FeatureLevel::QUARANTINE
             }
             Self::Relay(_) | Self::OnBehalf { .. } | Self::Unreached { .. } => FeatureLevel::RELAYS,
+            Self::SessionLives { .. } | Self::EvictSilent { .. } | Self::Restarted { .. } | Self::HostEvent { .. } => {
+                FeatureLevel::HIGH_AVAILABILITY
+            }
             _ => FeatureLevel(0),
         }
     }
@@ -249,6 +292,9 @@ impl ControlRequest {
             | Self::Leased { tenant: Tenant { session, .. }, .. }
             | Self::ReturnNames { session, .. }
             | Self::Unreached { session, .. }
+            | Self::EvictSilent { session, .. }
+            | Self::Restarted { session, .. }
+            | Self::HostEvent { session, .. }
             | Self::GrowthSeen { session, .. } => Some(*session),
             Self::Heartbeat(_)
             | Self::ChangeSet(_)
@@ -261,6 +307,7 @@ impl ControlRequest {
             | Self::Event { .. }
             | Self::OpenSession { .. }
             | Self::Query { .. }
+            | Self::SessionLives { .. }
             | Self::RenewCertificate { .. }
             | Self::AnotherKey { .. }
             | Self::KeyAge
@@ -277,7 +324,7 @@ impl ControlRequest {
     #[must_use]
     pub const fn volume(&self) -> Option<VolumeId> {
         match self {
-            Self::GetMap { volume, .. } => *volume,
+            Self::GetMap { volume, .. } | Self::SessionLives { volume } => *volume,
             Self::Mutate { volume, .. }
             | Self::Query { volume, .. }
             | Self::AskSize { volume, .. }
@@ -285,6 +332,7 @@ impl ControlRequest {
             | Self::RoomWanted { volume, .. }
             | Self::TellGrowth { volume, .. }
             | Self::Leased { volume, .. }
+            | Self::EvictSilent { volume, .. }
             | Self::GrowthSeen { volume, .. } => Some(*volume),
             Self::SessionHeartbeat { .. }
             | Self::CloseSession { .. }
@@ -294,6 +342,8 @@ impl ControlRequest {
             | Self::TellUse { .. }
             | Self::ReturnNames { .. }
             | Self::Unreached { .. }
+            | Self::Restarted { .. }
+            | Self::HostEvent { .. }
             | Self::Heartbeat(_)
             | Self::ChangeSet(_)
             | Self::Admin(_)
@@ -414,6 +464,7 @@ pub enum ControlReply {
         lease: NameLease,
         reply: Box<Result<NamespaceReply, ErrorKind>>,
     },
+    SessionLives(Vec<SessionLife>),
 }
 
 /// Whether sessions other than the one that asks have a file open.

@@ -14,6 +14,9 @@ pub const RECEIVING_DIRECTORY: &str = ".weft-receiving";
 /// The directory in the root of a volume that has one file for each service of its gateways. Snapshots and rollbacks leave it out.
 pub const GATEWAYS_DIRECTORY: &str = ".weft-gateways";
 
+/// The directory in the root of a volume that has the records of `weft ha`. Snapshots and rollbacks leave it out.
+pub const HA_DIRECTORY: &str = ".weft-ha";
+
 /// The names that lead from a directory to something in it. None lead to the directory itself.
 pub type NamePath = Vec<Vec<u8>>;
 

@@ -9,8 +9,19 @@ use crate::format::{
     TableOfContents, Tombstone,
 };
 use crate::keys;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize};
+use weft_backup::freeze::GuestState;
+
+/// The last field of an extension, which those of an earlier release lack.
+#[derive(Serialize)]
+pub(crate) struct Trailing<T>(Option<T>);
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for Trailing<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Self, D::Error> {
+        Ok(Self(Option::deserialize(deserializer).unwrap_or(None)))
+    }
+}
 
 pub(crate) trait Extended: Serialize + DeserializeOwned {
     type Extension: Serialize + DeserializeOwned;
@@ -54,13 +65,14 @@ macro_rules! without_extension {
 without_extension!((), DamageNote, Tombstone);
 
 impl Extended for Summary {
-    type Extension = Facts;
+    type Extension = (Facts, Trailing<GuestState>);
 
-    fn extension(&self) -> Facts {
-        self.facts.clone()
+    fn extension(&self) -> Self::Extension {
+        (self.facts.clone(), Trailing(self.facts.guests))
     }
 
-    fn extended(self, facts: Option<Facts>) -> Option<Self> {
+    fn extended(self, extension: Option<Self::Extension>) -> Option<Self> {
+        let facts = extension.map(|(facts, Trailing(guests))| Facts { guests, ..facts });
         Some(Self { facts: facts.unwrap_or_default(), ..self })
     }
 }
@@ -105,24 +117,45 @@ impl Extended for TableOfContents {
 
 impl Extended for Manifest {
     /// With the used bytes of each pack, and the sketch of each page.
-    type Extension = (Facts, Vec<u64>, Vec<Option<Sketch>>);
+    type Extension = (Facts, Vec<u64>, Vec<Option<Sketch>>, Trailing<GuestState>);
 
     fn extension(&self) -> Self::Extension {
         let used_bytes = self.packs.values().map(|size| size.used_bytes).collect();
-        (self.summary.facts.clone(), used_bytes, self.pages().map(|(_, page)| page.sketch).collect())
+        (
+            self.summary.facts.clone(),
+            used_bytes,
+            self.pages().map(|(_, page)| page.sketch).collect(),
+            Trailing(self.summary.facts.guests),
+        )
     }
 
     fn extended(mut self, extension: Option<Self::Extension>) -> Option<Self> {
         let pages = self.names.iter_mut().flat_map(|name| name.pages.values_mut());
-        let Some((facts, used_bytes, sketches)) = extension else {
+        let Some((facts, used_bytes, sketches, Trailing(guests))) = extension else {
             for (pack, bytes) in pages.flat_map(|page| std::mem::take(&mut page.uses)) {
                 self.packs.get_mut(&pack)?.used_bytes += u64::from(bytes);
             }
             return Some(self);
         };
         pages.zip(sketches).for_each(|(page, sketch)| page.sketch = sketch);
-        self.summary.facts = facts;
+        self.summary.facts = Facts { guests, ..facts };
         self.packs.values_mut().zip(&used_bytes).for_each(|(size, bytes)| size.used_bytes = *bytes);
         (used_bytes.len() == self.packs.len()).then_some(self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_extension_is_read_with_or_without_its_last_field() {
+        let read = |bytes: &[u8]| postcard::from_bytes::<(Facts, Trailing<GuestState>)>(bytes).unwrap().1.0;
+        let with = postcard::to_stdvec(&(Facts::default(), Trailing(Some(GuestState::Frozen)))).unwrap();
+        assert_eq!(
+            (read(&with), read(&postcard::to_stdvec(&Facts::default()).unwrap())),
+            (Some(GuestState::Frozen), None)
+        );
+        assert!(postcard::from_bytes::<Facts>(&with).is_ok(), "an earlier release stops before it");
     }
 }

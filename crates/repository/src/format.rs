@@ -269,6 +269,9 @@ pub struct Facts {
     pub unreadable: Vec<(TreePath, u64)>,
     /// The other backups whose segments it shares.
     pub(crate) lenders: Vec<BackupId>,
+    /// `None`: its snapshot was not taken with `--freeze`. It ends the extension, where earlier releases stop reading.
+    #[serde(skip)]
+    pub guests: Option<weft_backup::freeze::GuestState>,
 }
 
 /// A run that has begun. No sweep deletes its packs while this exists.

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 use std::sync::atomic::Ordering;
 use weft_backup::backups::Backup;
-use weft_backup::freeze::Guests;
+use weft_backup::freeze::{GuestStates, Guests};
 use weft_backup::reader::Reader;
 use weft_backup::{Interval, TimeOfDay, TreePath, snapshots};
 use weft_volume::{Snapshot, SnapshotId, Volume};
@@ -177,6 +177,7 @@ impl Job<'_> {
         let (header, mut reader) = Reader::open(volume, snapshot, base.as_ref()).await?;
         let here: Vec<SnapshotId> = snapshots::list(volume).await?.iter().map(|snapshot| snapshot.id).collect();
         let run = Run {
+            guests: GuestStates::read(volume).await?.of(snapshot.id),
             snapshots: &here,
             repository,
             origin,

@@ -41,6 +41,7 @@ pub(crate) struct Run<'a> {
     pub repository: &'a Repository,
     pub origin: &'a Origin,
     pub author: Author,
+    pub guests: Option<weft_backup::freeze::GuestState>,
     pub header: &'a Header,
     /// The backup of the header's base.
     pub parent: Option<&'a Manifest>,
@@ -218,6 +219,7 @@ impl Run<'_> {
             added_bytes: added.sum(),
             facts: Facts {
                 author: Some(self.author),
+                guests: self.guests,
                 unreadable: unreadable.into_iter().collect(),
                 lenders: lenders.into_iter().collect(),
             },

@@ -121,6 +121,13 @@ pub enum EventKind {
     /// A disk or node that hangs, is slow or flaps leaves the write path.
     QuarantineBegan,
     QuarantineEnded,
+    /// The process of a mount crashed or hung, and its supervisor has replaced it.
+    MountRestarted,
+    /// A VM is protected or no longer, was started or stopped by its administrator, or has migrated.
+    VmChanged,
+    /// A protected VM is started again because its host or its QEMU has died.
+    VmRestarted,
+    VmStartFailed,
 }
 
 impl EventKind {
@@ -158,9 +165,13 @@ impl EventKind {
             | Self::BlockRepaired
             | Self::ReplicaOutvoted
             | Self::QuarantineBegan
+            | Self::MountRestarted
+            | Self::VmRestarted
+            | Self::VmStartFailed
             | Self::ScrubRepaired => Some(Severity::Warning),
             Self::ClusterCreated
             | Self::QuarantineEnded
+            | Self::VmChanged
             | Self::FeatureLevelRaised
             | Self::CaRotationBegan
             | Self::CaRotationEnded
@@ -215,6 +226,9 @@ impl EventKind {
     /// Whether a release that knows `features` can decode the kind.
     #[must_use]
     pub fn is_known_at(self, features: crate::FeatureLevel) -> bool {
+        if (self as u8) > Self::QuarantineEnded as u8 {
+            return features >= crate::FeatureLevel::HIGH_AVAILABILITY;
+        }
         if (self as u8) > Self::VolumeQuotaChanged as u8 {
             return features >= crate::FeatureLevel::NODE_DESCRIPTIONS;
         }

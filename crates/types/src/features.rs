@@ -65,8 +65,10 @@ impl FeatureLevel {
     pub const NODE_DESCRIPTIONS: Self = Self(16);
     /// An outvoted replica saves any number of chunks, and a majority stands against `--trust` (design 5.12).
     pub const SAVED_REPAIRS: Self = Self(16);
+    /// Hosts see which sessions are silent, and report restarts of mounts and VMs. Snapshots leave out the records of `weft ha` (decision 0066).
+    pub const HIGH_AVAILABILITY: Self = Self(17);
     /// All that this release knows.
-    pub const KNOWN: Self = Self::QUARANTINE;
+    pub const KNOWN: Self = Self::HIGH_AVAILABILITY;
 }
 
 impl fmt::Display for FeatureLevel {

@@ -48,7 +48,7 @@ pub use volume::Volume;
 pub use weft_client::{Access, Change, Compression, ConnectError, MemoryLimit, VolumeSpace};
 pub use weft_proto::namespace::{AttributeChange, NewInode, TimeChange, XattrMode};
 pub use weft_proto::snapshots::{
-    GATEWAYS_DIRECTORY, NewSnapshot, RECEIVING_DIRECTORY, SNAPSHOTS_DIRECTORY, Snapshot, SnapshotMark,
+    GATEWAYS_DIRECTORY, HA_DIRECTORY, NewSnapshot, RECEIVING_DIRECTORY, SNAPSHOTS_DIRECTORY, Snapshot, SnapshotMark,
 };
 pub use weft_types::ErrorKind as Error;
 pub use weft_types::{Attributes, EventKind, FileKind, RunKind, SnapshotId};

@@ -44,6 +44,7 @@ $bb ip addr add 10.0.2.15/24 dev eth0
 $bb ip route add default via 10.0.2.2
 $bb echo "weft-guest: booted $($bb uname -r)"
 /bin/weft --cluster /identity mount vms /mnt --foreground --memory-mib 64 &
+supervisor=$!
 tries=0
 until $bb grep -q ' /mnt fuse.weft ' /proc/mounts; do
   tries=$((tries+1))
@@ -57,6 +58,18 @@ for engine in libaio io_uring; do
   /bin/fio --minimal --filename=$here/disk --ioengine=$engine /fio.ini || { $bb echo "weft-guest: failed fio, $engine"; $bb poweroff -f; }
   $bb echo "weft-guest: checked fio, $engine"
 done
+worker() { $bb cat /proc/$supervisor/task/*/children; }
+exec 3<> $here/kept
+$bb echo before >&3
+$bb dd if=/dev/zero of=$here/busy bs=1M count=24 conv=fsync 2> /dev/null &
+writer=$!
+$bb sleep 0.5
+$bb kill -STOP $(worker); $bb sleep 0.5; $bb kill -KILL $(worker)
+wait $writer
+$bb echo "weft-guest: the write in flight ended with $?"
+$bb echo after >&3
+exec 3>&-
+[ "$($bb cat $here/kept | $bb tr '\n' ' ')" = "before after " ] || { $bb echo "weft-guest: failed to outlive the worker"; $bb poweroff -f; }
 $bb umount /mnt && wait && $bb echo "weft-guest: done"
 $bb poweroff -f
 "#;

@@ -9,6 +9,7 @@ pub mod machine;
 pub mod movable;
 pub mod qmp;
 pub mod shell;
+pub mod witness;
 
 pub use machine::{Aio, Console, Machine, Workload, field};
 pub use movable::{Blueprint, Move, Vm, prepare_memory};

@@ -47,6 +47,9 @@ struct NodeStatus {
 struct MountStatus {
     client: u8,
     pid: Option<u32>,
+    /// An earlier release has none.
+    #[serde(default)]
+    worker_pid: Option<u32>,
     memory: Memory,
 }
 
@@ -200,7 +203,8 @@ impl DevCluster {
     /// Those, and the process behind the first mount.
     pub fn working(&self) -> Result<Processes, String> {
         let status = self.status()?;
-        let mount = status.mounts.first().and_then(|mount| mount.pid).ok_or("the mount is not running")?;
+        let mount =
+            status.mounts.first().and_then(|mount| mount.worker_pid.or(mount.pid)).ok_or("the mount is not running")?;
         let servers = status.nodes.iter().map(|node| u32::try_from(node.worker_pid?).ok()).collect::<Option<_>>();
         Ok(Processes { mount: Some(mount), servers: servers.ok_or("a node is not running")? })
     }

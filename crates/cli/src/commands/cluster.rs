@@ -142,6 +142,7 @@ fn health(context: Context<'_>) -> Outcome {
     let mut observed = observe_settled(&admin)?;
     observed.backups = Backups::read(&admin, &observed);
     observed.gateways = weft_health::Gateways::read(&admin, &observed);
+    observed.hosts = weft_health::Hosts::read(&admin, &observed, None);
     let verdict = judge(&observed);
     let backups = observed.backups.as_ref().map_or(&[][..], |read| &read.backups);
     context
@@ -185,6 +186,9 @@ fn describe_verdict(verdict: &Verdict) -> String {
         [] => "no node may be rebooted now without stopping writes".to_owned(),
         nodes => format!("any one of these may be rebooted now: {}", nodes.join(", ")),
     });
+    lines.extend(
+        verdict.may_reboot.iter().filter_map(|node| verdict.before_reboot(node)).map(|what| format!("- but {what}")),
+    );
     lines.join("\n")
 }
 

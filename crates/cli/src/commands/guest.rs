@@ -1,7 +1,8 @@
 //! `weft guest`: freezes and thaws the file systems of this host's guests, through libvirt or a hook of root's.
 //!
 //! Guarantees: what was frozen is thawed when standard input ends, at a signal, and after a minute. A file names it until then, so
-//! the next `weft guest` thaws what a killed one has left. One freeze at a time runs on a host.
+//! the next `weft guest` thaws what a killed one has left. One freeze at a time runs on a host. A guest that another program has frozen
+//! is left to that program.
 
 use crate::interrupt::Interrupt;
 use crate::output::tell;
@@ -20,6 +21,10 @@ use weft_command::{Failure, Outcome, While};
 
 /// The line that says that the snapshot can be taken.
 pub const FROZEN: &str = "frozen";
+/// Begins a line before that one, about a guest that cannot be frozen for the moment.
+pub const SKIPPED: &str = "skipped: ";
+/// A guest whose QEMU is younger may not have started its agent yet.
+const BOOTS_WITHIN: Duration = Duration::from_secs(300);
 /// Windows gives up on its own freeze after this long.
 const MOST_FROZEN: Duration = Duration::from_secs(60);
 const COMMAND_PATIENCE: Duration = Duration::from_secs(60);
@@ -44,6 +49,35 @@ pub struct Request {
 enum Target {
     Domain(String),
     Hook { program: PathBuf, images: Vec<PathBuf> },
+}
+
+/// The failures of `virsh domfsfreeze` after which it is certain that this call has frozen nothing.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Refusal {
+    /// The agent says so while the guest is frozen, and if its administrator has blocked the command.
+    Disabled,
+    /// Also when it is paused.
+    NotRunning,
+    NoAgent,
+}
+
+impl Refusal {
+    fn of(failure: &Failure) -> Option<Self> {
+        let said = failure.to_string();
+        let phrases = [
+            ("has been disabled", Self::Disabled),
+            ("domain is not running", Self::NotRunning),
+            ("failed to get domain", Self::NotRunning),
+            ("agent is not connected", Self::NoAgent),
+            ("agent is not configured", Self::NoAgent),
+        ];
+        phrases.into_iter().find(|(phrase, _)| said.contains(phrase)).map(|(_, refusal)| refusal)
+    }
+}
+
+async fn is_frozen(domain: &str) -> bool {
+    let words = ["qemu-agent-command", "--domain", domain, r#"{"execute":"guest-fsfreeze-status"}"#];
+    call("virsh".as_ref(), &words, None).await.is_ok_and(|status| status.contains("\"frozen\""))
 }
 
 /// # Errors
@@ -78,7 +112,25 @@ async fn freeze() -> Outcome {
     state.write(&targets)?;
     let limit = tokio::time::sleep(MOST_FROZEN);
     let frozen = join_all(targets.iter().map(|target| target.order("freeze", Some(&state.file)))).await;
-    failures.extend(frozen.into_iter().filter_map(Result::err));
+    let (mut own, mut foreign) = (Vec::new(), Vec::new());
+    for (target, outcome) in targets.into_iter().zip(frozen) {
+        let is_booting = |domain| weft_ha::libvirt::age_of(domain).is_some_and(|age| age < BOOTS_WITHIN);
+        match (&target, outcome.as_ref().err().and_then(Refusal::of), outcome) {
+            (Target::Domain(domain), Some(Refusal::Disabled), Err(why)) => foreign.push((domain.clone(), why)),
+            (Target::Domain(domain), Some(Refusal::NotRunning), _) => {
+                tell(&format!("{SKIPPED}VM {domain} is paused or has stopped"))
+            }
+            (Target::Domain(domain), Some(Refusal::NoAgent), _) if is_booting(domain) => {
+                tell(&format!("{SKIPPED}VM {domain} has just started, and no guest agent answers in it"));
+            }
+            (Target::Domain(_), Some(Refusal::NoAgent), outcome) => failures.extend(outcome.err()),
+            (_, _, outcome) => {
+                failures.extend(outcome.err());
+                own.push(target);
+            }
+        }
+    }
+    state.write(&own)?;
     tell(FROZEN);
     tokio::select! {
         _ = input_ended => {}
@@ -86,6 +138,10 @@ async fn freeze() -> Outcome {
         () = limit => failures.push(Failure::failed(format!("the guests were thawed after {} s", MOST_FROZEN.as_secs()))),
     }
     failures.extend(state.thaw().await.err());
+    for (domain, why) in foreign {
+        // The other program's freeze serves as well, if it has lasted.
+        failures.extend((!is_frozen(&domain).await).then_some(why));
+    }
     let failures: Vec<String> = failures.iter().map(Failure::to_string).collect();
     if failures.is_empty() { Ok(()) } else { Err(Failure::failed(failures.join("; "))) }
 }
@@ -142,6 +198,8 @@ async fn call(program: &Path, words: &[impl AsRef<OsStr>], lock: Option<&File>) 
     let doing = format!("run `{}`", shown.escape_debug());
     let input = lock.map(File::try_clone).transpose().doing(&doing)?.map_or_else(Stdio::null, Stdio::from);
     let mut command = tokio::process::Command::new(program);
+    // `Refusal` reads its messages.
+    command.envs((program == Path::new("virsh")).then_some(("LC_ALL", "C.UTF-8"))).env_remove("LANGUAGE");
     command.args(words).stdin(input).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let child = command.spawn().doing(&doing)?;
     let output = tokio::time::timeout(COMMAND_PATIENCE, child.wait_with_output()).await.doing(&doing)?.doing(&doing)?;

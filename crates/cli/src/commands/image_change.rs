@@ -1,13 +1,15 @@
 //! `weft image resize | rename | delete`, and new images that are qcow2: what needs no copy.
 //!
 //! Guarantees: an image that a VM uses is neither shrunk nor deleted, and one that a VM only reads, such as the base of an overlay, is
-//! not changed at all. Must not know: what is in an image, except that only a raw one has the size of its file.
+//! not changed at all. The base of an overlay is not deleted, shrunk or renamed while its VM is off either. Must not know: what is in an image, except that only a raw one has the size of its file.
 
 use super::{Consent, Context, Decision};
 use clap::Args;
 use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
+use weft_backup::references::{Change, Dependents};
+use weft_backup::{TreePath, links};
 use weft_command::{Failure, Outcome, While, units};
 use weft_image::{Format, ImagePath, Use};
 use weft_volume::{Access, Error, File, FileKind, Volume};
@@ -52,6 +54,26 @@ fn in_use(image: &str, how: Use, what: &str) -> Failure {
     Failure::input(format!("{image} is in use by a running VM{role}: shut it down before it is {what}"))
 }
 
+/// `what` is what would be done to it.
+async fn check_no_overlay(volume: &Volume, path: &ImagePath, change: Change, what: &str) -> Outcome {
+    let typed = TreePath::from_path(path.within_volume().as_ref());
+    let Some(typed) = typed else { return Ok(()) };
+    let resolved = match change {
+        Change::Contents => links::resolve(volume, &typed).await,
+        Change::Name => links::resolve_parent(volume, &typed).await,
+    };
+    let Dependents { references, doubt } = Dependents::of(volume, resolved.unwrap_or(typed).as_ref(), change).await?;
+    if let Some((first, others)) = references.split_first() {
+        let more =
+            if others.is_empty() { String::new() } else { format!(", and {} more images need it", others.len()) };
+        return Err(Failure::input(format!(
+            "{path} cannot be {what}, because {first}{more}: delete the overlay first, or make it independent on a mount with `qemu-img rebase -b '' OVERLAY`"
+        )));
+    }
+    doubt.iter().for_each(|why| eprintln!("weft: warning: {path} may be the base of an overlay: {why}"));
+    Ok(())
+}
+
 /// Makes it longer at once; shorter only with consent.
 ///
 /// # Errors
@@ -83,6 +105,7 @@ pub async fn resize(context: Context<'_>, volume: &Volume, path: &ImagePath, arg
             _ => {}
         }
         if arguments.size < before {
+            check_no_overlay(volume, path, Change::Contents, "shrunk").await?;
             let lost = units::bytes(before - arguments.size);
             let what = format!("discards the last {lost} of {image}, including the data there");
             if arguments.consent.decide(context, &what)? == Decision::OnlySay {
@@ -130,6 +153,7 @@ pub async fn rename(context: Context<'_>, volume: &Volume, path: &ImagePath, arg
             None => {}
         }
     }
+    check_no_overlay(volume, path, Change::Name, "renamed").await?;
     volume.create_directories(&new.directory).await.doing(format!("make the directory of {new}"))?;
     volume.rename_to_free(path.within_volume(), new.within_volume()).await.map_err(|error| match error {
         Error::Exists => Failure::input(format!("{new} exists already: choose another name")),
@@ -154,6 +178,7 @@ pub async fn delete(context: Context<'_>, volume: &Volume, path: &ImagePath, con
     let closed = file.close().await.doing(format!("close {image}"));
     let size = looked?.size_bytes;
     closed?;
+    check_no_overlay(volume, path, Change::Name, "deleted").await?;
     if consent.decide(context, &format!("deletes {image} with its {}", units::bytes(size)))? == Decision::OnlySay {
         return Ok(());
     }

@@ -13,6 +13,7 @@ mod dry_run;
 pub mod events;
 pub mod gateway;
 pub mod guest;
+pub mod ha;
 pub mod heal;
 pub mod identity;
 pub mod image;

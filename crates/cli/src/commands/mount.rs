@@ -12,10 +12,8 @@ use std::time::{Duration, Instant};
 use weft_client::options::{MOST_IO_THREADS, default_io_threads};
 use weft_client::{ConnectOptions, Identity, MemoryLimit};
 use weft_command::{Failure, Outcome, While, address, check_name, mount_point as place, mounts, process, units};
-use weft_fuse::MountOptions;
+use weft_fuse::{MountOptions, Role};
 
-/// Of -1000 to 1000: as systemd has it for what a machine cannot do without.
-const SPARED: &str = "-900";
 /// How long the command waits for its mount process to be ready.
 const READY_PATIENCE: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -50,6 +48,9 @@ pub struct MountArguments {
     /// Log file of the mount process
     #[arg(long, default_value = "/var/log/weft-mount.log", conflicts_with = "foreground")]
     log: PathBuf,
+    /// Set by the other process of the mount
+    #[arg(long, hide = true, requires = "foreground")]
+    role: Option<Role>,
 }
 
 #[derive(Args)]
@@ -164,7 +165,12 @@ fn memory(text: &str) -> Result<MemoryLimit, String> {
 pub fn mount(context: Context<'_>, arguments: &MountArguments) -> Outcome {
     check_name("volume", &arguments.volume)?;
     let settings = Settings::of(arguments)?;
+    if let (Some(role), Some(identity)) = (arguments.role, context.cluster) {
+        // The mount waits for this process, which therefore must not look at it.
+        return in_foreground(arguments, &settings, (identity, &arguments.mount_point), Some(role));
+    }
     let identity = locate::identity_directory(context.cluster)?;
+    let identity = std::path::absolute(&identity).unwrap_or(identity);
     place::check_machine()?;
     if settings.remount {
         return remount(&served(&arguments.mount_point)?, settings.read_only);
@@ -179,23 +185,62 @@ pub fn mount(context: Context<'_>, arguments: &MountArguments) -> Outcome {
         place::prepare(&mount_point)?;
         mount_point
     };
-    if !arguments.foreground {
-        return in_background(arguments, &identity, mount_point);
+    if arguments.foreground {
+        in_foreground(arguments, &settings, (&identity, &mount_point), None)
+    } else {
+        in_background(arguments, &identity, mount_point)
     }
-    let mut connect = ConnectOptions::new(&identity);
+}
+
+/// The process that the operator starts is the supervisor.
+fn in_foreground(
+    arguments: &MountArguments,
+    settings: &Settings,
+    (identity, mount_point): (&Path, &Path),
+    role: Option<Role>,
+) -> Outcome {
+    let command = command_line(arguments, identity, mount_point)?;
+    let what = format!("mount volume `{}` at {}", arguments.volume, mount_point.display());
+    if role != Some(Role::Worker) {
+        return match weft_fuse::supervise(&command, arguments.take_over, role).doing(what)? {
+            0 => Ok(()),
+            // The worker has said why.
+            code => std::process::exit(code.into()),
+        };
+    }
+    let mut connect = ConnectOptions::new(identity);
     connect.bind = settings.bind;
     connect.fail_after = settings.fail_after;
     connect.memory = settings.memory;
     connect.is_long_lived = true;
     connect.io_threads = settings.io_threads;
-    let mut options = MountOptions::new(connect, &arguments.volume, &mount_point);
+    let mut options = MountOptions::new(connect, &arguments.volume, mount_point);
     options.read_only = settings.read_only;
-    let what = || format!("mount volume `{}` at {}", arguments.volume, mount_point.display());
-    // Whoever needs memory most is not to take the disks of all guests with it. Without the right to ask for that it goes as ever.
-    let _ = std::fs::write("/proc/self/oom_score_adj", SPARED);
-    let begin = if arguments.take_over { weft_fuse::take_over } else { weft_fuse::mount };
-    let mounted = begin(options).doing(what())?;
-    mounted.run_until_unmounted_or_signalled().doing(format!("serve {}", mount_point.display()))
+    weft_fuse::serve_supervised(options, &command).doing(what)
+}
+
+/// The arguments of `weft` for the same mount in the background.
+fn command_line(arguments: &MountArguments, identity: &Path, mount_point: &Path) -> Outcome<Vec<String>> {
+    let text = |path: &Path| {
+        let wrong = || Failure::input(format!("{} is not valid UTF-8: rename it", path.display()));
+        path.to_str().map(str::to_owned).ok_or_else(wrong)
+    };
+    let mut again = vec!["--cluster".to_owned(), text(identity)?, "mount".to_owned()];
+    again.extend([arguments.volume.clone(), text(mount_point)?]);
+    for option in &arguments.options {
+        again.extend(["-o".to_owned(), option.clone()]);
+    }
+    if let Some(bind) = arguments.bind {
+        again.extend(["--bind".to_owned(), bind.to_string()]);
+    }
+    if let Some(time) = arguments.fail_after {
+        again.extend(["--fail-after".to_owned(), format!("{}s", time.as_secs())]);
+    }
+    if let Some(mebibytes) = &arguments.memory_mib {
+        again.extend(["--memory-mib".to_owned(), mebibytes.clone()]);
+    }
+    again.extend(arguments.read_only.then(|| "--read-only".to_owned()));
+    Ok(again)
 }
 
 /// `mount -o remount,ro`, and back.
@@ -218,24 +263,9 @@ fn served(path: &Path) -> Outcome<PathBuf> {
 
 /// Starts the same command with `--foreground` as a process of its own and waits until the kernel shows the mount.
 fn in_background(arguments: &MountArguments, identity: &Path, mount_point: PathBuf) -> Outcome {
-    let mut again =
-        vec!["--cluster".to_owned(), identity.display().to_string(), "mount".to_owned(), "--foreground".to_owned()];
-    for option in &arguments.options {
-        again.extend(["-o".to_owned(), option.clone()]);
-    }
-    if let Some(bind) = arguments.bind {
-        again.extend(["--bind".to_owned(), bind.to_string()]);
-    }
-    if let Some(time) = arguments.fail_after {
-        again.extend(["--fail-after".to_owned(), format!("{}s", time.as_secs())]);
-    }
-    if let Some(mebibytes) = &arguments.memory_mib {
-        again.extend(["--memory-mib".to_owned(), mebibytes.clone()]);
-    }
-    for (is_given, word) in [(arguments.read_only, "--read-only"), (arguments.take_over, "--take-over")] {
-        again.extend(is_given.then(|| word.to_owned()));
-    }
-    again.extend([arguments.volume.clone(), mount_point.display().to_string()]);
+    let mut again = command_line(arguments, identity, &mount_point)?;
+    again.push("--foreground".to_owned());
+    again.extend(arguments.take_over.then(|| "--take-over".to_owned()));
     // Only the automounter's own process group may look at such a place. Any other would wait there for itself.
     let automount = mounts::mounted_at(&mount_point).is_some_and(|mounted| mounted.is_automount());
     let group = if automount { process::Group::Inherited } else { process::Group::Own };
@@ -265,7 +295,7 @@ fn in_background(arguments: &MountArguments, identity: &Path, mount_point: PathB
         }
         std::thread::sleep(POLL_INTERVAL);
     }
-    if let Err(why) = scope::move_out_of_login(process.pid, &mount_point) {
+    if let Err(why) = scope::move_out_of_login(process, &mount_point) {
         let shown = mount_point.display();
         eprintln!(
             "warning: the mount process still belongs to this login, so a logout or shutdown can end it before the guests ({why}). \

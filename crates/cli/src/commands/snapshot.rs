@@ -15,6 +15,7 @@ use futures_util::stream::{self as futures, StreamExt};
 use serde::Serialize;
 use std::path::PathBuf;
 use std::time::Duration;
+use weft_backup::freeze::{GuestState, GuestStates};
 use weft_backup::{Error, TreePath};
 use weft_backup::{backups, snapshots, usage};
 use weft_command::{Failure, Outcome, units};
@@ -79,7 +80,8 @@ pub fn run(context: Context<'_>, command: &SnapshotCommand) -> Outcome {
                 // The rest is of use while a placement group is down, too.
                 let counted = usage::own_bytes(volume, &found).await;
                 let used_bytes = counted.inspect_err(|why| eprintln!("weft: warning: {why}")).ok().flatten();
-                context.audience.show(&Row { used_bytes, ..Row::of(&found) }, Row::describe)
+                let guests = GuestStates::read(volume).await?.of(found.id);
+                context.audience.show(&Row { used_bytes, guests, ..Row::of(&found) }, Row::describe)
             })
         }
         SnapshotCommand::Delete { named, consent } => delete(context, named, *consent),
@@ -115,6 +117,8 @@ struct Row {
     protected: bool,
     kept_for: Vec<String>,
     doubtful: bool,
+    /// `None`: it was not taken here with `--freeze`.
+    guests: Option<GuestState>,
 }
 
 impl Row {
@@ -130,12 +134,18 @@ impl Row {
             protected: snapshot.protected,
             kept_for: snapshot.kept_for.clone(),
             doubtful: snapshot.doubtful,
+            guests: None,
         }
     }
 
     fn marks(&self) -> String {
         let marks = [(self.protected, "protected"), (!self.kept_for.is_empty(), "kept"), (self.doubtful, "doubtful")];
-        marks.into_iter().filter_map(|(has, mark)| has.then_some(mark)).collect::<Vec<_>>().join(", ")
+        marks
+            .into_iter()
+            .filter_map(|(has, mark)| has.then_some(mark))
+            .chain(self.guests.map(GuestState::describe))
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 
     fn describe(&self) -> String {
@@ -153,6 +163,10 @@ impl Row {
             ),
             ("protected", if self.protected { "yes" } else { "no" }.to_owned()),
         ];
+        lines.push((
+            "guests",
+            self.guests.map_or("not recorded: taken without --freeze, or elsewhere", GuestState::describe).to_owned(),
+        ));
         lines.extend(self.kept_for.iter().map(|who| ("kept for", who.escape_default().to_string())));
         if self.doubtful {
             lines.push(("doubtful", "the cluster was recovered since; contents may have changed".to_owned()));
@@ -168,7 +182,8 @@ fn files_of(files: u64, size_bytes: u64) -> String {
 fn list(context: Context<'_>, name: &str) -> Outcome {
     in_volume(context, name, async |volume| {
         let all = snapshots::list(volume).await?;
-        let mut rows: Vec<Row> = all.iter().map(Row::of).collect();
+        let states = GuestStates::read(volume).await?;
+        let mut rows: Vec<Row> = all.iter().map(|one| Row { guests: states.of(one.id), ..Row::of(one) }).collect();
         let counting =
             futures::iter(rows.iter_mut().zip(&all)).for_each_concurrent(COUNTED_AT_ONCE, async |(row, snapshot)| {
                 row.used_bytes = usage::own_bytes(volume, snapshot).await.ok().flatten();

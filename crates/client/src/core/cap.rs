@@ -282,6 +282,7 @@ mod tests {
             Mutant::LightFileQueues => super::super::tests::a_light_file_passes_the_queue_of_a_busy_one,
             Mutant::RetryStuckAtFullRate => super::super::tests::a_large_write_that_is_always_refused_is_sent_seldom,
             Mutant::NeverRelay => super::super::tests::an_unreachable_primary_is_reached_through_another_node,
+            Mutant::TrustWithoutCopies => super::super::tests::a_successor_reports_a_loss_until_its_first_flush,
             Mutant::OneFlushForAllKept => super::super::tests::kept_changes_are_flushed_beside_a_stuck_group,
         };
         for mutant in Mutant::ALL {

@@ -11,9 +11,12 @@
 //!
 //! Must not know: connections, timers. `WakeAt` asks to be stepped at a time.
 
+mod crash;
 mod fairness;
 mod recovery;
 mod stalls;
+
+pub use self::crash::CoreProgress;
 
 use self::fairness::Fairness;
 use self::recovery::{LOOK_AT_KEPT, is_own};
@@ -80,6 +83,8 @@ pub enum Event {
     Shards(NodeShards),
     /// The metadata group struck the session off.
     Fenced,
+    /// The core was made by `after_crash`: its first map may have losses that the crashed one did not see.
+    Recovered,
     /// Time has passed.
     Wake,
 }
@@ -287,6 +292,10 @@ impl DataCore {
             }
             Event::Map(routes) => self.new_map(now, routes, actions),
             Event::Fenced => self.fence(actions),
+            Event::Recovered => {
+                self.look_at_losses(now, actions);
+                self.look_at_kept_bytes(now, actions);
+            }
             Event::Wake => self.wake(now, actions),
         }
         self.take_turns(now, actions);

@@ -32,6 +32,7 @@ pub(super) struct Group {
     pub run: Option<Run>,
     kept: BTreeMap<LogPosition, Kept>,
     /// When a node of protocol 4 last answered a change that no flush has covered. It tells no place, so the change cannot be sent again.
+    /// The same goes for the changes of a crashed process of this session.
     pub unplaced: Option<BootTime>,
 }
 

@@ -34,7 +34,7 @@ mod tests;
 
 pub use awaited_lock::{AwaitedLock, Heard, LockOutcome};
 pub use cap::{Admission, GivingUp, SizeCap};
-pub use data::{Action, CoreLeft, DataCore, DataCoreConfig, Event};
+pub use data::{Action, CoreLeft, CoreProgress, DataCore, DataCoreConfig, Event};
 pub use leader::LeaderFinder;
 pub use loans::{Borrower, KernelThread};
 pub use lock_book::{Before, DescriptionId, LockBook, before_close};

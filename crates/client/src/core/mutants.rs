@@ -43,4 +43,6 @@ weft_types::planted_bugs! {
     OneFlushForAllKept,
     /// A mount that cannot reach a primary keeps trying the direct path (design 13.4).
     NeverRelay,
+    /// The successor of a crashed process vouches for unsynced writes of which it has no copy (design 4.7).
+    TrustWithoutCopies,
 }

@@ -7,6 +7,9 @@ use std::collections::{BTreeSet, VecDeque};
 use weft_types::limits::{MAX_DEDUPE_PER_SESSION, MAX_REMEMBERED_REPLIES};
 use weft_types::{OperationId, RequestNumber};
 
+/// More numbers than a process uses between two entries of its crash log, which are a second apart.
+pub const LEAP_AFTER_CRASH: u64 = 1 << 32;
+
 /// Unanswered operations of one session in one placement group, and those answered above the oldest of them.
 ///
 /// Guarantees: never more than `MAX_DEDUPE_PER_SESSION` numbers at or above the mark, so that a group never has to
@@ -88,6 +91,17 @@ impl RequestNumbers {
     #[must_use]
     pub fn after(next: RequestNumber) -> Self {
         Self { next, unanswered: BTreeSet::new() }
+    }
+
+    /// Goes on above every number of a crashed process, which has logged `next` shortly before.
+    #[must_use]
+    pub fn after_crash(next: RequestNumber) -> Self {
+        Self::after(RequestNumber(next.0 + LEAP_AFTER_CRASH))
+    }
+
+    #[must_use]
+    pub const fn next(&self) -> RequestNumber {
+        self.next
     }
 
     /// The number that comes next. `None` while a request is not answered.

@@ -36,6 +36,12 @@ impl SessionClock {
         self.struck = true;
     }
 
+    /// When the lease ends, unless another heartbeat is answered.
+    #[must_use]
+    pub const fn until(&self) -> BootTime {
+        self.until
+    }
+
     #[must_use]
     pub fn state(&self, now: BootTime) -> SessionState {
         if self.struck {

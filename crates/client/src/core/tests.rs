@@ -713,6 +713,37 @@ pub(super) fn an_unplaced_change_is_lost_unless_it_was_flushed() -> Result<(), S
     Ok(())
 }
 
+/// Design 4.7: the copies of unsynced writes died with the process.
+pub(super) fn a_successor_reports_a_loss_until_its_first_flush() -> Result<(), String> {
+    let (from, to) = (LossGeneration(0), LossGeneration(1));
+    let flush = |bench: &mut Bench, generation| {
+        bench.wake_after(1);
+        let attempt = one(&bench.submit(Operation::Flush { pgs: vec![pg(0)] }).1).attempt;
+        done(&bench.answer(attempt, Ok(DataReply::Flushed(vec![(pg(0), Ok(generation))])))).remove(0).1
+    };
+    for is_flushed in [false, true] {
+        let mut crashed = Bench::new(None);
+        let progress = crashed.core.progress();
+        let last = one(&crashed.submit(write(0)).1);
+        let mut bench = Bench::new(None);
+        bench.core = bench.core.after_crash(&progress, BootTime::ZERO);
+        bench.step(Event::Recovered);
+        if is_flushed {
+            flush(&mut bench, from).unwrap();
+        }
+        let recovery = Recovery { pg: pg(0), from, to, ended: None, before: None };
+        for last_word in sent(&bench.step(Event::Map(after_a_loss(2, recovery)))) {
+            bench.answer(last_word.attempt, Ok(DataReply::Done));
+        }
+        let told = flush(&mut bench, to);
+        if told != Ok(Outcome::Flushed(vec![(pg(0), if is_flushed { from } else { to })])) {
+            return Err(format!("flushed before the loss: {is_flushed}; a flush tells {told:?}"));
+        }
+        assert!(origin(&one(&bench.submit(write(0)).1)).low_water > origin(&last).operation);
+    }
+    Ok(())
+}
+
 #[test]
 fn the_last_changes_are_asked_about_when_nothing_follows() {
     let mut bench = Bench::new(None);

@@ -111,8 +111,8 @@ impl<S: Session> FileHandle<S> {
     /// # Errors
     /// What the metadata group refuses.
     pub async fn after(files: &Rc<FileTable<S>>, left: FileLeft) -> Result<Self, ErrorKind> {
-        let FileLeft { inode, writes, losses, locks } = left;
-        let access = if writes { Access::Write } else { Access::Read };
+        let access = left.access();
+        let FileLeft { inode, losses, locks, .. } = left;
         let file = files.open(inode, access, OpenContents::Keep).await?;
         let open = Self::new(files, file, LossWatch::new(Arc::new(losses)));
         for owner in locks {
@@ -149,6 +149,36 @@ pub struct FileLeft {
     losses: Vec<LossGeneration>,
     /// Who may hold locks through it.
     locks: Vec<LockOwner>,
+}
+
+impl FileLeft {
+    #[must_use]
+    pub const fn access(&self) -> Access {
+        if self.writes { Access::Write } else { Access::Read }
+    }
+
+    /// An owner is about to lock through it.
+    pub fn add_owner(&mut self, owner: LockOwner) {
+        if !self.locks.contains(&owner) {
+            self.locks.push(owner);
+        }
+    }
+
+    /// The owner's locks are released.
+    pub fn remove_owner(&mut self, owner: LockOwner) {
+        self.locks.retain(|known| *known != owner);
+    }
+
+    /// Takes over the losses that the file has reported since.
+    pub fn update_losses(&mut self, now: Self) {
+        self.losses = now.losses;
+    }
+
+    /// [`OpenFile::left`] cannot tell the access while another open or close of the inode is under way.
+    #[must_use]
+    pub fn with_access(self, access: Access) -> Self {
+        Self { writes: access == Access::Write, ..self }
+    }
 }
 
 impl<S: Session> OpenFile<S> {

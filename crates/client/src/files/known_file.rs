@@ -147,7 +147,15 @@ impl<S: Session> KnownFile<S> {
 
     /// The file was written now.
     pub fn touched(&self) {
-        self.written_at.set(Some(self.session.wall_clock()));
+        if self.written_at.replace(Some(self.session.wall_clock())).is_none() {
+            self.log_written();
+        }
+    }
+
+    fn log_written(&self) {
+        let written = self.written().filter(|written| written.at.is_some() || written.uncommitted_bytes.is_some());
+        let uncommitted = written.map(|written| (written.life.generation, written.uncommitted_bytes.unwrap_or(0)));
+        self.session.log_written(self.inode, uncommitted);
     }
 
     /// Bytes up to `end` were acknowledged. `cap` is asked for only if that makes the file longer.
@@ -157,7 +165,11 @@ impl<S: Session> KnownFile<S> {
         if end <= size.live() {
             return Ok(Extension::Covered);
         }
-        Ok(size.wrote(life, end, cap()))
+        let extension = size.wrote(life, end, cap());
+        if extension == Extension::Remembered {
+            self.session.log_written(self.inode, size.uncommitted());
+        }
+        Ok(extension)
     }
 
     /// `None` when the file is not open.
@@ -182,6 +194,7 @@ impl<S: Session> KnownFile<S> {
         if self.written_at.get() == written.at {
             self.written_at.set(None);
         }
+        self.log_written();
     }
 
     /// Whether there is something that others do not know, or that this session may not know.

@@ -73,3 +73,16 @@ async fn knows_outcome<S: Session>(session: &S, held: &[Rc<OpenInode<S>>], hold:
     });
     try_join_all(learned).await.map(|_| true)
 }
+
+impl<S: Session> FileTable<S> {
+    /// Waits until a hold is over for which another process of the session may have paused, and learns what became of the open files.
+    pub(crate) async fn outlast(&self, hold: HoldId) -> Result<(), ErrorKind> {
+        let (session, open) = (&**self.session(), self.all());
+        let began = session.now();
+        while !knows_outcome(session, &open, hold).await? {
+            session.check_fence()?;
+            Snapshots(session).wait_a_little(began).await;
+        }
+        Ok(())
+    }
+}

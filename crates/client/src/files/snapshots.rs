@@ -102,8 +102,13 @@ impl<S: Session> Snapshots<'_, S> {
 
     /// `None` when it is over.
     pub(super) async fn hold(&self, id: HoldId) -> Result<Option<HoldState>, ErrorKind> {
+        Ok(self.hold_now().await?.filter(|state| state.id == id))
+    }
+
+    /// The hold that is under way in the volume.
+    pub(crate) async fn hold_now(&self) -> Result<Option<HoldState>, ErrorKind> {
         match self.0.query(Query::Hold { session: self.0.id() }).await? {
-            NamespaceReply::Hold(state) => Ok(state.filter(|state| state.id == id)),
+            NamespaceReply::Hold(state) => Ok(state),
             other => Err(unexpected(&other)),
         }
     }

@@ -3,6 +3,7 @@
 use super::network::{Network, NoAnswer};
 use crate::core::retry::{pause, timed_out};
 use crate::core::{LeaderFinder, NameCache, RequestNumbers, namespace_reply};
+use crate::crash::Notes;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -206,6 +207,7 @@ pub struct Mutations {
     numbers: RefCell<RequestNumbers>,
     answered: Notify,
     pub names: RefCell<NameCache>,
+    pub(crate) notes: Notes,
     permits: Rc<Semaphore>,
     /// For what other sessions wait for: it must not stand behind requests that wait for those sessions.
     owed_permits: Rc<Semaphore>,
@@ -222,6 +224,7 @@ impl Mutations {
             numbers: RefCell::new(numbers),
             answered: Notify::new(),
             names: RefCell::default(),
+            notes: Notes::default(),
             permits,
             owed_permits,
         }
@@ -230,6 +233,10 @@ impl Mutations {
     /// The number that comes next; `None` while a request is not answered.
     pub fn left(&self) -> Option<RequestNumber> {
         self.numbers.borrow().left()
+    }
+
+    pub fn next(&self) -> RequestNumber {
+        self.numbers.borrow().next()
     }
 
     pub fn low_water(&self) -> RequestNumber {
@@ -242,6 +249,24 @@ impl Mutations {
     /// # Errors
     /// The answer's refusal, or `TimedOut`.
     pub async fn run(self: &Rc<Self>, mutation: Mutation) -> Result<NamespaceReply, ErrorKind> {
+        match self.notes.earlier_reply(&mutation) {
+            // The size cap and the size in that reply are out of date.
+            Some(NamespaceReply::Opened { record, others: earlier, .. }) => {
+                let write = !matches!(mutation, Mutation::Open { write: false, .. });
+                let again = Mutation::Open { inode: record.attributes.inode, write, truncate: false };
+                match self.run_now(again).await? {
+                    NamespaceReply::Opened { record, size_cap, .. } => {
+                        Ok(NamespaceReply::Opened { record, size_cap, others: earlier })
+                    }
+                    other => Ok(other),
+                }
+            }
+            Some(reply) => Ok(reply),
+            None => self.run_now(mutation).await,
+        }
+    }
+
+    async fn run_now(self: &Rc<Self>, mutation: Mutation) -> Result<NamespaceReply, ErrorKind> {
         let receiver = self.begin(mutation);
         let gone = || ErrorKind::Io("the client is shutting down".into());
         match self.control.fail_after {
@@ -263,7 +288,7 @@ impl Mutations {
 
     fn begin(self: &Rc<Self>, mutation: Mutation) -> oneshot::Receiver<Result<NamespaceReply, ErrorKind>> {
         let (sender, receiver) = oneshot::channel();
-        let this = Rc::clone(self);
+        let (this, logged) = (Rc::clone(self), self.notes.request_of(&mutation));
         tokio::task::spawn_local(async move {
             let owed = matches!(
                 mutation,
@@ -278,7 +303,9 @@ impl Mutations {
             }
             let number = this.numbers.borrow_mut().begin();
             this.names.borrow_mut().change_begins(&mutation);
+            logged.inspect(|request| this.notes.asked(*request, number, &mutation));
             let reply = this.until_answered(number, &mutation).await;
+            logged.inspect(|request| this.notes.answered(*request, &mutation, &reply));
             this.names.borrow_mut().change_ends(&mutation, &reply);
             this.numbers.borrow_mut().answered(number);
             this.answered.notify_waiters();

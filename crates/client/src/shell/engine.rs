@@ -190,6 +190,10 @@ impl Engine {
         self.core.borrow().left()
     }
 
+    pub fn progress(&self) -> crate::core::CoreProgress {
+        self.core.borrow().progress()
+    }
+
     pub fn is_fenced(&self) -> bool {
         self.core.borrow().is_fenced()
     }

@@ -11,6 +11,7 @@ use crate::core::{
     CoreLeft, DataCore, DataCoreConfig, Event, FileKey, LossWatch, NameCache, Operation, OperationResult,
     RequestNumbers, RouteTable, SessionClock, SessionState,
 };
+use crate::crash::{Notes, Progress};
 use crate::error::ConnectError;
 use crate::options::ConnectOptions;
 use crate::session::Session;
@@ -29,7 +30,7 @@ use weft_types::access::Access;
 use weft_types::map::{ClusterMap, VolumeRecord};
 use weft_types::{
     BootTime, ClusterId, ErrorKind, InodeNumber, RequestNumber, SessionId, SessionKind, SessionTiming, Timestamp,
-    VolumeId,
+    TruncateGeneration, VolumeId,
 };
 
 /// How long a leader is looked for when no `fail_after` is given. Starting is not a write: it may fail.
@@ -61,6 +62,13 @@ pub struct Begun {
 pub struct NumbersLeft {
     core: CoreLeft,
     next_request: RequestNumber,
+}
+
+/// How the process before has ended.
+#[derive(Clone, Copy)]
+pub(crate) enum Continued<'a> {
+    HandedOver(&'a NumbersLeft),
+    Crashed(&'a Progress),
 }
 
 pub struct MountSession {
@@ -130,11 +138,11 @@ impl MountSession {
     ///
     /// # Errors
     /// When the map is not of this volume.
-    pub fn start(
+    pub(crate) fn start(
         control: Rc<Control>,
         options: &ConnectOptions,
         begun: Begun,
-        left: Option<&NumbersLeft>,
+        left: Option<Continued<'_>>,
     ) -> Result<Rc<Self>, ConnectError> {
         let Begun { id, volume: volume_id, map, access, root_is_nobody, heard, timing } = begun;
         let cluster = map.cluster;
@@ -151,9 +159,16 @@ impl MountSession {
             is_fair: true,
         };
         let (mut core, mut numbers) = (DataCore::new(config, routes), RequestNumbers::default());
-        if let Some(left) = left {
-            core = core.after(&left.core);
-            numbers = RequestNumbers::after(left.next_request);
+        match left {
+            Some(Continued::HandedOver(left)) => {
+                core = core.after(&left.core);
+                numbers = RequestNumbers::after(left.next_request);
+            }
+            Some(Continued::Crashed(progress)) => {
+                core = core.after_crash(&progress.core, boot_time());
+                numbers = RequestNumbers::after_crash(progress.next_request);
+            }
+            None => {}
         }
         let session = Rc::new(Self {
             id,
@@ -171,8 +186,23 @@ impl MountSession {
             kernel: RefCell::default(),
             closed: Cell::new(false),
         });
+        if matches!(left, Some(Continued::Crashed(_))) {
+            session.engine.step(Event::Recovered);
+        }
         upkeep::start(&session);
         Ok(session)
+    }
+
+    pub(crate) fn notes(&self) -> &Notes {
+        &self.mutations.notes
+    }
+
+    pub(crate) fn progress(&self) -> Progress {
+        Progress { core: self.engine.progress(), next_request: self.mutations.next() }
+    }
+
+    pub(crate) fn lease_end(&self) -> BootTime {
+        self.clock.borrow().until()
     }
 
     /// What another process needs to go on with the session; `None` while something is under way.
@@ -301,6 +331,18 @@ impl Session for MountSession {
 
     async fn leader_moved(&self) {
         self.control.leader_moved().await;
+    }
+
+    fn log_written(&self, inode: InodeNumber, uncommitted: Option<(TruncateGeneration, u64)>) {
+        self.notes().written(inode, uncommitted);
+    }
+
+    fn log_append(&self, inode: InodeNumber, generation: TruncateGeneration, offset: u64) {
+        self.notes().appending(inode, generation, offset);
+    }
+
+    fn earlier_append(&self) -> Option<(TruncateGeneration, u64)> {
+        self.notes().earlier_append()
     }
 
     fn invalidate(&self, inode: InodeNumber) {

@@ -14,6 +14,7 @@
 
 use super::write_answer;
 use crate::negotiated::Negotiated;
+use crate::recovery::kernel_request;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SendFlags, Shutdown, SocketFlags, SocketType, sockopt};
 use std::cell::Cell;
@@ -23,6 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
+use weft_client::crash::{CrashLog, Key};
 
 /// Asked for; the kernel gives less to whom it does not trust with more.
 const LINK_BYTES: usize = 4 << 20;
@@ -69,10 +71,10 @@ impl Link {
     ///
     /// # Errors
     /// When there is no thread to be had, or the socket cannot be watched.
-    pub fn start(ours: OwnedFd, device: OwnedFd) -> io::Result<Self> {
+    pub fn start(ours: OwnedFd, device: OwnedFd, log: CrashLog) -> io::Result<Self> {
         let answers = ours.try_clone()?;
         let (answered, negotiated) = (Arc::<AtomicU64>::default(), Negotiated::default());
-        let seen = (Arc::clone(&answered), negotiated.clone());
+        let seen = (Arc::clone(&answered), negotiated.clone(), log);
         std::thread::Builder::new().name("weft-answers".into()).spawn(move || take_out(&answers, &device, &seen))?;
         // SAFETY: it owns the descriptor, which nothing closes or replaces before it is dropped.
         let requests = unsafe { AsyncFd::register_with_interest(ours, Interest::WRITABLE)? };
@@ -129,7 +131,7 @@ impl Drop for Link {
     }
 }
 
-fn take_out(answers: &OwnedFd, device: &OwnedFd, (answered, negotiated): &(Arc<AtomicU64>, Negotiated)) {
+fn take_out(answers: &OwnedFd, device: &OwnedFd, (answered, negotiated, log): &(Arc<AtomicU64>, Negotiated, CrashLog)) {
     let mut buffer = vec![0; MESSAGE_BYTES];
     loop {
         match rustix::io::read(answers, &mut *buffer) {
@@ -139,6 +141,9 @@ fn take_out(answers: &OwnedFd, device: &OwnedFd, (answered, negotiated): &(Arc<A
                 negotiated.answered(answer);
                 if !is_of_our_request(answer) {
                     write_answer(device, &[answer]);
+                    let unique =
+                        answer.get(8..16).and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_ne_bytes);
+                    log.remove(Key::Request(kernel_request(unique)));
                 }
                 answered.fetch_add(1, Ordering::Release);
             }
@@ -209,7 +214,7 @@ mod tests {
                 let (ours, fusers) = pair().unwrap();
                 let (device, kernel) = io::pipe().unwrap();
                 let reader = std::thread::spawn(move || io::copy(&mut { device }, &mut io::sink()).unwrap());
-                let link = Link::start(ours, kernel.into()).unwrap();
+                let link = Link::start(ours, kernel.into(), CrashLog::new().unwrap()).unwrap();
                 for _ in 0..ANSWERS {
                     assert_eq!(rustix::io::write(&fusers, &[7; MESSAGE_BYTES]), Ok(MESSAGE_BYTES));
                 }

@@ -3,8 +3,10 @@
 use crate::attributes::piece_bytes;
 use crate::device::Device;
 use crate::errno::reported;
+use crate::recovery::kernel_request;
 use std::rc::Rc;
 use std::time::Duration;
+use weft_client::crash::Key;
 use weft_types::{Attributes, ErrorKind, FileKind};
 
 /// The right, and the duty, to answer one request. One that is dropped answers EIO.
@@ -12,11 +14,13 @@ pub struct Answer {
     device: Rc<Device>,
     unique: u64,
     given: bool,
+    /// The crash log may have a step of the request.
+    is_logged: bool,
 }
 
 impl Answer {
-    pub fn to(device: &Rc<Device>, unique: u64) -> Self {
-        Self { device: Rc::clone(device), unique, given: false }
+    pub fn to(device: &Rc<Device>, unique: u64, is_logged: bool) -> Self {
+        Self { device: Rc::clone(device), unique, given: false, is_logged }
     }
 
     fn header(&self, length: usize, errno: i32) -> [u8; 16] {
@@ -66,6 +70,9 @@ impl Drop for Answer {
     fn drop(&mut self) {
         if !self.given {
             self.device.answer(&[&self.header(0, libc::EIO)]);
+        }
+        if self.is_logged {
+            self.device.log.remove(Key::Request(kernel_request(self.unique)));
         }
     }
 }

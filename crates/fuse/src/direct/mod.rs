@@ -8,6 +8,7 @@ pub use request::{Request, destroy};
 
 use crate::device::Device;
 use crate::nobody::{Need, READ, SEARCH, to_open};
+use crate::recovery::kernel_request;
 use crate::server::{Server, TTL};
 use crate::transfer::Write;
 use answer::Answer;
@@ -17,12 +18,18 @@ use request::Operation;
 use std::rc::Rc;
 use std::time::Instant;
 use weft_client::boot_time;
+use weft_client::crash::once;
 use weft_types::ErrorKind;
 
 /// Puts a request under way. Its task runs until it is answered.
 pub fn serve(server: &Rc<Server>, device: &Rc<Device>, request: Request<'_>) {
     let taken = Instant::now();
-    let answer = Answer::to(device, request.unique);
+    let is_logged = match request.operation {
+        Operation::Write { flags, .. } => flags & libc::O_APPEND != 0,
+        Operation::Open { flags, .. } => flags & libc::O_TRUNC != 0,
+        _ => false,
+    };
+    let (answer, number) = (Answer::to(device, request.unique, is_logged), kernel_request(request.unique));
     let is_nobody = server.client.root_is_nobody() && request.user == 0;
     let thread = request.thread;
     // Other requests may have been sent in the background, long before.
@@ -43,7 +50,9 @@ pub fn serve(server: &Rc<Server>, device: &Rc<Device>, request: Request<'_>) {
             let write = Write { handle: FileHandle(handle), offset, data, flags: OpenFlags(flags), set_id };
             server.spawn("write", move |server| async move {
                 let delay = server.charge(&write);
-                let written = server.write(write).await.map(answer::written);
+                let writing = server.write(write);
+                let written = if is_logged { Box::pin(once(number, writing)).await } else { writing.await };
+                let written = written.map(answer::written);
                 drop(permit);
                 server.client.statistics().mount_write.took(taken.elapsed());
                 let held = counted.and_then(|counted| server.hold_answer(counted));
@@ -113,7 +122,9 @@ pub fn serve(server: &Rc<Server>, device: &Rc<Device>, request: Request<'_>) {
                 }
                 server.open(inode, flags).await
             };
-            answer.with("open", opened.await.map(|(handle, flags)| answer::opened(handle, flags)));
+            let serve =
+                async { answer.with("open", opened.await.map(|(handle, flags)| answer::opened(handle, flags))) };
+            server.serve_once(number, serve).await;
         }),
         Operation::Flush { handle, owner } => server.spawn("flush", move |server| async move {
             answer.with("close", server.flush(FileHandle(handle), owner).await.map(|()| []));

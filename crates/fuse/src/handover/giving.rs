@@ -12,6 +12,7 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::timeout;
+use weft_client::crash::Key;
 use weft_client::{NumbersLeft, boot_time};
 
 /// Programs wait meanwhile, so it is short. Mostly it takes some milliseconds.
@@ -27,6 +28,8 @@ pub struct Mount {
     pub server: Rc<Server>,
     pub served: Served,
     pub claim: Rc<Claim>,
+    /// Of the process that the operator has started.
+    pub process_id: u32,
 }
 
 /// Answers whoever asks for the mount, until one has it: then this returns. `place` is where he finds the socket.
@@ -59,7 +62,7 @@ enum End {
 impl Mount {
     async fn answer(&self, stream: &mut UnixStream) -> io::Result<End> {
         let client = &self.server.client;
-        say(stream, &Message::Offer { process: std::process::id(), session: client.name() }).await?;
+        say(stream, &Message::Offer { process: self.process_id, session: client.name() }).await?;
         // Who only wanted to know who serves says nothing more.
         let Ok(Message::Ready) = timeout(LONGEST_PREPARATION, hear(stream)).await? else { return Ok(End::Kept) };
         let Some(init) = self.served.negotiated().again() else {
@@ -75,6 +78,8 @@ impl Mount {
             Ok(numbers) => {
                 let (handles, has_unanswered) = (self.server.handles.left(), self.server.intake.left() > 0);
                 let left = MountLeft { numbers, handles, init, has_unanswered, since };
+                // A successor could not know whether the other process serves.
+                self.server.log.put(Key::Leaving, &());
                 self.pass_on(stream, left).await
             }
             Err(why) => say(stream, &Message::Refused(why)).await.map(|()| End::Kept),
@@ -134,6 +139,7 @@ impl Mount {
 
     /// Nobody has taken the mount.
     fn go_on(&self) {
+        self.server.log.remove(Key::Leaving);
         self.server.client.go_on();
         self.server.client.names().borrow_mut().lend_again();
         let left = self.server.intake.left();

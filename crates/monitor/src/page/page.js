@@ -4,6 +4,8 @@
 const EVERY_MS = 3000;
 const at = (id) => document.getElementById(id);
 
+const rebootAdvice = (images) => (images ? `may be rebooted after its guests have moved: ${images.join(", ")}` : "may be rebooted now");
+
 function element(name, text, className) {
   const made = document.createElement(name);
   if (text !== undefined && text !== null) made.textContent = text;
@@ -131,7 +133,7 @@ function draw(seen) {
     ["node", (n) => n.name],
     ["state", (n) => (n.in_maintenance ? element("span", `${n.state}, in maintenance`, "warning") : state(n.state, n.state === "up"))],
     ["role", (n) => (n.leads ? "metadata leader" : n.votes ? "voter" : "")],
-    ["reboot", (n) => (seen.may_reboot.includes(n.name) ? "may be rebooted now" : seen.known && n.state !== "up" ? "" : none("would stop writes"))],
+    ["reboot", (n) => (seen.may_reboot.includes(n.name) ? rebootAdvice(seen.guests_on_nodes?.[n.name]) : seen.known && n.state !== "up" ? "" : none("would stop writes"))],
     ["memory", (n) => bytes(n.memory_bytes), "number"],
     ["address", (n) => n.address],
   ], "no nodes");
@@ -178,6 +180,13 @@ function draw(seen) {
     ["lag", (r) => (r.lag_seconds === null ? "no copy yet" : duration(r.lag_seconds)), "number"],
     ["state", (r) => state(r.trouble ? "late or failing" : "ok", !r.trouble)],
   ], none("no replications"));
+  table("vms", seen.vms, [
+    ["vm", (v) => v.name],
+    ["volume", (v) => v.volume],
+    ["host", (v) => v.host || "none"],
+    ["standbys", (v) => v.standbys.join(", ") || (v.state === "stopped" ? "none" : state("none", false))],
+    ["state", (v) => state(v.state, !["down", "failed", "unknown"].includes(v.state))],
+  ], none("no protected VMs"));
   table("services", seen.services, [
     ["service", (s) => s.name],
     ["protocol", (s) => s.protocol],

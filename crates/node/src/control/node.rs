@@ -155,6 +155,7 @@ impl Node {
             watches,
             names,
             file_activity,
+            lives: crate::control::sessions::lives::Lives::new(leader.clone()),
             ca_rotation: ca_rotation.clone(),
             joining,
             admission: admission.clone(),

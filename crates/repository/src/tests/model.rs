@@ -261,6 +261,7 @@ impl Shop {
         let snapshot = Named { name: image.number.to_string(), id: SnapshotId(image.number.into()) };
         let taken = Timestamp { seconds: image.number.into(), nanoseconds: 0 };
         let run = Run {
+            guests: None,
             repository: &self.repository,
             origin: &Origin { site: "site".to_owned(), volume: self.volume.to_owned(), path: path("") },
             author: Author::Schedule,

@@ -4,10 +4,11 @@ use super::process::spawn_logged;
 use super::{Cluster, VOLUME};
 use crate::lifetime::report::{Check, Doing, Outcome};
 use rustix::mount::{UnmountFlags, unmount};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal};
 use std::fs;
 use std::path::PathBuf;
 use std::process::Child;
+use weft_tests::program::{children, signal_family};
 
 pub struct Host {
     pub name: String,
@@ -67,8 +68,12 @@ impl Host {
 
     pub fn signal(&self, signal: Signal) {
         if let Some(process) = &self.process {
-            let _ = kill_process(Pid::from_child(process), signal);
+            signal_family(Pid::from_child(process), signal);
         }
+    }
+
+    pub fn worker(&self) -> Option<Pid> {
+        children(Pid::from_child(self.process.as_ref()?)).pop()
     }
 
     /// Ends the mount without waiting for the cluster.

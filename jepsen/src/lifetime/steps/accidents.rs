@@ -1,5 +1,6 @@
 //! What happens to nodes without anybody wanting it.
 
+use crate::lifetime::lock;
 use crate::lifetime::operator;
 use crate::lifetime::report::{Doing, Outcome, note};
 use crate::lifetime::rig::Node;
@@ -23,6 +24,24 @@ pub fn crash(turn: &mut Turn<'_>) -> Outcome {
         None => node.machine().kill()?,
     }
     turn.endure(&[node], Symptom::None)
+}
+
+/// The second kill may hit the recovery from the first.
+pub fn crash_mount(turn: &mut Turn<'_>) -> Outcome {
+    for _ in 0..3 {
+        let which = turn.random.below(2);
+        for signal in [if turn.random.below(6) == 0 { Signal::STOP } else { Signal::KILL }, Signal::KILL]
+            .into_iter()
+            .take(1 + usize::from(turn.coin()))
+        {
+            let worker = lock(&turn.life.hosts)[which].worker();
+            // It may be gone already.
+            let _ = worker.map(|worker| kill_process(worker, signal));
+            turn.linger(300);
+        }
+        turn.expect_progress()?;
+    }
+    Ok(())
 }
 
 fn switch_off_one(turn: &mut Turn<'_>, switch_off: fn(&mut Machine) -> Outcome) -> Outcome {

@@ -9,6 +9,7 @@ use weft_tests::cluster::{Cluster, is_mounted, wait_until};
 use weft_tests::host::Takeover;
 use weft_tests::locker::Locker;
 use weft_tests::program::run;
+use weft_tests::program::{children, signal_family};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_lock-client");
 /// Long enough to see that a wait goes on.
@@ -238,7 +239,7 @@ fn takeover_from_a_killed_mount(two: &Two) {
     here.begin("ofd w 0 0 wait");
     assert_eq!(here.answer(A_WHILE), None);
     let (pid, _) = two.other_mount();
-    let takeover = Takeover::after(&two.cluster, || kill_process(pid, Signal::KILL).unwrap());
+    let takeover = Takeover::after(&two.cluster, || signal_family(pid, Signal::KILL));
     assert_eq!(here.answer(PATIENCE).as_deref(), Some("ok"), "the lock of a dead mount is held for ever");
     takeover.is_done(&two.cluster);
     assert_eq!(here.ask("read 0"), "7");
@@ -260,7 +261,7 @@ fn late_writes_of_a_stopped_mount(two: &Two) {
     eprint!("{}", two.cluster.ok(&["client", "evict", &session.to_string(), "--yes"]));
     assert_eq!(here.answer(PATIENCE).as_deref(), Some("ok"));
     assert_eq!(here.ask("write 0 3"), "ok");
-    kill_process(pid, Signal::CONT).unwrap();
+    signal_family(pid, Signal::CONT);
     let answer = late.answer(PATIENCE).unwrap();
     assert_eq!(answer, "error 5", "a late write was acknowledged");
     assert_eq!(here.ask("read 0"), "3", "a late write landed");
@@ -272,8 +273,9 @@ fn late_writes_of_a_stopped_mount(two: &Two) {
 
 /// The signal is only sent when `kill` returns: a thread that was about to take a request from the kernel still does, and
 /// what it wrote then was no late write.
-fn stop(pid: Pid) {
-    kill_process(pid, Signal::STOP).unwrap();
+fn stop(supervisor: Pid) {
+    signal_family(supervisor, Signal::STOP);
+    let pid = children(supervisor)[0];
     wait_until("every thread of the mount to stand still", PATIENCE, || {
         let threads = fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero())).unwrap();
         threads.flatten().all(|thread| {
@@ -284,7 +286,8 @@ fn stop(pid: Pid) {
 }
 
 /// It once asked for the map in a loop.
-fn fenced_mount_is_quiet(pid: Pid) {
+fn fenced_mount_is_quiet(supervisor: Pid) {
+    let pid = children(supervisor)[0];
     let ticks = || -> u64 {
         let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero())).unwrap();
         let fields: Vec<&str> = stat.rsplit(')').next().unwrap().split_whitespace().collect();

@@ -82,8 +82,8 @@ fn the_size_that_a_killed_host_knew_is_found_again() {
     let mounts = status["mounts"].as_array().unwrap();
     let pid = mounts.iter().filter_map(|m| m["pid"].as_i64()).max().unwrap();
     let of_b = mounts.iter().find(|m| m.to_string().contains("mnt-b")).and_then(|m| m["pid"].as_i64()).unwrap_or(pid);
-    let kill = std::process::Command::new("kill").arg("-9").arg(of_b.to_string()).status().unwrap();
-    assert!(kill.success());
+    let supervisor = rustix::process::Pid::from_raw(of_b.try_into().unwrap()).unwrap();
+    weft_tests::program::signal_family(supervisor, rustix::process::Signal::KILL);
     let began = Instant::now();
     let size = fs::metadata(&mine).unwrap().len();
     let waited = began.elapsed();

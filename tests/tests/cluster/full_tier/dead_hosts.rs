@@ -221,3 +221,19 @@ fn a_volume_is_deleted_although_a_dead_host_has_it_mounted() {
     eprintln!("the volume is deleted {:.1} s after its only host died", died.elapsed().as_secs_f64());
     let _ = run(Command::new("umount").arg("-l").arg(&mount));
 }
+
+#[test]
+fn health_names_the_images_of_a_silent_host_and_of_a_node_that_may_be_rebooted() {
+    let cluster = Cluster::start();
+    let host = Host::another(&cluster, "other");
+    fs::create_dir(host.mount().join("web")).unwrap();
+    fs::write(host.mount().join("web/disk.raw"), [0; 512]).unwrap();
+    let mut guest =
+        weft_tests::locker::Locker::open(env!("CARGO_BIN_EXE_lock-client"), &host.mount().join("web/disk.raw"));
+    assert_eq!(guest.ask("ofd r 100 2 try"), "ok");
+    let says = |what: &str| said(&output(&mut cluster.weft(&["cluster", "health"]))).contains(what);
+    wait_until("the advice", PATIENCE, || says("runs guests from vms/web/disk.raw: migrate them"));
+    host.while_stopped(|| {
+        wait_until("the warning", PATIENCE, || says("start its VMs elsewhere; they ran from vms/web/disk.raw"))
+    });
+}

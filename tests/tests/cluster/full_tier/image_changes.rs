@@ -91,7 +91,15 @@ fn the_base_of_a_running_overlay_is_not_changed(cluster: &Cluster) {
     }
     drop(vm.stdin.take());
     let _ = vm.wait().unwrap();
+    for words in [
+        &["delete", "vms/base.raw", "--yes"][..],
+        &["resize", "vms/base.raw", "--size", "4KiB", "--yes"],
+        &["rename", "vms/base.raw", "vms/other.raw"],
+    ] {
+        refused(cluster.weft(&["image"]).args(words), &["top.qcow2 has the backing file"]);
+    }
     assert!(fs::read(&base).unwrap() == pattern(3, 0, 8192));
+    let _ = cluster.ok(&["image", "delete", "vms/top.qcow2", "--yes"]);
     let _ = cluster.ok(&["image", "delete", "vms/base.raw", "--yes"]);
 }
 

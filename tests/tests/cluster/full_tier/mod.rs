@@ -44,6 +44,7 @@ mod posix_basics;
 mod posix_names;
 mod postgres;
 mod programs;
+mod protected_vms;
 mod provisioning;
 mod proxmox;
 mod racks;

@@ -8,18 +8,22 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
+use weft_command::process::ProcessName;
 
 /// The order that the package gives to mounts from fstab.
 const ORDER: &str = include_str!("../../../package/mount-order.conf");
-/// Services that run a user's commands in their own cgroup where PAM opens no session.
-const LOGIN_SERVICES: [&str; 7] = ["ssh", "sshd", "getty", "serial-getty", "console-getty", "cron", "atd"];
+/// Services that run a user's commands in their own cgroup where PAM opens no session, and the one that replaces a fenced mount.
+const LOGIN_SERVICES: [&str; 8] = ["weft-ha", "ssh", "sshd", "getty", "serial-getty", "console-getty", "cron", "atd"];
 const MOVE_PATIENCE: Duration = Duration::from_secs(10);
 
 /// Does nothing on a machine without systemd.
 ///
 /// # Errors
 /// Why the process is still in the login's cgroup.
-pub(super) fn move_out_of_login(pid: i32, mount_point: &Path) -> Result<(), String> {
+pub(super) fn move_out_of_login(supervisor: ProcessName, mount_point: &Path) -> Result<(), String> {
+    let pid = supervisor.pid;
+    let pids: Vec<i32> =
+        std::iter::once(supervisor).chain(supervisor.descendants()).map(|process| process.pid).collect();
     let cgroups = || fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
     if !Path::new("/run/systemd/system").is_dir() || !is_in_login(&cgroups()) {
         return Ok(());
@@ -30,7 +34,7 @@ pub(super) fn move_out_of_login(pid: i32, mount_point: &Path) -> Result<(), Stri
         .args(["--quiet", &format!("--timeout={}", MOVE_PATIENCE.as_secs()), "call"])
         .args(["org.freedesktop.systemd1", "/org/freedesktop/systemd1", "org.freedesktop.systemd1.Manager"])
         .args(["StartTransientUnit", "ssa(sv)a(sa(sv))", &scope, "fail"])
-        .args(properties(pid, mount_point))
+        .args(properties(&pids, mount_point))
         .arg("0")
         .stdin(Stdio::null())
         .output()
@@ -65,16 +69,17 @@ fn is_in_login(cgroups: &str) -> bool {
 }
 
 /// An array of properties in busctl's notation: each array begins with its length.
-fn properties(pid: i32, mount_point: &Path) -> Vec<String> {
-    let (pid, description) = (pid.to_string(), format!("Weft mount at {}", mount_point.display()));
+fn properties(pids: &[i32], mount_point: &Path) -> Vec<String> {
+    let description = format!("Weft mount at {}", mount_point.display());
     let mut properties: Vec<Vec<String>> = [
         &["Description", "s", &description][..],
-        &["PIDs", "au", "1", &pid],
         &["Slice", "s", "system.slice"],
         &["CollectMode", "s", "inactive-or-failed"],
     ]
     .map(|words| words.iter().map(ToString::to_string).collect())
     .into();
+    let head = ["PIDs".to_owned(), "au".to_owned(), pids.len().to_string()];
+    properties.push(head.into_iter().chain(pids.iter().map(i32::to_string)).collect());
     for (name, units) in ORDER.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once('=')) {
         let head = [name.to_owned(), "as".to_owned(), units.split(' ').count().to_string()];
         properties.push(head.into_iter().chain(units.split(' ').map(str::to_owned)).collect());
@@ -104,12 +109,12 @@ mod tests {
 
     #[test]
     fn the_scope_stops_after_the_guests_and_before_the_node() {
-        let words = properties(77, Path::new("/mnt/vms"));
+        let words = properties(&[77, 78], Path::new("/mnt/vms"));
         let array = |name: &str| {
             let at = words.iter().position(|word| word == name).unwrap();
             words[at + 3..][..words[at + 2].parse().unwrap()].join(" ")
         };
-        assert_eq!((words[0].as_str(), array("PIDs").as_str()), ("6", "77"));
+        assert_eq!((words[0].as_str(), array("PIDs").as_str()), ("6", "77 78"));
         assert!(array("After").ends_with(" weft.service"));
         assert!(array("Before").starts_with("remote-fs.target ") && array("Before").contains(" pve-guests.service"));
     }

@@ -63,7 +63,8 @@ pub fn table(rows: &[Row]) -> String {
             (row.damaged, "damaged"),
             (row.lacks_bytes > 0, "incomplete"),
         ];
-        let notes: Vec<_> = notes.into_iter().filter(|(holds, _)| *holds).map(|(_, note)| note).collect();
+        let notes = notes.into_iter().filter(|(holds, _)| *holds).map(|(_, note)| note);
+        let notes: Vec<_> = notes.chain(row.guests.map(|guests| guests.describe())).collect();
         table.row(
             [row.id.clone(), row.of.clone(), units::utc(row.taken_seconds)]
                 .into_iter()

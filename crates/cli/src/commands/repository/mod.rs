@@ -187,6 +187,7 @@ struct Row {
     damaged: bool,
     /// That the volume could not read.
     lacks_bytes: u64,
+    guests: Option<weft_backup::freeze::GuestState>,
 }
 
 impl Row {
@@ -201,6 +202,7 @@ impl Row {
             size_bytes: backup.size_bytes,
             stored_bytes: backup.stored_bytes,
             added_bytes: backup.added_bytes,
+            guests: backup.facts.guests,
             made_by: backup.facts.author,
             protected: backup.is_protected,
             damaged: backup.is_damaged,

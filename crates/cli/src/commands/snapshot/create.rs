@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use std::ffi::OsString;
 use std::process::Stdio;
 use std::time::Duration;
-use weft_backup::freeze::Guests;
+use weft_backup::freeze::{self, GuestState};
 use weft_backup::{Error, snapshots};
 use weft_command::{Failure, Outcome, While};
 use weft_volume::{SnapshotMark, Volume};
@@ -61,20 +61,19 @@ fn create(context: Context<'_>, arguments: &Arguments, after: &mut Option<&str>)
             hook("--before", arguments.before.as_deref())
                 .await
                 .map_err(|why| Failure::failed(format!("no snapshot was taken: {why}")))?;
-            let taking = snapshots::take(volume, &place.path, name);
             if !arguments.freeze {
-                return Ok((taking.await?, None));
+                return Ok((snapshots::take(volume, &place.path, name).await?, None));
             }
             let identity = locate::identity_directory(context.cluster)?;
-            let (taken, unfrozen) = ClusterGuests(&identity).frozen(volume, &place.path, taking).await;
-            Ok((taken?, unfrozen))
+            let (taken, freeze) = freeze::take_frozen(volume, &place.path, name, &ClusterGuests(&identity)).await?;
+            Ok((taken, Some(freeze.guests)))
         };
         let taken = tokio::select! {
             taken = taking => taken,
             failure = interrupt.told() => Err(failure.saying("interrupted: `weft snapshot list` shows whether the snapshot was taken")),
         };
         let thawed = hook("--after", after.take()).await;
-        let (mut snapshot, unfrozen) = taken.map_err(|failure| with_hook(failure, &thawed))?;
+        let (mut snapshot, guests) = taken.map_err(|failure| with_hook(failure, &thawed))?;
         if arguments.protect {
             let marked = volume.mark_snapshot(name, SnapshotMark::Protect).await;
             marked
@@ -83,7 +82,7 @@ fn create(context: Context<'_>, arguments: &Arguments, after: &mut Option<&str>)
             snapshot.protected = true;
         }
         thawed.map_err(|why| Failure::failed(format!("snapshot `{name}` was taken, but {why}")))?;
-        if unfrozen.is_some() {
+        if guests == Some(GuestState::NotFrozen) {
             return Err(Failure::failed(format!(
                 "snapshot `{name}` was taken, but not all guests were frozen: see above"
             )));
@@ -91,7 +90,9 @@ fn create(context: Context<'_>, arguments: &Arguments, after: &mut Option<&str>)
         links::tell_if_followed(&typed, &place);
         links::warn_of_snapshot(volume, name).await;
         let holds = files_of(snapshot.files.into(), snapshot.size_bytes);
-        context.audience.show(&Row::of(&snapshot), |_| format!("took snapshot {name} of {place}: {holds}"))
+        context
+            .audience
+            .show(&Row { guests, ..Row::of(&snapshot) }, |_| format!("took snapshot {name} of {place}: {holds}"))
     })
 }
 

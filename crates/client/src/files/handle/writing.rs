@@ -63,10 +63,18 @@ impl<S: Session> OpenFile<S> {
 
     async fn append_in_gate(&self, data: Bytes, durability: Durability) -> Result<(u64, usize), Failure> {
         let length = data.len() as u64;
+        if let Some((generation, offset)) = self.session().earlier_append() {
+            if generation != self.life()?.generation {
+                let why = "the file was truncated while the mount restarted, so an append may or may not have happened";
+                return Err(ErrorKind::Io(why.to_owned()).into());
+            }
+            return self.write_in_gate(offset, data, durability).await.map(|written| (offset, written));
+        }
         loop {
             let end = || self.size_bytes().saturating_add(length);
             let extending = self.file.cap.begin_extending(&self.file.known, end).await?;
             let (life, offset) = (self.life()?, self.size_bytes());
+            self.session().log_append(self.inode(), life.generation, offset);
             match self.write_once(offset, data.clone(), durability).await {
                 // Truncated meanwhile: the end is elsewhere.
                 Err(Failure { error: ErrorKind::Stale, .. }) => {

@@ -14,7 +14,7 @@ use crate::txn::Fault;
 use crate::view::View;
 use std::collections::BTreeMap;
 use weft_proto::namespace::NamespaceReply;
-use weft_proto::snapshots::{GATEWAYS_DIRECTORY, NewName, RECEIVING_DIRECTORY};
+use weft_proto::snapshots::{GATEWAYS_DIRECTORY, HA_DIRECTORY, NewName, RECEIVING_DIRECTORY};
 use weft_types::limits::{MAX_SNAPSHOT_NAMES, MAX_SNAPSHOT_PATH_BYTES, MAX_SNAPSHOT_XATTR_BYTES};
 use weft_types::{ErrorKind, FeatureLevel, FileKind, InodeNumber};
 
@@ -115,7 +115,8 @@ impl Tree {
 /// Of the names in the root of a volume.
 fn is_left_out(space: &Space<'_, '_>, name: &[u8]) -> Result<bool, Fault> {
     let is_of_gateways = name == GATEWAYS_DIRECTORY.as_bytes() && feature_level(space.txn)? >= FeatureLevel::GATEWAYS;
-    Ok(is_of_gateways || name == RECEIVING_DIRECTORY.as_bytes())
+    let is_of_ha = name == HA_DIRECTORY.as_bytes() && feature_level(space.txn)? >= FeatureLevel::HIGH_AVAILABILITY;
+    Ok(is_of_gateways || is_of_ha || name == RECEIVING_DIRECTORY.as_bytes())
 }
 
 /// From the top of the tree, for messages.

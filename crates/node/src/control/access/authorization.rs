@@ -73,6 +73,9 @@ pub(crate) fn may_ask(caller: &Caller, request: &ControlRequest, map: &ClusterMa
         ControlRequest::GetMap { volume: None, .. } if matches!(peer.role, PeerRole::Client(_)) => {
             Err(refused("a client follows the map of its volume"))
         }
+        ControlRequest::SessionLives { volume: None } if matches!(peer.role, PeerRole::Client(_)) => {
+            Err(refused("this needs the administrator's identity"))
+        }
         ControlRequest::Mutate {
             mutation:
                 Mutation::Snapshots(
@@ -109,6 +112,10 @@ pub(crate) fn may_ask(caller: &Caller, request: &ControlRequest, map: &ClusterMa
         | ControlRequest::KeyAge
         | ControlRequest::TellUse { .. }
         | ControlRequest::Unreached { .. }
+        | ControlRequest::SessionLives { .. }
+        | ControlRequest::EvictSilent { .. }
+        | ControlRequest::Restarted { .. }
+        | ControlRequest::HostEvent { .. }
         | ControlRequest::RoomWanted { .. } => Ok(()),
         ControlRequest::Admin(request) => may_administer(peer, request),
         ControlRequest::Leased { .. } => may_ask(caller, &request.clone().without_lease().0, map),
@@ -151,6 +158,7 @@ const fn changes_files(request: &ControlRequest) -> bool {
         ControlRequest::Mutate { mutation, .. } => !mutation.is_of_reader(),
         // Only who makes a file longer knows more of its size than others.
         ControlRequest::TellSize { .. } | ControlRequest::TellGrowth { .. } => true,
+        ControlRequest::EvictSilent { .. } => true,
         _ => false,
     }
 }

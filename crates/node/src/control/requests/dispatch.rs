@@ -13,10 +13,12 @@ use crate::control::leader::replies::unreadable;
 use crate::control::leader::route::{LocalHandler, PendingReply};
 use crate::control::lifecycle::admission::Admission;
 use crate::control::sessions::file_activity::FileActivity;
+use crate::control::sessions::lives::Lives;
 use crate::control::sessions::locks;
 use crate::control::sessions::names::Names;
 use crate::control::sessions::opening::open_session;
 use crate::control::sessions::watch::Watches;
+use std::convert::identity;
 use std::rc::Rc;
 use weft_clock::boot_time;
 use weft_meta::leader::LeaderEvent;
@@ -35,6 +37,7 @@ pub(crate) struct Dispatcher {
     pub(crate) watches: Rc<Watches>,
     pub(crate) names: Names,
     pub(crate) file_activity: Rc<FileActivity>,
+    pub(crate) lives: Lives,
     pub(crate) ca_rotation: Rc<CaRotation>,
     pub(crate) joining: Joining,
     pub(crate) admission: Rc<Admission>,
@@ -143,6 +146,14 @@ impl Dispatcher {
             ControlRequest::Unreached { session, nodes } => {
                 self.leader.step(LeaderEvent::SessionRelayed { session, nodes });
                 ControlReply::Done
+            }
+            ControlRequest::SessionLives { volume } => self.lives.list(volume).await.unwrap_or_else(identity),
+            ControlRequest::EvictSilent { volume, other, silent_ms, .. } => {
+                self.lives.evict_silent(volume, other, silent_ms).await.unwrap_or_else(identity)
+            }
+            ControlRequest::Restarted { session, restarts } => self.lives.restarted(session, restarts),
+            ControlRequest::HostEvent { session, kind, what } => {
+                self.lives.record(session, kind, &what).await.unwrap_or_else(identity)
             }
             ControlRequest::AwaitLock { session, inode, request, wait_ms } => {
                 locks::await_lock(&self.group, &self.leader, session, inode, request, wait_ms).await

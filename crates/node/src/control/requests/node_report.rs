@@ -46,6 +46,10 @@ impl NodeReporter {
             ("blocks_hashed".to_owned(), weft_types::checksum::blocks_hashed()),
             // Whoever asks compares it with others.
             ("wall_clock_ms".to_owned(), wall_clock_ms()),
+            (
+                crate::HOST_NAME_COUNTER.to_owned(),
+                crate::host_name_hash(&rustix::system::uname().nodename().to_string_lossy()),
+            ),
             ("features_known".to_owned(), FeatureLevel::KNOWN.0.into()),
             ("directory_encrypted".to_owned(), crate::devices::is_encrypted(self.place.layout.directory()).into()),
             ("features_used".to_owned(), features_used.0.into()),

@@ -2,6 +2,7 @@
 
 pub(crate) mod file_activity;
 pub mod growths;
+pub(crate) mod lives;
 pub mod locks;
 pub(crate) mod names;
 pub(crate) mod opening;

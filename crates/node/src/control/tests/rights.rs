@@ -277,3 +277,12 @@ fn only_a_node_asks_on_behalf_of_others() {
     assert!(is_allowed(&client("hv", 2)), "the planted bug has no effect");
     plant(None);
 }
+
+#[test]
+fn a_host_sees_the_sessions_of_its_volumes_and_evicts_only_where_it_may_write() {
+    let may = |request| may_ask(&client("limited", 5), &request, &map()).is_ok();
+    let sees = VOLUMES.map(|(volume, _)| may(ControlRequest::SessionLives { volume: Some(volume) }));
+    let evict = |volume| ControlRequest::EvictSilent { session: SESSION, volume, other: SessionId(2), silent_ms: 0 };
+    assert_eq!((sees, VOLUMES.map(|(volume, _)| may(evict(volume)))), ([true, true, false], [true, false, false]));
+    assert!(!may(ControlRequest::SessionLives { volume: None }));
+}

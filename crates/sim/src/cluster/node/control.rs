@@ -385,6 +385,10 @@ pub fn control_request(world: &mut World, at: NodeId, from: End, request: Contro
         | ControlRequest::KeyAge
         | ControlRequest::Relay(_)
         | ControlRequest::OnBehalf { .. }
+        | ControlRequest::SessionLives { .. }
+        | ControlRequest::EvictSilent { .. }
+        | ControlRequest::Restarted { .. }
+        | ControlRequest::HostEvent { .. }
         | ControlRequest::TellUse { .. } => return,
         ControlRequest::GetMap { .. }
         | ControlRequest::Admin(_)

@@ -1,0 +1,129 @@
+//! `weft ha`: its command line, and what its commands share. They need no more than the identity of a hypervisor.
+
+mod maintenance;
+mod protect;
+
+use super::Context;
+use crate::interrupt::Interrupt;
+use crate::locate;
+use crate::output::Listing;
+use clap::Subcommand;
+use std::io::Read as _;
+use weft_client::{Client, ConnectOptions};
+use weft_command::mount_status::MountStatus;
+use weft_command::{Failure, Outcome, While};
+use weft_ha::overview::VmState;
+use weft_ha::record::Wanted;
+use weft_health::ProtectedVms;
+
+const PROGRAM: &str = "weft ha";
+
+#[derive(Subcommand)]
+pub enum HaCommand {
+    /// Protect a VM of this host's libvirt, or change its settings
+    Add(protect::AddArguments),
+    /// Stop protecting a VM; it keeps running
+    Remove {
+        /// Name of the libvirt domain
+        name: String,
+    },
+    /// Start a protected VM on the first host that can, also after its starts have failed
+    Start {
+        /// Name of the libvirt domain
+        name: String,
+    },
+    /// Shut a protected VM down; it is destroyed if it still runs after 3 minutes
+    Stop {
+        /// Name of the libvirt domain
+        name: String,
+    },
+    /// List the protected VMs, their hosts and their standbys; exit code 1 when one is down
+    List,
+    /// Migrate all protected VMs off this host and start none here, or end that
+    Maintenance(maintenance::Arguments),
+    /// Guard this host's protected VMs, and stand by for those of others; weft-ha.service runs this
+    Run,
+    /// libvirt runs this
+    #[command(hide = true)]
+    Hook {
+        /// Name of the libvirt domain
+        name: String,
+        /// What libvirt is about to do
+        operation: String,
+    },
+}
+
+/// # Errors
+/// As the commands say.
+pub fn run(context: Context<'_>, command: &HaCommand) -> Outcome {
+    match command {
+        HaCommand::Add(arguments) => protect::add(context, arguments),
+        HaCommand::Remove { name } => protect::remove(context, name),
+        HaCommand::Start { name } => protect::want(context, name, Wanted::Running),
+        HaCommand::Stop { name } => protect::want(context, name, Wanted::Stopped),
+        HaCommand::List => list(context),
+        HaCommand::Maintenance(arguments) => maintenance::run(context, arguments),
+        HaCommand::Run => block_on(async {
+            let mut interrupt = Interrupt::new()?;
+            weft_ha::run(async { drop(interrupt.told().await) }).await
+        }),
+        HaCommand::Hook { name, operation } => {
+            let mut xml = String::new();
+            std::io::stdin().read_to_string(&mut xml).doing("read the domain's XML")?;
+            block_on(weft_ha::hook::run(name, operation, &xml))
+        }
+    }
+}
+
+fn block_on<T>(work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+    weft_client::block_on(work).doing("start")?
+}
+
+fn local_mounts() -> Outcome<Vec<MountStatus>> {
+    if !rustix::process::geteuid().is_root() {
+        return Err(Failure::failed("this needs root: run it again with `sudo`"));
+    }
+    let all = MountStatus::all().doing("read the status of this host's mounts")?.into_iter().map(|(_, mount)| mount);
+    Ok(all.filter(|mount| mount.processes.iter().any(|process| process.is_alive())).collect())
+}
+
+/// Ends the session, whatever became of the work.
+async fn closing<T>(client: Client, work: impl AsyncFnOnce(&Client) -> Outcome<T>) -> Outcome<T> {
+    let outcome = crate::sessions::until_interrupted(work(&client)).await;
+    let closed = client.close().await.doing("end the session");
+    outcome.and_then(|done| closed.map(|()| done))
+}
+
+async fn connect(context: Context<'_>, volume: &str) -> Outcome<Client> {
+    let identity = locate::identity_directory(context.cluster)?;
+    let options = ConnectOptions { fail_after: Some(weft_admin::PATIENCE), ..ConnectOptions::new(identity) };
+    Client::connect(&options, volume, PROGRAM).await.doing(format!("open volume `{volume}`"))
+}
+
+fn protected(context: Context<'_>) -> Outcome<Vec<VmState>> {
+    let admin = context.connect()?;
+    let volumes: Vec<_> = admin.volumes()?.into_iter().map(|volume| volume.record).collect();
+    let read = ProtectedVms::read(&admin, &volumes);
+    match read.unknown.first() {
+        Some((volume, why)) => Err(Failure::failed(format!("could not read the protected VMs of {volume}: {why}"))),
+        None => Ok(read.vms),
+    }
+}
+
+fn list(context: Context<'_>) -> Outcome {
+    let all = protected(context)?;
+    let troubles: Vec<(bool, String)> = all.iter().filter_map(VmState::trouble).collect();
+    context.audience.show(&all, |all| {
+        let empty = "no protected VMs: run `weft ha add NAME` on the host of one";
+        let mut table = Listing::new(&["vm", "volume", "state", "host", "standbys"], empty).compact();
+        for vm in all {
+            let standbys = if vm.standbys.is_empty() { "none".to_owned() } else { vm.standbys.join(", ") };
+            let host = vm.host.clone().unwrap_or("-".to_owned());
+            table.row([vm.name.clone(), vm.volume.clone(), vm.state.name().to_owned(), host, standbys]);
+        }
+        let warnings = troubles.iter().filter(|(is_down, _)| !is_down).map(|(_, what)| format!("\nwarning: {what}"));
+        table.finish() + &warnings.collect::<String>()
+    })?;
+    let problems: Vec<String> = troubles.into_iter().filter(|(is_down, _)| *is_down).map(|(_, what)| what).collect();
+    crate::sessions::fail_with(&problems)
+}

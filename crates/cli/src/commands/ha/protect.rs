@@ -1,0 +1,227 @@
+//! `weft ha add | remove | start | stop`: each changes the record of one VM, and the agents do the rest.
+
+use super::{Context, PROGRAM, block_on, closing, connect, local_mounts, protected};
+use std::time::{Duration, Instant};
+use weft_client::Client;
+use weft_command::{Failure, Outcome, While, units};
+use weft_ha::decision::Domain;
+use weft_ha::definition::Placed;
+use weft_ha::guard::Guest;
+use weft_ha::libvirt::{self, Version};
+use weft_ha::overview::{self, State, VmState};
+use weft_ha::record::{Holder, LEAST_GRACE, MOST_GRACE, MOST_NAME_BYTES, MOST_VMS, Vm, Wanted};
+use weft_ha::store::{self, Records};
+use weft_types::EventKind;
+
+/// Each agent looks once a second.
+const AGENTS_LOOK_WITHIN: Duration = Duration::from_secs(4);
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+const MOST_HOSTS: usize = 64;
+
+#[derive(clap::Args)]
+pub struct AddArguments {
+    /// Name of the libvirt domain
+    name: String,
+    /// The hosts that may start it, the preferred one first, or `all` [default: all]
+    #[arg(long, value_name = "HOST,...", value_delimiter = ',')]
+    hosts: Option<Vec<String>>,
+    /// How long its host may be silent before another one starts it; 15s to 1h [default: 30s]
+    #[arg(long, value_name = "DURATION", value_parser = parse_grace)]
+    grace: Option<Duration>,
+}
+
+fn parse_grace(text: &str) -> Result<Duration, String> {
+    let grace = text
+        .parse()
+        .map(Duration::from_secs)
+        .or_else(|_| units::parse_duration(text))
+        .map_err(|why| why.to_string())?;
+    let wrong =
+        || "it has to be from 15s to 1h: a host's lease lasts 10 s, and its guests have to be stopped first".to_owned();
+    (LEAST_GRACE..=MOST_GRACE).contains(&grace).then_some(grace).ok_or_else(wrong)
+}
+
+fn allowed_hosts(typed: &[String]) -> Outcome<Vec<String>> {
+    let mut hosts: Vec<String> = Vec::new();
+    for host in typed.iter().map(|host| host.trim()).filter(|host| !host.is_empty()) {
+        if !hosts.iter().any(|known| known == host) {
+            hosts.push(host.to_owned());
+        }
+    }
+    if hosts.is_empty() || hosts.len() > MOST_HOSTS || hosts.iter().any(|host| host.len() > MOST_NAME_BYTES) {
+        return Err(Failure::input(format!(
+            "--hosts needs 1 to {MOST_HOSTS} host names as `hostname` prints them, or `all`"
+        )));
+    }
+    Ok(if hosts == ["all"] { Vec::new() } else { hosts })
+}
+
+/// Also refuses a cluster that is not upgraded yet.
+async fn read(client: &Client) -> Outcome<(Records, Vec<VmState>)> {
+    let (mut records, ask, volume) = (Records::default(), store::asking(client), client.volume());
+    records.refresh(&ask, volume.id).await.doing("read the protected VMs")?;
+    let lives = store::lives(&ask, volume.id).await.doing("read the protected VMs")?;
+    let states = overview::of(&volume.name, &records, &lives);
+    Ok((records, states))
+}
+
+async fn state_of(client: &Client, name: &str) -> Outcome<VmState> {
+    let found = read(client).await?.1.into_iter().find(|vm| vm.name == name);
+    found.ok_or_else(|| not_protected(name))
+}
+
+fn not_protected(name: &str) -> Failure {
+    Failure::input(format!("VM {} is not protected: `weft ha list` shows those that are", name.escape_debug()))
+}
+
+pub fn add(context: Context<'_>, arguments: &AddArguments) -> Outcome {
+    let (name, mounts) = (arguments.name.as_str(), local_mounts()?);
+    let hosts = arguments.hosts.as_deref().map(allowed_hosts).transpose()?;
+    block_on(async {
+        let domains = libvirt::domains().await.map_err(Failure::failed)?;
+        let unknown = || {
+            Failure::input(format!("this host's libvirt has no domain {}: see `virsh list --all`", name.escape_debug()))
+        };
+        let domain = *domains.get(name).ok_or_else(unknown)?;
+        let refused = |why: String| Failure::input(format!("VM {} cannot be protected: {why}", name.escape_debug()));
+        if name.len() > MOST_NAME_BYTES || name.contains(char::is_control) {
+            return Err(refused(format!(
+                "give it a printable name of at most {MOST_NAME_BYTES} bytes with `virsh domrename`"
+            )));
+        }
+        if libvirt::has_autostart(name) {
+            return Err(refused(format!(
+                "libvirt would start it at boot wherever it runs: type `virsh autostart --disable {name}`"
+            )));
+        }
+        let version = if matches!(domain, Domain::Off(_)) { Version::Persistent } else { Version::Live };
+        let definition = libvirt::definition(name, version).await.map_err(Failure::failed)?;
+        let Placed { mount, disks } = definition.place(&mounts).map_err(refused)?;
+        let me = Holder { host: mount.host.clone(), session: mount.session };
+        closing(store::connect(mount, PROGRAM, Some(weft_admin::PATIENCE)).await?, async |client| {
+            let (records, before) = read(client).await?;
+            if records.vms.len() >= MOST_VMS && !records.vms.contains_key(name) {
+                return Err(refused(format!("a volume has at most {MOST_VMS} protected VMs: use a second volume")));
+            }
+            let runs_on =
+                before.iter().find(|vm| vm.name == name && vm.state != State::Down).and_then(|vm| vm.host.as_ref());
+            if let Some(host) = runs_on.filter(|host| **host != me.host && records.vms[name].disks != disks) {
+                return Err(Failure::input(format!(
+                    "VM {name} runs on {host} with other disks: define it here as it is there"
+                )));
+            }
+            let change = async |record: &mut Option<Vm>| {
+                let vm = record.get_or_insert_with(|| Vm::new(Vec::new()));
+                (vm.disks, vm.hosts) = (disks, hosts.unwrap_or_else(|| vm.hosts.clone()));
+                vm.grace_seconds = arguments.grace.unwrap_or(vm.grace()).as_secs();
+                if domain == Domain::Running && vm.owner.is_none() {
+                    *vm = Vm { has_started: true, ..vm.claimed_by(&me) };
+                }
+                vm.grace()
+            };
+            let grace = store::update(client, name, change).await.doing(format!("record VM {name}"))?;
+            if domain == Domain::Running && !Guest::load(name).is_some_and(|guest| guest.is_running()) {
+                Guest::new(name, mount, grace, definition.taps.clone()).store().doing("note the guest")?;
+            }
+            store::record_event(client, EventKind::VmChanged, format!("VM {name} is protected")).await;
+            let began = Instant::now();
+            while began.elapsed() < AGENTS_LOOK_WITHIN {
+                tokio::time::sleep(LOOK_EVERY).await;
+                let records = read(client).await?.0;
+                if !records.hosts.is_empty()
+                    && records.hosts.values().all(|host| host.vms.contains_key(name))
+                    && began.elapsed() > AGENTS_LOOK_WITHIN / 2
+                {
+                    break;
+                }
+            }
+            context.audience.show(&state_of(client, name).await?, |vm| describe(vm, "is protected"))
+        })
+        .await
+    })
+}
+
+fn describe(vm: &VmState, what: &str) -> String {
+    let mut lines = vec![match (&vm.host, vm.state) {
+        (_, State::Stopped) => format!("VM {0} {what}, and is stopped: `weft ha start {0}` starts it", vm.name),
+        (Some(host), _) => format!("VM {} {what} on {host}", vm.name),
+        (None, _) => format!("VM {} {what}", vm.name),
+    }];
+    lines.extend((!vm.standbys.is_empty()).then(|| format!("standbys: {}", vm.standbys.join(", "))));
+    lines.extend(vm.trouble().filter(|_| vm.state == State::Unknown).map(|(_, what)| format!("warning: {what}")));
+    if vm.standbys.is_empty() {
+        lines.push(format!("warning: no other host could start it: {}", vm.why_no_standby()));
+    } else {
+        lines.extend(vm.obstacles.iter().map(|obstacle| format!("warning: {obstacle}")));
+    }
+    lines.join("\n")
+}
+
+/// Of several volumes that protect the same name.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Which {
+    InUse,
+    LeftOver,
+}
+
+/// Works in the volume of a protected VM.
+fn with_vm(
+    context: Context<'_>,
+    (name, which): (&str, Which),
+    work: impl AsyncFnOnce(&Client, VmState) -> Outcome,
+) -> Outcome {
+    let mut found: Vec<VmState> = protected(context)?.into_iter().filter(|vm| vm.name == name).collect();
+    // A VM whose disks were moved to another volume leaves a record behind, which no host can start. That one is removed first.
+    found.sort_by_key(|vm| vm.standbys.is_empty() != (which == Which::LeftOver));
+    let vm = found.into_iter().next().ok_or_else(|| not_protected(name))?;
+    block_on(async { closing(connect(context, &vm.volume).await?, async |client| work(client, vm).await).await })
+}
+
+pub fn remove(context: Context<'_>, name: &str) -> Outcome {
+    with_vm(context, (name, Which::LeftOver), async |client, vm| {
+        let change = async |record: &mut Option<Vm>| *record = None;
+        store::update(client, name, change).await.doing(format!("remove VM {name}"))?;
+        store::record_event(client, EventKind::VmChanged, format!("VM {name} is no longer protected")).await;
+        context.audience.show(&vm, |vm| {
+            format!("VM {name} of volume {} is no longer protected; it is neither started nor stopped", vm.volume)
+        })
+    })
+}
+
+pub fn want(context: Context<'_>, name: &str, wanted: Wanted) -> Outcome {
+    with_vm(context, (name, Which::InUse), async |client, before| {
+        let change =
+            async |record: &mut Option<Vm>| record.as_mut().map(|vm| (vm.wanted, vm.failures) = (wanted, Vec::new()));
+        store::update(client, name, change)
+            .await
+            .doing(format!("record VM {name}"))?
+            .ok_or_else(|| not_protected(name))?;
+        let vm = state_of(client, name).await?;
+        let text = match (wanted, vm.state, vm.host.as_deref()) {
+            (Wanted::Running, State::Down, _) if vm.standbys.is_empty() => {
+                return Err(Failure::failed(format!(
+                    "VM {name} starts when a host can start it, and none can now: {}",
+                    vm.why_no_standby()
+                )));
+            }
+            (Wanted::Running, State::Down, None) => {
+                format!("VM {name} is being started on {}: see `weft ha list`", vm.standbys[0])
+            }
+            (Wanted::Running, State::Down, Some(_)) => vm.trouble().map(|(_, what)| what).unwrap_or_default(),
+            (Wanted::Running, _, host) => format!("VM {name} is on {} already", host.unwrap_or("a host")),
+            (Wanted::Stopped, State::Unknown, host) => {
+                let host = host.unwrap_or("its host");
+                return Err(Failure::failed(format!(
+                    "VM {name} stops when weft-ha.service runs on {host}: start that, or type `virsh shutdown {name}` there"
+                )));
+            }
+            (Wanted::Stopped, _, Some(host)) => format!("VM {name} is being shut down on {host}: see `weft ha list`"),
+            (Wanted::Stopped, _, None) => format!("VM {name} is stopped"),
+        };
+        if vm.state != before.state {
+            let what = if wanted == Wanted::Running { "started" } else { "stopped" };
+            store::record_event(client, EventKind::VmChanged, format!("VM {name} is to be {what}")).await;
+        }
+        context.audience.show(&vm, |_| text)
+    })
+}

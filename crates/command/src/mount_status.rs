@@ -1,0 +1,79 @@
+//! The status file that each mount of this machine rewrites every second, for programs that must not wait for the mount or the cluster.
+
+use crate::process::ProcessName;
+use serde::{Deserialize, Serialize};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+use weft_types::{BootTime, SessionId};
+
+/// Is empty when the machine has started: what was mounted then is gone, and so is its lease.
+pub const DIRECTORY: &str = "/run/weft/mounts";
+pub const EXTENSION: &str = "status";
+
+/// A later release reads it too, so a new field needs a default.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct MountStatus {
+    pub mount_point: PathBuf,
+    pub volume: String,
+    pub identity: PathBuf,
+    pub bind: Option<IpAddr>,
+    pub host: String,
+    /// The arguments of `weft` that mount it again.
+    pub command: Vec<String>,
+    pub session: SessionId,
+    /// Before this time the leader gives none of the session's locks to another one, unless an administrator evicts it.
+    pub lease_end: BootTime,
+    pub is_fenced: bool,
+    /// The worker and its supervisor.
+    pub processes: Vec<ProcessName>,
+}
+
+impl MountStatus {
+    /// A reader sees the old contents or the new.
+    ///
+    /// # Errors
+    /// When the file cannot be written.
+    pub fn write(&self, file: &Path) -> io::Result<()> {
+        replace(file, self)
+    }
+
+    /// Each with its file. That of a mount which did not end in order stays.
+    ///
+    /// # Errors
+    /// When the directory or a file cannot be read.
+    pub fn all() -> io::Result<Vec<(PathBuf, Self)>> {
+        read_all(Path::new(DIRECTORY), EXTENSION)
+    }
+}
+
+/// Replaces a file of JSON in `/run` in one step.
+///
+/// # Errors
+/// When it cannot be written.
+pub fn replace(file: &Path, value: &impl Serialize) -> io::Result<()> {
+    let draft = file.with_extension(format!("{}.new", std::process::id()));
+    fs::write(&draft, serde_json::to_vec(value)?)?;
+    fs::rename(&draft, file)
+}
+
+/// Reads the files that [`replace`] has written. A missing directory has none.
+///
+/// # Errors
+/// When the directory or a file cannot be read.
+pub fn read_all<T: serde::de::DeserializeOwned>(directory: &Path, extension: &str) -> io::Result<Vec<(PathBuf, T)>> {
+    let entries = match fs::read_dir(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let mut all = Vec::new();
+    for entry in entries {
+        let file = entry?.path();
+        match file.extension().filter(|ending| *ending == extension).map(|_| fs::read(&file)) {
+            Some(Ok(text)) => all.push((file, serde_json::from_slice(&text)?)),
+            Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(all)
+}

@@ -1,0 +1,60 @@
+//! Which starts and migrations of a protected VM libvirt's hook admits, and what it records for them. Pure.
+
+use crate::mutants::{Mutant, planted};
+use crate::record::{Holder, Lives, Vm};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Arrival {
+    /// Any start of a QEMU, also the one that follows `Migration`.
+    Start,
+    Migration,
+    /// From saved memory.
+    Restore,
+}
+
+/// The record from now on.
+///
+/// # Errors
+/// One sentence for whoever has typed `virsh`.
+pub fn admit(
+    name: &str,
+    vm: &Vm,
+    (me, disks): (&Holder, &[String]),
+    lives: &Lives,
+    arrival: Arrival,
+) -> Result<Vm, String> {
+    if disks != vm.disks && !planted(Mutant::AdmitOtherDisks) {
+        return Err(format!(
+            "VM {name} last ran with the disks {}, and this definition has {}: define it as on its last host, or accept these disks \
+             with `weft ha add {name}`",
+            vm.disks.join(", "),
+            disks.join(", ")
+        ));
+    }
+    let is_in_the_way = |holder: &&Holder| *holder != me && lives.get(holder.session).is_some();
+    let other = vm.owner.iter().chain(&vm.target).find(is_in_the_way).filter(|_| !planted(Mutant::AdmitBesideOwner));
+    match (arrival, other) {
+        (Arrival::Restore, _) => Err(format!(
+            "VM {name} is protected by weft ha, so its disks may have changed since its memory was saved: start it with `virsh start \
+             --force-boot {name}`"
+        )),
+        (Arrival::Migration, _) => match vm.target.as_ref().filter(is_in_the_way) {
+            Some(target) => {
+                Err(format!("VM {name} is migrating to {}: wait until `weft ha list` shows its end", target.host))
+            }
+            None => Ok(Vm { target: Some(me.clone()), ..vm.clone() }),
+        },
+        (Arrival::Start, _) if vm.target.as_ref() == Some(me) => Ok(vm.clone()),
+        (Arrival::Start, Some(other)) if lives.is_alive(other.session) => {
+            Err(format!("VM {name} runs on {}: migrate it, or stop it with `weft ha stop {name}` first", other.host))
+        }
+        (Arrival::Start, Some(other)) => Err(format!(
+            "VM {name} may still run on {}, which is silent: `weft ha start {name}` starts it {} s after that host's last heartbeat",
+            other.host,
+            vm.grace().as_secs()
+        )),
+        // The agent's own start.
+        (Arrival::Start, None) if vm.owner.as_ref() == Some(me) && !vm.has_started => Ok(vm.clone()),
+        (Arrival::Start, None) => Ok(Vm { failures: Vec::new(), ..vm.claimed_by(me) }),
+    }
+}

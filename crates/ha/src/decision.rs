@@ -1,0 +1,228 @@
+//! What the agent of one host does next about one VM (design 14). Pure: the agent brings a view, and carries the action out.
+//!
+//! Guarantees: a VM is claimed only when every session that held it has been down for the grace time and is fenced. Must not know: libvirt,
+//! the cluster, or a clock.
+
+use crate::mutants::{Mutant, planted};
+use crate::record::{Holder, Lives, MOST_FAILURES, Vm, Wanted};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use weft_types::{BootTime, EventKind, SessionId};
+
+/// Each host waits this much longer than the one before it in line.
+pub const TURN: Duration = Duration::from_secs(5);
+/// A session may have been heard between two views that are further apart.
+const LONGEST_GAP: Duration = Duration::from_secs(5);
+/// The hook records the destination of a migration before libvirt shows its domain.
+const ARRIVES_WITHIN: Duration = Duration::from_secs(10);
+/// A guest that has run for so long is not in a loop of crashes.
+const STABLE_AFTER: Duration = Duration::from_secs(60);
+/// A guest that is booting misses the power button.
+const SHUTDOWN_EVERY: Duration = Duration::from_secs(20);
+const DESTROY_AFTER: Duration = Duration::from_secs(180);
+
+/// The VM in this host's libvirt.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Domain {
+    Off(Ended),
+    /// Starting, or paused for a migration: it may not hold its disks.
+    InTransit,
+    /// Also when it is paused by an administrator or by an I/O error.
+    Running,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Ended {
+    /// Shut down, destroyed or saved.
+    OnPurpose,
+    Migrated,
+    /// Also when it is not defined, or has not run since libvirt started.
+    Otherwise,
+}
+
+/// The record has to be read first, then the sessions, then the domain.
+pub struct View<'a> {
+    pub now: BootTime,
+    /// This host, whose mount has a lease.
+    pub me: &'a Holder,
+    pub vm: &'a Vm,
+    pub lives: &'a Lives,
+    pub domain: Domain,
+    /// The writable disks of the running domain.
+    pub disks: Option<&'a [String]>,
+    /// How many hosts are before this one in line. `None` if it could not start the VM.
+    pub turn: Option<u32>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Action {
+    /// If the leader has not heard the session for the grace time.
+    Evict(SessionId),
+    /// If the record is still that of the view. The text follows the VM's name.
+    Record(Box<Vm>, Option<(EventKind, String)>),
+    Start,
+    Shutdown,
+    Destroy,
+}
+
+/// What one agent remembers of one VM.
+#[derive(Default, Debug)]
+pub struct Watch {
+    viewed_at: Option<BootTime>,
+    down_since: BTreeMap<SessionId, BootTime>,
+    /// The record and the domain, and since when both are as they are.
+    unchanged: Option<(Vm, Domain, BootTime)>,
+    shutdown_at: Option<BootTime>,
+}
+
+fn record(vm: Vm, kind: EventKind, what: impl Into<String>) -> Option<Action> {
+    Some(Action::Record(Box::new(vm), Some((kind, what.into()))))
+}
+
+fn record_silently(vm: Vm) -> Option<Action> {
+    Some(Action::Record(Box::new(vm), None))
+}
+
+/// The record and the event after a start has failed or a guest has crashed.
+#[must_use]
+pub fn failure(vm: &Vm, host: &str, why: &str) -> (Vm, (EventKind, String)) {
+    let next = vm.failed_on(host, why);
+    let then = if next.is_given_up() { "it is not tried again until `weft ha start`" } else { "it is started again" };
+    let kind = if vm.has_started { EventKind::VmRestarted } else { EventKind::VmStartFailed };
+    (next, (kind, format!("{why}; {then}")))
+}
+
+impl Watch {
+    pub fn decide(&mut self, view: &View<'_>) -> Option<Action> {
+        let unchanged_for = self.take_in(view);
+        let View { me, vm, domain, .. } = *view;
+        if vm.owner.as_ref() == Some(me) {
+            return self.as_owner(view, unchanged_for);
+        }
+        if domain == Domain::Running {
+            return adopt(view);
+        }
+        if vm.target.as_ref() != Some(me) {
+            return self.as_standby(view, unchanged_for).filter(|_| matches!(domain, Domain::Off(_)));
+        }
+        let has_source = vm.owner.as_ref().is_some_and(|owner| self.down_for(owner, view.now) < Some(vm.grace()));
+        match domain {
+            Domain::Off(_) if !has_source || unchanged_for >= ARRIVES_WITHIN => {
+                record_silently(Vm { target: None, ..vm.clone() })
+            }
+            Domain::InTransit if !has_source => Some(Action::Destroy),
+            _ => None,
+        }
+    }
+
+    /// Returns for how long the record and the domain have not changed.
+    fn take_in(&mut self, &View { now, vm, lives, domain, .. }: &View<'_>) -> Duration {
+        let is_unbroken = self.viewed_at.replace(now).is_some_and(|before| now.since(before) <= LONGEST_GAP);
+        let earlier = std::mem::take(&mut self.down_since);
+        for session in vm.owner.iter().chain(&vm.target).map(|holder| holder.session) {
+            let since = match lives.get(session).filter(|life| !life.struck) {
+                Some(life) => life
+                    .silent_ms
+                    .map(|ms| BootTime { nanoseconds: now.nanoseconds.saturating_sub(ms.saturating_mul(1_000_000)) }),
+                // An administrator may have evicted it a moment after its last heartbeat, so its guest may run for one more lease.
+                None if planted(Mutant::ClaimAtEviction) => Some(BootTime::ZERO),
+                None => Some(earlier.get(&session).copied().filter(|_| is_unbroken).unwrap_or(now)),
+            };
+            self.down_since.extend(since.map(|since| (session, since)));
+        }
+        let same = self.unchanged.take().filter(|(record, state, _)| (record, *state) == (vm, domain));
+        now.since(self.unchanged.insert(same.unwrap_or_else(|| (vm.clone(), domain, now))).2)
+    }
+
+    fn down_for(&self, holder: &Holder, now: BootTime) -> Option<Duration> {
+        self.down_since.get(&holder.session).map(|since| now.since(*since))
+    }
+
+    fn as_owner(&mut self, view: &View<'_>, unchanged_for: Duration) -> Option<Action> {
+        let View { now, me, vm, domain, disks, .. } = *view;
+        match (domain, &vm.target) {
+            (Domain::Off(Ended::Migrated), Some(target)) => {
+                let moved = Vm { owner: Some(target.clone()), target: None, ..vm.clone() };
+                record(moved, EventKind::VmChanged, format!("has migrated to {}", target.host))
+            }
+            (_, Some(target)) if self.down_for(target, now) >= Some(vm.grace()) => {
+                record_silently(Vm { target: None, ..vm.clone() })
+            }
+            (Domain::Off(ended), None) => after_end(vm, &me.host, ended),
+            (Domain::Off(_) | Domain::InTransit, _) => None,
+            (Domain::Running, _) if vm.wanted == Wanted::Stopped && unchanged_for >= DESTROY_AFTER => {
+                Some(Action::Destroy)
+            }
+            (Domain::Running, _) if vm.wanted == Wanted::Stopped && vm.has_started => {
+                self.shutdown_at.take_if(|at| now.since(*at) >= SHUTDOWN_EVERY);
+                self.shutdown_at.is_none().then(|| {
+                    self.shutdown_at = Some(now);
+                    Action::Shutdown
+                })
+            }
+            (Domain::Running, _) => {
+                let mut seen = Vm { has_started: true, disks: disks.unwrap_or(&vm.disks).to_vec(), ..vm.clone() };
+                seen.failures.retain(|_| unchanged_for < STABLE_AFTER);
+                record_silently(seen.clone()).filter(|_| seen != *vm)
+            }
+        }
+    }
+
+    fn as_standby(&self, &View { now, me, vm, lives, turn, .. }: &View<'_>, unchanged_for: Duration) -> Option<Action> {
+        if vm.wanted == Wanted::Stopped || vm.is_given_up() && !planted(Mutant::StartForEver) {
+            return None;
+        }
+        let target = vm.target.iter().filter(|_| !planted(Mutant::IgnoreMigration));
+        let holders: Vec<&Holder> = vm.owner.iter().chain(target).collect();
+        let grace = if holders.is_empty() || planted(Mutant::EvictBeforeGrace) { Duration::ZERO } else { vm.grace() };
+        let down_for = holders.iter().map(|holder| self.down_for(holder, now)).min().unwrap_or(Some(unchanged_for))?;
+        if down_for < grace + TURN * turn? {
+            return None;
+        }
+        let mut unfenced = holders.iter().filter_map(|holder| lives.get(holder.session)).peekable();
+        if unfenced.peek().is_some() && !planted(Mutant::ClaimBeforeFence) {
+            return unfenced.find(|life| !life.struck).map(|life| Action::Evict(life.session));
+        }
+        match &vm.owner {
+            Some(owner) => {
+                let what =
+                    format!("is started here, because {} has been down for {} s", owner.host, down_for.as_secs());
+                record(vm.claimed_by(me), EventKind::VmRestarted, what)
+            }
+            None => record(vm.claimed_by(me), EventKind::VmChanged, "is started here"),
+        }
+    }
+}
+
+/// A guest that runs under a lease holds QEMU's locks on its disks, whatever the record says.
+fn adopt(&View { me, vm, .. }: &View<'_>) -> Option<Action> {
+    if vm.owner.as_ref().is_some_and(|owner| owner.host == me.host) {
+        // Its disks may be those of this host's former session.
+        return None;
+    }
+    let has_migrated = vm.target.as_ref() == Some(me);
+    let wanted = if has_migrated { vm.wanted } else { Wanted::Running };
+    let what = if has_migrated { "has migrated to this host" } else { "runs here" };
+    record(Vm { wanted, has_started: true, failures: Vec::new(), ..vm.claimed_by(me) }, EventKind::VmChanged, what)
+}
+
+/// This host owns the VM, and its guest does not run.
+fn after_end(vm: &Vm, host: &str, ended: Ended) -> Option<Action> {
+    let stopped = Vm { wanted: Wanted::Stopped, owner: None, ..vm.clone() };
+    match ended {
+        _ if vm.wanted == Wanted::Stopped => record(stopped, EventKind::VmChanged, "has stopped"),
+        _ if !vm.has_started => Some(Action::Start),
+        Ended::OnPurpose if !planted(Mutant::RestartAfterShutdown) => {
+            record(stopped, EventKind::VmChanged, "was shut down, and stays off until it is started")
+        }
+        Ended::Migrated => {
+            let why = "has migrated to a host without weft-ha.service";
+            let given_up = (0..MOST_FAILURES).fold(vm.clone(), |vm, _| vm.failed_on(host, why));
+            record(given_up, EventKind::VmStartFailed, why)
+        }
+        Ended::OnPurpose | Ended::Otherwise => {
+            let (next, (kind, what)) = failure(vm, host, "has crashed");
+            record(next, kind, what)
+        }
+    }
+}

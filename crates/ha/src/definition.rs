@@ -1,0 +1,227 @@
+//! What a libvirt domain's XML says about its disks, memory and network, and whether Weft's fence covers all that the guest writes.
+//!
+//! Guarantees: no path within a Weft mount is looked at, because that would wait for storage.
+
+use roxmltree::{Document, Node};
+use std::path::{Component, Path, PathBuf};
+use weft_command::mount_status::MountStatus;
+
+/// Where libvirt keeps the state of emulated TPMs.
+const TPM_STATE: &str = "/var/lib/libvirt/swtpm";
+const MOST_LINKS: usize = 40;
+
+#[derive(Clone, Default, Debug)]
+pub struct Definition {
+    pub memory_bytes: u64,
+    /// Only a running domain has them.
+    pub taps: Vec<String>,
+    /// QEMU locks them.
+    writable_disks: Vec<PathBuf>,
+    /// Other files and directories that the guest changes, each with what it is.
+    state: Vec<(&'static str, PathBuf)>,
+    read_only_disks: Vec<PathBuf>,
+    bridges: Vec<String>,
+    /// Why it can be protected on no host.
+    refusal: Option<String>,
+}
+
+/// The mount that has a domain's disks, and their sorted paths within the volume.
+#[derive(Debug)]
+pub struct Placed<'m> {
+    pub mount: &'m MountStatus,
+    pub disks: Vec<String>,
+}
+
+fn child<'a, 'i>(node: Node<'a, 'i>, name: &str) -> Option<Node<'a, 'i>> {
+    node.children().find(|child| child.has_tag_name(name))
+}
+
+fn attribute_of<'a>(node: Node<'a, '_>, element: &str, name: &str) -> Option<&'a str> {
+    child(node, element)?.attribute(name)
+}
+
+impl Definition {
+    /// # Errors
+    /// When it is no XML.
+    pub fn parse(xml: &str) -> Result<Self, String> {
+        let document = Document::parse(xml).map_err(|why| format!("libvirt's XML is not understood: {why}"))?;
+        let domain = document.root_element();
+        // libvirt prints it in KiB, whatever unit was typed.
+        let memory_kib = child(domain, "memory").and_then(|memory| memory.text()?.trim().parse::<u64>().ok());
+        let mut definition = Self { memory_bytes: memory_kib.unwrap_or(0).saturating_mul(1024), ..Self::default() };
+        if let Some(nvram) = child(domain, "os").and_then(|os| child(os, "nvram")) {
+            let path = attribute_of(nvram, "source", "file").or(nvram.text()).unwrap_or_default();
+            definition.state.push(("NVRAM", path.trim().into()));
+        }
+        for device in child(domain, "devices").iter().flat_map(Node::children) {
+            definition.add(device);
+        }
+        let of_qemu = domain
+            .descendants()
+            .filter(|node| node.tag_name().namespace().is_some_and(|space| space.contains("/domain/qemu/")));
+        if of_qemu
+            .flat_map(|node| node.attributes())
+            .any(|it| it.value().contains("locking") || it.value().contains("share-rw"))
+        {
+            definition.refuse("its QEMU options change image locking: remove them");
+        }
+        Ok(definition)
+    }
+
+    fn refuse(&mut self, why: impl Into<String>) {
+        self.refusal.get_or_insert(why.into());
+    }
+
+    fn add(&mut self, device: Node<'_, '_>) {
+        let is_read_only = child(device, "readonly").or(child(device, "transient")).is_some();
+        let target = attribute_of(device, "target", "dev");
+        match (device.tag_name().name(), device.attribute("type")) {
+            ("disk", _) if is_read_only => {
+                self.read_only_disks.extend(attribute_of(device, "source", "file").map(PathBuf::from))
+            }
+            ("disk", _) if child(device, "shareable").is_some() => {
+                self.refuse(format!(
+                    "its disk {} is shareable, so QEMU does not lock it: remove <shareable/>",
+                    target.unwrap_or("?")
+                ));
+            }
+            ("disk", Some("file")) => {
+                self.writable_disks.extend(attribute_of(device, "source", "file").map(PathBuf::from))
+            }
+            ("disk", kind) => self.refuse(format!(
+                "its disk {} has the type `{}`: define it with type='file' and a path on a Weft mount",
+                target.unwrap_or("?"),
+                kind.unwrap_or("?")
+            )),
+            ("hostdev", _) | ("interface", Some("hostdev")) => self.refuse("it uses a device of its host: detach that"),
+            ("tpm", _) if attribute_of(device, "backend", "type") == Some("emulator") => {
+                self.state.push(("TPM state", TPM_STATE.into()))
+            }
+            ("tpm", _) => self.refuse("it uses the TPM of its host: detach that"),
+            ("filesystem", _) if !is_read_only => {
+                self.state.push(("shared directory", attribute_of(device, "source", "dir").unwrap_or_default().into()));
+            }
+            ("interface", kind) => {
+                self.bridges.extend(
+                    attribute_of(device, "source", "bridge").filter(|_| kind == Some("bridge")).map(str::to_owned),
+                );
+                // A macvtap's ingress is what the guest receives, and these others have no device in the kernel.
+                self.taps.extend(
+                    target.filter(|_| matches!(kind, Some("bridge" | "network" | "ethernet"))).map(str::to_owned),
+                );
+            }
+            _ => {}
+        }
+    }
+
+    /// The mount that has the first of its writable disks that is on any.
+    #[must_use]
+    pub fn mount<'m>(&self, mounts: &'m [MountStatus]) -> Option<&'m MountStatus> {
+        self.writable_disks.iter().find_map(|disk| locate(disk, mounts)).map(|(mount, _)| mount)
+    }
+
+    /// # Errors
+    /// Why the domain cannot be protected, to follow "cannot be protected:".
+    pub fn place<'m>(&self, mounts: &'m [MountStatus]) -> Result<Placed<'m>, String> {
+        if let Some(why) = &self.refusal {
+            return Err(why.clone());
+        }
+        let first = self.writable_disks.first().ok_or("it has no writable disk")?;
+        let mount = self.mount(mounts).ok_or_else(|| {
+            format!(
+                "its disk {} is not on a Weft mount of this release: move it there, or run `weft mount --take-over` for its mount",
+                first.display()
+            )
+        })?;
+        let within = |what: &str, path: &Path| match locate(path, mounts) {
+            Some((other, within)) if other == mount => Ok(within.to_string_lossy().into_owned()),
+            _ => Err(format!("its {what} {} is not in {}: move it there", path.display(), mount.mount_point.display())),
+        };
+        let mut disks = self.writable_disks.iter().map(|disk| within("disk", disk)).collect::<Result<Vec<_>, _>>()?;
+        self.state.iter().try_for_each(|(what, path)| within(what, path).map(drop))?;
+        disks.sort();
+        Ok(Placed { mount, disks })
+    }
+
+    /// Whether this host has the bridges, and those read-only disks that are local files.
+    #[must_use]
+    pub fn has_devices(&self, mounts: &[MountStatus]) -> bool {
+        let interfaces = std::fs::read_to_string("/proc/net/dev").unwrap_or_default();
+        let has_bridge =
+            |bridge: &String| interfaces.lines().any(|line| line.split(':').next().map(str::trim) == Some(bridge));
+        self.bridges.iter().all(has_bridge)
+            && self.read_only_disks.iter().all(|disk| locate(disk, mounts).is_some() || disk.exists())
+    }
+}
+
+/// Follows symbolic links until the path enters a mount. The rest of it is taken as it is written.
+fn locate<'m>(path: &Path, mounts: &'m [MountStatus]) -> Option<(&'m MountStatus, PathBuf)> {
+    let mount_of = |path: &Path| mounts.iter().find(|mount| path.starts_with(&mount.mount_point));
+    let mut path = path.to_owned();
+    'link: for _ in 0..MOST_LINKS {
+        let (mut at, mut rest) = (PathBuf::new(), path.components());
+        while let Some(name) = rest.next() {
+            match name {
+                Component::ParentDir => drop(at.pop()),
+                name => at.push(name),
+            }
+            if let Some(target) = mount_of(&at).is_none().then(|| std::fs::read_link(&at).ok()).flatten() {
+                path = at.with_file_name("").join(target).join(rest.as_path());
+                continue 'link;
+            }
+        }
+        let mount = mount_of(&at)?;
+        return Some((mount, at.strip_prefix(&mount.mount_point).ok()?.to_owned()));
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::mount_at;
+
+    fn disk(path: &str, more: &str) -> String {
+        format!("<disk type='file'><source file='{path}'/><target dev='vda'/>{more}</disk>")
+    }
+
+    fn disks_of(head: &str, devices: &str) -> Result<Vec<String>, String> {
+        let xml = format!(
+            "<domain xmlns:q='http://libvirt.org/schemas/domain/qemu/1.0'>{head}<devices>{devices}</devices></domain>"
+        );
+        Definition::parse(&xml)?.place(&[mount_at("/mnt/vms"), mount_at("/mnt/other")]).map(|placed| placed.disks)
+    }
+
+    #[test]
+    fn only_a_guest_whose_every_write_the_fence_covers_is_protected() {
+        let own = disk("/mnt/vms/web/b.raw", "");
+        let good = [own.clone(), disk("/mnt/vms/x/../web/a.raw", ""), disk("/srv/cd.iso", "<readonly/>")].concat();
+        assert_eq!(disks_of("<os><nvram>/mnt/vms/web/vars</nvram></os>", &good).unwrap(), ["web/a.raw", "web/b.raw"]);
+        for (head, device, cause) in [
+            ("", disk("/mnt/vms/q", "<shareable/>"), "shareable"),
+            ("", disk("/mnt/other/q", ""), "is not in /mnt/vms"),
+            ("", disk("/mnt/vms2/q", ""), "is not in /mnt/vms"),
+            ("", disk("/mnt/vms/../local", ""), "is not in /mnt/vms"),
+            ("", "<disk type='block'><target dev='vdb'/></disk>".to_owned(), "type `block`"),
+            ("", "<hostdev/>".to_owned(), "device of its host"),
+            ("", "<tpm><backend type='emulator'/></tpm>".to_owned(), "TPM state"),
+            ("<os><nvram>/var/lib/libvirt/qemu/nvram/web</nvram></os>", String::new(), "NVRAM"),
+            ("<q:commandline><q:arg value='file.locking=off'/></q:commandline>", String::new(), "locking"),
+        ] {
+            let why = disks_of(head, &format!("{own}{device}")).unwrap_err();
+            assert!(why.contains(cause), "{why}");
+        }
+        assert!(disks_of("", &disk("/srv/a.raw", "")).unwrap_err().contains("not on a Weft mount"));
+    }
+
+    #[test]
+    fn a_disk_is_found_through_links_that_lead_into_the_mount() {
+        let directory = tempfile::tempdir().unwrap();
+        for (target, link) in [("/mnt/vms/pool", "images"), ("images", "again"), ("loop", "loop")] {
+            std::os::unix::fs::symlink(target, directory.path().join(link)).unwrap();
+        }
+        let through = |link: &str| disks_of("", &disk(&format!("{}/{link}/a.raw", directory.path().display()), ""));
+        assert_eq!(through("again").unwrap(), ["pool/a.raw"]);
+        assert!(through("loop").is_err());
+    }
+}

@@ -1,0 +1,117 @@
+//! libvirt's hook: admits a start or a migration of a protected VM, records it, and hands the guest to the guard.
+//!
+//! Guarantees: a domain that is not protected needs no session and is never refused for its definition; the hook never calls libvirt, which
+//! waits for it.
+
+use crate::admission::{Arrival, admit};
+use crate::definition::{Definition, Placed};
+use crate::guard::{self, Guest, Order};
+use crate::record::{Holder, Vm};
+use crate::store::{self, Record as _};
+use rustix::process::Signal;
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::time::Duration;
+use weft_client::{Client, boot_time};
+use weft_command::mount_status::MountStatus;
+use weft_command::process::ProcessName;
+use weft_command::{Failure, Outcome, While};
+use weft_proto::snapshots::HA_DIRECTORY;
+
+const DIRECTORY: &str = "/etc/libvirt/hooks/qemu.d";
+const NAME: &str = "weft-ha";
+/// Of the monolithic daemon and of the modular one.
+const DAEMONS: [(&str, &str); 2] = [("libvirtd", "/run/libvirtd.pid"), ("virtqemud", "/run/virtqemud.pid")];
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// Writes the hook unless it is there, and has libvirt look for hooks again.
+pub(crate) fn install() -> io::Result<()> {
+    let program = std::env::current_exe()?.to_string_lossy().replace('\'', r"'\''");
+    let script = format!(
+        "#!/bin/sh\n# Written by `weft ha run`. It does nothing for VMs that are not protected.\n[ -x '{program}' ] || exit 0\n\
+         exec '{program}' ha hook -- \"$1\" \"$2\"\n"
+    );
+    let file = Path::new(DIRECTORY).join(NAME);
+    if std::fs::read_to_string(&file).is_ok_and(|installed| installed == script) {
+        return Ok(());
+    }
+    std::fs::create_dir_all(DIRECTORY)?;
+    // libvirt runs every executable file of that directory, so the draft is outside.
+    let draft = Path::new(DIRECTORY).with_file_name(format!(".{NAME}"));
+    std::fs::write(&draft, script)?;
+    std::fs::set_permissions(&draft, std::fs::Permissions::from_mode(0o755))?;
+    std::fs::rename(draft, &file)?;
+    tracing::info!(file = %file.display(), "installed libvirt's hook");
+    for (name, pid_file) in DAEMONS {
+        let pid = std::fs::read_to_string(pid_file).ok().and_then(|text| text.trim().parse::<i32>().ok());
+        let is_daemon =
+            |pid: &i32| std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|comm| comm.trim() == name);
+        pid.filter(is_daemon).and_then(ProcessName::of).iter().for_each(|daemon| daemon.signal(Signal::HUP));
+    }
+    Ok(())
+}
+
+/// `operation` is libvirt's word, and `xml` the domain.
+///
+/// # Errors
+/// When the start has to be refused.
+pub async fn run(name: &str, operation: &str, xml: &str) -> Outcome {
+    let arrival = match operation {
+        "prepare" => Arrival::Start,
+        "migrate" => Arrival::Migration,
+        "restore" => Arrival::Restore,
+        "started" => return started(name, xml),
+        "release" => {
+            Guest::forget(name);
+            return Ok(());
+        }
+        _ => return Ok(()),
+    };
+    Guest::forget(name);
+    let mounts = MountStatus::all().doing("read the status of this host's mounts")?;
+    let mounts: Vec<MountStatus> = mounts.into_iter().map(|(_, mount)| mount).collect();
+    let definition = Definition::parse(xml).map_err(Failure::failed)?;
+    let Some(mount) = definition.mount(&mounts) else { return Ok(()) };
+    let record = mount.mount_point.join(HA_DIRECTORY).join(format!("{}{name}", Vm::PREFIX));
+    let is_absent = |error: io::Error| matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidFilename);
+    if record.symlink_metadata().is_err_and(is_absent) {
+        return Ok(());
+    }
+    let client = store::connect(mount, "weft ha hook", Some(PATIENCE)).await?;
+    let admitted = arrive(&client, name, (&definition, &mounts), arrival).await;
+    // An unclosed session ends by its lease.
+    let _ = client.close().await;
+    let Some(grace) = admitted? else { return Ok(()) };
+    Guest { process: None, ..Guest::new(name, mount, grace, Vec::new()) }.store().doing("note the guest")
+}
+
+/// Returns the grace time of a protected VM.
+async fn arrive(
+    client: &Client,
+    name: &str,
+    (definition, mounts): (&Definition, &[MountStatus]),
+    arrival: Arrival,
+) -> Outcome<Option<Duration>> {
+    let change = async |record: &mut Option<Vm>| {
+        let Some(vm) = record else { return Ok(None) };
+        let Placed { mount, disks } = definition.place(mounts).map_err(|why| {
+            Failure::input(format!("VM {name} is protected by weft ha, and {why}, or type `weft ha remove {name}`"))
+        })?;
+        if guard::order(mount.session, Some(mount), boot_time()) != Order::Run {
+            let shown = mount.mount_point.display();
+            return Err(Failure::failed(format!("the mount at {shown} has no lease: see `weft cluster health`")));
+        }
+        let lives = store::lives(&store::asking(client), client.volume().id).await.doing("list the sessions")?;
+        let me = Holder { host: mount.host.clone(), session: mount.session };
+        *vm = admit(name, vm, (&me, &disks), &lives, arrival).map_err(Failure::input)?;
+        Ok(Some(vm.grace()))
+    };
+    store::update(client, name, change).await.doing(format!("record VM {name}"))?
+}
+
+fn started(name: &str, xml: &str) -> Outcome {
+    let Some(guest) = Guest::load(name) else { return Ok(()) };
+    let taps = Definition::parse(xml).map_err(Failure::failed)?.taps;
+    Guest { process: crate::libvirt::process_of(name), taps, ..guest }.store().doing("note the guest")
+}

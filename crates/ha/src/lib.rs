@@ -1,0 +1,37 @@
+//! Restarts the VMs of a dead libvirt host on another one, without a cluster manager and without power fencing (design 14, decision 0066).
+//!
+//! Each VM has a record in `/.weft-ha` of its volume, which names the mount session that runs it. Must not know: the command line.
+//!
+//! | file | subject |
+//! |---|---|
+//! | `record`, `store` | the records of VMs and hosts, and how their volume keeps them |
+//! | `decision`, `admission`, `standbys` | pure: what an agent does next, which starts the hook admits, which host is first in line |
+//! | `definition`, `libvirt` | a domain's XML, and calls of `virsh` |
+//! | `guard`, `network` | stopping this host's guests while their mount has no lease |
+//! | `remount` | replacing a mount that is fenced or dead |
+//! | `hook` | libvirt's hook |
+//! | `agent`, `volume` | `weft ha run` |
+//! | `overview` | the state of a VM for lists and health |
+
+pub mod admission;
+mod agent;
+pub mod decision;
+pub mod definition;
+pub mod guard;
+pub mod hook;
+pub mod libvirt;
+#[cfg(test)]
+mod model;
+pub mod mutants;
+mod network;
+pub mod overview;
+pub mod record;
+mod remount;
+pub mod standbys;
+pub mod store;
+mod volume;
+
+pub use agent::run;
+
+/// What `weft client list` shows for the session of an agent.
+pub const AGENT_PROGRAM: &str = "weft ha run";

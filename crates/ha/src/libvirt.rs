@@ -1,0 +1,124 @@
+//! This host's libvirt, through `virsh` and the files that libvirt keeps for each domain. Must not know: records, or what to do about a domain.
+
+use crate::decision::{Domain, Ended};
+use crate::definition::Definition;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::{Duration, SystemTime};
+use weft_command::process::ProcessName;
+
+const URI: &str = "qemu:///system";
+const DEFINITIONS: &str = "/etc/libvirt/qemu";
+const RUNNING: &str = "/run/libvirt/qemu";
+/// For what libvirt answers from its memory.
+const PATIENCE: Duration = Duration::from_secs(20);
+/// A start waits for QEMU to allocate the guest's memory.
+pub const ACTION_PATIENCE: Duration = Duration::from_secs(300);
+
+/// Returns what it has printed.
+///
+/// # Errors
+/// What it has said, in one line.
+pub async fn virsh(words: &[&str], patience: Duration) -> Result<String, String> {
+    let mut command = tokio::process::Command::new("virsh");
+    command.args(["--connect", URI, "--quiet"]).args(words).env("LC_ALL", "C.UTF-8").env_remove("LANGUAGE");
+    let output = tokio::time::timeout(patience, command.stdin(Stdio::null()).kill_on_drop(true).output()).await;
+    let output = output
+        .map_err(|_| format!("`virsh {}` did not end within {} s", words.join(" "), patience.as_secs()))?
+        .map_err(|error| format!("could not run virsh ({error}): install libvirt-clients"))?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+    let said = String::from_utf8_lossy(&output.stderr).replace("error: ", "");
+    Err(said.lines().map(str::trim).filter(|line| !line.is_empty()).collect::<Vec<_>>().join(": "))
+}
+
+/// All domains by name. It does not talk to any QEMU, so a frozen one holds nothing up.
+///
+/// # Errors
+/// As [`virsh`].
+pub async fn domains() -> Result<BTreeMap<String, Domain>, String> {
+    virsh(&["domstats", "--state", "--raw", "--nowait"], PATIENCE).await.map(|text| parse_states(&text))
+}
+
+fn parse_states(text: &str) -> BTreeMap<String, Domain> {
+    let (mut all, mut name, mut state) = (BTreeMap::new(), "", "");
+    for line in text.lines() {
+        if let Some(quoted) = line.strip_prefix("Domain: '").and_then(|rest| rest.strip_suffix('\'')) {
+            name = quoted;
+        } else if let Some(number) = line.trim().strip_prefix("state.state=") {
+            state = number;
+        } else if let Some(reason) = line.trim().strip_prefix("state.reason=") {
+            // The numbers of `virDomainState`, `virDomainShutoffReason` and `virDomainPausedReason`.
+            let domain = match (state, reason) {
+                ("5", "1" | "2" | "5" | "7") => Domain::Off(Ended::OnPurpose),
+                ("5", "4") => Domain::Off(Ended::Migrated),
+                ("5", _) => Domain::Off(Ended::Otherwise),
+                ("3", "2" | "11" | "12" | "13") => Domain::InTransit,
+                _ => Domain::Running,
+            };
+            all.insert(name.to_owned(), domain);
+        }
+    }
+    all
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Version {
+    /// What the next start would use.
+    Persistent,
+    Live,
+}
+
+/// # Errors
+/// As [`virsh`].
+pub async fn definition(name: &str, version: Version) -> Result<Definition, String> {
+    let words = ["dumpxml", "--domain", name, "--inactive"];
+    Definition::parse(&virsh(if version == Version::Live { &words[..3] } else { &words }, PATIENCE).await?)
+}
+
+/// When libvirt last wrote that definition, so that it need not be read every second.
+#[must_use]
+pub fn changed_at(name: &str, version: Version) -> Option<SystemTime> {
+    let directory = if version == Version::Live { RUNNING } else { DEFINITIONS };
+    Path::new(directory).join(format!("{name}.xml")).metadata().and_then(|file| file.modified()).ok()
+}
+
+#[must_use]
+pub fn has_autostart(name: &str) -> bool {
+    Path::new(DEFINITIONS).join(format!("autostart/{name}.xml")).exists()
+}
+
+fn pid_file(name: &str) -> PathBuf {
+    Path::new(RUNNING).join(format!("{name}.pid"))
+}
+
+/// The QEMU of a running domain.
+#[must_use]
+pub fn process_of(name: &str) -> Option<ProcessName> {
+    ProcessName::of(std::fs::read_to_string(pid_file(name)).ok()?.trim().parse().ok()?)
+}
+
+/// How long ago a running domain was started, or has migrated to this host.
+#[must_use]
+pub fn age_of(name: &str) -> Option<Duration> {
+    pid_file(name).metadata().and_then(|file| file.modified()).ok()?.elapsed().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shutdown_a_crash_and_a_migration_are_told_apart() {
+        let of = |state: u8, reason: u8| {
+            let text = format!("Domain: 'it's a vm'\n  state.state={state}\n  state.reason={reason}\n\n");
+            parse_states(&text)["it's a vm"]
+        };
+        assert_eq!([of(1, 1), of(3, 1), of(3, 5)], [Domain::Running; 3]);
+        assert_eq!([of(3, 2), of(3, 11)], [Domain::InTransit; 2]);
+        let ends = [Ended::OnPurpose, Ended::OnPurpose, Ended::Otherwise, Ended::Migrated, Ended::Otherwise];
+        assert_eq!([of(5, 1), of(5, 2), of(5, 3), of(5, 4), of(5, 0)], ends.map(Domain::Off));
+    }
+}

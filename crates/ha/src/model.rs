@@ -1,0 +1,377 @@
+//! Three hosts, a leader and one VM on a clock of the test, under the real decisions, admission and guard.
+//!
+//! QEMU's image lock is left out, so that it cannot hide a wrong decision.
+
+use crate::admission::{Arrival, admit};
+use crate::decision::{self, Action, Domain, Ended, View, Watch};
+use crate::guard::{Order, order};
+use crate::mutants::{Mutant, plant};
+use crate::record::{Holder, Host, Lives, Vm, Wanted};
+use crate::standbys;
+use std::collections::BTreeMap;
+use weft_command::mount_status::MountStatus;
+use weft_proto::control::SessionLife;
+use weft_types::limits::{SESSION_SILENT_AFTER, SESSION_TTL};
+use weft_types::{BootTime, SessionId};
+
+const GRACE_SECONDS: u64 = 30;
+const FENCE_SECONDS: u64 = 2;
+type Checked = Result<(), String>;
+
+pub fn mount_at(path: &str) -> MountStatus {
+    MountStatus {
+        mount_point: path.into(),
+        volume: path.into(),
+        identity: "/etc/weft".into(),
+        bind: None,
+        host: String::new(),
+        command: Vec::new(),
+        session: SessionId(0),
+        lease_end: BootTime::ZERO,
+        is_fenced: false,
+        processes: Vec::new(),
+    }
+}
+
+fn must(holds: bool, what: &str) -> Checked {
+    if holds { Ok(()) } else { Err(what.to_owned()) }
+}
+
+struct Machine {
+    mount: MountStatus,
+    is_cut: bool,
+    domain: Domain,
+    /// Under which its guest started.
+    guest_session: SessionId,
+    watch: Watch,
+}
+
+struct World {
+    seconds: u64,
+    machines: Vec<Machine>,
+    /// When the leader heard each session, and when it began to fence it.
+    sessions: BTreeMap<SessionId, (u64, Option<u64>)>,
+    last_session: u64,
+    has_leader: bool,
+    vm: Vm,
+    starts: u32,
+    evictions: u32,
+    can_start: bool,
+}
+
+impl World {
+    /// The VM runs on host 0.
+    fn new() -> Result<Self, String> {
+        let machine = |number: u64| Machine {
+            mount: MountStatus { host: format!("hv{number}"), session: SessionId(number), ..mount_at("/mnt") },
+            is_cut: false,
+            domain: Domain::Off(Ended::Otherwise),
+            guest_session: SessionId(number),
+            watch: Watch::default(),
+        };
+        let hosts = (0..3).map(|number| format!("hv{number}")).collect();
+        let mut world = Self {
+            seconds: 1000,
+            machines: (0..3).map(machine).collect(),
+            sessions: (0..3).map(|number| (SessionId(number), (1000, None))).collect(),
+            last_session: 2,
+            has_leader: true,
+            vm: Vm { wanted: Wanted::Running, hosts, ..Vm::new(vec!["disk".into()]) },
+            starts: 0,
+            evictions: 0,
+            can_start: true,
+        };
+        world.run(5)?;
+        must(world.running() == [0] && world.starts == 1, "the first host in line starts it")?;
+        Ok(world)
+    }
+
+    fn now(&self) -> BootTime {
+        BootTime::from_millis(self.seconds * 1000)
+    }
+
+    fn holder(&self, at: usize) -> Holder {
+        Holder { host: self.machines[at].mount.host.clone(), session: self.machines[at].mount.session }
+    }
+
+    fn lives(&self) -> Lives {
+        Lives::new(self.sessions.iter().map(|(&session, &(heard, struck))| {
+            let silent = Some(self.seconds - heard).filter(|seconds| *seconds >= SESSION_SILENT_AFTER.as_secs());
+            SessionLife {
+                session,
+                struck: struck.is_some(),
+                silent_ms: silent.map(|seconds| seconds * 1000),
+                restarts: None,
+            }
+        }))
+    }
+
+    fn order_of(&self, machine: &Machine) -> Order {
+        order(machine.guest_session, Some(&machine.mount), self.now())
+    }
+
+    /// The hosts whose guest answers on the network.
+    fn running(&self) -> Vec<usize> {
+        let runs = |at: &usize| {
+            self.machines[*at].domain == Domain::Running && self.order_of(&self.machines[*at]) == Order::Run
+        };
+        (0..self.machines.len()).filter(runs).collect()
+    }
+
+    fn run(&mut self, seconds: u64) -> Checked {
+        for _ in 0..seconds {
+            self.seconds += 1;
+            let (now, has_leader) = (self.seconds, self.has_leader);
+            self.sessions.retain(|_, (_, struck)| !has_leader || struck.is_none_or(|at| now < at + FENCE_SECONDS));
+            if !has_leader {
+                self.sessions.values_mut().for_each(|(heard, _)| *heard = now);
+            }
+            for at in 0..self.machines.len() {
+                self.step(at)?;
+                must(self.running().len() <= 1, "two guests run")?;
+            }
+        }
+        Ok(())
+    }
+
+    fn step(&mut self, at: usize) -> Checked {
+        let (now, is_connected) = (self.now(), self.has_leader && !self.machines[at].is_cut);
+        if is_connected {
+            let session = self.machines[at].mount.session;
+            if self.sessions.get(&session).is_none_or(|(_, struck)| struck.is_some()) {
+                // The mount is replaced before the guard has seen that it was fenced, which is the worse order.
+                self.last_session += 1;
+                self.machines[at].mount.session = SessionId(self.last_session);
+            }
+            self.sessions.insert(self.machines[at].mount.session, (self.seconds, None));
+            self.machines[at].mount.lease_end = now + SESSION_TTL;
+        }
+        if self.order_of(&self.machines[at]) == Order::Kill && !matches!(self.machines[at].domain, Domain::Off(_)) {
+            self.machines[at].domain = Domain::Off(Ended::Otherwise);
+        }
+        must(self.running().len() <= 1, "two guests run")?;
+        if !is_connected {
+            return Ok(());
+        }
+        let host = |machine: &Machine| Host {
+            agent: machine.mount.session,
+            vms: [("vm".to_owned(), None)].into(),
+            ..Host::default()
+        };
+        let hosts = self.machines.iter().map(|machine| (machine.mount.host.clone(), host(machine))).collect();
+        let (me, lives, vm, domain) = (self.holder(at), self.lives(), self.vm.clone(), self.machines[at].domain);
+        let turn = standbys::in_line("vm", &vm, &hosts, &lives)
+            .iter()
+            .position(|host| *host == me.host)
+            .map(|turn| turn as u32);
+        match self.machines[at].watch.decide(&View { now, me: &me, vm: &vm, lives: &lives, domain, disks: None, turn })
+        {
+            Some(Action::Evict(session)) => {
+                let (heard, struck) = self.sessions.get_mut(&session).ok_or("an unknown session is evicted")?;
+                must(self.seconds - *heard >= GRACE_SECONDS, "a host is evicted before its grace time")?;
+                (*struck, self.evictions) = (Some(self.seconds), self.evictions + 1);
+            }
+            Some(Action::Record(next, _)) => self.vm = *next,
+            Some(Action::Start) => return self.start(at),
+            Some(Action::Shutdown | Action::Destroy) => self.machines[at].domain = Domain::Off(Ended::OnPurpose),
+            None => {}
+        }
+        Ok(())
+    }
+
+    fn start(&mut self, at: usize) -> Checked {
+        let holds_disks = |machine: &Machine| {
+            !matches!(machine.domain, Domain::Off(_)) && self.sessions.contains_key(&machine.guest_session)
+        };
+        must(!self.machines.iter().any(holds_disks), "a guest is started while another one is not fenced")?;
+        self.starts += 1;
+        if self.can_start {
+            return self.arrive(at, Arrival::Start, Domain::Running);
+        }
+        self.vm = decision::failure(&self.vm, &self.holder(at).host, "failed").0;
+        Ok(())
+    }
+
+    fn arrive(&mut self, at: usize, arrival: Arrival, domain: Domain) -> Checked {
+        self.vm = admit("vm", &self.vm, (&self.holder(at), &["disk".to_owned()]), &self.lives(), arrival)?;
+        (self.machines[at].domain, self.machines[at].guest_session) = (domain, self.machines[at].mount.session);
+        Ok(())
+    }
+
+    /// Both hosts need their storage for it.
+    fn can_migrate(&self, from: usize, to: usize) -> bool {
+        let works = |machine: &Machine| !machine.is_cut && self.lives().is_alive(machine.mount.session);
+        self.has_leader
+            && works(&self.machines[from])
+            && works(&self.machines[to])
+            && matches!(self.machines[to].domain, Domain::Off(_))
+    }
+
+    fn begin_migration(&mut self, to: usize) -> Checked {
+        self.arrive(to, Arrival::Migration, Domain::InTransit)?;
+        self.arrive(to, Arrival::Start, Domain::InTransit)
+    }
+}
+
+fn a_cut_off_host_stops_its_guest_and_another_starts_it() -> Checked {
+    let mut world = World::new()?;
+    world.machines[0].is_cut = true;
+    world.run(GRACE_SECONDS - 1)?;
+    must(
+        world.running().is_empty() && world.starts == 1,
+        "the guest is frozen, and none is started before the grace time",
+    )?;
+    world.run(16)?;
+    must(world.running() == [1], "the next in line runs it within the grace time and 15 s")?;
+    world.machines[0].is_cut = false;
+    world.run(100)?;
+    must(world.running() == [1] && world.starts == 2, "the old guest is gone, and the new one stays")
+}
+
+fn a_short_cut_and_an_outage_of_all_storage_restart_nothing() -> Checked {
+    let mut world = World::new()?;
+    world.machines[0].is_cut = true;
+    world.run(GRACE_SECONDS - 2)?;
+    (world.machines[0].is_cut, world.has_leader) = (true, false);
+    world.run(120)?;
+    world.has_leader = true;
+    world.run(20)?;
+    world.machines[0].is_cut = false;
+    world.run(100)?;
+    must(world.running() == [0] && (world.starts, world.evictions) == (1, 0), "the same guest goes on")
+}
+
+fn a_host_that_is_evicted_by_hand_has_its_lease_first() -> Checked {
+    let mut world = World::new()?;
+    world.machines[0].is_cut = true;
+    world.sessions.insert(SessionId(0), (world.seconds, Some(world.seconds)));
+    world.run(GRACE_SECONDS + 15)?;
+    must(world.running() == [1], "it is started elsewhere")
+}
+
+fn a_migration_ends_with_one_guest_whichever_host_dies() -> Checked {
+    for (dead, has_switched, survivors) in
+        [(0, false, &[1, 2][..]), (0, true, &[2]), (2, false, &[0]), (2, true, &[0, 1])]
+    {
+        let mut world = World::new()?;
+        world.begin_migration(2)?;
+        world.run(20)?;
+        if has_switched {
+            let source = if dead == 0 { Domain::InTransit } else { Domain::Off(Ended::Migrated) };
+            (world.machines[0].domain, world.machines[2].domain) = (source, Domain::Running);
+        }
+        world.machines[dead].is_cut = true;
+        world.run(GRACE_SECONDS + 15)?;
+        must(
+            matches!(world.running()[..], [one] if survivors.contains(&one)),
+            "one guest runs after a broken migration",
+        )?;
+        must(
+            world.vm.target.is_none() && world.vm.owner == Some(world.holder(world.running()[0])),
+            "the record names it",
+        )?;
+    }
+    Ok(())
+}
+
+/// The destination's agent is slow, so its QEMU stays.
+fn no_start_slips_into_a_migration() -> Checked {
+    let mut world = World::new()?;
+    world.begin_migration(2)?;
+    must(world.arrive(1, Arrival::Start, Domain::Running).is_err(), "a start by hand is refused")?;
+    world.machines[0].is_cut = true;
+    let destination = world.machines.pop().ok_or("no host")?;
+    for _ in 0..100 {
+        world.sessions.insert(destination.mount.session, (world.seconds, None));
+        world.run(1)?;
+    }
+    must(world.starts == 1, "nothing is started while the destination lives")
+}
+
+fn a_shutdown_stays_and_a_crash_does_not() -> Checked {
+    let mut world = World::new()?;
+    world.machines[0].domain = Domain::Off(Ended::Otherwise);
+    world.run(100)?;
+    must(world.running() == [1] && world.vm.failures.is_empty(), "a crashed guest is started again")?;
+    world.machines[1].domain = Domain::Off(Ended::OnPurpose);
+    world.run(100)?;
+    must(world.running().is_empty() && world.vm.wanted == Wanted::Stopped, "a guest that was shut down stays off")?;
+    world.arrive(2, Arrival::Start, Domain::Running)?;
+    world.run(5)?;
+    world.vm.wanted = Wanted::Stopped;
+    world.run(5)?;
+    must(world.running().is_empty() && world.vm.owner.is_none(), "it is stopped on request")
+}
+
+fn three_failures_end_the_attempts() -> Checked {
+    let mut world = World::new()?;
+    (world.can_start, world.machines[0].is_cut) = (false, true);
+    world.run(300)?;
+    must(world.starts == 4 && world.vm.is_given_up(), "three starts are tried")
+}
+
+fn the_hook_refuses_other_disks_and_saved_memory() -> Checked {
+    let world = World::new()?;
+    let asked =
+        |disk: &str, arrival| admit("vm", &world.vm, (&world.holder(0), &[disk.to_owned()]), &world.lives(), arrival);
+    must(asked("disk", Arrival::Start).is_ok(), "the owner may start it")?;
+    must(asked("base", Arrival::Start).is_err() && asked("disk", Arrival::Restore).is_err(), "both are refused")
+}
+
+#[test]
+fn every_rule_holds_and_its_planted_bug_is_caught() {
+    for bug in Mutant::ALL {
+        let scenario = match bug {
+            Mutant::EvictBeforeGrace => a_short_cut_and_an_outage_of_all_storage_restart_nothing,
+            Mutant::ClaimBeforeFence | Mutant::RunWithoutLease | Mutant::ThawUnderAnySession => {
+                a_cut_off_host_stops_its_guest_and_another_starts_it
+            }
+            Mutant::ClaimAtEviction => a_host_that_is_evicted_by_hand_has_its_lease_first,
+            Mutant::IgnoreMigration | Mutant::AdmitBesideOwner => no_start_slips_into_a_migration,
+            Mutant::RestartAfterShutdown => a_shutdown_stays_and_a_crash_does_not,
+            Mutant::StartForEver => three_failures_end_the_attempts,
+            Mutant::AdmitOtherDisks => the_hook_refuses_other_disks_and_saved_memory,
+        };
+        assert_eq!(scenario(), Ok(()), "without {bug:?}");
+        plant(Some(bug));
+        assert!(scenario().is_err(), "{bug:?} goes unnoticed");
+        plant(None);
+    }
+}
+
+#[test]
+fn a_broken_migration_leaves_one_guest() {
+    assert_eq!(a_migration_ends_with_one_guest_whichever_host_dies(), Ok(()));
+}
+
+#[test]
+fn any_order_of_faults_leaves_one_guest_and_never_two() {
+    for seed in 0..200u32 {
+        let mut draws = blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof();
+        let mut world = World::new().unwrap();
+        for _ in 0..40 {
+            let mut bytes = [0; 3];
+            draws.fill(&mut bytes);
+            let (at, pause) = (usize::from(bytes[1] % 3), u64::from(bytes[2] % 45));
+            match (bytes[0] % 7, &world.running()[..]) {
+                (0..3, _) => world.machines[at].is_cut ^= true,
+                (3, _) => world.has_leader ^= true,
+                (4, _) => {
+                    if let Some((_, struck)) = world.sessions.get_mut(&world.machines[at].mount.session) {
+                        struck.get_or_insert(world.seconds);
+                    }
+                }
+                (5, &[from]) if from != at && world.can_migrate(from, at) && world.begin_migration(at).is_ok() => {
+                    (world.machines[from].domain, world.machines[at].domain) =
+                        (Domain::Off(Ended::Migrated), Domain::Running);
+                }
+                _ => {}
+            }
+            world.run(pause).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+        }
+        world.has_leader = true;
+        world.machines.iter_mut().for_each(|machine| machine.is_cut = false);
+        world.run(2 * GRACE_SECONDS).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+        assert_eq!(world.running().len(), 1, "seed {seed}: {:?}", world.vm);
+    }
+}

@@ -1,0 +1,24 @@
+//! Planted bugs of `weft ha`: each drops one rule of design 14, and a test has to notice.
+
+weft_types::planted_bugs! {
+    /// A silent host is evicted as soon as its lease has ended.
+    EvictBeforeGrace,
+    /// A host claims a VM while the session of its owner is not fenced yet.
+    ClaimBeforeFence,
+    /// A VM is claimed at once when its owner was evicted by hand, although that host may still have a lease.
+    ClaimAtEviction,
+    /// A VM is claimed while its migration to a live host is under way.
+    IgnoreMigration,
+    /// A guest that was shut down is started again.
+    RestartAfterShutdown,
+    /// A VM that cannot start is tried for ever.
+    StartForEver,
+    /// A guest keeps running when its mount has no lease.
+    RunWithoutLease,
+    /// A frozen guest is thawed under the lease of a later session of its host.
+    ThawUnderAnySession,
+    /// The hook admits a start although another host owns the VM.
+    AdmitBesideOwner,
+    /// The hook admits a definition with other disks than the VM last had.
+    AdmitOtherDisks,
+}

@@ -1,0 +1,168 @@
+//! The state of each protected VM, as `weft ha list`, health and the monitor show it. Pure.
+
+use crate::record::{Lives, Vm, Wanted};
+use crate::standbys;
+use crate::store::Records;
+use serde::Serialize;
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Debug)]
+#[serde(rename_all = "snake_case")]
+pub enum State {
+    Running,
+    Migrating,
+    Starting,
+    Stopping,
+    Stopped,
+    /// It is to run, and its host is silent or it has none.
+    Down,
+    /// It is not tried again.
+    Failed,
+    /// Its host has a lease and runs no agent, so the record may be out of date.
+    Unknown,
+}
+
+impl State {
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Running => "running",
+            Self::Migrating => "migrating",
+            Self::Starting => "starting",
+            Self::Stopping => "stopping",
+            Self::Stopped => "stopped",
+            Self::Down => "down",
+            Self::Failed => "failed",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+#[derive(Clone, Serialize, Debug)]
+pub struct VmState {
+    pub name: String,
+    pub volume: String,
+    pub state: State,
+    /// Where it runs, or last ran if it is down.
+    pub host: Option<String>,
+    /// The other hosts that could start it, the first in line first.
+    pub standbys: Vec<String>,
+    /// Why the remaining hosts could not, a phrase for each.
+    pub obstacles: Vec<String>,
+    /// Empty allows all.
+    pub allowed_hosts: Vec<String>,
+    pub grace_seconds: u64,
+    pub disks: Vec<String>,
+    /// The last failed start or crash, until it has run for a minute.
+    pub failure: Option<String>,
+}
+
+fn shown(text: &str) -> String {
+    text.replace(char::is_control, "?")
+}
+
+fn state_of(name: &str, vm: &Vm, records: &Records, lives: &Lives) -> State {
+    let owner = vm.owner.as_ref().filter(|owner| lives.is_alive(owner.session));
+    let sees_it = |host: &str| {
+        let is_blind =
+            |host: &crate::record::Host| host.vms.get(name) == Some(&Some(crate::record::Obstacle::NoLibvirt));
+        records.hosts.get(host).is_some_and(|host| lives.is_alive(host.agent) && !is_blind(host))
+    };
+    match (vm.wanted, owner) {
+        (_, Some(owner)) if !sees_it(&owner.host) => State::Unknown,
+        (Wanted::Stopped, Some(_)) => State::Stopping,
+        (Wanted::Stopped, None) => State::Stopped,
+        (Wanted::Running, Some(_)) if vm.target.is_some() => State::Migrating,
+        (Wanted::Running, Some(_)) if vm.has_started => State::Running,
+        (Wanted::Running, Some(_)) => State::Starting,
+        (Wanted::Running, None) if vm.is_given_up() => State::Failed,
+        (Wanted::Running, None) => State::Down,
+    }
+}
+
+/// Sorted by name.
+#[must_use]
+pub fn of(volume: &str, records: &Records, lives: &Lives) -> Vec<VmState> {
+    let state = |(name, vm): (&String, &Vm)| {
+        let state = state_of(name, vm, records, lives);
+        let runs_on = vm.owner.as_ref().filter(|owner| lives.is_alive(owner.session)).map(|owner| owner.host.as_str());
+        let is_other = |host: &&str| Some(*host) != runs_on;
+        let obstacle = |host: &str| {
+            standbys::obstacle(name, records.hosts.get(host), lives).map(|why| format!("{} {why}", shown(host)))
+        };
+        VmState {
+            name: shown(name),
+            volume: volume.to_owned(),
+            state,
+            host: vm.owner.as_ref().filter(|_| state != State::Stopped).map(|owner| shown(&owner.host)),
+            standbys: standbys::in_line(name, vm, &records.hosts, lives)
+                .into_iter()
+                .filter(is_other)
+                .map(shown)
+                .collect(),
+            obstacles: standbys::allowed(name, vm, &records.hosts)
+                .into_iter()
+                .filter(is_other)
+                .filter_map(obstacle)
+                .collect(),
+            allowed_hosts: vm.hosts.iter().map(|host| shown(host)).collect(),
+            grace_seconds: vm.grace().as_secs(),
+            disks: vm.disks.iter().map(|disk| shown(disk)).collect(),
+            failure: vm.failures.last().map(|last| shown(&format!("on {} it {}", last.host, last.why))),
+        }
+    };
+    records.vms.iter().map(state).collect()
+}
+
+impl VmState {
+    /// Why there is no standby, and what to do.
+    #[must_use]
+    pub fn why_no_standby(&self) -> String {
+        if self.obstacles.is_empty() {
+            let how = if self.allowed_hosts.is_empty() {
+                "run `systemctl enable --now weft-ha` on another host"
+            } else {
+                "allow another one with `weft ha add --hosts`"
+            };
+            return how.to_owned();
+        }
+        self.obstacles.join("; ")
+    }
+
+    /// What an administrator has to act on, and whether the VM is down by it.
+    #[must_use]
+    pub fn trouble(&self) -> Option<(bool, String)> {
+        let (name, host) = (&self.name, self.host.as_deref().unwrap_or("its host"));
+        let failure = self.failure.as_deref().unwrap_or_default();
+        Some(match self.state {
+            State::Failed => (
+                true,
+                format!(
+                    "VM {name} is not started any more, because {failure}: fix that, then run `weft ha start {name}`"
+                ),
+            ),
+            State::Down if self.standbys.is_empty() => {
+                (true, format!("VM {name} is down, and no host can start it: {}", self.why_no_standby()))
+            }
+            State::Down if self.host.is_some() => {
+                let (next, grace) = (&self.standbys[0], self.grace_seconds);
+                (
+                    true,
+                    format!(
+                        "VM {name} is down with {host}: {next} starts it {grace} s after that host's last heartbeat"
+                    ),
+                )
+            }
+            State::Down => (true, format!("VM {name} is down: {} is about to start it", self.standbys[0])),
+            State::Unknown => (
+                false,
+                format!(
+                    "VM {name} is not watched, and would keep running if {host} were cut off: start weft-ha.service and libvirt there"
+                ),
+            ),
+            State::Running if self.standbys.is_empty() => {
+                (false, format!("no other host could start VM {name} if {host} fails: {}", self.why_no_standby()))
+            }
+            _ => return None,
+        })
+    }
+}

@@ -1,0 +1,37 @@
+//! Which hosts could start a VM, and in which order they try. Every host computes the same from the same records.
+
+use crate::record::{Host, Lives, Vm};
+use std::collections::BTreeMap;
+
+/// Why the host could not start the VM, to follow its name.
+#[must_use]
+pub fn obstacle(name: &str, host: Option<&Host>, lives: &Lives) -> Option<&'static str> {
+    match host {
+        Some(host) if host.in_maintenance => Some("is in maintenance"),
+        Some(host) if lives.is_alive(host.agent) => {
+            host.vms.get(name).map_or(Some("has not checked it yet"), |obstacle| obstacle.map(|why| why.explain()))
+        }
+        _ => Some("does not run weft-ha.service, or is down"),
+    }
+}
+
+/// The hosts that may start the VM, whether or not they could.
+#[must_use]
+pub fn allowed<'a>(name: &str, vm: &'a Vm, hosts: &'a BTreeMap<String, Host>) -> Vec<&'a str> {
+    if !vm.hosts.is_empty() {
+        return vm.hosts.iter().map(String::as_str).collect();
+    }
+    // By a hash, so that the VMs of a dead host are spread over the others.
+    let mut all: Vec<&str> = hosts.keys().map(String::as_str).collect();
+    all.sort_by_cached_key(|host| *blake3::hash(format!("{name}/{host}").as_bytes()).as_bytes());
+    all
+}
+
+/// The hosts that could start it, the first in line first. Those on which it has just failed come last.
+#[must_use]
+pub fn in_line<'a>(name: &str, vm: &'a Vm, hosts: &'a BTreeMap<String, Host>, lives: &Lives) -> Vec<&'a str> {
+    let mut able = allowed(name, vm, hosts);
+    able.retain(|host| obstacle(name, hosts.get(*host), lives).is_none());
+    able.sort_by_key(|host| vm.failures.iter().filter(|failure| failure.host == *host).count());
+    able
+}

@@ -1,0 +1,324 @@
+//! An agent's work in one volume: every second it builds the view of each protected VM, carries out what `decision` says, and publishes
+//! which VMs this host could start. Must not know: why an action is right.
+
+use crate::decision::{self, Action, Domain, Ended, View, Watch};
+use crate::definition::{Definition, Placed};
+use crate::guard::{self, Guest, Order};
+use crate::libvirt::{self, ACTION_PATIENCE, Version};
+use crate::network::Network;
+use crate::record::{Holder, Host, Lives, Obstacle, Vm};
+use crate::store::{self, Records};
+use crate::{AGENT_PROGRAM, standbys};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
+use weft_client::{Client, boot_time};
+use weft_command::mount_status::MountStatus;
+use weft_proto::control::ControlRequest;
+use weft_types::{ErrorKind, EventKind};
+
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Records and definitions are read again after this many looks, even if their files have the same times.
+const LOOKS_BETWEEN_READS: u64 = 300;
+const CALLS_AT_A_TIME: usize = 4;
+/// A guest takes its memory while it boots, so the kernel's figure lacks it for a while.
+const MEMORY_SHOWS_AFTER: Duration = Duration::from_secs(120);
+
+/// A volume of one cluster.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct VolumeKey(PathBuf, String);
+
+impl VolumeKey {
+    pub fn of(mount: &MountStatus) -> Self {
+        Self(mount.identity.clone(), mount.volume.clone())
+    }
+}
+
+/// What the tasks of all volumes share.
+pub struct Shared {
+    network: Arc<Network>,
+    /// The volumes that have protected VMs.
+    used: Arc<Mutex<BTreeSet<VolumeKey>>>,
+    sessions: RefCell<BTreeMap<VolumeKey, Client>>,
+    calls: Semaphore,
+    /// The memory of the VMs that this host has claimed lately, by name.
+    promised_bytes: RefCell<BTreeMap<String, (Instant, u64)>>,
+}
+
+impl Shared {
+    pub fn new(network: Arc<Network>, used: Arc<Mutex<BTreeSet<VolumeKey>>>) -> Self {
+        let calls = Semaphore::new(CALLS_AT_A_TIME);
+        Self { network, used, sessions: RefCell::default(), calls, promised_bytes: RefCell::default() }
+    }
+
+    pub async fn close_sessions(&self) {
+        for client in self.sessions.take().into_values() {
+            // An unclosed session ends by its lease.
+            let _ = client.close().await;
+        }
+    }
+
+    fn has_memory(&self, name: &str, definition: &Definition) -> bool {
+        let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+        let available_kib = text
+            .lines()
+            .find_map(|line| line.strip_prefix("MemAvailable:")?.split_whitespace().next()?.parse::<u64>().ok());
+        let mut promised = self.promised_bytes.borrow_mut();
+        promised.retain(|_, (at, _)| at.elapsed() < MEMORY_SHOWS_AFTER);
+        let to_others: u64 = promised.iter().filter(|(other, _)| *other != name).map(|(_, (_, bytes))| bytes).sum();
+        available_kib.is_none_or(|kib| kib * 1024 >= definition.memory_bytes + to_others)
+    }
+}
+
+struct Follower {
+    shared: Rc<Shared>,
+    key: VolumeKey,
+    host: String,
+    client: Client,
+    records: Records,
+    watches: BTreeMap<String, Watch>,
+    definitions: BTreeMap<(String, Version), (Option<SystemTime>, Definition)>,
+    /// The calls of libvirt that are under way, by VM.
+    calls: BTreeMap<String, JoinHandle<()>>,
+}
+
+/// Until the volume is not mounted any more, or the agent's session is fenced.
+pub async fn follow(shared: Rc<Shared>, mount: MountStatus) {
+    let key = VolumeKey::of(&mount);
+    // Without a time limit: a change of a record that timed out could land after its lock is released.
+    let client = match store::connect(&mount, AGENT_PROGRAM, None).await {
+        Ok(client) => client,
+        Err(why) => {
+            tracing::warn!("{why}");
+            return tokio::time::sleep(store::PATIENCE).await;
+        }
+    };
+    shared.sessions.borrow_mut().insert(key.clone(), client.clone());
+    let (records, watches, definitions, calls) = Default::default();
+    let mut follower = Follower { shared, key, host: mount.host, client, records, watches, definitions, calls };
+    let mut trouble = None;
+    for look in 0u64.. {
+        let mounts: Vec<_> = MountStatus::all().unwrap_or_default().into_iter().map(|(_, mount)| mount).collect();
+        if follower.client.is_fenced() || !mounts.iter().any(|mount| VolumeKey::of(mount) == follower.key) {
+            break;
+        }
+        if look % LOOKS_BETWEEN_READS == 0 {
+            follower.records.forget();
+            follower.definitions.clear();
+        }
+        let now = follower.look(&mounts).await.err();
+        if let Some(why) = now
+            .as_ref()
+            .filter(|now| trouble.as_ref().map(std::mem::discriminant) != Some(std::mem::discriminant(*now)))
+        {
+            tracing::warn!(volume = mount.volume, %why, "no VM is started or recorded for now");
+        }
+        trouble = now;
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    follower.shared.sessions.borrow_mut().remove(&follower.key);
+    // An unclosed session ends by its lease.
+    let _ = follower.client.close().await;
+}
+
+impl Follower {
+    async fn look(&mut self, mounts: &[MountStatus]) -> Result<(), ErrorKind> {
+        let (client, volume) = (self.client.clone(), self.client.volume().id);
+        // Before the records are read, so that the view of a VM is never older than the end of its last call.
+        self.calls.retain(|_, call| !call.is_finished());
+        self.records.refresh(&store::asking(&client), volume).await?;
+        let lives = store::lives(&store::asking(&client), volume).await?;
+        self.forget_unprotected(mounts);
+        if self.records.vms.is_empty() && self.records.hosts.is_empty() {
+            return Ok(());
+        }
+        let domains = if self.records.vms.is_empty() { Ok(BTreeMap::new()) } else { libvirt::domains().await };
+        let mut obstacles = BTreeMap::new();
+        for (name, vm) in self.records.vms.clone() {
+            let obstacle = match domains.as_ref().map(|all| all.get(&name)) {
+                Ok(domain) => self.look_at(&name, &vm, domain.copied(), (mounts, &lives)).await?,
+                Err(_) => Some(Obstacle::NoLibvirt),
+            };
+            obstacles.insert(name, obstacle);
+        }
+        self.publish(obstacles, &lives).await?;
+        domains.map(drop).map_err(ErrorKind::Io)
+    }
+
+    fn forget_unprotected(&mut self, mounts: &[MountStatus]) {
+        let vms = &self.records.vms;
+        let mut used = self.shared.used.lock().unwrap_or_else(PoisonError::into_inner);
+        used.retain(|key| *key != self.key);
+        used.extend((!vms.is_empty()).then(|| self.key.clone()));
+        let is_of_volume = |guest: &Guest| {
+            mounts.iter().any(|mount| mount.mount_point == guest.mount_point && VolumeKey::of(mount) == self.key)
+        };
+        let guests = Guest::all().unwrap_or_default().into_iter().filter(is_of_volume);
+        guests.filter(|guest| !vms.contains_key(&guest.name)).for_each(|guest| Guest::forget(&guest.name));
+        self.watches.retain(|name, _| vms.contains_key(name));
+    }
+
+    async fn definition(&mut self, name: &str, version: Version) -> Option<Definition> {
+        let (key, changed_at) = ((name.to_owned(), version), libvirt::changed_at(name, version));
+        if self.definitions.get(&key).is_none_or(|(known, _)| *known != changed_at) {
+            self.definitions.insert(key.clone(), (changed_at, libvirt::definition(name, version).await.ok()?));
+        }
+        self.definitions.get(&key).map(|(_, definition)| definition.clone())
+    }
+
+    /// Returns why this host could not start the VM.
+    async fn look_at(
+        &mut self,
+        name: &str,
+        vm: &Vm,
+        domain: Option<Domain>,
+        (mounts, lives): (&[MountStatus], &Lives),
+    ) -> Result<Option<Obstacle>, ErrorKind> {
+        let is_active = matches!(domain, Some(Domain::Running | Domain::InTransit));
+        let definition = match domain {
+            Some(_) => self.definition(name, if is_active { Version::Live } else { Version::Persistent }).await,
+            None => None,
+        };
+        let is_usable = |mount: &&MountStatus| {
+            VolumeKey::of(mount) == self.key && guard::order(mount.session, Some(mount), boot_time()) == Order::Run
+        };
+        let mount = match &definition {
+            Some(definition) => definition.mount(mounts).filter(is_usable),
+            None if domain.is_some() => return Ok(Some(Obstacle::NoLibvirt)),
+            // A transient domain vanishes when it ends, and the record may still name this host.
+            None => mounts
+                .iter()
+                .filter(is_usable)
+                .find(|mount| vm.owner.iter().chain(&vm.target).any(|holder| holder.session == mount.session)),
+        };
+        let placed = definition.as_ref().and_then(|definition| definition.place(mounts).ok());
+        let obstacle = match (&definition, &placed) {
+            (None, _) => Some(Obstacle::NotDefined),
+            _ if mount.is_none() => Some(Obstacle::NotMounted),
+            (_, None) => Some(Obstacle::Refused),
+            (_, Some(Placed { disks, .. })) if *disks != vm.disks => Some(Obstacle::OtherDisks),
+            _ if libvirt::has_autostart(name) => Some(Obstacle::Autostart),
+            (Some(definition), _) if !definition.has_devices(mounts) => Some(Obstacle::MissingDevice),
+            (Some(definition), _) => {
+                (!is_active && !self.shared.has_memory(name, definition)).then_some(Obstacle::NoMemory)
+            }
+        };
+        let Some(mount) = mount else { return Ok(obstacle) };
+        let guest = Guest::load(name).filter(Guest::is_running);
+        if guest.as_ref().is_some_and(|guest| guest.session != mount.session) {
+            // The guard is about to kill it.
+            return Ok(obstacle);
+        }
+        if let Some(definition) = definition.as_ref().filter(|_| domain == Some(Domain::Running)) {
+            let now = Guest::new(name, mount, vm.grace(), definition.taps.clone());
+            if guest.as_ref() != Some(&now) && now.process.is_some() {
+                now.store().map_err(|error| ErrorKind::Io(format!("the guest was not noted: {error}")))?;
+            }
+        }
+        let line = standbys::in_line(name, vm, &self.records.hosts, lives);
+        let turn = line.iter().position(|host| *host == self.host).filter(|_| obstacle.is_none());
+        let view = View {
+            now: boot_time(),
+            me: &Holder { host: self.host.clone(), session: mount.session },
+            vm,
+            lives,
+            domain: domain.unwrap_or(Domain::Off(Ended::Otherwise)),
+            disks: placed.as_ref().map(|placed| &placed.disks[..]),
+            turn: turn.and_then(|turn| u32::try_from(turn).ok()),
+        };
+        if !self.calls.contains_key(name)
+            && let Some(action) = self.watches.entry(name.to_owned()).or_default().decide(&view)
+        {
+            if matches!(&action, Action::Record(next, _) if next.starts != vm.starts && !is_active) {
+                let bytes = definition.map_or(0, |definition| definition.memory_bytes);
+                self.shared.promised_bytes.borrow_mut().insert(name.to_owned(), (Instant::now(), bytes));
+            }
+            self.carry_out(name, vm, action).await?;
+        }
+        Ok(obstacle)
+    }
+
+    async fn carry_out(&mut self, name: &str, vm: &Vm, action: Action) -> Result<(), ErrorKind> {
+        let words: &[&str] = match action {
+            Action::Evict(other) => {
+                let (session, volume) = (self.client.session(), self.client.volume().id);
+                let silent_ms = vm.grace().as_secs() * 1000;
+                let request = ControlRequest::EvictSilent { session, volume, other, silent_ms };
+                return self.client.ask_leader(request, store::PATIENCE).await.map(drop);
+            }
+            Action::Record(next, event) => {
+                if !replace(&self.client, name, vm, *next, event).await? {
+                    self.records.forget();
+                }
+                return Ok(());
+            }
+            // Saved memory would resume on disks that have changed since.
+            Action::Start => &["start", "--force-boot"],
+            Action::Shutdown => &["shutdown"],
+            Action::Destroy => &["destroy"],
+        };
+        let (shared, client, host) = (Rc::clone(&self.shared), self.client.clone(), self.host.clone());
+        let (name, vm) = (name.to_owned(), vm.clone());
+        let key = name.clone();
+        let call = async move {
+            let _permit = shared.calls.acquire().await;
+            tracing::info!(vm = name, "virsh {}", words[0]);
+            let Err(why) = libvirt::virsh(&[words, &["--domain", &name]].concat(), ACTION_PATIENCE).await else {
+                return;
+            };
+            tracing::warn!(vm = name, "{why}");
+            if words[0] == "start" {
+                let (next, event) = decision::failure(&vm, &host, &format!("could not be started ({why})"));
+                // Otherwise the record still says that it is to be started here.
+                let _ = replace(&client, &name, &vm, next, Some(event)).await;
+            }
+        };
+        self.calls.insert(key, tokio::task::spawn_local(call));
+        Ok(())
+    }
+
+    async fn publish(&mut self, vms: BTreeMap<String, Option<Obstacle>>, lives: &Lives) -> Result<(), ErrorKind> {
+        let (agent, network_trouble) = (self.client.session(), self.shared.network.trouble());
+        let known = self.records.hosts.get(&self.host);
+        let now = Host { agent, in_maintenance: known.is_some_and(|host| host.in_maintenance), vms, network_trouble };
+        if known == Some(&now) {
+            return Ok(());
+        }
+        if let Some(former) =
+            known.map(|host| host.agent).filter(|former| *former != agent && lives.get(*former).is_some())
+        {
+            if lives.is_alive(former) {
+                // Either it crashed a moment ago, or two hosts have this name.
+                return Err(ErrorKind::Busy(format!("another agent runs on a host named {}", self.host)));
+            }
+            self.client.strike_former(former).await;
+        }
+        let change = async |record: &mut Option<Host>| {
+            let in_maintenance = record.as_ref().is_some_and(|host| host.in_maintenance);
+            *record = Some(Host { in_maintenance, ..now });
+        };
+        store::update(&self.client, &self.host, change).await
+    }
+}
+
+/// Stores `next` if the record is still `before`. Returns whether it was.
+async fn replace(
+    client: &Client,
+    name: &str,
+    before: &Vm,
+    next: Vm,
+    event: Option<(EventKind, String)>,
+) -> Result<bool, ErrorKind> {
+    let change =
+        async |record: &mut Option<Vm>| record.as_mut().filter(|now| *now == before).map(|now| *now = next).is_some();
+    let is_replaced = store::update(client, name, change).await?;
+    if let Some((kind, what)) = event.filter(|_| is_replaced) {
+        store::record_event(client, kind, format!("VM {name} {what}")).await;
+    }
+    Ok(is_replaced)
+}

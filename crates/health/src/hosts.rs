@@ -1,0 +1,199 @@
+//! The hypervisors: which images the guests of each mount write to, which mounts were restarted, and the findings about silent ones.
+
+use crate::finding::{Finding, Severity};
+use crate::observation::Observation;
+use crate::protected_vms::ProtectedVms;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use weft_admin::Admin;
+use weft_command::units;
+use weft_ha::overview::VmState;
+use weft_proto::admin::{AdminReply, AdminRequest, LockState, SessionSummary};
+use weft_proto::control::{ControlReply, ControlRequest, Restarts};
+use weft_proto::namespace::{NamespaceReply, Query};
+use weft_types::limits::MAX_DIRECTORY_PAGE_ENTRIES;
+use weft_types::map::VolumeRecord;
+use weft_types::{FeatureLevel, FileKind, InodeNumber, LockRange, SessionId, SessionKind, VolumeId};
+
+/// QEMU locks this byte of each image that it writes to.
+const WRITER_BYTE: LockRange = LockRange { first: 101, last: 101 };
+/// A mount says something every few seconds.
+const SILENT_HOST_MS: u64 = 15_000;
+/// Pages of directories that are read in one volume to find the names of its images.
+const MOST_PAGES: usize = 1000;
+/// In one sentence.
+const MOST_IMAGES_NAMED: usize = 64;
+const RESTART_IS_NEWS_SECONDS: u64 = 3600;
+
+#[derive(Clone, Default, Debug)]
+pub struct Hosts {
+    /// As `VOLUME/PATH`, sorted.
+    pub images: BTreeMap<SessionId, Vec<String>>,
+    pub restarts: BTreeMap<SessionId, Restarts>,
+    pub protected: ProtectedVms,
+    paths: BTreeMap<(VolumeId, InodeNumber), String>,
+}
+
+impl Hosts {
+    /// `None` without a metadata leader. The names of images are taken from `before` while no host is silent.
+    #[must_use]
+    pub fn read(admin: &Admin, observed: &Observation, before: Option<&Self>) -> Option<Self> {
+        observed.status.leader?;
+        let (mut hosts, volumes) = (Self::default(), &observed.status.map.volumes);
+        hosts.find_images(
+            admin,
+            observed,
+            before.filter(|_| !observed.mounts.iter().any(|mount| mount.silent_ms.is_some())),
+        );
+        if observed.features.used >= u64::from(FeatureLevel::HIGH_AVAILABILITY.0) {
+            hosts.protected = ProtectedVms::read(admin, volumes);
+            if let Ok(ControlReply::SessionLives(lives)) =
+                admin.control(ControlRequest::SessionLives { volume: None }, "list the mounts")
+            {
+                hosts.restarts = lives.into_iter().filter_map(|life| Some((life.session, life.restarts?))).collect();
+            }
+        }
+        Some(hosts)
+    }
+
+    fn find_images(&mut self, admin: &Admin, observed: &Observation, before: Option<&Self>) {
+        for volume in observed
+            .status
+            .map
+            .volumes
+            .iter()
+            .filter(|volume| observed.mounts.iter().any(|mount| mount.volume == volume.id))
+        {
+            let Ok(AdminReply::Locks(mut locks)) =
+                admin.ask(AdminRequest::ListLocks { volume: Some(volume.id) }, "list the locks")
+            else {
+                // Each further volume would wait for its timeout too.
+                return;
+            };
+            // A lock on all bytes is not QEMU's.
+            locks.retain(|lock| {
+                lock.state == LockState::Held && lock.range.overlaps(WRITER_BYTE) && lock.range.first > 0
+            });
+            let known = |inode: InodeNumber| Some((inode, before?.paths.get(&(volume.id, inode))?.clone()));
+            let inodes: BTreeSet<InodeNumber> = locks.iter().map(|lock| lock.inode).collect();
+            let all_known: Option<BTreeMap<_, _>> = inodes.iter().copied().map(known).collect();
+            let paths = all_known.unwrap_or_else(|| paths_of(admin, volume, inodes));
+            for lock in &locks {
+                self.images.entry(lock.session).or_default().extend(paths.get(&lock.inode).cloned());
+            }
+            self.paths.extend(paths.into_iter().map(|(inode, path)| ((volume.id, inode), path)));
+        }
+        for images in self.images.values_mut() {
+            images.sort();
+            images.dedup();
+        }
+    }
+}
+
+/// No inode knows its name, so the directories are read from the root down.
+fn paths_of(admin: &Admin, volume: &VolumeRecord, mut missing: BTreeSet<InodeNumber>) -> BTreeMap<InodeNumber, String> {
+    let (mut paths, mut pages) = (BTreeMap::new(), VecDeque::from([(InodeNumber::ROOT, volume.name.clone(), 0)]));
+    for _ in 0..MOST_PAGES {
+        let Some((inode, directory, after)) = pages.pop_front().filter(|_| !missing.is_empty()) else { break };
+        let query = Query::ReadDirectory { inode, after, max_entries: MAX_DIRECTORY_PAGE_ENTRIES };
+        let Ok(ControlReply::Namespace(reply)) =
+            admin.control(ControlRequest::Query { volume: volume.id, query }, "find the images")
+        else {
+            break;
+        };
+        let Ok(NamespaceReply::Directory { entries, complete, .. }) = *reply else { continue };
+        for entry in &entries {
+            let (file, name) =
+                (&entry.record.attributes, String::from_utf8_lossy(&entry.name).replace(char::is_control, "?"));
+            if file.kind == FileKind::Directory && pages.len() < MOST_PAGES {
+                pages.push_back((file.inode, format!("{directory}/{name}"), 0));
+            } else if missing.remove(&file.inode) {
+                paths.insert(file.inode, format!("{directory}/{name}"));
+            }
+        }
+        pages.extend(entries.last().filter(|_| !complete).map(|last| (inode, directory, last.cookie)));
+    }
+    paths.extend(missing.into_iter().map(|inode| (inode, format!("inode {inode} of {}", volume.name))));
+    paths
+}
+
+pub(crate) fn enumerate(images: &[String]) -> String {
+    let (named, others) = images.split_at(images.len().min(MOST_IMAGES_NAMED));
+    let more =
+        if others.is_empty() { String::new() } else { format!(" and {} more (`weft image list`)", others.len()) };
+    named.join(", ") + &more
+}
+
+pub(crate) fn findings(observed: &Observation) -> impl Iterator<Item = Finding> {
+    // A dead gateway has a session for each service, and one more that is reported. A dead agent has its host's mount.
+    let is_reported = |mount: &&SessionSummary| {
+        !mount.struck
+            && SessionKind::of(&mount.mount_point) == SessionKind::Ordinary
+            && mount.mount_point != weft_ha::AGENT_PROGRAM
+    };
+    let of_mounts = observed
+        .mounts
+        .iter()
+        .filter(is_reported)
+        .flat_map(|mount| [silence(observed, mount), restarts(observed, mount)]);
+    of_mounts.flatten().chain(observed.hosts.iter().flat_map(|hosts| hosts.protected.findings()))
+}
+
+fn silence(observed: &Observation, mount: &SessionSummary) -> Option<Finding> {
+    let (host, place) = (&mount.host, &mount.mount_point);
+    let silent = units::seconds(mount.silent_ms.filter(|ms| *ms > SILENT_HOST_MS)? / 1000);
+    let mut what =
+        format!("host {host} is silent for {silent}, with a mount at {place}: if it is dead, start its VMs elsewhere");
+    if let Some(hosts) = &observed.hosts {
+        let is_of = |vm: &VmState, image: &str| vm.disks.iter().any(|disk| image == format!("{}/{disk}", vm.volume));
+        let images = hosts.images.get(&mount.session).into_iter().flatten().cloned();
+        let (protected, others): (Vec<_>, Vec<_>) =
+            images.partition(|image| hosts.protected.vms.iter().any(|vm| is_of(vm, image)));
+        what += &match (&others[..], &protected[..]) {
+            ([], []) => "; no guest there has locked an image".to_owned(),
+            ([], _) => format!("; `weft ha` restarts all of them, which ran from {}", enumerate(&protected)),
+            (_, []) => format!("; they ran from {}", enumerate(&others)),
+            _ => format!(
+                "; they ran from {}, and `weft ha` restarts those of {}",
+                enumerate(&others),
+                enumerate(&protected)
+            ),
+        };
+    }
+    Some(Finding::new(Severity::Warning, format!("host {host} {place}"), what).on(host).at(place))
+}
+
+fn restarts(observed: &Observation, mount: &SessionSummary) -> Option<Finding> {
+    let (host, place) = (&mount.host, &mount.mount_point);
+    let Restarts { count, last_seconds_ago } = *observed.hosts.as_ref()?.restarts.get(&mount.session)?;
+    let times = if count == 1 { "once".to_owned() } else { format!("{count} times") };
+    let what = format!(
+        "the process of the mount at {place} on {host} was restarted {times}, last {} ago: `weft events` and the mount's log say why",
+        units::seconds(last_seconds_ago)
+    );
+    let finding = Finding::new(Severity::Warning, format!("restarts of {host} {place}"), what).on(host).at(place);
+    (last_seconds_ago < RESTART_IS_NEWS_SECONDS && mount.silent_ms.is_none()).then_some(finding)
+}
+
+/// The images of the guests that run on the machine of each node, by the node's name. Nodes without guests are left out.
+pub(crate) fn guests_on_nodes(observed: &Observation) -> BTreeMap<String, Vec<String>> {
+    let Some(hosts) = &observed.hosts else { return BTreeMap::new() };
+    let guests = |node: &weft_types::map::NodeRecord| {
+        let counters =
+            observed.reports.iter().filter(|(id, _)| *id == node.id).flat_map(|(_, report)| &report.counters);
+        let reported = counters.filter(|(name, _)| name == weft_node::HOST_NAME_COUNTER).map(|(_, hash)| *hash).next();
+        // A node of an earlier release reports none, and is mostly named after its machine.
+        let is_there = |mount: &&SessionSummary| match reported {
+            Some(hash) => hash == weft_node::host_name_hash(&mount.host),
+            None => mount.host.split('.').next() == node.name.split('.').next(),
+        };
+        let mounts = observed
+            .mounts
+            .iter()
+            .filter(is_there)
+            .filter(|mount| SessionKind::of(&mount.mount_point) == SessionKind::Ordinary);
+        let images: Vec<String> =
+            mounts.filter_map(|mount| hosts.images.get(&mount.session)).flatten().cloned().collect();
+        (!images.is_empty()).then(|| (node.name.clone(), images))
+    };
+    observed.status.map.nodes.iter().filter_map(guests).collect()
+}

@@ -1,0 +1,230 @@
+//! A guest that checks its writes, under three real libvirt daemons and `weft ha`, while its mount, its host or all storage fails.
+//!
+//! Every wait also checks the whole packet capture: no boot is heard after a later one, and each finds all that was synced.
+
+use serde_json::Value;
+use std::time::{Duration, Instant};
+use weft_tests::cluster::{Cluster, HEAL_PATIENCE, wait_until};
+use weft_tests::guest::witness::{self, Capture, Progress};
+use weft_tests::libvirt::{GUEST_BRIDGE, Hypervisor, MIGRATION_URI, MOUNT, make_networks};
+use weft_tests::program::said;
+use weft_types::time_limits;
+
+const GRACE: Duration = Duration::from_secs(15);
+const RESTARTS_WITHIN: Duration = Duration::from_secs(30);
+const PATIENCE: Duration = Duration::from_secs(150);
+
+/// The fields are dropped in this order.
+struct Site {
+    capture: Capture,
+    hosts: Vec<Hypervisor>,
+    cluster: Cluster,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Killed,
+    CutOff,
+    Paused,
+}
+
+impl Site {
+    /// The guest runs on the first host.
+    fn start() -> Self {
+        let cluster = Cluster::start();
+        make_networks();
+        witness::build(&cluster.mount().join("web.raw"));
+        let hosts: Vec<Hypervisor> = (1..=3).map(|number| Hypervisor::install(&cluster, number)).collect();
+        hosts.iter().for_each(Hypervisor::define);
+        let site = Self { capture: Capture::start(GUEST_BRIDGE, cluster.files().join("capture")), hosts, cluster };
+        site.hosts[0].shell(&format!("virsh start web; weft ha add web --grace {}s", GRACE.as_secs()));
+        assert_eq!((site.settled(), site.goes_on().boot), (0, 1));
+        site
+    }
+
+    fn vm(&self) -> Value {
+        self.cluster.json_of_failing(&["ha", "list"])[0].clone()
+    }
+
+    /// Waits until the guest has synced more, and returns what it said.
+    fn goes_on(&self) -> Progress {
+        let before = self.capture.progress();
+        wait_until("the guest to sync", PATIENCE, || self.capture.progress().synced > before.synced + 1);
+        self.capture.progress()
+    }
+
+    /// Waits until the VM runs with both other hosts standing by, and returns its host.
+    fn settled(&self) -> usize {
+        wait_until("two standbys", PATIENCE, || {
+            let vm = self.vm();
+            vm["state"] == "running" && vm["standbys"].as_array().unwrap().len() == 2
+        });
+        let running: Vec<usize> = (0..3).filter(|at| self.hosts[*at].runs_guest()).collect();
+        assert!(
+            running.len() == 1 && self.vm()["host"] == self.hosts[running[0]].name.as_str(),
+            "{running:?} {}",
+            self.vm()
+        );
+        running[0]
+    }
+
+    /// It stays under way, because its bandwidth is low.
+    fn begin_migration(&self, from: usize, to: usize) {
+        let uri = MIGRATION_URI.replace("{host}", &self.hosts[to].name);
+        self.hosts[from].shell(&format!("virsh migrate --live --bandwidth 1 web {uri} > /dev/null 2>&1 &"));
+        let is_receiving = || self.hosts[to].shell("virsh domstate --reason web").contains("paused (migrating)");
+        wait_until("the migration", PATIENCE, || self.vm()["state"] == "migrating" && is_receiving());
+    }
+
+    fn inflict(&mut self, fault: Fault, at: usize) {
+        match fault {
+            Fault::Killed => self.hosts[at].power_off(),
+            Fault::CutOff => self.hosts[at].set_storage_link(false),
+            Fault::Paused => self.hosts[at].pause(),
+        }
+    }
+
+    fn heal(&mut self, fault: Fault, at: usize) {
+        match fault {
+            Fault::Killed => self.hosts[at].boot(),
+            Fault::CutOff => self.hosts[at].set_storage_link(true),
+            Fault::Paused => self.hosts[at].resume(),
+        }
+    }
+
+    fn fail_over(&mut self, fault: Fault, is_migrating: bool) {
+        let (from, before) = (self.settled(), self.goes_on());
+        if is_migrating {
+            self.begin_migration(from, (from + 1) % 3);
+        }
+        let began = Instant::now();
+        self.inflict(fault, from);
+        wait_until("another host to run it", PATIENCE, || {
+            std::thread::sleep(Duration::from_millis(300));
+            (0..3).any(|at| at != from && self.hosts[at].runs_guest())
+        });
+        let took = began.elapsed();
+        time_limits::check("the restart", took, RESTARTS_WITHIN);
+        wait_until("the next boot", PATIENCE, || self.capture.progress().boot > before.boot);
+        eprintln!(
+            "{fault:?}, migrating: {is_migrating}: started after {took:.1?}, on the network after {:.1?}",
+            began.elapsed()
+        );
+        self.goes_on();
+        self.heal(fault, from);
+        assert_ne!(self.settled(), from);
+        assert_eq!(self.goes_on().boot, before.boot + 1);
+    }
+}
+
+#[test]
+fn a_guest_outlives_fifty_kills_of_its_mount_and_two_minutes_without_any_node() {
+    let site = Site::start();
+    let (host, mut longest) = (&site.hosts[0], Duration::ZERO);
+    for _ in 0..50 {
+        host.shell("kill -9 $(pgrep -f -n 'role worke[r]')");
+        let began = Instant::now();
+        site.goes_on();
+        longest = longest.max(began.elapsed());
+    }
+    eprintln!("50 kills: the guest synced again after {longest:.1?} at most");
+    time_limits::check("the pause", longest, Duration::from_secs(2));
+    wait_until("health to count them", HEAL_PATIENCE, || {
+        site.cluster.json_of_failing(&["cluster", "health"]).to_string().contains("on hv1 was restarted 50 times")
+    });
+
+    (1..=3).for_each(|node| site.cluster.kill_node(node));
+    std::thread::sleep(Duration::from_secs(120));
+    (1..=3).for_each(|node| site.cluster.start_node(node));
+    site.cluster.wait_healthy();
+    site.goes_on();
+    std::thread::sleep(2 * GRACE);
+    assert_eq!((site.settled(), site.goes_on().boot), (0, 1));
+}
+
+#[test]
+fn a_guest_runs_once_after_its_host_is_killed_cut_off_or_paused() {
+    let mut site = Site::start();
+    for fault in [Fault::Killed, Fault::CutOff, Fault::Paused] {
+        site.fail_over(fault, false);
+    }
+    let events = site.cluster.ok(&["events", "--json"]);
+    assert_eq!(events.matches("vm_restarted").count(), 3, "{events}");
+}
+
+#[test]
+fn a_guest_runs_once_after_the_source_of_its_migration_fails() {
+    let mut site = Site::start();
+    for fault in [Fault::Killed, Fault::CutOff, Fault::Paused] {
+        site.fail_over(fault, true);
+    }
+}
+
+#[test]
+fn a_guest_runs_on_after_the_destination_of_its_migration_fails() {
+    let mut site = Site::start();
+    for fault in [Fault::Killed, Fault::CutOff, Fault::Paused] {
+        site.begin_migration(0, 1);
+        site.inflict(fault, 1);
+        wait_until("the migration to be given up", PATIENCE, || site.vm()["state"] == "running");
+        site.heal(fault, 1);
+        // A destination that was only cut off from storage would receive the guest in the end.
+        let _ = site.hosts[0].try_shell("virsh domjobabort web");
+        assert_eq!((site.settled(), site.goes_on().boot), (0, 1), "{fault:?}");
+    }
+}
+
+#[test]
+fn an_administrator_freezes_moves_stops_and_starts_a_guest() {
+    let site = Site::start();
+    let [first, second, third] = &site.hosts[..] else { unreachable!() };
+    let refused = |host: &Hypervisor, line: &str, cause: &str| {
+        let output = host.try_shell(line);
+        assert!(!output.status.success() && said(&output).contains(cause), "{line}: {}", said(&output));
+    };
+    refused(second, "virsh start web", "runs on hv1");
+
+    let admin = format!("weft --cluster {}", site.cluster.data().display());
+    let guests_of = |name: &str| site.cluster.json(&["snapshot", "info", "vms", name])["guests"].clone();
+    wait_until("the guest agent", PATIENCE, || first.try_shell("virsh domtime web").status.success());
+    first.shell(&format!("{admin} snapshot create vms own --freeze"));
+    site.goes_on();
+    first.shell(&format!("virsh domfsfreeze web; {admin} snapshot create vms foreign --freeze; weft guest thaw"));
+    assert!(first.shell("virsh domfsthaw web").contains("Thawed 1"), "the other program's freeze has lasted");
+    first.shell("virsh suspend web");
+    refused(first, &format!("{admin} snapshot create vms paused --freeze"), "is paused");
+    assert_eq!(["own", "foreign", "paused"].map(guests_of), ["frozen", "frozen", "not_frozen"]);
+    first.shell(&format!(
+        "{admin} schedule set vms --every 40000d --keep 1 --freeze; {admin} schedule run; {admin} cluster health"
+    ));
+    assert!(!site.cluster.mount().join(".snapshots/own/.weft-ha").exists());
+
+    // Still paused, because QEMU 7.2 under TCG now and then corrupts the memory of a guest that runs while it migrates.
+    first.shell(&format!("weft ha add web --hosts hv1,hv2,hv3; weft ha maintenance on --uri '{MIGRATION_URI}'"));
+    second.shell("virsh resume web");
+    wait_until("the record to follow", PATIENCE, || site.vm()["host"] == "hv2" && site.vm()["state"] == "running");
+    assert_eq!(site.vm()["obstacles"][0], "hv1 is in maintenance");
+    third.shell("virsh undefine web");
+    wait_until("a warning", PATIENCE, || {
+        site.cluster.json_of_failing(&["cluster", "health"]).to_string().contains("no other host could start VM web")
+    });
+    third.define();
+    first.shell("weft ha maintenance off");
+    assert_eq!((site.settled(), site.goes_on().boot), (1, 1));
+
+    third.shell("weft ha stop web");
+    wait_until("the guest to stop", PATIENCE, || site.vm()["state"] == "stopped");
+    first.shell(&format!("mv {MOUNT}/web.raw {MOUNT}/away; weft ha start web"));
+    wait_until("three failed starts", PATIENCE, || site.vm()["state"] == "failed");
+    refused(first, "weft ha list", "weft ha start web");
+    first.shell(&format!("mv {MOUNT}/away {MOUNT}/web.raw; weft ha start web"));
+    assert_eq!((site.settled(), site.goes_on().boot), (0, 2));
+
+    first.shell("kill -9 $(cat /run/libvirt/qemu/web.pid)");
+    wait_until("the next boot", PATIENCE, || site.capture.progress().boot == 3);
+    let host = &site.hosts[site.settled()];
+    host.shell("virsh destroy web");
+    wait_until("the record to follow", PATIENCE, || site.vm()["state"] == "stopped");
+    host.shell("weft ha remove web; virsh start web");
+    assert_eq!(site.goes_on().boot, 4);
+}
