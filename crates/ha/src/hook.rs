@@ -23,6 +23,9 @@ const DIRECTORY: &str = "/etc/libvirt/hooks/qemu.d";
 const NAME: &str = "weft-ha";
 /// Of the monolithic daemon and of the modular one.
 const DAEMONS: [(&str, &str); 2] = [("libvirtd", "/run/libvirtd.pid"), ("virtqemud", "/run/virtqemud.pid")];
+const HANGUP_BIT: u64 = 1;
+const RELOAD_TRIES: u32 = 300;
+const RELOAD_PAUSE: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Writes the hook unless it is there, and has libvirt look for hooks again.
@@ -45,11 +48,23 @@ pub(crate) fn install() -> io::Result<()> {
     tracing::info!(file = %file.display(), "installed libvirt's hook");
     for (name, pid_file) in DAEMONS {
         let pid = std::fs::read_to_string(pid_file).ok().and_then(|text| text.trim().parse::<i32>().ok());
-        let is_daemon =
-            |pid: &i32| std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|comm| comm.trim() == name);
-        pid.filter(is_daemon).and_then(ProcessName::of).iter().for_each(|daemon| daemon.signal(Signal::HUP));
+        let Some(daemon) = pid.and_then(ProcessName::of) else { continue };
+        let status = || std::fs::read_to_string(format!("/proc/{}/status", daemon.pid)).unwrap_or_default();
+        // A daemon that is still starting would die of the signal.
+        for _ in (0..RELOAD_TRIES).take_while(|_| field(&status(), "Name:") == Some(name)) {
+            let caught = field(&status(), "SigCgt:").and_then(|mask| u64::from_str_radix(mask, 16).ok());
+            if caught.is_some_and(|mask| mask & HANGUP_BIT != 0) {
+                daemon.signal(Signal::HUP);
+                break;
+            }
+            std::thread::sleep(RELOAD_PAUSE);
+        }
     }
     Ok(())
+}
+
+fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
+    status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim)
 }
 
 /// `operation` is libvirt's word, and `xml` the domain.

@@ -23,6 +23,8 @@ use weft_proto::control::ControlRequest;
 use weft_types::{ErrorKind, EventKind};
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// One step of a failover enables the next.
+const LOOK_AFTER_ACTION: Duration = Duration::from_millis(200);
 /// Records and definitions are read again after this many looks, even if their files have the same times.
 const LOOKS_BETWEEN_READS: u64 = 300;
 const CALLS_AT_A_TIME: usize = 4;
@@ -85,6 +87,7 @@ struct Follower {
     definitions: BTreeMap<(String, Version), (Option<SystemTime>, Definition)>,
     /// The calls of libvirt that are under way, by VM.
     calls: BTreeMap<String, JoinHandle<()>>,
+    has_acted: bool,
 }
 
 /// Until the volume is not mounted any more, or the agent's session is fenced.
@@ -100,7 +103,8 @@ pub async fn follow(shared: Rc<Shared>, mount: MountStatus) {
     };
     shared.sessions.borrow_mut().insert(key.clone(), client.clone());
     let (records, watches, definitions, calls) = Default::default();
-    let mut follower = Follower { shared, key, host: mount.host, client, records, watches, definitions, calls };
+    let mut follower =
+        Follower { shared, key, host: mount.host, client, records, watches, definitions, calls, has_acted: false };
     let mut trouble = None;
     for look in 0u64.. {
         let mounts: Vec<_> = MountStatus::all().unwrap_or_default().into_iter().map(|(_, mount)| mount).collect();
@@ -119,7 +123,7 @@ pub async fn follow(shared: Rc<Shared>, mount: MountStatus) {
             tracing::warn!(volume = mount.volume, %why, "no VM is started or recorded for now");
         }
         trouble = now;
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(if std::mem::take(&mut follower.has_acted) { LOOK_AFTER_ACTION } else { LOOK_EVERY }).await;
     }
     follower.shared.sessions.borrow_mut().remove(&follower.key);
     // An unclosed session ends by its lease.
@@ -238,6 +242,7 @@ impl Follower {
                 let bytes = definition.map_or(0, |definition| definition.memory_bytes);
                 self.shared.promised_bytes.borrow_mut().insert(name.to_owned(), (Instant::now(), bytes));
             }
+            self.has_acted |= matches!(action, Action::Evict(_) | Action::Record(..));
             self.carry_out(name, vm, action).await?;
         }
         Ok(obstacle)

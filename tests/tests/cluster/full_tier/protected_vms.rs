@@ -33,7 +33,9 @@ impl Site {
     fn start() -> Self {
         let cluster = Cluster::start();
         make_networks();
-        witness::build(&cluster.mount().join("web.raw"));
+        let image = cluster.files().join("web.raw");
+        witness::build(&image);
+        let _ = cluster.ok(&["image", "import", image.to_str().unwrap(), "vms/web.raw"]);
         let hosts: Vec<Hypervisor> = (1..=3).map(|number| Hypervisor::install(&cluster, number)).collect();
         hosts.iter().for_each(Hypervisor::define);
         let site = Self { capture: Capture::start(GUEST_BRIDGE, cluster.files().join("capture")), hosts, cluster };
@@ -55,23 +57,22 @@ impl Site {
 
     /// Waits until the VM runs with both other hosts standing by, and returns its host.
     fn settled(&self) -> usize {
-        wait_until("two standbys", PATIENCE, || {
+        let mut running = Vec::new();
+        // libvirt calls a frozen guest running until it is killed.
+        wait_until("one guest and two standbys", PATIENCE, || {
+            std::thread::sleep(Duration::from_millis(300));
+            running = (0..3).filter(|at| self.hosts[*at].runs_guest()).collect();
             let vm = self.vm();
-            vm["state"] == "running" && vm["standbys"].as_array().unwrap().len() == 2
+            let is_recorded = matches!(running[..], [at] if vm["host"] == self.hosts[at].name.as_str());
+            is_recorded && vm["state"] == "running" && vm["standbys"].as_array().unwrap().len() == 2
         });
-        let running: Vec<usize> = (0..3).filter(|at| self.hosts[*at].runs_guest()).collect();
-        assert!(
-            running.len() == 1 && self.vm()["host"] == self.hosts[running[0]].name.as_str(),
-            "{running:?} {}",
-            self.vm()
-        );
         running[0]
     }
 
     /// It stays under way, because its bandwidth is low.
     fn begin_migration(&self, from: usize, to: usize) {
         let uri = MIGRATION_URI.replace("{host}", &self.hosts[to].name);
-        self.hosts[from].shell(&format!("virsh migrate --live --bandwidth 1 web {uri} > /dev/null 2>&1 &"));
+        self.hosts[from].shell(&format!("virsh migrate --live --unsafe --bandwidth 1 web {uri} > /dev/null 2>&1 &"));
         let is_receiving = || self.hosts[to].shell("virsh domstate --reason web").contains("paused (migrating)");
         wait_until("the migration", PATIENCE, || self.vm()["state"] == "migrating" && is_receiving());
     }

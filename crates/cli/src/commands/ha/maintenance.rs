@@ -126,11 +126,13 @@ async fn migrate(vm: &overview::VmState, uri: &str) -> Result<String, String> {
     for host in vm.standbys.iter().filter(is_host_name) {
         eprintln!("migrating {} to {host}", vm.name);
         let destination = uri.replace(HOST_WORD, host);
+        // libvirt does not know that a Weft mount is shared, and `weft ha add` has checked that all writable disks are on one.
         let words = [
             "migrate",
             "--live",
             "--auto-converge",
             "--abort-on-error",
+            "--unsafe",
             "--domain",
             &vm.name,
             "--desturi",
