@@ -64,14 +64,15 @@ fn main() {
     let send = move |socket: &UdpSocket, text: &str| drop(socket.send_to(text.as_bytes(), ("10.99.0.255", port)));
     let repeating = std::thread::spawn(move || {
         loop {
-            let text = repeated.lock().unwrap().clone();
-            send(&repeater, &text);
+            // Under the lock, so that no text follows a later one.
+            send(&repeater, &repeated.lock().unwrap());
             std::thread::sleep(Duration::from_millis(20));
         }
     });
     let say = |text: String| {
+        let mut latest = latest.lock().unwrap();
         send(&socket, &text);
-        *latest.lock().unwrap() = text;
+        *latest = text;
     };
     if let Err(why) = work(say) {
         say(format!("failed {why}"));
