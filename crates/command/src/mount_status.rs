@@ -45,6 +45,22 @@ impl MountStatus {
     pub fn all() -> io::Result<Vec<(PathBuf, Self)>> {
         read_all(Path::new(DIRECTORY), EXTENSION)
     }
+
+    /// The newest of each mount point. An earlier one there is detached, and serves only the files that are open on it.
+    ///
+    /// # Errors
+    /// As [`Self::all`].
+    pub fn attached() -> io::Result<Vec<Self>> {
+        let mut all: Vec<Self> = Self::all()?.into_iter().map(|(_, mount)| mount).collect();
+        all.sort_by(|one, other| (&one.mount_point, other.session).cmp(&(&other.mount_point, one.session)));
+        all.dedup_by(|earlier, newest| earlier.mount_point == newest.mount_point);
+        Ok(all)
+    }
+
+    #[must_use]
+    pub fn has_process(&self) -> bool {
+        self.processes.iter().any(|process| process.is_alive())
+    }
 }
 
 /// Replaces a file of JSON in `/run` in one step.

@@ -61,9 +61,9 @@ impl Claim {
         Path::new(DIRECTORY).join(name(mount_point)).with_extension("socket")
     }
 
-    /// Only the process that has the claim writes it.
-    pub fn status_file(mount_point: &Path) -> PathBuf {
-        Path::new(DIRECTORY).join(name(mount_point)).with_extension(EXTENSION)
+    /// A detached mount and the next one at its place have one each.
+    pub fn status_file(mount_point: &Path, session: SessionId) -> PathBuf {
+        Path::new(DIRECTORY).join(format!("{}-{session}.{EXTENSION}", name(mount_point)))
     }
 
     /// The session that the process before had with this cluster, and did not close.

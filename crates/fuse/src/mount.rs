@@ -237,20 +237,16 @@ fn begin(
                 let told = Connected { access: client.access(), root_is_nobody: client.root_is_nobody(), device };
                 let _ = connected.send(Ok(told));
                 let (memory, socket) = (options.connect.memory, Claim::socket(&place));
-                let status_file = Claim::status_file(&place);
+                let status_file = Claim::status_file(&place, client.session());
                 if let Some(worker) = worker.clone() {
                     tokio::task::spawn_local(Arc::clone(&worker).report_restarts(client.clone()));
-                    if claim.is_some() {
-                        let options = MountOptions { mount_point: place, ..options };
-                        tokio::task::spawn_local(worker.publish_status(client.clone(), options, status_file.clone()));
-                    }
+                    let options = MountOptions { mount_point: place, ..options };
+                    tokio::task::spawn_local(worker.publish_status(client.clone(), options, status_file.clone()));
                 }
                 let beginning = Beginning { memory, claim: claim.clone(), socket, before, log, worker };
                 let end = serve(client, beginning, mounted, job_queue, stopping, notices).await;
-                if end == End::Closed
-                    && let Some(claim) = claim
-                {
-                    claim.ended();
+                if end == End::Closed {
+                    claim.iter().for_each(|claim| claim.ended());
                     // There may be none.
                     let _ = std::fs::remove_file(status_file);
                 }

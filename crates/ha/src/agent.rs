@@ -50,8 +50,8 @@ pub async fn run(stop: impl Future<Output = ()>) -> Outcome {
             return Err(Failure::failed("a thread of the agent has ended: see the log"));
         }
         volumes.retain(|_, task| !task.is_finished());
-        for (_, mount) in MountStatus::all().unwrap_or_default() {
-            if mount.processes.iter().any(|process| process.is_alive()) {
+        for mount in MountStatus::attached().unwrap_or_default() {
+            if mount.has_process() {
                 let task = || tokio::task::spawn_local(follow(Rc::clone(&shared), mount.clone()));
                 volumes.entry(VolumeKey::of(&mount)).or_insert_with(task);
             }

@@ -6,6 +6,7 @@
 use crate::mutants::{Mutant, planted};
 use crate::record::{Holder, Lives, MOST_FAILURES, Vm, Wanted};
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::Duration;
 use weft_types::{BootTime, EventKind, SessionId};
 
@@ -40,6 +41,12 @@ pub enum Ended {
     Otherwise,
 }
 
+pub struct Live {
+    /// Its writable disks, or why the fence does not cover all that it writes.
+    pub disks: Result<Vec<String>, String>,
+    pub local_bases: Vec<PathBuf>,
+}
+
 /// The record has to be read first, then the sessions, then the domain.
 pub struct View<'a> {
     pub now: BootTime,
@@ -48,8 +55,8 @@ pub struct View<'a> {
     pub vm: &'a Vm,
     pub lives: &'a Lives,
     pub domain: Domain,
-    /// The writable disks of the running domain.
-    pub disks: Option<&'a [String]>,
+    /// What the definition of the running domain says.
+    pub live: Option<&'a Live>,
     /// How many hosts are before this one in line. `None` if it could not start the VM.
     pub turn: Option<u32>,
 }
@@ -139,7 +146,7 @@ impl Watch {
     }
 
     fn as_owner(&mut self, view: &View<'_>, unchanged_for: Duration) -> Option<Action> {
-        let View { now, me, vm, domain, disks, .. } = *view;
+        let View { now, me, vm, domain, live, .. } = *view;
         match (domain, &vm.target) {
             (Domain::Off(Ended::Migrated), Some(target)) => {
                 let moved = Vm { owner: Some(target.clone()), target: None, ..vm.clone() };
@@ -161,7 +168,11 @@ impl Watch {
                 })
             }
             (Domain::Running, _) => {
-                let mut seen = Vm { has_started: true, disks: disks.unwrap_or(&vm.disks).to_vec(), ..vm.clone() };
+                let mut seen = Vm { has_started: true, ..vm.clone() };
+                if let Some(Live { disks, local_bases }) = live {
+                    (seen.local_bases, seen.uncovered) = (local_bases.clone(), disks.clone().err());
+                    seen.disks = disks.clone().unwrap_or(seen.disks);
+                }
                 seen.failures.retain(|_| unchanged_for < STABLE_AFTER);
                 record_silently(seen.clone()).filter(|_| seen != *vm)
             }

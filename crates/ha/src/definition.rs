@@ -20,6 +20,8 @@ pub struct Definition {
     /// Other files and directories that the guest changes, each with what it is.
     state: Vec<(&'static str, PathBuf)>,
     read_only_disks: Vec<PathBuf>,
+    /// libvirt lists them only while the domain runs.
+    backing_files: Vec<PathBuf>,
     bridges: Vec<String>,
     /// Why it can be protected on no host.
     refusal: Option<String>,
@@ -75,6 +77,8 @@ impl Definition {
     fn add(&mut self, device: Node<'_, '_>) {
         let is_read_only = child(device, "readonly").or(child(device, "transient")).is_some();
         let target = attribute_of(device, "target", "dev");
+        let bases = device.descendants().filter(|node| node.has_tag_name("backingStore"));
+        self.backing_files.extend(bases.filter_map(|base| attribute_of(base, "source", "file")).map(PathBuf::from));
         match (device.tag_name().name(), device.attribute("type")) {
             ("disk", _) if is_read_only => {
                 self.read_only_disks.extend(attribute_of(device, "source", "file").map(PathBuf::from))
@@ -129,7 +133,7 @@ impl Definition {
         let first = self.writable_disks.first().ok_or("it has no writable disk")?;
         let mount = self.mount(mounts).ok_or_else(|| {
             format!(
-                "its disk {} is not on a Weft mount of this release: move it there, or run `weft mount --take-over` for its mount",
+                "its disk {} is not on a Weft mount: move it there (a mount of an earlier release counts after `weft mount --take-over`)",
                 first.display()
             )
         })?;
@@ -141,6 +145,12 @@ impl Definition {
         self.state.iter().try_for_each(|(what, path)| within(what, path).map(drop))?;
         disks.sort();
         Ok(Placed { mount, disks })
+    }
+
+    /// The backing files that another host needs a copy of.
+    #[must_use]
+    pub fn local_bases(&self, mounts: &[MountStatus]) -> Vec<PathBuf> {
+        self.backing_files.iter().filter(|base| locate(base, mounts).is_none()).cloned().collect()
     }
 
     /// Whether this host has the bridges, and those read-only disks that are local files.
@@ -212,6 +222,14 @@ mod tests {
             assert!(why.contains(cause), "{why}");
         }
         assert!(disks_of("", &disk("/srv/a.raw", "")).unwrap_err().contains("not on a Weft mount"));
+    }
+
+    #[test]
+    fn a_backing_file_outside_the_volume_is_noted() {
+        let chain = "<backingStore><source file='/mnt/vms/mid'/><backingStore><source file='/srv/base'/></backingStore></backingStore>";
+        let definition =
+            Definition::parse(&format!("<domain><devices>{}</devices></domain>", disk("/mnt/vms/a", chain)));
+        assert_eq!(definition.unwrap().local_bases(&[mount_at("/mnt/vms")]), [Path::new("/srv/base")]);
     }
 
     #[test]

@@ -103,12 +103,13 @@ pub fn order(session: SessionId, mount: Option<&MountStatus>, now: BootTime) -> 
     }
 }
 
-/// The running guests, each with what is at its mount point.
+/// The running guests, each with its own mount, or else with another one at that place.
 pub(crate) fn running() -> io::Result<Vec<(Guest, Option<MountStatus>)>> {
     // The guests first: the mount of each had its status before it.
     let (guests, mounts) = (Guest::all()?, MountStatus::all()?);
     let with_mount = |guest: Guest| {
-        let mount = mounts.iter().map(|(_, mount)| mount).find(|mount| mount.mount_point == guest.mount_point).cloned();
+        let here = mounts.iter().map(|(_, mount)| mount).filter(|mount| mount.mount_point == guest.mount_point);
+        let mount = here.max_by_key(|mount| mount.session == guest.session).cloned();
         (guest, mount)
     };
     Ok(guests.into_iter().filter(Guest::is_running).map(with_mount).collect())

@@ -84,8 +84,7 @@ pub async fn run(name: &str, operation: &str, xml: &str) -> Outcome {
         _ => return Ok(()),
     };
     Guest::forget(name);
-    let mounts = MountStatus::all().doing("read the status of this host's mounts")?;
-    let mounts: Vec<MountStatus> = mounts.into_iter().map(|(_, mount)| mount).collect();
+    let mounts = MountStatus::attached().doing("read the status of this host's mounts")?;
     let definition = Definition::parse(xml).map_err(Failure::failed)?;
     let Some(mount) = definition.mount(&mounts) else { return Ok(()) };
     let record = mount.mount_point.join(HA_DIRECTORY).join(format!("{}{name}", Vm::PREFIX));

@@ -164,8 +164,7 @@ impl World {
             .iter()
             .position(|host| *host == me.host)
             .map(|turn| turn as u32);
-        match self.machines[at].watch.decide(&View { now, me: &me, vm: &vm, lives: &lives, domain, disks: None, turn })
-        {
+        match self.machines[at].watch.decide(&View { now, me: &me, vm: &vm, lives: &lives, domain, live: None, turn }) {
             Some(Action::Evict(session)) => {
                 let (heard, struck) = self.sessions.get_mut(&session).ok_or("an unknown session is evicted")?;
                 must(self.seconds - *heard >= GRACE_SECONDS, "a host is evicted before its grace time")?;

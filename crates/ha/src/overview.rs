@@ -54,6 +54,8 @@ pub struct VmState {
     pub disks: Vec<String>,
     /// The last failed start or crash, until it has run for a minute.
     pub failure: Option<String>,
+    /// What was attached to the running guest that a restart would lack.
+    pub uncovered: Option<String>,
 }
 
 fn shown(text: &str) -> String {
@@ -107,10 +109,27 @@ pub fn of(volume: &str, records: &Records, lives: &Lives) -> Vec<VmState> {
             allowed_hosts: vm.hosts.iter().map(|host| shown(host)).collect(),
             grace_seconds: vm.grace().as_secs(),
             disks: vm.disks.iter().map(|disk| shown(disk)).collect(),
+            uncovered: vm.uncovered.as_deref().map(shown),
             failure: vm.failures.last().map(|last| shown(&format!("on {} it {}", last.host, last.why))),
         }
     };
     records.vms.iter().map(state).collect()
+}
+
+/// The guests that are not protected and whose mount was fenced, each with its host, unless they run on another mount by now.
+#[must_use]
+pub fn fenced_guests(records: &Records, lives: &Lives) -> Vec<(String, String)> {
+    let all = || {
+        records
+            .hosts
+            .iter()
+            .flat_map(|(host, record)| record.unprotected.iter().map(move |(name, guest)| (host, name, guest)))
+    };
+    let runs = |name: &String| {
+        records.vms.contains_key(name)
+            || all().any(|(_, other, guest)| other == name && lives.get(guest.session).is_some())
+    };
+    all().filter(|(_, name, _)| !runs(name)).map(|(host, name, _)| (shown(name), shown(host))).collect()
 }
 
 impl VmState {
@@ -162,6 +181,10 @@ impl VmState {
             State::Running if self.standbys.is_empty() => {
                 (false, format!("no other host could start VM {name} if {host} fails: {}", self.why_no_standby()))
             }
+            State::Running => (
+                false,
+                format!("VM {name} would not be restarted as it runs now, because {}", self.uncovered.as_ref()?),
+            ),
             _ => return None,
         })
     }

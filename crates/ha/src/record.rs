@@ -2,7 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::Duration;
+use weft_command::process::ProcessName;
 use weft_proto::control::SessionLife;
 use weft_types::SessionId;
 
@@ -53,6 +55,12 @@ pub struct Vm {
     pub starts: u64,
     /// Since the guest last ran for a minute.
     pub failures: Vec<Failure>,
+    /// The backing files of its disks that are outside the volume, as of its last run.
+    #[serde(default)]
+    pub local_bases: Vec<PathBuf>,
+    /// What was attached to the running guest that the fence does not cover.
+    #[serde(default)]
+    pub uncovered: Option<String>,
 }
 
 impl Vm {
@@ -68,6 +76,8 @@ impl Vm {
             has_started: false,
             starts: 0,
             failures: Vec::new(),
+            local_bases: Vec::new(),
+            uncovered: None,
         }
     }
 
@@ -92,8 +102,21 @@ impl Vm {
     #[must_use]
     pub fn failed_on(&self, host: &str, why: &str) -> Self {
         let mut next = Self { owner: None, ..self.clone() };
-        next.failures.push(Failure { host: host.to_owned(), why: why.chars().take(300).collect() });
+        next.failures.push(Failure { host: host.to_owned(), why: shortened(why) });
         next
+    }
+}
+
+/// QEMU's cause comes last, behind its whole command line.
+fn shortened(text: &str) -> String {
+    const HEAD: usize = 80;
+    const TAIL: usize = 220;
+    let characters: Vec<char> = text.chars().collect();
+    match characters.len().checked_sub(TAIL).filter(|tail| *tail > HEAD) {
+        Some(tail) => {
+            format!("{} ... {}", String::from_iter(&characters[..HEAD]), String::from_iter(&characters[tail..]))
+        }
+        None => text.to_owned(),
     }
 }
 
@@ -123,7 +146,7 @@ impl Obstacle {
             Self::NotMounted => "has no working mount at the path of its disks",
             Self::OtherDisks => "defines it with other disks",
             Self::Autostart => "has libvirt's autostart set for it",
-            Self::MissingDevice => "lacks one of its bridges or read-only disks",
+            Self::MissingDevice => "lacks one of its bridges, read-only disks or backing files",
             Self::NoMemory => "has too little free memory",
             Self::Refused => "has a definition that `weft ha add` refuses",
         }
@@ -139,6 +162,15 @@ pub struct Host {
     pub vms: BTreeMap<String, Option<Obstacle>>,
     /// Why the kernel does not block the network of its guests when their lease has ended.
     pub network_trouble: Option<String>,
+    /// The other guests that run from the volume here. An eviction fences them too, and their locks no longer name them then.
+    #[serde(default)]
+    pub unprotected: BTreeMap<String, Unprotected>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Unprotected {
+    pub session: SessionId,
+    pub process: ProcessName,
 }
 
 /// What the leader knows of the volume's sessions. One that it does not list is fenced or closed.

@@ -22,11 +22,17 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 pub fn keep(is_used: impl Fn(&MountStatus) -> bool) -> ! {
     let mut missing: Vec<MountStatus> = Vec::new();
     loop {
-        for (file, mount) in MountStatus::all().unwrap_or_default() {
-            let has_guests =
-                || Guest::all().unwrap_or_default().iter().any(|guest| guest.mount_point == mount.mount_point);
-            if is_lost(&mount) && (is_used(&mount) || has_guests()) && take_away(&file, &mount) {
-                missing.push(mount);
+        let all = MountStatus::all().unwrap_or_default();
+        for (file, mount) in &all {
+            let is_here = |mount_point: &Path| mount_point == mount.mount_point;
+            let has_guests = || Guest::all().unwrap_or_default().iter().any(|guest| is_here(&guest.mount_point));
+            if all.iter().any(|(_, newer)| is_here(&newer.mount_point) && newer.session > mount.session) {
+                // It is detached, and what is mounted at its place is another one.
+                if !mount.has_process() {
+                    let _ = std::fs::remove_file(file);
+                }
+            } else if is_lost(mount) && (is_used(mount) || has_guests()) && take_away(file, mount) {
+                missing.push(mount.clone());
             }
         }
         missing.retain(|mount| !is_mounted(&mount.mount_point) && !mount_again(mount));
@@ -39,7 +45,7 @@ fn is_mounted(mount_point: &Path) -> bool {
 }
 
 fn is_lost(mount: &MountStatus) -> bool {
-    if mount.processes.iter().any(|process| process.is_alive()) {
+    if mount.has_process() {
         return mount.is_fenced;
     }
     // A process that writes no status, or has not yet, may have taken it over.
@@ -70,10 +76,8 @@ fn take_away(file: &Path, mount: &MountStatus) -> bool {
             process.kill_with_descendants();
         }
     }
-    if MountStatus::all().is_ok_and(|all| all.iter().any(|(same, now)| same == file && now.session == mount.session)) {
-        // The next look tries again.
-        let _ = std::fs::remove_file(file);
-    }
+    // The next look tries again.
+    let _ = std::fs::remove_file(file);
     was_mounted
 }
 

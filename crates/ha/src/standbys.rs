@@ -11,7 +11,7 @@ pub fn obstacle(name: &str, host: Option<&Host>, lives: &Lives) -> Option<&'stat
         Some(host) if lives.is_alive(host.agent) => {
             host.vms.get(name).map_or(Some("has not checked it yet"), |obstacle| obstacle.map(|why| why.explain()))
         }
-        _ => Some("does not run weft-ha.service, or is down"),
+        _ => Some("is down, or lacks weft-ha.service or a mount of the volume"),
     }
 }
 

@@ -1,12 +1,12 @@
 //! An agent's work in one volume: every second it builds the view of each protected VM, carries out what `decision` says, and publishes
 //! which VMs this host could start. Must not know: why an action is right.
 
-use crate::decision::{self, Action, Domain, Ended, View, Watch};
+use crate::decision::{self, Action, Domain, Ended, Live, View, Watch};
 use crate::definition::{Definition, Placed};
 use crate::guard::{self, Guest, Order};
 use crate::libvirt::{self, ACTION_PATIENCE, Version};
 use crate::network::Network;
-use crate::record::{Holder, Host, Lives, Obstacle, Vm};
+use crate::record::{Holder, Host, Lives, Obstacle, Unprotected, Vm};
 use crate::store::{self, Records};
 use crate::{AGENT_PROGRAM, standbys};
 use std::cell::RefCell;
@@ -27,6 +27,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const LOOK_AFTER_ACTION: Duration = Duration::from_millis(200);
 /// Records and definitions are read again after this many looks, even if their files have the same times.
 const LOOKS_BETWEEN_READS: u64 = 300;
+/// So that the record of a host fits into an extended attribute.
+const MOST_UNPROTECTED: usize = 100;
 const CALLS_AT_A_TIME: usize = 4;
 /// A guest takes its memory while it boots, so the kernel's figure lacks it for a while.
 const MEMORY_SHOWS_AFTER: Duration = Duration::from_secs(120);
@@ -107,7 +109,7 @@ pub async fn follow(shared: Rc<Shared>, mount: MountStatus) {
         Follower { shared, key, host: mount.host, client, records, watches, definitions, calls, has_acted: false };
     let mut trouble = None;
     for look in 0u64.. {
-        let mounts: Vec<_> = MountStatus::all().unwrap_or_default().into_iter().map(|(_, mount)| mount).collect();
+        let mounts = MountStatus::attached().unwrap_or_default();
         if follower.client.is_fenced() || !mounts.iter().any(|mount| VolumeKey::of(mount) == follower.key) {
             break;
         }
@@ -150,7 +152,8 @@ impl Follower {
             };
             obstacles.insert(name, obstacle);
         }
-        self.publish(obstacles, &lives).await?;
+        let unprotected = self.unprotected(domains.as_ref().ok(), mounts).await;
+        self.publish((obstacles, unprotected), &lives).await?;
         domains.map(drop).map_err(ErrorKind::Io)
     }
 
@@ -207,7 +210,11 @@ impl Follower {
             (_, None) => Some(Obstacle::Refused),
             (_, Some(Placed { disks, .. })) if *disks != vm.disks => Some(Obstacle::OtherDisks),
             _ if libvirt::has_autostart(name) => Some(Obstacle::Autostart),
-            (Some(definition), _) if !definition.has_devices(mounts) => Some(Obstacle::MissingDevice),
+            (Some(definition), _)
+                if !definition.has_devices(mounts) || !vm.local_bases.iter().all(|base| base.exists()) =>
+            {
+                Some(Obstacle::MissingDevice)
+            }
             (Some(definition), _) => {
                 (!is_active && !self.shared.has_memory(name, definition)).then_some(Obstacle::NoMemory)
             }
@@ -215,7 +222,7 @@ impl Follower {
         let Some(mount) = mount else { return Ok(obstacle) };
         let guest = Guest::load(name).filter(Guest::is_running);
         if guest.as_ref().is_some_and(|guest| guest.session != mount.session) {
-            // The guard is about to kill it.
+            // The guard is about to kill it, or it runs on a detached mount and keeps its record.
             return Ok(obstacle);
         }
         if let Some(definition) = definition.as_ref().filter(|_| domain == Some(Domain::Running)) {
@@ -226,13 +233,17 @@ impl Follower {
         }
         let line = standbys::in_line(name, vm, &self.records.hosts, lives);
         let turn = line.iter().position(|host| *host == self.host).filter(|_| obstacle.is_none());
+        let live = definition.as_ref().filter(|_| is_active).map(|definition| Live {
+            disks: definition.place(mounts).map(|placed| placed.disks),
+            local_bases: definition.local_bases(mounts),
+        });
         let view = View {
             now: boot_time(),
             me: &Holder { host: self.host.clone(), session: mount.session },
             vm,
             lives,
             domain: domain.unwrap_or(Domain::Off(Ended::Otherwise)),
-            disks: placed.as_ref().map(|placed| &placed.disks[..]),
+            live: live.as_ref(),
             turn: turn.and_then(|turn| u32::try_from(turn).ok()),
         };
         if !self.calls.contains_key(name)
@@ -287,10 +298,43 @@ impl Follower {
         Ok(())
     }
 
-    async fn publish(&mut self, vms: BTreeMap<String, Option<Obstacle>>, lives: &Lives) -> Result<(), ErrorKind> {
+    /// `domains` is `None` when libvirt does not answer.
+    async fn unprotected(
+        &mut self,
+        domains: Option<&BTreeMap<String, Domain>>,
+        mounts: &[MountStatus],
+    ) -> BTreeMap<String, Unprotected> {
+        // A guest keeps the session with which it was first seen, also when its mount is replaced.
+        let mut guests = self.records.hosts.get(&self.host).map(|host| host.unprotected.clone()).unwrap_or_default();
+        guests.retain(|name, guest| guest.process.is_alive() && !self.records.vms.contains_key(name));
+        for (name, _) in domains.into_iter().flatten().filter(|(_, domain)| **domain == Domain::Running) {
+            if guests.len() >= MOST_UNPROTECTED || guests.contains_key(name) || self.records.vms.contains_key(name) {
+                continue;
+            }
+            let mount = self.definition(name, Version::Live).await.and_then(|definition| definition.mount(mounts));
+            if let Some((mount, process)) =
+                mount.filter(|mount| VolumeKey::of(mount) == self.key).zip(libvirt::process_of(name))
+            {
+                guests.insert(name.clone(), Unprotected { session: mount.session, process });
+            }
+        }
+        guests
+    }
+
+    async fn publish(
+        &mut self,
+        (vms, unprotected): (BTreeMap<String, Option<Obstacle>>, BTreeMap<String, Unprotected>),
+        lives: &Lives,
+    ) -> Result<(), ErrorKind> {
         let (agent, network_trouble) = (self.client.session(), self.shared.network.trouble());
         let known = self.records.hosts.get(&self.host);
-        let now = Host { agent, in_maintenance: known.is_some_and(|host| host.in_maintenance), vms, network_trouble };
+        let now = Host {
+            agent,
+            in_maintenance: known.is_some_and(|host| host.in_maintenance),
+            vms,
+            network_trouble,
+            unprotected,
+        };
         if known == Some(&now) {
             return Ok(());
         }

@@ -21,6 +21,8 @@ pub struct ProtectedVms {
     pub unknown: Vec<(String, String)>,
     /// The hosts whose kernel does not block a guest without a lease, each with the reason.
     unguarded: Vec<(String, String)>,
+    /// The guests that are not protected and whose mount was fenced, each with its host.
+    fenced: Vec<(String, String)>,
 }
 
 impl ProtectedVms {
@@ -57,6 +59,7 @@ impl ProtectedVms {
             if !records.vms.is_empty() {
                 let lives = store::lives(&ask, volume.id).await?;
                 self.vms.extend(overview::of(&volume.name, &records, &lives));
+                self.fenced.extend(overview::fenced_guests(&records, &lives));
                 let running = records.hosts.into_iter().filter(|(_, host)| lives.is_alive(host.agent));
                 self.unguarded.extend(running.filter_map(|(name, host)| Some((name, host.network_trouble?))));
             }
@@ -85,7 +88,11 @@ impl ProtectedVms {
             Finding::new(Severity::Warning, format!("network guard of {host}"), what.replace(char::is_control, "?"))
                 .on(host)
         });
-        of_vms.chain(
+        let fenced = self.fenced.iter().map(|(name, host)| {
+            let what = format!("VM {name} is not protected, and its mount on {host} was fenced or has ended: destroy it there if it still runs, and start it again");
+            Finding::new(Severity::Warning, format!("fenced guest {name}"), what).on(host)
+        });
+        of_vms.chain(fenced).chain(
             unknown
                 .chain(unguarded)
                 .map(|finding| Finding { passes_within_seconds: SETTLES_WITHIN_SECONDS, ..finding }),

@@ -66,7 +66,10 @@ impl References {
                 Change::Contents => way.last().is_some_and(|last| last == path),
                 Change::Name => way.iter().any(|step| step.starts_with(path)),
             };
-            is_hit && reference.file.as_ref() != path && !moves_along
+            // A link on its host may lead into the volume.
+            let may_be_it = way.is_empty()
+                && absolute_name(&reference.target).is_some_and(|name| name.file_name() == path.file_name());
+            (is_hit || may_be_it) && reference.file.as_ref() != path && !moves_along
         };
         self.all.iter().filter(|reference| matches!(reference.kind, Kind::Header(_))).filter(needs).cloned().collect()
     }
@@ -98,9 +101,16 @@ impl References {
     }
 }
 
+/// Also behind QEMU's `file:` and in its `json:`.
+fn absolute_name(name: &Path) -> Option<&Path> {
+    let text = name.to_str().unwrap_or_default();
+    let in_json = || text.strip_prefix("json:")?.split_once("\"filename\"")?.1.split('"').nth(1);
+    Some(text.strip_prefix("file:").or_else(in_json).map_or(name, Path::new)).filter(|name| name.is_absolute())
+}
+
 /// Hosts mount a volume wherever they like. So an absolute name is taken for the longest end of it that is a file of the volume.
 fn in_volume(name: &Path, names: &BTreeSet<PathBuf>) -> Option<PathBuf> {
-    let steps: Vec<_> = name.strip_prefix("/").ok()?.iter().collect();
+    let steps: Vec<_> = absolute_name(name)?.strip_prefix("/").ok()?.iter().collect();
     (1..steps.len()).map(|from| steps[from..].iter().collect()).find(|end| names.contains(end))
 }
 
@@ -129,6 +139,10 @@ mod tests {
             assert!(needing("t/base", Change::Contents, base) && needing("t", Change::Name, base), "{base}");
             assert!(!needing("base", Change::Name, base) && !needing("vm/disk", Change::Name, base), "{base}");
         }
+        for base in ["file:/mnt/vms/t/base", r#"json:{"file":{"driver":"file","filename":"/mnt/vms/t/base"}}"#] {
+            assert!(needing("t/base", Change::Name, base) && !needing("base", Change::Name, base), "{base}");
+        }
+        assert!(needing("vm/own", Change::Name, "/srv/link/own"));
         assert!(needing("latest", Change::Name, "../latest"));
         assert!(!needing("vm", Change::Name, "own") && needing("vm", Change::Name, "/mnt/vms/vm/own"));
         assert!(!needing("t/base", Change::Name, "nbd://host/t/base"));

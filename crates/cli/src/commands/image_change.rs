@@ -8,7 +8,7 @@ use clap::Args;
 use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
-use weft_backup::references::{Change, Dependents};
+use weft_backup::references::{Change, Dependents, InClone, References};
 use weft_backup::{TreePath, links};
 use weft_command::{Failure, Outcome, While, units};
 use weft_image::{Format, ImagePath, Use};
@@ -67,11 +67,25 @@ async fn check_no_overlay(volume: &Volume, path: &ImagePath, change: Change, wha
         let more =
             if others.is_empty() { String::new() } else { format!(", and {} more images need it", others.len()) };
         return Err(Failure::input(format!(
-            "{path} cannot be {what}, because {first}{more}: delete the overlay first, or make it independent on a mount with `qemu-img rebase -b '' OVERLAY`"
+            "{path} cannot be {what}, because {first}{more}: delete that image or make it independent with `qemu-img` first; if it means another file, do this on a mount"
         )));
     }
     doubt.iter().for_each(|why| eprintln!("weft: warning: {path} may be the base of an overlay: {why}"));
     Ok(())
+}
+
+/// A relative name of a backing file means another file in another directory.
+async fn check_keeps_its_base(volume: &Volume, path: &ImagePath, new: &ImagePath) -> Outcome {
+    let [from, to] = [path, new].map(|path| TreePath::from_path(path.within_volume().as_ref()));
+    let Some((from, to)) = from.zip(to) else { return Ok(()) };
+    // The rename itself reports a missing file.
+    let references = References::below(volume, &from).await.unwrap_or_default();
+    match references.outside_clone(&to).into_iter().find(|(_, effect)| *effect == InClone::OtherBase) {
+        Some((reference, _)) => Err(Failure::input(format!(
+            "{path} would not open as {new}, because {reference}: move it on a mount, and correct that name with `qemu-img rebase -u`"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Makes it longer at once; shorter only with consent.
@@ -154,6 +168,7 @@ pub async fn rename(context: Context<'_>, volume: &Volume, path: &ImagePath, arg
         }
     }
     check_no_overlay(volume, path, Change::Name, "renamed").await?;
+    check_keeps_its_base(volume, path, &new).await?;
     volume.create_directories(&new.directory).await.doing(format!("make the directory of {new}"))?;
     volume.rename_to_free(path.within_volume(), new.within_volume()).await.map_err(|error| match error {
         Error::Exists => Failure::input(format!("{new} exists already: choose another name")),

@@ -135,6 +135,12 @@ impl Worker {
     }
 
     pub async fn publish_status(self: Arc<Self>, client: Client, options: MountOptions, file: PathBuf) {
+        for (dead, mount) in MountStatus::all().unwrap_or_default() {
+            if mount.mount_point == options.mount_point && dead != file && !mount.has_process() {
+                // Another mount may have been faster.
+                let _ = std::fs::remove_file(dead);
+            }
+        }
         loop {
             let status = MountStatus {
                 mount_point: options.mount_point.clone(),

@@ -99,6 +99,7 @@ fn the_base_of_a_running_overlay_is_not_changed(cluster: &Cluster) {
         refused(cluster.weft(&["image"]).args(words), &["top.qcow2 has the backing file"]);
     }
     assert!(fs::read(&base).unwrap() == pattern(3, 0, 8192));
+    refused(&mut cluster.weft(&["image", "rename", "vms/top.qcow2", "vms/d/top.qcow2"]), &["would not open"]);
     let _ = cluster.ok(&["image", "delete", "vms/top.qcow2", "--yes"]);
     let _ = cluster.ok(&["image", "delete", "vms/base.raw", "--yes"]);
 }

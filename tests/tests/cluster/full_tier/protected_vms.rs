@@ -184,6 +184,11 @@ fn an_administrator_freezes_moves_stops_and_starts_a_guest() {
         assert!(!output.status.success() && said(&output).contains(cause), "{line}: {}", said(&output));
     };
     refused(second, "virsh start web", "runs on hv1");
+    // A detached mount that ends must not be taken for the one at its place.
+    second.shell(&format!(
+        "sleep 5 < {MOUNT}/web.raw > /dev/null 2>&1 & sleep 1; umount -l {MOUNT}; weft mount vms {MOUNT} --log /dev/null; sleep 8"
+    ));
+    assert_eq!(site.settled(), 0);
 
     let admin = format!("weft --cluster {}", site.cluster.data().display());
     let guests_of = |name: &str| site.cluster.json(&["snapshot", "info", "vms", name])["guests"].clone();

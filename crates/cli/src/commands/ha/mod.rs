@@ -83,8 +83,8 @@ fn local_mounts() -> Outcome<Vec<MountStatus>> {
     if !rustix::process::geteuid().is_root() {
         return Err(Failure::failed("this needs root: run it again with `sudo`"));
     }
-    let all = MountStatus::all().doing("read the status of this host's mounts")?.into_iter().map(|(_, mount)| mount);
-    Ok(all.filter(|mount| mount.processes.iter().any(|process| process.is_alive())).collect())
+    let all = MountStatus::attached().doing("read the status of this host's mounts")?;
+    Ok(all.into_iter().filter(MountStatus::has_process).collect())
 }
 
 /// Ends the session, whatever became of the work.

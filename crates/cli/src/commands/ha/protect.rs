@@ -103,6 +103,12 @@ pub fn add(context: Context<'_>, arguments: &AddArguments) -> Outcome {
             if records.vms.len() >= MOST_VMS && !records.vms.contains_key(name) {
                 return Err(refused(format!("a volume has at most {MOST_VMS} protected VMs: use a second volume")));
             }
+            let as_seen = records.hosts.get(&me.host).and_then(|host| host.unprotected.get(name));
+            if as_seen.is_some_and(|guest| guest.session != me.session && guest.process.is_alive()) {
+                return Err(refused(format!(
+                    "it runs on a mount that was fenced or detached: shut it down or type `virsh destroy {name}` first"
+                )));
+            }
             let runs_on =
                 before.iter().find(|vm| vm.name == name && vm.state != State::Down).and_then(|vm| vm.host.as_ref());
             if let Some(host) = runs_on.filter(|host| **host != me.host && records.vms[name].disks != disks) {
@@ -208,6 +214,9 @@ pub fn want(context: Context<'_>, name: &str, wanted: Wanted) -> Outcome {
                 format!("VM {name} is being started on {}: see `weft ha list`", vm.standbys[0])
             }
             (Wanted::Running, State::Down, Some(_)) => vm.trouble().map(|(_, what)| what).unwrap_or_default(),
+            (Wanted::Running, ..) if before.state == State::Stopping => {
+                format!("VM {name} is not destroyed; if it obeys the shutdown that was sent, type this again")
+            }
             (Wanted::Running, _, host) => format!("VM {name} is on {} already", host.unwrap_or("a host")),
             (Wanted::Stopped, State::Unknown, host) => {
                 let host = host.unwrap_or("its host");
