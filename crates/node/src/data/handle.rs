@@ -193,6 +193,13 @@ impl<H: Host> DataNodeHandle<H> {
         self.shared.borrow_mut().machines().link_closed(peer, link);
     }
 
+    /// The connections on the client network that carry no replication. They are probed, because hosts depend on that network.
+    pub fn set_standby_links(&self, links: std::collections::BTreeMap<NodeId, H::Link>) {
+        // Dropping a link may call back, so the state must not be in use then.
+        let former = std::mem::replace(&mut self.shared.borrow_mut().peers.standbys, links);
+        drop(former);
+    }
+
     #[must_use]
     pub fn links(&self) -> Vec<H::Link> {
         self.shared.borrow().peers.all().cloned().collect()

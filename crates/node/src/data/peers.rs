@@ -16,6 +16,8 @@ const HEARD_WITHIN: Duration = Duration::from_millis(1000);
 pub(crate) struct Peers<L> {
     /// One for each shard of a node, the newest first: after a restart with other settings an old link may name the same disk.
     links: BTreeMap<NodeId, Vec<Heard<L>>>,
+    /// On the client network, to the nodes that this shard has dialed and replicates with over another one.
+    pub(crate) standbys: BTreeMap<NodeId, L>,
 }
 
 struct Heard<L> {
@@ -27,7 +29,7 @@ struct Heard<L> {
 
 impl<L> Default for Peers<L> {
     fn default() -> Self {
-        Self { links: BTreeMap::new() }
+        Self { links: BTreeMap::new(), standbys: BTreeMap::new() }
     }
 }
 

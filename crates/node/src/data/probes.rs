@@ -31,6 +31,7 @@ struct Target {
     linked: BootTime,
     /// At the last probe.
     packets: Packets,
+    standby_packets: Option<Packets>,
 }
 
 const fn is_lossy(before: Packets, now: Packets) -> bool {
@@ -54,6 +55,22 @@ impl Probes {
         self.counts.borrow().iter().map(|(node, counts)| (*node, *counts)).collect()
     }
 
+    /// Only a late answer counts. One in time would hide the loss of the other network, and a link that is down has a warning of its
+    /// own and a fallback.
+    fn probe_standby<H: Host>(&self, host: &H, node: NodeId, link: &H::Link, before: Option<Packets>) {
+        let (sent, has_lost) = (host.now(), before.is_some_and(|before| is_lossy(before, link.packets())));
+        let (answer, clock, counts) =
+            (host.call(link, &DataRequest::Shards, Bytes::new(), DEADLINE), host.clone(), Rc::clone(&self.counts));
+        host.spawn(async move {
+            let is_answered = answer.await.is_some();
+            let took = clock.now().since(sent);
+            if is_answered && (took >= LATE || has_lost) {
+                let round_trip_us = u64::try_from(took.as_micros()).unwrap_or(0);
+                count(&counts, node, ProbeCounts { probes: 1, late: 1, unanswered: 0, round_trip_us });
+            }
+        });
+    }
+
     pub(crate) fn tick<H: Host>(
         &mut self,
         host: &H,
@@ -70,6 +87,7 @@ impl Probes {
                 probed: BootTime::ZERO,
                 linked: now,
                 packets: Packets::default(),
+                standby_packets: None,
             });
             let link = peers.links_to(node).find(|link| link.is_open());
             if link.is_some() {
@@ -88,7 +106,12 @@ impl Probes {
         due.sort_by_key(|(probed, node, _)| (*probed, *node));
         for (_, node, link) in due.into_iter().take(MOST_PER_TICK) {
             let packets = link.packets();
-            let before = self.targets.insert(node, Target { probed: now, linked: now, packets });
+            let standby = peers.standbys.get(&node).filter(|standby| standby.is_open());
+            let standby_packets = standby.map(Link::packets);
+            let before = self.targets.insert(node, Target { probed: now, linked: now, packets, standby_packets });
+            if let Some(standby) = standby {
+                self.probe_standby(host, node, standby, before.and_then(|before| before.standby_packets));
+            }
             let has_lost = before.is_some_and(|before| is_lossy(before.packets, packets));
             let (answer, clock, counts) =
                 (host.call(link, &DataRequest::Shards, Bytes::new(), DEADLINE), host.clone(), Rc::clone(&self.counts));

@@ -107,6 +107,11 @@ impl Route {
         self.findings.in_use()
     }
 
+    /// The connection on the client network, while the other one carries the replication.
+    pub(crate) fn standby(&self) -> Option<Connection> {
+        self.client.connection().filter(|_| self.in_use() == Network::Replication)
+    }
+
     /// The peer is up and has an address on the replication network, which is not used.
     pub(crate) fn has_fallen_back(&self, now: BootTime) -> bool {
         let is_up = self.findings.choice.borrow().healthy_for(Network::Client, now) >= Some(ALARM_AFTER);

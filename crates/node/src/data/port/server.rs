@@ -103,6 +103,10 @@ impl Server {
                 tracing::info!(%peer, ?network, "replication changes its network");
                 connection.iter().for_each(|connection| self.begin_link(connection));
             }
+            let standbys = (self.dialers.borrow().dialed.iter())
+                .filter_map(|((peer, _), route)| Some((*peer, PeerLink::new(route.standby()?))))
+                .collect();
+            self.node.set_standby_links(standbys);
             tokio::time::sleep(PROBE_INTERVAL).await;
         }
     }

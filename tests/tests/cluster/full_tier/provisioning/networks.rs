@@ -143,3 +143,20 @@ fn a_node_without_its_client_link_is_named_by_health_and_restarts_over_the_repli
     });
     cluster.assert_replicas_identical();
 }
+
+#[test]
+fn a_node_that_loses_packets_on_the_client_network_is_named_although_replication_avoids_it() {
+    let cluster = Cluster::start();
+    let weft = administrator(&cluster);
+    add_replication_network(&cluster);
+    let lose = |how| {
+        for side in ["-s", "-d"] {
+            filter(how, &[side, "127.1.0.3", "-m", "statistic", "--mode", "random", "--probability", "0.2"]);
+        }
+    };
+    while_working(&cluster.mount().join("guest"), || {
+        lose("-I");
+        wait_for_health_to_say(&weft, "loses packets");
+        lose("-D");
+    });
+}
