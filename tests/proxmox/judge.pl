@@ -73,6 +73,63 @@ subtest 'configuration' => sub {
     ok(!-e "$unmounted/images" && !-e "$here-beside", 'nothing is written beside the mount');
 };
 
+subtest 'a volume that never had a snapshot' => sub {
+    ok(!-e "$here/.snapshots", 'is new');
+    my $offered = storage($host, 'storage_info', undef, 1)->{vms}{format}[0];
+    is_deeply($offered, { raw => 1 }, 'the dialogue offers only raw');
+    # A disk, EFI variables, TPM state, cloud-init, and the memory of a hibernated guest.
+    my %kib = ('disk-0' => 8192, 'disk-1' => 528, 'disk-2' => 4096, cloudinit => 4096, 'state-suspend' => 2048);
+    my %volid = map { $_ => allocate(90, 'raw', "vm-90-$_.raw", $kib{$_}) } keys %kib;
+    put($_, 'first') for values %volid;
+    for my $volid (values %volid) {
+        storage($other, $_, [$volid]) for qw(activate_volumes deactivate_volumes);
+        refused(qr/no snapshot/, $host, 'volume_snapshot_rollback', $volid, 'none');
+        storage($host, 'volume_snapshot_delete', $volid, 'none');
+    }
+    storage($host, 'volume_resize', $volid{'disk-0'}, 16 * MIB, 0);
+    storage($host, 'vdisk_free', $volid{$_}) for qw(cloudinit state-suspend);
+    my @bases = map { storage($host, 'vdisk_create_base', $volid{$_}) } qw(disk-0 disk-1);
+    my @clones = map { storage($host, 'vdisk_clone', $_, 91) } @bases;
+    my $given = storage($host, 'rename_volume', $volid{'disk-2'}, 92);
+    is_deeply([map { text_of($_) } @bases, @clones, $given], [('first') x 5], 'templates, clones and a reassigned disk');
+
+    # Between two storages, Proxmox moves a stopped guest's disk as a stream.
+    my ($second, $stream) = (configure("$here/second"), "$unmounted/../stream");
+    storage($second, 'activate_storage', 'vms');
+    open(my $to, '>', $stream) or die $!;
+    $to->autoflush();
+    storage($host, 'volume_export', $to, $given, 'raw+size', undef, undef, 0);
+    open(my $from, '<', $stream) or die $!;
+    my $moved = storage($second, 'volume_import', $from, $given, 'raw+size', undef, undef, 0, 1);
+    storage($host, 'vdisk_free', $_) for @clones, @bases, $given;
+    open(my $file, '<', file_of($second, $moved)) or die $!;
+    is(<$file> =~ tr/\0//dr, 'first', 'moved to another storage');
+    close $file;
+    storage($second, 'vdisk_free', $moved);
+    is_deeply([images(undef)->@*, grep { -e } "$here/.snapshots"], [], 'all deleted, and still without a snapshot');
+};
+
+subtest 'a linked path and an automount' => sub {
+    symlink($here, "$unmounted/../to-mount") && symlink('pve', "$here/to-pve") or die $!;
+    my $linked = configure("$unmounted/../to-mount/to-pve" =~ s![^/]+/\.\./!!r);
+    my $volid = storage($linked, 'vdisk_alloc', 'vms', 95, undef, undef, 1024);
+    put($volid, 'old');
+    storage($linked, 'volume_snapshot', $volid, 'one');
+    put($volid, 'new');
+    storage($linked, 'volume_snapshot_rollback', $volid, 'one');
+    is(text_of($volid), 'old', 'rolled back through links');
+    storage($linked, 'vdisk_free', $volid);
+
+    # There is no systemd here, so the table shows an automount until the plugin has opened something in a child.
+    my ($is_triggered, $table, $in_child) = (0, \&PVE::ProcFSTools::parse_proc_mounts, \&PVE::Tools::run_fork_with_timeout);
+    no warnings 'redefine';
+    local *PVE::Tools::run_fork_with_timeout = sub { return $is_triggered = $in_child->(@_); };
+    local *PVE::ProcFSTools::parse_proc_mounts = sub {
+        return [map { !$is_triggered && $_->[1] eq $here ? ['systemd-1', $here, 'autofs'] : $_ } $table->()->@*];
+    };
+    ok(storage($host, 'storage_info')->{vms}{active}, 'online');
+};
+
 my $disk = allocate(100, undef, undef, 8 * 1024);
 subtest 'images' => sub {
     is($disk, 'vms:100/vm-100-disk-0.raw', 'raw by default');
@@ -151,6 +208,7 @@ subtest 'linked clones' => sub {
 
 subtest 'qcow2 as on a directory' => sub {
     my $volid = allocate(120, 'qcow2', undef, 1024);
+    is_deeply(images(120), [$volid], 'listed, although it is not offered');
     storage($host, $_, $volid, 'inner') for qw(volume_snapshot volume_snapshot_rollback volume_snapshot_delete);
     my $base = storage($host, 'vdisk_create_base', $volid);
     is(storage($host, 'vdisk_clone', $base, 121), 'vms:120/base-120-disk-0.qcow2/121/vm-121-disk-0.qcow2', 'an overlay');

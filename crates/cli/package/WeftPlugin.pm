@@ -7,6 +7,7 @@ package PVE::Storage::Custom::WeftPlugin;
 use strict;
 use warnings;
 
+use Cwd qw(abs_path);
 use Digest::SHA qw(sha256_hex);
 use File::Basename qw(basename dirname);
 use File::Path qw(make_path);
@@ -21,15 +22,38 @@ use constant NEWEST_API => 15;
 use constant DEFAULT_IDENTITY => '/etc/weft';
 # Proxmox ends whatever holds a storage's cluster lock for 60 s.
 use constant COMMAND_TIMEOUT_S => 50;
+use constant AUTOMOUNT_TIMEOUT_S => 5;
 
 sub api { return min(PVE::Storage::APIVER(), NEWEST_API); }
 
 sub type { return 'weft'; }
 
+# Proxmox's dialogue preselects qcow2 wherever it is offered, and qcow2 gets none of Weft's snapshots. So only raw is offered, and the
+# other formats stay valid. Proxmox 8 takes the valid ones from plugindata() when it registers the plugin, and the offered ones later.
+our $is_registering = 0;
+
+sub register {
+    my ($class, @rest) = @_;
+    local $is_registering = 1;
+    return $class->SUPER::register(@rest);
+}
+
 sub plugindata {
     my $data = PVE::Storage::DirPlugin->plugindata();
-    $data->{format} = [{ raw => 1, qcow2 => 1, vmdk => 1 }, 'raw'];
+    $data->{format} = [{ raw => 1, $is_registering ? (qcow2 => 1, vmdk => 1) : () }, 'raw'];
     return $data;
+}
+
+# Proxmox 9 has one list for both.
+sub get_formats {
+    my ($class, $scfg, @rest) = @_;
+    return { default => 'raw', valid => { raw => 1 } } if ($scfg->{format} // 'raw') eq 'raw';
+    return $class->SUPER::get_formats($scfg, @rest);
+}
+
+sub list_images {
+    my ($class, $storeid, $scfg, @rest) = @_;
+    return $class->SUPER::list_images($storeid, { %$scfg, format => 'qcow2' }, @rest);
 }
 
 sub properties {
@@ -57,18 +81,45 @@ sub check_config {
     return $options;
 }
 
-# The Weft volume that holds the storage, and where it is mounted; nothing if the path lies on another file system.
-# It asks only the kernel's table, so a mount that waits for its cluster does not hold up pvestatd.
-my sub find_mount {
-    my ($scfg) = @_;
-    my ($source, $mountpoint, $type) = ('', '', '');
+# The source, the mount point and the type of the last mount on the way to a path.
+my sub mount_above {
+    my ($path) = @_;
+    my @found = ('', '', '');
     for my $mount (PVE::ProcFSTools::parse_proc_mounts()->@*) {
         my $prefix = $mount->[1] =~ s!/?$!/!r;
-        next if index("$scfg->{path}/", $prefix) != 0 || length($mount->[1]) < length($mountpoint);
-        ($source, $mountpoint, $type) = $mount->@*;
+        @found = $mount->@[0 .. 2] if index("$path/", $prefix) == 0 && length($mount->[1]) >= length($found[1]);
+    }
+    return @found;
+}
+
+# The path with the symbolic links followed that lead to its mount. It never looks into a Weft mount, which may wait for its cluster.
+my sub followed {
+    my ($at, $links, @ahead) = ('', 0, split(m!/!, $_[0]));
+    while (defined(my $name = shift @ahead)) {
+        next if $name eq '' || $name eq '.';
+        $at = $name eq '..' ? $at =~ s!/[^/]*$!!r : "$at/$name";
+        next if $name eq '..' || (mount_above($at))[2] =~ /^(fuse\.weft|autofs)$/;
+        my ($target) = (readlink($at) // next) =~ /\A(.*)\z/s;
+        die "'$_[0]' has a loop of symbolic links\n" if ++$links > 40;
+        $at = $target =~ m!^/! ? '' : $at =~ s!/[^/]*$!!r;
+        unshift @ahead, split(m!/!, $target);
+    }
+    return $at;
+}
+
+# The Weft volume that holds the storage, where it is mounted, and the storage's path there; nothing if the path lies on another file system.
+# Of a mount that exists it asks only the kernel's table, so one that waits for its cluster does not hold up pvestatd.
+my sub find_mount {
+    my ($scfg) = @_;
+    my $path = followed($scfg->{path});
+    my ($source, $mountpoint, $type) = mount_above($path);
+    if ($type eq 'autofs') {
+        # systemd mounts it, and goes on with that if the time is up.
+        PVE::Tools::run_fork_with_timeout(AUTOMOUNT_TIMEOUT_S, sub { scalar opendir(my $directory, "$mountpoint/.") });
+        ($source, $mountpoint, $type) = mount_above($path);
     }
     my ($volume) = $source =~ /^weft:(.+)$/ or return;
-    return $type eq 'fuse.weft' ? ($volume, substr($scfg->{path}, 0, length $mountpoint)) : ();
+    return $type eq 'fuse.weft' ? ($volume, substr($path, 0, length $mountpoint), $path) : ();
 }
 
 my sub require_mount {
@@ -98,11 +149,17 @@ my sub is_raw_image {
 # `prefix`, which is the image's name for people and a hash of its path.
 my sub locate {
     my ($class, $scfg, $volname) = @_;
-    my ($volume, $mountpoint) = require_mount($scfg);
+    my ($volume, $mountpoint, $top) = require_mount($scfg);
     my $file = $class->filesystem_path($scfg, $volname);
-    my $path = substr($file, length $mountpoint) =~ s!/+!/!gr =~ s!^/!!r;
+    my $below = substr($file, length $scfg->{path});
+    my $in_volume = sub { substr("$_[0]/$below", length $mountpoint) =~ s!/+!/!gr =~ s!^/!!r };
+    my $path = $in_volume->($top);
     my $label = substr(basename($path, '.raw'), 0, 60) =~ s/[^A-Za-z0-9-]/_/gr;
     my $prefix = "pve.$label." . substr(sha256_hex($path), 0, 12) . '.';
+    # A snapshot holds the image where links within the volume lead.
+    my ($real) = (abs_path($top) // $top) =~ /\A(.*)\z/s;
+    die "'$scfg->{path}' leads out of its Weft mount: give the storage the path '$real'\n" if index("$real/", "$mountpoint/") != 0;
+    $path = $in_volume->($real);
     return { volume => $volume, snapshots => "$mountpoint/.snapshots", file => $file, path => $path, prefix => $prefix };
 }
 
@@ -116,7 +173,12 @@ my sub snapshot_name {
 # Proxmox's names of an image's snapshots.
 my sub snapshots_of {
     my ($image) = @_;
-    opendir(my $directory, $image->{snapshots}) or die "cannot list '$image->{snapshots}': $!\n";
+    my $directory;
+    if (!opendir($directory, $image->{snapshots})) {
+        # The volume's first snapshot makes it.
+        return if $!{ENOENT};
+        die "cannot list '$image->{snapshots}': $!\n";
+    }
     local $! = 0;
     my @names = readdir $directory;
     die "cannot list '$image->{snapshots}': $!\n" if $!;
