@@ -66,6 +66,14 @@ impl ClusterGuests<'_> {
 impl Guests for ClusterGuests<'_> {
     async fn frozen<T>(&self, volume: &Volume, path: &TreePath, work: impl Future<Output = T>) -> (T, Freeze) {
         let (mut holders, mut failures, mut skipped) = (Vec::new(), Vec::new(), Vec::new());
+        match crate::served::Served::read(volume).await {
+            Ok(served) => skipped.extend(
+                served
+                    .writing(path.as_ref())
+                    .map(|name| format!("the guests behind the gateway service {name} cannot be frozen")),
+            ),
+            Err(why) => failures.push(why.to_string()),
+        }
         match self.images_by_host(volume, path).await {
             Ok(hosts) => {
                 for (host, images) in hosts {

@@ -12,6 +12,7 @@ mod place;
 mod privacy;
 #[cfg(test)]
 mod reference;
+mod served;
 mod sessions;
 #[cfg(test)]
 mod vocabulary;

@@ -15,21 +15,27 @@ use std::sync::Arc;
 use tokio::sync::{Mutex, OnceCell};
 use tokio::time::Instant;
 use weft_client::{
-    Access, Client, Durability, FileHandle, FlushScope, LockOutcome, LockRequest, OpenContents, SizeEffect,
+    Access, Client, Durability, FileHandle, FlushScope, LimitDelay, LockOutcome, LockRequest, OpenContents, SizeEffect,
 };
 use weft_proto::namespace::LockWait;
 use weft_types::limits::MAX_IO_BYTES;
 use weft_types::{ErrorKind, InodeNumber, LockKind, LockOwner, LockRange};
 
 pub const WHOLE_DISK: Range<u64> = 0..u64::MAX;
+/// A smaller file is no image, and a file server spares it the requests for a lock.
+pub const LEAST_IMAGE_BYTES: u64 = 1 << 20;
+/// QEMU has a shared lock on this byte while it writes.
+const WRITER_BYTE: LockRange = LockRange { first: 101, last: 101 };
+/// And on this one while it lets no other program write.
+const SOLE_WRITER_BYTE: LockRange = LockRange { first: 201, last: 201 };
 
 /// Whether a file is locked when it is opened for writing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Locking {
     /// Against QEMU on a mount, and against other services.
     Exclusive,
-    /// The clients of a file server agree among themselves.
-    None,
+    /// The clients of a file server agree among themselves. An image is locked as QEMU locks it, against everything else (design 11.8).
+    Shared,
 }
 
 pub struct Disk {
@@ -40,14 +46,25 @@ pub struct Disk {
     closing: Arc<Mutex<()>>,
     reader: OnceCell<FileHandle>,
     writer: OnceCell<FileHandle>,
+    locked_as_writer: OnceCell<()>,
     order: Order,
     pub(crate) last_use: Cell<Instant>,
 }
 
 impl Disk {
     pub(crate) fn new(client: Client, inode: InodeNumber, locking: Locking, closing: Arc<Mutex<()>>) -> Self {
-        let (reader, writer, order) = Default::default();
-        Self { client, inode, locking, closing, reader, writer, order, last_use: Cell::new(Instant::now()) }
+        let (reader, writer, locked_as_writer, order) = Default::default();
+        Self {
+            client,
+            inode,
+            locking,
+            closing,
+            reader,
+            writer,
+            locked_as_writer,
+            order,
+            last_use: Cell::new(Instant::now()),
+        }
     }
 
     #[must_use]
@@ -70,27 +87,53 @@ impl Disk {
     /// Opens the file at its first use.
     ///
     /// # Errors
-    /// `Busy` when another program has a lock on it, and what the cluster refuses.
+    /// `Busy` or `Refused` when another program has a lock on it, and what the cluster refuses.
     pub async fn file(&self, access: Access) -> Result<&FileHandle, ErrorKind> {
         let cell = if access == Access::Write || self.writer.initialized() { &self.writer } else { &self.reader };
         // Boxed, so that the future of each request does not carry that of an open.
-        match cell.get() {
-            Some(file) => Ok(file),
-            None => Box::pin(cell.get_or_try_init(|| self.open(access))).await,
+        let file = match cell.get() {
+            Some(file) => file,
+            None => Box::pin(cell.get_or_try_init(|| self.open(access))).await?,
+        };
+        let is_shared_write = (access, self.locking) == (Access::Write, Locking::Shared);
+        if is_shared_write && !self.locked_as_writer.initialized() && file.size_bytes() >= LEAST_IMAGE_BYTES {
+            Box::pin(self.locked_as_writer.get_or_try_init(|| self.lock_as_writer(file))).await?;
         }
+        Ok(file)
+    }
+
+    fn lock_request(&self, range: LockRange, kind: LockKind) -> LockRequest {
+        LockRequest { owner: LockOwner(self.inode.0), range, kind, process_id: std::process::id(), wait: LockWait::No }
+    }
+
+    /// A writer in the way is `Refused`: a write that waited for it would land on what that VM has written. A reader is `Busy`.
+    async fn lock_as_writer(&self, file: &FileHandle) -> Result<(), ErrorKind> {
+        let request = self.lock_request(WRITER_BYTE, LockKind::Shared);
+        let (owner, in_use) = (request.owner, "a VM or another service uses the image: see `weft lock list`");
+        if file.lock(request, pending()).await? != LockOutcome::Locked {
+            return Err(ErrorKind::Refused(in_use.to_owned()));
+        }
+        let is_of_qemu = async |byte| {
+            let holder = file.lock_conflict(owner, byte, LockKind::Exclusive).await?;
+            Ok::<_, ErrorKind>(holder.is_some_and(|holder| holder.range.first > 0))
+        };
+        if !is_of_qemu(SOLE_WRITER_BYTE).await? || planted(Mutant::WriteBesideVm) {
+            return Ok(());
+        }
+        file.unlock(owner, WRITER_BYTE).await?;
+        Err(if is_of_qemu(WRITER_BYTE).await? { ErrorKind::Refused } else { ErrorKind::Busy }(in_use.to_owned()))
+    }
+
+    /// Counts a read against the image's limits. The caller waits for the delay before it queues the read.
+    pub fn charge_read(&self, length_bytes: usize) -> Option<LimitDelay> {
+        self.opened()?.charge(length_bytes as u64)
     }
 
     async fn open(&self, access: Access) -> Result<FileHandle, ErrorKind> {
         drop(self.closing.lock().await);
         let file = self.client.open(self.inode, access, OpenContents::Keep).await?;
         if access == Access::Write && self.locking == Locking::Exclusive && !planted(Mutant::WriteWithoutLock) {
-            let request = LockRequest {
-                owner: LockOwner(self.inode.0),
-                range: LockRange::WHOLE_FILE,
-                kind: LockKind::Exclusive,
-                process_id: std::process::id(),
-                wait: LockWait::No,
-            };
+            let request = self.lock_request(LockRange::WHOLE_FILE, LockKind::Exclusive);
             if file.lock(request, pending()).await? != LockOutcome::Locked {
                 file.close().await?;
                 return Err(ErrorKind::Busy("a VM or another service uses it: see `weft lock list`".to_owned()));
@@ -126,7 +169,7 @@ pub struct Queued {
 impl Queued {
     pub async fn start(self) -> Started {
         poll_fn(|context| self.disk.order.poll_start(self.ticket, context)).await;
-        Started(self)
+        Started(self, Cell::new(None))
     }
 }
 
@@ -144,7 +187,7 @@ pub enum Comparison {
 }
 
 /// A request that has its range. Its operations must stay within that range, and must not be cancelled: a write would go on without it.
-pub struct Started(Queued);
+pub struct Started(Queued, Cell<Option<LimitDelay>>);
 
 fn durability() -> Durability {
     if planted(Mutant::WriteBack) { Durability::Volume } else { Durability::Disk }
@@ -161,15 +204,17 @@ impl Started {
         &self.0.disk
     }
 
+    /// Gives the range up. The answer has to wait for the delay that the image's limits have put on its writes.
+    pub fn end(self) -> Option<LimitDelay> {
+        self.1.into_inner()
+    }
+
     /// Returns fewer bytes only at the end of the file.
     ///
     /// # Errors
     /// What the cluster refuses.
     pub async fn read(&self, offset: u64, length_bytes: usize) -> Result<Bytes, ErrorKind> {
         let file = self.disk().file(Access::Read).await?;
-        if let Some(delay) = file.charge(length_bytes as u64) {
-            delay.wait().await;
-        }
         let read = |piece: Range<usize>| file.read(offset.saturating_add(piece.start as u64), piece.len() as u32);
         if length_bytes <= MAX_IO_BYTES {
             return read(0..length_bytes).await;
@@ -192,19 +237,15 @@ impl Started {
         let write = |piece: Range<usize>| {
             file.write(offset.saturating_add(piece.start as u64), data.slice(piece), durability())
         };
-        let delay = file.charge(data.len() as u64);
-        let written = match data.len() {
+        self.1.set(file.charge(data.len() as u64));
+        match data.len() {
             0 => Ok(()),
             length_bytes @ ..=MAX_IO_BYTES => write(0..length_bytes).await.map(drop),
             length_bytes => {
                 let errors = join_all(pieces(length_bytes).map(write)).await.into_iter().filter_map(Result::err);
                 errors.min_by_key(|error| *error == ErrorKind::NoSpace).map_or(Ok(()), Err)
             }
-        };
-        if let Some(delay) = delay {
-            delay.wait().await;
         }
-        written
     }
 
     /// Fills a range with copies of one block.
@@ -247,6 +288,7 @@ impl Started {
     /// # Errors
     /// As `read_exact`.
     pub async fn compare(&self, offset: u64, expected: &[u8]) -> Result<Comparison, ErrorKind> {
+        self.1.set(self.disk().charge_read(expected.len()));
         let found = self.read_exact(offset, expected.len()).await?;
         Ok(found
             .iter()

@@ -6,10 +6,12 @@
 //! |---|---|
 //! | `order` | overlapping requests run in order of arrival |
 //! | `disk`, `disks` | locked, write-through access to files, and which files are open |
+//! | `claims` | what other services depend on |
 //! | `budget` | the memory of requests under way |
 //! | `socket`, `input`, `output` | one connection |
 
 mod budget;
+pub mod claims;
 mod disk;
 mod disks;
 mod input;
@@ -23,7 +25,7 @@ mod socket;
 mod tests;
 
 pub use budget::{Budget, MAX_REQUEST_BYTES, Permit};
-pub use disk::{Comparison, Disk, Locking, Queued, Started, WHOLE_DISK};
+pub use disk::{Comparison, Disk, LEAST_IMAGE_BYTES, Locking, Queued, Started, WHOLE_DISK};
 pub use disks::Disks;
 pub use input::{Input, violation};
 pub use order::Use;

@@ -15,4 +15,8 @@ weft_types::planted_bugs! {
     CompareWithoutHold,
     /// An owner answers after its lease has ended (design 11.1).
     AnswerWithoutLease,
+    /// An NFS client writes to an image from which a VM runs on a mount (design 11.8).
+    WriteBesideVm,
+    /// A request that waits for its image's I/O limit keeps its share of the connection's memory (design 11.9).
+    HoldBudgetUnderLimit,
 }

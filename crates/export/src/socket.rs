@@ -21,6 +21,8 @@ struct Shared {
     read_bytes: Cell<u64>,
     /// A server asks for more input only when it has queued every whole request that it has read.
     handled_bytes: Cell<u64>,
+    sent_bytes: Cell<u64>,
+    client_name: RefCell<Option<String>>,
 }
 
 /// Clones are the same connection: one reads, and one writes.
@@ -29,8 +31,34 @@ pub struct Socket(Rc<Shared>);
 
 impl Socket {
     pub fn new(stream: impl AsyncRead + AsyncWrite + AsFd + Unpin + 'static) -> Self {
-        let (read_bytes, handled_bytes) = Default::default();
-        Self(Rc::new(Shared { stream: RefCell::new(Box::new(stream)), read_bytes, handled_bytes }))
+        let (read_bytes, handled_bytes, sent_bytes, client_name) = Default::default();
+        let stream: RefCell<Box<dyn Stream>> = RefCell::new(Box::new(stream));
+        Self(Rc::new(Shared { stream, read_bytes, handled_bytes, sent_bytes, client_name }))
+    }
+
+    #[must_use]
+    pub fn received_bytes(&self) -> u64 {
+        self.0.read_bytes.get()
+    }
+
+    #[must_use]
+    pub fn sent_bytes(&self) -> u64 {
+        self.0.sent_bytes.get()
+    }
+
+    /// What the client has called itself at its login.
+    #[must_use]
+    pub fn client_name(&self) -> Option<String> {
+        self.0.client_name.borrow().clone()
+    }
+
+    pub fn set_client_name(&self, name: &str) {
+        self.0.client_name.replace(Some(name.to_owned()));
+    }
+
+    fn count_sent(&self, bytes: usize) -> usize {
+        self.0.sent_bytes.set(self.0.sent_bytes.get() + bytes as u64);
+        bytes
     }
 
     /// What has arrived by now.
@@ -75,7 +103,7 @@ impl AsyncRead for Socket {
 
 impl AsyncWrite for Socket {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut **self.0.stream.borrow_mut()).poll_write(context, data)
+        Pin::new(&mut **self.0.stream.borrow_mut()).poll_write(context, data).map_ok(|bytes| self.count_sent(bytes))
     }
 
     fn poll_write_vectored(
@@ -83,7 +111,9 @@ impl AsyncWrite for Socket {
         context: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut **self.0.stream.borrow_mut()).poll_write_vectored(context, parts)
+        Pin::new(&mut **self.0.stream.borrow_mut())
+            .poll_write_vectored(context, parts)
+            .map_ok(|bytes| self.count_sent(bytes))
     }
 
     fn is_write_vectored(&self) -> bool {

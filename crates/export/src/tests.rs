@@ -8,8 +8,9 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::spawn_local;
 use tokio::time::timeout;
-use weft_client::{Access, Durability, OpenContents};
-use weft_types::ErrorKind;
+use weft_client::{Access, Durability, LockOutcome, LockRequest, OpenContents};
+use weft_proto::namespace::LockWait;
+use weft_types::{ErrorKind, LockKind, LockOwner, LockRange};
 
 fn block(fill: u8) -> Bytes {
     vec![fill; 512].into()
@@ -35,7 +36,7 @@ fn a_new_owner_flushes_before_it_serves() {
     holds_but_for(plant, Mutant::ServeWithoutFlush, async |rig| {
         let file = rig.mount.open(rig.image, Access::Write, OpenContents::Keep).await.unwrap();
         file.write(0, block(1), Durability::Volume).await.unwrap();
-        let disk = rig.disks(Locking::None).await.get(rig.image);
+        let disk = rig.disks(Locking::Shared).await.get(rig.image);
         assert_eq!(disk.queue(0..512, Use::Read).start().await.read(0, 512).await.unwrap(), block(1));
         !rig.cluster.has_unflushed_writes()
     });
@@ -148,4 +149,46 @@ fn memory_is_bounded_for_a_connection_and_for_the_service() {
     assert_eq!(held.iter().map(Vec::len).collect::<Vec<_>>(), [1024, 1024, 1024, 1024, 1024, 1024, 1024, 1024, 0]);
     held.remove(0);
     assert!(service.for_connection().try_take(MAX_REQUEST_BYTES).is_some());
+}
+
+#[test]
+fn a_file_server_and_a_vm_do_not_write_to_one_image() {
+    holds_but_for(plant, Mutant::WriteBesideVm, async |rig| {
+        let (vm, disks) = (
+            rig.mount.open(rig.image, Access::Write, OpenContents::Keep).await.unwrap(),
+            rig.disks(Locking::Shared).await,
+        );
+        let (owner, byte) = (LockOwner(1), |at| LockRange { first: at, last: at });
+        let lock = async |at| {
+            let request =
+                LockRequest { owner, range: byte(at), kind: LockKind::Shared, process_id: 1, wait: LockWait::No };
+            assert_eq!(vm.lock(request, std::future::pending()).await, Ok(LockOutcome::Locked));
+        };
+        let write = async || disks.get(rig.image).queue(0..512, Use::Write).start().await.write(0, block(1)).await;
+        lock(201).await;
+        let waits_for_reader = matches!(write().await, Err(ErrorKind::Busy(_)));
+        lock(101).await;
+        let yields_to_writer = matches!(write().await, Err(ErrorKind::Refused(_)));
+        vm.unlock(owner, LockRange::WHOLE_FILE).await.unwrap();
+        write().await.unwrap();
+        assert!(vm.lock_conflict(owner, byte(101), LockKind::Exclusive).await.unwrap().is_some(), "QEMU would start");
+        waits_for_reader && yields_to_writer
+    });
+}
+
+#[test]
+fn requests_that_wait_for_a_limit_leave_the_connection_to_others() {
+    holds_but_for(plant, Mutant::HoldBudgetUnderLimit, async |_| {
+        let budget = Budget::of_service();
+        let (permit, own, (release, released)) =
+            (budget.take(MAX_REQUEST_BYTES).await, budget.clone(), tokio::sync::oneshot::channel::<()>());
+        let waiting = spawn_local(async move { drop(own.wait_out(async { drop(released.await) }, permit, 0).await) });
+        settle().await;
+        let is_free = budget.try_take(MAX_REQUEST_BYTES).is_some();
+        assert!(timeout(Duration::from_millis(20), budget.until_all_are_answered()).await.is_err());
+        drop(release);
+        budget.until_all_are_answered().await;
+        waiting.await.unwrap();
+        is_free
+    });
 }

@@ -1,8 +1,9 @@
 //! `weft gateway run`: follows the services of one volume, with a thread for each.
 
+use crate::readiness::{self, Readiness, Verdict};
 use crate::service::Service;
 use crate::standby;
-use crate::store::ServiceFile;
+use crate::store::{self, ServiceFile};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -13,8 +14,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use weft_client::{Client, ConnectError, ConnectOptions};
+use weft_proto::namespace::XattrMode;
 use weft_types::access::Access;
-use weft_types::{ErrorKind, InodeNumber};
+use weft_types::{ErrorKind, InodeNumber, SessionKind};
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
@@ -25,6 +27,8 @@ pub struct Options {
     pub volume: String,
     pub secrets: PathBuf,
     pub sockets: PathBuf,
+    /// The services that it serves. Empty means all.
+    pub only: Vec<String>,
 }
 
 /// What the thread of a service is given.
@@ -58,6 +62,8 @@ struct Workers {
     /// Why a service is left out, as it was last logged.
     unreadable: BTreeMap<InodeNumber, String>,
     owned: Arc<AtomicU32>,
+    /// As it was last stored.
+    readiness: Option<Readiness>,
 }
 
 /// Serves until `stop` ends, and then hands the services over.
@@ -75,8 +81,15 @@ pub async fn run(options: Options, stop: impl Future<Output = ()>) -> Result<(),
         sleep(LOOK_EVERY / 50).await;
     }
     if let Some(client) = session {
+        let close = async {
+            if let Ok(directory) = store::directory(&client).await {
+                // Without its session the record means nothing.
+                let _ = client.remove_xattr(directory, &Readiness::attribute(&options.connect.host)).await;
+            }
+            client.close().await
+        };
         // It holds nothing, so nothing waits for its lease.
-        let _ = timeout(CLOSE_PATIENCE, client.close()).await;
+        let _ = timeout(CLOSE_PATIENCE, close).await;
     }
     outcome
 }
@@ -84,7 +97,7 @@ pub async fn run(options: Options, stop: impl Future<Output = ()>) -> Result<(),
 /// At a cold start the cluster may come long after its gateways.
 async fn connect(options: &Options) -> Result<Client, String> {
     loop {
-        match Client::connect(&options.connect, &options.volume, "weft gateway").await {
+        match Client::connect(&options.connect, &options.volume, SessionKind::GATEWAY).await {
             Ok(client) if client.access() == Access::Write && !client.root_is_nobody() => return Ok(client),
             Ok(client) => {
                 let _ = client.close().await;
@@ -128,13 +141,22 @@ impl Workers {
         &mut self,
         options: &Arc<Options>,
         client: &Client,
-        listed: Vec<(String, InodeNumber)>,
+        mut listed: Vec<(String, InodeNumber)>,
     ) -> Result<(), String> {
+        listed.retain(|(name, _)| options.only.is_empty() || options.only.contains(name));
+        let mut verdicts = BTreeMap::new();
         self.dismiss(|key| !listed.contains(key));
         self.unreadable.retain(|inode, _| listed.iter().any(|(_, listed)| listed == inode));
         for key in listed {
             let (name, file) = key.clone();
-            match (ServiceFile::new(client, file).definition().await, self.running.get(&key)) {
+            let definition = ServiceFile::new(client, file).definition().await;
+            let verdict = match &definition {
+                Ok(service) => readiness::examine(options, &name, service).ok(),
+                Err(ErrorKind::Invalid(why)) => Some(Verdict { obstacle: Some(why.clone()), ..Verdict::default() }),
+                Err(_) => self.readiness.as_ref().and_then(|last| last.services.get(&name).cloned()),
+            };
+            verdicts.extend(verdict.map(|verdict| (name.clone(), verdict)));
+            match (definition, self.running.get(&key)) {
                 (Ok(service), Some(worker)) => drop(worker.definitions.send_replace(service)),
                 (Ok(service), None) => {
                     let (definitions, followed) = watch::channel(service);
@@ -155,6 +177,22 @@ impl Workers {
                 (Err(error), _) => tracing::debug!(name, %error, "a service could not be read"),
             }
         }
+        self.report(options, client, Readiness { session: client.session(), services: verdicts }).await;
         Ok(())
+    }
+
+    async fn report(&mut self, options: &Options, client: &Client, readiness: Readiness) {
+        if self.readiness.as_ref() == Some(&readiness) {
+            return;
+        }
+        let store = async {
+            let value = serde_json::to_vec(&readiness).map_err(|error| ErrorKind::Invalid(error.to_string()))?;
+            let (directory, name) = (store::directory(client).await?, Readiness::attribute(&options.connect.host));
+            client.set_xattr(directory, &name, &value, XattrMode::CreateOrReplace).await
+        };
+        match store.await {
+            Ok(()) => self.readiness = Some(readiness),
+            Err(error) => tracing::debug!(%error, "what this gateway could take over was not stored"),
+        }
     }
 }

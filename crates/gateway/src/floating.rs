@@ -27,9 +27,7 @@ fn place(address: IpAddr, assigned: &[Assigned]) -> Result<Interface, String> {
     if assigned.iter().any(|found| found.network.addr() == address && !is_floating(found))
         && !planted(Mutant::FloatOwnAddress)
     {
-        return Err(format!(
-            "{address} is this host's own address: create the service with a free one, or with --listen"
-        ));
+        return Err(format!("{address} is this host's own address: give the service a free one, or use --listen"));
     }
     let around = assigned.iter().filter(|found| found.network.contains(&address) && !is_floating(found));
     let nearest = around.max_by_key(|found| found.network.prefix_len());

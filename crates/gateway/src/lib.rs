@@ -6,6 +6,9 @@
 //! | file | subject |
 //! |---|---|
 //! | `service`, `store` | what a service is, and how its volume keeps it |
+//! | `luns`, `claims` | which number and identifier an image gets, and what keeps it in place |
+//! | `writing` | how a command creates, changes and deletes a service |
+//! | `readiness`, `activity` | what gateways report: whether they could take over, and who is connected |
 //! | `secrets` | CHAP secrets and TLS keys, in root's files |
 //! | `netlink`, `announce`, `floating` | floating addresses |
 //! | `peers`, `listening` | who may connect, and who has |
@@ -13,19 +16,24 @@
 //! | `owner`, `standby` | serving, and waiting for the lock |
 //! | `daemon` | `weft gateway run` |
 
+pub mod activity;
 mod announce;
+mod claims;
 mod daemon;
 mod floating;
 mod listening;
+pub mod luns;
 pub mod mutants;
 mod netlink;
 mod owner;
 mod peers;
+pub mod readiness;
 mod secrets;
 mod server;
 pub mod service;
 mod standby;
 pub mod store;
+pub mod writing;
 
 pub use daemon::{Options, run};
 pub use secrets::SECRETS_DIRECTORY;

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::net::{TcpListener, TcpStream, UnixListener};
+use tokio::net::{TcpListener, TcpStream, UdpSocket, UnixListener};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::Instrument;
@@ -43,14 +43,37 @@ enum Accepted {
     Unix(Socket),
 }
 
-fn listen_on_tcp(address: SocketAddr) -> io::Result<Listener> {
-    let socket = socket2::Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), None)?;
+fn bind(address: SocketAddr, kind: Type) -> io::Result<socket2::Socket> {
+    let socket = socket2::Socket::new(Domain::for_address(address), kind.nonblocking(), None)?;
     socket.set_reuse_address(true)?;
     // The address is added when its ports are open, so that no client is refused.
     if address.is_ipv4() { socket.set_freebind_v4(true) } else { socket.set_freebind_v6(true) }?;
     socket.bind(&address.into())?;
-    socket.listen(MAX_CONNECTIONS as i32)?;
-    TcpListener::from_std(socket.into()).map(Listener::Tcp)
+    Ok(socket)
+}
+
+fn listen_on_tcp(address: SocketAddr) -> Result<Listener, String> {
+    let listen = || {
+        let socket = bind(address, Type::STREAM)?;
+        socket.listen(MAX_CONNECTIONS as i32)?;
+        TcpListener::from_std(socket.into())
+    };
+    listen().map(Listener::Tcp).map_err(|error| cannot_listen(address, &error))
+}
+
+fn cannot_listen(address: SocketAddr, error: &io::Error) -> String {
+    let remedy = match address.port() {
+        weft_nfs::PORTMAPPER_PORT => {
+            "ESXi needs it to mount: `systemctl mask --now rpcbind.socket rpcbind`, then restart the gateway"
+        }
+        _ => "stop the server that has the port",
+    };
+    format!("could not listen on port {} of {}: {error}; {remedy}", address.port(), address.ip())
+}
+
+/// Binds without listening, so that it keeps no owner from the port.
+pub fn try_port(address: SocketAddr) -> Result<(), String> {
+    bind(address, Type::STREAM).map(drop).map_err(|error| cannot_listen(address, &error))
 }
 
 fn listen_on_unix(path: &Path) -> io::Result<Listener> {
@@ -82,7 +105,37 @@ impl Drop for Listener {
     }
 }
 
-type Connections = Rc<RefCell<BTreeMap<u64, (Option<IpAddr>, Socket)>>>;
+type Connections = Rc<RefCell<BTreeMap<u64, (Option<IpAddr>, Socket, Budget)>>>;
+
+/// What has passed over a connection.
+#[derive(Clone, Copy, Default)]
+pub struct Counts {
+    pub requests: u64,
+    pub received_bytes: u64,
+    pub sent_bytes: u64,
+}
+
+impl Counts {
+    /// The pings of an idle client are no load.
+    pub fn per_second_since(self, before: Self, period: Duration) -> Self {
+        let rate = |now: u64, before: u64| ((now - before) as f64 / period.as_secs_f64()).ceil() as u64;
+        match rate(self.requests, before.requests) {
+            0 => Self::default(),
+            requests => Self {
+                requests,
+                received_bytes: rate(self.received_bytes, before.received_bytes),
+                sent_bytes: rate(self.sent_bytes, before.sent_bytes),
+            },
+        }
+    }
+}
+
+pub struct Connection {
+    pub number: u64,
+    pub host: Option<IpAddr>,
+    pub name: Option<String>,
+    pub counts: Counts,
+}
 
 /// A connection's place in the lists, however its task ends.
 struct Listed {
@@ -101,6 +154,8 @@ impl Drop for Listed {
 
 pub struct Listening {
     listeners: Vec<Listener>,
+    /// Of the portmapper, each with its address.
+    datagrams: Vec<(IpAddr, UdpSocket)>,
     allow: Vec<Network>,
     connections: Connections,
     refusal_logged: Rc<Cell<Option<Instant>>>,
@@ -115,17 +170,19 @@ fn is_due(logged: &Cell<Option<Instant>>) -> bool {
 impl Listening {
     /// What goes wrong without stopping the service is added to `troubles`.
     pub fn open(service: &Service, socket_path: &Path, troubles: &mut Vec<String>) -> Result<Self, String> {
-        let mut listeners = Vec::new();
+        let (mut listeners, mut datagrams) = (Vec::new(), Vec::new());
         for address in service.endpoint.addresses() {
-            let on = |port| {
-                listen_on_tcp(SocketAddr::new(*address, port))
-                    .map_err(|error| format!("could not listen on port {port} of {address}: {error}"))
-            };
-            listeners.push(on(service.port).map_err(|why| why + "; stop the server that has the port")?);
+            listeners.push(listen_on_tcp(SocketAddr::new(*address, service.port))?);
             if matches!(service.protocol, Protocol::Nfs { .. }) {
-                match on(weft_nfs::PORTMAPPER_PORT) {
-                    Ok(listener) => listeners.push(listener),
-                    Err(why) => troubles.push(why + "; ESXi needs it to mount: `systemctl mask --now rpcbind.socket rpcbind`, then restart the gateway"),
+                let portmapper = SocketAddr::new(*address, weft_nfs::PORTMAPPER_PORT);
+                let opened = listen_on_tcp(portmapper).and_then(|listener| {
+                    listeners.push(listener);
+                    let socket = bind(portmapper, Type::DGRAM).and_then(|socket| UdpSocket::from_std(socket.into()));
+                    socket.map_err(|error| cannot_listen(portmapper, &error))
+                });
+                match opened {
+                    Ok(socket) => datagrams.push((*address, socket)),
+                    Err(why) => troubles.push(why),
                 }
             }
         }
@@ -135,7 +192,54 @@ impl Listening {
                     .map_err(|error| format!("could not listen on {}: {error}", socket_path.display()))?,
             );
         }
-        Ok(Self { listeners, allow: service.allow.clone(), connections: Rc::default(), refusal_logged: Rc::default() })
+        Ok(Self {
+            listeners,
+            datagrams,
+            allow: service.allow.clone(),
+            connections: Rc::default(),
+            refusal_logged: Rc::default(),
+        })
+    }
+
+    pub fn connections(&self) -> Vec<Connection> {
+        let describe = |(number, (host, socket, budget)): (&u64, &(_, Socket, Budget))| Connection {
+            number: *number,
+            host: *host,
+            name: socket.client_name(),
+            counts: Counts {
+                requests: budget.requests(),
+                received_bytes: socket.received_bytes(),
+                sent_bytes: socket.sent_bytes(),
+            },
+        };
+        self.connections.borrow().iter().map(describe).collect()
+    }
+
+    fn allows(&self, host: IpAddr) -> bool {
+        self.allow.iter().any(|network| network.contains(host))
+    }
+
+    /// A stranger gets no answer, so the portmapper cannot be made to flood a forged address outside of the list.
+    pub async fn answer_datagrams(&self, server: &Server) -> Infallible {
+        let answer = async |(local, socket): &(IpAddr, UdpSocket)| {
+            let mut buffer = [0; 1500];
+            loop {
+                let Ok((length_bytes, peer)) = socket.recv_from(&mut buffer).await else {
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    continue;
+                };
+                if let Server::Nfs(nfs, _) = server
+                    && self.allows(peer.ip())
+                    && let Some(reply) =
+                        nfs.answer_datagram(bytes::Bytes::copy_from_slice(&buffer[..length_bytes]), *local)
+                {
+                    // The client repeats its call.
+                    let _ = socket.try_send_to(&reply, peer);
+                }
+            }
+        };
+        let _: Vec<Infallible> = futures_util::future::join_all(self.datagrams.iter().map(answer)).await;
+        std::future::pending().await
     }
 
     pub async fn accept(&self, server: &Server, budget: &Budget, peers: &Rc<Peers>) -> Infallible {
@@ -170,13 +274,14 @@ impl Listening {
                 .connections
                 .borrow()
                 .values()
-                .filter(|(of, _)| *of == host)
-                .map(|(_, earlier)| earlier.backlog())
+                .filter(|(of, ..)| *of == host)
+                .map(|(_, earlier, _)| earlier.backlog())
                 .collect();
-            self.connections.borrow_mut().insert(number, (host, socket.clone()));
+            let budget = budget.for_connection();
+            self.connections.borrow_mut().insert(number, (host, socket.clone(), budget.clone()));
             ends.into_iter().for_each(|ends| peers.opened(ends));
             let listed = Listed { number, ends, connections: Rc::clone(&self.connections), peers: Rc::clone(peers) };
-            let (server, budget, logged) = (server.clone(), budget.for_connection(), Rc::clone(&self.refusal_logged));
+            let (server, logged) = (server.clone(), Rc::clone(&self.refusal_logged));
             let connection = async move {
                 for backlog in earlier {
                     backlog.until_handled().await;
@@ -207,11 +312,11 @@ impl Listening {
         };
         let (host, connections) = (ends.map(|(_, peer)| peer.ip()), self.connections.borrow());
         let why = match host {
-            Some(host) if !self.allow.iter().any(|network| network.contains(host)) => {
+            Some(host) if !self.allows(host) => {
                 format!("{host} is not allowed; `weft gateway set NAME --allow` changes the list")
             }
             Some(host)
-                if connections.values().filter(|(of, _)| *of == Some(host)).count() >= MAX_CONNECTIONS_PER_HOST =>
+                if connections.values().filter(|(of, ..)| *of == Some(host)).count() >= MAX_CONNECTIONS_PER_HOST =>
             {
                 format!("{host} has {MAX_CONNECTIONS_PER_HOST} already")
             }
@@ -225,6 +330,6 @@ impl Listening {
 
 impl Drop for Listening {
     fn drop(&mut self) {
-        self.connections.borrow().values().for_each(|(_, socket)| socket.reset());
+        self.connections.borrow().values().for_each(|(_, socket, _)| socket.reset());
     }
 }

@@ -114,3 +114,9 @@ pub fn lease(interface: Interface, address: IpAddr, valid_seconds: u32) -> io::R
 pub fn remove(interface: Interface, address: IpAddr) -> io::Result<()> {
     request(libc::RTM_DELADDR, 0, &address_message(interface, address, 0)).map(drop)
 }
+
+/// Asks to remove an address from no interface. The kernel checks the capability first.
+pub fn may_change_addresses() -> bool {
+    let refusal = remove(Interface(0), std::net::Ipv4Addr::UNSPECIFIED.into()).err();
+    refusal.is_none_or(|error| error.kind() != io::ErrorKind::PermissionDenied)
+}

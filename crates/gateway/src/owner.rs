@@ -7,9 +7,11 @@ use crate::daemon::Assignment;
 use crate::floating::{self, Floating};
 use crate::listening::Listening;
 use crate::peers::Peers;
+use crate::readiness::Fingerprint;
 use crate::server::{Review, Server, locking_of};
 use crate::service::Service;
-use crate::store::{Handover, Ownership, ServiceFile};
+use crate::store::{Clearing, Handover, Ownership, Record, ServiceFile, record_event};
+use crate::{activity, claims, secrets};
 use std::cell::OnceCell;
 use std::convert::Infallible;
 use std::rc::Rc;
@@ -17,7 +19,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 use weft_client::Client;
 use weft_export::{Budget, Disks};
-use weft_types::ErrorKind;
+use weft_types::{ErrorKind, EventKind};
 
 const READ_ORDERS_EVERY: Duration = Duration::from_millis(500);
 const TIDY_EVERY: Duration = Duration::from_secs(1);
@@ -64,6 +66,7 @@ impl Owner<'_> {
 
     async fn serve_as(&self, service: &Service, disks: &Rc<Disks>, peers: &Rc<Peers>) -> Result<Next, String> {
         let (assignment, mut troubles) = (self.assignment, Vec::new());
+        let secrets = secrets::examine(service, &assignment.secrets())?.map(|found| found.fingerprint);
         let server = Server::start(&assignment.name, service, self.file, disks, &assignment.secrets()).await?;
         let front = Front {
             listening: Listening::open(service, &assignment.socket(), &mut troubles)?,
@@ -75,13 +78,15 @@ impl Owner<'_> {
             why = front.floating.keep(self.client, peers) => Err(why),
             never = front.listening.accept(&server, self.budget, peers) => match never {},
             never = peers.keep_stored(self.file), if !front.floating.0.is_empty() => match never {},
+            never = front.listening.answer_datagrams(&server) => match never {},
+            never = activity::keep_stored(self.file, self.client.session(), &front.listening, &server, service) => match never {},
             never = tidy(&server, disks) => match never {},
-            next = self.follow_orders(service) => next.map_err(|error| error.to_string()),
-            next = self.review(&server, service, disks, &troubles) => next.map_err(|error| error.to_string()),
+            next = self.follow_orders(&server, service) => next.map_err(|error| error.to_string()),
+            next = self.review(&server, service, disks, &troubles, secrets) => next.map_err(|error| error.to_string()),
         }
     }
 
-    async fn follow_orders(&self, service: &Service) -> Result<Next, ErrorKind> {
+    async fn follow_orders(&self, server: &Server, service: &Service) -> Result<Next, ErrorKind> {
         loop {
             sleep(READ_ORDERS_EVERY).await;
             // An order that this release cannot read is none.
@@ -98,6 +103,35 @@ impl Owner<'_> {
             if self.file.definition().await? != *service {
                 return Ok(Next::Restart);
             }
+            if let Ok(Some(clearing)) = self.file.read::<Clearing>().await
+                && clearing.owner == self.client.session()
+                && let Some(lun) = server.lun(clearing.lun).cloned()
+            {
+                // In a task and with a permit, like a command: a restart of the server must wait for it, and not cancel it.
+                let permit = self.budget.take(0).await;
+                let cleared = tokio::task::spawn_local(async move {
+                    (lun.clear_reservations(clearing.initiator.as_deref()).await, permit).0
+                });
+                if matches!(cleared.await, Ok(Ok(()))) {
+                    self.file.remove(Clearing::ATTRIBUTE).await?;
+                }
+            }
+        }
+    }
+
+    /// `former` is what the last owner has stored.
+    async fn record_takeover(&self, former: Option<Ownership>) {
+        let name = &self.assignment.name;
+        let (kind, what) = match former {
+            Some(former) if former.session == self.client.session() => return,
+            Some(former) if former.is_serving => (
+                EventKind::ServiceFailedOver,
+                format!("took the gateway service {name} over from {}, which failed", former.host),
+            ),
+            _ => (EventKind::ServiceChanged, format!("serves the gateway service {name}")),
+        };
+        if let Err(error) = record_event(self.client, kind, what).await {
+            tracing::debug!(%error, "the event was not recorded");
         }
     }
 
@@ -107,13 +141,21 @@ impl Owner<'_> {
         service: &Service,
         disks: &Disks,
         at_start: &[String],
+        secrets: Option<Fingerprint>,
     ) -> Result<Next, ErrorKind> {
-        let mut reported = None;
+        let (mut reported, mut former) = (None, Some(self.file.read::<Ownership>().await.ok().flatten()));
         loop {
             let Review::Serves(found) = server.review(service, self.file, disks).await else {
                 return Ok(Next::Restart);
             };
-            let ownership = self.ownership(true, at_start.iter().cloned().chain(found).take(MAX_TROUBLES).collect());
+            let troubles = at_start.iter().cloned().chain(found).take(MAX_TROUBLES).collect();
+            let ownership = Ownership { secrets, ..self.ownership(true, troubles) };
+            // A command of an earlier release changes a service without its claims.
+            if self.file.definition().await? == *service
+                && let Err(error) = claims::store(self.client, self.file, &[service]).await
+            {
+                tracing::warn!(%error, "the files of the service could not be protected against deletion");
+            }
             if reported.as_ref() != Some(&ownership) {
                 ownership.troubles.iter().for_each(|trouble| tracing::warn!("{trouble}"));
                 // Clients are served all the same, and the next round tries again.
@@ -121,6 +163,9 @@ impl Owner<'_> {
                     Ok(()) => reported = Some(ownership),
                     Err(error) => tracing::warn!(%error, "the state of the service could not be stored"),
                 }
+            }
+            if let Some(former) = former.take() {
+                self.record_takeover(former).await;
             }
             sleep(REVIEW_EVERY).await;
         }
@@ -132,6 +177,7 @@ impl Owner<'_> {
             session: self.client.session(),
             is_serving,
             troubles,
+            secrets: None,
         }
     }
 

@@ -1,10 +1,11 @@
 //! The CHAP secrets and the TLS key of a service. They lie in root's files on each gateway, because every host that mounts the volume can
 //! read its services.
 
+use crate::service::{Protocol, Service};
 use rustls::server::WebPkiClientVerifier;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -15,6 +16,55 @@ use weft_iscsi::{Credentials, Secrets};
 pub const SECRETS_DIRECTORY: &str = "/etc/weft/gateway";
 /// 96 bits, as RFC 7143 asks for. Windows takes no fewer.
 const MIN_SECRET_BYTES: usize = 12;
+
+const WARN_OF_EXPIRY_SECONDS: i64 = 14 * 86_400;
+
+/// Shows whether two gateways admit the same clients. Every host can read it, so 16 bits are all that it tells of a secret.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Fingerprint(u16);
+
+impl Fingerprint {
+    fn of(text: &str) -> Self {
+        let hash = blake3::hash(text.as_bytes());
+        Self(u16::from_be_bytes([hash.as_bytes()[0], hash.as_bytes()[1]]))
+    }
+}
+
+pub struct Examined {
+    pub fingerprint: Fingerprint,
+    /// A certificate expires soon, or has expired.
+    pub flaw: Option<String>,
+}
+
+/// Reads the secrets that the service needs, if it needs any.
+pub fn examine(service: &Service, directory: &Path) -> Result<Option<Examined>, String> {
+    match service.protocol {
+        Protocol::Nbd { tls: true, .. } => {
+            tls(directory)?;
+            let [authority, own] = ["ca-cert.pem", "server-cert.pem"].map(|name| directory.join(name));
+            let certificates = read(&authority)?.split_whitespace().collect::<String>();
+            Ok(Some(Examined {
+                fingerprint: Fingerprint::of(&certificates),
+                flaw: expiry(&own).or_else(|| expiry(&authority)),
+            }))
+        }
+        Protocol::Iscsi { chap: true, .. } => {
+            let Secrets { initiator, target } = chap(directory)?;
+            let all: Vec<_> = [initiator].into_iter().chain(target).map(|one| (one.user, one.secret)).collect();
+            Ok(Some(Examined { fingerprint: Fingerprint::of(&format!("{all:?}")), flaw: None }))
+        }
+        _ => Ok(None),
+    }
+}
+
+fn expiry(path: &Path) -> Option<String> {
+    let first = CertificateDer::from_pem_slice(read(path).ok()?.as_bytes()).ok()?;
+    let end = x509_parser::parse_x509_certificate(&first).ok()?.1.validity().not_after;
+    let left_seconds = end.timestamp() - x509_parser::time::ASN1Time::now().timestamp();
+    let verb = if left_seconds < 0 { "expired" } else { "expires" };
+    (left_seconds < WARN_OF_EXPIRY_SECONDS)
+        .then(|| format!("{} {verb} on {end}: renew it, and move the service", path.display()))
+}
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -1,17 +1,19 @@
 //! The protocol server of a service: starts it from the definition, and keeps it in step with the volume.
 
+use crate::luns::{self, Past};
 use crate::peers::Ends;
 use crate::secrets;
-use crate::service::{Protocol, Service, Unit};
+use crate::service::{Protocol, Service, Unit, is_in_snapshot};
 use crate::store::ServiceFile;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::rc::Rc;
-use weft_client::Client;
+use weft_client::{Access, Client};
 use weft_export::{Budget, Disks, Locking, Permission, Socket};
-use weft_iscsi::{Lun, Policy, Portal, Target};
+use weft_iscsi::{Lun, LunNumber, Offer, Policy, Portal, Target};
+use weft_nfs::SourcePorts;
 use weft_types::{ErrorKind, FileKind, InodeNumber};
 
 #[derive(Clone)]
@@ -30,20 +32,11 @@ pub enum Review {
 }
 
 pub const fn locking_of(service: &Service) -> Locking {
-    if matches!(service.protocol, Protocol::Nfs { .. }) { Locking::None } else { Locking::Exclusive }
+    if matches!(service.protocol, Protocol::Nfs { .. }) { Locking::Shared } else { Locking::Exclusive }
 }
 
-const fn permission_of(service: &Service) -> Permission {
-    if service.read_only { Permission::ReadOnly } else { Permission::ReadWrite }
-}
-
-/// Whether this host has the secrets that the service needs.
-pub fn check_secrets(service: &Service, directory: &Path) -> Result<(), String> {
-    match service.protocol {
-        Protocol::Nbd { tls: true, .. } => secrets::tls(directory).map(drop),
-        Protocol::Iscsi { chap: true, .. } => secrets::chap(directory).map(drop),
-        _ => Ok(()),
-    }
+fn permission_of(service: &Service, path: &str) -> Permission {
+    if service.read_only || is_in_snapshot(path) { Permission::ReadOnly } else { Permission::ReadWrite }
 }
 
 async fn find(client: &Client, path: &str, kind: FileKind) -> Result<InodeNumber, ErrorKind> {
@@ -55,14 +48,22 @@ async fn find(client: &Client, path: &str, kind: FileKind) -> Result<InodeNumber
 }
 
 async fn open_unit(disks: &Disks, file: &ServiceFile, service: &Service, unit: &Unit) -> Result<Lun, ErrorKind> {
-    Lun::open(
-        disks,
-        find(disks.client(), &unit.path, FileKind::Regular).await?,
-        unit.id,
-        file.inode,
-        permission_of(service),
-    )
-    .await
+    let client = disks.client();
+    let image = find(client, &unit.path, FileKind::Regular).await?;
+    if let Past::Was(_, other) = Past::of(client, &unit.path, image).await?
+        && other != unit.id
+    {
+        return Err(ErrorKind::Invalid(format!(
+            "it is another disk, naa.{other}: remove it from the service, and add it again"
+        )));
+    }
+    let access = if is_in_snapshot(&unit.path) { Access::Read } else { Access::Write };
+    let lun = Lun::open(disks, image, unit.id, file.inode, permission_of(service, &unit.path), access).await?;
+    // A service of an earlier release has no labels yet.
+    if let Err(error) = luns::write_label(client, unit, image).await {
+        tracing::warn!(%error, path = unit.path, "the image could not be labelled with its identifier");
+    }
+    Ok(lun)
 }
 
 fn gone(path: &str) -> String {
@@ -73,7 +74,7 @@ fn gone(path: &str) -> String {
 }
 
 impl Server {
-    /// A unit that cannot be opened is left out, so that the others are served.
+    /// A unit that cannot be opened answers that it is not ready, and the others are served.
     pub async fn start(
         name: &str,
         service: &Service,
@@ -81,13 +82,12 @@ impl Server {
         disks: &Rc<Disks>,
         secrets: &Path,
     ) -> Result<Self, String> {
-        let permission = permission_of(service);
         Ok(match &service.protocol {
             Protocol::Nbd { path, tls } => {
                 let tls = tls.then(|| secrets::tls(secrets)).transpose()?;
-                Self::Nbd(Rc::new(weft_nbd::Server::new(Rc::clone(disks), path, permission, tls)))
+                Self::Nbd(Rc::new(weft_nbd::Server::new(Rc::clone(disks), path, permission_of(service, path), tls)))
             }
-            Protocol::Nfs { path, handle_key } => {
+            Protocol::Nfs { path, handle_key, unprivileged_ports } => {
                 let root = find(disks.client(), path, FileKind::Directory)
                     .await
                     .map_err(|error| format!("could not find /{}: {error}", path.escape_debug()))?;
@@ -95,8 +95,10 @@ impl Server {
                     name: name.to_owned(),
                     root,
                     key: *handle_key,
-                    permission,
+                    permission: permission_of(service, path),
                     port: service.port,
+                    source_ports: if *unprivileged_ports { SourcePorts::Any } else { SourcePorts::Privileged },
+                    clients: service.allow.iter().map(ToString::to_string).collect(),
                 };
                 Self::Nfs(weft_nfs::Server::new(settings, Rc::clone(disks)), root)
             }
@@ -113,15 +115,16 @@ impl Server {
                 let opened =
                     futures_util::future::join_all(units.iter().map(|unit| open_unit(disks, file, service, unit)))
                         .await;
-                let mut luns = BTreeMap::new();
+                let mut offers = BTreeMap::<_, Offer>::new();
                 for (unit, lun) in units.iter().zip(opened) {
                     // Two paths of one file would be two units with reservations of their own.
-                    let is_new = |lun: &Lun| luns.values().all(|other: &Rc<Lun>| other.image() != lun.image());
-                    if let Some(lun) = lun.ok().filter(is_new) {
-                        luns.insert(unit.lun, Rc::new(lun));
-                    }
+                    let is_new = |lun: &Lun| {
+                        offers.values().flat_map(|offer| &offer.lun).all(|other| other.image() != lun.image())
+                    };
+                    let lun = lun.ok().filter(is_new).map(Rc::new);
+                    offers.insert(unit.lun, Offer { id: unit.id, initiators: unit.initiators.clone(), lun });
                 }
-                Self::Iscsi(Target::new(disks.client().clone(), policy, portals.clone(), luns), portals)
+                Self::Iscsi(Target::new(disks.client().clone(), policy, portals.clone(), offers), portals)
             }
         })
     }
@@ -130,7 +133,7 @@ impl Server {
     pub async fn serve(&self, socket: Socket, ends: Option<Ends>, budget: Budget) -> io::Result<()> {
         match (self, ends) {
             (Self::Nbd(server), _) => server.serve(socket, budget).await,
-            (Self::Nfs(server, _), Some((_, peer))) => server.serve(socket, peer, budget).await,
+            (Self::Nfs(server, _), Some((local, peer))) => server.serve(socket, local.ip(), peer, budget).await,
             (Self::Iscsi(target, portals), Some((local, _))) => {
                 let portal = portals
                     .iter()
@@ -140,6 +143,10 @@ impl Server {
             }
             (_, None) => Err(io::ErrorKind::Unsupported.into()),
         }
+    }
+
+    pub fn lun(&self, number: LunNumber) -> Option<&Rc<Lun>> {
+        if let Self::Iscsi(target, _) = self { target.lun(number) } else { None }
     }
 
     /// Closes the files that are not needed any more.
@@ -160,7 +167,7 @@ impl Server {
             },
             (Self::Iscsi(target, _), Protocol::Iscsi { units, .. }) => {
                 for unit in units {
-                    if let Some(lun) = target.luns().get(&unit.lun) {
+                    if let Some(lun) = target.lun(unit.lun) {
                         lun.follow_size().await;
                         troubles.extend(
                             (find(client, &unit.path, FileKind::Regular).await != Ok(lun.image()))
@@ -169,7 +176,7 @@ impl Server {
                         continue;
                     }
                     let why = match open_unit(disks, file, service, unit).await {
-                        Ok(lun) if target.luns().values().all(|other| other.image() != lun.image()) => {
+                        Ok(lun) if target.luns().all(|other| other.image() != lun.image()) => {
                             return Review::Outdated;
                         }
                         Ok(_) => "another LUN has the same file".to_owned(),

@@ -1,13 +1,14 @@
 //! The definition of a service, and the rules that a valid one follows.
 //!
-//! A gateway refuses a definition with a field that it does not know, because the field may restrict access.
+//! A gateway refuses a definition with a field that it does not know, because the field may restrict access. So a field that an
+//! earlier release lacks is stored only when it is used.
 
-use crate::mutants::{Mutant, planted};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::net::IpAddr;
 use weft_iscsi::{LunNumber, MAX_NAME_BYTES};
+use weft_proto::snapshots::SNAPSHOTS_DIRECTORY;
 use weft_scsi::UnitId;
 
 pub const MAX_LUNS: usize = 64;
@@ -29,9 +30,22 @@ pub struct Service {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[serde(deny_unknown_fields, rename_all = "snake_case")]
 pub enum Protocol {
-    Nbd { path: String, tls: bool },
-    Nfs { path: String, handle_key: [u8; 32] },
-    Iscsi { target: String, units: Vec<Unit>, initiators: Vec<String>, chap: bool },
+    Nbd {
+        path: String,
+        tls: bool,
+    },
+    Nfs {
+        path: String,
+        handle_key: [u8; 32],
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        unprivileged_ports: bool,
+    },
+    Iscsi {
+        target: String,
+        units: Vec<Unit>,
+        initiators: Vec<String>,
+        chap: bool,
+    },
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -40,6 +54,15 @@ pub struct Unit {
     pub lun: LunNumber,
     pub path: String,
     pub id: UnitId,
+    /// The initiators that see it. Empty means all that the service admits.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub initiators: Vec<String>,
+}
+
+/// What lies in a snapshot is served read-only and without a lock.
+#[must_use]
+pub fn is_in_snapshot(path: &str) -> bool {
+    path.strip_prefix(SNAPSHOTS_DIRECTORY).is_some_and(|rest| rest.starts_with('/'))
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -118,29 +141,6 @@ pub fn random<const BYTES: usize>() -> Result<[u8; BYTES], String> {
     Ok(bytes)
 }
 
-/// Adds an image at the lowest free LUN, with an identifier that no other unit ever has (design 11.4).
-///
-/// # Errors
-/// When it is there already, or there are too many.
-pub fn add_unit(units: &mut Vec<Unit>, path: &str) -> Result<(), String> {
-    if units.iter().any(|unit| unit.path == path) {
-        return Err(format!("the service has {} already", path.escape_debug()));
-    }
-    let is_free = |lun: &LunNumber| units.iter().all(|unit| unit.lun != *lun);
-    let lun = (0..MAX_LUNS as u8)
-        .map(LunNumber)
-        .find(is_free)
-        .ok_or(format!("a service has at most {MAX_LUNS} images: create another one"))?;
-    let drawn = if planted(Mutant::IdFromPath) {
-        std::array::from_fn(|at| blake3::hash(path.as_bytes()).as_bytes()[at])
-    } else {
-        random()?
-    };
-    units.push(Unit { lun, path: path.to_owned(), id: UnitId::drawn(drawn) });
-    units.sort_by_key(|unit| unit.lun);
-    Ok(())
-}
-
 /// An iSCSI name, in the lower case in which names are compared.
 ///
 /// # Errors
@@ -186,9 +186,51 @@ impl Endpoint {
 }
 
 impl Service {
+    #[must_use]
+    pub fn units(&self) -> &[Unit] {
+        if let Protocol::Iscsi { units, .. } = &self.protocol { units } else { &[] }
+    }
+
+    /// The directory in which its NFS clients may write.
+    #[must_use]
+    pub fn writable_export(&self) -> Option<&str> {
+        let Protocol::Nfs { path, .. } = &self.protocol else { return None };
+        (!self.read_only && !is_in_snapshot(path)).then_some(path)
+    }
+
+    /// Whether a gateway below [`weft_types::FeatureLevel::SERVED_FILES`] could not serve it.
+    #[must_use]
+    pub fn needs_this_release(&self) -> bool {
+        match &self.protocol {
+            Protocol::Nbd { .. } => false,
+            Protocol::Nfs { path, unprivileged_ports, .. } => *unprivileged_ports || is_in_snapshot(path),
+            Protocol::Iscsi { units, .. } => {
+                units.iter().any(|unit| !unit.initiators.is_empty() || is_in_snapshot(&unit.path))
+            }
+        }
+    }
+
+    fn check_units(&self) -> Result<(), String> {
+        let Protocol::Iscsi { units, initiators, .. } = &self.protocol else { return Ok(()) };
+        if units.len() > MAX_LUNS {
+            return Err(format!("a service has at most {MAX_LUNS} images: create another one"));
+        }
+        for (at, unit) in units.iter().enumerate() {
+            if units[..at].iter().any(|other| other.lun == unit.lun || other.id == unit.id || other.path == unit.path) {
+                return Err(format!("LUN {} has the number, identifier or image of another", unit.lun.0));
+            }
+            if let Some(name) = unit.initiators.iter().find(|name| !initiators.is_empty() && !initiators.contains(name))
+            {
+                return Err(format!("LUN {} is for {name}, which may not log in: add it to --initiator", unit.lun.0));
+            }
+        }
+        Ok(())
+    }
+
     /// # Errors
     /// One sentence with what to type.
     pub fn check(&self) -> Result<(), String> {
+        self.check_units()?;
         let (addresses, is_socket) = (self.endpoint.addresses(), self.endpoint == Endpoint::Socket);
         let floats = matches!(self.endpoint, Endpoint::Floating(_));
         let is_unusable =
@@ -228,7 +270,6 @@ impl Service {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mutants::plant;
 
     #[test]
     fn a_network_is_read_as_people_write_it_and_a_doubtful_one_is_refused() {
@@ -248,21 +289,16 @@ mod tests {
     }
 
     #[test]
-    fn an_image_that_takes_the_path_of_another_gets_its_own_identifier() {
-        for planted in [Some(Mutant::IdFromPath), None] {
-            plant(planted);
-            let [mut original, mut clone] = [Vec::new(), Vec::new()];
-            add_unit(&mut original, "disk.raw").unwrap();
-            add_unit(&mut clone, "disk.raw").unwrap();
-            assert_eq!(original[0].id != clone[0].id, planted.is_none());
-        }
-    }
-
-    #[test]
     fn a_stored_definition_stays_readable_and_an_unknown_field_is_refused() {
         let stored = r#"{"protocol":{"iscsi":{"target":"iqn.a","units":[{"lun":0,"path":"a.raw","id":[96,37,116,96,1,2,3,4,5,6,7,8,9,10,11,12]}],
             "initiators":[],"chap":true}},"endpoint":{"floating":["10.0.0.9"]},"port":3260,"allow":["10.0.0.0/24"],"read_only":false}"#;
-        assert_eq!(serde_json::from_str::<Service>(stored).unwrap().check(), Ok(()));
+        let service = serde_json::from_str::<Service>(stored).unwrap();
+        assert_eq!(service.check(), Ok(()));
+        assert_eq!(
+            serde_json::json!(service),
+            stored.parse::<serde_json::Value>().unwrap(),
+            "an earlier gateway reads it"
+        );
         assert!(serde_json::from_str::<Service>(&stored.replace("\"port\"", "\"deny\":[],\"port\"")).is_err());
     }
 }

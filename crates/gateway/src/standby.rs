@@ -3,9 +3,8 @@
 //! Guarantees: the lock is given up only when no request is under way; otherwise the session is left to be fenced (design 11.1).
 
 use crate::daemon::Assignment;
-use crate::floating;
 use crate::owner::Owner;
-use crate::server::check_secrets;
+use crate::readiness;
 use crate::service::Service;
 use crate::store::{Handover, OwnerLock, Record, ServiceFile};
 use std::cell::{Cell, OnceCell};
@@ -54,7 +53,7 @@ pub fn run(assignment: &Assignment, definitions: &Definitions) {
 /// A host that could not serve has no session, and so does not count as a standby.
 fn check_host(assignment: &Assignment, definitions: &Definitions) -> Result<(), String> {
     let service = definitions.borrow().clone();
-    check_secrets(&service, &assignment.secrets()).and_then(|()| floating::places(&service.endpoint)).map(drop)
+    readiness::examine(&assignment.options, &assignment.name, &service)?.obstacle.map_or(Ok(()), Err)
 }
 
 async fn with_one_session(assignment: &Assignment, definitions: &Definitions) -> Result<(), String> {

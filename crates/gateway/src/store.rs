@@ -1,19 +1,24 @@
 //! How a volume keeps a service: as an empty file in `/.weft-gateways`, with its records in extended attributes (ON-DISK.md).
 
+use crate::activity::Activity;
+use crate::luns::History;
+use crate::readiness::{Fingerprint, Readiness};
 use crate::service::Service;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::future::pending;
+use std::time::Duration;
 use weft_client::{Access, Client, FileHandle, LockOutcome, LockRequest, OpenContents};
-use weft_proto::namespace::{
-    Credentials, DirectoryEntry, LockWait, NO_NAME, NamespaceReply, NewInode, Query, XattrMode,
-};
+use weft_iscsi::LunNumber;
+use weft_proto::control::ControlRequest;
+use weft_proto::namespace::{DirectoryEntry, LockWait, NamespaceReply, Query, XattrMode};
 use weft_proto::snapshots::GATEWAYS_DIRECTORY;
 use weft_types::limits::MAX_LABEL_BYTES;
-use weft_types::{ErrorKind, FileKind, InodeNumber, LockKind, LockOwner, LockRange, SessionId};
+use weft_types::{ErrorKind, EventKind, FileKind, InodeNumber, LockKind, LockOwner, LockRange, SessionId};
 
 /// Of one volume. Each takes a thread and a session on every gateway.
 pub const MAX_SERVICES: usize = 32;
+const EVENT_PATIENCE: Duration = Duration::from_secs(5);
 
 /// What one extended attribute of a service's file holds, as JSON.
 pub trait Record: Serialize + DeserializeOwned {
@@ -31,6 +36,9 @@ pub struct Ownership {
     pub session: SessionId,
     pub is_serving: bool,
     pub troubles: Vec<String>,
+    /// Of the secrets with which it has started the server.
+    #[serde(default)]
+    pub secrets: Option<Fingerprint>,
 }
 
 impl Record for Ownership {
@@ -48,7 +56,31 @@ impl Record for Handover {
     const ATTRIBUTE: &'static [u8] = b"trusted.weft.handover";
 }
 
-fn decode<R: Record>(stored: Result<Vec<u8>, ErrorKind>) -> Result<Option<R>, ErrorKind> {
+/// An administrator's request that an owner clears reservations. The owner removes the record when it has done so.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Clearing {
+    pub owner: SessionId,
+    pub lun: LunNumber,
+    /// `None` for those of all initiators.
+    pub initiator: Option<String>,
+}
+
+impl Record for Clearing {
+    const ATTRIBUTE: &'static [u8] = b"trusted.weft.clearing";
+}
+
+/// Adds to the cluster's event list. A cluster below [`weft_types::FeatureLevel::SERVED_FILES`] refuses it.
+///
+/// # Errors
+/// What the leader refuses.
+pub async fn record_event(client: &Client, kind: EventKind, what: String) -> Result<(), ErrorKind> {
+    client
+        .ask_leader(ControlRequest::HostEvent { session: client.session(), kind, what }, EVENT_PATIENCE)
+        .await
+        .map(drop)
+}
+
+fn decode<R: DeserializeOwned>(stored: Result<Vec<u8>, ErrorKind>) -> Result<Option<R>, ErrorKind> {
     match stored {
         Err(ErrorKind::NoAttribute) => Ok(None),
         stored => serde_json::from_slice(&stored?)
@@ -94,37 +126,6 @@ impl ServiceFile {
         }
     }
 
-    /// The file gets its name and its definition in one step.
-    ///
-    /// # Errors
-    /// `Exists`, and what else the cluster refuses.
-    pub async fn create(client: &Client, name: &str, service: &Service) -> Result<(), ErrorKind> {
-        match client
-            .create(
-                InodeNumber::ROOT,
-                GATEWAYS_DIRECTORY.as_bytes(),
-                NewInode::Directory,
-                0o700,
-                Credentials::default(),
-            )
-            .await
-        {
-            Ok(_) | Err(ErrorKind::Exists) => {}
-            Err(error) => return Err(error),
-        }
-        let directory = directory(client).await?;
-        let (draft, open) = client.create_file(directory, NO_NAME, 0o600, Credentials::default(), Access::Read).await?;
-        Self::new(client, draft.attributes.inode).write(service).await?;
-        client.link(draft.attributes.inode, directory, name.as_bytes()).await?;
-        open.close().await
-    }
-
-    /// # Errors
-    /// What the cluster refuses.
-    pub async fn delete(client: &Client, name: &str) -> Result<(), ErrorKind> {
-        client.unlink(directory(client).await?, name.as_bytes()).await
-    }
-
     /// # Errors
     /// `Invalid` for a record of a later release, and what the cluster refuses.
     pub async fn read<R: Record>(&self) -> Result<Option<R>, ErrorKind> {
@@ -166,7 +167,16 @@ fn checked(service: Option<Service>) -> Result<Service, ErrorKind> {
     service.check().map(|()| service).map_err(ErrorKind::Invalid)
 }
 
-async fn directory(client: &Client) -> Result<InodeNumber, ErrorKind> {
+/// # Errors
+/// What the cluster refuses.
+pub async fn history(client: &Client, directory: InodeNumber, name: &str) -> Result<History, ErrorKind> {
+    let attribute = format!("{}{name}", History::ATTRIBUTE_PREFIX);
+    Ok(decode(client.get_xattr(directory, attribute.as_bytes()).await)?.unwrap_or_default())
+}
+
+/// # Errors
+/// `NotFound` in a volume that never had a service.
+pub async fn directory(client: &Client) -> Result<InodeNumber, ErrorKind> {
     Ok(client.lookup(InodeNumber::ROOT, GATEWAYS_DIRECTORY.as_bytes()).await?.attributes.inode)
 }
 
@@ -202,17 +212,26 @@ pub struct Stored {
     pub inode: InodeNumber,
     pub service: Result<Service, ErrorKind>,
     pub ownership: Option<Ownership>,
+    pub activity: Option<Activity>,
+}
+
+/// What [`read_all`] finds in a volume.
+#[derive(Default)]
+pub struct Found {
+    pub services: Vec<Stored>,
+    /// For each host that was asked about. A gateway of an earlier release stores none.
+    pub readiness: Vec<Option<Readiness>>,
 }
 
 /// The services of a volume, read without a session.
 ///
 /// # Errors
 /// Those of `ask`.
-pub fn read_all(ask: &dyn Fn(Query) -> Result<NamespaceReply, ErrorKind>) -> Result<Vec<Stored>, ErrorKind> {
+pub fn read_all(ask: &dyn Fn(Query) -> Result<NamespaceReply, ErrorKind>, hosts: &[&str]) -> Result<Found, ErrorKind> {
     let unexpected = || ErrorKind::Io("the leader's answer is not understood".to_owned());
     let inode = match ask(Query::Lookup { parent: InodeNumber::ROOT, name: GATEWAYS_DIRECTORY.into() }) {
         Ok(NamespaceReply::Record(record)) if record.attributes.kind == FileKind::Directory => record.attributes.inode,
-        Ok(_) | Err(ErrorKind::NotFound) => return Ok(Vec::new()),
+        Ok(_) | Err(ErrorKind::NotFound) => return Ok(Found::default()),
         Err(error) => return Err(error),
     };
     let NamespaceReply::Directory { entries, .. } =
@@ -220,19 +239,26 @@ pub fn read_all(ask: &dyn Fn(Query) -> Result<NamespaceReply, ErrorKind>) -> Res
     else {
         return Err(unexpected());
     };
-    let mut all = Vec::new();
+    let attribute_of = |inode, name: &[u8]| match ask(Query::GetXattr { inode, name: name.to_vec() })? {
+        NamespaceReply::Xattr(value) => Ok(value),
+        _ => Err(unexpected()),
+    };
+    let readiness = |host: &&str| match decode(attribute_of(inode, &Readiness::attribute(host))) {
+        Err(ErrorKind::Invalid(_)) => Ok(None),
+        read => read,
+    };
+    let mut all = Found { services: Vec::new(), readiness: hosts.iter().map(readiness).collect::<Result<_, _>>()? };
     for (name, inode) in entries.iter().filter_map(service_in).take(MAX_SERVICES) {
-        let attribute = |name: &[u8]| match ask(Query::GetXattr { inode, name: name.to_vec() })? {
-            NamespaceReply::Xattr(value) => Ok(value),
-            _ => Err(unexpected()),
-        };
+        let attribute = |name| attribute_of(inode, name);
         let service = match decode(attribute(Service::ATTRIBUTE)).and_then(checked) {
             // It was deleted since the listing.
             Err(ErrorKind::NotFound | ErrorKind::Stale) => continue,
             service @ (Ok(_) | Err(ErrorKind::Invalid(_))) => service,
             Err(error) => return Err(error),
         };
-        all.push(Stored { name, inode, service, ownership: decode(attribute(Ownership::ATTRIBUTE)).ok().flatten() });
+        let ownership = decode(attribute(Ownership::ATTRIBUTE)).ok().flatten();
+        let activity = decode(attribute(Activity::ATTRIBUTE)).ok().flatten();
+        all.services.push(Stored { name, inode, service, ownership, activity });
     }
     Ok(all)
 }

@@ -3,7 +3,10 @@
 use crate::finding::{Finding, Severity};
 use crate::observation::Observation;
 use serde::Serialize;
+use std::collections::BTreeMap;
 use weft_admin::Admin;
+use weft_gateway::activity::Activity;
+use weft_gateway::readiness::Readiness;
 use weft_gateway::service::{Endpoint, Service};
 use weft_gateway::store::{self, Stored};
 use weft_proto::admin::SessionSummary;
@@ -23,7 +26,7 @@ pub struct Gateways {
     pub unknown: Vec<(String, String)>,
 }
 
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Default, Debug, Serialize)]
 pub struct ServiceState {
     pub name: String,
     pub volume: String,
@@ -33,6 +36,12 @@ pub struct ServiceState {
     pub owner: Option<String>,
     pub standbys: Vec<String>,
     pub troubles: Vec<String>,
+    /// Why a gateway could not take it over, or would serve it only in part.
+    pub warnings: Vec<String>,
+    /// `None` when no owner reports them.
+    pub connected_clients: Option<usize>,
+    #[serde(skip)]
+    pub activity: Option<Activity>,
     #[serde(skip)]
     pub owner_session: Option<SessionId>,
     #[serde(skip)]
@@ -59,15 +68,21 @@ impl Gateways {
                 Ok(_) => Err(ErrorKind::NotSupported),
                 Err(failure) => Err(ErrorKind::Unavailable(failure.to_string())),
             };
+            let daemons = daemons_of(volume, &observed.mounts);
+            let hosts: Vec<&str> = daemons.keys().copied().collect();
             // Each further volume would wait for its timeout too.
-            let stored = gateways
-                .unknown
-                .last()
-                .map_or_else(|| store::read_all(&ask).map_err(|why| why.to_string()), |(_, why)| Err(why.clone()));
+            let stored = gateways.unknown.last().map_or_else(
+                || store::read_all(&ask, &hosts).map_err(|why| why.to_string()),
+                |(_, why)| Err(why.clone()),
+            );
             match stored {
-                Ok(stored) => gateways
-                    .services
-                    .extend(stored.into_iter().map(|stored| ServiceState::of(stored, volume, &observed.mounts))),
+                Ok(found) => {
+                    let reports: Vec<Report<'_>> = (daemons.into_iter().zip(found.readiness))
+                        .map(|((host, session), stored)| (host, stored.filter(|stored| stored.session == session)))
+                        .collect();
+                    let state = |stored| ServiceState::of(stored, volume, &observed.mounts, &reports);
+                    gateways.services.extend(found.services.into_iter().map(state));
+                }
                 Err(why) => gateways.unknown.push((volume.name.clone(), why)),
             }
         }
@@ -92,8 +107,48 @@ impl Gateways {
     }
 }
 
+/// A gateway that runs, and what it has said in its present session.
+type Report<'a> = (&'a str, Option<Readiness>);
+
+/// The newest session of each gateway of a volume.
+fn daemons_of<'a>(volume: &VolumeRecord, sessions: &'a [SessionSummary]) -> BTreeMap<&'a str, SessionId> {
+    let mut live: Vec<_> =
+        sessions.iter().filter(|one| one.volume == volume.id && one.mount_point == SessionKind::GATEWAY).collect();
+    live.retain(|one| !one.struck && one.silent_ms.is_none());
+    live.sort_by_key(|one| one.session);
+    live.into_iter().map(|one| (one.host.as_str(), one.session)).collect()
+}
+
+fn warnings_of(stored: &Stored, owner: Option<&str>, (host, readiness): &Report<'_>) -> Vec<String> {
+    let is_standby = owner != Some(host);
+    let Some(readiness) = readiness else {
+        let why = format!("{host} does not report whether it could take over: restart its gateway with this release");
+        return is_standby.then_some(why).into_iter().collect();
+    };
+    let Some(verdict) = readiness.services.get(&stored.name) else { return Vec::new() };
+    let served_with = stored.ownership.as_ref().and_then(|ownership| ownership.secrets);
+    let differs = owner.filter(|_| verdict.secrets.zip(served_with).is_some_and(|(own, other)| own != other));
+    let secrets = differs.map(|owner| {
+        format!("{host} has other secrets than {owner} serves with, so clients would be refused there: copy the files, and move the service if they are new")
+    });
+    let obstacle = verdict.obstacle.iter().filter(|_| is_standby).map(|why| format!("{host} cannot take over: {why}"));
+    obstacle.chain(secrets).chain(verdict.flaws.iter().map(|why| format!("on {host}, {why}"))).collect()
+}
+
 impl ServiceState {
-    fn of(stored: Stored, volume: &VolumeRecord, sessions: &[SessionSummary]) -> Self {
+    /// One that a command is about to create, for the checks of the next.
+    #[must_use]
+    pub fn planned(name: &str, volume: &str, definition: Service) -> Self {
+        Self {
+            name: name.to_owned(),
+            volume: volume.to_owned(),
+            protocol: definition.protocol.name(),
+            definition: Some(definition),
+            ..Self::default()
+        }
+    }
+
+    fn of(stored: Stored, volume: &VolumeRecord, sessions: &[SessionSummary], reports: &[Report<'_>]) -> Self {
         let shown = |text: &str| text.replace(char::is_control, "?");
         let is_candidate = |session: &&SessionSummary| {
             session.volume == volume.id
@@ -111,6 +166,9 @@ impl ServiceState {
             .iter()
             .flat_map(|last| last.troubles.iter().map(|trouble| shown(&format!("{}: {trouble}", last.host))));
         let definition = stored.service.as_ref().ok();
+        let warnings =
+            reports.iter().flat_map(|report| warnings_of(&stored, owner.map(|owner| owner.host.as_str()), report));
+        let activity = stored.activity.clone().filter(|seen| owner.is_some_and(|owner| owner.session == seen.session));
         Self {
             volume: volume.name.clone(),
             protocol: definition.map_or("unknown", |service| service.protocol.name()),
@@ -129,6 +187,9 @@ impl ServiceState {
                 .into_iter()
                 .chain(reported)
                 .collect(),
+            warnings: warnings.map(|why| shown(&why)).collect(),
+            connected_clients: activity.as_ref().map(|seen| seen.client_count),
+            activity,
             owner_session: owner.map(|owner| owner.session),
             file: stored.inode,
             definition: definition.cloned(),
@@ -141,12 +202,18 @@ impl ServiceState {
         let Self { name, volume, .. } = self;
         let floats = self.definition.as_ref().is_some_and(|service| matches!(service.endpoint, Endpoint::Floating(_)));
         let start = format!("run `systemctl enable --now weft-gateway@{volume}`");
+        let warnings = self.warnings.join("; ");
         let (severity, what) = match (&self.owner, self.troubles.first()) {
             (None, Some(trouble)) => (Severity::Problem, format!("is not served: {trouble}")),
+            (None, None) if !warnings.is_empty() => (Severity::Problem, format!("is not served: {warnings}")),
             (None, None) => {
                 (Severity::Problem, format!("is not served: {start} on two hosts, or see the log of that unit"))
             }
             (Some(_), Some(trouble)) => (Severity::Problem, format!("is served only in part: {trouble}")),
+            (Some(owner), None) if !warnings.is_empty() => {
+                let risk = if self.standbys.is_empty() { "stops" } else { "may stop" };
+                (Severity::Warning, format!("{risk} if {owner} fails: {warnings}"))
+            }
             (Some(owner), None) if floats && self.standbys.is_empty() => (
                 Severity::Warning,
                 format!("stops if {owner} fails: {start} on another host, or see the log of that unit"),

@@ -141,6 +141,11 @@ pub(crate) fn findings(observed: &Observation) -> impl Iterator<Item = Finding> 
 fn silence(observed: &Observation, mount: &SessionSummary) -> Option<Finding> {
     let (host, place) = (&mount.host, &mount.mount_point);
     let silent = units::seconds(mount.silent_ms.filter(|ms| *ms > SILENT_HOST_MS)? / 1000);
+    if SessionKind::is_of_gateway(place) {
+        let what =
+            format!("the gateway on {host} is silent for {silent}: `weft gateway list` shows where its services are");
+        return Some(Finding::new(Severity::Warning, format!("host {host} {place}"), what).on(host));
+    }
     let mut what =
         format!("host {host} is silent for {silent}, with a mount at {place}: if it is dead, start its VMs elsewhere");
     if let Some(hosts) = &observed.hosts {

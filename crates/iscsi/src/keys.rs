@@ -94,6 +94,9 @@ impl Parameters {
             "MaxConnections" | "MaxOutstandingR2T" => fixed("1"),
             "ErrorRecoveryLevel" | "DefaultTime2Retain" => fixed("0"),
             "IFMarker" | "OFMarker" => fixed("No"),
+            "IFMarkInt" | "OFMarkInt" => None,
+            "TaskReporting" => value.split(',').find(|offer| *offer == "RFC3720").and_then(fixed),
+            "iSCSIProtocolLevel" => number(value).map(|level| level.min(1).to_string()),
             _ => fixed("NotUnderstood"),
         };
         answer.or_else(|| fixed("Reject"))

@@ -25,5 +25,5 @@ mod tests;
 
 pub use chap::{Credentials, Secrets};
 pub use login::{MAX_NAME_BYTES, Policy};
-pub use lun::{Lun, LunNumber, reservations_attribute};
-pub use target::{Portal, Target};
+pub use lun::{Lun, LunNumber, reservations_attribute, stored_reservations};
+pub use target::{Offer, Portal, Target};

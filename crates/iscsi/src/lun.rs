@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::rc::Rc;
-use weft_client::{Access, Client};
+use weft_client::{Access, Client, LimitDelay};
 use weft_export::{Comparison, Disk, Disks, Permission, Queued, Started, Use, WHOLE_DISK};
 use weft_proto::namespace::XattrMode;
 use weft_scsi::command::{Question, unmap_list};
@@ -37,6 +37,20 @@ impl LunNumber {
 #[must_use]
 pub fn reservations_attribute(unit: UnitId) -> Vec<u8> {
     format!("trusted.weft.reservations.{unit}").into_bytes()
+}
+
+/// # Errors
+/// What the cluster refuses; `Invalid` for those of a later release.
+pub async fn stored_reservations(
+    client: &Client,
+    service_file: InodeNumber,
+    unit: UnitId,
+) -> Result<Reservations, ErrorKind> {
+    match client.get_xattr(service_file, &reservations_attribute(unit)).await {
+        Err(ErrorKind::NoAttribute) => Ok(Reservations::default()),
+        stored => serde_json::from_slice(&stored?)
+            .map_err(|error| ErrorKind::Invalid(format!("its reservations cannot be read: {error}"))),
+    }
 }
 
 pub struct Lun {
@@ -77,7 +91,7 @@ fn equal(comparison: Comparison) -> Result<(), Refusal> {
 }
 
 impl Lun {
-    /// Locks the image, and reads its reservations.
+    /// Reads its reservations. With `Access::Write` it locks the image, which only the file of a snapshot can do without.
     ///
     /// # Errors
     /// `Busy` when another program has a lock on the image; also when it is empty, or its reservations cannot be read.
@@ -87,17 +101,14 @@ impl Lun {
         id: UnitId,
         service_file: InodeNumber,
         permission: Permission,
+        access: Access,
     ) -> Result<Self, ErrorKind> {
         let (client, disk) = (disks.client().clone(), disks.get(image));
-        let blocks = disk.file(Access::Write).await?.size_bytes() / BLOCK_BYTES as u64;
+        let blocks = disk.file(access).await?.size_bytes() / BLOCK_BYTES as u64;
         if blocks == 0 {
             return Err(ErrorKind::Invalid("it is empty: give it a size with `weft image resize`".to_owned()));
         }
-        let reservations = match client.get_xattr(service_file, &reservations_attribute(id)).await {
-            Err(ErrorKind::NoAttribute) => Reservations::default(),
-            stored => serde_json::from_slice(&stored?)
-                .map_err(|error| ErrorKind::Invalid(format!("its reservations cannot be read: {error}")))?,
-        };
+        let reservations = stored_reservations(&client, service_file, id).await?;
         let medium = Cell::new(Medium { blocks, is_read_only: permission == Permission::ReadOnly });
         Ok(Self { id, client, disk, service_file, medium, unit: RefCell::new(Unit::new(reservations)) })
     }
@@ -109,6 +120,36 @@ impl Lun {
 
     pub(crate) fn blocks(&self) -> u64 {
         self.medium.get().blocks
+    }
+
+    /// The initiator that has it by RESERVE(6) or (10).
+    #[must_use]
+    pub fn reserved_by(&self) -> Option<String> {
+        self.unit.borrow().reserved_by().map(|nexus| nexus.initiator_name().to_owned())
+    }
+
+    /// Removes the registrations and the reservation of one initiator, or of all. Like PERSISTENT RESERVE OUT it waits for all earlier
+    /// commands, and must not be cancelled.
+    ///
+    /// # Errors
+    /// When the change cannot be stored.
+    pub async fn clear_reservations(&self, initiator: Option<&str>) -> Result<(), Sense> {
+        let _alone = self.queue_behind_all().start().await;
+        let is_chosen = |nexus: &Nexus| initiator.is_none_or(|name| name == nexus.initiator_name());
+        let change = self.unit.borrow().reservations().plan_removal(is_chosen);
+        self.store(&change).await?;
+        let mut unit = self.unit.borrow_mut();
+        unit.apply(change);
+        if let Some(holder) = unit.reserved_by().filter(|holder| is_chosen(holder)).cloned() {
+            unit.release(&holder);
+        }
+        Ok(())
+    }
+
+    /// The delay that the image's I/O limits put on a command that reads.
+    pub(crate) fn charge_read(&self, command: &Command) -> Option<LimitDelay> {
+        let (Command::Read(blocks) | Command::Verify(blocks)) = command else { return None };
+        self.disk.charge_read(blocks.length_bytes())
     }
 
     /// Tells the initiators if the image has another size now.

@@ -13,4 +13,8 @@ weft_types::planted_bugs! {
     SkipAuthentication,
     /// The target answers its own challenge (design 11.7).
     ReflectChallenge,
+    /// An initiator reaches a LUN that is masked from it (design 11.7).
+    IgnoreMask,
+    /// A LUN whose image cannot be opened answers that it does not exist, and ESXi gives it up for good (design 11.8).
+    UnopenedIsGone,
 }

@@ -33,6 +33,8 @@ pub struct Replies {
     expected_command_sn: Cell<u32>,
     /// The first number that the initiator may not use yet. It never goes back.
     window_end: Cell<u32>,
+    /// What the initiator knows of it.
+    announced_end: Cell<u32>,
 }
 
 /// Serial number arithmetic.
@@ -48,6 +50,7 @@ impl Replies {
             next_status_sn: Cell::new(established.next_status_sn),
             expected_command_sn: Cell::new(established.next_command_sn),
             window_end: Cell::new(established.next_command_sn.wrapping_add(WINDOW)),
+            announced_end: Cell::new(established.next_command_sn.wrapping_add(WINDOW)),
         }
     }
 
@@ -68,7 +71,17 @@ impl Replies {
         }
     }
 
+    /// For when no reply is due that would carry the window.
+    pub fn announce_window(&self) {
+        let known = self.announced_end.get();
+        if known != self.window_end.get() && is_before(known, self.expected_command_sn.get().wrapping_add(WINDOW / 2)) {
+            let update = Pdu::new(opcode::NOP_IN, FINAL, NO_TAG).with(Field::TRANSFER_TAG, NO_TAG);
+            self.output.send(self.encode(update.with(Field::STATUS_SN, self.next_status_sn.get())), None);
+        }
+    }
+
     fn encode(&self, pdu: Pdu) -> [Bytes; 3] {
+        self.announced_end.set(self.window_end.get());
         let pdu = pdu.with(Field::EXPECTED_COMMAND_SN, self.expected_command_sn.get());
         self.parameters.framing.encode(pdu.with(Field::MAX_COMMAND_SN, self.window_end.get().wrapping_sub(1)))
     }

@@ -9,20 +9,50 @@ use crate::lun::{Lun, LunNumber, Task};
 use crate::mutants::{Mutant, planted};
 use crate::pdu::{FINAL, Field, NO_TAG, Pdu, opcode};
 use crate::replies::{Addressee, Replies, WINDOW, is_before};
-use crate::target::{Target, read_pdu};
+use crate::target::{Target, read_pdu, sense_without_image};
 use bytes::{Bytes, BytesMut};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
+use std::pin::Pin;
 use std::rc::Rc;
-use tokio::sync::{Notify, oneshot};
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::spawn_local;
+use weft_client::LimitDelay;
 use weft_export::{Budget, CLIENT_PATIENCE, Input, Permit, Queued, Socket, violation};
 use weft_scsi::command::Question;
 use weft_scsi::{Arrival, Command, Nexus, Refusal, Sense};
 
 const PROTOCOL_ERROR: u8 = 4;
 const NOT_SUPPORTED: u8 = 5;
+/// Task management requests that wait for their answer. They take no memory, because they come when stalled writes have it all.
+const MAX_MANAGING: usize = 2 * WINDOW as usize;
+/// More than a session can have tasks.
+const ALL_TURNS: u32 = 1 << 16;
+
+/// When a task may begin by its attribute: an ORDERED one after the session's earlier tasks on its LUN, and before the later ones.
+enum Turn {
+    Now(OwnedSemaphorePermit),
+    Later(Pin<Box<dyn Future<Output = Option<OwnedSemaphorePermit>>>>),
+}
+
+impl Turn {
+    /// Takes its place in line before it returns.
+    fn take(line: Arc<Semaphore>, is_ordered: bool) -> Self {
+        let share = if is_ordered { ALL_TURNS } else { 1 };
+        if let Ok(turn) = Arc::clone(&line).try_acquire_many_owned(share) {
+            return Self::Now(turn);
+        }
+        let mut waiting =
+            Box::pin(tokio::task::unconstrained(async move { line.acquire_many_owned(share).await.ok() }));
+        match waiting.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(turn) => Self::Later(Box::pin(std::future::ready(turn))),
+            Poll::Pending => Self::Later(waiting),
+        }
+    }
+}
 
 /// The Data-Out of one command, while it comes.
 struct Transfer {
@@ -69,6 +99,10 @@ struct Session {
     replies: Replies,
     /// By task tag.
     tasks: RefCell<BTreeMap<u32, Entry>>,
+    /// How many of them wait for an I/O limit. They take no place in the window, which all LUNs share.
+    delayed: Cell<usize>,
+    managing: Cell<usize>,
+    lines: RefCell<BTreeMap<Option<LunNumber>, Arc<Semaphore>>>,
     arrivals: Budget,
     transfers: Budget,
     /// The initiator owes data for too long.
@@ -103,6 +137,9 @@ pub async fn run(
         nexus: established.nexus,
         purpose: established.purpose,
         tasks: RefCell::default(),
+        delayed: Cell::new(0),
+        managing: Cell::new(0),
+        lines: RefCell::default(),
         arrivals,
         transfers: target.transfers.for_connection(),
         stalled: Notify::new(),
@@ -162,7 +199,7 @@ impl Session {
                 self.tasks.take();
                 self.arrivals.until_connection_is_idle().await;
                 if self.purpose == Purpose::Normal {
-                    self.target.luns().values().for_each(|lun| lun.unit.borrow_mut().release(&self.nexus));
+                    self.target.luns().for_each(|lun| lun.unit.borrow_mut().release(&self.nexus));
                 }
                 self.replies.send(response(opcode::LOGOUT_RESPONSE));
                 return Ok(Next::Close);
@@ -172,8 +209,21 @@ impl Session {
         Ok(Next::Read)
     }
 
+    fn tasks_in_window(&self) -> usize {
+        self.tasks.borrow().len().saturating_sub(self.delayed.get())
+    }
+
     fn open_window(&self) {
-        self.replies.open_window(self.tasks.borrow().len());
+        self.replies.open_window(self.tasks_in_window());
+    }
+
+    async fn wait_out(&self, delay: LimitDelay, permit: Permit) -> Permit {
+        self.delayed.set(self.delayed.get() + 1);
+        self.open_window();
+        self.replies.announce_window();
+        let permit = self.arrivals.wait_out(delay.wait(), permit, 0).await;
+        self.delayed.set(self.delayed.get() - 1);
+        permit
     }
 
     fn text(&self, request: &Pdu) -> Option<Vec<u8>> {
@@ -204,17 +254,21 @@ impl Session {
             return Err(violation("a command has the tag of another, or more data than it announces"));
         }
         let number = LunNumber::decode(to.lun);
-        let lun = number.and_then(|number| self.target.luns().get(&number));
+        let offer = number.and_then(|number| self.target.offer_to(&self.nexus, number));
+        let lun = offer.and_then(|offer| offer.lun.as_ref());
         let asked = Command::decode(&pdu.bytes(32), lun.map_or(0, |lun| lun.blocks()));
         let start = || -> Result<Option<Bytes>, Refusal> {
-            let asked = asked.map_err(|sense| if lun.is_some() { sense } else { Sense::NO_SUCH_UNIT })?;
+            let asked = asked.map_err(|sense| if lun.is_some() { sense } else { sense_without_image(offer) })?;
             let Some(lun) = lun.filter(|_| !matches!(asked, Command::Ask { question: Question::Luns { .. }, .. }))
             else {
-                return Ok(Some(within_allocation(&asked, self.target.answer(&asked, &self.nexus)?.into())));
+                return Ok(Some(within_allocation(&asked, self.target.answer(&asked, &self.nexus, offer)?.into())));
             };
+            if asked.data_out_bytes() > 0 && offered_bytes != transfer_bytes {
+                return Err(Sense::INVALID_FIELD_IN_UNIT.into());
+            }
             let command = asked.with_data_out(offered_bytes)?;
             // Immediate commands come on top of the window.
-            let has_place = self.tasks.borrow().len() < 2 * WINDOW as usize;
+            let has_place = self.tasks_in_window() < 2 * WINDOW as usize;
             let permit = self.arrivals.try_take(pdu.data.len()).filter(|_| has_place).ok_or(Refusal::TaskSetFull)?;
             let is_aborted = Rc::<Cell<bool>>::default();
             self.tasks
@@ -224,8 +278,12 @@ impl Session {
                 (lun.unit.borrow().arrival(), asked.data_out_bytes(), pdu.flags() & 7 == ORDERED);
             let job = Job { to, lun: Rc::clone(lun), command, data_out_bytes, is_ordered, arrival, is_aborted, permit };
             let immediate = pdu.data.slice(..pdu.data.len().min(command.data_out_bytes()));
-            let queued = (job.transfer_bytes(&immediate) == 0).then(|| job.queue(&immediate));
-            spawn_local(Rc::clone(self).run_job(job, immediate, queued));
+            let new_line = || Arc::new(Semaphore::new(ALL_TURNS as usize));
+            let turn =
+                Turn::take(Arc::clone(self.lines.borrow_mut().entry(number).or_insert_with(new_line)), is_ordered);
+            let is_complete = matches!(turn, Turn::Now(_)) && job.transfer_bytes(&immediate) == 0;
+            let queued = is_complete.then(|| job.queue(&immediate));
+            spawn_local(Rc::clone(self).run_job(job, turn, immediate, queued));
             Ok(None)
         };
         let outcome = start();
@@ -238,8 +296,15 @@ impl Session {
         Ok(())
     }
 
-    async fn run_job(self: Rc<Self>, job: Job, mut data: Bytes, queued: Option<Queued>) {
-        let (queued, memory) = match queued {
+    async fn run_job(self: Rc<Self>, mut job: Job, turn: Turn, mut data: Bytes, queued: Option<Queued>) {
+        let _turn = match turn {
+            Turn::Now(turn) => Some(turn),
+            Turn::Later(waiting) => waiting.await,
+        };
+        if let Some(delay) = job.lun.charge_read(&job.command) {
+            job.permit = Box::pin(self.wait_out(delay, job.permit)).await;
+        }
+        let (queued, mut memory) = match queued {
             Some(queued) => (queued, None),
             None => {
                 let memory = self.transfers.take(job.transfer_bytes(&data)).await;
@@ -266,6 +331,10 @@ impl Session {
             Ok(()) => job.lun.execute(task, &started).await,
             Err(refusal) => Err(refusal),
         };
+        if let Some(delay) = started.end() {
+            memory = None;
+            job.permit = Box::pin(self.wait_out(delay, job.permit)).await;
+        }
         if job.is_aborted.get() {
             return;
         }
@@ -354,10 +423,16 @@ impl Session {
 
     async fn manage(self: &Rc<Self>, request: &Pdu) -> Next {
         use management::*;
+        let response = Pdu::new(opcode::MANAGEMENT_RESPONSE, FINAL, request.get(Field::TASK_TAG));
+        if self.managing.get() >= MAX_MANAGING {
+            self.replies.send(response.with_bytes(2, &[REJECTED]));
+            return Next::Read;
+        }
+        self.managing.set(self.managing.get() + 1);
         let (function, number) = (request.flags() & 0x7f, LunNumber::decode(request.lun()));
         let is_affected = |lun: Option<LunNumber>| matches!(function, WARM_RESET | COLD_RESET) || lun == number;
-        let luns: Vec<&Rc<Lun>> =
-            self.target.luns().iter().filter(|(number, _)| is_affected(Some(**number))).map(|(_, lun)| lun).collect();
+        let offers = || self.target.offers_to(&self.nexus).filter(|(number, _)| is_affected(Some(*number)));
+        let luns: Vec<&Rc<Lun>> = offers().filter_map(|(_, offer)| offer.lun.as_ref()).collect();
         let outcome = match function {
             ABORT_TASK if self.tasks.borrow_mut().remove(&request.get(Field::REFERENCED_TAG)).is_some() => COMPLETE,
             // A command that has not come yet counts as received and aborted.
@@ -369,7 +444,7 @@ impl Session {
                     NO_SUCH_TASK
                 }
             }
-            ABORT_TASK_SET | CLEAR_TASK_SET | UNIT_RESET if luns.is_empty() => NO_SUCH_UNIT,
+            ABORT_TASK_SET | CLEAR_TASK_SET | UNIT_RESET if offers().next().is_none() => NO_SUCH_UNIT,
             ABORT_TASK_SET | CLEAR_TASK_SET | UNIT_RESET | WARM_RESET | COLD_RESET => {
                 self.tasks.borrow_mut().retain(|_, entry| !is_affected(entry.lun));
                 for mut unit in luns.iter().map(|lun| lun.unit.borrow_mut()) {
@@ -381,12 +456,8 @@ impl Session {
                 }
                 COMPLETE
             }
+            TASK_REASSIGN => NO_REASSIGNMENT,
             _ => UNSUPPORTED,
-        };
-        let response = Pdu::new(opcode::MANAGEMENT_RESPONSE, FINAL, request.get(Field::TASK_TAG));
-        let Some(permit) = self.arrivals.try_take(0) else {
-            self.replies.send(response.with_bytes(2, &[REJECTED]));
-            return Next::Read;
         };
         // Also for a task that is not found: an earlier abort may have taken it from the table while its write goes on.
         let places: Vec<Queued> =
@@ -398,7 +469,7 @@ impl Session {
             }
             session.open_window();
             session.replies.send(response.with_bytes(2, &[outcome]));
-            drop(permit);
+            session.managing.set(session.managing.get() - 1);
         };
         if function != COLD_RESET {
             spawn_local(answer);
@@ -418,10 +489,12 @@ mod management {
     pub const UNIT_RESET: u8 = 5;
     pub const WARM_RESET: u8 = 6;
     pub const COLD_RESET: u8 = 7;
+    pub const TASK_REASSIGN: u8 = 8;
 
     pub const COMPLETE: u8 = 0;
     pub const NO_SUCH_TASK: u8 = 1;
     pub const NO_SUCH_UNIT: u8 = 2;
+    pub const NO_REASSIGNMENT: u8 = 4;
     pub const UNSUPPORTED: u8 = 5;
     pub const REJECTED: u8 = 255;
 }

@@ -3,6 +3,7 @@
 use crate::chap::Challenge;
 use crate::login::{Established, Login, Policy, Progress, Purpose};
 use crate::lun::{Lun, LunNumber};
+use crate::mutants::{Mutant, planted};
 use crate::pdu::{Framing, Pdu};
 use crate::session;
 use std::cell::{Cell, RefCell};
@@ -16,7 +17,7 @@ use weft_client::Client;
 use weft_export::{Budget, CLIENT_PATIENCE, Input, Socket, violation};
 use weft_scsi::command::Question;
 use weft_scsi::inquiry::{self, Port};
-use weft_scsi::{Command, Nexus, Sense, pages};
+use weft_scsi::{Command, Nexus, Sense, UnitId, pages};
 
 /// One address of the target, which is a portal group of its own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -25,11 +26,28 @@ pub struct Portal {
     pub group: u16,
 }
 
+/// A LUN as the service defines it.
+pub struct Offer {
+    pub id: UnitId,
+    /// The initiators that see it. Empty means all.
+    pub initiators: Vec<String>,
+    /// `None` while its image cannot be opened.
+    pub lun: Option<Rc<Lun>>,
+}
+
+impl Offer {
+    fn is_seen_by(&self, nexus: &Nexus) -> bool {
+        let is_named = self.initiators.iter().any(|name| name == nexus.initiator_name());
+        (self.initiators.is_empty() || is_named || planted(Mutant::IgnoreMask))
+            && (self.lun.is_some() || !planted(Mutant::UnopenedIsGone))
+    }
+}
+
 pub struct Target {
     pub(crate) client: Client,
     pub(crate) policy: Policy,
     pub(crate) portals: Vec<Portal>,
-    luns: BTreeMap<LunNumber, Rc<Lun>>,
+    offers: BTreeMap<LunNumber, Offer>,
     /// Each with what ends its connection.
     sessions: RefCell<BTreeMap<Nexus, Rc<Notify>>>,
     last_handle: Cell<u16>,
@@ -55,28 +73,41 @@ impl Drop for Attachment<'_> {
         let mut sessions = self.target.sessions.borrow_mut();
         if sessions.get(&self.nexus).is_some_and(|end| Rc::ptr_eq(end, &self.end)) {
             sessions.remove(&self.nexus);
-            self.target.luns.values().for_each(|lun| lun.unit.borrow_mut().detach(&self.nexus));
+            self.target.luns().for_each(|lun| lun.unit.borrow_mut().detach(&self.nexus));
         }
     }
 }
 
 impl Target {
     #[must_use]
-    pub fn new(client: Client, policy: Policy, portals: Vec<Portal>, luns: BTreeMap<LunNumber, Rc<Lun>>) -> Rc<Self> {
+    pub fn new(client: Client, policy: Policy, portals: Vec<Portal>, offers: BTreeMap<LunNumber, Offer>) -> Rc<Self> {
         Rc::new(Self {
             client,
             policy,
             portals,
-            luns,
+            offers,
             sessions: RefCell::default(),
             last_handle: Cell::new(0),
             transfers: Budget::of_service(),
         })
     }
 
+    /// Those whose images are open.
+    pub fn luns(&self) -> impl Iterator<Item = &Rc<Lun>> {
+        self.offers.values().filter_map(|offer| offer.lun.as_ref())
+    }
+
     #[must_use]
-    pub const fn luns(&self) -> &BTreeMap<LunNumber, Rc<Lun>> {
-        &self.luns
+    pub fn lun(&self, number: LunNumber) -> Option<&Rc<Lun>> {
+        self.offers.get(&number)?.lun.as_ref()
+    }
+
+    pub(crate) fn offers_to(&self, nexus: &Nexus) -> impl Iterator<Item = (LunNumber, &Offer)> {
+        self.offers.iter().filter(move |(_, offer)| offer.is_seen_by(nexus)).map(|(number, offer)| (*number, offer))
+    }
+
+    pub(crate) fn offer_to(&self, nexus: &Nexus, number: LunNumber) -> Option<&Offer> {
+        self.offers.get(&number).filter(|offer| offer.is_seen_by(nexus))
     }
 
     /// Serves one connection to its end.
@@ -87,6 +118,7 @@ impl Target {
         let mut input = Input::new(socket.clone());
         let established =
             tokio::time::timeout(CLIENT_PATIENCE, self.log_in(&mut input, &mut socket, portal_group)).await??;
+        socket.set_client_name(established.nexus.initiator_name());
         if established.purpose == Purpose::Discovery {
             return session::run(self, established, input, socket, budget).await;
         }
@@ -122,7 +154,7 @@ impl Target {
         if let Some(former) = self.sessions.borrow_mut().insert(nexus.clone(), Rc::clone(&end)) {
             former.notify_one();
         }
-        self.luns.values().for_each(|lun| lun.unit.borrow_mut().attach(nexus));
+        self.luns().for_each(|lun| lun.unit.borrow_mut().attach(nexus));
         Attachment { target: self, nexus: nexus.clone(), end }
     }
 
@@ -131,17 +163,22 @@ impl Target {
         self.sessions.borrow().iter().filter(|(nexus, _)| *nexus != own).for_each(|(_, end)| end.notify_one());
     }
 
-    /// REPORT LUNS, and every command to a LUN without a unit.
-    pub(crate) fn answer(&self, command: &Command, nexus: &Nexus) -> Result<Vec<u8>, Sense> {
+    /// REPORT LUNS, and every command to a LUN without an open image.
+    pub(crate) fn answer(&self, command: &Command, nexus: &Nexus, offer: Option<&Offer>) -> Result<Vec<u8>, Sense> {
         match *command {
             Command::Ask { question: Question::Luns { only_well_known }, .. } => {
-                Ok(pages::luns(self.luns.keys().filter(|_| !only_well_known).map(|number| number.0)))
+                Ok(pages::luns(self.offers_to(nexus).filter(|_| !only_well_known).map(|(number, _)| number.0)))
             }
             Command::Ask { question: Question::Inquiry { page }, .. } => {
-                inquiry::answer(page, None, Port { target: &self.policy.target, number: nexus.target_port })
+                let port = Port { target: &self.policy.target, number: nexus.target_port };
+                inquiry::answer(page, offer.map(|offer| offer.id), port)
             }
-            Command::Ask { question: Question::Sense { .. }, .. } => Ok(Sense::NO_SUCH_UNIT.encode().to_vec()),
-            _ => Err(Sense::NO_SUCH_UNIT),
+            Command::Ask { question: Question::Sense { .. }, .. } => Ok(sense_without_image(offer).encode().to_vec()),
+            _ => Err(sense_without_image(offer)),
         }
     }
+}
+
+pub(crate) const fn sense_without_image(offer: Option<&Offer>) -> Sense {
+    if offer.is_some() { Sense::BECOMING_READY } else { Sense::NO_SUCH_UNIT }
 }

@@ -6,10 +6,11 @@ use crate::login::{Login, Progress};
 use crate::mutants::{Mutant, plant};
 use crate::pdu::{FINAL, Field, Framing, Pdu, opcode};
 use crate::target::read_pdu;
-use crate::{Credentials, Lun, LunNumber, Policy, Secrets, Target};
+use crate::{Credentials, Lun, LunNumber, Offer, Policy, Secrets, Target};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
+use weft_client::Access;
 use weft_export::rig::{Rig, STALL, connection, holds_but_for, settle};
 use weft_export::{Budget, Disks, Input, Locking, Permission, Socket};
 use weft_scsi::UnitId;
@@ -87,11 +88,16 @@ fn no_shortcut_leads_past_chap() {
     });
 }
 
+/// LUN 0 is for all. LUN 1 is only for `a`, and its image cannot be opened.
 async fn target(rig: &Rig, disks: &Disks) -> Rc<Target> {
-    let lun =
-        Lun::open(disks, rig.image, UnitId::drawn([1; 16]), InodeNumber::ROOT, Permission::ReadWrite).await.unwrap();
+    let id = UnitId::drawn([1; 16]);
+    let lun = Lun::open(disks, rig.image, id, InodeNumber::ROOT, Permission::ReadWrite, Access::Write).await.unwrap();
     let policy = Policy { target: TARGET.to_owned(), initiators: Vec::new(), secrets: None };
-    Target::new(disks.client().clone(), policy, Vec::new(), [(LunNumber(0), Rc::new(lun))].into())
+    let offers = [
+        (LunNumber(0), Offer { id, initiators: Vec::new(), lun: Some(Rc::new(lun)) }),
+        (LunNumber(1), Offer { id: UnitId::drawn([2; 16]), initiators: vec!["a".to_owned()], lun: None }),
+    ];
+    Target::new(disks.client().clone(), policy, Vec::new(), offers.into())
 }
 
 struct Initiator {
@@ -102,8 +108,12 @@ struct Initiator {
 
 impl Initiator {
     async fn new(target: &Rc<Target>, name: &str) -> Self {
+        Self::with_budget(target, name, Budget::of_service()).await
+    }
+
+    async fn with_budget(target: &Rc<Target>, name: &str, budget: Budget) -> Self {
         let ((served, own), target) = (connection(), Rc::clone(target));
-        tokio::task::spawn_local(async move { target.serve(served, 1, Budget::of_service()).await });
+        tokio::task::spawn_local(async move { target.serve(served, 1, budget).await });
         let socket = Socket::new(own);
         let mut initiator = Self { input: Input::new(socket.clone()), socket, command_sn: 0 };
         initiator.send(login(TO_FULL_FEATURE, &names(name))).await;
@@ -131,6 +141,18 @@ impl Initiator {
             .with(Field::COMMAND_SN, self.command_sn)
             .with_bytes(32, cdb);
         self.send(command.with(Field::EXPECTED_BYTES, data.len() as u32).with_data(data)).await;
+        self.command_sn += 1;
+    }
+
+    /// Returns the data, or the sense.
+    async fn ask(&mut self, lun: u8, cdb: &[u8]) -> bytes::Bytes {
+        self.send_read(lun, cdb).await;
+        self.receive().await.data
+    }
+
+    async fn send_read(&mut self, lun: u8, cdb: &[u8]) {
+        let command = Pdu::new(opcode::COMMAND, FINAL | 0x40, self.command_sn).with(Field::COMMAND_SN, self.command_sn);
+        self.send(command.with(Field::EXPECTED_BYTES, 512).with_bytes(8, &[0, lun]).with_bytes(32, cdb)).await;
         self.command_sn += 1;
     }
 
@@ -223,6 +245,111 @@ fn a_new_session_ends_the_former_one_and_writes_after_it() {
         assert_eq!(next.status().await, GOOD);
         assert!(nothing_lands_later(rig).await && rig.read(0, 512).await == vec![3; 512]);
         assert!(former.input.begin::<1>().await.is_err());
+    });
+}
+
+const WRITE: [u8; 9] = [0x2a, 0, 0, 0, 0, 0, 0, 0, 1];
+
+fn write_command(flags: u8, command_sn: u32) -> Pdu {
+    let command = Pdu::new(opcode::COMMAND, FINAL | flags, command_sn).with(Field::COMMAND_SN, command_sn);
+    command.with(Field::EXPECTED_BYTES, 512).with_bytes(32, &WRITE)
+}
+
+#[test]
+fn an_ordered_write_waits_for_an_earlier_one_whose_data_have_not_come() {
+    Rig::run(async |rig| {
+        let mut host = Initiator::new(&target(rig, &*rig.disks(Locking::Exclusive).await).await, "a").await;
+        host.send(write_command(0x21, 1)).await;
+        host.send(write_command(0x22, 2).with_data(vec![2; 512])).await;
+        assert_eq!(host.receive().await.opcode(), opcode::READY_TO_TRANSFER);
+        settle().await;
+        host.send(Pdu::new(opcode::DATA_OUT, FINAL, 1).with_data(vec![1; 512])).await;
+        assert_eq!([host.status().await, host.status().await], [GOOD; 2]);
+        assert_eq!(rig.read(0, 512).await, vec![2; 512]);
+    });
+}
+
+#[test]
+fn a_write_that_offers_no_data_does_not_succeed() {
+    Rig::run(async |rig| {
+        let mut host = Initiator::new(&target(rig, &*rig.disks(Locking::Exclusive).await).await, "a").await;
+        host.send(write_command(0x01, 1)).await;
+        assert_eq!(host.status().await, CHECK_CONDITION);
+    });
+}
+
+#[test]
+fn an_abort_is_carried_out_and_answered_while_stalled_writes_have_all_memory() {
+    Rig::run(async |rig| {
+        let (target, budget) = (target(rig, &*rig.disks(Locking::Exclusive).await).await, Budget::of_service());
+        let mut host = Initiator::with_budget(&target, "a", budget.clone()).await;
+        let _all = budget.take(weft_export::MAX_REQUEST_BYTES).await;
+        host.send(Pdu::new(0x40 | opcode::MANAGEMENT, FINAL | 5, 99)).await;
+        assert_eq!(host.receive().await.bytes(0), [opcode::MANAGEMENT_RESPONSE, FINAL, 0]);
+    });
+}
+
+const REPORT_LUNS: [u8; 10] = [0xa0, 0, 0, 0, 0, 0, 0, 0, 1, 0];
+const READ: [u8; 9] = [0x28, 0, 0, 0, 0, 0, 0, 0, 1];
+
+/// The key and the code.
+fn sense(data: &[u8]) -> [u8; 2] {
+    [data[4], data[14]]
+}
+
+#[test]
+fn a_lun_whose_image_cannot_be_opened_keeps_its_identifier_and_is_not_ready() {
+    holds_but_for(plant, Mutant::UnopenedIsGone, async |rig| {
+        let mut host = Initiator::new(&target(rig, &*rig.disks(Locking::Exclusive).await).await, "a").await;
+        host.ask(0, &REPORT_LUNS).await.len() == 24
+            && host.ask(1, &[0x12, 1, 0x80, 0, 0xff]).await.ends_with(UnitId::drawn([2; 16]).to_string().as_bytes())
+            && sense(&host.ask(1, &READ).await) == [2, 0x04]
+    });
+}
+
+#[test]
+fn a_masked_lun_does_not_exist_for_other_initiators() {
+    holds_but_for(plant, Mutant::IgnoreMask, async |rig| {
+        let mut host = Initiator::new(&target(rig, &*rig.disks(Locking::Exclusive).await).await, "b").await;
+        host.ask(0, &REPORT_LUNS).await.len() == 16 && sense(&host.ask(1, &READ).await) == [5, 0x25]
+    });
+}
+
+#[test]
+fn an_administrator_clears_the_reservation_of_a_dead_host() {
+    Rig::run(async |rig| {
+        let target = target(rig, &*rig.disks(Locking::Exclusive).await).await;
+        let [_dead, mut b] = two_hosts(&target).await;
+        b.reserve(1, [2, 0]).await;
+        assert_eq!(b.status().await, CONFLICT);
+        target.lun(LunNumber(0)).unwrap().clear_reservations(Some("a")).await.unwrap();
+        for expected in [CHECK_CONDITION, GOOD] {
+            b.reserve(1, [2, 0]).await;
+            assert_eq!(b.status().await, expected);
+        }
+        let stored = crate::stored_reservations(&rig.mount, InodeNumber::ROOT, UnitId::drawn([1; 16])).await.unwrap();
+        let left: Vec<_> =
+            stored.registrations().map(|one| (one.nexus.initiator_name(), one.holds.is_some())).collect();
+        assert_eq!(left, [("b", true)]);
+    });
+}
+
+#[test]
+fn commands_that_wait_for_a_limit_leave_the_window_open() {
+    Rig::run(async |rig| {
+        let limits = weft_types::io_limits::LIMITS_ATTRIBUTE.as_bytes();
+        rig.mount.set_xattr(rig.image, limits, b"iops=1", weft_proto::namespace::XattrMode::Create).await.unwrap();
+        let mut host = Initiator::new(&target(rig, &*rig.disks(Locking::Exclusive).await).await, "a").await;
+        for _ in 0..16 {
+            host.ask(0, &READ).await;
+        }
+        settle().await;
+        for _ in 0..crate::replies::WINDOW {
+            host.send_read(0, &READ).await;
+        }
+        let update = host.receive().await;
+        assert_eq!((update.opcode(), update.get(Field::TASK_TAG)), (opcode::NOP_IN, crate::pdu::NO_TAG));
+        assert!(update.get(Field::MAX_COMMAND_SN) >= host.command_sn);
     });
 }
 

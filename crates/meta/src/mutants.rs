@@ -309,4 +309,14 @@ weft_types::planted_bugs! {
     ReleaseWithoutProbe,
     /// The wait does not grow with relapses (design 13.2).
     SameWaitAfterRelapse,
+    /// A mount deletes the file that holds a service or a protected VM (design 11.8).
+    DeleteServiceRecord,
+    /// Another file takes the path of a LUN's image (design 11.8).
+    ReplaceServedFile,
+    /// The image of a LUN is truncated (design 11.8).
+    ShrinkServedFile,
+    /// A service writes to the LUN of another (design 11.8).
+    WriteLunOfOtherService,
+    /// A rollback, or the deletion of a snapshot, removes the image of a LUN (design 11.8).
+    EmptyServedTree,
 }

@@ -240,7 +240,10 @@ fn of_cluster(observed: &Observation) -> Vec<Metric> {
     if has_leader {
         let disks = observed.status.map.disks.iter();
         let failed = disks.filter(|disk| matches!(disk.state, DiskState::Failed | DiskState::Missing));
-        let mounts = observed.mounts.iter().filter(|mount| !mount.struck);
+        let mounts = observed
+            .mounts
+            .iter()
+            .filter(|mount| !mount.struck && !weft_types::SessionKind::is_of_gateway(&mount.mount_point));
         metrics.push(one("weft_disks_failed", "Disks that failed or are missing", failed.count() as f64));
         metrics.push(one("weft_mounts", "Mounts, those of silent hosts included", mounts.count() as f64));
     }
@@ -312,7 +315,7 @@ fn of_backups(backups: &Backups) -> [Metric; 8] {
     ]
 }
 
-fn of_gateways(gateways: &weft_health::Gateways) -> [Metric; 3] {
+fn of_gateways(gateways: &weft_health::Gateways) -> [Metric; 5] {
     let each = |value: fn(&weft_health::ServiceState) -> f64| {
         gateways.services.iter().map(move |one| {
             (
@@ -332,6 +335,16 @@ fn of_gateways(gateways: &weft_health::Gateways) -> [Metric; 3] {
             "weft_gateway_service_standbys",
             "Gateways that can take the service over",
             each(|one| one.standbys.len() as f64),
+        ),
+        gauges(
+            "weft_gateway_service_warnings",
+            "Reasons why a gateway could not take the service over, or only in part",
+            each(|one| one.warnings.len() as f64),
+        ),
+        gauges(
+            "weft_gateway_service_clients",
+            "Clients that are connected to the service",
+            each(|one| one.connected_clients.unwrap_or(0) as f64),
         ),
     ]
 }

@@ -246,6 +246,7 @@ impl<'m> Picture<'m> {
             .observed
             .mounts
             .iter()
+            .filter(|mount| !weft_types::SessionKind::is_of_gateway(&mount.mount_point))
             .map(|mount| Mount {
                 volume: map.volumes.iter().find(|v| v.id == mount.volume).map_or("?", |volume| volume.name.as_str()),
                 host: &mount.host,

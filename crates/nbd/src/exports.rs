@@ -59,6 +59,16 @@ impl Exports {
         Ok(Export { inode, size_bytes, permission, path, snapshot })
     }
 
+    /// The lock of an NFS client's image ends while its VM is idle. A service for that one file shows that no such VM exists.
+    pub async fn check_not_exported(&self, export: &Export) -> Result<(), ErrorKind> {
+        if export.snapshot.is_some() || export.path == self.path {
+            return Ok(());
+        }
+        weft_export::claims::exporter_of(self.disks.client(), &export.path).await?.map_or(Ok(()), |service| {
+            Err(ErrorKind::Busy(format!("the clients of the NFS service {service} may use it")))
+        })
+    }
+
     /// The same image in another snapshot.
     pub async fn find_in(&self, export: &Export, snapshot: &Snapshot) -> Result<InodeNumber, ErrorKind> {
         Ok(self.file(&export.path, Some(snapshot)).await?.0)

@@ -46,7 +46,10 @@ pub async fn until_start_of_tls(input: &mut Input, writer: Writer<'_>) -> io::Re
     loop {
         match next_option(input).await? {
             (code, ClientOption::StartTls) => return send(writer, &wire::option_reply(code, reply::ACK, &[])).await,
-            (_, ClientOption::Abort | ClientOption::ExportName(_)) => {
+            (code, option @ (ClientOption::Abort | ClientOption::ExportName(_))) => {
+                if option == ClientOption::Abort {
+                    send(writer, &wire::option_reply(code, reply::ACK, &[])).await?;
+                }
                 return Err(violation("the client does not use TLS"));
             }
             (code, _) => {
@@ -69,7 +72,7 @@ type Answer = Result<Vec<(u32, Vec<u8>)>, (u32, String)>;
 
 fn refusal(name: &str, error: &ErrorKind) -> (u32, String) {
     match error {
-        ErrorKind::Busy(why) => {
+        ErrorKind::Busy(why) | ErrorKind::Refused(why) => {
             (reply::POLICY, format!("{name:.200}: {why}; a snapshot can be read as IMAGE@SNAPSHOT"))
         }
         ErrorKind::NotFound | ErrorKind::NotDirectory => {
@@ -194,6 +197,7 @@ impl Negotiation<'_> {
 
     async fn open(&self, name: &str) -> Result<(Export, Agreed), ErrorKind> {
         let mut export = self.exports.find(name).await?;
+        self.exports.check_not_exported(&export).await?;
         let disk = self.exports.disks.get(export.inode);
         // A live image is locked also for a reader, whose copy would else mix several moments.
         let file = disk.file(if export.snapshot.is_some() { Access::Read } else { Access::Write }).await?;

@@ -59,12 +59,22 @@ pub async fn run(
             };
             let permit = budget.take(memory_bytes).await;
             let payload = input.take(request.payload_bytes).await?;
-            let queued = agreed.queue(&request);
-            let (agreed, output, client) = (Rc::clone(&agreed), output.clone(), client.clone());
+            let delay = (request.command == Command::Read).then(|| agreed.disk.charge_read(memory_bytes)).flatten();
+            let mut queued = delay.is_none().then(|| agreed.queue(&request));
+            let (agreed, output, client, budget) = (Rc::clone(&agreed), output.clone(), client.clone(), budget.clone());
             tokio::task::spawn_local(async move {
-                let reply = match queued {
+                let mut permit = permit;
+                if let Some(delay) = delay {
+                    permit = Box::pin(budget.wait_out(delay.wait(), permit, memory_bytes)).await;
+                }
+                let reply = match queued.take().unwrap_or_else(|| agreed.queue(&request)) {
                     Ok(queued) => {
-                        agreed.execute(&client, &request, queued.start().await, payload).await.map_err(errno_of)
+                        let started = queued.start().await;
+                        let reply = agreed.execute(&client, &request, &started, payload).await.map_err(errno_of);
+                        if let Some(delay) = started.end() {
+                            permit = Box::pin(budget.wait_out(delay.wait(), permit, 0)).await;
+                        }
+                        reply
                     }
                     Err(errno) => Err(errno),
                 };
@@ -73,7 +83,7 @@ pub async fn run(
                 output.send(reply, Some(permit));
             });
         }
-        budget.until_connection_is_idle().await;
+        budget.until_all_are_answered().await;
         Ok(())
     };
     output.send_while(writer, client, reading).await
@@ -113,7 +123,7 @@ impl Agreed {
         &self,
         client: &Client,
         request: &Request,
-        started: Started,
+        started: &Started,
         payload: Bytes,
     ) -> Result<Vec<Bytes>, ErrorKind> {
         let (cookie, bytes) = (request.cookie, bytes_of(request));
@@ -132,7 +142,7 @@ impl Agreed {
                 return Ok(vec![header, data]);
             }
             Command::Status { most_extents } => {
-                return Box::pin(self.status(client, request, &started, most_extents)).await;
+                return Box::pin(self.status(client, request, started, most_extents)).await;
             }
             _ if bytes.is_empty() => {}
             Command::Write => started.write(bytes.start, payload).await?,

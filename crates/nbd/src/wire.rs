@@ -66,8 +66,11 @@ impl ClientOption {
 
     fn parse(OptionCode(code): OptionCode, data: &mut &[u8]) -> Option<Self> {
         Some(match code {
-            1 => Self::ExportName(String::from_utf8(std::mem::take(data).to_vec()).ok()?),
-            2 => Self::Abort,
+            1 => Self::ExportName(String::from_utf8_lossy(std::mem::take(data)).into_owned()),
+            2 => {
+                *data = &[];
+                Self::Abort
+            }
             3 => Self::List,
             5 => Self::StartTls,
             6 | 7 => {

@@ -39,6 +39,9 @@ impl Export {
         if change == AttributeChange::default() {
             return Ok(file);
         }
+        if change.size_bytes.is_some_and(|size_bytes| size_bytes < file.size_bytes) {
+            self.check_unused(&file).await?;
+        }
         if change.size_bytes.is_some() && !caller.is_root() && file.mode & 0o6000 != 0 {
             // As for a write. The set-group-id bit of a file that its group may not execute means something else.
             change.mode = change.mode.or(Some(file.mode & !(0o4000 | (file.mode & 0o010) << 7)));

@@ -1,5 +1,6 @@
 //! Decodes the calls of ONC RPC (RFC 5531) to NFS, MOUNT and the portmapper. PURE.
 
+use crate::portmapper::Question;
 use crate::rights::Caller;
 use crate::xdr::Reader;
 use bytes::Bytes;
@@ -27,8 +28,8 @@ pub enum Rejection {
     RpcVersion,
     Credentials,
     Program,
-    /// With the one that is served.
-    Version(u32),
+    /// With the lowest and the highest that are served.
+    Version(u32, u32),
     Procedure,
     Garbage,
 }
@@ -37,12 +38,7 @@ pub enum Rejection {
 pub enum Request {
     /// NULL, and what needs no more than its reply.
     Nothing,
-    Port {
-        program: u32,
-        version: u32,
-        protocol: u32,
-    },
-    Ports,
+    Portmapper(Question),
     Mount {
         path: Bytes,
     },
@@ -105,9 +101,12 @@ impl Call {
         let request = match (program, version) {
             _ if rpc_version != 2 => Err(Rejection::RpcVersion),
             _ if caller.is_none() => Err(Rejection::Credentials),
-            (PORTMAPPER, 2) | (NFS | MOUNT, 3) => request(program, procedure, reader),
-            (PORTMAPPER, _) => Err(Rejection::Version(2)),
-            (NFS | MOUNT, _) => Err(Rejection::Version(3)),
+            (PORTMAPPER, 2..=4) if procedure > 0 => {
+                Question::decode(version, procedure, reader).map(Request::Portmapper)
+            }
+            (PORTMAPPER, 2..=4) | (NFS | MOUNT, 3) => request(program, procedure, reader),
+            (PORTMAPPER, _) => Err(Rejection::Version(2, 4)),
+            (NFS | MOUNT, _) => Err(Rejection::Version(3, 3)),
             _ => Err(Rejection::Program),
         };
         is_call.then(|| Self { xid, caller: caller.unwrap_or(Caller::NOBODY), request })
@@ -121,13 +120,8 @@ fn unix_caller(reader: &mut Reader) -> Option<Caller> {
 }
 
 fn request(program: u32, procedure: u32, reader: &mut Reader) -> Result<Request, Rejection> {
-    let port = |reader: &mut Reader| {
-        Some(Request::Port { program: reader.u32()?, version: reader.u32()?, protocol: reader.u32()? })
-    };
     let request = match (program, procedure) {
         (_, 0) | (MOUNT, 3 | 4) => Some(Request::Nothing),
-        (PORTMAPPER, 3) => port(reader),
-        (PORTMAPPER, 4) => Some(Request::Ports),
         (MOUNT, 1) => reader.opaque(MAX_PATH_BYTES).map(|path| Request::Mount { path }),
         (MOUNT, 2) => Some(Request::Mounts),
         (MOUNT, 5) => Some(Request::Exports),

@@ -49,7 +49,12 @@ impl Export {
             self.forget(inode);
             attributes = self.recent_attributes(inode).await?;
         }
+        let is_longer = offset.saturating_add(count.into()) > attributes.size_bytes;
         started.write(offset, data).await.map_err(status)?;
+        if is_longer {
+            // FILE_SYNC covers the size too.
+            Box::pin(started.disk().file(Access::Write).await?.publish_size()).await.map_err(status)?;
+        }
         let attributes = amended(attributes, started);
         Ok(Results::ok(|out| {
             out.changed_to(&attributes, self.file_system).words(&[count, FILE_SYNC]).u64(self.verifier())

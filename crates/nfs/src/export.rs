@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::Instant;
-use weft_client::Client;
-use weft_export::{Disks, Permission};
+use weft_client::{Access, Client};
+use weft_export::{Disks, LEAST_IMAGE_BYTES, Permission};
 use weft_proto::snapshots::{GATEWAYS_DIRECTORY, HA_DIRECTORY};
 use weft_types::{Attributes, ErrorKind, FileKind, InodeNumber};
 
@@ -25,6 +25,23 @@ pub struct Settings {
     pub permission: Permission,
     /// Of NFS and MOUNT.
     pub port: u16,
+    pub source_ports: SourcePorts,
+    /// The addresses and networks that `showmount` lists.
+    pub clients: Vec<String>,
+}
+
+/// From which ports a client may send its requests.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SourcePorts {
+    /// Only root of the client's host may use them. Any other user there could claim to be root.
+    Privileged,
+    Any,
+}
+
+impl SourcePorts {
+    pub(crate) fn admit(self, port: u16) -> bool {
+        self == Self::Any || port < 1024
+    }
 }
 
 pub(crate) struct Export {
@@ -94,6 +111,18 @@ impl Export {
             self.recent.borrow_mut().remove(&inode);
         }
         Ok(attributes)
+    }
+
+    /// Before an image is truncated or loses a name: no VM on a mount and no other service may use it.
+    pub async fn check_unused(&self, file: &Attributes) -> Result<(), Status> {
+        if file.kind != FileKind::Regular || file.size_bytes < LEAST_IMAGE_BYTES {
+            return Ok(());
+        }
+        match self.disks.get(file.inode).file(Access::Write).await {
+            Err(ErrorKind::Refused(why) | ErrorKind::Busy(why)) => Err(ErrorKind::Refused(why).into()),
+            // A file that cannot be opened can still be deleted.
+            _ => Ok(()),
+        }
     }
 
     pub fn forget(&self, inode: InodeNumber) {

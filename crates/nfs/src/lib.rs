@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `xdr`, `call`, `results` | PURE: the encoding, what a client asks, and the parts of replies |
 //! | `handles`, `rights` | PURE: file handles; who may do what |
+//! | `portmapper` | PURE: where the programs listen |
 //! | `export` | what the procedures share |
 //! | `data`, `names`, `listing`, `attributes`, `mounting` | the procedures |
 //! | `reply_cache` | retransmissions get the first reply |
@@ -20,6 +21,7 @@ mod listing;
 mod mounting;
 pub mod mutants;
 mod names;
+mod portmapper;
 mod reply_cache;
 mod results;
 mod rights;
@@ -28,7 +30,7 @@ mod server;
 mod tests;
 mod xdr;
 
-pub use export::Settings;
+pub use export::{Settings, SourcePorts};
 pub use server::Server;
 
 pub const PORTMAPPER_PORT: u16 = 111;

@@ -1,31 +1,23 @@
-//! How a client finds the export: the portmapper's answers, and those of MOUNT.
+//! How a client finds the export: the answers of MOUNT.
 
-use crate::call::{MOUNT, NFS};
 use crate::export::Export;
 use crate::names::Place;
 use crate::results::{Results, Status};
 use weft_types::FileKind;
 
-const TCP: u32 = 6;
 const AUTH_SYS: u32 = 1;
 
 impl Export {
-    pub fn port(&self, program: u32, version: u32, protocol: u32) -> Results {
-        let is_served = matches!((program, version, protocol), (NFS | MOUNT, 3, TCP));
-        Results::of(|out| out.u32(if is_served { self.settings.port.into() } else { 0 }))
-    }
-
-    pub fn ports(&self) -> Results {
+    pub fn exports(&self) -> Results {
         Results::of(|out| {
-            [NFS, MOUNT]
+            out.bool(true).opaque(format!("/{}", self.settings.name).as_bytes());
+            self.settings
+                .clients
                 .iter()
-                .fold(out, |out, program| out.words(&[1, *program, 3, TCP, self.settings.port.into()]))
+                .fold(out, |out, client| out.bool(true).opaque(client.as_bytes()))
+                .bool(false)
                 .bool(false)
         })
-    }
-
-    pub fn exports(&self) -> Results {
-        Results::of(|out| out.bool(true).opaque(format!("/{}", self.settings.name).as_bytes()).bool(false).bool(false))
     }
 
     /// `/NAME`, or a directory below it.

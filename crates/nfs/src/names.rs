@@ -147,7 +147,8 @@ impl Export {
         place.check(Status::INVALID)?;
         let (directory, file) =
             (self.directory(place.directory, caller, WRITE | EXECUTE).await?, self.find(place).await?);
-        caller.may_remove(&file, &directory).map(|()| file)
+        caller.may_remove(&file, &directory)?;
+        self.check_unused(&file).await.map(|()| file)
     }
 
     /// The space of a deleted file is free only when it is closed.

@@ -24,6 +24,16 @@ impl Status {
     pub const NOT_IN_SYNC: Self = Self(10_002);
     pub const TOO_SMALL: Self = Self(10_005);
     pub const BAD_TYPE: Self = Self(10_007);
+
+    /// A `mountstat3` has fewer values.
+    pub const fn of_mount(self) -> Self {
+        const SERVER_FAULT: Status = Status(10_006);
+        match self {
+            Self::STALE => Self::NOT_FOUND,
+            Self(1 | 2 | 5 | 13 | 20 | 22 | 63) => self,
+            _ => SERVER_FAULT,
+        }
+    }
 }
 
 impl From<ErrorKind> for Status {
@@ -51,11 +61,11 @@ impl From<ErrorKind> for Status {
             | ErrorKind::TimedOut { .. }
             | ErrorKind::Unavailable(_)
             | ErrorKind::Fenced => TRY_LATER,
-            ErrorKind::Io(_)
-            | ErrorKind::Refused(_)
-            | ErrorKind::NoAttribute
-            | ErrorKind::Deadlock
-            | ErrorKind::NoLocks(_) => {
+            ErrorKind::Refused(why) => {
+                tracing::warn!("an NFS request was refused: {why}");
+                Self::ACCESS
+            }
+            ErrorKind::Io(_) | ErrorKind::NoAttribute | ErrorKind::Deadlock | ErrorKind::NoLocks(_) => {
                 tracing::warn!(%error, "an NFS request failed");
                 IO
             }
@@ -94,7 +104,7 @@ pub fn reply(xid: u32, results: Result<Results, Rejection>) -> [Bytes; 3] {
     let verdict: &[u32] = match results {
         Ok(_) => &[0, 0, 0, 0],
         Err(Rejection::Program) => &[0, 0, 0, 1],
-        Err(Rejection::Version(served)) => &[0, 0, 0, 2, served, served],
+        Err(Rejection::Version(lowest, highest)) => &[0, 0, 0, 2, lowest, highest],
         Err(Rejection::Procedure) => &[0, 0, 0, 3],
         Err(Rejection::Garbage) => &[0, 0, 0, 4],
         Err(Rejection::RpcVersion) => &[1, 0, 2, 2],

@@ -1,28 +1,30 @@
 //! One connection: reads its records, gives each request its place in the order, and runs it.
 
-use crate::call::{Call, Operation, Request};
+use crate::call::{Call, Operation, Rejection, Request};
 use crate::export::{Export, Settings};
 use crate::listing::MAX_PAGE_BYTES;
 use crate::names::Place;
+use crate::portmapper::Transport;
 use crate::reply_cache::ReplyCache;
 use crate::results::{Results, Status, reply};
 use crate::rights::Caller;
 use bytes::{Bytes, BytesMut};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::OnceCell;
-use weft_export::{Budget, Disks, Input, Output, Permission, Permit, Queued, Socket, Use, WHOLE_DISK, violation};
+use weft_client::LimitDelay;
+use weft_export::{
+    Budget, Disks, Input, Output, Permission, Permit, Queued, Socket, Started, Use, WHOLE_DISK, violation,
+};
 use weft_types::InodeNumber;
 use weft_types::limits::MAX_IO_BYTES;
 
 /// Holds every call but a WRITE.
 const SMALL_RECORD_BYTES: usize = 16 << 10;
 const MAX_RECORD_BYTES: usize = MAX_IO_BYTES + SMALL_RECORD_BYTES;
-/// Only root of the client's host may use the ports below. Any other user there could claim to be root.
-const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
 /// An open file cannot be rolled back.
 const CLOSE_AFTER: Duration = Duration::from_secs(30);
 
@@ -50,11 +52,34 @@ impl Server {
         self.export.disks.close_idle(CLOSE_AFTER).await;
     }
 
+    /// The reply to a datagram for the portmapper at `local`. Clients look for a server over UDP, also if they then use TCP.
+    #[must_use]
+    pub fn answer_datagram(&self, datagram: Bytes, local: IpAddr) -> Option<Vec<u8>> {
+        let call = Call::decode(datagram)?;
+        let results = call.request.and_then(|request| match request {
+            Request::Nothing => Ok(Results::default()),
+            Request::Portmapper(question) => Ok(question.answer(self.address(local), Transport::Udp)),
+            _ => Err(Rejection::Program),
+        });
+        // A datagram has no record mark.
+        Some(reply(call.xid, results).concat().split_off(4))
+    }
+
+    const fn address(&self, local: IpAddr) -> SocketAddr {
+        SocketAddr::new(local, self.export.settings.port)
+    }
+
     /// Serves one connection to its end.
     ///
     /// # Errors
     /// When the connection fails, or the client breaks the protocol.
-    pub async fn serve(self: &Rc<Self>, mut socket: Socket, peer: SocketAddr, budget: Budget) -> io::Result<()> {
+    pub async fn serve(
+        self: &Rc<Self>,
+        mut socket: Socket,
+        local: IpAddr,
+        peer: SocketAddr,
+        budget: Budget,
+    ) -> io::Result<()> {
         let (mut input, output) = (Input::new(socket.clone()), Output::default());
         let reading = async {
             loop {
@@ -70,17 +95,36 @@ impl Server {
                     }
                     (None, _) => budget.take(MAX_PAGE_BYTES).await,
                 };
-                let (admission, server, output) = (self.admit(&call, peer), Rc::clone(self), output.clone());
+                let delay = self.charge_read(&call, peer);
+                let admission = delay.is_none().then(|| self.admit(&call, peer));
+                let (server, output, budget) = (Rc::clone(self), output.clone(), budget.clone());
                 tokio::task::spawn_local(async move {
+                    let (mut permit, write_delay) = (permit, Cell::new(None));
+                    if let Some((delay, length_bytes)) = delay {
+                        permit = Box::pin(budget.wait_out(delay.wait(), permit, length_bytes)).await;
+                    }
+                    let admission = admission.unwrap_or_else(|| server.admit(&call, peer));
                     let results = match call.request {
-                        Ok(request) => Ok(server.run(&call.caller, peer, request, admission).await),
+                        Ok(Request::Portmapper(question)) => Ok(question.answer(server.address(local), Transport::Tcp)),
+                        Ok(request) => Ok(server.run(&call.caller, peer, request, admission, &write_delay).await),
                         Err(rejection) => Err(rejection),
                     };
+                    if let Some(delay) = write_delay.take() {
+                        permit = Box::pin(budget.wait_out(delay.wait(), permit, 0)).await;
+                    }
                     output.send(reply(call.xid, results), Some(permit));
                 });
             }
         };
         output.send_while(&mut socket, self.export.client(), reading).await
+    }
+
+    /// The delay that the file's I/O limits put on a READ, and its length.
+    fn charge_read(&self, call: &Call, peer: SocketAddr) -> Option<(LimitDelay, usize)> {
+        let Ok(Request::Nfs { handle, operation: Operation::Read { length_bytes, .. } }) = &call.request else {
+            return None;
+        };
+        Some((self.export.disks.get(self.inode(handle, peer).ok()?).charge_read(*length_bytes)?, *length_bytes))
     }
 
     fn admit(&self, call: &Call, peer: SocketAddr) -> Admission {
@@ -103,33 +147,46 @@ impl Server {
     }
 
     fn inode(&self, handle: &[u8], peer: SocketAddr) -> Result<InodeNumber, Status> {
-        if peer.port() < FIRST_UNPRIVILEGED_PORT {
+        if self.export.settings.source_ports.admit(peer.port()) {
             self.export.handles.inode(handle)
         } else {
             Err(Status::NOT_PERMITTED)
         }
     }
 
-    async fn run(&self, caller: &Caller, peer: SocketAddr, request: Request, admission: Admission) -> Results {
+    async fn run(
+        &self,
+        caller: &Caller,
+        peer: SocketAddr,
+        request: Request,
+        admission: Admission,
+        write_delay: &Cell<Option<LimitDelay>>,
+    ) -> Results {
         let export = &self.export;
         match request {
-            Request::Nothing => Results::default(),
-            Request::Port { program, version, protocol } => export.port(program, version, protocol),
-            Request::Ports => export.ports(),
+            Request::Nothing | Request::Portmapper(_) => Results::default(),
             Request::Mounts => Results::of(|out| out.bool(false)),
             Request::Exports => export.exports(),
-            Request::Mount { .. } if peer.port() >= FIRST_UNPRIVILEGED_PORT => {
-                tracing::warn!(%peer, "refused a mount from an unprivileged port: mount as root, without `noresvport` or NAT");
+            Request::Mount { .. } if !export.settings.source_ports.admit(peer.port()) => {
+                tracing::warn!(%peer, "refused a mount from an unprivileged port: mount as root, without `noresvport` or NAT, or run `weft gateway set NAME --unprivileged-ports`");
                 Results::failure(Status::ACCESS, 0)
             }
             Request::Mount { path } => {
-                Box::pin(export.mount(&path)).await.unwrap_or_else(|status| Results::failure(status, 0))
+                Box::pin(export.mount(&path)).await.unwrap_or_else(|status| Results::failure(status.of_mount(), 0))
             }
             Request::Nfs { handle, operation } => {
                 let words = operation.words_of_failure();
                 let execute = async || {
                     let outcome = async {
-                        self.execute(caller, peer.ip(), self.inode(&handle, peer)?, operation, admission.queued).await
+                        self.execute(
+                            caller,
+                            peer.ip(),
+                            self.inode(&handle, peer)?,
+                            operation,
+                            admission.queued,
+                            write_delay,
+                        )
+                        .await
                     };
                     outcome.await.unwrap_or_else(|status| Results::failure(status, words))
                 };
@@ -148,6 +205,7 @@ impl Server {
         inode: InodeNumber,
         operation: Operation,
         queued: Option<Queued>,
+        write_delay: &Cell<Option<LimitDelay>>,
     ) -> Result<Results, Status> {
         if operation.changes_something() && self.export.settings.permission == Permission::ReadOnly {
             return Err(Status::READ_ONLY);
@@ -156,7 +214,7 @@ impl Server {
             Some(queued) => Some(queued.start().await),
             None => None,
         };
-        match (operation, &started) {
+        let results = match (operation, &started) {
             (Operation::Read { offset, length_bytes }, Some(started)) => {
                 self.export.read(caller, started, offset, length_bytes).await
             }
@@ -165,7 +223,9 @@ impl Server {
             }
             // Boxed, so that the futures of reads and writes stay small.
             (operation, _) => Box::pin(self.execute_other(caller, host, inode, &operation)).await,
-        }
+        };
+        write_delay.set(started.and_then(Started::end));
+        results
     }
 
     async fn execute_other(

@@ -1,12 +1,12 @@
 //! Retransmissions, failovers and made-up handles, which a real client does not show on demand; and the decoder with wrong bytes.
 
-use crate::call::{MOUNT, NFS};
+use crate::call::{MOUNT, NFS, PORTMAPPER};
 use crate::handles::Handles;
 use crate::mutants::{Mutant, plant};
 use crate::results::Status;
 use crate::xdr::{Reader, Writer};
-use crate::{Server, Settings};
-use std::net::SocketAddr;
+use crate::{Server, Settings, SourcePorts};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
@@ -19,6 +19,7 @@ use weft_types::InodeNumber;
 const KEY: [u8; 32] = [5; 32];
 const ROOT: InodeNumber = InodeNumber::ROOT;
 const OK: Status = Status(0);
+const LOCAL: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 100));
 
 /// A record with its mark.
 fn call(
@@ -47,8 +48,16 @@ fn write(xid: u32, inode: InodeNumber, fill: u8) -> Vec<u8> {
 
 async fn server_of(rig: &Rig, root: InodeNumber, permission: Permission) -> Rc<Server> {
     Server::new(
-        Settings { name: "vms".to_owned(), root, key: KEY, permission, port: 2049 },
-        rig.disks(Locking::None).await,
+        Settings {
+            name: "vms".to_owned(),
+            root,
+            key: KEY,
+            permission,
+            port: 2049,
+            source_ports: SourcePorts::Privileged,
+            clients: Vec::new(),
+        },
+        rig.disks(Locking::Shared).await,
     )
 }
 
@@ -62,7 +71,7 @@ impl Host {
     fn at(server: &Rc<Server>, number: u8, port: u16) -> Self {
         let ((socket, own), server) = (connection(), Rc::clone(server));
         tokio::task::spawn_local(async move {
-            server.serve(socket, SocketAddr::from(([10, 0, 0, number], port)), Budget::of_service()).await
+            server.serve(socket, LOCAL, SocketAddr::from(([10, 0, 0, number], port)), Budget::of_service()).await
         });
         Self(own)
     }
@@ -164,6 +173,32 @@ fn services_modes_ports_and_read_only_exports_are_guarded() {
     });
 }
 
+#[test]
+fn rpcbind_names_the_address_of_nfs_over_udp_and_serves_no_file_there() {
+    Rig::run(async |rig| {
+        let server = server(rig).await;
+        let ask = |record: Vec<u8>| server.answer_datagram(record[4..].to_vec().into(), LOCAL).unwrap();
+        let address = ask(call(1, PORTMAPPER, 3, 0, |out| out.words(&[MOUNT, 3]).opaque(b"tcp").words(&[0, 0])));
+        assert_eq!(Reader(address[24..].to_vec().into()).opaque(64).unwrap(), "10.0.0.100.8.1");
+        assert_eq!(ask(write(2, rig.image, 1))[20..], [0, 0, 0, 1]);
+    });
+}
+
+#[test]
+fn a_file_with_a_limit_does_not_hold_up_its_connection() {
+    Rig::run(async |rig| {
+        let limits = weft_types::io_limits::LIMITS_ATTRIBUTE.as_bytes();
+        rig.mount.set_xattr(rig.image, limits, b"iops=1", weft_proto::namespace::XattrMode::Create).await.unwrap();
+        let (mut host, read) = (Host::new(&server(rig).await, 1), on(1, 6, rig.image, |out| out.u64(0).u32(1 << 20)));
+        for _ in 0..2 {
+            assert_eq!(host.ask(&read).await, OK);
+        }
+        weft_export::rig::settle().await;
+        host.0.write_all(&read.repeat(100)).await.unwrap();
+        assert_eq!(host.ask(&on(2, 3, ROOT, |out| out.opaque(b"other"))).await, Status::NOT_FOUND);
+    });
+}
+
 mod decoders {
     use super::*;
     use crate::call::Call;
@@ -185,7 +220,7 @@ mod decoders {
             own.write_all(&[&(1 << 31 | record.len() as u32).to_be_bytes(), record].concat()).await.unwrap();
             let server = server(rig).await;
             tokio::select! {
-                _ = server.serve(socket, SocketAddr::from(([10, 0, 0, 1], 700)), budget) => Outcome::Refused,
+                _ = server.serve(socket, LOCAL, SocketAddr::from(([10, 0, 0, 1], 700)), budget) => Outcome::Refused,
                 // A request that panics sends no reply.
                 reply = tokio::time::timeout(patience(weft_export::CLIENT_PATIENCE), own.read_u32()) => {
                     reply.map_or(Outcome::Broken("a call is not answered".to_owned()), |_| Outcome::Accepted)
@@ -198,6 +233,9 @@ mod decoders {
         let (image, handle) = (Rig::run(async |rig| rig.image), Handles(KEY).of(ROOT));
         let mut calls = vec![create(1, b"a", 1), write(1, image, 1), call(1, MOUNT, 1, 0, |out| out.opaque(b"/vms/a"))];
         calls.extend([1, 4, 6, 18, 21].map(|procedure| on(1, procedure, image, |out| out.u64(9).u32(9))));
+        calls.extend(
+            [3, 4].map(|procedure| call(1, PORTMAPPER, procedure, 0, |out| out.words(&[NFS, 3]).opaque(b"tcp"))),
+        );
         calls.extend([16, 17].map(|procedure| on(1, procedure, ROOT, |out| out.words(&[0, 0, 0, 0, 4096, 4096]))));
         calls.push(on(1, 2, image, |out| out.words(&[1, 0o600, 0, 0, 1, 0, 9, 1, 2, 9, 9, 0])));
         calls.extend(

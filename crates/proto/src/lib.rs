@@ -7,6 +7,7 @@
 
 pub mod admin;
 pub mod check;
+pub mod claims;
 pub mod control;
 pub mod data;
 #[cfg(test)]

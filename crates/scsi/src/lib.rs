@@ -48,6 +48,14 @@ pub struct Nexus {
     pub target_port: u16,
 }
 
+impl Nexus {
+    /// Without the session's identifier.
+    #[must_use]
+    pub fn initiator_name(&self) -> &str {
+        self.initiator.rsplit_once(",i,").map_or(&self.initiator, |(name, _)| name)
+    }
+}
+
 /// By this, multipath knows a unit on all its paths (design 11.4).
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct UnitId([u8; 16]);
@@ -58,6 +66,27 @@ impl UnitId {
     pub const fn drawn(mut random: [u8; 16]) -> Self {
         (random[0], random[1], random[2], random[3]) = (0x60, 0x25, 0x74, 0x60 | random[3] & 0x0f);
         Self(random)
+    }
+}
+
+/// As ESXi, Windows, udev and multipath print it.
+impl std::str::FromStr for UnitId {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let typed = text.trim().to_ascii_lowercase();
+        let bare =
+            ["naa.", "wwn-", "scsi-", "0x"].iter().fold(typed.as_str(), |rest, prefix| rest.trim_start_matches(prefix));
+        let digits = bare.replace([':', '-'], "");
+        // multipath and udev put the type of the designator first.
+        let digits = digits.strip_prefix('3').unwrap_or(&digits);
+        let number = u128::from_str_radix(digits, 16).ok().filter(|_| digits.len() == 32 && digits.starts_with('6'));
+        number.map(|number| Self(number.to_be_bytes())).ok_or_else(|| {
+            format!(
+                "`{}` is no identifier of a LUN: write `naa.` and 32 hexadecimal digits that begin with 6",
+                text.escape_debug()
+            )
+        })
     }
 }
 

@@ -58,6 +58,17 @@ impl Kind {
         if matches!(scope_and_type, 1 | 3 | 5..=8) { Ok(Self(scope_and_type)) } else { Err(Sense::INVALID_FIELD) }
     }
 
+    const fn name(self) -> &'static str {
+        match self.0 {
+            1 => "write exclusive",
+            3 => "exclusive access",
+            5 => "write exclusive, registrants only",
+            6 => "exclusive access, registrants only",
+            7 => "write exclusive, all registrants",
+            _ => "exclusive access, all registrants",
+        }
+    }
+
     const fn lets_all_read(self) -> bool {
         matches!(self.0, 1 | 5 | 7)
     }
@@ -96,7 +107,36 @@ pub struct Change {
     pub(crate) aborted: Vec<Nexus>,
 }
 
+/// One initiator port that has a key.
+pub struct Registration<'a> {
+    pub nexus: &'a Nexus,
+    pub key: u64,
+    /// The type of the reservation, if it holds it.
+    pub holds: Option<&'static str>,
+}
+
 impl Reservations {
+    pub fn registrations(&self) -> impl Iterator<Item = Registration<'_>> {
+        self.keys.iter().map(|(nexus, key)| Registration {
+            nexus,
+            key: *key,
+            holds: self.held_by(nexus).map(Kind::name),
+        })
+    }
+
+    /// An administrator removes these registrations. Their reservation goes as if its holder had unregistered.
+    #[must_use]
+    pub fn plan_removal(&self, is_chosen: impl Fn(&Nexus) -> bool) -> Change {
+        let mut change = Change { reservations: self.clone(), attentions: Vec::new(), aborted: Vec::new() };
+        for (nexus, _) in self.keys.iter().filter(|(nexus, _)| is_chosen(nexus)) {
+            // Only a new registration can fail.
+            let _ = change.register(nexus, 0);
+            change.attentions.push((nexus.clone(), Sense::REGISTRATIONS_PREEMPTED));
+            change.reservations.generation = self.generation.wrapping_add(1);
+        }
+        change
+    }
+
     pub(crate) fn has_registrations(&self) -> bool {
         !self.keys.is_empty()
     }

@@ -15,6 +15,8 @@ pub struct Sense {
 
 impl Sense {
     pub const NONE: Self = Self::new(0, 0, 0);
+    /// Initiators repeat the command, and keep the disk.
+    pub const BECOMING_READY: Self = Self::new(2, 0x04, 1);
     pub const READ_ERROR: Self = Self::new(3, 0x11, 0);
     pub const WRITE_ERROR: Self = Self::new(3, 0x0c, 0);
     pub const INTERNAL_FAILURE: Self = Self::new(4, 0x44, 0);

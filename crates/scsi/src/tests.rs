@@ -65,6 +65,15 @@ fn a_challenger_gets_the_disk_only_if_the_holder_does_not_defend_it() {
 }
 
 #[test]
+fn an_identifier_is_read_as_hosts_print_it() {
+    let id = crate::UnitId::drawn([0xab; 16]);
+    for typed in [format!("naa.{id}"), format!("3{id}"), format!("wwn-0x{id}"), format!(" {id} ").to_uppercase()] {
+        assert_eq!(typed.parse(), Ok(id), "{typed}");
+    }
+    assert!(["naa.5000c500a1b2c3d4", "", "+"].iter().all(|typed| typed.parse::<crate::UnitId>().is_err()));
+}
+
+#[test]
 fn registrations_are_bounded() {
     let hosts: Vec<Nexus> = (0..128).map(|number| nexus(&number.to_string())).collect();
     let refused = change(&mut registered(&hosts), &nexus("more"), Action::Register, [0, 999]);

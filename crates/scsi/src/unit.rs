@@ -46,6 +46,12 @@ impl Unit {
         &self.reservations
     }
 
+    /// By RESERVE(6) or (10).
+    #[must_use]
+    pub const fn reserved_by(&self) -> Option<&Nexus> {
+        self.reserved_by.as_ref()
+    }
+
     #[must_use]
     pub const fn arrival(&self) -> Arrival {
         self.now

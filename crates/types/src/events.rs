@@ -128,6 +128,10 @@ pub enum EventKind {
     /// A protected VM is started again because its host or its QEMU has died.
     VmRestarted,
     VmStartFailed,
+    /// A gateway service was created, changed, moved or deleted, or its reservations were cleared.
+    ServiceChanged,
+    /// A gateway took a service whose owner had not given it up.
+    ServiceFailedOver,
 }
 
 impl EventKind {
@@ -168,10 +172,12 @@ impl EventKind {
             | Self::MountRestarted
             | Self::VmRestarted
             | Self::VmStartFailed
+            | Self::ServiceFailedOver
             | Self::ScrubRepaired => Some(Severity::Warning),
             Self::ClusterCreated
             | Self::QuarantineEnded
             | Self::VmChanged
+            | Self::ServiceChanged
             | Self::FeatureLevelRaised
             | Self::CaRotationBegan
             | Self::CaRotationEnded

@@ -67,6 +67,8 @@ impl FeatureLevel {
     pub const SAVED_REPAIRS: Self = Self(16);
     /// Hosts see which sessions are silent, and report restarts of mounts and VMs. Snapshots leave out the records of `weft ha` (decision 0066).
     pub const HIGH_AVAILABILITY: Self = Self(17);
+    /// The files that gateways serve, and the records of services and protected VMs, cannot be deleted or replaced (design 11.8).
+    pub const SERVED_FILES: Self = Self(17);
     /// All that this release knows.
     pub const KNOWN: Self = Self::HIGH_AVAILABILITY;
 }

@@ -18,9 +18,18 @@ pub enum SessionKind<'a> {
 }
 
 impl<'a> SessionKind<'a> {
+    /// The mount point of the one session that a gateway has beside those of its services.
+    pub const GATEWAY: &'static str = "weft gateway";
+
     #[must_use]
     pub fn of(mount_point: &'a str) -> Self {
         mount_point.strip_prefix(SERVICE_PREFIX).map_or(Self::Ordinary, Self::Service)
+    }
+
+    /// Whether it is a session of `weft gateway`: of a service, of the gateway itself, or of a command.
+    #[must_use]
+    pub fn is_of_gateway(mount_point: &str) -> bool {
+        mount_point.starts_with(Self::GATEWAY)
     }
 
     #[must_use]

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use weft_admin::{Admin, identity, unexpected};
 use weft_command::{Failure, Outcome, address};
 use weft_proto::admin::{AdminReply, AdminRequest, SessionSummary};
-use weft_types::SessionId;
+use weft_types::{SessionId, SessionKind};
 
 #[derive(Subcommand)]
 pub enum ClientCommand {
@@ -68,7 +68,9 @@ fn list(context: Context<'_>, admin: &Admin) -> Outcome {
     let names: BTreeMap<_, _> = admin.volumes()?.into_iter().map(|v| (v.record.id, v.record.name)).collect();
     context.audience.show(&sessions(admin)?, |sessions| {
         let mut table = Listing::new(&[">session", "host", "volume", "mounted at", "state"], "no clients");
-        for session in sessions {
+        let (gateways, mounts): (Vec<_>, Vec<_>) =
+            sessions.iter().partition(|session| SessionKind::is_of_gateway(&session.mount_point));
+        for session in mounts {
             table.row([
                 session.session.to_string(),
                 session.host.clone(),
@@ -77,7 +79,17 @@ fn list(context: Context<'_>, admin: &Admin) -> Outcome {
                 state(session),
             ]);
         }
-        table.finish()
+        if gateways.is_empty() {
+            return table.finish();
+        }
+        let mut more = Listing::new(&[">session", "gateway", "volume", "service", "state"], "");
+        for session in gateways {
+            let service =
+                if let SessionKind::Service(name) = SessionKind::of(&session.mount_point) { name } else { "" };
+            let volume = names.get(&session.volume).cloned().unwrap_or_else(|| session.volume.to_string());
+            more.row([session.session.to_string(), session.host.clone(), volume, service.to_owned(), state(session)]);
+        }
+        format!("{}\n\n{}", table.finish(), more.finish())
     })
 }
 

@@ -208,7 +208,7 @@ pub fn run(context: Context<'_>, command: &ImageCommand) -> Outcome {
             let path = ImagePath::parse(&arguments.image)?;
             with_volume(&identity?, &path.volume, async |volume| {
                 find(volume, &path).await?;
-                image_change::delete(context, volume, &path, arguments.consent).await
+                image_change::delete(context, volume, &path, arguments).await
             })
         }
         ImageCommand::List { volume } => {

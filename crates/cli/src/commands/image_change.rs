@@ -4,6 +4,7 @@
 //! not changed at all. The base of an overlay is not deleted, shrunk or renamed while its VM is off either. Must not know: what is in an image, except that only a raw one has the size of its file.
 
 use super::{Consent, Context, Decision};
+use crate::served::{Exported, Served};
 use clap::Args;
 use std::ffi::OsString;
 use std::fs;
@@ -23,6 +24,8 @@ pub struct ResizeArguments {
     #[arg(long, value_parser = units::parse_bytes)]
     size: u64,
     #[command(flatten)]
+    exported: Exported,
+    #[command(flatten)]
     consent: Consent,
 }
 
@@ -34,6 +37,8 @@ pub struct RenameArguments {
     /// Its new path, within the same volume
     #[arg(value_name = "VOLUME/PATH")]
     new: OsString,
+    #[command(flatten)]
+    exported: Exported,
 }
 
 #[derive(Args)]
@@ -42,27 +47,52 @@ pub struct DeleteArguments {
     #[arg(value_name = "VOLUME/PATH")]
     pub image: OsString,
     #[command(flatten)]
-    pub consent: Consent,
+    exported: Exported,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 async fn use_of(file: &File, image: &str) -> Outcome<Option<Use>> {
     weft_image::use_of(file).await.doing(format!("check whether {image} is in use"))
 }
 
-fn in_use(image: &str, how: Use, what: &str) -> Failure {
-    let role = if how == Use::Read { ", as the base of an overlay or as a read-only disk" } else { "" };
+/// `service` is one whose client may be the user.
+fn in_use(image: &str, how: Use, what: &str, service: Option<&str>) -> Failure {
+    let role = match (how, service) {
+        (Use::Read, _) => ", as the base of an overlay or as a read-only disk".to_owned(),
+        (Use::Written, Some(name)) => format!(", or was within 30 s by a client of the gateway service {name}"),
+        (Use::Written, None) => String::new(),
+    };
     Failure::input(format!("{image} is in use by a running VM{role}: shut it down before it is {what}"))
 }
 
-/// `what` is what would be done to it.
-async fn check_no_overlay(volume: &Volume, path: &ImagePath, change: Change, what: &str) -> Outcome {
-    let typed = TreePath::from_path(path.within_volume().as_ref());
-    let Some(typed) = typed else { return Ok(()) };
+async fn without_links(volume: &Volume, path: &ImagePath, change: Change) -> Option<TreePath> {
+    let typed = TreePath::from_path(path.within_volume().as_ref())?;
     let resolved = match change {
         Change::Contents => links::resolve(volume, &typed).await,
         Change::Name => links::resolve_parent(volume, &typed).await,
     };
-    let Dependents { references, doubt } = Dependents::of(volume, resolved.unwrap_or(typed).as_ref(), change).await?;
+    Some(resolved.unwrap_or(typed))
+}
+
+/// Returns a service that may have a lock on it all the same.
+async fn check_not_served(
+    volume: &Volume,
+    path: &ImagePath,
+    change: Change,
+    what: &str,
+    exported: Exported,
+) -> Outcome<Option<String>> {
+    let Some(resolved) = without_links(volume, path, change).await else { return Ok(None) };
+    let served = Served::read(volume).await?;
+    served.check_unused(&resolved, &path.to_string(), what, exported)?;
+    Ok(served.locking(resolved.as_ref()).map(str::to_owned))
+}
+
+/// `what` is what would be done to it.
+async fn check_no_overlay(volume: &Volume, path: &ImagePath, change: Change, what: &str) -> Outcome {
+    let Some(resolved) = without_links(volume, path, change).await else { return Ok(()) };
+    let Dependents { references, doubt } = Dependents::of(volume, resolved.as_ref(), change).await?;
     if let Some((first, others)) = references.split_first() {
         let more =
             if others.is_empty() { String::new() } else { format!(", and {} more images need it", others.len()) };
@@ -113,9 +143,13 @@ pub async fn resize(context: Context<'_>, volume: &Volume, path: &ImagePath, arg
                 )));
             }
         }
+        let mut service = None;
+        if arguments.size < before {
+            service = check_not_served(volume, path, Change::Contents, "shrunk", arguments.exported).await?;
+        }
         match use_of(&file, &image).await? {
-            Some(Use::Read) => return Err(in_use(&image, Use::Read, "resized")),
-            Some(Use::Written) if arguments.size < before => return Err(in_use(&image, Use::Written, "shrunk")),
+            Some(Use::Read) => return Err(in_use(&image, Use::Read, "resized", None)),
+            Some(Use::Written) if arguments.size < before => return Err(in_use(&image, Use::Written, "shrunk", service.as_deref())),
             _ => {}
         }
         if arguments.size < before {
@@ -152,6 +186,7 @@ pub async fn rename(context: Context<'_>, volume: &Volume, path: &ImagePath, arg
         let why = "an image keeps its volume when it is renamed: export it and import it there, or copy it on a mount";
         return Err(Failure::input(why));
     }
+    check_not_served(volume, path, Change::Name, "renamed", arguments.exported).await?;
     // The rename itself reports a missing file, and also takes directories and links.
     if volume.metadata(path.within_volume()).await.is_ok_and(|found| found.kind == FileKind::Regular) {
         let image = path.to_string();
@@ -160,7 +195,7 @@ pub async fn rename(context: Context<'_>, volume: &Volume, path: &ImagePath, arg
         file.close().await.doing(format!("close {image}"))?;
         match used? {
             // Its overlays have its name in their headers.
-            Some(Use::Read) => return Err(in_use(&image, Use::Read, "renamed")),
+            Some(Use::Read) => return Err(in_use(&image, Use::Read, "renamed", None)),
             Some(Use::Written) => eprintln!(
                 "weft: warning: {image} is in use by a running VM, which cannot restart or migrate until its configuration has the new name"
             ),
@@ -180,12 +215,13 @@ pub async fn rename(context: Context<'_>, volume: &Volume, path: &ImagePath, arg
 
 /// # Errors
 /// When a VM runs from it.
-pub async fn delete(context: Context<'_>, volume: &Volume, path: &ImagePath, consent: Consent) -> Outcome {
+pub async fn delete(context: Context<'_>, volume: &Volume, path: &ImagePath, arguments: &DeleteArguments) -> Outcome {
+    let service = check_not_served(volume, path, Change::Name, "deleted", arguments.exported).await?;
     let image = path.to_string();
     let file = volume.open(path.within_volume(), Access::Read).await.doing(format!("open {image}"))?;
     let looked = async {
         if let Some(how) = use_of(&file, &image).await? {
-            return Err(in_use(&image, how, "deleted"));
+            return Err(in_use(&image, how, "deleted", service.as_deref()));
         }
         file.metadata().await.doing(format!("read the size of {image}"))
     }
@@ -194,7 +230,9 @@ pub async fn delete(context: Context<'_>, volume: &Volume, path: &ImagePath, con
     let size = looked?.size_bytes;
     closed?;
     check_no_overlay(volume, path, Change::Name, "deleted").await?;
-    if consent.decide(context, &format!("deletes {image} with its {}", units::bytes(size)))? == Decision::OnlySay {
+    if arguments.consent.decide(context, &format!("deletes {image} with its {}", units::bytes(size)))?
+        == Decision::OnlySay
+    {
         return Ok(());
     }
     volume.remove_file(path.within_volume()).await.doing(format!("delete {image}"))?;

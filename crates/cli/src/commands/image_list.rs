@@ -2,6 +2,7 @@
 
 use super::Context;
 use crate::output::{Listing, pairs};
+use crate::served::Served;
 use crate::{guests, locate};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -10,7 +11,7 @@ use weft_backup::usage;
 use weft_command::{Outcome, While, units};
 use weft_image::ImagePath;
 use weft_proto::admin::LockSummary;
-use weft_types::{Attributes, InodeNumber};
+use weft_types::{Attributes, InodeNumber, SessionKind};
 use weft_volume::{Error, Volume};
 
 #[derive(Serialize)]
@@ -23,29 +24,53 @@ struct Row {
     snapshots: usize,
     /// Where a VM writes to it.
     host: Option<String>,
+    /// The gateway service whose clients may write to it.
+    service: Option<String>,
+}
+
+impl Row {
+    fn user(&self) -> Option<String> {
+        match (&self.service, &self.host) {
+            (Some(service), Some(host)) => Some(format!("service {service} on {host}")),
+            (Some(service), None) => Some(format!("service {service}")),
+            (None, host) => host.clone(),
+        }
+    }
 }
 
 /// What is asked once for all images of a volume.
 struct Uses {
     snapshots: BTreeMap<PathBuf, usize>,
     writers: BTreeMap<InodeNumber, LockSummary>,
+    served: Served,
 }
 
 impl Uses {
     async fn of(context: Context<'_>, volume: &Volume) -> Outcome<Self> {
         let writers = guests::writers(&locate::identity_directory(context.cluster)?, volume).await;
         // A client's identity may list images, and no locks.
-        Ok(Self { snapshots: usage::snapshots_by_file(volume).await?, writers: writers.unwrap_or_default() })
+        Ok(Self {
+            snapshots: usage::snapshots_by_file(volume).await?,
+            writers: writers.unwrap_or_default(),
+            served: Served::read(volume).await?,
+        })
     }
 
     fn row(&self, path: &Path, found: &Attributes) -> Row {
+        let writer = self.writers.get(&found.inode);
+        let service = match writer.map(|lock| SessionKind::of(&lock.mount_point)) {
+            Some(SessionKind::Service(name)) => Some(name),
+            Some(SessionKind::Ordinary) => None,
+            None => self.served.writing(path),
+        };
         Row {
+            service: service.map(str::to_owned),
             path: path.to_string_lossy().into_owned(),
             size_bytes: found.size_bytes,
             allocated_bytes: found.allocated_bytes,
             modified_seconds: found.modified.seconds,
             snapshots: self.snapshots.get(path).copied().unwrap_or(0),
-            host: self.writers.get(&found.inode).map(|lock| lock.host.clone()),
+            host: writer.map(|lock| lock.host.clone()),
         }
     }
 }
@@ -69,7 +94,7 @@ pub async fn list(context: Context<'_>, volume: &Volume) -> Outcome {
                 units::bytes(row.allocated_bytes),
                 units::utc(row.modified_seconds),
                 row.snapshots.to_string(),
-                row.host.clone().unwrap_or_default(),
+                row.user().unwrap_or_default(),
             ]);
         }
         table.finish()
@@ -86,10 +111,7 @@ pub async fn info(context: Context<'_>, volume: &Volume, image: &ImagePath) -> O
             ("space per replica", units::bytes(row.allocated_bytes)),
             ("modified (UTC)", units::utc(row.modified_seconds)),
             ("snapshots", row.snapshots.to_string()),
-            (
-                "runs on",
-                row.host.as_ref().map_or_else(|| "no host".to_owned(), |host| host.escape_default().to_string()),
-            ),
+            ("runs on", row.user().map_or_else(|| "no host".to_owned(), |host| host.escape_default().to_string())),
         ])
     })
 }

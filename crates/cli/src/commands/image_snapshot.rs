@@ -4,6 +4,7 @@ use super::Context;
 use super::links::{follow, tell_if_followed, warn};
 use crate::output::Listing;
 use crate::place::Place;
+use crate::served::Served;
 use crate::sessions::Sessions;
 use clap::Args;
 use serde::Serialize;
@@ -241,10 +242,12 @@ pub async fn open_for_copy(volume: &Volume, image: &OsStr) -> Outcome<(File, u64
     let (path, image) = (Place::parse(image)?.path, image.display());
     let doing = format!("open {image}");
     let mut file = volume.open(&path, Access::Read).await.doing(&doing)?;
-    if weft_image::is_running(&file).await == Ok(true) {
+    let service = Served::read(volume).await?.writing(path.as_ref()).filter(|_| !path.is_reserved()).map(str::to_owned);
+    if service.is_some() || weft_image::is_running(&file).await == Ok(true) {
+        let user = service.map_or_else(|| "a running VM".to_owned(), |name| format!("the gateway service {name}"));
         match open_at_this_moment(volume, &path).await {
             Ok(still) => {
-                eprintln!("weft: {image} is in use by a running VM: a snapshot of it is copied");
+                eprintln!("weft: {image} is in use by {user}: a snapshot of it is copied");
                 file = still;
             }
             Err(why) => eprintln!("weft: warning: {why}"),

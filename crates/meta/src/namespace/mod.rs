@@ -18,6 +18,7 @@ mod opens;
 mod query;
 mod remove;
 mod rename;
+mod served;
 pub(crate) mod snapshots;
 mod xattrs;
 
@@ -45,6 +46,7 @@ pub(crate) fn mutate(
     let mut space = Space::new(txn, volume);
     snapshots::guard::check(&space, session, mutation)?;
     crate::findings::guard(&space, mutation)?;
+    served::guard(&space, session, mutation)?;
     match mutation {
         Mutation::Snapshots(change) => quota::within(&mut space, |space| snapshots::change(space, session, change)),
         Mutation::Create { parent, name, new, mode, credentials, open } => {

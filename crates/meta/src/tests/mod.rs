@@ -24,6 +24,7 @@ mod policies;
 mod quotas;
 mod recovery;
 mod released;
+mod served;
 mod sets;
 mod sickness;
 mod small;

@@ -2,7 +2,7 @@
 
 use super::{
     Outcome, attacks, balance, caps, earlier, failure_domains, features, files, holders, identities, layers, leading,
-    locks, policies, quotas, recovery, sickness, small, snapshots, spares, survivor,
+    locks, policies, quotas, recovery, served, sickness, small, snapshots, spares, survivor,
 };
 use crate::mutants::{Mutant, plant};
 
@@ -11,6 +11,9 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         Mutant::AwaitHungDisk | Mutant::SickPrimaryStays | Mutant::ResyncIntoQuarantine => {
             sickness::a_hung_disk_leaves_the_write_path
         }
+        Mutant::DeleteServiceRecord => served::only_its_command_deletes_a_record,
+        Mutant::ReplaceServedFile | Mutant::ShrinkServedFile | Mutant::EmptyServedTree => served::a_lun_keeps_its_file,
+        Mutant::WriteLunOfOtherService => served::no_other_service_writes_to_a_lun,
         Mutant::DrainAwaitsSickDisk => sickness::a_hung_disk_that_is_drained_is_rebuilt_at_once,
         Mutant::BlameAllStalledDisks | Mutant::BlameAllSlowDisks | Mutant::BlameAllLinks => {
             sickness::an_overloaded_cluster_evicts_nothing

@@ -85,7 +85,7 @@ impl Shop {
         })
     }
 
-    fn roll_back(&mut self, name: &str, path: &str) -> Done {
+    pub fn roll_back(&mut self, name: &str, path: &str) -> Done {
         self.change(SnapshotChange::RollBack { name: name.to_owned(), path: names(path) })
     }
 }

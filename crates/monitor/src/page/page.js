@@ -194,7 +194,11 @@ function draw(seen) {
     ["addresses", (s) => s.addresses.join(", ") || "Unix socket"],
     ["owner", (s) => s.owner || "none"],
     ["standbys", (s) => s.standbys.join(", ") || "none"],
-    ["state", (s) => state(!s.owner ? "down" : s.troubles.length ? "in part" : "ok", !!s.owner && !s.troubles.length)],
+    ["clients", (s) => String(s.connected_clients ?? "unknown")],
+    ["state", (s) => {
+      const word = !s.owner ? "down" : s.troubles.length ? "in part" : s.warnings.length ? "failover at risk" : "ok";
+      return state(word, word === "ok");
+    }],
   ], none("no services"));
   table("backups", seen.backups, [
     ["of", (b) => b.of],

@@ -52,6 +52,13 @@ pub fn serve(turn: &mut Turn<'_>) -> Outcome {
         })
     };
     through_owner("write -P 1 0 1M")?;
+    let saved = cluster.root.join("services.json").display().to_string();
+    cluster.administer(&["gateway", "export", &saved])?;
+    cluster.administer(&["gateway", "set", SERVICE, "--read-only"])?;
+    cluster.administer(&["gateway", "clients", SERVICE])?;
+    remove(turn)?;
+    cluster.administer(&["gateway", "import", &saved])?;
+    through_owner("write -P 1 0 1M")?;
     cluster.administer(&["gateway", "move", SERVICE])?;
     through_owner("read -P 1 0 1M")?;
     let last = through_owner("write -P 2 0 1M")?;

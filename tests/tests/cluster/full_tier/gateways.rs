@@ -2,4 +2,8 @@
 
 mod failover;
 mod guest;
+mod luns;
+mod multipath;
+mod nfs_clients;
 mod speed;
+mod standbys;

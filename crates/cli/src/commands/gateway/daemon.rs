@@ -25,10 +25,14 @@ pub struct RunArguments {
     /// Directory for the Unix sockets of services
     #[arg(long, value_name = "DIR", default_value = weft_gateway::SOCKETS_DIRECTORY)]
     sockets: PathBuf,
+    /// Serve only these services, on a host that is not meant for the others [default: all of the volume]
+    #[arg(long, value_name = "SERVICE", value_delimiter = ',')]
+    only: Vec<String>,
 }
 
 pub fn run(context: Context<'_>, arguments: &RunArguments) -> Outcome {
     check_name("volume", &arguments.volume)?;
+    arguments.only.iter().try_for_each(|name| check_name("service", name))?;
     let identity = locate::identity_directory(context.cluster)?;
     if let Ok(known) = Identity::load(&identity) {
         weft_admin::identity::check_bind(arguments.bind, &known.control_addresses)?;
@@ -45,6 +49,7 @@ pub fn run(context: Context<'_>, arguments: &RunArguments) -> Outcome {
         volume: arguments.volume.clone(),
         secrets: arguments.secrets.clone(),
         sockets: arguments.sockets.clone(),
+        only: arguments.only.clone(),
     };
     let serve = async {
         let mut interrupt = Interrupt::new()?;

@@ -1,9 +1,14 @@
 //! `weft gateway`: the command line of services, and what its commands share.
 
+mod change;
+mod checks;
+mod clients;
 mod daemon;
 mod define;
 mod ownership;
 mod show;
+mod transfer;
+mod units;
 
 use super::{Consent, Context};
 use crate::locate;
@@ -11,15 +16,15 @@ use clap::Subcommand;
 use weft_admin::{Admin, PATIENCE};
 use weft_client::{Client, ConnectOptions};
 use weft_command::{Failure, Outcome, While, check_name};
-use weft_health::{Gateways, ServiceState, observe};
-use weft_types::FeatureLevel;
+use weft_health::{Gateways, Observation, ServiceState, observe};
+use weft_types::{EventKind, FeatureLevel};
 
 #[derive(Subcommand)]
 pub enum GatewayCommand {
     /// Create a service, which one of the volume's gateways then serves
     Create(define::CreateArguments),
-    /// Change the clients or the images of a service; its clients reconnect
-    Set(define::SetArguments),
+    /// Change a service; its clients reconnect, and its LUNs keep their numbers and identifiers
+    Set(change::SetArguments),
     /// List the services and their owners; exit code 1 when one is not served
     List,
     /// Show one service and how to connect to it; exit code 1 when it is not served
@@ -27,6 +32,17 @@ pub enum GatewayCommand {
         /// Name of the service
         name: String,
     },
+    /// List the clients that are connected to a service, with their load
+    Clients {
+        /// Name of the service
+        name: String,
+    },
+    /// List the SCSI reservations of a service's LUNs, or clear them
+    Reservations(clients::ReservationsArguments),
+    /// Save the definitions of all services to a file, for `weft gateway import`
+    Export(transfer::ExportArguments),
+    /// Create the services that `weft gateway export` has saved, with the same LUN numbers and identifiers
+    Import(transfer::ImportArguments),
     /// Move a service to another gateway
     Move {
         /// Name of the service
@@ -51,7 +67,11 @@ pub enum GatewayCommand {
 pub fn run(context: Context<'_>, command: &GatewayCommand) -> Outcome {
     match command {
         GatewayCommand::Create(arguments) => define::create(context, arguments),
-        GatewayCommand::Set(arguments) => define::set(context, arguments),
+        GatewayCommand::Set(arguments) => change::set(context, arguments),
+        GatewayCommand::Clients { name } => clients::list(context, name),
+        GatewayCommand::Reservations(arguments) => clients::reservations(context, arguments),
+        GatewayCommand::Export(arguments) => transfer::export(context, arguments),
+        GatewayCommand::Import(arguments) => transfer::import(context, arguments),
         GatewayCommand::List => show::list(context),
         GatewayCommand::Status { name } => show::status(context, name),
         GatewayCommand::Move { name, to } => ownership::hand_over(context, name, to.as_deref()),
@@ -62,6 +82,10 @@ pub fn run(context: Context<'_>, command: &GatewayCommand) -> Outcome {
 
 /// Those of all volumes.
 fn services(admin: &Admin) -> Outcome<Vec<ServiceState>> {
+    observe_services(admin).map(|(services, _)| services)
+}
+
+fn observe_services(admin: &Admin) -> Outcome<(Vec<ServiceState>, Observation)> {
     let observed = observe(admin)?;
     let gateways = Gateways::read(admin, &observed)
         .ok_or_else(|| Failure::failed("there is no metadata leader: see `weft cluster health`"))?;
@@ -72,16 +96,27 @@ fn services(admin: &Admin) -> Outcome<Vec<ServiceState>> {
     }
     match gateways.unknown.first() {
         Some((volume, why)) => Err(Failure::failed(format!("could not read the services of volume {volume}: {why}"))),
-        None => Ok(gateways.services),
+        None => Ok((gateways.services, observed)),
     }
 }
 
 fn service(admin: &Admin, name: &str) -> Outcome<ServiceState> {
     check_name("service", name)?;
-    let found = services(admin)?.into_iter().find(|service| service.name == name);
+    named(&services(admin)?, name)
+}
+
+fn named(all: &[ServiceState], name: &str) -> Outcome<ServiceState> {
+    let found = all.iter().find(|service| service.name == name).cloned();
     found.ok_or_else(|| {
         Failure::input(format!("there is no service `{name}`: `weft gateway list` shows those that exist"))
     })
+}
+
+/// The change is made, so a failure here is only a warning.
+async fn record_change(client: &Client, what: String) {
+    if let Err(error) = weft_gateway::store::record_event(client, EventKind::ServiceChanged, what).await {
+        eprintln!("weft: warning: the change is not in the event list: {error}");
+    }
 }
 
 /// Works with a session of its own. The work must not use an [`Admin`], which has another runtime.

@@ -1,10 +1,11 @@
 //! `weft gateway move` and `delete`: both wait until the owner has let the service go.
 
-use super::{in_volume, service};
+use super::{define, in_volume, record_change, service};
 use crate::commands::{Consent, Context, Decision};
 use std::time::{Duration, Instant};
 use weft_command::{Failure, Outcome, While};
 use weft_gateway::store::{Handover, ServiceFile};
+use weft_gateway::writing::Writing;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -56,7 +57,7 @@ pub fn hand_over(context: Context<'_>, name: &str, to: Option<&str>) -> Outcome 
 pub fn delete(context: Context<'_>, name: &str, consent: Consent) -> Outcome {
     let state = service(&context.connect()?, name)?;
     let loss = match state.protocol {
-        "iscsi" => ", and forgets the identifiers and reservations of its LUNs",
+        "iscsi" => ", and forgets the reservations and masks of its LUNs",
         "nfs" => ", which have to mount again even if it is created again",
         _ => "",
     };
@@ -66,7 +67,11 @@ pub fn delete(context: Context<'_>, name: &str, consent: Consent) -> Outcome {
     in_volume(context, &state.volume, async |client| {
         let doing = format!("delete the service {name}");
         let lock = ServiceFile::new(client, state.file).open().await.doing(&doing)?;
-        ServiceFile::delete(client, name).await.doing(&doing)?;
+        let definition = state.definition.as_ref();
+        Writing::begin(client).await.doing(&doing)?.delete(name, definition).await.doing(&doing)?;
+        let had =
+            definition.map(|service| format!(": {}", define::summary(&state.volume, service))).unwrap_or_default();
+        record_change(client, format!("the gateway service {name} is deleted{had}")).await;
         // Its addresses and images are free for another service only then.
         let began = Instant::now();
         while lock.is_held_elsewhere().await.doing(&doing)? {

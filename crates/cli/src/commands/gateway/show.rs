@@ -7,7 +7,7 @@ use crate::sessions::fail_with;
 use serde::Serialize;
 use std::net::SocketAddr;
 use weft_command::Outcome;
-use weft_gateway::service::{Endpoint, Protocol};
+use weft_gateway::service::{Endpoint, Protocol, is_in_snapshot};
 use weft_health::{ServiceState, Severity};
 
 #[derive(Serialize)]
@@ -15,6 +15,9 @@ struct Lun {
     lun: u8,
     path: String,
     id: String,
+    /// Empty means all.
+    visible_to: Vec<String>,
+    read_only: bool,
 }
 
 #[derive(Serialize)]
@@ -26,6 +29,7 @@ struct Details<'a> {
     floating: bool,
     allow: Vec<String>,
     read_only: bool,
+    unprivileged_ports: bool,
     authentication: Option<&'static str>,
     path: Option<&'a str>,
     target: Option<&'a str>,
@@ -41,6 +45,7 @@ impl<'a> Details<'a> {
             floating: false,
             allow: Vec::new(),
             read_only: false,
+            unprivileged_ports: false,
             authentication: None,
             path: None,
             target: None,
@@ -53,8 +58,8 @@ impl<'a> Details<'a> {
                 (details.path, details.authentication) = (Some(path.as_str()), tls.then_some("TLS"));
                 (if *tls { "nbds" } else { "nbd" }, "IMAGE")
             }
-            Protocol::Nfs { path, .. } => {
-                details.path = Some(path);
+            Protocol::Nfs { path, unprivileged_ports, .. } => {
+                (details.path, details.unprivileged_ports) = (Some(path.as_str()), *unprivileged_ports);
                 ("nfs", state.name.as_str())
             }
             Protocol::Iscsi { target, units, initiators, chap } => {
@@ -62,7 +67,13 @@ impl<'a> Details<'a> {
                     (Some(target.as_str()), initiators.as_slice(), chap.then_some("CHAP"));
                 details.luns = units
                     .iter()
-                    .map(|unit| Lun { lun: unit.lun.0, path: unit.path.clone(), id: format!("naa.{}", unit.id) })
+                    .map(|unit| Lun {
+                        lun: unit.lun.0,
+                        path: unit.path.clone(),
+                        id: format!("naa.{}", unit.id),
+                        visible_to: unit.initiators.clone(),
+                        read_only: service.read_only || is_in_snapshot(&unit.path),
+                    })
                     .collect();
                 ("iscsi", target.as_str())
             }
@@ -80,7 +91,10 @@ impl<'a> Details<'a> {
                 state.name
             ));
         }
-        (details.floating, details.read_only) = (matches!(service.endpoint, Endpoint::Floating(_)), service.read_only);
+        (details.floating, details.read_only) = (
+            matches!(service.endpoint, Endpoint::Floating(_)),
+            service.read_only || details.path.is_some_and(is_in_snapshot),
+        );
         details.allow = service.allow.iter().map(ToString::to_string).collect();
         details
     }
@@ -94,14 +108,27 @@ impl<'a> Details<'a> {
         )];
         rows.extend(self.urls.iter().map(|url| ("connect to", url.escape_debug().to_string())));
         rows.extend(self.path.map(|path| ("serves", place(path))));
-        rows.extend(self.luns.iter().map(|lun| ("LUN", format!("{} {} {}", lun.lun, lun.id, place(&lun.path)))));
+        rows.extend(self.luns.iter().map(|lun| {
+            let access = if lun.read_only && !self.read_only { " (read-only)" } else { "" };
+            let mask = if lun.visible_to.is_empty() {
+                String::new()
+            } else {
+                format!(" only for {}", lun.visible_to.join(", ").escape_debug())
+            };
+            ("LUN", format!("{} {} {}{access}{mask}", lun.lun, lun.id, place(&lun.path)))
+        }));
         rows.extend(self.allow.iter().map(|network| ("allows", network.clone())));
+        rows.extend(
+            self.unprivileged_ports.then(|| ("ports", "any, so every user of a client can act as root".to_owned())),
+        );
         rows.extend(self.initiators.iter().map(|name| ("initiator", name.escape_debug().to_string())));
         rows.extend(self.authentication.map(|kind| ("requires", kind.to_owned())));
         rows.extend([
             ("owner", state.owner.clone().unwrap_or("none".to_owned())),
             ("standbys", or_none(&state.standbys)),
         ]);
+        rows.extend(state.connected_clients.map(|count| ("clients", count.to_string())));
+        rows.extend(state.warnings.iter().map(|warning| ("warning", warning.clone())));
         rows.extend(state.troubles.iter().map(|trouble| ("trouble", trouble.clone())));
         pairs(&rows)
     }

@@ -4,6 +4,7 @@ use super::Named;
 use crate::commands::links::{tell_if_followed, warn_of_outside_in};
 use crate::commands::{Consent, Context, Decision, dry_run};
 use crate::place::{Place, parse_path};
+use crate::served::{Exported, Labels, Served};
 use clap::Args;
 use serde_json::json;
 use std::time::Duration;
@@ -34,6 +35,8 @@ pub struct Replacing {
     #[arg(long)]
     discard: bool,
     #[command(flatten)]
+    exported: Exported,
+    #[command(flatten)]
     consent: Consent,
 }
 
@@ -59,6 +62,7 @@ impl Replacing {
         let (name, taken) = (&snapshot.name, units::utc(snapshot.taken.seconds));
         let doubt = if snapshot.doubtful { "the doubtful " } else { "" };
         let what = format!("replaces {place} with {doubt}snapshot {name} of {taken} UTC (what is there now {fate})");
+        Served::read(volume).await?.check_unused(&place.path, &place.to_string(), "rolled back", self.exported)?;
         if self.is_dry_run() {
             check(context, place, snapshot)?;
         }
@@ -106,7 +110,9 @@ pub fn run(context: Context<'_>, arguments: &Arguments) -> Outcome {
         let Some(replaced) = arguments.replacing.decide(context, volume, &place, &snapshot).await? else {
             return Ok(());
         };
+        let labels = Labels::below(volume, &place.path).await?;
         let kept_as = snapshots::roll_back(volume, &snapshot, &place.path, replaced).await?;
+        labels.restore(volume).await;
         tell_if_followed(&typed, &place);
         let done = json!({ "of": place.to_string(), "snapshot": snapshot.name, "kept_as": kept_as });
         context

@@ -169,7 +169,9 @@ fn delete(space: &mut Space<'_, '_>, snapshot: &Snapshot) -> Result<(), Fault> {
             ErrorKind::Busy(format!("snapshot {name} is kept for {keeper}, whose next copy begins there")).into()
         );
     }
-    Tree::read(space, snapshot.directory, &[])?.empty(space, |_| false)?;
+    let tree = Tree::read(space, snapshot.directory, &[])?;
+    tree.check_not_served(space, |_| false)?;
+    tree.empty(space, |_| false)?;
     let place = place_of(space, name)?;
     tree::remove_name(space, &place, FileKind::Directory)?;
     space.txn.remove(keys::snapshot(space.volume, name));

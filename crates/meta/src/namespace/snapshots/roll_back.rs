@@ -24,8 +24,9 @@ pub(super) fn roll_back(space: &mut Space<'_, '_>, snapshot: &Snapshot, path: &[
     let staying = directories_of_both(space, &saved)?;
     match Tree::read(space, InodeNumber::ROOT, path) {
         Ok(present) => {
-            check_closed(space, &present)?;
             let stay: BTreeSet<InodeNumber> = staying.values().copied().collect();
+            present.check_not_served(space, |number| stay.contains(&number))?;
+            check_closed(space, &present)?;
             present.empty(space, |number| stay.contains(&number))?;
         }
         Err(Fault::Refused(ErrorKind::NotFound)) => {}

@@ -7,7 +7,9 @@ use crate::codec::{self, fetch_all};
 use crate::features::feature_level;
 use crate::keys;
 use crate::layers;
+use crate::mutants::{Mutant, planted};
 use crate::namespace::remove;
+use crate::namespace::served::Claims;
 use crate::records::{InodeBody, InodeRecord};
 use crate::space::{Space, add_link, check_name, directory_body, touch};
 use crate::txn::Fault;
@@ -99,6 +101,14 @@ impl Tree {
             give_name(space, &to, copy)?;
         }
         Ok(())
+    }
+
+    /// Refuses if a gateway service depends on what [`Self::empty`] would remove. A LUN is named before its directories.
+    pub fn check_not_served(&self, space: &Space<'_, '_>, stays: impl Fn(InodeNumber) -> bool) -> Result<(), Fault> {
+        let claims = Claims::read(space)?;
+        let mut going = self.names.iter().rev().filter(|name| !stays(name.number) && !planted(Mutant::EmptyServedTree));
+        let objection = going.find_map(|name| claims.objection(name.number, || path_of(&self.names, name)));
+        objection.map_or(Ok(()), |why| Err(ErrorKind::Busy(why).into()))
     }
 
     /// Removes all below its top but the directories that `stays` names.

@@ -79,13 +79,15 @@ impl Lives {
         kind: EventKind,
         what: &str,
     ) -> Result<ControlReply, ControlReply> {
-        use EventKind::{MountRestarted, VmChanged, VmRestarted, VmStartFailed};
+        use EventKind::{MountRestarted, ServiceChanged, ServiceFailedOver, VmChanged, VmRestarted, VmStartFailed};
         let sessions = self.sessions().await?;
         let by =
             sessions.iter().find(|known| known.session == session).ok_or(ControlReply::Refused(ErrorKind::Fenced))?;
         let what = match kind {
             MountRestarted => format!("host {}, {}: {what}", by.host, by.mount_point),
-            VmChanged | VmRestarted | VmStartFailed => format!("host {}: {what}", by.host),
+            VmChanged | VmRestarted | VmStartFailed | ServiceChanged | ServiceFailedOver => {
+                format!("host {}: {what}", by.host)
+            }
             _ => return Err(ControlReply::Refused(ErrorKind::NotPermitted)),
         };
         Ok(self

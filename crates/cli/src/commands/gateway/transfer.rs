@@ -1,0 +1,209 @@
+//! `weft gateway export` and `import`: the definitions of services in a file (ON-DISK.md).
+//!
+//! Guarantees: an import checks every service before it creates the first; it changes no service that exists; a handle that an NFS client
+//! has from another volume never names a file here.
+
+use super::checks::{Surroundings, check_image, check_path, path_in, shown};
+use super::{define, in_volume, record_change, services};
+use crate::commands::Context;
+use clap::Args;
+use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
+use weft_client::Client;
+use weft_command::{Failure, Outcome, While, check_name};
+use weft_files::Readers;
+use weft_gateway::luns::{self, History, Past};
+use weft_gateway::service::{Protocol, Service, random};
+use weft_gateway::store;
+use weft_gateway::writing::Writing;
+use weft_health::ServiceState;
+
+const FORMAT: u32 = 1;
+
+#[derive(Args)]
+pub struct ExportArguments {
+    /// File to write; an existing file is replaced
+    file: PathBuf,
+}
+
+#[derive(Args)]
+pub struct ImportArguments {
+    /// From `weft gateway export`
+    file: PathBuf,
+    /// Only these services [default: all in the file]
+    #[arg(long, value_name = "SERVICE", value_delimiter = ',')]
+    only: Vec<String>,
+    /// Create them in this volume [default: the volume of the same name]
+    #[arg(long)]
+    volume: Option<String>,
+    /// Check the services, and create none
+    #[arg(long)]
+    dry_run: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Saved {
+    weft_gateway_services: u32,
+    services: Vec<SavedService>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SavedService {
+    name: String,
+    volume: String,
+    /// The cluster and the volume in which its NFS handles are valid.
+    home: String,
+    definition: Service,
+    used_luns: History,
+}
+
+pub fn export(context: Context<'_>, arguments: &ExportArguments) -> Outcome {
+    let mut saved = Saved { weft_gateway_services: FORMAT, services: Vec::new() };
+    for ServiceState { name, volume, definition, .. } in services(&context.connect()?)? {
+        let definition = definition.ok_or_else(|| {
+            Failure::failed(format!("this release cannot read the service {name}: see `weft gateway status {name}`"))
+        })?;
+        let (home, used_luns) = in_volume(context, &volume, async |client| {
+            let history = async { store::history(client, store::directory(client).await?, &name).await };
+            Ok((luns::home_of(client), history.await.doing(format!("read the service {name}"))?))
+        })?;
+        saved.services.push(SavedService { name, volume, home, definition, used_luns });
+    }
+    let (path, text) = (&arguments.file, serde_json::to_string_pretty(&saved).doing("encode the services")? + "\n");
+    if path.as_os_str() == "-" || path.metadata().is_ok_and(|found| !found.is_file()) {
+        return Err(Failure::input(format!("{} is no regular file: name one, such as services.json", path.display())));
+    }
+    weft_files::replace(path, text.as_bytes(), Readers::OwnerOnly).doing(format!("write {}", path.display()))?;
+    let names: Vec<&str> = saved.services.iter().map(|service| service.name.as_str()).collect();
+    context.audience.show(&names, |names| {
+        format!(
+            "saved {} to {}. The file has the keys of NFS handles: keep it secret, with a copy of {}",
+            if names.is_empty() { "no services".to_owned() } else { names.join(", ") },
+            path.display(),
+            weft_gateway::SECRETS_DIRECTORY
+        )
+    })
+}
+
+fn read(arguments: &ImportArguments) -> Outcome<Vec<SavedService>> {
+    let path = arguments.file.display();
+    let text = weft_command::text::read(&arguments.file)
+        .map_err(|error| Failure::input(format!("could not read {path}: {error}")))?;
+    let wrong = |why: &dyn std::fmt::Display| {
+        Failure::input(format!("{path} is not what `weft gateway export` of this release writes: {why}"))
+    };
+    let mut saved: Saved = serde_json::from_str(&text).map_err(|error| wrong(&error))?;
+    if saved.weft_gateway_services != FORMAT {
+        return Err(wrong(&format!("it has format {}", saved.weft_gateway_services)));
+    }
+    if let Some(name) = arguments.only.iter().find(|name| saved.services.iter().all(|service| service.name != **name)) {
+        return Err(Failure::input(format!("{path} has no service `{}`", name.escape_debug())));
+    }
+    saved.services.retain(|service| arguments.only.is_empty() || arguments.only.contains(&service.name));
+    for service in &mut saved.services {
+        service.volume = arguments.volume.as_ref().unwrap_or(&service.volume).clone();
+        check_name("service", &service.name).and_then(|()| check_name("volume", &service.volume))?;
+        let own = match &service.definition.protocol {
+            Protocol::Nbd { path, .. } | Protocol::Nfs { path, .. } => Some(path),
+            Protocol::Iscsi { .. } => None,
+        };
+        for typed in service.definition.units().iter().map(|unit| &unit.path).chain(own) {
+            if path_in(&service.volume, &format!("{}/{typed}", service.volume))? != *typed {
+                return Err(wrong(&format!("the path {typed:?} begins or ends with a slash")));
+            }
+        }
+    }
+    Ok(saved.services)
+}
+
+/// But for the key of NFS handles, which an import may have replaced.
+fn is_same(saved: &SavedService, known: &ServiceState) -> bool {
+    let without_key = |mut service: Service| {
+        if let Protocol::Nfs { handle_key, .. } = &mut service.protocol {
+            *handle_key = [0; 32];
+        }
+        service
+    };
+    known.volume == saved.volume
+        && known.definition.clone().map(without_key) == Some(without_key(saved.definition.clone()))
+}
+
+async fn check_files(client: &Client, saved: &SavedService, others: &[ServiceState]) -> Outcome {
+    check_path(client, &saved.definition.protocol).await?;
+    for unit in saved.definition.units() {
+        let (inode, image) = (check_image(client, &unit.path, others).await?, shown(client, &unit.path));
+        if let Past::Was(_, other) =
+            Past::of(client, &unit.path, inode).await.doing(format!("read the label of {image}"))?
+            && other != unit.id
+        {
+            return Err(Failure::input(format!("{image} is naa.{other} now, not naa.{}: use a newer export", unit.id)));
+        }
+    }
+    Ok(())
+}
+
+async fn create(client: &Client, saved: &SavedService) -> Outcome {
+    let (name, mut service) = (&saved.name, saved.definition.clone());
+    if let Protocol::Nfs { handle_key, .. } = &mut service.protocol
+        && saved.home != luns::home_of(client)
+    {
+        *handle_key = random().map_err(Failure::failed)?;
+        eprintln!("weft: warning: {name} is in another volume than before, so its NFS clients have to mount it again");
+    }
+    let doing = format!("create the service {name}");
+    let writing = Writing::begin(client).await.doing(&doing)?;
+    let mut history = writing.history(name).await.doing(&doing)?;
+    let unknown: Vec<_> =
+        saved.used_luns.0.iter().filter(|used| history.0.iter().all(|here| here.lun != used.lun)).cloned().collect();
+    history.0.extend(unknown);
+    writing.create(name, &service, history).await.doing(&doing)?;
+    record_change(
+        client,
+        format!("the gateway service {name} is imported: {}", define::summary(&saved.volume, &service)),
+    )
+    .await;
+    Ok(())
+}
+
+#[derive(Serialize, Default)]
+struct Imported {
+    created: Vec<String>,
+    /// They exist as they are in the file.
+    unchanged: Vec<String>,
+}
+
+pub fn import(context: Context<'_>, arguments: &ImportArguments) -> Outcome {
+    let (all, mut surroundings) = (read(arguments)?, Surroundings::read(&context.connect()?)?);
+    let (mut imported, mut new) = (Imported::default(), Vec::new());
+    for saved in &all {
+        if surroundings.others.iter().any(|known| known.name == saved.name && is_same(saved, known)) {
+            imported.unchanged.push(saved.name.clone());
+            continue;
+        }
+        let checked = surroundings.check(&saved.name, &saved.volume, &saved.definition).and_then(|()| {
+            in_volume(context, &saved.volume, async |client| check_files(client, saved, &surroundings.others).await)
+        });
+        checked.map_err(|why| {
+            Failure::input(format!(
+                "nothing is imported, because of the service {}: {why}; --only leaves services out",
+                saved.name
+            ))
+        })?;
+        surroundings.others.push(ServiceState::planned(&saved.name, &saved.volume, saved.definition.clone()));
+        new.push(saved);
+    }
+    for saved in new {
+        if !arguments.dry_run {
+            in_volume(context, &saved.volume, async |client| create(client, saved).await)?;
+        }
+        imported.created.push(saved.name.clone());
+    }
+    context.audience.show(&imported, |imported| {
+        let verb = if arguments.dry_run { "would create" } else { "created" };
+        let created = imported.created.iter().map(|name| format!("{verb} the service {name}"));
+        let lines: Vec<String> =
+            created.chain(imported.unchanged.iter().map(|name| format!("the service {name} exists already"))).collect();
+        if lines.is_empty() { "the file has no services".to_owned() } else { lines.join("\n") }
+    })
+}

@@ -1,0 +1,135 @@
+//! Which files of a volume lie behind a gateway, for the commands that must treat them as in use (design 11.8).
+//!
+//! It reads the definitions, so the answer is the same while the clients are idle or no gateway runs.
+
+use std::path::Path;
+use weft_backup::TreePath;
+use weft_command::{Failure, Outcome, While};
+use weft_gateway::luns::{History, LABEL_ATTRIBUTE};
+use weft_gateway::service::{Protocol, Service};
+use weft_gateway::store::Record;
+use weft_volume::{Error, GATEWAYS_DIRECTORY, Volume, XattrMode};
+
+/// For commands that replace, move or delete files.
+#[derive(Clone, Copy, clap::Args)]
+pub struct Exported {
+    /// Go on although an NFS service exports the path; stop the VMs of its clients first
+    #[arg(long)]
+    even_if_exported: bool,
+}
+
+/// The services of a volume, by name.
+pub struct Served(Vec<(String, Service)>);
+
+fn overlaps(served: &str, path: &Path) -> bool {
+    path.starts_with(served) || Path::new(served).starts_with(path)
+}
+
+impl Served {
+    /// # Errors
+    /// When the cluster does not answer.
+    pub async fn read(volume: &Volume) -> Outcome<Self> {
+        let read = async {
+            let (mut entries, mut all) = (volume.list(GATEWAYS_DIRECTORY).await?, Vec::new());
+            while let Some(entry) = entries.next().await? {
+                let attributes = match volume.xattrs(Path::new(GATEWAYS_DIRECTORY).join(entry.name())).await {
+                    Err(Error::NotFound | Error::Stale) => continue,
+                    read => read?,
+                };
+                let service = attributes.get(Service::ATTRIBUTE).and_then(|stored| serde_json::from_slice(stored).ok());
+                all.extend(
+                    service.map(|service| (entry.name().as_encoded_bytes().escape_ascii().to_string(), service)),
+                );
+            }
+            Ok(all)
+        };
+        match read.await {
+            Err(Error::NotFound | Error::NotDirectory) => Ok(Self(Vec::new())),
+            read => read.map(Self).doing("read the services of gateways"),
+        }
+    }
+
+    fn find(&self, holds: impl Fn(&Service) -> bool) -> Option<&str> {
+        self.0.iter().find(|(_, service)| holds(service)).map(|(name, _)| name.as_str())
+    }
+
+    /// The service that has a LUN at or below the path.
+    #[must_use]
+    pub fn with_lun(&self, path: &Path) -> Option<&str> {
+        self.find(|service| service.units().iter().any(|unit| Path::new(&unit.path).starts_with(path)))
+    }
+
+    fn exporting(&self, path: &Path) -> Option<&str> {
+        self.find(|service| service.writable_export().is_some_and(|export| overlaps(export, path)))
+    }
+
+    /// A service whose clients may write at or below the path at any time.
+    #[must_use]
+    pub fn writing(&self, path: &Path) -> Option<&str> {
+        self.with_lun(path).or_else(|| self.exporting(path))
+    }
+
+    /// A service whose client may be the one that has a lock on this file.
+    #[must_use]
+    pub fn locking(&self, path: &Path) -> Option<&str> {
+        let offers =
+            |service: &Service| matches!(&service.protocol, Protocol::Nbd { path: top, .. } if path.starts_with(top));
+        self.writing(path).or_else(|| self.find(offers))
+    }
+
+    /// `place` is the path as people know it, and `what` completes "before it is ...".
+    ///
+    /// # Errors
+    /// When a service has it.
+    pub fn check_unused(&self, path: &TreePath, place: &str, what: &str, exported: Exported) -> Outcome {
+        if let Some(name) = self.with_lun(path.as_ref()) {
+            return Err(Failure::input(format!(
+                "{place} is in use by the gateway service {name}: take the LUN offline on its hosts and run `weft gateway set {name} --remove` before it is {what}"
+            )));
+        }
+        match self.exporting(path.as_ref()).filter(|_| !exported.even_if_exported) {
+            Some(name) => Err(Failure::input(format!(
+                "{place} may be in use by a client of the NFS service {name}: stop the VMs that use it, and add --even-if-exported"
+            ))),
+            None => Ok(()),
+        }
+    }
+}
+
+/// The labels of images that were LUNs. A snapshot from before an image became a LUN has none, and its rollback must not make another disk
+/// of it.
+pub struct Labels(Vec<(String, Vec<u8>)>);
+
+impl Labels {
+    /// # Errors
+    /// When the cluster does not answer.
+    pub async fn below(volume: &Volume, path: &TreePath) -> Outcome<Self> {
+        let read = async |path: &str| match volume.xattrs(path).await {
+            Err(Error::NotFound | Error::NotDirectory) => Ok(Default::default()),
+            read => read.doing("read the identifiers of LUNs"),
+        };
+        let (attributes, mut labels) = (read(GATEWAYS_DIRECTORY).await?, Vec::new());
+        let histories = attributes.iter().filter(|(name, _)| name.starts_with(History::ATTRIBUTE_PREFIX.as_bytes()));
+        for used in histories
+            .filter_map(|(_, stored)| serde_json::from_slice::<History>(stored).ok())
+            .flat_map(|history| history.0)
+        {
+            if !used.path.is_empty() && Path::new(&used.path).starts_with(path) {
+                labels.extend(read(&used.path).await?.remove(LABEL_ATTRIBUTE).map(|label| (used.path, label)));
+            }
+        }
+        Ok(Self(labels))
+    }
+
+    /// A file that came back with a label keeps its own.
+    pub async fn restore(self, volume: &Volume) {
+        for (path, label) in self.0 {
+            match volume.set_xattr(&path, LABEL_ATTRIBUTE, &label, XattrMode::Create).await {
+                Ok(()) | Err(Error::Exists | Error::NotFound | Error::NotDirectory) => {}
+                Err(error) => eprintln!(
+                    "weft: warning: {path:?} has lost its LUN identifier ({error}): add it with --lun and --id"
+                ),
+            }
+        }
+    }
+}
