@@ -100,6 +100,10 @@ subtest 'a volume that never had a snapshot' => sub {
     $to->autoflush();
     storage($host, 'volume_export', $to, $given, 'raw+size', undef, undef, 0);
     open(my $from, '<', $stream) or die $!;
+    # pvesm, which imports, does not run in taint mode.
+    no warnings qw(redefine prototype);
+    my $read_size = \&PVE::Storage::Plugin::read_common_header;
+    local *PVE::Storage::Plugin::read_common_header = sub { return (($read_size->(@_))[0] =~ /(\d+)/)[0]; };
     my $moved = storage($second, 'volume_import', $from, $given, 'raw+size', undef, undef, 0, 1);
     storage($host, 'vdisk_free', $_) for @clones, @bases, $given;
     open(my $file, '<', file_of($second, $moved)) or die $!;

@@ -161,6 +161,7 @@ pub fn ensure_for_proxmox() -> Result<(), String> {
         tool("/usr/share/doc/libfilesys-df-perl/copyright", "libfilesys-df-perl"),
         tool("/usr/share/doc/libjson-perl/copyright", "libjson-perl"),
         tool("/usr/share/doc/liblinux-inotify2-perl/copyright", "liblinux-inotify2-perl"),
+        tool("/usr/share/doc/libnet-dbus-perl/copyright", "libnet-dbus-perl"),
         tool("/usr/share/doc/libnet-ip-perl/copyright", "libnet-ip-perl"),
         tool("/usr/share/doc/libnetaddr-ip-perl/copyright", "libnetaddr-ip-perl"),
         tool("/usr/share/doc/libposix-strptime-perl/copyright", "libposix-strptime-perl"),

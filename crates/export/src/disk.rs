@@ -28,6 +28,8 @@ pub const LEAST_IMAGE_BYTES: u64 = 1 << 20;
 const WRITER_BYTE: LockRange = LockRange { first: 101, last: 101 };
 /// And on this one while it lets no other program write.
 const SOLE_WRITER_BYTE: LockRange = LockRange { first: 201, last: 201 };
+/// A file server locks more bytes than QEMU ever does, by which another file server knows it.
+const SOLE_WRITER_OF_SERVER: LockRange = LockRange { first: 201, last: 255 };
 
 /// Whether a file is locked when it is opened for writing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -108,19 +110,21 @@ impl Disk {
 
     /// A writer in the way is `Refused`: a write that waited for it would land on what that VM has written. A reader is `Busy`.
     async fn lock_as_writer(&self, file: &FileHandle) -> Result<(), ErrorKind> {
-        let request = self.lock_request(WRITER_BYTE, LockKind::Shared);
-        let (owner, in_use) = (request.owner, "a VM or another service uses the image: see `weft lock list`");
-        if file.lock(request, pending()).await? != LockOutcome::Locked {
-            return Err(ErrorKind::Refused(in_use.to_owned()));
+        let (owner, in_use) = (LockOwner(self.inode.0), "a VM or another service uses the image: see `weft lock list`");
+        for range in [WRITER_BYTE, SOLE_WRITER_OF_SERVER] {
+            if file.lock(self.lock_request(range, LockKind::Shared), pending()).await? != LockOutcome::Locked {
+                file.unlock(owner, LockRange::WHOLE_FILE).await?;
+                return Err(ErrorKind::Refused(in_use.to_owned()));
+            }
         }
         let is_of_qemu = async |byte| {
             let holder = file.lock_conflict(owner, byte, LockKind::Exclusive).await?;
-            Ok::<_, ErrorKind>(holder.is_some_and(|holder| holder.range.first > 0))
+            Ok::<_, ErrorKind>(holder.is_some_and(|holder| holder.range.last < SOLE_WRITER_OF_SERVER.last))
         };
         if !is_of_qemu(SOLE_WRITER_BYTE).await? || planted(Mutant::WriteBesideVm) {
             return Ok(());
         }
-        file.unlock(owner, WRITER_BYTE).await?;
+        file.unlock(owner, LockRange::WHOLE_FILE).await?;
         Err(if is_of_qemu(WRITER_BYTE).await? { ErrorKind::Refused } else { ErrorKind::Busy }(in_use.to_owned()))
     }
 

@@ -171,7 +171,14 @@ fn a_file_server_and_a_vm_do_not_write_to_one_image() {
         let yields_to_writer = matches!(write().await, Err(ErrorKind::Refused(_)));
         vm.unlock(owner, LockRange::WHOLE_FILE).await.unwrap();
         write().await.unwrap();
-        assert!(vm.lock_conflict(owner, byte(101), LockKind::Exclusive).await.unwrap().is_some(), "QEMU would start");
+        for at in [101, 201] {
+            assert!(
+                vm.lock_conflict(owner, byte(at), LockKind::Exclusive).await.unwrap().is_some(),
+                "QEMU would start"
+            );
+        }
+        let second = rig.disks(Locking::Shared).await.get(rig.image);
+        assert!(second.file(Access::Write).await.is_ok(), "a second export of the directory is refused");
         waits_for_reader && yields_to_writer
     });
 }

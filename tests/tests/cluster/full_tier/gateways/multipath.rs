@@ -57,6 +57,8 @@ fn boot(cluster: &Cluster) -> Shell {
     // The C library loads it to cancel a thread.
     shell(&format!("cp -L --parents /lib/x86_64-linux-gnu/libgcc_s.so.1 {}", root.display()));
     let mut guest = Shell::boot(&root, &programs.map(PathBuf::from), &modules, &network);
+    // The kernel reports each request of a path that fails. fio judges those of the multipath device.
+    guest.run("dmesg -n 1");
     guest.run("ip link set lo up && ip link set eth0 up && ip address add 10.9.0.50/24 dev eth0");
     guest.run("iscsid && iscsiadm -m discovery -t st -p 10.9.0.100 && iscsiadm -m node --login && until [ -b /dev/sdb -a -b /dev/sda ]; do sleep 0.2; done");
     guest.run("DM_DISABLE_UDEV=1 multipathd -d > /tmp/multipathd.log 2>&1 &");
