@@ -30,7 +30,7 @@ pub enum Kind {
     /// An accident in which one node loses data or metadata.
     Loss,
     Command,
-    /// Never in a pair: a procedure with all nodes stopped, or the crash of a mount, which fails an fsync if all nodes lose power with it.
+    /// Never in a pair: a procedure with all nodes stopped, the loss of a rack, or the crash of a mount, which fails an fsync if all nodes lose power with it.
     Exclusive,
     /// Breaks a promise on purpose, to show that a check notices. Never drawn.
     Sabotage,
@@ -94,6 +94,7 @@ pub static ALL: &[Step] = &[
     step("restore", Exclusive, restore::restore, "all nodes lose their metadata, and go on from a backup"),
     step("new-subnet", Exclusive, commands::new_subnet, "all nodes move to other addresses"),
     step("crash-mount", Exclusive, accidents::crash_mount, "the workers of mounts are killed, or stand still"),
+    step("lose-rack", Exclusive, provisioning::lose_rack, "one of three racks loses power").only_if(|shape| shape.replicas == 3),
     step("crash", Fault, accidents::crash, "a node's worker is killed, or its supervisor too").on_any_release(),
     step("reboot", Fault, accidents::reboot, "a node shuts down, and boots with another boot id").on_any_release(),
     step("power-cut", Fault, accidents::power_cut, "a node loses power, and what it had not synced").on_any_release(),

@@ -9,6 +9,7 @@ use crate::lifetime::rig::machine::Machine;
 use crate::lifetime::rig::{Cluster, Node, VOLUME};
 use crate::lifetime::round::Turn;
 use crate::network::Cut;
+use rustix::process::Signal;
 use std::path::Path;
 
 /// Repeats a command until it is refused for this reason.
@@ -60,6 +61,31 @@ pub fn failure_domains(turn: &mut Turn<'_>) -> Outcome {
     }
     turn.expect_progress()?;
     turn.linger(5000);
+    nodes.iter().try_for_each(|node| set(node, ""))
+}
+
+/// From four nodes on, the lost rack has two. They do not count as impaired, for health has said that the cluster survives their loss.
+pub fn lose_rack(turn: &mut Turn<'_>) -> Outcome {
+    const RACKS: usize = 3;
+    let (cluster, mut nodes) = (turn.cluster, turn.cluster.nodes());
+    let first = turn.random.below(nodes.len());
+    nodes.rotate_left(first);
+    let set = |node: &Node, rack: &str| {
+        cluster.administer(&["node", "set", node.name.as_str(), "--failure-domain", rack]).map(drop)
+    };
+    nodes.iter().enumerate().try_for_each(|(index, node)| set(node, &format!("rack-{}", index % RACKS)))?;
+    cluster.wait_for(Check::Recovery, "votes and replicas to spread over the racks", || {
+        Ok(cluster.health()?.and_then(|health| {
+            let mut findings = health.problems.into_iter().chain(health.warnings);
+            let obstacle = findings.find(|finding| !health.healthy || finding.contains("loss of failure domain"));
+            obstacle.map_or(Ok(()), Err)
+        }))
+    })?;
+    let lost = || nodes.iter().step_by(RACKS);
+    lost().for_each(|node| node.machine().signal(Signal::STOP));
+    lost().try_for_each(|node| node.machine().cut_power())?;
+    turn.expect_progress()?;
+    lost().try_for_each(|node| node.machine().switch_on())?;
     nodes.iter().try_for_each(|node| set(node, ""))
 }
 
