@@ -22,6 +22,12 @@ impl Place {
     pub fn parse(text: impl AsRef<OsStr>) -> Outcome<Self> {
         let mut parts = text.as_ref().as_bytes().splitn(2, |byte| *byte == b'/').map(OsStr::from_bytes);
         let volume = parts.next().unwrap_or_default().to_string_lossy().into_owned();
+        if volume.is_empty() && text.as_ref().len() > 1 {
+            return Err(Failure::input(format!(
+                "`{}` is a path of this host: write VOLUME/PATH, such as vms/web/disk.raw",
+                text.as_ref().as_bytes().escape_ascii()
+            )));
+        }
         check_name("volume", &volume)?;
         Ok(Self { volume, path: parse_path(parts.next().unwrap_or_default())? })
     }

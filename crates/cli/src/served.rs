@@ -2,12 +2,15 @@
 //!
 //! It reads the definitions, so the answer is the same while the clients are idle or no gateway runs.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use weft_backup::TreePath;
 use weft_command::{Failure, Outcome, While};
-use weft_gateway::luns::{History, LABEL_ATTRIBUTE};
+use weft_gateway::luns::{History, LABEL_ATTRIBUTE, OwnLabel};
 use weft_gateway::service::{Protocol, Service};
 use weft_gateway::store::Record;
+use weft_proto::snapshots::SNAPSHOTS_DIRECTORY;
+use weft_types::InodeNumber;
 use weft_volume::{Error, GATEWAYS_DIRECTORY, Volume, XattrMode};
 
 /// For commands that replace, move or delete files.
@@ -77,6 +80,22 @@ impl Served {
         self.writing(path).or_else(|| self.find(offers))
     }
 
+    /// # Errors
+    /// When a service serves the snapshot, or a part of it.
+    pub fn check_snapshot_unused(&self, volume: &str, snapshot: &str) -> Outcome {
+        let top = Path::new(SNAPSHOTS_DIRECTORY).join(snapshot);
+        let found = self.0.iter().find_map(|(name, service)| match &service.protocol {
+            Protocol::Nfs { path, .. } if Path::new(path).starts_with(&top) => Some((name, format!("delete {name}"))),
+            _ => (service.units().iter().find(|unit| Path::new(&unit.path).starts_with(&top)))
+                .map(|unit| (name, format!("set {name} --remove {volume}/{}", unit.path.escape_debug()))),
+        });
+        found.map_or(Ok(()), |(name, remedy)| {
+            Err(Failure::input(format!(
+                "snapshot `{snapshot}` is in use by the gateway service {name}: run `weft gateway {remedy}` first"
+            )))
+        })
+    }
+
     /// `place` is the path as people know it, and `what` completes "before it is ...".
     ///
     /// # Errors
@@ -96,39 +115,52 @@ impl Served {
     }
 }
 
-/// The labels of images that were LUNs. A snapshot from before an image became a LUN has none, and its rollback must not make another disk
-/// of it.
-pub struct Labels(Vec<(String, Vec<u8>)>);
+/// The labels of images that were LUNs. A rollback gives a file another inode and an older label or none, and must not make another disk of it.
+pub struct Labels(Vec<(String, OwnLabel)>);
+
+/// The inode of a file, and its label if it has one.
+async fn labelled(volume: &Volume, path: &str) -> Result<Option<(InodeNumber, Option<Vec<u8>>)>, Error> {
+    let read = async { Ok((volume.attributes(path).await?.inode, volume.xattrs(path).await?.remove(LABEL_ATTRIBUTE))) };
+    match read.await {
+        Err(Error::NotFound | Error::NotDirectory) => Ok(None),
+        read => read.map(Some),
+    }
+}
 
 impl Labels {
     /// # Errors
     /// When the cluster does not answer.
-    pub async fn below(volume: &Volume, path: &TreePath) -> Outcome<Self> {
-        let read = async |path: &str| match volume.xattrs(path).await {
-            Err(Error::NotFound | Error::NotDirectory) => Ok(Default::default()),
-            read => read.doing("read the identifiers of LUNs"),
+    pub async fn below(volume: &Volume, top: &TreePath) -> Outcome<Self> {
+        const DOING: &str = "read the identifiers of LUNs";
+        let attributes = match volume.xattrs(GATEWAYS_DIRECTORY).await {
+            Err(Error::NotFound | Error::NotDirectory) => return Ok(Self(Vec::new())),
+            read => read.doing(DOING)?,
         };
-        let (attributes, mut labels) = (read(GATEWAYS_DIRECTORY).await?, Vec::new());
         let histories = attributes.iter().filter(|(name, _)| name.starts_with(History::ATTRIBUTE_PREFIX.as_bytes()));
-        for used in histories
-            .filter_map(|(_, stored)| serde_json::from_slice::<History>(stored).ok())
-            .flat_map(|history| history.0)
-        {
-            if !used.path.is_empty() && Path::new(&used.path).starts_with(path) {
-                labels.extend(read(&used.path).await?.remove(LABEL_ATTRIBUTE).map(|label| (used.path, label)));
+        let used = histories.filter_map(|(_, stored)| serde_json::from_slice::<History>(stored).ok());
+        // The image may have been renamed since it was served.
+        let named = top.as_ref().to_str().map(str::to_owned);
+        let paths: BTreeSet<String> = used.flat_map(|history| history.0).map(|used| used.path).chain(named).collect();
+        let mut labels = Vec::new();
+        for path in paths.into_iter().filter(|path| !path.is_empty() && Path::new(path).starts_with(top)) {
+            if let Some((inode, Some(stored))) = labelled(volume, &path).await.doing(DOING)? {
+                labels.extend(OwnLabel::of(&stored, &path, inode).map(|label| (path, label)));
             }
         }
         Ok(Self(labels))
     }
 
-    /// A file that came back with a label keeps its own.
     pub async fn restore(self, volume: &Volume) {
         for (path, label) in self.0 {
-            match volume.set_xattr(&path, LABEL_ATTRIBUTE, &label, XattrMode::Create).await {
-                Ok(()) | Err(Error::Exists | Error::NotFound | Error::NotDirectory) => {}
-                Err(error) => eprintln!(
-                    "weft: warning: {path:?} has lost its LUN identifier ({error}): add it with --lun and --id"
-                ),
+            let restore = async {
+                let found = labelled(volume, &path).await?;
+                match found.and_then(|(inode, own)| label.for_successor(own.as_deref(), inode)) {
+                    Some(value) => volume.set_xattr(&path, LABEL_ATTRIBUTE, &value, XattrMode::CreateOrReplace).await,
+                    None => Ok(()),
+                }
+            };
+            if let Err(error) = restore.await {
+                eprintln!("weft: warning: {path:?} has lost its LUN identifier ({error}): add it with --lun and --id");
             }
         }
     }

@@ -13,7 +13,7 @@ pub fn address(interface: Interface, hardware: [u8; 6], address: IpAddr) -> io::
     }
 }
 
-fn gratuitous_arp(interface: Interface, hardware: [u8; 6], address: Ipv4Addr) -> io::Result<()> {
+pub fn arp_broadcast(interface: Interface) -> SockAddr {
     let mut storage = SockAddrStorage::zeroed();
     // SAFETY: `sockaddr_ll` is a socket address of this platform, and zeros are valid for it.
     *unsafe { storage.view_as() } = libc::sockaddr_ll {
@@ -26,7 +26,11 @@ fn gratuitous_arp(interface: Interface, hardware: [u8; 6], address: Ipv4Addr) ->
         sll_addr: [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0, 0],
     };
     // SAFETY: the storage holds a `sockaddr_ll` of this length.
-    let broadcast = unsafe { SockAddr::new(storage, size_of::<libc::sockaddr_ll>() as libc::socklen_t) };
+    unsafe { SockAddr::new(storage, size_of::<libc::sockaddr_ll>() as libc::socklen_t) }
+}
+
+fn gratuitous_arp(interface: Interface, hardware: [u8; 6], address: Ipv4Addr) -> io::Result<()> {
+    let broadcast = arp_broadcast(interface);
     let socket = Socket::new(Domain::PACKET, Type::DGRAM.nonblocking(), None)?;
     // Some stacks learn only from a request, and some only from a reply.
     for (operation, target) in [(1, [0; 6]), (2, hardware)] {

@@ -61,6 +61,8 @@ struct Workers {
     dismissed: Vec<JoinHandle<()>>,
     /// Why a service is left out, as it was last logged.
     unreadable: BTreeMap<InodeNumber, String>,
+    /// The names in [`Options::only`] that no service has, as they were last logged.
+    missing: Vec<String>,
     owned: Arc<AtomicU32>,
     /// As it was last stored.
     readiness: Option<Readiness>,
@@ -143,6 +145,11 @@ impl Workers {
         client: &Client,
         mut listed: Vec<(String, InodeNumber)>,
     ) -> Result<(), String> {
+        let is_missing = |wanted: &&String| listed.iter().all(|(name, _)| name != *wanted);
+        let missing: Vec<String> = options.only.iter().filter(is_missing).cloned().collect();
+        if std::mem::replace(&mut self.missing, missing) != self.missing && !self.missing.is_empty() {
+            tracing::warn!(names = ?self.missing, "--only names services that the volume does not have");
+        }
         listed.retain(|(name, _)| options.only.is_empty() || options.only.contains(name));
         let mut verdicts = BTreeMap::new();
         self.dismiss(|key| !listed.contains(key));

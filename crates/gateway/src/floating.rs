@@ -31,9 +31,12 @@ fn place(address: IpAddr, assigned: &[Assigned]) -> Result<Interface, String> {
     }
     let around = assigned.iter().filter(|found| found.network.contains(&address) && !is_floating(found));
     let nearest = around.max_by_key(|found| found.network.prefix_len());
-    nearest
-        .map(|found| found.interface)
-        .ok_or_else(|| format!("this host has no interface in the network of {address}"))
+    let found = nearest.ok_or_else(|| format!("this host has no interface in the network of {address}"))?;
+    let network = found.network.trunc();
+    if address.is_ipv4() && network.prefix_len() < 31 && [network.network(), network.broadcast()].contains(&address) {
+        return Err(format!("{address} is the first or last address of {network}: give the service one in between"));
+    }
+    Ok(found.interface)
 }
 
 /// Where the floating addresses would go.
@@ -152,6 +155,7 @@ mod tests {
         });
         let place_of = |address: &str| place(address.parse().unwrap(), &assigned).ok();
         assert_eq!(["10.0.1.9", "10.0.7.9", "10.1.0.9"].map(place_of), [Some(Interface(1)), Some(Interface(2)), None]);
+        assert_eq!(["10.0.7.0", "10.0.7.255", "10.0.6.255"].map(place_of), [None, None, Some(Interface(1))]);
         for planted in [Some(Mutant::FloatOwnAddress), None] {
             plant(planted);
             assert_eq!(["10.0.0.5", "10.0.7.5"].map(place_of) == [None, None], planted.is_none());

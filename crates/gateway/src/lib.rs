@@ -7,10 +7,10 @@
 //! |---|---|
 //! | `service`, `store` | what a service is, and how its volume keeps it |
 //! | `luns`, `claims` | which number and identifier an image gets, and what keeps it in place |
-//! | `writing` | how a command creates, changes and deletes a service |
+//! | `writing`, `proposal` | how a command creates, changes and deletes a service |
 //! | `readiness`, `activity` | what gateways report: whether they could take over, and who is connected |
 //! | `secrets` | CHAP secrets and TLS keys, in root's files |
-//! | `netlink`, `announce`, `floating` | floating addresses |
+//! | `netlink`, `probe`, `announce`, `floating` | floating addresses |
 //! | `peers`, `listening` | who may connect, and who has |
 //! | `server` | the protocol server of a service |
 //! | `owner`, `standby` | serving, and waiting for the lock |
@@ -27,6 +27,8 @@ pub mod mutants;
 mod netlink;
 mod owner;
 mod peers;
+mod probe;
+pub mod proposal;
 pub mod readiness;
 mod secrets;
 mod server;

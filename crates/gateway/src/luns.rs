@@ -24,6 +24,30 @@ struct Label {
     /// The cluster and the volume in which `inode` is the labelled file.
     home: String,
     inode: InodeNumber,
+    /// Its mask.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    initiators: Vec<String>,
+}
+
+/// The label that a file has for itself, and not as the copy of another.
+#[derive(Clone, Debug)]
+pub struct OwnLabel(Label);
+
+impl OwnLabel {
+    #[must_use]
+    pub fn of(stored: &[u8], path: &str, inode: InodeNumber) -> Option<Self> {
+        let label =
+            serde_json::from_slice::<Label>(stored).ok().filter(|label| label.inode == inode || label.path == path)?;
+        Some(Self(Label { path: path.to_owned(), ..label }))
+    }
+
+    /// What to store on the file that a rollback has put in its place. `None` if that came back as another disk.
+    #[must_use]
+    pub fn for_successor(self, its_own: Option<&[u8]>, inode: InodeNumber) -> Option<Vec<u8>> {
+        let its_own = its_own.and_then(|stored| serde_json::from_slice::<Label>(stored).ok());
+        let is_same_disk = its_own.is_none_or(|label| label.id == self.0.id);
+        serde_json::to_vec(&Label { inode, ..self.0 }).ok().filter(|_| is_same_disk)
+    }
 }
 
 /// Inode numbers mean the same files wherever this is the same.
@@ -42,12 +66,23 @@ async fn label_of(client: &Client, inode: InodeNumber) -> Result<Option<Label>, 
 /// # Errors
 /// What the cluster refuses.
 pub(crate) async fn write_label(client: &Client, unit: &Unit, inode: InodeNumber) -> Result<(), ErrorKind> {
-    let label = Label { id: unit.id, lun: unit.lun, path: unit.path.clone(), home: home_of(client), inode };
+    let Unit { id, lun, path, initiators } = unit.clone();
+    let label = Label { id, lun, path, home: home_of(client), inode, initiators };
     if is_in_snapshot(&unit.path) || label_of(client, inode).await?.as_ref() == Some(&label) {
         return Ok(());
     }
     let value = serde_json::to_vec(&label).map_err(|error| ErrorKind::Invalid(error.to_string()))?;
     client.set_xattr(inode, LABEL_ATTRIBUTE, &value, XattrMode::CreateOrReplace).await
+}
+
+/// Whether the unit's path leads to the file that was labelled for it.
+pub(crate) async fn is_in_place(client: &Client, unit: &Unit) -> Result<bool, ErrorKind> {
+    let inode = match client.resolve(&unit.path).await {
+        Err(ErrorKind::NotFound | ErrorKind::NotDirectory) => return Ok(false),
+        image => image?.attributes.inode,
+    };
+    let is_its_label = |label: Label| (label.id, label.inode) == (unit.id, inode);
+    Ok(is_in_snapshot(&unit.path) || label_of(client, inode).await?.is_some_and(is_its_label))
 }
 
 /// What an image's label says about it.
@@ -119,6 +154,25 @@ pub struct Candidate {
     pub lun: Option<LunNumber>,
     pub id: Option<UnitId>,
     pub initiators: Vec<String>,
+}
+
+impl Candidate {
+    /// The image as it was last served, with nothing chosen.
+    ///
+    /// # Errors
+    /// What the cluster refuses.
+    pub async fn of(client: &Client, path: &str, inode: InodeNumber) -> Result<Self, ErrorKind> {
+        let (past, initiators) = match Past::of(client, path, inode).await? {
+            // It cannot be labelled, but it never changes, and no other file gets its inode.
+            _ if is_in_snapshot(path) => {
+                let hash = blake3::hash(format!("{} {inode} {path}", home_of(client)).as_bytes());
+                (Past::Was(LunNumber(0), UnitId::drawn(std::array::from_fn(|at| hash.as_bytes()[at]))), None)
+            }
+            past @ Past::Was(..) => (past, label_of(client, inode).await?.map(|label| label.initiators)),
+            past => (past, None),
+        };
+        Ok(Self { path: path.to_owned(), past, lun: None, id: None, initiators: initiators.unwrap_or_default() })
+    }
 }
 
 /// Adds the images. `served` has the identifiers of other services. Returns what the administrator should know.
@@ -267,7 +321,8 @@ mod tests {
     #[test]
     fn a_renamed_or_restored_image_is_the_disk_and_a_clone_is_not() {
         let (id, lun, [original, other]) = (UnitId::drawn([1; 16]), LunNumber(3), [7, 8].map(InodeNumber));
-        let label = Label { id, lun, path: "a".to_owned(), home: String::new(), inode: original };
+        let label =
+            Label { id, lun, path: "a".to_owned(), home: String::new(), inode: original, initiators: Vec::new() };
         assert_eq!(Past::judge(&label, "renamed", original, Some(original)), Past::Was(lun, id));
         assert_eq!(Past::judge(&label, "a", other, None), Past::Was(lun, id));
         holds_but_for(Mutant::CopyKeepsId, || {

@@ -9,4 +9,6 @@ weft_types::planted_bugs! {
     CopyKeepsId,
     /// A floating address takes the place of an address that the host has for itself (design 11.1).
     FloatOwnAddress,
+    /// A service takes an address without asking whether another machine has it (design 11.1).
+    TakeWithoutProbe,
 }

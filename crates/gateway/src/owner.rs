@@ -7,11 +7,12 @@ use crate::daemon::Assignment;
 use crate::floating::{self, Floating};
 use crate::listening::Listening;
 use crate::peers::Peers;
-use crate::readiness::Fingerprint;
+use crate::proposal::{Digest, Proposal};
+use crate::readiness::{self, Fingerprint};
 use crate::server::{Review, Server, locking_of};
 use crate::service::Service;
 use crate::store::{Clearing, Handover, Ownership, Record, ServiceFile, record_event};
-use crate::{activity, claims, secrets};
+use crate::{activity, claims, probe, secrets};
 use std::cell::OnceCell;
 use std::convert::Infallible;
 use std::rc::Rc;
@@ -67,10 +68,12 @@ impl Owner<'_> {
     async fn serve_as(&self, service: &Service, disks: &Rc<Disks>, peers: &Rc<Peers>) -> Result<Next, String> {
         let (assignment, mut troubles) = (self.assignment, Vec::new());
         let secrets = secrets::examine(service, &assignment.secrets())?.map(|found| found.fingerprint);
+        let places = floating::places(&service.endpoint)?;
+        probe::adopt(self.file, &places).await?;
         let server = Server::start(&assignment.name, service, self.file, disks, &assignment.secrets()).await?;
         let front = Front {
             listening: Listening::open(service, &assignment.socket(), &mut troubles)?,
-            floating: Floating(floating::places(&service.endpoint)?),
+            floating: Floating(places),
         };
         tracing::info!(protocol = service.protocol.name(), addresses = ?service.endpoint.addresses(), "serving");
         tokio::select! {
@@ -103,6 +106,13 @@ impl Owner<'_> {
             if self.file.definition().await? != *service {
                 return Ok(Next::Restart);
             }
+            if let Ok(Some(Proposal::Asked(changed))) = self.file.read().await {
+                let answer =
+                    Proposal::Answered { about: Digest::of(&changed), obstacle: self.try_out(&changed).await.err() };
+                if let Err(error) = self.file.write(&answer).await {
+                    tracing::warn!(%error, "a command could not be answered");
+                }
+            }
             if let Ok(Some(clearing)) = self.file.read::<Clearing>().await
                 && clearing.owner == self.client.session()
                 && let Some(lun) = server.lun(clearing.lun).cloned()
@@ -117,6 +127,11 @@ impl Owner<'_> {
                 }
             }
         }
+    }
+
+    async fn try_out(&self, changed: &Service) -> Result<(), String> {
+        readiness::examine(&self.assignment.options, &self.assignment.name, changed)?.obstacle.map_or(Ok(()), Err)?;
+        probe::check(self.file, &floating::places(&changed.endpoint)?).await
     }
 
     /// `former` is what the last owner has stored.
@@ -149,7 +164,8 @@ impl Owner<'_> {
                 return Ok(Next::Restart);
             };
             let troubles = at_start.iter().cloned().chain(found).take(MAX_TROUBLES).collect();
-            let ownership = Ownership { secrets, ..self.ownership(true, troubles) };
+            let ownership =
+                Ownership { secrets, definition: Some(Digest::of(service)), ..self.ownership(true, troubles) };
             // A command of an earlier release changes a service without its claims.
             if self.file.definition().await? == *service
                 && let Err(error) = claims::store(self.client, self.file, &[service]).await
@@ -178,6 +194,7 @@ impl Owner<'_> {
             is_serving,
             troubles,
             secrets: None,
+            definition: None,
         }
     }
 

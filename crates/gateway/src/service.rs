@@ -191,6 +191,15 @@ impl Service {
         if let Protocol::Iscsi { units, .. } = &self.protocol { units } else { &[] }
     }
 
+    #[must_use]
+    pub fn without_units(&self) -> Self {
+        let mut service = self.clone();
+        if let Protocol::Iscsi { units, .. } = &mut service.protocol {
+            units.clear();
+        }
+        service
+    }
+
     /// The directory in which its NFS clients may write.
     #[must_use]
     pub fn writable_export(&self) -> Option<&str> {

@@ -2,6 +2,7 @@
 
 use crate::activity::Activity;
 use crate::luns::History;
+use crate::proposal::Digest;
 use crate::readiness::{Fingerprint, Readiness};
 use crate::service::Service;
 use serde::de::DeserializeOwned;
@@ -39,6 +40,9 @@ pub struct Ownership {
     /// Of the secrets with which it has started the server.
     #[serde(default)]
     pub secrets: Option<Fingerprint>,
+    /// Of the definition that it serves.
+    #[serde(default)]
+    pub definition: Option<Digest>,
 }
 
 impl Record for Ownership {

@@ -5,7 +5,7 @@
 
 use crate::claims;
 use crate::luns::{self, History};
-use crate::service::Service;
+use crate::service::{Service, Unit};
 use crate::store::{self, ServiceFile};
 use std::time::Duration;
 use weft_client::{Access, Client, FileHandle, LockOutcome, LockRequest, OpenContents};
@@ -128,7 +128,22 @@ impl<'a> Writing<'a> {
         file.write(service).await?;
         claims::store(client, &file, &[service]).await?;
         client.link(file.inode, self.directory, name.as_bytes()).await?;
-        open.close().await
+        open.close().await?;
+        if let Err(error) = self.check_in_place(&[], service).await {
+            client.unlink(self.directory, name.as_bytes()).await?;
+            return Err(error);
+        }
+        Ok(())
+    }
+
+    /// A new LUN's image can be deleted or replaced until it is claimed.
+    async fn check_in_place(&self, before: &[Unit], service: &Service) -> Result<(), ErrorKind> {
+        for unit in service.units().iter().filter(|unit| before.iter().all(|known| known.path != unit.path)) {
+            if !luns::is_in_place(self.client, unit).await? {
+                return Err(ErrorKind::Refused(format!("{:?} was deleted or replaced meanwhile", unit.path)));
+            }
+        }
+        Ok(())
     }
 
     /// # Errors
@@ -142,6 +157,9 @@ impl<'a> Writing<'a> {
     ) -> Result<(), ErrorKind> {
         self.record_units(name, self.history(name).await?, Some(before), service).await?;
         claims::store(self.client, file, &[before, service]).await?;
+        if let Err(error) = self.check_in_place(before.units(), service).await {
+            return claims::store(self.client, file, &[before]).await.and(Err(error));
+        }
         file.write(service).await?;
         claims::store(self.client, file, &[service]).await?;
         for gone in before.units().iter().filter(|unit| service.units().iter().all(|kept| kept.id != unit.id)) {

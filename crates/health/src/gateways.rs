@@ -87,7 +87,20 @@ impl Gateways {
             }
         }
         gateways.services.sort_by(|a, b| a.name.cmp(&b.name));
+        gateways.note_shared_addresses();
         Some(gateways)
+    }
+
+    /// Commands check this, but two for different volumes may run at once.
+    fn note_shared_addresses(&mut self) {
+        let mut users: BTreeMap<String, String> = BTreeMap::new();
+        for service in self.services.iter_mut().filter(|service| service.floats()) {
+            for address in &service.addresses {
+                if let Some(other) = users.insert(address.clone(), service.name.clone()) {
+                    service.troubles.push(format!("the service {other} has {address} too: give one another --address"));
+                }
+            }
+        }
     }
 
     pub(crate) fn findings(&self) -> impl Iterator<Item = Finding> {
@@ -197,10 +210,13 @@ impl ServiceState {
         }
     }
 
+    fn floats(&self) -> bool {
+        self.definition.as_ref().is_some_and(|service| matches!(service.endpoint, Endpoint::Floating(_)))
+    }
+
     #[must_use]
     pub fn finding(&self) -> Option<Finding> {
         let Self { name, volume, .. } = self;
-        let floats = self.definition.as_ref().is_some_and(|service| matches!(service.endpoint, Endpoint::Floating(_)));
         let start = format!("run `systemctl enable --now weft-gateway@{volume}`");
         let warnings = self.warnings.join("; ");
         let (severity, what) = match (&self.owner, self.troubles.first()) {
@@ -209,12 +225,15 @@ impl ServiceState {
             (None, None) => {
                 (Severity::Problem, format!("is not served: {start} on two hosts, or see the log of that unit"))
             }
-            (Some(_), Some(trouble)) => (Severity::Problem, format!("is served only in part: {trouble}")),
+            (Some(_), Some(_)) => (
+                Severity::Problem,
+                format!("is served only in part: {}", [&self.troubles[..], &self.warnings].concat().join("; ")),
+            ),
             (Some(owner), None) if !warnings.is_empty() => {
                 let risk = if self.standbys.is_empty() { "stops" } else { "may stop" };
                 (Severity::Warning, format!("{risk} if {owner} fails: {warnings}"))
             }
-            (Some(owner), None) if floats && self.standbys.is_empty() => (
+            (Some(owner), None) if self.floats() && self.standbys.is_empty() => (
                 Severity::Warning,
                 format!("stops if {owner} fails: {start} on another host, or see the log of that unit"),
             ),

@@ -317,6 +317,8 @@ weft_types::planted_bugs! {
     ShrinkServedFile,
     /// A service writes to the LUN of another (design 11.8).
     WriteLunOfOtherService,
+    /// A mount deletes or truncates an image that an NFS client writes (design 11.8).
+    DeleteWrittenExport,
     /// A rollback, or the deletion of a snapshot, removes the image of a LUN (design 11.8).
     EmptyServedTree,
 }

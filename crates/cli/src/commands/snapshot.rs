@@ -224,6 +224,7 @@ fn delete(context: Context<'_>, named: &Named, consent: Consent) -> Outcome {
                 "snapshot `{name}` is the base of a replication's next transfer: wait for that, or type `weft replicate remove {place}`"
             )));
         }
+        crate::served::Served::read(volume).await?.check_snapshot_unused(&named.volume, name)?;
         let what = format!("deletes snapshot {name} of {place}, taken {} UTC", units::utc(snapshot.taken.seconds));
         if consent.decide(context, &what)? == Decision::OnlySay {
             return Ok(());

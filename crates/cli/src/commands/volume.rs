@@ -332,6 +332,7 @@ fn rebalance(context: Context<'_>, arguments: &RebalanceArguments) -> Outcome {
 fn delete(context: Context<'_>, arguments: &DeleteArguments) -> Outcome {
     let admin = context.connect()?;
     let volume = admin.volume(&arguments.name)?;
+    super::gateway::check_no_services(&admin, &volume.record.name)?;
     let what = format!(
         "deletes volume {} permanently, with the {} files and directories in it",
         arguments.name,

@@ -7,6 +7,7 @@
 use crate::codec::fetch_all;
 use crate::features::feature_level;
 use crate::keys;
+use crate::locks::InodeLocks;
 use crate::mutants::{Mutant, planted};
 use crate::records::{InodeBody, SessionRecord};
 use crate::space::Space;
@@ -40,6 +41,10 @@ impl Claims {
         self.0.iter().filter_map(move |(service, claims)| {
             claims.iter().filter(|claim| claim.inode == inode).map(|claim| (service.as_str(), claim.role)).max()
         })
+    }
+
+    fn exports(&self, service: &str) -> bool {
+        self.0.iter().any(|(name, claims)| name == service && claims.iter().any(|claim| claim.role == Role::Export))
     }
 
     /// Why the file or directory has to stay. `subject` names it.
@@ -77,10 +82,10 @@ pub(super) fn guard(space: &Space<'_, '_>, session: SessionId, mutation: &Mutati
         Mutation::Rename { parent, name, new_parent, new_name, .. } => {
             to_losing_name(space, session, *parent, name)?.or(to_losing_name(space, session, *new_parent, new_name)?)
         }
-        Mutation::Open { inode, truncate: true, .. } => to_size(space, *inode, 0)?,
+        Mutation::Open { inode, truncate: true, .. } => to_size(space, session, *inode, 0)?,
         Mutation::Open { inode, write: true, .. } => to_writer(space, session, *inode)?,
         Mutation::SetAttributes { inode, change } => {
-            change.size_bytes.map_or(Ok(None), |size_bytes| to_size(space, *inode, size_bytes))?
+            change.size_bytes.map_or(Ok(None), |size_bytes| to_size(space, session, *inode, size_bytes))?
         }
         _ => None,
     };
@@ -115,11 +120,44 @@ fn to_losing_name(
         return Ok(None);
     }
     let subject = || format!("{:?}", String::from_utf8_lossy(name));
-    Ok(space.entry(parent, name)?.and_then(|entry| claims.objection(entry.inode, subject)))
+    let Some(entry) = space.entry(parent, name)? else { return Ok(None) };
+    claims
+        .objection(entry.inode, subject)
+        .map_or_else(|| to_taking_from_client(space, session, &claims, entry.inode), |why| Ok(Some(why)))
 }
 
-fn to_size(space: &Space<'_, '_>, inode: InodeNumber, size_bytes: u64) -> Result<Option<String>, Fault> {
-    match Claims::read(space)?.objection(inode, || "the file".to_owned()) {
+/// An NFS service locks the images that its clients write. Unlike a VM on a mount, such a client loses a file that loses its name.
+fn to_taking_from_client(
+    space: &Space<'_, '_>,
+    session: SessionId,
+    claims: &Claims,
+    inode: InodeNumber,
+) -> Result<Option<String>, Fault> {
+    let locks: InodeLocks = space.txn.fetch(&keys::locks(space.volume, inode))?.unwrap_or_default();
+    for held in locks.held.iter().filter(|held| held.who.session != session && !planted(Mutant::DeleteWrittenExport)) {
+        if let SessionKind::Service(service) = SessionKind::of(&mount_point(space, held.who.session)?)
+            && claims.exports(service)
+        {
+            return Ok(Some(format!(
+                "a client of the gateway service {service} writes to the file: stop its VM, and wait 30 s"
+            )));
+        }
+    }
+    Ok(None)
+}
+
+fn to_size(
+    space: &Space<'_, '_>,
+    session: SessionId,
+    inode: InodeNumber,
+    size_bytes: u64,
+) -> Result<Option<String>, Fault> {
+    let claims = Claims::read(space)?;
+    let objection = match claims.objection(inode, || "the file".to_owned()) {
+        None if !claims.0.is_empty() => to_taking_from_client(space, session, &claims, inode)?,
+        objection => objection,
+    };
+    match objection {
         Some(why) if size_bytes < space.load(inode)?.size_bytes && !planted(Mutant::ShrinkServedFile) => Ok(Some(why)),
         _ => Ok(None),
     }

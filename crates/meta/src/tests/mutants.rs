@@ -13,6 +13,7 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         }
         Mutant::DeleteServiceRecord => served::only_its_command_deletes_a_record,
         Mutant::ReplaceServedFile | Mutant::ShrinkServedFile | Mutant::EmptyServedTree => served::a_lun_keeps_its_file,
+        Mutant::DeleteWrittenExport => served::an_image_stays_while_an_nfs_client_writes_it,
         Mutant::WriteLunOfOtherService => served::no_other_service_writes_to_a_lun,
         Mutant::DrainAwaitsSickDisk => sickness::a_hung_disk_that_is_drained_is_rebuilt_at_once,
         Mutant::BlameAllStalledDisks | Mutant::BlameAllSlowDisks | Mutant::BlameAllLinks => {

@@ -4,9 +4,9 @@ use super::snapshots::{ROOT, Shop, resize};
 use super::{Outcome, must};
 use crate::{Command, CommandReply};
 use weft_proto::claims::{self, CLAIMS_ATTRIBUTE, Claim, Role};
-use weft_proto::namespace::{Mutation, NewInode, RenameMode, XattrMode};
+use weft_proto::namespace::{LockChange, LockWait, Mutation, NewInode, RenameMode, XattrMode};
 use weft_proto::snapshots::{GATEWAYS_DIRECTORY, HA_DIRECTORY};
-use weft_types::{ErrorKind, InodeNumber, SessionId, SessionKind, SessionOwner};
+use weft_types::{ErrorKind, InodeNumber, LockKind, LockOwner, LockRange, SessionId, SessionKind, SessionOwner};
 
 fn upgraded() -> Shop {
     let shop = Shop::new();
@@ -74,6 +74,28 @@ pub(super) fn no_other_service_writes_to_a_lun() -> Outcome {
     must!(matches!(shop.w.open(other, shop.disk, true), Err(ErrorKind::Refused(_))), "another service may write");
     must!(shop.w.open(other, shop.disk, false).is_ok(), "another service may not read");
     must!(shop.w.open(own, shop.disk, true).is_ok(), "the LUN's own service may not write");
+    Ok(())
+}
+
+pub(super) fn an_image_stays_while_an_nfs_client_writes_it() -> Outcome {
+    let mut shop = upgraded();
+    let (vm, disk) = (shop.find("vm").unwrap(), shop.disk);
+    serve(&mut shop, GATEWAYS_DIRECTORY, "vm/disk");
+    let (inode, value) =
+        (shop.find(".weft-gateways/san").unwrap(), claims::encode([Claim { role: Role::Export, inode: vm }]));
+    shop.ask(Mutation::SetXattr { inode, name: CLAIMS_ATTRIBUTE.into(), value, mode: XattrMode::CreateOrReplace })
+        .unwrap();
+    must!(shop.ask(resize(disk, 999)).is_ok(), "an idle image cannot shrink");
+    let service = session(&mut shop, &SessionKind::mount_point_of_service("san"));
+    shop.w.open(service, disk, true).unwrap();
+    let (owner, range, kind) = (LockOwner(1), LockRange { first: 101, last: 101 }, LockKind::Shared);
+    let change = LockChange::Set { owner, range, kind, process_id: 1, wait: LockWait::No };
+    shop.w.mutate(service, Mutation::Lock { inode: disk, change }).unwrap();
+    let unlink = Mutation::Unlink { parent: vm, name: b"disk".to_vec() };
+    for mutation in [resize(disk, 1), rename(vm, "disk", "other", RenameMode::Replace), unlink.clone()] {
+        must!(names_service(&shop.ask(mutation.clone())), "{mutation:?} is not refused");
+    }
+    must!(shop.w.mutate(service, unlink).is_ok(), "the service's own clients cannot delete it");
     Ok(())
 }
 

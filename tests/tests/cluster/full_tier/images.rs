@@ -288,6 +288,7 @@ impl Bench<'_> {
         refused(&mut self.weft("image export vms/box.ova copy --format qcow2"), &["is an archive"]);
         let _ = run(&mut self.weft("image rename vms/box.ova vms/tape.raw"));
         assert!(export("tape.raw --format raw") == fs::read(self.path("box.ova")).unwrap());
+        fs::remove_file(self.cluster.mount().join("top.qcow2")).unwrap();
         // As if a guest had written a qcow2 to its raw disk.
         let _ = run(&mut self.weft("image rename vms/small.qcow2 vms/guest.raw"));
         refused(&mut self.weft("image export vms/guest.raw copy --format raw"), &["--source-format raw"]);

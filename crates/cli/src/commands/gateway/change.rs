@@ -9,7 +9,8 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 use weft_client::{Access, Client, OpenContents};
 use weft_command::{Failure, Outcome, While, check_name};
-use weft_gateway::service::{Endpoint, Network, Protocol, Service, Unit, parse_iscsi_name};
+use weft_gateway::proposal;
+use weft_gateway::service::{Endpoint, Network, Protocol, Service, Unit, is_in_snapshot, parse_iscsi_name};
 use weft_gateway::store::ServiceFile;
 use weft_gateway::writing::Writing;
 use weft_types::{ErrorKind, LockKind, LockOwner, LockRange};
@@ -57,7 +58,7 @@ pub struct SetArguments {
     /// iSCSI: add an image as a LUN
     #[arg(long, value_name = "VOLUME/PATH", group = "change")]
     add: Vec<String>,
-    /// iSCSI: remove a LUN and its reservations; the file stays, and gets its number and identifier back when it is added again
+    /// iSCSI: remove a LUN, named by its image or number, and its reservations; the file stays, and gets its number, identifier and mask back when it is added again
     #[arg(long, value_name = "VOLUME/PATH", group = "change")]
     remove: Vec<String>,
     /// iSCSI: hide a LUN from all initiators but those of --visible-to
@@ -80,6 +81,9 @@ pub struct SetArguments {
     /// NFS: accept requests only from ports below 1024
     #[arg(long, group = "change", conflicts_with = "unprivileged_ports")]
     privileged_ports: bool,
+    /// Make the change although the present owner could not serve it
+    #[arg(long)]
+    force: bool,
 }
 
 fn switch(setting: &mut bool, on: bool, off: bool) {
@@ -116,6 +120,9 @@ impl SetArguments {
             }
             Protocol::Nbd { .. } | Protocol::Iscsi { .. } if self.unprivileged_ports || self.privileged_ports => {
                 return Err("the options for a client's ports are for NFS only");
+            }
+            Protocol::Nfs { path, .. } if self.read_write && is_in_snapshot(path) => {
+                return Err("a snapshot is always read-only: serve a clone of its images");
             }
             Protocol::Nbd { tls, .. } => switch(tls, self.tls, self.no_tls),
             Protocol::Nfs { unprivileged_ports, .. } => {
@@ -210,12 +217,17 @@ pub fn set(context: Context<'_>, arguments: &SetArguments) -> Outcome {
     let mut surroundings = Surroundings::read(&admin)?;
     let state = named(&surroundings.others, name)?;
     surroundings.others.retain(|other| other.name != *name);
-    let paths = |typed: &[String]| typed.iter().map(|place| path_in(&state.volume, place)).collect::<Outcome<Vec<_>>>();
-    let (added, removed) = (paths(&arguments.add)?, paths(&arguments.remove)?);
+    let added = arguments.add.iter().map(|place| path_in(&state.volume, place)).collect::<Outcome<Vec<_>>>()?;
+    let known = state.definition.as_ref().map_or(&[][..], Service::units);
+    let paths = |typed: &[String]| {
+        typed.iter().map(|lun| units::path_of(&state.volume, known, lun)).collect::<Outcome<Vec<_>>>()
+    };
+    let removed = paths(&arguments.remove)?;
     let masks = [(paths(&arguments.mask)?, &arguments.choices.visible_to[..]), (paths(&arguments.unmask)?, &[])];
     in_volume(context, &state.volume, async |client| {
         let (file, doing) = (ServiceFile::new(client, state.file), format!("change the service {name}"));
         let writing = Writing::begin(client).await.doing(&doing)?;
+        surroundings.refresh(client, Some(name)).await?;
         let before = file.definition().await.doing(&doing)?;
         let (mut changed, mut notes) = (before.clone(), Vec::new());
         arguments.apply(&mut changed).map_err(Failure::input)?;
@@ -241,9 +253,22 @@ pub fn set(context: Context<'_>, arguments: &SetArguments) -> Outcome {
         }
         surroundings.check(name, &state.volume, &changed)?;
         if changed != before {
+            let needs_trial = !arguments.force && changed.without_units() != before.without_units();
+            if let Some(owner) = state.owner_session.filter(|_| needs_trial)
+                && let Some(why) = proposal::obstacle(&file, owner, &changed).await.doing(&doing)?
+            {
+                return Err(Failure::input(format!(
+                    "{name} is unchanged, because {why}; --force changes it all the same"
+                )));
+            }
             writing.change(name, &file, &before, &changed).await.doing(&doing)?;
             let what = differences(&before, &changed).join("; ");
             record_change(client, format!("the gateway service {name} is changed: {what}")).await;
+            if let Some(owner) = state.owner_session
+                && proposal::until_applied(&file, owner, &changed).await != Ok(true)
+            {
+                notes.push(format!("the owner has not applied the change yet: see `weft gateway status {name}`"));
+            }
         }
         for path in &removed {
             if until_released(client, path).await == Ok(false) {

@@ -6,10 +6,13 @@ use weft_admin::Admin;
 use weft_client::{Access, Client, OpenContents};
 use weft_command::{Failure, Outcome, While, address};
 use weft_gateway::service::{Endpoint, Protocol, Service, is_in_snapshot};
-use weft_gateway::store::MAX_SERVICES;
+use weft_gateway::store::{MAX_SERVICES, ServiceFile};
 use weft_health::ServiceState;
 use weft_proto::snapshots::SNAPSHOTS_DIRECTORY;
-use weft_types::{Attributes, ErrorKind, FeatureLevel, FileKind, InodeNumber, LockKind, LockOwner, LockRange};
+use weft_types::{Attributes, ErrorKind, FeatureLevel, FileKind, LockKind, LockOwner, LockRange};
+
+/// Of a LUN.
+pub const BLOCK_BYTES: u64 = 512;
 
 /// People copy it with the length of its network, which the gateway takes from its own interface.
 pub fn parse_address(text: &str) -> Result<IpAddr, String> {
@@ -65,13 +68,13 @@ pub async fn check_path(client: &Client, protocol: &Protocol) -> Outcome {
 }
 
 /// An image that is to become a LUN.
-pub async fn check_image(client: &Client, path: &str, others: &[ServiceState]) -> Outcome<InodeNumber> {
+pub async fn check_image(client: &Client, path: &str, others: &[ServiceState]) -> Outcome<Attributes> {
     let (shown, found) = (shown(client, path), find(client, path).await?);
     let refuse = |why: &str| Err(Failure::input(format!("{shown} {why}")));
     if found.kind != FileKind::Regular {
         return refuse("is not an image: name one as VOLUME/PATH");
     }
-    if found.size_bytes < 512 {
+    if found.size_bytes < BLOCK_BYTES {
         return refuse("is empty: give it a size with `weft image resize`");
     }
     let has_it = |(_, service): &(&str, &Service)| service.units().iter().any(|unit| unit.path == path);
@@ -86,7 +89,7 @@ pub async fn check_image(client: &Client, path: &str, others: &[ServiceState]) -
     if file.read(0, 4).await.doing(format!("read {shown}"))? == b"QFI\xfb"[..] {
         return refuse("is a qcow2 image, and a LUN has to be raw: make one with `weft image import`");
     }
-    Ok(found.inode)
+    Ok(found)
 }
 
 fn neighbours<'a>(others: &'a [ServiceState], volume: &str) -> impl Iterator<Item = (&'a str, &'a Service)> {
@@ -135,6 +138,21 @@ impl Surroundings {
             node_addresses: nodes.flat_map(|node| [node.control_address.ip(), node.data_address.ip()]).collect(),
             is_upgraded: observed.features.used >= u64::from(FeatureLevel::SERVED_FILES.0),
         })
+    }
+
+    /// Reads the volume's other services again. With the lock of a `Writing` they then stay as they are.
+    pub async fn refresh(&mut self, client: &Client, except: Option<&str>) -> Outcome {
+        let volume = client.volume().name.clone();
+        let listed = ServiceFile::list(client).await.doing("read the other services")?;
+        self.others.retain(|other| other.volume != volume);
+        for (name, file) in listed.into_iter().filter(|(name, _)| Some(name.as_str()) != except) {
+            let definition = match ServiceFile::new(client, file).definition().await {
+                Err(ErrorKind::Invalid(_)) => None,
+                read => Some(read.doing(format!("read the service {name}"))?),
+            };
+            self.others.push(ServiceState { name, volume: volume.clone(), definition, ..ServiceState::default() });
+        }
+        Ok(())
     }
 
     pub fn check(&self, name: &str, volume: &str, service: &Service) -> Outcome {

@@ -1,6 +1,5 @@
 //! `weft gateway clients` and `reservations`: who uses a service, and who has reserved its LUNs.
 
-use super::checks::path_in;
 use super::{in_volume, record_change, service};
 use crate::commands::{Consent, Context, Decision};
 use crate::output::Listing;
@@ -103,10 +102,8 @@ pub fn reservations(context: Context<'_>, arguments: &ReservationsArguments) -> 
         return Err(Failure::input(format!("{} is no iSCSI service, so it has no reservations", state.name)));
     };
     if let Some(typed) = &arguments.clear {
-        let path = if typed.contains('/') { Some(path_in(&state.volume, typed)?) } else { None };
-        let unit =
-            units.iter().find(|unit| path.as_ref() == Some(&unit.path) || typed.trim().parse() == Ok(unit.lun.0));
-        let unit = unit.ok_or_else(|| {
+        let path = super::units::path_of(&state.volume, units, typed)?;
+        let unit = units.iter().find(|unit| unit.path == path).ok_or_else(|| {
             Failure::input(format!(
                 "the service has no LUN {}: see `weft gateway status {}`",
                 typed.escape_debug(),

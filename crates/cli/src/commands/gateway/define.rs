@@ -123,12 +123,13 @@ pub fn create(context: Context<'_>, arguments: &CreateArguments) -> Outcome {
     };
     new.check().map_err(Failure::input)?;
     let admin = context.connect()?;
-    let surroundings = Surroundings::read(&admin)?;
+    let mut surroundings = Surroundings::read(&admin)?;
     surroundings.check(name, &volume, &new)?;
     let notes = in_volume(context, &volume, async |client| {
         let doing = format!("create the service {name}");
         check_path(client, &new.protocol).await?;
         let writing = Writing::begin(client).await.doing(&doing)?;
+        surroundings.refresh(client, None).await?;
         let (history, mut notes) = (writing.history(name).await.doing(&doing)?, Vec::new());
         if let Protocol::Iscsi { units, .. } = &mut new.protocol {
             notes = arguments.choices.add(client, units, &history, &surroundings.others, &paths).await?;

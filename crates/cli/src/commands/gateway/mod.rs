@@ -85,6 +85,20 @@ fn services(admin: &Admin) -> Outcome<Vec<ServiceState>> {
     observe_services(admin).map(|(services, _)| services)
 }
 
+/// # Errors
+/// When the volume has a service, or that cannot be known.
+pub fn check_no_services(admin: &Admin, volume: &str) -> Outcome {
+    let gateways = Gateways::read(admin, &observe(admin)?).unwrap_or_default();
+    if let Some((_, why)) = gateways.unknown.iter().find(|(name, _)| name == volume) {
+        return Err(Failure::failed(format!("could not read the services of volume {volume}: {why}")));
+    }
+    gateways.services.iter().find(|service| service.volume == volume).map_or(Ok(()), |ServiceState { name, .. }| {
+        Err(Failure::input(format!(
+            "volume {volume} is in use by the gateway service {name}: run `weft gateway delete {name}` first"
+        )))
+    })
+}
+
 fn observe_services(admin: &Admin) -> Outcome<(Vec<ServiceState>, Observation)> {
     let observed = observe(admin)?;
     let gateways = Gateways::read(admin, &observed)

@@ -21,6 +21,7 @@ pub fn hand_over(context: Context<'_>, name: &str, to: Option<&str>) -> Outcome 
     }
     if !before.standbys.iter().any(|standby| to.is_none_or(|to| to == standby)) {
         let remedy = match before.standbys.join(", ") {
+            _ if !before.warnings.is_empty() => before.warnings.join("; "),
             none if none.is_empty() => format!(
                 "run `systemctl enable --now weft-gateway@{}` there, or see the log of that unit",
                 before.volume
@@ -57,7 +58,7 @@ pub fn hand_over(context: Context<'_>, name: &str, to: Option<&str>) -> Outcome 
 pub fn delete(context: Context<'_>, name: &str, consent: Consent) -> Outcome {
     let state = service(&context.connect()?, name)?;
     let loss = match state.protocol {
-        "iscsi" => ", and forgets the reservations and masks of its LUNs",
+        "iscsi" => ", and forgets the reservations of its LUNs",
         "nfs" => ", which have to mount again even if it is created again",
         _ => "",
     };

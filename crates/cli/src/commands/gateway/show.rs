@@ -152,7 +152,7 @@ pub fn created(context: Context<'_>, state: &ServiceState) -> Outcome {
     details(context, state)?;
     if context.audience == Audience::Person && state.owner.is_none() {
         say(&format!(
-            "a gateway takes it within seconds; to start one: systemctl enable --now weft-gateway@{}",
+            "a gateway takes it within seconds; if none runs yet: systemctl enable --now weft-gateway@{}",
             state.volume
         ))?;
     }

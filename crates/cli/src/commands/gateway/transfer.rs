@@ -8,12 +8,14 @@ use super::{define, in_volume, record_change, services};
 use crate::commands::Context;
 use clap::Args;
 use serde::{Deserialize, Serialize};
-use std::path::PathBuf;
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
 use weft_client::Client;
 use weft_command::{Failure, Outcome, While, check_name};
 use weft_files::Readers;
 use weft_gateway::luns::{self, History, Past};
-use weft_gateway::service::{Protocol, Service, random};
+use weft_gateway::service::{Protocol, Service, is_in_snapshot, parse_iscsi_name, random};
 use weft_gateway::store;
 use weft_gateway::writing::Writing;
 use weft_health::ServiceState;
@@ -22,7 +24,7 @@ const FORMAT: u32 = 1;
 
 #[derive(Args)]
 pub struct ExportArguments {
-    /// File to write; an existing file is replaced
+    /// File to write; an earlier export is replaced
     file: PathBuf,
 }
 
@@ -36,6 +38,9 @@ pub struct ImportArguments {
     /// Create them in this volume [default: the volume of the same name]
     #[arg(long)]
     volume: Option<String>,
+    /// Serve an image under its saved identifier although it has no record of being that disk
+    #[arg(long)]
+    even_if_unlabelled: bool,
     /// Check the services, and create none
     #[arg(long)]
     dry_run: bool,
@@ -58,6 +63,12 @@ struct SavedService {
     used_luns: History,
 }
 
+fn is_something_else(path: &Path) -> bool {
+    let mut start = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(256).read_to_end(&mut start));
+    read.is_ok_and(|length| length > 0) && !String::from_utf8_lossy(&start).contains("weft_gateway_services")
+}
+
 pub fn export(context: Context<'_>, arguments: &ExportArguments) -> Outcome {
     let mut saved = Saved { weft_gateway_services: FORMAT, services: Vec::new() };
     for ServiceState { name, volume, definition, .. } in services(&context.connect()?)? {
@@ -73,6 +84,9 @@ pub fn export(context: Context<'_>, arguments: &ExportArguments) -> Outcome {
     let (path, text) = (&arguments.file, serde_json::to_string_pretty(&saved).doing("encode the services")? + "\n");
     if path.as_os_str() == "-" || path.metadata().is_ok_and(|found| !found.is_file()) {
         return Err(Failure::input(format!("{} is no regular file: name one, such as services.json", path.display())));
+    }
+    if is_something_else(path) {
+        return Err(Failure::input(format!("{} exists and is no earlier export: name another file", path.display())));
     }
     weft_files::replace(path, text.as_bytes(), Readers::OwnerOnly).doing(format!("write {}", path.display()))?;
     let names: Vec<&str> = saved.services.iter().map(|service| service.name.as_str()).collect();
@@ -104,6 +118,12 @@ fn read(arguments: &ImportArguments) -> Outcome<Vec<SavedService>> {
     for service in &mut saved.services {
         service.volume = arguments.volume.as_ref().unwrap_or(&service.volume).clone();
         check_name("service", &service.name).and_then(|()| check_name("volume", &service.volume))?;
+        if let Protocol::Iscsi { target, initiators, units, .. } = &mut service.definition.protocol {
+            let masks = units.iter_mut().flat_map(|unit| &mut unit.initiators);
+            for name in masks.chain(initiators).chain([target]) {
+                *name = parse_iscsi_name(name).map_err(|why| wrong(&why))?;
+            }
+        }
         let own = match &service.definition.protocol {
             Protocol::Nbd { path, .. } | Protocol::Nfs { path, .. } => Some(path),
             Protocol::Iscsi { .. } => None,
@@ -129,21 +149,25 @@ fn is_same(saved: &SavedService, known: &ServiceState) -> bool {
         && known.definition.clone().map(without_key) == Some(without_key(saved.definition.clone()))
 }
 
-async fn check_files(client: &Client, saved: &SavedService, others: &[ServiceState]) -> Outcome {
+async fn check_files(client: &Client, saved: &SavedService, others: &[ServiceState], needs_labels: bool) -> Outcome {
     check_path(client, &saved.definition.protocol).await?;
     for unit in saved.definition.units() {
-        let (inode, image) = (check_image(client, &unit.path, others).await?, shown(client, &unit.path));
-        if let Past::Was(_, other) =
-            Past::of(client, &unit.path, inode).await.doing(format!("read the label of {image}"))?
-            && other != unit.id
-        {
-            return Err(Failure::input(format!("{image} is naa.{other} now, not naa.{}: use a newer export", unit.id)));
-        }
+        let (inode, image) = (check_image(client, &unit.path, others).await?.inode, shown(client, &unit.path));
+        let why = match Past::of(client, &unit.path, inode).await.doing(format!("read the label of {image}"))? {
+            Past::Was(_, id) | Past::CopyOf(id) if id == unit.id => continue,
+            Past::Was(_, other) => format!("is naa.{other} now, not naa.{}: use a newer export", unit.id),
+            _ if !needs_labels || is_in_snapshot(&unit.path) => continue,
+            _ => format!(
+                "has no record of being naa.{}: if it holds that disk's data, add --even-if-unlabelled",
+                unit.id
+            ),
+        };
+        return Err(Failure::input(format!("{image} {why}")));
     }
     Ok(())
 }
 
-async fn create(client: &Client, saved: &SavedService) -> Outcome {
+async fn create(client: &Client, saved: &SavedService, surroundings: &mut Surroundings) -> Outcome {
     let (name, mut service) = (&saved.name, saved.definition.clone());
     if let Protocol::Nfs { handle_key, .. } = &mut service.protocol
         && saved.home != luns::home_of(client)
@@ -153,6 +177,8 @@ async fn create(client: &Client, saved: &SavedService) -> Outcome {
     }
     let doing = format!("create the service {name}");
     let writing = Writing::begin(client).await.doing(&doing)?;
+    surroundings.refresh(client, None).await?;
+    surroundings.check(name, &saved.volume, &service)?;
     let mut history = writing.history(name).await.doing(&doing)?;
     let unknown: Vec<_> =
         saved.used_luns.0.iter().filter(|used| history.0.iter().all(|here| here.lun != used.lun)).cloned().collect();
@@ -182,7 +208,9 @@ pub fn import(context: Context<'_>, arguments: &ImportArguments) -> Outcome {
             continue;
         }
         let checked = surroundings.check(&saved.name, &saved.volume, &saved.definition).and_then(|()| {
-            in_volume(context, &saved.volume, async |client| check_files(client, saved, &surroundings.others).await)
+            in_volume(context, &saved.volume, async |client| {
+                check_files(client, saved, &surroundings.others, !arguments.even_if_unlabelled).await
+            })
         });
         checked.map_err(|why| {
             Failure::input(format!(
@@ -195,7 +223,7 @@ pub fn import(context: Context<'_>, arguments: &ImportArguments) -> Outcome {
     }
     for saved in new {
         if !arguments.dry_run {
-            in_volume(context, &saved.volume, async |client| create(client, saved).await)?;
+            in_volume(context, &saved.volume, async |client| create(client, saved, &mut surroundings).await)?;
         }
         imported.created.push(saved.name.clone());
     }

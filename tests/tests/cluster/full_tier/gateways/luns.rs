@@ -62,6 +62,7 @@ fn a_lun_keeps_its_file_number_and_identifier() {
         "image resize vms/luns/data.raw --size 1MiB --yes",
         "image rename vms/luns vms/other",
         "snapshot roll-back vms before-the-service --dry-run",
+        "volume delete vms --dry-run",
         "gateway create iscsi second vms/luns/data.raw --listen 127.0.0.8 --allow 127.0.0.1",
     ] {
         weft.refused(line, "service san");
@@ -78,6 +79,8 @@ fn a_lun_keeps_its_file_number_and_identifier() {
     weft.ok("snapshot roll-back vms before-the-service luns/data.raw --yes");
     weft.ok("gateway set san --add vms/luns/data.raw");
     wait_for_disk(&data);
+
+    it_keeps_its_mask_through_a_rollback_and_a_rename(&weft, &data);
 
     weft.ok("image clone vms/luns/data.raw vms/luns/clone.raw");
     weft.refused(&format!("gateway set san --add vms/luns/clone.raw --id {}", data.1), "multipath");
@@ -97,6 +100,49 @@ fn a_lun_keeps_its_file_number_and_identifier() {
     {
         assert!(weft.events(event) > 0, "{event}");
     }
+}
+
+fn it_keeps_its_mask_through_a_rollback_and_a_rename(weft: &Typist, data: &(u64, String)) {
+    weft.ok("snapshot create vms unmasked");
+    weft.ok(&format!("gateway set san --mask {} --visible-to iqn.2026-12.test:one", data.0));
+    weft.ok(&format!("gateway set san --remove {}", data.1));
+    weft.ok("snapshot roll-back vms unmasked luns/data.raw --yes");
+    weft.ok("image rename vms/luns/data.raw vms/luns/renamed.raw");
+    assert!(weft.ok("gateway set san --add vms/luns/renamed.raw").contains("only for iqn.2026-12.test:one"));
+    assert_eq!(lun_of(weft, "san", "luns/renamed.raw"), *data);
+    weft.ok("gateway set san --remove vms/luns/renamed.raw");
+    weft.ok("image rename vms/luns/renamed.raw vms/luns/data.raw");
+    weft.ok("gateway set san --add vms/luns/data.raw --unmask vms/luns/data.raw");
+    wait_for_disk(data);
+}
+
+#[test]
+fn commands_at_once_and_an_import_give_no_disk_to_two_and_no_identifier_to_a_stranger() {
+    let cluster = Cluster::start();
+    let weft = Typist::when_ready(cluster.data());
+    make_image(&cluster, "a.raw", 8 << 20);
+    let create = |(name, last)| {
+        let line = format!("gateway create iscsi {name} vms/a.raw --listen 127.0.0.{last} --allow 127.0.0.1");
+        (name, weft.command(&line).spawn().unwrap())
+    };
+    let ended = [("one", 8), ("two", 9)]
+        .map(create)
+        .map(|(name, mut command)| command.wait().unwrap().success().then_some(name));
+    let ([Some(name), None] | [None, Some(name)]) = ended else { panic!("{ended:?} were created") };
+
+    let saved = cluster.files().join("services.json").display().to_string();
+    weft.refused(&format!("gateway export {}/a.raw", cluster.mount().display()), "no earlier export");
+    weft.ok(&format!("gateway export {saved}"));
+    weft.ok(&format!("gateway export {saved}"));
+    weft.ok(&format!("gateway delete {name} --yes"));
+    weft.ok("image delete vms/a.raw --yes");
+    weft.ok("image create vms/a.raw --size 8MiB");
+    weft.refused(&format!("gateway import {saved}"), "has no record of being");
+    let edited =
+        fs::read_to_string(&saved).unwrap().replace(r#""initiators": []"#, r#""initiators": ["IQN.2026-12.TEST:A"]"#);
+    fs::write(&saved, edited).unwrap();
+    weft.ok(&format!("gateway import {saved} --even-if-unlabelled"));
+    assert!(said(&output(&mut weft.command(&format!("gateway status {name}")))).contains("iqn.2026-12.test:a"));
 }
 
 fn it_outlives_its_service_and_its_site(cluster: &Cluster, weft: &Typist, data: &(u64, String)) {
@@ -188,8 +234,9 @@ fn a_snapshot_is_a_read_only_lun_that_only_the_backup_host_sees() {
     });
     end(&mut host);
 
-    weft.refused("snapshot delete vms monday --yes", "service san");
-    weft.ok("gateway set san --unmask vms/.snapshots/monday/a.raw");
+    weft.refused("snapshot delete vms monday --dry-run", "--remove vms/.snapshots/monday/a.raw");
+    weft.ok("gateway set san --remove 1");
+    weft.ok("gateway set san --add vms/.snapshots/monday/a.raw");
     wait_for_disk(&snapshot);
     weft.ok("gateway set san --remove vms/.snapshots/monday/a.raw");
     weft.ok("snapshot delete vms monday --yes");

@@ -53,6 +53,7 @@ fn clients_find_the_export_and_its_images_are_in_use() {
     assert!(write("idle.raw"));
     let beside = attempt(&format!("qemu-io -f raw -c 'write 0 4k' {}/esxi/idle.raw", cluster.mount().display()));
     assert!(beside.1.contains("lock"), "{}", beside.1);
+    assert!(attempt(&format!("rm {}/esxi/idle.raw", cluster.mount().display())).1.contains("busy"));
 
     let source = cluster.files().join("source");
     fs::write(&source, pattern(1, 0, 3 << 20)).unwrap();

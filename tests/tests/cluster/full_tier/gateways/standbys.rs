@@ -36,7 +36,9 @@ fn a_standby_with_a_taken_port_other_secrets_or_no_address_is_a_finding() {
     health_says("gw2 cannot take over: could not read");
     write_chap_secrets(&cluster, "san");
 
-    weft.ok("gateway set san --address 10.9.0.100,10.8.0.100");
+    wait_for_services(&cluster, 1);
+    weft.refused("gateway set san --address 10.9.0.100,10.8.0.100", "unchanged, because gw1 could not serve it");
+    weft.ok("gateway set san --address 10.9.0.100,10.8.0.100 --force");
     health_says("is not served");
     hosts[0].shell("ip address add 10.8.0.11/24 dev eth0");
     health_says("stops if gw1 fails: gw2 cannot take over: this host has no interface in the network of 10.8.0.100");
@@ -46,4 +48,28 @@ fn a_standby_with_a_taken_port_other_secrets_or_no_address_is_a_finding() {
 
     first.signal(rustix::process::Signal::KILL);
     wait_until("the event of the failover", HEAL_PATIENCE, || weft.events("over from gw1, which failed") == 1);
+}
+
+#[test]
+fn a_service_does_not_take_the_address_of_another_machine() {
+    let cluster = Cluster::start();
+    let weft = Typist::when_ready(cluster.data());
+    make_bridge();
+    let hosts = [11, 21].map(Namespace::on_the_bridge);
+    hosts[0].shell("ip address add fd00::11/64 dev eth0 nodad");
+    hosts[1].shell("ip address add fd00::21/64 dev eth0 nodad");
+    let _gateway = Gateway::start(&cluster, "gw", Some(&hosts[0]));
+    weft.ok("gateway create nbd tool vms --address 10.9.0.21 --allow 10.9.0.0/24");
+    wait_until("health to name the conflict", HEAL_PATIENCE, || {
+        said(&output(&mut weft.command("cluster health"))).contains("another machine has 10.9.0.21")
+    });
+    weft.ok("gateway set tool --address 10.9.0.100");
+    wait_for_services(&cluster, 0);
+    for (address, why) in
+        [("10.9.0.21", "another machine"), ("fd00::21", "another machine"), ("10.9.0.255", "last address")]
+    {
+        weft.refused(&format!("gateway set tool --address {address}"), why);
+    }
+    weft.ok("gateway set tool --address 10.9.0.100,fd00::100");
+    hosts[0].shell("ip address show dev eth0 | grep -q fd00::100");
 }
