@@ -154,6 +154,11 @@ impl Labels {
         for (path, label) in self.0 {
             let restore = async {
                 let found = labelled(volume, &path).await?;
+                if matches!(found, Some((_, None))) {
+                    eprintln!(
+                        "weft: warning: {path:?} was no LUN in the snapshot, and keeps the identifier of the file that it replaces: if it is another disk, serve a clone of it"
+                    );
+                }
                 match found.and_then(|(inode, own)| label.for_successor(own.as_deref(), inode)) {
                     Some(value) => volume.set_xattr(&path, LABEL_ATTRIBUTE, &value, XattrMode::CreateOrReplace).await,
                     None => Ok(()),

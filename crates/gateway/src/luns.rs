@@ -10,6 +10,7 @@ use weft_client::Client;
 use weft_iscsi::LunNumber;
 use weft_proto::namespace::XattrMode;
 use weft_scsi::UnitId;
+use weft_types::limits::MAX_XATTR_VALUE_BYTES;
 use weft_types::{ErrorKind, InodeNumber};
 
 /// Not below `trusted.weft.`, which streams and backups leave out.
@@ -45,7 +46,10 @@ impl OwnLabel {
     #[must_use]
     pub fn for_successor(self, its_own: Option<&[u8]>, inode: InodeNumber) -> Option<Vec<u8>> {
         let its_own = its_own.and_then(|stored| serde_json::from_slice::<Label>(stored).ok());
-        let is_same_disk = its_own.is_none_or(|label| label.id == self.0.id);
+        // The file may have got another identifier by `--id` since the snapshot.
+        let was_this_file =
+            |label: &Label| (&label.home, label.inode, &label.path) == (&self.0.home, self.0.inode, &self.0.path);
+        let is_same_disk = its_own.is_none_or(|label| label.id == self.0.id || was_this_file(&label));
         serde_json::to_vec(&Label { inode, ..self.0 }).ok().filter(|_| is_same_disk)
     }
 }
@@ -121,6 +125,9 @@ pub struct Used {
     pub lun: LunNumber,
     pub id: UnitId,
     pub path: String,
+    /// It goes with the identifier to a copy, and to an image that is restored from before the mask.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub mask: Vec<String>,
 }
 
 /// The numbers that a service has used. It outlives the service, because its hosts reconnect to one that is created again.
@@ -137,8 +144,27 @@ impl History {
         self.0.retain(|used| units.iter().all(|unit| unit.lun != used.lun));
         self.0.extend(units.iter().map(|unit| {
             let path = Some(&unit.path).filter(|path| path.len() <= Self::MAX_PATH_BYTES).cloned().unwrap_or_default();
-            Used { lun: unit.lun, id: unit.id, path }
+            Used { lun: unit.lun, id: unit.id, path, mask: unit.initiators.clone() }
         }));
+        // The images still have their masks in their labels.
+        while serde_json::to_vec(self).is_ok_and(|stored| stored.len() > MAX_XATTR_VALUE_BYTES)
+            && let Some(oldest) = self.0.iter_mut().find(|used| !used.mask.is_empty())
+        {
+            oldest.mask.clear();
+        }
+    }
+
+    /// The mask with which the service last served this disk, if it had one.
+    #[must_use]
+    pub fn mask_of(&self, id: UnitId) -> Option<&[String]> {
+        let last = self.0.iter().rfind(|used| used.id == id && !planted(Mutant::CopyLosesMask))?;
+        (!last.mask.is_empty()).then_some(&last.mask)
+    }
+
+    /// The other disk that a host may still expect at this unit's number.
+    #[must_use]
+    pub fn displaced_by(&self, unit: &Unit) -> Option<&Used> {
+        self.at(unit.lun).filter(|used| used.id != unit.id)
     }
 
     fn at(&self, lun: LunNumber) -> Option<&Used> {
@@ -154,6 +180,8 @@ pub struct Candidate {
     pub lun: Option<LunNumber>,
     pub id: Option<UnitId>,
     pub initiators: Vec<String>,
+    /// The mask in its label.
+    pub former_mask: Vec<String>,
 }
 
 impl Candidate {
@@ -162,16 +190,22 @@ impl Candidate {
     /// # Errors
     /// What the cluster refuses.
     pub async fn of(client: &Client, path: &str, inode: InodeNumber) -> Result<Self, ErrorKind> {
-        let (past, initiators) = match Past::of(client, path, inode).await? {
+        let (past, mask) = match Past::of(client, path, inode).await? {
             // It cannot be labelled, but it never changes, and no other file gets its inode.
             _ if is_in_snapshot(path) => {
                 let hash = blake3::hash(format!("{} {inode} {path}", home_of(client)).as_bytes());
                 (Past::Was(LunNumber(0), UnitId::drawn(std::array::from_fn(|at| hash.as_bytes()[at]))), None)
             }
-            past @ Past::Was(..) => (past, label_of(client, inode).await?.map(|label| label.initiators)),
-            past => (past, None),
+            past => (past, label_of(client, inode).await?.map(|label| label.initiators)),
         };
-        Ok(Self { path: path.to_owned(), past, lun: None, id: None, initiators: initiators.unwrap_or_default() })
+        Ok(Self {
+            path: path.to_owned(),
+            past,
+            lun: None,
+            id: None,
+            initiators: Vec::new(),
+            former_mask: mask.unwrap_or_default(),
+        })
     }
 }
 
@@ -194,7 +228,10 @@ pub fn add(
         }
         let id = choose_id(units, served, &candidate, &mut notes)?;
         let lun = choose_number(units, history, &candidate, id, &mut notes)?;
-        units.push(Unit { lun, path: candidate.path, id, initiators: candidate.initiators });
+        let is_labelled = candidate.past == Past::CopyOf(id) || matches!(candidate.past, Past::Was(..));
+        let chosen = Some(&candidate.initiators[..]).filter(|chosen| !chosen.is_empty());
+        let mask = chosen.or(history.mask_of(id)).or(is_labelled.then_some(&candidate.former_mask));
+        units.push(Unit { lun, initiators: mask.unwrap_or_default().to_vec(), path: candidate.path, id });
     }
     units.sort_by_key(|unit| unit.lun);
     Ok(notes)
@@ -266,7 +303,7 @@ mod tests {
     use crate::mutants::plant;
 
     fn image(path: &str, past: Past) -> Candidate {
-        Candidate { path: path.to_owned(), past, lun: None, id: None, initiators: Vec::new() }
+        Candidate { path: path.to_owned(), past, lun: None, id: None, initiators: Vec::new(), former_mask: Vec::new() }
     }
 
     fn added(history: &History, candidates: Vec<Candidate>) -> Vec<Unit> {
@@ -305,6 +342,33 @@ mod tests {
         let images = vec![image("new", Past::None), image("restored", Past::Was(LunNumber(0), id))];
         let units = added(&History::default(), images);
         assert_eq!((units[0].path.as_str(), units[0].id, units[1].lun), ("restored", id, LunNumber(1)));
+    }
+
+    #[test]
+    fn a_mask_goes_with_the_identifier_to_a_copy_and_to_an_image_from_before_the_mask() {
+        let masked = added(
+            &History::default(),
+            vec![Candidate { initiators: vec!["iqn.one".to_owned()], ..image("a", Past::None) }],
+        );
+        let (mut history, Unit { lun, id, initiators, .. }) = (History::default(), masked[0].clone());
+        history.record(&masked);
+        for candidate in [Candidate { id: Some(id), ..image("b", Past::None) }, image("a", Past::Was(lun, id))] {
+            holds_but_for(Mutant::CopyLosesMask, || {
+                added(&history, vec![candidate.clone()])[0].initiators == initiators
+            });
+        }
+        assert!(added(&history, vec![image("clone", Past::CopyOf(id))])[0].initiators.is_empty());
+    }
+
+    #[test]
+    fn a_rollback_keeps_an_identifier_that_was_chosen_after_the_snapshot() {
+        let label = |id: u8, inode: u64| {
+            let (id, inode) = (UnitId::drawn([id; 16]), InodeNumber(inode));
+            Label { id, lun: LunNumber(0), path: "a".to_owned(), home: String::new(), inode, initiators: Vec::new() }
+        };
+        let stored = |label: Label| serde_json::to_vec(&label).unwrap();
+        let after = |saved: Label| OwnLabel(label(2, 7)).for_successor(Some(&stored(saved)), InodeNumber(9));
+        assert_eq!([after(label(1, 7)), after(label(1, 6))], [Some(stored(label(2, 9))), None]);
     }
 
     #[test]

@@ -11,4 +11,6 @@ weft_types::planted_bugs! {
     FloatOwnAddress,
     /// A service takes an address without asking whether another machine has it (design 11.1).
     TakeWithoutProbe,
+    /// A disk that is replaced by a copy, or restored from before its mask, is shown to all initiators (design 11.8).
+    CopyLosesMask,
 }

@@ -142,6 +142,9 @@ fn warnings_of(stored: &Stored, owner: Option<&str>, (host, readiness): &Report<
     let served_with = stored.ownership.as_ref().and_then(|ownership| ownership.secrets);
     let differs = owner.filter(|_| verdict.secrets.zip(served_with).is_some_and(|(own, other)| own != other));
     let secrets = differs.map(|owner| {
+        if !is_standby {
+            return format!("{host} still serves with the secrets that it read at its start: move the service to use the new ones");
+        }
         format!("{host} has other secrets than {owner} serves with, so clients would be refused there: copy the files, and move the service if they are new")
     });
     let obstacle = verdict.obstacle.iter().filter(|_| is_standby).map(|why| format!("{host} cannot take over: {why}"));

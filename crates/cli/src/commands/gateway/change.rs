@@ -81,7 +81,7 @@ pub struct SetArguments {
     /// NFS: accept requests only from ports below 1024
     #[arg(long, group = "change", conflicts_with = "unprivileged_ports")]
     privileged_ports: bool,
-    /// Make the change although the present owner could not serve it
+    /// Make the change although the present owner could not serve it, or connected hosts know another disk at a LUN's number
     #[arg(long)]
     force: bool,
 }
@@ -244,6 +244,16 @@ pub fn set(context: Context<'_>, arguments: &SetArguments) -> Outcome {
                 units.remove(position_of(units, path, name)?);
             }
             notes = arguments.choices.add(client, units, &history, &surroundings.others, &added).await?;
+            if let Some(former) = units.iter().find_map(|unit| history.displaced_by(unit))
+                && state.connected_clients.is_some_and(|count| count > 0)
+                && !arguments.force
+            {
+                return Err(Failure::input(format!(
+                    "{name} is unchanged, because connected hosts may still have {} as LUN {}, and would write to the new disk: remove that device on each host, and add --force",
+                    former.path.escape_debug(),
+                    former.lun.0
+                )));
+            }
             for (path, initiators) in
                 masks.iter().flat_map(|(paths, names)| paths.iter().map(move |path| (path, names)))
             {

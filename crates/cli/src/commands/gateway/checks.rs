@@ -188,7 +188,7 @@ impl Surroundings {
             let Protocol::Nfs { path, .. } = &exporter.protocol else { continue };
             if let Some(unit) = target.units().iter().find(|unit| std::path::Path::new(&unit.path).starts_with(path)) {
                 eprintln!(
-                    "weft: warning: the clients of the NFS service {nfs} can read {volume}/{}, which is a LUN of the service {san}: keep LUNs outside of exported directories",
+                    "weft: warning: the clients of the NFS service {nfs} can read {volume}/{}, which is a LUN of the service {san}, and cannot write to it: keep LUNs outside of exported directories",
                     unit.path.escape_debug()
                 );
             }

@@ -183,6 +183,16 @@ async fn create(client: &Client, saved: &SavedService, surroundings: &mut Surrou
     let unknown: Vec<_> =
         saved.used_luns.0.iter().filter(|used| history.0.iter().all(|here| here.lun != used.lun)).cloned().collect();
     history.0.extend(unknown);
+    if let Protocol::Iscsi { units, .. } = &mut service.protocol {
+        for unit in units.iter_mut().filter(|unit| unit.initiators.is_empty()) {
+            let Some(mask) = history.mask_of(unit.id) else { continue };
+            unit.initiators = mask.to_vec();
+            eprintln!(
+                "weft: warning: LUN {0} of {name} was masked after the export, and stays so: `weft gateway set {name} --unmask {0}` ends that",
+                unit.lun.0
+            );
+        }
+    }
     writing.create(name, &service, history).await.doing(&doing)?;
     record_change(
         client,

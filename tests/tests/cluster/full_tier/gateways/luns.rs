@@ -232,6 +232,9 @@ fn a_snapshot_is_a_read_only_lun_that_only_the_backup_host_sees() {
     wait_until("the client to be listed", HEAL_PATIENCE, || {
         cluster.try_json(&["gateway", "clients", "san"]).is_some_and(|clients| clients[0]["initiator"] == BACKUP)
     });
+    make_image(&cluster, "b.raw", 8 << 20);
+    weft.refused("gateway set san --remove 0 --add vms/b.raw --lun 0", "may still have a.raw as LUN 0");
+    weft.ok("gateway set san --remove 0 --add vms/b.raw --lun 0 --force");
     end(&mut host);
 
     weft.refused("snapshot delete vms monday --dry-run", "--remove vms/.snapshots/monday/a.raw");
