@@ -10,6 +10,7 @@ mod mount_helper;
 mod output;
 mod place;
 mod privacy;
+mod protected;
 #[cfg(test)]
 mod reference;
 mod served;

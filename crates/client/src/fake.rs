@@ -470,6 +470,8 @@ impl State {
             DataRequest::Shards
             | DataRequest::Feedback { .. }
             | DataRequest::Scrub(_)
+            | DataRequest::Table(_)
+            | DataRequest::OpenChunk(_)
             | DataRequest::Relay { .. }
             | DataRequest::CompressedWrite { .. } => Err(DataError::Malformed),
             DataRequest::Write(write) => {

@@ -75,6 +75,32 @@ weft_types::planted_bugs! {
     AdmitLateMutations,
     /// The successor of a process that had paused for a snapshot writes to the objects that are being sealed (design 4.7).
     WriteIntoHold,
+    /// A mount uses its block tables after its lease has ended (design 15.1).
+    UnsharedWithoutLease,
+    /// A session writes to a file that the metadata group knows it only to read (design 15.1).
+    WriteAsReader,
+    /// A block table is used after another session may have written to the file (design 15.1).
+    TableOutlivesWriter,
+    /// A block table is used in a later truncate generation (design 15.2).
+    TableOutlivesTruncation,
+    /// A block table is used after its group has lost writes, or has a new primary (design 15.2).
+    TableOutlivesLoss,
+    /// A block table is used although the lease names a newer map than the mount's (design 15.2).
+    TableByOldMap,
+    /// A mount's own change leaves the hashes of its blocks in the table (design 15.2).
+    KeepChangedHashes,
+    /// An arriving table counts for blocks whose change was under way when it was requested (design 15.2).
+    TableOvertakesEarlierChange,
+    /// An arriving table counts for blocks that were changed since it was requested (design 15.2).
+    TableOvertakesLaterChange,
+    /// A local file's bytes are returned without verification (design 15.2).
+    TrustLocalFile,
+    /// A read waits for a local disk as long as that takes (design 15.3).
+    AwaitLocalDisk,
+    /// A mount goes on reading from a local disk that is much slower than the primaries (design 15.3).
+    KeepSlowLocalDisk,
+    /// No node hears of local reads, so a resync does not yield to them (design 15.3).
+    HideLocalReads,
 }
 
 /// What a script gives without the bug, and with it.

@@ -72,6 +72,8 @@ pub struct ConnectOptions {
     pub io_threads: usize,
     /// For a slow link to the cluster. I/O threads do not compress.
     pub compression: Option<crate::Compression>,
+    /// Whether replicas on this machine are read without their node (design 15).
+    pub local_reads: bool,
 }
 
 impl ConnectOptions {
@@ -86,6 +88,7 @@ impl ConnectOptions {
             is_long_lived: false,
             io_threads: 0,
             compression: None,
+            local_reads: false,
         }
     }
 }

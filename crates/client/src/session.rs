@@ -44,6 +44,11 @@ pub trait Session: Sized + 'static {
     /// Puts an operation under way. It goes on even if nobody waits for the answer.
     fn submit(&self, file: FileKey, operation: Operation) -> impl Future<Output = OperationResult> + use<Self>;
 
+    /// Whether a node on this machine has replicas of the volume that the session may read by itself.
+    fn has_local_replicas(&self) -> bool {
+        false
+    }
+
     /// Computes on another thread, if the session has one and so many bytes are worth it.
     async fn elsewhere<T: Send + 'static>(
         &self,

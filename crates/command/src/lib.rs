@@ -9,8 +9,10 @@ pub mod mount_status;
 pub mod mounts;
 mod names;
 pub mod process;
+mod shell;
 pub mod units;
 
 pub use failure::{Failure, Outcome, While};
 pub use names::check_name;
+pub use shell::shell_word;
 pub use weft_input::{address, text};

@@ -21,6 +21,7 @@ pub struct RunOptions {
     pub mount_point: PathBuf,
     pub journal_mib: Option<u32>,
     pub memory_mib: Option<u32>,
+    pub no_local_reads: bool,
     /// Both of each node.
     pub disks: Option<u8>,
     pub data_threads: Option<u8>,
@@ -57,6 +58,10 @@ pub fn run(layout: &Layout, options: &RunOptions, progress: Progress) -> Outcome
     } else {
         preflight::warn_of_fixed_sizes(&layout.load()?, options, progress);
     }
+    layout.change(|state| {
+        state.no_local_reads = options.no_local_reads;
+        Ok(())
+    })?;
     let mut interrupt = Interrupt::listen()?;
     let served = serve(layout, sizes, &mount_point, &mut interrupt, progress);
     progress("stopping: unmounting, then stopping the nodes");

@@ -257,8 +257,8 @@ pub fn mount(layout: &Layout, admin: &Admin, mount: &Mount, volume: &str) -> Out
         identity::join_as_client(&token.text, &directory, Some(mount.address.into()))?;
     }
     let text = |s: &str| s.to_owned();
-    let memory_mib = layout.load()?.memory_mib;
-    let arguments = [
+    let crate::state::State { memory_mib, no_local_reads, .. } = layout.load()?;
+    let mut arguments = vec![
         text("--cluster"),
         directory.display().to_string(),
         text("mount"),
@@ -270,6 +270,7 @@ pub fn mount(layout: &Layout, admin: &Admin, mount: &Mount, volume: &str) -> Out
         volume.to_owned(),
         mount.mount_point.display().to_string(),
     ];
+    arguments.extend(no_local_reads.then(|| text("-ono_local_reads")));
     let process = process::spawn_self(&arguments, &mount.log, None, process::Group::Own)?;
     layout.change(|state| {
         state.mounts.retain(|m| m.client != mount.client);

@@ -37,6 +37,9 @@ pub struct State {
     /// Of each process.
     #[serde(default = "default_memory_mib")]
     pub memory_mib: u32,
+    /// As the last `weft dev` was told.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_local_reads: bool,
     pub nodes: Vec<Node>,
     pub mounts: Vec<Mount>,
 }
@@ -72,6 +75,7 @@ impl State {
             volume: VOLUME.to_owned(),
             place: None,
             memory_mib,
+            no_local_reads: false,
             nodes: (1..=nodes).map(|number| layout.node(number)).collect(),
             mounts: Vec::new(),
         }

@@ -23,6 +23,7 @@ pub fn admit(
     lives: &Lives,
     arrival: Arrival,
 ) -> Result<Vm, String> {
+    let name = weft_command::shell_word(name.as_bytes());
     if disks != vm.disks && !planted(Mutant::AdmitOtherDisks) {
         return Err(format!(
             "VM {name} last ran with the disks {}, and this definition has {}: define it as on its last host, or accept these disks \

@@ -4,7 +4,7 @@
 //! the cluster, or a clock.
 
 use crate::mutants::{Mutant, planted};
-use crate::record::{Holder, Lives, MOST_FAILURES, Vm, Wanted};
+use crate::record::{Holder, LEAST_GRACE, Lives, MOST_FAILURES, Vm, Wanted};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -65,6 +65,8 @@ pub struct View<'a> {
 pub enum Action {
     /// If the leader has not heard the session for the grace time.
     Evict(SessionId),
+    /// Other clients must not cause its eviction yet.
+    Spare(SessionId),
     /// If the record is still that of the view. The text follows the VM's name.
     Record(Box<Vm>, Option<(EventKind, String)>),
     Start,
@@ -187,7 +189,13 @@ impl Watch {
         let holders: Vec<&Holder> = vm.owner.iter().chain(target).collect();
         let grace = if holders.is_empty() || planted(Mutant::EvictBeforeGrace) { Duration::ZERO } else { vm.grace() };
         let down_for = holders.iter().map(|holder| self.down_for(holder, now)).min().unwrap_or(Some(unchanged_for))?;
-        if down_for < grace + TURN * turn? {
+        let silent = holders.iter().filter_map(|holder| lives.get(holder.session)).find(|life| !life.struck);
+        if let Some(life) = silent.filter(|_| down_for < grace && !planted(Mutant::SpareNobody)) {
+            return Some(Action::Spare(life.session));
+        }
+        // This host sees that its former guest is gone. It waits for a lease all the same, in case another host has its name.
+        let was_here = holders.iter().all(|holder| holder.host == me.host && lives.get(holder.session).is_none());
+        if down_for < if was_here { grace.min(LEAST_GRACE) } else { grace } + TURN * turn? {
             return None;
         }
         let mut unfenced = holders.iter().filter_map(|holder| lives.get(holder.session)).peekable();

@@ -56,6 +56,7 @@ struct World {
     vm: Vm,
     starts: u32,
     evictions: u32,
+    spared_at_seconds: u64,
     can_start: bool,
 }
 
@@ -79,6 +80,7 @@ impl World {
             vm: Vm { wanted: Wanted::Running, hosts, ..Vm::new(vec!["disk".into()]) },
             starts: 0,
             evictions: 0,
+            spared_at_seconds: 0,
             can_start: true,
         };
         world.run(5)?;
@@ -170,6 +172,7 @@ impl World {
                 must(self.seconds - *heard >= GRACE_SECONDS, "a host is evicted before its grace time")?;
                 (*struck, self.evictions) = (Some(self.seconds), self.evictions + 1);
             }
+            Some(Action::Spare(_)) => self.spared_at_seconds = self.seconds,
             Some(Action::Record(next, _)) => self.vm = *next,
             Some(Action::Start) => return self.start(at),
             Some(Action::Shutdown | Action::Destroy) => self.machines[at].domain = Domain::Off(Ended::OnPurpose),
@@ -238,6 +241,20 @@ fn a_short_cut_and_an_outage_of_all_storage_restart_nothing() -> Checked {
     world.machines[0].is_cut = false;
     world.run(100)?;
     must(world.running() == [0] && (world.starts, world.evictions) == (1, 0), "the same guest goes on")
+}
+
+fn a_silent_host_is_spared_and_a_fenced_one_restarts_its_own_guest() -> Checked {
+    let mut world = World::new()?;
+    (world.vm.grace_seconds, world.machines[0].is_cut) = (300, true);
+    world.run(SESSION_SILENT_AFTER.as_secs())?;
+    for _ in 0..60 {
+        world.run(1)?;
+        must(world.spared_at_seconds == world.seconds, "the silent host is spared")?;
+    }
+    world.sessions.remove(&SessionId(0));
+    world.machines[0].is_cut = false;
+    world.run(30)?;
+    must(world.running() == [0] && world.starts == 2, "its host starts it without the rest of the grace time")
 }
 
 fn a_host_that_is_evicted_by_hand_has_its_lease_first() -> Checked {
@@ -321,6 +338,7 @@ fn the_hook_refuses_other_disks_and_saved_memory() -> Checked {
 fn every_rule_holds_and_its_planted_bug_is_caught() {
     for bug in Mutant::ALL {
         let scenario = match bug {
+            Mutant::SpareNobody => a_silent_host_is_spared_and_a_fenced_one_restarts_its_own_guest,
             Mutant::EvictBeforeGrace => a_short_cut_and_an_outage_of_all_storage_restart_nothing,
             Mutant::ClaimBeforeFence | Mutant::RunWithoutLease | Mutant::ThawUnderAnySession => {
                 a_cut_off_host_stops_its_guest_and_another_starts_it

@@ -21,4 +21,6 @@ weft_types::planted_bugs! {
     AdmitBesideOwner,
     /// The hook admits a definition with other disks than the VM last had.
     AdmitOtherDisks,
+    /// Any client that asks about a file of a silent host has it evicted within the grace time.
+    SpareNobody,
 }

@@ -150,7 +150,7 @@ impl VmState {
     /// What an administrator has to act on, and whether the VM is down by it.
     #[must_use]
     pub fn trouble(&self) -> Option<(bool, String)> {
-        let (name, host) = (&self.name, self.host.as_deref().unwrap_or("its host"));
+        let (name, host) = (weft_command::shell_word(self.name.as_bytes()), self.host.as_deref().unwrap_or("its host"));
         let failure = self.failure.as_deref().unwrap_or_default();
         Some(match self.state {
             State::Failed => (
@@ -175,7 +175,7 @@ impl VmState {
             State::Unknown => (
                 false,
                 format!(
-                    "VM {name} is not watched, and would keep running if {host} were cut off: start weft-ha.service and libvirt there"
+                    "VM {name} is not watched, and may keep running if {host} were cut off: start weft-ha.service and libvirt there"
                 ),
             ),
             State::Running if self.standbys.is_empty() => {

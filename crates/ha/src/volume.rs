@@ -267,6 +267,17 @@ impl Follower {
                 let request = ControlRequest::EvictSilent { session, volume, other, silent_ms };
                 return self.client.ask_leader(request, store::PATIENCE).await.map(drop);
             }
+            Action::Spare(other) => {
+                let (session, volume) = (self.client.session(), self.client.volume().id);
+                return match self
+                    .client
+                    .ask_leader(ControlRequest::SpareSilent { session, volume, other }, store::PATIENCE)
+                    .await
+                {
+                    Err(ErrorKind::NotSupported) => Ok(()),
+                    answer => answer.map(drop),
+                };
+            }
             Action::Record(next, event) => {
                 if !replace(&self.client, name, vm, *next, event).await? {
                     self.records.forget();

@@ -6,16 +6,13 @@ use crate::protected_vms::ProtectedVms;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use weft_admin::Admin;
 use weft_command::units;
-use weft_ha::overview::VmState;
 use weft_proto::admin::{AdminReply, AdminRequest, LockState, SessionSummary};
-use weft_proto::control::{ControlReply, ControlRequest, Restarts};
+use weft_proto::control::{ControlReply, ControlRequest, FencedMount, Restarts};
 use weft_proto::namespace::{NamespaceReply, Query};
 use weft_types::limits::MAX_DIRECTORY_PAGE_ENTRIES;
 use weft_types::map::VolumeRecord;
-use weft_types::{FeatureLevel, FileKind, InodeNumber, LockRange, SessionId, SessionKind, VolumeId};
+use weft_types::{FeatureLevel, FileKind, InodeNumber, SessionId, SessionKind, VolumeId};
 
-/// QEMU locks this byte of each image that it writes to.
-const WRITER_BYTE: LockRange = LockRange { first: 101, last: 101 };
 /// A mount says something every few seconds.
 const SILENT_HOST_MS: u64 = 15_000;
 /// Pages of directories that are read in one volume to find the names of its images.
@@ -30,6 +27,8 @@ pub struct Hosts {
     pub images: BTreeMap<SessionId, Vec<String>>,
     pub restarts: BTreeMap<SessionId, Restarts>,
     pub protected: ProtectedVms,
+    /// Each with the images that still exist, and that `weft ha` does not look after.
+    fenced: Vec<(FencedMount, Vec<String>)>,
     paths: BTreeMap<(VolumeId, InodeNumber), String>,
 }
 
@@ -52,7 +51,25 @@ impl Hosts {
                 hosts.restarts = lives.into_iter().filter_map(|life| Some((life.session, life.restarts?))).collect();
             }
         }
+        if observed.features.used >= u64::from(FeatureLevel::SPARED_SESSIONS.0)
+            && let Ok(ControlReply::FencedMounts(fenced)) =
+                admin.control(ControlRequest::FencedMounts, "list the fenced mounts")
+        {
+            for mount in fenced {
+                let Some(volume) = volumes.iter().find(|volume| volume.id == mount.volume) else { continue };
+                let is_left = |image: &String| image.contains('/') && !hosts.protects(image);
+                let images: Vec<String> = paths_of(admin, volume, mount.images.iter().copied().collect())
+                    .into_values()
+                    .filter(is_left)
+                    .collect();
+                hosts.fenced.extend((!images.is_empty()).then_some((mount, images)));
+            }
+        }
         Some(hosts)
+    }
+
+    fn protects(&self, image: &str) -> bool {
+        self.protected.vms.iter().any(|vm| vm.disks.iter().any(|disk| image == format!("{}/{disk}", vm.volume)))
     }
 
     fn find_images(&mut self, admin: &Admin, observed: &Observation, before: Option<&Self>) {
@@ -69,10 +86,7 @@ impl Hosts {
                 // Each further volume would wait for its timeout too.
                 return;
             };
-            // A lock on all bytes is not QEMU's.
-            locks.retain(|lock| {
-                lock.state == LockState::Held && lock.range.overlaps(WRITER_BYTE) && lock.range.first > 0
-            });
+            locks.retain(|lock| lock.state == LockState::Held && lock.range.is_of_writing_guest());
             let known = |inode: InodeNumber| Some((inode, before?.paths.get(&(volume.id, inode))?.clone()));
             let inodes: BTreeSet<InodeNumber> = locks.iter().map(|lock| lock.inode).collect();
             let all_known: Option<BTreeMap<_, _>> = inodes.iter().copied().map(known).collect();
@@ -135,7 +149,18 @@ pub(crate) fn findings(observed: &Observation) -> impl Iterator<Item = Finding> 
         .iter()
         .filter(is_reported)
         .flat_map(|mount| [silence(observed, mount), restarts(observed, mount)]);
-    of_mounts.flatten().chain(observed.hosts.iter().flat_map(|hosts| hosts.protected.findings()))
+    of_mounts
+        .flatten()
+        .chain(observed.hosts.iter().flat_map(|hosts| hosts.protected.findings().chain(hosts.fenced.iter().map(fence))))
+}
+
+fn fence((FencedMount { host, mount_point, seconds_ago, .. }, images): &(FencedMount, Vec<String>)) -> Finding {
+    let what = format!(
+        "the mount at {mount_point} on {host} was fenced {} ago, and the guests that ran from {} have not been started again: destroy them there if they still run, and start them",
+        units::seconds(*seconds_ago),
+        enumerate(images)
+    );
+    Finding::new(Severity::Warning, format!("fence of {host} {mount_point}"), what).on(host).at(mount_point)
 }
 
 fn silence(observed: &Observation, mount: &SessionSummary) -> Option<Finding> {
@@ -149,10 +174,8 @@ fn silence(observed: &Observation, mount: &SessionSummary) -> Option<Finding> {
     let mut what =
         format!("host {host} is silent for {silent}, with a mount at {place}: if it is dead, start its VMs elsewhere");
     if let Some(hosts) = &observed.hosts {
-        let is_of = |vm: &VmState, image: &str| vm.disks.iter().any(|disk| image == format!("{}/{disk}", vm.volume));
         let images = hosts.images.get(&mount.session).into_iter().flatten().cloned();
-        let (protected, others): (Vec<_>, Vec<_>) =
-            images.partition(|image| hosts.protected.vms.iter().any(|vm| is_of(vm, image)));
+        let (protected, others): (Vec<_>, Vec<_>) = images.partition(|image| hosts.protects(image));
         what += &match (&others[..], &protected[..]) {
             ([], []) => "; no guest there has locked an image".to_owned(),
             ([], _) => format!("; `weft ha` restarts all of them, which ran from {}", enumerate(&protected)),

@@ -63,7 +63,7 @@ pub fn check_file(file: &File, path: &Path, running: Running) -> Outcome {
 /// # Errors
 /// When nobody can say so.
 pub async fn is_running(file: &ImageFile) -> Result<bool, Error> {
-    file.is_locked(WRITER_BYTE..WRITER_BYTE + 1).await
+    file.may_be_locked(WRITER_BYTE..WRITER_BYTE + 1).await
 }
 
 /// What a VM does with an image.
@@ -82,7 +82,7 @@ pub async fn use_of(file: &ImageFile) -> Result<Option<Use>, Error> {
     if is_running(file).await? {
         return Ok(Some(Use::Written));
     }
-    Ok(file.is_locked(PERMISSION_BYTES).await?.then_some(Use::Read))
+    Ok(file.may_be_locked(PERMISSION_BYTES).await?.then_some(Use::Read))
 }
 
 /// Says so on standard error.

@@ -30,6 +30,8 @@ pub struct NameChange {
     pub subject: Subject,
     /// This session named the inode in its request, so it does not use what it has cached of it.
     pub expected_by: Option<SessionId>,
+    /// This session opened the file for writing.
+    pub new_writer: Option<SessionId>,
 }
 
 /// An inode, or one name in it.

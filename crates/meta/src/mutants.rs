@@ -321,4 +321,10 @@ weft_types::planted_bugs! {
     DeleteWrittenExport,
     /// A rollback, or the deletion of a snapshot, removes the image of a LUN (design 11.8).
     EmptyServedTree,
+    /// A reader that opens the file again for writing still counts as a reader (design 15.1).
+    ReaderStaysReader,
+    /// A writer that opens the file again for reading counts as a reader (design 15.1).
+    WriterBecomesReader,
+    /// A silent host is evicted within the grace time of its VMs, because a client asks about its files.
+    StrikeSpared,
 }

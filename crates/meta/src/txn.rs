@@ -55,6 +55,8 @@ pub(crate) struct Txn<'v> {
     pub knows_no_snapshots: bool,
     /// See `Command::WithinRoom`.
     pub stays_within_room: bool,
+    /// The file that the request opens for writing.
+    pub opened_for_writing: Option<InodeNumber>,
     writes: BTreeMap<Key, Option<Value>>,
     /// By how much the command raises the version of the map.
     map_step: u64,
@@ -78,6 +80,7 @@ impl<'v> Txn<'v> {
             who: None,
             knows_no_snapshots: false,
             stays_within_room: false,
+            opened_for_writing: None,
             writes,
             map_step,
             features,
@@ -182,7 +185,8 @@ impl<'v> Txn<'v> {
     fn name_change(&self, key: &[u8]) -> Option<NameChange> {
         let (volume, inode, name) = keys::inode_or_entry(key)?;
         let expected_by = self.by.filter(|_| self.inodes.contains(&Some(inode)));
-        Some(NameChange { volume, subject: Subject { inode, name: name.map(<[u8]>::to_vec) }, expected_by })
+        let new_writer = self.by.filter(|_| self.opened_for_writing == Some(inode));
+        Some(NameChange { volume, subject: Subject { inode, name: name.map(<[u8]>::to_vec) }, expected_by, new_writer })
     }
 
     pub fn finish(mut self, reply: CommandReply) -> Result<Applied, StateError> {

@@ -14,8 +14,9 @@ use weft_types::quota::Quota;
 type Counters<'c> = &'c [(String, u64)];
 
 /// Counters of a node: ours, theirs, and by how much to divide it.
-const OF_NODES: [(&str, &str, &str, f64); 20] = [
-    ("weft_node_reads", "read_total_count", "Reads that the node served as primary", 1.0),
+const OF_NODES: [(&str, &str, &str, f64); 21] = [
+    ("weft_node_reads", "read_total_count", "Reads that the node served as primary, and local reads of its files", 1.0),
+    ("weft_node_local_reads", "local_reads", "Reads that mounts on the node's machine made from its files", 1.0),
     ("weft_node_writes", "write_total_count", "Writes that the node served as primary", 1.0),
     ("weft_node_flushes", "flush_total_count", "Flushes that the node served", 1.0),
     ("weft_node_read_bytes", "bytes_read", "Bytes that clients read", 1.0),

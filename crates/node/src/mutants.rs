@@ -131,4 +131,12 @@ weft_types::planted_bugs! {
     RelayUnknownSession,
     /// The leader takes a request on another's behalf from a client (design 13.4).
     AnybodyOnBehalf,
+    /// A mount keeps its block tables although another session has opened the file for writing and closed it again (design 15.1).
+    OverlookPassingWriter,
+    /// A mount may use block tables while another session has the file open for writing (design 15.1).
+    OverlookOpenWriter,
+    /// A mount keeps its block tables over a time in which the leader did not follow its files (design 15.1).
+    UnsharedWhileUnfollowed,
+    /// A node passes a chunk's file to a client without a live session on that volume (design 15.3).
+    PassAnyChunk,
 }

@@ -213,6 +213,14 @@ pub enum ControlRequest {
         kind: EventKind,
         what: String,
     },
+    /// For the next seconds, the leader does not evict another session of the volume merely because a client waits for it.
+    SpareSilent {
+        session: SessionId,
+        volume: VolumeId,
+        other: SessionId,
+    },
+    /// Answered by `FencedMounts`. Not for clients.
+    FencedMounts,
 }
 
 /// How often the supervisor of a mount has replaced its process.
@@ -220,6 +228,17 @@ pub enum ControlRequest {
 pub struct Restarts {
     pub count: u32,
     pub last_seconds_ago: u64,
+}
+
+/// A mount that was evicted while guests ran from it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct FencedMount {
+    pub host: String,
+    pub mount_point: String,
+    pub volume: VolumeId,
+    /// Those on which no guest has started since.
+    pub images: Vec<InodeNumber>,
+    pub seconds_ago: u64,
 }
 
 /// What the leader has heard of a session. It names no host, because every client of the volume may read it.
@@ -257,6 +276,9 @@ impl ControlRequest {
             Self::SessionLives { .. } | Self::EvictSilent { .. } | Self::Restarted { .. } | Self::HostEvent { .. } => {
                 FeatureLevel::HIGH_AVAILABILITY
             }
+            Self::SpareSilent { .. } | Self::FencedMounts | Self::Query { query: Query::LockHolder { .. }, .. } => {
+                FeatureLevel::SPARED_SESSIONS
+            }
             _ => FeatureLevel(0),
         }
     }
@@ -293,6 +315,7 @@ impl ControlRequest {
             | Self::ReturnNames { session, .. }
             | Self::Unreached { session, .. }
             | Self::EvictSilent { session, .. }
+            | Self::SpareSilent { session, .. }
             | Self::Restarted { session, .. }
             | Self::HostEvent { session, .. }
             | Self::GrowthSeen { session, .. } => Some(*session),
@@ -308,6 +331,7 @@ impl ControlRequest {
             | Self::OpenSession { .. }
             | Self::Query { .. }
             | Self::SessionLives { .. }
+            | Self::FencedMounts
             | Self::RenewCertificate { .. }
             | Self::AnotherKey { .. }
             | Self::KeyAge
@@ -333,6 +357,7 @@ impl ControlRequest {
             | Self::TellGrowth { volume, .. }
             | Self::Leased { volume, .. }
             | Self::EvictSilent { volume, .. }
+            | Self::SpareSilent { volume, .. }
             | Self::GrowthSeen { volume, .. } => Some(*volume),
             Self::SessionHeartbeat { .. }
             | Self::CloseSession { .. }
@@ -343,6 +368,7 @@ impl ControlRequest {
             | Self::ReturnNames { .. }
             | Self::Unreached { .. }
             | Self::Restarted { .. }
+            | Self::FencedMounts
             | Self::HostEvent { .. }
             | Self::Heartbeat(_)
             | Self::ChangeSet(_)
@@ -465,6 +491,7 @@ pub enum ControlReply {
         reply: Box<Result<NamespaceReply, ErrorKind>>,
     },
     SessionLives(Vec<SessionLife>),
+    FencedMounts(Vec<FencedMount>),
 }
 
 /// Whether sessions other than the one that asks have a file open.

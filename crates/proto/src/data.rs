@@ -3,6 +3,7 @@
 //! Every request names the map version its sender routed by; a node behind it waits for it (design 4.2). Data travel as
 //! the frame's payload, never inside these headers. The answer is `Result<DataReply, DataError>`.
 
+use crate::local::OpenChunkRequest;
 use crate::scrub::{ChunkSums, ScrubRequest};
 use serde::{Deserialize, Serialize};
 use weft_types::fair_queue::Load;
@@ -76,6 +77,11 @@ pub enum DataRequest {
     /// The client cannot reach the primary, and asks this node to pass the request on. Only to a node that knows
     /// [`weft_types::FeatureLevel::RELAYS`].
     Relay(Box<DataRequest>),
+    /// As a read of a whole chunk, but the answer's payload is its [`weft_types::block_table::BlockTable`]. This and the next one only
+    /// where the cluster uses [`weft_types::FeatureLevel::LOCAL_READS`].
+    Table(ReadRequest),
+    /// For a node on the client's own machine, whether it is the primary or not. Answered by `Done` when the file was passed.
+    OpenChunk(OpenChunkRequest),
 }
 
 /// Only a mount sees the whole latency of a request, so nodes go by what it says (decision 0057).
@@ -85,6 +91,8 @@ pub enum Feedback {
     Window(Load),
     /// The guests wait for storage much of the time. Sent every [`BUSY_INTERVAL`] while that lasts.
     Busy { p99_us: u32 },
+    /// What the mount has read from this node's files since its last report.
+    LocalReads { count: u32, bytes: u64, took_us: u64 },
 }
 
 pub const FEEDBACK_LASTS: std::time::Duration = std::time::Duration::from_millis(250);
@@ -106,7 +114,8 @@ impl DataRequest {
     pub fn pg(&self) -> Option<PgId> {
         Some(match self {
             Self::Write(r) | Self::CompressedWrite { write: r, .. } => r.pg,
-            Self::Read(r) => r.pg,
+            Self::Read(r) | Self::Table(r) => r.pg,
+            Self::OpenChunk(r) => r.pg,
             Self::Discard(r) => r.pg,
             Self::Fill(r) => r.pg,
             Self::Copy(r) => r.pg,
@@ -127,7 +136,7 @@ impl DataRequest {
     pub fn map_version(&self) -> MapVersion {
         match self {
             Self::Write(r) | Self::CompressedWrite { write: r, .. } => r.map_version,
-            Self::Read(r) => r.map_version,
+            Self::Read(r) | Self::Table(r) => r.map_version,
             Self::Discard(r) => r.map_version,
             Self::Fill(r) => r.map_version,
             Self::Copy(r) => r.map_version,
@@ -138,7 +147,7 @@ impl DataRequest {
             Self::Survey(r) => r.map_version,
             Self::Tidy(r) => r.map_version,
             Self::Scrub(r) => r.map_version,
-            Self::Shards | Self::Feedback { .. } => MapVersion(0),
+            Self::Shards | Self::Feedback { .. } | Self::OpenChunk(_) => MapVersion(0),
             Self::Layered { request, .. } | Self::Relay(request) => request.map_version(),
             Self::DeleteObject { map_version, .. }
             | Self::ObjectExtent { map_version, .. }
@@ -160,7 +169,8 @@ impl DataRequest {
             Self::SentAll(r) => of(&r.origin),
             Self::Truncate(r) => r.origin.as_ref().map(of).unwrap_or_default(),
             Self::DeleteObject { origin, .. } => origin.as_ref().map(of).unwrap_or_default(),
-            Self::Read(r) => (r.session, OperationId(0)),
+            Self::Read(r) | Self::Table(r) => (r.session, OperationId(0)),
+            Self::OpenChunk(r) => (r.session, OperationId(0)),
             Self::Flush(r) => (r.session, OperationId(0)),
             Self::Feedback { session, .. } => (*session, OperationId(0)),
             Self::Shards | Self::Scrub(_) => Default::default(),
@@ -184,6 +194,8 @@ impl DataRequest {
                 | Self::Feedback { .. }
                 | Self::Survey(_)
                 | Self::Read(_)
+                | Self::Table(_)
+                | Self::OpenChunk(_)
                 | Self::Flush(_)
                 | Self::ObjectExtent { .. }
                 | Self::Presence { .. }
@@ -196,6 +208,8 @@ impl DataRequest {
         match self {
             Self::Write(_) | Self::CompressedWrite { .. } => "write",
             Self::Read(_) => "read",
+            Self::Table(_) => "table",
+            Self::OpenChunk(_) => "open chunk",
             Self::Discard(_) => "discard",
             Self::Truncate(_) => "truncate",
             Self::DeleteObject { .. } => "delete",

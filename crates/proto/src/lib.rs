@@ -15,6 +15,7 @@ mod decoders;
 pub mod events;
 pub mod frame;
 pub mod hello;
+pub mod local;
 pub mod names;
 pub mod namespace;
 pub mod protocol4;

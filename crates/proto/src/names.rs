@@ -4,7 +4,7 @@
 
 use crate::namespace::{FileRecord, Mutation, Query};
 use serde::{Deserialize, Serialize};
-use weft_types::{InodeNumber, RequestNumber, SessionId};
+use weft_types::{InodeNumber, MapVersion, RequestNumber, SessionId};
 
 /// A state of the namespace, as one leader counts. A later state has a higher version.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, Debug)]
@@ -58,4 +58,12 @@ pub enum Fact {
     },
     /// The tenant has this file open, and no other session has. Only for a tenant that knows [`weft_types::FeatureLevel::READ_AHEAD`].
     Alone(InodeNumber),
+    /// The tenant has this file open, and no other session has had it open for writing since that version. This and the next one only for
+    /// a tenant that knows [`weft_types::FeatureLevel::LOCAL_READS`].
+    NoOtherWriter {
+        inode: InodeNumber,
+        since: NamesVersion,
+    },
+    /// The leader's map. A tenant with an older one may not know of a loss.
+    Map(MapVersion),
 }

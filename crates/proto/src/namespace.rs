@@ -346,6 +346,14 @@ pub enum Query {
     },
     /// Answer: `Quota`. Only for a node that knows [`weft_types::FeatureLevel::PROVISIONING`].
     Quota,
+    /// As `LockConflict` with an exclusive lock, for a caller that takes none: the lock of a silent session counts, and that session is not
+    /// evicted for it. Only for a node that knows [`weft_types::FeatureLevel::SPARED_SESSIONS`].
+    LockHolder {
+        inode: InodeNumber,
+        session: SessionId,
+        owner: LockOwner,
+        range: LockRange,
+    },
 }
 
 /// A file as data operations need it.

@@ -44,6 +44,12 @@ pub enum Action {
         range: BlockRange,
         lineage: Lineage,
     },
+    /// `Event::BlocksRead` follows, whose bytes are the chunk's block table.
+    ReadTable {
+        ticket: ReadTicket,
+        chunk: ChunkId,
+        lineage: Lineage,
+    },
     /// `Event::PresenceRead` follows.
     ReadPresence {
         ticket: ReadTicket,
@@ -85,6 +91,7 @@ pub enum Action {
 pub enum Reply {
     Written,
     Read(Bytes),
+    Table(Bytes),
     Done,
     Flushed(LossGeneration),
     ObjectExtent { end_bytes: u64, allocated_bytes: u64 },

@@ -1,7 +1,8 @@
 //! What any member does with an entry of the log, whoever leads: it checks what arrived, and hands on what others may see.
 
 use bytes::Bytes;
-use weft_types::{BLOCK_SIZE, DiskId, Effect, Entry, VolumeId, block_hash};
+use weft_types::checksum::block_hashes;
+use weft_types::{DiskId, Effect, Entry, VolumeId};
 
 /// What an entry costs besides its data, so that a long run of empty ones is bounded too.
 pub(crate) const ENTRY_COST_BYTES: usize = 128;
@@ -11,11 +12,7 @@ pub(crate) fn verifies(volume: VolumeId, entry: &Entry) -> bool {
     let Effect::Write { chunk, range, hashes, .. } = &entry.header.effect else { return entry.data.is_empty() };
     entry.data.len() == range.byte_len()
         && hashes.len() == usize::from(range.count)
-        && range
-            .blocks()
-            .zip(entry.data.chunks_exact(BLOCK_SIZE))
-            .zip(hashes)
-            .all(|((block, bytes), hash)| block_hash(volume, *chunk, block, bytes) == *hash)
+        && block_hashes(volume, *chunk, *range, &entry.data) == *hashes
 }
 
 /// A resync copy is `Nothing` to everybody but its target (design 5.7).

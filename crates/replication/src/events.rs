@@ -136,6 +136,7 @@ pub enum ClientRequest {
         data: Bytes,
     },
     Read(ReadRequest),
+    Table(ReadRequest),
     Discard(DiscardRequest),
     Fill(FillRequest),
     Truncate(TruncateRequest),

@@ -75,6 +75,7 @@ impl ClientRequest {
             Self::DeleteObject { map_version, .. } | Self::SentAll { map_version, .. } => Some(*map_version),
             Self::Again { change, .. } => change.map_version(),
             Self::Read(_)
+            | Self::Table(_)
             | Self::Flush { .. }
             | Self::ObjectExtent { .. }
             | Self::Layered { .. }
@@ -103,6 +104,7 @@ impl ClientRequest {
             Self::SentAll { origin, .. } => Some(*origin),
             Self::Again { change, .. } => change.origin(),
             Self::Read(_)
+            | Self::Table(_)
             | Self::Flush { .. }
             | Self::ObjectExtent { .. }
             | Self::Layered { .. }
@@ -114,7 +116,7 @@ impl ClientRequest {
 
     pub(crate) fn session(&self) -> Option<SessionId> {
         match self.bare() {
-            Self::Read(request) => Some(request.session),
+            Self::Read(request) | Self::Table(request) => Some(request.session),
             Self::Flush { session, .. } => Some(*session),
             other => other.origin().map(|origin| origin.session),
         }
@@ -127,7 +129,9 @@ impl ClientRequest {
             Self::Discard(request) => Some((request.chunk.object, request.generation)),
             Self::Fill(request) => Some((request.chunk.object, request.generation)),
             Self::Truncate(request) => Some((request.object, request.generation)),
-            Self::Read(request) => request.contents.generation().map(|generation| (request.chunk.object, generation)),
+            Self::Read(request) | Self::Table(request) => {
+                request.contents.generation().map(|generation| (request.chunk.object, generation))
+            }
             _ => None,
         }
     }

@@ -88,6 +88,7 @@
 
 mod backlog;
 mod bad_sectors;
+mod block_table;
 mod checkpoint;
 mod checkpoint_extent;
 mod chunk_file;
@@ -134,6 +135,7 @@ mod together;
 mod trim;
 
 pub use bad_sectors::UncopiedBlock;
+pub use block_table::{TableJob, open_chunk_read_only};
 pub use checkpoint::{CheckpointJob, CheckpointOutcome};
 pub use config::StoreConfig;
 pub use deferring::WriteJob;

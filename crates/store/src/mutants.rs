@@ -133,4 +133,8 @@ weft_types::planted_bugs! {
     CheckpointsSharePosition,
     /// The copies of outvoted chunks take whatever space the disk has (design 5.13).
     AsideFillsDisk,
+    /// A block table mixes trailers from before and after a checkpoint (design 15.2).
+    TableAcrossCheckpoint,
+    /// A block table names a block of which a truncation hides a part (design 15.2).
+    TableShowsHiddenBytes,
 }

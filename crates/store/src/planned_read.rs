@@ -10,7 +10,8 @@ use crate::read::{BadBlock, ReadOutcome, Trust};
 use bytes::Bytes;
 use std::ops::Range;
 use std::sync::Arc;
-use weft_types::{BLOCK_SIZE, BlockHash, BlockRange, ChunkId, VolumeId, block_hash};
+use weft_types::checksum::block_hashes;
+use weft_types::{BlockHash, BlockRange, ChunkId, VolumeId};
 
 /// Keeps a file open while it is read.
 pub(crate) enum Holder<D: Disk> {
@@ -65,9 +66,8 @@ impl<D: Disk> PlannedRead<D> {
     /// After all runs were read.
     pub(crate) fn verify(mut self) -> Option<ReadOutcome> {
         for run in self.runs.iter().filter(|_| self.trust != Trust::Everything) {
-            let blocks = run.blocks.blocks().zip(self.bytes[run.place.clone()].chunks_exact(BLOCK_SIZE));
-            let found = blocks.map(|(block, bytes)| Some(block_hash(self.volume, run.chunk, block, bytes)));
-            if !found.eq(run.hashes.iter().copied()) {
+            let found = block_hashes(self.volume, run.chunk, run.blocks, &self.bytes[run.place.clone()]);
+            if !found.into_iter().map(Some).eq(run.hashes.iter().copied()) {
                 return None;
             }
         }

@@ -7,7 +7,7 @@ use crate::chunk_file::ChunkCache;
 use crate::disk::Disk;
 use crate::error::Result;
 use crate::inventory::TrailerMark;
-use crate::overlay::ChunkOverlay;
+use crate::overlay::{ChunkOverlay, Whereabouts};
 use crate::query::{Found, found_in};
 use crate::store::Store;
 use std::sync::Arc;
@@ -35,10 +35,17 @@ impl<D: Disk> PresenceJob<D> {
     /// # Errors
     /// When the chunk's file cannot be read.
     pub fn run(&self) -> Result<Vec<bool>> {
+        Ok(self.found()?.iter().map(|found| !matches!(found, Found::Nothing | Found::Hole)).collect())
+    }
+
+    pub(crate) fn found(&self) -> Result<Vec<Found>> {
         let open = self.known.map(|known| self.cache.open(self.pg, self.chunk, self.size, known)).transpose()?;
         let whole = BlockRange::new(BlockIndex(0), self.size.blocks());
-        let found = found_in(open, self.overlay.as_ref(), whole);
-        Ok(found.iter().map(|found| !matches!(found, Found::Nothing | Found::Hole)).collect())
+        Ok(found_in(open, self.overlay.as_ref(), whole))
+    }
+
+    pub(crate) fn is_journalled(&self, block: BlockIndex) -> bool {
+        self.overlay.as_ref().is_some_and(|overlay| matches!(overlay.find(block.0), Whereabouts::Journal(_)))
     }
 
     fn count(&self) -> Result<u64> {

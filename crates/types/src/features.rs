@@ -69,8 +69,12 @@ impl FeatureLevel {
     pub const HIGH_AVAILABILITY: Self = Self(17);
     /// The files that gateways serve, and the records of services and protected VMs, cannot be deleted or replaced (design 11.8).
     pub const SERVED_FILES: Self = Self(17);
+    /// The metadata record which sessions only read a file, and a mount reads the replicas on its own machine (design 15).
+    pub const LOCAL_READS: Self = Self(18);
+    /// A silent session can be spared for a grace time, and its locks can be looked at without evicting it.
+    pub const SPARED_SESSIONS: Self = Self(18);
     /// All that this release knows.
-    pub const KNOWN: Self = Self::HIGH_AVAILABILITY;
+    pub const KNOWN: Self = Self::LOCAL_READS;
 }
 
 impl fmt::Display for FeatureLevel {

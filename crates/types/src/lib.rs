@@ -7,6 +7,7 @@
 pub mod access;
 pub mod arbitrary;
 pub mod attributes;
+pub mod block_table;
 pub mod checksum;
 pub mod codec;
 pub mod devices;

@@ -45,6 +45,12 @@ pub struct LockRange {
 impl LockRange {
     pub const WHOLE_FILE: Self = Self { first: 0, last: MAX_LOCK_OFFSET };
 
+    /// Whether it is the lock that QEMU has on an image that it writes to: on byte 101, and never on all bytes.
+    #[must_use]
+    pub const fn is_of_writing_guest(self) -> bool {
+        0 < self.first && self.first <= 101 && 101 <= self.last
+    }
+
     /// `None` when it ends before it begins, or ends past what a file can have.
     #[must_use]
     pub const fn new(first: u64, last: u64) -> Option<Self> {

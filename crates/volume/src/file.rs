@@ -147,13 +147,21 @@ impl File {
     /// # Errors
     /// `TimedOut`; `Invalid` for an empty range.
     pub async fn is_locked(&self, bytes: Range<u64>) -> Result<bool, ErrorKind> {
-        let range = bytes.end.checked_sub(1).and_then(|last| LockRange::new(bytes.start, last));
-        let range = range.ok_or_else(|| ErrorKind::Invalid("this range has no bytes".to_owned()))?;
+        let range = lock_range(&bytes)?;
         self.ask(
             0,
             move |file| async move { Ok(file.lock_conflict(OWNER, range, LockKind::Exclusive).await?.is_some()) },
         )
         .await
+    }
+
+    /// As [`Self::is_locked`], but the lock of a silent host counts, and that host is not evicted.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn may_be_locked(&self, bytes: Range<u64>) -> Result<bool, ErrorKind> {
+        let range = lock_range(&bytes)?;
+        self.ask(0, move |file| async move { Ok(file.lock_holder(OWNER, range).await?.is_some()) }).await
     }
 
     /// Waits until everything of the file is answered, and closes it for all clones.
@@ -261,4 +269,9 @@ async fn write(file: FileHandle, offset: u64, data: Bytes) -> Result<(), ErrorKi
         }
     }
     outcome
+}
+
+fn lock_range(bytes: &Range<u64>) -> Result<LockRange, ErrorKind> {
+    let range = bytes.end.checked_sub(1).and_then(|last| LockRange::new(bytes.start, last));
+    range.ok_or_else(|| ErrorKind::Invalid("this range has no bytes".to_owned()))
 }

@@ -51,6 +51,9 @@ pub struct BenchArguments {
     /// Measure this build without TCP as well
     #[arg(long, conflicts_with_all = ["peer", "against", "resync", "scale", "snapshots", "shards"])]
     against_quic: bool,
+    /// Mount this build with `no_local_reads`, so that it reads as a hypervisor without a node does
+    #[arg(long, conflicts_with_all = ["metadata", "scale", "snapshots", "shards"])]
+    no_local_reads: bool,
     /// Measure this program, and build none
     #[arg(long, value_name = "PROGRAM")]
     program: Option<PathBuf>,
@@ -213,7 +216,9 @@ pub fn run_bench(arguments: &BenchArguments) -> Result<(), String> {
 
 fn start_ours(arguments: &BenchArguments, program: &Path, directory: &Path) -> Result<DevCluster, String> {
     println!("starting Weft, 3 replicas on 3 nodes");
-    DevCluster::with_flags(arguments.dev_flags(), program, &directory.join("weft"), None)
+    let flags =
+        arguments.dev_flags().into_iter().chain(arguments.no_local_reads.then(|| "--no-local-reads".to_owned()));
+    DevCluster::with_flags(flags.collect(), program, &directory.join("weft"), None)
 }
 
 fn run_resync(arguments: &BenchArguments, program: &Path, directory: &Path, machine: &str) -> Result<(), String> {

@@ -38,6 +38,9 @@ pub struct RunArguments {
     /// Memory budget of each node and each mount, in MiB; fixed when the directory is first used [default: 256]
     #[arg(long, value_parser = |text: &str| mebibytes(text, 128, 16_384))]
     pub memory_mib: Option<u32>,
+    /// Mount with `no_local_reads`, like a hypervisor that runs no node
+    #[arg(long)]
+    pub no_local_reads: bool,
     /// Disks of each node; fixed when the directory is first used [default: 1]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=8))]
     pub disks: Option<u8>,
@@ -120,8 +123,17 @@ enum DevCommand {
 /// As the commands say.
 pub fn run(context: Context<'_>, arguments: &DevArguments) -> Outcome {
     let Some(command) = &arguments.command else {
-        let RunArguments { nodes, ref dir, ref mount, journal_mib, memory_mib, disks, data_threads } = arguments.run;
-        let options = RunOptions { nodes, mount_point: mount.clone(), journal_mib, memory_mib, disks, data_threads };
+        let RunArguments { nodes, ref dir, ref mount, journal_mib, memory_mib, no_local_reads, disks, data_threads } =
+            arguments.run;
+        let options = RunOptions {
+            nodes,
+            mount_point: mount.clone(),
+            journal_mib,
+            memory_mib,
+            no_local_reads,
+            disks,
+            data_threads,
+        };
         return DevCluster::at(dir, tell)?.run(&options);
     };
     match command {

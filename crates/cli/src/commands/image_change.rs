@@ -63,7 +63,9 @@ fn in_use(image: &str, how: Use, what: &str, service: Option<&str>) -> Failure {
         (Use::Written, Some(name)) => format!(", or was within 30 s by a client of the gateway service {name}"),
         (Use::Written, None) => String::new(),
     };
-    Failure::input(format!("{image} is in use by a running VM{role}: shut it down before it is {what}"))
+    Failure::input(format!(
+        "{image} is in use by a running VM{role}: shut it down before it is {what}, or run `weft client evict` if its host is dead"
+    ))
 }
 
 async fn without_links(volume: &Volume, path: &ImagePath, change: Change) -> Option<TreePath> {
@@ -87,6 +89,17 @@ async fn check_not_served(
     let served = Served::read(volume).await?;
     served.check_unused(&resolved, &path.to_string(), what, exported)?;
     Ok(served.locking(resolved.as_ref()).map(str::to_owned))
+}
+
+/// `weft ha` starts a VM without anybody looking at its disks first.
+async fn check_not_protected(volume: &Volume, path: &ImagePath, change: Change, what: &str) -> Outcome {
+    let Some(resolved) = without_links(volume, path, change).await else { return Ok(()) };
+    match crate::protected::vm_with_disk(volume, resolved.as_ref()).await? {
+        Some(vm) => Err(Failure::input(format!(
+            "{path} cannot be {what}, because the protected VM {vm} needs it: run `weft ha remove {vm}` first"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// `what` is what would be done to it.
@@ -124,7 +137,8 @@ async fn check_keeps_its_base(volume: &Volume, path: &ImagePath, new: &ImagePath
 /// When it is not raw, a VM only reads it, or a VM writes to an image that is to be shrunk.
 pub async fn resize(context: Context<'_>, volume: &Volume, path: &ImagePath, arguments: &ResizeArguments) -> Outcome {
     let image = path.to_string();
-    let file = volume.open(path.within_volume(), Access::Write).await.doing(format!("open {image}"))?;
+    // An open for writing evicts a silent host that has the file, so it comes after the checks.
+    let file = volume.open(path.within_volume(), Access::Read).await.doing(format!("open {image}"))?;
     let changed = async {
         let before = file.metadata().await.doing(format!("read the size of {image}"))?.size_bytes;
         match weft_image::stored_format(&file, Path::new(&image)).await? {
@@ -153,15 +167,17 @@ pub async fn resize(context: Context<'_>, volume: &Volume, path: &ImagePath, arg
             _ => {}
         }
         if arguments.size < before {
-            check_no_overlay(volume, path, Change::Contents, "shrunk").await?;
+            check_not_protected(volume, path, Change::Contents, "shrunk").await?;
+check_no_overlay(volume, path, Change::Contents, "shrunk").await?;
             let lost = units::bytes(before - arguments.size);
             let what = format!("discards the last {lost} of {image}, including the data there");
             if arguments.consent.decide(context, &what)? == Decision::OnlySay {
                 return Ok(false);
             }
         }
+        let file = volume.open(path.within_volume(), Access::Write).await.doing(format!("open {image}"))?;
         file.set_size(arguments.size).await.doing(format!("resize {image}"))?;
-        file.flush().await.doing(format!("resize {image}")).map(|()| true)
+        file.flush().await.and(file.close().await).doing(format!("resize {image}")).map(|()| true)
     }
     .await;
     let closed = file.close().await.doing(format!("close {image}"));
@@ -173,7 +189,7 @@ pub async fn resize(context: Context<'_>, volume: &Volume, path: &ImagePath, arg
     context.audience.show(&image, |image| {
         let size = units::bytes(arguments.size);
         format!(
-            "{image} has {size} now; a running VM sees the new size after `virsh blockresize` or QEMU's `block_resize`"
+            "{image} has {size} now; a running VM sees the new size after `virsh blockresize` or QEMU's `block_resize`, and an iSCSI host after a rescan in a few seconds"
         )
     })
 }
@@ -202,6 +218,7 @@ pub async fn rename(context: Context<'_>, volume: &Volume, path: &ImagePath, arg
             None => {}
         }
     }
+    check_not_protected(volume, path, Change::Name, "renamed").await?;
     check_no_overlay(volume, path, Change::Name, "renamed").await?;
     check_keeps_its_base(volume, path, &new).await?;
     volume.create_directories(&new.directory).await.doing(format!("make the directory of {new}"))?;
@@ -229,6 +246,7 @@ pub async fn delete(context: Context<'_>, volume: &Volume, path: &ImagePath, arg
     let closed = file.close().await.doing(format!("close {image}"));
     let size = looked?.size_bytes;
     closed?;
+    check_not_protected(volume, path, Change::Name, "deleted").await?;
     check_no_overlay(volume, path, Change::Name, "deleted").await?;
     if arguments.consent.decide(context, &format!("deletes {image} with its {}", units::bytes(size)))?
         == Decision::OnlySay

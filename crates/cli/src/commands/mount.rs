@@ -24,7 +24,7 @@ pub struct MountArguments {
     volume: String,
     /// An empty directory; it is created if it is missing
     mount_point: PathBuf,
-    /// Options as in fstab: ro, bind=ADDRESS, fail_after=SECONDS, memory_mib=MIB, io_threads=NUMBER
+    /// Options as in fstab: ro, bind=ADDRESS, fail_after=SECONDS, memory_mib=MIB, io_threads=NUMBER, no_local_reads
     #[arg(short = 'o', value_delimiter = ',')]
     options: Vec<String>,
     /// Local address of every socket
@@ -80,6 +80,8 @@ pub enum MountOption {
     MemoryMib,
     /// `io_threads=NUMBER` is how many threads encrypt and hash large requests and deep queues (0 to 8); by default one for every four cores, and at most two
     IoThreads,
+    /// Read everything from the primaries, also where a node on this machine has a replica
+    NoLocalReads,
     /// Ignored by Weft: these are for mount(8) and systemd
     #[value(aliases = ["_netdev", "nofail", "auto", "noauto"])]
     Defaults,
@@ -96,6 +98,7 @@ struct Settings {
     fail_after: Option<Duration>,
     memory: MemoryLimit,
     io_threads: usize,
+    local_reads: bool,
 }
 
 impl Settings {
@@ -107,6 +110,7 @@ impl Settings {
             fail_after: arguments.fail_after,
             memory: MemoryLimit::default(),
             io_threads: default_io_threads(),
+            local_reads: true,
         };
         if let Some(mebibytes) = &arguments.memory_mib {
             settings.memory =
@@ -121,6 +125,7 @@ impl Settings {
             match (MountOption::from_str(name, false), value) {
                 (Ok(MountOption::Ro), None) => settings.read_only = true,
                 (Ok(MountOption::Rw), None) => settings.read_only = false,
+                (Ok(MountOption::NoLocalReads), None) => settings.local_reads = false,
                 (Ok(MountOption::Remount), None) => settings.remount = true,
                 (Ok(MountOption::Defaults | MountOption::Noatime), None) => {}
                 (Ok(MountOption::Bind), Some(local)) => {
@@ -144,7 +149,7 @@ impl Settings {
                 }
                 _ => {
                     return Err(wrong(
-                        "is not known: the options are ro, rw, bind=ADDRESS, fail_after=SECONDS, memory_mib=MIB and io_threads=NUMBER",
+                        "is not known: the options are ro, rw, bind=ADDRESS, fail_after=SECONDS, memory_mib=MIB, io_threads=NUMBER and no_local_reads",
                     ));
                 }
             }
@@ -214,6 +219,7 @@ fn in_foreground(
     connect.memory = settings.memory;
     connect.is_long_lived = true;
     connect.io_threads = settings.io_threads;
+    connect.local_reads = settings.local_reads;
     let mut options = MountOptions::new(connect, &arguments.volume, mount_point);
     options.read_only = settings.read_only;
     weft_fuse::serve_supervised(options, &command).doing(what)

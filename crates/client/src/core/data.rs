@@ -13,12 +13,16 @@
 
 mod crash;
 mod fairness;
+mod flush;
+mod local;
 mod recovery;
 mod stalls;
 
 pub use self::crash::CoreProgress;
+pub use self::local::LocalRead;
 
 use self::fairness::Fairness;
+use self::local::{Local, REPORT_LOCAL_READS};
 use self::recovery::{LOOK_AT_KEPT, is_own};
 use self::stalls::{LOOK_AT_STALLS, Stalls, pause_of};
 use super::detours::Detours;
@@ -34,7 +38,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
-use weft_proto::data::{DataReply, DataRequest, Feedback, FlushRequest};
+use weft_proto::data::{DataReply, DataRequest, Feedback};
 use weft_types::limits::MAX_CLIENT_OPERATIONS_IN_FLIGHT;
 use weft_types::{
     BootTime, DataError, ErrorKind, LogPosition, LossGeneration, MapVersion, NodeId, OperationId, Origin, PgId,
@@ -81,6 +85,13 @@ pub enum Event {
     Map(RouteTable),
     /// What a node said of its shards.
     Shards(NodeShards),
+    /// Which node runs on this machine.
+    LocalNode(Option<NodeId>),
+    /// The answer to `ReadLocal`. `None`: a file could not be opened or read.
+    LocalRead {
+        ticket: Ticket,
+        bytes: Option<Bytes>,
+    },
     /// The metadata group struck the session off.
     Fenced,
     /// The core was made by `after_crash`: its first map may have losses that the crashed one did not see.
@@ -108,6 +119,10 @@ pub enum Action {
         address: SocketAddr,
         feedback: Feedback,
     },
+    /// `LocalRead` follows, unless the disk hangs.
+    ReadLocal(LocalRead),
+    /// The files of this read are to be opened again before the next one.
+    CloseLocal(LocalRead),
     /// The map is probably older than what some node routes by.
     FetchMap {
         have: MapVersion,
@@ -126,6 +141,7 @@ enum State {
     Held,
     Waiting,
     Sent(Target),
+    Local(Box<local::Attempt>),
     /// Parts on their way and parts waiting.
     Flushing(FlushState),
     /// Changes that have to be answered first.
@@ -178,6 +194,7 @@ pub struct DataCore {
     detours: Detours,
     fairness: Fairness,
     stalls: Stalls,
+    local: Local,
     fenced: bool,
     next_number: OperationId,
     windows: BTreeMap<PgId, OperationWindow>,
@@ -205,6 +222,7 @@ impl DataCore {
     pub fn new(config: DataCoreConfig, routes: RouteTable) -> Self {
         let keeping = Keeping::new(&routes);
         Self {
+            local: Local::new(&routes, config.bytes_in_flight),
             config,
             routes,
             shards: ShardTable::default(),
@@ -290,6 +308,11 @@ impl DataCore {
                     self.shards.learn(shards);
                 }
             }
+            Event::LocalNode(node) => {
+                self.local.disks.node = node;
+                self.local.disks.follow(&self.routes);
+            }
+            Event::LocalRead { ticket, bytes } => self.local_read_ended(now, ticket, bytes, actions),
             Event::Map(routes) => self.new_map(now, routes, actions),
             Event::Fenced => self.fence(actions),
             Event::Recovered => {
@@ -348,6 +371,9 @@ impl DataCore {
             actions.push(Action::Done { ticket, result: Err(ErrorKind::Fenced) });
             return;
         }
+        if let Some((chunk, blocks)) = operation.changed_blocks() {
+            self.local.tables.change_begins(chunk, blocks);
+        }
         let (pg, state) = self.classify(file, &operation);
         let wake = self.config.fail_after.map(|after| now + after);
         let settling = matches!(state, State::Settling(_));
@@ -400,7 +426,7 @@ impl DataCore {
                 (Some(*pg), State::Queued)
             }
             // Of this core's own, which never come this way.
-            Operation::Again { .. } | Operation::SentAll { .. } => (None, State::Queued),
+            Operation::Again { .. } | Operation::SentAll { .. } | Operation::Table { .. } => (None, State::Queued),
             Operation::Flush { .. } | Operation::FlushOwn => (None, State::Queued),
             Operation::Settle => {
                 let earlier = self
@@ -497,7 +523,7 @@ impl DataCore {
             self.windows.entry(pg).or_default().begin(number);
             pending.number = Some(number);
         }
-        self.send(now, ticket, actions);
+        self.read_locally_or_send(now, ticket, actions);
     }
 
     fn send(&mut self, now: BootTime, ticket: Ticket, actions: &mut Vec<Action>) {
@@ -567,45 +593,6 @@ impl DataCore {
         self.arm(ticket, Some(at));
     }
 
-    fn send_flush(&mut self, now: BootTime, ticket: Ticket, actions: &mut Vec<Action>) {
-        let Some(pending) = self.pending.get_mut(&ticket) else { return };
-        let State::Flushing(flush) = &mut pending.state else { return };
-        let mut nodes: BTreeMap<(NodeId, SocketAddr), (Target, Vec<PgId>)> = BTreeMap::new();
-        for pg in std::mem::take(&mut flush.unsent) {
-            let recovering = self.keeping.find(pg).is_some_and(|group| group.run.is_some());
-            match self.routes.target(pg).filter(|_| !recovering) {
-                Some(target) => nodes
-                    .entry((target.node, self.shards.address(&target)))
-                    .or_insert_with(|| (target, Vec::new()))
-                    .1
-                    .push(pg),
-                None => {
-                    flush.unsent.insert(pg);
-                }
-            }
-        }
-        for ((node, address), (target, pgs)) in nodes {
-            pending.attempts += 1;
-            let attempt = AttemptId { ticket, count: pending.attempts };
-            let request = DataRequest::Flush(FlushRequest {
-                session: self.config.session,
-                map_version: self.routes.version(),
-                pgs: pgs.clone(),
-            });
-            let last = |pg: &PgId| Some((*pg, self.keeping.find(*pg)?.last()?));
-            let through = pgs.iter().filter_map(last).collect();
-            let relay = self.detours.relay(&target, self.routes.map());
-            flush.sent.insert(pending.attempts, SentFlush { target, via: relay.map(|(via, _)| via), pgs, through });
-            actions.push(send_to(relay, (node, address), attempt, request, Bytes::new()));
-        }
-        if !flush.unsent.is_empty() {
-            pending.failures = pending.failures.saturating_add(1);
-            actions.push(Action::FetchMap { have: self.routes.version() });
-            self.wait(now, ticket);
-        }
-        self.finish_flush_if_done(now, ticket, actions);
-    }
-
     fn answer(
         &mut self,
         now: BootTime,
@@ -666,6 +653,10 @@ impl DataCore {
             // The error of an attempt that was given up says nothing about the one under way.
             _ if !current => {}
             Verdict::Fail(error) => self.finish(now, attempt.ticket, Err(error), actions),
+            // Nothing waits for a table, and a later read asks again.
+            _ if matches!(pending.operation.bare(), Operation::Table { .. }) => {
+                self.finish(now, attempt.ticket, Err(ErrorKind::WouldBlock), actions);
+            }
             Verdict::Retry | Verdict::RetryWithNewMap => {
                 pending.failures = pending.failures.saturating_add(1);
                 if verdict == Verdict::RetryWithNewMap {
@@ -676,76 +667,10 @@ impl DataCore {
         }
     }
 
-    fn flush_answer(
-        &mut self,
-        now: BootTime,
-        attempt: AttemptId,
-        groups: Vec<(PgId, Result<LossGeneration, DataError>)>,
-        actions: &mut Vec<Action>,
-    ) {
-        let Some(pending) = self.pending.get_mut(&attempt.ticket) else { return };
-        let State::Flushing(flush) = &mut pending.state else { return };
-        // Whatever a node leaves out of its answer is asked for again.
-        let (asked, through) =
-            flush.sent.remove(&attempt.count).map(|sent| (sent.pgs, sent.through)).unwrap_or_default();
-        let mut missing: BTreeSet<PgId> = asked.into_iter().collect();
-        let (mut failed, mut fenced) = (None, false);
-        for (pg, result) in groups {
-            let verdict = match result {
-                Ok(generation) => {
-                    let group = self.keeping.group(pg);
-                    if generation != group.seen || group.run.is_some() {
-                        // What came of a loss is settled first: then it is known whether this flush may succeed.
-                        continue;
-                    }
-                    missing.remove(&pg);
-                    flush.unsent.remove(&pg);
-                    flush.done.insert(pg, group.lost);
-                    group.unplaced.take_if(|answered| *answered < pending.submitted);
-                    if let Some(through) = through.get(&pg) {
-                        self.keeping.release(pg, generation, *through);
-                    }
-                    continue;
-                }
-                Err(error) => judge(&error),
-            };
-            match verdict {
-                Verdict::Fenced => fenced = true,
-                Verdict::Fail(error) => failed = Some(error),
-                Verdict::Retry | Verdict::RetryWithNewMap => {}
-            }
-        }
-        missing.retain(|pg| !flush.done.contains_key(pg));
-        let retry = !missing.is_empty();
-        flush.unsent.extend(missing);
-        if fenced {
-            self.fence(actions);
-        } else if let Some(error) = failed {
-            self.finish(now, attempt.ticket, Err(error), actions);
-        } else if retry {
-            pending.failures = pending.failures.saturating_add(1);
-            actions.push(Action::FetchMap { have: self.routes.version() });
-            self.wait(now, attempt.ticket);
-        } else {
-            self.finish_flush_if_done(now, attempt.ticket, actions);
-        }
-    }
-
-    fn finish_flush_if_done(&mut self, now: BootTime, ticket: Ticket, actions: &mut Vec<Action>) {
-        let Some(Pending { operation: Operation::Flush { pgs }, state: State::Flushing(flush), .. }) =
-            self.pending.get(&ticket)
-        else {
-            return;
-        };
-        if pgs.iter().all(|pg| flush.done.contains_key(pg)) {
-            let done = flush.done.iter().map(|(pg, generation)| (*pg, *generation)).collect();
-            self.finish(now, ticket, Ok(Outcome::Flushed(done)), actions);
-        }
-    }
-
     fn finish(&mut self, now: BootTime, ticket: Ticket, result: Result<Outcome, ErrorKind>, actions: &mut Vec<Action>) {
         let Some(pending) = self.remove(ticket) else { return };
         self.end_turn(now, &pending, actions);
+        self.local.finished(now, ticket, &pending, &result);
         let admitted = !matches!(pending.state, State::Queued | State::Settling(_));
         if admitted {
             self.count_out(&pending);
@@ -829,6 +754,7 @@ impl DataCore {
             return;
         }
         self.routes = routes;
+        self.local.disks.follow(&self.routes);
         if !self.routes.is_live(self.config.session) {
             self.fence(actions);
             return;
@@ -874,7 +800,7 @@ impl DataCore {
                     self.send_flush(now, ticket, actions);
                 }
             }
-            State::Queued | State::Held | State::Settling(_) => {}
+            State::Queued | State::Held | State::Local(_) | State::Settling(_) => {}
         }
     }
 
@@ -913,6 +839,10 @@ impl DataCore {
                 self.look_at_old(now, actions);
                 continue;
             }
+            if ticket == REPORT_LOCAL_READS {
+                self.report_local_reads(actions);
+                continue;
+            }
             if ticket == LOOK_AT_STALLS {
                 self.look_at_stalls(now, actions);
                 continue;
@@ -925,6 +855,7 @@ impl DataCore {
             }
             match self.pending.get(&ticket).map(|p| &p.state) {
                 Some(State::Waiting) => self.send(now, ticket, actions),
+                Some(State::Local(_)) => self.local_read_is_late(now, ticket, actions),
                 Some(State::Flushing(flush)) if !flush.unsent.is_empty() => self.send_flush(now, ticket, actions),
                 _ => {}
             }
@@ -1000,6 +931,7 @@ fn outcome_of(operation: &Operation, reply: DataReply, payload: Bytes) -> Result
         (Operation::ObjectExtent { .. }, DataReply::ObjectExtent { end_bytes, allocated_bytes }) => {
             Ok(Outcome::Extent { end_bytes, allocated_bytes })
         }
+        (Operation::Table { .. }, DataReply::Read) => Ok(Outcome::Read(payload)),
         (Operation::Presence { .. }, DataReply::Presence(runs)) => Ok(Outcome::Presence(runs)),
         (_, reply) => Err(ErrorKind::Io(format!("a node answered with {reply:?}, which was not asked for"))),
     }

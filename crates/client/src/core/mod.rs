@@ -5,14 +5,17 @@
 //! Must not know: connections, threads, FUSE.
 
 pub mod awaited_lock;
+mod block_tables;
 pub mod cap;
 pub mod data;
 mod delays;
 mod detours;
+pub mod flush_habit;
 mod keeping;
 pub mod leader;
 pub mod limiter;
 mod loans;
+mod local_disks;
 pub mod lock_book;
 pub mod loss;
 pub mod mutants;
@@ -34,12 +37,12 @@ mod tests;
 
 pub use awaited_lock::{AwaitedLock, Heard, LockOutcome};
 pub use cap::{Admission, GivingUp, SizeCap};
-pub use data::{Action, CoreLeft, CoreProgress, DataCore, DataCoreConfig, Event};
+pub use data::{Action, CoreLeft, CoreProgress, DataCore, DataCoreConfig, Event, LocalRead};
 pub use leader::LeaderFinder;
 pub use loans::{Borrower, KernelThread};
 pub use lock_book::{Before, DescriptionId, LockBook, before_close};
 pub use loss::LossWatch;
-pub use name_cache::{NameCache, SoleUse, namespace_reply};
+pub use name_cache::{NameCache, SoleUse, Unshared, namespace_reply};
 pub use numbers::{OperationWindow, RequestNumbers};
 pub use operation::{AttemptId, FileKey, Operation, OperationResult, Outcome, Ticket};
 pub use placement::Placement;

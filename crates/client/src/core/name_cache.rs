@@ -8,13 +8,14 @@ mod lending;
 mod tests;
 
 use super::loans::Loans;
+use super::size::Life;
 use crate::mutants::{Mutant, planted};
 use std::collections::BTreeMap;
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_proto::names::{Fact, LeasedRequest, NameLease, NamesVersion, Tenant};
 use weft_proto::namespace::{FileRecord, Mutation, NamespaceReply, Query};
 use weft_types::limits::{KERNEL_TICKS, MAX_CACHED_INODES, MAX_CACHED_NAMES, MAX_NAME_BYTES, NAME_LEASE};
-use weft_types::{BootTime, ErrorKind, FileKind, InodeNumber, SessionId, VolumeId};
+use weft_types::{BootTime, ErrorKind, FileKind, InodeNumber, MapVersion, SessionId, VolumeId};
 
 #[derive(Default)]
 pub struct NameCache {
@@ -29,6 +30,8 @@ pub struct NameCache {
     /// Inodes that stand in unanswered mutations of this session, once for each.
     changing: Vec<InodeNumber>,
     last_sole_use: SoleUse,
+    /// The leader's, at the newest lease.
+    map: MapVersion,
     /// Of a session that has a kernel.
     loans: Option<Loans>,
     stops_lending: bool,
@@ -38,6 +41,14 @@ pub struct NameCache {
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct SoleUse(u64);
 
+/// At this moment, no other session has had a file open for writing since a version of the names (design 15.1).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Unshared {
+    pub since: NamesVersion,
+    /// It counts only with this map or a later one.
+    pub map: MapVersion,
+}
+
 struct Cached {
     record: FileRecord,
     has_xattrs: bool,
@@ -46,6 +57,7 @@ struct Cached {
     /// The kernel may have an ACL of it, which it keeps until it looks the name up again.
     had_xattrs: bool,
     sole_use: Option<SoleUse>,
+    unshared_since: Option<NamesVersion>,
 }
 
 /// The moment before a request is sent for the first time.
@@ -148,6 +160,14 @@ impl NameCache {
         self.inode(file).filter(|_| self.is_leased(now))?.sole_use
     }
 
+    /// The session's own changes of the inode do not end it, because they let no other session write.
+    #[must_use]
+    pub fn unshared(&self, file: InodeNumber, life: Life, now: BootTime) -> Option<Unshared> {
+        let cached = self.inodes.get(&file).filter(|_| self.is_leased(now) || planted(Mutant::UnsharedWithoutLease))?;
+        let is_current = (cached.record.object, cached.record.generation) == (life.object, life.generation);
+        Some(Unshared { since: cached.unshared_since.filter(|_| is_current)?, map: self.map })
+    }
+
     fn is_leased(&self, now: BootTime) -> bool {
         now < self.lease_end || planted(Mutant::NamesForEver) && self.lease_end > BootTime::ZERO
     }
@@ -198,12 +218,19 @@ impl NameCache {
                 let had_xattrs = has_xattrs || before.as_ref().is_some_and(|before| before.had_xattrs);
                 // Another session may have come, written and gone, and left the record as it was.
                 let sole_use = before.and_then(|before| before.sole_use).filter(|_| planted(Mutant::AloneForEver));
-                self.inodes.insert(inode, Cached { record, has_xattrs, is_complete, had_xattrs, sole_use });
+                self.inodes.insert(
+                    inode,
+                    Cached { record, has_xattrs, is_complete, had_xattrs, sole_use, unshared_since: None },
+                );
             }
             Fact::Alone(inode) => {
                 self.last_sole_use.0 += 1;
                 self.inodes.entry(inode).and_modify(|cached| cached.sole_use = Some(self.last_sole_use));
             }
+            Fact::NoOtherWriter { inode, since } => {
+                self.inodes.entry(inode).and_modify(|cached| cached.unshared_since = Some(since));
+            }
+            Fact::Map(version) => self.map = self.map.max(version),
             Fact::Gone(inode) => {
                 self.inodes.remove(&inode);
                 self.take_back(inode);

@@ -1,13 +1,14 @@
 //! Data operations as the core sees them, and their results.
 
+use super::name_cache::Unshared;
 use bytes::Bytes;
 use weft_proto::data::{
     AGAIN, AgainChange, AgainRequest, Contents, CopyRequest, CopySource, DataRequest, DiscardRequest, FillRequest,
     ReadRequest, SentAllRequest, Survey, SurveyRequest, TruncateRequest, WriteRequest,
 };
 use weft_types::{
-    AckMode, BlockHash, BlockIndex, ChunkId, ErrorKind, InodeNumber, Lineage, LogPosition, LossGeneration, MapVersion,
-    ObjectId, Origin, PgId, PresentBlocks, SessionId, TruncateGeneration,
+    AckMode, BlockHash, BlockIndex, BlockRange, ChunkId, ErrorKind, InodeNumber, Lineage, LogPosition, LossGeneration,
+    MapVersion, ObjectId, Origin, PgId, PresentBlocks, SessionId, TruncateGeneration,
 };
 
 /// An operation of the caller; counted up by it.
@@ -35,6 +36,13 @@ pub enum Operation {
         chunk: ChunkId,
         offset_bytes: u32,
         length_bytes: u32,
+        generation: TruncateGeneration,
+        /// With it, a replica on this machine may serve the read.
+        unshared: Option<Unshared>,
+    },
+    /// The chunk's block table. Only the core asks for one.
+    Table {
+        chunk: ChunkId,
         generation: TruncateGeneration,
     },
     Discard {
@@ -170,6 +178,23 @@ impl Operation {
         }
     }
 
+    /// The blocks that it changes. A truncation names none, because it begins a new generation.
+    pub(super) fn changed_blocks(&self) -> Option<(ChunkId, BlockRange)> {
+        let (chunk, offset_bytes, length_bytes) = match *self.bare() {
+            Self::Write { chunk, offset_bytes, ref data, .. } => (chunk, offset_bytes, data.len() as u32),
+            Self::Discard { chunk, offset_bytes, length_bytes, .. }
+            | Self::Fill { chunk, offset_bytes, length_bytes, .. }
+            | Self::Copy { chunk, offset_bytes, length_bytes, .. } => (chunk, offset_bytes, length_bytes),
+            _ => return None,
+        };
+        Some((chunk, BlockRange::covering(&(offset_bytes..offset_bytes + length_bytes))))
+    }
+
+    pub(super) fn lineage(&self) -> &Lineage {
+        static NONE: Lineage = Lineage::NONE;
+        if let Self::Layered { lineage, .. } = self { lineage } else { &NONE }
+    }
+
     /// Bytes that it keeps in memory, now or when its answer comes.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
@@ -279,7 +304,7 @@ impl Operation {
             (Self::SentAll { written }, Some(origin)) => {
                 (DataRequest::SentAll(SentAllRequest { pg, map_version, origin, written: *written }), Bytes::new())
             }
-            (Self::Read { chunk, offset_bytes, length_bytes, generation }, None) => (
+            (Self::Read { chunk, offset_bytes, length_bytes, generation, .. }, None) => (
                 DataRequest::Read(ReadRequest {
                     pg,
                     map_version,
@@ -291,6 +316,11 @@ impl Operation {
                 }),
                 Bytes::new(),
             ),
+            (&Self::Table { chunk, generation }, None) => {
+                let contents = Contents::Of(generation);
+                let read = ReadRequest { pg, map_version, session, chunk, offset_bytes: 0, length_bytes: 0, contents };
+                (DataRequest::Table(read), Bytes::new())
+            }
             (Self::ObjectExtent { object, .. }, None) => {
                 let generation = TruncateGeneration(0);
                 (DataRequest::ObjectExtent { pg, map_version, object: *object, generation }, Bytes::new())

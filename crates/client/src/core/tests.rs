@@ -1,5 +1,7 @@
 //! Scripted executions of the data core: what it sends, under which numbers, and when it answers.
 
+mod local_reads;
+
 use super::*;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -505,8 +507,13 @@ fn numbers_are_never_used_twice() {
 #[test]
 fn a_reply_of_another_kind_or_length_is_an_error() {
     let mut bench = Bench::new(None);
-    let read =
-        Operation::Read { chunk: chunk_in(0), offset_bytes: 0, length_bytes: 10, generation: TruncateGeneration(0) };
+    let read = Operation::Read {
+        chunk: chunk_in(0),
+        offset_bytes: 0,
+        length_bytes: 10,
+        generation: TruncateGeneration(0),
+        unshared: None,
+    };
     let (ticket, actions) = bench.submit(read);
     let short = Event::Answer {
         attempt: one(&actions).attempt,

@@ -15,6 +15,7 @@
 //! | `throttle` | the I/O limits of one image |
 //! | `allocation` | the room that files take |
 //! | `table` | all files that the session has open |
+//! | `local_lease` | the lease under which a busy file is read from a local replica |
 //! | `snapshots` | taking snapshots and clones |
 //! | `pausing` | standing still while somebody takes one |
 //! | `upkeep` | what is done once a second, and when other sessions want something |
@@ -23,6 +24,7 @@
 mod allocation;
 mod handle;
 mod known_file;
+mod local_lease;
 mod open_inode;
 mod own_space;
 mod pausing;

@@ -40,6 +40,9 @@ pub struct OpenInode<S> {
     /// When this session sent its last change of attributes that was answered. The ctime is not older.
     pub attributes_set_at: Cell<Option<BootTime>>,
     registration: Mutex<Registration>,
+    /// The registration is for reading only. Known without its lock.
+    is_reader: Cell<bool>,
+    pub(super) lease_renewal: super::local_lease::Renewal,
     /// Read or written since the last upkeep.
     used: Cell<bool>,
     /// Made longer since the last upkeep.
@@ -77,6 +80,8 @@ impl<S: Session> OpenInode<S> {
             locks: RefCell::default(),
             attributes_set_at: Cell::new(None),
             registration: Mutex::default(),
+            is_reader: Cell::new(false),
+            lease_renewal: Default::default(),
             used: Cell::new(false),
             grew: Cell::new(false),
         }
@@ -101,6 +106,19 @@ impl<S: Session> OpenInode<S> {
         drop(registration);
         // A holder that is silent is asked again once a second.
         within(self.session(), GROWTH_PATIENCE, self.catch_up()).await;
+        Ok(())
+    }
+
+    /// The library lets a program write through a handle that it opened for reading. Mounts that hold block tables must hear of that
+    /// first (design 15.1).
+    pub async fn register_as_writer(&self) -> Result<(), ErrorKind> {
+        if !self.is_reader.get() || planted(Mutant::WriteAsReader) {
+            return Ok(());
+        }
+        let mut registration = self.registration.lock().await;
+        if registration.access == Some(Access::Read) {
+            Box::pin(self.register(&mut registration, Access::Write, OpenContents::Keep)).await?;
+        }
         Ok(())
     }
 
@@ -159,6 +177,7 @@ impl<S: Session> OpenInode<S> {
             self.cap.granted(self.session(), record);
         }
         registration.access = Some(if write { Access::Write } else { Access::Read });
+        self.is_reader.set(!write);
     }
 
     /// Takes away a handle, and the locks that belong to it. The last one waits until everything of the file is answered

@@ -46,11 +46,16 @@ pub async fn record_of(session: &impl Session, query: Query) -> Result<FileRecor
 /// As `Session::query`.
 pub async fn cached_query(session: &impl Session, query: Query) -> Result<NamespaceReply, ErrorKind> {
     session.check_fence()?;
-    let (names, now) = (session.names(), session.now());
-    if let Some(found) = names.borrow().find(&query, now) {
+    if let Some(found) = session.names().borrow().find(&query, session.now()) {
         return found;
     }
-    let asked = names.borrow().asked(now);
+    leased_query(session, query).await
+}
+
+/// Asks the leader whatever the cache holds, and so renews the lease.
+pub async fn leased_query(session: &impl Session, query: Query) -> Result<NamespaceReply, ErrorKind> {
+    let names = session.names();
+    let asked = names.borrow().asked(session.now());
     let request = names.borrow().request(session.id(), session.volume().id, LeasedRequest::Query(query));
     let reply = session.ask(request).await?;
     names.borrow_mut().answered(asked, reply)

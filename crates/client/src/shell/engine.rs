@@ -1,14 +1,16 @@
 //! Drives the data core: submits operations, sends what it wants sent, wakes whoever waits.
 
+use super::local::LocalReplicas;
 use super::network::{DataCall, Network};
 use crate::core::{
-    Action, AttemptId, CoreLeft, DataCore, Event, FileKey, Operation, OperationResult, RouteTable, Target, Ticket,
+    Action, AttemptId, CoreLeft, DataCore, Event, FileKey, LocalRead, Operation, OperationResult, RouteTable, Target,
+    Ticket,
 };
 use crate::statistics::{Hop, Statistics};
 use bytes::Bytes;
-use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
-use std::net::SocketAddr;
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::{HashMap, VecDeque};
+use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, oneshot};
@@ -26,6 +28,9 @@ const SLOW_ATTEMPT_DEADLINE: Duration = Duration::from_secs(30);
 pub struct Engine {
     core: RefCell<DataCore>,
     network: Rc<dyn Network>,
+    local: OnceCell<Rc<LocalReplicas>>,
+    /// Reads that the page cache has answered within a step.
+    cached_reads: RefCell<VecDeque<(Ticket, Bytes)>>,
     waiters: RefCell<HashMap<Ticket, oneshot::Sender<OperationResult>>>,
     next_ticket: Cell<u64>,
     spare_actions: RefCell<Vec<Action>>,
@@ -42,6 +47,8 @@ impl Engine {
         let engine = Rc::new(Self {
             core: RefCell::new(core),
             network,
+            local: OnceCell::new(),
+            cached_reads: RefCell::default(),
             waiters: RefCell::default(),
             next_ticket: Cell::new(1),
             spare_actions: RefCell::default(),
@@ -72,11 +79,47 @@ impl Engine {
 
     pub fn step(self: &Rc<Self>, event: Event) {
         let mut actions = self.spare_actions.take();
-        self.core.borrow_mut().step(boot_time(), event, &mut actions);
-        for action in actions.drain(..) {
-            self.carry_out(action);
+        let mut next = Some(event);
+        while let Some(event) = next {
+            self.core.borrow_mut().step(boot_time(), event, &mut actions);
+            for action in actions.drain(..) {
+                self.carry_out(action);
+            }
+            next = self
+                .cached_reads
+                .borrow_mut()
+                .pop_front()
+                .map(|(ticket, bytes)| Event::LocalRead { ticket, bytes: Some(bytes) });
         }
         self.spare_actions.replace(actions);
+    }
+
+    /// From now on, replicas of a node on this machine are read directly. `bind` chooses among several such nodes.
+    pub fn read_locally(self: &Rc<Self>, bind: Option<IpAddr>) {
+        self.local.get_or_init(|| LocalReplicas::new(Rc::clone(&self.network), self.core.borrow().session(), bind));
+        self.find_local_node();
+    }
+
+    /// After each new map.
+    pub fn find_local_node(self: &Rc<Self>) {
+        if let Some(local) = self.local.get() {
+            self.step(Event::LocalNode(self.with_routes(|routes| local.node_in(routes.map()))));
+        }
+    }
+
+    pub fn has_local_replicas(&self) -> bool {
+        self.core.borrow().has_local_replicas()
+    }
+
+    fn read_local(self: &Rc<Self>, read: LocalRead) {
+        let (Some(local), ticket) = (self.local.get(), read.ticket) else { return };
+        if let Some(bytes) = local.read_cached(&read) {
+            return self.cached_reads.borrow_mut().push_back((ticket, bytes));
+        }
+        let (engine, local) = (Rc::clone(self), Rc::clone(local));
+        tokio::task::spawn_local(
+            async move { engine.step(Event::LocalRead { ticket, bytes: local.read(read).await }) },
+        );
     }
 
     fn carry_out(self: &Rc<Self>, action: Action) {
@@ -95,6 +138,8 @@ impl Engine {
                     let _ = answer.send(result);
                 }
             }
+            Action::ReadLocal(read) => self.read_local(read),
+            Action::CloseLocal(read) => self.local.get().into_iter().for_each(|local| local.close(&read)),
             Action::FetchMap { .. } => self.map_wanted.notify_one(),
             Action::WakeAt(at) => {
                 self.wake_at.set(Some(at));

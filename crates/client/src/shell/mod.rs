@@ -1,11 +1,12 @@
 //! The half of the client with clocks, sockets and tasks. Carries out what `core` decides, and feeds answers back.
 //!
-//! Everything runs on one thread, in a tokio `LocalSet`: no locks, and no hops between threads but to `io_threads`.
+//! Everything runs on one thread, in a tokio `LocalSet`: no locks, and no hops between threads but to `io_threads` and the readers of `local`.
 
 pub(crate) mod compression;
 pub mod control;
 pub mod engine;
 pub mod io_threads;
+mod local;
 pub mod network;
 pub mod quic;
 pub mod session;

@@ -189,6 +189,9 @@ impl MountSession {
         if matches!(left, Some(Continued::Crashed(_))) {
             session.engine.step(Event::Recovered);
         }
+        if options.local_reads {
+            session.engine.read_locally(options.bind);
+        }
         upkeep::start(&session);
         Ok(session)
     }
@@ -285,6 +288,10 @@ impl Session for MountSession {
 
     fn losses(&self) -> LossWatch {
         LossWatch::new(self.engine.with_routes(RouteTable::losses))
+    }
+
+    fn has_local_replicas(&self) -> bool {
+        self.engine.has_local_replicas()
     }
 
     async fn elsewhere<T: Send + 'static>(&self, bytes: usize, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {

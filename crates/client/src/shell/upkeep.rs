@@ -166,6 +166,7 @@ fn take_map(session: &Rc<MountSession>, map: ClusterMap) {
     session.control.network().keep_only(&used);
     if let Some(routes) = RouteTable::new(session.volume.id, Arc::new(map)) {
         session.engine.step(Event::Map(routes));
+        session.engine.find_local_node();
     } else {
         tracing::warn!("the volume is not in the newest map: it was deleted");
     }

@@ -196,6 +196,11 @@ pub enum LeaderEvent {
         ticket: Ticket,
         session: SessionId,
     },
+    /// For so long it is not struck because it is wanted. It replaces an earlier time.
+    SessionSpared {
+        session: SessionId,
+        time: std::time::Duration,
+    },
     /// A sign of life of a session that is no heartbeat: it began to watch.
     SessionHeard {
         session: SessionId,

@@ -275,6 +275,7 @@ impl Reign {
                 self.sessions.want(session);
                 self.evaluate(now, out);
             }
+            LeaderEvent::SessionSpared { session, time } => self.sessions.spare(session, now + time),
             LeaderEvent::RoomWanted { volume } => {
                 self.sessions.want_room(volume, now);
                 self.evaluate(now, out);

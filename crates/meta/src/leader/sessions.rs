@@ -23,6 +23,8 @@ struct SessionLease {
     heard: Option<BootTime>,
     /// Somebody asked for what it holds since it was last answered.
     wanted: bool,
+    /// Its host has protected VMs whose grace time is not over (design 14).
+    spared_until: BootTime,
     evicted: bool,
     /// Its strike was proposed; it is never answered again.
     condemned: bool,
@@ -102,6 +104,7 @@ impl SessionLeases {
                 answered: now,
                 heard: None,
                 wanted: false,
+                spared_until: BootTime::ZERO,
                 evicted: false,
                 condemned: false,
                 struck,
@@ -190,6 +193,12 @@ impl SessionLeases {
         }
     }
 
+    pub fn spare(&mut self, session: SessionId, until: BootTime) {
+        if let Some(lease) = self.leases.get_mut(&session) {
+            lease.spared_until = until;
+        }
+    }
+
     /// A sign of life. Whether it counts: who is being fenced keeps nothing by it.
     pub fn hear(&mut self, session: SessionId, now: BootTime) -> bool {
         match self.leases.get_mut(&session) {
@@ -228,8 +237,11 @@ impl SessionLeases {
             let silent_for = now.since(lease.answered);
             let lapsed = silent_for >= lease.ttl + LEASE_MARGIN;
             let mut owed = self.debts.range((*session, 0)..=(*session, u64::MAX)).map(|(_, owed)| owed).peekable();
-            let asked =
-                lease.wanted || owed.peek().is_some() || keep_room.contains(session) || planted(Mutant::StrikeLapsed);
+            let is_spared = now < lease.spared_until && !planted(Mutant::StrikeSpared);
+            let asked = lease.wanted && !is_spared
+                || owed.peek().is_some()
+                || keep_room.contains(session)
+                || planted(Mutant::StrikeLapsed);
             // A live one that was asked for its cap has had time to give it up (decision 0014).
             lease.condemned |= owed.any(|owed| owed.is_overdue(now)) && !planted(Mutant::NoRecallDeadline);
             let lapsed = lapsed || planted(Mutant::StrikeWanted);

@@ -61,6 +61,24 @@ pub fn is_alone(view: &dyn View, volume: VolumeId, session: SessionId, file: Ino
         && fetch::<InodeRecord>(view, &keys::inode(volume, file))?.is_some_and(|inode| inode.open_sessions == 1))
 }
 
+/// Whether this session has the file open, and no other has it open for writing.
+///
+/// # Errors
+/// When the state cannot be read.
+pub fn has_no_other_writer(
+    view: &dyn View,
+    volume: VolumeId,
+    session: SessionId,
+    file: InodeNumber,
+) -> Result<bool, StateError> {
+    if view.get(&keys::open(session, file))?.is_none() {
+        return Ok(false);
+    }
+    let (prefix, reader) = (keys::openers_of(volume, file), crate::codec::encode(&super::opens::ONLY_READS)?);
+    let openers = view.scan(&prefix, &keys::after_prefix(&prefix), usize::MAX)?;
+    Ok(openers.iter().all(|(key, record)| keys::last_u64(key) == session.0 || *record == reader))
+}
+
 fn of_inode(view: &dyn View, volume: VolumeId, number: InodeNumber) -> Result<Fact, StateError> {
     let Some(inode) = fetch::<InodeRecord>(view, &keys::inode(volume, number))? else { return Ok(Fact::Gone(number)) };
     // The root does not count the directory of snapshots.

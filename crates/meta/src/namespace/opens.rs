@@ -2,6 +2,7 @@
 
 use super::delete::store_or_drop;
 use super::{caps, notices};
+use crate::features::feature_level;
 use crate::keys;
 use crate::locks;
 use crate::mutants::{Mutant, planted};
@@ -11,7 +12,10 @@ use crate::txn::{Fault, Txn};
 use crate::view::{StateError, View};
 use weft_proto::namespace::{NamespaceReply, OtherSessions};
 use weft_types::limits::MAX_OPENS_PER_SESSION;
-use weft_types::{ErrorKind, FileKind, InodeNumber, SessionId, VolumeId};
+use weft_types::{ErrorKind, FeatureLevel, FileKind, InodeNumber, SessionId, VolumeId};
+
+/// The record of an opener that cannot write. The empty one, which earlier feature levels give to every opener, counts as a writer's.
+pub(super) const ONLY_READS: bool = true;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Access {
@@ -49,7 +53,8 @@ pub(super) fn open(
         return Err(ErrorKind::IsDirectory.into());
     }
     let key = keys::open(session, number);
-    if space.txn.get(&key)?.is_none() {
+    let is_first = space.txn.get(&key)?.is_none();
+    if is_first {
         count_open(space, session)?;
         inode.open_sessions += 1;
         space.txn.put(key, &())?;
@@ -58,6 +63,15 @@ pub(super) fn open(
             crate::kept::opened(space.txn, space.volume, number, session)?;
         }
     }
+    if feature_level(space.txn)? >= FeatureLevel::LOCAL_READS {
+        let opener = keys::opener(space.volume, number, session);
+        match access {
+            Access::Read if is_first || planted(Mutant::WriterBecomesReader) => space.txn.put(opener, &ONLY_READS)?,
+            Access::Write if !planted(Mutant::ReaderStaysReader) => space.txn.put(opener, &())?,
+            Access::Read | Access::Write => {}
+        }
+    }
+    space.txn.opened_for_writing = (access == Access::Write).then_some(number);
     if access == Access::Write
         && let InodeBody::File { written, .. } = &mut inode.body
     {

@@ -78,6 +78,11 @@ fn answer(view: &dyn View, volume: VolumeId, query: &Query) -> Result<NamespaceR
             let found = locks::conflict(view, (volume, *inode), (*session, *owner), *range, *kind)??;
             Ok(NamespaceReply::LockConflict(found))
         }
+        Query::LockHolder { inode, session, owner, range } => {
+            let found =
+                locks::conflict(view, (volume, *inode), (*session, *owner), *range, weft_types::LockKind::Exclusive)??;
+            Ok(NamespaceReply::LockConflict(found))
+        }
         Query::Lineage { inode } => {
             let record = file_record(*inode, &load(view, volume, *inode)?);
             Ok(NamespaceReply::Layered { lineage: layers::lineage(view, volume, record.object)?, record })

@@ -559,6 +559,20 @@ pub(super) fn lapsed_not_struck() -> Outcome {
     w.verdict()
 }
 
+pub(super) fn spared_not_struck() -> Outcome {
+    let mut w = World::with_group(3, 3);
+    let session = w.session();
+    let mut clock = Clock::lead(&w);
+    clock.step(LeaderEvent::SessionSpared { session, time: std::time::Duration::from_secs(30) });
+    for second in 1..=30 {
+        clock.pass(1000);
+        let mut actions = clock.heartbeat_all(&w);
+        actions.extend(clock.step(LeaderEvent::SessionWanted { session }));
+        must!(actions.iter().any(proposes_death) == (second == 30), "after {second} s: {actions:?}");
+    }
+    w.verdict()
+}
+
 pub(super) fn size_before_fence() -> Outcome {
     let mut w = World::with_group(3, 3);
     let (s, t) = (w.session(), w.session());
@@ -709,6 +723,10 @@ fn attack_new_leader_haste() {
 #[test]
 fn attack_lapsed_not_struck() {
     lapsed_not_struck().unwrap();
+}
+#[test]
+fn a_spared_session_is_struck_only_after_its_time() {
+    spared_not_struck().unwrap();
 }
 #[test]
 fn attack_size_before_fence() {

@@ -20,6 +20,7 @@ mod lock_model;
 mod locks;
 mod model;
 mod mutants;
+mod openers;
 mod policies;
 mod quotas;
 mod recovery;

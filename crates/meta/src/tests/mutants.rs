@@ -2,7 +2,7 @@
 
 use super::{
     Outcome, attacks, balance, caps, earlier, failure_domains, features, files, holders, identities, layers, leading,
-    locks, policies, quotas, recovery, served, sickness, small, snapshots, spares, survivor,
+    locks, openers, policies, quotas, recovery, served, sickness, small, snapshots, spares, survivor,
 };
 use crate::mutants::{Mutant, plant};
 
@@ -10,6 +10,9 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
     match mutant {
         Mutant::AwaitHungDisk | Mutant::SickPrimaryStays | Mutant::ResyncIntoQuarantine => {
             sickness::a_hung_disk_leaves_the_write_path
+        }
+        Mutant::ReaderStaysReader | Mutant::WriterBecomesReader => {
+            openers::an_opener_counts_as_a_writer_unless_it_is_known_only_to_read
         }
         Mutant::DeleteServiceRecord => served::only_its_command_deletes_a_record,
         Mutant::ReplaceServedFile | Mutant::ShrinkServedFile | Mutant::EmptyServedTree => served::a_lun_keeps_its_file,
@@ -41,6 +44,7 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         Mutant::JudgeWithoutMajority => leading::a_majority_that_comes_back,
         Mutant::AnswerLaggard => attacks::live_not_applying,
         Mutant::StrikeLapsed => attacks::lapsed_not_struck,
+        Mutant::StrikeSpared => attacks::spared_not_struck,
         Mutant::NoDedupe => attacks::retry_after_leader_change,
         Mutant::SizeOfOldGeneration => attacks::size_of_old_generation,
         Mutant::GrantHeldCap | Mutant::ReleaseForgetsSize => caps::one_holder_at_a_time,

@@ -13,7 +13,7 @@ fn upgraded() -> Shop {
     Shop { w: shop.w.with_all_features(), ..shop }
 }
 
-fn session(shop: &mut Shop, mount_point: &str) -> SessionId {
+pub(super) fn session(shop: &mut Shop, mount_point: &str) -> SessionId {
     let (volume_name, host, mount_point) = ("v".to_owned(), "host".to_owned(), mount_point.to_owned());
     match shop.w.run(Command::OpenSession { owner: SessionOwner(1), volume_name, host, mount_point }) {
         CommandReply::SessionOpened { session, .. } => session,

@@ -11,6 +11,10 @@ const BUCKETS_US: [u64; 16] = [
     5_000_000, 10_000_000,
 ];
 
+/// More than a mount can read between two reports.
+const MOST_REPORTED_READS: u32 = 1 << 20;
+const MOST_REPORTED_BYTES: u64 = 1 << 34;
+
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Hop {
     count: u64,
@@ -22,12 +26,16 @@ pub(crate) struct Hop {
 
 impl Hop {
     pub(crate) fn took(&mut self, time: Duration) {
+        self.each_took(1, time);
+    }
+
+    fn each_took(&mut self, count: u64, time: Duration) {
         let nanoseconds = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
-        self.count += 1;
-        self.nanoseconds = self.nanoseconds.saturating_add(nanoseconds);
+        self.count += count;
+        self.nanoseconds = self.nanoseconds.saturating_add(nanoseconds.saturating_mul(count));
         self.longest_nanoseconds = self.longest_nanoseconds.max(nanoseconds);
         if let Some(bucket) = self.buckets.get_mut(BUCKETS_US.partition_point(|us| us * 1000 < nanoseconds)) {
-            *bucket += 1;
+            *bucket += count;
         }
     }
 
@@ -76,6 +84,15 @@ impl Counters {
         self.write_total.list_buckets("write_total", into);
         self.flush_total.list_buckets("flush_total", into);
         self.journal_sync.list_buckets("journal_sync", into);
+    }
+
+    /// What a mount reports to have read from this node's files. The figures are a client's, so they are bounded.
+    pub(crate) fn count_local_reads(&mut self, count: u32, bytes: u64, took: Duration) {
+        let count = count.min(MOST_REPORTED_READS);
+        self.local_reads += u64::from(count);
+        self.requests += u64::from(count);
+        self.bytes_read += bytes.min(MOST_REPORTED_BYTES);
+        self.read_total.each_took(count.into(), (took / count.max(1)).min(Duration::from_secs(1)));
     }
 
     /// Grows with all that a node does for clients, for other nodes and by itself.
@@ -130,6 +147,8 @@ counters! { {
     trim_jobs,
     reads_from_memory,
     reads_from_disk,
+    /// That mounts on this machine made from the node's files. They are part of `requests`, `bytes_read` and `read_total`.
+    local_reads,
     blocks_bad,
     blocks_repaired,
     blocks_unrepairable,

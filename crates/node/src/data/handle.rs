@@ -11,8 +11,8 @@ use super::host::Host;
 use super::jobs::Completion;
 use super::node::DataNode;
 use super::report::{digest, heal_progress, holdings, report, shards_of_disks};
-use super::requests::refuse;
 use super::requests::request::{Request, Speaker};
+use super::requests::{local_files, refuse};
 use super::rights::doors::Doors;
 use super::rights::run::Stage;
 use super::settings::NodeSettings;
@@ -151,6 +151,7 @@ impl<H: Host> DataNodeHandle<H> {
         let answer = Answer::Wire(replier);
         match body {
             DataRequest::Shards => return answer.send(Ok(DataReply::Shards(shards_of_disks(&machines)))),
+            DataRequest::OpenChunk(request) => return local_files::pass(&mut machines, request, answer, from),
             DataRequest::Feedback { session, feedback } => {
                 let now = machines.host.now();
                 if machines.map.owners.get(&session).is_none_or(|owner| from != Speaker::Client(*owner)) {
@@ -159,6 +160,9 @@ impl<H: Host> DataNodeHandle<H> {
                 match feedback {
                     Feedback::Window(window) => requests.ask_for_window(session, window, now),
                     Feedback::Busy { p99_us } => upkeep.budget.guests.heard(session, p99_us, now),
+                    Feedback::LocalReads { count, bytes, took_us } => {
+                        machines.counters.count_local_reads(count, bytes, Duration::from_micros(took_us));
+                    }
                 }
                 return answer.send(Ok(DataReply::Done));
             }

@@ -30,6 +30,7 @@ pub fn control_request(request: ControlRequest) -> Result<ControlRequest, Contro
                 | Query::Hold { .. }
                 | Query::Snapshots { .. }
                 | Query::OwnLayers { .. }
+                | Query::LockHolder { .. }
                 | Query::Quota,
             ..
         } => not_supported,

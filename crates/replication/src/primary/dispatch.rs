@@ -36,6 +36,7 @@ impl Primary {
             }
             ClientRequest::Survey(survey) => (None, ReadKind::Survey(survey.clone())),
             ClientRequest::Read(read) => (Some(read.session), ReadKind::Bytes(read.clone())),
+            ClientRequest::Table(read) => (Some(read.session), ReadKind::Table(read.clone())),
             ClientRequest::Presence { chunk } => (None, ReadKind::Presence(*chunk)),
             ClientRequest::ObjectExtent { object, generation } => (None, ReadKind::Extent(*object, *generation)),
             ClientRequest::Flush { session } => {

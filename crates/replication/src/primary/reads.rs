@@ -26,6 +26,7 @@ use weft_types::{
 
 pub(crate) enum ReadKind {
     Bytes(ReadRequest),
+    Table(ReadRequest),
     Presence(ChunkId),
     /// How far the object reaches as of this truncate generation.
     Extent(ObjectId, TruncateGeneration),
@@ -87,7 +88,7 @@ impl Reads {
             }
             Passage::Go => {}
         }
-        if let ReadKind::Bytes(read) = &kind
+        if let ReadKind::Bytes(read) | ReadKind::Table(read) = &kind
             && let Some(wanted) = read.contents.generation()
             && !planted(Mutant::ReadAnyGeneration)
         {
@@ -126,7 +127,8 @@ impl Reads {
     /// Reads the store, or waits until what it would see may be seen.
     pub fn start(&mut self, cx: &mut Context<'_>, needs: &mut Needs<'_>, id: u64) {
         let Some(read) = self.reads.get_mut(&id) else { return };
-        if let Some(until) = read.waits_for(needs.log) {
+        // A busy chunk is never without an unreadable entry, so a table waits only once, in `have_answer`.
+        if let Some(until) = read.waits_for(needs.log).filter(|_| !matches!(read.kind, ReadKind::Table(_))) {
             read.stage = Stage::Blocked(until);
             self.blocked += 1;
             return;
@@ -145,6 +147,7 @@ impl Reads {
         }
         let action = |ticket| match (&read.kind, read.scope) {
             (ReadKind::Presence(_), Scope::Blocks(chunk, _)) => Action::ReadPresence { ticket, chunk },
+            (ReadKind::Table(_), Scope::Blocks(chunk, _)) => Action::ReadTable { ticket, chunk, lineage },
             (_, Scope::Blocks(chunk, range)) => Action::ReadBlocks { ticket, chunk, range, lineage },
             (_, Scope::Object(object)) => Action::ReadObject { ticket, object, lineage },
         };
@@ -160,8 +163,11 @@ impl Reads {
         outcome: ReadOutcome,
     ) -> Option<(ChunkId, BadBlock)> {
         let read = self.reads.get_mut(&id)?;
-        let ReadKind::Bytes(request) = &read.kind else { return None };
+        let (ReadKind::Bytes(request) | ReadKind::Table(request)) = &read.kind else { return None };
         match outcome {
+            ReadOutcome::Done { bytes, .. } if matches!(read.kind, ReadKind::Table(_)) => {
+                self.have_answer(cx, needs, id, Reply::Table(bytes));
+            }
             ReadOutcome::Done { bytes, bad } if bad.is_empty() => {
                 let start = request.offset_bytes as usize % BLOCK_SIZE;
                 let end = start + request.length_bytes as usize;
@@ -307,7 +313,9 @@ fn scope_of(kind: &ReadKind, chunk_size: ChunkSize) -> Option<Scope> {
                 && end <= u64::from(chunk_size.bytes());
             fits.then(|| Scope::Blocks(request.chunk, BlockRange::covering(&(request.offset_bytes..end as u32))))
         }
-        ReadKind::Presence(chunk) => Some(Scope::Blocks(*chunk, BlockRange::new(BlockIndex(0), chunk_size.blocks()))),
+        ReadKind::Presence(chunk) | ReadKind::Table(ReadRequest { chunk, .. }) => {
+            Some(Scope::Blocks(*chunk, BlockRange::new(BlockIndex(0), chunk_size.blocks())))
+        }
         ReadKind::Extent(object, _) => Some(Scope::Object(*object)),
         ReadKind::Survey(request) => Some(Scope::Object(request.from.object)),
     }

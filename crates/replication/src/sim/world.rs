@@ -345,6 +345,7 @@ impl World {
                     let delay = self.random.below(self.read_us) + 1;
                     self.schedule(delay, later(Event::BlocksRead { ticket, outcome }));
                 }
+                Action::ReadTable { .. } => panic!("no client of this simulation asks for a block table"),
                 Action::ReadPresence { ticket, chunk } => {
                     let mut runs: Vec<(BlockIndex, u16)> = Vec::new();
                     let held = sim.store.chunks_map().get(&chunk);
@@ -639,6 +640,7 @@ fn stated_version(request: &mut ClientRequest) -> Option<&mut MapVersion> {
         | ClientRequest::ObjectExtent { .. }
         | ClientRequest::Survey(_)
         | ClientRequest::Tidy(_)
+        | ClientRequest::Table(_)
         | ClientRequest::Presence { .. } => None,
     }
 }

@@ -170,8 +170,10 @@ fn check_successful_answer(
     }
     // Lease and bytes are there at the same moment (design 4.2, 5.6). Where answers wait for the end of a batch, the
     // lease may have run out since.
-    let reads =
-        matches!(body.bare(), DataRequest::Read(_) | DataRequest::ObjectExtent { .. } | DataRequest::Presence { .. });
+    let reads = matches!(
+        body.bare(),
+        DataRequest::Read(_) | DataRequest::Table(_) | DataRequest::ObjectExtent { .. } | DataRequest::Presence { .. }
+    );
     // A scrub takes a block from any member, for it knows the hash that the block must have.
     let repairs = matches!(body, DataRequest::Read(read) if read.session == REPAIR_SESSION);
     if reads && !repairs && mix.batch_us == 0 && !shard.holds_lease() {

@@ -10,6 +10,7 @@ use super::namespace_model::Named;
 use super::snapshots::Taken;
 use crate::failure::{Failure, Oracle};
 use crate::workloads::dentry_cache::Walked;
+use crate::workloads::local_reads::LocalHistory;
 use crate::workloads::read_ahead::Opens;
 use crate::workloads::shared_flushes::FileChanges;
 use std::cell::{RefCell, RefMut};
@@ -51,6 +52,7 @@ pub struct Pages {
     pub raced: u32,
     pub walked: Walked,
     pub opens: Opens,
+    pub local: LocalHistory,
     pub file_changes: FileChanges,
     pub taken: Taken,
     told_of_giving_up: bool,
@@ -78,6 +80,7 @@ impl Ledger {
             raced: 0,
             walked: Walked::default(),
             opens: Opens::default(),
+            local: LocalHistory::default(),
             file_changes: FileChanges::default(),
             taken: Taken::default(),
             told_of_giving_up: false,
@@ -127,6 +130,7 @@ impl Pages {
     pub fn losses(&mut self, now: u64) {
         self.last_loss = Some(now);
         self.held.lost();
+        self.local.lost(now);
         self.grown.lost();
     }
 

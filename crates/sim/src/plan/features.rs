@@ -69,6 +69,8 @@ pub enum Feature {
     SecondNetwork,
     /// Disks hang, links lose packets and flap, and the leader puts them in quarantine.
     Sickness,
+    /// Clients read from a replica on their own machine, which returns any version that a block has ever had.
+    LocalReads,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -106,7 +108,7 @@ impl Row {
 }
 
 /// In the order of [`Feature`].
-const TABLE: [Row; 27] = {
+const TABLE: [Row; 28] = {
     use Feature::*;
     [
         setting(Balancing, "balancing").shown_by("replicas that are to move"),
@@ -138,6 +140,7 @@ const TABLE: [Row; 27] = {
         activity(IoLimits, "io-limits", 20).shown_by("requests held back by a limit"),
         activity(SecondNetwork, "second-network", 25).needs(NameLeases).shown_by("fallbacks to the client network"),
         activity(Sickness, "sickness", 45).needs(DirectWrites).shown_by("maps with a quarantine"),
+        activity(LocalReads, "local-reads", 50).needs(DirectWrites).shown_by("blocks read from local files"),
     ]
 };
 

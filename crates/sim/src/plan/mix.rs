@@ -137,6 +137,7 @@ pub struct Mix {
     pub external_journals: bool,
     pub quotas: bool,
     pub io_limits: bool,
+    pub local_reads: bool,
     pub second_network: bool,
     /// Nodes report how their disks and links work, and the leader puts sick ones in quarantine.
     pub is_judged: bool,
@@ -243,6 +244,7 @@ pub(super) fn draw_mix(random: &mut Random) -> Mix {
         external_journals: false,
         quotas: false,
         io_limits: false,
+        local_reads: false,
         second_network: false,
         is_judged: false,
         pause_bound: None,

@@ -148,6 +148,7 @@ impl Plan {
         mix.classes = features.keep_if(Feature::Classes, is_open && may_move && !mix.witness);
         mix.quotas = features.keep_if(Feature::Quotas, is_open && mix.subjects.far.is_none());
         mix.io_limits = features.keep_if(Feature::IoLimits, is_open);
+        mix.local_reads = features.keep_if(Feature::LocalReads, is_open);
         let is_upgraded = mix.earlier_release.is_none();
         mix.second_network = features.keep_if(Feature::SecondNetwork, is_open && is_upgraded);
         mix.is_judged = features

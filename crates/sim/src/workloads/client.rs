@@ -389,6 +389,8 @@ pub(super) fn step_client(world: &mut World, index: usize, life: u64, id: Sessio
                 }
                 operations::operation_done(world, index, life, id, ticket, result);
             }
+            Action::ReadLocal(read) => super::local_reads::serve(world, Who { index, life, id }, &read),
+            Action::CloseLocal(_) => world.report.count("local reads that went on to the primary"),
             Action::FetchMap { .. } => fetch_map(world, index, life, id),
             Action::WakeAt(at) => {
                 let delay = u64::try_from(at.since(now).as_nanos()).unwrap_or(0) + MS / 10;

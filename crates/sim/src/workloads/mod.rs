@@ -13,6 +13,7 @@ pub mod growing;
 mod hints;
 mod images;
 pub mod limited_files;
+pub mod local_reads;
 mod locks;
 mod names;
 pub mod operations;

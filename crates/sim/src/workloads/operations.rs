@@ -102,7 +102,13 @@ pub(super) fn start_file_workloads(world: &mut World, files: &Rc<Files>) {
         growing::start(files, subjects);
     }
     // Like a mount, a session whose files others want has to listen for recalls. The writers start that themselves.
-    if subjects.writers == 0 && (world.mix.snapshots || world.mix.flushers || world.mix.quotas || world.mix.io_limits) {
+    if subjects.writers == 0
+        && (world.mix.snapshots
+            || world.mix.flushers
+            || world.mix.quotas
+            || world.mix.io_limits
+            || world.mix.local_reads)
+    {
         weft_client::files::upkeep::start(files);
     }
     if world.mix.snapshots {
@@ -125,6 +131,9 @@ pub(super) fn start_file_workloads(world: &mut World, files: &Rc<Files>) {
     }
     if world.mix.io_limits {
         super::limited_files::start_limited_writes(files);
+    }
+    if world.mix.local_reads {
+        super::local_reads::start(world, files);
     }
     sim_session::run_tasks(world, files.session().who);
 }

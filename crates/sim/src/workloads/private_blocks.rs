@@ -332,7 +332,8 @@ fn read_in(
         return (None, Step::Free, Operation::Presence { chunk: at(own.object, 0) });
     };
     let (chunk, length_bytes) = (at(own.object, block.0), BLOCK_SIZE as u32);
-    let operation = Operation::Read { chunk, offset_bytes: bytes_at(block.1), length_bytes, generation: NOW };
+    let operation =
+        Operation::Read { chunk, offset_bytes: bytes_at(block.1), length_bytes, generation: NOW, unshared: None };
     (None, Step::Read { block, known }, operation)
 }
 

@@ -108,7 +108,13 @@ pub(super) fn read(object: u64, chunk: u32, block: u16) -> Operation {
     let offset_bytes = u32::from(block) * BLOCK_SIZE as u32;
     let chunk = chunk_id(object, chunk);
     // Registers are never truncated.
-    Operation::Read { chunk, offset_bytes, length_bytes: BLOCK_SIZE as u32, generation: TruncateGeneration(0) }
+    Operation::Read {
+        chunk,
+        offset_bytes,
+        length_bytes: BLOCK_SIZE as u32,
+        generation: TruncateGeneration(0),
+        unshared: None,
+    }
 }
 
 /// A whole block of one value, at the beginning of a chunk.

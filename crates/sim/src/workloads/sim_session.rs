@@ -85,6 +85,7 @@ pub struct SimSession {
     lease: Cell<SessionClock>,
     numbers: RefCell<RequestNumbers>,
     pub names: RefCell<NameCache>,
+    pub(super) reads_locally: Cell<bool>,
     tasks: Tasks,
     wishes: RefCell<Vec<Wish>>,
     /// The leader was found to be elsewhere.
@@ -121,6 +122,7 @@ impl SimSession {
             lease: Cell::new(lease),
             numbers: RefCell::default(),
             names: RefCell::default(),
+            reads_locally: Cell::new(false),
             tasks: Tasks::default(),
             wishes: RefCell::default(),
             moved: Notify::new(),
@@ -393,12 +395,19 @@ impl Session for SimSession {
         &self.names
     }
 
+    fn has_local_replicas(&self) -> bool {
+        self.reads_locally.get()
+    }
+
     fn losses(&self) -> LossWatch {
         LossWatch::new(Arc::clone(&self.losses))
     }
 
     fn submit(&self, file: FileKey, operation: Operation) -> impl Future<Output = Answer> + use<> {
         let change = self.about_to_submit(file, &operation);
+        if self.reads_locally.get() {
+            self.ledger.open().local.remember(&operation);
+        }
         let answer = Self::submit(self, judged_as(self, file, &operation), file, operation);
         let this = self.this();
         async move {

@@ -4,10 +4,11 @@ use super::model::{BLOCKS, block_bytes, chunk, entry, fresh, pg, reopen, write};
 use crate::chunk_file::chunk_path;
 use crate::fault::{PowerLoss, Random, SimDisk};
 use crate::mutants::plant;
-use crate::{BadBlock, Mutant, ReadJob, ReadOutcome, Store, StoreConfig};
+use crate::{BadBlock, Mutant, ReadJob, ReadOutcome, Store, StoreConfig, TableJob};
+use weft_types::block_table::{BlockEntry, BlockTable, LayerDepth};
 use weft_types::{
     BLOCK_SIZE, Below, BlockIndex, BlockRange, ChunkId, Effect, LayerNumber, Lineage, ObjectId, PresentBlocks, Reach,
-    TruncateGeneration,
+    TruncateGeneration, block_hash,
 };
 
 const ALL: BlockRange = BlockRange::new(BlockIndex(0), BLOCKS);
@@ -37,9 +38,48 @@ fn checkpoint(store: &mut Store<SimDisk>) {
 
 /// Of layer 2, which lies on all of 1 and on so much of 0.
 fn read(store: &Store<SimDisk>, range: BlockRange, reach: Reach) -> ReadJob<SimDisk> {
-    let lineage =
-        Lineage(vec![Below { layer: LayerNumber(1), reach: Reach::All }, Below { layer: LayerNumber(0), reach }]);
-    store.prepare_layered_read(pg(0), layer(2), range, &lineage).unwrap()
+    store.prepare_layered_read(pg(0), layer(2), range, &lineage(reach)).unwrap()
+}
+
+fn lineage(reach: Reach) -> Lineage {
+    Lineage(vec![Below { layer: LayerNumber(1), reach: Reach::All }, Below { layer: LayerNumber(0), reach }])
+}
+
+fn table(store: &Store<SimDisk>, reach: Reach) -> TableJob<SimDisk> {
+    TableJob::prepare(store, pg(0), layer(2), &lineage(reach)).unwrap()
+}
+
+/// Whether each entry that the table knows describes these bytes.
+fn describes(table: &BlockTable, bytes: &[u8]) -> bool {
+    ALL.blocks().zip(bytes.chunks(BLOCK_SIZE)).all(|(block, bytes)| match table.get(block) {
+        BlockEntry::Unknown => true,
+        BlockEntry::Zeros => bytes == [0; BLOCK_SIZE],
+        BlockEntry::Stored(depth, hash) => {
+            hash == block_hash(pg(0).volume, layer(2 - u32::from(depth.0)), block, bytes)
+        }
+    })
+}
+
+#[test]
+fn a_block_table_hides_what_a_truncation_hides_and_is_not_mixed_across_a_checkpoint() {
+    let are_right = |mutant: Option<Mutant>| {
+        plant(mutant);
+        let (mut store, reach) = (fresh(&SimDisk::new(64 << 20), &config()), Reach::Bytes(CHUNK_BYTES - 1000));
+        put(&mut store, layer(0), ALL, 1);
+        checkpoint(&mut store);
+        let ReadOutcome::Done { bytes, .. } = read(&store, ALL, reach).run().unwrap() else { panic!("nothing moved") };
+        let (job, first) = (table(&store, reach), BlockRange::new(BlockIndex(0), 1));
+        let before = job.run();
+        assert!(matches!(before.get(first.first), BlockEntry::Stored(LayerDepth(2), _)));
+        // As a lift moves it.
+        put(&mut store, layer(1), first, 1);
+        apply(&mut store, Effect::Discard { chunk: layer(0), range: first, generation: TruncateGeneration(0) });
+        checkpoint(&mut store);
+        [before, job.run()].map(|table| describes(&table, &bytes))
+    };
+    assert_eq!(are_right(None), [true, true]);
+    assert_eq!(are_right(Some(Mutant::TableShowsHiddenBytes)), [false, true]);
+    assert_eq!(are_right(Some(Mutant::TableAcrossCheckpoint)), [true, false]);
 }
 
 fn any_range(random: &mut Random, most: u64) -> BlockRange {
@@ -96,6 +136,7 @@ fn each_block_comes_from_the_nearest_layer_in_journal_and_files_and_after_a_powe
         {
             expected[block * BLOCK_SIZE..][..BLOCK_SIZE].copy_from_slice(&bytes_of(*tag));
         }
+        assert!(describes(&table(&store, Reach::Bytes(reach)).run(), &expected), "step {step}");
         let ReadOutcome::Done { bytes, bad } = read(&store, range, Reach::Bytes(reach)).run().unwrap() else {
             panic!("nothing moved")
         };

@@ -1,4 +1,4 @@
-//! A disk image with one writer. It writes through one mount and reads through the other, and knows exactly what every block holds.
+//! A disk image with one writer. It writes through one mount and reads through both, and knows exactly what every block holds.
 
 use super::{Pulse, Worker, pattern};
 use std::fs::{File, OpenOptions};
@@ -20,6 +20,8 @@ pub struct Image {
     /// The writer's mount, then the reader's.
     mounts: [PathBuf; 2],
     files: Option<[File; 2]>,
+    /// Without a second writer, the first mount reads from the node on its machine.
+    reader_may_write: bool,
     pub versions: Versions,
     /// Numbers of writes begin at another value in each image, so a block of another file never passes.
     last_write: u64,
@@ -49,21 +51,23 @@ impl Image {
         let name = format!("image{number}");
         pulse.call(format_args!("create {name}"), || File::create_new(mounts[0].join(&name)))?;
         let (last_write, random) = ((number + 1) * 1_000_000_000, Random::new(seed ^ number));
-        let mut this = Self { name, mounts, files: None, versions: Vec::new(), last_write, random };
+        let mut this =
+            Self { name, mounts, files: None, reader_may_write: number == 0, versions: Vec::new(), last_write, random };
         (0..CHUNKS).try_for_each(|chunk| this.write(chunk * CHUNK_BLOCKS, CHUNK_BLOCKS, pulse))?;
         this.sync(pulse)?;
         Ok(this)
     }
 
     fn files(&mut self, pulse: &Pulse) -> Result<&[File; 2], String> {
-        let open = |mount: &PathBuf| {
+        let open = |mount: &PathBuf, may_write: bool| {
             let path = mount.join(&self.name);
-            pulse
-                .call(format_args!("open {}", path.display()), || OpenOptions::new().read(true).write(true).open(&path))
+            pulse.call(format_args!("open {}", path.display()), || {
+                OpenOptions::new().read(true).write(may_write).open(&path)
+            })
         };
         let files = match self.files.take() {
             Some(files) => files,
-            None => [open(&self.mounts[0])?, open(&self.mounts[1])?],
+            None => [open(&self.mounts[0], true)?, open(&self.mounts[1], self.reader_may_write)?],
         };
         Ok(self.files.insert(files))
     }
@@ -86,9 +90,9 @@ impl Image {
         pulse.call(what, || file.sync_data())
     }
 
-    fn verify_block(&mut self, index: usize, pulse: &Pulse) -> Result<(), String> {
+    fn verify_block(&mut self, mount: usize, index: usize, pulse: &Pulse) -> Result<(), String> {
         let (what, expected) = (format!("block {index} of {}", self.name), self.versions[index]);
-        let (mut bytes, [_, file]) = (vec![0; BLOCK], self.files(pulse)?);
+        let (mut bytes, file) = (vec![0; BLOCK], &self.files(pulse)?[mount]);
         pulse.call(format_args!("read {what}"), || file.read_exact_at(&mut bytes, (index * BLOCK) as u64))?;
         if version_of(index, &bytes) == Some(expected) {
             return Ok(());
@@ -133,7 +137,7 @@ impl Worker for Image {
             self.sync(pulse)?;
         }
         let index = if self.random.below(2) == 0 { first } else { self.random.below(self.versions.len()) };
-        self.verify_block(index, pulse)
+        (0..2).try_for_each(|mount| self.verify_block(mount, index, pulse))
     }
 
     fn audit(&mut self, pulse: &Pulse) -> Result<(), String> {

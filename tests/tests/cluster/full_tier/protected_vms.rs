@@ -93,6 +93,22 @@ impl Site {
         }
     }
 
+    /// The snapshot waits for the silent host, which would be reason enough to evict it after 10 s.
+    fn outlast_a_snapshot_while_cut_off(&self) {
+        let host = &self.hosts[0];
+        host.shell("weft ha add web --grace 2m");
+        self.goes_on();
+        host.set_storage_link(false);
+        let mut snapshot = self.cluster.weft(&["snapshot", "create", "vms", "meanwhile"]).spawn().unwrap();
+        std::thread::sleep(Duration::from_secs(22));
+        host.set_storage_link(true);
+        snapshot.wait().unwrap();
+        assert_eq!((self.settled(), self.goes_on().boot), (0, 1));
+        host.shell(&format!("weft ha add web --grace {}s", GRACE.as_secs()));
+        // The host's agent has to shorten the time in its packet filter.
+        std::thread::sleep(Duration::from_secs(3));
+    }
+
     fn fail_over(&mut self, fault: Fault, is_migrating: bool) {
         let (from, before) = (self.settled(), self.goes_on());
         if is_migrating {
@@ -146,6 +162,7 @@ fn a_guest_outlives_fifty_kills_of_its_mount_and_two_minutes_without_any_node() 
 #[test]
 fn a_guest_runs_once_after_its_host_is_killed_cut_off_or_paused() {
     let mut site = Site::start();
+    site.outlast_a_snapshot_while_cut_off();
     for fault in [Fault::Killed, Fault::CutOff, Fault::Paused] {
         site.fail_over(fault, false);
     }
@@ -220,6 +237,11 @@ fn an_administrator_freezes_moves_stops_and_starts_a_guest() {
 
     third.shell("weft ha stop web");
     wait_until("the guest to stop", PATIENCE, || site.vm()["state"] == "stopped");
+    for change in
+        ["delete vms/web.raw --yes", "rename vms/web.raw vms/other.raw", "resize vms/web.raw --size 1MiB --yes"]
+    {
+        refused(first, &format!("{admin} image {change}"), "weft ha remove web");
+    }
     first.shell(&format!("mv {MOUNT}/web.raw {MOUNT}/away; weft ha start web"));
     wait_until("three failed starts", PATIENCE, || site.vm()["state"] == "failed");
     refused(first, "weft ha list", "weft ha start web");

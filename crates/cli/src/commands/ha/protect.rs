@@ -149,7 +149,10 @@ pub fn add(context: Context<'_>, arguments: &AddArguments) -> Outcome {
 
 fn describe(vm: &VmState, what: &str) -> String {
     let mut lines = vec![match (&vm.host, vm.state) {
-        (_, State::Stopped) => format!("VM {0} {what}, and is stopped: `weft ha start {0}` starts it", vm.name),
+        (_, State::Stopped) => format!(
+            "VM {0} {what}, and is stopped: `weft ha start {0}` starts it",
+            weft_command::shell_word(vm.name.as_bytes())
+        ),
         (Some(host), _) => format!("VM {} {what} on {host}", vm.name),
         (None, _) => format!("VM {} {what}", vm.name),
     }];

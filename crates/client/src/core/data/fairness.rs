@@ -5,7 +5,7 @@
 use super::super::delays::{Class, Delays, MOST_WATCHED_LOAD};
 use super::super::operation::{FileKey, Operation, Ticket};
 use super::super::tail::Tail;
-use super::{Action, DataCore, Pending};
+use super::{Action, DataCore, Pending, State};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,6 +15,8 @@ use weft_types::{AckMode, BootTime, NodeId};
 
 /// Without answers nothing else would end the window of a guest that has gone.
 const LOOK_WHILE_WAITING: Duration = Duration::from_millis(100);
+/// Beside the few microseconds of a read from the local page cache, any other read would count as delayed.
+const LEAST_LOCAL_LATENCY: Duration = Duration::from_micros(150);
 
 #[derive(Default)]
 pub(super) struct Fairness {
@@ -69,13 +71,15 @@ impl DataCore {
     pub(super) fn end_turn(&mut self, now: BootTime, pending: &Pending, actions: &mut Vec<Action>) {
         let (Some(began), Some((class, load))) = (pending.turn_began, load_of(&pending.operation)) else { return };
         let (Fairness { queue, delays, tail, .. }, file) = (&mut self.fairness, pending.file);
+        let is_local = matches!(pending.state, State::Local(_));
         // A wait for a failover, or for the file's own turn, is no delay that a window could cure.
-        let is_telling = pending.attempts == 1 && pending.failures == 0;
+        let is_telling = (is_local || pending.attempts == 1) && pending.failures == 0;
+        let counted_from = if is_local { began.min(now - LEAST_LOCAL_LATENCY) } else { began };
         if is_telling {
-            delays.answered(file, class, queue.load(file), began, now);
+            delays.answered(file, class, queue.load(file), counted_from, now);
         }
         queue.finished(file, load, now.since(began), delays.window_for(file), now);
-        if let Some(p99_us) = is_telling.then(|| tail.answered(now.since(began), now)).flatten() {
+        if let Some(p99_us) = is_telling.then(|| tail.answered(now.since(counted_from), now)).flatten() {
             self.tell_nodes(|_| Feedback::Busy { p99_us }, actions);
         }
     }

@@ -89,12 +89,12 @@ impl DataCore {
         }
     }
 
-    fn own_ticket(&mut self) -> Ticket {
+    pub(super) fn own_ticket(&mut self) -> Ticket {
         self.next_own += 1;
         Ticket(OWN_TICKETS + self.next_own)
     }
 
-    fn start_own(
+    pub(super) fn start_own(
         &mut self,
         now: BootTime,
         ticket: Ticket,

@@ -24,6 +24,7 @@ impl<S: Session> OpenFile<S> {
     /// # Errors
     /// As `write`.
     pub async fn discard_with(&self, range: Range<u64>, durability: Durability) -> Result<(), ErrorKind> {
+        self.file.register_as_writer().await?;
         let _shared = self.file.gate.read().await;
         loop {
             let life = self.life()?;
@@ -106,6 +107,7 @@ impl<S: Session> OpenFile<S> {
         durability: Durability,
     ) -> Result<(), ErrorKind> {
         end_of(range.end, 0)?;
+        self.file.register_as_writer().await?;
         let _shared = self.file.gate.read().await;
         loop {
             let life = self.life()?;

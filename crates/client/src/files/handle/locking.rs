@@ -174,6 +174,20 @@ impl<S: Session> OpenFile<S> {
         }
     }
 
+    /// Who has a lock in the range, whether or not that host is alive. Only a leader of an earlier release evicts a silent holder for it.
+    ///
+    /// # Errors
+    /// As [`Self::lock_conflict`].
+    pub async fn lock_holder(&self, owner: LockOwner, range: LockRange) -> Result<Option<LockHolder>, ErrorKind> {
+        let (inode, session) = (self.inode(), self.session().id());
+        match self.session().query(Query::LockHolder { inode, session, owner, range }).await {
+            Ok(NamespaceReply::LockConflict(holder)) => Ok(holder),
+            Ok(other) => Err(unexpected(&other)),
+            Err(ErrorKind::NotSupported) => self.lock_conflict(owner, range, LockKind::Exclusive).await,
+            Err(error) => Err(error),
+        }
+    }
+
     /// Whether the lock belongs to a process of this host.
     #[must_use]
     pub fn is_of_this_host(&self, holder: &LockHolder) -> bool {

@@ -2,6 +2,7 @@
 
 use super::OpenFile;
 use crate::core::{Life, Operation, Outcome};
+use crate::files::local_lease;
 use crate::session::Session;
 use bytes::{Bytes, BytesMut};
 use weft_types::ErrorKind;
@@ -35,6 +36,7 @@ impl<S: Session> OpenFile<S> {
         if offset >= end {
             return Ok(Bytes::new());
         }
+        let unshared = local_lease::unshared(&self.files, &self.file, life);
         let answers: Vec<_> = self
             .parts(offset..end)?
             .into_iter()
@@ -46,6 +48,7 @@ impl<S: Session> OpenFile<S> {
                         offset_bytes: part.bytes.start,
                         length_bytes: part.bytes.end - part.bytes.start,
                         generation: life.generation,
+                        unshared,
                     }
                     .on(&lineage),
                 )

@@ -2,6 +2,7 @@
 
 mod groups;
 mod leases;
+mod local_lease;
 mod rig;
 mod snapshots;
 

@@ -191,6 +191,8 @@ impl Mount {
             let inode = record.attributes.inode;
             self.followed.borrow_mut().insert(inode);
             alone.extend(cached::is_alone(&*view, volume, self.id, inode).unwrap().then_some(Fact::Alone(inode)));
+            let unshared = Fact::NoOtherWriter { inode, since: NamesVersion::default() };
+            alone.extend(cached::has_no_other_writer(&*view, volume, self.id, inode).unwrap().then_some(unshared));
         }
         facts.append(&mut alone);
         let version = NamesVersion { term: 1, changes: self.cluster.commands.get() };

@@ -73,7 +73,9 @@ pub(crate) fn may_ask(caller: &Caller, request: &ControlRequest, map: &ClusterMa
         ControlRequest::GetMap { volume: None, .. } if matches!(peer.role, PeerRole::Client(_)) => {
             Err(refused("a client follows the map of its volume"))
         }
-        ControlRequest::SessionLives { volume: None } if matches!(peer.role, PeerRole::Client(_)) => {
+        ControlRequest::SessionLives { volume: None } | ControlRequest::FencedMounts
+            if matches!(peer.role, PeerRole::Client(_)) =>
+        {
             Err(refused("this needs the administrator's identity"))
         }
         ControlRequest::Mutate {
@@ -114,6 +116,8 @@ pub(crate) fn may_ask(caller: &Caller, request: &ControlRequest, map: &ClusterMa
         | ControlRequest::Unreached { .. }
         | ControlRequest::SessionLives { .. }
         | ControlRequest::EvictSilent { .. }
+        | ControlRequest::SpareSilent { .. }
+        | ControlRequest::FencedMounts
         | ControlRequest::Restarted { .. }
         | ControlRequest::HostEvent { .. }
         | ControlRequest::RoomWanted { .. } => Ok(()),
@@ -158,7 +162,7 @@ const fn changes_files(request: &ControlRequest) -> bool {
         ControlRequest::Mutate { mutation, .. } => !mutation.is_of_reader(),
         // Only who makes a file longer knows more of its size than others.
         ControlRequest::TellSize { .. } | ControlRequest::TellGrowth { .. } => true,
-        ControlRequest::EvictSilent { .. } => true,
+        ControlRequest::EvictSilent { .. } | ControlRequest::SpareSilent { .. } => true,
         _ => false,
     }
 }

@@ -5,6 +5,7 @@
 //! Must not know: why the machine asks for an action.
 
 use super::extents::Extents;
+use super::fenced_mounts::FencedMounts;
 use super::name_leases::NameLeases;
 use super::repeats::Repeats;
 use super::replies::{self, unreadable};
@@ -50,6 +51,7 @@ pub(crate) struct Leadership {
     gathered: RefCell<Vec<LeaderEvent>>,
     /// Reset when a term begins or ends.
     name_leases: RefCell<NameLeases>,
+    fenced_mounts: RefCell<FencedMounts>,
     signs: broadcast::Sender<SessionId>,
     repeats: Repeats,
     extents: Extents,
@@ -77,6 +79,7 @@ impl Leadership {
             last_ticket: Cell::new(0),
             gathered: RefCell::default(),
             name_leases: RefCell::default(),
+            fenced_mounts: RefCell::default(),
             signs: broadcast::Sender::new(SIGNS_QUEUED),
             repeats: Repeats::default(),
             extents,
@@ -86,6 +89,10 @@ impl Leadership {
             data,
             exit,
         }
+    }
+
+    pub(crate) fn fenced_mounts(&self) -> std::cell::RefMut<'_, FencedMounts> {
+        self.fenced_mounts.borrow_mut()
     }
 
     pub(crate) fn is_leading(&self) -> bool {
@@ -234,6 +241,7 @@ impl Leadership {
         tracing::info!(term = ?self.term.get(), "this node does not lead any more");
         self.term.set(None);
         self.name_leases.take();
+        self.fenced_mounts.take();
         self.gathered.take();
         self.step(LeaderEvent::LostLeadership);
         let waiting = std::mem::take(&mut *self.tickets.borrow_mut());
@@ -312,6 +320,12 @@ impl Leadership {
 
     fn propose(self: &Rc<Self>, command: Command) {
         let Some(waiting) = self.repeats.admit(&command, self.group.slowness()) else { return };
+        if let Command::StrikeSession { session } = command
+            && let Ok(Some(record)) = self.group.read(|view| read::session(view, session))
+            && let Ok(locks) = self.group.read(|view| weft_meta::locks::list(view, Some(record.volume)))
+        {
+            self.fenced_mounts().evicting(session, &locks, boot_time());
+        }
         let leader = Rc::clone(self);
         tokio::task::spawn_local(async move {
             let _waiting = waiting;

@@ -1,6 +1,7 @@
 //! The metadata leader: being it, and finding it.
 
 pub(crate) mod extents;
+pub(crate) mod fenced_mounts;
 pub(crate) mod leadership;
 pub(crate) mod membership;
 pub mod name_leases;

@@ -32,6 +32,8 @@ struct Holder {
     since: NamesVersion,
     /// A directory stands for all its names.
     inodes: BTreeSet<InodeNumber>,
+    /// Those of them that no other session has had open for writing, and since when (design 15.1).
+    unshared: BTreeMap<InodeNumber, NamesVersion>,
     /// What it has not confirmed, with the version of the last change.
     unheard: BTreeMap<Subject, NamesVersion>,
     /// Its last lease: of which version it is, when it ends, and whether it came back.
@@ -94,6 +96,7 @@ impl Holder {
     /// Nobody knows from here on what is old in its cache, so all of it counts as old.
     fn begin_anew(&mut self, version: NamesVersion) {
         self.inodes.clear();
+        self.unshared.retain(|_, _| planted(Mutant::UnsharedWhileUnfollowed));
         self.unheard.clear();
         self.since = version;
         self.owe(version);
@@ -119,6 +122,11 @@ impl NameLeases {
             for change in changes.into_iter().flatten() {
                 if change.volume == holder.volume && holder.inodes.contains(&change.subject.inode) {
                     holder.unheard.insert(change.subject.clone(), self.version);
+                    if change.new_writer.is_some_and(|writer| writer != *session)
+                        && !planted(Mutant::OverlookPassingWriter)
+                    {
+                        holder.unshared.remove(&change.subject.inode);
+                    }
                     if change.expected_by != Some(*session) {
                         holder.owe(self.version);
                     }
@@ -191,6 +199,7 @@ impl NameLeases {
         holder.unheard.retain(|_, changed| *changed > heard);
         let mut facts = cached::facts(view, volume, holder.unheard.keys().chain(&asker.subject).chain(listed))?;
         let mut alone = Vec::new();
+        let reads_locally = asker.knows.min(read::feature_level(view)?) >= FeatureLevel::LOCAL_READS;
         for fact in &facts {
             match fact {
                 Fact::Inode { record, .. } => {
@@ -202,12 +211,28 @@ impl NameLeases {
                     {
                         alone.push(Fact::Alone(inode));
                     }
+                    if is_file
+                        && reads_locally
+                        && (cached::has_no_other_writer(view, volume, session, inode)?
+                            || planted(Mutant::OverlookOpenWriter))
+                    {
+                        alone.push(Fact::NoOtherWriter {
+                            inode,
+                            since: *holder.unshared.entry(inode).or_insert(self.version),
+                        });
+                    }
                 }
-                Fact::Gone(inode) => _ = holder.inodes.remove(inode),
-                Fact::Name { .. } | Fact::Alone(_) => {}
+                Fact::Gone(inode) => {
+                    holder.inodes.remove(inode);
+                    holder.unshared.remove(inode);
+                }
+                Fact::Name { .. } | Fact::Alone(_) | Fact::NoOtherWriter { .. } | Fact::Map(_) => {}
             }
         }
         facts.append(&mut alone);
+        if reads_locally {
+            facts.push(Fact::Map(read::map_version(view)?));
+        }
         if planted(Mutant::TellChangesOnce) {
             holder.unheard.clear();
         }

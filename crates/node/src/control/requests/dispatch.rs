@@ -134,6 +134,7 @@ impl Dispatcher {
                 ControlReply::Done
             }
             ControlRequest::Mutate { session, request, low_water, volume, mutation } => {
+                self.leader.fenced_mounts().take_in(session, volume, &mutation);
                 let command = Command::Mutate { session, request, low_water, volume, mutation };
                 self.names.mutate(&caller, tenant, volume, command).await
             }
@@ -148,6 +149,10 @@ impl Dispatcher {
                 ControlReply::Done
             }
             ControlRequest::SessionLives { volume } => self.lives.list(volume).await.unwrap_or_else(identity),
+            ControlRequest::SpareSilent { volume, other, .. } => {
+                self.lives.spare(volume, other).await.unwrap_or_else(identity)
+            }
+            ControlRequest::FencedMounts => self.lives.fenced().await.unwrap_or_else(identity),
             ControlRequest::EvictSilent { volume, other, silent_ms, .. } => {
                 self.lives.evict_silent(volume, other, silent_ms).await.unwrap_or_else(identity)
             }

@@ -7,12 +7,16 @@ use crate::control::leader::leadership::Leadership;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 use weft_meta::leader::LeaderEvent;
 use weft_meta::{Command, read};
 use weft_proto::admin::SessionSummary;
 use weft_proto::control::{ControlReply, Restarts, SessionLife};
 use weft_types::limits::MAX_SESSIONS;
 use weft_types::{ErrorKind, EventKind, FeatureLevel, NodeId, SessionId, VolumeId};
+
+/// Agents repeat their request every second.
+const SPARED_FOR: Duration = Duration::from_secs(5);
 
 pub(crate) struct Lives {
     leader: Rc<Leadership>,
@@ -57,10 +61,24 @@ impl Lives {
     ) -> Result<ControlReply, ControlReply> {
         let is_of_volume = self.sessions().await?.iter().any(|known| (known.session, known.volume) == (other, volume));
         if is_of_volume && self.leader.status().silent_sessions.get(&other).is_some_and(|ms| *ms >= silent_ms) {
+            // The shortest grace time of its VMs decides.
+            self.leader.step(LeaderEvent::SessionSpared { session: other, time: Duration::ZERO });
             // Unlike an administrator's eviction, this one waits for the end of the session's lease.
             self.leader.step(LeaderEvent::SessionWanted { session: other });
         }
         Ok(ControlReply::Done)
+    }
+
+    pub(crate) async fn spare(&self, volume: VolumeId, other: SessionId) -> Result<ControlReply, ControlReply> {
+        if self.sessions().await?.iter().any(|known| (known.session, known.volume) == (other, volume)) {
+            self.leader.step(LeaderEvent::SessionSpared { session: other, time: SPARED_FOR });
+        }
+        Ok(ControlReply::Done)
+    }
+
+    pub(crate) async fn fenced(&self) -> Result<ControlReply, ControlReply> {
+        self.leader.current(|_| Ok(())).await?;
+        Ok(ControlReply::FencedMounts(self.leader.fenced_mounts().list(weft_clock::boot_time())))
     }
 
     pub(crate) fn restarted(&self, session: SessionId, reported: Restarts) -> ControlReply {

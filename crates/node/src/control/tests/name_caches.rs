@@ -3,11 +3,11 @@
 use crate::control::leader::name_leases::{Asker, NameLeases};
 use crate::lone_metadata::LoneMetadata;
 use crate::mutants::{Mutant, plant};
-use weft_client::core::NameCache;
+use weft_client::core::{Life, NameCache};
 use weft_meta::namespace::cached::Subject;
 use weft_meta::{Command, CommandReply, namespace};
 use weft_proto::control::ControlReply;
-use weft_proto::names::LeasedRequest;
+use weft_proto::names::{LeasedRequest, NamesVersion};
 use weft_proto::namespace::{Credentials, Mutation, NamespaceReply, NewInode, Notice, Query};
 use weft_types::{BootTime, ErrorKind, FeatureLevel, InodeNumber, RequestNumber, SessionId, VolumeId};
 
@@ -21,6 +21,7 @@ struct Bench {
     leases: NameLeases,
     session: SessionId,
     cache: NameCache,
+    last_request: RequestNumber,
 }
 
 impl Bench {
@@ -30,7 +31,8 @@ impl Bench {
         let mut metadata = LoneMetadata::new();
         let (volume, session) = (metadata.map().volumes[0].id, metadata.open_session());
         let leases = NameLeases::new(1, FeatureLevel::KNOWN, BootTime::ZERO);
-        let mut bench = Self { metadata, volume, leases, session, cache: NameCache::default() };
+        let mut bench =
+            Self { metadata, volume, leases, session, cache: NameCache::default(), last_request: RequestNumber(0) };
         bench.cache.turn_on();
         assert!(!bench.finds_the_file());
         bench
@@ -56,11 +58,17 @@ impl Bench {
         self.ask(&Query::Lookup { parent: InodeNumber::ROOT, name: NAME.into() }).is_ok()
     }
 
-    /// Returns when the other host is answered. A recall is no faster than the leader makes that answer wait.
     fn create_elsewhere(&mut self) {
-        let (session, volume, request) = (self.metadata.open_session(), self.volume, RequestNumber(1));
+        let session = self.metadata.open_session();
         let (parent, name, credentials) = (InodeNumber::ROOT, NAME.into(), Credentials::default());
         let mutation = Mutation::Create { parent, name, new: NewInode::Regular, mode: 0o600, credentials, open: false };
+        self.mutate(session, mutation);
+    }
+
+    /// Returns when that session is answered. A recall is no faster than the leader makes that answer wait.
+    fn mutate(&mut self, session: SessionId, mutation: Mutation) {
+        self.last_request.0 += 1;
+        let (volume, request) = (self.volume, self.last_request);
         let (reply, changes) =
             self.metadata.command(Command::Mutate { session, request, low_water: request, volume, mutation });
         let CommandReply::Namespace(reply @ Ok(_)) = reply else { panic!("{reply:?}") };
@@ -104,4 +112,53 @@ fn a_change_that_was_told_in_a_lost_answer_comes_again_with_the_next_lease() {
     };
     assert!(is_found(None));
     assert!(!is_found(Some(Mutant::TellChangesOnce)), "the planted bug has no effect");
+}
+
+#[derive(Clone, Copy)]
+enum Elsewhere {
+    Read,
+    Write,
+    Close,
+    /// The leader loses track of what has changed.
+    Unfollowed,
+}
+
+/// Whether the mount could use a block table after `later` that it has fetched after `earlier` (design 15.1).
+fn keeps_its_table(mutant: Option<Mutant>, earlier: &[Elsewhere], later: &[Elsewhere]) -> bool {
+    let mut bench = Bench::new(mutant);
+    bench.create_elsewhere();
+    let Ok(NamespaceReply::Record(record)) = bench.ask(&Query::Lookup { parent: InodeNumber::ROOT, name: NAME.into() })
+    else {
+        panic!("no file")
+    };
+    let (inode, other) = (record.attributes.inode, bench.metadata.open_session());
+    let mut unshared_after = |steps: &[Elsewhere]| -> Option<NamesVersion> {
+        bench.mutate(bench.session, Mutation::Open { inode, write: true, truncate: false });
+        for step in steps {
+            match step {
+                Elsewhere::Read => bench.mutate(other, Mutation::Open { inode, write: false, truncate: false }),
+                Elsewhere::Write => bench.mutate(other, Mutation::Open { inode, write: true, truncate: false }),
+                Elsewhere::Close => bench.mutate(other, Mutation::Close { inode }),
+                Elsewhere::Unfollowed => bench.leases.changed(None),
+            }
+        }
+        bench.cache.recall();
+        bench.ask(&Query::Attributes { inode }).unwrap();
+        Some(bench.cache.unshared(inode, Life { object: record.object, generation: record.generation }, NOW)?.since)
+    };
+    unshared_after(earlier).is_some_and(|since| unshared_after(later) == Some(since))
+}
+
+#[test]
+fn only_another_sessions_open_for_writing_ends_a_mounts_block_tables() {
+    use Elsewhere::{Close, Read, Unfollowed, Write};
+    assert!(keeps_its_table(None, &[Write, Close, Read], &[Close, Read]));
+    let scripts: [(Mutant, &[Elsewhere], &[Elsewhere]); 3] = [
+        (Mutant::OverlookOpenWriter, &[Write], &[]),
+        (Mutant::OverlookPassingWriter, &[], &[Write, Close]),
+        (Mutant::UnsharedWhileUnfollowed, &[], &[Unfollowed, Write, Close]),
+    ];
+    for (bug, earlier, later) in scripts {
+        assert_eq!([None, Some(bug)].map(|bug| keeps_its_table(bug, earlier, later)), [false, true], "{bug:?}");
+    }
 }

@@ -285,4 +285,7 @@ fn a_host_sees_the_sessions_of_its_volumes_and_evicts_only_where_it_may_write() 
     let evict = |volume| ControlRequest::EvictSilent { session: SESSION, volume, other: SessionId(2), silent_ms: 0 };
     assert_eq!((sees, VOLUMES.map(|(volume, _)| may(evict(volume)))), ([true, true, false], [true, false, false]));
     assert!(!may(ControlRequest::SessionLives { volume: None }));
+    let spare = |volume| ControlRequest::SpareSilent { session: SESSION, volume, other: SessionId(2) };
+    assert_eq!(VOLUMES.map(|(volume, _)| may(spare(volume))), [true, false, false]);
+    assert!(!may(ControlRequest::FencedMounts));
 }

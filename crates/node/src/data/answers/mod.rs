@@ -231,6 +231,7 @@ impl<R: Replier> Answers<R> {
                 replier.reply(&Ok(DataReply::Read), bytes.into());
             }
             (Answer::Local(sender), Ok(Reply::Read(bytes))) => drop(sender.send((Ok(DataReply::Read), bytes))),
+            (answer, Ok(Reply::Table(bytes))) => answer.send_with(Ok(DataReply::Read), bytes),
             // Who wrote it may have to send it again.
             (Answer::Wire(replier), Ok(Reply::Written | Reply::Done)) if kind == Kind::Write && standing.is_some() => {
                 let placed = standing.map(DataReply::Placed).ok_or(DataError::Malformed);
@@ -254,7 +255,7 @@ impl<R: Replier> Answers<R> {
 fn data_reply(reply: Reply) -> Result<DataReply, DataError> {
     Ok(match reply {
         Reply::Written => DataReply::Written,
-        Reply::Read(_) => DataReply::Read,
+        Reply::Read(_) | Reply::Table(_) => DataReply::Read,
         Reply::Done => DataReply::Done,
         Reply::Surveyed(page) => DataReply::Surveyed(page),
         Reply::Tidied(next) => DataReply::Tidied(next),

@@ -38,7 +38,9 @@ pub(crate) struct LocalDisk<H: Host> {
     pub(crate) disk: H::Disk,
     pub(crate) store: Store<H::Disk>,
     pub(crate) checkpointing: Checkpointing<H::Pool>,
-    pub(super) readers: H::Pool,
+    pub(crate) readers: H::Pool,
+    /// Mounts hold the read end, and close their files of this disk when the write end is closed (design 15.3).
+    pub(crate) release_pipe: Option<(Arc<std::io::PipeReader>, std::io::PipeWriter)>,
     pub(super) ring_reads: usize,
     pub(crate) latency: Latency,
     /// As the disk had it when it was opened. The scrub takes it over.
@@ -88,6 +90,7 @@ impl<H: Host> LocalDisk<H> {
         let mut disk = Self {
             readers: host.pool("weft-read", READ_THREADS, MAX_QUEUED_READS)?,
             ring_reads: 0,
+            release_pipe: None,
             latency: Latency::new(now),
             scrub_progress: Some(Progress::load(&disk)),
             path,
@@ -212,7 +215,10 @@ impl<H: Host> LocalDisk<H> {
             | Action::ReplaceDedupe(_)
             | Action::RepairBlock { .. } => self.can_write_here(now()),
             // Beyond the queue of the reader threads, the data thread would read.
-            Action::ReadBlocks { .. } | Action::ReadPresence { .. } | Action::ReadObject { .. } => {
+            Action::ReadBlocks { .. }
+            | Action::ReadTable { .. }
+            | Action::ReadPresence { .. }
+            | Action::ReadObject { .. } => {
                 Ok(self.latency.reads_under_way() < MAX_QUEUED_READS / 2 || !self.is_stalled(now()))
             }
             _ => Ok(true),

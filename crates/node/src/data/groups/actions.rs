@@ -117,6 +117,7 @@ impl<H: Host> Machines<'_, H> {
                     self.groups.news.push_back((key, Event::BlocksRead { ticket, outcome }));
                 }
             }
+            Action::ReadTable { ticket, chunk, lineage } => self.read_table(key, ticket, chunk, &lineage)?,
             Action::ReadPresence { ticket, chunk } => self.read_presence(key, ticket, chunk)?,
             Action::ReadObject { ticket, object, lineage } => self.read_object(key, ticket, object, &lineage)?,
             Action::RepairBlock { chunk, block, bytes, .. } => {

@@ -1,4 +1,4 @@
-//! What a machine asks about room: which blocks of a chunk are present, and how far an object reaches.
+//! What a machine asks of trailers: which blocks of a chunk are present, with which hashes, and how far an object reaches.
 //!
 //! Guarantees: the store is asked at once; a trailer that is not in memory is read by another thread, and the machine hears later then.
 //! Must not know: who wants to know.
@@ -7,8 +7,8 @@ use super::Machines;
 use crate::data::group_key::GroupKey;
 use crate::data::host::Host;
 use crate::data::jobs::{Completion, Found};
-use weft_replication::{Event, ReadTicket};
-use weft_store::StoreError;
+use weft_replication::{Event, ReadOutcome, ReadTicket};
+use weft_store::{StoreError, TableJob};
 use weft_types::{BLOCK_SIZE, BlockIndex, ChunkId, Lineage, ObjectId};
 
 impl<H: Host> Machines<'_, H> {
@@ -24,6 +24,22 @@ impl<H: Host> Machines<'_, H> {
         }
         let job = store.prepare_presence(key.pg, chunk)?;
         self.tell(key, job.may_wait(), move || Ok(Event::PresenceRead { ticket, runs: runs(job.run()?.into_iter()) }))
+    }
+
+    pub(super) fn read_table(
+        &mut self,
+        key: GroupKey,
+        ticket: ReadTicket,
+        chunk: ChunkId,
+        lineage: &Lineage,
+    ) -> Result<(), StoreError> {
+        let job = TableJob::prepare(self.disks.store(key)?, key.pg, chunk, lineage)?;
+        self.tell(key, job.may_wait(), move || {
+            Ok(Event::BlocksRead {
+                ticket,
+                outcome: ReadOutcome::Done { bytes: job.run().encode().into(), bad: Vec::new() },
+            })
+        })
     }
 
     pub(super) fn read_object(

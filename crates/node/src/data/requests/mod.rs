@@ -12,6 +12,7 @@
 //! | `write_budget` | who gets the write budget, and who gives it back |
 //! | `forwarding` | those that another shard of this node has to answer, or another node for a client that cannot reach it |
 //! | `copies` | copies that were taken on and wait for their source |
+//! | `local_files` | chunk files that a mount on this machine reads by itself |
 //! | `repair_reads` | what another node reads to repair a block of its own |
 //!
 //! Guarantees: a request is looked at only when the map it names is applied; lease check, session check and sequencing
@@ -23,6 +24,7 @@ pub(crate) mod copies;
 mod fairness;
 mod forwarding;
 mod full_journals;
+pub(crate) mod local_files;
 pub(crate) mod repair_reads;
 pub(crate) mod request;
 pub(crate) mod stalled_groups;
@@ -295,6 +297,7 @@ impl<H: Host> Requests<H> {
             DataRequest::Layered { .. }
             | DataRequest::Relay(_)
             | DataRequest::Shards
+            | DataRequest::OpenChunk(_)
             | DataRequest::Feedback { .. } => {
                 return answer.send(Err(DataError::Malformed));
             }
@@ -310,6 +313,7 @@ impl<H: Host> Requests<H> {
                 return repair_reads::serve(machines, &request, answer, received);
             }
             DataRequest::Read(request) => (request.pg, ClientRequest::Read(request)),
+            DataRequest::Table(request) => (request.pg, ClientRequest::Table(request)),
             DataRequest::Discard(request) => (request.pg, ClientRequest::Discard(request)),
             DataRequest::Fill(request) => (request.pg, ClientRequest::Fill(request)),
             DataRequest::Truncate(request) => (request.pg, ClientRequest::Truncate(request)),

@@ -132,6 +132,7 @@ fn has_proper_lineage(body: &DataRequest) -> bool {
         DataRequest::Discard(r) | DataRequest::Again(AgainRequest { change: AgainChange::Discard(r), .. }) => r.chunk,
         DataRequest::Fill(r) | DataRequest::Again(AgainRequest { change: AgainChange::Fill(r), .. }) => r.chunk,
         DataRequest::Read(r) if r.session != REPAIR_SESSION => r.chunk,
+        DataRequest::Table(r) => r.chunk,
         DataRequest::Presence { chunk, .. } => *chunk,
         DataRequest::ObjectExtent { .. } => return layers <= MAX_LAYERS,
         DataRequest::Copy(r) if r.chunk.object.is_upper() || r.source.chunk.object.is_upper() => return false,

@@ -387,6 +387,8 @@ pub fn control_request(world: &mut World, at: NodeId, from: End, request: Contro
         | ControlRequest::OnBehalf { .. }
         | ControlRequest::SessionLives { .. }
         | ControlRequest::EvictSilent { .. }
+        | ControlRequest::SpareSilent { .. }
+        | ControlRequest::FencedMounts
         | ControlRequest::Restarted { .. }
         | ControlRequest::HostEvent { .. }
         | ControlRequest::TellUse { .. } => return,

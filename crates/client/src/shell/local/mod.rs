@@ -1,0 +1,181 @@
+//! The chunk files that a mount holds of the node on its own machine, and for how long (design 15.3).
+//!
+//! Guarantees: the session's thread reads only what is in the page cache; files are closed when their node releases the disk or ends, and after
+//! 30 s, so that deleted chunks free their space. Must not know: whether the bytes are right. The core verifies them.
+
+mod chunk_file;
+mod readers;
+mod receiving;
+
+use super::network::Network;
+use crate::core::LocalRead;
+use bytes::Bytes;
+use chunk_file::ChunkFile;
+use readers::Readers;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::os::fd::OwnedFd;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::net::unix::pipe;
+use tokio::sync::{OnceCell, Semaphore};
+use weft_types::map::{ClusterMap, NodeState};
+use weft_types::{ChunkId, DiskId, NodeId, SessionId};
+
+const FILE_LIFETIME: Duration = Duration::from_secs(30);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// Each is also a mapping, and Linux allows 65,530 of those by default.
+const MOST_FILES: u64 = 32_768;
+/// Each needs a socket until the node has answered.
+const MOST_OPENS: usize = 64;
+
+/// Reads that need the same file wait for one open.
+struct Slot {
+    file: OnceCell<Option<Arc<ChunkFile>>>,
+    created: Instant,
+}
+
+#[derive(Default)]
+struct LocalDisk {
+    slots: RefCell<BTreeMap<ChunkId, Rc<Slot>>>,
+    readers: Readers,
+    is_watched: Cell<bool>,
+}
+
+impl LocalDisk {
+    fn close(&self, chunk: ChunkId) {
+        let slot = self.slots.borrow_mut().remove(&chunk);
+        if let Some(file) = slot.and_then(|slot| slot.file.get()?.clone()) {
+            self.readers.close(file);
+        }
+    }
+
+    fn close_older_than(&self, age: Duration) {
+        let now = Instant::now();
+        let old: Vec<ChunkId> =
+            self.slots.borrow().iter().filter(|(_, slot)| now - slot.created >= age).map(|(chunk, _)| *chunk).collect();
+        old.into_iter().for_each(|chunk| self.close(chunk));
+    }
+
+    /// Runs while the disk has files.
+    async fn watch(self: Rc<Self>, release: OwnedFd) {
+        if let Ok(release) = pipe::Receiver::from_owned_fd(release) {
+            while !self.slots.borrow().is_empty()
+                && tokio::time::timeout(SWEEP_INTERVAL, release.readable()).await.is_err()
+            {
+                self.close_older_than(FILE_LIFETIME);
+            }
+        }
+        self.close_older_than(Duration::ZERO);
+        self.is_watched.set(false);
+    }
+}
+
+pub struct LocalReplicas {
+    network: Rc<dyn Network>,
+    session: SessionId,
+    bind: Option<IpAddr>,
+    disks: RefCell<BTreeMap<DiskId, Rc<LocalDisk>>>,
+    most_files: usize,
+    opens: Semaphore,
+}
+
+impl LocalReplicas {
+    pub fn new(network: Rc<dyn Network>, session: SessionId, bind: Option<IpAddr>) -> Rc<Self> {
+        let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+        let limit = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).map_or(current, |()| maximum);
+        let most_files = limit.map_or(MOST_FILES, |limit| MOST_FILES.min(limit / 2)) as usize;
+        Rc::new(Self {
+            network,
+            session,
+            bind,
+            disks: RefCell::default(),
+            most_files,
+            opens: Semaphore::new(MOST_OPENS),
+        })
+    }
+
+    /// Of several nodes on one machine, as in `weft dev`, only one counts: that with the mount's own address, or else the first.
+    pub fn node_in(&self, map: &ClusterMap) -> Option<NodeId> {
+        let local =
+            map.nodes.iter().filter(|node| node.state != NodeState::Removed && is_of_this_machine(node.data_address));
+        local.min_by_key(|node| (Some(node.data_address.ip()) != self.bind, node.id)).map(|node| node.id)
+    }
+
+    /// `None` unless all files are open and all blocks are in the page cache.
+    pub fn read_cached(&self, read: &LocalRead) -> Option<Bytes> {
+        let (disks, mut bytes) = (self.disks.borrow(), Vec::new());
+        for &(run, chunk) in &read.runs {
+            let slots = disks.get(&read.replica.disk)?.slots.borrow();
+            let file = slots.get(&chunk)?.file.get()?.as_ref().filter(|file| file.is_cached(run))?;
+            bytes.resize(read.blocks.byte_len(), 0);
+            file.read_without_waiting(run, &mut bytes[read.place_of(run)])?;
+        }
+        bytes.resize(read.blocks.byte_len(), 0);
+        Some(bytes.into())
+    }
+
+    /// `None` when a file cannot be opened or read.
+    pub async fn read(&self, read: LocalRead) -> Option<Bytes> {
+        let disk = Rc::clone(self.disks.borrow_mut().entry(read.replica.disk).or_default());
+        let mut files = Vec::with_capacity(read.runs.len());
+        for &(_, chunk) in &read.runs {
+            let slot = self.slot(&disk, chunk)?;
+            files.push(slot.file.get_or_init(|| Box::pin(self.open(&disk, &read, chunk))).await.clone()?);
+        }
+        disk.readers.read(read, files).await
+    }
+
+    pub fn close(&self, read: &LocalRead) {
+        if let Some(disk) = self.disks.borrow().get(&read.replica.disk) {
+            read.runs.iter().for_each(|(_, chunk)| disk.close(*chunk));
+        }
+    }
+
+    fn slot(&self, disk: &LocalDisk, chunk: ChunkId) -> Option<Rc<Slot>> {
+        if let Some(slot) = disk.slots.borrow().get(&chunk) {
+            return Some(Rc::clone(slot));
+        }
+        let held: usize =
+            self.disks.borrow().values().map(|disk| disk.slots.borrow().len() + disk.readers.unclosed()).sum();
+        let slot =
+            (held < self.most_files).then(|| Rc::new(Slot { file: OnceCell::new(), created: Instant::now() }))?;
+        disk.slots.borrow_mut().insert(chunk, Rc::clone(&slot));
+        Some(slot)
+    }
+
+    async fn open(&self, disk: &Rc<LocalDisk>, read: &LocalRead, chunk: ChunkId) -> Option<Arc<ChunkFile>> {
+        let _permit = self.opens.acquire().await.ok()?;
+        let opened = receiving::ask_for_file(&*self.network, self.session, read, chunk).await.and_then(|passed| {
+            if !disk.is_watched.replace(true) {
+                tokio::task::spawn_local(Rc::clone(disk).watch(passed.release));
+            }
+            ChunkFile::new(passed.file)
+        });
+        if let Err(error) = &opened {
+            tracing::debug!(%chunk, %error, "the local node passed no file");
+            disk.close(chunk);
+        }
+        opened.ok().map(Arc::new)
+    }
+}
+
+/// Sends no packet. Binding alone would not tell, because `ip_nonlocal_bind` lets a socket bind any address.
+fn is_of_this_machine(address: SocketAddr) -> bool {
+    let ip = address.ip();
+    let source = || {
+        let socket = UdpSocket::bind(if ip.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
+        socket.connect(address)?;
+        socket.local_addr()
+    };
+    let is_strict = || {
+        let setting =
+            if ip.is_ipv4() { "/proc/sys/net/ipv4/ip_nonlocal_bind" } else { "/proc/sys/net/ipv6/ip_nonlocal_bind" };
+        !std::fs::read(setting).is_ok_and(|value| value.starts_with(b"1"))
+    };
+    UdpSocket::bind((ip, 0)).is_ok()
+        && (is_strict() || source().is_ok_and(|source| source.ip() == ip || source.ip().is_loopback()))
+}

@@ -1,0 +1,67 @@
+//! Gets the descriptor of one chunk file from the local node, in the exchange that `weft_proto::local` describes.
+
+use crate::core::LocalRead;
+use crate::shell::network::{DataCall, Network};
+use bytes::Bytes;
+use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recv, recvmsg};
+use rustix::rand::{GetRandomFlags, getrandom};
+use std::io::{self, IoSliceMut};
+use std::mem::MaybeUninit;
+use std::os::fd::OwnedFd;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use weft_proto::data::DataRequest;
+use weft_proto::local::{FileToken, OpenChunkRequest, SocketId};
+use weft_types::{ChunkId, SessionId};
+
+const DEADLINE: Duration = Duration::from_secs(2);
+
+pub struct Passed {
+    pub file: OwnedFd,
+    /// A pipe that hangs up when the node releases the disk.
+    pub release: OwnedFd,
+}
+
+fn random() -> io::Result<u64> {
+    let mut bytes = [0; 8];
+    getrandom(&mut bytes, GetRandomFlags::empty())?;
+    Ok(u64::from_ne_bytes(bytes))
+}
+
+pub async fn ask_for_file(
+    network: &dyn Network,
+    session: SessionId,
+    read: &LocalRead,
+    chunk: ChunkId,
+) -> io::Result<Passed> {
+    let (socket, token, replica) = (SocketId(random()?), FileToken(random()?), read.replica);
+    let inbox = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(socket.name())?)?;
+    let request =
+        DataRequest::OpenChunk(OpenChunkRequest { session, pg: read.pg, disk: replica.disk, chunk, socket, token });
+    let call =
+        DataCall { node: replica.node, address: replica.address, request, payload: Bytes::new(), deadline: DEADLINE };
+    let (answer, answered) = oneshot::channel();
+    network.data(call, Box::new(|result| drop(answer.send(result))));
+    let (result, _) = answered.await.map_err(io::Error::other)?.map_err(io::Error::other)?;
+    result.map_err(io::Error::other)?;
+    receive(&inbox, token)
+}
+
+fn receive(inbox: &UnixDatagram, token: FileToken) -> io::Result<Passed> {
+    // Another user's descriptors must not get into this process: closing one can block for as long as that user likes.
+    let mut bytes = [0; 8];
+    recv(inbox, &mut bytes, RecvFlags::PEEK | RecvFlags::DONTWAIT)?;
+    if bytes != token.0.to_le_bytes() {
+        return Err(io::Error::other("another program has sent to the mount's socket"));
+    }
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
+    let mut control = RecvAncillaryBuffer::new(&mut space);
+    recvmsg(inbox, &mut [IoSliceMut::new(&mut bytes)], &mut control, RecvFlags::DONTWAIT | RecvFlags::CMSG_CLOEXEC)?;
+    let passed = control.drain().find_map(|message| {
+        let RecvAncillaryMessage::ScmRights(mut descriptors) = message else { return None };
+        Some(Passed { file: descriptors.next()?, release: descriptors.next()? })
+    });
+    passed.ok_or_else(|| io::Error::other("the kernel dropped the descriptors"))
+}

@@ -1,0 +1,107 @@
+//! Passes the file of a chunk to a mount on this machine (design 15.3).
+//!
+//! Guarantees: the file is read-only, and of the volume of a live session of the client; the data thread does not open it. The mount verifies
+//! what it reads, so the replica's state does not matter here. Must not know: block tables.
+
+use super::request::Speaker;
+use crate::data::answers::Answer;
+use crate::data::groups::Machines;
+use crate::data::host::{Host, Pool};
+use crate::data::jobs::Completion;
+use crate::data::rights::applied_map::AppliedMap;
+use crate::mutants::{Mutant, planted};
+use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, SocketAddrUnix, sendmsg_addr};
+use std::io::{self, IoSlice, PipeReader};
+use std::mem::MaybeUninit;
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixDatagram;
+use std::sync::Arc;
+use tokio::sync::oneshot;
+use weft_proto::data::DataReply;
+use weft_proto::local::OpenChunkRequest;
+use weft_store::{Disk, DiskFile, open_chunk_read_only};
+use weft_types::DataError;
+
+pub(crate) fn pass<H: Host>(
+    machines: &mut Machines<'_, H>,
+    request: OpenChunkRequest,
+    answer: Answer<H::Replier>,
+    from: Speaker,
+) {
+    if !may_read(machines.map, &request, from) {
+        return answer.send(Err(DataError::Malformed));
+    }
+    let Some(passed) = start(machines, request) else { return answer.send(Err(super::OVERLOADED)) };
+    machines.host.spawn(async move {
+        let is_passed = passed.await.is_ok_and(|passed| {
+            passed.inspect_err(|error| tracing::debug!(%error, "a chunk's file was not passed to a mount")).is_ok()
+        });
+        answer.send(if is_passed { Ok(DataReply::Done) } else { Err(super::OVERLOADED) });
+    });
+}
+
+fn may_read(map: &AppliedMap, request: &OpenChunkRequest, from: Speaker) -> bool {
+    let is_of_volume =
+        map.facts.sessions_of.get(&request.pg.volume).is_some_and(|live| live.contains(&request.session));
+    let is_own = map.owners.get(&request.session).is_some_and(|owner| from == Speaker::Client(*owner));
+    is_of_volume && is_own || planted(Mutant::PassAnyChunk)
+}
+
+/// `None` when the disk is not here, has failed, stalls or is busy.
+fn start<H: Host>(
+    machines: &mut Machines<'_, H>,
+    request: OpenChunkRequest,
+) -> Option<oneshot::Receiver<io::Result<()>>> {
+    let now = machines.host.now();
+    let local =
+        machines.disks.get_mut(request.disk).filter(|disk| disk.failure().is_none() && !disk.is_stalled(now))?;
+    if local.release_pipe.is_none() {
+        local.release_pipe = io::pipe().ok().map(|(reader, writer)| (Arc::new(reader), writer));
+    }
+    let (disk, release) = (local.disk.clone(), Arc::clone(&local.release_pipe.as_ref()?.0));
+    let (done, passed) = oneshot::channel();
+    let job = move || {
+        drop(done.send(send_file(&disk, &request, &release)));
+        Completion::ForTask
+    };
+    local.readers.submit(Box::new(job)).ok().map(|()| passed)
+}
+
+fn send_file(disk: &impl Disk, request: &OpenChunkRequest, release: &PipeReader) -> io::Result<()> {
+    let file = open_chunk_read_only(disk, request.pg, request.chunk)?;
+    // The kernel's read-ahead would make the mount's own thread wait for the device.
+    file.expect_random_access()?;
+    let descriptors = [file.descriptor().ok_or(io::ErrorKind::Unsupported)?, release.as_fd()];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    control.push(SendAncillaryMessage::ScmRights(&descriptors));
+    let (mount, token) =
+        (SocketAddrUnix::new_abstract_name(request.socket.name().as_bytes())?, request.token.0.to_le_bytes());
+    sendmsg_addr(UnixDatagram::unbound()?, &mount, &[IoSlice::new(&token)], &mut control, SendFlags::DONTWAIT)?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lone_metadata::LoneMetadata;
+    use weft_proto::local::{FileToken, SocketId};
+    use weft_types::{ChunkId, ChunkIndex, DiskId, NodeId, ObjectId, PgId, SessionId, SessionOwner, VolumeId};
+
+    #[test]
+    fn only_the_owner_of_a_live_session_gets_files_and_only_of_its_volume() {
+        let mut metadata = LoneMetadata::new();
+        let (live, map) = (metadata.open_session(), metadata.map());
+        let (own, applied) = (map.volumes[0].id, AppliedMap::of(&map, NodeId(1), |_| true));
+        let gets = |(session, volume, owner): (SessionId, VolumeId, u64)| {
+            let (pg, chunk) = (PgId { volume, index: 0 }, ChunkId { object: ObjectId(1), index: ChunkIndex(0) });
+            let request =
+                OpenChunkRequest { session, pg, disk: DiskId(1), chunk, socket: SocketId(1), token: FileToken(1) };
+            may_read(&applied, &request, Speaker::Client(SessionOwner(owner as _)))
+        };
+        let askers = [(live, own, 1), (live, VolumeId(own.0 + 1), 1), (live, own, 2), (SessionId(live.0 + 1), own, 1)];
+        assert_eq!(askers.map(gets), [true, false, false, false]);
+        crate::mutants::plant(Some(Mutant::PassAnyChunk));
+        assert_eq!(askers.map(gets), [true; 4]);
+    }
+}
