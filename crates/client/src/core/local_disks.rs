@@ -10,6 +10,8 @@ use weft_types::map::NodeState;
 use weft_types::{BootTime, DiskId, NodeId, PgId};
 
 const PAUSE: Duration = Duration::from_secs(10);
+/// A healthy disk is late now and then, as behind a checkpoint.
+const FIRST_PAUSE: Duration = Duration::from_millis(250);
 /// Flash is never so slow on average, and a hard disk that seeks always is.
 const SLOW_READ: Duration = Duration::from_millis(3);
 const TIMES_SLOWER_THAN_PRIMARIES: u32 = 4;
@@ -21,6 +23,7 @@ const MOST_FAILURES: u32 = 32;
 #[derive(Default, Debug)]
 struct DiskRecord {
     paused_until: BootTime,
+    last_pause: Duration,
     average: Duration,
     failures: u32,
 }
@@ -70,8 +73,15 @@ impl LocalDisks {
         self.replicas.get(&pg).copied().filter(is_usable)
     }
 
+    /// The pause grows while the disk fails again soon after each.
     pub fn pause(&mut self, disk: DiskId, now: BootTime) {
-        self.disks.insert(disk, DiskRecord { paused_until: now + PAUSE, ..DiskRecord::default() });
+        let DiskRecord { paused_until, last_pause, .. } = *self.disks.entry(disk).or_default();
+        if paused_until <= now {
+            let grown = if now.since(paused_until) < PAUSE { 4 * last_pause } else { Duration::ZERO };
+            let pause = grown.clamp(FIRST_PAUSE, PAUSE);
+            self.disks
+                .insert(disk, DiskRecord { paused_until: now + pause, last_pause: pause, ..DiskRecord::default() });
+        }
     }
 
     pub fn failed(&mut self, disk: DiskId, now: BootTime) {

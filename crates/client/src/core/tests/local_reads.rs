@@ -187,6 +187,15 @@ fn a_local_disk_that_hangs_or_is_slow_is_left_alone_for_a_while() {
         outcome
     });
     assert_eq!(after_a_hang, [(1, Served::ByPrimary(OLD)), (0, Served::Locally(OLD))]);
+    let mut guest = Guest::with_table();
+    for pause_ms in [250, 1000, 4000, 10_000, 10_000] {
+        guest.begin_read();
+        guest.bench.wake_after(100);
+        guest.bench.wake_after(pause_ms - 50);
+        assert_eq!(guest.read(), Served::ByPrimary(OLD));
+        guest.bench.wake_after(50);
+        assert_eq!(guest.read(), Served::Locally(OLD));
+    }
     let leaves_a_hard_disk = without_and_with(Mutant::KeepSlowLocalDisk, || {
         let mut guest = Guest { local_latency: Duration::from_millis(8), ..Guest::with_table() };
         (0..50).any(|_| guest.read() == Served::ByPrimary(OLD))

@@ -4,6 +4,7 @@
 //! 30 s, so that deleted chunks free their space. Must not know: whether the bytes are right. The core verifies them.
 
 mod chunk_file;
+mod polling;
 mod readers;
 mod receiving;
 
@@ -11,6 +12,7 @@ use super::network::Network;
 use crate::core::LocalRead;
 use bytes::Bytes;
 use chunk_file::ChunkFile;
+use polling::Polling;
 use readers::Readers;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::cell::{Cell, RefCell};
@@ -31,6 +33,10 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 const MOST_FILES: u64 = 32_768;
 /// Each needs a socket until the node has answered.
 const MOST_OPENS: usize = 64;
+/// A guest that waits for each read sends the next one within this.
+const POLL_FOR_GUEST: Duration = Duration::from_micros(100);
+/// A read from flash, with the wake-up of the thread that makes it.
+const POLL_FOR_DISK: Duration = Duration::from_micros(250);
 
 /// Reads that need the same file wait for one open.
 struct Slot {
@@ -81,6 +87,9 @@ pub struct LocalReplicas {
     disks: RefCell<BTreeMap<DiskId, Rc<LocalDisk>>>,
     most_files: usize,
     opens: Semaphore,
+    next_read: Rc<Polling>,
+    disk_read: Rc<Polling>,
+    cold_reads: Cell<usize>,
 }
 
 impl LocalReplicas {
@@ -95,6 +104,9 @@ impl LocalReplicas {
             disks: RefCell::default(),
             most_files,
             opens: Semaphore::new(MOST_OPENS),
+            next_read: Polling::new(POLL_FOR_GUEST),
+            disk_read: Polling::new(POLL_FOR_DISK),
+            cold_reads: Cell::new(0),
         })
     }
 
@@ -107,6 +119,7 @@ impl LocalReplicas {
 
     /// `None` unless all files are open and all blocks are in the page cache.
     pub fn read_cached(&self, read: &LocalRead) -> Option<Bytes> {
+        self.next_read.arrived();
         let (disks, mut bytes) = (self.disks.borrow(), Vec::new());
         for &(run, chunk) in &read.runs {
             let slots = disks.get(&read.replica.disk)?.slots.borrow();
@@ -115,6 +128,7 @@ impl LocalReplicas {
             file.read_without_waiting(run, &mut bytes[read.place_of(run)])?;
         }
         bytes.resize(read.blocks.byte_len(), 0);
+        self.poll_if_alone(&self.next_read);
         Some(bytes.into())
     }
 
@@ -126,7 +140,20 @@ impl LocalReplicas {
             let slot = self.slot(&disk, chunk)?;
             files.push(slot.file.get_or_init(|| Box::pin(self.open(&disk, &read, chunk))).await.clone()?);
         }
-        disk.readers.read(read, files).await
+        self.poll_if_alone(&self.disk_read);
+        self.cold_reads.set(self.cold_reads.get() + 1);
+        let bytes = disk.readers.read(read, files).await;
+        self.cold_reads.set(self.cold_reads.get() - 1);
+        self.disk_read.arrived();
+        self.poll_if_alone(&self.next_read);
+        bytes
+    }
+
+    /// With a deeper queue, the reading threads have a better use for the processor.
+    fn poll_if_alone(&self, polling: &Rc<Polling>) {
+        if self.cold_reads.get() == 0 {
+            polling.expect();
+        }
     }
 
     pub fn close(&self, read: &LocalRead) {
