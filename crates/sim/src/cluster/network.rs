@@ -5,10 +5,13 @@
 use crate::world::{MS, US, World};
 use std::collections::{BTreeMap, BTreeSet};
 use weft_types::NodeId;
+use weft_types::limits::CONNECTION_IDLE_TIMEOUT;
 
 /// As TCP waits.
 const RETRANSMITTED_AFTER: u64 = 200 * MS;
 const MOST_RETRANSMISSIONS: u32 = 3;
+/// As long as the shell waits for a connection that is down.
+const WAIT_FOR_CONNECTION: u64 = 300 * MS;
 
 /// What is currently wrong with the network.
 #[derive(Default)]
@@ -43,6 +46,12 @@ impl Network {
     /// Since when either direction is blocked.
     pub fn cut_since(&self, one: End, other: End) -> Option<u64> {
         [(one, other), (other, one)].iter().filter_map(|direction| self.blocked.get(direction)).copied().min()
+    }
+
+    /// Whether a request has failed because its connection has timed out.
+    pub fn has_timed_out(&self, one: End, other: End, sent: u64, now: u64) -> bool {
+        let is_long = |since| u128::from(now.saturating_sub(since)) >= CONNECTION_IDLE_TIMEOUT.as_nanos();
+        self.cut_since(one, other).is_some_and(is_long) && now >= sent + WAIT_FOR_CONNECTION
     }
 
     pub fn lose_packets(&mut self, node: NodeId, percent: u64) {
@@ -116,8 +125,36 @@ pub(super) fn retransmissions(world: &mut World, from: End, to: End) -> u64 {
     (0..MOST_RETRANSMISSIONS).take_while(is_lost).map(|earlier| RETRANSMITTED_AFTER << earlier).sum()
 }
 
+/// Where pauses are judged, a message waits for the end of a cut, as on a real connection. Elsewhere it is lost, which is harder on the protocols.
+pub fn outlasts_cuts(world: &World) -> bool {
+    world.mix.pause_bound.is_some()
+}
+
+fn send_after_cut(
+    world: &mut World,
+    (from, to): (End, End),
+    label: &'static str,
+    sent: u64,
+    act: Box<dyn FnOnce(&mut World)>,
+) {
+    // Its sender has to notice the timeout before the message is dropped.
+    const NOTICED_WITHIN: u64 = 1000 * MS;
+    let network = &world.cluster.network;
+    if !network.is_blocked(from, to) {
+        let latency = latency(world);
+        world.after(latency, label, act);
+    } else if !network.has_timed_out(from, to, sent, world.now().saturating_sub(NOTICED_WITHIN)) {
+        world.after(RETRANSMITTED_AFTER, "retransmission", move |world| {
+            send_after_cut(world, (from, to), label, sent, act)
+        });
+    }
+}
+
 /// Sends one message outside of the replication links. It may be lost or delayed.
 pub fn send(world: &mut World, from: End, to: End, label: &'static str, act: impl FnOnce(&mut World) + 'static) {
+    if from != to && outlasts_cuts(world) && world.cluster.network.is_blocked(from, to) {
+        return send_after_cut(world, (from, to), label, world.now(), Box::new(act));
+    }
     if from != to && (world.cluster.network.is_blocked(from, to) || world.random.chance(world.mix.loss_percent)) {
         world.report.count("messages lost");
         return;

@@ -471,7 +471,8 @@ fn send_request(
         });
     }
     let (from, to) = (End::Client(index), End::Node(node));
-    let gone = world.cluster.network.is_blocked(from, to) || !world.cluster.is_up(node);
+    let gone =
+        world.cluster.network.is_blocked(from, to) && !network::outlasts_cuts(world) || !world.cluster.is_up(node);
     // A lost connection is noticed sooner or later.
     let noticed = if gone { world.between(5 * MS, 3_000 * MS) } else { deadline };
     world.after(noticed, "attempt over", give_up);

@@ -6,14 +6,10 @@ use super::client::step_client;
 use super::hints;
 use crate::cluster::network::End;
 use crate::cluster::node::node_at;
-use crate::world::{MS, World};
+use crate::world::World;
 use std::collections::BTreeMap;
 use weft_client::core::{AttemptId, Event};
-use weft_types::limits::CONNECTION_IDLE_TIMEOUT;
 use weft_types::{NodeId, SessionId};
-
-/// As long as the shell waits for a connection that is down.
-const WAIT_FOR_CONNECTION: u64 = 300 * MS;
 
 /// The attempts that are under way, each with the node that it went to, and when.
 #[derive(Default)]
@@ -42,10 +38,8 @@ pub(super) fn watch(world: &mut World, who: (usize, u64, SessionId)) {
         finder.reached(leader);
     }
     let Some(session) = world.workloads.session(index, life, id) else { return };
-    let has_timed_out = |(node, sent): (NodeId, u64)| {
-        cut_since(node).is_some_and(|since| u128::from(now - since) >= CONNECTION_IDLE_TIMEOUT.as_nanos())
-            && now - sent >= WAIT_FOR_CONNECTION
-    };
+    let has_timed_out =
+        |(node, sent): (NodeId, u64)| network.has_timed_out(End::Client(index), End::Node(node), sent, now);
     let ended: Vec<AttemptId> =
         session.connections.0.iter().filter(|(_, sent)| has_timed_out(**sent)).map(|(attempt, _)| *attempt).collect();
     for node in session.core.unreached_nodes() {
