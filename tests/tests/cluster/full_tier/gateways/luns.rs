@@ -239,7 +239,8 @@ fn a_snapshot_is_a_read_only_lun_that_only_the_backup_host_sees() {
 
     weft.refused("snapshot delete vms monday --dry-run", "--remove vms/.snapshots/monday/a.raw");
     weft.ok("gateway set san --remove 1");
-    weft.ok("gateway set san --add vms/.snapshots/monday/a.raw");
+    assert!(weft.ok("gateway set san --add vms/.snapshots/monday/a.raw").contains(&format!("only for {BACKUP}")));
+    weft.ok("gateway set san --unmask 1");
     wait_for_disk(&snapshot);
     weft.ok("gateway set san --remove vms/.snapshots/monday/a.raw");
     weft.ok("snapshot delete vms monday --yes");
