@@ -267,7 +267,9 @@ fn run_images(arguments: &BenchArguments, program: &Path, directory: &Path, mach
     if let Some(budget) = budget {
         println!("{budget}");
     }
-    let projection = if cache == Cache::Cold { projection::of(&rows[0]) } else { Vec::new() };
+    let mut projection = if cache == Cache::Cold { projection::of(&rows[0]) } else { Vec::new() };
+    // The data threads, from which it is calculated, take no part in a local read.
+    projection.retain(|row| arguments.no_local_reads || row.job.starts_with('w'));
     print!("{}", projection::text(&projection));
     let rows_of = |name| names.iter().position(|side| *side == name).map(|side| &rows[side]);
     let document = report::Document {

@@ -13,7 +13,7 @@ const FROM_JOBS: [&str; 2] = ["r4k-qd32", "w4k-qd32"];
 
 #[derive(Debug, PartialEq, Serialize)]
 pub struct Projection {
-    job: &'static str,
+    pub job: &'static str,
     boxes: u32,
     data_threads_us: f64,
     iops: f64,

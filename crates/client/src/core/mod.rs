@@ -10,7 +10,6 @@ pub mod cap;
 pub mod data;
 mod delays;
 mod detours;
-pub mod flush_habit;
 mod keeping;
 pub mod leader;
 pub mod limiter;

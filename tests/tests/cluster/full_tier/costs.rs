@@ -157,7 +157,7 @@ fn no_operation_costs_more_than_is_recorded() {
     guard.hold("1 MiB write", 10, [1, 4, 3, 3 * MIB, 3 * 256, 0, 0, 0], |_| image.write_all_at(bytes, 0).unwrap());
     // A flush asks two more nodes when a lease on names begins, and when the flush before it ended 25 ms ago.
     (guard.by_timers[0], guard.most_requests) = (80.0, Some(4));
-    guard.hold("4 KiB write, fsync", 400, [1, 7, 3, 3 * 4096, 3, 3, 0, 0], |n| {
+    guard.hold("4 KiB write, fsync", 100, [2, 10, 3, 3 * 4096, 3, 3, 0, 0], |n| {
         write(n);
         image.sync_all().unwrap();
     });

@@ -1,14 +1,13 @@
 //! fsync and close: what is durable, and what other hosts see, when they return.
 
 use super::OpenFile;
-use crate::core::flush_habit::FlushHabit;
 use crate::core::{Operation, Outcome, Placement, SoleUse};
 use crate::files::cached_query;
 use crate::files::requests::settle;
 use crate::mutants::{Mutant, planted};
-use crate::options::{Durability, FlushScope};
+use crate::options::FlushScope;
 use crate::session::{Session, within};
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::time::Duration;
 use weft_proto::namespace::Query;
 use weft_types::limits::NAME_LEASE;
@@ -25,7 +24,6 @@ pub struct Flushes {
     ended_at: Cell<Option<BootTime>>,
     /// When the leader was last asked for a lease.
     asked_at: Cell<Option<BootTime>>,
-    habit: RefCell<FlushHabit>,
 }
 
 impl<S: Session> OpenFile<S> {
@@ -36,7 +34,6 @@ impl<S: Session> OpenFile<S> {
     pub async fn flush(&self, scope: FlushScope) -> Result<(), ErrorKind> {
         self.session().check_fence()?;
         let inode = self.inode();
-        self.flushes.habit.borrow_mut().flush_begins();
         // Changes that the application was told have timed out may still land: before the flush, or not under it.
         settle(self.session(), Some(inode)).await?;
         // Times alone are committed every second; a flush does not wait for them (SEMANTICS: fsync and times).
@@ -49,11 +46,6 @@ impl<S: Session> OpenFile<S> {
             tracing::error!(%inode, pg = %risen.pg, "unflushed writes may be lost: the error was reported to an application");
             ErrorKind::Io(format!("unflushed writes may be lost in placement group {}", risen.pg))
         })
-    }
-
-    /// How a write that begins now is sent (design 9.8).
-    pub(super) fn durability_by_habit(&self, asked: Durability) -> Durability {
-        if self.flushes.habit.borrow_mut().write_begins() { Durability::Disk } else { asked }
     }
 
     async fn flush_groups(&self) -> Result<Vec<(PgId, LossGeneration)>, ErrorKind> {

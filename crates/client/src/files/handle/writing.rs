@@ -26,7 +26,6 @@ impl<S: Session> OpenFile<S> {
     /// `NoSpace`, `FileTooLarge`, `Io`, `TimedOut`, `Fenced`. A part of it may have been written within the file.
     pub async fn write(&self, offset: u64, data: Bytes, durability: Durability) -> Result<usize, ErrorKind> {
         self.file.register_as_writer().await?;
-        let durability = self.durability_by_habit(durability);
         let written = {
             let _shared = self.file.gate.read().await;
             self.write_in_gate(offset, data, durability).await
@@ -56,7 +55,6 @@ impl<S: Session> OpenFile<S> {
     /// As `write`.
     pub async fn append(&self, data: Bytes, durability: Durability) -> Result<(u64, usize), ErrorKind> {
         self.file.register_as_writer().await?;
-        let durability = self.durability_by_habit(durability);
         let _one = self.file.appending.lock().await;
         let appended = {
             let _shared = self.file.gate.read().await;
