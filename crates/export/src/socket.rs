@@ -68,6 +68,12 @@ impl Socket {
         Backlog { of: Rc::downgrade(&self.0), end_bytes: self.0.read_bytes.get() + unread_bytes }
     }
 
+    /// When it is dropped, the kernel still sends what is queued.
+    pub fn close_in_order(&self) {
+        // Otherwise the client sees a reset instead of the last reply.
+        let _ = rustix::net::sockopt::set_socket_linger(self.0.stream.borrow().as_fd(), None);
+    }
+
     /// Sends a TCP reset now, and discards what is unread and unsent.
     pub fn reset(&self) {
         // A Unix socket refuses this, and ends when it is dropped.

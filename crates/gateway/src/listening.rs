@@ -22,6 +22,7 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket, UnixListener};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::Instrument;
+use weft_client::Client;
 use weft_export::{Budget, Socket};
 
 const MAX_CONNECTIONS: usize = 256;
@@ -242,7 +243,7 @@ impl Listening {
         std::future::pending().await
     }
 
-    pub async fn accept(&self, server: &Server, budget: &Budget, peers: &Rc<Peers>) -> Infallible {
+    pub async fn accept(&self, server: &Server, client: &Client, budget: &Budget, peers: &Rc<Peers>) -> Infallible {
         let (mut tasks, mut number) = (JoinSet::new(), 0_u64);
         loop {
             number += 1;
@@ -281,16 +282,19 @@ impl Listening {
             self.connections.borrow_mut().insert(number, (host, socket.clone(), budget.clone()));
             ends.into_iter().for_each(|ends| peers.opened(ends));
             let listed = Listed { number, ends, connections: Rc::clone(&self.connections), peers: Rc::clone(peers) };
-            let (server, logged) = (server.clone(), Rc::clone(&self.refusal_logged));
+            let (server, client, logged) = (server.clone(), client.clone(), Rc::clone(&self.refusal_logged));
             let connection = async move {
                 for backlog in earlier {
                     backlog.until_handled().await;
                 }
-                match server.serve(socket, listed.ends, budget).await {
+                match server.serve(socket.clone(), listed.ends, budget).await {
                     Err(error) if error.kind() == io::ErrorKind::InvalidData && is_due(&logged) => {
                         tracing::warn!(?host, "ended a connection: {error}")
                     }
                     outcome => tracing::debug!(?host, ?outcome, "a connection has ended"),
+                }
+                if client.is_live() {
+                    socket.close_in_order();
                 }
                 drop(listed);
             };
@@ -304,6 +308,9 @@ impl Listening {
             Accepted::Tcp(stream, peer) => {
                 let (options, ends) = (SockRef::from(&stream), (stream.local_addr()?, peer));
                 options.set_tcp_nodelay(true)?;
+                // A socket that is closed without its address stays in the kernel for a minute. If the service returns meanwhile, that socket
+                // swallows the packets of a client that reuses its port, as NFS does. So a close is a reset, also when the process is killed.
+                options.set_linger(Some(Duration::ZERO))?;
                 options
                     .set_tcp_keepalive(&TcpKeepalive::new().with_time(DEAD_AFTER / 4).with_interval(DEAD_AFTER / 12))?;
                 options.set_tcp_user_timeout(Some(DEAD_AFTER))?;

@@ -79,7 +79,7 @@ impl Owner<'_> {
         tokio::select! {
             biased;
             why = front.floating.keep(self.client, peers) => Err(why),
-            never = front.listening.accept(&server, self.budget, peers) => match never {},
+            never = front.listening.accept(&server, self.client, self.budget, peers) => match never {},
             never = peers.keep_stored(self.file), if !front.floating.0.is_empty() => match never {},
             never = front.listening.answer_datagrams(&server) => match never {},
             never = activity::keep_stored(self.file, self.client.session(), &front.listening, &server, service) => match never {},

@@ -110,6 +110,9 @@ impl Site {
         self.guest.run(&self.fio("--bs=64k --do_verify=0"));
         self.mend(fault, at, leader, began);
         wait_for_services(&self.cluster, 1);
+        // An NFS client keeps its port, so what is left of its connection would get its packets when the service returns.
+        let left = self.hosts[at].shell("ss -Htan sport = :2049 or sport = :3260 or sport = :10809");
+        assert!(left.is_empty(), "after {fault:?} the former owner still has {left}");
         self.guest.run(&self.fio("--bs=64k --verify_only"));
         assert_eq!(self.blocks_of_round(64 << 10), [(IMAGE_BYTES >> 16) as usize; 3]);
         let reservation =
