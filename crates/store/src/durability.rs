@@ -15,13 +15,12 @@ use crate::incoming::{FormatRaise, SpareOrder, Tag};
 use crate::journal::{NewRecord, SyncScope, mark_body};
 use crate::mutants::{Mutant, planted};
 use crate::record::Kind;
+use crate::removals::PlannedRemovals;
 use crate::state::{DiskState, GroupSnapshot, JournalPosition};
 use crate::store::{JournalMark, Store, encode};
-use crate::superblock;
 use crate::trim::Frees;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use weft_types::{ChunkId, LogPosition, PgId};
 
 /// Syncs the journal on any thread.
@@ -128,7 +127,7 @@ impl<D: Disk> Store<D> {
         }
         self.note_synced(outcome.to)?;
         self.debug_check_invariants();
-        if self.appended_since > self.config.unmeasured_bytes {
+        if self.ledger.unmeasured_bytes() > self.config.unmeasured_bytes {
             self.refresh_space()?;
         }
         Ok(())
@@ -195,12 +194,12 @@ impl<D: Disk> Store<D> {
         if !planted(Mutant::KeepEmptyFiles) {
             for group in self.groups.values_mut() {
                 let left = group.leave_empty();
-                self.emptied.extend(left.into_iter().map(|chunk| (group.pg, chunk)));
+                self.removals.add_emptied(left.into_iter().map(|chunk| (group.pg, chunk)));
             }
         }
         let to_apply = self.groups.values().any(|g| apply_to(g) > g.applied);
         let to_free = self.wanted_first_live(|g| g.applied) > self.journal.first_live();
-        if !to_apply && !to_free && self.removals.is_empty() && self.emptied.is_empty() && self.incoming.is_empty() {
+        if !to_apply && !to_free && !self.removals.has_files() && self.incoming.is_empty() {
             return Ok(None);
         }
         // What is applied can never be cut again, so that it is committed has to be durable first: the job syncs it.
@@ -223,22 +222,22 @@ impl<D: Disk> Store<D> {
             group.checkpointing = group.end;
         }
         self.checkpoint_running = true;
-        self.fills_taken.store(0, Ordering::Release);
+        let PlannedRemovals { replicas: removals, unnoted, emptied } = self.removals.begin();
         self.cache.bump_epoch();
         Ok(Some(CheckpointJob {
             disk: self.disk.clone(),
             cache: Arc::clone(&self.cache),
             inventory: Arc::clone(&self.inventory),
-            fills_taken: Arc::clone(&self.fills_taken),
+            fills_taken: self.ledger.reset_fills_taken(),
             config: self.config.clone(),
             deferred: self.journal.backlog.due(),
             sync,
             groups,
             incoming,
             left_over: self.incoming.left_over(),
-            removals: std::mem::take(&mut self.removals).into_iter().collect(),
-            unnoted: self.unnoted.clone(),
-            emptied: self.emptied.clone(),
+            removals,
+            unnoted,
+            emptied,
             state,
             sums_up: self.is_large(),
             frees: Frees::new(self.config.frees_per_checkpoint),
@@ -368,8 +367,8 @@ impl<D: Disk> Store<D> {
     /// When it failed. Out of space is not final; everything else is.
     pub fn finish_checkpoint(&mut self, outcome: CheckpointOutcome) -> Result<()> {
         self.checkpoint_running = false;
-        self.fills_taken.store(0, Ordering::Release);
-        self.ballast_missing |= outcome.ballast_released;
+        self.ledger.reset_fills_taken();
+        self.ballast.note_released(outcome.ballast_released);
         self.cache.bump_epoch();
         self.check()?;
         if let Some(to) = outcome.synced {
@@ -382,14 +381,14 @@ impl<D: Disk> Store<D> {
             Ok(applied) => applied,
             Err(CheckpointFailure::Fatal(reason)) => return Err(self.poison(reason)),
             Err(CheckpointFailure::Unwritten) => {
-                self.removals.extend(outcome.removals);
+                self.removals.retry(outcome.removals);
                 return self.finish_write();
             }
             Err(CheckpointFailure::NoSpace) => {
-                self.removals.extend(outcome.removals);
+                self.removals.retry(outcome.removals);
                 self.forget_files(&outcome.removed);
                 if !planted(Mutant::KeepRemovedChunk) {
-                    self.unnoted.extend(outcome.removed);
+                    self.removals.add_unnoted(outcome.removed);
                 }
                 let source = std::io::ErrorKind::StorageFull.into();
                 return Err(StoreError::Io { what: "checkpoint".to_owned(), source });
@@ -400,8 +399,7 @@ impl<D: Disk> Store<D> {
                 group.applied = group.applied.max(*position);
             }
         }
-        self.unnoted.clear();
-        for (pg, chunk) in std::mem::take(&mut self.emptied) {
+        for (pg, chunk) in self.removals.finish() {
             // A read that was prepared before may have opened it again.
             self.cache.forget(pg, chunk);
         }
@@ -431,7 +429,7 @@ impl<D: Disk> Store<D> {
         self.after_recycling();
         self.debug_check_invariants();
         if outcome.ballast_released || !planted(Mutant::ForgetBallast) {
-            self.restore_ballast();
+            self.ballast.restore(&self.disk, &self.config);
         }
         self.refresh_space()
     }
@@ -470,23 +468,7 @@ impl<D: Disk> Store<D> {
     pub fn replace_beside(&mut self, path: &str, bytes: &[u8]) -> Result<()> {
         let disk = &self.disk;
         let replace = || crate::disk::replace_file(disk, path, bytes).during(path);
-        self.ballast_missing |= superblock::with_ballast(disk, &self.config, replace)?;
-        Ok(())
-    }
-
-    /// Takes the ballast again once there is room for it and as much besides. Until then the next checkpoint tries, and
-    /// the next opening.
-    pub(crate) fn restore_ballast(&mut self) {
-        if !self.ballast_missing {
-            return;
-        }
-        let Ok(usage) = self.disk.usage() else { return };
-        if usage.free_bytes > self.config.ballast_bytes.saturating_mul(2) {
-            match superblock::create_ballast(&self.disk, self.config.ballast_bytes) {
-                Ok(()) => self.ballast_missing = false,
-                Err(error) => tracing::warn!(%error, "the ballast could not be restored yet"),
-            }
-        }
+        self.ballast.lend_to(disk, &self.config, replace)
     }
 
     /// Checkpoints inline, for tools and tests.

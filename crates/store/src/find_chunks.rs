@@ -66,12 +66,12 @@ impl<D: Disk> Store<D> {
                 report.unknown_files.push(format!("{CHUNKS_DIR}/{}", dir.name));
                 continue;
             };
-            if self.removals.contains(&pg) {
+            if self.removals.has_replica(pg) {
                 continue;
             }
             if !self.groups.contains_key(&pg) {
                 // Its removal's record is trimmed, so the removal was done; a crash brought directories back.
-                self.removals.insert(pg);
+                self.removals.add_replica(pg);
                 continue;
             }
             found.push(pg);
@@ -140,10 +140,10 @@ impl<D: Disk> Store<D> {
     /// that a checkpoint removed before it was interrupted: its entries are committed, and will be applied again.
     fn miss_files(&mut self, without_file: &BTreeMap<PgId, Vec<Note>>, report: &mut RecoveryReport) {
         for (&pg, notes) in without_file {
-            let Some(group) = self.groups.get_mut(&pg).filter(|_| !self.removals.contains(&pg)) else { continue };
+            let Some(group) = self.groups.get_mut(&pg).filter(|_| !self.removals.has_replica(pg)) else { continue };
             for &Note { chunk, mark, .. } in notes {
                 if group.is_to_remove(chunk) && !planted(Mutant::RemovedIsGone) {
-                    self.unnoted.insert((pg, chunk));
+                    self.removals.add_unnoted([(pg, chunk)]);
                 } else if !planted(Mutant::GoneIsAbsent) {
                     tracing::error!(%pg, %chunk, "a chunk's file is gone");
                     group.put_chunk(chunk, FileFacts::of(&Trailer::lost(pg, chunk, group.chunk_size, mark)));

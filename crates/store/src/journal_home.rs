@@ -169,7 +169,7 @@ impl<D: Disk> Store<D> {
         };
         self.home.write_owner(self.superblock.identity.disk, &link)?;
         let disk = &self.disk;
-        self.ballast_missing |= superblock::with_ballast(disk, &self.config, || sealed::write(disk, LINK, &link))?;
+        self.ballast.lend_to(disk, &self.config, || sealed::write(disk, LINK, &link))?;
         self.home.link = Some(link);
         Ok(())
     }

@@ -5,7 +5,7 @@
 //! is never returned as good. Must not know: epochs' meaning, peers, network, async runtimes, clocks.
 //!
 //! # Where things are
-//! `store` and `query` are what the owner calls; `group` and `overlay` its memory; `journal`, `record`, `chunk_file`,
+//! `store` and `query` are what the owner calls; `replicas`, `group`, `overlay`, `space`, `ballast` and `removals` own its memory; `journal`, `record`, `chunk_file`,
 //! `sealed`, `superblock` the formats; `recover`, `find_chunks`, `survey`, `durability`, `deferring`, `checkpoint`, `read`, `presence` the work; `raw_log` and `together` stand alone; `fault` and
 //! `inspect` are for tests and for operators.
 //!
@@ -88,6 +88,7 @@
 
 mod backlog;
 mod bad_sectors;
+mod ballast;
 mod block_table;
 mod checkpoint;
 mod checkpoint_extent;
@@ -122,9 +123,12 @@ mod read_ring;
 mod real_disk;
 mod record;
 mod recover;
+mod removals;
+mod replicas;
 mod room;
 pub mod scrub;
 mod sealed;
+mod space;
 mod state;
 mod store;
 mod superblock;
@@ -156,11 +160,12 @@ pub use read_ring::ReadRing;
 pub use real_disk::RealDisk;
 pub use recover::RecoveryReport;
 pub use room::CheckpointsFree;
+pub use space::Space;
 pub use state::{
     Completeness, DedupeTable, JournalPosition, Lookup, MAX_REMOVED_PER_GROUP, RemovedChunks, ReplicaState,
     SessionRecord,
 };
-pub use store::{JournalMark, JournalPressure, Readers, Space, Store};
+pub use store::{JournalMark, JournalPressure, Readers, Store};
 pub use superblock::{Expected, FORMAT_VERSION, Identity, check_disk, read_from_device};
 pub use together::together;
 pub use trim::{TrimJob, TrimOutcome, TrimWork};

@@ -4,26 +4,29 @@
 //! Guarantees: nothing is cut away that a sync mark covers; nothing that was cut comes back; everything recovered is
 //! synced before the first answer. Must not know: replication's rules.
 
+use crate::ballast::Ballast;
 use crate::chunk_file::ChunkCache;
 use crate::config::StoreConfig;
 use crate::disk::Disk;
 use crate::entry_ref::EntryRef;
 use crate::error::{IoContext, Result, StoreError};
-use crate::group::Group;
 use crate::incoming::{DirectEntries, Incoming};
 use crate::inventory::Inventory;
 use crate::journal::{Found, Journal, Tail, Verdict};
 use crate::journal_home::JournalHome;
 use crate::mutants::{Mutant, planted};
 use crate::record::{Kind, le64};
+use crate::removals::PendingRemovals;
+use crate::replicas::Replicas;
 use crate::sealed;
+use crate::space::SpaceLedger;
 use crate::state::{DedupeTable, DiskState, GroupSnapshot, JournalPosition, ReplicaState};
 use crate::store::Store;
 use crate::superblock::{self, Expected, STATE};
 use crate::trim::Sweep;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use weft_types::{BLOCK_SIZE, ChunkId, ChunkSize, Effect, EntryHeader, LogPosition, PgId, VolumeId, block_hash};
 
@@ -76,8 +79,7 @@ impl<D: Disk> Store<D> {
         let journal = Journal::open(&home, &superblock, life, state.first_live)?.in_pages_of(config.page_bytes);
         let cache = Arc::new(ChunkCache::new(disk.clone(), &config));
         let (inventory, noted) = Inventory::load(disk.clone(), superblock.salt(), &config);
-        let usage = disk.usage().during("asking for free space")?;
-        let ballast_missing = superblock::ballast_missing(&disk, config.ballast_bytes)?;
+        let (ledger, ballast) = (SpaceLedger::new(&disk)?, Ballast::find(&disk, &config)?);
         let warning = disk.filesystem().during("asking for the filesystem")?.warning();
         let mut store = Self {
             disk,
@@ -88,12 +90,10 @@ impl<D: Disk> Store<D> {
             incoming: Incoming::new(),
             cache,
             inventory: Arc::new(inventory),
-            groups: BTreeMap::new(),
-            volumes: state.volumes.iter().copied().collect(),
-            removals: BTreeSet::new(),
-            unnoted: BTreeSet::new(),
-            emptied: BTreeSet::new(),
-            next_birth: 0,
+            groups: Replicas::new(&state.volumes),
+            removals: PendingRemovals::default(),
+            ledger,
+            ballast,
             life,
             failed: None,
             has_staged: false,
@@ -101,12 +101,6 @@ impl<D: Disk> Store<D> {
             checkpoint_running: false,
             sweep: Sweep::NotBegun,
             relocated: None,
-            ballast_missing,
-            usage,
-            appended_since: 0,
-            fills_owed: 0,
-            fills_taken: Arc::default(),
-            pinned: None,
             scratch: Vec::new(),
             _lock: lock,
             _journal_lock: journal_lock,
@@ -116,13 +110,13 @@ impl<D: Disk> Store<D> {
         let begun = DiskState { life, ..state.clone() };
         // A full disk whose ballast a release before disk format 2 has used up opens only after space is freed.
         let begin = || sealed::write(&store.disk, STATE, &begun);
-        store.ballast_missing |= superblock::with_ballast(&store.disk, &store.config, begin)?;
+        store.ballast.lend_to(&store.disk, &store.config, begin)?;
         store.stamp_journal()?;
         store.remove_unused_journal();
         let as_of = state.as_of;
         for (pg, snapshot) in state.groups {
-            let size = *store.volumes.get(&pg.volume).ok_or(StoreError::UnknownVolume { volume: pg.volume })?;
-            store.insert_group(pg, size, snapshot);
+            let size = store.groups.chunk_size(pg.volume)?;
+            store.groups.create(pg, size, snapshot);
         }
         let (seen, direct) = store.replay(as_of, &mut report)?;
         store.settle(seen);
@@ -133,7 +127,6 @@ impl<D: Disk> Store<D> {
             return Err(StoreError::JournalUnreadable { at: format!("a record before {at}") });
         }
         store.find_incoming(&direct)?;
-        store.pinned = store.pinned_now();
         store.find_chunks(noted, as_of, &mut report)?;
         for (pg, chunk) in &report.damaged_chunks {
             store.cache.note_lost(*pg, *chunk);
@@ -142,9 +135,9 @@ impl<D: Disk> Store<D> {
         for pg in pgs {
             store.rebuild_overlay(pg)?;
         }
-        store.fills_owed = store.groups.values().map(Group::fills_owed).sum();
-        if store.ballast_missing && !planted(Mutant::ForgetBallast) {
-            store.restore_ballast();
+        store.ledger.count_unapplied(&store.groups);
+        if store.ballast.is_missing() && !planted(Mutant::ForgetBallast) {
+            store.ballast.restore(&store.disk, &store.config);
             store.refresh_space()?;
         }
         Ok((store, report))
@@ -235,13 +228,12 @@ impl<D: Disk> Replay<'_, D> {
                 }
             }
             Kind::CreateGroup if new && !self.store.groups.contains_key(&pg) => {
-                let size =
-                    self.store.volumes.get(&pg.volume).copied().ok_or_else(|| corrupt(found, "a group's volume"))?;
-                self.store.insert_group(pg, size, GroupSnapshot::default());
+                let size = self.store.groups.chunk_size(pg.volume).map_err(|_| corrupt(found, "a group's volume"))?;
+                self.store.groups.create(pg, size, GroupSnapshot::default());
             }
             Kind::RegisterVolume if new => {
                 let (volume, size): (VolumeId, ChunkSize) = body(found)?;
-                self.store.volumes.insert(volume, size);
+                self.store.groups.register(volume, size);
             }
             Kind::ResetLog if new => {
                 let (at, history): (LogPosition, Vec<LogPosition>) = body(found)?;

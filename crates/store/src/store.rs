@@ -3,12 +3,12 @@
 //! Responsible for: putting journal, groups, chunk files and checkpoint together. Guarantees: memory changes only after
 //! the journal has the record; after a failed sync nothing is accepted any more. Must not know: replication's rules.
 
-use crate::checkpoint::Removed;
+use crate::ballast::Ballast;
 use crate::chunk_file::ChunkCache;
 use crate::config::StoreConfig;
-use crate::disk::{Disk, Usage};
+use crate::disk::Disk;
 use crate::entry_ref::{EffectKind, EntryRef};
-use crate::error::{IoContext, Result, StoreError};
+use crate::error::{Result, StoreError};
 use crate::group::Group;
 use crate::incoming::Incoming;
 use crate::inventory::Inventory;
@@ -17,16 +17,17 @@ use crate::journal_home::JournalHome;
 use crate::mutants::{Mutant, planted};
 use crate::read::read_segment;
 use crate::record::{HEADER_BYTES, Header, Kind, Place};
+use crate::removals::PendingRemovals;
+use crate::replicas::Replicas;
 use crate::room::APPEND_LEAVES_SEGMENTS;
+use crate::space::{Space, SpaceLedger};
 use crate::state::{Completeness, DedupeTable, GroupSnapshot, JournalPosition, ReplicaState};
 use crate::superblock::{self, Identity, Superblock};
 use crate::trim::Sweep;
 use bytes::Bytes;
 use serde::Serialize;
 use std::borrow::Borrow;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use weft_types::{BLOCK_SIZE, ChunkSize, Effect, Entry, EntryHeader, LogPosition, PgId, SessionId, VolumeId};
 
 /// One disk, owned by one thread.
@@ -39,15 +40,10 @@ pub struct Store<D: Disk> {
     pub(crate) incoming: Incoming<D>,
     pub(crate) cache: Arc<ChunkCache<D>>,
     pub(crate) inventory: Arc<Inventory<D>>,
-    pub(crate) groups: BTreeMap<PgId, Group>,
-    pub(crate) volumes: BTreeMap<VolumeId, ChunkSize>,
-    /// Removed groups whose files are still there.
-    pub(crate) removals: BTreeSet<PgId>,
-    /// Chunk files that a checkpoint removed before it was interrupted, or found no room: the inventory still has them.
-    pub(crate) unnoted: Removed,
-    /// Chunks that nobody knows any more, because nothing was in them; their files go with the next checkpoint.
-    pub(crate) emptied: Removed,
-    pub(crate) next_birth: u64,
+    pub(crate) groups: Replicas,
+    pub(crate) removals: PendingRemovals,
+    pub(crate) ledger: SpaceLedger,
+    pub(crate) ballast: Ballast,
     pub(crate) life: u32,
     pub(crate) failed: Option<String>,
     /// Entries are staged, or were when the disk failed.
@@ -58,18 +54,6 @@ pub struct Store<D: Disk> {
     pub(crate) sweep: Sweep,
     /// Segments up to this lap stay until the entries copied out of them are synced.
     pub(crate) relocated: Option<(u64, JournalPosition)>,
-    /// The ballast was given up and is to be taken again.
-    pub(crate) ballast_missing: bool,
-    pub(crate) usage: Usage,
-    /// Bytes appended since `usage` was measured.
-    pub(crate) appended_since: u64,
-    /// Bytes that fills have yet to take in chunk files: exact when `usage` was measured, and with what was appended since.
-    pub(crate) fills_owed: u64,
-    /// Bytes that the running checkpoint has taken for fills so far: in use, and owed no more.
-    pub(crate) fills_taken: Arc<AtomicU64>,
-    /// At or before the first lap that holds an entry not yet applied: exact when `usage` was measured. Each report to a
-    /// primary tells what room there is, and looking through all groups for each cost more than sending it.
-    pub(crate) pinned: Option<u64>,
     pub(crate) scratch: Vec<u8>,
     pub(crate) _lock: D::Lock,
     pub(crate) _journal_lock: Option<D::Lock>,
@@ -112,23 +96,6 @@ impl JournalPressure {
     #[must_use]
     pub fn entries_fraction(&self) -> f64 {
         self.entries as f64 / (self.max_entries as f64).max(1.0)
-    }
-}
-
-/// Space on the disk.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Debug)]
-pub struct Space {
-    pub total_bytes: u64,
-    pub free_bytes: u64,
-    /// Kept free, and blocks, journalled or filled with zeros, that chunk files have yet to take.
-    pub reserved_bytes: u64,
-}
-
-impl Space {
-    /// Room for data that nobody has written yet.
-    #[must_use]
-    pub const fn writable_bytes(&self) -> u64 {
-        self.free_bytes.saturating_sub(self.reserved_bytes)
     }
 }
 
@@ -205,18 +172,18 @@ impl<D: Disk> Store<D> {
     /// # Errors
     /// When it is known with another size.
     pub fn register_volume(&mut self, volume: VolumeId, size: ChunkSize) -> Result<()> {
-        match self.volumes.get(&volume) {
-            Some(have) if *have == size => return Ok(()),
-            Some(have) => return Err(StoreError::ChunkSizeDiffers { volume, have: *have, got: size }),
+        match self.groups.chunk_size(volume).ok() {
+            Some(have) if have == size => return Ok(()),
+            Some(have) => return Err(StoreError::ChunkSizeDiffers { volume, have, got: size }),
             None => {}
         }
         self.journal_value(Kind::RegisterVolume, PgId { volume, index: 0 }, &(volume, size))?;
-        self.volumes.insert(volume, size);
+        self.groups.register(volume, size);
         Ok(())
     }
 
     pub fn volumes(&self) -> impl Iterator<Item = (VolumeId, ChunkSize)> {
-        self.volumes.iter().map(|(volume, size)| (*volume, *size))
+        self.groups.volumes()
     }
 
     /// Creates an empty replica. Idempotent.
@@ -227,15 +194,10 @@ impl<D: Disk> Store<D> {
         if self.groups.contains_key(&pg) {
             return Ok(JournalMark(self.journal.head()));
         }
-        let size = *self.volumes.get(&pg.volume).ok_or(StoreError::UnknownVolume { volume: pg.volume })?;
+        let size = self.groups.chunk_size(pg.volume)?;
         let mark = self.journal_record(Kind::CreateGroup, pg, &[])?;
-        self.insert_group(pg, size, GroupSnapshot::default());
+        self.groups.create(pg, size, GroupSnapshot::default());
         Ok(mark)
-    }
-
-    pub(crate) fn insert_group(&mut self, pg: PgId, size: ChunkSize, snapshot: GroupSnapshot) {
-        self.next_birth += 1;
-        self.groups.insert(pg, Group::new(pg, self.next_birth, size, snapshot));
     }
 
     /// Removes a replica with all its data. Files go with the next checkpoint.
@@ -251,8 +213,7 @@ impl<D: Disk> Store<D> {
 
     pub(crate) fn drop_group(&mut self, pg: PgId) {
         self.groups.remove(&pg);
-        self.removals.insert(pg);
-        self.emptied.retain(|(group, _)| *group != pg);
+        self.removals.add_replica(pg);
         self.cache.forget_group(pg);
         self.cache.bump_epoch();
     }
@@ -318,7 +279,7 @@ impl<D: Disk> Store<D> {
         }
         let result = self.append_encoded(pg, entries, &bodies, &sizes, readers);
         self.scratch = bodies;
-        self.appended_since += needed;
+        self.ledger.note_written(needed);
         result
     }
 
@@ -343,11 +304,11 @@ impl<D: Disk> Store<D> {
                 Err(error) => return Err(self.poison(format!("journal append failed midway: {error}"))),
             };
             let data_at = (HEADER_BYTES + size) as u32;
-            self.pinned.get_or_insert(at.lap);
             let group = self.group_mut(pg)?;
             group.append(&entry.header, EntryRef { incoming, ..EntryRef::new(&entry.header, at, data_at) });
             let newest = group.fills.back().filter(|(position, _)| *position == entry.header.position);
-            self.fills_owed += newest.map_or(0, |(_, bytes)| *bytes);
+            let fill_bytes = newest.map_or(0, |(_, bytes)| *bytes);
+            self.ledger.note_entry(at.lap, fill_bytes);
         }
         self.has_staged = true;
         if self.journal.staged_bytes() > self.config.staged_bytes { self.write_staged() } else { Ok(()) }
@@ -596,16 +557,12 @@ impl<D: Disk> Store<D> {
 
     pub fn journal_pressure(&self) -> JournalPressure {
         JournalPressure {
-            unapplied_bytes: self.bytes_from(self.pinned_now()) + self.incoming.bytes(),
+            unapplied_bytes: self.bytes_from(self.groups.pinned_lap()) + self.incoming.bytes(),
             used_bytes: self.journal.bytes_since(self.journal.first_live()),
             total_bytes: self.journal.total_bytes(),
             entries: self.groups.values().map(|g| (g.entries.len() - g.first_after(g.applied)) as u64).sum(),
             max_entries: self.config.max_entries as u64,
         }
-    }
-
-    pub(crate) fn pinned_now(&self) -> Option<u64> {
-        self.groups.values().filter_map(|g| g.pinned_lap(g.applied)).min()
     }
 
     fn bytes_from(&self, pinned: Option<u64>) -> u64 {
@@ -617,31 +574,18 @@ impl<D: Disk> Store<D> {
     /// # Errors
     /// When it cannot be asked.
     pub fn refresh_space(&mut self) -> Result<()> {
-        self.pinned = self.pinned_now();
-        // Asked before the filesystem is: what is taken in between counts twice rather than not at all.
-        let taken = self.fills_taken.load(Ordering::Acquire);
-        self.fills_owed = self.groups.values().map(Group::fills_owed).sum::<u64>().saturating_sub(taken);
-        self.usage = self.disk.usage().during("asking for free space")?;
-        self.appended_since = 0;
-        Ok(())
+        self.ledger.measure(&self.disk, &self.groups)
     }
 
     pub fn space(&self) -> Space {
-        // What a fill will take belongs to it from the moment it is in the journal: nobody else is admitted to it.
-        let fills = if planted(Mutant::FillOwesNothing) { 0 } else { self.fills_owed };
-        let unapplied = self.bytes_from(self.pinned) + self.incoming.bytes() + fills;
-        Space {
-            total_bytes: self.usage.total_bytes,
-            free_bytes: self.usage.free_bytes,
-            reserved_bytes: self.config.reserve_bytes + unapplied,
-        }
+        self.ledger.space(self.config.reserve_bytes + self.bytes_from(self.ledger.pinned_lap()) + self.incoming.bytes())
     }
 
     /// What data could take if nothing else lay on the disk: all but the journal, the ballast and what is kept free.
     pub fn usable_bytes(&self) -> u64 {
         let journal_bytes = if self.has_external_journal() { 0 } else { self.journal.total_bytes() };
         let never = journal_bytes + self.config.ballast_bytes + self.config.reserve_bytes;
-        self.usage.total_bytes.saturating_sub(never)
+        self.space().total_bytes.saturating_sub(never)
     }
 
     /// Bytes of entries that may be admitted now: what chunk files and journal are sure to take (design 5.10).
@@ -650,7 +594,7 @@ impl<D: Disk> Store<D> {
             return 0;
         }
         let space = self.space();
-        let on_disk = space.free_bytes.saturating_sub(space.reserved_bytes + self.appended_since);
+        let on_disk = space.free_bytes.saturating_sub(space.reserved_bytes + self.ledger.unmeasured_bytes());
         // One segment is for control records, one for what is sequenced already and on its way here.
         let spare = 2 * u64::from(self.journal.segment_bytes());
         on_disk.min(self.journal.room().saturating_sub(spare))

@@ -26,7 +26,7 @@ impl<D: Disk> Store<D> {
             let trailer = Trailer::read(&adopted, pg, entry.chunk(), self.group(pg)?.chunk_size).during(&path)?;
             // The files of a replica that was removed say nothing of the one that has come in its place.
             let is_applied =
-                trailer.is_some_and(|trailer| trailer.version >= entry.position) && !self.removals.contains(&pg);
+                trailer.is_some_and(|trailer| trailer.version >= entry.position) && !self.removals.has_replica(pg);
             return Ok((!is_applied).then(Vec::new));
         };
         let mut bytes = vec![0; entry.range_bytes()];

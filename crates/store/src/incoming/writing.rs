@@ -33,7 +33,7 @@ pub(super) struct Pace {
 impl<D: Disk> Store<D> {
     /// What lies in incoming files may need its room twice.
     pub(super) fn has_room_for_incoming(&self) -> bool {
-        self.space().writable_bytes().saturating_sub(self.appended_since) >= 2 * self.journal.total_bytes()
+        self.space().writable_bytes().saturating_sub(self.ledger.unmeasured_bytes()) >= 2 * self.journal.total_bytes()
     }
 
     /// Puts the blocks of an entry into an incoming file if that pays. Says which file, and what its record calls it.
@@ -120,7 +120,7 @@ impl<D: Disk> Store<D> {
 
     /// A spare is made before its chunk is known. The checkpoint that adopts it sets the exact length.
     fn longest_file_bytes(&self) -> u64 {
-        self.volumes.values().map(|size| Trailer::file_bytes(*size)).max().unwrap_or(0)
+        self.volumes().map(|(_, size)| Trailer::file_bytes(size)).max().unwrap_or(0)
     }
 
     pub(super) fn next_incoming_number(&self) -> u64 {

@@ -71,7 +71,7 @@ impl<D: Disk> Store<D> {
             return Err(StoreError::Io { what: path, source: io::ErrorKind::StorageFull.into() });
         }
         // Writes must not be admitted to this space before the file system is asked again.
-        self.appended_since += u64::from(size.bytes());
+        self.ledger.note_written(size.bytes().into());
         // The copy and the resync must see the trailer that was outvoted, and not one that was cached before it changed.
         self.cache.closed().remove((pg, chunk));
         let piece = |first: u16| BlockRange::new(BlockIndex(first), BLOCKS_PER_READ.min(size.blocks() - first));
@@ -84,6 +84,6 @@ impl<D: Disk> Store<D> {
     fn bytes_for_aside(&self) -> u64 {
         let space = self.space();
         let kept_free = space.total_bytes / 100 * u64::from(100 - DISK_NEARLY_FULL_PERCENT);
-        space.writable_bytes().saturating_sub(self.appended_since + kept_free) / 2
+        space.writable_bytes().saturating_sub(self.ledger.unmeasured_bytes() + kept_free) / 2
     }
 }

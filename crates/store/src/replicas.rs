@@ -1,0 +1,67 @@
+//! The replicas of a disk in memory, and the chunk sizes of their volumes.
+//!
+//! Guarantees: a replica that is removed and created again has another birth. Must not know: the journal, files.
+
+use crate::error::{Result, StoreError};
+use crate::group::Group;
+use crate::state::GroupSnapshot;
+use std::collections::BTreeMap;
+use weft_types::{ChunkSize, PgId, VolumeId};
+
+pub(crate) struct Replicas {
+    groups: BTreeMap<PgId, Group>,
+    volumes: BTreeMap<VolumeId, ChunkSize>,
+    last_birth: u64,
+}
+
+impl std::ops::Deref for Replicas {
+    type Target = BTreeMap<PgId, Group>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.groups
+    }
+}
+
+impl Replicas {
+    pub(crate) fn new(volumes: &[(VolumeId, ChunkSize)]) -> Self {
+        Self { groups: BTreeMap::new(), volumes: volumes.iter().copied().collect(), last_birth: 0 }
+    }
+
+    pub(crate) fn register(&mut self, volume: VolumeId, size: ChunkSize) {
+        self.volumes.insert(volume, size);
+    }
+
+    pub(crate) fn volumes(&self) -> impl Iterator<Item = (VolumeId, ChunkSize)> {
+        self.volumes.iter().map(|(volume, size)| (*volume, *size))
+    }
+
+    pub(crate) fn chunk_size(&self, volume: VolumeId) -> Result<ChunkSize> {
+        self.volumes.get(&volume).copied().ok_or(StoreError::UnknownVolume { volume })
+    }
+
+    pub(crate) fn create(&mut self, pg: PgId, size: ChunkSize, snapshot: GroupSnapshot) {
+        self.last_birth += 1;
+        self.groups.insert(pg, Group::new(pg, self.last_birth, size, snapshot));
+    }
+
+    pub(crate) fn remove(&mut self, pg: &PgId) {
+        self.groups.remove(pg);
+    }
+
+    pub(crate) fn get_mut(&mut self, pg: &PgId) -> Option<&mut Group> {
+        self.groups.get_mut(pg)
+    }
+
+    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut Group> {
+        self.groups.values_mut()
+    }
+
+    /// The first lap of the journal with an entry that is not applied.
+    pub(crate) fn pinned_lap(&self) -> Option<u64> {
+        self.groups.values().filter_map(|group| group.pinned_lap(group.applied)).min()
+    }
+
+    pub(crate) fn fills_owed_bytes(&self) -> u64 {
+        self.groups.values().map(Group::fills_owed).sum()
+    }
+}
