@@ -231,6 +231,12 @@ impl Cluster {
         eprint!("{}", self.ok(&["dev", "start", &number.to_string()]));
     }
 
+    /// For a node that is killed again and again. It would count as flapping, and each quarantine would last twice as long as the one before.
+    pub fn start_repaired_node(&self, number: u64) {
+        self.start_node(number);
+        eprint!("{}", self.ok(&["node", "readmit", &number.to_string()]));
+    }
+
     /// Number of the node that leads the metadata group.
     ///
     /// # Panics

@@ -333,7 +333,7 @@ fn many_moves_of_growing_images_meet_no_stale_byte_while_nodes_die() {
     };
     let heal = |number: u64| {
         if dies(number) {
-            two.cluster.start_node(victim.get());
+            two.cluster.start_repaired_node(victim.get());
             two.cluster.wait_healthy();
         }
     };

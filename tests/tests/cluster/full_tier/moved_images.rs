@@ -161,7 +161,7 @@ fn images_are_read_as_they_were_written_after_many_moves_while_nodes_die() {
     for aio in ["native", "io_uring"] {
         moves(cluster.files(), &hosts, aio, count.div_ceil(2), |number| {
             if let Some(node) = dead.take() {
-                cluster.start_node(node);
+                cluster.start_repaired_node(node);
                 cluster.wait_healthy();
             }
             if number % DEATH_ONE_IN == 0 {
