@@ -135,9 +135,17 @@ fn threads(pid: u32, is_wanted: fn(&str) -> bool) -> Threads {
 
 /// None where the file system has no one block device, as tmpfs or ZFS.
 fn device_reads(directory: &Path) -> Option<u64> {
+    device_count(directory, 0)
+}
+
+pub fn device_written_bytes(directory: &Path) -> Option<u64> {
+    device_count(directory, 6).map(|sectors| sectors * 512)
+}
+
+fn device_count(directory: &Path, field: usize) -> Option<u64> {
     let device = directory.metadata().ok()?.dev();
     let path = format!("/sys/dev/block/{}:{}/stat", rustix::fs::major(device), rustix::fs::minor(device));
-    fs::read_to_string(path).ok()?.split_whitespace().next()?.parse().ok()
+    fs::read_to_string(path).ok()?.split_whitespace().nth(field)?.parse().ok()
 }
 
 #[derive(Debug, PartialEq)]

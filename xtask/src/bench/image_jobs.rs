@@ -11,7 +11,7 @@ const IMAGE: &str = "bench.fio";
 const COLD: [&str; 7] = ["r4k-qd1", "r4k-qd32", "r1m-qd8", "w4k-qd1", "w4k-qd1-fsync", LONG, "w1m-qd8"];
 /// The job that outlasts the journal, so that checkpoints have to keep up with it.
 const LONG: &str = "w4k-qd32";
-const JOURNALS_WRITTEN: u64 = 2;
+pub const JOURNALS_WRITTEN: u64 = 2;
 /// The peers have no such journal, and would take minutes for as much; they stop after so many times `--seconds`.
 const PEERS_PATIENCE: u32 = 3;
 

@@ -23,6 +23,7 @@ mod scratch;
 mod shards;
 mod snapshots;
 mod system;
+mod terabytes;
 mod trees;
 mod weft;
 
@@ -54,6 +55,12 @@ pub struct BenchArguments {
     /// Mount this build with `no_local_reads`, so that it reads as a hypervisor without a node does
     #[arg(long, conflicts_with_all = ["metadata", "scale", "snapshots", "shards"])]
     no_local_reads: bool,
+    /// Measure this build with `no_local_reads` as well
+    #[arg(long, conflicts_with_all = ["no_local_reads", "scale", "snapshots", "shards"])]
+    against_remote: bool,
+    /// Small writes and reads that are spread over a sparse image of 2 TiB, beside the same on a full one of --size, instead of all jobs
+    #[arg(long, conflicts_with_all = ["metadata", "resync", "scale", "snapshots", "shards", "neighbour", "warm", "peer", "only", "json"])]
+    terabytes: bool,
     /// Measure this program, and build none
     #[arg(long, value_name = "PROGRAM")]
     program: Option<PathBuf>,
@@ -208,6 +215,14 @@ pub fn run_bench(arguments: &BenchArguments) -> Result<(), String> {
         cluster.stop()?;
         return report::check_memory(&memory);
     }
+    if arguments.terabytes {
+        let opponents = Opponents::start(arguments, &program, &directory)?;
+        let cluster = start_ours(arguments, &program, &directory)?;
+        println!("\n{}", terabytes::measure(&opponents.systems(&cluster), arguments, &directory)?);
+        let memory = cluster.memory()?;
+        println!("{}", report::memory(&memory));
+        return cluster.stop().and_then(|()| report::check_memory(&memory));
+    }
     if arguments.resync {
         return run_resync(arguments, &program, &directory, &machine);
     }
@@ -277,6 +292,7 @@ fn run_images(arguments: &BenchArguments, program: &Path, directory: &Path, mach
         peer: rows.get(1),
         peer_tls: rows_of(opponents::GLUSTER_TLS),
         other_build: rows_of(opponents::OTHER_BUILD),
+        remote: rows_of(opponents::REMOTE),
         ceph: rows_of(opponents::CEPH),
         cache,
         size: &jobs.size,

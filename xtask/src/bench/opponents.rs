@@ -12,19 +12,21 @@ const GLUSTER: &str = "GlusterFS";
 pub const GLUSTER_TLS: &str = "GlusterFS TLS";
 pub const CEPH: &str = "Ceph RBD";
 pub const OTHER_BUILD: &str = "other build";
+pub const REMOTE: &str = "remote reads";
 const QUIC_ONLY: &str = "QUIC only";
 
 pub struct Opponents {
     gluster: Option<peer::GlusterVolumes>,
     /// Those that are measured: the name in the tables, and GlusterFS's.
     volumes: Vec<(&'static str, &'static str)>,
+    remote: Option<DevCluster>,
     ceph: Option<Ceph>,
     other: Option<(&'static str, DevCluster)>,
 }
 
 impl Opponents {
     pub fn start(arguments: &BenchArguments, program: &Path, directory: &Path) -> Result<Self, String> {
-        let mut opponents = Self { gluster: None, volumes: Vec::new(), ceph: None, other: None };
+        let mut opponents = Self { gluster: None, volumes: Vec::new(), remote: None, ceph: None, other: None };
         if arguments.peer.contains(&Peer::Glusterfs) {
             let version = machine::first_line(Command::new("glusterfs").arg("--version"));
             println!("\nstarting {version}, replica 3, `virt` profile");
@@ -49,6 +51,11 @@ impl Opponents {
             }
             opponents.other = Some((if arguments.against_quic { QUIC_ONLY } else { OTHER_BUILD }, cluster));
         }
+        if arguments.against_remote {
+            let flags = arguments.dev_flags().into_iter().chain(["--no-local-reads".to_owned()]).collect();
+            let network = Network::new("weft-bench-remote")?;
+            opponents.remote = Some(DevCluster::with_flags(flags, program, &directory.join("remote"), Some(network))?);
+        }
         Ok(opponents)
     }
 
@@ -60,6 +67,7 @@ impl Opponents {
         }
         all.extend(self.ceph.iter().map(|ceph| (CEPH, Storage::Ceph(ceph))));
         all.extend(self.other.iter().map(|(name, cluster)| (*name, Storage::Weft(cluster))));
+        all.extend(self.remote.iter().map(|cluster| (REMOTE, Storage::Weft(cluster))));
         all.into_iter().map(|(name, storage)| System { name, storage }).collect()
     }
 }

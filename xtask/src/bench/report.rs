@@ -19,6 +19,7 @@ pub struct Document<'a> {
     pub peer: Option<&'a Vec<Row>>,
     pub peer_tls: Option<&'a Vec<Row>>,
     pub other_build: Option<&'a Vec<Row>>,
+    pub remote: Option<&'a Vec<Row>>,
     pub ceph: Option<&'a Vec<Row>>,
     pub cache: Cache,
     pub size: &'a str,
@@ -85,6 +86,7 @@ pub fn costs(names: &[&str], sides: &[Vec<Row>]) -> String {
         }
     }
     text + "Processor time per request; the servers' is of all three together. A ratio above 1 means that Weft needs less.\n\
+            It includes the time for which Weft polls, unless WEFT_NO_POLLING is set.\n\
             Device reads are per read of the guest, and count all that the machine read from that device meanwhile.\n"
 }
 
