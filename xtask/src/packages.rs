@@ -78,6 +78,7 @@ const FOR_FULL_TIER: &[Tool] = &[
     tool("virsh", "libvirt-clients"),
     tool("/usr/sbin/qemu-ga", "qemu-guest-agent"),
     tool("tcpdump", "tcpdump"),
+    tool("strace", "strace"),
 ];
 
 const FOR_WORKLOADS: &[Tool] = &[

@@ -28,13 +28,17 @@ impl Budget {
 
     /// Waits until less than the limit is in use. What is taken then may exceed it by one request.
     pub async fn room(&self) {
-        while self.0.used.get() >= self.0.limit {
+        while self.is_spent() {
             self.0.changed.notified().await;
         }
     }
 
     pub fn used_bytes(&self) -> usize {
         self.0.used.get()
+    }
+
+    pub fn is_spent(&self) -> bool {
+        self.0.used.get() >= self.0.limit
     }
 
     pub fn take(&self, bytes: usize) -> Permit {

@@ -12,19 +12,24 @@ use crate::direct::{self, Request};
 use crate::negotiated::Negotiated;
 use crate::server::Server;
 use crate::signals;
+use bytes::Bytes;
 use link::Link;
 use rustix::io::Errno;
+use std::cell::RefCell;
 use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::rc::Rc;
 use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
+use tokio::io::unix::{AsyncFd, AsyncFdReadyGuard};
 use tokio::task::JoinHandle;
 use weft_client::crash::CrashLog;
 use weft_types::limits::MAX_IO_BYTES;
 
 /// A request is its data and some headers; the kernel insists on room for more than it will ever send.
 const REQUEST_BYTES: usize = MAX_IO_BYTES + (64 << 10);
+
+/// Half of a usual deep queue, so that the program works on one batch while the mount works on the next.
+const BATCH_REQUESTS: usize = 16;
 
 /// The end of a mount is told as an error of the device, and read as one.
 const TO_READ: Interest = Interest::READABLE.add(Interest::ERROR);
@@ -62,16 +67,29 @@ pub fn split(device: OwnedFd) -> io::Result<(Descriptors, OwnedFd)> {
     Ok((Descriptors { device, link }, fusers))
 }
 
+/// `fuse_out_header`
+type AnswerHeader = [u8; 16];
+
 /// The way back to the kernel.
 pub struct Device {
     device: AsyncFd<OwnedFd>,
     pub log: CrashLog,
+    /// While a batch of requests is taken: the answers to its reads that did not have to wait.
+    batch: RefCell<Option<Vec<(AnswerHeader, Bytes)>>>,
 }
 
 impl Device {
     /// Answers a request.
     pub fn answer(&self, parts: &[&[u8]]) {
         write_answer(self.device.get_ref(), parts);
+    }
+
+    /// Answers that leave together wake their program once.
+    pub fn answer_with_batch(&self, header: AnswerHeader, bytes: Bytes) {
+        match &mut *self.batch.borrow_mut() {
+            Some(batch) => batch.push((header, bytes)),
+            None => self.answer(&[&header, &bytes]),
+        }
     }
 }
 
@@ -143,7 +161,7 @@ pub fn start(server: &Rc<Server>, descriptors: Descriptors, init: Option<Vec<u8>
     let link = Rc::new(Link::start(link, device.try_clone()?, server.log.clone())?);
     // SAFETY: it owns the descriptor, which nothing closes or replaces before it is dropped.
     let device = unsafe { AsyncFd::register_with_interest(device, TO_READ)? };
-    let device = Rc::new(Device { device, log: server.log.clone() });
+    let device = Rc::new(Device { device, log: server.log.clone(), batch: RefCell::default() });
     let reading = (Rc::clone(server), Rc::clone(&device), Rc::clone(&link));
     let reading = tokio::task::spawn_local(async move {
         let (server, device, link) = reading;
@@ -175,11 +193,44 @@ async fn take_requests(server: &Rc<Server>, device: &Rc<Device>, link: &Link) ->
             server.intake.until_open().await;
             continue;
         }
+        device.batch.replace(Some(Vec::new()));
+        let end = take_batch(server, device, &mut ready, &mut buffer);
+        let answers = device.batch.take().unwrap_or_default();
+        answers.iter().for_each(|(header, bytes)| device.answer(&[header, bytes]));
+        match end? {
+            BatchEnd::Paused => {}
+            BatchEnd::ForFuser { length } => link.pass_on(&mut buffer[..length]).await?,
+            BatchEnd::Unmounted => return Ok(()),
+        }
+        // A program that is answered at once may keep the device readable for ever.
+        if !answers.is_empty() {
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+enum BatchEnd {
+    /// The kernel has no further request, the batch is full, or the budget is spent.
+    Paused,
+    /// The buffer holds this request.
+    ForFuser {
+        length: usize,
+    },
+    Unmounted,
+}
+
+fn take_batch(
+    server: &Rc<Server>,
+    device: &Rc<Device>,
+    ready: &mut AsyncFdReadyGuard<'_, OwnedFd>,
+    buffer: &mut [u8],
+) -> io::Result<BatchEnd> {
+    for _ in (0..BATCH_REQUESTS).take_while(|_| !server.budget.is_spent()) {
         let read = ready.try_io(|fd| rustix::io::read(fd.get_ref(), &mut *buffer).map_err(io::Error::from));
-        let Ok(read) = read else { continue };
+        let Ok(read) = read else { break };
         let length = match read.map_err(|error| (Errno::from_io_error(&error), error)) {
             Ok(length) => length,
-            Err((Some(Errno::NODEV), _)) => return Ok(()),
+            Err((Some(Errno::NODEV), _)) => return Ok(BatchEnd::Unmounted),
             // The request was taken back before it was read.
             Err((Some(Errno::NOENT | Errno::INTR), _)) => continue,
             Err((_, error)) => return Err(error),
@@ -191,8 +242,9 @@ async fn take_requests(server: &Rc<Server>, device: &Rc<Device>, link: &Link) ->
             None => match signals::interrupted(request) {
                 // It is not answered. fuser would refuse it, and the kernel would never say so again.
                 Some(number) => server.interrupts.interrupt(number),
-                None => link.pass_on(request).await?,
+                None => return Ok(BatchEnd::ForFuser { length }),
             },
         }
     }
+    Ok(BatchEnd::Paused)
 }

@@ -21,9 +21,10 @@ use std::pin::{Pin, pin};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
+use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot, watch};
-use tracing::Instrument as _;
+use tracing::{Instrument as _, Span};
 use weft_client::crash::{CrashLog, Key, Recovery};
 use weft_client::{Client, Kernel, MemoryLimit, boot_time};
 use weft_types::{BootTime, InodeNumber};
@@ -33,6 +34,9 @@ pub const TTL: Duration = Duration::ZERO;
 
 /// Longer than any failover. A Linux guest gives a SCSI command up after as long.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
+
+/// Hashing more would delay the requests that wait behind this one in the kernel.
+const BEGUN_AT_ONCE_BYTES: usize = 32 << 10;
 
 const LOG_PROGRESS_EVERY: Duration = Duration::from_secs(1);
 /// The kernel sends `FUSE_INIT` when it mounts, and fuser answers it at once.
@@ -123,16 +127,38 @@ impl Server {
         self.spawn_patient(what, |server| told_if_stuck(what, Box::pin(run(server))));
     }
 
+    /// As [`Self::spawn`], for a read or a write of so many bytes. A small one begins here, and gets a task and a timer only if it has to wait.
+    pub fn begin<F: Future<Output = ()> + 'static>(
+        self: &Rc<Self>,
+        what: &'static str,
+        bytes: usize,
+        run: impl FnOnce(Rc<Self>) -> F,
+    ) {
+        let (span, mut request) = (self.next_span(what), Box::pin(run(Rc::clone(self))));
+        // The task's first poll replaces the waker.
+        let first_step = || request.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        if bytes > BEGUN_AT_ONCE_BYTES || span.in_scope(first_step).is_pending() {
+            self.spawn_in(span, told_if_stuck(what, request));
+        }
+    }
+
     /// As [`Self::spawn`], for a request that may wait as long as its program likes.
     pub fn spawn_patient<F: Future<Output = ()> + 'static>(
         self: &Rc<Self>,
         what: &'static str,
         run: impl FnOnce(Rc<Self>) -> F,
     ) {
+        self.spawn_in(self.next_span(what), run(Rc::clone(self)));
+    }
+
+    fn next_span(&self, what: &'static str) -> Span {
         let request = self.requests.get();
         self.requests.set(request.wrapping_add(1));
-        let span = tracing::debug_span!("fuse", what, request);
-        let (running, run) = (Running::new(Rc::clone(self)), run(Rc::clone(self)));
+        tracing::debug_span!("fuse", what, request)
+    }
+
+    fn spawn_in(self: &Rc<Self>, span: Span, run: impl Future<Output = ()> + 'static) {
+        let running = Running::new(Rc::clone(self));
         let to_the_end = async move {
             run.await;
             drop(running);

@@ -1,4 +1,6 @@
 //! Reads, writes and fsync on an open file.
+//!
+//! Each request allocates and copies its whole future. So here and in the client, what a read or a write seldom awaits is boxed.
 
 use crate::handles::OpenFile;
 use crate::server::Server;
@@ -102,11 +104,11 @@ async fn write_to(open: &OpenFile, offset: u64, data: Bytes, flags: OpenFlags) -
         open.file.write(offset, data, durability).await
     } else {
         // The kernel's offset is the end of the file as it knew it, which may be old.
-        open.file.append(data, durability).await.map(|(_, written)| written)
+        Box::pin(open.file.append(data, durability)).await.map(|(_, written)| written)
     };
     let result = match result {
         // Data that could not be read back without the size are not durable without it.
-        Ok(written) if durability == Durability::Disk => open.file.publish_size().await.map(|()| written),
+        Ok(written) if durability == Durability::Disk => Box::pin(open.file.publish_size()).await.map(|()| written),
         result => result,
     };
     match &result {

@@ -70,6 +70,9 @@ pub struct NodeConfig {
     /// Do not use TCP, neither for mounts nor for other nodes.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub quic_only: bool,
+    /// Let the data threads sleep between requests. This saves processor time under load, and adds latency.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub no_polling: bool,
     /// Filter for the log, as in `info` or `weft_node=debug,info`. openraft is silent by default: it calls every peer that
     /// is away an error, and what matters of it (leadership, membership, its end) is logged by the node.
     pub log: String,
@@ -96,6 +99,7 @@ impl Default for NodeConfig {
             beside_guests_mib_per_second: AUTOMATIC_BESIDE_GUESTS_MIB,
             max_packet_bytes: DEFAULT_MTU,
             quic_only: false,
+            no_polling: false,
             log: "info,openraft=off".to_owned(),
         }
     }

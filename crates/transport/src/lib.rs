@@ -22,6 +22,7 @@ pub mod lane;
 pub mod memory;
 pub mod message;
 pub mod mutants;
+pub mod polling;
 pub mod quic;
 pub mod tcp;
 pub mod token;

@@ -24,7 +24,7 @@ pub struct MountArguments {
     volume: String,
     /// An empty directory; it is created if it is missing
     mount_point: PathBuf,
-    /// Options as in fstab: ro, bind=ADDRESS, fail_after=SECONDS, memory_mib=MIB, io_threads=NUMBER, no_local_reads
+    /// Options as in fstab: ro, bind=ADDRESS, fail_after=SECONDS, memory_mib=MIB, io_threads=NUMBER, no_local_reads, no_polling
     #[arg(short = 'o', value_delimiter = ',')]
     options: Vec<String>,
     /// Local address of every socket
@@ -82,6 +82,8 @@ pub enum MountOption {
     IoThreads,
     /// Read everything from the primaries, also where a node on this machine has a replica
     NoLocalReads,
+    /// Sleep between requests. This saves processor time under load, and adds latency
+    NoPolling,
     /// Ignored by Weft: these are for mount(8) and systemd
     #[value(aliases = ["_netdev", "nofail", "auto", "noauto"])]
     Defaults,
@@ -99,6 +101,7 @@ struct Settings {
     memory: MemoryLimit,
     io_threads: usize,
     local_reads: bool,
+    polls: bool,
 }
 
 impl Settings {
@@ -111,6 +114,7 @@ impl Settings {
             memory: MemoryLimit::default(),
             io_threads: default_io_threads(),
             local_reads: true,
+            polls: true,
         };
         if let Some(mebibytes) = &arguments.memory_mib {
             settings.memory =
@@ -126,6 +130,7 @@ impl Settings {
                 (Ok(MountOption::Ro), None) => settings.read_only = true,
                 (Ok(MountOption::Rw), None) => settings.read_only = false,
                 (Ok(MountOption::NoLocalReads), None) => settings.local_reads = false,
+                (Ok(MountOption::NoPolling), None) => settings.polls = false,
                 (Ok(MountOption::Remount), None) => settings.remount = true,
                 (Ok(MountOption::Defaults | MountOption::Noatime), None) => {}
                 (Ok(MountOption::Bind), Some(local)) => {
@@ -149,7 +154,7 @@ impl Settings {
                 }
                 _ => {
                     return Err(wrong(
-                        "is not known: the options are ro, rw, bind=ADDRESS, fail_after=SECONDS, memory_mib=MIB, io_threads=NUMBER and no_local_reads",
+                        "is not known: the options are ro, rw, bind=ADDRESS, fail_after=SECONDS, memory_mib=MIB, io_threads=NUMBER, no_local_reads and no_polling",
                     ));
                 }
             }
@@ -220,6 +225,9 @@ fn in_foreground(
     connect.is_long_lived = true;
     connect.io_threads = settings.io_threads;
     connect.local_reads = settings.local_reads;
+    if settings.polls {
+        weft_transport::polling::allow();
+    }
     let mut options = MountOptions::new(connect, &arguments.volume, mount_point);
     options.read_only = settings.read_only;
     weft_fuse::serve_supervised(options, &command).doing(what)

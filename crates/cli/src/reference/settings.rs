@@ -26,6 +26,7 @@ const ENVIRONMENT: &[(&str, &str)] = &[
         "TMPDIR",
         "Where `weft image import` unpacks or joins an image, and `weft image export` converts one; `/var/tmp` by default.",
     ),
+    ("WEFT_NO_POLLING", "With any value, nodes, mounts and gateways behave as with `no_polling`."),
     ("WEFT_REPOSITORIES", "The default of `weft backup --repositories`."),
     (
         "AWS_ACCESS_KEY_ID",
@@ -90,8 +91,8 @@ fn node_defaults() -> BTreeMap<String, String> {
     let written = toml::to_string(&config).unwrap();
     // These are left out of the file while they have their defaults.
     let text = format!(
-        "{written}max_packet_bytes = {}\nquic_only = {}\nchecksum_cache_mib = {}\ndata_threads = {}\nreplication_listen = {UNSET}",
-        config.max_packet_bytes, config.quic_only, config.checksum_cache_mib, config.data_threads
+        "{written}max_packet_bytes = {}\nquic_only = {}\nno_polling = {}\nchecksum_cache_mib = {}\ndata_threads = {}\nreplication_listen = {UNSET}",
+        config.max_packet_bytes, config.quic_only, config.no_polling, config.checksum_cache_mib, config.data_threads
     );
     text.lines()
         .filter_map(|line| line.split_once(" = "))

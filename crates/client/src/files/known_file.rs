@@ -240,7 +240,7 @@ impl<S: Session> KnownFile<S> {
             return Ok(());
         }
         // Whatever was written by now goes with it.
-        self.tell_readers(None).await
+        Box::pin(self.tell_readers(None)).await
     }
 
     /// Tells other hosts the size, and the time of a write after which the pages that their kernels have are old.
@@ -284,7 +284,7 @@ impl<S: Session> KnownFile<S> {
 
     /// Takes in the metadata group's record.
     pub async fn look(&self) -> Result<(), ErrorKind> {
-        let record = record_of(&*self.session, Query::Attributes { inode: self.inode }).await?;
+        let record = Box::pin(record_of(&*self.session, Query::Attributes { inode: self.inode })).await?;
         self.looked_at(&record);
         Ok(())
     }
@@ -292,7 +292,7 @@ impl<S: Session> KnownFile<S> {
     /// What lies below the object in one life of the contents. `Stale` when that life is over.
     pub async fn lineage(&self, life: Life) -> Result<Lineage, ErrorKind> {
         if life.object.is_upper() && self.lineage.borrow().as_ref().is_none_or(|(of, _)| *of != life) {
-            let (record, lineage) = layered_record(&*self.session, self.inode).await?;
+            let (record, lineage) = Box::pin(layered_record(&*self.session, self.inode)).await?;
             // It may have been closed meanwhile.
             self.life()?;
             self.learned_layers(&record, lineage);

@@ -266,7 +266,7 @@ impl<S: Session> OpenInode<S> {
         if end <= self.known.size_bytes() {
             return Ok(None);
         }
-        self.cap.begin_extending(&self.known, || end).await.map(Some)
+        Box::pin(self.cap.begin_extending(&self.known, || end)).await.map(Some)
     }
 
     /// Bytes up to `end` were acknowledged; if that makes the file longer, the cap is in use. Returns when the write may
@@ -281,7 +281,7 @@ impl<S: Session> OpenInode<S> {
             // It holds the cap and its lease has lapsed: only the metadata group may say now how long the file is.
             Extension::CommitFirst { generation, size_bytes } => {
                 let (life, now) = (Life { generation, ..life }, TimeChange::To(self.session().wall_clock()));
-                commit_size(self.session(), self.inode(), life, size_bytes, now, Room::Keep).await?;
+                Box::pin(commit_size(self.session(), self.inode(), life, size_bytes, now, Room::Keep)).await?;
                 self.known.size_committed(generation, size_bytes);
             }
         }
@@ -357,7 +357,7 @@ impl<S: Session> OpenInode<S> {
     /// Finds out how long the file is now, whoever knows it.
     pub async fn refresh(&self) -> Result<(), ErrorKind> {
         if !self.cap.knows_size(self.session()) {
-            let record = exact_record(self.session(), self.inode()).await?;
+            let record = Box::pin(exact_record(self.session(), self.inode())).await?;
             self.known.looked_at(&record);
         }
         Ok(())

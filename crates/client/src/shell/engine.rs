@@ -1,6 +1,6 @@
 //! Drives the data core: submits operations, sends what it wants sent, wakes whoever waits.
 
-use super::local::LocalReplicas;
+use super::local::{Begun, LocalReplicas};
 use super::network::{DataCall, Network};
 use crate::core::{
     Action, AttemptId, CoreLeft, DataCore, Event, FileKey, LocalRead, Operation, OperationResult, RouteTable, Target,
@@ -9,14 +9,15 @@ use crate::core::{
 use crate::statistics::{Hop, Statistics};
 use bytes::Bytes;
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 use weft_clock::boot_time;
 use weft_proto::data::DataRequest;
 use weft_transport::lane::BULK_BYTES;
+use weft_transport::polling::Polling;
 use weft_types::{BootTime, ErrorKind, NodeId};
 
 /// Deadline of one attempt. Failover does not depend on it (a new map sends waiting operations at once); it only ends
@@ -31,7 +32,7 @@ pub struct Engine {
     local: OnceCell<Rc<LocalReplicas>>,
     /// Reads that the page cache has answered within a step.
     cached_reads: RefCell<VecDeque<(Ticket, Bytes)>>,
-    waiters: RefCell<HashMap<Ticket, oneshot::Sender<OperationResult>>>,
+    waiters: RefCell<BTreeMap<Ticket, oneshot::Sender<OperationResult>>>,
     next_ticket: Cell<u64>,
     spare_actions: RefCell<Vec<Action>>,
     wake_at: Cell<Option<BootTime>>,
@@ -39,6 +40,7 @@ pub struct Engine {
     map_wanted: Notify,
     fenced: Notify,
     statistics: Statistics,
+    polling: Rc<Polling>,
 }
 
 impl Engine {
@@ -57,6 +59,7 @@ impl Engine {
             map_wanted: Notify::new(),
             fenced: Notify::new(),
             statistics: Statistics::default(),
+            polling: Rc::default(),
         });
         let weak = Rc::downgrade(&engine);
         tokio::task::spawn_local(async move {
@@ -92,11 +95,21 @@ impl Engine {
                 .map(|(ticket, bytes)| Event::LocalRead { ticket, bytes: Some(bytes) });
         }
         self.spare_actions.replace(actions);
+        self.polling.note_event();
     }
 
     /// From now on, replicas of a node on this machine are read directly. `bind` chooses among several such nodes.
     pub fn read_locally(self: &Rc<Self>, bind: Option<IpAddr>) {
-        self.local.get_or_init(|| LocalReplicas::new(Rc::clone(&self.network), self.core.borrow().session(), bind));
+        let ((ended, mut reads), engine) = (mpsc::unbounded_channel(), Rc::downgrade(self));
+        self.local
+            .get_or_init(|| LocalReplicas::new(Rc::clone(&self.network), self.core.borrow().session(), bind, ended));
+        tokio::task::spawn_local(async move {
+            while let Some((ticket, bytes)) = reads.recv().await
+                && let Some(engine) = engine.upgrade()
+            {
+                engine.step(Event::LocalRead { ticket, bytes });
+            }
+        });
         self.find_local_node();
     }
 
@@ -113,8 +126,10 @@ impl Engine {
 
     fn read_local(self: &Rc<Self>, read: LocalRead) {
         let (Some(local), ticket) = (self.local.get(), read.ticket) else { return };
-        if let Some(bytes) = local.read_cached(&read) {
-            return self.cached_reads.borrow_mut().push_back((ticket, bytes));
+        match local.begin(&read) {
+            Begun::Cached(bytes) => return self.cached_reads.borrow_mut().push_back((ticket, bytes)),
+            Begun::InRing => return,
+            Begun::No => {}
         }
         let (engine, local) = (Rc::clone(self), Rc::clone(local));
         tokio::task::spawn_local(

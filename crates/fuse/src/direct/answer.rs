@@ -4,6 +4,7 @@ use crate::attributes::piece_bytes;
 use crate::device::Device;
 use crate::errno::reported;
 use crate::recovery::kernel_request;
+use bytes::Bytes;
 use std::rc::Rc;
 use std::time::Duration;
 use weft_client::crash::Key;
@@ -48,6 +49,12 @@ impl Answer {
             Ok(bytes) => self.data(bytes.as_ref()),
             Err(error) => self.error(reported(what, &error).code()),
         }
+    }
+
+    pub fn with_read(mut self, outcome: Result<Bytes, ErrorKind>) {
+        let Ok(bytes) = outcome else { return self.with("read", outcome) };
+        self.given = true;
+        self.device.answer_with_batch(self.header(bytes.len(), 0), bytes);
     }
 
     /// The kernel asks for the length first, or says how much room it has.

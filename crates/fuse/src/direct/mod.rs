@@ -39,16 +39,18 @@ pub fn serve(server: &Rc<Server>, device: &Rc<Device>, request: Request<'_>) {
         server.client.names().borrow_mut().heard_from(thread, boot_time());
     }
     match request.operation {
-        Operation::Read { handle, offset, length, flags } => server.spawn("read", move |server| async move {
-            answer.with("read", server.read(FileHandle(handle), offset, length, OpenFlags(flags)).await);
-            server.client.statistics().mount_read.took(taken.elapsed());
-        }),
+        Operation::Read { handle, offset, length, flags } => {
+            server.begin("read", length as usize, move |server| async move {
+                answer.with_read(server.read(FileHandle(handle), offset, length, OpenFlags(flags)).await);
+                server.client.statistics().mount_read.took(taken.elapsed());
+            })
+        }
         Operation::Write { handle, offset, flags, set_id, data } => {
             let permit = server.budget.take(data.len());
             let counted = server.count_write(FileHandle(handle), data.len());
             let data = Bytes::copy_from_slice(data);
             let write = Write { handle: FileHandle(handle), offset, data, flags: OpenFlags(flags), set_id };
-            server.spawn("write", move |server| async move {
+            server.begin("write", write.data.len(), move |server| async move {
                 let delay = server.charge(&write);
                 let writing = server.write(write);
                 let written = if is_logged { Box::pin(once(number, writing)).await } else { writing.await };
@@ -71,7 +73,7 @@ pub fn serve(server: &Rc<Server>, device: &Rc<Device>, request: Request<'_>) {
                 });
             });
         }
-        Operation::Fsync { handle, scope } => server.spawn("fsync", move |server| async move {
+        Operation::Fsync { handle, scope } => server.begin("fsync", 0, move |server| async move {
             answer.with("fsync", server.fsync(FileHandle(handle), scope).await.map(|()| []));
             server.client.statistics().mount_flush.took(taken.elapsed());
         }),

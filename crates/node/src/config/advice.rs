@@ -4,7 +4,7 @@ use super::NodeConfig;
 use weft_input::{address, size};
 
 /// Every key, with a valid value.
-const EXAMPLES: [(&str, &str); 17] = [
+const EXAMPLES: [(&str, &str); 18] = [
     ("name", "\"box1\""),
     ("listen", "\"10.0.0.1\""),
     ("replication_listen", "\"10.1.0.1\""),
@@ -21,6 +21,7 @@ const EXAMPLES: [(&str, &str); 17] = [
     ("beside_guests_mib_per_second", "10"),
     ("max_packet_bytes", "1452"),
     ("quic_only", "true"),
+    ("no_polling", "true"),
     ("log", "\"info\""),
 ];
 /// Word processors and web pages replace the plain ones.

@@ -79,6 +79,9 @@ fn local_reads_follow_every_change_of_an_image() {
     let mut image = Image::create(&path);
     image.verify_until_local(&cluster, "the fill");
 
+    let chunks = cluster.data().join("node-1/disks/0/chunks");
+    shell(&format!("find {} -type f -exec dd if={{}} iflag=nocache count=0 status=none ';'", chunks.display()));
+    image.verify_until_local(&cluster, "the loss of the page cache");
     image.write(2, 5000, 100_000);
     image.verify_until_local(&cluster, "a write");
     overwrite(&other.mount().join("a.raw"), 5 << 20, &[3; 4096]);

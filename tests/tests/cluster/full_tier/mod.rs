@@ -66,4 +66,5 @@ mod snapshot_streams;
 mod snapshots_for_ever;
 mod snapshots_of_a_database;
 mod snapshots_under_load;
+mod system_calls;
 mod two_boxes_and_a_witness;

@@ -28,6 +28,9 @@ pub struct RunArguments {
     /// Serve only these services, on a host that is not meant for the others [default: all of the volume]
     #[arg(long, value_name = "SERVICE", value_delimiter = ',')]
     only: Vec<String>,
+    /// Sleep between requests. This saves processor time under load, and adds latency
+    #[arg(long)]
+    no_polling: bool,
 }
 
 pub fn run(context: Context<'_>, arguments: &RunArguments) -> Outcome {
@@ -36,6 +39,9 @@ pub fn run(context: Context<'_>, arguments: &RunArguments) -> Outcome {
     let identity = locate::identity_directory(context.cluster)?;
     if let Ok(known) = Identity::load(&identity) {
         weft_admin::identity::check_bind(arguments.bind, &known.control_addresses)?;
+    }
+    if !arguments.no_polling {
+        weft_transport::polling::allow();
     }
     let mut connect = ConnectOptions::new(identity);
     (connect.bind, connect.is_long_lived, connect.io_threads) =

@@ -84,7 +84,7 @@ impl<S: Session> OpenFile<S> {
         let may_begin = Rc::strong_count(&self.files.reading_ahead) <= MAX_WINDOWS
             && self.ahead.borrow().paused_until <= self.session().now();
         if window_bytes >= 2 * u64::from(length) && may_begin && self.file.is_only_read() {
-            let window = self.read_window(offset, window_bytes as u32).await;
+            let window = Box::pin(self.read_window(offset, window_bytes as u32)).await;
             let part = window.as_ref().and_then(|window| window.part(offset, length));
             let mut ahead = self.ahead.borrow_mut();
             ahead.window = window;

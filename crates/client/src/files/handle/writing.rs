@@ -45,7 +45,7 @@ impl<S: Session> OpenFile<S> {
             return Ok(());
         }
         let change = AttributeChange { mode: Some(kept), ..AttributeChange::default() };
-        self.files.change_attributes(self.inode(), change).await.map(drop)
+        Box::pin(self.files.change_attributes(self.inode(), change)).await.map(drop)
     }
 
     /// Writes at the end of the file, whichever host made it so long. Returns where that was. Only the holder of the
@@ -176,7 +176,7 @@ impl<S: Session> OpenFile<S> {
             Err(failure) => failure,
         };
         if let (ErrorKind::NoSpace, Some((life, landed))) = (&error, landed)
-            && let Err(why) = self.take_back(life, &landed).await
+            && let Err(why) = Box::pin(self.take_back(life, &landed)).await
         {
             tracing::warn!(inode = %self.inode(), %why, "part of a write that ran out of space remains beyond the end of the file");
         }

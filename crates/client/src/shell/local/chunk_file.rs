@@ -7,7 +7,7 @@ use rustix::io::{ReadWriteFlags, preadv2};
 use std::fs::File;
 use std::io::{self, IoSliceMut};
 use std::num::NonZeroU64;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicU32, Ordering};
 use weft_types::limits::MAX_IO_BYTES;
@@ -62,13 +62,22 @@ impl ChunkFile {
         self.advise(run.first.0.into(), run.count.into());
     }
 
-    /// Waits for the disk, and reads ahead for a sequential reader.
-    pub fn read(&self, run: BlockRange, buffer: &mut [u8]) -> io::Result<()> {
+    /// Before a read that misses the cache. May wait for the disk.
+    pub fn read_ahead_if_sequential(&self, run: BlockRange) {
         if self.next_block.swap(run.end(), Ordering::Relaxed) == u32::from(run.first.0) {
             self.advise(run.first.0.into(), u32::from(run.count) + READ_AHEAD_BLOCKS);
             self.next_block.store(run.end() + READ_AHEAD_BLOCKS, Ordering::Relaxed);
         }
+    }
+
+    /// Waits for the disk.
+    pub fn read(&self, run: BlockRange, buffer: &mut [u8]) -> io::Result<()> {
+        self.read_ahead_if_sequential(run);
         self.file.read_exact_at(buffer, run.byte_range().start)
+    }
+
+    pub fn descriptor(&self) -> BorrowedFd<'_> {
+        self.file.as_fd()
     }
 
     fn advise(&self, first_block: u32, blocks: u32) {

@@ -4,16 +4,16 @@
 //! 30 s, so that deleted chunks free their space. Must not know: whether the bytes are right. The core verifies them.
 
 mod chunk_file;
-mod polling;
 mod readers;
 mod receiving;
+mod ring;
 
 use super::network::Network;
 use crate::core::LocalRead;
 use bytes::Bytes;
 use chunk_file::ChunkFile;
-use polling::Polling;
 use readers::Readers;
+use ring::{EndedRead, RingJob, RingReader};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -23,6 +23,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::net::unix::pipe;
+use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{OnceCell, Semaphore};
 use weft_types::map::{ClusterMap, NodeState};
 use weft_types::{ChunkId, DiskId, NodeId, SessionId};
@@ -33,10 +34,19 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 const MOST_FILES: u64 = 32_768;
 /// Each needs a socket until the node has answered.
 const MOST_OPENS: usize = 64;
-/// A guest that waits for each read sends the next one within this.
-const POLL_FOR_GUEST: Duration = Duration::from_micros(100);
-/// A read from flash, with the wake-up of the thread that makes it.
-const POLL_FOR_DISK: Duration = Duration::from_micros(250);
+/// The copy of a larger read would delay the small ones on the ring's one thread.
+const MOST_RING_BLOCKS: u16 = 16;
+/// After so many misses in a row, only one of so many small reads looks at the page cache first. The ring serves cached blocks too.
+const MISSES_OF_COLD_DISK: u32 = 8;
+
+/// How a local read goes on.
+pub enum Begun {
+    Cached(Bytes),
+    /// It ends through the channel of ended reads.
+    InRing,
+    /// It needs [`LocalReplicas::read`].
+    No,
+}
 
 /// Reads that need the same file wait for one open.
 struct Slot {
@@ -48,10 +58,28 @@ struct Slot {
 struct LocalDisk {
     slots: RefCell<BTreeMap<ChunkId, Rc<Slot>>>,
     readers: Readers,
+    ring: std::cell::OnceCell<Option<RingReader>>,
+    misses: Cell<u32>,
     is_watched: Cell<bool>,
 }
 
 impl LocalDisk {
+    fn file(&self, chunk: ChunkId) -> Option<Arc<ChunkFile>> {
+        self.slots.borrow().get(&chunk)?.file.get()?.clone()
+    }
+
+    /// `None` unless all files are open and all blocks are in the page cache.
+    fn read_cached(&self, read: &LocalRead) -> Option<Bytes> {
+        let mut bytes = Vec::new();
+        for &(run, chunk) in &read.runs {
+            let file = self.file(chunk).filter(|file| file.is_cached(run))?;
+            bytes.resize(read.blocks.byte_len(), 0);
+            file.read_without_waiting(run, &mut bytes[read.place_of(run)])?;
+        }
+        bytes.resize(read.blocks.byte_len(), 0);
+        Some(bytes.into())
+    }
+
     fn close(&self, chunk: ChunkId) {
         let slot = self.slots.borrow_mut().remove(&chunk);
         if let Some(file) = slot.and_then(|slot| slot.file.get()?.clone()) {
@@ -87,13 +115,16 @@ pub struct LocalReplicas {
     disks: RefCell<BTreeMap<DiskId, Rc<LocalDisk>>>,
     most_files: usize,
     opens: Semaphore,
-    next_read: Rc<Polling>,
-    disk_read: Rc<Polling>,
-    cold_reads: Cell<usize>,
+    ended: UnboundedSender<EndedRead>,
 }
 
 impl LocalReplicas {
-    pub fn new(network: Rc<dyn Network>, session: SessionId, bind: Option<IpAddr>) -> Rc<Self> {
+    pub fn new(
+        network: Rc<dyn Network>,
+        session: SessionId,
+        bind: Option<IpAddr>,
+        ended: UnboundedSender<EndedRead>,
+    ) -> Rc<Self> {
         let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
         let limit = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).map_or(current, |()| maximum);
         let most_files = limit.map_or(MOST_FILES, |limit| MOST_FILES.min(limit / 2)) as usize;
@@ -104,9 +135,7 @@ impl LocalReplicas {
             disks: RefCell::default(),
             most_files,
             opens: Semaphore::new(MOST_OPENS),
-            next_read: Polling::new(POLL_FOR_GUEST),
-            disk_read: Polling::new(POLL_FOR_DISK),
-            cold_reads: Cell::new(0),
+            ended,
         })
     }
 
@@ -117,19 +146,37 @@ impl LocalReplicas {
         local.min_by_key(|node| (Some(node.data_address.ip()) != self.bind, node.id)).map(|node| node.id)
     }
 
-    /// `None` unless all files are open and all blocks are in the page cache.
-    pub fn read_cached(&self, read: &LocalRead) -> Option<Bytes> {
-        self.next_read.arrived();
-        let (disks, mut bytes) = (self.disks.borrow(), Vec::new());
-        for &(run, chunk) in &read.runs {
-            let slots = disks.get(&read.replica.disk)?.slots.borrow();
-            let file = slots.get(&chunk)?.file.get()?.as_ref().filter(|file| file.is_cached(run))?;
-            bytes.resize(read.blocks.byte_len(), 0);
-            file.read_without_waiting(run, &mut bytes[read.place_of(run)])?;
+    /// Does what needs no task.
+    pub fn begin(&self, read: &LocalRead) -> Begun {
+        let mut disks = self.disks.borrow_mut();
+        let disk = disks.entry(read.replica.disk).or_default();
+        let (for_ring, misses) = (self.for_ring(disk, read), disk.misses.get());
+        if (for_ring.is_none() || misses < MISSES_OF_COLD_DISK || misses.is_multiple_of(MISSES_OF_COLD_DISK))
+            && let Some(bytes) = disk.read_cached(read)
+        {
+            disk.misses.set(0);
+            return Begun::Cached(bytes);
         }
-        bytes.resize(read.blocks.byte_len(), 0);
-        self.poll_if_alone(&self.next_read);
-        Some(bytes.into())
+        disk.misses.set(misses.wrapping_add(1));
+        let is_submitted = for_ring.is_some_and(|(ring, chunk)| {
+            disk.file(chunk).is_some_and(|file| ring.submit(RingJob { ticket: read.ticket, file, run: read.blocks }))
+        });
+        if is_submitted { Begun::InRing } else { Begun::No }
+    }
+
+    fn for_ring<'d>(&self, disk: &'d LocalDisk, read: &LocalRead) -> Option<(&'d RingReader, ChunkId)> {
+        let start = || {
+            let started = RingReader::start(self.ended.clone());
+            started
+                .inspect_err(|error| tracing::info!(%error, "io_uring is not available: threads carry out local reads"))
+                .ok()
+        };
+        match read.runs[..] {
+            [(run, chunk)] if run == read.blocks && run.count <= MOST_RING_BLOCKS => {
+                Some((disk.ring.get_or_init(start).as_ref()?, chunk))
+            }
+            _ => None,
+        }
     }
 
     /// `None` when a file cannot be opened or read.
@@ -140,20 +187,7 @@ impl LocalReplicas {
             let slot = self.slot(&disk, chunk)?;
             files.push(slot.file.get_or_init(|| Box::pin(self.open(&disk, &read, chunk))).await.clone()?);
         }
-        self.poll_if_alone(&self.disk_read);
-        self.cold_reads.set(self.cold_reads.get() + 1);
-        let bytes = disk.readers.read(read, files).await;
-        self.cold_reads.set(self.cold_reads.get() - 1);
-        self.disk_read.arrived();
-        self.poll_if_alone(&self.next_read);
-        bytes
-    }
-
-    /// With a deeper queue, the reading threads have a better use for the processor.
-    fn poll_if_alone(&self, polling: &Rc<Polling>) {
-        if self.cold_reads.get() == 0 {
-            polling.expect();
-        }
+        disk.readers.read(read, files).await
     }
 
     pub fn close(&self, read: &LocalRead) {

@@ -1,4 +1,4 @@
-//! The threads that wait for one local disk: for cold reads, and for the last close of a deleted file.
+//! The threads that wait for one local disk: for the cold reads that its ring does not take, and for the last close of a deleted file.
 //!
 //! A thread starts all queued reads before it waits for the first, so a few threads keep a deep queue at the device. Guarantees: the session's
 //! thread never waits here; threads and queue are bounded, also while the disk hangs.

@@ -27,6 +27,7 @@ use weft_proto::frame::{Refusal, Service};
 use weft_proto::hello::{Hello, HelloRole};
 use weft_proto::replication::{Bundle, Envelope};
 use weft_transport::dialer::DialTarget;
+use weft_transport::polling::Polling;
 use weft_transport::{
     CloseReason, Connection, Credentials, Endpoint, Gate, Handler, Message, PeerHandle, PeerRole, Replier,
 };
@@ -59,6 +60,7 @@ pub(crate) struct Server {
     wakes_at: Cell<Option<Instant>>,
     /// Accepting connections, and probing the networks.
     tasks: RefCell<Vec<AbortHandle>>,
+    polling: Rc<Polling>,
     this: Weak<Self>,
 }
 
@@ -81,6 +83,7 @@ impl Server {
             rests: Cell::new(false),
             wakes_at: Cell::new(None),
             tasks: RefCell::default(),
+            polling: Rc::default(),
             this: Weak::clone(this),
         });
         let accepting = server.endpoint.serve(Rc::clone(&server.hello), Rc::clone(&server) as Rc<dyn Handler>);
@@ -161,6 +164,7 @@ impl Server {
     pub(crate) fn settle(&self) {
         self.take_up_links();
         self.node.settle();
+        self.polling.note_event();
         self.gate.set_room(self.node.room_for_large_requests());
         let wakes_too_late =
             |wait: Duration| self.wakes_at.get().is_none_or(|at| at > Instant::now() + wait + TIMER_GRAIN);
