@@ -136,9 +136,7 @@ fn work(place: &Place, parent: Parent) -> Result<Exit, StartError> {
     let paths: Vec<PathBuf> = place.disks().collect();
     let store = store_config(config);
     allow_all_descriptors();
-    if !config.no_polling {
-        weft_transport::polling::allow();
-    }
+    weft_transport::polling::allow(!config.no_polling);
     let tcp = if config.quic_only { Tcp::Never } else { Tcp::Serve { peers: memory.tcp_peers } };
     let endpoint = |bind| EndpointConfig {
         tcp,

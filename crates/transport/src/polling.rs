@@ -21,8 +21,16 @@ const MOST_PAUSE: u32 = 512;
 static IS_ALLOWED: AtomicBool = AtomicBool::new(false);
 
 /// For a process that serves guests. No thread polls before this, so neither does a command or a program with the library.
-pub fn allow() {
-    IS_ALLOWED.store(std::env::var_os("WEFT_NO_POLLING").is_none(), Ordering::Relaxed);
+pub fn allow(is_wanted: bool) {
+    let is_on = is_wanted && !std::env::var("WEFT_NO_POLLING").is_ok_and(|value| means_yes(&value));
+    IS_ALLOWED.store(is_on, Ordering::Relaxed);
+    if !is_on {
+        tracing::info!("polling is off");
+    }
+}
+
+fn means_yes(value: &str) -> bool {
+    !["", "0", "false", "no", "off"].iter().any(|no| value.trim().eq_ignore_ascii_case(no))
 }
 
 /// How the last polls for one kind of event have ended.
@@ -119,6 +127,11 @@ mod tests {
         let mut is_polled =
             |event: &usize| record.is_worth_it().then(|| record = record.after(!is_late(*event))).is_some();
         (1..=10_000).filter(&mut is_polled).count()
+    }
+
+    #[test]
+    fn the_variable_can_say_no() {
+        assert_eq!(["1", "true", "0", "False ", ""].map(means_yes), [true, true, false, false, false]);
     }
 
     #[test]

@@ -183,6 +183,14 @@ pub fn mount(context: Context<'_>, arguments: &MountArguments) -> Outcome {
     let identity = std::path::absolute(&identity).unwrap_or(identity);
     place::check_machine()?;
     if settings.remount {
+        // Not refused, because mount(8) adds the options of fstab to each remount.
+        let needs_new_process =
+            |option: &&String| option.starts_with("no_") || option.contains('=') && !option.starts_with("x-");
+        if let Some(option) = arguments.options.iter().find(needs_new_process) {
+            eprintln!(
+                "note: a remount changes only ro and rw; to change `{option}`, use `weft mount --take-over` with all options"
+            );
+        }
         return remount(&served(&arguments.mount_point)?, settings.read_only);
     }
     if let Ok(known) = Identity::load(&identity) {
@@ -225,8 +233,9 @@ fn in_foreground(
     connect.is_long_lived = true;
     connect.io_threads = settings.io_threads;
     connect.local_reads = settings.local_reads;
-    if settings.polls {
-        weft_transport::polling::allow();
+    weft_transport::polling::allow(settings.polls);
+    if !settings.local_reads {
+        tracing::info!("local reads are off");
     }
     let mut options = MountOptions::new(connect, &arguments.volume, mount_point);
     options.read_only = settings.read_only;

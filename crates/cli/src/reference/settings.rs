@@ -26,7 +26,7 @@ const ENVIRONMENT: &[(&str, &str)] = &[
         "TMPDIR",
         "Where `weft image import` unpacks or joins an image, and `weft image export` converts one; `/var/tmp` by default.",
     ),
-    ("WEFT_NO_POLLING", "With any value, nodes, mounts and gateways behave as with `no_polling`."),
+    ("WEFT_NO_POLLING", "With `1`, nodes, mounts and gateways behave as with `no_polling`."),
     ("WEFT_REPOSITORIES", "The default of `weft backup --repositories`."),
     (
         "AWS_ACCESS_KEY_ID",

@@ -40,9 +40,7 @@ pub fn run(context: Context<'_>, arguments: &RunArguments) -> Outcome {
     if let Ok(known) = Identity::load(&identity) {
         weft_admin::identity::check_bind(arguments.bind, &known.control_addresses)?;
     }
-    if !arguments.no_polling {
-        weft_transport::polling::allow();
-    }
+    weft_transport::polling::allow(!arguments.no_polling);
     let mut connect = ConnectOptions::new(identity);
     (connect.bind, connect.is_long_lived, connect.io_threads) =
         (arguments.bind, true, weft_client::options::default_io_threads());
