@@ -473,9 +473,16 @@ impl<D: Disk> ChunkCache<D> {
         Ok(open)
     }
 
-    pub(crate) fn drop_cached_pages(&self, pg: PgId, chunk: ChunkId) {
-        if let Ok(file) = self.disk.open(&chunk_path(pg, chunk), OpenMode::ReadOnly) {
-            file.drop_cached_pages();
+    /// Drops the file's cached pages. Also its descriptor and trailer, if they would hide that the file was deleted or truncated.
+    pub(crate) fn uncache_for_scrub(&self, pg: PgId, chunk: ChunkId, size: ChunkSize) {
+        let file = self.disk.open(&chunk_path(pg, chunk), OpenMode::ReadOnly).inspect(DiskFile::drop_cached_pages);
+        let is_lost = match file.and_then(|file| file.len()) {
+            Ok(length) => length < Trailer::file_bytes(size),
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        };
+        if is_lost && !planted(Mutant::ScrubTrustsOpenFile) {
+            self.forget(pg, chunk);
+            self.closed().remove((pg, chunk));
         }
     }
 

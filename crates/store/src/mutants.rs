@@ -137,4 +137,6 @@ weft_types::planted_bugs! {
     TableAcrossCheckpoint,
     /// A block table names a block of which a truncation hides a part (design 15.2).
     TableShowsHiddenBytes,
+    /// The scrub verifies an open chunk file that has lost its name or its trailers (design 5.13).
+    ScrubTrustsOpenFile,
 }

@@ -153,11 +153,11 @@ impl<D: Disk> ReadJob<D> {
     /// As [`ReadJob::run`].
     pub fn run_from_device(&self) -> Result<ReadOutcome> {
         if self.range.first.0 == 0 {
-            self.cache.drop_cached_pages(self.pg, self.chunk);
+            self.cache.uncache_for_scrub(self.pg, self.chunk, self.size);
         }
         let read = self.execute(Waiting::ForScrub)?;
         if self.range.end() == u32::from(self.size.blocks()) {
-            self.cache.drop_cached_pages(self.pg, self.chunk);
+            self.cache.uncache_for_scrub(self.pg, self.chunk, self.size);
         }
         Ok(read.and_then(PlannedRead::verify).unwrap_or(ReadOutcome::Retry))
     }

@@ -52,6 +52,30 @@ fn a_closed_chunk_is_read_without_its_trailer_and_as_the_last_checkpoint_left_it
 }
 
 #[test]
+fn the_scrub_notices_an_open_chunk_file_that_was_deleted_or_truncated() {
+    let notices = |mutant| {
+        plant(mutant);
+        let harms: [fn(&SimDisk, &str); 3] = [
+            |_, _| {},
+            |disk, path| disk.remove(path).unwrap(),
+            |disk, path| disk.open(path, OpenMode::Existing).unwrap().set_len(small_chunks().bytes().into()).unwrap(),
+        ];
+        harms.map(|harm| {
+            let (disk, last) = (SimDisk::new(64 << 20), chunk(1, CHUNKS - 1));
+            let mut store = fresh(&disk, &config());
+            commit(&mut store, 0, 10);
+            store.checkpoint_now().unwrap();
+            assert!(all_read_as(&store, 0, 10));
+            harm(&disk, &chunk_path(pg(0), last));
+            store.prepare_read(pg(0), last, BlockRange::new(BlockIndex(0), 1)).unwrap().run_from_device().unwrap();
+            store.is_damaged(pg(0)).unwrap()
+        })
+    };
+    assert_eq!(notices(None), [false, true, true]);
+    assert_eq!(notices(Some(Mutant::ScrubTrustsOpenFile)), [false; 3]);
+}
+
+#[test]
 fn the_ring_reads_from_journal_and_chunk_file_and_gives_no_damaged_block() {
     let Ok(mut ring) = ReadRing::new() else {
         return eprintln!("io_uring is forbidden here, and threads take its place");
