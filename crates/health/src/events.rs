@@ -46,10 +46,12 @@ impl Happened {
 
     #[must_use]
     pub fn sentence(&self) -> String {
+        let is_of_block = matches!(self.kind, Some(EventKind::BlockRepaired | EventKind::BlockUnrepairable));
+        let unit = if is_of_block { "block" } else { "group" };
         match self.alike {
             0 => self.what.clone(),
-            1 => format!("{}; the same in another group", self.what),
-            others => format!("{}; the same in {others} other groups", self.what),
+            1 => format!("{}; the same in another {unit}", self.what),
+            others => format!("{}; the same in {others} other {unit}s", self.what),
         }
     }
 }
@@ -101,6 +103,13 @@ mod tests {
 
     fn event(number: u64, at_seconds: i64, what: &str) -> TypedEvent {
         TypedEvent::without_kind(Event { number, at_seconds, node: NodeId(3), what: what.to_owned() })
+    }
+
+    #[test]
+    fn repairs_are_counted_in_blocks() {
+        let (kind, what) = (Some(EventKind::BlockRepaired), "repaired".to_owned());
+        let repairs = Happened { at_seconds: 0, number: 1, node: NodeId(1), kind, severity: None, what, alike: 1023 };
+        assert_eq!(repairs.sentence(), "repaired; the same in 1023 other blocks");
     }
 
     #[test]
