@@ -207,7 +207,7 @@ fn begin(
     let notices = Notices { kernel: kernel_end.clone(), invalid };
     let (connected, outcome) = std::sync::mpsc::sync_channel(1);
     let source = format!("weft:{}", options.volume);
-    let read_only = options.read_only;
+    let (read_only, local_reads) = (options.read_only, options.connect.local_reads);
     let (place, supervised) = (mount_point.clone(), worker.clone());
     let client = std::thread::Builder::new()
         .name("weft-client".into())
@@ -286,7 +286,7 @@ fn begin(
     });
     match started {
         Ok(session) => {
-            tracing::info!(mount_point = %mount_point.display(), source, "mounted");
+            tracing::info!(mount_point = %mount_point.display(), source, local_reads, "mounted");
             Ok(Mounted { mount_point, session, client, stop, worker })
         }
         Err(error) => {

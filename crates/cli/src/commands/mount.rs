@@ -234,9 +234,6 @@ fn in_foreground(
     connect.io_threads = settings.io_threads;
     connect.local_reads = settings.local_reads;
     weft_transport::polling::allow(settings.polls);
-    if !settings.local_reads {
-        tracing::info!("local reads are off");
-    }
     let mut options = MountOptions::new(connect, &arguments.volume, mount_point);
     options.read_only = settings.read_only;
     weft_fuse::serve_supervised(options, &command).doing(what)
