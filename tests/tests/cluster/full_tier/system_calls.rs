@@ -14,6 +14,8 @@ use weft_tests::cluster::Cluster;
 const REQUESTS: u64 = 400;
 /// Too long for polling to pay, and long enough for each request to end everywhere before the next one.
 const PAUSE: Duration = Duration::from_millis(5);
+/// Work that these hand to another thread shows as a `futex`.
+const THREADS: [&str; 2] = ["weft-client", "weft-data"];
 /// How often a thread waits depends on what arrives together.
 const WAITS: [&str; 3] = ["epoll_wait", "epoll_pwait", POLL];
 const POLL: &str = "sched_yield";
@@ -22,9 +24,15 @@ const POLL: &str = "sched_yield";
 fn trace(cluster: &Cluster, request: impl Fn(u64)) -> Vec<Vec<String>> {
     let (status, log) = (cluster.json(&["dev", "status"]), cluster.files().join("trace"));
     let processes = ["nodes", "mounts"].into_iter().flat_map(|kind| status[kind].as_array().unwrap());
-    let attach: Vec<String> = processes.map(|process| format!("-p{}", process["worker_pid"])).collect();
+    let threads =
+        processes.flat_map(|process| fs::read_dir(format!("/proc/{}/task", process["worker_pid"])).unwrap().flatten());
+    let is_on_path = |thread: &fs::DirEntry| {
+        fs::read_to_string(thread.path().join("comm")).is_ok_and(|name| THREADS.contains(&name.trim()))
+    };
+    let attach: Vec<String> =
+        threads.filter(is_on_path).map(|thread| format!("-p{}", thread.file_name().display())).collect();
     let mut strace = Command::new("strace")
-        .args(["-f", "-y", "-s0", "-o"])
+        .args(["-y", "-s0", "-o"])
         .arg(&log)
         .args(&attach)
         .stderr(Stdio::piped())
