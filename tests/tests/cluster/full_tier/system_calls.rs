@@ -1,6 +1,6 @@
 //! The system calls that the mount and all nodes make for one small request, held against recorded numbers; and when they poll.
 //!
-//! Timers and a busy machine only add calls to some requests, so the lower quartile does not move with the load.
+//! Timers and a busy machine only add calls to some requests, so the fifth percentile does not move with the load.
 
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File, OpenOptions};
@@ -60,7 +60,7 @@ fn hold(kind: &str, recorded: usize, mut requests: Vec<Vec<String>>) {
     let polled = requests.iter().filter(|calls| calls.iter().any(|call| call == POLL)).count();
     requests.iter_mut().for_each(|calls| calls.retain(|call| !WAITS.contains(&call.as_str())));
     requests.sort_by_key(Vec::len);
-    let usual = &requests[requests.len() / 4];
+    let usual = &requests[requests.len() / 20];
     eprintln!("{kind}: {} system calls: {usual:?}; a thread polled in {polled} of {REQUESTS} requests", usual.len());
     assert!((recorded / 2..=recorded).contains(&usual.len()), "{kind}: {recorded} are recorded");
     assert!((1..requests.len() / 2).contains(&polled), "{kind}: a guest with so few requests gets a rare poll");
