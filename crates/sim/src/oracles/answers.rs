@@ -47,7 +47,9 @@ impl Answers {
         body: &DataRequest,
         result: &Result<DataReply, DataError>,
     ) {
-        let Some(pg) = group_of(body).filter(|pg| !was_forwarded(shard, *pg)) else { return };
+        let Some(pg) = group_of(body).filter(|pg| !was_forwarded(shard, *pg) && !was_relayed(shard, *pg, body)) else {
+            return;
+        };
         let id = shard.node();
         match result {
             Ok(reply) => {
@@ -149,6 +151,12 @@ fn was_forwarded(shard: &DataNodeHandle<SimHost>, pg: PgId) -> bool {
             .is_some_and(|it| matches!(it.role, weft_replication::RoleStatus::Primary { .. }))
     };
     facts.count > 1 && !facts.disks.iter().any(leads)
+}
+
+/// The primary on another node has answered, and that answer was checked. A relay needs no lease of its own (design 13.4).
+fn was_relayed(shard: &DataNodeHandle<SimHost>, pg: PgId, body: &DataRequest) -> bool {
+    let primary = || Some(shard.map()?.pgs.iter().find(|record| record.pg == pg)?.primary_member()?.node);
+    matches!(body, DataRequest::Relay(_)) && primary().is_some_and(|node| node != shard.node())
 }
 
 fn check_successful_answer(
