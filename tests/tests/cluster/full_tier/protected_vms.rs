@@ -72,7 +72,9 @@ impl Site {
     /// It stays under way, because its bandwidth is low.
     fn begin_migration(&self, from: usize, to: usize) {
         let uri = MIGRATION_URI.replace("{host}", &self.hosts[to].name);
-        self.hosts[from].shell(&format!("virsh migrate --live --unsafe --bandwidth 1 web {uri} > /dev/null 2>&1 &"));
+        // A destination whose link has only just returned refuses the guest until its mount has a lease again.
+        let is_refused = format!("virsh migrate --live --unsafe --bandwidth 1 web {uri} 2>&1 | grep -q 'has no lease'");
+        self.hosts[from].shell(&format!("(exec > /dev/null 2>&1; while {is_refused}; do sleep 1; done) &"));
         let is_receiving = || self.hosts[to].shell("virsh domstate --reason web").contains("paused (migrating)");
         wait_until("the migration", PATIENCE, || self.vm()["state"] == "migrating" && is_receiving());
     }
