@@ -1,0 +1,1 @@
+//! What a client's identity can and cannot know or do.

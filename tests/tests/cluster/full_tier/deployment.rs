@@ -1,0 +1,1 @@
+//! Deploying and upgrading Debian machines over ssh.

@@ -1,0 +1,1 @@
+//! A dry run is refused where the real one is.

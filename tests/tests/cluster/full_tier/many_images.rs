@@ -1,0 +1,1 @@
+//! Commands on a cluster with many nodes and images.

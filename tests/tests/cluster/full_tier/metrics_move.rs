@@ -1,0 +1,1 @@
+//! Each metric moves when its subject happens.

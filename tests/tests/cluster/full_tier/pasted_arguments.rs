@@ -1,0 +1,1 @@
+//! Arguments in the forms in which people paste them.

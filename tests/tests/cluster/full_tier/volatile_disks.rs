@@ -1,0 +1,1 @@
+//! Disks and journals in memory are refused.

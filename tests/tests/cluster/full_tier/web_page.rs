@@ -1,0 +1,1 @@
+//! The page of the monitor in a real browser.

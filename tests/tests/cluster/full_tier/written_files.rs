@@ -1,0 +1,1 @@
+//! The format and mode of each file that a command writes.
