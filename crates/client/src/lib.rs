@@ -54,6 +54,7 @@ pub mod files;
 pub mod identity;
 pub mod mutants;
 pub mod options;
+mod program_report;
 mod renewal;
 pub mod session;
 pub mod shell;
@@ -74,6 +75,7 @@ pub use options::{
     Access, ConnectOptions, DEFAULT_MEMORY_MIB, Durability, FlushScope, MemoryLimit, OpenContents, SizeEffect,
     host_name,
 };
+pub use program_report::report_program;
 pub use shell::compression::Compression;
 pub use shell::session::{Kernel, NumbersLeft};
 pub use space::{VolumeRoom, VolumeSpace};

@@ -240,6 +240,7 @@ fn begin(
                 let status_file = Claim::status_file(&place, client.session());
                 if let Some(worker) = worker.clone() {
                     tokio::task::spawn_local(Arc::clone(&worker).report_restarts(client.clone()));
+                    tokio::task::spawn_local(weft_client::report_program(client.clone()));
                     let options = MountOptions { mount_point: place, ..options };
                     tokio::task::spawn_local(worker.publish_status(client.clone(), options, status_file.clone()));
                 }

@@ -120,6 +120,7 @@ impl Workers {
         loop {
             let client = session.insert(connect(options).await?);
             tracing::info!(volume = options.volume, name = options.connect.host, "the gateway runs");
+            tokio::task::spawn_local(weft_client::report_program(client.clone()));
             while !client.is_fenced() {
                 if self.running.values().any(|worker| worker.thread.is_finished()) {
                     return Err("the thread of a service has failed: see the log".to_owned());

@@ -104,6 +104,7 @@ pub async fn follow(shared: Rc<Shared>, mount: MountStatus) {
         }
     };
     shared.sessions.borrow_mut().insert(key.clone(), client.clone());
+    let reports = tokio::task::spawn_local(weft_client::report_program(client.clone()));
     let (records, watches, definitions, calls) = Default::default();
     let mut follower =
         Follower { shared, key, host: mount.host, client, records, watches, definitions, calls, has_acted: false };
@@ -127,6 +128,7 @@ pub async fn follow(shared: Rc<Shared>, mount: MountStatus) {
         trouble = now;
         tokio::time::sleep(if std::mem::take(&mut follower.has_acted) { LOOK_AFTER_ACTION } else { LOOK_EVERY }).await;
     }
+    reports.abort();
     follower.shared.sessions.borrow_mut().remove(&follower.key);
     // An unclosed session ends by its lease.
     let _ = follower.client.close().await;

@@ -11,6 +11,7 @@
 //! | `hosts` | the guests of each mount, silent hosts, restarts of mounts |
 //! | `protected_vms` | the VMs of `weft ha` |
 //! | `features` | the progress of an upgrade |
+//! | `programs` | the processes that run an old program |
 //! | `volume`, `inactive_groups` | the placement groups of one volume, and what those that are down wait for |
 //! | `provisioning` | space by device class, quotas, encryption, the replication network |
 //! | `failure_domains` | the domains whose loss would stop the cluster |
@@ -40,6 +41,7 @@ mod inactive_groups;
 #[cfg(test)]
 mod key_tests;
 mod observation;
+mod programs;
 mod protected_vms;
 mod provisioning;
 mod rebuilds;

@@ -33,6 +33,9 @@ pub struct Observation {
     /// Likewise.
     #[serde(skip)]
     pub sickness: SicknessReport,
+    /// Likewise.
+    #[serde(skip)]
+    pub programs: Vec<(weft_proto::programs::Process, weft_proto::programs::Program)>,
     /// Compared with this machine's.
     pub clocks_ahead_ms: Vec<(NodeId, i64)>,
     /// How long each answer took. The node read its clock at some time within that, so it may be further ahead by as much.
@@ -150,6 +153,7 @@ pub fn observe(admin: &Admin) -> Outcome<Observation> {
     let unknown_nodes = unknown.map(|node| node.id).collect();
     Ok(Observation {
         provisioning: status.leader.and_then(|_| admin.provisioning().ok()).unwrap_or_default(),
+        programs: crate::programs::ask(admin, &status),
         unknown_nodes,
         down_and_running: down_and_running(admin, &status),
         backups: None,

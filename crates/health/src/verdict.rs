@@ -109,6 +109,7 @@ pub fn judge(observed: &Observation) -> Verdict {
     clocks(observed).into_iter().for_each(&mut add);
     crate::hosts::findings(observed).for_each(&mut add);
     ending_identities(observed).for_each(&mut add);
+    crate::programs::findings(observed).into_iter().for_each(&mut add);
     let may_reboot = may_reboot(observed);
     let of =
         |severity| findings.iter().filter(|f| f.severity == severity).map(|f| f.what.clone()).collect::<Vec<String>>();
@@ -467,6 +468,7 @@ pub(crate) mod tests {
         let (leader, answering) = (Some(NodeId(1)), NodeId(1));
         let status = ClusterStatus { map, leader, answering, last_heartbeat_ms: Vec::new(), free_bytes };
         Observation {
+            programs: Vec::new(),
             provisioning: Default::default(),
             features: crate::features::Features::default(),
             status,

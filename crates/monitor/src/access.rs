@@ -9,6 +9,8 @@ use weft_admin::{Admin, identity};
 use weft_client::Identity;
 use weft_command::{Failure, Outcome};
 use weft_node::place::Place;
+use weft_proto::control::ControlRequest;
+use weft_proto::programs::Process;
 use weft_types::{AuthorityId, KeyId, NodeId};
 
 /// How long one question may wait for the metadata group.
@@ -56,6 +58,16 @@ impl Access {
             beside: identity.credentials.identity().as_node().map_or(Beside::Nobody, Beside::Node),
             borrowed: Some((directory.to_owned(), version)),
         })
+    }
+
+    /// So that health can name a monitor that an upgrade has missed. A leader of an earlier release refuses it.
+    pub(crate) fn report_program(admin: &Admin, beside: Beside) {
+        let process = match beside {
+            Beside::Node(node) => Process::MonitorOf(node),
+            Beside::Nobody => Process::MonitorOn(weft_client::options::host_name()),
+        };
+        let program = weft_transport::program::running();
+        let _ = admin.control(ControlRequest::Running { process, program }, "report the monitor's program");
     }
 
     /// The connection for one look. It stays as it is while the node's directory cannot be read: the monitor has to report that node.

@@ -73,6 +73,9 @@ fn watch(mut access: Access, memory: &Mutex<Memory>, hooks: &Hooks, http: &JoinH
         let now = jiff::Timestamp::now().as_second();
         let (admin, beside) = access.refreshed();
         let looked = observe_settled(admin).map(|mut observed| {
+            if observed.status.leader.is_some() {
+                Access::report_program(admin, beside);
+            }
             let is_due = backups.as_ref().is_none_or(|(read, _)| read.elapsed() >= READ_BACKUPS_EVERY);
             if is_due || observed.status.leader.is_none() {
                 backups = Backups::read(admin, &observed).map(|read| (Instant::now(), read));

@@ -373,7 +373,10 @@ fn is_empty_or_absent(path: &Path) -> Result<bool, SetupError> {
 }
 
 /// Whether nothing is in a directory, or there is none.
-pub(crate) fn is_empty(path: &Path) -> std::io::Result<bool> {
+///
+/// # Errors
+/// When it cannot be listed.
+pub fn is_empty(path: &Path) -> std::io::Result<bool> {
     match fs::read_dir(path) {
         // A file system of its own begins with `lost+found`.
         Ok(mut entries) => Ok(entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found"))),

@@ -187,6 +187,10 @@ pub enum AdminRequest {
     Readmit {
         node: NodeId,
     },
+    /// Answered by `Programs`.
+    Programs,
+    /// Answered by `Description`, by each node for itself.
+    Describe,
 }
 
 /// Reads the chunks of a replica from `from` on, as many as fit one request, and checks each block against its checksum.
@@ -285,6 +289,8 @@ pub enum AdminReply {
     Provisioning(Box<Provisioning>),
     PendingRebuilds(Vec<PendingRebuild>),
     Sickness(Box<crate::sickness::SicknessReport>),
+    Programs(Vec<(crate::programs::Process, crate::programs::Program)>),
+    Description(Box<crate::programs::NodeDescription>),
 }
 
 /// A replica on a dead node or disk whose rebuild has yet to begin.

@@ -5,6 +5,7 @@
 use crate::admin::{AdminRequest, DryRun};
 use crate::names::{LeasedRequest, NameLease, NamesVersion, Tenant};
 use crate::namespace::{Mutation, NamespaceReply, Notice, Query};
+use crate::programs::{Process, Program};
 use crate::sickness::Vitals;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -221,6 +222,11 @@ pub enum ControlRequest {
     },
     /// Answered by `FencedMounts`. Not for clients.
     FencedMounts,
+    /// Repeated by a long-lived process. Answered by `Done`.
+    Running {
+        process: Process,
+        program: Program,
+    },
 }
 
 /// How often the supervisor of a mount has replaced its process.
@@ -279,6 +285,9 @@ impl ControlRequest {
             Self::SpareSilent { .. } | Self::FencedMounts | Self::Query { query: Query::LockHolder { .. }, .. } => {
                 FeatureLevel::SPARED_SESSIONS
             }
+            Self::Running { .. } | Self::Admin(AdminRequest::Programs | AdminRequest::Describe) => {
+                FeatureLevel::PROGRAMS
+            }
             _ => FeatureLevel(0),
         }
     }
@@ -318,8 +327,10 @@ impl ControlRequest {
             | Self::SpareSilent { session, .. }
             | Self::Restarted { session, .. }
             | Self::HostEvent { session, .. }
+            | Self::Running { process: Process::Session(session), .. }
             | Self::GrowthSeen { session, .. } => Some(*session),
             Self::Heartbeat(_)
+            | Self::Running { .. }
             | Self::ChangeSet(_)
             | Self::GetMap { .. }
             | Self::Admin(_)
@@ -368,6 +379,7 @@ impl ControlRequest {
             | Self::ReturnNames { .. }
             | Self::Unreached { .. }
             | Self::Restarted { .. }
+            | Self::Running { .. }
             | Self::FencedMounts
             | Self::HostEvent { .. }
             | Self::Heartbeat(_)

@@ -18,6 +18,7 @@ pub mod hello;
 pub mod local;
 pub mod names;
 pub mod namespace;
+pub mod programs;
 pub mod protocol4;
 pub mod provisioning;
 #[cfg(test)]

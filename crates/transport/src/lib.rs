@@ -23,6 +23,7 @@ pub mod memory;
 pub mod message;
 pub mod mutants;
 pub mod polling;
+pub mod program;
 pub mod quic;
 pub mod tcp;
 pub mod token;

@@ -147,6 +147,8 @@ impl Node {
             checks: checks.clone(),
             disks: disks.clone(),
             reporter,
+            describer: Rc::default(),
+            programs: super::sessions::programs::Programs::default(),
         };
         let dispatcher = Rc::new(Dispatcher {
             group: group.clone(),

@@ -106,7 +106,11 @@ pub fn upgrade(turn: &mut Turn<'_>) -> Outcome {
         in_maintenance(turn, &node, install, Machine::start)?;
         operator::wait_until_healthy(cluster)?;
     }
+    let names_old_mount =
+        || Ok(cluster.run(&mut cluster.weft(&["cluster", "health"]))?.stdout.contains("old program in the mount"));
+    cluster.wait(Check::Health, "`cluster health` to name the old mounts", names_old_mount)?;
     lock(&turn.life.hosts).iter_mut().try_for_each(|host| host.take_over(cluster))?;
+    cluster.wait(Check::Health, "`cluster health` to name no old mount", || Ok(!names_old_mount()?))?;
     cluster.wait_for(Check::Recovery, "the feature level to rise", || {
         let features = cluster.query::<Value>(&["cluster", "status"])?["features"].take();
         Ok(if features["used"].is_u64() && features["used"] == features["known"] {

@@ -137,6 +137,10 @@ pub fn move_journal(turn: &mut Turn<'_>) -> Outcome {
         turn.claim(&node)?;
         turn.cluster.administer(&["node", "maintenance", "off", &node.name])?;
         operator::wait_until_healthy(turn.cluster)?;
+        turn.cluster.wait(Check::Command, "`node info` to show where the journal is", || {
+            let info = turn.cluster.run(&mut turn.cluster.weft(&["node", "info", &node.name]))?;
+            Ok(info.succeeded() && info.stdout.contains(&apart) == (*to == apart))
+        })?;
         turn.expect_progress()?;
     }
     Ok(())

@@ -11,6 +11,7 @@ use weft_proto::Protocol;
 use weft_proto::admin::{AdminReply, AdminRequest};
 use weft_proto::control::ControlRequest;
 use weft_proto::namespace::Mutation;
+use weft_proto::programs::Process;
 use weft_proto::snapshots::{SnapshotChange, SnapshotMark};
 use weft_transport::{PeerIdentity, PeerRole};
 use weft_types::access::{Access, Rights, rights_of};
@@ -93,6 +94,10 @@ pub(crate) fn may_ask(caller: &Caller, request: &ControlRequest, map: &ClusterMa
         {
             Err(refused("this release cannot squash root: install the release that the nodes run"))
         }
+        ControlRequest::Running { process: Process::MonitorOf(node), .. } => is_node(peer, *node),
+        ControlRequest::Running { process: Process::MonitorOn(_), .. } if matches!(peer.role, PeerRole::Client(_)) => {
+            Err(refused("this needs the administrator's identity"))
+        }
         ControlRequest::Join(_) if peer.as_node().is_some() => Ok(()),
         ControlRequest::Join(_) => Err(refused("only nodes may forward join requests")),
         ControlRequest::OpenSession { .. }
@@ -119,6 +124,7 @@ pub(crate) fn may_ask(caller: &Caller, request: &ControlRequest, map: &ClusterMa
         | ControlRequest::SpareSilent { .. }
         | ControlRequest::FencedMounts
         | ControlRequest::Restarted { .. }
+        | ControlRequest::Running { .. }
         | ControlRequest::HostEvent { .. }
         | ControlRequest::RoomWanted { .. } => Ok(()),
         ControlRequest::Admin(request) => may_administer(peer, request),

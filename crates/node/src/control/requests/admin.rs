@@ -2,6 +2,7 @@
 //!
 //! Guarantees: what changes the cluster goes through the leader; what one node alone knows is answered by that node.
 
+use super::description::Describer;
 use super::node_report::NodeReporter;
 use crate::bridge::ToData;
 use crate::control::access::authorization::{Caller, shown_to};
@@ -16,6 +17,7 @@ use crate::control::local_node::LocalNode;
 use crate::control::recovery::check::Checks;
 use crate::control::recovery::metadata_copies::MetadataCopies;
 use crate::control::sessions::file_activity::FileActivity;
+use crate::control::sessions::programs::Programs;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -29,6 +31,7 @@ use weft_proto::admin::{
     AdminReply, AdminRequest, ClusterStatus, PlacementReport, ReplicaMove, SessionSummary, TokenRole,
 };
 use weft_proto::control::ControlReply;
+use weft_proto::programs::Process;
 use weft_proto::protocol4::upgrade_first;
 use weft_proto::provisioning::NewDisk;
 use weft_raft::{GroupError, MetaGroup, SavedPiece, StateView};
@@ -74,6 +77,8 @@ pub(crate) struct Admin {
     pub(crate) checks: Rc<Checks>,
     pub(crate) disks: Rc<Disks>,
     pub(crate) reporter: NodeReporter,
+    pub(crate) describer: Rc<Describer>,
+    pub(crate) programs: Programs,
 }
 
 impl Admin {
@@ -106,6 +111,13 @@ impl Admin {
             AdminRequest::NodeReport => {
                 let report = self.reporter.report(REPORT_TIMEOUT).await;
                 Ok(report.map_or_else(no_data, |report| AdminReply::Node(Box::new(report))))
+            }
+            AdminRequest::Describe => {
+                let Some(report) = self.data.ask(REPORT_TIMEOUT, |reply| ToData::Report { reply }).await else {
+                    return Ok(no_data());
+                };
+                let description = self.describer.describe(&self.reporter.place, &report.disks).await;
+                Ok(AdminReply::Description(Box::new(description)))
             }
             AdminRequest::BackgroundWork => {
                 let answer = self.data.ask(REPORT_TIMEOUT, |reply| ToData::BackgroundWork { reply }).await;
@@ -208,7 +220,14 @@ impl Admin {
             AdminRequest::ForceReplica { pg, disk, loss_generation } => {
                 self.change(who, Command::ForceStale { pg, disk, loss_generation }).await
             }
-            AdminRequest::Use => Ok(AdminReply::Use(self.file_activity.lately(boot_time()))),
+            AdminRequest::Use => {
+                // In earlier releases, only a monitor asks this with a node's identity.
+                if let Some(node) = caller.identity.as_node() {
+                    self.programs.heard(boot_time(), Process::MonitorOf(node), caller.features);
+                }
+                Ok(AdminReply::Use(self.file_activity.lately(boot_time())))
+            }
+            AdminRequest::Programs => Ok(AdminReply::Programs(self.programs.lately(boot_time()))),
             // No replica moves yet, so nobody is to wait for that.
             AdminRequest::Placement { .. } if has_log_of_protocol_4(&self.group) => {
                 Ok(AdminReply::Failed(upgrade_first()))
@@ -258,6 +277,7 @@ impl Admin {
             | AdminRequest::AddDiskWith(_)
             | AdminRequest::LetGoOfDisk { .. }
             | AdminRequest::NodeReport
+            | AdminRequest::Describe
             | AdminRequest::BackgroundWork => Ok(AdminReply::Failed(ErrorKind::NotSupported)),
         }
     }

@@ -25,6 +25,7 @@ use weft_meta::leader::LeaderEvent;
 use weft_meta::{Command, read};
 use weft_proto::admin::MountUse;
 use weft_proto::control::{ControlReply, ControlRequest};
+use weft_proto::programs::Process;
 use weft_raft::MetaGroup;
 use weft_transport::PeerIdentity;
 use weft_types::{ErrorKind, Incarnation, NodeId, SessionId};
@@ -79,6 +80,7 @@ impl Dispatcher {
             }
             ControlRequest::SessionHeartbeat { session, .. } => {
                 self.leader.step(LeaderEvent::SessionKnows { session, features: caller.features });
+                self.admin.programs.heard(boot_time(), Process::Session(session), caller.features);
                 return self.leader.heartbeat(|ticket| LeaderEvent::SessionHeartbeat { ticket, session }).await;
             }
             ControlRequest::ChangeSet(request) => {
@@ -157,6 +159,10 @@ impl Dispatcher {
                 self.lives.evict_silent(volume, other, silent_ms).await.unwrap_or_else(identity)
             }
             ControlRequest::Restarted { session, restarts } => self.lives.restarted(session, restarts),
+            ControlRequest::Running { process, program } => {
+                self.admin.programs.reported(boot_time(), process, program);
+                ControlReply::Done
+            }
             ControlRequest::HostEvent { session, kind, what } => {
                 self.lives.record(session, kind, &what).await.unwrap_or_else(identity)
             }

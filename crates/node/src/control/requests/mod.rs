@@ -1,6 +1,7 @@
 //! The control port: requests from the connection to the subject that serves them.
 
 pub(crate) mod admin;
+mod description;
 pub(crate) mod dispatch;
 mod dry_run;
 pub(crate) mod node_report;

@@ -11,7 +11,6 @@ use std::rc::Rc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use weft_proto::admin::NodeReport;
 use weft_raft::MetaGroup;
-use weft_types::FeatureLevel;
 
 /// The sources of the report.
 pub(crate) struct NodeReporter {
@@ -50,10 +49,10 @@ impl NodeReporter {
                 crate::HOST_NAME_COUNTER.to_owned(),
                 crate::host_name_hash(&rustix::system::uname().nodename().to_string_lossy()),
             ),
-            ("features_known".to_owned(), FeatureLevel::KNOWN.0.into()),
             ("directory_encrypted".to_owned(), crate::devices::is_encrypted(self.place.layout.directory()).into()),
             ("features_used".to_owned(), features_used.0.into()),
         ]);
+        report.counters.extend(weft_transport::program::running().counters());
         report.counters.push(crate::preflight::restart::counter(&self.place).await);
         report.counters.extend(self.checks.counters(&self.copies));
         let fallen_back = self.peers.second.iter().flat_map(|second| second.fallen_back());

@@ -6,5 +6,6 @@ pub(crate) mod lives;
 pub mod locks;
 pub(crate) mod names;
 pub(crate) mod opening;
+pub(crate) mod programs;
 pub mod questions;
 pub(crate) mod watch;

@@ -289,3 +289,15 @@ fn a_host_sees_the_sessions_of_its_volumes_and_evicts_only_where_it_may_write() 
     assert_eq!(VOLUMES.map(|(volume, _)| may(spare(volume))), [true, false, false]);
     assert!(!may(ControlRequest::FencedMounts));
 }
+
+#[test]
+fn a_process_reports_only_its_own_program() {
+    use weft_proto::programs::{Process, Program};
+    let running = |process| ControlRequest::Running { process, program: Program::knowing(FeatureLevel::KNOWN) };
+    let may = |caller: &Caller, process| may_ask(caller, &running(process), &map()).is_ok();
+    let (of_node, on_host) = (Process::MonitorOf(NodeId(1)), Process::MonitorOn("hv".to_owned()));
+    assert!(may(&node(1), of_node.clone()) && !may(&node(2), of_node.clone()));
+    assert!(!may(&client("hv", 2), of_node) && !may(&client("hv", 2), on_host));
+    // The dispatcher refuses a request for the session of another member.
+    assert_eq!(running(Process::Session(SESSION)).session(), Some(SESSION));
+}

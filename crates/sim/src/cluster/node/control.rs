@@ -390,6 +390,7 @@ pub fn control_request(world: &mut World, at: NodeId, from: End, request: Contro
         | ControlRequest::SpareSilent { .. }
         | ControlRequest::FencedMounts
         | ControlRequest::Restarted { .. }
+        | ControlRequest::Running { .. }
         | ControlRequest::HostEvent { .. }
         | ControlRequest::TellUse { .. } => return,
         ControlRequest::GetMap { .. }
