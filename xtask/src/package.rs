@@ -19,9 +19,12 @@ pub struct PackageArguments {
     /// Pack this program instead of building one
     #[arg(long, value_name = "PATH")]
     program: Option<PathBuf>,
-    /// Run lintian on it, install it on three machines in containers, run a VM there, and see them through a loss of power; minutes
+    /// Run lintian on it, install it on three machines in containers, run a VM there, and see them through a loss of power, a deployment and an upgrade; minutes
     #[arg(long)]
     test: bool,
+    /// The release from which the test upgrades, as git names it. Not built if WEFT_EARLIER names its program
+    #[arg(long, value_name = "COMMIT", default_value = "baac8b0", requires = "test")]
+    from: String,
     /// Directory for what is made
     #[arg(long, default_value = "target/package")]
     out: PathBuf,
@@ -93,10 +96,11 @@ pub fn run_package(arguments: &PackageArguments) -> Result<(), String> {
     if arguments.test {
         packages::ensure_for_machines()?;
         run(Command::new("lintian").args(["--fail-on", "error", "--tag-display-limit", "3"]).arg(&package))?;
+        let earlier = crate::upgrade::package(&arguments.from)?;
         run_ignored(
-            &["installed_package", "package_at_boot", "login_and_shutdown"],
+            &["installed_package", "package_at_boot", "login_and_shutdown", "deployment"],
             "",
-            &[("WEFT_PACKAGE", package.as_ref())],
+            &[("WEFT_PACKAGE", package.as_ref()), ("WEFT_EARLIER_PACKAGE", earlier.as_ref())],
         )?;
     }
     Ok(())
@@ -108,6 +112,7 @@ fn build() -> Result<PathBuf, String> {
     let mut command = cargo();
     // With a target of its own, so that macros and build scripts are compiled as ever.
     command.args(["build", "--profile", DIST, "--locked", "--package", "weft-cli", "--target", &host]);
+    command.env("WEFT_BUILD", git(&["rev-list", "--count", "HEAD"])?);
     run(command.env("RUSTFLAGS", "-C target-feature=+crt-static"))?;
     Ok(target_directory().join(host).join(DIST).join("weft"))
 }

@@ -101,6 +101,7 @@ const FOR_MACHINES: &[Tool] = &[
     tool("nsenter", "util-linux"),
     tool("dbus-daemon", "dbus"),
     tool("lintian", "lintian"),
+    tool("ssh-keygen", "openssh-client"),
 ];
 
 const FOR_BENCH: &[Tool] =

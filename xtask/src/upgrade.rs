@@ -27,6 +27,24 @@ pub fn run_upgrade_test(arguments: &UpgradeArguments) -> Result<(), String> {
 
 /// The program of a commit, from a checkout of its own that stays for the next time.
 pub fn build(commit: &str) -> Result<PathBuf, String> {
+    let source = check_out(commit)?;
+    build_in(&source)?;
+    Ok(source.join("target").join(CHECKED).join("weft"))
+}
+
+/// The Debian package of a commit, as that commit packs it.
+pub fn package(commit: &str) -> Result<PathBuf, String> {
+    let program = std::env::var_os("WEFT_EARLIER").map_or_else(|| build(commit), |given| Ok(given.into()))?;
+    let source = check_out(commit)?;
+    let (mut command, out) = (cargo(), source.join("target/package").join(commit));
+    command.current_dir(&source).env("CARGO_TARGET_DIR", source.join("target"));
+    run(command.args(["xtask", "package", "--program"]).arg(program).arg("--out").arg(&out))?;
+    let mut files = std::fs::read_dir(&out).into_iter().flatten().flatten().map(|entry| entry.path());
+    let package = files.find(|file| file.extension().is_some_and(|ending| ending == "deb"));
+    package.ok_or_else(|| format!("{} holds no package", out.display()))
+}
+
+fn check_out(commit: &str) -> Result<PathBuf, String> {
     let source = target_directory().join("earlier");
     if !source.exists() {
         run(Command::new("git").args(["clone", "--quiet", "--no-checkout"]).arg(workspace()).arg(&source))?;
@@ -34,8 +52,7 @@ pub fn build(commit: &str) -> Result<PathBuf, String> {
     let git = |words: &[&str]| run(Command::new("git").arg("-C").arg(&source).args(words));
     git(&["fetch", "--quiet", "origin"])?;
     git(&["checkout", "--quiet", "--detach", commit])?;
-    build_in(&source)?;
-    Ok(source.join("target").join(CHECKED).join("weft"))
+    Ok(source)
 }
 
 fn build_in(source: &Path) -> Result<(), String> {

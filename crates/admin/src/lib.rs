@@ -5,6 +5,7 @@
 
 mod connection;
 pub mod identity;
+pub mod maintenance;
 pub mod node_directory;
 
 pub use connection::{Admin, JoinToken, PATIENCE, single_thread_runtime, unexpected};

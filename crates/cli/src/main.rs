@@ -59,6 +59,8 @@ enum Command {
     /// Create, inspect, back up and recover a cluster
     #[command(subcommand)]
     Cluster(commands::cluster::ClusterCommand),
+    /// Check the servers of a cluster over ssh: kernel, clocks, file systems, sync latency, ports, MTU and services
+    Doctor(commands::rollout::DoctorArguments),
     /// Join, run, drain and remove nodes, and put them into maintenance
     #[command(subcommand)]
     Node(commands::node::NodeCommand),
@@ -119,6 +121,9 @@ enum Command {
     /// Write manual pages and completions, for packages
     #[command(hide = true)]
     Manual(commands::manual::ManualArguments),
+    /// Answer the requests of a deployment, an upgrade or `weft doctor` on standard input
+    #[command(hide = true)]
+    ServerAgent,
 }
 
 fn main() -> ExitCode {
@@ -137,6 +142,8 @@ fn run(line: &CommandLine) -> Outcome {
     match &line.command {
         Command::Dev(arguments) => commands::dev::run(context, arguments),
         Command::Cluster(command) => commands::cluster::run(context, command),
+        Command::Doctor(arguments) => commands::rollout::doctor(context, arguments),
+        Command::ServerAgent => weft_deploy::agent::serve(context.cluster),
         Command::Node(command) => commands::node::run(context, command),
         Command::Disk(command) => commands::disk::run(context, command),
         Command::Token(command) => commands::token::run(context, command),

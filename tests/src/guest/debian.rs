@@ -18,6 +18,29 @@ pub fn install(tree: &Path) {
     eprint!("{}", isolation::outside(|| run(Command::new("chroot").arg(tree).args(apt))));
 }
 
+/// The same with sshd and sudo, and without Weft.
+///
+/// # Panics
+/// When Debian cannot be had.
+pub fn install_server(tree: &Path) {
+    let _ = run(Command::new("cp").arg("-a").arg(isolation::outside(server)).arg(tree));
+}
+
+fn server() -> PathBuf {
+    let tree = cache_directory().join(format!("debian-{RELEASE}-server"));
+    if !tree.exists() {
+        let begun = tree.with_extension("begun");
+        let _ = fs::remove_dir_all(&begun);
+        let _ = run(Command::new("cp").arg("-a").arg(debian()).arg(&begun));
+        let ssh = "apt-get update -qq && apt-get install -y --no-install-recommends openssh-server sudo libpam-systemd \
+                   && apt-get install -y --no-install-recommends --download-only ca-certificates";
+        let _ =
+            run(Command::new("chroot").arg(&begun).args(["sh", "-c", ssh]).env("DEBIAN_FRONTEND", "noninteractive"));
+        fs::rename(begun, &tree).unwrap();
+    }
+    tree
+}
+
 /// A machine that was installed and never had a Weft.
 fn debian() -> PathBuf {
     let tree = cache_directory().join(format!("debian-{RELEASE}"));

@@ -3,7 +3,8 @@
 mod check;
 
 use super::administrator::{self, AdministratorArguments};
-use super::{Consent, Context, Decision, backup, node, recover};
+use super::node_info::Descriptions;
+use super::{Consent, Context, Decision, backup, node, recover, rollout};
 use crate::output::{Listing, pairs};
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
@@ -16,6 +17,10 @@ use weft_types::map::{DiskState, NodeState};
 
 #[derive(Subcommand)]
 pub enum ClusterCommand {
+    /// Check servers over ssh, and make them a cluster with a mounted volume, or add them to one. It changes only what is missing
+    Deploy(Box<rollout::DeployArguments>),
+    /// Take nodes, mounts, gateways and monitors to a new release over ssh, one server at a time, while guests run
+    Upgrade(rollout::UpgradeArguments),
     /// Create a cluster: its certificate authority, its first node and the administrator's identity
     Init(InitArguments),
     /// Show nodes, disks and volumes
@@ -61,6 +66,8 @@ pub struct RotateArguments {
 /// As the cluster says; `health` fails with exit code 1 when the cluster is not healthy.
 pub fn run(context: Context<'_>, command: &ClusterCommand) -> Outcome {
     match command {
+        ClusterCommand::Deploy(arguments) => rollout::deploy(context, arguments),
+        ClusterCommand::Upgrade(arguments) => rollout::upgrade(context, arguments),
         ClusterCommand::Init(arguments) => super::node_run::init(context, arguments),
         ClusterCommand::Status => status(context),
         ClusterCommand::Health => health(context),
@@ -75,10 +82,12 @@ pub fn run(context: Context<'_>, command: &ClusterCommand) -> Outcome {
 
 fn status(context: Context<'_>) -> Outcome {
     let admin = context.connect()?;
-    context.audience.show(&observe(&admin)?, describe)
+    context
+        .audience
+        .show(&observe(&admin)?, |observed| describe(observed, &Descriptions::ask(&admin, &observed.status)))
 }
 
-fn describe(observed: &Observation) -> String {
+fn describe(observed: &Observation, descriptions: &Descriptions) -> String {
     let status = &observed.status;
     let voters = status.map.nodes.iter().filter(|n| n.voter).count();
     let head = pairs(&[
@@ -133,7 +142,7 @@ fn describe(observed: &Observation) -> String {
         volumes.row([name.clone(), health.groups.to_string(), in_sync, health.summary()]);
     }
     let nodes: Vec<_> = status.map.nodes.iter().filter(|node| node.state != NodeState::Removed).collect();
-    let nodes = node::table(&nodes, status, &observed.reports, &observed.sickness);
+    let nodes = node::table(&nodes, status, &observed.reports, (&observed.sickness, descriptions));
     [head, nodes, disks.finish(), volumes.finish()].join("\n\n")
 }
 

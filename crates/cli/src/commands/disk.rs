@@ -1,5 +1,6 @@
 //! `weft disk`: what nodes store on, and how it comes and goes while everything runs.
 
+use super::node_info::Descriptions;
 use super::relocation::{self, Goal};
 use super::{Consent, Context, Decision, disk_class, disk_journal, dry_run, node, status_to_list};
 use crate::output::Listing;
@@ -163,6 +164,9 @@ struct Shown {
     class: Option<DeviceClass>,
     encrypted: bool,
     external_journal: bool,
+    /// The disk's own directory unless the journal is external. `None` when it is not known.
+    journal_directory: Option<String>,
+    journal_bytes: Option<u64>,
     #[serde(flatten)]
     latency: super::latency::DiskLatency,
     #[serde(skip)]
@@ -189,7 +193,9 @@ fn list(context: Context<'_>, admin: &Admin, all: bool) -> Outcome {
     });
     let provisioning = status.leader.and_then(|_| admin.provisioning().ok()).unwrap_or_default();
     let sickness = weft_health::sickness(admin, &status);
+    let descriptions = Descriptions::ask(admin, &status);
     let shown = |disk: &DiskRecord| {
+        let journal = descriptions.journal_of(disk.id);
         let traits = provisioning.disks.get(&disk.id).copied();
         let report = reports.iter().find(|report| report.disk == disk.id);
         let state = match disk.state {
@@ -211,6 +217,9 @@ fn list(context: Context<'_>, admin: &Admin, all: bool) -> Outcome {
             class: provisioning.class_of(disk.id),
             encrypted: provisioning.is_encrypted(disk.id),
             external_journal: traits.is_some_and(|traits| traits.detected.external_journal),
+            journal_directory: journal
+                .and_then(|journal| journal.directory.clone().or(report.map(|report| report.path.clone()))),
+            journal_bytes: journal.map(|journal| journal.size_bytes),
             latency: super::latency::DiskLatency::of(&sickness, disk),
             traits,
         }
@@ -218,13 +227,18 @@ fn list(context: Context<'_>, admin: &Admin, all: bool) -> Outcome {
     let disks: Vec<Shown> =
         map.disks.iter().filter(|disk| all || disk.state != DiskState::Removed).map(shown).collect();
     context.audience.show(&disks, |disks| {
-        let mut table = Listing::new(
-            &["disk", "node", "state", ">replicas", ">size", ">free", "path", "class", ">latency", "quarantine"],
-            "no disks",
-        );
+        let mut headings =
+            vec!["disk", "node", "state", ">replicas", ">size", ">free", "path", "class", ">latency", "quarantine"];
+        let is_elsewhere = |disk: &Shown| {
+            disk.external_journal || disk.journal_directory.is_some() && disk.journal_directory != disk.path
+        };
+        let has_journals = disks.iter().any(is_elsewhere);
+        headings.extend(has_journals.then_some("journal in"));
+        let mut table = Listing::new(&headings, "no disks");
         for disk in disks {
             let unknown = || "-".to_owned();
-            table.row([
+            let journal = has_journals.then(|| disk.journal_directory.clone().unwrap_or("unknown".to_owned()));
+            let cells = [
                 disk.id.to_string().chars().take(8).collect(),
                 disk.node.clone(),
                 disk.state.clone(),
@@ -235,7 +249,8 @@ fn list(context: Context<'_>, admin: &Admin, all: bool) -> Outcome {
                 disk.traits.map_or_else(unknown, disk_class::describe),
                 disk.latency.cell(),
                 disk.latency.quarantine.map_or_else(unknown, str::to_owned),
-            ]);
+            ];
+            table.row(cells.into_iter().chain(journal));
         }
         table.finish()
     })

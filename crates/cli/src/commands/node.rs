@@ -1,12 +1,12 @@
 //! `weft node`: run a node, list them, let one rest, drain it, remove it.
 
 use super::disk::{self, Drained};
+use super::node_info::{self, Descriptions};
 use super::{Consent, Context, Decision, latency, node_domain, node_status, relocation, status_to_list};
 use crate::output::Listing;
 use clap::{Args, Subcommand, ValueEnum};
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::time::Duration;
 use weft_admin::unexpected;
 use weft_command::{Failure, Outcome, units};
 use weft_health::{known_state, loses_nothing, reports_without_leader};
@@ -14,9 +14,6 @@ use weft_proto::admin::{AdminReply, AdminRequest, ClusterStatus, NodeReport};
 use weft_proto::sickness::SicknessReport;
 use weft_types::NodeId;
 use weft_types::map::{DiskState, NodeRecord, NodeState};
-
-/// Each group is handed over within a heartbeat.
-const HAND_OVER_PATIENCE: Duration = Duration::from_secs(30);
 
 #[derive(Subcommand)]
 pub enum NodeCommand {
@@ -26,6 +23,11 @@ pub enum NodeCommand {
     Run(RunArguments),
     /// List the nodes
     List(ListArguments),
+    /// Show the program, addresses, journals and settings with which a node runs
+    Info {
+        /// Name or number of the node
+        node: String,
+    },
     /// Show the background work of live nodes: resync, scrub, repair, deletion and more
     Status(node_status::StatusArguments),
     /// Change the failure domain of a node; voters and replicas follow
@@ -137,6 +139,7 @@ pub fn run(context: Context<'_>, command: &NodeCommand) -> Outcome {
         NodeCommand::Join(arguments) => super::node_run::join(context, arguments),
         NodeCommand::Run(arguments) => super::node_run::run(arguments),
         NodeCommand::List(arguments) => list(context, arguments),
+        NodeCommand::Info { node } => node_info::run(context, node),
         NodeCommand::Status(arguments) => node_status::run(context, arguments),
         NodeCommand::Set(arguments) => node_domain::set(context, arguments),
         NodeCommand::Drain(arguments) => drain(context, arguments),
@@ -151,6 +154,7 @@ fn list(context: Context<'_>, arguments: &ListArguments) -> Outcome {
     let status = status_to_list(&admin)?;
     let reports = reports_without_leader(&admin, &status);
     let sickness = weft_health::sickness(&admin, &status);
+    let descriptions = Descriptions::ask(&admin, &status);
     let is_shown = |node: &&NodeRecord| arguments.all || node.state != NodeState::Removed;
     let nodes: Vec<&NodeRecord> = status.map.nodes.iter().filter(is_shown).collect();
     let listed = nodes.iter().map(|node| {
@@ -160,9 +164,14 @@ fn list(context: Context<'_>, arguments: &ListArguments) -> Outcome {
         listed["round_trip_us"] = link.round_trip_us.into();
         listed["late_percent"] = link.late_percent.into();
         listed["quarantine"] = link.quarantine.into();
+        // Absent where it is not known, and null where the node has none.
+        if let Some(description) = descriptions.of(node.id) {
+            listed["replication_address"] = serde_json::json!(description.replication_address);
+            listed["program"] = description.program.to_string().into();
+        }
         listed
     });
-    context.audience.show(&listed.collect::<Vec<_>>(), |_| table(&nodes, &status, &reports, &sickness))
+    context.audience.show(&listed.collect::<Vec<_>>(), |_| table(&nodes, &status, &reports, (&sickness, &descriptions)))
 }
 
 fn known_state_name(node: &NodeRecord, status: &ClusterStatus, reports: &[(NodeId, NodeReport)]) -> &'static str {
@@ -175,31 +184,34 @@ pub fn table(
     nodes: &[&NodeRecord],
     status: &ClusterStatus,
     reports: &[(NodeId, NodeReport)],
-    sickness: &SicknessReport,
+    (sickness, descriptions): (&SicknessReport, &Descriptions),
 ) -> String {
-    let mut table = Listing::new(
-        &[
-            ">id",
-            "node",
-            "state",
-            "metadata",
-            "address",
-            ">disks",
-            ">free",
-            ">last heartbeat",
-            ">latency",
-            ">loss",
-            "quarantine",
-        ],
-        "no nodes",
-    );
+    let mut headings = vec![
+        ">id",
+        "node",
+        "state",
+        "metadata",
+        "address",
+        ">disks",
+        ">free",
+        ">last heartbeat",
+        ">latency",
+        ">loss",
+        "quarantine",
+    ];
+    let has_replication = descriptions.has_replication_network();
+    let has_domains = nodes.iter().any(|node| !node.failure_domain.is_empty());
+    headings.extend(has_replication.then_some("replication").into_iter().chain(has_domains.then_some("domain")));
+    let mut table = Listing::new(&headings, "no nodes");
     for node in nodes {
         let disks: Vec<_> = status.map.disks.iter().filter(|d| d.node == node.id).collect();
         let free = status.free_bytes.iter().filter(|(id, _)| disks.iter().any(|d| d.id == *id));
         let free = free.map(|(_, bytes)| *bytes).reduce(u64::saturating_add);
         let heard = status.last_heartbeat_ms.iter().find(|(id, _)| *id == node.id);
         let link = latency::Link::of(sickness, node.id);
-        table.row([
+        let replication = has_replication.then(|| descriptions.replication_cell(node.id));
+        let domain = has_domains.then(|| node.failure_domain.join("/"));
+        let cells = [
             node.id.to_string(),
             node.name.clone(),
             known_state_name(node, status, reports).to_owned(),
@@ -216,7 +228,8 @@ pub fn table(
             latency::milliseconds(link.round_trip_us),
             link.late_percent.map_or_else(|| "-".to_owned(), |percent| format!("{percent} %")),
             link.quarantine.unwrap_or("-").to_owned(),
-        ]);
+        ];
+        table.row(cells.into_iter().chain(replication).chain(domain));
     }
     table.finish()
 }
@@ -275,8 +288,7 @@ fn maintenance(context: Context<'_>, state: Switch, text: &str) -> Outcome {
         other => return Err(unexpected(&other)),
     }
     if on {
-        relocation::wait_until_it_leads_nothing(&admin, node.id, HAND_OVER_PATIENCE)?;
-        relocation::wait_until_writes_avoid(&admin, node.id)?;
+        weft_admin::maintenance::wait_until_idle(&admin, node.id)?;
     }
     context.audience.show(node, |node| match state {
         Switch::On => format!(

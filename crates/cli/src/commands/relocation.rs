@@ -16,8 +16,8 @@ use weft_meta::records::Balancing;
 use weft_proto::admin::{AdminReply, AdminRequest, PlacementReport, ReplicaMove};
 use weft_types::devices::{DeviceClass, DiskTraits};
 use weft_types::limits::MAX_REPLICAS;
-use weft_types::map::{ClusterMap, DiskRecord, DiskState, NodeRecord, NodeState, PgRecord, VolumeRecord};
-use weft_types::{DiskId, NodeId, VolumeId};
+use weft_types::map::{ClusterMap, DiskRecord, DiskState, NodeRecord, NodeState, VolumeRecord};
+use weft_types::{DiskId, VolumeId};
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -276,45 +276,6 @@ fn copied(admin: &Admin, report: &PlacementReport) -> f64 {
         _ => 0.0,
     };
     running.map(part).sum()
-}
-
-/// Waits until a node leads no group. Nobody who writes notices then when it goes.
-///
-/// # Errors
-/// When it still leads one after `patience`.
-pub fn wait_until_it_leads_nothing(admin: &Admin, node: NodeId, patience: Duration) -> Outcome {
-    let by = Instant::now() + patience;
-    let leads = |pg: &&PgRecord| pg.primary_member().is_some_and(|member| member.node == node);
-    loop {
-        let count = admin.leader_status()?.map.pgs.iter().filter(leads).count();
-        if count == 0 {
-            return Ok(());
-        }
-        if Instant::now() >= by {
-            return Err(Failure::failed(format!(
-                "it is still the primary of {count} placement groups, because they have no other up-to-date replica: \
-                 see `weft cluster health`"
-            )));
-        }
-        std::thread::sleep(LOOK_INTERVAL / 4);
-    }
-}
-
-/// Waits until the replicas of a node in maintenance have left the in-sync sets that can do without them.
-///
-/// # Errors
-/// When the cluster does not answer. A replica that stays is no error: a leader of an earlier release takes none out.
-pub fn wait_until_writes_avoid(admin: &Admin, node: NodeId) -> Outcome {
-    const PATIENCE: Duration = Duration::from_secs(2);
-    let by = Instant::now() + PATIENCE;
-    let is_spare = |pg: &PgRecord| {
-        pg.members.iter().any(|member| member.node == node && !member.state.is_out())
-            && pg.boxes_with(|member| member.node != node && member.is_level()) >= usize::from(pg.min_in_sync)
-    };
-    while admin.leader_status()?.map.pgs.iter().any(is_spare) && Instant::now() < by {
-        std::thread::sleep(LOOK_INTERVAL / 4);
-    }
-    Ok(())
 }
 
 /// The sentence for people, after `done`.

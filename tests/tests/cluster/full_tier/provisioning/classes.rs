@@ -47,6 +47,9 @@ fn a_volume_moves_between_classes_online_and_an_old_or_empty_journal_loses_nothi
     assert!(weft.ok("volume set vms --class ssd,hdd,hdd --dry-run").contains("would move"));
     assert_eq!(replicas_on(&weft, "hdd"), 0, "the first hard disks took replicas");
     assert!(weft.ok("disk list").contains("hdd+journal"));
+    for listing in ["disk list", "disk list --json", "node info node-2"] {
+        assert!(weft.ok(listing).contains(place("flash", 2).to_str().unwrap()), "{listing} does not show the journal");
+    }
 
     let _ = while_working(&cluster.mount().join("records"), || {
         weft.ok("volume set vms --class ssd,hdd,hdd");

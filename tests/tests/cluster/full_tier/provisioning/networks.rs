@@ -73,6 +73,9 @@ fn add_replication_network(cluster: &Cluster) {
         cluster.start_node(node);
     }
     wait_for_all_links(cluster);
+    for listing in ["node list", "node list --json", "node info node-2", "cluster status"] {
+        assert!(administrator(cluster).ok(listing).contains("127.200.0.2"), "{listing} does not show the address");
+    }
 }
 
 #[test]

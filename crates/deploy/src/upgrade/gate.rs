@@ -1,0 +1,81 @@
+//! When an upgrade may take its next step. Pure.
+//!
+//! Guarantees: a node is restarted only if health says that writes go on without it, and no step begins while there is a problem that the
+//! operator has not accepted (decision 0069).
+
+use crate::facts::{ClusterView, ServiceView};
+use crate::mutants::{Mutant, planted};
+use weft_types::NodeId;
+
+#[derive(Default)]
+pub(super) struct Gate {
+    /// The keys of the problems that do not stop it.
+    pub accepted: Vec<String>,
+    pub allows_pause: bool,
+}
+
+impl Gate {
+    pub fn problem(&self, view: &ClusterView) -> Option<String> {
+        let problem = view.problems.iter().find(|(key, _)| !self.accepted.contains(key));
+        problem.filter(|_| !planted(Mutant::UpgradeDespiteProblem)).map(|(_, what)| what.clone())
+    }
+
+    /// Why the node must not stop now.
+    pub fn need_of(&self, view: &ClusterView, id: NodeId) -> Option<String> {
+        let may_stop = view.node(id).is_some_and(|node| node.may_reboot) || self.allows_pause;
+        let name = view.node(id).map_or("the node", |node| &node.name);
+        (!may_stop && !planted(Mutant::RestartNeededNode)).then(|| {
+            let obstacle = view.warnings.iter().find(|(key, _)| *key == format!("restart of {name}"));
+            obstacle.map_or_else(|| format!("writes would stop while {name} restarts"), |(_, what)| what.clone())
+        })
+    }
+}
+
+/// The first service that has lost its owner or a standby since `before`.
+pub(super) fn weakened_service(before: &[ServiceView], view: &ClusterView) -> Option<String> {
+    before.iter().find_map(|was| {
+        let ServiceView { name, owner, standbys } = view.services.iter().find(|now| now.name == was.name)?;
+        match (owner, &was.owner) {
+            (None, Some(_)) => Some(format!("no gateway serves {name}")),
+            _ => (*standbys < was.standbys).then(|| format!("the service {name} has lost a standby")),
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::facts::fixtures::view;
+    use crate::mutants::plant;
+
+    #[test]
+    fn a_node_that_writes_need_is_not_restarted() {
+        let (gate, mut view) = (Gate::default(), view(3));
+        assert_eq!(gate.need_of(&view, NodeId(2)), None);
+        view.nodes[1].may_reboot = false;
+        assert_eq!(gate.need_of(&view, NodeId(2)).unwrap(), "writes would stop while node2 restarts");
+        assert_eq!(Gate { allows_pause: true, ..Gate::default() }.need_of(&view, NodeId(2)), None);
+        plant(Some(Mutant::RestartNeededNode));
+        assert_eq!(gate.need_of(&view, NodeId(2)), None);
+    }
+
+    #[test]
+    fn a_problem_stops_the_upgrade_unless_it_was_accepted() {
+        let (gate, mut view) = (Gate { accepted: vec!["backup of vms".to_owned()], ..Gate::default() }, view(3));
+        view.problems.push(("backup of vms".to_owned(), "the backup does not work".to_owned()));
+        assert_eq!(gate.problem(&view), None);
+        view.problems.push(("node node3".to_owned(), "node3 is down".to_owned()));
+        assert_eq!(gate.problem(&view).unwrap(), "node3 is down");
+        plant(Some(Mutant::UpgradeDespiteProblem));
+        assert_eq!(gate.problem(&view), None);
+    }
+
+    #[test]
+    fn a_gateway_is_back_when_each_service_has_its_owner_and_standbys() {
+        let service =
+            |owner: Option<&str>, standbys| ServiceView { name: "lun".into(), owner: owner.map(Into::into), standbys };
+        let after = |now| weakened_service(&[service(Some("a"), 1)], &ClusterView { services: vec![now], ..view(3) });
+        assert!(after(service(None, 2)).is_some() && after(service(Some("b"), 0)).is_some());
+        assert_eq!(after(service(Some("b"), 1)), None);
+    }
+}
