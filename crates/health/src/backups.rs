@@ -169,7 +169,9 @@ pub(crate) fn hides(unknown: &str, about: &str) -> bool {
     place.is_some_and(|place| place.split(['/', ' ']).next() == unknown.strip_prefix(UNKNOWN))
 }
 
-fn read(admin: &Admin, volume: VolumeId) -> Outcome<Stored> {
+/// # Errors
+/// When the metadata leader does not answer, or refuses.
+pub fn read(admin: &Admin, volume: VolumeId) -> Outcome<Stored> {
     const DOING: &str = "read the volume's snapshots and settings";
     let unexpected = || Failure::failed(format!("could not {DOING}: use the version of weft that the nodes run"));
     let ask = |query| match admin.control(ControlRequest::Query { volume, query }, DOING)? {

@@ -52,7 +52,7 @@ mod volume;
 mod wording;
 
 pub use activity::{Busy, busiest};
-pub use backups::{BackupState, Backups, ReplicationState, ScheduleState, SnapshotState};
+pub use backups::{BackupState, Backups, ReplicationState, ScheduleState, SnapshotState, read as read_stored};
 pub use features::Features;
 pub use finding::{Finding, Severity};
 pub use gateways::{Gateways, ServiceState};

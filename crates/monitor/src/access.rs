@@ -9,6 +9,7 @@ use weft_admin::{Admin, identity};
 use weft_client::Identity;
 use weft_command::{Failure, Outcome};
 use weft_node::place::Place;
+use weft_transport::PeerRole;
 use weft_types::{AuthorityId, KeyId, NodeId};
 
 /// How long one question may wait for the metadata group.
@@ -25,8 +26,27 @@ pub enum Beside {
 /// What can change in a node's identity.
 type Version = (KeyId, Vec<AuthorityId>, Vec<SocketAddr>);
 
+/// Where the identity is. A connection stays on its thread, so another thread makes its own from this.
+#[derive(Clone)]
+pub(crate) enum Source {
+    Identity(PathBuf),
+    Node(PathBuf),
+}
+
+impl Source {
+    pub(crate) fn connect(&self) -> Outcome<Admin> {
+        match self {
+            Self::Identity(directory) => Admin::connect_with(directory, PATIENCE),
+            Self::Node(directory) => Admin::connect_as(&load(directory)?.0, PATIENCE),
+        }
+    }
+}
+
 pub struct Access {
     admin: Admin,
+    pub(crate) source: Source,
+    /// The cluster shows a client its volumes and the map, and nothing of nodes, mounts, quotas or events.
+    pub(crate) is_client: bool,
     beside: Beside,
     /// The node's directory. An administrator's identity renews itself.
     borrowed: Option<(PathBuf, Version)>,
@@ -44,7 +64,10 @@ impl Access {
     /// # Errors
     /// When the identity does not read.
     pub fn as_administrator(identity: &Path) -> Outcome<Self> {
-        Ok(Self { admin: Admin::connect_with(identity, PATIENCE)?, beside: Beside::Nobody, borrowed: None })
+        let source = Source::Identity(identity.to_owned());
+        let is_client =
+            Identity::load(identity).is_ok_and(|own| matches!(own.credentials.identity().role, PeerRole::Client(_)));
+        Ok(Self { admin: source.connect()?, source, is_client, beside: Beside::Nobody, borrowed: None })
     }
 
     /// # Errors
@@ -53,6 +76,8 @@ impl Access {
         let (identity, version) = load(directory)?;
         Ok(Self {
             admin: Admin::connect_as(&identity, PATIENCE)?,
+            source: Source::Node(directory.to_owned()),
+            is_client: false,
             beside: identity.credentials.identity().as_node().map_or(Beside::Nobody, Beside::Node),
             borrowed: Some((directory.to_owned(), version)),
         })

@@ -4,9 +4,10 @@
 //! programs on this machine are answered, and no page of another site in its browser; connections are few and end. Must not know: what is shown.
 
 use crate::exposition::Format;
+use crate::images::Images;
 use crate::memory::Memory;
 use crate::metrics;
-use crate::picture::Picture;
+use crate::picture::{Day, Picture};
 use base64::Engine as _;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
@@ -30,16 +31,27 @@ const LONGEST_HEADER: Duration = Duration::from_secs(10);
 /// A browser runs and shows what comes from here, and nothing else.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+/// One script, so that the page is whole or absent. Each part uses only those before it.
+const SCRIPT: &str = concat!(
+    include_str!("page/format.js"),
+    include_str!("page/view.js"),
+    include_str!("page/table.js"),
+    include_str!("page/chart.js"),
+    include_str!("page/sections.js"),
+    include_str!("page/page.js"),
+);
 
 struct Door {
     memory: Arc<Mutex<Memory>>,
+    images: Images,
     /// Its hash: comparing that takes as long whatever is wrong.
     password: Option<blake3::Hash>,
 }
 
 /// For ever, unless something fails.
-pub fn serve(listener: TcpListener, memory: &Arc<Mutex<Memory>>, password: Option<String>) {
-    let door = Arc::new(Door { memory: Arc::clone(memory), password: password.map(|p| blake3::hash(p.as_bytes())) });
+pub fn serve(listener: TcpListener, memory: &Arc<Mutex<Memory>>, images: Images, password: Option<String>) {
+    let door =
+        Arc::new(Door { memory: Arc::clone(memory), images, password: password.map(|p| blake3::hash(p.as_bytes())) });
     let served = listener.set_nonblocking(true).and_then(|()| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(accept(listener, door))
@@ -113,17 +125,19 @@ impl Door {
         }
         match path {
             "/" => told_as("text/html; charset=utf-8", include_str!("page/index.html")),
-            "/page.js" => told_as("text/javascript; charset=utf-8", include_str!("page/page.js")),
+            "/page.js" => told_as("text/javascript; charset=utf-8", SCRIPT),
             "/page.css" => told_as("text/css; charset=utf-8", include_str!("page/page.css")),
-            "/status.json" => self.look(|memory| match serde_json::to_string(&Picture::of(memory)) {
-                Ok(json) => told_as("application/json", json),
-                Err(error) => plain(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
-            }),
+            "/status.json" => self.look(|memory| json(&Picture::of(memory))),
+            "/history.json" => self.look(|memory| json(&Day::of(memory))),
+            "/images.json" => json(&*self.images.latest()),
             "/metrics" => {
                 let format = Format::accepted_by(header(header::ACCEPT));
                 self.look(|memory| told_as(format.content_type(), metrics::text(memory, format)))
             }
-            _ => plain(StatusCode::NOT_FOUND, "there are /, /health, /metrics and /status.json\n"),
+            _ => plain(
+                StatusCode::NOT_FOUND,
+                "there are /, /health, /metrics, /status.json, /images.json and /history.json\n",
+            ),
         }
     }
 
@@ -170,6 +184,13 @@ fn names_this_machine(host: &str) -> bool {
         .map_or(host, |(name, _)| name);
     let name = name.trim_start_matches('[').trim_end_matches(']');
     name.eq_ignore_ascii_case("localhost") || name.parse::<IpAddr>().is_ok()
+}
+
+fn json(value: &impl serde::Serialize) -> Response<Full<Bytes>> {
+    match serde_json::to_string(value) {
+        Ok(json) => told_as("application/json", json),
+        Err(error) => plain(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
+    }
 }
 
 fn plain(status: StatusCode, text: impl Into<Bytes>) -> Response<Full<Bytes>> {

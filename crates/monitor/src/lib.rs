@@ -8,7 +8,11 @@
 //! | `watch` | the threads, and the loop that polls the cluster |
 //! | `endpoint` | the address and password of the HTTP server |
 //! | `access` | as whom it asks the cluster |
-//! | `memory` | what was seen last, and how it changed over time |
+//! | `memory` | what was seen last, and the load of the last hour |
+//! | `history` | a day of load and a week of used space, and their files |
+//! | `capacity` | how much fits into a volume, and when it will be full |
+//! | `replacement` | which disks to replace, and the command for it |
+//! | `images` | the list of images, with their hosts, snapshots and backups |
 //! | `local_mounts` | how long the requests of this machine's mounts take |
 //! | `alarms` | what began and what ended, told once |
 //! | `hooks` | the threads that deliver alarms |
@@ -22,10 +26,13 @@
 
 mod access;
 mod alarms;
+mod capacity;
 mod endpoint;
 mod exposition;
+mod history;
 mod hooks;
 mod http;
+mod images;
 mod local_mounts;
 mod memory;
 mod metrics;
@@ -33,6 +40,7 @@ pub mod mutants;
 mod outbox;
 mod picture;
 mod receiver;
+mod replacement;
 mod spool;
 mod watch;
 

@@ -1,10 +1,11 @@
-//! What the monitor saw last, and how it changed: throughput of the last hour, room of the last week.
+//! What the monitor saw last, and the load of the last hour.
 //!
 //! Guarantees: bounded, whatever happens; a node that started anew counts from then on. Must not know: who reads it.
 
+use crate::history::History;
 use crate::hooks::Deliveries;
 use crate::local_mounts::LocalMount;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 use weft_admin::Admin;
@@ -16,12 +17,6 @@ use weft_types::{DiskId, NodeId};
 
 /// Points of the last hour, one for each look.
 const MOST_POINTS: usize = 1800;
-/// Room changes slowly.
-const ROOM_EVERY_SECONDS: i64 = 600;
-/// A week.
-const MOST_ROOMS: usize = 1008;
-/// What is said of days to come needs some hours behind it.
-const ROOM_KNOWN_AFTER_SECONDS: i64 = 3600;
 /// A poll that hangs for longer leaves the state of the cluster unknown.
 const CURRENT_FOR: Duration = Duration::from_secs(30);
 const MOST_BUSY: usize = 20;
@@ -62,7 +57,7 @@ impl Seen {
 }
 
 /// What all nodes did within a second, on average since the point before.
-#[derive(Clone, Copy, PartialEq, Debug, Default, Serialize)]
+#[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Point {
     pub at: i64,
     pub reads: f64,
@@ -86,26 +81,45 @@ pub struct Memory {
     pub deliveries: Vec<Deliveries>,
     pub points: VecDeque<Point>,
     pub mounts_here: Vec<LocalMount>,
+    pub history: History,
+    /// Whether the monitor has only a client's identity.
+    pub is_client: bool,
+    /// Where each disk was when its node last reported it.
+    pub paths: BTreeMap<DiskId, String>,
     polled: Option<Instant>,
     counters: BTreeMap<NodeId, BTreeMap<String, u64>>,
-    rooms: BTreeMap<DiskId, VecDeque<(i64, u64)>>,
 }
 
 impl Memory {
+    pub fn new(history: History, is_client: bool) -> Self {
+        Self { history, is_client, ..Self::default() }
+    }
+
     pub fn take(&mut self, now: i64, looked: Result<Seen, String>, open: Vec<(Finding, i64)>) {
         (self.open, self.polled) = (open, Some(Instant::now()));
+        let mut load = None;
         match looked {
             Ok(seen) => {
-                let point = self.point(now, &seen.observed.reports);
-                self.points.push_back(point);
+                let reports = &seen.observed.reports;
+                let is_measured = reports.iter().any(|(node, _)| self.counters.contains_key(node));
+                let point = self.point(now, reports);
+                // Without two reports of a node the load is unknown, not zero.
+                if is_measured {
+                    self.points.push_back(point);
+                    load = Some((point, now - self.seen_at));
+                }
                 while self.points.len() > MOST_POINTS {
                     self.points.pop_front();
                 }
-                self.note_room(now, &seen.observed.status.free_bytes);
+                self.note_paths(&seen.observed);
+                self.history.follow(seen.observed.status.map.cluster);
+                self.history.space.note(now, crate::capacity::gauges(&seen.observed, self.is_client));
                 (self.seen, self.seen_at, self.silence) = (Some(seen), now, None);
             }
             Err(why) => self.silence = Some(why),
         }
+        let had_problem = !self.is_as_planned();
+        self.history.load.note(now, load, had_problem);
     }
 
     fn point(&mut self, now: i64, reports: &[(NodeId, NodeReport)]) -> Point {
@@ -133,25 +147,10 @@ impl Memory {
         }
     }
 
-    fn note_room(&mut self, now: i64, free: &[(DiskId, u64)]) {
-        self.rooms.retain(|disk, _| free.iter().any(|(there, _)| there == disk));
-        for (disk, free) in free {
-            let rooms = self.rooms.entry(*disk).or_default();
-            if rooms.back().is_none_or(|(at, _)| now - at >= ROOM_EVERY_SECONDS) {
-                rooms.push_back((now, *free));
-            }
-            while rooms.len() > MOST_ROOMS {
-                rooms.pop_front();
-            }
-        }
-    }
-
-    /// Hours until a disk is full, if it goes on as it did.
-    pub fn full_in_hours(&self, disk: DiskId) -> Option<u64> {
-        let rooms = self.rooms.get(&disk)?;
-        let ((began, before), (ended, left)) = (rooms.front()?, rooms.back()?);
-        let (seconds, used) = (ended - began, before.checked_sub(*left).filter(|used| *used > 0)?);
-        (seconds >= ROOM_KNOWN_AFTER_SECONDS).then(|| (*left as f64 / used as f64 * seconds as f64 / 3600.0) as u64)
+    fn note_paths(&mut self, observed: &Observation) {
+        let reported = observed.reports.iter().flat_map(|(_, report)| &report.disks);
+        self.paths.extend(reported.map(|disk| (disk.disk, disk.path.clone())));
+        self.paths.retain(|id, _| observed.status.map.disks.iter().any(|disk| disk.id == *id));
     }
 
     /// What was seen last, unless the cluster has stopped answering since.
@@ -194,17 +193,5 @@ mod tests {
         let point = memory.point(102, &of(1200, 400_001));
         assert_eq!((point.writes, point.written_bytes, point.write_ms), (100.0, 409_600.0, 2.0));
         assert_eq!(memory.point(102, &of(50, 0)).writes, 0.0);
-    }
-
-    #[test]
-    fn a_disk_that_fills_is_full_at_some_time_and_one_that_does_not_is_not() {
-        let mut memory = Memory::default();
-        let (filling, level) = (DiskId(1), DiskId(2));
-        for hour in 0..=4u64 {
-            memory.note_room(hour as i64 * 3600, &[(filling, (100 - 10 * hour) << 30), (level, 50 << 30)]);
-        }
-        assert_eq!((memory.full_in_hours(filling), memory.full_in_hours(level)), (Some(6), None));
-        memory.note_room(0, &[(level, 1)]);
-        assert_eq!(memory.full_in_hours(filling), None, "it is gone");
     }
 }

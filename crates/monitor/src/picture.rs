@@ -1,7 +1,10 @@
 //! What the page shows, as JSON: names and sentences for people, numbers where the page draws.
 
+use crate::capacity::{self, Capacity};
+use crate::history::{DAY_SECONDS, Forecast, Gauge, SLOT_SECONDS, Sample, Slot};
 use crate::hooks::Deliveries;
 use crate::memory::{Memory, Point};
+use crate::replacement::{self, Replacement};
 use serde::Serialize;
 use weft_command::units;
 use weft_health::{BackupState, Busy, ReplicationState, ScheduleState, Severity, SnapshotState, known_state};
@@ -24,7 +27,15 @@ pub struct Picture<'m> {
     known: bool,
     /// Why the cluster does not answer now.
     silence: Option<&'m str>,
+    /// The monitor has a client's identity, so all but the nodes' states and the volumes' groups is unknown.
+    client_identity: bool,
+    /// The volumes whose snapshots, schedules, replications and backups could not be read.
+    backups_unknown: Vec<&'m str>,
+    /// Likewise for the services of gateways.
+    services_unknown: Vec<&'m str>,
     seen_at: i64,
+    /// The page counts ages from this, because the browser's clock may be wrong.
+    now: i64,
     findings: Vec<Found<'m>>,
     may_reboot: &'m [String],
     nodes: Vec<Node<'m>>,
@@ -68,14 +79,18 @@ struct Node<'m> {
 
 #[derive(Serialize)]
 struct Disk<'m> {
+    id: String,
     node: &'m str,
     path: &'m str,
     state: &'static str,
     total_bytes: u64,
     free_bytes: Option<u64>,
     full_in_hours: Option<u64>,
+    forecast: Option<Forecast>,
     class: Option<DeviceClass>,
     encrypted: bool,
+    drained: bool,
+    replace: Option<Replacement>,
 }
 
 #[derive(Serialize)]
@@ -88,6 +103,7 @@ struct Volume<'m> {
     encrypted: bool,
     quota: Option<Quota>,
     state: String,
+    capacity: Option<Capacity>,
 }
 
 #[derive(Serialize)]
@@ -156,7 +172,11 @@ impl<'m> Picture<'m> {
                 .silence
                 .as_deref()
                 .or(memory.current().is_none().then_some("the monitor waits for an answer")),
+            client_identity: memory.is_client,
+            backups_unknown: Vec::new(),
+            services_unknown: Vec::new(),
             seen_at: memory.seen_at,
+            now: jiff::Timestamp::now().as_second(),
             findings,
             may_reboot: &[],
             nodes: Vec::new(),
@@ -195,15 +215,20 @@ impl<'m> Picture<'m> {
             .filter(|disk| disk.state != DiskState::Removed)
             .map(|disk| {
                 let told = report(disk.node).and_then(|report| report.disks.iter().find(|told| told.disk == disk.id));
+                let forecast = capacity::disk_forecast(memory, &seen.observed, disk).filter(|_| known);
                 Disk {
+                    id: replacement::short_id(map, disk.id),
                     node: name(disk.node),
-                    path: told.map_or("", |told| told.path.as_str()),
+                    path: memory.paths.get(&disk.id).map_or("", String::as_str),
                     state: if known || told.is_some() { disk_state(disk.state) } else { UNKNOWN },
                     total_bytes: told.map_or(disk.capacity_bytes, |told| told.total_bytes),
                     free_bytes: told.map(|told| told.free_bytes),
-                    full_in_hours: memory.full_in_hours(disk.id),
+                    full_in_hours: forecast.and_then(Forecast::hours),
+                    forecast,
                     class: seen.observed.provisioning.class_of(disk.id),
                     encrypted: seen.observed.provisioning.is_encrypted(disk.id),
+                    drained: seen.observed.placement.as_ref().is_some_and(|report| report.drained.contains(&disk.id)),
+                    replace: known.then(|| Replacement::of(seen, disk)).flatten(),
                 }
             })
             .collect();
@@ -219,10 +244,15 @@ impl<'m> Picture<'m> {
                     replicas: volume.replicas,
                     groups: health.groups,
                     in_sync: if known { health.full } else { 0 },
-                    class: if known { policy.classes.text(volume.replicas) } else { UNKNOWN.to_owned() },
+                    class: if known && !memory.is_client {
+                        policy.classes.text(volume.replicas)
+                    } else {
+                        UNKNOWN.to_owned()
+                    },
                     encrypted: policy.encrypted,
                     quota: seen.observed.provisioning.quotas.get(&volume.id).copied(),
                     state: if known { health.summary() } else { UNKNOWN.to_owned() },
+                    capacity: known.then(|| Capacity::of(memory, &seen.observed, volume)).flatten(),
                 }
             })
             .collect();
@@ -238,7 +268,10 @@ impl<'m> Picture<'m> {
             picture.snapshots.truncate(MOST_SNAPSHOTS);
             (picture.schedules, picture.replications) = (&backups.schedules, &backups.replications);
             picture.backups = &backups.backups;
+            picture.backups_unknown = backups.unknown.iter().map(|(volume, _)| volume.as_str()).collect();
         }
+        let unread = seen.observed.gateways.iter().flat_map(|gateways| &gateways.unknown);
+        picture.services_unknown = unread.map(|(volume, _)| volume.as_str()).collect();
         picture.services = seen.observed.gateways.as_ref().map_or(&[], |gateways| &gateways.services);
         picture.vms = seen.observed.hosts.as_ref().map_or(&[], |hosts| &hosts.protected.vms);
         picture.guests_on_nodes = Some(&seen.verdict.guests_on_nodes);
@@ -282,5 +315,34 @@ impl<'m> Picture<'m> {
             })
             .collect();
         picture
+    }
+}
+
+/// The charts of the last day.
+#[derive(Serialize)]
+pub struct Day<'m> {
+    slot_seconds: i64,
+    load: Vec<Slot>,
+    volumes: Vec<VolumeDay<'m>>,
+}
+
+#[derive(Serialize)]
+struct VolumeDay<'m> {
+    name: &'m str,
+    fits_bytes: Vec<Sample>,
+}
+
+impl<'m> Day<'m> {
+    pub fn of(memory: &'m Memory) -> Self {
+        let since = jiff::Timestamp::now().as_second() - DAY_SECONDS;
+        let volumes = memory.seen.iter().flat_map(|seen| &seen.observed.status.map.volumes).map(|volume| VolumeDay {
+            name: &volume.name,
+            fits_bytes: memory.history.space.since(Gauge::Fits(volume.id), since).collect(),
+        });
+        Self {
+            slot_seconds: SLOT_SECONDS,
+            load: memory.history.load.since(since).collect(),
+            volumes: volumes.collect(),
+        }
     }
 }

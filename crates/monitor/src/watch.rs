@@ -3,10 +3,13 @@
 use crate::access::{Access, Beside};
 use crate::alarms::{self, Alarms};
 use crate::endpoint::Endpoint;
+use crate::history::Files;
 use crate::hooks::Hooks;
+use crate::images::Images;
 use crate::memory::{Memory, Seen};
 use crate::{http, local_mounts};
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -31,16 +34,26 @@ pub struct Monitor {
 }
 
 impl Monitor {
+    /// The history is kept in `state_directory`, and otherwise only in memory.
+    ///
     /// # Errors
     /// When it cannot listen, or cannot start a thread.
-    pub fn start(endpoint: Endpoint, access: Access, hooks: Hooks) -> Outcome<Self> {
+    pub fn start(endpoint: Endpoint, access: Access, hooks: Hooks, state_directory: Option<&Path>) -> Outcome<Self> {
         let Endpoint { listen, password } = endpoint;
         let listener = std::net::TcpListener::bind(listen).doing(format!("listen on {listen}"))?;
         let address = listener.local_addr().doing("read the address")?;
-        let memory = Arc::new(Mutex::new(Memory::default()));
-        let seen = Arc::clone(&memory);
+        let files = state_directory.map(Files::new);
+        let history = files.as_ref().map(Files::load).unwrap_or_default();
+        let memory = Arc::new(Mutex::new(Memory::new(history, access.is_client)));
         let start = |name: &str| std::thread::Builder::new().name(name.into());
-        let http = start("weft-http").spawn(move || http::serve(listener, &seen, password)).doing("start a thread")?;
+        if let Some(files) = files {
+            let seen = Arc::clone(&memory);
+            start("weft-history").spawn(move || files.keep(&seen)).doing("start a thread")?;
+        }
+        let images = Images::start(access.source.clone(), Arc::clone(&memory)).doing("start a thread")?;
+        let seen = Arc::clone(&memory);
+        let http =
+            start("weft-http").spawn(move || http::serve(listener, &seen, images, password)).doing("start a thread")?;
         let seen = Arc::clone(&memory);
         start("weft-mounts").spawn(move || local_mounts::watch(&seen)).doing("start a thread")?;
         Ok(Self { access, hooks, memory, address, http })

@@ -26,7 +26,7 @@ pub struct MonitorArguments {
     /// URL to which each alarm is posted as JSON
     #[arg(long, value_name = "URL")]
     webhook: Option<String>,
-    /// Directory that keeps undelivered alarms across a restart [default: they are only in memory]
+    /// Directory that keeps undelivered alarms and the page's history across a restart [default: they are only in memory]
     #[arg(long, value_name = "DIRECTORY")]
     state_dir: Option<PathBuf>,
     /// Send one test alarm and exit; without --hook and --webhook, use those in /etc/default/weft-monitor
@@ -54,7 +54,7 @@ pub fn run(context: Context<'_>, arguments: &MonitorArguments) -> Outcome {
         None => Access::as_administrator(&locate::identity_directory(context.cluster)?)?,
     };
     let hooks = Hooks::start(receivers, arguments.state_dir.as_deref())?;
-    let monitor = Monitor::start(endpoint, access, hooks)?;
+    let monitor = Monitor::start(endpoint, access, hooks, arguments.state_dir.as_deref())?;
     let address = monitor.address();
     output::tell(&format!(
         "ready: http://{address}/ shows the cluster, /metrics is for Prometheus, /health for others"

@@ -22,19 +22,19 @@ const ALARM: Duration = Duration::from_secs(10);
 const ODD_NAME: &str = "<img src=x onerror=alert(1)>";
 const HOOK: &str = "#!/bin/sh\ncat >> \"$0.said\"\necho >> \"$0.said\"\n";
 
-struct Monitor {
+pub(super) struct Monitor {
     process: Child,
-    address: String,
+    pub(super) address: String,
 }
 
 impl Monitor {
-    fn start(cluster: &Cluster, words: &[&str]) -> Self {
+    pub(super) fn start(cluster: &Cluster, words: &[&str]) -> Self {
         let mut command = cluster.weft(&["monitor", "--listen", "127.0.0.1:0"]);
         command.args(words);
         Self::run(command)
     }
 
-    fn run(mut command: Command) -> Self {
+    pub(super) fn run(mut command: Command) -> Self {
         let mut process = command.stdout(Stdio::piped()).spawn().unwrap();
         let mut line = String::new();
         BufReader::new(process.stdout.take().unwrap()).read_line(&mut line).unwrap();
@@ -43,11 +43,11 @@ impl Monitor {
     }
 
     /// The whole answer to a GET.
-    fn get(&self, path: &str, headers: &str) -> String {
+    pub(super) fn get(&self, path: &str, headers: &str) -> String {
         get(&self.address, path, headers).unwrap()
     }
 
-    fn body(&self, path: &str) -> String {
+    pub(super) fn body(&self, path: &str) -> String {
         self.get(path, "").split_once("\r\n\r\n").unwrap().1.to_owned()
     }
 
