@@ -30,6 +30,7 @@ use weft_types::map::{VolumeRecord, VolumeState};
 const SHORTEST_PAUSE: Duration = Duration::from_secs(15);
 /// While the cluster has no leader, a reading costs no request.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(3);
+/// So the metadata leader works for this monitor at most a tenth of the time.
 const PAUSE_PER_READING_TIME: u32 = 9;
 const MOST_IMAGES: usize = 10_000;
 /// A volume with a source tree in it must not crowd out the images of the others.
@@ -41,6 +42,8 @@ const MOST_REQUESTS: usize = 5000;
 pub struct Listing {
     /// When the reading began. `None` before the first has ended.
     read_at: Option<i64>,
+    /// When the next reading should have ended, if one is asked for. That is later where a reading takes long.
+    due_at: i64,
     /// Why the latest reading failed. The list is then the one before it.
     failure: Option<String>,
     /// The volumes that have more files or directories than are listed.
@@ -88,15 +91,17 @@ fn serve(source: &Source, memory: &Mutex<Memory>, latest: &Mutex<Arc<Listing>>, 
     while requests.recv().is_ok() {
         let began = Instant::now();
         let read = Polled::of(memory).and_then(|polled| read(&source.connect()?, &polled, &mut cache));
-        let pause = if read.is_ok() { SHORTEST_PAUSE } else { PAUSE_AFTER_FAILURE };
+        let (took, least_pause) = (began.elapsed(), if read.is_ok() { SHORTEST_PAUSE } else { PAUSE_AFTER_FAILURE });
+        let pause = least_pause.max(took * PAUSE_PER_READING_TIME);
+        let due_at = jiff::Timestamp::now().as_second().saturating_add_unsigned((pause + took).as_secs());
         {
             let mut latest = latest.lock().unwrap_or_else(PoisonError::into_inner);
             match read {
-                Ok(listing) => *latest = Arc::new(listing),
+                Ok(listing) => *latest = Arc::new(Listing { due_at, ..listing }),
                 Err(failure) => Arc::make_mut(&mut latest).failure = Some(failure.to_string()),
             }
         }
-        std::thread::sleep(pause.max(began.elapsed() * PAUSE_PER_READING_TIME));
+        std::thread::sleep(pause);
     }
 }
 

@@ -1,14 +1,14 @@
 // What each section shows. `seen` is /status.json, `listing` is /images.json and `day` is /history.json; the last two may be absent.
 
-// The monitor reads the list about every 15 s while a page is open.
-const LISTING_STALE_SECONDS = 90;
+// A list of images that is overdue for so long no longer says where they run.
+const LISTING_STALE_SECONDS = 60;
 // As in the health rules.
 const [FILLING_PERCENT, NEARLY_FULL_PERCENT] = [85, 95];
 
 // Only a leader knows most lists, and it does not show them to a client.
 const knowsAll = (seen) => seen.known && !seen.client_identity;
 const none = (seen, text, unreadVolumes = []) => (knowsAll(seen) && unreadVolumes.length === 0 ? text : "unknown");
-const isCurrent = (listing, seen) => isKnown(listing?.read_at) && seen.known && !listing.failure && seen.now - listing.read_at <= LISTING_STALE_SECONDS;
+const isCurrent = (listing, seen) => isKnown(listing?.read_at) && seen.known && !listing.failure && seen.now - listing.due_at <= LISTING_STALE_SECONDS;
 
 function fullWhen(forecast) {
   if (!forecast) return unknown();
@@ -53,14 +53,14 @@ function tile(address, title, figure, detail, severity) {
 }
 
 function imageTiles(seen, listing) {
-  if (!isCurrent(listing, seen)) return [tile("#images", "Images", "unknown", ""), tile("#images", "Backed up", "unknown", "")];
+  if (!isCurrent(listing, seen)) return [tile("#images", "Images", "unknown", ""), tile("#images", "In a backup", "unknown", "")];
   const { images } = listing, count = (is) => images.filter(is).length, least = listing.incomplete_volumes.length > 0 ? "at least " : "";
   const running = count((i) => i.usage?.hosts.length > 0), unread = count((i) => i.backup.state === "unknown");
   const size = `${bytes(images.reduce((sum, image) => sum + image.size_bytes, 0))} in size`;
   const snapshots = `${count((i) => i.snapshot.state === "held")} in a snapshot`;
   return [
     tile("#images", "Images", `${least}${images.length}`, images.every((i) => i.usage) ? `${size}, ${running} with a guest` : size),
-    tile("#images?images=last-backup", "Backed up", `${count((i) => i.backup.state === "held")} of ${images.length}`, unread ? `unknown for ${unread}` : snapshots),
+    tile("#images?images=last-backup", "In a backup", `${count((i) => i.backup.state === "held")} of ${images.length}${least && " listed"}`, unread ? `unknown for ${unread}` : snapshots),
   ];
 }
 
@@ -114,7 +114,7 @@ function drawImages(seen, listing) {
   show(at("images-notices"), ...[
     isRead && !isFresh && `This list is from ${moment(listing.read_at)}. ${why ? `It cannot be read again: ${why}.` : "It is being read again."}`,
     !isRead && why && `The images cannot be read: ${why}.`,
-    ...(listing?.incomplete_volumes ?? []).map((name) => `Volume ${name} has more files than are listed here. "weft image list" shows all.`),
+    ...(listing?.incomplete_volumes ?? []).map((name) => `Volume ${name} has more files or directories than are listed here. "weft image list" shows all.`),
   ].filter(Boolean).map((text) => notice("warning", text)));
   table("images", listing?.images ?? [], [
     textColumn("image", (i) => `${i.volume}/${i.path}`),

@@ -74,7 +74,12 @@ fn fill(cluster: &Cluster) {
         fs::create_dir(at(directory)).unwrap();
     }
     // Their sizes are in another order than their names, and than the texts of their sizes.
-    (1..=IMAGES - 6).for_each(|number| create(&at(&format!("web/vm{number}.raw")), (number * 37 % 499 + 1) * 64 * MIB));
+    let create_one = &|number: u64| create(&at(&format!("web/vm{number}.raw")), (number * 37 % 499 + 1) * 64 * MIB);
+    std::thread::scope(|scope| {
+        for first in 1..=16 {
+            scope.spawn(move || (first..=IMAGES - 6).step_by(16).for_each(create_one));
+        }
+    });
     ["db/main.raw", "db/replaced.raw", "moved.raw"].into_iter().for_each(|path| create(&at(path), 8 * MIB));
     let bucket = cluster.files().join("bucket");
     Operator::init(cluster.data(), &cluster.files().join("repositories"), bucket.to_str().unwrap())
@@ -295,6 +300,13 @@ fn the_page_says_unknown_with_a_clients_identity_and_without_a_leader() {
     let monitor = Monitor::start(&cluster, &["--dir", cluster.data().join("node-1").to_str().unwrap()]);
     browser.open(&format!("http://{}/#images", monitor.address));
     browser.wait_for_text("#images-table", "no guest");
+    assert_eq!(browser.text("#images-notices"), "");
+    // A path of more than 4096 bytes is the limit that takes the fewest files to reach.
+    let deep = |top: &str| cluster.mount().join(top).join(vec!["d".repeat(255); 9].join("/"));
+    ["upper", "lower"].into_iter().for_each(|top| fs::create_dir_all(deep(top)).unwrap());
+    fs::rename(cluster.mount().join("lower"), deep("upper").join("lower")).unwrap();
+    browser.wait_for_text("#images-notices", "Volume vms has more files or directories than are listed");
+
     [2, 3].into_iter().for_each(|node| cluster.kill_node(node));
     browser.wait_for_text("#images-notices", "It cannot be read again");
     browser.wait_until("the volume to be unknown", |browser| {
@@ -306,5 +318,5 @@ fn the_page_says_unknown_with_a_clients_identity_and_without_a_leader() {
     cluster.start_node(2);
     go_to(browser, "Images");
     browser.wait_for_text("#images-table", "no guest");
-    assert_eq!(browser.text("#images-notices"), "");
+    assert!(!browser.text("#images-notices").contains("This list is from"));
 }
