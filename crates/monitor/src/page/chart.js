@@ -45,7 +45,7 @@ function plot(width, { title, lines, units, first, last, gap, shaded = [] }) {
       shape("line", { x1: left, x2: right, y1: y(share), y2: y(share) }),
       shape("text", { x: left - 6, y: y(share), dy: 4, "text-anchor": "end" }, scale.label(share)),
     ]),
-    ...ticks(first, last, (right - left) / 65).flatMap(([seconds, label]) => [
+    ...ticks(first, last, (right - left) / 75).flatMap(([seconds, label]) => [
       shape("line", { x1: x(seconds), x2: x(seconds), y1: bottom, y2: bottom + 4 }),
       shape("text", { x: Math.min(x(seconds), right - label.length * 3.5), y: bottom + 16, "text-anchor": "middle" }, label),
     ]),

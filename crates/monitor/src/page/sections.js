@@ -41,7 +41,7 @@ function volumeColumns(seen) {
     textColumn("volume", (v) => v.name),
     textColumn("state", (v) => state(v.state, v.state === "healthy")),
     numberColumn("still fits", (v) => v.capacity?.fits_bytes, (v) => (v.capacity ? fits(v.capacity) : unknown())),
-    column("limited by", (v) => (v.capacity ? limit(v.capacity) : "")),
+    textColumn("limited by", (v) => (v.capacity ? limit(v.capacity) : "")),
     column("full", (v) => fullWhen(v.capacity?.forecast), (v) => fullKey(v.capacity?.forecast)),
   ];
 }
@@ -65,9 +65,10 @@ function imageTiles(seen, listing) {
 }
 
 function drawOverview(seen, listing) {
+  const findings = [...seen.findings].sort((a, b) => (b.severity === "problem") - (a.severity === "problem"));
   show(
     at("findings"),
-    ...seen.findings.map((finding) => notice(finding.severity, `${finding.what} `, element("small", "", `since ${moment(finding.since)}`))),
+    ...findings.map((finding) => notice(finding.severity, element("b", "", `${finding.severity} `), span(`${finding.what} `), element("small", "", `since ${moment(finding.since)}`))),
     ...seen.deliveries.filter((d) => d.failure).map((d) => notice("problem", `the ${d.receiver} did not accept an alarm: ${d.failure}`)),
   );
   const away = seen.nodes.filter((n) => n.state !== "up"), leader = seen.nodes.find((n) => n.leads);

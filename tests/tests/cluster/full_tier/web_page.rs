@@ -73,8 +73,8 @@ fn fill(cluster: &Cluster) {
     for directory in ["db", "web"] {
         fs::create_dir(at(directory)).unwrap();
     }
-    // Their sizes are in another order than their names, and than the texts of their sizes.
-    let create_one = &|number: u64| create(&at(&format!("web/vm{number}.raw")), (number * 37 % 499 + 1) * 64 * MIB);
+    // Their sizes are in another order than their names, and than the texts of their sizes. Each has one chunk, so that a stat asks one group.
+    let create_one = &|number: u64| create(&at(&format!("web/vm{number}.raw")), (number * 37 % 499 + 1) * 8192);
     std::thread::scope(|scope| {
         for first in 1..=16 {
             scope.spawn(move || (first..=IMAGES - 6).step_by(16).for_each(create_one));
@@ -244,10 +244,11 @@ fn what_fits_is_what_df_shows(cluster: &Cluster, monitor: &Monitor, browser: &mu
 fn the_shown_command_replaces_a_missing_disk(cluster: &Cluster, browser: &mut Browser) {
     let (old, new) = (cluster.files().join(ODD_NAME), cluster.files().join("new-disk"));
     [&old, &new].into_iter().for_each(|directory| fs::create_dir(directory).unwrap());
+    // No replica moves to it, so the test waits for no rebuild.
+    let _ = cluster.ok(&["volume", "rebalance", "--automatic", "off"]);
     let _ = run(cluster.weft(&["disk", "add", "node-2"]).arg(&old));
     go_to(browser, "Disks");
     browser.wait_for_text("#disks-table", ODD_NAME);
-    cluster.wait_healthy();
 
     cluster.kill_node(2);
     browser.wait_for_text("#disks-table", "node down");
