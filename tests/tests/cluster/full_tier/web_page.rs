@@ -138,7 +138,9 @@ fn five_hundred_images_are_listed_sorted_and_searched_from_a_bookmark_with_a_pas
 
     // A refresh that brings a new image leaves the rest as it is.
     browser.value("scrollTo(0, 1500)");
-    create(&cluster.mount().join("web/vm4000.raw"), 2 << 40);
+    // Under its final name it must never be listed as empty.
+    create(&cluster.mount().join("draft"), 2 << 40);
+    fs::rename(cluster.mount().join("draft"), cluster.mount().join("web/vm4000.raw")).unwrap();
     browser.wait_for_text("#images-table", &format!("{} of 501 match", matching + 1));
     let found = [found, vec!["vms/web/vm4000.raw".to_owned()]].concat();
     assert_eq!(names(browser), found);
