@@ -56,9 +56,9 @@ pub fn serve(server: &Rc<Server>, device: &Rc<Device>, request: Request<'_>) {
                 let written = if is_logged { Box::pin(once(number, writing)).await } else { writing.await };
                 let written = written.map(answer::written);
                 drop(permit);
-                server.client.statistics().mount_write.took(taken.elapsed());
                 let held = counted.and_then(|counted| server.hold_answer(counted));
                 if held.is_none() && delay.is_none() {
+                    server.client.statistics().mount_write.took(taken.elapsed());
                     return answer.with("write", written);
                 }
                 // A task of its own, so that thousands of waiting answers do not keep a write's large future each.
@@ -69,6 +69,7 @@ pub fn serve(server: &Rc<Server>, device: &Rc<Device>, request: Request<'_>) {
                     if let Some(delay) = delay {
                         server.wait_for_limit(delay).await;
                     }
+                    server.client.statistics().mount_write.took(taken.elapsed());
                     answer.with("write", written);
                 });
             });

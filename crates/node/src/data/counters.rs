@@ -3,7 +3,9 @@
 //! Plain numbers, added to in place; read as a list of names and values for reports. A hop is kept in nanoseconds and
 //! reported in microseconds, so that short ones do not round to nothing.
 
+use super::damage::{BlockPlace, Damage};
 use std::time::Duration;
+use weft_types::BLOCK_SIZE;
 
 /// Upper bounds of the latency histograms. A counter has its bound in its name, so a release may choose other ones.
 const BUCKETS_US: [u64; 16] = [
@@ -64,11 +66,13 @@ macro_rules! counters {
         pub(crate) struct Counters {
             $($(#[$meta])* pub(crate) $name: u64,)*
             $($(#[$hop_meta])* pub(crate) $hop: Hop,)*
+            pub(crate) damage: Damage,
         }
 
         impl Counters {
             pub(crate) fn list(&self) -> Vec<(String, u64)> {
                 let mut all = vec![$((stringify!($name).to_owned(), self.$name)),*];
+                self.damage.list(&mut all);
                 $(self.$hop.list(stringify!($hop), &mut all);)*
                 self.list_histograms(&mut all);
                 all
@@ -93,6 +97,11 @@ impl Counters {
         self.requests += u64::from(count);
         self.bytes_read += bytes.min(MOST_REPORTED_BYTES);
         self.read_total.each_took(count.into(), (took / count.max(1)).min(Duration::from_secs(1)));
+    }
+
+    pub(crate) fn count_repair(&mut self, place: BlockPlace) {
+        self.damage.repaired(place);
+        self.bytes_resynced += BLOCK_SIZE as u64;
     }
 
     /// Grows with all that a node does for clients, for other nodes and by itself.
@@ -127,10 +136,13 @@ counters! { {
     requests_queued_for_fairness,
     /// Came to another shard than the one that leads their group.
     requests_forwarded,
+    /// Of new writes that succeeded.
     bytes_written,
     bytes_read,
-    /// Read from another group's primary, or this node's own, and written here.
+    /// For a client's copy: read from another group's primary, or this node's own, and written here.
     bytes_copied,
+    /// Received from other replicas by resync, which also fills the replicas that move here, and by the repair of blocks.
+    bytes_resynced,
     peer_messages,
     /// Not sent: no connection, or its queue is full. The protocol repeats what matters.
     peer_messages_unsent,
@@ -149,9 +161,6 @@ counters! { {
     reads_from_disk,
     /// That mounts on this machine made from the node's files. They are part of `requests`, `bytes_read` and `read_total`.
     local_reads,
-    blocks_bad,
-    blocks_repaired,
-    blocks_unrepairable,
     /// Replicas of groups that had moved to other disks.
     leftovers_deleted,
     scrubbed_blocks,

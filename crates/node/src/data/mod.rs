@@ -16,7 +16,7 @@
 //!
 //! | room | subject |
 //! |---|---|
-//! | `group_key`, `jobs`, `host`, `settings`, `counters` | words that all use; what a node stands on, which the thread and the simulator are |
+//! | `group_key`, `jobs`, `host`, `settings`, `damage`, `counters` | words that all use; what a node stands on, which the thread and the simulator are |
 //! | `control_link`, `peers` | what the control thread hears; connections between nodes |
 //! | `probes` | the round trips to the other nodes |
 //! | `rights` | the run of the node, its lease, the applied map, whom the port serves |
@@ -34,6 +34,7 @@
 mod answers;
 mod control_link;
 mod counters;
+mod damage;
 mod disks;
 mod group_key;
 mod groups;

@@ -78,6 +78,7 @@ impl<R: Replier> Flushes<R> {
         }
         let Some(gather) = self.gathers.remove(&part.gather) else { return };
         counters.flush_total.took(gather.received.elapsed());
+        counters.requests_refused += u64::from(gather.results.values().any(Result::is_err));
         // Every group has answered, so the lookup finds one; a hole would have to be a refusal, never a success.
         let result = |pg: &PgId| (*pg, gather.results.get(pg).cloned().unwrap_or(Err(DataError::Malformed)));
         let all = gather.asked.iter().map(result).collect();

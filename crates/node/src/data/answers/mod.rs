@@ -198,7 +198,7 @@ impl<R: Replier> Answers<R> {
     /// Carries a machine's answer to whoever asked.
     pub(crate) fn reply(&mut self, token: RequestToken, result: Result<Reply, DataError>, counters: &mut Counters) {
         let Some(pending) = self.pending.remove(&token) else { return self.late.push((token, result.err())) };
-        let Pending { answer, bytes, kind, received, sequenced, standing, share, span, .. } = pending;
+        let Pending { answer, bytes, kind, received, sequenced, standing, share, written, span } = pending;
         self.finished.extend(share);
         self.bytes -= bytes;
         let took = received.elapsed();
@@ -215,7 +215,12 @@ impl<R: Replier> Answers<R> {
             Kind::Flush => {}
             Kind::Other => counters.other_total.took(took),
         }
-        counters.requests_refused += u64::from(result.is_err());
+        match &result {
+            Ok(Reply::Read(read)) if kind == Kind::Read => counters.bytes_read += read.len() as u64,
+            Ok(_) if written.is_some() => counters.bytes_written += bytes as u64,
+            Err(_) if kind != Kind::Flush => counters.requests_refused += 1,
+            _ => {}
+        }
         match (answer, result) {
             (Answer::FlushPart(part), result) => {
                 let flushed = match result {
@@ -226,10 +231,7 @@ impl<R: Replier> Answers<R> {
                 };
                 self.flushes.gather(part, flushed, counters);
             }
-            (Answer::Wire(replier), Ok(Reply::Read(bytes))) => {
-                counters.bytes_read += bytes.len() as u64;
-                replier.reply(&Ok(DataReply::Read), bytes.into());
-            }
+            (Answer::Wire(replier), Ok(Reply::Read(bytes))) => replier.reply(&Ok(DataReply::Read), bytes.into()),
             (Answer::Local(sender), Ok(Reply::Read(bytes))) => drop(sender.send((Ok(DataReply::Read), bytes))),
             (answer, Ok(Reply::Table(bytes))) => answer.send_with(Ok(DataReply::Read), bytes),
             // Who wrote it may have to send it again.

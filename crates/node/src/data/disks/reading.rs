@@ -14,8 +14,8 @@ use std::time::Instant;
 use tokio::sync::oneshot;
 use weft_replication::{BadBlock, ReadOutcome};
 use weft_store::{ReadJob, StoreError};
-use weft_types::DiskId;
 use weft_types::limits::RING_READS_PER_DISK;
+use weft_types::{ChunkId, DiskId};
 
 /// A read that was overtaken by a checkpoint is prepared anew; more often than this it is not believed any more.
 const MAX_ATTEMPTS: u32 = 16;
@@ -185,7 +185,9 @@ fn told(
 ) -> ReadOutcome {
     match outcome {
         Ok(weft_store::ReadOutcome::Done { bytes, bad }) => {
-            counters.blocks_bad += bad.len() as u64;
+            for bad in &bad {
+                counters.damage.found((read.key, ChunkId { object: bad.object, ..read.chunk }, bad.block));
+            }
             let bad = bad.iter().map(|b| BadBlock { object: b.object, block: b.block, expected: b.expected }).collect();
             ReadOutcome::Done { bytes, bad }
         }

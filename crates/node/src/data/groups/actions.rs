@@ -123,7 +123,7 @@ impl<H: Host> Machines<'_, H> {
             Action::RepairBlock { chunk, block, bytes, .. } => {
                 // The store compares the bytes with the hash that it holds, and takes no others.
                 if self.disks.store(key)?.repair_block(key.pg, chunk, block, &bytes)? == Repaired::Done {
-                    self.counters.blocks_repaired += 1;
+                    self.counters.count_repair((key, chunk, block));
                 }
             }
             Action::Send(envelope) => self.send(envelope),
@@ -171,7 +171,12 @@ impl<H: Host> Machines<'_, H> {
         }
         self.disks.note_dirty(key);
         self.counters.appended_entries += entries.len() as u64;
-        self.counters.appended_bytes += entries.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
+        for entry in entries {
+            self.counters.appended_bytes += entry.data.len() as u64;
+            if entry.header.only_for == Some(key.disk) {
+                self.counters.bytes_resynced += entry.data.len() as u64;
+            }
+        }
         self.counters.journal_append.took(began.elapsed());
         Ok(())
     }
@@ -205,8 +210,8 @@ impl<H: Host> Machines<'_, H> {
 
     fn note(&mut self, key: GroupKey, report: &Report) {
         match report {
-            Report::Unrepairable { .. } => {
-                self.counters.blocks_unrepairable += 1;
+            Report::Unrepairable { chunk, block } => {
+                self.counters.damage.unrepairable((key, *chunk, *block));
                 tracing::error!(pg = %key.pg, disk = %key.disk, "{report}");
             }
             Report::Repaired { .. } | Report::DamagedOnTheWay { .. } | Report::LossAccepted { .. } => {

@@ -304,10 +304,7 @@ impl<H: Host> Requests<H> {
             DataRequest::Survey(request) => (request.pg, ClientRequest::Survey(request)),
             DataRequest::Tidy(request) => (request.pg, ClientRequest::Tidy(request)),
             DataRequest::Flush(flush) => return start_flush(machines, flush, answer, received),
-            DataRequest::Write(request) => {
-                machines.counters.bytes_written += payload.len() as u64;
-                (request.pg, ClientRequest::Write { request, data: payload })
-            }
+            DataRequest::Write(request) => (request.pg, ClientRequest::Write { request, data: payload }),
             DataRequest::Copy(request) => return self.copies.take_on(machines, request, answer, from),
             DataRequest::Read(request) if request.session == REPAIR_SESSION => {
                 return repair_reads::serve(machines, &request, answer, received);

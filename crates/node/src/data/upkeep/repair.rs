@@ -10,6 +10,7 @@
 
 use super::background_work::{BackgroundWork, Occasion};
 use crate::bridge::ToControl;
+use crate::data::damage::BlockPlace;
 use crate::data::group_key::GroupKey;
 use crate::data::groups::Machines;
 use crate::data::host::Host;
@@ -38,6 +39,12 @@ pub(crate) struct BadBlock {
     pub(crate) chunk: ChunkId,
     pub(crate) block: BlockIndex,
     pub(crate) expected: Option<BlockHash>,
+}
+
+impl BadBlock {
+    const fn place(self) -> BlockPlace {
+        (self.key, self.chunk, self.block)
+    }
 }
 
 #[derive(Default)]
@@ -80,10 +87,13 @@ impl<N: Access> BackgroundWork<N> for Repairs {
     fn step(&mut self, occasion: Occasion, rooms: &mut Rooms<'_, N::Host>, node: &N) {
         while occasion == Occasion::TurnEnded && self.running.get() < MAX_REPAIRS_RUNNING {
             let Some(bad) = self.queued.pop_front() else { return };
+            rooms.machines.counters.damage.found(bad.place());
             self.running.set(self.running.get() + 1);
             let (node, running) = (node.clone(), Rc::clone(&self.running));
             rooms.machines.host.spawn(async move {
-                repair(&node, bad).await;
+                if !repair(&node, bad).await {
+                    count_unrepairable(&node, &[bad]);
+                }
                 running.set(running.get() - 1);
             });
         }
@@ -94,6 +104,11 @@ impl<N: Access> BackgroundWork<N> for Repairs {
 pub(super) async fn is_possible<N: Access>(node: &N, bad: BadBlock) -> bool {
     let Some(expected) = bad.expected else { return false };
     fetch(node, bad, expected).await.is_some()
+}
+
+/// Left to the caller of [`repair`], which also fails for a block that a guest has overwritten meanwhile.
+pub(super) fn count_unrepairable<N: Access>(node: &N, blocks: &[BadBlock]) {
+    node.act(|rooms| blocks.iter().for_each(|bad| rooms.machines.counters.damage.unrepairable(bad.place())));
 }
 
 /// Returns whether another replica had a good copy of the block.
@@ -117,13 +132,10 @@ pub(super) async fn repair<N: Access>(node: &N, bad: BadBlock) -> bool {
                     Ok(Repaired::OtherContent { .. } | Repaired::Unknown) => return,
                     Err(error) => return machines.fail_disk(key.disk, &error.to_string()),
                 }
-                machines.counters.blocks_repaired += 1;
+                machines.counters.count_repair(bad.place());
                 (EventKind::ScrubRepaired, format!("was repaired from node {from}"))
             }
-            Err(why) => {
-                machines.counters.blocks_unrepairable += 1;
-                (EventKind::ScrubUnrepairable, format!("was not repaired: {why}"))
-            }
+            Err(why) => (EventKind::ScrubUnrepairable, format!("was not repaired: {why}")),
         };
         let text = format!("scrub: block {block} of chunk {chunk} of group {} on disk {} {what}", key.pg, key.disk);
         tracing::warn!("{text}");

@@ -107,6 +107,7 @@ async fn first_unrepairable<N: Access>(
         let has_good_copy = if writes { repair::repair(node, bad).await } else { repair::is_possible(node, bad).await };
         // A guest may have overwritten the block since it was read.
         if !has_good_copy && damaged_in(node, bad.key, bad.chunk, range).await?.iter().any(|it| it.block == bad.block) {
+            repair::count_unrepairable(node, &[bad]);
             return Ok(Some(bad));
         }
     }

@@ -83,8 +83,9 @@ async fn chunk<N: Access>(
                 continue;
             }
             // Each failure takes seconds and makes an event. What guests have overwritten meanwhile is no loss.
-            unrepairable +=
-                damaged_in(node, key, chunk, range).await.map_or(damaged.len() - at, |still| still.len()) as u64;
+            let still = damaged_in(node, key, chunk, range).await.unwrap_or_else(|_| damaged[at..].to_vec());
+            repair::count_unrepairable(node, &still);
+            unrepairable += still.len() as u64;
             break;
         }
         pause_after(&host, range, pace, due).await;
