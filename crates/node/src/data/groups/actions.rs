@@ -171,12 +171,7 @@ impl<H: Host> Machines<'_, H> {
         }
         self.disks.note_dirty(key);
         self.counters.appended_entries += entries.len() as u64;
-        for entry in entries {
-            self.counters.appended_bytes += entry.data.len() as u64;
-            if entry.header.only_for == Some(key.disk) {
-                self.counters.bytes_resynced += entry.data.len() as u64;
-            }
-        }
+        self.counters.appended_bytes += entries.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
         self.counters.journal_append.took(began.elapsed());
         Ok(())
     }

@@ -94,7 +94,10 @@ impl<H: Host> Machines<'_, H> {
         let clock = self.clock();
         let (Some(group), Some(disk)) = (self.groups.groups.get_mut(&key), self.disks.get(key.disk)) else { return };
         let mut actions = std::mem::take(&mut self.groups.actions);
+        let committed = peer_messages::committed_by(&event);
         group.replica.step(event, clock, &GroupView { store: &disk.store, pg: key.pg }, &mut actions);
+        self.counters.bytes_resynced +=
+            committed.map_or(0, |committed| peer_messages::resynced_bytes(&actions, committed));
         self.groups.touched.insert(key);
         self.carry_out(key, &mut actions);
         self.groups.actions = actions;

@@ -9,9 +9,9 @@ use crate::data::peers::Peers;
 use crate::data::rights::run::Stage;
 use std::time::{Duration, Instant};
 use weft_proto::replication::{Envelope, Message};
-use weft_replication::Event;
+use weft_replication::{Action, Event};
 use weft_types::shard::ShardFacts;
-use weft_types::{DiskId, NodeId};
+use weft_types::{DiskId, LogPosition, NodeId};
 
 impl<H: Host> Machines<'_, H> {
     pub(crate) fn peer_message(&mut self, from: NodeId, envelope: Envelope) {
@@ -67,6 +67,22 @@ impl<H: Host> Machines<'_, H> {
     pub(crate) fn is_here(&self, node: NodeId, disk: DiskId) -> bool {
         node == self.settings.node && (self.settings.shards == 1 || self.disks.has(disk))
     }
+}
+
+/// What the primary had committed when it sent these entries. `None` for any other event.
+pub(super) const fn committed_by(event: &Event) -> Option<LogPosition> {
+    match event {
+        Event::Peer(Envelope { message: Message::Append(append), .. }) => Some(append.committed),
+        _ => None,
+    }
+}
+
+/// A replica gets what it has missed in two ways: as copies of blocks, and as entries from the primary's journal that were committed without it.
+pub(super) fn resynced_bytes(actions: &[Action], committed: LogPosition) -> u64 {
+    let appended =
+        actions.iter().flat_map(|action| if let Action::Append(entries) = action { &entries[..] } else { &[] });
+    let missed = appended.filter(|entry| entry.header.only_for.is_some() || entry.header.position <= committed);
+    missed.map(|entry| entry.data.len() as u64).sum()
 }
 
 /// Says on a backup by which operations of which sessions its entries came.
