@@ -15,6 +15,7 @@ pub mod host;
 pub mod isolation;
 pub mod libvirt;
 pub mod locker;
+pub mod metrics;
 pub mod nodes;
 pub mod postgres;
 pub mod power;

@@ -11,7 +11,7 @@ use weft_tests::cluster::{Cluster, pattern, wait_until};
 use weft_tests::program::{output, said};
 use weft_types::{BlockIndex, ChunkId, ChunkIndex, ChunkSize, ObjectId, PgId, VolumeId};
 
-const CHUNKS: usize = 3;
+pub(super) const CHUNKS: usize = 3;
 const PATIENCE: Duration = Duration::from_secs(180);
 
 fn disk(cluster: &Cluster, node: u64) -> PathBuf {
@@ -26,7 +26,7 @@ fn files_below(directory: &Path) -> Vec<PathBuf> {
     files
 }
 
-fn chunk_files(cluster: &Cluster, node: u64) -> Vec<PathBuf> {
+pub(super) fn chunk_files(cluster: &Cluster, node: u64) -> Vec<PathBuf> {
     files_below(&disk(cluster, node).join("chunks")).into_iter().filter(|path| path.extension().is_none()).collect()
 }
 
@@ -40,7 +40,7 @@ fn chunk_of(path: &Path) -> (PgId, ChunkId, ChunkSize) {
 }
 
 /// A cluster whose one file lies in chunk files, and the contents of that.
-fn with_a_file() -> (Cluster, Vec<u8>) {
+pub(super) fn with_a_file() -> (Cluster, Vec<u8>) {
     let cluster = Cluster::start();
     let good = pattern(7, 0, CHUNKS << 22);
     fs::write(cluster.mount().join("file"), &good).unwrap();
@@ -56,14 +56,14 @@ fn with_a_file() -> (Cluster, Vec<u8>) {
     (cluster, good)
 }
 
-fn while_stopped(cluster: &mut Cluster, act: impl FnOnce(&Cluster)) {
+pub(super) fn while_stopped(cluster: &mut Cluster, act: impl FnOnce(&Cluster)) {
     cluster.stop();
     act(cluster);
     cluster.run_dev();
     cluster.wait_healthy();
 }
 
-fn forge(cluster: &Cluster, node: u64, file: usize, byte: u8) {
+pub(super) fn forge(cluster: &Cluster, node: u64, file: usize, byte: u8) {
     let chunk = chunk_of(&chunk_files(cluster, node)[file]);
     forge_block(&RealDisk::new(disk(cluster, node)).unwrap(), chunk, BlockIndex(5), byte).unwrap();
 }

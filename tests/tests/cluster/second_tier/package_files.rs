@@ -1,5 +1,7 @@
 //! The package's units, generator and maintainer scripts under the real systemd and dpkg, in a directory that stands for a machine.
 
+mod queries;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};

@@ -5,9 +5,11 @@ use serde_json::Value;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
+use weft_tests::backups::Operator;
 use weft_tests::cluster::{Cluster, wait_until};
 use weft_tests::program::{end, run};
 use weft_tests::records::while_working;
+use weft_tests::snapshots::Typist;
 
 /// Free, because the test has a network namespace of its own.
 const ADDRESS: &str = "127.0.0.1:9090";
@@ -81,6 +83,7 @@ fn prometheus_scrapes_a_cluster_and_answers_every_query_of_the_dashboard() {
         return;
     }
     let cluster = Cluster::start();
+    let _ = Typist::when_ready(cluster.data());
     let (files, place) = (cluster.files(), format!("vms/{ODD_NAME}"));
     fs::create_dir(cluster.mount().join(ODD_NAME)).unwrap();
     let identity = cluster.data().join("admin");
@@ -90,8 +93,14 @@ fn prometheus_scrapes_a_cluster_and_answers_every_query_of_the_dashboard() {
         &["schedule", "run"],
         &["replicate", "add", &place, "--to", identity.to_str().unwrap(), "--to-volume", "copy"],
         &["replicate", "run", "vms"],
+        &["volume", "set", "vms", "--quota", "1GiB"],
+        &["gateway", "create", "nbd", "tool", "vms", "--socket"],
     ] {
         let _ = cluster.ok(words);
+    }
+    let operator = Operator::init(cluster.data(), &files.join("repositories"), files.join("bucket").to_str().unwrap());
+    for line in ["schedule offsite vms --every 1h", "run", "verify offsite", "run"] {
+        operator.ok(line);
     }
     let monitor = Monitor::start(&cluster, &["--hook", "/bin/true"]);
     let prometheus = Prometheus::scraping(&monitor, files);
