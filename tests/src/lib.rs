@@ -16,6 +16,7 @@ pub mod isolation;
 pub mod libvirt;
 pub mod locker;
 pub mod machines;
+pub mod metrics;
 pub mod nodes;
 pub mod postgres;
 pub mod power;
