@@ -9,6 +9,7 @@ use weft_node::identity::{IdentityError, NodeIdentity};
 use weft_node::layout::NodeLayout;
 use weft_node::place::Place;
 use weft_node::setup::{self, AdminIdentity};
+use weft_node::volatile;
 
 /// What a node's directory is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,9 +51,15 @@ pub fn initialise(place: &Place, admin: &Path) -> Outcome<NodeIdentity> {
 /// Writes `node.toml`.
 ///
 /// # Errors
-/// When it cannot be written.
+/// When it cannot be written, or would put a new node or its disks into memory.
 pub fn configure(directory: &Path, config: &NodeConfig) -> Outcome {
-    let file = NodeLayout::new(directory).config_file();
+    let layout = NodeLayout::new(directory);
+    let file = layout.config_file();
+    if matches!(membership(directory), Ok(Membership::None)) {
+        // Before the file is written: it would stand in the way of the corrected command.
+        volatile::check_new_node(&Place { layout, config: config.clone(), config_file: file.clone() })
+            .map_err(|error| Failure::input(format!("{error}; nothing was changed")))?;
+    }
     let text = toml::to_string(config).doing(format!("write {}", file.display()))?;
     weft_files::make_directory(directory, Readers::Everybody)
         .and_then(|()| weft_files::replace(&file, text.as_bytes(), Readers::Everybody))

@@ -139,6 +139,20 @@ pub enum Group {
 /// # Errors
 /// When the log cannot be opened or the program cannot be started.
 pub fn spawn_self(arguments: &[String], log: &Path, input: Option<&str>, group: Group) -> Outcome<ProcessName> {
+    spawn_self_with(&[], arguments, log, input, group)
+}
+
+/// The same, with further environment variables.
+///
+/// # Errors
+/// As [`spawn_self`].
+pub fn spawn_self_with(
+    environment: &[(&str, &str)],
+    arguments: &[String],
+    log: &Path,
+    input: Option<&str>,
+    group: Group,
+) -> Outcome<ProcessName> {
     let program = std::env::current_exe().doing("find the path of this program")?;
     let output = open_log(log)?;
     let errors = output.try_clone().doing(format!("open {}", log.display()))?;
@@ -148,6 +162,7 @@ pub fn spawn_self(arguments: &[String], log: &Path, input: Option<&str>, group: 
     }
     let mut child = command
         .args(arguments)
+        .envs(environment.iter().copied())
         .stdin(if input.is_some() { Stdio::piped() } else { Stdio::null() })
         .stdout(output)
         .stderr(errors)

@@ -52,6 +52,10 @@ pub fn run(layout: &Layout, options: &RunOptions, progress: Progress) -> Outcome
         disks: options.disks.unwrap_or(1),
         data_threads: options.data_threads.unwrap_or(1),
     };
+    if let Some(medium) = weft_node::volatile::in_memory(&layout.root) {
+        weft_node::volatile::allow();
+        progress(&format!("note: {} is in memory ({medium}), so a reboot deletes this cluster", layout.root.display()));
+    }
     if fresh {
         preflight::free_space(&nodes, sizes)?;
         layout.create(asked, sizes.memory_mib)?;

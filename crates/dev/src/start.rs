@@ -13,6 +13,7 @@ use weft_files::Readers;
 use weft_node::config::NodeConfig;
 use weft_node::layout::NodeLayout;
 use weft_node::place::Place;
+use weft_node::volatile;
 use weft_proto::admin::{ClusterStatus, TokenRole};
 use weft_types::map::NodeState;
 use weft_types::{AckMode, ChunkSize, limits};
@@ -141,13 +142,15 @@ pub fn node_process(layout: &Layout, node: &Node, join: Option<&str>, progress: 
     if join.is_some() {
         arguments.extend(["--join".to_owned(), "-".to_owned()]);
     }
+    // A development cluster may live in memory, as in /tmp. `weft dev` says so when it starts.
+    let allowed = volatile::in_memory(&node.directory).map(|_| (volatile::ALLOW_VARIABLE, "1"));
     layout.change(|state| {
         restore_configuration(node, state.memory_mib, progress)?;
         let entry = entry(state, node.number)?;
         if entry.is_running() {
             return Err(Failure::input(format!("node {} runs already: see `weft dev status`", node.number)));
         }
-        let process = process::spawn_self(&arguments, &node.log, join, process::Group::Own)?;
+        let process = process::spawn_self_with(allowed.as_slice(), &arguments, &node.log, join, process::Group::Own)?;
         entry.process = Some(process);
         Ok(process)
     })

@@ -9,27 +9,51 @@ use weft_store::{JournalFacts, RealDisk};
 use weft_types::devices::{Detected, DeviceClass};
 
 const BLOCK_DEVICES: &str = "/sys/dev/block";
+const BLOCK_DEVICES_BY_NAME: &str = "/sys/class/block";
 /// Device mapper ids of the targets that encrypt. dm-verity and dm-integrity also begin with `CRYPT-`.
 const ENCRYPTING_UUIDS: [&str; 2] = ["CRYPT-LUKS", "CRYPT-PLAIN"];
 
 /// The sysfs directory of a block device.
-struct BlockDevice(PathBuf);
+pub(crate) struct BlockDevice(PathBuf);
 
 impl BlockDevice {
     /// Under the directory, or under the one in which it would be created.
     fn under(path: &Path) -> Option<Self> {
-        let device = std::path::absolute(path).ok()?.ancestors().find_map(|at| fs::metadata(at).ok())?.dev();
+        Self::numbered(std::path::absolute(path).ok()?.ancestors().find_map(|at| fs::metadata(at).ok())?.dev())
+    }
+
+    pub(crate) fn numbered(device: u64) -> Option<Self> {
         Self::at(&Path::new(BLOCK_DEVICES).join(format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device))))
     }
 
+    /// By its file in `/dev`, which need not be visible to this process.
+    pub(crate) fn named(file: &str) -> Option<Self> {
+        let all = Path::new(BLOCK_DEVICES_BY_NAME);
+        let Some(mapped) = file.strip_prefix("/dev/mapper/") else {
+            return Self::at(&all.join(file.strip_prefix("/dev/")?));
+        };
+        let is_it = |at: &PathBuf| fs::read_to_string(at.join("dm/name")).is_ok_and(|name| name.trim_end() == mapped);
+        Self::at(&fs::read_dir(all).ok()?.flatten().map(|entry| entry.path()).find(is_it)?)
+    }
+
+    /// The kernel's, as `sda` or `dm-3`.
+    pub(crate) fn name(&self) -> Option<&str> {
+        self.0.file_name()?.to_str()
+    }
+
+    /// Of a loop device.
+    pub(crate) fn backing_file(&self) -> Option<String> {
+        Some(fs::read_to_string(self.0.join("loop/backing_file")).ok()?.trim_end_matches('\n').to_owned())
+    }
+
     /// A partition has the traits of its disk.
-    fn at(link: &Path) -> Option<Self> {
+    pub(crate) fn at(link: &Path) -> Option<Self> {
         let directory = link.canonicalize().ok()?;
         Some(Self(if directory.join("partition").exists() { directory.parent()?.to_owned() } else { directory }))
     }
 
     /// What a RAID or a mapped device is made of.
-    fn parts(&self) -> Vec<Option<Self>> {
+    pub(crate) fn parts(&self) -> Vec<Option<Self>> {
         let entries = fs::read_dir(self.0.join("slaves")).into_iter().flatten();
         entries.map(|entry| Self::at(&entry.ok()?.path())).collect()
     }

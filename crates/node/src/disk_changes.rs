@@ -42,6 +42,8 @@ pub enum DiskChangeError {
     Witness,
     #[error(transparent)]
     NotMounted(#[from] NotMounted),
+    #[error(transparent)]
+    InMemory(#[from] crate::volatile::InMemory),
     #[error("{} held an encrypted disk and is not encrypted now: unlock and mount its device, or name another directory", .0.display())]
     Locked(PathBuf),
     #[error(transparent)]
@@ -109,6 +111,7 @@ impl DiskChanges {
         let is_named = self.paths(&self.read()?).iter().any(|(_, known)| known == path);
         if crate::setup::is_empty(path).map_err(|source| DiskChangeError::Io { path: path.to_owned(), source })? {
             check_mounted(path)?;
+            crate::volatile::check(path, "the disk")?;
             if paths::was_encrypted(&self.place.layout, path) && !crate::devices::is_encrypted(path) {
                 return Err(DiskChangeError::Locked(path.to_owned()));
             }
@@ -125,7 +128,8 @@ impl DiskChanges {
             if journal.is_some_and(|journal| Some(journal) != location.as_deref()) {
                 return Err(DiskChangeError::HasJournal(path.to_owned()));
             }
-            Ok(())
+            let journal = location.unwrap_or_else(|| path.join("journal"));
+            Ok([path, &journal].into_iter().try_for_each(|part| crate::volatile::check(part, "the disk"))?)
         }
     }
 

@@ -27,6 +27,8 @@ pub enum JournalError {
     #[error(transparent)]
     NotMounted(#[from] NotMounted),
     #[error(transparent)]
+    InMemory(#[from] crate::volatile::InMemory),
+    #[error(transparent)]
     Identity(#[from] IdentityError),
     #[error(transparent)]
     Disk(#[from] OpenDiskError),
@@ -55,6 +57,7 @@ pub(crate) fn check_directory<'d>(
     if resolved(directory).starts_with(resolved(disk)) {
         return Err(JournalError::InsideDisk(directory.to_owned()));
     }
+    crate::volatile::check(directory, "the journal, and the disk with it")?;
     if devices::is_encrypted(disk) && !devices::is_encrypted(directory) {
         return Err(JournalError::NotEncrypted(directory.to_owned()));
     }

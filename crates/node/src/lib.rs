@@ -46,6 +46,7 @@ pub mod setup;
 pub mod shards;
 pub mod supervisor;
 pub mod survivor;
+pub mod volatile;
 mod watchdog;
 pub mod worker;
 

@@ -54,7 +54,7 @@ fn mount_points(table: &[u8]) -> impl Iterator<Item = PathBuf> {
     })
 }
 
-fn unescaped(mut field: &[u8]) -> PathBuf {
+pub(crate) fn unescaped(mut field: &[u8]) -> PathBuf {
     let mut bytes = Vec::new();
     while let Some((first, rest)) = field.split_first() {
         let octal = rest.get(..3).filter(|_| *first == b'\\');

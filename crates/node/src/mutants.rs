@@ -139,4 +139,6 @@ weft_types::planted_bugs! {
     UnsharedWhileUnfollowed,
     /// A node passes a chunk's file to a client without a live session on that volume (design 15.3).
     PassAnyChunk,
+    /// A disk, journal or node is made in memory (design 12.6).
+    AcceptMemory,
 }

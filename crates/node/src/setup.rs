@@ -65,6 +65,8 @@ pub enum SetupError {
     TooSmall(#[from] TooSmall),
     #[error("{0}; nothing was changed")]
     NotMounted(#[from] crate::mount_points::NotMounted),
+    #[error("{0}; nothing was changed")]
+    InMemory(#[from] crate::volatile::InMemory),
     #[error("{why}: set `listen` in {} to an address of that kind; nothing was changed", file.display())]
     OtherFamily { why: String, file: PathBuf },
     #[error("cannot make certificates: {0}")]
@@ -240,6 +242,7 @@ fn check_empty(place: &Place) -> Result<(), SetupError> {
         .disks()
         .chain([layout.directory().to_owned()])
         .try_for_each(|path| crate::mount_points::check_mounted(&path))?;
+    crate::volatile::check_new_node(place)?;
     disk_size::check_new(&place.disks().collect::<Vec<_>>(), place.config.journal_mib)?;
     make_directory(layout.directory())
 }

@@ -166,6 +166,7 @@ fn work(place: &Place, parent: Parent) -> Result<Exit, StartError> {
         let mut disks = data::open_disks(&paths, cluster, node, &store)?;
         disks.match_paths(&disks_layout);
         crate::ineffective::warn_of_disks(&settings);
+        crate::volatile::examine(&settings, disks.disks.iter().map(|disk| (disk.path.as_path(), disk.id)));
         // Not sooner: a limit that is too low to start with needs a person.
         weft_store::end_when_out_of_descriptors(restart_without_descriptors);
         let registrations = disks.registrations();

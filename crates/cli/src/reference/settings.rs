@@ -27,6 +27,10 @@ const ENVIRONMENT: &[(&str, &str)] = &[
         "Where `weft image import` unpacks or joins an image, and `weft image export` converts one; `/var/tmp` by default.",
     ),
     ("WEFT_NO_POLLING", "With `1`, nodes, mounts and gateways behave as with `no_polling`."),
+    (
+        "WEFT_ALLOW_VOLATILE",
+        "With `1`, a node and the commands that set it up accept disks, journals and a directory in memory, and health does not warn of them. For tests only.",
+    ),
     ("WEFT_REPOSITORIES", "The default of `weft backup --repositories`."),
     (
         "AWS_ACCESS_KEY_ID",

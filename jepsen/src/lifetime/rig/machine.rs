@@ -163,6 +163,8 @@ impl Machine {
         let boot = self.boot.as_ref().ok_or_else(|| Check::Rig.violated(format!("{} is off", self.name)))?;
         let mut command = Command::new("nsenter");
         command.arg(format!("--mount=/proc/{}/ns/mnt", boot.id())).arg(&self.program).args(words).envs(AGEING);
+        // The images of its file systems lie on tmpfs.
+        command.env("WEFT_ALLOW_VOLATILE", "1");
         // Without it `weft` would look for an identity in /etc/weft, which all machines share with the one that runs the test.
         command.env("WEFT_CLUSTER", self.root.join("no-identity"));
         Ok(command)

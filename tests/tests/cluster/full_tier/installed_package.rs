@@ -53,6 +53,7 @@ impl Machine {
             "--bind=/dev/fuse",
         ]);
         command.arg("-D").arg(&self.tree).arg(format!("--hostname={}", self.name));
+        command.args(["--", "systemd.setenv=WEFT_ALLOW_VOLATILE=1"]);
         let console = fs::File::create(self.tree.with_extension("console")).unwrap();
         self.container = Some(command.stdin(Stdio::null()).stdout(console).spawn().unwrap());
     }
@@ -75,6 +76,8 @@ impl Machine {
         let mut command = Command::new("nsenter");
         command.arg("-t").arg(self.first_process().expect("it runs").to_string());
         command.args(["-a", "env", "-i", "PATH=/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/root", "LC_ALL=C.UTF-8"]);
+        // The machine's tree lies in the temporary directory, which may be on tmpfs.
+        command.arg("WEFT_ALLOW_VOLATILE=1");
         command.args(["sh", "-c", &format!("cd /root && {line}")]);
         command
     }

@@ -98,7 +98,9 @@ fn guests_have_their_disks_from_boot_to_shutdown_whoever_started_the_mount() {
     command.args(["--quiet", "--register=no", "--keep-unit", "--boot", "--bind=/dev/fuse", "-D"]).arg(&tree);
     command.arg(format!("--overlay-ro=/usr:{}:/usr", extra.display()));
     command.arg(format!("--bind={}:/results", results.display()));
-    let mut container = command.args(["--", "--unit=first-day.service"]).stdin(Stdio::null()).spawn().unwrap();
+    // The machine's tree lies in the temporary directory, which may be on tmpfs.
+    command.args(["--", "--unit=first-day.service", "systemd.setenv=WEFT_ALLOW_VOLATILE=1"]);
+    let mut container = command.stdin(Stdio::null()).spawn().unwrap();
     let has_shut_down = has_ended(&mut container, PATIENCE);
     if !has_shut_down {
         end(&mut container);

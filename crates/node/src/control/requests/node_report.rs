@@ -55,6 +55,7 @@ impl NodeReporter {
             ("features_used".to_owned(), features_used.0.into()),
         ]);
         report.counters.push(crate::preflight::restart::counter(&self.place).await);
+        report.counters.extend(crate::volatile::counters());
         report.counters.extend(self.checks.counters(&self.copies));
         let fallen_back = self.peers.second.iter().flat_map(|second| second.fallen_back());
         report.counters.extend(fallen_back.map(|peer| (format!("control_fallback_to_{peer}"), 1)));
