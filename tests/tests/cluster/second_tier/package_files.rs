@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use weft_tests::program::run;
+use weft_tests::program::{output, run, said};
 
 const UNITS: [&str; 5] =
     ["weft.service", "weft-monitor.service", "weft-schedule.timer", "weft-replicate.timer", "weft-backup.timer"];
@@ -146,10 +146,14 @@ impl Installation {
         self.0.path().join("root")
     }
 
-    fn dpkg(&self, words: &[&str]) {
+    /// Returns what it and the scripts said.
+    fn dpkg(&self, words: &[&str]) -> String {
         let mut command = Command::new("dpkg");
         command.arg("--root").arg(self.root()).args(["--force-script-chrootless", "--log=/dev/null"]);
-        eprint!("{}", run(command.args(words)));
+        let done = output(command.args(words));
+        eprint!("{}", said(&done));
+        assert!(done.status.success());
+        said(&done)
     }
 
     fn install(&self) {
@@ -206,4 +210,41 @@ fn units_are_enabled_after_a_reinstallation_and_stay_as_they_are_in_an_upgrade()
     assert_eq!(enabled(), [true, true, true, false, false]);
     machine.dpkg(&["--purge", "weft"]);
     assert_eq!(enabled(), [false; 5]);
+}
+
+#[test]
+fn a_removal_and_a_purge_name_the_guests_mounts_and_gateways_that_they_affect() {
+    let machine = Installation::new();
+    let processes = machine.root().join("proc");
+    let start = |id: u32, name: &str, arguments: &str, open: &str| {
+        let process = processes.join(id.to_string());
+        fs::create_dir_all(process.join("fd")).unwrap();
+        fs::write(process.join("comm"), format!("{name}\n")).unwrap();
+        fs::write(process.join("cmdline"), format!("{name} {arguments} ").replace(' ', "\0")).unwrap();
+        std::os::unix::fs::symlink(open, process.join("fd/7")).unwrap();
+    };
+    start(10, "qemu-system-x86", "-name guest=elsewhere", "/mnt/my vms [1]-other/a.raw");
+    fs::write(processes.join("mounts"), "/dev/sda / ext4 rw 0 0\n").unwrap();
+    machine.install();
+    assert!(!machine.dpkg(&["--purge", "weft"]).contains("weft: "), "nothing of Weft runs");
+
+    machine.install();
+    let mounts = "weft:vms /mnt/my\\040vms\\040[1] fuse.weft rw 0 0\nweft:iso /mnt/iso fuse.weft ro 0 0\n";
+    fs::write(processes.join("mounts"), mounts).unwrap();
+    start(11, "qemu-system-x86", "-m 2G -name guest=web,debug-threads=on", "/mnt/my vms [1]/web.raw");
+    start(12, "kvm", "-id 100 -name db", "/mnt/my vms [1]/images/db.raw");
+    start(13, "qemu-img", "convert", "/mnt/my vms [1]/old.raw");
+    start(14, "weft", "gateway run luns", "/dev/null");
+    start(15, "weft", "node run --dir /var/lib/weft", "/dev/null");
+    assert!(!machine.dpkg(&["--install", machine.0.path().join("weft.deb").to_str().unwrap()]).contains("warning"));
+    let removal = machine.dpkg(&["--remove", "weft"]);
+    for part in [
+        "/mnt/my vms [1] is in use by db (process 12), qemu-img (process 13), web (process 11): migrate",
+        "/mnt/iso is still mounted",
+        "stops the gateway of luns",
+        "stops the node",
+    ] {
+        assert!(removal.contains(part), "{part}");
+    }
+    assert!(machine.dpkg(&["--purge", "weft"]).contains("purged, but /mnt/my vms [1] is still mounted"));
 }
