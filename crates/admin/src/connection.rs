@@ -2,8 +2,11 @@
 //!
 //! Turns what can go wrong (nobody answers, the request is refused, an answer of another kind) into one sentence.
 
+use crate::identity;
+use std::cell::RefCell;
 use std::future::Future;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio::task::LocalSet;
@@ -14,10 +17,12 @@ use weft_proto::control::{ControlReply, ControlRequest};
 use weft_proto::provisioning::Provisioning;
 use weft_types::access::Rights;
 use weft_types::map::{NodeRecord, NodeState, VolumeRecord};
-use weft_types::{AckMode, ChunkSize, DiskId, ErrorKind, KeyId, NodeId};
+use weft_types::{AckMode, AuthorityId, ChunkSize, DiskId, ErrorKind, KeyId, NodeId};
 
 /// How long a command waits for the metadata group before it says that nobody answers.
 pub const PATIENCE: Duration = Duration::from_secs(10);
+/// How a node refuses a client's administrative request.
+pub const NEEDS_ADMINISTRATOR: &str = "this needs the administrator's identity";
 const ASK_AGAIN: Duration = Duration::from_millis(200);
 
 /// Lets one node or client join, once.
@@ -30,9 +35,29 @@ pub struct JoinToken {
 
 pub struct Admin {
     // Before the runtime: its sockets are given back while that still lives.
-    client: AdminClient,
+    client: RefCell<Rc<AdminClient>>,
+    is_client: bool,
+    borrowed: Option<Borrowed>,
     tasks: LocalSet,
     runtime: Runtime,
+}
+
+/// The identity of a node of this machine. Only the node renews it.
+struct Borrowed {
+    directory: PathBuf,
+    patience: Duration,
+    in_use: RefCell<(KeyId, Vec<AuthorityId>)>,
+}
+
+fn version_of(identity: &Identity) -> (KeyId, Vec<AuthorityId>) {
+    (identity.credentials.key(), identity.credentials.authority_ids())
+}
+
+fn client_as(identity: &Identity, patience: Duration, tasks: &LocalSet, runtime: &Runtime) -> Outcome<Rc<AdminClient>> {
+    let mut options = ConnectOptions::new(Path::new(""));
+    options.fail_after = Some(patience);
+    let connected = tasks.block_on(runtime, async { AdminClient::connect_as(identity, &options) });
+    connected.map(Rc::new).map_err(|error| Failure::failed(error.to_string()))
 }
 
 impl Admin {
@@ -46,7 +71,8 @@ impl Admin {
         let connected = tasks.block_on(&runtime, AdminClient::connect(&options));
         let client = connected
             .map_err(|e| Failure::failed(format!("could not use the identity in {}: {e}", identity.display())))?;
-        Ok(Self { client, tasks, runtime })
+        let is_client = identity::is_client(identity);
+        Ok(Self { client: RefCell::new(Rc::new(client)), is_client, borrowed: None, tasks, runtime })
     }
 
     /// Connects as somebody whose identity is not in a directory of its own.
@@ -54,13 +80,51 @@ impl Admin {
     /// # Errors
     /// When no socket can be had.
     pub fn connect_as(identity: &Identity, patience: Duration) -> Outcome<Self> {
-        let runtime = single_thread_runtime()?;
-        let mut options = ConnectOptions::new(Path::new(""));
-        options.fail_after = Some(patience);
-        let tasks = LocalSet::new();
-        let connected = tasks.block_on(&runtime, async { AdminClient::connect_as(identity, &options) });
-        let client = connected.map_err(|error| Failure::failed(error.to_string()))?;
-        Ok(Self { client, tasks, runtime })
+        let (runtime, tasks) = (single_thread_runtime()?, LocalSet::new());
+        let client = RefCell::new(client_as(identity, patience, &tasks, &runtime)?);
+        Ok(Self { client, is_client: identity::has_client_role(identity), borrowed: None, tasks, runtime })
+    }
+
+    /// Connects as the node in this directory, and follows it when it gets another key or certificate.
+    ///
+    /// # Errors
+    /// When there is no node, or its identity does not read.
+    pub fn connect_as_node(directory: &Path, patience: Duration) -> Outcome<Self> {
+        let identity = identity::of_node_in(directory)?;
+        let in_use = RefCell::new(version_of(&identity));
+        let borrowed = Some(Borrowed { directory: directory.to_owned(), patience, in_use });
+        Ok(Self { borrowed, ..Self::connect_as(&identity, patience)? })
+    }
+
+    /// Whether the identity is only a client's. The cluster then refuses all but the status and the list of volumes, and leaves
+    /// other clients' volumes out of both.
+    #[must_use]
+    pub const fn is_client(&self) -> bool {
+        self.is_client
+    }
+
+    /// For a command that would take a node's refusal for silence. `doing` completes "could not ...".
+    ///
+    /// # Errors
+    /// When the identity is only a client's.
+    pub fn require_administrator(&self, doing: &str) -> Outcome {
+        if self.is_client { Err(refused(&ErrorKind::Refused(NEEDS_ADMINISTRATOR.to_owned()), doing)) } else { Ok(()) }
+    }
+
+    fn client(&self) -> Rc<AdminClient> {
+        self.follow_node();
+        Rc::clone(&self.client.borrow())
+    }
+
+    /// Whether the node's identity has changed. The connection stays as it is while the node's directory cannot be read.
+    fn follow_node(&self) -> bool {
+        let Some(Borrowed { directory, patience, in_use }) = &self.borrowed else { return false };
+        let changed = identity::of_node_in(directory).ok().filter(|now| version_of(now) != *in_use.borrow());
+        let Some(now) = changed else { return false };
+        let Ok(client) = client_as(&now, *patience, &self.tasks, &self.runtime) else { return false };
+        self.client.replace(client);
+        in_use.replace(version_of(&now));
+        true
     }
 
     fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
@@ -72,7 +136,12 @@ impl Admin {
     /// # Errors
     /// When it refuses or does not answer; the sentence begins with what was being `doing`.
     pub fn ask(&self, request: AdminRequest, doing: &str) -> Outcome<AdminReply> {
-        self.block_on(self.client.request(request)).map_err(|kind| refused(&kind, doing))
+        let reply = match self.block_on(self.client().request(request.clone())) {
+            // The certificate was replaced while the request was on its way. What is refused has had no effect.
+            Err(ErrorKind::Refused(_)) if self.follow_node() => self.block_on(self.client().request(request)),
+            reply => reply,
+        };
+        reply.map_err(|kind| refused(&kind, doing))
     }
 
     /// Sends the metadata leader a request that is not administrative and needs no session.
@@ -80,7 +149,7 @@ impl Admin {
     /// # Errors
     /// As `ask`.
     pub fn control(&self, request: ControlRequest, doing: &str) -> Outcome<ControlReply> {
-        self.block_on(self.client.control(request)).map_err(|kind| refused(&kind, doing))
+        self.block_on(self.client().control(request)).map_err(|kind| refused(&kind, doing))
     }
 
     /// Makes another key for the identity that this command uses; the old one.
@@ -88,7 +157,7 @@ impl Admin {
     /// # Errors
     /// When the cluster refuses or does not answer, or the identity cannot be saved.
     pub fn change_key(&self) -> Outcome<KeyId> {
-        self.block_on(self.client.change_key()).map_err(|kind| refused(&kind, "create a new key for this machine"))
+        self.block_on(self.client().change_key()).map_err(|kind| refused(&kind, "create a new key for this machine"))
     }
 
     /// Asks every node that should be up; the answers of those that did answer, and who did not.
@@ -113,12 +182,12 @@ impl Admin {
         request: &AdminRequest,
     ) -> Vec<NodeAnswer> {
         let nodes: Vec<_> = status.map.nodes.iter().filter(|node| is_asked(node)).collect();
-        self.block_on(self.client.request_nodes(&nodes, request))
+        self.block_on(self.client().request_nodes(&nodes, request))
     }
 
     /// As `ask_live_of`, but it waits for no node that the leader misses meanwhile. Then the status is the one that says so.
     pub fn ask_while_live(&self, status: ClusterStatus, request: &AdminRequest) -> (ClusterStatus, Vec<NodeAnswer>) {
-        self.block_on(self.client.request_live_nodes(status, request))
+        self.block_on(self.client().request_live_nodes(status, request))
     }
 
     /// Asks one node for what it alone knows.
@@ -126,13 +195,14 @@ impl Admin {
     /// # Errors
     /// `Unavailable` when it does not answer, and what it refuses with.
     pub fn ask_node(&self, node: &NodeRecord, request: AdminRequest) -> Result<AdminReply, ErrorKind> {
-        self.block_on(self.client.request_address(node.control_address, request))
+        self.block_on(self.client().request_address(node.control_address, request))
     }
 
     /// Whether the process of a node answers at all. A refusal is no answer.
     #[must_use]
     pub fn answers_within(&self, node: &NodeRecord, patience: Duration) -> bool {
-        let answer = self.client.request_address(node.control_address, AdminRequest::ClusterStatus);
+        let client = self.client();
+        let answer = client.request_address(node.control_address, AdminRequest::ClusterStatus);
         self.block_on(async { tokio::time::timeout(patience, answer).await }).is_ok_and(|answer| answer.is_ok())
     }
 
@@ -169,9 +239,12 @@ impl Admin {
     pub fn volume(&self, name: &str) -> Outcome<VolumeSummary> {
         let volumes = self.volumes()?;
         let names: Vec<&str> = volumes.iter().map(|v| v.record.name.as_str()).collect();
-        let known =
-            if names.is_empty() { "there are none yet".to_owned() } else { format!("there are: {}", names.join(", ")) };
-        let missing = Failure::input(format!("there is no volume `{name}`; {known}"));
+        let missing = Failure::input(match (self.is_client, names.join(", ")) {
+            (true, own) if own.is_empty() => format!("there is no volume `{name}` that this client's identity may use"),
+            (true, own) => format!("there is no volume `{name}` that this client's identity may use; there are: {own}"),
+            (false, all) if all.is_empty() => format!("there is no volume `{name}`; there are none yet"),
+            (false, all) => format!("there is no volume `{name}`; there are: {all}"),
+        });
         volumes.into_iter().find(|v| v.record.name == name).ok_or(missing)
     }
 
@@ -208,7 +281,7 @@ impl Admin {
     /// # Errors
     /// As `ask`.
     pub fn provisioning(&self) -> Outcome<Provisioning> {
-        match self.block_on(self.client.request(AdminRequest::Provisioning)) {
+        match self.block_on(self.client().request(AdminRequest::Provisioning)) {
             Ok(AdminReply::Provisioning(report)) => Ok(*report),
             Ok(other) => Err(unexpected(&other)),
             Err(kind) if kind == weft_proto::protocol4::upgrade_first() => Ok(Provisioning::default()),

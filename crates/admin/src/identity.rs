@@ -7,16 +7,39 @@ use weft_client::identity::{CLUSTER_FILE, CREDENTIALS_FILE};
 use weft_command::{Failure, Outcome, While, address};
 use weft_node::identity::{NodeIdentity, load_credentials};
 use weft_node::place::Place;
+use weft_transport::PeerRole;
 use weft_transport::join::JoinAs;
 use weft_transport::token::Token;
 
 /// What makes a directory an identity.
 pub const FILES: [&str; 2] = [CREDENTIALS_FILE, CLUSTER_FILE];
 
+/// What to do about a refusal for lack of rights.
+pub const ADMINISTER_ON_A_NODE: &str = "run the command as root on a node, without --cluster";
+
 /// Whether the directory is an identity.
 #[must_use]
 pub fn has_identity(directory: &Path) -> bool {
     FILES.iter().all(|file| directory.join(file).is_file())
+}
+
+/// Whether the directory holds a client's identity. One that does not read is none.
+#[must_use]
+pub fn is_client(directory: &Path) -> bool {
+    Identity::load(directory).is_ok_and(|identity| has_client_role(&identity))
+}
+
+#[must_use]
+pub fn has_client_role(identity: &Identity) -> bool {
+    matches!(identity.credentials.identity().role, PeerRole::Client(_))
+}
+
+/// The identity of the node in this directory.
+///
+/// # Errors
+/// When there is no node, or its configuration or identity does not read.
+pub fn of_node_in(directory: &Path) -> Outcome<Identity> {
+    of_node(&Place::open(directory, None).map_err(|error| Failure::input(error.to_string()))?)
 }
 
 /// The identity of a node of this machine, with its own address first.

@@ -7,4 +7,4 @@ mod connection;
 pub mod identity;
 pub mod node_directory;
 
-pub use connection::{Admin, JoinToken, PATIENCE, single_thread_runtime, unexpected};
+pub use connection::{Admin, JoinToken, NEEDS_ADMINISTRATOR, PATIENCE, single_thread_runtime, unexpected};

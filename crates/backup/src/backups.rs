@@ -3,7 +3,7 @@
 //! Any host that writes to the volume can change this status. So nothing in it says where a backup goes, or which backups are kept.
 
 use crate::error::{Error, Result, While};
-use crate::freeze::{self, Guests};
+use crate::freeze::{self, Guests, Timing};
 use crate::path::TreePath;
 use crate::series::{Interval, Series};
 use crate::settings::{self, Setting};
@@ -162,6 +162,21 @@ impl Backup {
     /// [`crate::Error::UnderWay`] while another machine has it.
     pub async fn lock_verification(&self, volume: &Volume) -> Result<Staging> {
         Staging::claim(volume, &format!("verify-{}", self.tag())).await
+    }
+
+    /// Whether a backup that is due is left to a machine that can freeze the guests.
+    ///
+    /// # Errors
+    /// When the cluster does not answer.
+    pub async fn is_left_to_others(
+        &self,
+        volume: &Volume,
+        guests: Option<&impl Guests>,
+        (every, at): (Interval, Option<&TimeOfDay>),
+        now: Timestamp,
+    ) -> Result<bool> {
+        let timing = Timing { every, at, last_seconds: self.last_seconds };
+        freeze::leaves_to_others(volume, self, guests, (timing, now)).await
     }
 
     /// # Errors

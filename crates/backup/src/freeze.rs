@@ -2,11 +2,17 @@
 
 use crate::error::Result;
 use crate::path::TreePath;
+use crate::series::Interval;
 use crate::settings::{self, Setting};
 use crate::snapshots;
+use crate::time_of_day::TimeOfDay;
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use weft_volume::{Snapshot, SnapshotId, Volume};
+
+/// How long a due snapshot waits for a machine that can freeze: a tick of its timer, and the other snapshots of that run.
+const LEFT_TO_OTHERS_SECONDS: u64 = 300;
 
 /// The state of the guests when a snapshot was taken with `--freeze`. Volumes and repositories store the position of a variant.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
@@ -40,6 +46,12 @@ pub struct Freeze {
 
 /// The guests that run from a volume.
 pub trait Guests {
+    /// Whether this machine may find out where guests run. Without that it freezes none.
+    fn can_freeze(&self) -> bool;
+
+    /// Tells the operator that the due snapshot of `path` is left to a machine that can.
+    fn say_left_to_others(&self, path: &TreePath);
+
     /// Does the work while those that write to files at or below `path` are frozen, and thaws them. The work is also done when that fails.
     fn frozen<T>(
         &self,
@@ -47,6 +59,44 @@ pub trait Guests {
         path: &TreePath,
         work: impl Future<Output = T>,
     ) -> impl Future<Output = (T, Freeze)>;
+}
+
+/// When a setting takes its snapshots.
+#[derive(Clone, Copy)]
+pub(crate) struct Timing<'a> {
+    pub(crate) every: Interval,
+    pub(crate) at: Option<&'a TimeOfDay>,
+    /// That of the newest.
+    pub(crate) last_seconds: Option<i64>,
+}
+
+impl Timing<'_> {
+    /// Whether a snapshot that is due may wait. It never waits after an interval without one: a run by cron may come only at the
+    /// beginning of each interval.
+    fn can_wait(self, set_seconds: Option<i64>, now: Timestamp) -> bool {
+        let slot_at = |seconds| Some(self.every.slot_at(self.at, Timestamp::from_second(seconds).ok()?)?.as_second());
+        let (Some(slot), Some(latest)) = (slot_at(now.as_second()), self.last_seconds.max(set_seconds)) else {
+            return false;
+        };
+        let waited_seconds = now.as_second().abs_diff(slot.max(set_seconds.unwrap_or(slot)));
+        waited_seconds < LEFT_TO_OTHERS_SECONDS.min(self.every.seconds() / 2)
+            && slot_at(slot - 1).is_none_or(|previous| latest >= previous)
+    }
+}
+
+/// Whether this run leaves a due snapshot to a machine that can freeze. It does so for minutes only, because there may be none.
+pub(crate) async fn leaves_to_others(
+    volume: &Volume,
+    setting: &impl Setting,
+    guests: Option<&impl Guests>,
+    (timing, now): (Timing<'_>, Timestamp),
+) -> Result<bool> {
+    let Some(guests) = guests.filter(|guests| !guests.can_freeze()) else { return Ok(false) };
+    let leaves = timing.can_wait(settings::since_seconds_in(&settings::of_root(volume).await?, setting), now);
+    if leaves {
+        guests.say_left_to_others(setting.path());
+    }
+    Ok(leaves)
 }
 
 /// A snapshot without a freeze is better than none. So a failed freeze is only kept as the setting's trouble, until the next snapshot.
@@ -111,5 +161,28 @@ impl GuestStates {
     #[must_use]
     pub fn of(&self, snapshot: SnapshotId) -> Option<GuestState> {
         self.0.get(&key(snapshot)).copied()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::num::NonZeroU32;
+
+    const HOUR: i64 = 3600;
+
+    #[test]
+    fn a_due_snapshot_waits_for_minutes_and_never_in_two_intervals_in_a_row() {
+        let waits = |every_seconds, last_seconds, set_seconds, now| {
+            let timing = Timing { every: Interval(NonZeroU32::new(every_seconds).unwrap()), at: None, last_seconds };
+            timing.can_wait(set_seconds, Timestamp::from_second(now).unwrap())
+        };
+        let hourly = |last, set, now| waits(3600, last, set, now);
+        assert_eq!([0, 299, 300].map(|late| hourly(Some(9 * HOUR), Some(0), 10 * HOUR + late)), [true, true, false]);
+        assert!(!hourly(Some(9 * HOUR - 1), Some(0), 10 * HOUR), "the interval before has no snapshot");
+        let set = 10 * HOUR + 1000;
+        assert_eq!([0, 300].map(|late| hourly(None, Some(set), set + late)), [true, false], "a new schedule");
+        assert!(!hourly(None, None, 10 * HOUR));
+        assert_eq!([29, 30].map(|late| waits(60, Some(HOUR - 60), Some(0), HOUR + late)), [true, false]);
     }
 }

@@ -1,7 +1,7 @@
 //! Snapshots by the clock. A snapshot is named after its interval, so any number of boxes may run a schedule at once.
 
 use crate::error::{Error, Result};
-use crate::freeze::{self, Guests};
+use crate::freeze::{self, Guests, Timing};
 use crate::path::TreePath;
 use crate::retention::Retention;
 use crate::series::{Interval, Series};
@@ -83,7 +83,7 @@ impl Schedule {
     /// What is then also kept as its trouble.
     pub async fn run(&self, volume: &Volume, now: Timestamp, guests: &impl Guests) -> Result<Run> {
         let taken = match self.every.slot_at(self.at.as_ref(), now) {
-            Some(slot) => self.take(volume, self.series().name_at(slot), guests).await,
+            Some(slot) => self.take(volume, self.series().name_at(slot), now, guests).await,
             None => Ok(None),
         };
         // Also after a failure: to keep fewer may be what makes room again.
@@ -93,8 +93,20 @@ impl Schedule {
         run.and_then(|run| reported.map(|()| run))
     }
 
-    async fn take(&self, volume: &Volume, name: String, guests: &impl Guests) -> Result<Option<String>> {
-        if snapshots::list(volume).await?.iter().any(|snapshot| snapshot.name == name) {
+    async fn take(
+        &self,
+        volume: &Volume,
+        name: String,
+        now: Timestamp,
+        guests: &impl Guests,
+    ) -> Result<Option<String>> {
+        let (existing, series) = (snapshots::list(volume).await?, self.series());
+        if existing.iter().any(|snapshot| snapshot.name == name) {
+            return Ok(None);
+        }
+        let last_seconds = existing.iter().filter_map(|one| series.moment_of(one)).map(Timestamp::as_second).max();
+        let timing = Timing { every: self.every, at: self.at.as_ref(), last_seconds };
+        if freeze::leaves_to_others(volume, self, self.freeze.then_some(guests), (timing, now)).await? {
             return Ok(None);
         }
         snapshots::check_source(volume, &self.path).await?;

@@ -4,13 +4,14 @@
 //! input ends, so a guest is thawed however this one ends. Must not know: how a guest is frozen.
 
 use crate::commands::guest::{FROZEN, Request, SKIPPED};
+use crate::{locate, rights};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
-use weft_admin::{Admin, PATIENCE, unexpected};
+use weft_admin::unexpected;
 use weft_backup::freeze::{Freeze, GuestState, Guests};
 use weft_backup::{TreePath, usage};
 use weft_command::{Failure, Outcome, While};
@@ -30,7 +31,7 @@ const HOST_PATIENCE: Duration = Duration::from_secs(200);
 pub async fn writers(identity: &Path, volume: &Volume) -> Outcome<BTreeMap<InodeNumber, LockSummary>> {
     let (identity, (_, volume)) = (identity.to_owned(), volume.ids().await.doing("identify the volume")?);
     // `Admin` has a runtime of its own, which cannot run within that of the session.
-    let list = move || match Admin::connect_with(&identity, PATIENCE)?
+    let list = move || match locate::connect_with(&identity)?
         .ask(AdminRequest::ListLocks { volume: Some(volume) }, "list the locks")?
     {
         AdminReply::Locks(locks) => Ok(locks),
@@ -64,6 +65,17 @@ impl ClusterGuests<'_> {
 }
 
 impl Guests for ClusterGuests<'_> {
+    fn can_freeze(&self) -> bool {
+        locate::can_administer(self.0)
+    }
+
+    fn say_left_to_others(&self, path: &TreePath) {
+        eprintln!(
+            "weft: a client's identity cannot freeze guests, so for up to 5 minutes the snapshot of {path} is left to the \
+             timer of a node or an administrator"
+        );
+    }
+
     async fn frozen<T>(&self, volume: &Volume, path: &TreePath, work: impl Future<Output = T>) -> (T, Freeze) {
         let (mut holders, mut failures, mut skipped) = (Vec::new(), Vec::new(), Vec::new());
         match crate::served::Served::read(volume).await {
@@ -80,7 +92,7 @@ impl Guests for ClusterGuests<'_> {
                     holders.push((freeze(&host, images, &mut skipped).await, host));
                 }
             }
-            Err(why) => failures.push(why.to_string()),
+            Err(why) => failures.push(rights::advised(&why.to_string(), Some(self.0))),
         }
         let (done, has_guests) = (work.await, !holders.is_empty());
         // All thaw at once.

@@ -1,23 +1,119 @@
 //! Where the cluster is: the directory that holds the identity with which this command speaks to it.
 //!
 //! Order: `--cluster`, `$WEFT_CLUSTER` (clap reads it), `./weft-data` of `weft dev`, `/etc/weft`.
+//!
+//! Where that is only a client's, commands take the administrator's in its subdirectory `admin`. Without one, administrative requests
+//! of a node's root go out under the node's identity, with which root could make an administrator anyway. Guarantees: mounts and
+//! gateways get neither, and neither leads to another cluster than the client's.
 
 use std::path::{Path, PathBuf};
-use weft_admin::identity::{self, has_identity};
+use std::time::Duration;
+use weft_admin::identity::{self, has_client_role, has_identity};
+use weft_admin::{Admin, PATIENCE};
+use weft_client::Identity;
 use weft_client::identity::CLUSTER_FILE;
 use weft_command::{Failure, Outcome};
 use weft_dev::ADMIN_DIRECTORY;
 
 const DEV_DIRECTORY: &str = "weft-data";
-const SYSTEM_DIRECTORY: &str = "/etc/weft";
+pub const SYSTEM_DIRECTORY: &str = "/etc/weft";
+pub const NODE_DIRECTORY: &str = "/var/lib/weft";
 /// Where an identity is looked for when none is named, in this order.
 const PLACES: [&str; 2] = [DEV_DIRECTORY, SYSTEM_DIRECTORY];
+/// The node's identity has waited for an answer already.
+const SECOND_PATIENCE: Duration = Duration::from_secs(3);
 
-/// The identity directory to use.
+/// Connects for administrative requests, with the most rights that this user has here.
+///
+/// # Errors
+/// When there is no identity, or no node answers.
+pub fn connect(given: Option<&Path>) -> Outcome<Admin> {
+    match identity_directory(given) {
+        Ok(directory) => connect_with(&directory),
+        Err(_) if stands_in_for_missing(given) => Admin::connect_as_node(Path::new(NODE_DIRECTORY), PATIENCE),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// The same, with the directory that [`identity_directory`] has found.
+///
+/// # Errors
+/// When the identity does not read, or no node answers.
+pub fn connect_with(directory: &Path) -> Outcome<Admin> {
+    if let Some(node) = node_beside(directory) {
+        let admin = Admin::connect_as_node(node, PATIENCE)?;
+        let Err(failure) = admin.status() else { return Ok(admin) };
+        // The directory of a removed node may stay on a machine that is still a host.
+        if Admin::connect_with(directory, SECOND_PATIENCE).and_then(|client| client.status()).is_err() {
+            return Err(failure);
+        }
+        eprintln!("weft: using the client's identity, because that of the node in {NODE_DIRECTORY} fails ({failure})");
+    }
+    Admin::connect_with(directory, PATIENCE)
+}
+
+/// Whether [`connect_with`] has more than a client's identity to try.
+#[must_use]
+pub fn can_administer(directory: &Path) -> bool {
+    !identity::is_client(directory) || node_beside(directory).is_some()
+}
+
+/// The directory of this machine's node, if `directory` is this machine's client identity for the node's cluster and this user may
+/// read both. An identity that lies elsewhere was named on purpose.
+#[must_use]
+pub fn node_beside(directory: &Path) -> Option<&'static Path> {
+    let client = is_system(directory).then(|| Identity::load(directory).ok())?.filter(has_client_role)?;
+    let node = Path::new(NODE_DIRECTORY);
+    (identity::of_node_in(node).ok()?.cluster == client.cluster).then_some(node)
+}
+
+fn is_system(directory: &Path) -> bool {
+    let system = Path::new(SYSTEM_DIRECTORY);
+    directory == system || directory.canonicalize().is_ok_and(|real| system.canonicalize().is_ok_and(|own| own == real))
+}
+
+/// A node that is no host may have no other identity.
+fn stands_in_for_missing(given: Option<&Path>) -> bool {
+    let places = given.map_or_else(|| PLACES.map(Path::new).to_vec(), |given| vec![given]);
+    given.is_none_or(is_system)
+        && !places.into_iter().any(is_closed)
+        && identity::of_node_in(Path::new(NODE_DIRECTORY)).is_ok()
+}
+
+/// The identity directory of a command.
 ///
 /// # Errors
 /// When none of the places holds an identity; names them.
 pub fn identity_directory(given: Option<&Path>) -> Outcome<PathBuf> {
+    let directory = host_identity(given)?;
+    Ok(administrator_beside(&directory).unwrap_or(directory))
+}
+
+/// The identity that `weft cluster admin` has added to a client's.
+#[must_use]
+pub fn administrator_beside(directory: &Path) -> Option<PathBuf> {
+    let admin = directory.join(ADMIN_DIRECTORY);
+    let (added, client) = (Identity::load(&admin).ok()?, Identity::load(directory).ok()?);
+    (has_client_role(&client) && !has_client_role(&added) && added.cluster == client.cluster).then_some(admin)
+}
+
+/// The identity directory of a mount or a gateway, which keep the restrictions of the host's token.
+///
+/// # Errors
+/// When none of the places holds an identity; names them.
+pub fn host_identity(given: Option<&Path>) -> Outcome<PathBuf> {
+    find(given).map_err(|failure| {
+        if !stands_in_for_missing(given) {
+            return failure;
+        }
+        Failure::input(format!(
+            "{SYSTEM_DIRECTORY} holds no identity, and that of this machine's node cannot open volumes: run `weft cluster \
+             admin` once, or `weft client join` for a client's identity"
+        ))
+    })
+}
+
+fn find(given: Option<&Path>) -> Outcome<PathBuf> {
     if let Some(directory) = given {
         return identity_in(directory).ok_or_else(|| {
             if is_closed(directory) {

@@ -18,6 +18,11 @@ pub struct Features {
 }
 
 impl Features {
+    /// For an identity that may not ask.
+    pub(crate) fn unknown() -> Self {
+        Self { known: u64::from(FeatureLevel::KNOWN.0), ..Self::default() }
+    }
+
     pub(crate) fn ask(admin: &Admin, status: &ClusterStatus, reports: &[(NodeId, NodeReport)]) -> Self {
         let known = u64::from(FeatureLevel::KNOWN.0);
         let used = reports.iter().map(|(_, report)| counter(report, "features_used")).max().unwrap_or(0);

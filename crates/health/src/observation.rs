@@ -16,9 +16,16 @@ use weft_proto::sickness::SicknessReport;
 use weft_types::NodeId;
 use weft_types::map::{NodeRecord, NodeState};
 
+/// The fields of an observation that the cluster withholds from a client, wholly or for the volumes of others.
+pub(crate) const UNKNOWN_TO_CLIENTS: &[&str] =
+    &["reports", "volumes", "placement", "clocks_ahead_ms", "mounts", "features", "unknown_nodes"];
+
 /// All that is known of a cluster.
 #[derive(Serialize)]
 pub struct Observation {
+    /// The fields that are empty or incomplete because the identity may not read them.
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    pub unknown: &'static [&'static str],
     pub status: ClusterStatus,
     pub reports: Vec<(NodeId, NodeReport)>,
     pub volumes: Vec<(String, VolumeHealth)>,
@@ -59,6 +66,12 @@ pub struct Observation {
 }
 
 impl Observation {
+    /// Whether it was made with a client's identity. Then what is missing from it proves nothing.
+    #[must_use]
+    pub const fn is_partial(&self) -> bool {
+        !self.unknown.is_empty()
+    }
+
     #[must_use]
     pub fn is_in_maintenance(&self, node: NodeId) -> bool {
         self.placement.as_ref().is_some_and(|placement| placement.in_maintenance.contains(&node))
@@ -145,10 +158,11 @@ pub fn observe(admin: &Admin) -> Outcome<Observation> {
         _ => Vec::new(),
     };
     let sickness = sickness(admin, &status);
-    let features = Features::ask(admin, &status, &reports);
+    let features = if admin.is_client() { Features::unknown() } else { Features::ask(admin, &status, &reports) };
     let unknown = status.map.nodes.iter().filter(|node| known_state(node, &status, &reports).is_none());
     let unknown_nodes = unknown.map(|node| node.id).collect();
     Ok(Observation {
+        unknown: if admin.is_client() { UNKNOWN_TO_CLIENTS } else { &[] },
         provisioning: status.leader.and_then(|_| admin.provisioning().ok()).unwrap_or_default(),
         unknown_nodes,
         down_and_running: down_and_running(admin, &status),

@@ -27,6 +27,8 @@ const CATCH_UP_SECONDS: i64 = 900;
 const FAILOVER_SECONDS: i64 = 10;
 /// Maintenance that lasts longer was probably forgotten.
 const MAINTENANCE_SECONDS: i64 = 24 * 3600;
+/// The fields of a verdict that rest on what a client cannot see. The problems that it does see are real.
+const UNKNOWN_TO_CLIENTS: &[&str] = &["healthy", "may_reboot", "guests_on_nodes", "space_by_class"];
 
 #[derive(Debug, Serialize)]
 pub struct Verdict {
@@ -41,9 +43,18 @@ pub struct Verdict {
     /// The same reasons, for programs that follow them.
     pub findings: Vec<Finding>,
     pub space_by_class: Vec<crate::ClassSpace>,
+    /// The fields that say nothing, because the identity may not read what they rest on.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unknown: Vec<&'static str>,
 }
 
 impl Verdict {
+    /// Whether it was made with a client's identity. Then `healthy` means only that no problem is visible.
+    #[must_use]
+    pub const fn is_partial(&self) -> bool {
+        !self.unknown.is_empty()
+    }
+
     /// What has to be done before a node of `may_reboot` is rebooted.
     #[must_use]
     pub fn before_reboot(&self, node: &str) -> Option<String> {
@@ -109,11 +120,15 @@ pub fn judge(observed: &Observation) -> Verdict {
     clocks(observed).into_iter().for_each(&mut add);
     crate::hosts::findings(observed).for_each(&mut add);
     ending_identities(observed).for_each(&mut add);
+    map.nodes.iter().flat_map(|node| crate::volatile::findings(observed, node.id)).for_each(&mut add);
+    observed.is_partial().then(partial_view).into_iter().for_each(&mut add);
     let may_reboot = may_reboot(observed);
     let of =
         |severity| findings.iter().filter(|f| f.severity == severity).map(|f| f.what.clone()).collect::<Vec<String>>();
     let (problems, warnings) = (of(Severity::Problem), of(Severity::Warning));
+    let is_unknown = |field: &&str| observed.is_partial() && (*field != "healthy" || problems.is_empty());
     Verdict {
+        unknown: UNKNOWN_TO_CLIENTS.iter().copied().filter(is_unknown).collect(),
         healthy: problems.is_empty(),
         problems,
         warnings,
@@ -133,8 +148,20 @@ pub(crate) fn names_of(map: &ClusterMap, nodes: impl IntoIterator<Item = NodeId>
     Vec::from_iter(names).join(", ")
 }
 
+fn partial_view() -> Finding {
+    let what = format!(
+        "a client's identity cannot see the nodes' reports, maintenance, quotas, hosts, gateways, protected VMs or the volumes \
+         of others: {}",
+        weft_admin::identity::ADMINISTER_ON_A_NODE
+    );
+    // A monitor on a host may have been given this identity on purpose.
+    Finding { planned: true, ..Finding::new(Severity::Warning, "client identity", what) }
+}
+
 fn no_leader(observed: &Observation) -> Finding {
-    let silent = names_of(&observed.status.map, observed.unknown_nodes.iter().copied());
+    // A node that refuses a client its report is not silent.
+    let silent = observed.unknown_nodes.iter().copied().filter(|_| !observed.is_partial());
+    let silent = names_of(&observed.status.map, silent);
     let mut what = "the metadata group has no leader: most of its voters are down".to_owned();
     if !silent.is_empty() {
         what += &format!("; no answer from {silent}");
@@ -196,6 +223,7 @@ fn may_reboot(observed: &Observation) -> Vec<String> {
     map.pgs.iter_mut().for_each(|pg| pg.members.retain(|member| !crate::sickness::hangs(observed, member.disk)));
     let may = |node: &&NodeRecord| node.state == NodeState::Live && loses_nothing(&map, node.id);
     let nodes = map.nodes.iter().filter(may).filter(|node| restart_obstacle(observed, node.id).is_none());
+    let nodes = nodes.filter(|node| crate::volatile::findings(observed, node.id).is_empty());
     nodes.map(|node| node.name.clone()).collect()
 }
 
@@ -278,6 +306,11 @@ fn down(observed: &Observation, node: &NodeRecord) -> String {
         Some(1) => ". Reads and writes continue; some data has only one copy left".to_owned(),
         Some(left) => format!(". Reads and writes continue; {left} copies of everything are left"),
     };
+    let effect = if observed.is_partial() && !effect.is_empty() {
+        format!("{effect} (in this identity's volumes)")
+    } else {
+        effect
+    };
     let advice = if observed.is_in_maintenance(node.id) {
         " (in maintenance)".to_owned()
     } else if let Some(leader) = observed.status.leader.filter(|_| observed.down_and_running.contains(&node.id)) {
@@ -285,6 +318,8 @@ fn down(observed: &Observation, node: &NodeRecord) -> String {
         format!(
             ", although it runs: unless it is just starting, check its system disk and its path to the leader {leader}"
         )
+    } else if observed.is_partial() {
+        ": unless it is in maintenance, start it again, or replace it".to_owned()
     } else {
         ": start it again, or replace it".to_owned()
     };
@@ -324,7 +359,7 @@ fn ending_identities(observed: &Observation) -> impl Iterator<Item = Finding> {
         let (member, days) = (&identity.member, identity.hours_left.div_ceil(24));
         let what = format!(
             "{member} has not been used for a long time and expires in {days} days: run any command with it to renew \
-             it"
+             it, such as `weft identity renew`"
         );
         Finding::new(Severity::Warning, format!("identity {member} {}", identity.key), what)
     })
@@ -467,6 +502,7 @@ pub(crate) mod tests {
         let (leader, answering) = (Some(NodeId(1)), NodeId(1));
         let status = ClusterStatus { map, leader, answering, last_heartbeat_ms: Vec::new(), free_bytes };
         Observation {
+            unknown: &[],
             provisioning: Default::default(),
             features: crate::features::Features::default(),
             status,
@@ -547,6 +583,21 @@ pub(crate) mod tests {
         change(&mut observed);
         observed.volumes = vec![(volume.name.clone(), VolumeHealth::of(&volume, &observed.status))];
         observed
+    }
+
+    #[test]
+    fn a_client_is_told_what_it_cannot_know_and_still_sees_a_problem() {
+        let seen = |state| {
+            judge(&with_volume(3, |observed| {
+                (observed.unknown, observed.reports) = (crate::observation::UNKNOWN_TO_CLIENTS, Vec::new());
+                observed.status.map.nodes[2].state = state;
+            }))
+        };
+        let (quiet, broken) = (seen(NodeState::Live), seen(NodeState::Down));
+        assert!(quiet.unknown.contains(&"healthy") && quiet.unknown.contains(&"may_reboot"), "{quiet:?}");
+        assert!(quiet.warnings.concat().contains("as root on a node"), "{quiet:?}");
+        assert!(!broken.healthy && broken.is_partial() && !broken.unknown.contains(&"healthy"), "{broken:?}");
+        assert!(!judge(&with_volume(3, |_| {})).is_partial());
     }
 
     #[test]

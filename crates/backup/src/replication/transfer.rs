@@ -5,7 +5,7 @@
 
 use super::{Destination, Replication, Role, Site};
 use crate::error::{Error, Result, While};
-use crate::freeze::{self, Guests};
+use crate::freeze::{self, Guests, Timing};
 use crate::path::TreePath;
 use crate::rate_limit::RateLimit;
 use crate::receive::{Resumable, receive_as};
@@ -62,12 +62,18 @@ impl Replication {
             if when == When::Due && !self.every.is_due(destination.at.as_ref(), last, now) {
                 return Ok(sent);
             }
+            let (at, last_seconds) = (destination.at.as_ref(), last.map(Timestamp::as_second));
+            let (timing, guests) =
+                (Timing { every: self.every, at, last_seconds }, destination.freeze.then_some(guests));
+            if when == When::Due && freeze::leaves_to_others(here, self, guests, (timing, now)).await? {
+                return Ok(sent);
+            }
             // What failed rounds have left must not pile up.
             delete_all_but(here, &series, base.as_ref()).await?;
             snapshots::check_source(here, &self.path).await?;
             snapshots::check_room(here).await?;
             let name = series.name_at(now.round(Unit::Millisecond).unwrap_or(now));
-            let snapshot = freeze::take(here, self, &name, destination.freeze.then_some(guests)).await?;
+            let snapshot = freeze::take(here, self, &name, guests).await?;
             sent.push(round.send(&snapshot, base.as_ref(), None).await?);
             Ok(sent)
         })

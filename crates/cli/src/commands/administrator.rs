@@ -1,42 +1,55 @@
 //! `weft cluster admin`: an administrator's identity for whoever is root on a node.
 
 use super::Context;
+use crate::locate::{self, NODE_DIRECTORY, SYSTEM_DIRECTORY};
 use clap::Args;
-use std::path::PathBuf;
-use weft_admin::identity::{self, has_identity};
+use std::path::{Path, PathBuf};
+use weft_admin::identity::{self, has_client_role, has_identity};
 use weft_admin::{Admin, PATIENCE, unexpected};
 use weft_client::Identity;
 use weft_command::{Failure, Outcome};
+use weft_dev::ADMIN_DIRECTORY;
 use weft_node::place::Place;
 use weft_proto::admin::{AdminReply, AdminRequest};
 use weft_transport::ca::MemberKey;
 use weft_transport::identity::PeerName;
+use weft_types::ClusterId;
 
 #[derive(Args)]
 pub struct AdministratorArguments {
     /// Directory of a node of the cluster on this machine
-    #[arg(long)]
+    #[arg(long, default_value = NODE_DIRECTORY)]
     dir: PathBuf,
-    /// Directory for the new identity
-    #[arg(long, default_value = "/etc/weft")]
+    /// Directory for the new identity; if it holds a client's, that stays for mounts and gateways, and the new one goes into its
+    /// subdirectory `admin`
+    #[arg(long, default_value = SYSTEM_DIRECTORY)]
     admin: PathBuf,
     /// Name of the administrator [default: that of the node]
     #[arg(long)]
     name: Option<String>,
 }
 
+/// A client's identity is never replaced: its mounts would take up the new key, and lose their sessions and their restrictions.
+fn free_place(wanted: &Path, cluster: ClusterId) -> Outcome<PathBuf> {
+    let is_host = Identity::load(wanted).is_ok_and(|there| has_client_role(&there) && there.cluster == cluster);
+    let place = if is_host { wanted.join(ADMIN_DIRECTORY) } else { wanted.to_owned() };
+    if has_identity(&place) {
+        let place = place.display();
+        return Err(Failure::input(format!("{place} holds an identity already: name another directory with --admin")));
+    }
+    Ok(place)
+}
+
 /// # Errors
 /// When there is no node, an identity is there already, or the cluster refuses.
 pub fn run(context: Context<'_>, arguments: &AdministratorArguments) -> Outcome {
-    let AdministratorArguments { dir, admin: target, name } = arguments;
-    if has_identity(target) {
-        let target = target.display();
-        return Err(Failure::input(format!("{target} holds an identity already: name another directory with --admin")));
-    }
+    let AdministratorArguments { dir, admin: wanted, name } = arguments;
     let wrong = |error: &dyn std::fmt::Display| Failure::input(error.to_string());
     let place = Place::open(dir, None).map_err(|error| wrong(&error))?;
     let as_node = identity::of_node(&place)?;
-    let name = name.clone().unwrap_or_else(|| PeerName::from_host(&place.config.name).as_str().to_owned());
+    let target = &free_place(wanted, as_node.cluster)?;
+    let of_node = || PeerName::from_host(&weft_node::readdress::name_of(&place)).as_str().to_owned();
+    let name = name.clone().unwrap_or_else(of_node);
 
     let key = MemberKey::generate().map_err(|error| wrong(&error))?;
     let signing_request = key.signing_request().map_err(|error| wrong(&error))?;
@@ -48,6 +61,9 @@ pub fn run(context: Context<'_>, arguments: &AdministratorArguments) -> Outcome 
     let member = credentials.identity().member();
     Identity { credentials, ..as_node }.save(target).map_err(|error| wrong(&error))?;
     context.audience.show(&member, |member| {
-        format!("{member} administers the cluster from this machine, with the identity in {}", target.display())
+        let beside = locate::administrator_beside(wanted)
+            .map(|_| format!("; mounts and gateways keep the client's in {}", wanted.display()));
+        let (target, beside) = (target.display(), beside.unwrap_or_default());
+        format!("{member} administers the cluster from this machine, with the identity in {target}{beside}")
     })
 }

@@ -37,7 +37,9 @@ pub fn run(context: Context<'_>, command: &IdentityCommand) -> Outcome {
     match command {
         IdentityCommand::List => list(context),
         IdentityCommand::Renew => {
-            let old = context.connect()?.change_key()?.to_string();
+            // Not `connect`, which may speak as the node or as an added administrator.
+            let own = Admin::connect_with(&crate::locate::host_identity(context.cluster)?, weft_admin::PATIENCE)?;
+            let old = own.change_key()?.to_string();
             context.audience.show(&old, |old| {
                 format!("this identity has a new key; an administrator can revoke the old one, {old}")
             })

@@ -99,23 +99,29 @@ fn move_node(directory: &Path, moves: &[Move]) -> Outcome<(NodeIdentity, IpAddr)
     Ok((identity, listen.unwrap_or(place.config.listen)))
 }
 
+fn move_identity(mut identity: Identity, directory: &Path, moves: &[Move]) -> Outcome {
+    let mut addresses = control_addresses(moves, &identity.control_addresses)?;
+    let former: Vec<_> = identity.control_addresses.iter().copied().filter(|one| !addresses.contains(one)).collect();
+    addresses.extend(former);
+    identity.note_addresses(directory, &addresses).map_err(|error| Failure::failed(error.to_string()))
+}
+
 /// # Errors
 /// When there is neither a node nor an identity, the node runs, or a file cannot be written.
 pub fn run(context: Context<'_>, ReaddressArguments { moves, dir }: &ReaddressArguments) -> Outcome {
-    let located = locate::identity_directory(context.cluster);
+    let located = locate::host_identity(context.cluster);
     // A machine with a node need not have an identity.
     let directory = if dir.is_some() { located.ok() } else { Some(located?) };
     let identity = directory.as_deref().map(Identity::load).transpose().map_err(|error| wrong(&error))?;
     let node = dir.as_deref().map(|dir| move_node(dir, moves)).transpose()?;
     let mut done = Readdressed { node: dir.clone(), listen: node.as_ref().map(|(_, listen)| *listen), identity: None };
-    if let Some((mut identity, directory)) = identity.zip(directory)
+    if let Some((identity, directory)) = identity.zip(directory)
         && node.is_none_or(|(node, _)| node.cluster == identity.cluster)
     {
-        let mut addresses = control_addresses(moves, &identity.control_addresses)?;
-        let former: Vec<_> =
-            identity.control_addresses.iter().copied().filter(|one| !addresses.contains(one)).collect();
-        addresses.extend(former);
-        identity.note_addresses(&directory, &addresses).map_err(|error| Failure::failed(error.to_string()))?;
+        move_identity(identity, &directory, moves)?;
+        if let Some(admin) = locate::administrator_beside(&directory) {
+            move_identity(Identity::load(&admin).map_err(|error| wrong(&error))?, &admin, moves)?;
+        }
         done.identity = Some(directory);
     }
     context.audience.show(&done, |done| {

@@ -58,6 +58,7 @@ pub fn run(context: Context<'_>, arguments: &RecoverArguments) -> Outcome {
         return survivor::run(context, directory, basis, &arguments.gone, arguments.consent);
     }
     let admin = context.connect()?;
+    admin.require_administrator("read the logs of the replicas")?;
     let map = admin.leader_status()?.map;
     let mut logs = Vec::new();
     for (_, reply) in admin.ask_live_nodes(&AdminRequest::NodeReport)? {

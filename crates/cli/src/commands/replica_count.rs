@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use weft_admin::{Admin, PATIENCE, unexpected};
+use weft_admin::{Admin, unexpected};
 use weft_command::{Failure, Outcome, While};
 use weft_proto::admin::{AdminReply, AdminRequest, DamagedBlock, DryRun, VerifyReplica};
 use weft_types::map::{ClusterMap, DiskState, NodeRecord, NodeState, VolumeRecord};
@@ -49,8 +49,8 @@ pub struct SetArguments {
 /// # Errors
 /// When the volume cannot have that many replicas, the administrator declines, or a copy that may stay is damaged.
 pub fn set(context: Context<'_>, arguments: &SetArguments) -> Outcome {
-    let identity = locate::identity_directory(context.cluster)?;
-    let admin = Admin::connect_with(&identity, PATIENCE)?;
+    let admin = context.connect()?;
+    admin.require_administrator(&format!("change volume `{}`", arguments.name))?;
     let (volume, change) =
         (admin.volume(&arguments.name)?.record, arguments.policy.change(&arguments.name, arguments.replica)?);
     let (replicas, only_count) = (change.replicas.unwrap_or(volume.replicas), arguments.policy.is_empty());
@@ -66,7 +66,7 @@ pub fn set(context: Context<'_>, arguments: &SetArguments) -> Outcome {
         confirm(&volume, replicas)?;
     }
     if lowers && !arguments.no_verify {
-        verify(&admin, &identity, &volume, !arguments.dry_run)?;
+        verify(&admin, context.cluster, &volume, !arguments.dry_run)?;
     }
     match (only_count, arguments.dry_run) {
         (true, true) => return relocation::foresee_replicas(context, &volume, replicas),
@@ -113,7 +113,7 @@ enum Finding {
     Unread(String),
 }
 
-fn verify(admin: &Admin, identity: &Path, volume: &VolumeRecord, repair: bool) -> Outcome {
+fn verify(admin: &Admin, cluster: Option<&Path>, volume: &VolumeRecord, repair: bool) -> Outcome {
     let refusal = |why: String| {
         Failure::failed(format!(
             "volume {} keeps its {} replicas, because {why}, or add --no-verify to risk the last good copy of a block",
@@ -135,7 +135,7 @@ fn verify(admin: &Admin, identity: &Path, volume: &VolumeRecord, repair: bool) -
         if round == MAX_ROUNDS {
             break;
         }
-        for (Replica { pg, disk, node }, finding) in verify_all(identity, &left, repair)? {
+        for (Replica { pg, disk, node }, finding) in verify_all(cluster, &left, repair)? {
             match finding {
                 Finding::Good { repairable_blocks } => {
                     verified.insert((*pg, *disk));
@@ -176,7 +176,7 @@ fn may_stay<'m>(map: &'m ClusterMap, volume: &VolumeRecord) -> Result<Vec<Replic
 
 /// Each disk reads one replica at a time. A thread stops at its first failure, and all stop at a block that cannot be repaired.
 fn verify_all<'r, 'm>(
-    identity: &Path,
+    cluster: Option<&Path>,
     replicas: &'r [Replica<'m>],
     repair: bool,
 ) -> Outcome<Vec<(&'r Replica<'m>, Finding)>> {
@@ -191,7 +191,7 @@ fn verify_all<'r, 'm>(
     bar.tick();
     let is_hopeless = AtomicBool::new(false);
     let verify_lane = |lane: Vec<&'r Replica<'m>>| -> Outcome<Vec<_>> {
-        let (admin, mut findings) = (Admin::connect_with(identity, PATIENCE)?, Vec::new());
+        let (admin, mut findings) = (locate::connect(cluster)?, Vec::new());
         for replica in lane.into_iter().take_while(|_| !is_hopeless.load(Ordering::Relaxed)) {
             let finding = verify_one(&admin, replica, repair)?;
             is_hopeless.fetch_or(matches!(finding, Finding::Unrepairable(_)), Ordering::Relaxed);

@@ -54,6 +54,7 @@ struct Scrubbed {
 /// When the scrub cannot begin; with `--wait`, also when damage remains or a replica could not be scrubbed.
 pub fn run(context: Context<'_>, arguments: &ScrubArguments) -> Outcome {
     let admin = context.connect()?;
+    admin.require_administrator(&format!("scrub volume `{}`", arguments.name))?;
     let (volume, status) = (admin.volume(&arguments.name)?.record, admin.status()?);
     let trust =
         arguments.trust.as_deref().map(|text| disk::meant(&status.map, text).map(|disk| disk.id)).transpose()?;

@@ -187,6 +187,9 @@ fn groups_for(disks: &[DiskRecord], replicas: u8) -> u16 {
 fn list(context: Context<'_>) -> Outcome {
     let admin = context.connect()?;
     let (volumes, status) = (admin.volumes()?, admin.status()?);
+    if admin.is_client() {
+        crate::rights::say_only_own_volumes(context.cluster);
+    }
     context.audience.show(&volumes, |volumes| {
         let mut table = Listing::new(
             &["volume", ">replicas", ">chunk", "ack", ">files", "state"],
@@ -243,6 +246,9 @@ fn info(context: Context<'_>, name: &str) -> Outcome {
             ("state", if record.state == VolumeState::Active { "active" } else { "being deleted" }.to_owned()),
         ];
         rows.extend(provisioning.iter().flat_map(|known| volume_policy::describe(record, known)));
+        if admin.is_client() {
+            rows.push(("class, encryption, quota", "unknown to a client's identity".to_owned()));
+        }
         pairs(&rows)
     })
 }

@@ -36,7 +36,7 @@ pub struct RunArguments {
 pub fn run(context: Context<'_>, arguments: &RunArguments) -> Outcome {
     check_name("volume", &arguments.volume)?;
     arguments.only.iter().try_for_each(|name| check_name("service", name))?;
-    let identity = locate::identity_directory(context.cluster)?;
+    let identity = locate::host_identity(context.cluster)?;
     if let Ok(known) = Identity::load(&identity) {
         weft_admin::identity::check_bind(arguments.bind, &known.control_addresses)?;
     }

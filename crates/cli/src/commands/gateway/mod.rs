@@ -88,6 +88,7 @@ fn services(admin: &Admin) -> Outcome<Vec<ServiceState>> {
 /// # Errors
 /// When the volume has a service, or that cannot be known.
 pub fn check_no_services(admin: &Admin, volume: &str) -> Outcome {
+    admin.require_administrator(&format!("read the services of volume {volume}"))?;
     let gateways = Gateways::read(admin, &observe(admin)?).unwrap_or_default();
     if let Some((_, why)) = gateways.unknown.iter().find(|(name, _)| name == volume) {
         return Err(Failure::failed(format!("could not read the services of volume {volume}: {why}")));
@@ -100,6 +101,7 @@ pub fn check_no_services(admin: &Admin, volume: &str) -> Outcome {
 }
 
 fn observe_services(admin: &Admin) -> Outcome<(Vec<ServiceState>, Observation)> {
+    admin.require_administrator("read the services of gateways")?;
     let observed = observe(admin)?;
     let gateways = Gateways::read(admin, &observed)
         .ok_or_else(|| Failure::failed("there is no metadata leader: see `weft cluster health`"))?;

@@ -102,6 +102,9 @@ async fn connect(context: Context<'_>, volume: &str) -> Outcome<Client> {
 
 fn protected(context: Context<'_>) -> Outcome<Vec<VmState>> {
     let admin = context.connect()?;
+    if admin.is_client() {
+        crate::rights::say_only_own_volumes(context.cluster);
+    }
     let volumes: Vec<_> = admin.volumes()?.into_iter().map(|volume| volume.record).collect();
     let read = ProtectedVms::read(&admin, &volumes);
     match read.unknown.first() {

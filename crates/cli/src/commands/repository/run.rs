@@ -212,7 +212,11 @@ async fn run_schedule(
     let scheduled = |backup: &mut Backup| backup.every = backup.every.or(Some(schedule.every));
     let backup = Backup::of(volume, name, &schedule.path).await?.update(volume, scheduled).await?;
     let (at, now, before) = (schedule.at.as_ref(), Timestamp::now(), made.len());
-    let is_due = backup.is_due(schedule.every, at, now);
+    let (is_due, guests) = (backup.is_due(schedule.every, at, now), sessions.guests());
+    let guests = schedule.freeze.then_some(&guests);
+    if is_due && backup.is_left_to_others(volume, guests, (schedule.every, at), now).await? {
+        return Ok(());
+    }
     let verifies = schedule.verify_every.is_some_and(|every| is_verification_due(backup.verification, every, now));
     let is_old = |compared: i64| (now.as_millisecond() - compared).abs() > COMPARED_EVERY_MILLISECONDS;
     let compares = directory.has_changed(&backup) || backup.compared_milliseconds.is_none_or(is_old);
@@ -245,7 +249,7 @@ async fn run_schedule(
                 repository.repair_all().await?;
             }
             if is_due || upkeep.record().await?.is_due(schedule.every, at, now) {
-                made.extend(job.run(schedule.freeze.then_some(&sessions.guests())).await?);
+                made.extend(job.run(guests).await?);
             }
             let expired = match schedule.keep.as_ref().filter(|_| made.len() > before && !settings.append_only) {
                 Some(keep) => upkeep.expire(keep, at).await,
