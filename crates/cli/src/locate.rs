@@ -14,6 +14,7 @@ use weft_client::Identity;
 use weft_client::identity::CLUSTER_FILE;
 use weft_command::{Failure, Outcome};
 use weft_dev::ADMIN_DIRECTORY;
+use weft_node::layout::NodeLayout;
 
 const DEV_DIRECTORY: &str = "weft-data";
 pub const SYSTEM_DIRECTORY: &str = "/etc/weft";
@@ -103,6 +104,10 @@ pub fn administrator_beside(directory: &Path) -> Option<PathBuf> {
 /// When none of the places holds an identity; names them.
 pub fn host_identity(given: Option<&Path>) -> Outcome<PathBuf> {
     find(given).map_err(|failure| {
+        let node = NodeLayout::new(Path::new(NODE_DIRECTORY));
+        if given.is_none() && is_closed(&node.identity()) {
+            return Failure::input(format!("this user may not read the identity of the node in {NODE_DIRECTORY}: run it again with `sudo`"));
+        }
         if !stands_in_for_missing(given) {
             return failure;
         }

@@ -221,6 +221,9 @@ struct VolumeInfo {
     encrypted: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     quota: Option<Quota>,
+    /// Tells a quota that could not be read from none.
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    unknown: &'static [&'static str],
 }
 
 fn info(context: Context<'_>, name: &str) -> Outcome {
@@ -231,6 +234,7 @@ fn info(context: Context<'_>, name: &str) -> Outcome {
         class: policy.map(|policy| policy.classes.text(summary.record.replicas)),
         encrypted: policy.map(|policy| policy.encrypted),
         quota: provisioning.as_ref().and_then(|known| known.quotas.get(&summary.record.id).copied()),
+        unknown: if provisioning.is_some() { &[] } else { &["class", "encrypted", "quota"] },
         summary,
     };
     context.audience.show(&info, |VolumeInfo { summary: VolumeSummary { record, inodes }, .. }| {

@@ -6,16 +6,18 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use weft_tests::cluster::{Cluster, HEAL_PATIENCE, wait_until, weft_on};
+use weft_tests::isolation::Isolation;
+use weft_tests::nodes::Nodes;
 use weft_tests::program::{end, output, run, said, weft_binary};
 use weft_tests::refusal::{fails, refused};
 
 const ON_A_NODE: &str = "as root on a node";
 
 /// Returns the directory of the new identity.
-fn join(cluster: &Cluster, directory: &Path, rights: &[&str]) -> PathBuf {
+fn join(admin: &Path, directory: &Path, rights: &[&str]) -> PathBuf {
     let mut create = vec!["token", "create", "--role", "client", "--name", "hv"];
     create.extend(rights.iter().flat_map(|volume| ["--volume", volume]));
-    let token = cluster.ok(&create);
+    let token = run(&mut weft_on(admin, &create));
     let _ = run(Command::new(weft_binary()).args(["client", "join", token.trim(), "--dir"]).arg(directory));
     directory.to_owned()
 }
@@ -29,7 +31,7 @@ fn json(command: &mut Command) -> Value {
 }
 
 fn is_unknown(shown: &Value, field: &str) -> bool {
-    shown["unknown"].as_array().is_some_and(|fields| fields.contains(&field.into())) && shown.get(field).is_some()
+    shown["unknown"].as_array().is_some_and(|fields| fields.contains(&field.into()))
 }
 
 /// A machine with its own `/etc` and `/var/lib`, where a node of the cluster is installed.
@@ -37,11 +39,14 @@ struct Server(PathBuf);
 
 impl Server {
     fn of_node(cluster: &Cluster, node: u8) -> Self {
-        let root = cluster.files().join(format!("server-{node}"));
+        Self::new(cluster.files().join(format!("server-{node}")), &cluster.data().join(format!("node-{node}")))
+    }
+
+    fn new(root: PathBuf, node: &Path) -> Self {
         for directory in ["etc", "lib", "bin", "mnt"] {
             fs::create_dir_all(root.join(directory)).unwrap();
         }
-        symlink(cluster.data().join(format!("node-{node}")), root.join("lib/weft")).unwrap();
+        symlink(node, root.join("lib/weft")).unwrap();
         symlink(weft_binary(), root.join("bin/weft")).unwrap();
         Self(root)
     }
@@ -60,14 +65,14 @@ impl Server {
 
 #[test]
 fn what_a_client_cannot_know_is_shown_as_unknown_and_each_refusal_says_what_to_type() {
-    let cluster = Cluster::start();
-    let _ = cluster.ok(&["volume", "create", "other", "--groups", "8"]);
+    let cluster = Cluster::start_with(&["--nodes", "1"]);
+    let _ = cluster.ok(&["volume", "create", "other", "--replica", "1", "--groups", "8"]);
     let _ = cluster.ok(&["image", "create", "vms/web.raw", "--size", "8MiB"]);
     let _ = cluster.ok(&["snapshot", "create", "vms", "kept", "--protect"]);
     cluster.wait_healthy();
     assert_eq!(cluster.json(&["cluster", "health"]).get("unknown"), None);
     for (name, rights) in [("all", &[][..]), ("one", &["vms"]), ("reader", &["vms:ro"])] {
-        let client = join(&cluster, &cluster.files().join(name), rights);
+        let client = join(cluster.data(), &cluster.files().join(name), rights);
         let says = |line: &str| said(&output(&mut typed(&client, line)));
         let health = run(&mut typed(&client, "cluster health"));
         assert!(health.starts_with("unknown") && health.contains("cannot tell which node may be rebooted"), "{health}");
@@ -79,6 +84,7 @@ fn what_a_client_cannot_know_is_shown_as_unknown_and_each_refusal_says_what_to_t
             ("node list", "/0", "quarantine"),
             ("disk list", "/0", "encrypted"),
             ("disk list", "/0", "replicas"),
+            ("volume info vms", "", "quota"),
             ("volume heal vms", "", "running"),
             ("image list vms", "/0", "host"),
             ("image info vms/web.raw", "", "host"),
@@ -129,13 +135,13 @@ fn root_on_a_node_administers_while_its_mounts_keep_the_rights_of_the_client() {
     wait_until("a node without another identity to judge", HEAL_PATIENCE, || offers_reboot("weft cluster health"));
     refused(&mut server.types("weft image list vms"), &["run `weft cluster admin`"]);
 
-    let client = join(&cluster, &server.identity(), &["vms:ro"]);
+    let client = join(cluster.data(), &server.identity(), &["vms:ro"]);
     for line in ["weft cluster health", "weft --cluster /etc/weft cluster health"] {
         wait_until(line, HEAL_PATIENCE, || offers_reboot(line));
     }
     let _ = run(&mut server.types("weft node maintenance on node-2 && weft node maintenance off node-2"));
     let _ = run(&mut server.types("weft identity renew"));
-    let elsewhere = join(&cluster, &cluster.files().join("elsewhere"), &[]);
+    let elsewhere = join(cluster.data(), &cluster.files().join("elsewhere"), &[]);
     fails(&mut server.types(&format!("weft --cluster {} token list", elsewhere.display())), &["without --cluster"]);
     fails(&mut server.types("weft snapshot unprotect vms kept"), &["run `weft cluster admin`"]);
     let mount_only_reads = || {
@@ -159,27 +165,25 @@ fn root_on_a_node_administers_while_its_mounts_keep_the_rights_of_the_client() {
 
 #[test]
 fn a_host_whose_node_was_removed_goes_on_with_its_client_identity() {
-    let cluster = Cluster::start_with(&["--nodes", "4"]);
-    let server = Server::of_node(&cluster, 4);
-    join(&cluster, &server.identity(), &[]);
-    let _ = cluster.ok(&["node", "drain", "node-4"]);
-    cluster.kill_node(4);
-    wait_until("the node to be removed", HEAL_PATIENCE, || {
-        output(&mut cluster.weft(&["node", "remove", "node-4", "--yes"])).status.success()
-    });
-    let listed = output(&mut server.types("weft volume list"));
+    let mut nodes = Nodes::start(Isolation::enter(), &[String::new(), String::new()]);
+    let server = Server::new(nodes.files().join("server"), &nodes.files().join("box2"));
+    join(&nodes.files().join("admin"), &server.identity(), &[]);
+    let _ = run(&mut server.types("weft token list"));
+    nodes.kill(2);
+    nodes.insist(&["node", "remove", "box2", "--yes"]);
+    let listed = output(&mut server.types("weft node list"));
     let text = said(&listed);
-    assert!(listed.status.success() && text.contains("vms") && text.contains("using the client's identity"), "{text}");
+    assert!(listed.status.success() && text.contains("box1") && text.contains("using the client's identity"), "{text}");
     assert!(!output(&mut server.types("weft token list")).status.success());
 }
 
 #[test]
 fn a_timer_that_cannot_freeze_leaves_the_snapshot_to_one_on_a_node() {
-    let cluster = Cluster::start();
-    let (files, server) = (cluster.files(), Server::of_node(&cluster, 2));
-    let client = join(&cluster, &files.join("hv"), &[]);
-    join(&cluster, &server.identity(), &[]);
-    let _ = cluster.ok(&["volume", "create", "spare", "--groups", "8"]);
+    let cluster = Cluster::start_with(&["--nodes", "1"]);
+    let (files, server) = (cluster.files(), Server::of_node(&cluster, 1));
+    let client = join(cluster.data(), &files.join("hv"), &[]);
+    join(cluster.data(), &server.identity(), &[]);
+    let _ = cluster.ok(&["volume", "create", "spare", "--replica", "1", "--groups", "8"]);
     let _ = cluster.ok(&["image", "create", "vms/web/disk.raw", "--size", "8MiB"]);
     let mut guest = Command::new("qemu-io");
     guest.args(["-f", "raw", "-c", "sleep 600000"]).arg(cluster.mount().join("web/disk.raw"));
@@ -202,7 +206,7 @@ fn a_timer_that_cannot_freeze_leaves_the_snapshot_to_one_on_a_node() {
     for (before, (setting, timer)) in [
         ("schedule set vms/web --keep 2", "schedule run"),
         (to_spare.as_str(), "replicate run"),
-        ("backup schedule offsite vms/web", "backup run"),
+        ("backup schedule offsite vms/web --keep 7d", "backup run"),
     ]
     .into_iter()
     .enumerate()

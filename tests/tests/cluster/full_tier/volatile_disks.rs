@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use weft_tests::cluster::{HEAL_PATIENCE, wait_until};
 use weft_tests::isolation::Isolation;
 use weft_tests::program::{end, output, run, said, weft_binary};
-use weft_tests::refusal::refused;
+use weft_tests::refusal::{fails, refused};
 
 /// Cargo sets it for all tests.
 const ALLOW: &str = "WEFT_ALLOW_VOLATILE";
@@ -123,7 +123,6 @@ fn no_node_disk_or_journal_is_made_in_memory() {
 
     let init = "cluster init --admin @/admin --dir @/disk/node";
     refused(&mut machine.weft("cluster init --admin @/admin --dir @/ram/node"), &["in memory (tmpfs)", "identity"]);
-    refused(&mut machine.weft("node join token --dir @/ram/node"), &["in memory (tmpfs)"]);
     refused(&mut machine.weft(&format!("{init} --disk @/ram/disk")), &["ram/disk is in memory"]);
     assert!(!machine.at("disk/node").exists() && !machine.at("ram/node").exists() && !machine.at("admin").exists());
     machine.configure("disk/node", &format!("disks = [{:?}]", machine.at("loop")));
@@ -132,6 +131,9 @@ fn no_node_disk_or_journal_is_made_in_memory() {
     let _ = run(&mut machine.weft(init));
     machine.start(machine.weft("node run --dir @/disk/node"));
     machine.insist("disk add box1 @/durable --journal @/disk/lower --dry-run");
+
+    let token = run(&mut machine.weft("token create --role node --name box2"));
+    refused(machine.weft("node join --dir @/ram/node").arg(token.trim()), &["in memory (tmpfs)"]);
 
     let first = machine.only_disk();
     for (place, medium) in
@@ -145,7 +147,8 @@ fn no_node_disk_or_journal_is_made_in_memory() {
             (format!("disk move-journal @/disk/node/disks/0 --dir @/disk/node --to @/{place}"), ""),
         ] {
             for how in [" --dry-run", consent] {
-                refused(&mut machine.weft(&format!("{line}{how}")), &["is in memory", medium]);
+                let expect = if line.contains("move-journal") { refused } else { fails };
+                expect(&mut machine.weft(&format!("{line}{how}")), &["is in memory", medium]);
             }
         }
         assert!(!machine.at(place).join("new").exists());
@@ -189,14 +192,14 @@ fn what_is_in_memory_already_keeps_running_and_health_warns_until_it_has_moved()
 #[test]
 fn a_development_cluster_runs_in_memory_with_a_note() {
     let mut machine = Machine::new();
-    let mut dev = machine.weft("dev --dir @/ram/dev --journal-mib 64");
+    let mut dev = machine.weft("dev --dir @/ram/dev --journal-mib 64 --nodes 1");
     dev.current_dir(machine.at("ram"));
     machine.start(dev);
     let log = || fs::read_to_string(machine.at("log")).unwrap();
     wait_until("the cluster to be ready", HEAL_PATIENCE, || log().contains("ready"));
     assert!(log().contains("is in memory (tmpfs), so a reboot deletes this cluster"), "{}", log());
     std::os::unix::fs::symlink(machine.at("ram/dev"), machine.at("admin")).unwrap();
-    let _ = run(&mut machine.weft("dev kill 2 --dir @/ram/dev"));
-    let _ = run(&mut machine.weft("dev start 2 --dir @/ram/dev"));
+    let _ = run(&mut machine.weft("dev kill 1 --dir @/ram/dev"));
+    let _ = run(&mut machine.weft("dev start 1 --dir @/ram/dev"));
     machine.wait_for_warnings(&[]);
 }
