@@ -97,10 +97,11 @@ pub fn run_package(arguments: &PackageArguments) -> Result<(), String> {
         packages::ensure_for_machines()?;
         run(Command::new("lintian").args(["--fail-on", "error", "--tag-display-limit", "3"]).arg(&package))?;
         let earlier = crate::upgrade::package(&arguments.from)?;
+        // A deployment refuses disks in memory, and /tmp may be there.
         run_ignored(
             &["installed_package", "package_at_boot", "login_and_shutdown", "deployment"],
             "",
-            &[("WEFT_PACKAGE", package.as_ref()), ("WEFT_EARLIER_PACKAGE", earlier.as_ref())],
+            &[("WEFT_PACKAGE", package.as_ref()), ("WEFT_EARLIER_PACKAGE", earlier.as_ref()), ("TMPDIR", "/var/tmp".as_ref())],
         )?;
     }
     Ok(())

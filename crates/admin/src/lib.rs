@@ -8,4 +8,4 @@ pub mod identity;
 pub mod maintenance;
 pub mod node_directory;
 
-pub use connection::{Admin, JoinToken, PATIENCE, single_thread_runtime, unexpected};
+pub use connection::{Admin, JoinToken, NEEDS_ADMINISTRATOR, PATIENCE, single_thread_runtime, unexpected};

@@ -187,6 +187,9 @@ fn groups_for(disks: &[DiskRecord], replicas: u8) -> u16 {
 fn list(context: Context<'_>) -> Outcome {
     let admin = context.connect()?;
     let (volumes, status) = (admin.volumes()?, admin.status()?);
+    if admin.is_client() {
+        crate::rights::say_only_own_volumes(context.cluster);
+    }
     context.audience.show(&volumes, |volumes| {
         let mut table = Listing::new(
             &["volume", ">replicas", ">chunk", "ack", ">files", "state"],
@@ -218,6 +221,9 @@ struct VolumeInfo {
     encrypted: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     quota: Option<Quota>,
+    /// Tells a quota that could not be read from none.
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    unknown: &'static [&'static str],
 }
 
 fn info(context: Context<'_>, name: &str) -> Outcome {
@@ -228,6 +234,7 @@ fn info(context: Context<'_>, name: &str) -> Outcome {
         class: policy.map(|policy| policy.classes.text(summary.record.replicas)),
         encrypted: policy.map(|policy| policy.encrypted),
         quota: provisioning.as_ref().and_then(|known| known.quotas.get(&summary.record.id).copied()),
+        unknown: if provisioning.is_some() { &[] } else { &["class", "encrypted", "quota"] },
         summary,
     };
     context.audience.show(&info, |VolumeInfo { summary: VolumeSummary { record, inodes }, .. }| {
@@ -243,6 +250,9 @@ fn info(context: Context<'_>, name: &str) -> Outcome {
             ("state", if record.state == VolumeState::Active { "active" } else { "being deleted" }.to_owned()),
         ];
         rows.extend(provisioning.iter().flat_map(|known| volume_policy::describe(record, known)));
+        if admin.is_client() {
+            rows.push(("class, encryption, quota", "unknown to a client's identity".to_owned()));
+        }
         pairs(&rows)
     })
 }

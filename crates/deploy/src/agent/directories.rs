@@ -41,7 +41,7 @@ fn look_at(path: &Path, measures_sync: bool) -> io::Result<Directory> {
         entry,
         device: fs::metadata(existing)?.dev(),
         free_bytes: space.f_bavail * space.f_frsize,
-        is_in_memory: is_in_memory(existing),
+        is_in_memory: weft_node::volatile::in_memory(existing).is_some(),
         is_mounted_at_boot: is_mounted_at_boot(&mount_point),
         journal: weft_node::devices::journal_of(path).and_then(|journal| journal.location).map(PathBuf::from),
         sync_us: sync.as_ref().and_then(|sync| Some(sync.as_ref().ok()?.as_micros() as u64)),
@@ -51,10 +51,6 @@ fn look_at(path: &Path, measures_sync: bool) -> io::Result<Directory> {
         mount_point,
         unmounted,
     })
-}
-
-fn is_in_memory(path: &Path) -> bool {
-    rustix::fs::statfs(path).is_ok_and(|found| found.f_type == 0x0102_1994)
 }
 
 fn entry(path: &Path) -> io::Result<Entry> {
