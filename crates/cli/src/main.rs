@@ -13,6 +13,7 @@ mod privacy;
 mod protected;
 #[cfg(test)]
 mod reference;
+mod rights;
 mod served;
 mod sessions;
 #[cfg(test)]
@@ -131,7 +132,7 @@ fn main() -> ExitCode {
     let Some(words) = mount_helper::words(std::env::args_os()) else { return ExitCode::SUCCESS };
     let line = CommandLine::parse_from(words);
     if let Err(failure) = log_to_standard_error(&line.command).and_then(|()| run(&line)) {
-        eprintln!("weft: {failure}");
+        eprintln!("weft: {}", rights::advised(&failure.to_string(), line.cluster.as_deref()));
         return failure.exit_code();
     }
     ExitCode::SUCCESS

@@ -20,6 +20,7 @@
 //! | `sickness` | quarantines, nodes that flap, parties that cannot reach each other |
 //! | `slow_disks` | nodes for whose disks writes wait |
 //! | `system_disks` | nodes whose metadata log syncs slowly |
+//! | `volatile` | disks, journals and node directories in memory |
 //! | `finding` | one result of a rule |
 //! | `verdict`, `recovery` | the health rules, and which node may be rebooted |
 //! | `events` | merging events that are alike |
@@ -50,6 +51,7 @@ mod sickness;
 mod slow_disks;
 mod system_disks;
 mod verdict;
+mod volatile;
 mod volume;
 mod wording;
 

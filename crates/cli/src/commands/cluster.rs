@@ -82,6 +82,9 @@ pub fn run(context: Context<'_>, command: &ClusterCommand) -> Outcome {
 
 fn status(context: Context<'_>) -> Outcome {
     let admin = context.connect()?;
+    if admin.is_client() {
+        crate::rights::say_unseen(context.cluster, "the nodes' reports, or the volumes that its token excludes");
+    }
     context
         .audience
         .show(&observe(&admin)?, |observed| describe(observed, &Descriptions::ask(&admin, &observed.status)))
@@ -93,7 +96,14 @@ fn describe(observed: &Observation, descriptions: &Descriptions) -> String {
     let head = pairs(&[
         ("cluster", status.map.cluster.to_string()),
         ("map version", status.map.version.to_string()),
-        ("features", format!("level {} of {}", observed.features.used, observed.features.known)),
+        (
+            "features",
+            if observed.is_partial() {
+                crate::rights::UNKNOWN.to_owned()
+            } else {
+                format!("level {} of {}", observed.features.used, observed.features.known)
+            },
+        ),
         (
             "metadata",
             format!(
@@ -142,7 +152,7 @@ fn describe(observed: &Observation, descriptions: &Descriptions) -> String {
         volumes.row([name.clone(), health.groups.to_string(), in_sync, health.summary()]);
     }
     let nodes: Vec<_> = status.map.nodes.iter().filter(|node| node.state != NodeState::Removed).collect();
-    let nodes = node::table(&nodes, status, &observed.reports, (&observed.sickness, descriptions));
+    let nodes = node::table(&nodes, status, &observed.reports, (&observed.sickness, descriptions), observed.is_partial());
     [head, nodes, disks.finish(), volumes.finish()].join("\n\n")
 }
 
@@ -181,7 +191,11 @@ fn describe_backups(backups: &[weft_health::BackupState]) -> String {
 }
 
 fn describe_verdict(verdict: &Verdict) -> String {
-    let mut lines = vec![if verdict.healthy { "healthy".to_owned() } else { "NOT healthy:".to_owned() }];
+    let mut lines = vec![match (verdict.healthy, verdict.is_partial()) {
+        (true, false) => "healthy".to_owned(),
+        (true, true) => "unknown: this identity sees no problem, but cannot see everything".to_owned(),
+        (false, _) => "NOT healthy:".to_owned(),
+    }];
     lines.extend(verdict.problems.iter().map(|problem| format!("- {problem}")));
     lines.extend(verdict.warnings.iter().map(|warning| format!("- warning: {warning}")));
     if verdict.space_by_class.len() > 1 {
@@ -192,6 +206,7 @@ fn describe_verdict(verdict: &Verdict) -> String {
         }));
     }
     lines.push(match verdict.may_reboot.as_slice() {
+        _ if verdict.is_partial() => "this identity cannot tell which node may be rebooted".to_owned(),
         [] => "no node may be rebooted now without stopping writes".to_owned(),
         nodes => format!("any one of these may be rebooted now: {}", nodes.join(", ")),
     });

@@ -171,7 +171,22 @@ struct Shown {
     latency: super::latency::DiskLatency,
     #[serde(skip)]
     traits: Option<DiskTraits>,
+    /// The fields that this identity cannot know.
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    unknown: &'static [&'static str],
 }
+
+const UNKNOWN_TO_CLIENTS: &[&str] = &[
+    "replicas",
+    "free_bytes",
+    "path",
+    "class",
+    "encrypted",
+    "external_journal",
+    "sync_us",
+    "stalled_ms",
+    "quarantine",
+];
 
 fn reports(admin: &Admin) -> Outcome<Vec<DiskReport>> {
     let replies = admin.ask_live_nodes(&AdminRequest::NodeReport)?.into_iter();
@@ -188,7 +203,8 @@ fn list(context: Context<'_>, admin: &Admin, all: bool) -> Outcome {
     let map = &status.map;
     // A cluster of protocol 4 refuses the question, and one without a leader cannot answer it. The list is of use all the same.
     let placement = admin.placement(Vec::new()).unwrap_or_else(|why| {
-        eprintln!("weft: disks that are drained are shown as active ({why})");
+        let note = format!("disks that are drained are shown as active ({why})");
+        eprintln!("weft: {}", crate::rights::advised(&note, context.cluster));
         PlacementReport::default()
     });
     let provisioning = status.leader.and_then(|_| admin.provisioning().ok()).unwrap_or_default();
@@ -222,6 +238,7 @@ fn list(context: Context<'_>, admin: &Admin, all: bool) -> Outcome {
             journal_bytes: journal.map(|journal| journal.size_bytes),
             latency: super::latency::DiskLatency::of(&sickness, disk),
             traits,
+            unknown: if admin.is_client() { UNKNOWN_TO_CLIENTS } else { &[] },
         }
     };
     let disks: Vec<Shown> =
@@ -236,13 +253,13 @@ fn list(context: Context<'_>, admin: &Admin, all: bool) -> Outcome {
         headings.extend(has_journals.then_some("journal in"));
         let mut table = Listing::new(&headings, "no disks");
         for disk in disks {
-            let unknown = || "-".to_owned();
+            let unknown = || if admin.is_client() { crate::rights::UNKNOWN } else { "-" }.to_owned();
             let journal = has_journals.then(|| disk.journal_directory.clone().unwrap_or("unknown".to_owned()));
             let cells = [
                 disk.id.to_string().chars().take(8).collect(),
                 disk.node.clone(),
                 disk.state.clone(),
-                disk.replicas.to_string(),
+                if admin.is_client() { unknown() } else { disk.replicas.to_string() },
                 units::bytes(disk.total_bytes),
                 disk.free_bytes.map_or_else(unknown, units::bytes),
                 disk.path.clone().unwrap_or_else(unknown),

@@ -47,7 +47,13 @@ struct Healing {
     bytes_equal: u64,
     eta_seconds: Option<u64>,
     running: Vec<HealProgress>,
+    /// The fields that this identity cannot know.
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    unknown: &'static [&'static str],
 }
+
+const UNKNOWN_TO_CLIENTS: &[&str] =
+    &["chunks_total", "chunks_done", "bytes_copied", "bytes_equal", "eta_seconds", "running"];
 
 /// # Errors
 /// When the volume does not exist or the cluster does not answer.
@@ -86,6 +92,7 @@ fn watch(admin: &Admin, volume: &VolumeRecord, context: Context<'_>) -> Outcome 
         bar.set_position(healing.chunks_done);
         bar.set_message(match healing.eta_seconds {
             Some(eta) => format!("{} copied, about {} left", units::bytes(healing.bytes_copied), units::seconds(eta)),
+            None if admin.is_client() => format!("{} replicas are not in sync", healing.replicas_missing),
             None => format!("{} replicas wait for their node or their turn", healing.replicas_missing),
         });
         std::thread::sleep(WATCH_INTERVAL);
@@ -134,6 +141,7 @@ fn look(admin: &Admin, volume: &VolumeRecord) -> Outcome<Healing> {
         bytes_equal: running.iter().map(|p| p.bytes_equal).sum(),
         eta_seconds: running.iter().filter_map(eta_seconds).max(),
         running,
+        unknown: if admin.is_client() { UNKNOWN_TO_CLIENTS } else { &[] },
     })
 }
 
@@ -149,7 +157,7 @@ fn describe(healing: &Healing) -> String {
     }
     let mut table = Listing::new(
         &["group", "target disk", ">chunks", ">copied", ">found equal", ">time left"],
-        "no resync is running",
+        if healing.unknown.is_empty() { "no resync is running" } else { "a client's identity cannot see the resyncs" },
     );
     for progress in &healing.running {
         table.row([
@@ -303,6 +311,7 @@ mod tests {
 
     fn seen(watched: &mut Watched, running: Vec<HealProgress>) -> (u64, u64, u64) {
         let mut healing = Healing {
+            unknown: &[],
             volume: "v".to_owned(),
             replicas_missing: 1,
             replicas: 3,

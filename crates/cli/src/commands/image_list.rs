@@ -26,6 +26,9 @@ struct Row {
     host: Option<String>,
     /// The gateway service whose clients may write to it.
     service: Option<String>,
+    /// The fields that this identity cannot know.
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    unknown: &'static [&'static str],
 }
 
 impl Row {
@@ -33,6 +36,7 @@ impl Row {
         match (&self.service, &self.host) {
             (Some(service), Some(host)) => Some(format!("service {service} on {host}")),
             (Some(service), None) => Some(format!("service {service}")),
+            (None, None) if !self.unknown.is_empty() => Some(crate::rights::UNKNOWN.to_owned()),
             (None, host) => host.clone(),
         }
     }
@@ -43,13 +47,19 @@ struct Uses {
     snapshots: BTreeMap<PathBuf, usize>,
     writers: BTreeMap<InodeNumber, LockSummary>,
     served: Served,
+    unknown: &'static [&'static str],
 }
 
 impl Uses {
     async fn of(context: Context<'_>, volume: &Volume) -> Outcome<Self> {
         let writers = guests::writers(&locate::identity_directory(context.cluster)?, volume).await;
         // A client's identity may list images, and no locks.
+        if let Err(why) = &writers {
+            let note = format!("it is unknown where the images run: {why}");
+            eprintln!("weft: {}", crate::rights::advised(&note, context.cluster));
+        }
         Ok(Self {
+            unknown: if writers.is_ok() { &[] } else { &["host"] },
             snapshots: usage::snapshots_by_file(volume).await?,
             writers: writers.unwrap_or_default(),
             served: Served::read(volume).await?,
@@ -71,6 +81,7 @@ impl Uses {
             modified_seconds: found.modified.seconds,
             snapshots: self.snapshots.get(path).copied().unwrap_or(0),
             host: writer.map(|lock| lock.host.clone()),
+            unknown: self.unknown,
         }
     }
 }

@@ -53,7 +53,7 @@ mod volume_policy;
 use crate::locate;
 use crate::output::Audience;
 use std::path::Path;
-use weft_admin::{Admin, PATIENCE};
+use weft_admin::Admin;
 use weft_command::{Failure, Outcome};
 use weft_proto::admin::ClusterStatus;
 
@@ -71,7 +71,7 @@ impl Context<'_> {
     /// # Errors
     /// When there is no identity, or no node answers.
     pub fn connect(self) -> Outcome<Admin> {
-        Admin::connect_with(&locate::identity_directory(self.cluster)?, PATIENCE)
+        locate::connect(self.cluster)
     }
 }
 

@@ -51,7 +51,10 @@ pub fn run(context: Context<'_>, arguments: &MonitorArguments) -> Outcome {
     let endpoint = Endpoint::new(arguments.listen, arguments.token_file.as_deref())?;
     let access = match &arguments.dir {
         Some(directory) => Access::as_node(directory)?,
-        None => Access::as_administrator(&locate::identity_directory(context.cluster)?)?,
+        None => {
+            let identity = locate::identity_directory(context.cluster)?;
+            locate::node_beside(&identity).map_or_else(|| Access::as_administrator(&identity), Access::as_node)?
+        }
     };
     let hooks = Hooks::start(receivers, arguments.state_dir.as_deref())?;
     let monitor = Monitor::start(endpoint, access, hooks, arguments.state_dir.as_deref())?;

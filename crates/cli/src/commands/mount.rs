@@ -179,7 +179,7 @@ pub fn mount(context: Context<'_>, arguments: &MountArguments) -> Outcome {
         // The mount waits for this process, which therefore must not look at it.
         return in_foreground(arguments, &settings, (identity, &arguments.mount_point), Some(role));
     }
-    let identity = locate::identity_directory(context.cluster)?;
+    let identity = locate::host_identity(context.cluster)?;
     let identity = std::path::absolute(&identity).unwrap_or(identity);
     place::check_machine()?;
     if settings.remount {

@@ -169,9 +169,14 @@ fn list(context: Context<'_>, arguments: &ListArguments) -> Outcome {
             listed["replication_address"] = serde_json::json!(description.replication_address);
             listed["program"] = description.program.to_string().into();
         }
+        if admin.is_client() {
+            listed["unknown"] = serde_json::json!(["round_trip_us", "late_percent", "quarantine", "replication_address", "program"]);
+        }
         listed
     });
-    context.audience.show(&listed.collect::<Vec<_>>(), |_| table(&nodes, &status, &reports, (&sickness, &descriptions)))
+    context
+        .audience
+        .show(&listed.collect::<Vec<_>>(), |_| table(&nodes, &status, &reports, (&sickness, &descriptions), admin.is_client()))
 }
 
 fn known_state_name(node: &NodeRecord, status: &ClusterStatus, reports: &[(NodeId, NodeReport)]) -> &'static str {
@@ -185,6 +190,7 @@ pub fn table(
     status: &ClusterStatus,
     reports: &[(NodeId, NodeReport)],
     (sickness, descriptions): (&SicknessReport, &Descriptions),
+    is_client: bool,
 ) -> String {
     let mut headings = vec![
         ">id",
@@ -227,7 +233,7 @@ pub fn table(
             heard.map_or_else(|| "-".to_owned(), |(_, ms)| format!("{}.{} s ago", ms / 1000, ms % 1000 / 100)),
             latency::milliseconds(link.round_trip_us),
             link.late_percent.map_or_else(|| "-".to_owned(), |percent| format!("{percent} %")),
-            link.quarantine.unwrap_or("-").to_owned(),
+            link.quarantine.unwrap_or(if is_client { crate::rights::UNKNOWN } else { "-" }).to_owned(),
         ];
         table.row(cells.into_iter().chain(replication).chain(domain));
     }
@@ -273,6 +279,8 @@ fn drain(context: Context<'_>, arguments: &DrainArguments) -> Outcome {
 
 fn maintenance(context: Context<'_>, state: Switch, text: &str) -> Outcome {
     let admin = context.connect()?;
+    // A client's map lacks the volumes of others.
+    admin.require_administrator("change the maintenance of a node")?;
     let map = admin.leader_status()?.map;
     let (node, on) = (meant(&map.nodes, text)?, state == Switch::On);
     if on && node.state == NodeState::Live && !loses_nothing(&map, node.id) {

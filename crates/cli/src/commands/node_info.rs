@@ -15,7 +15,7 @@ pub struct Descriptions(BTreeMap<NodeId, NodeDescription>);
 
 impl Descriptions {
     pub fn ask(admin: &Admin, status: &ClusterStatus) -> Self {
-        let answers = if status.leader.is_some() {
+        let answers = if status.leader.is_some() && !admin.is_client() {
             admin.ask_while_live(status.clone(), &AdminRequest::Describe).1
         } else {
             Vec::new()
@@ -67,6 +67,7 @@ struct Info {
 /// When the node does not answer, or its release cannot describe itself.
 pub fn run(context: Context<'_>, text: &str) -> Outcome {
     let admin = context.connect()?;
+    admin.require_administrator("read the settings of a node")?;
     let status = status_to_list(&admin)?;
     let node = node::meant(&status.map.nodes, text)?;
     let description = match admin.ask_node(node, AdminRequest::Describe) {

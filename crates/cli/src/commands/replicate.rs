@@ -238,6 +238,7 @@ impl Row {
 }
 
 fn status(context: Context<'_>, sessions: &Sessions, only: Option<&str>) -> Outcome {
+    crate::rights::say_if_only_own_volumes(context.cluster, only);
     let mut rows = Vec::new();
     let mut troubles = sessions.in_each(only, async |name, volume| {
         for replication in Replication::all(volume).await? {

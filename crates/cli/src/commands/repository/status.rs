@@ -44,6 +44,7 @@ async fn brought_up_to_date(directory: Directory<'_>, name: &str, volume: &Volum
 
 pub fn run(context: Context<'_>, directory: Directory<'_>, only: Option<&str>) -> Outcome {
     let mut rows = Vec::new();
+    crate::rights::say_if_only_own_volumes(context.cluster, only);
     let mut troubles = Sessions::new(context, PROGRAM)?.in_each(only, async |name, volume| {
         for backup in Backup::all(volume).await? {
             let (backup, unknown) = match brought_up_to_date(directory, name, volume, &backup).await {
