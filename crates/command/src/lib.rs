@@ -15,4 +15,4 @@ pub mod units;
 pub use failure::{Failure, Outcome, While};
 pub use names::check_name;
 pub use shell::shell_word;
-pub use weft_input::{address, text};
+pub use weft_input::{address, text, word};

@@ -2,7 +2,10 @@
 
 use rustix::mount::UnmountFlags;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
+
+/// Stands before the name of the volume in the source of a mount.
+pub const SOURCE_PREFIX: &str = "weft:";
 
 /// What is mounted on top of a directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -36,6 +39,26 @@ pub fn mounted_at(path: &Path) -> Option<Mounted> {
 pub fn all() -> Vec<(PathBuf, Mounted)> {
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     table.lines().filter_map(parse_line).collect()
+}
+
+/// The volume that a path of this host is on, and the path within it. Asks no mount, and so follows no link.
+#[must_use]
+pub fn in_volume(path: &Path) -> Option<(String, PathBuf)> {
+    in_volume_by(&fs::read_to_string("/proc/self/mountinfo").ok()?, &std::path::absolute(path).ok()?)
+}
+
+fn in_volume_by(table: &str, absolute: &Path) -> Option<(String, PathBuf)> {
+    let mut path = PathBuf::new();
+    for part in absolute.components() {
+        if part == Component::ParentDir { _ = path.pop() } else { path.push(part) }
+    }
+    let above = table.lines().filter_map(|line| Some((parse_line(line)?, line)));
+    let above = above.filter(|((point, _), _)| path.starts_with(point));
+    let ((point, mounted), line) = above.max_by_key(|((point, _), _)| point.components().count())?;
+    let volume = mounted.source.strip_prefix(SOURCE_PREFIX).filter(|_| mounted.is_weft())?;
+    // The fourth field is the directory that a bind mount shows.
+    let within = Path::new(&unescape(line.split(' ').nth(3)?)).join(path.strip_prefix(point).ok()?);
+    Some((volume.to_owned(), within.components().skip(1).collect()))
 }
 
 /// Unmounts, in the middle of whatever goes on when `flags` say so.
@@ -90,6 +113,20 @@ mod tests {
         assert_eq!(path, Path::new("/tmp/my mnt"));
         assert!(mounted.is_weft());
         assert_eq!(mounted.source, "weft:vms");
+    }
+
+    #[test]
+    fn a_path_on_a_mount_is_found_in_its_volume() {
+        let table = "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n\
+                     2 1 0:44 / /mnt/vms rw - fuse.weft weft:vms rw\n\
+                     3 1 0:44 /web /srv/web rw - fuse.weft weft:vms rw\n\
+                     4 2 0:45 / /mnt/vms/tmp rw - tmpfs none rw";
+        let found =
+            |path: &str| in_volume_by(table, Path::new(path)).map(|(v, path)| format!("{v} {}", path.display()));
+        for (path, meant) in [("/mnt/vms/", "vms "), ("/srv/../mnt/vms/a/b", "vms a/b"), ("/srv/web/a", "vms web/a")] {
+            assert_eq!(found(path).as_deref(), Some(meant));
+        }
+        assert_eq!(["/mnt/vms2/a", "/mnt/vms/tmp/a", "/mnt/vms/.."].map(found), [None, None, None]);
     }
 
     #[test]

@@ -32,6 +32,9 @@ impl ImagePath {
         check_name("volume", &volume)?;
         for name in &names[1..] {
             match name.as_bytes() {
+                b"" if text.as_bytes().ends_with(b"/") => {
+                    return Err(wrong("it ends with `/`, so add the image's name"));
+                }
                 b"" => return Err(wrong("a name in it is empty")),
                 b"." | b".." => return Err(wrong("`.` and `..` are not resolved")),
                 _ if name.len() > MAX_NAME_BYTES => return Err(wrong("a name in it has more than 255 bytes")),

@@ -77,6 +77,10 @@ fn read(text: &str, resolve: impl Fn(&str) -> io::Result<Vec<IpAddr>>) -> Result
     if let Some(address) = text.split_once('/').and_then(|(address, _)| literal(address)) {
         return Err(format!("this takes no prefix length: write {address}"));
     }
+    if let Some((_, rest)) = text.split_once("://") {
+        let address = rest.split('/').next().unwrap_or_default().escape_debug();
+        return Err(format!("this takes an address, not a URL: write {address}"));
+    }
     let wrong = || {
         let text = text.escape_debug();
         format!("`{text}` is not an IP address or a host name: write for example 10.0.0.1 or fd00::1")
@@ -168,11 +172,11 @@ mod tests {
             ("unknown", "does not resolve"),
             ("10.0.0.1/24", "write 10.0.0.1"),
             ("fe80::1%eth0", "link-local"),
+            ("http://[fd00::1]:9470/metrics", "write [fd00::1]:9470"),
         ] {
             assert!(shown(text).unwrap_err().contains(says), "{text}");
         }
-        let mistyped =
-            ["", "10.1", "10.0.0.010", "10.0.0.256", "0x7f000001", "fd00::1:12345", "[fd00::1", "http://box1"];
+        let mistyped = ["", "10.1", "10.0.0.010", "10.0.0.256", "0x7f000001", "fd00::1:12345", "[fd00::1"];
         for text in mistyped {
             assert!(shown(text).unwrap_err().contains("for example 10.0.0.1"), "{text}");
         }

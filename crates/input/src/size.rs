@@ -2,6 +2,7 @@
 
 const PREFIXES: [char; 5] = ['k', 'm', 'g', 't', 'p'];
 const MIB: u64 = 1 << 20;
+const SECTOR_BYTES: u64 = 512;
 
 /// Reads `4096`, `64K`, `4MiB`, `20Gi` and `1.5 G`.
 ///
@@ -13,6 +14,9 @@ pub fn bytes(text: &str) -> Result<u64, String> {
         let text = text.escape_debug();
         format!("`{text}` is not a size: write a number with K, M, G or T (powers of 1024), for example 4MiB or 1.5G")
     };
+    if let Some(why) = misreading(text) {
+        return Err(why);
+    }
     let (number, unit) = text.split_at(text.find(|c: char| !(c.is_ascii_digit() || c == '.')).unwrap_or(text.len()));
     let unit = unit.trim().to_ascii_lowercase();
     if matches!(unit.as_str(), "" | "b") {
@@ -31,6 +35,27 @@ pub fn bytes(text: &str) -> Result<u64, String> {
         }
         _ => Err(wrong()),
     }
+}
+
+/// Forms that mean something definite elsewhere.
+fn misreading(text: &str) -> Option<String> {
+    if text.strip_prefix(['+', '-']).is_some_and(|rest| !rest.starts_with(['+', '-']) && bytes(rest).is_ok()) {
+        return Some(format!("`{text}` is a difference: write the whole size, for example 4MiB or 1.5G"));
+    }
+    let (_, after) = text.split_once(',')?;
+    let is_grouped = after.bytes().take_while(u8::is_ascii_digit).count() == 3;
+    let readings = [Some(text.replace(',', ".")), is_grouped.then(|| text.replace(',', ""))];
+    let valid: Vec<String> = readings.into_iter().flatten().filter(|reading| bytes(reading).is_ok()).collect();
+    (!valid.is_empty())
+        .then(|| format!("`{text}` has a comma, whose meaning depends on the country: write {}", valid.join(" or ")))
+}
+
+/// The size of a disk. One with a fraction, as listings print it, is rounded up to whole sectors.
+///
+/// # Errors
+/// One sentence that says what to write.
+pub fn disk_bytes(text: &str) -> Result<u64, String> {
+    bytes(text).map(|bytes| if text.contains('.') { bytes.next_multiple_of(SECTOR_BYTES) } else { bytes })
 }
 
 /// For settings in MiB: a bare number, or a size with a unit.
@@ -65,7 +90,7 @@ mod tests {
         for text in ["1.5G", "1.5 GiB", "1536Mi", " 1536m\r\n", "1536\u{a0}MiB", "1610612736", "1610612736B"] {
             assert_eq!(bytes(text), Ok(3 << 29), "{text}");
         }
-        for wrong in ["", "x", "G", "4MB/s", "-1", "+1G", "1,5G", "1.5", "1.2.3G", "1e3", "4ü", "99999999999T"] {
+        for wrong in ["", "x", "G", "4MB/s", "-1", "+1G", ",G", "1.5", "1.2.3G", "1e3", "4ü", "99999999999T"] {
             assert!(bytes(wrong).unwrap_err().contains("for example 4MiB"), "{wrong}");
         }
     }
@@ -75,6 +100,19 @@ mod tests {
         let why = bytes("20 GB").unwrap_err();
         assert!(why.contains(" 20GiB ") && why.contains(" 20000000000B "), "{why}");
         assert_eq!((bytes("20GiB"), bytes("20000000000B")), (Ok(20 << 30), Ok(20_000_000_000)));
+    }
+
+    #[test]
+    fn a_comma_is_refused_with_each_size_that_it_may_mean() {
+        for (text, says) in [("1,5T", "1.5T"), ("1,500 G", "1.500 G or 1500 G"), ("1,048,576", "1048576")] {
+            assert!(bytes(text).unwrap_err().ends_with(&format!("write {says}")), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_disk_of_a_size_with_a_fraction_has_whole_sectors() {
+        assert_eq!(bytes("1.1 GiB"), Ok(1_181_116_006));
+        assert_eq!((disk_bytes("1.1 GiB"), disk_bytes("1001")), (Ok(1_181_116_416), Ok(1001)));
     }
 
     #[test]

@@ -10,7 +10,10 @@ pub fn read(path: &Path) -> io::Result<String> {
 }
 
 /// The text without its byte order mark.
-fn decode(bytes: &[u8]) -> Result<String, String> {
+///
+/// # Errors
+/// For any other encoding.
+pub fn decode(bytes: &[u8]) -> Result<String, String> {
     let text = match bytes {
         [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => utf16(bytes, u16::from_le_bytes)?,
         [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => utf16(bytes, u16::from_be_bytes)?,

@@ -58,6 +58,11 @@ pub fn clone(context: Context<'_>, arguments: &CloneArguments) -> Outcome {
                 source.volume
             )));
         }
+        if let Some(clone) = arguments.clones.iter().find(|clone| clone.as_bytes().ends_with(b"/"))
+            && volume.metadata(&source.path).await.is_ok_and(|found| found.kind == FileKind::Regular)
+        {
+            return Err(Failure::input(format!("`{}` ends with `/`: add the name of the clone", clone.display())));
+        }
         let mut warnings = Vec::new();
         let references = match References::below(volume, &source.path).await {
             Ok(references) => references,

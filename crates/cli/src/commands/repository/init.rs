@@ -57,6 +57,10 @@ fn passphrase_in(file: &Path) -> Outcome<String> {
     if passphrase.trim().is_empty() {
         return Err(Failure::input("the first line of --passphrase-file is empty: write the passphrase there"));
     }
+    // Repositories exist whose passphrase has them, so they stay.
+    if weft_command::word::bare(&passphrase) != passphrase {
+        eprintln!("weft: warning: the passphrase has blanks or quotes around it, which count as part of it");
+    }
     Ok(passphrase)
 }
 
@@ -194,7 +198,7 @@ fn key_in(text: &str, name: &str) -> Option<String> {
     values.next().filter(|_| values.next().is_none())
 }
 
-/// Without the byte order mark that Windows puts in front.
+/// Without the byte order mark and the line ends of Windows.
 fn read_text(path: &Path) -> Outcome<String> {
     let mut bytes = Vec::new();
     let read = if path == Path::new("-") {
@@ -203,11 +207,12 @@ fn read_text(path: &Path) -> Outcome<String> {
         std::fs::File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes))
     };
     read.map_err(|error| Failure::input(format!("could not read {}: {error}", path.display())))?;
-    let text =
-        String::from_utf8(bytes).ok().filter(|text| !text.contains('\0') && (text.len() as u64) < MAX_FILE_BYTES);
+    let text = weft_command::text::decode(&bytes)
+        .ok()
+        .filter(|text| !text.contains('\0') && (bytes.len() as u64) < MAX_FILE_BYTES);
     let text = text
         .ok_or_else(|| Failure::input(format!("{} is no small text file in UTF-8: save it as one", path.display())))?;
-    Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
+    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 #[cfg(test)]
