@@ -9,6 +9,8 @@ pub mod restart;
 use crate::data::{OpenDiskError, check_disk};
 use crate::identity::{IdentityError, NodeIdentity, load_credentials};
 use crate::place::Place;
+use rustix::fs::{Access, AtFlags, CWD};
+use rustix::io::Errno;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
@@ -97,6 +99,24 @@ fn check_port(key: &'static str, address: SocketAddr, patience: Duration) -> Res
         }
         std::thread::sleep(INTERVAL);
     }
+}
+
+/// Whether this process can create files in the directory, or create the directory if it is missing.
+///
+/// # Errors
+/// One sentence with the directory that is in the way.
+pub fn check_writable(directory: &Path) -> Result<(), String> {
+    let nearest = directory.ancestors().find(|place| place.exists()).unwrap_or(Path::new("."));
+    let (shown, wanted) = (nearest.display(), Access::WRITE_OK | Access::EXEC_OK);
+    if !nearest.is_dir() {
+        return Err(format!("{shown} is not a directory: name another path"));
+    }
+    rustix::fs::accessat(CWD, nearest, wanted, AtFlags::EACCESS).map_err(|error| match error {
+        Errno::ROFS => {
+            format!("{shown} is on a read-only file system: mount it for writing, or name another directory")
+        }
+        error => format!("{shown} is not writable ({error}): correct its owner and mode, or name another directory"),
+    })
 }
 
 #[cfg(test)]

@@ -1,11 +1,13 @@
 //! Has the cluster make its own checks of a change for `--dry-run`, so that a dry run is refused where the real run would be.
 
 use weft_admin::{Admin, unexpected};
-use weft_command::{Failure, Outcome};
+use weft_command::{Failure, Outcome, While};
 use weft_proto::admin::{AdminReply, AdminRequest, DryRun};
 use weft_proto::protocol4::upgrade_first;
 use weft_types::ErrorKind;
+use weft_types::access::Access;
 use weft_types::map::NodeRecord;
+use weft_volume::Volume;
 
 /// `doing` completes "could not ...", as in the real run.
 ///
@@ -32,11 +34,19 @@ pub fn ask_leader(admin: &Admin, change: DryRun) -> Outcome<Result<(), ErrorKind
 /// # Errors
 /// When the node gives an answer of another kind.
 pub fn ask(admin: &Admin, node: &NodeRecord, change: DryRun) -> Outcome<Result<(), ErrorKind>> {
-    match admin.ask_node(node, AdminRequest::DryRun(change)) {
+    let is_unchecked = |why: &ErrorKind| match (why, &change) {
+        // An earlier release cannot decode the request.
+        (ErrorKind::Unavailable(_), _) => true,
+        // An earlier release lets a client roll back, but not ask about it.
+        (ErrorKind::Refused(_), DryRun::RollBack { .. }) => true,
+        // These changes themselves need the new release.
+        (_, DryRun::Provision(_) | DryRun::AddDiskWith(_)) => false,
+        _ => *why == upgrade_first(),
+    };
+    match admin.ask_node(node, AdminRequest::DryRun(change.clone())) {
         Ok(AdminReply::Done) => Ok(Ok(())),
         Ok(other) => Err(unexpected(&other)),
-        // An earlier release, or a client's identity: the real run may work with both.
-        Err(why) if matches!(why, ErrorKind::Unavailable(_) | ErrorKind::Refused(_)) || why == upgrade_first() => {
+        Err(why) if is_unchecked(&why) => {
             eprintln!(
                 "weft: warning: {} did not make its checks ({why}), so the real run may still be refused",
                 node.name
@@ -47,11 +57,36 @@ pub fn ask(admin: &Admin, node: &NodeRecord, change: DryRun) -> Outcome<Result<(
     }
 }
 
+/// For a change that the cluster has no dry run of. It reports the placement only to an administrator, and only once every node has
+/// left protocol 4.
+///
+/// # Errors
+/// With a client's identity.
+pub fn check_administrator(admin: &Admin, doing: &str) -> Outcome {
+    admin.ask(AdminRequest::Placement { drain: Vec::new() }, doing).map(drop)
+}
+
+/// For a change of files or snapshots, which the cluster refuses only when it is made.
+///
+/// # Errors
+/// When the identity may only read the volume.
+pub async fn check_may_write(volume: &Volume, doing: &str) -> Outcome {
+    match volume.access().await.doing(doing)? {
+        Access::Write => Ok(()),
+        Access::Read => Err(Failure::failed(format!(
+            "could not {doing}: {}, because this identity may only read the volume; name another one with --cluster",
+            ErrorKind::NotPermitted
+        ))),
+    }
+}
+
 /// With the exit code that [`Admin::ask`] gives the same refusal.
 fn refused(why: &ErrorKind, doing: &str) -> Failure {
     let sentence = format!("could not {doing}: {why}");
     match why {
-        ErrorKind::Invalid(_) | ErrorKind::NotFound => Failure::input(sentence),
+        ErrorKind::Invalid(_) | ErrorKind::NotFound | ErrorKind::Exists | ErrorKind::NameTooLong => {
+            Failure::input(sentence)
+        }
         _ => Failure::failed(sentence),
     }
 }

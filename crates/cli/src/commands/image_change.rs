@@ -3,7 +3,7 @@
 //! Guarantees: an image that a VM uses is neither shrunk nor deleted, and one that a VM only reads, such as the base of an overlay, is
 //! not changed at all. The base of an overlay is not deleted, shrunk or renamed while its VM is off either. Must not know: what is in an image, except that only a raw one has the size of its file.
 
-use super::{Consent, Context, Decision};
+use super::{Consent, Context, Decision, dry_run};
 use crate::served::{Exported, Served};
 use clap::Args;
 use std::ffi::OsString;
@@ -13,7 +13,8 @@ use weft_backup::references::{Change, Dependents, InClone, References};
 use weft_backup::{TreePath, links};
 use weft_command::{Failure, Outcome, While, units};
 use weft_image::{Format, ImagePath, Use};
-use weft_volume::{Access, Error, File, FileKind, Volume};
+use weft_types::limits::MAX_FILE_BYTES;
+use weft_volume::{Access, Error, File, FileKind, SNAPSHOTS_DIRECTORY, Volume};
 
 #[derive(Args)]
 pub struct ResizeArguments {
@@ -21,7 +22,7 @@ pub struct ResizeArguments {
     #[arg(value_name = "VOLUME/PATH")]
     pub image: OsString,
     /// New size, for example 40GiB
-    #[arg(long, value_parser = units::parse_bytes)]
+    #[arg(long, value_parser = units::parse_disk_bytes)]
     size: u64,
     #[command(flatten)]
     exported: Exported,
@@ -75,6 +76,35 @@ async fn without_links(volume: &Volume, path: &ImagePath, change: Change) -> Opt
         Change::Name => links::resolve_parent(volume, &typed).await,
     };
     Some(resolved.unwrap_or(typed))
+}
+
+/// What the cluster would refuse only when the change is made.
+async fn check_changeable(volume: &Volume, path: &ImagePath, change: Change, verb: &str) -> Outcome {
+    dry_run::check_may_write(volume, &format!("{verb} {path}")).await?;
+    let resolved = without_links(volume, path, change).await;
+    if resolved.is_some_and(|resolved| resolved.as_ref().starts_with(SNAPSHOTS_DIRECTORY)) {
+        return Err(Failure::failed(format!(
+            "could not {verb} {path}: {}; name the live image, or a clone from `weft image clone`",
+            Error::ReadOnly
+        )));
+    }
+    Ok(())
+}
+
+async fn check_growth(volume: &Volume, before_bytes: u64, size_bytes: u64) -> Result<(), Error> {
+    if size_bytes > MAX_FILE_BYTES {
+        return Err(Error::FileTooLarge);
+    }
+    let free_bytes = volume.free_quota_bytes().await?;
+    if free_bytes.is_some_and(|free| size_bytes - before_bytes > free) { Err(Error::NoSpace) } else { Ok(()) }
+}
+
+fn not_resized(path: &ImagePath, error: &Error) -> Failure {
+    let advice = match error {
+        Error::NoSpace => format!(" in the quota or on the disks: see `weft volume info {}`", path.volume),
+        _ => String::new(),
+    };
+    Failure::failed(format!("could not resize {path}: {error}{advice}"))
 }
 
 /// Returns a service that may have a lock on it all the same.
@@ -137,6 +167,7 @@ async fn check_keeps_its_base(volume: &Volume, path: &ImagePath, new: &ImagePath
 /// When it is not raw, a VM only reads it, or a VM writes to an image that is to be shrunk.
 pub async fn resize(context: Context<'_>, volume: &Volume, path: &ImagePath, arguments: &ResizeArguments) -> Outcome {
     let image = path.to_string();
+    check_changeable(volume, path, Change::Contents, "resize").await?;
     // An open for writing evicts a silent host that has the file, so it comes after the checks.
     let file = volume.open(path.within_volume(), Access::Read).await.doing(format!("open {image}"))?;
     let changed = async {
@@ -168,15 +199,19 @@ pub async fn resize(context: Context<'_>, volume: &Volume, path: &ImagePath, arg
         }
         if arguments.size < before {
             check_not_protected(volume, path, Change::Contents, "shrunk").await?;
-check_no_overlay(volume, path, Change::Contents, "shrunk").await?;
+            check_no_overlay(volume, path, Change::Contents, "shrunk").await?;
             let lost = units::bytes(before - arguments.size);
             let what = format!("discards the last {lost} of {image}, including the data there");
             if arguments.consent.decide(context, &what)? == Decision::OnlySay {
                 return Ok(false);
             }
+        } else if arguments.consent.dry_run {
+            check_growth(volume, before, arguments.size).await.map_err(|error| not_resized(path, &error))?;
+            let what = format!("grows {image} from {} to {}", units::bytes(before), units::bytes(arguments.size));
+            return arguments.consent.decide(context, &what).map(|_| false);
         }
         let file = volume.open(path.within_volume(), Access::Write).await.doing(format!("open {image}"))?;
-        file.set_size(arguments.size).await.doing(format!("resize {image}"))?;
+        file.set_size(arguments.size).await.map_err(|error| not_resized(path, &error))?;
         file.flush().await.and(file.close().await).doing(format!("resize {image}")).map(|()| true)
     }
     .await;
@@ -233,6 +268,7 @@ pub async fn rename(context: Context<'_>, volume: &Volume, path: &ImagePath, arg
 /// # Errors
 /// When a VM runs from it.
 pub async fn delete(context: Context<'_>, volume: &Volume, path: &ImagePath, arguments: &DeleteArguments) -> Outcome {
+    check_changeable(volume, path, Change::Name, "delete").await?;
     let service = check_not_served(volume, path, Change::Name, "deleted", arguments.exported).await?;
     let image = path.to_string();
     let file = volume.open(path.within_volume(), Access::Read).await.doing(format!("open {image}"))?;

@@ -2,7 +2,7 @@
 
 use super::schedule::{At, parse_interval, parse_limit, show_interval, show_times};
 use super::snapshot::{Replacing, line_of_kept};
-use super::{Consent, Context, Decision, links};
+use super::{Consent, Context, Decision, dry_run, links};
 use crate::locate;
 use crate::output::Listing;
 use crate::place::Place;
@@ -288,6 +288,7 @@ fn promote(context: Context<'_>, sessions: &Sessions, typed: &Place, replacing: 
 fn remove(context: Context<'_>, sessions: &Sessions, typed: &Place, consent: Consent) -> Outcome {
     sessions.in_volume(&typed.volume, async |volume| {
         let (place, replication) = find(volume, typed).await?;
+        dry_run::check_may_write(volume, &format!("end the replication of {place}")).await?;
         if consent.dry_run {
             replication.check_idle(volume).await?;
         }

@@ -6,7 +6,7 @@ mod stream;
 
 pub use roll_back::{Replacing, line_of_kept};
 
-use super::{Consent, Context, Decision};
+use super::{Consent, Context, Decision, dry_run};
 use crate::output::{Listing, pairs};
 use crate::place::Place;
 use crate::sessions::Sessions;
@@ -224,6 +224,7 @@ fn delete(context: Context<'_>, named: &Named, consent: Consent) -> Outcome {
                 "snapshot `{name}` is the base of a replication's next transfer: wait for that, or type `weft replicate remove {place}`"
             )));
         }
+        dry_run::check_may_write(volume, &format!("delete snapshot `{name}`")).await?;
         crate::served::Served::read(volume).await?.check_snapshot_unused(&named.volume, name)?;
         let what = format!("deletes snapshot {name} of {place}, taken {} UTC", units::utc(snapshot.taken.seconds));
         if consent.decide(context, &what)? == Decision::OnlySay {

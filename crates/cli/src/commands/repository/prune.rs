@@ -12,8 +12,8 @@ use serde::Serialize;
 use serde_json::json;
 use std::ffi::OsString;
 use weft_backup::{Interval, LongRetention};
-use weft_command::{Failure, Outcome, units};
-use weft_repository::{BackupId, Error, Pruned, Strays, Summary, Sweep, expired};
+use weft_command::{Failure, Outcome, While, units};
+use weft_repository::{BackupId, Error, Location, Pruned, Strays, Summary, Sweep, expired};
 
 #[derive(Args)]
 pub struct Arguments {
@@ -56,7 +56,7 @@ struct Done {
 pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments) -> Outcome {
     let (name, settings) = (&arguments.repository, directory.load(&arguments.repository)?);
     let place = arguments.place.as_deref().map(Place::parse).transpose()?;
-    if settings.append_only && !arguments.consent.dry_run {
+    if settings.append_only {
         return Err(failure(Error::AppendOnly));
     }
     block_on(async {
@@ -98,6 +98,9 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments
             return Err(failure(Error::Protected(row.id.clone())));
         }
         let deleted: Vec<String> = ids.iter().map(|id| id.short()).collect();
+        if let Location::Directory(path) = &settings.location {
+            weft_node::preflight::check_writable(path).doing(format!("prune {name}"))?;
+        }
         if arguments.consent.dry_run {
             return context
                 .audience

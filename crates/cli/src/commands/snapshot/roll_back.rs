@@ -62,6 +62,7 @@ impl Replacing {
         let (name, taken) = (&snapshot.name, units::utc(snapshot.taken.seconds));
         let doubt = if snapshot.doubtful { "the doubtful " } else { "" };
         let what = format!("replaces {place} with {doubt}snapshot {name} of {taken} UTC (what is there now {fate})");
+        dry_run::check_may_write(volume, &format!("roll {place} back")).await?;
         Served::read(volume).await?.check_unused(&place.path, &place.to_string(), "rolled back", self.exported)?;
         if self.is_dry_run() {
             check(context, place, snapshot)?;
@@ -106,6 +107,7 @@ pub fn run(context: Context<'_>, arguments: &Arguments) -> Outcome {
     let path = arguments.path.as_deref().map(parse_path).transpose()?;
     arguments.named.with(context, async |volume, snapshot| {
         let typed = Place::new(&arguments.named.volume, &path.unwrap_or_else(|| TreePath::of(&snapshot)));
+        check_no_volume_name(volume, &snapshot, &typed).await?;
         let place = Place::new(&typed.volume, &path_to_replace(volume, &snapshot, &typed).await?);
         let Some(replaced) = arguments.replacing.decide(context, volume, &place, &snapshot).await? else {
             return Ok(());
@@ -119,6 +121,19 @@ pub fn run(context: Context<'_>, arguments: &Arguments) -> Outcome {
             .audience
             .show(&done, |_| format!("rolled {place} back to {}{}", snapshot.name, line_of_kept(kept_as.as_deref())))
     })
+}
+
+/// Other commands take VOLUME/PATH, and print it.
+async fn check_no_volume_name(volume: &Volume, snapshot: &Snapshot, typed: &Place) -> Outcome {
+    let Some(rest) = typed.path.as_ref().strip_prefix(&typed.volume).ok().and_then(TreePath::from_path) else {
+        return Ok(());
+    };
+    match links::resolve_in(volume, snapshot, &typed.path).await {
+        Err(missing @ Error::NotInSnapshot { .. }) if links::resolve_in(volume, snapshot, &rest).await.is_ok() => {
+            Err(Failure::input(format!("{missing}; this path takes no name of a volume, so write {rest}")))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// A link that the snapshot holds at the typed path is restored as a link: to follow it would replace files that were not named.

@@ -8,7 +8,7 @@ use crate::mutants::{Mutant, planted};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use weft_proto::Protocol;
-use weft_proto::admin::{AdminReply, AdminRequest};
+use weft_proto::admin::{AdminReply, AdminRequest, DryRun};
 use weft_proto::control::ControlRequest;
 use weft_proto::namespace::Mutation;
 use weft_proto::snapshots::{SnapshotChange, SnapshotMark};
@@ -213,6 +213,8 @@ fn may_administer(peer: &PeerIdentity, request: &AdminRequest) -> Result<(), Err
         (PeerRole::Admin(_) | PeerRole::Node(_), _) => Ok(()),
         // A mount asks for sizes (statfs) and an image tool for its volume.
         (PeerRole::Client(_), AdminRequest::ClusterStatus | AdminRequest::ListVolumes) => Ok(()),
+        // A client may roll back. The dry run checks its right to the volume.
+        (PeerRole::Client(_), AdminRequest::DryRun(DryRun::RollBack { .. })) => Ok(()),
         (PeerRole::Client(_), _) => Err(refused("this needs the administrator's identity")),
     }
 }

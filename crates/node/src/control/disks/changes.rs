@@ -10,6 +10,7 @@ use crate::control::data_link::DataLink;
 use crate::control::leader::route::{Retry, Route};
 use crate::control::local_node::LocalNode;
 use crate::disk_changes::DiskChanges;
+use crate::preflight::check_writable;
 use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
@@ -51,9 +52,12 @@ impl Disks {
     pub(crate) async fn check(&self, new: NewDisk) -> Result<(), ErrorKind> {
         self.check_features(&new)?;
         let changes = self.changes.clone();
-        let check = move || changes.check(Path::new(&new.path), new.journal.as_deref().map(Path::new));
-        let checked = tokio::task::spawn_blocking(check).await.map_err(failed)?;
-        checked.map_err(|error| ErrorKind::Invalid(error.to_string()))
+        let check = move || {
+            let (path, journal) = (Path::new(&new.path), new.journal.as_deref().map(Path::new));
+            changes.check(path, journal).map_err(|error| error.to_string())?;
+            std::iter::once(path).chain(journal).try_for_each(check_writable)
+        };
+        tokio::task::spawn_blocking(check).await.map_err(failed)?.map_err(ErrorKind::Invalid)
     }
 
     fn check_features(&self, new: &NewDisk) -> Result<(), ErrorKind> {
@@ -72,7 +76,7 @@ impl Disks {
         if has_log_of_protocol_4(&self.group) {
             return Err(upgrade_first());
         }
-        self.check_features(&new)?;
+        self.check(new.clone()).await?;
         let (changes, label) = (self.changes.clone(), new.class);
         // Its journal is filled with zeros, which takes seconds.
         let add = move || changes.add(Path::new(&new.path), new.journal.as_deref().map(Path::new));

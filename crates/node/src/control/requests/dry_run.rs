@@ -1,13 +1,14 @@
 //! Dry runs: the checks of an administrative change, made by the code that would carry it out. Changes nothing.
 
 use super::admin::{Admin, Answer, Elsewhere, refusal_to_revoke};
-use crate::control::access::authorization::Caller;
+use crate::control::access::authorization::{Caller, access_to};
 use crate::control::cluster::compatibility::features_in_use;
 use weft_meta::dry_run::{refusal_of, refusal_of_rollback};
 use weft_meta::{Command, read};
 use weft_proto::admin::{AdminReply, DryRun, SessionSummary};
 use weft_proto::protocol4::upgrade_first;
 use weft_proto::provisioning::NewDisk;
+use weft_types::access::Access;
 use weft_types::{ErrorKind, FeatureLevel};
 
 impl Admin {
@@ -26,6 +27,9 @@ impl Admin {
                 None => self.refusal_of(Command::RevokeIdentity { member, key }).await?,
                 refusal => refusal,
             },
+            DryRun::RollBack { volume, .. } if access_to(caller, &volume, &self.maps.current()).0 != Access::Write => {
+                Some(ErrorKind::NotPermitted)
+            }
             DryRun::RollBack { volume, snapshot, path } => {
                 self.current(|view| refusal_of_rollback(view, &volume, &snapshot, &path)).await?
             }
