@@ -29,7 +29,7 @@ impl Beside {
     pub(crate) fn in_volume(image: &Path, needs: &str) -> Failure {
         Failure::input(format!(
             "{} {needs}, which export does not read: make one image of them on a mount with `qemu-img convert -O qcow2 IMAGE \
-             NEW.qcow2`, or leave out `--format` to copy only this file",
+             NEW.qcow2`, or copy only this file, without `--format` and under a name with the same ending",
             image.display()
         ))
     }

@@ -5,6 +5,7 @@
 use crate::beside::Beside;
 use crate::in_use::Running;
 use crate::kind::{self, Format};
+use crate::naming::{self, has_ending};
 use crate::source::{Source, SourceOptions};
 use crate::target::{Target, TargetFormat};
 use crate::{copy, foreign, packed, qcow2};
@@ -18,7 +19,7 @@ use weft_volume::File;
 pub struct ExportOptions {
     /// Of the file in the volume. `None`: it is detected.
     pub stored: Option<Format>,
-    /// `None`: the format that it has.
+    /// `None`: the format that the name of the target says, or else the one that it has.
     pub wanted: Option<TargetFormat>,
 }
 
@@ -55,8 +56,22 @@ async fn inspect(file: &File, image: &Path) -> Outcome<(Format, bytes::Bytes)> {
     Ok((format, head))
 }
 
-fn has_ending(path: &Path, ending: &str) -> bool {
-    path.extension().is_some_and(|found| found.eq_ignore_ascii_case(ending))
+/// The conversion that the name of the target asks for.
+fn wanted_by_name(image: &Path, stored: Format, is_known: bool, to: &Path) -> Outcome<Option<TargetFormat>> {
+    naming::check_compression(image, to)?;
+    match naming::format_named_by(to).filter(|named| *named != stored) {
+        None => Ok(None),
+        // Whatever header a guest has written, a copy of its raw disk is the same disk.
+        Some(Format::Raw) if !is_known && has_ending(image, "raw") => Ok(None),
+        Some(Format::Raw) => Ok(Some(TargetFormat::Raw)),
+        Some(Format::Qcow2) => Ok(Some(TargetFormat::Qcow2)),
+        Some(other) => Err(Failure::input(format!(
+            "{} is named like a {} file, and export writes only raw and qcow2: end the name in .raw or .qcow2, and convert the result \
+             with `qemu-img convert`",
+            to.display(),
+            other.name()
+        ))),
+    }
 }
 
 /// `image`: the file as people name it.
@@ -76,7 +91,11 @@ pub async fn export(
     let is_raw_disk = has_ending(image, "raw") && matches!(detected, Format::Raw | Format::Ova);
     let known = options.stored.or(is_raw_disk.then_some(Format::Raw));
     let stored = known.unwrap_or(detected);
-    if let (None, Some(wanted)) = (known, options.wanted) {
+    let wanted = match options.wanted {
+        None => wanted_by_name(image, stored, known.is_some(), to)?,
+        given => given,
+    };
+    if let (None, Some(wanted)) = (known, wanted) {
         // A guest can write any header into its raw disk.
         if has_ending(image, "raw") {
             return Err(Failure::input(format!(
@@ -94,12 +113,12 @@ pub async fn export(
             !matches!((detected, wanted), (Format::Raw, TargetFormat::Raw) | (Format::Qcow2, TargetFormat::Qcow2))
         }) {
             return Err(Failure::input(format!(
-                "{shown} is {what}: leave out `--format` to copy it as it is (or, if these bytes are the disk, add `--source-format raw`)"
+                "{shown} is {what}: to copy it as it is, leave out `--format` and keep the ending of its name (or, if these bytes are the disk, add `--source-format raw`)"
             )));
         }
     }
     let is_partial = stored == Format::Qcow2 && qcow2::names_other_files(&head);
-    let (written_as, format) = match (stored, options.wanted) {
+    let (written_as, format) = match (stored, wanted) {
         (Format::Raw, Some(wanted)) => (wanted, wanted.into()),
         (_, None) => (TargetFormat::Raw, stored),
         (Format::Qcow2, Some(TargetFormat::Qcow2)) if !is_partial => (TargetFormat::Raw, stored),
@@ -109,9 +128,6 @@ pub async fn export(
     let mut target = Target::create(to, written_as, size_bytes)?;
     if is_partial {
         eprintln!("weft: warning: {shown} builds on another file, which is not copied with it");
-    }
-    if format == Format::Raw && options.wanted.is_none() && has_ending(to, "qcow2") {
-        eprintln!("weft: warning: {} is written as a raw image: add `--format qcow2` for a qcow2", to.display());
     }
     let data_bytes = copy::export(file, size_bytes, image, |offset, bytes| target.write(offset, bytes)).await?;
     Ok(Exported { target, format, size_bytes, data_bytes })

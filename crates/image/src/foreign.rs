@@ -187,6 +187,12 @@ const SIGNATURES: &[(usize, &[u8], Foreign)] = &[
     (0, b"<html", WEB_PAGE),
 ];
 
+/// Whether a file that begins so is from `weft cluster backup`. `head` has its first [`HEAD_BYTES`].
+#[must_use]
+pub fn is_metadata_backup(head: &[u8]) -> bool {
+    recognise(head) == Some(METADATA_BACKUP)
+}
+
 /// `head`: the first [`HEAD_BYTES`] of the file, or all of a shorter one.
 #[must_use]
 pub fn recognise(head: &[u8]) -> Option<Foreign> {

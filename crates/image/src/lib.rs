@@ -13,6 +13,7 @@ mod foreign;
 mod in_use;
 mod kind;
 mod manifest;
+mod naming;
 mod nbd;
 mod ovf;
 mod package;
@@ -31,12 +32,14 @@ mod vmdk;
 pub use beside::Beside;
 pub use draft::{Draft, clear_left_over};
 pub use export::{ExportOptions, Exported, export, stored_format};
+pub use foreign::{HEAD_BYTES, is_metadata_backup};
 pub use in_use::{Running, Use, is_running, use_of, warn_of_image};
 pub use kind::Format;
+pub use naming::{check_name_of_copy, compression_named_by, format_named_by, warn_of_local_name, warn_of_name};
 pub use path::ImagePath;
 pub use qemu::create_qcow2;
 pub use source::{Source, SourceOptions, open};
-pub use target::{Target, TargetFormat};
+pub use target::{Target, TargetFormat, check_regular_target};
 
 /// Bytes moved at once: what one data request of the client carries.
 const PIECE_BYTES: u64 = weft_types::limits::MAX_IO_BYTES as u64;

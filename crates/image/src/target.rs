@@ -56,10 +56,8 @@ impl Target {
     /// # Errors
     /// When the image exists already or cannot be made.
     pub fn create(path: &Path, format: TargetFormat, size_bytes: u64) -> Outcome<Self> {
-        match fs::symlink_metadata(path) {
-            Ok(_) => return Err(exists(path)),
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) => return Err(Failure::input(format!("could not create {}: {error}", path.display()))),
+        if check_regular_target(path)? {
+            return Err(exists(path));
         }
         let draft = draft_of(path)?;
         let file = create_draft(&draft).map_err(|error| match error.kind() {
@@ -67,6 +65,13 @@ impl Target {
                 "another export writes to {}: wait for it, or choose another name",
                 draft.display()
             )),
+            ErrorKind::NotFound => Failure::input(format!(
+                "could not create {}, because its directory does not exist: create that first",
+                path.display()
+            )),
+            ErrorKind::ReadOnlyFilesystem | ErrorKind::StorageFull => {
+                Failure::input(format!("could not create {}: {error}; choose another directory", path.display()))
+            }
             _ => Failure::input(format!(
                 "could not create {}: {error}; free the name or choose another one",
                 draft.display()
@@ -189,6 +194,30 @@ impl Target {
         let parent = self.path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
         File::open(parent).and_then(|directory| directory.sync_all()).doing(doing)
     }
+}
+
+/// Whether a regular file has this name.
+///
+/// # Errors
+/// When the name stands for anything else, which a rename would replace instead of writing to it.
+pub fn check_regular_target(path: &Path) -> Outcome<bool> {
+    let (shown, found) = (path.display(), fs::symlink_metadata(path));
+    Err(Failure::input(match found {
+        _ if path.as_os_str() == "-" => {
+            "this command does not write to standard output: name a file instead of `-`".to_owned()
+        }
+        _ if path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/") => {
+            format!("{shown} is no regular file but a directory: add the name of a file")
+        }
+        Ok(found) if found.is_file() => return Ok(true),
+        Ok(found) if found.is_symlink() && path.metadata().ok().is_none_or(|target| target.is_file()) => {
+            let target = path.with_file_name(fs::read_link(path).unwrap_or_default());
+            format!("{shown} is a symbolic link: name its target {}, or another file", target.display())
+        }
+        Ok(_) => format!("{shown} is no regular file: name one, and copy it to the device or pipe afterwards"),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
+        Err(error) => format!("could not create {shown}: {error}"),
+    }))
 }
 
 fn exists(path: &Path) -> Failure {

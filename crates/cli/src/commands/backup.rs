@@ -17,15 +17,16 @@ const ATTEMPTS: u32 = 5;
 
 #[derive(Args)]
 pub struct BackupArguments {
-    /// File to write; an existing file is replaced
+    /// File to write; an earlier backup is replaced
     file: PathBuf,
 }
 
 /// # Errors
 /// When the cluster does not answer, or the file cannot be written.
 pub fn run(context: Context<'_>, arguments: &BackupArguments) -> Outcome {
-    let admin = context.connect()?;
     let path = &arguments.file;
+    crate::replaced::check(path, "backup of metadata", weft_image::is_metadata_backup)?;
+    let admin = context.connect()?;
     let mut failed = None;
     let saved = weft_files::replace_with(path, Readers::OwnerOnly, |file| {
         save(&admin, file).map_err(|error| {
@@ -84,5 +85,5 @@ fn save_one(admin: &Admin, file: &mut File, begun: &mut bool) -> Outcome {
 }
 
 fn unwritable(error: io::Error) -> Failure {
-    Failure::failed(format!("could not write the file: {error}"))
+    Failure::failed(format!("could not write the file: {error}; an earlier backup of that name is unchanged"))
 }

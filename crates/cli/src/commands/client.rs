@@ -46,7 +46,12 @@ pub struct EvictArguments {
 pub fn run(context: Context<'_>, command: &ClientCommand) -> Outcome {
     match command {
         ClientCommand::Join(arguments) => {
-            identity::join_as_client(&secret::token(&arguments.token)?, &arguments.dir, arguments.bind)?;
+            let token = secret::token(&arguments.token)?;
+            if !identity::has_identity(&arguments.dir) {
+                weft_node::preflight::check_writable(&arguments.dir)
+                    .map_err(|why| Failure::input(format!("could not join: {why}; the token is not used up")))?;
+            }
+            identity::join_as_client(&token, &arguments.dir, arguments.bind)?;
             let dir = arguments.dir.display().to_string();
             context
                 .audience

@@ -131,7 +131,7 @@ pub struct ExportArguments {
     image: OsString,
     /// Local file to create; it must not exist
     target: PathBuf,
-    /// Format of the exported file [default: the format that the image has, usually raw]
+    /// Format of the exported file [default: as its name ends, in .raw or .qcow2; otherwise that of the image]
     #[arg(long, value_enum)]
     format: Option<Format>,
     /// Format of the image in the volume; detected if left out
@@ -145,7 +145,7 @@ pub struct CreateArguments {
     #[arg(value_name = "VOLUME/PATH")]
     image: OsString,
     /// Size, for example 20GiB; takes space only as it is written
-    #[arg(long, value_parser = units::parse_bytes)]
+    #[arg(long, value_parser = units::parse_disk_bytes)]
     size: u64,
     /// Format of the image [default: qcow2 if the name ends in .qcow2, otherwise raw]
     #[arg(long, value_enum)]
@@ -296,6 +296,9 @@ async fn import(context: Context<'_>, volume: &Volume, path: &ImagePath, sources
         }
         return named;
     }
+    for target in &targets {
+        weft_image::warn_of_name(Path::new(&target.to_string()), weft_image::Format::Raw);
+    }
     match imported.as_slice() {
         [one] => context.audience.show(one, |one| one.describe("imported")),
         all => context
@@ -355,6 +358,9 @@ async fn export(context: Context<'_>, volume: &Volume, path: &ImagePath, argumen
     closed?;
     let allowed = widest_mode(volume, path, &metadata, exported.target.group()?).await;
     exported.target.finish(Permissions::from_mode(privacy::permissions_for_caller().mode() & allowed))?;
+    if arguments.format.is_some() {
+        weft_image::warn_of_name(&arguments.target, exported.format);
+    }
     let result = Copied {
         image: path.to_string(),
         format: exported.format.name(),

@@ -8,9 +8,7 @@ use super::{define, in_volume, record_change, services};
 use crate::commands::Context;
 use clap::Args;
 use serde::{Deserialize, Serialize};
-use std::fs::File;
-use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use weft_client::Client;
 use weft_command::{Failure, Outcome, While, check_name};
 use weft_files::Readers;
@@ -63,10 +61,8 @@ struct SavedService {
     used_luns: History,
 }
 
-fn is_something_else(path: &Path) -> bool {
-    let mut start = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(256).read_to_end(&mut start));
-    read.is_ok_and(|length| length > 0) && !String::from_utf8_lossy(&start).contains("weft_gateway_services")
+fn is_export(head: &[u8]) -> bool {
+    String::from_utf8_lossy(&head[..head.len().min(256)]).contains("weft_gateway_services")
 }
 
 pub fn export(context: Context<'_>, arguments: &ExportArguments) -> Outcome {
@@ -82,12 +78,7 @@ pub fn export(context: Context<'_>, arguments: &ExportArguments) -> Outcome {
         saved.services.push(SavedService { name, volume, home, definition, used_luns });
     }
     let (path, text) = (&arguments.file, serde_json::to_string_pretty(&saved).doing("encode the services")? + "\n");
-    if path.as_os_str() == "-" || path.metadata().is_ok_and(|found| !found.is_file()) {
-        return Err(Failure::input(format!("{} is no regular file: name one, such as services.json", path.display())));
-    }
-    if is_something_else(path) {
-        return Err(Failure::input(format!("{} exists and is no earlier export: name another file", path.display())));
-    }
+    crate::replaced::check(path, "export", is_export)?;
     weft_files::replace(path, text.as_bytes(), Readers::OwnerOnly).doing(format!("write {}", path.display()))?;
     let names: Vec<&str> = saved.services.iter().map(|service| service.name.as_str()).collect();
     context.audience.show(&names, |names| {

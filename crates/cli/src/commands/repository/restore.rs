@@ -172,6 +172,7 @@ impl Restore<'_> {
             None => return Err(failure(weft_repository::Error::NotInBackup(self.place.path.clone()))),
         };
         drop(tree);
+        weft_image::check_name_of_copy(self.place.path.as_ref(), path)?;
         let (mut target, done_bytes) = Target::resume(path, size_bytes, &self.contents())?;
         let write = async |mut records: mpsc::Receiver<Record>| {
             let (mut saved, mut unsaved_end) = (Instant::now(), None);
@@ -200,6 +201,7 @@ impl Restore<'_> {
         }
         written?;
         target.finish(Permissions::from_mode(0o600))?;
+        weft_image::warn_of_local_name(path);
         let done = json!({ "backup": Row::of(&self.backup), "output": path.to_string_lossy() });
         self.report(context, done, &format!("restored {} to {}", self.source(), path.display()))
     }

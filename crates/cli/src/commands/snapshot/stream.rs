@@ -5,12 +5,12 @@
 use super::{Named, files_of, in_volume};
 use crate::commands::{Context, links};
 use crate::output::Audience;
-use crate::privacy;
 use crate::sessions::until_interrupted;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use std::fs::File;
+use std::fs::{File, Permissions};
 use std::io::{self, BufReader, BufWriter, IsTerminal, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use tokio::sync::{mpsc, oneshot};
 use weft_backup::stream::{Reader, Writer};
@@ -19,6 +19,8 @@ use weft_command::{Failure, Outcome, While, units};
 use weft_image::{Target, TargetFormat};
 
 const PIPE: &str = "-";
+/// A stream holds the files of all users of a volume, so no other mode is right for all of them.
+const OWNER_ONLY: u32 = 0o600;
 /// Gathers the small records of scattered changes.
 const BUFFER_BYTES: usize = 256 << 10;
 
@@ -26,7 +28,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 pub struct ExportArguments {
     #[command(flatten)]
     named: Named,
-    /// A new file, or `-` for standard output
+    /// A new file, which only its owner can read, or `-` for standard output
     #[arg(value_name = "FILE|-")]
     target: PathBuf,
     /// Export only the changes since this snapshot, which the importing side must have
@@ -48,6 +50,7 @@ pub struct ImportArguments {
 
 pub fn export(context: Context<'_>, arguments: &ExportArguments) -> Outcome {
     let is_pipe = arguments.target == Path::new(PIPE);
+    check_name(&arguments.target)?;
     arguments.named.with(context, async |volume, snapshot| {
         let base = match &arguments.since {
             Some(name) if *name == snapshot.name => {
@@ -65,7 +68,7 @@ pub fn export(context: Context<'_>, arguments: &ExportArguments) -> Outcome {
             aside(move || write_all(from, pipe))?
         } else {
             let mut draft = Draft { target: Target::create(&arguments.target, TargetFormat::Raw, 0)?, size_bytes: 0 };
-            let permissions = privacy::permissions_for_caller();
+            let permissions = Permissions::from_mode(OWNER_ONLY);
             aside(move || write_all(from, &mut draft).and_then(|()| draft.target.finish(permissions)))?
         };
         let sent = until_interrupted(async { Ok(weft_backup::send(volume, &snapshot, base.as_ref(), to).await) }).await;
@@ -90,6 +93,18 @@ pub fn export(context: Context<'_>, arguments: &ExportArguments) -> Outcome {
         }
         Ok(())
     })
+}
+
+fn check_name(target: &Path) -> Outcome {
+    let (what, remedy) = match (weft_image::format_named_by(target), weft_image::compression_named_by(target)) {
+        (Some(_), _) => ("an image", "`weft image export VOLUME/.snapshots/NAME/PATH FILE` for an image"),
+        (_, Some(_)) => ("a compressed file", "`-` and a pipe to the compressor"),
+        (None, None) => return Ok(()),
+    };
+    Err(Failure::input(format!(
+        "{} is named like {what}, which a stream is not: choose another name, or use {remedy}",
+        target.display()
+    )))
 }
 
 pub fn import(context: Context<'_>, arguments: &ImportArguments) -> Outcome {
