@@ -59,7 +59,7 @@ impl Line {
                     "`{}` is not the flag {flag}, because of a blank or a typographic dash: type {flag} by hand",
                     typed.to_string_lossy().escape_debug()
                 )));
-            } else if typed.as_bytes().starts_with(b"-") && typed != "-" {
+            } else if typed.as_bytes().starts_with(b"-") && trimmed != "-" {
                 typed
             } else if let Some(command) = at.command().find_subcommand(trimmed) {
                 at = Position { commands: [&at.commands[..], &[command]].concat(), positionals: 0 };

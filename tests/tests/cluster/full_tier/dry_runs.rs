@@ -85,6 +85,7 @@ const ACCEPTED: &[(As, &str)] = &[
     (Admin, "cluster check --free"),
     (Admin, "disk add node-1 FILES/new"),
     (Admin, "disk set DISK --class hdd"),
+    (Admin, "disk set DISK --class ssd"),
     (Admin, "disk move-journal DATA/node-1/disks/0 --to FILES/used --dir DATA/node-1"),
     (Admin, "disk replace DISK --with FILES/new"),
     (Admin, "identity revoke reader"),
@@ -201,6 +202,7 @@ impl Site {
         let bucket = shown(&files.join("bucket"));
         let operator = Operator::init(cluster.data(), &files.join("repositories"), &bucket);
         operator.ok("run offsite vms/sent");
+        operator.ok("schedule offsite vms/sent --every 1d --keep 7d");
         let passphrase = shown(&files.join("repositories.passphrase"));
         operator.ok(&format!("init adding {bucket} --passphrase-file {passphrase} --append-only"));
         let sessions = weft.json("client list");
@@ -242,7 +244,7 @@ impl Site {
             let values = rows.iter().flat_map(|row| fields.iter().map(|name| field(row, name)));
             format!("{line}: {}", values.collect::<Value>())
         };
-        let pictures = ["bucket", "repositories", "used"].map(|name| Picture::of(&self.path(name)).files_only());
+        let pictures = ["bucket", "used"].map(|name| Picture::of(&self.path(name)).files_only());
         vec![
             listed("volume list", &["record"]),
             listed("volume info small", &["quota"]),
@@ -264,6 +266,7 @@ impl Site {
                 "{:?}",
                 fs::read(self.cluster.data().join("admin/credentials")).map(|key| blake3::hash(&key)).unwrap()
             ),
+            fs::read_to_string(self.path("repositories/offsite.json")).unwrap(),
             format!("{pictures:?} {}", self.path("new").exists()),
         ]
     }

@@ -24,7 +24,8 @@ fn a_pasted_argument_gives_the_right_result_or_what_to_type() {
     assert_eq!(size("web/a.raw"), 2253 * 512);
     let _ = run(&mut typed("snapshot|create| vms/web/|monday\r"));
     assert_eq!(weft.snapshots("vms"), ["monday"]);
-    let disk = weft.ok("disk list").lines().nth(1).unwrap().split_whitespace().next().unwrap().to_owned();
+    let disk = weft.json("disk list")[0]["id_text"].as_str().unwrap()[..8].to_owned();
+    assert!(weft.ok("disk list").contains(&format!(" {disk} ")));
     for (pasted, plain) in [
         ("volume|info|weft:vms|--json\r", "volume|info|vms|--json"),
         ("image|delete|'vms/./web/a.raw'|--dry-run", "image|delete|vms/web/a.raw|--dry-run"),

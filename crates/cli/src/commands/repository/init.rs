@@ -61,6 +61,11 @@ fn passphrase_in(file: &Path) -> Outcome<String> {
     if weft_command::word::bare(&passphrase) != passphrase {
         eprintln!("weft: warning: the passphrase has blanks or quotes around it, which count as part of it");
     }
+    if !passphrase.is_ascii() {
+        eprintln!(
+            "weft: warning: the passphrase has characters outside of ASCII, which another keyboard may encode differently: keep a copy of the file"
+        );
+    }
     Ok(passphrase)
 }
 
