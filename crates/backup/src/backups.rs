@@ -214,6 +214,14 @@ impl Backup {
         Ok(())
     }
 
+    /// For a dry run of [`Backup::remove`].
+    ///
+    /// # Errors
+    /// While a backup is under way.
+    pub async fn check_idle(&self, volume: &Volume) -> Result {
+        Staging::check_free(volume, &self.label()).await
+    }
+
     /// Removes its status and its snapshots from the volume.
     ///
     /// # Errors

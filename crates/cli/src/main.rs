@@ -8,11 +8,13 @@ mod interrupt;
 mod locate;
 mod mount_helper;
 mod output;
+mod pasted;
 mod place;
 mod privacy;
 mod protected;
 #[cfg(test)]
 mod reference;
+mod replaced;
 mod rights;
 mod served;
 mod sessions;
@@ -130,9 +132,14 @@ enum Command {
 fn main() -> ExitCode {
     privacy::begin();
     let Some(words) = mount_helper::words(std::env::args_os()) else { return ExitCode::SUCCESS };
-    let line = CommandLine::parse_from(words);
-    if let Err(failure) = log_to_standard_error(&line.command).and_then(|()| run(&line)) {
-        eprintln!("weft: {}", rights::advised(&failure.to_string(), line.cluster.as_deref()));
+    let mut cluster = None;
+    let outcome = pasted::Line::read(&CommandLine::command(), words).and_then(|pasted| {
+        let line = CommandLine::parse_from(&pasted.words);
+        cluster.clone_from(&line.cluster);
+        log_to_standard_error(&line.command).and_then(|()| run(&line)).map_err(|failure| pasted.explain(failure))
+    });
+    if let Err(failure) = outcome {
+        eprintln!("weft: {}", rights::advised(&failure.to_string(), cluster.as_deref()));
         return failure.exit_code();
     }
     ExitCode::SUCCESS

@@ -81,6 +81,14 @@ impl Client {
         Ok(self.disk_space_and_quota().await?.0)
     }
 
+    /// By how much the files may still grow. `None` without a quota.
+    ///
+    /// # Errors
+    /// When no leader answers.
+    pub async fn free_quota_bytes(&self) -> Result<Option<u64>, ErrorKind> {
+        Ok(self.disk_space_and_quota().await?.1.map(|quota| quota.free_bytes()))
+    }
+
     async fn disk_space_and_quota(&self) -> Result<SpaceAndQuota, ErrorKind> {
         let session = &self.session;
         let now = boot_time();

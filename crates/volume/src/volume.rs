@@ -195,6 +195,22 @@ impl Volume {
         self.ask(|session| async move { session.client.disk_space().await }).await
     }
 
+    /// By how much the files may still grow. `None` without a quota.
+    ///
+    /// # Errors
+    /// When no leader answers.
+    pub async fn free_quota_bytes(&self) -> Result<Option<u64>, ErrorKind> {
+        self.ask(|session| async move { session.client.free_quota_bytes().await }).await
+    }
+
+    /// What the identity may do with the volume.
+    ///
+    /// # Errors
+    /// When the session has ended.
+    pub async fn access(&self) -> Result<weft_types::access::Access, ErrorKind> {
+        self.ask(|session| async move { Ok(session.client.access()) }).await
+    }
+
     /// Makes everything durable that was written, closes the files, and ends the session for all clones. A session that is
     /// only dropped ends as well, if the program lives on for a moment.
     ///

@@ -225,6 +225,9 @@ fn rotate(context: Context<'_>, arguments: &RotateArguments) -> Outcome {
     let what = "replaces the cluster's certificate authority: hosts that are off or have no mount during the change \
                 must join again";
     let now = admin.leader_status()?.map.authorities;
+    if arguments.consent.dry_run {
+        super::dry_run::check_administrator(&admin, "replace the certificate authority")?;
+    }
     if arguments.consent.decide(context, what)? == Decision::OnlySay {
         return Ok(());
     }

@@ -180,6 +180,8 @@ const UNKNOWN_TO_CLIENTS: &[&str] = &[
     "replicas",
     "free_bytes",
     "path",
+    "journal_directory",
+    "journal_bytes",
     "class",
     "encrypted",
     "external_journal",

@@ -47,6 +47,9 @@ pub fn move_journal(context: Context<'_>, arguments: &MoveArguments) -> Outcome 
         Place::open(&arguments.dir, arguments.config.as_deref()).map_err(|error| Failure::input(error.to_string()))?;
     let target = std::path::absolute(&arguments.to).doing("find the target")?;
     let checked = JournalMove::check(&place, &arguments.path, &target).map_err(|error| failure(&error))?;
+    if checked.from != checked.to {
+        weft_node::preflight::check_writable(&target).doing("move the journal")?;
+    }
     if !arguments.dry_run {
         let bar = ProgressBar::new(checked.bytes).with_finish(ProgressFinish::AndClear);
         bar.set_style(

@@ -364,6 +364,9 @@ fn replace_schedule(directory: Directory<'_>, name: &str, place: &Place, new: Op
 pub fn remove(context: Context<'_>, directory: Directory<'_>, arguments: &RemoveArguments) -> Outcome {
     let (name, typed) = (&arguments.repository, Place::parse(&arguments.place)?);
     directory.file_of(name)?;
+    if arguments.consent.dry_run {
+        check_remove(context, directory, name, &typed)?;
+    }
     if arguments
         .consent
         .decide(context, &format!("ends the backups of {typed} to {name}, and deletes the snapshot that they keep"))?
@@ -385,5 +388,22 @@ pub fn remove(context: Context<'_>, directory: Directory<'_>, arguments: &Remove
         context.audience.show(&json!({ "of": place.to_string(), "repository": name }), |_| {
             format!("ended the backups of {place} to {name}; those in the repository stay\ntype the same on other machines that have this schedule")
         })
+    })
+}
+
+/// The refusals of [`remove`], without its changes.
+fn check_remove(context: Context<'_>, directory: Directory<'_>, name: &str, typed: &Place) -> Outcome {
+    let schedules = directory.find(name)?.map(|settings| settings.schedules).unwrap_or_default();
+    let is_scheduled = |place: &Place| schedules.iter().any(|one| one.volume == place.volume && one.path == place.path);
+    Sessions::new(context, PROGRAM)?.in_volume(&typed.volume, async |volume| {
+        let all = Backup::all(volume).await?;
+        let place = links::among(volume, typed, all.iter().map(|backup| &backup.path)).await?;
+        let backup = Backup::of(volume, name, &place.path).await?;
+        crate::commands::dry_run::check_may_write(volume, &format!("end the backups of {place}")).await?;
+        backup.check_idle(volume).await?;
+        if is_scheduled(typed) || is_scheduled(&place) || all.contains(&backup) {
+            return Ok(());
+        }
+        Err(Failure::input(format!("{place} has no backups to {name}: see `weft backup status`")))
     })
 }
