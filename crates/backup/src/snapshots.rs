@@ -6,7 +6,7 @@ use rustix::rand::{GetRandomFlags, getrandom};
 use std::path::Path;
 use weft_types::ErrorKind;
 use weft_types::limits::MAX_SNAPSHOT_NAME_BYTES;
-use weft_volume::{NewSnapshot, Snapshot, SnapshotId, Volume, VolumeSpace};
+use weft_volume::{NewSnapshot, Sealed, Snapshot, SnapshotId, Volume, VolumeSpace};
 
 /// After a snapshot every overwrite takes room, and guests pause when there is none.
 pub const LEAST_FREE_PERCENT: u64 = 10;
@@ -95,11 +95,25 @@ fn judge_room(space: VolumeSpace) -> Result {
 /// # Errors
 /// When the name is taken, the path is missing, or a host does not pause.
 pub async fn take(volume: &Volume, path: &TreePath, name: &str) -> Result<Snapshot> {
-    match volume.take_snapshot(path, NewSnapshot { name: name.to_owned(), id: random_id()?, taken: None }).await {
+    finish(volume, path, begin(volume, path, name).await?).await
+}
+
+/// The moment of the snapshot has passed when this returns, so frozen guests can be thawed.
+///
+/// # Errors
+/// As [`take`].
+pub async fn begin(volume: &Volume, path: &TreePath, name: &str) -> Result<Sealed> {
+    match volume.begin_snapshot(path, NewSnapshot { name: name.to_owned(), id: random_id()?, taken: None }).await {
         Err(ErrorKind::Exists) => Err(Error::NameTaken(name.to_owned())),
         Err(ErrorKind::NotFound | ErrorKind::NotDirectory) => Err(Error::NoPath(path.clone())),
         taken => taken.doing(format!("take a snapshot of {path}")),
     }
+}
+
+/// # Errors
+/// When the cluster does not answer, or has given the snapshot up.
+pub async fn finish(volume: &Volume, path: &TreePath, sealed: Sealed) -> Result<Snapshot> {
+    volume.finish_snapshot(sealed).await.doing(format!("complete the snapshot of {path}"))
 }
 
 /// Deletes it unless it is gone, protected or kept for somebody, and says whether it did.

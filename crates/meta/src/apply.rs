@@ -126,7 +126,7 @@ fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Result<CommandReply, Fault>
             dispatch(txn, command)
         }
         Command::EndHold { volume, hold } => {
-            namespace::snapshots::hold::end(txn, *volume, *hold).map(|_| CommandReply::Done)
+            namespace::snapshots::hold::expire(txn, *volume, *hold).map(|()| CommandReply::Done)
         }
         Command::ForgetLayers { volume } => {
             chores::forget(&mut Space::of_active(txn, *volume)?.ok_or(ErrorKind::NotFound)?)

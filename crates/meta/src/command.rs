@@ -396,6 +396,9 @@ impl Command {
             Self::Event { .. } | Self::Mutate { mutation: Mutation::Snapshots(SnapshotChange::Event { .. }), .. } => {
                 FeatureLevel::TYPED_EVENTS
             }
+            Self::Mutate { mutation: Mutation::Snapshots(SnapshotChange::SealInSteps { .. }), .. } => {
+                FeatureLevel::PROGRAMS
+            }
             Self::Mutate { mutation: Mutation::Snapshots(_), .. }
             | Self::OfEarlierMount(_)
             | Self::EndHold { .. }

@@ -59,6 +59,8 @@
 //! | `E` volume inode | (nothing): the inode belongs to a snapshot |
 //! | `X` volume inode | where the first chunk ends: the file never had room behind it |
 //! | `H` volume | `Hold` |
+//! | `0` volume 0 | `Idle`: what the hold covers and no session has open |
+//! | `0` volume 1 | `Progress`: the held snapshot's open files are sealed, and the rest is being copied |
 //! | `J` volume blocks root inode | `Note`: what a check found of the file |
 //! | `krecovery` | `RecoveryRecord`: the last recovery of the metadata |
 //! | `V` session | (nothing): the session did not pause when it was last asked to |
@@ -130,7 +132,7 @@ pub(crate) enum Chore {
 }
 
 /// Letters under which a volume's own records lie, each followed by the volume id.
-pub(crate) const OF_VOLUME: &[u8] = b"efxizqbjyPKRWTYUFOQGZCEHXJ123456";
+pub(crate) const OF_VOLUME: &[u8] = b"efxizqbjyPKRWTYUFOQGZCEHXJ0123456";
 
 fn key(letter: u8, parts: &[&[u8]]) -> Key {
     let mut key = Vec::with_capacity(1 + parts.iter().map(|p| p.len()).sum::<usize>());
@@ -408,6 +410,14 @@ pub(crate) fn unpaused(session: SessionId) -> Key {
 
 pub(crate) fn hold(volume: VolumeId) -> Key {
     key(b'H', &[&volume.0.to_be_bytes()])
+}
+
+pub(crate) fn held_idle(volume: VolumeId) -> Key {
+    key(b'0', &[&volume.0.to_be_bytes(), &[0]])
+}
+
+pub(crate) fn held_progress(volume: VolumeId) -> Key {
+    key(b'0', &[&volume.0.to_be_bytes(), &[1]])
 }
 
 pub(crate) fn of_volume(letter: u8, volume: VolumeId) -> Key {

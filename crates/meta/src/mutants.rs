@@ -327,4 +327,10 @@ weft_types::planted_bugs! {
     WriterBecomesReader,
     /// A silent host is evicted within the grace time of its VMs, because a client asks about its files.
     StrikeSpared,
+    /// Sessions resume before their open files are sealed (design 8.2).
+    ResumeBeforeSeal,
+    /// A file that a snapshot has yet to copy can be changed (design 8.2).
+    ChangeBeforeCopy,
+    /// A snapshot is completed although data or metadata went back in time since its seal (design 8.2).
+    CopyAfterLoss,
 }

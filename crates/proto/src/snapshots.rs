@@ -114,6 +114,12 @@ pub enum SnapshotChange {
         kind: EventKind,
         what: String,
     },
+    /// As `Seal`, but the first one seals only the files that are open, which ends the pause. Each further one copies some of the other
+    /// names. Answer: `Done` while names are left, then as `Seal`; `Stale` too if the leader has copied the last ones. Only where the
+    /// cluster uses [`weft_types::FeatureLevel::PROGRAMS`].
+    SealInSteps {
+        hold: HoldId,
+    },
 }
 
 /// A hold that is not over, as one session sees it.

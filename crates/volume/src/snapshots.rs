@@ -4,6 +4,7 @@ use crate::path::Names;
 use crate::volume::{Volume, find};
 use std::path::Path;
 use std::time::Duration;
+use weft_client::Sealed;
 use weft_proto::snapshots::{
     NewName, NewSnapshot, SNAPSHOTS_DIRECTORY, SealInto, Snapshot, SnapshotChange, SnapshotMark,
 };
@@ -23,7 +24,28 @@ impl Volume {
         self.take_snapshot_below("", path, new).await
     }
 
-    /// The same of `base/path`, as if `base` were the root of the volume: for a copy of a snapshot that was put together there.
+    /// The first part of [`Volume::take_snapshot`], for a caller that has frozen guests: they may be thawed when this returns. Its time
+    /// depends little on the files that are not open.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn begin_snapshot(&self, path: impl AsRef<Path>, new: NewSnapshot) -> Result<Sealed, ErrorKind> {
+        let path = Names::of(path.as_ref())?;
+        self.ask(move |session| async move {
+            session.client.snapshots().begin(session.client.root(), path.all(), new).await
+        })
+        .await
+    }
+
+    /// The second part. Without it the snapshot appears too, a few seconds later.
+    ///
+    /// # Errors
+    /// `TimedOut`; `Io` when the cluster gave the snapshot up.
+    pub async fn finish_snapshot(&self, sealed: Sealed) -> Result<Snapshot, ErrorKind> {
+        self.ask(move |session| async move { session.client.snapshots().finish(sealed).await }).await
+    }
+
+    /// [`Volume::take_snapshot`] of `base/path`, as if `base` were the root of the volume: for a copy of a snapshot that was put together there.
     ///
     /// # Errors
     /// As [`Volume::take_snapshot`].

@@ -4,6 +4,7 @@
 //! two attempts. Must not know: which files are open, here or elsewhere.
 
 use super::requests::unexpected;
+use super::tree::has_batches;
 use crate::core::retry::timed_out;
 use crate::core::{Operation, Placement};
 use crate::mutants::{Mutant, planted};
@@ -12,26 +13,73 @@ use std::time::Duration;
 use weft_proto::namespace::{Mutation, NamespaceReply, Query};
 use weft_proto::snapshots::{HoldState, NewSnapshot, SealInto, Snapshot, SnapshotChange};
 use weft_types::limits::{HOLD_LIMIT, SNAPSHOT_PATIENCE, SNAPSHOTS_PAGE};
-use weft_types::{BootTime, ErrorKind, HoldId, InodeNumber};
+use weft_types::{BootTime, ErrorKind, HoldId, InodeNumber, SnapshotId};
 
 /// The snapshots of a session's volume.
 pub struct Snapshots<'s, S>(pub &'s S);
+
+/// A snapshot whose moment has passed: guests run again, and nothing that they write gets into it.
+#[derive(Debug)]
+pub struct Sealed {
+    id: SnapshotId,
+    hold: HoldId,
+    /// `Done` while names are left to copy.
+    reply: NamespaceReply,
+}
 
 impl<S: Session> Snapshots<'_, S> {
     /// # Errors
     /// As [`Self::seal`].
     pub async fn take(&self, base: InodeNumber, path: &[Vec<u8>], new: NewSnapshot) -> Result<Snapshot, ErrorKind> {
-        match self.seal(base, path, SealInto::Snapshot(new)).await? {
-            NamespaceReply::Snapshots(mut made) if made.len() == 1 => Ok(made.remove(0)),
-            other => Err(unexpected(&other)),
-        }
+        self.finish(self.begin(base, path, new).await?).await
     }
 
-    /// Makes a snapshot or a clone of what is at the path, which may be in use.
+    /// The first part of [`Self::take`]. If [`Self::finish`] does not follow, the leader completes the snapshot.
+    ///
+    /// # Errors
+    /// As [`Self::seal`].
+    pub async fn begin(&self, base: InodeNumber, path: &[Vec<u8>], new: NewSnapshot) -> Result<Sealed, ErrorKind> {
+        let (id, has_steps) = (new.id, has_batches(self.0).await?);
+        let seal = |hold| if has_steps { SnapshotChange::SealInSteps { hold } } else { SnapshotChange::Seal { hold } };
+        let (hold, reply) = self.hold_and_seal(base, path, SealInto::Snapshot(new), seal).await?;
+        Ok(Sealed { id, hold, reply })
+    }
+
+    /// Has the files copied that were not open.
+    ///
+    /// # Errors
+    /// `TimedOut`, `Fenced`; `Io` when the cluster gave the snapshot up.
+    pub async fn finish(&self, Sealed { id, hold, mut reply }: Sealed) -> Result<Snapshot, ErrorKind> {
+        loop {
+            reply = match reply {
+                NamespaceReply::Snapshots(mut made) if made.len() == 1 => return Ok(made.remove(0)),
+                NamespaceReply::Done => match self.change(SnapshotChange::SealInSteps { hold }).await {
+                    Err(ErrorKind::Stale) => break,
+                    step => step?,
+                },
+                other => return Err(unexpected(&other)),
+            };
+        }
+        // The leader has made the last step.
+        let why = "it was given up, or deleted at once: see `weft events`, and take it again";
+        self.list().await?.into_iter().rfind(|made| made.id == id).ok_or_else(|| ErrorKind::Io(why.to_owned()))
+    }
+
+    /// Makes a snapshot or a clone of what is at the path, which may be in use, with one command.
     ///
     /// # Errors
     /// What the metadata group refuses; `TimedOut` says what was waited for.
     pub async fn seal(&self, base: InodeNumber, path: &[Vec<u8>], into: SealInto) -> Result<NamespaceReply, ErrorKind> {
+        Ok(self.hold_and_seal(base, path, into, |hold| SnapshotChange::Seal { hold }).await?.1)
+    }
+
+    async fn hold_and_seal(
+        &self,
+        base: InodeNumber,
+        path: &[Vec<u8>],
+        into: SealInto,
+        seal: impl Fn(HoldId) -> SnapshotChange,
+    ) -> Result<(HoldId, NamespaceReply), ErrorKind> {
         let (began, mut rest) = (self.0.now(), HOLD_LIMIT);
         loop {
             // Little is left to flush while guests wait, and they do not wait at all for a group that is down.
@@ -41,9 +89,9 @@ impl<S: Session> Snapshots<'_, S> {
             let HoldState { id: hold, awaited, .. } = self.until_ready(state).await?;
             if awaited.is_none() {
                 self.flush().await?;
-                match self.change(SnapshotChange::Seal { hold }).await {
+                match self.change(seal(hold)).await {
                     Err(ErrorKind::Stale) => {}
-                    sealed => return sealed,
+                    sealed => return sealed.map(|reply| (hold, reply)),
                 }
             }
             let waited = self.0.now().since(began);

@@ -294,7 +294,11 @@ impl Mutations {
                 mutation,
                 Mutation::ReleaseSizeCap { .. }
                     | Mutation::AcknowledgeTruncate { .. }
-                    | Mutation::Snapshots(SnapshotChange::Paused { .. } | SnapshotChange::Seal { .. })
+                    | Mutation::Snapshots(
+                        SnapshotChange::Paused { .. }
+                            | SnapshotChange::Seal { .. }
+                            | SnapshotChange::SealInSteps { .. }
+                    )
             );
             let permits = if owed { &this.owed_permits } else { &this.permits };
             let Ok(_permit) = permits.acquire().await else { return };

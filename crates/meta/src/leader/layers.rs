@@ -6,7 +6,9 @@ use super::proposals::{Proposer, Topic};
 use crate::command::Command;
 use crate::mutants::{Mutant, planted};
 use std::collections::BTreeMap;
-use weft_types::limits::{HOLD_LIMIT, PRUNE_AGAIN, PRUNE_WRITTEN, PRUNE_WRITTEN_WHEN_SHORT, PURGE_PAUSE};
+use weft_types::limits::{
+    HOLD_LIMIT, PROPOSE_RETRY, PRUNE_AGAIN, PRUNE_WRITTEN, PRUNE_WRITTEN_WHEN_SHORT, PURGE_PAUSE,
+};
 use weft_types::map::VolumeState;
 use weft_types::{BootTime, FeatureLevel, HoldId, VolumeId};
 
@@ -24,7 +26,9 @@ impl LayerWatch {
         for &(volume, hold) in holds {
             let since = *self.held_since.entry((volume, hold)).or_insert(now);
             if now.since(since) >= HOLD_LIMIT && !planted(Mutant::HoldForEver) {
-                propose.propose(Topic::Hold(hold), Command::EndHold { volume, hold });
+                // Each one copies a step of a snapshot whose client has stopped after the seal of the open files.
+                let pause = if facts.features >= FeatureLevel::PROGRAMS { PURGE_PAUSE } else { PROPOSE_RETRY };
+                propose.propose_every(pause, Topic::Hold(hold), Command::EndHold { volume, hold });
             }
         }
         let active = facts.map.volumes.iter().filter(|volume| volume.state == VolumeState::Active);

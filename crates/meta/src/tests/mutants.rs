@@ -2,7 +2,7 @@
 
 use super::{
     Outcome, attacks, balance, caps, earlier, failure_domains, features, files, holders, identities, layers, leading,
-    locks, openers, policies, quotas, recovery, served, sickness, small, snapshots, spares, survivor,
+    locks, openers, policies, quotas, recovery, served, sickness, small, snapshot_steps, snapshots, spares, survivor,
 };
 use crate::mutants::{Mutant, plant};
 
@@ -108,6 +108,10 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         Mutant::SealUnpaused | Mutant::OpenWhileHeld | Mutant::HoldStopsOwing => {
             snapshots::files_are_sealed_when_everybody_stands_still
         }
+        Mutant::ResumeBeforeSeal | Mutant::ChangeBeforeCopy => {
+            snapshot_steps::a_snapshot_that_is_copied_in_steps_shows_the_moment_of_its_seal
+        }
+        Mutant::CopyAfterLoss => snapshot_steps::an_unfinished_snapshot_is_given_up_after_a_loss,
         Mutant::HoldForEver => snapshots::a_new_leader_ends_the_hold_that_it_finds,
         Mutant::WriteAfterSeal => snapshots::nothing_changes_a_snapshot,
         Mutant::SmallForEver | Mutant::SmallForAnybody => {

@@ -26,7 +26,7 @@ fn names(path: &str) -> NamePath {
     path.split_terminator('/').map(Vec::from).collect()
 }
 
-fn snapshot(name: &str) -> SealInto {
+pub(super) fn snapshot(name: &str) -> SealInto {
     SealInto::Snapshot(NewSnapshot { name: name.to_owned(), id: SnapshotId(1), taken: None })
 }
 
@@ -51,11 +51,11 @@ impl Shop {
         self.w.mutate(self.admin, mutation).map(drop)
     }
 
-    fn change(&mut self, change: SnapshotChange) -> Done {
+    pub fn change(&mut self, change: SnapshotChange) -> Done {
         self.ask(Mutation::Snapshots(change))
     }
 
-    fn hold(&mut self, path: &str, into: SealInto) -> Result<HoldId, ErrorKind> {
+    pub fn hold(&mut self, path: &str, into: SealInto) -> Result<HoldId, ErrorKind> {
         match self
             .w
             .mutate(self.admin, Mutation::Snapshots(SnapshotChange::Hold { base: ROOT, path: names(path), into }))?

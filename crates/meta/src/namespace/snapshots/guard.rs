@@ -1,6 +1,7 @@
 //! What may not be done to the files of snapshots, and what has to wait while one is taken (design 8.2, 8.3).
 
 use super::hold::Hold;
+use super::steps::{self, Idle};
 use crate::keys;
 use crate::mutants::{Mutant, planted};
 use crate::space::Space;
@@ -63,14 +64,21 @@ fn changes_snapshot(space: &Space<'_, '_>, mutation: &Mutation) -> Result<bool, 
     }
     match mutation {
         Mutation::Open { write: false, truncate: false, .. } => Ok(false),
-        Mutation::Open { inode, .. }
-        | Mutation::Link { inode, .. }
+        Mutation::Open { inode, .. } => space.is_frozen(*inode),
+        _ => inode_changed(mutation).map_or(Ok(false), |inode| space.is_frozen(inode)),
+    }
+}
+
+/// The inode whose attributes it changes.
+const fn inode_changed(mutation: &Mutation) -> Option<InodeNumber> {
+    match mutation {
+        Mutation::Link { inode, .. }
         | Mutation::SetAttributes { inode, .. }
         | Mutation::CommitSize { inode, .. }
         | Mutation::AcquireSizeCap { inode, .. }
         | Mutation::SetXattr { inode, .. }
-        | Mutation::RemoveXattr { inode, .. } => space.is_frozen(*inode),
-        _ => Ok(false),
+        | Mutation::RemoveXattr { inode, .. } => Some(*inode),
+        _ => None,
     }
 }
 
@@ -90,5 +98,21 @@ fn waits(space: &Space<'_, '_>, hold: &Hold, session: SessionId, mutation: &Muta
     );
     let is_on_the_way = |parent, name| hold.way.iter().any(|step| (step.parent, &step.name) == (parent, name));
     Ok(makes_files
+        || touches_idle(space, mutation)?
         || names(mutation).any(|(parent, name)| hold.directories.contains(&parent) || is_on_the_way(parent, name)))
+}
+
+/// Until the seal, only the contents of idle files must stay as they are. From then on, so must everything that is still to be copied.
+fn touches_idle(space: &Space<'_, '_>, mutation: &Mutation) -> Result<bool, Fault> {
+    let has_begun = steps::has_begun(space.txn, space.volume)?;
+    let (used, changed) = (contents_used(mutation), inode_changed(mutation).filter(|_| has_begun));
+    if used.or(changed).is_none() && names(mutation).next().is_none() {
+        return Ok(false);
+    }
+    let Some(idle) = space.txn.fetch::<Idle>(&keys::held_idle(space.volume))? else { return Ok(false) };
+    let touched = used.filter(|inode| idle.has_file(*inode)).or(changed.filter(|inode| idle.has(*inode)));
+    Ok(match touched {
+        Some(inode) if !steps::has_copied(space, inode)? && !planted(Mutant::ChangeBeforeCopy) => true,
+        _ => names(mutation).any(|(parent, _)| idle.has_directory(parent)),
+    })
 }

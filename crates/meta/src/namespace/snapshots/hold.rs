@@ -3,8 +3,10 @@
 //! Guarantees: a hold is ready only when nothing can change its files any more; files are sealed only under the hold that was ready; a hold that
 //! is over never comes back. Must not know: what a session does to pause, and how long a hold may last.
 
+use super::steps::{self, Idle, Step};
 use super::tree::{self, Tree};
 use crate::codec::fetch;
+use crate::features::feature_level;
 use crate::keys;
 use crate::layers;
 use crate::mutants::{Mutant, planted};
@@ -17,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use weft_proto::namespace::NamespaceReply;
 use weft_proto::snapshots::{HoldState, NamePath, NewName, SealInto};
-use weft_types::{ErrorKind, FileKind, HoldId, InodeNumber, SessionId, VolumeId};
+use weft_types::{ErrorKind, FeatureLevel, FileKind, HoldId, InodeNumber, SessionId, VolumeId};
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub(crate) struct Hold {
@@ -28,6 +30,7 @@ pub(crate) struct Hold {
     base: InodeNumber,
     path: NamePath,
     into: SealInto,
+    /// These two leave out what the hold's [`Idle`] record has, if it has one.
     pub files: BTreeSet<InodeNumber>,
     pub directories: BTreeSet<InodeNumber>,
     /// The names that lead to them.
@@ -62,14 +65,26 @@ pub(super) fn begin(
     let (mut files, mut directories, mut owing) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     let names = Tree::read(space, base, path)?.names;
     let way = names[..=path.len()].iter().filter_map(|name| name.place.clone()).collect();
+    // A clone can exceed the quota half way, so it is made by one command.
+    let has_steps = matches!(into, SealInto::Snapshot(_)) && feature_level(space.txn)? >= FeatureLevel::PROGRAMS;
+    let mut idle = Idle::default();
     for name in &names[path.len()..] {
+        let mut is_busy = false;
         if name.inode.kind == FileKind::Regular {
             layers::check_depth(space, name.inode.object, || tree::path_of(&names, name))?;
-            owing.extend(openers(space.txn, space.volume, name.number)?);
-            files.insert(name.number);
-        } else if name.inode.kind == FileKind::Directory {
-            directories.insert(name.number);
+            let sessions = openers(space.txn, space.volume, name.number)?;
+            is_busy = !sessions.is_empty() || is_unsettled(&name.inode);
+            owing.extend(sessions);
         }
+        match name.inode.kind {
+            kind if has_steps && !is_busy => idle.add(name.number, kind),
+            FileKind::Regular => drop(files.insert(name.number)),
+            FileKind::Directory => drop(directories.insert(name.number)),
+            _ => {}
+        }
+    }
+    if has_steps {
+        space.txn.put(keys::held_idle(space.volume), &idle)?;
     }
     if matches!(into, SealInto::Clone(_)) {
         let sizes = names.iter().filter(|name| files.contains(&name.number)).map(|name| name.inode.size_bytes);
@@ -121,21 +136,49 @@ pub(crate) fn is_still(
     Ok(())
 }
 
+fn find(txn: &Txn<'_>, volume: VolumeId, id: HoldId) -> Result<Option<Hold>, Fault> {
+    Ok(txn.fetch::<Hold>(&keys::hold(volume))?.filter(|hold| hold.id == id))
+}
+
+/// The hold has lasted too long. If its sessions have resumed already, the leader copies a step in the place of the client.
+pub(crate) fn expire(txn: &mut Txn<'_>, volume: VolumeId, id: HoldId) -> Result<(), Fault> {
+    if find(txn, volume, id)?.is_some()
+        && steps::has_begun(txn, volume)?
+        && let Some(mut space) = Space::of_active(txn, volume)?
+    {
+        match steps::advance(&mut space) {
+            Ok(Step::More) => return Ok(()),
+            Ok(Step::Ended(_)) => {}
+            // It would be refused for ever, and the files would stay held.
+            Err(Fault::Refused(_)) => {
+                space.txn.roll_back();
+                steps::give_up(&mut space)?;
+            }
+            Err(other) => return Err(other),
+        }
+    }
+    end(txn, volume, id).map(drop)
+}
+
 /// Ends a hold, if it is not over. Whoever has not paused is wanted: a dead host is fenced by that, and the next hold goes without it.
-pub(crate) fn end(txn: &mut Txn<'_>, volume: VolumeId, id: HoldId) -> Result<Option<Hold>, Fault> {
-    let hold = txn.fetch::<Hold>(&keys::hold(volume))?.filter(|hold| hold.id == id);
+fn end(txn: &mut Txn<'_>, volume: VolumeId, id: HoldId) -> Result<Option<Hold>, Fault> {
+    let hold = find(txn, volume, id)?;
     if let Some(hold) = &hold {
         for session in hold.asked() {
             txn.want_session(*session);
             txn.put(keys::unpaused(*session), &())?;
         }
         txn.remove(keys::hold(volume));
+        steps::forget(txn, volume)?;
         txn.touch_work();
     }
     Ok(hold)
 }
 
 pub(super) fn seal(space: &mut Space<'_, '_>, id: HoldId) -> Result<NamespaceReply, Fault> {
+    if steps::has_begun(space.txn, space.volume)? {
+        return Err(ErrorKind::Stale.into());
+    }
     let hold = end(space.txn, space.volume, id)?.ok_or(ErrorKind::Stale)?;
     if awaited(space.txn, &hold)?.is_some() {
         return Err(ErrorKind::WouldBlock.into());
@@ -146,12 +189,37 @@ pub(super) fn seal(space: &mut Space<'_, '_>, id: HoldId) -> Result<NamespaceRep
     }
 }
 
+pub(super) fn seal_in_steps(space: &mut Space<'_, '_>, id: HoldId) -> Result<NamespaceReply, Fault> {
+    let hold = find(space.txn, space.volume, id)?.ok_or(ErrorKind::Stale)?;
+    if !steps::has_begun(space.txn, space.volume)? {
+        let has_steps = space.txn.get(&keys::held_idle(space.volume))?.is_some();
+        let (SealInto::Snapshot(new), true) = (&hold.into, has_steps) else { return seal(space, id) };
+        if awaited(space.txn, &hold)?.is_some() {
+            return Err(ErrorKind::WouldBlock.into());
+        }
+        let has_more = steps::begin(space, (hold.base, &hold.path), &hold.files, new)?;
+        let is_anybody_paused = !hold.files.is_empty();
+        space.txn.put(keys::hold(space.volume), &Hold { files: BTreeSet::new(), way: Vec::new(), ..hold })?;
+        if has_more && is_anybody_paused {
+            return Ok(NamespaceReply::Done);
+        }
+    }
+    match steps::advance(space)? {
+        Step::More => Ok(NamespaceReply::Done),
+        Step::Ended(reply) => end(space.txn, space.volume, id).map(|_| reply),
+    }
+}
+
+/// For sessions a hold is over when their files are sealed.
 pub(in crate::namespace) fn state(
     view: &dyn View,
     volume: VolumeId,
     session: SessionId,
 ) -> Result<Option<HoldState>, StateError> {
     let Some(hold) = fetch::<Hold>(view, &keys::hold(volume))? else { return Ok(None) };
+    if steps::has_begun(view, volume)? {
+        return Ok(None);
+    }
     let mut to_pause = Vec::new();
     for file in hold.files.iter().filter(|_| hold.owing.contains(&session)) {
         to_pause.extend(view.get(&keys::open(session, *file))?.map(|_| *file));
@@ -172,10 +240,13 @@ fn awaited(view: &dyn View, hold: &Hold) -> Result<Option<String>, StateError> {
         return Ok(Some(format!("{} does not pause: {remedy}", super::mount_of(view, *session)?)));
     }
     for file in &hold.files {
-        let body = fetch::<InodeRecord>(view, &keys::inode(hold.volume, *file))?.map(|inode| inode.body);
-        if matches!(body, Some(InodeBody::File { cut: Some(_), .. } | InodeBody::File { size_unknown: true, .. })) {
+        if fetch::<InodeRecord>(view, &keys::inode(hold.volume, *file))?.is_some_and(|inode| is_unsettled(&inode)) {
             return Ok(Some(format!("the size of inode {file} is not settled: see `weft cluster health`")));
         }
     }
     Ok(None)
+}
+
+const fn is_unsettled(inode: &InodeRecord) -> bool {
+    matches!(inode.body, InodeBody::File { cut: Some(_), .. } | InodeBody::File { size_unknown: true, .. })
 }

@@ -3,6 +3,7 @@
 //! | file | subject |
 //! |---|---|
 //! | `hold` | sessions pause, so that there is one moment |
+//! | `steps` | the open files are sealed first, and the rest is copied while guests run |
 //! | `tree` | reading, copying and removing a directory with all in it |
 //! | `roll_back` | putting back what a snapshot has |
 //! | `guard` | what other mutations may not do, or have to wait for |
@@ -12,6 +13,7 @@
 pub(super) mod guard;
 pub(crate) mod hold;
 mod roll_back;
+mod steps;
 mod tree;
 
 use crate::codec::{self, fetch};
@@ -39,6 +41,7 @@ pub(super) fn change(
         SnapshotChange::Hold { base, path, into } => return hold::begin(space, session, (*base, path), into),
         SnapshotChange::Paused { hold } => hold::is_still(space.txn, space.volume, session, Some(*hold))?,
         SnapshotChange::Seal { hold } => return hold::seal(space, *hold),
+        SnapshotChange::SealInSteps { hold } => return hold::seal_in_steps(space, *hold),
         SnapshotChange::Clone { source, to } if space.is_frozen(*source)? => return tree::clone_to(space, *source, to),
         SnapshotChange::Clone { .. } => return Err(ErrorKind::NotFound.into()),
         SnapshotChange::RollBack { name, path } => {
@@ -68,6 +71,7 @@ pub(super) fn page(view: &dyn View, volume: VolumeId, after: &str) -> Result<Vec
 
 /// Data or metadata went back in time, so nobody can say that the snapshots are what they were.
 pub(crate) fn doubt_all(space: &mut Space<'_, '_>) -> Result<(), Fault> {
+    steps::doubt(space)?;
     let all: Vec<Snapshot> = space.txn.all(&keys::snapshots_of(space.volume))?;
     all.into_iter()
         .filter(|snapshot| !snapshot.doubtful && !planted(Mutant::TrustAfterForce))
@@ -139,18 +143,27 @@ fn make(
     space.directory(base)?;
     let (tree, place) = (Tree::read(space, base, path)?, place_of(space, &new.name)?);
     let sizes = tree.names.iter().filter(|name| name.inode.kind == FileKind::Regular).map(|name| name.inode.size_bytes);
-    let snapshot = Snapshot {
+    let directory = tree.copy_to(space, &place, CopyAs::Snapshot)?;
+    let (files, size_bytes) = (sizes.clone().count() as u32, sizes.fold(0, u64::saturating_add));
+    publish(space, Snapshot { files, size_bytes, ..without_files(space, new, path, directory) })
+}
+
+fn without_files(space: &Space<'_, '_>, new: &NewSnapshot, path: &NamePath, directory: InodeNumber) -> Snapshot {
+    Snapshot {
         name: new.name.clone(),
         id: new.id,
         path: path.clone(),
         taken: new.taken.unwrap_or(space.now()),
-        directory: tree.copy_to(space, &place, CopyAs::Snapshot)?,
-        files: sizes.clone().count() as u32,
-        size_bytes: sizes.fold(0, u64::saturating_add),
+        directory,
+        files: 0,
+        size_bytes: 0,
         protected: false,
         kept_for: Vec::new(),
         doubtful: false,
-    };
+    }
+}
+
+fn publish(space: &mut Space<'_, '_>, snapshot: Snapshot) -> Result<NamespaceReply, Fault> {
     space.txn.count_up(&keys::snapshot_count(space.volume))?;
     store(space, &snapshot)?;
     Ok(NamespaceReply::Snapshots(vec![snapshot]))

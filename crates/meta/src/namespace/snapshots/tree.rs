@@ -123,7 +123,7 @@ impl Tree {
 }
 
 /// Of the names in the root of a volume.
-fn is_left_out(space: &Space<'_, '_>, name: &[u8]) -> Result<bool, Fault> {
+pub(super) fn is_left_out(space: &Space<'_, '_>, name: &[u8]) -> Result<bool, Fault> {
     let is_of_gateways = name == GATEWAYS_DIRECTORY.as_bytes() && feature_level(space.txn)? >= FeatureLevel::GATEWAYS;
     let is_of_ha = name == HA_DIRECTORY.as_bytes() && feature_level(space.txn)? >= FeatureLevel::HIGH_AVAILABILITY;
     Ok(is_of_gateways || is_of_ha || name == RECEIVING_DIRECTORY.as_bytes())
@@ -163,7 +163,7 @@ pub(super) fn clone_to(space: &mut Space<'_, '_>, source: InodeNumber, to: &NewN
 }
 
 /// A copy without a name, which nobody has open.
-fn copy_inode(
+pub(super) fn copy_inode(
     space: &mut Space<'_, '_>,
     source: &Name,
     parent: InodeNumber,
@@ -204,7 +204,7 @@ fn copy_inode(
 }
 
 /// The times of the directory stay: it may be a copy itself.
-fn give_name(space: &mut Space<'_, '_>, to: &NewName, number: InodeNumber) -> Result<(), Fault> {
+pub(super) fn give_name(space: &mut Space<'_, '_>, to: &NewName, number: InodeNumber) -> Result<(), Fault> {
     if space.entry(to.parent, &to.name)?.is_some() {
         return Err(ErrorKind::Exists.into());
     }
