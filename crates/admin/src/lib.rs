@@ -6,5 +6,7 @@
 mod connection;
 pub mod identity;
 pub mod node_directory;
+mod silence;
 
 pub use connection::{Admin, JoinToken, PATIENCE, single_thread_runtime, unexpected};
+pub use silence::Silence;

@@ -7,10 +7,10 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
-use weft_admin::Admin;
+use weft_admin::{Admin, Silence};
 use weft_command::{Failure, Outcome, units};
-use weft_proto::admin::{AdminReply, AdminRequest, HealProgress, ReplicaDigest};
-use weft_types::map::VolumeRecord;
+use weft_proto::admin::{AdminReply, AdminRequest, ClusterStatus, HealProgress, ReplicaDigest};
+use weft_types::map::{NodeRecord, NodeState, VolumeRecord};
 use weft_types::{DiskId, ErrorKind, PgId};
 
 /// Pause between two looks of `--watch`.
@@ -47,6 +47,32 @@ struct Healing {
     bytes_equal: u64,
     eta_seconds: Option<u64>,
     running: Vec<HealProgress>,
+    /// The resyncs that they lead are missing from the figures.
+    not_asked: Vec<NotAsked>,
+}
+
+/// A node that has replicas of the volume and gave no answer.
+#[derive(Serialize)]
+struct NotAsked {
+    node: String,
+    why: String,
+    #[serde(skip)]
+    sentence: String,
+}
+
+impl From<Silence> for NotAsked {
+    fn from(silence: Silence) -> Self {
+        Self { sentence: silence.to_string(), node: silence.name, why: silence.why }
+    }
+}
+
+fn listed(nodes: &[NotAsked]) -> String {
+    nodes.iter().map(|node| node.sentence.as_str()).collect::<Vec<_>>().join("; ")
+}
+
+fn has_replicas(status: &ClusterStatus, volume: &VolumeRecord, node: &NodeRecord) -> bool {
+    let groups = status.map.pgs.iter().filter(|group| group.pg.volume == volume.id);
+    groups.flat_map(|group| &group.members).any(|member| member.node == node.id)
 }
 
 /// # Errors
@@ -86,6 +112,7 @@ fn watch(admin: &Admin, volume: &VolumeRecord, context: Context<'_>) -> Outcome 
         bar.set_position(healing.chunks_done);
         bar.set_message(match healing.eta_seconds {
             Some(eta) => format!("{} copied, about {} left", units::bytes(healing.bytes_copied), units::seconds(eta)),
+            None if !healing.not_asked.is_empty() => format!("progress unknown: {}", listed(&healing.not_asked)),
             None => format!("{} replicas wait for their node or their turn", healing.replicas_missing),
         });
         std::thread::sleep(WATCH_INTERVAL);
@@ -111,11 +138,14 @@ impl Watched {
 }
 
 fn look(admin: &Admin, volume: &VolumeRecord) -> Outcome<Healing> {
-    let status = admin.status()?;
+    // A node without a leader may show an old map, in which all replicas are in sync.
+    let status = admin.leader_status()?;
+    let is_asked = |node: &NodeRecord| node.state == NodeState::Live && has_replicas(&status, volume, node);
+    let answers = admin.ask_those(&status, is_asked, &AdminRequest::HealStatus { volume: volume.id });
+    let not_asked = Silence::among(&status.map, &answers).into_iter().map(NotAsked::from).collect();
     let mut running = Vec::new();
-    for (_, reply) in admin.ask_live_nodes(&AdminRequest::HealStatus { volume: volume.id })? {
-        // A node that does not answer just now leads nothing that could be shown; the next look asks again.
-        if let Ok(AdminReply::Heal(progress)) = reply {
+    for answer in answers {
+        if let Ok(AdminReply::Heal(progress)) = answer.reply {
             running.extend(progress);
         }
     }
@@ -134,6 +164,7 @@ fn look(admin: &Admin, volume: &VolumeRecord) -> Outcome<Healing> {
         bytes_equal: running.iter().map(|p| p.bytes_equal).sum(),
         eta_seconds: running.iter().filter_map(eta_seconds).max(),
         running,
+        not_asked,
     })
 }
 
@@ -144,12 +175,14 @@ fn eta_seconds(progress: &HealProgress) -> Option<u64> {
 }
 
 fn describe(healing: &Healing) -> String {
+    let unknown: String = healing.not_asked.iter().map(|node| format!("\n  {}", node.sentence)).collect();
     if healing.replicas_missing == 0 {
-        return format!("volume {}: all {} replicas are in sync", healing.volume, healing.replicas);
+        let source = if unknown.is_empty() { "" } else { " as far as the metadata leader knows" };
+        return format!("volume {}: all {} replicas are in sync{source}{unknown}", healing.volume, healing.replicas);
     }
     let mut table = Listing::new(
         &["group", "target disk", ">chunks", ">copied", ">found equal", ">time left"],
-        "no resync is running",
+        if unknown.is_empty() { "no resync is running" } else { "it is not known whether a resync is running" },
     );
     for progress in &healing.running {
         table.row([
@@ -162,7 +195,7 @@ fn describe(healing: &Healing) -> String {
         ]);
     }
     format!(
-        "volume {}: {} of {} replicas are not in sync\n\n{}",
+        "volume {}: {} of {} replicas are not in sync{unknown}\n\n{}",
         healing.volume,
         healing.replicas_missing,
         healing.replicas,
@@ -170,11 +203,22 @@ fn describe(healing: &Healing) -> String {
     )
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Verdict {
+    Identical,
+    Different,
+    /// Those that were read are the same, and some were not read.
+    Unknown,
+}
+
 /// Whether the replicas of a volume hold the same blocks.
 #[derive(Serialize)]
 struct Comparison {
     volume: String,
+    /// False also when it is not known.
     identical: bool,
+    verdict: Verdict,
     groups: usize,
     replicas: usize,
     blocks: u64,
@@ -182,6 +226,7 @@ struct Comparison {
     disks: BTreeMap<String, String>,
     differing: Vec<ReplicaDigest>,
     missing: Vec<String>,
+    not_asked: Vec<NotAsked>,
     all: Vec<ReplicaDigest>,
 }
 
@@ -192,30 +237,41 @@ pub fn digest(context: Context<'_>, arguments: &DigestArguments) -> Outcome {
     let volume = admin.volume(&arguments.name)?.record;
     let comparison = compare(&admin, &volume)?;
     context.audience.show(&comparison, |c| describe_comparison(c, arguments.all))?;
-    if comparison.identical {
-        return Ok(());
-    }
-    Err(Failure::failed(format!(
-        "the replicas of volume {} are not identical now: writes may be under way, or see `weft volume heal {}`",
-        volume.name, volume.name
-    )))
+    let name = &volume.name;
+    Err(Failure::failed(match comparison.verdict {
+        Verdict::Identical => return Ok(()),
+        Verdict::Different => format!(
+            "the replicas of volume {name} are not identical now: writes may be under way, or see `weft volume heal {name}`"
+        ),
+        Verdict::Unknown if comparison.not_asked.is_empty() => format!(
+            "it is not known whether the replicas of volume {name} are identical: some were not read; see `weft volume heal {name}`"
+        ),
+        Verdict::Unknown => format!(
+            "it is not known whether the replicas of volume {name} are identical: {}; see `weft cluster health`, and run this again",
+            listed(&comparison.not_asked)
+        ),
+    }))
 }
 
 fn compare(admin: &Admin, volume: &VolumeRecord) -> Outcome<Comparison> {
     let status = admin.status()?;
-    let mut missing = Vec::new();
+    let holders = status.map.nodes.iter().filter(|node| has_replicas(&status, volume, node));
+    let down = holders.filter(|node| node.state != NodeState::Live);
+    let mut silent: Vec<_> = down.map(|node| Silence::new(&status.map, node.id, &"it is down")).collect();
     let mut all = Vec::new();
-    for (node, reply) in admin.ask_live_nodes(&AdminRequest::ReplicaDigests { volume: volume.id })? {
-        match reply {
+    let is_asked = |node: &NodeRecord| node.state == NodeState::Live && has_replicas(&status, volume, node);
+    for answer in admin.ask_those(&status, is_asked, &AdminRequest::ReplicaDigests { volume: volume.id }) {
+        match answer.reply {
             Ok(AdminReply::Digests(digests)) => all.extend(digests),
-            Ok(other) => missing.push(format!("node {node} answered {other:?}")),
+            Ok(other) => silent.push(Silence::new(&status.map, answer.node, &format!("it answered {other:?}"))),
             // Every node says the same to who may not ask.
             Err(ErrorKind::Refused(why)) => {
                 return Err(Failure::failed(format!("could not compare the replicas: the cluster refused: {why}")));
             }
-            Err(error) => missing.push(format!("node {node}: {error}")),
+            Err(error) => silent.push(Silence::new(&status.map, answer.node, &error)),
         }
     }
+    let mut missing = Vec::new();
     all.sort_by_key(|d| (d.pg, d.disk));
     let mut by_group: BTreeMap<PgId, Vec<&ReplicaDigest>> = BTreeMap::new();
     for digest in &all {
@@ -231,9 +287,21 @@ fn compare(admin: &Admin, volume: &VolumeRecord) -> Outcome<Comparison> {
             differing.extend(held.iter().copied().cloned());
         }
     }
+    // A node that is down beside complete groups has only stale replicas, which wait for their deletion.
+    if missing.is_empty() {
+        silent.retain(|silence| status.map.nodes.iter().any(|node| node.id == silence.node && is_asked(node)));
+    }
+    missing.splice(0..0, silent.iter().map(Silence::to_string));
+    let verdict = match (differing.is_empty(), missing.is_empty() && !all.is_empty()) {
+        (false, _) => Verdict::Different,
+        (true, true) => Verdict::Identical,
+        (true, false) => Verdict::Unknown,
+    };
     Ok(Comparison {
         volume: volume.name.clone(),
-        identical: differing.is_empty() && missing.is_empty(),
+        identical: verdict == Verdict::Identical,
+        verdict,
+        not_asked: silent.into_iter().map(NotAsked::from).collect(),
         groups: by_group.len(),
         replicas: all.len(),
         blocks: all.iter().map(|d| d.blocks).sum(),
@@ -268,10 +336,11 @@ fn describe_comparison(comparison: &Comparison, every_group: bool) -> String {
     let mut lines = vec![format!(
         "volume {}: {} ({} replicas of {} groups, {} blocks)",
         comparison.volume,
-        match (comparison.identical, comparison.differing.is_empty()) {
-            (true, _) => "all replicas are identical",
-            (false, true) => "the replicas that could be read are identical, and some could not",
-            (false, false) => "the replicas are NOT identical",
+        match comparison.verdict {
+            Verdict::Identical => "all replicas are identical",
+            Verdict::Unknown if comparison.all.is_empty() => "no replica could be read",
+            Verdict::Unknown => "the replicas that could be read are identical, and some could not",
+            Verdict::Different => "the replicas are NOT identical",
         },
         comparison.replicas,
         comparison.groups,
@@ -312,6 +381,7 @@ mod tests {
             bytes_equal: 0,
             eta_seconds: None,
             running,
+            not_asked: Vec::new(),
         };
         watched.add_to(&mut healing);
         (healing.chunks_done, healing.chunks_total, healing.bytes_copied)

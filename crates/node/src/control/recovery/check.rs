@@ -266,7 +266,14 @@ impl<'c> Run<'c> {
                     }
                     None if Instant::now() < deadline => sleep(LOOK).await,
                     None => {
-                        return Err(format!("the primary of group {pg} does not answer: see `weft cluster health`"));
+                        let map = self.checks.maps.current();
+                        let primary =
+                            map.pgs.iter().find(|group| group.pg == pg).and_then(|group| group.primary_member());
+                        let node = primary.and_then(|primary| map.nodes.iter().find(|node| node.id == primary.node));
+                        let place = node.map(|node| format!(" on node {}", node.name)).unwrap_or_default();
+                        return Err(format!(
+                            "the primary of group {pg}{place} does not answer: see `weft cluster health`"
+                        ));
                     }
                 }
             }
