@@ -83,6 +83,14 @@ impl Admin {
         self.block_on(self.client.control(request)).map_err(|kind| refused(&kind, doing))
     }
 
+    /// As `control` for each request, with many under way at once. The answers are in the order of the requests.
+    ///
+    /// # Errors
+    /// As `ask`.
+    pub fn control_each(&self, requests: Vec<ControlRequest>, doing: &str) -> Outcome<Vec<ControlReply>> {
+        self.block_on(self.client.control_each(requests)).map_err(|kind| refused(&kind, doing))
+    }
+
     /// Makes another key for the identity that this command uses; the old one.
     ///
     /// # Errors

@@ -32,8 +32,18 @@ impl Stored {
         settings::is_setting(xattr_name)
     }
 
-    pub(crate) async fn read(volume: &Volume) -> Result<Self> {
+    /// # Errors
+    /// When the cluster does not answer.
+    pub async fn read(volume: &Volume) -> Result<Self> {
         Ok(Self { root: settings::of_root(volume).await?, snapshots: snapshots::list(volume).await? })
+    }
+
+    /// Without the snapshots, by which backups are not judged.
+    ///
+    /// # Errors
+    /// When the cluster does not answer.
+    pub async fn read_settings(volume: &Volume) -> Result<Self> {
+        Ok(Self { root: settings::of_root(volume).await?, snapshots: Vec::new() })
     }
 
     /// # Errors

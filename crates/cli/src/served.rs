@@ -2,6 +2,7 @@
 //!
 //! It reads the definitions, so the answer is the same while the clients are idle or no gateway runs.
 
+use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::path::Path;
 use weft_backup::TreePath;
@@ -33,16 +34,19 @@ impl Served {
     /// When the cluster does not answer.
     pub async fn read(volume: &Volume) -> Outcome<Self> {
         let read = async {
-            let (mut entries, mut all) = (volume.list(GATEWAYS_DIRECTORY).await?, Vec::new());
+            let (mut entries, mut names) = (volume.list(GATEWAYS_DIRECTORY).await?, Vec::new());
             while let Some(entry) = entries.next().await? {
-                let attributes = match volume.xattrs(Path::new(GATEWAYS_DIRECTORY).join(entry.name())).await {
+                names.push(entry.name().to_owned());
+            }
+            let reads = names.iter().map(|name| volume.xattrs(Path::new(GATEWAYS_DIRECTORY).join(name)));
+            let mut all = Vec::new();
+            for (name, read) in names.iter().zip(join_all(reads).await) {
+                let attributes = match read {
                     Err(Error::NotFound | Error::Stale) => continue,
                     read => read?,
                 };
                 let service = attributes.get(Service::ATTRIBUTE).and_then(|stored| serde_json::from_slice(stored).ok());
-                all.extend(
-                    service.map(|service| (entry.name().as_encoded_bytes().escape_ascii().to_string(), service)),
-                );
+                all.extend(service.map(|service| (name.as_encoded_bytes().escape_ascii().to_string(), service)));
             }
             Ok(all)
         };

@@ -8,6 +8,7 @@ use crate::shell::control::Control;
 use crate::shell::network::Network;
 use crate::shell::quic::QuicNetwork;
 use futures_util::future::{Either, join_all, select};
+use futures_util::stream::{self, StreamExt, TryStreamExt};
 use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -141,6 +142,18 @@ impl AdminClient {
     /// `TimedOut` when no leader answers.
     pub async fn control(&self, request: ControlRequest) -> Result<ControlReply, ErrorKind> {
         self.control.call(Some(self.patience), || request.clone()).await
+    }
+
+    /// As [`Self::control`] for each request, with many under way at once. The answers are in the order of the requests.
+    ///
+    /// # Errors
+    /// As there, for the first that fails.
+    pub async fn control_each(&self, requests: Vec<ControlRequest>) -> Result<Vec<ControlReply>, ErrorKind> {
+        stream::iter(requests)
+            .map(|request| self.control(request))
+            .buffered(crate::files::QUERIES_AT_ONCE)
+            .try_collect()
+            .await
     }
 
     /// Asks the node at a control address, whether it leads or not.

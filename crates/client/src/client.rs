@@ -18,7 +18,9 @@ use crate::shell::session::{Kernel, MountSession};
 use crate::shell::upkeep;
 use crate::space::SpaceAndQuota;
 use crate::statistics::Statistics;
+use futures_util::stream::{self, StreamExt};
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
@@ -385,6 +387,24 @@ impl Client {
         }
     }
 
+    /// All extended attributes of an inode, asked for together.
+    ///
+    /// # Errors
+    /// When the inode is gone.
+    pub async fn xattrs(&self, inode: InodeNumber) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, ErrorKind> {
+        let read = |name: Vec<u8>| async move { (self.get_xattr(inode, &name).await, name) };
+        let values = stream::iter(self.list_xattrs(inode).await?).map(read).buffer_unordered(files::QUERIES_AT_ONCE);
+        let mut all = BTreeMap::new();
+        for (value, name) in values.collect::<Vec<_>>().await {
+            match value {
+                // Another client has removed it meanwhile.
+                Err(ErrorKind::NoAttribute) => {}
+                value => drop(all.insert(name, value?)),
+            }
+        }
+        Ok(all)
+    }
+
     /// # Errors
     /// `Exists` or `NoAttribute` as `mode` has it.
     pub async fn set_xattr(
@@ -409,13 +429,30 @@ impl Client {
         files::Snapshots(&self.session)
     }
 
+    #[must_use]
+    pub fn listings(&self) -> files::Listings<'_, MountSession> {
+        files::Listings(&self.session)
+    }
+
     /// Makes everything durable that was acknowledged, closes every file, ends the session.
     ///
     /// # Errors
     /// When something could not be told to the metadata group in time; the session then ends by its lease.
     pub async fn close(self) -> Result<(), ErrorKind> {
+        self.close_after(self.files.close_all()).await
+    }
+
+    /// For a session that never opened a file. It has nothing to make durable, so it waits for no placement group.
+    ///
+    /// # Errors
+    /// As `close`.
+    pub async fn close_unused(self) -> Result<(), ErrorKind> {
+        self.close_after(async { Ok(()) }).await
+    }
+
+    async fn close_after(&self, first: impl Future<Output = Result<(), ErrorKind>>) -> Result<(), ErrorKind> {
         let ending = async {
-            self.files.close_all().await?;
+            first.await?;
             self.session.ends();
             let request = ControlRequest::CloseSession { session: self.session.id };
             self.session.control.call(None, || request.clone()).await

@@ -471,6 +471,7 @@ impl State {
             | DataRequest::Feedback { .. }
             | DataRequest::Scrub(_)
             | DataRequest::Table(_)
+            | DataRequest::Allocation { .. }
             | DataRequest::OpenChunk(_)
             | DataRequest::Relay { .. }
             | DataRequest::CompressedWrite { .. } => Err(DataError::Malformed),

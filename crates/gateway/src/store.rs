@@ -7,12 +7,15 @@ use crate::readiness::{Fingerprint, Readiness};
 use crate::service::Service;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::future::pending;
 use std::time::Duration;
 use weft_client::{Access, Client, FileHandle, LockOutcome, LockRequest, OpenContents};
 use weft_iscsi::LunNumber;
 use weft_proto::control::ControlRequest;
-use weft_proto::namespace::{DirectoryEntry, LockWait, NamespaceReply, Query, XattrMode};
+use weft_proto::namespace::{
+    DirectoryCursor, DirectoryEntry, EntryDetail, LockWait, NamespaceReply, Query, WantedDetail, XattrMode,
+};
 use weft_proto::snapshots::GATEWAYS_DIRECTORY;
 use weft_types::limits::MAX_LABEL_BYTES;
 use weft_types::{ErrorKind, EventKind, FileKind, InodeNumber, LockKind, LockOwner, LockRange, SessionId};
@@ -252,8 +255,23 @@ pub fn read_all(ask: &dyn Fn(Query) -> Result<NamespaceReply, ErrorKind>, hosts:
         read => read,
     };
     let mut all = Found { services: Vec::new(), readiness: hosts.iter().map(readiness).collect::<Result<_, _>>()? };
+    // What the first page lacks, and all of a cluster of an earlier release, is read file by file.
+    let of_all = |name: &'static [u8]| {
+        let (from, detail) = (vec![DirectoryCursor::start_of(inode)], WantedDetail::Xattr(name.to_vec()));
+        let Ok(NamespaceReply::Directories { entries, .. }) = ask(Query::Directories { from, detail }) else {
+            return None;
+        };
+        let value_in = |detail| if let Some(EntryDetail::Xattr(value)) = detail { Some(value) } else { None };
+        Some((name, entries.into_iter().map(|entry| (entry.inode, value_in(entry.detail))).collect()))
+    };
+    let names =
+        [Service::ATTRIBUTE, Ownership::ATTRIBUTE, Activity::ATTRIBUTE].into_iter().filter(|_| entries.len() > 1);
+    let together: BTreeMap<&[u8], BTreeMap<InodeNumber, Option<Vec<u8>>>> = names.map_while(of_all).collect();
     for (name, inode) in entries.iter().filter_map(service_in).take(MAX_SERVICES) {
-        let attribute = |name| attribute_of(inode, name);
+        let attribute = |name: &[u8]| match together.get(name).and_then(|values| values.get(&inode)) {
+            Some(value) => value.clone().ok_or(ErrorKind::NoAttribute),
+            None => attribute_of(inode, name),
+        };
         let service = match decode(attribute(Service::ATTRIBUTE)).and_then(checked) {
             // It was deleted since the listing.
             Err(ErrorKind::NotFound | ErrorKind::Stale) => continue,

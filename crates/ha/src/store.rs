@@ -12,7 +12,10 @@ use weft_client::{Access, Client, ConnectOptions, FileHandle, LockOutcome, LockR
 use weft_command::mount_status::MountStatus;
 use weft_command::{Outcome, While};
 use weft_proto::control::{ControlReply, ControlRequest};
-use weft_proto::namespace::{Credentials, DirectoryEntry, LockWait, NamespaceReply, NewInode, Query, XattrMode};
+use weft_proto::namespace::{
+    Credentials, DirectoryCursor, DirectoryEntry, EntryDetail, LockWait, NamespaceReply, NewInode, Query, WantedDetail,
+    XattrMode,
+};
 use weft_proto::snapshots::HA_DIRECTORY;
 use weft_types::limits::MAX_DIRECTORY_PAGE_ENTRIES;
 use weft_types::{ErrorKind, EventKind, InodeNumber, LockKind, LockOwner, LockRange, Timestamp, VolumeId};
@@ -23,6 +26,8 @@ pub const PATIENCE: Duration = Duration::from_secs(5);
 /// A dead holder of the lock is evicted after 10 s.
 const LOCK_PATIENCE: Duration = Duration::from_secs(20);
 const MOST_FILES: usize = 4 * MOST_VMS;
+/// So many records are read one by one.
+const FEW_FILES: usize = 2;
 
 pub trait Record: Serialize + DeserializeOwned + Clone + PartialEq {
     /// Of its file's name.
@@ -63,10 +68,11 @@ async fn query(ask: &impl Ask, volume: VolumeId, query: Query) -> Result<Namespa
     }
 }
 
-async fn list(ask: &impl Ask, volume: VolumeId) -> Result<Vec<DirectoryEntry>, ErrorKind> {
+/// With the directory that has them.
+async fn list(ask: &impl Ask, volume: VolumeId) -> Result<Option<(InodeNumber, Vec<DirectoryEntry>)>, ErrorKind> {
     let inode = match query(ask, volume, Query::Lookup { parent: InodeNumber::ROOT, name: HA_DIRECTORY.into() }).await {
         Ok(NamespaceReply::Record(record)) => record.attributes.inode,
-        Ok(_) | Err(ErrorKind::NotFound) => return Ok(Vec::new()),
+        Ok(_) | Err(ErrorKind::NotFound) => return Ok(None),
         Err(error) => return Err(error),
     };
     let mut all: Vec<DirectoryEntry> = Vec::new();
@@ -76,9 +82,25 @@ async fn list(ask: &impl Ask, volume: VolumeId) -> Result<Vec<DirectoryEntry>, E
         let NamespaceReply::Directory { entries, complete, .. } = page else { return Err(unexpected()) };
         all.extend(entries);
         if complete || all.len() >= MOST_FILES {
-            return Ok(all);
+            return Ok(Some((inode, all)));
         }
     }
+}
+
+/// The records of many files in a request or two. A cluster of an earlier release gives none, and is asked for each.
+async fn read_together(ask: &impl Ask, volume: VolumeId, directory: InodeNumber) -> BTreeMap<InodeNumber, Vec<u8>> {
+    let (mut values, mut from, mut files) = (BTreeMap::new(), vec![DirectoryCursor::start_of(directory)], 0);
+    while !from.is_empty() && files < MOST_FILES {
+        let page = query(ask, volume, Query::Directories { from, detail: WantedDetail::Xattr(ATTRIBUTE.to_vec()) });
+        let Ok(NamespaceReply::Directories { entries, rest }) = page.await else { break };
+        (from, files) = (rest, files + entries.len());
+        for entry in entries {
+            if let Some(EntryDetail::Xattr(value)) = entry.detail {
+                values.insert(entry.inode, value);
+            }
+        }
+    }
+    values
 }
 
 impl Records {
@@ -88,10 +110,18 @@ impl Records {
     /// Those of `ask`.
     pub async fn refresh(&mut self, ask: &impl Ask, volume: VolumeId) -> Result<(), ErrorKind> {
         let mut next = Self::default();
-        for DirectoryEntry { name, record, .. } in list(ask, volume).await? {
+        let Some((directory, entries)) = list(ask, volume).await? else {
+            *self = next;
+            return Ok(());
+        };
+        // After the listing, so that no record is older than the ctime under which it is kept.
+        let is_first = self.read.is_empty() && entries.len() > FEW_FILES;
+        let mut together = if is_first { read_together(ask, volume, directory).await } else { BTreeMap::new() };
+        for DirectoryEntry { name, record, .. } in entries {
             let (inode, changed) = (record.attributes.inode, record.attributes.changed);
-            let value = match self.read.remove(&inode).filter(|(known, _)| *known == changed) {
-                Some((_, value)) => value,
+            let kept = self.read.remove(&inode).filter(|(known, _)| *known == changed).map(|(_, value)| value);
+            let value = match kept.or_else(|| together.remove(&inode)) {
+                Some(value) => value,
                 None => match query(ask, volume, Query::GetXattr { inode, name: ATTRIBUTE.to_vec() }).await {
                     Ok(NamespaceReply::Xattr(value)) => value,
                     Ok(_) | Err(ErrorKind::NoAttribute | ErrorKind::NotFound | ErrorKind::Stale) => continue,

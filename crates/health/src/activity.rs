@@ -46,30 +46,52 @@ pub fn busiest(admin: &Admin, max: usize) -> Outcome<Vec<Busy>> {
     let volumes: Vec<VolumeRecord> = admin.volumes()?.into_iter().map(|volume| volume.record).collect();
     let mut busy = judge(&uses, &sessions, &volumes, max);
     for volume in &volumes {
-        let mut default = None;
-        for image in busy.iter_mut().filter(|image| image.volume == volume.name) {
-            let default = *default.get_or_insert_with(|| limits_at(admin, volume.id, "").unwrap_or_default());
-            let limits = limits_at(admin, volume.id, &image.path).map(|own| own.or(default));
-            image.limits = limits.filter(|limits| !limits.is_unlimited());
+        let images: Vec<&mut Busy> = busy.iter_mut().filter(|image| image.volume == volume.name).collect();
+        if images.is_empty() {
+            continue;
+        }
+        // The root has the volume's default.
+        let paths: Vec<&str> = images.iter().map(|image| image.path.as_str()).chain([""]).collect();
+        let mut all = limits_at(admin, volume.id, &paths);
+        let default = all.pop().flatten().unwrap_or_default();
+        for (image, own) in images.into_iter().zip(all) {
+            image.limits = own.map(|own| own.or(default)).filter(|limits| !limits.is_unlimited());
         }
     }
     Ok(busy)
 }
 
-fn limits_at(admin: &Admin, volume: VolumeId, path: &str) -> Option<IoLimits> {
-    let ask = |query: Query| match admin.control(ControlRequest::Query { volume, query }, "read the limits") {
-        Ok(ControlReply::Namespace(reply)) => reply.ok(),
-        _ => None,
+/// For each path. The names of one depth are looked up together.
+fn limits_at(admin: &Admin, volume: VolumeId, paths: &[&str]) -> Vec<Option<IoLimits>> {
+    let ask = |queries: Vec<Query>| -> Vec<Option<NamespaceReply>> {
+        let count = queries.len();
+        let requests = queries.into_iter().map(|query| ControlRequest::Query { volume, query }).collect();
+        let reply_in = |reply| if let ControlReply::Namespace(reply) = reply { reply.ok() } else { None };
+        let replies = admin.control_each(requests, "read the limits");
+        replies.map_or_else(|_| vec![None; count], |replies| replies.into_iter().map(reply_in).collect())
     };
-    let look_up = |parent: InodeNumber, name: &str| match ask(Query::Lookup { parent, name: name.into() })? {
-        NamespaceReply::Record(record) => Some(record.attributes.inode),
-        _ => None,
-    };
-    let inode = path.split('/').filter(|name| !name.is_empty()).try_fold(InodeNumber::ROOT, look_up)?;
-    Some(match ask(Query::GetXattr { inode, name: LIMITS_ATTRIBUTE.into() }) {
+    let mut inodes = vec![Some(InodeNumber::ROOT); paths.len()];
+    for depth in 0.. {
+        let lookup = |(at, path): (usize, &&str)| {
+            let name = path.split('/').filter(|name| !name.is_empty()).nth(depth)?;
+            Some((at, Query::Lookup { parent: inodes[at]?, name: name.into() }))
+        };
+        let (places, lookups): (Vec<_>, Vec<_>) = paths.iter().enumerate().filter_map(lookup).unzip();
+        if lookups.is_empty() {
+            break;
+        }
+        for (at, reply) in places.into_iter().zip(ask(lookups)) {
+            inodes[at] =
+                if let Some(NamespaceReply::Record(found)) = reply { Some(found.attributes.inode) } else { None };
+        }
+    }
+    let read = |inode: &InodeNumber| Query::GetXattr { inode: *inode, name: LIMITS_ATTRIBUTE.into() };
+    let mut values = ask(inodes.iter().flatten().map(read).collect()).into_iter();
+    let mut next_limits = || match values.next().flatten() {
         Some(NamespaceReply::Xattr(value)) => IoLimits::decode(&value),
         _ => IoLimits::default(),
-    })
+    };
+    inodes.iter().map(|inode| inode.map(|_| next_limits())).collect()
 }
 
 fn judge(uses: &[MountUse], sessions: &[SessionSummary], volumes: &[VolumeRecord], max: usize) -> Vec<Busy> {

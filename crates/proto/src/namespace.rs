@@ -12,6 +12,46 @@ use weft_types::{
     SessionId, Timestamp, TruncateGeneration, VolumeId,
 };
 
+/// The entries of a directory after a cookie.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct DirectoryCursor {
+    pub directory: InodeNumber,
+    pub after: u64,
+}
+
+impl DirectoryCursor {
+    #[must_use]
+    pub const fn start_of(directory: InodeNumber) -> Self {
+        Self { directory, after: 0 }
+    }
+}
+
+/// What [`Query::Directories`] reports of each regular file, in place of one further query for each.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub enum WantedDetail {
+    Nothing,
+    Lineage,
+    OwnLayers,
+    Xattr(Vec<u8>),
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub enum EntryDetail {
+    Layered { record: FileRecord, lineage: Lineage },
+    OwnLayers(OwnLayers),
+    Xattr(Vec<u8>),
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct DetailedEntry {
+    pub parent: InodeNumber,
+    pub name: Vec<u8>,
+    pub inode: InodeNumber,
+    pub kind: FileKind,
+    /// `None` if none was asked for, if it is no regular file, or if it lacks the extended attribute.
+    pub detail: Option<EntryDetail>,
+}
+
 /// Who asks: checked against permission bits by the client kernel (`default_permissions`); recorded as owner here.
 /// What `umask` names is taken from the mode of what is made, unless the directory has a default ACL.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
@@ -354,6 +394,12 @@ pub enum Query {
         owner: LockOwner,
         range: LockRange,
     },
+    /// One page of the entries of several directories. A directory that is gone has none. Answer: `Directories`; `NotSupported` unless the
+    /// cluster uses [`weft_types::FeatureLevel::PROGRAMS`].
+    Directories {
+        from: Vec<DirectoryCursor>,
+        detail: WantedDetail,
+    },
 }
 
 /// A file as data operations need it.
@@ -428,4 +474,9 @@ pub enum NamespaceReply {
     Snapshots(Vec<Snapshot>),
     OwnLayers(OwnLayers),
     Quota(Option<weft_types::quota::Quota>),
+    Directories {
+        entries: Vec<DetailedEntry>,
+        /// What was asked for and did not fit into this page.
+        rest: Vec<DirectoryCursor>,
+    },
 }

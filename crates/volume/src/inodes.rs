@@ -15,7 +15,7 @@ use weft_types::{Attributes, ClusterId, ErrorKind, InodeNumber, VolumeId};
 pub type Xattrs = BTreeMap<Vec<u8>, Vec<u8>>;
 
 impl Volume {
-    async fn at<T, A>(
+    pub(crate) async fn at<T, A>(
         &self,
         path: &Path,
         work: impl FnOnce(Client, InodeNumber) -> A + Send + 'static,
@@ -91,18 +91,7 @@ impl Volume {
     /// # Errors
     /// `NotFound`.
     pub async fn xattrs(&self, path: impl AsRef<Path>) -> Result<Xattrs, ErrorKind> {
-        self.at(path.as_ref(), |client, inode| async move {
-            let mut all = Xattrs::new();
-            for name in client.list_xattrs(inode).await? {
-                match client.get_xattr(inode, &name).await {
-                    // Somebody has removed it meanwhile.
-                    Err(ErrorKind::NoAttribute) => {}
-                    value => drop(all.insert(name, value?)),
-                }
-            }
-            Ok(all)
-        })
-        .await
+        self.at(path.as_ref(), |client, inode| async move { client.xattrs(inode).await }).await
     }
 
     /// # Errors

@@ -31,6 +31,7 @@ mod options;
 mod path;
 mod session;
 mod snapshots;
+mod trees;
 mod volume;
 
 #[cfg(test)]
@@ -45,7 +46,9 @@ pub use options::Options;
 pub use session::MAX_REQUEST_BYTES;
 pub use volume::Volume;
 
-pub use weft_client::{Access, Change, Compression, ConnectError, MemoryLimit, VolumeSpace};
+pub use weft_client::{
+    Access, Change, Compression, ConnectError, ListedFile, MemoryLimit, ObjectSpace, Sealed, VolumeSpace,
+};
 pub use weft_proto::namespace::{AttributeChange, NewInode, TimeChange, XattrMode};
 pub use weft_proto::snapshots::{
     GATEWAYS_DIRECTORY, HA_DIRECTORY, NewSnapshot, RECEIVING_DIRECTORY, SNAPSHOTS_DIRECTORY, Snapshot, SnapshotMark,

@@ -177,7 +177,10 @@ async fn serve(
     };
     // Later orders are refused, those that are under way are answered while the session closes.
     drop(orders);
-    let closed = session.client.clone().close().await;
+    let client = session.client.clone();
+    // With a request under way, a file may still be opened.
+    let is_unused = session.files_opened.get() == 0 && Rc::strong_count(&session) == 1;
+    let closed = if is_unused { client.close_unused().await } else { client.close().await };
     match (asker, closed) {
         (Some(asker), closed) => drop(asker.send(closed)),
         (None, Err(error)) => tracing::warn!(%error, "the session of a volume that was dropped was not closed"),

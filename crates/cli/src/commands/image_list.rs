@@ -4,15 +4,21 @@ use super::Context;
 use crate::output::{Listing, pairs};
 use crate::served::Served;
 use crate::{guests, locate};
+use futures_util::TryFutureExt as _;
+use futures_util::future::{try_join, try_join3};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use weft_backup::usage;
-use weft_command::{Outcome, While, units};
+use weft_command::{Failure, Outcome, While, units};
 use weft_image::ImagePath;
 use weft_proto::admin::LockSummary;
-use weft_types::{Attributes, InodeNumber, SessionKind};
-use weft_volume::{Error, Volume};
+use weft_types::{BLOCK_SIZE, InodeNumber, SessionKind};
+use weft_volume::{ListedFile, Volume};
+
+const UNKNOWN: &str = "unknown";
+const HOST: &str = "host";
+const SPACE: &str = "allocated_bytes";
 
 #[derive(Serialize)]
 struct Row {
@@ -26,6 +32,9 @@ struct Row {
     host: Option<String>,
     /// The gateway service whose clients may write to it.
     service: Option<String>,
+    /// The fields that could not be found out. `host` is then null, and `allocated_bytes` is the most that the file can take.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unknown: Vec<&'static str>,
 }
 
 impl Row {
@@ -33,41 +42,59 @@ impl Row {
         match (&self.service, &self.host) {
             (Some(service), Some(host)) => Some(format!("service {service} on {host}")),
             (Some(service), None) => Some(format!("service {service}")),
+            (None, None) if self.unknown.contains(&HOST) => Some(UNKNOWN.to_owned()),
             (None, host) => host.clone(),
         }
+    }
+
+    fn space(&self) -> String {
+        if self.unknown.contains(&SPACE) { UNKNOWN.to_owned() } else { units::bytes(self.allocated_bytes) }
     }
 }
 
 /// What is asked once for all images of a volume.
 struct Uses {
     snapshots: BTreeMap<PathBuf, usize>,
-    writers: BTreeMap<InodeNumber, LockSummary>,
+    /// A client's identity may list images, and no locks.
+    writers: Outcome<BTreeMap<InodeNumber, LockSummary>>,
     served: Served,
 }
 
 impl Uses {
-    async fn of(context: Context<'_>, volume: &Volume) -> Outcome<Self> {
-        let writers = guests::writers(&locate::identity_directory(context.cluster)?, volume).await;
-        // A client's identity may list images, and no locks.
-        Ok(Self {
-            snapshots: usage::snapshots_by_file(volume).await?,
-            writers: writers.unwrap_or_default(),
-            served: Served::read(volume).await?,
-        })
+    /// Of the images at or below `top`.
+    async fn of(context: Context<'_>, volume: &Volume, top: &Path) -> Outcome<Self> {
+        let identity = locate::identity_directory(context.cluster)?;
+        let writers = async { Ok(guests::writers(&identity, volume).await) };
+        let snapshots = usage::snapshots_by_file(volume, top).map_err(Failure::from);
+        let (writers, snapshots, served) = try_join3(writers, snapshots, Served::read(volume)).await?;
+        Ok(Self { snapshots, writers, served })
     }
 
-    fn row(&self, path: &Path, found: &Attributes) -> Row {
-        let writer = self.writers.get(&found.inode);
+    fn explain_unknown(&self, rows: &[Row]) {
+        if rows.iter().any(|row| row.unknown.contains(&SPACE)) {
+            eprintln!(
+                "weft: the space of some images is unknown: a placement group does not answer; see `weft cluster health`"
+            );
+        }
+        if let Err(why) = &self.writers {
+            eprintln!("weft: it is unknown where the images run: {why}");
+        }
+    }
+
+    fn row(&self, path: &Path, found: &ListedFile) -> Row {
+        let writer = self.writers.as_ref().ok().and_then(|writers| writers.get(&found.inode));
         let service = match writer.map(|lock| SessionKind::of(&lock.mount_point)) {
             Some(SessionKind::Service(name)) => Some(name),
             Some(SessionKind::Ordinary) => None,
             None => self.served.writing(path),
         };
+        let unknown = [(found.allocated_bytes.is_none(), SPACE), (self.writers.is_err(), HOST)];
         Row {
             service: service.map(str::to_owned),
             path: path.to_string_lossy().into_owned(),
             size_bytes: found.size_bytes,
-            allocated_bytes: found.allocated_bytes,
+            allocated_bytes: found.allocated_bytes.unwrap_or(found.size_bytes.next_multiple_of(BLOCK_SIZE as u64)),
+            unknown: unknown.into_iter().filter_map(|(is_unknown, field)| is_unknown.then_some(field)).collect(),
             modified_seconds: found.modified.seconds,
             snapshots: self.snapshots.get(path).copied().unwrap_or(0),
             host: writer.map(|lock| lock.host.clone()),
@@ -76,14 +103,11 @@ impl Uses {
 }
 
 pub async fn list(context: Context<'_>, volume: &Volume) -> Outcome {
-    let (uses, mut rows) = (Uses::of(context, volume).await?, Vec::new());
-    for (path, _) in usage::files_below(volume, Path::new("")).await? {
-        match volume.attributes(&path).await {
-            Err(Error::NotFound) => {}
-            found => rows.push(uses.row(&path, &found.doing(format!("read the attributes of {}", path.display()))?)),
-        }
-    }
+    let images = usage::images(volume).map_err(Failure::from);
+    let (uses, images) = try_join(Uses::of(context, volume, Path::new("")), images).await?;
+    let mut rows: Vec<Row> = images.iter().map(|(path, found)| uses.row(path, found)).collect();
     rows.sort_by(|a, b| a.path.cmp(&b.path));
+    uses.explain_unknown(&rows);
     context.audience.show(&rows, |rows| {
         let headings = ["image", ">size", ">space per replica", "modified (UTC)", ">snapshots", "runs on"];
         let mut table = Listing::new(&headings, "no files in this volume");
@@ -91,7 +115,7 @@ pub async fn list(context: Context<'_>, volume: &Volume) -> Outcome {
             table.row([
                 row.path.clone(),
                 units::bytes(row.size_bytes),
-                units::bytes(row.allocated_bytes),
+                row.space(),
                 units::utc(row.modified_seconds),
                 row.snapshots.to_string(),
                 row.user().unwrap_or_default(),
@@ -103,12 +127,15 @@ pub async fn list(context: Context<'_>, volume: &Volume) -> Outcome {
 
 pub async fn info(context: Context<'_>, volume: &Volume, image: &ImagePath) -> Outcome {
     let path = image.within_volume();
-    let found = volume.attributes(&path).await.doing(format!("find {image}"))?;
-    context.audience.show(&Uses::of(context, volume).await?.row(&path, &found), |row| {
+    let found = volume.listed_file(&path).await.doing(format!("find {image}"))?;
+    let uses = Uses::of(context, volume, &path).await?;
+    let row = uses.row(&path, &found);
+    uses.explain_unknown(std::slice::from_ref(&row));
+    context.audience.show(&row, |row| {
         pairs(&[
             ("image", format!("{}/{}", image.volume, row.path)),
             ("size", format!("{} ({} bytes)", units::bytes(row.size_bytes), row.size_bytes)),
-            ("space per replica", units::bytes(row.allocated_bytes)),
+            ("space per replica", row.space()),
             ("modified (UTC)", units::utc(row.modified_seconds)),
             ("snapshots", row.snapshots.to_string()),
             ("runs on", row.user().map_or_else(|| "no host".to_owned(), |host| host.escape_default().to_string())),

@@ -422,9 +422,10 @@ impl DataCore {
             | Operation::Copy { chunk, .. }
             | Operation::Presence { chunk } => (Some(self.routes.pg_of(*chunk)), State::Queued),
             Operation::Layered { operation, .. } => self.classify(file, operation),
-            Operation::Survey { pg, .. } | Operation::Truncate { pg, .. } | Operation::ObjectExtent { pg, .. } => {
-                (Some(*pg), State::Queued)
-            }
+            Operation::Survey { pg, .. }
+            | Operation::Allocation { pg, .. }
+            | Operation::Truncate { pg, .. }
+            | Operation::ObjectExtent { pg, .. } => (Some(*pg), State::Queued),
             // Of this core's own, which never come this way.
             Operation::Again { .. } | Operation::SentAll { .. } | Operation::Table { .. } => (None, State::Queued),
             Operation::Flush { .. } | Operation::FlushOwn => (None, State::Queued),
@@ -931,6 +932,7 @@ fn outcome_of(operation: &Operation, reply: DataReply, payload: Bytes) -> Result
         (Operation::ObjectExtent { .. }, DataReply::ObjectExtent { end_bytes, allocated_bytes }) => {
             Ok(Outcome::Extent { end_bytes, allocated_bytes })
         }
+        (Operation::Allocation { .. }, DataReply::Allocation(page)) => Ok(Outcome::Allocation(page)),
         (Operation::Table { .. }, DataReply::Read) => Ok(Outcome::Read(payload)),
         (Operation::Presence { .. }, DataReply::Presence(runs)) => Ok(Outcome::Presence(runs)),
         (_, reply) => Err(ErrorKind::Io(format!("a node answered with {reply:?}, which was not asked for"))),

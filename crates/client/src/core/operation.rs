@@ -3,8 +3,8 @@
 use super::name_cache::Unshared;
 use bytes::Bytes;
 use weft_proto::data::{
-    AGAIN, AgainChange, AgainRequest, Contents, CopyRequest, CopySource, DataRequest, DiscardRequest, FillRequest,
-    ReadRequest, SentAllRequest, Survey, SurveyRequest, TruncateRequest, WriteRequest,
+    AGAIN, AgainChange, AgainRequest, AllocationPage, Contents, CopyRequest, CopySource, DataRequest, DiscardRequest,
+    FillRequest, ReadRequest, SentAllRequest, Survey, SurveyRequest, TruncateRequest, WriteRequest,
 };
 use weft_types::{
     AckMode, BlockHash, BlockIndex, BlockRange, ChunkId, ErrorKind, InodeNumber, Lineage, LogPosition, LossGeneration,
@@ -116,6 +116,10 @@ pub enum Operation {
         pg: PgId,
         from: ChunkId,
         layers: Lineage,
+    },
+    Allocation {
+        pg: PgId,
+        from: ObjectId,
     },
 }
 
@@ -325,6 +329,7 @@ impl Operation {
                 let generation = TruncateGeneration(0);
                 (DataRequest::ObjectExtent { pg, map_version, object: *object, generation }, Bytes::new())
             }
+            (&Self::Allocation { from, .. }, None) => (DataRequest::Allocation { pg, map_version, from }, Bytes::new()),
             (Self::Presence { chunk }, None) => {
                 (DataRequest::Presence { pg, map_version, chunk: *chunk }, Bytes::new())
             }
@@ -345,6 +350,7 @@ pub enum Outcome {
     /// Every group that was asked for, with its loss generation.
     Flushed(Vec<(PgId, LossGeneration)>),
     Surveyed(Survey),
+    Allocation(AllocationPage),
 }
 
 /// What came of an operation.

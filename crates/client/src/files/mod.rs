@@ -14,6 +14,9 @@
 //! | `open_inode` | one open inode: who may do what at the same time |
 //! | `throttle` | the I/O limits of one image |
 //! | `allocation` | the room that files take |
+//! | `tree` | all names below some directories, in few requests |
+//! | `object_space` | the space of all objects of a volume, in one request for each group |
+//! | `listing` | the size and space of many files |
 //! | `table` | all files that the session has open |
 //! | `local_lease` | the lease under which a busy file is read from a local replica |
 //! | `snapshots` | taking snapshots and clones |
@@ -24,7 +27,9 @@
 mod allocation;
 mod handle;
 mod known_file;
+mod listing;
 mod local_lease;
+mod object_space;
 mod open_inode;
 mod own_space;
 mod pausing;
@@ -35,12 +40,16 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod throttle;
+mod tree;
 pub mod upkeep;
 
 pub use handle::{Change, Difference, FileHandle, FileLeft, LockRequest, OpenFile, Seek};
+pub use listing::{ListedFile, Listings};
+pub use object_space::ObjectSpace;
 pub use requests::cached_query;
-pub use snapshots::Snapshots;
+pub use snapshots::{Sealed, Snapshots};
 pub use table::FileTable;
 pub use throttle::LimitDelay;
 
 pub(crate) use requests::{exact_record, record_in, record_of, unexpected};
+pub(crate) use tree::QUERIES_AT_ONCE;

@@ -2,7 +2,9 @@
 //!
 //! Guarantees: no data are read, and only the trailers of chunks that changed after the snapshot. Must not know: which snapshot it is.
 
+use super::object_space::{GROUP_PATIENCE, Held, ObjectSpace};
 use super::requests::unexpected;
+use crate::core::retry::timed_out;
 use crate::core::{Operation, Outcome, Placement};
 use crate::session::Session;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
@@ -19,12 +21,33 @@ const GROUPS_AT_ONCE: usize = 4;
 pub async fn own_bytes(session: &impl Session, inode: InodeNumber) -> Result<u64, ErrorKind> {
     let reply = session.query(Query::OwnLayers { inode }).await?;
     let NamespaceReply::OwnLayers(layers) = reply else { return Err(unexpected(&reply)) };
+    own_bytes_in(session, &layers, &ObjectSpace::default()).await
+}
+
+/// Asks only the groups in which `space` leaves open that the file holds something alone.
+pub(super) async fn own_bytes_in(
+    session: &impl Session,
+    layers: &OwnLayers,
+    space: &ObjectSpace,
+) -> Result<u64, ErrorKind> {
     if layers.own.0.is_empty() || layers.size_bytes == 0 {
         return Ok(0);
     }
     let chunks = layers.size_bytes.div_ceil(session.volume().chunk_size.bytes().into());
-    let groups = Placement::of(session.volume()).groups_of_object(layers.family, chunks);
-    let counts = stream::iter(groups).map(|pg| own_blocks(session, &layers, pg)).buffer_unordered(GROUPS_AT_ONCE);
+    let is_cut = layers.reach.of(u64::MAX) < u64::MAX;
+    let mut groups = Vec::new();
+    for pg in Placement::of(session.volume()).groups_of_object(layers.family, chunks) {
+        match [&layers.own, &layers.above].map(|some| space.held(pg, layers.family, some)) {
+            [Held::NoAnswer, _] => {
+                let why = format!("placement group {pg} does not answer: see `weft cluster health`");
+                return Err(timed_out(GROUP_PATIENCE, &why));
+            }
+            [Held::NoChunk, _] => {}
+            [_, Held::NoChunk] if !is_cut => {}
+            _ => groups.push(pg),
+        }
+    }
+    let counts = stream::iter(groups).map(|pg| own_blocks(session, layers, pg)).buffer_unordered(GROUPS_AT_ONCE);
     counts.try_fold(0, async |sum, blocks| Ok(sum + blocks * BLOCK_SIZE as u64)).await
 }
 

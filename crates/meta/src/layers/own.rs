@@ -38,13 +38,18 @@ pub(crate) fn own_layers(
         }
         break;
     }
-    for below in super::lineage(view, volume, top)?.with_top(top).0 {
-        let object = top.in_layer(below.layer);
-        let has_file = fetch::<Layer>(view, &keys::layer(volume, object))?.is_some_and(|layer| layer.inode.is_some());
+    // Not by the whole lineage: the next layer mostly belongs to an earlier snapshot, and a listing asks this for every file.
+    let mut next = Some(Below { layer: top.layer(), reach: Reach::All });
+    while let Some(here) = next {
+        let object = top.in_layer(here.layer);
+        let layer = fetch::<Layer>(view, &keys::layer(volume, object))?;
+        let has_file = layer.as_ref().is_some_and(|layer| layer.inode.is_some());
         if object != top && (has_file || uppers(view, volume, object)?.len() > 1) {
             break;
         }
-        found.own.0.push(below);
+        found.own.0.push(here);
+        let below = layer.and_then(|layer| layer.below).filter(|below| below.layer < here.layer);
+        next = below.map(|below| Below { reach: below.reach.min(here.reach), ..below });
     }
     Ok(found)
 }

@@ -12,6 +12,7 @@ mod caps;
 mod create;
 mod delete;
 mod grace;
+mod listing;
 pub(crate) mod lost_and_found;
 mod notices;
 mod opens;

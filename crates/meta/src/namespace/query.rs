@@ -1,6 +1,7 @@
 //! Questions about a volume's namespace. They change nothing.
 
-use super::snapshots;
+use super::{listing, snapshots};
+use crate::features::feature_level;
 use crate::keys;
 use crate::locks;
 use crate::records::{EntryRecord, InodeBody, InodeRecord, NoticeRecord, VolumeUsageRecord};
@@ -9,7 +10,7 @@ use crate::view::{StateError, View};
 use crate::{codec, layers};
 use weft_proto::namespace::{DirectoryEntry, FileRecord, NamespaceReply, Query};
 use weft_types::limits::MAX_DIRECTORY_PAGE;
-use weft_types::{ErrorKind, FileKind, InodeNumber, SessionId, VolumeId};
+use weft_types::{ErrorKind, FeatureLevel, FileKind, InodeNumber, SessionId, VolumeId};
 
 enum Fault {
     Refused(ErrorKind),
@@ -91,6 +92,11 @@ fn answer(view: &dyn View, volume: VolumeId, query: &Query) -> Result<NamespaceR
             let InodeRecord { object, size_bytes, .. } = load(view, volume, *inode)?;
             Ok(NamespaceReply::OwnLayers(layers::own::own_layers(view, volume, object, size_bytes)?))
         }
+        // A client concludes from an answer that every node knows the other requests of this level too.
+        Query::Directories { .. } if feature_level(view)? < FeatureLevel::PROGRAMS => {
+            Err(ErrorKind::NotSupported.into())
+        }
+        Query::Directories { from, detail } => Ok(listing::page(view, volume, from, detail)?),
         Query::Quota => Ok(NamespaceReply::Quota(crate::quota::of(view, volume)?)),
         Query::Hold { session } => Ok(NamespaceReply::Hold(snapshots::hold::state(view, volume, *session)?)),
         Query::Snapshots { after } => Ok(NamespaceReply::Snapshots(snapshots::page(view, volume, after)?)),

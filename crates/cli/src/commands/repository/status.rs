@@ -7,9 +7,11 @@ use crate::commands::schedule::show_interval;
 use crate::output::Listing;
 use crate::place::Place;
 use crate::sessions::{Sessions, fail_with};
+use jiff::Timestamp;
 use serde::Serialize;
 use weft_backup::Interval;
 use weft_backup::backups::{Backup, Status};
+use weft_backup::status::Stored;
 use weft_command::{Outcome, units};
 use weft_repository::{Origin, Upkeep};
 use weft_volume::Volume;
@@ -25,8 +27,12 @@ pub struct StatusRow {
 
 impl StatusRow {
     pub async fn of(name: &str, volume: &Volume, backup: Backup) -> Outcome<Self> {
-        let (of, status) = (Place::new(name, &backup.path).to_string(), backup.status(volume).await?);
-        Ok(Self { of, repository: backup.repository, every_seconds: backup.every, status })
+        Ok(Self::judged(name, &Stored::read_settings(volume).await?, backup))
+    }
+
+    fn judged(name: &str, stored: &Stored, backup: Backup) -> Self {
+        let (of, status) = (Place::new(name, &backup.path).to_string(), backup.status_in(stored, Timestamp::now()));
+        Self { of, repository: backup.repository, every_seconds: backup.every, status }
     }
 }
 
@@ -45,13 +51,17 @@ async fn brought_up_to_date(directory: Directory<'_>, name: &str, volume: &Volum
 pub fn run(context: Context<'_>, directory: Directory<'_>, only: Option<&str>) -> Outcome {
     let mut rows = Vec::new();
     let mut troubles = Sessions::new(context, PROGRAM)?.in_each(only, async |name, volume| {
+        let mut all = Vec::new();
         for backup in Backup::all(volume).await? {
-            let (backup, unknown) = match brought_up_to_date(directory, name, volume, &backup).await {
+            all.push(match brought_up_to_date(directory, name, volume, &backup).await {
                 Ok(backup) => (backup, None),
                 Err(why) => (backup, Some(why.to_string())),
-            };
+            });
+        }
+        let stored = Stored::read_settings(volume).await?;
+        for (backup, unknown) in all {
             // Also of backups by hand, about which health is silent.
-            let (lack, mut row) = (backup.lack(), StatusRow::of(name, volume, backup).await?);
+            let (lack, mut row) = (backup.lack(), StatusRow::judged(name, &stored, backup));
             row.status.trouble = row.status.trouble.or(lack).or(unknown);
             rows.push(row);
         }

@@ -1,0 +1,160 @@
+//! The names, sizes and space of many files, for commands that list them.
+//!
+//! Guarantees: no request is made for a file that is idle; space that a group did not report is unknown, and not estimated. Must not know:
+//! which files this session has open.
+
+use super::object_space::{GROUP_PATIENCE, Held, ObjectSpace};
+use super::own_space::own_bytes_in;
+use super::requests::{exact_record, group_extents, layered_record};
+use super::tree::{self, QUERIES_AT_ONCE, TreeFile};
+use crate::core::Placement;
+use crate::session::{Session, within};
+use futures_util::future::{join_all, try_join};
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use weft_proto::namespace::{EntryDetail, FileRecord, SizeKnowledge, WantedDetail};
+use weft_types::{BLOCK_SIZE, ErrorKind, FileKind, InodeNumber, Lineage, PgId, Timestamp};
+
+/// Small files have one group each, so several are counted together.
+const COUNTED_AT_ONCE: usize = 4;
+
+/// A regular file as a listing shows it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ListedFile {
+    pub inode: InodeNumber,
+    pub size_bytes: u64,
+    /// May be a second old while the file is being written.
+    pub modified: Timestamp,
+    /// On each replica. `None` when a placement group did not answer.
+    pub allocated_bytes: Option<u64>,
+}
+
+/// The listings of a session's volume. They leave out the directories for which `enters` is false, and their paths begin below a top.
+pub struct Listings<'s, S>(pub &'s S);
+
+impl<S: Session> Listings<'_, S> {
+    /// # Errors
+    /// `TimedOut`, `Fenced`.
+    pub async fn names(
+        &self,
+        tops: &[InodeNumber],
+        enters: impl Fn(&Path) -> bool,
+    ) -> Result<Vec<(PathBuf, InodeNumber)>, ErrorKind> {
+        let files = tree::files_below(self.0, tops, &WantedDetail::Nothing, enters).await?;
+        Ok(files.into_iter().map(|file| (file.path, file.inode)).collect())
+    }
+
+    /// # Errors
+    /// `TimedOut`, `Fenced`.
+    pub async fn files(
+        &self,
+        top: InodeNumber,
+        enters: impl Fn(&Path) -> bool,
+    ) -> Result<Vec<(PathBuf, ListedFile)>, ErrorKind> {
+        let tops = [top];
+        let listing = tree::files_below(self.0, &tops, &WantedDetail::Lineage, enters);
+        let (files, space) = try_join(listing, ObjectSpace::read(self.0)).await?;
+        let counter = &Counter { session: self.0, space, silent: RefCell::default() };
+        let describe = |TreeFile { path, inode, detail }: TreeFile| async move {
+            match counter.describe(inode, detail).await {
+                Err(ErrorKind::NotFound | ErrorKind::Stale) => Ok(None),
+                described => described.map(|file| Some((path, file))),
+            }
+        };
+        let all: Vec<_> = stream::iter(files).map(describe).buffer_unordered(QUERIES_AT_ONCE).try_collect().await?;
+        Ok(all.into_iter().flatten().collect())
+    }
+
+    /// # Errors
+    /// `NotFound`, `TimedOut`, `Fenced`.
+    pub async fn file(&self, inode: InodeNumber) -> Result<ListedFile, ErrorKind> {
+        Counter { session: self.0, space: ObjectSpace::default(), silent: RefCell::default() }
+            .describe(inode, None)
+            .await
+    }
+
+    /// # Errors
+    /// `TimedOut`, `Fenced`.
+    pub async fn object_space(&self) -> Result<ObjectSpace, ErrorKind> {
+        ObjectSpace::read(self.0).await
+    }
+
+    /// The space that only the snapshot with this directory holds, on each replica. `space` was read after the snapshot was taken.
+    ///
+    /// # Errors
+    /// `NotSupported` from a node of an earlier release; `TimedOut`.
+    pub async fn own_bytes(&self, directory: InodeNumber, space: &ObjectSpace) -> Result<u64, ErrorKind> {
+        let files = tree::files_below(self.0, &[directory], &WantedDetail::OwnLayers, |_| true).await?;
+        // A file with several names counts once.
+        let files: BTreeMap<_, _> = files.into_iter().map(|file| (file.inode, file.detail)).collect();
+        let count = |(inode, detail): (InodeNumber, Option<EntryDetail>)| async move {
+            match detail {
+                Some(EntryDetail::OwnLayers(layers)) => own_bytes_in(self.0, &layers, space).await,
+                _ => super::own_space::own_bytes(self.0, inode).await,
+            }
+        };
+        let counts = stream::iter(files).map(count).buffer_unordered(COUNTED_AT_ONCE);
+        counts.try_fold(0, async |sum, bytes| Ok(sum + bytes)).await
+    }
+}
+
+struct Counter<'s, S> {
+    session: &'s S,
+    space: ObjectSpace,
+    /// Groups that did not answer about one file. The files after it do not wait for them again.
+    silent: RefCell<BTreeSet<PgId>>,
+}
+
+impl<S: Session> Counter<'_, S> {
+    async fn describe(&self, inode: InodeNumber, detail: Option<EntryDetail>) -> Result<ListedFile, ErrorKind> {
+        let (mut record, lineage) = match detail {
+            Some(EntryDetail::Layered { record, lineage }) => (record, lineage),
+            _ => match layered_record(self.session, inode).await {
+                // A cluster without snapshots has no lineages.
+                Err(ErrorKind::NotSupported) => (exact_record(self.session, inode).await?, Lineage::NONE),
+                found => found?,
+            },
+        };
+        let may_be_longer = match record.knowledge {
+            SizeKnowledge::Exact => false,
+            SizeKnowledge::Holder { max_size_bytes, .. } => max_size_bytes > record.attributes.size_bytes,
+            SizeKnowledge::Collecting => true,
+        };
+        if may_be_longer {
+            record.attributes = exact_record(self.session, inode).await?.attributes;
+        }
+        let (size_bytes, modified) = (record.attributes.size_bytes, record.attributes.modified);
+        Ok(ListedFile { inode, size_bytes, modified, allocated_bytes: self.allocated_bytes(&record, &lineage).await })
+    }
+
+    /// The figure that `stat` shows.
+    async fn allocated_bytes(&self, record: &FileRecord, lineage: &Lineage) -> Option<u64> {
+        if record.attributes.kind != FileKind::Regular {
+            return Some(record.attributes.allocated_bytes);
+        }
+        let (volume, object, size_bytes) = (self.session.volume(), record.object, record.attributes.size_bytes);
+        let chunks = size_bytes.div_ceil(volume.chunk_size.bytes().into());
+        let (layers, mut bytes, mut to_ask) = (lineage.with_top(object), 0, Vec::new());
+        for pg in Placement::of(volume).groups_of_object(object, chunks) {
+            match self.space.held(pg, object, &layers) {
+                Held::NoChunk => {}
+                Held::Bytes(held) => bytes += held,
+                Held::NotCounted if !self.silent.borrow().contains(&pg) => to_ask.push(pg),
+                Held::NotCounted | Held::NoAnswer => return None,
+            }
+        }
+        let ask = |pg: PgId| async move {
+            let answer = within(self.session, GROUP_PATIENCE, group_extents(self.session, object, lineage, vec![pg]));
+            let extent = answer.await.and_then(|extents| extents.ok()?.remove(&pg));
+            if extent.is_none() {
+                self.silent.borrow_mut().insert(pg);
+            }
+            extent.map(|extent| extent.allocated_bytes)
+        };
+        bytes += join_all(to_ask.into_iter().map(ask)).await.into_iter().sum::<Option<u64>>()?;
+        // A block counts in each layer that has it.
+        Some(if object.is_upper() { bytes.min(size_bytes.next_multiple_of(BLOCK_SIZE as u64)) } else { bytes })
+    }
+}

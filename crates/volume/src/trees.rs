@@ -1,0 +1,61 @@
+//! All regular files below a directory or in snapshots, in a number of requests that hardly grows with the number of files.
+//!
+//! Each listing leaves out the directories for which `enters` is false. Its paths, and those that `enters` gets, begin below the top.
+
+use crate::volume::Volume;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use weft_client::{ListedFile, ObjectSpace};
+use weft_proto::snapshots::Snapshot;
+use weft_types::{ErrorKind, InodeNumber};
+
+impl Volume {
+    /// The files below some directories, such as [`Snapshot::directory`]. A directory that is gone has none.
+    ///
+    /// # Errors
+    /// `TimedOut`.
+    pub async fn file_names(
+        &self,
+        tops: Vec<InodeNumber>,
+        enters: impl Fn(&Path) -> bool + Send + 'static,
+    ) -> Result<Vec<(PathBuf, InodeNumber)>, ErrorKind> {
+        self.ask(move |session| async move { session.client.listings().names(&tops, enters).await }).await
+    }
+
+    /// The files below a directory, with their sizes and space.
+    ///
+    /// # Errors
+    /// `NotFound`, `TimedOut`.
+    pub async fn listed_files(
+        &self,
+        top: impl AsRef<Path>,
+        enters: impl Fn(&Path) -> bool + Send + 'static,
+    ) -> Result<Vec<(PathBuf, ListedFile)>, ErrorKind> {
+        self.at(top.as_ref(), move |client, top| async move { client.listings().files(top, enters).await }).await
+    }
+
+    /// One file as [`Volume::listed_files`] describes it.
+    ///
+    /// # Errors
+    /// `NotFound`, `TimedOut`.
+    pub async fn listed_file(&self, path: impl AsRef<Path>) -> Result<ListedFile, ErrorKind> {
+        self.at(path.as_ref(), |client, inode| async move { client.listings().file(inode).await }).await
+    }
+
+    /// What [`Volume::own_bytes_of_snapshot`] needs, for any number of the snapshots that exist now.
+    ///
+    /// # Errors
+    /// `TimedOut`.
+    pub async fn object_space(&self) -> Result<Arc<ObjectSpace>, ErrorKind> {
+        self.ask(|session| async move { session.client.listings().object_space().await.map(Arc::new) }).await
+    }
+
+    /// The sum of [`Volume::own_bytes`] over the files of a snapshot. Files that did not change until the next snapshot cost no request.
+    ///
+    /// # Errors
+    /// `NotSupported` from a node of an earlier release; `TimedOut`.
+    pub async fn own_bytes_of_snapshot(&self, snapshot: &Snapshot, space: &Arc<ObjectSpace>) -> Result<u64, ErrorKind> {
+        let (directory, space) = (snapshot.directory, Arc::clone(space));
+        self.ask(move |session| async move { session.client.listings().own_bytes(directory, &space).await }).await
+    }
+}
