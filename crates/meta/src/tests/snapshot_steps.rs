@@ -114,7 +114,8 @@ fn what_the_leader_does_while_a_guest_is_paused_does_not_grow_with_the_other_ima
         assert_eq!(shop.w.query(Query::Hold { session: guest }), Ok(NamespaceReply::Hold(None)), "the guest resumes");
         while shop.is_held() {
             let (_, written) = shop.cost_of_step(hold);
-            assert!(written < 300, "one step writes {written} records");
+            // Ten for each of 32 files, and a few for the step itself.
+            assert!(written < 330, "one step writes {written} records");
             shop.step(hold).unwrap();
         }
         assert_eq!(shop.tree(shop.find(".snapshots/a").unwrap()), shop.tree(ROOT));
