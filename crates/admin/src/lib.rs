@@ -7,5 +7,7 @@ mod connection;
 pub mod identity;
 pub mod maintenance;
 pub mod node_directory;
+mod silence;
 
 pub use connection::{Admin, JoinToken, NEEDS_ADMINISTRATOR, PATIENCE, single_thread_runtime, unexpected};
+pub use silence::Silence;
