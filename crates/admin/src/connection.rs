@@ -157,7 +157,7 @@ impl Admin {
     /// # Errors
     /// As `ask`.
     pub fn control_each(&self, requests: Vec<ControlRequest>, doing: &str) -> Outcome<Vec<ControlReply>> {
-        self.block_on(self.client.control_each(requests)).map_err(|kind| refused(&kind, doing))
+        self.block_on(self.client().control_each(requests)).map_err(|kind| refused(&kind, doing))
     }
 
     /// Makes another key for the identity that this command uses; the old one.

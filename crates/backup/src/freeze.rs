@@ -127,8 +127,8 @@ pub async fn take_frozen(
     name: &str,
     guests: &impl Guests,
 ) -> Result<(Snapshot, Freeze)> {
-    let (taken, freeze) = guests.frozen(volume, path, snapshots::take(volume, path, name)).await;
-    let snapshot = taken?;
+    let (taken, freeze) = guests.frozen(volume, path, snapshots::begin(volume, path, name)).await;
+    let snapshot = snapshots::finish(volume, path, taken?).await?;
     // Two hosts that record at once may drop an entry, and that snapshot then claims nothing.
     let (existing, before) = (snapshots::list(volume).await?, GuestStates::read(volume).await?);
     let state_of = |other: &Snapshot| if other.id == snapshot.id { Some(freeze.guests) } else { before.of(other.id) };

@@ -288,6 +288,7 @@ impl ControlRequest {
             Self::Running { .. } | Self::Admin(AdminRequest::Programs | AdminRequest::Describe) => {
                 FeatureLevel::PROGRAMS
             }
+            Self::Query { query: Query::Directories { .. }, .. } => FeatureLevel::PROGRAMS,
             _ => FeatureLevel(0),
         }
     }

@@ -82,6 +82,13 @@ pub enum DataRequest {
     Table(ReadRequest),
     /// For a node on the client's own machine, whether it is the primary or not. Answered by `Done` when the file was passed.
     OpenChunk(OpenChunkRequest),
+    /// One page of the space that the group's objects take, from this one on. Only where the cluster uses
+    /// [`weft_types::FeatureLevel::PROGRAMS`].
+    Allocation {
+        pg: PgId,
+        map_version: MapVersion,
+        from: ObjectId,
+    },
 }
 
 /// Only a mount sees the whole latency of a request, so nodes go by what it says (decision 0057).
@@ -125,6 +132,7 @@ impl DataRequest {
             Self::Survey(r) => r.pg,
             Self::Tidy(r) => r.pg,
             Self::Scrub(r) => r.pg,
+            Self::Allocation { pg, .. } => *pg,
             Self::DeleteObject { pg, .. } | Self::ObjectExtent { pg, .. } | Self::Presence { pg, .. } => *pg,
             Self::Layered { request, .. } | Self::Relay(request) => return request.pg(),
             Self::Flush(_) | Self::Shards | Self::Feedback { .. } => return None,
@@ -151,6 +159,7 @@ impl DataRequest {
             Self::Layered { request, .. } | Self::Relay(request) => request.map_version(),
             Self::DeleteObject { map_version, .. }
             | Self::ObjectExtent { map_version, .. }
+            | Self::Allocation { map_version, .. }
             | Self::Presence { map_version, .. } => *map_version,
         }
     }
@@ -173,7 +182,7 @@ impl DataRequest {
             Self::OpenChunk(r) => (r.session, OperationId(0)),
             Self::Flush(r) => (r.session, OperationId(0)),
             Self::Feedback { session, .. } => (*session, OperationId(0)),
-            Self::Shards | Self::Scrub(_) => Default::default(),
+            Self::Shards | Self::Scrub(_) | Self::Allocation { .. } => Default::default(),
             Self::ObjectExtent { .. } | Self::Survey(_) | Self::Tidy(_) | Self::Presence { .. } => Default::default(),
             Self::Layered { request, .. } | Self::Relay(request) => request.asked_by(),
         }
@@ -198,6 +207,7 @@ impl DataRequest {
                 | Self::OpenChunk(_)
                 | Self::Flush(_)
                 | Self::ObjectExtent { .. }
+                | Self::Allocation { .. }
                 | Self::Presence { .. }
         )
     }
@@ -215,6 +225,7 @@ impl DataRequest {
             Self::DeleteObject { .. } => "delete",
             Self::Flush(_) => "flush",
             Self::ObjectExtent { .. } => "extent",
+            Self::Allocation { .. } => "allocation",
             Self::Presence { .. } => "presence",
             Self::Copy(_) => "copy",
             Self::Fill(_) => "fill",
@@ -427,6 +438,15 @@ pub enum DataReply {
     /// The shard of each disk of the node, as far as the answering shard knows it.
     Shards(Vec<(DiskId, ShardIndex)>),
     ChunkSums(ChunkSums),
+    Allocation(AllocationPage),
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct AllocationPage {
+    /// Each object that has a chunk in the group, with the bytes of its present blocks. `None`: a trailer has to be read for that, which
+    /// `ObjectExtent` does.
+    pub objects: Vec<(ObjectId, Option<u64>)>,
+    pub next: Option<ObjectId>,
 }
 
 /// Where a change stands in its group's log, and how far that is safe. Until `durable` has passed it under the same generation,

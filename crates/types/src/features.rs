@@ -73,7 +73,8 @@ impl FeatureLevel {
     pub const LOCAL_READS: Self = Self(18);
     /// A silent session can be spared for a grace time, and its locks can be looked at without evicting it.
     pub const SPARED_SESSIONS: Self = Self(18);
-    /// A node describes its settings, and every process reports which program it runs.
+    /// A node describes its settings, and every process reports which program it runs. Snapshots are sealed in steps (design 8.2), and
+    /// listings come in pages.
     pub const PROGRAMS: Self = Self(19);
     /// All that this release knows.
     pub const KNOWN: Self = Self::PROGRAMS;

@@ -45,9 +45,9 @@ struct NodeWork {
 /// When there is no such node, or it is not live; what single nodes do not say is in the table.
 pub fn run(context: Context<'_>, arguments: &StatusArguments) -> Outcome {
     let admin = context.connect()?;
-    let nodes = admin.status()?.map.nodes;
-    let say = |node: &NodeRecord| {
-        let (work, silent_because) = match admin.ask_node(node, AdminRequest::BackgroundWork) {
+    let status = admin.status()?;
+    let say = |(node, answer): (&NodeRecord, weft_client::NodeAnswer)| {
+        let (work, silent_because) = match answer.reply {
             Ok(AdminReply::BackgroundWork(work)) => (work, None),
             Ok(other) => return Err(unexpected(&other)),
             // The identity is not good for it: so it is everywhere.
@@ -58,8 +58,10 @@ pub fn run(context: Context<'_>, arguments: &StatusArguments) -> Outcome {
         };
         Ok(NodeWork { node: node.id, name: node.name.clone(), work, silent_because })
     };
-    let asked = live(&nodes, arguments.node.as_deref())?;
-    let shown = asked.into_iter().map(say).collect::<Outcome<Vec<NodeWork>>>()?;
+    let asked = live(&status.map.nodes, arguments.node.as_deref())?;
+    let answers =
+        admin.ask_those(&status, |node| asked.iter().any(|it| it.id == node.id), &AdminRequest::BackgroundWork);
+    let shown = asked.into_iter().zip(answers).map(say).collect::<Outcome<Vec<NodeWork>>>()?;
     context.audience.show(&shown, |nodes| work_table(nodes))
 }
 

@@ -59,15 +59,26 @@ pub fn run(context: Context<'_>, arguments: &RecoverArguments) -> Outcome {
     }
     let admin = context.connect()?;
     admin.require_administrator("read the logs of the replicas")?;
-    let map = admin.leader_status()?.map;
+    let status = admin.leader_status()?;
+    let answers = admin.ask_live_of(&status, &AdminRequest::NodeReport);
+    let (mut silent, map) = (weft_admin::Silence::among(&status.map, &answers), status.map);
     let mut logs = Vec::new();
-    for (_, reply) in admin.ask_live_nodes(&AdminRequest::NodeReport)? {
-        // Who does not answer has nothing to offer now.
-        if let Ok(AdminReply::Node(report)) = reply {
+    for answer in answers {
+        if let Ok(AdminReply::Node(report)) = answer.reply {
             logs.extend(report.replicas);
         }
     }
     let rescues = plan(&map, &logs);
+    // A silent node may have the newest of the stale replicas, and the choice of another would discard its writes.
+    let rescued = map.pgs.iter().filter(|group| rescues.iter().any(|rescue| rescue.group == group.pg));
+    let stale: Vec<_> = rescued.flat_map(|group| &group.members).filter(|it| it.state == MemberState::Out).collect();
+    silent.retain(|silence| stale.iter().any(|member| member.node == silence.node));
+    if !silent.is_empty() {
+        return Err(Failure::failed(format!(
+            "it is not known which replicas are the newest: {}; run this again, or stop that node first",
+            weft_admin::Silence::listed(&silent)
+        )));
+    }
     let able = rescues.iter().filter(|rescue| rescue.from.is_some()).count();
     if able == 0 {
         return match rescues.len() {

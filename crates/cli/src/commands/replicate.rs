@@ -15,6 +15,7 @@ use std::ffi::OsString;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 use weft_backup::replication::{Destination, Link, Replication, Role, Status, When};
+use weft_backup::status::Stored;
 use weft_backup::{Error, Interval, Retention, Summary};
 use weft_command::{Failure, Outcome, While, units};
 use weft_volume::{Compression, Options, Volume};
@@ -120,7 +121,7 @@ fn add(context: Context<'_>, sessions: &Sessions, arguments: &AddArguments) -> O
         sessions.with(&to.identity, &to.volume, add).await?;
         links::tell_if_followed(&typed, &place);
         links::warn_of_outside(here, &place.path, "is not replicated").await;
-        let row = Row::of(&place.volume, here, Replication::find(here, &place.path).await?).await?;
+        let row = Row::of(&place.volume, &Stored::read(here).await?, Replication::find(here, &place.path).await?);
         context.audience.show(&row, |_| {
             let (every, to) = (show_times(arguments.every, to.at.as_ref()), show_destination(&to));
             format!(
@@ -220,20 +221,14 @@ struct Row {
 }
 
 impl Row {
-    async fn of(name: &str, volume: &Volume, replication: Replication) -> Outcome<Self> {
-        let status = replication.status(volume, Timestamp::now()).await?;
+    fn of(name: &str, stored: &Stored, replication: Replication) -> Self {
+        let status = replication.status_in(stored, Timestamp::now());
         let (role, to) = match replication.role {
             Role::Sends(to) => ("sends", Some(to)),
             Role::Receives => ("receives", None),
             Role::Promoted => ("promoted", None),
         };
-        Ok(Self {
-            of: Place::new(name, &replication.path).to_string(),
-            role,
-            to,
-            every_seconds: replication.every,
-            status,
-        })
+        Self { of: Place::new(name, &replication.path).to_string(), role, to, every_seconds: replication.every, status }
     }
 }
 
@@ -241,9 +236,9 @@ fn status(context: Context<'_>, sessions: &Sessions, only: Option<&str>) -> Outc
     crate::rights::say_if_only_own_volumes(context.cluster, only);
     let mut rows = Vec::new();
     let mut troubles = sessions.in_each(only, async |name, volume| {
-        for replication in Replication::all(volume).await? {
-            rows.push(Row::of(name, volume, replication).await?);
-        }
+        let all = Replication::all(volume).await?;
+        let stored = if all.is_empty() { Stored::default() } else { Stored::read(volume).await? };
+        rows.extend(all.into_iter().map(|replication| Row::of(name, &stored, replication)));
         Ok(())
     })?;
     context.audience.show(&rows, |rows| {

@@ -10,9 +10,9 @@ use serde_json::json;
 use std::ffi::OsString;
 use std::num::{NonZeroU32, NonZeroU64};
 use weft_backup::schedule::{Run, Schedule};
+use weft_backup::status::Stored;
 use weft_backup::{Interval, Retention, TimeOfDay};
 use weft_command::{Failure, Outcome, units};
-use weft_volume::Volume;
 
 #[derive(Subcommand)]
 pub enum ScheduleCommand {
@@ -124,7 +124,7 @@ pub fn run(context: Context<'_>, command: &ScheduleCommand) -> Outcome {
                 schedule.set(volume).await?;
                 links::tell_if_followed(&typed, &place);
                 links::warn_of_outside(volume, &place.path, "is outside of the scheduled snapshots").await;
-                context.audience.show(&Row::of(&place.volume, volume, schedule).await?, |_| {
+                context.audience.show(&Row::of(&place.volume, &Stored::read(volume).await?, schedule), |_| {
                     let every = show_times(*every, at.as_ref());
                     format!(
                         "{place} gets a snapshot every {every} and keeps {keep}\nenable the timer on at least one \
@@ -162,9 +162,9 @@ struct Row {
 }
 
 impl Row {
-    async fn of(name: &str, volume: &Volume, schedule: Schedule) -> Outcome<Self> {
-        let status = schedule.status(volume).await?;
-        Ok(Self {
+    fn of(name: &str, stored: &Stored, schedule: Schedule) -> Self {
+        let status = schedule.status_in(stored, jiff::Timestamp::now());
+        Self {
             of: Place::new(name, &schedule.path).to_string(),
             every_seconds: schedule.every,
             at: schedule.at.as_ref().map(TimeOfDay::to_string),
@@ -173,7 +173,7 @@ impl Row {
             snapshots: status.snapshots.len(),
             newest_seconds: status.snapshots.last().map(|newest| newest.taken.seconds),
             trouble: status.trouble,
-        })
+        }
     }
 }
 
@@ -181,9 +181,9 @@ fn list(context: Context<'_>, sessions: &Sessions, only: Option<&str>) -> Outcom
     crate::rights::say_if_only_own_volumes(context.cluster, only);
     let mut rows = Vec::new();
     let mut troubles = sessions.in_each(only, async |name, volume| {
-        for schedule in Schedule::all(volume).await? {
-            rows.push(Row::of(name, volume, schedule).await?);
-        }
+        let all = Schedule::all(volume).await?;
+        let stored = if all.is_empty() { Stored::default() } else { Stored::read(volume).await? };
+        rows.extend(all.into_iter().map(|schedule| Row::of(name, &stored, schedule)));
         Ok(())
     })?;
     context.audience.show(&rows, |rows| {

@@ -6,11 +6,11 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
-use weft_admin::Admin;
+use weft_admin::{Admin, Silence};
 use weft_command::{Failure, Outcome};
 use weft_proto::admin::{AdminReply, AdminRequest, ClusterStatus};
 use weft_proto::scrub::{Obstacle, ReplicaScrub, ScrubAction};
-use weft_types::map::{NodeState, PgRecord, VolumeRecord};
+use weft_types::map::{NodeRecord, NodeState, PgRecord, VolumeRecord};
 use weft_types::{DiskId, ErrorKind, FeatureLevel, Incarnation, NodeId, PgId};
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
@@ -73,9 +73,19 @@ pub fn run(context: Context<'_>, arguments: &ScrubArguments) -> Outcome {
         Some(_) => wait_for_features(&admin, FeatureLevel::SAVED_REPAIRS, "--trust")?,
         None => wait_for_features(&admin, FeatureLevel::COMPARED_REPLICAS, "a scrub on request")?,
     }
-    let mut scrub = Scrub { admin: &admin, volume: &volume, start, started: BTreeMap::new(), seen: BTreeMap::new() };
+    let mut scrub = Scrub {
+        admin: &admin,
+        volume: &volume,
+        start,
+        started: BTreeMap::new(),
+        seen: BTreeMap::new(),
+        silent: Vec::new(),
+    };
     let replicas = scrub.look(&status).len();
     if !arguments.wait {
+        for silence in &scrub.silent {
+            eprintln!("weft: warning: {silence}, so its replicas are not scrubbed");
+        }
         return context.audience.show(&Started { volume: volume.name.clone(), replicas }, |started| {
             format!("volume {}: the scrub of {} replicas has begun; `weft node status` shows its progress, and `weft events` what it finds", started.volume, started.replicas)
         });
@@ -83,7 +93,7 @@ pub fn run(context: Context<'_>, arguments: &ScrubArguments) -> Outcome {
     let scrubbed = scrub.wait()?;
     context.audience.show(&scrubbed, describe)?;
     let refusal = if scrubbed.undecided_chunks > 0 { scrub.refusal()? } else { None };
-    refusal.or_else(|| failure(&scrubbed)).map_or(Ok(()), |why| Err(Failure::failed(why)))
+    refusal.or_else(|| failure(&scrubbed, &scrub.silent)).map_or(Ok(()), |why| Err(Failure::failed(why)))
 }
 
 fn groups<'s>(status: &'s ClusterStatus, volume: &VolumeRecord) -> impl Iterator<Item = &'s PgRecord> + use<'s> {
@@ -95,11 +105,15 @@ fn groups<'s>(status: &'s ClusterStatus, volume: &VolumeRecord) -> impl Iterator
 fn wait_for_features(admin: &Admin, level: FeatureLevel, what: &str) -> Outcome {
     let is_enough = |(name, used): &(String, u64)| name == "features_used" && *used >= u64::from(level.0);
     for _ in 0..8 {
-        let mut reports = admin.ask_live_nodes(&AdminRequest::NodeReport)?.into_iter();
-        if reports
-            .any(|(_, reply)| matches!(reply, Ok(AdminReply::Node(report)) if report.counters.iter().any(is_enough)))
-        {
+        let status = admin.status()?;
+        let answers = admin.ask_live_of(&status, &AdminRequest::NodeReport);
+        let mut replies = answers.iter().map(|answer| &answer.reply);
+        if replies.any(|reply| matches!(reply, Ok(AdminReply::Node(report)) if report.counters.iter().any(is_enough))) {
             return Ok(());
+        }
+        let silent = Silence::among(&status.map, &answers);
+        if !silent.is_empty() && silent.len() == answers.len() {
+            return Err(Failure::failed(format!("the scrub has not begun: {}", Silence::listed(&silent))));
         }
         std::thread::sleep(LOOK_INTERVAL);
     }
@@ -115,20 +129,31 @@ struct Scrub<'a> {
     /// A node that restarts forgets the request, and is asked again.
     started: BTreeMap<NodeId, Incarnation>,
     seen: BTreeMap<(PgId, DiskId), ReplicaScrub>,
+    /// At the last look, of the nodes that have replicas of the volume.
+    silent: Vec<Silence>,
 }
 
 impl Scrub<'_> {
     /// What the nodes say now.
     fn look(&mut self, status: &ClusterStatus) -> Vec<ReplicaScrub> {
+        let has_replicas = |node: &&NodeRecord| {
+            groups(status, self.volume).flat_map(|group| &group.members).any(|m| m.node == node.id)
+        };
+        let (live, down): (Vec<_>, Vec<_>) =
+            status.map.nodes.iter().filter(has_replicas).partition(|node| node.state == NodeState::Live);
+        let (started, new): (Vec<&NodeRecord>, Vec<_>) =
+            live.into_iter().partition(|node| self.started.get(&node.id) == Some(&node.incarnation));
+        self.silent = down.iter().map(|node| Silence::new(&status.map, node.id, &"it is down")).collect();
         let mut all = Vec::new();
-        for node in status.map.nodes.iter().filter(|node| node.state == NodeState::Live) {
-            let has_started = self.started.get(&node.id) == Some(&node.incarnation);
-            let action = if has_started { ScrubAction::Status } else { self.start };
-            if let Ok(AdminReply::Scrub(replicas)) =
-                self.admin.ask_node(node, AdminRequest::Scrub { volume: self.volume.id, action })
-            {
-                self.started.insert(node.id, node.incarnation);
-                all.extend(replicas);
+        for (nodes, action) in [(started, ScrubAction::Status), (new, self.start)] {
+            let request = AdminRequest::Scrub { volume: self.volume.id, action };
+            let answers = self.admin.ask_those(status, |node| nodes.iter().any(|it| it.id == node.id), &request);
+            self.silent.extend(Silence::among(&status.map, &answers));
+            for (node, answer) in nodes.iter().zip(answers) {
+                if let Ok(AdminReply::Scrub(replicas)) = answer.reply {
+                    self.started.insert(node.id, node.incarnation);
+                    all.extend(replicas);
+                }
             }
         }
         self.seen.extend(all.iter().map(|replica| ((replica.pg, replica.disk), *replica)));
@@ -212,7 +237,7 @@ fn refused(obstacle: Obstacle, volume: &str, chunks: u64) -> String {
     }
 }
 
-fn failure(scrubbed: &Scrubbed) -> Option<String> {
+fn failure(scrubbed: &Scrubbed, silent: &[Silence]) -> Option<String> {
     let Scrubbed { volume, replicas_not_scrubbed, unrepairable_blocks, undecided_chunks, .. } = scrubbed;
     if *undecided_chunks > 0 {
         return Some(format!(
@@ -226,8 +251,9 @@ fn failure(scrubbed: &Scrubbed) -> Option<String> {
         ));
     }
     (*replicas_not_scrubbed > 0).then(|| {
+        let nodes: String = silent.iter().map(|silence| format!("{silence}; ")).collect();
         format!(
-            "{replicas_not_scrubbed} replicas are not available: run this again when `weft cluster health` is clear"
+            "{replicas_not_scrubbed} replicas are not available, so it is not known whether they are intact: {nodes}run this again when `weft cluster health` is clear"
         )
     })
 }

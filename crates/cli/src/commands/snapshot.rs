@@ -184,10 +184,17 @@ fn list(context: Context<'_>, name: &str) -> Outcome {
         let all = snapshots::list(volume).await?;
         let states = GuestStates::read(volume).await?;
         let mut rows: Vec<Row> = all.iter().map(|one| Row { guests: states.of(one.id), ..Row::of(one) }).collect();
-        let counting =
-            futures::iter(rows.iter_mut().zip(&all)).for_each_concurrent(COUNTED_AT_ONCE, async |(row, snapshot)| {
-                row.used_bytes = usage::own_bytes(volume, snapshot).await.ok().flatten();
-            });
+        let counting = async {
+            if all.is_empty() {
+                return;
+            }
+            let Ok(counter) = usage::Counter::new(volume).await else { return };
+            futures::iter(rows.iter_mut().zip(&all))
+                .for_each_concurrent(COUNTED_AT_ONCE, async |(row, snapshot)| {
+                    row.used_bytes = counter.own_bytes(snapshot).await.ok().flatten();
+                })
+                .await;
+        };
         let is_late = tokio::time::timeout(COUNT_PATIENCE, counting).await.is_err();
         context.audience.show(&rows, |rows| {
             let mut table =

@@ -31,6 +31,7 @@ pub fn control_request(request: ControlRequest) -> Result<ControlRequest, Contro
                 | Query::Snapshots { .. }
                 | Query::OwnLayers { .. }
                 | Query::LockHolder { .. }
+                | Query::Directories { .. }
                 | Query::Quota,
             ..
         } => not_supported,

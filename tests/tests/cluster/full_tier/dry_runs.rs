@@ -27,6 +27,8 @@ const READ_ONLY: &str = "read-only file system";
 /// The real command, and what both it and its dry run say. [`Site::command`] fills in the words in capitals.
 const REFUSED: &[(As, &str, &str)] = &[
     (Admin, "dev reset --yes", "weft dev stop"),
+    (Admin, "cluster deploy node-1 --package FILES/none.deb --yes", "could not read"),
+    (Admin, "cluster upgrade FILES/none.deb --yes", "could not read"),
     (Client, "cluster rotate-ca --yes", ADMINISTRATOR),
     (Admin, "cluster check --accept vms/b.raw --yes", "has named no file"),
     (Client, "cluster check --free --yes", ADMINISTRATOR),

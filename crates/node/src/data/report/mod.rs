@@ -1,8 +1,9 @@
 //! What a data node tells of itself: facts for heartbeats (`facts`), the report that people read, the hash over what its
-//! replicas hold (`digest`), and the objects of the groups that it leads (`holdings`).
+//! replicas hold (`digest`), and the objects of the groups that it leads (`holdings`, `allocation`).
 //!
 //! Must not know: who asks.
 
+pub(crate) mod allocation;
 pub(crate) mod digest;
 pub(crate) mod disk_counters;
 pub(crate) mod facts;

@@ -294,6 +294,9 @@ impl<H: Host> Requests<H> {
             // It was expanded when it arrived.
             DataRequest::CompressedWrite { .. } => return answer.send(Err(DataError::Malformed)),
             DataRequest::Scrub(request) => return self.for_scrub.push((request, answer)),
+            DataRequest::Allocation { pg, from, .. } => {
+                return answer.send(super::report::allocation::page(machines, pg, from));
+            }
             DataRequest::Layered { .. }
             | DataRequest::Relay(_)
             | DataRequest::Shards
