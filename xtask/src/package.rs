@@ -101,7 +101,11 @@ pub fn run_package(arguments: &PackageArguments) -> Result<(), String> {
         run_ignored(
             &["installed_package", "package_at_boot", "login_and_shutdown", "deployment"],
             "",
-            &[("WEFT_PACKAGE", package.as_ref()), ("WEFT_EARLIER_PACKAGE", earlier.as_ref()), ("TMPDIR", "/var/tmp".as_ref())],
+            &[
+                ("WEFT_PACKAGE", package.as_ref()),
+                ("WEFT_EARLIER_PACKAGE", earlier.as_ref()),
+                ("TMPDIR", "/var/tmp".as_ref()),
+            ],
         )?;
     }
     Ok(())

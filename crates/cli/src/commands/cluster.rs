@@ -152,7 +152,8 @@ fn describe(observed: &Observation, descriptions: &Descriptions) -> String {
         volumes.row([name.clone(), health.groups.to_string(), in_sync, health.summary()]);
     }
     let nodes: Vec<_> = status.map.nodes.iter().filter(|node| node.state != NodeState::Removed).collect();
-    let nodes = node::table(&nodes, status, &observed.reports, (&observed.sickness, descriptions), observed.is_partial());
+    let nodes =
+        node::table(&nodes, status, &observed.reports, (&observed.sickness, descriptions), observed.is_partial());
     [head, nodes, disks.finish(), volumes.finish()].join("\n\n")
 }
 

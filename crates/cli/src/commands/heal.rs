@@ -147,7 +147,8 @@ impl Watched {
 fn look(admin: &Admin, volume: &VolumeRecord) -> Outcome<Healing> {
     // A node without a leader may show an old map, in which all replicas are in sync.
     let status = admin.leader_status()?;
-    let is_asked = |node: &NodeRecord| !admin.is_client() && node.state == NodeState::Live && has_replicas(&status, volume, node);
+    let is_asked =
+        |node: &NodeRecord| !admin.is_client() && node.state == NodeState::Live && has_replicas(&status, volume, node);
     let answers = admin.ask_those(&status, is_asked, &AdminRequest::HealStatus { volume: volume.id });
     let not_asked = Silence::among(&status.map, &answers).into_iter().map(NotAsked::from).collect();
     let mut running = Vec::new();

@@ -77,7 +77,10 @@ impl Uses {
             );
         }
         if let Err(why) = &self.writers {
-            eprintln!("weft: {}", crate::rights::advised(&format!("it is unknown where the images run: {why}"), context.cluster));
+            eprintln!(
+                "weft: {}",
+                crate::rights::advised(&format!("it is unknown where the images run: {why}"), context.cluster)
+            );
         }
     }
 

@@ -170,13 +170,14 @@ fn list(context: Context<'_>, arguments: &ListArguments) -> Outcome {
             listed["program"] = description.program.to_string().into();
         }
         if admin.is_client() {
-            listed["unknown"] = serde_json::json!(["round_trip_us", "late_percent", "quarantine", "replication_address", "program"]);
+            listed["unknown"] =
+                serde_json::json!(["round_trip_us", "late_percent", "quarantine", "replication_address", "program"]);
         }
         listed
     });
-    context
-        .audience
-        .show(&listed.collect::<Vec<_>>(), |_| table(&nodes, &status, &reports, (&sickness, &descriptions), admin.is_client()))
+    context.audience.show(&listed.collect::<Vec<_>>(), |_| {
+        table(&nodes, &status, &reports, (&sickness, &descriptions), admin.is_client())
+    })
 }
 
 fn known_state_name(node: &NodeRecord, status: &ClusterStatus, reports: &[(NodeId, NodeReport)]) -> &'static str {

@@ -32,6 +32,9 @@ pub enum ReplicateCommand {
         /// Send now, even if no transfer is due
         #[arg(long)]
         now: bool,
+        /// Leave a replication to other machines if this one does not have its `--to` directory, as the timer does
+        #[arg(long, conflicts_with = "now")]
+        skip_foreign: bool,
     },
     /// Show the lag of each replication; exit code 1 when one is late or failing
     Status {
@@ -89,9 +92,10 @@ pub fn run(context: Context<'_>, command: &ReplicateCommand) -> Outcome {
     let sessions = Sessions::new(context, "weft replicate")?;
     match command {
         ReplicateCommand::Add(arguments) => add(context, &sessions, arguments),
-        ReplicateCommand::Run { place, now } => {
+        ReplicateCommand::Run { place, now, skip_foreign } => {
             let only = place.as_deref().map(Place::parse).transpose()?;
-            run_due(context, &sessions, only.as_ref(), if *now { When::Now } else { When::Due })
+            let is_ours = |to: &Destination| !skip_foreign || to.identity.exists();
+            run_due(context, &sessions, (only.as_ref(), &is_ours), if *now { When::Now } else { When::Due })
         }
         ReplicateCommand::Status { volume } => status(context, &sessions, volume.as_deref()),
         ReplicateCommand::Promote { place, replacing } => {
@@ -143,7 +147,12 @@ struct Sent {
     summary: Summary,
 }
 
-fn run_due(context: Context<'_>, sessions: &Sessions, only: Option<&Place>, when: When) -> Outcome {
+fn run_due(
+    context: Context<'_>,
+    sessions: &Sessions,
+    (only, is_ours): (Option<&Place>, &dyn Fn(&Destination) -> bool),
+    when: When,
+) -> Outcome {
     let (mut sent, mut failed, mut sending) = (Vec::new(), Vec::new(), 0);
     let troubles = sessions.in_each(only.map(|place| place.volume.as_str()), async |name, here| {
         let mut all = Replication::all(here).await?;
@@ -154,6 +163,12 @@ fn run_due(context: Context<'_>, sessions: &Sessions, only: Option<&Place>, when
         for replication in all {
             sending += usize::from(matches!(replication.role, Role::Sends(_)));
             let of = Place::new(name, &replication.path).to_string();
+            if let Role::Sends(to) = &replication.role
+                && !is_ours(to)
+            {
+                eprintln!("weft: {of} is left to a machine that has {}", to.identity.display());
+                continue;
+            }
             match run_one(sessions, here, &replication, when).await {
                 Ok(summaries) => {
                     for summary in summaries {

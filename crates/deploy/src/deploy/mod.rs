@@ -130,7 +130,9 @@ impl Deployment {
                 return self.servers.administer(&["disk", "add", &node, &path.to_string_lossy()]).map(drop);
             }
             // A cluster that was stopped when the plan was made may have it.
-            Step::CreateVolume { name, .. } if self.servers.view_with_leader()?.volumes.contains(&name) => return Ok(()),
+            Step::CreateVolume { name, .. } if self.servers.view_with_leader()?.volumes.contains(&name) => {
+                return Ok(());
+            }
             Step::CreateVolume { name, replicas } => {
                 return self
                     .servers

@@ -103,6 +103,9 @@ fn trouble_is_told_once(near: &Typist, far: &Typist) {
 
     let away = far.0.with_extension("away");
     fs::rename(&far.0, &away).unwrap();
+    // The timer of a node that was never given the other site's identity.
+    near.ok("replicate run --skip-foreign");
+    near.ok("replicate status");
     for line in ["replicate run", "replicate run", "replicate status"] {
         near.fails(line, "could not open volume `vms`");
     }
