@@ -274,11 +274,17 @@ pub(crate) fn of_disk(observed: &Observation, disk: &DiskRecord, finding: Findin
 fn lost_disks(observed: &Observation) -> impl Iterator<Item = Finding> {
     observed.status.map.disks.iter().filter_map(|disk| {
         let (short, name) = (short(disk.id), disk_name(observed, disk));
+        let is_journal_apart = observed.provisioning.disks.get(&disk.id).is_some_and(|traits| traits.detected.external_journal);
+        let journal = if is_journal_apart { " --journal DIR" } else { "" };
         let replace = format!(
-            "`weft disk replace {short} --with PATH --yes` replaces it with an empty directory on the same node"
+            "`weft disk replace {short} --with PATH{journal} --yes` replaces it with an empty directory on the same node"
         );
         let what = match disk.state {
             DiskState::Failed => format!("{name} failed: {replace}"),
+            DiskState::Missing if is_journal_apart => format!(
+                "{name} is missing or unreadable, or its journal on another device is (`weft disk list` shows where): mount both and \
+                 restart the node. If one is dead, {replace}"
+            ),
             DiskState::Missing => {
                 format!("{name} is missing or unreadable: mount it and restart the node. If it is dead, {replace}")
             }

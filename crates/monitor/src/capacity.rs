@@ -37,7 +37,12 @@ impl Limits {
     /// `None` when they are unknown. A client is not told the quotas.
     fn of(observed: &Observation, volume: &VolumeRecord, is_client: bool) -> Option<Self> {
         observed.status.leader.filter(|_| !is_client && volume.state == VolumeState::Active)?;
-        let disks = VolumeRoom::of(volume, &observed.status.map, &observed.status.free_bytes);
+        let map = &observed.status.map;
+        let is_active = |id: DiskId| map.disks.iter().any(|disk| disk.id == id && disk.state == DiskState::Active);
+        // The other disks would seem to hold the share of a group that has lost all of its own.
+        let mut groups = map.pgs.iter().filter(|group| group.pg.volume == volume.id);
+        groups.all(|group| group.members.iter().any(|member| is_active(member.disk))).then_some(())?;
+        let disks = VolumeRoom::of(volume, map, &observed.status.free_bytes);
         let quota = observed.provisioning.quotas.get(&volume.id).copied();
         Some(Self { disks_fit_bytes: disks.free_bytes, first_full: disks.first_full?, quota })
     }

@@ -152,6 +152,9 @@ impl Door {
     fn health(&self, lets_in: bool) -> Response<Full<Bytes>> {
         self.look(|memory| {
             let (status, text) = match (memory.is_healthy(), memory.is_as_planned()) {
+                (true, _) if memory.is_client => {
+                    (StatusCode::OK, "unknown: a client's identity cannot see everything\n")
+                }
                 (true, _) => (StatusCode::OK, "healthy\n"),
                 (false, true) => (StatusCode::OK, "in maintenance\n"),
                 (false, false) => (StatusCode::SERVICE_UNAVAILABLE, "NOT healthy\n"),

@@ -10,6 +10,15 @@ use weft_proto::snapshots::Snapshot;
 use weft_types::{ErrorKind, InodeNumber};
 
 impl Volume {
+    /// For work that opens no file. It does not hold the session, so a volume that is closed meanwhile waits for no placement group.
+    async fn look<T, A>(&self, work: impl FnOnce(weft_client::Client) -> A + Send + 'static) -> Result<T, ErrorKind>
+    where
+        T: Send + 'static,
+        A: Future<Output = Result<T, ErrorKind>> + 'static,
+    {
+        self.ask(move |session| work(session.client.clone())).await
+    }
+
     /// The files below some directories, such as [`Snapshot::directory`]. A directory that is gone has none.
     ///
     /// # Errors
@@ -19,7 +28,7 @@ impl Volume {
         tops: Vec<InodeNumber>,
         enters: impl Fn(&Path) -> bool + Send + 'static,
     ) -> Result<Vec<(PathBuf, InodeNumber)>, ErrorKind> {
-        self.ask(move |session| async move { session.client.listings().names(&tops, enters).await }).await
+        self.look(move |client| async move { client.listings().names(&tops, enters).await }).await
     }
 
     /// The files below a directory, with their sizes and space.
@@ -47,7 +56,7 @@ impl Volume {
     /// # Errors
     /// `TimedOut`.
     pub async fn object_space(&self) -> Result<Arc<ObjectSpace>, ErrorKind> {
-        self.ask(|session| async move { session.client.listings().object_space().await.map(Arc::new) }).await
+        self.look(|client| async move { client.listings().object_space().await.map(Arc::new) }).await
     }
 
     /// The sum of [`Volume::own_bytes`] over the files of a snapshot. Files that did not change until the next snapshot cost no request.
@@ -56,6 +65,6 @@ impl Volume {
     /// `NotSupported` from a node of an earlier release; `TimedOut`.
     pub async fn own_bytes_of_snapshot(&self, snapshot: &Snapshot, space: &Arc<ObjectSpace>) -> Result<u64, ErrorKind> {
         let (directory, space) = (snapshot.directory, Arc::clone(space));
-        self.ask(move |session| async move { session.client.listings().own_bytes(directory, &space).await }).await
+        self.look(move |client| async move { client.listings().own_bytes(directory, &space).await }).await
     }
 }

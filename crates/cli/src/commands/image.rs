@@ -185,6 +185,8 @@ pub fn run(context: Context<'_>, command: &ImageCommand) -> Outcome {
                 Format::Raw => Vec::new(),
                 Format::Qcow2 => image_change::empty_qcow2(arguments.size)?,
             };
+            let format = if content.is_empty() { weft_image::Format::Raw } else { weft_image::Format::Qcow2 };
+            weft_image::warn_of_name(Path::new(&path.to_string()), format);
             let what = (arguments.size, content);
             with_volume(&identity?, &path.volume, async |volume| create(context, volume, &path, what).await)
         }

@@ -95,7 +95,7 @@ pub fn run(context: Context<'_>, command: &ReplicateCommand) -> Outcome {
         ReplicateCommand::Run { place, now, skip_foreign } => {
             let only = place.as_deref().map(Place::parse).transpose()?;
             let is_ours = |to: &Destination| !skip_foreign || to.identity.exists();
-            run_due(context, &sessions, (only.as_ref(), &is_ours), if *now { When::Now } else { When::Due })
+            run_due(context, &sessions, only.as_ref(), is_ours, if *now { When::Now } else { When::Due })
         }
         ReplicateCommand::Status { volume } => status(context, &sessions, volume.as_deref()),
         ReplicateCommand::Promote { place, replacing } => {
@@ -150,7 +150,8 @@ struct Sent {
 fn run_due(
     context: Context<'_>,
     sessions: &Sessions,
-    (only, is_ours): (Option<&Place>, &dyn Fn(&Destination) -> bool),
+    only: Option<&Place>,
+    is_ours: impl Fn(&Destination) -> bool,
     when: When,
 ) -> Outcome {
     let (mut sent, mut failed, mut sending) = (Vec::new(), Vec::new(), 0);

@@ -56,7 +56,7 @@ pub struct DeployArguments {
     #[arg(long, value_name = "HOST=DOMAIN", value_delimiter = ',')]
     domain: Vec<ForServer<String>>,
     /// Journal size of the disks of new nodes, in MiB or with a unit [default: 512]
-    #[arg(long, value_name = "MIB", value_parser = mebibytes)]
+    #[arg(long, value_name = "MIB", value_parser = units::parse_mebibytes)]
     journal_mib: Option<u32>,
     /// The volume to mount; it is created if it does not exist [default: vms, or what the cluster's servers mount]
     #[arg(long, value_name = "NAME")]
@@ -122,11 +122,6 @@ pub struct DoctorArguments {
     hosts: Vec<Destination>,
     #[command(flatten)]
     ssh: SshArguments,
-}
-
-fn mebibytes(text: &str) -> Result<u32, String> {
-    let mebibytes = units::parse_mebibytes(text)?;
-    u32::try_from(mebibytes).map_err(|_| "that is too large".to_owned())
 }
 
 fn reach(context: Context<'_>, arguments: &SshArguments) -> Outcome<Reach> {

@@ -18,7 +18,7 @@ const SYNCS_END_AFTER: Duration = Duration::from_secs(3);
 pub(super) fn examine(path: PathBuf, measures_sync: bool) -> Directory {
     let (sender, receiver) = std::sync::mpsc::channel();
     let examined = path.clone();
-    std::thread::spawn(move || sender.send(look_at(&examined, measures_sync)));
+    std::thread::spawn(move || drop(sender.send(look_at(&examined, measures_sync))));
     let found = receiver.recv_timeout(PATIENCE).unwrap_or_else(|_| {
         Err(io::Error::other(format!("its file system has not answered within {} s", PATIENCE.as_secs())))
     });

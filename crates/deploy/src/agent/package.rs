@@ -44,7 +44,9 @@ impl Received {
         if architecture != own {
             return Err(format!("the package is for {architecture}, and the server is {own}"));
         }
-        run(&["dpkg-deb", "--extract", &file, &tree]).map_err(failed("unpack the package"))?;
+        run(&["dpkg-deb", "--extract", &file, &tree]).map_err(|why| {
+            format!("the package is damaged, or /var/cache is full: copy or build the package again ({why})")
+        })?;
         let program = format!("{tree}{INSTALLED_PROGRAM}");
         let about = run(&[&program, "--version"]).map_err(failed("run the package's program"))?;
         let installed = installed_version();

@@ -22,11 +22,16 @@ impl Gate {
 
     /// Why the node must not stop now.
     pub fn need_of(&self, view: &ClusterView, id: NodeId) -> Option<String> {
-        let may_stop = view.node(id).is_some_and(|node| node.may_reboot) || self.allows_pause;
         let name = view.node(id).map_or("the node", |node| &node.name);
+        // That would be no pause.
+        if let Some((_, obstacle)) = view.warnings.iter().find(|(key, _)| *key == format!("restart of {name}")) {
+            return Some(obstacle.clone());
+        }
+        let may_stop = view.node(id).is_some_and(|node| node.may_reboot) || self.allows_pause;
         (!may_stop && !planted(Mutant::RestartNeededNode)).then(|| {
-            let obstacle = view.warnings.iter().find(|(key, _)| *key == format!("restart of {name}"));
-            obstacle.map_or_else(|| format!("writes would stop while {name} restarts"), |(_, what)| what.clone())
+            format!(
+                "health does not list {name} as a node that may be rebooted (--allow-pause lets writes wait for it)"
+            )
         })
     }
 }
@@ -53,8 +58,10 @@ mod tests {
         let (gate, mut view) = (Gate::default(), view(3));
         assert_eq!(gate.need_of(&view, NodeId(2)), None);
         view.nodes[1].may_reboot = false;
-        assert_eq!(gate.need_of(&view, NodeId(2)).unwrap(), "writes would stop while node2 restarts");
+        assert_eq!(gate.need_of(&view, NodeId(2)).map(|why| why.contains("does not list node2")), Some(true));
         assert_eq!(Gate { allows_pause: true, ..Gate::default() }.need_of(&view, NodeId(2)), None);
+        view.warnings.push(("restart of node3".to_owned(), "node3 would not start again".to_owned()));
+        assert!(Gate { allows_pause: true, ..Gate::default() }.need_of(&view, NodeId(3)).is_some());
         plant(Some(Mutant::RestartNeededNode));
         assert_eq!(gate.need_of(&view, NodeId(2)), None);
     }

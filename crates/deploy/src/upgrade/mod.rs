@@ -100,9 +100,7 @@ impl Upgrade {
         let nodes: Vec<NodeId> =
             restarted.filter_map(|(at, _)| Some(self.servers.all[*at].facts.member()?.id)).collect();
         let needed = self.servers.wait(SETTLE_PATIENCE, |view| nodes.iter().find_map(|id| gate.need_of(view, *id)));
-        needed.map(drop).map_err(|why| {
-            Failure::failed(format!("{why}. To restart it all the same, add --allow-pause; nothing was changed"))
-        })
+        needed.map(drop).map_err(|why| Failure::failed(format!("{why}; nothing was changed")))
     }
 
     #[must_use]

@@ -21,7 +21,7 @@ const MOST_FILES_OF_SNAPSHOT: usize = 100_000;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[serde(tag = "state", rename_all = "snake_case")]
-pub enum Held {
+pub enum Coverage {
     /// It holds this image.
     Held(Holder),
     /// It holds a file of this name that has been replaced since, by a rollback for example.
@@ -85,21 +85,21 @@ impl<'a> Copies<'a> {
         Self { snapshots, backups, reader: Reader { directories, cache, budget } }
     }
 
-    pub fn snapshot_of(&mut self, file: &File) -> Outcome<Held> {
+    pub fn snapshot_of(&mut self, file: &File) -> Outcome<Coverage> {
         for (snapshot, _) in self.snapshots.iter().filter(|(_, path)| file.path.starts_with(path)) {
             let (taken_seconds, doubtful) = (snapshot.taken.seconds, snapshot.doubtful);
             let holder = || Holder { name: snapshot.name.clone(), taken_seconds, doubtful };
             let held = self.reader.look_for(file, snapshot, holder)?;
             // No earlier snapshot can hold a file that is younger than this one.
-            if held != Held::None || snapshot.taken < file.attributes.created {
+            if held != Coverage::None || snapshot.taken < file.attributes.created {
                 return Ok(held);
             }
         }
-        Ok(Held::None)
+        Ok(Coverage::None)
     }
 
-    pub fn backup_of(&mut self, file: &File) -> Outcome<Held> {
-        let Some(backups) = &self.backups else { return Ok(Held::Unknown) };
+    pub fn backup_of(&mut self, file: &File) -> Outcome<Coverage> {
+        let Some(backups) = &self.backups else { return Ok(Coverage::Unknown) };
         for backup in backups.iter().filter(|backup| file.path.starts_with(&backup.path)) {
             let Some(taken_seconds) = backup.last_seconds else { continue };
             let base = self.snapshots.iter().find(|(snapshot, path)| {
@@ -114,15 +114,15 @@ impl<'a> Copies<'a> {
             };
             let held = match base {
                 Some((base, _)) => self.reader.look_for(file, base, holder)?,
-                None if taken_seconds < file.attributes.created.seconds => Held::None,
+                None if taken_seconds < file.attributes.created.seconds => Coverage::None,
                 // The newest backup was deleted or is damaged, and only the repository knows what the one before it holds.
-                None => Held::Unknown,
+                None => Coverage::Unknown,
             };
-            if held != Held::None {
+            if held != Coverage::None {
                 return Ok(held);
             }
         }
-        Ok(Held::None)
+        Ok(Coverage::None)
     }
 }
 
@@ -133,13 +133,13 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn look_for(&mut self, file: &File, snapshot: &Snapshot, holder: impl FnOnce() -> Holder) -> Outcome<Held> {
+    fn look_for(&mut self, file: &File, snapshot: &Snapshot, holder: impl FnOnce() -> Holder) -> Outcome<Coverage> {
         let (path, identity) = self.cache.hashes(file);
-        let Some(contents) = self.contents(snapshot)? else { return Ok(Held::Unknown) };
+        let Some(contents) = self.contents(snapshot)? else { return Ok(Coverage::Unknown) };
         Ok(match contents.binary_search_by_key(&path, |(path, _)| *path) {
-            Ok(at) if contents[at].1 == identity => Held::Held(holder()),
-            Ok(_) => Held::EarlierFile(holder()),
-            Err(_) => Held::None,
+            Ok(at) if contents[at].1 == identity => Coverage::Held(holder()),
+            Ok(_) => Coverage::EarlierFile(holder()),
+            Err(_) => Coverage::None,
         })
     }
 
@@ -208,7 +208,7 @@ mod tests {
     fn answers(
         cache: &mut SnapshotCache,
         budget: usize,
-        ask: impl Fn(&mut Copies<'_>, &File) -> Outcome<Held>,
+        ask: impl Fn(&mut Copies<'_>, &File) -> Outcome<Coverage>,
     ) -> (String, usize) {
         let (requests, stored, mut budget) = (Cell::new(0), stored(), Budget(budget));
         let directories = directories(&NAMES, &requests);
@@ -217,10 +217,10 @@ mod tests {
         cache.begin_reading();
         let mut copies = Copies::new(&stored, &directories, cache, &mut budget);
         let answers = files.iter().map(|file| match ask(&mut copies, file).unwrap() {
-            Held::Held(holder) => holder.name,
-            Held::EarlierFile(holder) => format!("({})", holder.name),
-            Held::None => "-".to_owned(),
-            Held::Unknown => "?".to_owned(),
+            Coverage::Held(holder) => holder.name,
+            Coverage::EarlierFile(holder) => format!("({})", holder.name),
+            Coverage::None => "-".to_owned(),
+            Coverage::Unknown => "?".to_owned(),
         });
         (answers.collect::<Vec<_>>().join(" "), requests.get())
     }

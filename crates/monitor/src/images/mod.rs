@@ -15,7 +15,7 @@ mod users;
 
 use crate::access::Source;
 use crate::memory::Memory;
-use copies::{Copies, Held, SnapshotCache};
+use copies::{Copies, Coverage, SnapshotCache};
 use serde::Serialize;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -59,8 +59,8 @@ struct Image {
     modified_seconds: i64,
     /// `None` when it is unknown.
     usage: Option<Usage>,
-    snapshot: Held,
-    backup: Held,
+    snapshot: Coverage,
+    backup: Coverage,
 }
 
 pub struct Images {
@@ -141,7 +141,7 @@ fn read(admin: &Admin, polled: &Polled, cache: &mut SnapshotCache) -> Outcome<Li
         for file in &files {
             let (snapshot, backup) = match &mut copies {
                 Some(copies) => (copies.snapshot_of(file)?, copies.backup_of(file)?),
-                None => (Held::Unknown, Held::Unknown),
+                None => (Coverage::Unknown, Coverage::Unknown),
             };
             listing.images.push(Image {
                 volume: volume.name.clone(),

@@ -144,6 +144,13 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments
             "{location} holds another repository than `{name}` was: give it another name"
         )));
     }
+    if let Location::Directory(path) = &location
+        && let Some(medium) = weft_node::volatile::in_memory(path).filter(|_| !weft_node::volatile::is_allowed())
+    {
+        eprintln!(
+            "weft: warning: {location} is in memory ({medium}), so a reboot destroys all backups in it: use a directory on a disk"
+        );
+    }
     let (place, schedules) = (location.to_string(), earlier.map(|earlier| earlier.schedules).unwrap_or_default());
     directory
         .store(name, &Settings { location, passphrase, identity: Some(identity.clone()), append_only, schedules })?;

@@ -41,7 +41,7 @@ impl Site {
             fs::write(machine.tree.join("etc/hosts"), each(|number| format!("10.77.0.{number} box{number}\n")))
                 .unwrap();
             fs::write(machine.tree.join("etc/ssh/ssh_config"), SSH_SETTINGS).unwrap();
-            let filesystem = if number % 2 == 0 { "xfs" } else { "ext4" };
+            let filesystem = if number.is_multiple_of(2) { "xfs" } else { "ext4" };
             let script = format!(
                 "chroot . useradd --create-home admin && echo 'admin ALL=NOPASSWD: ALL' > etc/sudoers.d/admin
                  sed -i '1i echo Welcome' home/admin/.bashrc
