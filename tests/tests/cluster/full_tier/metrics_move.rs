@@ -18,6 +18,7 @@ const MIB: f64 = (1 << 20) as f64;
 enum Subject {
     Requests,
     Overload,
+    FullJournal,
     Damage,
     Outages,
     SpaceAndBackups,
@@ -26,7 +27,7 @@ enum Subject {
 }
 
 /// Without `weft_`.
-const SHOWN_BY: [(Subject, &str); 7] = [
+const SHOWN_BY: [(Subject, &str); 8] = [
     (
         Subject::Requests,
         "node_reads node_writes node_flushes node_local_reads node_read_bytes node_written_bytes node_read_seconds node_write_seconds
@@ -36,7 +37,8 @@ const SHOWN_BY: [(Subject, &str); 7] = [
          mount_read_seconds mount_write_seconds mount_flush_seconds mount_read_duration_seconds mount_write_duration_seconds
          mount_flush_duration_seconds",
     ),
-    (Subject::Overload, "node_requests_slowed node_requests_queued node_resident_memory_bytes disk_journal_used_ratio"),
+    (Subject::Overload, "node_requests_queued node_resident_memory_bytes"),
+    (Subject::FullJournal, "node_requests_slowed disk_journal_used_ratio"),
     (
         Subject::Damage,
         "node_copied_bytes node_scrubbed_blocks node_bad_blocks node_repaired_blocks node_lost_blocks node_outvoted_chunks

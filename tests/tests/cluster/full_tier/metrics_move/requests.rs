@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 use weft_tests::cluster::{Cluster, HEAL_PATIENCE, pattern, wait_until};
-use weft_tests::gateways::make_image;
+use weft_tests::gateways::{make_image, shell};
 use weft_tests::host::{Host, filter};
 use weft_tests::program::{children, end};
 use weft_tests::snapshots::Typist;
@@ -149,23 +149,18 @@ fn metrics_count_the_requests_of_nodes_and_mounts() {
 
 /// A quiet guest on one mount, and a greedy one on the other.
 #[test]
-fn metrics_show_full_journals_and_a_guest_that_is_held_back() {
+fn metrics_show_a_guest_that_is_held_back() {
     let cluster = Cluster::start();
     let other = Host::another(&cluster, "other");
     ["a.raw", "b.raw"].into_iter().for_each(|name| make_image(&cluster, name, 64 << 20));
     let mut watch = Watch::start(&cluster, Subject::Overload, &[]);
-    watch.sees("an idle cluster", [is("node_requests_slowed_total", 0.0), is("node_requests_queued_total", 0.0)]);
+    watch.sees("an idle cluster", [is("node_requests_queued_total", 0.0)]);
     let quiet = Fio::start(&cluster.mount().join("a.raw"), "--rw=randwrite --bs=4k --rate_iops=200");
     watch.sees("a quiet guest", [grew("node_writes_total", 50.0..=f64::MAX)]);
     let greedy = Fio::start(&other.mount().join("b.raw"), "--rw=randwrite --bs=32k --iodepth=64");
     watch.sees(
         "a greedy guest",
-        [
-            grew("node_requests_queued_total", 1.0..=1e7),
-            within("disk_journal_used_ratio node=node-1", 0.6..=1.0),
-            grew("node_requests_slowed_total", 1.0..=1e7),
-            grew("node_resident_memory_bytes", MIB..=1024.0 * MIB),
-        ],
+        [grew("node_requests_queued_total", 1.0..=1e7), grew("node_resident_memory_bytes", MIB..=1024.0 * MIB)],
     );
     drop((quiet, greedy));
 
@@ -173,7 +168,43 @@ fn metrics_show_full_journals_and_a_guest_that_is_held_back() {
     let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
     let resident_bytes = resident.split_whitespace().next().unwrap().parse::<f64>().unwrap() * 1024.0;
     let memory = within("node_resident_memory_bytes node=node-1", resident_bytes / 4.0..=resident_bytes * 2.0);
-    watch.sees("the end of the load", [memory, within("disk_journal_used_ratio node=node-1", 0.0..=0.59)]);
+    watch.sees("the end of the load", [memory]);
+    watch.finish();
+}
+
+/// The disk's device stops answering and its journal's does not, so no checkpoint frees the journal, however fast the machine is.
+#[test]
+fn metrics_show_a_journal_that_fills() {
+    struct Thaw(String);
+    impl Drop for Thaw {
+        fn drop(&mut self) {
+            let _ = Command::new("fsfreeze").args(["-u", &self.0]).status();
+        }
+    }
+    let cluster = Cluster::start_with(&["--nodes", "1"]);
+    let (files, weft) = (cluster.files().display(), Typist::when_ready(cluster.data()));
+    shell(&format!(
+        "cd {files} && mkdir under disk journal
+         truncate -s 2G under.img && mkfs.ext4 -q under.img && mount -o loop under.img under
+         truncate -s 1500M under/disk.img && mkfs.ext4 -q under/disk.img && mount -o loop under/disk.img disk"
+    ));
+    let first = cluster.json(&["cluster", "status"])["reports"][0][1]["disks"][0]["path"].clone();
+    weft.ok(&format!("disk add node-1 {files}/disk --journal {files}/journal"));
+    let listed = weft.ok("disk list");
+    let row = listed.lines().find(|line| line.contains(first.as_str().unwrap())).unwrap();
+    weft.ok(&format!("disk remove {} --yes", row.split_whitespace().next().unwrap()));
+    make_image(&cluster, "a.raw", 64 << 20);
+    let mut watch = Watch::start(&cluster, Subject::FullJournal, &[]);
+    watch.sees("an idle node", [is("node_requests_slowed_total", 0.0), within("disk_journal_used_ratio", 0.0..=0.1)]);
+
+    shell(&format!("fsfreeze -f {files}/under"));
+    let thaw = Thaw(format!("{files}/under"));
+    let guest = Fio::start(&cluster.mount().join("a.raw"), "--rw=randwrite --bs=32k --iodepth=8");
+    let full = [within("disk_journal_used_ratio", 0.6..=1.0), grew("node_requests_slowed_total", 1.0..=1e7)];
+    watch.sees("checkpoints that hang", full);
+    drop(thaw);
+    drop(guest);
+    watch.sees("the end of the hang", [within("disk_journal_used_ratio", 0.0..=0.59)]);
     watch.finish();
 }
 
