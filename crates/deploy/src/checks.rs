@@ -163,9 +163,12 @@ impl Findings {
         }
     }
 
-    pub fn mount_point(&mut self, directory: &Path, found: &Directory) {
+    pub fn mount_point(&mut self, volume: &str, found: &Directory) {
+        let directory = &found.path;
         let trouble = match found.entry {
             _ if found.trouble.is_some() => found.trouble.as_deref(),
+            // It was mounted by hand, and only lacks its line in /etc/fstab.
+            _ if found.mount_point == found.resolved && found.source == format!("weft:{volume}") => None,
             _ if found.mount_point == found.resolved => Some("a file system is mounted there"),
             Entry::Absent | Entry::EmptyDirectory => None,
             _ => Some("it is not an empty directory"),
@@ -315,6 +318,13 @@ mod tests {
         assert_eq!(graded(Subject::Directory, |findings| findings.directories(&twice))[1].0, Grade::Failed);
         let slow = [(Use::NewDisk, Directory { sync_us: Some(12_000), ..good_disk() })];
         assert_eq!(graded(Subject::Sync, |findings| findings.directories(&slow))[0].0, Grade::Warning);
+    }
+
+    #[test]
+    fn a_mount_point_may_have_its_own_volume_on_it_and_no_other() {
+        let mounted = Directory { source: "weft:vms".into(), entry: Entry::UsedDirectory, ..good_disk() };
+        let failures = |volume| graded(Subject::Directory, |findings| findings.mount_point(volume, &mounted)).len();
+        assert_eq!([failures("vms"), failures("iso")], [0, 1]);
     }
 
     #[test]

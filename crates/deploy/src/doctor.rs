@@ -4,7 +4,7 @@
 
 use crate::checks::{Check, Findings, Grade, Subject};
 use crate::destination::Destination;
-use crate::facts::{COMPANION_UNITS, Facts, NODE_UNIT};
+use crate::facts::{COMPANION_UNITS, Facts, NODE_UNIT, ProcessKind};
 use crate::servers::{Reach, Servers};
 use crate::survey::{Role, survey};
 use weft_command::{Outcome, shell_word};
@@ -60,6 +60,17 @@ fn services(facts: &Facts) -> Findings {
     for mount in facts.fstab.iter().filter(|mount| mount.is_mounted_at_boot && !mount.is_mounted) {
         let place = shell_word(mount.mount_point.as_os_str().as_encoded_bytes());
         add(Grade::Failed, format!("{} is not mounted: `systemctl start {place}`", mount.volume));
+    }
+    // A service of the administrator's own brings its mount back.
+    for process in facts.processes.iter().filter(|process| process.unit.is_none()) {
+        if let ProcessKind::Mount { mount_point, .. } = &process.kind
+            && !facts.fstab.iter().any(|line| line.resolved == *mount_point)
+        {
+            add(
+                Grade::Warning,
+                format!("{} would not come back after a reboot: add it to /etc/fstab (BOOT.md)", process.kind),
+            );
+        }
     }
     for process in facts.processes.iter().filter(|process| process.is_replaced) {
         add(

@@ -111,6 +111,8 @@ pub struct Unit {
 pub struct FstabMount {
     pub volume: String,
     pub mount_point: PathBuf,
+    /// Without symbolic links.
+    pub resolved: PathBuf,
     pub is_read_only: bool,
     pub is_mounted_at_boot: bool,
     /// An automount counts.
@@ -157,6 +159,8 @@ pub struct Directory {
     pub resolved: PathBuf,
     pub entry: Entry,
     pub filesystem: String,
+    /// What is mounted, as the mount table names it.
+    pub source: String,
     pub mount_point: PathBuf,
     pub device: u64,
     pub free_bytes: u64,
@@ -197,6 +201,8 @@ pub struct ClusterView {
     pub cluster: String,
     pub nodes: Vec<NodeView>,
     pub volumes: Vec<String>,
+    /// By volume.
+    pub replicas: BTreeMap<String, u8>,
     /// The hosts that have a mount, a gateway or an agent of `weft ha`, and are not silent.
     pub hosts: Vec<String>,
     pub services: Vec<ServiceView>,
@@ -277,6 +283,7 @@ pub(crate) mod fixtures {
             ],
             fstab: vec![FstabMount {
                 volume: "vms".to_owned(),
+                resolved: mount_point.clone(),
                 mount_point,
                 is_read_only: false,
                 is_mounted_at_boot: true,

@@ -1,7 +1,7 @@
 //! Makes the measurements that [`crate::checks`] judges, on all servers at once. Changes nothing.
 
 use crate::checks::{Check, ClockOffset, Findings, Grade, Route, Subject, Use};
-use crate::facts::{ClusterView, Directory, LocalNode, NODE_DIRECTORY, NODE_UNIT};
+use crate::facts::{ClusterView, Directory, FstabMount, LocalNode, NODE_DIRECTORY, NODE_UNIT};
 use crate::protocol::{Path as Probe, Port, Reached, Request};
 use crate::servers::{Server, Servers};
 use std::net::IpAddr;
@@ -19,7 +19,7 @@ pub(crate) struct Role {
     pub node: Option<NodeConfig>,
     /// Directories that are no disks yet.
     pub new_disks: Vec<PathBuf>,
-    pub new_mount_points: Vec<PathBuf>,
+    pub new_mounts: Vec<FstabMount>,
 }
 
 impl Role {
@@ -65,7 +65,7 @@ pub(crate) fn survey(servers: &mut Servers, roles: &[Role], view: Option<&Cluste
     let clocks = servers.for_each(|_, server| clock_offset(server))?;
     let surveyed = servers.for_each(|at, server| {
         let (mut findings, role) = (Findings::of(server.name()), &roles[at]);
-        findings.system(&server.facts, !role.new_mount_points.is_empty() || !server.facts.fstab.is_empty());
+        findings.system(&server.facts, !role.new_mounts.is_empty() || !server.facts.fstab.is_empty());
         findings.clock(&server.facts, clocks[at], &clocks);
         directories(server, role, &mut findings)?;
         let targets = open_ports(at, server, role, &mut findings)?;
@@ -104,9 +104,9 @@ fn clock_offset(server: &mut Server) -> Outcome<ClockOffset> {
 }
 
 fn directories(server: &mut Server, role: &Role, findings: &mut Findings) -> Outcome {
-    for path in &role.new_mount_points {
+    for FstabMount { volume, mount_point: path, .. } in &role.new_mounts {
         let found = server.ask(&Request::Directory { path: path.clone(), measures_sync: false })?;
-        findings.mount_point(path, &found);
+        findings.mount_point(volume, &found);
     }
     if let LocalNode::Unusable(why) = &server.facts.node {
         findings.add(Subject::Directory, Grade::Failed, why);

@@ -246,7 +246,7 @@ pub fn deploy(context: Context<'_>, arguments: &DeployArguments) -> Outcome {
         ignored: arguments.ignore_check.iter().map(subject).collect(),
     };
     let (audience, deployment) = (context.audience, Deployment::prepare(&reach(context, &arguments.ssh)?, &wanted)?);
-    let mut report = Report { checks: deployment.checks.clone(), ..Report::default() };
+    let mut report = Report { checks: deployment.checks.clone(), notes: deployment.notes.clone(), ..Report::default() };
     let run = || {
         if audience == Audience::Person {
             say(&format!("{}\n", describe_checks(&report.checks)))?;

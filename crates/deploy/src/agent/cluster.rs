@@ -52,6 +52,7 @@ pub(super) fn view(identity: Option<&Path>) -> Answer<ClusterView> {
             .filter(|one| one.state == VolumeState::Active)
             .map(|one| one.name.clone())
             .collect(),
+        replicas: map.volumes.iter().map(|one| (one.name.clone(), one.replicas)).collect(),
         hosts,
         services: services
             .map(|one| ServiceView { name: one.name.clone(), owner: one.owner.clone(), standbys: one.standbys.len() })

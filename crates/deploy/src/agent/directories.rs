@@ -31,9 +31,9 @@ fn look_at(path: &Path, measures_sync: bool) -> io::Result<Directory> {
     let existing = path.ancestors().find(|at| at.is_dir()).unwrap_or(Path::new("/"));
     let resolved: PathBuf = existing.canonicalize()?.join(path.strip_prefix(existing).unwrap_or(path)).iter().collect();
     let above = mounts::all().into_iter().filter(|(at, _)| resolved.starts_with(at));
-    let (mount_point, filesystem) = above
+    let (mount_point, filesystem, source) = above
         .max_by_key(|(at, _)| at.as_os_str().len())
-        .map_or_else(Default::default, |(at, mounted)| (at, mounted.filesystem));
+        .map_or_else(Default::default, |(at, mounted)| (at, mounted.filesystem, mounted.source));
     let space = rustix::fs::statvfs(existing)?;
     let sync = (measures_sync && entry != Entry::BlockDevice).then(|| median_sync(existing));
     Ok(Directory {
@@ -48,6 +48,7 @@ fn look_at(path: &Path, measures_sync: bool) -> io::Result<Directory> {
         trouble: sync.and_then(Result::err).map(|error| format!("it cannot be written to: {error}")),
         resolved,
         filesystem,
+        source,
         mount_point,
         unmounted,
     })

@@ -1,6 +1,6 @@
 //! The agent: runs on a server, answers the requests on its standard input one by one, and ends with that input.
 //!
-//! Guarantees: only [`Request::Act`] changes anything that outlives it; an action that has begun is finished although the command has ended.
+//! Guarantees: only [`Request::Act`] changes anything of the server that outlives it; an action that has begun is finished although the command has ended.
 
 mod cluster;
 mod directories;
@@ -100,6 +100,7 @@ impl Agent {
             }
             Request::Lock => {
                 self.lock = Some(lock()?);
+                package::remove_leftovers();
                 value(())
             }
             Request::Act(action) => value(self.act(action)?),

@@ -33,8 +33,10 @@ pub(super) fn fstab() -> Vec<FstabLine> {
 pub(super) fn in_fstab() -> Vec<FstabMount> {
     let mount = |line: FstabLine| {
         let has = |wanted: &str| line.options.iter().flat_map(|all| all.split(',')).any(|option| option == wanted);
-        let mounted = mounts::mounted_at(&mounts::normalize(&line.target));
+        let resolved = mounts::normalize(&line.target);
+        let mounted = mounts::mounted_at(&resolved);
         FstabMount {
+            resolved,
             volume: line.source.strip_prefix("weft:").unwrap_or(&line.source).to_owned(),
             is_read_only: has("ro"),
             is_mounted_at_boot: !has("noauto"),

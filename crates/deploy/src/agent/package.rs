@@ -16,6 +16,19 @@ pub(super) fn installed_version() -> Option<String> {
     shown.strip_prefix("installed ").map(str::to_owned)
 }
 
+/// Of runs that a power loss has ended. Only for the agent that holds the server's lock, before it receives a package.
+pub(super) fn remove_leftovers() {
+    let own = std::env::current_exe().unwrap_or_default();
+    for entry in fs::read_dir("/var/cache").into_iter().flatten().flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if ["weft-agent.", "weft-package."].iter().any(|prefix| name.starts_with(prefix))
+            && !own.starts_with(entry.path())
+        {
+            let _ = fs::remove_dir_all(entry.path());
+        }
+    }
+}
+
 /// A package in a temporary directory.
 pub(super) struct Received(TempDir);
 

@@ -28,6 +28,8 @@ const HEALTH_PATIENCE: Duration = Duration::from_secs(60);
 
 pub struct Deployment {
     pub checks: Vec<Check>,
+    /// What the operator should know before it begins.
+    pub notes: Vec<String>,
     servers: Servers,
     steps: Vec<(usize, Step)>,
 }
@@ -48,8 +50,7 @@ impl Deployment {
         let steps = {
             let situation = situation(wanted, &servers, &roles, view.as_ref());
             for (role, server) in roles.iter_mut().zip(&situation.servers) {
-                role.new_mount_points =
-                    situation.new_mounts(server)?.into_iter().map(|mount| mount.mount_point).collect();
+                role.new_mounts = situation.new_mounts(server)?;
             }
             // What is wrong with the request is reported before the package is copied.
             situation.plan(&[])?
@@ -58,7 +59,8 @@ impl Deployment {
         for check in checks.iter_mut().filter(|check| wanted.ignored.contains(&check.subject)) {
             check.grade = check.grade.min(Grade::Warning);
         }
-        let mut deployment = Self { checks, servers, steps };
+        let notes = situation(wanted, &servers, &roles, view.as_ref()).notes();
+        let mut deployment = Self { checks, notes, servers, steps };
         if deployment.refusal().is_none() {
             let installs = send_package(wanted, &mut deployment.servers)?;
             deployment.steps = situation(wanted, &deployment.servers, &roles, view.as_ref()).plan(&installs)?;

@@ -125,6 +125,7 @@ impl Situation<'_> {
                 .clone()
                 .or(elsewhere)
                 .unwrap_or_else(|| Path::new("/mnt").join(volume)),
+            resolved: PathBuf::new(),
             is_read_only: false,
             is_mounted_at_boot: true,
             is_mounted: false,
@@ -186,6 +187,18 @@ impl Situation<'_> {
         Ok(Some(Step::CreateVolume { name: name.to_owned(), replicas }))
     }
 
+    /// A deployment changes no volume, and a volume that was created on few nodes would stay less redundant than it seems.
+    pub fn notes(&self) -> Vec<String> {
+        let possible = self.data_nodes().min(DEFAULT_REPLICAS);
+        let adds_node = self.servers.iter().any(|server| server.role.node.is_some() && server.facts.member().is_none());
+        let few = self
+            .view
+            .iter()
+            .flat_map(|view| &view.replicas)
+            .filter(|(_, replicas)| adds_node && usize::from(**replicas) < possible);
+        few.map(|(name, replicas)| format!("the volume {name} keeps its {replicas} replicas: afterwards, `weft volume set {name} --replica {possible}` raises that")).collect()
+    }
+
     /// A node of the cluster that has the name or the address of a new one.
     fn predecessor(&self, config: &NodeConfig) -> Outcome<Option<Step>> {
         let mut nodes = self.view.iter().flat_map(|view| &view.nodes);
@@ -194,11 +207,11 @@ impl Situation<'_> {
         else {
             return Ok(None);
         };
-        let (new, name, address) = (&config.name, &node.name, node.control_address.ip());
+        let (new, listen, name, address) = (&config.name, config.listen, &node.name, node.control_address.ip());
         match node.state {
             NodeState::Joined if *name == config.name => Ok(Some(Step::RemoveUnstarted { name: name.clone() })),
             NodeState::Live => Err(Failure::input(format!(
-                "the cluster has a live node {name} at {address}, and {new} is not that one: give it a host name and an address of its own"
+                "the cluster has a live node {name} at {address}, and the server at {listen} with the host name {new} is another: give it a name and an address of its own"
             ))),
             _ => Err(Failure::input(format!(
                 "the cluster has a node {name} at {address}, and {new} does not have its /var/lib/weft: mount that, or, if it is lost for good, run \
@@ -332,6 +345,16 @@ mod tests {
         assert!(plan(&Wanted::default(), &all, Some(&view)).unwrap_err().contains("weft node remove node3 --yes"));
         view.nodes[2].state = NodeState::Joined;
         assert_eq!(plan(&Wanted::default(), &all, Some(&view)).unwrap()[0], "node3: remove the record of");
+    }
+
+    #[test]
+    fn a_third_node_comes_with_the_command_that_raises_the_replicas() {
+        let (wanted, facts) = (Wanted::default(), bare("new"));
+        let view = ClusterView { replicas: [("vms".to_owned(), 2)].into(), ..view(2) };
+        let servers =
+            vec![Subject { facts: &facts, role: Role { node: Some(NodeConfig::default()), ..Role::default() } }];
+        let notes = Situation { wanted: &wanted, servers, guide: None, view: Some(&view) }.notes();
+        assert!(notes.concat().contains("`weft volume set vms --replica 3`"), "{notes:?}");
     }
 
     #[test]

@@ -122,9 +122,11 @@ impl Upgrade {
             progress(&format!("{}: {step}", self.servers.all[*at].name()));
             self.take(*at, step, progress).map_err(|why| {
                 let server = &mut self.servers.all[*at];
-                let is_in_maintenance = server.refresh().is_ok() && server.facts.is_in_upgrade;
-                let stays =
-                    if is_in_maintenance { format!(" {} stays in maintenance.", server.name()) } else { String::new() };
+                let stays = match server.refresh() {
+                    Ok(()) if server.facts.is_in_upgrade => format!(" {} stays in maintenance.", server.name()),
+                    Err(_) if *step == Step::RestartNode => format!(" {} may still be in maintenance.", server.name()),
+                    _ => String::new(),
+                };
                 Failure::failed(format!(
                     "the upgrade has stopped: {why}.{stays} Repeat the command to go on from there"
                 ))

@@ -44,6 +44,10 @@ fn one_command_makes_a_cluster_of_bare_servers_and_any_of_them_adds_more() {
         machine.types("! ls -d /var/cache/weft-* 2> /dev/null");
     }
     assert!(site.weft(&deploy).contains("nothing to do"));
+    site.machines[0].types("sed -i /weft/d /etc/fstab && mkdir /var/cache/weft-package.of-a-power-loss");
+    assert!(site.weft("doctor box1").contains("the mount at /mnt/vms would not come back after a reboot"));
+    site.weft(&format!("{deploy} --yes"));
+    site.machines[0].types("grep weft:vms /etc/fstab && ! ls -d /var/cache/weft-* 2> /dev/null");
 
     // Neither the package nor the other servers have to be named.
     let three = &site.machines[2];
