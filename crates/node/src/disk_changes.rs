@@ -9,7 +9,7 @@ use crate::config::{ConfigError, NodeConfig};
 use crate::data::{OpenDiskError, OpenedDisk, format_disk_with, open_disk};
 use crate::disk_size::{self, TooSmall};
 use crate::journal_move::{JournalError, check_directory};
-use crate::mount_points::{NotMounted, check_mounted};
+use crate::mount_points::{NotMounted, check_mounted, resolved};
 use crate::place::Place;
 use crate::setup::store_config;
 use std::io;
@@ -26,6 +26,8 @@ pub enum DiskChangeError {
     Known(PathBuf),
     #[error("{} is not empty; a disk is made only of an empty directory, nothing was changed", .0.display())]
     NotEmpty(PathBuf),
+    #[error("the directory is inside the disk {}: name one on another file system", .0.display())]
+    Inside(PathBuf),
     #[error("{}: name the absolute path of the directory", .0.display())]
     Relative(PathBuf),
     #[error("{}: {source}", path.display())]
@@ -112,6 +114,10 @@ impl DiskChanges {
         if crate::setup::is_empty(path).map_err(|source| DiskChangeError::Io { path: path.to_owned(), source })? {
             check_mounted(path)?;
             crate::volatile::check(path, "the disk")?;
+            let mut disks = self.paths(&self.read()?).into_iter().map(|(_, disk)| disk);
+            if let Some(outer) = disks.find(|disk| is_inside(path, disk)) {
+                return Err(DiskChangeError::Inside(outer));
+            }
             if paths::was_encrypted(&self.place.layout, path) && !crate::devices::is_encrypted(path) {
                 return Err(DiskChangeError::Locked(path.to_owned()));
             }
@@ -186,6 +192,11 @@ impl DiskChanges {
     }
 }
 
+fn is_inside(path: &Path, disk: &Path) -> bool {
+    let (path, disk) = (resolved(path), resolved(disk));
+    path != disk && path.starts_with(disk)
+}
+
 /// For messages.
 impl std::fmt::Debug for OpenedDisk {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -210,6 +221,7 @@ mod tests {
         assert_eq!(now().disks, [PathBuf::from("disks/0"), second.clone()]);
         assert!(matches!(changes.add(&second, None), Err(DiskChangeError::Known(_))));
         assert!(matches!(changes.add(Path::new("third"), None), Err(DiskChangeError::Relative(_))));
+        assert!(matches!(changes.add(&second.join("inner"), None), Err(DiskChangeError::Inside(_))));
         std::fs::create_dir(&full).unwrap();
         std::fs::write(full.join("letter"), b"dear").unwrap();
         assert!(matches!(changes.add(&full, None), Err(DiskChangeError::NotEmpty(_))));

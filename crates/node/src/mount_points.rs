@@ -1,4 +1,4 @@
-//! Refuses to create anything in the empty mount point of a file system that is locked or not mounted.
+//! Refuses to create anything in the empty mount point of a file system that is locked or not mounted, or on a mount of Weft itself.
 //!
 //! The data would fill the root file system, unencrypted, and vanish under the next mount. Must not know: what was to be created.
 
@@ -8,19 +8,20 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "{} is in /etc/fstab but not mounted, so {} would be on another device: unlock and mount it first, or remove its line",
-    mount_point.display(), path.display()
-)]
-pub struct NotMounted {
-    path: PathBuf,
-    mount_point: PathBuf,
+pub enum NotMounted {
+    #[error(
+        "{} is in /etc/fstab but not mounted, so {} would be on another device: unlock and mount it first, or remove its line",
+        mount_point.display(), path.display()
+    )]
+    Missing { path: PathBuf, mount_point: PathBuf },
+    #[error("{} is on a Weft volume, and a node would wait for itself there: name a directory on a local disk", .0.display())]
+    OnWeft(PathBuf),
 }
 
 /// `path` need not exist yet.
 ///
 /// # Errors
-/// When a file system that `/etc/fstab` puts at or above it is not mounted.
+/// When a file system that `/etc/fstab` puts at or above it is not mounted, or it is on a mount of Weft.
 pub fn check_mounted(path: &Path) -> Result<(), NotMounted> {
     // Listing it first lets an automount happen.
     drop(resolved(path).ancestors().find_map(|at| std::fs::read_dir(at).ok()));
@@ -30,10 +31,17 @@ pub fn check_mounted(path: &Path) -> Result<(), NotMounted> {
 
 fn check(path: &Path, fstab: &[u8], mounts: &[u8]) -> Result<(), NotMounted> {
     let path = resolved(path);
+    let weft = mounts
+        .split(|byte| *byte == b'\n')
+        .filter(|line| line.split(|byte| *byte == b' ').nth(2) == Some(b"fuse.weft"));
+    let holder = mount_points(mounts).filter(|at| path.starts_with(at)).max_by_key(|at| at.components().count());
+    if weft.flat_map(mount_points).any(|at| Some(at) == holder) && !planted(Mutant::StoreOnOwnVolume) {
+        return Err(NotMounted::OnWeft(path));
+    }
     let mounted: Vec<PathBuf> = mount_points(mounts).filter(|at| path.starts_with(at)).collect();
     let is_missing = |at: &PathBuf| path.starts_with(at) && !mounted.iter().any(|other| other.starts_with(at));
     match mount_points(fstab).map(|at| resolved(&at)).filter(|at| at.parent().is_some()).find(is_missing) {
-        Some(mount_point) if !planted(Mutant::FormatMountPoint) => Err(NotMounted { path, mount_point }),
+        Some(mount_point) if !planted(Mutant::FormatMountPoint) => Err(NotMounted::Missing { path, mount_point }),
         _ => Ok(()),
     }
 }
@@ -69,6 +77,18 @@ pub(crate) fn unescaped(mut field: &[u8]) -> PathBuf {
 mod tests {
     use super::*;
     use crate::mutants::plant;
+
+    #[test]
+    fn a_path_on_a_weft_volume_is_refused() {
+        let mounts = b"/dev/a / ext4 rw 0 0\nweft:vms /no/vms fuse.weft rw 0 0\n/dev/b /no/vms/local xfs rw 0 0\n";
+        let is_refused = |path: &str| check(Path::new(path), b"", mounts).is_err();
+        assert_eq!(
+            ["/no/vms", "/no/vms/disk", "/no/vms2", "/no/vms/local/disk"].map(is_refused),
+            [true, true, false, false]
+        );
+        plant(Some(Mutant::StoreOnOwnVolume));
+        assert!(!is_refused("/no/vms/disk"));
+    }
 
     #[test]
     fn only_a_path_below_a_missing_mount_is_refused() {

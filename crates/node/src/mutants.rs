@@ -141,4 +141,6 @@ weft_types::planted_bugs! {
     PassAnyChunk,
     /// A disk, journal or node is made in memory (design 12.6).
     AcceptMemory,
+    /// A new disk or journal is accepted on a mount of Weft (design 12.6).
+    StoreOnOwnVolume,
 }

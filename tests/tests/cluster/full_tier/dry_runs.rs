@@ -37,6 +37,7 @@ const REFUSED: &[(As, &str, &str)] = &[
     (Client, "node drain node-1", ADMINISTRATOR),
     (Admin, "node remove node-1 --yes", "is live"),
     (Admin, "disk add node-1 relative", "absolute path"),
+    (Admin, "disk add node-1 FILES/mnt/disk", "is on a Weft volume"),
     (Admin, "disk add node-1 FILES/used", "is not empty"),
     (Admin, "disk add node-1 FILES/read-only", READ_ONLY),
     (Admin, "disk add node-1 FILES/read-only/new", READ_ONLY),
