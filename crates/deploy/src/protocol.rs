@@ -48,6 +48,8 @@ pub enum Request {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Action {
     InstallPackage,
+    /// The one that it has received, also if that was installed by hand.
+    KeepPackage,
     DiscardInterruptedNode,
     /// Without a token, it creates the cluster.
     MakeNode {

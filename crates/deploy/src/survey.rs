@@ -104,7 +104,9 @@ fn clock_offset(server: &mut Server) -> Outcome<ClockOffset> {
 }
 
 fn directories(server: &mut Server, role: &Role, findings: &mut Findings) -> Outcome {
-    for FstabMount { volume, mount_point: path, .. } in &role.new_mounts {
+    let unmounted = server.facts.fstab.iter().filter(|line| line.is_mounted_at_boot && !line.is_mounted);
+    let mounts: Vec<FstabMount> = unmounted.chain(&role.new_mounts).cloned().collect();
+    for FstabMount { volume, mount_point: path, .. } in &mounts {
         let found = server.ask(&Request::Directory { path: path.clone(), measures_sync: false })?;
         findings.mount_point(volume, &found);
     }

@@ -111,6 +111,7 @@ impl Agent {
         let identity = self.identity.as_deref();
         match action {
             Action::InstallPackage => self.package.as_ref().ok_or("it has not received the package")?.install(),
+            Action::KeepPackage => self.package.as_ref().map_or(Ok(String::new()), package::Received::keep),
             Action::DiscardInterruptedNode => node_setup::discard(),
             Action::MakeNode { config, token } => node_setup::make(*config, token.as_deref()),
             Action::JoinAsClient { token } => run_with_input(&[INSTALLED_PROGRAM, "client", "join", "-"], &token),

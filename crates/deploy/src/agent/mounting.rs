@@ -59,7 +59,7 @@ pub(super) fn mount(volume: &str, mount_point: &Path, is_read_only: bool) -> Ans
     let unit = run(&["systemd-escape", "--path", "--suffix=mount", &resolved.to_string_lossy()])?;
     run(&["systemctl", "start", &unit]).map_err(|why| match last_log_lines(&unit) {
         said if said.is_empty() => format!("{why} See {MOUNT_LOG} there"),
-        said => said,
+        said => said.trim_start_matches("weft: ").to_owned(),
     })
 }
 

@@ -84,7 +84,14 @@ impl Received {
         let install = || run(&[&["apt-get", "install", "-qq"], &options[..], &how[..]].concat());
         // A new server has no package lists, or outdated ones.
         install().or_else(|why| run(&["apt-get", "update", "-qq"]).map_err(|_| why).and_then(|_| install()))?;
-        let kept = Path::new(KEPT_PACKAGE);
+        self.keep()
+    }
+
+    pub(super) fn keep(&self) -> Answer<String> {
+        let (file, kept) = (self.path(FILE), Path::new(KEPT_PACKAGE));
+        if !Path::new(&file).exists() {
+            return Ok(String::new());
+        }
         let keep = || {
             fs::create_dir_all(kept.parent().unwrap_or(kept))?;
             File::open(&file)?.sync_all().and_then(|()| fs::rename(&file, kept))

@@ -105,6 +105,7 @@ impl Deployment {
             started.extend(starts_node.then_some(*at));
         }
         started.into_iter().try_for_each(|at| self.wait_for_node(at))?;
+        self.servers.for_each(|_, server| server.act(Action::KeepPackage))?;
         let patience = if steps.is_empty() { Duration::ZERO } else { HEALTH_PATIENCE };
         let healthy = self.servers.wait(patience, |view| view.problems.first().map(|(_, what)| what.clone()));
         Ok(healthy.or_else(|_| self.servers.view())?.summary())

@@ -134,6 +134,7 @@ impl Upgrade {
         }
         let mut left = std::mem::take(&mut self.plan.left);
         let missed = self.servers.for_each(|_, server| {
+            server.act(Action::KeepPackage)?;
             server.refresh()?;
             let old = server.facts.processes.iter().filter(|process| process.is_replaced);
             Ok(Vec::from_iter(old.map(|old| format!("{} on {} (process {})", old.kind, server.name(), old.pid))))

@@ -141,6 +141,7 @@ fn one_command_upgrades_an_earlier_release_under_a_guest_and_an_iscsi_client() {
         "{said}"
     );
     site.machines.iter().for_each(|machine| drop(machine.types(is_all_new)));
+    two.types("cmp later.deb /var/cache/weft/weft.deb");
     assert!(two.types("weft cluster upgrade later.deb").contains("nothing to do"));
     assert!(
         site.refuses(2, &format!("cluster upgrade {} box1", package("WEFT_PACKAGE"))).contains("downgrade by hand")
