@@ -99,7 +99,7 @@ fn prometheus_scrapes_a_cluster_and_answers_every_query_of_the_dashboard() {
         let _ = cluster.ok(words);
     }
     let operator = Operator::init(cluster.data(), &files.join("repositories"), files.join("bucket").to_str().unwrap());
-    for line in ["schedule offsite vms --every 1h", "run", "verify offsite", "run"] {
+    for line in ["schedule offsite vms --every 1h --keep 3", "run", "verify offsite", "run"] {
         operator.ok(line);
     }
     let monitor = Monitor::start(&cluster, &["--hook", "/bin/true"]);
