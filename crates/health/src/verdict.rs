@@ -550,8 +550,8 @@ pub(crate) mod tests {
 
     /// Three voters that have all answered, and hold their leases.
     fn answering() -> Observation {
-        let counters =
-            weft_transport::program::running().counters().chain([(restart::COUNTER.to_owned(), 0)]).collect();
+        let mut counters = vec![(restart::COUNTER.to_owned(), 0)];
+        counters.extend(weft_transport::program::running().counters());
         let report = NodeReport { applied: MapVersion(1), lease_held: true, counters, ..NodeReport::default() };
         Observation { reports: (1..=3).map(|id| (NodeId(id), report.clone())).collect(), ..cluster(3, 3, 0) }
     }
