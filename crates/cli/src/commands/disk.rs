@@ -140,8 +140,9 @@ pub fn run(context: Context<'_>, command: &DiskCommand) -> Outcome {
             if arguments.consent.dry_run {
                 check_remove(&admin, disk)?;
             }
-            if arguments.consent.decide(context, &what)? == Decision::OnlySay {
-                return crate::output::say(&relocation::describe(&admin.placement(vec![disk.id])?, &map));
+            if arguments.consent.decide_beside_report(context, &what)? == Decision::OnlySay {
+                let report = admin.placement(vec![disk.id])?;
+                return context.audience.show(&report, |report| relocation::describe(report, &map));
             }
             remove(&admin, disk, &map)?;
             context.audience.show(disk, |disk| format!("disk {} is out of the cluster", disk.id))
@@ -363,7 +364,7 @@ pub fn drain<T: Serialize>(
     if how.dry_run {
         let report = admin.placement(what.disks.clone())?;
         relocation::check_places(&report)?;
-        return crate::output::say(&relocation::describe(&report, map));
+        return context.audience.show(&report, |report| relocation::describe(report, map));
     }
     if how.off {
         set_drained(admin, what.disks.clone(), false)?;

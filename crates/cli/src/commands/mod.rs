@@ -111,13 +111,28 @@ impl Consent {
     /// # Errors
     /// When neither `--yes` nor `--dry-run` was given, or it is not clear which cluster is meant.
     pub fn decide(self, context: Context<'_>, what: &str) -> Outcome<Decision> {
+        let decision = self.decide_silently(context, what)?;
+        if decision == Decision::OnlySay {
+            context.audience.show(&serde_json::json!({ "would_do": what }), |_| format!("would do: {what}"))?;
+        }
+        Ok(decision)
+    }
+
+    /// For a command whose dry run prints a report too: with `--json`, that report is the only document.
+    ///
+    /// # Errors
+    /// As [`Self::decide`].
+    pub fn decide_beside_report(self, context: Context<'_>, what: &str) -> Outcome<Decision> {
+        match context.audience {
+            Audience::Person => self.decide(context, what),
+            Audience::Program => self.decide_silently(context, what),
+        }
+    }
+
+    fn decide_silently(self, context: Context<'_>, what: &str) -> Outcome<Decision> {
         match (self.yes, self.dry_run) {
             (true, _) => locate::only_one(context.cluster).map(|()| Decision::Proceed),
-            (false, true) => {
-                locate::only_one(context.cluster)?;
-                crate::output::say(&format!("would do: {what}"))?;
-                Ok(Decision::OnlySay)
-            }
+            (false, true) => locate::only_one(context.cluster).map(|()| Decision::OnlySay),
             (false, false) => Err(Failure::input(format!(
                 "this {what}: repeat the command with --yes to do it, or --dry-run to preview it"
             ))),

@@ -96,7 +96,7 @@ pub fn run(context: Context<'_>, arguments: &RecoverArguments) -> Outcome {
         "discards what was written to {able} placement groups while these replicas were down, flushed or not, and \
          declares the stale replicas up to date"
     );
-    if arguments.consent.decide(context, &what)? == Decision::OnlySay {
+    if arguments.consent.decide_beside_report(context, &what)? == Decision::OnlySay {
         return Ok(());
     }
     for rescue in &rescues {

@@ -92,7 +92,11 @@ fn action(context: Context<'_>, arguments: &CheckArguments) -> Outcome<CheckActi
         None if arguments.repair => return Ok(CheckAction::Repair),
         None => return Ok(CheckAction::Report),
     };
-    Ok(if arguments.consent.decide(context, &what)? == Decision::Proceed { action } else { CheckAction::Report })
+    Ok(if arguments.consent.decide_beside_report(context, &what)? == Decision::Proceed {
+        action
+    } else {
+        CheckAction::Report
+    })
 }
 
 fn ask(admin: &Admin, action: &CheckAction) -> Outcome<CheckReport> {
