@@ -154,10 +154,9 @@ pub async fn roll_back(
     replaced: Replaced,
 ) -> Result<Option<String>> {
     let mut kept = None;
-    if replaced == Replaced::Keep && exists(volume, path).await? {
-        let all = list(volume).await?;
-        let name = name_before_rollback(&snapshot.name, |name| all.iter().any(|other| other.name == name));
-        kept = Some(take(volume, path, &name).await?);
+    if let Some(name) = name_to_keep(volume, snapshot, path, replaced).await? {
+        let taken = volume.take_snapshot(path, NewSnapshot { name, id: random_id()?, taken: None }).await;
+        kept = Some(taken.map_err(|cause| not_kept(path, cause))?);
     }
     let rolled = volume.roll_back(&snapshot.name, path).await;
     // After any other error the rollback may have happened, and then this is the only copy.
@@ -166,6 +165,29 @@ pub async fn roll_back(
     }
     rolled.doing(format!("roll {path} back"))?;
     Ok(kept.map(|kept| kept.name))
+}
+
+/// The name of the snapshot that a rollback takes first, if it takes one.
+///
+/// # Errors
+/// When the cluster does not answer.
+pub async fn name_to_keep(
+    volume: &Volume,
+    snapshot: &Snapshot,
+    path: &TreePath,
+    replaced: Replaced,
+) -> Result<Option<String>> {
+    if replaced == Replaced::Discard || !exists(volume, path).await? {
+        return Ok(None);
+    }
+    let all = list(volume).await?;
+    Ok(Some(name_before_rollback(&snapshot.name, |name| all.iter().any(|other| other.name == name))))
+}
+
+/// That snapshot is refused.
+#[must_use]
+pub fn not_kept(path: &TreePath, cause: ErrorKind) -> Error {
+    Error::of(cause, format!("keep the present {path} as a snapshot (--discard goes on without one)"))
 }
 
 fn name_before_rollback(name: &str, is_taken: impl Fn(&str) -> bool) -> String {

@@ -6,7 +6,8 @@ use crate::space::Space;
 use crate::txn::{Fault, Txn};
 use crate::view::{StateError, View};
 use crate::{quota, volumes};
-use weft_types::{ErrorKind, Timestamp};
+use weft_proto::snapshots::{NamePath, NewSnapshot};
+use weft_types::{ErrorKind, SnapshotId, Timestamp};
 
 /// Why the command would be refused.
 ///
@@ -30,11 +31,30 @@ pub fn refusal_of_rollback(
     snapshot: &str,
     path: &[Vec<u8>],
 ) -> Result<Option<ErrorKind>, StateError> {
+    refusal_in(view, volume, |space| quota::within(space, |space| snapshots::roll_back_to(space, snapshot, path)))
+}
+
+/// The same for a snapshot of a path. Whether the mounts would pause for it is not known.
+///
+/// # Errors
+/// When the state cannot be read.
+pub fn refusal_of_snapshot(
+    view: &dyn View,
+    volume: &str,
+    name: &str,
+    path: &NamePath,
+) -> Result<Option<ErrorKind>, StateError> {
+    let new = NewSnapshot { name: name.to_owned(), id: SnapshotId(0), taken: None };
+    refusal_in(view, volume, |space| snapshots::try_hold(space, path, new))
+}
+
+fn refusal_in(
+    view: &dyn View,
+    volume: &str,
+    change: impl FnOnce(&mut Space<'_, '_>) -> Result<(), Fault>,
+) -> Result<Option<ErrorKind>, StateError> {
     let mut txn = Txn::new(view, Timestamp::default());
-    let rolled = volumes::by_name(&txn, volume).and_then(|volume| {
-        quota::within(&mut Space::new(&mut txn, volume.id), |space| snapshots::roll_back_to(space, snapshot, path))
-    });
-    match rolled {
+    match volumes::by_name(&txn, volume).and_then(|volume| change(&mut Space::new(&mut txn, volume.id))) {
         Ok(()) => Ok(None),
         Err(Fault::Refused(why)) => Ok(Some(why)),
         Err(Fault::SetRefused(why)) => Ok(Some(why.into())),

@@ -231,6 +231,7 @@ pub enum DryRun {
     RollBack { volume: String, snapshot: String, path: Vec<Vec<u8>> },
     Provision(ProvisioningChange),
     AddDiskWith(NewDisk),
+    Snapshot { volume: String, name: String, path: Vec<Vec<u8>> },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]

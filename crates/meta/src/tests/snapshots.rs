@@ -234,9 +234,12 @@ fn a_snapshot_stays_while_it_is_protected_or_kept() {
 #[test]
 fn what_is_past_a_limit_is_refused_before_anybody_pauses() {
     let refused = |shop: &mut Shop, name, words| {
-        assert!(shop.hold("vm", snapshot(name)).unwrap_err().to_string().contains(words), "{words}")
+        let why = shop.hold("vm", snapshot(name)).unwrap_err();
+        assert!(why.to_string().contains(words), "{words}");
+        assert_eq!(crate::dry_run::refusal_of_snapshot(&shop.w.view, "v", name, &names("vm")).unwrap(), Some(why));
     };
     let mut shop = Shop::new();
+    assert_eq!(crate::dry_run::refusal_of_snapshot(&shop.w.view, "v", "a", &names("vm")).unwrap(), None);
     for name in ["", "..", "-a", "a/b", "a b", "ä"] {
         refused(&mut shop, name, "the name of a snapshot");
     }

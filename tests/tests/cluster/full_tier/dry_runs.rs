@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use weft_tests::backups::Operator;
@@ -147,6 +148,10 @@ fn a_dry_run_is_refused_like_the_real_run_and_changes_nothing() {
         if !dry.status.success() || said(&dry).contains("did not make its checks") {
             wrong.push(format!("{who:?}: {line} --dry-run: {}", said(&dry)));
         }
+        let for_program = output(site.command(*who, line).args(["--dry-run", "--json"]));
+        if serde_json::from_slice::<Value>(&for_program.stdout).is_err() {
+            wrong.push(format!("{who:?}: {line} --dry-run --json is not one document: {}", said(&for_program)));
+        }
     }
     assert_eq!(site.state(), before, "a dry run has changed something");
     for (who, line, says) in REFUSED {
@@ -161,6 +166,28 @@ fn a_dry_run_is_refused_like_the_real_run_and_changes_nothing() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     assert_eq!(site.state(), before, "a refused command has changed something");
     let _ = run(Command::new("umount").arg(site.path("read-only")));
+}
+
+#[test]
+fn the_dry_run_of_a_rollback_is_refused_when_the_replaced_files_cannot_be_kept() {
+    let cluster = Cluster::start_with(&["--nodes", "1"]);
+    let (weft, image) = (Typist::when_ready(cluster.data()), cluster.mount().join("a.raw"));
+    let file = File::create(&image).unwrap();
+    let is_taken = |number: &u64| {
+        file.write_all_at(&pattern(*number, 0, 4096), 0).unwrap();
+        output(&mut weft.command(&format!("snapshot create vms/a.raw s{number}"))).status.success()
+    };
+    let taken = (0..1000).take_while(is_taken).count();
+    assert!((50..1000).contains(&taken), "{taken} snapshots");
+    drop(file);
+
+    let [dry, real] =
+        ["--dry-run", "--yes"].map(|how| output(&mut weft.command(&format!("snapshot roll-back vms s0 {how}"))));
+    assert!(said(&real).contains("layers") && said(&real).contains("--discard"), "{}", said(&real));
+    assert_eq!((dry.status.code(), said(&dry)), (real.status.code(), said(&real)));
+    weft.ok("snapshot roll-back vms s0 --discard --dry-run");
+    weft.ok("snapshot roll-back vms s0 --discard --yes");
+    assert_eq!(fs::read(&image).unwrap(), pattern(0, 0, 4096));
 }
 
 /// A cluster with one of everything that the rows name.

@@ -65,7 +65,8 @@ impl Replacing {
         dry_run::check_may_write(volume, &format!("roll {place} back")).await?;
         Served::read(volume).await?.check_unused(&place.path, &place.to_string(), "rolled back", self.exported)?;
         if self.is_dry_run() {
-            check(context, place, snapshot)?;
+            let kept_as = snapshots::name_to_keep(volume, snapshot, &place.path, replaced).await?;
+            check(context, place, snapshot, kept_as)?;
         }
         let decision = self.consent.decide(context, &what)?;
         warn_of_outside_in(volume, snapshot, &place.path, "is not rolled back").await;
@@ -78,23 +79,28 @@ impl Replacing {
     }
 }
 
-fn check(context: Context<'_>, place: &Place, snapshot: &Snapshot) -> Outcome {
-    let path = place.path.as_ref().iter().map(|name| name.as_encoded_bytes().to_vec()).collect();
+/// In the order of the real run: first the snapshot `kept_as` of what is replaced, then the rollback.
+fn check(context: Context<'_>, place: &Place, snapshot: &Snapshot, kept_as: Option<String>) -> Outcome {
+    let path: Vec<Vec<u8>> = place.path.as_ref().iter().map(|name| name.as_encoded_bytes().to_vec()).collect();
+    let keeping = kept_as.map(|name| DryRun::Snapshot { volume: place.volume.clone(), name, path: path.clone() });
     let change = DryRun::RollBack { volume: place.volume.clone(), snapshot: snapshot.name.clone(), path };
     let ask = || {
         let admin = context.connect()?;
-        match dry_run::ask_leader(&admin, change.clone())? {
+        if let Some(keeping) = keeping {
+            dry_run::ask_leader(&admin, keeping)?.map_err(|cause| snapshots::not_kept(&place.path, cause))?;
+        }
+        let answer = match dry_run::ask_leader(&admin, change.clone())? {
             Err(ErrorKind::Busy(_)) => {
                 std::thread::sleep(LATE_CLOSE);
-                dry_run::ask_leader(&admin, change.clone())
+                dry_run::ask_leader(&admin, change)?
             }
-            answer => Ok(answer),
-        }
+            answer => answer,
+        };
+        Ok(answer.map_err(|cause| Error::of(cause, format!("roll {} back", place.path)))?)
     };
     // `Admin` has a runtime of its own, which cannot run within that of the session.
     let asked = std::thread::scope(|scope| scope.spawn(ask).join());
-    let answer = asked.map_err(|_| Failure::failed("the thread that checks the rollback panicked"))??;
-    Ok(answer.map_err(|cause| Error::of(cause, format!("roll {} back", place.path)))?)
+    asked.map_err(|_| Failure::failed("the thread that checks the rollback panicked"))?
 }
 
 /// A further line, when a rollback has kept something.

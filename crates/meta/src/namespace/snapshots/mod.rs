@@ -26,7 +26,7 @@ use crate::view::{StateError, View};
 use tree::{CopyAs, Tree};
 use weft_proto::namespace::NamespaceReply;
 use weft_proto::snapshots::{
-    NamePath, NewName, NewSnapshot, SNAPSHOTS_DIRECTORY, Snapshot, SnapshotChange, SnapshotMark,
+    NamePath, NewName, NewSnapshot, SNAPSHOTS_DIRECTORY, SealInto, Snapshot, SnapshotChange, SnapshotMark,
 };
 use weft_types::limits::{MAX_SNAPSHOT_KEEPERS, MAX_SNAPSHOT_NAME_BYTES, MAX_SNAPSHOTS, SNAPSHOTS_PAGE};
 use weft_types::map::VolumeRecord;
@@ -62,6 +62,11 @@ pub(super) fn change(
 
 pub(crate) fn roll_back_to(space: &mut Space<'_, '_>, name: &str, path: &[Vec<u8>]) -> Result<(), Fault> {
     roll_back::roll_back(space, &load(space, name)?, path)
+}
+
+/// Only for a transaction that is dropped afterwards: no session owns this hold.
+pub(crate) fn try_hold(space: &mut Space<'_, '_>, path: &NamePath, new: NewSnapshot) -> Result<(), Fault> {
+    hold::begin(space, SessionId(0), (InodeNumber::ROOT, path), &SealInto::Snapshot(new)).map(drop)
 }
 
 pub(super) fn page(view: &dyn View, volume: VolumeId, after: &str) -> Result<Vec<Snapshot>, StateError> {

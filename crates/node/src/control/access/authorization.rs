@@ -220,7 +220,7 @@ fn may_administer(peer: &PeerIdentity, request: &AdminRequest) -> Result<(), Err
         // A mount asks for sizes (statfs) and an image tool for its volume.
         (PeerRole::Client(_), AdminRequest::ClusterStatus | AdminRequest::ListVolumes) => Ok(()),
         // A client may roll back. The dry run checks its right to the volume.
-        (PeerRole::Client(_), AdminRequest::DryRun(DryRun::RollBack { .. })) => Ok(()),
+        (PeerRole::Client(_), AdminRequest::DryRun(DryRun::RollBack { .. } | DryRun::Snapshot { .. })) => Ok(()),
         (PeerRole::Client(_), _) => Err(refused("this needs the administrator's identity")),
     }
 }

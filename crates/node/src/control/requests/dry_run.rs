@@ -3,7 +3,7 @@
 use super::admin::{Admin, Answer, Elsewhere, refusal_to_revoke};
 use crate::control::access::authorization::{Caller, access_to};
 use crate::control::cluster::compatibility::features_in_use;
-use weft_meta::dry_run::{refusal_of, refusal_of_rollback};
+use weft_meta::dry_run::{refusal_of, refusal_of_rollback, refusal_of_snapshot};
 use weft_meta::{Command, read};
 use weft_proto::admin::{AdminReply, DryRun, SessionSummary};
 use weft_proto::protocol4::upgrade_first;
@@ -27,11 +27,16 @@ impl Admin {
                 None => self.refusal_of(Command::RevokeIdentity { member, key }).await?,
                 refusal => refusal,
             },
-            DryRun::RollBack { volume, .. } if access_to(caller, &volume, &self.maps.current()).0 != Access::Write => {
+            DryRun::RollBack { volume, .. } | DryRun::Snapshot { volume, .. }
+                if access_to(caller, &volume, &self.maps.current()).0 != Access::Write =>
+            {
                 Some(ErrorKind::NotPermitted)
             }
             DryRun::RollBack { volume, snapshot, path } => {
                 self.current(|view| refusal_of_rollback(view, &volume, &snapshot, &path)).await?
+            }
+            DryRun::Snapshot { volume, name, path } => {
+                self.current(|view| refusal_of_snapshot(view, &volume, &name, &path)).await?
             }
         };
         Ok(refusal.map_or(AdminReply::Done, AdminReply::Failed))
