@@ -4,6 +4,7 @@ use super::node::Switch;
 use super::relocation::{self, Goal, Patience};
 use super::{Context, dry_run};
 use clap::Args;
+use std::time::{Duration, Instant};
 use weft_admin::{Admin, unexpected};
 use weft_command::{Failure, Outcome, units};
 use weft_proto::admin::{AdminReply, AdminRequest, DryRun};
@@ -12,6 +13,8 @@ use weft_types::devices::ClassChoice;
 use weft_types::map::VolumeRecord;
 
 const LEAST_QUOTA_BYTES: u64 = 1 << 20;
+const COUNT_PATIENCE: Duration = Duration::from_secs(3);
+const COUNT_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Args, Clone, Copy)]
 #[group(skip)]
@@ -106,7 +109,16 @@ pub fn apply(context: Context<'_>, admin: &Admin, change: &VolumeChange, patienc
         AdminReply::Volume(volume) => volume,
         other => return Err(unexpected(&other)),
     };
-    let [(_, class), (_, encryption), (_, quota)] = describe(&volume, &admin.provisioning()?);
+    let provisioning = if change.quota.is_some() { counted(admin, &volume)? } else { admin.provisioning()? };
+    if let Some(quota) = provisioning.quotas.get(&volume.id).filter(|quota| quota.used_bytes > quota.limit_bytes) {
+        eprintln!(
+            "weft: warning: the files of volume {} exceed its quota by {}: no image can be created or grow, and a guest on a \
+             qcow2 gets ENOSPC",
+            volume.name,
+            units::bytes(quota.used_bytes - quota.limit_bytes)
+        );
+    }
+    let [(_, class), (_, encryption), (_, quota)] = describe(&volume, &provisioning);
     let done = format!(
         "volume {}: {} replicas; class {class}; encryption: {encryption}; quota: {quota}",
         volume.name, volume.replicas
@@ -118,4 +130,17 @@ pub fn apply(context: Context<'_>, admin: &Admin, change: &VolumeChange, patienc
     let moved = relocation::wait(admin, &Goal::AtRest)?;
     relocation::check_places(&admin.placement(Vec::new())?)?;
     relocation::show(context, &moved, &done)
+}
+
+/// The leader adds up the file sizes after a volume gets its first quota. Returns the sum so far if that takes long.
+fn counted(admin: &Admin, volume: &VolumeRecord) -> Outcome<Provisioning> {
+    let began = Instant::now();
+    loop {
+        let provisioning = admin.provisioning()?;
+        let is_counting = provisioning.quotas.get(&volume.id).is_some_and(|quota| quota.is_counting);
+        if !is_counting || began.elapsed() >= COUNT_PATIENCE {
+            return Ok(provisioning);
+        }
+        std::thread::sleep(COUNT_PAUSE);
+    }
 }

@@ -42,7 +42,9 @@ fn a_full_quota_stops_growth_and_nothing_else() {
     let at = |name: &str| cluster.mount().join(name);
     weft.ok("image create vms/disk.raw --size 100MiB");
     assert!(!weft.succeeds("volume set vms --quota 500"), "a quota without its unit was accepted");
-    weft.ok("volume set vms --quota 105MiB");
+    let too_low = said(&output(&mut weft.command("volume set vms --quota 60MiB")));
+    assert!(too_low.contains("exceed its quota by 40"), "{too_low}");
+    assert!(!said(&output(&mut weft.command("volume set vms --quota 105MiB"))).contains("exceed"));
     wait_for_health_to_say(&weft, "95 % of its quota");
     weft.ok("volume set vms --quota 140MiB");
     wait_until("df to show the quota", HEAL_PATIENCE, || df(other.mount()) == [140, 40]);
