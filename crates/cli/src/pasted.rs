@@ -99,7 +99,12 @@ impl Line {
     #[must_use]
     pub fn explain(&self, failure: Failure) -> Failure {
         let is_refusal = failure.exit_code() == ExitCode::from(2);
-        match self.paths.iter().filter(|_| is_refusal).find_map(|(kind, typed)| values::doubt(*kind, typed)) {
+        let doubt = |(kind, typed): &(Kind, OsString)| {
+            let of_snapshot =
+                || values::instead_of_at_sign(typed, &failure.to_string()).filter(|_| *kind == Kind::Place);
+            values::doubt(*kind, typed).or_else(of_snapshot)
+        };
+        match self.paths.iter().filter(|_| is_refusal).find_map(doubt) {
             Some(doubt) => {
                 let sentence = format!("{}; {doubt}", failure.to_string().replace('\r', "\\r"));
                 failure.saying(sentence)
@@ -212,6 +217,8 @@ mod tests {
             ("snapshot|roll-back|vms|a|--yes|–dry-run", "type --dry-run by hand"),
             ("snapshot|roll-back|vms|a| --discard", "type --discard by hand"),
             ("snapshot|list|vms/web", "write vms"),
+            ("snapshot|delete|vms/a.raw@monday|--yes", "`weft snapshot info vms monday`"),
+            ("snapshot|roll-back|vms@monday", "`weft snapshot info vms monday`"),
             ("image|info|./vms/a.raw", "write VOLUME/PATH"),
             ("image|info|/nonexistent/a.raw", "write VOLUME/PATH"),
             ("image|create|vms/a.raw\r|--size|1G", "ends with a carriage return"),
@@ -235,6 +242,17 @@ mod tests {
         assert!(line(&typed).is_err());
         std::fs::write(&file, "").unwrap();
         assert_eq!(read(&typed), typed);
+    }
+
+    #[test]
+    fn a_refusal_of_image_at_snapshot_gives_the_path_of_the_copy() {
+        let told = |typed: &str, why: &str| line(typed).unwrap().explain(Failure::input(why)).to_string();
+        let missing = told("image|export|vms/web/a.raw@monday|a.raw", "could not find vms/web/a.raw@monday");
+        assert!(missing.contains("is vms/.snapshots/monday/web/a.raw,"), "{missing}");
+        assert_eq!(
+            told("image|diff|vms/a.raw@monday", "there is no snapshot `monday`"),
+            "there is no snapshot `monday`"
+        );
     }
 
     #[test]

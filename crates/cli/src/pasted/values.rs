@@ -6,6 +6,7 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Component, Path, PathBuf};
 use weft_command::{Failure, Outcome, check_name, mounts, shell_word, word};
+use weft_proto::snapshots::SNAPSHOTS_DIRECTORY;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
@@ -83,6 +84,12 @@ pub fn read(kind: Kind, argument: &Arg, typed: &OsStr) -> Outcome<OsString> {
 
 fn volume(bare: &str) -> Outcome<OsString> {
     let place = place(OsStr::new(bare))?;
+    if let Some((volume, _, snapshot)) = at_snapshot(&place.to_string_lossy()) {
+        return Err(Failure::input(format!(
+            "`{}` names a snapshot, and this argument takes a volume: write {volume}, as in `weft snapshot info {volume} {snapshot}`",
+            bare.escape_debug()
+        )));
+    }
     match place.to_string_lossy().split_once('/') {
         Some((volume, _)) if check_name("volume", volume).is_ok() => Err(Failure::input(format!(
             "`{}` is a path, and this argument takes a volume: write {volume}",
@@ -118,6 +125,27 @@ fn on_a_mount(kind: Kind, path: &Path) -> Option<String> {
     let meant = Path::new(if kind == Kind::PathInVolume { "/" } else { &volume }).join(within);
     let meant = shell_word(meant.components().as_path().as_os_str().as_bytes());
     Some(format!("`{}` is a path on a mount of volume {volume}: write {meant}", shown(path.as_os_str())))
+}
+
+/// The parts of VOLUME/PATH@SNAPSHOT, as ZFS and RBD write it. The path may be empty.
+fn at_snapshot(text: &str) -> Option<(&str, &str, &str)> {
+    let (place, snapshot) = text.rsplit_once('@')?;
+    let (volume, path) = place.split_once('/').unwrap_or((place, ""));
+    let is_valid = check_name("volume", volume).is_ok() && weft_backup::snapshots::check_name(snapshot).is_ok();
+    is_valid.then_some((volume, path, snapshot))
+}
+
+/// What to write instead, if `refusal` shows that the command took `@SNAPSHOT` as part of a name.
+pub fn instead_of_at_sign(typed: &OsStr, refusal: &str) -> Option<String> {
+    let (volume, path, snapshot) = at_snapshot(typed.to_str()?)?;
+    let copy = Path::new(volume).join(SNAPSHOTS_DIRECTORY).join(snapshot).join(path);
+    (refusal.contains(&format!("@{snapshot}")) && !refusal.contains(SNAPSHOTS_DIRECTORY)).then(|| {
+        format!(
+            "`@` counts as part of the name here: the read-only copy in that snapshot is {}, and `weft snapshot` takes the \
+             snapshot's name as a separate argument",
+            shell_word(copy.components().as_path().as_os_str().as_bytes())
+        )
+    })
 }
 
 /// Why a path in a volume may not be the one that was meant.
