@@ -276,9 +276,13 @@ fn lost_disks(observed: &Observation) -> impl Iterator<Item = Finding> {
         let (short, name) = (short(disk.id), disk_name(observed, disk));
         let is_journal_apart = observed.provisioning.disks.get(&disk.id).is_some_and(|traits| traits.detected.external_journal);
         let journal = if is_journal_apart { " --journal DIR" } else { "" };
-        let replace = format!(
-            "`weft disk replace {short} --with PATH{journal} --yes` replaces it with an empty directory on the same node"
-        );
+        let is_last = |pg: &PgRecord| pg.in_sync().map(|member| member.disk).eq([disk.id]);
+        let replace = if observed.status.map.pgs.iter().any(is_last) {
+            "it has the only in-sync replica of some data, so see \"All in-sync replicas of some data are lost\" in RECOVERY.md"
+                .to_owned()
+        } else {
+            format!("`weft disk replace {short} --with PATH{journal} --yes` replaces it with an empty directory on the same node")
+        };
         let what = match disk.state {
             DiskState::Failed => format!("{name} failed: {replace}"),
             DiskState::Missing if is_journal_apart => format!(
@@ -732,6 +736,15 @@ pub(crate) mod tests {
             }];
             let problems = judge(&observed).problems.concat();
             assert!(problems.contains("(/srv/weft/b) of box2") && problems.contains("weft disk replace"), "{problems}");
+        }
+    }
+
+    #[test]
+    fn a_lost_disk_with_the_last_replica_is_not_to_be_replaced_at_once() {
+        for (replicas, advice) in [(1, "RECOVERY.md"), (2, "weft disk replace")] {
+            let observed = with_volume(replicas, |observed| observed.status.map.disks[0].state = DiskState::Missing);
+            let problems = judge(&observed).problems;
+            assert!(problems.iter().any(|what| what.contains("is missing") && what.contains(advice)), "{problems:?}");
         }
     }
 

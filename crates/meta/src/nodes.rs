@@ -313,8 +313,13 @@ pub(crate) fn remove_disk(txn: &mut Txn<'_>, disk: DiskId) -> Result<CommandRepl
     let groups: Vec<PgRecord> = txn.all(keys::GROUPS)?;
     let held = groups.iter().filter(|pg| pg.member(disk).is_some_and(Member::is_in_sync)).count();
     if held > 0 && !planted(Mutant::RemoveNeededDisk) {
+        let is_last = |pg: &PgRecord| pg.in_sync().map(|member| member.disk).eq([disk]);
         let instead = match record.state {
             DiskState::Active => "`weft disk drain` moves them first",
+            _ if groups.iter().any(is_last) => {
+                "some have no other replica in sync, so bring the disk back, or see \"All in-sync replicas of some data are \
+                 lost\" in RECOVERY.md"
+            }
             _ => "they are rebuilt elsewhere as soon as another disk can take them: see `weft cluster health`",
         };
         let text = format!("disk {disk} has replicas of {held} placement groups: {instead}");
