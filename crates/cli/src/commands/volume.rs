@@ -344,7 +344,7 @@ fn delete(context: Context<'_>, arguments: &DeleteArguments) -> Outcome {
     let volume = admin.volume(&arguments.name)?;
     super::gateway::check_no_services(&admin, &volume.record.name)?;
     let what = format!(
-        "deletes volume {} permanently, with the {} files and directories in it",
+        "deletes volume {} permanently, with the {} files and directories in it and its snapshots",
         arguments.name,
         content(volume.inodes)
     );
