@@ -36,6 +36,16 @@ impl Gate {
     }
 }
 
+/// A quarantine is only a warning, but it keeps replicas out of sync, so a wait for the resync names it.
+pub(super) fn with_sickness(problem: String, view: &ClusterView) -> String {
+    let is_sickness =
+        |key: &str| ["link of node ", "latency of disk ", "slow disks "].iter().any(|of| key.starts_with(of));
+    match view.warnings.iter().find(|(key, _)| is_sickness(key)) {
+        Some((_, sickness)) => format!("{problem}; {sickness}"),
+        None => problem,
+    }
+}
+
 /// The first service that has lost its owner or a standby since `before`.
 pub(super) fn weakened_service(before: &[ServiceView], view: &ClusterView) -> Option<String> {
     before.iter().find_map(|was| {
@@ -75,6 +85,15 @@ mod tests {
         assert_eq!(gate.problem(&view).unwrap(), "node3 is down");
         plant(Some(Mutant::UpgradeDespiteProblem));
         assert_eq!(gate.problem(&view), None);
+    }
+
+    #[test]
+    fn a_wait_for_the_resync_names_a_quarantine_and_no_other_warning() {
+        let mut view = view(3);
+        view.warnings.push(("old programs on node2".to_owned(), "node2 is old".to_owned()));
+        assert_eq!(with_sickness("out of sync".to_owned(), &view), "out of sync");
+        view.warnings.push(("link of node node1".to_owned(), "node1 loses packets".to_owned()));
+        assert_eq!(with_sickness("out of sync".to_owned(), &view), "out of sync; node1 loses packets");
     }
 
     #[test]

@@ -10,10 +10,10 @@ use crate::facts::{ClusterView, NODE_UNIT, PackageFacts};
 use crate::protocol::Action;
 use crate::servers::{Reach, Server, Servers, open_package};
 use crate::{PlannedStep, Progress, Summary};
-use gate::{Gate, weakened_service};
+use gate::{Gate, weakened_service, with_sickness};
 use plan::{Plan, Step};
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use weft_command::{Failure, Outcome};
 use weft_types::NodeId;
 use weft_types::map::NodeState;
@@ -26,6 +26,7 @@ const START_PATIENCE: Duration = Duration::from_secs(300);
 const END_PATIENCE: Duration = Duration::from_secs(15);
 /// A service that cannot run has ended by then.
 const CRASH_TIME: Duration = Duration::from_secs(2);
+const REPORT_EVERY: Duration = Duration::from_secs(60);
 
 pub struct Wanted {
     pub package: PathBuf,
@@ -229,7 +230,9 @@ impl Upgrade {
         obstacle: impl Fn(&ClusterView) -> Option<String>,
     ) -> Outcome<ClusterView> {
         let gate = &self.gate;
-        let trouble = |view: &ClusterView| gate.problem(view).or_else(|| obstacle(view));
+        let trouble = |view: &ClusterView| {
+            gate.problem(view).map(|problem| with_sickness(problem, view)).or_else(|| obstacle(view))
+        };
         let why = match self.servers.wait(SETTLE_PATIENCE.min(self.patience), trouble) {
             Ok(view) => return Ok(view),
             Err(why) => why,
@@ -241,12 +244,18 @@ impl Upgrade {
             let mut new = view.problems.iter().filter(|(key, _)| !gate.accepted.contains(key));
             new.find(|(key, _)| keys.contains(key) || key.starts_with("disk ")).map(|(_, what)| what.clone())
         };
-        let view = self
-            .servers
-            .wait(self.patience, |view| trouble(view).filter(|_| lost_node(view).is_none()))
-            .map_err(|why| {
-                Failure::failed(format!("after {}, {why}", weft_command::units::seconds(self.patience.as_secs())))
-            })?;
+        let mut reported = Instant::now();
+        let remaining = |view: &ClusterView| {
+            let why = trouble(view).filter(|_| lost_node(view).is_none())?;
+            if reported.elapsed() >= REPORT_EVERY {
+                reported = Instant::now();
+                progress(&format!("still waiting: {why}"));
+            }
+            Some(why)
+        };
+        let view = self.servers.wait(self.patience, remaining).map_err(|why| {
+            Failure::failed(format!("after {}, {why}", weft_command::units::seconds(self.patience.as_secs())))
+        })?;
         lost_node(&view).map_or(Ok(view), |what| Err(Failure::failed(what)))
     }
 }
