@@ -96,7 +96,12 @@ impl Server {
     /// Whether the cluster knows its mounts or gateways under this name.
     fn is_host(&self, name: &str) -> bool {
         let gateway = ProcessKind::Gateway { name: Some(name.to_owned()) };
-        self.facts.host_name == name || self.facts.processes.iter().any(|process| process.kind == gateway)
+        // A mount keeps the host name with which it began, and so does a node.
+        let was_named_so =
+            self.facts.member().is_some_and(|member| name.split('.').next() == Some(&member.config.name));
+        self.facts.host_name == name
+            || was_named_so
+            || self.facts.processes.iter().any(|process| process.kind == gateway)
     }
 }
 

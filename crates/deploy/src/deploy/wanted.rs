@@ -164,7 +164,11 @@ impl Wanted {
         let config = NodeConfig {
             name: name.to_owned(),
             listen,
-            replication_listen: self.replication_network.map(|network| network.address_of(facts)).transpose()?,
+            replication_listen: match self.replication_network.map(|network| network.address_of(facts)) {
+                // A witness stores no data. Where it is on that network, its votes use it too.
+                Some(Err(_)) if kind == Kind::Witness => None,
+                address => address.transpose()?,
+            },
             witness: kind == Kind::Witness,
             disks: match kind {
                 Kind::Node if disks.is_empty() => default.disks.clone(),

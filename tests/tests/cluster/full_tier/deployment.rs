@@ -151,6 +151,45 @@ fn one_command_upgrades_an_earlier_release_under_a_guest_and_an_iscsi_client() {
     one.types("weft volume digest vms");
 }
 
+#[test]
+#[ignore = "installs Debian three times: `cargo xtask package --test`"]
+fn two_nodes_and_a_witness_on_networks_of_their_own_are_deployed_and_upgraded() {
+    let isolation = Isolation::enter();
+    let site = Site::new(&isolation, 3);
+    let [one, two, witness] = &site.machines[..] else { panic!("three machines") };
+    for (number, machine) in (1..).zip(&site.machines) {
+        machine.types(&format!("ip address add 10.78.0.{number}/24 dev host0"));
+    }
+    // A witness replicates no data, so it need not be on that network.
+    for (number, machine) in (1..).zip([one, two]) {
+        machine.types(&format!("ip address add 10.79.0.{number}/24 dev host0"));
+    }
+    let said = site.weft(&format!(
+        "cluster deploy box1 box2 --witness box3 --package {} --disk /srv/disk --network 10.78.0.0/24 \
+         --replication-network 10.79.0.0/24 --new-cluster --yes",
+        package("WEFT_PACKAGE")
+    ));
+    assert!(said.contains("with 2 replicas") && said.contains("the cluster is healthy"), "{said}");
+    one.types("echo hello > /mnt/vms/file && weft node list | grep box2 | grep 10.78.0.2 | grep 10.79.0.2");
+    witness.types("! mountpoint /mnt/vms && ! test -e /srv/disk/superblock && weft doctor");
+
+    // With one replica, writes need its node. A service that no gateway serves is a problem.
+    one.types("weft volume create scratch --replica 1 && weft image create scratch/a.raw --size 1MiB");
+    one.types("weft gateway create nbd tool scratch/a.raw --listen 127.0.0.1 --allow 127.0.0.1");
+    site.put_later_package(witness, "/root/later.deb");
+    let upgrade = "weft cluster upgrade later.deb --yes";
+    wait_until("health to report the service", PATIENCE, || !one.succeeds("weft cluster health"));
+    assert!(witness.types(&format!("! {upgrade} 2>&1")).contains("add --accept-problems; nothing was changed"));
+    assert!(witness.types(&format!("! {upgrade} --accept-problems 2>&1")).contains("--allow-pause"));
+    let said = witness.types(&format!("! {upgrade} --accept-problems --allow-pause 2>&1"));
+    assert!(said.contains("all steps are done, but the cluster is not healthy"), "{said}");
+    two.types("weft gateway delete tool --yes && grep hello /mnt/vms/file && echo again >> /mnt/vms/file");
+    assert!(witness.types(upgrade).contains("nothing to do"));
+
+    two.types("hostname renamed");
+    wait_until("all to be well", PATIENCE, || one.succeeds("weft doctor"));
+}
+
 /// As the manual of the earlier release says, so only the first machine has an administrator's identity.
 fn install_by_hand(site: &Site, package: &str) {
     let one = &site.machines[0];
