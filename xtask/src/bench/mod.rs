@@ -8,6 +8,7 @@ mod cost;
 mod fio;
 mod image_jobs;
 mod machine;
+mod many_images;
 mod metadata;
 mod neighbour;
 mod network;
@@ -104,6 +105,9 @@ pub struct BenchArguments {
     /// Throughput, memory and time to start as images, mounts, nodes, an image and a directory grow, instead of all jobs
     #[arg(long, conflicts_with_all = ["metadata", "resync", "peer", "against", "only", "size"])]
     scale: bool,
+    /// Listings beside health, and the pause of a snapshot, with 500 images on 12 nodes, instead of all jobs
+    #[arg(long, conflicts_with_all = ["metadata", "resync", "scale", "snapshots", "shards", "terabytes", "peer", "only", "size", "json"])]
+    many_images: bool,
     /// What snapshots, clones and backups cost, instead of all jobs; --only chooses among jobs (or some by name), pause, qcow2, clones and backup
     #[arg(long, conflicts_with_all = ["metadata", "resync", "scale", "peer", "against", "json"])]
     snapshots: bool,
@@ -184,6 +188,12 @@ pub fn run_bench(arguments: &BenchArguments) -> Result<(), String> {
     println!("machine: {machine}");
     if arguments.scale {
         return run_scale(arguments, &program, &directory, &machine);
+    }
+    if arguments.many_images {
+        for program in [&program].into_iter().chain(&arguments.against) {
+            many_images::measure(program, &directory, arguments.runs()).map_err(|error| error.to_string())?;
+        }
+        return Ok(());
     }
     if arguments.metadata {
         return run_metadata(arguments, &program, &directory);

@@ -150,14 +150,14 @@ impl Bench<'_> {
     }
 }
 
-fn milliseconds_of(command: &mut Command) -> Outcome<f64> {
+pub(super) fn milliseconds_of(command: &mut Command) -> Outcome<f64> {
     let began = Instant::now();
     capture(command)?;
     Ok(began.elapsed().as_secs_f64() * 1e3)
 }
 
 /// Of one writer who never rests, while `meanwhile` runs.
-fn longest_write_ms(file: &File, meanwhile: impl FnOnce() -> Outcome<f64> + Send) -> Outcome<f64> {
+pub(super) fn longest_write_ms(file: &File, meanwhile: impl FnOnce() -> Outcome<f64> + Send) -> Outcome<f64> {
     let blocks = file.metadata()?.len() / BLOCK_BYTES;
     std::thread::scope(|scope| {
         let (other, mut longest) = (scope.spawn(meanwhile), Duration::ZERO);
