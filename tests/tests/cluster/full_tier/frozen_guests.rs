@@ -13,12 +13,13 @@ use weft_tests::cluster::{Cluster, HEAL_PATIENCE, wait_until};
 use weft_tests::program::{end, output, run, said, weft_binary};
 use weft_tests::snapshots::Typist;
 
-/// It notes how many snapshots there are at each freeze and thaw, and stops in a freeze while the file `slow` exists.
+/// It writes each freeze and thaw into the image, so a snapshot shows when its moment was. It stops in a freeze while the file `slow` exists.
 const VIRSH: &str = r#"
 case "$1 $2" in
 "list --name") printf 'web server\nother\n\n' ;;
 "-q domblklist") [ "$4" = other ] && echo ' vda   /dev/null' || echo " vda   $MOUNT/web/disk.raw" ;;
-*) echo "$1 $3 $(ls "$MOUNT/.snapshots" | wc -l)" >> "$HERE/calls"
+*) echo "$1" | dd of="$MOUNT/web/disk.raw" conv=notrunc status=none
+   echo "$1 $3" >> "$HERE/calls"
    [ $1 = domfsthaw ] && exit
    echo $PPID > "$HERE/holder"
    while [ -e "$HERE/slow" ]; do sleep 0.05; done
@@ -119,7 +120,12 @@ fn guests_are_frozen_for_a_snapshot_and_always_thawed() {
     ];
     for (before, mut command) in commands.into_iter().enumerate() {
         let _ = run(&mut command);
-        assert_eq!(host.calls(), format!("domfsfreeze web server {before}\ndomfsthaw web server {}\n", before + 1));
+        assert_eq!(host.calls(), "domfsfreeze web server\ndomfsthaw web server\n");
+        let snapshots = fs::read_dir(host.mount.join(".snapshots")).unwrap();
+        let images: Vec<_> = snapshots.map(|one| fs::read(one.unwrap().path().join("web/disk.raw")).unwrap()).collect();
+        assert_eq!(images.len(), before + 1);
+        assert!(images.iter().all(|image| image.starts_with(b"domfsfreeze")), "a snapshot is outside its freeze");
+        assert!(fs::read(host.mount.join("web/disk.raw")).unwrap().starts_with(b"domfsthaw"));
     }
     assert_eq!(host.typist.json("image list vms")[0]["snapshots"], 4);
 
