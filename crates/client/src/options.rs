@@ -32,7 +32,7 @@ impl MemoryLimit {
     /// Received on one stream of a connection and not read yet.
     #[must_use]
     pub fn window_bytes(self) -> u32 {
-        (self.mebibytes << 20 >> 4).min(STREAM_WINDOW_BYTES)
+        (self.mebibytes * ((1 << 20) / 16)).min(STREAM_WINDOW_BYTES)
     }
 
     /// Data of operations that may be under way at a time.
@@ -164,6 +164,9 @@ mod tests {
         assert_eq!(MemoryLimit::default().bytes_in_flight(), 64 << 20);
         assert_eq!(MemoryLimit::default().burst_bytes(), 136 << 20, "a guest's first 128 requests of 1 MiB all fit");
         assert_eq!(MemoryLimit::from_mib(128).unwrap().burst_bytes(), 40 << 20);
+        for mebibytes in [256, 4096, MemoryLimit::MOST_MIB] {
+            assert_eq!(MemoryLimit::from_mib(mebibytes).unwrap().window_bytes(), STREAM_WINDOW_BYTES);
+        }
         assert_eq!(MemoryLimit::from_mib(64).map(MemoryLimit::bytes_in_flight), Some(16 << 20));
         assert_eq!(MemoryLimit::from_mib(MemoryLimit::MOST_MIB).map(MemoryLimit::bytes_in_flight), Some(4 << 30));
     }
