@@ -76,8 +76,10 @@ impl FeatureLevel {
     /// A node describes its settings, and every process reports which program it runs. Snapshots are sealed in steps (design 8.2), and
     /// listings come in pages.
     pub const PROGRAMS: Self = Self(19);
+    /// A quarantine keeps two replicas in sync and can be turned off, and the other safeguards report more (design 16).
+    pub const SAFEGUARDS: Self = Self(20);
     /// All that this release knows.
-    pub const KNOWN: Self = Self::PROGRAMS;
+    pub const KNOWN: Self = Self::SAFEGUARDS;
 }
 
 impl fmt::Display for FeatureLevel {
