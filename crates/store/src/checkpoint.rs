@@ -20,6 +20,7 @@ use crate::inventory::{Change, Inventory, TrailerMark};
 use crate::journal::{Segment, SyncScope};
 use crate::mutants::{Mutant, planted};
 use crate::sealed;
+use crate::shared_syncs::SharedDisk;
 use crate::state::DiskState;
 use crate::superblock::{STATE, kept_for_opening, release_ballast};
 use crate::trim::Frees;
@@ -32,9 +33,9 @@ use weft_types::{BLOCK_SIZE, ChunkId, ChunkSize, Effect, LogPosition, ObjectId, 
 
 /// Work for any thread. Made by `begin_checkpoint`.
 pub struct CheckpointJob<D: Disk> {
-    pub(crate) disk: D,
+    pub(crate) disk: SharedDisk<D>,
     pub(crate) cache: Arc<ChunkCache<D>>,
-    pub(crate) inventory: Arc<Inventory<D>>,
+    pub(crate) inventory: Arc<Inventory<SharedDisk<D>>>,
     /// Grows with what is taken for fills.
     pub(crate) fills_taken: Arc<AtomicU64>,
     pub(crate) config: StoreConfig,

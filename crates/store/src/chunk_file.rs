@@ -12,6 +12,7 @@ use crate::error::{IoContext, Result, StoreError, is_device_failure};
 use crate::inventory::TrailerMark;
 use crate::mutants::{Mutant, planted};
 use crate::record::{le16, le32, le64};
+use crate::shared_syncs::Syncs;
 use crate::superblock::CHUNKS_DIR;
 use crate::trim::TrimQueue;
 use std::collections::{BTreeMap, BTreeSet};
@@ -243,10 +244,15 @@ pub(crate) fn parse_group_name(name: &str) -> Option<PgId> {
 /// An open chunk file with its trailer.
 pub(crate) struct OpenChunk<D: Disk> {
     pub file: D::File,
+    pub syncs: Syncs,
     trailer: Mutex<Arc<Trailer>>,
 }
 
 impl<D: Disk> OpenChunk<D> {
+    pub(crate) fn sync(&self) -> std::io::Result<()> {
+        self.syncs.run(|| self.file.sync_data())
+    }
+
     pub(crate) fn trailer(&self) -> Arc<Trailer> {
         Arc::clone(&self.trailer.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -381,7 +387,11 @@ impl<D: Disk> ChunkCache<D> {
         open: impl FnOnce(&str) -> Option<D::File>,
     ) -> Option<Arc<OpenChunk<D>>> {
         let trailer = self.closed().get((pg, chunk), known)?;
-        Some(Arc::new(OpenChunk { file: open(&chunk_path(pg, chunk))?, trailer: Mutex::new(trailer) }))
+        Some(Arc::new(OpenChunk {
+            file: open(&chunk_path(pg, chunk))?,
+            syncs: Syncs::default(),
+            trailer: Mutex::new(trailer),
+        }))
     }
 
     pub(crate) fn has(&self, pg: PgId, chunk: ChunkId) -> bool {
@@ -433,7 +443,7 @@ impl<D: Disk> ChunkCache<D> {
                 Trailer::lost(pg, chunk, size, known)
             }
         };
-        Ok(Some(Arc::new(OpenChunk { file, trailer: Mutex::new(Arc::new(trailer)) })))
+        Ok(Some(Arc::new(OpenChunk { file, syncs: Syncs::default(), trailer: Mutex::new(Arc::new(trailer)) })))
     }
 
     /// As `open_uncached`, and keeps it open. For a chunk that has a file: when `None` is the answer, its name is gone.

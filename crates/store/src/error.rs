@@ -77,7 +77,7 @@ impl StoreError {
     /// No space left on the filesystem.
     #[must_use]
     pub fn is_no_space(&self) -> bool {
-        matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull)
+        matches!(self, Self::Io { source, .. } if is_no_space(source))
     }
 
     /// See [`is_device_failure`].
@@ -85,6 +85,12 @@ impl StoreError {
     pub fn is_device_failure(&self) -> bool {
         matches!(self, Self::Io { source, .. } if is_device_failure(source))
     }
+}
+
+/// Whether the file system, or a quota on it, has no bytes or no inodes left.
+#[must_use]
+pub fn is_no_space(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 /// Whether the device or its file system has failed, as opposed to a lack of space, memory, descriptors or permission.

@@ -11,6 +11,7 @@ use crate::incoming::IncomingScope;
 use crate::journal_home::JournalHome;
 use crate::mutants::{Mutant, planted};
 use crate::record::{self, Frame, HEADER_BYTES, Header, Kind, Place, le32, le64};
+use crate::shared_syncs::Syncs;
 use crate::state::JournalPosition;
 use crate::superblock::Superblock;
 use bytes::Bytes;
@@ -30,13 +31,20 @@ const PAGE_BYTES: usize = 4096;
 /// One file of the ring. Readers check `lap` after they read: a segment may be recycled under them.
 pub(crate) struct Segment<F> {
     pub file: F,
+    pub syncs: Syncs,
     pub lap: AtomicU64,
     pub bad: BadSectors,
 }
 
 impl<F> Segment<F> {
     pub(crate) fn new(file: F, lap: u64) -> Self {
-        Self { file, lap: AtomicU64::new(lap), bad: BadSectors::default() }
+        Self { file, syncs: Syncs::default(), lap: AtomicU64::new(lap), bad: BadSectors::default() }
+    }
+}
+
+impl<F: DiskFile> Segment<F> {
+    pub(crate) fn sync(&self) -> std::io::Result<()> {
+        self.syncs.run(|| self.file.sync_data())
     }
 }
 
@@ -120,7 +128,7 @@ pub(crate) struct SyncScope<D: Disk> {
 impl<D: Disk> SyncScope<D> {
     pub(crate) fn run(&self) -> std::io::Result<()> {
         self.incoming.iter().try_for_each(IncomingScope::run)?;
-        self.segments.iter().try_for_each(|segment| segment.file.sync_data())
+        self.segments.iter().try_for_each(|segment| segment.sync())
     }
 }
 

@@ -183,7 +183,7 @@ impl<D: Disk> Store<D> {
 
     /// Fails when a file system of the disk is shut down or read-only, or its files are gone.
     pub(crate) fn probe_devices(&self) -> Result<()> {
-        let data = self.home.is_external().then(|| (&self.disk, LINK.path.to_owned()));
+        let data = self.home.is_external().then(|| (self.disk.plain(), LINK.path.to_owned()));
         for (device, path) in [(&self.home.device, self.home.segment_path(0))].into_iter().chain(data) {
             match device.probe(&path) {
                 Err(error) if is_device_failure(&error) || error.kind() == io::ErrorKind::NotFound => {

@@ -139,4 +139,6 @@ weft_types::planted_bugs! {
     TableShowsHiddenBytes,
     /// The scrub verifies an open chunk file that has lost its name or its trailers (design 5.13).
     ScrubTrustsOpenFile,
+    /// Of two jobs that sync one file or directory, only the first sees the error (design 4.6).
+    SyncErrorSeenOnce,
 }

@@ -287,8 +287,12 @@ impl<D: Disk> Store<D> {
             }
             Whereabouts::Journal(found) if self.patch_journalled(found.lap, found.offset, bytes)? => Ok(Ok(())),
             Whereabouts::Journal(found) => {
-                let file = &self.blocks_at(found.lap)?.file;
-                file.write_at(bytes, u64::from(found.offset)).during("repairing a block").map(|()| file.sync_data())
+                let segment = self.blocks_at(found.lap)?;
+                segment
+                    .file
+                    .write_at(bytes, u64::from(found.offset))
+                    .during("repairing a block")
+                    .map(|()| segment.sync())
             }
             Whereabouts::File | Whereabouts::FileOrZero => {
                 let Some(open) = self.open_chunk(pg, chunk)? else { return Ok(Repaired::Unknown) };
@@ -298,7 +302,7 @@ impl<D: Disk> Store<D> {
                     Some(_) => {}
                 }
                 let offset = u64::from(block.0) * BLOCK_SIZE as u64;
-                open.file.write_at(bytes, offset).during("repairing a block").map(|()| open.file.sync_data())
+                open.file.write_at(bytes, offset).during("repairing a block").map(|()| open.sync())
             }
         };
         match written? {

@@ -19,6 +19,7 @@ use crate::record::{Kind, le64};
 use crate::removals::PendingRemovals;
 use crate::replicas::Replicas;
 use crate::sealed;
+use crate::shared_syncs::SharedDisk;
 use crate::space::SpaceLedger;
 use crate::state::{DedupeTable, DiskState, GroupSnapshot, JournalPosition, ReplicaState};
 use crate::store::Store;
@@ -78,6 +79,7 @@ impl<D: Disk> Store<D> {
         let life = state.life + 1;
         let journal = Journal::open(&home, &superblock, life, state.first_live)?.in_pages_of(config.page_bytes);
         let cache = Arc::new(ChunkCache::new(disk.clone(), &config));
+        let disk = SharedDisk::new(disk);
         let (inventory, noted) = Inventory::load(disk.clone(), superblock.salt(), &config);
         let (ledger, ballast) = (SpaceLedger::new(&disk)?, Ballast::find(&disk, &config)?);
         let warning = disk.filesystem().during("asking for the filesystem")?.warning();

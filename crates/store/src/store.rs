@@ -20,6 +20,7 @@ use crate::record::{HEADER_BYTES, Header, Kind, Place};
 use crate::removals::PendingRemovals;
 use crate::replicas::Replicas;
 use crate::room::APPEND_LEAVES_SEGMENTS;
+use crate::shared_syncs::SharedDisk;
 use crate::space::{Space, SpaceLedger};
 use crate::state::{Completeness, DedupeTable, GroupSnapshot, JournalPosition, ReplicaState};
 use crate::superblock::{self, Identity, Superblock};
@@ -32,14 +33,14 @@ use weft_types::{BLOCK_SIZE, ChunkSize, Effect, Entry, EntryHeader, LogPosition,
 
 /// One disk, owned by one thread.
 pub struct Store<D: Disk> {
-    pub(crate) disk: D,
+    pub(crate) disk: SharedDisk<D>,
     pub(crate) config: StoreConfig,
     pub(crate) superblock: Superblock,
     pub(crate) journal: Journal<D>,
     pub(crate) home: JournalHome<D>,
     pub(crate) incoming: Incoming<D>,
     pub(crate) cache: Arc<ChunkCache<D>>,
-    pub(crate) inventory: Arc<Inventory<D>>,
+    pub(crate) inventory: Arc<Inventory<SharedDisk<D>>>,
     pub(crate) groups: Replicas,
     pub(crate) removals: PendingRemovals,
     pub(crate) ledger: SpaceLedger,

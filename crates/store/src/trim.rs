@@ -9,7 +9,7 @@
 
 use crate::chunk_file::{ChunkCache, Slots, Trailer, chunk_path};
 use crate::disk::{DirEntryKind, Disk, DiskFile, OpenMode};
-use crate::error::Result;
+use crate::error::{Result, is_no_space};
 use crate::group::ChunkBase;
 use crate::mutants::{Mutant, planted};
 use crate::store::Store;
@@ -186,7 +186,7 @@ impl<D: Disk> TrimJob<D> {
             }
             match self.visit(&target, has_time) {
                 // Splitting an extent may need a block. The next sweep tries again.
-                Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
+                Err(error) if is_no_space(&error) => {}
                 visited => visited?,
             }
             if !has_time() {
@@ -284,7 +284,7 @@ impl<D: Disk> Store<D> {
         };
         let Some(targets) = targets else { return Ok(None) };
         self.checkpoint_running = true;
-        let (disk, cache) = (self.disk.clone(), Arc::clone(&self.cache));
+        let (disk, cache) = (self.disk.plain().clone(), Arc::clone(&self.cache));
         let mutant_punches_all = planted(Mutant::TrimRewritten);
         Ok(Some(TrimJob { disk, cache, targets, sweep: self.sweep, work, mutant_punches_all }))
     }

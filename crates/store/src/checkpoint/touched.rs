@@ -7,6 +7,7 @@ use crate::disk::{Disk, DiskFile, WriteBack};
 use crate::error::{IoContext, Result};
 use crate::incoming::{INCOMING_DIR, IncomingFile};
 use crate::mutants::{Mutant, planted};
+use crate::shared_syncs::{SharedDisk, Syncs};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -28,6 +29,13 @@ impl<D: Disk> NewFile<D> {
         match self {
             Self::Made(file) => file,
             Self::Adopted(incoming) => &incoming.segment.file,
+        }
+    }
+
+    fn sync_with(&self, sync: impl FnOnce(&D::File) -> std::io::Result<()>) -> std::io::Result<()> {
+        match self {
+            Self::Made(file) => Syncs::default().run(|| sync(file)),
+            Self::Adopted(incoming) => incoming.segment.syncs.run(|| sync(self.file())),
         }
     }
 }
@@ -66,7 +74,7 @@ impl<D: Disk> Touched<D> {
     }
 
     pub(super) fn add_old(&mut self, open: Arc<OpenChunk<D>>, blocks: usize) -> std::io::Result<()> {
-        self.write_back(&open.file, blocks)?;
+        open.syncs.run(|| self.write_back(&open.file, blocks))?;
         if self.written <= FILES_SYNCED_ONE_BY_ONE {
             self.old_files.push(open);
         }
@@ -74,7 +82,7 @@ impl<D: Disk> Touched<D> {
     }
 
     pub(super) fn add_new(&mut self, new: NewFile<D>, path: String, blocks: usize) -> std::io::Result<()> {
-        self.write_back(new.file(), blocks)?;
+        new.sync_with(|file| self.write_back(file, blocks))?;
         let adopted = if let NewFile::Adopted(incoming) = &new { Some(Arc::clone(incoming)) } else { None };
         self.names.push(NewName { path, adopted });
         if self.written <= FILES_SYNCED_ONE_BY_ONE {
@@ -94,7 +102,7 @@ impl<D: Disk> Touched<D> {
         file.write_back(WriteBack::Finish)
     }
 
-    pub(super) fn give_names(&self, disk: &D) -> Result<()> {
+    pub(super) fn give_names(&self, disk: &SharedDisk<D>) -> Result<()> {
         self.names.iter().try_for_each(|NewName { path, adopted }| {
             match adopted {
                 None => disk.rename(&format!("{path}{NEW_SUFFIX}"), path),
@@ -105,7 +113,7 @@ impl<D: Disk> Touched<D> {
     }
 
     /// One syncfs at most, unless very many directories get new files. A second one would also wait for all that was written meanwhile.
-    pub(super) fn sync(mut self, disk: &D) -> Result<()> {
+    pub(super) fn sync(mut self, disk: &SharedDisk<D>) -> Result<()> {
         let mut dirs = std::mem::take(&mut self.removed);
         // A file must not leave its name for a directory that a loss of power takes away.
         if self.trees_changed || self.written + dirs.len() > FILES_SYNCED_ONE_BY_ONE {
@@ -113,10 +121,10 @@ impl<D: Disk> Touched<D> {
             dirs.clear();
         } else {
             for open in &self.old_files {
-                open.file.sync_data().during("syncing a chunk file")?;
+                open.sync().during("syncing a chunk file")?;
             }
             for (new, name) in self.new_files.iter().zip(&self.names) {
-                new.file().sync_data().during(&name.path)?;
+                new.sync_with(DiskFile::sync_data).during(&name.path)?;
             }
         }
         self.give_names(disk)?;

@@ -8,6 +8,7 @@
 //! until then a power loss may bring the old contents back, and they need their place.
 
 mod strays;
+mod writeback;
 
 pub use strays::Cached;
 
@@ -18,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use strays::{Missed, ToStray};
+use writeback::{Cursor, Errors};
 
 const SECTOR: usize = 512;
 const PAGE: usize = 4096;
@@ -59,6 +61,7 @@ pub struct SimFile {
     sim: Arc<Mutex<Sim>>,
     inode: u64,
     boot: u64,
+    cursor: Cursor,
 }
 
 /// A lock of a [`SimDisk`], released when dropped.
@@ -83,6 +86,9 @@ struct Sim {
     locks: BTreeSet<String>,
     capacity_bytes: u64,
     fail_syncs: u64,
+    errors: Errors,
+    /// Of the one descriptor on which all clones call syncfs.
+    cursor: Cursor,
     pretends_to_sync: bool,
     order_of_names: Order,
     ops: u64,
@@ -113,6 +119,7 @@ struct Inode {
     /// Dirty sectors whose sync failed: at risk until they are written again and synced.
     doomed: BTreeMap<u64, Vec<Sector>>,
     missed: Missed,
+    errors: Errors,
 }
 
 impl SimDisk {
@@ -139,6 +146,9 @@ impl SimDisk {
         sim.boot += 1;
         sim.locks.clear();
         sim.descriptors.iter_mut().for_each(BTreeMap::clear);
+        if loss != PowerLoss::KeepAll {
+            (sim.errors, sim.cursor) = (Errors::default(), Cursor::default());
+        }
         match loss {
             PowerLoss::KeepAll => {}
             PowerLoss::LoseOne { nth } => sim.lose_one_of_each(nth),
@@ -488,6 +498,7 @@ impl Inode {
         }
         self.durable_length = self.length;
         self.miss();
+        self.errors = Errors::default();
         self.freed.clear();
         // What lies past the end of a file that did not become longer has no place.
         drop(self.pages.split_off(&self.length.div_ceil(PAGE as u64)));
@@ -528,7 +539,8 @@ impl Disk for SimDisk {
                 }
             };
             sim.descriptors.iter_mut().for_each(|open| *open.entry(inode).or_default() += 1);
-            Ok(SimFile { sim: Arc::clone(&self.sim), inode, boot: sim.boot })
+            let cursor = sim.inodes.get(&inode).map(|inode| inode.errors.cursor()).unwrap_or_default();
+            Ok(SimFile { sim: Arc::clone(&self.sim), inode, boot: sim.boot, cursor })
         })
     }
 
@@ -622,7 +634,7 @@ impl Disk for SimDisk {
                 sim.inodes.values_mut().for_each(Inode::synced);
             }
             sim.sync_names();
-            Ok(())
+            sim.errors.report_to(&sim.cursor)
         })
     }
 
@@ -755,7 +767,12 @@ impl DiskFile for SimFile {
                 return outcome;
             }
             if let Some(inode) = sim.inodes.get_mut(&id) {
-                if outcome.is_ok() { inode.synced() } else { inode.sync_failed() }
+                if outcome.is_ok() {
+                    inode.synced()
+                } else {
+                    inode.sync_failed()
+                }
+                inode.errors.report_to(&self.cursor)?;
             }
             outcome
         })

@@ -7,6 +7,7 @@ use super::INCOMING_DIR;
 use crate::disk::Disk;
 use crate::error::{IoContext, Result};
 use crate::mutants::{Mutant, planted};
+use crate::shared_syncs::SharedDisk;
 use crate::store::Store;
 use crate::superblock::{self, Superblock};
 
@@ -21,7 +22,7 @@ pub(super) enum Format {
 
 /// Work for any thread.
 pub(crate) struct FormatRaise<D: Disk> {
-    disk: D,
+    disk: SharedDisk<D>,
     superblock: Superblock,
 }
 

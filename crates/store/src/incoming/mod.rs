@@ -16,6 +16,7 @@ pub(crate) use spares::SpareOrder;
 use crate::disk::{Disk, DiskFile, WriteBack};
 use crate::journal::Segment;
 use crate::mutants::{Mutant, planted};
+use crate::shared_syncs::SharedDisk;
 use crate::state::JournalPosition;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -101,14 +102,14 @@ pub(crate) struct IncomingScope<D: Disk> {
     /// Those of them whose pages would only push useful ones out of the cache.
     unread: Vec<Arc<Segment<D::File>>>,
     /// When some of them are new.
-    names: Option<D>,
+    names: Option<SharedDisk<D>>,
 }
 
 impl<D: Disk> IncomingScope<D> {
     pub(crate) fn run(&self) -> io::Result<()> {
         // All are on their way first, so that the file system commits their places once.
-        self.files.iter().try_for_each(|segment| segment.file.write_back(WriteBack::Begin))?;
-        self.files.iter().try_for_each(|segment| segment.file.sync_data())?;
+        self.files.iter().try_for_each(|segment| segment.syncs.run(|| segment.file.write_back(WriteBack::Begin)))?;
+        self.files.iter().try_for_each(|segment| segment.sync())?;
         self.unread.iter().for_each(|segment| segment.file.drop_cached_pages());
         self.names.as_ref().map_or(Ok(()), |disk| disk.sync_dir(INCOMING_DIR))
     }
@@ -153,7 +154,7 @@ impl<D: Disk> Incoming<D> {
     }
 
     /// `None` when the journal alone has to be synced.
-    pub(crate) fn scope(&self, disk: &D, synced: JournalPosition) -> Option<IncomingScope<D>> {
+    pub(crate) fn scope(&self, disk: &SharedDisk<D>, synced: JournalPosition) -> Option<IncomingScope<D>> {
         let unsynced = || self.files.values().filter(|held| held.written.is_some() && held.written_at >= synced);
         let has_new = unsynced().any(|held| held.made_at >= synced) && !planted(Mutant::SkipIncomingNames);
         let files = unsynced().filter(|_| !planted(Mutant::SkipIncomingSync));

@@ -137,7 +137,7 @@ impl<D: Disk> Store<D> {
             numbers.push(self.next_incoming_number());
             self.incoming.count = self.incoming.count.wrapping_add(1);
         }
-        Some(self.incoming.spares.order(self.disk.clone(), numbers, self.longest_file_bytes()))
+        Some(self.incoming.spares.order(self.disk.plain().clone(), numbers, self.longest_file_bytes()))
     }
 
     /// A sync of the journal begins.

@@ -15,7 +15,7 @@ pub(crate) use records::{Change, TrailerMark};
 
 use crate::config::StoreConfig;
 use crate::disk::{Disk, DiskFile, NEW_SUFFIX, OpenMode, parent};
-use crate::error::{IoContext, Result, is_device_failure};
+use crate::error::{IoContext, Result, is_device_failure, is_no_space};
 use crate::state::JournalPosition;
 use records::{RECORD_BYTES, first_record};
 use std::io;
@@ -190,7 +190,7 @@ impl<D: Disk> Inventory<D> {
     }
 
     fn unless_full(&self, error: io::Error) -> Result<()> {
-        if error.kind() != io::ErrorKind::StorageFull {
+        if !is_no_space(&error) {
             return Err(error).during(INVENTORY_FILE);
         }
         tracing::warn!(

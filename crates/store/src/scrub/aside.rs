@@ -7,6 +7,7 @@ use crate::disk::{Disk, DiskFile, NEW_SUFFIX, OpenMode};
 use crate::error::{IoContext, Result, StoreError};
 use crate::mutants::{Mutant, planted};
 use crate::read::{ReadJob, ReadOutcome};
+use crate::shared_syncs::SharedDisk;
 use crate::store::Store;
 use std::io;
 use weft_types::limits::DISK_NEARLY_FULL_PERCENT;
@@ -19,7 +20,7 @@ const BLOCKS_PER_READ: u16 = 256;
 
 /// May run on any thread.
 pub struct AsideJob<D: Disk> {
-    disk: D,
+    disk: SharedDisk<D>,
     reads: Vec<ReadJob<D>>,
     path: String,
 }

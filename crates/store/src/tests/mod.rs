@@ -24,6 +24,7 @@ mod pages;
 mod raw_log;
 mod raw_log_crash;
 mod real_crash;
+mod shared_syncs;
 mod sim_disk;
 mod space_and_reads;
 mod trim;
