@@ -12,6 +12,7 @@ use crate::wording::for_display;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use weft_command::units;
+use weft_node::data::{inodes_left_counter, too_full_counter};
 use weft_node::preflight::restart;
 use weft_proto::admin::{IdentitySummary, NodeReport};
 use weft_types::fullness::{Fullness, used_percent};
@@ -271,6 +272,11 @@ pub(crate) fn of_disk(observed: &Observation, disk: &DiskRecord, finding: Findin
     finding.on(name_of(&observed.status.map, disk.node)).at(disk_path(observed, disk.id))
 }
 
+fn disk_counter(observed: &Observation, disk: &DiskRecord, name: fn(DiskId) -> String) -> Option<u64> {
+    let name = name(disk.id);
+    report_of(observed, disk.node)?.counters.iter().find(|(counter, _)| *counter == name).map(|(_, value)| *value)
+}
+
 fn lost_disks(observed: &Observation) -> impl Iterator<Item = Finding> {
     observed.status.map.disks.iter().filter_map(|disk| {
         let (short, name) = (short(disk.id), disk_name(observed, disk));
@@ -285,6 +291,10 @@ fn lost_disks(observed: &Observation) -> impl Iterator<Item = Finding> {
         };
         let what = match disk.state {
             DiskState::Failed => format!("{name} failed: {replace}"),
+            DiskState::Missing if disk_counter(observed, disk, too_full_counter).is_some() => format!(
+                "{name} has no free bytes or inodes to be opened (`df` and `df -i` show which): delete other programs' files on its \
+                 file system or make it larger, and restart the node"
+            ),
             DiskState::Missing if is_journal_apart => format!(
                 "{name} is missing or unreadable, or its journal on another device is (`weft disk list` shows where): mount both and \
                  restart the node. If one is dead, {replace}"
@@ -406,7 +416,10 @@ fn full_disks(observed: &Observation) -> impl Iterator<Item = Finding> {
         let (_, free) = observed.status.free_bytes.iter().find(|(id, _)| *id == disk.id)?;
         let used = used_percent(disk.capacity_bytes, *free);
         let short = short(disk.id);
-        let what = format!("{} is {used} % full, {} are free", disk_name(observed, disk), units::bytes(*free));
+        let inodes = disk_counter(observed, disk, inodes_left_counter).map_or_else(String::new, |left| {
+            format!(", and it is short of inodes, with {left} left for new chunks (see `df -i`)")
+        });
+        let what = format!("{} is {used} % full, {} are free{inodes}", disk_name(observed, disk), units::bytes(*free));
         let advice = match Fullness::of(used) {
             Fullness::Ample => return None,
             Fullness::Filling => "delete what is not needed, or make its file system larger",

@@ -26,6 +26,7 @@ pub mod devices;
 pub mod disk_changes;
 pub mod disk_copies;
 pub mod disk_size;
+mod full_directory;
 pub mod identity;
 mod ineffective;
 pub mod journal_move;

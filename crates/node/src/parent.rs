@@ -1,6 +1,7 @@
 //! `weft node run`: the parent that keeps a worker running (see [`crate::supervisor`]), and gives back the lease of a
 //! worker that died.
 
+use crate::full_directory::{Waited, is_full, wait_for_space};
 use crate::identity::{IdentityError, NodeIdentity, load_credentials};
 use crate::place::Place;
 use crate::supervisor::{EXIT_NEEDS_A_PERSON, SupervisorError, WorkerFacts, supervise};
@@ -36,12 +37,25 @@ pub fn run(place: &Place, worker: impl FnMut() -> Command) -> u8 {
             return 1;
         }
     };
-    let supervised: Result<u8, SupervisorError> =
-        LocalSet::new().block_on(&runtime, supervise(&place.layout, worker, |facts| surrender(place.clone(), facts)));
+    let supervised: Result<u8, SupervisorError> = LocalSet::new().block_on(&runtime, run_workers(place, worker));
     supervised.unwrap_or_else(|error| {
         tracing::error!(%error, "the worker cannot be run");
         1
     })
+}
+
+async fn run_workers(place: &Place, mut worker: impl FnMut() -> Command) -> Result<u8, SupervisorError> {
+    let directory = place.layout.directory();
+    loop {
+        let status = supervise(&place.layout, &mut worker, |facts| surrender(place.clone(), facts)).await?;
+        if status != EXIT_NEEDS_A_PERSON || !is_full(directory) {
+            return Ok(status);
+        }
+        drop(take_last_words(place));
+        if wait_for_space(directory).await.map_err(SupervisorError::Signals)? == Waited::Stopped {
+            return Ok(0);
+        }
+    }
 }
 
 fn check(place: &Place) -> Result<(), IdentityError> {

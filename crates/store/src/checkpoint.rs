@@ -22,7 +22,7 @@ use crate::mutants::{Mutant, planted};
 use crate::sealed;
 use crate::shared_syncs::SharedDisk;
 use crate::state::DiskState;
-use crate::superblock::{STATE, kept_for_opening, release_ballast};
+use crate::superblock::{STATE, kept_for_opening, release_ballast, with_ballast_inode};
 use crate::trim::Frees;
 use next_chunk::{NextChunk, Op};
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,6 +53,8 @@ pub struct CheckpointJob<D: Disk> {
     pub(crate) state: DiskState,
     /// The disk is so large that it opens by the summaries in its inventory.
     pub(crate) sums_up: bool,
+    /// The disk needs the inodes of the directories that become empty.
+    pub(crate) prunes_directories: bool,
     pub(crate) frees: Frees,
 }
 
@@ -139,6 +141,19 @@ struct ChunkWork<D: Disk> {
     incoming: BTreeSet<Tag>,
 }
 
+impl<D: Disk> ChunkWork<D> {
+    fn only_frees(&self) -> bool {
+        matches!(self.ops.last(), Some(Op::Delete { .. }))
+            || self.ops.iter().all(|op| matches!(op, Op::Discard { .. } | Op::Truncate { .. }))
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    First,
+    OnFullDisk,
+}
+
 impl<D: Disk> CheckpointJob<D> {
     /// Applies, syncs, and writes the state file. Blocking.
     #[must_use]
@@ -163,7 +178,7 @@ impl<D: Disk> CheckpointJob<D> {
             }
             outcome.synced = Some(scope.to);
         }
-        let mut result = self.apply(&mut outcome.removed);
+        let mut result = self.apply(Attempt::First, &mut outcome.removed);
         if matches!(&result, Err(error) if error.is_no_space()) {
             // Design 6: the ballast keeps recovery and deletion working on a full disk.
             outcome.ballast_released = true;
@@ -172,7 +187,7 @@ impl<D: Disk> CheckpointJob<D> {
             let released = (self.cache.trims.empty_trash(&self.disk, &mut || true).during("emptying the trash"))
                 .and_then(|()| release_ballast(&self.disk, keep_bytes))
                 .and_then(|()| self.sync_first_attempt());
-            result = released.and_then(|()| self.apply(&mut outcome.removed));
+            result = released.and_then(|()| self.apply(Attempt::OnFullDisk, &mut outcome.removed));
         }
         outcome.result = match result {
             Ok(applied) => Ok(applied),
@@ -193,7 +208,7 @@ impl<D: Disk> CheckpointJob<D> {
         self.disk.sync_all().during("syncing what the first attempt did")
     }
 
-    fn apply(&self, removed: &mut Removed) -> Result<Applied> {
+    fn apply(&self, attempt: Attempt, removed: &mut Removed) -> Result<Applied> {
         // A second attempt begins with nothing.
         self.fills_taken.store(0, Ordering::Release);
         for pg in &self.removals {
@@ -204,7 +219,13 @@ impl<D: Disk> CheckpointJob<D> {
         let mut touched = Touched::new(!self.removals.is_empty());
         let mut chunks = Vec::with_capacity(work.len());
         let mut places_left = self.config.open_chunks;
-        for ((pg, chunk), work) in work {
+        let (freeing, others): (Work<D>, Work<D>) =
+            if attempt == Attempt::OnFullDisk && !planted(Mutant::DeletionWaitsForSpace) {
+                work.into_iter().partition(|(_, work)| work.only_frees())
+            } else {
+                (Work::new(), work)
+            };
+        for ((pg, chunk), work) in freeing.into_iter().chain(others) {
             let places = places_of(work.size);
             let Some(mut result) = self.apply_chunk(pg, chunk, work, &mut touched, removed)? else { continue };
             result.trailer.iter().for_each(|trailer| self.cache.closed().update(trailer));
@@ -228,8 +249,17 @@ impl<D: Disk> CheckpointJob<D> {
             self.remove_empty(&chunks)?;
         }
         // Only now may segments be freed: data, trailers and names are on the disk.
-        sealed::write(&self.disk, STATE, &self.state)?;
+        let write_state = || sealed::write(&self.disk, STATE, &self.state);
+        match attempt {
+            Attempt::First => write_state()?,
+            Attempt::OnFullDisk => {
+                with_ballast_inode(&self.disk, kept_for_opening(self.config.ballast_bytes), write_state)?
+            }
+        }
         self.remove_empty(&chunks)?;
+        if self.prunes_directories {
+            self.prune_directories(removed)?;
+        }
         let spent = || self.incoming.iter().filter(|(_, offered)| offered.is_spent);
         // One that comes back after a loss of power is left over at the next opening.
         let mut paths = spent().map(|(_, offered)| &offered.file.path).chain(&self.left_over);
@@ -256,6 +286,14 @@ impl<D: Disk> CheckpointJob<D> {
             return self.disk.sync_all().during("syncing chunk files' names");
         }
         dirs.iter().try_for_each(|dir| self.disk.sync_dir(dir).during("syncing chunk files' names"))
+    }
+
+    /// Needs no sync: an empty directory that comes back does no harm.
+    fn prune_directories(&self, removed: &Removed) -> Result<()> {
+        let gone = removed.iter().chain(&self.unnoted).chain(&self.emptied);
+        let dirs: BTreeSet<String> = gone.map(|(pg, chunk)| chunk_dir(*pg, *chunk)).collect();
+        let mut empty = dirs.iter().filter(|dir| self.disk.list(dir).is_ok_and(|names| names.is_empty()));
+        empty.try_for_each(|dir| self.disk.remove_tree(dir).during(dir))
     }
 
     /// Whether it was there.
@@ -401,6 +439,11 @@ impl<D: Disk> CheckpointJob<D> {
         }
         let path = chunk_path(pg, chunk);
         if !next.summary.exists {
+            // A checkpoint that ran out of space may have left it.
+            let unfinished = format!("{path}{NEW_SUFFIX}");
+            if self.disk.open(&unfinished, OpenMode::ReadOnly).is_ok() {
+                was_there(self.disk.remove(&unfinished))?;
+            }
             if open.is_some() {
                 self.remove_file(&path)?;
                 touched.removed.insert(chunk_dir(pg, chunk));

@@ -31,7 +31,9 @@ impl<D: Disk> Store<D> {
     }
 
     pub(crate) fn checkpoint_extent(&self) -> Extent {
-        if !self.has_external_journal() {
+        // On a full disk the oldest entries may fit only after a later deletion.
+        let deletes = |group: &Group| group.removed.last().is_some_and(|removed| removed.position > group.applied);
+        if !self.has_external_journal() || self.lacked_space && self.groups.values().any(deletes) {
             return Extent::default();
         }
         let most = self.config.entries_per_slow_checkpoint;

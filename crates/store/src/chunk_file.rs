@@ -211,6 +211,8 @@ pub(crate) fn group_dir(pg: PgId) -> String {
     format!("{CHUNKS_DIR}/{}.{}", pg.volume.0, pg.index)
 }
 
+pub(crate) const DIRECTORIES_PER_GROUP: u64 = 1 << u8::BITS;
+
 /// A file's chunks spread over the group's directories, and so do the files.
 fn fanout(chunk: ChunkId) -> u8 {
     chunk.object.0.wrapping_mul(31).wrapping_add(u64::from(chunk.index.0)) as u8

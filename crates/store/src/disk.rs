@@ -4,6 +4,7 @@
 //! Guarantees: a path is relative to that root; nothing is durable before `sync_data`, `sync_dir` or `sync_all` of it
 //! has returned `Ok`. Must not know: what the files mean.
 
+use crate::inodes::Inodes;
 use std::io;
 use std::os::fd::BorrowedFd;
 
@@ -126,6 +127,9 @@ pub enum DirEntryKind {
 pub struct Usage {
     pub total_bytes: u64,
     pub free_bytes: u64,
+    /// `None` when the file system sets no limit.
+    #[serde(skip)]
+    pub inodes: Option<Inodes>,
 }
 
 /// What the tree lies on. Design 6: warn on anything but ext4 and XFS.

@@ -239,6 +239,7 @@ impl<D: Disk> Store<D> {
             unnoted,
             emptied,
             state,
+            prunes_directories: self.inodes().is_some_and(|inodes| inodes.free < inodes.total / 2),
             sums_up: self.is_large(),
             frees: Frees::new(self.config.frees_per_checkpoint),
         }))
@@ -377,6 +378,7 @@ impl<D: Disk> Store<D> {
             }
             self.note_synced(to)?;
         }
+        self.lacked_space = matches!(outcome.result, Err(CheckpointFailure::NoSpace));
         let applied = match outcome.result {
             Ok(applied) => applied,
             Err(CheckpointFailure::Fatal(reason)) => return Err(self.poison(reason)),

@@ -60,6 +60,8 @@ pub(crate) struct Group {
     pub overlay: BTreeMap<ChunkId, ChunkOverlay>,
     /// Room that chunk files have yet to take for fills, and new ones for themselves, by entry, in log order.
     pub fills: VecDeque<(LogPosition, u64)>,
+    /// The entries that begin a chunk whose file is yet to be made.
+    new_files: Vec<LogPosition>,
     pub layer_maps: RefCell<LayerMaps>,
 }
 
@@ -89,6 +91,7 @@ impl Group {
             empty: BTreeSet::new(),
             overlay: BTreeMap::new(),
             fills: VecDeque::new(),
+            new_files: Vec::new(),
             layer_maps: RefCell::default(),
         }
     }
@@ -246,6 +249,7 @@ impl Group {
         self.overlay.clear();
         self.layer_maps = RefCell::default();
         self.fills.clear();
+        self.new_files.clear();
         self.long_effects = LongEffects::default();
     }
 
@@ -260,6 +264,7 @@ impl Group {
                 // Its data count with the journal. A file that is not there yet takes more than they: many small ones are
                 // several times of what the journal has of them.
                 if !self.summary(*chunk).exists {
+                    self.new_files.push(position);
                     self.fills.push_back((position, new_file_bytes(self.chunk_size)));
                 }
                 let overlay = self.overlay_of(*chunk);
@@ -279,6 +284,7 @@ impl Group {
             }
             Effect::Cover { chunk, range, generation } => {
                 if !self.summary(*chunk).exists {
+                    self.new_files.push(position);
                     self.fills.push_back((position, new_file_bytes(self.chunk_size)));
                 }
                 let overlay = self.overlay_of(*chunk);
@@ -287,6 +293,7 @@ impl Group {
             }
             Effect::Fill { chunk, range, generation, present, .. } => {
                 let file = if self.summary(*chunk).exists { 0 } else { new_file_bytes(self.chunk_size) };
+                self.new_files.extend((file > 0).then_some(position));
                 self.fills.push_back((position, header.effect.filled_bytes() as u64 + file));
                 let overlay = self.overlay_of(*chunk);
                 overlay.fill(position, u32::from(range.first.0), range.end(), *present);
@@ -496,10 +503,17 @@ impl Group {
         self.fills.iter().map(|(_, bytes)| bytes).sum()
     }
 
+    /// At most so many inodes are yet to be taken by new files and their directories.
+    pub(crate) fn inodes_owed(&self) -> u64 {
+        let files = self.new_files.len() as u64;
+        files + files.min(crate::chunk_file::DIRECTORIES_PER_GROUP)
+    }
+
     /// Drops from the overlay what is in chunk files now.
     pub(crate) fn forget_applied_overlay(&mut self) {
         let applied = self.applied;
         self.fills.retain(|(position, _)| *position > applied);
+        self.new_files.retain(|position| *position > applied);
         self.long_effects.forget_through(applied);
         self.overlay.retain(|_, overlay| {
             overlay.applied(applied);

@@ -141,4 +141,10 @@ weft_types::planted_bugs! {
     ScrubTrustsOpenFile,
     /// Of two jobs that sync one file or directory, only the first sees the error (design 4.6).
     SyncErrorSeenOnce,
+    /// A disk reports free space although it has no inodes for more chunks (design 5.10).
+    IgnoreInodes,
+    /// A disk without inodes cannot replace its state file (design 5.10).
+    BallastKeepsInode,
+    /// A checkpoint on a full disk fails at a write before it reaches the deletions (design 5.10).
+    DeletionWaitsForSpace,
 }

@@ -6,6 +6,7 @@
 use crate::descriptor::Descriptor;
 use crate::disk::{DirEntry, DirEntryKind, Disk, DiskFile, Filesystem, OpenMode, Usage, WriteBack};
 use crate::exhaustion::unless_exhausted;
+use crate::inodes::Inodes;
 use rustix::fs::{self, FallocateFlags, FlockOperation, Mode, OFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 use std::io;
@@ -143,7 +144,8 @@ impl Disk for RealDisk {
 
     fn usage(&self) -> io::Result<Usage> {
         let stat = fs::fstatvfs(&self.root.directory)?;
-        Ok(Usage { total_bytes: stat.f_blocks * stat.f_frsize, free_bytes: stat.f_bavail * stat.f_frsize })
+        let inodes = (stat.f_files > 0).then_some(Inodes { total: stat.f_files, free: stat.f_favail });
+        Ok(Usage { total_bytes: stat.f_blocks * stat.f_frsize, free_bytes: stat.f_bavail * stat.f_frsize, inodes })
     }
 
     fn filesystem(&self) -> io::Result<Filesystem> {

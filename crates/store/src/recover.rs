@@ -101,6 +101,7 @@ impl<D: Disk> Store<D> {
             has_staged: false,
             sync_running: false,
             checkpoint_running: false,
+            lacked_space: false,
             sweep: Sweep::NotBegun,
             relocated: None,
             scratch: Vec::new(),

@@ -61,6 +61,10 @@ impl Replicas {
         self.groups.values().filter_map(|group| group.pinned_lap(group.applied)).min()
     }
 
+    pub(crate) fn inodes_owed(&self) -> u64 {
+        self.groups.values().map(Group::inodes_owed).sum()
+    }
+
     pub(crate) fn fills_owed_bytes(&self) -> u64 {
         self.groups.values().map(Group::fills_owed).sum()
     }

@@ -4,6 +4,7 @@
 
 use crate::disk::{Disk, Usage};
 use crate::error::{IoContext, Result};
+use crate::inodes::Inodes;
 use crate::mutants::{Mutant, planted};
 use crate::replicas::Replicas;
 use serde::Serialize;
@@ -15,7 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub struct Space {
     pub total_bytes: u64,
     pub free_bytes: u64,
-    /// Kept free, and blocks, journalled or filled with zeros, that chunk files have yet to take.
+    /// Kept free, and blocks, journalled or filled with zeros, that chunk files have yet to take. Also the bytes for which inodes are lacking.
     pub reserved_bytes: u64,
 }
 
@@ -33,6 +34,8 @@ pub(crate) struct SpaceLedger {
     unmeasured_bytes: u64,
     /// What fills have yet to take in chunk files: exact when `usage` was measured, and with what was appended since.
     fills_owed_bytes: u64,
+    /// The same for the inodes of new chunks.
+    inodes_owed: u64,
     /// What the running checkpoint has taken for fills so far: in use, and owed no more.
     fills_taken_bytes: Arc<AtomicU64>,
     /// At or before the first lap with an entry that is not applied. Each report to a primary needs it, and a walk through all replicas would
@@ -51,6 +54,7 @@ impl SpaceLedger {
             usage,
             unmeasured_bytes: 0,
             fills_owed_bytes: 0,
+            inodes_owed: 0,
             fills_taken_bytes: Arc::default(),
             pinned_lap: None,
         })
@@ -59,6 +63,7 @@ impl SpaceLedger {
     /// Counts again what the journal holds for chunk files.
     pub(crate) fn count_unapplied(&mut self, replicas: &Replicas) {
         self.pinned_lap = replicas.pinned_lap();
+        self.inodes_owed = replicas.inodes_owed();
         self.fills_owed_bytes =
             replicas.fills_owed_bytes().saturating_sub(self.fills_taken_bytes.load(Ordering::Acquire));
     }
@@ -70,7 +75,8 @@ impl SpaceLedger {
         Ok(())
     }
 
-    pub(crate) fn note_entry(&mut self, lap: u64, fill_bytes: u64) {
+    pub(crate) fn note_entry(&mut self, lap: u64, fill_bytes: u64, inodes: u64) {
+        self.inodes_owed += inodes;
         self.pinned_lap.get_or_insert(lap);
         self.fills_owed_bytes += fill_bytes;
     }
@@ -93,11 +99,21 @@ impl SpaceLedger {
         self.pinned_lap
     }
 
+    pub(crate) const fn total_bytes(&self) -> u64 {
+        self.usage.total_bytes
+    }
+
+    pub(crate) fn inodes(&self) -> Option<Inodes> {
+        self.usage.inodes.filter(|_| !planted(Mutant::IgnoreInodes)).map(|inodes| inodes.for_chunks(self.inodes_owed))
+    }
+
     /// `reserved_bytes`: without the fills.
-    pub(crate) fn space(&self, reserved_bytes: u64) -> Space {
+    pub(crate) fn space(&self, reserved_bytes: u64, usable_bytes: u64) -> Space {
         // A fill owns its space from the moment it is in the journal.
         let fills = if planted(Mutant::FillOwesNothing) { 0 } else { self.fills_owed_bytes };
-        let Usage { total_bytes, free_bytes } = self.usage;
-        Space { total_bytes, free_bytes, reserved_bytes: reserved_bytes + fills }
+        let Usage { total_bytes, free_bytes, .. } = self.usage;
+        let limit_bytes = self.inodes().and_then(|inodes| inodes.limit_bytes(usable_bytes));
+        let without_inodes = limit_bytes.map_or(0, |limit| free_bytes.saturating_sub(limit));
+        Space { total_bytes, free_bytes, reserved_bytes: without_inodes.max(reserved_bytes + fills) }
     }
 }

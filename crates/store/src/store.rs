@@ -11,6 +11,7 @@ use crate::entry_ref::{EffectKind, EntryRef};
 use crate::error::{Result, StoreError};
 use crate::group::Group;
 use crate::incoming::Incoming;
+use crate::inodes::Inodes;
 use crate::inventory::Inventory;
 use crate::journal::{Journal, NewRecord, Segment};
 use crate::journal_home::JournalHome;
@@ -52,6 +53,8 @@ pub struct Store<D: Disk> {
     pub(crate) sync_running: bool,
     /// Or a trim job.
     pub(crate) checkpoint_running: bool,
+    /// The last checkpoint found the disk full.
+    pub(crate) lacked_space: bool,
     pub(crate) sweep: Sweep,
     /// Segments up to this lap stay until the entries copied out of them are synced.
     pub(crate) relocated: Option<(u64, JournalPosition)>,
@@ -306,10 +309,12 @@ impl<D: Disk> Store<D> {
             };
             let data_at = (HEADER_BYTES + size) as u32;
             let group = self.group_mut(pg)?;
+            let owed_before = group.inodes_owed();
             group.append(&entry.header, EntryRef { incoming, ..EntryRef::new(&entry.header, at, data_at) });
             let newest = group.fills.back().filter(|(position, _)| *position == entry.header.position);
             let fill_bytes = newest.map_or(0, |(_, bytes)| *bytes);
-            self.ledger.note_entry(at.lap, fill_bytes);
+            let inodes = group.inodes_owed() - owed_before;
+            self.ledger.note_entry(at.lap, fill_bytes, inodes);
         }
         self.has_staged = true;
         if self.journal.staged_bytes() > self.config.staged_bytes { self.write_staged() } else { Ok(()) }
@@ -579,14 +584,20 @@ impl<D: Disk> Store<D> {
     }
 
     pub fn space(&self) -> Space {
-        self.ledger.space(self.config.reserve_bytes + self.bytes_from(self.ledger.pinned_lap()) + self.incoming.bytes())
+        let unapplied_bytes = self.bytes_from(self.ledger.pinned_lap()) + self.incoming.bytes();
+        self.ledger.space(self.config.reserve_bytes + unapplied_bytes, self.usable_bytes())
+    }
+
+    /// The inodes that chunks may have. `None` when the file system sets no limit.
+    pub fn inodes(&self) -> Option<Inodes> {
+        self.ledger.inodes()
     }
 
     /// What data could take if nothing else lay on the disk: all but the journal, the ballast and what is kept free.
     pub fn usable_bytes(&self) -> u64 {
         let journal_bytes = if self.has_external_journal() { 0 } else { self.journal.total_bytes() };
         let never = journal_bytes + self.config.ballast_bytes + self.config.reserve_bytes;
-        self.space().total_bytes.saturating_sub(never)
+        self.ledger.total_bytes().saturating_sub(never)
     }
 
     /// Bytes of entries that may be admitted now: what chunk files and journal are sure to take (design 5.10).

@@ -179,16 +179,38 @@ pub(crate) fn with_ballast<D: Disk>(disk: &D, config: &StoreConfig, write: impl 
         written => return written.map(|()| false),
     }
     release_ballast(disk, 0)?;
-    write()?;
+    with_ballast_inode(disk, 0, write)?;
     if let Err(error) = create_ballast(disk, kept_for_opening(config.ballast_bytes)) {
         tracing::warn!(%error, "nothing could be kept of the ballast for the next opening");
     }
     Ok(true)
 }
 
+/// Replaces a file, which needs a second inode until the rename. If the disk has none, the ballast is removed for that time, and comes back with
+/// `keep_bytes`.
+pub(crate) fn with_ballast_inode<D: Disk>(disk: &D, keep_bytes: u64, replace: impl Fn() -> Result<()>) -> Result<()> {
+    // XFS counts inodes as free that its fragmented free space cannot hold. An empty ballast can be given up on suspicion.
+    let may_help =
+        || disk.usage().is_ok_and(|usage| usage.inodes.is_some_and(|inodes| inodes.free == 0 || keep_bytes == 0));
+    let full = match replace() {
+        Err(error) if error.is_no_space() && may_help() && !planted(Mutant::BallastKeepsInode) => error,
+        replaced => return replaced,
+    };
+    disk.remove(BALLAST_FILE).map_err(|_| full)?;
+    disk.sync_all().during("syncing the disk")?;
+    let replaced = replace();
+    if let Err(error) = create_ballast(disk, keep_bytes).and_then(|()| disk.sync_dir("").during(BALLAST_FILE)) {
+        tracing::warn!(%error, "the ballast could not be restored yet");
+    }
+    replaced
+}
+
 /// Gives up the ballast but for `keep_bytes` of it.
 pub(crate) fn release_ballast<D: Disk>(disk: &D, keep_bytes: u64) -> Result<()> {
-    let file = disk.open(BALLAST_FILE, OpenMode::Create).during("opening the ballast")?;
+    let file = match disk.open(BALLAST_FILE, OpenMode::Existing) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
+        opened => opened.during("opening the ballast")?,
+    };
     let length = file.len().during("looking at the ballast")?;
     file.set_len(length.min(keep_bytes)).during("releasing the ballast")?;
     file.sync_data().during("syncing the ballast")?;

@@ -314,6 +314,7 @@ impl<H: Host> DataNodeHandle<H> {
         let mut report = self.act(|rooms| report(&rooms.machines));
         let node = self.shared.borrow();
         report.counters.extend(node.upkeep.scrub.counters(node.host.wall_seconds(), &node.settings));
+        report.counters.extend(node.left_out.counters());
         report.disks.extend(node.map.map.iter().flat_map(|map| node.left_out.reports(map)));
         report
     }

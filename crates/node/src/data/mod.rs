@@ -65,7 +65,7 @@ pub use handle::DataNodeHandle;
 pub use jobs::Completion;
 pub use port::network_choice::{Network, NetworkChoice, PROBE_INTERVAL};
 pub use port::thread::{DataConfig, DataThread, SpawnError, spawn};
-pub use report::disk_counters::{chunk_bytes_counter, stopped_resyncs_counter};
+pub use report::disk_counters::{chunk_bytes_counter, inodes_left_counter, stopped_resyncs_counter, too_full_counter};
 pub use requests::request::{REPAIR_SESSION, Speaker};
 pub use rest::RESTING_TICK_INTERVAL;
 pub use settings::NodeSettings;

@@ -15,6 +15,7 @@ pub use strays::Cached;
 use super::name_changes::{self, NameChange, Order};
 use super::random::Random;
 use crate::disk::{DirEntry, DirEntryKind, Disk, DiskFile, Filesystem, OpenMode, Usage};
+use crate::inodes::Inodes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -85,6 +86,7 @@ struct Sim {
     boot: u64,
     locks: BTreeSet<String>,
     capacity_bytes: u64,
+    max_inodes: Option<u64>,
     fail_syncs: u64,
     errors: Errors,
     /// Of the one descriptor on which all clones call syncfs.
@@ -240,6 +242,11 @@ impl SimDisk {
         lock(&self.sim).capacity_bytes = bytes;
     }
 
+    /// Limits the number of files and directories.
+    pub fn set_inodes(&self, total: u64) {
+        lock(&self.sim).max_inodes = Some(total);
+    }
+
     /// Flips bits of a byte, on the medium and in the cache. False when there is no such byte.
     #[must_use]
     pub fn flip(&self, path: &str, offset: u64, mask: u8) -> bool {
@@ -308,6 +315,16 @@ impl Sim {
 
     fn used(&self) -> u64 {
         self.inodes.values().map(Inode::used_pages).sum::<u64>() * PAGE as u64
+    }
+
+    fn inode_usage(&self) -> Option<Inodes> {
+        let used = (self.names.len() + self.dirs.len()) as u64;
+        self.max_inodes.map(|total| Inodes { total, free: total.saturating_sub(used) })
+    }
+
+    fn need_inodes(&self, count: usize) -> io::Result<()> {
+        let is_full = self.inode_usage().is_some_and(|inodes| inodes.free < count as u64);
+        if is_full { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 
     fn befalls(&mut self, what: Fate, path: &str) {
@@ -529,6 +546,7 @@ impl Disk for SimDisk {
                     if !dir.is_empty() && !sim.dirs.contains(dir) {
                         return Err(io::ErrorKind::NotFound.into());
                     }
+                    sim.need_inodes(1)?;
                     sim.change()?;
                     sim.next_inode += 1;
                     let inode = sim.next_inode;
@@ -584,11 +602,11 @@ impl Disk for SimDisk {
 
     fn make_dirs(&self, path: &str) -> io::Result<()> {
         self.with(|sim| {
-            let mut dir = path;
-            while !dir.is_empty() {
-                sim.dirs.insert(dir.to_owned());
-                dir = crate::disk::parent(dir);
-            }
+            let dirs = std::iter::successors(Some(path), |dir| Some(crate::disk::parent(dir)))
+                .take_while(|dir| !dir.is_empty());
+            let missing: Vec<String> = dirs.filter(|dir| !sim.dirs.contains(*dir)).map(str::to_owned).collect();
+            sim.need_inodes(missing.len())?;
+            sim.dirs.extend(missing);
             Ok(())
         })
     }
@@ -641,7 +659,7 @@ impl Disk for SimDisk {
     fn usage(&self) -> io::Result<Usage> {
         self.with(|sim| {
             let total_bytes = sim.capacity_bytes;
-            Ok(Usage { total_bytes, free_bytes: total_bytes.saturating_sub(sim.used()) })
+            Ok(Usage { total_bytes, free_bytes: total_bytes.saturating_sub(sim.used()), inodes: sim.inode_usage() })
         })
     }
 

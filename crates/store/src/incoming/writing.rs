@@ -33,7 +33,10 @@ pub(super) struct Pace {
 impl<D: Disk> Store<D> {
     /// What lies in incoming files may need its room twice.
     pub(super) fn has_room_for_incoming(&self) -> bool {
-        self.space().writable_bytes().saturating_sub(self.ledger.unmeasured_bytes()) >= 2 * self.journal.total_bytes()
+        let most_files = (MAX_FILES + self.config.spare_files) as u64;
+        self.inodes().is_none_or(|inodes| inodes.free > most_files)
+            && self.space().writable_bytes().saturating_sub(self.ledger.unmeasured_bytes())
+                >= 2 * self.journal.total_bytes()
     }
 
     /// Puts the blocks of an entry into an incoming file if that pays. Says which file, and what its record calls it.

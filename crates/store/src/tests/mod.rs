@@ -16,6 +16,7 @@ mod external_journal;
 mod file_systems;
 mod fills;
 mod format_raise;
+mod inodes;
 mod inventory;
 mod layers;
 mod many_chunks;

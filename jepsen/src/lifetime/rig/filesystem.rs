@@ -16,6 +16,9 @@ use std::time::{Duration, Instant};
 const IMAGE_BYTES: u64 = 2 << 30;
 const BLOCK_BYTES: u64 = 4096;
 const FILLER: &str = "filler";
+const SMALL_FILES: &str = "small-files";
+/// ext4 has fewer. XFS has a million, which would take too long.
+const MAX_SMALL_FILES: u64 = 200_000;
 /// `FS_IOC_SHUTDOWN`, and its flag for not flushing the file system's log first.
 const SHUTDOWN: Opcode = opcode::read::<u32>(b'X', 125);
 const WITHOUT_LOG_FLUSH: u32 = 2;
@@ -128,7 +131,25 @@ impl FileSystem {
         Ok(())
     }
 
+    pub fn has_few_inodes(&self) -> bool {
+        rustix::fs::statvfs(&self.mount_point).is_ok_and(|stat| stat.f_files <= MAX_SMALL_FILES)
+    }
+
+    /// Takes all free inodes, as a runaway mail queue would.
+    pub fn use_up_inodes(&self) -> Outcome {
+        let directory = self.mount_point.join(SMALL_FILES);
+        fs::create_dir_all(&directory).doing("create the directory of small files")?;
+        match (0..MAX_SMALL_FILES).try_for_each(|number| fs::write(directory.join(number.to_string()), [])) {
+            Err(error) if error.kind() == std::io::ErrorKind::StorageFull => Ok(()),
+            result => result.doing("use up the inodes"),
+        }
+    }
+
     pub fn free(&self) -> Outcome {
+        let small_files = self.mount_point.join(SMALL_FILES);
+        if small_files.exists() {
+            fs::remove_dir_all(small_files).doing("delete the small files")?;
+        }
         let filler = self.mount_point.join(FILLER);
         if filler.exists() { fs::remove_file(filler).doing("delete the filler") } else { Ok(()) }
     }

@@ -140,14 +140,20 @@ pub fn partition(turn: &mut Turn<'_>) -> Outcome {
 }
 
 pub fn full_disk(turn: &mut Turn<'_>) -> Outcome {
-    let (node, wants_data_disk) = (turn.victim()?, turn.coin());
+    let (node, wants_data_disk, wants_inodes) = (turn.victim()?, turn.coin(), turn.coin());
     turn.impair(&node);
     turn.life.workload.ask(&Request::AllowNoSpace(true))?;
     let (at, holds_data) = turn.cluster.on(&node, |machine| {
         machine.damage = Some(Damage::Transient);
         let at = if wants_data_disk { machine.filesystems.len() - 1 } else { 0 };
-        note(format_args!("{} is filled", machine.filesystems[at].mount_point.display()));
-        machine.filesystems[at].fill()?;
+        let filesystem = &machine.filesystems[at];
+        if wants_inodes && at > 0 && filesystem.has_few_inodes() {
+            note(format_args!("{} runs out of inodes", filesystem.mount_point.display()));
+            filesystem.use_up_inodes()?;
+        } else {
+            note(format_args!("{} is filled", filesystem.mount_point.display()));
+            filesystem.fill()?;
+        }
         Ok((at, at == machine.filesystems.len() - 1))
     })?;
     turn.endure(std::slice::from_ref(&node), if holds_data { Symptom::Problem } else { Symptom::None })?;

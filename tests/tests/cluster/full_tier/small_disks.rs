@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::Write;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use weft_tests::cluster::{HEAL_PATIENCE, pattern, wait_until, weft_on};
@@ -30,9 +31,13 @@ impl Site {
         command
     }
 
-    fn start(&mut self) {
+    fn spawn(&mut self) {
         let log = File::create(self.files.join("node.log")).unwrap();
         self.node = Some(self.weft("node run --dir node").stdin(Stdio::null()).stderr(log).spawn().unwrap());
+    }
+
+    fn start(&mut self) {
+        self.spawn();
         wait_until("the node to register", HEAL_PATIENCE, || self.log().contains("registered"));
     }
 
@@ -51,6 +56,16 @@ impl Site {
         let text = format!("\u{feff}{}", text.replace(from, to).replace('\n', "\r\n"));
         let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         fs::write(self.files.join("node/node.toml"), bytes).unwrap();
+    }
+
+    fn wait_for_finding_about_inodes(&self, key: &str) {
+        wait_until(key, HEAL_PATIENCE, || {
+            let health = output(&mut self.weft("cluster health --json"));
+            let health: serde_json::Value = serde_json::from_slice(&health.stdout).unwrap_or_default();
+            health["findings"].as_array().into_iter().flatten().any(|finding| {
+                finding["about"].as_str().unwrap().starts_with(key) && finding["what"].to_string().contains("inodes")
+            })
+        });
     }
 
     fn wait_healthy(&self) {
@@ -161,4 +176,55 @@ fn a_small_disk_on_an_ipv6_network_fills_up_restarts_and_is_written_again() {
     }
     fs::remove_file(disk.join("foreign")).unwrap();
     site.wait_healthy();
+}
+
+#[test]
+fn a_disk_without_inodes_is_named_and_ends_no_node() {
+    const TAKE_INODES: &str = "while mktemp disk/foreign.XXXXXX; do :; done";
+    let isolation = Isolation::enter();
+    let mut site = Site { files: isolation.files().to_owned(), node: None };
+    let (disk, mount) = (site.files.join("disk"), site.files.join("mnt"));
+    site.shell("mkfs.ext4 -q -b 4096 -m 0 -N 256 disk.img 600M; mkdir disk node; mount -o loop disk.img disk");
+    site.shell("mkfs.ext4 -q -m 0 -N 256 node.img 300M; mount -o loop node.img node; rmdir node/lost+found");
+    let settings = format!("name = 'box'\nlisten = '127.0.0.1'\njournal_mib = 64\ndisks = ['{}']", disk.display());
+    fs::write(site.files.join("node/node.toml"), settings).unwrap();
+    let _ = run(&mut site.weft("cluster init --dir node --admin admin"));
+    site.start();
+    let create = "volume create vms --replica 1 --groups 4";
+    wait_until("a volume", HEAL_PATIENCE, || output(&mut site.weft(create)).status.success());
+    let _ = run(&mut site.weft("mount --log mount.log vms mnt"));
+    let block = pattern(1, 0, 4096);
+    let write_chunks = |name: &str, chunks: u64| {
+        let file = File::create(mount.join(name))?;
+        (0..chunks).try_for_each(|chunk| file.write_all_at(&block, chunk * 4 * MIB).and_then(|()| file.sync_data()))
+    };
+    write_chunks("kept", 1).unwrap();
+    assert_eq!(write_chunks("thin", 256).unwrap_err().kind(), std::io::ErrorKind::StorageFull);
+    site.wait_for_finding_about_inodes("room of disk ");
+
+    // Another program takes the reserve. The node still starts, and deletes.
+    wait_until("a checkpoint", HEAL_PATIENCE, || rustix::fs::statvfs(&disk).unwrap().f_ffree < 80);
+    site.stop();
+    site.shell(TAKE_INODES);
+    site.start();
+    fs::remove_file(mount.join("thin")).unwrap();
+    wait_until("free space after the deletion", HEAL_PATIENCE, || write_chunks("again", 1).is_ok());
+
+    // Without its ballast the disk cannot be opened. The node runs, and the disk returns with its data.
+    site.stop();
+    site.shell(&format!("rm disk/ballast; {TAKE_INODES}"));
+    site.start();
+    site.wait_for_finding_about_inodes("disk ");
+    site.stop();
+    site.shell("rm disk/foreign.*");
+
+    // A node whose own directory is full waits, and continues by itself.
+    site.shell(&TAKE_INODES.replace("disk/", "node/"));
+    site.spawn();
+    wait_until("the node to wait", HEAL_PATIENCE, || site.log().contains("waits for free bytes and inodes"));
+    site.shell("rm node/foreign.*");
+    site.wait_healthy();
+    for name in ["kept", "again"] {
+        assert!(fs::read(mount.join(name)).unwrap() == block, "{name}");
+    }
 }

@@ -2,6 +2,7 @@
 //!
 //! Guarantees: nothing is read from or written to their directories. Must not know: why they failed.
 
+use crate::data::report::disk_counters::too_full_counter;
 use std::path::PathBuf;
 use weft_proto::admin::DiskReport;
 use weft_types::map::{ClusterMap, DiskState};
@@ -12,6 +13,7 @@ pub(crate) struct LeftOutDisk {
     pub(crate) path: PathBuf,
     pub(crate) why: String,
     pub(crate) event_kind: EventKind,
+    pub(crate) is_full: bool,
     /// The disk that was last opened at this path, if that is known.
     pub(crate) id: Option<DiskId>,
 }
@@ -35,6 +37,10 @@ impl LeftOut {
         if let [id] = absent[..] {
             self.0[unknown].id = Some(id);
         }
+    }
+
+    pub(crate) fn counters(&self) -> impl Iterator<Item = (String, u64)> {
+        self.0.iter().filter(|disk| disk.is_full).filter_map(|disk| Some((too_full_counter(disk.id?), 1)))
     }
 
     /// Returns its path.

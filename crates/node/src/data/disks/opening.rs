@@ -11,7 +11,9 @@ use crate::layout::NodeLayout;
 use std::io;
 use std::path::{Path, PathBuf};
 use weft_proto::control::RegisterDisk;
-use weft_store::{Disk, Expected, Identity, RealDisk, Store, StoreConfig, StoreError, is_device_failure, together};
+use weft_store::{
+    Disk, Expected, Identity, RealDisk, Store, StoreConfig, StoreError, is_device_failure, is_no_space, together,
+};
 use weft_types::{ClusterId, DiskId, EventKind, Incarnation, NodeId};
 
 /// What a node's disks are made of.
@@ -54,6 +56,15 @@ impl OpenDiskError {
                 _ => false,
             },
             Self::LastRun { .. } | Self::Twice { .. } | Self::Thread(_) => false,
+        }
+    }
+
+    /// Whether the disk lacks the bytes or inodes to be opened, even with its ballast. The node runs without it.
+    fn is_full(&self) -> bool {
+        match self {
+            Self::Store(error) | Self::LastRun { source: MarkError::Store(error), .. } => error.is_no_space(),
+            Self::LastRun { source: MarkError::Disk(source), .. } => is_no_space(source),
+            _ => false,
         }
     }
 
@@ -215,8 +226,8 @@ pub(crate) fn format_disk_with(
     Ok(id)
 }
 
-/// Opens and recovers every disk, and finds out what can be proven of how its last run ended. Blocks. A disk that is dead or
-/// absent is left out, also the only one: the node still votes, and can be given another disk.
+/// Opens and recovers every disk, and finds out what can be proven of how its last run ended. Blocks. A disk that is dead,
+/// absent or too full to open is left out, also the only one: the node still votes, and can be given another disk.
 ///
 /// # Errors
 /// When one of them is not ours, is in use, or may not be accessed; the error names it.
@@ -231,10 +242,10 @@ pub fn open_disks(
         let results = together("weft-open", some, |path| open_disk(path, cluster, node, config));
         for (path, result) in some.iter().zip(results.map_err(OpenDiskError::Thread)?) {
             match result {
-                Err(error) if error.is_dead_or_absent() => {
+                Err(error) if error.is_dead_or_absent() || error.is_full() => {
                     tracing::error!(path = %path.display(), %error, "the node continues without this disk");
-                    let (why, event_kind) = (error.to_string(), error.event_kind());
-                    opened.left_out.0.push(LeftOutDisk { path: path.clone(), why, event_kind, id: None });
+                    let (why, event_kind, is_full) = (error.to_string(), error.event_kind(), error.is_full());
+                    opened.left_out.0.push(LeftOutDisk { path: path.clone(), why, event_kind, is_full, id: None });
                 }
                 result => opened.push(result?)?,
             }

@@ -1,4 +1,4 @@
-//! Counters about single disks, from which health judges rebuilds. A `DiskReport` cannot get more fields within one protocol version.
+//! Counters about single disks, from which health judges rebuilds and free space. A `DiskReport` cannot get more fields within one protocol version.
 
 use crate::data::groups::Machines;
 use crate::data::host::Host;
@@ -17,9 +17,25 @@ pub fn chunk_bytes_counter(disk: DiskId) -> String {
     format!("chunk_bytes_on_{disk}")
 }
 
+/// The name of the counter of the inodes that a disk has left for chunks. It is reported only while they are short.
+#[must_use]
+pub fn inodes_left_counter(disk: DiskId) -> String {
+    format!("inodes_left_on_{disk}")
+}
+
+/// The name of the counter that is reported for a disk that was too full to be opened.
+#[must_use]
+pub fn too_full_counter(disk: DiskId) -> String {
+    format!("too_full_to_open_{disk}")
+}
+
 pub(super) fn list<H: Host>(machines: &Machines<'_, H>) -> BTreeMap<String, u64> {
     let sizes = machines.disks.healthy().map(|(id, disk)| (chunk_bytes_counter(id), disk.store.most_bytes_in_files()));
     let mut counters: BTreeMap<String, u64> = sizes.collect();
+    for (id, disk) in machines.disks.healthy() {
+        let short = disk.store.inodes().filter(|inodes| inodes.are_short());
+        counters.extend(short.map(|inodes| (inodes_left_counter(id), inodes.free)));
+    }
     for target in machines.groups.groups.values().flat_map(|group| group.replica.resyncs_awaiting_space()) {
         *counters.entry(stopped_resyncs_counter(target)).or_default() += 1;
     }
