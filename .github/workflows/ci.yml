@@ -48,7 +48,9 @@ jobs:
           apt-get install -y --no-install-recommends docker.io docker-compose iptables
           nohup dockerd --host "$DOCKER_HOST" >/var/log/dockerd.log 2>&1 &
           timeout 60 sh -c 'until docker info >/dev/null 2>&1; do sleep 1; done'
-      - run: cargo xtask test --full --seeds 2000 --lifetime-minutes 45
+      - run: cargo xtask test --full
+      - run: cargo xtask search --seeds 2000 --lifetime-minutes 45
+        if: ${{ !cancelled() }}
         if: env.FULL_TIER == 'true'
       - uses: actions/upload-artifact@v4
         if: failure() && env.FULL_TIER == 'true'

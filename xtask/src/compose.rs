@@ -47,7 +47,7 @@ pub fn run_with(binary: &Path) -> Result<(), String> {
     Ok(())
 }
 
-fn no_engine() -> Option<String> {
+pub fn no_engine() -> Option<String> {
     if let Some(program) = ["docker", "docker-compose"].into_iter().find(|program| !is_installed(program)) {
         return Some(format!("{program} is not installed (packages docker.io and docker-compose)"));
     }

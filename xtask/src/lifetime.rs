@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 const PROGRAM: &str = "weft-lifetime";
-const LAST_RELEASE: &str = "2da0a82";
+const LAST_RELEASE: &str = "526048d8";
 
 #[derive(Args)]
 pub struct LifetimeArguments {
@@ -33,10 +33,15 @@ pub struct LifetimeArguments {
 }
 
 impl LifetimeArguments {
-    /// Clusters with consecutive seeds, until `minutes` have passed.
-    pub fn from_seed(seed: u64, minutes: u64) -> Self {
+    /// Clusters with consecutive seeds, until `minutes` have passed. Without those, one cluster.
+    pub fn from_seed(seed: u64, minutes: Option<u64>) -> Self {
         let from = LAST_RELEASE.to_owned();
-        Self { minutes: Some(minutes), seed: Some(seed), from, steps: None, list: false, keep_going: false }
+        Self { minutes, seed: Some(seed), from, steps: None, list: false, keep_going: false }
+    }
+
+    /// Builds it if need be.
+    pub fn earlier_program(&self) -> Result<PathBuf, String> {
+        std::env::var_os("WEFT_EARLIER").map_or_else(|| upgrade::build(&self.from), |given| Ok(given.into()))
     }
 }
 
@@ -47,8 +52,7 @@ pub fn run_lifetime(arguments: &LifetimeArguments) -> Result<(), String> {
     let mut command = Command::new(checked_weft().with_file_name(PROGRAM));
     command.arg("--weft").arg(checked_weft());
     if !arguments.list && arguments.steps.as_ref().is_none_or(|steps| steps.contains("upgrade")) {
-        let given = std::env::var_os("WEFT_EARLIER").map(PathBuf::from);
-        command.arg("--earlier").arg(given.map_or_else(|| upgrade::build(&arguments.from), Ok)?);
+        command.arg("--earlier").arg(arguments.earlier_program()?);
     }
     command.args(arguments.minutes.map(|minutes| format!("--minutes={minutes}")));
     command.args(arguments.seed.map(|seed| format!("--seed={seed}")));

@@ -11,6 +11,7 @@ mod crowd;
 mod documents;
 mod fsx;
 mod fuzz;
+mod gate;
 mod jepsen;
 mod lifetime;
 mod long_tests;
@@ -21,6 +22,7 @@ mod passed;
 mod phases;
 mod planted_bugs;
 mod posix_suite;
+mod search;
 mod test;
 mod test_notes;
 mod test_runner;
@@ -42,6 +44,8 @@ struct CommandLine {
 enum Task {
     /// Install what the tests need (when root), build, and run the first tier, the full tier, or tests by name
     Test(test::TestArguments),
+    /// Look for faults with fresh seeds: the simulator, jepsen and the lifetime test
+    Search(search::SearchArguments),
     /// Run simulated clusters under faults, one per seed; see `--help` of what it starts
     #[command(disable_help_flag = true)]
     Fuzz(fuzz::FuzzArguments),
@@ -76,6 +80,7 @@ enum Task {
 fn main() -> ExitCode {
     let outcome = match CommandLine::parse().task {
         Task::Test(arguments) => test::run_tests(&arguments),
+        Task::Search(arguments) => search::run_search(&arguments),
         Task::Fuzz(arguments) => fuzz::run_fuzz(&arguments),
         Task::Bench(arguments) => bench::run_bench(&arguments),
         Task::ComposeTest(arguments) => compose::run_compose_test(&arguments),

@@ -12,6 +12,13 @@ pub fn ensure() -> Vec<(&'static str, PathBuf)> {
     SUITES.into_iter().filter_map(|(variable, name, version)| Some((variable, install(name, version)?))).collect()
 }
 
+/// # Errors
+/// When one of them cannot be built.
+pub fn require() -> Result<(), String> {
+    let missing = SUITES.into_iter().find(|(_, name, version)| install(name, version).is_none());
+    missing.map_or(Ok(()), |(_, name, version)| Err(format!("{name} {version} cannot be installed from crates.io")))
+}
+
 fn install(name: &str, version: &str) -> Option<PathBuf> {
     let root = target_directory().join("tools").join(format!("{name}-{version}"));
     let program = root.join("bin").join(name);

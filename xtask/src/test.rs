@@ -1,29 +1,24 @@
-//! The three tiers of tests: `cargo xtask test`, `cargo xtask ci` and `cargo xtask test --full` (docs/internals/TESTING.md).
+//! `cargo xtask test` and `cargo xtask ci`: the first two tiers, and tests by name. `gate` runs the full tier (docs/internals/TESTING.md).
 //!
 //! No cluster competes with the compiler. After a failed phase the others still run, unless it was a lint or the build.
 
-use crate::command::{CHECKED, cargo, checked_weft, run, target_directory, workspace};
-use crate::fuzz::{self, FuzzArguments};
-use crate::jepsen::{JepsenArguments, run_jepsen};
-use crate::lifetime::{LifetimeArguments, run_lifetime};
+use crate::command::{cargo, run, target_directory, workspace};
+use crate::gate::{Start, run_gate};
 use crate::phases::Phases;
+use crate::search::{self, SearchArguments, run_search};
 use crate::test_notes::{self, NotesFile};
 use crate::test_runner::{ALL_FEATURES, Build, Tier, has_nextest, require_nextest};
-use crate::{compose, packages, passed, planted_bugs, posix_suite};
+use crate::{packages, passed, planted_bugs, posix_suite};
 use clap::Args;
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::SystemTime;
 
 /// As in `weft_types::time_limits`.
 pub const TIME_LIMITS_VARIABLE: &str = "WEFT_TIME_LIMITS";
-const JEPSEN_SECONDS: u64 = 60;
-const LOWEST_PRIORITY: i32 = 19;
-const SIMULATOR_TESTS: [&str; 5] = ["--workspace", "--features", ALL_FEATURES, "--test", "full_tier"];
 
 // Filtersets of nextest.
 const SIMULATOR: &str = "package(weft-sim)";
-const CLUSTERS: &str = "(binary_id(weft-tests::cluster) | binary_id(weft-jepsen::lifetime))";
+pub const CLUSTERS: &str = "(binary_id(weft-tests::cluster) | binary_id(weft-jepsen::lifetime))";
 const SECOND_TIER: &str = "test(second_tier::)";
 const FULL_TIER: &str = "test(full_tier::)";
 
@@ -34,29 +29,41 @@ pub struct TestArguments {
     /// Only the tests of this package, of any tier
     #[arg(long, short)]
     package: Option<String>,
-    /// The full tier: an optimised program, time limits, fresh seeds. With NAME: those cluster tests, run in that way
+    /// The full tier: an optimised program, time limits, fixed seeds. With NAME: those cluster tests, run in that way
     #[arg(long, conflicts_with = "package")]
     full: bool,
-    /// Fresh seeds for the simulator in the full tier
-    #[arg(long, default_value_t = 200, requires = "full")]
-    seeds: u64,
-    /// Minutes for which the full tier starts new clusters of the lifetime test
-    #[arg(long, default_value_t = 5, requires = "full")]
-    lifetime_minutes: u64,
+    /// Run only those tests of the full tier that have not passed with this program and their present source
+    #[arg(long, requires = "full", conflicts_with = "name")]
+    resume: bool,
+    /// After the full tier, `cargo xtask search` with so many seeds
+    #[arg(long, requires = "full", hide = true)]
+    seeds: Option<u64>,
+    /// Likewise, for so many minutes
+    #[arg(long, requires = "full", hide = true)]
+    lifetime_minutes: Option<u64>,
 }
 
 pub fn run_tests(arguments: &TestArguments) -> Result<(), String> {
+    if arguments.full && arguments.name.is_none() {
+        return full_tier(arguments);
+    }
     let mut run = TestRun::new()?;
     if arguments.name.is_some() || arguments.package.is_some() {
         run.selected(arguments)?;
-    } else if arguments.full {
-        require_nextest()?;
-        run.full_tier(arguments);
     } else {
         run.first_tier();
     }
     run.notes.read()?.skipped.iter().for_each(|skipped| println!("skipped: {skipped}"));
     run.phases.report()
+}
+
+fn full_tier(&TestArguments { resume, seeds, lifetime_minutes, .. }: &TestArguments) -> Result<(), String> {
+    run_gate(if resume { Start::Resume } else { Start::Fresh })?;
+    if seeds.or(lifetime_minutes).is_none() {
+        return Ok(());
+    }
+    let lifetime_minutes = lifetime_minutes.unwrap_or(search::LIFETIME_MINUTES);
+    run_search(&SearchArguments { seed: None, seeds: seeds.unwrap_or(search::SEEDS), lifetime_minutes })
 }
 
 pub fn run_ci() -> Result<(), String> {
@@ -144,31 +151,6 @@ impl TestRun {
         });
     }
 
-    fn full_tier(&mut self, arguments: &TestArguments) {
-        let build = || {
-            Build::Quick.programs()?;
-            Build::Checked.programs()?;
-            run(cargo().arg("build").args(SIMULATOR_TESTS).args(["--profile", CHECKED]))
-        };
-        if !self.prepare("packages and build", Tier::Full, build) {
-            return;
-        }
-        let seed = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs());
-        let seeds = arguments.seeds;
-        let simulator = std::thread::spawn(move || simulate_on_idle_processors(seed, seeds));
-
-        self.environment.push((TIME_LIMITS_VARIABLE, "1".into()));
-        self.test("tests of the crates, with time limits", &mut Build::Quick.nextest(&format!("all() - {CLUSTERS}")));
-        self.test("clusters of all tiers, with time limits", &mut Build::Checked.nextest(CLUSTERS));
-        self.phases.run("docker-compose.yml", || compose::run_with(&checked_weft()));
-        self.phases.run("jepsen", || run_jepsen(&JepsenArguments { seconds: JEPSEN_SECONDS, seed }));
-        // An even seed begins on an earlier release.
-        let lifetime = LifetimeArguments::from_seed(seed & !1, arguments.lifetime_minutes);
-        self.phases.run("lifetime", || run_lifetime(&lifetime));
-        self.phases.run("no test skipped", || self.notes.read()?.require_no_skip());
-        self.phases.extend(simulator.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
-    }
-
     fn selected(&mut self, TestArguments { name, package, full, .. }: &TestArguments) -> Result<(), String> {
         let build = if *full { Build::Checked } else { Build::WithSimulator };
         if *full {
@@ -189,26 +171,6 @@ impl TestRun {
         }
         Ok(())
     }
-}
-
-fn simulator_tests() -> Command {
-    let mut command = cargo();
-    command.args(["nextest", "run", "--cargo-profile", CHECKED]).args(SIMULATOR_TESTS);
-    command.args(["--profile", "long", "--no-capture"]);
-    command
-}
-
-/// The simulator reads no clock, so it can use the processor time that the clusters leave.
-fn simulate_on_idle_processors(first_seed: u64, seeds: u64) -> Phases {
-    // On Linux this lowers the priority of this thread alone, and of what it starts. If it is refused, the tests still hold.
-    let _ = rustix::process::nice(LOWEST_PRIORITY);
-    let jobs = std::thread::available_parallelism().map_or(1, usize::from);
-    let words = format!("--seed {first_seed} --seeds {seeds} --jobs {jobs} --keep-going");
-    let fresh = FuzzArguments { arguments: words.split(' ').map(str::to_owned).collect() };
-    let mut phases = Phases::new();
-    phases.run("beside those, simulator: fresh seeds", || fuzz::run_fuzz(&fresh));
-    phases.run("beside those, simulator: coverage and planted bugs", || run(&mut simulator_tests()));
-    phases
 }
 
 #[cfg(test)]

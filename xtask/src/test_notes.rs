@@ -53,6 +53,10 @@ impl Notes {
         notes
     }
 
+    pub fn has_skipped(&self, test: &str) -> bool {
+        self.skipped.iter().any(|note| note.strip_prefix(test).is_some_and(|rest| rest.starts_with(": ")))
+    }
+
     /// # Errors
     /// When a test could not run.
     pub fn require_no_skip(&self) -> Result<(), String> {
@@ -74,6 +78,7 @@ mod tests {
         assert_eq!(notes.require_no_skip(), Ok(()));
         assert!(notes.catches["a.rs One"].contains("first"));
         let why = Notes::parse("skipped\tno root\tsecond\n").require_no_skip().unwrap_err();
+        assert!(Notes::parse("skipped\tno root\tsecond\n").has_skipped("second") && !notes.has_skipped("first"));
         assert!(why.ends_with("second: no root"), "{why}");
     }
 }

@@ -28,13 +28,15 @@ pub enum Build {
     WithSimulator,
     /// The optimised profile, without the unit tests, which take long to optimise.
     Checked,
+    /// The simulator's tests of the full tier, in the optimised profile.
+    Simulator,
 }
 
 impl Build {
     const fn profile(self) -> &'static str {
         match self {
             Self::Quick | Self::WithSimulator => "test",
-            Self::Checked => CHECKED,
+            Self::Checked | Self::Simulator => CHECKED,
         }
     }
 
@@ -42,6 +44,7 @@ impl Build {
         match self {
             Self::Quick => &["--workspace", "--exclude", "weft-sim", "--features", MUTANTS, "--tests"],
             Self::WithSimulator => &["--workspace", "--features", ALL_MUTANTS, "--tests"],
+            Self::Simulator => &["--workspace", "--features", ALL_FEATURES, "--test", "full_tier"],
             Self::Checked => &[
                 "--workspace",
                 "--features",
@@ -66,9 +69,14 @@ impl Build {
 
     /// Runs the tests that match a nextest filterset.
     pub fn nextest(self, filterset: &str) -> Command {
-        let mut command = cargo();
-        command.args(["nextest", "run", "--cargo-profile", self.profile()]).args(self.tests());
+        let mut command = self.nextest_with("run");
         command.args(["--filterset", filterset]);
+        command
+    }
+
+    pub fn nextest_with(self, subcommand: &str) -> Command {
+        let mut command = cargo();
+        command.args(["nextest", subcommand, "--cargo-profile", self.profile()]).args(self.tests());
         command
     }
 
