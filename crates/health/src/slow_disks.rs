@@ -37,8 +37,14 @@ pub(crate) fn findings(observed: &Observation) -> Vec<Finding> {
             let took = work_of(disk).and_then(DiskWork::mean_sync_us).map_or_else(String::new, |us| {
                 format!(" a sync took {} ms on average over {} s, and", us / 1000, report.window_seconds)
             });
-            let effect =
-                if in_quarantine(disk) { "it is in quarantine until it keeps up again" } else { "writes wait for it" };
+            let is_in_sync = observed.status.map.pgs.iter().any(|pg| pg.in_sync().any(|member| member.disk == disk.id));
+            let effect = match (in_quarantine(disk), is_in_sync) {
+                (true, true) => {
+                    "it is in quarantine, but writes wait for it wherever the data would otherwise exist only once"
+                }
+                (true, false) => "it is in quarantine until it keeps up again",
+                (false, _) => "writes wait for it",
+            };
             format!("on {},{took} {effect}", disk_name(observed, disk))
         };
         let what = format!(

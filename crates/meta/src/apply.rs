@@ -147,6 +147,10 @@ fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Result<CommandReply, Fault>
         Command::Quarantine { suspect, symptom, stage } => crate::quarantine::impose(txn, *suspect, *symptom, *stage),
         Command::Release { suspect } => crate::quarantine::release(txn, *suspect),
         Command::Readmit { node } => crate::quarantine::readmit(txn, *node),
+        Command::NodeStopped { node, incarnation } => nodes::down(txn, *node, *incarnation, nodes::Why::Stopped),
+        Command::ExcuseLapses { node } => crate::quarantine::excuse_lapses(txn, *node),
+        Command::SetQuarantine { on: true } => crate::quarantine::turn_on(txn),
+        Command::SetQuarantine { on: false } => crate::quarantine::turn_off(txn),
         Command::ReclaimDone { volume, object, generation } => completions::done(txn, *volume, *object, *generation),
         Command::SizeRecovered { volume, inode, generation, end_bytes } => {
             completions::size_recovered(txn, *volume, *inode, *generation, *end_bytes)

@@ -370,6 +370,19 @@ pub enum Command {
     Readmit {
         node: NodeId,
     },
+    /// As `SurrenderLease`, and it counts as no outage.
+    NodeStopped {
+        node: NodeId,
+        incarnation: Incarnation,
+    },
+    /// The whole cluster is overloaded, so the node's expired leases are no evidence against it.
+    ExcuseLapses {
+        node: NodeId,
+    },
+    /// Operator. Turning it off ends all quarantines.
+    SetQuarantine {
+        on: bool,
+    },
 }
 
 impl Command {
@@ -409,6 +422,9 @@ impl Command {
             Self::SetFailureDomain { .. } => FeatureLevel::NODE_DESCRIPTIONS,
             Self::Recovery(_) => FeatureLevel::CHECKED_RECOVERY,
             Self::Quarantine { .. } | Self::Release { .. } | Self::Readmit { .. } => FeatureLevel::QUARANTINE,
+            Self::NodeStopped { .. } | Self::ExcuseLapses { .. } | Self::SetQuarantine { .. } => {
+                FeatureLevel::SAFEGUARDS
+            }
             Self::KeepLeaver { .. } => FeatureLevel::REPLICA_COUNTS,
             _ => FeatureLevel(0),
         }

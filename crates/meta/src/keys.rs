@@ -62,6 +62,7 @@
 //! | `0` volume 0 | `Idle`: what the hold covers and no session has open |
 //! | `0` volume 1 | `Progress`: the held snapshot's open files are sealed, and the rest is being copied |
 //! | `J` volume blocks root inode | `Note`: what a check found of the file |
+//! | `kquarantine` | whether quarantine is on; it is without this key |
 //! | `krecovery` | `RecoveryRecord`: the last recovery of the metadata |
 //! | `V` session | (nothing): the session did not pause when it was last asked to |
 
@@ -118,6 +119,7 @@ pub(crate) const NOTICES: &[u8] = b"m";
 pub(crate) const PRUNE_FROM: &[u8] = b"kprune";
 pub(crate) const HOLDS: &[u8] = b"H";
 pub(crate) const RECOVERY: &[u8] = b"krecovery";
+pub(crate) const QUARANTINE_IS_ON: &[u8] = b"kquarantine";
 pub(crate) const LAST_TIDYING: &[u8] = b"ktidying";
 pub(crate) const LAST_DEPARTURE: &[u8] = b"kdeparture";
 

@@ -309,6 +309,20 @@ weft_types::planted_bugs! {
     ReleaseWithoutProbe,
     /// The wait does not grow with relapses (design 13.2).
     SameWaitAfterRelapse,
+    /// A replica that is only slow leaves although the data then exist once (design 13.2).
+    ExcludeLastRedundancy,
+    /// A replica whose node sends no heartbeats counts as redundancy until its lease expires (design 13.2).
+    CountSilentReplica,
+    /// A node in quarantine stays out of sync although it works (design 13.2).
+    NoProbation,
+    /// A node is blamed while the whole cluster is overloaded (design 13.1).
+    BlameUnderOverload,
+    /// A node is blamed for expired leases although those of its peers expired too (design 13.1).
+    BlameAllLapses,
+    /// A clean stop counts as an outage (design 13.1).
+    CountCleanStops,
+    /// A quarantine begins although the administrator has turned quarantine off (design 13.2).
+    QuarantineWhileOff,
     /// A mount deletes the file that holds a service or a protected VM (design 11.8).
     DeleteServiceRecord,
     /// Another file takes the path of a LUN's image (design 11.8).

@@ -26,6 +26,7 @@ pub fn outdated_store(refusal: &str) -> Option<&str> {
 /// Why a node is down.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Why {
+    Stopped,
     Surrendered,
     Lapsed,
 }
@@ -199,7 +200,7 @@ pub(crate) fn down(txn: &mut Txn<'_>, node: NodeId, incarnation: Incarnation, wh
     entry.record.state = NodeState::Down;
     txn.put(keys::node(node), &entry)?;
     let (kind, how) = match why {
-        Why::Surrendered => (EventKind::NodeStopped, "gives up its lease"),
+        Why::Stopped | Why::Surrendered => (EventKind::NodeStopped, "gives up its lease"),
         Why::Lapsed => (EventKind::NodeDead, "is dead: its lease lapsed"),
     };
     txn.record_event(node, kind, format!("node {node} ({}) {how}", entry.record.name))?;

@@ -3,7 +3,7 @@
 //! Guarantees: only notes it; the leader decides on a quarantine and carries it out (`crate::leader`). A change of leader forgets no
 //! relapse. Must not know: latencies, and where replicas are.
 
-use crate::codec::fetch_all;
+use crate::codec::{fetch, fetch_all};
 use crate::command::CommandReply;
 use crate::features::feature_level;
 use crate::keys;
@@ -45,6 +45,12 @@ pub fn quarantines(view: &dyn View) -> Result<Vec<Quarantine>, StateError> {
 /// When the state cannot be read.
 pub fn outages(view: &dyn View) -> Result<Vec<Outages>, StateError> {
     fetch_all(view, keys::OUTAGES, usize::MAX)
+}
+
+/// # Errors
+/// When the state cannot be read.
+pub fn is_on(view: &dyn View) -> Result<bool, StateError> {
+    Ok(fetch(view, keys::QUARANTINE_IS_ON)?.unwrap_or(true))
 }
 
 /// Those that are in quarantine now.
@@ -91,6 +97,10 @@ pub(crate) fn impose(
     symptom: Symptom,
     stage: QuarantineStage,
 ) -> Result<CommandReply, Fault> {
+    // The leader may have proposed it before the administrator turned quarantine off.
+    if !is_on(txn)? && !planted(Mutant::QuarantineWhileOff) {
+        return Ok(CommandReply::Done);
+    }
     let (node, name) = identify(txn, suspect)?;
     let key = keys::quarantine(suspect);
     let mut record =
@@ -114,6 +124,10 @@ pub(crate) fn impose(
     };
     let effect = match stage {
         QuarantineStage::Demoted => "its primaries move elsewhere".to_owned(),
+        QuarantineStage::Excluded if feature_level(txn)? >= FeatureLevel::SAFEGUARDS => format!(
+            "groups that can spare it do not wait for it until it has been well for {} s",
+            wait_of(&record).as_secs()
+        ),
         QuarantineStage::Excluded => {
             format!("it leaves the write path until it has been well for {} s", wait_of(&record).as_secs())
         }
@@ -155,6 +169,38 @@ pub(crate) fn readmit(txn: &mut Txn<'_>, node: NodeId) -> Result<CommandReply, F
     Ok(CommandReply::Done)
 }
 
+pub(crate) fn turn_on(txn: &mut Txn<'_>) -> Result<CommandReply, Fault> {
+    if !is_on(txn)? {
+        txn.remove(keys::QUARANTINE_IS_ON.to_vec());
+        txn.record_event(NodeId::default(), EventKind::QuarantineSwitched, "quarantine is turned on".to_owned())?;
+        for outages in outages(txn)? {
+            excuse_lapses(txn, outages.node)?;
+        }
+        txn.touch_map()?;
+    }
+    Ok(CommandReply::Done)
+}
+
+pub(crate) fn turn_off(txn: &mut Txn<'_>) -> Result<CommandReply, Fault> {
+    if is_on(txn)? {
+        txn.put(keys::QUARANTINE_IS_ON.to_vec(), &false)?;
+        txn.record_event(NodeId::default(), EventKind::QuarantineSwitched, "quarantine is turned off".to_owned())?;
+        for suspect in suspects(txn)? {
+            release(txn, suspect)?;
+        }
+        txn.touch_map()?;
+    }
+    Ok(CommandReply::Done)
+}
+
+pub(crate) fn excuse_lapses(txn: &mut Txn<'_>, node: NodeId) -> Result<CommandReply, Fault> {
+    if let Some(outages) = txn.fetch::<Outages>(&keys::outages(node))? {
+        txn.put(keys::outages(node), &Outages { lapsed_at_seconds: Vec::new(), awaits_quarantine: false, ..outages })?;
+        txn.touch_work();
+    }
+    Ok(CommandReply::Done)
+}
+
 /// Removes all records of a node and its disks.
 pub(crate) fn forget(txn: &mut Txn<'_>, node: NodeId) -> Result<(), StateError> {
     if feature_level(txn)? >= FeatureLevel::QUARANTINE {
@@ -166,6 +212,9 @@ pub(crate) fn forget(txn: &mut Txn<'_>, node: NodeId) -> Result<(), StateError> 
 
 pub(crate) fn note_outage(txn: &mut Txn<'_>, node: NodeId, why: Why) -> Result<(), StateError> {
     if feature_level(txn)? < FeatureLevel::QUARANTINE || txn.fetch::<NodeId>(&keys::in_maintenance(node))?.is_some() {
+        return Ok(());
+    }
+    if why == Why::Stopped && !planted(Mutant::CountCleanStops) {
         return Ok(());
     }
     let none = Outages { node, down_at_seconds: Vec::new(), lapsed_at_seconds: Vec::new(), awaits_quarantine: false };

@@ -445,6 +445,7 @@ pub fn facts(view: &dyn View) -> Result<Facts, StateError> {
         wishes: wishes(view)?,
         quarantines: crate::quarantine::quarantines(view)?,
         outages: crate::quarantine::outages(view)?,
+        is_quarantine_on: crate::quarantine::is_on(view)?,
         counting_quotas: crate::quota::all(view)?.iter().filter(|(_, q)| q.is_counting).map(|(id, _)| *id).collect(),
         features: feature_level(view)?,
     })

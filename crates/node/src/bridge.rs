@@ -36,7 +36,7 @@ pub enum ToData {
     },
     /// What the cluster uses: no box goes back to a release that does not know it.
     Features(FeatureLevel),
-    /// The disks and nodes that are in quarantine. Comes with each map.
+    /// The disks and nodes that are in quarantine. Comes before each map, with which the primaries learn of it.
     Quarantined(BTreeSet<Suspect>),
     /// A newer map.
     Map(Arc<ClusterMap>),

@@ -191,6 +191,12 @@ pub enum AdminRequest {
     Programs,
     /// Answered by `Description`, by each node for itself.
     Describe,
+    /// Turns quarantine on or off.
+    SetQuarantine {
+        on: bool,
+    },
+    /// Answered by `QuarantineSetting`.
+    QuarantineSetting,
 }
 
 /// Reads the chunks of a replica from `from` on, as many as fit one request, and checks each block against its checksum.
@@ -292,6 +298,9 @@ pub enum AdminReply {
     Sickness(Box<crate::sickness::SicknessReport>),
     Programs(Vec<(crate::programs::Process, crate::programs::Program)>),
     Description(Box<crate::programs::NodeDescription>),
+    QuarantineSetting {
+        on: bool,
+    },
 }
 
 /// A replica on a dead node or disk whose rebuild has yet to begin.

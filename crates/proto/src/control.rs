@@ -227,6 +227,11 @@ pub enum ControlRequest {
         process: Process,
         program: Program,
     },
+    /// As `SurrenderLease`, from a node that was told to stop. Only where the cluster uses [`FeatureLevel::SAFEGUARDS`].
+    StoppedCleanly {
+        node: NodeId,
+        incarnation: Incarnation,
+    },
 }
 
 /// How often the supervisor of a mount has replaced its process.
@@ -289,6 +294,10 @@ impl ControlRequest {
                 FeatureLevel::PROGRAMS
             }
             Self::Query { query: Query::Directories { .. }, .. } => FeatureLevel::PROGRAMS,
+            Self::StoppedCleanly { .. }
+            | Self::Admin(AdminRequest::SetQuarantine { .. } | AdminRequest::QuarantineSetting) => {
+                FeatureLevel::SAFEGUARDS
+            }
             _ => FeatureLevel(0),
         }
     }
@@ -336,6 +345,7 @@ impl ControlRequest {
             | Self::GetMap { .. }
             | Self::Admin(_)
             | Self::SurrenderLease { .. }
+            | Self::StoppedCleanly { .. }
             | Self::RegisterNode(_)
             | Self::DiskFailed { .. }
             | Self::Note { .. }
@@ -387,6 +397,7 @@ impl ControlRequest {
             | Self::ChangeSet(_)
             | Self::Admin(_)
             | Self::SurrenderLease { .. }
+            | Self::StoppedCleanly { .. }
             | Self::RegisterNode(_)
             | Self::DiskFailed { .. }
             | Self::Note { .. }

@@ -73,6 +73,14 @@ pub enum Suspect {
     Node(NodeId),
 }
 
+impl Suspect {
+    /// `None` for a single disk.
+    #[must_use]
+    pub const fn node(self) -> Option<NodeId> {
+        if let Self::Node(node) = self { Some(node) } else { None }
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum Symptom {
     HungDisk,
@@ -87,7 +95,7 @@ pub enum Symptom {
 pub enum QuarantineStage {
     /// Its replicas are no primaries.
     Demoted,
-    /// Its replicas are out of their in-sync sets, as far as the groups keep their minimum without them.
+    /// Its replicas are out of their in-sync sets, as far as the groups keep their minimum and their redundancy without them.
     Excluded,
 }
 
@@ -103,7 +111,7 @@ pub struct Quarantine {
     pub began_at_seconds: Vec<i64>,
 }
 
-/// When a node went down outside maintenance, in seconds since 1970; the latest times, oldest first.
+/// When a node failed outside maintenance, in seconds since 1970; the latest times, oldest first.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Outages {
     pub node: NodeId,

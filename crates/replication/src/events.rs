@@ -118,6 +118,7 @@ pub struct ClusterFacts {
     /// Losses that sessions may make good, or were waited for to do so (decision 0037).
     pub recoveries: BTreeMap<PgId, Recovery>,
     pub sessions_of: BTreeMap<VolumeId, BTreeSet<SessionId>>,
+    pub quarantined_nodes: BTreeSet<NodeId>,
 }
 
 impl ClusterFacts {

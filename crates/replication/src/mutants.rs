@@ -203,4 +203,10 @@ weft_types::planted_bugs! {
     StopBesideFullReplicas,
     /// A resync stops although it only overwrites blocks (5.12).
     OverwritesNeedHeadroom,
+    /// The last redundant replica is removed after a second without progress (13.2).
+    DropLastRedundancy,
+    /// Guests wait as long for a node on probation as for any other (13.2).
+    AwaitProbation,
+    /// A refused resync is not requested again at once when another replica dies (13.2).
+    StepInAfterBackoff,
 }

@@ -13,6 +13,8 @@ pub const LEVEL_WAIT: Duration = Duration::from_millis(400);
 /// A member that left the set in silence is not copied to for so long, unless it is heard. If it is dead, the metadata group says so by then, also
 /// after an election.
 pub const REJOIN_PATIENCE: Duration = Duration::from_secs(4);
+/// A replica on a node in quarantine leaves the set after so long without progress: more than a hard disk takes for a sync.
+pub const PROBATION_TIMEOUT: Duration = Duration::from_millis(200);
 /// A request for a set change is repeated while the map does not show a newer set.
 pub const CHANGE_RETRY: Duration = Duration::from_millis(400);
 /// The wait doubles this often: 6.4 s between requests that are refused again and again.

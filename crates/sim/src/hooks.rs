@@ -9,8 +9,8 @@ use crate::faults::triggers::Moment;
 use crate::faults::{disk_changes, journals, stale_requests, triggers};
 use crate::oracles::namespace_model::is_followed;
 use crate::oracles::{
-    admin_commands, answers, failover, lone_replicas, periodic, placement_rules, recovery, registrations, replication,
-    snapshots,
+    admin_commands, answers, failover, lone_replicas, periodic, placement_rules, recovery, redundancy, registrations,
+    replication, snapshots,
 };
 use crate::world::World;
 use std::sync::Arc;
@@ -87,6 +87,11 @@ pub fn deliver_message(world: &mut World, from: NodeId, turn: &DataNodeHandle<Si
     if let Some(damaged) = damaged {
         answers::check_corrupt_entry_rejected(&mut world.report, turn, pg, disk, damaged);
     }
+}
+
+/// The leader proposes a command that no node has requested.
+pub fn leader_proposes(world: &mut World, command: &Command) {
+    redundancy::check_exclusion(&world.cluster, &mut world.report, command);
 }
 
 /// A command is committed and applied, and the map is not yet replaced.
@@ -208,6 +213,9 @@ pub fn map_changing(world: &mut World, new: &ClusterMap) {
     admin_commands::check_removed_stay_out(&world.cluster, &mut world.report, new);
     let old = Arc::clone(world.cluster.map());
     let now = world.now();
+    if world.mix.pause_bound.is_some_and(|bound| bound.keeps_redundancy) {
+        redundancy::check_departures(&mut world.report, &old, new);
+    }
     world.oracles.answers.forget_promises(new);
     for record in &new.pgs {
         let Some(before) = old.pgs.iter().find(|r| r.pg == record.pg) else { continue };

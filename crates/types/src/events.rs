@@ -132,6 +132,8 @@ pub enum EventKind {
     ServiceChanged,
     /// A gateway took a service whose owner had not given it up.
     ServiceFailedOver,
+    /// The administrator turned quarantine on or off.
+    QuarantineSwitched,
 }
 
 impl EventKind {
@@ -176,6 +178,7 @@ impl EventKind {
             | Self::ScrubRepaired => Some(Severity::Warning),
             Self::ClusterCreated
             | Self::QuarantineEnded
+            | Self::QuarantineSwitched
             | Self::VmChanged
             | Self::ServiceChanged
             | Self::FeatureLevelRaised
@@ -232,6 +235,9 @@ impl EventKind {
     /// Whether a release that knows `features` can decode the kind.
     #[must_use]
     pub fn is_known_at(self, features: crate::FeatureLevel) -> bool {
+        if (self as u8) > Self::ServiceFailedOver as u8 {
+            return features >= crate::FeatureLevel::SAFEGUARDS;
+        }
         if (self as u8) > Self::QuarantineEnded as u8 {
             return features >= crate::FeatureLevel::HIGH_AVAILABILITY;
         }

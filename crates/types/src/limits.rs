@@ -58,6 +58,11 @@ pub const SESSION_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(1000);
 pub const SERVICE_SESSION_TTL: Duration = Duration::from_millis(3000);
 /// A backup without progress for this long is removed from the set (design 5.3).
 pub const BACKUP_PROGRESS_TIMEOUT: Duration = Duration::from_millis(1000);
+/// With fewer up-to-date replicas a group has no redundancy, so none of these leaves for being slow (design 13.2).
+pub const REDUNDANT_REPLICAS: usize = 2;
+/// One of those counts as failed when it has done nothing for so long: more than a hard disk takes to recover from an error, and a third
+/// of a guest's SCSI timeout.
+pub const LAST_REDUNDANCY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Journals are synced at least this often (design 5, "Acknowledged").
 pub const JOURNAL_SYNC_INTERVAL: Duration = Duration::from_millis(200);
 /// No lossless member for this long, while some member is away: the longest lossy log wins (design 5.4).

@@ -1,6 +1,7 @@
 //! `weft cluster`: make a cluster, see how it is.
 
 mod check;
+mod quarantine;
 
 use super::administrator::{self, AdministratorArguments};
 use super::node_info::Descriptions;
@@ -27,6 +28,11 @@ pub enum ClusterCommand {
     Status,
     /// Report whether the cluster is healthy, what is wrong, and which nodes may be rebooted now
     Health,
+    /// Show or set whether disks and nodes that hang, are slow or flap go into quarantine
+    Quarantine {
+        /// `off` also ends all present quarantines
+        switch: Option<node::Switch>,
+    },
     /// Replace the cluster's certificate authority and all certificates, without interrupting I/O
     RotateCa(RotateArguments),
     /// Create an administrator identity; run it as root on a node
@@ -71,6 +77,7 @@ pub fn run(context: Context<'_>, command: &ClusterCommand) -> Outcome {
         ClusterCommand::Init(arguments) => super::node_run::init(context, arguments),
         ClusterCommand::Status => status(context),
         ClusterCommand::Health => health(context),
+        ClusterCommand::Quarantine { switch } => quarantine::run(context, *switch),
         ClusterCommand::RotateCa(arguments) => rotate(context, arguments),
         ClusterCommand::Admin(arguments) => administrator::run(context, arguments),
         ClusterCommand::Backup(arguments) => backup::run(context, arguments),
@@ -85,9 +92,11 @@ fn status(context: Context<'_>) -> Outcome {
     if admin.is_client() {
         crate::rights::say_unseen(context.cluster, "the nodes' reports, or the volumes that its token excludes");
     }
-    context
-        .audience
-        .show(&observe(&admin)?, |observed| describe(observed, &Descriptions::ask(&admin, &observed.status)))
+    context.audience.show(&observe(&admin)?, |observed| {
+        let text = describe(observed, &Descriptions::ask(&admin, &observed.status));
+        let is_off = observed.status.leader.is_some() && matches!(quarantine::is_on(&admin), Ok(false));
+        if is_off { format!("{text}\n\n{}", quarantine::IS_OFF) } else { text }
+    })
 }
 
 fn describe(observed: &Observation, descriptions: &Descriptions) -> String {

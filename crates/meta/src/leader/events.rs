@@ -38,6 +38,7 @@ pub struct Facts {
     pub wishes: Wishes,
     pub quarantines: Vec<Quarantine>,
     pub outages: Vec<Outages>,
+    pub is_quarantine_on: bool,
     /// What the cluster uses.
     pub features: FeatureLevel,
     pub layers: LayerFacts,

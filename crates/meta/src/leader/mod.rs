@@ -261,15 +261,12 @@ impl Reign {
                 self.facts = facts;
                 self.evaluate(now, out);
             }
-            LeaderEvent::SetChangeRequested { ticket, request }
-                if self.sickness.forbids(&request, &self.facts, &self.live) =>
-            {
-                let why = ErrorKind::Refused("the replica is in quarantine or maintenance".to_owned());
-                out.push(LeaderAction::Refuse { ticket, why });
-            }
             LeaderEvent::SetChangeRequested { ticket, request } => {
                 let command = groups::judge(request, &self.facts, &self.live, &self.nodes, now);
-                out.push(LeaderAction::ProposeFor { ticket, command });
+                out.push(match self.sickness.objection(&command, &self.facts, &self.live, &self.nodes, now) {
+                    Some(why) => LeaderAction::Refuse { ticket, why: ErrorKind::Refused(why.to_owned()) },
+                    None => LeaderAction::ProposeFor { ticket, command },
+                });
             }
             LeaderEvent::SessionWanted { session } => {
                 self.sessions.want(session);

@@ -152,6 +152,12 @@ impl NodeLeases {
         self.leases.values().any(|lease| now.since(lease.answered) >= 2 * HEARTBEAT_INTERVAL)
     }
 
+    /// Whether the node's heartbeats arrive. The map calls a dead node live until its lease has expired.
+    pub fn is_heard(&self, node: NodeId, now: BootTime) -> bool {
+        let last = self.leases.get(&node).filter(|lease| !lease.condemned).and_then(|lease| lease.last.as_ref());
+        last.is_some_and(|(at, _)| now.since(*at) < 3 * HEARTBEAT_INTERVAL)
+    }
+
     /// Whether somebody is dead and the map does not say so yet.
     pub fn buries(&self) -> bool {
         self.leases.values().any(|lease| lease.condemned)

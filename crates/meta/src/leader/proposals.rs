@@ -34,6 +34,7 @@ pub(super) enum Topic {
     CountQuota(VolumeId),
     Quarantine(Suspect, Option<QuarantineStage>),
     Exclude(PgId, SetVersion),
+    ExcuseLapses(NodeId),
 }
 
 #[derive(Debug, Default)]

@@ -19,9 +19,15 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         Mutant::DeleteWrittenExport => served::an_image_stays_while_an_nfs_client_writes_it,
         Mutant::WriteLunOfOtherService => served::no_other_service_writes_to_a_lun,
         Mutant::DrainAwaitsSickDisk => sickness::a_hung_disk_that_is_drained_is_rebuilt_at_once,
-        Mutant::BlameAllStalledDisks | Mutant::BlameAllSlowDisks | Mutant::BlameAllLinks => {
-            sickness::an_overloaded_cluster_evicts_nothing
-        }
+        Mutant::BlameAllStalledDisks | Mutant::BlameAllSlowDisks => sickness::an_overloaded_cluster_evicts_nothing,
+        Mutant::BlameAllLinks => sickness::with_two_nodes_neither_is_blamed_for_their_link,
+        Mutant::ExcludeLastRedundancy => sickness::the_second_of_two_replicas_stays_while_it_works_at_all,
+        Mutant::CountSilentReplica => sickness::a_slow_replica_stays_while_another_node_may_be_dead,
+        Mutant::NoProbation => sickness::a_node_that_flapped_is_in_sync_while_it_works,
+        Mutant::BlameUnderOverload => sickness::what_an_overload_does_to_one_node_is_not_held_against_it,
+        Mutant::BlameAllLapses => sickness::leases_that_expire_everywhere_blame_no_node,
+        Mutant::CountCleanStops => sickness::a_clean_restart_is_no_outage,
+        Mutant::QuarantineWhileOff => sickness::the_administrator_turns_quarantine_off,
         Mutant::BlameBusyDisk => sickness::a_disk_with_more_load_may_be_slower,
         Mutant::CompareAcrossClasses => sickness::hard_disks_are_compared_with_hard_disks,
         Mutant::BlameOneOutage | Mutant::ForgetOutages => sickness::the_third_outage_of_a_link_is_flapping,

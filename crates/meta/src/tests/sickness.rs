@@ -8,7 +8,7 @@ use crate::leader::{LeaderAction, LeaderEvent};
 use crate::quarantine;
 use std::collections::BTreeMap;
 use weft_proto::control::SetChange;
-use weft_proto::sickness::{DiskVitals, DiskWork, ProbeCounts, Suspect, Vitals};
+use weft_proto::sickness::{DiskVitals, DiskWork, ProbeCounts, QuarantineStage, Suspect, Symptom, Vitals};
 use weft_types::NodeId;
 use weft_types::devices::{Detected, DeviceClass};
 
@@ -29,8 +29,9 @@ struct Behaviour {
 
 const WELL: Behaviour = Behaviour { sync_ms: Some(1), bytes_per_beat: 4096, hangs: false, late: 0, is_cut: false };
 const HUNG: Behaviour = Behaviour { hangs: true, ..WELL };
+const SLOW: Behaviour = Behaviour { sync_ms: Some(500), ..WELL };
 
-/// A leader with one group of three replicas, whose proposals are applied at once.
+/// A leader with one group, whose proposals are applied at once.
 struct Ward {
     world: World,
     clock: Clock,
@@ -41,7 +42,11 @@ struct Ward {
 
 impl Ward {
     fn new(nodes: u64) -> Self {
-        let world = World::with_group(nodes, 3).with_all_features();
+        Self::with_replicas(nodes, 3)
+    }
+
+    fn with_replicas(nodes: u64, replicas: u8) -> Self {
+        let world = World::with_group(nodes, replicas).with_all_features();
         let idle = |node| (node, DiskVitals { disk: disk(node), work: DiskWork::default(), stalled_ms: 0 });
         let (behaviours, disks) = ((1..=nodes).map(|node| (node, WELL)).collect(), (1..=nodes).map(idle).collect());
         let mut ward = Self { clock: Clock::lead(&world), world, behaviours, disks, links: BTreeMap::new() };
@@ -108,6 +113,13 @@ impl Ward {
 
     fn is_in_sync(&self, node: u64) -> bool {
         self.world.pg().in_sync().any(|member| member.disk == disk(node))
+    }
+
+    fn lapse(&mut self, node: u64) {
+        self.world.kill(node);
+        self.world.restart(node, true);
+        self.clock.applied(&self.world);
+        self.pass_seconds(2);
     }
 
     fn may_resync(&mut self, node: u64) -> bool {
@@ -192,10 +204,7 @@ pub(super) fn the_third_lapse_of_a_lease_is_flapping() -> Outcome {
     let mut ward = Ward::new(3);
     for lapse in 1..=3 {
         must!(!ward.was_anybody_blamed(), "a node is blamed before lapse {lapse}");
-        ward.world.kill(3);
-        ward.world.restart(3, true);
-        ward.clock.applied(&ward.world);
-        ward.pass_seconds(2);
+        ward.lapse(3);
     }
     must!(ward.suspects() == [Suspect::Node(NodeId(3))], "suspects: {:?}", ward.suspects());
     ward.run(Command::Readmit { node: NodeId(3) });
@@ -241,6 +250,137 @@ pub(super) fn a_release_needs_evidence_and_more_after_a_relapse() -> Outcome {
         ward.pass_seconds(5);
         must!(ward.suspects().is_empty(), "it is not released after {wait_seconds} s");
     }
+    Ok(())
+}
+
+pub(super) fn with_two_nodes_neither_is_blamed_for_their_link() -> Outcome {
+    let mut ward = Ward::with_replicas(2, 2);
+    ward.set(&[1, 2], Behaviour { late: 4, ..WELL });
+    ward.pass_seconds(40);
+    must!(!ward.was_anybody_blamed(), "{:?} is blamed", ward.suspects());
+    Ok(())
+}
+
+pub(super) fn the_second_of_two_replicas_stays_while_it_works_at_all() -> Outcome {
+    for behaviour in [SLOW, Behaviour { late: 3, ..WELL }] {
+        let mut ward = Ward::with_replicas(3, 2);
+        let sick = ward.world.leader_node();
+        ward.set(&[sick], behaviour);
+        ward.pass_seconds(60);
+        must!(ward.suspects().len() == 1 && ward.world.leader_node() != sick, "it stays the primary");
+        must!(ward.is_in_sync(sick), "the data exist once");
+        ward.set(&[sick], HUNG);
+        ward.pass_seconds(8);
+        must!(ward.is_in_sync(sick), "the data exist once after a short hang");
+        ward.pass_seconds(4);
+        must!(!ward.is_in_sync(sick) && !ward.may_resync(sick), "guests wait for a disk that has failed");
+        ward.set(&[sick], behaviour);
+        ward.pass_seconds(1);
+        must!(ward.may_resync(sick), "it works again and stays out");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_slow_replica_that_has_to_stay_is_replaced_after_ten_minutes() {
+    let mut ward = Ward::with_replicas(3, 2);
+    let sick = ward.world.backups()[0];
+    ward.set(&[sick], SLOW);
+    ward.pass_seconds(590);
+    assert_eq!(ward.world.pg().members.len(), 2);
+    ward.pass_seconds(60);
+    assert!(ward.is_in_sync(sick) && ward.world.pg().members.len() == 3, "{:?}", ward.world.pg());
+}
+
+#[test]
+fn a_slow_replica_takes_over_from_a_primary_that_hangs() {
+    let mut ward = Ward::with_replicas(3, 2);
+    let (hung, slow) = (ward.world.leader_node(), ward.world.backups()[0]);
+    ward.set(&[slow], SLOW);
+    ward.pass_seconds(40);
+    ward.set(&[hung], HUNG);
+    ward.pass_seconds(14);
+    assert!(ward.world.leader_node() == slow && !ward.is_in_sync(hung), "{:?}", ward.world.pg());
+}
+
+pub(super) fn a_slow_replica_stays_while_another_node_may_be_dead() -> Outcome {
+    let mut ward = Ward::new(3);
+    let [slow, dead] = ward.world.backups()[..] else { return Err("not two backups".to_owned()) };
+    ward.clock.pass(1000);
+    for node in [ward.world.leader_node(), slow] {
+        ward.clock.heartbeat(&ward.world, node, ward.world.map().version);
+    }
+    let mut may_remove = |node| ward.clock.ask(ward.world.request(SetChange::Remove { disk: disk(node) })).is_some();
+    must!(!may_remove(slow), "the group is left with the primary and a dead replica");
+    must!(may_remove(dead), "guests wait for the dead node");
+    Ok(())
+}
+
+pub(super) fn a_node_that_flapped_is_in_sync_while_it_works() -> Outcome {
+    let mut ward = Ward::new(3);
+    (0..3).for_each(|_| ward.lapse(3));
+    must!(!ward.may_resync(3), "it returns without evidence");
+    ward.pass_seconds(3);
+    must!(ward.suspects() == [Suspect::Node(NodeId(3))] && ward.may_resync(3), "it stays out although it works");
+    ward.world.change(SetChange::BeginSync { disk: disk(3) });
+    ward.world.change(SetChange::Promote { disk: disk(3) });
+    ward.clock = Clock::lead(&ward.world);
+    ward.pass_seconds(5);
+    must!(ward.is_in_sync(3), "a new leader takes it out");
+    ward.set(&[3], Behaviour { is_cut: true, ..WELL });
+    ward.pass_seconds(1);
+    must!(!ward.is_in_sync(3) && !ward.may_resync(3), "it stays when it fails again");
+    Ok(())
+}
+
+pub(super) fn what_an_overload_does_to_one_node_is_not_held_against_it() -> Outcome {
+    let (mut ward, starved) = (Ward::new(3), Behaviour { late: 3, ..WELL });
+    ward.set(&[1, 2, 3], starved);
+    ward.pass_seconds(10);
+    (0..3).for_each(|_| ward.lapse(3));
+    ward.set(&[2], Behaviour { hangs: true, ..starved });
+    ward.pass_seconds(4);
+    ward.set(&[1, 2, 3], WELL);
+    ward.pass_seconds(90);
+    must!(!ward.was_anybody_blamed(), "a node or disk is blamed");
+    ward.set(&[1, 2, 3], starved);
+    ward.pass_seconds(30);
+    ward.set(&[2], Behaviour { hangs: true, ..starved });
+    ward.pass_seconds(12);
+    must!(ward.suspects() == [Suspect::Disk(disk(2))], "the overload hides a disk that has failed");
+    Ok(())
+}
+
+pub(super) fn leases_that_expire_everywhere_blame_no_node() -> Outcome {
+    let mut ward = Ward::new(3);
+    ward.world.backups().repeat(4).into_iter().for_each(|node| ward.lapse(node));
+    must!(!ward.was_anybody_blamed(), "{:?} is blamed", ward.suspects());
+    Ok(())
+}
+
+pub(super) fn a_clean_restart_is_no_outage() -> Outcome {
+    let Ward { mut world, .. } = Ward::new(3);
+    world.run(Command::NodeStopped { node: NodeId(3), incarnation: world.incarnation(3) });
+    must!(world.state(3).is_some_and(|state| state.is_out()), "guests wait for a node that has stopped");
+    must!(quarantine::outages(&world.view).unwrap().is_empty(), "a clean stop is recorded");
+    world.restart(3, true);
+    world.run(Command::SurrenderLease { node: NodeId(3), incarnation: world.incarnation(3) });
+    must!(quarantine::outages(&world.view).unwrap().len() == 1, "a crash is not recorded");
+    Ok(())
+}
+
+pub(super) fn the_administrator_turns_quarantine_off() -> Outcome {
+    let (mut ward, suspect) = (Ward::new(3), Suspect::Disk(disk(2)));
+    ward.set(&[2], SLOW);
+    ward.pass_seconds(40);
+    must!(ward.suspects() == [suspect], "it is off from the start");
+    ward.run(Command::SetQuarantine { on: false });
+    ward.run(Command::Quarantine { suspect, symptom: Symptom::SlowDisk, stage: QuarantineStage::Excluded });
+    ward.pass_seconds(40);
+    must!(ward.suspects().is_empty() && ward.may_resync(2), "the disk is in quarantine");
+    ward.run(Command::SetQuarantine { on: true });
+    ward.pass_seconds(2);
+    must!(ward.suspects() == [suspect], "it stays off");
     Ok(())
 }
 

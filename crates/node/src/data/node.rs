@@ -192,7 +192,7 @@ impl<H: Host> DataNode<H> {
 
     /// A suspect has no other work that could show that it is well again.
     pub(crate) fn probe(&mut self, suspects: &BTreeSet<Suspect>) {
-        self.probes.has_suspect = suspects.iter().any(|suspect| matches!(suspect, Suspect::Node(_)));
+        self.probes.suspects = suspects.iter().filter_map(|suspect| suspect.node()).collect();
         for (id, disk) in self.disks.healthy_mut() {
             disk.latency.is_probed = suspects.contains(&Suspect::Disk(id));
         }
@@ -236,6 +236,7 @@ impl<H: Host> DataNode<H> {
         }
         self.rest.end();
         self.map = AppliedMap::of(map, self.settings.node, |disk| self.disks.has(disk));
+        Arc::make_mut(&mut self.map.facts).quarantined_nodes.clone_from(&self.probes.suspects);
         self.left_out.identify(map, self.settings.node, |disk| {
             self.disks.has(disk) || self.peers.link(self.settings.node, disk).is_some()
         });

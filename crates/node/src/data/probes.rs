@@ -41,7 +41,7 @@ const fn is_lossy(before: Packets, now: Packets) -> bool {
 
 #[derive(Default)]
 pub(crate) struct Probes {
-    pub(crate) has_suspect: bool,
+    pub(crate) suspects: BTreeSet<NodeId>,
     targets: BTreeMap<NodeId, Target>,
     counts: Rc<RefCell<BTreeMap<NodeId, ProbeCounts>>>,
 }
@@ -95,7 +95,7 @@ impl Probes {
             }
             match link {
                 _ if now.since(target.probed) < INTERVAL => {}
-                Some(link) if !is_idle || self.has_suspect => due.push((target.probed, node, link)),
+                Some(link) if !is_idle || !self.suspects.is_empty() => due.push((target.probed, node, link)),
                 None if now.since(target.linked) >= DEADLINE => {
                     target.probed = now;
                     count(&self.counts, node, UNANSWERED);

@@ -86,7 +86,7 @@ impl Primary {
             resync: Resync::default(),
             store_reads: StoreReads::default(),
         };
-        primary.members.update(cx, &map.record, &map.cluster);
+        primary.members.update(cx, map);
         cx.report(Report::PeeringBegan { epoch });
         cx.core.saved.promised = epoch;
         cx.core.saved.loss_generation = map.record.loss_generation;
@@ -101,7 +101,11 @@ impl Primary {
 
     pub fn on_map(&mut self, cx: &mut Context<'_>, map: &GroupMap) {
         self.set_changes.on_map(map.record.set_version);
-        self.members.update(cx, &map.record, &map.cluster);
+        let had = self.members.live_and_up_to_date();
+        self.members.update(cx, map);
+        if self.members.live_and_up_to_date() < had && !planted(Mutant::StepInAfterBackoff) {
+            self.set_changes.forget_refused_resyncs();
+        }
         let waits = planted(Mutant::MoveAwaitsWrites) && self.log.window.len() > 0;
         if map.record.pending_move.is_some() && !waits && !planted(Mutant::AnswerWhileMoved) {
             self.move_away(cx);

@@ -48,6 +48,11 @@ impl SetChanges {
         }
     }
 
+    /// The leader admits a replica in quarantine as soon as the group needs it.
+    pub fn forget_refused_resyncs(&mut self) {
+        self.asked.retain(|asked| !matches!(asked.change, SetChange::BeginSync { .. }));
+    }
+
     /// Asks for a change unless the same was asked a moment ago.
     pub fn ask(&mut self, cx: &mut Context<'_>, change: SetChange) {
         let now = cx.clock.now;

@@ -30,6 +30,8 @@ pub struct Meta {
     pub refused: u64,
     /// May not begin a resync.
     pub quarantined: Option<DiskId>,
+    /// In quarantine, and allowed in the set.
+    pub on_probation: Option<NodeId>,
 }
 
 pub const LEASE_MS: u64 = 2000;
@@ -74,6 +76,7 @@ impl Meta {
             recovery: None,
             refused: 0,
             quarantined: None,
+            on_probation: None,
         }
     }
 

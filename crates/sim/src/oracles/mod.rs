@@ -25,6 +25,7 @@ pub mod periodic;
 pub mod placement_rules;
 pub mod progress;
 pub mod recovery;
+pub mod redundancy;
 pub mod registrations;
 pub mod replication;
 pub mod sessions;

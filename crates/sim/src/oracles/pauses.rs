@@ -19,6 +19,8 @@ pub struct PauseBound {
     pub sick_nodes: [Option<NodeId>; 2],
     /// From then on the sick one is in quarantine, and no operation that begins waits longer than `UNHINDERED_MS`.
     pub left_out_after_ms: Option<u64>,
+    /// Every live replica works, however slowly.
+    pub keeps_redundancy: bool,
 }
 
 /// Several times what an operation takes on healthy replicas, and less than a retransmission or a sync of a slow disk.

@@ -204,6 +204,9 @@ scenarios! {
     rebuild_beside_full_disk: Script::Targeted(sickness::rebuild_beside_full_disk) => ["disks made small", "disks given up", "resyncs begun"];
     all_disks_slow: Script::Targeted(sickness::all_disks_slow) => ["slow disks", "flushes"];
     all_links_lossy: Script::Targeted(sickness::all_links_lossy) => ["links that lose packets", "flushes"];
+    slower_of_two: Script::Targeted(sickness::slower_of_two) => ["slow disks", "maps with a quarantine"];
+    slow_beside_dead: Script::Targeted(sickness::slow_beside_dead) => ["power cuts", "maps with a quarantine"];
+    all_nodes_starved: Script::Targeted(sickness::all_nodes_starved) => ["processes paused", "nodes called dead"];
     lone_writer: Script::Targeted(sizes::lone_writer)
         => ["clients killed", "sizes collected", "requests of thieves refused"];
     failed_far_writes: Script::Targeted(sizes::failed_far_writes) => ["far writes that failed", "sizes collected"];

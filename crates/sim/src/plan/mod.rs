@@ -128,7 +128,7 @@ impl Plan {
         let Self { features, mix, faults, .. } = self;
         // Stale blocks on such a disk cannot be detected, so no move may make it a primary (SEMANTICS.md, S5).
         let may_move = !faults.iter().any(|(_, fault)| matches!(fault, Fault::Damage(Damage::Forgets { .. })));
-        mix.witness = features.keep_if(Feature::Witness, may_move && mix.nodes == 3 && !options.grows);
+        mix.witness |= features.keep_if(Feature::Witness, may_move && mix.nodes == 3 && !options.grows);
         mix.balances = features.has(Feature::Balancing) && may_move;
         // The other faults are enough for two data nodes.
         if features.keep_if(Feature::ReplicaMoves, may_move && !mix.witness) {

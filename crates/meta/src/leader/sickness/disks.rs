@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use weft_proto::sickness::{DiskVitals, DiskWork, Symptom};
 use weft_types::devices::DeviceClass;
-use weft_types::limits::NODE_LEASE;
+use weft_types::limits::{LAST_REDUNDANCY_TIMEOUT, NODE_LEASE};
 use weft_types::{BootTime, DiskId, NodeId};
 
 /// With the moves of its primaries this keeps a guest's pause below 5 s.
@@ -85,6 +85,11 @@ impl DiskWatch {
 
     pub fn known(&self) -> impl Iterator<Item = DiskId> + '_ {
         self.0.keys().copied()
+    }
+
+    /// Whether the disk has owed an answer for so long that it counts as failed. `None` before its node's first report.
+    pub fn has_failed(&self, id: DiskId) -> Option<bool> {
+        self.0.get(&id).map(|disk| u128::from(disk.last.stalled_ms) >= LAST_REDUNDANCY_TIMEOUT.as_millis())
     }
 
     pub fn last_minute(&self, now: BootTime) -> Vec<DiskVitals> {

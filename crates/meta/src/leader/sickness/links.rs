@@ -4,7 +4,7 @@
 //! blamed, and with two nodes neither is. One short outage blames nobody. Must not know: what becomes of a sick node.
 
 use super::Condition;
-use super::window::{LAST_MINUTE, RECENT, SLICES, Window, median};
+use super::window::{LAST_MINUTE, RECENT, SLICES, Window, median, slice_of};
 use crate::mutants::{Mutant, planted};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -21,6 +21,8 @@ const STILL_LOSSY_PERCENT: u64 = 3;
 const TIMES_THE_OTHERS: u64 = 5;
 /// Outages within the whole window.
 const FLAPS: u64 = 3;
+/// Of the probes on nearly every link of an overloaded cluster.
+const OVERLOADED_PERCENT: u64 = 10;
 
 #[derive(Debug, Default)]
 pub(super) struct LinkWatch {
@@ -103,8 +105,29 @@ impl LinkWatch {
             .filter(|history| history.late_percent().is_some())
     }
 
-    /// The node that is worst, if it is sick. `sick` are those that are in quarantine already.
-    pub fn culprit(&self, sick: &BTreeSet<NodeId>, now: BootTime) -> Option<(NodeId, Symptom)> {
+    fn pairs(&self) -> impl Iterator<Item = (NodeId, NodeId)> + '_ {
+        let both_ways = self.windows.iter().flat_map(|(node, peers)| peers.keys().map(|peer| (*node, *peer)));
+        both_ways.filter(|(node, peer)| node < peer)
+    }
+
+    /// Whether more than three quarters of the links are late, and no single node is an end of all those.
+    pub fn are_all_late(&self, now: BootTime) -> bool {
+        let percent =
+            |(node, peer): (NodeId, NodeId)| self.history(node, |other| other == peer, now, JUDGED).late_percent();
+        let measured = self.pairs().filter_map(|pair| Some((pair, percent(pair)?)));
+        let (late, timely): (Vec<_>, Vec<_>) = measured.partition(|(_, percent)| *percent >= OVERLOADED_PERCENT);
+        let explains = |node: &NodeId| late.iter().all(|((one, other), _)| one == node || other == node);
+        late.len() > 3 * timely.len() && !self.windows.keys().any(explains)
+    }
+
+    /// The node that is worst, if it is sick. `sick` are those that are in quarantine already. Outages count only from the last overload on.
+    pub fn culprit(
+        &self,
+        sick: &BTreeSet<NodeId>,
+        overloaded: Option<BootTime>,
+        now: BootTime,
+    ) -> Option<(NodeId, Symptom)> {
+        let calm_slices = overloaded.map_or(SLICES, |at| slice_of(now).saturating_sub(slice_of(at)).min(SLICES));
         let histories = |ages: Range<u64>| {
             let nodes = self.windows.keys().filter(|node| !sick.contains(node));
             nodes.map(move |node| (*node, self.history(*node, |peer| !sick.contains(&peer), now, ages.clone())))
@@ -117,9 +140,9 @@ impl LinkWatch {
                 && (usual().is_some_and(|usual| percent >= TIMES_THE_OTHERS * usual) || planted(Mutant::BlameAllLinks))
         });
         let flapping = || {
-            histories(0..SLICES).max_by_key(|(_, history)| (history.outages(), history.sum().unanswered)).filter(
+            histories(0..calm_slices).max_by_key(|(_, history)| (history.outages(), history.sum().unanswered)).filter(
                 |(node, history)| {
-                    let usual = || median(self.others(*node, sick, now, 0..SLICES).map(|other| other.outages()));
+                    let usual = || median(self.others(*node, sick, now, 0..calm_slices).map(|other| other.outages()));
                     history.outages() >= FLAPS
                         && usual().is_some_and(|usual| history.outages() >= FLAPS + 2 * usual)
                         && !planted(Mutant::ForgetOutages)
@@ -150,11 +173,10 @@ impl LinkWatch {
 
     /// Pairs whose recent probes have all gone unanswered.
     pub fn cut_pairs(&self, now: BootTime) -> Vec<(NodeId, NodeId)> {
-        let pairs = self.windows.iter().flat_map(|(node, peers)| peers.keys().map(|peer| (*node, *peer)));
         let is_cut = |(node, peer): &(NodeId, NodeId)| {
             let recent = self.history(*node, |other| other == *peer, now, RECENT).sum();
-            node < peer && recent.probes >= FEWEST_PROBES / 2 && recent.unanswered == recent.probes
+            recent.probes >= FEWEST_PROBES / 2 && recent.unanswered == recent.probes
         };
-        pairs.filter(is_cut).collect()
+        self.pairs().filter(is_cut).collect()
     }
 }

@@ -3,13 +3,14 @@
 //! | file | subject |
 //! |---|---|
 //! | `window` | sums over the last slices of time |
-//! | `disks`, `links` | who is sick, compared with its peers |
+//! | `disks`, `links`, `lapses` | who is sick, compared with its peers |
 //! | `exclusion` | what a quarantine does to the placement groups |
 //!
 //! Guarantees: a suspect is released only on evidence that it has been well for its whole wait. Must not know: how nodes measure.
 
 mod disks;
 mod exclusion;
+mod lapses;
 mod links;
 mod window;
 
@@ -21,20 +22,26 @@ use crate::groups::Liveness;
 use crate::mutants::{Mutant, planted};
 use crate::quarantine::wait_of;
 use disks::DiskWatch;
-use exclusion::Stages;
+use exclusion::{Stages, Standing};
 use links::LinkWatch;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use weft_proto::control::{ChangeSetRequest, SetChange};
+use weft_proto::control::SetChange;
 use weft_proto::sickness::{Quarantine, QuarantineStage, SicknessReport, Suspect, Symptom, Vitals};
 use weft_types::limits::{MAX_NODES, REPLACE_AFTER, SESSION_SILENT_AFTER};
 use weft_types::map::{DiskState, NodeState};
-use weft_types::{BootTime, NodeId, SessionId};
+use weft_types::{BootTime, FeatureLevel, NodeId, SessionId};
 
 /// A suspect that is still sick so long after its primaries began to move leaves the write path.
 const EXCLUDED_AFTER: Duration = Duration::from_secs(5);
 /// Comparing all links costs more than a tick should.
 const LINKS_JUDGED_EVERY: Duration = Duration::from_secs(1);
+/// A node's restart erases what was measured of its links, and with it the evidence of an overload.
+const OVERLOAD_REMEMBERED: Duration = Duration::from_secs(30);
+/// A node in quarantine that has been well for so long returns to its in-sync sets.
+const PROBATION_AFTER: Duration = Duration::from_secs(3);
+/// The same after late probes, which light packet loss causes only now and then.
+const PROBATION_AFTER_LOSS: Duration = Duration::from_secs(10);
 const REPORTED_SECONDS: u64 = 60;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -49,6 +56,9 @@ enum Condition {
 struct Followed {
     since: BootTime,
     well_since: Option<BootTime>,
+    condition: Condition,
+    /// As `well_since`, and none of its replicas has left a set since.
+    reliable_since: Option<BootTime>,
 }
 
 #[derive(Debug, Default)]
@@ -58,6 +68,8 @@ pub(super) struct Sickness {
     disks: DiskWatch,
     links: LinkWatch,
     links_judged: BootTime,
+    /// When all links were last found late.
+    overloaded: Option<BootTime>,
     followed: BTreeMap<Suspect, Followed>,
     relayed: BTreeMap<SessionId, (BootTime, Vec<NodeId>)>,
 }
@@ -67,9 +79,7 @@ fn in_force(facts: &Facts) -> impl Iterator<Item = &Quarantine> {
 }
 
 fn sick_nodes(facts: &Facts) -> BTreeSet<NodeId> {
-    in_force(facts)
-        .filter_map(|record| if let Suspect::Node(node) = record.suspect { Some(node) } else { None })
-        .collect()
+    in_force(facts).filter_map(|record| record.suspect.node()).collect()
 }
 
 fn impose(suspect: Suspect, symptom: Symptom, stage: QuarantineStage, propose: &mut Proposer<'_>) {
@@ -117,30 +127,25 @@ impl Sickness {
             self.links.forget(node);
         }
         self.followed.retain(|suspect, _| in_force(after).any(|record| record.suspect == *suspect));
+        for (suspect, followed) in &mut self.followed {
+            let replicas_out = |facts: &Facts| {
+                let members = facts.map.pgs.iter().flat_map(|pg| &pg.members);
+                members.filter(|member| Some(member.node) == suspect.node() && member.state.is_out()).count()
+            };
+            if replicas_out(after) > replicas_out(before) {
+                followed.reliable_since = None;
+            }
+        }
     }
 
     /// At every tick: begins quarantines, takes them further, and ends them.
     pub fn judge(&mut self, facts: &Facts, live: &Liveness, propose: &mut Proposer<'_>) {
-        if self.measured_since.is_none() {
+        if self.measured_since.is_none() || !facts.is_quarantine_on {
             return;
         }
         let (now, sick) = (propose.now, sick_nodes(facts));
-        for disk in
-            self.disks.known().filter(|disk| !in_force(facts).any(|record| record.suspect == Suspect::Disk(*disk)))
-        {
-            if let Condition::Sick(symptom) = self.disks.condition(&facts.wishes.policies, disk, false, now) {
-                impose(Suspect::Disk(disk), symptom, first_stage(symptom), propose);
-            }
-        }
-        if now.since(self.links_judged) >= LINKS_JUDGED_EVERY {
-            self.links_judged = now;
-            if let Some((node, symptom)) = self.links.culprit(&sick, now) {
-                impose(Suspect::Node(node), symptom, first_stage(symptom), propose);
-            }
-        }
-        for outages in facts.outages.iter().filter(|outages| outages.awaits_quarantine) {
-            impose(Suspect::Node(outages.node), Symptom::Flapping, QuarantineStage::Excluded, propose);
-        }
+        self.blame_nodes(facts, &sick, propose);
+        self.blame_disks(facts, propose);
         for record in in_force(facts) {
             let condition = match record.suspect {
                 Suspect::Disk(disk) => self.disks.condition(&facts.wishes.policies, disk, true, now),
@@ -153,12 +158,63 @@ impl Sickness {
         }
     }
 
+    fn is_overloaded(&self, now: BootTime) -> bool {
+        self.overloaded.is_some_and(|at| now.since(at) < OVERLOAD_REMEMBERED)
+    }
+
+    fn blame_nodes(&mut self, facts: &Facts, sick: &BTreeSet<NodeId>, propose: &mut Proposer<'_>) {
+        let now = propose.now;
+        if now.since(self.links_judged) >= LINKS_JUDGED_EVERY {
+            self.links_judged = now;
+            if self.links.are_all_late(now) && !planted(Mutant::BlameUnderOverload) {
+                self.overloaded = Some(now);
+            }
+            if !self.is_overloaded(now)
+                && let Some((node, symptom)) = self.links.culprit(sick, self.overloaded, now)
+            {
+                impose(Suspect::Node(node), symptom, first_stage(symptom), propose);
+            }
+        }
+        for outages in facts.outages.iter().filter(|outages| !outages.lapsed_at_seconds.is_empty()) {
+            let node = outages.node;
+            if self.is_overloaded(now) {
+                if facts.features >= FeatureLevel::SAFEGUARDS {
+                    propose.propose(Topic::ExcuseLapses(node), Command::ExcuseLapses { node });
+                }
+            } else if outages.awaits_quarantine && lapses::stands_out(facts, outages) {
+                impose(Suspect::Node(node), Symptom::Flapping, QuarantineStage::Excluded, propose);
+            }
+        }
+    }
+
+    fn blame_disks(&self, facts: &Facts, propose: &mut Proposer<'_>) {
+        let now = propose.now;
+        for disk in
+            self.disks.known().filter(|disk| !in_force(facts).any(|record| record.suspect == Suspect::Disk(*disk)))
+        {
+            // A node without processor time measures its own delays as those of its disks.
+            let is_credible = !self.is_overloaded(now) || self.disks.has_failed(disk) == Some(true);
+            if is_credible
+                && let Condition::Sick(symptom) = self.disks.condition(&facts.wishes.policies, disk, false, now)
+            {
+                impose(Suspect::Disk(disk), symptom, first_stage(symptom), propose);
+            }
+        }
+    }
+
     fn follow(&mut self, facts: &Facts, record: &Quarantine, condition: Condition, propose: &mut Proposer<'_>) {
         let (now, suspect) = (propose.now, record.suspect);
-        let followed = self.followed.entry(suspect).or_insert(Followed { since: now, well_since: None });
+        let followed = self.followed.entry(suspect).or_insert(Followed {
+            since: now,
+            well_since: None,
+            condition,
+            reliable_since: None,
+        });
         let is_well =
             condition == Condition::Well || (condition == Condition::Unknown && planted(Mutant::ReleaseWithoutProbe));
         followed.well_since = is_well.then(|| followed.well_since.unwrap_or(now));
+        followed.reliable_since = is_well.then(|| followed.reliable_since.unwrap_or(now));
+        followed.condition = condition;
         let is_gone = match suspect {
             Suspect::Disk(id) => !facts
                 .map
@@ -176,28 +232,71 @@ impl Sickness {
         }
     }
 
+    fn standing(&self, record: &Quarantine, now: BootTime) -> Standing {
+        let followed = self.followed.get(&record.suspect);
+        let wait = if record.symptom == Symptom::Flapping { PROBATION_AFTER } else { PROBATION_AFTER_LOSS };
+        let is_reliable = followed.and_then(|of| of.reliable_since).is_some_and(|since| now.since(since) >= wait);
+        match record.suspect {
+            _ if record.stage == Some(QuarantineStage::Demoted) => Standing::Demoted,
+            // A disk gets no probation: without load, a slow one looks well.
+            Suspect::Disk(disk) => match self.disks.has_failed(disk) {
+                Some(true) => Standing::Unusable,
+                Some(false) => Standing::Sick,
+                None => Standing::Unproven,
+            },
+            Suspect::Node(_) if is_reliable && !planted(Mutant::NoProbation) => Standing::Demoted,
+            Suspect::Node(_) if followed.is_some_and(|of| matches!(of.condition, Condition::Sick(_))) => Standing::Sick,
+            Suspect::Node(_) => Standing::Unproven,
+        }
+    }
+
+    fn stages<'f>(&self, facts: &'f Facts, live: &'f Liveness, nodes: &'f NodeLeases, now: BootTime) -> Stages<'f> {
+        Stages::of(in_force(facts).map(|record| (record.suspect, self.standing(record, now))), facts, live, nodes, now)
+    }
+
     pub fn enforce(&self, facts: &Facts, live: &Liveness, nodes: &NodeLeases, propose: &mut Proposer<'_>) {
         let now = propose.now;
         let is_given_up =
             |suspect| self.followed.get(&suspect).is_some_and(|followed| now.since(followed.since) >= REPLACE_AFTER);
         if self.measured_since.is_some() {
-            Stages::of(facts, live).enforce(nodes, is_given_up, propose);
+            self.stages(facts, live, nodes, now).enforce(is_given_up, propose);
         }
     }
 
-    /// Whether the request would bring a replica back that is to stay out.
-    pub fn forbids(&self, request: &ChangeSetRequest, facts: &Facts, live: &Liveness) -> bool {
-        let SetChange::BeginSync { disk } = request.change else { return false };
-        let Some(pg) = facts.map.pgs.iter().find(|pg| pg.pg == request.pg) else { return false };
-        self.measured_since.is_some()
-            && pg.member(disk).is_some_and(|member| Stages::of(facts, live).keeps_out(pg, member))
-            && !planted(Mutant::ResyncIntoQuarantine)
+    /// Why a primary's request is refused for now, if it is.
+    pub fn objection(
+        &self,
+        command: &Command,
+        facts: &Facts,
+        live: &Liveness,
+        nodes: &NodeLeases,
+        now: BootTime,
+    ) -> Option<&'static str> {
+        let (Command::ChangeSet(request), Some(_)) = (command, self.measured_since) else { return None };
+        let pg = facts.map.pgs.iter().find(|pg| pg.pg == request.pg)?;
+        let stages = self.stages(facts, live, nodes, now);
+        match request.change {
+            SetChange::BeginSync { disk }
+                if stages.keeps_out(pg, pg.member(disk)?) && !planted(Mutant::ResyncIntoQuarantine) =>
+            {
+                Some("the replica is in quarantine or maintenance")
+            }
+            SetChange::Remove { disk } if stages.may_be_needed(pg, pg.member(disk)?) => {
+                Some("the node of another replica sends no heartbeats")
+            }
+            _ => None,
+        }
     }
 
     pub fn report(&self, facts: &Facts, now: BootTime) -> SicknessReport {
         let relayed = self.relayed.iter().filter(|(_, (at, _))| now.since(*at) < SESSION_SILENT_AFTER);
+        let in_effect = |record: &Quarantine| {
+            let is_demoted = self.standing(record, now) == Standing::Demoted;
+            let stage = record.stage.map(|stage| if is_demoted { QuarantineStage::Demoted } else { stage });
+            Quarantine { stage, ..record.clone() }
+        };
         SicknessReport {
-            quarantines: facts.quarantines.clone(),
+            quarantines: facts.quarantines.iter().map(in_effect).collect(),
             outages: facts.outages.clone(),
             now_seconds: 0,
             disks: self.disks.last_minute(now),

@@ -65,6 +65,7 @@ pub(crate) fn may_ask(caller: &Caller, request: &ControlRequest, map: &ClusterMa
             is_node(peer, heartbeat.node)
         }
         ControlRequest::SurrenderLease { node, .. }
+        | ControlRequest::StoppedCleanly { node, .. }
         | ControlRequest::Note { node, .. }
         | ControlRequest::Event { node, .. } => is_node(peer, *node),
         ControlRequest::DiskAdded { node, .. } | ControlRequest::DescribeDisk { node, .. } => is_node(peer, *node),
@@ -211,6 +212,7 @@ const fn speaks_of_itself(request: &ControlRequest) -> bool {
             | ControlRequest::Heartbeat(_)
             | ControlRequest::HeartbeatWithVitals(..)
             | ControlRequest::SurrenderLease { .. }
+            | ControlRequest::StoppedCleanly { .. }
     )
 }
 

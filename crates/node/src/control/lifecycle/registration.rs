@@ -152,7 +152,11 @@ impl Registration {
     /// Gives the lease back by a commit, so that nobody waits for it to lapse.
     pub(crate) async fn surrender(&self) {
         let Some(incarnation) = self.local.incarnation() else { return };
-        let request = ControlRequest::SurrenderLease { node: self.local.id, incarnation };
+        let request = if features_in_use(&self.map_feed.group) >= FeatureLevel::SAFEGUARDS {
+            ControlRequest::StoppedCleanly { node: self.local.id, incarnation }
+        } else {
+            ControlRequest::SurrenderLease { node: self.local.id, incarnation }
+        };
         match self.route.ask_leader(request, SURRENDER_TIMEOUT, Retry::Always).await {
             Ok(ControlReply::Done) => tracing::info!(%incarnation, "lease surrendered"),
             Ok(other) => tracing::warn!(?other, "the lease could not be surrendered; it lapses by itself"),

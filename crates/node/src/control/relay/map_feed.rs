@@ -57,13 +57,13 @@ impl MapFeed {
         if !is_merged_into(&self.group, &map) {
             return;
         }
+        if let Ok(suspects) = self.group.read(|view| weft_meta::quarantine::suspects(view)) {
+            self.data.send(ToData::Quarantined(suspects)).await;
+        }
         self.data.send(ToData::Map(map)).await;
         // Each rise of the level makes a newer map.
         if let Ok(used) = self.group.read(|view| read::feature_level(view)) {
             self.data.send(ToData::Features(used)).await;
-        }
-        if let Ok(suspects) = self.group.read(|view| weft_meta::quarantine::suspects(view)) {
-            self.data.send(ToData::Quarantined(suspects)).await;
         }
     }
 }

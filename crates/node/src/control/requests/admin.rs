@@ -238,6 +238,14 @@ impl Admin {
                 Ok(AdminReply::Failed(upgrade_first()))
             }
             AdminRequest::Readmit { node: of } => self.change(who, Command::Readmit { node: of }).await,
+            AdminRequest::SetQuarantine { .. } if features_in_use(&self.group) < FeatureLevel::SAFEGUARDS => {
+                Ok(AdminReply::Failed(upgrade_first()))
+            }
+            AdminRequest::SetQuarantine { on } => self.change(who, Command::SetQuarantine { on }).await,
+            AdminRequest::QuarantineSetting => self
+                .current(|view| weft_meta::quarantine::is_on(view))
+                .await
+                .map(|on| AdminReply::QuarantineSetting { on }),
             AdminRequest::PendingRebuilds => Ok(AdminReply::PendingRebuilds(self.leader.pending_rebuilds())),
             AdminRequest::DrainDisks { disks, drain } => self.change(who, Command::DrainDisks { disks, drain }).await,
             AdminRequest::SetMaintenance { node: of, on } => {

@@ -95,6 +95,9 @@ impl Dispatcher {
                 }))
             }
             ControlRequest::SurrenderLease { node: of, incarnation } => self.surrender(of, incarnation).await,
+            ControlRequest::StoppedCleanly { node: of, incarnation } => {
+                self.leader.change(Command::NodeStopped { node: of, incarnation }).await
+            }
             // An hour more or less does not matter.
             ControlRequest::KeyAge => match self.group.read(|view| read::key_age(view, caller.key())) {
                 Ok(hours) => ControlReply::KeyAge { hours },

@@ -100,5 +100,6 @@ fn facts(map: &ClusterMap) -> ClusterFacts {
         forced: map.forced.iter().copied().collect(),
         recoveries: map.recoveries.iter().map(|recovery| (recovery.pg, *recovery)).collect(),
         sessions_of,
+        quarantined_nodes: BTreeSet::new(),
     }
 }

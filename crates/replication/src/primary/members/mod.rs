@@ -3,6 +3,7 @@
 //! Owns: one `Peer` for every member but this one. Guarantees: whoever counts is waited for, whatever became of it, until the map
 //! says otherwise. Must not know: what clients ask for, and how a member's log is chosen or its contents are copied.
 
+mod patience;
 mod peer;
 
 pub(super) use peer::{Link, Peer};
@@ -10,13 +11,13 @@ pub(super) use peer::{Link, Peer};
 use super::gate::Phase;
 use super::log::{Log, SentBatch};
 use crate::core::Context;
-use crate::events::ClusterFacts;
+use crate::events::GroupMap;
 use crate::history::last_common;
 use crate::mutants::{Mutant, planted};
+use patience::Patience;
 use weft_proto::replication::{Append, Message, SyncWish};
-use weft_types::limits::BACKUP_PROGRESS_TIMEOUT;
 use weft_types::map::MemberState;
-use weft_types::{BootTime, DiskId, Epoch, LogPosition, PgRecord, SetVersion};
+use weft_types::{BootTime, DiskId, Epoch, LogPosition, SetVersion};
 
 #[derive(Default)]
 pub(crate) struct Members {
@@ -28,8 +29,8 @@ pub(crate) struct Members {
 
 impl Members {
     /// Takes over what a newer map says. A candidate stays until a later set is known, also when the map has no such member.
-    pub fn update(&mut self, cx: &Context<'_>, record: &PgRecord, facts: &ClusterFacts) {
-        let now = cx.clock.now;
+    pub fn update(&mut self, cx: &Context<'_>, map: &GroupMap) {
+        let (now, record, facts) = (cx.clock.now, &map.record, &*map.cluster);
         let stays = |p: &Peer| record.member(p.disk).is_some() || p.candidate.is_some_and(|v| record.set_version <= v);
         for gone in self.peers.extract_if(.., |p| !stays(p)) {
             self.first_handshake = self.first_handshake.max(gone.handshake + 1);
@@ -48,6 +49,11 @@ impl Members {
             self.peers.iter_mut().for_each(|p| p.live = facts.live_nodes.contains(&p.node));
         }
         self.peers.sort_by_key(|p| p.disk);
+        self.peers.iter_mut().for_each(|p| p.patience = Patience::with(p, map));
+    }
+
+    pub fn live_and_up_to_date(&self) -> usize {
+        self.peers.iter().filter(|p| p.live && p.is_up_to_date()).count()
     }
 
     pub fn find(&self, disk: DiskId) -> Option<&Peer> {
@@ -205,8 +211,9 @@ impl Members {
     pub fn silent(&mut self, now: BootTime, phase: Phase, appended: LogPosition) -> Vec<DiskId> {
         let mut silent = Vec::new();
         for peer in &mut self.peers {
+            let owes_sync = peer.patience == Patience::Probation && peer.durable < peer.sync_asked;
             let owes = match phase {
-                Phase::Serving => peer.acked < appended || !peer.is_joined(),
+                Phase::Serving => peer.acked < appended || !peer.is_joined() || owes_sync,
                 // Dead members do not hold up peering; live ones that stay silent do.
                 Phase::Peering => peer.live && matches!(peer.link, Link::Preparing { .. }),
                 Phase::Moved => false,
@@ -215,7 +222,7 @@ impl Members {
             if !owes && !apart {
                 peer.progress = now;
             } else if (peer.is_in_sync() || peer.candidate.is_some())
-                && (apart || now.since(peer.progress) >= BACKUP_PROGRESS_TIMEOUT)
+                && (apart || now.since(peer.progress) >= peer.patience.timeout())
             {
                 silent.push(peer.disk);
             }

@@ -3,6 +3,7 @@
 //! A stream begins with a handshake (`Prepare`, `Promised`, then `Level` or `BeginResync`). From then on the member's
 //! log is a prefix of the primary's, and entries follow from memory while the member keeps up, from the journal when not.
 
+use super::patience::Patience;
 use crate::core::Context;
 use crate::entries::{ENTRY_COST_BYTES, seen_by};
 use crate::events::ClusterFacts;
@@ -66,6 +67,7 @@ pub(crate) struct Peer {
     ask_at: BootTime,
     /// When it last got further, or had nothing to do.
     pub progress: BootTime,
+    pub(super) patience: Patience,
     /// When it left the set for making no progress, if nothing was heard of it since.
     pub left_in_silence: Option<BootTime>,
     /// It asks to be taken out, and has taken part in nothing since (decision 0024).
@@ -101,6 +103,7 @@ impl Peer {
             awaited_headroom_bytes: None,
             ask_at: now + SILENT_FOR,
             progress: now,
+            patience: Patience::Usual,
             left_in_silence: None,
             withdrawn: false,
             candidate: None,
@@ -125,8 +128,9 @@ impl Peer {
         if self.state != member.state {
             let was_in_sync = self.is_in_sync();
             self.state = member.state;
-            let is_silent =
-                !self.withdrawn && self.link != Link::Apart && now.since(self.progress) >= BACKUP_PROGRESS_TIMEOUT;
+            let is_silent = !self.withdrawn
+                && self.link != Link::Apart
+                && now.since(self.progress) >= BACKUP_PROGRESS_TIMEOUT.min(self.patience.timeout());
             self.left_in_silence = (was_in_sync && self.state.is_out() && is_silent).then_some(now);
             if was_in_sync != self.is_in_sync() && self.candidate.is_none() {
                 self.restart(now);

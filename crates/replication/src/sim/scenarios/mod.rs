@@ -16,6 +16,7 @@ mod lossy;
 mod peering;
 mod reads;
 mod recovery;
+mod redundancy;
 mod resync;
 mod sets;
 mod truncation;

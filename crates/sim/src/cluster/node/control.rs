@@ -99,9 +99,9 @@ fn registered(world: &mut World, id: NodeId, life: u64, incarnation: Incarnation
     let suspects = quarantine::suspects(world.cluster.view()).unwrap_or_default();
     each_shard_at(world, id, life, move |_, turn| {
         turn.control(ToData::Registered { incarnation, map_version });
+        turn.control(ToData::Quarantined(suspects.clone()));
         turn.control(ToData::Map(Arc::clone(&map)));
         turn.control(ToData::Features(features));
-        turn.control(ToData::Quarantined(suspects.clone()));
     });
     heartbeats(world, id, life, incarnation);
 }
@@ -322,6 +322,7 @@ pub fn control_request(world: &mut World, at: NodeId, from: End, request: Contro
         }
         ControlRequest::Query { volume, query } => return serve_query(world, at, term, volume, query, answer),
         ControlRequest::SurrenderLease { node, incarnation } => Command::SurrenderLease { node, incarnation },
+        ControlRequest::StoppedCleanly { node, incarnation } => Command::NodeStopped { node, incarnation },
         ControlRequest::RegisterNode(register) => Command::RegisterNode(register),
         ControlRequest::DiskFailed { disk, incarnation } => Command::DiskFailed { disk, incarnation },
         ControlRequest::DiskAdded { node, incarnation, disk, capacity_bytes } => {
@@ -500,7 +501,10 @@ fn perform_action(world: &mut World, id: NodeId, life: u64, term: u64, action: L
         LeaderAction::Refuse { ticket, why } => (ticket, ControlReply::Refused(why)),
         LeaderAction::AskForSign { session } => return watches::ask_for_sign(world, id, session),
         LeaderAction::Drop { ticket } => return drop(take(world, &ticket)),
-        LeaderAction::Propose(command) => return metadata::propose(world, id, term, command, Box::new(|_, _| {})),
+        LeaderAction::Propose(command) => {
+            crate::hooks::leader_proposes(world, &command);
+            return metadata::propose(world, id, term, command, Box::new(|_, _| {}));
+        }
         LeaderAction::ProposeFor { ticket, command } => {
             return metadata::propose(
                 world,
@@ -650,9 +654,9 @@ pub fn publish_map(world: &mut World, id: NodeId, map: Arc<ClusterMap>) {
         world.report.add("maps with a quarantine", u64::from(!suspects.is_empty()));
         pause_one_by_chance(world, id, life);
         each_shard_at(world, id, life, move |_, turn| {
+            turn.control(ToData::Quarantined(suspects.clone()));
             turn.control(ToData::Map(Arc::clone(&map)));
             turn.control(ToData::Features(features));
-            turn.control(ToData::Quarantined(suspects.clone()));
         });
     }
     for (_, answer) in ready {

@@ -14,6 +14,7 @@ use weft_types::NodeId;
 
 /// What a dead node may cost, also when it led the metadata group.
 const AS_IF_DEAD_MS: u64 = 5000;
+const WITHIN_GUEST_TIMEOUT_MS: u64 = 30_000;
 const BEGINS: u64 = 2 * SECOND;
 const DISK_US: u64 = 1000;
 
@@ -21,8 +22,12 @@ const DISK_US: u64 = 1000;
 fn quiet_cluster(random: &mut Random, mix: &mut Mix, seconds: u64, left_out_after_ms: Option<u64>) -> u64 {
     let nodes = one_of(random, &[3, 3, 5]);
     let node = 1 + random.below(nodes);
-    let bound =
-        PauseBound { longest_wait_ms: AS_IF_DEAD_MS, sick_nodes: [Some(NodeId(node)), None], left_out_after_ms };
+    let bound = PauseBound {
+        longest_wait_ms: AS_IF_DEAD_MS,
+        sick_nodes: [Some(NodeId(node)), None],
+        left_out_after_ms,
+        keeps_redundancy: false,
+    };
     *mix = Mix {
         nodes,
         groups: 4,
@@ -127,4 +132,47 @@ pub fn all_links_lossy(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> 
     blame_nobody(mix);
     let ms = whole_run_ms(mix);
     (1..=mix.nodes).map(|node| (BEGINS, Fault::Sick(Sickness::PacketLoss { node, percent: 5, ms }))).collect()
+}
+
+fn keep_redundancy(mix: &mut Mix, longest_wait_ms: u64) {
+    mix.pause_bound = mix.pause_bound.map(|bound| PauseBound { longest_wait_ms, keeps_redundancy: true, ..bound });
+}
+
+/// Two nodes and a witness. Guests wait for the slow disk, and a change of the primary takes several of its syncs.
+pub fn slower_of_two(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+    let node = 1 + quiet_cluster(random, mix, 45, None) % 2;
+    (mix.nodes, mix.witness) = (3, true);
+    blame_only(mix, [Some(NodeId(node)), None]);
+    keep_redundancy(mix, WITHIN_GUEST_TIMEOUT_MS);
+    vec![(BEGINS, Fault::SlowDisk { node, times: one_of(random, &[500, 1500]), ms: whole_run_ms(mix) })]
+}
+
+/// One node of three is dead when the primaries leave the slow disk of another.
+pub fn slow_beside_dead(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+    let node = 1 + quiet_cluster(random, mix, 45, None) % 3;
+    mix.nodes = 3;
+    blame_only(mix, [Some(NodeId(node)), None]);
+    keep_redundancy(mix, WITHIN_GUEST_TIMEOUT_MS);
+    let ms = whole_run_ms(mix);
+    vec![
+        (BEGINS, Fault::PowerCut { node: 1 + node % 3, back_ms: ms }),
+        (4 * BEGINS, Fault::SlowDisk { node, times: 2000, ms }),
+    ]
+}
+
+/// Every node gets the processor only in bursts, and now and then too late for its lease.
+pub fn all_nodes_starved(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
+    quiet_cluster(random, mix, 60, None);
+    blame_nobody(mix);
+    keep_redundancy(mix, WITHIN_GUEST_TIMEOUT_MS);
+    let mut faults = Vec::new();
+    for node in 1..=mix.nodes {
+        let mut at = BEGINS + random.below(SECOND);
+        while at < mix.faulty_ns {
+            let ms = if random.chance(4) { 1000 + random.below(2000) } else { 100 + random.below(500) };
+            faults.push((at, Fault::Pause { node, ms }));
+            at += (ms + 100 + random.below(500)) * MS;
+        }
+    }
+    faults
 }
