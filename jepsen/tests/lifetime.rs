@@ -45,7 +45,7 @@ mod full_tier {
 
     #[test]
     fn an_old_cluster_survives_sick_disks() {
-        survives(&["--seed", "3", "--steps", "hung-disk,slow-disk,hung-disk+crash"]);
+        survives(&["--seed", "3", "--steps", "hung-disk,slow-disk,hung-disk+crash,no-quarantine"]);
     }
 
     #[test]

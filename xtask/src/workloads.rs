@@ -58,6 +58,8 @@ enum Workload {
     Boxes,
     /// 10 GiB are discarded on a disk with slow punches while another file is written, timed
     Discards,
+    /// Three nodes and a verifying guest for ten minutes beside 100 busy processes
+    BusyHost,
 }
 
 pub fn run_workloads(arguments: &WorkloadArguments) -> Result<(), String> {
@@ -78,6 +80,9 @@ pub fn run_workloads(arguments: &WorkloadArguments) -> Result<(), String> {
     }
     if wanted(Workload::Discards) {
         run_ignored(&["dying_disks"], "", &[])?;
+    }
+    if wanted(Workload::BusyHost) {
+        run_ignored(&["busy_host"], "", &[])?;
     }
     if wanted(Workload::Layers) {
         run_ignored(&["snapshots_for_ever"], "", &[])?;

@@ -89,6 +89,7 @@ pub static ALL: &[Step] = &[
     step("move-journal", Command, provisioning::move_journal, "a journal moves to another file system, and back"),
     step("second-network", Command, provisioning::second_network, "all nodes get a replication network, and one loses it"),
     step("failure-domains", Command, provisioning::failure_domains, "the nodes are put into three racks, and taken out again"),
+    step("no-quarantine", Exclusive, sickness::no_quarantine, "quarantine is turned off, a disk is slow, and it is turned on again"),
     step("backup", Command, restore::backup, "the metadata are saved"),
     step(UPGRADE, Command, commands::upgrade, "nodes, then mounts, get the release under test").only_if(|shape| shape.runs_earlier_release).on_any_release(),
     step("restore", Exclusive, restore::restore, "all nodes lose their metadata, and go on from a backup"),

@@ -68,6 +68,14 @@ pub fn slow_disk(turn: &mut Turn<'_>) -> Outcome {
     stall_disk(turn, Duration::from_millis(600), Duration::ZERO)
 }
 
+/// Health names the slow disk all the same.
+pub fn no_quarantine(turn: &mut Turn<'_>) -> Outcome {
+    turn.cluster.administer(&["cluster", "quarantine", "off"])?;
+    let endured = slow_disk(turn);
+    turn.cluster.administer(&["cluster", "quarantine", "on"])?;
+    endured
+}
+
 pub fn packet_loss(turn: &mut Turn<'_>) -> Outcome {
     let node = turn.victim()?;
     turn.impair(&node);
