@@ -97,6 +97,8 @@ weft_types::planted_bugs! {
     TrustLocalFile,
     /// A read waits for a local disk as long as that takes (design 15.3).
     AwaitLocalDisk,
+    /// Every local user can read the name of the socket on which a mount awaits a chunk's file (design 15.3).
+    PublishSocketName,
     /// A mount goes on reading from a local disk that is much slower than the primaries (design 15.3).
     KeepSlowLocalDisk,
     /// No node hears of local reads, so a resync does not yield to them (design 15.3).

@@ -139,6 +139,8 @@ weft_types::planted_bugs! {
     UnsharedWhileUnfollowed,
     /// A node passes a chunk's file to a client without a live session on that volume (design 15.3).
     PassAnyChunk,
+    /// A node sends a chunk's file to a socket that another user may have bound (design 15.3).
+    PassToAnySocket,
     /// A disk, journal or node is made in memory (design 12.6).
     AcceptMemory,
     /// A new disk or journal is accepted on a mount of Weft (design 12.6).

@@ -2,9 +2,22 @@
 //!
 //! The mount asks over its TLS connection. The node sends one datagram to the mount's Unix socket: the token, with two descriptors. The first is
 //! the file, read-only. The second is the read end of a pipe that hangs up when the node releases the disk or ends.
+//!
+//! The socket is a file in a directory that only root can list or change. Its id is a secret: a node below feature level 20 sends to an
+//! abstract name made of it, which any user who knew it could bind.
 
 use serde::{Deserialize, Serialize};
+use std::path::{Path, PathBuf};
 use weft_types::{ChunkId, DiskId, PgId, SessionId};
+
+/// Not in `/run/weft`, which a node that is not root cannot enter.
+pub const SOCKET_DIRECTORY: &str = "/run/weft-local-reads";
+
+/// Whether only root and `own_uid` can list or change a directory. A symbolic link never has such a mode.
+#[must_use]
+pub const fn is_private(mode: u32, owner_uid: u32, own_uid: u32) -> bool {
+    (owner_uid == 0 || owner_uid == own_uid) && mode & 0o066 == 0
+}
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct OpenChunkRequest {
@@ -21,13 +34,12 @@ pub struct OpenChunkRequest {
 pub struct SocketId(pub u64);
 
 impl SocketId {
-    /// In the abstract namespace.
     #[must_use]
-    pub fn name(self) -> String {
-        format!("weft/chunks/{:016x}", self.0)
+    pub fn path_in(self, directory: &Path) -> PathBuf {
+        directory.join(format!("{:016x}", self.0))
     }
 }
 
-/// A random secret of one request, because any local user can send to the socket.
+/// A random secret of one request, by which the mount recognises the node's datagram.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct FileToken(pub u64);

@@ -4,6 +4,7 @@
 //! 30 s, so that deleted chunks free their space. Must not know: whether the bytes are right. The core verifies them.
 
 mod chunk_file;
+mod inbox;
 mod readers;
 mod receiving;
 mod ring;
@@ -125,6 +126,7 @@ impl LocalReplicas {
         bind: Option<IpAddr>,
         ended: UnboundedSender<EndedRead>,
     ) -> Rc<Self> {
+        inbox::remove_abandoned(weft_proto::local::SOCKET_DIRECTORY.as_ref());
         let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
         let limit = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).map_or(current, |()| maximum);
         let most_files = limit.map_or(MOST_FILES, |limit| MOST_FILES.min(limit / 2)) as usize;

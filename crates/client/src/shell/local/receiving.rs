@@ -1,19 +1,18 @@
 //! Gets the descriptor of one chunk file from the local node, in the exchange that `weft_proto::local` describes.
 
+use super::inbox::{Inbox, random};
 use crate::core::LocalRead;
 use crate::shell::network::{DataCall, Network};
 use bytes::Bytes;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recv, recvmsg};
-use rustix::rand::{GetRandomFlags, getrandom};
 use std::io::{self, IoSliceMut};
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use weft_proto::data::DataRequest;
-use weft_proto::local::{FileToken, OpenChunkRequest, SocketId};
+use weft_proto::local::{FileToken, OpenChunkRequest, SOCKET_DIRECTORY};
 use weft_types::{ChunkId, SessionId};
 
 const DEADLINE: Duration = Duration::from_secs(2);
@@ -24,20 +23,14 @@ pub struct Passed {
     pub release: OwnedFd,
 }
 
-fn random() -> io::Result<u64> {
-    let mut bytes = [0; 8];
-    getrandom(&mut bytes, GetRandomFlags::empty())?;
-    Ok(u64::from_ne_bytes(bytes))
-}
-
 pub async fn ask_for_file(
     network: &dyn Network,
     session: SessionId,
     read: &LocalRead,
     chunk: ChunkId,
 ) -> io::Result<Passed> {
-    let (socket, token, replica) = (SocketId(random()?), FileToken(random()?), read.replica);
-    let inbox = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(socket.name())?)?;
+    let inbox = Inbox::bind(SOCKET_DIRECTORY.as_ref())?;
+    let (socket, token, replica) = (inbox.id, FileToken(random()?), read.replica);
     let request =
         DataRequest::OpenChunk(OpenChunkRequest { session, pg: read.pg, disk: replica.disk, chunk, socket, token });
     let call =
@@ -46,7 +39,7 @@ pub async fn ask_for_file(
     network.data(call, Box::new(|result| drop(answer.send(result))));
     let (result, _) = answered.await.map_err(io::Error::other)?.map_err(io::Error::other)?;
     result.map_err(io::Error::other)?;
-    receive(&inbox, token)
+    receive(&inbox.socket, token)
 }
 
 fn receive(inbox: &UnixDatagram, token: FileToken) -> io::Result<Passed> {

@@ -14,11 +14,13 @@ use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, SocketAd
 use std::io::{self, IoSlice, PipeReader};
 use std::mem::MaybeUninit;
 use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixDatagram;
+use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 use weft_proto::data::DataReply;
-use weft_proto::local::OpenChunkRequest;
+use weft_proto::local::{OpenChunkRequest, SOCKET_DIRECTORY, SocketId, is_private};
 use weft_store::{Disk, DiskFile, open_chunk_read_only};
 use weft_types::DataError;
 
@@ -67,6 +69,15 @@ fn start<H: Host>(
     local.readers.submit(Box::new(job)).ok().map(|()| passed)
 }
 
+/// The mount may have closed its socket by now, so the address has to be one that no other user can bind.
+fn address_of(socket: SocketId, directory: &Path) -> io::Result<SocketAddrUnix> {
+    let found = directory.symlink_metadata()?;
+    if is_private(found.mode(), found.uid(), rustix::process::geteuid().as_raw()) || planted(Mutant::PassToAnySocket) {
+        return Ok(SocketAddrUnix::new(socket.path_in(directory))?);
+    }
+    Err(io::Error::other(format!("other users can list or change {}: remove it", directory.display())))
+}
+
 fn send_file(disk: &impl Disk, request: &OpenChunkRequest, release: &PipeReader) -> io::Result<()> {
     let file = open_chunk_read_only(disk, request.pg, request.chunk)?;
     // The kernel's read-ahead would make the mount's own thread wait for the device.
@@ -75,8 +86,7 @@ fn send_file(disk: &impl Disk, request: &OpenChunkRequest, release: &PipeReader)
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     control.push(SendAncillaryMessage::ScmRights(&descriptors));
-    let (mount, token) =
-        (SocketAddrUnix::new_abstract_name(request.socket.name().as_bytes())?, request.token.0.to_le_bytes());
+    let (mount, token) = (address_of(request.socket, SOCKET_DIRECTORY.as_ref())?, request.token.0.to_le_bytes());
     sendmsg_addr(UnixDatagram::unbound()?, &mount, &[IoSlice::new(&token)], &mut control, SendFlags::DONTWAIT)?;
     Ok(())
 }
@@ -85,8 +95,21 @@ fn send_file(disk: &impl Disk, request: &OpenChunkRequest, release: &PipeReader)
 mod tests {
     use super::*;
     use crate::lone_metadata::LoneMetadata;
-    use weft_proto::local::{FileToken, SocketId};
+    use weft_proto::local::FileToken;
     use weft_types::{ChunkId, ChunkIndex, DiskId, NodeId, ObjectId, PgId, SessionId, SessionOwner, VolumeId};
+
+    #[test]
+    fn a_file_goes_only_to_an_address_that_no_other_user_can_bind() {
+        let directory = tempfile::tempdir().unwrap();
+        let sends = |mode: u32| {
+            std::fs::set_permissions(&directory, std::os::unix::fs::PermissionsExt::from_mode(mode)).unwrap();
+            address_of(SocketId(1), directory.path()).is_ok_and(|address| address.abstract_name().is_none())
+        };
+        assert_eq!([0o711, 0o731, 0o1777].map(sends), [true, false, false]);
+        assert_eq!([0, 1000, 1001].map(|owner_uid| is_private(0o711, owner_uid, 1000)), [true, true, false]);
+        crate::mutants::plant(Some(Mutant::PassToAnySocket));
+        assert!(sends(0o1777));
+    }
 
     #[test]
     fn only_the_owner_of_a_live_session_gets_files_and_only_of_its_volume() {
