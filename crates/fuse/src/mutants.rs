@@ -7,6 +7,10 @@ weft_types::planted_bugs! {
     IgnoreForEver,
     /// The kernel is believed to take every size that it is told (decision 0027).
     BelieveEveryAnswer,
+    /// A worker that gets no processor time is killed as hung (design 4.7).
+    KillStarvedWorker,
+    /// Ten workers in a row that are killed as hung end the mount (design 4.7).
+    GiveUpAfterHangs,
     /// A guest with a deep queue gets every answer at once, and fills the mount's budget with further writes (design 5.14).
     AnswerDeepQueueAtOnce,
 }

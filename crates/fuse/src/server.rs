@@ -39,8 +39,9 @@ const STUCK_AFTER: Duration = Duration::from_secs(30);
 const BEGUN_AT_ONCE_BYTES: usize = 32 << 10;
 
 const LOG_PROGRESS_EVERY: Duration = Duration::from_secs(1);
-/// The kernel sends `FUSE_INIT` when it mounts, and fuser answers it at once.
-const NEGOTIATION_PATIENCE: Duration = Duration::from_secs(10);
+/// The kernel sends `FUSE_INIT` when it mounts, and fuser answers it at once. Looks are counted instead of time, which also passes while this
+/// process does not run.
+const NEGOTIATION_LOOKS: u32 = 10_000;
 
 /// Requests that fuser's thread has read and the client's thread has not begun. Past this fuser's thread waits.
 pub const JOBS: usize = 1024;
@@ -347,19 +348,14 @@ async fn pass_on(mount: handover::Mount, socket: PathBuf, passed_on: Rc<Cell<boo
 impl Server {
     /// From here on a crash of this process does not end the mount.
     async fn admit_successor(&self, worker: &Worker, served: &Served, claim: Option<&Claim>) {
-        let negotiated = async {
-            loop {
-                match served.negotiated().again() {
-                    Some(init) => return init,
-                    None => tokio::time::sleep(Duration::from_millis(1)).await,
-                }
-            }
-        };
-        let admitted = tokio::time::timeout(NEGOTIATION_PATIENCE, negotiated).await.map(|init| {
+        for _ in (0..NEGOTIATION_LOOKS).take_while(|_| served.negotiated().again().is_none()) {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        let admitted = served.negotiated().again().map(|init| {
             self.log.put(Key::Negotiated, &init);
             worker.can_be_replaced(served.device(), claim)
         });
-        if let Err(error) = admitted.unwrap_or_else(|late| Err(late.into())) {
+        if let Err(error) = admitted.unwrap_or_else(|| Err(std::io::ErrorKind::TimedOut.into())) {
             tracing::error!(%error, "this mount will not survive a crash of its process");
         }
     }

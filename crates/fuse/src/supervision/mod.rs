@@ -4,6 +4,7 @@
 //! Both run the same build of the program, also after an upgrade has replaced its file. Must not know: what the kernel's requests mean.
 
 mod line;
+mod silence;
 mod supervisor;
 mod worker;
 

@@ -1,11 +1,13 @@
 //! The supervisor of a mount: waits for its worker to end, and starts the next one if that was a crash.
 //!
 //! Guarantees: a successor starts only when its predecessor runs no more code; a worker that may have handed the mount over gets none; time
-//! in which the supervisor itself did not run is not held against the worker.
+//! in which the supervisor or the worker could not run is not held against the worker.
 
 use super::line::{self, Kept, Message};
+use super::silence::{Silence, Threads, Verdict};
 use super::{Crashes, Role, process_of};
 use crate::kernel;
+use crate::mutants::{Mutant, planted};
 use crate::negotiated::resends;
 use rustix::net::RecvFlags;
 use rustix::process::Signal;
@@ -23,12 +25,14 @@ use weft_client::crash::{CrashLog, Key};
 use weft_command::process::ProcessName;
 
 const TICK: Duration = Duration::from_millis(500);
-/// Ticks without a pulse: 6 s, so that the successor renews the session's lease of 10 s in time.
-const HUNG_AFTER_TICKS: u32 = 12;
+/// As a node's heartbeats have it. Every guest waits for the mount, and its lease ends if they crowd it out.
+const NICER_BY: i32 = 10;
 /// After the second signal the worker has one second to close its session.
 const LAST_TICKS: u32 = 2;
 /// A killed process closes its files when all its threads have left the kernel. One of them may wait there for the successor.
 const KILL_PATIENCE: Duration = Duration::from_millis(500);
+/// A killed thread that still waits for a processor could take a request from the kernel that was resent for the successor.
+const STARVED_KILL_PATIENCE: Duration = Duration::from_secs(120);
 /// A worker that fails by itself within this time was probably brought down by a request that the kernel has sent again.
 const SHORT_LIFE: Duration = Duration::from_secs(10);
 const SHORT_LIVES_BEFORE_FAILING_REQUESTS: u32 = 3;
@@ -43,9 +47,16 @@ const START_AGAIN: Duration = Duration::from_millis(200);
 /// When the first worker cannot be started, or the mount is given up.
 pub fn supervise(command: &[String], take_over: bool, role: Option<Role>) -> io::Result<u8> {
     Role::Supervisor.assume();
+    // All later threads and processes of the mount inherit it.
+    if role.is_none()
+        && let Err(error) = rustix::process::nice(-NICER_BY)
+    {
+        tracing::debug!(%error, "the mount has no priority over other programs");
+    }
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let signals = [unix::signal(SignalKind::terminate())?, unix::signal(SignalKind::interrupt())?];
-        let mut supervisor = Supervisor { command, signals, signal_count: 0, kept: None, short_lives: 0 };
+        let mut supervisor =
+            Supervisor { command, signals, signal_count: 0, kept: None, short_lives: ShortLives::default() };
         let mut worker = match role {
             Some(_) => Watched::new(line::inherited()?, None)?,
             None => supervisor.start(take_over)?,
@@ -68,7 +79,29 @@ struct Supervisor<'a> {
     signal_count: u32,
     /// `None` until the first worker serves.
     kept: Option<Kept>,
-    short_lives: u32,
+    short_lives: ShortLives,
+}
+
+/// Workers in a row that have failed soon after their start.
+#[derive(Default)]
+struct ShortLives {
+    all: u32,
+    /// Only these end the mount. A hang is the supervisor's own judgement, which may be wrong.
+    crashes: u32,
+}
+
+impl ShortLives {
+    fn count(&mut self, end: End, status: Option<ExitStatus>, life: Duration) {
+        let is_own_fault = end == End::Hung || status.is_some_and(|status| status.signal() != Some(libc::SIGKILL));
+        let is_short = is_own_fault && life < SHORT_LIFE;
+        let is_crash = is_short && (end != End::Hung || planted(Mutant::GiveUpAfterHangs));
+        self.all = if is_short { self.all.saturating_add(1) } else { 0 };
+        self.crashes = if is_crash { self.crashes + 1 } else { 0 };
+    }
+
+    const fn end_the_mount(&self) -> bool {
+        self.crashes >= MOST_SHORT_LIVES
+    }
 }
 
 struct Watched {
@@ -106,13 +139,14 @@ impl Watched {
         loop {
             let status = self.child.as_mut().and_then(|child| child.try_wait().ok().flatten());
             let is_gone = self.child.is_none() && self.process.is_none_or(|process| !process.is_alive());
-            if status.is_some() || is_gone || began.elapsed() >= KILL_PATIENCE {
+            let is_starved = || began.elapsed() < STARVED_KILL_PATIENCE && Threads::of(self.process).any_is_runnable();
+            if status.is_some() || (is_gone || began.elapsed() >= KILL_PATIENCE) && !is_starved() {
                 if let Some(mut child) = self.child.take().filter(|_| status.is_none()) {
                     drop(std::thread::Builder::new().spawn(move || child.wait()));
                 }
                 return status;
             }
-            sleep(Duration::from_millis(1)).await;
+            sleep((began.elapsed() / 10).clamp(Duration::from_millis(1), TICK)).await;
         }
     }
 }
@@ -142,13 +176,13 @@ impl Supervisor<'_> {
     async fn watch(&mut self, worker: &mut Watched) -> io::Result<End> {
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut silent_ticks, mut last_ticks, mut died) = (0, 0, End::Died);
+        let (mut silence, mut last_ticks, mut died) = (Silence::default(), 0, End::Died);
         loop {
             tokio::select! {
                 biased;
                 message = worker.next() => match message? {
                     Some((Message::Serving { worker: process }, kept)) => (worker.process, self.kept) = (Some(process), kept),
-                    Some(_) => silent_ticks = 0,
+                    Some(_) => silence = Silence::default(),
                     None => return Ok(died),
                 },
                 () = signalled(&mut self.signals) => {
@@ -165,13 +199,17 @@ impl Supervisor<'_> {
                     }
                 }
                 _ = ticks.tick() => {
-                    silent_ticks += u32::from(self.kept.is_some());
                     last_ticks += u32::from(self.signal_count > 1);
                     if last_ticks >= LAST_TICKS || worker.process.is_some_and(|process| !process.is_alive()) {
                         return Ok(died);
                     }
-                    if silent_ticks >= HUNG_AFTER_TICKS {
-                        return Ok(End::Hung);
+                    match self.kept.is_some().then(|| silence.extend(TICK, || Threads::of(worker.process))) {
+                        Some(Verdict::Hung) => return Ok(End::Hung),
+                        Some(Verdict::Stopped) => {
+                            worker.process.iter().for_each(|process| process.signal(Signal::CONT));
+                            tracing::warn!("the mount's process was stopped by a signal: continuing it");
+                        }
+                        Some(Verdict::Wait) | None => {}
                     }
                 }
             }
@@ -192,15 +230,14 @@ impl Supervisor<'_> {
             (_, None, Some(_)) => "panicked".to_owned(),
             (_, None, None) => "died".to_owned(),
         };
-        let is_own_fault = end == End::Hung || status.is_some_and(|status| status.signal() != Some(libc::SIGKILL));
-        self.short_lives = if is_own_fault && life < SHORT_LIFE { self.short_lives + 1 } else { 0 };
-        if self.short_lives >= MOST_SHORT_LIVES {
+        self.short_lives.count(end, status, life);
+        if self.short_lives.end_the_mount() {
             let why =
                 format!("its process {last_cause} {MOST_SHORT_LIVES} times in a row: unmount it and mount it again");
             return Err(io::Error::other(why));
         }
         let can_resend = log.get::<Vec<u8>>(Key::Negotiated).is_some_and(|init| resends(&init));
-        let has_failed_requests = !can_resend || self.short_lives >= SHORT_LIVES_BEFORE_FAILING_REQUESTS;
+        let has_failed_requests = !can_resend || self.short_lives.all >= SHORT_LIVES_BEFORE_FAILING_REQUESTS;
         if has_failed_requests {
             kept.device = kernel::clone_device(&kept.device)?;
         }
@@ -215,5 +252,25 @@ async fn signalled([terminate, interrupt]: &mut [unix::Signal; 2]) {
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn crashes_in_a_row_end_a_mount_and_hangs_never_do() {
+        let ends_mount = |end: End, signal: i32| {
+            let mut lives = ShortLives::default();
+            (0..100).any(|_| {
+                lives.count(end, Some(ExitStatus::from_raw(signal)), SHORT_LIFE / 2);
+                lives.end_the_mount()
+            })
+        };
+        assert!(ends_mount(End::Died, libc::SIGSEGV));
+        assert!(!ends_mount(End::Died, libc::SIGKILL) && !ends_mount(End::Hung, libc::SIGKILL));
+        crate::mutants::plant(Some(Mutant::GiveUpAfterHangs));
+        assert!(ends_mount(End::Hung, libc::SIGKILL));
     }
 }

@@ -91,6 +91,22 @@ fn worker_of(supervisor: Pid) -> Pid {
     worker.unwrap()
 }
 
+/// Blocks the thread that serves, as a deadlock would.
+fn hang_until_killed(worker: Pid) {
+    let threads = fs::read_dir(format!("/proc/{}/task", worker.as_raw_pid())).unwrap().flatten();
+    let serves =
+        |thread: &fs::DirEntry| fs::read(thread.path().join("comm")).is_ok_and(|name| name == b"weft-client\n");
+    let thread: i32 = threads.filter(serves).find_map(|thread| thread.file_name().to_str()?.parse().ok()).unwrap();
+    for request in [libc::PTRACE_SEIZE, libc::PTRACE_INTERRUPT] {
+        // SAFETY: neither request reads or writes memory.
+        assert_eq!(unsafe { libc::ptrace(request, thread, 0usize, 0usize) }, 0, "{}", std::io::Error::last_os_error());
+    }
+    wait_until("the hung worker to be killed", HEAL_PATIENCE, || {
+        // SAFETY: the status may be null. The call fails when the thread's end has been collected.
+        unsafe { libc::waitpid(thread, std::ptr::null_mut(), libc::WNOHANG | libc::__WALL) < 0 }
+    });
+}
+
 /// Otherwise the requests in flight fail, which `full_tier::kernels` checks.
 fn kernel_resends() -> bool {
     let release = rustix::system::uname().release().to_string_lossy().into_owned();
@@ -127,9 +143,11 @@ fn programs_see_a_pause_and_no_error_when_the_processes_of_their_mount_die() {
             }
         }
         go_on();
-        let hung = worker_of(supervisor);
-        kill_process(hung, Signal::STOP).unwrap();
-        wait_until("the hung worker to be replaced", HEAL_PATIENCE, || is_dead(&hung.as_raw_pid().to_string()));
+        let stopped = worker_of(supervisor);
+        kill_process(stopped, Signal::STOP).unwrap();
+        go_on();
+        assert_eq!(worker_of(supervisor), stopped, "a worker that could not run was replaced");
+        hang_until_killed(stopped);
         go_on();
         let worker = worker_of(supervisor);
         kill_process(supervisor, Signal::KILL).unwrap();
@@ -137,6 +155,11 @@ fn programs_see_a_pause_and_no_error_when_the_processes_of_their_mount_die() {
         go_on();
         kill_process(worker, Signal::KILL).unwrap();
         go_on();
+        let nice = |process| rustix::process::getpriority_process(process).unwrap();
+        assert_eq!(
+            nice(Some(worker_of(next_supervisor))),
+            cluster.processes_of_node(1).into_iter().map(Some).map(nice).min().unwrap()
+        );
         let (began, image) = (Instant::now(), File::open(host.mount().join("disk")).unwrap());
         kill_process(worker_of(next_supervisor), Signal::KILL).unwrap();
         image.read_exact_at(&mut [0; 4096], 0).unwrap();
