@@ -305,6 +305,15 @@ fn in_background(arguments: &MountArguments, identity: &Path, mount_point: PathB
             return Err(Failure::failed(format!("the mount process ended: {said} (log: {})", arguments.log.display())));
         }
         if Instant::now() > deadline {
+            if arguments.take_over {
+                // The new process may hold the mount already, and killing it would end the mount.
+                return Err(Failure::failed(format!(
+                    "the take-over of {} has not ended within {} s, and goes on in the background: see {}",
+                    mount_point.display(),
+                    READY_PATIENCE.as_secs(),
+                    arguments.log.display()
+                )));
+            }
             process.kill_with_descendants();
             return Err(Failure::failed(format!(
                 "{} was not mounted within {} s: see {}",

@@ -15,6 +15,8 @@ const ORDER: &str = include_str!("../../../package/mount-order.conf");
 /// Services that run a user's commands in their own cgroup where PAM opens no session, and the one that replaces a fenced mount.
 const LOGIN_SERVICES: [&str; 8] = ["weft-ha", "ssh", "sshd", "getty", "serial-getty", "console-getty", "cron", "atd"];
 const MOVE_PATIENCE: Duration = Duration::from_secs(10);
+/// By default systemd stops the whole scope when the OOM killer takes the worker, which the supervisor would have replaced.
+const SURVIVE_OOM_KILL: [&str; 3] = ["OOMPolicy", "s", "continue"];
 
 /// Does nothing on a machine without systemd.
 ///
@@ -30,15 +32,22 @@ pub(super) fn move_out_of_login(supervisor: ProcessName, mount_point: &Path) -> 
     }
     let scope = format!("weft-mount-{pid}.scope");
     // Unlike systemd-run, this moves a process that runs already, so a failure here cannot fail the mount.
-    let called = Command::new("busctl")
-        .args(["--quiet", &format!("--timeout={}", MOVE_PATIENCE.as_secs()), "call"])
-        .args(["org.freedesktop.systemd1", "/org/freedesktop/systemd1", "org.freedesktop.systemd1.Manager"])
-        .args(["StartTransientUnit", "ssa(sv)a(sa(sv))", &scope, "fail"])
-        .args(properties(&pids, mount_point))
-        .arg("0")
-        .stdin(Stdio::null())
-        .output()
-        .map_err(|error| format!("busctl: {error}"))?;
+    let call = |further: &[[&str; 3]]| {
+        Command::new("busctl")
+            .args(["--quiet", &format!("--timeout={}", MOVE_PATIENCE.as_secs()), "call"])
+            .args(["org.freedesktop.systemd1", "/org/freedesktop/systemd1", "org.freedesktop.systemd1.Manager"])
+            .args(["StartTransientUnit", "ssa(sv)a(sa(sv))", &scope, "fail"])
+            .args(properties(&pids, mount_point, further))
+            .arg("0")
+            .stdin(Stdio::null())
+            .output()
+            .map_err(|error| format!("busctl: {error}"))
+    };
+    let mut called = call(&[SURVIVE_OOM_KILL])?;
+    if !called.status.success() {
+        // Before version 253, systemd may not know this property of scopes, and then does not stop them either.
+        called = call(&[])?;
+    }
     if !called.status.success() {
         return Err(format!("busctl: {}", String::from_utf8_lossy(&called.stderr).trim()));
     }
@@ -69,7 +78,7 @@ fn is_in_login(cgroups: &str) -> bool {
 }
 
 /// An array of properties in busctl's notation: each array begins with its length.
-fn properties(pids: &[i32], mount_point: &Path) -> Vec<String> {
+fn properties(pids: &[i32], mount_point: &Path, further: &[[&str; 3]]) -> Vec<String> {
     let description = format!("Weft mount at {}", mount_point.display());
     let mut properties: Vec<Vec<String>> = [
         &["Description", "s", &description][..],
@@ -78,6 +87,7 @@ fn properties(pids: &[i32], mount_point: &Path) -> Vec<String> {
     ]
     .map(|words| words.iter().map(ToString::to_string).collect())
     .into();
+    properties.extend(further.iter().map(|words| words.map(str::to_owned).into()));
     let head = ["PIDs".to_owned(), "au".to_owned(), pids.len().to_string()];
     properties.push(head.into_iter().chain(pids.iter().map(i32::to_string)).collect());
     for (name, units) in ORDER.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once('=')) {
@@ -109,12 +119,13 @@ mod tests {
 
     #[test]
     fn the_scope_stops_after_the_guests_and_before_the_node() {
-        let words = properties(&[77, 78], Path::new("/mnt/vms"));
+        let words = properties(&[77, 78], Path::new("/mnt/vms"), &[SURVIVE_OOM_KILL]);
         let array = |name: &str| {
             let at = words.iter().position(|word| word == name).unwrap();
             words[at + 3..][..words[at + 2].parse().unwrap()].join(" ")
         };
-        assert_eq!((words[0].as_str(), array("PIDs").as_str()), ("6", "77 78"));
+        assert_eq!((words[0].as_str(), array("PIDs").as_str()), ("7", "77 78"));
+        assert!(words.join(" ").contains(" OOMPolicy s continue "));
         assert!(array("After").ends_with(" weft.service"));
         assert!(array("Before").starts_with("remote-fs.target ") && array("Before").contains(" pve-guests.service"));
     }
