@@ -109,6 +109,16 @@ impl Hypervisor {
         });
     }
 
+    /// # Panics
+    /// When it does not come back.
+    pub fn restart_libvirt(&self) {
+        let daemon = self.shell("cat /run/libvirtd.pid; kill $(cat /run/libvirtd.pid)");
+        let runs = format!("grep -q '^State:.[^Z]' /proc/{}/task/*/status", daemon.trim());
+        wait_until("libvirt to end", HEAL_PATIENCE, || !self.try_shell(&runs).status.success());
+        self.shell(&format!("libvirtd --listen >> {}/libvirtd.log 2>&1 &", self.directory.display()));
+        wait_until("libvirt to answer", HEAL_PATIENCE, || self.try_shell("virsh list").status.success());
+    }
+
     fn command(&self, line: &str) -> Command {
         let first = self.booted.as_ref().expect("the host is on").1.as_raw_pid().to_string();
         let path = format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", weft_binary().parent().unwrap().display());

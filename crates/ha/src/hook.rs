@@ -1,15 +1,21 @@
 //! libvirt's hook: admits a start or a migration of a protected VM, records it, and hands the guest to the guard.
 //!
 //! Guarantees: a domain that is not protected needs no session and is never refused for its definition; the hook never calls libvirt, which
-//! waits for it.
+//! waits for it. libvirt runs this through a script, which ignores a failure unless the VM is marked or `FOUND` was printed.
+
+mod marks;
+#[cfg(test)]
+mod tests;
+
+pub use marks::Marks;
 
 use crate::admission::{Arrival, admit};
 use crate::definition::{Definition, Placed};
 use crate::guard::{self, Guest, Order};
 use crate::record::{Holder, Vm};
-use crate::store::{self, Record as _};
+use crate::store;
 use rustix::process::Signal;
-use std::io;
+use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
@@ -17,7 +23,6 @@ use weft_client::{Client, boot_time};
 use weft_command::mount_status::MountStatus;
 use weft_command::process::ProcessName;
 use weft_command::{Failure, Outcome, While};
-use weft_proto::snapshots::HA_DIRECTORY;
 
 const DIRECTORY: &str = "/etc/libvirt/hooks/qemu.d";
 const NAME: &str = "weft-ha";
@@ -27,25 +32,45 @@ const HANGUP_BIT: u64 = 1;
 const RELOAD_TRIES: u32 = 300;
 const RELOAD_PAUSE: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_secs(30);
+const SCRIPT: &str = include_str!("../../cli/package/libvirt-hook");
+/// The script looks for this line.
+const FOUND: &str = "weft: the VM is protected";
+/// The beginning of an earlier release's script, which passes every failure of the program on to libvirt.
+const EARLIER_SCRIPT: &str = "#!/bin/sh\n# Written by `weft ha run`.";
 
-/// Writes the hook unless it is there, and has libvirt look for hooks again.
-pub(crate) fn install() -> io::Result<()> {
-    let program = std::env::current_exe()?.to_string_lossy().replace('\'', r"'\''");
-    let script = format!(
-        "#!/bin/sh\n# Written by `weft ha run`. It does nothing for VMs that are not protected.\n[ -x '{program}' ] || exit 0\n\
-         exec '{program}' ha hook -- \"$1\" \"$2\"\n"
-    );
-    let file = Path::new(DIRECTORY).join(NAME);
-    if std::fs::read_to_string(&file).is_ok_and(|installed| installed == script) {
-        return Ok(());
+fn script_for(program: &Path) -> String {
+    SCRIPT.replacen("/usr/bin/weft", &program.to_string_lossy().replace('\'', r"'\''"), 1)
+}
+
+fn installed_script() -> String {
+    std::fs::read_to_string(Path::new(DIRECTORY).join(NAME)).unwrap_or_default()
+}
+
+/// Returns whether it has changed.
+fn write_script() -> io::Result<bool> {
+    let script = script_for(&std::env::current_exe()?);
+    if installed_script() == script {
+        return Ok(false);
     }
     std::fs::create_dir_all(DIRECTORY)?;
     // libvirt runs every executable file of that directory, so the draft is outside.
-    let draft = Path::new(DIRECTORY).with_file_name(format!(".{NAME}"));
-    std::fs::write(&draft, script)?;
-    std::fs::set_permissions(&draft, std::fs::Permissions::from_mode(0o755))?;
-    std::fs::rename(draft, &file)?;
-    tracing::info!(file = %file.display(), "installed libvirt's hook");
+    let draft = Path::new(DIRECTORY).with_file_name(format!(".{NAME}.{}", std::process::id()));
+    let written = std::fs::File::create(&draft).and_then(|mut file| {
+        file.write_all(script.as_bytes())?;
+        file.set_permissions(std::fs::Permissions::from_mode(0o755))?;
+        // A hook that is empty after a power loss would fail for every guest.
+        file.sync_all()
+    });
+    let renamed = written.and_then(|()| std::fs::rename(&draft, Path::new(DIRECTORY).join(NAME)));
+    renamed.map(|()| true).inspect_err(|_| drop(std::fs::remove_file(&draft)))
+}
+
+/// Writes the hook unless it is there, and has libvirt look for hooks again.
+pub(crate) fn install() -> io::Result<()> {
+    if !write_script()? {
+        return Ok(());
+    }
+    tracing::info!(file = %Path::new(DIRECTORY).join(NAME).display(), "installed libvirt's hook");
     for (name, pid_file) in DAEMONS {
         let pid = std::fs::read_to_string(pid_file).ok().and_then(|text| text.trim().parse::<i32>().ok());
         let Some(daemon) = pid.and_then(ProcessName::of) else { continue };
@@ -72,6 +97,10 @@ fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
 /// # Errors
 /// When the start has to be refused.
 pub async fn run(name: &str, operation: &str, xml: &str) -> Outcome {
+    if installed_script().starts_with(EARLIER_SCRIPT) {
+        // The agent may be disabled, or not restarted since the upgrade. The next call tries again.
+        let _ = write_script();
+    }
     let arrival = match operation {
         "prepare" => Arrival::Start,
         "migrate" => Arrival::Migration,
@@ -86,17 +115,25 @@ pub async fn run(name: &str, operation: &str, xml: &str) -> Outcome {
     Guest::forget(name);
     let mounts = MountStatus::attached().doing("read the status of this host's mounts")?;
     let definition = Definition::parse(xml).map_err(Failure::failed)?;
-    let Some(mount) = definition.mount(&mounts) else { return Ok(()) };
-    let record = mount.mount_point.join(HA_DIRECTORY).join(format!("{}{name}", Vm::PREFIX));
-    let is_absent = |error: io::Error| matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidFilename);
-    if record.symlink_metadata().is_err_and(is_absent) {
+    let Some(mount) = definition.mount(&mounts) else {
+        Marks::of_this_host().remove(name);
         return Ok(());
+    };
+    match marks::record_of(name, &mount.mount_point).symlink_metadata().map_err(|error| error.kind()) {
+        Ok(_) => eprintln!("{FOUND}"),
+        Err(io::ErrorKind::NotFound | io::ErrorKind::InvalidFilename) => {
+            Marks::of_this_host().remove(name);
+            return Ok(());
+        }
+        // The mount is fenced or dead, so only the cluster knows.
+        Err(_) => {}
     }
     let client = store::connect(mount, "weft ha hook", Some(PATIENCE)).await?;
     let admitted = arrive(&client, name, (&definition, &mounts), arrival).await;
     // An unclosed session ends by its lease.
     let _ = client.close().await;
     let Some(grace) = admitted? else { return Ok(()) };
+    Marks::of_this_host().set(name, &mount.mount_point);
     Guest { process: None, ..Guest::new(name, mount, grace, Vec::new()) }.store().doing("note the guest")
 }
 
@@ -109,6 +146,7 @@ async fn arrive(
 ) -> Outcome<Option<Duration>> {
     let change = async |record: &mut Option<Vm>| {
         let Some(vm) = record else { return Ok(None) };
+        eprintln!("{FOUND}");
         let Placed { mount, disks } = definition.place(mounts).map_err(|why| {
             Failure::input(format!("VM {name} is protected by weft ha, and {why}, or type `weft ha remove {name}`"))
         })?;

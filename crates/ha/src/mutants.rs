@@ -21,6 +21,8 @@ weft_types::planted_bugs! {
     AdmitBesideOwner,
     /// The hook admits a definition with other disks than the VM last had.
     AdmitOtherDisks,
+    /// The hook's script does not know that a VM is protected, and so admits it when the program fails.
+    LeaveUnmarked,
     /// Any client that asks about a file of a silent host has it evicted within the grace time.
     SpareNobody,
 }

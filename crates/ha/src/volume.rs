@@ -4,6 +4,7 @@
 use crate::decision::{self, Action, Domain, Ended, Live, View, Watch};
 use crate::definition::{Definition, Placed};
 use crate::guard::{self, Guest, Order};
+use crate::hook::Marks;
 use crate::libvirt::{self, ACTION_PATIENCE, Version};
 use crate::network::Network;
 use crate::record::{Holder, Host, Lives, Obstacle, Unprotected, Vm};
@@ -169,6 +170,9 @@ impl Follower {
         };
         let guests = Guest::all().unwrap_or_default().into_iter().filter(is_of_volume);
         guests.filter(|guest| !vms.contains_key(&guest.name)).for_each(|guest| Guest::forget(&guest.name));
+        for mount in mounts.iter().filter(|mount| VolumeKey::of(mount) == self.key) {
+            Marks::of_this_host().retain(&mount.mount_point, |name| vms.contains_key(name));
+        }
         self.watches.retain(|name, _| vms.contains_key(name));
     }
 
@@ -222,6 +226,7 @@ impl Follower {
             }
         };
         let Some(mount) = mount else { return Ok(obstacle) };
+        Marks::of_this_host().set(name, &mount.mount_point);
         let guest = Guest::load(name).filter(Guest::is_running);
         if guest.as_ref().is_some_and(|guest| guest.session != mount.session) {
             // The guard is about to kill it, or it runs on a detached mount and keeps its record.

@@ -32,6 +32,7 @@ mod images;
 mod installed_package;
 mod kernels;
 mod layers;
+mod libvirt_hook;
 mod linked_paths;
 mod live_migration;
 mod local_reads;

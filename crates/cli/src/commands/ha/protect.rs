@@ -7,6 +7,7 @@ use weft_command::{Failure, Outcome, While, units};
 use weft_ha::decision::Domain;
 use weft_ha::definition::Placed;
 use weft_ha::guard::Guest;
+use weft_ha::hook::Marks;
 use weft_ha::libvirt::{self, Version};
 use weft_ha::overview::{self, State, VmState};
 use weft_ha::record::{Holder, LEAST_GRACE, MOST_GRACE, MOST_NAME_BYTES, MOST_VMS, Vm, Wanted};
@@ -126,6 +127,7 @@ pub fn add(context: Context<'_>, arguments: &AddArguments) -> Outcome {
                 vm.grace()
             };
             let grace = store::update(client, name, change).await.doing(format!("record VM {name}"))?;
+            Marks::of_this_host().set(name, &mount.mount_point);
             if domain == Domain::Running && !Guest::load(name).is_some_and(|guest| guest.is_running()) {
                 Guest::new(name, mount, grace, definition.taps.clone()).store().doing("note the guest")?;
             }
