@@ -38,7 +38,7 @@ const DESCRIPTION: &str = "Description: shared storage for virtual machines on c
 const DOCUMENTS: [&str; 4] = ["README.md", "CHANGELOG.md", "LICENSE", "SECURITY.md"];
 const DOCUMENTS_DIRECTORY: &str = "usr/share/doc/weft";
 /// From `crates/cli/package` to their places.
-const FILES: [(&str, &str); 17] = [
+const FILES: [(&str, &str); 18] = [
     ("weft.service", "usr/lib/systemd/system/weft.service"),
     ("weft-monitor.service", "usr/lib/systemd/system/weft-monitor.service"),
     ("weft-gateway@.service", "usr/lib/systemd/system/weft-gateway@.service"),
@@ -56,6 +56,7 @@ const FILES: [(&str, &str); 17] = [
     ("grafana-dashboard.json", "usr/share/weft/grafana-dashboard.json"),
     ("WeftPlugin.pm", "usr/share/perl5/PVE/Storage/Custom/WeftPlugin.pm"),
     ("weft.logrotate", "etc/logrotate.d/weft"),
+    ("needrestart.conf", "etc/needrestart/conf.d/weft.conf"),
 ];
 const COMPLETIONS: [(&str, &str); 3] = [
     ("weft.bash", "usr/share/bash-completion/completions/weft"),
@@ -188,6 +189,7 @@ fn lay_out(tree: &Path, built: &Path, symbols: &Path) -> Result<(), String> {
     }
     put(&source.join("weft-generator"), &tree.join("usr/lib/systemd/system-generators/weft-generator"), 0o755)?;
     put(&source.join("test-alarm"), &tree.join("usr/lib/weft/test-alarm"), 0o755)?;
+    put(&source.join("libvirt-hook"), &tree.join("usr/lib/weft/libvirt-hook"), 0o755)?;
     let guides = fs::read_dir(workspace().join("docs")).map_err(|error| error.to_string())?;
     let guides = guides.flatten().map(|entry| entry.path()).filter(|path| path.is_file());
     for document in guides.chain(DOCUMENTS.map(|name| workspace().join(name))) {
@@ -255,7 +257,7 @@ fn control(tree: &Path, version: &str, architecture: &str) -> Result<(), String>
         maintainer()
     );
     write(&directory.join("control"), &control)?;
-    write(&directory.join("conffiles"), "/etc/logrotate.d/weft\n")?;
+    write(&directory.join("conffiles"), "/etc/logrotate.d/weft\n/etc/needrestart/conf.d/weft.conf\n")?;
     // For `dpkg --verify`.
     let sums = said(Command::new("find").current_dir(tree).args(["usr", "-type", "f", "-exec", "md5sum", "{}", "+"]))?;
     write(&directory.join("md5sums"), &format!("{sums}\n"))

@@ -131,6 +131,7 @@ impl Installation {
             put(unit, &tree.join("usr/lib/systemd/system"));
         }
         put("unconfined.conf", &tree.join("usr/lib/weft"));
+        put("libvirt-hook", &tree.join("usr/lib/weft"));
         // With a conffile dpkg remembers a removed package, and passes its version to the next installation.
         put("weft.logrotate", &tree.join("etc"));
         fs::write(tree.join("DEBIAN/conffiles"), "/etc/weft.logrotate\n").unwrap();
@@ -161,6 +162,32 @@ impl Installation {
     fn install(&self) {
         self.dpkg(&["--install", self.0.path().join("weft.deb").to_str().unwrap()]);
     }
+}
+
+#[test]
+fn an_upgrade_replaces_libvirts_hook_where_there_is_one() {
+    let machine = Installation::new();
+    let hook = machine.root().join("etc/libvirt/hooks/qemu.d/weft-ha");
+    fs::create_dir_all(hook.parent().unwrap()).unwrap();
+    machine.install();
+    assert!(!hook.exists());
+    fs::write(&hook, "#!/bin/sh\nexec weft ha hook\n").unwrap();
+    machine.install();
+    assert_eq!(fs::read(&hook).unwrap(), fs::read(source("libvirt-hook")).unwrap());
+    let _ = run(Command::new(&hook).args(["web", "reconnect"]));
+}
+
+#[test]
+fn needrestart_leaves_the_services_of_weft_alone() {
+    // As needrestart reads its settings and looks a service up.
+    let spared = r#"my %nrconf = (override_rc => {qr(^dbus) => 0}); eval do { local $/; <STDIN> }; die $@ if $@;
+        print join " ", grep { my $unit = $_; grep { $unit =~ /$_/ && !$nrconf{override_rc}{$_} } keys %{$nrconf{override_rc}} } @ARGV"#;
+    let units = ["dbus.service", "weft.service", "weft-ha.service", "weft-gateway@vms.service"];
+    let settings = fs::File::open(source("needrestart.conf")).unwrap();
+    assert_eq!(
+        run(Command::new("perl").args(["-e", spared, "ssh.service"]).args(units).stdin(settings)),
+        units.join(" ")
+    );
 }
 
 #[test]
