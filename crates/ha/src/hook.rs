@@ -150,7 +150,10 @@ async fn arrive(
         let Placed { mount, disks } = definition.place(mounts).map_err(|why| {
             Failure::input(format!("VM {name} is protected by weft ha, and {why}, or type `weft ha remove {name}`"))
         })?;
-        if guard::order(mount.session, Some(mount), boot_time()) != Order::Run {
+        // The connection and the record's lock may have taken longer than the lease that was read before them.
+        let current = MountStatus::attached().doing("read the status of this host's mounts")?;
+        let current = current.iter().find(|it| it.mount_point == mount.mount_point);
+        if guard::order(mount.session, current, boot_time()) != Order::Run {
             let shown = mount.mount_point.display();
             return Err(Failure::failed(format!("the mount at {shown} has no lease: see `weft cluster health`")));
         }
