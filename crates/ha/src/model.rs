@@ -348,6 +348,8 @@ fn every_rule_holds_and_its_planted_bug_is_caught() {
             Mutant::RestartAfterShutdown => a_shutdown_stays_and_a_crash_does_not,
             Mutant::StartForEver => three_failures_end_the_attempts,
             Mutant::AdmitOtherDisks => the_hook_refuses_other_disks_and_saved_memory,
+            // The tests of `hook` plant it, because the model runs no script.
+            Mutant::LeaveUnmarked => continue,
         };
         assert_eq!(scenario(), Ok(()), "without {bug:?}");
         plant(Some(bug));
