@@ -16,7 +16,7 @@ use weft_scsi::command::{Question, unmap_list};
 use weft_scsi::inquiry::{self, Port};
 use weft_scsi::pages::{self, Medium};
 use weft_scsi::reservations::{Change, Reservations};
-use weft_scsi::{Arrival, BLOCK_BYTES, BLOCKS_PER_PHYSICAL, Blocks, Command, Nexus, Refusal, Sense, Unit, UnitId};
+use weft_scsi::{Arrival, BLOCK_BYTES, Blocks, Command, Nexus, Refusal, Sense, Unit, UnitId};
 use weft_types::{ErrorKind, InodeNumber};
 
 /// GET LBA STATUS describes so much at a time.
@@ -164,9 +164,8 @@ impl Lun {
     }
 
     fn allocation_window(&self, first: u64) -> Range<u64> {
-        // Only whole physical blocks have a state. libiscsi expects the list to begin at the next one.
-        let aligned = Some(first.next_multiple_of(BLOCKS_PER_PHYSICAL.into())).filter(|block| *block < self.blocks());
-        let start = aligned.unwrap_or(first) * BLOCK_BYTES as u64;
+        // QEMU fails unless the list begins at this very block, also within a physical one.
+        let start = first * BLOCK_BYTES as u64;
         start..(start + ALLOCATION_BYTES).min(self.blocks() * BLOCK_BYTES as u64).max(start)
     }
 

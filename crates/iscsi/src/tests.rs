@@ -438,3 +438,18 @@ mod decoders {
         run(env!("CARGO_MANIFEST_DIR"), &decoders);
     }
 }
+
+#[test]
+fn the_status_of_blocks_begins_at_the_block_that_was_asked_for() {
+    Rig::run(async |rig| {
+        let mut host = Initiator::new(&target(rig, &*rig.disks(Locking::Exclusive).await).await, "a").await;
+        host.write(7).await;
+        assert_eq!(host.status().await, GOOD);
+        for first in [0, 1, 7, 8, 63] {
+            let list = host.ask(0, &[0x9e, 0x12, 0, 0, 0, 0, 0, 0, 0, first, 0, 0, 0, 24]).await;
+            assert_eq!(list[8..16], u64::from(first).to_be_bytes());
+            assert_eq!(list[20], u8::from(first >= 8), "only the first physical block is mapped");
+            assert!(first >= 8 || list[16..20] == u32::from(8 - first).to_be_bytes());
+        }
+    });
+}
