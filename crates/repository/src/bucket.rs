@@ -5,7 +5,9 @@
 
 use crate::directory;
 use crate::error::{Error, Result};
-use crate::s3::{Past, Reel, Refusal, S3, Server, element};
+use crate::format::{CONFIG, CONFIG_COPY};
+use crate::mutants::{Mutant, planted};
+use crate::s3::{Objects, Past, Reel, Refusal, S3, Server, element};
 use crate::upload::aside;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
@@ -13,7 +15,7 @@ use http::StatusCode;
 use jiff::Timestamp;
 use object_store::client::HttpError;
 use object_store::local::LocalFileSystem;
-use object_store::{GetOptions, ObjectStore, ObjectStoreExt, PutMode};
+use object_store::{GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::fs::File;
@@ -74,6 +76,12 @@ pub(crate) struct Listed {
     pub modified_seconds: i64,
 }
 
+/// Whether Weft can have written an object of this name. Listings leave all others out.
+pub(crate) fn is_own_name(name: &str) -> bool {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    name.split('/').all(|part| !["", ".", ".."].contains(&part) && part.chars().all(is_plain))
+}
+
 /// Runs before each request, and may hold it up or fail it.
 #[cfg(test)]
 pub(crate) type Gate = std::rc::Rc<dyn Fn() -> futures_util::future::LocalBoxFuture<'static, Result>>;
@@ -87,6 +95,10 @@ pub(crate) struct Bucket {
     pub access: Access,
     has_answered: Arc<AtomicBool>,
     is_waiting: Arc<AtomicBool>,
+    /// The server has none, or the file system has no hard links. Each further attempt would send its object twice.
+    lacks_conditional_put: Arc<AtomicBool>,
+    /// A repository was opened here.
+    had_key: bool,
     #[cfg(test)]
     pub gate: Option<Gate>,
 }
@@ -121,12 +133,27 @@ impl Bucket {
             access: Access::default(),
             has_answered: Arc::default(),
             is_waiting: Arc::default(),
+            lacks_conditional_put: Arc::default(),
+            had_key: false,
             #[cfg(test)]
             gate: None,
         }
     }
 
-    /// The outer error is that of a test's gate.
+    pub fn opened(self) -> Self {
+        Self { had_key: true, ..self }
+    }
+
+    /// Once a directory's disk is unmounted, every object would seem lost, and new ones would fill the disk below the mount point.
+    fn check_mounted(&self) -> Result {
+        let lacks_key = |top: &PathBuf| [CONFIG, CONFIG_COPY].iter().all(|name| !top.join(name).exists());
+        if self.had_key && self.directory.as_ref().is_some_and(lacks_key) && !planted(Mutant::UseUnmountedDirectory) {
+            return Err(Error::Vanished);
+        }
+        Ok(())
+    }
+
+    /// The outer error is that of a test's gate, or of a directory that has disappeared.
     async fn attempts<T>(&self, request: impl AsyncFn() -> object_store::Result<T>) -> Result<object_store::Result<T>> {
         #[cfg(test)]
         if let Some(gate) = &self.gate {
@@ -135,7 +162,11 @@ impl Bucket {
         let (mut first_failure, mut pause) = (None, FIRST_PAUSE);
         loop {
             let answer = request().await;
-            let has_answered = self.has_answered.fetch_or(answer.is_ok(), Ordering::Relaxed);
+            if answer.is_err() {
+                self.check_mounted()?;
+            }
+            let is_throttled = answer.as_ref().err().and_then(within::<Refusal>).is_some_and(Refusal::is_throttling);
+            let has_answered = self.has_answered.fetch_or(answer.is_ok(), Ordering::Relaxed) || is_throttled;
             let Some(why) = answer.as_ref().err().filter(|why| may_pass(why, has_answered)) else {
                 self.is_waiting.store(false, Ordering::Relaxed);
                 return Ok(answer);
@@ -177,6 +208,7 @@ impl Bucket {
         if self.past.is_some() {
             return Err(Error::InThePast);
         }
+        self.check_mounted()?;
         let put = async || {
             let store = self.server.as_ref().map_or(&self.store, |server| server.store());
             store.put_opts(&name.into(), bytes.clone().into(), mode.clone().into()).await.map(drop)
@@ -200,19 +232,18 @@ impl Bucket {
 
     /// Leaves an object that is there, if the server can do that.
     pub async fn put_new(&self, name: &str, bytes: Bytes) -> Result {
-        let answer = match self.put_as(name, &bytes, &PutMode::Create).await? {
-            Err(object_store::Error::AlreadyExists { .. }) => Ok(()),
-            // The server has no conditional put, or the file system has no hard links.
-            Err(why) if !may_pass(&why, true) => {
-                if self.exists(name).await? {
-                    Ok(())
-                } else {
-                    self.put_as(name, &bytes, &PutMode::Overwrite).await?
-                }
+        if !self.lacks_conditional_put.load(Ordering::Relaxed) {
+            match self.put_as(name, &bytes, &PutMode::Create).await? {
+                Err(object_store::Error::AlreadyExists { .. }) => return Ok(()),
+                Err(why) if !may_pass(&why, true) => {}
+                answer => return answer.map_err(|why| failure("write", name, &why)),
             }
-            answer => answer,
-        };
-        answer.map_err(|why| failure("write", name, &why))
+        }
+        if !self.exists(name).await? {
+            self.put_as(name, &bytes, &PutMode::Overwrite).await?.map_err(|why| failure("write", name, &why))?;
+            self.lacks_conditional_put.store(true, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     fn version_of(&self, name: &str) -> Result<Option<&(String, Listed)>> {
@@ -254,10 +285,17 @@ impl Bucket {
     }
 
     async fn size_of(&self, name: &str) -> Result<u64> {
-        match self.version_of(name)? {
-            Some((_, listed)) => Ok(listed.bytes),
-            None => Ok(self.request("look for", name, async || self.store.head(&name.into()).await).await?.size),
+        if let Some((_, listed)) = self.version_of(name)? {
+            return Ok(listed.bytes);
         }
+        let look = async || match self.store.head(&name.into()).await {
+            // The answer to HEAD has no body, which alone tells throttling from wrong keys.
+            Err(why) if within::<Refusal>(&why).is_some_and(|refusal| refusal.status == StatusCode::FORBIDDEN) => {
+                self.store.get(&name.into()).await.map(|object| object.meta)
+            }
+            answer => answer,
+        };
+        Ok(self.request("look for", name, look).await?.size)
     }
 
     pub async fn exists(&self, name: &str) -> Result<bool> {
@@ -290,25 +328,37 @@ impl Bucket {
             let below = past.range(prefix.clone()..).take_while(|(name, _)| name.starts_with(&prefix));
             return Ok(below.map(|(_, (_, listed))| listed.clone()).collect());
         }
-        // A listing of many pages goes on where it was interrupted. That of a directory is never repeated.
-        let all = std::cell::RefCell::new(Vec::<Listed>::new());
-        let listing = async || {
-            let (prefix, last) = (prefix.into(), all.borrow().last().map(|last| last.name.as_str().into()));
-            let mut objects = match last {
-                Some(last) => self.store.list_with_offset(Some(&prefix), &last),
-                None => self.store.list(Some(&prefix)),
-            };
-            while let Some(object) = objects.try_next().await? {
-                let (name, modified_seconds) = (object.location.to_string(), object.last_modified.timestamp());
-                all.borrow_mut().push(Listed { name, bytes: object.size, modified_seconds });
+        let mut all = match (&self.server, self.directory.clone()) {
+            (Some(server), _) => self.list_pages(server, prefix).await?,
+            (_, Some(top)) => {
+                let below = prefix.to_owned();
+                let found = aside(move || directory::list(&top, below)).await?;
+                self.check_mounted()?;
+                found.map_err(|why| Error::store(format!("list {prefix} in the repository"), why))?
             }
-            Ok(())
+            _ => {
+                let listed = |object: ObjectMeta| Listed {
+                    name: object.location.to_string(),
+                    bytes: object.size,
+                    modified_seconds: object.last_modified.timestamp(),
+                };
+                let list = async || self.store.list(Some(&prefix.into())).map_ok(listed).try_collect().await;
+                self.request("list", prefix, list).await?
+            }
         };
-        self.request("list", prefix, listing).await?;
-        let mut all = all.into_inner();
         all.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         all.dedup_by(|a, b| a.name == b.name);
         Ok(all)
+    }
+
+    async fn list_pages(&self, server: &Server, prefix: &str) -> Result<Vec<Listed>> {
+        let mut objects = Objects::new(&server.settings.prefix, prefix);
+        loop {
+            let page = self.request("list", prefix, async || server.ask(&objects.query()).await).await?;
+            if !objects.take(&page).ok_or_else(|| no_listing(prefix, &page))? {
+                return Ok(objects.found);
+            }
+        }
     }
 
     /// Whether a deleted object goes on taking space. `None`: the keys may not ask.
@@ -316,11 +366,13 @@ impl Bucket {
         let Some(server) = &self.server else { return Ok(Some(false)) };
         match self.attempts(async || server.ask("versioning=").await).await? {
             Ok(xml) => Ok(Some(matches!(element(&xml, "Status"), Some("Enabled" | "Suspended")))),
-            Err(why) => match within::<Refusal>(&why).map(|refusal| refusal.status) {
-                Some(StatusCode::NOT_IMPLEMENTED) => Ok(Some(false)),
-                Some(status) if status.is_client_error() => Ok(None),
-                _ => Err(failure("ask about", "versioning", &why)),
-            },
+            Err(why) => {
+                match within::<Refusal>(&why).filter(|refusal| !refusal.is_throttling()).map(|refusal| refusal.status) {
+                    Some(StatusCode::NOT_IMPLEMENTED) => Ok(Some(false)),
+                    Some(status) if status.is_client_error() => Ok(None),
+                    _ => Err(failure("ask about", "versioning", &why)),
+                }
+            }
         }
     }
 
@@ -344,7 +396,9 @@ impl Bucket {
         let mut reel = Reel::new(&server.settings.prefix, as_of);
         loop {
             let page = self.request("list", "the versions", async || server.ask(&reel.query()).await).await?;
-            if !reel.take(&page).ok_or_else(none)? {
+            let unusable =
+                || if page.contains("<ListVersionsResult") { no_listing("the versions", &page) } else { none() };
+            if !reel.take(&page).ok_or_else(unusable)? {
                 return Ok(reel.finish());
             }
         }
@@ -370,6 +424,14 @@ impl Bucket {
     pub fn remove_left_overs(&self, prefix: &str) {
         self.directory.iter().for_each(|top| directory::remove_left_overs(&top.join(prefix)));
     }
+}
+
+fn no_listing(of: &str, answer: &str) -> Error {
+    let cause = match element(answer, "Code") {
+        Some("NoSuchKey") => "the server takes the bucket for an object; write --endpoint without the bucket's name",
+        _ => "the answer is no valid listing; check that --endpoint is the server's S3 address",
+    };
+    Error::store(format!("list {of} in the repository"), cause)
 }
 
 fn causes(why: &object_store::Error) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
@@ -417,9 +479,6 @@ fn failure(verb: &str, name: &str, why: &object_store::Error) -> Error {
         (_, Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)) => Error::Full,
         (object_store::Error::NotFound { .. }, _) if !["write", "list"].contains(&verb) => {
             Error::Missing(name.to_owned())
-        }
-        _ if verb == "list" && cause.contains("NoSuchKey") => {
-            Error::store(doing, "the server takes the bucket for an object; write --endpoint without the bucket's name")
         }
         _ if within::<HttpError>(why).is_some() => {
             let hint =

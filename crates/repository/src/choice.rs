@@ -5,17 +5,24 @@
 use crate::census::Listing;
 use crate::error::{Error, Result};
 use crate::format::Summary;
+use crate::mutants::{Mutant, planted};
 use jiff::Timestamp;
 use weft_backup::TreePath;
 
 /// Clocks that are set right differ by less.
 const CLOCK_TOLERANCE_SECONDS: i64 = 3600;
 
-/// `None`: no backup holds the path.
+/// `None`: no backup holds the path. `cluster` is the id of the one that asks, if the command has one.
 ///
 /// # Errors
 /// When it is not clear which is the newest, or of which cluster.
-pub fn choose<'l>(listing: &'l Listing, volume: &str, path: &TreePath, now: Timestamp) -> Result<Option<&'l Summary>> {
+pub fn choose<'l>(
+    listing: &'l Listing,
+    volume: &str,
+    path: &TreePath,
+    cluster: Option<&str>,
+    now: Timestamp,
+) -> Result<Option<&'l Summary>> {
     let holds = |backup: &&Summary| backup.origin.volume == volume && path.is_within(&backup.origin.path);
     let refuse = |why: String| {
         Err(Error::NotClear(format!("{why}: see `weft backup list`, and name a backup with --backup ID")))
@@ -30,6 +37,16 @@ pub fn choose<'l>(listing: &'l Listing, volume: &str, path: &TreePath, now: Time
     let Some(newest) = newest else { return Ok(None) };
     if all.len() > 1 && newest.taken.seconds > now.as_second() + CLOCK_TOLERANCE_SECONDS {
         return refuse(format!("backup {} is dated in the future, so a clock is or was wrong", newest.id.short()));
+    }
+    // Either may be meant: the other cluster was a drill, or it ran the VMs while this one was down.
+    if let Some(own) = all.iter().rfind(|backup| Some(backup.origin.cluster()) == cluster)
+        && own.origin.cluster() != newest.origin.cluster()
+        && !planted(Mutant::ChooseOtherCluster)
+    {
+        let (own, other) = (own.id.short(), newest.id.short());
+        return refuse(format!(
+            "this cluster's last backup of the path is {own}, and another cluster has made {other} since"
+        ));
     }
     // After a site was lost, all backups of the new cluster follow those of the old one.
     let since_its_first = all.iter().skip_while(|backup| backup.origin.site != newest.origin.site);

@@ -1,12 +1,13 @@
-//! What only a repository in a directory needs: reading around bad sectors, a lock for prunes, and clearing up after killed puts.
+//! What only a repository in a directory needs: listing, reading around bad sectors, a lock for prunes, and clearing up after killed puts.
 
+use crate::bucket::{Listed, is_own_name};
 use crate::error::{Error, Result};
 use bytes::Bytes;
 use rustix::io::Errno;
 use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::time::Duration;
 
@@ -15,6 +16,32 @@ const LEFT_OVER_AFTER: Duration = Duration::from_secs(24 * 3600);
 const BLOCK_BYTES: u64 = 4096;
 /// A disk takes seconds for each. So many are beyond repair anyway.
 const MOST_BAD_BLOCKS: usize = 64;
+
+/// The files below a prefix, without foreign ones: the library's listing fails at a name that is no valid path.
+pub(crate) fn list(top: &Path, prefix: String) -> io::Result<Vec<Listed>> {
+    let (mut found, mut prefixes) = (Vec::new(), vec![prefix]);
+    while let Some(prefix) = prefixes.pop() {
+        for entry in unless_deleted(fs::read_dir(top.join(&prefix)))?.into_iter().flatten() {
+            let path = Path::new(&prefix).join(entry?.file_name());
+            let Some(name) = path.to_str().filter(|name| is_own_name(name)).map(str::to_owned) else { continue };
+            match unless_deleted(top.join(&name).metadata())? {
+                Some(file) if file.is_file() => {
+                    found.push(Listed { name, bytes: file.len(), modified_seconds: file.mtime() })
+                }
+                Some(other) if other.is_dir() => prefixes.push(name),
+                _ => {}
+            }
+        }
+    }
+    Ok(found)
+}
+
+fn unless_deleted<T>(found: io::Result<T>) -> io::Result<Option<T>> {
+    match found {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        found => found.map(Some),
+    }
+}
 
 /// What disks and file systems answer for data that they have lost.
 pub(crate) fn is_bad_sector(error: &io::Error) -> bool {

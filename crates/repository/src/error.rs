@@ -40,6 +40,11 @@ pub enum Error {
         "{0} has backups, but `config` and `copies/config` are missing: put one back, for it holds the key, or read a versioned bucket --as-of an earlier time"
     )]
     KeyMissing(String),
+    #[error(
+        "the repository or its backups have disappeared during this command: check that its disk is mounted or its bucket intact, and \
+         repeat the command"
+    )]
+    Vanished,
     #[error("the passphrase does not open this repository: give the one that was set last")]
     WrongPassphrase,
     #[error("the repository has format {0}, which this release does not know: use the release that wrote it")]

@@ -44,6 +44,12 @@ impl Origin {
             volume.ids().await.map_err(|cause| weft_backup::Error::of(cause, "identify the volume"))?;
         Ok(Self { site: format!("{cluster}/{volume}"), volume: name.to_owned(), path: path.clone() })
     }
+
+    /// The id of the cluster.
+    #[must_use]
+    pub fn cluster(&self) -> &str {
+        self.site.split_once('/').map_or(&self.site, |(cluster, _)| cluster)
+    }
 }
 
 impl Job<'_> {

@@ -41,4 +41,10 @@ weft_types::planted_bugs! {
     ExpireLastComplete,
     /// Retention takes the newest backup for whole without looking.
     ExpireOnTrust,
+    /// A verification takes a repository that has disappeared for one that was pruned.
+    VerifyVanished,
+    /// A directory whose disk is unmounted is read as empty, and written to.
+    UseUnmountedDirectory,
+    /// A restore takes another cluster's backup although this cluster has its own.
+    ChooseOtherCluster,
 }

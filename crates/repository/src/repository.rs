@@ -88,7 +88,7 @@ impl Repository {
             found => found,
         };
         match found {
-            Ok((key, config)) => Ok(Self { bucket, key, config, salvaged: Arc::default() }),
+            Ok((key, config)) => Ok(Self { bucket: bucket.opened(), key, config, salvaged: Arc::default() }),
             Err(Error::Missing(_)) if is_missing => {
                 for prefix in [MANIFESTS, COMMITS, PACKS] {
                     if bucket.list(prefix).await?.iter().any(|object| BackupId::of_object(&object.name).is_some()) {

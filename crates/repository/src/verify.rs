@@ -73,7 +73,7 @@ impl Repository {
     /// Checks that all packs of the backups exist, and decrypts a share of them.
     ///
     /// # Errors
-    /// When the repository does not answer, or has packs and no backup. Damage is no error.
+    /// When the repository does not answer, disappears, or has packs and no backup. Damage is no error.
     pub async fn verify(&self, scope: Scope<'_>, share: Share, progress: &Progress) -> Result<Verdict> {
         let (began, mut verdict) = (Timestamp::now(), Verdict::default());
         let mut found = BTreeMap::<String, Condition>::new();
@@ -122,6 +122,9 @@ impl Repository {
         verdict.damage = self.damage_of(found, scope).await?;
         let backups = self.list_where(|id| ids.contains(id)).await?.backups.into_iter();
         verdict.incomplete = backups.filter(|one| !one.facts.unreadable.is_empty()).map(|one| one.id.short()).collect();
+        if !planted(Mutant::VerifyVanished) && self.has_vanished(&ids, scope).await? {
+            return Err(Error::Vanished);
+        }
         if matches!(scope, Scope::All)
             && share.count >= share.of
             && verdict.damage.iter().all(|damage| damage.repairable)
@@ -130,6 +133,13 @@ impl Repository {
             let _ = self.write(&format!("{VERIFIED}/{:012}", began.as_second()), &()).await;
         }
         Ok(verdict)
+    }
+
+    /// The damage of a backup that is no longer listed is not reported, as a prune may have deleted it. But retention leaves the key
+    /// and a backup.
+    async fn has_vanished(&self, before: &BTreeSet<BackupId>, scope: Scope<'_>) -> Result<bool> {
+        let has_key = self.bucket.exists(CONFIG).await? || self.bucket.exists(CONFIG_COPY).await?;
+        Ok(!has_key || (!before.is_empty() && self.ids_within(scope).await?.is_empty()))
     }
 
     async fn ids_within(&self, scope: Scope<'_>) -> Result<BTreeSet<BackupId>> {

@@ -2,10 +2,12 @@
 //!
 //! Guarantees: a client always has an endpoint and keys, so it never asks a cloud's metadata address.
 
+mod listing;
 mod refusal;
 mod versions;
 mod wire;
 
+pub(crate) use listing::Objects;
 pub(crate) use refusal::Refusal;
 pub(crate) use versions::{Past, Reel};
 

@@ -48,12 +48,18 @@ impl Refusal {
             || ["quota", "cap exceeded"].iter().any(|words| self.message.to_lowercase().contains(words))
     }
 
+    /// Wasabi says so with status 403.
+    pub fn is_throttling(&self) -> bool {
+        self.status == StatusCode::TOO_MANY_REQUESTS || ["SlowDown", "RequestRateLimitExceeded"].contains(&&*self.code)
+    }
+
     pub fn may_pass(&self) -> bool {
         let is_of_server = self.status.is_server_error() && self.status != StatusCode::NOT_IMPLEMENTED;
         let is_of_proxy = self.status == StatusCode::NOT_FOUND && self.code.is_empty();
         let passing =
             ["RequestTimeout", "ConditionalRequestConflict", "OperationAborted", "IncompleteBody", "BadDigest"];
-        let is_passing = [408, 429].contains(&self.status.as_u16()) || passing.contains(&&*self.code);
+        let is_passing =
+            self.status == StatusCode::REQUEST_TIMEOUT || self.is_throttling() || passing.contains(&&*self.code);
         is_passing || ((is_of_server || is_of_proxy) && !self.is_full())
     }
 
@@ -75,6 +81,7 @@ impl Refusal {
                 let region = self.region.as_deref().unwrap_or("REGION");
                 format!("repeat `weft backup init` with --region {region}, and that region's --endpoint")
             }
+            _ if self.is_throttling() => "try again later, or with a longer --retry-for".to_owned(),
             _ if [401, 403].contains(&self.status.as_u16()) => return Error::Denied { doing, cause: self.to_string() },
             "" if self.status.is_client_error() || self.status.is_redirection() => {
                 "check that --endpoint is the server's S3 address, with the right one of http and https".to_owned()

@@ -1,8 +1,8 @@
 //! The objects of a versioned bucket as they were at an earlier time, from the pages of its listing of versions. No I/O.
 
+use super::listing::{Keys, as_directory, own_name, parameter, text, well_formed};
 use crate::bucket::Listed;
 use jiff::Timestamp;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use std::collections::BTreeMap;
 
 /// Each object by its name, with the id of its version.
@@ -17,28 +17,21 @@ pub(crate) struct Reel {
     after: String,
 }
 
-fn parameter(name: &str, value: &str) -> String {
-    format!("&{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC))
-}
-
-fn text<'x>(parent: roxmltree::Node<'x, '_>, name: &str) -> Option<&'x str> {
-    parent.children().find(|child| child.tag_name().name() == name)?.text()
-}
-
 impl Reel {
     pub fn new(prefix: &str, as_of: Timestamp) -> Self {
-        let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
-        Self { prefix, as_of, found: BTreeMap::new(), after: String::new() }
+        Self { prefix: as_directory(prefix), as_of, found: BTreeMap::new(), after: String::new() }
     }
 
     pub fn query(&self) -> String {
-        format!("versions={}{}", parameter("prefix", &self.prefix), self.after)
+        format!("versions=&encoding-type=url{}{}", parameter("prefix", &self.prefix), self.after)
     }
 
     /// Returns whether another page follows. `None`: it is no listing of versions, or does not advance.
     pub fn take(&mut self, xml: &str) -> Option<bool> {
-        let document = roxmltree::Document::parse(xml).ok()?;
+        let xml = well_formed(xml);
+        let document = roxmltree::Document::parse(xml.trim_start()).ok()?;
         let page = Some(document.root_element()).filter(|root| root.tag_name().name() == "ListVersionsResult")?;
+        let keys = Keys::of(page, &self.prefix);
         for entry in page.children() {
             let stored = match entry.tag_name().name() {
                 "Version" => {
@@ -47,7 +40,8 @@ impl Reel {
                 "DeleteMarker" => None,
                 _ => continue,
             };
-            let name = text(entry, "Key")?.strip_prefix(&self.prefix)?;
+            let key = keys.decode(text(entry, "Key")?)?;
+            let Some(name) = own_name(&key, &self.prefix) else { continue };
             let modified: Timestamp = text(entry, "LastModified")?.parse().ok()?;
             // Of two with one time, the newer is listed first.
             if modified <= self.as_of && self.found.get(name).is_none_or(|(other, _)| *other < modified) {
@@ -58,7 +52,7 @@ impl Reel {
             return Some(false);
         }
         let version = text(page, "NextVersionIdMarker").map(|id| parameter("version-id-marker", id));
-        let after = parameter("key-marker", text(page, "NextKeyMarker")?) + &version.unwrap_or_default();
+        let after = parameter("key-marker", keys.decode(text(page, "NextKeyMarker")?)?) + &version.unwrap_or_default();
         (std::mem::replace(&mut self.after, after) != self.after).then_some(true)
     }
 
@@ -90,9 +84,16 @@ mod tests {
         let mut reel = Reel::new("a b", "2026-01-01T06:00Z".parse().unwrap());
         let first = [entry("Version", "pruned", 1), entry("DeleteMarker", "pruned", 2), entry("Version", "x", 9)];
         assert_eq!(reel.take(&page(&first, more)), Some(true));
-        assert_eq!(reel.query(), "versions=&prefix=a%20b%2F&key-marker=a%20b%2Fx&version-id-marker=v9");
+        assert_eq!(
+            reel.query(),
+            "versions=&encoding-type=url&prefix=a%20b%2F&key-marker=a%20b%2Fx&version-id-marker=v9"
+        );
         assert_eq!(reel.take(&page(&[], more)), None);
+        let odd = format!("<EncodingType>url</EncodingType>{}", more.replace("a b/x", "a+b/x%01"));
+        assert_eq!(reel.take(&page(&[entry("Version", "x%01", 1)], &odd)), Some(true));
+        assert!(reel.query().contains("&key-marker=a%20b%2Fx%01&"));
         let second = [
+            entry("Version", "x&#x1;", 1),
             entry("DeleteMarker", "x", 8),
             entry("Version", "x", 5),
             entry("Version", "x", 3),

@@ -62,7 +62,7 @@ async fn after(accident: Accident, name: &str, (start, backups, next): &(Shop, [
         require(may_lose || !is_named, "it is beyond repair")?;
         require(is_named || shop.check(backup).await.is_ok(), "verify calls a backup good that does not restore")?;
     }
-    let chosen = choose(&listing, "vms", &path("disk"), Timestamp::now());
+    let chosen = choose(&listing, "vms", &path("disk"), None, Timestamp::now());
     require(!chosen.is_ok_and(|chosen| chosen.map(|one| one.id) != Some(backups[1].id)), "an older backup is chosen")?;
 
     // Only a run after a verification can know of wrong bytes.
@@ -258,7 +258,7 @@ fn no_backup_is_chosen_by_a_guess_and_a_protected_one_stays() {
                 ..backups[1].clone()
             };
             listing.backups = sites.iter().map(of).collect();
-            choose(&listing, "vms", &path("disk"), now).is_ok()
+            choose(&listing, "vms", &path("disk"), None, now).is_ok()
         };
         assert!(chosen(&["lost", "lost", "new"], Timestamp::now()).await);
         assert!(!chosen(&["live", "test", "live"], Timestamp::now()).await);
@@ -280,5 +280,48 @@ fn retention_keeps_the_last_backup_that_restores() {
         let mut listed = shop.repository.list().await.unwrap().backups;
         shop.repository.find_last_whole(&mut listed).await.unwrap();
         require(expired(&listed, (&"1".parse().unwrap(), None), Timestamp::now()).is_empty(), "the whole one expires")
+    });
+}
+
+#[test]
+fn the_backups_of_another_cluster_neither_replace_nor_expire_those_of_this_one() {
+    certify(&[Mutant::ChooseOtherCluster], async || {
+        let (mut listing, now) = (history().await.0.repository.list().await.unwrap(), Timestamp::now());
+        for (backup, site) in listing.backups.iter_mut().zip(["live/1", "drill/1"]) {
+            site.clone_into(&mut backup.origin.site);
+        }
+        assert!(expired(&listing.backups, (&"1".parse().unwrap(), None), now).is_empty());
+        let chosen = |cluster| choose(&listing, "vms", &path("disk"), cluster, now).map(|one| one.unwrap().id);
+        for cluster in [None, Some("drill"), Some("new")] {
+            assert_eq!(chosen(cluster).unwrap(), listing.backups[1].id);
+        }
+        require(matches!(chosen(Some("live")), Err(Error::NotClear(_))), "the drill's image is restored")
+    });
+}
+
+#[test]
+fn a_damaged_repository_that_disappears_at_any_request_does_not_verify() {
+    certify(&[Mutant::VerifyVanished], async || {
+        let (start, ..) = history().await;
+        let bucket = &start.repository.bucket;
+        bucket.put(&bucket.list("packs").await.unwrap()[0].name, "damaged".into()).await.unwrap();
+        let mut requests = 0;
+        loop {
+            for kept in [None, Some("config")] {
+                let shop = start.reopened(start.copy_of_bucket().await).await?;
+                let ((paused, pause), bucket) = (shop.paused_after(requests), &shop.repository.bucket);
+                let mut verifying = std::pin::pin!(paused.verify(100));
+                if pause.until_reached(&mut verifying).await.is_some() {
+                    return Ok(());
+                }
+                for object in bucket.list("").await.unwrap().iter().filter(|object| Some(&*object.name) != kept) {
+                    bucket.delete(&object.name).await.unwrap();
+                }
+                pause.end();
+                let passes = verifying.await.is_ok_and(|verdict| verdict.backups > 0 && verdict.damage.is_empty());
+                require(!passes, format!("it passes if the objects go after {requests} requests"))?;
+            }
+            requests += 1;
+        }
     });
 }

@@ -2,6 +2,7 @@
 
 mod accidents;
 mod contents;
+mod directories;
 mod model;
 mod races;
 mod scale;

@@ -143,3 +143,41 @@ fn a_prune_reports_no_free_space_that_a_versioned_bucket_still_holds() {
         assert!(pruned.deleted_bytes > 0 && pruned.freed_bytes == 0);
     });
 }
+
+#[test]
+fn throttling_with_status_403_is_waited_for_and_never_blamed_on_the_keys() {
+    block_on(async {
+        let (server, mut shop, backup) = with_a_backup().await;
+        let throttled = || Answer::Error(403, "RequestRateLimitExceeded", "");
+        let mut seen = std::collections::BTreeSet::new();
+        server.answer(move |request| {
+            if seen.insert((request.verb.clone(), request.key.is_empty())) { throttled() } else { Answer::Usual }
+        });
+        shop.back_up(&Image::of(0).next().write(0..9), None).await.unwrap();
+        shop.prune(&[backup.id]).await.unwrap();
+        shop.repository.bucket.access.patience = Duration::ZERO;
+        server.answer(move |_| throttled());
+        assert!(matches!(shop.repository.bucket.exists("config").await, Err(Error::Store { .. })));
+        server.answer(|_| Answer::Error(403, "AccessDenied", ""));
+        assert!(matches!(shop.repository.bucket.exists("config").await, Err(Error::Denied { .. })));
+    });
+}
+
+#[test]
+fn a_server_without_conditional_puts_is_asked_once_and_no_object_is_replaced() {
+    block_on(async {
+        let (server, (refused, refusals)) = (Server::start(), std::sync::mpsc::channel());
+        server.answer(move |request| {
+            if !request.headers.contains_key("if-none-match") {
+                return Answer::Usual;
+            }
+            refused.send(()).unwrap();
+            Answer::Error(501, "NotImplemented", "")
+        });
+        let shop = open(&server, Access { is_append_only: true, ..Access::default() }).await.unwrap();
+        let (backup, bucket) = (shop.back_up(&Image::of(0).write(0..40), None).await.unwrap(), &shop.repository.bucket);
+        bucket.put(&bucket.list("packs").await.unwrap()[0].name, "other".into()).await.unwrap();
+        shop.check(&backup).await.unwrap();
+        assert_eq!(refusals.try_iter().count(), 1);
+    });
+}

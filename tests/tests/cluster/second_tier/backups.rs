@@ -102,13 +102,23 @@ fn a_directory_is_backed_up_on_a_schedule_and_restored_into_a_new_cluster() {
     );
 
     fs::write(web.join("system.raw"), "spoilt").unwrap();
-    let one = operator.json("restore offsite vms/web/system.raw");
+    operator.refused("restore offsite vms/web/system.raw", "another cluster");
+    let listed = operator.json("list offsite");
+    let [.., own, other] = &listed.as_array().unwrap()[..] else { panic!("{listed}") };
+    assert_ne!(own["cluster"], other["cluster"]);
+    let warning = operator.command("files offsite vms/web").output().unwrap().stderr;
+    assert!(String::from_utf8_lossy(&warning).contains(other["cluster"].as_str().unwrap()));
+    let own = own["id"].as_str().unwrap();
+    let one = operator.json(&format!("restore offsite vms/web/system.raw --backup {own}"));
     assert_eq!((&one["live"], &fs::read(web.join("system.raw")).unwrap()[..]), (&json!(false), &b"spoilt"[..]));
     typist.ok(&format!("snapshot roll-back vms {} --yes", one["snapshot"].as_str().unwrap()));
     assert_eq!(tree(&web).get(Path::new("system.raw")), saved.get(Path::new("system.raw")));
-    operator.refused("restore offsite vms/web/nothing.raw", "has no /web/nothing.raw");
+    operator.refused(&format!("restore offsite vms/web/nothing.raw --backup {own}"), "has no /web/nothing.raw");
     operator.refused("restore offsite vms", "weft backup list offsite");
-    operator.refused(&format!("restore offsite vms/web --output {}.raw", bucket.display()), "name one image");
+    operator.refused(
+        &format!("restore offsite vms/web --backup {own} --output {}.raw", bucket.display()),
+        "name one image",
+    );
     operator.refused("prune offsite --keep 1", "--yes");
     far.ok(&format!("unmount {}", far_mount.display()));
     end(&mut node);

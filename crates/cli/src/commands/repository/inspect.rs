@@ -1,7 +1,7 @@
 //! `weft backup list`, `files` and `verify`: the commands that only look at a repository.
 
 use super::settings::Directory;
-use super::{Context, Row, block_on, choose, failure, find, summary_of, with_bar};
+use super::{Context, Row, are_of_several_clusters, block_on, choose, failure, find, summary_of, with_bar};
 use crate::output::Listing;
 use crate::place::Place;
 use crate::sessions::fail_with;
@@ -53,11 +53,15 @@ fn parse_percent(text: &str) -> Result<u8, String> {
     percent.ok_or_else(|| "write a whole number from 0% to 100%".to_owned())
 }
 
-pub fn table(rows: &[Row]) -> String {
+/// Names the cluster of each row if `all` are of several.
+pub fn table(rows: &[Row], all: &[Summary]) -> String {
+    let names_clusters = are_of_several_clusters(all);
     let mut table = Listing::new(&["id", "of", "taken (UTC)", ">size", ">stored", ">added", "notes"], "no backups");
     for row in rows {
         let sizes = [row.size_bytes, row.stored_bytes, row.added_bytes].map(units::bytes);
+        let cluster = format!("cluster {}", row.cluster);
         let notes = [
+            (names_clusters, cluster.as_str()),
             (row.made_by == Some(Author::Hand), "by hand"),
             (row.protected, "protected"),
             (row.damaged, "damaged"),
@@ -89,7 +93,7 @@ pub fn list(context: Context<'_>, directory: Directory<'_>, arguments: &ListArgu
         })
     };
     let rows: Vec<Row> = listing.backups.iter().filter(is_wanted).map(Row::of).collect();
-    context.audience.show(&rows, |rows| table(rows))?;
+    context.audience.show(&rows, |rows| table(rows, &listing.backups))?;
     let unreadable = |id: &BackupId| {
         format!(
             "backup {0} cannot be read: finish copying the repository, or type `weft backup prune {name} --delete {0} --yes`",
@@ -123,7 +127,7 @@ pub fn files(context: Context<'_>, directory: Directory<'_>, arguments: &FilesAr
     let (backup, tree) = block_on(async {
         let repository = directory.open(&settings).await?;
         let backup = match (&arguments.backup, &place) {
-            (None, Some(place)) => choose(&repository, name, place, None).await?,
+            (None, Some(place)) => choose(&repository, name, place, None, None).await?,
             (id, _) => {
                 let id = find(&repository, name, id.as_deref().unwrap_or_default()).await?;
                 summary_of(&repository.list().await.map_err(failure)?, id)?.clone()

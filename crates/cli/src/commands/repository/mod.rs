@@ -133,19 +133,42 @@ async fn find(repository: &Repository, name: &str, id: &str) -> Outcome<BackupId
     })
 }
 
-/// The backup with this id, or else the newest that holds the place.
-async fn choose(repository: &Repository, name: &str, place: &Place, id: Option<&str>) -> Outcome<Summary> {
+/// The backup with this id, or else the newest that holds the place. `cluster` is the id of the one that the command works in.
+async fn choose(
+    repository: &Repository,
+    name: &str,
+    place: &Place,
+    id: Option<&str>,
+    cluster: Option<&str>,
+) -> Outcome<Summary> {
     let listing = repository.list().await.map_err(failure)?;
     let found = match id {
         Some(id) => Some(summary_of(&listing, find(repository, name, id).await?)?),
-        None => weft_repository::choose(&listing, &place.volume, &place.path, Timestamp::now()).map_err(failure)?,
+        None => {
+            weft_repository::choose(&listing, &place.volume, &place.path, cluster, Timestamp::now()).map_err(failure)?
+        }
     };
     let holds = |backup: &&Summary| backup.origin.volume == place.volume && place.path.is_within(&backup.origin.path);
-    found.filter(holds).cloned().ok_or_else(|| {
+    let backup = found.filter(holds).ok_or_else(|| {
         Failure::input(format!(
             "no such backup holds all of {place}: name a path that `weft backup list {name}` shows, or one below it"
         ))
-    })
+    })?;
+    let (short, maker) = (backup.id.short(), backup.origin.cluster());
+    if id.is_none() && cluster != Some(maker) && are_of_several_clusters(listing.backups.iter().filter(holds)) {
+        eprintln!(
+            "weft: warning: several clusters have backed up {place}, and the newest backup, {short}, is of cluster {maker}: for another, \
+             see `weft backup list {name}` and add --backup ID"
+        );
+    } else if cluster.is_some_and(|own| own != maker) {
+        eprintln!("backup {short} was made by another cluster, {maker}");
+    }
+    Ok(backup.clone())
+}
+
+fn are_of_several_clusters<'s>(backups: impl IntoIterator<Item = &'s Summary>) -> bool {
+    let mut clusters = backups.into_iter().map(|backup| backup.origin.cluster());
+    clusters.next().is_some_and(|first| clusters.any(|other| other != first))
 }
 
 fn summary_of(listing: &weft_repository::Listing, id: BackupId) -> Outcome<&Summary> {
@@ -174,6 +197,8 @@ async fn with_bar<T>(progress: &Progress, what: &str, work: impl Future<Output =
 struct Row {
     id: String,
     of: String,
+    /// The id of the one that made it.
+    cluster: String,
     snapshot: String,
     taken_seconds: i64,
     parent: Option<String>,
@@ -195,6 +220,7 @@ impl Row {
         Self {
             id: backup.id.short(),
             of: Place::new(&backup.origin.volume, &backup.origin.path).to_string(),
+            cluster: backup.origin.cluster().to_owned(),
             snapshot: backup.snapshot.name.clone(),
             taken_seconds: backup.taken.seconds,
             parent: backup.parent.map(BackupId::short),

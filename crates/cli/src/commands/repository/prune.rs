@@ -2,7 +2,7 @@
 
 use super::inspect::table;
 use super::settings::Directory;
-use super::{Context, Row, block_on, failure, find};
+use super::{Context, Row, are_of_several_clusters, block_on, failure, find};
 use crate::commands::Consent;
 use crate::commands::schedule::parse_interval;
 use crate::place::Place;
@@ -104,13 +104,18 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments
         if arguments.consent.dry_run {
             return context
                 .audience
-                .show(&json!({ "would_delete": deleted }), |_| format!("would delete:\n{}", table(&rows)));
+                .show(&json!({ "would_delete": deleted }), |_| format!("would delete:\n{}", table(&rows, &all)));
         }
+        let is_shared = are_of_several_clusters(&all);
         if (!ids.is_empty() || arguments.strays) && !arguments.consent.yes {
             let what = if ids.is_empty() { "stray data".to_owned() } else { format!("{} of the backups", ids.len()) };
+            let whose = if is_shared { ", which several clusters share" } else { "" };
             return Err(Failure::input(format!(
-                "this deletes {what} in {name}: repeat the command with --yes to do it, or --dry-run to preview it"
+                "this deletes {what} in {name}{whose}: repeat the command with --yes to do it, or --dry-run to preview it"
             )));
+        }
+        if is_shared && arguments.keep.is_some() {
+            eprintln!("weft: warning: these backups are of several clusters, and --keep applies to those of each");
         }
         let strays = if arguments.strays { Strays::Delete } else { Strays::Keep };
         let pruned = repository.prune(&ids, Sweep::Always, strays, now).await;

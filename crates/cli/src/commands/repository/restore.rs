@@ -18,7 +18,7 @@ use weft_backup::snapshots::{self, Replaced};
 use weft_backup::{Arrival, Error, QUEUED_RECORDS, Record, TreePath};
 use weft_command::{Failure, Outcome, While, units};
 use weft_image::Target;
-use weft_repository::{Browser, Losses, Progress, Repository, Summary};
+use weft_repository::{Browser, Losses, Origin, Progress, Repository, Summary};
 use weft_volume::Volume;
 
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(3);
@@ -63,9 +63,9 @@ struct Restore<'a> {
 pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments) -> Outcome {
     let (place, settings) = (Place::parse(&arguments.place)?, directory.load(&arguments.repository)?);
     arguments.name.as_deref().map(snapshots::check_name).transpose()?;
-    let choose = async {
+    let choose = async |cluster: Option<&str>| {
         let repository = directory.open(&settings).await?;
-        let backup = choose(&repository, &arguments.repository, &place, arguments.backup.as_deref()).await?;
+        let backup = choose(&repository, &arguments.repository, &place, arguments.backup.as_deref(), cluster).await?;
         Ok::<_, Failure>(Restore {
             repository,
             backup,
@@ -75,11 +75,15 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments
         })
     };
     match &arguments.output {
-        Some(path) => block_on(async { choose.await?.to_file(context, path).await }),
+        Some(path) => block_on(async { choose(None).await?.to_file(context, path).await }),
         None => {
             let name = arguments.to_volume.as_ref().unwrap_or(&place.volume);
             Sessions::new(context, "weft backup")?.in_volume(name, async |volume| {
-                let restore = until_interrupted(choose).await?;
+                let restore = until_interrupted(async {
+                    let here = Origin::of(volume, name, &place.path).await.map_err(failure)?;
+                    choose(Some(here.cluster())).await
+                })
+                .await?;
                 if !arguments.abandon {
                     return restore.to_volume(context, (name, volume), arguments.name.as_deref()).await;
                 }

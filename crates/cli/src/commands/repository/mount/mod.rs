@@ -58,6 +58,11 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments
             eprintln!("weft: warning: backup {} cannot be read, and is left out", id.short());
         }
         let all = [listing.backups, listing.unconfirmed].concat();
+        if super::are_of_several_clusters(&all) {
+            eprintln!(
+                "weft: warning: these backups are of several clusters: `weft backup list {name}` tells them apart"
+            );
+        }
         let (count, backups) = (all.len(), Rc::new(Backups::new(repository, all)));
         let (jobs, mut requests) = mpsc::channel::<Job>(REQUESTS_AT_ONCE);
         let _session = fuser::spawn_mount(Requests(jobs), &point, &config).doing(format!("mount {shown}"))?;
