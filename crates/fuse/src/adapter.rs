@@ -4,6 +4,7 @@ use crate::attributes::{self, time_change};
 use crate::directories::DirectoryStream;
 use crate::files::Create;
 use crate::locks::{Asking, Wish};
+use crate::moved::NodeId;
 use crate::names::{Place, new_inode, rename_mode};
 use crate::nobody::{ADD, NOBODY, Need, READ, Refuse, WRITE};
 use crate::ranges::CopyRange;
@@ -93,8 +94,9 @@ impl Adapter {
         reply: R,
         run: impl FnOnce(Rc<Server>, R) -> F + Send + 'static,
     ) {
-        let request = kernel_request(request.unique().0);
+        let (thread, request) = (KernelThread(request.pid()), kernel_request(request.unique().0));
         self.run(what, move |server| async move {
+            server.moved.borrow_mut().arrived(thread);
             if let Some(need) = need.filter(|_| !server.client.has_done(request))
                 && let Err(error) = need.check(&server.client).await
             {
@@ -121,11 +123,11 @@ impl Adapter {
 }
 
 fn inode(number: INodeNo) -> InodeNumber {
-    InodeNumber(number.0)
+    NodeId(number.0).inode()
 }
 
 fn place(parent: INodeNo, name: &OsStr) -> Place {
-    Place { parent: inode(parent), name: name.as_bytes().to_vec() }
+    Place { parent: inode(parent), parent_node: NodeId(parent.0), name: name.as_bytes().to_vec() }
 }
 
 fn permissions(mode: u32) -> u16 {
@@ -343,12 +345,15 @@ impl Filesystem for Adapter {
         });
     }
 
-    fn readdir(&self, _request: &Request, _ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) {
-        self.run("readdir", move |server| async move { server.readdir(fh, offset, reply).await });
+    fn readdir(&self, _request: &Request, ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) {
+        self.run("readdir", move |server| async move { server.readdir(NodeId(ino.0), fh, offset, reply).await });
     }
 
-    fn readdirplus(&self, _request: &Request, _ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectoryPlus) {
-        self.run("readdirplus", move |server| async move { server.readdirplus(fh, offset, reply).await });
+    fn readdirplus(&self, _request: &Request, ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectoryPlus) {
+        self.run(
+            "readdirplus",
+            move |server| async move { server.readdirplus(NodeId(ino.0), fh, offset, reply).await },
+        );
     }
 
     fn releasedir(&self, _request: &Request, _ino: INodeNo, fh: FileHandle, _flags: OpenFlags, reply: ReplyEmpty) {

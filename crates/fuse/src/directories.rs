@@ -4,6 +4,7 @@
 //! however the directory changes. Cookies begin at 3; 1 and 2 stand for `.` and `..`.
 
 use crate::attributes::{file_type, kernel_attributes};
+use crate::moved::NodeId;
 use crate::server::{Server, TTL};
 use fuser::{FileType, Generation, INodeNo, ReplyDirectory, ReplyDirectoryPlus};
 use std::ffi::OsStr;
@@ -104,7 +105,13 @@ impl DirectoryStream {
         self.inode
     }
 
-    async fn fill<L: Listing>(&mut self, server: &Server, offset: u64, listing: &mut L) -> Result<(), ErrorKind> {
+    async fn fill<L: Listing>(
+        &mut self,
+        server: &Server,
+        node: NodeId,
+        offset: u64,
+        listing: &mut L,
+    ) -> Result<(), ErrorKind> {
         if offset == 0 {
             // A rewind shows the directory as it is now.
             self.page = None;
@@ -136,6 +143,7 @@ impl DirectoryStream {
                 }
                 if L::WITH_ATTRIBUTES {
                     server.handles.told(attributes);
+                    server.moved.borrow_mut().told(node, &entry.name, Some(attributes));
                 }
                 after = entry.cookie;
             }
@@ -165,23 +173,35 @@ impl DirectoryStream {
 }
 
 impl Server {
-    pub async fn readdir(&self, handle: fuser::FileHandle, offset: u64, mut reply: ReplyDirectory) {
-        match self.fill(handle, offset, &mut reply).await {
+    pub async fn readdir(&self, node: NodeId, handle: fuser::FileHandle, offset: u64, mut reply: ReplyDirectory) {
+        match self.fill(node, handle, offset, &mut reply).await {
             Ok(()) => reply.ok(),
             Err(error) => reply.error(crate::errno::reported("readdir", &error)),
         }
     }
 
-    pub async fn readdirplus(&self, handle: fuser::FileHandle, offset: u64, mut reply: ReplyDirectoryPlus) {
-        match self.fill(handle, offset, &mut reply).await {
+    pub async fn readdirplus(
+        &self,
+        node: NodeId,
+        handle: fuser::FileHandle,
+        offset: u64,
+        mut reply: ReplyDirectoryPlus,
+    ) {
+        match self.fill(node, handle, offset, &mut reply).await {
             Ok(()) => reply.ok(),
             Err(error) => reply.error(crate::errno::reported("readdirplus", &error)),
         }
     }
 
-    async fn fill(&self, handle: fuser::FileHandle, offset: u64, listing: &mut impl Listing) -> Result<(), ErrorKind> {
+    async fn fill(
+        &self,
+        node: NodeId,
+        handle: fuser::FileHandle,
+        offset: u64,
+        listing: &mut impl Listing,
+    ) -> Result<(), ErrorKind> {
         let stream = self.handles.directory(handle)?;
         let mut stream = stream.lock().await;
-        stream.fill(self, offset, listing).await
+        stream.fill(self, node, offset, listing).await
     }
 }

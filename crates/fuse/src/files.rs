@@ -3,6 +3,7 @@
 use crate::attributes::kernel_attributes;
 use crate::create_race::mutants::{Mutant, planted};
 use crate::errno::{look_again, reported};
+use crate::moved::NodeId;
 use crate::names::Place;
 use crate::rollback::SizeChange;
 use crate::server::{Server, TTL};
@@ -92,7 +93,11 @@ impl Server {
                 let file = self.client.open(found.inode, access(flags), contents(flags)).await?;
                 return Ok((found, file));
             }
-            self.lost_creates.note(thread, Place { parent, name: name.clone() }, found.inode);
+            self.lost_creates.note(
+                thread,
+                Place { parent, parent_node: NodeId(parent.0), name: name.clone() },
+                found.inode,
+            );
             return Err(ErrorKind::Stale);
         }
     }

@@ -3,12 +3,13 @@
 //! Responsible for: the waits and the timer that the cache's loans need. Guarantees: only an answer to GETATTR lends attributes, and only one to
 //! LOOKUP lends a name. Must not know: how long a loan may be.
 
+use crate::moved::NodeId;
 use crate::server::Server;
 use std::rc::Rc;
 use std::time::Duration;
 use weft_client::crash::Key;
 use weft_client::{KernelThread, boot_time};
-use weft_types::{Attributes, ErrorKind, InodeNumber};
+use weft_types::{Attributes, ErrorKind};
 
 /// An old name may go before its time: its thread shows up, or the change was this host's own.
 const LOOK_AGAIN: Duration = Duration::from_millis(2);
@@ -22,8 +23,8 @@ impl Server {
     ///
     /// # Errors
     /// As [`Self::attributes`].
-    pub async fn lend_attributes(self: &Rc<Self>, inode: InodeNumber) -> Result<(Attributes, Duration), ErrorKind> {
-        let names = self.client.names();
+    pub async fn lend_attributes(self: &Rc<Self>, node: NodeId) -> Result<(Attributes, Duration), ErrorKind> {
+        let (names, inode) = (self.client.names(), node.inode());
         let mut attributes = self.attributes(inode).await?;
         while names.borrow_mut().old_names_end(inode, boot_time()).is_some() {
             tokio::time::sleep(LOOK_AGAIN).await;
@@ -31,6 +32,9 @@ impl Server {
         }
         // The size of an open file changes without the leader, and its pages could hold up the notice that ends a loan.
         if self.client.has_open(inode) {
+            return Ok((attributes, Duration::ZERO));
+        }
+        if node.is_alias() || self.moved.borrow().is_watched(node, boot_time()) {
             return Ok((attributes, Duration::ZERO));
         }
         let time = names.borrow_mut().lend_attributes(&attributes, boot_time());
@@ -42,16 +46,14 @@ impl Server {
     }
 
     /// How long the answer to LOOKUP holds. `thread` is `None` where the kernel does not name it.
-    pub fn lend_name(
-        &self,
-        parent: InodeNumber,
-        name: Vec<u8>,
-        inode: InodeNumber,
-        thread: Option<KernelThread>,
-    ) -> Duration {
+    pub fn lend_name(&self, parent: NodeId, name: Vec<u8>, node: NodeId, thread: Option<KernelThread>) -> Duration {
+        if parent.is_alias() || node.is_alias() || self.changes_through_aliases.get() > 0 {
+            return Duration::ZERO;
+        }
         // The kernel lets root search every directory: where root is nobody, only a look-up can refuse him.
         let Some(thread) = thread.filter(|_| !self.client.root_is_nobody()) else { return Duration::ZERO };
-        let time = self.client.names().borrow_mut().lend_name((parent, name), inode, thread, boot_time());
+        let time =
+            self.client.names().borrow_mut().lend_name((parent.inode(), name), node.inode(), thread, boot_time());
         self.log_loan(time, LATEST_START);
         time
     }

@@ -30,6 +30,7 @@ mod lending;
 mod locks;
 mod logged_handles;
 mod mount;
+mod moved;
 pub mod mutants;
 mod names;
 mod negotiated;

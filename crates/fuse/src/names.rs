@@ -3,6 +3,7 @@
 use crate::attributes::kernel_attributes;
 use crate::errno::{look_again, reported};
 use crate::files::answer;
+use crate::moved::NodeId;
 use crate::server::{Server, TTL};
 use fuser::{Errno, Generation, RenameFlags, ReplyData, ReplyEmpty, ReplyEntry, ReplyStatfs, ReplyXattr};
 use weft_proto::namespace::{Credentials, FileRecord, NewInode, RenameMode, XattrMode};
@@ -16,6 +17,8 @@ const STATISTICS_XATTR: &[u8] = b"weft.statistics";
 #[derive(Clone)]
 pub struct Place {
     pub parent: InodeNumber,
+    /// As the kernel has named the parent.
+    pub parent_node: NodeId,
     pub name: Vec<u8>,
 }
 
@@ -97,6 +100,9 @@ impl Server {
 
     pub async fn make(&self, place: Place, new: NewInode, mode: u16, credentials: Credentials, reply: ReplyEntry) {
         let made = self.client.create(place.parent, &place.name, new, mode, credentials).await;
+        if let Ok(record) = &made {
+            self.moved.borrow_mut().told(place.parent_node, &place.name, Some(&record.attributes));
+        }
         self.answer_entry("create", made, reply);
     }
 
@@ -105,15 +111,21 @@ impl Server {
     }
 
     pub async fn unlink(&self, place: Place, reply: ReplyEmpty) {
-        answer("unlink", self.client.unlink(place.parent, &place.name).await, reply);
+        let unlink = self.client.unlink(place.parent, &place.name);
+        answer("unlink", self.change_names(&[&place], unlink).await, reply);
     }
 
     pub async fn rmdir(&self, place: Place, reply: ReplyEmpty) {
-        answer("rmdir", self.client.remove_directory(place.parent, &place.name).await, reply);
+        let remove = self.client.remove_directory(place.parent, &place.name);
+        answer("rmdir", self.change_names(&[&place], remove).await, reply);
     }
 
     pub async fn rename(&self, from: Place, to: Place, mode: RenameMode, reply: ReplyEmpty) {
-        let renamed = self.client.rename(from.parent, &from.name, to.parent, &to.name, mode).await;
+        let rename = self.client.rename(from.parent, &from.name, to.parent, &to.name, mode);
+        let renamed = self.change_names(&[&from, &to], rename).await;
+        if renamed.is_ok() {
+            self.moved.borrow_mut().renamed((from.parent_node, &from.name), (to.parent_node, &to.name), mode);
+        }
         answer("rename", renamed, reply);
     }
 

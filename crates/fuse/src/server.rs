@@ -10,6 +10,7 @@ use crate::handover::{self, MountLeft};
 use crate::held_answers::HeldAnswers;
 use crate::intake::{Intake, Running, Runs};
 use crate::invalidate::KernelEnd;
+use crate::moved::Tracker;
 use crate::recovery::Aftermath;
 use crate::signals::Interrupts;
 use crate::supervision::Worker;
@@ -57,6 +58,9 @@ pub struct Server {
     pub interrupts: Interrupts,
     pub intake: Intake,
     pub lost_creates: LostCreates,
+    pub moved: RefCell<Tracker>,
+    /// No name is lent while there are any.
+    pub changes_through_aliases: Cell<usize>,
     /// A task takes back what the kernel has borrowed when the lease ends.
     pub watches_lease: Cell<bool>,
     pub log: CrashLog,
@@ -64,7 +68,7 @@ pub struct Server {
     pub aftermath: Aftermath,
     /// For spans.
     requests: Cell<u64>,
-    kernel: KernelEnd,
+    pub kernel: KernelEnd,
 }
 
 /// What a mount tells its kernel unasked.
@@ -245,6 +249,8 @@ pub async fn serve(
         interrupts,
         intake,
         lost_creates: LostCreates::default(),
+        moved: RefCell::default(),
+        changes_through_aliases: Cell::new(0),
         watches_lease,
         log,
         logged_loans_end: Cell::new(BootTime::ZERO),

@@ -169,6 +169,11 @@ impl Loans {
         }
     }
 
+    pub fn has_name(&self, place: &Place, now: BootTime) -> bool {
+        self.names.get(place).is_some_and(|lent| now < lent.until)
+            || self.unconfirmed.values().any(|loan| loan.place == *place && now < loan.until)
+    }
+
     /// Until when the kernel may have an old name in this directory.
     pub fn old_names_end(&self, directory: InodeNumber, now: BootTime) -> Option<BootTime> {
         let within = self.old.range((directory, Vec::new())..).take_while(|place| place.0 == directory);

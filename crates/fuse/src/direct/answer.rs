@@ -3,6 +3,7 @@
 use crate::attributes::piece_bytes;
 use crate::device::Device;
 use crate::errno::reported;
+use crate::moved::NodeId;
 use crate::recovery::kernel_request;
 use bytes::Bytes;
 use std::rc::Rc;
@@ -133,8 +134,8 @@ const fn file_type(kind: FileKind) -> u32 {
 
 /// `fuse_entry_out`, whose name holds for `time`. Its attributes hold for none: they could not be taken back before the kernel has made the
 /// inode. Inode numbers are never used again, so one generation is enough.
-pub fn entry(attributes: &Attributes, time: Duration) -> Vec<u8> {
-    let head = Fields(Vec::with_capacity(128)).long(attributes.inode.0).long(0);
+pub fn entry(node: NodeId, attributes: &Attributes, time: Duration) -> Vec<u8> {
+    let head = Fields(Vec::with_capacity(128)).long(node.0).long(0);
     head.long(time.as_secs()).long(0).word(time.subsec_nanos()).word(0).attributes(attributes).0
 }
 
@@ -177,7 +178,8 @@ mod tests {
             changed: time(3),
             created: time(4),
         };
-        let (entry, attributes) = (entry(&file, Duration::new(1, 2)), attributes(&file, Duration::new(3, 4)));
+        let (entry, attributes) =
+            (entry(NodeId(9), &file, Duration::new(1, 2)), attributes(&file, Duration::new(3, 4)));
         assert_eq!(entry[16..40], Fields(Vec::new()).long(1).long(0).word(2).word(0).0);
         assert_eq!(attributes[..16], Fields(Vec::new()).long(3).word(4).word(0).0);
         assert_eq!((entry.len(), attributes.len()), (128, 104));

@@ -7,6 +7,7 @@ mod request;
 pub use request::{Request, destroy};
 
 use crate::device::Device;
+use crate::moved::NodeId;
 use crate::nobody::{Need, READ, SEARCH, to_open};
 use crate::recovery::kernel_request;
 use crate::server::{Server, TTL};
@@ -31,12 +32,18 @@ pub fn serve(server: &Rc<Server>, device: &Rc<Device>, request: Request<'_>) {
     };
     let (answer, number) = (Answer::to(device, request.unique, is_logged), kernel_request(request.unique));
     let is_nobody = server.client.root_is_nobody() && request.user == 0;
-    let thread = request.thread;
+    let (thread, node) = (request.thread, request.node);
     // Other requests may have been sent in the background, long before.
     if let (Some(thread), Operation::Lookup { .. } | Operation::Attributes { .. } | Operation::Open { .. }) =
         (thread, &request.operation)
     {
         server.client.names().borrow_mut().heard_from(thread, boot_time());
+        let mut moved = server.moved.borrow_mut();
+        match request.operation {
+            Operation::Lookup { name, .. } => moved.walks(thread, node, Some(name)),
+            Operation::Attributes { .. } => moved.walks(thread, node, None),
+            _ => moved.arrived(thread),
+        }
     }
     match request.operation {
         Operation::Read { handle, offset, length, flags } => {
@@ -88,21 +95,25 @@ pub fn serve(server: &Rc<Server>, device: &Rc<Device>, request: Request<'_>) {
                     }
                     match (server.lookup(parent, &name).await, lost_to) {
                         (Ok(found), _) => {
-                            Ok(answer::entry(&found, server.lend_name(parent, name, found.inode, thread)))
+                            let child = server.node_for(node, &name, &found, thread).await;
+                            Ok(answer::entry(child, &found, server.lend_name(node, name, child, thread)))
                         }
                         (Err(ErrorKind::NotFound), Some(inode)) => {
-                            Ok(answer::entry(&server.unlinked_since_create(inode).await?, TTL))
+                            Ok(answer::entry(NodeId(inode.0), &server.unlinked_since_create(inode).await?, TTL))
                         }
-                        (Err(error), _) => Err(error),
+                        (Err(error), _) => {
+                            server.moved.borrow_mut().told(node, &name, None);
+                            Err(error)
+                        }
                     }
                 };
                 answer.with("lookup", entry.await);
             });
         }
-        Operation::Attributes { inode } => server.spawn("getattr", move |server| async move {
+        Operation::Attributes { .. } => server.spawn("getattr", move |server| async move {
             answer.with(
                 "getattr",
-                server.lend_attributes(inode).await.map(|(found, time)| answer::attributes(&found, time)),
+                server.lend_attributes(node).await.map(|(found, time)| answer::attributes(&found, time)),
             );
         }),
         Operation::GetXattr { inode, name, room_bytes } => {

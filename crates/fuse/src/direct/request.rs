@@ -3,6 +3,7 @@
 //! The layout is that of `linux/fuse.h`, version 7.9 and later, which only ever grew at the end. Integers are in the
 //! machine's order. What is not as expected is left to fuser.
 
+use crate::moved::NodeId;
 use crate::transfer::SetId;
 use weft_client::{FlushScope, KernelThread};
 use weft_types::{InodeNumber, LockOwner};
@@ -41,6 +42,8 @@ const KILL_SET_ID: u32 = 4;
 #[derive(PartialEq, Eq, Debug)]
 pub struct Request<'a> {
     pub unique: u64,
+    /// As the kernel has named the inode of the operation.
+    pub node: NodeId,
     /// Who asks.
     pub user: u32,
     /// `None` for one that is outside the mount's namespace of processes.
@@ -116,7 +119,8 @@ impl<'a> Request<'a> {
             return None;
         }
         let (operation, unique) = (word(message, 4)?, long(message, 8)?);
-        let (inode, user) = (InodeNumber(long(message, 16)?), word(message, 24)?);
+        let (node, user) = (NodeId(long(message, 16)?), word(message, 24)?);
+        let inode = node.inode();
         let body = message.get(HEADER_BYTES..)?;
         let operation = match operation {
             OP_LOOKUP => Operation::Lookup { parent: inode, name: name_in(body)? },
@@ -150,7 +154,7 @@ impl<'a> Request<'a> {
             _ => return None,
         };
         let thread = Some(KernelThread(word(message, 32)?)).filter(|thread| thread.0 != 0);
-        Some(Self { unique, user, thread, operation })
+        Some(Self { unique, node, user, thread, operation })
     }
 }
 

@@ -34,7 +34,7 @@ fn names_and_attributes_are_those_of_a_local_file_system_on_every_host() {
     let cluster = Cluster::start();
     let other = cluster.mount().with_file_name("mnt-other");
     let _ = cluster.ok(&["dev", "mount", other.to_str().unwrap()]);
-    let subjects: [(&str, Subject); 14] = [
+    let subjects: [(&str, Subject); 15] = [
         ("coherent", a_change_that_returned_is_seen_on_the_other_host),
         ("reading", a_listing_goes_on_while_names_come_and_go),
         ("umask", the_umask_counts_unless_the_directory_has_a_default_acl),
@@ -48,6 +48,7 @@ fn names_and_attributes_are_those_of_a_local_file_system_on_every_host() {
         ("reads", reading_leaves_the_access_time),
         ("suid", programs_gain_no_rights),
         ("race", a_name_that_two_hosts_rename_at_once_is_moved_once),
+        ("moved", two_hosts_move_a_directory_in_turn),
         ("handles", a_file_handle_is_good_where_the_kernel_does_not_know_the_file),
     ];
     for (name, subject) in subjects {
@@ -324,6 +325,17 @@ fn a_name_that_two_hosts_rename_at_once_is_moved_once(room: &Room) {
             "{name}: {here:?}, {there:?}"
         );
         assert!(!room.here.join(&name).exists() && !room.there.join(&name).exists());
+    }
+}
+
+fn two_hosts_move_a_directory_in_turn(room: &Room) {
+    for name in ["0/d/inner", "1", "2"] {
+        fs::create_dir_all(room.here.join(name)).unwrap();
+    }
+    for (turn, host) in [&room.there, &room.here].into_iter().cycle().take(12).enumerate() {
+        let [from, to] = [turn, turn + 1].map(|parent| host.join(format!("{}/d", parent % 3)));
+        fs::rename(&from, &to).unwrap();
+        assert!(!from.exists() && to.join("inner").exists());
     }
 }
 

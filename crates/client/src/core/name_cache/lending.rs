@@ -42,6 +42,12 @@ impl NameCache {
         if loans.lend_name(place, inode, thread, time, now) { time } else { Duration::ZERO }
     }
 
+    /// Whether the kernel may still use this name without asking.
+    #[must_use]
+    pub fn is_name_lent(&self, place: &Place, now: BootTime) -> bool {
+        self.loans.as_ref().is_some_and(|loans| loans.has_name(place, now))
+    }
+
     /// This thread waits for an answer, so it has taken over the one before.
     pub fn heard_from(&mut self, thread: KernelThread, now: BootTime) {
         self.loans.iter_mut().for_each(|loans| loans.heard_from(thread, now));
