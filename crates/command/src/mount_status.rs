@@ -2,6 +2,7 @@
 
 use crate::process::ProcessName;
 use serde::{Deserialize, Serialize};
+use std::io::Write as _;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -30,12 +31,17 @@ pub struct MountStatus {
 }
 
 impl MountStatus {
-    /// A reader sees the old contents or the new.
+    /// A reader sees the old contents or the new. In a full `/run` the file is overwritten in place, because guests are frozen when its lease ends.
     ///
     /// # Errors
     /// When the file cannot be written.
     pub fn write(&self, file: &Path) -> io::Result<()> {
-        replace(file, self)
+        replace(file, self).or_else(|_| {
+            let (mut existing, mut text) = (fs::File::options().write(true).open(file)?, serde_json::to_vec(self)?);
+            // Truncating it would give its page away.
+            text.resize(text.len().max(existing.metadata()?.len() as usize), b' ');
+            existing.write_all(&text)
+        })
     }
 
     /// Each with its file. That of a mount which did not end in order stays.
@@ -92,4 +98,32 @@ pub fn read_all<T: serde::de::DeserializeOwned>(directory: &Path, extension: &st
         }
     }
     Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lease_is_published_when_no_new_file_can_be_written() {
+        let status = |host: &str, lease_end_ms| MountStatus {
+            mount_point: "/mnt".into(),
+            volume: "vms".to_owned(),
+            identity: PathBuf::new(),
+            bind: None,
+            host: host.to_owned(),
+            command: Vec::new(),
+            session: SessionId(1),
+            lease_end: BootTime::from_millis(lease_end_ms),
+            is_fenced: false,
+            processes: Vec::new(),
+        };
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("mnt.status");
+        status("a longer name", 1).write(&file).unwrap();
+        fs::create_dir(file.with_extension(format!("{}.new", std::process::id()))).unwrap();
+        assert!(replace(&file, &0).is_err());
+        status("short", 2).write(&file).unwrap();
+        assert_eq!(read_all::<MountStatus>(directory.path(), EXTENSION).unwrap(), [(file, status("short", 2))]);
+    }
 }

@@ -22,6 +22,8 @@ const EXTENSION: &str = "guest";
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// A guest is frozen this long before its lease ends, which covers one late look.
 const FREEZE_AHEAD: Duration = Duration::from_millis(500);
+/// A mount writes its status every second. Looks are counted, not seconds, because the mount may have stood still with the guard.
+pub(crate) const LOOKS_WITHOUT_STATUS: u32 = 15;
 
 /// A protected guest of this host. It is a file, so that it outlives an agent.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -103,6 +105,28 @@ pub fn order(session: SessionId, mount: Option<&MountStatus>, now: BootTime) -> 
     }
 }
 
+/// What the guard has seen of one guest's mount. A status file that was deleted, or that a listing has missed, does not prove that the mount is gone.
+#[derive(Default)]
+pub(crate) struct Sightings {
+    last: Option<MountStatus>,
+    missed_looks: u32,
+}
+
+impl Sightings {
+    /// As [`order`], once for each look.
+    pub(crate) fn order(&mut self, session: SessionId, mount: Option<&MountStatus>, now: BootTime) -> Order {
+        if mount.is_some_and(|mount| mount.session == session) || planted(Mutant::KillWithoutStatus) {
+            *self = Self { last: mount.cloned(), missed_looks: 0 };
+            return order(session, mount, now);
+        }
+        if self.last.as_ref().is_some_and(|last| last.is_fenced || last.has_process()) {
+            return order(session, self.last.as_ref(), now);
+        }
+        self.missed_looks = self.missed_looks.saturating_add(1);
+        if self.missed_looks > LOOKS_WITHOUT_STATUS { Order::Kill } else { Order::Freeze }
+    }
+}
+
 /// The running guests, each with its own mount, or else with another one at that place.
 pub(crate) fn running() -> io::Result<Vec<(Guest, Option<MountStatus>)>> {
     // The guests first: the mount of each had its status before it.
@@ -117,7 +141,7 @@ pub(crate) fn running() -> io::Result<Vec<(Guest, Option<MountStatus>)>> {
 
 /// The life of the guard's thread.
 pub(crate) fn keep() -> ! {
-    let (mut known, mut ordered) = (Vec::new(), BTreeMap::<String, (ProcessName, Order)>::new());
+    let (mut known, mut ordered) = (Vec::new(), BTreeMap::<String, (ProcessName, Order, Sightings)>::new());
     loop {
         match running() {
             Ok(guests) => known = guests,
@@ -127,8 +151,9 @@ pub(crate) fn keep() -> ! {
         let mut before = std::mem::take(&mut ordered);
         for (Guest { name, session, process, .. }, mount) in &known {
             let Some(process) = *process else { continue };
-            let now = order(*session, mount.as_ref(), boot_time());
-            let last = before.remove(name).filter(|(same, _)| *same == process).map(|(_, last)| last);
+            let earlier = before.remove(name).filter(|(same, ..)| *same == process);
+            let (last, mut seen) = earlier.map(|(_, last, seen)| (Some(last), seen)).unwrap_or_default();
+            let now = seen.order(*session, mount.as_ref(), boot_time());
             // The signal goes first, because the log may block.
             match now {
                 // An earlier agent may have frozen it.
@@ -145,13 +170,13 @@ pub(crate) fn keep() -> ! {
                 }
                 Order::Kill => tracing::error!(vm = name, "killed: its mount was fenced or is gone"),
             }
-            ordered.insert(name.clone(), (process, now));
+            ordered.insert(name.clone(), (process, now, seen));
         }
         // A guest that is no longer protected must not stay frozen.
         before
             .values()
-            .filter(|(_, last)| *last == Order::Freeze)
-            .for_each(|(process, _)| process.signal(Signal::CONT));
+            .filter(|(_, last, _)| *last == Order::Freeze)
+            .for_each(|(process, ..)| process.signal(Signal::CONT));
         std::thread::sleep(LOOK_EVERY);
     }
 }

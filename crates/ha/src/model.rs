@@ -334,6 +334,22 @@ fn the_hook_refuses_other_disks_and_saved_memory() -> Checked {
     must(asked("base", Arrival::Start).is_err() && asked("disk", Arrival::Restore).is_err(), "both are refused")
 }
 
+fn a_guest_outlives_the_status_file_of_its_mount() -> Checked {
+    let world = World::new()?;
+    let (now, mut mount) = (world.now(), world.machines[0].mount.clone());
+    let without_file = |mount: &MountStatus, looks: u32, at: BootTime| {
+        let mut seen = crate::guard::Sightings::default();
+        let first = seen.order(mount.session, Some(mount), now);
+        (0..looks).fold(first, |_, _| seen.order(mount.session, None, at))
+    };
+    let many = crate::guard::LOOKS_WITHOUT_STATUS + 1;
+    must(without_file(&mount, 1, now) == Order::Freeze, "another process may have taken the mount over")?;
+    must(without_file(&mount, many, now) == Order::Kill, "a mount without a process and a file is gone")?;
+    mount.processes.extend(weft_command::process::ProcessName::of(std::process::id().cast_signed()));
+    must(without_file(&mount, many, now) == Order::Run, "the lease of a live mount holds")?;
+    must(without_file(&mount, many, mount.lease_end) == Order::Freeze, "that lease ends")
+}
+
 #[test]
 fn every_rule_holds_and_its_planted_bug_is_caught() {
     for bug in Mutant::ALL {
@@ -343,6 +359,7 @@ fn every_rule_holds_and_its_planted_bug_is_caught() {
             Mutant::ClaimBeforeFence | Mutant::RunWithoutLease | Mutant::ThawUnderAnySession => {
                 a_cut_off_host_stops_its_guest_and_another_starts_it
             }
+            Mutant::KillWithoutStatus => a_guest_outlives_the_status_file_of_its_mount,
             Mutant::ClaimAtEviction => a_host_that_is_evicted_by_hand_has_its_lease_first,
             Mutant::IgnoreMigration | Mutant::AdmitBesideOwner => no_start_slips_into_a_migration,
             Mutant::RestartAfterShutdown => a_shutdown_stays_and_a_crash_does_not,

@@ -17,6 +17,8 @@ weft_types::planted_bugs! {
     RunWithoutLease,
     /// A frozen guest is thawed under the lease of a later session of its host.
     ThawUnderAnySession,
+    /// A guest is killed at the first look that misses the status file of its mount.
+    KillWithoutStatus,
     /// The hook admits a start although another host owns the VM.
     AdmitBesideOwner,
     /// The hook admits a definition with other disks than the VM last had.
