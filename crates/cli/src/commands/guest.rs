@@ -29,6 +29,9 @@ const BOOTS_WITHIN: Duration = Duration::from_secs(300);
 const MOST_FROZEN: Duration = Duration::from_secs(60);
 const COMMAND_PATIENCE: Duration = Duration::from_secs(60);
 const THAW_ATTEMPTS: usize = 3;
+/// For a frozen guest that is too slow to answer. The snapshot's command waits for this and one more attempt.
+const SLOW_THAW_PATIENCE: Duration = Duration::from_secs(120);
+const SLOW_THAW_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Subcommand)]
 pub enum GuestCommand {
@@ -45,7 +48,7 @@ pub struct Request {
 }
 
 /// What one command freezes.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 enum Target {
     Domain(String),
     Hook { program: PathBuf, images: Vec<PathBuf> },
@@ -75,6 +78,13 @@ impl Refusal {
     }
 }
 
+/// Whether the guest, libvirt or the hook has only taken too long.
+fn is_timeout(failure: &Failure) -> bool {
+    let said = failure.to_string();
+    let phrases = ["agent is not responding", "timed out", "Timed out", "deadline has elapsed"];
+    Refusal::of(failure).is_none() && phrases.iter().any(|phrase| said.contains(phrase))
+}
+
 async fn is_frozen(domain: &str) -> bool {
     let words = ["qemu-agent-command", "--domain", domain, r#"{"execute":"guest-fsfreeze-status"}"#];
     call("virsh".as_ref(), &words, None).await.is_ok_and(|status| status.contains("\"frozen\""))
@@ -88,7 +98,7 @@ pub fn run(command: &GuestCommand) -> Outcome {
             GuestCommand::Freeze => freeze().await,
             // Whoever has the lock is alive, and thaws.
             GuestCommand::Thaw => match State::lock(Duration::from_secs(2)).await? {
-                Some(mut state) => state.thaw().await,
+                Some(mut state) => state.thaw(&[]).await,
                 None => Ok(()),
             },
         }
@@ -107,12 +117,12 @@ async fn freeze() -> Outcome {
     let busy = || Failure::failed("another freeze on this host does not end: see `ps -C weft`");
     let mut state = State::lock(2 * MOST_FROZEN).await?.ok_or_else(busy)?;
     // A guest that has stopped since cannot be thawed, and must not block the others for ever.
-    let _ = state.thaw().await;
+    let _ = state.thaw(&[]).await;
     let mut interrupt = Interrupt::new()?;
     state.write(&targets)?;
     let limit = tokio::time::sleep(MOST_FROZEN);
     let frozen = join_all(targets.iter().map(|target| target.order("freeze", Some(&state.file)))).await;
-    let (mut own, mut foreign) = (Vec::new(), Vec::new());
+    let (mut own, mut awaited, mut foreign) = (Vec::new(), Vec::new(), Vec::new());
     for (target, outcome) in targets.into_iter().zip(frozen) {
         let is_booting = |domain| weft_ha::libvirt::age_of(domain).is_some_and(|age| age < BOOTS_WITHIN);
         match (&target, outcome.as_ref().err().and_then(Refusal::of), outcome) {
@@ -125,6 +135,10 @@ async fn freeze() -> Outcome {
             }
             (Target::Domain(_), Some(Refusal::NoAgent), outcome) => failures.extend(outcome.err()),
             (_, _, outcome) => {
+                // An agent that has not answered at all may hang for good, and would delay every snapshot of this host.
+                if !outcome.as_ref().is_err_and(|why| why.to_string().contains("agent is not responding")) {
+                    awaited.push(target.clone());
+                }
                 failures.extend(outcome.err());
                 own.push(target);
             }
@@ -137,7 +151,7 @@ async fn freeze() -> Outcome {
         _ = interrupt.told() => failures.push(Failure::failed("the guests were thawed early, by a signal")),
         () = limit => failures.push(Failure::failed(format!("the guests were thawed after {} s", MOST_FROZEN.as_secs()))),
     }
-    failures.extend(state.thaw().await.err());
+    failures.extend(state.thaw(&awaited).await.err());
     for (domain, why) in foreign {
         // The other program's freeze serves as well, if it has lasted.
         failures.extend((!is_frozen(&domain).await).then_some(why));
@@ -235,15 +249,25 @@ impl State {
     }
 
     /// Also those whose freeze has failed: it may have taken effect. What cannot be thawed stays noted.
-    async fn thaw(&mut self) -> Outcome {
+    /// The attempts go on for minutes while one of `awaited` is only slow.
+    async fn thaw(&mut self, awaited: &[Target]) -> Outcome {
         let mut text = Vec::new();
         self.file.rewind().and_then(|()| self.file.read_to_end(&mut text)).doing("read the frozen guests")?;
         let (mut targets, mut last): (Vec<Target>, Outcome) =
             (serde_json::from_slice(&text).unwrap_or_default(), Ok(()));
-        for _ in 0..THAW_ATTEMPTS {
+        let (began, mut attempts, mut is_slow) = (Instant::now(), 0, false);
+        while attempts < THAW_ATTEMPTS || is_slow && began.elapsed() < SLOW_THAW_PATIENCE {
+            if attempts >= THAW_ATTEMPTS {
+                tokio::time::sleep(SLOW_THAW_PAUSE).await;
+            }
+            attempts += 1;
             let outcomes = join_all(targets.iter().map(|target| target.order("thaw", None))).await;
             let (left, failures): (Vec<_>, Vec<_>) =
                 targets.into_iter().zip(outcomes).filter(|(_, outcome)| outcome.is_err()).unzip();
+            is_slow = left
+                .iter()
+                .zip(&failures)
+                .any(|(target, outcome)| awaited.contains(target) && outcome.as_ref().is_err_and(is_timeout));
             (targets, last) = (left, failures.into_iter().collect());
         }
         self.write(&targets)?;

@@ -20,6 +20,9 @@ case "$1 $2" in
 "-q domblklist") [ "$4" = other ] && echo ' vda   /dev/null' || echo " vda   $MOUNT/web/disk.raw" ;;
 *) echo "$1" | dd of="$MOUNT/web/disk.raw" conv=notrunc status=none
    echo "$1 $3" >> "$HERE/calls"
+   if [ $1 = domfsthaw ] && [ -e "$HERE/busy" ] && [ $(wc -l < "$HERE/calls") -lt 6 ]; then
+     echo 'Guest agent is not responding' >&2; exit 1
+   fi
    [ $1 = domfsthaw ] && exit
    echo $PPID > "$HERE/holder"
    while [ -e "$HERE/slow" ]; do sleep 0.05; done
@@ -129,10 +132,18 @@ fn guests_are_frozen_for_a_snapshot_and_always_thawed() {
     }
     assert_eq!(host.typist.json("image list vms")[0]["snapshots"], 4);
 
+    a_guest_that_misses_four_thaws_gets_a_fifth(&host);
     whatever_is_killed_the_guest_is_thawed(&host);
     a_guest_without_an_agent_gets_its_snapshot_and_an_alarm(&host);
     another_host_runs_its_own_hook(&host, &cluster);
     end(&mut guest);
+}
+
+fn a_guest_that_misses_four_thaws_gets_a_fifth(host: &Hypervisor) {
+    fs::write(host.here.join("busy"), "").unwrap();
+    let _ = run(&mut host.types("snapshot create vms/web busy --freeze"));
+    assert_eq!(host.calls().matches("domfsthaw").count(), 5);
+    fs::remove_file(host.here.join("busy")).unwrap();
 }
 
 fn whatever_is_killed_the_guest_is_thawed(host: &Hypervisor) {
