@@ -11,6 +11,7 @@ use crate::lease::{ReadLease, Standing};
 use crate::log::{DurableSnapshot, LogFile, LogIdentity, RaftLog};
 use crate::machine::{Changes, Machine, SettledWait, Shared, StateView};
 use crate::marks::Marks;
+use crate::mutants::{Mutant, planted};
 use crate::network::{Answer, Message, Network, RaftPeers};
 use crate::proposals::Proposals;
 use crate::restart;
@@ -46,6 +47,7 @@ const MAX_ENTRIES_PER_MESSAGE: u64 = 300;
 const INSTALL_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 const SNAPSHOT_CHUNK_BYTES: u64 = 1 << 20;
 const MEMBERSHIP_DEADLINE: Duration = Duration::from_secs(10);
+const LOOK_FOR_SYNC: Duration = Duration::from_secs(1);
 
 /// When a silent leader is given up. Openraft draws a node's timeout once, and counts it twice (leader's lease plus
 /// timeout), so each node has a window of its own: two nodes do not stand for election at the same time.
@@ -537,12 +539,22 @@ impl MetaGroup {
         told.map_err(|error| GroupError::Stopped(error.to_string()))
     }
 
-    /// Ends when Raft has taken a turn. It takes none while a sync of its log hangs.
+    /// Ends when Raft has taken a turn, or waits for a sync of its log, which a restart would not shorten (design 16).
     ///
     /// # Errors
     /// When Raft has stopped.
     pub async fn take_turn(&self) -> Result<(), GroupError> {
-        self.raft.with_raft_state(|_| ()).await.map_err(|error| GroupError::Stopped(error.to_string()))
+        let syncs = async {
+            while self.log.slowness.read(Slowness::syncing_for).is_none() || planted(Mutant::SyncIsNoProgress) {
+                tokio::time::sleep(LOOK_FOR_SYNC).await;
+            }
+        };
+        tokio::select! {
+            // Questions must not pile up behind a sync that hangs.
+            biased;
+            () = syncs => Ok(()),
+            turn = self.raft.with_raft_state(|_| ()) => turn.map_err(|error| GroupError::Stopped(error.to_string())),
+        }
     }
 
     /// Builds a snapshot now, without waiting for it.

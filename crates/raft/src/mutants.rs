@@ -47,4 +47,8 @@ weft_types::planted_bugs! {
     SurveyOneConfig,
     /// A leader whose sync hangs keeps its followers from electing another (design 3.5).
     SurveyWhileHung,
+    /// On a slow disk, proposals are spread over several entries that wait for each other's syncs (design 3.5).
+    PipelineSlowSyncs,
+    /// The watchdog kills a worker whose Raft only waits for a sync (design 16).
+    SyncIsNoProgress,
 }

@@ -1,5 +1,6 @@
 //! Proposals that arrive while some are under way share the next log entry: one fsync and one round for all of them.
 //! A few entries are under way at a time, so that one is synced while the one before it is on its way to the followers.
+//! On a slow disk only one is: openraft syncs each entry by itself, and commits none while another waits for its sync (design 3.5).
 //!
 //! Guarantees: every waiting caller hears a reply, or why there is none, within [`PROPOSE_DEADLINE`] of its turn, and later by
 //! the allowance for slow syncs.
@@ -7,8 +8,9 @@
 
 use crate::error::GroupError;
 use crate::group::leader_of;
+use crate::mutants::{Mutant, planted};
 use crate::slowness::{SharedSlowness, Slowness};
-use crate::types::{Commands, TypeConfig};
+use crate::types::{Commands, TypeConfig, encode};
 use openraft::error::{ClientWriteError, RaftError};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +19,11 @@ use weft_meta::{CommandReply, Stamped};
 
 /// Commands in one log entry. The largest command carries 64 KiB, so an entry stays below 3 MiB.
 const MAX_COMMANDS_PER_ENTRY: usize = 32;
+/// On a slow disk an entry takes so many, for a failover changes every placement group, until it has so many bytes.
+const MAX_COMMANDS_PER_SLOW_ENTRY: usize = 256;
+const SLOW_ENTRY_BYTES: usize = 512 << 10;
+/// For this part of a slow sync the leader gathers proposals. The followers apply the last commit meanwhile, and what that causes joins the entry.
+const GATHERINGS_PER_SYNC: u32 = 8;
 /// Proposals that wait. Above that, callers are told so at once.
 const MAX_WAITING: usize = 1024;
 /// Entries under way. More would only spread the same proposals over more entries.
@@ -65,7 +72,13 @@ async fn run(raft: openraft::Raft<TypeConfig>, slowness: SharedSlowness, mut wai
     while let Ok(slot) = Arc::clone(&slots).acquire_owned().await
         && let Some(first) = waiting.recv().await
     {
+        let slow_sync = slowness.read(|known, _| known.usual_slow_sync());
         let mut turn = vec![first];
+        if let Some(sync) = slow_sync.filter(|_| !planted(Mutant::PipelineSlowSyncs)) {
+            drop(slots.acquire_many(MAX_ENTRIES_IN_FLIGHT as u32 - 1).await);
+            tokio::time::sleep(sync / GATHERINGS_PER_SYNC).await;
+            fill_slow_entry(&mut turn, &mut waiting);
+        }
         while turn.len() < MAX_COMMANDS_PER_ENTRY
             && let Ok(next) = waiting.try_recv()
         {
@@ -82,6 +95,17 @@ async fn run(raft: openraft::Raft<TypeConfig>, slowness: SharedSlowness, mut wai
             tell(replies, write(&raft, Commands { commands }, deadline).await);
             drop(slot);
         });
+    }
+}
+
+fn fill_slow_entry(turn: &mut Vec<Waiting>, waiting: &mut mpsc::Receiver<Waiting>) {
+    let mut bytes = 0;
+    while turn.len() < MAX_COMMANDS_PER_SLOW_ENTRY
+        && bytes < SLOW_ENTRY_BYTES
+        && let Ok(next) = waiting.try_recv()
+    {
+        bytes += encode(&next.command).map_or(SLOW_ENTRY_BYTES, |encoded| encoded.len());
+        turn.push(next);
     }
 }
 

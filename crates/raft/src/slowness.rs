@@ -90,6 +90,13 @@ impl Slowness {
         self.last_syncs.into_iter().min().unwrap_or_default()
     }
 
+    /// The median of the last three syncs, if that is slow. Unlike the slowness, it ends as soon as the disk is quick again.
+    pub(crate) fn usual_slow_sync(&self) -> Option<Duration> {
+        let mut syncs = self.last_syncs;
+        syncs.sort_unstable();
+        (syncs[1] >= SLOW_SYNC).then_some(syncs[1].min(MAX_SLOWNESS))
+    }
+
     /// The slowness of the quickest majority of the voters.
     pub(crate) fn of_majority(&self, now: BootTime) -> Duration {
         let (surveyed_at, slowness) = self.of_majority;

@@ -143,3 +143,39 @@ async fn an_idle_node_goes_on_measuring_a_slow_disk() {
     until("it syncs again", || syncing_for(&cluster, 1).is_some()).await;
     set_syncs(&cluster, 1, Duration::ZERO);
 }
+
+#[tokio::test]
+async fn a_node_that_waits_for_a_sync_satisfies_its_watchdog() {
+    let cluster = Cluster::led_by_the_first(None).await;
+    hold_a_commit(&cluster).await;
+    assert!(matches!(timeout(A_WHILE, cluster.group(1).take_turn()).await, Ok(Ok(()))));
+    plant(Some(Mutant::SyncIsNoProgress));
+    assert!(timeout(A_WHILE, cluster.group(1).take_turn()).await.is_err(), "the planted bug went unnoticed");
+    set_syncs(&cluster, 1, Duration::ZERO);
+}
+
+#[tokio::test]
+async fn proposals_that_arrive_during_a_slow_sync_share_one_entry() {
+    let cluster = Cluster::of_one().await;
+    let leader = cluster.group(1);
+    let entries = async || {
+        set_syncs(&cluster, 1, SLOW / 3);
+        for _ in 0..3 {
+            leader.propose(note("slowly")).await.unwrap();
+        }
+        let (before, mut proposals) = (leader.log.last(), tokio::task::JoinSet::new());
+        set_syncs(&cluster, 1, Duration::MAX);
+        for _ in 0..50 {
+            let proposer = leader.clone();
+            proposals.spawn(async move { proposer.propose(note("together")).await.unwrap() });
+            until("the first is in the log", || leader.log.last() > before).await;
+            sleep(Duration::from_millis(1)).await;
+        }
+        set_syncs(&cluster, 1, Duration::ZERO);
+        proposals.join_all().await;
+        leader.log.last().unwrap().index - before.unwrap().index
+    };
+    assert_eq!(entries().await, 2);
+    plant(Some(Mutant::PipelineSlowSyncs));
+    assert!(entries().await > 2, "the planted bug went unnoticed");
+}
