@@ -25,6 +25,20 @@ weft_types::planted_bugs! {
     JudgeWithoutMajority,
     /// A node that does not apply the map is answered (design 4.2).
     AnswerLaggard,
+    /// A node has no more time to apply a map while all syncs are slow (design 16).
+    BlameSlowSyncs,
+    /// Nodes and sessions have no more time on an overloaded machine (design 16).
+    BlameOverload,
+    /// A stall of the leader counts as silence of nodes and sessions (design 16).
+    BlameOwnStall,
+    /// A stall of the leader counts towards the wait for a dead node (design 16).
+    StallEndsWaits,
+    /// A host with protected VMs is evicted within their grace time, because it has a deleted file open (design 16).
+    DeletedFileEndsGrace,
+    /// Each retry of a mutation waits for a commit of its own (design 3.5).
+    CommitEachRetry,
+    /// A fenced session gets the stored reply to its retry (design 3.5).
+    StoredReplyToFenced,
     /// A lapsed session is struck although nobody asked (design 4.4).
     StrikeLapsed,
     /// Retried requests are applied again (design 3).

@@ -5,7 +5,7 @@
 use crate::authority;
 use crate::balance::Wishes;
 use crate::codec::{fetch, fetch_all};
-use crate::command::TokenHash;
+use crate::command::{Command, CommandReply, TokenHash};
 use crate::kept::Keeper;
 use crate::keys;
 use crate::keys::Chore;
@@ -14,8 +14,8 @@ use crate::leader::{Debt, DebtKind, Facts, LayerFacts, SessionFact, Unnamed};
 use crate::mutants::{Mutant, planted};
 use crate::namespace::snapshots::hold::{self, Hold};
 use crate::records::{
-    ClusterRecord, IdentityRecord, InodeRecord, NodeEntry, NoticeRecord, ReclaimItem, SessionRecord, SessionState,
-    SizeRecovery, Succession, TokenRecord, VolumeUsageRecord,
+    ClusterRecord, IdentityRecord, InodeRecord, NodeEntry, NoticeRecord, ReclaimItem, RequestWindow, SessionRecord,
+    SessionState, SizeRecovery, Succession, TokenRecord, VolumeUsageRecord,
 };
 use crate::recovery;
 use crate::view::{Key, StateError, Value, View};
@@ -148,6 +148,22 @@ pub fn sessions_at(
 pub fn speaks_for(view: &dyn View, owner: SessionOwner, session: SessionId) -> Result<bool, StateError> {
     let record = self::session(view, session)?;
     Ok(record.is_none_or(|record| record.owner == owner || planted(Mutant::AnyOwner)))
+}
+
+/// What committing this mutation again would reply, if it has been applied and its session is still live (design 3.5).
+///
+/// # Errors
+/// When the state cannot be read.
+pub fn stored_reply(view: &dyn View, command: &Command) -> Result<Option<CommandReply>, StateError> {
+    let Command::Mutate { session, request, volume, .. } = *command else { return Ok(None) };
+    let Some(reply) = fetch(view, &keys::reply(session, request))? else { return Ok(None) };
+    let window: Option<RequestWindow> = fetch(view, &keys::window(session))?;
+    let is_live = |record: SessionRecord| {
+        record.volume == volume && (record.state == SessionState::Live || planted(Mutant::StoredReplyToFenced))
+    };
+    let counts =
+        self::session(view, session)?.is_some_and(is_live) && window.is_some_and(|window| request >= window.low_water);
+    Ok((counts && !planted(Mutant::CommitEachRetry)).then_some(CommandReply::Namespace(reply)))
 }
 
 /// # Errors

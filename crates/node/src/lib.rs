@@ -37,6 +37,7 @@ mod lone_metadata;
 pub mod memory;
 pub mod mount_points;
 pub mod mutants;
+mod overload;
 pub mod parent;
 pub mod place;
 pub mod preflight;

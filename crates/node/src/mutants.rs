@@ -41,6 +41,8 @@ weft_types::planted_bugs! {
     CommitRepeats,
     /// A node sends no heartbeat until its incarnation is durable (design 3.5).
     SilentWhileSaving,
+    /// The watchdog gives a worker no more time on an overloaded machine (design 16).
+    KillStarvedWorker,
     /// A key that is limited to some volumes opens the others too (W5).
     AnyVolume,
     /// A machine is not told that entries did not leave because the queue to their member was full (design 5.2).

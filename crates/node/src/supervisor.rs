@@ -114,7 +114,7 @@ where
 async fn wait_or_kill(child: &mut Child, watchdog: Watchdog) -> std::io::Result<ExitStatus> {
     tokio::select! {
         status = child.wait() => return status,
-        () = watchdog.until_stalled(REPORT_INTERVAL) => {}
+        () = watchdog.until_stalled(REPORT_INTERVAL, crate::overload::is_overloaded) => {}
     }
     let silent_s = (REPORT_INTERVAL * MOST_SILENT_INTERVALS).as_secs();
     tracing::error!(

@@ -3,6 +3,7 @@
 //! Guarantees: a parent that was itself stopped does not count that time; a worker that has never reported, such as one of an earlier release, is
 //! not killed. Must not know: what counts as progress.
 
+use crate::mutants::{Mutant, planted};
 use rustix::net::SendFlags;
 use std::io::{self, Read as _};
 use std::os::fd::OwnedFd;
@@ -15,6 +16,8 @@ const REPORTS_ON_STDIN: &str = "WEFT_WORKER_REPORTS";
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Intervals without a report after which the worker is killed: far above a slow sync, and below the 30 s after which guests give up on a disk.
 pub(crate) const MOST_SILENT_INTERVALS: u32 = 20;
+/// On an overloaded machine so many intervals count as one. A successor would be as slow, and has to open the disks first.
+const OVERLOADED_INTERVALS: u32 = 15;
 
 /// From now on a panic in any thread or task ends the process. A node that lives on with a part missing keeps its lease and serves nothing.
 pub(crate) fn end_on_panic(status: u8) {
@@ -55,11 +58,12 @@ impl Watchdog {
     }
 
     /// Ends when a worker that has reported is silent for [`MOST_SILENT_INTERVALS`].
-    pub(crate) async fn until_stalled(mut self, interval: Duration) {
-        let mut silent_intervals = None;
-        while silent_intervals.is_none_or(|count| count < MOST_SILENT_INTERVALS) {
+    pub(crate) async fn until_stalled(mut self, interval: Duration, is_overloaded: impl Fn() -> bool) {
+        let weight = || if is_overloaded() && !planted(Mutant::KillStarvedWorker) { 1 } else { OVERLOADED_INTERVALS };
+        let mut silence = None;
+        while silence.is_none_or(|sum| sum < MOST_SILENT_INTERVALS * OVERLOADED_INTERVALS) {
             tokio::time::sleep(interval).await;
-            silent_intervals = if self.has_reported() { Some(0) } else { silent_intervals.map(|count| count + 1) };
+            silence = if self.has_reported() { Some(0) } else { silence.map(|sum| sum + weight()) };
         }
     }
 
@@ -90,6 +94,24 @@ mod tests {
     }
 
     #[test]
+    fn a_worker_on_an_overloaded_machine_has_five_minutes() {
+        let intervals_until_kill = |is_overloaded: bool| {
+            let (mut worker, intervals) = (Command::new("sh"), std::cell::Cell::new(0));
+            let watchdog = Watchdog::attach(worker.args(["-c", "echo >&0"])).unwrap();
+            assert!(worker.status().unwrap().success());
+            let counted = || {
+                intervals.set(intervals.get() + 1);
+                is_overloaded
+            };
+            crate::setup::block_on(watchdog.until_stalled(Duration::ZERO, counted)).unwrap();
+            intervals.get()
+        };
+        assert_eq!([false, true].map(intervals_until_kill), [20, 300]);
+        crate::mutants::plant(Some(Mutant::KillStarvedWorker));
+        assert_eq!(intervals_until_kill(true), 20, "the planted bug went unnoticed");
+    }
+
+    #[test]
     fn only_a_worker_that_has_reported_can_stall() {
         const INTERVAL: Duration = Duration::from_millis(1);
         let stalls = |script: &str, patience: Duration| {
@@ -97,7 +119,7 @@ mod tests {
             let watchdog = Watchdog::attach(worker.args(["-c", script])).unwrap();
             assert!(worker.status().unwrap().success());
             crate::setup::block_on(async {
-                tokio::time::timeout(patience, watchdog.until_stalled(INTERVAL)).await.is_ok()
+                tokio::time::timeout(patience, watchdog.until_stalled(INTERVAL, || false)).await.is_ok()
             })
             .unwrap()
         };

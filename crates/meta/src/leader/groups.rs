@@ -9,6 +9,7 @@ use crate::command::Command;
 use crate::groups::Liveness;
 use crate::mutants::{Mutant, planted};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 use weft_proto::admin::{PendingRebuild, RebuildWait};
 use weft_proto::control::{ChangeSetRequest, SetChange};
 use weft_types::limits::{LOSSLESS_WAIT, REPLACE_AFTER};
@@ -25,6 +26,13 @@ pub(super) struct GroupWatch {
 }
 
 impl GroupWatch {
+    /// No node could register while the leader stood still, so that time is no part of a wait for one.
+    pub fn discount(&mut self, stall: Duration) {
+        for since in self.no_level.values_mut().chain(self.dead.values_mut()) {
+            *since = *since + stall;
+        }
+    }
+
     /// A move takes effect when the old primary's node has acknowledged it (attack early-serve). When that node dies the
     /// state machine completes the move itself.
     pub fn complete_moves(&self, facts: &Facts, nodes: &NodeLeases, propose: &mut Proposer<'_>) {

@@ -19,6 +19,7 @@ mod groups;
 mod holders;
 mod layers;
 mod nodes;
+mod patience;
 mod primaries;
 mod proposals;
 mod relocations;
@@ -32,6 +33,7 @@ pub use events::{
     Debt, DebtKind, Facts, LayerFacts, LeaderAction, LeaderEvent, LeaderStatus, Reclaimed, RoundId, SessionFact,
     Ticket, Unnamed,
 };
+pub use patience::Patience;
 
 use crate::groups::Liveness;
 use crate::mutants::{Mutant, planted};
@@ -77,6 +79,7 @@ struct Reign {
     last_step: BootTime,
     /// After a stall of its own the leader judges nobody until then.
     hears_until: BootTime,
+    patience: Patience,
 }
 
 impl Leader {
@@ -119,6 +122,13 @@ impl Leader {
     pub fn sickness(&self, now: BootTime, now_seconds: i64) -> SicknessReport {
         let report = self.reign.as_ref().map(|r| r.sickness.report(&r.facts, now));
         SicknessReport { now_seconds, ..report.unwrap_or_default() }
+    }
+
+    /// Holds until the next call, or the end of the term.
+    pub const fn set_patience(&mut self, patience: Patience) {
+        if let Some(reign) = &mut self.reign {
+            reign.patience = patience;
+        }
     }
 
     /// Forgets everything but the last round's number.
@@ -190,6 +200,7 @@ impl Reign {
             proposals: Proposals::default(),
             last_step: now,
             hears_until: now,
+            patience: Patience::default(),
             facts,
         };
         reign.work.sync(&reign.facts, now);
@@ -206,6 +217,13 @@ impl Reign {
             // those dead who never stopped: none of this time counts as their silence.
             self.nodes.wait_anew(now);
             self.sessions.was_deaf(now, passed);
+        } else if passed >= LEADER_STALL && !planted(Mutant::BlameOwnStall) {
+            // Nodes and mounts may have stood still with this machine, and have to connect again.
+            self.nodes.discount(now, passed);
+            self.sessions.was_deaf(now, passed);
+        }
+        if passed >= LEADER_STALL && !planted(Mutant::StallEndsWaits) {
+            self.groups.discount(passed);
         }
         match event {
             LeaderEvent::HeartbeatReceived { ticket, heartbeat } => {
@@ -341,8 +359,8 @@ impl Reign {
     fn evaluate(&mut self, now: BootTime, out: &mut Vec<LeaderAction>) {
         let mut propose = Proposer { proposals: &mut self.proposals, now, out };
         if now >= self.hears_until {
-            self.nodes.bury(now, &mut propose);
-            self.sessions.strike(now, &mut propose);
+            self.nodes.bury(now, self.patience, &mut propose);
+            self.sessions.strike(now, self.patience, &mut propose);
         }
         // Who is back is read from the map.
         if !self.nodes.buries() {

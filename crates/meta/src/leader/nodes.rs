@@ -1,10 +1,12 @@
 //! Leases of nodes: who is answered, who is dead, who has acknowledged which map version (design 4.1 to 4.3).
 
 use super::events::{Facts, LeaderStatus};
+use super::patience::Patience;
 use super::proposals::{Proposer, Topic};
 use crate::command::Command;
 use crate::mutants::{Mutant, planted};
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 use weft_proto::control::NodeHeartbeat;
 use weft_types::limits::{HEARTBEAT_INTERVAL, LEASE_MARGIN, NODE_LEASE};
 use weft_types::map::NodeState;
@@ -16,6 +18,8 @@ struct NodeLease {
     /// Receipt of the last heartbeat that was answered: its lease, which runs from when it was sent, ends no later than a
     /// TTL after this. For a node that was not answered yet: when this leader first knew of the incarnation.
     answered: BootTime,
+    /// The same, later by the stalls of the leader since.
+    silent_since: BootTime,
     /// Its death was proposed; it is never answered again.
     condemned: bool,
     applied: MapVersion,
@@ -79,6 +83,7 @@ impl NodeLeases {
             self.leases.entry(node).or_insert(NodeLease {
                 incarnation,
                 answered: now,
+                silent_since: now,
                 condemned: false,
                 applied: MapVersion(0),
                 registered_after,
@@ -122,6 +127,7 @@ impl NodeLeases {
             return false;
         }
         lease.answered = lease.answered.max(received);
+        lease.silent_since = lease.silent_since.max(received);
         true
     }
 
@@ -136,10 +142,19 @@ impl NodeLeases {
         self.deaf_until = now;
     }
 
+    /// The leader has stood still for so long, up to now.
+    pub fn discount(&mut self, now: BootTime, stall: Duration) {
+        for lease in self.leases.values_mut() {
+            lease.silent_since = now.min(lease.silent_since.max(self.deaf_until) + stall);
+        }
+    }
+
     /// Calls those dead whose lease has certainly lapsed.
-    pub fn bury(&mut self, now: BootTime, propose: &mut Proposer<'_>) {
+    pub fn bury(&mut self, now: BootTime, patience: Patience, propose: &mut Proposer<'_>) {
         for (node, lease) in &mut self.leases {
-            if lease.condemned || now.since(lease.answered.max(self.deaf_until)) >= NODE_LEASE + LEASE_MARGIN {
+            let is_heard = lease.last.as_ref().is_some_and(|(at, _)| now.since(*at) < NODE_LEASE + patience.silent);
+            let longest = NODE_LEASE + LEASE_MARGIN + if is_heard { patience.lagging } else { patience.silent };
+            if lease.condemned || now.since(lease.silent_since.max(self.deaf_until)) >= longest {
                 lease.condemned = true;
                 let command = Command::NodeDead { node: *node, incarnation: lease.incarnation };
                 propose.propose(Topic::Dead(*node, lease.incarnation), command);

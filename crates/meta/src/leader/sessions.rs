@@ -3,6 +3,7 @@
 use super::events::Facts;
 use super::holders::{Presence, SIGN_COUNTS};
 use super::nodes::NodeLeases;
+use super::patience::Patience;
 use super::proposals::{Proposer, Topic};
 use crate::command::Command;
 use crate::kept::{Deleter, Keeper};
@@ -55,8 +56,8 @@ impl Owed {
     }
 
     /// Nobody is blamed for what somebody else holds up: that one is struck first, and leaves the time that is left.
-    fn is_overdue(&self, now: BootTime) -> bool {
-        self.held_up_since.is_none() && now.since(self.since) >= RECALL_DEADLINE
+    fn is_overdue(&self, now: BootTime, patience: Patience) -> bool {
+        self.held_up_since.is_none() && now.since(self.since) >= RECALL_DEADLINE + patience.lagging
     }
 }
 
@@ -231,19 +232,19 @@ impl SessionLeases {
     }
 
     /// A lapsed session is left alone until somebody asks for what it holds (attack lapsed-not-struck).
-    pub fn strike(&mut self, now: BootTime, propose: &mut Proposer<'_>) {
+    pub fn strike(&mut self, now: BootTime, patience: Patience, propose: &mut Proposer<'_>) {
         let keep_room = self.in_the_way_of_room(now);
         for (session, lease) in self.leases.iter_mut().filter(|(_, lease)| !lease.struck) {
             let silent_for = now.since(lease.answered);
-            let lapsed = silent_for >= lease.ttl + LEASE_MARGIN;
+            let lapsed = silent_for >= lease.ttl + LEASE_MARGIN + patience.silent;
             let mut owed = self.debts.range((*session, 0)..=(*session, u64::MAX)).map(|(_, owed)| owed).peekable();
             let is_spared = now < lease.spared_until && !planted(Mutant::StrikeSpared);
             let asked = lease.wanted && !is_spared
                 || owed.peek().is_some()
-                || keep_room.contains(session)
+                || keep_room.contains(session) && (!is_spared || planted(Mutant::DeletedFileEndsGrace))
                 || planted(Mutant::StrikeLapsed);
             // A live one that was asked for its cap has had time to give it up (decision 0014).
-            lease.condemned |= owed.any(|owed| owed.is_overdue(now)) && !planted(Mutant::NoRecallDeadline);
+            lease.condemned |= owed.any(|owed| owed.is_overdue(now, patience)) && !planted(Mutant::NoRecallDeadline);
             let lapsed = lapsed || planted(Mutant::StrikeWanted);
             if lease.condemned || lease.evicted || (lapsed && asked) || silent_for >= SESSION_ABANDONED {
                 lease.condemned = true;

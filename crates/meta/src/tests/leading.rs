@@ -405,6 +405,7 @@ fn a_leader_that_was_starved_itself_hears_everybody_before_it_judges() {
     clock.now = clock.now + std::time::Duration::from_secs(5);
     let woken = clock.tick();
     assert!(proposals(&woken).is_empty(), "{woken:?}");
+    clock.pass(1500);
     clock.heartbeat(&w, 1, w.map().version);
     clock.heartbeat(&w, 2, w.map().version);
     clock.pass(800);

@@ -22,6 +22,7 @@ mod locks;
 mod model;
 mod mutants;
 mod openers;
+mod patience;
 mod policies;
 mod quotas;
 mod recovery;

@@ -49,6 +49,15 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         Mutant::HastyLeader => attacks::new_leader_haste,
         Mutant::JudgeWithoutMajority => leading::a_majority_that_comes_back,
         Mutant::AnswerLaggard => attacks::live_not_applying,
+        Mutant::BlameSlowSyncs | Mutant::BlameOverload => {
+            super::patience::a_slow_cluster_gets_more_time_but_not_for_ever
+        }
+        Mutant::CommitEachRetry | Mutant::StoredReplyToFenced => {
+            super::patience::a_retry_of_a_live_session_needs_no_commit
+        }
+        Mutant::BlameOwnStall => super::patience::a_stall_of_the_leader_is_no_silence_of_others,
+        Mutant::StallEndsWaits => super::patience::a_stall_of_the_leader_starts_no_rebuild,
+        Mutant::DeletedFileEndsGrace => super::patience::a_deleted_file_does_not_shorten_a_grace_time,
         Mutant::StrikeLapsed => attacks::lapsed_not_struck,
         Mutant::StrikeSpared => attacks::spared_not_struck,
         Mutant::NoDedupe => attacks::retry_after_leader_change,

@@ -4,7 +4,7 @@ use super::snapshots::{ROOT, Shop, VOLUME, resize};
 use super::world::{World, disk, new_node};
 use super::{Outcome, must};
 use crate::command::HeardMember;
-use crate::leader::{Leader, LeaderAction, LeaderEvent};
+use crate::leader::LeaderAction;
 use crate::records::ReclaimWhat;
 use crate::recovery::notes::{NoteList, Paths};
 use crate::recovery::{self, Examination, Repair, Step, Survey, saved_map};
@@ -15,8 +15,7 @@ use weft_proto::namespace::{Mutation, NewInode};
 use weft_types::limits::LOSSLESS_WAIT;
 use weft_types::map::VolumeState;
 use weft_types::{
-    BootTime, ErrorKind, FeatureLevel, Incarnation, KeyId, LayerNumber, NodeId, ObjectId, SessionOwner,
-    TruncateGeneration,
+    ErrorKind, FeatureLevel, Incarnation, KeyId, LayerNumber, NodeId, ObjectId, SessionOwner, TruncateGeneration,
 };
 
 const DISK: &str = "/vm/disk";
@@ -343,10 +342,11 @@ pub(super) fn a_live_check_raises_no_false_alarm() -> Outcome {
 }
 
 fn elects(w: &World) -> bool {
-    let mut leader = Leader::new();
-    leader.step(LeaderEvent::BecameLeader { facts: read::facts(&w.view).unwrap() }, BootTime::ZERO);
-    let actions = [BootTime::ZERO, BootTime::ZERO + LOSSLESS_WAIT].map(|now| leader.step(LeaderEvent::Tick, now));
-    actions.iter().flatten().any(|action| matches!(action, LeaderAction::Propose(Command::ElectLossy { .. })))
+    let mut clock = super::leading::Clock::lead(w);
+    (0..=LOSSLESS_WAIT.as_secs()).any(|_| {
+        clock.pass(1000);
+        clock.heartbeat_all(w).iter().any(|action| matches!(action, LeaderAction::Propose(Command::ElectLossy { .. })))
+    })
 }
 
 pub(super) fn a_group_that_has_moved_is_found_where_it_is() -> Outcome {

@@ -20,7 +20,7 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::{broadcast, oneshot};
 use weft_clock::{boot_time, until_multiple_of};
-use weft_meta::leader::{Leader, LeaderAction, LeaderEvent, LeaderStatus, Reclaimed, RoundId, Ticket};
+use weft_meta::leader::{Leader, LeaderAction, LeaderEvent, LeaderStatus, Patience, Reclaimed, RoundId, Ticket};
 use weft_meta::records::ReclaimItem;
 use weft_meta::{Command, CommandReply, StateError, earlier, read};
 use weft_proto::admin::PendingRebuild;
@@ -292,6 +292,8 @@ impl Leadership {
             let is_alert = self.machine.borrow().misses_somebody(boot_time());
             tokio::time::sleep(until_multiple_of(if is_alert { ALERT_TICK } else { HEARTBEAT_INTERVAL })).await;
             if self.is_leading() {
+                let patience = Patience::new(self.group.commit_allowance(), crate::overload::is_overloaded());
+                self.machine.borrow_mut().set_patience(patience);
                 self.step(LeaderEvent::Tick);
             } else {
                 until_elected(&self.group).await;
@@ -418,6 +420,33 @@ impl Leadership {
     /// Commits a command and says what came of it.
     pub(crate) async fn change(self: &Rc<Self>, command: Command) -> ControlReply {
         self.committed(self.commit(command).await)
+    }
+
+    /// As [`Self::change`] for a mutation, which `wrap` prepares for the log. A mount retries after 1.5 s, so if each retry waited for a commit of
+    /// its own, none would be answered on slow disks (design 3.5).
+    pub(crate) async fn mutate(
+        self: &Rc<Self>,
+        command: Command,
+        wrap: impl FnOnce(Command) -> Command,
+    ) -> ControlReply {
+        let waiting = self.repeats.admit(&command, self.group.slowness());
+        if waiting.is_none() {
+            self.repeats.until_settled(&command).await;
+        }
+        match (self.group.read(|view| read::stored_reply(view, &command)), self.term.get()) {
+            (Err(error), _) => unreadable(&error),
+            (_, None) => self.not_leader(),
+            (Ok(Some(reply)), Some(term)) => {
+                // The reply may carry a lease on names, which only the present leader can give.
+                let confirmed = self.group.confirm_lead(term).await;
+                self.on_applied();
+                self.committed(confirmed.map(|()| reply))
+            }
+            (Ok(None), _) if waiting.is_some() => self.change(wrap(command)).await,
+            (Ok(None), _) => {
+                ControlReply::Refused(ErrorKind::Unavailable("the change has not been made yet".to_owned()))
+            }
+        }
     }
 
     /// The answer for a command that was proposed.

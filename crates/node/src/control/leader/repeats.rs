@@ -9,6 +9,9 @@ use std::rc::Rc;
 use std::time::Duration;
 use weft_meta::Command;
 
+/// Short beside a slow sync.
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+
 type Commands = Rc<RefCell<Vec<Command>>>;
 
 #[derive(Default)]
@@ -30,6 +33,13 @@ impl Repeats {
         }
         self.waiting.borrow_mut().push(command.clone());
         Some(Waiting(Some((command.clone(), Rc::clone(&self.waiting)))))
+    }
+
+    /// Ends when no equal command waits, which the deadline of a commit bounds.
+    pub(crate) async fn until_settled(&self, command: &Command) {
+        while self.waiting.borrow().contains(command) {
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
     }
 }
 

@@ -55,15 +55,19 @@ impl Names {
         caller: &Caller,
         tenant: Option<Tenant>,
         volume: VolumeId,
-        mut command: Command,
+        command: Command,
     ) -> ControlReply {
         let uses = |level| self.group.read(|view| read::feature_level(view)).is_ok_and(|used| used >= level);
-        if caller.features < FeatureLevel::SNAPSHOTS && uses(FeatureLevel::SNAPSHOTS) {
-            command = Command::OfEarlierMount(Box::new(command));
-        } else if tenant.is_some() && uses(FeatureLevel::NAME_LEASES) {
-            command = Command::WithinRoom(Box::new(command));
-        }
-        let reply = self.leader.change(command).await;
+        let wrap = |command| {
+            if caller.features < FeatureLevel::SNAPSHOTS && uses(FeatureLevel::SNAPSHOTS) {
+                Command::OfEarlierMount(Box::new(command))
+            } else if tenant.is_some() && uses(FeatureLevel::NAME_LEASES) {
+                Command::WithinRoom(Box::new(command))
+            } else {
+                command
+            }
+        };
+        let reply = self.leader.mutate(command, wrap).await;
         self.watches.mutated();
         self.after_recalls(&Asker { volume, tenant, subject: None, knows: caller.features }, reply).await
     }
