@@ -47,7 +47,8 @@ fn millis(duration: Duration) -> u32 {
 /// On the voter. A quick follower learns from its leader that no majority is quick, so that an election would not help.
 pub(crate) fn answer(log: &RaftLog, sender: Vote, majority_slowness_ms: u32) -> VoterState {
     let state = VoterState::of(log);
-    if sender.committed && state.vote == Some(sender) {
+    // A node that has just started has an older vote until the first append, which waits for the leader's syncs.
+    if sender.committed && state.vote <= Some(sender) {
         log.slowness.record(|known, now| {
             known.leader_sent(now);
             known.surveyed(Duration::from_millis(majority_slowness_ms.into()), now);

@@ -179,3 +179,14 @@ async fn proposals_that_arrive_during_a_slow_sync_share_one_entry() {
     plant(Some(Mutant::PipelineSlowSyncs));
     assert!(entries().await > 2, "the planted bug went unnoticed");
 }
+
+#[tokio::test]
+async fn a_voter_learns_the_slowness_from_a_leader_whose_vote_it_has_not_stored_yet() {
+    let leader_of = |term| crate::types::Vote::new_committed(term, 2);
+    let cluster = Cluster::of_one().await;
+    let log = cluster.group(1).log;
+    for (term, learnt_ms) in [(0, 0), (99, 900)] {
+        crate::survey::answer(&log, leader_of(term), 900);
+        assert_eq!(log.slowness.read(Slowness::of_majority), Duration::from_millis(learnt_ms));
+    }
+}
