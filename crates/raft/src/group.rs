@@ -549,11 +549,17 @@ impl MetaGroup {
                 tokio::time::sleep(LOOK_FOR_SYNC).await;
             }
         };
+        // In a task, because openraft logs an error for a question that is dropped.
+        let raft = self.raft.clone();
+        let turn = async {
+            let asked = tokio::spawn(async move { raft.with_raft_state(|_| ()).await }).await;
+            asked.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+        };
         tokio::select! {
             // Questions must not pile up behind a sync that hangs.
             biased;
             () = syncs => Ok(()),
-            turn = self.raft.with_raft_state(|_| ()) => turn.map_err(|error| GroupError::Stopped(error.to_string())),
+            turn = turn => turn.map_err(GroupError::Stopped),
         }
     }
 

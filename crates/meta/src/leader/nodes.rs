@@ -152,7 +152,9 @@ impl NodeLeases {
     /// Calls those dead whose lease has certainly lapsed.
     pub fn bury(&mut self, now: BootTime, patience: Patience, propose: &mut Proposer<'_>) {
         for (node, lease) in &mut self.leases {
-            let is_heard = lease.last.as_ref().is_some_and(|(at, _)| now.since(*at) < NODE_LEASE + patience.silent);
+            // A node that has missed the reply to its registration waits for another commit before its first heartbeat.
+            let is_new = lease.registered_after > MapVersion(0);
+            let is_heard = lease.last.as_ref().map_or(is_new, |(at, _)| now.since(*at) < NODE_LEASE + patience.silent);
             let longest = NODE_LEASE + LEASE_MARGIN + if is_heard { patience.lagging } else { patience.silent };
             if lease.condemned || now.since(lease.silent_since.max(self.deaf_until)) >= longest {
                 lease.condemned = true;

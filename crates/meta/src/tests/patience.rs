@@ -94,3 +94,17 @@ pub(super) fn a_retry_of_a_live_session_needs_no_commit() -> Outcome {
     must!(stored(&w).is_none(), "a fenced session is answered");
     Ok(())
 }
+
+#[test]
+fn a_node_that_has_just_registered_has_a_slow_commit_for_its_first_heartbeat() {
+    let mut w = World::with_group(3, 3);
+    let mut clock = Clock::lead(&w);
+    clock.leader.set_patience(Patience::new(Duration::from_secs(6), false));
+    w.restart(3, true);
+    clock.applied(&w);
+    let death = LeaderAction::Propose(Command::NodeDead { node: NodeId(3), incarnation: w.incarnation(3) });
+    for (millis, is_dead) in [(8000, false), (500, true)] {
+        clock.pass(millis);
+        assert_eq!(clock.tick().contains(&death), is_dead);
+    }
+}
