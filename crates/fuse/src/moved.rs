@@ -4,8 +4,8 @@
 //! the rename lock and the old parent's lock without waiting (`__d_unalias`). Otherwise it repeats the system call once, and then fails with
 //! ESTALE. A rename between two directories holds the rename lock itself, so it would fail both times.
 //!
-//! So the repeated call gets an *alias*: a new node id with the same inode number, for which the kernel has no name yet. Every other call
-//! gets the usual id, so that working directories, watches and locks follow the directory.
+//! So the repeated call gets an *alias*: a new node id with the same inode number, for which the kernel has no name yet. So does a call
+//! that makes a name. Every other call gets the usual id, so that working directories, watches and locks follow the directory.
 //!
 //! Guarantees: nothing is lent of an alias or within it; an alias needs no state, so it outlasts this process. Bounded.
 

@@ -145,7 +145,11 @@ fn a_directory_that_another_host_has_moved_gives_no_estale() {
     if !can_mount() {
         return;
     }
-    let calls: [fn(&Host) -> std::io::Result<()>; 5] = [
+    let calls: [fn(&Host) -> std::io::Result<()>; 6] = [
+        |host| {
+            host.during_a_rename(|| fs::create_dir(host.path("new/d")))
+                .or_else(|error| if error.raw_os_error() == Some(libc::EEXIST) { Ok(()) } else { Err(error) })
+        },
         |host| fs::rename(host.path("new/d"), host.path("old/d")),
         |host| Ok(renameat(File::open(host.path("new"))?, "d", File::open(host.path("to"))?, "d")?),
         |host| host.during_a_rename(|| fs::create_dir(host.path("new/d/e/f"))),
@@ -168,7 +172,7 @@ fn an_open_directory_follows_the_moves_of_both_hosts() {
     let (host, held) = Host::after_a_move(None);
     fs::rename(host.path("new/d"), host.path("to/d")).unwrap();
     // It asks nothing about the directory that it finds, just like a lookup that has failed.
-    fs::create_dir(host.path("to/d")).unwrap_err();
+    fs::read_link(host.path("to/d")).unwrap_err();
     assert_eq!(fs::metadata(host.path("to/d")).unwrap().ino(), held.metadata().unwrap().ino());
     assert_eq!(fs::read_link(format!("/proc/self/fd/{}", held.as_raw_fd())).unwrap(), host.path("to/d"));
 }

@@ -49,6 +49,16 @@ pub struct Tracker {
     hasher: RandomState,
 }
 
+/// The kernel does not repeat these calls when the lookup of the new name fails. They keep no directory open.
+fn makes_a_name(call: &str) -> bool {
+    use libc::{
+        SYS_bind, SYS_link, SYS_linkat, SYS_mkdir, SYS_mkdirat, SYS_mknod, SYS_mknodat, SYS_symlink, SYS_symlinkat,
+    };
+    let all =
+        [SYS_bind, SYS_link, SYS_linkat, SYS_mkdir, SYS_mkdirat, SYS_mknod, SYS_mknodat, SYS_symlink, SYS_symlinkat];
+    call.split(' ').next().and_then(|number| number.parse().ok()).is_some_and(|number| all.contains(&number))
+}
+
 impl Tracker {
     fn place(&self, parent: NodeId, name: &[u8]) -> PlaceHash {
         PlaceHash(self.hasher.hash_one((parent, name)))
@@ -121,7 +131,7 @@ impl Tracker {
             let is_same_call = attempt.call.is_none() || call.is_none() || attempt.call == call;
             attempt.has_failed && is_same_call && now.since(attempt.at) < REPEATED_WITHIN
         });
-        if is_repeated
+        if (is_repeated || call.as_deref().is_some_and(makes_a_name))
             && has_moved
             && !planted(Mutant::RepeatMovedDirectory)
             && let Some(alias) = node.alias(self.aliases)
