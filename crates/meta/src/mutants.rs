@@ -69,6 +69,8 @@ weft_types::planted_bugs! {
     NoRecallDeadline,
     /// A holder that cannot give up its cap because another session holds up a cut is struck with that one (decision 0014).
     BlameWhoIsHeldUp,
+    /// A live session is evicted for a recall while its writes wait for a group that is down (design 16).
+    BlameForStoppedGroup,
     /// A truncation is answered before other sessions know of it (design 7 truncate).
     TruncateUnacknowledged,
     /// An object is cut or deleted while a session may still write under the generation before (decision 0013).

@@ -2,7 +2,9 @@
 
 use crate::balance::Wishes;
 use crate::command::Command;
+use crate::groups::Liveness;
 use crate::kept::Keeper;
+use crate::mutants::{Mutant, planted};
 use crate::records::{ReclaimItem, ReclaimWhat, SizeRecovery};
 use std::collections::{BTreeMap, BTreeSet};
 use weft_proto::control::{ChangeSetRequest, NodeHeartbeat};
@@ -50,7 +52,8 @@ pub struct Facts {
 
 impl Facts {
     /// Of what sessions owe, by its number: the size caps that cannot be given up yet, because their holders' last writes may
-    /// wait for a cut, and the cut waits for the acknowledgement of another session (decision 0013).
+    /// wait for a cut, and the cut waits for the acknowledgement of another session (decision 0013). And all debts in a volume
+    /// with a group that takes no writes.
     #[must_use]
     pub fn held_up(&self) -> BTreeSet<(SessionId, u64)> {
         let cut = |item: &ReclaimItem| match item.what {
@@ -71,7 +74,21 @@ impl Facts {
             let sessions = waited_for.get(&(debt.volume, debt.inode)).into_iter().flatten();
             debt.kind == DebtKind::SizeCap && sessions.into_iter().any(|session| *session != debt.session)
         };
-        self.debts.iter().filter(held_up).map(|debt| (debt.session, debt.number)).collect()
+        let stopped = if self.debts.is_empty() || planted(Mutant::BlameForStoppedGroup) {
+            BTreeSet::new()
+        } else {
+            self.stopped_volumes()
+        };
+        let debts = self.debts.iter().filter(|debt| held_up(debt) || stopped.contains(&debt.volume));
+        debts.map(|debt| (debt.session, debt.number)).collect()
+    }
+
+    fn stopped_volumes(&self) -> BTreeSet<VolumeId> {
+        let live = Liveness::of_map(&self.map);
+        let stopped = self.map.pgs.iter().filter(|pg| {
+            pg.boxes_with(|member| member.is_level() && live.is_live(member)) < usize::from(pg.min_in_sync)
+        });
+        stopped.map(|pg| pg.pg.volume).collect()
     }
 }
 

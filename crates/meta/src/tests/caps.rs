@@ -114,6 +114,27 @@ pub(super) fn a_holder_that_keeps_its_cap_is_struck() -> Outcome {
     w.verdict()
 }
 
+pub(super) fn a_holder_whose_writes_wait_for_a_group_is_not_evicted() -> Outcome {
+    let (mut w, [s, t, _], f) = shared_file()?;
+    must!(w.acquire(t, f, 1) == Ok(false), "two holders");
+    w.kill(2);
+    w.kill(3);
+    let mut clock = Clock::lead(&w);
+    let mut survives = |w: &World, seconds: u64| {
+        clock.applied(w);
+        (0..seconds).all(|_| {
+            clock.pass(1000);
+            clock.heartbeat_all(w);
+            clock.session_is_answered(s)
+        })
+    };
+    must!(survives(&w, 2 * RECALL_DEADLINE.as_secs()), "an outage of two nodes fences a mount");
+    w.restart(3, true);
+    must!(survives(&w, RECALL_DEADLINE.as_secs() - 2), "it gets no time after the outage");
+    must!(!survives(&w, 5), "it keeps the cap for ever");
+    w.verdict()
+}
+
 /// The holder's last write waits for a cut, and the cut for a session that lives and does nothing. `recalled_first` for so long
 /// before the truncation.
 fn held_up_by_another(recalled_first: Option<u64>) -> Outcome {

@@ -66,6 +66,7 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         Mutant::RestMovesTimes => caps::room_goes_back_and_times_stay,
         Mutant::ServeLastInLine => caps::first_come_first_served,
         Mutant::NoRecallDeadline => caps::a_holder_that_keeps_its_cap_is_struck,
+        Mutant::BlameForStoppedGroup => caps::a_holder_whose_writes_wait_for_a_group_is_not_evicted,
         Mutant::BlameWhoIsHeldUp => caps::who_is_held_up_is_not_blamed,
         Mutant::SwapDuringCut => files::nothing_takes_the_place_of_a_cut,
         Mutant::TruncateUnacknowledged | Mutant::CutBeforeAcknowledged => {

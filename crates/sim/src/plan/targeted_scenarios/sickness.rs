@@ -169,7 +169,7 @@ pub fn all_nodes_starved(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)
     for node in 1..=mix.nodes {
         let mut at = BEGINS + random.below(SECOND);
         while at < mix.faulty_ns {
-            let ms = if random.chance(4) { 1000 + random.below(2000) } else { 100 + random.below(500) };
+            let ms = if random.chance(3) { 1000 + random.below(5000) } else { 100 + random.below(500) };
             faults.push((at, Fault::Pause { node, ms }));
             at += (ms + 100 + random.below(500)) * MS;
         }
