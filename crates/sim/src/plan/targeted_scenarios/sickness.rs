@@ -147,16 +147,16 @@ pub fn slower_of_two(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     vec![(BEGINS, Fault::SlowDisk { node, times: one_of(random, &[500, 1500]), ms: whole_run_ms(mix) })]
 }
 
-/// One node of three is dead when the primaries leave the slow disk of another.
+/// One node of three is dead when the primaries leave a disk that stalls, whose replicas fall behind in peering.
 pub fn slow_beside_dead(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
-    let node = 1 + quiet_cluster(random, mix, 45, None) % 3;
+    let node = 1 + quiet_cluster(random, mix, 22, None) % 3;
     mix.nodes = 3;
     blame_only(mix, [Some(NodeId(node)), None]);
     keep_redundancy(mix, WITHIN_GUEST_TIMEOUT_MS);
     let ms = whole_run_ms(mix);
     vec![
         (BEGINS, Fault::PowerCut { node: 1 + node % 3, back_ms: ms }),
-        (4 * BEGINS, Fault::SlowDisk { node, times: 2000, ms }),
+        (4 * BEGINS, Fault::Sick(Sickness::HungDisk { node, ms: 8000 })),
     ]
 }
 
