@@ -109,7 +109,8 @@ fn watch_leader(world: &mut World) {
         }
         let others =
             || world.cluster.metadata.voters.iter().any(|voter| *voter != leader && world.cluster.has_majority(*voter));
-        if world.mix.leader_stays && world.cluster.is_awake(leader) && !others() {
+        let endures = now - world.cluster.metadata.healthy < world.mix.leader_endures_ms * MS;
+        if endures || world.mix.leader_stays && world.cluster.is_awake(leader) && !others() {
             return;
         }
         world.cluster.metadata.leader = None;

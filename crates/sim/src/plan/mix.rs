@@ -104,6 +104,8 @@ pub struct Mix {
     /// A metadata leader that loses its majority goes on in its term until another is elected, as openraft's does, and what it
     /// proposed meanwhile is committed when the majority is back. Otherwise there is a new leader each time.
     pub leader_stays: bool,
+    /// A leader keeps its lead for so long without a majority.
+    pub leader_endures_ms: u64,
     /// Replicas move by themselves to where there is room.
     pub balances: bool,
     /// The last node votes and keeps no data; the volume has two replicas.
@@ -225,6 +227,7 @@ pub(super) fn draw_mix(random: &mut Random) -> Mix {
         read_leases: false,
         longest_stall_ms: 0,
         leader_stays: false,
+        leader_endures_ms: 0,
         balances: false,
         witness: false,
         racks: false,

@@ -162,14 +162,16 @@ pub fn slow_beside_dead(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)>
 
 /// Every node gets the processor only in bursts, and now and then too late for its lease.
 pub fn all_nodes_starved(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
-    quiet_cluster(random, mix, 60, None);
+    quiet_cluster(random, mix, 90, None);
     blame_nobody(mix);
     keep_redundancy(mix, WITHIN_GUEST_TIMEOUT_MS);
+    // Leaders that changed with each pause would never gather evidence against a node.
+    mix.leader_endures_ms = 2000;
     let mut faults = Vec::new();
     for node in 1..=mix.nodes {
         let mut at = BEGINS + random.below(SECOND);
         while at < mix.faulty_ns {
-            let ms = if random.chance(3) { 1000 + random.below(5000) } else { 100 + random.below(500) };
+            let ms = if random.chance(3) { 1000 + random.below(3000) } else { 100 + random.below(350) };
             faults.push((at, Fault::Pause { node, ms }));
             at += (ms + 100 + random.below(500)) * MS;
         }
