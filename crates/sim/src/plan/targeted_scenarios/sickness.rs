@@ -160,18 +160,20 @@ pub fn slow_beside_dead(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)>
     ]
 }
 
-/// Every node gets the processor only in bursts, and now and then too late for its lease.
+/// Every node gets the processor only in bursts, and one of them now and then too late for its lease.
 pub fn all_nodes_starved(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
-    quiet_cluster(random, mix, 90, None);
+    let unlucky = quiet_cluster(random, mix, 90, None);
     blame_nobody(mix);
     keep_redundancy(mix, WITHIN_GUEST_TIMEOUT_MS);
     // Leaders that changed with each pause would never gather evidence against a node.
     mix.leader_endures_ms = 2000;
     let mut faults = Vec::new();
     for node in 1..=mix.nodes {
-        let mut at = BEGINS + random.below(SECOND);
+        let (mut at, mut next_long) = (BEGINS + random.below(SECOND), 15 * SECOND);
         while at < mix.faulty_ns {
-            let ms = if random.chance(3) { 1000 + random.below(3000) } else { 100 + random.below(350) };
+            let is_long = node == unlucky && at >= next_long;
+            next_long += if is_long { 15 * SECOND } else { 0 };
+            let ms = if is_long { 4000 + random.below(2000) } else { 150 + random.below(250) };
             faults.push((at, Fault::Pause { node, ms }));
             at += (ms + 100 + random.below(500)) * MS;
         }
