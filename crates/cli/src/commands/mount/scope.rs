@@ -65,7 +65,8 @@ pub(super) fn move_out_of_login(supervisor: ProcessName, mount_point: &Path) -> 
 /// `cgroups` is the text of `/proc/PID/cgroup`.
 fn is_in_login(cgroups: &str) -> bool {
     let path_in = |hierarchy| cgroups.lines().find_map(|line| line.split_once(':')?.1.strip_prefix(hierarchy));
-    let path = path_in("name=systemd:").or_else(|| path_in(":")).unwrap_or_default();
+    // In a container, the host may have that hierarchy although this systemd does not use it.
+    let path = path_in("name=systemd:").filter(|path| *path != "/").or_else(|| path_in(":")).unwrap_or_default();
     let unit = path.split('/').filter_map(|name| name.rsplit_once('.')).find(|(_, kind)| *kind != "slice");
     match unit {
         Some((_, "scope")) => true,
@@ -106,6 +107,7 @@ mod tests {
         for login in [
             "0::/user.slice/user-0.slice/session-3.scope",
             "0::/user.slice/user-1000.slice/user@1000.service/app.slice/gnome-terminal-server.service",
+            "1:name=systemd:/\n0::/user.slice/user-0.slice/session-c6.scope",
             "0::/system.slice/ssh.service",
             "0::/system.slice/system-getty.slice/getty@tty1.service",
             "4:memory:/\n1:name=systemd:/user.slice/user-0.slice/session-c1.scope\n0::/",
