@@ -69,7 +69,7 @@ fn of_disks(observed: &Observation) -> Vec<Finding> {
             "{} {state}. {}. Check it with `dmesg` and `smartctl -a`",
             disk_name(observed, disk),
             if stage.is_none() && severity == Severity::Problem {
-                "Writes to its replicas wait for it"
+                "Writes wait for those of its replicas that are in sync"
             } else {
                 effect(stage)
             }

@@ -209,4 +209,6 @@ weft_types::planted_bugs! {
     AwaitProbation,
     /// A refused resync is not requested again at once when another replica dies (13.2).
     StepInAfterBackoff,
+    /// A primary that waits for its own disk has healthy replicas removed (13.2).
+    BlameForOwnDelay,
 }

@@ -15,6 +15,8 @@ pub const LEVEL_WAIT: Duration = Duration::from_millis(400);
 pub const REJOIN_PATIENCE: Duration = Duration::from_secs(4);
 /// A replica on a node in quarantine leaves the set after so long without progress: more than a hard disk takes for a sync.
 pub const PROBATION_TIMEOUT: Duration = Duration::from_millis(200);
+/// A primary without a tick for so long has waited for its disk or for a processor. An idle node ticks more often.
+pub const OWN_STALL: Duration = Duration::from_millis(500);
 /// A request for a set change is repeated while the map does not show a newer set.
 pub const CHANGE_RETRY: Duration = Duration::from_millis(400);
 /// The wait doubles this often: 6.4 s between requests that are refused again and again.

@@ -128,6 +128,7 @@ impl Primary {
             return;
         }
         self.work(cx);
+        self.members.discount_own_delay(cx);
         for disk in self.members.silent(cx.clock.now, self.gate.phase, self.log.appended) {
             self.set_changes.ask(cx, SetChange::Remove { disk });
         }

@@ -14,6 +14,7 @@ use crate::core::Context;
 use crate::events::GroupMap;
 use crate::history::last_common;
 use crate::mutants::{Mutant, planted};
+use crate::tuning::OWN_STALL;
 use patience::Patience;
 use weft_proto::replication::{Append, Message, SyncWish};
 use weft_types::map::MemberState;
@@ -25,6 +26,7 @@ pub(crate) struct Members {
     pub peers: Vec<Peer>,
     /// Above the handshakes of all that have left. One that comes back in this epoch takes a lower one for a late copy.
     first_handshake: u64,
+    last_tick: Option<BootTime>,
 }
 
 impl Members {
@@ -203,6 +205,18 @@ impl Members {
                 let (epoch, committed, sync) = (log.epoch, log.readable, SyncWish::Later);
                 let message = Message::Append(Append { epoch, entries: Vec::new(), committed, sync });
                 cx.send(peer.disk, peer.incarnation, message);
+            }
+        }
+    }
+
+    /// At every tick. Time in which this primary stood still, or could not ask for a promise, is no silence of the others.
+    pub fn discount_own_delay(&mut self, cx: &Context<'_>) {
+        let now = cx.clock.now;
+        let passed = now.since(self.last_tick.replace(now).unwrap_or(now));
+        for peer in &mut self.peers {
+            let is_unasked = matches!(peer.link, Link::Preparing { .. }) && !cx.core.state_is_durable();
+            if (is_unasked || passed >= OWN_STALL) && !planted(Mutant::BlameForOwnDelay) {
+                peer.progress = now.min(peer.progress + passed);
             }
         }
     }

@@ -77,3 +77,16 @@ fn a_replica_in_quarantine_steps_in_at_once() {
     };
     certify(script, &[Mutant::StepInAfterBackoff]);
 }
+
+#[test]
+fn a_primary_that_cannot_store_its_promise_has_no_other_replica_removed() {
+    let script = |mutant| {
+        let world = &mut serving(3, 3, mutant);
+        world.run_ms(1000);
+        world.sync_us = 3_600_000_000;
+        world.meta.elect(None);
+        world.broadcast_map();
+        holds("the others stay", !world.run_until(15_000, |w| !in_sync(w, B) || !in_sync(w, C)))
+    };
+    certify(script, &[Mutant::BlameForOwnDelay]);
+}
