@@ -10,6 +10,7 @@ use super::group_key::GroupKey;
 use super::host::Host;
 use super::jobs::Completion;
 use super::node::DataNode;
+use super::report::disk_counters::too_full_counter;
 use super::report::{digest, heal_progress, holdings, report, shards_of_disks};
 use super::requests::request::{Request, Speaker};
 use super::requests::{local_files, refuse};
@@ -314,7 +315,7 @@ impl<H: Host> DataNodeHandle<H> {
         let mut report = self.act(|rooms| report(&rooms.machines));
         let node = self.shared.borrow();
         report.counters.extend(node.upkeep.scrub.counters(node.host.wall_seconds(), &node.settings));
-        report.counters.extend(node.left_out.counters());
+        report.counters.extend(node.left_out.too_full().map(|disk| (too_full_counter(disk), 1)));
         report.disks.extend(node.map.map.iter().flat_map(|map| node.left_out.reports(map)));
         report
     }

@@ -2,7 +2,6 @@
 //!
 //! Guarantees: nothing is read from or written to their directories. Must not know: why they failed.
 
-use crate::data::report::disk_counters::too_full_counter;
 use std::path::PathBuf;
 use weft_proto::admin::DiskReport;
 use weft_types::map::{ClusterMap, DiskState};
@@ -39,8 +38,8 @@ impl LeftOut {
         }
     }
 
-    pub(crate) fn counters(&self) -> impl Iterator<Item = (String, u64)> {
-        self.0.iter().filter(|disk| disk.is_full).filter_map(|disk| Some((too_full_counter(disk.id?), 1)))
+    pub(crate) fn too_full(&self) -> impl Iterator<Item = DiskId> {
+        self.0.iter().filter(|disk| disk.is_full).filter_map(|disk| disk.id)
     }
 
     /// Returns its path.
