@@ -147,6 +147,8 @@ fn programs_see_a_pause_and_no_error_when_the_processes_of_their_mount_die() {
         kill_process(stopped, Signal::STOP).unwrap();
         go_on();
         assert_eq!(worker_of(supervisor), stopped, "a worker that could not run was replaced");
+        // Without a renewal between them, two pauses of 6 s outlast the session's lease.
+        std::thread::sleep(3 * weft_types::limits::SESSION_HEARTBEAT_INTERVAL);
         hang_until_killed(stopped);
         go_on();
         let worker = worker_of(supervisor);
