@@ -84,14 +84,15 @@ impl Cluster {
         cluster
     }
 
-    /// A cluster that was stored in an archive, in its directory `data`.
+    /// A cluster that was stored in an archive, in its directory `data`. `adapt` gets that before the start.
     ///
     /// # Panics
     /// When it does not become ready.
     #[must_use]
-    pub fn take_up(archive: &Path, words: &[&str]) -> Self {
+    pub fn take_up(archive: &Path, words: &[&str], adapt: impl FnOnce(&Path)) -> Self {
         let mut cluster = Self::prepare(Isolation::enter(), "data");
         let _ = run(Command::new("tar").arg("-C").arg(cluster.files()).arg("-xJf").arg(archive));
+        adapt(cluster.data());
         cluster.run_dev_with(words);
         cluster
     }

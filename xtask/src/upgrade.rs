@@ -17,10 +17,16 @@ pub struct UpgradeArguments {
     /// Stop all boxes and start them anew; otherwise one box after the other
     #[arg(long)]
     all_at_once: bool,
+    /// With 100,000 chunks, whose conversion to disk format 5 runs under a guest; some ten minutes
+    #[arg(long, conflicts_with = "all_at_once")]
+    at_size: bool,
 }
 
 pub fn run_upgrade_test(arguments: &UpgradeArguments) -> Result<(), String> {
     let earlier = build(&arguments.from)?;
+    if arguments.at_size {
+        return run_ignored(&["conversion"], "", &[("WEFT_EARLIER", earlier.as_ref())]);
+    }
     let how = if arguments.all_at_once { ALL_AT_ONCE } else { ONE_BY_ONE };
     run_ignored(&["earlier_releases"], how, &[("WEFT_EARLIER", earlier.as_ref())])
 }

@@ -11,6 +11,7 @@
 //! | `hosts` | the guests of each mount, silent hosts, restarts of mounts |
 //! | `protected_vms` | the VMs of `weft ha` |
 //! | `features` | the progress of an upgrade |
+//! | `conversions` | disks that are on their way to format 5 |
 //! | `programs` | the processes that run an old program |
 //! | `volume`, `inactive_groups` | the placement groups of one volume, and what those that are down wait for |
 //! | `provisioning` | space by device class, quotas, encryption, the replication network |
@@ -30,6 +31,7 @@
 mod activity;
 mod backups;
 mod client_network;
+mod conversions;
 mod data_threads;
 pub mod events;
 mod failure_domains;

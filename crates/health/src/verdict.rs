@@ -92,6 +92,7 @@ pub fn judge(observed: &Observation) -> Verdict {
     crate::sickness::findings(observed).into_iter().for_each(&mut add);
     crate::slow_disks::findings(observed).into_iter().for_each(&mut add);
     full_disks(observed).for_each(&mut add);
+    crate::conversions::findings(observed).into_iter().for_each(&mut add);
     crate::rebuilds::findings(observed).into_iter().for_each(&mut add);
     crate::provisioning::findings(observed).into_iter().for_each(&mut add);
     match voters(map) {
@@ -229,7 +230,7 @@ fn may_reboot(observed: &Observation) -> Vec<String> {
     nodes.map(|node| node.name.clone()).collect()
 }
 
-fn report_of(observed: &Observation, node: NodeId) -> Option<&NodeReport> {
+pub(crate) fn report_of(observed: &Observation, node: NodeId) -> Option<&NodeReport> {
     observed.reports.iter().find(|(id, _)| *id == node).map(|(_, report)| report)
 }
 

@@ -45,7 +45,7 @@ pub struct NodeConfig {
     /// Failure domain of the node, outermost first, for example `["rack-2"]`. The node itself is always the
     /// innermost domain. Used when the node joins; `weft node set` changes it afterwards.
     pub failure_domain: Vec<String>,
-    /// Journal size of each new disk; existing disks keep theirs. It bounds the writes that are not yet in chunk files.
+    /// Journal size of each new disk; existing disks keep theirs. It bounds the writes that are not yet in data files.
     pub journal_mib: u32,
     /// Memory budget of the node, for requests, caches and indexes.
     pub memory_mib: u32,

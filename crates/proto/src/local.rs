@@ -1,6 +1,6 @@
 //! How a node passes a chunk's file to a mount on its own machine (design 15.3).
 //!
-//! The mount asks over its TLS connection. The node sends one datagram to the mount's Unix socket: the token, with two descriptors. The first is
+//! The mount asks over its TLS connection. The node sends one datagram to the mount's Unix socket: a [`ChunkDatagram`], with two descriptors. The first is
 //! the file, read-only. The second is the read end of a pipe that hangs up when the node releases the disk or ends.
 //!
 //! The socket is a file in a directory that only root can list or change. Its id is a secret: a node below feature level 20 sends to an
@@ -43,3 +43,24 @@ impl SocketId {
 /// A random secret of one request, by which the mount recognises the node's datagram.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct FileToken(pub u64);
+
+/// Where the chunk lies in the file that comes with it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ChunkDatagram {
+    pub token: FileToken,
+    pub offset_bytes: u64,
+    pub length_bytes: u64,
+}
+
+impl ChunkDatagram {
+    #[must_use]
+    pub fn encode(self) -> [[u8; 8]; 3] {
+        [self.token.0, self.offset_bytes, self.length_bytes].map(u64::to_le_bytes)
+    }
+
+    #[must_use]
+    pub fn decode(fields: [[u8; 8]; 3]) -> Self {
+        let [token, offset_bytes, length_bytes] = fields.map(u64::from_le_bytes);
+        Self { token: FileToken(token), offset_bytes, length_bytes }
+    }
+}

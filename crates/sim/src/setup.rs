@@ -61,6 +61,7 @@ pub fn build(world: &mut World, options: &Options) {
             deferred_blocks: mix.deferred_blocks,
             reads_trailers_elsewhere: mix.backlog_bytes > 0,
             unmeasured_bytes: if mix.flushers { 32 << 10 } else { 0 },
+            swept_chunks: if mix.slots_from_ms.is_some() { 8 } else { 0 },
             ..StoreConfig::small()
         };
         let mut node = SimNode::new(NodeId(id), clock, config, mix.capacity_bytes);
@@ -78,6 +79,9 @@ pub fn build(world: &mut World, options: &Options) {
         }
         world.cluster.add_node(node);
         process::start_node(world, NodeId(id));
+    }
+    if let Some(from_ms) = mix.slots_from_ms.filter(|from_ms| *from_ms > 0) {
+        world.after(from_ms * crate::world::MS, "disks may be converted", crate::cluster::node::control::allow_slots);
     }
     links::start(world);
     metadata::start(world);

@@ -4,7 +4,7 @@
 //! the backlog is dropped. Must not know: what becomes of one that failed, and who may hear of them.
 
 use crate::disk::DiskFile;
-use crate::journal::Segment;
+use crate::segment::Segment;
 use crate::state::JournalPosition;
 use bytes::Bytes;
 use std::collections::VecDeque;

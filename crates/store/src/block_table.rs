@@ -1,15 +1,14 @@
-//! What a mount needs to read a chunk's files by itself: the chunk's block table, and the files (design 15).
+//! What a mount needs to read a chunk's files by itself: the chunk's block table (design 15).
 //!
-//! Guarantees: an entry of a table describes what a read would have returned; no data are read. Must not know: who may have a table or a file.
+//! Guarantees: an entry of a table describes what a read would have returned; no data are read. Must not know: who may have a table.
 
-use crate::chunk_file::{ChunkCache, chunk_path};
-use crate::disk::{Disk, OpenMode};
+use crate::chunk_entry::Found;
+use crate::disk::Disk;
 use crate::error::Result;
+use crate::files::chunk_file::ChunkCache;
 use crate::mutants::{Mutant, planted};
 use crate::presence::PresenceJob;
-use crate::query::Found;
 use crate::store::Store;
-use std::io;
 use std::sync::Arc;
 use weft_types::block_table::{BlockEntry, BlockTable, LayerDepth};
 use weft_types::{BLOCK_SIZE, BlockIndex, BlockRange, ChunkId, ChunkSize, Lineage, PgId};
@@ -82,12 +81,4 @@ impl<D: Disk> TableJob<D> {
         }
         Ok(table)
     }
-}
-
-/// May wait for the disk.
-///
-/// # Errors
-/// When the chunk has no file.
-pub fn open_chunk_read_only<D: Disk>(disk: &D, pg: PgId, chunk: ChunkId) -> io::Result<D::File> {
-    disk.open(&chunk_path(pg, chunk), OpenMode::ReadOnly)
 }

@@ -1,5 +1,27 @@
 //! Settings of one disk.
 
+use serde::{Deserialize, Serialize};
+
+/// The sizes of disk format 5. A disk keeps those that it was converted with.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Geometry {
+    /// A power of two. A file has at least one slot.
+    pub data_file_bytes: u64,
+    /// 1, 2, 4, 8 or 16. Tests give their small chunks several pages with it.
+    pub least_pages_per_chunk: u16,
+    /// The hashes and the index take and return space in steps of so many pages.
+    pub extent_pages: u32,
+}
+
+impl Geometry {
+    pub(crate) const fn is_possible(self) -> bool {
+        self.data_file_bytes.is_power_of_two()
+            && self.data_file_bytes <= 1 << 40
+            && matches!(self.least_pages_per_chunk, 1 | 2 | 4 | 8 | 16)
+            && matches!(self.extent_pages, 1..=65_536)
+    }
+}
+
 /// Sizes and bounds. Production uses the defaults; tests use small ones.
 #[derive(Clone, Debug)]
 pub struct StoreConfig {
@@ -14,8 +36,9 @@ pub struct StoreConfig {
     /// Free bytes below which nothing more is admitted.
     pub reserve_bytes: u64,
     /// Open chunk files, each with its trailer in memory. A chunk of more than 4 MiB counts as several.
+    /// With slots: twice as many cached pages of hashes, and half as many open data files.
     pub open_chunks: usize,
-    /// Memory for the trailers of chunk files that are not open.
+    /// Memory for the trailers of chunk files that are not open, or for more pages of hashes.
     pub closed_trailer_bytes: usize,
     /// Entries the journal may index before the checkpoint is due whatever their size (80 bytes of memory each).
     pub max_entries: usize,
@@ -51,6 +74,8 @@ pub struct StoreConfig {
     pub swept_chunks: usize,
     /// Whether a build with debug assertions checks the invariants of each replica.
     pub checks_invariants: bool,
+    /// For a disk that is converted to format 5.
+    pub geometry: Geometry,
 }
 
 impl Default for StoreConfig {
@@ -79,6 +104,7 @@ impl Default for StoreConfig {
             unmeasured_bytes: 256 << 10,
             frees_per_checkpoint: 8,
             swept_chunks: 1024,
+            geometry: Geometry { data_file_bytes: 4 << 30, least_pages_per_chunk: 1, extent_pages: 512 },
             checks_invariants: true,
         }
     }
@@ -112,6 +138,7 @@ impl StoreConfig {
             unmeasured_bytes: 0,
             frees_per_checkpoint: usize::MAX,
             swept_chunks: 0,
+            geometry: Geometry { data_file_bytes: 256 << 10, least_pages_per_chunk: 2, extent_pages: 4 },
             checks_invariants: true,
         }
     }

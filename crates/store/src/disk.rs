@@ -16,7 +16,7 @@ pub trait Disk: Clone + Send + Sync + 'static {
 
     /// Opens a file for reading and writing.
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<Self::File>;
-    /// Opens an existing file, unless that would have to wait for the disk or fails.
+    /// Opens an existing file for reading, unless that would have to wait for the disk or fails.
     fn try_open(&self, _path: &str) -> Option<Self::File> {
         None
     }
@@ -71,6 +71,10 @@ pub trait DiskFile: Send + Sync + 'static {
     }
     /// A hint: what was synced is not read soon.
     fn drop_cached_pages(&self) {}
+    /// The same for a byte range.
+    fn drop_cached_range(&self, _offset: u64, _length: u64) {}
+    /// A hint: this byte range is read soon. May wait for the disk.
+    fn prefetch(&self, _offset: u64, _length: u64) {}
     /// A hint: the file will be this long, so the file system need not preallocate as it grows. May set the length.
     fn expect_length(&self, _length: u64) -> io::Result<()> {
         Ok(())
@@ -85,6 +89,10 @@ pub trait DiskFile: Send + Sync + 'static {
     fn zero(&self, offset: u64, length: u64) -> io::Result<()>;
     /// Frees the space of a byte range; it reads as zeros.
     fn punch(&self, offset: u64, length: u64) -> io::Result<()>;
+    /// Whether `punch` frees space on this file system. For an empty file.
+    fn can_punch(&self) -> bool {
+        true
+    }
     fn set_len(&self, length: u64) -> io::Result<()>;
     fn len(&self) -> io::Result<u64>;
 
@@ -203,4 +211,23 @@ pub enum WriteBack {
     Begin,
     /// Until the disk has taken it.
     Finish,
+}
+
+/// Whether a lookup may wait for the device, and whether it fills the store's caches.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Waiting {
+    Allowed,
+    Refused,
+    /// As `Allowed`, and the caches stay as they are.
+    Once,
+    /// As `Once`, and a chunk file that is gone is noted as lost.
+    ForScrub,
+}
+
+/// `None` when the file does not exist.
+pub(crate) fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
 }

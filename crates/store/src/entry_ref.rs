@@ -3,7 +3,7 @@
 //! Guarantees: the effect of an entry that is not applied is known without the journal, so a checkpoint reads only blocks there. Must not know:
 //! files, and what an effect makes of a chunk.
 
-use crate::incoming::Tag;
+use crate::segment::Tag;
 use crate::state::JournalPosition;
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -3,32 +3,19 @@
 //! Responsible for: keeping the four consistent when entries are appended, cut, committed and applied. Guarantees: pure
 //! memory; the caller journals first and calls here afterwards. Must not know: files, the journal's layout.
 
-use crate::checkpoint::FileFacts;
-use crate::chunk_file::Trailer;
+use crate::chunk_entry::{ChunkBase, Chunks};
 use crate::entry_ref::{EffectKind, EntryRef, LongEffects};
-use crate::inventory::TrailerMark;
+use crate::files::chunk_file::Trailer;
 use crate::layer_maps::LayerMaps;
 use crate::mutants::{Mutant, planted};
-use crate::overlay::{ChunkOverlay, JournalBlock, Summary};
+use crate::overlay::{ChunkOverlay, JournalBlock, Summary, end_in_chunk, keep_in_chunk};
 use crate::state::{DedupeTable, GroupSnapshot, JournalPosition, MAX_REMOVED_PER_GROUP, RemovedChunks, ReplicaState};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use weft_types::limits::MAX_HISTORY_EPOCHS;
-use weft_types::{
-    BLOCK_SIZE, ChunkId, ChunkIndex, ChunkSize, Effect, EntryHeader, LogPosition, ObjectId, PgId, TruncateGeneration,
-};
-
-/// A chunk file's attributes, in memory for every chunk (64 bytes with its key and the map's share).
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct ChunkBase {
-    pub version: LogPosition,
-    pub generation: TruncateGeneration,
-    pub end_bytes: u32,
-    pub present: u32,
-    /// The trailer that its file had last.
-    pub mark: TrailerMark,
-}
+use weft_types::{BLOCK_SIZE, ChunkId, ChunkIndex, ChunkSize, Effect, EntryHeader, LogPosition, ObjectId, PgId};
 
 pub(crate) struct Group {
     pub pg: PgId,
@@ -54,7 +41,10 @@ pub(crate) struct Group {
     pub dedupe: DedupeTable,
     pub removed: Vec<RemovedChunks>,
     pub removed_floor: LogPosition,
-    pub chunks: BTreeMap<ChunkId, ChunkBase>,
+    /// Shared with the running checkpoint or trim job, and changed only between those.
+    pub chunks: Arc<Chunks>,
+    /// How many of them are in slots.
+    pub in_slots: usize,
     /// Those of them whose files hold no block.
     pub empty: BTreeSet<ChunkId>,
     pub overlay: BTreeMap<ChunkId, ChunkOverlay>,
@@ -87,7 +77,8 @@ impl Group {
             dedupe: snapshot.dedupe,
             removed: snapshot.removed,
             removed_floor: snapshot.removed_floor,
-            chunks: BTreeMap::new(),
+            chunks: Arc::default(),
+            in_slots: 0,
             empty: BTreeSet::new(),
             overlay: BTreeMap::new(),
             fills: VecDeque::new(),
@@ -157,32 +148,42 @@ impl Group {
         }
     }
 
-    /// Takes what a chunk's file has in its trailer now.
-    pub(crate) fn put_chunk(&mut self, chunk: ChunkId, file: FileFacts) {
-        if file.is_empty {
+    /// Takes the chunks that an opening has found.
+    pub(crate) fn set_chunks(&mut self, chunks: Chunks) {
+        self.empty = chunks.iter().filter(|(_, base)| base.is_empty).map(|(chunk, _)| *chunk).collect();
+        self.in_slots = chunks.values().filter_map(|base| base.home.slot()).count();
+        self.chunks = Arc::new(chunks);
+    }
+
+    /// Takes what a checkpoint has stored of a chunk.
+    pub(crate) fn put_chunk(&mut self, chunk: ChunkId, base: ChunkBase) {
+        if base.is_empty {
             self.empty.insert(chunk);
         } else {
             self.empty.remove(&chunk);
         }
-        self.chunks.insert(chunk, file.base);
+        self.in_slots += usize::from(base.home.slot().is_some());
+        let old = Arc::make_mut(&mut self.chunks).insert(chunk, base);
+        self.in_slots -= usize::from(old.is_some_and(|old| old.home.slot().is_some()));
     }
 
     pub(crate) fn drop_chunk(&mut self, chunk: ChunkId) {
         self.empty.remove(&chunk);
-        self.chunks.remove(&chunk);
+        let old = Arc::make_mut(&mut self.chunks).remove(&chunk);
+        self.in_slots -= usize::from(old.is_some_and(|old| old.home.slot().is_some()));
     }
 
     /// Takes leave of the chunks whose files hold no block, as if they had been deleted, and names them (decision 0031).
-    pub(crate) fn leave_empty(&mut self) -> Vec<ChunkId> {
+    pub(crate) fn leave_empty(&mut self) -> Vec<(ChunkId, ChunkBase)> {
         let mut left = Vec::new();
         for chunk in std::mem::take(&mut self.empty) {
-            match self.chunks.get(&chunk).copied() {
-                Some(base) if !self.overlay.contains_key(&chunk) && self.others_know(chunk, base) => {
-                    self.chunks.remove(&chunk);
+            match self.chunks.get(&chunk).cloned() {
+                Some(base) if !self.overlay.contains_key(&chunk) && self.others_know(chunk, &base) => {
+                    self.drop_chunk(chunk);
                     // Whoever missed that it became empty has to hear of it.
                     let (position, index) = (base.version, chunk.index);
                     self.removed.push(RemovedChunks { position, object: chunk.object, first: index, last: index });
-                    left.push(chunk);
+                    left.push((chunk, base));
                 }
                 _ => drop(self.empty.insert(chunk)),
             }
@@ -196,7 +197,7 @@ impl Group {
 
     /// Whether other files tell what an object's size and its cuts are asked for: where its writes ended, which its highest chunk
     /// with an end tells, and its generation, which each of its chunks does.
-    fn others_know(&self, chunk: ChunkId, base: ChunkBase) -> bool {
+    fn others_know(&self, chunk: ChunkId, base: &ChunkBase) -> bool {
         let tells = |other: &ChunkId| {
             let summary = self.summary(*other);
             *other != chunk
@@ -231,12 +232,7 @@ impl Group {
     }
 
     fn base_summary(&self, chunk: ChunkId) -> Summary {
-        self.chunks.get(&chunk).map_or_else(Summary::default, |base| Summary {
-            version: base.version,
-            generation: base.generation,
-            end_bytes: base.end_bytes,
-            exists: true,
-        })
+        self.chunks.get(&chunk).map_or_else(Summary::default, Summary::of)
     }
 
     fn overlay_of(&mut self, chunk: ChunkId) -> &mut ChunkOverlay {
@@ -475,13 +471,6 @@ impl Group {
         true
     }
 
-    /// Chunks of an object that have a file.
-    pub(crate) fn chunks_in_files(&self, object: ObjectId) -> Vec<ChunkId> {
-        let first = ChunkId { object, index: ChunkIndex(0) };
-        let last = ChunkId { object, index: ChunkIndex(u32::MAX) };
-        self.chunks.range(first..=last).map(|(chunk, _)| *chunk).collect()
-    }
-
     /// Follows an entry that was copied forward.
     pub(crate) fn relocate(&mut self, position: LogPosition, at: JournalPosition) {
         let Ok(found) = self.entries.binary_search_by_key(&position, |e| e.position) else { return };
@@ -506,7 +495,7 @@ impl Group {
     /// At most so many inodes are yet to be taken by new files and their directories.
     pub(crate) fn inodes_owed(&self) -> u64 {
         let files = self.new_files.len() as u64;
-        files + files.min(crate::chunk_file::DIRECTORIES_PER_GROUP)
+        files + files.min(crate::files::chunk_file::DIRECTORIES_PER_GROUP)
     }
 
     /// Drops from the overlay what is in chunk files now.
@@ -532,16 +521,4 @@ impl Group {
 /// What a new chunk file takes besides its blocks: both trailer slots, and what the filesystem knows of it.
 const fn new_file_bytes(size: ChunkSize) -> u64 {
     2 * Trailer::slot_bytes(size) + BLOCK_SIZE as u64
-}
-
-/// Blocks of one chunk that a truncation keeps.
-pub(crate) fn keep_in_chunk(keep_blocks: u64, chunk: ChunkId, size: ChunkSize) -> u32 {
-    let per_chunk = u64::from(size.blocks());
-    keep_blocks.saturating_sub(u64::from(chunk.index.0) * per_chunk).min(per_chunk) as u32
-}
-
-/// Bytes of one chunk below a file size.
-pub(crate) fn end_in_chunk(size_bytes: u64, chunk: ChunkId, size: ChunkSize) -> u32 {
-    let per_chunk = u64::from(size.bytes());
-    size_bytes.saturating_sub(u64::from(chunk.index.0) * per_chunk).min(per_chunk) as u32
 }

@@ -1,6 +1,6 @@
 //! How the inodes of a file system limit its free space (design 5.10).
 //!
-//! Each chunk is a file. Credits, placement and health count bytes, so a disk that is short of inodes reports fewer free bytes. Must not know:
+//! Each data file takes one, and before disk format 5 each chunk. Credits, placement and health count bytes, so a disk that is short of inodes reports fewer free bytes. Must not know:
 //! what is admitted by that figure.
 
 /// For writes in flight and the node's own files: one part in so many, up to a limit.

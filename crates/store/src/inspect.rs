@@ -4,21 +4,19 @@
 //! is damaged, so that it can be used on a disk that does not open or is in use (the picture may then be torn). Must not
 //! know: the store's memory.
 
-use crate::chunk_file::{Trailer, chunk_path};
-use crate::disk::{Disk, DiskFile, Filesystem, OpenMode, Usage, read_file};
+mod chunks;
+
+pub use chunks::{ChunkDescription, ChunkFiles, TrailerDescription};
+
+use crate::disk::{Disk, Filesystem, Usage, read_file};
 use crate::error::{IoContext, Result, StoreError};
-use crate::inventory::Contents;
 use crate::journal::{Journal, Verdict};
 use crate::journal_home::{JournalHome, journal_facts};
 use crate::record::Kind;
 use crate::state::{DiskState, JournalPosition};
 use crate::superblock::{self, FAILED_FILE, Identity};
 use serde::Serialize;
-use std::collections::BTreeMap;
-use weft_types::{
-    BLOCK_SIZE, BlockIndex, ChunkId, ChunkSize, EntryHeader, LogPosition, PgId, TruncateGeneration, VolumeId,
-    block_hash,
-};
+use weft_types::{EntryHeader, LogPosition, PgId};
 
 #[derive(Clone, Serialize, Debug)]
 pub struct DiskDescription {
@@ -75,28 +73,6 @@ pub struct RecordDescription {
     pub synced: bool,
 }
 
-#[derive(Clone, Serialize, Debug)]
-pub struct ChunkDescription {
-    pub path: String,
-    pub length: u64,
-    /// The newest trailer is lost, and with it what it said of the blocks: an older one is there, or none.
-    pub newest_is_lost: bool,
-    /// `None`: both trailers are lost.
-    pub trailer: Option<TrailerDescription>,
-}
-
-#[derive(Clone, Serialize, Debug)]
-pub struct TrailerDescription {
-    pub version: LogPosition,
-    pub generation: TruncateGeneration,
-    pub end_bytes: u32,
-    pub serial: u64,
-    pub damaged: bool,
-    pub present_blocks: u32,
-    /// Present blocks whose bytes do not have their hash. The journal may hold newer ones.
-    pub bad_blocks: Vec<BlockIndex>,
-}
-
 /// Describes a disk.
 ///
 /// # Errors
@@ -146,7 +122,8 @@ pub fn describe_journal<D: Disk>(disk: &D, max_records: usize) -> Result<Journal
             truncated = true;
             return Ok(Verdict::End);
         }
-        let is_entry = matches!(found.header.kind, Kind::Entry | Kind::EntryAgain | Kind::DirectEntry);
+        let is_entry =
+            matches!(found.header.kind, Kind::Entry | Kind::EntryAgain | Kind::DirectEntry | Kind::SlotEntry);
         records.push(RecordDescription {
             at: found.at,
             kind: format!("{:?}", found.header.kind),
@@ -164,62 +141,4 @@ pub fn describe_journal<D: Disk>(disk: &D, max_records: usize) -> Result<Journal
         Err(error) => return Err(error),
     };
     Ok(JournalDescription { first_live_lap: state.first_live, end: journal.head(), corruption, records, truncated })
-}
-
-/// Looks into the chunk files of a disk.
-pub struct ChunkFiles<D: Disk> {
-    disk: D,
-    volumes: BTreeMap<VolumeId, ChunkSize>,
-    noted: Contents,
-}
-
-impl<D: Disk> ChunkFiles<D> {
-    /// # Errors
-    /// When the disk has no readable superblock or state file. Without an inventory of trailers nobody knows which are lost.
-    pub fn of(disk: &D) -> Result<Self> {
-        let superblock = superblock::read_superblock(disk)?;
-        let volumes = superblock::read_state(disk)?.volumes.into_iter().collect();
-        let noted = Contents::read(disk, superblock.salt()).unwrap_or_default();
-        Ok(Self { disk: disk.clone(), volumes, noted })
-    }
-
-    /// Describes a chunk's file and checks its blocks. `None`: it has none.
-    ///
-    /// # Errors
-    /// When its volume is not registered, or the file cannot be read.
-    pub fn describe(&self, pg: PgId, chunk: ChunkId) -> Result<Option<ChunkDescription>> {
-        let size = *self.volumes.get(&pg.volume).ok_or(StoreError::UnknownVolume { volume: pg.volume })?;
-        let path = chunk_path(pg, chunk);
-        let file = match self.disk.open(&path, OpenMode::ReadOnly) {
-            Ok(file) => file,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            Err(source) => return Err(StoreError::Io { what: path, source }),
-        };
-        let length = file.len().during(&path)?;
-        let found = Trailer::read(&file, pg, chunk, size).during(&path)?;
-        let known = self.noted.mark(pg, chunk).unwrap_or_default();
-        let newest_is_lost = found.as_ref().is_none_or(|found| found.mark.is_behind(known));
-        let trailer = found.map(|trailer| {
-            let mut bad_blocks = Vec::new();
-            let mut bytes = vec![0; BLOCK_SIZE];
-            for (index, hash) in trailer.hashes.iter().enumerate() {
-                let Some(hash) = hash else { continue };
-                let block = BlockIndex(index as u16);
-                let read = file.read_exact_at(&mut bytes, index as u64 * BLOCK_SIZE as u64);
-                if read.is_err() || block_hash(pg.volume, chunk, block, &bytes) != *hash {
-                    bad_blocks.push(block);
-                }
-            }
-            TrailerDescription {
-                version: trailer.version,
-                generation: trailer.generation,
-                end_bytes: trailer.end_bytes,
-                serial: trailer.mark.serial,
-                damaged: trailer.damaged,
-                present_blocks: trailer.present(),
-                bad_blocks,
-            }
-        });
-        Ok(Some(ChunkDescription { path, length, newest_is_lost, trailer }))
-    }
 }

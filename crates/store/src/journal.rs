@@ -4,14 +4,14 @@
 //! Guarantees: see `docs/internals/ON-DISK.md`, "Journal". Must not know: what record bodies mean, except sync marks.
 
 use crate::backlog::{Backlog, Write};
-use crate::bad_sectors::{BadSectors, MAX_UNREADABLE};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::error::{IoContext, Result, StoreError, is_device_failure};
 use crate::incoming::IncomingScope;
 use crate::journal_home::JournalHome;
 use crate::mutants::{Mutant, planted};
 use crate::record::{self, Frame, HEADER_BYTES, Header, Kind, Place, le32, le64};
-use crate::shared_syncs::Syncs;
+use crate::region::Region;
+use crate::segment::{MAX_UNREADABLE, Segment};
 use crate::state::JournalPosition;
 use crate::superblock::Superblock;
 use bytes::Bytes;
@@ -20,33 +20,13 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use weft_types::PgId;
 
 pub(crate) const SEGMENT_HEADER_BYTES: u32 = 64;
 const MAGIC: u64 = 0x314e_4c52_554f_4a57;
 /// The page cache fails a read of a whole page for one bad sector.
 const PAGE_BYTES: usize = 4096;
-
-/// One file of the ring. Readers check `lap` after they read: a segment may be recycled under them.
-pub(crate) struct Segment<F> {
-    pub file: F,
-    pub syncs: Syncs,
-    pub lap: AtomicU64,
-    pub bad: BadSectors,
-}
-
-impl<F> Segment<F> {
-    pub(crate) fn new(file: F, lap: u64) -> Self {
-        Self { file, syncs: Syncs::default(), lap: AtomicU64::new(lap), bad: BadSectors::default() }
-    }
-}
-
-impl<F: DiskFile> Segment<F> {
-    pub(crate) fn sync(&self) -> std::io::Result<()> {
-        self.syncs.run(|| self.file.sync_data())
-    }
-}
 
 pub(crate) struct Journal<D: Disk> {
     segments: Vec<Arc<Segment<D::File>>>,
@@ -128,7 +108,7 @@ pub(crate) struct SyncScope<D: Disk> {
 impl<D: Disk> SyncScope<D> {
     pub(crate) fn run(&self) -> std::io::Result<()> {
         self.incoming.iter().try_for_each(IncomingScope::run)?;
-        self.segments.iter().try_for_each(|segment| segment.sync())
+        self.segments.iter().try_for_each(|segment| segment.file.sync())
     }
 }
 
@@ -144,7 +124,7 @@ impl<D: Disk> Journal<D> {
             }
             // It is read once, at the start. Pages that were read ahead are large, and appends into large pages are slow.
             file.expect_random_access().during(&path)?;
-            segments.push(Arc::new(Segment::new(file, 0)));
+            segments.push(Arc::new(Segment::new(Region::whole(file), 0)));
         }
         let head = JournalPosition { lap: first_live, offset: 0 };
         Ok(Self {

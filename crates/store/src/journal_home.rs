@@ -3,12 +3,13 @@
 //! Guarantees: a disk opens only with the journal that it last used, never with an empty mount point, another disk's journal, or a copy from
 //! before its last opening or clean stop; a move that is interrupted leaves the old journal or the new one in use. Must not know: the records.
 
+use crate::ballast::Ballast;
+use crate::config::StoreConfig;
 use crate::disk::{Disk, DiskFile, OpenMode, read_file};
 use crate::error::{IoContext, Result, StoreError, is_device_failure};
 use crate::mutants::{Mutant, planted};
-use crate::sealed::{self, Seal, Unsealed};
-use crate::store::Store;
-use crate::superblock::{self, Expected, FORMAT_VERSION, JOURNAL_DIR, LOCK_FILE, SUPERBLOCK, Superblock};
+use crate::sealed::{self, FORMAT_VERSION, Seal, Unsealed};
+use crate::superblock::{self, Expected, JOURNAL_DIR, LOCK_FILE, Superblock, VERSION_WITH_EXTERNAL_JOURNAL};
 use serde::{Deserialize, Serialize};
 use std::io;
 use weft_types::DiskId;
@@ -134,57 +135,28 @@ impl<D: Disk> JournalHome<D> {
         self.link.as_ref().map_or(Ok(()), |link| sealed::write(disk, LINK, link))
     }
 
-    fn remove(&self) {
-        if let Err(error) = self.device.remove_tree(&self.dir) {
-            tracing::warn!(%error, directory = %self.device.describe(), "the unused {} stays", self.dir);
-        }
-    }
-}
-
-impl<D: Disk> Store<D> {
-    /// Makes an empty directory a disk whose journal is on another device, below the directory `location`.
-    ///
-    /// # Errors
-    /// As [`Store::format`], and when `location` cannot be written.
-    pub fn format_with_journal(
-        disk: &D,
-        identity: crate::Identity,
-        config: &crate::StoreConfig,
-        location: &str,
-    ) -> Result<()> {
-        superblock::format(disk, identity, config, Some(location))
-    }
-
-    pub const fn has_external_journal(&self) -> bool {
-        self.home.is_external()
-    }
-
     /// Makes every earlier copy of an external journal unusable. Blocks.
-    ///
-    /// # Errors
-    /// When one of the two devices cannot be written.
-    pub fn stamp_journal(&mut self) -> Result<()> {
-        let Some(link) = self.home.link.clone().map(|link| Link { stamp: link.stamp + 1, ..link }) else {
+    pub fn stamp(&mut self, disk: &impl Disk, id: DiskId, ballast: &mut Ballast, config: &StoreConfig) -> Result<()> {
+        let Some(link) = self.link.clone().map(|link| Link { stamp: link.stamp + 1, ..link }) else {
             return Ok(());
         };
-        self.home.write_owner(self.superblock.identity.disk, &link)?;
-        let disk = &self.disk;
-        self.ballast.lend_to(disk, &self.config, || sealed::write(disk, LINK, &link))?;
-        self.home.link = Some(link);
+        self.write_owner(id, &link)?;
+        ballast.lend_to(disk, config, || sealed::write(disk, LINK, &link))?;
+        self.link = Some(link);
         Ok(())
     }
 
     /// What a formatting or an interrupted move has left in the disk's own directory.
-    pub(crate) fn remove_unused_journal(&self) {
-        if self.home.is_external() && self.disk.list(JOURNAL_DIR).is_ok() {
-            JournalHome { device: self.disk.clone(), dir: JOURNAL_DIR.to_owned(), link: None }.remove();
+    pub fn remove_unused(&self, disk: &D) {
+        if self.is_external() && disk.list(JOURNAL_DIR).is_ok() {
+            Self { device: disk.clone(), dir: JOURNAL_DIR.to_owned(), link: None }.remove();
         }
     }
 
     /// Fails when a file system of the disk is shut down or read-only, or its files are gone.
-    pub(crate) fn probe_devices(&self) -> Result<()> {
-        let data = self.home.is_external().then(|| (self.disk.plain(), LINK.path.to_owned()));
-        for (device, path) in [(&self.home.device, self.home.segment_path(0))].into_iter().chain(data) {
+    pub fn probe_devices(&self, disk: &D) -> Result<()> {
+        let data = self.is_external().then(|| (disk, LINK.path.to_owned()));
+        for (device, path) in [(&self.device, self.segment_path(0))].into_iter().chain(data) {
             match device.probe(&path) {
                 Err(error) if is_device_failure(&error) || error.kind() == io::ErrorKind::NotFound => {
                     return Err(error).during(&path);
@@ -195,6 +167,20 @@ impl<D: Disk> Store<D> {
         }
         Ok(())
     }
+
+    fn remove(&self) {
+        if let Err(error) = self.device.remove_tree(&self.dir) {
+            tracing::warn!(%error, directory = %self.device.describe(), "the unused {} stays", self.dir);
+        }
+    }
+}
+
+/// For tests that unpack a disk and its external journal at another path. A disk without such a journal stays as it is.
+///
+/// # Errors
+/// When the link cannot be read or written.
+pub fn relink_journal<D: Disk>(disk: &D, location: &str) -> Result<()> {
+    read_link(disk)?.map_or(Ok(()), |link| sealed::write(disk, LINK, &Link { location: location.to_owned(), ..link }))
 }
 
 /// What a disk's own directory says of its journal.
@@ -243,7 +229,7 @@ pub fn move_journal<D: Disk>(
     let _new_lock = new.lock()?;
     let switch = || {
         // The version first: no earlier release may take the old journal for the current one.
-        sealed::write(disk, Seal { version: FORMAT_VERSION, ..SUPERBLOCK }, &superblock)?;
+        superblock::raise_version(disk, &superblock, VERSION_WITH_EXTERNAL_JOURNAL)?;
         if new.is_external() {
             return new.write_link(disk);
         }

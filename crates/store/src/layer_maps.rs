@@ -4,6 +4,7 @@
 //! memory is bounded. Must not know: files, the journal.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use weft_types::{BlockRange, ChunkId, ChunkIndex, LayerNumber, Lineage, ObjectId};
 
@@ -12,14 +13,23 @@ pub(crate) const LEAST_LAYERS: usize = 2;
 /// A lineage has at most 128 layers.
 pub(crate) const NO_LAYER: u8 = u8::MAX;
 
-/// For each block, the place in the lineage of the nearest layer that has it. Empty until a read has seen all their trailers.
+/// For each block, the place in the lineage of the nearest layer that has it. Empty until a read has seen all their hashes.
 #[derive(Default)]
-pub(crate) struct LayerMap(pub OnceLock<Box<[u8]>>);
+pub(crate) struct LayerMap {
+    pub nearest: OnceLock<Box<[u8]>>,
+    misses: AtomicU32,
+}
 
 impl LayerMap {
+    /// A read had to do without the map. True for one in so many.
+    pub(crate) fn note_miss(&self) -> bool {
+        const MISSES: u32 = 8;
+        self.misses.fetch_add(1, Ordering::Relaxed) % MISSES == MISSES - 1
+    }
+
     /// The places of the layers that show in a range, the nearest first.
     pub(crate) fn places_in(&self, range: BlockRange) -> Option<impl Iterator<Item = usize> + use<>> {
-        let places = self.0.get()?.get(usize::from(range.first.0)..range.end() as usize)?;
+        let places = self.nearest.get()?.get(usize::from(range.first.0)..range.end() as usize)?;
         let mut set = places.iter().fold(0u128, |set, place| set | 1u128.checked_shl((*place).into()).unwrap_or(0));
         Some(std::iter::from_fn(move || {
             let place = (set != 0).then(|| set.trailing_zeros() as usize)?;

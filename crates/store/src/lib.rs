@@ -1,13 +1,18 @@
-//! One disk of a node: journal, chunk files, recovery, checkpoint, verification.
+//! One disk of a node: journal, chunks, recovery, checkpoint, verification.
 //!
 //! Responsible for: every byte under a disk's directory (`docs/internals/ON-DISK.md`), crash consistency, block verification.
 //! Guarantees: what a finished sync covered survives power loss; what was cut stays cut; a block that does not verify
 //! is never returned as good. Must not know: epochs' meaning, peers, network, async runtimes, clocks.
 //!
 //! # Where things are
-//! `store` and `query` are what the owner calls; `replicas`, `group`, `overlay`, `space`, `ballast` and `removals` own its memory; `journal`, `record`, `chunk_file`,
-//! `sealed`, `superblock` the formats; `recover`, `find_chunks`, `survey`, `durability`, `deferring`, `checkpoint`, `read`, `presence` the work; `raw_log` and `together` stand alone; `fault` and
-//! `inspect` are for tests and for operators.
+//! From the top down; a test keeps the modules free of import cycles.
+//!
+//! - `store` is what the owner calls. `presence`, `block_table` and `scrub` build on it.
+//! - `checkpoint` and `read` are its jobs. `stored` finds a chunk in any format, and `plan` sorts entries by chunk.
+//! - `slots` stores chunks in disk format 5, and `files` in the earlier ones.
+//! - `replicas`, `group`, `overlay`, `incoming`, `space`, `ballast` and `removals` own its memory.
+//! - `journal`, `record`, `layout`, `chunk_entry`, `state`, `sealed` and `superblock` are formats.
+//! - `raw_log` stands alone. `fault` and `inspect` are for tests and for operators.
 //!
 //! # Driving it
 //! One thread owns [`Store`] and calls it inline. Appends reach the page cache at once, unless it defers them. Slow work is split in three:
@@ -52,6 +57,9 @@
 //! store.journal_pressure() -> JournalPressure { unapplied_bytes, used_bytes, total_bytes, entries, .. }.fraction()   checkpoint from 0.3
 //! store.journal_room_bytes(), .journal_usable_bytes(), .journal_takes(&entries, CheckpointsFree)   room for entries, at once
 //!
+//! // Conversion to disk format 5, in steps that end like checkpoints.
+//! store.conversion() -> Option<Conversion>;  store.begin_conversion(budget_bytes) -> Result<Option<CheckpointJob<D>>>
+//!
 //! // Trimming: frees what checkpoints left, between checkpoints.
 //! store.begin_trim(TrimWork) -> Result<Option<TrimJob<D>>>; TrimJob::run(self, has_time) -> TrimOutcome; store.finish_trim(outcome) -> Result<()>
 //!
@@ -87,91 +95,86 @@
 //! ```
 
 mod backlog;
-mod bad_sectors;
 mod ballast;
 mod block_table;
 mod checkpoint;
-mod checkpoint_extent;
-mod chunk_file;
-mod closed_trailers;
+mod chunk_entry;
 mod config;
-mod deferring;
+mod damage;
 mod descriptor;
 pub mod disk;
-mod durability;
 mod entry_ref;
 mod error;
 mod exhaustion;
 pub mod fault;
-mod find_chunks;
+mod files;
+mod format;
 mod group;
 mod incoming;
 mod inodes;
 pub mod inspect;
-mod invariants;
-mod inventory;
 mod journal;
 mod journal_home;
 mod layer_maps;
+mod layout;
 pub mod mutants;
 mod overlay;
+mod plan;
 mod planned_read;
 mod presence;
-mod query;
 pub mod raw_log;
 mod read;
 mod read_ring;
 mod real_disk;
 mod record;
-mod recover;
+mod region;
 mod removals;
 mod replicas;
-mod room;
 pub mod scrub;
 mod sealed;
+mod segment;
 mod shared_syncs;
+mod slots;
 mod space;
 mod state;
 mod store;
+mod stored;
 mod superblock;
-mod survey;
 #[cfg(test)]
 mod tests;
 mod together;
-mod trim;
 
-pub use bad_sectors::UncopiedBlock;
-pub use block_table::{TableJob, open_chunk_read_only};
+pub use block_table::TableJob;
 pub use checkpoint::{CheckpointJob, CheckpointOutcome};
-pub use config::StoreConfig;
-pub use deferring::WriteJob;
+pub use config::{Geometry, StoreConfig};
+pub use damage::UncopiedBlock;
 pub use descriptor::close_deleted_files_elsewhere;
 pub use disk::{Disk, DiskFile, WriteBack};
-pub use durability::{SyncJob, SyncOutcome};
 pub use error::{Result, StoreError, is_device_failure, is_no_space};
 pub use exhaustion::end_when_out_of_descriptors;
 pub use inodes::Inodes;
 pub use journal::Tail;
 pub use journal_home::{JournalFacts, journal_facts, move_journal};
 pub use mutants::Mutant;
-pub use planned_read::PlannedRead;
+pub use planned_read::{BadBlock, PlannedRead, ReadOutcome};
 pub use presence::{CountJob, PresenceJob};
-pub use query::{Changes, ChunkHashes, ChunkInfo, Coverage, ObjectEnd, Repaired};
 pub use raw_log::RawLog;
-pub use read::{BadBlock, ReadJob, ReadOutcome};
+pub use read::ReadJob;
 pub use read_ring::ReadRing;
 pub use real_disk::RealDisk;
-pub use recover::RecoveryReport;
-pub use room::CheckpointsFree;
+pub use sealed::FORMAT_VERSION;
 pub use space::Space;
 pub use state::{
     Completeness, DedupeTable, JournalPosition, Lookup, MAX_REMOVED_PER_GROUP, RemovedChunks, ReplicaState,
     SessionRecord,
 };
-pub use store::{JournalMark, JournalPressure, Readers, Store};
-pub use superblock::{Expected, FORMAT_VERSION, Identity, check_disk, read_from_device};
+pub use store::{
+    Changes, CheckpointsFree, ChunkHashes, ChunkInfo, Conversion, Coverage, JournalMark, JournalPressure, ObjectEnd,
+    Readers, RecoveryReport, Repaired, Store, SyncJob, SyncOutcome, TrimJob, TrimOutcome, TrimWork, WriteJob,
+};
+pub use stored::{ChunkLocation, FileRange};
+pub use superblock::{Expected, Identity, check_disk, read_from_device};
 pub use together::together;
-pub use trim::{TrimJob, TrimOutcome, TrimWork};
 
 /// Longest entry: one write of the data wire with its header and one hash a block.
 pub const MAX_ENTRY_BYTES: usize = weft_types::limits::MAX_IO_BYTES + (64 << 10);

@@ -147,4 +147,50 @@ weft_types::planted_bugs! {
     BallastKeepsInode,
     /// A checkpoint on a full disk fails at a write before it reaches the deletions (design 5.10).
     DeletionWaitsForSpace,
+    /// A page of hashes is overwritten while the durable index names it (design 6.3).
+    ReusePageEarly,
+    /// An incoming slot is freed although the index has given it to a chunk (design 6.3).
+    ReuseSlotEarly,
+    /// Pages are reused while a job from before their replacement runs (design 6.3).
+    ReuseUnderReader,
+    /// A replica that is removed during a checkpoint frees the pages and slots that it had before it (design 6.3).
+    FreeOldEntriesOfRemoved,
+    /// The state file is replaced before blocks, pages and index are synced (design 6.3).
+    CommitBeforeSync,
+    /// A data file is used before its name is durable (design 6.3).
+    SkipDataFileName,
+    /// Frames of the index are not checked against the state file (design 6.3).
+    TrustIndex,
+    /// Pages of hashes are not checked against the index (design 6.3).
+    TrustPage,
+    /// A block that was read together with its page is not checked against it (design 6.3).
+    TrustGuess,
+    /// The scrub does not read pages of hashes from the device (design 6.3).
+    ScrubTrustsCachedPage,
+    /// A checkpoint writes down blocks whose hashes are lost as absent (design 6.3).
+    RewriteDamageAsAbsent,
+    /// The chunks of a missing data file count as whole until each is read (design 6.3).
+    MissDataFileLate,
+    /// Only one copy of the index is written (design 6.3).
+    OneIndexCopy,
+    /// The state file and the superblock have their contents once (design 6.3).
+    OneStateCopy,
+    /// Old frames of the index are dropped before all entries are copied (design 6.3).
+    DropIndexEarly,
+    /// The sweep punches a slot that is in use (design 6.3).
+    PunchAfterReuse,
+    /// Replay leaves the slots of unapplied entries free (design 6.3).
+    ForgetIncomingSlot,
+    /// Volumes share data files (design 6.3).
+    MixVolumes,
+    /// No pages are kept ready for overwrites (design 6.3).
+    NoSparePages,
+    /// A chunk gets an incoming slot whose entries stay unapplied (design 6.3).
+    AdoptWhileUnapplied,
+    /// A disk gets format 5 while entries lie in incoming files (design 6.4).
+    ConvertWithIncomingFiles,
+    /// A moved chunk takes the version of a trailer that an interrupted checkpoint wrote (design 6.4).
+    MoveTrustsTrailer,
+    /// The directory of chunk files is removed before all are moved (design 6.4).
+    RemoveUnmovedChunks,
 }

@@ -3,7 +3,8 @@
 //! Responsible for: answering where a block's newest content is. Guarantees: memory in proportion to the journal (about
 //! 48 bytes a block); uncommitted entries are included. Must not know: files.
 
-use weft_types::{BlockHash, BlockRange, LogPosition, PresentBlocks, TruncateGeneration};
+use crate::chunk_entry::ChunkBase;
+use weft_types::{BlockHash, BlockRange, ChunkId, ChunkSize, LogPosition, PresentBlocks, TruncateGeneration};
 
 /// Where a journalled block lies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -60,6 +61,10 @@ pub struct Summary {
 }
 
 impl Summary {
+    pub(crate) const fn of(base: &ChunkBase) -> Self {
+        Self { version: base.version, generation: base.generation, end_bytes: base.end_bytes, exists: true }
+    }
+
     pub(crate) fn write(&mut self, version: LogPosition, generation: TruncateGeneration, end_bytes: u32) {
         self.version = version;
         self.exists = true;
@@ -201,4 +206,16 @@ impl ChunkOverlay {
     pub(crate) fn is_empty(&self) -> bool {
         self.blocks.is_empty() && self.marks.is_empty()
     }
+}
+
+/// Blocks of one chunk that a truncation keeps.
+pub(crate) fn keep_in_chunk(keep_blocks: u64, chunk: ChunkId, size: ChunkSize) -> u32 {
+    let per_chunk = u64::from(size.blocks());
+    keep_blocks.saturating_sub(u64::from(chunk.index.0) * per_chunk).min(per_chunk) as u32
+}
+
+/// Bytes of one chunk below a file size.
+pub(crate) fn end_in_chunk(size_bytes: u64, chunk: ChunkId, size: ChunkSize) -> u32 {
+    let per_chunk = u64::from(size.bytes());
+    size_bytes.saturating_sub(u64::from(chunk.index.0) * per_chunk).min(per_chunk) as u32
 }

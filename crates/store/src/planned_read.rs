@@ -3,53 +3,78 @@
 //! Guarantees: it gives a result only if every block arrived and verified. Anything else is left to [`crate::ReadJob::run`], which tells bad
 //! blocks from races. Must not know: who fills the runs.
 
-use crate::chunk_file::{ChunkCache, OpenChunk};
+use crate::chunk_entry::PageRef;
 use crate::disk::{Disk, DiskFile};
-use crate::journal::Segment;
-use crate::read::{BadBlock, ReadOutcome, Trust};
+use crate::mutants::{Mutant, planted};
+use crate::region::Region;
+use crate::slots::{Page, hash_in};
+use crate::stored::ChunkReader;
 use bytes::Bytes;
 use std::ops::Range;
 use std::sync::Arc;
 use weft_types::checksum::block_hashes;
-use weft_types::{BlockHash, BlockRange, ChunkId, VolumeId};
+use weft_types::{BlockHash, BlockIndex, BlockRange, ChunkId, ObjectId, VolumeId};
 
-/// Keeps a file open while it is read.
-pub(crate) enum Holder<D: Disk> {
-    Chunk(Arc<OpenChunk<D>>),
-    Segment(Arc<Segment<D::File>>),
+/// What is believed without proof: more than nothing only with a planted bug.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Trust {
+    Nothing,
+    /// A block that no trailer names is absent.
+    Holes,
+    /// A block is what was written there.
+    Everything,
 }
 
-impl<D: Disk> Holder<D> {
-    pub(crate) fn file(&self) -> &D::File {
-        match self {
-            Self::Chunk(open) => &open.file,
-            Self::Segment(segment) => &segment.file,
-        }
-    }
+/// What a read found.
+#[derive(Clone, Debug)]
+pub enum ReadOutcome {
+    /// The blocks, zeros where absent and where bad.
+    Done { bytes: Bytes, bad: Vec<BadBlock> },
+    /// The checkpoint moved the blocks meanwhile, or their hashes had to be read first: prepare the read again.
+    Retry,
 }
 
-/// Neighbouring blocks of one file.
+/// A block that did not verify or could not be read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct BadBlock {
+    /// The layer that has it.
+    pub object: ObjectId,
+    pub block: BlockIndex,
+    /// The hash it should have; `None` when that is lost too.
+    pub expected: Option<BlockHash>,
+}
+
+/// Neighbouring bytes of one file.
 pub(crate) struct Run<D: Disk> {
-    pub holder: Holder<D>,
+    pub source: Region<D::File>,
     pub offset: u64,
-    /// Of the layer that has them.
-    pub chunk: ChunkId,
-    pub blocks: BlockRange,
     /// Where they go in the bytes of the whole read. No two runs overlap.
     pub place: Range<usize>,
-    pub hashes: Vec<Option<BlockHash>>,
+    pub contents: Contents,
+}
+
+pub(crate) enum Contents {
+    /// `chunk` is of the layer that has them.
+    Blocks { chunk: ChunkId, blocks: BlockRange, hashes: Vec<Option<BlockHash>> },
+    /// It lies behind the blocks of the whole read.
+    Page(PageRef),
+    /// Blocks that are probably present. Their hashes arrive with an earlier run, at `hashes_at` in the bytes of the whole read.
+    Guess { chunk: ChunkId, blocks: BlockRange, hashes_at: usize },
 }
 
 pub struct PlannedRead<D: Disk> {
     pub(crate) volume: VolumeId,
     pub(crate) bytes: Vec<u8>,
+    /// Without the pages.
+    pub(crate) length_bytes: usize,
     pub(crate) runs: Vec<Run<D>>,
     /// Bytes of a lower layer that a truncation hides.
     pub(crate) hidden: Vec<Range<usize>>,
     pub(crate) bad: Vec<BadBlock>,
     pub(crate) trust: Trust,
-    /// Of a read through layers: the cache, and its epoch when the read was prepared.
-    pub(crate) layered: Option<(Arc<ChunkCache<D>>, u64)>,
+    pub(crate) reader: Arc<ChunkReader<D>>,
+    /// Of a read through layers: the cache's epoch when the read was prepared.
+    pub(crate) layered: Option<u64>,
 }
 
 impl<D: Disk> PlannedRead<D> {
@@ -58,21 +83,37 @@ impl<D: Disk> PlannedRead<D> {
     pub fn read_cached(mut self) -> Option<ReadOutcome> {
         for run in &self.runs {
             let buffer = &mut self.bytes[run.place.clone()];
-            run.holder.file().try_read_at(buffer, run.offset).ok()??;
+            run.source.file().try_read_at(buffer, run.source.offset_in_file(run.offset)).ok()??;
         }
         self.verify()
     }
 
     /// After all runs were read.
     pub(crate) fn verify(mut self) -> Option<ReadOutcome> {
-        for run in self.runs.iter().filter(|_| self.trust != Trust::Everything) {
-            let found = block_hashes(self.volume, run.chunk, run.blocks, &self.bytes[run.place.clone()]);
-            if !found.into_iter().map(Some).eq(run.hashes.iter().copied()) {
+        let mut has_guessed_wrong = false;
+        for run in &self.runs {
+            let bytes = &self.bytes[run.place.clone()];
+            let found = |chunk: ChunkId, blocks: BlockRange| {
+                block_hashes(self.volume, chunk, blocks, bytes).into_iter().map(Some)
+            };
+            let verifies = match run.contents {
+                Contents::Blocks { chunk, blocks, ref hashes } => {
+                    self.trust == Trust::Everything || found(chunk, blocks).eq(hashes.iter().copied())
+                }
+                Contents::Page(page) => self.reader.slots.as_ref()?.pages.accept(page, <&Page>::try_from(bytes).ok()?),
+                Contents::Guess { chunk, blocks, hashes_at } => {
+                    let hashes = (0..blocks.count.into()).map(|at| hash_in(&self.bytes[hashes_at..], at));
+                    has_guessed_wrong |= found(chunk, blocks).ne(hashes) && !planted(Mutant::TrustGuess);
+                    true
+                }
+            };
+            if !verifies {
                 return None;
             }
         }
+        self.bytes.truncate(self.length_bytes);
         // A block may have gone from one layer to another between the looks at the two.
-        if self.layered.is_some_and(|(cache, epoch)| cache.epoch() != epoch) {
+        if has_guessed_wrong || self.layered.is_some_and(|epoch| self.reader.files.epoch() != epoch) {
             return Some(ReadOutcome::Retry);
         }
         self.hidden.into_iter().for_each(|range| self.bytes[range].fill(0));

@@ -1,27 +1,21 @@
-//! Which blocks of a chunk are present, and how many of an object, without reading a trailer on the owner's thread.
+//! Which blocks of a chunk are present, and how many of an object, without reading hashes on the owner's thread.
 //!
 //! Guarantees: a job knows the journal as it was when the job was made; blocks of which nothing is known count as present, for they are
 //! no holes, and who reads them is told. Must not know: hashes, threads.
 
-use crate::chunk_file::ChunkCache;
-use crate::disk::Disk;
+use crate::chunk_entry::Found;
+use crate::disk::{Disk, Waiting};
 use crate::error::Result;
-use crate::inventory::TrailerMark;
 use crate::overlay::{ChunkOverlay, Whereabouts};
-use crate::query::{Found, found_in};
 use crate::store::Store;
-use std::sync::Arc;
+use crate::stored::{StoredChunk, found_in};
 use weft_types::{BlockIndex, BlockRange, ChunkId, ChunkSize, ObjectId, PgId};
 
 /// Of one chunk. May run on any thread.
 pub struct PresenceJob<D: Disk> {
-    pg: PgId,
-    chunk: ChunkId,
     size: ChunkSize,
-    /// The trailer that its file had last. `None`: it has no file.
-    known: Option<TrailerMark>,
+    stored: Option<StoredChunk<D>>,
     overlay: Option<ChunkOverlay>,
-    cache: Arc<ChunkCache<D>>,
     may_wait: bool,
 }
 
@@ -39,9 +33,8 @@ impl<D: Disk> PresenceJob<D> {
     }
 
     pub(crate) fn found(&self) -> Result<Vec<Found>> {
-        let open = self.known.map(|known| self.cache.open(self.pg, self.chunk, self.size, known)).transpose()?;
         let whole = BlockRange::new(BlockIndex(0), self.size.blocks());
-        Ok(found_in(open, self.overlay.as_ref(), whole))
+        found_in(self.stored.as_ref(), self.overlay.as_ref(), whole, Waiting::Allowed)
     }
 
     pub(crate) fn is_journalled(&self, block: BlockIndex) -> bool {
@@ -77,19 +70,12 @@ impl<D: Disk> Store<D> {
     /// When there is no such replica.
     pub fn prepare_presence(&self, pg: PgId, chunk: ChunkId) -> Result<PresenceJob<D>> {
         let group = self.group(pg)?;
-        let known = group.chunks.get(&chunk).map(|base| base.mark);
-        Ok(PresenceJob {
-            pg,
-            chunk,
-            size: group.chunk_size,
-            known,
-            overlay: group.overlay.get(&chunk).cloned(),
-            cache: Arc::clone(&self.cache),
-            may_wait: self.config.reads_trailers_elsewhere && known.is_some() && !self.cache.has(pg, chunk),
-        })
+        let stored = self.stored(group, chunk);
+        let may_wait = self.config.reads_trailers_elsewhere && stored.as_ref().is_some_and(StoredChunk::is_cold);
+        Ok(PresenceJob { size: group.chunk_size, stored, overlay: group.overlay.get(&chunk).cloned(), may_wait })
     }
 
-    /// Only chunks with journalled changes need their trailers.
+    /// Only chunks with journalled changes need their hashes.
     ///
     /// # Errors
     /// When there is no such replica.

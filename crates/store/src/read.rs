@@ -1,16 +1,18 @@
-//! Reading blocks: from the journal where they are not applied yet, from chunk files otherwise; every block verified.
+//! Reading blocks: from the journal where they are not applied yet, from stored chunks otherwise; every block verified.
 //!
 //! Responsible for: [`ReadJob`]. Guarantees: a block is returned only if it has the hash that belongs to its address;
 //! others are listed. Nothing blocks the journal or the checkpoint: a job that lost a race against one of them notices
 //! and says [`ReadOutcome::Retry`]. Must not know: replication, repair.
 
-use crate::chunk_file::{ChunkCache, OpenChunk};
-use crate::disk::{Disk, DiskFile};
-use crate::error::{IoContext, Result, StoreError, is_device_failure};
-use crate::inventory::TrailerMark;
-use crate::journal::Segment;
+use crate::chunk_entry::{Found, PageRef};
+use crate::disk::{Disk, DiskFile, Waiting};
+use crate::error::{Result, is_device_failure};
 use crate::layer_maps::{LayerMap, NO_LAYER};
-use crate::planned_read::{Holder, PlannedRead, Run};
+use crate::layout::{HASH_BYTES, PAGE_BYTES, page_offset};
+use crate::planned_read::{BadBlock, Contents, PlannedRead, ReadOutcome, Run, Trust};
+use crate::region::Region;
+use crate::segment::Segment;
+use crate::stored::{ChunkReader, Hashes, Opened, StoredChunk};
 use bytes::Bytes;
 use std::io;
 use std::ops::Range;
@@ -24,27 +26,16 @@ pub struct ReadJob<D: Disk> {
     pub(crate) chunk: ChunkId,
     pub(crate) range: BlockRange,
     pub(crate) size: ChunkSize,
-    /// The trailer that the chunk's file had last.
-    pub(crate) known: TrailerMark,
+    pub(crate) stored: Option<StoredChunk<D>>,
     pub(crate) parts: Vec<Part<D>>,
-    pub(crate) cache: Arc<ChunkCache<D>>,
+    pub(crate) reader: Arc<ChunkReader<D>>,
     /// Of the cache, when the job was prepared.
     pub(crate) epoch: u64,
     pub(crate) trust: Trust,
     /// The same read of the layers below, the nearest first, each with the bytes of its chunk that show.
     pub(crate) below: Vec<(Self, u32)>,
-    /// A map that the trailers of `below` complete, with the place of each of them in the lineage.
+    /// A map that the hashes of `below` complete, with the place of each of them in the lineage.
     pub(crate) to_map: Option<(Arc<LayerMap>, Vec<u8>)>,
-}
-
-/// What is believed without proof: more than nothing only with a planted bug.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Trust {
-    Nothing,
-    /// A block that no trailer names is absent.
-    Holes,
-    /// A block is what was written there.
-    Everything,
 }
 
 /// A run of blocks with one kind of source.
@@ -73,38 +64,21 @@ pub(crate) enum Source<D: Disk> {
     },
 }
 
-/// What a read found.
-#[derive(Clone, Debug)]
-pub enum ReadOutcome {
-    /// The blocks, zeros where absent and where bad.
-    Done { bytes: Bytes, bad: Vec<BadBlock> },
-    /// The checkpoint moved the blocks meanwhile: prepare the read again.
-    Retry,
-}
-
-/// A block that did not verify or could not be read.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct BadBlock {
-    /// The layer that has it.
-    pub object: ObjectId,
-    pub block: BlockIndex,
-    /// The hash it should have; `None` when that is lost too.
-    pub expected: Option<BlockHash>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Waiting {
-    Allowed,
-    /// Runs are listed, and read later.
-    Refused,
-    /// As `Allowed`, and the file is not kept open.
-    ForScrub,
-}
-
 enum Step {
     Continue,
     Retry,
     WouldBlock,
+}
+
+/// What a read does for a block of a stored chunk.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Need {
+    Read,
+    /// Read it together with the page that tells whether it is there.
+    Guess(PageRef),
+    Zeros,
+    LookBelow,
+    Unknown,
 }
 
 /// What a read has not got so far.
@@ -117,10 +91,12 @@ struct Lacks<D: Disk> {
     /// See [`PlannedRead`].
     unread: Vec<Run<D>>,
     hidden: Vec<Range<usize>>,
+    /// Of the blocks and of the pages behind them.
+    planned_bytes: usize,
 }
 
 impl<D: Disk> Lacks<D> {
-    /// The trailer is lost. That ends the search: what lies below may be old, and would verify.
+    /// The hashes are lost. That ends the search: what lies below may be old, and would verify.
     fn unknown(&mut self, object: ObjectId, run: BlockRange) {
         self.bad.extend(run.blocks().map(|block| BadBlock { object, block, expected: None }));
     }
@@ -152,22 +128,25 @@ impl<D: Disk> ReadJob<D> {
     /// # Errors
     /// As [`ReadJob::run`].
     pub fn run_from_device(&self) -> Result<ReadOutcome> {
-        if self.range.first.0 == 0 {
-            self.cache.uncache_for_scrub(self.pg, self.chunk, self.size);
+        if let Some(stored) = self.stored.as_ref().filter(|_| self.range.first.0 == 0) {
+            stored.uncache();
+            stored.slots().map_or(Ok(()), |slots| slots.scrub_pages(&stored.home))?;
         }
         let read = self.execute(Waiting::ForScrub)?;
         if self.range.end() == u32::from(self.size.blocks()) {
-            self.cache.uncache_for_scrub(self.pg, self.chunk, self.size);
+            self.stored.iter().for_each(StoredChunk::uncache);
         }
         Ok(read.and_then(PlannedRead::verify).unwrap_or(ReadOutcome::Retry))
     }
 
     /// `None` when it lost a race, or would have to wait.
     fn execute(&self, waiting: Waiting) -> Result<Option<PlannedRead<D>>> {
-        self.complete_map(waiting);
+        if self.complete_map(waiting).is_none() && waiting == Waiting::Refused && self.is_map_worth_a_thread() {
+            return Ok(None);
+        }
         let mut bytes = vec![0u8; self.range.byte_len()];
         let (clear, bad, unread, hidden) = Default::default();
-        let mut lacks = Lacks { clear, bad, unreadable: false, unread, hidden };
+        let mut lacks = Lacks { clear, bad, unreadable: false, unread, hidden, planned_bytes: bytes.len() };
         let mut step = self.read_layer(&[self.range], &mut bytes, waiting, &mut lacks)?;
         for (lower, reach_bytes) in &self.below {
             if !matches!(step, Step::Continue) || lacks.clear.is_empty() {
@@ -181,6 +160,7 @@ impl<D: Disk> ReadJob<D> {
                 lacks.hidden.push(end - (shown.byte_len() - *reach_bytes as usize)..end);
             }
         }
+        bytes.resize(lacks.planned_bytes, 0);
         Ok(matches!(step, Step::Continue).then(|| PlannedRead {
             volume: self.pg.volume,
             bytes,
@@ -188,29 +168,39 @@ impl<D: Disk> ReadJob<D> {
             hidden: lacks.hidden,
             bad: lacks.bad,
             trust: self.trust,
-            layered: (!self.below.is_empty()).then(|| (Arc::clone(&self.cache), self.epoch)),
+            layered: (!self.below.is_empty()).then_some(self.epoch),
+            length_bytes: self.range.byte_len(),
+            reader: Arc::clone(&self.reader),
         }))
     }
 
-    /// Gives up where a trailer is lost or not at hand. A later read tries again.
+    /// A planned read fetches only the pages that it needs. Those of all layers pay for a chunk that is read again and again.
+    fn is_map_worth_a_thread(&self) -> bool {
+        self.reader.slots.is_some() && self.to_map.as_ref().is_some_and(|(map, _)| map.note_miss())
+    }
+
+    /// Gives up where hashes are lost or not at hand. A later read tries again.
     fn complete_map(&self, waiting: Waiting) -> Option<()> {
-        let (map, places) = self.to_map.as_ref().filter(|(map, _)| map.0.get().is_none())?;
-        let trailer_of = |(lower, _): &(Self, u32)| {
-            let trailer = match self.cache.trailer_in_memory(self.pg, lower.chunk, lower.known) {
-                None if waiting == Waiting::Allowed => {
-                    self.cache.open(self.pg, lower.chunk, self.size, lower.known).ok()??.trailer()
-                }
-                in_memory => in_memory?,
-            };
-            (!trailer.damaged).then_some(trailer)
+        let (map, places) = self.to_map.as_ref().filter(|(map, _)| map.nearest.get().is_none())?;
+        let hashes_of = |(lower, _): &(Self, u32)| {
+            let stored = lower.stored.as_ref()?;
+            match stored.hashes_in_memory() {
+                None if waiting == Waiting::Allowed => stored.hashes(stored.whole(), waiting).ok(),
+                in_memory => in_memory,
+            }
         };
-        let trailers = self.below.iter().map(trailer_of).collect::<Option<Vec<_>>>()?;
+        let layers = self.below.iter().map(hashes_of).collect::<Option<Vec<_>>>()?;
         let mut nearest = vec![NO_LAYER; usize::from(self.size.blocks())];
-        for ((trailer, (_, reach_bytes)), place) in trailers.iter().zip(&self.below).zip(places).rev() {
-            let shown = nearest.iter_mut().zip(&trailer.hashes).take(reach_bytes.div_ceil(BLOCK_SIZE as u32) as usize);
-            shown.filter(|(_, hash)| hash.is_some()).for_each(|(nearest, _)| *nearest = *place);
+        for ((hashes, (_, reach_bytes)), place) in layers.iter().zip(&self.below).zip(places).rev() {
+            for (nearest, block) in nearest.iter_mut().zip(0..).take(reach_bytes.div_ceil(BLOCK_SIZE as u32) as usize) {
+                match hashes.found(block) {
+                    Found::Unknown => return None,
+                    Found::Nothing => {}
+                    _ => *nearest = *place,
+                }
+            }
         }
-        map.0.set(nearest.into()).ok()
+        map.nearest.set(nearest.into()).ok()
     }
 
     /// Where a run lies in the bytes of the whole read.
@@ -253,36 +243,26 @@ impl<D: Disk> ReadJob<D> {
                     let skipped = usize::from(run.first.0 - part.range.first.0);
                     let offset = u64::from(*offset) + (skipped * BLOCK_SIZE) as u64;
                     // An incoming file may have become the chunk's file, which checkpoints write to.
-                    let is_incoming = u32::try_from(*lap).is_ok_and(crate::incoming::is_tag);
+                    let is_incoming = u32::try_from(*lap).is_ok_and(crate::segment::is_tag);
                     let moved = || {
-                        segment.lap.load(Ordering::Acquire) != *lap || is_incoming && self.cache.epoch() != self.epoch
+                        segment.lap.load(Ordering::Acquire) != *lap
+                            || is_incoming && self.reader.files.epoch() != self.epoch
                     };
                     let hash = |at: usize| hashes.get(skipped + at).copied();
-                    let file = Holder::Segment(Arc::clone(segment));
-                    let step = self.read_verified(file, run, offset, buffer, waiting, &hash, &moved, lacks);
+                    let step = self.read_verified(&segment.file, run, offset, buffer, waiting, &hash, &moved, lacks);
                     if lacks.unreadable {
                         segment.note_unreadable();
                     }
                     step
                 }
                 Source::File | Source::FileOrZeros => {
-                    if open.is_none() {
-                        open = match waiting {
-                            Waiting::Refused => self.cache.try_open(self.pg, self.chunk, self.known),
-                            Waiting::ForScrub => {
-                                self.cache.open_for_scrub(self.pg, self.chunk, self.size, self.known)?
-                            }
-                            Waiting::Allowed => self.cache.open(self.pg, self.chunk, self.size, self.known)?,
-                        };
+                    if let (None, Some(stored)) = (&open, &self.stored) {
+                        open = stored.open(self.range, waiting)?;
                     }
-                    match (&open, waiting) {
-                        (Some(open), _) => self.read_file(open, run, buffer, waiting, lacks),
-                        (None, Waiting::Refused) => Step::WouldBlock,
-                        (None, _) if self.cache.epoch() != self.epoch => Step::Retry,
-                        (None, _) => {
-                            lacks.unknown(self.chunk.object, run);
-                            Step::Continue
-                        }
+                    match &open {
+                        None => Step::WouldBlock,
+                        Some(Opened { blocks: None, .. }) if self.reader.files.epoch() != self.epoch => Step::Retry,
+                        Some(open) => self.read_stored(open, run, buffer, waiting, lacks),
                     }
                 }
             };
@@ -296,60 +276,84 @@ impl<D: Disk> ReadJob<D> {
         Ok(Step::Continue)
     }
 
-    fn read_file(
+    fn read_stored(
         &self,
-        open: &Arc<OpenChunk<D>>,
+        Opened { hashes, blocks }: &Opened<D::File>,
         range: BlockRange,
         buffer: &mut [u8],
         waiting: Waiting,
         lacks: &mut Lacks<D>,
     ) -> Step {
-        let trailer = open.trailer();
-        let moved = || self.cache.epoch() != self.epoch;
-        let hash_of = |block: BlockIndex| trailer.hashes.get(usize::from(block.0)).copied().flatten();
-        let has_data = |block: BlockIndex| hash_of(block).map(|hash| hash != BlockHash::HOLE);
+        let moved = || self.reader.files.epoch() != self.epoch;
+        let unread_page =
+            |block: u32| if let Hashes::Pages(pages) = hashes { pages.unread_page(block as u16) } else { None };
+        let need_of = |block: u32| match hashes.found(block as u16) {
+            Found::Content(_) => Need::Read,
+            Found::Hole | Found::Zeros => Need::Zeros,
+            Found::Nothing => Need::LookBelow,
+            Found::Unknown if self.trust == Trust::Holes => Need::LookBelow,
+            Found::Unknown => unread_page(block).map_or(Need::Unknown, |(page, _)| Need::Guess(page)),
+        };
         let mut at = u32::from(range.first.0);
         while at < range.end() {
-            let first = BlockIndex(at as u16);
-            let present = has_data(first);
-            let mut count = 1;
-            while at + count < range.end() && has_data(BlockIndex((at + count) as u16)) == present {
-                count += 1;
-            }
-            let run = BlockRange::new(first, count as u16);
-            if present == Some(true) {
-                let from = (at - u32::from(range.first.0)) as usize * BLOCK_SIZE;
-                let buffer = &mut buffer[from..from + run.byte_len()];
-                let hash = |i: usize| hash_of(BlockIndex((at as usize + i) as u16));
-                let offset = u64::from(at) * BLOCK_SIZE as u64;
-                let step = self.read_verified(
-                    Holder::Chunk(Arc::clone(open)),
-                    run,
-                    offset,
-                    buffer,
-                    waiting,
-                    &hash,
-                    &moved,
-                    lacks,
-                );
-                if !matches!(step, Step::Continue) {
-                    return step;
+            let need = need_of(at);
+            let end = (at + 1..range.end()).find(|block| need_of(*block) != need).unwrap_or(range.end());
+            let (run, offset) =
+                (BlockRange::new(BlockIndex(at as u16), (end - at) as u16), u64::from(at) * BLOCK_SIZE as u64);
+            match (need, blocks) {
+                (Need::Read, Some(blocks)) => {
+                    let from = (at - u32::from(range.first.0)) as usize * BLOCK_SIZE;
+                    let buffer = &mut buffer[from..from + run.byte_len()];
+                    let hash = |i: usize| {
+                        if let Found::Content(hash) = hashes.found((at as usize + i) as u16) {
+                            Some(hash)
+                        } else {
+                            None
+                        }
+                    };
+                    let step = self.read_verified(blocks, run, offset, buffer, waiting, &hash, &moved, lacks);
+                    if !matches!(step, Step::Continue) {
+                        return step;
+                    }
                 }
-            } else if present.is_none() && trailer.damaged && self.trust != Trust::Holes {
-                lacks.unknown(self.chunk.object, run);
-            } else if present.is_none() {
-                lacks.clear.push(run);
+                (Need::Guess(_), Some(blocks)) => {
+                    let Some(hashes_at) = unread_page(at).and_then(|hash| self.plan_page(hash, lacks)) else {
+                        return Step::WouldBlock;
+                    };
+                    let contents = Contents::Guess { chunk: self.chunk, blocks: run, hashes_at };
+                    lacks.unread.push(Run { source: blocks.clone(), offset, place: self.place_of(run), contents });
+                }
+                (Need::Zeros, _) => {}
+                (Need::LookBelow, _) => lacks.clear.push(run),
+                (Need::Unknown, _) | (_, None) => lacks.unknown(self.chunk.object, run),
             }
-            at += count;
+            at = end;
         }
         Step::Continue
+    }
+
+    /// Adds a page to the planned read. Returns where its hash with this index will lie.
+    fn plan_page(&self, (page, index): (PageRef, usize), lacks: &mut Lacks<D>) -> Option<usize> {
+        let planned = lacks.unread.iter().find(|run| matches!(run.contents, Contents::Page(known) if known == page));
+        let start = planned.map_or(lacks.planned_bytes, |run| run.place.start);
+        if planned.is_none() {
+            let source = self.reader.slots.as_ref()?.pages.file.clone();
+            lacks.planned_bytes += PAGE_BYTES;
+            lacks.unread.push(Run {
+                source,
+                offset: page_offset(page.number),
+                place: start..lacks.planned_bytes,
+                contents: Contents::Page(page),
+            });
+        }
+        Some(start + index * HASH_BYTES)
     }
 
     /// Reads a run of blocks and checks each of them.
     #[expect(clippy::too_many_arguments, reason = "one private loop, three callers' worth of context")]
     fn read_verified(
         &self,
-        holder: Holder<D>,
+        file: &Region<D::File>,
         range: BlockRange,
         offset: u64,
         buffer: &mut [u8],
@@ -361,10 +365,14 @@ impl<D: Disk> ReadJob<D> {
         lacks.unreadable = false;
         if waiting == Waiting::Refused {
             let (place, hashes) = (self.place_of(range), (0..usize::from(range.count)).map(hash).collect());
-            lacks.unread.push(Run { holder, offset, chunk: self.chunk, blocks: range, place, hashes });
+            lacks.unread.push(Run {
+                source: file.clone(),
+                offset,
+                place,
+                contents: Contents::Blocks { chunk: self.chunk, blocks: range, hashes },
+            });
             return Step::Continue;
         }
-        let file = holder.file();
         let whole_run_failed = match file.read_at(buffer, offset) {
             Ok(got) => {
                 buffer[got..].fill(0);
@@ -394,18 +402,8 @@ impl<D: Disk> ReadJob<D> {
     }
 }
 
-fn read_block<F: DiskFile>(file: &F, bytes: &mut [u8], offset: u64) -> io::Result<()> {
+fn read_block<F: DiskFile>(file: &Region<F>, bytes: &mut [u8], offset: u64) -> io::Result<()> {
     let got = file.read_at(bytes, offset)?;
     bytes[got..].fill(0);
     Ok(())
-}
-
-/// Reads a record's header and body, or its data, from a segment.
-pub(crate) fn read_segment<F: DiskFile>(segment: &Segment<F>, offset: u32, length: usize) -> Result<Vec<u8>> {
-    let mut bytes = vec![0; length];
-    let read = segment.file.read_exact_at(&mut bytes, u64::from(offset)).during("reading the journal");
-    if read.as_ref().is_err_and(StoreError::is_device_failure) {
-        segment.note_unreadable();
-    }
-    read.map(|()| bytes)
 }

@@ -4,8 +4,7 @@
 //! blocks are for.
 
 use crate::disk::{Disk, DiskFile};
-use crate::planned_read::PlannedRead;
-use crate::read::ReadOutcome;
+use crate::planned_read::{PlannedRead, ReadOutcome};
 use io_uring::{IoUring, opcode, types};
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
@@ -59,7 +58,7 @@ impl<D: Disk, T> ReadRing<D, T> {
         let free = (SUBMISSIONS as usize).saturating_sub(self.ring.submission().len());
         let takes = (1..=free).contains(&read.runs.len())
             && self.runs_in_flight + read.runs.len() <= COMPLETIONS as usize
-            && read.runs.iter().all(|run| run.holder.file().descriptor().is_some());
+            && read.runs.iter().all(|run| run.source.file().descriptor().is_some());
         takes.then_some(Place(self))
     }
 
@@ -72,11 +71,13 @@ impl<D: Disk, T> ReadRing<D, T> {
         let mut queue = self.ring.submission();
         for run in &read.runs {
             assert!(run.place.end <= read.bytes.len());
-            let file = types::Fd(run.holder.file().descriptor().map_or(-1, |file| file.as_raw_fd()));
+            let file = types::Fd(run.source.file().descriptor().map_or(-1, |file| file.as_raw_fd()));
             let entry = opcode::Read::new(file, buffer.wrapping_add(run.place.start), run.place.len() as u32);
             // SAFETY: the run lies within the buffer. The slot owns the buffer and the file, and nothing touches them until every
             // run is complete: `drop` waits for that too.
-            let pushed = unsafe { queue.push(&entry.offset(run.offset).build().user_data(slot as u64)) };
+            let pushed = unsafe {
+                queue.push(&entry.offset(run.source.offset_in_file(run.offset)).build().user_data(slot as u64))
+            };
             assert!(pushed.is_ok(), "`place_for` has counted the free entries");
             missing_bytes += run.place.len();
         }

@@ -10,6 +10,7 @@ use crate::inodes::Inodes;
 use rustix::fs::{self, FallocateFlags, FlockOperation, Mode, OFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 use std::io;
+use std::num::NonZeroU64;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -96,7 +97,7 @@ impl Disk for RealDisk {
     }
 
     fn try_open(&self, path: &str) -> Option<RealFile> {
-        let flags = OFlags::CLOEXEC | OFlags::RDWR | OFlags::NOATIME;
+        let flags = OFlags::CLOEXEC | OFlags::RDONLY | OFlags::NOATIME;
         let file = fs::openat2(&self.root.directory, path, flags, Mode::empty(), fs::ResolveFlags::CACHED).ok()?;
         Some(RealFile { file: file.into() })
     }
@@ -252,6 +253,18 @@ impl DiskFile for RealFile {
         let _ = fs::fadvise(&self.file, 0, None, fs::Advice::DontNeed);
     }
 
+    fn drop_cached_range(&self, offset: u64, length: u64) {
+        // The kernel keeps a large folio that the range covers only in part.
+        let folio_bytes = MAX_WRITE_BYTES as u64;
+        let (start, end) = (offset - offset % folio_bytes, (offset + length).next_multiple_of(folio_bytes));
+        let _ = fs::fadvise(&self.file, start, NonZeroU64::new(end - start), fs::Advice::DontNeed);
+    }
+
+    fn prefetch(&self, offset: u64, length: u64) {
+        // The read reports an error.
+        let _ = fs::fadvise(&self.file, offset, NonZeroU64::new(length), fs::Advice::WillNeed);
+    }
+
     fn expect_length(&self, length: u64) -> io::Result<()> {
         if self.len()? == length { Ok(()) } else { self.set_len(length) }
     }
@@ -283,6 +296,11 @@ impl DiskFile for RealFile {
             }
             other => Ok(other?),
         }
+    }
+
+    fn can_punch(&self) -> bool {
+        fs::fallocate(&self.file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 0, 4096)
+            != Err(Errno::OPNOTSUPP)
     }
 
     fn set_len(&self, length: u64) -> io::Result<()> {

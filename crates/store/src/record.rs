@@ -30,6 +30,8 @@ pub enum Kind {
     EntryAgain = 11,
     /// An entry whose blocks lie in an incoming file.
     DirectEntry = 12,
+    /// An entry whose blocks lie in an incoming slot.
+    SlotEntry = 13,
     RawEntry = 32,
     RawTruncate = 33,
     RawPurge = 34,
@@ -38,7 +40,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    const ALL: [Self; 17] = [
+    const ALL: [Self; 18] = [
         Self::Entry,
         Self::SyncMark,
         Self::CutTail,
@@ -51,6 +53,7 @@ impl Kind {
         Self::RegisterVolume,
         Self::EntryAgain,
         Self::DirectEntry,
+        Self::SlotEntry,
         Self::RawEntry,
         Self::RawTruncate,
         Self::RawPurge,

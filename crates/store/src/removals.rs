@@ -1,61 +1,51 @@
-//! What the next checkpoint has to remove, from the disk or only from the inventory.
+//! What memory has dropped, and the next checkpoint has to remove from the disk.
 
-use crate::checkpoint::Removed;
-use std::collections::BTreeSet;
-use weft_types::{ChunkId, PgId};
+use crate::chunk_entry::{ChunkBase, Chunks};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use weft_types::{ChunkId, ChunkSize, PgId};
 
-#[derive(Default)]
-pub(crate) struct PendingRemovals {
-    /// Removed replicas whose files are still there.
-    replicas: BTreeSet<PgId>,
-    /// Chunk files that a checkpoint removed before it ended early: the inventory still has them.
-    unnoted: Removed,
-    /// Chunks that their replica has dropped because they hold nothing.
-    emptied: Removed,
+pub(crate) type Removed = BTreeSet<(PgId, ChunkId)>;
+
+#[derive(Clone)]
+pub(crate) struct RemovedReplica {
+    pub pg: PgId,
+    pub birth: u64,
+    pub size: ChunkSize,
+    pub chunks: Arc<Chunks>,
 }
 
-/// The share of one checkpoint.
-pub(crate) struct PlannedRemovals {
-    pub replicas: Vec<PgId>,
+#[derive(Clone, Default)]
+pub(crate) struct PendingRemovals {
+    /// Oldest first.
+    pub replicas: Vec<RemovedReplica>,
+    /// Chunk files that a checkpoint removed before it ended early: the inventory still has them.
     pub unnoted: Removed,
-    pub emptied: Removed,
+    /// Chunks that their replica has dropped because they hold nothing.
+    pub emptied: BTreeMap<(PgId, ChunkId), (ChunkSize, ChunkBase)>,
 }
 
 impl PendingRemovals {
-    pub(crate) fn add_replica(&mut self, pg: PgId) {
-        self.replicas.insert(pg);
-        self.emptied.retain(|(group, _)| *group != pg);
-    }
-
     pub(crate) fn has_replica(&self, pg: PgId) -> bool {
-        self.replicas.contains(&pg)
-    }
-
-    pub(crate) fn add_unnoted(&mut self, chunks: impl IntoIterator<Item = (PgId, ChunkId)>) {
-        self.unnoted.extend(chunks);
-    }
-
-    pub(crate) fn add_emptied(&mut self, chunks: impl IntoIterator<Item = (PgId, ChunkId)>) {
-        self.emptied.extend(chunks);
+        self.replicas.iter().any(|replica| replica.pg == pg)
     }
 
     pub(crate) fn has_files(&self) -> bool {
         !self.replicas.is_empty() || !self.emptied.is_empty()
     }
 
-    pub(crate) fn begin(&mut self) -> PlannedRemovals {
-        let replicas = std::mem::take(&mut self.replicas).into_iter().collect();
-        PlannedRemovals { replicas, unnoted: self.unnoted.clone(), emptied: self.emptied.clone() }
+    /// The chunks of a replica that was removed while a checkpoint changed them.
+    pub(crate) fn chunks_mut(&mut self, birth: u64) -> Option<&mut Chunks> {
+        self.replicas
+            .iter_mut()
+            .find(|replica| replica.birth == birth)
+            .map(|replica| Arc::make_mut(&mut replica.chunks))
     }
 
-    /// The checkpoint has ended early, and gives its replicas back.
-    pub(crate) fn retry(&mut self, replicas: Vec<PgId>) {
-        self.replicas.extend(replicas);
-    }
-
-    /// The checkpoint has succeeded. Returns the empty chunks whose files are gone.
-    pub(crate) fn finish(&mut self) -> Removed {
+    /// A checkpoint that began with so many removed replicas has succeeded. Returns the empty chunks that are gone.
+    pub(crate) fn finish(&mut self, replicas: usize) -> Removed {
+        self.replicas.drain(..replicas);
         self.unnoted.clear();
-        std::mem::take(&mut self.emptied)
+        std::mem::take(&mut self.emptied).into_keys().collect()
     }
 }

@@ -2,10 +2,12 @@
 //!
 //! Guarantees: a replica that is removed and created again has another birth. Must not know: the journal, files.
 
+use crate::chunk_entry::Catalog;
 use crate::error::{Result, StoreError};
 use crate::group::Group;
 use crate::state::GroupSnapshot;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use weft_types::{ChunkSize, PgId, VolumeId};
 
 pub(crate) struct Replicas {
@@ -44,8 +46,8 @@ impl Replicas {
         self.groups.insert(pg, Group::new(pg, self.last_birth, size, snapshot));
     }
 
-    pub(crate) fn remove(&mut self, pg: &PgId) {
-        self.groups.remove(pg);
+    pub(crate) fn remove(&mut self, pg: &PgId) -> Option<Group> {
+        self.groups.remove(pg)
     }
 
     pub(crate) fn get_mut(&mut self, pg: &PgId) -> Option<&mut Group> {
@@ -54,6 +56,20 @@ impl Replicas {
 
     pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut Group> {
         self.groups.values_mut()
+    }
+
+    /// For a job that runs between checkpoints.
+    pub(crate) fn catalog(&self) -> Catalog {
+        self.groups.values().map(|group| (group.pg, (group.chunk_size, Arc::clone(&group.chunks)))).collect()
+    }
+
+    pub(crate) fn stored_chunks(&self) -> usize {
+        self.groups.values().map(|group| group.chunks.len()).sum()
+    }
+
+    /// The chunks that have a file of their own.
+    pub(crate) fn chunk_files(&self) -> usize {
+        self.groups.values().map(|group| group.chunks.len() - group.in_slots).sum()
     }
 
     /// The first lap of the journal with an entry that is not applied.

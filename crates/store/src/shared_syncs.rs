@@ -5,8 +5,8 @@
 
 use crate::disk::{DirEntry, Disk, Filesystem, OpenMode, Usage};
 use crate::error::is_no_space;
-use crate::incoming::INCOMING_DIR;
 use crate::mutants::{Mutant, planted};
+use crate::superblock::INCOMING_DIR;
 use rustix::io::Errno;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};

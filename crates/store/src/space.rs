@@ -36,6 +36,8 @@ pub(crate) struct SpaceLedger {
     fills_owed_bytes: u64,
     /// The same for the inodes of new chunks.
     inodes_owed: u64,
+    /// Chunks take no inodes.
+    pub has_slots: bool,
     /// What the running checkpoint has taken for fills so far: in use, and owed no more.
     fills_taken_bytes: Arc<AtomicU64>,
     /// At or before the first lap with an entry that is not applied. Each report to a primary needs it, and a walk through all replicas would
@@ -55,6 +57,7 @@ impl SpaceLedger {
             unmeasured_bytes: 0,
             fills_owed_bytes: 0,
             inodes_owed: 0,
+            has_slots: false,
             fills_taken_bytes: Arc::default(),
             pinned_lap: None,
         })
@@ -99,12 +102,18 @@ impl SpaceLedger {
         self.pinned_lap
     }
 
+    /// What is neither reserved nor owed, however short inodes are.
+    pub(crate) const fn spare_bytes(&self, reserved_bytes: u64) -> u64 {
+        self.usage.free_bytes.saturating_sub(reserved_bytes + self.fills_owed_bytes)
+    }
+
     pub(crate) const fn total_bytes(&self) -> u64 {
         self.usage.total_bytes
     }
 
     pub(crate) fn inodes(&self) -> Option<Inodes> {
-        self.usage.inodes.filter(|_| !planted(Mutant::IgnoreInodes)).map(|inodes| inodes.for_chunks(self.inodes_owed))
+        let owed = if self.has_slots { 0 } else { self.inodes_owed };
+        self.usage.inodes.filter(|_| !planted(Mutant::IgnoreInodes)).map(|inodes| inodes.for_chunks(owed))
     }
 
     /// `reserved_bytes`: without the fills.

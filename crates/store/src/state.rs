@@ -3,6 +3,8 @@
 //! Responsible for: [`ReplicaState`], the dedupe table, removed chunks, and their serialised form. Guarantees: each
 //! structure is bounded by a limit of `weft_types::limits` or of this file. Must not know: files.
 
+use crate::chunk_entry::PageNumber;
+use crate::config::Geometry;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use weft_types::limits::MAX_DEDUPE_PER_SESSION;
@@ -147,6 +149,41 @@ pub struct DiskState {
     pub as_of: JournalPosition,
     pub volumes: Vec<(VolumeId, ChunkSize)>,
     pub groups: Vec<(PgId, GroupSnapshot)>,
+    /// From disk format 5 on it follows the other fields.
+    #[serde(skip)]
+    pub(crate) slots: Option<SlotState>,
+}
+
+/// What the `state` file has of a disk with slots.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub(crate) struct SlotState {
+    pub geometry: Geometry,
+    /// The file of hashes has the space of so many pages from its start.
+    pub allocated_pages: u32,
+    pub index: IndexState,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub(crate) struct IndexState {
+    pub allocated_pages: u32,
+    pub newest: FrameRef,
+    /// How many frames of the chain count.
+    pub frames: u32,
+    pub rewrite: Option<Rewrite>,
+}
+
+/// Names one frame of the index, and verifies it.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub(crate) struct FrameRef {
+    pub number: PageNumber,
+    pub crc: u32,
+}
+
+/// All entries are being appended to the index once more, which makes its older frames unnecessary.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub(crate) struct Rewrite {
+    pub older_frames: u32,
+    pub last_copied: Option<(PgId, ChunkId)>,
 }
 
 /// Openings that are believed: more than a disk sees in its life, few enough to be counted on from.
@@ -163,6 +200,12 @@ impl DiskState {
         }
         if self.first_live == 0 || self.first_live > MAX_LAP || self.as_of.lap > MAX_LAP {
             return Some("it names laps that cannot be");
+        }
+        let is_possible = |SlotState { geometry, index, .. }: SlotState| {
+            geometry.is_possible() && index.rewrite.is_none_or(|rewrite| rewrite.older_frames <= index.frames)
+        };
+        if !self.slots.is_none_or(is_possible) {
+            return Some("it describes slots that cannot be");
         }
         self.groups.iter().any(|(_, group)| group.start > group.end).then_some("a group's log ends before it begins")
     }

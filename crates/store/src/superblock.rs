@@ -7,17 +7,18 @@
 use crate::config::StoreConfig;
 use crate::disk::{Disk, DiskFile, OpenMode, read_file, replace_file};
 use crate::error::{IoContext, Result, StoreError};
-use crate::journal_home::{FIRST_GENERATION, JournalHome};
 use crate::mutants::{Mutant, planted};
-use crate::sealed::{self, Seal, Unsealed};
+use crate::sealed::{self, FORMAT_VERSION, Seal, Unsealed};
 use crate::state::DiskState;
 use serde::{Deserialize, Serialize};
-use weft_types::{ClusterId, DiskId, NodeId};
+use weft_types::{ClusterId, DiskId, NodeId, codec};
 
-/// Version of everything on the disk. 4: the journal may be on another device. Only such a disk gets this version.
-pub const FORMAT_VERSION: u32 = 4;
+/// Chunks are slots. The state file has this version too, and decides how the disk opens.
+pub(crate) const VERSION_WITH_SLOTS: u32 = 5;
+/// Only a disk whose journal is on another device gets this version.
+pub(crate) const VERSION_WITH_EXTERNAL_JOURNAL: u32 = 4;
 /// The data of entries may lie in incoming files. The superblock says so before the first of them.
-const VERSION_WITH_INCOMING: u32 = 3;
+pub(crate) const VERSION_WITH_INCOMING: u32 = 3;
 /// Until then. 2: entries may fill blocks. An opening writes the state file anew, so a program that does not know such entries never opens a
 /// disk that may have them.
 const VERSION_WITHOUT_INCOMING: u32 = 2;
@@ -29,6 +30,7 @@ pub(crate) const FAILED_FILE: &str = "failed";
 pub(crate) const BALLAST_FILE: &str = "ballast";
 pub(crate) const JOURNAL_DIR: &str = "journal";
 pub(crate) const CHUNKS_DIR: &str = "chunks";
+pub(crate) const INCOMING_DIR: &str = "incoming";
 pub(crate) const SUPERBLOCK: Seal =
     Seal { path: "superblock", magic: *b"WEFTDISK", version: VERSION_WITHOUT_INCOMING, oldest: OLDEST_VERSION };
 pub(crate) const STATE: Seal =
@@ -90,59 +92,19 @@ pub(crate) fn segment_path(index: u32) -> String {
     format!("{JOURNAL_DIR}/{index:04}")
 }
 
-/// Makes an empty directory a disk, with its journal in a directory below `journal_location` if that is given.
-pub(crate) fn format<D: Disk>(
-    disk: &D,
-    identity: Identity,
-    config: &StoreConfig,
-    journal_location: Option<&str>,
-) -> Result<()> {
-    let found = disk.list("").during("listing the directory")?;
-    if found.iter().any(|e| e.name == SUPERBLOCK.path) {
-        return Err(StoreError::NotEmpty { disk: disk.describe() });
-    }
-    if found.iter().any(|e| e.name == JOURNAL_DIR) {
-        return Err(StoreError::HalfFormatted { disk: disk.describe() });
-    }
-    if found.iter().any(|e| e.name != "lost+found" && e.name != LOCK_FILE) {
-        return Err(StoreError::NotEmpty { disk: disk.describe() });
-    }
-    let _lock = take_lock(disk)?;
-    let home = JournalHome::new(disk, identity.disk, journal_location, FIRST_GENERATION)?;
-    // Also beside an external journal: it marks a formatting that has begun.
-    disk.make_dirs(JOURNAL_DIR).during("creating the journal")?;
-    home.device.make_dirs(&home.dir).during("creating the journal")?;
-    disk.make_dirs(CHUNKS_DIR).during("creating the chunk directory")?;
-    for index in 0..config.segments {
-        fill(&home.device, &home.segment_path(index), u64::from(config.segment_bytes))?;
-    }
-    create_ballast(disk, config.ballast_bytes)?;
-    home.complete(identity.disk)?;
-    home.write_link(disk)?;
-    let state = DiskState { first_live: 1, ..DiskState::default() };
-    sealed::write(disk, STATE, &state)?;
-    let superblock = Superblock { identity, segment_bytes: config.segment_bytes, segments: config.segments };
-    let version = if home.is_external() { FORMAT_VERSION } else { SUPERBLOCK.version };
-    sealed::write(disk, Seal { version, ..SUPERBLOCK }, &superblock)
-}
-
 /// From here on no earlier release opens the disk.
-pub(crate) fn raise_version<D: Disk>(disk: &D, superblock: &Superblock) -> Result<()> {
-    sealed::write(disk, Seal { version: VERSION_WITH_INCOMING, ..SUPERBLOCK }, superblock)
+pub(crate) fn raise_version<D: Disk>(disk: &D, superblock: &Superblock, version: u32) -> Result<()> {
+    let version = version.max(sealed::version(disk, SUPERBLOCK)?);
+    sealed::write(disk, Seal { version, ..SUPERBLOCK }, superblock)
 }
 
-/// Written with zeros, not only allocated: an fdatasync of a record then changes no metadata.
-fn fill<D: Disk>(disk: &D, path: &str, bytes: u64) -> Result<()> {
-    const STEP: u64 = 1 << 20;
-    let file = disk.open(path, OpenMode::Truncate).during(path)?;
-    let zeros = vec![0; STEP.min(bytes) as usize];
-    let mut at = 0;
-    while at < bytes {
-        let step = STEP.min(bytes - at);
-        file.write_at(&zeros[..step as usize], at).during(path)?;
-        at += step;
+/// Of a disk with slots. Nothing else ever rewrites its superblock.
+pub(crate) fn repair_copies<D: Disk>(disk: &D, superblock: &Superblock) -> Result<()> {
+    if sealed::has_both_copies(disk, SUPERBLOCK) {
+        return Ok(());
     }
-    file.sync_data().during(path)
+    raise_version(disk, superblock, VERSION_WITH_SLOTS)
+        .or_else(|error| if error.is_no_space() { Ok(()) } else { Err(error) })
 }
 
 pub(crate) fn create_ballast<D: Disk>(disk: &D, bytes: u64) -> Result<()> {
@@ -236,8 +198,19 @@ pub(crate) fn read_superblock<D: Disk>(disk: &D) -> Result<Superblock> {
     }
 }
 
+pub(crate) fn write_state<D: Disk>(disk: &D, state: &DiskState) -> Result<()> {
+    match &state.slots {
+        Some(slots) => sealed::write(disk, Seal { version: VERSION_WITH_SLOTS, ..STATE }, &(state, slots)),
+        None => sealed::write(disk, STATE, state),
+    }
+}
+
 pub(crate) fn read_state<D: Disk>(disk: &D) -> Result<DiskState> {
-    match sealed::read::<D, DiskState>(disk, STATE)? {
+    let decode = |version: u32, body: &[u8]| match version {
+        VERSION_WITH_SLOTS.. => codec::decode(body).map(|(state, slots)| DiskState { slots: Some(slots), ..state }),
+        _ => codec::decode(body),
+    };
+    match sealed::read_with(disk, STATE, decode)? {
         Unsealed::Value(state) => match state.impossible() {
             None => Ok(state),
             Some(what) => Err(StoreError::Corrupt { file: STATE.path.to_owned(), what: what.to_owned() }),

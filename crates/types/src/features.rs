@@ -78,8 +78,10 @@ impl FeatureLevel {
     pub const PROGRAMS: Self = Self(19);
     /// A quarantine keeps two replicas in sync and can be turned off, and the other safeguards report more (design 16).
     pub const SAFEGUARDS: Self = Self(20);
+    /// Disks are converted to format 5, one node at a time (design 6.4).
+    pub const SLOTS: Self = Self(21);
     /// All that this release knows.
-    pub const KNOWN: Self = Self::SAFEGUARDS;
+    pub const KNOWN: Self = Self::SLOTS;
 }
 
 impl fmt::Display for FeatureLevel {

@@ -2,4 +2,6 @@
 
 mod first_tier;
 mod full_tier;
+mod medium;
 mod second_tier;
+mod stored_chunks;

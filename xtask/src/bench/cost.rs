@@ -138,6 +138,10 @@ fn device_reads(directory: &Path) -> Option<u64> {
     device_count(directory, 0)
 }
 
+pub fn device_read_bytes(directory: &Path) -> Option<u64> {
+    device_count(directory, 2).map(|sectors| sectors * 512)
+}
+
 pub fn device_written_bytes(directory: &Path) -> Option<u64> {
     device_count(directory, 6).map(|sectors| sectors * 512)
 }

@@ -53,7 +53,7 @@ pub struct BenchArguments {
     /// Measure this build without TCP as well
     #[arg(long, conflicts_with_all = ["peer", "against", "resync", "scale", "snapshots", "shards"])]
     against_quic: bool,
-    /// Mount this build with `no_local_reads`, so that it reads as a hypervisor without a node does
+    /// Mount this build and that of --against with `no_local_reads`, so that they read as a hypervisor without a node does
     #[arg(long, conflicts_with_all = ["metadata", "scale", "snapshots", "shards"])]
     no_local_reads: bool,
     /// Measure this build with `no_local_reads` as well
@@ -132,6 +132,11 @@ enum Peer {
 }
 
 impl BenchArguments {
+    /// For this build, and for the one that it is measured against.
+    fn flags_of_ours(&self) -> Vec<String> {
+        self.dev_flags().into_iter().chain(self.no_local_reads.then(|| "--no-local-reads".to_owned())).collect()
+    }
+
     fn cache(&self) -> Cache {
         let other_modes =
             [self.warm, self.neighbour, self.shards, self.resync, self.snapshots, self.metadata, self.scale];
@@ -241,9 +246,7 @@ pub fn run_bench(arguments: &BenchArguments) -> Result<(), String> {
 
 fn start_ours(arguments: &BenchArguments, program: &Path, directory: &Path) -> Result<DevCluster, String> {
     println!("starting Weft, 3 replicas on 3 nodes");
-    let flags =
-        arguments.dev_flags().into_iter().chain(arguments.no_local_reads.then(|| "--no-local-reads".to_owned()));
-    DevCluster::with_flags(flags.collect(), program, &directory.join("weft"), None)
+    DevCluster::with_flags(arguments.flags_of_ours(), program, &directory.join("weft"), None)
 }
 
 fn run_resync(arguments: &BenchArguments, program: &Path, directory: &Path, machine: &str) -> Result<(), String> {

@@ -45,7 +45,7 @@ impl Opponents {
             println!("\nstarting {}, 3 replicas on 3 nodes", other.display());
             let network = Network::new("weft-bench-other")?;
             let mut cluster =
-                DevCluster::with_flags(arguments.dev_flags(), other, &directory.join("other"), Some(network))?;
+                DevCluster::with_flags(arguments.flags_of_ours(), other, &directory.join("other"), Some(network))?;
             if arguments.against_quic {
                 cluster.turn_tcp_off()?;
             }

@@ -6,10 +6,12 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 use weft_command::{Failure, Outcome, While, units};
-use weft_store::disk::DirEntryKind;
+use weft_store::RealDisk;
 use weft_store::inspect::{self, ChunkDescription, ChunkFiles};
-use weft_store::{Disk, RealDisk};
 use weft_types::{ChunkId, ChunkIndex, ObjectId, PgId, VolumeId};
+
+/// A running node changes chunks after the index was read, so those that look damaged are checked again.
+const MOST_ROUNDS: u32 = 5;
 
 #[derive(Subcommand)]
 pub enum DebugCommand {
@@ -75,6 +77,7 @@ fn disk(context: Context<'_>, directory: &Path) -> Outcome {
             ("cluster", disk.identity.cluster.to_string()),
             ("formatted by node", disk.identity.node.to_string()),
             ("state", disk.failed.clone().map_or_else(|| "active".to_owned(), |why| format!("FAILED: {why}"))),
+            ("format", disk.format_version.to_string()),
             ("file system", format!("{:?}", disk.filesystem)),
             ("size", units::bytes(disk.usage.total_bytes)),
             ("free", units::bytes(disk.usage.free_bytes)),
@@ -118,17 +121,27 @@ impl ChunkShown {
 
 fn chunk(context: Context<'_>, arguments: &ChunkArguments) -> Outcome {
     let disk = open(&arguments.directory)?;
-    let wanted = match (arguments.group, arguments.chunk) {
+    let read_index = || ChunkFiles::of(&disk).doing(format!("find the chunks in {}", arguments.directory.display()));
+    let mut files = read_index()?;
+    let mut wanted = match (arguments.group, arguments.chunk) {
         (Some(pg), Some(chunk)) => vec![(pg, chunk)],
-        _ => chunks(&disk).doing(format!("list the chunks in {}", arguments.directory.display()))?,
+        _ => files.chunks().doing(format!("list the chunks in {}", arguments.directory.display()))?,
     };
-    let files = ChunkFiles::of(&disk).doing(format!("open the chunk files in {}", arguments.directory.display()))?;
     let mut shown = Vec::new();
-    for (pg, chunk) in wanted {
-        // One that is gone by now was deleted meanwhile.
-        let found = files.describe(pg, chunk).doing(format!("inspect chunk {chunk} of group {pg}"))?;
-        shown.extend(found.map(|file| ChunkShown { pg, chunk, file }));
+    for round in 1..=MOST_ROUNDS {
+        for &(pg, chunk) in &wanted {
+            // One that is gone by now was deleted meanwhile.
+            let found = files.describe(pg, chunk).doing(format!("inspect chunk {chunk} of group {pg}"))?;
+            shown.extend(found.map(|file| ChunkShown { pg, chunk, file }));
+        }
+        let is_suspect = |chunk: &ChunkShown| chunk.file.newest_is_lost || chunk.bad_blocks() > 0;
+        if round == MOST_ROUNDS || !shown.iter().any(is_suspect) || !files.is_outdated() {
+            break;
+        }
+        wanted = shown.extract_if(.., |chunk| is_suspect(chunk)).map(|suspect| (suspect.pg, suspect.chunk)).collect();
+        files = read_index()?;
     }
+    shown.sort_by_key(|chunk| (chunk.pg, chunk.chunk));
     context.audience.show(&shown, |shown| describe_chunks(shown))?;
     let bad: usize = shown.iter().map(ChunkShown::bad_blocks).sum();
     let lost = shown.iter().filter(|chunk| chunk.file.newest_is_lost).count();
@@ -136,45 +149,22 @@ fn chunk(context: Context<'_>, arguments: &ChunkArguments) -> Outcome {
         return Ok(());
     }
     Err(Failure::failed(format!(
-        "{bad} blocks do not match their hashes and {lost} chunks have lost their trailers: reading or scrubbing them \
+        "{bad} blocks do not match their hashes and {lost} chunks have lost their hashes: reading or scrubbing them \
          through the cluster repairs them from another replica"
     )))
 }
 
-/// Chunks that have a file; blocks that are only in the journal so far are in none.
-fn chunks(disk: &RealDisk) -> std::io::Result<Vec<(PgId, ChunkId)>> {
-    const CHUNKS: &str = "chunks";
-    let mut found = Vec::new();
-    for group in disk.list(CHUNKS)? {
-        let Ok(pg) = parse_group(&group.name) else { continue };
-        for fanout in disk.list(&format!("{CHUNKS}/{}", group.name))? {
-            if fanout.kind == DirEntryKind::Directory {
-                let names = disk.list(&format!("{CHUNKS}/{}/{}", group.name, fanout.name))?;
-                found.extend(names.iter().filter_map(|name| Some((pg, parse_file_name(&name.name)?))));
-            }
-        }
-    }
-    found.sort_unstable();
-    Ok(found)
-}
-
-/// `OBJECT-INDEX`, both hexadecimal (docs/internals/ON-DISK.md, "Chunk files").
-fn parse_file_name(name: &str) -> Option<ChunkId> {
-    let (object, index) = name.split_once('-')?;
-    let object = ObjectId(u64::from_str_radix(object, 16).ok()?);
-    Some(ChunkId { object, index: ChunkIndex(u32::from_str_radix(index, 16).ok()?) })
-}
-
 fn version(file: &ChunkDescription) -> String {
     match &file.trailer {
-        None => "no trailer".to_owned(),
-        Some(trailer) if file.newest_is_lost => format!("{}, newer lost", trailer.version),
+        None => "hashes lost".to_owned(),
+        Some(trailer) if file.newest_is_lost => format!("{}, hashes lost", trailer.version),
         Some(trailer) => trailer.version.to_string(),
     }
 }
 
 fn describe_chunks(shown: &[ChunkShown]) -> String {
-    let mut table = Listing::new(&["group", "chunk", "version", ">end", ">blocks", ">bad", "file"], "no chunk files");
+    let mut table =
+        Listing::new(&["group", "chunk", "version", ">end", ">blocks", ">bad", "file", ">offset"], "no chunks");
     for chunk in shown {
         let trailer = chunk.file.trailer.as_ref();
         table.row([
@@ -185,6 +175,7 @@ fn describe_chunks(shown: &[ChunkShown]) -> String {
             trailer.map_or_else(String::new, |t| t.present_blocks.to_string()),
             chunk.bad_blocks().to_string(),
             chunk.file.path.clone(),
+            chunk.file.location.blocks.offset_bytes.to_string(),
         ]);
     }
     let mut text = table.finish();

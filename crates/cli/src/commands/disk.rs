@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use weft_admin::{Admin, unexpected};
 use weft_command::{Failure, Outcome, units};
+use weft_node::data::{ConversionState, DiskFormat};
 use weft_proto::admin::{AdminReply, AdminRequest, DiskReport, DryRun, PlacementReport};
 use weft_proto::provisioning::NewDisk;
 use weft_types::devices::{DeviceClass, DiskTraits};
@@ -170,6 +171,8 @@ struct Shown {
     journal_bytes: Option<u64>,
     #[serde(flatten)]
     latency: super::latency::DiskLatency,
+    #[serde(flatten)]
+    format: DiskFormat,
     #[serde(skip)]
     traits: Option<DiskTraits>,
     /// The fields that this identity cannot know.
@@ -189,13 +192,30 @@ const UNKNOWN_TO_CLIENTS: &[&str] = &[
     "sync_us",
     "stalled_ms",
     "quarantine",
+    "format",
+    "conversion",
 ];
 
-fn reports(admin: &Admin) -> Outcome<Vec<DiskReport>> {
+fn describe_format(DiskFormat { format, conversion }: DiskFormat) -> String {
+    let Some(format) = format else { return "-".to_owned() };
+    let Some(conversion) = conversion else { return format.to_string() };
+    let state = match conversion.state {
+        ConversionState::Running => "converting",
+        ConversionState::WaitsForTurn => "waits for its turn",
+        ConversionState::WaitsForUpgrade => "waits for the upgrade",
+        ConversionState::WaitsForSpace => "waits for free space",
+        ConversionState::InQuarantine => "paused",
+    };
+    format!("{format}, {state} ({} %)", conversion.percent())
+}
+
+fn reports(admin: &Admin) -> Outcome<Vec<(DiskReport, DiskFormat)>> {
     let replies = admin.ask_live_nodes(&AdminRequest::NodeReport)?.into_iter();
     // The disks of a node that does not answer are shown without what only it knows.
     let reports = replies.filter_map(|(_, reply)| match reply {
-        Ok(AdminReply::Node(report)) => Some(report.disks),
+        Ok(AdminReply::Node(report)) => {
+            Some(report.disks.iter().map(|disk| (disk.clone(), DiskFormat::of(&report, disk.disk))).collect::<Vec<_>>())
+        }
         _ => None,
     });
     Ok(reports.flatten().collect())
@@ -216,7 +236,8 @@ fn list(context: Context<'_>, admin: &Admin, all: bool) -> Outcome {
     let shown = |disk: &DiskRecord| {
         let journal = descriptions.journal_of(disk.id);
         let traits = provisioning.disks.get(&disk.id).copied();
-        let report = reports.iter().find(|report| report.disk == disk.id);
+        let (report, format) =
+            reports.iter().find(|(report, _)| report.disk == disk.id).map(|(report, format)| (report, *format)).unzip();
         let state = match disk.state {
             DiskState::Active if status.leader.is_none() && report.is_none() => "unknown",
             DiskState::Active if placement.drained.contains(&disk.id) => "drained",
@@ -240,6 +261,7 @@ fn list(context: Context<'_>, admin: &Admin, all: bool) -> Outcome {
                 .and_then(|journal| journal.directory.clone().or(report.map(|report| report.path.clone()))),
             journal_bytes: journal.map(|journal| journal.size_bytes),
             latency: super::latency::DiskLatency::of(&sickness, disk),
+            format: format.unwrap_or_default(),
             traits,
             unknown: if admin.is_client() { UNKNOWN_TO_CLIENTS } else { &[] },
         }
@@ -254,6 +276,8 @@ fn list(context: Context<'_>, admin: &Admin, all: bool) -> Outcome {
         };
         let has_journals = disks.iter().any(is_elsewhere);
         headings.extend(has_journals.then_some("journal in"));
+        let has_conversions = disks.iter().any(|disk| disk.format.conversion.is_some());
+        headings.extend(has_conversions.then_some("format"));
         let mut table = Listing::new(&headings, "no disks");
         for disk in disks {
             let unknown = || if admin.is_client() { crate::rights::UNKNOWN } else { "-" }.to_owned();
@@ -270,7 +294,7 @@ fn list(context: Context<'_>, admin: &Admin, all: bool) -> Outcome {
                 disk.latency.cell(),
                 disk.latency.quarantine.map_or_else(unknown, str::to_owned),
             ];
-            table.row(cells.into_iter().chain(journal));
+            table.row(cells.into_iter().chain(journal).chain(has_conversions.then(|| describe_format(disk.format))));
         }
         table.finish()
     })

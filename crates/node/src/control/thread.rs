@@ -6,7 +6,7 @@ use super::cluster::network_probes;
 use super::cluster::peers::{Peers, carry_raft, raft_wire};
 use super::cluster::second_network::SecondNetwork;
 use super::data_link::{DataLink, DataSide};
-use super::disks::fullness;
+use super::disks::{conversion_turn, fullness};
 use super::exit::{Exit, ExitSignal};
 use super::identities::joining;
 use super::leader::extents::Extents;
@@ -143,6 +143,7 @@ pub async fn run(config: ControlConfig, data: DataSide, stop: impl Future<Output
     tasks.spawn_local(node.map_feed.clone().follow_changes());
     tasks.spawn_local(membership::keep(group.clone(), node.leader.clone(), maps.clone()));
     tasks.spawn_local(fullness::watch(node_id, maps.clone(), link.clone(), node.route.clone(), node.disks.clone()));
+    tasks.spawn_local(conversion_turn::follow(node_id, maps.clone(), peers.clone(), link.clone()));
     tasks.spawn_local(node.disks.clone().keep_described());
     let known = maps.clone();
     let own_record = move || known.current().nodes.iter().find(|record| record.id == node_id).cloned();

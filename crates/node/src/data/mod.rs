@@ -56,6 +56,7 @@ mod upkeep;
 #[cfg(test)]
 mod tests;
 
+pub use disks::conversion::ConversionState;
 pub(crate) use disks::opening::format_disk_with;
 pub use disks::opening::{
     NodeDisk, OpenDiskError, OpenedDisk, OpenedDisks, check_disk, format_disk, open_disk, open_disks, open_on,
@@ -66,6 +67,7 @@ pub use jobs::Completion;
 pub use port::network_choice::{Network, NetworkChoice, PROBE_INTERVAL};
 pub use port::thread::{DataConfig, DataThread, SpawnError, spawn};
 pub use report::disk_counters::{chunk_bytes_counter, inodes_left_counter, stopped_resyncs_counter, too_full_counter};
+pub use report::disk_format::{DiskConversion, DiskFormat};
 pub use requests::request::{REPAIR_SESSION, Speaker};
 pub use rest::RESTING_TICK_INTERVAL;
 pub use settings::NodeSettings;

@@ -1,27 +1,35 @@
-//! Silent corruption of chunk files: flipped bits, unreadable ranges, lost and misdirected writes, lost trailers and
+//! Silent corruption of stored chunks: flipped bits, unreadable ranges, lost and misdirected writes, lost hashes and
 //! files.
 //!
 //! Guarantees: each block keeps an intact replica.
 
 use crate::cluster::Cluster;
-use crate::cluster::node::disks::is_chunk_file;
+use crate::cluster::node::chunks::{self, HASHES_FILE, INDEX_COPY};
 use crate::cluster::node::process;
 use crate::workloads::{BLOCKS, CHUNK_BYTES, FIRST_OBJECT, REGISTER_OBJECTS};
 use crate::world::World;
-use weft_store::disk::OpenMode;
-use weft_store::fault::Random;
-use weft_store::{Disk as _, DiskFile as _};
+use weft_store::fault::{Random, SimDisk};
+use weft_store::{ChunkLocation, Disk as _};
 use weft_types::{BLOCK_SIZE, NodeId};
+
+/// Now and then a fault hits the hashes or the index of a disk with slots.
+fn other_file(disk: &SimDisk, random: &mut Random) -> Option<&'static str> {
+    chunks::has_slots(disk).then(|| [HASHES_FILE, INDEX_COPY].get(random.below(6) as usize).copied())?
+}
 
 pub(super) fn corrupt_chunk(world: &mut World, id: NodeId, choice: u64, flip: bool) {
     let Some(node) = world.cluster.node(id) else { return };
-    let files: Vec<String> = node.disk.files().into_iter().filter(|f| is_chunk_file(f)).collect();
+    let files = chunks::stored(&node.disk);
     if files.is_empty() {
         return;
     }
     let mut random = Random::new(choice);
-    let path = &files[random.below(files.len() as u64) as usize];
+    let blocks = &files[random.below(files.len() as u64) as usize].1.blocks;
     let offset = random.below(u64::from(CHUNK_BYTES));
+    let (path, offset) = match other_file(&node.disk, &mut random) {
+        Some(path) => (path, offset),
+        None => (blocks.path.as_str(), blocks.offset_bytes + offset),
+    };
     let done =
         if flip { node.disk.flip(path, offset, 1 << random.below(8)) } else { node.disk.make_unreadable(path, offset) };
     if done {
@@ -30,19 +38,22 @@ pub(super) fn corrupt_chunk(world: &mut World, id: NodeId, choice: u64, flip: bo
     }
 }
 
-/// One of the next writes to a chunk file, of data or of a trailer, does not arrive where it should.
+/// One of the next writes of blocks, hashes or the index does not arrive where it should.
 pub(super) fn misdirect_write(world: &mut World, id: NodeId, choice: u64, lost: bool) {
     let Some(node) = world.cluster.node(id) else { return };
-    let files: Vec<String> = node.disk.files().into_iter().filter(|f| is_chunk_file(f)).collect();
+    let files = chunks::stored(&node.disk);
     let mut random = Random::new(choice);
     let any = |random: &mut Random| files.get(random.below(files.len().max(1) as u64) as usize);
-    let (Some(from), Some(to)) = (any(&mut random), any(&mut random)) else { return };
+    let (Some((_, from)), Some((_, to))) = (any(&mut random), any(&mut random)) else { return };
     let (good, block) = (random.below(3), random.below(u64::from(BLOCKS)));
     let data_bytes = u64::from(CHUNK_BYTES);
     let below = if random.chance(50) { data_bytes } else { u64::MAX };
     let in_trailers = below > data_bytes && random.chance(30);
     let offset = block * weft_types::BLOCK_SIZE as u64;
-    let offset = if in_trailers { data_bytes + offset % (2 * weft_types::BLOCK_SIZE as u64) } else { offset };
+    let hashes = to.hashes.get(block as usize % 2).filter(|_| in_trailers);
+    let (to, offset) =
+        hashes.map_or((&to.blocks.path, to.blocks.offset_bytes + offset), |hashes| (&hashes.path, hashes.offset_bytes));
+    let from = other_file(&node.disk, &mut random).unwrap_or(&from.blocks.path);
     let done = if lost {
         node.disk.lose_write(from, below, good)
     } else {
@@ -69,10 +80,10 @@ pub(super) fn corrupt_all_chunks(world: &mut World, id: NodeId, choice: u64) {
     }
     let Some(node) = world.cluster.node(id) else { return };
     let mut random = Random::new(choice);
-    for path in node.disk.files().into_iter().filter(|file| is_chunk_file(file)) {
+    for (_, chunk) in chunks::stored(&node.disk) {
         // In its second block, or in the fourth: where much is written.
         let offset = (1 + 2 * random.below(2)) * weft_types::BLOCK_SIZE as u64 + random.below(4096);
-        if node.disk.flip(&path, offset, 1 << random.below(8)) {
+        if chunks::flip(&node.disk, &chunk.blocks, offset, 1 << random.below(8)) {
             world.report.count("bits flipped");
         }
     }
@@ -90,14 +101,18 @@ fn may_damage(world: &mut World, id: NodeId) -> bool {
     true
 }
 
-/// Files of registers on the disk of a node.
+/// The chunks of registers on the disk of a node.
+pub(super) fn registers(cluster: &Cluster, id: NodeId) -> Vec<ChunkLocation> {
+    let stored = cluster.node(id).into_iter().flat_map(|node| chunks::stored(&node.disk));
+    stored
+        .filter(|(object, _)| (FIRST_OBJECT..FIRST_OBJECT + REGISTER_OBJECTS).contains(&object.0))
+        .map(|(_, chunk)| chunk)
+        .collect()
+}
+
+/// The files with their blocks.
 pub(super) fn register_files(cluster: &Cluster, id: NodeId) -> Vec<String> {
-    let of_registers = |path: &String| {
-        let name = path.rsplit('/').next().unwrap_or_default();
-        (0..REGISTER_OBJECTS).any(|object| name.starts_with(&format!("{:016x}-", FIRST_OBJECT + object)))
-            && name.len() == 25
-    };
-    cluster.node(id).map_or_else(Vec::new, |node| node.disk.files().into_iter().filter(of_registers).collect())
+    registers(cluster, id).into_iter().map(|chunk| chunk.blocks.path).collect()
 }
 
 pub(super) fn corrupt_registers(world: &mut World, id: NodeId, choice: u64) {
@@ -109,10 +124,10 @@ pub(super) fn corrupt_registers(world: &mut World, id: NodeId, choice: u64) {
 /// Flips a bit in every block of the node's registers.
 pub(super) fn flip_registers(world: &mut World, id: NodeId, choice: u64) {
     let mut random = Random::new(choice);
-    for path in register_files(&world.cluster, id) {
+    for chunk in registers(&world.cluster, id) {
         for block in 0..u64::from(BLOCKS) {
             let offset = block * BLOCK_SIZE as u64 + random.below(BLOCK_SIZE as u64);
-            if world.cluster.node(id).is_some_and(|node| node.disk.flip(&path, offset, 1)) {
+            if world.cluster.node(id).is_some_and(|node| chunks::flip(&node.disk, &chunk.blocks, offset, 1)) {
                 world.report.count("bits of registers flipped");
             }
         }
@@ -120,7 +135,7 @@ pub(super) fn flip_registers(world: &mut World, id: NodeId, choice: u64) {
 }
 
 pub(super) fn lose_trailers(world: &mut World, id: NodeId, choice: u64, back_ms: u64) {
-    let files = register_files(&world.cluster, id);
+    let files = registers(&world.cluster, id);
     if files.is_empty() || !may_damage(world, id) {
         return;
     }
@@ -131,18 +146,14 @@ pub(super) fn lose_trailers(world: &mut World, id: NodeId, choice: u64, back_ms:
         process::crash(world, id, false);
     }
     for _ in 0..1 + random.below(3) {
-        let path = &files[random.below(files.len() as u64) as usize];
+        let chunk = &files[random.below(files.len() as u64) as usize];
         let Some(node) = world.cluster.node(id) else { return };
-        let length = node.disk.open(path, OpenMode::Existing).and_then(|file| file.len()).unwrap_or(0);
-        let data = u64::from(CHUNK_BYTES);
-        let slot = length.saturating_sub(data) / 2;
-        if slot == 0 {
-            continue;
-        }
         // Both, or one of them, which may be the one that counts. What is flipped twice is whole again.
         let slots = [0..2, 0..1, 1..2][which.below(3) as usize].clone();
         let count = if slots == (0..2) { "chunks that lose both trailers" } else { "chunks that lose a trailer" };
-        let lost = slots.into_iter().all(|number| node.disk.flip(path, data + number * slot + 16, 1));
+        let lost = slots
+            .into_iter()
+            .all(|number| chunk.hashes.get(number).is_some_and(|hashes| chunks::flip(&node.disk, hashes, 16, 1)));
         world.report.add(count, u64::from(lost));
     }
     if killed {

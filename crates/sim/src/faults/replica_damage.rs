@@ -6,8 +6,7 @@
 
 use super::corruption;
 use crate::cluster::Cluster;
-use crate::cluster::node::{SimNode, process};
-use crate::workloads::CHUNK_BYTES;
+use crate::cluster::node::{SimNode, chunks, process};
 use crate::world::{MS, World};
 use std::collections::BTreeSet;
 use weft_store::disk::OpenMode;
@@ -63,8 +62,11 @@ pub(super) fn inject(world: &mut World, damage: Damage) {
     match damage {
         Damage::WithinCheckpoint { node, when, killed, back_ms } => {
             let id = NodeId(node);
-            if let Some(node) = world.cluster.node(id) {
-                node.disk.power_off_when(when, CHUNKS);
+            match world.cluster.node(id) {
+                // Slots have no names that come and go.
+                Some(node) if chunks::has_slots(&node.disk) => node.disk.power_off_at_names(),
+                Some(node) => node.disk.power_off_when(when, CHUNKS),
+                None => {}
             }
             if killed {
                 world.faults.checkpoints.crash_only.insert(id);
@@ -114,18 +116,15 @@ fn roles(cluster: &Cluster) -> Option<Parts> {
 }
 
 fn lose_all_trailers(world: &mut World, id: NodeId) {
-    let files = corruption::register_files(&world.cluster, id);
+    let files = corruption::registers(&world.cluster, id);
     if world.cluster.node(id).is_some() {
         world.cluster.mark_damaged(id);
     }
     let Some(node) = world.cluster.node(id) else { return };
     // Another byte each time: what is flipped twice is whole again.
     let byte = 16 + world.report.counted("backups that lose trailers") % 64;
-    let data = u64::from(CHUNK_BYTES);
-    for path in &files {
-        let length = node.disk.open(path, OpenMode::Existing).and_then(|file| file.len()).unwrap_or(data);
-        let slot = (length - data.min(length)) / 2;
-        let lost = (0..2).all(|number| node.disk.flip(path, data + number * slot + byte, 1));
+    for chunk in &files {
+        let lost = chunk.hashes.iter().all(|hashes| chunks::flip(&node.disk, hashes, byte, 1));
         world.report.add("chunks that lose both trailers", u64::from(lost));
     }
     world.report.count("backups that lose trailers");

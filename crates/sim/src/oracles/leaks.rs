@@ -155,17 +155,19 @@ pub fn check_no_empty_files(disk: &SimDisk, store: &mut Store<SimDisk>) -> Resul
         let (mut known, mut empty, mut without_room) = (0, Vec::new(), None);
         for pg in &pgs {
             let chunks = store.chunks(*pg)?;
-            known += chunks.len();
             for chunk in chunks {
                 let present = store.present_blocks(*pg, chunk)?;
                 if !present.contains(&true) {
                     let hashes = store.block_hashes(*pg, chunk)?;
                     empty.extend(hashes.blocks.iter().all(Option::is_none).then_some((*pg, chunk, hashes.generation)));
                 }
-                // A chunk is of one group only.
-                let name = format!("/{:016x}-{:08x}", chunk.object.0, chunk.index.0);
-                let file = disk.files().into_iter().find(|path| path.ends_with(&name)).unwrap_or_default();
-                let takes_room = |block: usize| disk.takes_room(&file, (block * BLOCK_SIZE) as u64);
+                let blocks = store.locate(*pg, chunk).map(|location| location.blocks);
+                known += usize::from(blocks.as_ref().is_none_or(|blocks| is_chunk_file(&blocks.path)));
+                let takes_room = |block: usize| {
+                    blocks
+                        .as_ref()
+                        .is_some_and(|at| disk.takes_room(&at.path, at.offset_bytes + (block * BLOCK_SIZE) as u64))
+                };
                 let lacks_it = (0..).zip(&present).find(|(block, present)| **present && !takes_room(*block));
                 without_room = without_room.or(lacks_it.map(|(block, _)| (*pg, chunk, block)));
             }

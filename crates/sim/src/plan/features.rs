@@ -71,6 +71,10 @@ pub enum Feature {
     Sickness,
     /// Clients read from a replica on their own machine, which returns any version that a block has ever had.
     LocalReads,
+    /// Disks get format 5. Without it they stay as during an upgrade.
+    Slots,
+    /// They get it only when they hold chunks, among the faults.
+    Conversions,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -108,7 +112,7 @@ impl Row {
 }
 
 /// In the order of [`Feature`].
-const TABLE: [Row; 28] = {
+const TABLE: [Row; 30] = {
     use Feature::*;
     [
         setting(Balancing, "balancing").shown_by("replicas that are to move"),
@@ -141,6 +145,8 @@ const TABLE: [Row; 28] = {
         activity(SecondNetwork, "second-network", 25).needs(NameLeases).shown_by("fallbacks to the client network"),
         activity(Sickness, "sickness", 45).needs(DirectWrites).shown_by("maps with a quarantine"),
         activity(LocalReads, "local-reads", 50).needs(DirectWrites).shown_by("blocks read from local files"),
+        activity(Slots, "slots", 85).needs(DirectWrites).shown_by("starts with slots"),
+        activity(Conversions, "conversions", 40).needs(Slots).shown_by("disks with chunk files told to convert"),
     ]
 };
 

@@ -122,6 +122,8 @@ pub struct Mix {
     pub flushers: bool,
     /// Writes go past the journal wherever they can.
     pub direct_writes: bool,
+    /// From this time on all nodes may convert their disks, at once.
+    pub slots_from_ms: Option<u64>,
     /// Of entries, until the end of a turn.
     pub staged_bytes: usize,
     /// Journals fill each page of this size that they begin.
@@ -236,6 +238,7 @@ pub(super) fn draw_mix(random: &mut Random) -> Mix {
         kernels: false,
         flushers: false,
         direct_writes: false,
+        slots_from_ms: None,
         staged_bytes: 0,
         page_bytes: 1,
         spare_files: 0,

@@ -75,7 +75,7 @@ impl Plan {
         let mut features = options.features.clone().unwrap_or_else(|| Features::of_seed(seed));
         if mix.pause_bound.is_some() {
             // The bound is that of one fault, so no activity may add another.
-            features = features.narrowed(&[Feature::Fairness], Feature::Sickness);
+            features = features.narrowed(&[Feature::Fairness, Feature::Slots, Feature::Conversions], Feature::Sickness);
         }
         let mut plan = Self { scenario, features, mix, faults };
         plan.apply_settings(seed);
@@ -93,6 +93,9 @@ impl Plan {
         mix.shards = features.has(Feature::Shards);
         mix.is_fair = features.has(Feature::Fairness);
         mix.direct_writes = features.has(Feature::DirectWrites);
+        let late_ms =
+            if features.has(Feature::Conversions) { 2000 + stream(seed, 0x0073_6c6f_7473).below(8000) } else { 0 };
+        mix.slots_from_ms = features.has(Feature::Slots).then_some(late_ms);
         if features.has(Feature::Inventories) {
             mix.checked_chunks = one_of(&mut stream(seed, 0x006c_6172_6765), &[0, 16]);
         }

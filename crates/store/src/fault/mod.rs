@@ -12,6 +12,7 @@ mod recording_disk;
 mod sim_disk;
 mod volatile_disk;
 
+pub use crate::journal_home::relink_journal;
 pub use first_change::first_change;
 pub use forgery::forge_block;
 pub use platter::{Platter, Survivors};

@@ -796,6 +796,10 @@ impl DiskFile for SimFile {
         })
     }
 
+    fn allocated_bytes(&self) -> io::Result<Option<u64>> {
+        self.with(|sim, id| Ok(sim.inodes.get(&id).map(|inode| (inode.pages.len() * PAGE) as u64)))
+    }
+
     fn allocate(&self, offset: u64, length: u64) -> io::Result<()> {
         self.with_change(
             |inode| absent_pages(inode, offset, length),

@@ -11,22 +11,22 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// With its number.
 type Spare<D> = (u64, <D as Disk>::File);
 
-pub(super) struct Spares<D: Disk>(Arc<Mutex<Vec<Spare<D>>>>);
+pub(crate) struct Spares<D: Disk>(Arc<Mutex<Vec<Spare<D>>>>);
 
 impl<D: Disk> Spares<D> {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(Arc::default())
     }
 
-    pub(super) fn order(&self, disk: D, numbers: Vec<u64>, file_bytes: u64) -> SpareOrder<D> {
+    pub(crate) fn order(&self, disk: D, numbers: Vec<u64>, file_bytes: u64) -> SpareOrder<D> {
         SpareOrder { disk, numbers, file_bytes, spares: Self(Arc::clone(&self.0)) }
     }
 
-    pub(super) fn take(&self) -> Option<Spare<D>> {
+    pub(crate) fn take(&self) -> Option<Spare<D>> {
         self.lock().pop()
     }
 
-    pub(super) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.lock().len()
     }
 
@@ -37,7 +37,7 @@ impl<D: Disk> Spares<D> {
 
 /// An incoming file has its final length from the start. XFS preallocates behind a file that grows by writes, and keeps that space for good
 /// once the trailer is allocated.
-pub(super) fn create<D: Disk>(disk: &D, number: u64, file_bytes: u64) -> io::Result<D::File> {
+pub(crate) fn create<D: Disk>(disk: &D, number: u64, file_bytes: u64) -> io::Result<D::File> {
     let file = disk.open(&path_of(number), OpenMode::Truncate)?;
     file.expect_length(file_bytes)?;
     Ok(file)

@@ -6,7 +6,8 @@
 use crate::disk::{Disk, DiskFile, NEW_SUFFIX, OpenMode};
 use crate::error::{IoContext, Result, StoreError};
 use crate::mutants::{Mutant, planted};
-use crate::read::{ReadJob, ReadOutcome};
+use crate::planned_read::ReadOutcome;
+use crate::read::ReadJob;
 use crate::shared_syncs::SharedDisk;
 use crate::store::Store;
 use std::io;

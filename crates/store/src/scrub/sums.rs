@@ -2,14 +2,12 @@
 //!
 //! Guarantees: replicas with the same blocks have the same sum, whether a block is in the journal or in its chunk file.
 
-use crate::chunk_file::ChunkCache;
-use crate::disk::Disk;
+use crate::chunk_entry::Found;
+use crate::disk::{Disk, Waiting};
 use crate::error::Result;
-use crate::inventory::TrailerMark;
 use crate::overlay::ChunkOverlay;
-use crate::query::{Found, found_in};
 use crate::store::Store;
-use std::sync::Arc;
+use crate::stored::{StoredChunk, found_in};
 use weft_types::checksum::zero_hash;
 use weft_types::{BlockHash, BlockIndex, BlockRange, ChunkId, ChunkSize, PgId};
 
@@ -26,20 +24,19 @@ pub struct SumJob<D: Disk> {
     pg: PgId,
     chunk: ChunkId,
     size: ChunkSize,
-    /// `None`: the chunk has no file.
-    known: Option<TrailerMark>,
+    stored: Option<StoredChunk<D>>,
     overlay: Option<ChunkOverlay>,
-    cache: Arc<ChunkCache<D>>,
 }
 
 impl<D: Disk> SumJob<D> {
     #[must_use]
     pub fn run(&self) -> ContentSum {
-        let open = self.known.map(|known| self.cache.open_uncached(self.pg, self.chunk, self.size, known));
-        let Ok(open) = open.transpose() else { return ContentSum::Unknown };
         let whole = BlockRange::new(BlockIndex(0), self.size.blocks());
+        let Ok(found) = found_in(self.stored.as_ref(), self.overlay.as_ref(), whole, Waiting::Once) else {
+            return ContentSum::Unknown;
+        };
         let mut listed = Vec::new();
-        for (block, found) in whole.blocks().zip(found_in(open, self.overlay.as_ref(), whole)) {
+        for (block, found) in whole.blocks().zip(found) {
             let hash = match found {
                 Found::Content(hash) => hash,
                 Found::Zeros => zero_hash(self.pg.volume, self.chunk, block),
@@ -68,9 +65,8 @@ impl<D: Disk> Store<D> {
             pg,
             chunk,
             size: group.chunk_size,
-            known: group.chunks.get(&chunk).map(|base| base.mark),
+            stored: self.stored(group, chunk),
             overlay: group.overlay.get(&chunk).cloned(),
-            cache: Arc::clone(&self.cache),
         })
     }
 

@@ -463,3 +463,11 @@ fn inspection_describes_disk_journal_and_chunk_without_opening_the_store() {
     assert_eq!((trailer.present_blocks, trailer.bad_blocks), (2, vec![BlockIndex(0)]));
     assert!(describe(chunk(5, K)).is_none());
 }
+
+super::model::also_on_slots!(
+    a_checkpoint_of_what_a_log_held_before_it_was_reset_hides_nothing_that_came_after,
+    a_delta_names_chunks_that_were_removed,
+    inspection_describes_disk_journal_and_chunk_without_opening_the_store,
+    one_group_that_cannot_commit_does_not_stop_the_others,
+    what_a_log_held_before_it_was_reset_survives_a_crash
+);

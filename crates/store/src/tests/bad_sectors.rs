@@ -1,10 +1,10 @@
 //! One unreadable sector in a trailer, the journal or the inventory: nothing wrong is read, and the disk stays in use where it can.
 
 use super::model::{block_bytes, chunk, expected, fresh, pg, reopen, write};
-use crate::chunk_file::{Trailer, chunk_path};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::{PowerLoss, SimDisk};
-use crate::inventory::INVENTORY_FILE;
+use crate::files::chunk_file::{Trailer, chunk_path};
+use crate::files::inventory::INVENTORY_FILE;
 use crate::mutants::plant;
 use crate::superblock::segment_path;
 use crate::{Mutant, Repaired, Store, StoreConfig, StoreError, TrimWork};
@@ -82,7 +82,7 @@ fn an_unreadable_trailer_that_memory_still_has_is_rewritten() {
     apply(&mut store);
     assert_eq!(read(&store, 0), Some(block_bytes(10)));
     assert!(disk.make_unreadable(&chunk_path(pg(0), CHUNK), Trailer::slot_offset(super::model::small_chunks(), 1)));
-    store.verify_trailer(pg(0), CHUNK);
+    store.note_scrubbed(pg(0), CHUNK);
     super::trim::trim_all(&mut store);
     drop(store);
     disk.power_cycle(PowerLoss::LoseAll);

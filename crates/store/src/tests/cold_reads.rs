@@ -1,9 +1,9 @@
 //! Reads of chunks that are not open, and reads through the kernel's ring.
 
 use super::model::{VOLUME, block_bytes, chunk, expected, fresh, identity, pg, small_chunks, write};
-use crate::chunk_file::chunk_path;
 use crate::disk::OpenMode;
 use crate::fault::SimDisk;
+use crate::files::chunk_file::chunk_path;
 use crate::mutants::plant;
 use crate::{Disk, DiskFile, Mutant, ReadOutcome, ReadRing, RealDisk, Store, StoreConfig};
 use weft_types::{BlockIndex, BlockRange};

@@ -165,3 +165,5 @@ fn a_crash_at_any_point_of_a_checkpoint_loses_nothing() {
     }
     assert!(points > 100, "only {points} points of a checkpoint were tried");
 }
+
+super::model::also_on_slots!(a_crash_at_any_point_of_a_checkpoint_loses_nothing);

@@ -2,11 +2,12 @@
 //! an answer: no panic, no overflow, no memory beyond what the file's length allows.
 
 use super::model::{VOLUME, chunk, expected, identity, pg, small_chunks, write};
-use crate::chunk_file::{Trailer, chunk_dir, chunk_path};
+use crate::chunk_entry::TrailerMark;
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::SimDisk;
-use crate::inventory::records::{self, TrailerSummary};
-use crate::inventory::{self, Change, Reading, TrailerMark};
+use crate::files::chunk_file::{Trailer, chunk_dir, chunk_path};
+use crate::files::inventory::records::{self, TrailerSummary};
+use crate::files::inventory::{self, Change, Reading};
 use crate::raw_log::RawLog;
 use crate::record::{self, Frame, HEADER_BYTES, Header, Kind, Place};
 use crate::sealed::Seal;
@@ -360,7 +361,15 @@ fn inventory(input: &[u8]) -> Outcome {
 fn inventories() -> Vec<Vec<u8>> {
     let mark = TrailerMark { birth: 4, serial: 2 };
     let (version, generation) = (LogPosition::ZERO, Default::default());
-    let summary = TrailerSummary::of(&crate::group::ChunkBase { version, generation, end_bytes: 9, present: 1, mark });
+    let summary = TrailerSummary::of(&crate::chunk_entry::ChunkBase {
+        version,
+        generation,
+        end_bytes: 9,
+        present: 1,
+        is_empty: false,
+        is_damaged: false,
+        home: crate::chunk_entry::Home::File(mark),
+    });
     let changes = [
         Change::Written { pg: pg(0), chunk: chunk(1, 0), mark },
         Change::Summary { index: chunk(1, 0).index, summary },

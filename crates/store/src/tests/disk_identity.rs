@@ -66,12 +66,12 @@ fn another_format_version_is_refused_with_both_versions_named() {
     drop(fresh(&disk, &StoreConfig::small()));
     let file = disk.open("superblock", crate::disk::OpenMode::Existing).unwrap();
     let mut bytes = crate::disk::read_file(&disk, "superblock").unwrap().unwrap();
-    bytes[8] = 5;
+    bytes[8] = 6;
     let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[..16]), &bytes[24..]);
     bytes[16..20].copy_from_slice(&crc.to_le_bytes());
     file.write_at(&bytes, 0).unwrap();
     let error = open(&disk, expected());
-    assert!(matches!(error, StoreError::OtherVersion { found: 5, supported: 4, .. }), "{error}");
+    assert!(matches!(error, StoreError::OtherVersion { found: 6, supported: 5, .. }), "{error}");
 }
 
 #[test]

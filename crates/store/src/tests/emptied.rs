@@ -1,8 +1,8 @@
 //! Chunks in which nothing is any more: their files go, and what their trailers told is known without them (decision 0031).
 
 use super::model::{block_bytes, chunk, entry, expected, fresh, pg, write};
-use crate::chunk_file::chunk_path;
 use crate::fault::{PowerLoss, SimDisk};
+use crate::files::chunk_file::chunk_path;
 use crate::mutants::plant;
 use crate::{Disk, Mutant, Store, StoreConfig};
 use weft_types::{BlockIndex, BlockRange, ChunkId, Effect, Entry, LogPosition, ObjectId, TruncateGeneration};

@@ -24,7 +24,7 @@ fn formatted() -> (SimDisk, Store<SimDisk>) {
     let mut store = reopen(&disk, &StoreConfig::small());
     store.register_volume(VOLUME, small_chunks()).unwrap();
     store.create_pg(pg(0)).unwrap();
-    (disk, store)
+    (disk, super::model::in_chosen_format(store))
 }
 
 fn append(store: &mut Store<SimDisk>, index: u32, tag: u64) {
@@ -186,20 +186,30 @@ fn checkpoints_take_the_oldest_entries_a_few_at_a_time() {
     assert_eq!(opens_with(&disk, 7), Ok(()));
 }
 
+fn delete_and_write_within_one_backlog() -> Check {
+    let (disk, mut store) = formatted();
+    // Two checkpoints give the first file its second trailer, and the third one replaces the file.
+    (0..2 * StoreConfig::small().entries_per_slow_checkpoint).for_each(|_| append(&mut store, 0, 1));
+    let deletion = entry(store.log_end(pg(0)).unwrap(), 1, Effect::DeleteChunk { chunk: chunk(1, 0) }, Vec::new());
+    store.append(pg(0), &[&deletion]).unwrap();
+    append(&mut store, 0, 7);
+    store.sync_now().unwrap();
+    while store.applied(pg(0)).unwrap() < store.log_end(pg(0)).unwrap() {
+        store.checkpoint_now().unwrap();
+    }
+    drop(store);
+    opens_with(&disk, 7)
+}
+
 #[test]
 fn a_chunk_that_is_deleted_and_written_again_within_one_backlog_is_whole_after_a_restart() {
-    certify(Mutant::CheckpointsSharePosition, || {
-        let (disk, mut store) = formatted();
-        // Two checkpoints give the first file its second trailer, and the third one replaces the file.
-        (0..2 * StoreConfig::small().entries_per_slow_checkpoint).for_each(|_| append(&mut store, 0, 1));
-        let deletion = entry(store.log_end(pg(0)).unwrap(), 1, Effect::DeleteChunk { chunk: chunk(1, 0) }, Vec::new());
-        store.append(pg(0), &[&deletion]).unwrap();
-        append(&mut store, 0, 7);
-        store.sync_now().unwrap();
-        while store.applied(pg(0)).unwrap() < store.log_end(pg(0)).unwrap() {
-            store.checkpoint_now().unwrap();
-        }
-        drop(store);
-        opens_with(&disk, 7)
-    });
+    certify(Mutant::CheckpointsSharePosition, delete_and_write_within_one_backlog);
+    // The index does not identify a checkpoint by its position, so that bug cannot show there.
+    super::model::on_slots(|| assert_eq!(delete_and_write_within_one_backlog(), Ok(())));
 }
+
+super::model::also_on_slots!(
+    a_flush_does_not_touch_the_data_device,
+    a_power_cut_at_any_step_of_a_move_or_an_opening_loses_nothing,
+    after_any_crash_of_two_devices_the_store_is_in_a_state_that_may_have_survived
+);

@@ -2,10 +2,12 @@
 
 use super::model::{VOLUME, World, chunk, expected, identity, pg, verify, write};
 use super::trim::{commit, discard, trim_all};
-use crate::chunk_file::{Trailer, chunk_path};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::{Names, RecordingDisk};
+use crate::files::chunk_file::{Trailer, chunk_path};
+use crate::inspect::ChunkFiles;
 use crate::{RealDisk, Store, StoreConfig};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::Command;
 use weft_types::{BLOCK_SIZE, BlockIndex, BlockRange, ChunkSize};
@@ -55,6 +57,7 @@ fn config() -> StoreConfig {
         frees_per_checkpoint: 1,
         swept_chunks: 3,
         spare_files: 2,
+        geometry: StoreConfig::default().geometry,
         ..StoreConfig::small()
     }
 }
@@ -66,6 +69,7 @@ fn streamed(disk: &RealDisk, blocks: u16) -> Store<RealDisk> {
     store.register_volume(VOLUME, ChunkSize::DEFAULT).unwrap();
     store.create_pg(pg(0)).unwrap();
     store.allow_direct_writes().unwrap();
+    let mut store = super::model::in_chosen_format(store);
     for index in 0..CHUNKS {
         for first in (0..blocks).step_by(PIECE_BLOCKS.into()) {
             let entry = write(store.log_end(pg(0)).unwrap(), 1, chunk(1, index), first, PIECE_BLOCKS, 7);
@@ -82,8 +86,11 @@ fn streamed(disk: &RealDisk, blocks: u16) -> Store<RealDisk> {
 /// What the chunk files take, in percent of so many blocks each.
 fn allocated_percent(disk: &RealDisk, blocks: u16) -> u64 {
     disk.sync_all().unwrap();
-    let file = |index| disk.open(&chunk_path(pg(0), chunk(1, index)), OpenMode::ReadOnly).unwrap();
-    let bytes: u64 = (0..CHUNKS).map(|index| file(index).allocated_bytes().unwrap().unwrap()).sum();
+    let files = ChunkFiles::of(disk).unwrap();
+    let paths: BTreeSet<String> =
+        (0..CHUNKS).map(|index| files.locate(pg(0), chunk(1, index)).unwrap().blocks.path).collect();
+    let bytes: u64 =
+        paths.iter().map(|path| disk.open(path, OpenMode::ReadOnly).unwrap().allocated_bytes().unwrap().unwrap()).sum();
     bytes * 100 / (u64::from(CHUNKS) * u64::from(blocks) * BLOCK_SIZE as u64)
 }
 
@@ -166,3 +173,8 @@ fn a_disk_that_was_unmounted_leaves_its_mountpoint_empty() {
     assert_eq!(disk.list("chunks").unwrap().len(), 1);
     assert_eq!(std::fs::read_dir(&mounted.root).unwrap().count(), 0);
 }
+
+super::model::also_on_slots!(
+    random_histories_read_back_on_both_file_systems,
+    streamed_chunks_take_the_space_of_their_data_and_discards_give_it_back
+);

@@ -376,7 +376,7 @@ fn the_room_of_a_filled_range_is_taken_on_a_real_filesystem_and_old_bytes_go() {
 /// A disk as it was formatted, or last opened, by a program that knew no fills.
 #[test]
 fn a_disk_of_the_version_before_opens_and_one_of_a_later_version_does_not() {
-    for (version, opens) in [(1, true), (2, true), (3, true), (4, true), (5, false)] {
+    for (version, opens) in [(1, true), (2, true), (3, true), (4, true), (6, false)] {
         let disk = SimDisk::new(64 << 20);
         let config = StoreConfig::small();
         drop(fresh(&disk, &config));
@@ -392,7 +392,7 @@ fn a_disk_of_the_version_before_opens_and_one_of_a_later_version_does_not() {
         let opened = Store::open(disk.clone(), expected(), config);
         assert_eq!(opened.is_ok(), opens, "version {version}");
         if let Err(error) = opened {
-            assert!(matches!(error, StoreError::OtherVersion { found: 5, .. }), "{error}");
+            assert!(matches!(error, StoreError::OtherVersion { found: 6, .. }), "{error}");
         } else {
             let state = crate::disk::read_file(&disk, STATE.path).unwrap().unwrap();
             assert_eq!(state[8], 2, "an older program must not open it again");
@@ -422,3 +422,9 @@ fn what_is_admitted_of_small_new_chunks_finds_its_room() {
     let ballast = disk.open(BALLAST_FILE, OpenMode::Existing).unwrap().len().unwrap();
     assert_eq!(ballast, config.ballast_bytes, "{count} of them took of the ballast");
 }
+
+super::model::also_on_slots!(
+    a_fill_makes_absent_blocks_present_with_zeros_and_leaves_the_others,
+    what_is_admitted_of_small_new_chunks_finds_its_room,
+    zeros_over_what_is_there_need_no_room_and_owe_none
+);

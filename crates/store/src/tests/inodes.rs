@@ -123,3 +123,5 @@ fn a_deletion_removes_the_unfinished_files_of_a_failed_checkpoint() {
     store.checkpoint_now().unwrap();
     assert_eq!(disk.files().into_iter().find(|path| path.starts_with("chunks/")), None);
 }
+
+super::model::also_on_slots!(a_disk_without_inodes_opens_and_applies_overwrites);

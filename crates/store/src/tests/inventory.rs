@@ -4,10 +4,11 @@
 mod summaries;
 
 use super::model::{block_bytes, chunk, entry, expected, fresh, pg, write};
-use crate::chunk_file::{Trailer, chunk_path};
+use crate::chunk_entry::TrailerMark;
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::{PowerLoss, SimDisk};
-use crate::inventory::{Change, Contents, INVENTORY_FILE, Inventory, TrailerMark};
+use crate::files::chunk_file::{Trailer, chunk_path};
+use crate::files::inventory::{Change, Contents, INVENTORY_FILE, Inventory};
 use crate::mutants::plant;
 use crate::{JournalPosition, Mutant, RecoveryReport, Store, StoreConfig};
 use weft_types::{BlockIndex, BlockRange, ChunkId, Effect, LogPosition, PgId};

@@ -1,8 +1,8 @@
 //! Reads through layers, and holes (design 8.1).
 
 use super::model::{BLOCKS, block_bytes, chunk, entry, fresh, pg, reopen, write};
-use crate::chunk_file::chunk_path;
 use crate::fault::{PowerLoss, Random, SimDisk};
+use crate::files::chunk_file::chunk_path;
 use crate::mutants::plant;
 use crate::{BadBlock, Mutant, ReadJob, ReadOutcome, Store, StoreConfig, TableJob};
 use weft_types::block_table::{BlockEntry, BlockTable, LayerDepth};
@@ -213,3 +213,10 @@ fn a_read_follows_a_block_that_has_moved_to_another_layer() {
     };
     assert_eq!([None, Some(Mutant::StaleLayerMap)].map(follows), [true, false]);
 }
+
+super::model::also_on_slots!(
+    a_file_of_holes_stays_and_takes_no_blocks,
+    a_read_follows_a_block_that_has_moved_to_another_layer,
+    a_read_that_a_write_and_a_prune_overtake_is_made_again,
+    each_block_comes_from_the_nearest_layer_in_journal_and_files_and_after_a_power_cut
+);

@@ -1,8 +1,8 @@
 //! A checkpoint of more chunks than the store keeps open.
 
 use super::model::{VOLUME, block_bytes, chunk, expected, fresh, identity, pg, small_chunks, write};
+use crate::chunk_entry::TrailerMark;
 use crate::fault::SimDisk;
-use crate::inventory::TrailerMark;
 use crate::mutants::plant;
 use crate::{Disk, Mutant, RealDisk, Store, StoreConfig};
 use std::path::Path;

@@ -8,9 +8,10 @@ use crate::fault::{PowerLoss, Random, RecordingDisk, SimDisk};
 use crate::mutants::plant;
 use crate::{
     CheckpointJob, CheckpointOutcome, Completeness, DedupeTable, Expected, Identity, JournalMark, Lookup, Mutant,
-    ReplicaState, Store, StoreConfig, StoreError, SyncJob, SyncOutcome,
+    ReplicaState, Store, StoreConfig, StoreError, SyncJob, SyncOutcome, TrimJob, TrimWork,
 };
 use bytes::Bytes;
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use weft_types::{
     BLOCK_SIZE, BlockIndex, BlockRange, ChunkId, ChunkIndex, ChunkSize, ClusterId, DiskId, Effect, Entry, EntryHeader,
@@ -51,6 +52,31 @@ pub fn small_chunks() -> ChunkSize {
     ChunkSize::new(64 << 10).unwrap()
 }
 
+thread_local! {
+    static HAS_SLOTS: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs a test whose new stores have disk format 5.
+pub fn on_slots<T>(test: impl FnOnce() -> T) -> T {
+    let before = HAS_SLOTS.replace(true);
+    let result = test();
+    HAS_SLOTS.set(before);
+    result
+}
+
+/// Runs these tests of a module a second time, through [`on_slots`].
+macro_rules! also_on_slots {
+    ($($test:ident),+ $(,)?) => {
+        mod on_slots {
+            $(#[test]
+            fn $test() {
+                $crate::tests::model::on_slots(super::$test);
+            })+
+        }
+    };
+}
+pub(crate) use also_on_slots;
+
 /// A formatted and opened store with two groups.
 pub fn fresh<D: Disk>(disk: &D, config: &StoreConfig) -> Store<D> {
     Store::format(disk, identity(), config).unwrap();
@@ -58,6 +84,15 @@ pub fn fresh<D: Disk>(disk: &D, config: &StoreConfig) -> Store<D> {
     store.register_volume(VOLUME, small_chunks()).unwrap();
     store.create_pg(pg(0)).unwrap();
     store.create_pg(pg(1)).unwrap();
+    in_chosen_format(store)
+}
+
+/// Converts a new store within [`on_slots`].
+pub fn in_chosen_format<D: Disk>(mut store: Store<D>) -> Store<D> {
+    if HAS_SLOTS.get() {
+        store.convert_now().unwrap();
+        assert!(store.has_slots());
+    }
     store
 }
 
@@ -222,8 +257,12 @@ pub struct World<D: TestDisk = SimDisk> {
     pub epoch: u64,
     /// Whether some entries fill blocks.
     pub fills: bool,
+    pub may_be_full: bool,
     /// Whether many writes begin where their chunk does, so that they may replace all that it has.
-    streams: bool,
+    pub streams: bool,
+    /// After so many more steps, some are trim jobs and steps of the conversion.
+    pub converts_after: Option<u64>,
+    trim: Option<TrimJob<D>>,
     tag: u64,
     operation: u64,
     sync: Option<(SyncOrOutcome<D>, usize)>,
@@ -257,11 +296,14 @@ impl<D: TestDisk> World<D> {
         Self {
             disk,
             config,
+            converts_after: store.has_slots().then_some(0),
+            trim: None,
             store: Some(store),
             random: Random::new(seed),
             past: vec![model],
             epoch: 1,
             fills: true,
+            may_be_full: false,
             streams: false,
             tag: 0,
             operation: 0,
@@ -311,9 +353,11 @@ impl<D: TestDisk> World<D> {
     pub fn step(&mut self) -> Result<bool, String> {
         let choice = self.random.below(100);
         let group = pg(self.random.below(2) as u16);
+        self.converts_after = self.converts_after.map(|steps| steps.saturating_sub(1));
         let result = match choice {
             // Power failed between its removal and its creation.
             _ if !self.now().groups.contains_key(&group) => self.create_group(group),
+            _ if self.converts_after == Some(0) && self.random.chance(20) => self.background_part(),
             0..45 => self.append(group),
             45..57 => self.commit(group),
             57..62 => self.cut(group),
@@ -401,7 +445,7 @@ impl<D: TestDisk> World<D> {
         out
     }
 
-    fn make_room(&mut self) -> Result<(), StoreError> {
+    pub fn make_room(&mut self) -> Result<(), StoreError> {
         let groups: Vec<PgId> = self.store().pgs().collect();
         for group in groups {
             let end = self.store().log_end(group)?;
@@ -494,7 +538,29 @@ impl<D: TestDisk> World<D> {
         Ok(())
     }
 
+    /// Begins a trim job or a step of the conversion, or ends a trim job.
+    fn background_part(&mut self) -> Result<(), StoreError> {
+        if self.trim.is_some() {
+            return self.end_trim();
+        }
+        let (index, choice) = (self.index(), self.random.below(4));
+        if choice < 2
+            && let Some(job) = self.store().begin_conversion(choice << 18)?
+        {
+            self.checkpoint = Some((CheckpointOrOutcome::Job(Box::new(job)), index));
+        }
+        self.trim = self.store().begin_trim(if choice == 3 { TrimWork::Sweep } else { TrimWork::Queued })?;
+        Ok(())
+    }
+
+    fn end_trim(&mut self) -> Result<(), StoreError> {
+        let Some(job) = self.trim.take() else { return Ok(()) };
+        let outcome = job.run(&mut || self.random.chance(80));
+        self.store().finish_trim(outcome)
+    }
+
     pub fn checkpoint_part(&mut self) -> Result<(), StoreError> {
+        self.end_trim()?;
         match self.checkpoint.take() {
             None => {
                 let index = self.index();
@@ -507,7 +573,10 @@ impl<D: TestDisk> World<D> {
                 Ok(())
             }
             Some((CheckpointOrOutcome::Outcome(outcome), index)) => {
-                self.store().finish_checkpoint(outcome)?;
+                match self.store().finish_checkpoint(outcome) {
+                    Err(error) if error.is_no_space() && self.may_be_full => {}
+                    finished => finished?,
+                }
                 self.durable_up_to(index);
                 self.check_durable();
                 Ok(())
@@ -588,6 +657,7 @@ impl World {
     pub fn crash(&mut self, loss: PowerLoss) -> Check {
         self.sync = None;
         self.checkpoint = None;
+        self.trim = None;
         let deferring = self.store.take().filter(Store::is_deferring);
         let written = deferring.map_or(self.index(), |store| self.state_at(store.written_mark()));
         self.marks.clear();

@@ -9,6 +9,8 @@ use crate::{Mutant, RealDisk, Store, StoreConfig, StoreError};
 use weft_types::LogPosition;
 
 const STEPS: u64 = 45;
+/// The histories of these seeds go on until their disk is converted.
+const FIRST_CONVERTING_SEED: u64 = 1_000_000;
 /// Crashes at one point that are neither total loss nor no loss.
 const SAMPLES: u64 = 3;
 
@@ -22,10 +24,15 @@ fn record(seed: u64, mutant: Option<Mutant>) -> Result<Recorded<Model>, String> 
     let directory = tempfile::tempdir().unwrap();
     let disk = RecordingDisk::new(RealDisk::new(directory.path()).unwrap(), Names::default(), 1);
     let mut world = World::on(disk.clone(), config(mutant), seed);
+    world.converts_after = world.converts_after.or((seed >= FIRST_CONVERTING_SEED).then_some(STEPS / 2));
     let mut recorded = Recorded::new();
     recorded.states(world.past.iter().cloned());
     recorded.step(disk.recorded(), 0);
-    for _ in 0..STEPS {
+    let is_converting = |world: &mut World<_>| world.converts_after.is_some() && world.store().conversion().is_some();
+    for step in 0.. {
+        if step >= STEPS && !is_converting(&mut world) {
+            break;
+        }
         if !world.step()? {
             return Err("a step failed".to_owned());
         }
@@ -153,6 +160,13 @@ fn a_real_disk_recovers_from_a_crash_after_any_operation_in_any_order_that_its_s
     assert!(tried > 100 * seeds(), "only {tried} crashes were tried");
 }
 
+#[test]
+fn the_same_holds_across_a_conversion() {
+    for seed in (FIRST_CONVERTING_SEED..).take(seeds() as usize) {
+        crash_everywhere(seed, None, SAMPLES).unwrap_or_else(|error| panic!("{error}"));
+    }
+}
+
 /// A planted bug shows in a wrong state or as a failed assertion.
 fn caught(mutant: Mutant) -> bool {
     (100..140).any(|seed| {
@@ -243,3 +257,5 @@ fn a_recorded_run_laid_out_in_full_is_what_is_on_the_disk() {
         );
     }
 }
+
+super::model::also_on_slots!(a_real_disk_recovers_from_a_crash_after_any_operation_in_any_order_that_its_syncs_allow);

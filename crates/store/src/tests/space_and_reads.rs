@@ -435,7 +435,7 @@ fn removed_before_no_room(mutant: Option<Mutant>, ballast_bytes: u64, in_cache: 
     disk.set_capacity(used);
     let ended = store.checkpoint_now();
     let files = disk.files();
-    assert!(!files.iter().any(|file| file == &crate::chunk_file::chunk_path(pg(0), deleted[0])), "{files:?}");
+    assert!(!files.iter().any(|file| file == &crate::files::chunk_file::chunk_path(pg(0), deleted[0])), "{files:?}");
     match ended {
         Err(error) if error.is_no_space() && ballast_bytes == 0 => {}
         Ok(()) if ballast_bytes > 0 => {}
@@ -497,3 +497,10 @@ fn entries_that_do_not_follow_or_are_malformed_change_nothing() {
     let error = store.cut_tail(pg(0), LogPosition::ZERO).err().unwrap();
     assert!(matches!(error, StoreError::CutBelowCommitted { .. }));
 }
+
+super::model::also_on_slots!(
+    a_disk_without_any_space_fails_the_checkpoint_and_recovers_when_space_comes_back,
+    a_full_disk_opens_again_and_again,
+    a_full_disk_refuses_credits_and_still_applies_what_was_sequenced_and_deletes,
+    a_read_that_was_overtaken_by_checkpoints_says_retry_or_returns_verified_blocks
+);

@@ -1,11 +1,11 @@
 //! Discards and deletions free their space in runs, and a checkpoint leaves most of that to trim jobs.
 
 use super::model::{BLOCKS, World, block_bytes, chunk, entry, fresh, pg, write};
-use crate::chunk_file::chunk_path;
 use crate::disk::Disk;
 use crate::fault::{Names, Operation, PowerLoss, Random, RecordingDisk, SimDisk};
+use crate::files::chunk_file::chunk_path;
+use crate::files::trim::TRASH_DIR;
 use crate::mutants::plant;
-use crate::trim::TRASH_DIR;
 use crate::{Mutant, Store, StoreConfig, TrimWork};
 use weft_types::{BLOCK_SIZE, BlockIndex, BlockRange, ChunkId, Effect, ObjectId, TruncateGeneration};
 

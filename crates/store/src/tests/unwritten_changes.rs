@@ -2,8 +2,8 @@
 //! no other. The simulator's oracle of forgotten changes rests on this.
 
 use super::model::{BLOCKS, block_bytes, chunk, entry, fresh, pg, reopen, write};
-use crate::chunk_file::chunk_path;
 use crate::fault::{Fate, PowerLoss, SimDisk, first_change};
+use crate::files::chunk_file::chunk_path;
 use crate::superblock::CHUNKS_DIR;
 use crate::{Coverage, Store, StoreConfig};
 use weft_types::{BlockIndex, BlockRange, ChunkId, Effect, Entry, LogPosition, PresentBlocks, TruncateGeneration};

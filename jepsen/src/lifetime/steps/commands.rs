@@ -119,6 +119,10 @@ pub fn upgrade(turn: &mut Turn<'_>) -> Outcome {
             Err(features.to_string())
         })
     })?;
+    // The other nodes are converted among the faults that follow.
+    cluster.wait(Check::Recovery, "the first disk to get format 5", || {
+        Ok(cluster.query::<Vec<Value>>(&["disk", "list"])?.iter().any(|disk| disk["format"] == 5))
+    })?;
     lock(&turn.life.history).runs_earlier_release = false;
     Ok(())
 }

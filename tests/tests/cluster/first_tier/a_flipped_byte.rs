@@ -1,9 +1,7 @@
 //! A byte that rots on one replica: the reader gets good data, the block is repaired, and it is told.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::Read;
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use crate::stored_chunks::chunks_of_node;
+use std::fs::{self, File};
 use std::time::Duration;
 use weft_tests::cluster::{Cluster, pattern, wait_until};
 
@@ -17,14 +15,15 @@ fn a_flipped_byte_is_read_around_repaired_and_reported() {
     fs::write(&path, &good).unwrap();
     File::open(&path).unwrap().sync_all().unwrap();
     let disk = cluster.data().join("node-1/disks/0");
-    // The first chunk files appear with the first checkpoint.
+    // The first chunks appear with the first checkpoint.
     let mut chunks = Vec::new();
-    wait_until("the chunk files of node 1", Duration::from_secs(180), || {
-        chunks = chunk_files(&disk.join("chunks"));
+    wait_until("the chunks of node 1", Duration::from_secs(180), || {
+        chunks = chunks_of_node(&cluster, 1);
         chunks.len() >= LENGTH >> 22
     });
     // One byte in each chunk that node 1 has: whichever it leads are read from there.
-    let flipped: Vec<(PathBuf, u64)> = chunks.iter().filter_map(|file| flip_a_byte(file)).collect();
+    let flipped: Vec<_> = chunks.iter().filter(|chunk| chunk.read(0, 4096) != [0; 4096]).collect();
+    flipped.iter().for_each(|chunk| chunk.flip_first_byte());
     assert!(flipped.len() >= 4, "too few chunks hold data: {chunks:?}");
 
     assert!(fs::read(&path).unwrap() == good, "the reader got bad data");
@@ -52,28 +51,4 @@ fn a_flipped_byte_is_read_around_repaired_and_reported() {
 fn counter_sum(status: &serde_json::Value, part: &str) -> u64 {
     let reports = status["reports"].as_array().into_iter().flatten().filter_map(|r| r[1]["counters"].as_array());
     reports.flatten().filter(|c| c[0].as_str().is_some_and(|n| n.contains(part))).filter_map(|c| c[1].as_u64()).sum()
-}
-
-fn chunk_files(directory: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-        let path = entry.path();
-        if path.is_dir() {
-            found.extend(chunk_files(&path));
-        } else if path.extension().is_none() && entry.metadata().is_ok_and(|m| m.len() > 0) {
-            found.push(path);
-        }
-    }
-    found
-}
-
-/// Flips a byte in the first block, if that holds data.
-fn flip_a_byte(path: &Path) -> Option<(PathBuf, u64)> {
-    let mut block = [0u8; 4096];
-    File::open(path).ok()?.read_exact(&mut block).ok()?;
-    let at = block.iter().position(|byte| *byte != 0)? as u64;
-    let file = OpenOptions::new().write(true).open(path).ok()?;
-    file.write_all_at(&[block[at as usize] ^ 0x10], at).ok()?;
-    file.sync_all().ok()?;
-    Some((path.to_path_buf(), at))
 }

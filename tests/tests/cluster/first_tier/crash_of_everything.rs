@@ -1,7 +1,8 @@
 //! kill -9 of all nodes and the mount at once: what was fsynced is there afterwards.
 
+use crate::stored_chunks::chunks_in;
 use std::fs::{File, OpenOptions};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -151,24 +152,27 @@ fn a_stream_that_went_past_the_journals_is_whole_after_all_processes_were_killed
     const BYTES: usize = 32 << 20;
     let mut cluster = Cluster::start();
     cluster.wait_healthy();
-    let (path, incoming) = (cluster.mount().join("stream"), cluster.data().join("node-1/disks/0/incoming"));
-    let files = || std::fs::read_dir(&incoming).into_iter().flatten().flatten();
-    // Spare files are empty.
-    let has_blocks = |file: std::fs::DirEntry| file.metadata().is_ok_and(|found| found.len() > 0);
+    let (path, disk) = (cluster.mount().join("stream"), cluster.data().join("node-1/disks/0"));
+    // The space that the data files take beyond the chunks that the index names.
+    let has_incoming_slots = || {
+        let files = std::fs::read_dir(disk.join("data")).into_iter().flatten().flatten();
+        let used_bytes: u64 = files.map(|file| file.metadata().unwrap().blocks() * 512).sum();
+        used_bytes >> 22 > chunks_in(&disk).len() as u64
+    };
     let mut round = 0;
     // A checkpoint may come at any time, and on a slow machine the journal takes the writes.
-    wait_until("writes that lie in incoming files", Duration::from_secs(180), || {
+    wait_until("writes that lie in incoming slots", Duration::from_secs(180), || {
         round += 1;
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path).unwrap();
         file.write_all_at(&weft_tests::cluster::pattern(round, 0, BYTES), 0).unwrap();
         file.sync_all().unwrap();
-        files().any(has_blocks)
+        has_incoming_slots()
     });
     cluster.kill_everything();
     cluster.run_dev();
     let is_whole = || std::fs::read(&path).unwrap() == weft_tests::cluster::pattern(round, 0, BYTES);
     assert!(is_whole());
-    wait_until("a checkpoint to take them", Duration::from_secs(180), || files().count() == 0);
+    wait_until("a checkpoint to take them", Duration::from_secs(180), || !has_incoming_slots());
     assert!(is_whole());
     cluster.wait_healthy();
     cluster.assert_replicas_identical();

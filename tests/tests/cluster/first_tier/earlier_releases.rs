@@ -54,10 +54,14 @@ fn check_names(mount: &Path) {
 fn what_every_earlier_release_has_stored_opens_whole() {
     let mut archives: Vec<PathBuf> = fs::read_dir(STORED).unwrap().map(|entry| entry.unwrap().path()).collect();
     archives.sort();
-    assert!(!archives.is_empty());
+    let mut formats = std::collections::BTreeSet::new();
     for archive in archives {
         eprintln!("{}", archive.display());
-        let mut cluster = Cluster::take_up(&archive, &["--nodes", "1"]);
+        let mut cluster = Cluster::take_up(&archive, &["--nodes", "1"], |data| {
+            let disk = weft_store::RealDisk::new(data.join("node-1/disks/0")).unwrap();
+            formats.insert(weft_store::inspect::describe_disk(&disk).unwrap().format_version);
+            weft_store::fault::relink_journal(&disk, data.join("flash").to_str().unwrap()).unwrap();
+        });
         check_sums(cluster.mount());
         check_names(cluster.mount());
         let volumes = cluster.json(&["volume", "list"]);
@@ -67,11 +71,18 @@ fn what_every_earlier_release_has_stored_opens_whole() {
         // What is written now stands beside it, also after the next start.
         let path = cluster.mount().join("new");
         fs::write(&path, pattern(1, 0, BYTES)).unwrap();
+        wait_until("the disk to be converted", HEAL_PATIENCE, || {
+            let disk = cluster.json(&["disk", "list"])[0].take();
+            disk["format"] == 5
+                && disk["conversion"].is_null()
+                && !cluster.data().join("node-1/disks/0/chunks").exists()
+        });
         cluster.stop();
         cluster.run_dev();
         assert!(fs::read(&path).unwrap() == pattern(1, 0, BYTES));
         check_sums(cluster.mount());
     }
+    assert_eq!(formats, (2..weft_store::FORMAT_VERSION).collect(), "an earlier format has no archive");
 }
 
 /// The program of the earlier release.

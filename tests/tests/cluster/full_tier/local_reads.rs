@@ -1,5 +1,6 @@
 //! A mount reads the chunk files of the node on its machine, and still returns only what the primaries would.
 
+use crate::stored_chunks::chunks_of_node;
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
@@ -79,7 +80,7 @@ fn local_reads_follow_every_change_of_an_image() {
     let mut image = Image::create(&path);
     image.verify_until_local(&cluster, "the fill");
 
-    let chunks = cluster.data().join("node-1/disks/0/chunks");
+    let chunks = cluster.data().join("node-1/disks/0/data");
     shell(&format!("find {} -type f -exec dd if={{}} iflag=nocache count=0 status=none ';'", chunks.display()));
     image.verify_until_local(&cluster, "the loss of the page cache");
     image.write(2, 5000, 100_000);
@@ -121,11 +122,9 @@ fn a_local_replica_that_is_stopped_stale_or_corrupt_is_read_around() {
     image.verify_until_local(&cluster, "the node's return");
     cluster.wait_healthy();
 
-    let disk = cluster.data().join("node-1/disks/0");
-    shell(&format!(
-        "find {} -path '*/chunks/*' -type f -size +1M -exec dd if=/dev/urandom of={{}} bs=4k seek=9 count=1 conv=notrunc ';'",
-        disk.display()
-    ));
+    let stored = chunks_of_node(&cluster, 1);
+    assert!(!stored.is_empty());
+    stored.iter().for_each(|chunk| chunk.overwrite(9 << 12, &[0x5a; 4096]));
     image.verify_until_local(&cluster, "corruption");
 
     let remote = cluster.mount().with_file_name("remote");

@@ -1,6 +1,7 @@
 //! What nodes and mounts take of memory is bounded by what they were given, also while they are given all the work that
 //! there is.
 
+use crate::stored_chunks::chunks_of_node;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -48,14 +49,10 @@ fn so_do_they_when_each_write_begins_a_chunk() {
     fio.args(["--number_ios=20000", "--norandommap", "--fallocate=none"]).arg("--filename").arg(&image);
     let output = fio.output().unwrap();
     assert!(output.status.success(), "{output:?}");
-    let chunk_files = || {
-        let found = Command::new("find").arg(cluster.data()).args(["-path", "*/chunks/*", "-type", "f"]).output();
-        found.unwrap().stdout.split(|byte| *byte == b'\n').filter(|name| !name.ends_with(b".new")).count()
-    };
     // Some writes meet in one chunk.
-    wait_until("checkpoints to make the chunk files", Duration::from_secs(120), || {
+    wait_until("checkpoints to store the chunks", Duration::from_secs(120), || {
         std::thread::sleep(Duration::from_secs(1));
-        chunk_files() > 3 * 19_000
+        (1..=3).all(|node| chunks_of_node(&cluster, node).len() > 19_000)
     });
     cluster.check_memory();
 }

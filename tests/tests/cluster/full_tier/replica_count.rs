@@ -1,11 +1,10 @@
 //! Lowering the number of replicas asks on a terminal and never deletes the last good copy of a block. Dry runs are refused where
 //! real runs are.
 
+use crate::stored_chunks::{StoredChunk, chunks_of_node};
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::os::fd::FromRawFd;
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
 use std::ptr::{null, null_mut};
 use weft_tests::cluster::{Cluster, HEAL_PATIENCE, pattern, wait_until};
 use weft_tests::program::{output, said};
@@ -118,29 +117,16 @@ fn on_a_terminal(weft: &Typist, line: &str, typed: &str) -> (Option<i32>, String
     (child.wait().unwrap().code(), String::from_utf8_lossy(&shown).into_owned())
 }
 
-/// In the chunk file that begins with `block`. A second call restores the byte.
-fn checkpointed(cluster: &Cluster, node: u64, block: &[u8]) -> PathBuf {
-    let (chunks, mut found) = (cluster.data().join(format!("node-{node}/disks/0/chunks")), None);
-    wait_until("the chunk file", HEAL_PATIENCE, || {
-        found = chunk_file(&chunks, block);
+/// The chunk that begins with `block`, but for its first byte.
+fn checkpointed(cluster: &Cluster, node: u64, block: &[u8]) -> StoredChunk {
+    let mut found = None;
+    wait_until("the chunk's checkpoint", HEAL_PATIENCE, || {
+        found = chunks_of_node(cluster, node).into_iter().find(|chunk| chunk.read(1, 4095) == block[1..]);
         found.is_some()
     });
     found.unwrap()
 }
 
 fn flip_a_byte(cluster: &Cluster, node: u64, block: &[u8]) {
-    let path = checkpointed(cluster, node, block);
-    let (file, mut byte) = (File::options().read(true).write(true).open(path).unwrap(), [0]);
-    file.read_exact_at(&mut byte, 0).unwrap();
-    file.write_all_at(&[byte[0] ^ 0x10], 0).unwrap();
-    file.sync_all().unwrap();
-}
-
-fn chunk_file(path: &Path, block: &[u8]) -> Option<PathBuf> {
-    if let Ok(entries) = fs::read_dir(path) {
-        return entries.flatten().find_map(|entry| chunk_file(&entry.path(), block));
-    }
-    let mut first = [0; 4096];
-    File::open(path).ok()?.read_exact(&mut first).ok()?;
-    (first[1..] == block[1..]).then(|| path.to_owned())
+    checkpointed(cluster, node, block).flip_first_byte();
 }

@@ -1,7 +1,7 @@
 //! `weft volume scrub`, on replicas that were damaged behind the nodes' backs.
 
-use std::fs::{self, File, OpenOptions};
-use std::os::unix::fs::FileExt;
+use crate::stored_chunks::{StoredChunk, chunks_of_node};
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use weft_store::RealDisk;
@@ -9,7 +9,7 @@ use weft_store::fault::forge_block;
 use weft_store::scrub::Progress;
 use weft_tests::cluster::{Cluster, pattern, wait_until};
 use weft_tests::program::{output, said};
-use weft_types::{BlockIndex, ChunkId, ChunkIndex, ChunkSize, ObjectId, PgId, VolumeId};
+use weft_types::{BlockIndex, ChunkId, ChunkIndex, ChunkSize};
 
 pub(super) const CHUNKS: usize = 3;
 const PATIENCE: Duration = Duration::from_secs(180);
@@ -26,30 +26,16 @@ fn files_below(directory: &Path) -> Vec<PathBuf> {
     files
 }
 
-pub(super) fn chunk_files(cluster: &Cluster, node: u64) -> Vec<PathBuf> {
-    files_below(&disk(cluster, node).join("chunks")).into_iter().filter(|path| path.extension().is_none()).collect()
-}
-
-/// `chunks/VOLUME.GROUP/xx/OBJECT-INDEX`
-fn chunk_of(path: &Path) -> (PgId, ChunkId, ChunkSize) {
-    let name = |up: usize| path.ancestors().nth(up).unwrap().file_name().unwrap().to_str().unwrap();
-    let ((volume, group), (object, index)) = (name(2).split_once('.').unwrap(), name(0).split_once('-').unwrap());
-    let (object, index) = (u64::from_str_radix(object, 16).unwrap(), u32::from_str_radix(index, 16).unwrap());
-    let pg = PgId { volume: VolumeId(volume.parse().unwrap()), index: group.parse().unwrap() };
-    (pg, ChunkId { object: ObjectId(object), index: ChunkIndex(index) }, ChunkSize::DEFAULT)
-}
-
-/// A cluster whose one file lies in chunk files, and the contents of that.
+/// A cluster whose one file is checkpointed, and the contents of that.
 pub(super) fn with_a_file() -> (Cluster, Vec<u8>) {
     let cluster = Cluster::start();
     let good = pattern(7, 0, CHUNKS << 22);
     fs::write(cluster.mount().join("file"), &good).unwrap();
     File::open(cluster.mount().join("file")).unwrap().sync_all().unwrap();
     let is_applied = |node| {
-        let files = chunk_files(&cluster, node);
-        let is_whole = |path: &PathBuf| {
-            fs::read(path).unwrap().starts_with(&good[(chunk_of(path).1.index.0 as usize) << 22..][..1 << 22])
-        };
+        let files = chunks_of_node(&cluster, node);
+        let is_whole =
+            |chunk: &StoredChunk| chunk.read(0, 1 << 22) == good[(chunk.id.index.0 as usize) << 22..][..1 << 22];
         files.len() == CHUNKS && files.iter().all(is_whole)
     };
     wait_until("the checkpoints", PATIENCE, || (1..=3).all(is_applied));
@@ -64,7 +50,8 @@ pub(super) fn while_stopped(cluster: &mut Cluster, act: impl FnOnce(&Cluster)) {
 }
 
 pub(super) fn forge(cluster: &Cluster, node: u64, file: usize, byte: u8) {
-    let chunk = chunk_of(&chunk_files(cluster, node)[file]);
+    let StoredChunk { pg, id, .. } = chunks_of_node(cluster, node)[file];
+    let chunk = (pg, id, ChunkSize::DEFAULT);
     forge_block(&RealDisk::new(disk(cluster, node)).unwrap(), chunk, BlockIndex(5), byte).unwrap();
 }
 
@@ -88,19 +75,18 @@ fn a_majority_repairs_a_block_that_was_changed_with_its_hash_and_an_administrato
             saved.iter().any(|file| fs::read(file).unwrap()[5 << 12..6 << 12] == [0xee; 4096]),
             "node {node}: {saved:?}"
         );
-        // The repair has to reach the chunk file before that is forged again.
-        let repaired =
-            || fs::read(&chunk_files(&cluster, node)[0]).is_ok_and(|file| file[5 << 12..6 << 12] != [0xee; 4096]);
+        // The repair has to reach the chunk before that is forged again.
+        let repaired = || chunks_of_node(&cluster, node)[0].read(5 << 12, 4096) != [0xee; 4096];
         wait_until("the checkpoint of the repair", PATIENCE, repaired);
     }
     assert!(cluster.ok(&["events"]).contains("differs from the others in 1 chunks"));
 
     while_stopped(&mut cluster, |cluster| (1..=2).for_each(|node| forge(cluster, node, 1, node as u8)));
-    let before = fs::read(&chunk_files(&cluster, 1)[1]).unwrap();
+    let before = chunks_of_node(&cluster, 1)[1].read(0, 1 << 22);
     let tie = output(&mut cluster.weft(&["volume", "scrub", "vms", "--wait"]));
     assert!(tie.status.code() == Some(1) && said(&tie).contains("--trust DISK"), "{}", said(&tie));
     assert!(said(&output(&mut cluster.weft(&["cluster", "health"]))).contains("no majority decides"));
-    assert!(fs::read(&chunk_files(&cluster, 1)[1]).unwrap() == before, "a replica was changed without a majority");
+    assert!(chunks_of_node(&cluster, 1)[1].read(0, 1 << 22) == before, "a replica was changed without a majority");
     let disks = cluster.json(&["disk", "list"]);
     let right = disks.as_array().unwrap().iter().find(|disk| disk["node"] == "node-3").unwrap();
     eprint!("{}", cluster.ok(&["volume", "scrub", "vms", "--wait", "--trust", right["id_text"].as_str().unwrap()]));
@@ -141,24 +127,21 @@ fn trust_overwrites_a_majority_only_when_the_administrator_insists() {
 #[test]
 fn the_scrub_reads_the_device_goes_on_after_a_restart_and_says_when_it_is_overdue() {
     let (mut cluster, good) = with_a_file();
-    for file in chunk_files(&cluster, 2) {
-        let file = OpenOptions::new().write(true).open(file).unwrap();
-        file.write_all_at(b"rot", 1 << 20).and_then(|()| file.sync_all()).unwrap();
-    }
+    chunks_of_node(&cluster, 2).iter().for_each(|chunk| chunk.overwrite(1 << 20, b"rot"));
     let scrubbed = cluster.json(&["volume", "scrub", "vms", "--wait"]);
     assert_eq!(scrubbed["repaired_blocks"], CHUNKS, "{scrubbed}");
     let read_bytes = |cluster: &Cluster| -> u64 {
         let io = fs::read_to_string(format!("/proc/{}/io", cluster.processes_of_node(1)[1].as_raw_pid())).unwrap();
         io.lines().find_map(|line| line.strip_prefix("read_bytes: ")).unwrap().parse().unwrap()
     };
-    chunk_files(&cluster, 1).iter().for_each(|file| drop(fs::read(file).unwrap()));
+    chunks_of_node(&cluster, 1).iter().for_each(|chunk| drop(chunk.read(0, 1 << 22)));
     let before = read_bytes(&cluster);
     eprint!("{}", cluster.ok(&["volume", "scrub", "vms", "--wait"]));
     let is_on_a_device = rustix::fs::statfs(cluster.data()).unwrap().f_type != libc::TMPFS_MAGIC;
     assert!(!is_on_a_device || read_bytes(&cluster) - before >= good.len() as u64, "it read the page cache");
 
-    // Node 1 was switched off for a month, in the middle of a chunk file's group; the others have just finished their round.
-    let (pg, chunk, _) = chunk_of(&chunk_files(&cluster, 1)[0]);
+    // Node 1 was switched off for a month, in the middle of a chunk's group; the others have just finished their round.
+    let StoredChunk { pg, id: chunk, .. } = chunks_of_node(&cluster, 1)[0];
     while_stopped(&mut cluster, |cluster| {
         let disk = RealDisk::new(disk(cluster, 1)).unwrap();
         let mut progress = Progress::load(&disk);
@@ -193,5 +176,16 @@ fn the_scrub_reads_the_device_goes_on_after_a_restart_and_says_when_it_is_overdu
     wait_until("the alarm", PATIENCE, is_overdue);
     eprint!("{}", cluster.ok(&["volume", "scrub", "vms", "--wait"]));
     assert!(!is_overdue());
+    assert_whole(&cluster, &good);
+}
+
+#[test]
+fn health_returns_by_itself_when_a_resync_has_restored_a_data_file_that_the_scrub_found_missing() {
+    let (cluster, good) = with_a_file();
+    fs::remove_file(&chunks_of_node(&cluster, 1)[0].file).unwrap();
+    let _ = cluster.ok(&["volume", "scrub", "vms"]);
+    wait_until("the chunks to get new slots", PATIENCE, || {
+        chunks_of_node(&cluster, 1).iter().filter(|chunk| chunk.file.exists()).count() == CHUNKS
+    });
     assert_whole(&cluster, &good);
 }

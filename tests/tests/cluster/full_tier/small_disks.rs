@@ -199,16 +199,20 @@ fn a_disk_without_inodes_is_named_and_ends_no_node() {
         (0..chunks).try_for_each(|chunk| file.write_all_at(&block, chunk * 4 * MIB).and_then(|()| file.sync_data()))
     };
     write_chunks("kept", 1).unwrap();
-    assert_eq!(write_chunks("thin", 256).unwrap_err().kind(), std::io::ErrorKind::StorageFull);
-    site.wait_for_finding_about_inodes("room of disk ");
+    write_chunks("thin", 300).expect("chunks take no inodes");
 
-    // Another program takes the reserve. The node still starts, and deletes.
-    wait_until("a checkpoint", HEAL_PATIENCE, || rustix::fs::statvfs(&disk).unwrap().f_ffree < 80);
+    // Another program takes them all. The node still starts, and deletes.
     site.stop();
     site.shell(TAKE_INODES);
     site.start();
+    site.wait_for_finding_about_inodes("room of disk ");
+    assert_eq!(write_chunks("again", 1).unwrap_err().kind(), std::io::ErrorKind::StorageFull);
+    let stored = || crate::stored_chunks::chunks_in(&disk).len();
+    wait_until("a checkpoint", HEAL_PATIENCE, || stored() == 301);
     fs::remove_file(mount.join("thin")).unwrap();
-    wait_until("free space after the deletion", HEAL_PATIENCE, || write_chunks("again", 1).is_ok());
+    wait_until("the deletion", HEAL_PATIENCE, || stored() == 1);
+    site.shell("rm disk/foreign.*");
+    wait_until("free inodes", HEAL_PATIENCE, || write_chunks("again", 1).is_ok());
 
     // Without its ballast the disk cannot be opened. The node runs, and the disk returns with its data.
     site.stop();

@@ -1,9 +1,9 @@
 //! Snapshots come and go for a long time while files are cut and trimmed and a node is dead, and their space is shown and comes back.
 
+use crate::stored_chunks::chunks_of_node;
 use rustix::fs::{FallocateFlags, fallocate};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
-use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 use weft_tests::cluster::{Cluster, HEAL_PATIENCE, wait_until};
@@ -66,7 +66,9 @@ fn take_and_delete(rounds: usize) {
             assert!(typist.succeeds(&format!("snapshot delete vms {old} --yes")));
         }
     }
-    let layers = || layers_on(&cluster.data().join("node-1/disks"));
+    let layers = || {
+        chunks_of_node(&cluster, 1).iter().map(|chunk| chunk.id.object).collect::<std::collections::BTreeSet<_>>().len()
+    };
     wait_until("the layers of deleted snapshots to go", HEAL_PATIENCE, || layers() <= 40);
     eprintln!("after {rounds} rounds, half of them with a dead node, both files have {} layers on a disk", layers());
     cluster.start_node(3);
@@ -74,20 +76,6 @@ fn take_and_delete(rounds: usize) {
     wait_until("the layers that the dead node held to go", HEAL_PATIENCE, || layers() <= 10);
     files.iter().for_each(|(name, _, bytes)| assert!(fs::read(vm.join(name)).unwrap() == *bytes, "{name}"));
     cluster.assert_replicas_identical();
-}
-
-/// A chunk's file is named after its object.
-fn layers_on(disks: &Path) -> usize {
-    let names = run(Command::new("find").arg(disks).args([
-        "-ignore_readdir_race",
-        "-path",
-        "*/chunks/*",
-        "-type",
-        "f",
-        "-printf",
-        "%f\n",
-    ]));
-    names.lines().filter_map(|name| Some(name.split_once('-')?.0)).collect::<std::collections::BTreeSet<_>>().len()
 }
 
 #[test]
@@ -120,7 +108,7 @@ fn the_space_of_a_snapshot_is_shown_and_comes_back() {
             let blocks = run(Command::new("find").arg(&chunks).args([
                 "-ignore_readdir_race",
                 "-path",
-                "*/chunks/*",
+                "*/disks/0/data/*",
                 "-type",
                 "f",
                 "-printf",

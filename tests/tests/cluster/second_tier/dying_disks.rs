@@ -1,8 +1,7 @@
 //! Disks on real file systems: bad sectors, EIO, EROFS, a lost directory, a file system that grows, and large discards.
 
-mod medium;
-
-use medium::{Medium, SECTOR_BYTES};
+use crate::medium::{Medium, SECTOR_BYTES};
+use crate::stored_chunks::{StoredChunk, chunks_in};
 use rustix::fs::{FallocateFlags, fallocate};
 use serde_json::Value;
 use std::fs::{self, File};
@@ -14,7 +13,6 @@ use weft_tests::cluster::{Cluster, HEAL_PATIENCE, pattern, wait_until};
 use weft_tests::program::{output, run, said};
 
 const CHUNK_BYTES: u64 = 4 << 20;
-const SLOT_BYTES: u64 = 3 * SECTOR_BYTES;
 
 fn shell(cluster: &Cluster, line: &str) {
     let _ = run(Command::new("sh").args(["-ec", line]).current_dir(cluster.files()));
@@ -169,16 +167,12 @@ fn files_below(directory: &Path) -> Vec<PathBuf> {
     paths.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
 }
 
-fn chunk_files(disk: &Path) -> Vec<PathBuf> {
-    files_below(&disk.join("chunks")).into_iter().filter(|path| path.extension().is_none()).collect()
-}
-
-/// One chunk file of each group that node 1 leads: clients read from those.
-fn led_chunk_files(cluster: &Cluster, disk: &Path) -> Vec<PathBuf> {
+/// One chunk of each group that node 1 leads: clients read from those.
+fn led_chunks(cluster: &Cluster, disk: &Path) -> Vec<StoredChunk> {
     let (id, status) = (disk_of(cluster, "node-1")["id"].clone(), cluster.json(&["cluster", "status"]));
     let led = status["status"]["map"]["pgs"].as_array().unwrap().iter().filter(|group| group["primary"] == id);
-    let directory = |group: &Value| disk.join(format!("chunks/{}.{}", group["pg"]["volume"], group["pg"]["index"]));
-    led.filter_map(|group| files_below(&directory(group)).pop()).collect()
+    let stored = chunks_in(disk);
+    led.filter_map(|group| stored.iter().find(|chunk| group["pg"]["index"] == chunk.pg.index).cloned()).collect()
 }
 
 #[test]
@@ -202,43 +196,41 @@ fn unreadable_sectors_are_read_around_and_repaired() {
         });
         eprintln!("the longest read took {:?}", timed.max().unwrap());
     };
-    let wait_until_readable = |files: &[PathBuf]| {
-        wait_until(&format!("{files:?} to be repaired"), HEAL_PATIENCE, || {
-            files.iter().all(|path| fs::read(path).is_ok())
+    let wait_until_repaired = || {
+        wait_until("all blocks and hashes to be repaired", HEAL_PATIENCE, || {
+            output(cluster.weft(&["debug", "chunk"]).arg(&disk)).status.success()
+                && chunks_in(&disk).len() as u64 == CHUNKS
         });
     };
-    wait_until("a checkpoint", HEAL_PATIENCE, || chunk_files(&disk).len() as u64 == CHUNKS);
+    wait_until("a checkpoint", HEAL_PATIENCE, || chunks_in(&disk).len() as u64 == CHUNKS);
     // Since its restart node 1 only gains groups to lead.
     let mut led = Vec::new();
     wait_until("node 1 to lead groups with data", HEAL_PATIENCE, || {
-        led = led_chunk_files(&cluster, &disk);
+        led = led_chunks(&cluster, &disk);
         led.len() >= 3
     });
     let _ = cluster.ok(&["volume", "rebalance", "--automatic", "off"]);
 
-    // Found by a client's read: a block, the current trailer, and the spare slot. A new file has its trailer in the second slot.
-    for (file, offset) in led.iter().zip([SECTOR_BYTES, CHUNK_BYTES + SLOT_BYTES, CHUNK_BYTES]) {
-        if offset == CHUNK_BYTES {
-            // The spare slot is an unwritten extent, which is not read from the device.
-            File::options().write(true).open(file).unwrap().write_all_at(&[0; 4096], offset).unwrap();
-        }
-        medium.spoil(file, offset);
-    }
+    // Found by a client's read: a block, and a page of hashes.
+    medium.spoil(&led[0].file, led[0].offset_bytes + SECTOR_BYTES);
+    medium.spoil(&disk.join("hashes"), led[1].page_offsets[0]);
     read_all();
-    wait_until_readable(&led[..3]);
+    wait_until_repaired();
     wait_until_healthy(&cluster);
 
-    // Found by the opening and by the scrub: a trailer, a block, the inventory, and records of the journal that are applied.
-    let others: Vec<PathBuf> = chunk_files(&disk).into_iter().filter(|file| !led.contains(file)).collect();
+    // Found by the opening and by the scrub: the same, the index, the state file, and records of the journal that are applied.
+    let others: Vec<_> =
+        chunks_in(&disk).into_iter().filter(|chunk| led.iter().all(|led| led.id != chunk.id)).collect();
     restart(&cluster, 1, || {
-        medium.spoil(&others[0], 0);
-        medium.spoil(&others[1], CHUNK_BYTES + SLOT_BYTES);
-        medium.spoil(&disk.join("inventory"), 0);
+        medium.spoil(&others[0].file, others[0].offset_bytes);
+        medium.spoil(&disk.join("hashes"), others[1].page_offsets[0]);
+        ["index.a", "state"].into_iter().for_each(|name| medium.spoil(&disk.join(name), 0));
         medium.spoil(&disk.join("journal/0001"), SECTOR_BYTES);
     });
     assert_eq!(disk_of(&cluster, "node-1")["state"], "active");
     eprint!("{}", cluster.ok(&["volume", "scrub", "vms"]));
-    wait_until_readable(&[others[0].clone(), others[1].clone(), disk.join("inventory")]);
+    wait_until_repaired();
+    wait_until("the index to be repaired", HEAL_PATIENCE, || fs::read(disk.join("index.a")).is_ok());
     wait_until_healthy(&cluster);
     read_all();
     cluster.assert_replicas_identical();
@@ -253,14 +245,14 @@ fn no_write_waits_a_second_after_a_discard_of_10_gib_where_punches_are_slow() {
     let create = |name: &str| File::create(cluster.mount().join(name)).unwrap();
     let (trimmed, other) = (create("trimmed"), create("other"));
     let allocated_bytes = || {
-        let files = [disk.join("chunks"), disk.join("trash")].into_iter().flat_map(|directory| files_below(&directory));
+        let files = files_below(&disk.join("data")).into_iter();
         files.filter_map(|path| Some(fs::metadata(path).ok()?.blocks() * 512)).sum::<u64>()
     };
     fallocate(&trimmed, FallocateFlags::empty(), 0, BYTES).unwrap();
     wait_until("the space to be taken", 5 * HEAL_PATIENCE, || allocated_bytes() >= BYTES);
     let longest = std::thread::scope(|scope| {
         let discarder = scope.spawn(|| {
-            // Every other chunk keeps a block, so that there are punches as well as unlinks.
+            // Every other chunk keeps a block, so that parts of slots are punched as well as whole ones.
             for (number, at) in (0..BYTES).step_by(usize::try_from(CHUNK_BYTES).unwrap()).enumerate() {
                 let length = CHUNK_BYTES - if number % 2 == 0 { SECTOR_BYTES } else { 0 };
                 fallocate(&trimmed, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, at, length).unwrap();

@@ -1,4 +1,4 @@
-//! One chunk file of the local node, and whether its blocks are in the page cache.
+//! One chunk in a file of the local node, and whether its blocks are in the page cache.
 //!
 //! Even a read with `RWF_NOWAIT` starts I/O for a missing page, and can then wait for a hung device. So `mincore` is asked first.
 
@@ -19,7 +19,8 @@ const READ_AHEAD_BLOCKS: u32 = 64;
 
 pub struct ChunkFile {
     file: File,
-    /// The address of a mapping of the whole file. Nothing is ever read through it.
+    start_bytes: u64,
+    /// The address of a mapping of the chunk. Nothing is ever read through it.
     mapping: usize,
     length_bytes: usize,
     /// The block at which a sequential reader misses the cache next.
@@ -27,17 +28,21 @@ pub struct ChunkFile {
 }
 
 impl ChunkFile {
-    pub fn new(file: OwnedFd) -> io::Result<Self> {
+    pub fn new(file: OwnedFd, start_bytes: u64, length_bytes: u64) -> io::Result<Self> {
         let file = File::from(file);
-        let length_bytes = file.metadata()?.len() as usize;
+        let (length_bytes, start) = (length_bytes as usize, start_bytes.try_into().map_err(io::Error::other)?);
         // SAFETY: the kernel chooses a free address, and the mapping allows no access.
         let mapping = unsafe {
-            libc::mmap(std::ptr::null_mut(), length_bytes, libc::PROT_NONE, libc::MAP_SHARED, file.as_raw_fd(), 0)
+            libc::mmap(std::ptr::null_mut(), length_bytes, libc::PROT_NONE, libc::MAP_SHARED, file.as_raw_fd(), start)
         };
         if mapping == libc::MAP_FAILED {
             return Err(io::Error::last_os_error());
         }
-        Ok(Self { file, mapping: mapping as usize, length_bytes, next_block: AtomicU32::new(u32::MAX) })
+        Ok(Self { file, start_bytes, mapping: mapping as usize, length_bytes, next_block: AtomicU32::new(u32::MAX) })
+    }
+
+    pub fn offset_of(&self, run: BlockRange) -> u64 {
+        self.start_bytes + run.byte_range().start
     }
 
     pub fn is_cached(&self, run: BlockRange) -> bool {
@@ -53,7 +58,7 @@ impl ChunkFile {
 
     pub fn read_without_waiting(&self, run: BlockRange, buffer: &mut [u8]) -> Option<()> {
         let read_bytes =
-            preadv2(&self.file, &mut [IoSliceMut::new(buffer)], run.byte_range().start, ReadWriteFlags::NOWAIT);
+            preadv2(&self.file, &mut [IoSliceMut::new(buffer)], self.offset_of(run), ReadWriteFlags::NOWAIT);
         (read_bytes == Ok(run.byte_len())).then_some(())
     }
 
@@ -73,7 +78,7 @@ impl ChunkFile {
     /// Waits for the disk.
     pub fn read(&self, run: BlockRange, buffer: &mut [u8]) -> io::Result<()> {
         self.read_ahead_if_sequential(run);
-        self.file.read_exact_at(buffer, run.byte_range().start)
+        self.file.read_exact_at(buffer, self.offset_of(run))
     }
 
     pub fn descriptor(&self) -> BorrowedFd<'_> {
@@ -82,8 +87,10 @@ impl ChunkFile {
 
     fn advise(&self, first_block: u32, blocks: u32) {
         let [offset, length] = [first_block, blocks].map(|blocks| u64::from(blocks) * BLOCK_SIZE as u64);
+        // The next slot may be any other chunk's, and a length of zero would mean the whole file.
+        let length = length.min((self.length_bytes as u64).saturating_sub(offset)).max(1);
         // The read itself reports an error.
-        let _ = fadvise(&self.file, offset, NonZeroU64::new(length), Advice::WillNeed);
+        let _ = fadvise(&self.file, self.start_bytes + offset, NonZeroU64::new(length), Advice::WillNeed);
     }
 }
 

@@ -216,7 +216,7 @@ impl LocalReplicas {
             if !disk.is_watched.replace(true) {
                 tokio::task::spawn_local(Rc::clone(disk).watch(passed.release));
             }
-            ChunkFile::new(passed.file)
+            ChunkFile::new(passed.file, passed.place.offset_bytes, passed.place.length_bytes)
         });
         if let Err(error) = &opened {
             tracing::debug!(%chunk, %error, "the local node passed no file");

@@ -12,13 +12,14 @@ use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use weft_proto::data::DataRequest;
-use weft_proto::local::{FileToken, OpenChunkRequest, SOCKET_DIRECTORY};
+use weft_proto::local::{ChunkDatagram, FileToken, OpenChunkRequest, SOCKET_DIRECTORY};
 use weft_types::{ChunkId, SessionId};
 
 const DEADLINE: Duration = Duration::from_secs(2);
 
 pub struct Passed {
     pub file: OwnedFd,
+    pub place: ChunkDatagram,
     /// A pipe that hangs up when the node releases the disk.
     pub release: OwnedFd,
 }
@@ -44,17 +45,23 @@ pub async fn ask_for_file(
 
 fn receive(inbox: &UnixDatagram, token: FileToken) -> io::Result<Passed> {
     // Another user's descriptors must not get into this process: closing one can block for as long as that user likes.
-    let mut bytes = [0; 8];
-    recv(inbox, &mut bytes, RecvFlags::PEEK | RecvFlags::DONTWAIT)?;
-    if bytes != token.0.to_le_bytes() {
+    let mut bytes = [[0; 8]; 3];
+    recv(inbox, bytes.as_flattened_mut(), RecvFlags::PEEK | RecvFlags::DONTWAIT)?;
+    let place = ChunkDatagram::decode(bytes);
+    if place.token != token {
         return Err(io::Error::other("another program has sent to the mount's socket"));
     }
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
-    recvmsg(inbox, &mut [IoSliceMut::new(&mut bytes)], &mut control, RecvFlags::DONTWAIT | RecvFlags::CMSG_CLOEXEC)?;
+    recvmsg(
+        inbox,
+        &mut [IoSliceMut::new(bytes.as_flattened_mut())],
+        &mut control,
+        RecvFlags::DONTWAIT | RecvFlags::CMSG_CLOEXEC,
+    )?;
     let passed = control.drain().find_map(|message| {
         let RecvAncillaryMessage::ScmRights(mut descriptors) = message else { return None };
-        Some(Passed { file: descriptors.next()?, release: descriptors.next()? })
+        Some(Passed { place, file: descriptors.next()?, release: descriptors.next()? })
     });
     passed.ok_or_else(|| io::Error::other("the kernel dropped the descriptors"))
 }

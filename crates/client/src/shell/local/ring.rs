@@ -100,7 +100,7 @@ impl RingThread {
             job.file.read_ahead_if_sequential(job.run);
             let (file, mut buffer) = (types::Fd(job.file.descriptor().as_raw_fd()), vec![0; job.run.byte_len()]);
             let read =
-                opcode::Read::new(file, buffer.as_mut_ptr(), buffer.len() as u32).offset(job.run.byte_range().start);
+                opcode::Read::new(file, buffer.as_mut_ptr(), buffer.len() as u32).offset(job.file.offset_of(job.run));
             // SAFETY: the slot owns the buffer and the file until the completion, and `run` ends only when all slots are free.
             if unsafe { self.ring.submission().push(&read.build().user_data(slot as u64)) }.is_ok() {
                 self.free.pop();
@@ -162,10 +162,11 @@ mod tests {
         };
         let (mut file, block) =
             (tempfile::tempfile().unwrap(), |number: u16| Bytes::from(vec![number as u8; BLOCK_SIZE]));
+        file.write_all(&[0xff; 1 << 16]).unwrap();
         (0..BLOCKS).for_each(|number| file.write_all(&block(number)).unwrap());
         file.sync_all().unwrap();
         rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
-        let file = Arc::new(ChunkFile::new(file.into()).unwrap());
+        let file = Arc::new(ChunkFile::new(file.into(), 1 << 16, u64::from(BLOCKS) * BLOCK_SIZE as u64).unwrap());
         for number in (0..=BLOCKS).rev() {
             let run = BlockRange::new(BlockIndex(number), 1);
             assert!(ring.submit(RingJob { ticket: Ticket(number.into()), file: Arc::clone(&file), run }));

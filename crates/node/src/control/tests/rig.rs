@@ -70,6 +70,7 @@ impl StandIn {
                 ToData::Report { reply } => drop(reply.send(NodeReport::default())),
                 ToData::BackgroundWork { reply } => drop(reply.send(Vec::new())),
                 ToData::Features(_)
+                | ToData::ConversionTurn(_)
                 | ToData::Quarantined(_)
                 | ToData::Credentials(_)
                 | ToData::AddDisk { .. }

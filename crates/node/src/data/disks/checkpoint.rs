@@ -2,8 +2,9 @@
 //!
 //! Guarantees: one checkpoint at a time per disk, on its own thread; begun when the journal is filling up, and now and
 //! then when there is anything to apply; one that finds no room is tried again, and the disk serves on. Trim jobs
-//! run on the same thread in between, each so short that a checkpoint that becomes due hardly waits. Must not know: how a checkpoint works.
+//! and the steps of a conversion run on the same thread in between, each so short that a checkpoint that becomes due hardly waits. Must not know: how a checkpoint works.
 
+use super::conversion::ConversionPace;
 use super::room;
 use crate::data::host::{Host, Pool};
 use crate::data::jobs::Completion;
@@ -30,6 +31,8 @@ pub(crate) const BLOCKING_WAIT: Duration = Duration::from_secs(30);
 enum Outcome {
     Checkpoint(CheckpointOutcome),
     Trim(TrimOutcome),
+    /// With when it began.
+    Conversion(CheckpointOutcome, BootTime),
 }
 
 pub(crate) struct Checkpointing<P> {
@@ -43,6 +46,7 @@ pub(crate) struct Checkpointing<P> {
     ended: BootTime,
     /// The last one found no room on the disk. However full the journal is, the next one does not follow at once.
     no_room: bool,
+    pub(super) conversion: ConversionPace,
 }
 
 impl<P: Pool> Checkpointing<P> {
@@ -61,6 +65,7 @@ impl<P: Pool> Checkpointing<P> {
             trim_ended: now,
             ended: now,
             no_room: false,
+            conversion: ConversionPace::default(),
         }
     }
 
@@ -85,7 +90,7 @@ impl<P: Pool> Checkpointing<P> {
         if self.running {
             return Ok(());
         }
-        let is_due = pressed || now.since(self.ended) >= CHECKPOINT_INTERVAL;
+        let is_due = pressed || store.is_checkpoint_unfinished() || now.since(self.ended) >= CHECKPOINT_INTERVAL;
         // While checkpoints follow each other without pause, the two take turns. Otherwise trimming leaves the disk alone half of the time.
         let may_trim = !self.trimmed_last || !is_due && now.since(self.trim_ended) >= TRIM_SLICE;
         if may_trim && let Some(job) = self.begin_trim(store, now)? {
@@ -94,6 +99,12 @@ impl<P: Pool> Checkpointing<P> {
                 let began = Instant::now();
                 Outcome::Trim(job.run(&mut || began.elapsed() < TRIM_SLICE))
             });
+        }
+        if let Some(budget_bytes) = self.conversion.budget_bytes(store.segment_bytes(), now)
+            && let Some(job) = store.begin_conversion(budget_bytes)?
+        {
+            self.trimmed_last = false;
+            return self.submit(disk, store, now, move || Outcome::Conversion(job.run(), now));
         }
         if !is_due {
             return Ok(());
@@ -145,6 +156,14 @@ impl<P: Pool> Checkpointing<P> {
         self.running = false;
         let outcome = match outcome {
             Outcome::Checkpoint(outcome) => outcome,
+            Outcome::Conversion(outcome, began) => {
+                let result = store.finish_checkpoint(outcome);
+                self.conversion.step_ended(now.since(began), result.is_ok(), now);
+                if store.has_slots() && store.conversion().is_none() {
+                    tracing::info!(disk = %store.identity().disk, "the conversion to format 5 has ended");
+                }
+                return result.or_else(|error| if error.is_no_space() { Ok(()) } else { Err(error) });
+            }
             Outcome::Trim(outcome) => {
                 self.trim_ended = now;
                 return store.finish_trim(outcome);
@@ -182,10 +201,13 @@ impl<P: Pool> Checkpointing<P> {
             })?;
             self.accept(outcome, store, now)?;
         }
-        match store.begin_checkpoint()? {
-            Some(job) => self.accept(Outcome::Checkpoint(job.run()), store, now),
-            None => Ok(()),
+        while let Some(job) = store.begin_checkpoint()? {
+            self.accept(Outcome::Checkpoint(job.run()), store, now)?;
+            if !store.is_checkpoint_unfinished() {
+                break;
+            }
         }
+        Ok(())
     }
 }
 

@@ -19,6 +19,8 @@ use weft_types::{ChunkId, DiskId};
 
 /// A read that was overtaken by a checkpoint is prepared anew; more often than this it is not believed any more.
 const MAX_ATTEMPTS: u32 = 16;
+/// A planned read learns of one more layer with each attempt. A thread goes through all of them at once.
+const MAX_PLANNED_ATTEMPTS: u32 = 4;
 
 /// A read that the ring has. Its job runs on a thread if the ring's result does not verify.
 pub(crate) struct RingRead<D: weft_store::Disk> {
@@ -108,7 +110,8 @@ impl<H: Host> Disks<H> {
                 Err(error) => return Some(told(&read, Err(error), counters)),
             };
             // The scrub goes to the threads at once: its reads are long and nobody waits for them.
-            let Some(planned) = matches!(read.reader, Reader::Machine(_)).then(|| job.plan()).flatten() else {
+            let is_planned = matches!(read.reader, Reader::Machine(_)) && attempt < MAX_PLANNED_ATTEMPTS;
+            let Some(planned) = is_planned.then(|| job.plan()).flatten() else {
                 return self.read_elsewhere(read, attempt, job, counters);
             };
             if let (Some(ring), Some(disk)) = (&mut self.ring, self.disks.get_mut(&read.key.disk))

@@ -33,6 +33,7 @@ pub(super) fn list<H: Host>(machines: &Machines<'_, H>) -> BTreeMap<String, u64>
     let sizes = machines.disks.healthy().map(|(id, disk)| (chunk_bytes_counter(id), disk.store.most_bytes_in_files()));
     let mut counters: BTreeMap<String, u64> = sizes.collect();
     for (id, disk) in machines.disks.healthy() {
+        counters.extend(super::disk_format::counters(id, disk, machines.disks.permit()));
         let short = disk.store.inodes().filter(|inodes| inodes.are_short());
         counters.extend(short.map(|inodes| (inodes_left_counter(id), inodes.free)));
     }

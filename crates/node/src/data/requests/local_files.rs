@@ -20,8 +20,9 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 use weft_proto::data::DataReply;
-use weft_proto::local::{OpenChunkRequest, SOCKET_DIRECTORY, SocketId, is_private};
-use weft_store::{Disk, DiskFile, open_chunk_read_only};
+use weft_proto::local::{ChunkDatagram, OpenChunkRequest, SOCKET_DIRECTORY, SocketId, is_private};
+use weft_store::disk::OpenMode;
+use weft_store::{Disk, DiskFile, FileRange};
 use weft_types::DataError;
 
 pub(crate) fn pass<H: Host>(
@@ -49,7 +50,7 @@ fn may_read(map: &AppliedMap, request: &OpenChunkRequest, from: Speaker) -> bool
     is_of_volume && is_own || planted(Mutant::PassAnyChunk)
 }
 
-/// `None` when the disk is not here, has failed, stalls or is busy.
+/// `None` when the disk is not here, has failed, stalls or is busy, or does not have the chunk.
 fn start<H: Host>(
     machines: &mut Machines<'_, H>,
     request: OpenChunkRequest,
@@ -57,13 +58,14 @@ fn start<H: Host>(
     let now = machines.host.now();
     let local =
         machines.disks.get_mut(request.disk).filter(|disk| disk.failure().is_none() && !disk.is_stalled(now))?;
+    let blocks = local.store.locate(request.pg, request.chunk)?.blocks;
     if local.release_pipe.is_none() {
         local.release_pipe = io::pipe().ok().map(|(reader, writer)| (Arc::new(reader), writer));
     }
     let (disk, release) = (local.disk.clone(), Arc::clone(&local.release_pipe.as_ref()?.0));
     let (done, passed) = oneshot::channel();
     let job = move || {
-        drop(done.send(send_file(&disk, &request, &release)));
+        drop(done.send(send_file(&disk, &blocks, &request, &release)));
         Completion::ForTask
     };
     local.readers.submit(Box::new(job)).ok().map(|()| passed)
@@ -78,16 +80,25 @@ fn address_of(socket: SocketId, directory: &Path) -> io::Result<SocketAddrUnix> 
     Err(io::Error::other(format!("other users can list or change {}: remove it", directory.display())))
 }
 
-fn send_file(disk: &impl Disk, request: &OpenChunkRequest, release: &PipeReader) -> io::Result<()> {
-    let file = open_chunk_read_only(disk, request.pg, request.chunk)?;
+fn send_file(disk: &impl Disk, blocks: &FileRange, request: &OpenChunkRequest, release: &PipeReader) -> io::Result<()> {
+    let file = disk.open(&blocks.path, OpenMode::ReadOnly)?;
     // The kernel's read-ahead would make the mount's own thread wait for the device.
     file.expect_random_access()?;
     let descriptors = [file.descriptor().ok_or(io::ErrorKind::Unsupported)?, release.as_fd()];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     control.push(SendAncillaryMessage::ScmRights(&descriptors));
-    let (mount, token) = (address_of(request.socket, SOCKET_DIRECTORY.as_ref())?, request.token.0.to_le_bytes());
-    sendmsg_addr(UnixDatagram::unbound()?, &mount, &[IoSlice::new(&token)], &mut control, SendFlags::DONTWAIT)?;
+    let mount = address_of(request.socket, SOCKET_DIRECTORY.as_ref())?;
+    let datagram =
+        ChunkDatagram { token: request.token, offset_bytes: blocks.offset_bytes, length_bytes: blocks.length_bytes }
+            .encode();
+    sendmsg_addr(
+        UnixDatagram::unbound()?,
+        &mount,
+        &[IoSlice::new(datagram.as_flattened())],
+        &mut control,
+        SendFlags::DONTWAIT,
+    )?;
     Ok(())
 }
 

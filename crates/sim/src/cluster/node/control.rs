@@ -84,7 +84,23 @@ pub(super) fn register(world: &mut World, id: NodeId, life: u64) {
 }
 
 fn features_for_disks(mix: &Mix, cluster: &Cluster) -> weft_types::FeatureLevel {
-    if mix.direct_writes { cluster.feature_level() } else { weft_types::FeatureLevel::default() }
+    match mix.slots_from_ms {
+        _ if !mix.direct_writes => weft_types::FeatureLevel::default(),
+        Some(from_ms) if cluster.now() >= from_ms * crate::world::MS => cluster.feature_level(),
+        _ => cluster.feature_level().min(weft_types::FeatureLevel::SAFEGUARDS),
+    }
+}
+
+/// Tells the running nodes. The others hear of it when they register.
+pub fn allow_slots(world: &mut World) {
+    let features = features_for_disks(&world.mix, &world.cluster);
+    let has_files =
+        |disk: &weft_store::fault::SimDisk| disk.files().iter().any(|path| super::disks::is_chunk_file(path));
+    let nodes: Vec<_> = world.cluster.nodes().map(|node| (node.id, node.life, has_files(&node.disk))).collect();
+    for (id, life, has_files) in nodes {
+        world.report.add("disks with chunk files told to convert", has_files.into());
+        each_shard_at(world, id, life, move |_, turn| turn.control(ToData::Features(features)));
+    }
 }
 
 fn registered(world: &mut World, id: NodeId, life: u64, incarnation: Incarnation, map_version: MapVersion) {
@@ -102,6 +118,7 @@ fn registered(world: &mut World, id: NodeId, life: u64, incarnation: Incarnation
         turn.control(ToData::Quarantined(suspects.clone()));
         turn.control(ToData::Map(Arc::clone(&map)));
         turn.control(ToData::Features(features));
+        turn.control(ToData::ConversionTurn(true));
     });
     heartbeats(world, id, life, incarnation);
 }

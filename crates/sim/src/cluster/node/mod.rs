@@ -3,6 +3,7 @@
 //! A process consists of the production data threads ([`Shards`]) and the production `Leader`. Must not know: how data is
 //! replicated, or how the leader decides.
 
+pub mod chunks;
 pub mod control;
 pub mod data_plane;
 pub mod disks;

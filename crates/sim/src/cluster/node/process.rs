@@ -82,6 +82,7 @@ pub fn start_node(world: &mut World, id: NodeId) -> bool {
         weft_store::Disk::usage(&node.disk).is_ok_and(|usage| usage.free_bytes < node.store_config.reserve_bytes);
     world.report.add("starts on a full disk", u64::from(is_full));
     world.report.add("trailers that openings did not read", disks.trailers_spared());
+    world.report.add("starts with slots", super::chunks::has_slots(&node.disk).into());
     let facts = disks.registrations();
     let says_nothing_lost = facts.iter().any(|disk| disk.proof.is_some());
     let settings = NodeSettings {

@@ -1,10 +1,10 @@
 //! A large disk opens by the summaries in its inventory (decision 0053).
 
 use super::{FIRST, Found, OTHER, Rig};
-use crate::chunk_file::{chunk_in, chunk_path};
 use crate::disk::{Disk, DiskFile, OpenMode};
-use crate::inventory::INVENTORY_FILE;
-use crate::inventory::records::RECORD_BYTES;
+use crate::files::chunk_file::{chunk_in, chunk_path};
+use crate::files::inventory::INVENTORY_FILE;
+use crate::files::inventory::records::RECORD_BYTES;
 use crate::tests::model::{chunk, pg};
 use crate::{Mutant, RecoveryReport};
 

@@ -1,20 +1,19 @@
 //! The metrics of resync, the scrub and damaged blocks.
 
-use super::super::scrub::{CHUNKS, chunk_files, forge, while_stopped, with_a_file};
+use super::super::scrub::{CHUNKS, forge, while_stopped, with_a_file};
 use super::watch::{Watch, grew, grew_by, is, within};
 use super::{MIB, Subject};
+use crate::stored_chunks::chunks_of_node;
 use std::fs::{self, File};
-use std::os::unix::fs::FileExt as _;
 use weft_tests::cluster::{Cluster, pattern};
 use weft_tests::program::output;
 
 const BLOCK_BYTES: usize = 4096;
 const BLOCKS: f64 = (CHUNKS << 10) as f64;
 
-/// Overwrites blocks of the last chunk file behind the node's back.
+/// Overwrites blocks of the last chunk behind the node's back.
 fn rot(cluster: &Cluster, node: u64, blocks: usize) {
-    let file = File::options().write(true).open(chunk_files(cluster, node).pop().unwrap()).unwrap();
-    file.write_all_at(&vec![0x55; blocks * BLOCK_BYTES], 1 << 20).and_then(|()| file.sync_all()).unwrap();
+    chunks_of_node(cluster, node).pop().unwrap().overwrite(1 << 20, &vec![0x55; blocks * BLOCK_BYTES]);
 }
 
 fn scrub(cluster: &Cluster) {

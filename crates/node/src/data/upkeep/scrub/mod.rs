@@ -155,6 +155,13 @@ impl Scrub {
             // The clock was set back, or was far ahead.
             replica.progress.verified_at = replica.progress.verified_at.min(now_seconds);
             replica.progress.compared_at = replica.progress.compared_at.min(now_seconds);
+            if replica.awaits_resync
+                && machines.disks.get(key.disk).is_some_and(|disk| matches!(disk.store.is_damaged(key.pg), Ok(false)))
+            {
+                // Health would report those blocks until the next round.
+                (replica.awaits_resync, replica.verify_now, replica.asked) = (false, true, replica.asked + 1);
+                (replica.progress.resume, replica.progress.unrepairable_so_far) = (None, 0);
+            }
             if machines.map.leading.get(&key.pg) != Some(&key.disk) && replica.progress.undecided_chunks > 0 {
                 // The next primary may repair it, and this one would never hear.
                 (replica.progress.undecided_chunks, replica.progress.compared_at, scrub.is_unsaved) = (0, 0, true);

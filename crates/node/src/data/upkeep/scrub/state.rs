@@ -53,6 +53,8 @@ pub(super) struct Replica {
     pub(super) verify_after: BootTime,
     pub(super) compare_after: BootTime,
     pub(super) compare_pause: Duration,
+    /// Some of its unrepairable blocks had lost their hashes, which only a resync restores.
+    pub(super) awaits_resync: bool,
     pub(super) repaired_blocks: u64,
     pub(super) outvoted_chunks: u64,
 }

@@ -36,7 +36,7 @@ async fn chunks<N: Access>(node: &N, state: &Shared, key: GroupKey) -> Option<()
             let blocks = machines.groups.groups.get(&key).filter(|_| machines.run.is_running())?.chunk_size.blocks();
             let store = machines.disks.store(key).ok()?;
             let listed = store.chunks_from(key.pg, from, 2).ok()?;
-            listed.first().into_iter().for_each(|(chunk, _)| store.verify_trailer(key.pg, *chunk));
+            listed.first().into_iter().for_each(|(chunk, _)| store.note_scrubbed(key.pg, *chunk));
             Some((blocks, listed))
         })?;
         let (repaired, unrepairable) = match listed.first() {
@@ -86,6 +86,7 @@ async fn chunk<N: Access>(
             let still = damaged_in(node, key, chunk, range).await.unwrap_or_else(|_| damaged[at..].to_vec());
             repair::count_unrepairable(node, &still);
             unrepairable += still.len() as u64;
+            state.borrow_mut().replica(key)?.awaits_resync |= still.iter().any(|bad| bad.expected.is_none());
             break;
         }
         pause_after(&host, range, pace, due).await;

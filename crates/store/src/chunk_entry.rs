@@ -1,0 +1,152 @@
+//! What memory keeps of each chunk that a checkpoint has stored. From disk format 5 on, the index has the same entries.
+//!
+//! The order of fields and variants is on the disk. Must not know: files.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+use weft_types::{BlockHash, ChunkId, ChunkSize, LogPosition, PgId, TruncateGeneration};
+
+/// The stored chunks of one replica.
+pub(crate) type Chunks = BTreeMap<ChunkId, ChunkBase>;
+/// The stored chunks of all replicas, for a job.
+pub(crate) type Catalog = BTreeMap<PgId, (ChunkSize, Arc<Chunks>)>;
+
+/// The chunks of a catalog in order, from the one behind `last`.
+pub(crate) fn chunks_after(
+    catalog: &Catalog,
+    last: Option<(PgId, ChunkId)>,
+) -> impl Iterator<Item = (PgId, ChunkSize, ChunkId, &ChunkBase)> {
+    catalog.range(last.map(|(pg, _)| pg).unwrap_or_default()..).flat_map(move |(&pg, (size, chunks))| {
+        let from = last.filter(|last| last.0 == pg).map_or(Bound::Unbounded, |last| Bound::Excluded(last.1));
+        chunks.range((from, Bound::Unbounded)).map(move |(chunk, base)| (pg, *size, *chunk, base))
+    })
+}
+
+/// A chunk as the last checkpoint left it. It takes about 92 bytes, with its key and its share of the map.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub(crate) struct ChunkBase {
+    pub version: LogPosition,
+    pub generation: TruncateGeneration,
+    pub end_bytes: u32,
+    /// Blocks that take space.
+    pub present: u16,
+    /// It has no block, not even a hole.
+    pub is_empty: bool,
+    /// The hashes of some blocks are lost.
+    pub is_damaged: bool,
+    pub home: Home,
+}
+
+/// Where a chunk's blocks and hashes are.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub(crate) enum Home {
+    /// A file of its own, with the trailer that it had last.
+    File(TrailerMark),
+    /// A file of its own that has changed since the disk got format 5. Its trailers are outdated.
+    FileWithPages(Pages),
+    Slot(Slot, Pages),
+}
+
+impl Home {
+    pub(crate) fn with_pages(slot: Option<Slot>, pages: Pages) -> Self {
+        match slot {
+            Some(slot) => Self::Slot(slot, pages),
+            None => Self::FileWithPages(pages),
+        }
+    }
+
+    /// The default for a chunk without a trailer.
+    pub(crate) fn mark(&self) -> TrailerMark {
+        if let Self::File(mark) = self { *mark } else { TrailerMark::default() }
+    }
+
+    pub(crate) const fn slot(&self) -> Option<Slot> {
+        if let Self::Slot(slot, _) = self { Some(*slot) } else { None }
+    }
+
+    pub(crate) fn pages(&self) -> &[PageRef] {
+        match self {
+            Self::File(_) => &[],
+            Self::FileWithPages(Pages::Few(pages)) | Self::Slot(_, Pages::Few(pages)) => pages,
+            Self::FileWithPages(Pages::Many(pages)) | Self::Slot(_, Pages::Many(pages)) => pages,
+        }
+    }
+
+    pub(crate) fn page(&self, index: usize) -> PageRef {
+        self.pages().get(index).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn stored_pages(&self) -> impl Iterator<Item = PageRef> {
+        self.pages().iter().copied().filter(|page| page.is_stored())
+    }
+}
+
+/// Counts through all data files of a volume.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
+pub(crate) struct Slot(pub u32);
+
+/// Of 4 KiB, in the file of hashes or of the index.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug, Default)]
+pub(crate) struct PageNumber(pub u32);
+
+/// Names one page of hashes, and verifies it.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub(crate) struct PageRef {
+    pub number: PageNumber,
+    pub crc: u32,
+    /// A bit for each 32nd of the page in which a block is not absent. With none, there is no page.
+    pub regions: u32,
+}
+
+impl PageRef {
+    pub(crate) const fn is_stored(self) -> bool {
+        self.regions != 0
+    }
+}
+
+/// A chunk of the default size needs no allocation for them.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub(crate) enum Pages {
+    Few([PageRef; 2]),
+    Many(Box<[PageRef]>),
+}
+
+impl From<Vec<PageRef>> for Pages {
+    fn from(pages: Vec<PageRef>) -> Self {
+        match pages[..] {
+            [only] => Self::Few([only, PageRef::default()]),
+            [first, second] => Self::Few([first, second]),
+            _ => Self::Many(pages.into()),
+        }
+    }
+}
+
+/// Which trailer of a chunk's file it is.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Default, Debug)]
+pub(crate) struct TrailerMark {
+    /// Tells the file from one of the same name before it. 0: a version wrote it that did not tell them apart.
+    pub birth: u64,
+    /// Counts the trailers of a file.
+    pub serial: u64,
+}
+
+impl TrailerMark {
+    /// Whether the trailer that was found is older than one that was on the disk.
+    pub(crate) const fn is_behind(self, known: Self) -> bool {
+        known.birth != 0 && self.birth == known.birth && self.serial < known.serial
+    }
+}
+
+/// What the stored hashes and the journal say of one block.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Found {
+    Content(BlockHash),
+    /// Filled, or made zeros, and not in the chunk's file yet.
+    Zeros,
+    Nothing,
+    /// Its hash was lost.
+    Unknown,
+    Hole,
+}

@@ -1,0 +1,65 @@
+//! Making an empty directory a disk.
+//!
+//! Guarantees: the superblock is written last. The disk gets the oldest format that has its features, so that its node can still be downgraded.
+//! The node converts it as soon as it knows that the cluster's feature level allows that.
+
+use crate::config::StoreConfig;
+use crate::disk::{Disk, DiskFile, OpenMode};
+use crate::error::{IoContext, Result, StoreError};
+use crate::journal_home::{FIRST_GENERATION, JournalHome};
+use crate::sealed::{self, Seal};
+use crate::state::DiskState;
+use crate::superblock::{
+    CHUNKS_DIR, Identity, JOURNAL_DIR, LOCK_FILE, STATE, SUPERBLOCK, Superblock, VERSION_WITH_EXTERNAL_JOURNAL,
+    create_ballast, take_lock,
+};
+
+/// Makes an empty directory a disk, with its journal in a directory below `journal_location` if that is given.
+pub(crate) fn format<D: Disk>(
+    disk: &D,
+    identity: Identity,
+    config: &StoreConfig,
+    journal_location: Option<&str>,
+) -> Result<()> {
+    let found = disk.list("").during("listing the directory")?;
+    if found.iter().any(|e| e.name == SUPERBLOCK.path) {
+        return Err(StoreError::NotEmpty { disk: disk.describe() });
+    }
+    if found.iter().any(|e| e.name == JOURNAL_DIR) {
+        return Err(StoreError::HalfFormatted { disk: disk.describe() });
+    }
+    if found.iter().any(|e| e.name != "lost+found" && e.name != LOCK_FILE) {
+        return Err(StoreError::NotEmpty { disk: disk.describe() });
+    }
+    let _lock = take_lock(disk)?;
+    let home = JournalHome::new(disk, identity.disk, journal_location, FIRST_GENERATION)?;
+    // Also beside an external journal: it marks a formatting that has begun.
+    disk.make_dirs(JOURNAL_DIR).during("creating the journal")?;
+    home.device.make_dirs(&home.dir).during("creating the journal")?;
+    disk.make_dirs(CHUNKS_DIR).during("creating the chunk directory")?;
+    for index in 0..config.segments {
+        fill(&home.device, &home.segment_path(index), u64::from(config.segment_bytes))?;
+    }
+    create_ballast(disk, config.ballast_bytes)?;
+    home.complete(identity.disk)?;
+    home.write_link(disk)?;
+    let state = DiskState { first_live: 1, ..DiskState::default() };
+    sealed::write(disk, STATE, &state)?;
+    let superblock = Superblock { identity, segment_bytes: config.segment_bytes, segments: config.segments };
+    let version = if home.is_external() { VERSION_WITH_EXTERNAL_JOURNAL } else { SUPERBLOCK.version };
+    sealed::write(disk, Seal { version, ..SUPERBLOCK }, &superblock)
+}
+
+/// Written with zeros, not only allocated: an fdatasync of a record then changes no metadata.
+fn fill<D: Disk>(disk: &D, path: &str, bytes: u64) -> Result<()> {
+    const STEP: u64 = 1 << 20;
+    let file = disk.open(path, OpenMode::Truncate).during(path)?;
+    let zeros = vec![0; STEP.min(bytes) as usize];
+    let mut at = 0;
+    while at < bytes {
+        let step = STEP.min(bytes - at);
+        file.write_at(&zeros[..step as usize], at).during(path)?;
+        at += step;
+    }
+    file.sync_data().during(path)
+}

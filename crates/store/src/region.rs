@@ -1,0 +1,97 @@
+//! A byte range of an open file: a slot of a data file, or all of a chunk file or a journal segment.
+//!
+//! Guarantees: the regions of one descriptor share its failed syncs. Must not know: what the bytes mean.
+
+use crate::disk::{DiskFile, WriteBack};
+use crate::shared_syncs::Syncs;
+use std::io;
+use std::sync::Arc;
+
+struct OpenFile<F> {
+    file: F,
+    syncs: Syncs,
+}
+
+/// Offsets count from its start. Clones share the descriptor.
+pub(crate) struct Region<F> {
+    open: Arc<OpenFile<F>>,
+    start_bytes: u64,
+    /// `None` for the whole file.
+    length_bytes: Option<u64>,
+}
+
+impl<F> Clone for Region<F> {
+    fn clone(&self) -> Self {
+        Self { open: Arc::clone(&self.open), ..*self }
+    }
+}
+
+impl<F> Region<F> {
+    pub(crate) fn whole(file: F) -> Self {
+        Self { open: Arc::new(OpenFile { file, syncs: Syncs::default() }), start_bytes: 0, length_bytes: None }
+    }
+
+    /// Another region of the same file. `start_bytes` counts from the file's start.
+    pub(crate) fn at(&self, start_bytes: u64, length_bytes: u64) -> Self {
+        Self { open: Arc::clone(&self.open), start_bytes, length_bytes: Some(length_bytes) }
+    }
+
+    pub(crate) fn file(&self) -> &F {
+        &self.open.file
+    }
+
+    pub(crate) const fn offset_in_file(&self, offset: u64) -> u64 {
+        self.start_bytes + offset
+    }
+
+    pub(crate) fn shares_descriptor(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.open, &other.open)
+    }
+}
+
+impl<F: DiskFile> Region<F> {
+    pub(crate) fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.file().read_at(buffer, self.offset_in_file(offset))
+    }
+
+    pub(crate) fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.file().read_exact_at(buffer, self.offset_in_file(offset))
+    }
+
+    pub(crate) fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.file().write_at(bytes, self.offset_of_change(offset, bytes.len() as u64)?)
+    }
+
+    pub(crate) fn zero(&self, offset: u64, length: u64) -> io::Result<()> {
+        self.file().zero(self.offset_of_change(offset, length)?, length)
+    }
+
+    pub(crate) fn punch(&self, offset: u64, length: u64) -> io::Result<()> {
+        self.file().punch(self.offset_of_change(offset, length)?, length)
+    }
+
+    /// The bytes behind a slot are another chunk's.
+    fn offset_of_change(&self, offset: u64, length: u64) -> io::Result<u64> {
+        match self.length_bytes {
+            Some(end) if offset + length > end => Err(io::Error::other("a write reaches past the end of its slot")),
+            _ => Ok(self.offset_in_file(offset)),
+        }
+    }
+
+    /// Syncs the whole file.
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        self.open.syncs.run(|| self.file().sync_data())
+    }
+
+    /// Writes back the whole file.
+    pub(crate) fn write_back(&self, how: WriteBack) -> io::Result<()> {
+        self.open.syncs.run(|| self.file().write_back(how))
+    }
+
+    pub(crate) fn drop_cached_pages(&self) {
+        match self.length_bytes {
+            Some(length_bytes) => self.file().drop_cached_range(self.start_bytes, length_bytes),
+            None => self.file().drop_cached_pages(),
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! What checkpoints and trim jobs keep between their runs: free pages, the index's frames, and the space that waits to be freed.
+//!
+//! Guarantees: what a commit has replaced is reused only when no reader from before that commit is left; overwrites find their pages and frames
+//! without free space. Nothing of this is stored: an opening derives it from the index.
+
+use super::index::Index;
+use super::page_pool::PagePool;
+use super::reading::SlotFiles;
+use crate::chunk_entry::{Home, PageNumber};
+use crate::config::{Geometry, StoreConfig};
+use crate::disk::{Disk, DiskFile};
+use crate::layout::{DataFileId, PAGE_BYTES, SlotPlace};
+use crate::mutants::{Mutant, planted};
+use crate::region::Region;
+use std::any::Any;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io;
+use std::ops::Range;
+use std::sync::Weak;
+use weft_types::{ChunkId, ChunkSize, PgId};
+
+/// A generous estimate of an index record: this, and that for each of its pages.
+const RECORD_BYTES: u64 = 48;
+const RECORD_BYTES_PER_PAGE: u64 = 14;
+
+/// What entries take besides their blocks.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Footprint {
+    /// A chunk with a trailer counts with all the pages that its first change may take.
+    pub pages: u64,
+    pub index_bytes: u64,
+}
+
+impl Footprint {
+    pub(super) fn new(geometry: Geometry, size: ChunkSize, pages: usize) -> Self {
+        Self {
+            pages: pages as u64,
+            index_bytes: RECORD_BYTES + RECORD_BYTES_PER_PAGE * geometry.paging(size).pages as u64,
+        }
+    }
+
+    pub(super) fn of(geometry: Geometry, size: ChunkSize, home: Option<&Home>) -> Self {
+        match home {
+            None => Self::default(),
+            Some(Home::File(_)) => Self::new(geometry, size, geometry.paging(size).pages),
+            Some(home) => Self::new(geometry, size, home.stored_pages().count()),
+        }
+    }
+
+    pub(super) const fn replace(self, old: Self, new: Self) -> Self {
+        Self {
+            pages: self.pages + new.pages - old.pages,
+            index_bytes: self.index_bytes + new.index_bytes - old.index_bytes,
+        }
+    }
+}
+
+/// What the durable index no longer reaches.
+#[derive(Default)]
+pub(crate) struct Retired {
+    pub(super) pages: Vec<PageNumber>,
+    pub slots: Vec<SlotPlace>,
+    pub(super) chunk_files: Vec<(PgId, ChunkId)>,
+}
+
+/// The search for space that an earlier process did not free.
+#[derive(Default)]
+pub(super) struct Sweep {
+    /// Data files that take more space than their chunks.
+    pub files: BTreeSet<DataFileId>,
+    /// Slots of those files that have yet to be punched if they are free.
+    pub slots: Vec<(DataFileId, ChunkSize, Range<u32>)>,
+    pub last_chunk: Option<(PgId, ChunkId)>,
+}
+
+pub(crate) struct Allocation {
+    pub(super) pool: PagePool,
+    pub index: Index,
+    pub(super) footprint: Footprint,
+    spare_pages: u64,
+    /// Oldest first, each with what the readers from before its commit hold.
+    retired: VecDeque<(Weak<dyn Any + Send + Sync>, Retired)>,
+    pub(super) slots_to_punch: VecDeque<SlotPlace>,
+    pub(super) files_to_unlink: VecDeque<(PgId, ChunkId)>,
+    /// The span of blocks in which a chunk may have space for blocks that are absent.
+    pub(super) discards: BTreeMap<(PgId, ChunkId), Range<u32>>,
+    /// Whole extents of pages, or whole data files, may have become unused.
+    pub(super) may_have_surplus: bool,
+    pub(super) sweep: Sweep,
+    /// Files and directories of the earlier formats that may still exist, the next to remove last.
+    pub(super) remains: Vec<&'static str>,
+    pub(super) last_moved: Option<(PgId, ChunkId)>,
+}
+
+impl Allocation {
+    pub(super) fn new(pool: PagePool, index: Index, geometry: Geometry, config: &StoreConfig) -> Self {
+        Self {
+            pool,
+            index,
+            footprint: Footprint::default(),
+            spare_pages: spare_pages(geometry, config),
+            retired: VecDeque::new(),
+            slots_to_punch: VecDeque::new(),
+            files_to_unlink: VecDeque::new(),
+            discards: BTreeMap::new(),
+            may_have_surplus: true,
+            sweep: Sweep::default(),
+            remains: super::old_files::REMAINS.to_vec(),
+            last_moved: None,
+        }
+    }
+
+    /// Takes note of an entry that the index has.
+    pub(super) fn add_entry(&mut self, geometry: Geometry, size: ChunkSize, home: &Home) {
+        self.footprint = self.footprint.replace(Footprint::default(), Footprint::of(geometry, size, Some(home)));
+        for page in home.stored_pages() {
+            self.pool.mark_used(page.number);
+        }
+    }
+
+    pub(super) fn pages_for(&self, footprint: Footprint) -> u64 {
+        footprint.pages + if planted(Mutant::NoSparePages) { 0 } else { footprint.pages / 8 + self.spare_pages }
+    }
+
+    /// Takes the space for these entries, and for any overwrites of their blocks.
+    pub(super) fn reserve<F: DiskFile>(
+        &mut self,
+        hashes: &[Region<F>],
+        index: &[Region<F>],
+        footprint: Footprint,
+    ) -> io::Result<()> {
+        self.pool.allocate(hashes, self.pages_for(footprint))?;
+        self.index.pool.allocate(index, self.index.pages_for(footprint.index_bytes))
+    }
+
+    /// `readers` is alive while a job may use entries from before the commit.
+    pub(crate) fn retire(&mut self, readers: Weak<dyn Any + Send + Sync>, retired: Retired) {
+        self.retired.push_back((readers, retired));
+    }
+
+    pub(super) fn can_release(&self) -> bool {
+        self.retired
+            .front()
+            .is_some_and(|(readers, _)| readers.strong_count() == 0 || planted(Mutant::ReuseUnderReader))
+    }
+
+    /// Frees the retired pages that no reader knows, and queues such slots and files.
+    pub(super) fn release<D: Disk>(&mut self, files: &SlotFiles<D>) {
+        while self.can_release()
+            && let Some((_, retired)) = self.retired.pop_front()
+        {
+            self.free(files, retired);
+        }
+    }
+
+    pub(super) fn free<D: Disk>(&mut self, files: &SlotFiles<D>, unused: Retired) {
+        for page in unused.pages {
+            files.pages.forget(page);
+            self.pool.give_back(page);
+        }
+        self.slots_to_punch.extend(unused.slots);
+        self.files_to_unlink.extend(unused.chunk_files);
+        self.may_have_surplus = true;
+    }
+
+    pub(super) fn add_discard(&mut self, pg: PgId, chunk: ChunkId, blocks: Range<u32>) {
+        if !blocks.is_empty() {
+            let span = self.discards.entry((pg, chunk)).or_insert_with(|| blocks.clone());
+            *span = span.start.min(blocks.start)..span.end.max(blocks.end);
+        }
+    }
+
+    /// Whether chunk files that the index no longer names are still there.
+    pub(crate) fn has_unused_chunk_files(&self) -> bool {
+        !self.files_to_unlink.is_empty() || self.retired.iter().any(|(_, retired)| !retired.chunk_files.is_empty())
+    }
+
+    pub(crate) const fn needs_commit(&self) -> bool {
+        self.index.is_incomplete
+    }
+}
+
+/// It follows the ballast, which is smaller on a small disk: 32 MiB by default.
+fn spare_pages(geometry: Geometry, config: &StoreConfig) -> u64 {
+    (config.ballast_bytes / 8 / PAGE_BYTES as u64).max(geometry.extent_pages.into())
+}
+
+/// The free space that hashes and index take on a disk with so many chunk files of each size.
+pub(crate) fn bytes_to_convert(config: &StoreConfig, chunks: impl Iterator<Item = (ChunkSize, usize)>) -> u64 {
+    let (geometry, mut pages, mut index_bytes) = (config.geometry, 0, 0);
+    for (size, count) in chunks {
+        let one = Footprint::new(geometry, size, geometry.paging(size).pages);
+        (pages, index_bytes) = (pages + one.pages * count as u64, index_bytes + one.index_bytes * count as u64);
+    }
+    let index_pages = Index::empty(geometry).pages_for(index_bytes);
+    let files = [pages + pages / 8 + spare_pages(geometry, config), index_pages, index_pages];
+    files.into_iter().map(|pages| pages.next_multiple_of(geometry.extent_pages.into()) * PAGE_BYTES as u64).sum()
+}

@@ -1,0 +1,254 @@
+//! Applying the entries of a checkpoint to chunks: blocks in place, hashes into new pages.
+//!
+//! Guarantees: it changes only blocks that durable, committed entries hide; it reads only the pages that those entries change; a block whose hash
+//! is lost stays unknown until it is written or discarded. A chunk that finds no space is left for the next checkpoint.
+
+use super::hash_pages::{Lookup, UNKNOWN, hash_in};
+use super::transaction::{Change, Transaction};
+use crate::chunk_entry::{ChunkBase, Home};
+use crate::disk::{Disk, OpenMode, Waiting};
+use crate::error::{IoContext, Result};
+use crate::files::chunk_file::ChunkCache;
+use crate::layout::{ChunkKey, Paging, bytes_of_blocks};
+use crate::mutants::{Mutant, planted};
+use crate::overlay::Summary;
+use crate::plan::{ChunkWork, NextChunk, Op, Plan, can_adopt, runs};
+use crate::region::Region;
+use std::io;
+use std::sync::atomic::Ordering;
+use weft_types::BlockHash;
+
+/// The old pages of so many chunks are read together.
+const PREFETCHED_CHUNKS: usize = 256;
+
+pub(super) fn takes_space(hash: &Option<BlockHash>) -> bool {
+    hash.is_some_and(|hash| hash != BlockHash::HOLE)
+}
+
+fn count_present(hashes: &[Option<BlockHash>]) -> u16 {
+    hashes.iter().filter(|hash| takes_space(hash)).count() as u16
+}
+
+/// A chunk before its change.
+pub(super) struct Loaded {
+    pub summary: Summary,
+    /// Absent in the pages that were not loaded.
+    pub hashes: Vec<Option<BlockHash>>,
+    pub is_loaded: Vec<bool>,
+    /// In the other pages.
+    pub present_elsewhere: u16,
+}
+
+impl Loaded {
+    fn empty(paging: Paging) -> Self {
+        let hashes = vec![None; paging.pages * paging.page_blocks];
+        Self { summary: Summary::default(), hashes, is_loaded: vec![true; paging.pages], present_elsewhere: 0 }
+    }
+
+    /// Loads the `wanted` pages, or all if the chunk has a trailer or any damage.
+    pub(super) fn of<D: Disk>(
+        txn: &Transaction<'_, D>,
+        trailers: &ChunkCache<D>,
+        (key, base): (ChunkKey, &ChunkBase),
+        wanted: Option<Vec<bool>>,
+        has_blocks: bool,
+    ) -> Result<Self> {
+        let paging = txn.files.geometry.paging(key.size);
+        let mut loaded = Self { summary: Summary::of(base), ..Self::empty(paging) };
+        let unknown = (!planted(Mutant::RewriteDamageAsAbsent)).then_some(UNKNOWN);
+        if let Home::File(mark) = base.home {
+            let trailer = trailers.open_uncached(key.pg, key.chunk, key.size, mark)?.map(|open| open.trailer());
+            loaded.hashes.fill(unknown.filter(|_| trailer.as_ref().is_none_or(|trailer| trailer.damaged)));
+            if let Some(trailer) = trailer {
+                loaded.hashes.iter_mut().zip(&trailer.hashes).for_each(|(hash, stored)| *hash = stored.or(*hash));
+                // An interrupted checkpoint may have left a newer trailer than the entry tells of.
+                if trailer.version > base.version {
+                    loaded.summary = Summary::of(&trailer.base());
+                }
+            }
+        } else {
+            let wanted = wanted.filter(|wanted| wanted.contains(&false) && has_blocks && !base.is_damaged);
+            let is_wanted = |index: usize| wanted.as_ref().is_none_or(|wanted| wanted[index]);
+            for index in (0..paging.pages).filter(|index| is_wanted(*index) && base.home.page(*index).is_stored()) {
+                let (page, hashes) =
+                    (base.home.page(index), loaded.hashes[paging.blocks_of(index)].iter_mut().enumerate());
+                match txn.files.pages.get(page, Waiting::Once).during("reading hashes")? {
+                    Lookup::Good(bytes) => hashes.for_each(|(at, hash)| *hash = hash_in(&bytes[..], at)),
+                    _ if wanted.is_some() => return Self::of(txn, trailers, (key, base), None, has_blocks),
+                    _ => hashes
+                        .for_each(|(at, hash)| *hash = unknown.filter(|_| page.regions & paging.region_bit(at) != 0)),
+                }
+            }
+            if let Some(wanted) = wanted {
+                (loaded.is_loaded, loaded.present_elsewhere) =
+                    (wanted, base.present.saturating_sub(count_present(&loaded.hashes)));
+            }
+        }
+        if !has_blocks {
+            loaded.hashes.iter_mut().filter(|hash| takes_space(hash)).for_each(|hash| *hash = unknown);
+        }
+        Ok(loaded)
+    }
+
+    pub(super) fn entry(&self, home: Home) -> ChunkBase {
+        let Summary { version, generation, end_bytes, .. } = self.summary;
+        let (is_empty, is_damaged) = (home.stored_pages().next().is_none(), self.hashes.contains(&Some(UNKNOWN)));
+        ChunkBase {
+            version,
+            generation,
+            end_bytes,
+            present: self.present_elsewhere + count_present(&self.hashes),
+            is_empty,
+            is_damaged,
+            home,
+        }
+    }
+}
+
+pub(super) struct Apply<'a, D: Disk> {
+    pub plan: &'a Plan<D>,
+    pub trailers: &'a ChunkCache<D>,
+    pub is_disk_full: bool,
+}
+
+impl<D: Disk> Apply<'_, D> {
+    pub(super) fn run(&self, txn: &mut Transaction<'_, D>) -> Result<()> {
+        let keyed =
+            self.plan.collect()?.into_iter().map(|((pg, chunk), work)| (ChunkKey { pg, chunk, size: work.size }, work));
+        let mut all: Vec<_> = keyed.collect();
+        // New chunks get slots and pages in the order of their files. Adoptions may be undone, so they get what the others leave.
+        all.sort_by_cached_key(|(key, work)| {
+            let slot = work.base.as_ref().filter(|_| work.incoming.is_empty()).and_then(|base| base.home.slot());
+            (
+                self.is_disk_full && !work.only_frees(),
+                !work.incoming.is_empty(),
+                key.pg.volume,
+                slot.is_none(),
+                slot,
+                key.chunk,
+            )
+        });
+        let mut left = all.into_iter();
+        while !left.as_slice().is_empty() {
+            let batch: Vec<_> = left.by_ref().take(PREFETCHED_CHUNKS).collect();
+            txn.files.pages.prefetch(batch.iter().flat_map(|(key, work)| {
+                let pages = kept_base(work).map_or(&[][..], |base| base.home.pages());
+                pages
+                    .iter()
+                    .zip(touched_pages(txn.files.geometry.paging(key.size), work))
+                    .filter_map(|(page, is)| is.then_some(*page))
+            }));
+            for (key, work) in batch {
+                match self.chunk(txn, key, work) {
+                    Err(error) if error.is_no_space() => txn.is_whole = false,
+                    change => change?.map_or(Ok(()), |change| txn.add(change)).during("writing hashes")?,
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn chunk(&self, txn: &mut Transaction<'_, D>, key: ChunkKey, mut work: ChunkWork<D>) -> Result<Option<Change>> {
+        // A checkpoint on a full disk may have committed these already. A trailer gives no such proof: it may be durable without its blocks.
+        let version = work.base.as_ref().filter(|base| !matches!(base.home, Home::File(_))).map(|base| base.version);
+        let done = work.ops.iter().position(|op| Some(op.position()) == version).map_or(0, |last| last + 1);
+        work.ops.drain(..done);
+        if work.ops.is_empty() {
+            return Ok(None);
+        }
+        let old = work.base.as_ref().map(|base| base.home.clone());
+        let removal = |old: Option<Home>| {
+            old.is_some().then_some(Change { key, old, new: None, is_adopted: false, discarded: 0..0 })
+        };
+        if matches!(work.ops.last(), Some(Op::Delete { .. })) {
+            return Ok(removal(old));
+        }
+        let blocks =
+            old.as_ref().map(|old| open_blocks(txn, key, old)).transpose().during("opening a chunk")?.flatten();
+        let paging = txn.files.geometry.paging(key.size);
+        let mut loaded = match kept_base(&work) {
+            Some(base) => {
+                Loaded::of(txn, self.trailers, (key, base), Some(touched_pages(paging, &work)), blocks.is_some())?
+            }
+            None => Loaded::empty(paging),
+        };
+        let mut next = NextChunk::new(key.pg, key.chunk, loaded.summary, std::mem::take(&mut loaded.hashes));
+        work.ops.into_iter().for_each(|op| next.apply(op));
+        if !next.summary.exists {
+            return Ok(removal(old));
+        }
+        let offers = work.incoming.iter().filter_map(|tag| self.plan.incoming.get(tag));
+        let needs_other_pages = loaded.present_elsewhere > 0 && !planted(Mutant::AdoptPart);
+        let adopted = offers.filter(|offered| !needs_other_pages && can_adopt(&next, offered)).find_map(|offered| {
+            let place = offered.file.slot?;
+            Some((place, txn.written.open(place).ok()??, &offered.file.segment))
+        });
+        let is_adopted = adopted.is_some();
+        let write = || -> io::Result<Change> {
+            let pages = txn.prepare_pages(key, old.as_ref(), &next.hashes, &loaded.is_loaded)?;
+            let write = |next: &NextChunk<D>, file: &Region<D::File>| {
+                next.write(file, &self.trailers.damage).map(|()| next.written_blocks())
+            };
+            let (slot, discarded) = match (adopted, blocks) {
+                (Some((place, slot, segment)), _) => {
+                    next.begin_in(segment);
+                    txn.written.add(&slot, write(&next, &slot)?)?;
+                    (Some(place.slot), 0..0)
+                }
+                (None, Some(blocks)) => {
+                    let discarded = self.discard(&mut next, &blocks)?;
+                    txn.written.add(&blocks, write(&next, &blocks)?)?;
+                    (old.as_ref().and_then(Home::slot), discarded)
+                }
+                (None, None) => (Some(txn.fill_new_slot(key, |slot| write(&next, slot))?.slot), 0..0),
+            };
+            self.plan.fills_taken.fetch_add(bytes_of_blocks(next.filled.len() as u32), Ordering::AcqRel);
+            let home = Home::with_pages(slot, txn.place_pages(old.as_ref(), pages)?);
+            let new = Some(Loaded { summary: next.summary, hashes: next.hashes, ..loaded }.entry(home));
+            Ok(Change { key, old, new, is_adopted, discarded })
+        };
+        write().map(Some).during_with(|| format!("writing chunk {} of group {}", key.chunk, key.pg))
+    }
+
+    /// Returns the span that a trim job has to punch. On a full disk the chunk's own writes may need that space, so it is freed now.
+    fn discard(&self, next: &mut NextChunk<D>, blocks: &Region<D::File>) -> io::Result<std::ops::Range<u32>> {
+        if next.fresh {
+            next.punched =
+                (0..).zip(&next.hashes).filter(|(_, hash)| !takes_space(hash)).map(|(block, _)| block).collect();
+        }
+        for (first, count) in runs(&next.punched).into_iter().filter(|_| self.is_disk_full && next.written_blocks() > 0)
+        {
+            blocks.punch(bytes_of_blocks(first), bytes_of_blocks(count))?;
+        }
+        Ok(next
+            .punched
+            .first()
+            .zip(next.punched.last())
+            .map_or(0..0, |(first, last)| u32::from(*first)..u32::from(*last) + 1))
+    }
+}
+
+/// The old entry, unless the chunk is deleted on the way.
+fn kept_base<D: Disk>(work: &ChunkWork<D>) -> Option<&ChunkBase> {
+    work.base.as_ref().filter(|_| !work.ops.iter().any(|op| matches!(op, Op::Delete { .. })))
+}
+
+fn touched_pages<D: Disk>(paging: Paging, work: &ChunkWork<D>) -> Vec<bool> {
+    let mut touched = vec![false; paging.pages];
+    for pages in work.ops.iter().map(|op| paging.pages_of(op.blocks(work.size.blocks()))) {
+        touched.iter_mut().take(pages.end).skip(pages.start).for_each(|is_touched| *is_touched = true);
+    }
+    touched
+}
+
+/// `None`: they are lost.
+fn open_blocks<D: Disk>(
+    txn: &mut Transaction<'_, D>,
+    key: ChunkKey,
+    home: &Home,
+) -> io::Result<Option<Region<D::File>>> {
+    match txn.files.place_of(key, home) {
+        Some(place) => txn.written.open(place),
+        None => txn.files.open_by_name(key, home, OpenMode::Existing),
+    }
+}

@@ -1,0 +1,203 @@
+//! The short jobs between the checkpoints of a disk with slots: returning space, creating data files ahead, verifying the index.
+//!
+//! Guarantees: it punches only what the durable index calls absent, and a slot is handed out only after its punch has returned. No read depends
+//! on it. Must not know: the journal, clocks.
+
+use super::allocation::Allocation;
+use super::index::open_copies;
+use super::reading::SlotFiles;
+use super::{Slots, old_files};
+use crate::chunk_entry::{Catalog, Found, Home, Slot, chunks_after};
+use crate::disk::{Disk, DiskFile, OpenMode, Waiting, unless_gone};
+use crate::error::is_no_space;
+use crate::files::chunk_file::chunk_path;
+use crate::layout::{ChunkKey, HASHES_FILE, SlotPlace, bytes_of_blocks};
+use crate::mutants::{Mutant, planted};
+use crate::superblock::CHUNKS_DIR;
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
+use weft_types::{ChunkId, PgId};
+
+/// The sweep passes over so many entries in memory for each one that it may queue.
+const ENTRIES_PER_SWEPT_CHUNK: usize = 64;
+
+type HasTime<'t> = &'t mut dyn FnMut() -> bool;
+
+/// Work for any thread.
+pub(crate) struct SlotTrim<D: Disk> {
+    pub slots: Slots<D>,
+    pub catalog: Catalog,
+    /// No entry of the durable index names a chunk file.
+    pub is_converted: bool,
+    /// `Some` for a job of the sweep, which queues at most so many chunks.
+    pub swept_chunks: Option<usize>,
+}
+
+impl<D: Disk> Slots<D> {
+    pub(crate) fn has_queued_trims(&self, is_converted: impl FnOnce() -> bool) -> bool {
+        let it = self.allocation();
+        let has_space_to_free = it.can_release() || it.may_have_surplus || !it.discards.is_empty();
+        has_space_to_free
+            || self.files.data.wants_spares()
+            || self.files.data.has_new_loss()
+            || next_remains(&it, is_converted).is_some()
+    }
+
+    pub(crate) fn has_sweep_work(&self) -> bool {
+        let it = self.allocation();
+        it.index.is_scrub_due() || !it.sweep.files.is_empty()
+    }
+}
+
+fn next_remains(allocation: &Allocation, is_converted: impl FnOnce() -> bool) -> Option<&'static str> {
+    let are_chunks_unused =
+        || is_converted() && !allocation.has_unused_chunk_files() || planted(Mutant::RemoveUnmovedChunks);
+    allocation.remains.last().copied().filter(|path| *path != CHUNKS_DIR || are_chunks_unused())
+}
+
+/// Splitting an extent or creating a file may need a block. A later job or the next sweep tries again.
+fn unless_full(result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| if is_no_space(&error) { Ok(()) } else { Err(error) })
+}
+
+impl<D: Disk> SlotTrim<D> {
+    /// Blocking. It makes some progress in any case, and stops as soon as `has_time` says no.
+    pub(crate) fn run(self, has_time: HasTime<'_>) -> io::Result<()> {
+        let (files, allocation) = (&*self.slots.files, &mut *self.slots.allocation());
+        match self.swept_chunks {
+            Some(_) if allocation.index.is_scrub_due() => return unless_full(allocation.index.scrub(&files.disk)),
+            Some(most) => return sweep(files, allocation, &self.catalog, most, has_time),
+            None => {}
+        }
+        files.note_lost_slots(&self.catalog);
+        let volumes: BTreeMap<_, _> = self.catalog.iter().map(|(pg, (size, _))| (pg.volume, *size)).collect();
+        if files.data.wants_spares() {
+            unless_full(files.data.prepare_spares(&volumes))?;
+        }
+        allocation.release(files);
+        if !free_queued(files, allocation, &self.catalog, has_time)? {
+            return Ok(());
+        }
+        files
+            .data
+            .take_unused(&volumes)
+            .into_iter()
+            .try_for_each(|file| unless_gone(files.disk.remove(&file.path())).map(drop))?;
+        allocation.may_have_surplus = false;
+        while let Some(path) = next_remains(allocation, || self.is_converted) {
+            match old_files::remove(&files.disk, path, has_time) {
+                Ok(false) => break,
+                Ok(true) => {}
+                Err(error) => tracing::warn!(%error, disk = files.disk.describe(), "the unused `{path}` stays"),
+            }
+            allocation.remains.pop();
+        }
+        Ok(())
+    }
+}
+
+/// Returns queued space to the file system. False when the time ran out first. No block may have been written since the last checkpoint ended.
+pub(super) fn free_queued<D: Disk>(
+    files: &SlotFiles<D>,
+    allocation: &mut Allocation,
+    catalog: &Catalog,
+    has_time: HasTime<'_>,
+) -> io::Result<bool> {
+    loop {
+        let freed = if let Some(place) = allocation.slots_to_punch.pop_front() {
+            free_slot(files, place)
+        } else if let Some((pg, chunk)) = allocation.files_to_unlink.pop_front() {
+            unless_gone(files.disk.remove(&chunk_path(pg, chunk))).map(drop)
+        } else if let Some(((pg, chunk), span)) = allocation.discards.pop_first() {
+            punch_absent(files, catalog, (pg, chunk), span, has_time)
+                .map(|rest| allocation.add_discard(pg, chunk, rest))
+        } else if let Some((offset, length)) = allocation.pool.take_surplus() {
+            files.disk.open(HASHES_FILE, OpenMode::Existing)?.punch(offset, length)
+        } else if let Some((offset, length)) = allocation.index.pool.take_surplus() {
+            open_copies(&files.disk).and_then(|copies| copies.iter().try_for_each(|copy| copy.punch(offset, length)))
+        } else {
+            return Ok(true);
+        };
+        unless_full(freed)?;
+        if !has_time() {
+            return Ok(false);
+        }
+    }
+}
+
+/// One slot at a time, because reads of the file wait for a punch.
+fn free_slot<D: Disk>(files: &SlotFiles<D>, place: SlotPlace) -> io::Result<()> {
+    let file = files.data.open(place.file, place.size, OpenMode::Existing)?;
+    let punched = file.map_or(Ok(()), |file| file.punch(place.offset_bytes, place.size.bytes().into()));
+    files.data.give_back(place);
+    punched
+}
+
+/// Returns what is left of the span.
+fn punch_absent<D: Disk>(
+    files: &SlotFiles<D>,
+    catalog: &Catalog,
+    (pg, chunk): (PgId, ChunkId),
+    span: Range<u32>,
+    has_time: HasTime<'_>,
+) -> io::Result<Range<u32>> {
+    let found = catalog
+        .get(&pg)
+        .and_then(|(size, chunks)| Some((ChunkKey { pg, chunk, size: *size }, &chunks.get(&chunk)?.home)));
+    let Some((key, home)) = found.filter(|(_, home)| !matches!(home, Home::File(_))) else { return Ok(0..0) };
+    let hashes = files.hashes(key, home, span.clone(), Waiting::Once).map_err(io::Error::other)?;
+    let Some((hashes, blocks)) = hashes.zip(files.open_by_name(key, home, OpenMode::Existing)?) else {
+        return Ok(0..0);
+    };
+    let is_absent = |block: &u32| {
+        matches!(hashes.found(*block as u16), Found::Nothing | Found::Hole) || planted(Mutant::TrimRewritten)
+    };
+    let mut rest = span;
+    while let Some(first) = rest.clone().find(is_absent) {
+        rest.start = (first..rest.end).find(|block| !is_absent(block)).unwrap_or(rest.end);
+        blocks.punch(bytes_of_blocks(first), bytes_of_blocks(rest.start - first))?;
+        if !has_time() {
+            return Ok(rest);
+        }
+    }
+    Ok(0..0)
+}
+
+/// Punches the free slots of the files that the opening found too large, and then queues their sparse chunks.
+fn sweep<D: Disk>(
+    files: &SlotFiles<D>,
+    allocation: &mut Allocation,
+    catalog: &Catalog,
+    most: usize,
+    has_time: HasTime<'_>,
+) -> io::Result<()> {
+    while let Some((file, size, slots)) = allocation.sweep.slots.last_mut() {
+        let Some(place) = slots.next().map(|slot| files.geometry.place(file.volume, *size, Slot(slot))) else {
+            allocation.sweep.slots.pop();
+            continue;
+        };
+        // The store's owner may take any free slot for a large write meanwhile.
+        if files.data.claim(place) || planted(Mutant::PunchAfterReuse) {
+            unless_full(free_slot(files, place))?;
+            if !has_time() {
+                return Ok(());
+            }
+        }
+    }
+    let mut chunks = chunks_after(catalog, allocation.sweep.last_chunk);
+    for (pg, size, chunk, base) in chunks.by_ref().take(most.saturating_mul(ENTRIES_PER_SWEPT_CHUNK)) {
+        allocation.sweep.last_chunk = Some((pg, chunk));
+        let place = files.place_of(ChunkKey { pg, chunk, size }, &base.home);
+        if base.present < size.blocks() && place.is_some_and(|place| allocation.sweep.files.contains(&place.file)) {
+            allocation.add_discard(pg, chunk, 0..size.blocks().into());
+        }
+        if allocation.discards.len() >= most {
+            return Ok(());
+        }
+    }
+    if chunks.next().is_none() {
+        allocation.sweep.files.clear();
+    }
+    Ok(())
+}

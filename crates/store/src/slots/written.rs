@@ -1,0 +1,74 @@
+//! The descriptors through which one checkpoint writes blocks, the pace of its writeback, and their sync.
+//!
+//! Guarantees: it opens each file itself before it writes, so no other job can take the report of a failed writeback from it; it holds few
+//! files open. Must not know: what was written.
+
+use super::reading::SlotFiles;
+use crate::disk::{Disk, OpenMode, WriteBack};
+use crate::layout::{DataFileId, SlotPlace};
+use crate::mutants::{Mutant, planted};
+use crate::plan::{FILES_SYNCED_ONE_BY_ONE, QUEUED_BLOCKS};
+use crate::region::Region;
+use std::collections::BTreeMap;
+use std::io;
+
+pub(super) struct Written<'f, D: Disk> {
+    files: &'f SlotFiles<D>,
+    open: BTreeMap<DataFileId, Region<D::File>>,
+    /// Complete only while they are few enough for a sync of each.
+    unsynced: Vec<Region<D::File>>,
+    /// The file that was written last, whose writeback has not begun.
+    current: Option<Region<D::File>>,
+    /// Written since the device was last waited for.
+    queued_blocks: usize,
+}
+
+impl<'f, D: Disk> Written<'f, D> {
+    pub(super) const fn new(files: &'f SlotFiles<D>) -> Self {
+        Self { files, open: BTreeMap::new(), unsynced: Vec::new(), current: None, queued_blocks: 0 }
+    }
+
+    /// `None`: the slot is lost.
+    pub(super) fn open(&mut self, place: SlotPlace) -> io::Result<Option<Region<D::File>>> {
+        if !self.open.contains_key(&place.file) {
+            if self.open.len() > FILES_SYNCED_ONE_BY_ONE {
+                self.open.pop_first();
+            }
+            self.open.extend(
+                self.files.data.open(place.file, place.size, OpenMode::Existing)?.map(|file| (place.file, file)),
+            );
+        }
+        let file = self.open.get(&place.file).filter(|_| !self.files.data.is_lost(place));
+        Ok(file.map(|file| file.at(place.offset_bytes, place.size.bytes().into())))
+    }
+
+    /// So many blocks were written to this file.
+    pub(super) fn add(&mut self, file: &Region<D::File>, blocks: usize) -> io::Result<()> {
+        if blocks == 0 || planted(Mutant::CommitBeforeSync) {
+            return Ok(());
+        }
+        if self.unsynced.len() <= FILES_SYNCED_ONE_BY_ONE
+            && !self.unsynced.iter().any(|known| known.shares_descriptor(file))
+        {
+            self.unsynced.push(file.clone());
+        }
+        if let Some(before) = self.current.replace(file.clone()).filter(|before| !before.shares_descriptor(file)) {
+            before.write_back(WriteBack::Begin)?;
+        }
+        self.queued_blocks += blocks;
+        if self.queued_blocks < QUEUED_BLOCKS {
+            return Ok(());
+        }
+        self.queued_blocks = 0;
+        file.write_back(WriteBack::Finish)
+    }
+
+    pub(super) fn sync(&mut self) -> io::Result<()> {
+        if self.unsynced.len() > FILES_SYNCED_ONE_BY_ONE {
+            return self.files.disk.sync_all();
+        }
+        // All are on their way first, so that the file system commits their extents once.
+        self.current.iter().try_for_each(|file| file.write_back(WriteBack::Begin))?;
+        self.unsynced.iter().try_for_each(Region::sync)
+    }
+}

@@ -1,0 +1,394 @@
+//! Checkpoints, begun and finished on the owner's thread.
+//!
+//! Responsible for: what a checkpoint covers, and what memory may forget afterwards. Guarantees: segments, pages and slots are freed only after
+//! what replaces them is on the disk. Must not know: threads, and how chunks are written.
+
+use super::checkpoint_extent::{Extent, apply_to};
+use super::{Layout, Store, encode};
+use crate::checkpoint::{Applied, CheckpointFailure, CheckpointJob, CheckpointOutcome, Stored, Writer};
+use crate::disk::Disk;
+use crate::error::{Result, StoreError};
+use crate::files::checkpoint::{FileCheckpoint, FileResult};
+use crate::group::Group;
+use crate::journal::{NewRecord, mark_body};
+use crate::mutants::{Mutant, planted};
+use crate::plan::{ChunkResult, GroupPlan, Plan, PlannedEntry};
+use crate::record::Kind;
+use crate::removals::Removed;
+use crate::segment::Tag;
+use crate::slots::{Committed, Retired, SlotCheckpoint, SlotTask, Slots};
+use crate::state::{DiskState, GroupSnapshot, JournalPosition};
+use crate::stored::ChunkReader;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use weft_types::{LogPosition, PgId};
+
+/// The birth of each replica in a plan, and how far the plan went.
+type Planned = BTreeMap<PgId, (u64, LogPosition)>;
+
+impl<D: Disk> Store<D> {
+    /// Begins a checkpoint. `None`: nothing to apply or to free, or one is running.
+    ///
+    /// # Errors
+    /// When the disk has failed.
+    pub fn begin_checkpoint(&mut self) -> Result<Option<CheckpointJob<D>>> {
+        self.check()?;
+        if self.checkpoint_running {
+            return Ok(None);
+        }
+        self.is_checkpoint_unfinished = false;
+        self.leave_unreadable_segment()?;
+        self.relocate_pinned()?;
+        if !planted(Mutant::KeepEmptyFiles) {
+            for group in self.groups.values_mut() {
+                let left = group.leave_empty().into_iter();
+                self.removals.emptied.extend(left.map(|(chunk, base)| ((group.pg, chunk), (group.chunk_size, base))));
+            }
+        }
+        let to_apply = self.groups.values().any(|g| apply_to(g) > g.applied);
+        let to_free = self.wanted_first_live(|g| g.applied) > self.journal.first_live();
+        let to_repair = self.slots().is_some_and(|slots| slots.allocation().needs_commit());
+        if !to_apply && !to_free && !to_repair && !self.removals.has_files() && self.incoming.is_empty() {
+            self.lacked_space = false;
+            return Ok(None);
+        }
+        // What is applied can never be cut again, so that it is committed has to be durable first: the job syncs it.
+        self.journal_committed()?;
+        let writer = match &self.layout {
+            Layout::Slots(slots) if self.lacked_space => self.slot_writer(slots, SlotTask::ApplyOnFullDisk),
+            Layout::Slots(slots) => self.slot_writer(slots, SlotTask::Apply),
+            Layout::Files { inventory, .. } => {
+                let files = FileCheckpoint {
+                    cache: Arc::clone(&self.cache),
+                    inventory: Arc::clone(inventory),
+                    left_over: self.incoming.left_over(),
+                    prunes_directories: self.inodes().is_some_and(|inodes| inodes.free < inodes.total / 2),
+                    sums_up: self.is_large(),
+                };
+                self.mark_for_chunk_files().map(|()| Writer::Files(files))?
+            }
+        };
+        let extent = self.checkpoint_extent();
+        let mut job = self.job(writer, &extent)?;
+        job.plan.incoming = self.incoming.offer(&self.incoming_still_needed(&extent));
+        Ok(Some(job))
+    }
+
+    pub(super) fn slot_writer(&self, slots: &Slots<D>, task: SlotTask) -> Writer<D> {
+        Writer::Slots(SlotCheckpoint {
+            slots: slots.clone(),
+            trailers: Arc::clone(&self.cache),
+            catalog: self.groups.catalog(),
+            task,
+        })
+    }
+
+    fn mark_for_chunk_files(&mut self) -> Result<()> {
+        // This checkpoint may remove the chunk file that proves to a replay that those entries were synced.
+        let may_adopt = self.incoming.may_be_adopted() && !planted(Mutant::AdoptWithoutMark);
+        // Trailers and the inventory identify a checkpoint by `as_of`. The partial ones of an external journal need no new entry between them.
+        let may_repeat_position = self.has_external_journal() && !planted(Mutant::CheckpointsSharePosition);
+        if may_adopt || may_repeat_position {
+            self.journal_record(Kind::SyncMark, PgId::default(), &mark_body(self.journal.synced()))?;
+            self.journal.want_all_synced();
+        }
+        Ok(())
+    }
+
+    pub(super) fn job(&mut self, writer: Writer<D>, extent: &Extent) -> Result<CheckpointJob<D>> {
+        let sync = self.sync_scope()?;
+        let as_of = sync.as_ref().map_or(self.journal.synced(), |scope| scope.to);
+        let plan = Plan {
+            disk: self.disk.clone(),
+            config: self.config.clone(),
+            fills_taken: self.ledger.reset_fills_taken(),
+            groups: self.groups.values().map(|group| self.plan_group(group, extent.end_of(group))).collect(),
+            incoming: BTreeMap::new(),
+            removals: self.removals.clone(),
+            state: self.disk_state(as_of, extent),
+            first_live_before: self.journal.first_live(),
+        };
+        for group in self.groups.values_mut() {
+            group.checkpointing = group.end;
+        }
+        self.checkpoint_running = true;
+        self.cache.bump_epoch();
+        Ok(CheckpointJob { deferred: self.journal.backlog.due(), sync, plan, writer, is_conversion: false })
+    }
+
+    /// By entries that the next checkpoint does not apply.
+    fn incoming_still_needed(&self, extent: &Extent) -> BTreeSet<Tag> {
+        let left = self.groups.values().flat_map(|g| g.entries.range(g.first_after(extent.end_of(g))..));
+        left.filter_map(|entry| entry.incoming).collect()
+    }
+
+    fn plan_group(&self, group: &Group, applied: LogPosition) -> GroupPlan<D> {
+        let entries = group.entries.range(group.first_after(group.applied)..group.first_after(applied)).map(|entry| {
+            PlannedEntry {
+                entry: *entry,
+                long_effect: group.long_effects.of(entry),
+                segment: Arc::clone(self.journal.segment(u64::from(entry.lap))),
+            }
+        });
+        GroupPlan {
+            pg: group.pg,
+            birth: group.birth,
+            size: group.chunk_size,
+            applied_before: group.applied,
+            applied,
+            entries: entries.collect(),
+            chunks: Arc::clone(&group.chunks),
+            chunk_files: group.chunks.len() - group.in_slots,
+        }
+    }
+
+    /// The state file's contents once the planned entries are applied.
+    fn disk_state(&self, as_of: JournalPosition, extent: &Extent) -> DiskState {
+        let groups = self.groups.values().map(|g| {
+            let snapshot = GroupSnapshot { applied: extent.end_of(g), ..g.snapshot() };
+            (g.pg, snapshot)
+        });
+        DiskState {
+            life: self.life,
+            first_live: self.wanted_first_live(|g| extent.end_of(g)),
+            as_of,
+            volumes: self.volumes().collect(),
+            groups: groups.collect(),
+            slots: None,
+        }
+    }
+
+    /// The first lap that is still needed when `applied` is in chunk files.
+    pub(crate) fn wanted_first_live(&self, applied: impl Fn(&Group) -> LogPosition) -> u64 {
+        let head = self.journal.head().lap;
+        let pinned = self.groups.values().filter_map(|g| g.pinned_lap(applied(g))).min().unwrap_or(head);
+        let kept = head.saturating_sub(u64::from(self.config.retained_segments));
+        // A segment with an unreadable sector is not kept for replicas that catch up.
+        let kept = self.journal.last_unreadable_lap().map_or(kept, |bad| kept.max(bad + 1).min(head));
+        let relocated = self.relocated.map_or(u64::MAX, |(lap, _)| lap);
+        pinned.min(kept).min(relocated).max(self.journal.first_live())
+    }
+
+    /// Copies uncommitted entries out of the oldest segments when the ring runs short, so that one group that cannot
+    /// commit does not stop all the others.
+    fn relocate_pinned(&mut self) -> Result<()> {
+        if self.relocated.is_some_and(|(_, to)| to <= self.journal.synced()) {
+            self.relocated = None;
+        }
+        if self.relocated.is_some() || self.journal.room() * 2 > self.journal.total_bytes() {
+            return Ok(());
+        }
+        let head = self.journal.head().lap;
+        let limit = head.saturating_sub(u64::from(self.config.retained_segments));
+        let mut moves = Vec::new();
+        for group in self.groups.values() {
+            let first = group.first_after(apply_to(group));
+            for entry in group.entries.range(first..).filter(|e| u64::from(e.lap) < limit) {
+                moves.push((group.pg, *entry));
+            }
+        }
+        // Oldest first: when there is no room for all, at least the oldest segments are freed.
+        moves.sort_by_key(|(_, entry)| entry.lap);
+        let Some(oldest) = moves.first().map(|(_, entry)| u64::from(entry.lap)) else { return Ok(()) };
+        if self.is_deferring() {
+            // The copies may take the room that a rescue needs, and a rescue moves entries itself.
+            self.stop_deferring()?;
+            return self.relocate_pinned();
+        }
+        for (pg, entry) in moves {
+            let copied = self.read_entry(&entry)?;
+            let body = encode(&copied.header)?;
+            let new = NewRecord { kind: Kind::EntryAgain, pg, body: &body, data: &copied.data };
+            // Room stays for the records without which nothing could be committed and freed.
+            let control = u64::from(self.journal.segment_bytes() / 4);
+            if !self.journal.fits([new.bytes(), control].into_iter(), 0) {
+                break;
+            }
+            let at = match self.journal.put(&new) {
+                Ok(at) => at,
+                Err(error) => return Err(self.poison(error.to_string())),
+            };
+            self.group_mut(pg)?.relocate(entry.position, at);
+        }
+        let head = self.journal.head();
+        self.written(Ok(head))?;
+        self.relocated = Some((oldest, head));
+        Ok(())
+    }
+
+    /// Takes a checkpoint's outcome: what it applied leaves the overlay, and its segments are free.
+    ///
+    /// # Errors
+    /// When it failed. Out of space is not final; everything else is.
+    pub fn finish_checkpoint(&mut self, outcome: CheckpointOutcome) -> Result<()> {
+        self.checkpoint_running = false;
+        self.ledger.reset_fills_taken();
+        self.ballast.note_released(outcome.ballast_released);
+        self.cache.bump_epoch();
+        self.check()?;
+        if let Some(to) = outcome.synced {
+            for group in self.groups.values_mut() {
+                group.durable = group.durable.max(group.checkpointing.min(group.end));
+            }
+            self.note_synced(to)?;
+        }
+        let no_space =
+            || StoreError::Io { what: "checkpoint".to_owned(), source: std::io::ErrorKind::StorageFull.into() };
+        match outcome.result {
+            Ok(applied) => self.take_applied(*applied, outcome.is_conversion)?,
+            Err(CheckpointFailure::Fatal(reason)) => return Err(self.poison(reason)),
+            Err(CheckpointFailure::Unwritten) => return self.finish_write(),
+            Err(CheckpointFailure::NoSpace) if outcome.is_conversion => return Err(no_space()),
+            Err(CheckpointFailure::NoSpace) => {
+                self.forget_files(&outcome.removed);
+                if !planted(Mutant::KeepRemovedChunk) {
+                    self.removals.unnoted.extend(outcome.removed);
+                }
+                // With slots only the next attempt takes of the ballast.
+                self.is_checkpoint_unfinished =
+                    !std::mem::replace(&mut self.lacked_space, true) && self.slots().is_some();
+                return if self.is_checkpoint_unfinished { Ok(()) } else { Err(no_space()) };
+            }
+        }
+        self.debug_check_invariants();
+        if !self.lacked_space && (outcome.ballast_released || !planted(Mutant::ForgetBallast)) {
+            self.ballast.restore(&self.disk, &self.config);
+        }
+        self.refresh_space()
+    }
+
+    /// The last checkpoint ran out of space, and the next one will get further. It should follow at once.
+    pub const fn is_checkpoint_unfinished(&self) -> bool {
+        self.is_checkpoint_unfinished
+    }
+
+    fn take_applied(&mut self, applied: Applied, is_conversion: bool) -> Result<()> {
+        let Applied { groups, first_live, spent, removed_replicas, stored } = applied;
+        for (pg, chunk) in self.removals.finish(removed_replicas) {
+            // A read that was prepared before may have opened it again.
+            self.cache.forget(pg, chunk);
+        }
+        match stored {
+            Stored::FirstIndex(allocation) => self.take_first_index(allocation)?,
+            Stored::Files(chunks) => {
+                chunks.into_iter().for_each(|result| self.take_file(&groups, result));
+                self.forget_applied(&groups);
+                self.incoming.forget(&spent);
+            }
+            Stored::Slots(Committed { chunks, mut retired, adopted, is_whole }) => {
+                chunks.into_iter().for_each(|result| self.take_paged(&groups, result));
+                if is_whole && !is_conversion {
+                    self.forget_applied(&groups);
+                    let unused = self.incoming.forget(&spent).into_iter();
+                    retired
+                        .slots
+                        .extend(unused.filter(|slot| !adopted.contains(slot) || planted(Mutant::ReuseSlotEarly)));
+                }
+                self.retire(retired);
+                if !is_whole {
+                    (self.lacked_space, self.is_checkpoint_unfinished) = (true, true);
+                    return Ok(());
+                }
+            }
+        }
+        // A disk that cannot have slots has not replaced its state file.
+        if !is_conversion || self.slots().is_some() {
+            self.journal.recycle_before(first_live);
+            self.after_recycling();
+        }
+        Ok(())
+    }
+
+    fn take_file(&mut self, planned: &Planned, (result, trailer): FileResult) {
+        match (self.cache.get(result.pg, result.chunk), trailer) {
+            (Some(open), Some(trailer)) => open.set_trailer(trailer),
+            _ if planted(Mutant::KeepOldTrailer) => {}
+            _ => self.cache.forget(result.pg, result.chunk),
+        }
+        self.take_chunk(planned, result);
+    }
+
+    fn take_paged(&mut self, planned: &Planned, result: ChunkResult) {
+        self.cache.forget(result.pg, result.chunk);
+        self.cache.closed().remove((result.pg, result.chunk));
+        if result.base.as_ref().is_some_and(|base| base.is_damaged) {
+            self.cache.damage.note_lost(result.pg, result.chunk);
+        }
+        self.take_chunk(planned, result);
+    }
+
+    fn take_chunk(&mut self, planned: &Planned, ChunkResult { pg, chunk, base }: ChunkResult) {
+        let Some(&(birth, _)) = planned.get(&pg) else { return };
+        if let Some(group) = self.groups.get_mut(&pg).filter(|group| group.birth == birth) {
+            match base {
+                Some(base) => group.put_chunk(chunk, base),
+                None => group.drop_chunk(chunk),
+            }
+        } else if let Some(chunks) =
+            self.removals.chunks_mut(birth).filter(|_| !planted(Mutant::FreeOldEntriesOfRemoved))
+        {
+            chunks.remove(&chunk);
+            chunks.extend(base.map(|base| (chunk, base)));
+        }
+    }
+
+    fn forget_applied(&mut self, planned: &Planned) {
+        self.lacked_space = false;
+        for (pg, (birth, position)) in planned {
+            let Some(group) = self.groups.get_mut(pg).filter(|group| group.birth == *birth) else { continue };
+            group.applied = group.applied.max(*position);
+            group.forget_applied_overlay();
+            if !self.incoming.is_empty() {
+                group.drop_applied_direct();
+            }
+        }
+    }
+
+    /// Later jobs get another reader, and `retired` is freed when the last job with the old one has ended.
+    pub(super) fn retire(&mut self, retired: Retired) {
+        let Layout::Slots(slots) = &self.layout else { return };
+        let next = Arc::new(ChunkReader { files: Arc::clone(&self.cache), slots: Some(Arc::clone(&slots.files)) });
+        let before = Arc::downgrade(&std::mem::replace(&mut self.reader, next));
+        slots.allocation().retire(before, retired);
+    }
+
+    /// Forgets chunk files that a checkpoint removed before it ended early, as recovery would not find them. The entries that
+    /// remove the chunks are not applied yet, so the overlay goes on hiding what was in them; the checkpoint that applies
+    /// them finds no file to remove, and would take it for lost.
+    fn forget_files(&mut self, removed: &Removed) {
+        for (pg, chunk) in removed {
+            self.cache.forget(*pg, *chunk);
+            // A replica that was created anew meanwhile has no chunk files yet.
+            if let Some(group) = self.groups.get_mut(pg) {
+                group.drop_chunk(*chunk);
+            }
+        }
+    }
+
+    pub(crate) fn after_recycling(&mut self) {
+        let first_live = self.journal.first_live();
+        let mut entries: usize = self.groups.values().map(|g| g.entries.len()).sum();
+        for group in self.groups.values_mut() {
+            group.drop_before_lap(first_live);
+            // Entries kept for levelling only give way when the index grows too long.
+            while entries > self.config.max_entries && group.drop_applied_front() {
+                entries -= 1;
+            }
+        }
+    }
+
+    /// Checkpoints inline, for tools and tests. With slots it also frees what that has left.
+    ///
+    /// # Errors
+    /// As [`Store::finish_checkpoint`].
+    pub fn checkpoint_now(&mut self) -> Result<()> {
+        self.stop_deferring()?;
+        while let Some(job) = self.begin_checkpoint()? {
+            self.finish_checkpoint(job.run())?;
+            if !self.is_checkpoint_unfinished {
+                break;
+            }
+        }
+        if self.slots().is_some() { self.trim_now(super::TrimWork::Queued) } else { Ok(()) }
+    }
+}

@@ -1,0 +1,184 @@
+//! Syncs of the journal, begun and finished on the owner's thread.
+//!
+//! Responsible for: what a sync covers. Guarantees: durable positions rise only after a sync returned. Must not know: threads; jobs run
+//! wherever the owner likes.
+
+use super::format_raise::FormatRaise;
+use crate::backlog::{Due, Unwritten};
+use crate::disk::Disk;
+use crate::error::{IoContext as _, Result, StoreError};
+use crate::incoming::SpareOrder;
+use crate::journal::{SyncScope, mark_body};
+use crate::mutants::{Mutant, planted};
+use crate::record::Kind;
+use crate::state::JournalPosition;
+use crate::store::{JournalMark, Store};
+use weft_types::{LogPosition, PgId};
+
+/// Syncs the journal on any thread.
+pub struct SyncJob<D: Disk> {
+    deferred: Option<Due<D::File>>,
+    scope: SyncScope<D>,
+    format: Option<Box<FormatRaise<D>>>,
+    spares: Option<SpareOrder<D>>,
+    skip: bool,
+}
+
+/// How a sync ended. Goes back to `finish_sync`.
+#[derive(Debug)]
+pub struct SyncOutcome {
+    to: JournalPosition,
+    format_raised: Option<Result<()>>,
+    result: std::result::Result<std::io::Result<()>, Unwritten>,
+}
+
+impl<D: Disk> SyncJob<D> {
+    /// One fdatasync per segment with unsynced records. Blocking.
+    #[must_use]
+    pub fn run(self) -> SyncOutcome {
+        let format_raised = self.format.as_deref().map(FormatRaise::run);
+        self.spares.into_iter().for_each(SpareOrder::run);
+        let written = self.deferred.iter().try_for_each(Due::write);
+        let result = written.map(|()| if self.skip { Ok(()) } else { self.scope.run() });
+        SyncOutcome { to: self.scope.to, format_raised, result }
+    }
+}
+
+impl<D: Disk> Store<D> {
+    pub const fn sync_running(&self) -> bool {
+        self.sync_running
+    }
+
+    /// Everything appended up to this mark is durable.
+    pub fn synced_mark(&self) -> JournalMark {
+        JournalMark(self.journal.synced())
+    }
+
+    pub(super) fn journal_committed(&mut self) -> Result<()> {
+        let changed: Vec<(PgId, LogPosition)> = self
+            .groups
+            .values()
+            .filter(|g| g.committed > g.committed_journalled)
+            .map(|g| (g.pg, g.committed))
+            .collect();
+        for (pg, committed) in changed {
+            self.journal_value(Kind::Committed, pg, &committed)?;
+            self.group_mut(pg)?.committed_journalled = committed;
+        }
+        Ok(())
+    }
+
+    pub(super) fn sync_scope(&mut self) -> Result<Option<SyncScope<D>>> {
+        self.write_staged()?;
+        let incoming = self.incoming.scope(&self.disk, self.journal.synced());
+        Ok(self.journal.sync_scope().map(|scope| SyncScope { incoming, ..scope }))
+    }
+
+    /// Begins a sync of all that was appended so far. `None`: nothing to do, or one is running.
+    ///
+    /// # Errors
+    /// When the disk has failed.
+    pub fn begin_sync(&mut self) -> Result<Option<SyncJob<D>>> {
+        self.check()?;
+        if self.sync_running || self.journal.sync_scope().is_none() {
+            return Ok(None);
+        }
+        self.journal_committed()?;
+        let Some(scope) = self.sync_scope()? else { return Ok(None) };
+        self.pace_direct_writes();
+        if planted(Mutant::MarkBeforeFsync) {
+            self.put_mark(scope.to)?;
+        }
+        for group in self.groups.values_mut() {
+            group.syncing = group.end;
+        }
+        self.sync_running = true;
+        let deferred = (!planted(Mutant::SyncPastBacklog)).then(|| self.journal.backlog.due());
+        let (format, spares) = (self.order_format_raise().map(Box::new), self.order_spares());
+        Ok(Some(SyncJob { deferred, scope, format, spares, skip: planted(Mutant::SkipFsync) }))
+    }
+
+    /// Takes a sync's outcome: raises the durable positions and appends the mark.
+    ///
+    /// # Errors
+    /// When the sync failed: the disk is then marked as failed and accepts nothing more.
+    pub fn finish_sync(&mut self, outcome: SyncOutcome) -> Result<()> {
+        self.sync_running = false;
+        self.check()?;
+        outcome.format_raised.map_or(Ok(()), |raised| self.finish_format_raise(raised))?;
+        // A rescue syncs all that this job was to sync.
+        let Ok(result) = outcome.result else { return self.finish_write() };
+        if let Err(error) = result {
+            if planted(Mutant::RetryFsync) {
+                return Ok(());
+            }
+            return Err(self.poison(format!("journal sync failed: {error}")));
+        }
+        for group in self.groups.values_mut() {
+            group.durable = group.durable.max(group.syncing.min(group.end));
+        }
+        self.note_synced(outcome.to)?;
+        self.debug_check_invariants();
+        if self.ledger.unmeasured_bytes() > self.config.unmeasured_bytes {
+            self.refresh_space()?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn note_synced(&mut self, to: JournalPosition) -> Result<()> {
+        // Design 6: only now, after the sync returned.
+        if self.journal.note_synced(to) && !planted(Mutant::MarkBeforeFsync) {
+            self.put_mark(to)?;
+        }
+        Ok(())
+    }
+
+    fn put_mark(&mut self, to: JournalPosition) -> Result<()> {
+        match self.journal_record(Kind::SyncMark, PgId::default(), &mark_body(to)) {
+            // A mark is knowledge, not data: without room for it the log is only a little less well known.
+            Ok(_) | Err(StoreError::JournalFull { .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Gives the next sync something to write, so that it measures the device.
+    ///
+    /// # Errors
+    /// When the disk has failed.
+    pub fn want_probing_sync(&mut self) -> Result<()> {
+        self.put_mark(self.journal.synced())?;
+        self.journal.want_all_synced();
+        Ok(())
+    }
+
+    /// Syncs here, whatever jobs run. The store does not defer.
+    pub(crate) fn sync_beside_jobs(&mut self) -> Result<()> {
+        let Some(scope) = self.sync_scope()? else { return Ok(()) };
+        scope.run().map_err(|error| self.poison(format!("journal sync failed: {error}")))?;
+        self.note_synced(scope.to)
+    }
+
+    /// Syncs inline, for tools and tests.
+    ///
+    /// # Errors
+    /// As [`Store::finish_sync`].
+    pub fn sync_now(&mut self) -> Result<()> {
+        self.stop_deferring()?;
+        match self.begin_sync()? {
+            Some(job) => self.finish_sync(job.run()),
+            None => Ok(()),
+        }
+    }
+
+    /// Replaces a small file beside the store's own, which the opener of the disk keeps there: durable when this returns, the old
+    /// one or the new one after a loss of power. On a full disk it gets the room that the ballast keeps for openings, as the
+    /// state file does: a disk that cannot be begun to be used can have nothing deleted from it.
+    ///
+    /// # Errors
+    /// When it cannot be written or synced.
+    pub fn replace_beside(&mut self, path: &str, bytes: &[u8]) -> Result<()> {
+        let disk = &self.disk;
+        let replace = || crate::disk::replace_file(disk, path, bytes).during(path);
+        self.ballast.lend_to(disk, &self.config, replace)
+    }
+}

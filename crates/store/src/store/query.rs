@@ -1,0 +1,474 @@
+//! Reading, repairing and comparing chunks: the part of the store that looks at blocks.
+
+use crate::chunk_entry::Found;
+use crate::disk::{Disk, Waiting};
+use crate::error::{IoContext, Result, StoreError};
+use crate::group::Group;
+use crate::layer_maps::LEAST_LAYERS;
+use crate::layout::ChunkKey;
+use crate::mutants::{Mutant, planted};
+use crate::overlay::Whereabouts;
+use crate::planned_read::{BadBlock, ReadOutcome, Trust};
+use crate::read::{Part, ReadJob, Source};
+use crate::state::RemovedChunks;
+use crate::store::Store;
+use crate::stored::{ChunkLocation, StoredChunk, found_in};
+use bytes::Bytes;
+use serde::Serialize;
+use std::sync::Arc;
+use weft_types::limits::MAX_LAYERS;
+use weft_types::{
+    BLOCK_SIZE, BlockHash, BlockIndex, BlockRange, ChunkId, ChunkIndex, Lineage, LogPosition, ObjectId, PgId,
+    TruncateGeneration, block_hash, checksum::zero_hash,
+};
+
+/// Of a disk, also where no trailers of closed files are kept.
+const LEAST_LAYER_MAP_BYTES: usize = 1 << 20;
+
+/// Presence and hashes of a chunk's blocks, journalled ones included.
+#[derive(Clone, PartialEq, Eq, Serialize, Debug)]
+pub struct ChunkHashes {
+    /// `None`: absent (or unknown, when `damaged`).
+    pub blocks: Vec<Option<BlockHash>>,
+    pub version: LogPosition,
+    pub generation: TruncateGeneration,
+    pub end_bytes: u32,
+    /// Hashes of the chunk were lost. It has to be deleted and copied whole.
+    pub damaged: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Debug)]
+pub struct ChunkInfo {
+    pub version: LogPosition,
+    pub generation: TruncateGeneration,
+    pub end_bytes: u32,
+}
+
+/// The highest chunk of an object, and where writes ended in it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ObjectEnd {
+    pub chunk: ChunkIndex,
+    pub end_bytes: u32,
+    pub generation: TruncateGeneration,
+}
+
+/// What a delta resync has to look at.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Changes {
+    /// Chunks that changed; some of them may not exist any more.
+    pub chunks: Vec<ChunkId>,
+    /// Runs of chunks that were removed; some of them may exist again.
+    pub removed: Vec<RemovedChunks>,
+    pub coverage: Coverage,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Coverage {
+    Complete,
+    /// Removals that long ago are forgotten or were never known: compare all chunks of both sides.
+    RemovalsForgotten,
+}
+
+/// What became of a repair.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Repaired {
+    /// Rewritten and synced.
+    Done,
+    /// The bytes are not what this block should hold.
+    OtherContent { expected: BlockHash },
+    /// This disk does not know what the block should hold, or holds no such block.
+    Unknown,
+}
+
+impl<D: Disk> Store<D> {
+    /// Prepares a read of a run of blocks, while nothing is staged. Cheap; reads nothing yet.
+    ///
+    /// # Errors
+    /// When the range lies outside the chunk.
+    pub fn prepare_read(&self, pg: PgId, chunk: ChunkId, range: BlockRange) -> Result<ReadJob<D>> {
+        let group = self.group(pg)?;
+        if range.end() > u32::from(group.chunk_size.blocks()) {
+            return Err(StoreError::OutOfRange { what: "read" });
+        }
+        let overlay = group.overlay.get(&chunk).filter(|_| !planted(Mutant::IgnoreOverlay));
+        let stored = self.stored(group, chunk);
+        let mut parts: Vec<Part<D>> = Vec::new();
+        for block in range.blocks() {
+            let source = match overlay.map_or(Whereabouts::File, |o| o.find(block.0)) {
+                Whereabouts::Journal(found) => match self.unwritten(found.lap, found.offset, BLOCK_SIZE) {
+                    Some(bytes) => Source::Backlog { bytes, hash: found.hash },
+                    None => Source::Journal {
+                        segment: Arc::clone(self.blocks_at(found.lap)?),
+                        lap: u64::from(found.lap),
+                        offset: found.offset,
+                        hashes: vec![found.hash],
+                    },
+                },
+                Whereabouts::File if stored.is_some() => Source::File,
+                Whereabouts::FileOrZero if stored.is_some() => Source::FileOrZeros,
+                Whereabouts::File | Whereabouts::Absent => Source::Absent,
+                Whereabouts::FileOrZero | Whereabouts::Zero | Whereabouts::Hole => Source::Zeros,
+            };
+            if !parts.last_mut().is_some_and(|last| last.extend(&source)) {
+                parts.push(Part { range: BlockRange::new(block, 1), source });
+            }
+        }
+        let trust = match () {
+            () if planted(Mutant::UnverifiedRead) => Trust::Everything,
+            () if planted(Mutant::DamagedIsAbsent) => Trust::Holes,
+            () => Trust::Nothing,
+        };
+        Ok(ReadJob {
+            pg,
+            chunk,
+            range,
+            size: group.chunk_size,
+            stored,
+            parts,
+            epoch: self.cache.epoch(),
+            reader: Arc::clone(&self.reader),
+            trust,
+            below: Vec::new(),
+            to_map: None,
+        })
+    }
+
+    /// The same of an object that lies on others: each block comes from the nearest layer that has it.
+    ///
+    /// # Errors
+    /// When the range lies outside the chunk.
+    pub fn prepare_layered_read(
+        &self,
+        pg: PgId,
+        chunk: ChunkId,
+        range: BlockRange,
+        lineage: &Lineage,
+    ) -> Result<ReadJob<D>> {
+        let mut job = self.prepare_read(pg, chunk, range)?;
+        let (group, size) = (self.group(pg)?, job.size);
+        let layer_at = |place: usize| {
+            let below = lineage.0.get(place)?;
+            let lower = ChunkId { object: chunk.object.in_layer(below.layer), ..chunk };
+            Some((place, lower, below.reach.in_chunk(chunk, size))).filter(|(.., reach_bytes)| *reach_bytes > 0)
+        };
+        let mut maps = group.layer_maps.borrow_mut();
+        if let Some(places) = maps.get(chunk, lineage).and_then(|map| map.places_in(range)) {
+            for (_, lower, reach_bytes) in places.filter_map(layer_at) {
+                job.below.push((self.prepare_read(pg, lower, range)?, reach_bytes));
+            }
+            return Ok(job);
+        }
+        // Trailers tell all only of chunks that have nothing in the journal.
+        let mut is_mappable = (LEAST_LAYERS..=MAX_LAYERS).contains(&lineage.0.len())
+            && lineage.0.iter().all(|below| below.layer < chunk.object.layer());
+        let mut places = Vec::new();
+        for (place, lower, reach_bytes) in (0..lineage.0.len()).filter_map(layer_at) {
+            is_mappable &= !group.overlay.contains_key(&lower);
+            if group.summary(lower).exists {
+                job.below.push((self.prepare_read(pg, lower, range)?, reach_bytes));
+                places.push(place as u8);
+            }
+        }
+        if is_mappable {
+            // A map has a byte for each block, and a trailer has 16. So the maps take an eighth of what the trailers may.
+            let bytes = (self.config.closed_trailer_bytes / 8).max(LEAST_LAYER_MAP_BYTES) / self.groups.len();
+            let begun = maps.get(chunk, lineage).cloned();
+            let map = begun.unwrap_or_else(|| maps.begin(chunk, lineage, bytes / usize::from(size.blocks())));
+            job.to_map = Some((map, places));
+        }
+        Ok(job)
+    }
+
+    /// The first chunk of an object that exists at or behind `from`.
+    #[must_use]
+    pub fn next_chunk(&self, pg: PgId, from: ChunkId) -> Option<ChunkIndex> {
+        let group = self.groups.get(&pg)?;
+        let rest = from..=ChunkId { index: ChunkIndex(u32::MAX), ..from };
+        let exists = |chunk: &ChunkId| group.summary(*chunk).exists.then_some(chunk.index);
+        let in_files = group.chunks.range(rest.clone()).find_map(|(chunk, _)| exists(chunk));
+        let in_journal = group.overlay.range(rest).find_map(|(chunk, _)| exists(chunk));
+        in_files.into_iter().chain(in_journal).min()
+    }
+
+    /// Reads inline, for tools and tests.
+    ///
+    /// # Errors
+    /// As [`ReadJob::run`].
+    pub fn read_now(&self, pg: PgId, chunk: ChunkId, range: BlockRange) -> Result<(Bytes, Vec<BadBlock>)> {
+        loop {
+            // A retry needs another thread's checkpoint to have moved on, so this ends.
+            if let ReadOutcome::Done { bytes, bad } = self.prepare_read(pg, chunk, range)?.run()? {
+                return Ok((bytes, bad));
+            }
+        }
+    }
+
+    pub(crate) fn stored(&self, group: &Group, chunk: ChunkId) -> Option<StoredChunk<D>> {
+        let (key, home) =
+            (ChunkKey { pg: group.pg, chunk, size: group.chunk_size }, group.chunks.get(&chunk)?.home.clone());
+        Some(StoredChunk { key, home, reader: Arc::clone(&self.reader) })
+    }
+
+    /// `None` when no checkpoint has stored the chunk. A later one may move it. Reads nothing.
+    #[must_use]
+    pub fn locate(&self, pg: PgId, chunk: ChunkId) -> Option<ChunkLocation> {
+        Some(self.stored(self.groups.get(&pg)?, chunk)?.location())
+    }
+
+    /// Hashes of all blocks. Reading them may wait for the disk when the chunk is cold.
+    ///
+    /// # Errors
+    /// When the chunk's file cannot be read.
+    pub fn block_hashes(&self, pg: PgId, chunk: ChunkId) -> Result<ChunkHashes> {
+        let group = self.group(pg)?;
+        let mut damaged = false;
+        let found = self.blocks_found(pg, chunk, BlockRange::new(BlockIndex(0), group.chunk_size.blocks()))?;
+        let blocks = found.into_iter().enumerate().map(|(block, found)| match found {
+            Found::Content(hash) => Some(hash),
+            Found::Zeros => Some(zero_hash(pg.volume, chunk, BlockIndex(block as u16))),
+            Found::Hole => Some(BlockHash::HOLE),
+            Found::Nothing => None,
+            Found::Unknown => {
+                damaged = true;
+                None
+            }
+        });
+        let blocks = blocks.collect();
+        let summary = group.summary(chunk);
+        Ok(ChunkHashes {
+            blocks,
+            version: summary.version,
+            generation: summary.generation,
+            end_bytes: summary.end_bytes,
+            damaged,
+        })
+    }
+
+    /// How many blocks of a range are absent, journalled changes taken into account. Unknown ones count as absent. May wait
+    /// for the disk as `block_hashes` does.
+    ///
+    /// # Errors
+    /// When the chunk's file cannot be read.
+    pub fn absent_blocks(&self, pg: PgId, chunk: ChunkId, range: BlockRange) -> Result<u16> {
+        let found = self.blocks_found(pg, chunk, range)?;
+        Ok(found.iter().filter(|found| matches!(found, Found::Nothing | Found::Hole | Found::Unknown)).count() as u16)
+    }
+
+    /// What is known of each block of a range.
+    fn blocks_found(&self, pg: PgId, chunk: ChunkId, range: BlockRange) -> Result<Vec<Found>> {
+        let group = self.group(pg)?;
+        found_in(self.stored(group, chunk).as_ref(), group.overlay.get(&chunk), range, Waiting::Allowed)
+    }
+
+    /// Rewrites a bad block in place and syncs it. Blocking.
+    ///
+    /// # Errors
+    /// When the write or its sync fails; a failed sync poisons the disk.
+    pub fn repair_block(&mut self, pg: PgId, chunk: ChunkId, block: BlockIndex, bytes: &[u8]) -> Result<Repaired> {
+        self.check()?;
+        self.stop_deferring()?;
+        self.write_staged()?;
+        let group = self.group(pg)?;
+        if bytes.len() != BLOCK_SIZE || block.0 >= group.chunk_size.blocks() {
+            return Err(StoreError::OutOfRange { what: "repair" });
+        }
+        let hash = block_hash(pg.volume, chunk, block, bytes);
+        let written = match group.overlay.get(&chunk).map_or(Whereabouts::File, |o| o.find(block.0)) {
+            // Nothing is stored that could be bad.
+            Whereabouts::Hole | Whereabouts::Absent | Whereabouts::Zero => return Ok(Repaired::Unknown),
+            Whereabouts::Journal(found) if found.hash != hash => {
+                return Ok(Repaired::OtherContent { expected: found.hash });
+            }
+            Whereabouts::Journal(found) if self.patch_journalled(found.lap, found.offset, bytes)? => Ok(Ok(())),
+            Whereabouts::Journal(found) => {
+                let segment = self.blocks_at(found.lap)?;
+                segment
+                    .file
+                    .write_at(bytes, u64::from(found.offset))
+                    .during("repairing a block")
+                    .map(|()| segment.file.sync())
+            }
+            Whereabouts::File | Whereabouts::FileOrZero => {
+                let Some(stored) = self.stored(group, chunk) else { return Ok(Repaired::Unknown) };
+                match stored.hashes(BlockRange::new(block, 1), Waiting::Allowed)?.found(block.0) {
+                    Found::Content(expected) if expected == hash => {}
+                    Found::Content(expected) => return Ok(Repaired::OtherContent { expected }),
+                    Found::Hole => return Ok(Repaired::OtherContent { expected: BlockHash::HOLE }),
+                    _ => return Ok(Repaired::Unknown),
+                }
+                let Some(file) = stored.open_for_writing()? else { return Ok(Repaired::Unknown) };
+                let offset = u64::from(block.0) * BLOCK_SIZE as u64;
+                file.write_at(bytes, offset).during("repairing a block").map(|()| file.sync())
+            }
+        };
+        match written? {
+            Ok(()) => Ok(Repaired::Done),
+            Err(error) => Err(self.poison(format!("sync after a repair failed: {error}"))),
+        }
+    }
+
+    /// All chunks that exist, journalled ones included, in order.
+    ///
+    /// # Errors
+    /// When there is no such replica.
+    pub fn chunks(&self, pg: PgId) -> Result<Vec<ChunkId>> {
+        self.changed(pg, |_| true)
+    }
+
+    /// At most `limit` chunks that exist at or behind `from`, journalled ones included, in order. Reads nothing.
+    ///
+    /// # Errors
+    /// When there is no such replica.
+    pub fn chunks_from(&self, pg: PgId, from: ChunkId, limit: usize) -> Result<Vec<(ChunkId, ChunkInfo)>> {
+        let group = self.group(pg)?;
+        let info = |chunk: &ChunkId| Some((*chunk, self.chunk_info(pg, *chunk)?));
+        let in_files = group.chunks.range(from..).filter_map(|(chunk, _)| info(chunk)).take(limit);
+        let in_journal = group.overlay.range(from..).filter_map(|(chunk, _)| info(chunk)).take(limit);
+        let mut chunks: Vec<_> = in_files.chain(in_journal).collect();
+        chunks.sort_unstable_by_key(|(chunk, _)| *chunk);
+        chunks.dedup();
+        chunks.truncate(limit);
+        Ok(chunks)
+    }
+
+    /// The removals that the replica remembers, and whether these are all that it ever had.
+    ///
+    /// # Errors
+    /// When there is no such replica.
+    pub fn removals(&self, pg: PgId) -> Result<(&[RemovedChunks], Coverage)> {
+        let group = self.group(pg)?;
+        let forgotten = group.removed_floor > LogPosition::ZERO;
+        Ok((&group.removed, if forgotten { Coverage::RemovalsForgotten } else { Coverage::Complete }))
+    }
+
+    fn changed(&self, pg: PgId, wanted: impl Fn(LogPosition) -> bool) -> Result<Vec<ChunkId>> {
+        let group = self.group(pg)?;
+        let in_files = group.chunks.keys().filter(|chunk| !group.overlay.contains_key(chunk));
+        let mut out: Vec<ChunkId> = in_files.chain(group.overlay.keys()).copied().collect();
+        out.retain(|chunk| {
+            let summary = group.summary(*chunk);
+            summary.exists && wanted(summary.version)
+        });
+        out.sort_unstable();
+        Ok(out)
+    }
+
+    /// What changed behind a position (design 5.7).
+    ///
+    /// # Errors
+    /// When there is no such replica.
+    pub fn chunks_changed_since(&self, pg: PgId, since: LogPosition) -> Result<Changes> {
+        let group = self.group(pg)?;
+        let behind = group.removed.iter().filter(|r| r.position > since).copied();
+        // One alone is told by its name: whoever hears of a run compares all that lies behind its first.
+        let (alone, removed): (Vec<_>, Vec<_>) = behind.partition(|r| r.first == r.last);
+        let forgotten = since < group.removed_floor;
+        let coverage = if forgotten { Coverage::RemovalsForgotten } else { Coverage::Complete };
+        let mut chunks = self.changed(pg, |version| version > since)?;
+        // Nobody knows when these changed.
+        let lost = self.cache.damage.lost_of(pg).into_iter().filter(|chunk| group.summary(*chunk).exists);
+        chunks.extend(lost);
+        chunks.extend(alone.into_iter().map(|r| ChunkId { object: r.object, index: r.first }));
+        chunks.sort_unstable();
+        chunks.dedup();
+        Ok(Changes { chunks, removed, coverage })
+    }
+
+    /// Whether blocks of some chunk are unknown, because its hashes were lost. May wait for the disk, but only then.
+    ///
+    /// # Errors
+    /// When there is no such replica.
+    pub fn is_damaged(&self, pg: PgId) -> Result<bool> {
+        let group = self.group(pg)?;
+        for chunk in self.cache.damage.lost_of(pg) {
+            let exists = group.summary(chunk).exists;
+            // One that cannot be read is no better. The first tells enough: this is asked with every message.
+            if exists && self.block_hashes(pg, chunk).map_or(true, |hashes| hashes.damaged) {
+                return Ok(true);
+            }
+            // What the journal says of it may still be cut.
+            if !group.overlay.contains_key(&chunk) {
+                self.cache.damage.found_again(pg, chunk);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Attributes of a chunk; `None` when it does not exist.
+    #[must_use]
+    pub fn chunk_info(&self, pg: PgId, chunk: ChunkId) -> Option<ChunkInfo> {
+        let summary = self.groups.get(&pg)?.summary(chunk);
+        summary.exists.then_some(ChunkInfo {
+            version: summary.version,
+            generation: summary.generation,
+            end_bytes: summary.end_bytes,
+        })
+    }
+
+    /// The end of the highest chunk of an object that has one.
+    #[must_use]
+    pub fn object_end(&self, pg: PgId, object: ObjectId) -> Option<ObjectEnd> {
+        let group = self.groups.get(&pg)?;
+        group.existing_chunks(object).into_iter().rev().find_map(|chunk| {
+            let summary = group.summary(chunk);
+            (summary.end_bytes > 0).then_some(ObjectEnd {
+                chunk: chunk.index,
+                end_bytes: summary.end_bytes,
+                generation: summary.generation,
+            })
+        })
+    }
+
+    /// The latest truncate generation that the group knows of an object; `None` when it holds no chunk of it. Asked once
+    /// per write, so it looks at one chunk only: a truncation reaches every chunk that exists and later writes carry its
+    /// generation, so all of them agree.
+    #[must_use]
+    pub fn object_generation(&self, pg: PgId, object: ObjectId) -> Option<TruncateGeneration> {
+        let group = self.groups.get(&pg)?;
+        let first = ChunkId { object, index: ChunkIndex(0) };
+        let last = ChunkId { object, index: ChunkIndex(u32::MAX) };
+        let in_files = group.chunks.range(first..=last).map(|(chunk, _)| *chunk);
+        let in_journal = group.overlay.range(first..=last).map(|(chunk, _)| *chunk);
+        let existing = |chunk: ChunkId| Some(group.summary(chunk)).filter(|summary| summary.exists);
+        in_files.chain(in_journal).find_map(existing).map(|summary| summary.generation)
+    }
+
+    /// What the chunk files of a replica hold, as of the last checkpoint.
+    ///
+    /// # Errors
+    /// When there is no such replica.
+    pub fn bytes_in_files(&self, pg: PgId) -> Result<u64> {
+        let blocks: u64 = self.group(pg)?.chunks.values().map(|base| u64::from(base.present)).sum();
+        Ok(blocks * BLOCK_SIZE as u64)
+    }
+
+    /// What the chunk files of all replicas would hold if none were sparse. Walks over no chunks.
+    pub fn most_bytes_in_files(&self) -> u64 {
+        self.groups.values().map(|group| group.chunks.len() as u64 * u64::from(group.chunk_size.bytes())).sum()
+    }
+}
+
+impl<D: Disk> Part<D> {
+    /// Takes the next block into this part if it continues it.
+    fn extend(&mut self, next: &Source<D>) -> bool {
+        let count = usize::from(self.range.count);
+        let continues = match (&mut self.source, next) {
+            (Source::Absent, Source::Absent)
+            | (Source::File, Source::File)
+            | (Source::Zeros, Source::Zeros)
+            | (Source::FileOrZeros, Source::FileOrZeros) => true,
+            (
+                Source::Journal { lap, offset, hashes, .. },
+                Source::Journal { lap: next_lap, offset: next_offset, hashes: next_hashes, .. },
+            ) if lap == next_lap && *offset as usize + count * BLOCK_SIZE == *next_offset as usize => {
+                hashes.extend_from_slice(next_hashes);
+                true
+            }
+            _ => false,
+        };
+        if continues {
+            self.range.count += 1;
+        }
+        continues
+    }
+}

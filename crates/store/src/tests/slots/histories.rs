@@ -1,0 +1,124 @@
+//! Random histories against the model: with crashes, on a disk that fills up, and across a conversion.
+
+use super::assert_no_leaks;
+use crate::fault::{PowerLoss, Random, SimDisk};
+use crate::mutants::plant;
+use crate::tests::crash::seeds;
+use crate::tests::model::{World, on_slots};
+use crate::{Disk, Geometry, Mutant, StoreConfig};
+
+const CAPACITY_BYTES: u64 = 64 << 20;
+
+#[derive(Clone, Copy)]
+enum Start {
+    WithSlots,
+    WithFiles,
+}
+
+fn world(seed: u64, start: Start) -> World {
+    let (disk, small) = (SimDisk::new(CAPACITY_BYTES), StoreConfig::small());
+    disk.keep_open_files();
+    let geometry = Geometry { least_pages_per_chunk: 1 << (seed % 3), ..small.geometry };
+    let config = StoreConfig { geometry, swept_chunks: 2, checked_chunks: 4 * (seed % 5) as usize, ..small };
+    let mut world = match start {
+        Start::WithSlots => {
+            disk.keep_names_in_no_order();
+            on_slots(|| World::on(disk, config, seed))
+        }
+        Start::WithFiles => World::on(disk, config, seed),
+    };
+    world.converts_after.get_or_insert(seed % 120);
+    world.streams = seed.is_multiple_of(2);
+    if world.streams {
+        world.store().allow_direct_writes().unwrap();
+    }
+    world
+}
+
+fn run(seed: u64, start: Start, fills_up: bool) {
+    let (mut world, mut random) = (world(seed, start), Random::new(!seed));
+    world.may_be_full = fills_up;
+    for round in 0..5 {
+        if round > 0 {
+            let loss = [PowerLoss::KeepAll, PowerLoss::LoseAll].get(random.below(4) as usize).copied();
+            world.disk.set_capacity(CAPACITY_BYTES);
+            assert_eq!(
+                world.crash(loss.unwrap_or(PowerLoss::Random { seed: random.next_u64() })),
+                Ok(()),
+                "seed {seed}"
+            );
+        }
+        if round < 4 && random.chance(60) {
+            world.disk.power_off_after(1 + random.below(300));
+        }
+        for _ in 0..random.below(150) {
+            if fills_up
+                && random.chance(8)
+                && let Ok(usage) = world.disk.usage()
+            {
+                let free_bytes = if random.chance(25) { 4 << 20 } else { random.below(8) << 12 };
+                world.disk.set_capacity(usage.total_bytes - usage.free_bytes + free_bytes);
+            }
+            if !world.step().unwrap_or_else(|error| panic!("seed {seed}: {error}")) {
+                break;
+            }
+            if random.chance(3) && !world.disk.is_off() {
+                assert_eq!(world.verify(), Ok(()), "seed {seed}");
+            }
+        }
+    }
+    world.disk.set_capacity(CAPACITY_BYTES);
+    world.sync_whole().and_then(|()| world.make_room()).unwrap();
+    world.store().refresh_space().unwrap();
+    world.store().convert_now().unwrap();
+    assert_eq!((world.store().conversion(), world.verify()), (None, Ok(())), "seed {seed}");
+    assert_no_leaks(world.store());
+    let old = ["chunks/", "incoming/", "inventory"];
+    assert_eq!(
+        world.disk.files().into_iter().find(|path| old.iter().any(|name| path.starts_with(name))),
+        None,
+        "seed {seed}"
+    );
+}
+
+#[test]
+fn after_any_crash_a_disk_with_slots_is_in_a_state_that_may_have_survived() {
+    (0..seeds()).for_each(|seed| run(seed, Start::WithSlots, false));
+}
+
+#[test]
+fn the_same_holds_while_the_disk_fills_up() {
+    (0..seeds()).for_each(|seed| run(seed, Start::WithSlots, true));
+}
+
+#[test]
+fn a_conversion_loses_nothing_to_crashes_or_a_full_disk() {
+    (0..2 * seeds()).for_each(|seed| run(seed, Start::WithFiles, seed >= seeds()));
+}
+
+#[test]
+fn the_histories_catch_the_planted_bugs_of_slots() {
+    use Mutant::*;
+    let with_slots = [
+        ReusePageEarly,
+        ReuseSlotEarly,
+        FreeOldEntriesOfRemoved,
+        CommitBeforeSync,
+        DropIndexEarly,
+        PunchAfterReuse,
+        ForgetIncomingSlot,
+        AdoptWhileUnapplied,
+        ApplyUncommitted,
+        AdoptPart,
+        SkipIncomingSync,
+        TrustIncoming,
+        TrimRewritten,
+        SkipDataFileName,
+    ];
+    let converting = [ConvertWithIncomingFiles, RemoveUnmovedChunks].map(|mutant| (mutant, Start::WithFiles));
+    for (mutant, start) in with_slots.map(|mutant| (mutant, Start::WithSlots)).into_iter().chain(converting) {
+        plant(Some(mutant));
+        let fails = |seed| std::panic::catch_unwind(|| run(seed, start, mutant == AdoptWhileUnapplied)).is_err();
+        assert!((0..seeds()).any(fails), "{mutant:?} is not caught");
+    }
+}
