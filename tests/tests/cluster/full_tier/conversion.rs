@@ -54,8 +54,12 @@ fn disks(cluster: &Cluster) -> Vec<Value> {
 fn restart(cluster: &mut Cluster, node: u64, program: PathBuf) {
     cluster.go_on_by(program);
     cluster.kill_node(node);
-    wait_until("the others to miss the node", HEAL_PATIENCE, || cluster.try_json(&["cluster", "health"]).is_none());
-    cluster.start_node(node);
+    wait_until("the others to miss the node", HEAL_PATIENCE, || {
+        cluster
+            .try_json(&["volume", "heal", "vms"])
+            .is_some_and(|healing| healing["replicas_missing"].as_u64() > Some(0))
+    });
+    cluster.start_repaired_node(node);
     cluster.wait_healthy();
 }
 

@@ -187,5 +187,8 @@ fn health_returns_by_itself_when_a_resync_has_restored_a_data_file_that_the_scru
     wait_until("the chunks to get new slots", PATIENCE, || {
         chunks_of_node(&cluster, 1).iter().filter(|chunk| chunk.file.exists()).count() == CHUNKS
     });
+    wait_until("health to report no problem", PATIENCE, || {
+        output(&mut cluster.weft(&["cluster", "health"])).status.success()
+    });
     assert_whole(&cluster, &good);
 }
