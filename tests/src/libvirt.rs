@@ -105,7 +105,8 @@ impl Hypervisor {
              weft ha run >> {logs}/ha.log 2>&1 &"
         ));
         wait_until("libvirt and its hook", HEAL_PATIENCE, || {
-            self.try_shell("virsh list && test -x /etc/libvirt/hooks/qemu.d/weft-ha").status.success()
+            let is_loaded = "test -x /etc/libvirt/hooks/qemu.d/weft-ha && test ! -e /run/weft/ha/hook-unloaded";
+            self.try_shell(&format!("{is_loaded} && virsh list")).status.success()
         });
     }
 

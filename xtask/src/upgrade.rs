@@ -17,7 +17,7 @@ pub struct UpgradeArguments {
     /// Stop all boxes and start them anew; otherwise one box after the other
     #[arg(long)]
     all_at_once: bool,
-    /// With 100,000 chunks, whose conversion to disk format 5 runs under a guest; some ten minutes
+    /// With 100,000 chunks, whose conversion to disk format 5 runs under a guest; up to half an hour
     #[arg(long, conflicts_with = "all_at_once")]
     at_size: bool,
 }

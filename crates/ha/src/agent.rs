@@ -40,10 +40,16 @@ pub async fn run(stop: impl Future<Output = ()>) -> Outcome {
         start("weft-network", move || for_network.keep())?,
         start("weft-mounts", move || remount::keep(is_used))?,
     ];
-    hook::install().doing("install libvirt's hook")?;
+    let mut stop = std::pin::pin!(stop);
+    tokio::select! {
+        installed = hook::install() => installed.doing("install libvirt's hook")?,
+        () = &mut stop => {
+            network.end();
+            return Ok(());
+        }
+    }
     let shared = Rc::new(Shared::new(Arc::clone(&network), used));
     let mut volumes = BTreeMap::<VolumeKey, JoinHandle<()>>::new();
-    let mut stop = std::pin::pin!(stop);
     tracing::info!("running");
     loop {
         if threads.iter().any(std::thread::JoinHandle::is_finished) {

@@ -28,9 +28,9 @@ const DIRECTORY: &str = "/etc/libvirt/hooks/qemu.d";
 const NAME: &str = "weft-ha";
 /// Of the monolithic daemon and of the modular one.
 const DAEMONS: [(&str, &str); 2] = [("libvirtd", "/run/libvirtd.pid"), ("virtqemud", "/run/virtqemud.pid")];
-const HANGUP_BIT: u64 = 1;
-const RELOAD_TRIES: u32 = 300;
-const RELOAD_PAUSE: Duration = Duration::from_millis(100);
+/// Exists in the guard's directory while a running libvirt may not know the hook, so that a restarted agent finishes the installation.
+const UNLOADED: &str = "hook-unloaded";
+const RELOAD_PAUSE: Duration = Duration::from_secs(2);
 const PATIENCE: Duration = Duration::from_secs(30);
 const SCRIPT: &str = include_str!("../../cli/package/libvirt-hook");
 /// The script looks for this line.
@@ -65,31 +65,39 @@ fn write_script() -> io::Result<bool> {
     renamed.map(|()| true).inspect_err(|_| drop(std::fs::remove_file(&draft)))
 }
 
-/// Writes the hook unless it is there, and has libvirt look for hooks again.
-pub(crate) fn install() -> io::Result<()> {
-    if !write_script()? {
+/// Writes the hook unless it is there, and has libvirt look for hooks again. A first installation waits for a running libvirt to answer.
+pub(crate) async fn install() -> io::Result<()> {
+    let (script, unloaded) = (Path::new(DIRECTORY).join(NAME), Path::new(guard::DIRECTORY).join(UNLOADED));
+    if !script.metadata().is_ok_and(|file| file.permissions().mode() & 0o100 != 0) {
+        std::fs::write(&unloaded, "")?;
+    }
+    if write_script()? {
+        tracing::info!(file = %script.display(), "installed libvirt's hook");
+    }
+    if !unloaded.exists() {
         return Ok(());
     }
-    tracing::info!(file = %Path::new(DIRECTORY).join(NAME).display(), "installed libvirt's hook");
-    for (name, pid_file) in DAEMONS {
-        let pid = std::fs::read_to_string(pid_file).ok().and_then(|text| text.trim().parse::<i32>().ok());
-        let Some(daemon) = pid.and_then(ProcessName::of) else { continue };
-        let status = || std::fs::read_to_string(format!("/proc/{}/status", daemon.pid)).unwrap_or_default();
-        // A daemon that is still starting would die of the signal.
-        for _ in (0..RELOAD_TRIES).take_while(|_| field(&status(), "Name:") == Some(name)) {
-            let caught = field(&status(), "SigCgt:").and_then(|mask| u64::from_str_radix(mask, 16).ok());
-            if caught.is_some_and(|mask| mask & HANGUP_BIT != 0) {
+    // Until it answers, a starting daemon dies of the signal or ignores it. One that starts later finds the hook by itself.
+    loop {
+        let daemons = running_daemons();
+        let answer = if daemons.is_empty() { Ok(()) } else { crate::libvirt::domains().await.map(drop) };
+        let Err(why) = answer else {
+            for daemon in daemons {
                 daemon.signal(Signal::HUP);
-                break;
             }
-            std::thread::sleep(RELOAD_PAUSE);
-        }
+            return std::fs::remove_file(unloaded);
+        };
+        tracing::warn!("waiting for libvirt, which has to load the hook: {why}");
+        tokio::time::sleep(RELOAD_PAUSE).await;
     }
-    Ok(())
 }
 
-fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
-    status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim)
+fn running_daemons() -> Vec<ProcessName> {
+    let running = |(name, pid_file): (&str, &str)| {
+        let daemon = ProcessName::of(std::fs::read_to_string(pid_file).ok()?.trim().parse().ok()?)?;
+        (std::fs::read_to_string(format!("/proc/{}/comm", daemon.pid)).ok()?.trim() == name).then_some(daemon)
+    };
+    DAEMONS.into_iter().filter_map(running).collect()
 }
 
 /// `operation` is libvirt's word, and `xml` the domain.

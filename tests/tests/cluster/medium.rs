@@ -49,8 +49,8 @@ impl Medium {
     }
 
     /// Mounts the file system in `image`. A read that does not continue the last one takes `seek_time`.
-    pub fn hard_disk(image: &Path, seek_time: Duration, mountpoint: &Path) -> Self {
-        let medium = Self::serve(image, "loop", Duration::ZERO, mountpoint);
+    pub fn hard_disk(image: &Path, options: &str, seek_time: Duration, mountpoint: &Path) -> Self {
+        let medium = Self::serve(image, options, Duration::ZERO, mountpoint);
         medium.head.lock().unwrap().seek_time = seek_time;
         medium
     }

@@ -156,9 +156,12 @@ fn count_seeks(files: &Path, file_system: &str, has_slots: bool) -> [u64; 3] {
     let _ = run(Command::new(format!("mkfs.{file_system}")).arg("-q").arg(&image));
     let _ = run(Command::new("mount").args(["-o", "loop"]).args([&image, &root]));
     live_a_month(&root, has_slots);
+    // The mount namespace of another test may keep this mount, and its UUID, beyond the unmount.
+    let _ = run(Command::new("mount").args(["-o", "remount,ro"]).arg(&root));
+    let options = if file_system == "xfs" { "loop,nouuid" } else { "loop" };
     let _ = run(Command::new("umount").arg(&root));
 
-    let (medium, disk) = (Medium::hard_disk(&image, SEEK_TIME, &root), Disk::open(&root));
+    let (medium, disk) = (Medium::hard_disk(&image, options, SEEK_TIME, &root), Disk::open(&root));
     let seeks = IMAGES.map(|object| {
         let (before, began) = (medium.seeks(), Instant::now());
         for ((pg, chunk), first) in pieces(CHUNKS).map(|(index, first)| (place(object, index), first)) {
