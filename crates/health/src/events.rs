@@ -3,7 +3,7 @@
 //! Must not know: who shows them.
 
 use crate::wording::for_display;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use weft_proto::admin::{AdminReply, Event};
 use weft_proto::events::TypedEvent;
 use weft_types::{DiskId, EventKind, NodeId, Severity};
@@ -44,10 +44,13 @@ impl Happened {
         Self { at_seconds, number, node, kind: typed.kind, severity: typed.severity(), what, alike: 0 }
     }
 
+    const fn is_of_block(&self) -> bool {
+        matches!(self.kind, Some(EventKind::BlockRepaired | EventKind::BlockUnrepairable))
+    }
+
     #[must_use]
     pub fn sentence(&self) -> String {
-        let is_of_block = matches!(self.kind, Some(EventKind::BlockRepaired | EventKind::BlockUnrepairable));
-        let unit = if is_of_block { "block" } else { "group" };
+        let unit = if self.is_of_block() { "block" } else { "group" };
         match self.alike {
             0 => self.what.clone(),
             1 => format!("{}; the same in another {unit}", self.what),
@@ -80,15 +83,20 @@ fn likeness(typed: &TypedEvent) -> Option<(NodeId, String)> {
 pub fn told_once(events: &[TypedEvent]) -> Vec<Happened> {
     let mut told: Vec<Happened> = Vec::new();
     let mut last_of: BTreeMap<(NodeId, String), usize> = BTreeMap::new();
+    let mut counted = BTreeSet::new();
     for typed in events {
+        let group =
+            typed.event.what.split([' ', ':', ',']).find(|word| word.contains('.') && word.parse::<f64>().is_ok());
         let (event, likeness) = (&typed.event, likeness(typed));
-        let before = likeness.as_ref().and_then(|likeness| last_of.get(likeness)).and_then(|at| told.get_mut(*at));
-        if let Some(same) = before.filter(|same| event.at_seconds - same.at_seconds <= TOGETHER_SECONDS) {
+        let before =
+            likeness.as_ref().and_then(|likeness| last_of.get(likeness)).and_then(|at| Some((*at, told.get_mut(*at)?)));
+        if let Some((at, same)) = before.filter(|(_, same)| event.at_seconds - same.at_seconds <= TOGETHER_SECONDS) {
             (same.at_seconds, same.number) = (event.at_seconds, event.number);
-            same.alike += 1;
+            same.alike += usize::from(same.is_of_block() || group.is_none() || counted.insert((at, group)));
             continue;
         }
         last_of.extend(likeness.map(|likeness| (likeness, told.len())));
+        counted.insert((told.len(), group));
         told.push(Happened::of(typed));
     }
     told.sort_by_key(|happened| happened.number);
@@ -164,7 +172,7 @@ mod tests {
             kind: Some(EventKind::WritesMayBeLost),
             ..event(number, 0, &format!("other words about {group}"))
         };
-        let told = told_once(&[lost(1, "1.0"), lost(2, "1.17")]);
+        let told = told_once(&[lost(1, "1.0"), lost(2, "1.17"), lost(3, "1.0"), lost(4, "1.17")]);
         let said: Vec<_> = told.iter().map(|told| (told.kind, told.severity, told.sentence())).collect();
         let text = "other words about 1.0; the same in another group".to_owned();
         assert_eq!(said, [(Some(EventKind::WritesMayBeLost), Some(Severity::Problem), text)]);
