@@ -57,6 +57,12 @@ enum Task {
     Fsx(fsx::FsxArguments),
     /// Guests whose images grow move between hosts while nodes die; some ten minutes
     Migrations(migrations::MigrationArguments),
+    /// Every command on an image of many chunks, beside a guest that must not wait; takes hours
+    AtSize {
+        /// Chunks of the image
+        #[arg(long, default_value_t = 250_000)]
+        chunks: u64,
+    },
     /// Hundreds of mounts that begin at once and all write; minutes
     Crowd(crowd::CrowdArguments),
     /// PostgreSQL and a real project on a mount, with everything killed in between; minutes
@@ -86,6 +92,9 @@ fn main() -> ExitCode {
         Task::ComposeTest(arguments) => compose::run_compose_test(&arguments),
         Task::Fsx(arguments) => fsx::run_fsx(&arguments),
         Task::Migrations(arguments) => migrations::run_migrations(&arguments),
+        Task::AtSize { chunks } => {
+            long_tests::run_ignored(&["cost_classes"], "", &[("WEFT_CHUNKS", chunks.to_string().as_ref())])
+        }
         Task::Crowd(arguments) => crowd::run_crowd(&arguments),
         Task::Workloads(arguments) => workloads::run_workloads(&arguments),
         Task::UpgradeTest(arguments) => upgrade::run_upgrade_test(&arguments),

@@ -79,6 +79,7 @@ const FOR_FULL_TIER: &[Tool] = &[
     tool("/usr/sbin/qemu-ga", "qemu-guest-agent"),
     tool("tcpdump", "tcpdump"),
     tool("strace", "strace"),
+    tool("/usr/bin/time", "time"),
 ];
 
 const FOR_WORKLOADS: &[Tool] = &[

@@ -17,7 +17,7 @@ use weft_proto::control::{ControlReply, ControlRequest};
 use weft_proto::provisioning::Provisioning;
 use weft_types::access::Rights;
 use weft_types::map::{NodeRecord, NodeState, VolumeRecord};
-use weft_types::{AckMode, AuthorityId, ChunkSize, DiskId, ErrorKind, KeyId, NodeId};
+use weft_types::{AckMode, AuthorityId, ChunkSize, DiskId, ErrorKind, KeyId, NodeId, VolumeId};
 
 /// How long a command waits for the metadata group before it says that nobody answers.
 pub const PATIENCE: Duration = Duration::from_secs(10);
@@ -191,6 +191,11 @@ impl Admin {
     ) -> Vec<NodeAnswer> {
         let nodes: Vec<_> = status.map.nodes.iter().filter(|node| is_asked(node)).collect();
         self.block_on(self.client().request_nodes(&nodes, request))
+    }
+
+    /// As [`AdminClient::digests`].
+    pub fn digests(&self, nodes: &[&NodeRecord], volume: VolumeId, show: impl Fn(u64, u64)) -> Vec<NodeAnswer> {
+        self.block_on(self.client().digests(nodes, volume, show))
     }
 
     /// As `ask_live_of`, but it waits for no node that the leader misses meanwhile. Then the status is the one that says so.

@@ -10,6 +10,7 @@ use crate::shell::quic::QuicNetwork;
 use futures_util::future::{Either, join_all, select};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
@@ -19,11 +20,11 @@ use weft_proto::admin::{AdminReply, AdminRequest, ClusterStatus};
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_types::limits::HOLDER_VERDICT_WAIT;
 use weft_types::map::{ClusterMap, NodeRecord, NodeState};
-use weft_types::{ErrorKind, KeyId, NodeId};
+use weft_types::{ErrorKind, KeyId, NodeId, VolumeId};
 
 /// How long a command looks for a leader when no `fail_after` is given.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// A digest reads every replica's hashes.
+/// For one answer, and for any progress of a digest.
 const NODE_DEADLINE: Duration = Duration::from_secs(60);
 /// After an answer that is none yet.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
@@ -193,6 +194,35 @@ impl AdminClient {
     /// Asks these nodes, all at once.
     pub async fn request_nodes(&self, nodes: &[&NodeRecord], request: &AdminRequest) -> Vec<NodeAnswer> {
         join_all(nodes.iter().map(|node| self.answer_of(node, request))).await
+    }
+
+    /// The digests of a volume's replicas on these nodes, for as long as each makes progress. `show` gets the chunks done, and all.
+    pub async fn digests(&self, nodes: &[&NodeRecord], volume: VolumeId, show: impl Fn(u64, u64)) -> Vec<NodeAnswer> {
+        let (id, counts) = (boot_time().nanoseconds, RefCell::new(BTreeMap::<NodeId, (u64, u64)>::new()));
+        let follow = async |node: &NodeRecord| {
+            let mut advanced = boot_time();
+            loop {
+                let answer = self.answer_of(node, &AdminRequest::Digest { volume, id }).await;
+                let count = match answer.reply {
+                    Ok(AdminReply::Digesting { chunks_done, chunks_total }) => {
+                        (chunks_done, chunks_total.max(chunks_done))
+                    }
+                    Err(ref why) if *why == weft_proto::protocol4::upgrade_first() => {
+                        return self.answer_of(node, &AdminRequest::ReplicaDigests { volume }).await;
+                    }
+                    _ => return answer,
+                };
+                let mut counts = counts.borrow_mut();
+                if counts.insert(node.id, count) != Some(count) {
+                    advanced = boot_time();
+                } else if boot_time().since(advanced) >= NODE_DEADLINE {
+                    let why = format!("it has read no checksums for {} s", NODE_DEADLINE.as_secs());
+                    return NodeAnswer { reply: Err(ErrorKind::Unavailable(why)), ..answer };
+                }
+                show(counts.values().map(|count| count.0).sum(), counts.values().map(|count| count.1).sum());
+            }
+        };
+        join_all(nodes.iter().map(|node| follow(node))).await
     }
 
     async fn answer_of(&self, node: &NodeRecord, request: &AdminRequest) -> NodeAnswer {

@@ -472,6 +472,7 @@ impl State {
             | DataRequest::Scrub(_)
             | DataRequest::Table(_)
             | DataRequest::Allocation { .. }
+            | DataRequest::ListChunks(_)
             | DataRequest::OpenChunk(_)
             | DataRequest::Relay { .. }
             | DataRequest::CompressedWrite { .. } => Err(DataError::Malformed),

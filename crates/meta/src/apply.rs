@@ -151,6 +151,9 @@ fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Result<CommandReply, Fault>
         Command::ExcuseLapses { node } => crate::quarantine::excuse_lapses(txn, *node),
         Command::SetQuarantine { on: true } => crate::quarantine::turn_on(txn),
         Command::SetQuarantine { on: false } => crate::quarantine::turn_off(txn),
+        Command::ChooseLift { volume, object, generation } => {
+            completions::lower_is_smaller(txn, *volume, *object, *generation)
+        }
         Command::ReclaimDone { volume, object, generation } => completions::done(txn, *volume, *object, *generation),
         Command::SizeRecovered { volume, inode, generation, end_bytes } => {
             completions::size_recovered(txn, *volume, *inode, *generation, *end_bytes)

@@ -383,6 +383,12 @@ pub enum Command {
     SetQuarantine {
         on: bool,
     },
+    /// In the place of `ReclaimDone` for [`weft_types::TidyWay::FoldOrLift`], when the lower layer is much smaller.
+    ChooseLift {
+        volume: VolumeId,
+        object: ObjectId,
+        generation: TruncateGeneration,
+    },
 }
 
 impl Command {
@@ -425,6 +431,7 @@ impl Command {
             Self::NodeStopped { .. } | Self::ExcuseLapses { .. } | Self::SetQuarantine { .. } => {
                 FeatureLevel::SAFEGUARDS
             }
+            Self::ChooseLift { .. } => FeatureLevel::COST_BY_CHANGE,
             Self::KeepLeaver { .. } => FeatureLevel::REPLICA_COUNTS,
             _ => FeatureLevel(0),
         }

@@ -47,6 +47,18 @@ pub(crate) fn done(
     Ok(CommandReply::Done)
 }
 
+pub(crate) fn lower_is_smaller(
+    txn: &mut Txn<'_>,
+    volume: VolumeId,
+    object: ObjectId,
+    turn: TruncateGeneration,
+) -> Result<CommandReply, Fault> {
+    if let Some(mut space) = Space::of_active(txn, volume)? {
+        chores::choose_lift(&mut space, object, turn)?;
+    }
+    Ok(CommandReply::Done)
+}
+
 /// What the placement groups know of a file whose size-cap holder was fenced (design 7 size). Only now is the cap free.
 pub(crate) fn size_recovered(
     txn: &mut Txn<'_>,

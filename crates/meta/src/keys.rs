@@ -353,6 +353,11 @@ pub(crate) fn abandoned_lift(volume: VolumeId, object: ObjectId) -> Key {
     key(b'4', &[&volume.0.to_be_bytes(), &object.0.to_be_bytes()])
 }
 
+/// The layer that was folded into this one before a replica was forced.
+pub(crate) fn repeated_fold(volume: VolumeId, object: ObjectId) -> Key {
+    key(b'4', &[&volume.0.to_be_bytes(), &object.0.to_be_bytes(), b"f"])
+}
+
 pub(crate) fn quota(volume: VolumeId) -> Key {
     key(b'5', &[&volume.0.to_be_bytes()])
 }

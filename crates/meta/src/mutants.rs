@@ -251,6 +251,10 @@ weft_types::planted_bugs! {
     KeepSurplusReplica,
     /// A layer that a stale replica holds is lifted, so a delayed step can empty it there after a force (design 8.4).
     LiftStaleLayer,
+    /// After a replica was forced, a pair of layers that was folded may be lifted (design 8.4).
+    LiftAfterFold,
+    /// Likewise, a pair that was lifted may be folded (design 8.4).
+    FoldAfterLift,
     /// A lifted layer leaves the lineages, and what it had cut off of the layers below shows again (design 8.4).
     ForgetDropsReach,
     /// What a lift has moved into a layer after that layer's deletion stays for ever (design 8.4).

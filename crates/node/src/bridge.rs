@@ -7,9 +7,10 @@
 use crate::data::OpenedDisk;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Weak};
 use tokio::sync::oneshot;
+use weft_meta::leader::Reclaimed;
 use weft_meta::records::ReclaimWhat;
 use weft_proto::admin::{HealProgress, NodeReport, ReplicaDigest, Verified, VerifyReplica, WorkReport};
 use weft_proto::check::Holdings;
@@ -53,7 +54,7 @@ pub enum ToData {
         volume: VolumeId,
         object: ObjectId,
         keep: ReclaimTo,
-        done: oneshot::Sender<Result<(), String>>,
+        done: oneshot::Sender<Result<Reclaimed, String>>,
     },
     Heal {
         volume: VolumeId,
@@ -61,6 +62,8 @@ pub enum ToData {
     },
     Digests {
         volume: VolumeId,
+        /// The work ends when nobody holds it any more.
+        progress: Weak<DigestProgress>,
         reply: oneshot::Sender<Vec<ReplicaDigest>>,
     },
     Verify {
@@ -174,3 +177,10 @@ pub struct DataFacts {
 
 /// Messages in flight per direction; the sender waits (control) or keeps the newest state and retries (data).
 pub const BRIDGE_CAPACITY: usize = 256;
+
+/// Over all shards.
+#[derive(Default, Debug)]
+pub struct DigestProgress {
+    pub chunks_done: AtomicU64,
+    pub chunks_total: AtomicU64,
+}

@@ -197,6 +197,11 @@ pub enum AdminRequest {
     },
     /// Answered by `QuarantineSetting`.
     QuarantineSetting,
+    /// As `ReplicaDigests`, but answered by `Digesting` until it is done. The asker chooses `id`, and repeats the request at once.
+    Digest {
+        volume: VolumeId,
+        id: u64,
+    },
 }
 
 /// Reads the chunks of a replica from `from` on, as many as fit one request, and checks each block against its checksum.
@@ -300,6 +305,10 @@ pub enum AdminReply {
     Description(Box<crate::programs::NodeDescription>),
     QuarantineSetting {
         on: bool,
+    },
+    Digesting {
+        chunks_done: u64,
+        chunks_total: u64,
     },
 }
 

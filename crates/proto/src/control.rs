@@ -293,6 +293,7 @@ impl ControlRequest {
             Self::Running { .. } | Self::Admin(AdminRequest::Programs | AdminRequest::Describe) => {
                 FeatureLevel::PROGRAMS
             }
+            Self::Admin(AdminRequest::Digest { .. }) => FeatureLevel::COST_BY_CHANGE,
             Self::Query { query: Query::Directories { .. }, .. } => FeatureLevel::PROGRAMS,
             Self::StoppedCleanly { .. }
             | Self::Admin(AdminRequest::SetQuarantine { .. } | AdminRequest::QuarantineSetting) => {

@@ -89,6 +89,8 @@ pub enum DataRequest {
         map_version: MapVersion,
         from: ObjectId,
     },
+    /// Only where the cluster uses [`weft_types::FeatureLevel::COST_BY_CHANGE`].
+    ListChunks(ListRequest),
 }
 
 /// Only a mount sees the whole latency of a request, so nodes go by what it says (decision 0057).
@@ -130,6 +132,7 @@ impl DataRequest {
             Self::Again(r) => r.change.pg(),
             Self::SentAll(r) => r.pg,
             Self::Survey(r) => r.pg,
+            Self::ListChunks(r) => r.pg,
             Self::Tidy(r) => r.pg,
             Self::Scrub(r) => r.pg,
             Self::Allocation { pg, .. } => *pg,
@@ -153,6 +156,7 @@ impl DataRequest {
             Self::Again(r) => r.change.map_version(),
             Self::SentAll(r) => r.map_version,
             Self::Survey(r) => r.map_version,
+            Self::ListChunks(r) => r.map_version,
             Self::Tidy(r) => r.map_version,
             Self::Scrub(r) => r.map_version,
             Self::Shards | Self::Feedback { .. } | Self::OpenChunk(_) => MapVersion(0),
@@ -182,7 +186,7 @@ impl DataRequest {
             Self::OpenChunk(r) => (r.session, OperationId(0)),
             Self::Flush(r) => (r.session, OperationId(0)),
             Self::Feedback { session, .. } => (*session, OperationId(0)),
-            Self::Shards | Self::Scrub(_) | Self::Allocation { .. } => Default::default(),
+            Self::Shards | Self::ListChunks(_) | Self::Scrub(_) | Self::Allocation { .. } => Default::default(),
             Self::ObjectExtent { .. } | Self::Survey(_) | Self::Tidy(_) | Self::Presence { .. } => Default::default(),
             Self::Layered { request, .. } | Self::Relay(request) => request.asked_by(),
         }
@@ -202,6 +206,7 @@ impl DataRequest {
             Self::Shards
                 | Self::Feedback { .. }
                 | Self::Survey(_)
+                | Self::ListChunks(_)
                 | Self::Read(_)
                 | Self::Table(_)
                 | Self::OpenChunk(_)
@@ -232,6 +237,7 @@ impl DataRequest {
             Self::Again(_) => "again",
             Self::SentAll(_) => "sent all",
             Self::Survey(_) => "survey",
+            Self::ListChunks(_) => "list chunks",
             Self::Tidy(_) => "tidy",
             Self::Shards => "shards",
             Self::Feedback { .. } => "feedback",
@@ -439,6 +445,26 @@ pub enum DataReply {
     Shards(Vec<(DiskId, ShardIndex)>),
     ChunkSums(ChunkSums),
     Allocation(AllocationPage),
+    Chunks(ChunkList),
+}
+
+/// In which chunks of this group a file may have something, from a chunk on. The node answers from its index.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct ListRequest {
+    pub pg: PgId,
+    pub map_version: MapVersion,
+    /// Of the file's own object.
+    pub from: ChunkId,
+    pub lineage: Lineage,
+    pub most_chunks: u16,
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct ChunkList {
+    /// In order, each with whether data are known to show in all its blocks.
+    pub chunks: Vec<(ChunkIndex, bool)>,
+    /// The first chunk of the next page, if there is one.
+    pub next: Option<ChunkIndex>,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]

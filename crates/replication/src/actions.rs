@@ -7,7 +7,7 @@ use crate::events::{ReadTicket, RequestToken, SaveTicket};
 use bytes::Bytes;
 use std::sync::Arc;
 use weft_proto::control::ChangeSetRequest;
-use weft_proto::data::{Standing, Survey};
+use weft_proto::data::{ChunkList, Standing, Survey};
 use weft_proto::replication::{Envelope, SessionRecords};
 use weft_types::{
     BlockHash, BlockIndex, BlockRange, ChunkId, ChunkIndex, DataError, DiskId, Entry, Epoch, Lineage, LogPosition,
@@ -97,6 +97,7 @@ pub enum Reply {
     ObjectExtent { end_bytes: u64, allocated_bytes: u64 },
     Presence(Vec<(BlockIndex, u16)>),
     Surveyed(Survey),
+    Chunks(ChunkList),
     Tidied(Option<ChunkIndex>),
 }
 

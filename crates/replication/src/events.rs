@@ -4,7 +4,7 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use weft_proto::data::{
-    DiscardRequest, FillRequest, ReadRequest, SurveyRequest, TidyRequest, TruncateRequest, WriteRequest,
+    DiscardRequest, FillRequest, ListRequest, ReadRequest, SurveyRequest, TidyRequest, TruncateRequest, WriteRequest,
 };
 use weft_proto::replication::Envelope;
 use weft_types::map::Recovery;
@@ -56,6 +56,8 @@ pub enum Event {
         end_bytes: u64,
         allocated_bytes: u64,
     },
+    /// Hashes or entries that the store lacked are in memory, until the batch has ended.
+    Loaded,
     /// The connection to this member broke; what was sent may be lost.
     PeerDown(DiskId),
     /// There is a connection again.
@@ -175,6 +177,7 @@ pub enum ClientRequest {
     },
     Survey(SurveyRequest),
     Tidy(TidyRequest),
+    ListChunks(ListRequest),
 }
 
 #[derive(Clone, Debug)]

@@ -2,8 +2,10 @@
 //!
 //! Guarantees: no data are read; a block of which nothing is known counts as data, so that whoever reads it is told. Must not know: who asks.
 
+use crate::mutants::{Mutant, planted};
+use crate::tuning::CHUNKS_PER_STEP;
 use crate::view::StoreView;
-use weft_proto::data::{Survey, SurveyRequest};
+use weft_proto::data::{ChunkList, ListRequest, Survey, SurveyRequest};
 use weft_proto::replication::{ChunkDigest, ChunkHealth};
 use weft_types::limits::SURVEY_TRAILERS;
 use weft_types::{BlockHash, BlockIndex, BlockRange, ChunkId, ChunkIndex, ChunkSize, Lineage, RunKind};
@@ -47,21 +49,60 @@ pub(crate) fn lies_on_something(view: &dyn StoreView, chunk: ChunkId, lineage: &
     lineage.chunks(chunk, size).any(|(lower, _)| view.has_chunk(lower))
 }
 
-/// One page of what some layers have.
-pub(crate) fn survey(view: &dyn StoreView, request: &SurveyRequest, size: ChunkSize) -> Survey {
-    let at = |index| ChunkId { index, ..request.from };
-    let first_from = |index| request.layers.chunks(at(index), size).filter_map(|(from, _)| view.next_chunk(from)).min();
-    let mut page = Survey { runs: Vec::new(), next: first_from(request.from.index) };
-    let mut trailers = 0;
-    // The runs of a page fit a frame also where chunks are large.
-    while let Some(index) =
-        page.next.filter(|_| trailers < SURVEY_TRAILERS && page.runs.len() < usize::from(size.blocks()))
+/// Whether [`shown`] may be asked of these places now.
+pub(crate) fn has_hashes(view: &dyn StoreView, places: &[ChunkId], layers: &Lineage, size: ChunkSize) -> bool {
+    let chunks = places.iter().flat_map(|place| layers.chunks(*place, size)).map(|(chunk, _)| chunk);
+    view.has_hashes(&chunks.filter(|chunk| view.has_chunk(*chunk)).collect::<Vec<_>>())
+}
+
+/// The places from `from` on at which one of the layers has a chunk.
+fn places<'v>(
+    view: &'v dyn StoreView,
+    from: ChunkId,
+    layers: &'v Lineage,
+    size: ChunkSize,
+) -> impl Iterator<Item = ChunkId> + 'v {
+    let at = move |index| ChunkId { index, ..from };
+    let first_from = move |index| layers.chunks(at(index), size).filter_map(|(from, _)| view.next_chunk(from)).min();
+    std::iter::successors(first_from(from.index), move |last| first_from(ChunkIndex(last.0.checked_add(1)?))).map(at)
+}
+
+/// One page of what some layers have. `None` until their hashes are loaded.
+pub(crate) fn survey(
+    view: &dyn StoreView,
+    SurveyRequest { from, layers, .. }: &SurveyRequest,
+    size: ChunkSize,
+) -> Option<Survey> {
+    let (mut later, mut chosen, mut trailers) = (places(view, *from, layers, size), Vec::new(), 0);
+    while trailers < SURVEY_TRAILERS
+        && let Some(place) = later.next()
     {
-        trailers += request.layers.chunks(at(index), size).filter(|(chunk, _)| view.has_chunk(*chunk)).count();
-        page.runs.extend(
-            shown_runs(view, at(index), &request.layers, size).into_iter().map(|(run, kind)| (index, run, kind)),
-        );
-        page.next = index.0.checked_add(1).and_then(|next| first_from(ChunkIndex(next)));
+        trailers += layers.chunks(place, size).filter(|(chunk, _)| view.has_chunk(*chunk)).count();
+        chosen.push(place);
     }
-    page
+    if !has_hashes(view, &chosen, layers, size) {
+        return None;
+    }
+    let (mut chosen, mut runs) = (chosen.into_iter(), Vec::new());
+    // The runs of a page fit a frame also where chunks are large.
+    while runs.len() < usize::from(size.blocks())
+        && let Some(place) = chosen.next()
+    {
+        runs.extend(shown_runs(view, place, layers, size).into_iter().map(|(run, kind)| (place.index, run, kind)));
+    }
+    Some(Survey { runs, next: chosen.chain(later).next().map(|place| place.index) })
+}
+
+/// One page of the chunks in which a file may have something. It needs no hashes.
+pub(crate) fn list(view: &dyn StoreView, request: &ListRequest, size: ChunkSize) -> ChunkList {
+    let lineage = if planted(Mutant::ListTopOnly) { &Lineage::NONE } else { &request.lineage };
+    let layers = lineage.with_top(request.from.object);
+    let is_full = |place| {
+        let nearest = layers.chunks(place, size).find(|(chunk, _)| view.has_chunk(*chunk));
+        nearest.is_some_and(|(chunk, reach_bytes)| reach_bytes == size.bytes() && view.is_full(chunk))
+    };
+    let most = usize::from(request.most_chunks).min(CHUNKS_PER_STEP / layers.0.len()).max(1);
+    let mut found = places(view, request.from, &layers, size);
+    let chunks = found.by_ref().take(most).map(|place| (place.index, is_full(place))).collect();
+    ChunkList { chunks, next: found.next().map(|place| place.index) }
 }

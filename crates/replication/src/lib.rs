@@ -23,6 +23,7 @@ mod entries;
 pub mod events;
 mod history;
 mod layers;
+mod listing;
 pub mod missed;
 pub mod mutants;
 mod primary;

@@ -7,7 +7,7 @@
 use crate::view::StoreView;
 use std::collections::BTreeMap;
 use weft_types::limits::MAX_FILE_BYTES;
-use weft_types::{KnownContents, ObjectId, TruncateGeneration};
+use weft_types::{ChunkId, KnownContents, ObjectId, TruncateGeneration};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Missed {
@@ -30,8 +30,12 @@ impl Unheard {
     #[must_use]
     pub fn of(view: &dyn StoreView) -> Self {
         let mut held = BTreeMap::new();
-        for chunk in view.chunks() {
-            held.entry(chunk.object).or_insert_with(|| view.object_generation(chunk.object).unwrap_or_default());
+        let mut from = Some(ObjectId(0));
+        while let Some((chunk, _)) =
+            from.and_then(|object| view.chunks_from(ChunkId { object, ..ChunkId::FIRST }, 1).pop())
+        {
+            held.insert(chunk.object, view.object_generation(chunk.object).unwrap_or_default());
+            from = chunk.object.0.checked_add(1).map(ObjectId);
         }
         Self { held }
     }

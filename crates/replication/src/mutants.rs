@@ -211,4 +211,8 @@ weft_types::planted_bugs! {
     StepInAfterBackoff,
     /// A primary that waits for its own disk has healthy replicas removed (13.2).
     BlameForOwnDelay,
+    /// A list of a file's chunks leaves out those of its lower layers (design 7.1).
+    ListTopOnly,
+    /// A resync overlooks the chunks that were removed singly before or while it listed the others (design 5.7).
+    ListWithoutRemovals,
 }

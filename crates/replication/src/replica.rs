@@ -121,6 +121,11 @@ impl Replica {
                     primary.on_resync_rate(bytes_per_second, yields);
                 }
             }
+            Event::Loaded => match &mut self.role {
+                Role::Primary(primary) => primary.on_loaded(&mut cx),
+                Role::Member(backup) => backup.on_loaded(&mut cx),
+                Role::Ended(_) => {}
+            },
             Event::Outvoted => cx.core.is_outvoted = true,
             Event::GiveWay(to) => cx.core.successor = cx.core.map.as_ref().map(|map| (map.record.epoch, to)),
             Event::Tick => match &mut self.role {

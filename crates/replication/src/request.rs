@@ -80,6 +80,7 @@ impl ClientRequest {
             | Self::ObjectExtent { .. }
             | Self::Layered { .. }
             | Self::Survey(_)
+            | Self::ListChunks(_)
             | Self::Tidy(_)
             | Self::Presence { .. } => None,
         }
@@ -109,6 +110,7 @@ impl ClientRequest {
             | Self::ObjectExtent { .. }
             | Self::Layered { .. }
             | Self::Survey(_)
+            | Self::ListChunks(_)
             | Self::Tidy(_)
             | Self::Presence { .. } => None,
         }

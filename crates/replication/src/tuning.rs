@@ -66,8 +66,12 @@ pub const RESYNC_LEAST_PIECE_BYTES: usize = 32 << 10;
 pub const RESYNC_WINDOW_BYTES: usize = 1 << 20;
 /// Until the shell says otherwise.
 pub const RESYNC_DEFAULT_BYTES_PER_SECOND: u64 = 64 << 20;
-/// Chunks in one page of a listing: 12 bytes each, well within a frame's header.
-pub const MAX_LISTED_CHUNKS: usize = 32_768;
+/// Entries of the index that one step visits for a listing: a fraction of a millisecond. The model's few chunks take several steps too.
+pub const CHUNKS_PER_STEP: usize = if cfg!(test) { 4 } else { 1024 };
+/// What the comparison of one chunk takes of a resync's pace. It may cost each side a seek.
+pub const RESYNC_COMPARISON_BYTES: u64 = 32 << 10;
+/// A short resync does not wait for its turn.
+pub const RESYNC_UNPACED_COMPARISONS: u64 = 64;
 /// A question of a resync that was not answered is asked again.
 pub const RESYNC_RETRY: Duration = Duration::from_secs(1);
 /// A primary that has lost the trailer of a chunk to copy gives way after this long. Two such members would take turns all the time otherwise.

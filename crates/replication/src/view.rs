@@ -51,11 +51,16 @@ pub trait StoreView {
     fn chunk_digest(&self, chunk: ChunkId) -> Option<ChunkDigest>;
     /// Blocks of a range that are absent, or not known to be present.
     fn absent_blocks(&self, chunk: ChunkId, range: BlockRange) -> u16;
-    fn chunks_changed_since(&self, position: LogPosition) -> Changes;
+    /// Whether `chunk_digest` and `absent_blocks` may be asked of these chunks now. If not, [`crate::Event::Loaded`] follows, provided that the
+    /// question is repeated at each tick (design 6.6).
+    fn has_hashes(&self, chunks: &[ChunkId]) -> bool;
+    /// Whether all its blocks are known to be present, without its hashes.
+    fn is_full(&self, chunk: ChunkId) -> bool;
+    fn removed_since(&self, position: LogPosition) -> Changes;
     /// Whether the disk has lost what it knew of some chunk. Cheap when it has not.
     fn is_damaged(&self) -> bool;
-    /// Every chunk, in order.
-    fn chunks(&self) -> Vec<ChunkId>;
+    /// At most so many chunks from this one on, in order, with their versions. A chunk whose hashes are lost has none.
+    fn chunks_from(&self, from: ChunkId, limit: usize) -> Vec<(ChunkId, Option<LogPosition>)>;
     /// The latest truncate generation that the group knows of the object, by a cut or by a write. `None` when it holds
     /// nothing of it.
     fn object_generation(&self, object: ObjectId) -> Option<TruncateGeneration>;
@@ -76,12 +81,14 @@ pub enum LogUnavailable {
     Trimmed,
     /// It cannot be read now; the shell has reported why.
     Unreadable,
+    /// They are not in memory; [`crate::Event::Loaded`] follows.
+    Loading,
 }
 
-/// What changed after a position.
+/// What was removed after a position.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Changes {
-    /// In order.
+    /// Removed singly, in order.
     pub chunks: Vec<ChunkId>,
     pub removed: Vec<RemovedChunks>,
     pub memory: RemovalMemory,

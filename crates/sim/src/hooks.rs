@@ -151,6 +151,7 @@ pub fn command_applied(world: &mut World, command: &Command, reply: &CommandRepl
         (Command::ForgetLayers { .. }, _) => world.report.count("folded layers forgotten"),
         (Command::DiskFailed { .. }, CommandReply::Done) => world.report.count("disks failed"),
         (Command::ReclaimDone { .. }, CommandReply::Done) => world.report.count("deletions done"),
+        (Command::ChooseLift { .. }, CommandReply::Done) => world.report.count("lifts of the smaller layer"),
         (Command::ChangeSet(request), CommandReply::SetChanged { .. }) => {
             let pg = request.pg;
             world.oracles.registrations.check_removal(&mut world.report, request);

@@ -60,6 +60,8 @@ pub fn build(world: &mut World, options: &Options) {
             backlog_bytes: mix.backlog_bytes,
             deferred_blocks: mix.deferred_blocks,
             reads_trailers_elsewhere: mix.backlog_bytes > 0,
+            owner_never_waits: mix.backlog_bytes > 0 && mix.slots_from_ms.is_some(),
+            cuts_above_chunks: 0,
             unmeasured_bytes: if mix.flushers { 32 << 10 } else { 0 },
             swept_chunks: if mix.slots_from_ms.is_some() { 8 } else { 0 },
             ..StoreConfig::small()

@@ -4,14 +4,18 @@
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
-use weft_types::{BlockHash, ChunkId, ChunkSize, LogPosition, PgId, TruncateGeneration};
+use weft_types::{BlockHash, ChunkId, ChunkIndex, ChunkSize, LogPosition, ObjectId, PgId, TruncateGeneration};
 
 /// The stored chunks of one replica.
 pub(crate) type Chunks = BTreeMap<ChunkId, ChunkBase>;
 /// The stored chunks of all replicas, for a job.
 pub(crate) type Catalog = BTreeMap<PgId, (ChunkSize, Arc<Chunks>)>;
+
+pub(crate) fn span_of(object: ObjectId, indexes: RangeInclusive<u32>) -> RangeInclusive<ChunkId> {
+    ChunkId { object, index: ChunkIndex(*indexes.start()) }..=ChunkId { object, index: ChunkIndex(*indexes.end()) }
+}
 
 /// The chunks of a catalog in order, from the one behind `last`.
 pub(crate) fn chunks_after(

@@ -58,6 +58,12 @@ pub struct StoreConfig {
     pub deferred_blocks: u16,
     /// Questions about present blocks leave trailers that are not in memory to another thread.
     pub reads_trailers_elsewhere: bool,
+    /// So do all other questions, and the owner waits for no checkpoint (design 6.6).
+    pub owner_never_waits: bool,
+    /// A truncation or deletion changes the entry of each chunk only if the replica has at most so many of the object (design 6.5).
+    pub cuts_above_chunks: usize,
+    /// One checkpoint removes at most so many dead chunks.
+    pub dead_chunks_per_checkpoint: usize,
     /// The journal fills each page of this size that it begins, so that the kernel need not read the page first.
     pub page_bytes: u32,
     /// Writes of so many blocks may go past the journal (design 6.1).
@@ -97,6 +103,9 @@ impl Default for StoreConfig {
             backlog_bytes: 16 << 20,
             deferred_blocks: 16,
             reads_trailers_elsewhere: true,
+            owner_never_waits: true,
+            cuts_above_chunks: 8,
+            dead_chunks_per_checkpoint: 4096,
             page_bytes: 4096,
             direct_blocks: 16,
             direct_sync_bytes: 2 << 20,
@@ -131,6 +140,9 @@ impl StoreConfig {
             backlog_bytes: 0,
             deferred_blocks: 1,
             reads_trailers_elsewhere: false,
+            owner_never_waits: false,
+            cuts_above_chunks: 1,
+            dead_chunks_per_checkpoint: 1,
             page_bytes: 1,
             direct_blocks: 1,
             direct_sync_bytes: 0,

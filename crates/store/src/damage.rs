@@ -1,10 +1,11 @@
 //! The damage that jobs on any thread have found in stored chunks, until the store's owner asks for it.
 
 use crate::segment::MAX_UNREADABLE;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
-use weft_types::{BlockHash, BlockIndex, ChunkId, PgId};
+use weft_types::{BlockHash, BlockIndex, ChunkId, LogPosition, PgId};
 
 /// A block that a checkpoint could not read. Its new place has zeros, and the hash of what belongs there.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -15,32 +16,59 @@ pub struct UncopiedBlock {
     pub expected: BlockHash,
 }
 
+/// What holds of a chunk that was found without its hashes, while memory does not have them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Reported,
+    /// As of this version.
+    Damaged(LogPosition),
+    Mended,
+}
+
 #[derive(Default)]
 pub(crate) struct Damage {
     /// Chunks that were found without their hashes, and whether there are any.
-    lost: Mutex<BTreeSet<(PgId, ChunkId)>>,
+    lost: Mutex<BTreeMap<(PgId, ChunkId), Verdict>>,
     any_lost: AtomicBool,
     /// Bounded. The scrub finds those that do not fit.
     uncopied: Mutex<Vec<UncopiedBlock>>,
 }
 
 impl Damage {
-    fn lost(&self) -> std::sync::MutexGuard<'_, BTreeSet<(PgId, ChunkId)>> {
+    fn lost(&self) -> std::sync::MutexGuard<'_, BTreeMap<(PgId, ChunkId), Verdict>> {
         self.lost.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Hashes of this chunk are lost, or its data have not all been written since they were.
     pub(crate) fn note_lost(&self, pg: PgId, chunk: ChunkId) {
-        self.lost().insert((pg, chunk));
+        let mut lost = self.lost();
+        let verdict = lost.entry((pg, chunk)).or_insert(Verdict::Reported);
+        if *verdict == Verdict::Mended {
+            *verdict = Verdict::Reported;
+        }
         self.any_lost.store(true, Ordering::Release);
     }
 
     /// What was noted of a group and not found again since. Asked often: costs next to nothing while nothing is lost.
-    pub(crate) fn lost_of(&self, pg: PgId) -> Vec<ChunkId> {
-        if !self.any_lost.load(Ordering::Acquire) {
-            return Vec::new();
+    pub(crate) fn lost_of(&self, pg: PgId) -> impl Iterator<Item = (ChunkId, Verdict)> {
+        let mut from = Bound::Included((pg, ChunkId::FIRST));
+        std::iter::from_fn(move || {
+            let lost = self.any_lost.load(Ordering::Acquire).then(|| self.lost())?;
+            let (key, verdict) = lost.range((from, Bound::Unbounded)).next().filter(|(key, _)| key.0 == pg)?;
+            from = Bound::Excluded(*key);
+            Some((key.1, *verdict))
+        })
+    }
+
+    pub(crate) fn is_noted(&self, pg: PgId, chunk: ChunkId) -> bool {
+        self.any_lost.load(Ordering::Acquire) && self.lost().contains_key(&(pg, chunk))
+    }
+
+    /// Does nothing unless the chunk is noted.
+    pub(crate) fn judge(&self, pg: PgId, chunk: ChunkId, verdict: Verdict) {
+        if self.any_lost.load(Ordering::Acquire) {
+            self.lost().entry((pg, chunk)).and_modify(|known| *known = verdict);
         }
-        self.lost().iter().filter(|(group, _)| *group == pg).map(|(_, chunk)| *chunk).collect()
     }
 
     pub(crate) fn found_again(&self, pg: PgId, chunk: ChunkId) {
@@ -50,11 +78,11 @@ impl Damage {
     }
 
     pub(crate) fn all_lost(&self) -> Vec<(PgId, ChunkId)> {
-        self.lost().iter().copied().collect()
+        self.lost().keys().copied().collect()
     }
 
     pub(crate) fn forget_group(&self, pg: PgId) {
-        self.lost().retain(|(group, _)| *group != pg);
+        self.lost().retain(|(group, _), _| *group != pg);
     }
 
     pub(crate) fn note_uncopied(&self, block: UncopiedBlock) {

@@ -129,6 +129,11 @@ impl EntryRef {
         })
     }
 
+    /// Header and body, and the data unless they lie in an incoming file.
+    pub(crate) fn record_bytes(&self) -> usize {
+        usize::from(self.data_at) + if self.incoming.is_some() { 0 } else { self.range_bytes() }
+    }
+
     /// Bytes of the data that follow the header and the body.
     pub(crate) fn range_bytes(&self) -> usize {
         if self.kind == EffectKind::Write { self.range.byte_len() } else { 0 }

@@ -3,19 +3,26 @@
 //! Responsible for: keeping the four consistent when entries are appended, cut, committed and applied. Guarantees: pure
 //! memory; the caller journals first and calls here afterwards. Must not know: files, the journal's layout.
 
-use crate::chunk_entry::{ChunkBase, Chunks};
+mod lookup;
+
+use crate::chunk_entry::{ChunkBase, Chunks, span_of};
+use crate::cuts::{Cuts, Truncation};
 use crate::entry_ref::{EffectKind, EntryRef, LongEffects};
 use crate::files::chunk_file::Trailer;
 use crate::layer_maps::LayerMaps;
 use crate::mutants::{Mutant, planted};
-use crate::overlay::{ChunkOverlay, JournalBlock, Summary, end_in_chunk, keep_in_chunk};
+use crate::overlay::{ChunkOverlay, JournalBlock, Summary};
 use crate::state::{DedupeTable, GroupSnapshot, JournalPosition, MAX_REMOVED_PER_GROUP, RemovedChunks, ReplicaState};
+use crate::totals::Totals;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use weft_types::limits::MAX_HISTORY_EPOCHS;
 use weft_types::{BLOCK_SIZE, ChunkId, ChunkIndex, ChunkSize, Effect, EntryHeader, LogPosition, ObjectId, PgId};
+
+/// So many chunks are searched for one that makes an empty chunk unnecessary.
+const MOST_WITNESSES: usize = 256;
 
 pub(crate) struct Group {
     pub pg: PgId,
@@ -45,6 +52,10 @@ pub(crate) struct Group {
     pub chunks: Arc<Chunks>,
     /// How many of them are in slots.
     pub in_slots: usize,
+    pub totals: Totals,
+    pub cuts: Cuts,
+    /// A truncation of an object with more stored chunks than this becomes a cut. `None`: the disk may have no cuts yet.
+    pub cuts_above: Option<usize>,
     /// Those of them whose files hold no block.
     pub empty: BTreeSet<ChunkId>,
     pub overlay: BTreeMap<ChunkId, ChunkOverlay>,
@@ -79,6 +90,9 @@ impl Group {
             removed_floor: snapshot.removed_floor,
             chunks: Arc::default(),
             in_slots: 0,
+            totals: Totals::default(),
+            cuts: Cuts::default(),
+            cuts_above: None,
             empty: BTreeSet::new(),
             overlay: BTreeMap::new(),
             fills: VecDeque::new(),
@@ -105,7 +119,7 @@ impl Group {
     pub(crate) fn append(&mut self, header: &EntryHeader, entry: EntryRef) {
         self.append_log(header);
         self.entries.push_back(entry);
-        self.overlay_entry(header, &entry);
+        self.overlay_entry(&header.effect, &entry);
     }
 
     /// What an entry changes apart from blocks: end, history, dedupe, removals.
@@ -152,6 +166,8 @@ impl Group {
     pub(crate) fn set_chunks(&mut self, chunks: Chunks) {
         self.empty = chunks.iter().filter(|(_, base)| base.is_empty).map(|(chunk, _)| *chunk).collect();
         self.in_slots = chunks.values().filter_map(|base| base.home.slot()).count();
+        self.totals = Totals::default();
+        chunks.iter().for_each(|(chunk, base)| self.totals.replace(*chunk, None, Some(base)));
         self.chunks = Arc::new(chunks);
     }
 
@@ -163,6 +179,7 @@ impl Group {
             self.empty.remove(&chunk);
         }
         self.in_slots += usize::from(base.home.slot().is_some());
+        self.totals.replace(chunk, self.chunks.get(&chunk), Some(&base));
         let old = Arc::make_mut(&mut self.chunks).insert(chunk, base);
         self.in_slots -= usize::from(old.is_some_and(|old| old.home.slot().is_some()));
     }
@@ -170,6 +187,7 @@ impl Group {
     pub(crate) fn drop_chunk(&mut self, chunk: ChunkId) {
         self.empty.remove(&chunk);
         let old = Arc::make_mut(&mut self.chunks).remove(&chunk);
+        self.totals.replace(chunk, old.as_ref(), None);
         self.in_slots -= usize::from(old.is_some_and(|old| old.home.slot().is_some()));
     }
 
@@ -177,11 +195,12 @@ impl Group {
     pub(crate) fn leave_empty(&mut self) -> Vec<(ChunkId, ChunkBase)> {
         let mut left = Vec::new();
         for chunk in std::mem::take(&mut self.empty) {
-            match self.chunks.get(&chunk).cloned() {
-                Some(base) if !self.overlay.contains_key(&chunk) && self.others_know(chunk, &base) => {
+            let summary = self.base_summary(chunk);
+            match self.base(chunk).filter(|base| summary.version <= self.applied.max(base.version)).cloned() {
+                Some(base) if !self.overlay.contains_key(&chunk) && self.others_know(chunk, &summary) => {
                     self.drop_chunk(chunk);
                     // Whoever missed that it became empty has to hear of it.
-                    let (position, index) = (base.version, chunk.index);
+                    let (position, index) = (summary.version, chunk.index);
                     self.removed.push(RemovedChunks { position, object: chunk.object, first: index, last: index });
                     left.push((chunk, base));
                 }
@@ -197,7 +216,7 @@ impl Group {
 
     /// Whether other files tell what an object's size and its cuts are asked for: where its writes ended, which its highest chunk
     /// with an end tells, and its generation, which each of its chunks does.
-    fn others_know(&self, chunk: ChunkId, base: &ChunkBase) -> bool {
+    fn others_know(&self, chunk: ChunkId, base: &Summary) -> bool {
         let tells = |other: &ChunkId| {
             let summary = self.summary(*other);
             *other != chunk
@@ -208,7 +227,7 @@ impl Group {
         let first = ChunkId { index: ChunkIndex(0), ..chunk };
         let last = ChunkId { index: ChunkIndex(u32::MAX), ..chunk };
         let from = if base.end_bytes == 0 { first } else { chunk };
-        self.chunks.range(from..=last).any(|(other, _)| tells(other))
+        self.stored_in(from..=last).take(MOST_WITNESSES).any(|other| tells(&other))
     }
 
     /// Whether what is committed and not applied yet removes a chunk: what its file held is needed no more.
@@ -231,11 +250,8 @@ impl Group {
         }
     }
 
-    fn base_summary(&self, chunk: ChunkId) -> Summary {
-        self.chunks.get(&chunk).map_or_else(Summary::default, Summary::of)
-    }
-
     fn overlay_of(&mut self, chunk: ChunkId) -> &mut ChunkOverlay {
+        self.cuts.note_change(chunk);
         let base = self.base_summary(chunk);
         self.overlay.entry(chunk).or_insert_with(|| ChunkOverlay::new(base))
     }
@@ -243,6 +259,7 @@ impl Group {
     /// Forgets all that [`Self::overlay_entry`] has made.
     pub(crate) fn clear_overlay(&mut self) {
         self.overlay.clear();
+        self.cuts.forget_after(self.applied);
         self.layer_maps = RefCell::default();
         self.fills.clear();
         self.new_files.clear();
@@ -250,11 +267,11 @@ impl Group {
     }
 
     /// Shows an entry's blocks in the overlay, and keeps its effect for the checkpoint.
-    pub(crate) fn overlay_entry(&mut self, header: &EntryHeader, entry: &EntryRef) {
-        self.long_effects.keep(entry, &header.effect);
-        self.drop_layer_maps(&header.effect);
-        let position = header.position;
-        match &header.effect {
+    pub(crate) fn overlay_entry(&mut self, effect: &Effect, entry: &EntryRef) {
+        self.long_effects.keep(entry, effect);
+        self.drop_layer_maps(effect);
+        let position = entry.position;
+        match effect {
             Effect::Nothing => {}
             Effect::Write { chunk, range, hashes, end_bytes, generation } => {
                 // Its data count with the journal. A file that is not there yet takes more than they: many small ones are
@@ -290,28 +307,14 @@ impl Group {
             Effect::Fill { chunk, range, generation, present, .. } => {
                 let file = if self.summary(*chunk).exists { 0 } else { new_file_bytes(self.chunk_size) };
                 self.new_files.extend((file > 0).then_some(position));
-                self.fills.push_back((position, header.effect.filled_bytes() as u64 + file));
+                self.fills.push_back((position, effect.filled_bytes() as u64 + file));
                 let overlay = self.overlay_of(*chunk);
                 overlay.fill(position, u32::from(range.first.0), range.end(), *present);
                 overlay.summary.fill(position, *generation);
             }
-            Effect::Truncate { object, keep_blocks, size_bytes, generation } => {
-                for chunk in self.existing_chunks(*object) {
-                    let keep = keep_in_chunk(*keep_blocks, chunk, self.chunk_size);
-                    let end = end_in_chunk(*size_bytes, chunk, self.chunk_size);
-                    let blocks = u32::from(self.chunk_size.blocks());
-                    let overlay = self.overlay_of(chunk);
-                    overlay.clear(position, keep, blocks);
-                    if keep == 0 {
-                        overlay.summary.delete(position);
-                    } else {
-                        overlay.summary.truncate(position, *generation, end);
-                    }
-                }
-            }
-            Effect::DeleteObject { object } => {
-                for chunk in self.existing_chunks(*object) {
-                    self.overlay_delete(chunk, position);
+            Effect::Truncate { .. } | Effect::DeleteObject { .. } => {
+                if let Some(truncation) = Truncation::of(effect, self.chunk_size) {
+                    self.overlay_truncation(&truncation, position);
                 }
             }
             Effect::DeleteChunk { chunk } => {
@@ -319,6 +322,29 @@ impl Group {
                     self.overlay_delete(*chunk, position);
                 }
             }
+        }
+    }
+
+    fn overlay_truncation(&mut self, truncation: &Truncation, position: LogPosition) {
+        let (object, all) = (truncation.object, span_of(truncation.object, 0..=u32::MAX));
+        // The version of a chunk file does not prove which entries it has.
+        let is_large =
+            |most: usize| self.in_slots == self.chunks.len() && self.chunks.range(all.clone()).nth(most).is_some();
+        let is_cut = self.cuts.lists().contains_key(&object) || self.cuts_above.is_some_and(is_large);
+        let stored = self.stored_in(if is_cut { truncation.edge() } else { all.clone() });
+        let journalled = self.overlay.range(all).filter(|(_, overlay)| overlay.summary.exists).map(|(chunk, _)| *chunk);
+        for chunk in stored.chain(journalled).collect::<BTreeSet<_>>() {
+            let Some((keep, end_bytes)) = truncation.kept_of(chunk) else {
+                self.overlay_delete(chunk, position);
+                continue;
+            };
+            let blocks = u32::from(self.chunk_size.blocks());
+            let overlay = self.overlay_of(chunk);
+            overlay.clear(position, keep, blocks);
+            overlay.summary.truncate(position, truncation.generation, end_bytes);
+        }
+        if is_cut {
+            self.cuts.add(object, truncation.cut_at(position));
         }
     }
 
@@ -343,23 +369,6 @@ impl Group {
         overlay.summary.delete(position);
     }
 
-    /// Chunks of an object, journalled ones included.
-    pub(crate) fn existing_chunks(&self, object: ObjectId) -> Vec<ChunkId> {
-        let first = ChunkId { object, index: ChunkIndex(0) };
-        let last = ChunkId { object, index: ChunkIndex(u32::MAX) };
-        let mut out: Vec<ChunkId> = self.chunks.range(first..=last).map(|(c, _)| *c).collect();
-        out.extend(self.overlay.range(first..=last).map(|(c, _)| *c));
-        out.sort_unstable();
-        out.dedup();
-        out.retain(|c| self.summary(*c).exists);
-        out
-    }
-
-    /// Attributes of a chunk, journalled entries included.
-    pub(crate) fn summary(&self, chunk: ChunkId) -> Summary {
-        self.overlay.get(&chunk).map_or_else(|| self.base_summary(chunk), |overlay| overlay.summary)
-    }
-
     /// Index of the first entry behind a position.
     pub(crate) fn first_after(&self, position: LogPosition) -> usize {
         match self.entries.back() {
@@ -367,6 +376,21 @@ impl Group {
             Some(last) if last.position > position => self.entries.partition_point(|e| e.position <= position),
             _ => self.entries.len(),
         }
+    }
+
+    /// The entries from this index on that fit the limits, and at least one.
+    pub(crate) fn entries_within(
+        &self,
+        first: usize,
+        max_entries: usize,
+        max_bytes: usize,
+    ) -> impl Iterator<Item = &EntryRef> {
+        let mut bytes = 0;
+        self.entries.range(first..).take(max_entries).take_while(move |entry| {
+            let is_first = bytes == 0;
+            bytes += usize::from(entry.data_at) + entry.range_bytes();
+            is_first || bytes <= max_bytes
+        })
     }
 
     /// Whether a position lies on this log, by the history: every epoch's last position is known.
@@ -503,6 +527,7 @@ impl Group {
         let applied = self.applied;
         self.fills.retain(|(position, _)| *position > applied);
         self.new_files.retain(|position| *position > applied);
+        self.cuts.settle(applied, &self.chunks);
         self.long_effects.forget_through(applied);
         self.overlay.retain(|_, overlay| {
             overlay.applied(applied);

@@ -80,6 +80,10 @@
 //! store.object_end(pg, ObjectId) -> Option<ObjectEnd { chunk: ChunkIndex, end_bytes: u32, generation }>
 //! store.prepare_count(pg, objects) -> Result<CountJob<D>>, store.prepare_presence(pg, chunk) -> Result<PresenceJob<D>>    run() elsewhere if may_wait()
 //!
+//! // For an owner that reads from no device (design 6.6). A refusal queues a load.
+//! store.has_hashes(pg, &[chunk]) -> bool     store.entries_in_memory(..) -> Result<Option<Vec<Entry>>>
+//! store.begin_load() -> Option<LoadJob<D>>   store.finish_load(job.run()) -> Result<PgId>   store.release_loaded()
+//!
 //! // Space (design 5.10): credits() is what may still be admitted; what was sequenced is never refused for space.
 //! store.space() -> Space { total_bytes, free_bytes, reserved_bytes }     store.credits() -> u64     store.refresh_space() -> Result<()>
 //!
@@ -100,6 +104,7 @@ mod block_table;
 mod checkpoint;
 mod chunk_entry;
 mod config;
+mod cuts;
 mod damage;
 mod descriptor;
 pub mod disk;
@@ -119,6 +124,7 @@ mod layer_maps;
 mod layout;
 pub mod mutants;
 mod overlay;
+pub mod owner_thread;
 mod plan;
 mod planned_read;
 mod presence;
@@ -143,6 +149,7 @@ mod superblock;
 #[cfg(test)]
 mod tests;
 mod together;
+mod totals;
 
 pub use block_table::TableJob;
 pub use checkpoint::{CheckpointJob, CheckpointOutcome};
@@ -169,8 +176,9 @@ pub use state::{
     SessionRecord,
 };
 pub use store::{
-    Changes, CheckpointsFree, ChunkHashes, ChunkInfo, Conversion, Coverage, JournalMark, JournalPressure, ObjectEnd,
-    Readers, RecoveryReport, Repaired, Store, SyncJob, SyncOutcome, TrimJob, TrimOutcome, TrimWork, WriteJob,
+    Changes, CheckpointsFree, ChunkHashes, ChunkInfo, Conversion, Coverage, JournalMark, JournalPressure, LoadJob,
+    LoadOutcome, ObjectEnd, Readers, RecoveryReport, RepairSync, Repaired, Store, SyncJob, SyncOutcome, TrimJob,
+    TrimOutcome, TrimWork, WriteJob,
 };
 pub use stored::{ChunkLocation, FileRange};
 pub use superblock::{Expected, Identity, check_disk, read_from_device};

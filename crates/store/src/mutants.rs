@@ -193,4 +193,18 @@ weft_types::planted_bugs! {
     MoveTrustsTrailer,
     /// The directory of chunk files is removed before all are moved (design 6.4).
     RemoveUnmovedChunks,
+    /// The state file leaves out the cuts (design 6.5).
+    StateWithoutCuts,
+    /// A cut also concerns the chunks that were written after it (design 6.5).
+    CutTakesLaterChunks,
+    /// A cut stays when its entry is dropped from the log (design 6.5).
+    CutOutlivesItsEntry,
+    /// A cut is dropped while dead chunks are stored (design 6.5).
+    DropCutEarly,
+    /// A checkpoint changes a chunk without applying the cuts that it has missed (design 6.5).
+    WriteHidesCut,
+    /// Listings pass over a chunk that was written among dead ones (design 6.5).
+    HideRewrittenChunk,
+    /// Loaded hashes are used although a checkpoint has changed their chunk (design 6.6).
+    UseOutdatedLoad,
 }

@@ -203,6 +203,22 @@ impl ChunkOverlay {
         }
     }
 
+    /// The blocks that the journal has, if nothing else has happened to the chunk.
+    pub(crate) fn only_written(&self) -> Option<impl ExactSizeIterator<Item = u16> + Clone> {
+        self.marks.is_empty().then(|| self.blocks.iter().map(|(block, _)| *block))
+    }
+
+    /// At most so many blocks have become present.
+    pub(crate) fn most_added_blocks(&self) -> u64 {
+        let filled = self.marks.iter().filter(|mark| matches!(mark.made, Made::Present | Made::Zero));
+        self.blocks.len() as u64 + filled.map(|mark| u64::from(mark.to - mark.from)).sum::<u64>()
+    }
+
+    /// Whether nothing that is stored of the chunk counts any more.
+    pub(crate) fn hides_all(&self, size: ChunkSize) -> bool {
+        self.marks.iter().any(|mark| mark.made != Made::Present && mark.from == 0 && mark.to >= size.blocks().into())
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.blocks.is_empty() && self.marks.is_empty()
     }

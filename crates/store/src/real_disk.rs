@@ -178,6 +178,7 @@ impl Disk for RealDisk {
 
 impl DiskFile for RealFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        crate::owner_thread::check_blocking_read();
         let mut done = 0;
         while done < buffer.len() {
             match rustix::io::pread(&self.file, &mut buffer[done..], offset + done as u64) {

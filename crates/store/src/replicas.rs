@@ -3,8 +3,10 @@
 //! Guarantees: a replica that is removed and created again has another birth. Must not know: the journal, files.
 
 use crate::chunk_entry::Catalog;
+use crate::cuts::CutLists;
 use crate::error::{Result, StoreError};
 use crate::group::Group;
+use crate::mutants::{Mutant, planted};
 use crate::state::GroupSnapshot;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,6 +16,7 @@ pub(crate) struct Replicas {
     groups: BTreeMap<PgId, Group>,
     volumes: BTreeMap<VolumeId, ChunkSize>,
     last_birth: u64,
+    cuts_above: Option<usize>,
 }
 
 impl std::ops::Deref for Replicas {
@@ -26,7 +29,7 @@ impl std::ops::Deref for Replicas {
 
 impl Replicas {
     pub(crate) fn new(volumes: &[(VolumeId, ChunkSize)]) -> Self {
-        Self { groups: BTreeMap::new(), volumes: volumes.iter().copied().collect(), last_birth: 0 }
+        Self { groups: BTreeMap::new(), volumes: volumes.iter().copied().collect(), last_birth: 0, cuts_above: None }
     }
 
     pub(crate) fn register(&mut self, volume: VolumeId, size: ChunkSize) {
@@ -43,7 +46,21 @@ impl Replicas {
 
     pub(crate) fn create(&mut self, pg: PgId, size: ChunkSize, snapshot: GroupSnapshot) {
         self.last_birth += 1;
-        self.groups.insert(pg, Group::new(pg, self.last_birth, size, snapshot));
+        let mut group = Group::new(pg, self.last_birth, size, snapshot);
+        group.cuts_above = self.cuts_above;
+        self.groups.insert(pg, group);
+    }
+
+    pub(crate) fn allow_cuts(&mut self, above_chunks: usize) {
+        self.cuts_above = Some(above_chunks);
+        self.groups.values_mut().for_each(|group| group.cuts_above = self.cuts_above);
+    }
+
+    /// For the state file. `None` while they are not allowed.
+    pub(crate) fn cuts(&self) -> Option<BTreeMap<PgId, CutLists>> {
+        let with_cuts =
+            self.groups.values().filter(|group| !group.cuts.lists().is_empty() && !planted(Mutant::StateWithoutCuts));
+        self.cuts_above.map(|_| with_cuts.map(|group| (group.pg, group.cuts.lists().clone())).collect())
     }
 
     pub(crate) fn remove(&mut self, pg: &PgId) -> Option<Group> {

@@ -5,6 +5,7 @@
 
 use crate::chunk_entry::PageNumber;
 use crate::config::Geometry;
+use crate::cuts::CutLists;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use weft_types::limits::MAX_DEDUPE_PER_SESSION;
@@ -152,6 +153,9 @@ pub struct DiskState {
     /// From disk format 5 on it follows the other fields.
     #[serde(skip)]
     pub(crate) slots: Option<SlotState>,
+    /// From feature level 22 on they follow `slots`.
+    #[serde(skip)]
+    pub(crate) cuts: Option<BTreeMap<PgId, CutLists>>,
 }
 
 /// What the `state` file has of a disk with slots.

@@ -143,19 +143,25 @@ impl<D: Disk> StoredChunk<D> {
         matches!(&hashes, Hashes::Pages(pages) if pages.is_read()).then_some(hashes)
     }
 
-    /// Whether [`Self::hashes`] would need the disk.
-    pub(crate) fn is_cold(&self) -> bool {
-        match self.slots() {
-            Some(_) => self.hashes_in_memory().is_none(),
-            None => !self.reader.files.has(self.key.pg, self.key.chunk),
-        }
+    /// Whether the index alone tells that the block is absent.
+    pub(crate) fn surely_lacks(&self, block: u16) -> bool {
+        self.slots().is_some_and(|slots| {
+            let paging = slots.geometry.paging(self.key.size);
+            self.home.page(usize::from(block) / paging.page_blocks).regions & paging.region_bit(block.into()) == 0
+        })
+    }
+
+    /// As [`Self::hashes_in_memory`], but of a chunk file only while it is open.
+    pub(crate) fn warm_hashes(&self) -> Option<Hashes> {
+        (self.slots().is_some() || self.reader.files.has(self.key.pg, self.key.chunk))
+            .then(|| self.hashes_in_memory())?
     }
 
     /// `None`: the blocks are lost.
     pub(crate) fn open_for_writing(&self) -> Result<Option<Region<D::File>>> {
         match self.slots() {
             Some(slots) => slots.open_by_name(self.key, &self.home, OpenMode::Existing).during("opening a chunk"),
-            None => Ok(self.open_with_trailer(Waiting::Allowed)?.and_then(|opened| opened.blocks)),
+            None => self.reader.files.open_blocks(self.key.pg, self.key.chunk).during("opening a chunk"),
         }
     }
 
@@ -180,7 +186,11 @@ pub(crate) fn found_in<D: Disk>(
     waiting: Waiting,
 ) -> Result<Vec<Found>> {
     let hashes = stored.map(|stored| stored.hashes(range, waiting)).transpose()?;
-    let in_file = |block: u16| hashes.as_ref().map_or(Found::Nothing, |hashes| hashes.found(block));
+    Ok(found_with(hashes.as_ref(), overlay, range))
+}
+
+pub(crate) fn found_with(hashes: Option<&Hashes>, overlay: Option<&ChunkOverlay>, range: BlockRange) -> Vec<Found> {
+    let in_file = |block: u16| hashes.map_or(Found::Nothing, |hashes| hashes.found(block));
     let found = range.blocks().map(|block| match overlay.map_or(Whereabouts::File, |o| o.find(block.0)) {
         Whereabouts::Journal(found) => Found::Content(found.hash),
         Whereabouts::Absent => Found::Nothing,
@@ -189,5 +199,5 @@ pub(crate) fn found_in<D: Disk>(
         Whereabouts::FileOrZero if matches!(in_file(block.0), Found::Nothing | Found::Hole) => Found::Zeros,
         Whereabouts::FileOrZero | Whereabouts::File => in_file(block.0),
     });
-    Ok(found.collect())
+    found.collect()
 }

@@ -199,15 +199,19 @@ pub(crate) fn read_superblock<D: Disk>(disk: &D) -> Result<Superblock> {
 }
 
 pub(crate) fn write_state<D: Disk>(disk: &D, state: &DiskState) -> Result<()> {
-    match &state.slots {
-        Some(slots) => sealed::write(disk, Seal { version: VERSION_WITH_SLOTS, ..STATE }, &(state, slots)),
-        None => sealed::write(disk, STATE, state),
+    let with_slots = Seal { version: VERSION_WITH_SLOTS, ..STATE };
+    match (&state.slots, &state.cuts) {
+        (Some(slots), Some(cuts)) => sealed::write(disk, with_slots, &(state, slots, cuts)),
+        (Some(slots), None) => sealed::write(disk, with_slots, &(state, slots)),
+        (None, _) => sealed::write(disk, STATE, state),
     }
 }
 
 pub(crate) fn read_state<D: Disk>(disk: &D) -> Result<DiskState> {
     let decode = |version: u32, body: &[u8]| match version {
-        VERSION_WITH_SLOTS.. => codec::decode(body).map(|(state, slots)| DiskState { slots: Some(slots), ..state }),
+        VERSION_WITH_SLOTS.. => codec::decode(body)
+            .map(|(state, slots, cuts)| DiskState { slots: Some(slots), cuts: Some(cuts), ..state })
+            .or_else(|_| codec::decode(body).map(|(state, slots)| DiskState { slots: Some(slots), ..state })),
         _ => codec::decode(body),
     };
     match sealed::read_with(disk, STATE, decode)? {

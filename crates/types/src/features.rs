@@ -80,8 +80,10 @@ impl FeatureLevel {
     pub const SAFEGUARDS: Self = Self(20);
     /// Disks are converted to format 5, one node at a time (design 6.4).
     pub const SLOTS: Self = Self(21);
+    /// Disks truncate and delete large objects in steps, and the smaller of two layers moves (design 6.5, 8.4).
+    pub const COST_BY_CHANGE: Self = Self(22);
     /// All that this release knows.
-    pub const KNOWN: Self = Self::SLOTS;
+    pub const KNOWN: Self = Self::COST_BY_CHANGE;
 }
 
 impl fmt::Display for FeatureLevel {

@@ -219,6 +219,11 @@ pub struct ChunkId {
     pub index: crate::geometry::ChunkIndex,
 }
 
+impl ChunkId {
+    pub const FIRST: Self = Self { object: ObjectId(0), index: crate::geometry::ChunkIndex(0) };
+    pub const LAST: Self = Self { object: ObjectId(u64::MAX), index: crate::geometry::ChunkIndex(u32::MAX) };
+}
+
 impl fmt::Display for ChunkId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.object, self.index)

@@ -130,6 +130,8 @@ pub enum TidyWay {
         /// Of the upper layer, which may still be read as the object of a snapshot.
         generation: TruncateGeneration,
     },
+    /// The leader measures both layers. Nothing moves until the metadata group has recorded which of them does.
+    FoldOrLift,
 }
 
 #[cfg(test)]

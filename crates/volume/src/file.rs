@@ -9,7 +9,7 @@ use std::future::Future;
 use std::ops::Range;
 use std::sync::Arc;
 use tokio::task::JoinHandle;
-use weft_client::{Durability, FileHandle, FlushScope, LockOutcome, LockRequest};
+use weft_client::{Durability, FileHandle, FlushScope, LockOutcome, LockRequest, Seek};
 use weft_proto::namespace::LockWait;
 use weft_types::limits::MAX_IO_BYTES;
 use weft_types::{ErrorKind, InodeNumber, LockKind, LockOwner, LockRange};
@@ -196,15 +196,19 @@ impl DataRanges {
         while self.found.len() < 2 && !self.rest.is_empty() {
             let window = self.rest.start..self.rest.end.min(self.rest.start.saturating_add(LOOKED_THROUGH_BYTES));
             self.rest.start = window.end;
+            let is_last = self.rest.is_empty();
             let looked = self.file.ask(0, move |file| async move {
-                // Nothing is behind the end.
-                let past_the_end = window.start >= file.size_bytes();
-                Ok((file.presence(window).await?, past_the_end))
+                let found = file.presence(window.clone()).await?;
+                // A seek passes over a long hole at once, and finds nothing behind the end.
+                let next = if found.is_empty() && !is_last {
+                    file.seek(window.end, Seek::Data).await?
+                } else {
+                    Some(window.end)
+                };
+                Ok((found, next))
             });
-            let (found, past_the_end) = looked.await?;
-            if past_the_end {
-                self.rest.start = self.rest.end;
-            }
+            let (found, next) = looked.await?;
+            self.rest.start = next.unwrap_or(self.rest.end);
             for range in found {
                 match self.found.back_mut() {
                     Some(last) if last.end == range.start => last.end = range.end,

@@ -92,11 +92,16 @@ pub fn run(context: Context<'_>, arguments: &HealArguments) -> Outcome {
     watch(&admin, &volume, context)
 }
 
-fn watch(admin: &Admin, volume: &VolumeRecord, context: Context<'_>) -> Outcome {
+fn chunk_bar() -> ProgressBar {
     let bar = ProgressBar::new(0);
     if let Ok(style) = ProgressStyle::with_template("{bar:30} {pos}/{len} chunks  {msg}") {
         bar.set_style(style);
     }
+    bar
+}
+
+fn watch(admin: &Admin, volume: &VolumeRecord, context: Context<'_>) -> Outcome {
+    let bar = chunk_bar();
     let began = Instant::now();
     let mut watched = Watched::default();
     loop {
@@ -273,7 +278,13 @@ fn compare(admin: &Admin, volume: &VolumeRecord) -> Outcome<Comparison> {
     let mut silent: Vec<_> = down.map(|node| Silence::new(&status.map, node.id, &"it is down")).collect();
     let mut all = Vec::new();
     let is_asked = |node: &NodeRecord| node.state == NodeState::Live && has_replicas(&status, volume, node);
-    for answer in admin.ask_those(&status, is_asked, &AdminRequest::ReplicaDigests { volume: volume.id }) {
+    let (asked, bar) = (Vec::from_iter(status.map.nodes.iter().filter(|node| is_asked(node))), chunk_bar());
+    let answers = admin.digests(&asked, volume.id, |done, total| {
+        bar.set_length(total);
+        bar.set_position(done);
+    });
+    bar.finish_and_clear();
+    for answer in answers {
         match answer.reply {
             Ok(AdminReply::Digests(digests)) => all.extend(digests),
             Ok(other) => silent.push(Silence::new(&status.map, answer.node, &format!("it answered {other:?}"))),

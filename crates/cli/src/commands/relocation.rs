@@ -20,6 +20,8 @@ use weft_types::map::{ClusterMap, DiskRecord, DiskState, NodeRecord, NodeState, 
 use weft_types::{DiskId, VolumeId};
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// The only disk that can take the replicas may be away for a moment.
+const TARGET_PATIENCE: Duration = Duration::from_secs(120);
 
 #[derive(Clone, Copy, Args)]
 pub struct Patience {
@@ -210,7 +212,7 @@ pub fn wait(admin: &Admin, goal: &Goal) -> Outcome<Moved> {
     if let Ok(style) = ProgressStyle::with_template("{bar:30} {pos}/{len} replicas  {msg}") {
         bar.set_style(style);
     }
-    let (began, mut most) = (Instant::now(), 0);
+    let (began, mut most, mut had_moves) = (Instant::now(), 0, None);
     loop {
         let map = admin.leader_status()?.map;
         let report = admin.placement(Vec::new())?;
@@ -220,7 +222,9 @@ pub fn wait(admin: &Admin, goal: &Goal) -> Outcome<Moved> {
             bar.finish_and_clear();
             return Ok(Moved { replicas: most, seconds: began.elapsed().as_secs() });
         }
-        if report.ahead.is_empty() && report.under_way.is_empty() {
+        if !report.ahead.is_empty() || !report.under_way.is_empty() {
+            had_moves = Some(Instant::now());
+        } else if had_moves.is_none_or(|at| at.elapsed() >= TARGET_PATIENCE) {
             bar.finish_and_clear();
             check_places(&report)?;
         }

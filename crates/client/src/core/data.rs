@@ -424,6 +424,7 @@ impl DataCore {
             Operation::Layered { operation, .. } => self.classify(file, operation),
             Operation::Survey { pg, .. }
             | Operation::Allocation { pg, .. }
+            | Operation::ListChunks { pg, .. }
             | Operation::Truncate { pg, .. }
             | Operation::ObjectExtent { pg, .. } => (Some(*pg), State::Queued),
             // Of this core's own, which never come this way.
@@ -933,6 +934,7 @@ fn outcome_of(operation: &Operation, reply: DataReply, payload: Bytes) -> Result
             Ok(Outcome::Extent { end_bytes, allocated_bytes })
         }
         (Operation::Allocation { .. }, DataReply::Allocation(page)) => Ok(Outcome::Allocation(page)),
+        (Operation::ListChunks { .. }, DataReply::Chunks(list)) => Ok(Outcome::Chunks(list)),
         (Operation::Table { .. }, DataReply::Read) => Ok(Outcome::Read(payload)),
         (Operation::Presence { .. }, DataReply::Presence(runs)) => Ok(Outcome::Presence(runs)),
         (_, reply) => Err(ErrorKind::Io(format!("a node answered with {reply:?}, which was not asked for"))),

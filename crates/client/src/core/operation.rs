@@ -3,8 +3,9 @@
 use super::name_cache::Unshared;
 use bytes::Bytes;
 use weft_proto::data::{
-    AGAIN, AgainChange, AgainRequest, AllocationPage, Contents, CopyRequest, CopySource, DataRequest, DiscardRequest,
-    FillRequest, ReadRequest, SentAllRequest, Survey, SurveyRequest, TruncateRequest, WriteRequest,
+    AGAIN, AgainChange, AgainRequest, AllocationPage, ChunkList, Contents, CopyRequest, CopySource, DataRequest,
+    DiscardRequest, FillRequest, ListRequest, ReadRequest, SentAllRequest, Survey, SurveyRequest, TruncateRequest,
+    WriteRequest,
 };
 use weft_types::{
     AckMode, BlockHash, BlockIndex, BlockRange, ChunkId, ErrorKind, InodeNumber, Lineage, LogPosition, LossGeneration,
@@ -120,6 +121,12 @@ pub enum Operation {
     Allocation {
         pg: PgId,
         from: ObjectId,
+    },
+    ListChunks {
+        pg: PgId,
+        from: ChunkId,
+        lineage: Lineage,
+        most_chunks: u16,
     },
 }
 
@@ -329,6 +336,10 @@ impl Operation {
                 let generation = TruncateGeneration(0);
                 (DataRequest::ObjectExtent { pg, map_version, object: *object, generation }, Bytes::new())
             }
+            (&Self::ListChunks { from, ref lineage, most_chunks, .. }, None) => (
+                DataRequest::ListChunks(ListRequest { pg, map_version, from, lineage: lineage.clone(), most_chunks }),
+                Bytes::new(),
+            ),
             (&Self::Allocation { from, .. }, None) => (DataRequest::Allocation { pg, map_version, from }, Bytes::new()),
             (Self::Presence { chunk }, None) => {
                 (DataRequest::Presence { pg, map_version, chunk: *chunk }, Bytes::new())
@@ -351,6 +362,7 @@ pub enum Outcome {
     Flushed(Vec<(PgId, LossGeneration)>),
     Surveyed(Survey),
     Allocation(AllocationPage),
+    Chunks(ChunkList),
 }
 
 /// What came of an operation.

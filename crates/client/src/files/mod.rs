@@ -25,6 +25,7 @@
 //! | `handle` | an open file as programs have it, with its operations |
 
 mod allocation;
+mod chunk_walk;
 mod handle;
 mod known_file;
 mod listing;

@@ -211,7 +211,13 @@ impl Network for QuicNetwork {
 }
 
 fn can_carry(connection: &Connection, request: &DataRequest) -> bool {
-    !matches!(request, DataRequest::Relay(_)) || connection.features() >= FeatureLevel::RELAYS
+    (!matches!(request, DataRequest::Relay(_)) || connection.features() >= FeatureLevel::RELAYS)
+        && !is_unknown_to(connection, request)
+}
+
+/// The node would call it malformed, which its caller expects.
+fn is_unknown_to(connection: &Connection, request: &DataRequest) -> bool {
+    matches!(request.bare(), DataRequest::ListChunks(_)) && connection.features() < FeatureLevel::COST_BY_CHANGE
 }
 
 /// Large answers travel apart from small ones too, so the request decides for its answer.
@@ -258,6 +264,7 @@ async fn send_later(
 ) {
     let DataCall { request, payload, deadline, .. } = call;
     let answer = match up(&peer, deadline).await {
+        Ok(connection) if is_unknown_to(&connection, &request) => Ok((Err(DataError::Malformed), Bytes::new())),
         Ok(connection) if !can_carry(&connection, &request) => Err(NoAnswer(NO_RELAY.to_owned())),
         Ok(connection) => {
             // This may be a new connection, to an earlier release.

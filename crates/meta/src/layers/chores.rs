@@ -21,6 +21,9 @@ use weft_types::{Below, FeatureLevel, ObjectId, Reach, TidyWay, Tidying, Timesta
 /// Layers that one command deals with: those of the largest snapshot.
 const LAYERS_AT_ONCE: usize = MAX_SNAPSHOT_NAMES;
 
+/// This reach hides nothing, and rules out a fold between the two layers for good: steps of their lift may arrive at any time.
+const LIFTED_REACH_BYTES: u64 = u64::MAX;
+
 /// Decides anew what is to be done about a layer.
 pub(super) fn review(space: &mut Space<'_, '_>, object: ObjectId) -> Result<(), Fault> {
     let Some(layer) = find(space, object)?.filter(|layer| layer.inode.is_none()) else { return Ok(()) };
@@ -64,6 +67,7 @@ fn tidy(space: &mut Space<'_, '_>, layer: &Layer, upper: &Layer) -> Result<(), F
     let beside_fold = is_folded_into(space, upper.object)?
         || layer.lower().map_or(Ok(false), |lower| is_folded_into(space, lower))?;
     let way = match (upper.sealed.as_ref().filter(|_| !beside_fold || planted(Mutant::FoldBesideFold)), reach) {
+        (Some(_), Reach::All) if may_choose(space, layer.object, upper.object)? => TidyWay::FoldOrLift,
         (Some(_), _) if reach == Reach::All || planted(Mutant::FoldPastReach) => TidyWay::Fold,
         (Some(above), Reach::Bytes(reach_bytes)) if is_bounded && may_lift(space, layer.object)? => {
             TidyWay::Lift { reach_bytes, generation: above.generation }
@@ -79,6 +83,33 @@ fn tidy(space: &mut Space<'_, '_>, layer: &Layer, upper: &Layer) -> Result<(), F
 fn may_lift(space: &Space<'_, '_>, object: ObjectId) -> Result<bool, Fault> {
     let is_stale = StaleLayers::of(space.txn, space.volume)?.contain(space.txn, space.volume, object)?;
     Ok(!is_stale || planted(Mutant::LiftStaleLayer))
+}
+
+/// After a fold there is no choice, because its steps may arrive at any time.
+fn may_choose(space: &Space<'_, '_>, object: ObjectId, upper: ObjectId) -> Result<bool, Fault> {
+    let was_folded =
+        space.txn.fetch(&keys::repeated_fold(space.volume, object))? == Some(upper) && !planted(Mutant::LiftAfterFold);
+    Ok(feature_level(space.txn)? >= FeatureLevel::COST_BY_CHANGE && !was_folded)
+}
+
+/// The leader has measured two layers, and found the lower one much smaller.
+pub(crate) fn choose_lift(space: &mut Space<'_, '_>, object: ObjectId, turn: TruncateGeneration) -> Result<(), Fault> {
+    let item = space.txn.fetch::<ReclaimItem>(&keys::chore(Chore::Fold, space.volume, object))?;
+    let Some(ReclaimWhat::Tidy { tidying: tidying @ Tidying { way: TidyWay::FoldOrLift, .. }, .. }) =
+        item.filter(|item| item.generation() == turn).map(|item| item.what)
+    else {
+        return Ok(());
+    };
+    let upper = load(space, object.in_layer(tidying.upper))?;
+    let way = match upper.sealed.as_ref().map(|sealed| sealed.generation) {
+        Some(generation) if may_lift(space, object)? && queued(space, upper.object)?.is_none() => {
+            let reach = if planted(Mutant::FoldAfterLift) { Reach::All } else { Reach::Bytes(LIFTED_REACH_BYTES) };
+            store(space, &Layer { below: Some(Below { layer: object.layer(), reach }), ..upper })?;
+            TidyWay::Lift { reach_bytes: LIFTED_REACH_BYTES, generation }
+        }
+        _ => TidyWay::Fold,
+    };
+    hand_out(space, object, Tidying { way, ..tidying })
 }
 
 fn hand_out(space: &mut Space<'_, '_>, object: ObjectId, tidying: Tidying) -> Result<(), Fault> {
@@ -104,6 +135,7 @@ pub(crate) fn tidied(space: &mut Space<'_, '_>, object: ObjectId, turn: Truncate
         let upper = object.in_layer(tidying.upper);
         let layer = load(space, upper)?;
         match tidying.way {
+            TidyWay::FoldOrLift => hand_out(space, object, Tidying { way: TidyWay::Fold, ..tidying })?,
             TidyWay::Fold => {
                 store(space, &Layer { folded: true, ..layer })?;
                 review(space, upper)?;
@@ -154,6 +186,9 @@ fn remove_notes(space: &mut Space<'_, '_>, object: ObjectId) -> Result<(), Fault
     if let Some(upper) = space.txn.fetch(&lift)?.filter(|_| !planted(Mutant::LeakAbandonedLift)) {
         reclaim::queue_object(space.txn, space.volume, upper)?;
     }
+    if feature_level(space.txn)? >= FeatureLevel::COST_BY_CHANGE {
+        space.txn.remove(keys::repeated_fold(space.volume, object));
+    }
     for key in [lift, keys::layer_birth(space.volume, object), keys::pruned_at(space.volume, object)] {
         space.txn.remove(key);
     }
@@ -187,7 +222,8 @@ pub(crate) fn forget(space: &mut Space<'_, '_>) -> Result<(), Fault> {
             (object.in_layer(lower), if planted(Mutant::ForgetDropsReach) { Reach::All } else { reach });
         for upper in uppers(space, object, usize::MAX)? {
             let layer = load(space, upper)?;
-            let below = layer.below.map(|below| Below { layer: lower.layer(), reach: reach.min(below.reach) });
+            let own = layer.below.map(|below| below.reach).filter(|own| *own != Reach::Bytes(LIFTED_REACH_BYTES));
+            let below = Some(Below { layer: lower.layer(), reach: reach.min(own.unwrap_or(Reach::All)) });
             store(space, &Layer { below, ..layer })?;
             space.txn.remove(keys::upper(volume, object, upper));
             space.txn.put(keys::upper(volume, lower, upper), &())?;
@@ -245,6 +281,11 @@ pub(crate) fn fold_anew(space: &mut Space<'_, '_>) -> Result<(), Fault> {
         let layer = Layer { folded: false, ..layer };
         store(space, &layer)?;
         drop_chores(space, layer.object);
+        if let Some(lower) = layer.lower()
+            && feature_level(space.txn)? >= FeatureLevel::COST_BY_CHANGE
+        {
+            space.txn.put(keys::repeated_fold(space.volume, lower), &layer.object)?;
+        }
         review_below(space, &layer)?;
         if feature_level(space.txn)? >= FeatureLevel::BOUNDED_LAYERS {
             // It may have been lifted.

@@ -145,6 +145,8 @@ pub struct SessionFact {
 pub enum Reclaimed {
     /// Every placement group of the volume has done it.
     Finished,
+    /// The layers were measured, and a lift moves less than a fold.
+    LiftIsCheaper,
     /// Some did not; it is tried again later.
     Failed,
 }

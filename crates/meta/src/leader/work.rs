@@ -24,6 +24,7 @@ enum State {
     Due(BootTime),
     Running,
     Finished,
+    LiftIsCheaper,
     /// With the end that was collected.
     Collected(u64),
 }
@@ -84,6 +85,7 @@ impl Work {
         if let Some(state) = self.reclaims.get_mut(&key) {
             *state = match outcome {
                 Reclaimed::Finished => State::Finished,
+                Reclaimed::LiftIsCheaper => State::LiftIsCheaper,
                 Reclaimed::Failed => State::Due(now + WORK_RETRY),
             };
         }
@@ -128,9 +130,12 @@ impl Work {
                         propose.act(LeaderAction::StartReclaim(*item));
                     }
                 }
-                Some(State::Finished) => {
+                Some(state @ (State::Finished | State::LiftIsCheaper)) => {
                     let (volume, object, generation) = key;
-                    let command = Command::ReclaimDone { volume, object, generation };
+                    let command = match state {
+                        State::LiftIsCheaper => Command::ChooseLift { volume, object, generation },
+                        _ => Command::ReclaimDone { volume, object, generation },
+                    };
                     propose.propose(Topic::Reclaimed(volume, object, generation), command);
                 }
                 _ => {}

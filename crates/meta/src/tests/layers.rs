@@ -236,6 +236,64 @@ pub(super) fn a_folded_layer_stays_while_a_replica_is_stale() -> Outcome {
     Ok(())
 }
 
+/// The middle one of three snapshots is deleted, and the leader has measured the two layers.
+fn weighed(is_lower_smaller: bool) -> Shop {
+    let mut shop = Shop::new();
+    let known_by = shop.w.map().nodes.iter().map(|node| (node.id, node.incarnation)).collect();
+    shop.w.run(Command::UseFeatures { up_to: FeatureLevel::COST_BY_CHANGE, known_by });
+    for name in ["a", "b", "c"] {
+        shop.write();
+        shop.take(name).unwrap();
+    }
+    shop.delete("b").unwrap();
+    assert_eq!(shop.tidyings(), [TidyWay::FoldOrLift]);
+    let item = read::facts(&shop.w.view).unwrap().reclaims[0];
+    let (volume, object, generation) = (VOLUME, item.object, item.generation());
+    let mut verdicts =
+        [Command::ReclaimDone { volume, object, generation }, Command::ChooseLift { volume, object, generation }];
+    // The second is a former leader's, and comes too late.
+    verdicts.rotate_left(is_lower_smaller.into());
+    for verdict in verdicts {
+        shop.w.run(verdict);
+    }
+    shop
+}
+
+#[test]
+fn the_smaller_layer_moves_and_the_next_pair_is_measured_again() {
+    assert_eq!(weighed(false).tidyings(), [TidyWay::Fold]);
+    let mut shop = weighed(true);
+    assert!(matches!(shop.tidyings()[..], [TidyWay::Lift { reach_bytes: u64::MAX, .. }]));
+    shop.do_the_work();
+    assert_eq!(shop.reaches(), [Reach::All; 2]);
+    shop.delete("a").unwrap();
+    assert_eq!(shop.tidyings(), [TidyWay::FoldOrLift]);
+}
+
+pub(super) fn a_forced_replica_does_not_reverse_a_fold_or_a_lift() -> Outcome {
+    for is_lifted in [false, true] {
+        let mut shop = weighed(is_lifted);
+        let (leader, backups) = (shop.w.leader_node(), shop.w.backups());
+        shop.w.change(SetChange::Remove { disk: disk(backups[0]) });
+        shop.do_the_work();
+        for node in [leader, backups[1]] {
+            shop.w.kill(node);
+        }
+        shop.w.run(Command::ForceStale {
+            pg: PG,
+            disk: disk(backups[0]),
+            loss_generation: shop.w.pg().loss_generation,
+        });
+        let is_right = match shop.tidyings()[..] {
+            [TidyWay::Fold] => !is_lifted,
+            [TidyWay::Lift { .. } | TidyWay::Prune(_)] => is_lifted,
+            _ => false,
+        };
+        must!(is_right, "{:?} after the force", shop.tidyings());
+    }
+    Ok(())
+}
+
 pub(super) fn a_template_gets_no_deeper_by_its_clones() -> Outcome {
     let mut shop = Shop::new();
     shop.take("a").unwrap();

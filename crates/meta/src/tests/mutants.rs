@@ -139,6 +139,7 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
             layers::a_layer_stays_for_its_clones_and_goes_with_the_last
         }
         Mutant::LiftStaleLayer => layers::a_dead_node_leaves_a_bounded_number_of_layers,
+        Mutant::LiftAfterFold | Mutant::FoldAfterLift => layers::a_forced_replica_does_not_reverse_a_fold_or_a_lift,
         Mutant::ForgetDropsReach => layers::a_lifted_layer_passes_its_cut_on,
         Mutant::LeakLiftBesideDeletion => layers::a_lift_that_ends_during_the_deletion_has_it_repeated,
         Mutant::LeakAbandonedLift => layers::a_layer_that_is_deleted_under_a_lift_is_deleted_again,

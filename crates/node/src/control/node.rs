@@ -148,6 +148,7 @@ impl Node {
             disks: disks.clone(),
             reporter,
             describer: Rc::default(),
+            digests: Rc::default(),
             programs: super::sessions::programs::Programs::default(),
         };
         let dispatcher = Rc::new(Dispatcher {

@@ -115,6 +115,7 @@ impl Counters {
             + self.trim_jobs
             + self.reads_from_memory
             + self.reads_from_disk
+            + self.loads
             + self.scrubbed_blocks
     }
 }
@@ -159,6 +160,11 @@ counters! { {
     trim_jobs,
     reads_from_memory,
     reads_from_disk,
+    /// Jobs that read hashes or journal entries for a replica.
+    loads,
+    /// Entries of the chunk indexes that the data thread has looked up, and the most in one turn.
+    index_visits,
+    turn_visits_most,
     /// That mounts on this machine made from the node's files. They are part of `requests`, `bytes_read` and `read_total`.
     local_reads,
     /// Replicas of groups that had moved to other disks.

@@ -52,6 +52,7 @@ impl<H: Host> Access for DataNodeHandle<H> {
     type Host = H;
 
     fn act<T>(&self, act: impl FnOnce(&mut Rooms<'_, H>) -> T) -> T {
+        let _rule = self.shared.borrow().disks.read_rule();
         act(&mut self.shared.borrow_mut().rooms().0)
     }
 
@@ -87,6 +88,7 @@ impl<H: Host> DataNodeHandle<H> {
 
     /// What the control side says, `Stop` aside: that one is the shell's, see [`DataNodeHandle::begin_stop`].
     pub fn control(&self, message: ToData) {
+        let _rule = self.shared.borrow().disks.read_rule();
         // Whoever asked may have given up: then nobody hears the answer.
         match message {
             ToData::Registered { incarnation, map_version } => {
@@ -105,7 +107,7 @@ impl<H: Host> DataNodeHandle<H> {
             ToData::Heal { volume, reply } => {
                 drop(reply.send(self.act(|rooms| heal_progress(&rooms.machines, volume))))
             }
-            ToData::Digests { volume, reply } => digest::start(self, volume, reply),
+            ToData::Digests { volume, progress, reply } => digest::start(self, volume, progress, reply),
             ToData::Verify { request, reply } => {
                 let verifications = self.shared.borrow().upkeep.verifications.clone();
                 verifications.start(self, request, reply);
@@ -148,6 +150,7 @@ impl<H: Host> DataNodeHandle<H> {
 
     pub fn request(&self, body: DataRequest, payload: Bytes, replier: H::Replier, from: Speaker) {
         let mut node = self.shared.borrow_mut();
+        let _rule = node.disks.read_rule();
         node.begin_turn();
         let (Rooms { mut machines, requests }, upkeep) = node.rooms();
         let answer = Answer::Wire(replier);
@@ -181,6 +184,7 @@ impl<H: Host> DataNodeHandle<H> {
     /// From the node at the other end of a link.
     pub fn peer_message(&self, from: NodeId, envelope: Envelope) {
         let mut node = self.shared.borrow_mut();
+        let _rule = node.disks.read_rule();
         node.begin_turn();
         node.machines().peer_message(from, envelope);
     }
@@ -242,6 +246,7 @@ impl<H: Host> DataNodeHandle<H> {
         if node.run.stage == Stage::Stopped {
             return;
         }
+        let _rule = node.disks.read_rule();
         node.tick();
         let (mut rooms, upkeep) = node.rooms();
         upkeep.step(Occasion::Tick, &mut rooms, self);

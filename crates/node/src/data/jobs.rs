@@ -4,12 +4,12 @@ use super::group_key::GroupKey;
 use std::time::Instant;
 use tokio::sync::mpsc;
 use weft_replication::{Event, ReadTicket, RequestToken};
-use weft_store::{ReadOutcome, StoreError};
+use weft_store::{LoadOutcome, ReadOutcome, StoreError};
 use weft_types::{BlockRange, BootTime, ChunkId, DiskId, Lineage};
 
 /// The tick after which a read began.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub(crate) struct ReadAge(pub(crate) BootTime);
+pub struct ReadAge(pub(crate) BootTime);
 
 /// What comes back from the workers.
 pub enum Completion {
@@ -21,6 +21,9 @@ pub enum Completion {
     Write(DiskId),
     Read(ReadDone),
     Found(Box<Found>),
+    Loaded(DiskId, ReadAge, Box<LoadOutcome>),
+    /// The sync of a repaired block has ended.
+    RepairSynced(DiskId, std::io::Result<()>),
     /// A task has its result, and goes on by itself.
     ForTask,
 }

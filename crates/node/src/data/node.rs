@@ -114,6 +114,7 @@ impl<H: Host> DataNode<H> {
 
     /// Ends a turn: see the module.
     pub(crate) fn settle(&mut self) {
+        let _rule = self.disks.read_rule();
         self.begin_turn();
         let (Rooms { mut machines, requests }, _) = self.rooms();
         machines.groups.within_box.next_turn(&mut machines.groups.news);
@@ -138,12 +139,17 @@ impl<H: Host> DataNode<H> {
                 break;
             }
         }
+        self.disks.healthy_mut().for_each(|(_, disk)| disk.begin_loads());
+        let visits = weft_store::owner_thread::take_visits();
+        self.counters.index_visits += visits;
+        self.counters.turn_visits_most = self.counters.turn_visits_most.max(visits);
         if let Some(began) = self.turn_began.take() {
             self.counters.turn.took(began.elapsed());
         }
     }
 
     pub(crate) fn complete(&mut self, completion: Completion) {
+        let _rule = self.disks.read_rule();
         let mut machines = self.machines();
         let now = machines.host.now();
         let failures = match completion {
@@ -151,6 +157,11 @@ impl<H: Host> DataNode<H> {
             Completion::Checkpoint(disk) => machines.disks.checkpoint_done(disk, now, machines.counters),
             Completion::Write(disk) => machines.disks.write_done(disk),
             Completion::Found(found) => return machines.found(*found),
+            Completion::Loaded(disk, age, outcome) => {
+                machines.counters.loads += 1;
+                machines.disks.load_done(disk, age, *outcome, &mut machines.groups.news)
+            }
+            Completion::RepairSynced(disk, synced) => machines.disks.repair_synced(disk, synced),
             Completion::ForTask => return,
             Completion::Read(done) => {
                 let read = done.read.clone();

@@ -41,8 +41,8 @@ impl Shards {
             ToData::Map(map) => self.tell(|| ToData::Map(Arc::clone(&map))).await,
             ToData::Lease { until, map_version } => self.tell(|| ToData::Lease { until, map_version }).await,
             ToData::Heal { volume, reply } => self.ask(reply, |reply| ToData::Heal { volume, reply }, joined).await,
-            ToData::Digests { volume, reply } => {
-                self.ask(reply, |reply| ToData::Digests { volume, reply }, joined).await
+            ToData::Digests { volume, progress, reply } => {
+                self.ask(reply, |reply| ToData::Digests { volume, progress: progress.clone(), reply }, joined).await
             }
             ToData::Scrub { volume, action, reply } => {
                 self.ask(reply, |reply| ToData::Scrub { volume, action, reply }, joined).await

@@ -6,15 +6,15 @@ use crate::actions::Action;
 use crate::core::Context;
 use crate::entries::seen_by;
 use crate::events::{ReadOutcome, ReadTicket};
+use crate::listing::Selection;
 use crate::mutants::{Mutant, planted};
-use crate::tuning::MAX_LISTED_CHUNKS;
-use crate::view::{LogUnavailable, RemovalMemory};
+use crate::view::{Changes, LogUnavailable, RemovalMemory};
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use weft_proto::replication::{ListScope, Listing, Message};
+use weft_proto::replication::{ListScope, Listing, Message, RemovedChunks};
 use weft_types::limits::{MAX_APPEND_ENTRIES, MAX_FRAME_PAYLOAD_BYTES};
-use weft_types::{BlockRange, ChunkId, DiskId, Epoch, Incarnation, Lineage, LogPosition, checksum};
+use weft_types::{BlockRange, ChunkId, ChunkIndex, DiskId, Epoch, Incarnation, Lineage, LogPosition, checksum};
 
 /// Blocks being read for a member that repairs.
 pub(super) struct BlocksAsked {
@@ -61,47 +61,51 @@ pub(super) fn answer_blocks(cx: &mut Context<'_>, asked: &BlocksAsked, bytes: Op
     cx.send(asked.to, asked.to_incarnation, message);
 }
 
-/// Entries that a new primary lacks.
-pub(super) fn fetch(cx: &mut Context<'_>, from: DiskId, incarnation: Incarnation, epoch: Epoch, after: LogPosition) {
+/// Entries that a new primary lacks. False until they are loaded.
+pub(super) fn fetch(
+    cx: &mut Context<'_>,
+    from: DiskId,
+    incarnation: Incarnation,
+    epoch: Epoch,
+    after: LogPosition,
+) -> bool {
     let (entries, trimmed) = match cx.view.entries_after(after, MAX_APPEND_ENTRIES, MAX_FRAME_PAYLOAD_BYTES / 2) {
         Ok(entries) => (entries, false),
         Err(LogUnavailable::Trimmed) => (Vec::new(), true),
         // The asker repeats itself.
-        Err(LogUnavailable::Unreadable) => return,
+        Err(LogUnavailable::Unreadable) => return true,
+        Err(LogUnavailable::Loading) => return false,
     };
     let entries = entries.into_iter().map(|entry| Arc::new(seen_by(entry, from))).collect();
     cx.send(from, incarnation, Message::Fetched { epoch, after, entries, trimmed });
+    true
 }
 
 /// Chunks that may differ from the asker's.
 pub(super) fn list(cx: &Context<'_>, epoch: Epoch, run: u64, scope: &ListScope, page: Option<ChunkId>) -> Message {
-    let (all, removed, last) = match scope {
-        ListScope::All => (cx.view.chunks(), Vec::new(), Listing::Complete),
-        ListScope::Since { position, removed: removed_there } => {
-            let changes = cx.view.chunks_changed_since(*position);
-            if changes.memory == RemovalMemory::Forgotten {
-                (cx.view.chunks(), Vec::new(), Listing::CompleteOfAll)
-            } else {
-                let mut chunks: BTreeSet<ChunkId> = changes.chunks.into_iter().collect();
-                if !removed_there.is_empty() {
-                    // Also those before a cut. The asker may have given up one that is empty, and here it would keep the
-                    // generation from before the cut: later writes would wait for that cut for ever (decision 0031).
-                    let only_behind = planted(Mutant::EmptyMissesCut);
-                    chunks.extend(cx.view.chunks().into_iter().filter(|chunk| {
-                        removed_there
-                            .iter()
-                            .any(|r| r.object == chunk.object && (!only_behind || chunk.index >= r.from))
-                    }));
-                }
-                (chunks.into_iter().collect(), changes.removed, Listing::Complete)
+    let (mut selection, mut own, mut listing) =
+        (Selection { is_all: true, ..Selection::default() }, Changes::default(), Listing::Complete);
+    if let ListScope::Since { position, removed: removed_there } = scope {
+        let changes = cx.view.removed_since(*position);
+        if changes.memory == RemovalMemory::Forgotten {
+            listing = Listing::CompleteOfAll;
+        } else {
+            (selection.is_all, selection.changed_since, own) = (false, Some(*position), changes);
+            // Also those before a cut. The asker may have given up one that is empty, and here it would keep the
+            // generation from before the cut: later writes would wait for that cut for ever (decision 0031).
+            for run in removed_there {
+                selection.add_tail(RemovedChunks {
+                    from: if planted(Mutant::EmptyMissesCut) { run.from } else { ChunkIndex(0) },
+                    ..*run
+                });
             }
         }
-    };
-    let from = page.map_or(0, |last| all.partition_point(|chunk| *chunk <= last));
-    let chunks: Vec<ChunkId> = all[from..].iter().take(MAX_LISTED_CHUNKS).copied().collect();
-    if from + chunks.len() < all.len() {
-        Message::Changed { epoch, run, chunks, removed: Vec::new(), listing: Listing::More }
-    } else {
-        Message::Changed { epoch, run, chunks, removed, listing: last }
     }
+    let (mut chunks, last) = selection.step(cx.view, page);
+    // The asker goes on behind the last chunk of a page, so that one is listed even if it is unchanged.
+    chunks.extend(last.map_or(own.chunks, |last| vec![last]));
+    chunks.sort_unstable();
+    chunks.dedup();
+    let (removed, listing) = if last.is_some() { (Vec::new(), Listing::More) } else { (own.removed, listing) };
+    Message::Changed { epoch, run, chunks, removed, listing }
 }

@@ -12,6 +12,7 @@ use crate::actions::Action;
 use crate::core::Context;
 use crate::events::{ReadOutcome, ReadTicket};
 use crate::mutants::{Mutant, planted};
+use crate::tuning::RESYNC_PARALLEL_CHUNKS;
 use crate::withdrawal::{needs_copying, withdraws};
 use answers::{BlockReads, BlocksAsked, answer_blocks, fetch, list};
 use intake::Intake;
@@ -56,6 +57,8 @@ pub(crate) struct Backup {
     /// Set of the last resync that was begun here: only a later one can call us complete.
     syncing_since: SetVersion,
     block_reads: BlockReads,
+    /// Questions of the primary that wait for a load, the oldest first.
+    postponed: Vec<(DiskId, Incarnation, Message)>,
 }
 
 impl Backup {
@@ -117,6 +120,7 @@ impl Backup {
 
     /// Who leads hears of a loss when there is nothing to write, too.
     pub fn on_tick(&mut self, cx: &mut Context<'_>) {
+        self.on_loaded(cx);
         if !withdraws(cx) {
             return;
         }
@@ -128,7 +132,23 @@ impl Backup {
     }
 
     pub fn on_message(&mut self, cx: &mut Context<'_>, envelope: Envelope) {
-        let Envelope { from, from_incarnation, message, .. } = envelope;
+        self.on_message_of(cx, envelope.from, envelope.from_incarnation, envelope.message);
+    }
+
+    pub fn on_loaded(&mut self, cx: &mut Context<'_>) {
+        for (from, incarnation, message) in std::mem::take(&mut self.postponed) {
+            self.on_message_of(cx, from, incarnation, message);
+        }
+    }
+
+    fn postpone(&mut self, question: (DiskId, Incarnation, Message)) {
+        self.postponed.retain(|earlier| *earlier != question);
+        // No more are open at a time, so older ones are of a resync that has ended.
+        self.postponed.drain(..self.postponed.len().saturating_sub(RESYNC_PARALLEL_CHUNKS));
+        self.postponed.push(question);
+    }
+
+    fn on_message_of(&mut self, cx: &mut Context<'_>, from: DiskId, from_incarnation: Incarnation, message: Message) {
         let Some(epoch) = epoch_of_primary(&message) else { return };
         let old = epoch < cx.core.promised();
         if !old && withdraws(cx) {
@@ -160,7 +180,14 @@ impl Backup {
                 self.sync = SyncWish::Now;
                 self.report.get_or_insert(Resend::No);
             }
-            Message::Fetch { after, .. } => fetch(cx, from, from_incarnation, epoch, after),
+            Message::Fetch { after, .. } => {
+                if !fetch(cx, from, from_incarnation, epoch, after) {
+                    self.postpone((from, from_incarnation, message));
+                }
+            }
+            Message::HashChunk { chunk, .. } if !cx.view.has_hashes(&[chunk]) => {
+                self.postpone((from, from_incarnation, message))
+            }
             Message::BeginResync(begin) => self.on_begin_resync(cx, *begin),
             Message::FetchBlocks { repair, chunk, range, at_least, .. } => {
                 let asked = BlocksAsked { to: from, to_incarnation: from_incarnation, epoch, repair, chunk, range };

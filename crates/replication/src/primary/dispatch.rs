@@ -34,6 +34,7 @@ impl Primary {
                 let (requests, needs) = &mut self.lend_to_requests();
                 return (!requests.tidy.attempt(cx, needs, token, tidy)).then_some(request);
             }
+            ClientRequest::ListChunks(list) => (None, ReadKind::Chunks(list.clone())),
             ClientRequest::Survey(survey) => (None, ReadKind::Survey(survey.clone())),
             ClientRequest::Read(read) => (Some(read.session), ReadKind::Bytes(read.clone())),
             ClientRequest::Table(read) => (Some(read.session), ReadKind::Table(read.clone())),

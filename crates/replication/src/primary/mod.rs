@@ -145,6 +145,16 @@ impl Primary {
         self.requests.queue.expire(cx, &self.log, &self.gate);
         self.reads.expire(cx);
         self.members.talk_to_idle(cx, &self.log);
+        self.on_loaded(cx);
+    }
+
+    /// Whoever waits for hashes asks again.
+    pub fn on_loaded(&mut self, cx: &mut Context<'_>) {
+        let (reads, needs) = &mut self.lend_to_reads();
+        reads.on_loaded(cx, needs);
+        for bad in self.resync.on_loaded(cx, &mut self.log) {
+            self.repair(cx, Some(bad), Then::Nothing);
+        }
         self.log.retry_waiting = true;
     }
 
@@ -258,7 +268,7 @@ impl Primary {
                 self.repair(cx, bad, Then::Nothing);
             }
             Some(ReadPurpose::Copy(copy)) => {
-                let bad = self.resync.on_copy_read(cx, &mut self.log, &copy, outcome);
+                let bad = self.resync.on_copy_read(cx, &mut self.log, copy, outcome);
                 self.repair(cx, bad, Then::Nothing);
             }
             Some(ReadPurpose::Repair(repair)) => {

@@ -16,13 +16,16 @@ use crate::scope::Scope;
 use crate::tuning::{MAX_READ_ATTEMPTS, REQUEST_PATIENCE};
 use crate::withdrawal::beyond_repair;
 use std::collections::BTreeMap;
-use weft_proto::data::{Contents, ReadRequest, SurveyRequest};
+use weft_proto::data::{Contents, ListRequest, ReadRequest, SurveyRequest};
 use weft_types::error::NotServing;
 use weft_types::limits::MAX_IO_BYTES;
 use weft_types::{
     BLOCK_SIZE, BlockIndex, BlockRange, BootTime, ChunkId, ChunkSize, DataError, Lineage, LogPosition, ObjectId,
     SessionId, TruncateGeneration,
 };
+
+/// No entry has this position.
+const AWAITS_LOAD: LogPosition = LogPosition::ZERO;
 
 pub(crate) enum ReadKind {
     Bytes(ReadRequest),
@@ -31,6 +34,7 @@ pub(crate) enum ReadKind {
     /// How far the object reaches as of this truncate generation.
     Extent(ObjectId, TruncateGeneration),
     Survey(SurveyRequest),
+    Chunks(ListRequest),
 }
 
 struct ClientRead {
@@ -127,6 +131,10 @@ impl Reads {
     /// Reads the store, or waits until what it would see may be seen.
     pub fn start(&mut self, cx: &mut Context<'_>, needs: &mut Needs<'_>, id: u64) {
         let Some(read) = self.reads.get_mut(&id) else { return };
+        if let ReadKind::Chunks(request) = &read.kind {
+            let reply = Reply::Chunks(layers::list(cx.view, request, cx.core.chunk_size()));
+            return self.have_answer(cx, needs, id, reply);
+        }
         // A busy chunk is never without an unreadable entry, so a table waits only once, in `have_answer`.
         if let Some(until) = read.waits_for(needs.log).filter(|_| !matches!(read.kind, ReadKind::Table(_))) {
             read.stage = Stage::Blocked(until);
@@ -135,15 +143,23 @@ impl Reads {
         }
         read.stage = Stage::Reading;
         let lineage = read.lineage.clone();
-        let from_trailers = match &read.kind {
-            ReadKind::Survey(request) => Some(Reply::Surveyed(layers::survey(cx.view, request, cx.core.chunk_size()))),
+        let size = cx.core.chunk_size();
+        let from_hashes = match &read.kind {
+            ReadKind::Survey(request) => Some(layers::survey(cx.view, request, size).map(Reply::Surveyed)),
             ReadKind::Presence(chunk) if chunk.object.is_upper() => {
-                Some(Reply::Presence(layers::presence(cx.view, *chunk, &lineage, cx.core.chunk_size())))
+                let is_loaded = layers::has_hashes(cx.view, &[*chunk], &lineage.with_top(chunk.object), size);
+                Some(is_loaded.then(|| Reply::Presence(layers::presence(cx.view, *chunk, &lineage, size))))
             }
             _ => None,
         };
-        if let Some(reply) = from_trailers {
-            return self.answer(cx, needs, id, reply);
+        match from_hashes {
+            Some(Some(reply)) => return self.answer(cx, needs, id, reply),
+            Some(None) => {
+                read.stage = Stage::Blocked(AWAITS_LOAD);
+                self.blocked += 1;
+                return;
+            }
+            None => {}
         }
         let action = |ticket| match (&read.kind, read.scope) {
             (ReadKind::Presence(_), Scope::Blocks(chunk, _)) => Action::ReadPresence { ticket, chunk },
@@ -248,11 +264,19 @@ impl Reads {
 
     /// More has become readable.
     pub fn release(&mut self, cx: &mut Context<'_>, needs: &mut Needs<'_>) {
+        let readable = needs.log.readable;
+        self.go_on(cx, needs, |until| until <= readable && until != AWAITS_LOAD);
+    }
+
+    pub fn on_loaded(&mut self, cx: &mut Context<'_>, needs: &mut Needs<'_>) {
+        self.go_on(cx, needs, |until| until == AWAITS_LOAD);
+    }
+
+    fn go_on(&mut self, cx: &mut Context<'_>, needs: &mut Needs<'_>, is_due: impl Fn(LogPosition) -> bool) {
         if self.blocked == 0 {
             return;
         }
-        let readable = needs.log.readable;
-        for id in self.blocked_where(|_, until| until <= readable) {
+        for id in self.blocked_where(|_, until| is_due(until)) {
             self.blocked -= 1;
             let Some(read) = self.reads.get_mut(&id) else { continue };
             match std::mem::replace(&mut read.stage, Stage::Reading) {
@@ -318,5 +342,6 @@ fn scope_of(kind: &ReadKind, chunk_size: ChunkSize) -> Option<Scope> {
         }
         ReadKind::Extent(object, _) => Some(Scope::Object(*object)),
         ReadKind::Survey(request) => Some(Scope::Object(request.from.object)),
+        ReadKind::Chunks(request) => Some(Scope::Object(request.from.object)),
     }
 }

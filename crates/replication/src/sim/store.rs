@@ -46,6 +46,7 @@ struct State {
     committed: LogPosition,
     chunks: BTreeMap<ChunkId, Chunk>,
     removed: Vec<(LogPosition, RemovedChunks)>,
+    emptied: BTreeMap<ChunkId, LogPosition>,
     generations: BTreeMap<ObjectId, TruncateGeneration>,
     dedupe: BTreeMap<SessionId, (OperationId, BTreeMap<OperationId, LogPosition>)>,
     /// Effects in order, for a cut.
@@ -78,6 +79,8 @@ pub struct ModelStore {
     pub trailers_are_lost: bool,
     /// Of these chunks nothing is known that the journal does not tell.
     pub lost_trailers: BTreeSet<ChunkId>,
+    /// The hashes of these chunks are not in memory.
+    pub cold: BTreeSet<ChunkId>,
 }
 
 impl ModelStore {
@@ -219,6 +222,8 @@ impl ModelStore {
 
     /// As a checkpoint does, each member's at a time of its own (decision 0031).
     pub fn leave_empty(&mut self) {
+        let empty = self.state.chunks.iter().filter(|(_, chunk)| chunk.blocks.is_empty());
+        self.state.emptied.extend(empty.map(|(id, chunk)| (*id, chunk.version)));
         self.state.chunks.retain(|_, chunk| !chunk.blocks.is_empty());
     }
 
@@ -491,6 +496,7 @@ impl StoreView for ModelStore {
     }
 
     fn chunk_digest(&self, chunk: ChunkId) -> Option<ChunkDigest> {
+        assert!(self.has_hashes(&[chunk]), "a step reads from the device");
         let held = self.state.chunks.get(&chunk)?;
         let blocks = held.blocks.last_key_value().map_or(0, |(last, _)| last + 1);
         Some(ChunkDigest {
@@ -506,19 +512,29 @@ impl StoreView for ModelStore {
     }
 
     fn absent_blocks(&self, chunk: ChunkId, range: BlockRange) -> u16 {
+        assert!(self.has_hashes(&[chunk]), "a step reads from the device");
         let held = self.state.chunks.get(&chunk);
         range.blocks().filter(|block| !held.is_some_and(|held| held.blocks.contains_key(&block.0))).count() as u16
     }
 
-    fn chunks_changed_since(&self, position: LogPosition) -> Changes {
-        let chunks = self.state.chunks.iter().filter(|(_, c)| c.version > position).map(|(id, _)| *id).collect();
+    fn has_hashes(&self, chunks: &[ChunkId]) -> bool {
+        chunks.iter().all(|chunk| !self.cold.contains(chunk))
+    }
+
+    fn is_full(&self, chunk: ChunkId) -> bool {
+        let blocks = self.state.chunks.get(&chunk).into_iter().flat_map(|held| held.blocks.values());
+        blocks.filter(|(_, hash)| *hash != BlockHash::HOLE).count() == usize::from(super::CHUNK_BLOCKS)
+    }
+
+    fn removed_since(&self, position: LogPosition) -> Changes {
+        let chunks = self.state.emptied.iter().filter(|(_, at)| **at > position).map(|(id, _)| *id).collect();
         let removed = self.state.removed.iter().filter(|(p, _)| *p > position).map(|(_, r)| *r).collect();
         let memory = if self.removals_forgotten { RemovalMemory::Forgotten } else { RemovalMemory::Complete };
         Changes { chunks, removed, memory }
     }
 
-    fn chunks(&self) -> Vec<ChunkId> {
-        self.state.chunks.keys().copied().collect()
+    fn chunks_from(&self, from: ChunkId, limit: usize) -> Vec<(ChunkId, Option<LogPosition>)> {
+        self.state.chunks.range(from..).take(limit).map(|(id, chunk)| (*id, Some(chunk.version))).collect()
     }
 
     fn object_generation(&self, object: ObjectId) -> Option<TruncateGeneration> {

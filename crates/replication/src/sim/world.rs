@@ -639,6 +639,7 @@ fn stated_version(request: &mut ClientRequest) -> Option<&mut MapVersion> {
         ClientRequest::Read(_)
         | ClientRequest::Flush { .. }
         | ClientRequest::ObjectExtent { .. }
+        | ClientRequest::ListChunks(_)
         | ClientRequest::Survey(_)
         | ClientRequest::Tidy(_)
         | ClientRequest::Table(_)

@@ -10,7 +10,10 @@ use weft_types::{ChunkId, LogPosition, PgId};
 #[must_use]
 pub fn first_change<D: Disk>(store: &Store<D>, pg: PgId, chunk: ChunkId) -> Option<LogPosition> {
     let group = store.group(pg).ok()?;
-    let file = group.chunks.get(&chunk).map(|base| base.version);
+    let file = group.chunks.get(&chunk).map(|base| {
+        let cuts = group.cuts.lists().get(&chunk.object).into_iter().flatten().map(|cut| cut.position);
+        cuts.filter(|cut| *cut <= group.applied).fold(base.version, LogPosition::max)
+    });
     let removals = group.removed.iter().filter(|run| run.contains(chunk)).map(|run| run.position);
     let made = group.entries.range(group.first_after(group.applied)..).find(|entry| {
         matches!(entry.kind, EffectKind::Write | EffectKind::Fill | EffectKind::Cover) && entry.chunk() == chunk

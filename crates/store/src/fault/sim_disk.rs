@@ -737,6 +737,7 @@ fn absent_pages(inode: &Inode, offset: u64, length: u64) -> u64 {
 
 impl DiskFile for SimFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        crate::owner_thread::check_blocking_read();
         self.with(|sim, id| {
             let pages = offset / PAGE as u64..=(offset + buffer.len().max(1) as u64 - 1) / PAGE as u64;
             if sim.unreadable.range((id, *pages.start())..=(id, *pages.end())).next().is_some() {
@@ -750,6 +751,7 @@ impl DiskFile for SimFile {
         if lock(&self.sim).cold {
             return Ok(None);
         }
+        let _cached = crate::owner_thread::ReadRule::blocking_reads();
         self.read_at(buffer, offset).map(Some)
     }
 

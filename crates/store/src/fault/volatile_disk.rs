@@ -198,6 +198,7 @@ impl DiskFile for VolatileFile {
     }
 
     fn try_read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<Option<usize>> {
+        let _stands_for_the_cache = crate::owner_thread::ReadRule::blocking_reads();
         self.read_at(buffer, offset).map(Some)
     }
 

@@ -378,6 +378,15 @@ impl<D: Disk> ChunkCache<D> {
         Some(Arc::new(OpenChunk { file: Region::whole(open(&chunk_path(pg, chunk))?), trailer: Mutex::new(trailer) }))
     }
 
+    /// For writing, without a read of its trailer. `None`: its name is gone.
+    pub(crate) fn open_blocks(&self, pg: PgId, chunk: ChunkId) -> io::Result<Option<Region<D::File>>> {
+        match self.get(pg, chunk) {
+            Some(open) => Ok(Some(open.file.clone())),
+            None => Ok(crate::disk::unless_gone(self.disk.open(&chunk_path(pg, chunk), OpenMode::Existing))?
+                .map(Region::whole)),
+        }
+    }
+
     pub(crate) fn has(&self, pg: PgId, chunk: ChunkId) -> bool {
         self.inner().chunks.contains_key(&(pg, chunk))
     }

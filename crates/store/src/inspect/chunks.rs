@@ -2,6 +2,7 @@
 
 use crate::chunk_entry::{ChunkBase, Chunks, Found, Home};
 use crate::config::StoreConfig;
+use crate::cuts::Cuts;
 use crate::disk::{Disk, DiskFile, OpenMode, Waiting, unless_gone};
 use crate::error::{IoContext, Result, StoreError};
 use crate::files::chunk_file::{Trailer, parse_group_name};
@@ -10,7 +11,7 @@ use crate::files::survey::{Survey, list_chunks};
 use crate::layout::{ChunkKey, bytes_of_blocks};
 use crate::shared_syncs::SharedDisk;
 use crate::slots::{Index, SlotFiles};
-use crate::state::SlotState;
+use crate::state::{DiskState, SlotState};
 use crate::stored::{ChunkLocation, Hashes};
 use crate::superblock::{self, CHUNKS_DIR};
 use serde::Serialize;
@@ -68,7 +69,9 @@ impl<D: Disk> ChunkFiles<D> {
             Some(slots) => {
                 let (shared, config) = (SharedDisk::new(disk.clone()), StoreConfig::default());
                 let files = SlotFiles::open(shared, OpenMode::ReadOnly, slots.geometry, &config, Arc::default())?;
-                Known::Index(Index::load(disk, slots)?.1, Box::new(files))
+                let mut groups = Index::load(disk, slots)?.1;
+                apply_cuts(&state, &mut groups);
+                Known::Index(groups, Box::new(files))
             }
         };
         Ok(Self { disk: disk.clone(), volumes: state.volumes.into_iter().collect(), state: state.slots, known })
@@ -164,5 +167,19 @@ impl<D: Disk> ChunkFiles<D> {
         });
         let length = if home.slot().is_some() { size.bytes().into() } else { file.len().during(&path)? };
         Ok(Some(ChunkDescription { path, length, location, newest_is_lost, trailer }))
+    }
+}
+
+fn apply_cuts(state: &DiskState, groups: &mut BTreeMap<PgId, Chunks>) {
+    for (pg, snapshot) in &state.groups {
+        let Some((lists, chunks)) = state.cuts.as_ref().and_then(|all| all.get(pg)).zip(groups.get_mut(pg)) else {
+            continue;
+        };
+        let cuts = Cuts::restored(lists.clone(), snapshot.applied, chunks);
+        chunks.retain(|chunk, base| {
+            let summary = cuts.summary(*chunk, base);
+            (base.version, base.generation) = (summary.version, summary.generation);
+            summary.exists
+        });
     }
 }

@@ -7,14 +7,14 @@ mod next_chunk;
 
 pub(crate) use next_chunk::{NextChunk, Op, runs};
 
-use crate::chunk_entry::{ChunkBase, Chunks};
+use crate::chunk_entry::{ChunkBase, Chunks, span_of};
 use crate::config::StoreConfig;
+use crate::cuts::{CutLists, Truncation};
 use crate::disk::Disk;
 use crate::entry_ref::EntryRef;
 use crate::error::{Result, StoreError};
 use crate::incoming::Offered;
 use crate::mutants::{Mutant, planted};
-use crate::overlay::{end_in_chunk, keep_in_chunk};
 use crate::removals::PendingRemovals;
 use crate::segment::{Segment, Tag};
 use crate::shared_syncs::SharedDisk;
@@ -22,7 +22,7 @@ use crate::state::DiskState;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use weft_types::{ChunkId, ChunkIndex, ChunkSize, Effect, LogPosition, ObjectId, PgId};
+use weft_types::{ChunkId, ChunkSize, Effect, LogPosition, PgId};
 
 /// Above this many files one syncfs is cheaper than a sync of each.
 pub(crate) const FILES_SYNCED_ONE_BY_ONE: usize = 8;
@@ -53,6 +53,8 @@ pub(crate) struct GroupPlan<D: Disk> {
     pub chunks: Arc<Chunks>,
     /// How many of them have a file of their own.
     pub chunk_files: usize,
+    /// Also those of entries that a later checkpoint applies.
+    pub cuts: CutLists,
 }
 
 pub(crate) struct PlannedEntry<D: Disk> {
@@ -104,42 +106,34 @@ impl<D: Disk> Plan<D> {
     pub(crate) fn collect(&self) -> Result<Work<D>> {
         let mut work: Work<D> = BTreeMap::new();
         for group in &self.groups {
-            let mut seen: BTreeMap<ObjectId, BTreeSet<ChunkId>> = BTreeMap::new();
             for planned in &group.entries {
                 let effect = planned.entry.effect(planned.long_effect.as_deref()).ok_or(StoreError::Malformed {
                     pg: group.pg,
                     position: planned.entry.position,
                     what: "its effect was forgotten before it was applied",
                 })?;
-                self.sort_entry(group, planned, effect, &mut seen, &mut work);
+                self.sort_entry(group, planned, effect, &mut work);
             }
+        }
+        let dead = self.groups.iter().flat_map(|group| group.dead_chunks().map(move |chunk| (group, chunk)));
+        for (group, chunk) in dead.take(self.config.dead_chunks_per_checkpoint) {
+            work.entry((group.pg, chunk)).or_insert_with(|| group.begin_work(chunk, |cut| cut <= group.applied));
         }
         Ok(work)
     }
 
-    fn sort_entry(
-        &self,
-        group: &GroupPlan<D>,
-        planned: &PlannedEntry<D>,
-        effect: Effect,
-        seen: &mut BTreeMap<ObjectId, BTreeSet<ChunkId>>,
-        work: &mut Work<D>,
-    ) {
+    fn sort_entry(&self, group: &GroupPlan<D>, planned: &PlannedEntry<D>, effect: Effect, work: &mut Work<D>) {
         let position = planned.entry.position;
-        let begun = |chunk: ChunkId| {
-            let base = group.chunks.get(&chunk).cloned();
-            // Where there are very many chunks, most have one entry.
-            ChunkWork { size: group.size, base, ops: Vec::with_capacity(1), incoming: BTreeSet::new() }
-        };
+        let truncation =
+            Truncation::of(&effect, group.size).map(|it| (it, group.chunks_changed_by(&it, position, work)));
         let mut put = |chunk: ChunkId, op: Op<D>| {
-            let work = work.entry((group.pg, chunk)).or_insert_with(|| begun(chunk));
+            let work = work.entry((group.pg, chunk)).or_insert_with(|| group.begin_work(chunk, |cut| cut < position));
             work.ops.push(op);
             work.incoming.extend(planned.entry.incoming);
         };
         match effect {
             Effect::Nothing => {}
             Effect::Write { chunk, range, hashes, end_bytes, generation } => {
-                seen.entry(chunk.object).or_default().insert(chunk);
                 let incoming = planned.entry.incoming.and_then(|tag| self.incoming.get(&tag));
                 let segment = Arc::clone(incoming.map_or(&planned.segment, |offered| &offered.file.segment));
                 let data_offset = planned.entry.data_offset();
@@ -150,26 +144,18 @@ impl<D: Disk> Plan<D> {
                 put(chunk, Op::Discard { position, from: u32::from(range.first.0), to: range.end(), generation });
             }
             Effect::Cover { chunk, range, generation } => {
-                seen.entry(chunk.object).or_default().insert(chunk);
                 put(chunk, Op::Cover { position, from: u32::from(range.first.0), to: range.end(), generation });
             }
             Effect::DeleteChunk { chunk } => put(chunk, Op::Delete { position }),
             Effect::Fill { chunk, range, generation, present, .. } => {
-                seen.entry(chunk.object).or_default().insert(chunk);
                 let (from, to) = (u32::from(range.first.0), range.end());
                 put(chunk, Op::Fill { position, from, to, generation, present });
             }
-            Effect::Truncate { object, keep_blocks, size_bytes, generation } => {
-                for chunk in group.chunks_of(object, seen) {
-                    let keep = keep_in_chunk(keep_blocks, chunk, group.size);
-                    let end_bytes = end_in_chunk(size_bytes, chunk, group.size);
-                    let truncate = Op::Truncate { position, keep, end_bytes, generation };
-                    put(chunk, if keep == 0 { Op::Delete { position } } else { truncate });
-                }
-            }
-            Effect::DeleteObject { object } => {
-                for chunk in group.chunks_of(object, seen) {
-                    put(chunk, Op::Delete { position });
+            Effect::Truncate { .. } | Effect::DeleteObject { .. } => {
+                let Some((truncation @ Truncation { generation, .. }, chunks)) = truncation else { return };
+                for chunk in chunks {
+                    let truncate = |(keep, end_bytes)| Op::Truncate { position, keep, end_bytes, generation };
+                    put(chunk, truncation.kept_of(chunk).map_or(Op::Delete { position }, truncate));
                 }
             }
         }
@@ -177,11 +163,41 @@ impl<D: Disk> Plan<D> {
 }
 
 impl<D: Disk> GroupPlan<D> {
-    /// Chunks that exist at this point of the log: stored, or written by earlier entries of this checkpoint.
-    fn chunks_of(&self, object: ObjectId, seen: &BTreeMap<ObjectId, BTreeSet<ChunkId>>) -> BTreeSet<ChunkId> {
-        let [first, last] = [0, u32::MAX].map(|index| ChunkId { object, index: ChunkIndex(index) });
-        let stored = self.chunks.range(first..=last).map(|(chunk, _)| chunk);
-        stored.chain(seen.get(&object).into_iter().flatten()).copied().collect()
+    /// It begins with the earlier cuts that the chunk has missed, because its next version hides them.
+    fn begin_work(&self, chunk: ChunkId, is_earlier: impl Fn(LogPosition) -> bool) -> ChunkWork<D> {
+        // Where there are very many chunks, most have one entry.
+        let (base, mut ops) = (self.chunks.get(&chunk).cloned(), Vec::with_capacity(1));
+        let cuts = self
+            .cuts
+            .get(&chunk.object)
+            .into_iter()
+            .flatten()
+            .filter(|cut| is_earlier(cut.position) && !planted(Mutant::WriteHidesCut));
+        for cut in cuts.filter(|cut| base.as_ref().is_some_and(|base| cut.concerns(base))) {
+            let (position, generation, keep) = (cut.position, cut.generation, self.size.blocks().into());
+            if cut.removes(chunk) {
+                ops.push(Op::Delete { position });
+                break;
+            }
+            ops.push(Op::Truncate { position, keep, end_bytes: u32::MAX, generation });
+        }
+        ChunkWork { size: self.size, base, ops, incoming: BTreeSet::new() }
+    }
+
+    /// Those that earlier entries of this checkpoint change, and the stored ones for which no cut stands.
+    fn chunks_changed_by(&self, truncation: &Truncation, position: LogPosition, work: &Work<D>) -> BTreeSet<ChunkId> {
+        let all = span_of(truncation.object, 0..=u32::MAX);
+        let begun = work.range((self.pg, *all.start())..=(self.pg, *all.end())).map(|((_, chunk), _)| *chunk);
+        let is_cut = self.cuts.get(&truncation.object).into_iter().flatten().any(|cut| cut.position == position);
+        self.chunks.range(if is_cut { truncation.edge() } else { all }).map(|(chunk, _)| *chunk).chain(begun).collect()
+    }
+
+    fn dead_chunks(&self) -> impl Iterator<Item = ChunkId> {
+        self.cuts.iter().flat_map(|(object, cuts)| {
+            cuts.iter()
+                .filter(|cut| cut.position <= self.applied)
+                .flat_map(|cut| cut.dead_chunks(*object, &self.chunks))
+        })
     }
 }
 

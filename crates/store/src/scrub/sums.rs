@@ -29,21 +29,28 @@ pub struct SumJob<D: Disk> {
 }
 
 impl<D: Disk> SumJob<D> {
+    /// The hash of each block that is present or a hole. `None` for a block whose hash is lost.
+    ///
+    /// # Errors
+    /// When the chunk's file cannot be read.
+    pub fn hashes(&self) -> Result<impl Iterator<Item = (BlockIndex, Option<BlockHash>)>> {
+        let whole = BlockRange::new(BlockIndex(0), self.size.blocks());
+        let found = found_in(self.stored.as_ref(), self.overlay.as_ref(), whole, Waiting::Once)?;
+        Ok(whole.blocks().zip(found).filter_map(|(block, found)| match found {
+            Found::Content(hash) => Some((block, Some(hash))),
+            Found::Zeros => Some((block, Some(zero_hash(self.pg.volume, self.chunk, block)))),
+            Found::Hole => Some((block, Some(BlockHash::HOLE))),
+            Found::Unknown => Some((block, None)),
+            Found::Nothing => None,
+        }))
+    }
+
     #[must_use]
     pub fn run(&self) -> ContentSum {
-        let whole = BlockRange::new(BlockIndex(0), self.size.blocks());
-        let Ok(found) = found_in(self.stored.as_ref(), self.overlay.as_ref(), whole, Waiting::Once) else {
-            return ContentSum::Unknown;
-        };
+        let Ok(hashes) = self.hashes() else { return ContentSum::Unknown };
         let mut listed = Vec::new();
-        for (block, found) in whole.blocks().zip(found) {
-            let hash = match found {
-                Found::Content(hash) => hash,
-                Found::Zeros => zero_hash(self.pg.volume, self.chunk, block),
-                Found::Hole => BlockHash::HOLE,
-                Found::Nothing => continue,
-                Found::Unknown => return ContentSum::Unknown,
-            };
+        for (block, hash) in hashes {
+            let Some(hash) = hash else { return ContentSum::Unknown };
             listed.extend_from_slice(&block.0.to_le_bytes());
             listed.extend_from_slice(&hash.0.to_le_bytes());
         }

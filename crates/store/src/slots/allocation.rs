@@ -175,6 +175,10 @@ impl Allocation {
         !self.files_to_unlink.is_empty() || self.retired.iter().any(|(_, retired)| !retired.chunk_files.is_empty())
     }
 
+    pub(crate) fn has_unpunched_slots(&self) -> bool {
+        !self.slots_to_punch.is_empty() || self.retired.iter().any(|(_, retired)| !retired.slots.is_empty())
+    }
+
     pub(crate) const fn needs_commit(&self) -> bool {
         self.index.is_incomplete
     }

@@ -6,6 +6,7 @@
 use super::checkpoint_extent::{Extent, apply_to};
 use super::{Layout, Store, encode};
 use crate::checkpoint::{Applied, CheckpointFailure, CheckpointJob, CheckpointOutcome, Stored, Writer};
+use crate::damage::Verdict;
 use crate::disk::Disk;
 use crate::error::{Result, StoreError};
 use crate::files::checkpoint::{FileCheckpoint, FileResult};
@@ -22,6 +23,9 @@ use crate::stored::ChunkReader;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use weft_types::{LogPosition, PgId};
+
+/// Of one load.
+const MOST_RELOCATED_ENTRIES: usize = 1024;
 
 /// The birth of each replica in a plan, and how far the plan went.
 type Planned = BTreeMap<PgId, (u64, LogPosition)>;
@@ -45,7 +49,7 @@ impl<D: Disk> Store<D> {
                 self.removals.emptied.extend(left.map(|(chunk, base)| ((group.pg, chunk), (group.chunk_size, base))));
             }
         }
-        let to_apply = self.groups.values().any(|g| apply_to(g) > g.applied);
+        let to_apply = self.groups.values().any(|g| apply_to(g) > g.applied || g.cuts.has_dead_chunks(g.applied));
         let to_free = self.wanted_first_live(|g| g.applied) > self.journal.first_live();
         let to_repair = self.slots().is_some_and(|slots| slots.allocation().needs_commit());
         if !to_apply && !to_free && !to_repair && !self.removals.has_files() && self.incoming.is_empty() {
@@ -72,6 +76,27 @@ impl<D: Disk> Store<D> {
         let mut job = self.job(writer, &extent)?;
         job.plan.incoming = self.incoming.offer(&self.incoming_still_needed(&extent));
         Ok(Some(job))
+    }
+
+    /// From now on the state file may hold cuts, and releases before feature level 22 cannot read it.
+    pub fn allow_cuts(&mut self) {
+        if self.has_slots() {
+            self.groups.allow_cuts(self.config.cuts_above_chunks);
+        }
+    }
+
+    /// Whether a checkpoint should remove more dead chunks. It waits for the space of the last ones to be returned, which paces it.
+    #[must_use]
+    pub fn is_removal_due(&self) -> bool {
+        !self.checkpoint_running
+            && self.groups.values().any(|group| group.cuts.has_dead_chunks(group.applied))
+            && self.slots().is_some_and(|slots| !slots.allocation().has_unpunched_slots())
+    }
+
+    /// The chunks of truncated and deleted objects that checkpoints have yet to remove.
+    #[must_use]
+    pub fn dead_chunks(&self) -> u64 {
+        self.groups.values().map(Group::dead_chunks).sum()
     }
 
     pub(super) fn slot_writer(&self, slots: &Slots<D>, task: SlotTask) -> Writer<D> {
@@ -138,6 +163,7 @@ impl<D: Disk> Store<D> {
             applied,
             entries: entries.collect(),
             chunks: Arc::clone(&group.chunks),
+            cuts: group.cuts.lists().clone(),
             chunk_files: group.chunks.len() - group.in_slots,
         }
     }
@@ -155,6 +181,7 @@ impl<D: Disk> Store<D> {
             volumes: self.volumes().collect(),
             groups: groups.collect(),
             slots: None,
+            cuts: self.groups.cuts(),
         }
     }
 
@@ -171,11 +198,12 @@ impl<D: Disk> Store<D> {
 
     /// Copies uncommitted entries out of the oldest segments when the ring runs short, so that one group that cannot
     /// commit does not stop all the others.
-    fn relocate_pinned(&mut self) -> Result<()> {
+    pub(super) fn relocate_pinned(&mut self) -> Result<()> {
         if self.relocated.is_some_and(|(_, to)| to <= self.journal.synced()) {
             self.relocated = None;
         }
-        if self.relocated.is_some() || self.journal.room() * 2 > self.journal.total_bytes() {
+        let goes_on = std::mem::take(&mut self.loads.get_mut().are_for_relocation);
+        if self.relocated.is_some() && !goes_on || self.journal.room() * 2 > self.journal.total_bytes() {
             return Ok(());
         }
         let head = self.journal.head().lap;
@@ -196,7 +224,12 @@ impl<D: Disk> Store<D> {
             return self.relocate_pinned();
         }
         for (pg, entry) in moves {
-            let copied = self.read_entry(&entry)?;
+            // Entries that memory lacks are copied when they are loaded.
+            let Some(copied) = self.read_entry(&entry, self.owner_waiting())? else {
+                self.want_entries(pg, entry.position, MOST_RELOCATED_ENTRIES, self.segment_bytes() as usize / 8);
+                self.loads.get_mut().are_for_relocation = true;
+                break;
+            };
             let body = encode(&copied.header)?;
             let new = NewRecord { kind: Kind::EntryAgain, pg, body: &body, data: &copied.data };
             // Room stays for the records without which nothing could be committed and freed.
@@ -212,7 +245,7 @@ impl<D: Disk> Store<D> {
         }
         let head = self.journal.head();
         self.written(Ok(head))?;
-        self.relocated = Some((oldest, head));
+        self.relocated = Some((self.relocated.map_or(oldest, |(lap, _)| lap.min(oldest)), head));
         Ok(())
     }
 
@@ -320,6 +353,9 @@ impl<D: Disk> Store<D> {
     fn take_chunk(&mut self, planned: &Planned, ChunkResult { pg, chunk, base }: ChunkResult) {
         let Some(&(birth, _)) = planned.get(&pg) else { return };
         if let Some(group) = self.groups.get_mut(&pg).filter(|group| group.birth == birth) {
+            if base.as_ref().is_some_and(|base| !base.is_damaged) {
+                self.cache.damage.judge(pg, chunk, Verdict::Mended);
+            }
             match base {
                 Some(base) => group.put_chunk(chunk, base),
                 None => group.drop_chunk(chunk),
@@ -385,7 +421,9 @@ impl<D: Disk> Store<D> {
         self.stop_deferring()?;
         while let Some(job) = self.begin_checkpoint()? {
             self.finish_checkpoint(job.run())?;
-            if !self.is_checkpoint_unfinished {
+            if !self.is_checkpoint_unfinished
+                && !self.groups.values().any(|group| group.cuts.has_dead_chunks(group.applied))
+            {
                 break;
             }
         }

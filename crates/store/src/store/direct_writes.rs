@@ -96,7 +96,7 @@ impl<D: Disk> Store<D> {
 
     fn begin_file(&mut self, pg: PgId, chunk: ChunkId, range: BlockRange) -> Option<Tag> {
         let (incoming, synced) = (&self.incoming, self.journal.synced());
-        let is_first = !self.group(pg).ok()?.chunks.contains_key(&chunk) && !incoming.open.contains_key(&(pg, chunk));
+        let is_first = self.group(pg).ok()?.base(chunk).is_none() && !incoming.open.contains_key(&(pg, chunk));
         let begins_stream = range.first.0 == 0 && range.count / OVERWRITE_FACTOR >= self.config.direct_blocks;
         let unsynced = incoming.files.values().filter(|held| held.written_at >= synced);
         if !(is_first || begins_stream) || incoming.files.len() >= MAX_FILES || unsynced.count() >= MAX_UNSYNCED_FILES {

@@ -14,8 +14,10 @@ mod durability;
 mod find_chunks;
 mod format_raise;
 mod invariants;
+mod loads;
 mod query;
 mod recover;
+mod repair;
 mod room;
 mod slot_replay;
 mod trims;
@@ -23,14 +25,16 @@ mod trims;
 pub use conversion::Conversion;
 pub use deferring::WriteJob;
 pub use durability::{SyncJob, SyncOutcome};
-pub use query::{Changes, ChunkHashes, ChunkInfo, Coverage, ObjectEnd, Repaired};
+pub use loads::{LoadJob, LoadOutcome};
+pub use query::{Changes, ChunkHashes, ChunkInfo, Coverage, ObjectEnd};
 pub use recover::RecoveryReport;
+pub use repair::{RepairSync, Repaired};
 pub use room::CheckpointsFree;
 pub use trims::{TrimJob, TrimOutcome, TrimWork};
 
 use crate::ballast::Ballast;
 use crate::config::StoreConfig;
-use crate::disk::Disk;
+use crate::disk::{Disk, Waiting};
 use crate::entry_ref::{EffectKind, EntryRef};
 use crate::error::{Result, StoreError};
 use crate::files::chunk_file::ChunkCache;
@@ -56,7 +60,7 @@ use crate::superblock::{self, Identity, Superblock};
 use bytes::Bytes;
 use serde::Serialize;
 use std::borrow::Borrow;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use weft_types::{BLOCK_SIZE, ChunkSize, Effect, Entry, EntryHeader, LogPosition, PgId, SessionId, VolumeId};
 
@@ -87,6 +91,7 @@ pub struct Store<D: Disk> {
     is_checkpoint_unfinished: bool,
     /// Since the scrub of the index last caught up.
     scrubbed_chunks: Cell<usize>,
+    loads: RefCell<loads::Loads>,
     /// Segments up to this lap stay until the entries copied out of them are synced.
     pub(crate) relocated: Option<(u64, JournalPosition)>,
     pub(crate) scratch: Vec<u8>,
@@ -433,46 +438,72 @@ impl<D: Disk> Store<D> {
         max_entries: usize,
         max_bytes: usize,
     ) -> Result<Vec<Entry>> {
+        Ok(self.read_entries(pg, after, (max_entries, max_bytes), Waiting::Allowed)?.unwrap_or_default())
+    }
+
+    /// Those of [`Self::entries_after`] that need no read. `None`: a load of the first ones is queued.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn entries_in_memory(
+        &self,
+        pg: PgId,
+        after: LogPosition,
+        max_entries: usize,
+        max_bytes: usize,
+    ) -> Result<Option<Vec<Entry>>> {
+        self.read_entries(pg, after, (max_entries, max_bytes), self.owner_waiting())
+    }
+
+    fn read_entries(
+        &self,
+        pg: PgId,
+        after: LogPosition,
+        (max_entries, max_bytes): (usize, usize),
+        waiting: Waiting,
+    ) -> Result<Option<Vec<Entry>>> {
         let group = self.group(pg)?;
         if after < group.start {
             return Err(StoreError::Trimmed { pg, after, start: group.start });
         }
         let mut out = Vec::new();
-        let mut bytes = 0;
-        for entry in group.entries.range(group.first_after(after)..).take(max_entries) {
-            let length = usize::from(entry.data_at) + entry.range_bytes();
-            if !out.is_empty() && bytes + length > max_bytes {
-                break;
-            }
-            bytes += length;
-            let read = self.read_entry(entry);
+        for entry in group.entries_within(group.first_after(after), max_entries, max_bytes) {
+            let read = self.read_entry(entry, waiting);
             if entry.position > group.committed && read.as_ref().is_err_and(StoreError::is_device_failure) {
                 self.journal.segment(entry.lap.into()).note_blocks_log();
             }
-            out.push(read?);
+            match read? {
+                Some(read) => out.push(read),
+                None if out.is_empty() => {
+                    self.want_entries(pg, entry.position, max_entries, max_bytes);
+                    return Ok(None);
+                }
+                None => break,
+            }
         }
-        Ok(out)
+        Ok(Some(out))
     }
 
-    pub(crate) fn read_entry(&self, entry: &EntryRef) -> Result<Entry> {
-        let data_at = usize::from(entry.data_at);
-        let length = data_at + if entry.incoming.is_some() { 0 } else { entry.range_bytes() };
-        let record = match self.journal.staged(entry.at(), length) {
-            Some(staged) => Bytes::copy_from_slice(staged),
-            None => self.bytes_at(entry.lap, entry.offset, length)?,
+    /// `None` only when waiting is refused.
+    pub(crate) fn read_entry(&self, entry: &EntryRef, waiting: Waiting) -> Result<Option<Entry>> {
+        let record = match self.journal.staged(entry.at(), entry.record_bytes()) {
+            Some(staged) => Some(Bytes::copy_from_slice(staged)),
+            None => self.bytes_at(entry.lap, entry.offset, entry.record_bytes(), waiting)?,
         };
+        let Some(record) = record else { return Ok(None) };
         let header = self.decode(&record, entry)?;
         let data = match entry.incoming {
-            Some(tag) => self.bytes_at(tag, entry.data_offset(), entry.range_bytes())?,
-            None => record.slice(data_at..),
+            Some(tag) => self.bytes_at(tag, entry.data_offset(), entry.range_bytes(), waiting)?,
+            None => Some(record.slice(usize::from(entry.data_at)..)),
         };
-        Ok(Entry { header, data })
+        Ok(data.map(|data| Entry { header, data }))
     }
 
-    fn bytes_at(&self, lap: u32, offset: u32, length: usize) -> Result<Bytes> {
+    fn bytes_at(&self, lap: u32, offset: u32, length: usize, waiting: Waiting) -> Result<Option<Bytes>> {
         match self.unwritten(lap, offset, length) {
-            Some(bytes) => Ok(bytes),
-            None => read_segment(self.blocks_at(lap)?, offset, length).map(Bytes::from),
+            None if waiting == Waiting::Refused => self.bytes_in_memory((lap, offset, length)),
+            None => read_segment(self.blocks_at(lap)?, offset, length).map(|bytes| Some(bytes.into())),
+            bytes => Ok(bytes),
         }
     }
 
@@ -537,15 +568,22 @@ impl<D: Disk> Store<D> {
         self.write_staged()?;
         let group = self.group(pg)?;
         let unapplied: Vec<_> = group.entries.range(group.first_after(group.applied)..).copied().collect();
+        let long_effects = std::mem::take(&mut self.group_mut(pg)?.long_effects);
         self.group_mut(pg)?.clear_overlay();
         for entry in unapplied {
             if entry.kind == EffectKind::Nothing {
                 continue;
             }
-            let segment = self.journal.segment(u64::from(entry.lap));
-            let record = read_segment(segment, entry.offset, usize::from(entry.data_at))?;
-            let header = self.decode(&record, &entry)?;
-            self.group_mut(pg)?.overlay_entry(&header, &entry);
+            // Only an opening lacks effects in memory.
+            let effect = match entry.effect(long_effects.of(&entry).as_deref()) {
+                Some(effect) => effect,
+                None => {
+                    let record =
+                        read_segment(self.journal.segment(entry.lap.into()), entry.offset, entry.data_at.into())?;
+                    self.decode(&record, &entry)?.effect
+                }
+            };
+            self.group_mut(pg)?.overlay_entry(&effect, &entry);
         }
         Ok(())
     }

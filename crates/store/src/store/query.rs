@@ -1,8 +1,9 @@
-//! Reading, repairing and comparing chunks: the part of the store that looks at blocks.
+//! Reading and comparing chunks: the part of the store that looks at blocks.
 
-use crate::chunk_entry::Found;
+use crate::chunk_entry::{Found, span_of};
+use crate::damage::Verdict;
 use crate::disk::{Disk, Waiting};
-use crate::error::{IoContext, Result, StoreError};
+use crate::error::{Result, StoreError};
 use crate::group::Group;
 use crate::layer_maps::LEAST_LAYERS;
 use crate::layout::ChunkKey;
@@ -12,14 +13,14 @@ use crate::planned_read::{BadBlock, ReadOutcome, Trust};
 use crate::read::{Part, ReadJob, Source};
 use crate::state::RemovedChunks;
 use crate::store::Store;
-use crate::stored::{ChunkLocation, StoredChunk, found_in};
+use crate::stored::{ChunkLocation, StoredChunk, found_in, found_with};
 use bytes::Bytes;
 use serde::Serialize;
 use std::sync::Arc;
 use weft_types::limits::MAX_LAYERS;
 use weft_types::{
     BLOCK_SIZE, BlockHash, BlockIndex, BlockRange, ChunkId, ChunkIndex, Lineage, LogPosition, ObjectId, PgId,
-    TruncateGeneration, block_hash, checksum::zero_hash,
+    TruncateGeneration, checksum::zero_hash,
 };
 
 /// Of a disk, also where no trailers of closed files are kept.
@@ -67,17 +68,6 @@ pub enum Coverage {
     Complete,
     /// Removals that long ago are forgotten or were never known: compare all chunks of both sides.
     RemovalsForgotten,
-}
-
-/// What became of a repair.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Repaired {
-    /// Rewritten and synced.
-    Done,
-    /// The bytes are not what this block should hold.
-    OtherContent { expected: BlockHash },
-    /// This disk does not know what the block should hold, or holds no such block.
-    Unknown,
 }
 
 impl<D: Disk> Store<D> {
@@ -182,12 +172,7 @@ impl<D: Disk> Store<D> {
     /// The first chunk of an object that exists at or behind `from`.
     #[must_use]
     pub fn next_chunk(&self, pg: PgId, from: ChunkId) -> Option<ChunkIndex> {
-        let group = self.groups.get(&pg)?;
-        let rest = from..=ChunkId { index: ChunkIndex(u32::MAX), ..from };
-        let exists = |chunk: &ChunkId| group.summary(*chunk).exists.then_some(chunk.index);
-        let in_files = group.chunks.range(rest.clone()).find_map(|(chunk, _)| exists(chunk));
-        let in_journal = group.overlay.range(rest).find_map(|(chunk, _)| exists(chunk));
-        in_files.into_iter().chain(in_journal).min()
+        self.groups.get(&pg)?.existing_in(span_of(from.object, from.index.0..=u32::MAX)).next().map(|chunk| chunk.index)
     }
 
     /// Reads inline, for tools and tests.
@@ -204,9 +189,15 @@ impl<D: Disk> Store<D> {
     }
 
     pub(crate) fn stored(&self, group: &Group, chunk: ChunkId) -> Option<StoredChunk<D>> {
-        let (key, home) =
-            (ChunkKey { pg: group.pg, chunk, size: group.chunk_size }, group.chunks.get(&chunk)?.home.clone());
+        let (key, home) = (ChunkKey { pg: group.pg, chunk, size: group.chunk_size }, group.base(chunk)?.home.clone());
         Some(StoredChunk { key, home, reader: Arc::clone(&self.reader) })
+    }
+
+    /// `None` also when the journal hides all of it, so that nothing is loaded in vain.
+    pub(crate) fn shown_stored(&self, group: &Group, chunk: ChunkId) -> Option<StoredChunk<D>> {
+        let is_hidden =
+            self.config.owner_never_waits && group.overlay.get(&chunk).is_some_and(|it| it.hides_all(group.chunk_size));
+        if is_hidden { None } else { self.stored(group, chunk) }
     }
 
     /// `None` when no checkpoint has stored the chunk. A later one may move it. Reads nothing.
@@ -255,55 +246,11 @@ impl<D: Disk> Store<D> {
     }
 
     /// What is known of each block of a range.
-    fn blocks_found(&self, pg: PgId, chunk: ChunkId, range: BlockRange) -> Result<Vec<Found>> {
+    pub(super) fn blocks_found(&self, pg: PgId, chunk: ChunkId, range: BlockRange) -> Result<Vec<Found>> {
         let group = self.group(pg)?;
-        found_in(self.stored(group, chunk).as_ref(), group.overlay.get(&chunk), range, Waiting::Allowed)
-    }
-
-    /// Rewrites a bad block in place and syncs it. Blocking.
-    ///
-    /// # Errors
-    /// When the write or its sync fails; a failed sync poisons the disk.
-    pub fn repair_block(&mut self, pg: PgId, chunk: ChunkId, block: BlockIndex, bytes: &[u8]) -> Result<Repaired> {
-        self.check()?;
-        self.stop_deferring()?;
-        self.write_staged()?;
-        let group = self.group(pg)?;
-        if bytes.len() != BLOCK_SIZE || block.0 >= group.chunk_size.blocks() {
-            return Err(StoreError::OutOfRange { what: "repair" });
-        }
-        let hash = block_hash(pg.volume, chunk, block, bytes);
-        let written = match group.overlay.get(&chunk).map_or(Whereabouts::File, |o| o.find(block.0)) {
-            // Nothing is stored that could be bad.
-            Whereabouts::Hole | Whereabouts::Absent | Whereabouts::Zero => return Ok(Repaired::Unknown),
-            Whereabouts::Journal(found) if found.hash != hash => {
-                return Ok(Repaired::OtherContent { expected: found.hash });
-            }
-            Whereabouts::Journal(found) if self.patch_journalled(found.lap, found.offset, bytes)? => Ok(Ok(())),
-            Whereabouts::Journal(found) => {
-                let segment = self.blocks_at(found.lap)?;
-                segment
-                    .file
-                    .write_at(bytes, u64::from(found.offset))
-                    .during("repairing a block")
-                    .map(|()| segment.file.sync())
-            }
-            Whereabouts::File | Whereabouts::FileOrZero => {
-                let Some(stored) = self.stored(group, chunk) else { return Ok(Repaired::Unknown) };
-                match stored.hashes(BlockRange::new(block, 1), Waiting::Allowed)?.found(block.0) {
-                    Found::Content(expected) if expected == hash => {}
-                    Found::Content(expected) => return Ok(Repaired::OtherContent { expected }),
-                    Found::Hole => return Ok(Repaired::OtherContent { expected: BlockHash::HOLE }),
-                    _ => return Ok(Repaired::Unknown),
-                }
-                let Some(file) = stored.open_for_writing()? else { return Ok(Repaired::Unknown) };
-                let offset = u64::from(block.0) * BLOCK_SIZE as u64;
-                file.write_at(bytes, offset).during("repairing a block").map(|()| file.sync())
-            }
-        };
-        match written? {
-            Ok(()) => Ok(Repaired::Done),
-            Err(error) => Err(self.poison(format!("sync after a repair failed: {error}"))),
+        match (self.held_hashes(group, chunk), group.overlay.get(&chunk)) {
+            (Some(hashes), overlay) => Ok(found_with(Some(&hashes), overlay, range)),
+            (None, overlay) => found_in(self.shown_stored(group, chunk).as_ref(), overlay, range, Waiting::Allowed),
         }
     }
 
@@ -320,15 +267,8 @@ impl<D: Disk> Store<D> {
     /// # Errors
     /// When there is no such replica.
     pub fn chunks_from(&self, pg: PgId, from: ChunkId, limit: usize) -> Result<Vec<(ChunkId, ChunkInfo)>> {
-        let group = self.group(pg)?;
-        let info = |chunk: &ChunkId| Some((*chunk, self.chunk_info(pg, *chunk)?));
-        let in_files = group.chunks.range(from..).filter_map(|(chunk, _)| info(chunk)).take(limit);
-        let in_journal = group.overlay.range(from..).filter_map(|(chunk, _)| info(chunk)).take(limit);
-        let mut chunks: Vec<_> = in_files.chain(in_journal).collect();
-        chunks.sort_unstable_by_key(|(chunk, _)| *chunk);
-        chunks.dedup();
-        chunks.truncate(limit);
-        Ok(chunks)
+        let existing = self.group(pg)?.existing_in(from..=ChunkId::LAST).take(limit);
+        Ok(existing.filter_map(|chunk| Some((chunk, self.chunk_info(pg, chunk)?))).collect())
     }
 
     /// The removals that the replica remembers, and whether these are all that it ever had.
@@ -343,14 +283,10 @@ impl<D: Disk> Store<D> {
 
     fn changed(&self, pg: PgId, wanted: impl Fn(LogPosition) -> bool) -> Result<Vec<ChunkId>> {
         let group = self.group(pg)?;
-        let in_files = group.chunks.keys().filter(|chunk| !group.overlay.contains_key(chunk));
-        let mut out: Vec<ChunkId> = in_files.chain(group.overlay.keys()).copied().collect();
-        out.retain(|chunk| {
-            let summary = group.summary(*chunk);
-            summary.exists && wanted(summary.version)
-        });
-        out.sort_unstable();
-        Ok(out)
+        Ok(group
+            .existing_in(ChunkId::FIRST..=ChunkId::LAST)
+            .filter(|chunk| wanted(group.summary(*chunk).version))
+            .collect())
     }
 
     /// What changed behind a position (design 5.7).
@@ -358,17 +294,35 @@ impl<D: Disk> Store<D> {
     /// # Errors
     /// When there is no such replica.
     pub fn chunks_changed_since(&self, pg: PgId, since: LogPosition) -> Result<Changes> {
+        let mut changes = self.removed_since(pg, since)?;
+        changes.chunks.extend(self.changed(pg, |version| version > since)?);
+        // Nobody knows when these changed.
+        changes.chunks.extend(
+            self.cache.damage.lost_of(pg).map(|(chunk, _)| chunk).filter(|chunk| self.chunk_info(pg, *chunk).is_some()),
+        );
+        changes.chunks.sort_unstable();
+        changes.chunks.dedup();
+        Ok(changes)
+    }
+
+    /// Whether hashes of the chunk were found to be lost, so that its version proves nothing.
+    #[must_use]
+    pub fn has_lost_hashes(&self, pg: PgId, chunk: ChunkId) -> bool {
+        self.cache.damage.is_noted(pg, chunk)
+    }
+
+    /// The part of [`Self::chunks_changed_since`] that comes from removals. It walks over no chunks.
+    ///
+    /// # Errors
+    /// When there is no such replica.
+    pub fn removed_since(&self, pg: PgId, since: LogPosition) -> Result<Changes> {
         let group = self.group(pg)?;
         let behind = group.removed.iter().filter(|r| r.position > since).copied();
         // One alone is told by its name: whoever hears of a run compares all that lies behind its first.
         let (alone, removed): (Vec<_>, Vec<_>) = behind.partition(|r| r.first == r.last);
         let forgotten = since < group.removed_floor;
         let coverage = if forgotten { Coverage::RemovalsForgotten } else { Coverage::Complete };
-        let mut chunks = self.changed(pg, |version| version > since)?;
-        // Nobody knows when these changed.
-        let lost = self.cache.damage.lost_of(pg).into_iter().filter(|chunk| group.summary(*chunk).exists);
-        chunks.extend(lost);
-        chunks.extend(alone.into_iter().map(|r| ChunkId { object: r.object, index: r.first }));
+        let mut chunks: Vec<_> = alone.into_iter().map(|r| ChunkId { object: r.object, index: r.first }).collect();
         chunks.sort_unstable();
         chunks.dedup();
         Ok(Changes { chunks, removed, coverage })
@@ -380,18 +334,25 @@ impl<D: Disk> Store<D> {
     /// When there is no such replica.
     pub fn is_damaged(&self, pg: PgId) -> Result<bool> {
         let group = self.group(pg)?;
-        for chunk in self.cache.damage.lost_of(pg) {
-            let exists = group.summary(chunk).exists;
-            // One that cannot be read is no better. The first tells enough: this is asked with every message.
-            if exists && self.block_hashes(pg, chunk).map_or(true, |hashes| hashes.damaged) {
-                return Ok(true);
-            }
+        Ok(self.cache.damage.lost_of(pg).any(|(chunk, _)| self.judge_damage(group, chunk)))
+    }
+
+    /// Whether a chunk that was noted as lost still is.
+    pub(super) fn judge_damage(&self, group: &Group, chunk: ChunkId) -> bool {
+        let (pg, summary, whole) =
+            (group.pg, group.summary(chunk), BlockRange::new(BlockIndex(0), group.chunk_size.blocks()));
+        // One that cannot be read is no better.
+        let is_damaged =
+            summary.exists && self.blocks_found(pg, chunk, whole).map_or(true, |found| found.contains(&Found::Unknown));
+        if is_damaged {
+            self.cache.damage.judge(pg, chunk, Verdict::Damaged(summary.version));
+        } else if group.overlay.contains_key(&chunk) || group.cuts.is_among_dead(chunk) {
             // What the journal says of it may still be cut.
-            if !group.overlay.contains_key(&chunk) {
-                self.cache.damage.found_again(pg, chunk);
-            }
+            self.cache.damage.judge(pg, chunk, Verdict::Mended);
+        } else {
+            self.cache.damage.found_again(pg, chunk);
         }
-        Ok(false)
+        is_damaged
     }
 
     /// Attributes of a chunk; `None` when it does not exist.
@@ -408,14 +369,11 @@ impl<D: Disk> Store<D> {
     /// The end of the highest chunk of an object that has one.
     #[must_use]
     pub fn object_end(&self, pg: PgId, object: ObjectId) -> Option<ObjectEnd> {
-        let group = self.groups.get(&pg)?;
-        group.existing_chunks(object).into_iter().rev().find_map(|chunk| {
-            let summary = group.summary(chunk);
-            (summary.end_bytes > 0).then_some(ObjectEnd {
-                chunk: chunk.index,
-                end_bytes: summary.end_bytes,
-                generation: summary.generation,
-            })
+        let chunk = self.groups.get(&pg)?.last_with_end(object)?;
+        self.chunk_info(pg, chunk).map(|ChunkInfo { end_bytes, generation, .. }| ObjectEnd {
+            chunk: chunk.index,
+            end_bytes,
+            generation,
         })
     }
 
@@ -424,13 +382,10 @@ impl<D: Disk> Store<D> {
     /// generation, so all of them agree.
     #[must_use]
     pub fn object_generation(&self, pg: PgId, object: ObjectId) -> Option<TruncateGeneration> {
-        let group = self.groups.get(&pg)?;
-        let first = ChunkId { object, index: ChunkIndex(0) };
-        let last = ChunkId { object, index: ChunkIndex(u32::MAX) };
-        let in_files = group.chunks.range(first..=last).map(|(chunk, _)| *chunk);
-        let in_journal = group.overlay.range(first..=last).map(|(chunk, _)| *chunk);
-        let existing = |chunk: ChunkId| Some(group.summary(chunk)).filter(|summary| summary.exists);
-        in_files.chain(in_journal).find_map(existing).map(|summary| summary.generation)
+        let (group, all) = (self.groups.get(&pg)?, span_of(object, 0..=u32::MAX));
+        let stored = group.stored_in(all.clone()).next().map(|chunk| group.summary(chunk));
+        let journalled = || group.overlay.range(all).map(|(_, overlay)| overlay.summary).find(|summary| summary.exists);
+        stored.or_else(journalled).map(|summary| summary.generation)
     }
 
     /// What the chunk files of a replica hold, as of the last checkpoint.
@@ -438,8 +393,7 @@ impl<D: Disk> Store<D> {
     /// # Errors
     /// When there is no such replica.
     pub fn bytes_in_files(&self, pg: PgId) -> Result<u64> {
-        let blocks: u64 = self.group(pg)?.chunks.values().map(|base| u64::from(base.present)).sum();
-        Ok(blocks * BLOCK_SIZE as u64)
+        Ok(self.group(pg)?.totals.all.blocks * BLOCK_SIZE as u64)
     }
 
     /// What the chunk files of all replicas would hold if none were sparse. Walks over no chunks.

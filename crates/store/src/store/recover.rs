@@ -8,6 +8,7 @@ use super::direct_replay::DirectEntries;
 use super::slot_replay::SlotEntries;
 use crate::ballast::Ballast;
 use crate::config::StoreConfig;
+use crate::cuts::Cuts;
 use crate::disk::Disk;
 use crate::entry_ref::EntryRef;
 use crate::error::{IoContext, Result, StoreError};
@@ -31,7 +32,7 @@ use crate::stored::ChunkReader;
 use crate::superblock::{self, Expected};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use weft_types::{BLOCK_SIZE, ChunkId, ChunkSize, Effect, EntryHeader, LogPosition, PgId, VolumeId, block_hash};
@@ -100,6 +101,13 @@ impl<D: Disk> Store<D> {
                 )
             }
         };
+        if let Some(cuts) = &state.cuts {
+            groups.allow_cuts(config.cuts_above_chunks);
+            for group in groups.values_mut() {
+                group.cuts =
+                    Cuts::restored(cuts.get(&group.pg).cloned().unwrap_or_default(), group.applied, &group.chunks);
+            }
+        }
         let (ledger, ballast) = (SpaceLedger::new(&disk)?, Ballast::find(&disk, &config)?);
         let warning = disk.filesystem().during("asking for the filesystem")?.warning();
         let mut store = Self {
@@ -124,6 +132,7 @@ impl<D: Disk> Store<D> {
             lacked_space: false,
             is_checkpoint_unfinished: false,
             scrubbed_chunks: Cell::new(0),
+            loads: RefCell::default(),
             relocated: None,
             scratch: Vec::new(),
             _lock: lock,

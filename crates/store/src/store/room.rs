@@ -46,6 +46,23 @@ impl<D: Disk> Store<D> {
         self.journal.room().saturating_sub(APPEND_LEAVES_SEGMENTS * self.segment_bytes())
     }
 
+    /// Whether these entries fit only after checkpoints that can run on another thread.
+    #[must_use]
+    pub fn awaits_checkpoint<E: Borrow<Entry>>(&self, entries: &[E]) -> bool {
+        let fit_from = |first_live: u64, bytes: fn(&Entry) -> u64| {
+            self.journal.fits_from(
+                first_live,
+                entries.iter().map(|entry| bytes(entry.borrow())),
+                APPEND_LEAVES_SEGMENTS,
+            )
+        };
+        self.config.owner_never_waits
+            && !fit_from(self.journal.first_live(), longest_record)
+            && !fit_from(self.journal.first_live(), record_bytes)
+            && (!self.lacked_space || self.is_checkpoint_unfinished || self.checkpoint_running)
+            && fit_from(self.wanted_first_live(apply_to), record_bytes)
+    }
+
     fn others_leave_segments(&self) -> u64 {
         let ring = self.journal.total_bytes() / self.segment_bytes();
         APPEND_LEAVES_SEGMENTS + if ring < SEGMENTS_TO_LEAVE_ANY { 0 } else { OTHERS_LEAVE_SEGMENTS }

@@ -92,6 +92,7 @@ pub fn in_chosen_format<D: Disk>(mut store: Store<D>) -> Store<D> {
     if HAS_SLOTS.get() {
         store.convert_now().unwrap();
         assert!(store.has_slots());
+        store.allow_cuts();
     }
     store
 }

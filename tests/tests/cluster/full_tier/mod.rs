@@ -11,6 +11,7 @@ mod client_identities;
 mod closed_tcp_ports;
 mod conversion;
 mod copies;
+mod cost_classes;
 mod costs;
 mod crowd;
 mod data_threads;

@@ -3,6 +3,8 @@
 use super::errors::worse;
 use super::{OpenFile, PARTS_AT_A_TIME, end_of};
 use crate::core::{Life, Operation};
+use crate::files::chunk_walk::{ChunkWalk, Purpose};
+use crate::files::requests::settle;
 use crate::mutants::{Mutant, planted};
 use crate::options::{Durability, SizeEffect};
 use crate::session::Session;
@@ -47,10 +49,20 @@ impl<S: Session> OpenFile<S> {
         let lineage = self.file.known.lineage(life).await?;
         let chunk_bytes = u64::from(self.session().volume().chunk_size.bytes());
         let end = range.end.min(self.size_bytes().next_multiple_of(chunk_bytes));
-        let parts = self.parts(range.start.min(end)..end)?;
-        for batch in parts.chunks(PARTS_AT_A_TIME) {
+        let bytes = range.start.min(end)..end;
+        let mut walk = ChunkWalk::new(self.session(), life.object, &lineage, &bytes, Purpose::Discard);
+        if walk.may_skip() {
+            // A write whose caller was told of a timeout may yet create a chunk.
+            settle(self.session(), Some(self.inode())).await?;
+        }
+        while let batch = walk.next(PARTS_AT_A_TIME).await?
+            && !batch.is_empty()
+        {
             let answers: Vec<_> = batch
                 .iter()
+                .flat_map(|visited| {
+                    self.session().volume().chunk_size.split(life.object, walk.bytes_of(visited.chunk, &bytes))
+                })
                 .map(|part| {
                     let operation = Operation::Discard {
                         chunk: part.chunk,

@@ -1,20 +1,17 @@
 //! Which parts of a file hold data: SEEK_HOLE, SEEK_DATA, and export that keeps holes.
 
 use super::{OpenFile, PARTS_AT_A_TIME};
-use crate::core::{Life, Operation, Outcome, Placement};
-use crate::files::requests::group_extents;
+use crate::core::{Life, Operation, Outcome};
+use crate::files::chunk_walk::{ChunkWalk, Purpose};
 use crate::session::Session;
 use std::ops::Range;
-use weft_types::{BLOCK_SIZE, ErrorKind};
+use weft_types::{BLOCK_SIZE, BlockIndex, ErrorKind};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Seek {
     Data,
     Hole,
 }
-
-/// From this many chunks on it pays to ask each placement group first whether it holds anything of the object.
-const ASK_GROUPS_FROM_CHUNKS: u64 = 32;
 
 impl<S: Session> OpenFile<S> {
     /// Runs of a range that hold data, in order, in whole blocks, cut to the range.
@@ -25,8 +22,10 @@ impl<S: Session> OpenFile<S> {
         self.session().check_fence()?;
         let end = range.end.min(self.size_bytes());
         let mut runs = Vec::new();
-        self.for_each_run(range.start.min(end)..end, |run| {
-            push_run(&mut runs, run);
+        self.for_each_run(range.start.min(end)..end, Purpose::Map, |run| {
+            if !run.is_empty() {
+                push_run(&mut runs, run);
+            }
             Scan::Continue
         })
         .await?;
@@ -45,7 +44,8 @@ impl<S: Session> OpenFile<S> {
         }
         let mut found = None;
         let mut reached = offset;
-        self.for_each_run(offset..size, |run| match seek {
+        self.for_each_run(offset..size, Purpose::Seek, |run| match seek {
+            Seek::Data if run.is_empty() => Scan::Continue,
             Seek::Data => {
                 found = Some(run.start);
                 Scan::Stop
@@ -63,14 +63,16 @@ impl<S: Session> OpenFile<S> {
         })
     }
 
+    /// An empty run tells how far the search has come.
     async fn for_each_run(
         &self,
         mut range: Range<u64>,
+        purpose: Purpose,
         mut visit: impl FnMut(Range<u64>) -> Scan,
     ) -> Result<(), ErrorKind> {
         loop {
             let life = self.life()?;
-            match self.scan(life, &mut range, &mut visit).await {
+            match self.scan(life, &mut range, purpose, &mut visit).await {
                 Err(ErrorKind::Stale) => self.file.known.refresh_past(life).await?,
                 result => return result,
             }
@@ -82,51 +84,44 @@ impl<S: Session> OpenFile<S> {
         &self,
         life: Life,
         range: &mut Range<u64>,
+        purpose: Purpose,
         visit: &mut impl FnMut(Range<u64>) -> Scan,
     ) -> Result<(), ErrorKind> {
-        let (session, placement) = (self.session(), Placement::of(self.session().volume()));
-        let chunk_bytes = u64::from(session.volume().chunk_size.bytes());
-        let (object, lineage) = (life.object, self.file.known.lineage(life).await?);
-        let chunks = (range.end - range.start).div_ceil(chunk_bytes);
-        let extents = if chunks >= ASK_GROUPS_FROM_CHUNKS {
-            Some(group_extents(session, object, &lineage, placement.groups().collect()).await?)
-        } else {
-            None
-        };
-        self.file.confirm(life).await?;
-        let mut at = range.start;
-        // A window of parts at a time: a terabyte is not listed at once.
-        while at < range.end {
-            let window_end = (at / chunk_bytes * chunk_bytes + chunk_bytes * PARTS_AT_A_TIME as u64).min(range.end);
-            let mut asked = Vec::new();
-            for part in session.volume().chunk_size.split(object, at..window_end) {
-                let pg = placement.group_of(part.chunk);
-                let start = part.file_offset - u64::from(part.bytes.start);
-                let empty = extents.as_ref().and_then(|extents| extents.get(&pg)).is_some_and(|extent| {
-                    extent.allocated_bytes == 0 || (extent.end_bytes <= start && !object.is_upper())
-                });
-                if !empty {
-                    let operation = Operation::Presence { chunk: part.chunk }.on(&lineage);
-                    asked.push((start, session.submit(None, operation)));
-                }
+        let (session, lineage) = (self.session(), self.file.known.lineage(life).await?);
+        let mut walk = ChunkWalk::new(session, life.object, &lineage, range, purpose);
+        let mut at_a_time = if purpose == Purpose::Seek { 1 } else { PARTS_AT_A_TIME };
+        loop {
+            let chunks = walk.next(at_a_time).await?;
+            self.file.confirm(life).await?;
+            if chunks.is_empty() {
+                return Ok(());
             }
-            for (start, answer) in asked {
-                let Outcome::Presence(runs) = answer.await? else {
-                    return Err(ErrorKind::Io("presence was answered with something else".into()));
+            let ask = |chunk| session.submit(None, Operation::Presence { chunk }.on(&lineage));
+            let asked: Vec<_> = chunks.into_iter().map(|it| (it.chunk, (!it.is_full).then(|| ask(it.chunk)))).collect();
+            for (chunk, answer) in asked {
+                let runs = match answer {
+                    None => vec![(BlockIndex(0), session.volume().chunk_size.blocks())],
+                    Some(answer) => match answer.await? {
+                        Outcome::Presence(runs) => runs,
+                        _ => return Err(ErrorKind::Io("presence was answered with something else".into())),
+                    },
                 };
                 self.file.confirm(life).await?;
-                for (first, count) in runs {
-                    let from = start + u64::from(first.0) * BLOCK_SIZE as u64;
-                    let run = from.max(range.start)..(from + u64::from(count) * BLOCK_SIZE as u64).min(range.end);
-                    range.start = range.start.max(run.end);
-                    if run.start < run.end && visit(run) == Scan::Stop {
+                let (start, wanted) = (walk.bytes_of(chunk, &(0..u64::MAX)).start, walk.bytes_of(chunk, range));
+                let at = |block: u16| (start + u64::from(block) * BLOCK_SIZE as u64).clamp(wanted.start, wanted.end);
+                for run in runs
+                    .into_iter()
+                    .map(|(first, count)| at(first.0)..at(first.0 + count))
+                    .chain(std::iter::once(wanted.end..wanted.end))
+                {
+                    if visit(run) == Scan::Stop {
                         return Ok(());
                     }
                 }
+                range.start = wanted.end;
             }
-            at = window_end;
+            at_a_time = PARTS_AT_A_TIME.min(2 * at_a_time);
         }
-        Ok(())
     }
 }
 

@@ -394,7 +394,7 @@ impl Leadership {
             leader.data.send(ToData::Reclaim { volume: item.volume, object: item.object, keep, done }).await;
             let longest = if matches!(keep, ReclaimTo::Shown(_)) { TIDY_TIMEOUT } else { RECLAIM_TIMEOUT };
             let outcome = match tokio::time::timeout(longest, finished).await {
-                Ok(Ok(Ok(()))) => Reclaimed::Finished,
+                Ok(Ok(Ok(outcome))) => outcome,
                 Ok(Ok(Err(why))) => {
                     tracing::debug!(object = %item.object, %why, "a deletion is not finished");
                     Reclaimed::Failed

@@ -3,6 +3,7 @@
 //! Guarantees: what changes the cluster goes through the leader; what one node alone knows is answered by that node.
 
 use super::description::Describer;
+use super::digests::Digests;
 use super::node_report::NodeReporter;
 use crate::bridge::ToData;
 use crate::control::access::authorization::{Caller, shown_to};
@@ -20,6 +21,7 @@ use crate::control::sessions::file_activity::FileActivity;
 use crate::control::sessions::programs::Programs;
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::task::JoinSet;
 use weft_clock::boot_time;
@@ -43,7 +45,7 @@ use weft_types::map::{NodeState, PgRecord};
 use weft_types::{DiskId, ErrorKind, EventKind, FeatureLevel, KeyId};
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Digests read the hashes of every block of a volume.
+/// For the commands of earlier releases, which ask only once.
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// A verification reads one page of a replica, and may repair all of it.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(300);
@@ -79,6 +81,7 @@ pub(crate) struct Admin {
     pub(crate) reporter: NodeReporter,
     pub(crate) describer: Rc<Describer>,
     pub(crate) programs: Programs,
+    pub(crate) digests: Rc<Digests>,
 }
 
 impl Admin {
@@ -93,8 +96,13 @@ impl Admin {
                 let answer = self.data.ask(REPORT_TIMEOUT, |reply| ToData::Heal { volume, reply }).await;
                 Ok(answer.map_or_else(no_data, AdminReply::Heal))
             }
+            AdminRequest::Digest { volume, id } => Ok(self.digests.ask(&self.data, volume, id).await),
             AdminRequest::ReplicaDigests { volume } => {
-                let answer = self.data.ask(DIGEST_TIMEOUT, |reply| ToData::Digests { volume, reply }).await;
+                let progress = Arc::default();
+                let answer = self
+                    .data
+                    .ask(DIGEST_TIMEOUT, |reply| ToData::Digests { volume, progress: Arc::downgrade(&progress), reply })
+                    .await;
                 Ok(answer.map_or_else(no_data, AdminReply::Digests))
             }
             AdminRequest::VerifyReplica(request) => {
@@ -278,6 +286,7 @@ impl Admin {
             AdminRequest::HealStatus { .. }
             | AdminRequest::Holdings { .. }
             | AdminRequest::ReplicaDigests { .. }
+            | AdminRequest::Digest { .. }
             | AdminRequest::VerifyReplica(_)
             | AdminRequest::Scrub { .. }
             | AdminRequest::DryRun(_)
@@ -464,6 +473,6 @@ pub(super) fn still_mounted(name: &str, mount: &SessionSummary) -> ErrorKind {
     ErrorKind::Busy(format!("volume {name} is mounted on {} at {}", mount.host, mount.mount_point))
 }
 
-fn no_data() -> AdminReply {
+pub(super) fn no_data() -> AdminReply {
     AdminReply::Failed(ErrorKind::Unavailable("the data thread of this node does not answer".to_owned()))
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod admin;
 mod description;
+pub(super) mod digests;
 pub(crate) mod dispatch;
 mod dry_run;
 pub(crate) mod node_report;

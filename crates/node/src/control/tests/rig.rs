@@ -61,7 +61,7 @@ impl StandIn {
                     self.told.lock().unwrap().map = Some(map);
                 }
                 ToData::Lease { until, .. } => self.told.lock().unwrap().lease_until = Some(until),
-                ToData::Reclaim { done, .. } => drop(done.send(Ok(()))),
+                ToData::Reclaim { done, .. } => drop(done.send(Ok(weft_meta::leader::Reclaimed::Finished))),
                 ToData::Heal { reply, .. } => drop(reply.send(Vec::new())),
                 ToData::Digests { reply, .. } => drop(reply.send(Vec::new())),
                 ToData::Scrub { reply, .. } => drop(reply.send(Vec::new())),

@@ -260,6 +260,7 @@ fn data_reply(reply: Reply) -> Result<DataReply, DataError> {
         Reply::Read(_) | Reply::Table(_) => DataReply::Read,
         Reply::Done => DataReply::Done,
         Reply::Surveyed(page) => DataReply::Surveyed(page),
+        Reply::Chunks(list) => DataReply::Chunks(list),
         Reply::Tidied(next) => DataReply::Tidied(next),
         // Flushes are answered as a whole.
         Reply::Flushed(_) => return Err(DataError::Malformed),

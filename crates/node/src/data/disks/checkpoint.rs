@@ -46,6 +46,8 @@ pub(crate) struct Checkpointing<P> {
     ended: BootTime,
     /// The last one found no room on the disk. However full the journal is, the next one does not follow at once.
     no_room: bool,
+    /// A replica is suspended until the journal has room.
+    pub(super) is_awaited: bool,
     pub(super) conversion: ConversionPace,
 }
 
@@ -65,6 +67,7 @@ impl<P: Pool> Checkpointing<P> {
             trim_ended: now,
             ended: now,
             no_room: false,
+            is_awaited: false,
             conversion: ConversionPace::default(),
         }
     }
@@ -90,7 +93,11 @@ impl<P: Pool> Checkpointing<P> {
         if self.running {
             return Ok(());
         }
-        let is_due = pressed || store.is_checkpoint_unfinished() || now.since(self.ended) >= CHECKPOINT_INTERVAL;
+        let is_due = pressed
+            || self.is_awaited
+            || !self.no_room && store.is_removal_due()
+            || store.is_checkpoint_unfinished()
+            || now.since(self.ended) >= CHECKPOINT_INTERVAL;
         // While checkpoints follow each other without pause, the two take turns. Otherwise trimming leaves the disk alone half of the time.
         let may_trim = !self.trimmed_last || !is_due && now.since(self.trim_ended) >= TRIM_SLICE;
         if may_trim && let Some(job) = self.begin_trim(store, now)? {
@@ -109,7 +116,7 @@ impl<P: Pool> Checkpointing<P> {
         if !is_due {
             return Ok(());
         }
-        self.trimmed_last = false;
+        (self.trimmed_last, self.is_awaited) = (false, false);
         let Some(job) = store.begin_checkpoint()? else {
             self.ended = now;
             return Ok(());

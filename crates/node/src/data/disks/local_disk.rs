@@ -9,6 +9,7 @@ use super::conversion::{ConversionState, Permit};
 use super::latency::{HUNG_AFTER, Latency};
 use super::opening::OpenedDisk;
 use super::proof::{self, CacheLife, MarkError};
+use super::readers::Readers;
 use super::room;
 use super::writing::Writing;
 use crate::data::group_key::GroupKey;
@@ -22,10 +23,10 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 use weft_replication::{Action, Event, SaveTicket, TICK_INTERVAL};
 use weft_store::scrub::Progress;
-use weft_store::{CheckpointsFree, Conversion, JournalMark, Store, StoreError, SyncOutcome};
+use weft_store::{CheckpointsFree, Conversion, JournalMark, Repaired, Store, StoreError, SyncOutcome};
 use weft_types::limits::JOURNAL_SYNC_INTERVAL;
 use weft_types::limits::{MAX_QUEUED_READS, READ_THREADS};
-use weft_types::{BootTime, DiskId, Entry, FeatureLevel, Incarnation, PgId};
+use weft_types::{BlockIndex, BootTime, ChunkId, DiskId, Entry, FeatureLevel, Incarnation, PgId};
 
 /// How often free space is asked for.
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
@@ -39,7 +40,7 @@ pub(crate) struct LocalDisk<H: Host> {
     pub(crate) disk: H::Disk,
     pub(crate) store: Store<H::Disk>,
     pub(crate) checkpointing: Checkpointing<H::Pool>,
-    pub(crate) readers: H::Pool,
+    pub(crate) readers: Readers<H::Pool>,
     /// Mounts hold the read end, and close their files of this disk when the write end is closed (design 15.3).
     pub(crate) release_pipe: Option<(Arc<std::io::PipeReader>, std::io::PipeWriter)>,
     pub(super) ring_reads: usize,
@@ -89,7 +90,7 @@ impl<H: Host> LocalDisk<H> {
         let checkpointing = Checkpointing::new(host)?;
         let failed = None;
         let mut disk = Self {
-            readers: host.pool("weft-read", READ_THREADS, MAX_QUEUED_READS)?,
+            readers: Readers::new(host.pool("weft-read", READ_THREADS, MAX_QUEUED_READS)?),
             ring_reads: 0,
             release_pipe: None,
             latency: Latency::new(now),
@@ -138,6 +139,7 @@ impl<H: Host> LocalDisk<H> {
             return Ok(());
         }
         self.latency.tick(now);
+        self.readers.tick(now);
         // One tick early, because the next one comes too late.
         let due = now.since(self.sync.began) + TICK_INTERVAL >= JOURNAL_SYNC_INTERVAL;
         self.sync.wanted |= due && !self.sync.dirty.is_empty();
@@ -149,6 +151,10 @@ impl<H: Host> LocalDisk<H> {
             self.space_asked = now;
             self.store.probe()?;
             self.store.refresh_space()?;
+            self.store.drop_unwanted_loads();
+            if permit.features >= FeatureLevel::COST_BY_CHANGE {
+                self.store.allow_cuts();
+            }
             if permit.features >= FeatureLevel::DIRECT_WRITES {
                 self.store.want_direct_writes()?;
             }
@@ -185,7 +191,9 @@ impl<H: Host> LocalDisk<H> {
                 Completion::ForTask
             };
             // A full queue has reads that measure the device.
-            let _ = self.readers.submit(Box::new(read));
+            if !self.readers.is_full() {
+                self.readers.run(Box::new(read));
+            }
         }
         if is_probed {
             self.store.defer_writes(true)?;
@@ -211,7 +219,12 @@ impl<H: Host> LocalDisk<H> {
     }
 
     /// Whether the data thread can carry out the action without waiting for a stalled device. May wait a moment for the writer.
-    pub(crate) fn can_take(&mut self, action: &Action, now: impl Fn() -> BootTime) -> Result<bool, StoreError> {
+    pub(crate) fn can_take(
+        &mut self,
+        pg: PgId,
+        action: &Action,
+        now: impl Fn() -> BootTime,
+    ) -> Result<bool, StoreError> {
         match action {
             _ if self.failed.is_some() => Ok(true),
             Action::Append(entries) => {
@@ -219,22 +232,55 @@ impl<H: Host> LocalDisk<H> {
                 if self.is_stalled(now) && self.store.journal_takes(entries, CheckpointsFree::Nothing) < entries.len() {
                     return Ok(false);
                 }
+                if self.store.awaits_checkpoint(entries) {
+                    // If the running one finds the disk full, no other may follow at once.
+                    self.checkpointing.is_awaited |= !self.checkpointing.is_running();
+                    self.checkpointing.start_if_due(self.id, &mut self.store, now)?;
+                    return Ok(false);
+                }
                 let is_full = self.store.is_backlog_full(entries.iter().map(|entry| entry.data.len()).sum());
                 Ok(!is_full || self.drain(now)?)
             }
+            Action::RepairBlock { chunk, .. } if !self.store.has_hashes(pg, &[*chunk]) => Ok(false),
             Action::SaveState { .. }
             | Action::CutTail { .. }
             | Action::ResetLog { .. }
             | Action::ReplaceDedupe(_)
             | Action::RepairBlock { .. } => self.can_write_here(now()),
-            // Beyond the queue of the reader threads, the data thread would read.
             Action::ReadBlocks { .. }
             | Action::ReadTable { .. }
             | Action::ReadPresence { .. }
-            | Action::ReadObject { .. } => {
-                Ok(self.latency.reads_under_way() < MAX_QUEUED_READS / 2 || !self.is_stalled(now()))
-            }
+            | Action::ReadObject { .. } => Ok(!self.readers.is_full()
+                && (self.latency.reads_under_way() < MAX_QUEUED_READS / 2 || !self.is_stalled(now()))),
             _ => Ok(true),
+        }
+    }
+
+    /// The store takes the bytes only if they have the hash that it holds. Another thread syncs them.
+    pub(crate) fn repair(
+        &mut self,
+        pg: PgId,
+        chunk: ChunkId,
+        block: BlockIndex,
+        bytes: &[u8],
+    ) -> Result<Repaired, StoreError> {
+        if !self.store.owner_never_waits() {
+            return self.store.repair_block(pg, chunk, block, bytes);
+        }
+        let (id, (repaired, sync)) = (self.id, self.store.begin_repair(pg, chunk, block, bytes)?);
+        if let Some(sync) = sync {
+            self.readers.run(Box::new(move || Completion::RepairSynced(id, sync.run())));
+        }
+        Ok(repaired)
+    }
+
+    /// The end of a turn: lets go of what was loaded for it, and begins the loads that it has asked for.
+    pub(crate) fn begin_loads(&mut self) {
+        self.store.release_loaded();
+        self.readers.hand_over();
+        while let Some(job) = self.store.begin_load() {
+            let (id, age) = (self.id, self.latency.read_begins());
+            self.readers.run(Box::new(move || Completion::Loaded(id, age, Box::new(job.run()))));
         }
     }
 

@@ -9,7 +9,7 @@
 //! | `conversion` | when a disk takes the next step towards format 5 |
 //! | `writing` | when writes are left to the disk's writer thread |
 //! | `latency` | what a disk owes, and how long its syncs take |
-//! | `reading` | reads of a store, from memory or on other threads |
+//! | `reading`, `readers` | reads of a store, from memory or on other threads |
 //!
 //! Guarantees: what may block runs on other threads, but for what [`Disks::checkpoint_now`] and the end of a run say; a disk
 //! that failed is not used again (design 4.6). Must not know: how a machine decides, who told the node to do something.
@@ -22,6 +22,7 @@ pub(crate) mod local_disk;
 pub(crate) mod opening;
 pub(crate) mod pacing;
 pub(crate) mod proof;
+mod readers;
 pub(crate) mod reading;
 pub(crate) mod room;
 mod writing;
@@ -29,13 +30,15 @@ mod writing;
 use super::counters::Counters;
 use super::group_key::{GroupKey, News};
 use super::host::Host;
+use crate::data::jobs::ReadAge;
 use local_disk::LocalDisk;
 use opening::OpenedDisk;
 use reading::RingRead;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use weft_replication::Event;
-use weft_store::{JournalMark, ReadRing, Store, StoreError};
+use weft_store::owner_thread::ReadRule;
+use weft_store::{JournalMark, LoadOutcome, ReadRing, Store, StoreError};
 use weft_types::{BootTime, DiskId, FeatureLevel, Incarnation};
 
 /// Disks that failed just now, and why. They have yet to be given up.
@@ -136,10 +139,14 @@ impl<H: Host> Disks<H> {
 
     /// The store of a group, unless its disk has failed.
     pub(crate) fn store(&mut self, key: GroupKey) -> Result<&mut Store<H::Disk>, StoreError> {
+        self.of_group(key).map(|disk| &mut disk.store)
+    }
+
+    pub(crate) fn of_group(&mut self, key: GroupKey) -> Result<&mut LocalDisk<H>, StoreError> {
         let disk = self.disks.get_mut(&key.disk).ok_or(StoreError::UnknownGroup { pg: key.pg })?;
         match disk.failure() {
             Some(reason) => Err(StoreError::Poisoned { reason: reason.to_owned() }),
-            None => Ok(&mut disk.store),
+            None => Ok(disk),
         }
     }
 
@@ -178,9 +185,29 @@ impl<H: Host> Disks<H> {
         self.on_one(id, &mut News::new(), |disk| disk.finish_checkpoint(now).map(|()| Vec::new()))
     }
 
+    pub(crate) fn load_done(&mut self, id: DiskId, age: ReadAge, outcome: LoadOutcome, news: &mut News) -> Failures {
+        let Some(disk) = self.disks.get_mut(&id) else { return Failures::new() };
+        disk.latency.read_ended(age);
+        let loaded =
+            disk.store.finish_load(outcome).map(|pg| news.push_back((GroupKey { pg, disk: id }, Event::Loaded)));
+        loaded.err().map(|error| (id, error.to_string())).into_iter().collect()
+    }
+
+    pub(crate) fn repair_synced(&mut self, id: DiskId, synced: std::io::Result<()>) -> Failures {
+        let error = self.disks.get_mut(&id).and_then(|disk| disk.store.finish_repair(synced).err());
+        error.map(|error| (id, error.to_string())).into_iter().collect()
+    }
+
+    /// With debug assertions, a blocking read on this thread panics while the result lives.
+    pub(crate) fn read_rule(&self) -> Option<ReadRule> {
+        (cfg!(debug_assertions) && self.disks.values().all(|disk| disk.store.owner_never_waits()))
+            .then(ReadRule::no_blocking_reads)
+    }
+
     /// Frees room in the journal, while everything else waits.
     pub(crate) fn checkpoint_now(&mut self, id: DiskId, host: &H, news: &mut News) -> Result<(), StoreError> {
         let Some(disk) = self.disks.get_mut(&id) else { return Ok(()) };
+        let _last_resort = ReadRule::blocking_reads();
         news.extend(disk.sync_blocking()?);
         disk.checkpointing.run_blocking(&mut disk.store, host.now())
     }

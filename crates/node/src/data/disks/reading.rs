@@ -1,12 +1,11 @@
 //! Reads of a store: for machines, for the scrub, for another node's repair.
 //!
 //! Guarantees: a read that the page cache can answer is answered in the same turn. Any other is left to the kernel's ring, or else to
-//! a thread of its disk, so a slow disk delays no other. When that disk's queue is full the read runs here, which slows the node down and
-//! refuses nobody. Must not know: why somebody reads.
+//! a thread of its disk, so a slow disk delays no other. Must not know: why somebody reads.
 
 use super::Disks;
 use crate::data::counters::Counters;
-use crate::data::host::{Host, Job, Pool};
+use crate::data::host::{Host, Job};
 use crate::data::jobs::ReadAge;
 use crate::data::jobs::{BlockRead, Completion, ReadDone, Reader};
 use std::os::fd::OwnedFd;
@@ -74,7 +73,7 @@ impl<H: Host> Disks<H> {
                     disk.latency.read_ended(age);
                 }
                 let outcome = match outcome {
-                    None => self.read_elsewhere(read.clone(), attempt, job, counters),
+                    None => self.read_elsewhere(read.clone(), attempt, job),
                     Some(done @ weft_store::ReadOutcome::Done { .. }) if polls + 1 == self.ring_polls => {
                         counters.reads_from_memory += 1;
                         Some(told(&read, Ok(done), counters))
@@ -112,7 +111,7 @@ impl<H: Host> Disks<H> {
             // The scrub goes to the threads at once: its reads are long and nobody waits for them.
             let is_planned = matches!(read.reader, Reader::Machine(_)) && attempt < MAX_PLANNED_ATTEMPTS;
             let Some(planned) = is_planned.then(|| job.plan()).flatten() else {
-                return self.read_elsewhere(read, attempt, job, counters);
+                return self.read_elsewhere(read, attempt, job);
             };
             if let (Some(ring), Some(disk)) = (&mut self.ring, self.disks.get_mut(&read.key.disk))
                 && disk.ring_reads < RING_READS_PER_DISK
@@ -130,19 +129,13 @@ impl<H: Host> Disks<H> {
                     counters.reads_from_memory += 1;
                     return Some(told(&read, Ok(outcome), counters));
                 }
-                None => return self.read_elsewhere(read, attempt, job, counters),
+                None => return self.read_elsewhere(read, attempt, job),
             }
         }
         Some(told(&read, Ok(weft_store::ReadOutcome::Retry), counters))
     }
 
-    fn read_elsewhere(
-        &mut self,
-        read: BlockRead,
-        attempt: u32,
-        job: ReadJob<H::Disk>,
-        counters: &mut Counters,
-    ) -> Option<ReadOutcome> {
+    fn read_elsewhere(&mut self, read: BlockRead, attempt: u32, job: ReadJob<H::Disk>) -> Option<ReadOutcome> {
         let (disk, began) = (read.key.disk, Instant::now());
         let age = self.disks.get_mut(&disk).map(|disk| disk.latency.read_begins()).unwrap_or_default();
         let work = Box::new(move || {
@@ -150,17 +143,14 @@ impl<H: Host> Disks<H> {
                 if matches!(read.reader, Reader::Verification(_)) { job.run_from_device() } else { job.run() };
             Completion::Read(ReadDone { read, attempt, outcome, began, age })
         });
-        match self.run_on_a_reader(disk, work) {
-            Some(Completion::Read(done)) => self.read_done(done, counters),
-            _ => None,
-        }
+        self.run_on_a_reader(disk, work);
+        None
     }
 
-    /// Gives the completion at once when the job had to run here.
-    pub(crate) fn run_on_a_reader(&self, disk: DiskId, job: Job) -> Option<Completion> {
-        match self.disks.get(&disk) {
-            Some(disk) => disk.readers.submit(job).err().map(|no_room| (no_room.0)()),
-            None => Some(job()),
+    /// The job of a disk that is gone is dropped.
+    pub(crate) fn run_on_a_reader(&self, disk: DiskId, job: Job) {
+        if let Some(disk) = self.disks.get(&disk) {
+            disk.readers.run(job);
         }
     }
 

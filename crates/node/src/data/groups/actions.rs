@@ -121,8 +121,7 @@ impl<H: Host> Machines<'_, H> {
             Action::ReadPresence { ticket, chunk } => self.read_presence(key, ticket, chunk)?,
             Action::ReadObject { ticket, object, lineage } => self.read_object(key, ticket, object, &lineage)?,
             Action::RepairBlock { chunk, block, bytes, .. } => {
-                // The store compares the bytes with the hash that it holds, and takes no others.
-                if self.disks.store(key)?.repair_block(key.pg, chunk, block, &bytes)? == Repaired::Done {
+                if self.disks.of_group(key)?.repair(key.pg, chunk, block, &bytes)? == Repaired::Done {
                     self.counters.count_repair((key, chunk, block));
                 }
             }

@@ -7,9 +7,13 @@ use super::Machines;
 use crate::data::group_key::GroupKey;
 use crate::data::host::Host;
 use crate::data::jobs::{Completion, Found};
+use std::time::Duration;
 use weft_replication::{Event, ReadOutcome, ReadTicket};
 use weft_store::{StoreError, TableJob};
 use weft_types::{BLOCK_SIZE, BlockIndex, ChunkId, Lineage, ObjectId};
+
+/// A `stat` has given up by then, and the recovery of a size needs only the end.
+const COUNT_PATIENCE: Duration = Duration::from_secs(1);
 
 impl<H: Host> Machines<'_, H> {
     pub(super) fn read_presence(
@@ -60,8 +64,14 @@ impl<H: Host> Machines<'_, H> {
         let generation = store.object_generation(key.pg, object);
         let below = lineage.0.iter().map(|below| object.in_layer(below.layer));
         let job = store.prepare_count(key.pg, std::iter::once(object).chain(below))?;
+        let has_time = self.disks.of_group(key)?.readers.is_before(self.host.now() + COUNT_PATIENCE);
         self.tell(key, job.may_wait(), move || {
-            Ok(Event::ObjectRead { ticket, generation, end_bytes, allocated_bytes: job.run()? * BLOCK_SIZE as u64 })
+            Ok(Event::ObjectRead {
+                ticket,
+                generation,
+                end_bytes,
+                allocated_bytes: job.run_while(has_time)? * BLOCK_SIZE as u64,
+            })
         })
     }
 
@@ -71,16 +81,14 @@ impl<H: Host> Machines<'_, H> {
         may_wait: bool,
         find: impl FnOnce() -> Result<Event, StoreError> + Send + 'static,
     ) -> Result<(), StoreError> {
-        let found = if may_wait {
-            let job = move || Completion::Found(Box::new(Found { key, answer: find() }));
-            match self.disks.run_on_a_reader(key.disk, Box::new(job)) {
-                Some(Completion::Found(found)) => found.answer,
-                _ => return Ok(()),
-            }
+        if may_wait {
+            self.disks.run_on_a_reader(
+                key.disk,
+                Box::new(move || Completion::Found(Box::new(Found { key, answer: find() }))),
+            );
         } else {
-            find()
-        };
-        self.groups.news.push_back((key, found?));
+            self.groups.news.push_back((key, find()?));
+        }
         Ok(())
     }
 

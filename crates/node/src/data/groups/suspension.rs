@@ -34,7 +34,7 @@ impl Suspended {
     fn keep(&mut self, event: Event) {
         match event {
             Event::Map(map) => self.map = Some(map),
-            Event::Tick | Event::ResyncRate { .. } => {}
+            Event::Tick | Event::Loaded | Event::ResyncRate { .. } => {}
             event if self.events.len() >= MOST_EVENTS && self.can_do_without(&event) => {}
             event => self.events.push_back(event),
         }
@@ -146,6 +146,6 @@ impl<H: Host> Machines<'_, H> {
         {
             return Ok(false);
         }
-        disk.can_take(action, || self.host.now())
+        disk.can_take(key.pg, action, || self.host.now())
     }
 }

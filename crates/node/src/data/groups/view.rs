@@ -85,13 +85,15 @@ impl<D: Disk> StoreView for GroupView<'_, D> {
         max_entries: usize,
         max_bytes: usize,
     ) -> Result<Vec<Entry>, LogUnavailable> {
-        self.store.entries_after(self.pg, after, max_entries, max_bytes).map_err(|error| match error {
-            StoreError::Trimmed { .. } => LogUnavailable::Trimmed,
-            error => {
-                tracing::error!(pg = %self.pg, %after, %error, "the journal cannot be read");
-                LogUnavailable::Unreadable
-            }
-        })
+        let entries =
+            self.store.entries_in_memory(self.pg, after, max_entries, max_bytes).map_err(|error| match error {
+                StoreError::Trimmed { .. } => LogUnavailable::Trimmed,
+                error => {
+                    tracing::error!(pg = %self.pg, %after, %error, "the journal cannot be read");
+                    LogUnavailable::Unreadable
+                }
+            });
+        entries?.ok_or(LogUnavailable::Loading)
     }
 
     fn lookup(&self, session: SessionId, operation: OperationId) -> Lookup {
@@ -175,8 +177,8 @@ impl<D: Disk> StoreView for GroupView<'_, D> {
         })
     }
 
-    fn chunks_changed_since(&self, position: LogPosition) -> Changes {
-        match self.store.chunks_changed_since(self.pg, position) {
+    fn removed_since(&self, position: LogPosition) -> Changes {
+        match self.store.removed_since(self.pg, position) {
             Ok(changes) => Changes {
                 chunks: changes.chunks,
                 removed: changes
@@ -192,17 +194,28 @@ impl<D: Disk> StoreView for GroupView<'_, D> {
             Err(error) => {
                 tracing::warn!(pg = %self.pg, %error, "cannot list what changed: every chunk is compared");
                 let memory = RemovalMemory::Forgotten;
-                Changes { chunks: self.chunks(), removed: Vec::new(), memory }
+                Changes { chunks: Vec::new(), removed: Vec::new(), memory }
             }
         }
     }
 
     fn is_damaged(&self) -> bool {
-        self.store.is_damaged(self.pg).unwrap_or(false)
+        self.store.seems_damaged(self.pg)
     }
 
-    fn chunks(&self) -> Vec<ChunkId> {
-        self.store.chunks(self.pg).unwrap_or_default()
+    fn has_hashes(&self, chunks: &[ChunkId]) -> bool {
+        self.store.has_hashes(self.pg, chunks)
+    }
+
+    fn is_full(&self, chunk: ChunkId) -> bool {
+        self.store.is_full(self.pg, chunk)
+    }
+
+    fn chunks_from(&self, from: ChunkId, limit: usize) -> Vec<(ChunkId, Option<LogPosition>)> {
+        let chunks = self.store.chunks_from(self.pg, from, limit).unwrap_or_default().into_iter();
+        chunks
+            .map(|(chunk, info)| (chunk, (!self.store.has_lost_hashes(self.pg, chunk)).then_some(info.version)))
+            .collect()
     }
 
     fn object_generation(&self, object: ObjectId) -> Option<TruncateGeneration> {

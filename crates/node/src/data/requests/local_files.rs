@@ -6,7 +6,7 @@
 use super::request::Speaker;
 use crate::data::answers::Answer;
 use crate::data::groups::Machines;
-use crate::data::host::{Host, Pool};
+use crate::data::host::Host;
 use crate::data::jobs::Completion;
 use crate::data::rights::applied_map::AppliedMap;
 use crate::mutants::{Mutant, planted};
@@ -68,7 +68,7 @@ fn start<H: Host>(
         drop(done.send(send_file(&disk, &blocks, &request, &release)));
         Completion::ForTask
     };
-    local.readers.submit(Box::new(job)).ok().map(|()| passed)
+    (!local.readers.is_full()).then(|| local.readers.run(Box::new(job))).map(|()| passed)
 }
 
 /// The mount may have closed its socket by now, so the address has to be one that no other user can bind.

@@ -57,7 +57,7 @@ use weft_types::error::NotServing;
 use weft_types::fair_queue::Load;
 use weft_types::limits::{MAP_WAIT_TIMEOUT, MAX_HELD_REQUESTS};
 use weft_types::map::{ClusterMap, NodeState};
-use weft_types::{BootTime, DataError, Lineage, SessionId};
+use weft_types::{BootTime, DataError, FeatureLevel, Lineage, SessionId};
 
 const BELOW_MINIMUM: DataError = DataError::NotServing { reason: NotServing::BelowMinimum };
 const OVERLOADED: DataError = DataError::NotServing { reason: NotServing::Overloaded };
@@ -124,6 +124,11 @@ impl<H: Host> Requests<H> {
         };
         if let Some(reason) = reason {
             return refuse(machines, request, DataError::NotServing { reason });
+        }
+        // As a relay, this node might pass it on to one that does not know it.
+        if matches!(request.body, DataRequest::ListChunks(_)) && machines.disks.features < FeatureLevel::COST_BY_CHANGE
+        {
+            return refuse(machines, request, DataError::Malformed);
         }
         let (version, bytes) = (request.body.map_version(), request.payload.len());
         if version > machines.map.version() && !planted(Mutant::IgnoreMapVersion) {
@@ -304,6 +309,7 @@ impl<H: Host> Requests<H> {
             | DataRequest::Feedback { .. } => {
                 return answer.send(Err(DataError::Malformed));
             }
+            DataRequest::ListChunks(request) => (request.pg, ClientRequest::ListChunks(request)),
             DataRequest::Survey(request) => (request.pg, ClientRequest::Survey(request)),
             DataRequest::Tidy(request) => (request.pg, ClientRequest::Tidy(request)),
             DataRequest::Flush(flush) => return start_flush(machines, flush, answer, received),

@@ -108,6 +108,7 @@ impl<R> Request<R> {
             }
             DataRequest::CompressedWrite { .. } => false,
             DataRequest::Scrub(_) => self.payload.is_empty() && from_node,
+            DataRequest::ListChunks(r) => self.payload.is_empty() && r.lineage.0.len() <= MAX_LAYERS,
             // The layers of two files.
             DataRequest::Survey(r) => self.payload.is_empty() && r.layers.0.len() <= 2 * (MAX_LAYERS + 1),
             _ => self.payload.is_empty(),

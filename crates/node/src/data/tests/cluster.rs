@@ -354,7 +354,10 @@ impl Cluster {
         let volume = self.volume();
         let mut all: BTreeMap<PgId, Vec<ReplicaDigest>> = BTreeMap::new();
         for node in self.running() {
-            for digest in self.ask(node, |reply| ToData::Digests { volume, reply }).await {
+            let progress = Arc::default();
+            for digest in
+                self.ask(node, |reply| ToData::Digests { volume, progress: Arc::downgrade(&progress), reply }).await
+            {
                 all.entry(digest.pg).or_default().push(digest);
             }
         }

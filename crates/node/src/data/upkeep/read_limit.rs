@@ -16,10 +16,20 @@ const LARGE_READ_BLOCKS: u16 = 256;
 /// After a stall the task makes up for no more than this.
 const CATCH_UP: Duration = Duration::from_millis(100);
 
-/// The read that begins at block `first` of a chunk with so many `blocks`.
-pub(super) fn next_read(first: u16, blocks: u16, bytes_per_second: u64) -> BlockRange {
+/// The next read from block `from` on, of a chunk that has so many `blocks` and data only in `runs`. The first and the last block are always
+/// read, because the store checks the chunk's hashes and drops its cached blocks with them.
+pub(super) fn next_read(from: u16, blocks: u16, runs: &[BlockRange], bytes_per_second: u64) -> BlockRange {
     let most = if bytes_per_second >= LARGE_READS_FROM { LARGE_READ_BLOCKS } else { SMALL_READ_BLOCKS };
-    BlockRange::new(BlockIndex(first), most.min(blocks - first))
+    if blocks - from <= SMALL_READ_BLOCKS {
+        return BlockRange::new(BlockIndex(from), blocks - from);
+    }
+    let later = runs.iter().filter(|run| run.end() > from.into());
+    let first = if from == 0 { 0 } else { later.clone().next().map_or(blocks - 1, |run| run.first.0.max(from)) };
+    let longest = BlockRange::new(BlockIndex(first), most.min(blocks - first));
+    BlockRange::new(
+        longest.first,
+        later.rev().find_map(|run| run.within(longest)).map_or(1, |last| last.first.0 + last.count - first),
+    )
 }
 
 /// `due` is when this read was allowed to begin, and becomes the same of the next one.
@@ -29,5 +39,24 @@ pub(super) async fn pause_after<H: Host>(host: &H, read: BlockRange, bytes_per_s
     *due = if now.since(*due) > CATCH_UP { now } else { *due } + cost;
     if *due > now {
         host.sleep(due.since(now)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_cover_the_data_and_both_ends_and_pass_over_holes() {
+        let reads = |runs: &[(u16, u16)]| {
+            let runs: Vec<_> = runs.iter().map(|&(first, count)| BlockRange::new(BlockIndex(first), count)).collect();
+            let next = |from: u32| (from < 1024).then(|| next_read(from as u16, 1024, &runs, LARGE_READS_FROM));
+            std::iter::successors(next(0), |read| next(read.end()))
+                .map(|read| (read.first.0, read.count))
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(reads(&[]), [(0, 1), (1023, 1)]);
+        assert_eq!(reads(&[(0, 1024)]), [(0, 256), (256, 256), (512, 256), (768, 256)]);
+        assert_eq!(reads(&[(300, 16), (400, 300)]), [(0, 1), (300, 256), (556, 144), (1023, 1)]);
     }
 }

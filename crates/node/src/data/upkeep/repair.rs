@@ -30,6 +30,8 @@ use weft_types::{BLOCK_SIZE, BlockHash, BlockIndex, ChunkId, EventKind, NodeId, 
 const MAX_QUEUED_REPAIRS: usize = 256;
 const MAX_REPAIRS_RUNNING: usize = 4;
 const REPAIR_ATTEMPTS: u32 = 10;
+const LOAD_LOOKS: u32 = 1000;
+const LOAD_PAUSE: Duration = Duration::from_millis(10);
 const REPAIR_PAUSE: Duration = Duration::from_secs(1);
 
 /// A block that does not verify.
@@ -119,14 +121,29 @@ pub(super) async fn repair<N: Access>(node: &N, bad: BadBlock) -> bool {
         Some(expected) => fetch(node, bad, expected).await.ok_or("no other member has a good copy now"),
     };
     let has_good_copy = fetched.is_ok();
+    // The scrub leaves nothing in the caches.
+    for _ in (0..LOAD_LOOKS).take_while(|_| has_good_copy) {
+        if node
+            .act(|rooms| rooms.machines.disks.get(key.disk).is_none_or(|disk| disk.store.has_hashes(key.pg, &[chunk])))
+        {
+            break;
+        }
+        node.settle();
+        node.host().sleep(LOAD_PAUSE).await;
+    }
     node.act(|rooms| {
         let machines = &mut rooms.machines;
         let (kind, what) = match fetched {
             // The next read or scrub finds the block again.
-            Ok(_) if machines.disks.get(key.disk).is_some_and(|disk| disk.is_stalled(machines.host.now())) => return,
+            Ok(_)
+                if machines.disks.get(key.disk).is_some_and(|disk| {
+                    disk.is_stalled(machines.host.now()) || !disk.store.has_hashes(key.pg, &[chunk])
+                }) =>
+            {
+                return;
+            }
             Ok((from, bytes)) => {
-                let store = machines.disks.store(key);
-                match store.and_then(|store| store.repair_block(key.pg, chunk, block, &bytes)) {
+                match machines.disks.of_group(key).and_then(|disk| disk.repair(key.pg, chunk, block, &bytes)) {
                     Ok(Repaired::Done) => {}
                     // Written anew since the scrub read it.
                     Ok(Repaired::OtherContent { .. } | Repaired::Unknown) => return,

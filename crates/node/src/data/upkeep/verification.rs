@@ -76,12 +76,12 @@ async fn page<N: Access>(node: &N, shared: &Verifications, request: VerifyReplic
         if host.now().since(began) >= PAGE_TIME {
             return Ok(Verified { next: Some(chunk), ..verified });
         }
-        let mut first = 0;
+        let (mut first, runs) = (0, occupied_runs(node, key, chunk));
         while first < blocks {
             shared.run_until.set(host.now() + RUNS_AFTER_READ);
             let bytes_per_second = shared.bytes_per_second.get().max(least_bytes_per_second);
-            let range = next_read(first, blocks, bytes_per_second);
-            first += range.count;
+            let range = next_read(first, blocks, &runs, bytes_per_second);
+            first = range.first.0 + range.count;
             let damaged = damaged_in(node, key, chunk, range).await?;
             pause_after(&host, range, bytes_per_second, &mut due).await;
             if damaged.is_empty() {
@@ -115,6 +115,12 @@ async fn first_unrepairable<N: Access>(
         Some(bad) if writes => Ok(damaged_in(node, bad.key, bad.chunk, range).await?.first().copied()),
         _ => Ok(None),
     }
+}
+
+pub(super) fn occupied_runs<N: Access>(node: &N, key: GroupKey, chunk: ChunkId) -> Vec<BlockRange> {
+    node.act(|rooms| {
+        rooms.machines.disks.store(key).map(|store| store.occupied_runs(key.pg, chunk)).unwrap_or_default()
+    })
 }
 
 pub(super) async fn damaged_in<N: Access>(

@@ -337,7 +337,7 @@ impl Peer {
                     self.restart(cx.clock.now);
                     return;
                 }
-                Ok(_) | Err(LogUnavailable::Unreadable) => return,
+                Ok(_) | Err(LogUnavailable::Unreadable | LogUnavailable::Loading) => return,
             }
         }
     }

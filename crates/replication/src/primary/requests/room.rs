@@ -6,14 +6,14 @@ use crate::events::ClientRequest;
 use crate::layers;
 use crate::mutants::{Mutant, planted};
 use crate::scope::Scope;
-use weft_types::BLOCK_SIZE;
+use weft_types::{BLOCK_SIZE, Lineage, PresentBlocks};
 
 pub(super) enum Room {
     /// Looked up only where it matters.
     Enough {
         absent_blocks: u16,
     },
-    /// When the open batch has been appended, or journals have room.
+    /// When the open batch has been appended, hashes are loaded, or journals have room.
     Later,
     None,
 }
@@ -39,7 +39,7 @@ pub(super) fn room_for(cx: &Context<'_>, needs: &Needs<'_>, request: &ClientRequ
             return room_for_blocks(cx, needs, 2);
         }
     }
-    let request = request.bare();
+    let (request, lineage) = (request.bare(), request.lineage());
     if matches!(request, ClientRequest::Write { .. } | ClientRequest::Fill(_)) && !journals_have_room(cx, needs) {
         return Room::Later;
     }
@@ -56,6 +56,12 @@ pub(super) fn room_for(cx: &Context<'_>, needs: &Needs<'_>, request: &ClientRequ
     // What the store shows is the log without the open batch, and that may hold a discard of these very blocks.
     let blind = planted(Mutant::PresenceBeforeBatch);
     if !blind && needs.log.window.last_conflict(scope, cx.view.log_end()).is_some() {
+        return Room::Later;
+    }
+    // A reservation also looks at what shows of the lower layers.
+    let reserves = matches!(request, ClientRequest::Fill(fill) if fill.present == PresentBlocks::Keep);
+    let layers = if reserves { lineage.with_top(chunk.object) } else { Lineage::NONE.with_top(chunk.object) };
+    if !layers::has_hashes(cx.view, &[chunk], &layers, cx.core.chunk_size()) {
         return Room::Later;
     }
     let absent_blocks = cx.view.absent_blocks(chunk, range);

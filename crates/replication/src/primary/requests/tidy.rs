@@ -47,6 +47,8 @@ struct Fold {
     way: TidyWay,
     /// Of the chunk whose blocks move. Both chunks are locked.
     digest: ChunkDigest,
+    /// Of the chunk that a lift moves them into.
+    above: Option<ChunkDigest>,
     window: BlockRange,
     locks: [(Scope, LockId); 2],
 }
@@ -85,6 +87,11 @@ impl Tidy {
             }
         };
         let next = match way {
+            // The asker weighs the layers itself.
+            TidyWay::FoldOrLift => {
+                refuse(cx, token, DataError::Malformed);
+                return true;
+            }
             // From the start each time: a loss of power may have undone earlier steps.
             TidyWay::Fold => cx.view.next_chunk(at(ChunkIndex(0)).upper),
             // Each step was durable before it was answered.
@@ -102,10 +109,11 @@ impl Tidy {
             |scope| needs.log.is_locked(scope) || needs.log.window.last_conflict(scope, cx.view.log_end()).is_some();
         match way {
             _ if is_busy(whole(step.lower)) => return false,
+            _ if !cx.view.has_hashes(&[step.upper, source_of(step, way)]) => return false,
             // What the upper layer hides it hides for good, so a guest that writes there is not waited for.
             TidyWay::Prune(reach) => self.prunes.step(cx, needs, step, reach),
             _ if is_busy(whole(step.upper)) => return false,
-            TidyWay::Fold | TidyWay::Lift { .. } => self.begin_move(cx, needs, step, way),
+            _ => self.begin_move(cx, needs, step, way),
         }
         true
     }
@@ -125,7 +133,8 @@ impl Tidy {
         let window = BlockRange::new(BlockIndex(first as u16), count as u16);
         let locks = [step.upper, step.lower].map(whole).map(|scope| (scope, needs.log.lock(scope)));
         let id = needs.store_reads.new_id();
-        self.folds.insert(id, Fold { step, way, digest, window, locks });
+        let above = if way == TidyWay::Fold { None } else { cx.view.chunk_digest(step.upper) };
+        self.folds.insert(id, Fold { step, way, digest, above, window, locks });
         needs.store_reads.read_blocks(cx, needs.log, ReadPurpose::Fold(id), source, window);
     }
 

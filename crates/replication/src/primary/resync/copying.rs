@@ -16,8 +16,8 @@ use crate::primary::members::Peer;
 use crate::primary::store_reads::{ReadPurpose, StoreReads};
 use crate::scope::Scope;
 use crate::tuning::{
-    RESYNC_COPY_BYTES, RESYNC_LEAST_PIECE_BYTES, RESYNC_PARALLEL_CHUNKS, RESYNC_PIECES_PER_SECOND, RESYNC_RETRY,
-    RESYNC_WINDOW_BYTES,
+    RESYNC_COMPARISON_BYTES, RESYNC_COPY_BYTES, RESYNC_LEAST_PIECE_BYTES, RESYNC_PARALLEL_CHUNKS,
+    RESYNC_PIECES_PER_SECOND, RESYNC_RETRY, RESYNC_UNPACED_COMPARISONS, RESYNC_WINDOW_BYTES,
 };
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -52,6 +52,10 @@ enum ChunkCopy {
     Hashing {
         asked: BootTime,
     },
+    /// Has the target's hashes, and waits for a load of its own.
+    Loading {
+        theirs: Option<ChunkDigest>,
+    },
     Copying {
         attempt: u64,
         ranges: VecDeque<BlockRange>,
@@ -63,7 +67,7 @@ enum ChunkCopy {
 /// A read for a copy. It may come back when its chunk is compared or copied anew, and is of no use then.
 pub(crate) struct CopyRead {
     pub run: u64,
-    chunk: ChunkId,
+    pub chunk: ChunkId,
     attempt: u64,
     range: BlockRange,
     lock: Option<LockId>,
@@ -116,12 +120,31 @@ impl Copying {
                 cx.send(target.disk, target.incarnation, Message::HashChunk { epoch, run, chunk: *chunk });
             }
         }
-        while self.active.len() < RESYNC_PARALLEL_CHUNKS {
+        let cost_bytes = if self.attempts < RESYNC_UNPACED_COMPARISONS { 0 } else { RESYNC_COMPARISON_BYTES };
+        while self.active.len() < RESYNC_PARALLEL_CHUNKS && self.allowance_bytes >= cost_bytes {
             let Some(chunk) = self.todo.pop_first() else { break };
+            self.allowance_bytes -= cost_bytes;
             self.active.insert(chunk, ChunkCopy::Hashing { asked: now });
             cx.send(target.disk, target.incarnation, Message::HashChunk { epoch, run, chunk });
         }
-        !self.active.is_empty()
+        self.open_chunks() > 0
+    }
+
+    /// Compares the chunks whose hashes have come.
+    pub fn on_loaded(&mut self, cx: &mut Context<'_>, log: &mut Log, target: DiskId) {
+        let loaded = self.active.iter_mut().filter_map(|(chunk, copy)| {
+            let ChunkCopy::Loading { theirs } = copy else { return None };
+            let theirs = cx.view.has_hashes(&[*chunk]).then(|| theirs.take())?;
+            *copy = ChunkCopy::Hashing { asked: cx.clock.now };
+            Some((*chunk, theirs))
+        });
+        for (chunk, theirs) in loaded.collect::<Vec<_>>() {
+            self.on_hashes(cx, log, target, chunk, theirs.as_ref());
+        }
+    }
+
+    pub fn is_loading(&self) -> bool {
+        self.active.values().any(|copy| matches!(copy, ChunkCopy::Loading { .. }))
     }
 
     /// What of one chunk has to be copied.
@@ -134,6 +157,10 @@ impl Copying {
         theirs: Option<&ChunkDigest>,
     ) {
         if !matches!(self.active.get(&chunk), Some(ChunkCopy::Hashing { .. })) {
+            return;
+        }
+        if !cx.view.has_hashes(&[chunk]) {
+            self.active.insert(chunk, ChunkCopy::Loading { theirs: theirs.cloned() });
             return;
         }
         let ours = cx.view.chunk_digest(chunk);
@@ -293,7 +320,7 @@ impl Copying {
             self.under_way_bytes -= self.sent.pop_front().map_or(0, |(_, bytes)| bytes);
         }
         self.active.retain(|_, copy| match copy {
-            ChunkCopy::Hashing { .. } => true,
+            ChunkCopy::Hashing { .. } | ChunkCopy::Loading { .. } => true,
             ChunkCopy::Copying { ranges, reading, last, .. } => !ranges.is_empty() || *reading > 0 || *last > acked,
         });
         (self.sent.len(), self.active.len()) != before

@@ -19,6 +19,7 @@ use crate::actions::Report;
 use crate::core::Context;
 use crate::events::{BadBlock, ReadOutcome};
 use crate::history::last_common;
+use crate::listing::Selection;
 use crate::mutants::{Mutant, planted};
 use crate::tuning::{DAMAGED_SOURCE_PATIENCE, RESYNC_DEFAULT_BYTES_PER_SECOND, RESYNC_RETRY, RESYNC_STALL};
 use crate::view::RemovalMemory;
@@ -42,6 +43,8 @@ pub(crate) struct Needs<'a> {
 pub(crate) struct Resync {
     run: Option<Run>,
     runs_begun: u64,
+    /// Blocks that are in hand and still locked, while the hashes of their chunks are loaded.
+    read_copies: Vec<(CopyRead, ReadOutcome)>,
     pub bytes_per_second: u64,
     pub yields: bool,
 }
@@ -60,6 +63,8 @@ struct Run {
     by_journal_alone: bool,
     /// What the target is asked to list.
     scope: ListScope,
+    /// What this replica lists of its own chunks.
+    selection: Selection,
     copying: Copying,
 }
 
@@ -68,8 +73,16 @@ enum Stage {
     Joining,
     /// The target takes what the journal has, up to here.
     CatchingUp(LogPosition),
+    /// This replica lists what it has changed.
+    ListingOwn {
+        after: Option<ChunkId>,
+    },
     Listing {
         page: Option<ChunkId>,
+    },
+    /// It lists what it has of the chunks that the target has removed.
+    ListingRemoved {
+        after: Option<ChunkId>,
     },
     Copying,
     Dedupe {
@@ -81,7 +94,13 @@ enum Stage {
 
 impl Default for Resync {
     fn default() -> Self {
-        Self { run: None, runs_begun: 0, bytes_per_second: RESYNC_DEFAULT_BYTES_PER_SECOND, yields: false }
+        Self {
+            run: None,
+            runs_begun: 0,
+            read_copies: Vec::new(),
+            bytes_per_second: RESYNC_DEFAULT_BYTES_PER_SECOND,
+            yields: false,
+        }
     }
 }
 
@@ -115,11 +134,13 @@ impl Resync {
             return;
         }
         let (acked, durable) = (peer.acked, peer.durable);
-        if run.copying.landed(acked) {
+        if run.copying.landed(acked) || run.copying.is_loading() {
             run.progress = now;
         }
         match run.stage {
             Stage::CatchingUp(end) if acked >= end => run.list(cx, needs),
+            Stage::ListingOwn { after } => run.list_own(cx, needs, after),
+            Stage::ListingRemoved { after } => run.list_removed(cx, after),
             Stage::Listing { .. } if asks_again => run.ask_listing(cx, needs),
             // It cannot withdraw before the target is level, and cannot make it level (decision 0024).
             Stage::Copying if run.copying.has_met_damage && now.since(run.began) >= DAMAGED_SOURCE_PATIENCE => {
@@ -211,6 +232,7 @@ impl Resync {
             complete_to,
             by_journal_alone: joins_at == complete_to,
             scope: ListScope::All,
+            selection: Selection::default(),
             copying: Copying::new(now),
         });
         cx.send(disk, peer.incarnation, Message::BeginResync(Box::new(begin)));
@@ -296,12 +318,30 @@ impl Resync {
         &mut self,
         cx: &mut Context<'_>,
         log: &mut Log,
-        read: &CopyRead,
+        read: CopyRead,
         outcome: ReadOutcome,
     ) -> Option<(ChunkId, BadBlock)> {
+        if !cx.view.has_hashes(&[read.chunk]) {
+            self.read_copies.push((read, outcome));
+            return None;
+        }
         read.unlock(log);
         let run = self.run.as_mut().filter(|run| run.number == read.run)?;
-        run.copying.on_read(cx, log, run.target, read, outcome)
+        run.copying.on_read(cx, log, run.target, &read, outcome)
+    }
+
+    /// Returns the blocks that have to be repaired before they can be copied.
+    pub fn on_loaded(&mut self, cx: &mut Context<'_>, log: &mut Log) -> Vec<(ChunkId, BadBlock)> {
+        if let Some(run) = &mut self.run {
+            let was_loading = run.copying.is_loading();
+            run.copying.on_loaded(cx, log, run.target);
+            // No message follows for a chunk that was equal.
+            if was_loading {
+                run.copying.landed(LogPosition::ZERO);
+            }
+        }
+        let copies = std::mem::take(&mut self.read_copies).into_iter();
+        copies.filter_map(|(read, outcome)| self.on_copy_read(cx, log, read, outcome)).collect()
     }
 
     /// A newer map: the promotion is known, or was refused, or the member is gone.
@@ -348,6 +388,7 @@ impl Resync {
     }
 
     pub fn give_up(&mut self) {
+        self.read_copies.clear();
         self.run = None;
     }
 
@@ -374,14 +415,33 @@ impl Run {
             self.stage = Stage::Dedupe { sent: false };
             return;
         }
-        let changes = cx.view.chunks_changed_since(self.complete_to);
-        if changes.memory == RemovalMemory::Forgotten {
-            self.copying.add(cx.view.chunks());
-            self.scope = ListScope::All;
-        } else {
-            self.copying.add(changes.chunks);
+        let is_all = cx.view.removed_since(self.complete_to).memory == RemovalMemory::Forgotten;
+        self.selection = Selection { is_all, changed_since: Some(self.complete_to), ..Selection::default() };
+        self.list_own(cx, needs, None);
+    }
+
+    /// Returns where the next step goes on, if there is one.
+    fn list_step(&mut self, cx: &Context<'_>, after: Option<ChunkId>) -> Option<ChunkId> {
+        let (chunks, last) = self.selection.step(cx.view, after);
+        self.copying.add(chunks);
+        self.progress = cx.clock.now;
+        last
+    }
+
+    fn list_own(&mut self, cx: &mut Context<'_>, needs: &Needs<'_>, after: Option<ChunkId>) {
+        if let after @ Some(_) = self.list_step(cx, after) {
+            self.stage = Stage::ListingOwn { after };
+            return;
+        }
+        if !self.selection.is_all {
+            let changes = cx.view.removed_since(self.complete_to);
+            if changes.memory == RemovalMemory::Forgotten {
+                return self.list(cx, needs);
+            }
+            self.copying.add(changes.chunks.into_iter().filter(|_| !planted(Mutant::ListWithoutRemovals)));
             self.scope = ListScope::Since { position: self.complete_to, removed: changes.removed };
         }
+        self.selection = Selection::default();
         self.stage = Stage::Listing { page: None };
         self.ask_listing(cx, needs);
     }
@@ -401,21 +461,28 @@ impl Run {
         removed: &[RemovedChunks],
         listing: Listing,
     ) {
-        let Stage::Listing { .. } = self.stage else { return };
+        let Stage::Listing { page } = self.stage else { return };
+        // The answer to a repeated question must not start a second series of pages.
+        if listing == Listing::More && chunks.last().copied() <= page {
+            return;
+        }
         if !planted(Mutant::OneSidedDelta) {
             self.copying.add(chunks.iter().copied());
-            if !removed.is_empty() {
-                // The target dropped them; ours have to be copied.
-                let gone = |c: &ChunkId| removed.iter().any(|r| r.object == c.object && c.index >= r.from);
-                self.copying.add(cx.view.chunks().into_iter().filter(gone));
-            }
-            if listing == Listing::CompleteOfAll {
-                self.copying.add(cx.view.chunks());
-            }
+            // The target dropped them; ours have to be copied.
+            removed.iter().for_each(|run| self.selection.add_tail(*run));
+            self.selection.is_all |= listing == Listing::CompleteOfAll;
         }
         if listing == Listing::More {
             self.stage = Stage::Listing { page: chunks.last().copied() };
             self.ask_listing(cx, needs);
+            return;
+        }
+        self.list_removed(cx, None);
+    }
+
+    fn list_removed(&mut self, cx: &mut Context<'_>, after: Option<ChunkId>) {
+        if let after @ Some(_) = self.list_step(cx, after) {
+            self.stage = Stage::ListingRemoved { after };
             return;
         }
         self.copying.chunks_total = self.copying.open_chunks();

@@ -2,7 +2,7 @@
 
 use super::fills::{discard_of, fill_up};
 use super::*;
-use weft_proto::data::TidyRequest;
+use weft_proto::data::{ChunkList, ListRequest, TidyRequest};
 use weft_types::{Below, LayerNumber, Lineage, Reach, TidyWay, Tidying};
 
 const UPPER: LayerNumber = LayerNumber(1);
@@ -81,4 +81,24 @@ fn a_prune_keeps_the_blocks_that_show_through_the_upper_layer() {
         expect("the hidden block and the one that shows", lower, [0, 1])
     };
     certify(script, &[Mutant::PruneVisible]);
+}
+
+#[test]
+fn a_listing_has_the_chunks_of_all_layers_and_needs_no_hashes() {
+    let script = |mutant| {
+        let world = &mut serving(3, 3, mutant);
+        put(world, 1, (3, 0), 1)?;
+        put(world, 2, (9000, 0), 1)?;
+        insist(world, &above(write_of(S, 3, 0, (70, 0), 2)))?;
+        world.nodes.get_mut(&A).unwrap().store.cold.insert(chunk(3));
+        let (from, lineage) = (
+            ChunkId { object: chunk(0).object.in_layer(UPPER), ..chunk(0) },
+            Lineage(vec![Below { layer: LayerNumber(0), reach: Reach::All }]),
+        );
+        let request = ListRequest { pg: PG, map_version: world.meta.version, from, lineage, most_chunks: 2 };
+        let list =
+            ChunkList { chunks: vec![(ChunkIndex(3), false), (ChunkIndex(70), false)], next: Some(ChunkIndex(9000)) };
+        expect("the first page", insist(world, &ClientRequest::ListChunks(request))?, Reply::Chunks(list))
+    };
+    certify(script, &[Mutant::ListTopOnly]);
 }

@@ -12,6 +12,7 @@ mod fills;
 mod flush;
 mod headroom;
 mod layers;
+mod loads;
 mod lossy;
 mod peering;
 mod reads;

@@ -560,14 +560,14 @@ fn await_reclaim(
     id: NodeId,
     life: u64,
     item: ReclaimItem,
-    mut finished: oneshot::Receiver<Result<(), String>>,
+    mut finished: oneshot::Receiver<Result<Reclaimed, String>>,
 ) {
     world.after(20 * MS, "reclaim", move |world| {
         if world.cluster.life_of(id) != Some(life) {
             return;
         }
         let outcome = match finished.try_recv() {
-            Ok(Ok(())) => Reclaimed::Finished,
+            Ok(Ok(outcome)) => outcome,
             Ok(Err(_)) | Err(oneshot::error::TryRecvError::Closed) => Reclaimed::Failed,
             Err(oneshot::error::TryRecvError::Empty) => return await_reclaim(world, id, life, item, finished),
         };

@@ -2,8 +2,10 @@
 
 mod conversion;
 mod costs;
+mod cuts;
 mod damage;
 mod histories;
+mod loads;
 mod space;
 
 use super::model::{BLOCKS, block_bytes, chunk, entry, expected, fresh, on_slots, pg, write};

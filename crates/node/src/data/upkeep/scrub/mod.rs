@@ -156,7 +156,7 @@ impl Scrub {
             replica.progress.verified_at = replica.progress.verified_at.min(now_seconds);
             replica.progress.compared_at = replica.progress.compared_at.min(now_seconds);
             if replica.awaits_resync
-                && machines.disks.get(key.disk).is_some_and(|disk| matches!(disk.store.is_damaged(key.pg), Ok(false)))
+                && machines.disks.get(key.disk).is_some_and(|disk| !disk.store.seems_damaged(key.pg))
             {
                 // Health would report those blocks until the next round.
                 (replica.awaits_resync, replica.verify_now, replica.asked) = (false, true, replica.asked + 1);

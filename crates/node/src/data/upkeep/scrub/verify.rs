@@ -4,7 +4,7 @@
 
 use super::super::read_limit::{next_read, pause_after};
 use super::super::repair;
-use super::super::verification::damaged_in;
+use super::super::verification::{damaged_in, occupied_runs};
 use super::state::Shared;
 use crate::data::group_key::GroupKey;
 use crate::data::host::Host;
@@ -71,12 +71,14 @@ async fn chunk<N: Access>(
     due: &mut BootTime,
 ) -> Option<(u64, u64)> {
     let (host, mut first, mut repaired, mut unrepairable) = (node.host(), 0, 0, 0);
+    let runs = occupied_runs(node, key, chunk);
     while first < blocks {
         let pace = state.borrow().disks.get(&key.disk)?.bytes_per_second;
-        let range = next_read(first, blocks, pace);
-        first += range.count;
+        let range = next_read(first, blocks, &runs, pace);
+        let passed = range.first.0 + range.count - first;
+        first += passed;
         let damaged = damaged_in(node, key, chunk, range).await.ok()?;
-        node.act(|rooms| rooms.machines.counters.scrubbed_blocks += u64::from(range.count));
+        node.act(|rooms| rooms.machines.counters.scrubbed_blocks += u64::from(passed));
         for (at, bad) in damaged.iter().enumerate() {
             if repair::repair(node, *bad).await {
                 repaired += 1;

@@ -19,7 +19,7 @@ pub(super) fn move_up(
     generation: TruncateGeneration,
 ) {
     let Fold { step: Step { token, upper: chunk, lower, .. }, window, ref digest, .. } = *fold;
-    let above = cx.view.chunk_digest(chunk);
+    let above = &fold.above;
     if above.as_ref().is_some_and(|above| above.health != ChunkHealth::Good) {
         refuse(cx, token, NOT_NOW);
         return;
