@@ -12,6 +12,8 @@ mod directory_race;
 pub mod growing;
 mod hints;
 mod images;
+#[cfg(test)]
+mod large_image;
 pub mod limited_files;
 pub mod local_reads;
 mod locks;

@@ -176,7 +176,15 @@ fn begin_operation(world: &mut World, index: usize, life: u64, thread: usize) {
     submit(world, index, life, id, thread, op, operation);
 }
 
-fn submit(world: &mut World, index: usize, life: u64, id: SessionId, thread: usize, op: Op, operation: Operation) {
+pub(super) fn submit(
+    world: &mut World,
+    index: usize,
+    life: u64,
+    id: SessionId,
+    thread: usize,
+    op: Op,
+    operation: Operation,
+) {
     let start = world.now();
     let Some(session) = world.workloads.session(index, life, id) else { return };
     session.next_ticket += 1;

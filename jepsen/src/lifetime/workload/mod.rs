@@ -1,4 +1,4 @@
-//! Verifying writers on two mounts: two disk images and a directory of small files.
+//! Verifying writers on two mounts: two disk images, a sparse file and a directory of small files.
 //!
 //! They run in a process of their own. A process with files open on a mount cannot start programs while the cluster is down: each child would
 //! wait for the cluster when it closes the inherited files. Guarantees: any error or unexpected byte is a violation, except ENOSPC while a
@@ -7,6 +7,7 @@
 mod blocks;
 mod names;
 mod server;
+mod sparse;
 
 pub use blocks::CHUNK_BYTES;
 pub use server::serve;
@@ -23,7 +24,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-const WORKERS: usize = 3;
+const WORKERS: usize = 4;
 /// Steps of each worker that count as progress: one for each chunk of an image, and the one that was under way.
 const PROGRESS_STEPS: u64 = blocks::CHUNKS as u64 + 1;
 const NO_SPACE_REST: Duration = Duration::from_millis(100);

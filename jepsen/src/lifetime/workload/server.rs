@@ -2,6 +2,7 @@
 
 use super::blocks::{Image, Versions};
 use super::names::Names;
+use super::sparse::SparseFile;
 use super::{Message, Pulse, Request, Settings, Worker};
 use crate::lifetime::lock;
 use crate::lifetime::report::{Doing, Outcome};
@@ -20,8 +21,9 @@ struct Server<'a> {
     settings: &'a Settings,
     images: &'a [Mutex<Image>; 2],
     names: &'a Mutex<Names>,
-    /// Of the two images, the names, and the requests.
-    pulses: &'a [Pulse; 4],
+    sparse: &'a Mutex<SparseFile>,
+    /// Of the two images, the names, the sparse file, and the requests.
+    pulses: &'a [Pulse; 5],
     paused: &'a AtomicBool,
     before_snapshot: Vec<Versions>,
     snapshots: BTreeMap<String, Vec<Versions>>,
@@ -50,17 +52,19 @@ fn work(worker: &Mutex<impl Worker>, pulse: &Pulse, paused: &AtomicBool, rest: D
 }
 
 pub fn serve(settings: &Settings) -> Outcome {
-    let (pulses, paused) = (<[Pulse; 4]>::default(), AtomicBool::new(false));
+    let (pulses, paused) = (<[Pulse; 5]>::default(), AtomicBool::new(false));
     let ([first, second], seed) = (&settings.mounts, settings.seed);
-    let image = |number, mounts| Mutex::new(or_exit(Image::create(number, mounts, seed, &pulses[3])));
+    let image = |number, mounts| Mutex::new(or_exit(Image::create(number, mounts, seed, &pulses[4])));
     let images = [image(0, [first.clone(), second.clone()]), image(1, [second.clone(), first.clone()])];
-    let names = Mutex::new(or_exit(Names::create(settings.mounts.clone(), seed, &pulses[3])));
+    let names = Mutex::new(or_exit(Names::create(settings.mounts.clone(), seed, &pulses[4])));
+    let sparse = &Mutex::new(or_exit(SparseFile::create(settings.mounts.clone(), seed, &pulses[4])));
     let (images, names, pulses, paused) = (&images, &names, &pulses, &paused);
     std::thread::scope(|scope| {
         for (image, pulse) in images.iter().zip(pulses) {
             scope.spawn(move || work(image, pulse, paused, IMAGE_REST));
         }
         scope.spawn(|| work(names, &pulses[2], paused, NAMES_REST));
+        scope.spawn(|| work(sparse, &pulses[3], paused, NAMES_REST));
         scope.spawn(|| {
             loop {
                 send(&Message::Progress(pulses.iter().map(Pulse::progress).collect()));
@@ -68,7 +72,7 @@ pub fn serve(settings: &Settings) -> Outcome {
             }
         });
         let (before_snapshot, snapshots) = Default::default();
-        let mut server = Server { settings, images, names, pulses, paused, before_snapshot, snapshots };
+        let mut server = Server { settings, images, names, sparse, pulses, paused, before_snapshot, snapshots };
         for line in std::io::stdin().lines().map_while(Result::ok) {
             let request = or_exit(serde_json::from_str(&line).doing("read a request").map_err(|wrong| wrong.what));
             or_exit(server.carry_out(request));
@@ -81,6 +85,7 @@ pub fn serve(settings: &Settings) -> Outcome {
 impl Server<'_> {
     fn each_worker(&self, act: impl Fn(&mut dyn Worker) -> Result<(), String>) -> Result<(), String> {
         self.images.iter().try_for_each(|image| act(&mut *lock(image)))?;
+        act(&mut *lock(self.sparse))?;
         act(&mut *lock(self.names))
     }
 
@@ -91,13 +96,13 @@ impl Server<'_> {
     fn read_snapshot(&self, name: &str, oldest: &[Versions], newest: &[Versions]) -> Result<Vec<Versions>, String> {
         let read = |at: usize| {
             let directory = self.settings.mounts[at].join(".snapshots").join(name);
-            lock(&self.images[at]).read_between(&directory, (&oldest[at], &newest[at]), &self.pulses[3])
+            lock(&self.images[at]).read_between(&directory, (&oldest[at], &newest[at]), &self.pulses[4])
         };
         (0..self.images.len()).map(read).collect()
     }
 
     fn carry_out(&mut self, request: Request) -> Result<(), String> {
-        let pulse = &self.pulses[3];
+        let pulse = &self.pulses[4];
         match request {
             Request::Pause => {
                 self.paused.store(true, Ordering::SeqCst);
@@ -120,7 +125,10 @@ impl Server<'_> {
                 self.snapshots.insert(name, versions);
             }
             Request::ForgetSnapshot(name) => drop(self.snapshots.remove(&name)),
-            Request::Restored { unreadable } => lock(self.names).begin_after_restore(&unreadable, pulse)?,
+            Request::Restored { unreadable } => {
+                lock(self.names).begin_after_restore(&unreadable, pulse)?;
+                lock(self.sparse).replace(pulse)?;
+            }
         }
         Ok(())
     }

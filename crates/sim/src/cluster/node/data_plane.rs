@@ -37,6 +37,8 @@ pub fn turn_at(world: &mut World, id: NodeId, life: u64, act: impl FnOnce(&mut W
     }
     let Some(process) = &node.process else { return };
     let turn = process.turn.clone();
+    // Oracles and jobs share this thread, and their work is no part of a turn.
+    weft_store::owner_thread::take_visits();
     act(world, &turn);
     if world.mix.batch_us == 0 {
         turn.settle();
