@@ -15,7 +15,7 @@ use crate::{Options, VOLUME};
 use weft_meta::Command;
 use weft_meta::command::NewNode;
 use weft_meta::records::Balancing;
-use weft_store::StoreConfig;
+use weft_store::{DeviceSpeed, StoreConfig};
 use weft_types::{AckMode, ChunkSize, FeatureLevel, Incarnation, NodeId};
 
 /// A healthy cluster with a volume and clients.
@@ -62,6 +62,7 @@ pub fn build(world: &mut World, options: &Options) {
             reads_trailers_elsewhere: mix.backlog_bytes > 0,
             owner_never_waits: mix.backlog_bytes > 0 && mix.slots_from_ms.is_some(),
             cuts_above_chunks: 0,
+            device_speed: if mix.external_journals { DeviceSpeed::Slow } else { DeviceSpeed::Fast },
             unmeasured_bytes: if mix.flushers { 32 << 10 } else { 0 },
             swept_chunks: if mix.slots_from_ms.is_some() { 8 } else { 0 },
             ..StoreConfig::small()

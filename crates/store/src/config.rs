@@ -2,6 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
+/// At scattered writes. Tests that must be repeatable fix it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DeviceSpeed {
+    Measured,
+    Fast,
+    Slow,
+}
+
 /// The sizes of disk format 5. A disk keeps those that it was converted with.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Geometry {
@@ -44,6 +52,7 @@ pub struct StoreConfig {
     pub max_entries: usize,
     /// With an external journal, one checkpoint applies about so many entries: 14 s of random writes on a disk of 150 IOPS.
     pub entries_per_slow_checkpoint: usize,
+    pub device_speed: DeviceSpeed,
     /// The inventory of trailers is not written anew before it is longer than this.
     pub inventory_bytes: u64,
     /// An opening reads every trailer of a disk with at most so many chunks. A larger disk opens by its inventory (decision 0053).
@@ -96,6 +105,7 @@ impl Default for StoreConfig {
             closed_trailer_bytes: 0,
             max_entries: 262_144,
             entries_per_slow_checkpoint: 1024,
+            device_speed: DeviceSpeed::Measured,
             inventory_bytes: 1 << 20,
             checked_chunks: 4096,
             survey_threads: 4,
@@ -133,6 +143,7 @@ impl StoreConfig {
             closed_trailer_bytes: 16 << 10,
             max_entries: 4096,
             entries_per_slow_checkpoint: 8,
+            device_speed: DeviceSpeed::Fast,
             inventory_bytes: 2 << 10,
             checked_chunks: 4096,
             survey_threads: 1,

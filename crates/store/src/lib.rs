@@ -153,7 +153,7 @@ mod totals;
 
 pub use block_table::TableJob;
 pub use checkpoint::{CheckpointJob, CheckpointOutcome};
-pub use config::{Geometry, StoreConfig};
+pub use config::{DeviceSpeed, Geometry, StoreConfig};
 pub use damage::UncopiedBlock;
 pub use descriptor::close_deleted_files_elsewhere;
 pub use disk::{Disk, DiskFile, WriteBack};

@@ -130,7 +130,8 @@ impl<D: Disk> Apply<'_, D> {
         });
         let mut left = all.into_iter();
         while !left.as_slice().is_empty() {
-            let batch: Vec<_> = left.by_ref().take(PREFETCHED_CHUNKS).collect();
+            let most = PREFETCHED_CHUNKS.min(txn.files.seek_window().seeks());
+            let batch: Vec<_> = left.by_ref().take(most).collect();
             txn.files.pages.prefetch(batch.iter().flat_map(|(key, work)| {
                 let pages = kept_base(work).map_or(&[][..], |base| base.home.pages());
                 pages

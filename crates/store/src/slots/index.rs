@@ -180,7 +180,7 @@ impl Index {
             self.uncommitted.frames.push(frame);
             queue.push(frame.number, Arc::new(page));
             if queue.is_full() || records.peek().is_none() {
-                queue.write(&copies[..if planted(Mutant::OneIndexCopy) { 1 } else { 2 }])?;
+                queue.write(&copies[..if planted(Mutant::OneIndexCopy) { 1 } else { 2 }], |_| Ok(()))?;
             }
         }
         Ok(())

@@ -17,6 +17,7 @@ mod old_files;
 mod opening;
 mod page_pool;
 mod reading;
+mod seek_window;
 mod transaction;
 mod trim;
 mod written;

@@ -130,14 +130,19 @@ impl PageQueue {
         self.0.len() >= Self::MOST_PAGES
     }
 
-    /// Returns how many pages there were.
-    pub(super) fn write<F: DiskFile>(&mut self, files: &[Region<F>]) -> io::Result<usize> {
+    /// Tells `wrote` the number of pages after each run of neighbours.
+    pub(super) fn write<F: DiskFile>(
+        &mut self,
+        files: &[Region<F>],
+        mut wrote: impl FnMut(usize) -> io::Result<()>,
+    ) -> io::Result<()> {
         let pages = std::mem::take(&mut self.0);
         for run in pages.chunk_by(|(a, _), (b, _)| a.0 + 1 == b.0) {
             let bytes = run.iter().map(|(_, page)| &page[..]).collect::<Vec<_>>().concat();
             files.iter().try_for_each(|file| file.write_at(&bytes, page_offset(run[0].0)))?;
+            wrote(run.len())?;
         }
-        Ok(pages.len())
+        Ok(())
     }
 }
 

@@ -4,6 +4,7 @@
 
 use super::data_files::{Blocks, DataFiles};
 use super::hash_pages::{HashPages, Lookup, UNKNOWN, hash_in};
+use super::seek_window::SeekWindow;
 use crate::chunk_entry::{Catalog, Found, Home, PageRef, chunks_after};
 use crate::config::{Geometry, StoreConfig};
 use crate::damage::Damage;
@@ -16,7 +17,7 @@ use crate::region::Region;
 use crate::shared_syncs::SharedDisk;
 use std::io;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use weft_types::BlockHash;
 
 /// A read of more blocks may be part of a stream.
@@ -28,6 +29,7 @@ pub(crate) struct SlotFiles<D: Disk> {
     pub data: DataFiles<D>,
     pub pages: HashPages<D::File>,
     pub damage: Arc<Damage>,
+    seek_window: Mutex<SeekWindow>,
 }
 
 /// The hashes of a range of blocks.
@@ -78,6 +80,10 @@ impl PagedHashes {
 }
 
 impl<D: Disk> SlotFiles<D> {
+    pub(crate) fn seek_window(&self) -> MutexGuard<'_, SeekWindow> {
+        self.seek_window.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(crate) fn open(
         disk: SharedDisk<D>,
         mode: OpenMode,
@@ -86,7 +92,14 @@ impl<D: Disk> SlotFiles<D> {
         damage: Arc<Damage>,
     ) -> Result<Self> {
         let pages = HashPages::open(&disk, mode, config).during(HASHES_FILE)?;
-        Ok(Self { data: DataFiles::new(disk.clone(), geometry, config), disk, geometry, pages, damage })
+        Ok(Self {
+            data: DataFiles::new(disk.clone(), geometry, config),
+            disk,
+            geometry,
+            pages,
+            damage,
+            seek_window: Mutex::new(SeekWindow::new(config.device_speed)),
+        })
     }
 
     pub(crate) fn place_of(&self, key: ChunkKey, home: &Home) -> Option<SlotPlace> {

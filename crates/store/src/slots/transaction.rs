@@ -177,8 +177,7 @@ impl<'t, D: Disk> Transaction<'t, D> {
     }
 
     pub(super) fn write_pages(&mut self) -> io::Result<()> {
-        let pages = self.queue.write(&self.hashes)?;
-        self.written.add(&self.hashes[0], pages)
+        self.queue.write(&self.hashes, |pages| self.written.add(&self.hashes[0], pages))
     }
 
     /// Takes back some of the changes. Their pages must not be queued.

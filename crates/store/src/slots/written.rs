@@ -4,6 +4,7 @@
 //! files open. Must not know: what was written.
 
 use super::reading::SlotFiles;
+use super::seek_window::Queued;
 use crate::disk::{Disk, OpenMode, WriteBack};
 use crate::layout::{DataFileId, SlotPlace};
 use crate::mutants::{Mutant, planted};
@@ -11,6 +12,7 @@ use crate::plan::{FILES_SYNCED_ONE_BY_ONE, QUEUED_BLOCKS};
 use crate::region::Region;
 use std::collections::BTreeMap;
 use std::io;
+use std::time::Instant;
 
 pub(super) struct Written<'f, D: Disk> {
     files: &'f SlotFiles<D>,
@@ -20,12 +22,12 @@ pub(super) struct Written<'f, D: Disk> {
     /// The file that was written last, whose writeback has not begun.
     current: Option<Region<D::File>>,
     /// Written since the device was last waited for.
-    queued_blocks: usize,
+    queued: Queued,
 }
 
 impl<'f, D: Disk> Written<'f, D> {
-    pub(super) const fn new(files: &'f SlotFiles<D>) -> Self {
-        Self { files, open: BTreeMap::new(), unsynced: Vec::new(), current: None, queued_blocks: 0 }
+    pub(super) fn new(files: &'f SlotFiles<D>) -> Self {
+        Self { files, open: BTreeMap::new(), unsynced: Vec::new(), current: None, queued: Queued::default() }
     }
 
     /// `None`: the slot is lost.
@@ -42,7 +44,7 @@ impl<'f, D: Disk> Written<'f, D> {
         Ok(file.map(|file| file.at(place.offset_bytes, place.size.bytes().into())))
     }
 
-    /// So many blocks were written to this file.
+    /// So many blocks were written to this file, close to each other.
     pub(super) fn add(&mut self, file: &Region<D::File>, blocks: usize) -> io::Result<()> {
         if blocks == 0 || planted(Mutant::CommitBeforeSync) {
             return Ok(());
@@ -52,15 +54,24 @@ impl<'f, D: Disk> Written<'f, D> {
         {
             self.unsynced.push(file.clone());
         }
+        let began = Instant::now();
         if let Some(before) = self.current.replace(file.clone()).filter(|before| !before.shares_descriptor(file)) {
             before.write_back(WriteBack::Begin)?;
         }
-        self.queued_blocks += blocks;
-        if self.queued_blocks < QUEUED_BLOCKS {
+        self.queued.blocks += blocks;
+        self.queued.seeks += 1;
+        if self.queued.seeks >= self.files.seek_window().seeks() {
+            // Writeback would end in a hard disk's cache.
+            file.sync()?;
+        } else if self.queued.blocks >= QUEUED_BLOCKS {
+            file.write_back(WriteBack::Finish)?;
+        } else {
+            self.queued.waited += began.elapsed();
             return Ok(());
         }
-        self.queued_blocks = 0;
-        file.write_back(WriteBack::Finish)
+        self.queued.waited += began.elapsed();
+        self.files.seek_window().learn(std::mem::take(&mut self.queued));
+        Ok(())
     }
 
     pub(super) fn sync(&mut self) -> io::Result<()> {

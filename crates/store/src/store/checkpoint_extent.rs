@@ -1,6 +1,6 @@
 //! How far the next checkpoint applies each log, and how much waits for later ones.
 //!
-//! A hard disk needs minutes for all that a journal on flash can hold. Its checkpoints take the oldest entries only, so that the journal is freed
+//! A hard disk needs minutes for all that a journal can hold. Its checkpoints take the oldest entries only, so that the journal is freed
 //! steadily (design 12.2). Must not know: how entries are applied.
 
 use crate::disk::Disk;
@@ -36,6 +36,15 @@ fn applicable(group: &Group) -> impl ExactSizeIterator<Item = &EntryRef> {
 }
 
 impl<D: Disk> Store<D> {
+    /// Whether guests can fill the journal much faster than checkpoints empty it, and have to be paced.
+    pub fn checkpoints_in_steps(&self) -> bool {
+        self.has_external_journal() || self.has_slow_seeks()
+    }
+
+    pub(super) fn has_slow_seeks(&self) -> bool {
+        self.slots().is_some_and(|slots| slots.files.seek_window().is_slow())
+    }
+
     fn checkpoint_bytes(&self) -> u64 {
         self.segment_bytes() / 2
     }
@@ -43,7 +52,7 @@ impl<D: Disk> Store<D> {
     pub(crate) fn checkpoint_extent(&self) -> Extent {
         // On a full disk the oldest entries may fit only after a later deletion.
         let deletes = |group: &Group| group.removed.last().is_some_and(|removed| removed.position > group.applied);
-        if !self.has_external_journal() || self.lacked_space && self.groups.values().any(deletes) {
+        if !self.checkpoints_in_steps() || self.lacked_space && self.groups.values().any(deletes) {
             return Extent::default();
         }
         let most = self.config.entries_per_slow_checkpoint;
@@ -75,9 +84,9 @@ impl<D: Disk> Store<D> {
         oldest.map_or(0, |oldest| self.journal.bytes_since(0).saturating_sub(oldest))
     }
 
-    /// Whether an external journal holds enough for a checkpoint of the full size.
+    /// Whether such a journal holds enough for a checkpoint of the full size.
     pub fn has_checkpoint_backlog(&self) -> bool {
-        self.has_external_journal()
+        self.checkpoints_in_steps()
             && (self.journal_backlog_bytes() >= self.checkpoint_bytes()
                 || self.groups.values().map(|group| applicable(group).len()).sum::<usize>()
                     >= self.config.entries_per_slow_checkpoint)

@@ -421,9 +421,10 @@ impl<D: Disk> Store<D> {
         self.stop_deferring()?;
         while let Some(job) = self.begin_checkpoint()? {
             self.finish_checkpoint(job.run())?;
-            if !self.is_checkpoint_unfinished
-                && !self.groups.values().any(|group| group.cuts.has_dead_chunks(group.applied))
-            {
+            let has_work = |group: &Group| {
+                group.cuts.has_dead_chunks(group.applied) || self.has_slow_seeks() && apply_to(group) > group.applied
+            };
+            if !self.is_checkpoint_unfinished && !self.groups.values().any(has_work) {
                 break;
             }
         }

@@ -4,6 +4,7 @@
 
 mod classes;
 mod encryption;
+mod hard_disk;
 mod limits;
 mod networks;
 mod quotas;

@@ -340,8 +340,8 @@ impl<H: Host> LocalDisk<H> {
     /// Share in use of what the journal has for clients.
     pub(crate) fn journal_share(&self) -> f64 {
         let share = room::share_in_use(&self.store).max(self.entries_share);
-        // Until an external journal is full, its writers are paced instead.
-        if self.store.has_external_journal() && share < 1.0 { 0.0 } else { share }
+        // Until the journal of a slow disk is full, its writers are paced instead.
+        if self.store.checkpoints_in_steps() && share < 1.0 { 0.0 } else { share }
     }
 
     /// The store walks its groups for the number of entries, so that is measured a few times per second and not per write.

@@ -1,4 +1,4 @@
-//! Paces the writes to disks whose external journals fill up, on this node and on others (design 12.2).
+//! Paces the writes to slow disks whose journals fill up, on this node and on others (design 12.2).
 //!
 //! A hard disk drains its journal a hundred times slower than guests can fill it. Without pacing they would run at full speed and then stand
 //! still until a checkpoint ends. Guarantees: the pace settles at the rate of the disk, before the journal is full; no write waits longer than

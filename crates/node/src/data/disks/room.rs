@@ -30,7 +30,7 @@ pub(crate) fn share_in_use<D: Disk>(store: &Store<D>) -> f64 {
     1.0 - (for_clients_bytes(store) as f64 / all as f64).min(1.0)
 }
 
-/// The same of an external journal, which is freed a little at a time. Its backlog may begin anywhere in a segment, and keeps all of that.
+/// The same of the journal of a slow disk, which is freed a little at a time. Its backlog may begin anywhere in a segment, and keeps all of that.
 pub(crate) fn backlog_share<D: Disk>(store: &Store<D>) -> f64 {
     let all = store.journal_bytes().saturating_sub(2 * store.segment_bytes() + kept_bytes(store)).max(1);
     (store.journal_backlog_bytes() as f64 / all as f64).max(store.journal_pressure().entries_fraction())

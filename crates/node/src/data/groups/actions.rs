@@ -156,7 +156,7 @@ impl<H: Host> Machines<'_, H> {
         while matches!(result, Err(StoreError::JournalFull { .. })) {
             let store = self.disks.store(key)?;
             let before_bytes = std::mem::replace(&mut backlog_bytes, store.journal_backlog_bytes());
-            if !store.has_external_journal() || backlog_bytes >= before_bytes {
+            if !store.checkpoints_in_steps() || backlog_bytes >= before_bytes {
                 break;
             }
             self.disks.checkpoint_now(key.disk, self.host, &mut self.groups.news)?;

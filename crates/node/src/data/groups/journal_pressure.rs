@@ -17,9 +17,8 @@ impl<H: Host> Machines<'_, H> {
     pub(crate) fn announce_journal_pressure(&mut self) {
         let now = self.host.now();
         self.disks.pacing.expire(now);
-        let external =
-            self.disks.all().filter(|(_, disk)| disk.store.has_external_journal() && disk.failure().is_none());
-        let pressed = external.filter_map(|(id, disk)| Some((id, spacing_at(room::backlog_share(&disk.store))?)));
+        let slow = self.disks.all().filter(|(_, disk)| disk.store.checkpoints_in_steps() && disk.failure().is_none());
+        let pressed = slow.filter_map(|(id, disk)| Some((id, spacing_at(room::backlog_share(&disk.store))?)));
         for (disk, spacing) in pressed.collect::<Vec<_>>() {
             self.disks.pacing.heard(disk, spacing, now);
             if self.disks.features >= FeatureLevel::EXTERNAL_JOURNALS {

@@ -123,7 +123,7 @@ impl<D: Disk> StoreView for GroupView<'_, D> {
     fn journal_room_bytes(&self) -> u64 {
         let is_being_resynced =
             || self.store.replica_state(self.pg).is_some_and(|state| state.completeness == Completeness::Partial);
-        if self.store.has_external_journal()
+        if self.store.checkpoints_in_steps()
             && is_being_resynced()
             && room::backlog_share(self.store) >= RESYNC_UNTIL_SHARE
         {
@@ -134,7 +134,7 @@ impl<D: Disk> StoreView for GroupView<'_, D> {
 
     fn journal_takes(&self, entries: &[Arc<Entry>]) -> usize {
         // Nobody can wait for the checkpoints of a hard disk.
-        let full = self.credits_bytes() == 0 || self.store.has_external_journal();
+        let full = self.credits_bytes() == 0 || self.store.checkpoints_in_steps();
         let checkpoints = if full { CheckpointsFree::Nothing } else { CheckpointsFree::WhatIsCommitted };
         self.store.journal_takes(entries, checkpoints)
     }

@@ -19,7 +19,9 @@ fn world(seed: u64, start: Start) -> World {
     let (disk, small) = (SimDisk::new(CAPACITY_BYTES), StoreConfig::small());
     disk.keep_open_files();
     let geometry = Geometry { least_pages_per_chunk: 1 << (seed % 3), ..small.geometry };
-    let config = StoreConfig { geometry, swept_chunks: 2, checked_chunks: 4 * (seed % 5) as usize, ..small };
+    let device_speed = if seed % 7 == 6 { crate::DeviceSpeed::Slow } else { small.device_speed };
+    let config =
+        StoreConfig { geometry, device_speed, swept_chunks: 2, checked_chunks: 4 * (seed % 5) as usize, ..small };
     let mut world = match start {
         Start::WithSlots => {
             disk.keep_names_in_no_order();

@@ -1,52 +1,18 @@
 //! Benchmarks: hard disks of 150 IOPS with and without a journal on flash, beside flash in one run; and how closely limits hold.
 
+use super::hard_disk::HardDisk;
 use super::{NODES, administrator, label_all_as_ssd, move_journal};
 use serde_json::Value;
-use std::fs::{self, File};
+use std::fs;
 use std::path::Path;
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::Duration;
-use weft_tests::cluster::{Cluster, HEAL_PATIENCE, is_mounted, wait_until};
-use weft_tests::program::{end, run};
+use weft_tests::cluster::Cluster;
+use weft_tests::program::run;
 
 const RUNS: usize = 15;
 /// More blocks than a journal has entries, so that a checkpoint finds few neighbours.
 const IMAGE: &str = "--size=512M";
-
-/// ext4 on a loop device, whose file `qemu-storage-daemon` serves with 150 requests and 150 MB a second.
-struct HardDisk(Child);
-
-impl HardDisk {
-    fn mount(at: &Path) -> Self {
-        let (image, served) = (at.with_extension("img"), at.with_extension("served"));
-        File::create(&image).unwrap().set_len(8 << 30).unwrap();
-        File::create(&served).unwrap();
-        fs::create_dir(at).unwrap();
-        let _ = run(Command::new("mkfs.ext4")
-            .args(["-q", "-F", "-E", "lazy_itable_init=0,lazy_journal_init=0"])
-            .arg(&image));
-        let mut daemon = Command::new("qemu-storage-daemon");
-        daemon.args(["--object", "throttle-group,id=arm,x-iops-total=150,x-bps-total=150000000", "--blockdev"]);
-        // Its flushes must not reach the device that stands for flash.
-        daemon.arg(format!("driver=file,node-name=file,cache.no-flush=on,filename={}", image.display()));
-        daemon.args(["--blockdev", "driver=throttle,node-name=slow,throttle-group=arm,file=file", "--export"]);
-        daemon.arg(format!("type=fuse,id=disk,node-name=slow,writable=on,mountpoint={}", served.display()));
-        let disk = Self(daemon.spawn().unwrap());
-        wait_until("the device", HEAL_PATIENCE, || is_mounted(&served));
-        // No direct I/O, so that one write is under way at a time: QEMU 7.2 reads the next request into the buffer of a throttled one.
-        let device = run(Command::new("losetup").args(["--find", "--show", "--direct-io=off"]).arg(&served));
-        let _ = run(Command::new("mount").arg(device.trim()).arg(at));
-        // The device goes with its mount.
-        let _ = run(Command::new("losetup").args(["--detach", device.trim()]));
-        disk
-    }
-}
-
-impl Drop for HardDisk {
-    fn drop(&mut self) {
-        end(&mut self.0);
-    }
-}
 
 fn fio(file: &Path, words: &str) -> Value {
     let mut fio = Command::new("fio");
