@@ -289,6 +289,14 @@ impl Started {
         Box::pin(self.disk().file(Access::Read).await?.presence(bytes)).await
     }
 
+    /// Where the hole at this offset ends. `None`: with the disk.
+    ///
+    /// # Errors
+    /// What the cluster refuses.
+    pub async fn next_data(&self, offset: u64) -> Result<Option<u64>, ErrorKind> {
+        Box::pin(self.disk().file(Access::Read).await?.seek(offset, weft_client::Seek::Data)).await
+    }
+
     /// # Errors
     /// As `read_exact`.
     pub async fn compare(&self, offset: u64, expected: &[u8]) -> Result<Comparison, ErrorKind> {

@@ -88,12 +88,10 @@ pub(crate) async fn export(
     image: &Path,
     write: impl FnMut(u64, &[u8]) -> Outcome,
 ) -> Outcome<u64> {
-    let ranges = present_ranges(file, size_bytes).await?;
-    let data_bytes = ranges.iter().map(|range| range.end - range.start).sum();
-    let bar = progress(data_bytes, &image.to_string_lossy());
-    let copied = export_ranges(file, &ranges, write, &bar).await;
+    let bar = progress(size_bytes, &image.to_string_lossy());
+    let copied = export_ranges(file, size_bytes, write, &bar).await;
     bar.finish_and_clear();
-    copied.map(|()| data_bytes)
+    copied
 }
 
 /// Copies the data of one image outside into another.
@@ -115,26 +113,31 @@ pub(crate) async fn convert(source: &mut Source, target: &mut Target, image: &Pa
 
 async fn export_ranges(
     file: &File,
-    ranges: &[Range<u64>],
+    size_bytes: u64,
     mut write: impl FnMut(u64, &[u8]) -> Outcome,
     bar: &ProgressBar,
-) -> Outcome {
+) -> Outcome<u64> {
     // Reads run ahead in order, so that the target is written from front to back.
     let mut under_way = VecDeque::new();
-    let mut upcoming = pieces(ranges);
+    let (mut ranges, mut upcoming, mut data_bytes) = (file.data_ranges(0..size_bytes), pieces(&[]), 0);
     loop {
-        while under_way.len() < PIECES_IN_FLIGHT
-            && let Some(piece) = upcoming.next()
-        {
-            let (file, bytes) = (file.clone(), piece.clone());
-            under_way.push_back((piece, tokio::spawn(async move { read_exactly(&file, bytes).await })));
+        while under_way.len() < PIECES_IN_FLIGHT {
+            if let Some(piece) = upcoming.next() {
+                let (file, bytes) = (file.clone(), piece.clone());
+                under_way.push_back((piece, tokio::spawn(async move { read_exactly(&file, bytes).await })));
+            } else if let Some(range) = ranges.next().await.doing("find the holes of the image")? {
+                upcoming = pieces(&[range]);
+            } else {
+                break;
+            }
         }
-        let Some((piece, read)) = under_way.pop_front() else { return Ok(()) };
+        let Some((piece, read)) = under_way.pop_front() else { return Ok(data_bytes) };
         let bytes = read.await.doing("read the volume")?.doing(format!("read the volume at byte {}", piece.start))?;
         if !is_zero(&bytes) {
             write(piece.start, &bytes)?;
         }
-        bar.inc(piece.end - piece.start);
+        data_bytes += piece.end - piece.start;
+        bar.set_position(piece.end);
     }
 }
 
@@ -142,18 +145,6 @@ async fn read_exactly(file: &File, range: Range<u64>) -> Result<Bytes, Error> {
     let length = usize::try_from(range.end - range.start).map_err(|_| Error::TooLarge)?;
     let bytes = file.read(range.start, length).await?;
     if bytes.len() == length { Ok(bytes) } else { Err(Error::Io("the file got shorter while it was read".to_owned())) }
-}
-
-/// Ranges of the file that are not holes.
-///
-/// # Errors
-/// When the cluster does not answer.
-async fn present_ranges(file: &File, size_bytes: u64) -> Outcome<Vec<Range<u64>>> {
-    let (mut found, mut ranges) = (file.data_ranges(0..size_bytes), Vec::new());
-    while let Some(range) = found.next().await.doing("find the holes of the image")? {
-        ranges.push(range);
-    }
-    Ok(ranges)
 }
 
 /// Cuts ranges at multiples of the piece size, so that a piece lies within one chunk and on whole blocks.

@@ -162,7 +162,8 @@ impl Agreed {
         most_extents: usize,
     ) -> Result<Vec<Bytes>, ErrorKind> {
         let most_bytes = if most_extents < MAX_EXTENTS { MAX_STATUS_BYTES_FOR_ONE } else { MAX_STATUS_BYTES };
-        let bytes = request.offset..bytes_of(request).end.min(request.offset + most_bytes);
+        let end = bytes_of(request).end;
+        let mut bytes = request.offset..end.min(request.offset + most_bytes);
         let mut chunks = Vec::new();
         for (id, context) in self.contexts.iter().enumerate() {
             let (runs, in_run, between) = match context {
@@ -172,6 +173,9 @@ impl Agreed {
                     (map.runs(&bytes), DIRTY, 0)
                 }
             };
+            if runs.is_empty() && bytes.end < end && matches!(self.contexts[..], [Context::Allocation]) {
+                bytes.end = started.next_data(bytes.end).await?.map_or(end, |data| data.min(end));
+            }
             let ends =
                 runs.iter().flat_map(|run| [(run.start, between), (run.end, in_run)]).chain([(bytes.end, between)]);
             let mut reached = bytes.start;

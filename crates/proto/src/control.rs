@@ -6,6 +6,7 @@ use crate::admin::{AdminRequest, DryRun};
 use crate::names::{LeasedRequest, NameLease, NamesVersion, Tenant};
 use crate::namespace::{Mutation, NamespaceReply, Notice, Query};
 use crate::programs::{Process, Program};
+use crate::scrub::ScrubAction;
 use crate::sickness::Vitals;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -293,7 +294,10 @@ impl ControlRequest {
             Self::Running { .. } | Self::Admin(AdminRequest::Programs | AdminRequest::Describe) => {
                 FeatureLevel::PROGRAMS
             }
-            Self::Admin(AdminRequest::Digest { .. }) => FeatureLevel::COST_BY_CHANGE,
+            Self::Admin(
+                AdminRequest::Digest { .. }
+                | AdminRequest::Scrub { action: ScrubAction::Cancel | ScrubAction::Cancelled, .. },
+            ) => FeatureLevel::COST_BY_CHANGE,
             Self::Query { query: Query::Directories { .. }, .. } => FeatureLevel::PROGRAMS,
             Self::StoppedCleanly { .. }
             | Self::Admin(AdminRequest::SetQuarantine { .. } | AdminRequest::QuarantineSetting) => {

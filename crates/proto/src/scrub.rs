@@ -68,6 +68,10 @@ pub enum ScrubAction {
     },
     /// As `Status`, of only those primaries whose last comparison ended at this obstacle.
     StoppedBy(Obstacle),
+    /// Leaves the rest to the regular scrub. Only with [`weft_types::FeatureLevel::COST_BY_CHANGE`].
+    Cancel,
+    /// As `Status`, of only those replicas whose last scrub on request was cancelled. Of the same level.
+    Cancelled,
 }
 
 /// Why replicas still differ although a majority or the administrator has said which is right.

@@ -19,6 +19,7 @@ use tokio::sync::{Semaphore, mpsc};
 use weft_backup::reader::Position;
 use weft_backup::record::{Contents, Entry, MAX_DATA_BYTES, Named};
 use weft_backup::{Header, Record, TreePath};
+use weft_types::BLOCK_SIZE;
 
 const PAGES_AT_ONCE: usize = 8;
 /// So many segments are fetched and put in order together: 16 MiB.
@@ -53,6 +54,13 @@ pub struct Restore<'a> {
     pub progress: &'a Progress,
 }
 
+/// A segment is larger than a block, and the holes around sparse data must not take space in the volume.
+fn without_outer_zeros(bytes: &[u8]) -> std::ops::Range<usize> {
+    let has_data = |block: &[u8]| block != &[0; BLOCK_SIZE][..block.len()];
+    let (first, last) = (bytes.chunks(BLOCK_SIZE).position(has_data), bytes.chunks(BLOCK_SIZE).rposition(has_data));
+    first.unwrap_or(0) * BLOCK_SIZE..bytes.len().min((last.unwrap_or(0) + 1) * BLOCK_SIZE)
+}
+
 impl Restore<'_> {
     /// # Errors
     /// When the backup has no such path, or is damaged; [`weft_backup::Error::BrokenOff`] when the records are not taken.
@@ -70,7 +78,12 @@ impl Restore<'_> {
             if let Record::Entry(Entry { path, contents: Contents::File { size_bytes, .. }, .. }) = &record {
                 let put_data = async |offset, bytes: Vec<u8>| {
                     progress.done_bytes.fetch_max(done_bytes + offset, Ordering::Relaxed);
-                    put(Record::Data { offset, bytes: bytes.into() }).await
+                    let kept = without_outer_zeros(&bytes);
+                    put(Record::Data {
+                        offset: offset + kept.start as u64,
+                        bytes: bytes::Bytes::from(bytes).slice(kept),
+                    })
+                    .await
                 };
                 self.file(path, name, *size_bytes, put_data).await?;
                 done_bytes += size_bytes;
@@ -240,4 +253,18 @@ fn reads_of(page: &Page) -> Vec<Vec<(Blob, u64)>> {
     let is_near =
         |a: &(Blob, u64), b: &(Blob, u64)| a.0.pack == b.0.pack && b.0.range().start <= a.0.range().end + MAX_GAP_BYTES;
     blobs.chunk_by(is_near).flat_map(|near| near.chunks(SEGMENTS_PER_READ)).map(<[_]>::to_vec).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_whole_blocks_of_zeros_around_the_data_are_left_out() {
+        for (places, kept) in [([0, 0], 0..4096), ([4096, 12_288], 4096..16_384), ([8191, 20_999], 4096..21_000)] {
+            let mut bytes = vec![0; 21_000];
+            places.into_iter().for_each(|place| bytes[place] = 1);
+            assert_eq!(without_outer_zeros(&bytes), kept);
+        }
+    }
 }

@@ -3,6 +3,7 @@
 use super::Context;
 use crate::output::{Listing, pairs};
 use clap::{Args, Subcommand};
+use indicatif::ProgressIterator;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 use weft_command::{Failure, Outcome, While, units};
@@ -129,7 +130,7 @@ fn chunk(context: Context<'_>, arguments: &ChunkArguments) -> Outcome {
     };
     let mut shown = Vec::new();
     for round in 1..=MOST_ROUNDS {
-        for &(pg, chunk) in &wanted {
+        for &(pg, chunk) in wanted.iter().progress() {
             // One that is gone by now was deleted meanwhile.
             let found = files.describe(pg, chunk).doing(format!("inspect chunk {chunk} of group {pg}"))?;
             shown.extend(found.map(|file| ChunkShown { pg, chunk, file }));

@@ -6,8 +6,9 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
-use weft_admin::{Admin, Silence};
-use weft_command::{Failure, Outcome};
+use tokio::signal::unix::{SignalKind, signal};
+use weft_admin::{Admin, Silence, single_thread_runtime};
+use weft_command::{Failure, Outcome, While};
 use weft_proto::admin::{AdminReply, AdminRequest, ClusterStatus};
 use weft_proto::scrub::{Obstacle, ReplicaScrub, ScrubAction};
 use weft_types::map::{NodeRecord, NodeState, PgRecord, VolumeRecord};
@@ -176,7 +177,38 @@ impl Scrub<'_> {
         Ok(None)
     }
 
+    fn cancel(&self) -> Failure {
+        let request = AdminRequest::Scrub { volume: self.volume.id, action: ScrubAction::Cancel };
+        let is_cancelled =
+            self.admin.ask_live_nodes(&request).is_ok_and(|replies| replies.iter().all(|(_, reply)| reply.is_ok()));
+        let sentence = if is_cancelled {
+            "interrupted: the scrub is cancelled; without --wait it runs in the background"
+        } else {
+            "interrupted: some nodes continue the scrub; `weft node status` shows which"
+        };
+        Failure::with_code(sentence, 130)
+    }
+
+    /// A scrub that another command has cancelled looks like one that has ended.
+    fn require_not_cancelled(&self) -> Outcome {
+        let request = AdminRequest::Scrub { volume: self.volume.id, action: ScrubAction::Cancelled };
+        if self
+            .admin
+            .ask_live_nodes(&request)?
+            .iter()
+            .any(|(_, reply)| matches!(reply, Ok(AdminReply::Scrub(replicas)) if !replicas.is_empty()))
+        {
+            return Err(Failure::failed(
+                "another `weft volume scrub --wait` was interrupted, which cancelled the scrub: run this again",
+            ));
+        }
+        Ok(())
+    }
+
     fn wait(&mut self) -> Outcome<Scrubbed> {
+        // Only Ctrl-C cancels. A lost terminal must not cost a scrub of days.
+        let runtime = single_thread_runtime()?;
+        let mut interrupt = runtime.block_on(async { signal(SignalKind::interrupt()) }).doing("listen for signals")?;
         let bar = ProgressBar::new(0);
         if let Ok(style) = ProgressStyle::with_template("{bar:30} {pos}/{len} replicas") {
             bar.set_style(style);
@@ -194,6 +226,7 @@ impl Scrub<'_> {
                 last_work = Instant::now();
             } else if is_whole || last_work.elapsed() >= ABSENCE_PATIENCE {
                 bar.finish_and_clear();
+                self.require_not_cancelled()?;
                 let of_all = |part: fn(&ReplicaScrub) -> u64| self.seen.values().map(part).sum();
                 return Ok(Scrubbed {
                     volume: self.volume.name.clone(),
@@ -211,7 +244,10 @@ impl Scrub<'_> {
             }
             bar.set_length(replicas as u64);
             bar.set_position((now.len() - pending) as u64);
-            std::thread::sleep(LOOK_INTERVAL);
+            if runtime.block_on(async { tokio::time::timeout(LOOK_INTERVAL, interrupt.recv()).await.is_ok() }) {
+                bar.finish_and_clear();
+                return Err(self.cancel());
+            }
         }
     }
 }

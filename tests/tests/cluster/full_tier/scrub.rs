@@ -1,8 +1,10 @@
 //! `weft volume scrub`, on replicas that were damaged behind the nodes' backs.
 
 use crate::stored_chunks::{StoredChunk, chunks_of_node};
+use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 use std::time::Duration;
 use weft_store::RealDisk;
 use weft_store::fault::forge_block;
@@ -191,4 +193,27 @@ fn health_returns_by_itself_when_a_resync_has_restored_a_data_file_that_the_scru
         output(&mut cluster.weft(&["cluster", "health"])).status.success()
     });
     assert_whole(&cluster, &good);
+}
+
+#[test]
+fn ctrl_c_cancels_a_scrub_and_no_other_command_takes_that_for_its_end() {
+    let (mut cluster, _) = with_a_file();
+    while_stopped(&mut cluster, |cluster| {
+        for settings in [1, 2, 3].map(|node| cluster.data().join(format!("node-{node}/node.toml"))) {
+            let old = fs::read_to_string(&settings).unwrap();
+            let others: Vec<_> = old.lines().filter(|line| !line.starts_with("resync_mib_per_second")).collect();
+            fs::write(settings, format!("resync_mib_per_second = 1\n{}\n", others.join("\n"))).unwrap();
+        }
+    });
+    fs::write(cluster.mount().join("long"), pattern(9, 0, 128 << 20)).unwrap();
+    let scrubbed_blocks = || cluster.counters("scrubbed_blocks")[0];
+    let [first, second] =
+        [(); 2].map(|()| cluster.weft(&["volume", "scrub", "vms", "--wait"]).stderr(Stdio::piped()).spawn().unwrap());
+    let before = scrubbed_blocks();
+    wait_until("the scrub to get going", Duration::from_secs(120), || scrubbed_blocks() > before + 4096);
+    kill_process(Pid::from_child(&first), Signal::INT).unwrap();
+    for (command, code, words) in [(first, 130, "the scrub is cancelled"), (second, 1, "run this again")] {
+        let ended = command.wait_with_output().unwrap();
+        assert!(ended.status.code() == Some(code) && said(&ended).contains(words), "{}", said(&ended));
+    }
 }

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs;
-use weft_tests::cluster::Cluster;
+use weft_tests::cluster::{Cluster, HEAL_PATIENCE, wait_until};
 
 /// Counters of a node, and lines of its `/proc/PID/io`.
 pub(super) struct Counts(BTreeMap<(u64, String), u64>);
@@ -24,7 +24,12 @@ fn workers(status: &Value, kind: &str) -> Vec<u64> {
 impl Counts {
     pub(super) fn of(cluster: &Cluster) -> Self {
         let (pids, mut counts) = (workers(&cluster.json(&["dev", "status"]), "nodes"), BTreeMap::new());
-        for report in cluster.json(&["cluster", "status"])["reports"].as_array().unwrap() {
+        let mut reports = Vec::new();
+        wait_until("the reports of all nodes", HEAL_PATIENCE, || {
+            reports = cluster.json(&["cluster", "status"])["reports"].as_array().unwrap().clone();
+            reports.len() == pids.len()
+        });
+        for report in reports {
             let pid = pids[report[0].as_u64().unwrap() as usize - 1];
             let counters: Vec<(String, u64)> = serde_json::from_value(report[1]["counters"].clone()).unwrap();
             counts.extend(counters.into_iter().chain(numbers(pid, "io")).map(|(name, count)| ((pid, name), count)));

@@ -37,6 +37,8 @@ use weft_types::{BootTime, DiskId, VolumeId};
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// The kernel has written the one file back by the time that the other is replaced.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
+/// By a secondary, in case its primary fails. Otherwise any later failover would start a comparison at full speed.
+const REQUEST_KEPT: Duration = Duration::from_secs(300);
 
 #[derive(Default)]
 pub(crate) struct Scrub {
@@ -68,12 +70,14 @@ impl Scrub {
         let start = match action {
             ScrubAction::Start { trust } => Some(trust.map(|disk| Trust { disk, against_majority: false })),
             ScrubAction::StartAgainstMajority { trust } => Some(Some(Trust { disk: trust, against_majority: true })),
-            ScrubAction::Status | ScrubAction::StoppedBy(_) => None,
+            ScrubAction::Status | ScrubAction::StoppedBy(_) | ScrubAction::Cancel | ScrubAction::Cancelled => None,
         };
         for (&disk, scrub) in &mut state.disks {
             for (&pg, replica) in scrub.replicas.iter_mut().filter(|(pg, _)| pg.volume == volume) {
                 let is_primary = machines.map.leading.get(&pg) == Some(&disk);
-                if matches!(action, ScrubAction::StoppedBy(obstacle) if replica.obstacle != Some(obstacle)) {
+                if matches!(action, ScrubAction::StoppedBy(obstacle) if replica.obstacle != Some(obstacle))
+                    || action == ScrubAction::Cancelled && !replica.was_cancelled
+                {
                     continue;
                 }
                 if let Some(trust) = start {
@@ -83,6 +87,12 @@ impl Scrub {
                     *replica =
                         Replica { progress, verify_now: true, compare_now: true, trust, asked, ..Replica::default() };
                     state.has_news = true;
+                }
+                replica.compare_wanted = machines.host.now();
+                if action == ScrubAction::Cancel {
+                    replica.was_cancelled |= replica.verify_now || is_primary && replica.compare_now;
+                    (replica.verify_now, replica.compare_now, replica.trust, state.has_news) =
+                        (false, false, None, true);
                 }
                 all.push(ReplicaScrub {
                     pg,
@@ -162,6 +172,11 @@ impl Scrub {
                 (replica.awaits_resync, replica.verify_now, replica.asked) = (false, true, replica.asked + 1);
                 (replica.progress.resume, replica.progress.unrepairable_so_far) = (None, 0);
             }
+            if !replica.compare_now || replica.verify_now || machines.map.leading.get(&key.pg) == Some(&key.disk) {
+                replica.compare_wanted = machines.host.now();
+            }
+            replica.compare_now &=
+                replica.trust.is_some() || machines.host.now().since(replica.compare_wanted) < REQUEST_KEPT;
             if machines.map.leading.get(&key.pg) != Some(&key.disk) && replica.progress.undecided_chunks > 0 {
                 // The next primary may repair it, and this one would never hear.
                 (replica.progress.undecided_chunks, replica.progress.compared_at, scrub.is_unsaved) = (0, 0, true);

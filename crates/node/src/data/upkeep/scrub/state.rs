@@ -43,6 +43,9 @@ pub(super) struct Replica {
     /// An administrator waits for these.
     pub(super) verify_now: bool,
     pub(super) compare_now: bool,
+    pub(super) was_cancelled: bool,
+    /// When somebody last waited for the comparison.
+    pub(super) compare_wanted: BootTime,
     /// Whose replica is right where they differ, until the comparison has ended.
     pub(super) trust: Option<Trust>,
     /// Why the last comparison left its undecided chunks, unless it found no majority.
