@@ -12,7 +12,6 @@ const CHUNKS: u32 = 600;
 /// Between two chunks, as in one of many groups. A lookup may walk over one section of an object, which then has 32 chunks.
 const STRIDE: u32 = 512;
 const OBJECT: u64 = 100;
-const MOST_VISITS: u64 = 200;
 
 fn carry_out(world: &mut World, operation: Operation) {
     let client = &world.workloads.clients[0];
@@ -33,7 +32,7 @@ fn chunks_held(world: &mut World) -> Vec<usize> {
     held.collect()
 }
 
-fn most_visits_of_a_turn(has_slots: bool) -> u64 {
+fn most_visits_of_a_turn(chunks: u32, has_slots: bool) -> u64 {
     let (scenario, features) = (Some(Scenario::RANDOM_FAULTS), Some(Features::production()));
     let options = Options { calm: true, scenario, features, ..Options::default() };
     let mut mix = Plan::with(1, &options).mix;
@@ -44,7 +43,7 @@ fn most_visits_of_a_turn(has_slots: bool) -> u64 {
     assert_eq!(chunks_held(world), [0; 3]);
 
     let (pg, object) = (world.cluster.map().pgs[0].pg, chunk_id(OBJECT, 0).object);
-    for index in 0..CHUNKS {
+    for index in 0..chunks {
         let (chunk, data, generation) =
             (chunk_id(OBJECT, index * STRIDE), Bytes::from_static(&[7; 512]), TruncateGeneration(0));
         carry_out(
@@ -52,8 +51,8 @@ fn most_visits_of_a_turn(has_slots: bool) -> u64 {
             Operation::Write { chunk, offset_bytes: 0, generation, ack: AckMode::Memory, hashes: Vec::new(), data },
         );
     }
-    assert_eq!(chunks_held(world), [CHUNKS as usize; 3]);
-    for (generation, kept) in (1..).map(TruncateGeneration).zip([CHUNKS - 1, CHUNKS / 2, 0]) {
+    assert_eq!(chunks_held(world), [chunks as usize; 3]);
+    for (generation, kept) in (1..).map(TruncateGeneration).zip([chunks - 1, chunks / 2, 0]) {
         let size_bytes = u64::from(kept * STRIDE) * u64::from(CHUNK_BYTES);
         carry_out(world, Operation::Truncate { pg, object, size_bytes, generation });
         carry_out(world, Operation::ObjectExtent { pg, object });
@@ -68,11 +67,11 @@ fn most_visits_of_a_turn(has_slots: bool) -> u64 {
 
 #[test]
 fn no_turn_grows_with_the_image() {
-    let visits = most_visits_of_a_turn(true);
-    assert!(visits <= MOST_VISITS, "a turn has visited {visits} entries of the index");
+    let [small, large] = [CHUNKS / 2, CHUNKS].map(|chunks| most_visits_of_a_turn(chunks, true));
+    assert!(large <= small && large < u64::from(CHUNKS / 2), "turns have visited {small} and {large} index entries");
 }
 
 #[test]
 fn the_bound_of_a_turn_catches_the_truncation_of_format_4() {
-    assert!(most_visits_of_a_turn(false) >= u64::from(CHUNKS));
+    assert!(most_visits_of_a_turn(CHUNKS, false) >= u64::from(CHUNKS));
 }
