@@ -64,6 +64,8 @@ pub const RESYNC_PIECES_PER_SECOND: u64 = 256;
 pub const RESYNC_LEAST_PIECE_BYTES: usize = 32 << 10;
 /// Copies sequenced or being read and not yet on the target.
 pub const RESYNC_WINDOW_BYTES: usize = 1 << 20;
+/// A group's window follows its share of the node's pace, because writes and probes queue behind the copies of all groups.
+pub const RESYNC_WINDOWS_PER_SECOND: u64 = 50;
 /// Until the shell says otherwise.
 pub const RESYNC_DEFAULT_BYTES_PER_SECOND: u64 = 64 << 20;
 /// Entries of the index that one step visits for a listing: a fraction of a millisecond. The model's few chunks take several steps too.

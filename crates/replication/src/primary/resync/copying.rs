@@ -17,7 +17,7 @@ use crate::primary::store_reads::{ReadPurpose, StoreReads};
 use crate::scope::Scope;
 use crate::tuning::{
     RESYNC_COMPARISON_BYTES, RESYNC_COPY_BYTES, RESYNC_LEAST_PIECE_BYTES, RESYNC_PARALLEL_CHUNKS,
-    RESYNC_PIECES_PER_SECOND, RESYNC_RETRY, RESYNC_UNPACED_COMPARISONS, RESYNC_WINDOW_BYTES,
+    RESYNC_PIECES_PER_SECOND, RESYNC_RETRY, RESYNC_UNPACED_COMPARISONS, RESYNC_WINDOW_BYTES, RESYNC_WINDOWS_PER_SECOND,
 };
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -330,8 +330,11 @@ impl Copying {
     /// that: waiting for the pace is no stall.
     pub fn refill(&mut self, now: BootTime, bytes_per_second: u64, yields: bool) -> bool {
         let piece_bytes = (bytes_per_second / RESYNC_PIECES_PER_SECOND) as usize;
-        self.window_bytes =
-            if yields { piece_bytes.clamp(RESYNC_LEAST_PIECE_BYTES, RESYNC_WINDOW_BYTES) } else { RESYNC_WINDOW_BYTES };
+        self.window_bytes = if yields {
+            piece_bytes.clamp(RESYNC_LEAST_PIECE_BYTES, RESYNC_WINDOW_BYTES)
+        } else {
+            ((bytes_per_second / RESYNC_WINDOWS_PER_SECOND) as usize).clamp(RESYNC_COPY_BYTES, RESYNC_WINDOW_BYTES)
+        };
         let elapsed = now.since(self.refilled).as_micros().min(1_000_000) as u64;
         let gained = bytes_per_second.saturating_mul(elapsed) / 1_000_000;
         if gained > 0 {
@@ -340,5 +343,20 @@ impl Copying {
             self.allowance_bytes = (self.allowance_bytes + gained).min(most);
         }
         self.allowance_bytes < RESYNC_COPY_BYTES as u64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn groups_that_share_a_pace_share_what_is_under_way() {
+        let of_all = |groups: usize| {
+            let mut copying = Copying::new(BootTime::default());
+            copying.refill(BootTime::default(), (200 << 20) / groups as u64, false);
+            groups * copying.window_bytes
+        };
+        assert_eq!([1, 4, 16].map(of_all), [1 << 20, 4 << 20, 4 << 20]);
     }
 }
