@@ -97,12 +97,15 @@ pub(crate) fn survey(
 pub(crate) fn list(view: &dyn StoreView, request: &ListRequest, size: ChunkSize) -> ChunkList {
     let lineage = if planted(Mutant::ListTopOnly) { &Lineage::NONE } else { &request.lineage };
     let layers = lineage.with_top(request.from.object);
-    let is_full = |place| {
+    let listed = |place: ChunkId| {
         let nearest = layers.chunks(place, size).find(|(chunk, _)| view.has_chunk(*chunk));
-        nearest.is_some_and(|(chunk, reach_bytes)| reach_bytes == size.bytes() && view.is_full(chunk))
+        match nearest.filter(|(_, reach_bytes)| *reach_bytes == size.bytes()) {
+            Some((chunk, _)) => (!view.has_only_holes(chunk)).then(|| (place.index, view.is_full(chunk))),
+            None => Some((place.index, false)),
+        }
     };
     let most = usize::from(request.most_chunks).min(CHUNKS_PER_STEP / layers.0.len()).max(1);
     let mut found = places(view, request.from, &layers, size);
-    let chunks = found.by_ref().take(most).map(|place| (place.index, is_full(place))).collect();
+    let chunks = found.by_ref().take(most).filter_map(listed).collect();
     ChunkList { chunks, next: found.next().map(|place| place.index) }
 }

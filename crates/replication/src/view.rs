@@ -56,6 +56,8 @@ pub trait StoreView {
     fn has_hashes(&self, chunks: &[ChunkId]) -> bool;
     /// Whether all its blocks are known to be present, without its hashes.
     fn is_full(&self, chunk: ChunkId) -> bool;
+    /// Likewise, whether all are holes that hide the layers below.
+    fn has_only_holes(&self, chunk: ChunkId) -> bool;
     fn removed_since(&self, position: LogPosition) -> Changes;
     /// Whether the disk has lost what it knew of some chunk. Cheap when it has not.
     fn is_damaged(&self) -> bool;

@@ -36,11 +36,20 @@ pub(crate) struct ChunkBase {
     pub end_bytes: u32,
     /// Blocks that take space.
     pub present: u16,
-    /// It has no block, not even a hole.
-    pub is_empty: bool,
+    pub occupancy: Occupancy,
     /// The hashes of some blocks are lost.
     pub is_damaged: bool,
     pub home: Home,
+}
+
+/// What is known of a chunk's blocks without its hashes. The order of the variants is part of the disk format.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub(crate) enum Occupancy {
+    Any,
+    /// It has no block, not even a hole.
+    Empty,
+    /// Each block hides the layers below. Releases before feature level 22 cannot read this.
+    OnlyHoles,
 }
 
 /// Where a chunk's blocks and hashes are.

@@ -5,7 +5,7 @@
 
 mod lookup;
 
-use crate::chunk_entry::{ChunkBase, Chunks, span_of};
+use crate::chunk_entry::{ChunkBase, Chunks, Occupancy, span_of};
 use crate::cuts::{Cuts, Truncation};
 use crate::entry_ref::{EffectKind, EntryRef, LongEffects};
 use crate::files::chunk_file::Trailer;
@@ -164,7 +164,8 @@ impl Group {
 
     /// Takes the chunks that an opening has found.
     pub(crate) fn set_chunks(&mut self, chunks: Chunks) {
-        self.empty = chunks.iter().filter(|(_, base)| base.is_empty).map(|(chunk, _)| *chunk).collect();
+        self.empty =
+            chunks.iter().filter(|(_, base)| base.occupancy == Occupancy::Empty).map(|(chunk, _)| *chunk).collect();
         self.in_slots = chunks.values().filter_map(|base| base.home.slot()).count();
         self.totals = Totals::default();
         chunks.iter().for_each(|(chunk, base)| self.totals.replace(*chunk, None, Some(base)));
@@ -173,7 +174,7 @@ impl Group {
 
     /// Takes what a checkpoint has stored of a chunk.
     pub(crate) fn put_chunk(&mut self, chunk: ChunkId, base: ChunkBase) {
-        if base.is_empty {
+        if base.occupancy == Occupancy::Empty {
             self.empty.insert(chunk);
         } else {
             self.empty.remove(&chunk);

@@ -205,6 +205,10 @@ weft_types::planted_bugs! {
     WriteHidesCut,
     /// Listings pass over a chunk that was written among dead ones (design 6.5).
     HideRewrittenChunk,
+    /// The index says of a chunk that it has only holes, although the layer below shows in some blocks (design 7.1).
+    AbsentCountsAsHole,
+    /// A chunk counts as one with only holes, although the journal has a write to it (design 7.1).
+    HolesHideJournal,
     /// Loaded hashes are used although a checkpoint has changed their chunk (design 6.6).
     UseOutdatedLoad,
 }

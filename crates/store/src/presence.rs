@@ -3,9 +3,10 @@
 //! Guarantees: a job knows the journal as it was when the job was made; blocks of which nothing is known count as present, for they are
 //! no holes, and who reads them is told. Must not know: hashes, threads.
 
-use crate::chunk_entry::{Found, span_of};
+use crate::chunk_entry::{Found, Occupancy, span_of};
 use crate::disk::{Disk, Waiting};
 use crate::error::Result;
+use crate::mutants::{Mutant, planted};
 use crate::overlay::{ChunkOverlay, Whereabouts};
 use crate::store::Store;
 use crate::stored::{Hashes, StoredChunk, found_in, found_with};
@@ -108,6 +109,15 @@ impl<D: Disk> Store<D> {
         self.groups.get(&pg).is_some_and(|group| {
             group.base(chunk).is_some_and(|base| base.present == group.chunk_size.blocks())
                 && group.overlay.get(&chunk).is_none_or(|overlay| overlay.only_written().is_some())
+        })
+    }
+
+    /// Whether the index alone tells that each block of a chunk is a hole that hides the layers below.
+    #[must_use]
+    pub fn has_only_holes(&self, pg: PgId, chunk: ChunkId) -> bool {
+        self.groups.get(&pg).is_some_and(|group| {
+            group.base(chunk).is_some_and(|base| base.occupancy == Occupancy::OnlyHoles)
+                && (!group.overlay.contains_key(&chunk) || planted(Mutant::HolesHideJournal))
         })
     }
 

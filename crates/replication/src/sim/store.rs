@@ -521,6 +521,11 @@ impl StoreView for ModelStore {
         chunks.iter().all(|chunk| !self.cold.contains(chunk))
     }
 
+    fn has_only_holes(&self, chunk: ChunkId) -> bool {
+        let blocks = self.state.chunks.get(&chunk).into_iter().flat_map(|held| held.blocks.values());
+        blocks.filter(|(_, hash)| *hash == BlockHash::HOLE).count() == usize::from(super::CHUNK_BLOCKS)
+    }
+
     fn is_full(&self, chunk: ChunkId) -> bool {
         let blocks = self.state.chunks.get(&chunk).into_iter().flat_map(|held| held.blocks.values());
         blocks.filter(|(_, hash)| *hash != BlockHash::HOLE).count() == usize::from(super::CHUNK_BLOCKS)

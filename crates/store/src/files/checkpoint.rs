@@ -9,7 +9,7 @@ use super::chunk_file::{ChunkCache, NEW_SUFFIX, Trailer, chunk_dir, chunk_path, 
 use super::inventory::{Change, Inventory};
 use super::touched::{NewFile, Touched};
 use super::trim::Frees;
-use crate::chunk_entry::TrailerMark;
+use crate::chunk_entry::{Occupancy, TrailerMark};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::error::{IoContext, Result, StoreError};
 use crate::incoming::Offered;
@@ -204,7 +204,8 @@ impl<D: Disk> Run<'_, D> {
         for &(ChunkResult { pg, chunk, ref base }, _) in chunks {
             match base {
                 Some(file) => {
-                    let is_plain = !file.is_empty && (!file.is_damaged || planted(Mutant::SumUpDamage));
+                    let is_plain =
+                        file.occupancy != Occupancy::Empty && (!file.is_damaged || planted(Mutant::SumUpDamage));
                     changes.extend(Change::written(pg, chunk, file, self.job.sums_up && is_plain));
                 }
                 None => changes.push(Change::Removed { pg, chunk }),

@@ -4,7 +4,7 @@
 //! is written to the slot that does not hold the valid one, so that a torn write never leaves a chunk without one.
 //! Must not know: the journal, who asks.
 
-use crate::chunk_entry::{ChunkBase, Found, Home, TrailerMark};
+use crate::chunk_entry::{ChunkBase, Found, Home, Occupancy, TrailerMark};
 use crate::config::StoreConfig;
 use crate::damage::Damage;
 use crate::disk::{Disk, DiskFile, OpenMode};
@@ -85,7 +85,7 @@ impl Trailer {
             generation: self.generation,
             end_bytes: self.end_bytes,
             present: self.present() as u16,
-            is_empty: self.is_empty(),
+            occupancy: if self.is_empty() { Occupancy::Empty } else { Occupancy::Any },
             is_damaged: self.damaged,
             home: Home::File(self.mark),
         }

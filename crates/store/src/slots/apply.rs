@@ -5,7 +5,7 @@
 
 use super::hash_pages::{Lookup, UNKNOWN, hash_in};
 use super::transaction::{Change, Transaction};
-use crate::chunk_entry::{ChunkBase, Home};
+use crate::chunk_entry::{ChunkBase, Home, Occupancy};
 use crate::disk::{Disk, OpenMode, Waiting};
 use crate::error::{IoContext, Result};
 use crate::files::chunk_file::ChunkCache;
@@ -98,7 +98,7 @@ impl Loaded {
             generation,
             end_bytes,
             present: self.present_elsewhere + count_present(&self.hashes),
-            is_empty,
+            occupancy: if is_empty { Occupancy::Empty } else { Occupancy::Any },
             is_damaged,
             home,
         }
@@ -205,8 +205,16 @@ impl<D: Disk> Apply<'_, D> {
             };
             self.plan.fills_taken.fetch_add(bytes_of_blocks(next.filled.len() as u32), Ordering::AcqRel);
             let home = Home::with_pages(slot, txn.place_pages(old.as_ref(), pages)?);
-            let new = Some(Loaded { summary: next.summary, hashes: next.hashes, ..loaded }.entry(home));
-            Ok(Change { key, old, new, is_adopted, discarded })
+            let is_hole = |hash: &Option<BlockHash>| {
+                hash.map_or(planted(Mutant::AbsentCountsAsHole), |hash| hash == BlockHash::HOLE)
+            };
+            let has_only_holes = next.hashes.iter().all(is_hole);
+            let mut new = Loaded { summary: next.summary, hashes: next.hashes, ..loaded }.entry(home);
+            // A release that reads cuts also reads this.
+            if has_only_holes && self.plan.state.cuts.is_some() {
+                new.occupancy = Occupancy::OnlyHoles;
+            }
+            Ok(Change { key, old, new: Some(new), is_adopted, discarded })
         };
         write().map(Some).during_with(|| format!("writing chunk {} of group {}", key.chunk, key.pg))
     }

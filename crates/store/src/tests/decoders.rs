@@ -366,7 +366,7 @@ fn inventories() -> Vec<Vec<u8>> {
         generation,
         end_bytes: 9,
         present: 1,
-        is_empty: false,
+        occupancy: crate::chunk_entry::Occupancy::Any,
         is_damaged: false,
         home: crate::chunk_entry::Home::File(mark),
     });

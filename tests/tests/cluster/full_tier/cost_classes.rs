@@ -29,6 +29,7 @@ const NOISE_KIB: u64 = 64 << 10;
 enum Class {
     Constant,
     Change,
+    Index,
     Data,
     Setup,
     NotRun,
@@ -52,6 +53,7 @@ fn table() -> Vec<Row> {
         let class = match class {
             "constant" => Class::Constant,
             "change" => Class::Change,
+            "index" => Class::Index,
             "data" => Class::Data,
             "setup" => Class::Setup,
             "none" => Class::NotRun,
@@ -71,11 +73,13 @@ fn rows_to_run() -> Vec<Row> {
 }
 
 fn excesses(row: &Row, small: &Cost, large: &Cost) -> Vec<String> {
-    let factor = if row.class == Class::Data { 15 } else { 2 };
+    let factor = |what: &str| {
+        if row.class == Class::Data || row.class == Class::Index && what == "index entries" { 15 } else { 2 }
+    };
     let counts = MEASURES
         .iter()
         .enumerate()
-        .map(|(at, (what, _, noise))| (*what, large.counts[at], factor * small.counts[at] + noise));
+        .map(|(at, (what, _, noise))| (*what, large.counts[at], factor(what) * small.counts[at] + noise));
     let memory = [
         ("KiB in a server", large.server_kib, small.server_kib + NOISE_KIB),
         ("KiB in the command", large.command_kib, small.command_kib + NOISE_KIB),

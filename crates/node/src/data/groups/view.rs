@@ -207,6 +207,10 @@ impl<D: Disk> StoreView for GroupView<'_, D> {
         self.store.has_hashes(self.pg, chunks)
     }
 
+    fn has_only_holes(&self, chunk: ChunkId) -> bool {
+        self.store.has_only_holes(self.pg, chunk)
+    }
+
     fn is_full(&self, chunk: ChunkId) -> bool {
         self.store.is_full(self.pg, chunk)
     }

@@ -2,7 +2,7 @@
 //!
 //! Guarantees: a record verifies only at its place in the file of its disk. Must not know: what follows from one.
 
-use crate::chunk_entry::{ChunkBase, Home, TrailerMark};
+use crate::chunk_entry::{ChunkBase, Home, Occupancy, TrailerMark};
 use crate::files::chunk_file::MAX_COUNT;
 use crate::record::{le16, le32, le64};
 use weft_types::{
@@ -41,7 +41,7 @@ impl TrailerSummary {
             generation,
             end_bytes,
             present,
-            is_empty: false,
+            occupancy: Occupancy::Any,
             is_damaged: false,
             home: Home::File(mark),
         }

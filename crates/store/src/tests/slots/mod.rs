@@ -5,6 +5,7 @@ mod costs;
 mod cuts;
 mod damage;
 mod histories;
+mod holes;
 mod loads;
 mod space;
 

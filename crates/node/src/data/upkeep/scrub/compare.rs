@@ -72,7 +72,8 @@ pub(super) async fn group<N: Access>(node: N, state: Shared, panel: Panel) {
     let (key, host) = (panel.key, node.host());
     let asked = state.borrow_mut().replica(key).map(|replica| (replica.asked, replica.compare_now, replica.trust));
     let (asked, hurries, trust) = asked.unwrap_or_default();
-    let verdict = judge(&node, &panel, hurries, trust).await;
+    let is_wanted = || state.borrow_mut().replica(key).is_some_and(|replica| replica.asked == asked);
+    let verdict = judge(&node, &panel, hurries, trust, is_wanted).await;
     let undecided = match verdict {
         Some(verdict) => carry_out(&node, &panel, verdict, hurries, trust).await,
         None => None,
@@ -216,7 +217,13 @@ fn is_unchanged<H: Host>(machines: &Machines<'_, H>, before: &Panel) -> bool {
     panel(machines, before.key).as_ref() == Some(before)
 }
 
-async fn judge<N: Access>(node: &N, panel: &Panel, hurries: bool, trust: Option<Trust>) -> Option<Verdict> {
+async fn judge<N: Access>(
+    node: &N,
+    panel: &Panel,
+    hurries: bool,
+    trust: Option<Trust>,
+    is_wanted: impl Fn() -> bool,
+) -> Option<Verdict> {
     let host = node.host();
     let replicas = [panel.key.disk].into_iter().chain(panel.others.iter().map(|place| place.0));
     let mut votes = Votes::new(replicas.collect(), panel.wanted_replicas, trust);
@@ -224,7 +231,7 @@ async fn judge<N: Access>(node: &N, panel: &Panel, hurries: bool, trust: Option<
     while let Some(from) = next {
         let began = host.now();
         let compared;
-        (compared, next) = page_with_retries(node, panel, from).await?;
+        (compared, next) = page_with_retries(node, panel, from).await.filter(|_| is_wanted())?;
         compared.into_iter().filter_map(|(_, sums)| sums).for_each(|sums| votes.count(&sums));
         if !hurries && next.is_some() {
             host.sleep(host.now().since(began) * REST_FACTOR).await;

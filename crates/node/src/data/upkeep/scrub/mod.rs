@@ -91,6 +91,11 @@ impl Scrub {
                 replica.compare_wanted = machines.host.now();
                 if action == ScrubAction::Cancel {
                     replica.was_cancelled |= replica.verify_now || is_primary && replica.compare_now;
+                    // The regular round would finish a replica that is begun. It should only if damage has to be reported.
+                    if replica.verify_now && replica.progress.unrepairable_so_far == 0 {
+                        (replica.progress.resume, scrub.chosen, scrub.is_unsaved) = (None, None, true);
+                    }
+                    replica.asked += 1;
                     (replica.verify_now, replica.compare_now, replica.trust, state.has_news) =
                         (false, false, None, true);
                 }
