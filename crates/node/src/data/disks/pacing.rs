@@ -2,12 +2,12 @@
 //!
 //! A hard disk drains its journal a hundred times slower than guests can fill it. Without pacing they would run at full speed and then stand
 //! still until a checkpoint ends. Guarantees: the pace settles at the rate of the disk, before the journal is full; no write waits longer than
-//! `MAX_WAIT`. Must not know: what is written.
+//! `MAX_WAIT`; sessions get equal shares, however deep their queues are. Must not know: what is written.
 
 use crate::mutants::{Mutant, planted};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use weft_types::{BootTime, DiskId};
+use weft_types::{BootTime, DiskId, SessionId};
 
 /// Share of the journal from which writes are paced.
 const PACE_FROM_SHARE: f64 = 0.7;
@@ -31,7 +31,7 @@ pub(crate) fn spacing_at(share: f64) -> Option<Duration> {
 struct Pace {
     spacing: Duration,
     heard_at: BootTime,
-    next_slot: BootTime,
+    next_slots: BTreeMap<SessionId, BootTime>,
 }
 
 /// When a write may begin.
@@ -54,24 +54,27 @@ impl Pacing {
     }
 
     pub(crate) fn heard(&mut self, disk: DiskId, spacing: Duration, now: BootTime) {
-        let next_slot = self.disks.get(&disk).map_or(now, |pace| pace.next_slot);
-        self.disks.insert(disk, Pace { spacing: spacing.min(MAX_SPACING), heard_at: now, next_slot });
+        let next_slots = self.disks.remove(&disk).map(|pace| pace.next_slots).unwrap_or_default();
+        self.disks.insert(disk, Pace { spacing: spacing.min(MAX_SPACING), heard_at: now, next_slots });
     }
 
     pub(crate) fn expire(&mut self, now: BootTime) {
         self.disks.retain(|_, pace| now.since(pace.heard_at) < HOLDS_FOR);
     }
 
-    /// Books the next slot of each paced disk among `members`.
-    pub(crate) fn book(&mut self, members: &[DiskId], bytes: usize, now: BootTime) -> Slot {
-        let slots = members.iter().filter_map(|disk| self.disks.get(disk)).map(|pace| pace.next_slot);
+    /// Books the session's next slot of each paced disk among `members`.
+    pub(crate) fn book(&mut self, members: &[DiskId], session: SessionId, bytes: usize, now: BootTime) -> Slot {
+        let slots = members.iter().filter_map(|disk| self.disks.get(disk)?.next_slots.get(&session).copied());
         let at = slots.fold(now, BootTime::max);
         if at.since(now) > MAX_WAIT {
             return Slot::TooLate;
         }
         let seeks = 1.0 + bytes as f64 / f64::from(BYTES_PER_SEEK);
         for (_, pace) in self.disks.iter_mut().filter(|(disk, _)| members.contains(disk)) {
-            pace.next_slot = pace.next_slot.max(now) + pace.spacing.mul_f64(seeks);
+            pace.next_slots.retain(|_, next| *next > now);
+            let own = pace.next_slots.remove(&session).unwrap_or(now);
+            let sessions = 1.0 + pace.next_slots.len() as f64;
+            pace.next_slots.insert(session, own + pace.spacing.mul_f64(seeks * sessions));
         }
         if at > now { Slot::At(at) } else { Slot::Now }
     }
@@ -98,7 +101,7 @@ mod tests {
             }
             pacing.expire(now);
             for slot in &mut booked {
-                *slot = slot.or_else(|| match pacing.book(&[DISK], 4096, now) {
+                *slot = slot.or_else(|| match pacing.book(&[DISK], SessionId(1), 4096, now) {
                     Slot::Now => Some(now),
                     Slot::At(at) => Some(at),
                     Slot::TooLate => None,
@@ -120,10 +123,19 @@ mod tests {
     }
 
     #[test]
+    fn a_session_does_not_wait_behind_the_queue_of_another() {
+        let (mut pacing, now) = (Pacing::default(), BootTime::from_millis(1000));
+        pacing.heard(DISK, MIDDLE_SPACING, now);
+        while pacing.book(&[DISK], SessionId(1), 0, now) != Slot::TooLate {}
+        let slots = [(); 2].map(|()| pacing.book(&[DISK], SessionId(2), 0, now));
+        assert_eq!(slots, [Slot::Now, Slot::At(now + 2 * MIDDLE_SPACING)]);
+    }
+
+    #[test]
     fn only_groups_on_the_disk_wait_and_only_while_it_asks() {
         let (mut pacing, now) = (Pacing::default(), BootTime::from_millis(1000));
         pacing.heard(DISK, Duration::MAX, now);
-        let slots = [DISK, DISK, DiskId(2), DISK, DISK].map(|disk| pacing.book(&[disk], 0, now));
+        let slots = [DISK, DISK, DiskId(2), DISK, DISK].map(|disk| pacing.book(&[disk], SessionId(1), 0, now));
         let (second, third) = (Slot::At(now + MAX_SPACING), Slot::At(now + MAX_WAIT));
         assert_eq!(slots, [Slot::Now, second, Slot::Now, third, Slot::TooLate]);
         pacing.expire(now + HOLDS_FOR);

@@ -33,7 +33,11 @@ pub(crate) fn share_in_use<D: Disk>(store: &Store<D>) -> f64 {
 /// The same of the journal of a slow disk, which is freed a little at a time. Its backlog may begin anywhere in a segment, and keeps all of that.
 pub(crate) fn backlog_share<D: Disk>(store: &Store<D>) -> f64 {
     let all = store.journal_bytes().saturating_sub(2 * store.segment_bytes() + kept_bytes(store)).max(1);
-    (store.journal_backlog_bytes() as f64 / all as f64).max(store.journal_pressure().entries_fraction())
+    let (backlog_bytes, pressure) = (store.journal_backlog_bytes(), store.journal_pressure());
+    // A running checkpoint does not free the segments that were retained when it began, and it may run for a minute.
+    let retained_segments = pressure.used_bytes.saturating_sub(backlog_bytes) / store.segment_bytes();
+    let available_bytes = all - (retained_segments * store.segment_bytes()).min(all / 2);
+    (backlog_bytes as f64 / available_bytes as f64).max(pressure.entries_fraction())
 }
 
 #[cfg(test)]

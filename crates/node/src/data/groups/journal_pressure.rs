@@ -10,7 +10,7 @@ use crate::data::host::Host;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use weft_proto::replication::{Envelope, Message};
-use weft_types::{DiskId, FeatureLevel, PgId};
+use weft_types::{DiskId, FeatureLevel, PgId, SessionId};
 
 impl<H: Host> Machines<'_, H> {
     /// Every `TICK_INTERVAL`.
@@ -47,10 +47,10 @@ impl<H: Host> Machines<'_, H> {
     }
 
     /// For a write to a group that is led here.
-    pub(crate) fn book_write(&mut self, pg: PgId, bytes: usize) -> Slot {
+    pub(crate) fn book_write(&mut self, pg: PgId, session: SessionId, bytes: usize) -> Slot {
         let Some(&disk) = self.map.leading.get(&pg).filter(|_| !self.disks.pacing.is_idle()) else { return Slot::Now };
         let others = self.groups.groups.get(&GroupKey { pg, disk }).into_iter().flat_map(|group| &group.others);
         let members: Vec<DiskId> = others.map(|(other, _)| *other).chain([disk]).collect();
-        self.disks.pacing.book(&members, bytes, self.host.now())
+        self.disks.pacing.book(&members, session, bytes, self.host.now())
     }
 }

@@ -145,7 +145,7 @@ impl<H: Host> Requests<H> {
             return refuse(machines, request, OVERLOADED);
         }
         let written = request.body.pg().filter(|_| request.kind() == Kind::Write);
-        let paced = match written.map(|pg| machines.book_write(pg, bytes)) {
+        let paced = match written.map(|pg| machines.book_write(pg, request.body.asked_by().0, bytes)) {
             Some(Slot::At(at)) => Some(at.since(machines.host.now())),
             Some(Slot::TooLate) => {
                 return refuse(machines, request, DataError::NotServing { reason: NotServing::Overloaded });
