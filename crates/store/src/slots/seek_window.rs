@@ -13,6 +13,8 @@ const FIRST_SEEKS: usize = 24;
 const MOST_SEEKS: usize = 2 * crate::plan::QUEUED_BLOCKS;
 /// A device is slow after so many windows in a row below `SLOW_BLOCKS_PER_SECOND`. Flash stalls too, now and then.
 const SLOW_WINDOWS: u8 = 3;
+/// It is fast again after so many in a row. A hard disk's cache absorbs one now and then.
+const FAST_WINDOWS: u8 = 4;
 const SLOW_BLOCKS_PER_SECOND: f64 = 500.0;
 const FAST_SEEKS_PER_SECOND: f64 = 1000.0;
 
@@ -29,6 +31,7 @@ pub(crate) struct SeekWindow {
     speed: DeviceSpeed,
     seeks: usize,
     slow_windows: u8,
+    fast_windows: u8,
 }
 
 impl SeekWindow {
@@ -38,7 +41,7 @@ impl SeekWindow {
             DeviceSpeed::Fast => (MOST_SEEKS, 0),
             DeviceSpeed::Slow => (LEAST_SEEKS / 2, SLOW_WINDOWS),
         };
-        Self { speed, seeks, slow_windows }
+        Self { speed, seeks, slow_windows, fast_windows: 0 }
     }
 
     pub(super) const fn seeks(&self) -> usize {
@@ -57,9 +60,11 @@ impl SeekWindow {
         let per_second = |count: usize| count as f64 / waited.as_secs_f64();
         let fitting = (per_second(seeks) * TARGET.as_secs_f64()) as usize;
         self.seeks = fitting.min(2 * self.seeks).clamp(LEAST_SEEKS, MOST_SEEKS);
+        let is_fast = per_second(seeks) >= FAST_SEEKS_PER_SECOND;
+        self.fast_windows = if is_fast { self.fast_windows.saturating_add(1) } else { 0 };
         if waited >= TARGET / 2 && per_second(blocks) < SLOW_BLOCKS_PER_SECOND {
             self.slow_windows = self.slow_windows.saturating_add(1);
-        } else if !self.is_slow() || per_second(seeks) >= FAST_SEEKS_PER_SECOND {
+        } else if !self.is_slow() || self.fast_windows >= FAST_WINDOWS {
             self.slow_windows = 0;
         }
     }
@@ -89,6 +94,16 @@ mod tests {
         for _ in 0..2 {
             assert!((TARGET / 2..=TARGET).contains(&scatter(window, HARD_DISK, 20)));
             (0..100).for_each(|_| window.learn(Queued { seeks: 1, blocks: 1024, waited: Duration::from_millis(30) }));
+            assert!(window.is_slow());
+        }
+    }
+
+    #[test]
+    fn a_hard_disk_stays_slow_when_its_cache_absorbs_a_burst() {
+        let window = &mut SeekWindow::new(DeviceSpeed::Measured);
+        for _ in 0..5 {
+            scatter(window, HARD_DISK, 5);
+            scatter(window, FLASH, 2);
             assert!(window.is_slow());
         }
     }
