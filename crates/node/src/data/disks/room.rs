@@ -34,10 +34,14 @@ pub(crate) fn share_in_use<D: Disk>(store: &Store<D>) -> f64 {
 pub(crate) fn backlog_share<D: Disk>(store: &Store<D>) -> f64 {
     let all = store.journal_bytes().saturating_sub(2 * store.segment_bytes() + kept_bytes(store)).max(1);
     let (backlog_bytes, pressure) = (store.journal_backlog_bytes(), store.journal_pressure());
-    // A running checkpoint does not free the segments that were retained when it began, and it may run for a minute.
-    let retained_segments = pressure.used_bytes.saturating_sub(backlog_bytes) / store.segment_bytes();
-    let available_bytes = all - (retained_segments * store.segment_bytes()).min(all / 2);
+    let available_bytes =
+        without_retained(all, pressure.used_bytes.saturating_sub(backlog_bytes), store.segment_bytes());
     (backlog_bytes as f64 / available_bytes as f64).max(pressure.entries_fraction())
+}
+
+/// A running checkpoint does not free the segments that were retained when it began, and it may run for a minute.
+fn without_retained(all_bytes: u64, applied_bytes: u64, segment_bytes: u64) -> u64 {
+    all_bytes - (applied_bytes - applied_bytes % segment_bytes).min(all_bytes / 2)
 }
 
 #[cfg(test)]
@@ -55,6 +59,21 @@ mod tests {
             check(&config);
         }
         check(&StoreConfig { segment_bytes: 512 << 10, ..StoreConfig::small() });
+    }
+
+    #[test]
+    fn the_backlog_of_a_slow_disk_fits_beside_the_retained_segments() {
+        for journal_mib in [128, 256, 512, 1000, 65_536] {
+            let config = store_config(&NodeConfig { journal_mib, ..NodeConfig::default() });
+            let segment = u64::from(config.segment_bytes);
+            let total = u64::from(config.segments) * segment;
+            let for_clients = total - segment - under_way_bytes(total) - MAX_ENTRY_BYTES as u64;
+            let applied = u64::from(config.retained_segments + 1) * segment - 1;
+            assert!(
+                applied + without_retained(for_clients - segment, applied, segment) <= for_clients,
+                "{journal_mib} MiB"
+            );
+        }
     }
 
     fn check(config: &StoreConfig) {
