@@ -90,17 +90,20 @@ fn a_listing_has_the_chunks_of_all_layers_and_needs_no_hashes() {
         put(world, 1, (3, 0), 1)?;
         put(world, 2, (9000, 0), 1)?;
         insist(world, &above(write_of(S, 3, 0, (70, 0), 2)))?;
-        put(world, 4, (50, 0), 1)?;
-        insist(world, &above(discard_of(5, 50, (0, crate::sim::CHUNK_BLOCKS.into()))))?;
         world.nodes.get_mut(&A).unwrap().store.cold.insert(chunk(3));
         let (from, lineage) = (
             ChunkId { object: chunk(0).object.in_layer(UPPER), ..chunk(0) },
             Lineage(vec![Below { layer: LayerNumber(0), reach: Reach::All }]),
         );
-        let request = ListRequest { pg: PG, map_version: world.meta.version, from, lineage, most_chunks: 3 };
+        let request = ListRequest { pg: PG, map_version: world.meta.version, from, lineage, most_chunks: 2 };
         let list =
             ChunkList { chunks: vec![(ChunkIndex(3), false), (ChunkIndex(70), false)], next: Some(ChunkIndex(9000)) };
-        expect("the first page", insist(world, &ClientRequest::ListChunks(request))?, Reply::Chunks(list))
+        expect("the first page", insist(world, &ClientRequest::ListChunks(request.clone()))?, Reply::Chunks(list))?;
+
+        world.nodes.get_mut(&A).unwrap().store.cold.clear();
+        insist(world, &above(discard_of(4, 3, (0, crate::sim::CHUNK_BLOCKS.into()))))?;
+        let list = ChunkList { chunks: vec![(ChunkIndex(70), false)], next: Some(ChunkIndex(9000)) };
+        expect("that page after a trim", insist(world, &ClientRequest::ListChunks(request))?, Reply::Chunks(list))
     };
     certify(script, &[Mutant::ListTopOnly]);
 }
