@@ -32,6 +32,34 @@ impl Audience {
         };
         say(&text)
     }
+
+    /// As [`Self::show`], for a list that does not fit into memory. A program gets one array.
+    ///
+    /// # Errors
+    /// The first one among the pages, and when standard output is gone.
+    pub fn show_pages<T: Serialize>(
+        self,
+        pages: impl Iterator<Item = Outcome<Vec<T>>>,
+        show: impl Fn(&[T]) -> String,
+        mut print: impl FnMut(&str) -> Outcome,
+    ) -> Outcome {
+        let mut pages = pages.filter(|page| !page.as_ref().is_ok_and(Vec::is_empty)).peekable();
+        if pages.peek().is_none() {
+            return print(&if self == Self::Person { show(&[]) } else { "[]".to_owned() });
+        }
+        let mut opening = "[\n";
+        while let Some(page) = pages.next().transpose()? {
+            if self == Self::Person {
+                print(&show(&page))?;
+                continue;
+            }
+            let array = json::to_string(&page).doing("write JSON")?;
+            let items = array.trim_start_matches("[\n").trim_end_matches("\n]");
+            let closing = if pages.peek().is_some() { "," } else { "\n]" };
+            print(&format!("{}{items}{closing}", std::mem::take(&mut opening)))?;
+        }
+        Ok(())
+    }
 }
 
 /// Prints a line. A closed pipe (`weft ... | head`) ends the program quietly, as other tools do.
@@ -118,6 +146,19 @@ pub fn pairs(rows: &[(&str, String)]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_program_gets_the_same_text_in_pages_as_at_once() {
+        for pages in [vec![], vec![vec![]], vec![vec![[1]]], vec![vec![], vec![[1], [2]], vec![], vec![[3]], vec![]]] {
+            let (whole, mut lines) = (json::to_string(&pages.concat()).unwrap(), Vec::new());
+            let print = |text: &str| {
+                lines.push(text.to_owned());
+                Ok(())
+            };
+            assert!(Audience::Program.show_pages(pages.into_iter().map(Ok), |_| String::new(), print).is_ok());
+            assert_eq!(lines.join("\n"), whole);
+        }
+    }
 
     #[test]
     fn a_name_does_nothing_to_the_terminal_of_who_reads_it() {

@@ -1,9 +1,9 @@
 //! `weft debug`: a look into a disk's directory, beside a running node or without one. Changes nothing.
 
 use super::Context;
-use crate::output::{Listing, pairs};
+use crate::output::{Listing, pairs, say};
 use clap::{Args, Subcommand};
-use indicatif::ProgressIterator;
+use indicatif::ProgressBar;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 use weft_command::{Failure, Outcome, While, units};
@@ -13,6 +13,8 @@ use weft_types::{ChunkId, ChunkIndex, ObjectId, PgId, VolumeId};
 
 /// A running node changes chunks after the index was read, so those that look damaged are checked again.
 const MOST_ROUNDS: u32 = 5;
+/// A row of a table takes about 3 KB of memory.
+const CHUNKS_PER_PAGE: usize = 2000;
 
 #[derive(Subcommand)]
 pub enum DebugCommand {
@@ -124,28 +126,36 @@ fn chunk(context: Context<'_>, arguments: &ChunkArguments) -> Outcome {
     let disk = open(&arguments.directory)?;
     let read_index = || ChunkFiles::of(&disk).doing(format!("find the chunks in {}", arguments.directory.display()));
     let mut files = read_index()?;
-    let mut wanted = match (arguments.group, arguments.chunk) {
+    let all = match (arguments.group, arguments.chunk) {
         (Some(pg), Some(chunk)) => vec![(pg, chunk)],
         _ => files.chunks().doing(format!("list the chunks in {}", arguments.directory.display()))?,
     };
-    let mut shown = Vec::new();
-    for round in 1..=MOST_ROUNDS {
-        for &(pg, chunk) in wanted.iter().progress() {
-            // One that is gone by now was deleted meanwhile.
-            let found = files.describe(pg, chunk).doing(format!("inspect chunk {chunk} of group {pg}"))?;
-            shown.extend(found.map(|file| ChunkShown { pg, chunk, file }));
+    let (progress, mut bad, mut lost) = (ProgressBar::new(all.len() as u64), 0, 0);
+    let check = |page: &[(PgId, ChunkId)]| -> Outcome<Vec<ChunkShown>> {
+        let (mut wanted, mut shown) = (page.to_vec(), Vec::new());
+        for round in 1..=MOST_ROUNDS {
+            for &(pg, chunk) in &wanted {
+                progress.inc((round == 1).into());
+                // One that is gone by now was deleted meanwhile.
+                let found = files.describe(pg, chunk).doing(format!("inspect chunk {chunk} of group {pg}"))?;
+                shown.extend(found.map(|file| ChunkShown { pg, chunk, file }));
+            }
+            let is_suspect = |chunk: &ChunkShown| chunk.file.newest_is_lost || chunk.bad_blocks() > 0;
+            if round == MOST_ROUNDS || !shown.iter().any(is_suspect) || !files.is_outdated() {
+                break;
+            }
+            wanted =
+                shown.extract_if(.., |chunk| is_suspect(chunk)).map(|suspect| (suspect.pg, suspect.chunk)).collect();
+            files = read_index()?;
         }
-        let is_suspect = |chunk: &ChunkShown| chunk.file.newest_is_lost || chunk.bad_blocks() > 0;
-        if round == MOST_ROUNDS || !shown.iter().any(is_suspect) || !files.is_outdated() {
-            break;
-        }
-        wanted = shown.extract_if(.., |chunk| is_suspect(chunk)).map(|suspect| (suspect.pg, suspect.chunk)).collect();
-        files = read_index()?;
-    }
-    shown.sort_by_key(|chunk| (chunk.pg, chunk.chunk));
-    context.audience.show(&shown, |shown| describe_chunks(shown))?;
-    let bad: usize = shown.iter().map(ChunkShown::bad_blocks).sum();
-    let lost = shown.iter().filter(|chunk| chunk.file.newest_is_lost).count();
+        shown.sort_by_key(|chunk| (chunk.pg, chunk.chunk));
+        bad += shown.iter().map(ChunkShown::bad_blocks).sum::<usize>();
+        lost += shown.iter().filter(|chunk| chunk.file.newest_is_lost).count();
+        Ok(shown)
+    };
+    let pages = all.chunks(CHUNKS_PER_PAGE).map(check);
+    context.audience.show_pages(pages, describe_chunks, |text| progress.suspend(|| say(text)))?;
+    progress.finish_and_clear();
     if bad + lost == 0 {
         return Ok(());
     }
