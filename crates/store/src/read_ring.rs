@@ -5,7 +5,7 @@
 
 use crate::disk::{Disk, DiskFile};
 use crate::planned_read::{PlannedRead, ReadOutcome};
-use io_uring::{IoUring, opcode, types};
+use io_uring::{IoUring, opcode, squeue, types};
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
 
@@ -34,7 +34,12 @@ pub struct Place<'r, D: Disk, T>(&'r mut ReadRing<D, T>);
 impl<D: Disk, T> Place<'_, D, T> {
     /// Queues the read for the next [`ReadRing::poll`].
     pub fn push(self, read: PlannedRead<D>, tag: T) {
-        self.0.push(read, tag);
+        self.0.push(read, tag, squeue::Flags::empty());
+    }
+
+    /// Likewise, for a thread of the kernel. Otherwise the submitter looks up the file's extents, and may wait for the device to read them.
+    pub fn push_for_worker(self, read: PlannedRead<D>, tag: T) {
+        self.0.push(read, tag, squeue::Flags::ASYNC);
     }
 }
 
@@ -62,7 +67,7 @@ impl<D: Disk, T> ReadRing<D, T> {
         takes.then_some(Place(self))
     }
 
-    fn push(&mut self, mut read: PlannedRead<D>, tag: T) {
+    fn push(&mut self, mut read: PlannedRead<D>, tag: T, flags: squeue::Flags) {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
             self.slots.len() - 1
@@ -76,7 +81,9 @@ impl<D: Disk, T> ReadRing<D, T> {
             // SAFETY: the run lies within the buffer. The slot owns the buffer and the file, and nothing touches them until every
             // run is complete: `drop` waits for that too.
             let pushed = unsafe {
-                queue.push(&entry.offset(run.source.offset_in_file(run.offset)).build().user_data(slot as u64))
+                queue.push(
+                    &entry.offset(run.source.offset_in_file(run.offset)).build().flags(flags).user_data(slot as u64),
+                )
             };
             assert!(pushed.is_ok(), "`place_for` has counted the free entries");
             missing_bytes += run.place.len();

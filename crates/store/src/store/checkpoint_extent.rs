@@ -41,7 +41,8 @@ impl<D: Disk> Store<D> {
         self.has_external_journal() || self.has_slow_seeks()
     }
 
-    pub(super) fn has_slow_seeks(&self) -> bool {
+    /// Whether checkpoints have found the data device as slow as a hard disk.
+    pub fn has_slow_seeks(&self) -> bool {
         self.slots().is_some_and(|slots| slots.files.seek_window().is_slow())
     }
 

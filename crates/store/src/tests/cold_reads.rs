@@ -98,7 +98,8 @@ fn the_ring_reads_from_journal_and_chunk_file_and_gives_no_damaged_block() {
     for index in 0..CHUNKS {
         let job = store.prepare_read(pg(0), chunk(1, index), BlockRange::new(BlockIndex(0), 3)).unwrap();
         let planned = job.plan().unwrap();
-        ring.place_for(&planned).unwrap().push(planned, index);
+        let place = ring.place_for(&planned).unwrap();
+        if index % 2 == 0 { place.push(planned, index) } else { place.push_for_worker(planned, index) }
     }
     let (whole, mut ended) = ([&block_bytes(10)[..], &[0; 4096], &block_bytes(12)].concat(), Vec::new());
     while ended.len() < CHUNKS as usize {

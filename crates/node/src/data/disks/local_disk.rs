@@ -315,7 +315,7 @@ impl<H: Host> LocalDisk<H> {
     fn is_busy(&self, now: BootTime) -> bool {
         let shares_device = !self.store.has_external_journal();
         self.sync.running
-            || shares_device && self.checkpointing.is_running()
+            || shares_device && (self.checkpointing.is_running() || self.store.has_slow_seeks())
             || self.writing.has_stream(now)
             || self.latency.is_probed
             || self.is_stalled(now)

@@ -119,8 +119,12 @@ impl<H: Host> Disks<H> {
             {
                 disk.ring_reads += 1;
                 let age = disk.latency.read_begins();
-                place
-                    .push(planned, RingRead { read, attempt, job, began: Instant::now(), age, polls: self.ring_polls });
+                let tag = RingRead { read, attempt, job, began: Instant::now(), age, polls: self.ring_polls };
+                if disk.store.has_slow_seeks() || disk.latency.is_probed {
+                    place.push_for_worker(planned, tag);
+                } else {
+                    place.push(planned, tag);
+                }
                 return None;
             }
             match planned.read_cached() {
