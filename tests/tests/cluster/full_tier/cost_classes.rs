@@ -4,7 +4,7 @@ mod counts;
 mod site;
 
 use counts::{Counts, take_peak_kib};
-use site::{Cost, Site};
+use site::{Cost, RegularScrub, Site};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -91,9 +91,14 @@ fn excesses(row: &Row, small: &Cost, large: &Cost) -> Vec<String> {
 fn hold_classes(snapshots: u64) {
     let rows = &rows_to_run();
     let measure = |times: u64| {
-        let site = Site::filled(times * CHUNKS, times * times * 4096, snapshots);
+        let site = Site::filled(times * CHUNKS, times * times * 4096, snapshots, RegularScrub::Off);
         site.settle();
-        rows.iter().map(|row| site.measure(row).inspect_err(|why| eprintln!("{why}"))).collect::<Vec<_>>()
+        let measure = |row: &Row| {
+            let cost = site.measure(row);
+            eprintln!("{}, {} chunks: {cost:?}", row.name, times * CHUNKS);
+            cost
+        };
+        rows.iter().map(measure).collect::<Vec<_>>()
     };
     let [small, large] = std::thread::scope(|scope| {
         [1, 10].map(|times| scope.spawn(move || measure(times))).map(|run| run.join().unwrap())
@@ -101,10 +106,7 @@ fn hold_classes(snapshots: u64) {
     let mut faults = Vec::new();
     for (row, costs) in rows.iter().zip(small.into_iter().zip(large)) {
         match costs {
-            (Ok(small), Ok(large)) => {
-                eprintln!("{}\n  {small:?}\n  {large:?}", row.name);
-                faults.extend(excesses(row, &small, &large));
-            }
+            (Ok(small), Ok(large)) => faults.extend(excesses(row, &small, &large)),
             (Err(why), _) | (_, Err(why)) => faults.push(why),
         }
     }
@@ -151,7 +153,8 @@ fn be_guest(image: &File, longest_ms: &AtomicU64, is_done: &AtomicBool) {
 #[ignore = "takes hours; run by cargo xtask at-size"]
 fn no_operation_on_a_large_image_delays_the_guest_of_another() {
     let chunks: u64 = std::env::var("WEFT_CHUNKS").expect("WEFT_CHUNKS is the size of the image").parse().unwrap();
-    let (site, longest_ms, is_done) = (Site::filled(chunks, 8 * chunks, 0), AtomicU64::new(0), AtomicBool::new(false));
+    let (site, longest_ms, is_done) =
+        (Site::filled(chunks, 8 * chunks, 0, RegularScrub::On), AtomicU64::new(0), AtomicBool::new(false));
     let (cluster, mut faults) = (&site.cluster, Vec::new());
     let image = File::create_new(cluster.mount().join("guest")).unwrap();
     image.set_len(1 << 30).and_then(|()| fs::write(cluster.files().join("guest-runs"), "yes")).unwrap();

@@ -31,10 +31,31 @@ pub(super) struct Cost {
     pub command_kib: u64,
 }
 
+/// It works by the clock, so its reads would be counted for whichever row runs meanwhile. The scrub has a row of its own.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RegularScrub {
+    On,
+    Off,
+}
+
+fn turn_off_scrub(cluster: &mut Cluster) {
+    cluster.stop();
+    for node in 1..=3 {
+        let settings = cluster.data().join(format!("node-{node}/node.toml"));
+        let text = fs::read_to_string(&settings).unwrap();
+        fs::write(&settings, text.replace("scrub_mib_per_second = 8", "scrub_mib_per_second = 0")).unwrap();
+    }
+    cluster.run_dev();
+    cluster.wait_healthy();
+}
+
 impl Site {
     /// Each snapshot but the first is followed by one write.
-    pub(super) fn filled(chunks: u64, length_mib: u64, snapshots: u64) -> Self {
-        let cluster = Cluster::start_in(Isolation::beside_others(), "data");
+    pub(super) fn filled(chunks: u64, length_mib: u64, snapshots: u64, scrub: RegularScrub) -> Self {
+        let mut cluster = Cluster::start_in(Isolation::beside_others(), "data");
+        if scrub == RegularScrub::Off {
+            turn_off_scrub(&mut cluster);
+        }
         let (node, far) = second_cluster(cluster.files());
         fs::create_dir(cluster.mount().join("vm")).unwrap();
         let image = File::create(cluster.mount().join("vm/disk")).unwrap();
