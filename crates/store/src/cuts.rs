@@ -34,10 +34,10 @@ impl Cut {
         &'c self,
         object: ObjectId,
         chunks: &'c Chunks,
-    ) -> impl Iterator<Item = ChunkId> + 'c {
+    ) -> impl Iterator<Item = (&'c ChunkId, &'c ChunkBase)> + 'c {
         let behind =
             self.dead_from.into_iter().flat_map(move |first| chunks.range(span_of(object, first.0..=u32::MAX)));
-        behind.filter(|(_, base)| self.concerns(base)).map(|(chunk, _)| *chunk)
+        behind.filter(|(_, base)| self.concerns(base))
     }
 }
 

@@ -209,6 +209,8 @@ weft_types::planted_bugs! {
     AbsentCountsAsHole,
     /// A chunk counts as one with only holes, although the journal has a write to it (design 7.1).
     HolesHideJournal,
+    /// The index marks a chunk with only holes, although an earlier release may still open the disk (design 7.1).
+    MarkHolesEarly,
     /// Loaded hashes are used although a checkpoint has changed their chunk (design 6.6).
     UseOutdatedLoad,
 }

@@ -19,7 +19,7 @@ use crate::removals::PendingRemovals;
 use crate::segment::{Segment, Tag};
 use crate::shared_syncs::SharedDisk;
 use crate::state::DiskState;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use weft_types::{ChunkId, ChunkSize, Effect, LogPosition, PgId};
@@ -28,6 +28,8 @@ use weft_types::{ChunkId, ChunkSize, Effect, LogPosition, PgId};
 pub(crate) const FILES_SYNCED_ONE_BY_ONE: usize = 8;
 /// A checkpoint waits for the disk after so many blocks. Syncs of journals, which guests wait for, queue behind no more than that.
 pub(crate) const QUEUED_BLOCKS: usize = 1024;
+/// A checkpoint looks at so many dead chunks of each group for each one that it may remove.
+const DEAD_CANDIDATES_PER_REMOVAL: usize = 4;
 
 pub(crate) struct Plan<D: Disk> {
     pub disk: SharedDisk<D>,
@@ -115,11 +117,27 @@ impl<D: Disk> Plan<D> {
                 self.sort_entry(group, planned, effect, &mut work);
             }
         }
-        let dead = self.groups.iter().flat_map(|group| group.dead_chunks().map(move |chunk| (group, chunk)));
-        for (group, chunk) in dead.take(self.config.dead_chunks_per_checkpoint) {
+        for (group, chunk) in self.next_dead_chunks() {
             work.entry((group.pg, chunk)).or_insert_with(|| group.begin_work(chunk, |cut| cut <= group.applied));
         }
         Ok(work)
+    }
+
+    /// Those in the lowest slots. The groups of an image interleave in the data files, so group by group, the punches would dirty all of
+    /// the file system's extent tree once for each group, and its writeback would stall a hard disk.
+    fn next_dead_chunks(&self) -> impl Iterator<Item = (&GroupPlan<D>, ChunkId)> {
+        let (most, mut lowest) = (self.config.dead_chunks_per_checkpoint, BinaryHeap::new());
+        for (at, group) in self.groups.iter().enumerate() {
+            for (chunk, base) in group.dead_chunks().take(most.saturating_mul(DEAD_CANDIDATES_PER_REMOVAL)) {
+                let candidate = (group.pg.volume, base.home.slot().map(|slot| slot.0), at, *chunk);
+                if lowest.len() < most {
+                    lowest.push(candidate);
+                } else if let Some(mut highest) = lowest.peek_mut().filter(|highest| candidate < **highest) {
+                    *highest = candidate;
+                }
+            }
+        }
+        lowest.into_iter().map(|(_, _, at, chunk)| (&self.groups[at], chunk))
     }
 
     fn sort_entry(&self, group: &GroupPlan<D>, planned: &PlannedEntry<D>, effect: Effect, work: &mut Work<D>) {
@@ -192,7 +210,7 @@ impl<D: Disk> GroupPlan<D> {
         self.chunks.range(if is_cut { truncation.edge() } else { all }).map(|(chunk, _)| *chunk).chain(begun).collect()
     }
 
-    fn dead_chunks(&self) -> impl Iterator<Item = ChunkId> {
+    fn dead_chunks(&self) -> impl Iterator<Item = (&ChunkId, &ChunkBase)> {
         self.cuts.iter().flat_map(|(object, cuts)| {
             cuts.iter()
                 .filter(|cut| cut.position <= self.applied)

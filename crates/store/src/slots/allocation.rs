@@ -153,11 +153,13 @@ impl Allocation {
         }
     }
 
-    pub(super) fn free<D: Disk>(&mut self, files: &SlotFiles<D>, unused: Retired) {
+    pub(super) fn free<D: Disk>(&mut self, files: &SlotFiles<D>, mut unused: Retired) {
         for page in unused.pages {
             files.pages.forget(page);
             self.pool.give_back(page);
         }
+        // Neighbours share their blocks of the file system's extent tree.
+        unused.slots.sort_unstable_by_key(|place| (place.file, place.offset_bytes));
         self.slots_to_punch.extend(unused.slots);
         self.files_to_unlink.extend(unused.chunk_files);
         self.may_have_surplus = true;

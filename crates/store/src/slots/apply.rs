@@ -211,7 +211,7 @@ impl<D: Disk> Apply<'_, D> {
             let has_only_holes = next.hashes.iter().all(is_hole);
             let mut new = Loaded { summary: next.summary, hashes: next.hashes, ..loaded }.entry(home);
             // A release that reads cuts also reads this.
-            if has_only_holes && self.plan.state.cuts.is_some() {
+            if has_only_holes && (self.plan.state.cuts.is_some() || planted(Mutant::MarkHolesEarly)) {
                 new.occupancy = Occupancy::OnlyHoles;
             }
             Ok(Change { key, old, new: Some(new), is_adopted, discarded })

@@ -122,3 +122,27 @@ fn a_truncation_and_the_lookups_after_it_cost_the_same_for_ten_times_the_chunks(
     assert_eq!(cost(40, 40), cost(400, 400));
     assert_eq!(cost(40, 3), cost(400, 3));
 }
+
+#[test]
+fn dead_chunks_leave_in_the_order_of_their_slots() {
+    let (mut rig, written) = (Rig::with_slots(0), [(1, 2), (0, 3), (1, 0), (0, 1), (0, 5), (1, 4)]);
+    let commit = |store: &mut Store<SimDisk>, group, entry_after: &dyn Fn(LogPosition) -> Entry| {
+        let entry = entry_after(store.log_end(pg(group)).unwrap());
+        store.append(pg(group), &[&entry]).unwrap();
+        store.set_committed(pg(group), entry.header.position).unwrap();
+    };
+    for (group, index) in written {
+        commit(&mut rig.store, group, &|end| write(end, 1, chunk(1, 10 + index), 0, 1, 7));
+        rig.store.checkpoint_now().unwrap();
+    }
+    for group in 0..2 {
+        commit(&mut rig.store, group, &|end| entry(end, 1, Effect::DeleteObject { object: ObjectId(1) }, Vec::new()));
+    }
+    for gone in 1..=written.len() {
+        rig.checkpoint_once();
+        let catalog = rig.store.groups.catalog();
+        let stored =
+            written.into_iter().filter(|(group, index)| catalog[&pg(*group)].1.contains_key(&chunk(1, 10 + index)));
+        assert_eq!(stored.collect::<Vec<_>>(), written[gone..]);
+    }
+}
