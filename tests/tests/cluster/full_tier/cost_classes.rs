@@ -76,10 +76,12 @@ fn excesses(row: &Row, small: &Cost, large: &Cost) -> Vec<String> {
     let factor = |what: &str| {
         if row.class == Class::Data || row.class == Class::Index && what == "index entries" { 15 } else { 2 }
     };
-    let counts = MEASURES
-        .iter()
-        .enumerate()
-        .map(|(at, (what, _, noise))| (*what, large.counts[at], factor(what) * small.counts[at] + noise));
+    // An entry that arrives during a checkpoint is indexed once more after it. The small image may be written between two checkpoints.
+    let repeats =
+        |what: &str| if row.class == Class::Data && what == "index entries" { large.journal_entries } else { 0 };
+    let counts = MEASURES.iter().enumerate().map(|(at, (what, _, noise))| {
+        (*what, large.counts[at], factor(what) * small.counts[at] + repeats(what) + noise)
+    });
     let memory = [
         ("KiB in a server", large.server_kib, small.server_kib + NOISE_KIB),
         ("KiB in the command", large.command_kib, small.command_kib + NOISE_KIB),

@@ -27,6 +27,7 @@ pub(super) struct Site {
 pub(super) struct Cost {
     /// In the order of [`MEASURES`].
     pub counts: [u64; MEASURES.len()],
+    pub journal_entries: u64,
     pub server_kib: u64,
     pub command_kib: u64,
 }
@@ -122,7 +123,8 @@ impl Site {
         }
         let after = Counts::of(&self.cluster);
         let counts = MEASURES.map(|(_, names, _)| names.iter().flat_map(|name| after.since(&before, name)).sum());
-        Ok(Cost { counts, server_kib: take_peak_kib(&self.cluster), command_kib })
+        let journal_entries = after.since(&before, "appended_entries").iter().sum();
+        Ok(Cost { counts, journal_entries, server_kib: take_peak_kib(&self.cluster), command_kib })
     }
 }
 
