@@ -173,7 +173,8 @@ pub fn parted_log(random: &mut Random, mix: &mut Mix) -> Told {
 pub fn copy_beside_one_away(random: &mut Random, mix: &mut Mix) -> Told {
     one_group(mix, 90, 60);
     by_itself(mix);
-    (mix.think_ms, mix.segment_bytes, mix.resync_bytes_per_second) = (4, 64 << 10, 256 << 10);
+    // A third of the pace goes to the comparison of the chunks.
+    (mix.think_ms, mix.segment_bytes, mix.resync_bytes_per_second) = (4, 64 << 10, 384 << 10);
     (mix.clients, mix.threads, mix.readers) = (mix.clients.max(2), mix.threads.max(3), 1);
     (mix.faulty_ns, mix.watch_copies) = (40 * SECOND, true);
     let gone = blow(random.below(20_000), How::Crash, Role::Other, Role::Primary, 200_000);
