@@ -55,8 +55,10 @@ fn the_oracles_catch_every_listed_bug() {
     let listed: Vec<(Bug, Case)> = cases.iter().map(|(bug, case)| (bug, case.clone())).collect();
     let found = in_parallel(listed.into_iter(), |(bug, hint)| {
         let found = hint.and_neighbours().enumerate().find(|(_, case)| case.failure_with(bug).is_some());
-        if let Some((misses @ 1.., case)) = &found {
-            println!("{:<40} {case}  # after {misses} runs that missed it", bug.name());
+        match &found {
+            Some((0, _)) => {}
+            Some((misses, case)) => println!("{:<40} {case}  # after {misses} runs that missed it", bug.name()),
+            None => println!("{:<40} is no longer caught", bug.name()),
         }
         (bug, found.map(|(_, case)| case))
     });
