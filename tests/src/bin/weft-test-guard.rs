@@ -49,6 +49,7 @@ fn guard(files: &Path) -> Result<(), String> {
 }
 
 fn clear(files: &Path, test: Option<Pid>) -> Result<(), String> {
+    thaw_below(files);
     let deadline = Instant::now() + PATIENCE;
     loop {
         let left = processes(test)?;
@@ -74,6 +75,17 @@ fn clear(files: &Path, test: Option<Pid>) -> Result<(), String> {
             Err(format!("could not delete {}: {error}", files.display()))
         }
         _ => Ok(()),
+    }
+}
+
+/// A file system stays frozen when it is unmounted, and then every `sync` of the machine hangs.
+fn thaw_below(files: &Path) {
+    let table = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
+    let points = table.lines().filter(|line| line.starts_with("/dev/loop")).filter_map(|line| line.split(' ').nth(1));
+    let paths = points.map(|point| PathBuf::from(OsString::from_vec(unescape(point.as_bytes()))));
+    for path in paths.filter(|path| path.starts_with(files)) {
+        // It fails for one that is not frozen.
+        let _ = Command::new("fsfreeze").arg("--unfreeze").arg(path).output();
     }
 }
 
