@@ -49,6 +49,7 @@ pub mod admin;
 pub mod client;
 pub mod core;
 pub mod crash;
+mod deleted;
 pub mod error;
 pub mod files;
 pub mod identity;

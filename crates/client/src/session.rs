@@ -58,6 +58,15 @@ pub trait Session: Sized + 'static {
         None
     }
 
+    /// How many operations the nodes have refused for lack of free space.
+    fn space_refusals(&self) -> u64 {
+        0
+    }
+    /// Whether the leader purges a trash so that they can succeed (design 17.2).
+    async fn is_space_coming(&self) -> bool {
+        false
+    }
+
     /// Every mutation goes through it.
     fn names(&self) -> &RefCell<NameCache>;
     /// # Errors

@@ -64,7 +64,8 @@ impl Server {
             return Ok(());
         }
         let had = file.allocated_bytes().await?;
-        if length > free.saturating_add(had) { Err(ErrorKind::NoSpace) } else { Ok(()) }
+        let in_trash = self.client.trash().await.map_or(0, |deleted| deleted.all_trash_bytes);
+        if length > free.saturating_add(had).saturating_add(in_trash) { Err(ErrorKind::NoSpace) } else { Ok(()) }
     }
 
     pub async fn lseek(&self, handle: fuser::FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {

@@ -151,6 +151,10 @@ fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Result<CommandReply, Fault>
         Command::ExcuseLapses { node } => crate::quarantine::excuse_lapses(txn, *node),
         Command::SetQuarantine { on: true } => crate::quarantine::turn_on(txn),
         Command::SetQuarantine { on: false } => crate::quarantine::turn_off(txn),
+        Command::PurgeTrash { volume, oldest, wanted_bytes } => {
+            let mut space = Space::of_active(txn, *volume)?.ok_or(ErrorKind::NotFound)?;
+            namespace::trash::purge(&mut space, *oldest, *wanted_bytes).map(|()| CommandReply::Done)
+        }
         Command::ChooseLift { volume, object, generation } => {
             completions::lower_is_smaller(txn, *volume, *object, *generation)
         }

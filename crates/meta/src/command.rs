@@ -389,6 +389,13 @@ pub enum Command {
         object: ObjectId,
         generation: TruncateGeneration,
     },
+    /// Removes the oldest files from the trash: those whose time is over or that exceed the quota, and as many as have `wanted_bytes`.
+    /// It does nothing unless `oldest` is still the number of the first, so a repeat is harmless.
+    PurgeTrash {
+        volume: VolumeId,
+        oldest: u64,
+        wanted_bytes: u64,
+    },
 }
 
 impl Command {
@@ -423,6 +430,9 @@ impl Command {
             | Self::EndHold { .. }
             | Self::ForgetLayers { .. }
             | Self::PruneAgain => FeatureLevel::SNAPSHOTS,
+            Self::PurgeTrash { .. }
+            | Self::Provision(ProvisioningChange::SetTrash { .. })
+            | Self::Mutate { mutation: Mutation::Undelete { .. } | Mutation::Pin { .. }, .. } => FeatureLevel::TRASH,
             Self::PruneWritten => FeatureLevel::BOUNDED_LAYERS,
             Self::Provision(_) | Self::DescribeDisk { .. } | Self::CountQuota { .. } => FeatureLevel::PROVISIONING,
             Self::SetFailureDomain { .. } => FeatureLevel::NODE_DESCRIPTIONS,

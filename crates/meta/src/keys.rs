@@ -62,6 +62,12 @@
 //! | `0` volume 0 | `Idle`: what the hold covers and no session has open |
 //! | `0` volume 1 | `Progress`: the held snapshot's open files are sealed, and the rest is being copied |
 //! | `J` volume blocks root inode | `Note`: what a check found of the file |
+//! | `#` volume | `TrashRecord` |
+//! | `$` volume number | inode and size of a file in the trash, in the order of deletion |
+//! | `%` volume inode | `Deletion`: where a file was that can be undeleted |
+//! | `&` volume inode | `FormerParent`: a directory that such files were in |
+//! | `(` volume record | `Pins` of a protected VM |
+//! | `)` volume inode record | `Pin`: the same, by pinned inode |
 //! | `kquarantine` | whether quarantine is on; it is without this key |
 //! | `krecovery` | `RecoveryRecord`: the last recovery of the metadata |
 //! | `V` session | (nothing): the session did not pause when it was last asked to |
@@ -94,6 +100,7 @@ pub(crate) const QUARANTINES: &[u8] = b"8";
 pub(crate) const OUTAGES: &[u8] = b"9";
 pub(crate) const BALANCING: &[u8] = b"B";
 pub(crate) const QUOTAS: &[u8] = b"5";
+pub(crate) const TRASHES: &[u8] = b"#";
 pub(crate) const POLICIES: &[u8] = b"6";
 pub(crate) const DISK_TRAITS: &[u8] = b"7";
 
@@ -134,7 +141,7 @@ pub(crate) enum Chore {
 }
 
 /// Letters under which a volume's own records lie, each followed by the volume id.
-pub(crate) const OF_VOLUME: &[u8] = b"efxizqbjyPKRWTYUFOQGZCEHXJ0123456";
+pub(crate) const OF_VOLUME: &[u8] = b"efxizqbjyPKRWTYUFOQGZCEHXJ0123456#$%&()";
 
 fn key(letter: u8, parts: &[&[u8]]) -> Key {
     let mut key = Vec::with_capacity(1 + parts.iter().map(|p| p.len()).sum::<usize>());
@@ -425,6 +432,42 @@ pub(crate) fn held_idle(volume: VolumeId) -> Key {
 
 pub(crate) fn held_progress(volume: VolumeId) -> Key {
     key(b'0', &[&volume.0.to_be_bytes(), &[1]])
+}
+
+pub(crate) fn trash(volume: VolumeId) -> Key {
+    key(b'#', &[&volume.0.to_be_bytes()])
+}
+
+pub(crate) fn trash_queue(volume: VolumeId) -> Key {
+    key(b'$', &[&volume.0.to_be_bytes()])
+}
+
+pub(crate) fn in_trash(volume: VolumeId, number: u64) -> Key {
+    key(b'$', &[&volume.0.to_be_bytes(), &number.to_be_bytes()])
+}
+
+pub(crate) fn deletions_of(volume: VolumeId) -> Key {
+    key(b'%', &[&volume.0.to_be_bytes()])
+}
+
+pub(crate) fn deletion(volume: VolumeId, inode: InodeNumber) -> Key {
+    key(b'%', &[&volume.0.to_be_bytes(), &inode.0.to_be_bytes()])
+}
+
+pub(crate) fn former_parent(volume: VolumeId, inode: InodeNumber) -> Key {
+    key(b'&', &[&volume.0.to_be_bytes(), &inode.0.to_be_bytes()])
+}
+
+pub(crate) fn pins(volume: VolumeId, record: InodeNumber) -> Key {
+    key(b'(', &[&volume.0.to_be_bytes(), &record.0.to_be_bytes()])
+}
+
+pub(crate) fn pins_on(volume: VolumeId, inode: InodeNumber) -> Key {
+    key(b')', &[&volume.0.to_be_bytes(), &inode.0.to_be_bytes()])
+}
+
+pub(crate) fn pin(volume: VolumeId, inode: InodeNumber, record: InodeNumber) -> Key {
+    key(b')', &[&volume.0.to_be_bytes(), &inode.0.to_be_bytes(), &record.0.to_be_bytes()])
 }
 
 pub(crate) fn of_volume(letter: u8, volume: VolumeId) -> Key {

@@ -367,4 +367,24 @@ weft_types::planted_bugs! {
     ChangeBeforeCopy,
     /// A snapshot is completed although data or metadata went back in time since its seal (design 8.2).
     CopyAfterLoss,
+    /// A file of a protected VM can be deleted or renamed (design 17.1).
+    DeletePinnedFile,
+    /// A file of a protected VM can be truncated (design 17.1).
+    EmptyPinnedFile,
+    /// An image counts as detached although its guest has it locked (design 17.1).
+    DetachLockedImage,
+    /// The trash does not keep the inode (design 17.2).
+    DropFileInTrash,
+    /// A truncation to zero deletes the contents although the volume has a trash (design 17.2).
+    EmptyPastTrash,
+    /// Former contents are undeleted while a session may still write to them (design 17.2).
+    UndeleteUnderWriter,
+    /// A file leaves the trash without a reason (design 17.2).
+    PurgeBeforeItsTime,
+    /// The trash is purged further before the last step has freed its space (design 17.2).
+    PurgeWithoutPause,
+    /// A write fails while the space of a purged file is being freed (design 17.2).
+    FailBeforeFreed,
+    /// Deleted clones keep any number of an image's layers (design 17.2).
+    TrashKeepsLayers,
 }

@@ -38,6 +38,11 @@ pub(crate) fn change(txn: &mut Txn<'_>, change: &ProvisioningChange) -> Result<C
             let record = record.filter(|record| record.state != DiskState::Removed).ok_or(ErrorKind::NotFound)?;
             update_traits(txn, record.node, *disk, |traits| DiskTraits { label: *class, ..traits })
         }
+        ProvisioningChange::SetTrash { name, keep_seconds } => {
+            let volume = volumes::by_name(txn, name)?;
+            let mut space = crate::space::Space::of_active(txn, volume.id)?.ok_or(ErrorKind::NotFound)?;
+            crate::namespace::trash::set(&mut space, *keep_seconds).map(|()| CommandReply::Volume(volume))
+        }
         ProvisioningChange::CreateVolume(new) => volumes::create(txn, new),
         ProvisioningChange::ChangeVolume(change) => change_volume(txn, change),
     }

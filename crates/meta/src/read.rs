@@ -85,7 +85,8 @@ pub fn volumes(view: &dyn View) -> Result<Vec<VolumeSummary>, StateError> {
     let records: Vec<VolumeRecord> = fetch_all(view, keys::VOLUMES, usize::MAX)?;
     let summary = |record: VolumeRecord| {
         let usage: VolumeUsageRecord = fetch(view, &keys::usage(record.id))?.unwrap_or_default();
-        Ok(VolumeSummary { record, inodes: usage.inodes })
+        let inodes = usage.inodes.saturating_sub(crate::namespace::trash::of(view, record.id)?.files);
+        Ok(VolumeSummary { record, inodes })
     };
     records.into_iter().map(summary).collect()
 }
@@ -462,6 +463,7 @@ pub fn facts(view: &dyn View) -> Result<Facts, StateError> {
         quarantines: crate::quarantine::quarantines(view)?,
         outages: crate::quarantine::outages(view)?,
         is_quarantine_on: crate::quarantine::is_on(view)?,
+        trashes: crate::namespace::trash::facts(view)?,
         counting_quotas: crate::quota::all(view)?.iter().filter(|(_, q)| q.is_counting).map(|(id, _)| *id).collect(),
         features: feature_level(view)?,
     })

@@ -157,6 +157,7 @@ pub(crate) fn mutate(
         Ok(reply) => Ok(reply),
         Err(Fault::Refused(error)) => {
             txn.roll_back();
+            namespace::pins::report(txn, &record, mutation, &error)?;
             Err(error)
         }
         Err(other) => return Err(other),

@@ -103,6 +103,7 @@ pub enum ControlRequest {
         wait_ms: u32,
     },
     /// A write of this session found no room: what hosts keep of deleted files that are not heard any more is to be freed.
+    /// `Refused(WouldBlock)` says that a trash is being purged, and that the write is to be repeated.
     RoomWanted {
         session: SessionId,
         volume: VolumeId,
@@ -269,6 +270,10 @@ impl ControlRequest {
     #[must_use]
     pub const fn needs(&self) -> FeatureLevel {
         match self {
+            Self::Query { query: Query::Deleted(_), .. }
+            | Self::Admin(AdminRequest::Provision(crate::provisioning::ProvisioningChange::SetTrash { .. })) => {
+                FeatureLevel::TRASH
+            }
             Self::Query { query: Query::OwnLayers { .. }, .. } => FeatureLevel::BOUNDED_LAYERS,
             Self::DescribeDisk { .. }
             | Self::Query { query: Query::Quota, .. }

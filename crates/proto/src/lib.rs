@@ -18,6 +18,7 @@ pub mod hello;
 pub mod local;
 pub mod names;
 pub mod namespace;
+pub mod pins;
 pub mod programs;
 pub mod protocol4;
 pub mod provisioning;
@@ -27,6 +28,7 @@ pub mod replication;
 pub mod scrub;
 pub mod sickness;
 pub mod snapshots;
+pub mod trash;
 
 /// Version of every message in this crate. Raise it with any change that an older peer would misread.
 pub const PROTOCOL_VERSION: u32 = Protocol::V5 as u32;

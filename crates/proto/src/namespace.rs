@@ -219,6 +219,17 @@ pub enum Mutation {
         change: LockChange,
     },
     Snapshots(SnapshotChange),
+    /// Gives a name to a file that [`Query::Deleted`] lists. This and the next only where that query is answered.
+    Undelete {
+        inode: InodeNumber,
+        parent: InodeNumber,
+        name: Vec<u8>,
+    },
+    /// Replaces the pins that last for as long as the file `record` has its name.
+    Pin {
+        record: InodeNumber,
+        pins: crate::pins::Pins,
+    },
 }
 
 impl Mutation {
@@ -226,7 +237,7 @@ impl Mutation {
     #[must_use]
     pub const fn inodes(&self) -> [Option<InodeNumber>; 2] {
         match *self {
-            Self::Link { inode, parent, .. } => [Some(inode), Some(parent)],
+            Self::Link { inode, parent, .. } | Self::Undelete { inode, parent, .. } => [Some(inode), Some(parent)],
             Self::Rename { parent, new_parent, .. } => [Some(parent), Some(new_parent)],
             Self::Create { parent: inode, .. }
             | Self::Unlink { parent: inode, .. }
@@ -240,7 +251,9 @@ impl Mutation {
             | Self::RemoveXattr { inode, .. }
             | Self::Open { inode, .. }
             | Self::Close { inode } => [Some(inode), None],
-            Self::AcknowledgeTruncate { .. } | Self::Lock { .. } | Self::Snapshots(_) => [None, None],
+            Self::AcknowledgeTruncate { .. } | Self::Lock { .. } | Self::Snapshots(_) | Self::Pin { .. } => {
+                [None, None]
+            }
         }
     }
 
@@ -400,6 +413,8 @@ pub enum Query {
         from: Vec<DirectoryCursor>,
         detail: WantedDetail,
     },
+    /// Answer: `Deleted`; `NotSupported` unless the cluster uses [`weft_types::FeatureLevel::TRASH`].
+    Deleted(crate::trash::WantedFiles),
 }
 
 /// A file as data operations need it.
@@ -479,4 +494,5 @@ pub enum NamespaceReply {
         /// What was asked for and did not fit into this page.
         rest: Vec<DirectoryCursor>,
     },
+    Deleted(crate::trash::DeletedFiles),
 }

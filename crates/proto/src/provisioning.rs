@@ -43,6 +43,11 @@ pub enum ProvisioningChange {
     },
     CreateVolume(NewVolume),
     ChangeVolume(VolumeChange),
+    /// 0 turns the trash off and empties it. Only with [`weft_types::FeatureLevel::TRASH`].
+    SetTrash {
+        name: String,
+        keep_seconds: u64,
+    },
 }
 
 /// A volume whose groups are placed by its policy from the start.

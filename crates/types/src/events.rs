@@ -134,6 +134,11 @@ pub enum EventKind {
     ServiceFailedOver,
     /// The administrator turned quarantine on or off.
     QuarantineSwitched,
+    /// A client tried to delete, replace or truncate a file of a protected VM.
+    DeletionRefused,
+    FileUndeleted,
+    /// Files left the trash before their time.
+    TrashPurged,
 }
 
 impl EventKind {
@@ -175,10 +180,13 @@ impl EventKind {
             | Self::VmRestarted
             | Self::VmStartFailed
             | Self::ServiceFailedOver
+            | Self::DeletionRefused
+            | Self::TrashPurged
             | Self::ScrubRepaired => Some(Severity::Warning),
             Self::ClusterCreated
             | Self::QuarantineEnded
             | Self::QuarantineSwitched
+            | Self::FileUndeleted
             | Self::VmChanged
             | Self::ServiceChanged
             | Self::FeatureLevelRaised
@@ -235,6 +243,9 @@ impl EventKind {
     /// Whether a release that knows `features` can decode the kind.
     #[must_use]
     pub fn is_known_at(self, features: crate::FeatureLevel) -> bool {
+        if (self as u8) > Self::QuarantineSwitched as u8 {
+            return features >= crate::FeatureLevel::TRASH;
+        }
         if (self as u8) > Self::ServiceFailedOver as u8 {
             return features >= crate::FeatureLevel::SAFEGUARDS;
         }

@@ -82,8 +82,10 @@ impl FeatureLevel {
     pub const SLOTS: Self = Self(21);
     /// Disks truncate and delete large objects in steps, and the smaller of two layers moves (design 6.5, 8.4).
     pub const COST_BY_CHANGE: Self = Self(22);
+    /// Deleted files can be undeleted, and the files of protected VMs cannot be deleted (design 17).
+    pub const TRASH: Self = Self(23);
     /// All that this release knows.
-    pub const KNOWN: Self = Self::COST_BY_CHANGE;
+    pub const KNOWN: Self = Self::TRASH;
 }
 
 impl fmt::Display for FeatureLevel {

@@ -51,6 +51,12 @@ impl LockRange {
         0 < self.first && self.first <= 101 && 101 <= self.last
     }
 
+    /// Whether it is the lock that QEMU has on any image that it reads: on byte 100, and never on all bytes.
+    #[must_use]
+    pub const fn is_of_guest(self) -> bool {
+        0 < self.first && self.first <= 101 && 100 <= self.last
+    }
+
     /// `None` when it ends before it begins, or ends past what a file can have.
     #[must_use]
     pub const fn new(first: u64, last: u64) -> Option<Self> {

@@ -23,6 +23,7 @@
 //! The program has all rights that its machine's identity has; owners and modes of files are not looked at.
 
 mod changes;
+mod deleted;
 mod file;
 mod inodes;
 mod listing;

@@ -13,6 +13,7 @@ mod locking;
 mod presence;
 mod read_ahead;
 mod reading;
+mod space_wait;
 mod writing;
 
 pub use difference::{Change, Difference};

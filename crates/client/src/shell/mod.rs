@@ -5,6 +5,7 @@
 pub(crate) mod compression;
 pub mod control;
 pub mod engine;
+mod full_disks;
 pub mod io_threads;
 mod local;
 pub mod network;

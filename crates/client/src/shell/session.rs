@@ -85,7 +85,7 @@ pub struct MountSession {
     pub(super) clock: RefCell<SessionClock>,
     pub(super) heartbeat_interval: Duration,
     /// Something found no room, and the metadata group has not been told.
-    pub(super) met_full: Rc<Cell<bool>>,
+    pub(super) met_full: Rc<super::full_disks::FullDisks>,
     fail_after: Option<Duration>,
     /// Told when what the kernel knows of a file is old.
     kernel: RefCell<Option<Rc<dyn Kernel>>>,
@@ -303,10 +303,18 @@ impl Session for MountSession {
         async move {
             let result = received(answer.await);
             if matches!(result, Err(ErrorKind::NoSpace)) {
-                met_full.set(true);
+                met_full.note_refusal();
             }
             result
         }
+    }
+
+    fn space_refusals(&self) -> u64 {
+        self.met_full.refusals()
+    }
+
+    async fn is_space_coming(&self) -> bool {
+        self.met_full.is_space_coming(self).await
     }
 
     fn names(&self) -> &RefCell<NameCache> {

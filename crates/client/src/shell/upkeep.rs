@@ -66,7 +66,7 @@ async fn heartbeats(session: Weak<MountSession>, interval: Duration) {
         if session.control.is_relayed() || !session.engine.unreached_nodes().is_empty() {
             tokio::task::spawn_local(report_unreached(Rc::clone(&session)));
         }
-        if session.met_full.take() {
+        if session.met_full.take_news() {
             let request = ControlRequest::RoomWanted { session: session.id, volume: session.volume.id };
             // Whoever still finds no room says so again. Beside the heartbeats, which must not wait.
             tokio::task::spawn_local(

@@ -152,3 +152,22 @@ pub(crate) fn unname(space: &mut Space<'_, '_>, object: ObjectId) -> Result<bool
     store(space, &Layer { inode: None, ..layer })?;
     chores::review(space, object).map(|()| true)
 }
+
+/// Another file has the object from now on.
+pub(crate) fn hand_over(space: &mut Space<'_, '_>, object: ObjectId, file: InodeNumber) -> Result<(), Fault> {
+    find(space, object)?.map_or(Ok(()), |layer| store(space, &Layer { inode: Some(file), ..layer }))
+}
+
+/// The files that each are the only reason why a layer below the object could not be folded, the lowest last. None for a short lineage.
+pub(crate) fn side_branches(space: &Space<'_, '_>, object: ObjectId) -> Result<Vec<InodeNumber>, Fault> {
+    let (lineage, mut files) = (lineage(space.txn, space.volume, object)?.0, Vec::new());
+    for pair in lineage.windows(2).filter(|_| lineage.len() >= MAX_LAYERS / 2) {
+        let prefix = keys::uppers_of(space.volume, object.in_layer(pair[1].layer));
+        let uppers = space.txn.scan(&prefix, &keys::after_prefix(&prefix), 3)?;
+        let others = uppers.iter().map(|(key, _)| ObjectId(keys::last_u64(key)));
+        for other in others.filter(|upper| uppers.len() == 2 && upper.layer() != pair[0].layer) {
+            files.extend(load(space, other)?.inode);
+        }
+    }
+    Ok(files)
+}

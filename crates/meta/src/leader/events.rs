@@ -48,6 +48,17 @@ pub struct Facts {
     pub awaiting_nodes: BTreeSet<VolumeId>,
     /// Volumes whose files are still being added up for a new quota.
     pub counting_quotas: Vec<VolumeId>,
+    pub trashes: Vec<TrashFact>,
+}
+
+/// A trash that is not empty.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TrashFact {
+    pub volume: VolumeId,
+    pub keep_seconds: u64,
+    /// The number of its first file, and when that was deleted.
+    pub oldest: u64,
+    pub oldest_seconds: i64,
 }
 
 impl Facts {

@@ -27,11 +27,12 @@ mod rounds;
 mod sessions;
 mod sickness;
 mod spares;
+mod trash;
 mod work;
 
 pub use events::{
     Debt, DebtKind, Facts, LayerFacts, LeaderAction, LeaderEvent, LeaderStatus, Reclaimed, RoundId, SessionFact,
-    Ticket, Unnamed,
+    Ticket, TrashFact, Unnamed,
 };
 pub use patience::Patience;
 
@@ -73,6 +74,7 @@ struct Reign {
     relocations: Relocations,
     sickness: Sickness,
     work: Work,
+    trash: trash::TrashWatch,
     knowledge: Knowledge,
     rounds: Rounds,
     proposals: Proposals,
@@ -122,6 +124,12 @@ impl Leader {
     pub fn sickness(&self, now: BootTime, now_seconds: i64) -> SicknessReport {
         let report = self.reign.as_ref().map(|r| r.sickness.report(&r.facts, now));
         SicknessReport { now_seconds, ..report.unwrap_or_default() }
+    }
+
+    /// Whether a write to the volume that found no free space is to wait, because a trash is being purged for it.
+    #[must_use]
+    pub fn frees_space(&self, volume: weft_types::VolumeId, now: BootTime) -> bool {
+        self.reign.as_ref().is_some_and(|r| r.trash.frees_space(volume, &r.facts, &r.nodes, now))
     }
 
     /// Holds until the next call, or the end of the term.
@@ -195,6 +203,7 @@ impl Reign {
             relocations: Relocations::default(),
             sickness: Sickness::default(),
             work: Work::default(),
+            trash: trash::TrashWatch::default(),
             knowledge: Knowledge::default(),
             rounds: Rounds::new(last_round),
             proposals: Proposals::default(),
@@ -293,6 +302,7 @@ impl Reign {
             LeaderEvent::SessionSpared { session, time } => self.sessions.spare(session, now + time),
             LeaderEvent::RoomWanted { volume } => {
                 self.sessions.want_room(volume, now);
+                self.trash.want_space(volume, &self.facts, &self.nodes, now);
                 self.evaluate(now, out);
             }
             LeaderEvent::HolderAsked { ticket, session } => {
@@ -370,6 +380,7 @@ impl Reign {
         self.sickness.enforce(&self.facts, &self.live, &self.nodes, &mut propose);
         self.relocations.run(&self.facts, &self.live, &self.nodes, now, &mut propose);
         self.work.run(&self.facts, &self.nodes, now, &mut propose);
+        self.trash.run(&self.facts, &self.nodes, now, &mut propose);
         self.knowledge.spread(&self.facts, &self.sessions, &mut propose);
         self.holders.look(|session| self.sessions.is_gone(session), now, out);
         self.complete_acknowledged(now, out);

@@ -174,6 +174,7 @@ fn swap_object(
     (number, inode): (InodeNumber, &mut InodeRecord),
 ) -> Result<OtherSessions, Fault> {
     let InodeBody::File { written, .. } = inode.body else { return Ok(OtherSessions::NothingToSay) };
+    let is_in_trash = (written || inode.object.is_upper()) && super::deleted::keep_contents(space, number)?;
     crate::findings::forget(space, number, inode.object)?;
     inode.size_bytes = 0;
     if inode.size_cap.is_none() {
@@ -186,8 +187,10 @@ fn swap_object(
         Some(_) => ReclaimWhat::Small { emptied: Some(number) },
         None => ReclaimWhat::Replaced { inode: number },
     };
-    reclaim::queue(space.txn, space.volume, inode.object, what)?;
-    layers::unname(space, inode.object)?;
+    if !is_in_trash {
+        reclaim::queue(space.txn, space.volume, inode.object, what)?;
+        layers::unname(space, inode.object)?;
+    }
     inode.object = space.new_object()?;
     inode.generation = next_generation(space.txn, inode.generation)?;
     // Whoever has it open for writing may write to the new object.

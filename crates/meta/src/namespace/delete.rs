@@ -11,9 +11,10 @@ use weft_types::InodeNumber;
 /// Stores an inode that lost a link or an open; one that has neither goes for good.
 pub(super) fn store_or_drop(space: &mut Space<'_, '_>, number: InodeNumber, inode: &InodeRecord) -> Result<(), Fault> {
     let wanted = inode.open_sessions > 0 && !planted(Mutant::DropOpenFile);
-    if inode.links > 0 || wanted {
+    if inode.links > 0 || wanted || super::trash::holds(space.txn, space.volume, number)? {
         return space.store(number, inode);
     }
+    super::deleted::forget(space, number)?;
     if !planted(Mutant::KeepChargeOfDeleted) {
         quota::account(space, number, None)?;
     }

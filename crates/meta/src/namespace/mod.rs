@@ -11,16 +11,19 @@ pub mod cached;
 mod caps;
 mod create;
 mod delete;
+mod deleted;
 mod grace;
 mod listing;
 pub(crate) mod lost_and_found;
 mod notices;
 mod opens;
+pub(crate) mod pins;
 mod query;
 mod remove;
 mod rename;
 mod served;
 pub(crate) mod snapshots;
+pub(crate) mod trash;
 mod xattrs;
 
 pub(crate) use caps::pass_on;
@@ -66,6 +69,10 @@ pub(crate) fn mutate(
             }
         }
         Mutation::Link { inode, parent, name } => create::link(&mut space, *inode, *parent, name),
+        Mutation::Undelete { inode, parent, name } => {
+            quota::within(&mut space, |space| deleted::undelete(space, *inode, *parent, name))
+        }
+        Mutation::Pin { record, pins } => pins::set(&mut space, session, *record, pins),
         Mutation::Unlink { parent, name } => remove::unlink(&mut space, *parent, name),
         Mutation::RemoveDirectory { parent, name } => remove::remove_directory(&mut space, *parent, name),
         Mutation::Rename { parent, name, new_parent, new_name, mode } => {

@@ -97,6 +97,8 @@ fn answer(view: &dyn View, volume: VolumeId, query: &Query) -> Result<NamespaceR
             Err(ErrorKind::NotSupported.into())
         }
         Query::Directories { from, detail } => Ok(listing::page(view, volume, from, detail)?),
+        Query::Deleted(_) if feature_level(view)? < FeatureLevel::TRASH => Err(ErrorKind::NotSupported.into()),
+        Query::Deleted(wanted) => Ok(NamespaceReply::Deleted(super::deleted::listing::page(view, volume, *wanted)?)),
         Query::Quota => Ok(NamespaceReply::Quota(crate::quota::of(view, volume)?)),
         Query::Hold { session } => Ok(NamespaceReply::Hold(snapshots::hold::state(view, volume, *session)?)),
         Query::Snapshots { after } => Ok(NamespaceReply::Snapshots(snapshots::page(view, volume, after)?)),

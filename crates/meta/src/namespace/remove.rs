@@ -19,7 +19,7 @@ pub(super) fn unlink(space: &mut Space<'_, '_>, parent: InodeNumber, name: &[u8]
     space.remove_entry((parent, &mut directory), name, entry)?;
     touch(&mut directory, space.now());
     space.store(parent, &directory)?;
-    drop_name(space, entry.inode, &mut inode)?;
+    drop_name(space, Some((parent, name)), entry.inode, &mut inode)?;
     Ok(NamespaceReply::Done)
 }
 
@@ -37,7 +37,7 @@ pub(super) fn remove_directory(
     directory.links = directory.links.saturating_sub(1);
     touch(&mut directory, space.now());
     space.store(parent, &directory)?;
-    drop_name(space, entry.inode, &mut inode)?;
+    drop_name(space, Some((parent, name)), entry.inode, &mut inode)?;
     Ok(NamespaceReply::Done)
 }
 
@@ -50,10 +50,17 @@ pub(super) fn check_empty_directory(inode: &InodeRecord) -> Result<(), ErrorKind
 }
 
 /// One name less. A directory has one name, and its own `.` goes with it.
-pub(super) fn drop_name(space: &mut Space<'_, '_>, number: InodeNumber, inode: &mut InodeRecord) -> Result<(), Fault> {
+pub(super) fn drop_name(
+    space: &mut Space<'_, '_>,
+    place: Option<(InodeNumber, &[u8])>,
+    number: InodeNumber,
+    inode: &mut InodeRecord,
+) -> Result<(), Fault> {
     inode.links = if inode.kind == FileKind::Directory { 0 } else { inode.links.saturating_sub(1) };
     inode.changed = space.now();
     if inode.links == 0 {
+        super::pins::release(space, number)?;
+        place.map_or(Ok(()), |place| super::deleted::remember(space, place, number, inode))?;
         if inode.open_sessions > 0 && inode.kind == FileKind::Regular {
             crate::kept::deleted(space.txn, space.volume, number)?;
         }

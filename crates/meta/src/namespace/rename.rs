@@ -128,7 +128,7 @@ fn replace(space: &mut Space<'_, '_>, to: Place<'_>, target: EntryRecord, by_dir
         parent.links = parent.links.saturating_sub(1);
     }
     space.store(to.parent, &parent)?;
-    drop_name(space, target.inode, &mut old)
+    drop_name(space, Some((to.parent, to.name)), target.inode, &mut old)
 }
 
 /// The two names keep their places in their directories and swap what they name.

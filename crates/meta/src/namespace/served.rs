@@ -69,11 +69,11 @@ fn directory_of_records(space: &Space<'_, '_>, name: &str) -> Result<Option<Inod
     }
 }
 
-fn mount_point(space: &Space<'_, '_>, session: SessionId) -> Result<String, Fault> {
+pub(super) fn mount_point(space: &Space<'_, '_>, session: SessionId) -> Result<String, Fault> {
     Ok(space.txn.require::<SessionRecord>(&keys::session(session))?.mount_point)
 }
 
-/// Before every mutation. On a volume without services it reads two keys, and only for a mutation that takes something away.
+/// Before every mutation. It reads a few keys, and only for a mutation that takes something away.
 pub(super) fn guard(space: &Space<'_, '_>, session: SessionId, mutation: &Mutation) -> Result<(), Fault> {
     let objection = match mutation {
         Mutation::Unlink { parent, name } | Mutation::RemoveDirectory { parent, name } => {
@@ -89,6 +89,7 @@ pub(super) fn guard(space: &Space<'_, '_>, session: SessionId, mutation: &Mutati
         }
         _ => None,
     };
+    let objection = objection.or(super::pins::objection(space, session, mutation)?.map(|objection| objection.why));
     let Some(why) = objection else { return Ok(()) };
     // A gateway has its client repeat what is only busy.
     Err(match SessionKind::of(&mount_point(space, session)?) {

@@ -122,7 +122,7 @@ impl Examination {
             Some(loss) => findings::find(view, volume, number, object)?.is_some_and(|note| note.recovery == loss.began),
             None => false,
         };
-        let is_settled = is_judged || record.links == 0;
+        let is_settled = is_judged || record.links == 0 && !crate::namespace::trash::holds(view, volume, number)?;
         let file = File { number, record, is_settled, is_frozen: view.get(&keys::frozen(volume, number))?.is_some() };
         if self.judge.survey.has_upper_layers(object.root()) {
             self.families.entry(object.root()).or_default().files.push(file);

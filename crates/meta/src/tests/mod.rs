@@ -23,6 +23,7 @@ mod model;
 mod mutants;
 mod openers;
 mod patience;
+mod pins;
 mod policies;
 mod quotas;
 mod recovery;
@@ -35,6 +36,7 @@ mod snapshot_steps;
 mod snapshots;
 mod spares;
 mod survivor;
+mod trash;
 mod world;
 
 /// A scenario's outcome: what went wrong, if anything.

@@ -2,7 +2,8 @@
 
 use super::{
     Outcome, attacks, balance, caps, earlier, failure_domains, features, files, holders, identities, layers, leading,
-    locks, openers, policies, quotas, recovery, served, sickness, small, snapshot_steps, snapshots, spares, survivor,
+    locks, openers, pins, policies, quotas, recovery, served, sickness, small, snapshot_steps, snapshots, spares,
+    survivor, trash,
 };
 use crate::mutants::{Mutant, plant};
 
@@ -14,6 +15,16 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         Mutant::ReaderStaysReader | Mutant::WriterBecomesReader => {
             openers::an_opener_counts_as_a_writer_unless_it_is_known_only_to_read
         }
+        Mutant::DeletePinnedFile | Mutant::EmptyPinnedFile => pins::a_protected_vm_keeps_its_files,
+        Mutant::DetachLockedImage => pins::an_overlay_can_be_deleted_as_soon_as_its_guest_lets_go,
+        Mutant::DropFileInTrash | Mutant::PurgeBeforeItsTime => {
+            trash::a_deleted_file_stays_for_its_time_and_leaves_nothing
+        }
+        Mutant::EmptyPastTrash | Mutant::UndeleteUnderWriter => trash::overwritten_contents_can_be_undeleted,
+        Mutant::PurgeWithoutPause | Mutant::FailBeforeFreed => {
+            trash::a_full_disk_takes_the_oldest_file_and_writers_wait
+        }
+        Mutant::TrashKeepsLayers => trash::deleted_clones_do_not_use_up_the_layers_of_their_source,
         Mutant::DeleteServiceRecord => served::only_its_command_deletes_a_record,
         Mutant::ReplaceServedFile | Mutant::ShrinkServedFile | Mutant::EmptyServedTree => served::a_lun_keeps_its_file,
         Mutant::DeleteWrittenExport => served::an_image_stays_while_an_nfs_client_writes_it,

@@ -8,7 +8,7 @@ use weft_proto::namespace::{LockChange, LockWait, Mutation, NewInode, RenameMode
 use weft_proto::snapshots::{GATEWAYS_DIRECTORY, HA_DIRECTORY};
 use weft_types::{ErrorKind, InodeNumber, LockKind, LockOwner, LockRange, SessionId, SessionKind, SessionOwner};
 
-fn upgraded() -> Shop {
+pub(super) fn upgraded() -> Shop {
     let shop = Shop::new();
     Shop { w: shop.w.with_all_features(), ..shop }
 }
@@ -31,7 +31,7 @@ fn serve(shop: &mut Shop, directory: &str, path: &str) -> InodeNumber {
     directory
 }
 
-fn rename(parent: InodeNumber, name: &str, new_name: &str, mode: RenameMode) -> Mutation {
+pub(super) fn rename(parent: InodeNumber, name: &str, new_name: &str, mode: RenameMode) -> Mutation {
     Mutation::Rename { parent, name: name.into(), new_parent: parent, new_name: new_name.into(), mode }
 }
 

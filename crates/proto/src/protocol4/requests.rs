@@ -32,6 +32,7 @@ pub fn control_request(request: ControlRequest) -> Result<ControlRequest, Contro
                 | Query::OwnLayers { .. }
                 | Query::LockHolder { .. }
                 | Query::Directories { .. }
+                | Query::Deleted(_)
                 | Query::Quota,
             ..
         } => not_supported,

@@ -37,7 +37,7 @@ impl<S: Session> OpenFile<S> {
             if run.start > at {
                 target.make_hole(place(at)..place(run.start)).await?;
             }
-            at = run.start + target.pull(place(run.start), self, &run).await?;
+            at = run.start + target.with_space(|| target.pull(place(run.start), self, &run)).await?;
             if at < run.end {
                 return Ok(at - offset);
             }

@@ -26,6 +26,10 @@ impl<S: Session> OpenFile<S> {
     /// # Errors
     /// As `write`.
     pub async fn discard_with(&self, range: Range<u64>, durability: Durability) -> Result<(), ErrorKind> {
+        self.with_space(|| self.try_discard(range.clone(), durability)).await
+    }
+
+    async fn try_discard(&self, range: Range<u64>, durability: Durability) -> Result<(), ErrorKind> {
         self.file.register_as_writer().await?;
         let _shared = self.file.gate.read().await;
         loop {
@@ -99,7 +103,7 @@ impl<S: Session> OpenFile<S> {
         size: SizeEffect,
         durability: Durability,
     ) -> Result<(), ErrorKind> {
-        self.fill(range, size, PresentBlocks::Zero, durability).await
+        self.with_space(|| self.fill(range.clone(), size, PresentBlocks::Zero, durability)).await
     }
 
     /// fallocate(2) without a flag that says otherwise: absent blocks of the range become zeros that are there, so that later
@@ -108,7 +112,7 @@ impl<S: Session> OpenFile<S> {
     /// # Errors
     /// As `write`.
     pub async fn reserve(&self, range: Range<u64>, size: SizeEffect) -> Result<(), ErrorKind> {
-        self.fill(range, size, PresentBlocks::Keep, Durability::Volume).await
+        self.with_space(|| self.fill(range.clone(), size, PresentBlocks::Keep, Durability::Volume)).await
     }
 
     async fn fill(

@@ -26,11 +26,14 @@ impl<S: Session> OpenFile<S> {
     /// `NoSpace`, `FileTooLarge`, `Io`, `TimedOut`, `Fenced`. A part of it may have been written within the file.
     pub async fn write(&self, offset: u64, data: Bytes, durability: Durability) -> Result<usize, ErrorKind> {
         self.file.register_as_writer().await?;
-        let written = {
-            let _shared = self.file.gate.read().await;
-            self.write_in_gate(offset, data, durability).await
-        };
-        self.told(written).await
+        self.with_space(|| async {
+            let written = {
+                let _shared = self.file.gate.read().await;
+                self.write_in_gate(offset, data.clone(), durability).await
+            };
+            self.told(written).await
+        })
+        .await
     }
 
     /// Somebody without the right to keep them is about to write: takes the set-user-id and set-group-id bits away, as
@@ -56,11 +59,14 @@ impl<S: Session> OpenFile<S> {
     pub async fn append(&self, data: Bytes, durability: Durability) -> Result<(u64, usize), ErrorKind> {
         self.file.register_as_writer().await?;
         let _one = self.file.appending.lock().await;
-        let appended = {
-            let _shared = self.file.gate.read().await;
-            self.append_in_gate(data, durability).await
-        };
-        self.told(appended).await
+        self.with_space(|| async {
+            let appended = {
+                let _shared = self.file.gate.read().await;
+                self.append_in_gate(data.clone(), durability).await
+            };
+            self.told(appended).await
+        })
+        .await
     }
 
     async fn append_in_gate(&self, data: Bytes, durability: Durability) -> Result<(u64, usize), Failure> {

@@ -36,6 +36,7 @@ fn names(mutation: &Mutation) -> impl Iterator<Item = (InodeNumber, &Vec<u8>)> {
     let names = match mutation {
         Mutation::Create { parent, name, .. }
         | Mutation::Link { parent, name, .. }
+        | Mutation::Undelete { parent, name, .. }
         | Mutation::Unlink { parent, name }
         | Mutation::RemoveDirectory { parent, name } => [Some((*parent, name)), None],
         Mutation::Rename { parent, name, new_parent, new_name, .. } => {

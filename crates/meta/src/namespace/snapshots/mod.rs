@@ -189,6 +189,7 @@ fn delete(space: &mut Space<'_, '_>, snapshot: &Snapshot) -> Result<(), Fault> {
     }
     let tree = Tree::read(space, snapshot.directory, &[])?;
     tree.check_not_served(space, |_| false)?;
+    super::pins::check_snapshot(space, snapshot)?;
     tree.empty(space, |_| false)?;
     let place = place_of(space, name)?;
     tree::remove_name(space, &place, FileKind::Directory)?;
@@ -216,7 +217,7 @@ fn set_mark(space: &mut Space<'_, '_>, mut snapshot: Snapshot, mark: &SnapshotMa
     store(space, &snapshot)
 }
 
-fn record_event(space: &mut Space<'_, '_>, kind: Option<EventKind>, what: &str) -> Result<(), Fault> {
+pub(super) fn record_event(space: &mut Space<'_, '_>, kind: Option<EventKind>, what: &str) -> Result<(), Fault> {
     let volume: VolumeRecord = space.txn.require(&keys::volume(space.volume))?;
     crate::events::record_reported(space.txn, NodeId(0), kind, &format!("volume {}: {what}", volume.name)).map(drop)
 }

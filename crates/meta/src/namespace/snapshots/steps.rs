@@ -178,7 +178,7 @@ pub(super) fn give_up(space: &mut Space<'_, '_>) -> Result<(), Fault> {
     Tree::read(space, top, &[])?.empty(space, |_| false)?;
     for copy in nameless {
         let mut record = space.load(copy)?;
-        remove::drop_name(space, copy, &mut record)?;
+        remove::drop_name(space, None, copy, &mut record)?;
     }
     Ok(())
 }

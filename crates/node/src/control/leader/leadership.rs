@@ -115,6 +115,10 @@ impl Leadership {
         self.machine.borrow().pending_rebuilds(boot_time())
     }
 
+    pub(crate) fn frees_space(&self, volume: weft_types::VolumeId) -> bool {
+        self.machine.borrow().frees_space(volume, boot_time())
+    }
+
     pub(crate) fn sickness(&self) -> weft_proto::sickness::SicknessReport {
         self.machine.borrow().sickness(boot_time(), weft_clock::wall_clock().seconds)
     }

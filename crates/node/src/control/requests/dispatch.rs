@@ -183,7 +183,11 @@ impl Dispatcher {
             }
             ControlRequest::RoomWanted { volume, .. } => {
                 self.leader.step(LeaderEvent::RoomWanted { volume });
-                ControlReply::Done
+                if self.leader.frees_space(volume) {
+                    ControlReply::Refused(ErrorKind::WouldBlock)
+                } else {
+                    ControlReply::Done
+                }
             }
             ControlRequest::TellUse { session, over_ms, files } => {
                 self.file_activity.told(boot_time(), MountUse { session, over_ms, files });

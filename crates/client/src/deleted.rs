@@ -1,0 +1,58 @@
+//! Lists and undeletes deleted files, and pins those that must not be deleted (design 17).
+//!
+//! Each call fails with `NotSupported` until the whole cluster is upgraded.
+
+use crate::client::Client;
+use crate::files::unexpected;
+use crate::session::Session as _;
+use weft_proto::namespace::{Mutation, NamespaceReply, Query};
+use weft_proto::pins::Pins;
+use weft_proto::trash::{DeletedFiles, WantedFiles};
+use weft_types::{ErrorKind, InodeNumber};
+
+impl Client {
+    async fn deleted_page(&self, wanted: WantedFiles) -> Result<DeletedFiles, ErrorKind> {
+        match self.session.query(Query::Deleted(wanted)).await? {
+            NamespaceReply::Deleted(page) => Ok(page),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// The sums without the files.
+    ///
+    /// # Errors
+    /// `NotSupported`, `TimedOut`.
+    pub async fn trash(&self) -> Result<DeletedFiles, ErrorKind> {
+        self.deleted_page(WantedFiles::None).await
+    }
+
+    /// # Errors
+    /// `NotSupported`, `TimedOut`.
+    pub async fn deleted_files(&self) -> Result<DeletedFiles, ErrorKind> {
+        let (mut files, mut after) = (Vec::new(), InodeNumber(0));
+        loop {
+            let page = self.deleted_page(WantedFiles::After(after)).await?;
+            let Some(last) = page.files.last() else { return Ok(DeletedFiles { files, ..page }) };
+            after = last.inode;
+            files.extend(page.files);
+        }
+    }
+
+    /// # Errors
+    /// `NotFound` when the file is gone for good; `Exists`; `NoSpace` in the quota.
+    pub async fn undelete(&self, inode: InodeNumber, parent: InodeNumber, name: &[u8]) -> Result<(), ErrorKind> {
+        self.mutate_if_known(Mutation::Undelete { inode, parent, name: name.to_vec() }).await
+    }
+
+    /// # Errors
+    /// `NotFound` when the record is gone.
+    pub async fn pin(&self, record: InodeNumber, pins: Pins) -> Result<(), ErrorKind> {
+        self.mutate_if_known(Mutation::Pin { record, pins }).await
+    }
+
+    /// A node of an earlier release could not decode the mutation, and it would be repeated for ever.
+    async fn mutate_if_known(&self, mutation: Mutation) -> Result<(), ErrorKind> {
+        self.trash().await?;
+        self.session.mutate(mutation).await.map(drop)
+    }
+}

@@ -1,0 +1,81 @@
+//! What the pins of a protected VM refuse. `mutants` runs the scenarios, with their planted bugs and without.
+
+use super::served::{rename, session, upgraded};
+use super::snapshots::{ROOT, Shop, resize};
+use super::{Outcome, must};
+use weft_proto::namespace::{LockChange, LockWait, Mutation, NewInode, RenameMode};
+use weft_proto::pins::{PinKind, Pins};
+use weft_types::{ErrorKind, InodeNumber, LockKind, LockOwner, LockRange};
+
+pub(super) fn unlink(parent: InodeNumber, name: &str) -> Mutation {
+    Mutation::Unlink { parent, name: name.into() }
+}
+
+impl Shop {
+    fn pin(&mut self, inodes: &[(InodeNumber, PinKind)]) {
+        let (agent, record) =
+            (session(self, "weft ha run"), self.w.make(self.admin, ROOT, "record", NewInode::Regular).unwrap());
+        let pins = Pins { vm: "web".to_owned(), running: Some(self.admin), inodes: inodes.iter().copied().collect() };
+        self.w.mutate(agent, Mutation::Pin { record, pins }).unwrap();
+    }
+
+    /// As QEMU does.
+    pub(super) fn attach(&mut self, inode: InodeNumber) {
+        self.w.open(self.admin, inode, true).unwrap();
+        let range = LockRange::new(100, 101).unwrap();
+        let change =
+            LockChange::Set { owner: LockOwner(1), range, kind: LockKind::Shared, process_id: 1, wait: LockWait::No };
+        self.ask(Mutation::Lock { inode, change }).unwrap();
+    }
+}
+
+pub(super) fn a_protected_vm_keeps_its_files() -> Outcome {
+    let mut shop = upgraded();
+    let (vm, disk) = (shop.find("vm").unwrap(), shop.disk);
+    for name in ["new", "tpm2-00.permall"] {
+        shop.w.make(shop.admin, vm, name, NewInode::Regular).unwrap();
+    }
+    shop.take("monday").unwrap();
+    shop.pin(&[
+        (vm, PinKind::TpmState),
+        (disk, PinKind::Image),
+        (shop.find(".snapshots/monday").unwrap(), PinKind::Other),
+    ]);
+    for mutation in [
+        unlink(vm, "disk"),
+        unlink(vm, "tpm2-00.permall"),
+        rename(vm, "new", "disk", RenameMode::Replace),
+        rename(vm, "disk", "new", RenameMode::Exchange),
+        rename(ROOT, "vm", "other", RenameMode::Replace),
+        resize(disk, 999),
+        Mutation::Open { inode: disk, write: true, truncate: true },
+    ] {
+        must!(
+            matches!(shop.ask(mutation.clone()), Err(ErrorKind::Busy(why)) if why.contains("VM web")),
+            "{mutation:?} is not refused"
+        );
+    }
+    let events = crate::events::events(&shop.w.view, 0, 1000).unwrap();
+    must!(
+        events.iter().filter(|event| event.what.contains("VM web needs")).count() == 2,
+        "one event for each inode: {events:?}"
+    );
+    must!(shop.delete("monday").is_err(), "a snapshot that it reads is deleted");
+    must!(shop.ask(resize(disk, 2000)).is_ok(), "its disk cannot grow");
+    must!(shop.ask(rename(vm, "new", "tpm2-00.permall", RenameMode::Replace)).is_ok(), "its TPM cannot save");
+    must!(shop.roll_back("monday", "vm").is_ok(), "it cannot be rolled back while it is stopped");
+    shop.ask(unlink(ROOT, "record")).unwrap();
+    must!(shop.ask(rename(ROOT, "vm", "other", RenameMode::Replace)).is_ok(), "a pin outlives its record");
+    Ok(())
+}
+
+pub(super) fn an_overlay_can_be_deleted_as_soon_as_its_guest_lets_go() -> Outcome {
+    let mut shop = upgraded();
+    let images = [shop.w.make(shop.admin, ROOT, "overlay", NewInode::Regular).unwrap(), shop.disk];
+    shop.pin(&images.map(|image| (image, PinKind::Image)));
+    images.into_iter().for_each(|image| shop.attach(image));
+    must!(shop.ask(unlink(ROOT, "overlay")).is_err(), "deleted under its guest");
+    shop.ask(Mutation::Close { inode: images[0] }).unwrap();
+    must!(shop.ask(unlink(ROOT, "overlay")).is_ok(), "kept after the commit");
+    Ok(())
+}

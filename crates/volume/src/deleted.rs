@@ -1,0 +1,38 @@
+//! The files that are in the volume's trash, or deleted and still open.
+
+use crate::path::Names;
+use crate::volume::{Volume, find};
+use std::path::Path;
+use weft_proto::trash::{DeletedFiles, Trash};
+use weft_types::{ErrorKind, InodeNumber};
+
+impl Volume {
+    /// The setting and the size of the trash.
+    ///
+    /// # Errors
+    /// `NotSupported` from a cluster of an earlier release; `TimedOut`.
+    pub async fn trash(&self) -> Result<Trash, ErrorKind> {
+        self.ask(|session| async move { Ok(session.client.trash().await?.trash) }).await
+    }
+
+    /// All files that [`Volume::undelete`] takes.
+    ///
+    /// # Errors
+    /// As [`Volume::trash`].
+    pub async fn deleted_files(&self) -> Result<DeletedFiles, ErrorKind> {
+        self.ask(|session| async move { session.client.deleted_files().await }).await
+    }
+
+    /// Gives a deleted file a name in an existing directory.
+    ///
+    /// # Errors
+    /// `NotFound` when the file is gone for good; `Exists`; `NoSpace` in the quota.
+    pub async fn undelete(&self, file: InodeNumber, path: impl AsRef<Path>) -> Result<(), ErrorKind> {
+        let path = Names::of(path.as_ref())?;
+        self.ask(move |session| async move {
+            let (directory, name) = path.split()?;
+            session.client.undelete(file, find(&session.client, directory).await?, name).await
+        })
+        .await
+    }
+}
