@@ -213,6 +213,7 @@ subtest 'linked clones' => sub {
 subtest 'qcow2 as on a directory' => sub {
     my $volid = allocate(120, 'qcow2', undef, 1024);
     is_deeply(images(120), [$volid], 'listed, although it is not offered');
+    is(storage($host, 'resolve_format_hint', 'vms', 'qcow2'), 'qcow2', 'a full clone keeps it') if PVE::Storage->can('resolve_format_hint');
     storage($host, $_, $volid, 'inner') for qw(volume_snapshot volume_snapshot_rollback volume_snapshot_delete);
     my $base = storage($host, 'vdisk_create_base', $volid);
     is(storage($host, 'vdisk_clone', $base, 121), 'vms:120/base-120-disk-0.qcow2/121/vm-121-disk-0.qcow2', 'an overlay');

@@ -68,7 +68,9 @@ is(text_of("$mount/pve/images/$clone"), 'old', 'a linked clone');
 
 is_deeply($plugin->plugindata()->{format}[0], { raw => 1 }, 'Proxmox 8 offers only raw');
 ok($plugin->register()->{format}[0]{qcow2}, 'and still takes qcow2');
-is_deeply($plugin->get_formats($direct, 'vms')->{valid}, { raw => 1 }, 'Proxmox 9 offers only raw');
+sub PVE::Storage::storage_info { return $plugin->get_formats($direct, 'vms'); }
+is_deeply(PVE::Storage::storage_info()->{valid}, { raw => 1 }, 'Proxmox 9 offers only raw');
+ok($plugin->get_formats($direct, 'vms')->{valid}{qcow2}, 'and still migrates and clones qcow2');
 
 symlink($mount, "$beside/to-mount") && symlink('pve', "$mount/to-pve") or die $!;
 my ($linked, $disk) = (storage("$beside/to-mount/to-pve"), '100/vm-100-disk-3.raw');

@@ -44,16 +44,12 @@ sub plugindata {
     return $data;
 }
 
-# Proxmox 9 has one list for both.
+# Proxmox 9 has one list for both. Its dialogues get it from storage_info(), while migrations and clones need all formats.
 sub get_formats {
     my ($class, $scfg, @rest) = @_;
-    return { default => 'raw', valid => { raw => 1 } } if ($scfg->{format} // 'raw') eq 'raw';
-    return $class->SUPER::get_formats($scfg, @rest);
-}
-
-sub list_images {
-    my ($class, $storeid, $scfg, @rest) = @_;
-    return $class->SUPER::list_images($storeid, { %$scfg, format => 'qcow2' }, @rest);
+    my ($default, $is_for_dialogue) = ($scfg->{format} // 'raw', ((caller 1)[3] // '') eq 'PVE::Storage::storage_info');
+    my @valid = $is_for_dialogue && $default eq 'raw' ? 'raw' : qw(raw qcow2 vmdk);
+    return { default => $default, valid => { map { $_ => 1 } @valid } };
 }
 
 sub properties {
