@@ -17,6 +17,11 @@ const O_DIRECT: i32 = 0o40000;
 #[repr(align(4096))]
 struct Slot([u8; SLOT_BYTES]);
 
+/// `TICK_MS` on the kernel's command line slows the guest down, so that a small machine can run several.
+fn tick() -> Duration {
+    Duration::from_millis(std::env::var("TICK_MS").map_or(1, |text| text.parse().unwrap()))
+}
+
 fn contents(number: u64) -> Box<Slot> {
     let mut slot = Box::new(Slot([0; SLOT_BYTES]));
     for (at, word) in slot.0.chunks_mut(8).enumerate() {
@@ -50,7 +55,7 @@ fn work(say: impl Fn(String)) -> io::Result<()> {
         slots.sync_all()?;
         say(format!("synced {}", count_up("/data/count")?));
         check(&slots, number.saturating_sub(SLOTS / 2))?;
-        std::thread::sleep(Duration::from_millis(10));
+        std::thread::sleep(10 * tick());
     }
     Ok(())
 }
@@ -66,7 +71,7 @@ fn main() {
         loop {
             // Under the lock, so that no text follows a later one.
             send(&repeater, &repeated.lock().unwrap());
-            std::thread::sleep(Duration::from_millis(20));
+            std::thread::sleep(20 * tick());
         }
     });
     let say = |text: String| {

@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-const BOOT: Duration = Duration::from_secs(60);
+/// A machine that boots before its cluster waits for its mount.
+const BOOT: Duration = Duration::from_secs(150);
 const PATIENCE: Duration = Duration::from_secs(60);
 
 pub struct Machine {

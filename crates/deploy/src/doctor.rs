@@ -4,7 +4,7 @@
 
 use crate::checks::{Check, Findings, Grade, Subject};
 use crate::destination::Destination;
-use crate::facts::{COMPANION_UNITS, Facts, NODE_UNIT, ProcessKind};
+use crate::facts::{COMPANION_UNITS, Facts, HA_UNIT, NODE_UNIT, ProcessKind, VmView};
 use crate::servers::{Reach, Servers};
 use crate::survey::{Role, survey};
 use weft_command::{Outcome, shell_word};
@@ -30,6 +30,7 @@ pub fn examine(reach: &Reach, servers: &[Destination]) -> Outcome<Vec<Check>> {
     let mut health = Findings::of(CLUSTER);
     match view {
         Ok(view) => {
+            checks.extend(servers.all.iter().flat_map(|server| protected_vms(&server.facts, &view.vms).checks));
             view.problems.iter().for_each(|(_, what)| health.add(Subject::Health, Grade::Failed, what));
             view.warnings.iter().for_each(|(_, what)| health.add(Subject::Health, Grade::Warning, what));
             if view.problems.is_empty() {
@@ -40,6 +41,34 @@ pub fn examine(reach: &Reach, servers: &[Destination]) -> Outcome<Vec<Check>> {
     }
     checks.extend(health.checks);
     Ok(checks)
+}
+
+fn protected_vms(facts: &Facts, vms: &[VmView]) -> Findings {
+    let (mut findings, unit) = (Findings::of(facts.short_name()), facts.unit(HA_UNIT));
+    let is_hypervisor =
+        !unit.is_masked && vms.iter().any(|vm| vm.may_run_on(facts) && (unit.is_active || facts.defines(vm)));
+    let Some(libvirt) = facts.libvirt.as_ref().filter(|_| is_hypervisor) else { return findings };
+    let faults = [
+        (
+            !(unit.is_active && unit.is_enabled),
+            "it has protected VMs, and needs their service at every boot: `systemctl enable --now weft-ha`",
+        ),
+        (!libvirt.has_nft, "it could not take a fenced guest off the network: `apt install nftables`"),
+        (
+            libvirt.suspends_guests,
+            "protected VMs cannot resume from saved memory: set ON_SHUTDOWN=shutdown in /etc/default/libvirt-guests",
+        ),
+    ];
+    faults
+        .iter()
+        .filter(|(is_so, _)| *is_so)
+        .for_each(|(_, what)| findings.add(Subject::Services, Grade::Warning, *what));
+    for vm in vms.iter().filter(|_| unit.is_active) {
+        if let Some(why) = vm.obstacles.iter().find_map(|why| why.strip_prefix(&facts.host_name)?.strip_prefix(' ')) {
+            findings.add(Subject::Services, Grade::Warning, format!("it is no standby for VM {}: it {why}", vm.name));
+        }
+    }
+    findings
 }
 
 fn services(facts: &Facts) -> Findings {

@@ -15,6 +15,7 @@ pub const INSTALLED_PROGRAM: &str = "/usr/bin/weft";
 /// Each server keeps the package that it got last, so that any of them can add another server.
 pub const KEPT_PACKAGE: &str = "/var/cache/weft/weft.deb";
 pub const NODE_UNIT: &str = "weft.service";
+pub const HA_UNIT: &str = "weft-ha.service";
 /// What runs on a node beside it.
 pub const COMPANION_UNITS: [&str; 4] =
     ["weft-monitor.service", "weft-schedule.timer", "weft-replicate.timer", "weft-backup.timer"];
@@ -45,6 +46,35 @@ pub struct Facts {
     pub processes: Vec<Running>,
     /// An upgrade has put the node into maintenance, and has not ended that.
     pub is_in_upgrade: bool,
+    /// By `apt-mark hold`.
+    pub is_package_held: bool,
+    pub libvirt: Option<Libvirt>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Libvirt {
+    pub domains: Vec<String>,
+    pub has_nft: bool,
+    /// At shutdown, by the settings of `libvirt-guests`.
+    pub suspends_guests: bool,
+}
+
+/// A protected VM.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct VmView {
+    pub name: String,
+    pub volume: String,
+    pub host: Option<String>,
+    /// Empty allows all.
+    pub allowed_hosts: Vec<String>,
+    /// Why other hosts could not start it. Each begins with the name of its host.
+    pub obstacles: Vec<String>,
+}
+
+impl VmView {
+    pub fn may_run_on(&self, facts: &Facts) -> bool {
+        self.allowed_hosts.is_empty() || self.allowed_hosts.contains(&facts.host_name)
+    }
 }
 
 impl Facts {
@@ -68,6 +98,10 @@ impl Facts {
 
     pub fn unit(&self, name: &str) -> Unit {
         self.units.get(name).copied().unwrap_or_default()
+    }
+
+    pub fn defines(&self, vm: &VmView) -> bool {
+        self.libvirt.as_ref().is_some_and(|libvirt| libvirt.domains.contains(&vm.name))
     }
 
     pub fn short_name(&self) -> &str {
@@ -206,6 +240,7 @@ pub struct ClusterView {
     /// The hosts that have a mount, a gateway or an agent of `weft ha`, and are not silent.
     pub hosts: Vec<String>,
     pub services: Vec<ServiceView>,
+    pub vms: Vec<VmView>,
     /// Each with its key.
     pub problems: Vec<(String, String)>,
     pub warnings: Vec<(String, String)>,
@@ -225,6 +260,7 @@ impl ClusterView {
             problems: texts(&self.problems),
             warnings: texts(&self.warnings),
             feature_level: self.feature_level,
+            next_steps: Vec::new(),
         }
     }
 }

@@ -48,4 +48,7 @@ pub struct Summary {
     pub problems: Vec<String>,
     pub warnings: Vec<String>,
     pub feature_level: u64,
+    /// A line for each.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub next_steps: Vec<String>,
 }

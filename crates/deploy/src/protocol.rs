@@ -38,6 +38,8 @@ pub enum Request {
     Cluster,
     /// `PackageFacts`. So many bytes follow the line.
     Package { size_bytes: u64 },
+    /// `String`: the XML of a libvirt domain.
+    Definition { name: String },
     /// `()`: no other run may change this server until the agent ends.
     Lock,
     /// `String`: what it printed.
@@ -79,6 +81,9 @@ pub enum Action {
     },
     TakeOver {
         mount_point: PathBuf,
+    },
+    Define {
+        xml: String,
     },
     /// Changes nothing.
     ShowLog {

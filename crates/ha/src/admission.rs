@@ -12,6 +12,15 @@ pub enum Arrival {
     Restore,
 }
 
+/// The definition with which libvirt is about to start the VM.
+#[derive(Clone, Copy, Default)]
+pub struct Offer<'a> {
+    pub disks: &'a [String],
+    /// A snapshot in this host's libvirt has these disks, so the VM may be reverting to it.
+    pub is_of_snapshot: bool,
+    pub tpm_state: Option<&'a std::path::Path>,
+}
+
 /// The record from now on.
 ///
 /// # Errors
@@ -19,12 +28,22 @@ pub enum Arrival {
 pub fn admit(
     name: &str,
     vm: &Vm,
-    (me, disks): (&Holder, &[String]),
+    (me, Offer { disks, is_of_snapshot, tpm_state }): (&Holder, Offer<'_>),
     lives: &Lives,
     arrival: Arrival,
 ) -> Result<Vm, String> {
     let name = weft_command::shell_word(name.as_bytes());
-    if disks != vm.disks && !planted(Mutant::AdmitOtherDisks) {
+    let was_here = vm.last_host.as_ref() == Some(&me.host);
+    if vm.footprint.tpm_state.as_deref().is_some_and(|last| Some(last) != tpm_state)
+        && !was_here
+        && !planted(Mutant::AdmitOtherTpm)
+    {
+        return Err(format!(
+            "VM {name} would not have its TPM with this definition: run `weft ha sync {name}` on its last host, or accept that with `weft ha add {name}`"
+        ));
+    }
+    let is_revert = is_of_snapshot && (was_here || planted(Mutant::RevertAnywhere));
+    if disks != vm.disks && !is_revert && !planted(Mutant::AdmitOtherDisks) {
         return Err(format!(
             "VM {name} last ran with the disks {}, and this definition has {}: define it as on its last host, or accept these disks \
              with `weft ha add {name}`",

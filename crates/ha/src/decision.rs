@@ -4,7 +4,7 @@
 //! the cluster, or a clock.
 
 use crate::mutants::{Mutant, planted};
-use crate::record::{Holder, LEAST_GRACE, Lives, MOST_FAILURES, Vm, Wanted};
+use crate::record::{Footprint, Halt, Holder, LEAST_GRACE, Lives, MOST_FAILURES, Vm, Wanted};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -21,6 +21,10 @@ const STABLE_AFTER: Duration = Duration::from_secs(60);
 /// A guest that is booting misses the power button.
 const SHUTDOWN_EVERY: Duration = Duration::from_secs(20);
 const DESTROY_AFTER: Duration = Duration::from_secs(180);
+/// QEMU repeats the failed request, and pauses the guest again if the cause lasts.
+const RESUME_EVERY: Duration = Duration::from_secs(10);
+/// libvirt may be restarting a crashed guest by itself.
+const CRASH_PATIENCE: Duration = Duration::from_secs(20);
 
 /// The VM in this host's libvirt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,6 +49,7 @@ pub struct Live {
     /// Its writable disks, or why the fence does not cover all that it writes.
     pub disks: Result<Vec<String>, String>,
     pub local_bases: Vec<PathBuf>,
+    pub footprint: Footprint,
 }
 
 /// The record has to be read first, then the sessions, then the domain.
@@ -55,6 +60,7 @@ pub struct View<'a> {
     pub vm: &'a Vm,
     pub lives: &'a Lives,
     pub domain: Domain,
+    pub halt: Option<Halt>,
     /// What the definition of the running domain says.
     pub live: Option<&'a Live>,
     /// How many hosts are before this one in line. `None` if it could not start the VM.
@@ -71,6 +77,7 @@ pub enum Action {
     Record(Box<Vm>, Option<(EventKind, String)>),
     Start,
     Shutdown,
+    Resume,
     Destroy,
 }
 
@@ -82,6 +89,7 @@ pub struct Watch {
     /// The record and the domain, and since when both are as they are.
     unchanged: Option<(Vm, Domain, BootTime)>,
     shutdown_at: Option<BootTime>,
+    resumed_at: Option<BootTime>,
 }
 
 fn record(vm: Vm, kind: EventKind, what: impl Into<String>) -> Option<Action> {
@@ -169,15 +177,36 @@ impl Watch {
                     Action::Shutdown
                 })
             }
+            (Domain::Running, _) if vm.has_started && view.halt.or(vm.halt).is_some() => {
+                self.when_halted(view, unchanged_for)
+            }
             (Domain::Running, _) => {
-                let mut seen = Vm { has_started: true, ..vm.clone() };
-                if let Some(Live { disks, local_bases }) = live {
+                let mut seen = Vm { has_started: true, last_host: Some(me.host.clone()), ..vm.clone() };
+                if let Some(Live { disks, local_bases, footprint }) = live {
+                    seen.footprint = footprint.clone();
                     (seen.local_bases, seen.uncovered) = (local_bases.clone(), disks.clone().err());
                     seen.disks = disks.clone().unwrap_or(seen.disks);
                 }
                 seen.failures.retain(|_| unchanged_for < STABLE_AFTER);
                 record_silently(seen.clone()).filter(|_| seen != *vm)
             }
+        }
+    }
+
+    fn when_halted(&mut self, &View { now, vm, halt, .. }: &View<'_>, unchanged_for: Duration) -> Option<Action> {
+        let (seen, is_due) =
+            (Vm { halt, ..vm.clone() }, self.resumed_at.is_none_or(|at| now.since(at) >= RESUME_EVERY));
+        match halt {
+            None if is_due => record(seen, EventKind::VmChanged, "runs again"),
+            Some(Halt::IoError) if vm.halt != halt => record(seen, EventKind::VmChanged, "is paused by an I/O error"),
+            Some(Halt::IoError) if is_due && vm.target.is_none() => {
+                self.resumed_at = Some(now);
+                Some(Action::Resume)
+            }
+            // First, because libvirt forgets the crash when the guest is destroyed.
+            Some(Halt::Crashed) if vm.halt != halt => record_silently(seen),
+            Some(Halt::Crashed) if unchanged_for >= CRASH_PATIENCE => Some(Action::Destroy),
+            _ => None,
         }
     }
 
@@ -228,10 +257,11 @@ fn adopt(&View { me, vm, .. }: &View<'_>) -> Option<Action> {
 /// This host owns the VM, and its guest does not run.
 fn after_end(vm: &Vm, host: &str, ended: Ended) -> Option<Action> {
     let stopped = Vm { wanted: Wanted::Stopped, owner: None, ..vm.clone() };
+    let has_crashed = vm.halt == Some(Halt::Crashed) && !planted(Mutant::CrashCountsAsShutdown);
     match ended {
         _ if vm.wanted == Wanted::Stopped => record(stopped, EventKind::VmChanged, "has stopped"),
         _ if !vm.has_started => Some(Action::Start),
-        Ended::OnPurpose if !planted(Mutant::RestartAfterShutdown) => {
+        Ended::OnPurpose if !has_crashed && !planted(Mutant::RestartAfterShutdown) => {
             record(stopped, EventKind::VmChanged, "was shut down, and stays off until it is started")
         }
         Ended::Migrated => {

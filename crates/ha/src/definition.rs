@@ -2,17 +2,31 @@
 //!
 //! Guarantees: no path within a Weft mount is looked at, because that would wait for storage.
 
+use crate::drift::Digest;
+use crate::needs::{self, Need};
+use crate::paths::MOST_LINKS;
+use crate::record::{Footprint, Memory};
 use roxmltree::{Document, Node};
 use std::path::{Component, Path, PathBuf};
 use weft_command::mount_status::MountStatus;
+use weft_proto::pins::PinKind;
 
 /// Where libvirt keeps the state of emulated TPMs.
 const TPM_STATE: &str = "/var/lib/libvirt/swtpm";
-const MOST_LINKS: usize = 40;
+/// Between the name of a transient disk and that of the domain, in the name of its overlay.
+const TRANSIENT: &str = ".TRANSIENT-";
 
 #[derive(Clone, Default, Debug)]
 pub struct Definition {
-    pub memory_bytes: u64,
+    pub memory: Memory,
+    pub digest: Digest,
+    pub(crate) needs: Vec<Need>,
+    /// `virsh undefine` would delete the state of its TPM.
+    pub has_volatile_tpm: bool,
+    /// Those disks that may have backing files.
+    pub qcow2_disks: Vec<PathBuf>,
+    tpm_state: Option<PathBuf>,
+    transient_disks: Vec<PathBuf>,
     /// Only a running domain has them.
     pub taps: Vec<String>,
     /// QEMU locks them.
@@ -21,8 +35,7 @@ pub struct Definition {
     state: Vec<(&'static str, PathBuf)>,
     read_only_disks: Vec<PathBuf>,
     /// libvirt lists them only while the domain runs.
-    backing_files: Vec<PathBuf>,
-    bridges: Vec<String>,
+    pub backing_files: Vec<PathBuf>,
     /// Why it can be protected on no host.
     refusal: Option<String>,
 }
@@ -34,11 +47,11 @@ pub struct Placed<'m> {
     pub disks: Vec<String>,
 }
 
-fn child<'a, 'i>(node: Node<'a, 'i>, name: &str) -> Option<Node<'a, 'i>> {
+pub(crate) fn child<'a, 'i>(node: Node<'a, 'i>, name: &str) -> Option<Node<'a, 'i>> {
     node.children().find(|child| child.has_tag_name(name))
 }
 
-fn attribute_of<'a>(node: Node<'a, '_>, element: &str, name: &str) -> Option<&'a str> {
+pub(crate) fn attribute_of<'a>(node: Node<'a, '_>, element: &str, name: &str) -> Option<&'a str> {
     child(node, element)?.attribute(name)
 }
 
@@ -47,10 +60,12 @@ impl Definition {
     /// When it is no XML.
     pub fn parse(xml: &str) -> Result<Self, String> {
         let document = Document::parse(xml).map_err(|why| format!("libvirt's XML is not understood: {why}"))?;
-        let domain = document.root_element();
-        // libvirt prints it in KiB, whatever unit was typed.
-        let memory_kib = child(domain, "memory").and_then(|memory| memory.text()?.trim().parse::<u64>().ok());
-        let mut definition = Self { memory_bytes: memory_kib.unwrap_or(0).saturating_mul(1024), ..Self::default() };
+        Ok(Self::of(document.root_element()))
+    }
+
+    pub(crate) fn of(domain: Node<'_, '_>) -> Self {
+        let (memory, digest, needs) = (crate::memory::of_domain(domain), Digest::of(domain), needs::of(domain));
+        let mut definition = Self { memory, digest, needs, ..Self::default() };
         if let Some(nvram) = child(domain, "os").and_then(|os| child(os, "nvram")) {
             let path = attribute_of(nvram, "source", "file").or(nvram.text()).unwrap_or_default();
             definition.state.push(("NVRAM", path.trim().into()));
@@ -67,7 +82,7 @@ impl Definition {
         {
             definition.refuse("its QEMU options change image locking: remove them");
         }
-        Ok(definition)
+        definition
     }
 
     fn refuse(&mut self, why: impl Into<String>) {
@@ -77,7 +92,11 @@ impl Definition {
     fn add(&mut self, device: Node<'_, '_>) {
         let is_read_only = child(device, "readonly").or(child(device, "transient")).is_some();
         let target = attribute_of(device, "target", "dev");
-        let bases = device.descendants().filter(|node| node.has_tag_name("backingStore"));
+        let bases =
+            device.descendants().filter(|node| node.has_tag_name("backingStore") || node.has_tag_name("dataStore"));
+        let file = || attribute_of(device, "source", "file").map(PathBuf::from);
+        self.transient_disks.extend(child(device, "transient").and(file()));
+        self.qcow2_disks.extend(file().filter(|_| attribute_of(device, "driver", "type") == Some("qcow2")));
         self.backing_files.extend(bases.filter_map(|base| attribute_of(base, "source", "file")).map(PathBuf::from));
         match (device.tag_name().name(), device.attribute("type")) {
             ("disk", _) if is_read_only => {
@@ -98,17 +117,12 @@ impl Definition {
                 kind.unwrap_or("?")
             )),
             ("hostdev", _) | ("interface", Some("hostdev")) => self.refuse("it uses a device of its host: detach that"),
-            ("tpm", _) if attribute_of(device, "backend", "type") == Some("emulator") => {
-                self.state.push(("TPM state", TPM_STATE.into()))
-            }
+            ("tpm", _) if attribute_of(device, "backend", "type") == Some("emulator") => self.add_tpm(device),
             ("tpm", _) => self.refuse("it uses the TPM of its host: detach that"),
             ("filesystem", _) if !is_read_only => {
                 self.state.push(("shared directory", attribute_of(device, "source", "dir").unwrap_or_default().into()));
             }
             ("interface", kind) => {
-                self.bridges.extend(
-                    attribute_of(device, "source", "bridge").filter(|_| kind == Some("bridge")).map(str::to_owned),
-                );
                 // A macvtap's ingress is what the guest receives, and these others have no device in the kernel.
                 self.taps.extend(
                     target.filter(|_| matches!(kind, Some("bridge" | "network" | "ethernet"))).map(str::to_owned),
@@ -116,6 +130,15 @@ impl Definition {
             }
             _ => {}
         }
+    }
+
+    fn add_tpm(&mut self, tpm: Node<'_, '_>) {
+        let uuid = tpm.ancestors().find_map(|domain| child(domain, "uuid")?.text()).unwrap_or_default();
+        let version = if attribute_of(tpm, "backend", "version") == Some("1.2") { "tpm1.2" } else { "tpm2" };
+        let source = child(tpm, "backend").and_then(|backend| attribute_of(backend, "source", "path"));
+        let state = source.map_or_else(|| Path::new(TPM_STATE).join(uuid).join(version), PathBuf::from);
+        self.has_volatile_tpm = attribute_of(tpm, "backend", "persistent_state") != Some("yes");
+        self.state.push(("TPM state", self.tpm_state.insert(state).clone()));
     }
 
     /// The mount that has the first of its writable disks that is on any.
@@ -153,19 +176,42 @@ impl Definition {
         self.backing_files.iter().filter(|base| locate(base, mounts).is_none()).cloned().collect()
     }
 
-    /// Whether this host has the bridges, and those read-only disks that are local files.
+    /// What it uses of the host and of `mount`.
     #[must_use]
-    pub fn has_devices(&self, mounts: &[MountStatus]) -> bool {
-        let interfaces = std::fs::read_to_string("/proc/net/dev").unwrap_or_default();
-        let has_bridge =
-            |bridge: &String| interfaces.lines().any(|line| line.split(':').next().map(str::trim) == Some(bridge));
-        self.bridges.iter().all(has_bridge)
-            && self.read_only_disks.iter().all(|disk| locate(disk, mounts).is_some() || disk.exists())
+    pub fn footprint(&self, mount: &MountStatus, mounts: &[MountStatus]) -> Footprint {
+        let within =
+            |path: &PathBuf| locate(path, mounts).filter(|(other, _)| *other == mount).map(|(_, within)| within);
+        let named = self.needs.iter().filter_map(|need| match need {
+            Need::Path("disk" | "backing file", _) => None,
+            Need::Path(_, path) => Some(path),
+            _ => None,
+        });
+        let others = named.chain(self.state.iter().map(|(_, path)| path)).map(|path| (path, PinKind::Other));
+        let images = self.read_only_disks.iter().filter(|path| !path.to_string_lossy().contains(TRANSIENT));
+        let all = others
+            .chain(images.map(|path| (path, PinKind::Image)))
+            .chain(self.tpm_state.iter().map(|path| (path, PinKind::TpmState)));
+        Footprint {
+            memory: self.memory.clone(),
+            files: all.filter_map(|(path, kind)| Some((within(path)?, kind))).collect(),
+            bases: self.backing_files.iter().map(|base| within(base).unwrap_or(base.clone())).collect(),
+            tpm_state: self.tpm_state.as_ref().and_then(within),
+        }
+    }
+
+    /// The first of its writable disks that is on a mount, within its volume.
+    pub(crate) fn first_disk(&self, mounts: &[MountStatus]) -> Option<PathBuf> {
+        self.writable_disks.iter().find_map(|disk| locate(disk, mounts)).map(|(_, within)| within)
+    }
+
+    /// libvirt creates them at each start, and deletes them when the guest ends in order.
+    pub(crate) fn transient_overlays(&self, name: &str) -> impl Iterator<Item = String> {
+        self.transient_disks.iter().map(move |disk| format!("{}{TRANSIENT}{name}", disk.display()))
     }
 }
 
 /// Follows symbolic links until the path enters a mount. The rest of it is taken as it is written.
-fn locate<'m>(path: &Path, mounts: &'m [MountStatus]) -> Option<(&'m MountStatus, PathBuf)> {
+pub(crate) fn locate<'m>(path: &Path, mounts: &'m [MountStatus]) -> Option<(&'m MountStatus, PathBuf)> {
     let mount_of = |path: &Path| mounts.iter().find(|mount| path.starts_with(&mount.mount_point));
     let mut path = path.to_owned();
     'link: for _ in 0..MOST_LINKS {
@@ -222,6 +268,15 @@ mod tests {
             assert!(why.contains(cause), "{why}");
         }
         assert!(disks_of("", &disk("/srv/a.raw", "")).unwrap_err().contains("not on a Weft mount"));
+    }
+
+    #[test]
+    fn the_state_of_a_tpm_is_where_its_source_says() {
+        let with = |path: &str| {
+            let tpm = format!("<tpm><backend type='emulator'><source type='dir' path='{path}'/></backend></tpm>");
+            disks_of("", &(disk("/mnt/vms/a", "") + &tpm))
+        };
+        assert!(with("/mnt/vms/tpm").is_ok() && with("/srv/tpm").unwrap_err().contains("TPM state /srv/tpm"));
     }
 
     #[test]

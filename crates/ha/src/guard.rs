@@ -139,6 +139,12 @@ pub(crate) fn running() -> io::Result<Vec<(Guest, Option<MountStatus>)>> {
     Ok(guests.into_iter().filter(Guest::is_running).map(with_mount).collect())
 }
 
+/// Whether a protected guest runs on this host.
+#[must_use]
+pub fn has_guests() -> bool {
+    running().is_ok_and(|guests| !guests.is_empty())
+}
+
 /// The life of the guard's thread.
 pub(crate) fn keep() -> ! {
     let (mut known, mut ordered) = (Vec::new(), BTreeMap::<String, (ProcessName, Order, Sightings)>::new());

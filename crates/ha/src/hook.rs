@@ -9,7 +9,7 @@ mod tests;
 
 pub use marks::Marks;
 
-use crate::admission::{Arrival, admit};
+use crate::admission::{Arrival, Offer, admit};
 use crate::definition::{Definition, Placed};
 use crate::guard::{self, Guest, Order};
 use crate::record::{Holder, Vm};
@@ -92,7 +92,7 @@ pub(crate) async fn install() -> io::Result<()> {
     }
 }
 
-fn running_daemons() -> Vec<ProcessName> {
+pub(crate) fn running_daemons() -> Vec<ProcessName> {
     let running = |(name, pid_file): (&str, &str)| {
         let daemon = ProcessName::of(std::fs::read_to_string(pid_file).ok()?.trim().parse().ok()?)?;
         (std::fs::read_to_string(format!("/proc/{}/comm", daemon.pid)).ok()?.trim() == name).then_some(daemon)
@@ -167,7 +167,16 @@ async fn arrive(
         }
         let lives = store::lives(&store::asking(client), client.volume().id).await.doing("list the sessions")?;
         let me = Holder { host: mount.host.clone(), session: mount.session };
-        *vm = admit(name, vm, (&me, &disks), &lives, arrival).map_err(Failure::input)?;
+        let has_them = |earlier: Definition| earlier.place(mounts).is_ok_and(|placed| placed.disks == disks);
+        let is_of_snapshot = disks != vm.disks && crate::libvirt::snapshot_definitions(name).any(has_them);
+        let tpm_state = definition.footprint(mount, mounts).tpm_state;
+        let offer = Offer { disks: &disks, is_of_snapshot, tpm_state: tpm_state.as_deref() };
+        *vm = admit(name, vm, (&me, offer), &lives, arrival).map_err(Failure::input)?;
+        // A dead host has left them behind, and libvirt 9 would refuse the start. It says why if this fails.
+        definition
+            .transient_overlays(name)
+            .filter(|_| vm.target.is_none())
+            .for_each(|overlay| drop(std::fs::remove_file(overlay)));
         Ok(Some(vm.grace()))
     };
     store::update(client, name, change).await.doing(format!("record VM {name}"))?

@@ -7,26 +7,37 @@
 //! | `record`, `store` | the records of VMs and hosts, and how their volume keeps them |
 //! | `decision`, `admission`, `standbys` | pure: what an agent does next, which starts the hook admits, which host is first in line |
 //! | `definition`, `libvirt` | a domain's XML, and calls of `virsh` |
+//! | `placement`, `memory` | which host takes which VM when several need memory at once |
+//! | `needs`, `checks`, `drift` | what a domain refers to, whether this host has it, and whether definitions differ |
+//! | `paths`, `pinning` | the files that no client may delete |
 //! | `guard`, `network` | stopping this host's guests while their mount has no lease |
 //! | `remount` | replacing a mount that is fenced or dead |
 //! | `hook` | libvirt's hook |
-//! | `agent`, `volume` | `weft ha run` |
+//! | `agent`, `volume`, `resources` | `weft ha run` |
 //! | `overview` | the state of a VM for lists and health |
 
 pub mod admission;
 mod agent;
+mod checks;
 pub mod decision;
 pub mod definition;
+pub mod drift;
 pub mod guard;
 pub mod hook;
 pub mod libvirt;
+mod memory;
 #[cfg(test)]
 mod model;
 pub mod mutants;
+mod needs;
 mod network;
 pub mod overview;
+pub mod paths;
+mod pinning;
+pub mod placement;
 pub mod record;
 mod remount;
+mod resources;
 pub mod standbys;
 pub mod store;
 mod volume;
@@ -35,3 +46,5 @@ pub use agent::run;
 
 /// What `weft client list` shows for the session of an agent.
 pub const AGENT_PROGRAM: &str = "weft ha run";
+/// Exists while this host is being shut down.
+pub const LEAVING_MARK: &str = "/run/weft/ha/leaving";

@@ -2,17 +2,21 @@
 
 use crate::decision::{Domain, Ended};
 use crate::definition::Definition;
+use crate::record::Halt;
 use std::collections::BTreeMap;
+use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, SystemTime};
 use weft_command::process::ProcessName;
 
-const URI: &str = "qemu:///system";
+pub const URI: &str = "qemu:///system";
 const DEFINITIONS: &str = "/etc/libvirt/qemu";
 const RUNNING: &str = "/run/libvirt/qemu";
+const SNAPSHOTS: &str = "/var/lib/libvirt/qemu/snapshot";
+const LOGS: &str = "/var/log/libvirt/qemu";
 /// For what libvirt answers from its memory.
-const PATIENCE: Duration = Duration::from_secs(20);
+pub const PATIENCE: Duration = Duration::from_secs(20);
 /// A start waits for QEMU to allocate the guest's memory.
 pub const ACTION_PATIENCE: Duration = Duration::from_secs(300);
 
@@ -21,9 +25,22 @@ pub const ACTION_PATIENCE: Duration = Duration::from_secs(300);
 /// # Errors
 /// What it has said, in one line.
 pub async fn virsh(words: &[&str], patience: Duration) -> Result<String, String> {
+    virsh_at(URI, words, "", patience).await
+}
+
+/// As [`virsh`], for any libvirt. `input` is what `/dev/stdin` has.
+///
+/// # Errors
+/// As [`virsh`].
+pub async fn virsh_at(uri: &str, words: &[&str], input: &str, patience: Duration) -> Result<String, String> {
+    let in_memory = || {
+        let mut file = std::fs::File::from(rustix::fs::memfd_create("input", rustix::fs::MemfdFlags::CLOEXEC)?);
+        file.write_all(input.as_bytes()).and_then(|()| file.rewind()).map(|()| Stdio::from(file))
+    };
+    let input = in_memory().map_err(|error| format!("could not run virsh ({error})"))?;
     let mut command = tokio::process::Command::new("virsh");
-    command.args(["--connect", URI, "--quiet"]).args(words).env("LC_ALL", "C.UTF-8").env_remove("LANGUAGE");
-    let output = tokio::time::timeout(patience, command.stdin(Stdio::null()).kill_on_drop(true).output()).await;
+    command.args(["--connect", uri, "--quiet"]).args(words).env("LC_ALL", "C.UTF-8").env_remove("LANGUAGE");
+    let output = tokio::time::timeout(patience, command.stdin(input).kill_on_drop(true).output()).await;
     let output = output
         .map_err(|_| format!("`virsh {}` did not end within {} s", words.join(" "), patience.as_secs()))?
         .map_err(|error| format!("could not run virsh ({error}): install libvirt-clients"))?;
@@ -39,10 +56,16 @@ pub async fn virsh(words: &[&str], patience: Duration) -> Result<String, String>
 /// # Errors
 /// As [`virsh`].
 pub async fn domains() -> Result<BTreeMap<String, Domain>, String> {
+    Ok(states().await?.into_iter().map(|(name, (domain, _))| (name, domain)).collect())
+}
+
+pub(crate) type States = BTreeMap<String, (Domain, Option<Halt>)>;
+
+pub(crate) async fn states() -> Result<States, String> {
     virsh(&["domstats", "--state", "--raw", "--nowait"], PATIENCE).await.map(|text| parse_states(&text))
 }
 
-fn parse_states(text: &str) -> BTreeMap<String, Domain> {
+fn parse_states(text: &str) -> States {
     let (mut all, mut name, mut state) = (BTreeMap::new(), "", "");
     for line in text.lines() {
         if let Some(quoted) = line.strip_prefix("Domain: '").and_then(|rest| rest.strip_suffix('\'')) {
@@ -58,7 +81,12 @@ fn parse_states(text: &str) -> BTreeMap<String, Domain> {
                 ("3", "2" | "11" | "12" | "13") => Domain::InTransit,
                 _ => Domain::Running,
             };
-            all.insert(name.to_owned(), domain);
+            let halt = match (state, reason) {
+                ("3", "5") => Some(Halt::IoError),
+                ("6", _) | ("3", "6" | "10") => Some(Halt::Crashed),
+                _ => None,
+            };
+            all.insert(name.to_owned(), (domain, halt));
         }
     }
     all
@@ -106,15 +134,60 @@ pub fn age_of(name: &str) -> Option<Duration> {
     pid_file(name).metadata().and_then(|file| file.modified()).ok()?.elapsed().ok()
 }
 
+/// The definitions that the domain had when this host's libvirt took its snapshots.
+pub(crate) fn snapshot_definitions(name: &str) -> impl Iterator<Item = Definition> {
+    std::fs::read_dir(Path::new(SNAPSHOTS).join(name)).into_iter().flatten().flatten().filter_map(|file| {
+        let xml = std::fs::read_to_string(file.path()).ok()?;
+        crate::definition::child(roxmltree::Document::parse(&xml).ok()?.root_element(), "domain").map(Definition::of)
+    })
+}
+
+/// Whether another process than libvirt has ended the domain's QEMU with a signal. libvirt reports that as a shutdown.
+pub(crate) fn was_killed(name: &str) -> bool {
+    const TAIL_BYTES: u64 = 4096;
+    let tail = || {
+        let (mut log, mut tail) = (std::fs::File::open(Path::new(LOGS).join(format!("{name}.log")))?, Vec::new());
+        log.seek(SeekFrom::Start(log.metadata()?.len().saturating_sub(TAIL_BYTES)))?;
+        log.read_to_end(&mut tail).map(|_| tail)
+    };
+    let daemons: Vec<i32> = crate::hook::running_daemons().iter().map(|daemon| daemon.pid).collect();
+    tail().is_ok_and(|tail| tells_of_kill(&String::from_utf8_lossy(&tail), &daemons))
+}
+
+fn tells_of_kill(log: &str, daemons: &[i32]) -> bool {
+    let last_run = log.rsplit("starting up libvirt").next().unwrap_or_default();
+    let sender = last_run
+        .lines()
+        .find_map(|line| line.split_once("terminating on signal")?.1.split_once("from pid ")?.1.split_once(' '));
+    // A confined QEMU cannot read the sender's name.
+    sender.is_some_and(|(pid, program)| {
+        let is_libvirt = program.contains("libvirtd")
+            || program.contains("virtqemud")
+            || pid.parse().is_ok_and(|pid| daemons.contains(&pid));
+        !is_libvirt && !daemons.is_empty() && !last_run.contains("reason=destroyed")
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
+    fn only_a_signal_of_the_last_run_from_another_process_is_a_kill() {
+        let line = |sender: &str| format!("qemu-system-x86_64: terminating on signal 15 from pid {sender}\n");
+        assert!(tells_of_kill(&line("9 (<unknown process>)"), &[7]));
+        for log in
+            [line("7 (<unknown process>)"), line("5 (/usr/sbin/libvirtd)"), line("9 (bash)") + "starting up libvirt"]
+        {
+            assert!(!tells_of_kill(&log, &[7]), "{log}");
+        }
+    }
+
+    #[test]
     fn a_shutdown_a_crash_and_a_migration_are_told_apart() {
         let of = |state: u8, reason: u8| {
             let text = format!("Domain: 'it's a vm'\n  state.state={state}\n  state.reason={reason}\n\n");
-            parse_states(&text)["it's a vm"]
+            parse_states(&text)["it's a vm"].0
         };
         assert_eq!([of(1, 1), of(3, 1), of(3, 5)], [Domain::Running; 3]);
         assert_eq!([of(3, 2), of(3, 11)], [Domain::InTransit; 2]);

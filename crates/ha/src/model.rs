@@ -2,11 +2,11 @@
 //!
 //! QEMU's image lock is left out, so that it cannot hide a wrong decision.
 
-use crate::admission::{Arrival, admit};
+use crate::admission::{Arrival, Offer, admit};
 use crate::decision::{self, Action, Domain, Ended, View, Watch};
 use crate::guard::{Order, order};
 use crate::mutants::{Mutant, plant};
-use crate::record::{Holder, Host, Lives, Vm, Wanted};
+use crate::record::{Halt, Holder, Host, Lives, Vm, Wanted};
 use crate::standbys;
 use std::collections::BTreeMap;
 use weft_command::mount_status::MountStatus;
@@ -33,7 +33,7 @@ pub fn mount_at(path: &str) -> MountStatus {
     }
 }
 
-fn must(holds: bool, what: &str) -> Checked {
+pub fn must(holds: bool, what: &str) -> Checked {
     if holds { Ok(()) } else { Err(what.to_owned()) }
 }
 
@@ -58,6 +58,8 @@ struct World {
     evictions: u32,
     spared_at_seconds: u64,
     can_start: bool,
+    halt: Option<Halt>,
+    has_space: bool,
 }
 
 impl World {
@@ -82,6 +84,8 @@ impl World {
             evictions: 0,
             spared_at_seconds: 0,
             can_start: true,
+            halt: None,
+            has_space: true,
         };
         world.run(5)?;
         must(world.running() == [0] && world.starts == 1, "the first host in line starts it")?;
@@ -166,7 +170,16 @@ impl World {
             .iter()
             .position(|host| *host == me.host)
             .map(|turn| turn as u32);
-        match self.machines[at].watch.decide(&View { now, me: &me, vm: &vm, lives: &lives, domain, live: None, turn }) {
+        match self.machines[at].watch.decide(&View {
+            now,
+            me: &me,
+            vm: &vm,
+            lives: &lives,
+            domain,
+            halt: self.halt,
+            live: None,
+            turn,
+        }) {
             Some(Action::Evict(session)) => {
                 let (heard, struck) = self.sessions.get_mut(&session).ok_or("an unknown session is evicted")?;
                 must(self.seconds - *heard >= GRACE_SECONDS, "a host is evicted before its grace time")?;
@@ -175,7 +188,10 @@ impl World {
             Some(Action::Spare(_)) => self.spared_at_seconds = self.seconds,
             Some(Action::Record(next, _)) => self.vm = *next,
             Some(Action::Start) => return self.start(at),
-            Some(Action::Shutdown | Action::Destroy) => self.machines[at].domain = Domain::Off(Ended::OnPurpose),
+            Some(Action::Shutdown | Action::Destroy) => {
+                (self.machines[at].domain, self.halt) = (Domain::Off(Ended::OnPurpose), None)
+            }
+            Some(Action::Resume) => self.halt = self.halt.filter(|_| !self.has_space),
             None => {}
         }
         Ok(())
@@ -195,7 +211,13 @@ impl World {
     }
 
     fn arrive(&mut self, at: usize, arrival: Arrival, domain: Domain) -> Checked {
-        self.vm = admit("vm", &self.vm, (&self.holder(at), &["disk".to_owned()]), &self.lives(), arrival)?;
+        self.vm = admit(
+            "vm",
+            &self.vm,
+            (&self.holder(at), Offer { disks: &["disk".to_owned()], ..Offer::default() }),
+            &self.lives(),
+            arrival,
+        )?;
         (self.machines[at].domain, self.machines[at].guest_session) = (domain, self.machines[at].mount.session);
         Ok(())
     }
@@ -319,6 +341,32 @@ fn a_shutdown_stays_and_a_crash_does_not() -> Checked {
     must(world.running().is_empty() && world.vm.owner.is_none(), "it is stopped on request")
 }
 
+fn a_paused_guest_is_resumed_and_a_panicked_one_restarted() -> Checked {
+    let mut world = World::new()?;
+    (world.halt, world.has_space) = (Some(Halt::IoError), false);
+    world.run(100)?;
+    must(world.vm.halt == Some(Halt::IoError), "the pause is recorded")?;
+    world.has_space = true;
+    world.run(25)?;
+    must((world.halt, world.vm.halt, world.starts) == (None, None, 1), "the same guest goes on")?;
+    world.halt = Some(Halt::Crashed);
+    world.run(30)?;
+    must(world.running() == [1] && world.vm.halt.is_none(), "a guest that has panicked is started again")
+}
+
+fn only_its_last_host_reverts_a_vm_or_changes_its_tpm() -> Checked {
+    let mut world = World::new()?;
+    (world.vm.owner, world.vm.footprint.tpm_state) = (None, Some("tpm".into()));
+    let admits = |offer| {
+        [0, 1].map(|at| admit("vm", &world.vm, (&world.holder(at), offer), &world.lives(), Arrival::Start).is_ok())
+    };
+    let (same, base) =
+        (Offer { disks: &world.vm.disks, is_of_snapshot: false, tpm_state: Some("tpm".as_ref()) }, ["base".to_owned()]);
+    must(admits(same) == [true, true], "any host starts it")?;
+    must(admits(Offer { disks: &base, is_of_snapshot: true, ..same }) == [true, false], "the revert")?;
+    must(admits(Offer { tpm_state: Some("other".as_ref()), ..same }) == [true, false], "the other TPM")
+}
+
 fn three_failures_end_the_attempts() -> Checked {
     let mut world = World::new()?;
     (world.can_start, world.machines[0].is_cut) = (false, true);
@@ -328,8 +376,15 @@ fn three_failures_end_the_attempts() -> Checked {
 
 fn the_hook_refuses_other_disks_and_saved_memory() -> Checked {
     let world = World::new()?;
-    let asked =
-        |disk: &str, arrival| admit("vm", &world.vm, (&world.holder(0), &[disk.to_owned()]), &world.lives(), arrival);
+    let asked = |disk: &str, arrival| {
+        admit(
+            "vm",
+            &world.vm,
+            (&world.holder(0), Offer { disks: &[disk.to_owned()], ..Offer::default() }),
+            &world.lives(),
+            arrival,
+        )
+    };
     must(asked("disk", Arrival::Start).is_ok(), "the owner may start it")?;
     must(asked("base", Arrival::Start).is_err() && asked("disk", Arrival::Restore).is_err(), "both are refused")
 }
@@ -363,6 +418,10 @@ fn every_rule_holds_and_its_planted_bug_is_caught() {
             Mutant::ClaimAtEviction => a_host_that_is_evicted_by_hand_has_its_lease_first,
             Mutant::IgnoreMigration | Mutant::AdmitBesideOwner => no_start_slips_into_a_migration,
             Mutant::RestartAfterShutdown => a_shutdown_stays_and_a_crash_does_not,
+            Mutant::MemoryForEachAlone => crate::placement::tests::memory_goes_by_priority_as_it_was_shown,
+            Mutant::StartBesidePartner => crate::placement::tests::partners_share_a_host_only_as_a_last_resort,
+            Mutant::CrashCountsAsShutdown => a_paused_guest_is_resumed_and_a_panicked_one_restarted,
+            Mutant::RevertAnywhere | Mutant::AdmitOtherTpm => only_its_last_host_reverts_a_vm_or_changes_its_tpm,
             Mutant::StartForEver => three_failures_end_the_attempts,
             Mutant::AdmitOtherDisks => the_hook_refuses_other_disks_and_saved_memory,
             // The tests of `hook` plant it, because the model runs no script.

@@ -27,4 +27,14 @@ weft_types::planted_bugs! {
     LeaveUnmarked,
     /// Any client that asks about a file of a silent host has it evicted within the grace time.
     SpareNobody,
+    /// A host stands by for more VMs of one other host than it has memory for.
+    MemoryForEachAlone,
+    /// A VM is started beside the one from which it is to be apart, although another host could take it.
+    StartBesidePartner,
+    /// A crashed guest that the agent has destroyed counts as shut down.
+    CrashCountsAsShutdown,
+    /// The disks of a libvirt snapshot are admitted on a host that the VM has left.
+    RevertAnywhere,
+    /// A definition is admitted that would give the guest a blank TPM.
+    AdmitOtherTpm,
 }

@@ -1,6 +1,7 @@
 //! The state of each protected VM, as `weft ha list`, health and the monitor show it. Pure.
 
-use crate::record::{Lives, Vm, Wanted};
+use crate::placement::{self, Planned};
+use crate::record::{Halt, Lives, Priority, Unprotected, Vm, Wanted};
 use crate::standbys;
 use crate::store::Records;
 use serde::Serialize;
@@ -19,6 +20,10 @@ pub enum State {
     Failed,
     /// Its host has a lease and runs no agent, so the record may be out of date.
     Unknown,
+    /// By an I/O error.
+    Paused,
+    /// Its QEMU still runs, and is about to be replaced.
+    Crashed,
 }
 
 impl State {
@@ -33,6 +38,8 @@ impl State {
             Self::Down => "down",
             Self::Failed => "failed",
             Self::Unknown => "unknown",
+            Self::Paused => "paused",
+            Self::Crashed => "crashed",
         }
     }
 }
@@ -56,6 +63,15 @@ pub struct VmState {
     pub failure: Option<String>,
     /// What was attached to the running guest that a restart would lack.
     pub uncovered: Option<String>,
+    pub priority: Priority,
+    /// The VMs that are to run on other hosts.
+    pub apart: Vec<String>,
+    /// Those of them that run on its host all the same.
+    pub together_with: Vec<String>,
+    /// How the definitions of other hosts differ from that of its last host, a phrase for each.
+    pub drift: Vec<String>,
+    /// It has no standby because the other VMs of its host would take their memory.
+    pub is_crowded_out: bool,
 }
 
 fn shown(text: &str) -> String {
@@ -73,6 +89,8 @@ fn state_of(name: &str, vm: &Vm, records: &Records, lives: &Lives) -> State {
         (_, Some(owner)) if !sees_it(&owner.host) => State::Unknown,
         (Wanted::Stopped, Some(_)) => State::Stopping,
         (Wanted::Stopped, None) => State::Stopped,
+        (Wanted::Running, Some(_)) if vm.halt == Some(Halt::IoError) => State::Paused,
+        (Wanted::Running, Some(_)) if vm.halt == Some(Halt::Crashed) => State::Crashed,
         (Wanted::Running, Some(_)) if vm.target.is_some() => State::Migrating,
         (Wanted::Running, Some(_)) if vm.has_started => State::Running,
         (Wanted::Running, Some(_)) => State::Starting,
@@ -84,23 +102,44 @@ fn state_of(name: &str, vm: &Vm, records: &Records, lives: &Lives) -> State {
 /// Sorted by name.
 #[must_use]
 pub fn of(volume: &str, records: &Records, lives: &Lives) -> Vec<VmState> {
+    after_others(volume, records, lives, &mut Planned::default())
+}
+
+/// As [`of`], when the VMs of other volumes take memory of the same hosts.
+pub fn after_others(volume: &str, records: &Records, lives: &Lives, planned: &mut Planned) -> Vec<VmState> {
+    let lines = placement::lines(records, lives, planned);
     let state = |(name, vm): (&String, &Vm)| {
-        let state = state_of(name, vm, records, lives);
-        let runs_on = vm.owner.as_ref().filter(|owner| lives.is_alive(owner.session)).map(|owner| owner.host.as_str());
+        let (state, line, runs_on) = (state_of(name, vm, records, lives), &lines[name], placement::runs_on(vm, lives));
         let is_other = |host: &&str| Some(*host) != runs_on;
         let obstacle = |host: &str| {
-            standbys::obstacle(name, records.hosts.get(host), lives).map(|why| format!("{} {why}", shown(host)))
+            let crowded = line
+                .crowded
+                .iter()
+                .any(|it| it == host)
+                .then_some("has too little free memory after the VMs that start before it");
+            standbys::obstacle(name, records.hosts.get(host), lives)
+                .or(crowded)
+                .map(|why| shown(&format!("{host} {why}")))
         };
+        let drift = |host: &str| {
+            let (parts, last) = (standbys::drift(name, vm, &records.hosts, host), vm.last_host.as_ref()?);
+            let is_news =
+                !parts.is_empty() && [host, last].iter().all(|host| lives.is_alive(records.hosts[*host].agent));
+            is_news.then(|| shown(&format!("{host} differs from {last} in {}", parts.join(", "))))
+        };
+        let partners = || placement::partners(name, &records.vms);
+        let is_beside = |other: &Vm| runs_on.is_some() && placement::runs_on(other, lives) == runs_on;
         VmState {
             name: shown(name),
             volume: volume.to_owned(),
             state,
             host: vm.owner.as_ref().filter(|_| state != State::Stopped).map(|owner| shown(&owner.host)),
-            standbys: standbys::in_line(name, vm, &records.hosts, lives)
-                .into_iter()
-                .filter(is_other)
-                .map(shown)
-                .collect(),
+            standbys: line.hosts.iter().map(|(host, _)| shown(host)).collect(),
+            priority: vm.priority,
+            apart: partners().map(|(other, _)| shown(other)).collect(),
+            together_with: partners().filter(|(_, other)| is_beside(other)).map(|(other, _)| shown(other)).collect(),
+            drift: standbys::allowed(name, vm, &records.hosts).into_iter().filter_map(drift).collect(),
+            is_crowded_out: line.hosts.is_empty() && !line.crowded.is_empty(),
             obstacles: standbys::allowed(name, vm, &records.hosts)
                 .into_iter()
                 .filter(is_other)
@@ -118,7 +157,7 @@ pub fn of(volume: &str, records: &Records, lives: &Lives) -> Vec<VmState> {
 
 /// The guests that are not protected and whose mount was fenced, each with its host, unless they run on another mount by now.
 #[must_use]
-pub fn fenced_guests(records: &Records, lives: &Lives) -> Vec<(String, String)> {
+pub fn fenced_guests(records: &Records, lives: &Lives) -> Vec<(String, String, Unprotected)> {
     let all = || {
         records
             .hosts
@@ -129,7 +168,10 @@ pub fn fenced_guests(records: &Records, lives: &Lives) -> Vec<(String, String)> 
         records.vms.contains_key(name)
             || all().any(|(_, other, guest)| other == name && lives.get(guest.session).is_some())
     };
-    all().filter(|(_, name, _)| !runs(name)).map(|(host, name, _)| (shown(name), shown(host))).collect()
+    all()
+        .filter(|(_, name, _)| !runs(name))
+        .map(|(host, name, guest)| (shown(name), shown(host), guest.clone()))
+        .collect()
 }
 
 impl VmState {
@@ -145,6 +187,20 @@ impl VmState {
             return how.to_owned();
         }
         self.obstacles.join("; ")
+    }
+
+    /// What needs attention beside [`Self::trouble`], each with its subject.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<(&'static str, String)> {
+        let (name, host) = (weft_command::shell_word(self.name.as_bytes()), self.host.as_deref().unwrap_or("its host"));
+        let drift = (!self.drift.is_empty()).then(|| {
+            let how = self.drift.join("; ");
+            ("definition", format!("VM {name} has different definitions ({how}): run `weft ha sync {name}` on the host that has the right one"))
+        });
+        let together = self.together_with.iter().find(|other| **other > self.name).map(|other| {
+            ("apart", format!("VM {name} and VM {other} are to run apart, and both run on {host}: migrate one of them"))
+        });
+        drift.into_iter().chain(together).collect()
     }
 
     /// What an administrator has to act on, and whether the VM is down by it.
@@ -172,6 +228,19 @@ impl VmState {
                 )
             }
             State::Down => (true, format!("VM {name} is down: {} is about to start it", self.standbys[0])),
+            State::Paused => (
+                true,
+                format!(
+                    "VM {name} is paused on {host} by an I/O error, and is resumed when its cause has ended: see `virsh domblkerror {name}` there, and the volume's free space and quota"
+                ),
+            ),
+            State::Crashed => (true, format!("VM {name} has crashed on {host}, and is about to be restarted")),
+            State::Running if self.is_crowded_out => (
+                false,
+                format!(
+                    "the other hosts lack the memory to absorb the loss of {host}, so VM {name} would stay down: free memory there, or raise its --priority"
+                ),
+            ),
             State::Unknown => (
                 false,
                 format!(

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use weft_command::process::ProcessName;
 use weft_proto::control::SessionLife;
+use weft_proto::pins::PinKind;
 use weft_types::SessionId;
 
 pub const DEFAULT_GRACE: Duration = Duration::from_secs(30);
@@ -38,6 +39,41 @@ pub struct Failure {
     pub why: String,
 }
 
+/// The first starts first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, Debug)]
+#[serde(rename_all = "snake_case")]
+pub enum Priority {
+    High,
+    #[default]
+    Normal,
+    Low,
+}
+
+/// Why a guest does not work although its QEMU runs.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[serde(rename_all = "snake_case")]
+pub enum Halt {
+    IoError,
+    Crashed,
+}
+
+/// MiB by the size of their pages in KiB, or by [`ORDINARY_PAGES`].
+pub type Memory = BTreeMap<u64, u64>;
+pub const ORDINARY_PAGES: u64 = 0;
+
+/// What a VM uses beside its writable disks, as of its last run.
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize, Debug)]
+#[serde(default)]
+pub struct Footprint {
+    pub memory: Memory,
+    /// By their paths within the volume.
+    pub files: BTreeMap<PathBuf, PinKind>,
+    /// The backing files of its disks. Those within the volume are relative to its root.
+    pub bases: Vec<PathBuf>,
+    /// Within the volume.
+    pub tpm_state: Option<PathBuf>,
+}
+
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Vm {
     pub wanted: Wanted,
@@ -61,11 +97,23 @@ pub struct Vm {
     /// What was attached to the running guest that the fence does not cover.
     #[serde(default)]
     pub uncovered: Option<String>,
+    #[serde(default)]
+    pub priority: Priority,
+    /// The VMs that are to run on other hosts. It holds for both, whichever record has it.
+    #[serde(default)]
+    pub apart: Vec<String>,
+    #[serde(default)]
+    pub footprint: Footprint,
+    #[serde(default)]
+    pub halt: Option<Halt>,
+    /// Where it ran or was added last. That host's definition counts while the VM is stopped.
+    #[serde(default)]
+    pub last_host: Option<String>,
 }
 
 impl Vm {
     #[must_use]
-    pub const fn new(disks: Vec<String>) -> Self {
+    pub fn new(disks: Vec<String>) -> Self {
         Self {
             wanted: Wanted::Stopped,
             hosts: Vec::new(),
@@ -78,6 +126,11 @@ impl Vm {
             failures: Vec::new(),
             local_bases: Vec::new(),
             uncovered: None,
+            priority: Priority::Normal,
+            apart: Vec::new(),
+            footprint: Footprint::default(),
+            halt: None,
+            last_host: None,
         }
     }
 
@@ -95,7 +148,7 @@ impl Vm {
     #[must_use]
     pub fn claimed_by(&self, holder: &Holder) -> Self {
         let (owner, starts) = (Some(holder.clone()), self.starts.wrapping_add(1));
-        Self { wanted: Wanted::Running, owner, target: None, has_started: false, starts, ..self.clone() }
+        Self { wanted: Wanted::Running, owner, target: None, has_started: false, halt: None, starts, ..self.clone() }
     }
 
     /// The record after the owner's guest failed to start or has crashed.
@@ -108,7 +161,7 @@ impl Vm {
 }
 
 /// QEMU's cause comes last, behind its whole command line.
-fn shortened(text: &str) -> String {
+pub(crate) fn shortened(text: &str) -> String {
     const HEAD: usize = 80;
     const TAIL: usize = 220;
     let characters: Vec<char> = text.chars().collect();
@@ -165,10 +218,38 @@ pub struct Host {
     /// The other guests that run from the volume here. An eviction fences them too, and their locks no longer name them then.
     #[serde(default)]
     pub unprotected: BTreeMap<String, Unprotected>,
+    /// It is being shut down.
+    #[serde(default)]
+    pub is_leaving: bool,
+    /// Without what its starting guests are about to take. `None` from an earlier release.
+    #[serde(default)]
+    pub free_memory: Option<Memory>,
+    /// By VM: its obstacle in full, to follow the name of the host.
+    #[serde(default)]
+    pub reasons: BTreeMap<String, String>,
+    /// By VM.
+    #[serde(default)]
+    pub definitions: BTreeMap<String, crate::drift::Digest>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+impl Host {
+    /// Drops details until the record fits into an extended attribute.
+    pub(crate) fn fit(&mut self) {
+        let size_bytes = serde_json::to_vec(self).map_or(0, |json| json.len());
+        let mut excess_bytes = size_bytes.saturating_sub(weft_types::limits::MAX_XATTR_VALUE_BYTES - 1);
+        while excess_bytes > 0 {
+            let digest = || self.definitions.pop_last().map(|(name, digest)| (name, digest.0));
+            let Some((name, text)) = self.reasons.pop_last().or_else(digest) else { return };
+            excess_bytes = excess_bytes.saturating_sub(name.len() + text.len());
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Unprotected {
+    /// Its first writable disk within the volume. The guest is given up when that is deleted.
+    #[serde(default)]
+    pub disk: Option<PathBuf>,
     pub session: SessionId,
     pub process: ProcessName,
 }

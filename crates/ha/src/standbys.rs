@@ -1,15 +1,17 @@
 //! Which hosts could start a VM, and in which order they try. Every host computes the same from the same records.
 
-use crate::record::{Host, Lives, Vm};
+use crate::record::{Host, Lives, Obstacle, Vm};
 use std::collections::BTreeMap;
 
 /// Why the host could not start the VM, to follow its name.
 #[must_use]
-pub fn obstacle(name: &str, host: Option<&Host>, lives: &Lives) -> Option<&'static str> {
+pub fn obstacle<'h>(name: &str, host: Option<&'h Host>, lives: &Lives) -> Option<&'h str> {
     match host {
         Some(host) if host.in_maintenance => Some("is in maintenance"),
+        Some(host) if lives.is_alive(host.agent) && host.is_leaving => Some("is shutting down"),
         Some(host) if lives.is_alive(host.agent) => {
-            host.vms.get(name).map_or(Some("has not checked it yet"), |obstacle| obstacle.map(|why| why.explain()))
+            let explain = |why: Obstacle| host.reasons.get(name).map_or(why.explain(), String::as_str);
+            host.vms.get(name).map_or(Some("has not checked it yet"), |obstacle| obstacle.map(explain))
         }
         _ => Some("is down, or lacks weft-ha.service or a mount of the volume"),
     }
@@ -27,11 +29,21 @@ pub fn allowed<'a>(name: &str, vm: &'a Vm, hosts: &'a BTreeMap<String, Host>) ->
     all
 }
 
-/// The hosts that could start it, the first in line first. Those on which it has just failed come last.
+/// In which parts the host's definition differs from that of the VM's last host.
+#[must_use]
+pub fn drift(name: &str, vm: &Vm, hosts: &BTreeMap<String, Host>, host: &str) -> Vec<&'static str> {
+    let digest = |host: &str| hosts.get(host)?.definitions.get(name);
+    let pair = vm.last_host.as_deref().and_then(digest).zip(digest(host));
+    pair.map(|(last, own)| last.differences(own)).unwrap_or_default()
+}
+
+/// The hosts that could start it alone, the first in line first. Those on which it has just failed, or with another definition, come last.
 #[must_use]
 pub fn in_line<'a>(name: &str, vm: &'a Vm, hosts: &'a BTreeMap<String, Host>, lives: &Lives) -> Vec<&'a str> {
     let mut able = allowed(name, vm, hosts);
     able.retain(|host| obstacle(name, hosts.get(*host), lives).is_none());
-    able.sort_by_key(|host| vm.failures.iter().filter(|failure| failure.host == *host).count());
+    able.sort_by_key(|host| {
+        (vm.failures.iter().filter(|failure| failure.host == *host).count(), !drift(name, vm, hosts, host).is_empty())
+    });
     able
 }

@@ -61,7 +61,7 @@ fn unexpected() -> ErrorKind {
     ErrorKind::Io("the leader's answer is not understood".to_owned())
 }
 
-async fn query(ask: &impl Ask, volume: VolumeId, query: Query) -> Result<NamespaceReply, ErrorKind> {
+pub(crate) async fn query(ask: &impl Ask, volume: VolumeId, query: Query) -> Result<NamespaceReply, ErrorKind> {
     match ask(ControlRequest::Query { volume, query }).await? {
         ControlReply::Namespace(reply) => *reply,
         _ => Err(unexpected()),

@@ -1,21 +1,28 @@
 //! An agent's work in one volume: every second it builds the view of each protected VM, carries out what `decision` says, and publishes
 //! which VMs this host could start. Must not know: why an action is right.
 
+mod readiness;
+
+use crate::checks::Checks;
 use crate::decision::{self, Action, Domain, Ended, Live, View, Watch};
-use crate::definition::{Definition, Placed};
+use crate::definition::Definition;
 use crate::guard::{self, Guest, Order};
 use crate::hook::Marks;
-use crate::libvirt::{self, ACTION_PATIENCE, Version};
+use crate::libvirt::{self, ACTION_PATIENCE, States, Version};
 use crate::network::Network;
-use crate::record::{Holder, Host, Lives, Obstacle, Unprotected, Vm};
+use crate::pinning::Pinning;
+use crate::placement::{self, Line, Planned};
+use crate::record::{Footprint, Halt, Holder, Host, Lives, Memory, Obstacle, Unprotected, Vm};
+use crate::resources::Resources;
 use crate::store::{self, Records};
-use crate::{AGENT_PROGRAM, standbys};
+use crate::{AGENT_PROGRAM, LEAVING_MARK, memory};
+use readiness::Readiness;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use weft_client::{Client, boot_time};
@@ -31,8 +38,6 @@ const LOOKS_BETWEEN_READS: u64 = 300;
 /// So that the record of a host fits into an extended attribute.
 const MOST_UNPROTECTED: usize = 100;
 const CALLS_AT_A_TIME: usize = 4;
-/// A guest takes its memory while it boots, so the kernel's figure lacks it for a while.
-const MEMORY_SHOWS_AFTER: Duration = Duration::from_secs(120);
 
 /// A volume of one cluster.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -51,14 +56,13 @@ pub struct Shared {
     used: Arc<Mutex<BTreeSet<VolumeKey>>>,
     sessions: RefCell<BTreeMap<VolumeKey, Client>>,
     calls: Semaphore,
-    /// The memory of the VMs that this host has claimed lately, by name.
-    promised_bytes: RefCell<BTreeMap<String, (Instant, u64)>>,
+    resources: RefCell<Resources>,
 }
 
 impl Shared {
     pub fn new(network: Arc<Network>, used: Arc<Mutex<BTreeSet<VolumeKey>>>) -> Self {
         let calls = Semaphore::new(CALLS_AT_A_TIME);
-        Self { network, used, sessions: RefCell::default(), calls, promised_bytes: RefCell::default() }
+        Self { network, used, sessions: RefCell::default(), calls, resources: RefCell::default() }
     }
 
     pub async fn close_sessions(&self) {
@@ -67,17 +71,16 @@ impl Shared {
             let _ = client.close().await;
         }
     }
+}
 
-    fn has_memory(&self, name: &str, definition: &Definition) -> bool {
-        let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-        let available_kib = text
-            .lines()
-            .find_map(|line| line.strip_prefix("MemAvailable:")?.split_whitespace().next()?.parse::<u64>().ok());
-        let mut promised = self.promised_bytes.borrow_mut();
-        promised.retain(|_, (at, _)| at.elapsed() < MEMORY_SHOWS_AFTER);
-        let to_others: u64 = promised.iter().filter(|(other, _)| *other != name).map(|(_, (_, bytes))| bytes).sum();
-        available_kib.is_none_or(|kib| kib * 1024 >= definition.memory_bytes + to_others)
-    }
+/// What one look knows of the host and the cluster.
+struct Scene<'a> {
+    mounts: &'a [MountStatus],
+    lives: &'a Lives,
+    lines: BTreeMap<String, Line>,
+    free_memory: Option<Memory>,
+    /// In this look. The lines do not know of them.
+    claimed: BTreeSet<String>,
 }
 
 struct Follower {
@@ -91,6 +94,8 @@ struct Follower {
     /// The calls of libvirt that are under way, by VM.
     calls: BTreeMap<String, JoinHandle<()>>,
     has_acted: bool,
+    checks: Checks,
+    pinning: Pinning,
 }
 
 /// Until the volume is not mounted any more, or the agent's session is fenced.
@@ -106,9 +111,20 @@ pub async fn follow(shared: Rc<Shared>, mount: MountStatus) {
     };
     shared.sessions.borrow_mut().insert(key.clone(), client.clone());
     let reports = tokio::task::spawn_local(weft_client::report_program(client.clone()));
-    let (records, watches, definitions, calls) = Default::default();
-    let mut follower =
-        Follower { shared, key, host: mount.host, client, records, watches, definitions, calls, has_acted: false };
+    let (records, watches, definitions, calls, checks, pinning) = Default::default();
+    let mut follower = Follower {
+        shared,
+        key,
+        host: mount.host,
+        client,
+        records,
+        watches,
+        definitions,
+        calls,
+        has_acted: false,
+        checks,
+        pinning,
+    };
     let mut trouble = None;
     for look in 0u64.. {
         let mounts = MountStatus::attached().unwrap_or_default();
@@ -118,6 +134,7 @@ pub async fn follow(shared: Rc<Shared>, mount: MountStatus) {
         if look % LOOKS_BETWEEN_READS == 0 {
             follower.records.forget();
             follower.definitions.clear();
+            follower.pinning.forget();
         }
         let now = follower.look(&mounts).await.err();
         if let Some(why) = now
@@ -146,18 +163,45 @@ impl Follower {
         if self.records.vms.is_empty() && self.records.hosts.is_empty() {
             return Ok(());
         }
-        let domains = if self.records.vms.is_empty() { Ok(BTreeMap::new()) } else { libvirt::domains().await };
-        let mut obstacles = BTreeMap::new();
-        for (name, vm) in self.records.vms.clone() {
-            let obstacle = match domains.as_ref().map(|all| all.get(&name)) {
-                Ok(domain) => self.look_at(&name, &vm, domain.copied(), (mounts, &lives)).await?,
-                Err(_) => Some(Obstacle::NoLibvirt),
+        let domains = if self.records.vms.is_empty() { Ok(BTreeMap::new()) } else { libvirt::states().await };
+        let lines = placement::lines(&self.records, &lives, &mut Planned::default());
+        let free_memory = self.shared.resources.borrow_mut().free_memory();
+        let (mut scene, mut report) =
+            (Scene { mounts, lives: &lives, lines, free_memory, claimed: BTreeSet::new() }, Host::default());
+        for (name, vm) in placement::in_order(&self.records.vms.clone()) {
+            let readiness = match domains.as_ref().map(|all| all.get(name)) {
+                Ok(state) => self.look_at(name, vm, state.copied(), &mut scene).await?,
+                Err(_) => Obstacle::NoLibvirt.into(),
             };
-            obstacles.insert(name, obstacle);
+            readiness.add_to(&mut report, name);
+            if domains.as_ref().is_ok_and(|all| all.contains_key(name)) {
+                report
+                    .definitions
+                    .extend(self.definition(name, Version::Persistent).await.map(|it| (name.clone(), it.digest)));
+            }
         }
-        let unprotected = self.unprotected(domains.as_ref().ok(), mounts).await;
-        self.publish((obstacles, unprotected), &lives).await?;
+        self.renew_checks_and_pins(&scene);
+        report.unprotected = self.unprotected(domains.as_ref().ok(), mounts).await;
+        self.publish(report, &scene).await?;
         domains.map(drop).map_err(ErrorKind::Io)
+    }
+
+    /// Whether this host keeps the VM's pins: its last host does, or else the first one that is alive.
+    fn looks_after(&self, vm: &Vm, lives: &Lives) -> bool {
+        let is_alive = |name: &&String| self.records.hosts.get(*name).is_some_and(|host| lives.is_alive(host.agent));
+        vm.last_host.iter().chain(self.records.hosts.keys()).find(is_alive) == Some(&self.host)
+    }
+
+    fn renew_checks_and_pins(&mut self, &Scene { mounts, lives, .. }: &Scene<'_>) {
+        let sessions = self.shared.sessions.borrow();
+        let client_of =
+            |mount: &MountStatus| Some((mount.mount_point.clone(), sessions.get(&VolumeKey::of(mount))?.clone()));
+        self.checks.renew(mounts, mounts.iter().filter_map(client_of).collect());
+        let mut vms = self.records.vms.clone();
+        vms.retain(|_, vm| self.looks_after(vm, lives));
+        if let Some(mount) = mounts.iter().find(|mount| VolumeKey::of(mount) == self.key) {
+            self.pinning.renew(&self.client, &mount.mount_point, vms);
+        }
     }
 
     fn forget_unprotected(&mut self, mounts: &[MountStatus]) {
@@ -184,14 +228,20 @@ impl Follower {
         self.definitions.get(&key).map(|(_, definition)| definition.clone())
     }
 
-    /// Returns why this host could not start the VM.
+    /// Returns whether this host could start the VM.
     async fn look_at(
         &mut self,
         name: &str,
         vm: &Vm,
-        domain: Option<Domain>,
-        (mounts, lives): (&[MountStatus], &Lives),
-    ) -> Result<Option<Obstacle>, ErrorKind> {
+        state: Option<(Domain, Option<Halt>)>,
+        scene: &mut Scene<'_>,
+    ) -> Result<Readiness, ErrorKind> {
+        let (mounts, lives, is_mine) =
+            (scene.mounts, scene.lives, placement::runs_on(vm, scene.lives) == Some(&self.host));
+        let domain = state.map(|(domain, _)| match domain {
+            Domain::Off(Ended::OnPurpose) if is_mine && libvirt::was_killed(name) => Domain::Off(Ended::Otherwise),
+            domain => domain,
+        });
         let is_active = matches!(domain, Some(Domain::Running | Domain::InTransit));
         let definition = match domain {
             Some(_) => self.definition(name, if is_active { Version::Live } else { Version::Persistent }).await,
@@ -202,35 +252,30 @@ impl Follower {
         };
         let mount = match &definition {
             Some(definition) => definition.mount(mounts).filter(is_usable),
-            None if domain.is_some() => return Ok(Some(Obstacle::NoLibvirt)),
+            None if domain.is_some() => return Ok(Obstacle::NoLibvirt.into()),
             // A transient domain vanishes when it ends, and the record may still name this host.
             None => mounts
                 .iter()
                 .filter(is_usable)
                 .find(|mount| vm.owner.iter().chain(&vm.target).any(|holder| holder.session == mount.session)),
         };
-        let placed = definition.as_ref().and_then(|definition| definition.place(mounts).ok());
-        let obstacle = match (&definition, &placed) {
-            (None, _) => Some(Obstacle::NotDefined),
-            _ if mount.is_none() => Some(Obstacle::NotMounted),
-            (_, None) => Some(Obstacle::Refused),
-            (_, Some(Placed { disks, .. })) if *disks != vm.disks => Some(Obstacle::OtherDisks),
-            _ if libvirt::has_autostart(name) => Some(Obstacle::Autostart),
-            (Some(definition), _)
-                if !definition.has_devices(mounts) || !vm.local_bases.iter().all(|base| base.exists()) =>
-            {
-                Some(Obstacle::MissingDevice)
-            }
-            (Some(definition), _) => {
-                (!is_active && !self.shared.has_memory(name, definition)).then_some(Obstacle::NoMemory)
-            }
+        if mount.is_some() && !is_mine {
+            self.shared.resources.borrow_mut().release(name);
+        }
+        let next = if is_active { self.definition(name, Version::Persistent).await } else { definition.clone() };
+        let readiness = match &next {
+            None => Obstacle::NotDefined.into(),
+            Some(_) if mount.is_none() => Obstacle::NotMounted.into(),
+            Some(next) => self
+                .readiness(name, vm, next, mounts)
+                .with_memory(next, scene.free_memory.as_ref().filter(|_| !is_active && !is_mine)),
         };
-        let Some(mount) = mount else { return Ok(obstacle) };
+        let Some(mount) = mount else { return Ok(readiness) };
         Marks::of_this_host().set(name, &mount.mount_point);
         let guest = Guest::load(name).filter(Guest::is_running);
         if guest.as_ref().is_some_and(|guest| guest.session != mount.session) {
             // The guard is about to kill it, or it runs on a detached mount and keeps its record.
-            return Ok(obstacle);
+            return Ok(readiness);
         }
         if let Some(definition) = definition.as_ref().filter(|_| domain == Some(Domain::Running)) {
             let now = Guest::new(name, mount, vm.grace(), definition.taps.clone());
@@ -238,11 +283,12 @@ impl Follower {
                 now.store().map_err(|error| ErrorKind::Io(format!("the guest was not noted: {error}")))?;
             }
         }
-        let line = standbys::in_line(name, vm, &self.records.hosts, lives);
-        let turn = line.iter().position(|host| *host == self.host).filter(|_| obstacle.is_none());
+        let is_free = !placement::partners(name, &self.records.vms).any(|(partner, _)| scene.claimed.contains(partner));
+        let place = scene.lines.get(name).and_then(|line| line.hosts.iter().find(|(host, _)| *host == self.host));
         let live = definition.as_ref().filter(|_| is_active).map(|definition| Live {
             disks: definition.place(mounts).map(|placed| placed.disks),
             local_bases: definition.local_bases(mounts),
+            footprint: definition.footprint(mount, mounts),
         });
         let view = View {
             now: boot_time(),
@@ -251,19 +297,33 @@ impl Follower {
             lives,
             domain: domain.unwrap_or(Domain::Off(Ended::Otherwise)),
             live: live.as_ref(),
-            turn: turn.and_then(|turn| u32::try_from(turn).ok()),
+            halt: state.and_then(|(_, halt)| halt),
+            turn: place.filter(|_| is_free && readiness == Readiness::Ready).map(|(_, turn)| *turn),
         };
         if !self.calls.contains_key(name)
-            && let Some(action) = self.watches.entry(name.to_owned()).or_default().decide(&view)
+            && let Some(action) = self
+                .watches
+                .entry(name.to_owned())
+                .or_default()
+                .decide(&view)
+                .or_else(|| follow_edit(&view, definition.as_ref()?, mounts))
         {
-            if matches!(&action, Action::Record(next, _) if next.starts != vm.starts && !is_active) {
-                let bytes = definition.map_or(0, |definition| definition.memory_bytes);
-                self.shared.promised_bytes.borrow_mut().insert(name.to_owned(), (Instant::now(), bytes));
+            let has_to_yield = || placement::has_to_yield(vm, &self.records, lives, &scene.lines);
+            if action == Action::Start && !self.shared.resources.borrow_mut().admits_start(name, has_to_yield()) {
+                return Ok(readiness);
+            }
+            if action == Action::Start
+                || matches!(&action, Action::Record(next, _) if next.starts != vm.starts && !is_active)
+            {
+                let mut resources = self.shared.resources.borrow_mut();
+                resources.promise(name, definition.map(|definition| definition.memory).unwrap_or_default());
+                scene.free_memory = resources.free_memory();
+                scene.claimed.insert(name.to_owned());
             }
             self.has_acted |= matches!(action, Action::Evict(_) | Action::Record(..));
             self.carry_out(name, vm, action).await?;
         }
-        Ok(obstacle)
+        Ok(readiness)
     }
 
     async fn carry_out(&mut self, name: &str, vm: &Vm, action: Action) -> Result<(), ErrorKind> {
@@ -294,6 +354,7 @@ impl Follower {
             // Saved memory would resume on disks that have changed since.
             Action::Start => &["start", "--force-boot"],
             Action::Shutdown => &["shutdown"],
+            Action::Resume => &["resume"],
             Action::Destroy => &["destroy"],
         };
         let (shared, client, host) = (Rc::clone(&self.shared), self.client.clone(), self.host.clone());
@@ -317,23 +378,20 @@ impl Follower {
     }
 
     /// `domains` is `None` when libvirt does not answer.
-    async fn unprotected(
-        &mut self,
-        domains: Option<&BTreeMap<String, Domain>>,
-        mounts: &[MountStatus],
-    ) -> BTreeMap<String, Unprotected> {
+    async fn unprotected(&mut self, domains: Option<&States>, mounts: &[MountStatus]) -> BTreeMap<String, Unprotected> {
         // A guest keeps the session with which it was first seen, also when its mount is replaced.
         let mut guests = self.records.hosts.get(&self.host).map(|host| host.unprotected.clone()).unwrap_or_default();
         guests.retain(|name, guest| guest.process.is_alive() && !self.records.vms.contains_key(name));
-        for (name, _) in domains.into_iter().flatten().filter(|(_, domain)| **domain == Domain::Running) {
+        for (name, _) in domains.into_iter().flatten().filter(|(_, (domain, _))| *domain == Domain::Running) {
             if guests.len() >= MOST_UNPROTECTED || guests.contains_key(name) || self.records.vms.contains_key(name) {
                 continue;
             }
-            let mount = self.definition(name, Version::Live).await.and_then(|definition| definition.mount(mounts));
+            let Some(definition) = self.definition(name, Version::Live).await else { continue };
+            let (mount, disk) = (definition.mount(mounts), definition.first_disk(mounts));
             if let Some((mount, process)) =
                 mount.filter(|mount| VolumeKey::of(mount) == self.key).zip(libvirt::process_of(name))
             {
-                guests.insert(name.clone(), Unprotected { session: mount.session, process });
+                guests.insert(name.clone(), Unprotected { disk, session: mount.session, process });
             }
         }
         guests
@@ -341,18 +399,23 @@ impl Follower {
 
     async fn publish(
         &mut self,
-        (vms, unprotected): (BTreeMap<String, Option<Obstacle>>, BTreeMap<String, Unprotected>),
-        lives: &Lives,
+        report: Host,
+        Scene { lives, free_memory, claimed, .. }: &Scene<'_>,
     ) -> Result<(), ErrorKind> {
         let (agent, network_trouble) = (self.client.session(), self.shared.network.trouble());
         let known = self.records.hosts.get(&self.host);
-        let now = Host {
+        let still_holds = |before: &Memory| {
+            claimed.is_empty() && free_memory.as_ref().is_some_and(|now| !memory::is_news(before, now))
+        };
+        let mut now = Host {
             agent,
             in_maintenance: known.is_some_and(|host| host.in_maintenance),
-            vms,
+            is_leaving: std::path::Path::new(LEAVING_MARK).exists(),
+            free_memory: known.and_then(|host| host.free_memory.clone()).filter(still_holds).or(free_memory.clone()),
             network_trouble,
-            unprotected,
+            ..report
         };
+        now.fit();
         if known == Some(&now) {
             return Ok(());
         }
@@ -371,6 +434,14 @@ impl Follower {
         };
         store::update(&self.client, &self.host, change).await
     }
+}
+
+/// Records what a stopped VM uses after its definition was edited on its last host. Other disks need `weft ha add`.
+fn follow_edit(&View { me, vm, .. }: &View<'_>, definition: &Definition, mounts: &[MountStatus]) -> Option<Action> {
+    let is_last_host = vm.owner.is_none() && vm.last_host.as_ref() == Some(&me.host);
+    let placed = is_last_host.then(|| definition.place(mounts))?.ok().filter(|placed| placed.disks == vm.disks)?;
+    let footprint = Footprint { bases: vm.footprint.bases.clone(), ..definition.footprint(placed.mount, mounts) };
+    (footprint != vm.footprint).then(|| Action::Record(Box::new(Vm { footprint, ..vm.clone() }), None))
 }
 
 /// Stores `next` if the record is still `before`. Returns whether it was.

@@ -27,6 +27,7 @@ pub struct Hosts {
     pub images: BTreeMap<SessionId, Vec<String>>,
     pub restarts: BTreeMap<SessionId, Restarts>,
     pub protected: ProtectedVms,
+    pub deleted: BTreeMap<VolumeId, weft_proto::trash::DeletedFiles>,
     /// Each with the images that still exist, and that `weft ha` does not look after.
     fenced: Vec<(FencedMount, Vec<String>)>,
     paths: BTreeMap<(VolumeId, InodeNumber), String>,
@@ -64,6 +65,11 @@ impl Hosts {
                     .collect();
                 hosts.fenced.extend((!images.is_empty()).then_some((mount, images)));
             }
+        }
+        if observed.features.used >= u64::from(FeatureLevel::TRASH.0) {
+            // After a failure, each further volume would wait for its timeout too.
+            hosts.deleted =
+                volumes.iter().map_while(|volume| Some((volume.id, crate::deleted_files(admin, volume.id)?))).collect();
         }
         Some(hosts)
     }
@@ -152,6 +158,7 @@ pub(crate) fn findings(observed: &Observation) -> impl Iterator<Item = Finding> 
     of_mounts
         .flatten()
         .chain(observed.hosts.iter().flat_map(|hosts| hosts.protected.findings().chain(hosts.fenced.iter().map(fence))))
+        .chain(observed.hosts.iter().flat_map(|hosts| crate::deleted::findings(observed, &hosts.deleted)))
 }
 
 fn fence((FencedMount { host, mount_point, seconds_ago, .. }, images): &(FencedMount, Vec<String>)) -> Finding {

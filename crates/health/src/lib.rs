@@ -33,6 +33,7 @@ mod backups;
 mod client_network;
 mod conversions;
 mod data_threads;
+mod deleted;
 pub mod events;
 mod failure_domains;
 mod features;
@@ -59,6 +60,7 @@ mod wording;
 
 pub use activity::{Busy, busiest};
 pub use backups::{BackupState, Backups, ReplicationState, ScheduleState, SnapshotState, read as read_stored};
+pub use deleted::deleted_files;
 pub use features::Features;
 pub use finding::{Finding, Severity};
 pub use gateways::{Gateways, ServiceState};

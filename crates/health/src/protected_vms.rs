@@ -4,6 +4,7 @@ use crate::finding::{Finding, Severity};
 use futures_util::FutureExt as _;
 use weft_admin::Admin;
 use weft_ha::overview::{self, State, VmState};
+use weft_ha::paths;
 use weft_ha::store::{self, Records};
 use weft_proto::control::ControlReply;
 use weft_types::ErrorKind;
@@ -23,6 +24,7 @@ pub struct ProtectedVms {
     unguarded: Vec<(String, String)>,
     /// The guests that are not protected and whose mount was fenced, each with its host.
     fenced: Vec<(String, String)>,
+    planned: weft_ha::placement::Planned,
 }
 
 impl ProtectedVms {
@@ -58,8 +60,11 @@ impl ProtectedVms {
             }
             if !records.vms.is_empty() {
                 let lives = store::lives(&ask, volume.id).await?;
-                self.vms.extend(overview::of(&volume.name, &records, &lives));
-                self.fenced.extend(overview::fenced_guests(&records, &lives));
+                self.vms.extend(overview::after_others(&volume.name, &records, &lives, &mut self.planned));
+                for (name, host, guest) in overview::fenced_guests(&records, &lives) {
+                    let disk = paths::walk(&ask, volume.id, None, &guest.disk.unwrap_or_default()).await?;
+                    self.fenced.extend((disk.end != paths::End::Missing).then_some((name, host)));
+                }
                 let running = records.hosts.into_iter().filter(|(_, host)| lives.is_alive(host.agent));
                 self.unguarded.extend(running.filter_map(|(name, host)| Some((name, host.network_trouble?))));
             }
@@ -89,12 +94,19 @@ impl ProtectedVms {
                 .on(host)
         });
         let fenced = self.fenced.iter().map(|(name, host)| {
-            let what = format!("VM {name} is not protected, and its mount on {host} was fenced or has ended: destroy it there if it still runs, and start it again");
+            let what = format!("VM {name} is not protected, and its mount on {host} was fenced or has ended: destroy it there if it still runs, and start it again; if that host is gone for good, run `weft ha forget {}`", weft_command::shell_word(host.as_bytes()));
             Finding::new(Severity::Warning, format!("fenced guest {name}"), what).on(host)
+        });
+        let further = self.vms.iter().flat_map(|vm| {
+            let finding = |(subject, what)| {
+                Finding::new(Severity::Warning, format!("{VM}{}/{}/{subject}", vm.volume, vm.name), what).at(&vm.volume)
+            };
+            vm.warnings().into_iter().map(finding)
         });
         of_vms.chain(fenced).chain(
             unknown
                 .chain(unguarded)
+                .chain(further)
                 .map(|finding| Finding { passes_within_seconds: SETTLES_WITHIN_SECONDS, ..finding }),
         )
     }

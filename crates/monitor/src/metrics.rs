@@ -432,7 +432,10 @@ fn of_hosts(observed: &Observation, hosts: &weft_health::Hosts) -> [Metric; 4] {
         gauges(
             "weft_ha_vm_down",
             "Whether a protected VM is to run and does not",
-            each(|vm| (vm.state != State::Unknown).then(|| is(matches!(vm.state, State::Down | State::Failed)))),
+            each(|vm| {
+                (vm.state != State::Unknown)
+                    .then(|| is(matches!(vm.state, State::Down | State::Failed | State::Paused | State::Crashed)))
+            }),
         ),
         gauges(
             "weft_ha_vm_standbys",

@@ -75,6 +75,7 @@ struct Node<'m> {
     votes: bool,
     address: String,
     memory_bytes: Option<u64>,
+    release: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -102,6 +103,7 @@ struct Volume<'m> {
     class: String,
     encrypted: bool,
     quota: Option<Quota>,
+    trash: Option<weft_proto::trash::Trash>,
     state: String,
     capacity: Option<Capacity>,
 }
@@ -207,6 +209,8 @@ impl<'m> Picture<'m> {
                 votes: node.voter,
                 address: node.control_address.to_string(),
                 memory_bytes: report(node.id).map(|report| report.resident_bytes),
+                release: report(node.id)
+                    .map(|report| weft_proto::programs::Program::from_counters(&report.counters).to_string()),
             })
             .collect();
         picture.disks = map
@@ -251,6 +255,12 @@ impl<'m> Picture<'m> {
                     },
                     encrypted: policy.encrypted,
                     quota: seen.observed.provisioning.quotas.get(&volume.id).copied(),
+                    trash: seen
+                        .observed
+                        .hosts
+                        .as_ref()
+                        .filter(|_| known)
+                        .and_then(|hosts| Some(hosts.deleted.get(&volume.id)?.trash)),
                     state: if known { health.summary() } else { UNKNOWN.to_owned() },
                     capacity: known.then(|| Capacity::of(memory, &seen.observed, volume)).flatten(),
                 }
@@ -280,6 +290,7 @@ impl<'m> Picture<'m> {
             .mounts
             .iter()
             .filter(|mount| !weft_types::SessionKind::is_of_gateway(&mount.mount_point))
+            .filter(|mount| !mount.mount_point.starts_with("weft ha"))
             .map(|mount| Mount {
                 volume: map.volumes.iter().find(|v| v.id == mount.volume).map_or("?", |volume| volume.name.as_str()),
                 host: &mount.host,

@@ -26,16 +26,32 @@ pub fn install_server(tree: &Path) {
     let _ = run(Command::new("cp").arg("-a").arg(isolation::outside(server)).arg(tree));
 }
 
+/// A server with libvirt, UEFI firmware and swtpm.
+///
+/// # Panics
+/// When Debian cannot be had.
+pub fn install_hypervisor(tree: &Path) {
+    let packages = "libvirt-daemon-system libvirt-clients nftables ovmf swtpm swtpm-tools";
+    let _ = run(Command::new("cp")
+        .arg("-a")
+        .arg(isolation::outside(|| extended("hypervisor", server, packages)))
+        .arg(tree));
+}
+
 fn server() -> PathBuf {
-    let tree = cache_directory().join(format!("debian-{RELEASE}-server"));
+    extended("server", debian, "openssh-server sudo libpam-systemd")
+}
+
+fn extended(name: &str, base: fn() -> PathBuf, packages: &str) -> PathBuf {
+    let tree = cache_directory().join(format!("debian-{RELEASE}-{name}"));
     if !tree.exists() {
         let begun = tree.with_extension("begun");
         let _ = fs::remove_dir_all(&begun);
-        let _ = run(Command::new("cp").arg("-a").arg(debian()).arg(&begun));
-        let ssh = "apt-get update -qq && apt-get install -y --no-install-recommends openssh-server sudo libpam-systemd \
-                   && apt-get install -y --no-install-recommends --download-only ca-certificates";
+        let _ = run(Command::new("cp").arg("-a").arg(base()).arg(&begun));
+        let install = "apt-get install -y --no-install-recommends";
+        let apt = format!("apt-get update -qq && {install} {packages} && {install} --download-only ca-certificates");
         let _ =
-            run(Command::new("chroot").arg(&begun).args(["sh", "-c", ssh]).env("DEBIAN_FRONTEND", "noninteractive"));
+            run(Command::new("chroot").arg(&begun).args(["sh", "-c", &apt]).env("DEBIAN_FRONTEND", "noninteractive"));
         fs::rename(begun, &tree).unwrap();
     }
     tree

@@ -73,8 +73,28 @@ impl Capture {
     /// When tcpdump is missing.
     #[must_use]
     pub fn start(interface: &str, file: PathBuf) -> Self {
+        Self::of_some(interface, file, "udp")
+    }
+
+    /// Of the guests whose packets pass a filter.
+    ///
+    /// # Panics
+    /// When tcpdump is missing.
+    #[must_use]
+    pub fn of_some(interface: &str, file: PathBuf, filter: &str) -> Self {
         let mut command = Command::new("tcpdump");
-        command.args(["--immediate-mode", "-U", "-Z", "root", "-i", interface, "-w", "-", "udp and src port 9999"]);
+        command.args([
+            "--immediate-mode",
+            "-U",
+            "-Z",
+            "root",
+            "-i",
+            interface,
+            "-w",
+            "-",
+            "udp and src port 9999 and",
+            filter,
+        ]);
         Self { process: command.stdout(fs::File::create(&file).unwrap()).stderr(Stdio::null()).spawn().unwrap(), file }
     }
 

@@ -1,6 +1,6 @@
 //! `weft image`: images in and out of volumes, without a mount.
 
-use super::{Context, image_change, image_limit, image_list, image_snapshot};
+use super::{Context, image_change, image_limit, image_list, image_snapshot, image_undelete};
 use crate::interrupt::Interrupt;
 use crate::{locate, privacy};
 use clap::{Args, Subcommand, ValueEnum};
@@ -37,10 +37,15 @@ pub enum ImageCommand {
     Rename(image_change::RenameArguments),
     /// Delete an image
     Delete(image_change::DeleteArguments),
+    /// Restore a file from the trash, or one that was deleted while it is still open; for a directory, all files below it
+    Undelete(image_undelete::Arguments),
     /// List the files of a volume, with their space, their snapshots and the hosts that run them
     List {
         /// Name of the volume
         volume: String,
+        /// List the files that can be undeleted instead
+        #[arg(long)]
+        deleted: bool,
     },
     /// Show size and space of an image
     Info {
@@ -213,7 +218,17 @@ pub fn run(context: Context<'_>, command: &ImageCommand) -> Outcome {
                 image_change::delete(context, volume, &path, arguments).await
             })
         }
-        ImageCommand::List { volume } => {
+        ImageCommand::Undelete(arguments) => {
+            let path = arguments.path()?;
+            with_volume(&identity?, &path.volume, async |volume| {
+                image_undelete::undelete(context, volume, &path, arguments).await
+            })
+        }
+        ImageCommand::List { volume, deleted: true } => {
+            check_name("volume", volume)?;
+            with_volume(&identity?, volume, async |opened| image_undelete::list(context, opened).await)
+        }
+        ImageCommand::List { volume, deleted: false } => {
             check_name("volume", volume)?;
             with_volume(&identity?, volume, async |opened| image_list::list(context, opened).await)
         }

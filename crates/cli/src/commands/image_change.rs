@@ -126,7 +126,7 @@ async fn check_not_protected(volume: &Volume, path: &ImagePath, change: Change, 
     let Some(resolved) = without_links(volume, path, change).await else { return Ok(()) };
     match crate::protected::vm_with_disk(volume, resolved.as_ref()).await? {
         Some(vm) => Err(Failure::input(format!(
-            "{path} cannot be {what}, because the protected VM {vm} needs it: run `weft ha remove {vm}` first"
+            "{path} cannot be {what}, because the protected VM {vm} needs it: detach it, or run `weft ha remove {vm}` first"
         ))),
         None => Ok(()),
     }
@@ -290,7 +290,10 @@ pub async fn delete(context: Context<'_>, volume: &Volume, path: &ImagePath, arg
         return Ok(());
     }
     volume.remove_file(path.within_volume()).await.doing(format!("delete {image}"))?;
-    context.audience.show(&image, |image| format!("deleted {image}"))
+    let trash = volume.trash().await.ok().filter(|trash| trash.keep_seconds > 0);
+    let kept = trash
+        .map(|trash| format!("; `weft image undelete` restores it for up to {}", units::seconds(trash.keep_seconds)));
+    context.audience.show(&image, |image| format!("deleted {image}{}", kept.unwrap_or_default()))
 }
 
 /// The bytes of an empty qcow2.

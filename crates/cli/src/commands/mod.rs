@@ -21,6 +21,7 @@ mod image_change;
 mod image_limit;
 mod image_list;
 mod image_snapshot;
+mod image_undelete;
 mod latency;
 mod links;
 pub mod lock;
@@ -49,6 +50,7 @@ pub mod token;
 pub mod top;
 pub mod volume;
 mod volume_policy;
+mod volume_trash;
 
 use crate::locate;
 use crate::output::Audience;

@@ -24,7 +24,7 @@ const DISKS_AT_ONCE: usize = 16;
 const MAX_ROUNDS: usize = 5;
 
 #[derive(Args)]
-#[command(group = ArgGroup::new("change").args(["replica", "class", "encrypted", "quota"]).required(true).multiple(true))]
+#[command(group = ArgGroup::new("change").args(["replica", "class", "encrypted", "quota", "trash"]).required(true).multiple(true))]
 pub struct SetArguments {
     /// Name of the volume
     name: String,
@@ -33,6 +33,9 @@ pub struct SetArguments {
     replica: Option<u8>,
     #[command(flatten)]
     policy: PolicyArguments,
+    /// How long deleted and replaced files can be undeleted, for example 1d; `off` also empties the trash
+    #[arg(long, value_name = "DURATION", value_parser = super::volume_trash::parse)]
+    trash: Option<u64>,
     /// Do not ask on a terminal before copies are deleted
     #[arg(long, conflicts_with = "dry_run")]
     yes: bool,
@@ -56,6 +59,10 @@ pub fn set(context: Context<'_>, arguments: &SetArguments) -> Outcome {
     let (replicas, only_count) = (change.replicas.unwrap_or(volume.replicas), arguments.policy.is_empty());
     let (name, doing) = (&volume.name, format!("change volume `{}`", volume.name));
     let lowers = replicas < volume.replicas;
+    let set_trash = |context, seconds| super::volume_trash::set(context, &admin, &volume, seconds, arguments.dry_run);
+    if let Some(seconds) = arguments.trash.filter(|_| only_count && arguments.replica.is_none()) {
+        return set_trash(Some(context), seconds);
+    }
     if !only_count {
         volume_policy::check(&admin, &change)?;
     } else if lowers || arguments.dry_run {
@@ -68,6 +75,7 @@ pub fn set(context: Context<'_>, arguments: &SetArguments) -> Outcome {
     if lowers && !arguments.no_verify {
         verify(&admin, context.cluster, &volume, !arguments.dry_run)?;
     }
+    arguments.trash.map_or(Ok(()), |seconds| set_trash(None, seconds))?;
     match (only_count, arguments.dry_run) {
         (true, true) => return relocation::foresee_replicas(context, &volume, replicas),
         (false, true) => return volume_policy::foresee(context, &admin, &volume, &change),

@@ -176,6 +176,7 @@ impl Report {
             tell(&format!("{head}, at feature level {}", summary.feature_level));
             summary.problems.iter().for_each(|problem| tell(&format!("- {problem}")));
             summary.warnings.iter().for_each(|warning| tell(&format!("- warning: {warning}")));
+            summary.next_steps.iter().for_each(|line| tell(&printable(line)));
         }
         let is_healthy = self.cluster.insert(summary).healthy;
         if is_healthy { Ok(()) } else { Err(Failure::failed("all steps are done, but the cluster is not healthy")) }

@@ -6,7 +6,7 @@ use super::relocation::{self, Goal};
 use super::replica_count::{self, SetArguments};
 use super::scrub::{self, ScrubArguments};
 use super::volume_policy::{self, PolicyArguments};
-use super::{Consent, Context, Decision, dry_run};
+use super::{Consent, Context, Decision, dry_run, volume_trash};
 use crate::output::{Listing, pairs};
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
@@ -37,7 +37,7 @@ pub enum VolumeCommand {
         /// Name of the volume
         name: String,
     },
-    /// Change the replicas, device classes, encryption or quota of a volume while it is in use
+    /// Change the replicas, device classes, encryption, quota or trash of a volume while it is in use
     Set(SetArguments),
     /// Show whether the disks are balanced, and turn automatic rebalancing on or off
     Rebalance(RebalanceArguments),
@@ -206,7 +206,12 @@ fn list(context: Context<'_>) -> Outcome {
                 VolumeHealth::of(record, &status).summary(),
             ]);
         }
-        table.finish()
+        let trashes =
+            volumes.iter().map_while(|volume| Some((&volume.record.name, volume_trash::of(&admin, &volume.record)?)));
+        let notes = trashes
+            .filter(|(_, trash)| trash.files > 0)
+            .map(|(name, trash)| format!("\nthe trash of {name} has {}", volume_trash::contents(trash)));
+        table.finish() + &notes.collect::<String>()
     })
 }
 
@@ -221,6 +226,8 @@ struct VolumeInfo {
     encrypted: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     quota: Option<Quota>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    trash: Option<weft_proto::trash::Trash>,
     /// Tells a quota that could not be read from none.
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     unknown: &'static [&'static str],
@@ -235,6 +242,7 @@ fn info(context: Context<'_>, name: &str) -> Outcome {
         encrypted: policy.map(|policy| policy.encrypted),
         quota: provisioning.as_ref().and_then(|known| known.quotas.get(&summary.record.id).copied()),
         unknown: if provisioning.is_some() { &[] } else { &["class", "encrypted", "quota"] },
+        trash: volume_trash::of(&admin, &summary.record),
         summary,
     };
     context.audience.show(&info, |VolumeInfo { summary: VolumeSummary { record, inodes }, .. }| {
@@ -253,6 +261,7 @@ fn info(context: Context<'_>, name: &str) -> Outcome {
         if admin.is_client() {
             rows.push(("class, encryption, quota", "unknown to a client's identity".to_owned()));
         }
+        rows.extend(info.trash.map(|trash| ("trash", volume_trash::describe(trash))));
         pairs(&rows)
     })
 }

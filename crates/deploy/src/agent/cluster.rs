@@ -1,7 +1,7 @@
 //! The cluster as this server sees it, with its node's identity if it has one, and the maintenance of that node during an upgrade.
 
 use super::{Answer, failed};
-use crate::facts::{ClusterView, IDENTITY_DIRECTORY, NODE_DIRECTORY, NodeView, ServiceView};
+use crate::facts::{ClusterView, IDENTITY_DIRECTORY, NODE_DIRECTORY, NodeView, ServiceView, VmView};
 use std::path::Path;
 use weft_admin::{Admin, PATIENCE, identity, maintenance};
 use weft_command::Outcome;
@@ -56,6 +56,18 @@ pub(super) fn view(identity: Option<&Path>) -> Answer<ClusterView> {
         hosts,
         services: services
             .map(|one| ServiceView { name: one.name.clone(), owner: one.owner.clone(), standbys: one.standbys.len() })
+            .collect(),
+        vms: observed
+            .hosts
+            .iter()
+            .flat_map(|hosts| hosts.protected.vms.clone())
+            .map(|vm| VmView {
+                name: vm.name,
+                volume: vm.volume,
+                host: vm.host,
+                allowed_hosts: vm.allowed_hosts,
+                obstacles: vm.obstacles,
+            })
             .collect(),
         problems: findings(Severity::Problem),
         warnings: findings(Severity::Warning),

@@ -2,7 +2,7 @@
 
 use super::run::run;
 use super::{cluster, mounting, network, node_setup, package, processes};
-use crate::facts::{COMPANION_UNITS, Facts, IDENTITY_DIRECTORY, LocalIdentity, NODE_UNIT, Unit};
+use crate::facts::{COMPANION_UNITS, Facts, HA_UNIT, IDENTITY_DIRECTORY, LocalIdentity, NODE_UNIT, Unit};
 use std::fs;
 use std::path::Path;
 use weft_client::Identity;
@@ -12,7 +12,7 @@ pub(super) fn facts(identity: Option<&Path>) -> Facts {
     let host_name = weft_client::options::host_name();
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     let has_systemd = Path::new("/run/systemd/system").is_dir();
-    let units = [NODE_UNIT].into_iter().chain(COMPANION_UNITS).filter(|_| has_systemd);
+    let units = [NODE_UNIT, HA_UNIT].into_iter().chain(COMPANION_UNITS).filter(|_| has_systemd);
     let synchronised = run(&["timedatectl", "show", "--value", "--property=NTPSynchronized"]);
     let connection = std::env::var("SSH_CONNECTION").unwrap_or_default();
     Facts {
@@ -35,6 +35,8 @@ pub(super) fn facts(identity: Option<&Path>) -> Facts {
         fstab: mounting::in_fstab(),
         processes: processes::running(),
         is_in_upgrade: Path::new(cluster::UPGRADE_MARK).exists(),
+        is_package_held: package::is_held(),
+        libvirt: super::libvirt::facts(),
     }
 }
 

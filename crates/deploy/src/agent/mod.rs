@@ -4,6 +4,7 @@
 
 mod cluster;
 mod directories;
+mod libvirt;
 mod machine;
 mod mounting;
 mod network;
@@ -98,6 +99,7 @@ impl Agent {
                 std::io::copy(&mut data, &mut std::io::sink()).map_err(failed("receive the package"))?;
                 value(self.package.insert(received?).examine()?)
             }
+            Request::Definition { name } => value(libvirt::definition(&name)?),
             Request::Lock => {
                 self.lock = Some(lock()?);
                 package::remove_leftovers();
@@ -131,6 +133,7 @@ impl Agent {
             Action::Maintenance { node, on } => cluster::maintenance(node, on).map(|()| String::new()),
             Action::Restart { unit } => run(&["systemctl", "restart", "--", &unit]),
             Action::TakeOver { mount_point } => mounting::take_over(&mount_point),
+            Action::Define { xml } => libvirt::define(&xml),
             Action::ShowLog { unit } => Ok(run::last_log_lines(&unit)),
         }
     }

@@ -16,6 +16,10 @@ pub(super) fn installed_version() -> Option<String> {
     shown.strip_prefix("installed ").map(str::to_owned)
 }
 
+pub(super) fn is_held() -> bool {
+    run(&["dpkg-query", "--show", "--showformat=${db:Status-Want}", NAME]).is_ok_and(|wanted| wanted == "hold")
+}
+
 /// Of runs that a power loss has ended. Only for the agent that holds the server's lock, before it receives a package.
 pub(super) fn remove_leftovers() {
     let own = std::env::current_exe().unwrap_or_default();

@@ -25,6 +25,7 @@ use weft_types::map::NodeState;
 const START_PATIENCE: Duration = Duration::from_secs(120);
 /// For the votes of new nodes, and the groups of a new volume.
 const HEALTH_PATIENCE: Duration = Duration::from_secs(60);
+const FEATURE_PATIENCE: Duration = Duration::from_secs(15);
 
 pub struct Deployment {
     pub checks: Vec<Check>,
@@ -99,7 +100,14 @@ impl Deployment {
                     started.drain(..).try_for_each(|at| self.wait_for_node(at))?;
                 }
                 progress(&format!("{}: {step}", self.servers.all[*at].name()));
-                self.take(*at, step)
+                match (self.take(*at, step), step) {
+                    // The server can stand by for the other VMs.
+                    (Err(why), Step::Define { .. }) => {
+                        progress(&format!("warning: {why}. Correct that, and run `weft ha sync` on the VM's host"))
+                    }
+                    (taken, _) => taken?,
+                }
+                Outcome::Ok(())
             };
             take().map_err(|why| Failure::failed(format!("{why}. Repeat the command to go on from there")))?;
             started.extend(starts_node.then_some(*at));
@@ -108,7 +116,38 @@ impl Deployment {
         self.servers.for_each(|_, server| server.act(Action::KeepPackage))?;
         let patience = if steps.is_empty() { Duration::ZERO } else { HEALTH_PATIENCE };
         let healthy = self.servers.wait(patience, |view| view.problems.first().map(|(_, what)| what.clone()));
-        Ok(healthy.or_else(|_| self.servers.view())?.summary())
+        let view = healthy.or_else(|_| self.servers.view())?;
+        Ok(Summary { next_steps: self.next_steps(&view), ..view.summary() })
+    }
+
+    fn next_steps(&self, view: &ClusterView) -> Vec<String> {
+        let node = self
+            .servers
+            .all
+            .iter()
+            .find(|server| server.facts.member().is_some())
+            .map(|server| server.destination.to_string());
+        let page = node.or(view.nodes.first().map(|node| node.name.clone())).map(|node| {
+            format!("web page: http://127.0.0.1:9470/ on each node, or here during `ssh -L 9470:127.0.0.1:9470 {node}`")
+        });
+        let next = match &view.volumes[..] {
+            _ if !view.vms.is_empty() => "next: `weft ha list` shows which hosts stand by for each VM".to_owned(),
+            [volume, ..] => format!(
+                "next: on a server, run `weft image import FILE {volume}/NAME.raw`, define a VM with that image, and protect it (HA.md)"
+            ),
+            [] => "next: on a node, run `weft volume create NAME`".to_owned(),
+        };
+        page.into_iter().chain([next]).collect()
+    }
+
+    /// A new cluster raises its feature level a moment after its start. One of an earlier release has no trash.
+    fn turn_on_trash(&mut self, volume: &str) -> Outcome {
+        let lacks_it =
+            |view: &ClusterView| (view.feature_level < u64::from(weft_types::FeatureLevel::TRASH.0)).then(String::new);
+        if self.servers.wait(FEATURE_PATIENCE, lacks_it).is_ok() {
+            self.servers.administer(&["volume", "set", volume, "--trash", "1d"])?;
+        }
+        Ok(())
     }
 
     fn take(&mut self, at: usize, step: &Step) -> Outcome {
@@ -137,10 +176,17 @@ impl Deployment {
                 return Ok(());
             }
             Step::CreateVolume { name, replicas } => {
-                return self
-                    .servers
-                    .administer(&["volume", "create", &name, "--replica", &replicas.to_string()])
-                    .map(drop);
+                self.servers.administer(&["volume", "create", &name, "--replica", &replicas.to_string()])?;
+                return self.turn_on_trash(&name);
+            }
+            Step::Define { name, from } => {
+                let source =
+                    self.servers.all.iter_mut().chain(&mut self.servers.guide).find(|it| it.facts.host_name == from);
+                Action::Define {
+                    xml: source
+                        .ok_or_else(|| Failure::failed(format!("{from} has changed its name")))?
+                        .ask(&Request::Definition { name })?,
+                }
             }
         };
         let server = &mut self.servers.all[at];

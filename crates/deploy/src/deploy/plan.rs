@@ -2,6 +2,8 @@
 //!
 //! Guarantees: what exists has no step, so the plan of a finished deployment is empty. No step removes anything that has held data.
 
+mod hypervisors;
+
 use super::wanted::Wanted;
 use crate::facts::{COMPANION_UNITS, ClusterView, Facts, FstabMount, LocalNode, NODE_UNIT};
 use crate::survey::{Role, disks_of};
@@ -41,6 +43,11 @@ pub(super) enum Step {
         replicas: usize,
     },
     Mount(FstabMount),
+    /// `from` is a host name.
+    Define {
+        name: String,
+        from: String,
+    },
 }
 
 impl fmt::Display for Step {
@@ -65,7 +72,10 @@ impl fmt::Display for Step {
             Self::CreateVolume { name, replicas: 1 } => {
                 write!(f, "create the volume {name} with one replica and NO redundancy")
             }
-            Self::CreateVolume { name, replicas } => write!(f, "create the volume {name} with {replicas} replicas"),
+            Self::CreateVolume { name, replicas } => {
+                write!(f, "create the volume {name} with {replicas} replicas, and a trash of one day")
+            }
+            Self::Define { name, from } => write!(f, "define the protected VM {name} as on {from}"),
             Self::Mount(mount) => {
                 write!(f, "mount {} at {}, from /etc/fstab", mount.volume, mount.mount_point.display())
             }
@@ -196,7 +206,7 @@ impl Situation<'_> {
             .iter()
             .flat_map(|view| &view.replicas)
             .filter(|(_, replicas)| adds_node && usize::from(**replicas) < possible);
-        few.map(|(name, replicas)| format!("the volume {name} keeps its {replicas} replicas: afterwards, `weft volume set {name} --replica {possible}` raises that")).collect()
+        few.map(|(name, replicas)| format!("the volume {name} keeps its {replicas} replicas: afterwards, `weft volume set {name} --replica {possible}` raises that")).chain(self.hypervisor_notes()).collect()
     }
 
     /// A node of the cluster that has the name or the address of a new one.
@@ -269,6 +279,7 @@ impl Situation<'_> {
             let mounts = unmounted.filter(|_| !self.wanted.mounts_nothing).chain(self.new_mounts(server)?);
             steps.extend(mounts.map(|mount| (at, Step::Mount(mount))));
             steps.extend(server.role.node.as_ref().and_then(|_| start(at, server.facts, &COMPANION_UNITS)));
+            steps.extend(self.hypervisor_steps(server).into_iter().map(|step| (at, step)));
         }
         Ok(steps)
     }

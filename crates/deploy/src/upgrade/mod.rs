@@ -305,6 +305,9 @@ fn check_package(server: &Server, package: &PackageFacts) -> Outcome {
     let (name, version) = (server.name(), &package.version);
     let installed = server.facts.installed.as_deref().unwrap_or("a release");
     let why = match package.protocol.zip(package.installed_protocol) {
+        _ if server.facts.is_package_held && !package.is_installed => {
+            format!("{name} holds the package weft back: run `apt-mark unhold weft` there")
+        }
         _ if package.is_downgrade => {
             format!(
                 "{name} has Weft {installed}, which is later than {version}: name the latest package, or downgrade by hand (UPGRADE.md)"

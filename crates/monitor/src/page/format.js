@@ -13,6 +13,8 @@ function element(name, className, ...children) {
 }
 
 const span = (text, className) => element("span", className, text);
+// The commands in a message stand between backticks.
+const sentence = (text, className) => element("span", className, ...text.split(/`([^`]*)`/).map((part, index) => (index % 2 ? element("code", "inline", part) : part)));
 const unknown = () => span("unknown", "warning");
 const state = (text, good) => (text === "unknown" ? unknown() : span(text, good ? "good" : "problem"));
 const withDetail = (main, detail) => element("span", "", main, detail ? element("small", "", " ", detail) : null);

@@ -15,6 +15,8 @@ function drawHeader({ seen, failure }, view) {
   else if (seen) {
     said.textContent = seen.silence ? "does not answer" : seen.healthy ? "healthy" : seen.in_maintenance ? "in maintenance" : "NOT healthy";
     said.className = seen.healthy ? "good" : seen.in_maintenance ? "warning" : "problem";
+    const warnings = seen.findings.filter((finding) => finding.severity === "warning").length;
+    if (seen.healthy && warnings > 0) [said.textContent, said.className] = [`healthy, ${counted(warnings, "warning")}`, "warning"];
     if (seen.healthy && seen.client_identity) [said.textContent, said.className] = ["partly unknown", "warning"];
   }
   document.title = `Weft: ${said.textContent}`;

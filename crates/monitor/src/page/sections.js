@@ -64,11 +64,21 @@ function imageTiles(seen, listing) {
   ];
 }
 
+const isDown = (vm) => ["down", "failed", "paused", "crashed"].includes(vm.state);
+
+function vmTiles({ vms }) {
+  if (vms.length === 0) return [];
+  const wanted = vms.filter((vm) => vm.state !== "stopped"), count = (is) => wanted.filter(is).length;
+  const running = count((vm) => ["running", "migrating", "stopping"].includes(vm.state)), down = count(isDown), alone = count((vm) => vm.standbys.length === 0);
+  const detail = down ? `${down} down` : alone ? `${alone} without a standby` : wanted.length ? "each has a standby" : "all stopped";
+  return [tile("#hosts", "Protected VMs", `${running} of ${vms.length} running`, detail, down ? "problem" : alone || running < wanted.length ? "warning" : "")];
+}
+
 function drawOverview(seen, listing) {
   const findings = [...seen.findings].sort((a, b) => (b.severity === "problem") - (a.severity === "problem"));
   show(
     at("findings"),
-    ...findings.map((finding) => notice(finding.severity, element("b", "", `${finding.severity} `), span(`${finding.what} `), element("small", "", `since ${moment(finding.since)}`))),
+    ...findings.map((finding) => notice(finding.severity, element("b", "", `${finding.severity} `), sentence(`${finding.what} `), element("small", "", `since ${moment(finding.since)}`))),
     ...seen.deliveries.filter((d) => d.failure).map((d) => notice("problem", `the ${d.receiver} did not accept an alarm: ${d.failure}`)),
   );
   const away = seen.nodes.filter((n) => n.state !== "up"), leader = seen.nodes.find((n) => n.leads);
@@ -79,6 +89,7 @@ function drawOverview(seen, listing) {
     at("tiles"),
     tile("#nodes", "Nodes", seen.silence ? "unknown" : `${seen.nodes.length - away.length} of ${seen.nodes.length} up`, seen.silence ? "" : nodes, away.length ? "problem" : ""),
     tile("#disks", "Disks", disks, !knowsAll(seen) ? "" : silent ? `no report from ${silent}` : bad ? `of ${seen.disks.length}` : "none to replace", bad ? "problem" : silent ? "warning" : ""),
+    ...vmTiles(seen),
     ...imageTiles(seen, listing),
   );
   const points = seen.points.filter((point) => point.at >= seen.now - 3600), latest = points.at(-1);
@@ -117,9 +128,11 @@ function drawImages(seen, listing) {
     !isRead && why && `The images cannot be read: ${why}.`,
     ...(listing?.incomplete_volumes ?? []).map((name) => `Volume ${name} has more files or directories than are listed here. "weft image list" shows all.`),
   ].filter(Boolean).map((text) => notice("warning", text)));
+  const vmOf = new Map(seen.vms.flatMap((vm) => vm.disks.map((disk) => [`${vm.volume}/${disk}`, vm.name])));
   table("images", listing?.images ?? [], [
     textColumn("image", (i) => `${i.volume}/${i.path}`),
     numberColumn("size", (i) => i.size_bytes, (i) => bytes(i.size_bytes)),
+    ...(vmOf.size > 0 ? [textColumn("vm", (i) => vmOf.get(`${i.volume}/${i.path}`) ?? "")] : []),
     textColumn("runs on", (i) => runsOn(isFresh ? i.usage : null)),
     heldColumn("last snapshot", "snapshot", "no snapshot", seen.now),
     heldColumn("last backup", "backup", "no backup", seen.now),
@@ -134,6 +147,7 @@ function drawVolumes(seen) {
     numberColumn("replicas", (v) => v.replicas, (v) => v.replicas),
     textColumn("class", (v) => `${v.class}${v.encrypted ? ", encrypted" : ""}`),
     numberColumn("groups in sync", (v) => v.in_sync / v.groups, (v) => (seen.known ? `${v.in_sync} of ${v.groups}` : unknown())),
+    numberColumn("trash", (v) => v.trash?.size_bytes, ({ trash }) => (trash?.keep_seconds ? withDetail(bytes(trash.size_bytes), `${counted(trash.files, "file")}, for ${duration(trash.keep_seconds)}`) : trash ? "off" : "-")),
   ], seen.known ? "no volumes yet" : "unknown");
   table("classes", knowsAll(seen) ? seen.classes : [], [
     column("class", (c) => c.class),
@@ -198,6 +212,7 @@ function drawNodes(seen) {
     textColumn("reboot", (n) => rebootAdvice(n, seen)),
     numberColumn("memory", (n) => n.memory_bytes, (n) => bytes(n.memory_bytes)),
     column("address", (n) => n.address),
+    textColumn("release", (n) => n.release ?? "-"),
   ], "unknown");
   table("work", seen.work.filter((w) => !/^(idle|none|rests)/.test(w.state)), [
     textColumn("node", (w) => w.node),
@@ -228,8 +243,8 @@ function drawHosts(seen) {
     textColumn("vm", (v) => v.name),
     textColumn("volume", (v) => v.volume),
     textColumn("host", (v) => v.host || "none"),
-    textColumn("standbys", (v) => v.standbys.join(", ") || (v.state === "stopped" ? "none" : state("none", false))),
-    column("state", (v) => state(v.state, !["down", "failed", "unknown"].includes(v.state))),
+    textColumn("standbys", (v) => withDetail(v.standbys.join(", ") || (v.state === "stopped" ? "none" : state("none", false)), v.obstacles.length > 0 && sentence(v.obstacles.join("; ")))),
+    column("state", (v) => state(v.state, !isDown(v))),
   ], none(seen, "no protected VMs"));
   table("services", seen.services, [
     textColumn("service", (s) => s.name),
@@ -248,7 +263,7 @@ function drawHosts(seen) {
 
 function drawBackups(seen) {
   const nothing = (text) => none(seen, text, seen.backups_unknown), of = textColumn("of", (row) => row.of);
-  const trouble = textColumn("state", (row) => (row.trouble ? withDetail(state("late or failing", false), row.trouble) : state("ok", true)));
+  const trouble = textColumn("state", (row) => (row.trouble ? withDetail(state("late or failing", false), sentence(row.trouble)) : state("ok", true)));
   const time = (name, field, absent) => numberColumn(name, (row) => row[field] ?? Infinity, (row) => (isKnown(row[field]) ? duration(row[field]) : absent));
   table("backups", seen.backups, [
     of,
@@ -299,7 +314,7 @@ function drawEvents(seen) {
   table("events", seen.events, [
     column("time", (e) => moment(e.at), (e) => e.at),
     column("node", (e) => (e.node === "?" ? "" : e.node)),
-    textColumn("what", (e) => span(e.what, e.severity)),
+    textColumn("what", (e) => sentence(e.what, e.severity)),
   ], none(seen, "no events"));
 }
 

@@ -11,6 +11,7 @@ mod repository;
 mod restore;
 mod sabotage;
 mod sickness;
+mod trash;
 
 use super::plan::Shape;
 use super::report::Outcome;
@@ -85,6 +86,7 @@ pub static ALL: &[Step] = &[
     step("data-threads", Command, commands::data_threads, "a node restarts with another number of data threads"),
     step("classes", Command, provisioning::classes, "disks are labelled, and the volume prefers, then requires, a class"),
     step("quota", Command, provisioning::quota, "the volume gets a quota, which refuses a large image"),
+    step("trash", Command, trash::undelete, "the volume gets a trash, and an image is deleted and undeleted"),
     step("limits", Command, provisioning::limits, "the writers run under a default I/O limit"),
     step("move-journal", Command, provisioning::move_journal, "a journal moves to another file system, and back"),
     step("second-network", Command, provisioning::second_network, "all nodes get a replication network, and one loses it"),

@@ -13,7 +13,7 @@ use std::process::Command;
 const IMAGE: &str = "image0";
 
 /// Only a difference is final. A read may fail while another step has nodes down.
-fn compare(turn: &Turn<'_>, expected: &Path, found: &Path) -> Outcome {
+pub(super) fn compare(turn: &Turn<'_>, expected: &Path, found: &Path) -> Outcome {
     let mut cmp = Command::new("cmp");
     cmp.arg(expected).arg(found);
     turn.cluster.wait_for(Check::Command, "two files to be compared", || {

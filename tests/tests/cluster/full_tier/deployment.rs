@@ -2,6 +2,7 @@
 //!
 //! `cargo xtask package --test` builds both packages and runs this.
 
+mod hypervisors;
 mod load;
 mod site;
 

@@ -49,6 +49,33 @@ fn mount_small_filesystem(image: &Path, mount_point: &Path) {
 }
 
 #[test]
+fn the_trash_of_one_volume_never_takes_the_space_of_another() {
+    const IMAGE_BYTES: usize = 400 << 20;
+    let isolation = Isolation::enter();
+    mount_small_filesystem(&isolation.files().join("small.img"), &isolation.files().join("small"));
+    let cluster = Cluster::start_in(isolation, "small/data");
+    let (weft, other) = (weft_tests::snapshots::Typist::when_ready(cluster.data()), cluster.files().join("other"));
+    weft.ok("volume set vms --trash 1d");
+    weft.ok("volume create other");
+    weft.mount("other", &other);
+    let write = |path: &Path, piece: &[u8]| {
+        let mut file = File::create(path).unwrap();
+        (0..IMAGE_BYTES / PIECE).try_for_each(|_| file.write_all(piece)).and_then(|()| file.sync_all()).unwrap();
+    };
+    let piece = pattern(1, 0, PIECE);
+    write(&cluster.mount().join("old"), &piece);
+    fs::remove_file(cluster.mount().join("old")).unwrap();
+    assert_eq!(weft.json("volume info vms")["trash"]["size_bytes"], IMAGE_BYTES);
+    leave(&cluster.files().join("small"), FILESYSTEM_BYTES / 6);
+    write(&other.join("new"), &piece);
+    assert!(
+        fs::read(other.join("new")).unwrap().chunks(PIECE).filter(|read| *read == piece).count() == IMAGE_BYTES / PIECE
+    );
+    assert_eq!((weft.json("image list vms --deleted"), weft.events("before their time")), (json!([]), 1));
+    weft.ok(&format!("unmount {}", other.display()));
+}
+
+#[test]
 fn a_full_volume_says_so_loses_nothing_and_works_again_after_deletion() {
     let isolation = Isolation::enter();
     mount_small_filesystem(&isolation.files().join("small.img"), &isolation.files().join("small"));

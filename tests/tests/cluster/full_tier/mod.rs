@@ -79,6 +79,7 @@ mod snapshots_for_ever;
 mod snapshots_of_a_database;
 mod snapshots_under_load;
 mod system_calls;
+mod trash;
 mod two_boxes_and_a_witness;
 mod volatile_disks;
 mod web_page;

@@ -244,10 +244,12 @@ fn an_administrator_freezes_moves_stops_and_starts_a_guest() {
     {
         refused(first, &format!("{admin} image {change}"), "weft ha remove web");
     }
-    first.shell(&format!("mv {MOUNT}/web.raw {MOUNT}/away; weft ha start web"));
+    refused(second, &format!("mv {MOUNT}/web.raw {MOUNT}/away"), "busy");
+    // Another program has the image, which no standby can foresee.
+    first.shell(&format!("qemu-nbd --fork --pid-file /run/other.pid -f raw -k /run/other {MOUNT}/web.raw > /dev/null 2>&1; weft ha start web"));
     wait_until("three failed starts", PATIENCE, || site.vm()["state"] == "failed");
     refused(first, "weft ha list", "weft ha start web");
-    first.shell(&format!("mv {MOUNT}/away {MOUNT}/web.raw; weft ha start web"));
+    first.shell("kill $(cat /run/other.pid); while test -e /run/other; do sleep 0.2; done; sleep 1; weft ha start web");
     assert_eq!((site.settled(), site.goes_on().boot), (0, 2));
 
     first.shell("kill -9 $(cat /run/libvirt/qemu/web.pid)");

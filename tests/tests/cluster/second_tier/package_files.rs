@@ -95,8 +95,8 @@ fn every_service_is_confined_until_the_administrator_lifts_it() {
         lines.filter_map(|line| Some(line.split_once('=')?.0.to_owned())).collect()
     };
     let names = fs::read_dir(source("")).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
-    // The unit of `weft ha` says why it cannot be confined.
-    for service in names.filter(|name| name.ends_with(".service") && name != "weft-ha.service") {
+    // The units of `weft ha` say why they cannot be confined.
+    for service in names.filter(|name| name.ends_with(".service") && !name.starts_with("weft-ha")) {
         // Versions of systemd differ by a few tenths.
         let most = match service.as_str() {
             "weft-monitor.service" => 2.5,

@@ -1,8 +1,8 @@
 //! `weft ha maintenance`: takes this host out of the standbys, and migrates its protected VMs to the first standby of each.
-//!
-//! The address of a destination comes from this command line, never from the volume: a URI can make libvirt run a command.
+//! A host that shuts down does the same, but stands by again when it has booted.
 
-use super::{Context, PROGRAM, block_on, closing, local_mounts};
+use super::remote::Remote;
+use super::{Context, PROGRAM, block_on, closing, local_volumes};
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +13,8 @@ use weft_ha::record::Host;
 use weft_ha::store::{self, Records};
 use weft_ha::{libvirt, overview};
 
-const HOST_WORD: &str = "{host}";
+/// When all hosts are shut down together, each has heard of the others by then, and nothing migrates.
+const OTHERS_LEAVE_WITHIN: Duration = Duration::from_secs(3);
 /// Auto-convergence slows a guest until its migration ends.
 const MIGRATION_PATIENCE: Duration = Duration::from_secs(6 * 3600);
 
@@ -29,9 +30,8 @@ enum Switch {
 pub struct Arguments {
     /// Whether maintenance begins or ends
     switch: Switch,
-    /// libvirt's address of a destination; `{host}` stands for its name
-    #[arg(long, value_name = "URI", default_value = "qemu+ssh://{host}/system")]
-    uri: String,
+    #[command(flatten)]
+    remote: Remote,
 }
 
 #[derive(Serialize, Default)]
@@ -49,14 +49,7 @@ struct Migrated {
 }
 
 pub fn run(context: Context<'_>, arguments: &Arguments) -> Outcome {
-    if !arguments.uri.contains(HOST_WORD) {
-        return Err(Failure::input("--uri needs `{host}` in it, as in qemu+tls://{host}/system"));
-    }
-    let (mut mounts, mut volumes) = (local_mounts()?, BTreeSet::new());
-    mounts.retain(|mount| volumes.insert((mount.identity.clone(), mount.volume.clone())));
-    if mounts.is_empty() {
-        return Err(Failure::input("this host has no Weft mount: type this on the hypervisor itself"));
-    }
+    let mounts = local_volumes()?;
     let mut report = Report { in_maintenance: arguments.switch == Switch::On, ..Report::default() };
     let mut troubles = Vec::new();
     block_on(async {
@@ -85,6 +78,39 @@ pub fn run(context: Context<'_>, arguments: &Arguments) -> Outcome {
     crate::sessions::fail_with(&troubles)
 }
 
+/// A VM that stays is shut down with its host, and started on another one.
+pub fn leave(remote: &Remote) -> Outcome {
+    if !weft_ha::guard::has_guests() {
+        // The agent may never have run.
+        let _ = std::fs::write(weft_ha::LEAVING_MARK, "");
+        return Ok(());
+    }
+    std::fs::write(weft_ha::LEAVING_MARK, "").doing("tell weft-ha.service")?;
+    std::thread::sleep(OTHERS_LEAVE_WITHIN);
+    let (mut report, mut troubles) = (Report::default(), Vec::new());
+    for mount in local_volumes()? {
+        let evacuated = block_on(async {
+            let client = store::connect(&mount, PROGRAM, Some(weft_admin::PATIENCE)).await?;
+            closing(client, async |client| {
+                let known = troubles.len();
+                evacuate(client, remote, &mut report, &mut troubles).await?;
+                for trouble in &troubles[known..] {
+                    store::record_event(
+                        client,
+                        weft_types::EventKind::VmChanged,
+                        format!("the host shuts down, and {trouble}"),
+                    )
+                    .await;
+                }
+                Ok(())
+            })
+            .await
+        });
+        troubles.extend(evacuated.err().map(|why| why.to_string()));
+    }
+    crate::sessions::fail_with(&troubles)
+}
+
 async fn in_volume(
     client: &Client,
     host: &str,
@@ -100,17 +126,23 @@ async fn in_volume(
     let change =
         async |record: &mut Option<Host>| record.get_or_insert_default().in_maintenance = report.in_maintenance;
     store::update(client, host, change).await.doing("record the maintenance")?;
+    if report.in_maintenance { evacuate(client, &arguments.remote, report, troubles).await } else { Ok(()) }
+}
+
+async fn evacuate(client: &Client, remote: &Remote, report: &mut Report, troubles: &mut Vec<String>) -> Outcome {
+    let (mut records, ask, volume) = (Records::default(), store::asking(client), client.volume());
     let mut tried = BTreeSet::new();
-    while report.in_maintenance {
+    loop {
         // Again for each VM: the last one has taken memory of its destination.
         records.refresh(&ask, volume.id).await.doing("read the protected VMs")?;
         let lives = store::lives(&ask, volume.id).await.doing("list the sessions")?;
         let domains = libvirt::domains().await.map_err(Failure::failed)?;
         let runs_here =
             |vm: &overview::VmState| domains.get(&vm.name).is_some_and(|domain| !matches!(domain, Domain::Off(_)));
-        let mut all = overview::of(&volume.name, &records, &lives).into_iter().filter(runs_here);
-        let Some(vm) = all.find(|vm| tried.insert(vm.name.clone())) else { break };
-        match migrate(&vm, &arguments.uri).await {
+        let all = overview::of(&volume.name, &records, &lives).into_iter().filter(runs_here);
+        let Some(vm) = all.filter(|vm| !tried.contains(&vm.name)).min_by_key(|vm| vm.priority) else { break };
+        tried.insert(vm.name.clone());
+        match migrate(&vm, remote).await {
             Ok(to) => report.migrated.push(Migrated { name: vm.name, to }),
             Err(why) => troubles.push(format!("VM {} was not migrated: {why}", vm.name)),
         }
@@ -119,13 +151,10 @@ async fn in_volume(
 }
 
 /// Returns the destination.
-async fn migrate(vm: &overview::VmState, uri: &str) -> Result<String, String> {
+async fn migrate(vm: &overview::VmState, remote: &Remote) -> Result<String, String> {
     let mut failures = Vec::new();
-    let is_host_name =
-        |host: &&String| !host.starts_with('-') && host.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
-    for host in vm.standbys.iter().filter(is_host_name) {
+    for (host, destination) in vm.standbys.iter().filter_map(|host| Some((host, remote.uri_of(host)?))) {
         eprintln!("migrating {} to {host}", vm.name);
-        let destination = uri.replace(HOST_WORD, host);
         // libvirt does not know that a Weft mount is shared, and `weft ha add` has checked that all writable disks are on one.
         let words = [
             "migrate",

@@ -1,7 +1,10 @@
 //! `weft ha`: its command line, and what its commands share. They need no more than the identity of a hypervisor.
 
+mod forget;
 mod maintenance;
 mod protect;
+mod remote;
+mod sync;
 
 use super::Context;
 use crate::interrupt::Interrupt;
@@ -39,6 +42,16 @@ pub enum HaCommand {
     },
     /// List the protected VMs, their hosts and their standbys; exit code 1 when one is down
     List,
+    /// Copy this host's definitions of protected VMs to the other hosts, over your own ssh
+    Sync(sync::Arguments),
+    /// Forget a host that is gone for good, with the warnings about it
+    Forget {
+        /// Its name, as `weft ha list` shows it
+        host: String,
+    },
+    /// weft-ha-leave.service runs this while the host shuts down
+    #[command(hide = true)]
+    Leave(remote::Remote),
     /// Migrate all protected VMs off this host and start none here, or end that
     Maintenance(maintenance::Arguments),
     /// Guard this host's protected VMs, and stand by for those of others; weft-ha.service runs this
@@ -61,6 +74,9 @@ pub fn run(context: Context<'_>, command: &HaCommand) -> Outcome {
         HaCommand::Remove { name } => protect::remove(context, name),
         HaCommand::Start { name } => protect::want(context, name, Wanted::Running),
         HaCommand::Stop { name } => protect::want(context, name, Wanted::Stopped),
+        HaCommand::Sync(arguments) => sync::run(context, arguments),
+        HaCommand::Forget { host } => forget::run(context, host),
+        HaCommand::Leave(remote) => maintenance::leave(remote),
         HaCommand::List => list(context),
         HaCommand::Maintenance(arguments) => maintenance::run(context, arguments),
         HaCommand::Run => block_on(async {
@@ -85,6 +101,16 @@ fn local_mounts() -> Outcome<Vec<MountStatus>> {
     }
     let all = MountStatus::attached().doing("read the status of this host's mounts")?;
     Ok(all.into_iter().filter(MountStatus::has_process).collect())
+}
+
+/// One mount of each volume.
+fn local_volumes() -> Outcome<Vec<MountStatus>> {
+    let (mut mounts, mut volumes) = (local_mounts()?, std::collections::BTreeSet::new());
+    mounts.retain(|mount| volumes.insert((mount.identity.clone(), mount.volume.clone())));
+    if mounts.is_empty() {
+        return Err(Failure::input("this host has no Weft mount: type this on the hypervisor itself"));
+    }
+    Ok(mounts)
 }
 
 /// Ends the session, whatever became of the work.
@@ -125,7 +151,13 @@ fn list(context: Context<'_>) -> Outcome {
             table.row([vm.name.clone(), vm.volume.clone(), vm.state.name().to_owned(), host, standbys]);
         }
         let warnings = troubles.iter().filter(|(is_down, _)| !is_down).map(|(_, what)| format!("\nwarning: {what}"));
-        table.finish() + &warnings.collect::<String>()
+        let further = all.iter().flat_map(VmState::warnings).map(|(_, what)| format!("\nwarning: {what}"));
+        let mut hindered = std::collections::BTreeMap::<&str, Vec<&str>>::new();
+        for vm in all.iter().filter(|vm| !vm.standbys.is_empty() || vm.trouble().is_none()) {
+            vm.obstacles.iter().for_each(|why| hindered.entry(why).or_default().push(&vm.name));
+        }
+        let notes = hindered.iter().map(|(why, names)| format!("\nnote: VM {}: {why}", names.join(", ")));
+        table.finish() + &notes.chain(warnings).chain(further).collect::<String>()
     })?;
     let problems: Vec<String> = troubles.into_iter().filter(|(is_down, _)| *is_down).map(|(_, what)| what).collect();
     crate::sessions::fail_with(&problems)

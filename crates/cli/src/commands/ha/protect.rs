@@ -10,12 +10,12 @@ use weft_ha::guard::Guest;
 use weft_ha::hook::Marks;
 use weft_ha::libvirt::{self, Version};
 use weft_ha::overview::{self, State, VmState};
-use weft_ha::record::{Holder, LEAST_GRACE, MOST_GRACE, MOST_NAME_BYTES, MOST_VMS, Vm, Wanted};
+use weft_ha::record::{Holder, LEAST_GRACE, MOST_GRACE, MOST_NAME_BYTES, MOST_VMS, Obstacle, Priority, Vm, Wanted};
 use weft_ha::store::{self, Records};
 use weft_types::EventKind;
 
-/// Each agent looks once a second.
-const AGENTS_LOOK_WITHIN: Duration = Duration::from_secs(4);
+/// Each agent looks once a second, and needs two looks to check a new VM.
+const AGENTS_LOOK_WITHIN: Duration = Duration::from_secs(6);
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 const MOST_HOSTS: usize = 64;
 
@@ -29,6 +29,56 @@ pub struct AddArguments {
     /// How long its host may be silent before another one starts it; 15s to 1h [default: 30s]
     #[arg(long, value_name = "DURATION", value_parser = parse_grace)]
     grace: Option<Duration>,
+    /// high, normal or low: a VM of a higher priority starts first, and gets free memory first [default: normal]
+    #[arg(long, value_parser = parse_priority)]
+    priority: Option<Priority>,
+    /// Protected VMs of the same volume that are to run on other hosts, or `none`
+    #[arg(long, value_name = "VM,...", value_delimiter = ',')]
+    apart: Option<Vec<String>>,
+    /// Also copy its definition to the other hosts, as `weft ha sync` does
+    #[arg(long)]
+    sync: bool,
+    #[command(flatten)]
+    remote: super::remote::Remote,
+}
+
+fn parse_priority(text: &str) -> Result<Priority, &'static str> {
+    serde_json::from_value(text.trim().to_lowercase().into()).map_err(|_| "it has to be high, normal or low")
+}
+
+fn partners(name: &str, typed: &[String], records: &Records) -> Outcome<Vec<String>> {
+    let partners =
+        typed.iter().map(|it| it.trim().to_owned()).filter(|it| !it.is_empty() && it != "none" && it != name);
+    let partners: std::collections::BTreeSet<String> = partners.collect();
+    match partners.iter().find(|it| !records.vms.contains_key(*it)) {
+        Some(other) => Err(Failure::input(format!(
+            "--apart names {}, which is no protected VM of this volume: add that one first",
+            other.escape_debug()
+        ))),
+        None => Ok(partners.into_iter().collect()),
+    }
+}
+
+/// The rule holds for both VMs, so it has to leave the other records too.
+async fn end_apart(client: &Client, name: &str, records: &Records) -> Outcome {
+    for (other, _) in records.vms.iter().filter(|(_, vm)| vm.apart.iter().any(|it| it == name)) {
+        let change = async |record: &mut Option<Vm>| record.iter_mut().for_each(|vm| vm.apart.retain(|it| it != name));
+        store::update(client, other, change).await.doing(format!("record VM {other}"))?;
+    }
+    Ok(())
+}
+
+/// libvirt lists them only for a running domain.
+fn backing_files(disk: &std::path::Path) -> Option<Vec<std::path::PathBuf>> {
+    let mut info = std::process::Command::new("qemu-img");
+    let info = info
+        .args(["info", "--force-share", "--backing-chain", "--output=json", "-f", "qcow2"])
+        .arg(disk)
+        .output()
+        .ok()?;
+    let chain: Vec<serde_json::Value> = serde_json::from_slice(&info.stdout).ok()?;
+    let bases = chain.iter().filter_map(|image| image["full-backing-filename"].as_str());
+    Some(bases.filter(|base| base.starts_with('/')).map(Into::into).collect())
 }
 
 fn parse_grace(text: &str) -> Result<Duration, String> {
@@ -71,7 +121,7 @@ async fn state_of(client: &Client, name: &str) -> Outcome<VmState> {
     found.ok_or_else(|| not_protected(name))
 }
 
-fn not_protected(name: &str) -> Failure {
+pub(super) fn not_protected(name: &str) -> Failure {
     Failure::input(format!("VM {} is not protected: `weft ha list` shows those that are", name.escape_debug()))
 }
 
@@ -96,14 +146,24 @@ pub fn add(context: Context<'_>, arguments: &AddArguments) -> Outcome {
             )));
         }
         let version = if matches!(domain, Domain::Off(_)) { Version::Persistent } else { Version::Live };
-        let definition = libvirt::definition(name, version).await.map_err(Failure::failed)?;
+        let mut definition = libvirt::definition(name, version).await.map_err(Failure::failed)?;
         let Placed { mount, disks } = definition.place(&mounts).map_err(refused)?;
         let me = Holder { host: mount.host.clone(), session: mount.session };
+        let next = libvirt::definition(name, Version::Persistent).await.map_err(Failure::failed)?;
+        if version == Version::Persistent {
+            definition.backing_files.extend(next.qcow2_disks.iter().filter_map(|disk| backing_files(disk)).flatten());
+        }
         closing(store::connect(mount, PROGRAM, Some(weft_admin::PATIENCE)).await?, async |client| {
             let (records, before) = read(client).await?;
             if records.vms.len() >= MOST_VMS && !records.vms.contains_key(name) {
                 return Err(refused(format!("a volume has at most {MOST_VMS} protected VMs: use a second volume")));
             }
+            if next.has_volatile_tpm && !records.vms.contains_key(name) {
+                return Err(refused(format!(
+                    "`virsh undefine` on any host would delete its TPM: add persistent_state='yes' to the TPM's <backend> with `virsh edit {name}`"
+                )));
+            }
+            let apart = arguments.apart.as_deref().map(|typed| partners(name, typed, &records)).transpose()?;
             let as_seen = records.hosts.get(&me.host).and_then(|host| host.unprotected.get(name));
             if as_seen.is_some_and(|guest| guest.session != me.session && guest.process.is_alive()) {
                 return Err(refused(format!(
@@ -117,6 +177,9 @@ pub fn add(context: Context<'_>, arguments: &AddArguments) -> Outcome {
                     "VM {name} runs on {host} with other disks: define it here as it is there"
                 )));
             }
+            if apart.is_some() {
+                end_apart(client, name, &records).await?;
+            }
             let change = async |record: &mut Option<Vm>| {
                 let vm = record.get_or_insert_with(|| Vm::new(Vec::new()));
                 (vm.disks, vm.hosts) = (disks, hosts.unwrap_or_else(|| vm.hosts.clone()));
@@ -124,29 +187,47 @@ pub fn add(context: Context<'_>, arguments: &AddArguments) -> Outcome {
                 if domain == Domain::Running && vm.owner.is_none() {
                     *vm = Vm { has_started: true, ..vm.claimed_by(&me) };
                 }
-                vm.grace()
+                (vm.priority, vm.apart) = (arguments.priority.unwrap_or(vm.priority), apart.unwrap_or_else(|| vm.apart.clone()));
+                if runs_on.is_none_or(|host| *host == me.host) {
+                    (vm.footprint, vm.last_host) = (definition.footprint(mount, &mounts), Some(me.host.clone()));
+                    vm.local_bases = definition.local_bases(&mounts);
+                }
+                vm.clone()
             };
-            let grace = store::update(client, name, change).await.doing(format!("record VM {name}"))?;
+            let vm = store::update(client, name, change).await.doing(format!("record VM {name}"))?;
+            weft_ha::paths::pin(client, &mount.mount_point, (name, &vm), None).await.doing(format!("protect the files of VM {name}"))?;
             Marks::of_this_host().set(name, &mount.mount_point);
             if domain == Domain::Running && !Guest::load(name).is_some_and(|guest| guest.is_running()) {
-                Guest::new(name, mount, grace, definition.taps.clone()).store().doing("note the guest")?;
+                Guest::new(name, mount, vm.grace(), definition.taps.clone()).store().doing("note the guest")?;
             }
             store::record_event(client, EventKind::VmChanged, format!("VM {name} is protected")).await;
-            let began = Instant::now();
-            while began.elapsed() < AGENTS_LOOK_WITHIN {
-                tokio::time::sleep(LOOK_EVERY).await;
-                let records = read(client).await?.0;
-                if !records.hosts.is_empty()
-                    && records.hosts.values().all(|host| host.vms.contains_key(name))
-                    && began.elapsed() > AGENTS_LOOK_WITHIN / 2
-                {
-                    break;
-                }
+            let (mut records, mut troubles) = (once_checked(client, name).await?, Vec::new());
+            if arguments.sync {
+                super::sync::copy(client, name, &arguments.remote, &mut troubles).await?;
+                records = once_checked(client, name).await?;
             }
-            context.audience.show(&state_of(client, name).await?, |vm| describe(vm, "is protected"))
+            let lacks_it = |host: &&str| matches!(records.hosts.get(*host).and_then(|it| *it.vms.get(name)?), Some(Obstacle::NotDefined | Obstacle::OtherDisks));
+            let offer = weft_ha::standbys::allowed(name, &vm, &records.hosts).iter().any(lacks_it).then(|| {
+                format!("\n`weft ha sync {}` copies this host's definition to the others over ssh", weft_command::shell_word(name.as_bytes()))
+            });
+            context.audience.show(&state_of(client, name).await?, |vm| describe(vm, "is protected") + &offer.unwrap_or_default())?;
+            crate::sessions::fail_with(&troubles)
         })
         .await
     })
+}
+
+/// The records when the agents have looked at the VM.
+async fn once_checked(client: &Client, name: &str) -> Outcome<Records> {
+    let began = Instant::now();
+    loop {
+        tokio::time::sleep(LOOK_EVERY).await;
+        let records = read(client).await?.0;
+        let is_checked = !records.hosts.is_empty() && records.hosts.values().all(|host| host.vms.contains_key(name));
+        if began.elapsed() > AGENTS_LOOK_WITHIN / if is_checked { 3 } else { 1 } {
+            return Ok(records);
+        }
+    }
 }
 
 fn describe(vm: &VmState, what: &str) -> String {
@@ -165,6 +246,7 @@ fn describe(vm: &VmState, what: &str) -> String {
     } else {
         lines.extend(vm.obstacles.iter().map(|obstacle| format!("warning: {obstacle}")));
     }
+    lines.extend(vm.warnings().into_iter().map(|(_, what)| format!("warning: {what}")));
     lines.join("\n")
 }
 
@@ -192,6 +274,7 @@ pub fn remove(context: Context<'_>, name: &str) -> Outcome {
     with_vm(context, (name, Which::LeftOver), async |client, vm| {
         let change = async |record: &mut Option<Vm>| *record = None;
         store::update(client, name, change).await.doing(format!("remove VM {name}"))?;
+        end_apart(client, name, &read(client).await?.0).await?;
         store::record_event(client, EventKind::VmChanged, format!("VM {name} is no longer protected")).await;
         context.audience.show(&vm, |vm| {
             format!("VM {name} of volume {} is no longer protected; it is neither started nor stopped", vm.volume)

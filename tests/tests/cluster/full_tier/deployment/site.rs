@@ -29,6 +29,10 @@ fn shell(directory: &Path, script: &str) {
 impl Site {
     /// Root and `admin`, who has sudo, can log in on each machine, also from the others.
     pub fn new(isolation: &Isolation, count: u8) -> Self {
+        Self::with(isolation, count, debian::install_server)
+    }
+
+    pub fn with(isolation: &Isolation, count: u8, install: fn(&Path)) -> Self {
         let files = isolation.files().to_owned();
         make_network();
         shell(&files, "ssh-keygen -q -t ed25519 -N '' -f key");
@@ -37,7 +41,7 @@ impl Site {
         let settings = format!("{SSH_SETTINGS}IdentityFile {}/key\n{aliases}", files.display());
         fs::write(files.join("ssh-settings"), settings).unwrap();
         let prepare = |number: u8| {
-            let machine = Machine::new(&files, number, debian::install_server);
+            let machine = Machine::new(&files, number, install);
             fs::write(machine.tree.join("etc/hosts"), each(|number| format!("10.77.0.{number} box{number}\n")))
                 .unwrap();
             fs::write(machine.tree.join("etc/ssh/ssh_config"), SSH_SETTINGS).unwrap();

@@ -1,0 +1,67 @@
+//! `weft volume set --trash`, and the trash as listings describe it.
+
+use super::Context;
+use weft_admin::Admin;
+use weft_command::{Outcome, units};
+use weft_proto::admin::AdminRequest;
+use weft_proto::provisioning::ProvisioningChange;
+use weft_proto::trash::Trash;
+use weft_types::map::VolumeRecord;
+
+/// Seconds, and 0 for off.
+pub fn parse(text: &str) -> Result<u64, String> {
+    if ["off", "none", "0"].iter().any(|word| text.trim().eq_ignore_ascii_case(word)) {
+        return Ok(0);
+    }
+    units::parse_duration(text).map(|time| time.as_secs()).map_err(|why| format!("{why}, or `off`"))
+}
+
+pub fn of(admin: &Admin, volume: &VolumeRecord) -> Option<Trash> {
+    weft_health::deleted_files(admin, volume.id).map(|deleted| deleted.trash)
+}
+
+pub fn contents(trash: Trash) -> String {
+    let files = if trash.files == 1 { "1 file".to_owned() } else { format!("{} files", trash.files) };
+    format!("{files} of {}", units::bytes(trash.size_bytes))
+}
+
+pub fn describe(trash: Trash) -> String {
+    match trash.keep_seconds {
+        0 => "off".to_owned(),
+        seconds => format!("keeps deleted files for {}; {}", units::seconds(seconds), contents(trash)),
+    }
+}
+
+/// `context` is `None` when the command goes on to other settings, which have the standard output.
+///
+/// # Errors
+/// When the cluster is not upgraded yet.
+pub fn set(
+    context: Option<Context<'_>>,
+    admin: &Admin,
+    volume: &VolumeRecord,
+    keep_seconds: u64,
+    is_dry_run: bool,
+) -> Outcome {
+    let (name, before) = (&volume.name, of(admin, volume).unwrap_or_default());
+    if !is_dry_run {
+        let request = AdminRequest::Provision(ProvisioningChange::SetTrash { name: name.clone(), keep_seconds });
+        admin.ask(request, &format!("change the trash of volume `{name}`"))?;
+    }
+    let is = if is_dry_run { "would be" } else { "is" };
+    let text = match keep_seconds {
+        0 if before.files > 0 => {
+            format!("the trash of volume {name} {is} off, and {is} emptied of {}", contents(before))
+        }
+        0 => format!("the trash of volume {name} {is} off"),
+        seconds => format!(
+            "a file that is deleted in volume {name} {is} kept for {}, or until space runs short",
+            units::seconds(seconds)
+        ),
+    };
+    let Some(context) = context else {
+        eprintln!("{text}");
+        return Ok(());
+    };
+    context.audience.show(volume, |_| text)
+}

@@ -1,0 +1,75 @@
+//! Whether a start of one VM on this host would succeed, and the one reason if not.
+
+use super::Follower;
+use crate::checks::Verdict;
+use crate::definition::{Definition, Placed};
+use crate::needs::Need;
+use crate::record::{Host, Memory, Obstacle, Vm, shortened};
+use crate::{libvirt, memory};
+use weft_command::mount_status::MountStatus;
+
+#[derive(PartialEq, Eq)]
+pub(super) enum Readiness {
+    Ready,
+    Unchecked,
+    /// An earlier release reads only the kind. The text follows the name of the host.
+    Hindered(Obstacle, Option<String>),
+}
+
+impl From<Obstacle> for Readiness {
+    fn from(obstacle: Obstacle) -> Self {
+        Self::Hindered(obstacle, None)
+    }
+}
+
+impl Readiness {
+    pub fn with_memory(self, definition: &Definition, free: Option<&Memory>) -> Self {
+        match free.and_then(|free| memory::lack(free, &definition.memory)) {
+            Some(lack) if self == Self::Ready => Self::Hindered(Obstacle::NoMemory, Some(lack)),
+            _ => self,
+        }
+    }
+
+    pub fn add_to(self, report: &mut Host, name: &str) {
+        let (obstacle, reason) = match self {
+            Self::Ready => (None, None),
+            Self::Unchecked => return,
+            Self::Hindered(obstacle, reason) => (Some(obstacle), reason),
+        };
+        report.vms.insert(name.to_owned(), obstacle);
+        report.reasons.extend(reason.map(|reason| (name.to_owned(), shortened(&reason))));
+    }
+}
+
+impl Follower {
+    /// Apart from memory.
+    pub(super) fn readiness(&self, name: &str, vm: &Vm, definition: &Definition, mounts: &[MountStatus]) -> Readiness {
+        let mount = match definition.place(mounts) {
+            Err(why) => {
+                return Readiness::Hindered(Obstacle::Refused, Some(format!("cannot protect it, because {why}")));
+            }
+            Ok(Placed { disks, .. }) if disks != vm.disks => return Obstacle::OtherDisks.into(),
+            Ok(Placed { mount, .. }) => mount,
+        };
+        if vm.footprint.tpm_state.is_some() && definition.footprint(mount, mounts).tpm_state != vm.footprint.tpm_state {
+            return Readiness::Hindered(
+                Obstacle::OtherDisks,
+                Some("defines it with another UUID or TPM, so its keys would be missing".to_owned()),
+            );
+        }
+        if libvirt::has_autostart(name) {
+            return Obstacle::Autostart.into();
+        }
+        let bases = vm
+            .footprint
+            .bases
+            .iter()
+            .chain(&vm.local_bases)
+            .map(|base| Need::Path("backing file", mount.mount_point.join(base)));
+        match self.checks.verdict(definition.needs.iter().cloned().chain(bases)) {
+            Verdict::Met => Readiness::Ready,
+            Verdict::Unchecked => Readiness::Unchecked,
+            Verdict::Lacks(lack) => Readiness::Hindered(Obstacle::MissingDevice, Some(lack)),
+        }
+    }
+}

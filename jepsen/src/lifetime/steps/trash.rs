@@ -1,0 +1,26 @@
+//! The trash. It stays on for the rest of the life, so what the writers delete and truncate passes through it under every later accident.
+
+use super::repository::compare;
+use crate::lifetime::lock;
+use crate::lifetime::report::{Doing, Outcome};
+use crate::lifetime::rig::VOLUME;
+use crate::lifetime::round::Turn;
+use weft_tests::cluster::pattern;
+
+pub fn undelete(turn: &mut Turn<'_>) -> Outcome {
+    let (cluster, name) = (turn.cluster, format!("deleted-{}", turn.cluster.next_number()));
+    let (source, image) = (cluster.root.join(&name), format!("{VOLUME}/{name}"));
+    std::fs::write(&source, pattern(1, 0, 1 << 20)).doing("write an image")?;
+    cluster.administer(&["volume", "set", VOLUME, "--trash", "1d"])?;
+    cluster
+        .administer_unless(&["image", "import", &source.to_string_lossy(), &image], |said| said.contains("exists"))?;
+    cluster.administer_unless(&["image", "delete", &image, "--yes"], |said| said.contains("there is no"))?;
+    turn.expect_progress()?;
+    cluster.administer_unless(&["image", "undelete", &image], |said| said.contains("there is no"))?;
+    // Another step may have filled a disk.
+    if !cluster.administer(&["events", "--json", "--max", "1000"])?.stdout.contains("trash_purged") {
+        let restored = lock(&turn.life.hosts)[0].mount_point.join(name);
+        compare(turn, &source, &restored)?;
+    }
+    cluster.administer(&["volume", "set", VOLUME, "--trash", "10s"]).map(drop)
+}
