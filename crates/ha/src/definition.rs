@@ -182,7 +182,7 @@ impl Definition {
         let within =
             |path: &PathBuf| locate(path, mounts).filter(|(other, _)| *other == mount).map(|(_, within)| within);
         let named = self.needs.iter().filter_map(|need| match need {
-            Need::Path("disk" | "backing file", _) => None,
+            Need::Path("disk" | "CD image" | "backing file", _) => None,
             Need::Path(_, path) => Some(path),
             _ => None,
         });

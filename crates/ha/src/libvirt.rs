@@ -118,6 +118,13 @@ pub fn has_autostart(name: &str) -> bool {
     Path::new(DEFINITIONS).join(format!("autostart/{name}.xml")).exists()
 }
 
+/// Without that setting, swtpm keeps its lock during a migration, and the destination fails.
+#[must_use]
+pub fn knows_shared_filesystems() -> bool {
+    let settings = std::fs::read_to_string("/etc/libvirt/qemu.conf").unwrap_or_default();
+    settings.lines().any(|line| line.trim_start().starts_with("shared_filesystems"))
+}
+
 fn pid_file(name: &str) -> PathBuf {
     Path::new(RUNNING).join(format!("{name}.pid"))
 }

@@ -88,6 +88,7 @@ fn path(node: Node<'_, '_>) -> Option<Need> {
         {
             return None;
         }
+        ("disk", "source") if parent.attribute("device") == Some("cdrom") => ("CD image", first(&["file", "dev"])?),
         ("disk", "source") => ("disk", first(&["file", "dev", "dir", "path"])?),
         ("backingStore" | "dataStore", "source") => ("backing file", first(&["file", "dev"])?),
         ("filesystem", "source") => ("shared directory", first(&["dir", "file", "socket"])?),

@@ -436,11 +436,13 @@ impl Follower {
     }
 }
 
-/// Records what a stopped VM uses after its definition was edited on its last host. Other disks need `weft ha add`.
+/// Records what a stopped VM uses after its definition was edited on its last host. New disks are pinned, but a start with them needs `weft ha add`.
 fn follow_edit(&View { me, vm, .. }: &View<'_>, definition: &Definition, mounts: &[MountStatus]) -> Option<Action> {
     let is_last_host = vm.owner.is_none() && vm.last_host.as_ref() == Some(&me.host);
-    let placed = is_last_host.then(|| definition.place(mounts))?.ok().filter(|placed| placed.disks == vm.disks)?;
-    let footprint = Footprint { bases: vm.footprint.bases.clone(), ..definition.footprint(placed.mount, mounts) };
+    let placed = is_last_host.then(|| definition.place(mounts))?.ok()?;
+    let mut footprint = Footprint { bases: vm.footprint.bases.clone(), ..definition.footprint(placed.mount, mounts) };
+    let new_disks = placed.disks.iter().filter(|disk| !vm.disks.contains(disk));
+    footprint.files.extend(new_disks.map(|disk| (disk.into(), weft_proto::pins::PinKind::Image)));
     (footprint != vm.footprint).then(|| Action::Record(Box::new(Vm { footprint, ..vm.clone() }), None))
 }
 

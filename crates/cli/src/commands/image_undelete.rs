@@ -135,7 +135,8 @@ pub async fn undelete(context: Context<'_>, volume: &Volume, path: &ImagePath, a
             0 => format!("volume {name} has no trash, so look in `weft snapshot list {name}` and in your backups"),
             _ => format!("see `weft image list {name} --deleted`"),
         };
-        return Err(Failure::input(format!("there is no such deleted file as {path}: {advice}")));
+        let with_id = arguments.id.map(|id| format!(" with the id {id}")).unwrap_or_default();
+        return Err(Failure::input(format!("there is no deleted file {path}{with_id}: {advice}")));
     }
     let (mut restored, mut troubles) = (Vec::new(), Vec::new());
     for (former, file) in &chosen {

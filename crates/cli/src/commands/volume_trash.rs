@@ -8,12 +8,19 @@ use weft_proto::provisioning::ProvisioningChange;
 use weft_proto::trash::Trash;
 use weft_types::map::VolumeRecord;
 
+const LONGEST_DAYS: u64 = 366;
+
 /// Seconds, and 0 for off.
 pub fn parse(text: &str) -> Result<u64, String> {
-    if ["off", "none", "0"].iter().any(|word| text.trim().eq_ignore_ascii_case(word)) {
+    if ["off", "none"].iter().any(|word| text.trim().eq_ignore_ascii_case(word)) {
         return Ok(0);
     }
-    units::parse_duration(text).map(|time| time.as_secs()).map_err(|why| format!("{why}, or `off`"))
+    let seconds = units::parse_duration(text).map_err(|why| format!("{why}, or `off`"))?.as_secs();
+    if seconds > LONGEST_DAYS * 86_400 {
+        Err(format!("the trash keeps files for at most {LONGEST_DAYS}d"))
+    } else {
+        Ok(seconds)
+    }
 }
 
 pub fn of(admin: &Admin, volume: &VolumeRecord) -> Option<Trash> {

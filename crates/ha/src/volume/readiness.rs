@@ -48,7 +48,17 @@ impl Follower {
             Err(why) => {
                 return Readiness::Hindered(Obstacle::Refused, Some(format!("cannot protect it, because {why}")));
             }
-            Ok(Placed { disks, .. }) if disks != vm.disks => return Obstacle::OtherDisks.into(),
+            Ok(Placed { disks, .. }) if disks != vm.disks => {
+                let remedy = if vm.last_host.as_ref() == Some(&self.host) {
+                    "accept them with `weft ha add` there"
+                } else {
+                    "run `weft ha sync` on its last host"
+                };
+                return Readiness::Hindered(
+                    Obstacle::OtherDisks,
+                    Some(format!("{} ({remedy})", Obstacle::OtherDisks.explain())),
+                );
+            }
             Ok(Placed { mount, .. }) => mount,
         };
         if vm.footprint.tpm_state.is_some() && definition.footprint(mount, mounts).tpm_state != vm.footprint.tpm_state {

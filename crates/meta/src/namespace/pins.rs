@@ -19,8 +19,8 @@ use weft_proto::snapshots::Snapshot;
 use weft_types::limits::MAX_NAME_BYTES;
 use weft_types::{ErrorKind, EventKind, InodeNumber, LockRange, SessionId};
 
-/// swtpm's file with the keys.
-const TPM_STATE_ENDING: &[u8] = b".permall";
+/// swtpm's file with the keys, for TPM 1.2 and 2.0.
+const TPM_STATE_FILES: [&[u8]; 2] = [b"tpm-00.permall", b"tpm2-00.permall"];
 /// A script that retries must not displace all other events.
 const REPORT_PAUSE_SECONDS: u64 = 60;
 
@@ -132,10 +132,17 @@ pub(super) fn objection(
             size_bytes > 0 && has_lock(space, inode, |holder, range| holder == session && range.is_of_writing_guest())?;
         Ok(objection.filter(|_| !is_qemu))
     };
+    let to_tpm = |parent: InodeNumber, name: &[u8]| {
+        let of_tpm = objection_for(space, parent, || quoted(name))?.filter(|it| it.pin.kind == PinKind::TpmState);
+        Ok::<_, Fault>(space.entry(parent, name)?.and(of_tpm).or(to_name(parent, name)?))
+    };
     match mutation {
-        Mutation::Unlink { parent, name } if name.ends_with(TPM_STATE_ENDING) => {
-            let of_tpm = objection_for(space, *parent, || quoted(name))?.filter(|it| it.pin.kind == PinKind::TpmState);
-            Ok(space.entry(*parent, name)?.and(of_tpm).or(to_name(*parent, name)?))
+        Mutation::Unlink { parent, name } if TPM_STATE_FILES.contains(&&name[..]) => to_tpm(*parent, name),
+        // swtpm itself renames it to a backup.
+        Mutation::Rename { parent, name, new_parent, new_name, .. }
+            if TPM_STATE_FILES.contains(&&name[..]) && (parent != new_parent || !new_name.ends_with(b".bak")) =>
+        {
+            Ok(to_tpm(*parent, name)?.or(to_name(*new_parent, new_name)?))
         }
         Mutation::Unlink { parent, name } | Mutation::RemoveDirectory { parent, name } => to_name(*parent, name),
         Mutation::Rename { parent, name, new_parent, new_name, .. } => {

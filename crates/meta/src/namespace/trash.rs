@@ -14,11 +14,13 @@ use crate::view::{StateError, View};
 use crate::{keys, layers, quota};
 use serde::{Deserialize, Serialize};
 use weft_proto::trash::Trash;
+use weft_types::quota::Quota;
 use weft_types::{EventKind, InodeNumber, ObjectId, VolumeId};
 
 /// From so many files on, small ones are deleted at once. That bounds the metadata, and they never displace an image.
 const MANY_FILES: u64 = 20_000;
 const SMALL_BYTES: u64 = 1 << 20;
+const SHORT_QUOTA_PERCENT: u64 = 90;
 const FILES_PER_PURGE: usize = 1024;
 /// So many layers of a long lineage may stay for the sake of the trash.
 const MOST_BRANCHES: usize = 8;
@@ -145,6 +147,11 @@ fn expel(space: &mut Space<'_, '_>, inode: InodeNumber, mut deletion: Deletion) 
     store_or_drop(space, inode, &record)
 }
 
+/// Until the quota runs short, the trash can take any one file, also one that was replaced by another of its size.
+fn allowed_bytes(quota: Quota) -> u64 {
+    if quota.used_percent() < SHORT_QUOTA_PERCENT { quota.limit_bytes } else { quota.free_bytes() }
+}
+
 /// As [`crate::Command::PurgeTrash`] says.
 pub(crate) fn purge(space: &mut Space<'_, '_>, oldest: u64, wanted_bytes: u64) -> Result<(), Fault> {
     let (trash, now_seconds) = (of(space.txn, space.volume)?, space.now().seconds);
@@ -153,7 +160,7 @@ pub(crate) fn purge(space: &mut Space<'_, '_>, oldest: u64, wanted_bytes: u64) -
             || planted(Mutant::PurgeBeforeItsTime)
     };
     let over_bytes =
-        quota::of(space.txn, space.volume)?.map_or(0, |quota| trash.size_bytes.saturating_sub(quota.free_bytes()));
+        quota::of(space.txn, space.volume)?.map_or(0, |quota| trash.size_bytes.saturating_sub(allowed_bytes(quota)));
     let (mut due_bytes, mut early) = (wanted_bytes.max(over_bytes), 0);
     let head = first(space.txn, space.volume, 1)?.pop();
     if !head.is_some_and(|(.., it)| it.number == Some(oldest) && (due_bytes > 0 || is_expired(&it))) {

@@ -44,6 +44,7 @@ pub(super) fn a_protected_vm_keeps_its_files() -> Outcome {
     for mutation in [
         unlink(vm, "disk"),
         unlink(vm, "tpm2-00.permall"),
+        rename(vm, "tpm2-00.permall", "away", RenameMode::Replace),
         rename(vm, "new", "disk", RenameMode::Replace),
         rename(vm, "disk", "new", RenameMode::Exchange),
         rename(ROOT, "vm", "other", RenameMode::Replace),

@@ -162,10 +162,13 @@ fn the_trash_takes_no_quota_and_gives_way_to_it() {
         VolumeChange { name: "v".to_owned(), quota: Some(QuotaLimit::Bytes(5 * GIB)), ..VolumeChange::default() };
     shop.w.run(Command::Provision(ProvisioningChange::ChangeVolume(change)));
     let [.., last] = ["a", "b", "c"].map(|name| shop.throw_away(name));
+    shop.ask(resize(shop.disk, 4 * GIB)).unwrap();
     shop.purge();
     assert_eq!(shop.deleted_paths(ALL), ["b", "c"]);
     shop.ask(resize(shop.disk, 5 * GIB)).unwrap();
     assert_eq!(shop.undelete(last, "c"), Err(ErrorKind::NoSpace));
+    shop.purge();
+    assert!(shop.has_no_deletions());
     assert_eq!(quota::audit(&shop.w.view).unwrap(), None);
 }
 

@@ -47,12 +47,11 @@ fn parse_priority(text: &str) -> Result<Priority, &'static str> {
 }
 
 fn partners(name: &str, typed: &[String], records: &Records) -> Outcome<Vec<String>> {
-    let partners =
-        typed.iter().map(|it| it.trim().to_owned()).filter(|it| !it.is_empty() && it != "none" && it != name);
+    let partners = typed.iter().map(|it| it.trim().to_owned()).filter(|it| !it.is_empty() && it != "none");
     let partners: std::collections::BTreeSet<String> = partners.collect();
-    match partners.iter().find(|it| !records.vms.contains_key(*it)) {
+    match partners.iter().find(|it| !records.vms.contains_key(*it) || *it == name) {
         Some(other) => Err(Failure::input(format!(
-            "--apart names {}, which is no protected VM of this volume: add that one first",
+            "--apart names {}, which is no other protected VM of this volume: see `weft ha list`",
             other.escape_debug()
         ))),
         None => Ok(partners.into_iter().collect()),
@@ -211,6 +210,9 @@ pub fn add(context: Context<'_>, arguments: &AddArguments) -> Outcome {
                 format!("\n`weft ha sync {}` copies this host's definition to the others over ssh", weft_command::shell_word(name.as_bytes()))
             });
             context.audience.show(&state_of(client, name).await?, |vm| describe(vm, "is protected") + &offer.unwrap_or_default())?;
+            if vm.footprint.tpm_state.is_some() && !libvirt::knows_shared_filesystems() {
+                eprintln!("weft: warning: VM {name} can be restarted but not migrated, because libvirt does not know that its TPM is on shared storage: set `shared_filesystems` in qemu.conf, if its version has that");
+            }
             crate::sessions::fail_with(&troubles)
         })
         .await
@@ -239,6 +241,8 @@ fn describe(vm: &VmState, what: &str) -> String {
         (Some(host), _) => format!("VM {} {what} on {host}", vm.name),
         (None, _) => format!("VM {} {what}", vm.name),
     }];
+    lines.extend((vm.priority != Priority::Normal).then(|| format!("priority: {:?}", vm.priority).to_lowercase()));
+    lines.extend((!vm.apart.is_empty()).then(|| format!("apart from: {}", vm.apart.join(", "))));
     lines.extend((!vm.standbys.is_empty()).then(|| format!("standbys: {}", vm.standbys.join(", "))));
     lines.extend(vm.trouble().filter(|_| vm.state == State::Unknown).map(|(_, what)| format!("warning: {what}")));
     if vm.standbys.is_empty() {

@@ -16,7 +16,7 @@ use weft_tests::program::output;
 
 /// The first has UEFI and a TPM, and the next two run apart.
 const VMS: [&str; 6] = ["db", "dc1", "dc2", "mail", "test", "web"];
-const PATIENCE: Duration = Duration::from_secs(400);
+const PATIENCE: Duration = Duration::from_secs(600);
 
 /// A container has no cgroups, device namespaces or hardware identity to give to libvirt.
 fn install(tree: &Path) {
@@ -32,8 +32,14 @@ fn install(tree: &Path) {
     ] {
         fs::write(tree.join("etc").join(file), text).unwrap();
     }
+    // All machines would get this id, and their bridges the same address.
+    let _ = fs::remove_file(tree.join("var/lib/dbus/machine-id"));
     let _ = fs::remove_dir(tree.join("var/lib/libvirt/swtpm"));
     std::os::unix::fs::symlink("/mnt/vms/swtpm", tree.join("var/lib/libvirt/swtpm")).unwrap();
+    // Three machines and six emulated guests leave two cores no time for them.
+    for unit in ["schedule.timer", "backup.timer", "replicate.timer", "monitor.service"] {
+        std::os::unix::fs::symlink("/dev/null", tree.join(format!("etc/systemd/system/weft-{unit}"))).unwrap();
+    }
     let kernel = kernel::prepare();
     fs::copy(kernel.image, tree.join("srv/vmlinuz")).and(fs::copy(kernel.initramfs, tree.join("srv/initrd"))).unwrap();
 }
@@ -50,7 +56,7 @@ fn define(host: &Machine, number: usize, name: &str) {
     let xml = format!(
         "<domain type='qemu'><name>{name}</name><memory unit='MiB'>{memory_mib}</memory>
          <os><type machine='pc'>hvm</type>{firmware}<kernel>/srv/vmlinuz</kernel><initrd>/srv/initrd</initrd>
-         <cmdline>panic=-1 quiet no_timer_check cryptomgr.notests TICK_MS=100</cmdline></os><features><acpi/></features>
+         <cmdline>panic=-1 quiet no_timer_check cryptomgr.notests TICK_MS=500</cmdline></os><features><acpi/></features>
          <devices><controller type='usb' model='none'/><memballoon model='none'/>{tpm}
          <disk type='file'><driver type='raw' cache='none'/><source file='/mnt/vms/{name}.raw'/><target dev='vda'/></disk>
          <interface type='bridge'><mac address='{}'/><source bridge='br0'/><model type='virtio'/><rom enabled='no'/></interface>
