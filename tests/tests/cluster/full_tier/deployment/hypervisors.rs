@@ -60,7 +60,7 @@ fn define(host: &Machine, number: usize, name: &str) {
          <devices><controller type='usb' model='none'/><memballoon model='none'/>{tpm}
          <disk type='file'><driver type='raw' cache='none'/><source file='/mnt/vms/{name}.raw'/><target dev='vda'/></disk>
          <interface type='bridge'><mac address='{}'/><source bridge='br0'/><model type='virtio'/><rom enabled='no'/></interface>
-         </devices></domain>",
+         <channel type='unix'><target type='virtio' name='org.qemu.guest_agent.0'/></channel></devices></domain>",
         address_of(number)
     );
     fs::write(host.tree.join("root/domain.xml"), xml).unwrap();
