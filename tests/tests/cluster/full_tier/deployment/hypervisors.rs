@@ -204,7 +204,8 @@ fn each_vm_that_is_shown_with_a_standby_comes_back() {
     machines[leaving].types("virsh list --name | xargs -n1 virsh suspend");
     machines[leaving].shut_down();
     for other in [1, 2].map(|step| &machines[(leaving + step) % 3]) {
-        other.types("virsh list --name --state-paused | xargs -rn1 virsh resume");
+        // The source's libvirt has given the images back to root, as HA.md says.
+        other.types("chown libvirt-qemu /mnt/vms/*.raw && virsh list --name --state-paused | xargs -rn1 virsh resume");
     }
     assert_eq!(go_on(&captures), boots);
     let (other, gone) = (&machines[(leaving + 1) % 3], &machines[leaving].name);
