@@ -66,7 +66,10 @@ pub fn control_request(request: ControlRequest) -> Result<ControlRequest, Contro
 const fn knows_mutation(mutation: &Mutation) -> bool {
     !matches!(
         mutation,
-        Mutation::Snapshots(_) | Mutation::Rename { mode: RenameMode::Cover | RenameMode::CoverNoReplace, .. }
+        Mutation::Snapshots(_)
+            | Mutation::Undelete { .. }
+            | Mutation::Pin { .. }
+            | Mutation::Rename { mode: RenameMode::Cover | RenameMode::CoverNoReplace, .. }
     )
 }
 
