@@ -2,7 +2,7 @@
 //!
 //! Guarantees: it changes nothing while the cluster hears the host. A host that returns all the same registers again.
 
-use super::{Context, block_on, closing, connect};
+use super::{Context, block_on, connect};
 use weft_client::Client;
 use weft_command::{Failure, Outcome, While, shell_word};
 use weft_ha::record::{Host, LEAST_GRACE, Vm};
@@ -28,7 +28,11 @@ pub fn run(context: Context<'_>, host: &str) -> Outcome {
     let mut was_known = !sessions.is_empty();
     for volume in admin.volumes()?.iter().filter(|volume| volume.record.state == VolumeState::Active) {
         was_known |= block_on(async {
-            closing(connect(context, &volume.record.name).await?, async |client| forget(client, host).await).await
+            let client = connect(context, &volume.record.name).await?;
+            let was_known = forget(&client, host).await;
+            // It fails if a placement group is down with the host. The records are committed, and the session ends by its lease.
+            let _ = client.close().await;
+            was_known
         })?;
     }
     if !was_known {
