@@ -111,6 +111,8 @@ weft_types::planted_bugs! {
     IncomingBeforeFormat,
     /// A trim job punches blocks that were written again after their discard.
     TrimRewritten,
+    /// One trim job dirties the extent trees of a whole hard disk.
+    PunchEverywhere,
     /// An unreadable sector of the journal passes for the end of the log.
     UnreadableIsEnd,
     /// Replay skips an unreadable sector that held entries which are not applied.

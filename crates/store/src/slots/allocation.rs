@@ -5,6 +5,7 @@
 
 use super::index::Index;
 use super::page_pool::PagePool;
+use super::punch_queue::PunchQueue;
 use super::reading::SlotFiles;
 use crate::chunk_entry::{Home, PageNumber};
 use crate::config::{Geometry, StoreConfig};
@@ -13,7 +14,7 @@ use crate::layout::{DataFileId, PAGE_BYTES, SlotPlace};
 use crate::mutants::{Mutant, planted};
 use crate::region::Region;
 use std::any::Any;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::ops::Range;
 use std::sync::Weak;
@@ -80,10 +81,8 @@ pub(crate) struct Allocation {
     spare_pages: u64,
     /// Oldest first, each with what the readers from before its commit hold.
     retired: VecDeque<(Weak<dyn Any + Send + Sync>, Retired)>,
-    pub(super) slots_to_punch: VecDeque<SlotPlace>,
+    pub(super) punches: PunchQueue,
     pub(super) files_to_unlink: VecDeque<(PgId, ChunkId)>,
-    /// The span of blocks in which a chunk may have space for blocks that are absent.
-    pub(super) discards: BTreeMap<(PgId, ChunkId), Range<u32>>,
     /// Whole extents of pages, or whole data files, may have become unused.
     pub(super) may_have_surplus: bool,
     pub(super) sweep: Sweep,
@@ -100,9 +99,8 @@ impl Allocation {
             footprint: Footprint::default(),
             spare_pages: spare_pages(geometry, config),
             retired: VecDeque::new(),
-            slots_to_punch: VecDeque::new(),
+            punches: PunchQueue::default(),
             files_to_unlink: VecDeque::new(),
-            discards: BTreeMap::new(),
             may_have_surplus: true,
             sweep: Sweep::default(),
             remains: super::old_files::REMAINS.to_vec(),
@@ -153,23 +151,14 @@ impl Allocation {
         }
     }
 
-    pub(super) fn free<D: Disk>(&mut self, files: &SlotFiles<D>, mut unused: Retired) {
+    pub(super) fn free<D: Disk>(&mut self, files: &SlotFiles<D>, unused: Retired) {
         for page in unused.pages {
             files.pages.forget(page);
             self.pool.give_back(page);
         }
-        // Neighbours share their blocks of the file system's extent tree.
-        unused.slots.sort_unstable_by_key(|place| (place.file, place.offset_bytes));
-        self.slots_to_punch.extend(unused.slots);
+        unused.slots.into_iter().for_each(|place| self.punches.add_slot(place));
         self.files_to_unlink.extend(unused.chunk_files);
         self.may_have_surplus = true;
-    }
-
-    pub(super) fn add_discard(&mut self, pg: PgId, chunk: ChunkId, blocks: Range<u32>) {
-        if !blocks.is_empty() {
-            let span = self.discards.entry((pg, chunk)).or_insert_with(|| blocks.clone());
-            *span = span.start.min(blocks.start)..span.end.max(blocks.end);
-        }
     }
 
     /// Whether chunk files that the index no longer names are still there.
@@ -178,7 +167,7 @@ impl Allocation {
     }
 
     pub(crate) fn has_unpunched_slots(&self) -> bool {
-        !self.slots_to_punch.is_empty() || self.retired.iter().any(|(_, retired)| !retired.slots.is_empty())
+        self.punches.slots() > 0 || self.retired.iter().any(|(_, retired)| !retired.slots.is_empty())
     }
 
     pub(crate) const fn needs_commit(&self) -> bool {

@@ -9,7 +9,7 @@ use super::index::{Index, open_copies};
 use super::page_pool::PagePool;
 use super::reading::SlotFiles;
 use super::transaction::{Committed, Transaction};
-use super::{Slots, mover, trim};
+use super::{Reach, Slots, mover, trim};
 use crate::chunk_entry::{Catalog, chunks_after};
 use crate::disk::{Disk, DiskFile, Filesystem, OpenMode};
 use crate::error::{IoContext, Result, StoreError};
@@ -50,7 +50,8 @@ impl<D: Disk> SlotCheckpoint<D> {
         allocation.release(files);
         if self.task == SlotTask::ApplyOnFullDisk {
             *ballast_released = true;
-            trim::free_queued(files, allocation, &self.catalog, &mut || true).during("freeing unused space")?;
+            trim::free_queued(files, allocation, &self.catalog, Reach::AllZones, &mut || true)
+                .during("freeing unused space")?;
             release_ballast(&plan.disk, kept_for_opening(plan.config.ballast_bytes))?;
         }
         let mut txn =

@@ -7,6 +7,7 @@ use super::allocation::{Allocation, Footprint, Retired};
 use super::hash_pages::{Page, encode};
 use super::index::{Record, open_copies};
 use super::page_pool::PageQueue;
+use super::punch_queue::Zone;
 use super::reading::SlotFiles;
 use super::written::Written;
 use crate::chunk_entry::{Catalog, ChunkBase, Home, PageRef, Pages};
@@ -242,8 +243,12 @@ impl<'t, D: Disk> Transaction<'t, D> {
             std::mem::take(&mut self.changes).into_iter().map(|Change { key, old, new, is_adopted, discarded }| {
                 let home = new.as_ref().map(|new| &new.home);
                 old.iter().for_each(|old| self.note_unused(key, old, home, &mut retired));
-                adopted.extend(home.filter(|_| is_adopted).and_then(|home| self.files.place_of(key, home)));
-                self.allocation.add_discard(key.pg, key.chunk, discarded);
+                let place = home.and_then(|home| self.files.place_of(key, home));
+                adopted.extend(place.filter(|_| is_adopted));
+                if home.is_some() {
+                    let zone = place.map_or(Zone::ChunkFiles, Zone::of);
+                    self.allocation.punches.add_discard(zone, (key.pg, key.chunk), discarded);
+                }
                 ChunkResult { pg: key.pg, chunk: key.chunk, base: new }
             });
         Committed { chunks: chunks.collect(), retired, adopted, is_whole: self.is_whole }

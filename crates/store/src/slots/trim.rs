@@ -5,6 +5,7 @@
 
 use super::allocation::Allocation;
 use super::index::open_copies;
+use super::punch_queue::{Punch, Reach, Zone};
 use super::reading::SlotFiles;
 use super::{Slots, old_files};
 use crate::chunk_entry::{Catalog, Found, Home, Slot, chunks_after};
@@ -32,12 +33,13 @@ pub(crate) struct SlotTrim<D: Disk> {
     pub is_converted: bool,
     /// `Some` for a job of the sweep, which queues at most so many chunks.
     pub swept_chunks: Option<usize>,
+    pub reach: Reach,
 }
 
 impl<D: Disk> Slots<D> {
     pub(crate) fn has_queued_trims(&self, is_converted: impl FnOnce() -> bool) -> bool {
         let it = self.allocation();
-        let has_space_to_free = it.can_release() || it.may_have_surplus || !it.discards.is_empty();
+        let has_space_to_free = it.can_release() || it.may_have_surplus || it.punches.discards() > 0;
         has_space_to_free
             || self.files.data.wants_spares()
             || self.files.data.has_new_loss()
@@ -67,7 +69,7 @@ impl<D: Disk> SlotTrim<D> {
         let (files, allocation) = (&*self.slots.files, &mut *self.slots.allocation());
         match self.swept_chunks {
             Some(_) if allocation.index.is_scrub_due() => return unless_full(allocation.index.scrub(&files.disk)),
-            Some(most) => return sweep(files, allocation, &self.catalog, most, has_time),
+            Some(most) => return sweep(files, allocation, &self.catalog, most, self.reach, has_time),
             None => {}
         }
         files.note_lost_slots(&self.catalog);
@@ -76,7 +78,7 @@ impl<D: Disk> SlotTrim<D> {
             unless_full(files.data.prepare_spares(&volumes))?;
         }
         allocation.release(files);
-        if !free_queued(files, allocation, &self.catalog, has_time)? {
+        if !free_queued(files, allocation, &self.catalog, self.reach, has_time)? {
             return Ok(());
         }
         files
@@ -97,21 +99,25 @@ impl<D: Disk> SlotTrim<D> {
     }
 }
 
-/// Returns queued space to the file system. False when the time ran out first. No block may have been written since the last checkpoint ended.
+/// Returns queued space to the file system. False when the time or the reach ended first. No block may have been written since the last checkpoint ended.
 pub(super) fn free_queued<D: Disk>(
     files: &SlotFiles<D>,
     allocation: &mut Allocation,
     catalog: &Catalog,
+    reach: Reach,
     has_time: HasTime<'_>,
 ) -> io::Result<bool> {
     loop {
-        let freed = if let Some(place) = allocation.slots_to_punch.pop_front() {
-            free_slot(files, place)
-        } else if let Some((pg, chunk)) = allocation.files_to_unlink.pop_front() {
+        let mut ends_zone = false;
+        let freed = if let Some((pg, chunk)) = allocation.files_to_unlink.pop_front() {
             unless_gone(files.disk.remove(&chunk_path(pg, chunk))).map(drop)
-        } else if let Some(((pg, chunk), span)) = allocation.discards.pop_first() {
-            punch_absent(files, catalog, (pg, chunk), span, has_time)
-                .map(|rest| allocation.add_discard(pg, chunk, rest))
+        } else if let Some(punch) = allocation.punches.pop() {
+            ends_zone = !allocation.punches.is_within_zone();
+            match punch {
+                Punch::Slot(place) => free_slot(files, place),
+                Punch::Absent(zone, chunk, span) => punch_absent(files, catalog, chunk, span, has_time)
+                    .map(|rest| allocation.punches.add_discard(zone, chunk, rest)),
+            }
         } else if let Some((offset, length)) = allocation.pool.take_surplus() {
             files.disk.open(HASHES_FILE, OpenMode::Existing)?.punch(offset, length)
         } else if let Some((offset, length)) = allocation.index.pool.take_surplus() {
@@ -120,7 +126,7 @@ pub(super) fn free_queued<D: Disk>(
             return Ok(true);
         };
         unless_full(freed)?;
-        if !has_time() {
+        if !has_time() || ends_zone && reach == Reach::OneZone {
             return Ok(false);
         }
     }
@@ -170,8 +176,10 @@ fn sweep<D: Disk>(
     allocation: &mut Allocation,
     catalog: &Catalog,
     most: usize,
+    reach: Reach,
     has_time: HasTime<'_>,
 ) -> io::Result<()> {
+    let mut first_zone = None;
     while let Some((file, size, slots)) = allocation.sweep.slots.last_mut() {
         let Some(place) = slots.next().map(|slot| files.geometry.place(file.volume, *size, Slot(slot))) else {
             allocation.sweep.slots.pop();
@@ -180,7 +188,7 @@ fn sweep<D: Disk>(
         // The store's owner may take any free slot for a large write meanwhile.
         if files.data.claim(place) || planted(Mutant::PunchAfterReuse) {
             unless_full(free_slot(files, place))?;
-            if !has_time() {
+            if !has_time() || reach == Reach::OneZone && *first_zone.get_or_insert(Zone::of(place)) != Zone::of(place) {
                 return Ok(());
             }
         }
@@ -189,10 +197,12 @@ fn sweep<D: Disk>(
     for (pg, size, chunk, base) in chunks.by_ref().take(most.saturating_mul(ENTRIES_PER_SWEPT_CHUNK)) {
         allocation.sweep.last_chunk = Some((pg, chunk));
         let place = files.place_of(ChunkKey { pg, chunk, size }, &base.home);
-        if base.present < size.blocks() && place.is_some_and(|place| allocation.sweep.files.contains(&place.file)) {
-            allocation.add_discard(pg, chunk, 0..size.blocks().into());
+        if base.present < size.blocks()
+            && let Some(place) = place.filter(|place| allocation.sweep.files.contains(&place.file))
+        {
+            allocation.punches.add_discard(Zone::of(place), (pg, chunk), 0..size.blocks().into());
         }
-        if allocation.discards.len() >= most {
+        if allocation.punches.discards() >= most {
             return Ok(());
         }
     }

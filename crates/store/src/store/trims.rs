@@ -6,7 +6,8 @@ use super::{Layout, Store};
 use crate::disk::Disk;
 use crate::error::Result;
 use crate::files::trim::{FileTrim, Sweep};
-use crate::slots::{SlotTrim, Slots};
+use crate::mutants::{Mutant, planted};
+use crate::slots::{Reach, SlotTrim, Slots};
 use std::io;
 use std::sync::Arc;
 use weft_types::{ChunkId, PgId};
@@ -93,7 +94,21 @@ impl<D: Disk> Store<D> {
             catalog: self.groups.catalog(),
             is_converted: is_converted(),
             swept_chunks,
+            reach: if self.paces_trims() && !planted(Mutant::PunchEverywhere) {
+                Reach::OneZone
+            } else {
+                Reach::AllZones
+            },
         })
+    }
+
+    /// Whether each trim job keeps to neighbouring slots, and should be followed by a long pause. Writers that wait for the space come first.
+    #[must_use]
+    pub fn paces_trims(&self) -> bool {
+        let space = self.space();
+        self.has_slow_seeks()
+            && !self.lacked_space
+            && space.free_bytes > space.total_bytes / 10 + self.config.reserve_bytes
     }
 
     /// The scrub reads this chunk. Trim jobs verify what its reads do not touch: its share of the index, or the trailer of an open file.

@@ -22,6 +22,8 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A trim job begins no further call after this time.
 const TRIM_SLICE: Duration = Duration::from_millis(40);
+/// Between two trim jobs on a hard disk, which then needs about a second for the metadata that 30 s of them have dirtied.
+const SLOW_TRIM_PAUSE: Duration = Duration::from_millis(400);
 /// Between two jobs of the sweep, which reads cold inodes beside the guests.
 const SWEEP_PAUSE: Duration = Duration::from_millis(200);
 
@@ -100,7 +102,11 @@ impl<P: Pool> Checkpointing<P> {
             || now.since(self.ended) >= CHECKPOINT_INTERVAL;
         // While checkpoints follow each other without pause, the two take turns. Otherwise trimming leaves the disk alone half of the time.
         let may_trim = !self.trimmed_last || !is_due && now.since(self.trim_ended) >= TRIM_SLICE;
-        if may_trim && let Some(job) = self.begin_trim(store, now)? {
+        let is_resting = store.paces_trims() && now.since(self.trim_ended) < SLOW_TRIM_PAUSE;
+        if may_trim
+            && !is_resting
+            && let Some(job) = self.begin_trim(store, now)?
+        {
             self.trimmed_last = true;
             return self.submit(disk, store, now, move || {
                 let began = Instant::now();

@@ -4,8 +4,8 @@ use super::{Rig, allocated_blocks, assert_no_leaks, catches};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::PowerLoss;
 use crate::superblock::BALLAST_FILE;
-use crate::tests::model::{chunk, entry, pg, small_chunks};
-use crate::{Mutant, TrimWork};
+use crate::tests::model::{chunk, entry, pg, reopen, small_chunks};
+use crate::{DeviceSpeed, Mutant, StoreConfig, TrimWork};
 use weft_types::{Effect, LogPosition, PgId, PresentBlocks, TruncateGeneration, VolumeId};
 
 /// Somebody has also taken what a checkpoint may release of the ballast.
@@ -67,6 +67,43 @@ fn discards_and_deletions_return_their_space_also_when_the_process_ends_first() 
         assert_eq!(allocated_blocks(&rig.disk, "data/"), rig.tags.len());
         rig.assert_whole();
     }
+}
+
+#[test]
+fn a_trim_job_on_a_hard_disk_keeps_to_neighbouring_slots_unless_space_is_short() {
+    catches(&[Mutant::PunchEverywhere], || {
+        for (is_short, files_per_job) in [(false, vec![1; 6]), (true, vec![6])] {
+            let mut rig = Rig::with_slots(24);
+            rig.disk.power_cycle(PowerLoss::KeepAll);
+            rig.store = reopen(&rig.disk, &StoreConfig { device_speed: DeviceSpeed::Slow, ..Rig::config() });
+            // Like the removal of a replica, each round touches every data file.
+            for round in 0..3 {
+                for index in (round..24).step_by(4) {
+                    if round == 1 { rig.discard(index, 2..12) } else { rig.delete(index) }
+                }
+                while rig.store.journal_pressure().entries > 0 {
+                    rig.checkpoint_once();
+                }
+            }
+            if is_short {
+                rig.leave_free(64 << 10);
+            }
+            rig.store.refresh_space().unwrap();
+            let sizes = || {
+                [0, 1, 2, 3, 4, 5].map(|file| allocated_blocks(&rig.disk, &format!("data/{}.{file}", pg(0).volume.0)))
+            };
+            let mut punched = Vec::new();
+            while let Some(job) = rig.store.begin_trim(TrimWork::Queued).unwrap() {
+                let before = sizes();
+                rig.store.finish_trim(job.run(&mut || true)).unwrap();
+                punched.push(before.into_iter().zip(sizes()).filter(|(before, after)| before != after).count());
+            }
+            punched.retain(|files| *files > 0);
+            assert_eq!(punched, files_per_job);
+            assert_eq!(allocated_blocks(&rig.disk, "data/"), rig.tags.len());
+            rig.assert_whole();
+        }
+    });
 }
 
 #[test]
