@@ -29,6 +29,8 @@ struct NoAnswer;
 
 pub(crate) enum Verdict {
     Met,
+    /// Nothing is known to be lacking, but some probe has never had an answer.
+    Presumed,
     Unchecked,
     Lacks(String),
 }
@@ -36,6 +38,7 @@ pub(crate) enum Verdict {
 struct Checked {
     asked_at: Instant,
     result: Option<(Instant, Lack)>,
+    was_answered: bool,
 }
 
 #[derive(Default)]
@@ -50,9 +53,10 @@ impl Checks {
     pub fn verdict(&self, needs: impl Iterator<Item = Need>) -> Verdict {
         let (mut known, mut verdict, asked_at) = (self.known.borrow_mut(), Verdict::Met, Instant::now());
         for need in needs {
-            let checked = known.entry(need).or_insert(Checked { asked_at, result: None });
+            let checked = known.entry(need).or_insert(Checked { asked_at, result: None, was_answered: false });
             checked.asked_at = asked_at;
             match (&checked.result, &verdict) {
+                (Some((_, None)), Verdict::Met) if !checked.was_answered => verdict = Verdict::Presumed,
                 (_, Verdict::Lacks(_)) | (Some((_, None)), _) => {}
                 (Some((_, Some(lack))), _) => verdict = Verdict::Lacks(lack.clone()),
                 (None, _) => verdict = Verdict::Unchecked,
@@ -71,7 +75,7 @@ impl Checks {
             (
                 Need::Machine(..) | Need::Processor(..) | Need::Capability { .. } | Need::SecurityModel(_),
                 Some((at, None)),
-            ) => at.elapsed() >= CHECK_PLATFORM_EVERY,
+            ) if checked.was_answered => at.elapsed() >= CHECK_PLATFORM_EVERY,
             (_, Some((at, _))) => at.elapsed() >= CHECK_EVERY,
         };
         self.known.borrow_mut().retain(|_, checked| checked.asked_at.elapsed() < CHECK_PLATFORM_EVERY);
@@ -82,6 +86,7 @@ impl Checks {
             for need in due {
                 let lack = round.check(&need).await;
                 if let Some(checked) = known.borrow_mut().get_mut(&need) {
+                    checked.was_answered |= lack.is_ok();
                     let before = checked.result.take().and_then(|(_, lack)| lack);
                     checked.result = Some((Instant::now(), lack.unwrap_or(before)));
                 }
@@ -229,7 +234,8 @@ impl Round {
                         false,
                         format!("cannot provide its processor model ({})", why.rsplit(": ").next().unwrap_or_default()),
                     ),
-                    compared => return compared.map(|_| None).map_err(|_| NoAnswer),
+                    // Not every libvirt can compare every kind of processor.
+                    _ => return Ok(None),
                 }
             }
             Need::Capability { platform, element, list, value } => {
@@ -243,5 +249,24 @@ impl Round {
             }
         };
         Ok((!is_met).then_some(lack))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_need_is_met_only_after_an_answer_and_a_lack_outweighs_a_silence() {
+        let (checks, now) = (Checks::default(), Instant::now());
+        for (port, lack, was_answered) in [(1, None, true), (2, None, false), (3, Some(String::new()), true)] {
+            let checked = Checked { asked_at: now, result: Some((now, lack)), was_answered };
+            checks.known.borrow_mut().insert(Need::FreePort(port), checked);
+        }
+        let verdict = |ports: [u16; 2]| checks.verdict(ports.into_iter().map(Need::FreePort));
+        assert!(matches!(verdict([1, 1]), Verdict::Met));
+        assert!(matches!([verdict([1, 2]), verdict([2, 1])], [Verdict::Presumed, Verdict::Presumed]));
+        assert!(matches!([verdict([2, 3]), verdict([3, 2])], [Verdict::Lacks(_), Verdict::Lacks(_)]));
+        assert!(matches!([verdict([2, 4]), verdict([4, 2])], [Verdict::Unchecked, Verdict::Unchecked]));
     }
 }

@@ -72,6 +72,8 @@ pub struct VmState {
     pub drift: Vec<String>,
     /// It has no standby because the other VMs of its host would take their memory.
     pub is_crowded_out: bool,
+    /// What hosts could not check or pin, a phrase for each. They would start it all the same.
+    pub doubts: Vec<String>,
 }
 
 fn shown(text: &str) -> String {
@@ -127,6 +129,10 @@ pub fn after_others(volume: &str, records: &Records, lives: &Lives, planned: &mu
                 !parts.is_empty() && [host, last].iter().all(|host| lives.is_alive(records.hosts[*host].agent));
             is_news.then(|| shown(&format!("{host} differs from {last} in {}", parts.join(", "))))
         };
+        let doubt = |(host, record): (&String, &crate::record::Host)| {
+            let doubt = record.reasons.get(name).filter(|_| standbys::obstacle(name, Some(record), lives).is_none())?;
+            Some(shown(&format!("{host} {doubt}")))
+        };
         let partners = || placement::partners(name, &records.vms);
         let is_beside = |other: &Vm| runs_on.is_some() && placement::runs_on(other, lives) == runs_on;
         VmState {
@@ -139,6 +145,7 @@ pub fn after_others(volume: &str, records: &Records, lives: &Lives, planned: &mu
             apart: partners().map(|(other, _)| shown(other)).collect(),
             together_with: partners().filter(|(_, other)| is_beside(other)).map(|(other, _)| shown(other)).collect(),
             drift: standbys::allowed(name, vm, &records.hosts).into_iter().filter_map(drift).collect(),
+            doubts: records.hosts.iter().filter_map(doubt).collect(),
             is_crowded_out: line.hosts.is_empty() && !line.crowded.is_empty(),
             obstacles: standbys::allowed(name, vm, &records.hosts)
                 .into_iter()
@@ -200,7 +207,13 @@ impl VmState {
         let together = self.together_with.iter().find(|other| **other > self.name).map(|other| {
             ("apart", format!("VM {name} and VM {other} are to run apart, and both run on {host}: migrate one of them"))
         });
-        drift.into_iter().chain(together).collect()
+        let doubts = (!self.doubts.is_empty()).then(|| {
+            (
+                "doubt",
+                format!("VM {name} may not come back: {}; see `journalctl -u weft-ha` there", self.doubts.join("; ")),
+            )
+        });
+        drift.into_iter().chain(together).chain(doubts).collect()
     }
 
     /// What an administrator has to act on, and whether the VM is down by it.

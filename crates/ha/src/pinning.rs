@@ -16,6 +16,7 @@ struct Known {
     at: Instant,
     vm: Vm,
     pinned: Option<Pinned>,
+    failure: Option<String>,
 }
 
 #[derive(Default)]
@@ -27,7 +28,12 @@ pub(crate) struct Pinning {
 impl Pinning {
     /// Another host may have stored older pins after these.
     pub fn forget(&self) {
-        self.known.borrow_mut().clear();
+        self.known.borrow_mut().retain(|_, known| known.failure.is_some());
+    }
+
+    /// Why the last attempt to pin the VM's files has failed.
+    pub fn failure(&self, name: &str) -> Option<String> {
+        self.known.borrow().get(name)?.failure.clone()
     }
 
     /// `vms` are those that this host looks after.
@@ -40,13 +46,14 @@ impl Pinning {
         vms.retain(|name, _| known.borrow().get(name).is_none_or(|known| known.at.elapsed() >= LOOK_EVERY));
         self.round = Some(tokio::task::spawn_local(async move {
             for (name, vm) in vms {
-                let before = known.borrow_mut().remove(&name).and_then(|known| known.pinned);
+                let before = known.borrow_mut().get_mut(&name).and_then(|known| known.pinned.take());
                 let pinned = paths::pin(&client, &mount_point, (&name, &vm), before).await;
+                let failure = pinned.as_ref().err().map(ToString::to_string);
                 let pinned = pinned
                     .inspect_err(|why| tracing::warn!(vm = name, %why, "its files were not pinned"))
                     .ok()
                     .flatten();
-                known.borrow_mut().insert(name, Known { at: Instant::now(), vm, pinned });
+                known.borrow_mut().insert(name, Known { at: Instant::now(), vm, pinned, failure });
             }
         }));
     }

@@ -224,7 +224,7 @@ pub struct Host {
     /// Without what its starting guests are about to take. `None` from an earlier release.
     #[serde(default)]
     pub free_memory: Option<Memory>,
-    /// By VM: its obstacle in full, to follow the name of the host.
+    /// By VM: its obstacle in full, or else a doubt, to follow the name of the host.
     #[serde(default)]
     pub reasons: BTreeMap<String, String>,
     /// By VM.

@@ -298,7 +298,7 @@ impl Follower {
             domain: domain.unwrap_or(Domain::Off(Ended::Otherwise)),
             live: live.as_ref(),
             halt: state.and_then(|(_, halt)| halt),
-            turn: place.filter(|_| is_free && readiness == Readiness::Ready).map(|(_, turn)| *turn),
+            turn: place.filter(|_| is_free && readiness.would_start()).map(|(_, turn)| *turn),
         };
         if !self.calls.contains_key(name)
             && let Some(action) = self

@@ -369,6 +369,8 @@ weft_types::planted_bugs! {
     CopyAfterLoss,
     /// A file of a protected VM can be deleted or renamed (design 17.1).
     DeletePinnedFile,
+    /// The keys of a protected VM's TPM can be deleted.
+    DeleteTpmState,
     /// A file of a protected VM can be truncated (design 17.1).
     EmptyPinnedFile,
     /// An image counts as detached although its guest has it locked (design 17.1).

@@ -11,6 +11,8 @@ use weft_command::mount_status::MountStatus;
 #[derive(PartialEq, Eq)]
 pub(super) enum Readiness {
     Ready,
+    /// The host would try, and health warns with this text, which follows its name.
+    Doubtful(String),
     Unchecked,
     /// An earlier release reads only the kind. The text follows the name of the host.
     Hindered(Obstacle, Option<String>),
@@ -23,9 +25,13 @@ impl From<Obstacle> for Readiness {
 }
 
 impl Readiness {
+    pub const fn would_start(&self) -> bool {
+        matches!(self, Self::Ready | Self::Doubtful(_))
+    }
+
     pub fn with_memory(self, definition: &Definition, free: Option<&Memory>) -> Self {
         match free.and_then(|free| memory::lack(free, &definition.memory)) {
-            Some(lack) if self == Self::Ready => Self::Hindered(Obstacle::NoMemory, Some(lack)),
+            Some(lack) if self.would_start() => Self::Hindered(Obstacle::NoMemory, Some(lack)),
             _ => self,
         }
     }
@@ -33,6 +39,7 @@ impl Readiness {
     pub fn add_to(self, report: &mut Host, name: &str) {
         let (obstacle, reason) = match self {
             Self::Ready => (None, None),
+            Self::Doubtful(doubt) => (None, Some(doubt)),
             Self::Unchecked => return,
             Self::Hindered(obstacle, reason) => (Some(obstacle), reason),
         };
@@ -77,7 +84,12 @@ impl Follower {
             .chain(&vm.local_bases)
             .map(|base| Need::Path("backing file", mount.mount_point.join(base)));
         match self.checks.verdict(definition.needs.iter().cloned().chain(bases)) {
-            Verdict::Met => Readiness::Ready,
+            Verdict::Met => self.pinning.failure(name).map_or(Readiness::Ready, |why| {
+                Readiness::Doubtful(format!("could not protect its files from deletion ({why})"))
+            }),
+            Verdict::Presumed => Readiness::Doubtful(
+                "could not check all that it needs, because libvirt or a file system does not answer".to_owned(),
+            ),
             Verdict::Unchecked => Readiness::Unchecked,
             Verdict::Lacks(lack) => Readiness::Hindered(Obstacle::MissingDevice, Some(lack)),
         }

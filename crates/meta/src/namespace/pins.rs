@@ -133,7 +133,8 @@ pub(super) fn objection(
         Ok(objection.filter(|_| !is_qemu))
     };
     let to_tpm = |parent: InodeNumber, name: &[u8]| {
-        let of_tpm = objection_for(space, parent, || quoted(name))?.filter(|it| it.pin.kind == PinKind::TpmState);
+        let of_tpm = objection_for(space, parent, || quoted(name))?
+            .filter(|it| it.pin.kind == PinKind::TpmState && !planted(Mutant::DeleteTpmState));
         Ok::<_, Fault>(space.entry(parent, name)?.and(of_tpm).or(to_name(parent, name)?))
     };
     match mutation {
