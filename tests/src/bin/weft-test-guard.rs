@@ -15,6 +15,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
+use weft_tests::program::children;
 
 /// A killed process has to write back what it has open before it is gone.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -53,9 +54,10 @@ fn clear(files: &Path, test: Option<Pid>) -> Result<(), String> {
     let deadline = Instant::now() + PATIENCE;
     loop {
         let left = processes(test)?;
-        for pid in &left {
+        // A container has its own network, and would outlive the process that started it.
+        for pid in left.iter().flat_map(|pid| children(*pid).into_iter().chain([*pid])) {
             // One that ended meanwhile is what is wanted.
-            let _ = rustix::process::kill_process(*pid, Signal::KILL);
+            let _ = rustix::process::kill_process(pid, Signal::KILL);
         }
         // A process may hang in a mount whose server is gone, so both go on until neither is left.
         let mounts = mounts_below(files);
