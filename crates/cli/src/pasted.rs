@@ -201,6 +201,7 @@ mod tests {
             "image|delete|vms/ 'a'/\"b\"|--yes",
             "image|export|vms/a|./ a.raw",
             "image|import|a.raw|vms/web/",
+            "image|undelete|vms/a|--to|vms/web/",
             "snapshot|roll-back|vms|a| web\r|--yes",
             "snapshot|create|vms|a|--before|'sync' ",
             "token|create|--role|client|--name|hv|--volume|weft:ro",

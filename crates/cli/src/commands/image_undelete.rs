@@ -121,10 +121,6 @@ async fn restore(volume: &Volume, file: &DeletedFile, to: &Path) -> Result<(), E
 /// When there is no such file, or its name is taken.
 pub async fn undelete(context: Context<'_>, volume: &Volume, path: &ImagePath, arguments: &Arguments) -> Outcome {
     let (name, from) = (&path.volume, path.within_volume());
-    let to = arguments.to.as_ref().map_or_else(|| Ok(path.clone()), ImagePath::parse)?;
-    if to.volume != *name {
-        return Err(Failure::input(format!("a file is undeleted in its own volume: write --to {name}/PATH")));
-    }
     let (trash, mut files) = read(volume).await?;
     files.retain(|(former, file)| former.starts_with(&from) && arguments.id.is_none_or(|id| id == file.inode.0));
     files.sort_by_key(|(_, file)| file.guest.is_some());
@@ -137,6 +133,14 @@ pub async fn undelete(context: Context<'_>, volume: &Volume, path: &ImagePath, a
         };
         let with_id = arguments.id.map(|id| format!(" with the id {id}")).unwrap_or_default();
         return Err(Failure::input(format!("there is no deleted file {path}{with_id}: {advice}")));
+    }
+    let to = match &arguments.to {
+        None => path.clone(),
+        Some(to) if to.as_bytes().ends_with(b"/") && chosen.contains_key(&from) => ImagePath::parse(Path::new(to).join(&path.name))?,
+        Some(to) => ImagePath::parse(Path::new(to).components().as_path())?,
+    };
+    if to.volume != *name {
+        return Err(Failure::input(format!("a file is undeleted in its own volume: write --to {name}/PATH")));
     }
     let (mut restored, mut troubles) = (Vec::new(), Vec::new());
     for (former, file) in &chosen {

@@ -27,8 +27,8 @@ fn what_any_tool_has_deleted_or_replaced_comes_back_until_its_time_is_over() {
         fs::write(cluster.mount().join("vm/disk"), &contents).unwrap();
         (seed % 2 == 1).then(|| weft.ok(&format!("snapshot create vms/vm s{seed}")));
         let _ = shell(slip);
-        weft.ok(&format!("image undelete vms/vm/disk --to vms/back/{seed}"));
-        assert!(fs::read(second.join(format!("back/{seed}"))).unwrap() == contents, "{slip}");
+        weft.ok(&format!("image undelete vms/vm/disk --to vms/back/{seed}/{}", if seed == 0 { "" } else { "disk" }));
+        assert!(fs::read(second.join(format!("back/{seed}/disk"))).unwrap() == contents, "{slip}");
     }
     weft.fails("image undelete vms/vm/disk", "exists");
 

@@ -15,6 +15,7 @@ use weft_ha::{libvirt, standbys};
 
 /// ssh may ask for a password.
 const PATIENCE: Duration = Duration::from_secs(120);
+const SILENT_FOR: Duration = Duration::from_secs(10);
 
 #[derive(clap::Args)]
 pub struct Arguments {
@@ -71,6 +72,15 @@ async fn records_of(client: &Client) -> Outcome<Records> {
     Ok(records)
 }
 
+async fn define_at(uri: &str, xml: &str) -> Result<String, String> {
+    let mut defining = std::pin::pin!(libvirt::virsh_at(uri, &["define", "/dev/stdin"], xml, PATIENCE));
+    if let Ok(said) = tokio::time::timeout(SILENT_FOR, &mut defining).await {
+        return said;
+    }
+    eprintln!("weft: note: waiting up to {} s for {uri}", PATIENCE.as_secs());
+    defining.await
+}
+
 /// Returns the hosts that have the definition now.
 pub(super) async fn copy(
     client: &Client,
@@ -98,7 +108,7 @@ pub(super) async fn copy(
         let Some(uri) = remote.uri_of(host) else { continue };
         let said = match records.hosts.get(host) {
             Some(known) if lives.is_alive(known.agent) => {
-                libvirt::virsh_at(&uri, &["define", "/dev/stdin"], &xml, PATIENCE).await
+                define_at(&uri, &xml).await
             }
             _ => Err(format!(
                 "it is down, or lacks weft-ha.service; repeat this when it is back, or run `weft ha forget {host}`"
