@@ -49,6 +49,8 @@ pub(super) struct PunchQueue {
     /// Where the last punch was. The queue goes round from there, so that new work starves no old work.
     last: Option<Zone>,
     is_within_zone: bool,
+    /// A punch has reached another zone since this was last reset.
+    pub has_moved_on: bool,
     slots: usize,
     discards: usize,
 }
@@ -82,6 +84,7 @@ impl PunchQueue {
             self.discards -= 1;
             Punch::Absent(zone, chunk, span)
         };
+        self.has_moved_on |= self.last != Some(zone);
         (self.last, self.is_within_zone) = (Some(zone), !waiting.slots.is_empty() || !waiting.discards.is_empty());
         if !self.is_within_zone {
             self.zones.remove(&zone);

@@ -52,6 +52,11 @@ impl SeekWindow {
         self.slow_windows >= SLOW_WINDOWS
     }
 
+    /// A disk whose guests write little is neither slow nor fast.
+    pub(crate) fn is_fast(&self) -> bool {
+        self.speed == DeviceSpeed::Fast || self.fast_windows >= FAST_WINDOWS
+    }
+
     pub(super) fn learn(&mut self, Queued { seeks, blocks, waited }: Queued) {
         // A quick stream tells nothing about seeks.
         if self.speed != DeviceSpeed::Measured || seeks < self.seeks && waited <= TARGET {
@@ -114,8 +119,9 @@ mod tests {
         for (stalls, is_slow) in [(0, false), (2, false), (5, true)] {
             (0..stalls).for_each(|_| window.learn(Queued { seeks: 8, blocks: 8, waited: Duration::from_secs(1) }));
             assert_eq!(window.is_slow(), is_slow);
+            assert!(!window.is_fast());
             scatter(window, FLASH, 10);
-            assert!(window.seeks() > crate::plan::QUEUED_BLOCKS && !window.is_slow());
+            assert!(window.seeks() > crate::plan::QUEUED_BLOCKS && !window.is_slow() && window.is_fast());
         }
     }
 }

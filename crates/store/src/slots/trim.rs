@@ -46,6 +46,10 @@ impl<D: Disk> Slots<D> {
             || next_remains(&it, is_converted).is_some()
     }
 
+    pub(crate) fn has_trimmed_new_zone(&self) -> bool {
+        self.allocation().punches.has_moved_on
+    }
+
     pub(crate) fn has_sweep_work(&self) -> bool {
         let it = self.allocation();
         it.index.is_scrub_due() || !it.sweep.files.is_empty()
@@ -67,6 +71,7 @@ impl<D: Disk> SlotTrim<D> {
     /// Blocking. It makes some progress in any case, and stops as soon as `has_time` says no.
     pub(crate) fn run(self, has_time: HasTime<'_>) -> io::Result<()> {
         let (files, allocation) = (&*self.slots.files, &mut *self.slots.allocation());
+        allocation.punches.has_moved_on = false;
         match self.swept_chunks {
             Some(_) if allocation.index.is_scrub_due() => return unless_full(allocation.index.scrub(&files.disk)),
             Some(most) => return sweep(files, allocation, &self.catalog, most, self.reach, has_time),
@@ -187,6 +192,7 @@ fn sweep<D: Disk>(
         };
         // The store's owner may take any free slot for a large write meanwhile.
         if files.data.claim(place) || planted(Mutant::PunchAfterReuse) {
+            allocation.punches.has_moved_on = true;
             unless_full(free_slot(files, place))?;
             if !has_time() || reach == Reach::OneZone && *first_zone.get_or_insert(Zone::of(place)) != Zone::of(place) {
                 return Ok(());

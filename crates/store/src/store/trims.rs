@@ -102,13 +102,18 @@ impl<D: Disk> Store<D> {
         })
     }
 
-    /// Whether each trim job keeps to neighbouring slots, and should be followed by a long pause. Writers that wait for the space come first.
-    #[must_use]
-    pub fn paces_trims(&self) -> bool {
+    /// Writers that wait for the space come first.
+    fn paces_trims(&self) -> bool {
         let space = self.space();
-        self.has_slow_seeks()
+        self.slots().is_some_and(|slots| !slots.files.seek_window().is_fast())
             && !self.lacked_space
             && space.free_bytes > space.total_bytes / 10 + self.config.reserve_bytes
+    }
+
+    /// Whether the trim job that was just finished has dirtied more of the file system's metadata, on what may be a hard disk.
+    #[must_use]
+    pub fn trim_needs_pause(&self) -> bool {
+        !self.checkpoint_running && self.paces_trims() && self.slots().is_some_and(Slots::has_trimmed_new_zone)
     }
 
     /// The scrub reads this chunk. Trim jobs verify what its reads do not touch: its share of the index, or the trailer of an open file.

@@ -45,6 +45,7 @@ pub(crate) struct Checkpointing<P> {
     /// The last job that was begun is a trim job.
     trimmed_last: bool,
     trim_ended: BootTime,
+    trim_needs_pause: bool,
     ended: BootTime,
     /// The last one found no room on the disk. However full the journal is, the next one does not follow at once.
     no_room: bool,
@@ -67,6 +68,7 @@ impl<P: Pool> Checkpointing<P> {
             running: false,
             trimmed_last: false,
             trim_ended: now,
+            trim_needs_pause: false,
             ended: now,
             no_room: false,
             is_awaited: false,
@@ -102,7 +104,7 @@ impl<P: Pool> Checkpointing<P> {
             || now.since(self.ended) >= CHECKPOINT_INTERVAL;
         // While checkpoints follow each other without pause, the two take turns. Otherwise trimming leaves the disk alone half of the time.
         let may_trim = !self.trimmed_last || !is_due && now.since(self.trim_ended) >= TRIM_SLICE;
-        let is_resting = store.paces_trims() && now.since(self.trim_ended) < SLOW_TRIM_PAUSE;
+        let is_resting = self.trim_needs_pause && now.since(self.trim_ended) < SLOW_TRIM_PAUSE;
         if may_trim
             && !is_resting
             && let Some(job) = self.begin_trim(store, now)?
@@ -179,7 +181,9 @@ impl<P: Pool> Checkpointing<P> {
             }
             Outcome::Trim(outcome) => {
                 self.trim_ended = now;
-                return store.finish_trim(outcome);
+                store.finish_trim(outcome)?;
+                self.trim_needs_pause = store.trim_needs_pause();
+                return Ok(());
             }
         };
         self.ended = now;

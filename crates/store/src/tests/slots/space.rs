@@ -75,7 +75,7 @@ fn a_trim_job_on_a_hard_disk_keeps_to_neighbouring_slots_unless_space_is_short()
         for (is_short, files_per_job) in [(false, vec![1; 6]), (true, vec![6])] {
             let mut rig = Rig::with_slots(24);
             rig.disk.power_cycle(PowerLoss::KeepAll);
-            rig.store = reopen(&rig.disk, &StoreConfig { device_speed: DeviceSpeed::Slow, ..Rig::config() });
+            rig.store = reopen(&rig.disk, &StoreConfig { device_speed: DeviceSpeed::Measured, ..Rig::config() });
             // Like the removal of a replica, each round touches every data file.
             for round in 0..3 {
                 for index in (round..24).step_by(4) {
@@ -97,6 +97,7 @@ fn a_trim_job_on_a_hard_disk_keeps_to_neighbouring_slots_unless_space_is_short()
                 let before = sizes();
                 rig.store.finish_trim(job.run(&mut || true)).unwrap();
                 punched.push(before.into_iter().zip(sizes()).filter(|(before, after)| before != after).count());
+                assert_eq!(rig.store.trim_needs_pause(), punched.last() == Some(&1));
             }
             punched.retain(|files| *files > 0);
             assert_eq!(punched, files_per_job);
