@@ -153,7 +153,11 @@ impl Definition {
         if let Some(why) = &self.refusal {
             return Err(why.clone());
         }
-        let first = self.writable_disks.first().ok_or(if self.transient_disks.is_empty() { "it has no writable disk" } else { "all its writable disks are <transient/>: give it one that is not" })?;
+        let first = self.writable_disks.first().ok_or(if self.transient_disks.is_empty() {
+            "it has no writable disk"
+        } else {
+            "all its writable disks are <transient/>: give it one that is not"
+        })?;
         let mount = self.mount(mounts).ok_or_else(|| {
             format!(
                 "its disk {} is not on a Weft mount: move it there (a mount of an earlier release counts after `weft mount --take-over`)",

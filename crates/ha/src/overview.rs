@@ -260,6 +260,9 @@ impl VmState {
                     "VM {name} is not watched, and may keep running if {host} were cut off: start weft-ha.service and libvirt there"
                 ),
             ),
+            State::Stopped if self.standbys.is_empty() => {
+                (false, format!("VM {name} is stopped, and no host could start it: {}", self.why_no_standby()))
+            }
             State::Running if self.standbys.is_empty() => {
                 (false, format!("no other host could start VM {name} if {host} fails: {}", self.why_no_standby()))
             }

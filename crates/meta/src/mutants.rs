@@ -371,6 +371,10 @@ weft_types::planted_bugs! {
     DeletePinnedFile,
     /// The keys of a protected VM's TPM can be deleted.
     DeleteTpmState,
+    /// The host of a protected VM can shrink its image.
+    ShrinkBesideGuest,
+    /// A file that a rollback has replaced is not pinned.
+    RollBackUnpins,
     /// A file of a protected VM can be truncated (design 17.1).
     EmptyPinnedFile,
     /// An image counts as detached although its guest has it locked (design 17.1).

@@ -84,8 +84,10 @@ impl FeatureLevel {
     pub const COST_BY_CHANGE: Self = Self(22);
     /// Deleted files can be undeleted, and the files of protected VMs cannot be deleted (design 17).
     pub const TRASH: Self = Self(23);
+    /// A pinned image cannot shrink on its guest's own host either, and a rollback keeps it pinned (design 17.1).
+    pub const FIRM_PINS: Self = Self(24);
     /// All that this release knows.
-    pub const KNOWN: Self = Self::TRASH;
+    pub const KNOWN: Self = Self::FIRM_PINS;
 }
 
 impl fmt::Display for FeatureLevel {

@@ -136,7 +136,9 @@ pub async fn undelete(context: Context<'_>, volume: &Volume, path: &ImagePath, a
     }
     let to = match &arguments.to {
         None => path.clone(),
-        Some(to) if to.as_bytes().ends_with(b"/") && chosen.contains_key(&from) => ImagePath::parse(Path::new(to).join(&path.name))?,
+        Some(to) if to.as_bytes().ends_with(b"/") && chosen.contains_key(&from) => {
+            ImagePath::parse(Path::new(to).join(&path.name))?
+        }
         Some(to) => ImagePath::parse(Path::new(to).components().as_path())?,
     };
     if to.volume != *name {

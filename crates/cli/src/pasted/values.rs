@@ -39,7 +39,9 @@ impl Kind {
             (_, _, "DIR" | "LOCATION") => Self::Local,
             // libvirt allows blanks and quotes in the name of a VM.
             (_, _, "COMMAND" | "TOKEN") | (["ha", ..], "name", _) => Self::Verbatim,
-            (["image", "create" | "import"], "image", _) | (["image", _], "new" | "clones", _) | (["image", "undelete"], "to", _) => Self::NewPlace,
+            (["image", "create" | "import"], "image", _)
+            | (["image", _], "new" | "clones", _)
+            | (["image", "undelete"], "to", _) => Self::NewPlace,
             // In VOLUME:ro, `weft:` is the name of a volume.
             (["token", "create"], _, _) | (["volume", "create"], "name", _) => Self::Word,
             (_, _, "VOLUME") | (["volume", _], "name", _) => Self::Volume,

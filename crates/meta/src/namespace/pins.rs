@@ -1,10 +1,11 @@
-//! Refuses to delete, rename, replace or empty what a protected VM needs, and records each refusal as an event (design 17.1).
+//! Refuses to delete, rename, replace or shrink what a protected VM needs, and records each refusal as an event (design 17.1).
 //!
 //! Guarantees: a mutation costs the same however many VMs are protected; pins end with the VM's record. Must not know: that record's format.
 
 use super::served::mount_point;
 use super::snapshots::record_event;
 use crate::codec;
+use crate::features::feature_level;
 use crate::keys;
 use crate::locks::InodeLocks;
 use crate::mutants::{Mutant, planted};
@@ -17,7 +18,7 @@ use weft_proto::namespace::{Mutation, NamespaceReply};
 use weft_proto::pins::{MAX_PINS, PinKind, Pins};
 use weft_proto::snapshots::Snapshot;
 use weft_types::limits::MAX_NAME_BYTES;
-use weft_types::{ErrorKind, EventKind, InodeNumber, LockRange, SessionId};
+use weft_types::{ErrorKind, EventKind, FeatureLevel, InodeNumber, LockRange, SessionId};
 
 /// swtpm's file with the keys, for TPM 1.2 and 2.0.
 const TPM_STATE_FILES: [&[u8]; 2] = [b"tpm-00.permall", b"tpm2-00.permall"];
@@ -68,6 +69,21 @@ pub(super) fn release(space: &mut Space<'_, '_>, record: InodeNumber) -> Result<
     if let Some(pins) = space.txn.fetch::<Pins>(&keys::pins(space.volume, record))? {
         pins.inodes.keys().for_each(|inode| space.txn.remove(keys::pin(space.volume, *inode, record)));
         space.txn.remove(keys::pins(space.volume, record));
+    }
+    Ok(())
+}
+
+/// `new` has taken the place of `old`.
+pub(super) fn pass_on(space: &mut Space<'_, '_>, old: InodeNumber, new: InodeNumber) -> Result<(), Fault> {
+    let prefix = keys::pins_on(space.volume, old);
+    for (key, bytes) in space.txn.scan(&prefix, &keys::after_prefix(&prefix), usize::MAX)? {
+        let (pin, record): (Pin, _) = (codec::decode(&key, &bytes)?, InodeNumber(keys::last_u64(&key)));
+        let mut pins: Pins = space.txn.require(&keys::pins(space.volume, record))?;
+        pins.inodes.remove(&old);
+        pins.inodes.insert(new, pin.kind);
+        space.txn.remove(key);
+        space.txn.put(keys::pin(space.volume, new, record), &pin)?;
+        space.txn.put(keys::pins(space.volume, record), &pins)?;
     }
     Ok(())
 }
@@ -127,7 +143,10 @@ pub(super) fn objection(
         if objection.is_none() || size_bytes >= space.load(inode)?.size_bytes || planted(Mutant::EmptyPinnedFile) {
             return Ok(None);
         }
-        // QEMU cuts unused clusters off a qcow2 image.
+        if feature_level(space.txn)? >= FeatureLevel::FIRM_PINS && !planted(Mutant::ShrinkBesideGuest) {
+            return Ok(objection);
+        }
+        // Nodes of the level before take any process of the guest's host for QEMU.
         let is_qemu =
             size_bytes > 0 && has_lock(space, inode, |holder, range| holder == session && range.is_of_writing_guest())?;
         Ok(objection.filter(|_| !is_qemu))

@@ -15,9 +15,11 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         Mutant::ReaderStaysReader | Mutant::WriterBecomesReader => {
             openers::an_opener_counts_as_a_writer_unless_it_is_known_only_to_read
         }
-        Mutant::DeletePinnedFile | Mutant::DeleteTpmState | Mutant::EmptyPinnedFile => {
-            pins::a_protected_vm_keeps_its_files
-        }
+        Mutant::DeletePinnedFile
+        | Mutant::ShrinkBesideGuest
+        | Mutant::RollBackUnpins
+        | Mutant::DeleteTpmState
+        | Mutant::EmptyPinnedFile => pins::a_protected_vm_keeps_its_files,
         Mutant::DetachLockedImage => pins::an_overlay_can_be_deleted_as_soon_as_its_guest_lets_go,
         Mutant::DropFileInTrash | Mutant::PurgeBeforeItsTime => {
             trash::a_deleted_file_stays_for_its_time_and_leaves_nothing

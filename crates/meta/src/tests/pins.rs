@@ -65,6 +65,10 @@ pub(super) fn a_protected_vm_keeps_its_files() -> Outcome {
     must!(shop.ask(resize(disk, 2000)).is_ok(), "its disk cannot grow");
     must!(shop.ask(rename(vm, "new", "tpm2-00.permall", RenameMode::Replace)).is_ok(), "its TPM cannot save");
     must!(shop.roll_back("monday", "vm").is_ok(), "it cannot be rolled back while it is stopped");
+    must!(shop.ask(unlink(vm, "disk")).is_err(), "the disk of the rollback is deleted");
+    let disk = shop.find("vm/disk").unwrap();
+    shop.attach(disk);
+    must!(shop.ask(resize(disk, 1)).is_err(), "its own host shrinks its disk");
     shop.ask(unlink(ROOT, "record")).unwrap();
     must!(shop.ask(rename(ROOT, "vm", "other", RenameMode::Replace)).is_ok(), "a pin outlives its record");
     Ok(())

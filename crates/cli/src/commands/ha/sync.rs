@@ -107,9 +107,7 @@ pub(super) async fn copy(
     for host in standbys::allowed(name, vm, &records.hosts).into_iter().filter(|host| host != me) {
         let Some(uri) = remote.uri_of(host) else { continue };
         let said = match records.hosts.get(host) {
-            Some(known) if lives.is_alive(known.agent) => {
-                define_at(&uri, &xml).await
-            }
+            Some(known) if lives.is_alive(known.agent) => define_at(&uri, &xml).await,
             _ => Err(format!(
                 "it is down, or lacks weft-ha.service; repeat this when it is back, or run `weft ha forget {host}`"
             )),

@@ -4,12 +4,15 @@
 //! are, for programs may stand in them. Files come back as clones.
 
 use super::tree::{self, Copies, CopyAs, Tree};
+use crate::features::feature_level;
+use crate::mutants::{Mutant, planted};
 use crate::namespace::opens::openers;
+use crate::namespace::pins;
 use crate::space::Space;
 use crate::txn::Fault;
 use std::collections::BTreeSet;
 use weft_proto::snapshots::Snapshot;
-use weft_types::{ErrorKind, FileKind, InodeNumber};
+use weft_types::{ErrorKind, FeatureLevel, FileKind, InodeNumber};
 
 pub(super) fn roll_back(space: &mut Space<'_, '_>, snapshot: &Snapshot, path: &[Vec<u8>]) -> Result<(), Fault> {
     if !path.starts_with(&snapshot.path) {
@@ -22,18 +25,31 @@ pub(super) fn roll_back(space: &mut Space<'_, '_>, snapshot: &Snapshot, path: &[
     }
     let saved = Tree::read(space, snapshot.directory, path)?;
     let staying = directories_of_both(space, &saved)?;
-    match Tree::read(space, InodeNumber::ROOT, path) {
+    let former = match Tree::read(space, InodeNumber::ROOT, path) {
         Ok(present) => {
             let stay: BTreeSet<InodeNumber> = staying.values().copied().collect();
             present.check_not_served(space, |number| stay.contains(&number))?;
             check_closed(space, &present)?;
             present.empty(space, |number| stay.contains(&number))?;
+            present.names
         }
-        Err(Fault::Refused(ErrorKind::NotFound)) => {}
+        Err(Fault::Refused(ErrorKind::NotFound)) => Vec::new(),
         Err(other) => return Err(other),
-    }
+    };
     staying.values().try_for_each(|directory| tree::touch_directory(space, *directory))?;
-    saved.copy_rest(space, staying, CopyAs::Clone)
+    saved.copy_rest(space, staying, CopyAs::Clone)?;
+    if feature_level(space.txn)? < FeatureLevel::FIRM_PINS || planted(Mutant::RollBackUnpins) {
+        return Ok(());
+    }
+    for name in former {
+        if let Some(place) = name.place
+            && let Some(entry) = space.entry(place.parent, &place.name)?
+            && entry.inode != name.number
+        {
+            pins::pass_on(space, name.number, entry.inode)?;
+        }
+    }
+    Ok(())
 }
 
 /// The directories of the snapshot that the volume has at the same path.
