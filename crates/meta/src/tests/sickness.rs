@@ -165,8 +165,10 @@ pub(super) fn an_overloaded_cluster_evicts_nothing() -> Outcome {
 
 pub(super) fn a_disk_with_more_load_may_be_slower() -> Outcome {
     let mut ward = Ward::new(3);
-    ward.set(&[2], Behaviour { sync_ms: Some(100), bytes_per_beat: 32 << 20, ..WELL });
-    ward.pass_seconds(40);
+    for bytes_per_beat in [32 << 20, 50 * 4096] {
+        ward.set(&[2], Behaviour { sync_ms: Some(100), bytes_per_beat, ..WELL });
+        ward.pass_seconds(40);
+    }
     must!(!ward.was_anybody_blamed(), "the target of a rebuild is blamed");
     ward.set(&[2], Behaviour { sync_ms: Some(100), ..WELL });
     ward.pass_seconds(40);

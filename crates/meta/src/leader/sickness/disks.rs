@@ -24,8 +24,8 @@ const SLOW_US: u64 = 50_000;
 /// The same for a disk that can be compared only with disks of another class.
 const SLOW_BESIDE_OTHER_CLASS_US: u64 = 200_000;
 const FEWEST_SYNCS: u64 = 3;
-/// Less in one window is no load.
-const LOAD_BYTES: u64 = 8 << 20;
+/// Less in one window is no load. In scattered blocks, as the rebuild of a sparse image brings them, twice as much saturates a hard disk.
+const LOAD_BYTES: u64 = 1 << 20;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Slice {
