@@ -664,6 +664,8 @@ impl World {
         self.marks.clear();
         let interrupted = self.disk.is_off();
         self.disk.power_cycle(loss);
+        // `SimDisk` removes a directory durably at once. A file system that loses an unlink still has that file's directory.
+        self.disk.files().iter().for_each(|path| self.disk.make_dirs(crate::disk::parent(path)).unwrap());
         let opened = Store::open(self.disk.clone(), expected(), self.config.clone());
         let (store, report) = opened.map_err(|error| format!("opening after {loss:?}: {error}"))?;
         if report.corrupt_blocks > 0 || !report.damaged_chunks.is_empty() {
