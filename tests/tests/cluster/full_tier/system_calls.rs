@@ -16,8 +16,8 @@ const REQUESTS: u64 = 400;
 const PAUSE: Duration = Duration::from_millis(5);
 /// Work that these hand to another thread shows as a `futex`.
 const THREADS: [&str; 2] = ["weft-client", "weft-data"];
-/// How often a thread waits depends on what arrives together.
-const WAITS: [&str; 3] = ["epoll_wait", "epoll_pwait", POLL];
+/// How often a thread waits depends on what arrives together. Only polling reads a clock by a system call.
+const WAITS: [&str; 4] = ["clock_gettime", "epoll_wait", "epoll_pwait", POLL];
 const POLL: &str = "sched_yield";
 
 /// The names of the calls of each request.
