@@ -295,6 +295,13 @@ impl FrameDecoder {
         Some((prefix, body.get(..prefix.header_bytes)?))
     }
 
+    /// The buffer of the frame whose header has come, and how much a transport may append to it. [`Self::push`] gets at least the last byte.
+    pub fn body_to_fill(&mut self) -> Option<(&mut BytesMut, usize)> {
+        let (prefix, body) = self.body.as_mut().filter(|(prefix, body)| body.len() >= prefix.header_bytes)?;
+        let missing_bytes = prefix.header_bytes + prefix.payload_bytes - body.len();
+        Some((body, missing_bytes.saturating_sub(1)))
+    }
+
     /// Whether the bytes so far end on a frame boundary.
     #[must_use]
     pub const fn is_between_frames(&self) -> bool {

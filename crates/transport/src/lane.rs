@@ -7,7 +7,7 @@
 
 use crate::error::CloseReason;
 use crate::identity::PeerIdentity;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use std::future::Future;
 use std::net::SocketAddr;
 use weft_types::{AuthorityId, KeyId};
@@ -72,6 +72,11 @@ pub struct LaneStatistics {
 pub trait Source: 'static {
     /// Fills the front of `pieces` with what has arrived, waiting for the first; `Ok(0)` at the end of the stream.
     fn read(&mut self, pieces: &mut [Bytes]) -> impl Future<Output = Result<usize, CloseReason>>;
+
+    /// Appends up to `most_bytes`, where that saves a copy. It may append nothing.
+    fn read_into(&mut self, _body: &mut BytesMut, _most_bytes: usize) -> impl Future<Output = Result<(), CloseReason>> {
+        std::future::ready(Ok(()))
+    }
 }
 
 /// Sending half of a stream.

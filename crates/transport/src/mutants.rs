@@ -11,4 +11,8 @@ weft_types::planted_bugs! {
     WaitForRetransmission,
     /// A stalled TCP stream ends its connection although the whole path is down, so the redial would fail too (W1).
     RedialDuringGap,
+    /// A TLS record counts although its tag is wrong (W1).
+    AcceptForgedRecord,
+    /// One TLS key seals any number of records (W1).
+    KeepTrafficKey,
 }

@@ -72,6 +72,9 @@ impl<S: Source> FrameStream<S> {
 
     /// Waits for more, after all that was received has been taken; whether there is more.
     async fn receive(&mut self) -> Result<bool, CloseReason> {
+        if let Some((body, most_bytes)) = self.decoder.body_to_fill() {
+            self.source.read_into(body, most_bytes).await?;
+        }
         self.filled = self.source.read(&mut self.pieces).await?;
         self.next = 0;
         self.offset = 0;

@@ -41,8 +41,10 @@ pub(crate) fn member_server_tls(credentials: &Credentials) -> Result<rustls::Ser
         .map_err(|e| Error::General(e.to_string()))?;
     let builder = rustls::ServerConfig::builder_with_details(provider(), Arc::new(FixedTime))
         .with_protocol_versions(&[&rustls::version::TLS13])?;
-    let config =
+    let mut config =
         builder.with_client_cert_verifier(verifier).with_single_cert(credentials.chain(), credentials.private_key())?;
+    // For `tcp::records`.
+    config.enable_secret_extraction = true;
     Ok(without_resumption(config, MEMBERS))
 }
 
@@ -62,6 +64,8 @@ pub(crate) fn member_client_tls(credentials: &Credentials) -> Result<rustls::Cli
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_client_auth_cert(credentials.chain(), credentials.private_key())?;
     config.alpn_protocols = vec![MEMBERS.to_vec()];
+    // For `tcp::records`.
+    config.enable_secret_extraction = true;
     config.resumption = Resumption::disabled();
     Ok(config)
 }

@@ -3,11 +3,11 @@
 //! Guarantees: a firewall that drops TCP, or a switch that drops large frames, costs one short wait, and none in the minutes after it.
 
 use super::stall::unless_stalled;
-use super::stream::{TlsStream, tuned};
-use super::{CHOSEN, GREETING_BYTES, SETUP_TIMEOUT, STREAMS, TcpLane, Ticket, proven_key};
+use super::stream::tuned;
+use super::tls_stream::TlsStream;
+use super::{CHOSEN, GREETING_BYTES, SETUP_TIMEOUT, STREAMS, TcpLane, Ticket};
 use crate::mutants::{Mutant, planted};
 use crate::quic::{QuicLane, warn_of_lost_frames};
-use rustls_pki_types::ServerName;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
@@ -15,10 +15,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{Instant, timeout};
-use tokio_rustls::TlsConnector;
 
 /// Beyond the round trips. The peer's kernel answers, however busy its process is.
 const ANSWER_PATIENCE: Duration = Duration::from_millis(100);
@@ -77,10 +75,8 @@ impl Dialing {
             unless_stalled(watched.as_fd(), quic.connection.rtt(), greet(socket, quic, tls, number)).await
         };
         let streams: [TlsStream; STREAMS] = tokio::try_join!(stream(0), stream(1), stream(2))?.into();
-        let mut streams = Vec::from(streams);
-        streams[0].write_u8(CHOSEN).await?;
-        streams[0].flush().await?;
-        Ok(streams)
+        streams[0].write_all(&[[CHOSEN]], || ()).await?;
+        Ok(streams.into())
     }
 
     async fn connect(&self, quic: &QuicLane) -> io::Result<TcpStream> {
@@ -99,14 +95,11 @@ async fn greet(
     tls: &Arc<rustls::ClientConfig>,
     number: u8,
 ) -> io::Result<TlsStream> {
-    // The name goes unused: the key is compared.
-    let name = ServerName::from(quic.connection.remote_address().ip());
-    let mut stream = TlsStream::from(TlsConnector::from(Arc::clone(tls)).connect(name, tuned(socket)?).await?);
-    if proven_key(&stream) != Some(quic.key) && !planted(Mutant::AnyListener) {
+    let stream = TlsStream::connect(tuned(socket)?, Arc::clone(tls)).await?;
+    if stream.peer_key != Some(quic.key) && !planted(Mutant::AnyListener) {
         return Err(io::Error::other("another process listens there"));
     }
-    stream.write_all(&Ticket::of(quic)?.greeting(number)).await?;
-    stream.flush().await?;
-    stream.read_exact(&mut vec![0; GREETING_BYTES]).await?;
+    stream.write_all(&[Ticket::of(quic)?.greeting(number)], || ()).await?;
+    stream.read_message(GREETING_BYTES).await?;
     Ok(stream)
 }

@@ -1,7 +1,8 @@
 //! A QUIC connection and its TCP streams as one lane.
 
 use super::stall;
-use super::stream::{Life, TcpSink, TcpSource, TlsStream, halves};
+use super::stream::{Life, TcpSink, TcpSource, halves};
+use super::tls_stream::TlsStream;
 use crate::error::{CloseReason, ProtocolError};
 use crate::identity::PeerIdentity;
 use crate::lane::{Lane, LaneStatistics};

@@ -3,8 +3,9 @@
 //! Guarantees: a socket is closed unread unless a QUIC handshake from its address is under way. Sockets that have yet to greet are bounded in number
 //! and in time.
 
-use super::stream::{TlsStream, tuned};
-use super::{CHOSEN, GREETING_BYTES, SETUP_TIMEOUT, STREAMS, TcpLane, Ticket, proven_key};
+use super::stream::tuned;
+use super::tls_stream::TlsStream;
+use super::{CHOSEN, GREETING_BYTES, SETUP_TIMEOUT, STREAMS, TcpLane, Ticket};
 use crate::mutants::{Mutant, planted};
 use crate::quic::QuicLane;
 use std::cell::{Cell, RefCell};
@@ -14,10 +15,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::Notify;
-use tokio_rustls::TlsAcceptor;
 use weft_types::KeyId;
 use weft_types::limits::MAX_HANDSHAKES_PER_ENDPOINT;
 
@@ -63,7 +62,7 @@ impl Offers {
 /// A peer that was offered TCP, until it has chosen.
 pub(crate) struct Expected {
     address: IpAddr,
-    tls: TlsAcceptor,
+    tls: Arc<rustls::ServerConfig>,
     /// Known when QUIC's handshake has ended.
     proof: Cell<Option<(Ticket, KeyId)>>,
     proven: Rc<Notify>,
@@ -94,7 +93,7 @@ impl Listener {
         }
         let peer = Rc::new(Expected {
             address,
-            tls: TlsAcceptor::from(Arc::clone(tls)),
+            tls: Arc::clone(tls),
             proof: Cell::new(None),
             proven: Rc::clone(&self.offers.proven),
             streams: RefCell::default(),
@@ -132,15 +131,13 @@ impl Listener {
     }
 }
 
-async fn greet(socket: TcpStream, tls: TlsAcceptor, offers: &Offers) -> io::Result<()> {
-    let mut stream = TlsStream::from(tls.accept(tuned(socket)?).await?);
-    let mut greeting = vec![0; GREETING_BYTES];
-    stream.read_exact(&mut greeting).await?;
+async fn greet(socket: TcpStream, tls: Arc<rustls::ServerConfig>, offers: &Offers) -> io::Result<()> {
+    let stream = TlsStream::accept(tuned(socket)?, tls).await?;
+    let greeting = stream.read_message(GREETING_BYTES).await?;
     let unknown = || io::Error::other("it belongs to no QUIC connection");
-    let ((ticket, number), key) = Ticket::in_greeting(&greeting).zip(proven_key(&stream)).ok_or_else(unknown)?;
+    let ((ticket, number), key) = Ticket::in_greeting(&greeting).zip(stream.peer_key).ok_or_else(unknown)?;
     let peer = offers.owner_of(ticket, key).await.ok_or_else(unknown)?;
-    stream.write_all(&greeting).await?;
-    stream.flush().await?;
+    stream.write_all(&[greeting], || ()).await?;
     *peer.streams.borrow_mut().get_mut(usize::from(number)).ok_or_else(unknown)? = Some(stream);
     peer.arrived.notify_one();
     Ok(())
@@ -167,8 +164,8 @@ impl Expected {
         while !self.streams.borrow().iter().all(Option::is_some) {
             self.arrived.notified().await;
         }
-        let mut streams: Vec<TlsStream> = self.streams.take().into_iter().flatten().collect();
-        (streams[0].read_u8().await.ok()? == CHOSEN).then_some(streams)
+        let streams: Vec<TlsStream> = self.streams.take().into_iter().flatten().collect();
+        (streams[0].read_message(1).await.ok()?[0] == CHOSEN).then_some(streams)
     }
 }
 
@@ -179,8 +176,6 @@ mod tests {
     use crate::quic::{tests_only_client_tls, tests_only_server_tls};
     use crate::tests::rig::{CLUSTER, client, node, run};
     use crate::{Authority, Credentials};
-    use rustls_pki_types::ServerName;
-    use tokio_rustls::TlsConnector;
 
     const TICKET: Ticket = Ticket(blake3::Hash::from_bytes([1; 32]));
     const OTHER_TICKET: Ticket = Ticket(blake3::Hash::from_bytes([2; 32]));
@@ -210,16 +205,14 @@ mod tests {
 
         async fn greeted(&self, by: &Credentials, ticket: Ticket) -> TlsStream {
             let socket = tuned(TcpStream::connect(self.address).await.unwrap()).unwrap();
-            let tls = TlsConnector::from(Arc::new(tests_only_client_tls(by)));
-            let mut stream = tls.connect(ServerName::from(self.address.ip()), socket).await.unwrap();
-            stream.write_all(&ticket.greeting(0)).await.unwrap();
-            stream.flush().await.unwrap();
-            stream.into()
+            let stream = TlsStream::connect(socket, Arc::new(tests_only_client_tls(by))).await.unwrap();
+            stream.write_all(&[ticket.greeting(0)], || ()).await.unwrap();
+            stream
         }
     }
 
-    async fn is_taken(mut stream: TlsStream) -> bool {
-        stream.read_exact(&mut vec![0; GREETING_BYTES]).await.is_ok()
+    async fn is_taken(stream: TlsStream) -> bool {
+        stream.read_message(GREETING_BYTES).await.is_ok()
     }
 
     #[test]

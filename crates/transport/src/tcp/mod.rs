@@ -7,21 +7,20 @@ mod dialing;
 mod lane;
 mod listening;
 mod recheck;
+mod records;
 mod stall;
 mod stream;
+mod tls_stream;
 
 pub(crate) use dialing::Dialing;
 pub(crate) use lane::TcpLane;
 pub(crate) use listening::{Expected, Listener};
 pub(crate) use recheck::Recheck;
 
-use crate::ca::key_of;
 use crate::lane::Channel;
 use crate::quic::QuicLane;
 use std::io;
 use std::time::Duration;
-use stream::TlsStream;
-use weft_types::KeyId;
 
 /// What an endpoint does with TCP.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -64,8 +63,4 @@ impl Ticket {
         let (secret, rest) = greeting.split_first_chunk()?;
         Some((Self(blake3::Hash::from_bytes(*secret)), *rest.first()?))
     }
-}
-
-fn proven_key(stream: &TlsStream) -> Option<KeyId> {
-    key_of(stream.get_ref().1.peer_certificates()?.first()?).ok()
 }

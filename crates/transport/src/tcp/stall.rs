@@ -69,7 +69,7 @@ impl Sent {
 fn sent(life: &Life) -> Sent {
     let streams = life.streams.borrow();
     let open = streams.iter().filter_map(std::rc::Weak::upgrade);
-    open.map(|stream| Sent::on(stream.borrow().get_ref().0.get_ref().as_fd())).max().unwrap_or(Sent::Acknowledged)
+    open.map(|stream| Sent::on(stream.socket.borrow().as_fd())).max().unwrap_or(Sent::Acknowledged)
 }
 
 /// After this, the answer to a retransmission that is on its way now has arrived.

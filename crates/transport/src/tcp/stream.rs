@@ -2,25 +2,21 @@
 //!
 //! Guarantees: it ends with its QUIC connection, and gives that one's reason. What was not sent by then is never sent.
 
+use super::records::{MOST_DATA_BYTES, MOST_RECORD_BYTES};
+use super::tls_stream::{TRANSFER_BYTES, TlsStream};
 use crate::error::CloseReason;
 use crate::lane::{Sink, Source};
 use crate::quic::close_reason;
 use bytes::{Bytes, BytesMut};
 use std::cell::{Cell, RefCell};
-use std::future::{Future, poll_fn};
-use std::io::{self, IoSlice};
-use std::pin::{Pin, pin};
+use std::io;
 use std::rc::{Rc, Weak};
-use std::task::Poll;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWrite, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
-/// Taken from the kernel at once. rustls alone would ask for one record at a time.
-const READ_BYTES: usize = 64 << 10;
-/// Handed over at once, before the other streams get their turn.
-const BATCH_BYTES: usize = 128 << 10;
+/// So many full records in a row are of a large frame, whose rest is decrypted into its own buffer.
+const RECORDS_OF_LARGE_FRAME: usize = 3;
 /// The peer's reason for a close travels apart from the end of its streams.
 const REASON_PATIENCE: Duration = Duration::from_millis(50);
 /// Ends a stream that the peer does not read, so it is longer than any deadline of a request. `stall` finds a broken path much sooner.
@@ -29,16 +25,14 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 const KEEPALIVE: socket2::TcpKeepalive =
     socket2::TcpKeepalive::new().with_time(Duration::from_secs(10)).with_interval(Duration::from_secs(2));
 
-pub(super) type TlsStream = tokio_rustls::TlsStream<BufReader<TcpStream>>;
-
 /// Makes a socket ready for TLS.
-pub(super) fn tuned(socket: TcpStream) -> io::Result<BufReader<TcpStream>> {
+pub(super) fn tuned(socket: TcpStream) -> io::Result<TcpStream> {
     let options = socket2::SockRef::from(&socket);
     options.set_tcp_nodelay(true)?;
     options.set_linger(Some(Duration::ZERO))?;
     options.set_tcp_user_timeout(Some(STALL_TIMEOUT))?;
     options.set_tcp_keepalive(&KEEPALIVE)?;
-    Ok(BufReader::with_capacity(READ_BYTES, socket))
+    Ok(socket)
 }
 
 /// What the streams of one lane share.
@@ -47,7 +41,7 @@ pub(super) struct Life {
     /// How often something has arrived.
     pub(super) arrivals: Cell<u64>,
     /// Those in use. A socket is closed when its two halves are dropped.
-    pub(super) streams: RefCell<Vec<Weak<RefCell<TlsStream>>>>,
+    pub(super) streams: RefCell<Vec<Weak<TlsStream>>>,
     /// Bytes went to a socket.
     pub(super) wrote: Notify,
 }
@@ -80,75 +74,78 @@ impl Life {
 }
 
 pub(crate) struct TcpSink {
-    stream: Rc<RefCell<TlsStream>>,
+    stream: Rc<TlsStream>,
     life: Rc<Life>,
 }
 
 pub(crate) struct TcpSource {
-    stream: Rc<RefCell<TlsStream>>,
+    stream: Rc<TlsStream>,
     life: Rc<Life>,
-    batch: BytesMut,
-    was_full: bool,
+    /// Since the other streams last had their turn.
+    decrypted_bytes: usize,
 }
 
 pub(super) fn halves(stream: TlsStream, life: &Rc<Life>) -> (TcpSink, TcpSource) {
-    let stream = Rc::new(RefCell::new(stream));
+    let stream = Rc::new(stream);
     life.streams.borrow_mut().push(Rc::downgrade(&stream));
-    let source =
-        TcpSource { stream: Rc::clone(&stream), life: Rc::clone(life), batch: BytesMut::new(), was_full: false };
+    let source = TcpSource { stream: Rc::clone(&stream), life: Rc::clone(life), decrypted_bytes: 0 };
     (TcpSink { stream, life: Rc::clone(life) }, source)
+}
+
+impl TcpSource {
+    /// Waits for a record, and decrypts those that are there until `has_enough` says so. That is given `out` and the length of the last one.
+    async fn decrypt(
+        &mut self,
+        out: &mut BytesMut,
+        mut has_enough: impl FnMut(&BytesMut, usize) -> bool,
+    ) -> Result<(), CloseReason> {
+        if self.decrypted_bytes >= TRANSFER_BYTES {
+            self.decrypted_bytes = 0;
+            tokio::task::yield_now().await;
+        }
+        let decrypting = async {
+            let received_bytes = self.stream.receive().await?;
+            self.life.arrivals.update(|arrivals| arrivals + 1);
+            if out.capacity() == 0 {
+                out.reserve(received_bytes);
+            }
+            while let Some(bytes) = self.stream.decrypt_into(out)? {
+                self.decrypted_bytes += bytes;
+                if has_enough(out, bytes) {
+                    break;
+                }
+            }
+            Ok(())
+        };
+        self.life.during(decrypting).await
+    }
 }
 
 impl Source for TcpSource {
     async fn read(&mut self, pieces: &mut [Bytes]) -> Result<usize, CloseReason> {
-        if self.was_full {
-            tokio::task::yield_now().await;
-        }
-        self.batch.reserve(BATCH_BYTES);
-        self.life.during(read_all_there_is(&self.stream, &mut self.batch)).await?;
-        self.life.arrivals.set(self.life.arrivals.get() + 1);
-        self.was_full = self.batch.len() >= BATCH_BYTES;
-        pieces[0] = self.batch.split().freeze();
+        let (mut batch, mut full_records) = (BytesMut::new(), 0);
+        let is_large_frame = |_: &BytesMut, bytes| {
+            full_records = if bytes == MOST_DATA_BYTES { full_records + 1 } else { 0 };
+            full_records == RECORDS_OF_LARGE_FRAME
+        };
+        self.decrypt(&mut batch, is_large_frame).await?;
+        pieces[0] = batch.freeze();
         Ok(1)
     }
-}
 
-/// Waits only for the first byte. An end or an error behind some bytes is met again by the next call.
-async fn read_all_there_is(stream: &RefCell<TlsStream>, batch: &mut BytesMut) -> io::Result<()> {
-    poll_fn(|context| {
-        let mut stream = stream.borrow_mut();
-        while batch.len() < BATCH_BYTES {
-            match pin!(stream.read_buf(batch)).poll(context) {
-                Poll::Ready(Ok(1..)) => {}
-                _ if !batch.is_empty() => break,
-                Poll::Ready(Ok(0)) => return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into())),
-                other => return other.map_ok(drop),
-            }
+    async fn read_into(&mut self, body: &mut BytesMut, most_bytes: usize) -> Result<(), CloseReason> {
+        let end = body.len() + most_bytes;
+        let is_full = |body: &BytesMut| end - body.len() < MOST_RECORD_BYTES;
+        while !is_full(body) {
+            self.decrypt(body, |body, _| is_full(body)).await?;
         }
-        Poll::Ready(Ok(()))
-    })
-    .await
+        Ok(())
+    }
 }
 
 impl Sink for TcpSink {
     async fn write_all(&mut self, pieces: &mut [Bytes]) -> Result<(), CloseReason> {
-        let mut slices: Vec<IoSlice<'_>> = pieces.iter().map(|piece| IoSlice::new(piece)).collect();
-        let mut left = &mut slices[..];
-        // With each poll: the kernel may take a part now and the rest much later.
-        let stream = || {
-            self.life.wrote.notify_one();
-            self.stream.borrow_mut()
-        };
-        let writing = async {
-            while left.iter().any(|slice| !slice.is_empty()) {
-                match poll_fn(|context| Pin::new(&mut *stream()).poll_write_vectored(context, left)).await? {
-                    0 => return Err(io::ErrorKind::WriteZero.into()),
-                    written => IoSlice::advance_slices(&mut left, written),
-                }
-            }
-            poll_fn(|context| Pin::new(&mut *stream()).poll_flush(context)).await
-        };
-        self.life.during(writing).await
+        self.life.during(self.stream.write_all(pieces, || self.life.wrote.notify_one())).await
     }
 
     /// Each stream has a queue of its own in the kernel.
