@@ -29,6 +29,7 @@ use weft_proto::namespace::{
     AttributeChange, Credentials, DirectoryEntry, FileRecord, Mutation, NamespaceReply, NewInode, Query, RenameMode,
     XattrMode,
 };
+use weft_proto::waits::{FileWaits, WaitReason};
 use weft_types::access::Access;
 use weft_types::limits::MAX_DIRECTORY_PAGE_ENTRIES;
 use weft_types::map::VolumeRecord;
@@ -132,6 +133,27 @@ impl Client {
     pub async fn tell_use(&self, over_ms: u32, files: Vec<FileUse>) -> bool {
         let request = ControlRequest::TellUse { session: self.session.id, over_ms, files };
         matches!(self.session.control.try_once(request, USE_PATIENCE).await, Ok(ControlReply::Done))
+    }
+
+    /// Reports why requests have waited lately. A leader of an earlier release takes no such report.
+    pub async fn tell_waits(&self, files: Vec<FileWaits>) {
+        drop(
+            self.session
+                .control
+                .try_once(ControlRequest::TellWaits { session: self.session.id, files }, USE_PATIENCE)
+                .await,
+        );
+    }
+
+    #[must_use]
+    pub fn scheduler(&self) -> &RefCell<crate::core::Scheduler> {
+        self.session.engine.scheduler()
+    }
+
+    /// One item for each request that is not answered.
+    #[must_use]
+    pub fn waiting(&self) -> Vec<(Option<InodeNumber>, WaitReason)> {
+        self.session.engine.waiting()
     }
 
     /// What this machine's identity may do with the volume.

@@ -63,6 +63,12 @@ weft_types::planted_bugs! {
     ForgiveDrainedDebt,
     /// An image that was idle may use all the time since then (design 12.3).
     UnboundedBurst,
+    /// A guest with a deep queue gets every answer at once, and fills the mount's budget with further writes (design 5.14).
+    AnswerDeepQueueAtOnce,
+    /// Requests are taken from the kernel while the budget is spent (design 5.14).
+    TakeBeyondBudget,
+    /// Reads get their buffers while writes have spent the budget (design 5.14).
+    ReadBeyondBudget,
     /// A create, unlink or rename that the kernel sends again after a crash is carried out again (design 4.7).
     RepeatAfterCrash,
     /// An append that the kernel sends again after a crash goes to the end of the file once more (design 4.7).

@@ -5,9 +5,10 @@
 //! of the simulator's clients (decision 0034). What is done with them, and in which order, is in `files`. Must not know: files that
 //! are open, sockets, how a request finds the leader.
 
-use crate::core::{FileKey, LossWatch, NameCache, Operation, OperationResult, SessionState};
+use crate::core::{Fallback, FileKey, LossWatch, NameCache, Operation, OperationResult, Scheduler, SessionState};
 use std::cell::RefCell;
 use std::future::Future;
+use std::rc::Rc;
 use std::time::Duration;
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_proto::namespace::{Mutation, NamespaceReply, Notice, Query};
@@ -43,6 +44,12 @@ pub trait Session: Sized + 'static {
     fn losses(&self) -> LossWatch;
     /// Puts an operation under way. It goes on even if nobody waits for the answer.
     fn submit(&self, file: FileKey, operation: Operation) -> impl Future<Output = OperationResult> + use<Self>;
+
+    /// That of the data core.
+    fn scheduler(&self) -> &Rc<RefCell<Scheduler>>;
+
+    /// A read goes to the primary, for a reason that the data core cannot see.
+    fn count_fallback(&self, _reason: Fallback) {}
 
     /// Whether a node on this machine has replicas of the volume that the session may read by itself.
     fn has_local_replicas(&self) -> bool {

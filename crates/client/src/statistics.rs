@@ -2,6 +2,7 @@
 //!
 //! A hop is kept in nanoseconds and told in microseconds, under the names that nodes use for theirs.
 
+use crate::core::Fallback;
 use std::cell::Cell;
 use std::fmt::Write;
 use std::time::Duration;
@@ -42,9 +43,14 @@ pub struct Statistics {
     pub write_exchange: Hop,
     pub read_exchange: Hop,
     pub flush_exchange: Hop,
+    fallbacks: [Cell<u64>; Fallback::ALL.len()],
 }
 
 impl Statistics {
+    pub fn fell_back(&self, reason: Fallback) {
+        self.fallbacks[reason as usize].update(|count| count + 1);
+    }
+
     /// A line `NAME VALUE` for each counter.
     #[must_use]
     pub fn lines(&self) -> String {
@@ -68,6 +74,9 @@ impl Statistics {
                 at_most += count.get();
                 let _ = writeln!(text, "{name}_us_le_{bound_us} {at_most}");
             }
+        }
+        for (reason, name) in Fallback::ALL {
+            let _ = writeln!(text, "read_fallback_{name} {}", self.fallbacks[reason as usize].get());
         }
         text
     }

@@ -22,7 +22,9 @@ use std::rc::Rc;
 use tokio::io::Interest;
 use tokio::io::unix::{AsyncFd, AsyncFdReadyGuard};
 use tokio::task::JoinHandle;
+use weft_client::core::Scheduler;
 use weft_client::crash::CrashLog;
+use weft_client::files::until_room;
 use weft_types::limits::MAX_IO_BYTES;
 
 /// A request is its data and some headers; the kernel insists on room for more than it will ever send.
@@ -114,7 +116,7 @@ pub struct Served {
 impl Served {
     /// Whether the kernel waits for no answer but those that are left to another process.
     pub fn is_idle(&self, server: &Server) -> bool {
-        server.intake.running() == 0 && self.link.unanswered() == server.intake.left()
+        Rc::strong_count(&server.unanswered.running) == 1 && self.link.unanswered() == server.unanswered.left.get()
     }
 
     pub fn negotiated(&self) -> &Negotiated {
@@ -187,12 +189,8 @@ async fn take_requests(server: &Rc<Server>, device: &Rc<Device>, link: &Link) ->
     // Not zeros, whose pages would be missing: the kernel fails a request if a killed reader has to fault a page in.
     let mut buffer = vec![1; REQUEST_BYTES];
     loop {
-        server.budget.room().await;
+        until_room(server.client.scheduler(), Scheduler::may_take).await;
         let mut ready = device.device.ready(TO_READ).await?;
-        if !server.intake.is_open() {
-            server.intake.until_open().await;
-            continue;
-        }
         device.batch.replace(Some(Vec::new()));
         let end = take_batch(server, device, &mut ready, &mut buffer);
         let answers = device.batch.take().unwrap_or_default();
@@ -210,7 +208,7 @@ async fn take_requests(server: &Rc<Server>, device: &Rc<Device>, link: &Link) ->
 }
 
 enum BatchEnd {
-    /// The kernel has no further request, the batch is full, or the budget is spent.
+    /// The kernel has no further request, the batch is full, or the scheduler takes no more.
     Paused,
     /// The buffer holds this request.
     ForFuser {
@@ -225,7 +223,7 @@ fn take_batch(
     ready: &mut AsyncFdReadyGuard<'_, OwnedFd>,
     buffer: &mut [u8],
 ) -> io::Result<BatchEnd> {
-    for _ in (0..BATCH_REQUESTS).take_while(|_| !server.budget.is_spent()) {
+    for _ in (0..BATCH_REQUESTS).take_while(|_| server.client.scheduler().borrow().may_take()) {
         let read = ready.try_io(|fd| rustix::io::read(fd.get_ref(), &mut *buffer).map_err(io::Error::from));
         let Ok(read) = read else { break };
         let length = match read.map_err(|error| (Errno::from_io_error(&error), error)) {

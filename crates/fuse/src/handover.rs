@@ -13,7 +13,9 @@
 mod giving;
 mod messages;
 mod taking;
+mod unanswered;
 
 pub use giving::{Mount, listen};
 pub use messages::MountLeft;
 pub use taking::{served_by, take};
+pub use unanswered::Unanswered;

@@ -12,7 +12,6 @@
 
 mod adapter;
 mod attributes;
-mod budget;
 mod create_race;
 mod device;
 mod direct;
@@ -22,8 +21,6 @@ mod files;
 mod former;
 mod handles;
 mod handover;
-mod held_answers;
-mod intake;
 mod invalidate;
 mod kernel;
 mod lending;

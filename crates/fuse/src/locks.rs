@@ -78,7 +78,7 @@ impl Server {
                 }
                 tokio::select! {
                     () = signals.interrupted() => {}
-                    () = self.intake.until_waits_are_left() => {}
+                    () = self.unanswered.until_lock_waits_are_left() => {}
                 }
             };
             let outcome = open.file.lock(request, interrupted).await?;
@@ -91,8 +91,8 @@ impl Server {
             Ok(LockOutcome::Locked) => reply.ok(),
             Ok(LockOutcome::Conflict) => reply.error(Errno::from_i32(libc::EAGAIN)),
             // The kernel asks the next process of this mount.
-            Ok(LockOutcome::Interrupted) if self.intake.leaves_waits() => {
-                self.intake.leave();
+            Ok(LockOutcome::Interrupted) if *self.unanswered.leaves_lock_waits.borrow() => {
+                self.unanswered.left.update(|left| left + 1);
                 // Dropped it would answer.
                 std::mem::forget(reply);
             }

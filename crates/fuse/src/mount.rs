@@ -236,7 +236,7 @@ fn begin(
                 // The other side waits for exactly this.
                 let told = Connected { access: client.access(), root_is_nobody: client.root_is_nobody(), device };
                 let _ = connected.send(Ok(told));
-                let (memory, socket) = (options.connect.memory, Claim::socket(&place));
+                let socket = Claim::socket(&place);
                 let status_file = Claim::status_file(&place, client.session());
                 if let Some(worker) = worker.clone() {
                     tokio::task::spawn_local(Arc::clone(&worker).report_restarts(client.clone()));
@@ -244,7 +244,7 @@ fn begin(
                     let options = MountOptions { mount_point: place, ..options };
                     tokio::task::spawn_local(worker.publish_status(client.clone(), options, status_file.clone()));
                 }
-                let beginning = Beginning { memory, claim: claim.clone(), socket, before, log, worker };
+                let beginning = Beginning { claim: claim.clone(), socket, before, log, worker };
                 let end = serve(client, beginning, mounted, job_queue, stopping, notices).await;
                 if end == End::Closed {
                     claim.iter().for_each(|claim| claim.ended());

@@ -11,6 +11,4 @@ weft_types::planted_bugs! {
     KillStarvedWorker,
     /// Ten workers in a row that are killed as hung end the mount (design 4.7).
     GiveUpAfterHangs,
-    /// A guest with a deep queue gets every answer at once, and fills the mount's budget with further writes (design 5.14).
-    AnswerDeepQueueAtOnce,
 }

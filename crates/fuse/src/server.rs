@@ -1,20 +1,16 @@
 //! What runs on the client's thread: takes requests from the kernel and jobs from fuser's thread, starts them, lives
 //! until the mount ends.
 
-use crate::budget::Budget;
 use crate::create_race::LostCreates;
 use crate::device::{self, Descriptors, Served};
 use crate::former::Claim;
 use crate::handles::Handles;
-use crate::handover::{self, MountLeft};
-use crate::held_answers::HeldAnswers;
-use crate::intake::{Intake, Running, Runs};
+use crate::handover::{self, MountLeft, Unanswered};
 use crate::invalidate::KernelEnd;
 use crate::moved::Tracker;
 use crate::recovery::Aftermath;
 use crate::signals::Interrupts;
 use crate::supervision::Worker;
-use crate::uses::TOLD_EVERY;
 use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::path::PathBuf;
@@ -23,11 +19,11 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 use std::task::{Context, Waker};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{Instrument as _, Span};
 use weft_client::crash::{CrashLog, Key, Recovery};
-use weft_client::{Client, Kernel, MemoryLimit, boot_time};
+use weft_client::{Client, Kernel, boot_time};
 use weft_types::{BootTime, InodeNumber};
 
 /// How long the kernel may use attributes and entries that are not lent to it (see `lending`).
@@ -53,10 +49,10 @@ pub type Job = Box<dyn FnOnce(&Rc<Server>) + Send>;
 pub struct Server {
     pub client: Client,
     pub handles: Handles,
-    pub budget: Budget,
-    pub held_answers: RefCell<HeldAnswers>,
+    /// Reads that a limit has released wait for the budget one at a time.
+    pub released_reads: tokio::sync::Mutex<()>,
     pub interrupts: Interrupts,
-    pub intake: Intake,
+    pub unanswered: Unanswered,
     pub lost_creates: LostCreates,
     pub moved: RefCell<Tracker>,
     /// No name is lent while there are any.
@@ -76,12 +72,6 @@ pub struct Notices {
     pub kernel: KernelEnd,
     /// Inodes of which it is to forget what it keeps.
     pub invalid: SyncSender<InodeNumber>,
-}
-
-impl Runs for Server {
-    fn intake(&self) -> &Intake {
-        &self.intake
-    }
 }
 
 struct Cache {
@@ -163,7 +153,7 @@ impl Server {
     }
 
     fn spawn_in(self: &Rc<Self>, span: Span, run: impl Future<Output = ()> + 'static) {
-        let running = Running::new(Rc::clone(self));
+        let running = Rc::clone(&self.unanswered.running);
         let to_the_end = async move {
             run.await;
             drop(running);
@@ -196,7 +186,6 @@ impl Server {
 
 /// How a mount begins, besides its client.
 pub struct Beginning {
-    pub memory: MemoryLimit,
     /// Who may serve the place. Without it no other process can take the mount over.
     pub claim: Option<Rc<Claim>>,
     /// Where that one asks.
@@ -233,21 +222,19 @@ pub async fn serve(
     mut stop: watch::Receiver<bool>,
     notices: Notices,
 ) -> End {
-    let Beginning { memory, claim, socket, before, log, worker } = beginning;
+    let Beginning { claim, socket, before, log, worker } = beginning;
     client.log_to(&log);
-    let budget = Budget::new(memory.burst_bytes());
-    let held_answers = RefCell::new(HeldAnswers::new(memory.bytes_in_flight() / 2));
+    client.scheduler().borrow_mut().pause();
     let Notices { kernel, invalid } = notices;
-    let (handles, interrupts, intake) = (Handles::default(), Interrupts::default(), Intake::new());
+    let (handles, interrupts) = (Handles::default(), Interrupts::default());
     client.names().borrow_mut().lend_to(Rc::new(kernel.clone()));
     let (watches_lease, requests) = (Cell::new(false), Cell::new(1));
     let server = Rc::new(Server {
         client,
         handles,
-        budget,
-        held_answers,
+        released_reads: tokio::sync::Mutex::default(),
         interrupts,
-        intake,
+        unanswered: Unanswered::default(),
         lost_creates: LostCreates::default(),
         moved: RefCell::default(),
         changes_through_aliases: Cell::new(0),
@@ -260,7 +247,7 @@ pub async fn serve(
     });
     server.client.serves(Rc::new(Cache { server: Rc::downgrade(&server), invalid: invalid.clone() }));
     let passed_on = Rc::new(Cell::new(false));
-    tokio::task::spawn_local(tell_uses(Rc::downgrade(&server)));
+    tokio::task::spawn_local(crate::uses::report(Rc::downgrade(&server)));
     tokio::task::spawn_local(log_progress(Rc::downgrade(&server)));
     // Nothing comes when mounting failed; then it is stopped.
     if let Ok(descriptors) = mounted.await {
@@ -275,7 +262,7 @@ pub async fn serve(
                     Some(Before::Crashed(recovery)) => server.recover(recovery, &served, &invalid).await,
                     None => {}
                 }
-                server.intake.open();
+                server.client.scheduler().borrow_mut().resume();
                 if let Some(worker) = &worker {
                     server.admit_successor(worker, &served, claim.as_deref()).await;
                 }
@@ -323,21 +310,6 @@ async fn log_progress(server: Weak<Server>) {
         let Some(server) = server.upgrade() else { return };
         server.client.log_progress();
         server.handles.files().iter().for_each(|open| server.log_kernel_size(open));
-    }
-}
-
-/// What programs did lately, while there is something to tell.
-async fn tell_uses(server: Weak<Server>) {
-    let mut told = Instant::now();
-    loop {
-        tokio::time::sleep(TOLD_EVERY).await;
-        let Some(server) = server.upgrade() else { return };
-        let (files, over_ms) = (server.handles.uses.take(), told.elapsed().as_millis());
-        told = Instant::now();
-        if !files.is_empty() {
-            // Should nobody take it, nobody looks.
-            let _ = server.client.tell_use(u32::try_from(over_ms).unwrap_or(u32::MAX), files).await;
-        }
     }
 }
 

@@ -7,7 +7,7 @@ use crate::server::Server;
 use bytes::Bytes;
 use fuser::OpenFlags;
 use std::time::Instant;
-use weft_client::{Durability, FlushScope, LimitDelay};
+use weft_client::{Durability, FlushScope};
 use weft_types::ErrorKind;
 
 /// A write as the kernel asked for it.
@@ -32,17 +32,7 @@ fn durability(flags: OpenFlags) -> Durability {
 }
 
 impl Server {
-    pub async fn read(
-        &self,
-        handle: fuser::FileHandle,
-        offset: u64,
-        length: u32,
-        flags: OpenFlags,
-    ) -> Result<Bytes, ErrorKind> {
-        let open = self.handles.file(handle)?;
-        if let Some(delay) = open.file.charge(open.file.size_bytes().saturating_sub(offset).min(length.into())) {
-            self.wait_for_limit(delay).await;
-        }
+    pub async fn read(&self, open: &OpenFile, offset: u64, length: u32, flags: OpenFlags) -> Result<Bytes, ErrorKind> {
         let began = Instant::now();
         let is_direct = flags.0 & libc::O_DIRECT != 0;
         let read = if is_direct {
@@ -52,19 +42,6 @@ impl Server {
         };
         open.used.read(read.as_ref().map_or(0, Bytes::len), began.elapsed());
         read
-    }
-
-    /// How long the answer to a write has to wait for its image's limits.
-    pub fn charge(&self, write: &Write) -> Option<LimitDelay> {
-        self.handles.file(write.handle).ok()?.file.charge(write.data.len() as u64)
-    }
-
-    /// A hand-over to another process does not wait for limits.
-    pub async fn wait_for_limit(&self, delay: LimitDelay) {
-        tokio::select! {
-            () = delay.wait() => {}
-            () = self.intake.until_closed() => {}
-        }
     }
 
     /// Returns how much was written.

@@ -3,16 +3,20 @@
 //! Guarantees: a read or write costs some additions; names are bounded, and a file that stays open keeps its own. Must not know: what a
 //! read or write is.
 
+use crate::server::Server;
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::rc::{Rc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use weft_proto::control::FileUse;
+use weft_proto::waits::{FileWaits, WaitReason};
 use weft_types::InodeNumber;
 use weft_types::limits::{MAX_FILES_TOLD, MAX_PATH_TOLD_BYTES};
 
 /// How often it is told.
-pub const TOLD_EVERY: Duration = Duration::from_secs(4);
+const TOLD_EVERY: Duration = Duration::from_secs(4);
+/// How often a busy mount counts its waiting requests in that time. An idle one wakes only once.
+const SAMPLES: u32 = 16;
 /// Names that are remembered until their files are opened. Past this all are forgotten, and looked up again soon.
 const MAX_NAMES: usize = 8192;
 const MAX_DEPTH: usize = 64;
@@ -44,6 +48,7 @@ pub struct Used {
     reads: Sum,
     writes: Sum,
     syncs: Sum,
+    waits: RefCell<BTreeMap<WaitReason, u32>>,
 }
 
 impl Used {
@@ -61,6 +66,11 @@ impl Used {
 
     pub fn path(&self) -> &[u8] {
         &self.path
+    }
+
+    fn take_waits(&self, samples: u32) -> FileWaits {
+        let means = self.waits.take().into_iter().map(|(reason, sum)| (reason, (sum + samples / 2) / samples));
+        FileWaits { path: self.path.clone(), requests: means.filter(|(_, requests)| *requests > 0).collect() }
     }
 
     fn take(&self) -> FileUse {
@@ -118,16 +128,64 @@ impl Uses {
         used
     }
 
-    /// What was done since this was asked last, of the files with which most was done.
-    pub fn take(&self) -> Vec<FileUse> {
+    fn sample(&self, waiting: Vec<(Option<InodeNumber>, WaitReason)>) {
+        let files = self.files.borrow();
+        for (used, reason) in
+            waiting.into_iter().filter_map(|(inode, reason)| Some((files.get(&inode?)?.upgrade()?, reason)))
+        {
+            *used.waits.borrow_mut().entry(reason).or_default() += 1;
+        }
+    }
+
+    /// What was done since this was asked last: of the files whose requests wait, and of those with which most was done.
+    fn take(&self, samples: u32) -> (Vec<FileUse>, Vec<FileWaits>) {
         let mut files = self.files.borrow_mut();
         files.retain(|_, used| used.strong_count() > 0);
-        let mut all: Vec<FileUse> = files.values().filter_map(Weak::upgrade).map(|used| used.take()).collect();
-        let requests = |file: &FileUse| file.reads + file.writes + file.syncs;
-        all.retain(|file| requests(file) > 0);
-        all.sort_by_key(|file| std::cmp::Reverse(requests(file)));
-        all.truncate(MAX_FILES_TOLD);
-        all
+        let mut all: Vec<_> =
+            files.values().filter_map(Weak::upgrade).map(|used| (used.take(), used.take_waits(samples))).collect();
+        let rank = |(file, waits): &(FileUse, FileWaits)| {
+            (
+                waits.requests.iter().any(|(reason, _)| *reason != WaitReason::Storage),
+                file.reads + file.writes + file.syncs,
+            )
+        };
+        all.retain(|file| rank(file) > (false, 0));
+        all.sort_by_key(|file| std::cmp::Reverse(rank(file)));
+        all.into_iter().take(MAX_FILES_TOLD).unzip()
+    }
+}
+
+/// glibc by itself returns only the end of its heap.
+fn return_free_pages() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: it takes the allocator's lock, and changes no block that is in use.
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
+
+/// Reports to the metadata leader while the mount is in use.
+pub async fn report(server: Weak<Server>) {
+    let (mut told, mut samples, mut had_waits) = (Instant::now(), 1, false);
+    loop {
+        for _ in 0..samples {
+            tokio::time::sleep(TOLD_EVERY / samples).await;
+            server.upgrade().inspect(|server| server.handles.uses.sample(server.client.waiting()));
+        }
+        let Some(server) = server.upgrade() else { return };
+        let ((files, mut waits), over_ms) = (server.handles.uses.take(samples), told.elapsed().as_millis());
+        if files.is_empty() && samples > 1 {
+            return_free_pages();
+        }
+        (told, samples) = (Instant::now(), if files.is_empty() { 1 } else { SAMPLES });
+        waits.retain(|file| !file.requests.is_empty());
+        if std::mem::replace(&mut had_waits, !waits.is_empty()) || had_waits {
+            server.client.tell_waits(waits).await;
+        }
+        if !files.is_empty() {
+            // A lost report is not worth a second attempt.
+            let _ = server.client.tell_use(u32::try_from(over_ms).unwrap_or(u32::MAX), files).await;
+        }
     }
 }
 
@@ -145,15 +203,15 @@ mod tests {
         one.read(4096, Duration::from_micros(30));
         another.written(512, Duration::from_micros(5));
         another.synced(Duration::from_micros(7));
-        let told = uses.take();
+        let told = uses.take(1).0;
         assert_eq!(told.len(), 1);
         assert_eq!(told[0].path, b"vms/a.raw");
         assert_eq!([told[0].read_bytes, told[0].written_bytes, told[0].write_us, told[0].syncs], [4096, 512, 5, 1]);
-        assert!(uses.take().is_empty(), "nothing was done since");
+        assert!(uses.take(1).0.is_empty(), "nothing was done since");
         uses.of(other).read(1, Duration::ZERO);
-        assert!(uses.take().is_empty(), "it is closed");
+        assert!(uses.take(1).0.is_empty(), "it is closed");
         let unnamed = uses.of(other);
         unnamed.read(1, Duration::ZERO);
-        assert_eq!(uses.take()[0].path, b"inode 4");
+        assert_eq!(uses.take(1).0[0].path, b"inode 4");
     }
 }

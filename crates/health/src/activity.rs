@@ -1,14 +1,16 @@
 //! Request rates and latencies of the busiest images, from what the mounts report to the metadata leader.
 
 use serde::Serialize;
+use std::collections::BTreeMap;
 use weft_admin::{Admin, unexpected};
 use weft_command::Outcome;
 use weft_proto::admin::{AdminReply, AdminRequest, MountUse, SessionSummary};
 use weft_proto::control::{ControlReply, ControlRequest, FileUse};
 use weft_proto::namespace::{NamespaceReply, Query};
+use weft_proto::waits::{FileWaits, WaitReason};
 use weft_types::io_limits::{IoLimits, LIMITS_ATTRIBUTE};
 use weft_types::map::VolumeRecord;
-use weft_types::{InodeNumber, VolumeId};
+use weft_types::{InodeNumber, SessionId, VolumeId};
 
 /// What happens to one image on one host, a second.
 #[derive(Clone, PartialEq, Debug, Default, Serialize)]
@@ -28,9 +30,11 @@ pub struct Busy {
     pub sync_ms: Option<f64>,
     /// With the volume's default; `None` when there are none, or the file has another name by now.
     pub limits: Option<IoLimits>,
+    /// How many requests have waited on average, by reason.
+    pub waiting: BTreeMap<&'static str, u32>,
 }
 
-/// The busiest first.
+/// The stuck ones first, and then the busiest.
 ///
 /// # Errors
 /// When the cluster does not answer.
@@ -44,7 +48,12 @@ pub fn busiest(admin: &Admin, max: usize) -> Outcome<Vec<Busy>> {
         other => return Err(unexpected(&other)),
     };
     let volumes: Vec<VolumeRecord> = admin.volumes()?.into_iter().map(|volume| volume.record).collect();
-    let mut busy = judge(&uses, &sessions, &volumes, max);
+    // A leader of an earlier release has none.
+    let waits = match admin.ask(AdminRequest::Waits, "read why requests wait") {
+        Ok(AdminReply::Waits(waits)) => waits.into_iter().collect(),
+        _ => BTreeMap::new(),
+    };
+    let mut busy = judge(&uses, &waits, &sessions, &volumes, max);
     for volume in &volumes {
         let images: Vec<&mut Busy> = busy.iter_mut().filter(|image| image.volume == volume.name).collect();
         if images.is_empty() {
@@ -94,7 +103,13 @@ fn limits_at(admin: &Admin, volume: VolumeId, paths: &[&str]) -> Vec<Option<IoLi
     inodes.iter().map(|inode| inode.map(|_| next_limits())).collect()
 }
 
-fn judge(uses: &[MountUse], sessions: &[SessionSummary], volumes: &[VolumeRecord], max: usize) -> Vec<Busy> {
+fn judge(
+    uses: &[MountUse],
+    waits: &BTreeMap<SessionId, Vec<FileWaits>>,
+    sessions: &[SessionSummary],
+    volumes: &[VolumeRecord],
+    max: usize,
+) -> Vec<Busy> {
     let of_mount = |mount: &MountUse| {
         let session = sessions.iter().find(|session| session.session == mount.session)?;
         let volume = volumes.iter().find(|volume| volume.id == session.volume).map(|volume| volume.name.clone());
@@ -105,11 +120,21 @@ fn judge(uses: &[MountUse], sessions: &[SessionSummary], volumes: &[VolumeRecord
         .filter_map(of_mount)
         .flat_map(|(mount, session, volume)| {
             let seconds = f64::from(mount.over_ms.max(1)) / 1000.0;
-            mount.files.into_iter().map(move |file| rates(&file, seconds, &session, &volume))
+            mount.files.into_iter().map(move |file| {
+                let of_file = waits.get(&mount.session).into_iter().flatten().filter(|waits| waits.path == file.path);
+                let waiting = of_file
+                    .flat_map(|waits| &waits.requests)
+                    .map(|(reason, requests)| (reason.name(), *requests))
+                    .collect();
+                Busy { waiting, ..rates(&file, seconds, &session, &volume) }
+            })
         })
         .collect();
     let requests = |busy: &Busy| busy.reads_per_second + busy.writes_per_second + busy.syncs_per_second;
-    busy.sort_by(|a, b| requests(b).total_cmp(&requests(a)));
+    let is_stuck = |busy: &Busy| {
+        [WaitReason::Group, WaitReason::Metadata].iter().any(|reason| busy.waiting.contains_key(reason.name()))
+    };
+    busy.sort_by(|a, b| is_stuck(b).cmp(&is_stuck(a)).then(requests(b).total_cmp(&requests(a))));
     busy.truncate(max);
     busy
 }
@@ -131,13 +156,13 @@ fn rates(file: &FileUse, seconds: f64, session: &SessionSummary, volume: &str) -
         write_ms: average(file.write_us, file.writes),
         sync_ms: average(file.sync_us, file.syncs),
         limits: None,
+        waiting: BTreeMap::new(),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use weft_types::SessionId;
 
     #[test]
     fn the_busiest_image_comes_first_with_its_host_and_what_a_request_takes() {
@@ -161,7 +186,12 @@ mod tests {
             MountUse { session: SessionId(2), over_ms: 2000, files: vec![file("busy.raw", 400), file("b", 100)] },
             MountUse { session: SessionId(3), over_ms: 2000, files: vec![file("gone", 900)] },
         ];
-        let busy = judge(&uses, &[session(1, "hv1"), session(2, "hv2")], &[], 2);
+        let stuck = FileWaits { path: "idle.raw".into(), requests: vec![(WaitReason::Group, 3)] };
+        let first =
+            judge(&uses, &[(SessionId(1), vec![stuck])].into(), &[session(1, "hv1"), session(2, "hv2")], &[], 1)
+                .remove(0);
+        assert_eq!((first.path.as_str(), first.waiting), ("idle.raw", [("group", 3)].into()));
+        let busy = judge(&uses, &BTreeMap::new(), &[session(1, "hv1"), session(2, "hv2")], &[], 2);
         let seen: Vec<_> = busy.iter().map(|b| (b.path.as_str(), b.host.as_str(), b.writes_per_second)).collect();
         assert_eq!(seen, [("busy.raw", "hv2", 200.0), ("b", "hv2", 50.0)]);
         assert_eq!(busy[0].sync_ms, None);

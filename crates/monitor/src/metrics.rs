@@ -189,6 +189,14 @@ fn of_mounts(memory: &Memory) -> Vec<Metric> {
     };
     let answered: Vec<_> = mounts().filter_map(|(labels, counters)| Some((labels, counters.as_deref()?))).collect();
     let mut metrics = counted(&answered, &OF_MOUNTS, &HISTOGRAMS_OF_MOUNTS);
+    let fallbacks = answered.iter().flat_map(|(labels, counters)| {
+        counters.iter().filter_map(move |(name, count)| {
+            let reason = label("reason", name.strip_prefix("read_fallback_")?);
+            Some(([labels.clone(), reason].concat(), Value::Counter(*count as f64)))
+        })
+    });
+    let help = "Reads that went to the primary instead of a replica on this machine";
+    metrics.push(Metric { name: "weft_mount_read_fallbacks", help, values: fallbacks.collect() });
     let up = mounts().map(|(labels, counters)| (labels, is(counters.is_some())));
     metrics.push(gauges("weft_mount_up", "Whether a mount on this machine answers", up));
     metrics

@@ -202,6 +202,8 @@ pub enum AdminRequest {
         volume: VolumeId,
         id: u64,
     },
+    /// Why the requests of mounts have waited lately. Answered by `Waits`.
+    Waits,
 }
 
 /// Reads the chunks of a replica from `from` on, as many as fit one request, and checks each block against its checksum.
@@ -310,6 +312,7 @@ pub enum AdminReply {
         chunks_done: u64,
         chunks_total: u64,
     },
+    Waits(Vec<(SessionId, Vec<crate::waits::FileWaits>)>),
 }
 
 /// A replica on a dead node or disk whose rebuild has yet to begin.

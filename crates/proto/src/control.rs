@@ -234,6 +234,11 @@ pub enum ControlRequest {
         node: NodeId,
         incarnation: Incarnation,
     },
+    /// Precedes `TellUse` while requests wait, and once more when none does.
+    TellWaits {
+        session: SessionId,
+        files: Vec<crate::waits::FileWaits>,
+    },
 }
 
 /// How often the supervisor of a mount has replaced its process.
@@ -289,6 +294,11 @@ impl ControlRequest {
             Self::HeartbeatWithVitals(..) | Self::Admin(AdminRequest::Sickness | AdminRequest::Readmit { .. }) => {
                 FeatureLevel::QUARANTINE
             }
+            Self::Relay(request) | Self::OnBehalf { request, .. }
+                if matches!(**request, Self::TellWaits { .. } | Self::Admin(AdminRequest::Waits)) =>
+            {
+                FeatureLevel::WAIT_REASONS
+            }
             Self::Relay(_) | Self::OnBehalf { .. } | Self::Unreached { .. } => FeatureLevel::RELAYS,
             Self::SessionLives { .. } | Self::EvictSilent { .. } | Self::Restarted { .. } | Self::HostEvent { .. } => {
                 FeatureLevel::HIGH_AVAILABILITY
@@ -308,6 +318,7 @@ impl ControlRequest {
             | Self::Admin(AdminRequest::SetQuarantine { .. } | AdminRequest::QuarantineSetting) => {
                 FeatureLevel::SAFEGUARDS
             }
+            Self::TellWaits { .. } | Self::Admin(AdminRequest::Waits) => FeatureLevel::WAIT_REASONS,
             _ => FeatureLevel(0),
         }
     }
@@ -340,6 +351,7 @@ impl ControlRequest {
             | Self::TellSize { session, .. }
             | Self::TellGrowth { session, .. }
             | Self::TellUse { session, .. }
+            | Self::TellWaits { session, .. }
             | Self::Leased { tenant: Tenant { session, .. }, .. }
             | Self::ReturnNames { session, .. }
             | Self::Unreached { session, .. }
@@ -397,6 +409,7 @@ impl ControlRequest {
             | Self::AwaitLock { .. }
             | Self::Watch { .. }
             | Self::TellUse { .. }
+            | Self::TellWaits { .. }
             | Self::ReturnNames { .. }
             | Self::Unreached { .. }
             | Self::Restarted { .. }

@@ -29,6 +29,7 @@ pub mod scrub;
 pub mod sickness;
 pub mod snapshots;
 pub mod trash;
+pub mod waits;
 
 /// Version of every message in this crate. Raise it with any change that an older peer would misread.
 pub const PROTOCOL_VERSION: u32 = Protocol::V5 as u32;

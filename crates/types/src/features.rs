@@ -86,8 +86,10 @@ impl FeatureLevel {
     pub const TRASH: Self = Self(23);
     /// A pinned image cannot shrink on its guest's own host either, and a rollback keeps it pinned (design 17.1).
     pub const FIRM_PINS: Self = Self(24);
+    /// Mounts report why their requests wait (design 5.14).
+    pub const WAIT_REASONS: Self = Self(25);
     /// All that this release knows.
-    pub const KNOWN: Self = Self::FIRM_PINS;
+    pub const KNOWN: Self = Self::WAIT_REASONS;
 }
 
 impl fmt::Display for FeatureLevel {

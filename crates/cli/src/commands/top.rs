@@ -44,8 +44,9 @@ pub fn run(context: Context<'_>, arguments: &TopArguments) -> Outcome {
 fn table(busy: &[Busy]) -> String {
     let headings = ["image", "host", ">reads/s", ">writes/s", ">read", ">written", ">ms r/w/sync"];
     let has_limits = busy.iter().any(|image| image.limits.is_some());
-    let headings: Vec<&str> = headings.into_iter().chain(has_limits.then_some("limit")).collect();
-    let mut table = Listing::new(&headings, "no program reads or writes now");
+    let headings: Vec<&str> =
+        headings.into_iter().chain(has_limits.then_some("limit")).chain(["waiting for"]).collect();
+    let mut table = Listing::new(&headings, "no mount has reported reads or writes in the last seconds");
     for image in busy {
         let ms = |time: Option<f64>| time.map_or_else(|| "-".to_owned(), |time| format!("{time:.1}"));
         let limit = has_limits.then(|| image.limits.unwrap_or_default().to_string());
@@ -58,7 +59,13 @@ fn table(busy: &[Busy]) -> String {
             format!("{}/s", units::bytes(image.written_bytes_per_second)),
             [image.read_ms, image.write_ms, image.sync_ms].map(ms).join(" / "),
         ];
-        table.row(cells.into_iter().chain(limit));
+        let waiting: Vec<String> =
+            image.waiting.iter().map(|(reason, requests)| format!("{reason} {requests}")).collect();
+        table.row(cells.into_iter().chain(limit).chain([if waiting.is_empty() {
+            "-".to_owned()
+        } else {
+            waiting.join(", ")
+        }]));
     }
     table.finish()
 }

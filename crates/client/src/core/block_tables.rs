@@ -3,6 +3,7 @@
 //! Guarantees: an entry that is returned under a [`Basis`] is true at some moment since that basis held; memory is bounded, and no table that
 //! is in use is evicted. Must not know: local disks, how a table is fetched.
 
+use super::fallback::Fallback;
 use super::operation::Ticket;
 use crate::mutants::{Mutant, planted};
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +18,13 @@ const REFRESH_AFTER: Duration = Duration::from_secs(2);
 const REFRESH_AFTER_MISSED_BLOCKS: u32 = 8;
 const IDLE_AFTER: Duration = Duration::from_secs(20);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
-/// The memory of a table beside its entries, with its part of `read_once`.
+/// Beside a read of this size a fetch is cheap, so a scan's tables make way after one sweep.
+const LARGE_READ_BLOCKS: u16 = 64;
+/// Where more chunks are read than there are tables, a second read is mostly chance.
+const READS_FOR_TABLE: u8 = 2;
+const READS_FOR_SCARCE_TABLE: u8 = 4;
+const SCARCE_FOR: Duration = Duration::from_secs(60);
+/// The memory of a table beside its entries, with its part of `reads`.
 const OVERHEAD_BYTES: usize = 384;
 
 /// While this stays the same, only the mount's own changes alter the chunk.
@@ -43,7 +50,7 @@ struct Held {
     table: BlockTable,
     fetch: Option<Fetch>,
     fetched_at: BootTime,
-    used_at: BootTime,
+    idle_at: BootTime,
     missed_blocks: u32,
 }
 
@@ -59,25 +66,48 @@ pub(super) struct BlockTables {
     size: ChunkSize,
     most_tables: usize,
     held: BTreeMap<ChunkId, Held>,
-    read_once: BTreeSet<ChunkId>,
+    /// Reads of chunks without a table.
+    reads: BTreeMap<ChunkId, u8>,
+    scarce_until: BootTime,
     swept_at: BootTime,
 }
 
 impl BlockTables {
     pub fn new(size: ChunkSize, memory_bytes: usize) -> Self {
         let most_tables = memory_bytes / (BlockTable::length_bytes(size) + OVERHEAD_BYTES);
-        Self { size, most_tables, held: BTreeMap::new(), read_once: BTreeSet::new(), swept_at: BootTime::ZERO }
+        Self {
+            size,
+            most_tables,
+            held: BTreeMap::new(),
+            reads: BTreeMap::new(),
+            scarce_until: BootTime::ZERO,
+            swept_at: BootTime::ZERO,
+        }
     }
 
     /// The table, if it knows all these blocks.
-    pub fn look_up(&mut self, chunk: ChunkId, blocks: BlockRange, basis: &Basis, now: BootTime) -> Option<&BlockTable> {
-        let held = self.held.get_mut(&chunk).filter(|held| held.basis.is_same(basis))?;
-        held.used_at = now;
+    pub fn look_up(
+        &mut self,
+        chunk: ChunkId,
+        blocks: BlockRange,
+        basis: &Basis,
+        now: BootTime,
+    ) -> Result<&BlockTable, Fallback> {
+        let absent = if self.held.len() < self.most_tables && self.scarce_until <= now {
+            Fallback::NoChecksums
+        } else {
+            Fallback::ChecksumsFull
+        };
+        let held = self.held.get_mut(&chunk).ok_or(absent)?;
+        if !held.basis.is_same(basis) {
+            return Err(Fallback::OldChecksums);
+        }
+        held.idle_at = now + if blocks.count >= LARGE_READ_BLOCKS { SWEEP_INTERVAL } else { IDLE_AFTER };
         if blocks.blocks().all(|block| held.table.get(block) != BlockEntry::Unknown) {
-            return Some(&held.table);
+            return Ok(&held.table);
         }
         held.missed_blocks = held.missed_blocks.saturating_add(blocks.count.into());
-        None
+        Err(if held.fetch.is_some() { Fallback::NoChecksums } else { Fallback::Written })
     }
 
     /// Counts a read of the chunk, and says whether to fetch its table. A chunk that is read only once is not worth it.
@@ -89,12 +119,16 @@ impl BlockTables {
         }
         if self.held.len() >= self.most_tables && now.since(self.swept_at) >= SWEEP_INTERVAL {
             self.swept_at = now;
-            self.held.retain(|_, held| now.since(held.used_at) < IDLE_AFTER);
+            self.held.retain(|_, held| now < held.idle_at);
         }
-        if self.read_once.len() > self.most_tables {
-            self.read_once.clear();
+        if self.reads.len() > self.most_tables {
+            self.reads.clear();
+            self.scarce_until = now + SCARCE_FOR;
         }
-        !self.read_once.insert(chunk) && self.held.len() < self.most_tables
+        let reads = self.reads.entry(chunk).or_default();
+        *reads = reads.saturating_add(1);
+        let needed = if now < self.scarce_until { READS_FOR_SCARCE_TABLE } else { READS_FOR_TABLE };
+        *reads >= needed && self.held.len() < self.most_tables
     }
 
     /// `under_way`: the chunk's changes that have no answer yet, also those whose callers have given up.
@@ -106,12 +140,13 @@ impl BlockTables {
         under_way: impl Iterator<Item = BlockRange>,
         now: BootTime,
     ) {
-        self.read_once.remove(&chunk);
+        self.reads.remove(&chunk);
         let before = self.held.remove(&chunk).filter(|held| held.basis.is_same(&basis));
         let table = before.map_or_else(|| BlockTable::unknown(self.size), |held| held.table);
         let changed = under_way.filter(|_| !planted(Mutant::TableOvertakesEarlierChange)).flat_map(BlockRange::blocks);
         let fetch = Some(Fetch { ticket, changed: changed.collect() });
-        self.held.insert(chunk, Held { basis, table, fetch, fetched_at: now, used_at: now, missed_blocks: 0 });
+        self.held
+            .insert(chunk, Held { basis, table, fetch, fetched_at: now, idle_at: now + IDLE_AFTER, missed_blocks: 0 });
     }
 
     /// `bytes` is `None` when the fetch has failed.

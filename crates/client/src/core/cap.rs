@@ -279,6 +279,7 @@ mod tests {
             Mutant::ForgetAtOnce => super::super::tests::a_loss_is_made_good,
             Mutant::CountAnew => super::super::tests::the_next_core_counts_on,
             Mutant::StuckGroupKeepsLimits => super::super::tests::a_stuck_group_leaves_the_limits_to_others,
+            Mutant::StuckBacklogKeepsLimits => super::super::tests::the_backlog_of_a_stuck_group_is_overtaken,
             Mutant::LightFileQueues => super::super::tests::a_light_file_passes_the_queue_of_a_busy_one,
             Mutant::RetryStuckAtFullRate => super::super::tests::a_large_write_that_is_always_refused_is_sent_seldom,
             Mutant::NeverRelay => super::super::tests::an_unreachable_primary_is_reached_through_another_node,

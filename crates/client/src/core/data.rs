@@ -12,34 +12,36 @@
 //! Must not know: connections, timers. `WakeAt` asks to be stepped at a time.
 
 mod crash;
-mod fairness;
+mod feedback;
 mod flush;
 mod local;
 mod recovery;
-mod stalls;
 
 pub use self::crash::CoreProgress;
 pub use self::local::LocalRead;
 
-use self::fairness::Fairness;
 use self::local::{Local, REPORT_LOCAL_READS};
 use self::recovery::{LOOK_AT_KEPT, is_own};
-use self::stalls::{LOOK_AT_STALLS, Stalls, pause_of};
 use super::detours::Detours;
+use super::fallback::Fallback;
 use super::keeping::Keeping;
 use super::mutants::{Mutant, planted};
 use super::numbers::OperationWindow;
 use super::operation::{AttemptId, FileKey, Operation, Outcome, Ticket};
-use super::retry::{Verdict, judge, timed_out};
+use super::retry::{Verdict, judge, pause_of, timed_out};
 use super::route::{RouteTable, Target};
+use super::scheduler::Scheduler;
 use super::shards::{NodeShards, ShardTable};
+use super::tail::Tail;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
+use std::rc::Rc;
 use std::time::Duration;
 use weft_proto::data::{DataReply, DataRequest, Feedback};
-use weft_types::limits::MAX_CLIENT_OPERATIONS_IN_FLIGHT;
+use weft_types::fair_queue::Load;
 use weft_types::{
     BootTime, DataError, ErrorKind, LogPosition, LossGeneration, MapVersion, NodeId, OperationId, Origin, PgId,
     SessionId,
@@ -52,6 +54,8 @@ pub struct DataCoreConfig {
     pub fail_after: Option<Duration>,
     /// Data of operations that are not answered; more wait.
     pub bytes_in_flight: usize,
+    /// For all requests and their data.
+    pub budget_bytes: usize,
     /// Whether files are held to windows for each other's sake (decision 0057). Always, but in tests that need deep queues.
     pub is_fair: bool,
 }
@@ -121,6 +125,8 @@ pub enum Action {
     },
     /// `LocalRead` follows, unless the disk hangs.
     ReadLocal(LocalRead),
+    /// A read goes to the primary. For the statistics.
+    FellBack(Fallback),
     /// The files of this read are to be opened again before the next one.
     CloseLocal(LocalRead),
     /// The map is probably older than what some node routes by.
@@ -177,13 +183,11 @@ struct Pending {
     failures: u32,
     state: State,
     submitted: BootTime,
-    /// Of a read or write: when it left the queue of its file.
-    turn_began: Option<BootTime>,
+    /// When the scheduler let it go.
+    started: BootTime,
     wake: Option<BootTime>,
     /// The caller was told that it timed out.
     told: bool,
-    /// Its group is stuck, so it does not count against the limits.
-    is_overdue: bool,
 }
 
 #[derive(Debug)]
@@ -192,22 +196,22 @@ pub struct DataCore {
     routes: RouteTable,
     shards: ShardTable,
     detours: Detours,
-    fairness: Fairness,
-    stalls: Stalls,
+    /// Shared with the session's files, which give it the requests that operations belong to.
+    scheduler: Rc<RefCell<Scheduler>>,
+    tail: Tail,
+    /// The window that was last sent to the nodes.
+    told_window: Option<(Load, BootTime)>,
     local: Local,
     fenced: bool,
     next_number: OperationId,
     windows: BTreeMap<PgId, OperationWindow>,
     pending: BTreeMap<Ticket, Pending>,
-    queued: VecDeque<Ticket>,
     held: BTreeMap<PgId, VecDeque<Ticket>>,
     settling: BTreeSet<Ticket>,
     /// Changes whose callers were told that they timed out.
     late: BTreeSet<Ticket>,
     wakes: BTreeSet<(BootTime, Ticket)>,
     asked_wake: Option<BootTime>,
-    operations_in_flight: usize,
-    bytes_in_flight: usize,
     /// What was answered and may still be lost.
     keeping: Keeping,
     next_own: u64,
@@ -227,20 +231,18 @@ impl DataCore {
             routes,
             shards: ShardTable::default(),
             detours: Detours::default(),
-            fairness: Fairness::default(),
-            stalls: Stalls::default(),
+            scheduler: Rc::new(RefCell::new(Scheduler::new(&config))),
+            tail: Tail::default(),
+            told_window: None,
             fenced: false,
             next_number: OperationId(1),
             windows: BTreeMap::new(),
             pending: BTreeMap::new(),
-            queued: VecDeque::new(),
             held: BTreeMap::new(),
             settling: BTreeSet::new(),
             late: BTreeSet::new(),
             wakes: BTreeSet::new(),
             asked_wake: None,
-            operations_in_flight: 0,
-            bytes_in_flight: 0,
             keeping,
             next_own: 0,
             releasing: None,
@@ -251,6 +253,11 @@ impl DataCore {
     #[must_use]
     pub fn routes(&self) -> &RouteTable {
         &self.routes
+    }
+
+    #[must_use]
+    pub const fn scheduler(&self) -> &Rc<RefCell<Scheduler>> {
+        &self.scheduler
     }
 
     #[must_use]
@@ -314,14 +321,18 @@ impl DataCore {
             }
             Event::LocalRead { ticket, bytes } => self.local_read_ended(now, ticket, bytes, actions),
             Event::Map(routes) => self.new_map(now, routes, actions),
-            Event::Fenced => self.fence(actions),
+            Event::Fenced => self.fence(now, actions),
             Event::Recovered => {
                 self.look_at_losses(now, actions);
                 self.look_at_kept_bytes(now, actions);
             }
             Event::Wake => self.wake(now, actions),
         }
-        self.take_turns(now, actions);
+        loop {
+            let Some(ticket) = self.scheduler.borrow_mut().next_to_start(now, self.keeping.bytes()) else { break };
+            self.admit(now, ticket, actions);
+        }
+        self.tell_window(now, actions);
         self.ask_wake(now, actions);
     }
 
@@ -377,6 +388,7 @@ impl DataCore {
         let (pg, state) = self.classify(file, &operation);
         let wake = self.config.fail_after.map(|after| now + after);
         let settling = matches!(state, State::Settling(_));
+        let starts = !settling && self.scheduler.borrow_mut().offer(now, ticket, file, pg, &operation);
         let pending = Pending {
             file,
             operation,
@@ -387,10 +399,9 @@ impl DataCore {
             failures: 0,
             state,
             submitted: now,
-            turn_began: None,
+            started: now,
             wake,
             told: false,
-            is_overdue: false,
         };
         if let Some(at) = wake {
             self.wakes.insert((at, ticket));
@@ -399,17 +410,8 @@ impl DataCore {
         if settling {
             self.settling.insert(ticket);
             self.settle_if_done(ticket, actions);
-        } else if self.has_its_turn(now, ticket) {
-            self.admit_or_queue(now, ticket, actions);
-        }
-    }
-
-    fn admit_or_queue(&mut self, now: BootTime, ticket: Ticket, actions: &mut Vec<Action>) {
-        if (self.queued.is_empty() && self.has_room(ticket)) || self.may_pass_queue(ticket) {
+        } else if starts {
             self.admit(now, ticket, actions);
-        } else {
-            self.queued.push_back(ticket);
-            self.arm_look_at_stalls(now);
         }
     }
 
@@ -453,35 +455,9 @@ impl DataCore {
         }
     }
 
-    fn has_room(&self, ticket: Ticket) -> bool {
-        let bytes = self.pending.get(&ticket).map_or(0, |p| p.operation.memory_bytes());
-        self.operations_in_flight < MAX_CLIENT_OPERATIONS_IN_FLIGHT
-            // One operation always fits, however large.
-            && (self.bytes_in_flight == 0 || self.bytes_in_flight + bytes <= self.config.bytes_in_flight)
-            && self.keeping.bytes() <= self.most_kept_bytes()
-    }
-
-    fn count_in(&mut self, ticket: Ticket) {
-        self.operations_in_flight += 1;
-        self.bytes_in_flight += self.pending.get(&ticket).map_or(0, |pending| pending.operation.memory_bytes());
-    }
-
-    fn count_out(&mut self, pending: &Pending) {
-        if pending.is_overdue {
-            self.stalls.overdue_bytes -= pending.operation.memory_bytes();
-            return;
-        }
-        self.operations_in_flight -= 1;
-        self.bytes_in_flight -= pending.operation.memory_bytes();
-    }
-
     fn admit(&mut self, now: BootTime, ticket: Ticket, actions: &mut Vec<Action>) {
-        // Its caller may have given up while it was queued.
-        if !self.pending.contains_key(&ticket) {
-            return;
-        }
-        self.count_in(ticket);
         let Some(pending) = self.pending.get_mut(&ticket) else { return };
+        pending.started = now;
         let mut done = BTreeMap::new();
         if matches!(pending.operation, Operation::FlushOwn) {
             done = self.keeping.safe_for(pending.file);
@@ -590,7 +566,7 @@ impl DataCore {
         if !matches!(pending.state, State::Flushing(_)) {
             pending.state = State::Waiting;
         }
-        let at = now + pause_of(pending);
+        let at = now + pause_of(&pending.operation, pending.failures, self.scheduler.borrow().is_overdue(ticket));
         let at = self.deadline(ticket).map_or(at, |deadline| at.min(deadline));
         self.arm(ticket, Some(at));
     }
@@ -651,7 +627,7 @@ impl DataCore {
             _ => false,
         };
         match verdict {
-            Verdict::Fenced => self.fence(actions),
+            Verdict::Fenced => self.fence(now, actions),
             // The error of an attempt that was given up says nothing about the one under way.
             _ if !current => {}
             Verdict::Fail(error) => self.finish(now, attempt.ticket, Err(error), actions),
@@ -671,12 +647,8 @@ impl DataCore {
 
     fn finish(&mut self, now: BootTime, ticket: Ticket, result: Result<Outcome, ErrorKind>, actions: &mut Vec<Action>) {
         let Some(pending) = self.remove(ticket) else { return };
-        self.end_turn(now, &pending, actions);
+        self.report_end(now, ticket, &pending, actions);
         self.local.finished(now, ticket, &pending, &result);
-        let admitted = !matches!(pending.state, State::Queued | State::Settling(_));
-        if admitted {
-            self.count_out(&pending);
-        }
         if let Some(pg) = pending.pg
             && let (Some(window), Some(number)) = (self.windows.get_mut(&pg), pending.number)
         {
@@ -691,7 +663,6 @@ impl DataCore {
             self.begin_held(now, pg, actions);
         }
         self.settle_after(ticket, actions);
-        self.admit_queued(now, actions);
     }
 
     fn remove(&mut self, ticket: Ticket) -> Option<Pending> {
@@ -713,16 +684,6 @@ impl DataCore {
             if matches!(self.pending.get(&ticket).map(|p| &p.state), Some(State::Held)) {
                 self.begin(now, ticket, actions);
             }
-        }
-    }
-
-    fn admit_queued(&mut self, now: BootTime, actions: &mut Vec<Action>) {
-        while let Some(ticket) = self.queued.front().copied() {
-            if self.pending.contains_key(&ticket) && !self.has_room(ticket) {
-                break;
-            }
-            self.queued.pop_front();
-            self.admit(now, ticket, actions);
         }
     }
 
@@ -758,7 +719,7 @@ impl DataCore {
         self.routes = routes;
         self.local.disks.follow(&self.routes);
         if !self.routes.is_live(self.config.session) {
-            self.fence(actions);
+            self.fence(now, actions);
             return;
         }
         self.look_at_losses(now, actions);
@@ -806,28 +767,24 @@ impl DataCore {
         }
     }
 
-    fn fence(&mut self, actions: &mut Vec<Action>) {
+    fn fence(&mut self, now: BootTime, actions: &mut Vec<Action>) {
         if std::mem::replace(&mut self.fenced, true) {
             return;
         }
         actions.push(Action::SessionFenced);
         for (ticket, pending) in std::mem::take(&mut self.pending) {
+            self.scheduler.borrow_mut().finished(now, ticket, None);
             if !pending.told {
                 actions.push(Action::Done { ticket, result: Err(ErrorKind::Fenced) });
             }
         }
-        self.fairness = Fairness::default();
-        self.stalls = Stalls::default();
         self.windows.clear();
-        self.queued.clear();
         self.held.clear();
         self.settling.clear();
         self.late.clear();
         self.wakes.clear();
         self.keeping.clear();
         self.releasing = None;
-        self.operations_in_flight = 0;
-        self.bytes_in_flight = 0;
     }
 
     fn wake(&mut self, now: BootTime, actions: &mut Vec<Action>) {
@@ -843,10 +800,6 @@ impl DataCore {
             }
             if ticket == REPORT_LOCAL_READS {
                 self.report_local_reads(actions);
-                continue;
-            }
-            if ticket == LOOK_AT_STALLS {
-                self.look_at_stalls(now, actions);
                 continue;
             }
             let Some(pending) = self.pending.get_mut(&ticket) else { continue };
@@ -886,7 +839,8 @@ impl DataCore {
     }
 
     fn ask_wake(&mut self, now: BootTime, actions: &mut Vec<Action>) {
-        let Some(at) = self.wakes.first().map(|(at, _)| *at).into_iter().chain(self.fairness.next_wake(now)).min()
+        let Some(at) =
+            self.wakes.first().map(|(at, _)| *at).into_iter().chain(self.scheduler.borrow().next_wake(now)).min()
         else {
             return;
         };

@@ -2,6 +2,7 @@
 //!
 //! Nothing here decides whether a read is correct, only whether it is fast. Must not know: block tables, files.
 
+use super::fallback::Fallback;
 use super::route::{RouteTable, Target};
 use crate::mutants::{Mutant, planted};
 use std::collections::BTreeMap;
@@ -12,8 +13,12 @@ use weft_types::{BootTime, DiskId, NodeId, PgId};
 const PAUSE: Duration = Duration::from_secs(10);
 /// A healthy disk is late now and then, as behind a checkpoint.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
+/// A disk that hangs is late again at once.
+const RELAPSE_WITHIN: Duration = Duration::from_secs(1);
 /// Flash is never so slow on average, and a hard disk that seeks always is.
 const SLOW_READ: Duration = Duration::from_millis(3);
+/// A deep queue is slow on any disk, so up to so many reads in flight raise that bound.
+const MOST_EXCUSING_DEPTH: usize = 8;
 const TIMES_SLOWER_THAN_PRIMARIES: u32 = 4;
 /// An average follows about so many reads.
 const AVERAGED_READS: u32 = 64;
@@ -25,6 +30,7 @@ struct DiskRecord {
     paused_until: BootTime,
     last_pause: Duration,
     average: Duration,
+    average_per_read_in_flight: Duration,
     failures: u32,
 }
 
@@ -68,16 +74,16 @@ impl LocalDisks {
         !self.replicas.is_empty()
     }
 
-    pub fn replica(&self, pg: PgId, now: BootTime) -> Option<Target> {
+    pub fn replica(&self, pg: PgId, now: BootTime) -> Result<Target, Fallback> {
         let is_usable = |replica: &Target| self.disks.get(&replica.disk).is_none_or(|disk| disk.paused_until <= now);
-        self.replicas.get(&pg).copied().filter(is_usable)
+        Some(*self.replicas.get(&pg).ok_or(Fallback::NoReplica)?).filter(is_usable).ok_or(Fallback::SlowDisk)
     }
 
     /// The pause grows while the disk fails again soon after each.
     pub fn pause(&mut self, disk: DiskId, now: BootTime) {
         let DiskRecord { paused_until, last_pause, .. } = *self.disks.entry(disk).or_default();
         if paused_until <= now {
-            let grown = if now.since(paused_until) < PAUSE { 4 * last_pause } else { Duration::ZERO };
+            let grown = if now.since(paused_until) < RELAPSE_WITHIN { 4 * last_pause } else { Duration::ZERO };
             let pause = grown.clamp(FIRST_PAUSE, PAUSE);
             self.disks
                 .insert(disk, DiskRecord { paused_until: now + pause, last_pause: pause, ..DiskRecord::default() });
@@ -93,11 +99,15 @@ impl LocalDisks {
     }
 
     /// `took` is given only for a small read.
-    pub fn served(&mut self, disk: DiskId, took: Option<Duration>, now: BootTime) {
+    pub fn served(&mut self, disk: DiskId, took: Option<Duration>, depth: usize, now: BootTime) {
         let record = self.disks.entry(disk).or_default();
         record.failures = 0;
-        record.average = took.map_or(record.average, |took| averaged(record.average, took));
-        if record.average > SLOW_READ.max(self.primaries_average * TIMES_SLOWER_THAN_PRIMARIES)
+        let Some(took) = took else { return };
+        record.average = averaged(record.average, took);
+        record.average_per_read_in_flight =
+            averaged(record.average_per_read_in_flight, took / depth.clamp(1, MOST_EXCUSING_DEPTH) as u32);
+        if record.average_per_read_in_flight > SLOW_READ
+            && record.average > self.primaries_average * TIMES_SLOWER_THAN_PRIMARIES
             && !planted(Mutant::KeepSlowLocalDisk)
         {
             self.pause(disk, now);

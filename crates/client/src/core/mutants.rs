@@ -35,6 +35,8 @@ weft_types::planted_bugs! {
     FlushSkipsRecovery,
     /// Operations that a stuck group does not answer count against the limits of all groups (design 5.14).
     StuckGroupKeepsLimits,
+    /// The operations that wait for a stuck group take the limits as soon as earlier ones stop counting (design 5.14).
+    StuckBacklogKeepsLimits,
     /// A file with little under way waits for the limits behind a busy one (design 5.14).
     LightFileQueues,
     /// Large writes that a group keeps refusing are sent five times a second (design 5.14).

@@ -1,5 +1,7 @@
 //! What an error of the data wire means for the operation, and how long to wait before it is sent again.
 
+use super::mutants::{Mutant, planted};
+use super::operation::Operation;
 use std::time::Duration;
 use weft_types::error::NotServing;
 use weft_types::{DataError, ErrorKind};
@@ -8,11 +10,23 @@ use weft_types::{DataError, ErrorKind};
 pub const FIRST_PAUSE: Duration = Duration::from_millis(20);
 /// Longest pause: what a failover that no map change announces may cost.
 pub const LONGEST_PAUSE: Duration = Duration::from_millis(200);
+/// So many failed attempts take longer than a failover.
+const MANY_FAILURES: u32 = 20;
+/// Repeating a write of this size five times a second would take the network from the groups that work.
+const LARGE_BYTES: usize = 64 << 10;
+const PAUSE_OF_STUCK: Duration = Duration::from_secs(1);
 
 /// Pause before the next attempt after `failures` failed ones.
 #[must_use]
 pub fn pause(failures: u32) -> Duration {
     FIRST_PAUSE.saturating_mul(1 << failures.saturating_sub(1).min(8)).min(LONGEST_PAUSE)
+}
+
+/// As [`pause`], but longer where an attempt is costly and will probably fail.
+pub(super) fn pause_of(operation: &Operation, failures: u32, is_overdue: bool) -> Duration {
+    let is_large_write = operation.is_change() && operation.memory_bytes() >= LARGE_BYTES;
+    let is_costly = (is_large_write || is_overdue) && !planted(Mutant::RetryStuckAtFullRate);
+    if failures >= MANY_FAILURES && is_costly { PAUSE_OF_STUCK } else { pause(failures) }
 }
 
 /// The error of whoever has waited for so long and waits no more.

@@ -98,7 +98,13 @@ struct Sent {
 
 impl Bench {
     fn new(fail_after: Option<Duration>) -> Self {
-        let config = DataCoreConfig { session: SESSION, fail_after, bytes_in_flight: BYTES_IN_FLIGHT, is_fair: true };
+        let config = DataCoreConfig {
+            session: SESSION,
+            fail_after,
+            bytes_in_flight: BYTES_IN_FLIGHT,
+            budget_bytes: 4 * BYTES_IN_FLIGHT,
+            is_fair: true,
+        };
         Self { core: DataCore::new(config, routes(1, [1, 2], &[SESSION])), now: BootTime::from_millis(1_000), next: 1 }
     }
 
@@ -668,7 +674,13 @@ fn a_file_that_has_not_heard_of_a_loss_hears_of_it_from_the_next_process() {
     bench.step(Event::Map(after_a_loss(2, over)));
     let left = bench.core.left().expect("nothing is under way");
     let mut next = Bench::new(None);
-    let config = DataCoreConfig { session: SESSION, fail_after: None, bytes_in_flight: BYTES_IN_FLIGHT, is_fair: true };
+    let config = DataCoreConfig {
+        session: SESSION,
+        fail_after: None,
+        bytes_in_flight: BYTES_IN_FLIGHT,
+        budget_bytes: 4 * BYTES_IN_FLIGHT,
+        is_fair: true,
+    };
     next.core = DataCore::new(config, after_a_loss(2, over)).after(&left);
     let (ticket, actions) = next.submit(Operation::Flush { pgs: vec![pg(0)] });
     let answered = done(&next.answer(one(&actions).attempt, Ok(DataReply::Flushed(vec![(pg(0), Ok(to))]))));
@@ -784,6 +796,22 @@ pub(super) fn a_stuck_group_leaves_the_limits_to_others() -> Result<(), String> 
     assert!(sent(&bench.answer(stuck.attempt, Ok(DataReply::Written))).is_empty());
     one(&bench.answer(other.attempt, Ok(DataReply::Written)));
     Ok(())
+}
+
+/// Design 5.14.
+pub(super) fn the_backlog_of_a_stuck_group_is_overtaken() -> Result<(), String> {
+    let mut bench = Bench::new(None);
+    for _ in 0..16 {
+        bench.submit(write_of(0, BYTES_IN_FLIGHT / 4));
+    }
+    for _ in 0..5 {
+        bench.wake_after(1_000);
+    }
+    assert_eq!(bench.core.waiting(bench.now), [(FILE, weft_proto::waits::WaitReason::Group); 16]);
+    sent(&bench.submit(write_of(1, BYTES_IN_FLIGHT / 4)).1)
+        .pop()
+        .map(drop)
+        .ok_or("a write waits for another group".into())
 }
 
 #[test]

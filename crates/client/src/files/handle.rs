@@ -198,7 +198,19 @@ impl<S: Session> OpenFile<S> {
 
     /// Counts a guest's read or write against the image's limits. A read waits for the delay first; a write is done at once, and its answer waits.
     pub fn charge(&self, bytes: u64) -> Option<super::LimitDelay> {
-        super::throttle::charge(&self.file, bytes)
+        super::admission::hold(&self.file, bytes, 0)
+    }
+
+    /// Counts a request from the kernel against the mount's budget.
+    pub fn take(&self, write_bytes: usize) -> super::Taken {
+        self.file.admission.take(self.session().now(), write_bytes)
+    }
+
+    /// Ends and charges a write from the kernel. Returns what its answer has to wait for.
+    pub fn give_back(&self, taken: super::Taken) -> Option<super::LimitDelay> {
+        let bytes = taken.write_bytes;
+        drop(taken);
+        super::admission::hold(&self.file, bytes as u64, bytes)
     }
 
     /// Size as this session knows it now.

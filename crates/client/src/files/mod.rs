@@ -12,7 +12,7 @@
 //! | `known_file` | what this session knows of an open file, and who else knows it |
 //! | `size_cap` | the right to make one file longer: asking for it, giving it up |
 //! | `open_inode` | one open inode: who may do what at the same time |
-//! | `throttle` | the I/O limits of one image |
+//! | `admission` | waiting for the scheduler |
 //! | `allocation` | the room that files take |
 //! | `tree` | all names below some directories, in few requests |
 //! | `object_space` | the space of all objects of a volume, in one request for each group |
@@ -24,6 +24,7 @@
 //! | `upkeep` | what is done once a second, and when other sessions want something |
 //! | `handle` | an open file as programs have it, with its operations |
 
+mod admission;
 mod allocation;
 mod chunk_walk;
 mod handle;
@@ -40,17 +41,16 @@ mod snapshots;
 mod table;
 #[cfg(test)]
 mod tests;
-mod throttle;
 mod tree;
 pub mod upkeep;
 
+pub use admission::{LimitDelay, Taken, until_room};
 pub use handle::{Change, Difference, FileHandle, FileLeft, LockRequest, OpenFile, Seek};
 pub use listing::{ListedFile, Listings};
 pub use object_space::ObjectSpace;
 pub use requests::cached_query;
 pub use snapshots::{Sealed, Snapshots};
 pub use table::FileTable;
-pub use throttle::LimitDelay;
 
 pub(crate) use requests::{exact_record, record_in, record_of, unexpected};
 pub(crate) use tree::QUERIES_AT_ONCE;

@@ -29,7 +29,7 @@ use weft_types::{BootTime, ErrorKind, InodeNumber, LockOwner, TruncateGeneration
 pub struct OpenInode<S> {
     pub known: KnownFile<S>,
     pub cap: HeldCap,
-    pub throttle: super::throttle::Throttle,
+    pub admission: Rc<super::admission::Admission>,
     /// Shared by writes, held alone by truncation and for a snapshot.
     pub gate: RwLock<()>,
     /// Held alone while the session cannot know whether the file has been sealed.
@@ -73,7 +73,7 @@ impl<S: Session> OpenInode<S> {
         Self {
             known: KnownFile::new(session, inode),
             cap: HeldCap::default(),
-            throttle: Default::default(),
+            admission: super::admission::Admission::new(&**session, inode),
             gate: RwLock::new(()),
             sealing: RwLock::new(()),
             appending: Mutex::new(()),

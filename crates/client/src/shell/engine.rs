@@ -3,8 +3,8 @@
 use super::local::{Begun, LocalReplicas};
 use super::network::{DataCall, Network};
 use crate::core::{
-    Action, AttemptId, CoreLeft, DataCore, Event, FileKey, LocalRead, Operation, OperationResult, RouteTable, Target,
-    Ticket,
+    Action, AttemptId, CoreLeft, DataCore, Event, FileKey, LocalRead, Operation, OperationResult, RouteTable,
+    Scheduler, Target, Ticket,
 };
 use crate::statistics::{Hop, Statistics};
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Notify, mpsc, oneshot};
 use weft_clock::boot_time;
 use weft_proto::data::DataRequest;
+use weft_proto::waits::WaitReason;
 use weft_transport::lane::BULK_BYTES;
 use weft_transport::polling::Polling;
 use weft_types::{BootTime, ErrorKind, NodeId};
@@ -28,6 +29,7 @@ const SLOW_ATTEMPT_DEADLINE: Duration = Duration::from_secs(30);
 
 pub struct Engine {
     core: RefCell<DataCore>,
+    scheduler: Rc<RefCell<Scheduler>>,
     network: Rc<dyn Network>,
     local: OnceCell<Rc<LocalReplicas>>,
     /// Reads that the page cache has answered within a step.
@@ -47,6 +49,7 @@ impl Engine {
     /// Starts the timer task, which ends with the engine.
     pub fn start(core: DataCore, network: Rc<dyn Network>) -> Rc<Self> {
         let engine = Rc::new(Self {
+            scheduler: Rc::clone(core.scheduler()),
             core: RefCell::new(core),
             network,
             local: OnceCell::new(),
@@ -154,6 +157,7 @@ impl Engine {
                 }
             }
             Action::ReadLocal(read) => self.read_local(read),
+            Action::FellBack(reason) => self.statistics.fell_back(reason),
             Action::CloseLocal(read) => self.local.get().into_iter().for_each(|local| local.close(&read)),
             Action::FetchMap { .. } => self.map_wanted.notify_one(),
             Action::WakeAt(at) => {
@@ -221,6 +225,14 @@ impl Engine {
 
     async fn sleep_until_changed(&self, longest: Duration) {
         let _ = tokio::time::timeout(longest, self.wake_changed.notified()).await;
+    }
+
+    pub const fn scheduler(&self) -> &Rc<RefCell<Scheduler>> {
+        &self.scheduler
+    }
+
+    pub fn waiting(&self) -> Vec<(FileKey, WaitReason)> {
+        self.core.borrow().waiting(boot_time())
     }
 
     pub const fn statistics(&self) -> &Statistics {

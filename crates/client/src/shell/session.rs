@@ -155,7 +155,8 @@ impl MountSession {
         let config = DataCoreConfig {
             session: id,
             fail_after: options.fail_after,
-            bytes_in_flight: options.memory.bytes_in_flight(),
+            bytes_in_flight: options.memory.bytes_in_flight().min(options.memory.burst_bytes() / 3 * 2),
+            budget_bytes: options.memory.burst_bytes(),
             is_fair: true,
         };
         let (mut core, mut numbers) = (DataCore::new(config, routes), RequestNumbers::default());
@@ -288,6 +289,14 @@ impl Session for MountSession {
 
     fn losses(&self) -> LossWatch {
         LossWatch::new(self.engine.with_routes(RouteTable::losses))
+    }
+
+    fn scheduler(&self) -> &Rc<RefCell<crate::core::Scheduler>> {
+        self.engine.scheduler()
+    }
+
+    fn count_fallback(&self, reason: crate::core::Fallback) {
+        self.engine.statistics().fell_back(reason);
     }
 
     fn has_local_replicas(&self) -> bool {

@@ -20,6 +20,7 @@ use std::rc::Rc;
 use std::time::Instant;
 use weft_client::boot_time;
 use weft_client::crash::once;
+use weft_client::files::until_room;
 use weft_types::ErrorKind;
 
 /// Puts a request under way. Its task runs until it is answered.
@@ -47,35 +48,42 @@ pub fn serve(server: &Rc<Server>, device: &Rc<Device>, request: Request<'_>) {
     }
     match request.operation {
         Operation::Read { handle, offset, length, flags } => {
-            server.begin("read", length as usize, move |server| async move {
-                answer.with_read(server.read(FileHandle(handle), offset, length, OpenFlags(flags)).await);
-                server.client.statistics().mount_read.took(taken.elapsed());
-            })
+            let open = match server.handles.file(FileHandle(handle)) {
+                Ok(open) => open,
+                Err(error) => return answer.with_read(Err(error)),
+            };
+            let delay = open.file.charge(open.file.size_bytes().saturating_sub(offset).min(length.into()));
+            let begin = move |server: &Rc<Server>| {
+                let counted = open.file.take(0);
+                server.begin("read", length as usize, move |server| async move {
+                    answer.with_read(server.read(&open, offset, length, OpenFlags(flags)).await);
+                    drop(counted);
+                    server.client.statistics().mount_read.took(taken.elapsed());
+                });
+            };
+            let Some(delay) = delay else { return begin(server) };
+            server.spawn_patient("read", move |server| async move {
+                delay.wait().await;
+                let _turn = server.released_reads.lock().await;
+                until_room(server.client.scheduler(), |scheduler| scheduler.account().has_room()).await;
+                begin(&server);
+            });
         }
         Operation::Write { handle, offset, flags, set_id, data } => {
-            let permit = server.budget.take(data.len());
-            let counted = server.count_write(FileHandle(handle), data.len());
+            let counted = server.handles.file(FileHandle(handle)).ok().map(|open| (open.file.take(data.len()), open));
             let data = Bytes::copy_from_slice(data);
             let write = Write { handle: FileHandle(handle), offset, data, flags: OpenFlags(flags), set_id };
             server.begin("write", write.data.len(), move |server| async move {
-                let delay = server.charge(&write);
                 let writing = server.write(write);
                 let written = if is_logged { Box::pin(once(number, writing)).await } else { writing.await };
                 let written = written.map(answer::written);
-                drop(permit);
-                let held = counted.and_then(|counted| server.hold_answer(counted));
-                if held.is_none() && delay.is_none() {
+                let Some(delay) = counted.and_then(|(counted, open)| open.file.give_back(counted)) else {
                     server.client.statistics().mount_write.took(taken.elapsed());
                     return answer.with("write", written);
-                }
+                };
                 // A task of its own, so that thousands of waiting answers do not keep a write's large future each.
                 server.spawn_patient("write", move |server| async move {
-                    if let Some(released) = held {
-                        server.wait_for_release(released).await;
-                    }
-                    if let Some(delay) = delay {
-                        server.wait_for_limit(delay).await;
-                    }
+                    delay.wait().await;
                     server.client.statistics().mount_write.took(taken.elapsed());
                     answer.with("write", written);
                 });

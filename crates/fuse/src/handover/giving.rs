@@ -3,7 +3,6 @@
 use super::messages::{Message, MountLeft, give, hear, say};
 use crate::device::Served;
 use crate::former::Claim;
-use crate::intake::LockWaits;
 use crate::server::Server;
 use std::io;
 use std::net::Shutdown;
@@ -76,7 +75,7 @@ impl Mount {
         let since = boot_time();
         let end = match self.rest().await {
             Ok(numbers) => {
-                let (handles, has_unanswered) = (self.server.handles.left(), self.server.intake.left() > 0);
+                let (handles, has_unanswered) = (self.server.handles.left(), self.server.unanswered.left.get() > 0);
                 let left = MountLeft { numbers, handles, init, has_unanswered, since };
                 // A successor could not know whether the other process serves.
                 self.server.log.put(Key::Leaving, &());
@@ -97,7 +96,8 @@ impl Mount {
     /// Ends when nothing is under way.
     async fn rest(&self) -> Result<NumbersLeft, String> {
         let resends = self.served.negotiated().resends();
-        self.server.intake.close(if resends { LockWaits::AreLeft } else { LockWaits::GoOn });
+        self.server.client.scheduler().borrow_mut().pause();
+        self.server.unanswered.leaves_lock_waits.send_replace(resends);
         let resting = async {
             while !self.served.is_idle(&self.server) {
                 tokio::time::sleep(LOOK_AGAIN).await;
@@ -142,11 +142,12 @@ impl Mount {
         self.server.log.remove(Key::Leaving);
         self.server.client.go_on();
         self.server.client.names().borrow_mut().lend_again();
-        let left = self.server.intake.left();
+        let left = self.server.unanswered.left.take();
         if left > 0 {
             self.served.forget(left);
             self.served.ask_again();
         }
-        self.server.intake.open();
+        self.server.unanswered.leaves_lock_waits.send_replace(false);
+        self.server.client.scheduler().borrow_mut().resume();
     }
 }

@@ -71,6 +71,7 @@ pub struct Mix {
     pub rests: bool,
     pub shards: bool,
     pub is_fair: bool,
+    pub client_bytes_in_flight: usize,
     /// Of requests for a change of a set, how many arrive a second time, long after.
     pub late_change_percent: u64,
     /// Of clients' requests to nodes, so many are held back on the way.
@@ -210,6 +211,7 @@ pub(super) fn draw_mix(random: &mut Random) -> Mix {
         rests: false,
         shards: false,
         is_fair: false,
+        client_bytes_in_flight: 64 << 20,
         late_change_percent: 0,
         late_request_percent: 0,
         ends_asked: 0,

@@ -31,7 +31,6 @@ use weft_types::limits::SESSION_HEARTBEAT_INTERVAL;
 use weft_types::map::ClusterMap;
 use weft_types::{DataError, ErrorKind, NodeId, RequestNumber, SessionId, VolumeId};
 
-const BYTES_IN_FLIGHT: usize = 64 << 20;
 /// A request is held back on the way for at most so long.
 const LATE_REQUEST_MS: u64 = 900;
 
@@ -161,17 +160,23 @@ fn open_session(world: &mut World, index: usize, life: u64) {
             let Some(routes) = RouteTable::new(volume, Arc::new(*map)) else { return };
             let losses = routes.losses();
             let fail_after = world.mix.subjects.far.and_then(|far| far.fail_after(index));
-            let config =
-                DataCoreConfig { session, fail_after, is_fair: world.mix.is_fair, bytes_in_flight: BYTES_IN_FLIGHT };
+            let bytes_in_flight = world.mix.client_bytes_in_flight;
+            let config = DataCoreConfig {
+                session,
+                fail_after,
+                is_fair: world.mix.is_fair,
+                bytes_in_flight,
+                budget_bytes: bytes_in_flight * 5 / 2,
+            };
+            let core = DataCore::new(config, routes);
             let who = Who { index, life, id: session };
             let Some(clock) = world.workloads.clients.get(index).map(|client| client.clock.clone()) else { return };
-            let sim = SimSession::new(who, sent, &routes, fail_after, world.oracles.ledger.clone(), clock);
+            let sim = SimSession::new(who, sent, &core, fail_after, world.oracles.ledger.clone(), clock);
             let Some(sim) = sim else { return };
             if world.mix.name_leases {
                 sim.names.borrow_mut().turn_on();
             }
             let files = Rc::new(Files::new(sim));
-            let core = DataCore::new(config, routes);
             world.report.count("sessions opened");
             world.report.say(|| format!("client {index} has session {session}"));
             let now = world.now();
@@ -390,6 +395,7 @@ pub(super) fn step_client(world: &mut World, index: usize, life: u64, id: Sessio
                 operations::operation_done(world, index, life, id, ticket, result);
             }
             Action::ReadLocal(read) => super::local_reads::serve(world, Who { index, life, id }, &read),
+            Action::FellBack(_) => {}
             Action::CloseLocal(_) => world.report.count("local reads that went on to the primary"),
             Action::FetchMap { .. } => fetch_map(world, index, life, id),
             Action::WakeAt(at) => {

@@ -7,6 +7,8 @@
 mod churn;
 pub mod client;
 mod connections;
+#[cfg(all(test, feature = "mutants"))]
+mod crowded_mount;
 pub mod dentry_cache;
 mod directory_race;
 pub mod growing;

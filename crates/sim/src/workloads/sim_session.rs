@@ -23,8 +23,8 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use weft_client::core::retry::pause;
 use weft_client::core::{
-    Event, FileKey, LossWatch, NameCache, Operation, Outcome, RequestNumbers, RouteTable, SessionClock, SessionState,
-    Ticket, namespace_reply,
+    DataCore, Event, FileKey, LossWatch, NameCache, Operation, Outcome, RequestNumbers, Scheduler, SessionClock,
+    SessionState, Ticket, namespace_reply,
 };
 use weft_client::files::FileTable;
 use weft_client::session::Session;
@@ -85,6 +85,7 @@ pub struct SimSession {
     lease: Cell<SessionClock>,
     numbers: RefCell<RequestNumbers>,
     pub names: RefCell<NameCache>,
+    scheduler: Rc<RefCell<Scheduler>>,
     pub(super) reads_locally: Cell<bool>,
     tasks: Tasks,
     wishes: RefCell<Vec<Wish>>,
@@ -101,11 +102,12 @@ impl SimSession {
     pub fn new(
         who: Who,
         asked: BootTime,
-        routes: &RouteTable,
+        core: &DataCore,
         fail_after: Option<Duration>,
         ledger: Ledger,
         clock: NodeClock,
     ) -> Option<Rc<Self>> {
+        let routes = core.routes();
         let record = routes.volume().cloned()?;
         let lease = SessionClock::new(SESSION_TTL, asked);
         Some(Rc::new_cyclic(|this| Self {
@@ -122,6 +124,7 @@ impl SimSession {
             lease: Cell::new(lease),
             numbers: RefCell::default(),
             names: RefCell::default(),
+            scheduler: Rc::clone(core.scheduler()),
             reads_locally: Cell::new(false),
             tasks: Tasks::default(),
             wishes: RefCell::default(),
@@ -389,6 +392,10 @@ impl Session for SimSession {
     async fn until_fenced(&self) {
         // Its tasks end with it.
         std::future::pending().await
+    }
+
+    fn scheduler(&self) -> &Rc<RefCell<Scheduler>> {
+        &self.scheduler
     }
 
     fn names(&self) -> &RefCell<NameCache> {

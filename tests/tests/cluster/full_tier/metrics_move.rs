@@ -33,7 +33,7 @@ const SHOWN_BY: [(Subject, &str); 8] = [
         "node_reads node_writes node_flushes node_local_reads node_read_bytes node_written_bytes node_read_seconds node_write_seconds
          node_flush_seconds node_read_duration_seconds node_write_duration_seconds node_flush_duration_seconds node_journal_syncs
          node_journal_sync_seconds node_journal_sync_duration_seconds node_requests_forwarded
-         mounts mount_up mount_restarts mount_reads mount_writes mount_flushes
+         mounts mount_up mount_restarts mount_reads mount_read_fallbacks mount_writes mount_flushes
          mount_read_seconds mount_write_seconds mount_flush_seconds mount_read_duration_seconds mount_write_duration_seconds
          mount_flush_duration_seconds",
     ),

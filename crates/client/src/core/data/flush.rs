@@ -93,7 +93,7 @@ impl DataCore {
         let retry = !missing.is_empty();
         flush.unsent.extend(missing);
         if fenced {
-            self.fence(actions);
+            self.fence(now, actions);
         } else if let Some(error) = failed {
             self.finish(now, attempt.ticket, Err(error), actions);
         } else if retry {

@@ -5,6 +5,7 @@
 
 use super::{Action, DataCore, Pending, State};
 use crate::core::block_tables::{Basis, BlockTables};
+use crate::core::fallback::Fallback;
 use crate::core::local_disks::LocalDisks;
 use crate::core::name_cache::Unshared;
 use crate::core::operation::{Operation, OperationResult, Outcome, Ticket};
@@ -12,6 +13,7 @@ use crate::core::route::{RouteTable, Target};
 use crate::mutants::{Mutant, planted};
 use bytes::Bytes;
 use std::ops::Range;
+use std::rc::Rc;
 use std::time::Duration;
 use weft_proto::data::{BUSY_INTERVAL, Feedback};
 use weft_types::block_table::{BlockEntry, BlockTable};
@@ -58,11 +60,21 @@ pub(super) struct Attempt {
     /// Of the blocks of all runs, in order.
     hashes: Vec<BlockHash>,
     began: BootTime,
+    /// The local reads in flight when it began, itself included.
+    depth: usize,
+    _counted: Rc<()>,
 }
 
 impl Attempt {
     /// `None` when the table names a layer that the lineage lacks.
-    fn plan(mut read: LocalRead, top: ChunkId, lineage: &Lineage, table: &BlockTable, now: BootTime) -> Option<Self> {
+    fn plan(
+        mut read: LocalRead,
+        top: ChunkId,
+        lineage: &Lineage,
+        table: &BlockTable,
+        in_flight: &Rc<()>,
+        now: BootTime,
+    ) -> Option<Self> {
         let mut hashes = Vec::with_capacity(read.blocks.count.into());
         for block in read.blocks.blocks() {
             let BlockEntry::Stored(depth, hash) = table.get(block) else { continue };
@@ -76,7 +88,7 @@ impl Attempt {
                 _ => read.runs.push((BlockRange::new(block, 1), chunk)),
             }
         }
-        Some(Self { read, hashes, began: now })
+        Some(Self { read, hashes, began: now, depth: Rc::strong_count(in_flight), _counted: Rc::clone(in_flight) })
     }
 
     fn verifies(&self, bytes: &[u8]) -> bool {
@@ -103,6 +115,8 @@ pub(super) struct Local {
     pub(super) tables: BlockTables,
     pub(super) disks: LocalDisks,
     fetches: usize,
+    /// Each attempt holds a clone.
+    in_flight: Rc<()>,
     unreported: Option<Unreported>,
 }
 
@@ -110,7 +124,7 @@ impl Local {
     pub(super) fn new(routes: &RouteTable, bytes_in_flight: usize) -> Self {
         let size = routes.volume().map_or(ChunkSize::DEFAULT, |volume| volume.chunk_size);
         let tables = BlockTables::new(size, bytes_in_flight / SHARE_OF_TABLES);
-        Self { tables, disks: LocalDisks::default(), fetches: 0, unreported: None }
+        Self { tables, disks: LocalDisks::default(), fetches: 0, in_flight: Rc::default(), unreported: None }
     }
 
     /// Any operation has ended.
@@ -122,7 +136,7 @@ impl Local {
                 self.tables.fetch_ended(chunk, ticket, bytes);
             }
             Operation::Read { length_bytes: ..=SMALL_READ_BYTES, unshared: Some(_), .. } if pending.attempts == 1 => {
-                self.disks.primary_served(now.since(pending.turn_began.unwrap_or(pending.submitted)));
+                self.disks.primary_served(now.since(pending.started));
             }
             _ => {}
         }
@@ -142,10 +156,10 @@ impl DataCore {
         pg: PgId,
         unshared: Unshared,
         generation: TruncateGeneration,
-    ) -> Option<(Target, Basis)> {
+    ) -> Result<(Target, Basis), Fallback> {
         let has_map = self.routes.version() >= unshared.map || planted(Mutant::TableByOldMap);
-        let replica = self.local.disks.replica(pg, now).filter(|_| has_map)?;
-        Some((
+        let replica = if has_map { self.local.disks.replica(pg, now) } else { Err(Fallback::NoLease) }?;
+        Ok((
             replica,
             Basis { unshared_since: unshared.since, generation, group: (replica.epoch, self.routes.loss(pg)) },
         ))
@@ -164,17 +178,28 @@ impl DataCore {
         let attempt = self.local_basis(now, pg, unshared, generation).and_then(|(replica, basis)| {
             let replica = Target { address: self.shards.address(&replica), ..replica };
             let table = self.local.tables.look_up(chunk, blocks, &basis, now)?;
-            Attempt::plan(LocalRead { ticket, pg, replica, blocks, runs: Vec::new() }, chunk, &lineage, table, now)
+            Attempt::plan(
+                LocalRead { ticket, pg, replica, blocks, runs: Vec::new() },
+                chunk,
+                &lineage,
+                table,
+                &self.local.in_flight,
+                now,
+            )
+            .ok_or(Fallback::OldChecksums)
         });
         let wanted_tables =
-            u32::from(attempt.is_some())..=if length_bytes >= LARGE_READ_BYTES { CHUNKS_AHEAD } else { 0 };
+            u32::from(attempt.is_ok())..=if length_bytes >= LARGE_READ_BYTES { CHUNKS_AHEAD } else { 0 };
         match (attempt, self.pending.get_mut(&ticket)) {
-            (Some(attempt), Some(pending)) => {
+            (Ok(attempt), Some(pending)) => {
                 actions.push(Action::ReadLocal(attempt.read.clone()));
                 pending.state = State::Local(Box::new(attempt));
                 self.arm(ticket, Some(now + PATIENCE).filter(|_| !planted(Mutant::AwaitLocalDisk)));
             }
-            _ => self.send(now, ticket, actions),
+            (attempt, _) => {
+                actions.extend(attempt.err().map(Action::FellBack));
+                self.send(now, ticket, actions);
+            }
         }
         for index in wanted_tables.filter_map(|ahead| chunk.index.0.checked_add(ahead)) {
             let chunk = ChunkId { index: ChunkIndex(index), ..chunk };
@@ -190,7 +215,7 @@ impl DataCore {
         actions: &mut Vec<Action>,
     ) {
         let pg = self.routes.pg_of(chunk);
-        let Some((_, basis)) = self.local_basis(now, pg, unshared, generation) else { return };
+        let Ok((_, basis)) = self.local_basis(now, pg, unshared, generation) else { return };
         if self.local.fetches >= MOST_FETCHES || !self.local.tables.wants_fetch(chunk, &basis, now) {
             return;
         }
@@ -217,10 +242,13 @@ impl DataCore {
             actions.push(Action::CloseLocal(attempt.read.clone()));
             let blocks = if has_files { attempt.read.blocks } else { self.local.tables.all_blocks() };
             self.local.tables.not_local(chunk, blocks);
-            self.local.disks.failed(replica.disk, now);
+            if !has_files {
+                self.local.disks.failed(replica.disk, now);
+            }
+            actions.push(Action::FellBack(if has_files { Fallback::Mismatch } else { Fallback::NoFile }));
             return self.send(now, ticket, actions);
         };
-        self.local.disks.served(replica.disk, (length_bytes <= SMALL_READ_BYTES).then_some(took), now);
+        self.local.disks.served(replica.disk, (length_bytes <= SMALL_READ_BYTES).then_some(took), attempt.depth, now);
         let report = self.local.unreported.get_or_insert_with(|| {
             self.wakes.insert((now + BUSY_INTERVAL, REPORT_LOCAL_READS));
             Unreported { to: replica, count: 0, bytes: 0, took: Duration::ZERO }
@@ -236,6 +264,7 @@ impl DataCore {
         if let Some(Pending { state: State::Local(attempt), .. }) = self.pending.get(&ticket) {
             self.local.disks.pause(attempt.read.replica.disk, now);
             self.send(now, ticket, actions);
+            actions.push(Action::FellBack(Fallback::SlowDisk));
         }
     }
 

@@ -16,18 +16,12 @@ const OWN_TICKETS: u64 = 1 << 63;
 pub(super) const LOOK_AT_KEPT: Ticket = Ticket(u64::MAX);
 /// Journals are synced several times within it: whatever is older waits only for somebody to ask.
 const KEPT_FOR: Duration = Duration::from_secs(1);
-/// Of the memory for data under way, what may be kept of answered changes: an eighth of the client's memory.
-const SHARE_KEPT: usize = 2;
 
 pub(super) const fn is_own(ticket: Ticket) -> bool {
     ticket.0 >= OWN_TICKETS
 }
 
 impl DataCore {
-    pub(super) const fn most_kept_bytes(&self) -> usize {
-        self.config.bytes_in_flight / SHARE_KEPT
-    }
-
     /// Whether a group takes back what was lost, and nothing else from this session.
     pub(super) fn is_recovering(&self, pg: PgId) -> bool {
         self.keeping.find(pg).is_some_and(|group| group.run.is_some())
@@ -51,7 +45,7 @@ impl DataCore {
             let anew = open.is_some_and(|open| open.from == run.from || run.last.is_none())
                 && epoch.is_some_and(|epoch| (run.to, run.epoch) != (generation, epoch));
             if let (Some(open), Some(epoch), true) = (open, epoch, anew) {
-                self.abandon(pg);
+                self.abandon(now, pg);
                 self.keeping.group(pg).begin_run((open.from, open.to, epoch));
                 self.go_on(now, pg, actions);
             }
@@ -102,6 +96,7 @@ impl DataCore {
         operation: Operation,
         actions: &mut Vec<Action>,
     ) {
+        self.scheduler.borrow_mut().start_own(ticket, pg, &operation);
         let pending = Pending {
             file: None,
             operation,
@@ -111,28 +106,24 @@ impl DataCore {
             failures: 0,
             state: State::Waiting,
             submitted: now,
-            turn_began: None,
+            started: now,
             wake: None,
             told: true,
-            is_overdue: false,
             via: None,
         };
         self.pending.insert(ticket, pending);
         match pg {
-            Some(_) => {
-                self.count_in(ticket);
-                self.begin(now, ticket, actions);
-            }
+            Some(_) => self.begin(now, ticket, actions),
             None => self.admit(now, ticket, actions),
         }
     }
 
     /// A new primary knows nothing of what the one before it was sent.
-    fn abandon(&mut self, pg: PgId) {
+    fn abandon(&mut self, now: BootTime, pg: PgId) {
         let Some(run) = self.keeping.group(pg).run.take() else { return };
         for ticket in run.sent.into_iter().chain(run.last) {
             let Some(pending) = self.remove(ticket) else { continue };
-            self.count_out(&pending);
+            self.scheduler.borrow_mut().finished(now, ticket, None);
             if let (Some(window), Some(number)) = (self.windows.get_mut(&pg), pending.number) {
                 window.answered(number);
             }
@@ -183,7 +174,7 @@ impl DataCore {
 
     /// Has the oldest of what is kept made durable before the room for it is used up. Never drops any of it.
     pub(super) fn look_at_kept_bytes(&mut self, now: BootTime, actions: &mut Vec<Action>) {
-        if self.keeping.bytes() > self.most_kept_bytes() / 2 {
+        if self.keeping.bytes() > self.scheduler.borrow().account().most_kept_bytes() / 2 {
             self.release_kept(now, now, actions);
         }
         self.arm_look(now);

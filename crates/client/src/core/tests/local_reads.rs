@@ -25,6 +25,8 @@ struct Guest {
     local_latency: Duration,
     /// Each with the contents that the primary had when it was asked.
     fetches: Vec<(AttemptId, u8)>,
+    length_bytes: u32,
+    fallbacks: Vec<Fallback>,
 }
 
 fn block(byte: u8) -> Bytes {
@@ -37,7 +39,17 @@ impl Guest {
         bench.step(Event::LocalNode(Some(NodeId(3))));
         let unshared = Unshared { since: NamesVersion::default(), map: MapVersion(1) };
         let (generation, local_latency) = Default::default();
-        Self { bench, chunk: chunk_in(0), unshared, generation, at_primary: OLD, local_latency, fetches: Vec::new() }
+        Self {
+            bench,
+            chunk: chunk_in(0),
+            unshared,
+            generation,
+            at_primary: OLD,
+            local_latency,
+            fetches: Vec::new(),
+            length_bytes: BLOCK_SIZE as u32,
+            fallbacks: Vec::new(),
+        }
     }
 
     fn with_table() -> Self {
@@ -53,7 +65,7 @@ impl Guest {
         self.bench.submit(Operation::Read {
             chunk,
             offset_bytes: 0,
-            length_bytes: BLOCK_SIZE as u32,
+            length_bytes: self.length_bytes,
             generation,
             unshared,
         })
@@ -68,6 +80,11 @@ impl Guest {
                 return Served::Locally(bytes[0]);
             }
         }
+        self.fallbacks.extend(
+            actions
+                .iter()
+                .filter_map(|action| if let Action::FellBack(reason) = action { Some(*reason) } else { None }),
+        );
         let (tables, reads): (Vec<Sent>, _) =
             sent(&actions).into_iter().partition(|sent| matches!(sent.request, DataRequest::Table(_)));
         self.fetches.extend(tables.iter().map(|table| (table.attempt, self.at_primary)));
@@ -225,7 +242,7 @@ fn tables_in_use_stay_when_their_memory_is_full_and_idle_ones_make_way() {
         guest.bench.wake_after(pause_ms);
         let is_local = |index: &u32| {
             guest.chunk.index = ChunkIndex(*index);
-            let _ = [guest.read(), guest.read(), guest.read()];
+            let _ = [(); 5].map(|()| guest.read());
             (0..guest.fetches.len()).for_each(|_| guest.table_arrives());
             guest.read() == Served::Locally(OLD)
         };
@@ -234,4 +251,80 @@ fn tables_in_use_stay_when_their_memory_is_full_and_idle_ones_make_way() {
     let fitting = local_chunks(0, 0);
     assert!((30..=BYTES_IN_FLIGHT / 3 / BlockTable::length_bytes(ChunkSize::DEFAULT)).contains(&fitting), "{fitting}");
     assert_eq!([local_chunks(100, 2_000), local_chunks(100, 20_000)], [0, fitting]);
+}
+
+#[test]
+fn each_read_that_goes_to_the_primary_has_its_reason() {
+    use Fallback::*;
+    let mut guest = Guest { at_primary: NEW, ..Guest::new() };
+    guest.ask_for_table();
+    guest.table_arrives();
+    let _ = [guest.read(), guest.read()];
+    guest.unshared.since.changes += 1;
+    guest.read();
+    guest.bench.step(Event::LocalNode(None));
+    guest.read();
+    guest.unshared.map.0 += 1;
+    guest.read();
+    assert_eq!(guest.fallbacks, [NoChecksums, NoChecksums, Mismatch, Written, OldChecksums, NoReplica, NoLease]);
+}
+
+#[test]
+fn a_deep_queue_and_a_late_read_now_and_then_do_not_make_a_disk_slow() {
+    let mut guest = Guest::with_table();
+    for _ in 0..20 {
+        let tickets = [(); 32].map(|()| guest.begin_read().0);
+        guest.bench.wake_after(8);
+        assert!(
+            tickets.into_iter().all(|ticket| done(
+                &guest.bench.step(Event::LocalRead { ticket, bytes: Some(block(OLD)) })
+            )
+            .len()
+                == 1)
+        );
+    }
+    for _ in 0..5 {
+        guest.begin_read();
+        guest.bench.wake_after(100);
+        guest.bench.wake_after(250);
+        assert_eq!(guest.read(), Served::Locally(OLD));
+        guest.bench.wake_after(3000);
+    }
+}
+
+#[test]
+fn a_working_set_of_ten_times_the_tables_fetches_hardly_any() {
+    let (mut guest, mut fetches) = (Guest::new(), 0);
+    for turn in 0..5000u16 {
+        guest.chunk.index = ChunkIndex((block_hash(VOLUME, guest.chunk, BlockIndex(turn), &[]).0 % 360) as u32);
+        guest.bench.wake_after(100);
+        guest.read();
+        fetches += guest.fetches.len();
+        (0..guest.fetches.len()).for_each(|_| guest.table_arrives());
+    }
+    assert!(fetches < 10 && guest.fallbacks.contains(&Fallback::ChecksumsFull), "{fetches}");
+}
+
+#[test]
+fn the_tables_of_a_scan_make_way_for_the_next_ones() {
+    let (mut guest, mut fetches) = (Guest { length_bytes: 1 << 20, ..Guest::new() }, 0);
+    for turn in 0..400 {
+        guest.chunk.index = ChunkIndex(turn / 4);
+        guest.bench.wake_after(25);
+        for Sent { attempt, request, .. } in sent(&guest.begin_read().1) {
+            fetches += usize::from(matches!(request, DataRequest::Table(_)));
+            guest.bench.answer(attempt, Ok(DataReply::Read));
+        }
+    }
+    assert!(fetches >= 100, "{fetches}");
+}
+
+#[test]
+fn blocks_that_are_still_in_the_local_journal_do_not_pause_the_disk() {
+    let mut guest = Guest::with_table();
+    for ticket in [(); 64].map(|()| guest.begin_read().0) {
+        one(&guest.bench.step(Event::LocalRead { ticket, bytes: Some(block(NEW)) }));
+    }
+    guest.read();
+    assert_eq!(guest.fallbacks.last(), Some(&Fallback::Written));
 }

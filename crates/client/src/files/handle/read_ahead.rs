@@ -18,6 +18,8 @@ use weft_types::{BootTime, ErrorKind};
 const WINDOW_FACTOR: u64 = 4;
 /// Open files of one session that read ahead at a time.
 const MAX_WINDOWS: usize = 16;
+/// A window stays while its program pauses, so it is not on the scheduler's account. A small budget gets fewer instead.
+const BUDGET_BYTES_PER_WINDOW: usize = 10 * MAX_IO_BYTES;
 /// Reads do not need the leader, so they wait for it no longer than this.
 const LEASE_PATIENCE: Duration = Duration::from_millis(50);
 /// After a try that has failed.
@@ -81,7 +83,8 @@ impl<S: Session> OpenFile<S> {
         }
         // A read across the end asks how long the file is.
         let window_bytes = window_bytes.min(self.size_bytes().saturating_sub(offset));
-        let may_begin = Rc::strong_count(&self.files.reading_ahead) <= MAX_WINDOWS
+        let windows = self.session().scheduler().borrow().account().budget_bytes() / BUDGET_BYTES_PER_WINDOW;
+        let may_begin = Rc::strong_count(&self.files.reading_ahead) <= windows.clamp(1, MAX_WINDOWS)
             && self.ahead.borrow().paused_until <= self.session().now();
         if window_bytes >= 2 * u64::from(length) && may_begin && self.file.is_only_read() {
             let window = Box::pin(self.read_window(offset, window_bytes as u32)).await;

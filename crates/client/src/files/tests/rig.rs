@@ -120,6 +120,7 @@ impl Cluster {
             cluster: Rc::clone(self),
             id,
             names: RefCell::default(),
+            scheduler: Rc::default(),
             followed: RefCell::default(),
             unheard: RefCell::default(),
             is_asleep: Cell::default(),
@@ -161,6 +162,7 @@ pub struct Mount {
     cluster: Rc<Cluster>,
     id: SessionId,
     names: RefCell<NameCache>,
+    scheduler: Rc<RefCell<crate::core::Scheduler>>,
     /// The leader's side of the cache: the inodes in it, and what the next lease has to tell.
     followed: RefCell<BTreeSet<InodeNumber>>,
     unheard: RefCell<BTreeSet<Subject>>,
@@ -259,6 +261,10 @@ impl Session for Mount {
 
     fn submit(&self, _: FileKey, operation: Operation) -> impl Future<Output = OperationResult> + use<> {
         ready(Ok(self.cluster.groups.borrow_mut().carry_out(self.id, &operation)))
+    }
+
+    fn scheduler(&self) -> &Rc<RefCell<crate::core::Scheduler>> {
+        &self.scheduler
     }
 
     fn names(&self) -> &RefCell<NameCache> {

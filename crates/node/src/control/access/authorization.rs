@@ -119,6 +119,7 @@ pub(crate) fn may_ask(caller: &Caller, request: &ControlRequest, map: &ClusterMa
         | ControlRequest::AnotherKey { .. }
         | ControlRequest::KeyAge
         | ControlRequest::TellUse { .. }
+        | ControlRequest::TellWaits { .. }
         | ControlRequest::Unreached { .. }
         | ControlRequest::SessionLives { .. }
         | ControlRequest::EvictSilent { .. }

@@ -235,6 +235,7 @@ impl Admin {
                 }
                 Ok(AdminReply::Use(self.file_activity.lately(boot_time())))
             }
+            AdminRequest::Waits => Ok(AdminReply::Waits(self.file_activity.waits(boot_time()))),
             AdminRequest::Programs => Ok(AdminReply::Programs(self.programs.lately(boot_time()))),
             // No replica moves yet, so nobody is to wait for that.
             AdminRequest::Placement { .. } if has_log_of_protocol_4(&self.group) => {

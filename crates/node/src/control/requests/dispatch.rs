@@ -189,6 +189,10 @@ impl Dispatcher {
                     ControlReply::Done
                 }
             }
+            ControlRequest::TellWaits { session, files } => {
+                self.file_activity.told_waits(boot_time(), session, files);
+                ControlReply::Done
+            }
             ControlRequest::TellUse { session, over_ms, files } => {
                 self.file_activity.told(boot_time(), MountUse { session, over_ms, files });
                 ControlReply::Done

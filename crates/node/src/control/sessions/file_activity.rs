@@ -6,6 +6,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use weft_proto::admin::MountUse;
+use weft_proto::waits::{FileWaits, WaitReason};
 use weft_types::limits::{MAX_FILES_TOLD, MAX_PATH_TOLD_BYTES};
 use weft_types::{BootTime, SessionId};
 
@@ -13,20 +14,40 @@ use weft_types::{BootTime, SessionId};
 const KEPT: Duration = Duration::from_secs(12);
 
 #[derive(Default)]
-pub(crate) struct FileActivity(RefCell<BTreeMap<SessionId, (BootTime, MountUse)>>);
+pub(crate) struct FileActivity {
+    uses: RefCell<BTreeMap<SessionId, (BootTime, MountUse)>>,
+    waits: RefCell<BTreeMap<SessionId, (BootTime, Vec<FileWaits>)>>,
+}
 
 impl FileActivity {
     /// Whatever is beyond the limits is left out.
     pub(crate) fn told(&self, now: BootTime, mut told: MountUse) {
         told.files.truncate(MAX_FILES_TOLD);
         told.files.retain(|file| file.path.len() <= MAX_PATH_TOLD_BYTES);
-        let mut uses = self.0.borrow_mut();
+        let mut uses = self.uses.borrow_mut();
         uses.retain(|_, (at, _)| now.since(*at) < KEPT);
         uses.insert(told.session, (now, told));
     }
 
+    pub(crate) fn told_waits(&self, now: BootTime, session: SessionId, mut files: Vec<FileWaits>) {
+        files.truncate(MAX_FILES_TOLD);
+        files.retain(|file| file.path.len() <= MAX_PATH_TOLD_BYTES && file.requests.len() <= WaitReason::COUNT);
+        let mut waits = self.waits.borrow_mut();
+        waits.retain(|_, (at, _)| now.since(*at) < KEPT);
+        waits.insert(session, (now, files));
+    }
+
+    pub(crate) fn waits(&self, now: BootTime) -> Vec<(SessionId, Vec<FileWaits>)> {
+        let waits = self.waits.borrow();
+        waits
+            .iter()
+            .filter(|(_, (at, _))| now.since(*at) < KEPT)
+            .map(|(session, (_, files))| (*session, files.clone()))
+            .collect()
+    }
+
     pub(crate) fn lately(&self, now: BootTime) -> Vec<MountUse> {
-        let uses = self.0.borrow();
+        let uses = self.uses.borrow();
         uses.values().filter(|(at, _)| now.since(*at) < KEPT).map(|(_, told)| told.clone()).collect()
     }
 }

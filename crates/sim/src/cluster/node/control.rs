@@ -410,7 +410,8 @@ pub fn control_request(world: &mut World, at: NodeId, from: End, request: Contro
         | ControlRequest::Restarted { .. }
         | ControlRequest::Running { .. }
         | ControlRequest::HostEvent { .. }
-        | ControlRequest::TellUse { .. } => return,
+        | ControlRequest::TellUse { .. }
+        | ControlRequest::TellWaits { .. } => return,
         ControlRequest::GetMap { .. }
         | ControlRequest::Admin(_)
         | ControlRequest::Leased { .. }

@@ -93,6 +93,7 @@ fn metrics_count_the_requests_of_nodes_and_mounts() {
     let seconds = read_all(&file);
     let others = [grew("node_read_bytes_total", bytes), grew_by("node_written_bytes_total", 0.0)];
     let at_mount = of_mount(timed("mount_reads", "mount_read", exactly, seconds));
+    let others = others.into_iter().chain([grew("mount_read_fallbacks_total", 1.0..=f64::from(REQUESTS)).with(&mount)]);
     watch.sees("reads", timed("node_reads", "node_read", about, seconds).into_iter().chain(at_mount).chain(others));
 
     let seconds = seconds_for(FLUSHES, |at| {

@@ -6,6 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use weft_tests::cluster::{Cluster, HEAL_PATIENCE, wait_until};
+use weft_tests::host::{Host, filter};
 use weft_tests::records;
 
 struct StopOnDrop<'s>(&'s AtomicBool);
@@ -59,5 +60,37 @@ fn limits_change_while_an_image_is_written() {
         weft.ok("image limit vms/disk.raw --iops none");
         wait_for_top_to_show(None);
         wait_until("the image to exceed its volume's default", HEAL_PATIENCE, || per_second() > 60.0);
+    });
+}
+
+#[test]
+fn top_says_what_requests_wait_for() {
+    let cluster = Cluster::start();
+    let weft = administrator(&cluster);
+    let host = Host::first(&cluster);
+    let filter_data = |change| {
+        ["tcp", "udp"]
+            .into_iter()
+            .for_each(|protocol| filter(change, &["-s", host.address(), "-p", protocol, "--dport", "7401"]))
+    };
+    weft.ok("image limit vms --iops 20");
+    let file = records::create(&cluster.mount().join("disk.raw"));
+    let (done, writes) = (AtomicBool::new(false), AtomicU64::new(0));
+    let wait_for = |reason: &str| {
+        wait_until(reason, HEAL_PATIENCE, || weft.json("top --once")[0]["waiting"] == serde_json::json!({ reason: 1 }));
+    };
+    std::thread::scope(|scope| {
+        let _stop = StopOnDrop(&done);
+        scope.spawn(|| write_until(&file, 0, &done, &writes));
+        wait_for("limit");
+        filter_data("-I");
+        let is_shown = (0..60).any(|_| {
+            std::thread::sleep(Duration::from_secs(1));
+            weft.ok("top --once").contains("group 1")
+        });
+        // Otherwise the writer would never end.
+        filter_data("-D");
+        assert!(is_shown);
+        wait_for("limit");
     });
 }

@@ -1,15 +1,14 @@
 //! Notices guests that others delay, and finds the window that protects them (decision 0057).
 //!
-//! A guest is a file. One with little under way is watched: its latencies, against those that it has when it is left alone, give the share
+//! A guest with little under way is watched: its latencies, against those that it has when it is left alone, give the share
 //! of its rate that it keeps. Its window narrows while that share is below the target, and widens above it. Guarantees: a file is never
 //! held to its own window, nor any to less than the delayed one has under way; a delay that the narrowest window does not cure becomes
 //! the usual latency. Must not know: queues, nodes.
 
-use super::operation::FileKey;
-use std::collections::BTreeMap;
+use crate::core::Operation;
 use std::time::Duration;
-use weft_types::BootTime;
 use weft_types::fair_queue::Load;
+use weft_types::{AckMode, BootTime};
 
 /// Of its own rate. The promise is a quarter, and time in the kernel is not seen here.
 const TARGET_SHARE: f64 = 0.5;
@@ -22,7 +21,7 @@ const WIDEST_WINDOW: f64 = 32.0 * FIRST_WINDOW;
 pub(super) const MOST_WATCHED_LOAD: u32 = 32 * Load::BLOCK.0;
 /// Latency grows with a file's own load from here on.
 const PARALLEL_LOAD: u32 = 4 * Load::BLOCK.0;
-const INTERVAL: Duration = Duration::from_millis(25);
+pub(super) const INTERVAL: Duration = Duration::from_millis(25);
 /// A file's load counts for so long, and its window lasts as long after its last request.
 const MEMORY: Duration = Duration::from_millis(250);
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(10);
@@ -46,6 +45,17 @@ pub enum Class {
     SyncedWrite,
 }
 
+impl Class {
+    pub fn of(operation: &Operation) -> Option<Self> {
+        match operation.bare() {
+            Operation::Read { .. } => Some(Self::Read),
+            Operation::Write { ack: AckMode::Memory, .. } => Some(Self::Write),
+            Operation::Write { ack: AckMode::Disk, .. } => Some(Self::SyncedWrite),
+            _ => None,
+        }
+    }
+}
+
 #[derive(Clone, Copy, Default, Debug)]
 struct Sum {
     seconds: f64,
@@ -65,14 +75,20 @@ impl Sum {
 
 /// What one class of requests takes when nobody is in its way.
 #[derive(Clone, Copy, Debug)]
-struct Usual {
+pub(super) struct Usual {
     seconds: f64,
     /// The lowest that was measured.
     proven_seconds: Option<f64>,
 }
 
-#[derive(Debug)]
-struct Guest {
+impl Default for Usual {
+    fn default() -> Self {
+        Self { seconds: FIRST_USUAL_SECONDS, proven_seconds: None }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Latency {
     /// The highest in this period of [`MEMORY`] and in the one before.
     loads: [u32; 2],
     period_began: BootTime,
@@ -86,86 +102,30 @@ struct Guest {
     fall_seconds: f64,
 }
 
-#[derive(Debug)]
-pub struct Delays {
-    guests: BTreeMap<FileKey, Guest>,
-    /// What a new guest begins with.
-    usual: [Usual; 3],
-    /// The two narrowest windows, and whose the first is.
-    narrowest: Option<(FileKey, Load)>,
-    second: Option<Load>,
-    looked: BootTime,
-}
-
-impl Default for Delays {
-    fn default() -> Self {
-        let usual = [Usual { seconds: FIRST_USUAL_SECONDS, proven_seconds: None }; 3];
-        Self { guests: BTreeMap::new(), usual, narrowest: None, second: None, looked: BootTime::ZERO }
-    }
-}
-
-impl Delays {
-    /// What this file may have under way for the sake of the others.
-    pub fn window_for(&self, file: FileKey) -> Option<Load> {
-        self.narrowest.and_then(|(whose, window)| if whose == file { self.second } else { Some(window) })
+impl Latency {
+    pub fn new(usual: [Usual; 3], now: BootTime) -> Self {
+        Self { period_began: now, interval_began: now, usual, fall_seconds: FIRST_FALL_SECONDS, ..Self::default() }
     }
 
-    /// What the files of other mounts should keep to.
-    pub fn narrowest(&self) -> Option<Load> {
-        self.narrowest.map(|(_, window)| window)
+    pub fn is_outdated(&self, now: BootTime) -> bool {
+        now.since(self.last_answer) >= FORGOTTEN_AFTER
     }
 
-    /// A request is answered. `load` is what its file had waiting and under way until now.
-    pub fn answered(&mut self, file: FileKey, class: Class, load: Load, submitted: BootTime, now: BootTime) {
-        let guest = self.guests.entry(file).or_insert_with(|| Guest::new(self.usual, submitted));
-        guest.note_load(load, now);
-        guest.waited[class as usize].add(Sum { seconds: now.since(submitted).as_secs_f64(), count: 1.0 });
-        guest.last_answer = now;
-        if now.since(guest.interval_began) >= INTERVAL {
-            guest.end_interval(now);
-            if guest.load() <= PARALLEL_LOAD {
-                self.usual = guest.usual;
-            }
-        }
+    /// What each other guest may have under way.
+    pub fn window(&self, now: BootTime) -> Option<Load> {
+        self.window.filter(|_| now.since(self.last_answer) < MEMORY).map(|window| Load(window as u32))
     }
 
-    /// Brings the windows up to date, if that is due; whether it was.
-    pub fn look(&mut self, now: BootTime) -> bool {
-        if now.since(self.looked) < INTERVAL {
-            return false;
-        }
-        self.looked = now;
-        self.guests.retain(|_, guest| now.since(guest.last_answer) < FORGOTTEN_AFTER);
-        let active = self.guests.iter().filter(|(_, guest)| now.since(guest.last_answer) < MEMORY);
-        let mut windows: Vec<(Load, FileKey)> =
-            active.filter_map(|(file, guest)| Some((Load(guest.window? as u32), *file))).collect();
-        windows.sort_unstable();
-        self.narrowest = windows.first().map(|(window, file)| (*file, *window));
-        self.second = windows.get(1).map(|(window, _)| *window);
-        true
-    }
-}
-
-impl Guest {
-    fn new(usual: [Usual; 3], now: BootTime) -> Self {
-        Self {
-            loads: [0; 2],
-            period_began: now,
-            interval_began: now,
-            last_answer: now,
-            waited: Default::default(),
-            usual,
-            window: None,
-            narrowest: None,
-            fall_seconds: FIRST_FALL_SECONDS,
-        }
-    }
-
-    fn note_load(&mut self, load: Load, now: BootTime) {
+    /// `load` is what the guest had waiting and under way until now. Returns what new guests can learn from this one.
+    pub fn answered(&mut self, class: Class, load: Load, took: Duration, now: BootTime) -> Option<[Usual; 3]> {
         if now.since(self.period_began) >= MEMORY {
             (self.loads, self.period_began) = ([0, self.loads[0]], now);
         }
         self.loads[0] = self.loads[0].max(load.0);
+        self.waited[class as usize].add(Sum { seconds: took.as_secs_f64(), count: 1.0 });
+        self.last_answer = now;
+        (now.since(self.interval_began) >= INTERVAL).then(|| self.end_interval(now))?;
+        (self.load() <= PARALLEL_LOAD).then_some(self.usual)
     }
 
     fn load(&self) -> u32 {
@@ -224,70 +184,6 @@ impl Guest {
             }
             self.fall_seconds = (self.fall_seconds * 2.0).min(SLOWEST_FALL_SECONDS);
             (self.window, self.narrowest) = (None, None);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use weft_types::InodeNumber;
-
-    const QUIET: FileKey = Some(InodeNumber(1));
-    const GREEDY: FileKey = Some(InodeNumber(2));
-
-    /// One guest at depth 1, whose latency depends on the window of the other.
-    #[derive(Default)]
-    struct Mount {
-        delays: Delays,
-        now: BootTime,
-    }
-
-    impl Mount {
-        /// Returns the quiet guest's requests per second, and the share of the time with a window.
-        fn run(&mut self, seconds: u64, latency_us: impl Fn(Option<Load>) -> u32) -> (u64, f64) {
-            let (end, mut requests, mut held) = (self.now + Duration::from_secs(seconds), 0, Duration::ZERO);
-            while self.now < end {
-                let (submitted, window) = (self.now, self.delays.window_for(GREEDY));
-                self.now = submitted + Duration::from_micros(latency_us(window).into());
-                self.delays.answered(QUIET, Class::Read, Load::BLOCK, submitted, self.now);
-                self.delays.look(self.now);
-                assert_eq!(self.delays.window_for(QUIET), None);
-                requests += 1;
-                held += window.map_or(Duration::ZERO, |_| self.now.since(submitted));
-            }
-            (requests / seconds, held.as_secs_f64() / seconds as f64)
-        }
-    }
-
-    #[test]
-    fn a_quiet_guest_keeps_a_good_part_of_its_rate_and_the_window_opens_when_it_is_alone_again() {
-        let mut mount = Mount::default();
-        assert_eq!(mount.run(1, |_| 250), (4000, 0.0));
-        let (rate, _) = mount.run(4, |window| 250 + 2 * window.map_or(32_000, |window| window.0));
-        assert!((1500..2500).contains(&rate), "{rate}");
-        mount.run(1, |_| 250);
-        assert_eq!(mount.delays.narrowest(), None);
-    }
-
-    #[test]
-    fn a_guest_that_is_slow_by_itself_holds_others_back_for_little_of_the_time() {
-        let mut mount = Mount::default();
-        mount.run(1, |_| 250);
-        mount.run(60, |_| 10_000);
-        let (_, held) = mount.run(600, |_| 10_000);
-        assert!(held < 0.1, "{held}");
-    }
-
-    #[test]
-    fn a_file_with_a_deep_queue_asks_for_no_window() {
-        let (mut delays, mut now) = (Delays::default(), BootTime::ZERO);
-        for _ in 0..1000 {
-            let submitted = now;
-            now = now + Duration::from_millis(50);
-            delays.answered(GREEDY, Class::Write, Load(128 * Load::BLOCK.0), submitted, now);
-            delays.look(now);
-            assert_eq!(delays.narrowest(), None);
         }
     }
 }
