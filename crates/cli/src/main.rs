@@ -2,6 +2,7 @@
 //!
 //! Exit codes: 0 done, 1 could not be done, 2 the request was wrong and nothing was changed.
 
+mod allocator;
 mod commands;
 mod guests;
 mod interrupt;
@@ -30,9 +31,8 @@ use std::sync::LazyLock;
 use tracing_subscriber::EnvFilter;
 use weft_command::Outcome;
 
-/// Buffers of requests are allocated on one thread and freed on another, which costs glibc's allocator locks and fresh pages.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: allocator::BySize = allocator::BySize;
 
 /// Who upgrades has to know whether two releases understand each other (docs/UPGRADE.md).
 static VERSIONS: LazyLock<String> = LazyLock::new(|| {

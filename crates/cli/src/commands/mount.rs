@@ -233,6 +233,7 @@ fn in_foreground(
     connect.is_long_lived = true;
     connect.io_threads = settings.io_threads;
     connect.local_reads = settings.local_reads;
+    crate::allocator::use_one_heap(settings.memory);
     weft_transport::polling::allow(settings.polls);
     let mut options = MountOptions::new(connect, &arguments.volume, mount_point);
     options.read_only = settings.read_only;

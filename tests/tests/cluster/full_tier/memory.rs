@@ -5,8 +5,9 @@ use crate::stored_chunks::chunks_of_node;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
-use weft_tests::cluster::{Cluster, wait_until};
+use weft_tests::cluster::{Cluster, is_mounted, wait_until};
 use weft_tests::host::Host;
+use weft_tests::program::run;
 
 /// The least that a node may be given; a default one takes about 50 MiB of this when it is idle.
 const MEMORY_MIB: u32 = 128;
@@ -55,4 +56,57 @@ fn so_do_they_when_each_write_begins_a_chunk() {
         (1..=3).all(|node| chunks_of_node(&cluster, node).len() > 19_000)
     });
     cluster.check_memory();
+}
+
+/// A build that is not optimised maps more code than a package does.
+const CODE_OF_PACKAGE_MIB: u64 = 24;
+
+fn peak_mib_of_worker(supervisor: &Child) -> u64 {
+    let tasks = std::fs::read_dir(format!("/proc/{}/task", supervisor.id())).unwrap().flatten();
+    let worker: String = tasks.flat_map(|task| std::fs::read_to_string(task.path().join("children"))).collect();
+    let status = std::fs::read_to_string(format!("/proc/{}/status", worker.trim())).unwrap();
+    let mib = |field: &str| {
+        status
+            .split_whitespace()
+            .skip_while(|word| *word != field)
+            .nth(1)
+            .unwrap()
+            .parse::<u64>()
+            .unwrap()
+            .div_ceil(1024)
+    };
+    mib("VmHWM:") - mib("RssFile:").saturating_sub(CODE_OF_PACKAGE_MIB)
+}
+
+/// Alone it is as fast as it can be, so it keeps the most writes for replay.
+#[test]
+fn one_mount_alone_stays_within_its_memory() {
+    let cluster = Cluster::start();
+    let place = cluster.files().join("small");
+    for memory_mib in [64, 128] {
+        let option = format!("--memory-mib={memory_mib}");
+        let mut mount = cluster.weft(&["mount", "--foreground", &option, "vms"]).arg(&place).spawn().unwrap();
+        wait_until("the mount", Duration::from_secs(60), || is_mounted(&place) && place.exists());
+        let idle_mib = peak_mib_of_worker(&mount);
+        let loads = [
+            ["--rw=randwrite", "--bs=1M", "--iodepth=64"],
+            ["--rw=randrw", "--bsrange=4k-1M", "--iodepth=64"],
+            ["--rw=randrw", "--bs=4k", "--iodepth=2048"],
+            ["--rw=randread", "--bs=1M", "--iodepth=64"],
+        ];
+        let peaks_mib = loads.map(|load| {
+            let mut fio = Command::new("fio");
+            fio.args(["--name=guest", "--ioengine=libaio", "--direct=1", "--numjobs=4", "--time_based", "--runtime=3"]);
+            let _ = run(fio
+                .args(["--norandommap", "--fallocate=none", "--size", SIZE])
+                .args(load)
+                .arg("--directory")
+                .arg(&place));
+            peak_mib_of_worker(&mount)
+        });
+        let _ = run(Command::new("umount").arg(&place));
+        mount.wait().unwrap();
+        eprintln!("of {memory_mib} MiB: {idle_mib} when idle, then {peaks_mib:?}");
+        assert!(idle_mib <= CODE_OF_PACKAGE_MIB + 16 && peaks_mib.iter().all(|peak| *peak <= memory_mib));
+    }
 }
