@@ -2,6 +2,7 @@
 
 use crate::command::workspace;
 use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -95,18 +96,25 @@ fn names(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2).filter(is_name)
 }
 
+fn functions(sources: &[String]) -> HashSet<&str> {
+    sources.iter().flat_map(|text| text.split("fn ").skip(1)).filter_map(|rest| Some(rest.split_once('(')?.0)).collect()
+}
+
 #[test]
 fn every_rule_names_a_test_and_whatever_it_names_exists() {
     let design = fs::read_to_string(workspace().join("docs/internals/DESIGN.md")).unwrap();
     let here = Path::new(file!()).file_name();
     let sources: Vec<String> =
         sources().into_iter().filter(|(path, _)| path.file_name() != here).map(|(_, text)| text).collect();
-    let has = |what: &str| sources.iter().any(|text| text.contains(what));
+    let words: HashSet<&str> =
+        sources.iter().flat_map(|text| text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_')).collect();
+    let functions = functions(&sources);
+    let has = |what: &str| words.contains(what) || sources.iter().any(|text| text.contains(what));
     for (number, text) in rules(&design) {
         let mut tests = 0;
         for name in names(text) {
             assert!(has(name), "rule {number} names `{name}`, which no source does");
-            tests += usize::from(has(&format!("fn {name}(")));
+            tests += usize::from(functions.contains(name));
         }
         // A section with rules of its own leaves the tests to them.
         assert!(tests > 0 || ["4", "5"].contains(&number), "rule {number} names no test");
@@ -117,11 +125,12 @@ fn every_rule_names_a_test_and_whatever_it_names_exists() {
 #[test]
 fn every_test_that_a_page_names_exists() {
     let sources: Vec<String> = sources().into_iter().map(|(_, text)| text).collect();
+    let functions = functions(&sources);
     let mut missing = Vec::new();
     for (path, text) in pages() {
         let tests = names(&text).filter(|name| name.matches('_').count() >= 5 && **name == name.to_lowercase());
         let tests = tests.filter(|name| !name.starts_with("weft_"));
-        let is_missing = |name: &&str| !sources.iter().any(|text| text.contains(&format!("fn {name}(")));
+        let is_missing = |name: &&str| !functions.contains(name);
         missing.extend(tests.filter(is_missing).map(|name| format!("{}: {name}", path.display())));
     }
     assert_eq!(missing, Vec::<String>::new());
