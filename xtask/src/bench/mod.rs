@@ -7,6 +7,7 @@ mod ceph;
 mod cost;
 mod fio;
 mod image_jobs;
+mod locality;
 mod machine;
 mod many_images;
 mod metadata;
@@ -16,6 +17,7 @@ mod opponents;
 mod peer;
 mod plot;
 mod projection;
+mod rates;
 mod report;
 mod resync;
 mod runs;
@@ -62,6 +64,12 @@ pub struct BenchArguments {
     /// Small writes and reads that are spread over a sparse image of 2 TiB, beside the same on a full one of --size, instead of all jobs
     #[arg(long, conflicts_with_all = ["metadata", "resync", "scale", "snapshots", "shards", "neighbour", "warm", "peer", "only", "json"])]
     terabytes: bool,
+    /// Processor time at fixed rates, beside this build without polling, instead of all jobs
+    #[arg(long, conflicts_with_all = ["metadata", "resync", "scale", "snapshots", "shards", "neighbour", "terabytes", "many_images", "warm", "peer", "json"])]
+    rates: bool,
+    /// Cold reads in turn with a second mount, and over ten times a mount's checksums, instead of all jobs
+    #[arg(long, conflicts_with_all = ["metadata", "resync", "scale", "snapshots", "shards", "neighbour", "terabytes", "many_images", "warm", "peer", "json", "rates", "only"])]
+    locality: bool,
     /// Measure this program, and build none
     #[arg(long, value_name = "PROGRAM")]
     program: Option<PathBuf>,
@@ -71,7 +79,7 @@ pub struct BenchArguments {
     /// Runs of each job; tables show their median and spread [default: 3; 1 with --resync]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     runs: Option<u32>,
-    /// Size of the image, as fio takes it [default: 3G; 128M with --neighbour; 1G with --warm and the other modes]
+    /// Size of the image, as fio takes it [default: 3G; 128M with --neighbour and --rates; 1G with --warm and the other modes]
     #[arg(long)]
     size: Option<String>,
     /// Only these jobs, separated by `,` or `|`: whole names, parts of names, or `neighbour`
@@ -153,6 +161,7 @@ impl BenchArguments {
 
     fn jobs(&self) -> fio::Jobs {
         let usual = match self.cache() {
+            _ if self.rates => rates::SIZE,
             Cache::Cold => "3G",
             Cache::Warm if self.neighbour => neighbour::SIZE,
             Cache::Warm => "1G",
@@ -230,10 +239,15 @@ pub fn run_bench(arguments: &BenchArguments) -> Result<(), String> {
         cluster.stop()?;
         return report::check_memory(&memory);
     }
-    if arguments.terabytes {
+    if arguments.terabytes || arguments.rates || arguments.locality {
+        let measure = match arguments {
+            BenchArguments { rates: true, .. } => rates::measure,
+            BenchArguments { locality: true, .. } => locality::measure,
+            _ => terabytes::measure,
+        };
         let opponents = Opponents::start(arguments, &program, &directory)?;
         let cluster = start_ours(arguments, &program, &directory)?;
-        println!("\n{}", terabytes::measure(&opponents.systems(&cluster), arguments, &directory)?);
+        println!("\n{}", measure(&opponents.systems(&cluster), arguments, &directory)?);
         let memory = cluster.memory()?;
         println!("{}", report::memory(&memory));
         return cluster.stop().and_then(|()| report::check_memory(&memory));

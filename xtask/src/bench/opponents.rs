@@ -20,13 +20,15 @@ pub struct Opponents {
     /// Those that are measured: the name in the tables, and GlusterFS's.
     volumes: Vec<(&'static str, &'static str)>,
     remote: Option<DevCluster>,
+    unpolled: Option<DevCluster>,
     ceph: Option<Ceph>,
     other: Option<(&'static str, DevCluster)>,
 }
 
 impl Opponents {
     pub fn start(arguments: &BenchArguments, program: &Path, directory: &Path) -> Result<Self, String> {
-        let mut opponents = Self { gluster: None, volumes: Vec::new(), remote: None, ceph: None, other: None };
+        let mut opponents =
+            Self { gluster: None, volumes: Vec::new(), remote: None, unpolled: None, ceph: None, other: None };
         if arguments.peer.contains(&Peer::Glusterfs) {
             let version = machine::first_line(Command::new("glusterfs").arg("--version"));
             println!("\nstarting {version}, replica 3, `virt` profile");
@@ -56,6 +58,12 @@ impl Opponents {
             let network = Network::new("weft-bench-remote")?;
             opponents.remote = Some(DevCluster::with_flags(flags, program, &directory.join("remote"), Some(network))?);
         }
+        if arguments.rates {
+            let network = Network::new("weft-bench-unpolled")?;
+            let cluster =
+                DevCluster::with_flags(arguments.flags_of_ours(), program, &directory.join("unpolled"), Some(network))?;
+            opponents.unpolled.insert(cluster).turn_polling_off()?;
+        }
         Ok(opponents)
     }
 
@@ -68,6 +76,7 @@ impl Opponents {
         all.extend(self.ceph.iter().map(|ceph| (CEPH, Storage::Ceph(ceph))));
         all.extend(self.other.iter().map(|(name, cluster)| (*name, Storage::Weft(cluster))));
         all.extend(self.remote.iter().map(|cluster| (REMOTE, Storage::Weft(cluster))));
+        all.extend(self.unpolled.iter().map(|cluster| ("no polling", Storage::Weft(cluster))));
         all.into_iter().map(|(name, storage)| System { name, storage }).collect()
     }
 }

@@ -83,7 +83,7 @@ fn written_bytes(directory: &Path) -> u64 {
     device_written_bytes(directory).unwrap_or(0)
 }
 
-fn wait_for_checkpoints(directory: &Path) {
+pub fn wait_for_checkpoints(directory: &Path) {
     for _ in 0..MOST_WAITS {
         let before = written_bytes(directory);
         std::thread::sleep(QUIET_FOR);

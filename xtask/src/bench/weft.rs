@@ -20,6 +20,7 @@ pub struct DevCluster {
     /// Where it runs when there is another cluster.
     network: Option<Network>,
     foreground: Option<Child>,
+    polls: bool,
 }
 
 /// Resident memory of one process, as the kernel counts it.
@@ -86,7 +87,7 @@ impl DevCluster {
         network: Option<Network>,
     ) -> Result<Self, String> {
         let (directory, program) = (directory.to_path_buf(), program.to_path_buf());
-        let mut cluster = Self { directory, program, nodes, flags, network, foreground: None };
+        let mut cluster = Self { directory, program, nodes, flags, network, foreground: None, polls: true };
         cluster.delete();
         fs::create_dir_all(&cluster.directory)
             .map_err(|e| format!("could not create {}: {e}", cluster.directory.display()))?;
@@ -99,6 +100,7 @@ impl DevCluster {
         let mut child = self
             .weft(&["dev", "--nodes", &self.nodes.to_string()])
             .args(&self.flags)
+            .envs((!self.polls).then_some(("WEFT_NO_POLLING", "1")))
             .arg("--mount")
             .arg(self.mount_point())
             .stdin(Stdio::null())
@@ -125,6 +127,12 @@ impl DevCluster {
                 .and_then(|settings| fs::write(&path, format!("quic_only = true\n{settings}")))
                 .map_err(|e| format!("could not change {}: {e}", path.display()))?;
         }
+        self.run()
+    }
+
+    pub fn turn_polling_off(&mut self) -> Result<(), String> {
+        self.halt()?;
+        self.polls = false;
         self.run()
     }
 
