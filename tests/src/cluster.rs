@@ -2,12 +2,12 @@
 
 use crate::isolation::Isolation;
 use crate::program::{self, end, has_ended, output, run, said, weft_binary};
+use crate::starter;
 use rustix::process::Pid;
 use serde_json::Value;
-use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -121,24 +121,14 @@ impl Cluster {
     /// When it ends or takes too long.
     pub fn run_dev_with(&mut self, words: &[&str]) {
         let mut command = self.weft(&["dev", "--journal-mib", JOURNAL_MIB]);
-        command.args(words);
-        command.arg("--mount").arg(&self.mount).stdin(Stdio::null()).stdout(Stdio::piped()).process_group(0);
-        let mut child = command.spawn().unwrap();
-        let output = BufReader::new(child.stdout.take().unwrap());
-        self.foreground = Some(child);
+        command.args(words).arg("--mount").arg(&self.mount).process_group(0);
         self.said = Arc::default();
         let said = Arc::clone(&self.said);
-        std::thread::spawn(move || {
-            for line in output.lines().map_while(Result::ok) {
-                eprintln!("[weft dev] {line}");
-                said.lock().unwrap().push(line);
-            }
-        });
-        wait_until("weft dev to be ready", READY_PATIENCE, || {
-            let ended = self.foreground.as_mut().unwrap().try_wait().unwrap();
-            assert!(ended.is_none(), "weft dev ended ({ended:?}) before it was ready");
-            self.said().iter().any(|line| line.starts_with("ready:"))
-        });
+        let keep = move |line: &str| {
+            eprintln!("[weft dev] {line}");
+            said.lock().unwrap().push(line.to_owned());
+        };
+        starter::start(&mut command, &mut self.foreground, READY_PATIENCE, keep).unwrap();
     }
 
     /// Lines that `weft dev` printed since it was last started.
@@ -169,7 +159,7 @@ impl Cluster {
     /// A `weft` command on this cluster.
     #[must_use]
     pub fn weft(&self, words: &[&str]) -> Command {
-        weft_by(&self.program, &self.data, words)
+        starter::command_on(Command::new(&self.program), &self.data, words)
     }
 
     /// Runs a `weft` command that has to succeed; what it printed.
@@ -405,18 +395,7 @@ impl Drop for Cluster {
 /// A `weft` command on the cluster in `data`.
 #[must_use]
 pub fn weft_on(data: &Path, words: &[&str]) -> Command {
-    weft_by(&weft_binary(), data, words)
-}
-
-fn weft_by(program: &Path, data: &Path, words: &[&str]) -> Command {
-    let mut command = Command::new(program);
-    command.args(words).env_remove("WEFT_CLUSTER");
-    if words.first() == Some(&"dev") {
-        command.arg("--dir").arg(data);
-    } else {
-        command.arg("--cluster").arg(data);
-    }
-    command
+    starter::command_on(Command::new(weft_binary()), data, words)
 }
 
 /// Gone, or a zombie that nobody has collected yet.

@@ -26,4 +26,5 @@ pub mod records;
 pub mod refusal;
 pub mod s3_servers;
 pub mod snapshots;
+mod starter;
 pub mod transfers;

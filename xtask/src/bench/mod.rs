@@ -2,7 +2,6 @@
 
 mod budget;
 mod cache;
-mod cap;
 mod ceph;
 mod cost;
 mod fio;
@@ -15,16 +14,16 @@ mod neighbour;
 mod network;
 mod opponents;
 mod peer;
-mod plot;
-mod projection;
 mod rates;
 mod report;
 mod resync;
 mod runs;
 mod scale;
 mod scratch;
-mod shards;
 mod snapshots;
+// By its path, because a dependency on the tests would be compiled before every `cargo xtask`.
+#[path = "../../../tests/src/starter.rs"]
+mod starter;
 mod system;
 mod terabytes;
 mod trees;
@@ -53,22 +52,22 @@ pub struct BenchArguments {
     #[arg(long, value_name = "PROGRAM")]
     against: Option<PathBuf>,
     /// Measure this build without TCP as well
-    #[arg(long, conflicts_with_all = ["peer", "against", "resync", "scale", "snapshots", "shards"])]
+    #[arg(long, conflicts_with_all = ["peer", "against", "resync", "scale", "snapshots"])]
     against_quic: bool,
     /// Mount this build and that of --against with `no_local_reads`, so that they read as a hypervisor without a node does
-    #[arg(long, conflicts_with_all = ["metadata", "scale", "snapshots", "shards"])]
+    #[arg(long, conflicts_with_all = ["metadata", "scale", "snapshots"])]
     no_local_reads: bool,
     /// Measure this build with `no_local_reads` as well
-    #[arg(long, conflicts_with_all = ["no_local_reads", "scale", "snapshots", "shards"])]
+    #[arg(long, conflicts_with_all = ["no_local_reads", "scale", "snapshots"])]
     against_remote: bool,
     /// Small writes and reads that are spread over a sparse image of 2 TiB, beside the same on a full one of --size, instead of all jobs
-    #[arg(long, conflicts_with_all = ["metadata", "resync", "scale", "snapshots", "shards", "neighbour", "warm", "peer", "only", "json"])]
+    #[arg(long, conflicts_with_all = ["metadata", "resync", "scale", "snapshots", "neighbour", "warm", "peer", "only", "json"])]
     terabytes: bool,
     /// Processor time at fixed rates, beside this build without polling, instead of all jobs
-    #[arg(long, conflicts_with_all = ["metadata", "resync", "scale", "snapshots", "shards", "neighbour", "terabytes", "many_images", "warm", "peer", "json"])]
+    #[arg(long, conflicts_with_all = ["metadata", "resync", "scale", "snapshots", "neighbour", "terabytes", "many_images", "warm", "peer", "json"])]
     rates: bool,
     /// Cold reads in turn with a second mount, and over ten times a mount's checksums, instead of all jobs
-    #[arg(long, conflicts_with_all = ["metadata", "resync", "scale", "snapshots", "shards", "neighbour", "terabytes", "many_images", "warm", "peer", "json", "rates", "only"])]
+    #[arg(long, conflicts_with_all = ["metadata", "resync", "scale", "snapshots", "neighbour", "terabytes", "many_images", "warm", "peer", "json", "rates", "only"])]
     locality: bool,
     /// Measure this program, and build none
     #[arg(long, value_name = "PROGRAM")]
@@ -90,14 +89,11 @@ pub struct BenchArguments {
     #[arg(conflicts_with_all = ["scale", "snapshots"])]
     journal_mib: u32,
     /// A small image that stays in the page cache, and all jobs for the same time
-    #[arg(long, conflicts_with_all = ["metadata", "resync", "scale", "snapshots", "shards", "neighbour"])]
+    #[arg(long, conflicts_with_all = ["metadata", "resync", "scale", "snapshots", "neighbour"])]
     warm: bool,
     /// What a quiet guest keeps of its rate beside a greedy one, instead of all jobs
-    #[arg(long, conflicts_with_all = ["metadata", "resync", "scale", "snapshots", "shards", "only"])]
+    #[arg(long, conflicts_with_all = ["metadata", "resync", "scale", "snapshots", "only"])]
     neighbour: bool,
-    /// Four data threads a node against one, each capped at 5 % of a core and uncapped, instead of all jobs
-    #[arg(long, conflicts_with_all = ["metadata", "resync", "scale", "snapshots", "peer"])]
-    shards: bool,
     /// Directory for the data of both; on the disk that is to be measured
     #[arg(long)]
     dir: Option<PathBuf>,
@@ -114,7 +110,7 @@ pub struct BenchArguments {
     #[arg(long, conflicts_with_all = ["metadata", "resync", "peer", "against", "only", "size"])]
     scale: bool,
     /// Listings beside health, and the pause of a snapshot, with 500 images on 12 nodes, instead of all jobs
-    #[arg(long, conflicts_with_all = ["metadata", "resync", "scale", "snapshots", "shards", "terabytes", "peer", "only", "size", "json"])]
+    #[arg(long, conflicts_with_all = ["metadata", "resync", "scale", "snapshots", "terabytes", "peer", "only", "size", "json"])]
     many_images: bool,
     /// What snapshots, clones and backups cost, instead of all jobs; --only chooses among jobs (or some by name), pause, qcow2, clones and backup
     #[arg(long, conflicts_with_all = ["metadata", "resync", "scale", "peer", "against", "json"])]
@@ -125,9 +121,6 @@ pub struct BenchArguments {
     /// Files in the large directory of --scale
     #[arg(long, default_value_t = 1_000_000, requires = "scale", value_parser = clap::value_parser!(u64).range(100..))]
     files: u64,
-    /// Where --scale draws its figures [default: scale.svg in --dir]
-    #[arg(long, value_name = "SVG", requires = "scale")]
-    plot: Option<PathBuf>,
     /// Write all figures to this file as JSON
     #[arg(long)]
     json: Option<PathBuf>,
@@ -146,8 +139,7 @@ impl BenchArguments {
     }
 
     fn cache(&self) -> Cache {
-        let other_modes =
-            [self.warm, self.neighbour, self.shards, self.resync, self.snapshots, self.metadata, self.scale];
+        let other_modes = [self.warm, self.neighbour, self.resync, self.snapshots, self.metadata, self.scale];
         if other_modes.contains(&true) { Cache::Warm } else { Cache::Cold }
     }
 
@@ -211,14 +203,6 @@ pub fn run_bench(arguments: &BenchArguments) -> Result<(), String> {
     }
     if arguments.metadata {
         return run_metadata(arguments, &program, &directory);
-    }
-    if arguments.shards {
-        let measured = shards::measure(arguments, &program, &directory)?;
-        println!("\nmedians of {} (spread)\n{}", arguments.runs(), shards::table(&measured));
-        return write_json(
-            arguments,
-            &serde_json::json!({ "machine": machine, "runs": arguments.runs(), "shards": measured }),
-        );
     }
     let jobs = arguments.jobs();
     if arguments.snapshots {
@@ -309,10 +293,6 @@ fn run_images(arguments: &BenchArguments, program: &Path, directory: &Path, mach
     if let Some(budget) = budget {
         println!("{budget}");
     }
-    let mut projection = if cache == Cache::Cold { projection::of(&rows[0]) } else { Vec::new() };
-    // The data threads, from which it is calculated, take no part in a local read.
-    projection.retain(|row| arguments.no_local_reads || row.job.starts_with('w'));
-    print!("{}", projection::text(&projection));
     let rows_of = |name| names.iter().position(|side| *side == name).map(|side| &rows[side]);
     let document = report::Document {
         weft: &rows[0],
@@ -325,7 +305,6 @@ fn run_images(arguments: &BenchArguments, program: &Path, directory: &Path, mach
         size: &jobs.size,
         journal_mib,
         neighbour: &neighbours,
-        projection: &projection,
         machine,
         runs,
         memory: &memory,
@@ -344,11 +323,7 @@ fn run_scale(arguments: &BenchArguments, program: &Path, directory: &Path, machi
     let (seconds, runs, files) = (arguments.seconds(), arguments.runs(), arguments.files);
     let series = scale::Scale { program, directory: &directory.join("weft"), seconds, runs, files }.measure()?;
     println!("\n{}", scale::table(&series));
-    write_json(arguments, &serde_json::json!({ "machine": machine, "runs": runs, "scale": series }))?;
-    let path = arguments.plot.clone().unwrap_or_else(|| directory.join("scale.svg"));
-    plot::draw(&series, machine, &path).map_err(|e| format!("could not draw {}: {e}", path.display()))?;
-    println!("drawn in {}", path.display());
-    Ok(())
+    write_json(arguments, &serde_json::json!({ "machine": machine, "runs": runs, "scale": series }))
 }
 
 fn run_metadata(arguments: &BenchArguments, program: &Path, directory: &Path) -> Result<(), String> {

@@ -4,7 +4,6 @@ use super::cache::Cache;
 use super::cost::Cost;
 use super::fio::{Figures, JOBS, Row};
 use super::neighbour::Neighbours;
-use super::projection::Projection;
 use super::runs::{Summary, cells, heads, ruled};
 use super::weft::ProcessMemory;
 use serde::Serialize;
@@ -25,7 +24,6 @@ pub struct Document<'a> {
     pub size: &'a str,
     pub journal_mib: u32,
     pub neighbour: &'a [Neighbours],
-    pub projection: &'a [Projection],
     pub machine: &'a str,
     pub runs: u32,
     pub memory: &'a [ProcessMemory],

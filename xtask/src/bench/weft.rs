@@ -2,14 +2,18 @@
 
 use super::cost::Processes;
 use super::network::Network;
+use super::starter;
 use crate::command::{attempt, capture};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
+use std::time::Duration;
+
+/// Twelve nodes may have to create their journals on one hard disk.
+const READY_PATIENCE: Duration = Duration::from_secs(900);
 
 pub struct DevCluster {
     directory: PathBuf,
@@ -97,25 +101,12 @@ impl DevCluster {
 
     /// Starts it, with what it had if it was halted, and waits until it is ready.
     pub fn run(&mut self) -> Result<(), String> {
-        let mut child = self
-            .weft(&["dev", "--nodes", &self.nodes.to_string()])
-            .args(&self.flags)
+        let mut dev = self.weft(&["dev", "--nodes", &self.nodes.to_string()]);
+        dev.args(&self.flags)
             .envs((!self.polls).then_some(("WEFT_NO_POLLING", "1")))
             .arg("--mount")
-            .arg(self.mount_point())
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .spawn()
-            .map_err(|e| format!("could not start weft: {e}"))?;
-        let output = child.stdout.take();
-        self.foreground = Some(child);
-        let mut lines = BufReader::new(output.ok_or("weft has no output")?).lines().map_while(Result::ok);
-        if !lines.any(|line| line.starts_with("ready:")) {
-            return Err("weft dev ended before it was ready: see what it said above".to_owned());
-        }
-        // Keep reading, so that a full pipe never stops the foreground command.
-        std::thread::spawn(move || lines.for_each(drop));
-        Ok(())
+            .arg(self.mount_point());
+        starter::start(&mut dev, &mut self.foreground, READY_PATIENCE, |_| ())
     }
 
     /// Starts it again with nodes that use QUIC for everything.
@@ -180,17 +171,11 @@ impl DevCluster {
 
     /// A `weft` command on this cluster; `dev` commands get its directory.
     pub fn weft(&self, words: &[&str]) -> Command {
-        let mut command = match &self.network {
+        let program = match &self.network {
             Some(network) => network.command(&self.program),
             None => Command::new(&self.program),
         };
-        command.args(words);
-        if words.first() == Some(&"dev") {
-            command.arg("--dir").arg(self.data());
-        } else {
-            command.arg("--cluster").arg(self.data());
-        }
-        command
+        starter::command_on(program, &self.data(), words)
     }
 
     pub fn memory(&self) -> Result<Vec<ProcessMemory>, String> {
