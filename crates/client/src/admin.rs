@@ -169,28 +169,6 @@ impl AdminClient {
         }
     }
 
-    /// # Errors
-    /// `NotFound` for a node that is not in the map, `Unavailable` when it does not answer.
-    pub async fn request_node(&self, node: NodeId, request: AdminRequest) -> Result<AdminReply, ErrorKind> {
-        let map = self.map().await?;
-        let address = map.nodes.iter().find(|n| n.id == node).map(|n| n.control_address);
-        self.request_address(address.ok_or(ErrorKind::NotFound)?, request).await
-    }
-
-    /// Asks every node that was not removed, all at once.
-    ///
-    /// # Errors
-    /// When no leader answers with the list of nodes. A node's own failure is its element's.
-    pub async fn request_every_node(
-        &self,
-        request: AdminRequest,
-    ) -> Result<Vec<(NodeId, Result<AdminReply, ErrorKind>)>, ErrorKind> {
-        let map = self.map().await?;
-        let present: Vec<_> = map.nodes.iter().filter(|node| node.state != NodeState::Removed).collect();
-        let answers = self.request_nodes(&present, &request).await;
-        Ok(answers.into_iter().map(|answer| (answer.node, answer.reply)).collect())
-    }
-
     /// Asks these nodes, all at once.
     pub async fn request_nodes(&self, nodes: &[&NodeRecord], request: &AdminRequest) -> Vec<NodeAnswer> {
         join_all(nodes.iter().map(|node| self.answer_of(node, request))).await

@@ -168,12 +168,6 @@ impl FakeCluster {
         change(&mut self.state().faults);
     }
 
-    /// Of those data requests that a test has refused.
-    #[must_use]
-    pub fn refusals_left(&self) -> u32 {
-        self.state().faults.refuse
-    }
-
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.state().counts.clone()

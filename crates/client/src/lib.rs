@@ -40,8 +40,7 @@
 //!
 //! let admin = AdminClient::connect(&options).await?;
 //! admin.request(AdminRequest) -> AdminReply                              // at the metadata leader; Failed is Err
-//! admin.request_node(NodeId, AdminRequest) -> AdminReply
-//! admin.request_every_node(AdminRequest) -> Vec<(NodeId, Result<AdminReply, ErrorKind>)>
+//! admin.request_nodes(&[&NodeRecord], &AdminRequest) -> Vec<NodeAnswer>
 //! admin.control(ControlRequest) -> ControlReply
 //! ```
 

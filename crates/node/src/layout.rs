@@ -49,11 +49,6 @@ impl NodeLayout {
     }
 
     #[must_use]
-    pub fn lock_file(&self) -> PathBuf {
-        self.run().join("lock")
-    }
-
-    #[must_use]
     pub fn worker_file(&self) -> PathBuf {
         self.run().join("worker.json")
     }

@@ -571,14 +571,6 @@ pub enum JoinReply {
     Refused(ErrorKind),
 }
 
-/// Named for the operator when a stale replica is forced (design 5.9).
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub struct LossNotice {
-    pub pg: PgId,
-    pub before: LossGeneration,
-    pub after: LossGeneration,
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

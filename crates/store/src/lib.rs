@@ -95,7 +95,7 @@
 //! log.purge_to(index) -> Result<()>                        drops all up to and including index; durable with the next sync
 //! log.read(Range<u64>) -> Result<Vec<(u64, Vec<u8>)>>      what exists of the range
 //! log.first_index() -> Option<u64>; log.last_index() -> Option<u64>; log.purged_to() -> Option<u64>
-//! log.put_meta(key: &str, &[u8]) -> Result<()>;  log.meta(key) -> Option<&[u8]>;  log.delete_meta(key)   durable with the next sync
+//! log.put_meta(key: &str, &[u8]) -> Result<()>;  log.meta(key) -> Option<&[u8]>   durable with the next sync
 //! ```
 
 mod backlog;

@@ -267,17 +267,6 @@ impl<D: Disk> RawLog<D> {
         self.meta.get(key).map(Vec::as_slice)
     }
 
-    /// # Errors
-    /// On a failed write.
-    pub fn delete_meta(&mut self, key: &str) -> Result<()> {
-        self.check()?;
-        if self.meta.remove(key).is_some() {
-            self.put(Kind::RawDeleteMeta, |body| body.extend_from_slice(key.as_bytes()))?;
-            self.flush_buffer()?;
-        }
-        Ok(())
-    }
-
     fn next_index(&self) -> Option<u64> {
         self.last_index().or(self.purged_to).map(|last| last + 1)
     }
