@@ -4,19 +4,11 @@ use crate::finding::{Finding, Severity};
 use crate::observation::Observation;
 use crate::verdict::{disk_name, disk_path};
 use weft_proto::sickness::{DiskWork, Suspect, Symptom};
+use weft_proto::slow_syncs::warning::{FEWEST_SYNCS, SLOW_BY_ITSELF_MS, SLOW_MS, STALLING_MS, TIMES_THE_FASTEST};
 use weft_types::map::{DiskRecord, NodeRecord};
 
-/// Fewer say nothing.
-const FEWEST_SYNCS: u64 = 10;
 /// Less may be one burst.
 const SHORTEST_WINDOW_SECONDS: u64 = 45;
-/// A sync of a healthy rotating disk takes 20 ms at most.
-const SLOW_MS: u64 = 100;
-const TIMES_THE_FASTEST: u64 = 3;
-/// Slow even if all other disks are as slow.
-const SLOW_BY_ITSELF_MS: u64 = 1000;
-/// Quick syncs between long stalls hide those in the average. So less is enough where syncs take most of the time.
-const STALLING_MS: u64 = 40;
 
 /// One for each node, because receivers of alarms know the key `slow disks NODE`.
 pub(crate) fn findings(observed: &Observation) -> Vec<Finding> {

@@ -27,6 +27,7 @@ mod released;
 pub mod replication;
 pub mod scrub;
 pub mod sickness;
+pub mod slow_syncs;
 pub mod snapshots;
 pub mod trash;
 pub mod waits;

@@ -10,6 +10,7 @@ use crate::policy::Policies;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use weft_proto::sickness::{DiskVitals, DiskWork, Symptom};
+use weft_proto::slow_syncs::quarantine::{FEWEST_SYNCS, SLOW_BESIDE_OTHER_CLASS_US, SLOW_US, TIMES_ITS_PEERS};
 use weft_types::devices::DeviceClass;
 use weft_types::limits::{LAST_REDUNDANCY_TIMEOUT, NODE_LEASE};
 use weft_types::{BootTime, DiskId, NodeId};
@@ -18,12 +19,6 @@ use weft_types::{BootTime, DiskId, NodeId};
 const HUNG_MS: u64 = 2000;
 /// A disk in quarantine that stalls for this long is not well yet.
 const STALLING_MS: u64 = 1000;
-const TIMES_ITS_PEERS: u64 = 4;
-/// A healthy hard disk syncs in less.
-const SLOW_US: u64 = 50_000;
-/// The same for a disk that can be compared only with disks of another class.
-const SLOW_BESIDE_OTHER_CLASS_US: u64 = 200_000;
-const FEWEST_SYNCS: u64 = 3;
 /// Less in one window is no load. In scattered blocks, as the rebuild of a sparse image brings them, twice as much saturates a hard disk.
 const LOAD_BYTES: u64 = 1 << 20;
 
