@@ -94,7 +94,11 @@ pub fn run_package(arguments: &PackageArguments) -> Result<(), String> {
     let mut tar = Command::new("tar");
     tar.arg("-C").arg(&tree).args(["--exclude=./DEBIAN", "--owner=0", "--group=0", "--sort=name", "-cJf"]);
     run(tar.arg(&tarball).arg("."))?;
+    // The manual's commands need a name that stays. Beside the package, `*.deb` would match both.
+    let latest = out.join("latest/weft.deb");
+    put(&package, &latest, 0o644)?;
     println!("{}\n{}", package.display(), tarball.display());
+    eprintln!("{} is a copy of the package", latest.display());
     if arguments.test {
         packages::ensure_for_machines()?;
         run(Command::new("lintian").args(["--fail-on", "error", "--tag-display-limit", "3"]).arg(&package))?;
@@ -145,12 +149,8 @@ fn maintainer() -> String {
 /// Rises with every commit, so that a later package takes the place of an earlier one.
 fn version() -> Result<String, String> {
     let release = env!("CARGO_PKG_VERSION");
-    let tag = git(&["tag", "--points-at", "HEAD"])?;
-    if tag.lines().any(|tag| tag.trim_start_matches('v') == release) {
-        return Ok(release.to_owned());
-    }
     let (count, commit) = (git(&["rev-list", "--count", "HEAD"])?, git(&["rev-parse", "--short=8", "HEAD"])?);
-    Ok(format!("{release}~git{count}.{commit}"))
+    Ok(format!("{release}+git{count}.{commit}"))
 }
 
 fn said(command: &mut Command) -> Result<String, String> {

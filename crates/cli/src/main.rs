@@ -19,6 +19,7 @@ mod replaced;
 mod rights;
 mod served;
 mod sessions;
+mod version;
 #[cfg(test)]
 mod vocabulary;
 
@@ -27,22 +28,15 @@ use commands::Context;
 use output::Audience;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::LazyLock;
 use tracing_subscriber::EnvFilter;
 use weft_command::Outcome;
 
 #[global_allocator]
 static ALLOCATOR: allocator::BySize = allocator::BySize;
 
-/// Who upgrades has to know whether two releases understand each other (docs/UPGRADE.md).
-static VERSIONS: LazyLock<String> = LazyLock::new(|| {
-    let (release, protocol) = (env!("CARGO_PKG_VERSION"), weft_proto::PROTOCOL_VERSION);
-    format!("{release}\nprotocol {protocol}, disks {}", weft_store::FORMAT_VERSION)
-});
-
 /// Shared storage for virtual machines on commodity servers
 #[derive(Parser)]
-#[command(name = "weft", version, long_version = VERSIONS.as_str(), propagate_version = true, subcommand_required = true, arg_required_else_help = true)]
+#[command(name = "weft", version, long_version = version::LONG.as_str(), propagate_version = true, subcommand_required = true, arg_required_else_help = true)]
 struct CommandLine {
     /// Directory of the identity with which to connect to the cluster [default: ./weft-data of `weft dev`, then
     /// /etc/weft]
@@ -131,6 +125,7 @@ enum Command {
 
 fn main() -> ExitCode {
     privacy::begin();
+    version::register();
     let Some(words) = mount_helper::words(std::env::args_os()) else { return ExitCode::SUCCESS };
     let mut cluster = None;
     let outcome = pasted::Line::read(&CommandLine::command(), words).and_then(|pasted| {

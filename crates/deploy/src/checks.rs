@@ -98,8 +98,8 @@ impl Findings {
 
     pub fn system(&mut self, facts: &Facts, mounts: bool) {
         let lacks = [
-            (facts.architecture.is_none(), "it has no dpkg: install Weft by hand, as OPERATIONS.md describes"),
-            (!facts.has_systemd, "it does not run systemd: install Weft by hand, as OPERATIONS.md describes"),
+            (facts.architecture.is_none(), "it has no dpkg: install Weft by hand, as INSTALL.md describes"),
+            (!facts.has_systemd, "it does not run systemd: install Weft by hand, as INSTALL.md describes"),
             (
                 mounts && !facts.has_fuse,
                 "it has no /dev/fuse: run `modprobe fuse`, or pass the device to the container",

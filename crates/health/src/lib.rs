@@ -67,6 +67,7 @@ pub use gateways::{Gateways, ServiceState};
 pub use handover::observe_settled;
 pub use hosts::Hosts;
 pub use observation::{Observation, known_state, observe, reports_without_leader, sickness};
+pub use programs::builds;
 pub use protected_vms::ProtectedVms;
 pub use provisioning::{ClassSpace, space_by_class};
 pub use verdict::{Verdict, judge, loses_nothing};

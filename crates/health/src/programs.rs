@@ -67,8 +67,8 @@ fn judge(all: &[Running], own: &Program) -> Vec<Finding> {
     let mut by_server = BTreeMap::<&str, Vec<String>>::new();
     for Running { server, what, program } in all {
         let why = match (program.is_replaced, program.is_older_than(newest)) {
-            (true, _) => format!("{program}; another is installed"),
-            (false, true) => program.to_string(),
+            (true, _) => format!("{}; another is installed", program.in_full()),
+            (false, true) => program.in_full(),
             (false, false) => continue,
         };
         let (old, text) = (by_server.entry(server).or_default(), format!("{what} ({why})"));
@@ -80,13 +80,52 @@ fn judge(all: &[Running], own: &Program) -> Vec<Finding> {
         let finding = Finding::new(Severity::Warning, format!("old programs on {server}"), what).on(&server);
         Finding { passes_within_seconds: UPGRADE_SECONDS, ..finding }
     };
+    if by_server.is_empty() {
+        return unordered_builds(all).into_iter().collect();
+    }
     by_server.into_iter().map(finding).collect()
+}
+
+/// Builds from source have no number, so neither of two counts as older.
+fn unordered_builds(all: &[Running]) -> Option<Finding> {
+    let known = all.iter().filter_map(|one| Some((one.program.commit?, one)));
+    let by_commit: BTreeMap<_, _> = known.collect();
+    let builds: Vec<String> =
+        by_commit.values().map(|one| format!("{} ({})", one.server, one.program.in_full())).collect();
+    let what = format!("{} run different builds: install the same on all nodes", builds.join(" and "));
+    let finding = Finding::new(Severity::Warning, "different builds".to_owned(), what);
+    (builds.len() > 1).then_some(Finding { passes_within_seconds: UPGRADE_SECONDS, ..finding })
+}
+
+/// The build of each node that answered, by the node's name.
+#[must_use]
+pub fn builds(observed: &Observation) -> BTreeMap<&str, String> {
+    let build = |counters| Program::from_counters(counters).in_full();
+    observed
+        .reports
+        .iter()
+        .map(|(node, report)| (name_of(&observed.status.map, *node), build(&report.counters)))
+        .collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use weft_types::FeatureLevel;
+
+    #[test]
+    fn two_commits_of_one_release_and_level_are_told_apart() {
+        let own = weft_transport::program::running();
+        let node = |server: &str, commit: Option<u32>| Running {
+            server: server.into(),
+            what: "the node".into(),
+            program: Program { commit: commit.map(weft_proto::programs::Commit), ..own },
+        };
+        assert!(judge(&[node("a", Some(1)), node("b", Some(1)), node("c", None)], &own).is_empty());
+        let found = judge(&[node("a", Some(1)), node("b", Some(2))], &own);
+        let [Finding { what, .. }] = &found[..] else { panic!("{} findings", found.len()) };
+        assert!(what.contains("commit 00000001") && what.contains("commit 00000002"), "{what}");
+    }
 
     #[test]
     fn each_old_process_is_named_with_its_server() {

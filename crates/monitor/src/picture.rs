@@ -210,7 +210,7 @@ impl<'m> Picture<'m> {
                 address: node.control_address.to_string(),
                 memory_bytes: report(node.id).map(|report| report.resident_bytes),
                 release: report(node.id)
-                    .map(|report| weft_proto::programs::Program::from_counters(&report.counters).to_string()),
+                    .map(|report| weft_proto::programs::Program::from_counters(&report.counters).in_full()),
             })
             .collect();
         picture.disks = map

@@ -13,12 +13,23 @@ pub const REPORT_EVERY: Duration = Duration::from_secs(10);
 
 const RELEASE_COUNTER: &str = "program_release";
 const BUILD_COUNTER: &str = "program_build";
+const COMMIT_COUNTER: &str = "program_commit";
 const REPLACED_COUNTER: &str = "program_replaced";
 const FEATURES_COUNTER: &str = "features_known";
 
 /// Major, minor and patch number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
 pub struct Release(pub u16, pub u16, pub u16);
+
+/// The first eight hexadecimal digits of a commit's hash.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Commit(pub u32);
+
+impl fmt::Display for Commit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:08x}", self.0)
+    }
+}
 
 /// The program of a running process.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -30,13 +41,26 @@ pub struct Program {
     pub build: Option<u32>,
     /// Another file has taken the place of the one that the process was started from.
     pub is_replaced: bool,
+    /// Sent only among a node's counters, because released messages have no field for it.
+    #[serde(skip)]
+    pub commit: Option<Commit>,
 }
 
 impl Program {
     /// Of a process that has only stated its feature level.
     #[must_use]
     pub const fn knowing(features: FeatureLevel) -> Self {
-        Self { features, release: None, build: None, is_replaced: false }
+        Self { features, release: None, build: None, is_replaced: false, commit: None }
+    }
+
+    /// With the commit and the feature level.
+    #[must_use]
+    pub fn in_full(&self) -> String {
+        match (self.release, self.commit) {
+            (None, _) => self.to_string(),
+            (Some(_), None) => format!("{self}, feature level {}", self.features),
+            (Some(_), Some(commit)) => format!("{self}, commit {commit}, feature level {}", self.features),
+        }
     }
 
     /// What only one of the two reports does not count.
@@ -54,6 +78,7 @@ impl Program {
             (FEATURES_COUNTER, Some(self.features.0.into())),
             (RELEASE_COUNTER, self.release.map(packed)),
             (BUILD_COUNTER, self.build.map(u64::from)),
+            (COMMIT_COUNTER, self.commit.map(|commit| commit.0.into())),
             (REPLACED_COUNTER, Some(self.is_replaced.into())),
         ];
         values.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)))
@@ -67,6 +92,7 @@ impl Program {
             release: value(RELEASE_COUNTER).map(|all| Release((all >> 32) as u16, (all >> 16) as u16, all as u16)),
             build: value(BUILD_COUNTER).and_then(|build| build.try_into().ok()),
             is_replaced: value(REPLACED_COUNTER) == Some(1),
+            commit: value(COMMIT_COUNTER).and_then(|commit| commit.try_into().ok()).map(Commit),
         }
     }
 }
@@ -124,6 +150,7 @@ mod tests {
             release: Some(Release(0, 2, patch)),
             build,
             is_replaced: false,
+            commit: Some(Commit(0x00c0_ffee)),
         };
         let packaged = program(19, 1, Some(700));
         for older in [Program::knowing(FeatureLevel(15)), program(19, 0, None), program(19, 1, Some(699))] {
@@ -134,5 +161,6 @@ mod tests {
         }
         let replaced = Program { is_replaced: true, ..packaged };
         assert_eq!(Program::from_counters(&replaced.counters().collect::<Vec<_>>()), replaced);
+        assert_eq!(packaged.in_full(), "0.2.1 build 700, commit 00c0ffee, feature level 19");
     }
 }

@@ -3,13 +3,22 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use weft_proto::programs::{Program, Release};
+use std::sync::OnceLock;
+use weft_proto::programs::{Commit, Program, Release};
 use weft_types::FeatureLevel;
 
 const OWN_FILE: &str = "/proc/self/exe";
 
+static SOURCE: OnceLock<(Option<u32>, Option<Commit>)> = OnceLock::new();
+
+/// `main` calls it once. If this crate knew the commit, each commit would recompile most of the workspace.
+pub fn set_source(build: Option<u32>, commit: Option<Commit>) {
+    let _ = SOURCE.set((build, commit));
+}
+
 #[must_use]
 pub fn running() -> Program {
+    let (build, commit) = SOURCE.get().copied().unwrap_or_default();
     let number = |text: &str| text.parse().unwrap_or(0);
     Program {
         features: FeatureLevel::KNOWN,
@@ -18,8 +27,8 @@ pub fn running() -> Program {
             number(env!("CARGO_PKG_VERSION_MINOR")),
             number(env!("CARGO_PKG_VERSION_PATCH")),
         )),
-        // `cargo xtask package` sets it.
-        build: option_env!("WEFT_BUILD").and_then(|build| build.parse().ok()),
+        build,
+        commit,
         is_replaced: is_replaced(Path::new(OWN_FILE)),
     }
 }

@@ -174,9 +174,9 @@ fn health(context: Context<'_>) -> Outcome {
     observed.hosts = weft_health::Hosts::read(&admin, &observed, None);
     let verdict = judge(&observed);
     let backups = observed.backups.as_ref().map_or(&[][..], |read| &read.backups);
-    context
-        .audience
-        .show(&Health { verdict: &verdict, backups }, |_| describe_verdict(&verdict) + &describe_backups(backups))?;
+    context.audience.show(&Health { builds: weft_health::builds(&observed), verdict: &verdict, backups }, |_| {
+        describe_verdict(&verdict) + &describe_backups(backups)
+    })?;
     if verdict.healthy { Ok(()) } else { Err(Failure::failed("the cluster is not healthy: see the reasons above")) }
 }
 
@@ -186,6 +186,7 @@ struct Health<'a> {
     verdict: &'a Verdict,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     backups: &'a [weft_health::BackupState],
+    builds: std::collections::BTreeMap<&'a str, String>,
 }
 
 /// A line for the scheduled backups that were read back longest ago.

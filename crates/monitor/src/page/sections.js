@@ -232,7 +232,7 @@ function drawHosts(seen) {
     numberColumn("written", (b) => b.written_bytes_per_second, (b) => `${bytes(b.written_bytes_per_second)}/s`),
     numberColumn("write latency", (b) => b.write_ms, (b) => ms(b.write_ms)),
     column("limit", (b) => [b.limits?.iops && `${b.limits.iops} IOPS`, b.limits?.bytes_per_second && `${bytes(b.limits.bytes_per_second)}/s`].filter(Boolean).join(", ")),
-  ], none(seen, "no program reads or writes now"));
+  ], none(seen, "no reads or writes were completed lately"));
   table("mounts", seen.mounts, [
     textColumn("host", (m) => m.host),
     textColumn("mountpoint", (m) => m.mount_point),
