@@ -21,6 +21,8 @@ use weft_command::mount_status::MountStatus;
 const CHECK_EVERY: Duration = Duration::from_secs(8);
 /// For what only an installation changes.
 const CHECK_PLATFORM_EVERY: Duration = Duration::from_secs(60);
+/// So that a VM which is restored and protected again is not judged by the time when its files were gone.
+const FORGET_UNASKED_LACK_AFTER: Duration = Duration::from_secs(3);
 const PATH_PATIENCE: Duration = Duration::from_secs(5);
 
 /// What is lacking, to follow the name of the host.
@@ -39,6 +41,12 @@ struct Checked {
     asked_at: Instant,
     result: Option<(Instant, Lack)>,
     was_answered: bool,
+}
+
+impl Checked {
+    const fn kept_for(&self) -> Duration {
+        if matches!(self.result, Some((_, Some(_)))) { FORGET_UNASKED_LACK_AFTER } else { CHECK_PLATFORM_EVERY }
+    }
 }
 
 #[derive(Default)]
@@ -78,7 +86,7 @@ impl Checks {
             ) if checked.was_answered => at.elapsed() >= CHECK_PLATFORM_EVERY,
             (_, Some((at, _))) => at.elapsed() >= CHECK_EVERY,
         };
-        self.known.borrow_mut().retain(|_, checked| checked.asked_at.elapsed() < CHECK_PLATFORM_EVERY);
+        self.known.borrow_mut().retain(|_, checked| checked.asked_at.elapsed() < checked.kept_for());
         let due: Vec<Need> = self.known.borrow().iter().filter(is_due).map(|(need, _)| need.clone()).collect();
         let (known, hung) = (Rc::clone(&self.known), Rc::clone(&self.hung));
         let mut round = Round { mounts: mounts.to_vec(), clients, hung, said: BTreeMap::new() };

@@ -255,8 +255,11 @@ fn an_administrator_freezes_moves_stops_and_starts_a_guest() {
     first.shell("kill -9 $(cat /run/libvirt/qemu/web.pid)");
     wait_until("the next boot", PATIENCE, || site.capture.progress().boot == 3);
     let host = &site.hosts[site.settled()];
+    host.shell("weft ha stop web; virsh destroy web || true; weft ha start web");
+    wait_until("a start right after the guest's end", PATIENCE, || site.capture.progress().boot == 4);
+    let host = &site.hosts[site.settled()];
     host.shell("virsh destroy web");
     wait_until("the record to follow", PATIENCE, || site.vm()["state"] == "stopped");
     host.shell("weft ha remove web; virsh start web");
-    assert_eq!(site.goes_on().boot, 4);
+    assert_eq!(site.goes_on().boot, 5);
 }

@@ -287,7 +287,13 @@ pub fn remove(context: Context<'_>, name: &str) -> Outcome {
 }
 
 pub fn want(context: Context<'_>, name: &str, wanted: Wanted) -> Outcome {
-    with_vm(context, (name, Which::InUse), async |client, before| {
+    with_vm(context, (name, Which::InUse), async |client, mut before| {
+        // An agent that has yet to see its guest end would then record it as stopped, and so undo this start.
+        let began = Instant::now();
+        while wanted == Wanted::Running && before.state == State::Stopping && began.elapsed() < AGENTS_LOOK_WITHIN {
+            tokio::time::sleep(LOOK_EVERY).await;
+            before = state_of(client, name).await?;
+        }
         let change =
             async |record: &mut Option<Vm>| record.as_mut().map(|vm| (vm.wanted, vm.failures) = (wanted, Vec::new()));
         store::update(client, name, change)
