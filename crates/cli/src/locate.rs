@@ -53,6 +53,17 @@ pub fn connect_with(directory: &Path) -> Outcome<Admin> {
     Admin::connect_with(directory, PATIENCE)
 }
 
+/// What to type to start the node in `directory`. A packaged node that is started by hand ends with the login.
+#[must_use]
+pub fn start_command(directory: &Path) -> String {
+    let by_hand = format!("`weft node run --dir {}`", directory.display());
+    if directory == Path::new(NODE_DIRECTORY) {
+        format!("`systemctl start weft` (without the package, {by_hand})")
+    } else {
+        by_hand
+    }
+}
+
 /// Whether [`connect_with`] has more than a client's identity to try.
 #[must_use]
 pub fn can_administer(directory: &Path) -> bool {

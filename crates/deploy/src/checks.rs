@@ -174,7 +174,7 @@ impl Findings {
             _ => Some("it is not an empty directory"),
         };
         if let Some(why) = trouble {
-            let what = format!("{}: {why}: free it, or choose another --mount-point", directory.display());
+            let what = format!("{}: {why}: free it, or deploy with another --mount-point", directory.display());
             self.add(Subject::Directory, Grade::Failed, what);
         }
     }

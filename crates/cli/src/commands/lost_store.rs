@@ -41,8 +41,8 @@ pub fn run(context: Context<'_>, directory: &Path, consent: Consent) -> Outcome 
     setup::make_store_anew(&place, known.incarnation).map_err(|error| Failure::failed(error.to_string()))?;
     context.audience.show(&place.layout.raft(), |_| {
         format!(
-            "start the node with `weft node run --dir {}`: it gets its metadata from the other nodes",
-            directory.display()
+            "start the node with {}: it gets its metadata from the other nodes",
+            crate::locate::start_command(directory)
         )
     })
 }

@@ -36,9 +36,10 @@ pub fn init(context: Context<'_>, arguments: &InitArguments) -> Outcome {
         );
     }
     let (dir, admin) = (arguments.dir.display(), arguments.admin.display());
+    let start = crate::locate::start_command(&arguments.dir);
     context.audience.show(&identity.cluster.to_string(), |cluster| {
         format!(
-            "made cluster {cluster}; start its first node with `weft node run --dir {dir}`, and administer it with \
+            "made cluster {cluster}; start its first node with {start}, and administer it with \
              `weft --cluster {admin}`. Keep a copy of {admin} and protect it: it gives full control of the cluster. \
              To create another administrator identity, run `weft cluster admin --dir {dir}` on any node. Schedule \
              `weft cluster backup FILE` to save the metadata every night"

@@ -36,10 +36,10 @@ pub fn run(context: Context<'_>, directory: &Path, basis: Basis<'_>, gone: &[Str
     let survivor::Outcome::GoesOn { former } = outcome else { return Ok(()) };
     context.audience.show(&former, |former| {
         let mut said = format!(
-            "the cluster is recovered from this node: start this node with `weft node run --dir {}`, then the other \
+            "the cluster is recovered from this node: start this node with {}, then the other \
              remaining nodes, and remount every mount. Writes block until there are enough replicas: add nodes, or \
              give volumes fewer replicas",
-            directory.display()
+            crate::locate::start_command(directory)
         );
         if matches!(basis, Basis::Saved(_)) {
             said += ". On every other node, even a healthy one, delete the node's directory `raft`: nodes that keep \

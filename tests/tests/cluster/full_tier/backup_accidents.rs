@@ -95,6 +95,10 @@ fn a_schedule_notices_lost_data_keeps_what_is_not_its_own_and_knows_its_reposito
         second.refused(line, "is not the repository that earlier backups");
     }
     let passphrase = operator.repositories.with_extension("passphrase").display().to_string();
+    let third = Operator { identity: cluster.data().to_owned(), repositories: cluster.files().join("third") };
+    let mistyped =
+        output(&mut third.command(&format!("init offsite {}x --passphrase-file {passphrase}", bare.display())));
+    assert!(said(&mistyped).contains("are in another repository"), "{}", said(&mistyped));
     operator.refused(
         &format!("init inner {}/backups --passphrase-file {passphrase}", cluster.mount().display()),
         "of this cluster",

@@ -6,6 +6,7 @@ use crate::sessions::Sessions;
 use serde_json::json;
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use weft_backup::backups::Backup;
 use weft_command::{Failure, Outcome, While};
 use weft_files::Readers;
 use weft_repository::{Error, Location, Opened, Powers, Repository, S3};
@@ -156,6 +157,13 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments
         .store(name, &Settings { location, passphrase, identity: Some(identity.clone()), append_only, schedules })?;
     powers.and_then(warning_about).inspect(|warning| eprintln!("weft: warning: {warning}"));
     let created = opened == Opened::Created;
+    if created && is_known_as_another(context, name, &identity) {
+        eprintln!(
+            "weft: warning: this cluster's earlier backups to `{name}` are in another repository: if {place} is mistyped or not \
+             mounted, delete {} and repeat the command",
+            file.display()
+        );
+    }
     let done =
         json!({ "repository": name, "location": place, "created": created, "identity": identity, "keys": powers });
     context.audience.show(&done, |_| {
@@ -165,6 +173,18 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments
             format!("opened the existing repository in {place} as {name}: see `weft backup list {name}`")
         }
     })
+}
+
+/// False without a cluster, which `init` does not need.
+fn is_known_as_another(context: Context<'_>, name: &str, identity: &str) -> bool {
+    let Ok(sessions) = Sessions::new(context, "weft backup") else { return false };
+    let mut is_known = false;
+    let _ = sessions.in_each(None, async |_, volume| {
+        let all = Backup::all(volume).await?;
+        is_known |= all.iter().any(|backup| backup.repository == name && backup.check_repository(identity).is_err());
+        Ok(())
+    });
+    is_known
 }
 
 fn location_of(arguments: &Arguments) -> Outcome<Location> {

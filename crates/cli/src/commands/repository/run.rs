@@ -329,7 +329,7 @@ pub fn schedule(context: Context<'_>, directory: Directory<'_>, arguments: &Sche
         links::warn_of_outside(volume, &place.path, "is not backed up").await;
         context.audience.show(&StatusRow::of(&place.volume, volume, backup).await?, |_| {
             let every = show_times(*every, at.as_ref());
-            format!("{place} is backed up to {name} every {every} {keeps}\nenable the timer on this machine: systemctl enable --now weft-backup.timer")
+            format!("{place} is backed up to {name} every {every} {keeps}\nthe schedule is stored on this machine: for redundancy, set it up on two\nunless `weft cluster deploy` has, enable the timer on this machine: systemctl enable --now weft-backup.timer")
         })
     })
 }
