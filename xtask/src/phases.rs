@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+const LOWEST_PRIORITY: i32 = 19;
+
 pub struct Phases {
     began: Instant,
     ended: Vec<Phase>,
@@ -18,9 +20,24 @@ impl Phases {
         Self { began: Instant::now(), ended: Vec::new() }
     }
 
-    /// Adds phases that ran beside these.
-    pub fn extend(&mut self, other: Self) {
-        self.ended.extend(other.ended);
+    /// Runs `foreground`, and meanwhile the phase `name` on the processor time that is left. That suits the simulator, which reads no clock.
+    pub fn run_beside(
+        &mut self,
+        name: &'static str,
+        background: impl FnOnce() -> Result<(), String> + Send,
+        foreground: impl FnOnce(&mut Self),
+    ) {
+        std::thread::scope(|scope| {
+            let beside = scope.spawn(|| {
+                // On Linux this lowers the priority of this thread alone, and of what it starts. If it is refused, the tests still hold.
+                let _ = rustix::process::nice(LOWEST_PRIORITY);
+                let mut phases = Self::new();
+                phases.run(name, background);
+                phases.ended
+            });
+            foreground(self);
+            self.ended.extend(beside.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+        });
     }
 
     /// Runs one phase, and returns whether it passed.
@@ -56,6 +73,17 @@ fn minutes(time: Duration) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_phase_that_fails_in_the_background_fails_the_run() {
+        let mut phases = Phases::new();
+        phases.run_beside(
+            "simulator",
+            || Err("a seed".to_owned()),
+            |phases| assert!(phases.run("clusters", || Ok(()))),
+        );
+        assert_eq!(phases.report(), Err("simulator: a seed".to_owned()));
+    }
 
     #[test]
     fn a_failed_phase_fails_the_run_although_a_later_one_passes() {

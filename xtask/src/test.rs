@@ -86,6 +86,11 @@ pub fn clippy() -> Command {
     command
 }
 
+fn run_with(environment: &[(&'static str, PathBuf)], tests: &mut Command) -> Result<(), String> {
+    run(tests.envs(environment.iter().cloned()))
+        .map_err(|_| "not all tests passed; the output above names them".to_owned())
+}
+
 struct TestRun {
     phases: Phases,
     notes: NotesFile,
@@ -114,9 +119,7 @@ impl TestRun {
     }
 
     fn test(&mut self, name: &'static str, command: &mut Command) -> bool {
-        command.envs(self.environment.iter().cloned());
-        self.phases
-            .run(name, || run(command).map_err(|_| "not all tests passed; the output above names them".to_owned()))
+        self.phases.run(name, || run_with(&self.environment, command))
     }
 
     /// Returns whether it could be built.
@@ -140,8 +143,14 @@ impl TestRun {
         if !self.prepare("packages and build of the second tier", Tier::Second, || build.programs()) {
             return;
         }
-        self.test("simulator", &mut build.nextest(&format!("{SIMULATOR} - {FULL_TIER}")));
-        self.test("clusters of the second tier", &mut build.nextest(&format!("{SECOND_TIER} - {FULL_TIER}")));
+        let test = |tier: &str| run_with(&self.environment, &mut build.nextest(&format!("{tier} - {FULL_TIER}")));
+        self.phases.run_beside(
+            "beside those, simulator",
+            || test(SIMULATOR),
+            |phases| {
+                phases.run("clusters of the second tier", || test(SECOND_TIER));
+            },
+        );
         self.phases.run("no test skipped, and every planted bug caught", || {
             let (notes, list) = (self.notes.read()?, target_directory().join("planted-bugs.txt"));
             notes.require_no_skip()?;

@@ -30,7 +30,6 @@ use std::path::{Path, PathBuf};
 const JEPSEN: JepsenArguments = JepsenArguments { seconds: 60, seed: 1 };
 /// An even seed begins on an earlier release.
 const LIFETIME_SEED: u64 = 4;
-const LOWEST_PRIORITY: i32 = 19;
 
 #[derive(Clone, Copy)]
 pub enum Start {
@@ -63,16 +62,15 @@ pub fn run_gate(start: Start) -> Result<(), String> {
     };
     let program = inputs::of_program(&checked_weft())?;
     let gate = Gate { record, sources, program, notes: NotesFile::create()?, suites: posix_suite::ensure() };
-    std::thread::scope(|scope| {
-        let simulator = scope.spawn(|| gate.simulate_on_idle_processors());
+    let simulator = || gate.test(Build::Simulator, "all()");
+    phases.run_beside("beside those, simulator: seeds, coverage and planted bugs", simulator, |phases| {
         phases.run("tests of the crates, with time limits", || gate.test(Build::Quick, &format!("all() - {CLUSTERS}")));
         phases.run("clusters of all tiers, with time limits", || gate.test(Build::Checked, CLUSTERS));
         let compose_files = ["docker-compose.yml", "xtask/src/compose.rs"];
-        gate.once(&mut phases, "docker-compose.yml", &compose_files, || compose::run_with(&checked_weft()));
+        gate.once(phases, "docker-compose.yml", &compose_files, || compose::run_with(&checked_weft()));
         let rig = ["jepsen/", "tests/src/", "crates/history/", "xtask/src/lifetime.rs", file!()];
-        gate.once(&mut phases, "jepsen", &rig, || run_jepsen(&JEPSEN));
-        gate.once(&mut phases, "lifetime", &rig, || run_lifetime(&lifetime));
-        phases.extend(simulator.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+        gate.once(phases, "jepsen", &rig, || run_jepsen(&JEPSEN));
+        gate.once(phases, "lifetime", &rig, || run_lifetime(&lifetime));
     });
     phases.run("no test skipped", || gate.notes.read()?.require_no_skip());
     phases.report().map_err(|why| format!("{why}\n`cargo xtask test --full --resume` runs what has not passed"))?;
@@ -91,16 +89,6 @@ fn check_machine() -> Result<(), String> {
 }
 
 impl Gate {
-    /// The simulator reads no clock, so it can use the processor time that the clusters leave.
-    fn simulate_on_idle_processors(&self) -> Phases {
-        // On Linux this lowers the priority of this thread alone, and of what it starts. If it is refused, the tests still hold.
-        let _ = rustix::process::nice(LOWEST_PRIORITY);
-        let mut phases = Phases::new();
-        phases
-            .run("beside those, simulator: seeds, coverage and planted bugs", || self.test(Build::Simulator, "all()"));
-        phases
-    }
-
     /// Every phase lets cargo build, which picks up edits made during the run.
     fn require_same_program(&self) -> Result<(), String> {
         let is_same = inputs::of_program(&checked_weft())? == self.program;
