@@ -27,7 +27,7 @@ fn sources() -> Vec<(PathBuf, String)> {
 }
 
 fn pages() -> Vec<(PathBuf, String)> {
-    files(&["docs", "README.md"], ".md")
+    files(&["docs", "README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"], ".md")
 }
 
 /// The rules by number, each with its text.
@@ -155,6 +155,45 @@ fn every_decision_and_page_that_is_named_exists() {
             let is_ours = !target.is_empty() && !target.contains("://");
             assert!(!is_ours || path.parent().unwrap().join(target).exists(), "{} links to {target}", path.display());
         }
+    }
+}
+
+fn anchors(page: &str) -> Vec<String> {
+    let headings = page.lines().filter_map(|line| line.strip_prefix('#')?.trim_start_matches('#').strip_prefix(' '));
+    let is_dropped = |c: char| !c.is_alphanumeric() && !"-_".contains(c);
+    headings.map(|heading| heading.to_lowercase().replace(' ', "-").replace(is_dropped, "")).collect()
+}
+
+#[test]
+fn every_section_that_is_linked_exists() {
+    let mut missing = Vec::new();
+    for (path, text) in pages() {
+        let links = text.split("](").skip(1).filter_map(|rest| rest.split_once(')')?.0.split_once('#'));
+        for (page, anchor) in links.filter(|(page, _)| !page.contains("://")) {
+            let target = if page.is_empty() { path.clone() } else { path.with_file_name(page) };
+            if !anchors(&fs::read_to_string(target).unwrap()).iter().any(|own| own == anchor) {
+                missing.push(format!("{}: {page}#{anchor}", path.display()));
+            }
+        }
+    }
+    assert_eq!(missing, Vec::<String>::new());
+}
+
+#[test]
+fn the_index_leads_to_every_page_of_the_manual() {
+    let manual = workspace().join("docs");
+    let index = fs::read_to_string(manual.join("INDEX.md")).unwrap();
+    for (path, _) in pages().iter().filter(|(path, _)| path.parent() == Some(&manual)) {
+        let name = path.file_name().unwrap().to_string_lossy();
+        assert!(name == "INDEX.md" || index.contains(&format!("]({name}")), "INDEX.md lacks {name}");
+    }
+}
+
+#[test]
+fn every_source_file_that_the_architecture_names_exists() {
+    let page = fs::read_to_string(workspace().join("docs/internals/ARCHITECTURE.md")).unwrap();
+    for path in page.split('`').filter(|part| part.contains("/src/") && !part.contains(' ')) {
+        assert!(workspace().join("crates").join(path.trim_start_matches("crates/")).exists(), "{path}");
     }
 }
 

@@ -4,6 +4,7 @@
 
 mod hypervisors;
 mod load;
+mod recovery;
 mod site;
 
 use load::{Guest, IscsiClient};

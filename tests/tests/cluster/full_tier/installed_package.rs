@@ -1,4 +1,4 @@
-//! Three Debian machines with nothing but QEMU and the package become a cluster as docs/OPERATIONS.md says, run a VM, and are one after a loss of power.
+//! Three Debian machines with nothing but QEMU and the package become a cluster as docs/INSTALL.md says, run a VM, and are one after a loss of power.
 //!
 //! Machines are containers with a systemd of their own. `cargo xtask package --test` builds the package and runs this.
 
