@@ -122,6 +122,14 @@ pub(super) fn check_no_stray_replicas(cluster: &Cluster) -> Result<(), String> {
     Ok(())
 }
 
+/// After a power loss, the simulated disk may keep the removal of a directory and undo an earlier unlink in it. No file system has such a file.
+fn is_reachable(disk: &SimDisk, path: &str) -> bool {
+    let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
+    let is_listed =
+        weft_store::Disk::list(disk, parent).is_ok_and(|entries| entries.iter().any(|entry| entry.name == name));
+    is_listed && (parent.is_empty() || is_reachable(disk, parent))
+}
+
 /// Whether the group has all its replicas up to date on other disks.
 fn can_spare(map: &ClusterMap, pg: PgId, disk: DiskId) -> bool {
     let live = Liveness::of_map(map);
@@ -175,7 +183,7 @@ pub fn check_no_empty_files(disk: &SimDisk, store: &mut Store<SimDisk>) -> Resul
         Ok::<_, weft_store::StoreError>((known, empty, without_room))
     };
     let (known, empty, without_room) = look().map_err(|error| error.to_string())?;
-    let files = disk.files().iter().filter(|file| is_chunk_file(file)).count();
+    let files = disk.files().iter().filter(|file| is_chunk_file(file) && is_reachable(disk, file)).count();
     if files != known {
         return Err(format!("{files} chunk files are there for {known} chunks"));
     }
