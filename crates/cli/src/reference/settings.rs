@@ -151,7 +151,9 @@ fn check_variables_are_listed(path: &Path) {
     if path.is_dir() {
         fs::read_dir(path).unwrap().for_each(|entry| check_variables_are_listed(&entry.unwrap().path()));
     } else if path.extension().is_some_and(|extension| extension == "rs") {
-        for text in fs::read_to_string(path).unwrap().split('"').filter(|text| text.starts_with("WEFT_")) {
+        // What the compiler reads is no setting of the program.
+        let source = fs::read_to_string(path).unwrap().replace("option_env!(\"WEFT_", "option_env!(\"");
+        for text in source.split('"').filter(|text| text.starts_with("WEFT_")) {
             let name = text.split_once('=').map_or(text, |(name, _)| name);
             let is_listed = ENVIRONMENT.iter().any(|(listed, _)| *listed == name);
             assert!(is_listed, "{} uses {name}, which has no description in ENVIRONMENT", path.display());
