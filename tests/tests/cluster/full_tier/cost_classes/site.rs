@@ -116,10 +116,6 @@ impl Site {
     pub(super) fn measure(&self, row: &Row) -> Result<Cost, String> {
         let before = Counts::of(&self.cluster);
         let command_kib = self.run(row)?;
-        if row.class == Class::Data && row.name.contains("delete") {
-            // The leader's next round prunes the layers that a deleted clone has shared, which must not count for the next row.
-            std::thread::sleep(weft_types::limits::PRUNE_WRITTEN);
-        }
         let has_written =
             Counts::of(&self.cluster).since(&before, "appended_entries").iter().any(|entries| *entries > 0);
         if row.class == Class::Change || row.class != Class::Constant && (has_written || row.name.contains("delete")) {
