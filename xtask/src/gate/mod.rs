@@ -28,6 +28,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 const JEPSEN: JepsenArguments = JepsenArguments { seconds: 60, seed: 1 };
+/// Of the store's crash histories, on the simulated disk and on real files. The first tier runs only the first few.
+const STORE_SEEDS: [(&str, &str); 2] = [("WEFT_STORE_SEEDS", "150"), ("WEFT_CRASH_SEEDS", "2")];
 /// An even seed begins on an earlier release.
 const LIFETIME_SEED: u64 = 4;
 
@@ -143,6 +145,7 @@ impl Gate {
         }
         command
             .env(TIME_LIMITS_VARIABLE, "1")
+            .envs(STORE_SEEDS)
             .env(test_notes::FILE_VARIABLE, &self.notes.0)
             .envs(self.suites.iter().cloned());
         let mut recorded = Ok(());

@@ -248,9 +248,8 @@ async fn images(deaf_to_directories: bool, mutant: Option<Mutant>) -> Vec<Image>
     self::recorder().take().unwrap().images
 }
 
-/// The images that do not come back as they have to, each with why.
-async fn all_wrong(images: Vec<Image>) -> Vec<String> {
-    let mut wrong = Vec::new();
+/// The first image that does not come back as it has to, and why.
+async fn first_wrong(images: Vec<Image>) -> Option<String> {
     for image in images {
         let mut config = config(image.directory.path(), NODE);
         if image.power_lost {
@@ -267,11 +266,11 @@ async fn all_wrong(images: Vec<Image>) -> Vec<String> {
         });
         match opened.await {
             Ok(Ok(())) => {}
-            Ok(Err(why)) => wrong.push(format!("{here}: {why}")),
-            Err(panicked) => wrong.push(format!("{here}: {panicked}")),
+            Ok(Err(why)) => return Some(format!("{here}: {why}")),
+            Err(panicked) => return Some(format!("{here}: {panicked}")),
         }
     }
-    wrong
+    None
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -285,23 +284,22 @@ async fn a_crash_between_any_two_writes_leaves_a_state_that_opens_with_all_that_
     }
     assert!(calls.iter().any(|call| call.contains("applied-")), "nothing of sled");
     assert!(calls.iter().any(|call| call.contains("snapshot.weft")), "nothing of the snapshot");
-    assert_eq!(all_wrong(images).await, Vec::<String>::new());
+    assert_eq!(first_wrong(images).await, None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_whose_directory_is_not_synced_is_noticed() {
     let _turn = TURN.lock().await;
     let images = images(true, None).await;
-    let wrong = all_wrong(images).await;
-    assert!(wrong.first().is_some_and(|first| first.contains("power lost: true")), "{wrong:?}");
+    let wrong = first_wrong(images).await;
+    assert!(wrong.as_ref().is_some_and(|first| first.contains("power lost: true")), "{wrong:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mark_that_is_written_before_its_state_is_noticed() {
     let _turn = TURN.lock().await;
-    let images = images(false, Some(Mutant::MarkBeforeState)).await;
-    let wrong = all_wrong(images).await;
-    // Not the first one: sled writes in a thread of its own, and a snapshot that is written meanwhile has its images too.
-    let in_between = |image: &String| image.contains("applied-") && image.contains("power lost: false");
-    assert!(wrong.iter().any(in_between), "{wrong:?}");
+    let mut images = images(false, Some(Mutant::MarkBeforeState)).await;
+    // sled writes in a thread of its own, and a snapshot that is written meanwhile has its images too.
+    images.retain(|image| image.before.contains("applied-") && !image.power_lost);
+    assert!(first_wrong(images).await.is_some());
 }

@@ -34,8 +34,12 @@ pub fn run_on(mut world: World, seed: u64) -> Check {
     Ok(())
 }
 
+/// A search for a planted bug ends with the first seed that shows it, so every tier can afford all of these.
+pub const SEEDS_FOR_A_BUG: u64 = 150;
+
+/// The full tier asks for more.
 pub fn seeds() -> u64 {
-    std::env::var("WEFT_STORE_SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(150)
+    std::env::var("WEFT_STORE_SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(30)
 }
 
 #[test]
@@ -81,7 +85,7 @@ mod full_tier {
 
 /// Runs seeds until the bug shows: as a wrong state, or as an assertion that fails.
 fn caught(mutant: Mutant) -> bool {
-    (0..seeds() * 4).any(|seed| {
+    (0..SEEDS_FOR_A_BUG * 4).any(|seed| {
         let outcome = std::panic::catch_unwind(|| run(seed, Some(mutant)));
         !matches!(outcome, Ok(Ok(())))
     })

@@ -1,6 +1,6 @@
 //! Writes that are left to another thread (design 6.2), against the model.
 
-use super::crash::seeds;
+use super::crash::{SEEDS_FOR_A_BUG, seeds};
 use super::model::{Check, World, chunk, fresh, pg, reopen, write};
 use crate::disk::Disk;
 use crate::fault::{PowerLoss, Random, SimDisk};
@@ -85,7 +85,7 @@ fn planted_bugs_of_deferred_writes_are_caught() {
     for mutant in [Mutant::ReadPastBacklog, Mutant::SyncPastBacklog, Mutant::ApplyUnwritten, Mutant::RescueWithoutMark]
     {
         let fails = |seed| !matches!(std::panic::catch_unwind(|| holds(seed, Some(mutant))), Ok(Ok(())));
-        assert!((0..seeds()).any(fails), "{mutant:?}");
+        assert!((0..SEEDS_FOR_A_BUG).any(fails), "{mutant:?}");
     }
 }
 

@@ -1,6 +1,6 @@
 //! Writes that go past the journal (design 6.1), and entries that wait for the end of a turn.
 
-use super::crash::{run_on, seeds};
+use super::crash::{SEEDS_FOR_A_BUG, run_on, seeds};
 use super::model::{BLOCKS, Check, World, block_bytes, chunk, entry, fresh, pg, reopen, write};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::{PowerLoss, SimDisk};
@@ -186,7 +186,7 @@ fn planted_bugs_of_direct_writes_are_caught() {
     use Mutant::{AdoptPart, ForgetAdoption, SkipIncomingNames, SkipIncomingSync, TrustIncoming};
     for mutant in [SkipIncomingSync, SkipIncomingNames, TrustIncoming, AdoptPart, ForgetAdoption] {
         let fails = |seed| !matches!(std::panic::catch_unwind(|| holds(seed, Some(mutant))), Ok(Ok(())));
-        assert!((0..seeds()).any(fails), "{mutant:?}");
+        assert!((0..SEEDS_FOR_A_BUG).any(fails), "{mutant:?}");
     }
 }
 

@@ -147,8 +147,9 @@ fn crash_everywhere(seed: u64, mutant: Option<Mutant>, samples: u64) -> Result<u
     Ok(tried)
 }
 
+/// The full tier asks for more.
 fn seeds() -> u64 {
-    std::env::var("WEFT_CRASH_SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(2)
+    std::env::var("WEFT_CRASH_SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(1)
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::assert_no_leaks;
 use crate::fault::{PowerLoss, Random, SimDisk};
 use crate::mutants::plant;
-use crate::tests::crash::seeds;
+use crate::tests::crash::{SEEDS_FOR_A_BUG, seeds};
 use crate::tests::model::{World, on_slots};
 use crate::{Disk, Geometry, Mutant, StoreConfig};
 
@@ -121,6 +121,6 @@ fn the_histories_catch_the_planted_bugs_of_slots() {
     for (mutant, start) in with_slots.map(|mutant| (mutant, Start::WithSlots)).into_iter().chain(converting) {
         plant(Some(mutant));
         let fails = |seed| std::panic::catch_unwind(|| run(seed, start, mutant == AdoptWhileUnapplied)).is_err();
-        assert!((0..seeds()).any(fails), "{mutant:?} is not caught");
+        assert!((0..SEEDS_FOR_A_BUG).any(fails), "{mutant:?} is not caught");
     }
 }
