@@ -17,6 +17,9 @@ use weft_types::{ErrorKind, InodeNumber, LockOwner};
 /// only for reading: it is what ends the locks of a process.
 const OPEN_FLAGS: FopenFlags = FopenFlags::FOPEN_DIRECT_IO.union(FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES);
 
+/// The kernel's `__FMODE_EXEC`.
+const FOR_EXECUTION: i32 = 0x20;
+
 fn access(flags: OpenFlags) -> Access {
     match flags.acc_mode() {
         OpenAccMode::O_RDONLY => Access::Read,
@@ -39,6 +42,12 @@ pub struct Create {
 }
 
 impl Server {
+    /// For `O_RDONLY | O_TRUNC`, the kernel looks for a running program only after the mount has emptied the file.
+    pub fn would_empty_a_program(&self, inode: InodeNumber, flags: OpenFlags) -> bool {
+        matches!((access(flags), contents(flags)), (Access::Read, OpenContents::Truncate))
+            && self.handles.files().iter().any(|open| open.is_program.get() && open.file.inode() == inode)
+    }
+
     /// # Errors
     /// As the client's; a file that is gone is to be looked up again.
     pub async fn open(
@@ -49,6 +58,7 @@ impl Server {
         let file = self.client.open(inode, access(flags), contents(flags)).await.map_err(look_again)?;
         self.show_size(inode, file.size_bytes()).await;
         let handle = self.handles.add_file(file);
+        self.handles.file(handle)?.is_program.set(flags.0 & FOR_EXECUTION != 0);
         self.log_file(handle, access(flags));
         if contents(flags) == OpenContents::Truncate {
             self.handles.emptied(inode);

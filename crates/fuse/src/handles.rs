@@ -19,6 +19,8 @@ pub struct OpenFile {
     /// Shared by all handles of the inode.
     pub kernel_size: Rc<RefCell<KernelSize>>,
     pub used: Rc<Used>,
+    /// The kernel opened it to run it. A process that takes over the mount does not learn this.
+    pub is_program: Cell<bool>,
 }
 
 /// Handles by which the kernel names what is open, and what it believes of sizes.
@@ -74,7 +76,7 @@ impl Handles {
             kernel_size.borrow_mut().told(file.size_bytes());
         }
         let used = self.uses.of(file.inode());
-        let open = OpenFile { file, rollback: RefCell::default(), kernel_size, used };
+        let open = OpenFile { file, rollback: RefCell::default(), kernel_size, used, is_program: Cell::new(false) };
         self.files.borrow_mut().insert(number, Rc::new(open));
         fuser::FileHandle(number)
     }
@@ -193,7 +195,7 @@ impl Handles {
     pub fn add_file_again(&self, number: u64, file: FileHandle) {
         let kernel_size = self.kernel_size(file.inode());
         let used = self.uses.of(file.inode());
-        let open = OpenFile { file, rollback: RefCell::default(), kernel_size, used };
+        let open = OpenFile { file, rollback: RefCell::default(), kernel_size, used, is_program: Cell::new(false) };
         self.files.borrow_mut().insert(number, Rc::new(open));
     }
 

@@ -39,7 +39,7 @@ impl Answer {
         self.device.answer(&[&self.header(bytes.len(), 0), bytes]);
     }
 
-    fn error(mut self, errno: i32) {
+    pub fn error(mut self, errno: i32) {
         self.given = true;
         self.device.answer(&[&self.header(0, errno)]);
     }

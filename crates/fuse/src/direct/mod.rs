@@ -136,6 +136,9 @@ pub fn serve(server: &Rc<Server>, device: &Rc<Device>, request: Request<'_>) {
                 answer.with_xattr(value.await, room_bytes);
             });
         }
+        Operation::Open { inode, flags } if server.would_empty_a_program(inode, OpenFlags(flags)) => {
+            answer.error(libc::ETXTBSY);
+        }
         Operation::Open { inode, flags } => server.spawn("open", move |server| async move {
             let flags = OpenFlags(flags);
             let opened = async {

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{BufRead, BufReader, Write};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Instant;
@@ -16,7 +16,8 @@ const ROWS_BEFORE_KILL: u64 = 25;
 fn programs_work_on_the_mount_as_on_a_local_disk() {
     let cluster = Cluster::start();
     type Subject = fn(&Path);
-    let subjects: [(&str, Subject); 5] = [
+    let subjects: [(&str, Subject); 6] = [
+        ("busy", a_running_program_is_not_emptied),
         ("git", a_repository_is_cloned_built_and_its_program_runs),
         ("sqlite", what_sqlite_committed_survives_its_kill),
         ("tar", a_sparse_file_comes_out_of_an_archive_sparse),
@@ -40,6 +41,16 @@ fn git(directory: &Path, words: &[&str]) -> String {
     // Whoever runs the tests may have settings of their own.
     command.env("GIT_CONFIG_NOSYSTEM", "1").env("GIT_CONFIG_GLOBAL", "/dev/null");
     run(command.arg("-C").arg(directory).args(identity).args(words))
+}
+
+fn a_running_program_is_not_emptied(room: &Path) {
+    let program = room.join("cat");
+    let length_bytes = fs::copy("/bin/cat", &program).unwrap();
+    let mut running = Command::new(&program).stdin(Stdio::piped()).spawn().unwrap();
+    let refusal = OpenOptions::new().read(true).custom_flags(libc::O_TRUNC).open(&program).unwrap_err();
+    assert_eq!(refusal.raw_os_error(), Some(libc::ETXTBSY));
+    assert_eq!(fs::read(&program).unwrap().len() as u64, length_bytes);
+    assert!(running.wait().unwrap().success());
 }
 
 fn a_repository_is_cloned_built_and_its_program_runs(room: &Path) {
