@@ -231,6 +231,9 @@ impl Endpoint {
                 let accepting = accept_one(incoming, (transport, papers, offer), windows, hello, handler);
                 match tokio::time::timeout(HANDSHAKE_TIMEOUT, accepting).await {
                     Ok(Ok(connection)) => recheck.include(&connection),
+                    Ok(Err(error @ ConnectError::Closed(crate::CloseReason::Peer(_)))) => {
+                        tracing::debug!(%from, %error, "a peer left during the handshake");
+                    }
                     Ok(Err(error)) => tracing::info!(%from, %error, "turned a peer away"),
                     Err(_) => tracing::info!(%from, "a peer did not finish its handshake in time"),
                 }

@@ -125,7 +125,13 @@ impl Listener {
         tokio::task::spawn_local(async move {
             let greeted = tokio::time::timeout(SETUP_TIMEOUT, greet(socket, tls, &offers)).await;
             if let Err(error) = greeted.unwrap_or_else(|late| Err(late.into())) {
-                tracing::info!(%from, %error, "turned a TCP connection away");
+                use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+                // A command that another node has answered ends without waiting for this one.
+                if matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof) {
+                    tracing::debug!(%from, %error, "a peer left during the TCP handshake");
+                } else {
+                    tracing::info!(%from, %error, "turned a TCP connection away");
+                }
             }
         });
     }
