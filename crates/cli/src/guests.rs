@@ -178,5 +178,31 @@ async fn thawed(host: &str, holder: Child) -> Outcome {
     }
     let said = String::from_utf8_lossy(&output.stderr);
     let said = said.lines().last().map(|line| line.trim_start_matches("weft: ").replace(char::is_control, " "));
+    let said = said.map(|line| with_remedy(line, host, &weft_client::host_name()));
     Err(Failure::failed(said.unwrap_or_else(|| format!("`weft guest freeze` ended with {}", output.status))))
+}
+
+/// Health shows this on every machine, so it names the one on which ssh has failed.
+fn with_remedy(said: String, host: &str, here: &str) -> String {
+    let remedy = if said.starts_with("Host key verification failed") {
+        format!("run `ssh {host} true` and accept its key, after `ssh-keygen -R {host}` if it was reinstalled")
+    } else if said.contains("Permission denied (publickey") {
+        format!("run `ssh-copy-id {host}`")
+    } else {
+        return said;
+    };
+    format!("{}: as root on {here}, {remedy}", said.trim_end_matches(['.', ' ']))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::with_remedy;
+
+    #[test]
+    fn a_refusal_by_ssh_says_what_to_type_and_where() {
+        let told = |said: &str| with_remedy(said.to_owned(), "node2", "node1");
+        assert!(told("Host key verification failed.").contains("failed: as root on node1, run `ssh node2 true`"));
+        assert!(told("root@node2: Permission denied (publickey,password).").ends_with("run `ssh-copy-id node2`"));
+        assert_eq!(told("virsh: Permission denied (os error 13)"), "virsh: Permission denied (os error 13)");
+    }
 }

@@ -2,7 +2,7 @@
 
 use crate::finding::{Finding, Severity};
 use crate::observation::Observation;
-use crate::verdict::{disk_name, name_of, names_of, of_disk};
+use crate::verdict::{disk_name, name_of, names_of, of_disk, report_of};
 use weft_proto::sickness::{Quarantine, QuarantineStage, Suspect, Symptom};
 use weft_types::map::{DiskState, NodeState};
 use weft_types::{DiskId, NodeId};
@@ -116,10 +116,17 @@ fn of_outages(observed: &Observation) -> impl Iterator<Item = Finding> {
 fn of_cuts(observed: &Observation) -> impl Iterator<Item = Finding> {
     let map = &observed.status.map;
     let pairs = observed.sickness.cut_pairs.iter().map(|(one, other)| {
+        // A node that has just died answers no probe either, and the map lists it as live until its lease ends.
+        let silent = names_of(map, [*one, *other].into_iter().filter(|node| report_of(observed, *node).is_none()));
         let (names, one, other) = (names_of(map, [*one, *other]), name_of(map, *one), name_of(map, *other));
-        let what = format!(
-            "{one} and {other} are both up and cannot reach each other: check the switches and firewalls between them"
-        );
+        let what = if silent.is_empty() || observed.is_partial() {
+            format!("{one} and {other} cannot reach each other: check the switches and firewalls between them")
+        } else {
+            format!(
+                "{one} and {other} cannot reach each other, and this machine has no answer from {silent} either: check \
+                 whether the node runs, then the switches and firewalls"
+            )
+        };
         Finding::new(Severity::Warning, format!("link between {names}"), what).on(&names)
     });
     let hosts = observed.sickness.relayed.iter().filter_map(|(session, nodes)| {
@@ -134,4 +141,18 @@ fn of_cuts(observed: &Observation) -> impl Iterator<Item = Finding> {
         Some(Finding::new(Severity::Warning, key, what).on(&names).at(&mount.mount_point))
     });
     pairs.chain(hosts)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::verdict::tests::with_volume;
+
+    #[test]
+    fn a_silent_node_is_suspected_before_the_network() {
+        let mut observed = with_volume(3, |observed| observed.sickness.cut_pairs = vec![(NodeId(1), NodeId(3))]);
+        assert!(findings(&observed)[0].what.contains("each other: check the switches"));
+        observed.reports.retain(|(node, _)| *node != NodeId(3));
+        assert!(findings(&observed)[0].what.contains("no answer from box3 either: check whether the node runs"));
+    }
 }

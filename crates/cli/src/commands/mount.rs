@@ -167,7 +167,7 @@ impl Settings {
 fn memory(text: &str) -> Result<MemoryLimit, String> {
     let (least, most) = (MemoryLimit::LEAST_MIB, MemoryLimit::MOST_MIB);
     let limit = units::parse_mebibytes(text).ok().and_then(MemoryLimit::from_mib);
-    limit.ok_or_else(|| format!("needs a number of MiB from {least} to {most}"))
+    limit.ok_or_else(|| format!("needs a number of MiB from {least} to {most}, as in 256, 256MiB or 1GiB"))
 }
 
 /// # Errors
