@@ -50,8 +50,8 @@ pub fn run_tests(arguments: &TestArguments) -> Result<(), String> {
     let mut run = TestRun::new()?;
     if arguments.name.is_some() || arguments.package.is_some() {
         run.selected(arguments)?;
-    } else {
-        run.first_tier();
+    } else if run.prepare("packages and build", Tier::First, || Build::Quick.programs()) {
+        first_tier(&mut run.phases, &run.environment);
     }
     run.notes.read()?.skipped.iter().for_each(|skipped| println!("skipped: {skipped}"));
     run.phases.report()
@@ -72,8 +72,8 @@ pub fn run_ci() -> Result<(), String> {
         let mut test_run = TestRun::new()?;
         let is_clean = test_run.phases.run("format", || run(cargo().args(["fmt", "--all", "--check"])))
             && test_run.phases.run("clippy", || run(clippy().args(["--", "-D", "warnings"])));
-        if is_clean && test_run.first_tier() {
-            test_run.second_tier();
+        if is_clean {
+            test_run.first_two_tiers();
         }
         test_run.phases.report()
     })
@@ -89,6 +89,18 @@ pub fn clippy() -> Command {
 fn run_with(environment: &[(&'static str, PathBuf)], tests: &mut Command) -> Result<(), String> {
     run(tests.envs(environment.iter().cloned()))
         .map_err(|_| "not all tests passed; the output above names them".to_owned())
+}
+
+fn first_tier(phases: &mut Phases, environment: &[(&'static str, PathBuf)]) {
+    let mut test = |name, command: &mut Command| phases.run(name, || run_with(environment, command));
+    if has_nextest() {
+        let later = format!("{SECOND_TIER} - {FULL_TIER}");
+        test("tests of the crates", &mut Build::Quick.nextest(&format!("all() - {CLUSTERS} - {later}")));
+        test("clusters of the first tier", &mut Build::Quick.nextest(&format!("{CLUSTERS} - {later}")));
+    } else {
+        let later = ["--skip", "second_tier::", "--skip", "full_tier::"];
+        test("tests of the crates, and clusters", Build::Quick.cargo_test().args(later));
+    }
 }
 
 struct TestRun {
@@ -122,33 +134,20 @@ impl TestRun {
         self.phases.run(name, || run_with(&self.environment, command))
     }
 
-    /// Returns whether it could be built.
-    fn first_tier(&mut self) -> bool {
-        if !self.prepare("packages and build", Tier::First, || Build::Quick.programs()) {
-            return false;
-        }
-        if has_nextest() {
-            let later = format!("{SECOND_TIER} - {FULL_TIER}");
-            self.test("tests of the crates", &mut Build::Quick.nextest(&format!("all() - {CLUSTERS} - {later}")));
-            self.test("clusters of the first tier", &mut Build::Quick.nextest(&format!("{CLUSTERS} - {later}")));
-        } else {
-            let later = ["--skip", "second_tier::", "--skip", "full_tier::"];
-            self.test("tests of the crates, and clusters", Build::Quick.cargo_test().args(later));
-        }
-        true
-    }
-
-    fn second_tier(&mut self) {
+    fn first_two_tiers(&mut self) {
         let build = Build::WithSimulator;
-        if !self.prepare("packages and build of the second tier", Tier::Second, || build.programs()) {
+        if !self.prepare("packages and build", Tier::Second, || build.programs().and_then(|()| Build::Quick.programs()))
+        {
             return;
         }
-        let test = |tier: &str| run_with(&self.environment, &mut build.nextest(&format!("{tier} - {FULL_TIER}")));
+        let tests = |tier: &str| build.nextest(&format!("{tier} - {FULL_TIER}"));
         self.phases.run_beside(
             "beside those, simulator",
-            || test(SIMULATOR),
+            // Its tests may get no processor for minutes, which must not count as a hang.
+            || run_with(&self.environment, tests(SIMULATOR).args(["--profile", "beside"])),
             |phases| {
-                phases.run("clusters of the second tier", || test(SECOND_TIER));
+                first_tier(phases, &self.environment);
+                phases.run("clusters of the second tier", || run_with(&self.environment, &mut tests(SECOND_TIER)));
             },
         );
         self.phases.run("no test skipped, and every planted bug caught", || {

@@ -182,6 +182,13 @@ async fn a_flood_of_writes() -> Result<(), String> {
     });
     let mut unanswered = Vec::new();
     for write in writes.collect::<Vec<_>>() {
+        while !write.is_finished() {
+            // Its writes would wait for two minutes.
+            if let Some(event) = cluster.events().into_iter().find(|event| event.contains("given up")) {
+                return Err(event);
+            }
+            sleep(Duration::from_millis(20)).await;
+        }
         unanswered.extend(write.await.unwrap().err());
     }
     let told = cluster.events();
