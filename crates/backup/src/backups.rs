@@ -13,9 +13,12 @@ use crate::status::Stored;
 use crate::time_of_day::TimeOfDay;
 use jiff::{Timestamp, Unit};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use weft_volume::{Snapshot, SnapshotMark, Volume};
 
 const KEEPER: &str = "backup-";
+/// A container may have a new host name for each run.
+const MAX_HOSTS: usize = 16;
 
 /// The backups of one path in one repository.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize, Debug)]
@@ -41,6 +44,9 @@ pub struct Backup {
     /// When all this was last compared with the repository.
     #[serde(default)]
     pub compared_milliseconds: Option<i64>,
+    /// The machines that have its schedule. `None` is unknown: a run of an earlier release drops the field.
+    #[serde(default)]
+    pub hosts: Option<BTreeSet<String>>,
 }
 
 /// How far a schedule has got with reading its backups back.
@@ -126,6 +132,26 @@ impl Backup {
             Some(known) if known != id => Err(Error::OtherRepository(self.repository.clone())),
             _ => Ok(()),
         }
+    }
+
+    pub fn add_host(&mut self, host: String) {
+        let hosts = self.hosts.get_or_insert_default();
+        if hosts.len() < MAX_HOSTS {
+            hosts.insert(host);
+        }
+    }
+
+    /// Forgets the machine of a removed node. Either name may lack its domain. If the machine still runs the schedule, it adds itself again.
+    pub fn remove_host(&mut self, node: &str) {
+        let is_short_for = |short: &str, long: &str| long.split('.').next() == Some(short);
+        if let Some(hosts) = &mut self.hosts {
+            hosts.retain(|host| !(host == node || is_short_for(host, node) || is_short_for(node, host)));
+        }
+    }
+
+    #[must_use]
+    pub fn has_lost_schedule(&self) -> bool {
+        self.every.is_some() && self.hosts.as_ref().is_some_and(BTreeSet::is_empty)
     }
 
     /// Whether the interval that `now` lies in has no backup yet. One from a clock that was ahead does not count.

@@ -146,7 +146,13 @@ impl Backup {
         let is_late =
             self.every.is_some_and(|every| waited > Some(COPY_LATE_AFTER_INTERVALS * every.seconds() + TIMER_SECONDS));
         let late = is_late.then(|| "check that `weft backup run` runs and keeps up (weft-backup.timer)".to_owned());
-        let cause = settings::trouble_in(&stored.root, self).filter(|_| self.every.is_some()).or(late);
+        let lost = self.has_lost_schedule().then(|| {
+            "its schedule was lost with a removed node: repeat `weft backup init` and `weft backup schedule` on another \
+             machine, or end it with `weft backup remove`"
+                .to_owned()
+        });
+        let failed = settings::trouble_in(&stored.root, self).filter(|_| self.every.is_some());
+        let cause = lost.or(failed).or(late);
         let trouble = cause.map(|cause| match age {
             Some(age) => format!("the last good backup is {} old; {cause}", shown(age)),
             None => format!("there is no backup yet; {cause}"),
@@ -213,6 +219,22 @@ mod tests {
         let hourly = Some(Interval(3600.try_into().unwrap()));
         assert_eq!([trouble(hourly, 3 * HOUR), trouble(None, 900 * HOUR)], ["", ""]);
         assert!(trouble(hourly, 4 * HOUR).contains("the last good backup is 4h old"));
+    }
+
+    #[test]
+    fn a_backup_schedule_is_lost_with_the_last_of_its_known_hosts() {
+        let mut backup: Backup =
+            serde_json::from_str(r#"{"path":[],"repository":"offsite","every":3600,"last_seconds":0}"#).unwrap();
+        let is_lost_without = |backup: &mut Backup, node| {
+            backup.remove_host(node);
+            backup.status_in(&Stored::default(), at(1)).trouble.is_some_and(|why| why.contains("schedule was lost"))
+        };
+        assert!(!is_lost_without(&mut backup, "a"), "an earlier release names no host");
+        for host in ["a", "b.example.org", "c.example.org"] {
+            backup.add_host(host.to_owned());
+        }
+        let removed = ["a.example.org", "b", "c.example.net", "c.example.org"];
+        assert_eq!(removed.map(|node| is_lost_without(&mut backup, node)), [false, false, false, true]);
     }
 
     #[test]

@@ -346,19 +346,8 @@ fn remove(context: Context<'_>, arguments: &RemoveArguments) -> Outcome {
         AdminReply::Done => context.audience.show(node, |n| format!("removed node {}", n.name))?,
         other => return Err(unexpected(&other)),
     }
-    warn_of_backup_schedules(&admin, &node.name);
+    super::repository::removed_node::forget_schedules(context, &admin, &node.name);
     Ok(())
-}
-
-/// The cluster does not know which machines have a schedule, and health would report its loss only after three intervals.
-fn warn_of_backup_schedules(admin: &weft_admin::Admin, removed: &str) {
-    let all = weft_health::observe(admin).ok().and_then(|observed| weft_health::Backups::read(admin, &observed));
-    if all.is_some_and(|all| all.backups.iter().any(|backup| backup.every_seconds.is_some())) {
-        eprintln!(
-            "weft: warning: backups that were scheduled only on {removed} no longer run: see `weft backup status`, and repeat \
-             `weft backup init` and `weft backup schedule` on another machine"
-        );
-    }
 }
 
 #[cfg(test)]

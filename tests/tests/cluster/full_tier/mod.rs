@@ -2,6 +2,7 @@
 
 mod alarms;
 mod backup_accidents;
+mod backup_hosts;
 mod backups_over_tls;
 mod backups_to_s3;
 mod boxes_come_and_go;

@@ -108,8 +108,10 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments
             "`{name}` names {place} already: choose another name, or save its passphrase and delete {file}"
         )));
     }
+    let mut made = Vec::new();
     // A directory that has gone missing may be a disk that is not mounted.
     if let (Location::Directory(path), None) = (&location, &earlier) {
+        made.extend(path.ancestors().take_while(|place| !place.exists()));
         weft_files::make_directory(path, Readers::OwnerOnly).doing(format!("create {}", path.display()))?;
     }
     let append_only =
@@ -137,6 +139,10 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments
         let is_tried = append_only && directory.as_of.is_none();
         let powers = if is_tried { Some(repository.powers().await.map_err(failure)?) } else { None };
         Ok((repository.identity(), opened, powers))
+    })
+    .inspect_err(|_| {
+        // It stops at the first one that is not empty.
+        let _ = made.iter().try_for_each(std::fs::remove_dir);
     })?;
     if directory.as_of.is_none()
         && earlier.as_ref().and_then(|earlier| earlier.identity.as_ref()).is_some_and(|known| *known != identity)

@@ -5,6 +5,7 @@ mod inside;
 mod inspect;
 mod mount;
 mod prune;
+pub mod removed_node;
 mod restore;
 mod run;
 mod settings;

@@ -209,7 +209,10 @@ async fn run_schedule(
     schedule: &Schedule,
     made: &mut Vec<Summary>,
 ) -> Outcome {
-    let scheduled = |backup: &mut Backup| backup.every = backup.every.or(Some(schedule.every));
+    let scheduled = |backup: &mut Backup| {
+        backup.every = backup.every.or(Some(schedule.every));
+        backup.add_host(weft_client::host_name());
+    };
     let backup = Backup::of(volume, name, &schedule.path).await?.update(volume, scheduled).await?;
     let (at, now, before) = (schedule.at.as_ref(), Timestamp::now(), made.len());
     let (is_due, guests) = (backup.is_due(schedule.every, at, now), sessions.guests());
@@ -309,7 +312,8 @@ pub fn schedule(context: Context<'_>, directory: Directory<'_>, arguments: &Sche
         let backup = Backup::of(volume, name, &place.path).await?;
         settings.identity.iter().try_for_each(|identity| backup.check_repository(identity))?;
         let repository_id = settings.identity.clone().or(backup.repository_id.clone());
-        let backup = Backup { every: Some(*every), repository_id, ..backup };
+        let mut backup = Backup { every: Some(*every), repository_id, ..backup };
+        backup.add_host(weft_client::host_name());
         backup.store(volume).await?;
         let schedule = Schedule {
             volume: place.volume.clone(),

@@ -152,6 +152,8 @@ fn node_is_lost(site: &mut Site) {
     eventually(survivor, "weft cluster health | grep 'box2 is down'");
     let said = survivor.types(&(page.command("weft node remove node2 --yes") + " 2>&1"));
     assert!(said.contains("backups that were scheduled only on box2 no longer run"));
+    survivor.types("weft cluster health 2>&1 | grep 'its schedule was lost'");
+    survivor.types(&(page.command("weft backup remove") + " own vms/web --yes"));
     survivor.types(&(page.command("weft cluster deploy node2 --disk /srv/weft") + " --yes"));
     page.run([survivor], "weft volume heal vms --watch");
 }
