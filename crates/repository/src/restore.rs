@@ -61,6 +61,14 @@ fn without_outer_zeros(bytes: &[u8]) -> std::ops::Range<usize> {
     first.unwrap_or(0) * BLOCK_SIZE..bytes.len().min((last.unwrap_or(0) + 1) * BLOCK_SIZE)
 }
 
+/// A part is copied, because a session keeps unflushed writes and budgets them by their length. A slice would hold its whole segment.
+fn data_record(offset: u64, bytes: Vec<u8>) -> Record {
+    let kept = without_outer_zeros(&bytes);
+    let offset = offset + kept.start as u64;
+    let bytes = if kept.len() == bytes.len() { bytes } else { bytes[kept].to_vec() };
+    Record::Data { offset, bytes: bytes.into() }
+}
+
 impl Restore<'_> {
     /// # Errors
     /// When the backup has no such path, or is damaged; [`weft_backup::Error::BrokenOff`] when the records are not taken.
@@ -78,12 +86,7 @@ impl Restore<'_> {
             if let Record::Entry(Entry { path, contents: Contents::File { size_bytes, .. }, .. }) = &record {
                 let put_data = async |offset, bytes: Vec<u8>| {
                     progress.done_bytes.fetch_max(done_bytes + offset, Ordering::Relaxed);
-                    let kept = without_outer_zeros(&bytes);
-                    put(Record::Data {
-                        offset: offset + kept.start as u64,
-                        bytes: bytes::Bytes::from(bytes).slice(kept),
-                    })
-                    .await
+                    put(data_record(offset, bytes)).await
                 };
                 self.file(path, name, *size_bytes, put_data).await?;
                 done_bytes += size_bytes;
@@ -258,6 +261,15 @@ fn reads_of(page: &Page) -> Vec<Vec<(Blob, u64)>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_record_of_one_block_does_not_hold_the_memory_of_its_segment() {
+        let mut segment = vec![0; SEGMENT_BYTES as usize];
+        segment[BLOCK_SIZE..2 * BLOCK_SIZE].fill(7);
+        let Record::Data { offset, bytes } = data_record(SEGMENT_BYTES, segment) else { panic!("no data") };
+        assert_eq!((offset, &bytes[..]), (SEGMENT_BYTES + BLOCK_SIZE as u64, &[7; BLOCK_SIZE][..]));
+        assert_eq!(bytes.try_into_mut().unwrap().capacity(), BLOCK_SIZE);
+    }
 
     #[test]
     fn only_whole_blocks_of_zeros_around_the_data_are_left_out() {
