@@ -7,6 +7,7 @@
 
 pub mod backups;
 pub mod cluster;
+mod control_group;
 pub mod fsx;
 pub mod gateways;
 pub mod guest;

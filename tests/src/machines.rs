@@ -1,6 +1,7 @@
 //! Debian machines as containers with a systemd of their own. Machine N is `boxN` at 10.77.0.N.
 
 use crate::cluster::{is_dead, wait_until};
+use crate::control_group::ControlGroup;
 use crate::guest::debian;
 use crate::isolation::Isolation;
 use crate::program::{has_ended, output, run, said};
@@ -18,6 +19,8 @@ pub struct Machine {
     pub name: String,
     pub tree: PathBuf,
     container: Option<Child>,
+    /// Of its last boot.
+    control_group: Option<ControlGroup>,
 }
 
 impl Machine {
@@ -33,11 +36,11 @@ impl Machine {
         let root = format!("--root={}", tree.display());
         let _ = run(Command::new("systemctl").args([&root, "enable", "systemd-networkd"]));
 
-        Self { name, tree, container: None }
+        Self { name, tree, container: None, control_group: None }
     }
 
     fn boot(&mut self) {
-        let mut command = Command::new("systemd-nspawn");
+        let mut command = self.control_group.insert(ControlGroup::new()).command("systemd-nspawn");
         command.args([
             "--quiet",
             "--register=no",
@@ -113,8 +116,12 @@ impl Machine {
     pub fn shut_down(&mut self) -> Duration {
         let began = Instant::now();
         let _ = output(&mut self.command("systemctl poweroff"));
-        let mut container = self.container.take().unwrap();
-        assert!(has_ended(&mut container, PATIENCE), "{} does not shut down", self.name);
+        if !has_ended(self.container.as_mut().unwrap(), PATIENCE) {
+            let state = output(&mut self.command("systemctl list-jobs; journalctl --no-pager --boot --lines 100"));
+            let console = fs::read(self.tree.with_extension("console")).unwrap();
+            panic!("{} does not shut down:\n{}\n{}", self.name, String::from_utf8_lossy(&console), said(&state));
+        }
+        self.container = None;
         began.elapsed()
     }
 }
