@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
-use weft_command::{Failure, Outcome};
+use weft_command::{Failure, Outcome, mounts};
 use weft_image::HEAD_BYTES;
 
 /// `what` names the kind of file, and `is_earlier` recognises one by its first bytes.
@@ -29,4 +29,14 @@ pub fn check(path: &Path, what: &str, is_earlier: impl Fn(&[u8]) -> bool) -> Out
         }
     }
     Ok(())
+}
+
+/// It is no refusal, because the volume may be another cluster's, or a script may copy the file from there.
+pub fn warn_if_on_a_volume(path: &Path) {
+    if let Some((volume, _)) = mounts::in_volume(&mounts::normalize(path)) {
+        eprintln!(
+            "weft: warning: {} lies on volume `{volume}`, where root on every host can read it, and it would be lost with that cluster: move it elsewhere",
+            path.display()
+        );
+    }
 }

@@ -39,6 +39,7 @@ pub fn run(context: Context<'_>, arguments: &BackupArguments) -> Outcome {
         return Err(failed);
     }
     saved.map_err(|error| Failure::failed(format!("could not write {}: {error}", path.display())))?;
+    crate::replaced::warn_if_on_a_volume(path);
     let bytes = std::fs::metadata(path).map_or(0, |file| file.len());
     context.audience.show(&bytes, |bytes| {
         format!(

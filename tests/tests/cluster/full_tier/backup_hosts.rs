@@ -1,10 +1,10 @@
-//! Backups that would be lost with a part of the cluster: a schedule on a removed node, and a repository on a volume.
+//! Backups that would not help in a disaster: a schedule on a removed node, a repository or file on a volume, and an empty one.
 
 use std::process::Command;
 use weft_tests::backups::Operator;
 use weft_tests::isolation::Isolation;
 use weft_tests::nodes::Nodes;
-use weft_tests::program::run;
+use weft_tests::program::{output, run, said, weft_binary};
 
 /// Runs `weft backup` under this host name.
 fn on(host: &str, operator: &Operator, line: &str) {
@@ -47,4 +47,36 @@ fn health_reports_a_schedule_that_only_a_removed_node_had() {
         "lies on volume",
     );
     assert!(!mount.join("new").exists());
+}
+
+fn warns(command: &mut Command, of: &str) -> bool {
+    let result = output(command);
+    assert!(result.status.success(), "{}", said(&result));
+    String::from_utf8_lossy(&result.stderr).contains(of)
+}
+
+#[test]
+fn a_backup_on_a_volume_or_without_data_gets_a_warning() {
+    let nodes = Nodes::start(Isolation::enter(), &vec![String::new(); 3]);
+    let (mount, files) = (nodes.mount_new_volume(), nodes.files().to_owned());
+    let (identity, link) = (files.join("admin"), files.join("link"));
+    std::os::unix::fs::symlink(&mount, &link).unwrap();
+    for words in [["cluster", "backup"], ["gateway", "export"]] {
+        let warned = [&mount, &link, &files].map(|directory| {
+            let mut weft = Command::new(weft_binary());
+            warns(weft.arg("--cluster").arg(&identity).args(words).arg(directory.join(words[1])), "lies on volume")
+        });
+        assert_eq!(warned, [true, true, false], "{words:?}");
+    }
+
+    let operator = Operator::init(&identity, &files.join("settings"), files.join("bucket").to_str().unwrap());
+    let warned = || {
+        ["run", "restore"]
+            .map(|verb| warns(&mut operator.command(&format!("{verb} offsite vms/web")), "contains no data"))
+    };
+    std::fs::create_dir(mount.join("web")).unwrap();
+    std::fs::write(mount.join("web/disk"), "data").unwrap();
+    assert_eq!([warned(), warned()], [[false; 2]; 2]);
+    std::fs::remove_file(mount.join("web/disk")).unwrap();
+    assert_eq!(warned(), [true; 2]);
 }

@@ -66,6 +66,7 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments
     let choose = async |cluster: Option<&str>| {
         let repository = directory.open(&settings).await?;
         let backup = choose(&repository, &arguments.repository, &place, arguments.backup.as_deref(), cluster).await?;
+        super::run::warn_if_empty(&backup);
         Ok::<_, Failure>(Restore {
             repository,
             backup,

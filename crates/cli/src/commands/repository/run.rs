@@ -153,7 +153,18 @@ fn warn_of_damage(place: &Place, backup: &Backup) {
     }
 }
 
+/// After a deletion, an empty backup would look like one of unchanged images.
+pub(super) fn warn_if_empty(backup: &Summary) {
+    if backup.size_bytes == 0 {
+        let Row { id, of, .. } = Row::of(backup);
+        eprintln!(
+            "weft: warning: backup {id} of {of} contains no data; `weft backup list` shows the sizes of earlier ones"
+        );
+    }
+}
+
 fn show_made(context: Context<'_>, made: &[Summary]) -> Outcome {
+    made.iter().for_each(warn_if_empty);
     let made: Vec<Row> = made.iter().map(Row::of).collect();
     let line = |row: &Row| {
         let what = if row.parent.is_some() { "of changes" } else { "in full" };
