@@ -69,7 +69,12 @@ fn fill_slots(mut store: Store<RealDisk>, chunks: u64) -> Result<(), Box<dyn Err
 fn make(directory: &Path, chunks: u64, has_slots: bool) -> Result<(), Box<dyn Error>> {
     fs::create_dir(directory)?;
     // Replay costs the same with both formats, so the journal keeps little.
-    let config = StoreConfig { segment_bytes: 2 << 20, retained_segments: 0, ..StoreConfig::default() };
+    let config = StoreConfig {
+        segment_bytes: 2 << 20,
+        retained_segments: 0,
+        new_format: weft_store::NewFormat::ChunkFiles,
+        ..StoreConfig::default()
+    };
     let disk = RealDisk::new(directory)?;
     Store::format(&disk, Identity { cluster: ClusterId(1), disk: DiskId(DISK.into()), node: NodeId(3) }, &config)?;
     let (mut store, _) = Store::open(disk, EXPECTED, config)?;

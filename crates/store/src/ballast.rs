@@ -4,22 +4,26 @@ use crate::config::StoreConfig;
 use crate::disk::Disk;
 use crate::error::Result;
 use crate::superblock;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+/// Clones are the same one.
+#[derive(Clone)]
 pub(crate) struct Ballast {
-    is_missing: bool,
+    is_missing: Arc<AtomicBool>,
 }
 
 impl Ballast {
     pub(crate) fn find(disk: &impl Disk, config: &StoreConfig) -> Result<Self> {
-        Ok(Self { is_missing: superblock::ballast_missing(disk, config.ballast_bytes)? })
+        Ok(Self { is_missing: Arc::new(superblock::ballast_missing(disk, config.ballast_bytes)?.into()) })
     }
 
-    pub(crate) const fn is_missing(&self) -> bool {
-        self.is_missing
+    pub(crate) fn is_missing(&self) -> bool {
+        self.is_missing.load(Ordering::Acquire)
     }
 
-    pub(crate) const fn note_released(&mut self, was_released: bool) {
-        self.is_missing |= was_released;
+    pub(crate) fn note_released(&self, was_released: bool) {
+        self.is_missing.fetch_or(was_released, Ordering::AcqRel);
     }
 
     /// Makes a small write, with space of the ballast if the disk is full.
@@ -32,13 +36,15 @@ impl Ballast {
         superblock::with_ballast(disk, config, write).map(|was_released| self.note_released(was_released))
     }
 
-    /// Takes the ballast again once twice its size is free. Until then each checkpoint and each opening tries.
-    pub(crate) fn restore(&mut self, disk: &impl Disk, config: &StoreConfig) {
-        if self.is_missing && disk.usage().is_ok_and(|usage| usage.free_bytes > config.ballast_bytes.saturating_mul(2))
-        {
-            match superblock::create_ballast(disk, config.ballast_bytes) {
-                Ok(()) => self.is_missing = false,
-                Err(error) => tracing::warn!(%error, "the ballast could not be restored yet"),
+    /// Takes the ballast again once twice its size is free.
+    pub(crate) fn restore(&self, disk: &impl Disk, config: &StoreConfig) {
+        let has_space = || disk.usage().is_ok_and(|usage| usage.free_bytes > config.ballast_bytes.saturating_mul(2));
+        if self.is_missing() && has_space() {
+            // First, so that a release on another thread meanwhile is not forgotten.
+            self.is_missing.store(false, Ordering::Release);
+            if let Err(error) = superblock::create_ballast(disk, config.ballast_bytes) {
+                tracing::warn!(%error, "the ballast could not be restored yet");
+                self.note_released(true);
             }
         }
     }

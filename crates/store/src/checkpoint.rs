@@ -5,16 +5,21 @@
 use crate::backlog::Due;
 use crate::chunk_entry::Catalog;
 use crate::disk::Disk;
+use crate::error::{IoContext, StoreError};
 use crate::files::checkpoint::{FileCheckpoint, FileResult};
 use crate::journal::SyncScope;
 use crate::mutants::{Mutant, planted};
 use crate::plan::Plan;
+use crate::removal_archive::RemovalArchive;
 use crate::removals::Removed;
+use crate::repaired_blocks::RepairWrites;
 use crate::segment::Tag;
 use crate::slots::{self, Allocation, Committed, SlotCheckpoint};
 use crate::state::JournalPosition;
 use crate::superblock::Superblock;
+use crate::unconverted::Unconverted;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use weft_types::{LogPosition, PgId};
 
 /// Work for any thread. Made by `begin_checkpoint` or `begin_conversion`.
@@ -23,13 +28,15 @@ pub struct CheckpointJob<D: Disk> {
     pub(crate) sync: Option<SyncScope<D>>,
     pub(crate) plan: Plan<D>,
     pub(crate) writer: Writer<D>,
+    pub(crate) repairs: RepairWrites<D>,
+    pub(crate) archive: Option<RemovalArchive>,
     pub(crate) is_conversion: bool,
 }
 
 pub(crate) enum Writer<D: Disk> {
     Files(FileCheckpoint<D>),
     Slots(SlotCheckpoint<D>),
-    FirstIndex(Catalog, Superblock),
+    FirstIndex(Catalog, Superblock, Arc<dyn Unconverted>),
 }
 
 /// How a checkpoint ended. Goes back to `finish_checkpoint`.
@@ -49,6 +56,8 @@ pub(crate) struct Applied {
     /// Incoming slots or files that no entry needs any more.
     pub spent: Vec<Tag>,
     pub removed_replicas: usize,
+    /// The state file counts on a new archive of removals.
+    pub has_archived: bool,
     pub stored: Stored,
 }
 
@@ -61,7 +70,7 @@ pub(crate) enum Stored {
 
 pub(crate) enum CheckpointFailure {
     /// Nothing is known about what reached the disk: the store is poisoned.
-    Fatal(String),
+    Fatal(&'static str, StoreError),
     /// Tried again later.
     NoSpace,
     /// Blocks are not where its plan has them. It has done nothing, and the next one may follow at once.
@@ -86,29 +95,34 @@ impl<D: Disk> CheckpointJob<D> {
         }
         let Some(scope) = self.sync.as_ref().filter(|_| !planted(Mutant::ApplyBeforeSync)) else { return Ok(None) };
         if !planted(Mutant::SkipFsync) {
-            scope.run().map_err(|error| CheckpointFailure::Fatal(format!("journal sync failed: {error}")))?;
+            scope.run().during("journal sync failed").map_err(|error| CheckpointFailure::Fatal("", error))?;
         }
         Ok(Some(scope.to))
     }
 
     fn apply(&self, removed: &mut Removed, ballast_released: &mut bool) -> Result<Box<Applied>, CheckpointFailure> {
         let plan = &self.plan;
-        let stored = match &self.writer {
+        // The repairs come first, because the entries may write the same blocks.
+        let prepared = self.repairs.write().and_then(|()| self.archive.iter().try_for_each(|it| it.write(&plan.disk)));
+        let stored = prepared.and_then(|()| match &self.writer {
             Writer::Files(files) => files.run(plan, removed, ballast_released).map(Stored::Files),
             Writer::Slots(slots) => slots.run(plan, ballast_released).map(Stored::Slots),
-            Writer::FirstIndex(catalog, superblock) => slots::convert(plan, catalog, superblock, ballast_released)
-                .map(|made| Stored::FirstIndex(made.map(Box::new))),
-        };
+            Writer::FirstIndex(catalog, superblock, unconverted) => {
+                let made = slots::convert(plan, catalog, (superblock, Arc::clone(unconverted)), ballast_released);
+                made.map(|made| Stored::FirstIndex(made.map(Box::new)))
+            }
+        });
         match stored {
             Ok(stored) => Ok(Box::new(Applied {
                 groups: plan.groups.iter().map(|group| (group.pg, (group.birth, group.applied))).collect(),
                 first_live: plan.state.first_live,
                 spent: plan.incoming.iter().filter(|(_, offered)| offered.is_spent).map(|(tag, _)| *tag).collect(),
                 removed_replicas: plan.removals.replicas.len(),
+                has_archived: self.archive.is_some(),
                 stored,
             })),
             Err(error) if error.is_no_space() => Err(CheckpointFailure::NoSpace),
-            Err(error) => Err(CheckpointFailure::Fatal(format!("checkpoint failed: {error}"))),
+            Err(error) => Err(CheckpointFailure::Fatal("checkpoint failed: ", error)),
         }
     }
 }

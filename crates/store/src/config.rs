@@ -10,7 +10,7 @@ pub enum DeviceSpeed {
     Slow,
 }
 
-/// The sizes of disk format 5. A disk keeps those that it was converted with.
+/// The sizes of disk format 5. A disk keeps those that it got that format with.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Geometry {
     /// A power of two. A file has at least one slot.
@@ -28,6 +28,15 @@ impl Geometry {
             && matches!(self.least_pages_per_chunk, 1 | 2 | 4 | 8 | 16)
             && matches!(self.extent_pages, 1..=65_536)
     }
+}
+
+/// The format that a new disk gets.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum NewFormat {
+    /// Format 5, unless the file system cannot hold it.
+    Slots,
+    /// The oldest that has the disk's features, so that its node can still be downgraded. The node converts it when the cluster allows that.
+    ChunkFiles,
 }
 
 /// Sizes and bounds. Production uses the defaults; tests use small ones.
@@ -89,8 +98,11 @@ pub struct StoreConfig {
     pub swept_chunks: usize,
     /// Whether a build with debug assertions checks the invariants of each replica.
     pub checks_invariants: bool,
-    /// For a disk that is converted to format 5.
+    /// For a disk that gets format 5.
     pub geometry: Geometry,
+    pub new_format: NewFormat,
+    /// With format 5, the state file has about so many removals at most. The older ones are in an archive (design 6.9).
+    pub recent_removals: usize,
 }
 
 impl Default for StoreConfig {
@@ -124,6 +136,8 @@ impl Default for StoreConfig {
             frees_per_checkpoint: 8,
             swept_chunks: 1024,
             geometry: Geometry { data_file_bytes: 4 << 30, least_pages_per_chunk: 1, extent_pages: 512 },
+            new_format: NewFormat::Slots,
+            recent_removals: 1024,
             checks_invariants: true,
         }
     }
@@ -162,6 +176,8 @@ impl StoreConfig {
             frees_per_checkpoint: usize::MAX,
             swept_chunks: 0,
             geometry: Geometry { data_file_bytes: 256 << 10, least_pages_per_chunk: 2, extent_pages: 4 },
+            new_format: NewFormat::Slots,
+            recent_removals: 8,
             checks_invariants: true,
         }
     }

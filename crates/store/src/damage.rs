@@ -1,9 +1,9 @@
 //! The damage that jobs on any thread have found in stored chunks, until the store's owner asks for it.
 
 use crate::segment::MAX_UNREADABLE;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use weft_types::{BlockHash, BlockIndex, ChunkId, LogPosition, PgId};
 
@@ -32,6 +32,10 @@ pub(crate) struct Damage {
     any_lost: AtomicBool,
     /// Bounded. The scrub finds those that do not fit.
     uncopied: Mutex<Vec<UncopiedBlock>>,
+    /// Chunks that have, or may have, blocks that do not match their hashes.
+    suspects: Mutex<BTreeSet<(PgId, ChunkId)>>,
+    /// Data files that take less space than their chunks, until a trim job has found out why.
+    hollow_files: AtomicUsize,
 }
 
 impl Damage {
@@ -51,7 +55,11 @@ impl Damage {
 
     /// What was noted of a group and not found again since. Asked often: costs next to nothing while nothing is lost.
     pub(crate) fn lost_of(&self, pg: PgId) -> impl Iterator<Item = (ChunkId, Verdict)> {
-        let mut from = Bound::Included((pg, ChunkId::FIRST));
+        self.lost_from(pg, ChunkId::FIRST)
+    }
+
+    pub(crate) fn lost_from(&self, pg: PgId, first: ChunkId) -> impl Iterator<Item = (ChunkId, Verdict)> {
+        let mut from = Bound::Included((pg, first));
         std::iter::from_fn(move || {
             let lost = self.any_lost.load(Ordering::Acquire).then(|| self.lost())?;
             let (key, verdict) = lost.range((from, Bound::Unbounded)).next().filter(|(key, _)| key.0 == pg)?;
@@ -83,6 +91,23 @@ impl Damage {
 
     pub(crate) fn forget_group(&self, pg: PgId) {
         self.lost().retain(|(group, _), _| *group != pg);
+        self.suspects().retain(|(group, _)| *group != pg);
+    }
+
+    pub(crate) fn suspects(&self) -> std::sync::MutexGuard<'_, BTreeSet<(PgId, ChunkId)>> {
+        self.suspects.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn suspect(&self, pg: PgId, chunk: ChunkId) {
+        self.suspects().insert((pg, chunk));
+    }
+
+    pub(crate) fn hollow_files(&self) -> usize {
+        self.hollow_files.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_hollow_files(&self, files: usize) {
+        self.hollow_files.store(files, Ordering::Release);
     }
 
     pub(crate) fn note_uncopied(&self, block: UncopiedBlock) {

@@ -6,6 +6,7 @@
 
 use crate::inodes::Inodes;
 use std::io;
+use std::ops::Range;
 use std::os::fd::BorrowedFd;
 
 /// One directory tree on one filesystem. Clones share it.
@@ -82,6 +83,18 @@ pub trait DiskFile: Send + Sync + 'static {
     /// The space that the file takes, if that is known.
     fn allocated_bytes(&self) -> io::Result<Option<u64>> {
         Ok(None)
+    }
+    /// The parts of a byte range that read as zeros because nothing was written there, as far as the file system tells.
+    fn holes(&self, _offset: u64, _length: u64) -> io::Result<Vec<Range<u64>>> {
+        Ok(Vec::new())
+    }
+    /// Gives the file blocks of its own where it shares them with a copy, so that an overwrite needs no more space.
+    fn unshare(&self) -> io::Result<()> {
+        Ok(())
+    }
+    /// Whether this descriptor was read from or written to. Until then the file system may have to load all extents of the file for a read.
+    fn was_used(&self) -> bool {
+        true
     }
     /// Reserves space for a byte range and extends the file over it.
     fn allocate(&self, offset: u64, length: u64) -> io::Result<()>;

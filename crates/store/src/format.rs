@@ -1,17 +1,16 @@
 //! Making an empty directory a disk.
 //!
-//! Guarantees: the superblock is written last. The disk gets the oldest format that has its features, so that its node can still be downgraded.
-//! The node converts it as soon as it knows that the cluster's feature level allows that.
+//! Guarantees: the superblock is written last.
 
-use crate::config::StoreConfig;
+use crate::config::{NewFormat, StoreConfig};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::error::{IoContext, Result, StoreError};
 use crate::journal_home::{FIRST_GENERATION, JournalHome};
 use crate::sealed::{self, Seal};
 use crate::state::DiskState;
 use crate::superblock::{
-    CHUNKS_DIR, Identity, JOURNAL_DIR, LOCK_FILE, STATE, SUPERBLOCK, Superblock, VERSION_WITH_EXTERNAL_JOURNAL,
-    create_ballast, take_lock,
+    CHUNKS_DIR, Identity, JOURNAL_DIR, LOCK_FILE, SUPERBLOCK, Superblock, VERSION_WITH_EXTERNAL_JOURNAL,
+    VERSION_WITH_SLOTS, create_ballast, take_lock, write_state,
 };
 
 /// Makes an empty directory a disk, with its journal in a directory below `journal_location` if that is given.
@@ -36,17 +35,23 @@ pub(crate) fn format<D: Disk>(
     // Also beside an external journal: it marks a formatting that has begun.
     disk.make_dirs(JOURNAL_DIR).during("creating the journal")?;
     home.device.make_dirs(&home.dir).during("creating the journal")?;
-    disk.make_dirs(CHUNKS_DIR).during("creating the chunk directory")?;
     for index in 0..config.segments {
         fill(&home.device, &home.segment_path(index), u64::from(config.segment_bytes))?;
     }
     create_ballast(disk, config.ballast_bytes)?;
     home.complete(identity.disk)?;
     home.write_link(disk)?;
-    let state = DiskState { first_live: 1, ..DiskState::default() };
-    sealed::write(disk, STATE, &state)?;
+    let slots = if config.new_format == NewFormat::Slots { crate::slots::format(disk, config)? } else { None };
+    if slots.is_none() {
+        disk.make_dirs(CHUNKS_DIR).during("creating the chunk directory")?;
+    }
+    write_state(disk, &DiskState { first_live: 1, slots, ..DiskState::default() })?;
     let superblock = Superblock { identity, segment_bytes: config.segment_bytes, segments: config.segments };
-    let version = if home.is_external() { VERSION_WITH_EXTERNAL_JOURNAL } else { SUPERBLOCK.version };
+    let version = match slots {
+        Some(_) => VERSION_WITH_SLOTS,
+        None if home.is_external() => VERSION_WITH_EXTERNAL_JOURNAL,
+        None => SUPERBLOCK.version,
+    };
     sealed::write(disk, Seal { version, ..SUPERBLOCK }, &superblock)
 }
 

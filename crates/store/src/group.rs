@@ -3,6 +3,7 @@
 //! Responsible for: keeping the four consistent when entries are appended, cut, committed and applied. Guarantees: pure
 //! memory; the caller journals first and calls here afterwards. Must not know: files, the journal's layout.
 
+mod archiving;
 mod lookup;
 
 use crate::chunk_entry::{ChunkBase, Chunks, Occupancy, span_of};
@@ -12,6 +13,7 @@ use crate::files::chunk_file::Trailer;
 use crate::layer_maps::LayerMaps;
 use crate::mutants::{Mutant, planted};
 use crate::overlay::{ChunkOverlay, JournalBlock, Summary};
+use crate::removal_archive::Archived;
 use crate::state::{DedupeTable, GroupSnapshot, JournalPosition, MAX_REMOVED_PER_GROUP, RemovedChunks, ReplicaState};
 use crate::totals::Totals;
 use std::cell::RefCell;
@@ -48,6 +50,7 @@ pub(crate) struct Group {
     pub dedupe: DedupeTable,
     pub removed: Vec<RemovedChunks>,
     pub removed_floor: LogPosition,
+    archived: Archived,
     /// Shared with the running checkpoint or trim job, and changed only between those.
     pub chunks: Arc<Chunks>,
     /// How many of them are in slots.
@@ -88,6 +91,7 @@ impl Group {
             dedupe: snapshot.dedupe,
             removed: snapshot.removed,
             removed_floor: snapshot.removed_floor,
+            archived: Archived::default(),
             chunks: Arc::default(),
             in_slots: 0,
             totals: Totals::default(),
@@ -101,7 +105,9 @@ impl Group {
         }
     }
 
-    pub(crate) fn snapshot(&self) -> GroupSnapshot {
+    /// For the state file. `archived` is what an archive has of its removals by then.
+    pub(crate) fn snapshot(&self, archived: Option<&Archived>) -> GroupSnapshot {
+        let (removed, removed_floor) = self.unarchived(archived.unwrap_or(&self.archived));
         GroupSnapshot {
             state: self.state.clone(),
             start: self.start,
@@ -110,8 +116,8 @@ impl Group {
             applied: self.applied,
             history: self.history.clone(),
             dedupe: self.dedupe.clone(),
-            removed: self.removed.clone(),
-            removed_floor: self.removed_floor,
+            removed,
+            removed_floor,
         }
     }
 
@@ -202,7 +208,9 @@ impl Group {
                     self.drop_chunk(chunk);
                     // Whoever missed that it became empty has to hear of it.
                     let (position, index) = (summary.version, chunk.index);
-                    self.removed.push(RemovedChunks { position, object: chunk.object, first: index, last: index });
+                    let removal = RemovedChunks { position, object: chunk.object, first: index, last: index };
+                    self.removed.push(removal);
+                    self.archived.late.extend((position <= self.archived.to).then_some(removal));
                     left.push((chunk, base));
                 }
                 _ => drop(self.empty.insert(chunk)),

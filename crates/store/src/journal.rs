@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use weft_types::PgId;
+use weft_types::{PgId, invariant};
 
 pub(crate) const SEGMENT_HEADER_BYTES: u32 = 64;
 const MAGIC: u64 = 0x314e_4c52_554f_4a57;
@@ -328,6 +328,8 @@ impl<D: Disk> Journal<D> {
     }
 
     fn begin_segment(&mut self) -> Result<()> {
+        let (lap, first_live) = (self.head.lap, self.first_live);
+        invariant!(lap < first_live + self.segment_count(), "lap {lap} would overwrite the live lap {first_live}");
         let mut header = segment_header(self.salt, self.head.lap, self.life, self.previous_end).to_vec();
         header.resize(self.padded_bytes(0, SEGMENT_HEADER_BYTES), 0);
         let segment = self.segment(self.head.lap);
@@ -354,13 +356,19 @@ impl<D: Disk> Journal<D> {
 
     /// Notes a finished sync; true when it is worth a mark.
     pub(crate) fn note_synced(&mut self, to: JournalPosition) -> bool {
+        invariant!(to <= self.head, "the journal counts as synced up to {to}, and ends at {}", self.head);
         let further = to > self.synced;
         self.synced = self.synced.max(to);
         further
     }
 
     pub(crate) fn recycle_before(&mut self, lap: u64) {
+        invariant!(lap <= self.head.lap, "the journal is freed up to lap {lap}, and ends at {}", self.head);
         self.first_live = self.first_live.max(lap);
+    }
+
+    pub(crate) fn drop_cached_pages(&self) {
+        self.segments.iter().for_each(|segment| segment.file.drop_cached_pages());
     }
 
     /// Scans the live laps in order, then stands at the log's end, and tells how that looks. `as_of` is a position known to be synced.

@@ -9,10 +9,10 @@
 //!
 //! - `store` is what the owner calls. `presence`, `block_table` and `scrub` build on it.
 //! - `checkpoint` and `read` are its jobs. `stored` finds a chunk in any format, and `plan` sorts entries by chunk.
-//! - `slots` stores chunks in disk format 5, and `files` in the earlier ones.
+//! - `slots` stores chunks in disk format 5, and `files` in the earlier ones. `slots` knows of those only through `unconverted`.
 //! - `replicas`, `group`, `overlay`, `incoming`, `space`, `ballast` and `removals` own its memory.
 //! - `journal`, `record`, `layout`, `chunk_entry`, `state`, `sealed` and `superblock` are formats.
-//! - `raw_log` stands alone. `fault` and `inspect` are for tests and for operators.
+//! - `raw_log` stands alone. `fault`, `inspect` and `salvage` are for tests and for operators.
 //!
 //! # Driving it
 //! One thread owns [`Store`] and calls it inline. Appends reach the page cache at once, unless it defers them. Slow work is split in three:
@@ -125,8 +125,10 @@ mod layout;
 pub mod mutants;
 mod overlay;
 pub mod owner_thread;
+mod page_cache;
 mod plan;
 mod planned_read;
+mod preallocation;
 mod presence;
 pub mod raw_log;
 mod read;
@@ -134,8 +136,11 @@ mod read_ring;
 mod real_disk;
 mod record;
 mod region;
+mod removal_archive;
 mod removals;
+mod repaired_blocks;
 mod replicas;
+pub mod salvage;
 pub mod scrub;
 mod sealed;
 mod segment;
@@ -150,10 +155,11 @@ mod superblock;
 mod tests;
 mod together;
 mod totals;
+mod unconverted;
 
 pub use block_table::TableJob;
 pub use checkpoint::{CheckpointJob, CheckpointOutcome};
-pub use config::{DeviceSpeed, Geometry, StoreConfig};
+pub use config::{DeviceSpeed, Geometry, NewFormat, StoreConfig};
 pub use damage::UncopiedBlock;
 pub use descriptor::close_deleted_files_elsewhere;
 pub use disk::{Disk, DiskFile, WriteBack};
@@ -176,12 +182,12 @@ pub use state::{
     SessionRecord,
 };
 pub use store::{
-    Changes, CheckpointsFree, ChunkHashes, ChunkInfo, Conversion, Coverage, JournalMark, JournalPressure, LoadJob,
-    LoadOutcome, ObjectEnd, Readers, RecoveryReport, RepairSync, Repaired, Store, SyncJob, SyncOutcome, TrimJob,
-    TrimOutcome, TrimWork, WriteJob,
+    Changes, CheckpointsFree, ChunkHashes, ChunkInfo, Conversion, Coverage, JournalMark, JournalPressure, KnownDamage,
+    LoadJob, LoadOutcome, ObjectEnd, Readers, RecoveryReport, RepairSync, Repaired, ReserveJob, Store, SyncJob,
+    SyncOutcome, TrimJob, TrimOutcome, TrimWork, WriteJob,
 };
 pub use stored::{ChunkLocation, FileRange};
-pub use superblock::{Expected, Identity, check_disk, read_from_device};
+pub use superblock::{Expected, Identity, check_disk, identity_of, read_from_device};
 pub use together::together;
 
 /// Longest entry: one write of the data wire with its header and one hash a block.

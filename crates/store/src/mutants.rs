@@ -215,4 +215,16 @@ weft_types::planted_bugs! {
     MarkHolesEarly,
     /// Loaded hashes are used although a checkpoint has changed their chunk (design 6.6).
     UseOutdatedLoad,
+    /// An opening believes that a preallocated file of the right length has its space (design 6.8).
+    TrustLength,
+    /// A data file that takes less space than its chunks is not examined (design 6.8).
+    TrustHollowFile,
+    /// A write to the journal that finds no space marks the disk as failed (design 6.8).
+    FullDiskFails,
+    /// An archive of removals counts although the state file does not end it (design 6.9).
+    TrustAnyArchive,
+    /// A salvage takes a block that does not match its hash (design 19).
+    SalvageUnverified,
+    /// A salvage does not tell that its replica of a chunk has missed writes (design 19).
+    SalvageHidesStale,
 }

@@ -78,6 +78,12 @@ pub struct PlannedRead<D: Disk> {
 }
 
 impl<D: Disk> PlannedRead<D> {
+    /// Whether it is the first read of one of its files, for which the file system may have to load thousands of extents.
+    #[must_use]
+    pub fn is_first_of_a_file(&self) -> bool {
+        self.runs.iter().any(|run| !run.source.file().was_used())
+    }
+
     /// Reads from the page cache. `None`: something is not there.
     #[must_use]
     pub fn read_cached(mut self) -> Option<ReadOutcome> {

@@ -5,7 +5,7 @@
 
 use crate::disk::{Disk, DiskFile};
 use crate::planned_read::{PlannedRead, ReadOutcome};
-use io_uring::{IoUring, opcode, squeue, types};
+use io_uring::{IoUring, opcode, types};
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
 
@@ -32,14 +32,9 @@ pub struct ReadRing<D: Disk, T> {
 pub struct Place<'r, D: Disk, T>(&'r mut ReadRing<D, T>);
 
 impl<D: Disk, T> Place<'_, D, T> {
-    /// Queues the read for the next [`ReadRing::poll`].
+    /// Queues the read for the next [`ReadRing::poll`], whose caller looks up the file's extents.
     pub fn push(self, read: PlannedRead<D>, tag: T) {
-        self.0.push(read, tag, squeue::Flags::empty());
-    }
-
-    /// Likewise, for a thread of the kernel. Otherwise the submitter looks up the file's extents, and may wait for the device to read them.
-    pub fn push_for_worker(self, read: PlannedRead<D>, tag: T) {
-        self.0.push(read, tag, squeue::Flags::ASYNC);
+        self.0.push(read, tag);
     }
 }
 
@@ -48,6 +43,10 @@ impl<D: Disk, T> ReadRing<D, T> {
     /// Where io_uring is forbidden, as in most containers, or the kernel is older than 5.19.
     pub fn new() -> io::Result<Self> {
         let ring = IoUring::builder().setup_cqsize(COMPLETIONS).setup_coop_taskrun().dontfork().build(SUBMISSIONS)?;
+        // The kernel's threads take the reads that find a lock held. By default a few that hang on one disk would use them all up.
+        if let Err(error) = ring.submitter().register_iowq_max_workers(&mut [COMPLETIONS, 0]) {
+            tracing::debug!(%error, "the kernel keeps its limit of threads for reads");
+        }
         Ok(Self { ring, slots: Vec::new(), free: Vec::new(), runs_in_flight: 0 })
     }
 
@@ -67,7 +66,7 @@ impl<D: Disk, T> ReadRing<D, T> {
         takes.then_some(Place(self))
     }
 
-    fn push(&mut self, mut read: PlannedRead<D>, tag: T, flags: squeue::Flags) {
+    fn push(&mut self, mut read: PlannedRead<D>, tag: T) {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
             self.slots.len() - 1
@@ -81,9 +80,7 @@ impl<D: Disk, T> ReadRing<D, T> {
             // SAFETY: the run lies within the buffer. The slot owns the buffer and the file, and nothing touches them until every
             // run is complete: `drop` waits for that too.
             let pushed = unsafe {
-                queue.push(
-                    &entry.offset(run.source.offset_in_file(run.offset)).build().flags(flags).user_data(slot as u64),
-                )
+                queue.push(&entry.offset(run.source.offset_in_file(run.offset)).build().user_data(slot as u64))
             };
             assert!(pushed.is_ok(), "`place_for` has counted the free entries");
             missing_bytes += run.place.len();

@@ -7,19 +7,24 @@ use crate::descriptor::Descriptor;
 use crate::disk::{DirEntry, DirEntryKind, Disk, DiskFile, Filesystem, OpenMode, Usage, WriteBack};
 use crate::exhaustion::unless_exhausted;
 use crate::inodes::Inodes;
+use crate::page_cache;
 use rustix::fs::{self, FallocateFlags, FlockOperation, Mode, OFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 use std::io;
 use std::num::NonZeroU64;
+use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 const EXT4_MAGIC: u64 = 0xef53;
 const XFS_MAGIC: u64 = 0x5846_5342;
 /// The kernel makes pages as large as the write that brings them into its cache, and ext4 walks through all blocks of such
 /// a page at each later write into it: 4 KiB writes into what 1 MiB writes had left there cost a sixth of all processor time.
 const MAX_WRITE_BYTES: usize = 64 << 10;
+/// Only an opening reads more at once, and nothing writes beside it.
+const MOST_AWAITED_BYTES: usize = 2 << 20;
 
 #[derive(Clone, Debug)]
 pub struct RealDisk {
@@ -30,11 +35,27 @@ pub struct RealDisk {
 struct Root {
     path: PathBuf,
     directory: OwnedFd,
+    is_xfs: bool,
 }
 
 #[derive(Debug)]
 pub struct RealFile {
     file: Descriptor,
+    is_xfs: bool,
+    was_used: AtomicBool,
+}
+
+impl RealFile {
+    fn new(file: OwnedFd, is_xfs: bool) -> Self {
+        Self { file: file.into(), is_xfs, was_used: AtomicBool::new(false) }
+    }
+
+    fn seek(&self, to: fs::SeekFrom) -> io::Result<Option<u64>> {
+        match fs::seek(&self.file, to) {
+            Err(Errno::NXIO) => Ok(None),
+            found => Ok(Some(found?)),
+        }
+    }
 }
 
 /// An flock, released when dropped.
@@ -56,7 +77,8 @@ impl RealDisk {
     pub fn new(root: impl AsRef<Path>) -> io::Result<Self> {
         let path = root.as_ref().to_path_buf();
         let directory = fs::open(&path, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
-        Ok(Self { root: Arc::new(Root { path, directory }) })
+        let is_xfs = fs::fstatfs(&directory).is_ok_and(|found| found.f_type as u64 == XFS_MAGIC);
+        Ok(Self { root: Arc::new(Root { path, directory, is_xfs }) })
     }
 
     /// For calls that take no directory descriptor. The root's own path may lead to an empty mountpoint by now.
@@ -93,13 +115,13 @@ impl Disk for RealDisk {
             Err(Errno::PERM) => open(flags),
             opened => opened,
         };
-        Ok(RealFile { file: unless_exhausted(file)?.into() })
+        Ok(RealFile::new(unless_exhausted(file)?, self.root.is_xfs))
     }
 
     fn try_open(&self, path: &str) -> Option<RealFile> {
         let flags = OFlags::CLOEXEC | OFlags::RDONLY | OFlags::NOATIME;
         let file = fs::openat2(&self.root.directory, path, flags, Mode::empty(), fs::ResolveFlags::CACHED).ok()?;
-        Some(RealFile { file: file.into() })
+        Some(RealFile::new(file, self.root.is_xfs))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -159,7 +181,7 @@ impl Disk for RealDisk {
     }
 
     fn try_lock(&self, path: &str) -> io::Result<Option<RealLock>> {
-        let RealFile { file } = self.open(path, OpenMode::Create)?;
+        let RealFile { file, .. } = self.open(path, OpenMode::Create)?;
         match fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => Ok(Some(RealLock { file })),
             Err(Errno::WOULDBLOCK) => Ok(None),
@@ -179,6 +201,14 @@ impl Disk for RealDisk {
 impl DiskFile for RealFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         crate::owner_thread::check_blocking_read();
+        // XFS holds a file's lock while a read waits for the device, and each write of a checkpoint needs that lock.
+        if self.is_xfs && buffer.len() <= MOST_AWAITED_BYTES {
+            if let Ok(Some(done)) = self.try_read_at(buffer, offset) {
+                self.was_used.store(true, Ordering::Relaxed);
+                return Ok(done);
+            }
+            page_cache::load(self.file.as_fd(), offset, buffer.len());
+        }
         let mut done = 0;
         while done < buffer.len() {
             match rustix::io::pread(&self.file, &mut buffer[done..], offset + done as u64) {
@@ -188,6 +218,7 @@ impl DiskFile for RealFile {
                 Err(error) => return Err(error.into()),
             }
         }
+        self.was_used.store(true, Ordering::Relaxed);
         Ok(done)
     }
 
@@ -222,6 +253,7 @@ impl DiskFile for RealFile {
                 Err(error) => return Err(error.into()),
             }
         }
+        self.was_used.store(true, Ordering::Relaxed);
         Ok(())
     }
 
@@ -272,6 +304,38 @@ impl DiskFile for RealFile {
 
     fn allocated_bytes(&self) -> io::Result<Option<u64>> {
         Ok(u64::try_from(fs::fstat(&self.file)?.st_blocks).ok().map(|sectors| sectors * 512))
+    }
+
+    fn holes(&self, offset: u64, length: u64) -> io::Result<Vec<Range<u64>>> {
+        let (mut holes, mut at, end) = (Vec::new(), offset, offset + length);
+        while let Some(start) = self.seek(fs::SeekFrom::Hole(at))?.filter(|start| *start < end) {
+            at = self.seek(fs::SeekFrom::Data(start))?.unwrap_or(end).min(end);
+            holes.push(start..at);
+        }
+        Ok(holes)
+    }
+
+    fn unshare(&self) -> io::Result<()> {
+        let length = self.len()?;
+        if !self.is_xfs || length == 0 {
+            return Ok(());
+        }
+        // The call also allocates, so it must leave out what was punched.
+        let mut start = 0;
+        for hole in self.holes(0, length)?.into_iter().chain(std::iter::once(length..length)) {
+            if hole.start > start {
+                match fs::fallocate(&self.file, FallocateFlags::UNSHARE_RANGE, start, hole.start - start) {
+                    Err(Errno::OPNOTSUPP) => break,
+                    unshared => unshared?,
+                }
+            }
+            start = hole.end;
+        }
+        Ok(())
+    }
+
+    fn was_used(&self) -> bool {
+        self.was_used.load(Ordering::Relaxed)
     }
 
     fn allocate(&self, offset: u64, length: u64) -> io::Result<()> {
@@ -368,7 +432,7 @@ mod tests {
             assert!((1..=MAX_WRITE_BYTES).contains(&piece_bytes));
             assert_eq!((offset + piece_bytes as u64) % 4096, 0);
 
-            let file = RealFile { file: OwnedFd::from(tempfile::tempfile().unwrap()).into() };
+            let file = RealFile::new(tempfile::tempfile().unwrap().into(), offset % 2 == 1);
             file.write_at(&bytes, offset).unwrap();
             let mut read = vec![0; bytes.len() + 1];
             assert_eq!(file.read_at(&mut read, offset).unwrap(), bytes.len());

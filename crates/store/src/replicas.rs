@@ -7,16 +7,21 @@ use crate::cuts::CutLists;
 use crate::error::{Result, StoreError};
 use crate::group::Group;
 use crate::mutants::{Mutant, planted};
+use crate::removal_archive::RemovalArchive;
 use crate::state::GroupSnapshot;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use weft_types::{ChunkSize, PgId, VolumeId};
+use weft_types::{ChunkSize, LogPosition, PgId, VolumeId};
 
 pub(crate) struct Replicas {
     groups: BTreeMap<PgId, Group>,
     volumes: BTreeMap<VolumeId, ChunkSize>,
     last_birth: u64,
     cuts_above: Option<usize>,
+    /// Of the archive of removals on which the state file counts.
+    archive_serial: u64,
+    /// Where the archive of the running checkpoint ends, by the birth of each replica.
+    archiving: BTreeMap<u64, LogPosition>,
 }
 
 impl std::ops::Deref for Replicas {
@@ -29,7 +34,42 @@ impl std::ops::Deref for Replicas {
 
 impl Replicas {
     pub(crate) fn new(volumes: &[(VolumeId, ChunkSize)]) -> Self {
-        Self { groups: BTreeMap::new(), volumes: volumes.iter().copied().collect(), last_birth: 0, cuts_above: None }
+        Self {
+            groups: BTreeMap::new(),
+            volumes: volumes.iter().copied().collect(),
+            last_birth: 0,
+            cuts_above: None,
+            archive_serial: 0,
+            archiving: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn add_archive(&mut self, archive: RemovalArchive) {
+        self.archive_serial = archive.serial;
+        for (pg, archived) in archive.groups {
+            if let Some(group) = self.groups.get_mut(&pg) {
+                group.add_archived(archived);
+            }
+        }
+    }
+
+    /// For a checkpoint that begins, if the state file would otherwise have more than so many applied removals.
+    pub(crate) fn begin_archive(&mut self, most_recent: usize) -> Option<RemovalArchive> {
+        if self.groups.values().map(Group::removals_to_archive).sum::<usize>() <= most_recent {
+            return None;
+        }
+        let groups = self.groups.values().filter_map(|group| Some((group.pg, group.removals_for_archive()?)));
+        let groups: BTreeMap<_, _> = groups.collect();
+        self.archiving = groups.iter().map(|(pg, archived)| (self.groups[pg].birth, archived.to)).collect();
+        Some(RemovalArchive { serial: self.archive_serial.wrapping_add(1), groups })
+    }
+
+    /// That checkpoint has committed.
+    pub(crate) fn finish_archive(&mut self) {
+        self.archive_serial = self.archive_serial.wrapping_add(1);
+        for group in self.groups.values_mut() {
+            group.note_archived(self.archiving.get(&group.birth).copied().unwrap_or_default());
+        }
     }
 
     pub(crate) fn register(&mut self, volume: VolumeId, size: ChunkSize) {

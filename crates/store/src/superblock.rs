@@ -115,12 +115,16 @@ pub(crate) fn create_ballast<D: Disk>(disk: &D, bytes: u64) -> Result<()> {
     file.sync_data().during("syncing the ballast")
 }
 
-/// Whether the ballast is shorter than it should be, or not there.
+/// Whether the ballast is shorter than it should be, or sparse, or not there.
 pub(crate) fn ballast_missing<D: Disk>(disk: &D, bytes: u64) -> Result<bool> {
     if bytes == 0 {
         return Ok(false);
     }
-    match disk.open(BALLAST_FILE, OpenMode::Existing).and_then(|file| file.len()) {
+    let space = |file: D::File| {
+        let allocated_bytes = file.allocated_bytes()?.filter(|_| !planted(Mutant::TrustLength));
+        Ok(file.len()?.min(allocated_bytes.unwrap_or(u64::MAX)))
+    };
+    match disk.open(BALLAST_FILE, OpenMode::Existing).and_then(space) {
         Ok(length) => Ok(length < bytes),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(true),
         Err(error) => Err(error).during("looking at the ballast"),
@@ -232,6 +236,14 @@ pub(crate) fn read_state<D: Disk>(disk: &D) -> Result<DiskState> {
 /// What is wrong with it, as opening it would say.
 pub fn check_disk<D: Disk>(disk: &D, expected: Expected) -> Result<()> {
     check(disk, &read_superblock(disk)?, expected)
+}
+
+/// Who a disk is, whatever has become of it.
+///
+/// # Errors
+/// When it has no readable superblock.
+pub fn identity_of<D: Disk>(disk: &D) -> Result<Identity> {
+    Ok(read_superblock(disk)?.identity)
 }
 
 pub(crate) fn check<D: Disk>(disk: &D, superblock: &Superblock, expected: Expected) -> Result<()> {

@@ -26,6 +26,8 @@ impl BlockHash {
     /// Stands for a hole in trailers and digests: zeros that take no room and hide the layers below. Data have this hash as seldom as
     /// damage goes unnoticed.
     pub const HOLE: Self = Self(u64::MAX);
+    /// Stands for a block whose hash is lost. It may hold data, be a hole, or be absent.
+    pub const UNKNOWN: Self = Self(1);
 }
 
 impl fmt::Debug for BlockHash {

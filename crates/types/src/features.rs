@@ -88,8 +88,10 @@ impl FeatureLevel {
     pub const FIRM_PINS: Self = Self(24);
     /// Mounts report why their requests wait (design 5.14).
     pub const WAIT_REASONS: Self = Self(25);
+    /// A replica that has lost hashes stays in sync, and its primary rewrites those blocks (design 5.15).
+    pub const REWRITES: Self = Self(26);
     /// All that this release knows.
-    pub const KNOWN: Self = Self::WAIT_REASONS;
+    pub const KNOWN: Self = Self::REWRITES;
 }
 
 impl fmt::Display for FeatureLevel {

@@ -20,6 +20,7 @@ pub mod fullness;
 pub mod fuzz;
 pub mod geometry;
 pub mod ids;
+pub mod invariant;
 pub mod io_limits;
 pub mod known;
 pub mod layers;

@@ -37,7 +37,7 @@ macro_rules! planted_bugs {
                 if let Some(mutant) = mutant.filter(|mutant| !planted(*mutant)) {
                     $crate::test_notes::planted(file!(), &mutant);
                 }
-                ACTIVE.set(mutant);
+                $crate::invariant::count_planted(ACTIVE.replace(mutant).is_some(), mutant.is_some());
             }
 
             /// What is planted on this thread, for one that it starts.

@@ -1,10 +1,12 @@
 //! Changes a block of a stored chunk together with its hash, as bad memory or a bug may. No check of a single replica can find that.
 
+use crate::config::StoreConfig;
 use crate::disk::{Disk, DiskFile, OpenMode};
-use crate::files::chunk_file::{Trailer, chunk_path};
+use crate::files::chunk_file::{ChunkCache, Trailer, chunk_path};
 use crate::layout::ChunkKey;
 use crate::superblock::read_state;
 use std::io;
+use std::sync::Arc;
 use weft_types::{BLOCK_SIZE, BlockIndex, ChunkId, ChunkSize, PgId, block_hash};
 
 /// On a disk that is not open.
@@ -19,7 +21,8 @@ pub fn forge_block<D: Disk>(
 ) -> io::Result<()> {
     let (state, bytes) = (read_state(disk).map_err(io::Error::other)?, [byte; BLOCK_SIZE]);
     if state.slots.is_some() {
-        return crate::slots::forge_block(disk, state, ChunkKey { pg, chunk, size }, block, &bytes)
+        let unconverted = Arc::new(ChunkCache::new(disk.clone(), &StoreConfig::default()));
+        return crate::slots::forge_block(disk, (state, unconverted), ChunkKey { pg, chunk, size }, block, &bytes)
             .map_err(io::Error::other);
     }
     let file = disk.open(&chunk_path(pg, chunk), OpenMode::Existing)?;

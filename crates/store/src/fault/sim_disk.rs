@@ -802,6 +802,14 @@ impl DiskFile for SimFile {
         self.with(|sim, id| Ok(sim.inodes.get(&id).map(|inode| (inode.pages.len() * PAGE) as u64)))
     }
 
+    fn holes(&self, offset: u64, length: u64) -> io::Result<Vec<std::ops::Range<u64>>> {
+        self.with(|sim, id| {
+            let pages = (offset..offset + length).step_by(PAGE).map(|start| start..start + PAGE as u64);
+            let is_absent = |start: u64| sim.inodes.get(&id).is_some_and(|inode| absent_pages(inode, start, 1) > 0);
+            Ok(pages.filter(|page| is_absent(page.start)).collect())
+        })
+    }
+
     fn allocate(&self, offset: u64, length: u64) -> io::Result<()> {
         self.with_change(
             |inode| absent_pages(inode, offset, length),

@@ -282,7 +282,7 @@ impl<D: Disk> OpenChunk<D> {
 
 /// Open chunk files, shared with jobs on other threads. Bounded; the one unused for longest goes first.
 pub(crate) struct ChunkCache<D: Disk> {
-    disk: D,
+    pub(super) disk: D,
     limit: usize,
     /// A file that is opened again is believed: a bug planted on purpose.
     trusting: bool,

@@ -5,7 +5,9 @@
 pub(crate) mod checkpoint;
 pub(crate) mod chunk_file;
 mod closed_trailers;
+mod for_slots;
 pub(crate) mod inventory;
+mod remains;
 pub(crate) mod survey;
 mod touched;
 pub(crate) mod trim;

@@ -5,7 +5,7 @@ use crate::config::StoreConfig;
 use crate::cuts::Cuts;
 use crate::disk::{Disk, DiskFile, OpenMode, Waiting, unless_gone};
 use crate::error::{IoContext, Result, StoreError};
-use crate::files::chunk_file::{Trailer, parse_group_name};
+use crate::files::chunk_file::{ChunkCache, Trailer, parse_group_name};
 use crate::files::inventory::Contents;
 use crate::files::survey::{Survey, list_chunks};
 use crate::layout::{ChunkKey, bytes_of_blocks};
@@ -61,14 +61,16 @@ enum Known<D: Disk> {
 
 impl<D: Disk> ChunkFiles<D> {
     /// # Errors
-    /// When the disk has no readable superblock, state file or index. Without an inventory nobody knows which trailers are lost.
+    /// When the disk has no readable superblock or index. Without an inventory nobody knows which trailers are lost.
     pub fn of(disk: &D) -> Result<Self> {
-        let (superblock, state) = (superblock::read_superblock(disk)?, superblock::read_state(disk)?);
+        let superblock = superblock::read_superblock(disk)?;
+        let state = superblock::read_state(disk).or_else(|error| crate::salvage::guess_state(disk).ok_or(error))?;
         let known = match state.slots {
             None => Known::Inventory(Contents::read(disk, superblock.salt()).unwrap_or_default()),
             Some(slots) => {
                 let (shared, config) = (SharedDisk::new(disk.clone()), StoreConfig::default());
-                let files = SlotFiles::open(shared, OpenMode::ReadOnly, slots.geometry, &config, Arc::default())?;
+                let unconverted = Arc::new(ChunkCache::new(disk.clone(), &config));
+                let files = SlotFiles::open(shared, OpenMode::ReadOnly, slots.geometry, &config, unconverted)?;
                 let mut groups = Index::load(disk, slots)?.1;
                 apply_cuts(&state, &mut groups);
                 Known::Index(groups, Box::new(files))

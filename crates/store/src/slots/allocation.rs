@@ -72,6 +72,9 @@ pub(super) struct Sweep {
     /// Slots of those files that have yet to be punched if they are free.
     pub slots: Vec<(DataFileId, ChunkSize, Range<u32>)>,
     pub last_chunk: Option<(PgId, ChunkId)>,
+    /// Data files that take less space than their chunks.
+    pub hollow_files: BTreeSet<DataFileId>,
+    pub last_hollow_chunk: Option<(PgId, ChunkId)>,
 }
 
 pub(crate) struct Allocation {
@@ -103,17 +106,15 @@ impl Allocation {
             files_to_unlink: VecDeque::new(),
             may_have_surplus: true,
             sweep: Sweep::default(),
-            remains: super::old_files::REMAINS.to_vec(),
+            remains: Vec::new(),
             last_moved: None,
         }
     }
 
-    /// Takes note of an entry that the index has.
-    pub(super) fn add_entry(&mut self, geometry: Geometry, size: ChunkSize, home: &Home) {
+    /// Takes note of an entry that the index has. False when another one names one of its pages too.
+    pub(super) fn add_entry(&mut self, geometry: Geometry, size: ChunkSize, home: &Home) -> bool {
         self.footprint = self.footprint.replace(Footprint::default(), Footprint::of(geometry, size, Some(home)));
-        for page in home.stored_pages() {
-            self.pool.mark_used(page.number);
-        }
+        home.stored_pages().all(|page| self.pool.mark_used(page.number))
     }
 
     pub(super) fn pages_for(&self, footprint: Footprint) -> u64 {

@@ -8,7 +8,6 @@ use super::transaction::{Change, Transaction};
 use crate::chunk_entry::{ChunkBase, Home, Occupancy};
 use crate::disk::{Disk, OpenMode, Waiting};
 use crate::error::{IoContext, Result};
-use crate::files::chunk_file::ChunkCache;
 use crate::layout::{ChunkKey, Paging, bytes_of_blocks};
 use crate::mutants::{Mutant, planted};
 use crate::overlay::Summary;
@@ -48,7 +47,6 @@ impl Loaded {
     /// Loads the `wanted` pages, or all if the chunk has a trailer or any damage.
     pub(super) fn of<D: Disk>(
         txn: &Transaction<'_, D>,
-        trailers: &ChunkCache<D>,
         (key, base): (ChunkKey, &ChunkBase),
         wanted: Option<Vec<bool>>,
         has_blocks: bool,
@@ -57,13 +55,13 @@ impl Loaded {
         let mut loaded = Self { summary: Summary::of(base), ..Self::empty(paging) };
         let unknown = (!planted(Mutant::RewriteDamageAsAbsent)).then_some(UNKNOWN);
         if let Home::File(mark) = base.home {
-            let trailer = trailers.open_uncached(key.pg, key.chunk, key.size, mark)?.map(|open| open.trailer());
-            loaded.hashes.fill(unknown.filter(|_| trailer.as_ref().is_none_or(|trailer| trailer.damaged)));
+            let trailer = txn.files.unconverted.hashes_of(key, mark)?;
+            loaded.hashes.fill(unknown.filter(|_| trailer.as_ref().is_none_or(|trailer| trailer.base.is_damaged)));
             if let Some(trailer) = trailer {
                 loaded.hashes.iter_mut().zip(&trailer.hashes).for_each(|(hash, stored)| *hash = stored.or(*hash));
                 // An interrupted checkpoint may have left a newer trailer than the entry tells of.
-                if trailer.version > base.version {
-                    loaded.summary = Summary::of(&trailer.base());
+                if trailer.base.version > base.version {
+                    loaded.summary = Summary::of(&trailer.base);
                 }
             }
         } else {
@@ -74,7 +72,7 @@ impl Loaded {
                     (base.home.page(index), loaded.hashes[paging.blocks_of(index)].iter_mut().enumerate());
                 match txn.files.pages.get(page, Waiting::Once).during("reading hashes")? {
                     Lookup::Good(bytes) => hashes.for_each(|(at, hash)| *hash = hash_in(&bytes[..], at)),
-                    _ if wanted.is_some() => return Self::of(txn, trailers, (key, base), None, has_blocks),
+                    _ if wanted.is_some() => return Self::of(txn, (key, base), None, has_blocks),
                     _ => hashes
                         .for_each(|(at, hash)| *hash = unknown.filter(|_| page.regions & paging.region_bit(at) != 0)),
                 }
@@ -107,7 +105,6 @@ impl Loaded {
 
 pub(super) struct Apply<'a, D: Disk> {
     pub plan: &'a Plan<D>,
-    pub trailers: &'a ChunkCache<D>,
     pub is_disk_full: bool,
 }
 
@@ -168,9 +165,7 @@ impl<D: Disk> Apply<'_, D> {
             old.as_ref().map(|old| open_blocks(txn, key, old)).transpose().during("opening a chunk")?.flatten();
         let paging = txn.files.geometry.paging(key.size);
         let mut loaded = match kept_base(&work) {
-            Some(base) => {
-                Loaded::of(txn, self.trailers, (key, base), Some(touched_pages(paging, &work)), blocks.is_some())?
-            }
+            Some(base) => Loaded::of(txn, (key, base), Some(touched_pages(paging, &work)), blocks.is_some())?,
             None => Loaded::empty(paging),
         };
         let mut next = NextChunk::new(key.pg, key.chunk, loaded.summary, std::mem::take(&mut loaded.hashes));
@@ -187,9 +182,9 @@ impl<D: Disk> Apply<'_, D> {
         let is_adopted = adopted.is_some();
         let write = || -> io::Result<Change> {
             let pages = txn.prepare_pages(key, old.as_ref(), &next.hashes, &loaded.is_loaded)?;
-            let write = |next: &NextChunk<D>, file: &Region<D::File>| {
-                next.write(file, &self.trailers.damage).map(|()| next.written_blocks())
-            };
+            let damage = &txn.files.damage;
+            let write =
+                |next: &NextChunk<D>, file: &Region<D::File>| next.write(file, damage).map(|()| next.written_blocks());
             let (slot, discarded) = match (adopted, blocks) {
                 (Some((place, slot, segment)), _) => {
                     next.begin_in(segment);

@@ -11,19 +11,21 @@ use super::reading::SlotFiles;
 use super::transaction::{Committed, Transaction};
 use super::{Reach, Slots, mover, trim};
 use crate::chunk_entry::{Catalog, chunks_after};
+use crate::config::StoreConfig;
 use crate::disk::{Disk, DiskFile, Filesystem, OpenMode};
 use crate::error::{IoContext, Result, StoreError};
-use crate::files::chunk_file::ChunkCache;
 use crate::layout::{DATA_DIR, HASHES_FILE, INDEX_FILES};
 use crate::mutants::{Mutant, planted};
 use crate::plan::Plan;
 use crate::region::Region;
-use crate::state::DiskState;
+use crate::state::{DiskState, SlotState};
 use crate::superblock::{
     self, Superblock, VERSION_WITH_SLOTS, kept_for_opening, release_ballast, with_ballast, write_state,
 };
+use crate::unconverted::Unconverted;
 use std::io;
 use std::sync::Arc;
+use weft_types::invariant;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SlotTask {
@@ -38,7 +40,6 @@ pub(crate) enum SlotTask {
 
 pub(crate) struct SlotCheckpoint<D: Disk> {
     pub slots: Slots<D>,
-    pub trailers: Arc<ChunkCache<D>>,
     pub catalog: Catalog,
     pub task: SlotTask,
 }
@@ -68,10 +69,8 @@ impl<D: Disk> SlotCheckpoint<D> {
 
     fn change_chunks(&self, txn: &mut Transaction<'_, D>, plan: &Plan<D>) -> Result<()> {
         match self.task {
-            SlotTask::Move { budget_bytes } => mover::run(txn, plan, &self.trailers, budget_bytes)?,
-            task => {
-                Apply { plan, trailers: &self.trailers, is_disk_full: task == SlotTask::ApplyOnFullDisk }.run(txn)?
-            }
+            SlotTask::Move { budget_bytes } => mover::run(txn, plan, budget_bytes)?,
+            task => Apply { plan, is_disk_full: task == SlotTask::ApplyOnFullDisk }.run(txn)?,
         }
         txn.write_pages().during(HASHES_FILE)?;
         if txn.is_whole && !matches!(self.task, SlotTask::Move { .. }) {
@@ -91,6 +90,7 @@ fn commit<D: Disk>(
 ) -> Result<()> {
     let slots = Some(txn.append_to_index(catalog).during("appending to the index")?);
     txn.written.sync().during("syncing blocks, hashes and index")?;
+    invariant!(txn.is_durable(), "a checkpoint commits pages of hashes that are not on the disk");
     let state = DiskState { slots, ..if txn.is_whole { plan.state.clone() } else { plan.unapplied_state() } };
     let replaced = with_ballast(&plan.disk, &plan.config, || write_state(&plan.disk, &state));
     *ballast_released |= !matches!(replaced, Ok(false));
@@ -102,19 +102,20 @@ fn commit<D: Disk>(
 pub(crate) fn convert<D: Disk>(
     plan: &Plan<D>,
     catalog: &Catalog,
-    superblock: &Superblock,
+    (superblock, unconverted): (&Superblock, Arc<dyn Unconverted>),
     ballast_released: &mut bool,
 ) -> Result<Option<Allocation>> {
     let (disk, geometry) = (&plan.disk, plan.config.geometry);
     let mut run = || {
-        let mut allocation =
-            Allocation::new(PagePool::new(0, 0, geometry.extent_pages), Index::empty(geometry), geometry, &plan.config);
-        chunks_after(catalog, None).for_each(|(_, size, _, base)| allocation.add_entry(geometry, size, &base.home));
+        let mut allocation = empty_allocation(&plan.config);
+        allocation.remains = unconverted.remains();
+        chunks_after(catalog, None).for_each(|(_, size, _, base)| _ = allocation.add_entry(geometry, size, &base.home));
         if !create_files(disk, &mut allocation).during("creating the hashes and the index")? {
             return Ok(None);
         }
         superblock::raise_version(disk, superblock, VERSION_WITH_SLOTS)?;
-        let files = SlotFiles::open(disk.clone(), OpenMode::ReadOnly, geometry, &plan.config, Arc::default())?;
+        let files =
+            SlotFiles::open(disk.clone(), OpenMode::ReadOnly, geometry, &plan.config, Arc::clone(&unconverted))?;
         let mut txn =
             Transaction::begin(&files, &mut allocation, &plan.removals).during("opening the hashes and the index")?;
         commit(&mut txn, plan, catalog, ballast_released)?;
@@ -123,10 +124,36 @@ pub(crate) fn convert<D: Disk>(
     };
     let converted = run();
     if converted.as_ref().map_or_else(StoreError::is_no_space, Option::is_none) {
-        // Guests need the space. A file that stays is used again by the next attempt.
-        INDEX_FILES.into_iter().chain([HASHES_FILE]).for_each(|path| drop(disk.remove(path)));
+        remove_files(disk);
     }
     converted
+}
+
+/// Makes the hashes and the index of a new disk, and returns what its state file needs. `None`: the file system cannot punch holes, or lacks the
+/// space. Blocking.
+pub(crate) fn format<D: Disk>(disk: &D, config: &StoreConfig) -> Result<Option<SlotState>> {
+    let mut allocation = empty_allocation(config);
+    match create_files(disk, &mut allocation).during("creating the hashes and the index") {
+        Ok(true) => {
+            let (allocated_pages, index) = (allocation.pool.allocated(), allocation.index.state());
+            Ok(Some(SlotState { geometry: config.geometry, allocated_pages, index }))
+        }
+        Err(error) if !error.is_no_space() => Err(error),
+        _ => {
+            remove_files(disk);
+            Ok(None)
+        }
+    }
+}
+
+fn empty_allocation(config: &StoreConfig) -> Allocation {
+    let geometry = config.geometry;
+    Allocation::new(PagePool::new(0, 0, geometry.extent_pages), Index::empty(geometry), geometry, config)
+}
+
+/// Guests need the space. A file that stays is used again by the next attempt.
+fn remove_files<D: Disk>(disk: &D) {
+    INDEX_FILES.into_iter().chain([HASHES_FILE]).for_each(|path| drop(disk.remove(path)));
 }
 
 /// False when the file system cannot punch holes.

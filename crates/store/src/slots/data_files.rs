@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use weft_types::{ChunkSize, VolumeId};
+use weft_types::{ChunkSize, VolumeId, invariant};
 
 /// The place of a chunk's blocks.
 pub(crate) enum Blocks<F> {
@@ -153,6 +153,11 @@ impl<D: Disk> DataFiles<D> {
         lock(&self.table).short.get(&place.file).is_some_and(|length| *length < place.end_bytes())
     }
 
+    /// Whether its slots are handed out.
+    pub(super) fn is_whole(&self, id: DataFileId) -> bool {
+        lock(&self.table).volumes.get(&id.volume).is_some_and(|volume| volume.files.contains(&id.number))
+    }
+
     pub(super) fn has_new_loss(&self) -> bool {
         self.has_new_loss.load(Ordering::Acquire)
     }
@@ -184,7 +189,8 @@ impl<D: Disk> DataFiles<D> {
             self.want_spares();
         }
         let slot = volume.free.next_fit(volume.next, volume.end, true)?;
-        volume.set_free(slot, false);
+        let was_free = volume.set_free(slot, false);
+        invariant!(was_free, "slot {slot} of volume {id} is handed out while it is in use");
         volume.next = slot + 1;
         Some(self.geometry.place(id, size, Slot(slot)))
     }
@@ -209,7 +215,8 @@ impl<D: Disk> DataFiles<D> {
         if let Some(volume) =
             table.volumes.get_mut(&place.file.volume).filter(|it| it.files.contains(&place.file.number))
         {
-            volume.set_free(place.slot.0, true);
+            let was_used = volume.set_free(place.slot.0, true);
+            invariant!(was_used, "slot {} of volume {} is freed twice", place.slot.0, place.file.volume);
         }
     }
 

@@ -6,12 +6,12 @@ use super::{Index, Slots};
 use crate::chunk_entry::{Catalog, Home};
 use crate::config::StoreConfig;
 use crate::disk::{Disk, OpenMode};
-use crate::files::chunk_file::ChunkCache;
 use crate::layout::{ChunkKey, bytes_of_blocks};
 use crate::removals::PendingRemovals;
 use crate::shared_syncs::SharedDisk;
 use crate::state::DiskState;
 use crate::superblock::write_state;
+use crate::unconverted::Unconverted;
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use weft_types::{BlockIndex, block_hash};
 
 pub(crate) fn forge_block<D: Disk>(
     disk: &D,
-    state: DiskState,
+    (state, unconverted): (DiskState, Arc<dyn Unconverted>),
     key: ChunkKey,
     block: BlockIndex,
     bytes: &[u8],
@@ -29,16 +29,15 @@ pub(crate) fn forge_block<D: Disk>(
     let catalog: Catalog =
         groups.into_iter().filter_map(|(pg, chunks)| Some((pg, (*sizes.get(&pg.volume)?, Arc::new(chunks))))).collect();
     let base = catalog.get(&key.pg).and_then(|(_, chunks)| chunks.get(&key.chunk)).ok_or("the chunk is not stored")?;
-    let (trailers, removals, old) =
-        (ChunkCache::new(disk.clone(), &config), PendingRemovals::default(), Some(&base.home));
-    let slots = Slots::open(&SharedDisk::new(disk.clone()), (slot_state, index), &catalog, &trailers, &config)?;
+    let (removals, old) = (PendingRemovals::default(), Some(&base.home));
+    let slots = Slots::open(&SharedDisk::new(disk.clone()), (slot_state, index), &catalog, unconverted, &config)?;
     let mut allocation = slots.allocation();
     let mut txn = Transaction::begin(&slots.files, &mut allocation, &removals)?;
 
     let blocks = slots.files.open_by_name(key, &base.home, OpenMode::Existing)?.ok_or("the chunk's file is gone")?;
     blocks.write_at(bytes, bytes_of_blocks(block.0.into()))?;
     txn.written.add(&blocks, 1)?;
-    let mut loaded = Loaded::of(&txn, &trailers, (key, base), None, true)?;
+    let mut loaded = Loaded::of(&txn, (key, base), None, true)?;
     loaded.hashes[usize::from(block.0)] = Some(block_hash(key.pg.volume, key.chunk, block, bytes));
     let pages = txn.prepare_pages(key, old, &loaded.hashes, &loaded.is_loaded)?;
     let new = Some(loaded.entry(Home::with_pages(base.home.slot(), txn.place_pages(old, pages)?)));

@@ -20,7 +20,7 @@ use weft_types::BlockHash;
 pub(crate) type Page = [u8; PAGE_BYTES];
 
 /// Stands for a block that may hold data, and whose hash is lost.
-pub(super) const UNKNOWN: BlockHash = BlockHash(1);
+pub(super) const UNKNOWN: BlockHash = BlockHash::UNKNOWN;
 /// A sequential reader gets so many pages with one seek.
 const READ_AHEAD_PAGES: u32 = 256;
 const STREAMS: usize = 8;

@@ -8,7 +8,6 @@ use crate::chunk_entry::{ChunkBase, Home};
 use crate::damage::{Damage, UncopiedBlock};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::error::{IoContext, Result, is_device_failure};
-use crate::files::chunk_file::ChunkCache;
 use crate::layout::{ChunkKey, bytes_of_blocks};
 use crate::mutants::{Mutant, planted};
 use crate::plan::{GroupPlan, Plan};
@@ -25,12 +24,7 @@ const RUN_BLOCKS: usize = 256;
 type Candidate<'p, D> = (&'p GroupPlan<D>, ChunkId, &'p ChunkBase);
 
 /// Moves at least one chunk, and stops at `budget_bytes` or when the disk is full.
-pub(super) fn run<D: Disk>(
-    txn: &mut Transaction<'_, D>,
-    plan: &Plan<D>,
-    trailers: &ChunkCache<D>,
-    budget_bytes: u64,
-) -> Result<()> {
+pub(super) fn run<D: Disk>(txn: &mut Transaction<'_, D>, plan: &Plan<D>, budget_bytes: u64) -> Result<()> {
     let most = budget_bytes.div_ceil(LEAST_CHUNK_BYTES).max(1) as usize;
     let mut next = candidates(plan, txn.allocation.last_moved, most);
     if next.is_empty() {
@@ -38,7 +32,7 @@ pub(super) fn run<D: Disk>(
     }
     let mut spent_bytes = 0;
     for (group, chunk, base) in next {
-        match move_chunk(txn, trailers, (group, chunk, base)) {
+        match move_chunk(txn, (group, chunk, base)) {
             Err(error) if error.is_no_space() => break,
             change => txn.add(change?).during("writing hashes")?,
         }
@@ -68,23 +62,18 @@ fn candidates<D: Disk>(plan: &Plan<D>, last: Option<(PgId, ChunkId)>, most: usiz
     found
 }
 
-fn move_chunk<D: Disk>(
-    txn: &mut Transaction<'_, D>,
-    trailers: &ChunkCache<D>,
-    (group, chunk, base): Candidate<'_, D>,
-) -> Result<Change> {
+fn move_chunk<D: Disk>(txn: &mut Transaction<'_, D>, (group, chunk, base): Candidate<'_, D>) -> Result<Change> {
     let (key, old) = (ChunkKey { pg: group.pg, chunk, size: group.size }, Some(&base.home));
     let doing = || format!("moving chunk {chunk} of group {}", key.pg);
     let source = txn.files.open_by_name(key, &base.home, OpenMode::ReadOnly).during_with(doing)?;
-    let mut loaded = Loaded::of(txn, trailers, (key, base), None, source.is_some())?;
+    let mut loaded = Loaded::of(txn, (key, base), None, source.is_some())?;
     // The trailer of an interrupted checkpoint may be durable without its blocks, so those entries must not count as applied.
     if !planted(Mutant::MoveTrustsTrailer) {
         loaded.summary.version = loaded.summary.version.min(group.applied_before);
     }
     let pages = txn.prepare_pages(key, old, &loaded.hashes, &loaded.is_loaded).during_with(doing)?;
-    let fill = |slot: &Region<D::File>| {
-        source.map_or(Ok(0), |source| copy(key, &loaded.hashes, &source, slot, &trailers.damage))
-    };
+    let damage = &txn.files.damage;
+    let fill = |slot: &Region<D::File>| source.map_or(Ok(0), |source| copy(key, &loaded.hashes, &source, slot, damage));
     let place = txn.fill_new_slot(key, fill).during_with(doing)?;
     let home = Home::Slot(place.slot, txn.place_pages(old, pages).during_with(doing)?);
     Ok(Change { key, old: old.cloned(), new: Some(loaded.entry(home)), is_adopted: false, discarded: 0..0 })

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+use weft_types::invariant;
 
 pub(super) struct PagePool {
     used: BitSet,
@@ -47,7 +48,9 @@ impl PagePool {
     }
 
     pub(super) fn give_back(&mut self, page: PageNumber) {
-        self.free += u32::from(self.used.set(page.0, false) && page.0 < self.allocated);
+        let was_used = self.used.set(page.0, false);
+        invariant!(was_used, "page {} is freed twice", page.0);
+        self.free += u32::from(was_used && page.0 < self.allocated);
     }
 
     /// Takes the space of at least so many pages in each of the files.
@@ -76,7 +79,8 @@ impl PagePool {
         self.make_free(files, 1)?;
         let found = self.used.next_fit(self.next, self.allocated, false);
         let page = PageNumber(found.ok_or_else(|| io::Error::other("the free pages are miscounted"))?);
-        self.mark_used(page);
+        let was_free = self.mark_used(page);
+        invariant!(was_free, "page {} is handed out while it is in use", page.0);
         self.next = page.0 + 1;
         Ok(page)
     }
@@ -124,6 +128,10 @@ impl PageQueue {
 
     pub(super) fn push(&mut self, number: PageNumber, page: Arc<Page>) {
         self.0.push((number, page));
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     pub(super) const fn is_full(&self) -> bool {

@@ -10,11 +10,11 @@ use crate::config::{Geometry, StoreConfig};
 use crate::damage::Damage;
 use crate::disk::{Disk, DiskFile, OpenMode, Waiting, unless_gone};
 use crate::error::{IoContext, Result};
-use crate::files::chunk_file::chunk_path;
 use crate::layout::{ChunkKey, HASHES_FILE, Paging, SlotPlace};
 use crate::mutants::{Mutant, planted};
 use crate::region::Region;
 use crate::shared_syncs::SharedDisk;
+use crate::unconverted::Unconverted;
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -29,6 +29,7 @@ pub(crate) struct SlotFiles<D: Disk> {
     pub data: DataFiles<D>,
     pub pages: HashPages<D::File>,
     pub damage: Arc<Damage>,
+    pub(super) unconverted: Arc<dyn Unconverted>,
     seek_window: Mutex<SeekWindow>,
 }
 
@@ -89,7 +90,7 @@ impl<D: Disk> SlotFiles<D> {
         mode: OpenMode,
         geometry: Geometry,
         config: &StoreConfig,
-        damage: Arc<Damage>,
+        unconverted: Arc<dyn Unconverted>,
     ) -> Result<Self> {
         let pages = HashPages::open(&disk, mode, config).during(HASHES_FILE)?;
         Ok(Self {
@@ -97,7 +98,8 @@ impl<D: Disk> SlotFiles<D> {
             disk,
             geometry,
             pages,
-            damage,
+            damage: unconverted.damage(),
+            unconverted,
             seek_window: Mutex::new(SeekWindow::new(config.device_speed)),
         })
     }
@@ -155,7 +157,7 @@ impl<D: Disk> SlotFiles<D> {
             Some(place) => self.data.for_reading(place, waiting).during_with(|| place.file.path())?,
             None if waiting == Waiting::Refused => self
                 .disk
-                .try_open(&chunk_path(key.pg, key.chunk))
+                .try_open(&self.unconverted.path_of(key.pg, key.chunk))
                 .map(Region::whole)
                 .map_or(Blocks::WouldBlock, Blocks::Open),
             None => self
@@ -181,7 +183,9 @@ impl<D: Disk> SlotFiles<D> {
             let file = self.data.open(place.file, place.size, mode)?.filter(|_| !self.data.is_lost(place));
             return Ok(file.map(|file| file.at(place.offset_bytes, length_bytes)));
         }
-        let Some(file) = unless_gone(self.disk.open(&chunk_path(key.pg, key.chunk), mode))? else { return Ok(None) };
+        let Some(file) = unless_gone(self.disk.open(&self.unconverted.path_of(key.pg, key.chunk), mode))? else {
+            return Ok(None);
+        };
         Ok((file.len()? >= length_bytes).then(|| Region::whole(file)))
     }
 

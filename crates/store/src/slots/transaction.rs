@@ -21,7 +21,7 @@ use crate::state::SlotState;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
-use weft_types::BlockHash;
+use weft_types::{BlockHash, invariant};
 
 /// One chunk's entry before and after.
 pub(super) struct Change {
@@ -133,6 +133,7 @@ impl<'t, D: Disk> Transaction<'t, D> {
                 let old = old.map(|old| old.page(index)).unwrap_or_default();
                 let stays = old.is_stored() && planted(Mutant::ReusePageEarly);
                 page.number = if stays { old.number } else { self.allocation.pool.take(&self.hashes)? };
+                invariant!(!old.is_stored() || page.number != old.number, "a committed page of hashes is overwritten");
                 self.replaced_pages += u64::from(old.is_stored());
                 self.files.pages.succeed(old, page.number, &bytes);
                 self.queue.push(page.number, bytes);
@@ -210,6 +211,10 @@ impl<'t, D: Disk> Transaction<'t, D> {
                 None => unused.chunk_files.push((key.pg, key.chunk)),
             }
         }
+    }
+
+    pub(super) const fn is_durable(&self) -> bool {
+        self.queue.is_empty() && self.written.is_synced
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -7,11 +7,10 @@ use super::allocation::Allocation;
 use super::index::open_copies;
 use super::punch_queue::{Punch, Reach, Zone};
 use super::reading::SlotFiles;
-use super::{Slots, old_files};
+use super::{Slots, hollow};
 use crate::chunk_entry::{Catalog, Found, Home, Slot, chunks_after};
 use crate::disk::{Disk, DiskFile, OpenMode, Waiting, unless_gone};
 use crate::error::is_no_space;
-use crate::files::chunk_file::chunk_path;
 use crate::layout::{ChunkKey, HASHES_FILE, SlotPlace, bytes_of_blocks};
 use crate::mutants::{Mutant, planted};
 use crate::superblock::CHUNKS_DIR;
@@ -34,6 +33,8 @@ pub(crate) struct SlotTrim<D: Disk> {
     /// `Some` for a job of the sweep, which queues at most so many chunks.
     pub swept_chunks: Option<usize>,
     pub reach: Reach,
+    /// Free space that the job leaves alone.
+    pub reserve_bytes: u64,
 }
 
 impl<D: Disk> Slots<D> {
@@ -52,7 +53,7 @@ impl<D: Disk> Slots<D> {
 
     pub(crate) fn has_sweep_work(&self) -> bool {
         let it = self.allocation();
-        it.index.is_scrub_due() || !it.sweep.files.is_empty()
+        it.index.is_scrub_due() || !it.sweep.files.is_empty() || !it.sweep.hollow_files.is_empty()
     }
 }
 
@@ -73,6 +74,9 @@ impl<D: Disk> SlotTrim<D> {
         let (files, allocation) = (&*self.slots.files, &mut *self.slots.allocation());
         allocation.punches.has_moved_on = false;
         match self.swept_chunks {
+            Some(_) if !allocation.sweep.hollow_files.is_empty() => {
+                return hollow::examine(files, &mut allocation.sweep, &self.catalog, self.reserve_bytes, has_time);
+            }
             Some(_) if allocation.index.is_scrub_due() => return unless_full(allocation.index.scrub(&files.disk)),
             Some(most) => return sweep(files, allocation, &self.catalog, most, self.reach, has_time),
             None => {}
@@ -93,7 +97,7 @@ impl<D: Disk> SlotTrim<D> {
             .try_for_each(|file| unless_gone(files.disk.remove(&file.path())).map(drop))?;
         allocation.may_have_surplus = false;
         while let Some(path) = next_remains(allocation, || self.is_converted) {
-            match old_files::remove(&files.disk, path, has_time) {
+            match files.unconverted.remove(path, has_time) {
                 Ok(false) => break,
                 Ok(true) => {}
                 Err(error) => tracing::warn!(%error, disk = files.disk.describe(), "the unused `{path}` stays"),
@@ -115,7 +119,7 @@ pub(super) fn free_queued<D: Disk>(
     loop {
         let mut ends_zone = false;
         let freed = if let Some((pg, chunk)) = allocation.files_to_unlink.pop_front() {
-            unless_gone(files.disk.remove(&chunk_path(pg, chunk))).map(drop)
+            unless_gone(files.disk.remove(&files.unconverted.path_of(pg, chunk))).map(drop)
         } else if let Some(punch) = allocation.punches.pop() {
             ends_zone = !allocation.punches.is_within_zone();
             match punch {

@@ -23,11 +23,20 @@ pub(super) struct Written<'f, D: Disk> {
     current: Option<Region<D::File>>,
     /// Written since the device was last waited for.
     queued: Queued,
+    /// Nothing was written since the last sync.
+    pub is_synced: bool,
 }
 
 impl<'f, D: Disk> Written<'f, D> {
     pub(super) fn new(files: &'f SlotFiles<D>) -> Self {
-        Self { files, open: BTreeMap::new(), unsynced: Vec::new(), current: None, queued: Queued::default() }
+        Self {
+            files,
+            open: BTreeMap::new(),
+            unsynced: Vec::new(),
+            current: None,
+            queued: Queued::default(),
+            is_synced: true,
+        }
     }
 
     /// `None`: the slot is lost.
@@ -49,6 +58,7 @@ impl<'f, D: Disk> Written<'f, D> {
         if blocks == 0 || planted(Mutant::CommitBeforeSync) {
             return Ok(());
         }
+        self.is_synced = false;
         if self.unsynced.len() <= FILES_SYNCED_ONE_BY_ONE
             && !self.unsynced.iter().any(|known| known.shares_descriptor(file))
         {
@@ -76,10 +86,13 @@ impl<'f, D: Disk> Written<'f, D> {
 
     pub(super) fn sync(&mut self) -> io::Result<()> {
         if self.unsynced.len() > FILES_SYNCED_ONE_BY_ONE {
-            return self.files.disk.sync_all();
+            self.files.disk.sync_all()?;
+        } else {
+            // All are on their way first, so that the file system commits their extents once.
+            self.current.iter().try_for_each(|file| file.write_back(WriteBack::Begin))?;
+            self.unsynced.iter().try_for_each(Region::sync)?;
         }
-        // All are on their way first, so that the file system commits their extents once.
-        self.current.iter().try_for_each(|file| file.write_back(WriteBack::Begin))?;
-        self.unsynced.iter().try_for_each(Region::sync)
+        self.is_synced = true;
+        Ok(())
     }
 }

@@ -46,6 +46,16 @@ impl<D: Disk> Store<D> {
         self.slots().is_some_and(|slots| slots.files.seek_window().is_slow())
     }
 
+    /// Whether checkpoints have found it as fast as flash. A disk whose guests write little is neither.
+    pub fn has_fast_seeks(&self) -> bool {
+        self.slots().is_some_and(|slots| slots.files.seek_window().is_fast())
+    }
+
+    /// Whether a job may be punching holes. The file system then makes other reads of that file wait, even those that ask not to.
+    pub const fn may_be_punching(&self) -> bool {
+        self.checkpoint_running && self.has_slots() && (self.is_trimming || self.lacked_space)
+    }
+
     fn checkpoint_bytes(&self) -> u64 {
         self.segment_bytes() / 2
     }

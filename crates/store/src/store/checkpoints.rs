@@ -15,6 +15,7 @@ use crate::journal::{NewRecord, mark_body};
 use crate::mutants::{Mutant, planted};
 use crate::plan::{ChunkResult, GroupPlan, Plan, PlannedEntry};
 use crate::record::Kind;
+use crate::removal_archive::{Archived, RemovalArchive};
 use crate::removals::Removed;
 use crate::segment::Tag;
 use crate::slots::{Committed, Retired, SlotCheckpoint, SlotTask, Slots};
@@ -22,7 +23,7 @@ use crate::state::{DiskState, GroupSnapshot, JournalPosition};
 use crate::stored::ChunkReader;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use weft_types::{LogPosition, PgId};
+use weft_types::{LogPosition, PgId, invariant};
 
 /// Of one load.
 const MOST_RELOCATED_ENTRIES: usize = 1024;
@@ -51,7 +52,8 @@ impl<D: Disk> Store<D> {
         }
         let to_apply = self.groups.values().any(|g| apply_to(g) > g.applied || g.cuts.has_dead_chunks(g.applied));
         let to_free = self.wanted_first_live(|g| g.applied) > self.journal.first_live();
-        let to_repair = self.slots().is_some_and(|slots| slots.allocation().needs_commit());
+        let to_repair =
+            self.slots().is_some_and(|slots| slots.allocation().needs_commit()) || self.repaired.is_waiting();
         if !to_apply && !to_free && !to_repair && !self.removals.has_files() && self.incoming.is_empty() {
             self.lacked_space = false;
             return Ok(None);
@@ -100,12 +102,7 @@ impl<D: Disk> Store<D> {
     }
 
     pub(super) fn slot_writer(&self, slots: &Slots<D>, task: SlotTask) -> Writer<D> {
-        Writer::Slots(SlotCheckpoint {
-            slots: slots.clone(),
-            trailers: Arc::clone(&self.cache),
-            catalog: self.groups.catalog(),
-            task,
-        })
+        Writer::Slots(SlotCheckpoint { slots: slots.clone(), catalog: self.groups.catalog(), task })
     }
 
     fn mark_for_chunk_files(&mut self) -> Result<()> {
@@ -123,6 +120,10 @@ impl<D: Disk> Store<D> {
     pub(super) fn job(&mut self, writer: Writer<D>, extent: &Extent) -> Result<CheckpointJob<D>> {
         let sync = self.sync_scope()?;
         let as_of = sync.as_ref().map_or(self.journal.synced(), |scope| scope.to);
+        let may_archive = self.has_slots() && !self.lacked_space;
+        let archive = may_archive.then(|| self.groups.begin_archive(self.config.recent_removals)).flatten();
+        let repairs = self.repaired.to_write(|pg, chunk| self.stored(self.groups.get(&pg)?, chunk));
+        self.repaired.checkpoint_began();
         let plan = Plan {
             disk: self.disk.clone(),
             config: self.config.clone(),
@@ -130,15 +131,23 @@ impl<D: Disk> Store<D> {
             groups: self.groups.values().map(|group| self.plan_group(group, extent.end_of(group))).collect(),
             incoming: BTreeMap::new(),
             removals: self.removals.clone(),
-            state: self.disk_state(as_of, extent),
+            state: self.disk_state(as_of, extent, archive.as_ref()),
             first_live_before: self.journal.first_live(),
         };
         for group in self.groups.values_mut() {
             group.checkpointing = group.end;
         }
-        self.checkpoint_running = true;
+        (self.checkpoint_running, self.is_trimming) = (true, false);
         self.cache.bump_epoch();
-        Ok(CheckpointJob { deferred: self.journal.backlog.due(), sync, plan, writer, is_conversion: false })
+        Ok(CheckpointJob {
+            deferred: self.journal.backlog.due(),
+            sync,
+            plan,
+            writer,
+            repairs,
+            archive,
+            is_conversion: false,
+        })
     }
 
     /// By entries that the next checkpoint does not apply.
@@ -169,9 +178,13 @@ impl<D: Disk> Store<D> {
     }
 
     /// The state file's contents once the planned entries are applied.
-    fn disk_state(&self, as_of: JournalPosition, extent: &Extent) -> DiskState {
+    fn disk_state(&self, as_of: JournalPosition, extent: &Extent, archive: Option<&RemovalArchive>) -> DiskState {
         let groups = self.groups.values().map(|g| {
-            let snapshot = GroupSnapshot { applied: extent.end_of(g), ..g.snapshot() };
+            let archived = archive.map(|archive| Archived {
+                to: archive.groups.get(&g.pg).map(|archived| archived.to).unwrap_or_default(),
+                late: Vec::new(),
+            });
+            let snapshot = GroupSnapshot { applied: extent.end_of(g), ..g.snapshot(archived.as_ref()) };
             (g.pg, snapshot)
         });
         DiskState {
@@ -239,7 +252,7 @@ impl<D: Disk> Store<D> {
             }
             let at = match self.journal.put(&new) {
                 Ok(at) => at,
-                Err(error) => return Err(self.poison(error.to_string())),
+                Err(error) => return Err(self.fail("", &error)),
             };
             self.group_mut(pg)?.relocate(entry.position, at);
         }
@@ -255,6 +268,7 @@ impl<D: Disk> Store<D> {
     /// When it failed. Out of space is not final; everything else is.
     pub fn finish_checkpoint(&mut self, outcome: CheckpointOutcome) -> Result<()> {
         self.checkpoint_running = false;
+        self.repaired.checkpoint_ended();
         self.ledger.reset_fills_taken();
         self.ballast.note_released(outcome.ballast_released);
         self.cache.bump_epoch();
@@ -269,7 +283,7 @@ impl<D: Disk> Store<D> {
             || StoreError::Io { what: "checkpoint".to_owned(), source: std::io::ErrorKind::StorageFull.into() };
         match outcome.result {
             Ok(applied) => self.take_applied(*applied, outcome.is_conversion)?,
-            Err(CheckpointFailure::Fatal(reason)) => return Err(self.poison(reason)),
+            Err(CheckpointFailure::Fatal(context, error)) => return Err(self.fail(context, &error)),
             Err(CheckpointFailure::Unwritten) => return self.finish_write(),
             Err(CheckpointFailure::NoSpace) if outcome.is_conversion => return Err(no_space()),
             Err(CheckpointFailure::NoSpace) => {
@@ -285,7 +299,7 @@ impl<D: Disk> Store<D> {
         }
         self.debug_check_invariants();
         if !self.lacked_space && (outcome.ballast_released || !planted(Mutant::ForgetBallast)) {
-            self.ballast.restore(&self.disk, &self.config);
+            self.restore_ballast();
         }
         self.refresh_space()
     }
@@ -296,7 +310,10 @@ impl<D: Disk> Store<D> {
     }
 
     fn take_applied(&mut self, applied: Applied, is_conversion: bool) -> Result<()> {
-        let Applied { groups, first_live, spent, removed_replicas, stored } = applied;
+        let Applied { groups, first_live, spent, removed_replicas, has_archived, stored } = applied;
+        if has_archived {
+            self.groups.finish_archive();
+        }
         for (pg, chunk) in self.removals.finish(removed_replicas) {
             // A read that was prepared before may have opened it again.
             self.cache.forget(pg, chunk);
@@ -372,6 +389,10 @@ impl<D: Disk> Store<D> {
         self.lacked_space = false;
         for (pg, (birth, position)) in planned {
             let Some(group) = self.groups.get_mut(pg).filter(|group| group.birth == *birth) else { continue };
+            invariant!(
+                *position <= group.committed.max(group.applied),
+                "{pg}: {position} is applied, and not committed"
+            );
             group.applied = group.applied.max(*position);
             group.forget_applied_overlay();
             if !self.incoming.is_empty() {
@@ -428,6 +449,11 @@ impl<D: Disk> Store<D> {
                 break;
             }
         }
-        if self.slots().is_some() { self.trim_now(super::TrimWork::Queued) } else { Ok(()) }
+        if self.slots().is_some() {
+            self.trim_now(super::TrimWork::Queued)?;
+        }
+        let Some(job) = self.begin_reserving().filter(|_| self.config.owner_never_waits) else { return Ok(()) };
+        job.run();
+        self.refresh_space()
     }
 }

@@ -81,7 +81,7 @@ impl<D: Disk> Store<D> {
                 self.slot_writer(slots, SlotTask::Move { budget_bytes: budget_bytes.min(self.spare_bytes() / 2) })
             }
             Layout::Files { .. } if self.is_old_writer_done() => {
-                Writer::FirstIndex(self.groups.catalog(), self.superblock)
+                Writer::FirstIndex(self.groups.catalog(), self.superblock, self.cache.clone())
             }
             Layout::Files { .. } => return Ok(None),
         };
@@ -115,8 +115,8 @@ impl<D: Disk> Store<D> {
             }
             return Ok(());
         };
-        let (disk, damage) = (self.disk.clone(), Arc::clone(&self.cache.damage));
-        let files = SlotFiles::open(disk, OpenMode::Existing, self.config.geometry, &self.config, damage);
+        let (disk, unconverted) = (self.disk.clone(), Arc::clone(&self.cache));
+        let files = SlotFiles::open(disk, OpenMode::Existing, self.config.geometry, &self.config, unconverted);
         // A checkpoint into chunk files would now undo the conversion.
         let files = files.map_err(|error| self.poison(error.to_string()))?;
         self.layout = Layout::Slots(Slots::new(files, *allocation));

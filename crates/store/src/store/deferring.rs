@@ -5,7 +5,7 @@
 
 use crate::backlog::{Due, Write};
 use crate::disk::Disk;
-use crate::error::Result;
+use crate::error::{Result, StoreError};
 use crate::journal::NewRecord;
 use crate::mutants::{Mutant, planted};
 use crate::record::Kind;
@@ -92,7 +92,7 @@ impl<D: Disk> Store<D> {
             && let Some((write, error)) = self.journal.backlog.take_failed()
         {
             if write.entry.is_none() {
-                return Err(self.poison(format!("writing the journal: {error}")));
+                return Err(self.fail("", &StoreError::Io { what: "writing the journal".to_owned(), source: error }));
             }
             self.pause_direct_writes(&error);
             failed.push(write);
@@ -119,7 +119,7 @@ impl<D: Disk> Store<D> {
         for write in failed {
             let Some((pg, header)) = &write.entry else { continue };
             let new = NewRecord { kind: Kind::EntryAgain, pg: *pg, body: &encode(header)?, data: &write.bytes };
-            let at = self.journal.put(&new).map_err(|error| self.poison(error.to_string()))?;
+            let at = self.journal.put(&new).map_err(|error| self.fail("", &error))?;
             self.group_mut(*pg)?.relocate(header.position, at);
         }
         self.written(Ok(self.journal.head()))?;

@@ -108,11 +108,11 @@ impl<D: Disk> Store<D> {
         outcome.format_raised.map_or(Ok(()), |raised| self.finish_format_raise(raised))?;
         // A rescue syncs all that this job was to sync.
         let Ok(result) = outcome.result else { return self.finish_write() };
-        if let Err(error) = result {
+        if let Err(error) = result.during("journal sync failed") {
             if planted(Mutant::RetryFsync) {
                 return Ok(());
             }
-            return Err(self.poison(format!("journal sync failed: {error}")));
+            return Err(self.fail("", &error));
         }
         for group in self.groups.values_mut() {
             group.durable = group.durable.max(group.syncing.min(group.end));
@@ -154,7 +154,7 @@ impl<D: Disk> Store<D> {
     /// Syncs here, whatever jobs run. The store does not defer.
     pub(crate) fn sync_beside_jobs(&mut self) -> Result<()> {
         let Some(scope) = self.sync_scope()? else { return Ok(()) };
-        scope.run().map_err(|error| self.poison(format!("journal sync failed: {error}")))?;
+        scope.run().during("journal sync failed").map_err(|error| self.fail("", &error))?;
         self.note_synced(scope.to)
     }
 

@@ -14,10 +14,12 @@ mod durability;
 mod find_chunks;
 mod format_raise;
 mod invariants;
+mod known_damage;
 mod loads;
 mod query;
 mod recover;
 mod repair;
+mod reserves;
 mod room;
 mod slot_replay;
 mod trims;
@@ -25,10 +27,12 @@ mod trims;
 pub use conversion::Conversion;
 pub use deferring::WriteJob;
 pub use durability::{SyncJob, SyncOutcome};
+pub use known_damage::KnownDamage;
 pub use loads::{LoadJob, LoadOutcome};
 pub use query::{Changes, ChunkHashes, ChunkInfo, Coverage, ObjectEnd};
 pub use recover::RecoveryReport;
 pub use repair::{RepairSync, Repaired};
+pub use reserves::ReserveJob;
 pub use room::CheckpointsFree;
 pub use trims::{TrimJob, TrimOutcome, TrimWork};
 
@@ -48,6 +52,7 @@ use crate::journal_home::JournalHome;
 use crate::mutants::{Mutant, planted};
 use crate::record::{HEADER_BYTES, Header, Kind, Place};
 use crate::removals::{PendingRemovals, RemovedReplica};
+use crate::repaired_blocks::RepairedBlocks;
 use crate::replicas::Replicas;
 use crate::segment::{Segment, read_segment};
 use crate::shared_syncs::SharedDisk;
@@ -79,13 +84,18 @@ pub struct Store<D: Disk> {
     pub(crate) removals: PendingRemovals,
     pub(crate) ledger: SpaceLedger,
     pub(crate) ballast: Ballast,
+    lacking: reserves::Lacking<D>,
+    repaired: RepairedBlocks,
     pub(crate) life: u32,
     pub(crate) failed: Option<String>,
+    has_failed_for_space: bool,
     /// Entries are staged, or were when the disk failed.
     pub(crate) has_staged: bool,
     pub(crate) sync_running: bool,
     /// Or a trim job.
     pub(crate) checkpoint_running: bool,
+    /// The last job that was begun is a trim job.
+    is_trimming: bool,
     /// The last checkpoint found the disk full.
     pub(crate) lacked_space: bool,
     is_checkpoint_unfinished: bool,
@@ -199,6 +209,26 @@ impl<D: Disk> Store<D> {
         }
     }
 
+    /// Whether only a lack of space has stopped this store. The disk is not marked as failed then, and may be opened again, but what no sync
+    /// has covered is as uncertain as after a loss of power.
+    pub const fn has_failed_for_space(&self) -> bool {
+        self.has_failed_for_space
+    }
+
+    /// After a write or a sync whose outcome is unknown. `context` goes before the error's text.
+    pub(crate) fn fail(&mut self, context: &str, error: &StoreError) -> StoreError {
+        let reason = format!("{context}{error}");
+        if !error.is_no_space() || self.failed.is_some() || planted(Mutant::FullDiskFails) {
+            return self.poison(reason);
+        }
+        tracing::error!(disk = %self.disk.describe(), reason, "a disk is out of space, and has to be opened again");
+        // After a failed writeback the cache shows pages that the device does not have.
+        self.journal.drop_cached_pages();
+        self.incoming.files.values().for_each(|held| held.file.segment.file.drop_cached_pages());
+        (self.failed, self.has_failed_for_space) = (Some(reason.clone()), true);
+        StoreError::Poisoned { reason }
+    }
+
     pub(crate) fn poison(&mut self, reason: String) -> StoreError {
         tracing::error!(disk = %self.disk.describe(), reason, "disk failed");
         superblock::mark_failed(&self.disk, &reason);
@@ -233,7 +263,7 @@ impl<D: Disk> Store<D> {
                 Ok(JournalMark(self.journal.head()))
             }
             Err(full @ StoreError::JournalFull { .. }) => Err(full),
-            Err(error) => Err(self.poison(error.to_string())),
+            Err(error) => Err(self.fail("", &error)),
         }
     }
 
@@ -295,6 +325,7 @@ impl<D: Disk> Store<D> {
         };
         self.removals.replicas.push(RemovedReplica { pg, birth, size, chunks });
         self.cache.forget_group(pg);
+        self.repaired.forget_group(pg);
         self.cache.bump_epoch();
     }
 
@@ -380,7 +411,7 @@ impl<D: Disk> Store<D> {
             let (kind, data) = direct.as_ref().map_or((Kind::Entry, &entry.data[..]), |(kind, place)| (*kind, place));
             let at = match self.journal.put(&NewRecord { kind, pg, body, data }) {
                 Ok(at) => at,
-                Err(error) => return Err(self.poison(format!("journal append failed midway: {error}"))),
+                Err(error) => return Err(self.fail("journal append failed midway: ", &error)),
             };
             let data_at = (HEADER_BYTES + size) as u32;
             let group = self.group_mut(pg)?;

@@ -83,6 +83,7 @@ impl<D: Disk> Store<D> {
         let overlay = group.overlay.get(&chunk).filter(|_| !planted(Mutant::IgnoreOverlay));
         let stored = self.stored(group, chunk);
         let mut parts: Vec<Part<D>> = Vec::new();
+        let has_repairs = stored.is_some() && !self.repaired.is_empty();
         for block in range.blocks() {
             let source = match overlay.map_or(Whereabouts::File, |o| o.find(block.0)) {
                 Whereabouts::Journal(found) => match self.unwritten(found.lap, found.offset, BLOCK_SIZE) {
@@ -94,8 +95,13 @@ impl<D: Disk> Store<D> {
                         hashes: vec![found.hash],
                     },
                 },
-                Whereabouts::File if stored.is_some() => Source::File,
-                Whereabouts::FileOrZero if stored.is_some() => Source::FileOrZeros,
+                found @ (Whereabouts::File | Whereabouts::FileOrZero) if stored.is_some() => {
+                    match has_repairs.then(|| self.repaired.get((pg, chunk, block))).flatten() {
+                        Some((hash, bytes)) => Source::Backlog { bytes: bytes.clone(), hash: *hash },
+                        None if found == Whereabouts::File => Source::File,
+                        None => Source::FileOrZeros,
+                    }
+                }
                 Whereabouts::File | Whereabouts::Absent => Source::Absent,
                 Whereabouts::FileOrZero | Whereabouts::Zero | Whereabouts::Hole => Source::Zeros,
             };

@@ -18,10 +18,11 @@ use crate::files::trim::Sweep;
 use crate::incoming::{Incoming, slot_in};
 use crate::journal::{Found, Journal, Tail, Verdict};
 use crate::journal_home::JournalHome;
-use crate::layout::DATA_DIR;
 use crate::mutants::{Mutant, planted};
 use crate::record::{Kind, le64};
+use crate::removal_archive::RemovalArchive;
 use crate::removals::PendingRemovals;
+use crate::repaired_blocks::RepairedBlocks;
 use crate::replicas::Replicas;
 use crate::shared_syncs::SharedDisk;
 use crate::slots::{Index, Slots};
@@ -90,6 +91,9 @@ impl<D: Disk> Store<D> {
         for (pg, snapshot) in &state.groups {
             groups.create(*pg, groups.chunk_size(pg.volume)?, snapshot.clone());
         }
+        if state.slots.is_some() {
+            groups.add_archive(RemovalArchive::load(&disk, &state.groups));
+        }
         let (layout, inventory) = match state.slots {
             Some(slot_state) => (Layout::Slots(open_slots(&disk, slot_state, &mut groups, &cache, &config)?), None),
             None => {
@@ -124,11 +128,15 @@ impl<D: Disk> Store<D> {
             removals: PendingRemovals::default(),
             ledger,
             ballast,
+            lacking: Arc::default(),
+            repaired: RepairedBlocks::default(),
             life,
             failed: None,
+            has_failed_for_space: false,
             has_staged: false,
             sync_running: false,
             checkpoint_running: false,
+            is_trimming: false,
             lacked_space: false,
             is_checkpoint_unfinished: false,
             scrubbed_chunks: Cell::new(0),
@@ -146,6 +154,7 @@ impl<D: Disk> Store<D> {
         store.ballast.lend_to(&store.disk, &store.config, begin)?;
         store.stamp_journal()?;
         store.home.remove_unused(store.disk.plain());
+        store.restore_preallocation(begun.slots)?;
         if store.has_slots() {
             superblock::repair_copies(&store.disk, &store.superblock)?;
             store.begin_with_slots();
@@ -175,8 +184,8 @@ impl<D: Disk> Store<D> {
         store.ledger.count_unapplied(&store.groups);
         if store.ballast.is_missing() && !planted(Mutant::ForgetBallast) {
             store.ballast.restore(&store.disk, &store.config);
-            store.refresh_space()?;
         }
+        store.refresh_space()?;
         Ok((store, report))
     }
 
@@ -235,14 +244,14 @@ fn open_slots<D: Disk>(
     disk: &SharedDisk<D>,
     state: SlotState,
     groups: &mut Replicas,
-    trailers: &ChunkCache<D>,
+    trailers: &Arc<ChunkCache<D>>,
     config: &StoreConfig,
 ) -> Result<Slots<D>> {
     let (index, mut chunks) = Index::load(disk, state)?;
     groups.values_mut().for_each(|group| group.set_chunks(chunks.remove(&group.pg).unwrap_or_default()));
     let catalog = groups.catalog();
-    let slots = Slots::open(disk, (state, index), &catalog, trailers, config)?;
-    slots.find_data_files(&groups.volumes().collect(), &catalog).during(DATA_DIR)?;
+    let slots = Slots::open(disk, (state, index), &catalog, trailers.clone(), config)?;
+    slots.find_data_files(&groups.volumes().collect(), &catalog)?;
     Ok(slots)
 }
 
@@ -297,7 +306,7 @@ impl<D: Disk> Replay<'_, D> {
                 let (volume, size): (VolumeId, ChunkSize) = body(found)?;
                 self.store.groups.register(volume, size);
                 if let Some(slots) = self.store.slots() {
-                    slots.find_data_files(&[(volume, size)].into(), &BTreeMap::new()).during(DATA_DIR)?;
+                    slots.find_data_files(&[(volume, size)].into(), &BTreeMap::new())?;
                 }
             }
             Kind::ResetLog if new => {

@@ -17,7 +17,7 @@ pub enum Repaired {
     Done,
     /// The bytes are not what this block should hold.
     OtherContent { expected: BlockHash },
-    /// This disk does not know what the block should hold, or holds no such block.
+    /// This disk does not know what the block should hold, or holds no such block, or has no space for it.
     Unknown,
 }
 
@@ -41,10 +41,25 @@ impl<D: Disk> Store<D> {
     /// When the write or its sync fails; a failed sync poisons the disk.
     pub fn repair_block(&mut self, pg: PgId, chunk: ChunkId, block: BlockIndex, bytes: &[u8]) -> Result<Repaired> {
         let (repaired, sync) = self.begin_repair(pg, chunk, block, bytes)?;
+        if self.has_unwritten_repairs() {
+            self.checkpoint_now()?;
+        }
         self.finish_repair(sync.map_or(Ok(()), RepairSync::run)).map(|()| repaired)
     }
 
-    /// Writes the block to the page cache. It reads nothing after [`Self::has_hashes`].
+    /// Whether the good copies that memory holds have to be written before more are taken.
+    #[must_use]
+    pub fn is_full_of_repairs(&self) -> bool {
+        self.repaired.is_full()
+    }
+
+    /// Whether a checkpoint has good copies to write.
+    #[must_use]
+    pub fn has_unwritten_repairs(&self) -> bool {
+        self.repaired.is_waiting()
+    }
+
+    /// Writes the block to the page cache, or holds it for the next checkpoint. It reads nothing after [`Self::has_hashes`].
     ///
     /// # Errors
     /// When the write fails.
@@ -74,6 +89,10 @@ impl<D: Disk> Store<D> {
             Whereabouts::Journal(found) => Some((self.blocks_at(found.lap)?.file.clone(), found.offset.into())),
             Whereabouts::File | Whereabouts::FileOrZero => {
                 match (self.blocks_found(pg, chunk, BlockRange::new(block, 1))?[0], self.stored(group, chunk)) {
+                    (Found::Content(expected), Some(_)) if expected == hash && self.holds_repairs() => {
+                        self.repaired.hold((pg, chunk, block), hash, bytes);
+                        return Ok((Repaired::Done, None));
+                    }
                     (Found::Content(expected), Some(stored)) if expected == hash => {
                         stored.open_for_writing()?.map(|file| (file, bytes_of_blocks(block.0.into())))
                     }
@@ -84,13 +103,19 @@ impl<D: Disk> Store<D> {
             }
         };
         let Some((file, offset)) = place else { return Ok((Repaired::Unknown, None)) };
-        file.write_at(bytes, offset).during("repairing a block")?;
-        Ok((Repaired::Done, Some(RepairSync(file))))
+        match file.write_at(bytes, offset).during("repairing a block") {
+            Err(error) if error.is_no_space() => Ok((Repaired::Unknown, None)),
+            written => written.map(|()| (Repaired::Done, Some(RepairSync(file)))),
+        }
+    }
+
+    const fn holds_repairs(&self) -> bool {
+        self.config.owner_never_waits && self.has_slots()
     }
 
     /// # Errors
     /// When the sync has failed: the disk is then marked as failed.
     pub fn finish_repair(&mut self, synced: std::io::Result<()>) -> Result<()> {
-        synced.map_err(|error| self.poison(format!("sync after a repair failed: {error}")))
+        synced.during("sync after a repair failed").map_err(|error| self.fail("", &error))
     }
 }

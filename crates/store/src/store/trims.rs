@@ -4,7 +4,7 @@
 
 use super::{Layout, Store};
 use crate::disk::Disk;
-use crate::error::Result;
+use crate::error::{IoContext, Result};
 use crate::files::trim::{FileTrim, Sweep};
 use crate::mutants::{Mutant, planted};
 use crate::slots::{Reach, SlotTrim, Slots};
@@ -62,7 +62,7 @@ impl<D: Disk> Store<D> {
             Layout::Files { sweep, .. } => self.trim_files(work, *sweep).map(Trim::Files),
             Layout::Slots(slots) => self.trim_slots(work, slots).map(Trim::Slots),
         };
-        self.checkpoint_running = job.is_some();
+        (self.checkpoint_running, self.is_trimming) = (job.is_some(), job.is_some());
         Ok(job.map(TrimJob))
     }
 
@@ -94,6 +94,7 @@ impl<D: Disk> Store<D> {
             catalog: self.groups.catalog(),
             is_converted: is_converted(),
             swept_chunks,
+            reserve_bytes: self.config.reserve_bytes,
             reach: if self.paces_trims() && !planted(Mutant::PunchEverywhere) {
                 Reach::OneZone
             } else {
@@ -132,11 +133,11 @@ impl<D: Disk> Store<D> {
     pub fn finish_trim(&mut self, outcome: TrimOutcome) -> Result<()> {
         self.checkpoint_running = false;
         self.check()?;
-        outcome.result.map_err(|error| self.poison(format!("freeing unused space failed: {error}")))?;
+        outcome.result.during("freeing unused space failed").map_err(|error| self.fail("", &error))?;
         match &mut self.layout {
             Layout::Files { sweep, .. } => *sweep = outcome.sweep,
             // The space of a deletion comes back only now, and no checkpoint may follow.
-            Layout::Slots(_) if !self.lacked_space => self.ballast.restore(&self.disk, &self.config),
+            Layout::Slots(_) if !self.lacked_space => self.restore_ballast(),
             Layout::Slots(_) => {}
         }
         self.refresh_space()
