@@ -168,6 +168,11 @@ pub enum Message {
     JournalPressure {
         spacing_us: u32,
     },
+    /// Member: my disk has lost the hashes of some blocks of these chunks. Only at [`weft_types::FeatureLevel::REWRITES`].
+    LostHashes {
+        epoch: Epoch,
+        chunks: Vec<ChunkId>,
+    },
 }
 
 /// What a member promises with, and what its log is.
@@ -291,7 +296,7 @@ pub struct ChunkDigest {
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum ChunkHealth {
     Good,
-    /// The trailer did not verify: `blocks` cannot be believed.
+    /// Hashes are lost. If `blocks` marks them with [`BlockHash::UNKNOWN`], the others hold. Otherwise `blocks` cannot be believed.
     Damaged,
 }
 
@@ -299,6 +304,17 @@ impl ChunkDigest {
     #[must_use]
     pub fn block(&self, block: BlockIndex) -> Option<BlockHash> {
         self.blocks.get(usize::from(block.0)).copied().flatten()
+    }
+
+    /// Whether every block that is not marked as unknown is what [`Self::block`] says.
+    #[must_use]
+    pub fn is_exact(&self) -> bool {
+        self.health == ChunkHealth::Good || self.blocks.contains(&Some(BlockHash::UNKNOWN))
+    }
+
+    #[must_use]
+    pub fn is_unknown(&self, block: BlockIndex) -> bool {
+        self.health == ChunkHealth::Damaged && self.block(block) == Some(BlockHash::UNKNOWN)
     }
 }
 

@@ -137,4 +137,6 @@ pub enum Report {
     SessionsLate { sessions: usize },
     #[error("damaged data arrived from {from} and was refused")]
     DamagedOnTheWay { from: DiskId },
+    #[error("chunk {chunk} had lost hashes on disk {disk} and was repaired from other replicas")]
+    Rewritten { disk: DiskId, chunk: ChunkId, blocks: u64 },
 }

@@ -121,6 +121,8 @@ pub struct ClusterFacts {
     pub recoveries: BTreeMap<PgId, Recovery>,
     pub sessions_of: BTreeMap<VolumeId, BTreeSet<SessionId>>,
     pub quarantined_nodes: BTreeSet<NodeId>,
+    /// Every node knows how to rewrite blocks whose hashes a replica has lost (design 5.15).
+    pub has_rewrites: bool,
 }
 
 impl ClusterFacts {

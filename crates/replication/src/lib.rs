@@ -24,6 +24,7 @@ pub mod events;
 mod history;
 mod layers;
 mod listing;
+mod lost_hashes;
 pub mod missed;
 pub mod mutants;
 mod primary;

@@ -215,4 +215,12 @@ weft_types::planted_bugs! {
     ListTopOnly,
     /// A resync overlooks the chunks that were removed singly before or while it listed the others (design 5.7).
     ListWithoutRemovals,
+    /// A guest may write a block between the read for its rewrite and the rewrite (design 5.15).
+    RewriteWithoutLock,
+    /// A rewrite believes the hashes of a replica that is not up to date (design 5.15).
+    RewriteFromAnybody,
+    /// Blocks whose hashes a replica has lost are not rewritten (design 5.15).
+    KeepLostHashes,
+    /// A block whose hash is known is not asked of a replica that is being resynced (design 5.15).
+    RepairOnlyFromInSync,
 }

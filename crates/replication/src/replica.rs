@@ -174,6 +174,12 @@ impl Replica {
         }
     }
 
+    /// Whether this replica, as primary, rewrites blocks whose hashes a replica has lost. That keeps to the pace of a resync.
+    #[must_use]
+    pub fn is_rewriting(&self) -> bool {
+        matches!(&self.role, Role::Primary(primary) if primary.is_rewriting())
+    }
+
     /// The disks to which this replica, as primary, has stopped a resync for lack of free space.
     #[must_use]
     pub fn resyncs_awaiting_space(&self) -> Vec<DiskId> {

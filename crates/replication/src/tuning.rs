@@ -85,3 +85,13 @@ pub const RESYNC_STALL: Duration = Duration::from_secs(5);
 pub const REPAIR_TIMEOUT: Duration = Duration::from_secs(1);
 /// Reads that may find the same block bad, before the request is refused.
 pub const MAX_READ_ATTEMPTS: u8 = 4;
+
+/// A replica looks this often for chunks that have lost hashes, and names so many of them to its primary.
+pub const LOST_HASHES_INTERVAL: Duration = Duration::from_millis(500);
+pub const LOST_CHUNKS_PER_MESSAGE: usize = 64;
+/// Chunks that a primary remembers as waiting for rewrites, and as beyond them. The replicas name the others again.
+pub const MAX_REWRITE_CHUNKS: usize = 1024;
+/// A rewrite holds the lock of its chunk for about this long at most. After half of it, it goes on without the hashes of a silent replica.
+pub const REWRITE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A chunk with blocks that no replica could give is tried again after this time.
+pub const REWRITE_RETRY: Duration = Duration::from_secs(10);

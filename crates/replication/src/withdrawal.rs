@@ -1,16 +1,18 @@
 //! When a member takes no part in its group, because its disk has lost what it knew of a chunk (decision 0024).
+//! From disk format 5 and feature level 26 on, `lost_hashes` takes the place of that.
 //!
 //! Nothing tells what the blocks of such a chunk have to be, so no repair of a block may believe another member. A resync
 //! may: its source is level, and what the target has counts for nothing. Guarantees: whoever withdraws leaves enough level members
 //! for writes to go on, as of its map. Must not know: how it is copied to afterwards.
 
 use crate::core::Context;
+use crate::lost_hashes::relies_on_rewrites;
 use crate::mutants::{Mutant, planted};
 use weft_types::error::NotServing;
 use weft_types::{DataError, DiskId, Member};
 
 pub(crate) fn needs_copying(cx: &Context<'_>) -> bool {
-    cx.core.is_outvoted || (cx.view.is_damaged() && !planted(Mutant::DamagedStays))
+    cx.core.is_outvoted || (!relies_on_rewrites(cx) && cx.view.is_damaged() && !planted(Mutant::DamagedStays))
 }
 
 /// Whether this member has to be copied to, and others can do without it: they take it out of the set as one that is silent, and it
@@ -44,13 +46,20 @@ pub(crate) fn unreadable(cx: &Context<'_>) -> DataError {
 /// As [`unreadable`], when another member gave the block and it stays bad here. That member can serve it, also where this one has to stay in the set.
 pub(crate) fn beyond_repair(cx: &mut Context<'_>) -> DataError {
     let is_cured_by_yield = needs_copying(cx) && !withdraws(cx) && !planted(Mutant::DamagedReaderLeadsOn);
-    let Some(map) = cx.core.map.as_ref().filter(|_| is_cured_by_yield) else { return unreadable(cx) };
-    let me = cx.core.config.disk;
-    if map.record.boxes_with(|member| map.can_stand_in(member, me)) == 0 {
-        return DataError::Corrupt;
+    match is_cured_by_yield.then(|| give_way(cx)) {
+        None => unreadable(cx),
+        Some(true) => DataError::NotServing { reason: NotServing::Moving },
+        Some(false) => DataError::Corrupt,
     }
+}
+
+/// Has this primary ask for another one to lead. False when no other member can.
+pub(crate) fn give_way(cx: &mut Context<'_>) -> bool {
+    let me = cx.core.config.disk;
+    let map = cx.core.map.as_ref().filter(|map| map.record.boxes_with(|member| map.can_stand_in(member, me)) > 0);
+    let Some(map) = map else { return false };
     cx.core.gives_way_in = Some(map.record.epoch);
-    DataError::NotServing { reason: NotServing::Moving }
+    true
 }
 
 /// Whether this primary asks for another one to lead.

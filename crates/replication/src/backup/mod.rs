@@ -11,6 +11,7 @@ mod intake;
 use crate::actions::Action;
 use crate::core::Context;
 use crate::events::{ReadOutcome, ReadTicket};
+use crate::lost_hashes::LostHashes;
 use crate::mutants::{Mutant, planted};
 use crate::tuning::RESYNC_PARALLEL_CHUNKS;
 use crate::withdrawal::{needs_copying, withdraws};
@@ -57,6 +58,7 @@ pub(crate) struct Backup {
     /// Set of the last resync that was begun here: only a later one can call us complete.
     syncing_since: SetVersion,
     block_reads: BlockReads,
+    lost_hashes: LostHashes,
     /// Questions of the primary that wait for a load, the oldest first.
     postponed: Vec<(DiskId, Incarnation, Message)>,
 }
@@ -121,6 +123,10 @@ impl Backup {
     /// Who leads hears of a loss when there is nothing to write, too.
     pub fn on_tick(&mut self, cx: &mut Context<'_>) {
         self.on_loaded(cx);
+        let chunks = self.lost_hashes.next(cx);
+        if let Some(leader) = self.joined().filter(|_| !chunks.is_empty()) {
+            cx.send(leader.disk, leader.incarnation, Message::LostHashes { epoch: leader.epoch, chunks });
+        }
         if !withdraws(cx) {
             return;
         }
@@ -343,7 +349,10 @@ impl Backup {
 
     fn on_fetch_blocks(&mut self, cx: &mut Context<'_>, asked: BlocksAsked, at_least: LogPosition) {
         // design 6: a member that is not in the stream, or not far enough, has an old block that verifies.
-        let old = self.joined().is_none() || cx.core.log_end < at_least || cx.core.saved.complete_to.is_some();
+        // An incomplete one is asked only for blocks whose hashes the primary knows (design 5.15).
+        let is_checked = cx.core.map.as_ref().is_some_and(|map| map.cluster.has_rewrites);
+        let is_incomplete = cx.core.saved.complete_to.is_some() && !is_checked;
+        let old = self.joined().is_none() || cx.core.log_end < at_least || is_incomplete;
         if old && !planted(Mutant::RepairFromAnybody) {
             answer_blocks(cx, &asked, None);
         } else {
@@ -406,6 +415,7 @@ fn epoch_of_primary(message: &Message) -> Option<Epoch> {
         | Message::DedupeTaken { .. }
         | Message::FetchedBlocks { .. }
         | Message::JournalPressure { .. }
+        | Message::LostHashes { .. }
         | Message::Withdrawn { .. } => None,
     }
 }

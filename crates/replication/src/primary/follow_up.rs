@@ -4,10 +4,13 @@ use super::Primary;
 use super::gate::Phase;
 use super::peering::hand_over;
 use super::repair::{Ended, Then};
+use super::rewrite::Outlook;
 use crate::actions::Report;
 use crate::core::Context;
 use crate::events::BadBlock;
+use crate::lost_hashes::relies_on_rewrites;
 use crate::request::refuse;
+use crate::withdrawal::give_way;
 use weft_proto::control::SetChange;
 use weft_types::error::NotServing;
 use weft_types::{ChunkId, DataError};
@@ -30,6 +33,14 @@ impl Primary {
             self.members.join(cx, &self.log);
             let (resync, needs) = &mut self.lend_to_resync();
             resync.go_on(cx, needs);
+            self.rewrite(cx);
+        }
+    }
+
+    pub(super) fn rewrite(&mut self, cx: &mut Context<'_>) {
+        if self.rewrites.is_busy() && self.gate.phase == Phase::Serving && !self.gate.recovery.is_open() {
+            let (rewrites, needs) = &mut self.lend_to_rewrites();
+            rewrites.go_on(cx, needs);
         }
     }
 
@@ -52,6 +63,7 @@ impl Primary {
             return;
         }
         let (acked, readable) = self.members.reach(self.log.appended);
+        self.check_acknowledged(cx, acked);
         if self.log.reached(cx, acked, readable) {
             let (reads, needs) = &mut self.lend_to_reads();
             reads.release(cx, needs);
@@ -71,11 +83,28 @@ impl Primary {
 
     /// Repairs a block, if there is one to repair.
     pub(super) fn repair(&mut self, cx: &mut Context<'_>, bad: Option<(ChunkId, BadBlock)>, then: Then) {
-        if let Some((chunk, bad)) = bad {
-            let (repairs, needs) = &mut self.lend_to_repairs();
-            let ended = repairs.begin(cx, needs, chunk, bad, then);
-            self.after_repair(cx, ended);
+        let Some((chunk, bad)) = bad else { return };
+        if bad.expected.is_none() && relies_on_rewrites(cx) {
+            let error = self.await_rewrite(cx, chunk, bad);
+            self.after_repair(cx, Some(Ended { then, result: Err(error) }));
+            return self.rewrite(cx);
         }
+        let (repairs, needs) = &mut self.lend_to_repairs();
+        let ended = repairs.begin(cx, needs, chunk, bad, then);
+        self.after_repair(cx, ended);
+    }
+
+    /// The answer to a client that needs a block whose hash is lost here. The client asks again while any replica may have the block.
+    fn await_rewrite(&mut self, cx: &mut Context<'_>, chunk: ChunkId, bad: BadBlock) -> DataError {
+        let outlook = self.rewrites.hurry(&self.members, chunk);
+        if outlook == Outlook::NoSpaceHere && give_way(cx) {
+            return DataError::NotServing { reason: NotServing::Moving };
+        }
+        if outlook == Outlook::UnderWay || self.resync.does_without(cx, chunk) {
+            return DataError::NotServing { reason: NotServing::Overloaded };
+        }
+        cx.report(Report::Unrepairable { chunk, block: bad.block });
+        DataError::Corrupt
     }
 
     /// Whoever needed the block goes on, or fails.
@@ -138,5 +167,6 @@ impl Primary {
         self.log.drop_locks();
         self.store_reads.forget();
         self.repairs.forget();
+        self.rewrites.forget();
     }
 }

@@ -8,6 +8,7 @@ use super::recovery::{self, Recovery};
 use super::repair::{self, Repairs};
 use super::requests::{self, Requests};
 use super::resync::{self, Resync};
+use super::rewrite::{self, Rewrites};
 
 impl Primary {
     pub(super) fn lend_to_peering(&mut self) -> (&mut Peering, peering::Needs<'_>) {
@@ -39,6 +40,16 @@ impl Primary {
     pub(super) fn lend_to_repairs(&mut self) -> (&mut Repairs, repair::Needs<'_>) {
         let needs = repair::Needs { log: &mut self.log, members: &self.members, store_reads: &mut self.store_reads };
         (&mut self.repairs, needs)
+    }
+
+    pub(super) fn lend_to_rewrites(&mut self) -> (&mut Rewrites, rewrite::Needs<'_>) {
+        let needs = rewrite::Needs {
+            log: &mut self.log,
+            members: &self.members,
+            store_reads: &mut self.store_reads,
+            bytes_per_second: self.resync.bytes_per_second,
+        };
+        (&mut self.rewrites, needs)
     }
 
     pub(super) fn lend_to_resync(&mut self) -> (&mut Resync, resync::Needs<'_>) {

@@ -11,6 +11,7 @@
 //! | `reads`, `flushes` | those that are not answered |
 //! | `repairs` | blocks that are taken from another member |
 //! | `resync` | the member that is copied to |
+//! | `rewrites` | blocks whose hashes a member has lost |
 //! | `store_reads` | for whom each read of the store is |
 //!
 //! No part knows `Primary`. What it needs of other parts is lent to it for a call (`lending`), and what others have to do next it
@@ -32,6 +33,7 @@ mod recovery;
 mod repair;
 mod requests;
 mod resync;
+mod rewrite;
 mod set_changes;
 mod status;
 mod store_reads;
@@ -49,6 +51,7 @@ use reads::Reads;
 use repair::{Repairs, Then};
 use requests::{Obstacle, Requests};
 use resync::Resync;
+use rewrite::Rewrites;
 use set_changes::SetChanges;
 use store_reads::{ReadPurpose, StoreReads};
 use weft_proto::control::SetChange;
@@ -66,6 +69,7 @@ pub(crate) struct Primary {
     flushes: Flushes,
     repairs: Repairs,
     resync: Resync,
+    rewrites: Rewrites,
     store_reads: StoreReads,
 }
 
@@ -84,6 +88,7 @@ impl Primary {
             flushes: Flushes::default(),
             repairs: Repairs::default(),
             resync: Resync::default(),
+            rewrites: Rewrites::default(),
             store_reads: StoreReads::default(),
         };
         primary.members.update(cx, map);
@@ -100,6 +105,9 @@ impl Primary {
     }
 
     pub fn on_map(&mut self, cx: &mut Context<'_>, map: &GroupMap) {
+        if map.record.set_version != self.set_changes.set_version {
+            self.rewrites.on_new_set();
+        }
         self.set_changes.on_map(map.record.set_version);
         let had = self.members.live_and_up_to_date();
         self.members.update(cx, map);
@@ -127,6 +135,7 @@ impl Primary {
         if self.gate.phase == Phase::Moved {
             return;
         }
+        self.rewrites.look_here(cx);
         self.work(cx);
         self.members.discount_own_delay(cx);
         for disk in self.members.silent(cx.clock.now, self.gate.phase, self.log.appended) {
@@ -155,6 +164,7 @@ impl Primary {
         for bad in self.resync.on_loaded(cx, &mut self.log) {
             self.repair(cx, Some(bad), Then::Nothing);
         }
+        self.rewrite(cx);
         self.log.retry_waiting = true;
     }
 
@@ -188,6 +198,18 @@ impl Primary {
             }
             Message::CannotLevel { epoch: of, .. } if of == epoch => peer.link = Link::Apart,
             Message::Withdrawn { epoch: of } if of == epoch => peer.withdrawn = true,
+            Message::LostHashes { epoch: of, chunks } if of == epoch => {
+                if peer.is_up_to_date() {
+                    self.rewrites.add(cx, chunks);
+                }
+            }
+            Message::ChunkHashed { epoch: of, run, digest, .. } if of == epoch && rewrite::has_asked(run) => {
+                self.rewrites.on_digest(run, from, digest);
+            }
+            Message::FetchedBlocks { epoch: of, repair, bytes, .. } if of == epoch && rewrite::has_asked(repair) => {
+                let (rewrites, needs) = &mut self.lend_to_rewrites();
+                rewrites.on_blocks(cx, needs, repair, &bytes);
+            }
             Message::FetchedBlocks { epoch: of, repair, hashes, bytes, .. } if of == epoch => {
                 let (repairs, needs) = &mut self.lend_to_repairs();
                 let ended = repairs.on_blocks(cx, needs, from, repair, (&hashes, &bytes));
@@ -276,6 +298,10 @@ impl Primary {
                 let ended = repairs.on_read(cx, needs, repair, outcome);
                 self.after_repair(cx, ended);
             }
+            Some(ReadPurpose::Rewrite(question)) => {
+                let (rewrites, needs) = &mut self.lend_to_rewrites();
+                rewrites.on_read(cx, needs, question, outcome);
+            }
             None => {}
         }
     }
@@ -320,7 +346,8 @@ impl Primary {
                 self.resync.copies_lost(disk);
             }
             // The network is under way while the journal is written; acknowledgements follow the append in the list.
-            cx.act(Action::Append(batch.entries));
+            let own = cx.core.config.disk;
+            cx.act(Action::Append(if batch.has_copies_for(own) { batch.with_copies_for(own) } else { batch.entries }));
             self.advance(cx);
         }
         self.store_reads.release(cx);
@@ -328,6 +355,6 @@ impl Primary {
             cx.act(Action::RequestSync);
         }
         self.members.send_syncs(cx, &self.log);
-        self.debug_check_invariants(cx);
+        self.check_invariants(cx);
     }
 }

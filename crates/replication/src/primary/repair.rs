@@ -1,7 +1,7 @@
 //! Read repair (design 6): a block that does not verify here is taken from another member.
 //!
 //! Owns: the repairs that are under way. Guarantees: the block comes from a member that is up to date and stands at least where
-//! readers of this one stand, and it has the hash of the own trailer where that is intact. It is put back under the block's lock:
+//! readers of this one stand, or else from one that is being resynced; it has the own hash where that is intact. It is put back under the block's lock:
 //! until the lock is there the block may be written, and what was read of it is no longer what it has to be, so it is read again
 //! under it. Must not know: how a read or a merge goes on afterwards.
 
@@ -20,7 +20,7 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use weft_proto::replication::Message;
 use weft_types::error::NotServing;
-use weft_types::{BLOCK_SIZE, BlockHash, BlockRange, BootTime, ChunkId, DataError, DiskId, block_hash};
+use weft_types::{BLOCK_SIZE, BlockHash, BlockRange, BootTime, ChunkId, DataError, DiskId, LogPosition, block_hash};
 
 /// What goes on when the block is good again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -134,13 +134,13 @@ impl Repairs {
                 return None;
             }
         }
-        let next = needs
-            .members
-            .peers
-            .iter()
-            .filter(|p| planted(Mutant::RepairFromAnybody) || (p.is_up_to_date() && p.acked >= at_least))
-            .find(|p| p.is_joined() && !repair.tried.contains(&p.disk));
-        let Some(peer) = next else {
+        let untried = || needs.members.peers.iter().filter(|p| p.is_joined() && !repair.tried.contains(&p.disk));
+        let current =
+            untried().find(|p| planted(Mutant::RepairFromAnybody) || (p.is_up_to_date() && p.acked >= at_least));
+        // The own hash proves the bytes, however stale the rest of that replica is.
+        let is_provable = repair.bad.expected.is_some() && !planted(Mutant::RepairOnlyFromInSync);
+        let syncing = || untried().find(|p| is_provable && !p.is_in_sync()).map(|p| (p, LogPosition::ZERO));
+        let Some((peer, at_least)) = current.map(|p| (p, at_least)).or_else(syncing) else {
             let (chunk, block) = (repair.chunk, repair.bad.block);
             let ask_again = DataError::NotServing { reason: NotServing::Overloaded };
             let error = if repair.has_hope(cx) { ask_again } else { unreadable(cx) };

@@ -23,6 +23,10 @@ impl Primary {
         self.resync.heal_progress(pg, now)
     }
 
+    pub fn is_rewriting(&self) -> bool {
+        self.rewrites.is_busy()
+    }
+
     pub fn resyncs_awaiting_space(&self) -> Vec<DiskId> {
         self.members.peers.iter().filter(|peer| peer.live && peer.awaits_space()).map(|peer| peer.disk).collect()
     }

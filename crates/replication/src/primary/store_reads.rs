@@ -19,6 +19,7 @@ pub(crate) enum ReadPurpose {
     Copy(CopyRead),
     Repair(u64),
     Fold(u64),
+    Rewrite(u64),
 }
 
 #[derive(Default)]

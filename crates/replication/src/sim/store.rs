@@ -79,6 +79,8 @@ pub struct ModelStore {
     pub trailers_are_lost: bool,
     /// Of these chunks nothing is known that the journal does not tell.
     pub lost_trailers: BTreeSet<ChunkId>,
+    /// With disk format 5: the blocks whose hashes are lost. `None` for the earlier formats.
+    pub lost_hashes: Option<BTreeSet<(ChunkId, u16)>>,
     /// The hashes of these chunks are not in memory.
     pub cold: BTreeSet<ChunkId>,
 }
@@ -92,6 +94,11 @@ impl ModelStore {
         self.state.apply(&record);
         let chunks = &self.state.chunks;
         self.lost_trailers.retain(|chunk| chunks.contains_key(chunk));
+        if let (Some(lost), Record::Append(entry)) = (&mut self.lost_hashes, &record) {
+            let written = crate::scope::Scope::of(&entry.header.effect);
+            let block_of = |chunk, block| crate::scope::Scope::Blocks(chunk, BlockRange::new(BlockIndex(block), 1));
+            lost.retain(|&(chunk, block)| written.is_none_or(|written| !written.conflicts(block_of(chunk, block))));
+        }
         self.records.push(record);
         self.ends.push(self.state.end);
     }
@@ -247,12 +254,16 @@ impl ModelStore {
         }
     }
 
+    fn has_lost_hash(&self, chunk: ChunkId, block: u16) -> bool {
+        self.lost_hashes.as_ref().is_some_and(|lost| lost.contains(&(chunk, block)))
+    }
+
     pub fn read(&self, chunk: ChunkId, range: BlockRange) -> ReadOutcome {
         let mut bytes = BytesMut::zeroed(range.byte_len());
         let mut bad = Vec::new();
         for (at, block) in range.blocks().enumerate() {
             let held = self.state.chunks.get(&chunk).and_then(|c| c.blocks.get(&block.0));
-            if self.lost_trailers.contains(&chunk) {
+            if self.lost_trailers.contains(&chunk) || self.has_lost_hash(chunk, block.0) {
                 bad.push(BadBlock { object: chunk.object, block, expected: None });
             } else if self.bad.contains(&(chunk, block.0)) {
                 let hash = held.map(|(_, hash)| *hash).filter(|_| !self.trailers_are_lost);
@@ -499,16 +510,30 @@ impl StoreView for ModelStore {
         assert!(self.has_hashes(&[chunk]), "a step reads from the device");
         let held = self.state.chunks.get(&chunk)?;
         let blocks = held.blocks.last_key_value().map_or(0, |(last, _)| last + 1);
+        let last_lost = (0..super::CHUNK_BLOCKS).rfind(|block| self.has_lost_hash(chunk, *block));
+        let hash_of = |block: u16| {
+            if self.has_lost_hash(chunk, block) { Some(BlockHash::UNKNOWN) } else { Some(held.blocks.get(&block)?.1) }
+        };
+        let is_damaged = self.lost_trailers.contains(&chunk) || last_lost.is_some();
         Some(ChunkDigest {
-            blocks: (0..blocks).map(|b| held.blocks.get(&b).map(|(_, hash)| *hash)).collect(),
+            blocks: (0..blocks.max(last_lost.map_or(0, |last| last + 1))).map(hash_of).collect(),
             end_bytes: held.end_bytes,
             generation: held.generation,
-            health: if self.lost_trailers.contains(&chunk) { ChunkHealth::Damaged } else { ChunkHealth::Good },
+            health: if is_damaged { ChunkHealth::Damaged } else { ChunkHealth::Good },
         })
     }
 
     fn is_damaged(&self) -> bool {
         self.lost_trailers.iter().any(|chunk| self.has_chunk(*chunk))
+    }
+
+    fn takes_rewrites(&self) -> bool {
+        self.lost_hashes.is_some()
+    }
+
+    fn chunks_with_lost_hashes(&self, from: ChunkId, limit: usize) -> Vec<ChunkId> {
+        let chunks: BTreeSet<ChunkId> = self.lost_hashes.iter().flatten().map(|(chunk, _)| *chunk).collect();
+        chunks.range(from..).copied().take(limit).collect()
     }
 
     fn absent_blocks(&self, chunk: ChunkId, range: BlockRange) -> u16 {

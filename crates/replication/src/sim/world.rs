@@ -449,6 +449,7 @@ impl World {
                 recoveries: self.meta.recovery.iter().map(|recovery| (PG, *recovery)).collect(),
                 sessions_of: [(PG.volume, self.meta.sessions.clone())].into(),
                 quarantined_nodes: self.meta.on_probation.into_iter().collect(),
+                has_rewrites: true,
             }),
         }
     }

@@ -25,8 +25,7 @@ pub(crate) fn compare(ours: Option<&ChunkDigest>, theirs: Option<&ChunkDigest>) 
         (Some(ours), None) => return (Difference::Blocks(grouped(present(ours))), 0),
         (Some(ours), Some(theirs)) => (ours, theirs),
     };
-    if theirs.health == ChunkHealth::Damaged || theirs.end_bytes > ours.end_bytes || theirs.generation > ours.generation
-    {
+    if !theirs.is_exact() || theirs.end_bytes > ours.end_bytes || theirs.generation > ours.generation {
         return (Difference::DeleteThen(grouped(present(ours))), 0);
     }
     let blocks = ours.blocks.len().max(theirs.blocks.len());
@@ -95,6 +94,16 @@ mod tests {
         let (difference, equal) = compare(Some(&digest(&[1, 2, 0, 4, 5], 9)), Some(&digest(&[1, 9, 3, 4], 9)));
         assert_eq!(difference, Difference::Blocks(runs(&[(1, 2), (4, 1)])));
         assert_eq!(equal, 2);
+    }
+
+    #[test]
+    fn a_target_that_knows_which_hashes_it_has_lost_keeps_its_other_blocks() {
+        let damaged = |blocks: &[u64]| ChunkDigest { health: ChunkHealth::Damaged, ..digest(blocks, 9) };
+        let ours = digest(&[7, 8, 0, 9], 9);
+        let lost = BlockHash::UNKNOWN.0;
+        assert_eq!(compare(Some(&ours), Some(&damaged(&[7, lost, lost, 9]))).0, Difference::Blocks(runs(&[(1, 2)])));
+        let with_lost_trailer = compare(Some(&ours), Some(&damaged(&[7, 0, 0, 9]))).0;
+        assert_eq!(with_lost_trailer, Difference::DeleteThen(runs(&[(0, 2), (3, 1)])));
     }
 
     #[test]

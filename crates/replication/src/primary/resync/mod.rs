@@ -387,6 +387,12 @@ impl Resync {
         }
     }
 
+    /// Whether a member will be in sync without this replica's copy of the chunk, and can then give its own.
+    pub fn does_without(&self, cx: &Context<'_>, chunk: ChunkId) -> bool {
+        let is_unchanged = |run: &Run| cx.view.chunk_version(chunk).is_some_and(|version| version <= run.complete_to);
+        self.run.as_ref().is_some_and(|run| !run.copying.has_met_damage && (run.by_journal_alone || is_unchanged(run)))
+    }
+
     pub fn give_up(&mut self) {
         self.read_copies.clear();
         self.run = None;

@@ -19,6 +19,7 @@ mod reads;
 mod recovery;
 mod redundancy;
 mod resync;
+mod rewrites;
 mod sets;
 mod truncation;
 
