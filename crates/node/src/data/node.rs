@@ -248,6 +248,7 @@ impl<H: Host> DataNode<H> {
         self.rest.end();
         self.map = AppliedMap::of(map, self.settings.node, |disk| self.disks.has(disk));
         Arc::make_mut(&mut self.map.facts).quarantined_nodes.clone_from(&self.probes.suspects);
+        self.map.learn(self.disks.features);
         self.left_out.identify(map, self.settings.node, |disk| {
             self.disks.has(disk) || self.peers.link(self.settings.node, disk).is_some()
         });
@@ -259,6 +260,17 @@ impl<H: Host> DataNode<H> {
         self.run.lease.applied(map.version);
         self.control.status.applied.store(map.version.0, Ordering::Release);
         tracing::debug!(version = %map.version, groups = self.groups.groups.len(), "map applied");
+    }
+
+    /// The level may come after the map, and machines learn it only with a map.
+    pub(crate) fn use_features(&mut self, used: FeatureLevel) {
+        self.disks.features = used;
+        if self.map.learn(used)
+            && self.run.is_running()
+            && let Some(map) = self.map.map.clone()
+        {
+            self.machines().take_in(&map);
+        }
     }
 
     pub(crate) fn begin_stop(&mut self) {

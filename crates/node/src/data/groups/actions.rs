@@ -253,7 +253,7 @@ const fn event_kind(report: &Report) -> Option<EventKind> {
         Report::ResyncBegan { .. } => EventKind::ResyncBegan,
         Report::ResyncComplete { .. } => EventKind::ResyncCompleted,
         Report::LossAccepted { .. } => EventKind::UncleanLogAccepted,
-        Report::Repaired { .. } => EventKind::BlockRepaired,
+        Report::Repaired { .. } | Report::Rewritten { .. } => EventKind::BlockRepaired,
         Report::Unrepairable { .. } => EventKind::BlockUnrepairable,
         Report::SessionsLate { .. } => EventKind::ReplayTimedOut,
         Report::DamagedOnTheWay { .. } => EventKind::DataDamagedInTransit,

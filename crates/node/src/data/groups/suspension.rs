@@ -50,6 +50,7 @@ impl Suspended {
                 | Message::HashChunk { .. }
                 | Message::ListChanged { .. }
                 | Message::FetchBlocks { .. }
+                | Message::LostHashes { .. }
                 | Message::Withdrawn { .. } => true,
                 _ => false,
             },
@@ -144,6 +145,9 @@ impl<H: Host> Machines<'_, H> {
             && disk.failure().is_none()
             && !disk.drain(self.host.now())?
         {
+            return Ok(false);
+        }
+        if matches!(action, Action::RepairBlock { .. }) && disk.failure().is_none() && disk.store.is_full_of_repairs() {
             return Ok(false);
         }
         disk.can_take(key.pg, action, || self.host.now())

@@ -9,10 +9,12 @@ use std::sync::Arc;
 use weft_proto::replication::{ChunkDigest, ChunkHealth, RemovedChunks, SessionRecords};
 use weft_replication::{Changes, LogUnavailable, Lookup, RemovalMemory, SavedState, StoreView};
 use weft_store::{
-    CheckpointsFree, Completeness, Coverage, DedupeTable, Disk, ReplicaState, SessionRecord, Store, StoreError,
+    CheckpointsFree, ChunkHashes, Completeness, Coverage, DedupeTable, Disk, ReplicaState, SessionRecord, Store,
+    StoreError,
 };
 use weft_types::{
-    BlockRange, ChunkId, ChunkIndex, Entry, LogPosition, ObjectId, OperationId, PgId, SessionId, TruncateGeneration,
+    BlockHash, BlockRange, ChunkId, ChunkIndex, Entry, LogPosition, ObjectId, OperationId, PgId, SessionId,
+    TruncateGeneration,
 };
 
 pub(crate) struct GroupView<'a, D: Disk> {
@@ -35,6 +37,21 @@ impl<D: Disk> GroupView<'_, D> {
             },
             _ => SavedState::default(),
         }
+    }
+
+    /// The hashes of a chunk, with a mark in the place of each lost one where those can be rewritten.
+    fn marked_hashes(&self, chunk: ChunkId) -> Result<ChunkHashes, StoreError> {
+        let mut hashes = self.store.block_hashes(self.pg, chunk)?;
+        // Asking also renews the store's verdict on a chunk that has been rewritten since.
+        if (hashes.damaged || self.store.has_lost_hashes(self.pg, chunk)) && self.store.takes_rewrites(self.pg) {
+            let unknown = self.store.unknown_blocks(self.pg, chunk)?;
+            hashes.damaged = !unknown.is_empty();
+            for block in unknown.into_iter().map(|block| usize::from(block.0)) {
+                hashes.blocks.resize(hashes.blocks.len().max(block + 1), None);
+                hashes.blocks[block] = Some(BlockHash::UNKNOWN);
+            }
+        }
+        Ok(hashes)
     }
 }
 
@@ -153,7 +170,7 @@ impl<D: Disk> StoreView for GroupView<'_, D> {
 
     fn chunk_digest(&self, chunk: ChunkId) -> Option<ChunkDigest> {
         self.store.chunk_info(self.pg, chunk)?;
-        match self.store.block_hashes(self.pg, chunk) {
+        match self.marked_hashes(chunk) {
             Ok(hashes) => {
                 let mut blocks = hashes.blocks;
                 while blocks.last().is_some_and(Option::is_none) {
@@ -203,6 +220,14 @@ impl<D: Disk> StoreView for GroupView<'_, D> {
         self.store.seems_damaged(self.pg)
     }
 
+    fn takes_rewrites(&self) -> bool {
+        self.store.takes_rewrites(self.pg)
+    }
+
+    fn chunks_with_lost_hashes(&self, from: ChunkId, limit: usize) -> Vec<ChunkId> {
+        self.store.chunks_with_lost_hashes(self.pg, from, limit)
+    }
+
     fn has_hashes(&self, chunks: &[ChunkId]) -> bool {
         self.store.has_hashes(self.pg, chunks)
     }
@@ -217,9 +242,8 @@ impl<D: Disk> StoreView for GroupView<'_, D> {
 
     fn chunks_from(&self, from: ChunkId, limit: usize) -> Vec<(ChunkId, Option<LogPosition>)> {
         let chunks = self.store.chunks_from(self.pg, from, limit).unwrap_or_default().into_iter();
-        chunks
-            .map(|(chunk, info)| (chunk, (!self.store.has_lost_hashes(self.pg, chunk)).then_some(info.version)))
-            .collect()
+        let has_version = |chunk| self.takes_rewrites() || !self.store.has_lost_hashes(self.pg, chunk);
+        chunks.map(|(chunk, info)| (chunk, has_version(chunk).then_some(info.version))).collect()
     }
 
     fn object_generation(&self, object: ObjectId) -> Option<TruncateGeneration> {

@@ -9,7 +9,7 @@ use crate::data::group_key::GroupKey;
 use crate::data::settings::NodeSettings;
 use crate::data::tasks::{Access, Rooms};
 use weft_proto::admin::{HealProgress, WorkPace, WorkProgress, WorkUnit};
-use weft_replication::Event;
+use weft_replication::{Event, Replica};
 
 /// Ticks between two looks at every group.
 const TICKS_PER_LOOK: u64 = 5;
@@ -62,15 +62,19 @@ impl<N: Access> BackgroundWork<N> for Resync {
         }
         let machines = &mut rooms.machines;
         let clock = machines.clock();
-        let progress =
-            machines.groups.groups.iter().filter_map(|(key, group)| Some((*key, group.replica.heal_progress(clock)?)));
-        let mut running: Vec<(GroupKey, HealProgress)> = progress.collect();
+        let only_looks = |replica: &Replica| {
+            let progress = replica.heal_progress(clock);
+            if replica.is_rewriting() { Some(false) } else { progress.map(|it| it.chunks_done >= it.chunks_total) }
+        };
+        let groups = machines.groups.groups.iter();
+        let mut running: Vec<(GroupKey, bool)> =
+            groups.filter_map(|(key, group)| Some((*key, only_looks(&group.replica)?))).collect();
         self.running = running.len();
         let mut at_a_time = usize::MAX;
         if self.paces.yields {
             at_a_time = GROUPS_BESIDE_GUESTS;
             // Those that still look what is missing need no pace yet.
-            running.sort_by_key(|(_, progress)| progress.chunks_done >= progress.chunks_total);
+            running.sort_by_key(|(_, only_looks)| *only_looks);
         }
         let share = self.paces.resync / running.len().clamp(1, at_a_time) as u64;
         for (at, (key, _)) in running.into_iter().enumerate() {
