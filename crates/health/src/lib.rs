@@ -12,6 +12,7 @@
 //! | `protected_vms` | the VMs of `weft ha` |
 //! | `features` | the progress of an upgrade |
 //! | `conversions` | disks that are on their way to format 5 |
+//! | `damaged_disks` | known damage, and space that is no longer set aside |
 //! | `programs` | the processes that run an old program |
 //! | `volume`, `inactive_groups` | the placement groups of one volume, and what those that are down wait for |
 //! | `provisioning` | space by device class, quotas, encryption, the replication network |
@@ -32,6 +33,7 @@ mod activity;
 mod backups;
 mod client_network;
 mod conversions;
+mod damaged_disks;
 mod data_threads;
 mod deleted;
 pub mod events;

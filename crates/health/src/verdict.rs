@@ -12,7 +12,7 @@ use crate::wording::for_display;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use weft_command::units;
-use weft_node::data::{inodes_left_counter, too_full_counter};
+use weft_node::data::{inodes_left_counter, panicking_counter, too_full_counter};
 use weft_node::preflight::restart;
 use weft_proto::admin::{IdentitySummary, NodeReport};
 use weft_types::fullness::{Fullness, used_percent};
@@ -80,6 +80,7 @@ pub fn judge(observed: &Observation) -> Verdict {
         }
     }
     lost_disks(observed).for_each(&mut add);
+    crate::damaged_disks::findings(observed).for_each(&mut add);
     restart_obstacles(observed).for_each(&mut add);
     for (node, report) in &observed.reports {
         crate::data_threads::findings(name_of(&observed.status.map, *node), report).into_iter().for_each(&mut add);
@@ -273,7 +274,7 @@ pub(crate) fn of_disk(observed: &Observation, disk: &DiskRecord, finding: Findin
     finding.on(name_of(&observed.status.map, disk.node)).at(disk_path(observed, disk.id))
 }
 
-fn disk_counter(observed: &Observation, disk: &DiskRecord, name: fn(DiskId) -> String) -> Option<u64> {
+pub(crate) fn disk_counter(observed: &Observation, disk: &DiskRecord, name: fn(DiskId) -> String) -> Option<u64> {
     let name = name(disk.id);
     report_of(observed, disk.node)?.counters.iter().find(|(counter, _)| *counter == name).map(|(_, value)| *value)
 }
@@ -295,6 +296,10 @@ fn lost_disks(observed: &Observation) -> impl Iterator<Item = Finding> {
             DiskState::Missing if disk_counter(observed, disk, too_full_counter).is_some() => format!(
                 "{name} has no free bytes or inodes to be opened (`df` and `df -i` show which): delete other programs' files on its \
                  file system or make it larger, and restart the node"
+            ),
+            DiskState::Missing if disk_counter(observed, disk, panicking_counter).is_some() => format!(
+                "{name} is left out, because an internal error on it stopped its node three times: report the panic in the node's \
+                 log. A restart of the node tries it again; otherwise {replace}"
             ),
             DiskState::Missing if is_journal_apart => format!(
                 "{name} is missing or unreadable, or its journal on another device is (`weft disk list` shows where): mount both and \

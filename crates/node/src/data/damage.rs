@@ -1,9 +1,9 @@
-//! Counts each damaged block once, however often reads, retries and the scrub meet it.
+//! Counts each damaged block once, however often reads, retries and the scrub meet it, and notes its chunk for the end of the turn.
 //!
-//! Guarantees: bounded; only counters depend on it. Must not know: how a block is repaired.
+//! Guarantees: bounded; no data depend on it. Must not know: how a block is repaired.
 
 use super::group_key::GroupKey;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use weft_types::{BlockIndex, ChunkId};
 
 /// When a disk has more, all are forgotten, and are counted again when they are met.
@@ -15,6 +15,8 @@ pub(crate) type BlockPlace = (GroupKey, ChunkId, BlockIndex);
 pub(crate) struct Damage {
     /// Not repaired yet, and whether each was counted as unrepairable.
     known: BTreeMap<BlockPlace, bool>,
+    /// The chunks in which reads of this turn have met bad blocks.
+    met: BTreeSet<(GroupKey, ChunkId)>,
     bad: u64,
     repaired: u64,
     unrepairable: u64,
@@ -22,6 +24,7 @@ pub(crate) struct Damage {
 
 impl Damage {
     pub(crate) fn found(&mut self, place: BlockPlace) {
+        self.met.insert((place.0, place.1));
         if self.known.contains_key(&place) {
             return;
         }
@@ -37,9 +40,21 @@ impl Damage {
         self.repaired += 1;
     }
 
-    pub(crate) fn unrepairable(&mut self, place: BlockPlace) {
+    /// Whether that is news.
+    pub(crate) fn unrepairable(&mut self, place: BlockPlace) -> bool {
         self.found(place);
-        self.unrepairable += u64::from(self.known.insert(place, true) != Some(true));
+        let is_news = self.known.insert(place, true) != Some(true);
+        self.unrepairable += u64::from(is_news);
+        is_news
+    }
+
+    pub(crate) fn take_met(&mut self) -> BTreeSet<(GroupKey, ChunkId)> {
+        std::mem::take(&mut self.met)
+    }
+
+    /// The chunk was verified after its bad blocks were met.
+    pub(crate) fn acquit(&mut self, key: GroupKey, chunk: ChunkId) {
+        self.met.remove(&(key, chunk));
     }
 
     pub(crate) fn list(&self, into: &mut Vec<(String, u64)>) {

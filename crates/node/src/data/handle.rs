@@ -10,7 +10,7 @@ use super::group_key::GroupKey;
 use super::host::Host;
 use super::jobs::Completion;
 use super::node::DataNode;
-use super::report::disk_counters::too_full_counter;
+use super::report::disk_counters::{panicking_counter, too_full_counter};
 use super::report::{digest, heal_progress, holdings, report, shards_of_disks};
 use super::requests::request::{Request, Speaker};
 use super::requests::{local_files, refuse};
@@ -20,6 +20,7 @@ use super::settings::NodeSettings;
 use super::tasks::{Access, Rooms};
 use super::upkeep::background_work::Occasion;
 use crate::bridge::{DataStatus, ToControl, ToData};
+use crate::disk_faults::Fault;
 use bytes::Bytes;
 use std::cell::RefCell;
 use std::os::fd::OwnedFd;
@@ -109,7 +110,7 @@ impl<H: Host> DataNodeHandle<H> {
             }
             ToData::Digests { volume, progress, reply } => digest::start(self, volume, progress, reply),
             ToData::Verify { request, reply } => {
-                let verifications = self.shared.borrow().upkeep.verifications.clone();
+                let verifications = self.shared.borrow().upkeep.verifications().clone();
                 verifications.start(self, request, reply);
             }
             ToData::Scrub { volume, action, reply } => {
@@ -321,7 +322,8 @@ impl<H: Host> DataNodeHandle<H> {
         let mut report = self.act(|rooms| report(&rooms.machines));
         let node = self.shared.borrow();
         report.counters.extend(node.upkeep.scrub.counters(node.host.wall_seconds(), &node.settings));
-        report.counters.extend(node.left_out.too_full().map(|disk| (too_full_counter(disk), 1)));
+        report.counters.extend(node.left_out.because_of(Fault::NoSpace).map(|disk| (too_full_counter(disk), 1)));
+        report.counters.extend(node.left_out.because_of(Fault::Panic).map(|disk| (panicking_counter(disk), 1)));
         report.disks.extend(node.map.map.iter().flat_map(|map| node.left_out.reports(map)));
         report
     }

@@ -16,7 +16,7 @@
 //!
 //! | room | subject |
 //! |---|---|
-//! | `group_key`, `jobs`, `host`, `settings`, `damage`, `counters` | words that all use; what a node stands on, which the thread and the simulator are |
+//! | `group_key`, `jobs`, `host`, `settings`, `damage`, `damage_events`, `counters` | words that all use; what a node stands on, which the thread and the simulator are |
 //! | `control_link`, `peers` | what the control thread hears; connections between nodes |
 //! | `probes` | the round trips to the other nodes |
 //! | `rights` | the run of the node, its lease, the applied map, whom the port serves |
@@ -35,6 +35,7 @@ mod answers;
 mod control_link;
 mod counters;
 mod damage;
+mod damage_events;
 mod disks;
 mod group_key;
 mod groups;
@@ -66,7 +67,12 @@ pub use handle::DataNodeHandle;
 pub use jobs::Completion;
 pub use port::network_choice::{Network, NetworkChoice, PROBE_INTERVAL};
 pub use port::thread::{DataConfig, DataThread, SpawnError, spawn};
-pub use report::disk_counters::{chunk_bytes_counter, inodes_left_counter, stopped_resyncs_counter, too_full_counter};
+#[cfg(test)]
+pub(crate) use port::workers::run_on_a_new_worker;
+pub use report::disk_counters::{
+    chunk_bytes_counter, damaged_chunks_counter, hollow_files_counter, inodes_left_counter,
+    lacks_preallocation_counter, panicking_counter, stopped_resyncs_counter, too_full_counter,
+};
 pub use report::disk_format::{DiskConversion, DiskFormat};
 pub use requests::request::{REPAIR_SESSION, Speaker};
 pub use rest::RESTING_TICK_INTERVAL;

@@ -184,6 +184,7 @@ impl<H: Host> DataNode<H> {
         let failures = machines.disks.tick(machines.host.now());
         machines.give_up_disks(failures);
         machines.announce_journal_pressure();
+        machines.tell_damage();
         machines.control.send_kept();
         facts::publish(&mut machines, ticks);
         if self.disks.features >= FeatureLevel::QUARANTINE && self.settings.probes_links && self.run.is_running() {
@@ -280,6 +281,7 @@ impl<H: Host> DataNode<H> {
             let (Rooms { mut machines, requests }, _) = self.rooms();
             machines.step_all(|| Event::Stop);
             requests.refuse_all(&mut machines);
+            machines.tell_damage_now(|_| true);
         }
     }
 

@@ -8,6 +8,7 @@ use super::Machines;
 use super::view::{dedupe_table, replica_state};
 use super::withheld::tells_what_is_here;
 use crate::bridge::ToControl;
+use crate::data::damage_events::Topic;
 use crate::data::group_key::GroupKey;
 use crate::data::host::Host;
 use crate::data::jobs::{BlockRead, Reader};
@@ -203,18 +204,21 @@ impl<H: Host> Machines<'_, H> {
     }
 
     fn note(&mut self, key: GroupKey, report: &Report) {
-        match report {
+        let text = || format!("group {} on disk {}: {report}", key.pg, key.disk);
+        match *report {
             Report::Unrepairable { chunk, block } => {
-                self.counters.damage.unrepairable((key, *chunk, *block));
-                tracing::error!(pg = %key.pg, disk = %key.disk, "{report}");
+                let is_news = self.counters.damage.unrepairable((key, chunk, block));
+                self.note_damage(key.disk, Topic::UnrepairableOnRead, is_news.into(), text());
             }
-            Report::Repaired { .. } | Report::DamagedOnTheWay { .. } | Report::LossAccepted { .. } => {
+            Report::Repaired { .. } => self.note_damage(key.disk, Topic::RepairedOnRead, 1, text()),
+            Report::Rewritten { disk, .. } => self.note_damage(disk, Topic::Rewritten, 1, text()),
+            Report::DamagedOnTheWay { .. } | Report::LossAccepted { .. } => {
                 tracing::warn!(pg = %key.pg, disk = %key.disk, "{report}");
             }
             _ => tracing::info!(pg = %key.pg, disk = %key.disk, "{report}"),
         }
         if let Some(kind) = event_kind(report) {
-            self.tell_control(ToControl::Event(kind, format!("group {} on disk {}: {report}", key.pg, key.disk)));
+            self.tell_control(ToControl::Event(kind, text()));
         }
     }
 
@@ -236,7 +240,8 @@ impl<H: Host> Machines<'_, H> {
                 | StoreError::JournalUnreadable { .. }
         );
         if broken {
-            return self.fail_disk(key.disk, &error.to_string());
+            let why = self.disks.get_mut(key.disk).map(|disk| disk.reason_for(error)).unwrap_or_default();
+            return self.fail_disk(key.disk, &why);
         }
         tracing::error!(pg = %key.pg, disk = %key.disk, %error, "a replica is out of service until the node restarts");
         let text = format!("group {} on disk {}: given up until the node restarts: {error}", key.pg, key.disk);
@@ -245,7 +250,7 @@ impl<H: Host> Machines<'_, H> {
     }
 }
 
-/// `None` for a report that goes only to the node's log.
+/// `None` for a report that goes only to the node's log, or is told with others of its burst.
 const fn event_kind(report: &Report) -> Option<EventKind> {
     Some(match report {
         Report::PeeringBegan { .. } | Report::Serving { .. } => return None,
@@ -253,8 +258,7 @@ const fn event_kind(report: &Report) -> Option<EventKind> {
         Report::ResyncBegan { .. } => EventKind::ResyncBegan,
         Report::ResyncComplete { .. } => EventKind::ResyncCompleted,
         Report::LossAccepted { .. } => EventKind::UncleanLogAccepted,
-        Report::Repaired { .. } | Report::Rewritten { .. } => EventKind::BlockRepaired,
-        Report::Unrepairable { .. } => EventKind::BlockUnrepairable,
+        Report::Repaired { .. } | Report::Rewritten { .. } | Report::Unrepairable { .. } => return None,
         Report::SessionsLate { .. } => EventKind::ReplayTimedOut,
         Report::DamagedOnTheWay { .. } => EventKind::DataDamagedInTransit,
     })

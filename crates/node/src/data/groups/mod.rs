@@ -26,6 +26,7 @@ mod within_box;
 use super::answers::Answers;
 use super::control_link::ControlLink;
 use super::counters::Counters;
+use super::damage_events::{DamageEvents, Topic};
 use super::disks::{Disks, Failures};
 use super::group_key::{GroupKey, News};
 use super::host::Host;
@@ -34,6 +35,7 @@ use super::rights::applied_map::AppliedMap;
 use super::rights::run::Run;
 use super::settings::NodeSettings;
 use crate::bridge::ToControl;
+use crate::disk_faults::{self, Fault, working_on};
 use std::collections::{BTreeMap, BTreeSet};
 use view::GroupView;
 use weft_replication::{Action, ClientRequest, Clock, Event, Replica, Reply, RequestToken};
@@ -56,6 +58,7 @@ pub(crate) struct Groups {
     /// Events that actions brought about.
     pub(crate) news: News,
     pub(crate) within_box: WithinBox,
+    pub(crate) damage_events: DamageEvents,
     withheld: Withheld,
     suspended: suspension::Suspensions,
     /// A stalled disk has yet to get the replicas of the applied map, or to lose those of deleted volumes.
@@ -87,6 +90,7 @@ impl<H: Host> Machines<'_, H> {
 
     /// Feeds one event. The machine's batch is ended at the end of the turn.
     pub(crate) fn step(&mut self, key: GroupKey, event: Event) {
+        let _on = working_on(key.disk);
         if let Event::PeerDown(member) = event {
             self.groups.withheld.forget_messages(key, member);
         }
@@ -125,6 +129,7 @@ impl<H: Host> Machines<'_, H> {
     }
 
     fn end_batch(&mut self, key: GroupKey) {
+        let _on = working_on(key.disk);
         if self.groups.suspended.contains_key(&key) {
             return;
         }
@@ -154,6 +159,24 @@ impl<H: Host> Machines<'_, H> {
         self.control.tell(message, self.counters);
     }
 
+    /// `text` is of the first of these `count`. It is told when no more follow.
+    pub(crate) fn note_damage(&mut self, disk: DiskId, topic: Topic, count: u64, text: String) {
+        self.groups.damage_events.note((disk, topic), count, self.host.now(), text);
+    }
+
+    /// Every `TICK_INTERVAL`.
+    pub(crate) fn tell_damage(&mut self) {
+        for (kind, text) in self.groups.damage_events.take_ended(self.host.now()) {
+            self.tell_control(ToControl::Event(kind, text));
+        }
+    }
+
+    /// Tells what was noted of these disks, although more may follow.
+    pub(crate) fn tell_damage_now(&mut self, is_meant: impl Fn(DiskId) -> bool) {
+        self.groups.damage_events.end(self.host.now(), is_meant);
+        self.tell_damage();
+    }
+
     pub(crate) fn write_staged(&mut self) {
         let mut failures = self.disks.write_staged(self.host.now());
         if self.groups.withheld.is_full() {
@@ -174,13 +197,19 @@ impl<H: Host> Machines<'_, H> {
         }
     }
 
-    /// Gives a disk up for good: its machines learn it, the cluster is told (design 4.6).
+    /// Gives a disk up for good: its machines learn it, the cluster is told (design 4.6). One that only lacks space ends the worker
+    /// instead, whose successor opens it again (design 6.8).
     pub(crate) fn fail_disk(&mut self, id: DiskId, why: &str) {
         if !self.disks.get_mut(id).is_some_and(|disk| disk.fail(why)) {
             return;
         }
-        tracing::error!(disk = %id, why, "disk failed: nothing is served from it any more");
-        self.tell_control(ToControl::DiskFailed { disk: id, why: why.to_owned() });
+        if self.disks.get(id).is_some_and(|disk| disk.leave_to_next_worker()) {
+            disk_faults::record(id, Fault::NoSpace);
+            self.tell_control(ToControl::Ended { why: format!("disk {id} is out of space: {why}") });
+        } else {
+            tracing::error!(disk = %id, why, "disk failed: nothing is served from it any more");
+            self.tell_control(ToControl::DiskFailed { disk: id, why: why.to_owned() });
+        }
         let on_it = self.groups.groups.keys().filter(|key| key.disk == id);
         self.groups.news.extend(on_it.map(|key| (*key, Event::DiskFailed)));
     }

@@ -1,4 +1,4 @@
-//! Counters about single disks, from which health judges rebuilds and free space. A `DiskReport` cannot get more fields within one protocol version.
+//! Counters about single disks, from which health judges rebuilds, damage and free space. A `DiskReport` cannot get more fields within one protocol version.
 
 use crate::data::groups::Machines;
 use crate::data::host::Host;
@@ -29,6 +29,30 @@ pub fn too_full_counter(disk: DiskId) -> String {
     format!("too_full_to_open_{disk}")
 }
 
+/// Present if the node runs without the disk, because its workers kept panicking on it.
+#[must_use]
+pub fn panicking_counter(disk: DiskId) -> String {
+    format!("left_out_after_panics_{disk}")
+}
+
+/// The name of the counter of the chunks that are known to be damaged on a disk. It is reported only while there are some.
+#[must_use]
+pub fn damaged_chunks_counter(disk: DiskId) -> String {
+    format!("damaged_chunks_on_{disk}")
+}
+
+/// The same of the data files that take less space than their chunks, and have yet to be examined.
+#[must_use]
+pub fn hollow_files_counter(disk: DiskId) -> String {
+    format!("hollow_files_on_{disk}")
+}
+
+/// The name of the counter that is reported while a disk lacks space that it had set aside.
+#[must_use]
+pub fn lacks_preallocation_counter(disk: DiskId) -> String {
+    format!("lacks_preallocation_{disk}")
+}
+
 pub(super) fn list<H: Host>(machines: &Machines<'_, H>) -> BTreeMap<String, u64> {
     let sizes = machines.disks.healthy().map(|(id, disk)| (chunk_bytes_counter(id), disk.store.most_bytes_in_files()));
     let mut counters: BTreeMap<String, u64> = sizes.collect();
@@ -36,6 +60,13 @@ pub(super) fn list<H: Host>(machines: &Machines<'_, H>) -> BTreeMap<String, u64>
         counters.extend(super::disk_format::counters(id, disk, machines.disks.permit()));
         let short = disk.store.inodes().filter(|inodes| inodes.are_short());
         counters.extend(short.map(|inodes| (inodes_left_counter(id), inodes.free)));
+        let damage = disk.store.known_damage();
+        let troubles = [
+            (damaged_chunks_counter(id), damage.chunks),
+            (hollow_files_counter(id), damage.hollow_files),
+            (lacks_preallocation_counter(id), disk.store.lacks_preallocation().into()),
+        ];
+        counters.extend(troubles.into_iter().filter(|(_, count)| *count > 0));
     }
     for target in machines.groups.groups.values().flat_map(|group| group.replica.resyncs_awaiting_space()) {
         *counters.entry(stopped_resyncs_counter(target)).or_default() += 1;

@@ -149,7 +149,9 @@ fn a_clean_stop_is_proven_and_the_proof_is_used_up() {
         assert!(mark().contains("clean_stop"), "{}", mark());
         {
             let config = StoreConfig { segment_bytes: 512 << 10, ..StoreConfig::small() };
-            let disks = open_disks(std::slice::from_ref(&path), super::cluster::CLUSTER, node, &config).unwrap();
+            let disks =
+                open_disks(std::slice::from_ref(&path), super::cluster::CLUSTER, node, &config, &Default::default())
+                    .unwrap();
             assert_eq!(disks.previous_incarnation(), incarnation);
             assert_eq!(disks.registrations()[0].proof, Some(NothingLost { of: incarnation }));
         }
@@ -161,7 +163,7 @@ fn a_clean_stop_is_proven_and_the_proof_is_used_up() {
 }
 
 /// Flips one byte of `needle` wherever a file under `root` has it, except in journals. How many it found.
-fn damage(root: &Path, needle: &[u8]) -> usize {
+pub(super) fn damage(root: &Path, needle: &[u8]) -> usize {
     let mut found = 0;
     for entry in std::fs::read_dir(root).unwrap() {
         let path = entry.unwrap().path();

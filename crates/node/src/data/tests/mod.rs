@@ -4,6 +4,8 @@
 mod client;
 mod cluster;
 mod copies;
+mod damage;
+mod disk_trouble;
 mod failures;
 mod forced;
 mod placement;

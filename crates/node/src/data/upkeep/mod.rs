@@ -6,7 +6,9 @@
 //! |---|---|
 //! | `budget` | what resync and scrub may take, by how the `guests` fare |
 //! | `resync` | shares the pace of resync among the groups that copy to a member |
-//! | `scrub`, `repair` | verifies every block and compares the replicas, slowly; fetches those that are bad from other members |
+//! | `scrub` | verifies every block and compares the replicas, slowly |
+//! | `suspects` | verifies at once the chunks in which a bad block was met |
+//! | `repair` | fetches the bad blocks of a chunk from other members, for `scrub`, `suspects` and `verification` |
 //! | `verification` | verifies one replica on request; a task, and not in the list |
 //! | `read_limit` | the rate limit of the reads of `scrub` and `verification` |
 //! | `retired_replicas` | gives back the room of replicas that have moved to other disks |
@@ -25,6 +27,7 @@ pub(crate) mod repair;
 pub(crate) mod resync;
 pub(crate) mod retired_replicas;
 pub(crate) mod scrub;
+mod suspects;
 pub(crate) mod verification;
 
 use super::host::Host;
@@ -34,10 +37,10 @@ use budget::{Budget, Observed};
 use copying::Copying;
 use forced_catch_up::ForcedCatchUp;
 use reclaim::Reclaims;
-use repair::Repairs;
 use resync::Resync;
 use retired_replicas::RetiredReplicas;
 use scrub::Scrub;
+use suspects::Suspects;
 use verification::Verifications;
 use weft_proto::admin::WorkReport;
 
@@ -47,15 +50,18 @@ pub(crate) struct Upkeep {
     pub(crate) budget: Budget,
     resync: Resync,
     pub(crate) scrub: Scrub,
-    pub(crate) verifications: Verifications,
     retired_replicas: RetiredReplicas,
     forced_catch_up: ForcedCatchUp,
     pub(crate) reclaims: Reclaims,
-    repairs: Repairs,
+    suspects: Suspects,
     copying: Copying,
 }
 
 impl Upkeep {
+    pub(crate) const fn verifications(&self) -> &Verifications {
+        &self.suspects.verifications
+    }
+
     fn list<N: Access>(&mut self) -> [&mut dyn BackgroundWork<N>; 7] {
         [
             &mut self.resync,
@@ -63,7 +69,7 @@ impl Upkeep {
             &mut self.retired_replicas,
             &mut self.forced_catch_up,
             &mut self.reclaims,
-            &mut self.repairs,
+            &mut self.suspects,
             &mut self.copying,
         ]
     }
@@ -75,14 +81,13 @@ impl Upkeep {
             let observed = Observed {
                 requests: machines.counters.requests,
                 service_time: machines.counters.read_total.total() + machines.counters.write_total.total(),
-                is_disturbed: machines.map.has_resync || self.scrub.hurries() || self.verifications.are_running(now),
+                is_disturbed: machines.map.has_resync || self.scrub.hurries() || self.verifications().are_running(now),
             };
             self.budget.look(now, observed, machines.settings);
             let paces = self.budget.paces(now, machines.settings, self.resync.copies(), disks);
             self.resync.paces = paces;
             self.scrub.allow(paces);
-            self.verifications.allow(paces.on_request(disks as u64));
-            self.repairs.take_uncopied_blocks(machines);
+            self.verifications().allow(paces.on_request(disks as u64));
         }
         for work in self.list::<N>() {
             work.step(occasion, rooms, node);

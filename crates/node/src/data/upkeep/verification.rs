@@ -4,7 +4,7 @@
 //! Must not know: why the replica is verified.
 
 use super::read_limit::{next_read, pause_after};
-use super::repair::{self, BadBlock};
+use super::repair::{self, Aim, BadBlock, ChunkRepair};
 use crate::data::group_key::GroupKey;
 use crate::data::host::Host;
 use crate::data::jobs::{BlockRead, Reader};
@@ -39,6 +39,33 @@ impl Verifications {
         self.bytes_per_second.set(bytes_per_second);
     }
 
+    pub(super) fn bytes_per_second(&self) -> u64 {
+        self.bytes_per_second.get()
+    }
+
+    /// Reads all of a chunk, and mends the bad blocks of each read. `due` is that of [`pause_after`].
+    pub(super) async fn read_chunk<N: Access>(
+        &self,
+        node: &N,
+        (key, chunk): (GroupKey, ChunkId),
+        due: &mut BootTime,
+        repair: &mut ChunkRepair,
+    ) -> Result<(), ErrorKind> {
+        let blocks = node.act(|rooms| Some(rooms.machines.groups.groups.get(&key)?.chunk_size.blocks()));
+        let (host, blocks) = (node.host(), blocks.ok_or(ErrorKind::NotFound)?);
+        let least_bytes_per_second = u64::from(blocks) * BLOCK_SIZE as u64 / MOST_SECONDS_PER_CHUNK;
+        let (mut first, runs) = (0, occupied_runs(node, key, chunk));
+        while first < blocks {
+            self.run_until.set(host.now() + RUNS_AFTER_READ);
+            let bytes_per_second = self.bytes_per_second().max(least_bytes_per_second);
+            let range = next_read(first, blocks, &runs, bytes_per_second);
+            first = range.first.0 + range.count;
+            repair.mend(node, damaged_in(node, key, chunk, range).await?).await?;
+            pause_after(&host, range, bytes_per_second, due).await;
+        }
+        Ok(())
+    }
+
     pub(super) fn are_running(&self, now: BootTime) -> bool {
         now < self.run_until.get()
     }
@@ -64,57 +91,33 @@ async fn page<N: Access>(node: &N, shared: &Verifications, request: VerifyReplic
         let count = (BLOCKS_PER_PAGE / usize::from(blocks)).max(1);
         let mut chunks = rooms.machines.disks.store(key).ok()?.chunks_from(key.pg, request.from, count + 1).ok()?;
         let next = if chunks.len() > count { chunks.pop().map(|(chunk, _)| chunk) } else { None };
-        Some((blocks, chunks, next))
+        Some((chunks, next))
     });
-    let (blocks, chunks, next) = listed.ok_or(ErrorKind::NotFound)?;
+    let (chunks, next) = listed.ok_or(ErrorKind::NotFound)?;
     let mut verified = Verified { repairable_blocks: 0, unrepairable: None, next };
     let host = node.host();
     let began = host.now();
     let mut due = began;
-    let least_bytes_per_second = u64::from(blocks) * BLOCK_SIZE as u64 / MOST_SECONDS_PER_CHUNK;
     for (chunk, _) in chunks {
         if host.now().since(began) >= PAGE_TIME {
-            return Ok(Verified { next: Some(chunk), ..verified });
+            verified.next = Some(chunk);
+            break;
         }
-        let (mut first, runs) = (0, occupied_runs(node, key, chunk));
-        while first < blocks {
-            shared.run_until.set(host.now() + RUNS_AFTER_READ);
-            let bytes_per_second = shared.bytes_per_second.get().max(least_bytes_per_second);
-            let range = next_read(first, blocks, &runs, bytes_per_second);
-            first = range.first.0 + range.count;
-            let damaged = damaged_in(node, key, chunk, range).await?;
-            pause_after(&host, range, bytes_per_second, &mut due).await;
-            if damaged.is_empty() {
-                continue;
-            }
-            if let Some(bad) = first_unrepairable(node, &damaged, range, request.repair).await? {
-                let unrepairable = Some(DamagedBlock { chunk, block: bad.block.0 });
-                return Ok(Verified { unrepairable, ..verified });
-            }
-            verified.repairable_blocks += damaged.len() as u64;
+        let mut repair = ChunkRepair::new(if request.repair { Aim::Repair } else { Aim::Rehearse }, repair::PATIENCE);
+        shared.read_chunk(node, (key, chunk), &mut due, &mut repair).await?;
+        verified.repairable_blocks += repair.repaired_blocks;
+        repair.end(node, key, chunk);
+        if let Some(bad) = repair.left.first() {
+            repair.give_up(node);
+            verified.unrepairable = Some(DamagedBlock { chunk, block: bad.block.0 });
+            return Ok(verified);
         }
+    }
+    // Whoever asks may delete the other replicas next. Good copies that others have fetched count as well.
+    if request.repair && !repair::until_written(node, key).await {
+        return Err(ErrorKind::Io("repaired blocks are not written yet".to_owned()));
     }
     Ok(verified)
-}
-
-async fn first_unrepairable<N: Access>(
-    node: &N,
-    damaged: &[BadBlock],
-    range: BlockRange,
-    writes: bool,
-) -> Result<Option<BadBlock>, ErrorKind> {
-    for &bad in damaged {
-        let has_good_copy = if writes { repair::repair(node, bad).await } else { repair::is_possible(node, bad).await };
-        // A guest may have overwritten the block since it was read.
-        if !has_good_copy && damaged_in(node, bad.key, bad.chunk, range).await?.iter().any(|it| it.block == bad.block) {
-            repair::count_unrepairable(node, &[bad]);
-            return Ok(Some(bad));
-        }
-    }
-    match damaged.first() {
-        Some(bad) if writes => Ok(damaged_in(node, bad.key, bad.chunk, range).await?.first().copied()),
-        _ => Ok(None),
-    }
 }
 
 pub(super) fn occupied_runs<N: Access>(node: &N, key: GroupKey, chunk: ChunkId) -> Vec<BlockRange> {

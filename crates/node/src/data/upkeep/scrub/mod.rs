@@ -134,7 +134,10 @@ impl Scrub {
     /// Blocks.
     pub(crate) fn save_at_stop<H: Host>(&self, disks: &Disks<H>, now: weft_types::BootTime) {
         for (id, disk) in disks.healthy().filter(|(_, disk)| !disk.hangs_in_quarantine(now)) {
-            if let Some(progress) = self.state.borrow_mut().disks.get_mut(&id).and_then(take_unsaved) {
+            let mut state = self.state.borrow_mut();
+            let Some(scrub) = state.disks.get_mut(&id) else { continue };
+            scrub.follow_suspects(|pg| disk.store.has_suspects(pg) || disk.store.has_repairs_in_memory());
+            if let Some(progress) = take_unsaved(scrub) {
                 save(&progress, &disk.disk);
             }
         }
@@ -151,11 +154,10 @@ impl Scrub {
             let scrub = state.disks.entry(id).or_default();
             if let Some(Progress { serial, replicas }) = disk.scrub_progress.take() {
                 scrub.serial = serial;
-                scrub.replicas.extend(
-                    replicas.into_iter().map(|(pg, progress)| (pg, Replica { progress, ..Replica::default() })),
-                );
+                scrub.replicas.extend(replicas.into_iter().map(|(pg, progress)| (pg, Replica::from_saved(progress))));
             }
             scrub.replicas.retain(|&pg, _| machines.groups.groups.contains_key(&GroupKey { pg, disk: id }));
+            scrub.follow_suspects(|pg| disk.store.has_suspects(pg));
         }
         for key in machines.groups.groups.keys() {
             let Some(scrub) = state.disks.get_mut(&key.disk) else { continue };
@@ -170,11 +172,12 @@ impl Scrub {
             // The clock was set back, or was far ahead.
             replica.progress.verified_at = replica.progress.verified_at.min(now_seconds);
             replica.progress.compared_at = replica.progress.compared_at.min(now_seconds);
-            if replica.awaits_resync
+            if replica.awaits_repair
+                && !replica.has_suspects
                 && machines.disks.get(key.disk).is_some_and(|disk| !disk.store.seems_damaged(key.pg))
             {
                 // Health would report those blocks until the next round.
-                (replica.awaits_resync, replica.verify_now, replica.asked) = (false, true, replica.asked + 1);
+                (replica.awaits_repair, replica.verify_now, replica.asked) = (false, true, replica.asked + 1);
                 (replica.progress.resume, replica.progress.unrepairable_so_far) = (None, 0);
             }
             if !replica.compare_now || replica.verify_now || machines.map.leading.get(&key.pg) == Some(&key.disk) {
@@ -250,7 +253,7 @@ impl Scrub {
 fn take_unsaved(scrub: &mut DiskScrub) -> Option<Progress> {
     std::mem::take(&mut scrub.is_unsaved).then(|| {
         scrub.serial += 1;
-        Progress { serial: scrub.serial, replicas: scrub.replicas.iter().map(|(pg, it)| (*pg, it.progress)).collect() }
+        Progress { serial: scrub.serial, replicas: scrub.replicas.iter().map(|(pg, it)| (*pg, it.to_save())).collect() }
     })
 }
 

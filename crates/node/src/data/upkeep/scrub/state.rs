@@ -56,10 +56,38 @@ pub(super) struct Replica {
     pub(super) verify_after: BootTime,
     pub(super) compare_after: BootTime,
     pub(super) compare_pause: Duration,
-    /// Some of its unrepairable blocks had lost their hashes, which only a resync restores.
-    pub(super) awaits_resync: bool,
+    /// It has unrepairable blocks, and is verified again when its store knows of no more damage.
+    pub(super) awaits_repair: bool,
+    /// Its store knows of damage that it would forget with the process.
+    pub(super) has_suspects: bool,
     pub(super) repaired_blocks: u64,
     pub(super) outvoted_chunks: u64,
+}
+
+impl Replica {
+    /// Damage that the last process left is looked for at once: nobody remembers where it is.
+    pub(super) fn from_saved(progress: ReplicaProgress) -> Self {
+        if progress.unrepairable_blocks == 0 {
+            return Self { progress, ..Self::default() };
+        }
+        let progress = ReplicaProgress { resume: None, unrepairable_so_far: 0, ..progress };
+        Self { progress, verify_now: true, ..Self::default() }
+    }
+
+    /// Any damage that is known counts as unrepairable, so that it stays in health across a restart.
+    pub(super) fn to_save(&self) -> ReplicaProgress {
+        let unrepairable_blocks = self.progress.unrepairable_blocks.max(self.has_suspects.into());
+        ReplicaProgress { unrepairable_blocks, ..self.progress }
+    }
+}
+
+impl DiskScrub {
+    pub(super) fn follow_suspects(&mut self, has_suspects: impl Fn(PgId) -> bool) {
+        for (pg, replica) in &mut self.replicas {
+            let now = has_suspects(*pg);
+            self.is_unsaved |= std::mem::replace(&mut replica.has_suspects, now) != now;
+        }
+    }
 }
 
 impl State {

@@ -3,7 +3,7 @@
 //! Guarantees: one read at a time, within the pace; the position is noted after each chunk. Must not know: why it is this replica's turn.
 
 use super::super::read_limit::{next_read, pause_after};
-use super::super::repair;
+use super::super::repair::{self, Aim, ChunkRepair};
 use super::super::verification::{damaged_in, occupied_runs};
 use super::state::Shared;
 use crate::data::group_key::GroupKey;
@@ -16,8 +16,13 @@ pub(super) const FIRST_CHUNK: ChunkId = ChunkId { object: ObjectId(0), index: Ch
 const RETRY: Duration = Duration::from_secs(5);
 
 pub(super) async fn replica<N: Access>(node: N, state: Shared, key: GroupKey) {
+    let was_asked_for = state.borrow_mut().replica(key).is_some_and(|it| it.verify_now);
     let ended = chunks(&node, &state, key).await;
     let mut state = state.borrow_mut();
+    // The administrator who has waited looks at the events next.
+    if was_asked_for && state.disks.get(&key.disk).is_some_and(|disk| disk.replicas.values().all(|it| !it.verify_now)) {
+        node.act(|rooms| rooms.machines.tell_damage_now(|disk| disk == key.disk));
+    }
     state.has_news = true;
     state.disks.entry(key.disk).and_modify(|disk| disk.running = None);
     if let (None, Some(replica)) = (ended, state.replica(key)) {
@@ -43,9 +48,13 @@ async fn chunks<N: Access>(node: &N, state: &Shared, key: GroupKey) -> Option<()
             Some((first, _)) => chunk(node, state, key, (*first, blocks), &mut due).await?,
             None => (0, 0),
         };
+        if listed.len() < 2 && repaired + state.borrow_mut().replica(key)?.repaired_blocks > 0 {
+            repair::until_written(node, key).await;
+        }
         let mut state = state.borrow_mut();
         let replica = state.change(key)?;
         replica.repaired_blocks += repaired;
+        replica.awaits_repair |= unrepairable > 0;
         if replica.asked != asked {
             continue;
         }
@@ -70,7 +79,7 @@ async fn chunk<N: Access>(
     (chunk, blocks): (ChunkId, u16),
     due: &mut BootTime,
 ) -> Option<(u64, u64)> {
-    let (host, mut first, mut repaired, mut unrepairable) = (node.host(), 0, 0, 0);
+    let (host, mut first, mut repair) = (node.host(), 0, ChunkRepair::new(Aim::Repair, repair::PATIENCE));
     let runs = occupied_runs(node, key, chunk);
     while first < blocks {
         let pace = state.borrow().disks.get(&key.disk)?.bytes_per_second;
@@ -79,19 +88,10 @@ async fn chunk<N: Access>(
         first += passed;
         let damaged = damaged_in(node, key, chunk, range).await.ok()?;
         node.act(|rooms| rooms.machines.counters.scrubbed_blocks += u64::from(passed));
-        for (at, bad) in damaged.iter().enumerate() {
-            if repair::repair(node, *bad).await {
-                repaired += 1;
-                continue;
-            }
-            // Each failure takes seconds and makes an event. What guests have overwritten meanwhile is no loss.
-            let still = damaged_in(node, key, chunk, range).await.unwrap_or_else(|_| damaged[at..].to_vec());
-            repair::count_unrepairable(node, &still);
-            unrepairable += still.len() as u64;
-            state.borrow_mut().replica(key)?.awaits_resync |= still.iter().any(|bad| bad.expected.is_none());
-            break;
-        }
+        repair.mend(node, damaged).await.ok()?;
         pause_after(&host, range, pace, due).await;
     }
-    Some((repaired, unrepairable))
+    repair.give_up(node);
+    repair.end(node, key, chunk);
+    Some((repair.repaired_blocks, repair.left.len() as u64))
 }
