@@ -1,6 +1,6 @@
 //! Executions that broke earlier designs, played by hand. Names in the comments are those of the list of attacks.
 
-use super::model::{at, block_bytes, chunk, entry, expected, fresh, pg, reopen, write};
+use super::model::{at, block_bytes, chunk, entry, expected, fresh, on_files, pg, reopen, write};
 use crate::fault::{PowerLoss, SimDisk};
 use crate::mutants::plant;
 use crate::{Completeness, Mutant, ReplicaState, Store, StoreConfig, StoreError};
@@ -13,6 +13,11 @@ const K: u32 = 0;
 
 fn disk() -> SimDisk {
     SimDisk::new(64 << 20)
+}
+
+/// All blocks go through the journal.
+fn journalling() -> StoreConfig {
+    StoreConfig { direct_blocks: u16::MAX, ..StoreConfig::small() }
 }
 
 fn first_block(store: &Store<SimDisk>) -> Vec<u8> {
@@ -31,7 +36,7 @@ fn attack_reordered_tail() {
 fn reordered_tail(mutant: Option<Mutant>) -> bool {
     let disk = disk();
     plant(mutant);
-    let config = StoreConfig::small();
+    let config = journalling();
     let mut store = fresh(&disk, &config);
     let mut end = LogPosition::ZERO;
     for tag in [10, 20, 30] {
@@ -69,7 +74,7 @@ fn find(disk: &SimDisk, path: &str, needle: &[u8]) -> u64 {
 #[test]
 fn a_bad_header_before_the_last_mark_is_reported_and_not_cut_away() {
     let disk = disk();
-    let config = StoreConfig::small();
+    let config = journalling();
     let mut store = fresh(&disk, &config);
     store.append(pg(0), &[write(LogPosition::ZERO, 1, chunk(1, K), 0, 1, 10)]).unwrap();
     store.append(pg(0), &[write(at(1, 1), 1, chunk(1, K), 1, 1, 20)]).unwrap();
@@ -93,7 +98,7 @@ fn a_bad_header_before_the_last_mark_is_reported_and_not_cut_away() {
 #[test]
 fn a_rotten_block_before_the_last_mark_keeps_its_place_and_reads_as_bad_until_it_is_repaired() {
     let disk = disk();
-    let config = StoreConfig::small();
+    let config = journalling();
     let mut store = fresh(&disk, &config);
     store.append(pg(0), &[write(LogPosition::ZERO, 1, chunk(1, K), 0, 2, 10)]).unwrap();
     store.sync_now().unwrap();
@@ -122,7 +127,7 @@ fn attack_mark_before_records() {
     // the disk then looks corrupt.
     let looks_corrupt = |mutant| {
         plant(mutant);
-        let config = StoreConfig::small();
+        let config = journalling();
         (0..200).any(|seed| Store::open(power_loss_during_sync(mutant, seed), expected(), config.clone()).is_err())
     };
     assert!(!looks_corrupt(None));
@@ -132,7 +137,7 @@ fn attack_mark_before_records() {
 fn power_loss_during_sync(mutant: Option<Mutant>, seed: u64) -> SimDisk {
     let disk = disk();
     plant(mutant);
-    let config = StoreConfig::small();
+    let config = journalling();
     let mut store = fresh(&disk, &config);
     store.sync_now().unwrap();
     store.append(pg(0), &[write(LogPosition::ZERO, 1, chunk(1, K), 0, 4, 10)]).unwrap();
@@ -236,7 +241,7 @@ fn records_after_a_cut(mutant: Option<Mutant>) -> [crate::Lookup; 2] {
 #[test]
 fn attack_size_trimmed() {
     assert_eq!(ends(None), [Some((2, 4 * BLOCK_SIZE as u32)), Some((2, BLOCK_SIZE as u32 + 100))]);
-    assert_eq!(ends(Some(Mutant::ForgetEnds))[0], None);
+    assert_eq!(on_files(|| ends(Some(Mutant::ForgetEnds)))[0], None);
 }
 
 /// After a checkpoint and a loss of power, and after a cut with a late write.
@@ -464,9 +469,10 @@ fn inspection_describes_disk_journal_and_chunk_without_opening_the_store() {
     assert!(describe(chunk(5, K)).is_none());
 }
 
-super::model::also_on_slots!(
+super::model::also_on_files!(
     a_checkpoint_of_what_a_log_held_before_it_was_reset_hides_nothing_that_came_after,
     a_delta_names_chunks_that_were_removed,
+    attack_size_trimmed,
     inspection_describes_disk_journal_and_chunk_without_opening_the_store,
     one_group_that_cannot_commit_does_not_stop_the_others,
     what_a_log_held_before_it_was_reset_survives_a_crash

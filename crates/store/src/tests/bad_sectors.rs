@@ -1,6 +1,6 @@
-//! One unreadable sector in a trailer, the journal or the inventory: nothing wrong is read, and the disk stays in use where it can.
+//! One unreadable sector in blocks, hashes, the journal or the inventory: nothing wrong is read, and the disk stays in use where it can.
 
-use super::model::{block_bytes, chunk, expected, fresh, pg, reopen, write};
+use super::model::{OnFiles, block_bytes, chunk, expected, fresh, pg, place_of, reopen, write};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::{PowerLoss, SimDisk};
 use crate::files::chunk_file::{Trailer, chunk_path};
@@ -15,7 +15,8 @@ const PAGE: u64 = 4096;
 
 fn config(mutant: Option<Mutant>) -> StoreConfig {
     plant(mutant);
-    StoreConfig { page_bytes: 4096, ..StoreConfig::small() }
+    // All blocks go through the journal.
+    StoreConfig { page_bytes: 4096, direct_blocks: u16::MAX, ..StoreConfig::small() }
 }
 
 fn put(store: &mut Store<SimDisk>, block: u16, tag: u64) -> LogPosition {
@@ -50,7 +51,54 @@ fn with_unreadable_trailer(serial: u64) -> (SimDisk, Store<SimDisk>) {
 }
 
 #[test]
+fn an_unreadable_page_of_hashes_makes_its_chunk_damaged_and_a_checkpoint_keeps_the_disk() {
+    for is_read_first in [false, true] {
+        let disk = SimDisk::new(64 << 20);
+        let config = StoreConfig { checked_chunks: 0, ..config(None) };
+        let mut store = fresh(&disk, &config);
+        put(&mut store, 1, 11);
+        put(&mut store, 9, 19);
+        apply(&mut store);
+        let page = store.locate(pg(0), CHUNK).unwrap().hashes.remove(0);
+        drop(store);
+        assert!(disk.make_unreadable(&page.path, page.offset_bytes));
+        store = reopen(&disk, &config);
+        assert!(!is_read_first || read(&store, 1).is_none() && store.is_damaged(pg(0)).unwrap());
+        put(&mut store, 2, 12);
+        apply(&mut store);
+        assert_eq!([1, 2, 9].map(|block| read(&store, block)), [None, Some(block_bytes(12)), Some(block_bytes(19))]);
+        assert!(store.failure().is_none() && store.is_damaged(pg(0)).unwrap());
+        // Until the unreadable page is handed out again.
+        for tag in 20..40 {
+            put(&mut store, 1, tag);
+            apply(&mut store);
+        }
+        assert!(!store.is_damaged(pg(0)).unwrap() && crate::disk::read_file(&disk, &page.path).is_ok());
+    }
+}
+
+#[test]
+fn an_unreadable_block_is_whole_after_a_repair_or_an_overwrite() {
+    let disk = SimDisk::new(64 << 20);
+    let mut store = fresh(&disk, &config(None));
+    (0..3).for_each(|block| _ = put(&mut store, block, 10 + u64::from(block)));
+    apply(&mut store);
+    for (path, offset) in [0, 1].map(|block| place_of(&store, CHUNK, block)) {
+        assert!(disk.make_unreadable(&path, offset));
+    }
+    assert_eq!([0, 1, 2].map(|block| read(&store, block)), [None, None, Some(block_bytes(12))]);
+    assert_eq!(store.repair_block(pg(0), CHUNK, BlockIndex(0), &block_bytes(10)).unwrap(), Repaired::Done);
+    put(&mut store, 1, 21);
+    apply(&mut store);
+    drop(store);
+    disk.power_cycle(PowerLoss::LoseAll);
+    let store = reopen(&disk, &config(None));
+    assert_eq!([0, 1, 2].map(|block| read(&store, block)), [10, 21, 12].map(|tag| Some(block_bytes(tag))));
+}
+
+#[test]
 fn an_unreadable_current_trailer_makes_its_chunk_damaged_and_a_checkpoint_keeps_the_disk() {
+    let _files = OnFiles::begin();
     let (_, mut store) = with_unreadable_trailer(2);
     assert_eq!(read(&store, 1), None);
     assert!(store.is_damaged(pg(0)).unwrap(), "so the replica is copied to");
@@ -65,6 +113,7 @@ fn an_unreadable_current_trailer_makes_its_chunk_damaged_and_a_checkpoint_keeps_
 
 #[test]
 fn an_unreadable_spare_slot_costs_no_block_and_is_rewritten() {
+    let _files = OnFiles::begin();
     let (disk, mut store) = with_unreadable_trailer(1);
     assert_eq!([read(&store, 0), read(&store, 1)], [10, 11].map(|tag| Some(block_bytes(tag))));
     let job = store.begin_trim(TrimWork::Queued).unwrap().unwrap();
@@ -76,6 +125,7 @@ fn an_unreadable_spare_slot_costs_no_block_and_is_rewritten() {
 
 #[test]
 fn an_unreadable_trailer_that_memory_still_has_is_rewritten() {
+    let _files = OnFiles::begin();
     let disk = SimDisk::new(64 << 20);
     let mut store = fresh(&disk, &StoreConfig { swept_chunks: 1, ..config(None) });
     put(&mut store, 0, 10);
@@ -103,6 +153,7 @@ fn a_checkpoint_names_the_blocks_that_it_could_not_read() {
 
 #[test]
 fn without_an_inventory_the_readable_slot_is_not_believed() {
+    let _files = OnFiles::begin();
     let block_1 = |mutant| {
         let (disk, store) = with_unreadable_trailer(2);
         drop(store);
@@ -115,6 +166,7 @@ fn without_an_inventory_the_readable_slot_is_not_believed() {
 
 #[test]
 fn a_checkpoint_replaces_an_inventory_that_it_cannot_append_to() {
+    let _files = OnFiles::begin();
     let (disk, mut store) = with_unreadable_trailer(1);
     let length = disk.open(INVENTORY_FILE, OpenMode::ReadOnly).unwrap().len().unwrap();
     assert!(disk.make_unreadable(INVENTORY_FILE, length - 1));
@@ -208,3 +260,9 @@ fn an_unreadable_journal_sector_never_passes_for_the_end_of_the_log() {
         assert!(open_with_each_page_unreadable(Some(mutant))[2] > 0, "{mutant:?} went unnoticed");
     }
 }
+
+super::model::also_on_files!(
+    a_checkpoint_names_the_blocks_that_it_could_not_read,
+    an_unreadable_block_is_whole_after_a_repair_or_an_overwrite,
+    an_unreadable_journalled_block_is_repaired_and_the_log_leaves_its_segment
+);

@@ -1,6 +1,8 @@
 //! Reads of chunks that are not open, and reads through the kernel's ring.
 
-use super::model::{VOLUME, block_bytes, chunk, expected, fresh, identity, pg, small_chunks, write};
+use super::model::{
+    OnFiles, VOLUME, block_bytes, chunk, expected, fresh, identity, in_chosen_format, pg, place_of, small_chunks, write,
+};
 use crate::disk::OpenMode;
 use crate::fault::SimDisk;
 use crate::files::chunk_file::chunk_path;
@@ -31,6 +33,7 @@ fn all_read_as<D: Disk>(store: &Store<D>, block: u16, tag: u64) -> bool {
 
 #[test]
 fn a_closed_chunk_is_read_without_its_trailer_and_as_the_last_checkpoint_left_it() {
+    let _files = OnFiles::begin();
     let is_read_right = |mutant| {
         plant(mutant);
         let disk = SimDisk::new(64 << 20);
@@ -53,6 +56,7 @@ fn a_closed_chunk_is_read_without_its_trailer_and_as_the_last_checkpoint_left_it
 
 #[test]
 fn the_scrub_notices_an_open_chunk_file_that_was_deleted_or_truncated() {
+    let _files = OnFiles::begin();
     let notices = |mutant| {
         plant(mutant);
         let harms: [fn(&SimDisk, &str); 3] = [
@@ -83,7 +87,7 @@ fn the_ring_reads_from_journal_and_chunk_file_and_gives_no_damaged_block() {
     let directory = tempfile::tempdir().unwrap();
     let disk = RealDisk::new(directory.path()).unwrap();
     let config = StoreConfig::small();
-    Store::format(&disk, identity(), &config).unwrap();
+    Store::format(&disk, identity(), &in_chosen_format(&config)).unwrap();
     let mut store = Store::open(disk.clone(), expected(), config).unwrap().0;
     store.register_volume(VOLUME, small_chunks()).unwrap();
     store.create_pg(pg(0)).unwrap();
@@ -91,15 +95,16 @@ fn the_ring_reads_from_journal_and_chunk_file_and_gives_no_damaged_block() {
     store.checkpoint_now().unwrap();
     assert!(all_read_as(&store, 0, 10));
     commit(&mut store, 2, 12);
-    let file = |index| disk.open(&chunk_path(pg(0), chunk(1, index)), OpenMode::Existing).unwrap();
+    let place = |index| place_of(&store, chunk(1, index), 0);
+    let file = |index| disk.open(&place(index).0, OpenMode::Existing).unwrap();
     file(0).drop_cached_pages();
-    file(1).write_at(b"rot", 100).unwrap();
-    file(2).set_len(100).unwrap();
+    file(1).write_at(b"rot", place(1).1 + 100).unwrap();
+    file(3).set_len(place(3).1 + 100).unwrap();
     for index in 0..CHUNKS {
         let job = store.prepare_read(pg(0), chunk(1, index), BlockRange::new(BlockIndex(0), 3)).unwrap();
         let planned = job.plan().unwrap();
         let place = ring.place_for(&planned).unwrap();
-        if index % 2 == 0 { place.push(planned, index) } else { place.push_for_worker(planned, index) }
+        place.push(planned, index);
     }
     let (whole, mut ended) = ([&block_bytes(10)[..], &[0; 4096], &block_bytes(12)].concat(), Vec::new());
     while ended.len() < CHUNKS as usize {
@@ -112,5 +117,7 @@ fn the_ring_reads_from_journal_and_chunk_file_and_gives_no_damaged_block() {
         std::thread::yield_now();
     }
     ended.sort_unstable();
-    assert_eq!(ended, [(0, Some(true)), (1, None), (2, None), (3, Some(true))]);
+    assert_eq!(ended, [(0, Some(true)), (1, None), (2, Some(true)), (3, None)]);
 }
+
+super::model::also_on_files!(the_ring_reads_from_journal_and_chunk_file_and_gives_no_damaged_block);

@@ -1,6 +1,6 @@
 //! Random histories with crashes, against the model; and planted bugs that they have to find.
 
-use super::model::{Check, World};
+use super::model::{Check, OnFiles, World};
 use crate::Mutant;
 use crate::fault::{PowerLoss, Random};
 
@@ -55,6 +55,7 @@ fn after_any_crash_the_store_is_in_a_state_that_may_have_survived() {
 
 #[test]
 fn the_same_holds_for_a_disk_that_opens_by_its_inventory() {
+    let _files = OnFiles::begin();
     for seed in 0..seeds() {
         assert_eq!(run_on(World::large(seed), seed), Ok(()), "seed {seed}");
     }
@@ -73,6 +74,7 @@ mod full_tier {
     /// Histories that found a bug once.
     #[test]
     fn seeds_that_once_failed_pass() {
+        let _files = OnFiles::begin();
         // 729: a record rejected for its torn data stayed behind the end of a lap, and the next recovery followed it.
         for seed in [14, 729] {
             // As they were found: nothing was filled then.
@@ -104,11 +106,13 @@ fn a_mark_before_its_fsync_is_caught() {
 /// Trimming before trailers are synced leaves blocks that fail their verification.
 #[test]
 fn attack_trim_first() {
+    let _files = OnFiles::begin();
     assert!(caught(Mutant::TrimBeforeTrailerSync));
 }
 
 #[test]
 fn noting_trailers_before_they_are_synced_is_caught() {
+    let _files = OnFiles::begin();
     assert!(caught(Mutant::InventoryBeforeSync));
 }
 
@@ -170,4 +174,7 @@ fn a_crash_at_any_point_of_a_checkpoint_loses_nothing() {
     assert!(points > 100, "only {points} points of a checkpoint were tried");
 }
 
-super::model::also_on_slots!(a_crash_at_any_point_of_a_checkpoint_loses_nothing);
+super::model::also_on_files!(
+    a_crash_at_any_point_of_a_checkpoint_loses_nothing,
+    after_any_crash_the_store_is_in_a_state_that_may_have_survived
+);

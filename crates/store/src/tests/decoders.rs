@@ -1,18 +1,19 @@
 //! Everything that is read from a disk, with wrong bytes under right checksums. Whatever they are, opening the disk gives
 //! an answer: no panic, no overflow, no memory beyond what the file's length allows.
 
-use super::model::{VOLUME, chunk, expected, identity, pg, small_chunks, write};
+use super::model::{OnFiles, VOLUME, chunk, expected, identity, in_chosen_format, pg, small_chunks, write};
 use crate::chunk_entry::TrailerMark;
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::SimDisk;
 use crate::files::chunk_file::{Trailer, chunk_dir, chunk_path};
 use crate::files::inventory::records::{self, TrailerSummary};
 use crate::files::inventory::{self, Change, Reading};
+use crate::layout::{INDEX_FILES, PAGE_BYTES, page_offset};
 use crate::raw_log::RawLog;
 use crate::record::{self, Frame, HEADER_BYTES, Header, Kind, Place};
 use crate::sealed::Seal;
 use crate::state::{DedupeTable, DiskState, ReplicaState};
-use crate::superblock::{STATE, SUPERBLOCK, Superblock, segment_path};
+use crate::superblock::{STATE, SUPERBLOCK, Superblock, VERSION_WITH_SLOTS, read_state, segment_path, write_state};
 use crate::{Store, StoreConfig};
 use weft_types::codec::encode;
 use weft_types::fuzz::{Counting, Decoder, Outcome, examples, message_limit_bytes, run};
@@ -37,7 +38,7 @@ fn disk_reader(name: &'static str, read: fn(&[u8]) -> Outcome, examples: fn() ->
 
 fn formatted() -> SimDisk {
     let disk = SimDisk::new(64 << 20);
-    Store::format(&disk, identity(), &small()).unwrap();
+    Store::format(&disk, identity(), &in_chosen_format(&small())).unwrap();
     disk
 }
 
@@ -77,6 +78,7 @@ fn sealed(seal: Seal, body: &[u8]) -> Vec<u8> {
 }
 
 fn state_file(body: &[u8]) -> Outcome {
+    let _files = OnFiles::begin();
     let disk = formatted();
     put_file(&disk, STATE.path, &sealed(STATE, body));
     use_store(disk)
@@ -90,6 +92,7 @@ fn superblock_file(body: &[u8]) -> Outcome {
 
 /// State files of disks that were used, and what the type allows.
 fn states() -> Vec<Vec<u8>> {
+    let _files = OnFiles::begin();
     let mut out = vec![encode(&DiskState { first_live: 1, ..DiskState::default() }).unwrap()];
     for count in 1..4 {
         let disk = formatted();
@@ -106,6 +109,55 @@ fn states() -> Vec<Vec<u8>> {
         out.push(file[24..].to_vec());
     }
     out
+}
+
+/// A disk of format 5 with three chunks.
+fn with_slots() -> SimDisk {
+    let disk = formatted();
+    let (mut store, _) = Store::open(disk.clone(), expected(), small()).unwrap();
+    store.register_volume(VOLUME, small_chunks()).unwrap();
+    store.create_pg(pg(0)).unwrap();
+    store.allow_cuts();
+    for index in 0..3 {
+        store.append(pg(0), &[write(store.log_end(pg(0)).unwrap(), 1, chunk(1, index), 7, 1, 1)]).unwrap();
+    }
+    store.set_committed(pg(0), store.log_end(pg(0)).unwrap()).unwrap();
+    store.checkpoint_now().unwrap();
+    disk
+}
+
+fn state_file_with_slots(body: &[u8]) -> Outcome {
+    let disk = with_slots();
+    put_file(&disk, STATE.path, &sealed(Seal { version: VERSION_WITH_SLOTS, ..STATE }, body));
+    use_store(disk)
+}
+
+fn states_with_slots() -> Vec<Vec<u8>> {
+    let state = read_state(&with_slots()).unwrap();
+    let slots = state.slots.unwrap();
+    vec![encode(&(&state, slots)).unwrap(), encode(&(&state, slots, state.cuts.as_ref().unwrap())).unwrap()]
+}
+
+/// The newest frame of the index, under the checksum that the state file names.
+fn index_frame(input: &[u8]) -> Outcome {
+    let (disk, mut frame) = (with_slots(), input.to_vec());
+    frame.resize(PAGE_BYTES, 0);
+    let mut state = read_state(&disk).unwrap();
+    let newest = &mut state.slots.as_mut().unwrap().index.newest;
+    newest.crc = crc32c::crc32c(&frame);
+    for path in INDEX_FILES {
+        disk.open(path, OpenMode::Existing).unwrap().write_at(&frame, page_offset(newest.number)).unwrap();
+    }
+    write_state(&disk, &state).unwrap();
+    use_store(disk)
+}
+
+fn index_frames() -> Vec<Vec<u8>> {
+    let disk = with_slots();
+    let newest = read_state(&disk).unwrap().slots.unwrap().index.newest;
+    let index = crate::disk::read_file(&disk, INDEX_FILES[0]).unwrap().unwrap();
+    let frame = &index[page_offset(newest.number) as usize..][..PAGE_BYTES];
+    vec![frame[..=frame.iter().rposition(|byte| *byte != 0).unwrap()].to_vec()]
 }
 
 fn superblocks() -> Vec<Vec<u8>> {
@@ -286,6 +338,7 @@ fn record_headers() -> Vec<Vec<u8>> {
 
 /// A trailer under the right checksum, first alone, then as that of a chunk that is written to.
 fn trailer(input: &[u8]) -> Outcome {
+    let _files = OnFiles::begin();
     let size = small_chunks();
     let mut bytes = input.to_vec();
     bytes.resize(Trailer::slot_bytes(size) as usize, 0);
@@ -325,6 +378,7 @@ fn trailers() -> Vec<Vec<u8>> {
 
 /// An inventory whose records have the right checksums, in pieces of any length, and then as that of a disk that is opened.
 fn inventory(input: &[u8]) -> Outcome {
+    let _files = OnFiles::begin();
     let disk = formatted();
     let (mut store, _) = Store::open(disk.clone(), expected(), small()).unwrap();
     store.register_volume(VOLUME, small_chunks()).unwrap();
@@ -393,6 +447,8 @@ fn decoders_of_what_lies_on_a_disk_keep_their_rules_whatever_the_bytes_are() {
             Decoder::of::<DiskState>("disk-state"),
             alone("record-header", record_header, record_headers),
             disk_reader("state-file", state_file, states),
+            disk_reader("state-file-with-slots", state_file_with_slots, states_with_slots),
+            disk_reader("index-frame", index_frame, index_frames),
             disk_reader("superblock-file", superblock_file, superblocks),
             disk_reader("journal", journal, journals),
             disk_reader("raft-log", raft_log, raft_logs),

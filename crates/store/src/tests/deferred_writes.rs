@@ -144,7 +144,7 @@ fn a_job_writes_nothing_once_its_store_is_gone() {
     assert_eq!(disk.writes(), before);
 }
 
-super::model::also_on_slots!(
+super::model::also_on_files!(
     blocks_that_an_incoming_file_does_not_take_go_to_the_journal,
     no_crash_and_no_full_disk_loses_what_counted_as_written,
     the_owner_touches_no_file_while_it_defers

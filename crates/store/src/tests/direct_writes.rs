@@ -1,7 +1,7 @@
 //! Writes that go past the journal (design 6.1), and entries that wait for the end of a turn.
 
 use super::crash::{SEEDS_FOR_A_BUG, run_on, seeds};
-use super::model::{BLOCKS, Check, World, block_bytes, chunk, entry, fresh, pg, reopen, write};
+use super::model::{BLOCKS, Check, OnFiles, World, block_bytes, chunk, entry, fresh, on_files, pg, reopen, write};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::{PowerLoss, SimDisk};
 use crate::mutants::plant;
@@ -35,6 +35,7 @@ fn incoming(disk: &SimDisk) -> Vec<String> {
 
 #[test]
 fn the_blocks_of_a_stream_are_written_once_also_over_an_older_file() {
+    let _files = OnFiles::begin();
     let (disk, mut store) = direct(&StoreConfig::small());
     for tag in [100, 200] {
         let journal_bytes = store.journal_pressure().used_bytes;
@@ -50,6 +51,7 @@ fn the_blocks_of_a_stream_are_written_once_also_over_an_older_file() {
 
 #[test]
 fn a_stream_takes_the_files_that_syncs_have_made_and_the_next_process_removes_the_rest() {
+    let _files = OnFiles::begin();
     let config = StoreConfig { spare_files: 3, ..StoreConfig::small() };
     let (disk, mut store) = direct(&config);
     append(&mut store, 1, 0, 8, 100);
@@ -73,6 +75,7 @@ fn a_stream_takes_the_files_that_syncs_have_made_and_the_next_process_removes_th
 
 #[test]
 fn a_disk_keeps_its_format_until_direct_writes_are_allowed() {
+    let _files = OnFiles::begin();
     let (disk, config) = (SimDisk::new(64 << 20), StoreConfig::small());
     let mut store = fresh(&disk, &config);
     let version = || crate::sealed::version(&disk, crate::superblock::SUPERBLOCK).unwrap();
@@ -87,27 +90,28 @@ fn a_disk_keeps_its_format_until_direct_writes_are_allowed() {
 
 #[test]
 fn writes_go_to_the_journal_beside_a_laggard_while_each_is_flushed_and_when_room_is_short() {
-    let (disk, mut store) = direct(&StoreConfig::small());
+    let (_, mut store) = direct(&StoreConfig::small());
     store.stage(pg(0), &[write(LogPosition::ZERO, 1, chunk(1, 0), 0, 8, 100)], Readers::ClientsAndLaggard).unwrap();
-    assert!(incoming(&disk).is_empty());
+    assert!(store.incoming.files.is_empty());
 
-    let (disk, mut store) = direct(&StoreConfig { direct_sync_bytes: 64 << 10, ..StoreConfig::small() });
+    let (_, mut store) = direct(&StoreConfig { direct_sync_bytes: 64 << 10, ..StoreConfig::small() });
     for index in 0..6 {
         append(&mut store, index, 0, 2, 100);
         store.sync_now().unwrap();
     }
-    assert_eq!(incoming(&disk).len(), 2);
+    assert_eq!(store.incoming.files.len(), 2);
 
     let (disk, mut store) = direct(&StoreConfig::small());
     store.refresh_space().unwrap();
     disk.set_capacity(store.space().total_bytes - store.space().writable_bytes() + store.journal_bytes());
     store.refresh_space().unwrap();
     append(&mut store, 0, 0, 8, 100);
-    assert!(incoming(&disk).is_empty());
+    assert!(store.incoming.files.is_empty());
 }
 
 #[test]
 fn an_incoming_file_that_somebody_has_removed_leaves_bad_blocks_that_can_be_repaired() {
+    let _files = OnFiles::begin();
     let config = StoreConfig::small();
     let (disk, mut store) = direct(&config);
     (0..BLOCKS).step_by(8).for_each(|first| append(&mut store, 0, first, 8, 100));
@@ -125,6 +129,7 @@ fn an_incoming_file_that_somebody_has_removed_leaves_bad_blocks_that_can_be_repa
 
 #[test]
 fn a_checkpoint_that_runs_out_of_room_after_an_adoption_is_made_good_by_the_next() {
+    let _files = OnFiles::begin();
     let mut adopted_in_vain = 0;
     for (pages, ballast_bytes) in (0..12).flat_map(|pages| [(pages, 0), (pages, 64 << 10)]) {
         let config = StoreConfig { ballast_bytes, ..StoreConfig::small() };
@@ -183,6 +188,7 @@ fn no_crash_loses_what_went_past_the_journal() {
 
 #[test]
 fn planted_bugs_of_direct_writes_are_caught() {
+    let _files = OnFiles::begin();
     use Mutant::{AdoptPart, ForgetAdoption, SkipIncomingNames, SkipIncomingSync, TrustIncoming};
     for mutant in [SkipIncomingSync, SkipIncomingNames, TrustIncoming, AdoptPart, ForgetAdoption] {
         let fails = |seed| !matches!(std::panic::catch_unwind(|| holds(seed, Some(mutant))), Ok(Ok(())));
@@ -218,7 +224,7 @@ fn a_log_stays_whole_when_an_adopted_file_goes_before_any_checkpoint_has_ended()
     let holds =
         |mutant| (1..30).all(|first| (1..12).all(|second| is_log_whole_after_two_cuts([first, second], mutant)));
     assert!(holds(None));
-    assert!(!holds(Some(Mutant::AdoptWithoutMark)));
+    assert_eq!(on_files(|| [None, Some(Mutant::AdoptWithoutMark)].map(holds)), [true, false]);
 }
 
 #[test]
@@ -241,3 +247,8 @@ fn staged_entries_can_be_sent_at_once_and_reach_the_disk_when_they_are_written()
         assert_eq!(reopen(&disk, &config).log_end(pg(1)).unwrap() > LogPosition::ZERO, is_written);
     }
 }
+
+super::model::also_on_files!(
+    no_crash_loses_what_went_past_the_journal,
+    writes_go_to_the_journal_beside_a_laggard_while_each_is_flushed_and_when_room_is_short
+);

@@ -1,9 +1,13 @@
 //! Disks that must be refused, and a store on a real filesystem.
 
-use super::model::{VOLUME, at, block_bytes, chunk, expected, fresh, identity, pg, small_chunks, write};
+use super::model::{
+    VOLUME, at, block_bytes, chunk, expected, fresh, identity, in_chosen_format, pg, small_chunks, write,
+};
 use crate::fault::{PowerLoss, SimDisk, VolatileDisk};
 use crate::mutants::plant;
-use crate::{Disk, DiskFile, Expected, Mutant, RealDisk, Store, StoreConfig, StoreError};
+use crate::sealed::{self, Seal};
+use crate::superblock::{SUPERBLOCK, read_superblock};
+use crate::{Expected, Mutant, RealDisk, Store, StoreConfig, StoreError};
 use weft_types::{BlockIndex, BlockRange, ClusterId, DiskId, LogPosition, NodeId};
 
 fn open(disk: &SimDisk, expected: Expected) -> StoreError {
@@ -45,7 +49,7 @@ fn interrupted_formatting_is_recognised_at_every_point() {
     loop {
         let disk = SimDisk::new(16 << 20);
         disk.power_off_after(point);
-        let formatted = Store::format(&disk, identity(), &StoreConfig::small()).is_ok();
+        let formatted = Store::format(&disk, identity(), &in_chosen_format(&StoreConfig::small())).is_ok();
         disk.power_cycle(PowerLoss::Random { seed: point });
         match Store::open(disk, expected(), StoreConfig::small()) {
             Ok(_) => {}
@@ -64,12 +68,7 @@ fn interrupted_formatting_is_recognised_at_every_point() {
 fn another_format_version_is_refused_with_both_versions_named() {
     let disk = SimDisk::new(16 << 20);
     drop(fresh(&disk, &StoreConfig::small()));
-    let file = disk.open("superblock", crate::disk::OpenMode::Existing).unwrap();
-    let mut bytes = crate::disk::read_file(&disk, "superblock").unwrap().unwrap();
-    bytes[8] = 6;
-    let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[..16]), &bytes[24..]);
-    bytes[16..20].copy_from_slice(&crc.to_le_bytes());
-    file.write_at(&bytes, 0).unwrap();
+    sealed::write(&disk, Seal { version: 6, ..SUPERBLOCK }, &read_superblock(&disk).unwrap()).unwrap();
     let error = open(&disk, expected());
     assert!(matches!(error, StoreError::OtherVersion { found: 6, supported: 5, .. }), "{error}");
 }
@@ -127,3 +126,5 @@ fn a_volatile_disk_forgets_what_was_not_synced_when_its_process_ends() {
     let expected: Vec<u8> = [12, 13, 54].into_iter().flat_map(block_bytes).collect();
     assert!(bytes == expected);
 }
+
+super::model::also_on_files!(interrupted_formatting_is_recognised_at_every_point);

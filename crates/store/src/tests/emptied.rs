@@ -1,6 +1,6 @@
 //! Chunks in which nothing is any more: their files go, and what their trailers told is known without them (decision 0031).
 
-use super::model::{block_bytes, chunk, entry, expected, fresh, pg, write};
+use super::model::{block_bytes, chunk, entry, expected, fresh, on_files, pg, write};
 use crate::fault::{PowerLoss, SimDisk};
 use crate::files::chunk_file::chunk_path;
 use crate::mutants::plant;
@@ -58,8 +58,10 @@ impl Rig {
         self.store = store;
     }
 
+    /// Or a slot.
     fn has_file(&self, chunk: ChunkId) -> bool {
-        self.disk.files().contains(&chunk_path(pg(0), chunk))
+        self.store.has_slots() && self.store.locate(pg(0), chunk).is_some()
+            || self.disk.files().contains(&chunk_path(pg(0), chunk))
     }
 
     fn changed_since(&self, since: LogPosition) -> Vec<ChunkId> {
@@ -69,7 +71,9 @@ impl Rig {
 
 #[test]
 fn a_chunk_in_which_nothing_is_any_more_gives_its_room_back() {
-    let used = |disk: &SimDisk| disk.usage().map(|usage| usage.total_bytes - usage.free_bytes).unwrap();
+    let used = |disk: &SimDisk| {
+        disk.sync_all().and_then(|()| disk.usage()).map(|usage| usage.total_bytes - usage.free_bytes).unwrap()
+    };
     let emptied = |mutant| {
         let mut rig = Rig::new(mutant);
         let before = (used(&rig.disk), rig.end);
@@ -79,8 +83,8 @@ fn a_chunk_in_which_nothing_is_any_more_gives_its_room_back() {
     };
     let (mut rig, (used_before, before)) = emptied(None);
     assert!(!rig.has_file(FIRST) && rig.has_file(SECOND));
-    // Two blocks, and two trailers of one each.
-    assert_eq!(used_before - used(&rig.disk), 4 * 4096);
+    // Two blocks. A file also has two trailers of one each.
+    assert_eq!(used_before - used(&rig.disk), if rig.store.has_slots() { 2 * 4096 } else { 4 * 4096 });
     for _ in 0..2 {
         assert_eq!(rig.store.chunks(pg(0)).unwrap(), vec![SECOND, LAST]);
         let (bytes, bad) = rig.store.read_now(pg(0), FIRST, WHOLE).unwrap();
@@ -146,7 +150,7 @@ fn a_crash_at_any_point_forgets_neither_the_change_nor_the_file() {
         assert!(points.iter().all(|point| interrupted(None, *point, loss).1));
     }
     let forgets = |point| !interrupted(Some(Mutant::EmptyGoesFirst), point, PowerLoss::KeepAll).1;
-    assert!((1..20).any(forgets));
+    assert!(on_files(|| (1..20).any(forgets)));
 }
 
 /// A checkpoint is removing the file.
@@ -166,3 +170,10 @@ fn a_chunk_that_is_written_to_while_its_empty_file_goes_is_made_anew() {
     }
     assert_eq!(rig.store.chunks(pg(0)).unwrap(), vec![FIRST, SECOND, LAST]);
 }
+
+super::model::also_on_files!(
+    a_chunk_in_which_nothing_is_any_more_gives_its_room_back,
+    a_chunk_that_is_written_to_while_its_empty_file_goes_is_made_anew,
+    a_crash_at_any_point_forgets_neither_the_change_nor_the_file,
+    one_file_of_an_object_stays_and_tells_its_end_and_its_generation
+);

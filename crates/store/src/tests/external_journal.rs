@@ -20,11 +20,11 @@ fn device() -> SimDisk {
 fn formatted() -> (SimDisk, Store<SimDisk>) {
     let disk = device();
     disk.attach(SSD, device());
-    Store::format_with_journal(&disk, identity(), &StoreConfig::small(), SSD).unwrap();
+    Store::format_with_journal(&disk, identity(), &super::model::in_chosen_format(&StoreConfig::small()), SSD).unwrap();
     let mut store = reopen(&disk, &StoreConfig::small());
     store.register_volume(VOLUME, small_chunks()).unwrap();
     store.create_pg(pg(0)).unwrap();
-    (disk, super::model::in_chosen_format(store))
+    (disk, super::model::as_in_a_node(store))
 }
 
 fn append(store: &mut Store<SimDisk>, index: u32, tag: u64) {
@@ -203,12 +203,12 @@ fn delete_and_write_within_one_backlog() -> Check {
 
 #[test]
 fn a_chunk_that_is_deleted_and_written_again_within_one_backlog_is_whole_after_a_restart() {
-    certify(Mutant::CheckpointsSharePosition, delete_and_write_within_one_backlog);
+    super::model::on_files(|| certify(Mutant::CheckpointsSharePosition, delete_and_write_within_one_backlog));
     // The index does not identify a checkpoint by its position, so that bug cannot show there.
-    super::model::on_slots(|| assert_eq!(delete_and_write_within_one_backlog(), Ok(())));
+    assert_eq!(delete_and_write_within_one_backlog(), Ok(()));
 }
 
-super::model::also_on_slots!(
+super::model::also_on_files!(
     a_flush_does_not_touch_the_data_device,
     a_power_cut_at_any_step_of_a_move_or_an_opening_loses_nothing,
     after_any_crash_of_two_devices_the_store_is_in_a_state_that_may_have_survived

@@ -1,6 +1,6 @@
 //! The store on real ext4 and XFS file systems, on loop devices. Needs root, `mkfs.ext4` and `mkfs.xfs`.
 
-use super::model::{VOLUME, World, chunk, expected, identity, pg, verify, write};
+use super::model::{OnFiles, VOLUME, World, chunk, expected, identity, pg, verify, write};
 use super::trim::{commit, discard, trim_all};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::{Names, RecordingDisk};
@@ -64,12 +64,12 @@ fn config() -> StoreConfig {
 
 /// Streams so many blocks into each chunk, past the journal.
 fn streamed(disk: &RealDisk, blocks: u16) -> Store<RealDisk> {
-    Store::format(disk, identity(), &config()).unwrap();
+    Store::format(disk, identity(), &super::model::in_chosen_format(&config())).unwrap();
     let (mut store, _) = Store::open(disk.clone(), expected(), config()).unwrap();
     store.register_volume(VOLUME, ChunkSize::DEFAULT).unwrap();
     store.create_pg(pg(0)).unwrap();
     store.allow_direct_writes().unwrap();
-    let mut store = super::model::in_chosen_format(store);
+    let mut store = super::model::as_in_a_node(store);
     for index in 0..CHUNKS {
         for first in (0..blocks).step_by(PIECE_BLOCKS.into()) {
             let entry = write(store.log_end(pg(0)).unwrap(), 1, chunk(1, index), first, PIECE_BLOCKS, 7);
@@ -122,6 +122,7 @@ fn streamed_chunks_take_the_space_of_their_data_and_discards_give_it_back() {
 
 #[test]
 fn files_of_an_earlier_release_give_their_excess_back() {
+    let _files = OnFiles::begin();
     for kind in KINDS {
         let mounted = Mounted::new(kind);
         let disk = mounted.disk("disk");
@@ -174,7 +175,7 @@ fn a_disk_that_was_unmounted_leaves_its_mountpoint_empty() {
     assert_eq!(std::fs::read_dir(&mounted.root).unwrap().count(), 0);
 }
 
-super::model::also_on_slots!(
+super::model::also_on_files!(
     random_histories_read_back_on_both_file_systems,
     streamed_chunks_take_the_space_of_their_data_and_discards_give_it_back
 );

@@ -1,6 +1,8 @@
 //! Blocks that were filled: written zeros that nobody sent (decision 0020).
 
-use super::model::{Check, block_bytes, chunk, entry, expected, fresh, pg, reopen, write};
+use super::model::{
+    Check, OnFiles, block_bytes, chunk, entry, expected, fresh, on_files, pg, reopen, spoil_hashes, write,
+};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::{PowerLoss, SimDisk};
 use crate::mutants::plant;
@@ -218,7 +220,7 @@ fn the_room_is_there(mutant: Option<Mutant>) -> Check {
 #[test]
 fn what_was_filled_has_its_room_when_the_disk_is_full() {
     assert_eq!(the_room_is_there(None), Ok(()));
-    assert!(the_room_is_there(Some(Mutant::FillTakesNoRoom)).is_err());
+    assert!(on_files(|| the_room_is_there(Some(Mutant::FillTakesNoRoom))).is_err());
 }
 
 /// What is left for others after a fill: before its checkpoint, after a crash, and after its checkpoint.
@@ -268,9 +270,11 @@ fn a_fill_that_was_cut_or_applied_owes_nothing() {
 fn what_a_running_checkpoint_has_taken_for_a_fill_is_not_owed_any_more() {
     let disk = SimDisk::new(64 << 20);
     let mut store = fresh(&disk, &StoreConfig::small());
-    store.refresh_space().unwrap();
+    // The first chunk makes the index grow.
+    let end = take(&mut store, write(LogPosition::ZERO, 1, chunk(1, 1), 0, 1, 10));
+    checkpoint(&mut store);
     let before = room(&store);
-    let end = take(&mut store, fill(LogPosition::ZERO, chunk(1, 0), range(0, BLOCKS), BLOCKS));
+    let end = take(&mut store, fill(end, chunk(1, 0), range(0, BLOCKS), BLOCKS));
     store.set_committed(pg(0), end).unwrap();
     let job = store.begin_checkpoint().unwrap().unwrap();
     let outcome = job.run();
@@ -296,21 +300,18 @@ fn is_a_change(mutant: Option<Mutant>) -> bool {
 #[test]
 fn a_resync_looks_at_a_chunk_that_was_filled() {
     assert!(is_a_change(None));
-    assert!(!is_a_change(Some(Mutant::FillIsNoChange)));
+    assert!(!on_files(|| is_a_change(Some(Mutant::FillIsNoChange))));
 }
 
-/// Three blocks of a chunk were written, and then both of its trailers were lost.
+/// Three blocks of a chunk were written, and then its hashes were lost. An index still knows that the others are absent.
 fn without_a_trailer() -> (Store<SimDisk>, LogPosition) {
     let disk = SimDisk::new(64 << 20);
     let mut store = fresh(&disk, &StoreConfig::small());
     let end = take(&mut store, write(LogPosition::ZERO, 1, chunk(1, 0), 0, 3, 10));
     checkpoint(&mut store);
+    spoil_hashes(&disk, &store, chunk(1, 0));
     drop(store);
-    disk.power_cycle(PowerLoss::LoseAll);
-    let file = disk.files().into_iter().find(|f| f.starts_with("chunks/")).unwrap();
-    for slot in 0..2 {
-        assert!(disk.flip(&file, CHUNK_BYTES + slot * BLOCK_SIZE as u64 + 20, 1));
-    }
+    disk.power_cycle(PowerLoss::KeepAll);
     (Store::open(disk, expected(), StoreConfig::small()).unwrap().0, end)
 }
 
@@ -320,7 +321,7 @@ fn a_fill_does_not_hide_that_a_trailer_was_lost() {
     let _ = take(&mut store, fill(end, chunk(1, 0), range(0, 4), 4));
     for _ in 0..2 {
         let (_, bad) = store.read_now(pg(0), chunk(1, 0), range(0, 4)).unwrap();
-        assert_eq!(bad.len(), 4, "data that were lost read as zeros");
+        assert_eq!(bad.len(), if store.has_slots() { 3 } else { 4 }, "data that were lost read as zeros");
         assert!(store.block_hashes(pg(0), chunk(1, 0)).unwrap().damaged);
         checkpoint(&mut store);
     }
@@ -333,7 +334,10 @@ fn zeros_make_blocks_known_whose_trailer_was_lost() {
     let end = take(&mut store, zeros(end, chunk(1, 0), range(1, 3), 3));
     for _ in 0..2 {
         let (bytes, bad) = store.read_now(pg(0), chunk(1, 0), range(0, 6)).unwrap();
-        assert_eq!(bad.iter().map(|bad| bad.block.0).collect::<Vec<_>>(), [0, 4, 5]);
+        assert_eq!(
+            bad.iter().map(|bad| bad.block.0).collect::<Vec<_>>(),
+            if store.has_slots() { &[0][..] } else { &[0, 4, 5] }
+        );
         assert!(bytes.iter().all(|byte| *byte == 0));
         let hashes = store.block_hashes(pg(0), chunk(1, 0)).unwrap();
         assert!(hashes.damaged);
@@ -376,6 +380,7 @@ fn the_room_of_a_filled_range_is_taken_on_a_real_filesystem_and_old_bytes_go() {
 /// A disk as it was formatted, or last opened, by a program that knew no fills.
 #[test]
 fn a_disk_of_the_version_before_opens_and_one_of_a_later_version_does_not() {
+    let _files = OnFiles::begin();
     for (version, opens) in [(1, true), (2, true), (3, true), (4, true), (6, false)] {
         let disk = SimDisk::new(64 << 20);
         let config = StoreConfig::small();
@@ -423,8 +428,14 @@ fn what_is_admitted_of_small_new_chunks_finds_its_room() {
     assert_eq!(ballast, config.ballast_bytes, "{count} of them took of the ballast");
 }
 
-super::model::also_on_slots!(
+super::model::also_on_files!(
+    a_fill_does_not_hide_that_a_trailer_was_lost,
     a_fill_makes_absent_blocks_present_with_zeros_and_leaves_the_others,
+    a_resync_looks_at_a_chunk_that_was_filled,
+    what_a_running_checkpoint_has_taken_for_a_fill_is_not_owed_any_more,
     what_is_admitted_of_small_new_chunks_finds_its_room,
+    what_was_filled_has_its_room_when_the_disk_is_full,
+    zeros_come_over_what_is_there_in_the_file_and_in_the_journal,
+    zeros_make_blocks_known_whose_trailer_was_lost,
     zeros_over_what_is_there_need_no_room_and_owe_none
 );

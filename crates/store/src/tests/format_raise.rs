@@ -1,6 +1,6 @@
 //! A sync makes a disk ready for incoming files, while the owner goes on (design 6.1).
 
-use super::model::{block_bytes, chunk, fresh, pg, reopen, write};
+use super::model::{OnFiles, block_bytes, chunk, fresh, pg, reopen, write};
 use crate::disk::Disk;
 use crate::fault::{PowerLoss, SimDisk};
 use crate::mutants::plant;
@@ -40,6 +40,7 @@ fn version(disk: &SimDisk) -> u32 {
 
 #[test]
 fn the_first_stream_of_a_disk_makes_its_owner_wait_for_nothing() {
+    let _files = OnFiles::begin();
     let (disk, mut store) = wanting(None);
     let job = store.begin_sync().unwrap().unwrap();
     assert!(!goes_past_the_journal(&mut store, 1) && version(&disk) == 2);
@@ -80,12 +81,14 @@ fn a_crash_fools_an_earlier_release(mutant: Option<Mutant>) -> bool {
 
 #[test]
 fn no_crash_leaves_incoming_files_on_a_disk_of_the_earlier_format() {
+    let _files = OnFiles::begin();
     assert!(!a_crash_fools_an_earlier_release(None));
     assert!(a_crash_fools_an_earlier_release(Some(Mutant::IncomingBeforeFormat)), "the planted bug went unnoticed");
 }
 
 #[test]
 fn a_raise_that_finds_no_room_costs_no_sync_and_can_be_wanted_again() {
+    let _files = OnFiles::begin();
     let (disk, mut store) = wanting(None);
     let usage = disk.usage().unwrap();
     disk.set_capacity(usage.total_bytes - usage.free_bytes);
@@ -102,6 +105,7 @@ fn a_raise_that_finds_no_room_costs_no_sync_and_can_be_wanted_again() {
 
 #[test]
 fn a_raise_whose_own_sync_fails_ends_the_disk() {
+    let _files = OnFiles::begin();
     let (disk, mut store) = wanting(None);
     disk.fail_syncs(1);
     assert!(store.sync_now().is_err());

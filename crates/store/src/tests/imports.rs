@@ -26,6 +26,7 @@ fn the_modules_of_the_store_have_no_import_cycle() {
         imports.entry(name.clone()).or_default().extend(named.filter(|other| *other != name).map(str::to_owned));
     }
     assert!(imports["store"].contains("slots"));
+    assert!(!imports["slots"].contains("files"), "format 5 knows of the earlier formats only through `unconverted`");
     while let Some(lowest) = imports.iter().find(|(_, used)| used.iter().all(|other| !imports.contains_key(other))) {
         imports.remove(&lowest.0.clone());
     }

@@ -3,7 +3,7 @@
 
 mod summaries;
 
-use super::model::{block_bytes, chunk, entry, expected, fresh, pg, write};
+use super::model::{OnFiles, block_bytes, chunk, entry, expected, fresh, pg, write};
 use crate::chunk_entry::TrailerMark;
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::{PowerLoss, SimDisk};
@@ -90,6 +90,7 @@ impl Rig {
 
 #[test]
 fn an_opening_notices_that_the_newest_trailer_was_lost() {
+    let _files = OnFiles::begin();
     let opened = |mutant| {
         let mut rig = Rig::new(mutant);
         rig.write(FIRST, 0, 10);
@@ -112,6 +113,7 @@ fn an_opening_notices_that_the_newest_trailer_was_lost() {
 /// A disk lies, or rots: the slot that is read is the older one either way.
 #[test]
 fn an_opening_notices_that_the_newest_trailer_is_rotten() {
+    let _files = OnFiles::begin();
     let mut rig = Rig::new(None);
     rig.write(FIRST, 0, 10);
     rig.write(FIRST, 1, 11);
@@ -124,6 +126,7 @@ fn an_opening_notices_that_the_newest_trailer_is_rotten() {
 
 #[test]
 fn a_process_that_opens_the_file_again_notices_it_too() {
+    let _files = OnFiles::begin();
     let again = |mutant| {
         let mut rig = Rig::new(mutant);
         rig.write(FIRST, 0, 10);
@@ -142,6 +145,7 @@ fn a_process_that_opens_the_file_again_notices_it_too() {
 /// What is written to such a chunk is known afterwards, and nothing else; an old trailer that is still there is passed over.
 #[test]
 fn a_checkpoint_does_not_build_on_a_trailer_that_is_too_old() {
+    let _files = OnFiles::begin();
     let mut rig = Rig::new(None);
     rig.write(FIRST, 0, 10);
     rig.write(OTHER, 0, 20);
@@ -161,6 +165,7 @@ fn a_checkpoint_does_not_build_on_a_trailer_that_is_too_old() {
 /// The newest trailer was lost, and the next one not: nothing is missing, as the process had all of it in memory.
 #[test]
 fn the_trailer_after_a_lost_one_makes_good_for_it() {
+    let _files = OnFiles::begin();
     let mut rig = Rig::new(None);
     rig.write(FIRST, 0, 10);
     rig.write_and_lose_trailer(FIRST, 1, 11);
@@ -191,6 +196,7 @@ fn made_anew(mutant: Option<Mutant>) -> Vec<(weft_types::PgId, ChunkId)> {
 
 #[test]
 fn a_file_is_not_measured_by_the_one_that_had_its_name_before() {
+    let _files = OnFiles::begin();
     assert_eq!(made_anew(None), vec![]);
     assert_eq!(made_anew(Some(Mutant::IgnoreBirth)), vec![(pg(0), FIRST)]);
 }
@@ -198,6 +204,7 @@ fn a_file_is_not_measured_by_the_one_that_had_its_name_before() {
 /// Records that are damaged, or a file that is, make nobody take a good trailer for a lost one.
 #[test]
 fn a_damaged_inventory_is_written_anew_and_accuses_nobody() {
+    let _files = OnFiles::begin();
     let mut rig = Rig::new(None);
     for index in 0..20 {
         rig.write(chunk(1, index), 0, u64::from(index));
@@ -229,6 +236,7 @@ fn a_damaged_inventory_is_written_anew_and_accuses_nobody() {
 
 #[test]
 fn a_disk_that_has_no_inventory_yet_gets_one() {
+    let _files = OnFiles::begin();
     let mut rig = Rig::new(None);
     rig.write(FIRST, 0, 10);
     rig.disk.remove(INVENTORY_FILE).unwrap();
@@ -241,6 +249,7 @@ fn a_disk_that_has_no_inventory_yet_gets_one() {
 
 #[test]
 fn the_inventory_does_not_grow_without_bound_and_forgets_nothing_that_is_there() {
+    let _files = OnFiles::begin();
     let mut rig = Rig::new(None);
     let mut longest = 0;
     for round in 0..400u32 {
@@ -273,6 +282,7 @@ fn salt(disk: &SimDisk) -> u64 {
 
 #[test]
 fn a_full_disk_gets_no_inventory_and_loses_nothing_else() {
+    let _files = OnFiles::begin();
     let disk = SimDisk::new(8 << 10);
     let config = StoreConfig { inventory_bytes: 1 << 20, ..StoreConfig::small() };
     let load = || Inventory::load(disk.clone(), 5, &config);
@@ -316,6 +326,7 @@ impl Rig {
 
 #[test]
 fn an_opening_misses_a_file_that_is_gone() {
+    let _files = OnFiles::begin();
     let opened = |mutant| {
         let mut rig = Rig::new(mutant);
         rig.write(FIRST, 0, 10);
@@ -346,6 +357,7 @@ fn an_opening_misses_a_file_that_is_gone() {
 /// It is missed again by every opening, until somebody says what is to become of the chunk.
 #[test]
 fn a_file_that_is_gone_stays_missed_and_can_be_deleted() {
+    let _files = OnFiles::begin();
     let mut rig = Rig::new(None);
     rig.write(FIRST, 0, 10);
     rig.lose_file(FIRST);
@@ -363,6 +375,7 @@ fn a_file_that_is_gone_stays_missed_and_can_be_deleted() {
 
 #[test]
 fn a_process_misses_a_file_that_is_gone() {
+    let _files = OnFiles::begin();
     let gone = |mutant| {
         let mut rig = Rig::new(mutant);
         rig.write(FIRST, 0, 10);
@@ -399,6 +412,7 @@ fn a_process_misses_a_file_that_is_gone() {
 /// A checkpoint removes a file and is interrupted at any point.
 #[test]
 fn what_an_interrupted_checkpoint_removed_is_not_missed() {
+    let _files = OnFiles::begin();
     let interrupted = |mutant, point| {
         let mut rig = Rig::new(mutant);
         rig.write(FIRST, 0, 10);
@@ -434,6 +448,7 @@ fn what_an_interrupted_checkpoint_removed_is_not_missed() {
 /// An inventory that lacks what a checkpoint did misses no file: not the newest record, nor one for which there was no room.
 #[test]
 fn an_inventory_that_is_not_complete_misses_nothing() {
+    let _files = OnFiles::begin();
     for lost in [0, 1] {
         let mut rig = Rig::new(None);
         rig.write(FIRST, 0, 10);

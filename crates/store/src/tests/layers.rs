@@ -1,8 +1,7 @@
 //! Reads through layers, and holes (design 8.1).
 
-use super::model::{BLOCKS, block_bytes, chunk, entry, fresh, pg, reopen, write};
+use super::model::{BLOCKS, block_bytes, chunk, entry, fresh, on_files, pg, reopen, spoil_hashes, write};
 use crate::fault::{PowerLoss, Random, SimDisk};
-use crate::files::chunk_file::chunk_path;
 use crate::mutants::plant;
 use crate::{BadBlock, Mutant, ReadJob, ReadOutcome, Store, StoreConfig, TableJob};
 use weft_types::block_table::{BlockEntry, BlockTable, LayerDepth};
@@ -79,7 +78,8 @@ fn a_block_table_hides_what_a_truncation_hides_and_is_not_mixed_across_a_checkpo
     };
     assert_eq!(are_right(None), [true, true]);
     assert_eq!(are_right(Some(Mutant::TableShowsHiddenBytes)), [false, true]);
-    assert_eq!(are_right(Some(Mutant::TableAcrossCheckpoint)), [true, false]);
+    // Pages of hashes do not change under a job.
+    assert_eq!(on_files(|| are_right(Some(Mutant::TableAcrossCheckpoint))), [true, false]);
 }
 
 fn any_range(random: &mut Random, most: u64) -> BlockRange {
@@ -163,10 +163,9 @@ fn bad_blocks_with_a_lost_trailer(mutant: Option<Mutant>) -> Vec<BadBlock> {
     let mut store = fresh(&disk, &config());
     (0..2).for_each(|number| put(&mut store, layer(number), ALL, 1));
     checkpoint(&mut store);
-    (0..2).for_each(|slot| {
-        assert!(disk.flip(&chunk_path(pg(0), layer(1)), CHUNK_BYTES + slot * BLOCK_SIZE as u64 + 20, 1))
-    });
-    store.cache.forget(pg(0), layer(1));
+    spoil_hashes(&disk, &store, layer(1));
+    drop(store);
+    let store = reopen(&disk, &config());
     let ReadOutcome::Done { bad, .. } = read(&store, ALL, Reach::All).run().unwrap() else { panic!("nothing moved") };
     bad
 }
@@ -214,8 +213,10 @@ fn a_read_follows_a_block_that_has_moved_to_another_layer() {
     assert_eq!([None, Some(Mutant::StaleLayerMap)].map(follows), [true, false]);
 }
 
-super::model::also_on_slots!(
+super::model::also_on_files!(
+    a_block_table_hides_what_a_truncation_hides_and_is_not_mixed_across_a_checkpoint,
     a_file_of_holes_stays_and_takes_no_blocks,
+    a_lost_trailer_ends_the_search_and_names_its_layer,
     a_read_follows_a_block_that_has_moved_to_another_layer,
     a_read_that_a_write_and_a_prune_overtake_is_made_again,
     each_block_comes_from_the_nearest_layer_in_journal_and_files_and_after_a_power_cut

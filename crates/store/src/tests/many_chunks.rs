@@ -1,6 +1,8 @@
 //! A checkpoint of more chunks than the store keeps open.
 
-use super::model::{VOLUME, block_bytes, chunk, expected, fresh, identity, pg, small_chunks, write};
+use super::model::{
+    OnFiles, VOLUME, block_bytes, chunk, expected, fresh, identity, in_chosen_format, pg, small_chunks, write,
+};
 use crate::chunk_entry::TrailerMark;
 use crate::fault::SimDisk;
 use crate::mutants::plant;
@@ -17,24 +19,29 @@ fn commit<D: Disk>(store: &mut Store<D>, chunk: ChunkId, block: u16, tag: u64) {
     store.set_committed(pg(0), end).unwrap();
 }
 
+fn with_default_geometry() -> StoreConfig {
+    StoreConfig { segment_bytes: 4 << 20, geometry: StoreConfig::default().geometry, ..StoreConfig::small() }
+}
+
 fn real_store(directory: &Path, config: StoreConfig, chunk_bytes: u32) -> Store<RealDisk> {
     let disk = RealDisk::new(directory).unwrap();
-    Store::format(&disk, identity(), &config).unwrap();
+    Store::format(&disk, identity(), &in_chosen_format(&config)).unwrap();
     let (mut store, _) = Store::open(disk, expected(), config).unwrap();
     store.register_volume(VOLUME, ChunkSize::new(chunk_bytes).unwrap()).unwrap();
     store.create_pg(pg(0)).unwrap();
     store
 }
 
-/// Descriptors of this process for what is in the `chunks` of a disk.
+/// Descriptors of this process for what is in the `chunks` or `data` of a disk.
 fn open_chunk_files(directory: &Path) -> usize {
-    let chunks = directory.canonicalize().unwrap().join("chunks");
+    let directories = ["chunks", "data"].map(|name| directory.canonicalize().unwrap().join(name));
     let files = std::fs::read_dir("/proc/self/fd").unwrap().filter_map(|entry| entry.ok()?.path().read_link().ok());
-    files.filter(|file| file.starts_with(&chunks)).count()
+    files.filter(|file| directories.iter().any(|directory| file.starts_with(directory))).count()
 }
 
 #[test]
 fn large_chunks_take_several_places_among_the_open_ones() {
+    let _files = OnFiles::begin();
     for (chunk_mib, open_at_most) in [(1, 16), (4, 16), (16, 4), (128, 1)] {
         let directory = tempfile::tempdir().unwrap();
         let config = StoreConfig { open_chunks: 16, ..StoreConfig::small() };
@@ -52,8 +59,7 @@ fn large_chunks_take_several_places_among_the_open_ones() {
 #[test]
 fn a_checkpoint_holds_only_a_few_files_open() {
     let directory = tempfile::tempdir().unwrap();
-    let mut store =
-        real_store(directory.path(), StoreConfig { segment_bytes: 4 << 20, ..StoreConfig::small() }, 1 << 20);
+    let mut store = real_store(directory.path(), with_default_geometry(), 1 << 20);
     // The first makes the files, and the second changes them.
     for block in 0..2 {
         (0..300).for_each(|index| commit(&mut store, chunk(1, index), block, 10));
@@ -72,19 +78,21 @@ fn a_checkpoint_holds_only_a_few_files_open() {
 fn a_checkpoint_takes_less_than_a_kilobyte_for_each_chunk() {
     const CHUNKS: u32 = 1000;
     let directory = tempfile::tempdir().unwrap();
-    let config = StoreConfig { segment_bytes: 4 << 20, ..StoreConfig::small() };
     // A trailer of such a chunk takes 4 KiB of memory.
-    let mut store = real_store(directory.path(), config, 1 << 20);
+    let mut store = real_store(directory.path(), with_default_geometry(), 1 << 20);
+    // Pages of hashes are read and written in batches of a fixed size.
+    let batch_bytes = if store.has_slots() { 2 << 20 } else { 0 };
     // The first makes the files, and the second changes them.
     for block in 0..2 {
         (0..CHUNKS).for_each(|index| commit(&mut store, chunk(1, index), block, 10));
         let ((), peak_bytes) = measured(|| store.checkpoint_now().unwrap());
-        assert!(peak_bytes < CHUNKS as usize * 1024, "{peak_bytes} for block {block}");
+        assert!(peak_bytes < batch_bytes + CHUNKS as usize * 1024, "{peak_bytes} for block {block}");
     }
 }
 
 #[test]
 fn chunks_that_were_opened_during_a_checkpoint_are_read_as_it_left_them() {
+    let _files = OnFiles::begin();
     let is_read_right = |mutant| {
         plant(mutant);
         let mut store = fresh(&SimDisk::new(64 << 20), &StoreConfig::small());
@@ -106,3 +114,8 @@ fn chunks_that_were_opened_during_a_checkpoint_are_read_as_it_left_them() {
     assert!(is_read_right(None));
     assert!(!is_read_right(Some(Mutant::KeepOldTrailer)));
 }
+
+super::model::also_on_files!(
+    a_checkpoint_holds_only_a_few_files_open,
+    a_checkpoint_takes_less_than_a_kilobyte_for_each_chunk
+);

@@ -8,7 +8,7 @@ use crate::fault::{PowerLoss, Random, RecordingDisk, SimDisk};
 use crate::mutants::plant;
 use crate::{
     CheckpointJob, CheckpointOutcome, Completeness, DedupeTable, Expected, Identity, JournalMark, Lookup, Mutant,
-    ReplicaState, Store, StoreConfig, StoreError, SyncJob, SyncOutcome, TrimJob, TrimWork,
+    NewFormat, ReplicaState, Store, StoreConfig, StoreError, SyncJob, SyncOutcome, TrimJob, TrimWork,
 };
 use bytes::Bytes;
 use std::cell::Cell;
@@ -53,48 +53,79 @@ pub fn small_chunks() -> ChunkSize {
 }
 
 thread_local! {
-    static HAS_SLOTS: Cell<bool> = const { Cell::new(false) };
+    static NEW_FORMAT: Cell<NewFormat> = const { Cell::new(NewFormat::Slots) };
 }
 
-/// Runs a test whose new stores have disk format 5.
-pub fn on_slots<T>(test: impl FnOnce() -> T) -> T {
-    let before = HAS_SLOTS.replace(true);
-    let result = test();
-    HAS_SLOTS.set(before);
-    result
+/// While it lives, the new stores of this thread have one file for each chunk, as before disk format 5.
+pub struct OnFiles(NewFormat);
+
+impl OnFiles {
+    #[must_use]
+    pub fn begin() -> Self {
+        Self(NEW_FORMAT.replace(NewFormat::ChunkFiles))
+    }
 }
 
-/// Runs these tests of a module a second time, through [`on_slots`].
-macro_rules! also_on_slots {
+impl Drop for OnFiles {
+    fn drop(&mut self) {
+        NEW_FORMAT.set(self.0);
+    }
+}
+
+pub fn on_files<T>(test: impl FnOnce() -> T) -> T {
+    let _files = OnFiles::begin();
+    test()
+}
+
+/// Runs these tests of a module a second time, through [`on_files`].
+macro_rules! also_on_files {
     ($($test:ident),+ $(,)?) => {
-        mod on_slots {
+        mod on_files {
             $(#[test]
             fn $test() {
-                $crate::tests::model::on_slots(super::$test);
+                $crate::tests::model::on_files(super::$test);
             })+
         }
     };
 }
-pub(crate) use also_on_slots;
+pub(crate) use also_on_files;
+
+/// For formatting a disk.
+pub fn in_chosen_format(config: &StoreConfig) -> StoreConfig {
+    StoreConfig { new_format: NEW_FORMAT.get(), ..config.clone() }
+}
 
 /// A formatted and opened store with two groups.
 pub fn fresh<D: Disk>(disk: &D, config: &StoreConfig) -> Store<D> {
-    Store::format(disk, identity(), config).unwrap();
+    Store::format(disk, identity(), &in_chosen_format(config)).unwrap();
     let (mut store, _) = Store::open(disk.clone(), expected(), config.clone()).unwrap();
     store.register_volume(VOLUME, small_chunks()).unwrap();
     store.create_pg(pg(0)).unwrap();
     store.create_pg(pg(1)).unwrap();
-    in_chosen_format(store)
+    as_in_a_node(store)
 }
 
-/// Converts a new store within [`on_slots`].
-pub fn in_chosen_format<D: Disk>(mut store: Store<D>) -> Store<D> {
-    if HAS_SLOTS.get() {
-        store.convert_now().unwrap();
-        assert!(store.has_slots());
+/// A new store of format 5 may use cuts, and a trim job has made its first data file.
+pub fn as_in_a_node<D: Disk>(mut store: Store<D>) -> Store<D> {
+    assert_eq!(store.has_slots(), NEW_FORMAT.get() == NewFormat::Slots);
+    if store.has_slots() {
         store.allow_cuts();
+        store.trim_now(TrimWork::Queued).unwrap();
     }
     store
+}
+
+/// The file of a stored block of the first group, and its offset there.
+pub fn place_of<D: Disk>(store: &Store<D>, chunk: ChunkId, block: u16) -> (String, u64) {
+    let blocks = store.locate(pg(0), chunk).unwrap().blocks;
+    (blocks.path, blocks.offset_bytes + u64::from(block) * BLOCK_SIZE as u64)
+}
+
+/// Flips a bit in each page of hashes or trailer of a chunk of the first group.
+pub fn spoil_hashes(disk: &SimDisk, store: &Store<SimDisk>, chunk: ChunkId) {
+    for hashes in store.locate(pg(0), chunk).unwrap().hashes {
+        assert!(disk.flip(&hashes.path, hashes.offset_bytes + 20, 1));
+    }
 }
 
 pub fn reopen(disk: &SimDisk, config: &StoreConfig) -> Store<SimDisk> {

@@ -30,7 +30,7 @@ fn writes_that_read(page_bytes: u32) -> usize {
         let Operation::Write { inode, offset, bytes } = operation else { continue };
         let end = offset + bytes.len() as u64;
         // The page of the head is in the cache when the run begins.
-        if cached.is_empty() {
+        if cached.is_empty() && segments.contains(&inode) {
             cached.insert((inode, offset / PAGE));
         }
         for page in (offset / PAGE..end.div_ceil(PAGE)).filter(|_| segments.contains(&inode)) {

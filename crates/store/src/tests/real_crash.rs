@@ -1,7 +1,9 @@
 //! The store on real files: recorded, then recovered from every prefix and from sampled reorderings of what it did.
 
 use super::crash_points::{Allowed, Recorded, crashes, laid_out, length, scratch};
-use super::model::{Check, Model, VOLUME, World, chunk, expected, identity, pg, same_log, verify, write};
+use super::model::{
+    Check, Model, OnFiles, VOLUME, World, chunk, expected, identity, in_chosen_format, pg, same_log, verify, write,
+};
 use crate::fault::{Names, Platter, Random, RecordingDisk, Survivors};
 use crate::mutants::plant;
 use crate::superblock::BALLAST_FILE;
@@ -163,6 +165,7 @@ fn a_real_disk_recovers_from_a_crash_after_any_operation_in_any_order_that_its_s
 
 #[test]
 fn the_same_holds_across_a_conversion() {
+    let _files = OnFiles::begin();
     for seed in (FIRST_CONVERTING_SEED..).take(seeds() as usize) {
         crash_everywhere(seed, None, SAMPLES).unwrap_or_else(|error| panic!("{error}"));
     }
@@ -183,6 +186,7 @@ fn on_a_real_disk_a_skipped_fsync_is_caught() {
 
 #[test]
 fn on_a_real_disk_a_skipped_sync_of_names_is_caught() {
+    let _files = OnFiles::begin();
     assert!(caught(Mutant::SkipNameSync));
 }
 
@@ -193,11 +197,13 @@ fn on_a_real_disk_a_mark_before_its_fsync_is_caught() {
 
 #[test]
 fn on_a_real_disk_trimming_before_trailers_are_synced_is_caught() {
+    let _files = OnFiles::begin();
     assert!(caught(Mutant::TrimBeforeTrailerSync));
 }
 
 #[test]
 fn on_a_real_disk_noting_trailers_before_they_are_synced_is_caught() {
+    let _files = OnFiles::begin();
     assert!(caught(Mutant::InventoryBeforeSync));
 }
 
@@ -210,7 +216,7 @@ fn on_a_real_disk_a_state_file_that_is_not_synced_before_its_rename_is_caught() 
 fn an_interrupted_format_is_recognised_or_complete() {
     let directory = tempfile::tempdir().unwrap();
     let disk = RecordingDisk::new(RealDisk::new(directory.path()).unwrap(), Names::default(), 1);
-    Store::format(&disk, identity(), &config(None)).unwrap();
+    Store::format(&disk, identity(), &in_chosen_format(&config(None))).unwrap();
     let trace = disk.take();
     let mut platter = Platter::default();
     let mut complete = 0;
@@ -259,4 +265,12 @@ fn a_recorded_run_laid_out_in_full_is_what_is_on_the_disk() {
     }
 }
 
-super::model::also_on_slots!(a_real_disk_recovers_from_a_crash_after_any_operation_in_any_order_that_its_syncs_allow);
+super::model::also_on_files!(an_interrupted_format_is_recognised_or_complete);
+
+mod full_tier {
+    use super::*;
+
+    crate::tests::model::also_on_files!(
+        a_real_disk_recovers_from_a_crash_after_any_operation_in_any_order_that_its_syncs_allow
+    );
+}

@@ -1,6 +1,6 @@
 //! Two jobs rely on syncs of one file or directory, and the kernel reports the error to one of them.
 
-use super::model::{at, block_bytes, chunk, fresh, pg, reopen, write};
+use super::model::{OnFiles, at, block_bytes, chunk, fresh, pg, reopen, write};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::{PowerLoss, SimDisk};
 use crate::mutants::plant;
@@ -46,7 +46,7 @@ fn a_flush_fails_when_a_checkpoint_has_received_its_writeback_error() {
         }
         commit(&mut store, 0);
         let (sync, checkpoint) = (store.begin_sync().unwrap().unwrap(), store.begin_checkpoint().unwrap().unwrap());
-        disk.fail_writeback(directory, Errno::IO);
+        disk.fail_writeback(if directory == "incoming" && store.has_slots() { "data" } else { directory }, Errno::IO);
         assert!(checkpoint.run().result.is_err());
         if store.finish_sync(sync.run()).is_err() {
             return false;
@@ -82,6 +82,8 @@ fn a_checkpoint_fails_when_another_job_has_received_its_sync_error() {
     ];
     for (shared, other) in others {
         let succeeds = |mutant| {
+            // A checkpoint syncs a data file through a descriptor of its own.
+            let _files = (shared == "chunk file").then(OnFiles::begin);
             let (disk, mut store) = started(mutant);
             commit(&mut store, 0);
             store.checkpoint_now().unwrap();
@@ -96,6 +98,7 @@ fn a_checkpoint_fails_when_another_job_has_received_its_sync_error() {
 
 #[test]
 fn a_sync_that_fails_for_lack_of_space_is_not_retried() {
+    let _files = OnFiles::begin();
     let (disk, mut store) = started(None);
     commit(&mut store, 0);
     disk.open("dirty", OpenMode::Create).unwrap().write_at(&[1], 0).unwrap();
@@ -103,3 +106,8 @@ fn a_sync_that_fails_for_lack_of_space_is_not_retried() {
     assert!(store.checkpoint_now().is_err() && store.failure().is_some());
     assert!(store.disk.sync_all().is_err());
 }
+
+super::model::also_on_files!(
+    a_checkpoint_fails_when_another_job_has_received_its_sync_error,
+    a_flush_fails_when_a_checkpoint_has_received_its_writeback_error
+);

@@ -1,6 +1,8 @@
 //! Full disks, cold reads, damaged chunk files, and readers that race a checkpoint.
 
-use super::model::{at, block_bytes, chunk, expected, fresh, pg, reopen, write};
+use super::model::{
+    OnFiles, at, block_bytes, chunk, expected, fresh, on_files, pg, place_of, reopen, spoil_hashes, write,
+};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::{PowerLoss, SimDisk};
 use crate::mutants::plant;
@@ -20,15 +22,21 @@ fn with_chunk_file(disk: &SimDisk) -> Store<SimDisk> {
     store
 }
 
-fn chunk_file(disk: &SimDisk) -> String {
-    disk.files().into_iter().find(|f| f.starts_with("chunks/")).unwrap()
+fn flip_second_block(disk: &SimDisk, store: &Store<SimDisk>) {
+    let (path, offset) = place_of(store, chunk(1, 0), 1);
+    assert!(disk.flip(&path, offset + 7, 4));
+}
+
+/// When all hashes of that chunk are lost. An index still knows which blocks are absent.
+const fn unknown_blocks(store: &Store<SimDisk>) -> usize {
+    if store.has_slots() { 3 } else { 16 }
 }
 
 #[test]
 fn a_flipped_bit_in_a_chunk_file_is_reported_with_the_hash_that_should_be_and_repaired() {
     let disk = SimDisk::new(64 << 20);
     let mut store = with_chunk_file(&disk);
-    assert!(disk.flip(&chunk_file(&disk), BLOCK_SIZE as u64 + 7, 4));
+    flip_second_block(&disk, &store);
     let (_, bad) = store.read_now(pg(0), chunk(1, 0), BlockRange::new(BlockIndex(0), 4)).unwrap();
     assert_eq!(bad.len(), 1);
     assert_eq!(bad[0].block, BlockIndex(1));
@@ -51,14 +59,12 @@ fn bad_blocks(disk: &SimDisk, mutant: Option<Mutant>) -> usize {
 #[test]
 fn a_read_believes_only_what_verifies() {
     let disk = SimDisk::new(64 << 20);
-    drop(with_chunk_file(&disk));
-    assert!(disk.flip(&chunk_file(&disk), BLOCK_SIZE as u64 + 7, 4));
+    let store = with_chunk_file(&disk);
+    flip_second_block(&disk, &store);
     assert_eq!(bad_blocks(&disk, None), 1);
     assert_eq!(bad_blocks(&disk, Some(Mutant::UnverifiedRead)), 0);
-    for slot in 0..2 {
-        assert!(disk.flip(&chunk_file(&disk), (64 << 10) + slot * BLOCK_SIZE as u64 + 20, 1));
-    }
-    assert_eq!(bad_blocks(&disk, None), 16);
+    spoil_hashes(&disk, &store, chunk(1, 0));
+    assert_eq!(bad_blocks(&disk, None), unknown_blocks(&store));
     assert_eq!(bad_blocks(&disk, Some(Mutant::DamagedIsAbsent)), 0);
 }
 
@@ -66,7 +72,8 @@ fn a_read_believes_only_what_verifies() {
 fn an_unreadable_sector_makes_one_block_bad_and_not_the_whole_read() {
     let disk = SimDisk::new(64 << 20);
     let store = with_chunk_file(&disk);
-    assert!(disk.make_unreadable(&chunk_file(&disk), 2 * BLOCK_SIZE as u64));
+    let (path, offset) = place_of(&store, chunk(1, 0), 2);
+    assert!(disk.make_unreadable(&path, offset));
     let (bytes, bad) = store.read_now(pg(0), chunk(1, 0), BlockRange::new(BlockIndex(0), 3)).unwrap();
     assert_eq!(bad.iter().map(|b| b.block.0).collect::<Vec<_>>(), vec![2]);
     assert_eq!(bytes[..BLOCK_SIZE], block_bytes(10));
@@ -75,28 +82,28 @@ fn an_unreadable_sector_makes_one_block_bad_and_not_the_whole_read() {
 #[test]
 fn a_chunk_whose_trailers_are_lost_is_damaged_and_never_reads_as_zeros() {
     let disk = SimDisk::new(64 << 20);
-    drop(with_chunk_file(&disk));
+    spoil_hashes(&disk, &with_chunk_file(&disk), chunk(1, 0));
     disk.power_cycle(PowerLoss::LoseAll);
-    let path = chunk_file(&disk);
-    for slot in 0..2 {
-        assert!(disk.flip(&path, (64 << 10) + slot * BLOCK_SIZE as u64 + 20, 1));
-    }
     let (mut store, report) = Store::open(disk, expected(), StoreConfig::small()).unwrap();
     assert_eq!(report.damaged_chunks, vec![(pg(0), chunk(1, 0))]);
     assert!(store.block_hashes(pg(0), chunk(1, 0)).unwrap().damaged);
     assert!(store.is_damaged(pg(0)).unwrap());
-    assert!(store.present_blocks(pg(0), chunk(1, 0)).unwrap().into_iter().all(|present| present), "it has no holes");
+    let unknown = unknown_blocks(&store);
+    assert!(
+        store.present_blocks(pg(0), chunk(1, 0)).unwrap()[..unknown].iter().all(|present| *present),
+        "it has no holes"
+    );
     assert!(!store.is_damaged(pg(7)).is_ok_and(|damaged| damaged));
     // Whoever copies to it has to look at this one, whatever else it knows to be equal.
     assert_eq!(store.chunks_changed_since(pg(0), at(9, 9)).unwrap().chunks, vec![chunk(1, 0)]);
     let bad =
         |store: &Store<SimDisk>| store.read_now(pg(0), chunk(1, 0), BlockRange::new(BlockIndex(0), 16)).unwrap().1;
-    assert_eq!(bad(&store).len(), 16);
+    assert_eq!(bad(&store).len(), unknown);
     // A write makes its own block known again, and only that.
-    store.append(pg(0), &[write(at(1, 1), 1, chunk(1, 0), 5, 1, 40)]).unwrap();
+    store.append(pg(0), &[write(at(1, 1), 1, chunk(1, 0), 2, 1, 40)]).unwrap();
     store.set_committed(pg(0), at(1, 2)).unwrap();
     store.checkpoint_now().unwrap();
-    assert_eq!(bad(&store).len(), 15);
+    assert_eq!(bad(&store).len(), unknown - 1);
     assert!(store.is_damaged(pg(0)).unwrap());
     // Deleting it and copying it anew heals it.
     let delete = super::model::entry(at(1, 2), 1, Effect::DeleteChunk { chunk: chunk(1, 0) }, vec![]);
@@ -111,12 +118,10 @@ fn a_chunk_whose_trailers_are_lost_is_damaged_and_never_reads_as_zeros() {
 
 #[test]
 fn trailers_that_are_lost_meanwhile_are_noticed_when_the_file_is_opened_again() {
+    let _files = OnFiles::begin();
     let disk = SimDisk::new(64 << 20);
     let store = with_chunk_file(&disk);
-    let path = chunk_file(&disk);
-    for slot in 0..2 {
-        assert!(disk.flip(&path, (64 << 10) + slot * BLOCK_SIZE as u64 + 20, 1));
-    }
+    spoil_hashes(&disk, &store, chunk(1, 0));
     assert!(!store.is_damaged(pg(0)).unwrap());
     store.cache.forget(pg(0), chunk(1, 0));
     let (_, bad) = store.read_now(pg(0), chunk(1, 0), BlockRange::new(BlockIndex(0), 1)).unwrap();
@@ -240,7 +245,7 @@ fn ballast_comes_back(mutant: Option<Mutant>, by_opening: bool) -> bool {
 fn a_ballast_that_did_not_fit_back_is_taken_again_by_a_later_checkpoint_and_by_opening() {
     for by_opening in [false, true] {
         assert!(ballast_comes_back(None, by_opening));
-        assert!(!ballast_comes_back(Some(Mutant::ForgetBallast), by_opening));
+        assert!(!on_files(|| ballast_comes_back(Some(Mutant::ForgetBallast), by_opening)));
     }
 }
 
@@ -473,7 +478,7 @@ fn a_chunk_whose_file_is_removed_before_there_is_no_room_for_another_is_gone() {
         assert_eq!(of(None), Ok(()), "{ballast_bytes} {in_cache}");
         // With a ballast the same checkpoint goes on, and notes what it did.
         if ballast_bytes == 0 {
-            let noticed = of(Some(Mutant::KeepRemovedChunk)).unwrap_err();
+            let noticed = on_files(|| of(Some(Mutant::KeepRemovedChunk))).unwrap_err();
             assert!(noticed.contains("is missed"), "{noticed}");
         }
     }
@@ -498,9 +503,16 @@ fn entries_that_do_not_follow_or_are_malformed_change_nothing() {
     assert!(matches!(error, StoreError::CutBelowCommitted { .. }));
 }
 
-super::model::also_on_slots!(
+super::model::also_on_files!(
+    a_ballast_that_did_not_fit_back_is_taken_again_by_a_later_checkpoint_and_by_opening,
+    a_chunk_whose_file_is_removed_before_there_is_no_room_for_another_is_gone,
+    a_chunk_whose_trailers_are_lost_is_damaged_and_never_reads_as_zeros,
+    a_cold_read_refuses_to_wait_and_then_waits_elsewhere,
     a_disk_without_any_space_fails_the_checkpoint_and_recovers_when_space_comes_back,
+    a_flipped_bit_in_a_chunk_file_is_reported_with_the_hash_that_should_be_and_repaired,
     a_full_disk_opens_again_and_again,
     a_full_disk_refuses_credits_and_still_applies_what_was_sequenced_and_deletes,
-    a_read_that_was_overtaken_by_checkpoints_says_retry_or_returns_verified_blocks
+    a_read_believes_only_what_verifies,
+    a_read_that_was_overtaken_by_checkpoints_says_retry_or_returns_verified_blocks,
+    an_unreadable_sector_makes_one_block_bad_and_not_the_whole_read
 );

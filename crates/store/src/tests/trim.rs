@@ -1,9 +1,8 @@
 //! Discards and deletions free their space in runs, and a checkpoint leaves most of that to trim jobs.
 
-use super::model::{BLOCKS, World, block_bytes, chunk, entry, fresh, pg, write};
+use super::model::{BLOCKS, OnFiles, World, block_bytes, chunk, entry, fresh, pg, place_of, write};
 use crate::disk::Disk;
 use crate::fault::{Names, Operation, PowerLoss, Random, RecordingDisk, SimDisk};
-use crate::files::chunk_file::chunk_path;
 use crate::files::trim::TRASH_DIR;
 use crate::mutants::plant;
 use crate::{Mutant, Store, StoreConfig, TrimWork};
@@ -34,11 +33,19 @@ pub(super) fn trim_all<D: Disk>(store: &mut Store<D>) -> usize {
     jobs
 }
 
+/// Runs no trim job.
+fn apply<D: Disk>(store: &mut Store<D>) {
+    while store.applied(pg(0)).unwrap() < store.log_end(pg(0)).unwrap() {
+        let job = store.begin_checkpoint().unwrap().unwrap();
+        store.finish_checkpoint(job.run()).unwrap();
+    }
+}
+
 fn write_and_apply<D: Disk>(store: &mut Store<D>, chunk: ChunkId, first: u16, count: u16) {
     let entry = write(store.log_end(pg(0)).unwrap(), 1, chunk, first, count, 100);
     store.append(pg(0), &[&entry]).unwrap();
     store.set_committed(pg(0), entry.header.position).unwrap();
-    store.checkpoint_now().unwrap();
+    apply(store);
 }
 
 fn filled<D: Disk>(disk: &D, frees_per_checkpoint: usize, mutant: Option<Mutant>) -> Store<D> {
@@ -57,18 +64,22 @@ fn a_discard_is_punched_in_one_call_a_run_and_a_checkpoint_makes_few_of_them() {
     let mut store = filled(&disk, 3, None);
     let punches = || disk.take().iter().filter(|it| matches!(it, Operation::Punch { .. })).count();
     (0..CHUNKS).for_each(|index| commit(&mut store, discard(chunk(1, index), 1, BLOCKS - 1)));
-    store.checkpoint_now().unwrap();
-    assert_eq!(punches(), 3);
+    apply(&mut store);
+    let by_checkpoint = if store.has_slots() { 0 } else { 3 };
+    assert_eq!(punches(), by_checkpoint);
     let last = chunk(1, CHUNKS - 1);
     let (bytes, bad) = store.read_now(pg(0), last, BlockRange::new(BlockIndex(1), 1)).unwrap();
     assert!(bad.is_empty() && bytes == vec![0; BLOCK_SIZE], "a discarded block reads as zeros before it is punched");
 
-    assert!(trim_all(&mut store) >= CHUNKS as usize - 3, "a job goes on although its time is over");
-    assert_eq!(punches(), CHUNKS as usize - 3);
+    assert!(trim_all(&mut store) >= CHUNKS as usize - by_checkpoint, "a job goes on although its time is over");
+    assert_eq!(punches(), CHUNKS as usize - by_checkpoint);
     sim.sync_all().unwrap();
     for index in 0..CHUNKS {
-        let takes_room = |block: u64| sim.takes_room(&chunk_path(pg(0), chunk(1, index)), block * BLOCK_SIZE as u64);
-        assert!(takes_room(0) && !(1..BLOCKS.into()).any(takes_room), "chunk {index}");
+        let takes_room = |block| {
+            let (path, offset) = place_of(&store, chunk(1, index), block);
+            sim.takes_room(&path, offset)
+        };
+        assert!(takes_room(0) && !(1..BLOCKS).any(takes_room), "chunk {index}");
     }
 }
 
@@ -77,7 +88,7 @@ fn a_block_that_was_written_again_is_not_punched() {
     let survives = |mutant| {
         let mut store = filled(&SimDisk::new(64 << 20), 0, mutant);
         commit(&mut store, discard(chunk(1, 0), 1, 8));
-        store.checkpoint_now().unwrap();
+        apply(&mut store);
         write_and_apply(&mut store, chunk(1, 0), 4, 1);
         trim_all(&mut store);
         store.read_now(pg(0), chunk(1, 0), BlockRange::new(BlockIndex(4), 1)).unwrap().0 == block_bytes(104)
@@ -88,6 +99,7 @@ fn a_block_that_was_written_again_is_not_punched() {
 
 #[test]
 fn removed_files_wait_in_the_trash_and_go_also_after_a_restart() {
+    let _files = OnFiles::begin();
     for (restarts, is_whole_replica) in [(false, false), (true, false), (false, true), (true, true)] {
         let disk = SimDisk::new(64 << 20);
         let mut store = filled(&disk, 3, None);
@@ -137,3 +149,9 @@ fn trim_jobs_lose_nothing_in_any_history_with_crashes() {
         }
     }
 }
+
+super::model::also_on_files!(
+    a_block_that_was_written_again_is_not_punched,
+    a_discard_is_punched_in_one_call_a_run_and_a_checkpoint_makes_few_of_them,
+    trim_jobs_lose_nothing_in_any_history_with_crashes
+);

@@ -42,7 +42,11 @@ impl Replica {
         replica.disk.power_off_when(Fate::Removed, CHUNKS_DIR);
         let job = replica.store.begin_checkpoint().unwrap().unwrap();
         replica.store.finish_checkpoint(job.run()).unwrap();
+        assert!(replica.store.locate(pg(0), EMPTIED).is_none());
         assert!(!replica.disk.files().contains(&chunk_path(pg(0), EMPTIED)));
+        if replica.store.has_slots() {
+            replica.disk.power_off_after(1);
+        }
         replica
     }
 
@@ -129,3 +133,8 @@ fn an_unwritten_removal_or_rewrite_takes_no_earlier_change_of_its_chunk_with_it(
     assert_eq!(first_block(IN_FILE), (block_bytes(20).into(), vec![]));
     assert_eq!(first_block(IN_JOURNAL), (block_bytes(30).into(), vec![]));
 }
+
+super::model::also_on_files!(
+    a_kill_after_a_removal_forgets_a_chunk_only_together_with_the_unwritten_entry_that_made_it,
+    an_unwritten_removal_or_rewrite_takes_no_earlier_change_of_its_chunk_with_it
+);

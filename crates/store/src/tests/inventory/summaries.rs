@@ -5,7 +5,7 @@ use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::files::chunk_file::{chunk_in, chunk_path};
 use crate::files::inventory::INVENTORY_FILE;
 use crate::files::inventory::records::RECORD_BYTES;
-use crate::tests::model::{chunk, pg};
+use crate::tests::model::{OnFiles, chunk, pg};
 use crate::{Mutant, RecoveryReport};
 
 const CHUNKS: u32 = 6;
@@ -37,6 +37,7 @@ impl Rig {
 
 #[test]
 fn a_large_disk_opens_without_reading_a_trailer() {
+    let _files = OnFiles::begin();
     let mut rig = Rig::large(None);
     // Enough for the inventory to be written anew on the way.
     (0..40).for_each(|turn| rig.write(chunk(1, turn % 7), 3, 13));
@@ -47,6 +48,7 @@ fn a_large_disk_opens_without_reading_a_trailer() {
 
 #[test]
 fn summaries_count_for_nothing_when_the_inventory_has_missed_a_checkpoint() {
+    let _files = OnFiles::begin();
     let knows_the_last_write = |mutant| {
         let mut rig = Rig::large(mutant);
         let length = rig.inventory().len().unwrap();
@@ -61,6 +63,7 @@ fn summaries_count_for_nothing_when_the_inventory_has_missed_a_checkpoint() {
 
 #[test]
 fn whichever_record_rots_the_disk_opens_as_it_was() {
+    let _files = OnFiles::begin();
     let written = || {
         let mut rig = Rig::large(None);
         rig.write(FIRST, 1, 11);
@@ -78,6 +81,7 @@ fn whichever_record_rots_the_disk_opens_as_it_was() {
 
 #[test]
 fn a_large_disk_misses_a_file_at_once_and_a_trailer_when_it_needs_it() {
+    let _files = OnFiles::begin();
     let mut rig = Rig::large(None);
     rig.write_and_lose_trailer(FIRST, 1, 11);
     let (rig, _) = rig.reopen();
@@ -89,6 +93,7 @@ fn a_large_disk_misses_a_file_at_once_and_a_trailer_when_it_needs_it() {
 
 #[test]
 fn damage_that_a_trailer_tells_of_is_known_after_each_opening() {
+    let _files = OnFiles::begin();
     let is_remembered = |mutant| {
         let mut rig = Rig::large(mutant);
         rig.write_and_lose_trailer(FIRST, 1, 11);
@@ -102,6 +107,7 @@ fn damage_that_a_trailer_tells_of_is_known_after_each_opening() {
 
 #[test]
 fn only_the_name_that_a_chunk_has_is_taken_for_it() {
+    let _files = OnFiles::begin();
     let ours = chunk(0xab, 0x1f);
     let path = chunk_path(pg(0), ours);
     let [name, dir] = path.rsplit('/').take(2).collect::<Vec<_>>()[..] else { panic!("{path}") };

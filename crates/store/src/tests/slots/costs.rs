@@ -62,11 +62,7 @@ fn chunks_of_every_size_keep_their_blocks_with_the_default_geometry() {
             (SimDisk::new(1 << 30), StoreConfig { geometry: StoreConfig::default().geometry, ..Rig::config() });
         Store::format(&disk, identity(), &config).unwrap();
         let (mut store, _) = Store::open(disk.clone(), expected(), config.clone()).unwrap();
-        store
-            .convert_now()
-            .and_then(|()| store.register_volume(VOLUME, size))
-            .and_then(|()| store.create_pg(pg(0)))
-            .unwrap();
+        store.register_volume(VOLUME, size).and_then(|()| store.create_pg(pg(0))).unwrap();
         let firsts = [1, size.blocks() / 2 - 1, size.blocks() - 2];
         for (index, first) in [0, 1].into_iter().flat_map(|index| firsts.map(|first| (index, first))) {
             store.append(pg(0), &[write(store.log_end(pg(0)).unwrap(), 1, chunk(1, index), first, 2, 9)]).unwrap();

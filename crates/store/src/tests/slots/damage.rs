@@ -1,6 +1,7 @@
 //! Bad sectors, lost and misdirected writes, and lost files on a disk with slots.
 
 use super::{Rig, WHOLE, catches};
+use crate::chunk_entry::Home;
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::{PowerLoss, forge_block};
 use crate::inspect::ChunkFiles;
@@ -8,6 +9,7 @@ use crate::layout::{HASHES_FILE, INDEX_FILES, page_offset};
 use crate::superblock::read_state;
 use crate::tests::model::{block_bytes, chunk, expected, pg, small_chunks};
 use crate::{Mutant, ReadOutcome, Repaired, Store, StoreError};
+use std::sync::Arc;
 use weft_types::{BlockIndex, BlockRange};
 
 #[test]
@@ -251,4 +253,23 @@ fn a_forged_block_verifies_and_changes_the_sum_of_its_chunk() {
     rig.restart(PowerLoss::LoseAll);
     let (bytes, bad) = rig.store.read_now(pg(0), chunk(1, 1), WHOLE).unwrap();
     assert!(bytes[0] == 7 && bad.is_empty() && sum(&rig) != before);
+}
+
+#[test]
+fn an_index_in_which_two_chunks_share_a_slot_or_a_page_is_refused() {
+    for shared in ["a slot", "a page of hashes"] {
+        let mut rig = Rig::with_slots(2);
+        let chunks = Arc::make_mut(&mut rig.store.group_mut(pg(0)).unwrap().chunks);
+        let [other, own] = [0, 1].map(|index| chunks[&chunk(1, index)].home.clone());
+        chunks.get_mut(&chunk(1, 1)).unwrap().home = match shared {
+            "a slot" => Home::with_pages(other.slot(), own.pages().to_vec().into()),
+            _ => Home::with_pages(own.slot(), vec![own.page(0), other.page(1)].into()),
+        };
+        // This replaces the first page only, and commits the rest of the entry as it is.
+        rig.write(1, 1..2);
+        rig.checkpoint_once();
+        rig.disk.power_cycle(PowerLoss::LoseAll);
+        let error = Store::open(rig.disk, expected(), Rig::config()).err().unwrap();
+        assert!(matches!(&error, StoreError::Corrupt { what, .. } if what.ends_with(shared)), "{error}");
+    }
 }

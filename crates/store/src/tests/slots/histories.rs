@@ -4,7 +4,7 @@ use super::assert_no_leaks;
 use crate::fault::{PowerLoss, Random, SimDisk};
 use crate::mutants::plant;
 use crate::tests::crash::{SEEDS_FOR_A_BUG, seeds};
-use crate::tests::model::{World, on_slots};
+use crate::tests::model::{World, on_files};
 use crate::{Disk, Geometry, Mutant, StoreConfig};
 
 const CAPACITY_BYTES: u64 = 64 << 20;
@@ -25,9 +25,9 @@ fn world(seed: u64, start: Start) -> World {
     let mut world = match start {
         Start::WithSlots => {
             disk.keep_names_in_no_order();
-            on_slots(|| World::on(disk, config, seed))
+            World::on(disk, config, seed)
         }
-        Start::WithFiles => World::on(disk, config, seed),
+        Start::WithFiles => on_files(|| World::on(disk, config, seed)),
     };
     world.converts_after.get_or_insert(seed % 120);
     world.streams = seed.is_multiple_of(2);

@@ -4,12 +4,16 @@ mod conversion;
 mod costs;
 mod cuts;
 mod damage;
+mod formatting;
 mod histories;
 mod holes;
 mod loads;
+mod preallocation;
+mod removals;
+mod repairs;
 mod space;
 
-use super::model::{BLOCKS, block_bytes, chunk, entry, expected, fresh, on_slots, pg, write};
+use super::model::{BLOCKS, block_bytes, chunk, entry, expected, fresh, on_files, pg, write};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::{PowerLoss, SimDisk};
 use crate::mutants::plant;
@@ -51,7 +55,7 @@ impl Rig {
     }
 
     /// Each chunk has all its blocks but the last two.
-    fn with_files(chunks: u32) -> Self {
+    fn with_slots(chunks: u32) -> Self {
         let disk = SimDisk::new(64 << 20);
         disk.keep_open_files();
         disk.keep_names_apart();
@@ -63,8 +67,8 @@ impl Rig {
         rig
     }
 
-    fn with_slots(chunks: u32) -> Self {
-        on_slots(|| Self::with_files(chunks))
+    fn with_files(chunks: u32) -> Self {
+        on_files(|| Self::with_slots(chunks))
     }
 
     fn commit(&mut self, entry: Entry) {
