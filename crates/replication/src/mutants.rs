@@ -223,4 +223,6 @@ weft_types::planted_bugs! {
     KeepLostHashes,
     /// A block whose hash is known is not asked of a replica that is being resynced (design 5.15).
     RepairOnlyFromInSync,
+    /// A resync that waits for lost hashes keeps out the member that has them (design 5.15).
+    BlockedResyncKeepsTurn,
 }

@@ -71,6 +71,8 @@ pub enum Faults {
     Power,
     /// All power is lost at once, again and again, while the clients live; processes die in between. Nothing may be lost.
     Outages,
+    /// As `Crashes`, and all replicas lose hashes, but no two those of the same block (design 5.15).
+    LostHashes,
 }
 
 pub fn filled(value: u64, bytes: usize) -> Bytes {
@@ -347,6 +349,9 @@ impl Nemesis {
         if self.faults == Faults::Outages {
             return self.cut_all_power(world);
         }
+        if self.faults == Faults::LostHashes {
+            self.lose_hashes(world);
+        }
         let count = world.nodes.len() as u64;
         let node = NodeId(1 + self.random.below(count));
         let other = NodeId(1 + self.random.below(count));
@@ -374,7 +379,7 @@ impl Nemesis {
             5..9 => {
                 if let Some(node) = down.first() {
                     // A process that crashed lost nothing; whoever lost power lost it when it happened.
-                    world.start(*node, self.faults == Faults::Crashes);
+                    world.start(*node, self.faults != Faults::Power);
                 }
             }
             9 | 10 if node != other => world.partition(node, other),
@@ -401,6 +406,23 @@ impl Nemesis {
 }
 
 impl Nemesis {
+    fn lose_hashes(&mut self, world: &mut World) {
+        for index in 0..2 {
+            let chunk = ChunkId { object: ObjectId(1), index: ChunkIndex(index) };
+            // Hashes are lost only where a chunk is stored for good.
+            if !world.nodes.values().all(|node| node.store.has_committed_chunk(chunk)) {
+                continue;
+            }
+            for block in 0..super::CHUNK_BLOCKS {
+                let loser = NodeId(1 + self.random.below(world.nodes.len() as u64));
+                let is_whole = !world.nodes.values().any(|node| node.store.has_lost_hash(chunk, block));
+                if is_whole && let Some(lost) = &mut world.nodes.get_mut(&loser).unwrap().store.lost_hashes {
+                    lost.insert((chunk, block));
+                }
+            }
+        }
+    }
+
     fn cut_all_power(&mut self, world: &mut World) {
         let nodes: Vec<NodeId> = world.nodes.keys().copied().collect();
         let node = nodes[self.random.below(nodes.len() as u64) as usize];
@@ -455,6 +477,9 @@ pub fn run(seed: u64, faults: Faults, mutant: Option<Mutant>) -> Result<u64, Str
     if faults == Faults::Outages {
         world.meta.sessions.retain(|session| session.0 <= 2);
     }
+    if faults == Faults::LostHashes {
+        world.nodes.values_mut().for_each(|node| node.store.lost_hashes = Some([].into()));
+    }
     let mut clients = Clients::new(seed);
     let mut nemesis = Nemesis { random: Random(seed ^ 0xfa11), faults, next_us: 300_000 };
     while world.now_ms() < 8_000 {
@@ -475,9 +500,11 @@ pub fn run(seed: u64, faults: Faults, mutant: Option<Mutant>) -> Result<u64, Str
         world.in_sync() == world.nodes.len()
             && world.meta.record.pending_move.is_none()
             && clients.threads.iter().all(|t| t.op.is_none())
+            && world.nodes.values().all(|node| node.store.lost_hashes.iter().flatten().next().is_none())
     };
     while !settled(&world, &clients) {
         world.run_ms(2);
+        spare_the_last_in_sync(&mut world);
         clients.work(&mut world, false);
         if world.now_ms() > deadline {
             let record = &world.meta.record;
@@ -503,6 +530,14 @@ pub fn run(seed: u64, faults: Faults, mutant: Option<Mutant>) -> Result<u64, Str
     world.run_ms(1000);
     converged(&world)?;
     Ok(clients.answered)
+}
+
+/// What only replicas outside the set know is no good copy: nothing proves that they have missed no write to it (design 5.15).
+fn spare_the_last_in_sync(world: &mut World) {
+    let in_sync: Vec<NodeId> = world.meta.record.in_sync().map(|member| member.node).collect();
+    if let [last] = in_sync[..] {
+        world.nodes.get_mut(&last).unwrap().store.lost_hashes.iter_mut().for_each(|lost| lost.clear());
+    }
 }
 
 fn final_reads(world: &mut World, clients: &mut Clients) -> Result<(), String> {
@@ -597,6 +632,11 @@ fn random_runs_in_which_all_power_is_cut_lose_nothing_of_living_clients() {
     run_all(Faults::Outages, 24);
 }
 
+#[test]
+fn random_runs_in_which_all_replicas_lose_hashes_stay_linearizable_and_get_them_back() {
+    run_all(Faults::LostHashes, 8);
+}
+
 /// Random runs find these without being told where to look; the other planted bugs are caught by scenarios.
 #[test]
 fn random_runs_catch_planted_bugs() {
@@ -609,6 +649,7 @@ fn random_runs_catch_planted_bugs() {
     };
     assert!(caught(Mutant::OneSidedDelta, Faults::Crashes));
     assert!(caught(Mutant::NoDedupe, Faults::Crashes));
+    assert!(caught(Mutant::RewriteWithoutLock, Faults::LostHashes));
     assert!(caught(Mutant::ServeBeforeRecovery, Faults::Outages));
     assert!(caught(Mutant::LastSentWins, Faults::Outages));
     assert!(caught(Mutant::RedoWhatWasKept, Faults::Outages));

@@ -40,6 +40,8 @@ pub(super) struct Copying {
     refilled: BootTime,
     /// Our own trailer of a chunk to copy does not verify.
     pub has_met_damage: bool,
+    /// Since then it has met such chunks, and has compared or copied no other.
+    pub blocked_since: Option<BootTime>,
     /// Some chunk has more blocks here than on the target.
     pub adds_blocks: bool,
     pub chunks_total: u64,
@@ -93,6 +95,7 @@ impl Copying {
             window_bytes: RESYNC_WINDOW_BYTES,
             refilled: now,
             has_met_damage: false,
+            blocked_since: None,
             adds_blocks: false,
             chunks_total: 0,
             bytes_copied: 0,
@@ -167,6 +170,7 @@ impl Copying {
         let (difference, equal_blocks) = compare(ours.as_ref(), theirs);
         self.adds_blocks |= adds_blocks(ours.as_ref(), theirs);
         self.bytes_equal += equal_blocks * BLOCK_SIZE as u64;
+        self.blocked_since = (difference == Difference::Unknown).then(|| self.blocked_since.unwrap_or(cx.clock.now));
         match difference {
             Difference::Unknown => {
                 // Our own trailer does not verify. Ask again later: scrub may have repaired it.
@@ -296,6 +300,7 @@ impl Copying {
             sent_bytes += data.len();
             last = log.sequence_copy(cx, target, effect, data);
         }
+        self.blocked_since = None;
         self.bytes_copied += sent_bytes as u64;
         self.under_way_bytes += sent_bytes;
         self.sent.push_back((last, sent_bytes));

@@ -8,6 +8,7 @@
 mod compare;
 mod copying;
 mod space;
+mod turns;
 
 pub(super) use copying::CopyRead;
 
@@ -20,12 +21,14 @@ use crate::core::Context;
 use crate::events::{BadBlock, ReadOutcome};
 use crate::history::last_common;
 use crate::listing::Selection;
+use crate::lost_hashes::relies_on_rewrites;
 use crate::mutants::{Mutant, planted};
 use crate::tuning::{DAMAGED_SOURCE_PATIENCE, RESYNC_DEFAULT_BYTES_PER_SECOND, RESYNC_RETRY, RESYNC_STALL};
 use crate::view::RemovalMemory;
 use crate::withdrawal::needs_copying;
 use bytes::Bytes;
 use copying::Copying;
+use turns::Turns;
 use weft_proto::admin::HealProgress;
 use weft_proto::control::SetChange;
 use weft_proto::replication::{BeginResync, ListScope, Listing, Message, RemovedChunks, ResyncLog, SyncWish};
@@ -43,6 +46,7 @@ pub(crate) struct Needs<'a> {
 pub(crate) struct Resync {
     run: Option<Run>,
     runs_begun: u64,
+    turns: Turns,
     /// Blocks that are in hand and still locked, while the hashes of their chunks are loaded.
     read_copies: Vec<(CopyRead, ReadOutcome)>,
     pub bytes_per_second: u64,
@@ -97,6 +101,7 @@ impl Default for Resync {
         Self {
             run: None,
             runs_begun: 0,
+            turns: Turns::default(),
             read_copies: Vec::new(),
             bytes_per_second: RESYNC_DEFAULT_BYTES_PER_SECOND,
             yields: false,
@@ -118,6 +123,12 @@ impl Resync {
             run.stage == Stage::Copying && (run.copying.adds_blocks || planted(Mutant::OverwritesNeedHeadroom));
         if takes_space && space::stop_if_short(cx, needs.members, target, run.complete_to) {
             // Ended and not paused, so that another member of the group can be resynced meanwhile.
+            self.run = None;
+            return;
+        }
+        let is_blocked = run.copying.blocked_since.is_some_and(|since| now.since(since) >= RESYNC_STALL);
+        let passes_on = is_blocked && relies_on_rewrites(cx) && !planted(Mutant::BlockedResyncKeepsTurn);
+        if passes_on && self.turns.pass_on(needs.members, target, now) {
             self.run = None;
             return;
         }
@@ -171,7 +182,7 @@ impl Resync {
         let now = cx.clock.now;
         let mut begin = None;
         let mut out = Vec::new();
-        for peer in needs.members.peers.iter_mut().filter(|p| p.live) {
+        for peer in needs.members.peers.iter_mut().filter(|p| p.live && self.turns.allows(p.disk, now)) {
             match (peer.state, &peer.link) {
                 (MemberState::Syncing, Link::Joined)
                     if peer.awaits_space() && !planted(Mutant::RestartStoppedResync) => {}
@@ -354,6 +365,7 @@ impl Resync {
         };
         if peer.is_in_sync() {
             cx.report(Report::ResyncComplete { disk: run.target, bytes_copied: run.copying.bytes_copied });
+            self.turns = Turns::default();
             self.run = None;
         } else if peer.state.is_out() || !peer.live || matches!(peer.link, Link::Preparing { .. }) {
             self.run = None;

@@ -90,7 +90,7 @@ fn a_write_does_not_overtake_a_rewrite() {
         for envelope in std::mem::take(&mut world.kept) {
             world.send(B, envelope);
         }
-        expect("the write", answer(&mut world, write, 1000), Some(Ok(Reply::Done)))?;
+        expect("the write", answer(&mut world, write, 1000), Some(Ok(Reply::Written)))?;
         world.run_ms(100);
         expect("the block", value_at(&mut world, (0, 0))?, 77)?;
         heal_and_converge(&mut world)
@@ -138,6 +138,30 @@ fn a_returning_replica_repairs_the_chunks_that_have_not_changed_since_it_left() 
         is_as_written(&mut world)
     };
     certify(script, &[]);
+}
+
+#[test]
+fn a_resync_that_waits_for_lost_hashes_lets_the_member_in_that_has_them() {
+    let script = |mutant| {
+        let mut world = written(4, mutant)?;
+        let late = NodeId(4);
+        // C misses a write to chunk 0, and the late one only a write to chunk 1.
+        for (node, index) in [(C, 0), (late, 1)] {
+            world.crash(node);
+            holds("it is removed", world.run_until(6000, |world| !in_sync(world, node)))?;
+            put(&mut world, 100 + u64::from(index), (index, 0), 10)?;
+        }
+        insist(&mut world, &flush_of(S))?;
+        world.run_ms(200);
+        world.nodes.values_mut().for_each(|node| node.store.trim());
+        [A, B].into_iter().for_each(|node| lose_hashes(&mut world, node, 0..CHUNK_BLOCKS));
+        world.start(C, true);
+        world.run_ms(10_000);
+        holds("the resync of C waits", state(&world, C) == MemberState::Syncing)?;
+        world.start(late, true);
+        is_as_written(&mut world)
+    };
+    certify(script, &[Mutant::BlockedResyncKeepsTurn]);
 }
 
 #[test]
