@@ -13,6 +13,8 @@ pub enum Oracle {
     Torn,
     /// A read fails for good.
     Readable,
+    /// A block that has a good copy is good on every replica in the end.
+    Repaired,
     /// After the faults everything serves again, with all its copies, in bounded time.
     Settles,
     /// Level replicas hold the same blocks.
@@ -54,6 +56,7 @@ impl fmt::Display for Oracle {
             Self::Flushed => "flushed",
             Self::Torn => "torn blocks",
             Self::Readable => "readable",
+            Self::Repaired => "repaired",
             Self::Settles => "settles",
             Self::Replicas => "replicas equal",
             Self::Membership => "membership",

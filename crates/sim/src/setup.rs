@@ -15,7 +15,7 @@ use crate::{Options, VOLUME};
 use weft_meta::Command;
 use weft_meta::command::NewNode;
 use weft_meta::records::Balancing;
-use weft_store::{DeviceSpeed, StoreConfig};
+use weft_store::{DeviceSpeed, NewFormat, StoreConfig};
 use weft_types::{AckMode, ChunkSize, FeatureLevel, Incarnation, NodeId};
 
 /// A healthy cluster with a volume and clients.
@@ -65,6 +65,11 @@ pub fn build(world: &mut World, options: &Options) {
             device_speed: if mix.external_journals { DeviceSpeed::Slow } else { DeviceSpeed::Fast },
             unmeasured_bytes: if mix.flushers { 32 << 10 } else { 0 },
             swept_chunks: if mix.slots_from_ms.is_some() { 8 } else { 0 },
+            new_format: if mix.slots_from_ms == Some(0) && mix.earlier_release.is_none() {
+                NewFormat::Slots
+            } else {
+                NewFormat::ChunkFiles
+            },
             ..StoreConfig::small()
         };
         let mut node = SimNode::new(NodeId(id), clock, config, mix.capacity_bytes);

@@ -37,6 +37,16 @@ fn healthy_clusters_serve_and_their_replicas_agree() {
 }
 
 #[test]
+fn two_replicas_with_scattered_damage_are_read_and_repair_each_other() {
+    let scenario = Scenario::named("scattered_damage").ok();
+    for seed in [2, 3] {
+        let verdict = passes(seed, &Options { scenario, features: "witness".parse().ok(), ..Options::default() });
+        assert!(verdict.stats.get("scattered bad pages of hashes") > 0, "seed {seed}");
+        assert_eq!(verdict.stats.get("reads failed whose only replica in sync was damaged"), 0, "seed {seed}");
+    }
+}
+
+#[test]
 fn a_seed_run_twice_gives_the_same_trace() {
     for seed in [1, 2, 3] {
         let (one, two) = (passes(seed, &Options::default()), passes(seed, &Options::default()));

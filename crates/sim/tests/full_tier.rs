@@ -80,6 +80,13 @@ fn the_oracles_catch_every_listed_bug() {
 }
 
 #[test]
+fn scattered_damage_on_all_replicas_is_read_and_repaired() {
+    let options = Options { scenario: Scenario::named("scattered_damage").ok(), ..Options::default() };
+    let rewritten = in_parallel(1..=40, |seed| passes(seed, &options).stats.get("chunks rewritten"));
+    assert!(rewritten.iter().filter(|chunks| **chunks > 0).count() > 30, "{rewritten:?}");
+}
+
+#[test]
 fn two_hundred_mounts_that_come_at_once_are_served_under_faults() {
     const MOUNTS: usize = 200;
     let options = Options { crowd: MOUNTS, ..bare() };

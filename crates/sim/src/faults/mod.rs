@@ -1,8 +1,8 @@
 //! Fault injection, and the operator's commands that run beside it.
 //!
-//! Guarantees: a fault that destroys a replica for good is injected only while every other replica is intact, so
-//! flushed data always exists somewhere; every fault heals after its time, and all heal when the faults end. Must not
-//! know: how the cluster reacts.
+//! Guarantees: a fault that destroys a replica for good is injected only while every other replica is intact, and
+//! scattered damage spares a replica of each block, so flushed data always exists somewhere; every fault heals after
+//! its time, and all heal when the faults end. Must not know: how the cluster reacts.
 
 pub mod corruption;
 pub mod disk_changes;
@@ -20,6 +20,7 @@ pub mod provisioning;
 pub mod raft;
 pub mod replica_damage;
 pub mod scale_out;
+mod scattered_damage;
 pub mod sickness;
 pub mod stale_requests;
 pub mod triggers;

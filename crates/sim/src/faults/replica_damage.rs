@@ -4,7 +4,7 @@
 //! Guarantees: each block keeps an intact replica on a running node; damage is repaired or the disk is replaced; a run
 //! without these faults draws nothing here.
 
-use super::corruption;
+use super::{corruption, scattered_damage};
 use crate::cluster::Cluster;
 use crate::cluster::node::{SimNode, chunks, process};
 use crate::world::{MS, World};
@@ -44,6 +44,8 @@ pub enum Damage {
     Forgets { ms: u64 },
     /// A node ends when this has happened to a chunk file, and what its checkpoint does next has not.
     WithinCheckpoint { node: u64, when: Fate, killed: bool, back_ms: u64 },
+    /// Blocks and pages of hashes go bad on all replicas. Faults with the same `layout` spare the same replica of each block.
+    Scattered { layout: u64, choice: u64 },
 }
 
 /// Files and what is in them.
@@ -73,6 +75,7 @@ pub(super) fn inject(world: &mut World, damage: Damage) {
             }
             process::restart_later(world, id, back_ms);
         }
+        Damage::Scattered { layout, choice } => scattered_damage::inject(world, layout, choice),
         Damage::Forgets { ms } => forget_writes(world, ms),
         Damage::Restart | Damage::Trailers | Damage::OtherAway { .. } => {
             let Some(parts) = roles(&world.cluster).filter(|parts| !world.cluster.is_damaged(parts.primary)) else {

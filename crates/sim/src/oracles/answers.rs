@@ -168,8 +168,10 @@ fn check_successful_answer(
     reply: &DataReply,
 ) -> Result<(), String> {
     let Some(process) = cluster.process(shard.node()) else { return Ok(()) };
+    // A scrub takes a block from any member, for it knows the hash that the block must have.
+    let repairs = matches!(body, DataRequest::Read(read) if read.session == REPAIR_SESSION);
     // A primary that knows of a move answers nothing any more (design 4.3). What it put out before it knew is out.
-    if process.moved_away.contains(&pg) {
+    if process.moved_away.contains(&pg) && !repairs {
         return Err(format!("answered a {} although it knew that another takes over", body.name()));
     }
     // It has waited for the map that the request names (design 4.2).
@@ -182,8 +184,6 @@ fn check_successful_answer(
         body.bare(),
         DataRequest::Read(_) | DataRequest::Table(_) | DataRequest::ObjectExtent { .. } | DataRequest::Presence { .. }
     );
-    // A scrub takes a block from any member, for it knows the hash that the block must have.
-    let repairs = matches!(body, DataRequest::Read(read) if read.session == REPAIR_SESSION);
     if reads && !repairs && mix.batch_us == 0 && !shard.holds_lease() {
         return Err(format!("answered a {} without a lease", body.name()));
     }

@@ -1,7 +1,7 @@
 //! The checks at the end of a run, when the cluster is healthy and idle.
 
 use super::leaks::{LEFTOVERS_GO_WITHIN, check_no_empty_files};
-use super::{answers, contents, feature_levels, leaks, liveness, snapshots};
+use super::{answers, contents, feature_levels, leaks, liveness, repairs, snapshots};
 use crate::cluster::node::{CLUSTER, process};
 use crate::cluster::raft_writes;
 use crate::failure::Oracle;
@@ -30,8 +30,11 @@ pub fn check_healed_cluster(world: &mut World) {
     if let Err((oracle, what)) = world.oracles.history.check(&world.cluster) {
         return world.report.fail(oracle, what);
     }
+    if world.mix.scatters_damage {
+        repairs::await_all_repaired(world);
+    }
     // The last acknowledgement of a secondary may still be in flight. A damaged replica may be detected only now: then it
-    // leaves the set and is resynced.
+    // is rewritten, or leaves the set and is resynced.
     let patience = if world.cluster.damaged_nodes().is_empty() { 5 * SECOND } else { 30 * SECOND };
     let by = world.now() + patience;
     let mut verdict = Ok(());

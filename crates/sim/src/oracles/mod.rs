@@ -27,6 +27,7 @@ pub mod progress;
 pub mod recovery;
 pub mod redundancy;
 pub mod registrations;
+pub mod repairs;
 pub mod replication;
 pub mod sessions;
 pub mod size_caps;

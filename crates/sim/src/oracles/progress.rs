@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use weft_history::End as Ended;
 use weft_proto::replication::{Envelope, Message};
 use weft_types::map::MemberState;
-use weft_types::{DiskId, Epoch, LogPosition, NodeId, PgId};
+use weft_types::{DiskId, Epoch, FeatureLevel, LogPosition, Member, NodeId, PgId};
 
 /// An undisturbed resync ends within this time, in scenarios that check it: a stalled resync restarts after five
 /// seconds, and there are only a few megabytes to copy.
@@ -71,11 +71,17 @@ impl Progress {
         }
     }
 
-    /// Records a request for blocks that reaches an incomplete replica.
+    /// Records a request for blocks that reaches an incomplete replica, unless it may answer (design 5.15): the primary asks for a
+    /// block of any age, which it can verify, or the replica has yet to hear that it is in sync.
     pub fn record_received(&mut self, cluster: &Cluster, envelope: &Envelope) {
-        if let Message::FetchBlocks { epoch, repair, .. } = &envelope.message
+        if let Message::FetchBlocks { epoch, repair, at_least, .. } = &envelope.message
             && let Some(lacked) = complete_to(cluster, envelope.to, envelope.pg)
         {
+            let record = cluster.map().pgs.iter().find(|record| record.pg == envelope.pg);
+            let is_in_sync = record.and_then(|record| record.member(envelope.to)).is_some_and(Member::is_in_sync);
+            if cluster.feature_level() >= FeatureLevel::REWRITES && (*at_least == LogPosition::ZERO || is_in_sync) {
+                return;
+            }
             self.asked.insert((envelope.pg, envelope.to, *epoch, *repair), lacked);
         }
     }
@@ -105,7 +111,7 @@ impl Progress {
         let mut short: BTreeMap<PgId, bool> = BTreeMap::new();
         for (facts, record) in maps.iter().flat_map(|(facts, map)| map.pgs.iter().map(move |record| (facts, record))) {
             let leads = record.primary_member().is_some_and(|member| member.node == node && facts.has(member.disk));
-            let is_short = record.boxes_with(weft_types::Member::is_level) < usize::from(record.min_in_sync);
+            let is_short = record.boxes_with(Member::is_level) < usize::from(record.min_in_sync);
             *short.entry(record.pg).or_default() |= leads && is_short;
         }
         for (pg, is_short) in short {

@@ -170,6 +170,8 @@ scenarios! {
     withdrawal: Script::Targeted(repairs::withdrawal) => ["backups that lose trailers", "members removed"];
     forgetful_disk: Script::Targeted(repairs::forgetful_disk) => ["files set back", "bits of registers flipped"];
     made_anew: Script::Targeted(repairs::made_anew) => ["processes killed within a checkpoint"];
+    scattered_damage: Script::Targeted(repairs::scattered_damage)
+        => ["scattered bad blocks", "groups that lose hashes on all replicas", "chunks rewritten", "damaged disks that were whole again"];
     missed_write: Script::Targeted(rest::missed_write)
         => ["processes killed whose journal misses a write", "disks that did not open"];
     short_journal: Script::Targeted(rest::short_journal) => ["slow disks", "turns with the journal nearly full"];

@@ -84,6 +84,8 @@ pub struct Mix {
     pub files_only_are_cut: bool,
     /// Nothing goes wrong beside the scenario that is played, except what goes with files.
     pub alone: bool,
+    /// All replicas are damaged, and have to be whole in the end. That needs disks with slots from the start.
+    pub scatters_damage: bool,
     /// A sync of a directory makes no names of others durable.
     pub names_apart: bool,
     /// A member that can be copied to has to be copied to, and reads to go on meanwhile, in bounded time.
@@ -220,6 +222,7 @@ pub(super) fn draw_mix(random: &mut Random) -> Mix {
         short_changes: false,
         whole_discards: false,
         alone: false,
+        scatters_damage: false,
         names_apart: false,
         watch_copies: false,
         watch_writes: false,

@@ -77,6 +77,12 @@ impl Plan {
             // The bound is that of one fault, so no activity may add another.
             features = features.narrowed(&[Feature::Fairness, Feature::Slots, Feature::Conversions], Feature::Sickness);
         }
+        if mix.scatters_damage {
+            // No activity may take away the replica that has the good copy of a block.
+            let kept =
+                [Feature::Witness, Feature::Shards, Feature::Fairness, Feature::Snapshots, Feature::SharedFlushes];
+            features = features.narrowed(&kept, Feature::Slots);
+        }
         let mut plan = Self { scenario, features, mix, faults };
         plan.apply_settings(seed);
         plan.add_workloads(seed);

@@ -645,6 +645,7 @@ fn event_reported(world: &mut World, id: NodeId, text: &str) {
         world.report.fail(Oracle::Integrity, format!("node {id}, although no disk was damaged: {text}"));
     }
     for (part, name) in [
+        ("had lost hashes", "chunks rewritten"),
         ("was repaired", "blocks repaired by the scrub"),
         ("was not repaired", "blocks that could not be repaired"),
         ("repaired", "blocks repaired"),

@@ -62,3 +62,23 @@ pub fn made_anew(random: &mut Random, mix: &mut Mix) -> Told {
         Fault::Damage(Damage::WithinCheckpoint { node, when, killed, back_ms: 300 + random.below(600) })
     })
 }
+
+/// Blocks and pages of hashes go bad on all replicas, again and again. A node that restarts forgets the pages that it had in memory.
+pub fn scattered_damage(random: &mut Random, mix: &mut Mix) -> Told {
+    by_itself(mix);
+    (mix.scatters_damage, mix.registers_only, mix.groups) = (true, true, 1 + random.below(2) as u16);
+    (mix.clients, mix.threads, mix.readers, mix.think_ms) = (2, 3, 1, 20);
+    (mix.churn_percent, mix.churn_objects, mix.cold_disks) = (60, 6, random.chance(40));
+    (mix.open_chunks, mix.scrub_bytes_per_second, mix.faulty_ns) = (1, 1 << 20, 10 * SECOND);
+    let (layout, mut faults) = (random.next_u64(), Vec::new());
+    for round in 1..=3 {
+        let at = round * 3 * SECOND;
+        faults.push((at, Fault::Damage(Damage::Scattered { layout, choice: random.next_u64() })));
+        faults.push((at + random.below(SECOND), Fault::MovePrimary { choice: random.next_u64() }));
+        if random.chance(60) {
+            let restart = Fault::Crash { node: 1 + random.below(3), parent: true, back_ms: 20 };
+            faults.push((at + random.below(SECOND), restart));
+        }
+    }
+    faults
+}
