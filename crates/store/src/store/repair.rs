@@ -59,6 +59,12 @@ impl<D: Disk> Store<D> {
         self.repaired.is_waiting()
     }
 
+    /// Whether a crash would lose good copies, also those of a checkpoint that runs.
+    #[must_use]
+    pub fn has_repairs_in_memory(&self) -> bool {
+        !self.repaired.is_empty()
+    }
+
     /// Writes the block to the page cache, or holds it for the next checkpoint. It reads nothing after [`Self::has_hashes`].
     ///
     /// # Errors
