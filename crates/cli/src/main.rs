@@ -112,6 +112,9 @@ enum Command {
     Top(commands::top::TopArguments),
     /// Serve a status page, metrics and health over HTTP, and send alarms
     Monitor(commands::monitor::MonitorArguments),
+    /// List and copy the files on disks whose cluster is gone; changes no disk
+    #[command(subcommand)]
+    Salvage(commands::salvage::SalvageCommand),
     /// Look inside a disk; changes nothing
     #[command(subcommand)]
     Debug(commands::debug::DebugCommand),
@@ -167,6 +170,7 @@ fn run(line: &CommandLine) -> Outcome {
         Command::Events(arguments) => commands::events::run(context, arguments),
         Command::Top(arguments) => commands::top::run(context, arguments),
         Command::Monitor(arguments) => commands::monitor::run(context, arguments),
+        Command::Salvage(command) => commands::salvage::run(context, command),
         Command::Debug(command) => commands::debug::run(context, command),
         Command::Manual(arguments) => commands::manual::run(arguments, CommandLine::command()),
     }

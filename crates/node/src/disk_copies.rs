@@ -6,13 +6,15 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use weft_files::Readers;
 use weft_meta::recovery::saved_map;
+use weft_meta::{MemoryView, read};
 use weft_proto::check::SavedMap;
 use weft_types::codec::{decode, encode};
+use weft_types::map::ClusterMap;
 use weft_types::{ClusterId, MapVersion};
 
 const MAP_FILE: &str = "cluster-map";
@@ -36,11 +38,15 @@ pub(crate) fn write_map(disk: &Path, map: &SavedMap) -> io::Result<()> {
 
 /// `None` when the disk has none of this cluster that can be read.
 pub(crate) fn read_map(disk: &Path, cluster: ClusterId) -> Option<(MapVersion, SavedMap)> {
+    read_map_of(disk, Some(cluster))
+}
+
+fn read_map_of(disk: &Path, cluster: Option<ClusterId>) -> Option<(MapVersion, SavedMap)> {
     let path = disk.join(MAP_FILE);
     let parse = |bytes: Vec<u8>| {
         let (hash, body) = bytes.strip_prefix(MAP_MAGIC)?.split_first_chunk::<32>()?;
         let map: SavedMap = (blake3::hash(body) == *hash).then(|| decode(body).ok())??;
-        let (_, version) = saved_map::describe(&map).filter(|(of, _)| *of == cluster)?;
+        let (_, version) = saved_map::describe(&map).filter(|(of, _)| cluster.is_none_or(|cluster| *of == cluster))?;
         Some((version, map))
     };
     let found = match fs::read(&path) {
@@ -97,12 +103,66 @@ pub fn newer_copy(disks: impl Iterator<Item = PathBuf>, than: &Path) -> Option<P
     (time > limit).then(|| disk.join(COPY_FILE))
 }
 
+/// The newest metadata and the newest map that a set of disks has.
+#[derive(Default)]
+pub struct SavedMetadata {
+    /// Empty without a source.
+    pub view: MemoryView,
+    /// With when it was written, in seconds since 1970.
+    pub source: Option<(PathBuf, i64)>,
+    pub map: Option<ClusterMap>,
+    /// Why copies were passed over.
+    pub troubles: Vec<String>,
+}
+
+impl SavedMetadata {
+    /// `named` takes the place of the disks' own copies.
+    ///
+    /// # Errors
+    /// When `named` cannot be read, or is of another cluster.
+    pub fn read(disks: &[PathBuf], named: Option<&Path>, cluster: Option<ClusterId>) -> Result<Self, String> {
+        let load = |path: &Path| {
+            let (applied, view) = weft_raft::read_saved(path)?;
+            match read::cluster_map(&view, None).map_err(|error| error.to_string())? {
+                map if cluster.is_some_and(|cluster| cluster != map.cluster) => {
+                    Err(format!("these are the metadata of cluster {}, to which the disks do not belong", map.cluster))
+                }
+                map => Ok(((map.version, applied), view, map)),
+            }
+        };
+        let own = disks.iter().flat_map(|disk| [COPY_FILE, FORMER_COPY_FILE].map(|name| disk.join(name)));
+        let paths = named.map_or_else(|| own.filter(|path| path.exists()).collect(), |path| vec![path.to_owned()]);
+        let (mut saved, mut newest) = (Self::default(), None);
+        for path in paths {
+            match load(&path).map_err(|why: String| format!("{}: {why}", path.display())) {
+                Err(why) if named.is_some() => return Err(why),
+                Err(why) => saved.troubles.push(why),
+                Ok((age, ..)) if newest >= Some(age) => {}
+                Ok((age, view, map)) => {
+                    let written_seconds = fs::metadata(&path).map_or(0, |found| found.mtime());
+                    (newest, saved.view, saved.map) = (Some(age), view, Some(map));
+                    saved.source = Some((path, written_seconds));
+                }
+            }
+        }
+        let of_disks = disks.iter().filter_map(|disk| {
+            let mut view = MemoryView::new();
+            view.write(
+                read_map_of(disk, cluster)?.1.records.into_iter().map(|(key, value)| (key, Some(value))).collect(),
+            );
+            read::cluster_map(&view, None).ok()
+        });
+        saved.map = of_disks.chain(saved.map.take()).max_by_key(|map| map.version);
+        Ok(saved)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt;
     use weft_meta::command::NewNode;
-    use weft_meta::{Command, MemoryView, Stamped};
+    use weft_meta::{Command, Stamped};
 
     #[test]
     fn a_map_is_written_only_to_a_disk_and_is_read_only_whole_and_by_its_cluster() {

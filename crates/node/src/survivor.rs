@@ -3,12 +3,12 @@
 //! Guarantees: the store that the node has is not touched until another one is complete beside it; the two change places in one step, and the
 //! former stays. Must not know: how people name nodes.
 
-use crate::disk_copies;
-use crate::identity::{IdentityError, NodeIdentity, load_credentials};
+use crate::identity::{IdentityError, NodeIdentity, credentials_file, load_credentials};
 use crate::known::is_trusted;
 use crate::place::Place;
 use crate::preflight::{PreflightError, check_stopped};
 use crate::setup::{Nobody, block_on, is_empty, lead};
+use crate::{disk_copies, lost_identity};
 use rustix::fs::{CWD, RenameFlags, renameat_with, syncfs};
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -21,6 +21,7 @@ use weft_meta::recovery::Step;
 use weft_meta::{Command, CommandReply, read};
 use weft_proto::admin::Event;
 use weft_raft::{GroupConfig, GroupError, MetaGroup, OpenError, copy_as_only_voter, restore_as_only_voter};
+use weft_transport::Credentials;
 use weft_types::map::{ClusterMap, NodeRecord, NodeState};
 use weft_types::{ClusterId, NodeId};
 
@@ -57,6 +58,8 @@ pub struct Known {
     pub last_event: Option<Event>,
     /// A disk of the node has the newest map that it had applied.
     pub has_saved_map: bool,
+    /// It gets a new identity, with which no node that still runs would talk to it.
+    pub has_lost_identity: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -95,14 +98,19 @@ pub fn go_on(
     basis: Basis<'_>,
     choose: impl FnOnce(&Known) -> Option<BTreeSet<NodeId>>,
 ) -> Result<Outcome, SurvivorError> {
-    let identity = NodeIdentity::load(&place.layout)?;
+    let (identity, has_lost_identity) = match (NodeIdentity::load(&place.layout), basis) {
+        (Err(IdentityError::Absent(_)), Basis::Saved(path)) => {
+            (lost_identity::of_disks(place, path).map_err(SurvivorError::Refused)?, true)
+        }
+        (loaded, _) => (loaded?, false),
+    };
     check_stopped(place)?;
     let store = place.layout.directory().join(FORMER_STORE);
     if store.exists() {
         return Err(SurvivorError::FormerStoreThere(store));
     }
     weft_files::make_directory(&store, Readers::OwnerOnly).map_err(at(&store))?;
-    let exchanged = make(place, &identity, &store, basis, choose).and_then(|chosen| {
+    let exchanged = make(place, (&identity, has_lost_identity), &store, basis, choose).and_then(|chosen| {
         if chosen {
             exchange(&place.layout.raft(), &store).map_err(at(&store))?;
         }
@@ -118,6 +126,10 @@ pub fn go_on(
     if let Err(source) = File::open(&path).and_then(|directory| directory.sync_all()) {
         return Err(SurvivorError::NotDurable { path, source });
     }
+    if has_lost_identity {
+        // Last, so that the command can be repeated until the node is whole.
+        identity.save(&place.layout)?;
+    }
     let had_none = is_empty(&store).is_ok_and(|empty| empty) && std::fs::remove_dir(&store).is_ok();
     Ok(Outcome::GoesOn { former: (!had_none).then_some(store) })
 }
@@ -125,7 +137,7 @@ pub fn go_on(
 /// Whether it was to be.
 fn make(
     place: &Place,
-    identity: &NodeIdentity,
+    (identity, has_lost_identity): (&NodeIdentity, bool),
     store: &Path,
     basis: Basis<'_>,
     choose: impl FnOnce(&Known) -> Option<BTreeSet<NodeId>>,
@@ -140,7 +152,7 @@ fn make(
     let config = GroupConfig::new(begins_in.clone(), identity.cluster, identity.node)?;
     let run = async {
         let group = MetaGroup::open(config, Arc::new(Nobody)).await?;
-        let done = commit(&group, place, identity, basis, choose).await;
+        let done = commit(&group, place, (identity, has_lost_identity), basis, choose).await;
         let begun = match done {
             Ok(true) => group.begin_history(store, identity.cluster, address).map_err(SurvivorError::from),
             _ => Ok(()),
@@ -158,7 +170,7 @@ fn make(
 async fn commit(
     group: &MetaGroup,
     place: &Place,
-    identity: &NodeIdentity,
+    (identity, has_lost_identity): (&NodeIdentity, bool),
     basis: Basis<'_>,
     choose: impl FnOnce(&Known) -> Option<BTreeSet<NodeId>>,
 ) -> Result<bool, SurvivorError> {
@@ -177,19 +189,31 @@ async fn commit(
     let has_saved_map = saved.is_some();
     propose(group, Command::Recovery(Step::Prepare { last_incarnation: identity.incarnation, saved })).await?;
     let map = map()?;
-    check_member(place, identity, &map)?;
-    let known = Known { node: identity.node, nodes: map.nodes, last_event, has_saved_map };
+    let (credentials, key_changes) = if has_lost_identity {
+        group.read(|view| lost_identity::issue(view, identity)).map_err(SurvivorError::Refused)?
+    } else {
+        (load_credentials(&place.layout, identity)?, Vec::new())
+    };
+    check_member(&credentials, identity, &map)?;
+    let known = Known { node: identity.node, nodes: map.nodes, last_event, has_saved_map, has_lost_identity };
     let Some(gone) = choose(&known) else { return Ok(false) };
     let command = match basis {
         Basis::OwnStore => Command::GoOnWithout { gone },
         Basis::Saved(_) => Command::GoOnFromSaved { gone },
     };
-    propose(group, command).await.map(|()| true)
+    for command in [command].into_iter().chain(key_changes) {
+        propose(group, command).await?;
+    }
+    if has_lost_identity {
+        let (directory, path) = (place.layout.identity(), credentials_file(&place.layout));
+        weft_files::make_directory(&directory, Readers::OwnerOnly).map_err(at(&directory))?;
+        credentials.save(&path).map_err(|error| at(&path)(io::Error::other(error.to_string())))?;
+    }
+    Ok(true)
 }
 
 /// A cluster that would refuse its only voter is of no use.
-fn check_member(place: &Place, identity: &NodeIdentity, map: &ClusterMap) -> Result<(), SurvivorError> {
-    let credentials = load_credentials(&place.layout, identity)?;
+fn check_member(credentials: &Credentials, identity: &NodeIdentity, map: &ClusterMap) -> Result<(), SurvivorError> {
     let why = if !map.nodes.iter().any(|node| node.id == identity.node && node.state != NodeState::Removed) {
         "do not have this node"
     } else if !credentials.authority_ids().first().is_none_or(|issuer| is_trusted(&map.authorities, *issuer)) {

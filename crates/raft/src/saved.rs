@@ -8,6 +8,7 @@ use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
 use std::time::Duration;
+use weft_meta::MemoryView;
 
 const PIECE_BYTES: u64 = 1 << 20;
 /// For a disk that writes a gigabyte while guests use it.
@@ -86,6 +87,21 @@ pub fn check_saved(file: &File) -> Result<(), String> {
         let mut reader = SnapshotReader::open(file)?;
         while reader.next_pair()?.is_some() {}
         Ok(())
+    };
+    read().map_err(|error: SnapshotError| error.to_string())
+}
+
+/// A saved state in memory, with the number of the last entry that it has.
+///
+/// # Errors
+/// What is wrong with it.
+pub fn read_saved(path: &Path) -> Result<(u64, MemoryView), String> {
+    let read = || {
+        let (mut reader, mut view) = (SnapshotReader::open(File::open(path)?)?, MemoryView::new());
+        while let Some((key, value)) = reader.next_pair()? {
+            view.write(vec![(key, Some(value))]);
+        }
+        Ok((reader.meta().last_log_id.map_or(0, |last| last.index), view))
     };
     read().map_err(|error: SnapshotError| error.to_string())
 }

@@ -41,6 +41,7 @@ mod replica_count;
 pub mod replicate;
 pub mod repository;
 pub mod rollout;
+pub mod salvage;
 pub mod schedule;
 mod scrub;
 pub mod secret;

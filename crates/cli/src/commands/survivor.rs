@@ -15,6 +15,7 @@ use weft_node::place::Place;
 use weft_node::survivor::{self, Basis, Known};
 use weft_proto::admin::{AdminReply, AdminRequest};
 use weft_types::NodeId;
+use weft_types::map::NodeState;
 
 /// For an answer of the cluster that is believed to be gone.
 const LOOK: Duration = Duration::from_secs(3);
@@ -128,19 +129,22 @@ fn choose(
              copy of the old cluster";
     }
     if consent.dry_run {
-        check_no_leader(place)?;
+        check_no_leader(place, known)?;
     }
     if consent.decide(context, &what)? == Decision::OnlySay {
         return Ok(None);
     }
-    check_no_leader(place)?;
+    check_no_leader(place, known)?;
     for warning in &warnings {
         crate::output::tell(warning);
     }
     Ok(Some(nodes.iter().map(|node| node.id).collect()))
 }
 
-fn check_no_leader(place: &Place) -> Outcome {
+fn check_no_leader(place: &Place, known: &Known) -> Outcome {
+    if known.has_lost_identity {
+        return Ok(());
+    }
     // The state is being read on a runtime, on which nobody may wait for another one.
     let asked = std::thread::scope(|scope| scope.spawn(|| leader(place)).join());
     let leader =
@@ -155,7 +159,16 @@ fn warnings(place: &Place, known: &Known, basis: Basis<'_>) -> Vec<String> {
     let newer = newer.map(|newer| format!("{} is a newer copy, and a recovery from it loses less", newer.display()));
     let no_map = "No disk of this node has a saved map: unless another node has one, the data of volumes that were made after the \
                   backup are deleted, and identities that were revoked after it work again";
-    newer.into_iter().chain((!known.has_saved_map).then(|| no_map.to_owned())).collect()
+    let others = known.nodes.iter().filter(|node| node.id != known.node && node.state != NodeState::Removed);
+    let others: Vec<&str> = others.map(|node| node.name.as_str()).collect();
+    let new_identity = known.has_lost_identity.then(|| {
+        let made = "This directory has no identity, so the node of its disks gets a new one; `weft cluster admin` then makes an administrator's";
+        if others.is_empty() {
+            return made.to_owned();
+        }
+        format!("{made}. It cannot ask whether {} still run: make sure that they do not", others.join(", "))
+    });
+    newer.into_iter().chain((!known.has_saved_map).then(|| no_map.to_owned())).chain(new_identity).collect()
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use crate::view::{StateError, View};
 use crate::{codec, keys};
 use std::collections::{BTreeMap, BTreeSet};
 use weft_proto::check::{HeldObject, Holdings};
-use weft_types::{FileKind, InodeNumber, LayerNumber, ObjectId, VolumeId};
+use weft_types::{FeatureLevel, FileKind, InodeNumber, LayerNumber, MapVersion, ObjectId, VolumeId};
 
 /// Objects or families that one step looks up.
 const LOOKUPS_PER_STEP: usize = 256;
@@ -73,8 +73,24 @@ impl Examination {
             has_tidy_marks: record.has_tidy_marks,
             knows_all_removals: record.has_witness && !survey.has_forgotten_removals,
         });
+        Ok(Self::after(loss, volume, survey))
+    }
+
+    /// Of saved metadata from which no cluster was recovered.
+    pub(super) fn of_saved(view: &dyn View, volume: VolumeId, survey: Survey) -> Result<Self, StateError> {
+        let loss = Loss {
+            // No note is of this recovery.
+            began: Some(MapVersion(u64::MAX)),
+            layer_offset: crate::layers::number_offset(view)?,
+            has_tidy_marks: crate::features::feature_level(view)? >= FeatureLevel::CHECKED_RECOVERY,
+            knows_all_removals: !survey.has_forgotten_removals,
+        };
+        Ok(Self::after(Some(loss), volume, survey))
+    }
+
+    fn after(loss: Option<Loss>, volume: VolumeId, survey: Survey) -> Self {
         let unclaimed = survey.objects.values().filter(|held| held.chunks > 0).map(|held| held.object).collect();
-        Ok(Self {
+        Self {
             judge: Judge { volume, survey, loss },
             inodes: Some(Pages::of(keys::inodes_of(volume))),
             unclaimed,
@@ -82,7 +98,7 @@ impl Examination {
             families: BTreeMap::new(),
             files: 0,
             repairs: Vec::new(),
-        })
+        }
     }
 
     /// Whether it is done. An object leaves its inode for a layer or a deletion and never the other way, so the inodes come first.

@@ -8,6 +8,7 @@
 //! | `examine` | comparing the files of a volume with what its groups hold |
 //! | `judge` | what follows from that for one file, or for one family of layers |
 //! | `repair` | carrying that out |
+//! | `salvage` | the same findings as a list of files, for disks without a cluster |
 //! | `notes` | listing and accepting the findings about files (`crate::findings`) |
 //!
 //! Guarantees: until a volume is checked it has no new session and none of its data are deleted, cut, pruned or folded; its groups get no
@@ -19,6 +20,7 @@ mod leap;
 pub mod notes;
 mod record;
 mod repair;
+pub mod salvage;
 pub mod saved_map;
 
 pub use crate::command::recovery::{Adoption, Attach, FileRepair, FoundLayer, Repair, Step};

@@ -4,6 +4,8 @@
 //! them from whichever copy has them. Guarantees: no frame that the state file reaches is overwritten with other bytes. Must not know: what an
 //! entry means.
 
+pub(super) mod salvage;
+
 use super::hash_pages::Page;
 use super::page_pool::{PagePool, PageQueue, runs_of};
 use crate::chunk_entry::{Catalog, ChunkBase, Chunks, PageNumber, chunks_after};

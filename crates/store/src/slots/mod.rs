@@ -29,6 +29,7 @@ pub(crate) use data_files::Blocks;
 pub(crate) use forgery::forge_block;
 pub(crate) use hash_pages::{Page, hash_in};
 pub(crate) use index::Index;
+pub(crate) use index::salvage::Chains as IndexChains;
 pub(crate) use punch_queue::Reach;
 pub(crate) use reading::{PagedHashes, SlotFiles};
 pub(crate) use transaction::Committed;

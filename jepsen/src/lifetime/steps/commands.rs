@@ -93,6 +93,17 @@ pub fn data_threads(turn: &mut Turn<'_>) -> Outcome {
     in_maintenance(turn, &node, change, Machine::start)
 }
 
+/// No step damages data on a disk, so a warning means that the salvage misreads what a long life has left there.
+pub fn salvage(turn: &mut Turn<'_>) -> Outcome {
+    let node = turn.victim()?;
+    let read_disk = |machine: &mut Machine| {
+        machine.stop()?;
+        let said = turn.cluster.run(&mut machine.weft(&["salvage", "list", "--disk", &machine.data_path()])?)?.said();
+        if said.contains("weft: ") || !said.contains(VOLUME) { Err(Check::Data.violated(said)) } else { Ok(()) }
+    };
+    in_maintenance(turn, &node, read_disk, Machine::start)
+}
+
 /// As docs/UPGRADE.md has it. A node that joins meanwhile gets the new release.
 pub fn upgrade(turn: &mut Turn<'_>) -> Outcome {
     let (cluster, weft) = (turn.cluster, &turn.life.weft);

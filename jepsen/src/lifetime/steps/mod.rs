@@ -84,6 +84,7 @@ pub static ALL: &[Step] = &[
     step("gateway", Command, gateway::serve, "an NBD service is created, moved, failed over and deleted"),
     step("scrub", Command, commands::scrub, "the volume is scrubbed, and no replica differs"),
     step("data-threads", Command, commands::data_threads, "a node restarts with another number of data threads"),
+    step("salvage", Command, commands::salvage, "the disk of a stopped node is read without the cluster, and shows no damage"),
     step("classes", Command, provisioning::classes, "disks are labelled, and the volume prefers, then requires, a class"),
     step("quota", Command, provisioning::quota, "the volume gets a quota, which refuses a large image"),
     step("trash", Command, trash::undelete, "the volume gets a trash, and an image is deleted and undeleted"),

@@ -66,6 +66,7 @@ mod rebuild_without_space;
 mod replaced_files;
 mod replica_count;
 mod restored_metadata;
+mod salvage;
 mod scrub;
 mod second_site;
 mod seeks;

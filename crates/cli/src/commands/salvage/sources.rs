@@ -1,0 +1,148 @@
+//! Opens the disks and the metadata that a salvage reads, and finds files by their names.
+//!
+//! Guarantees: all disks are of one cluster, and no node has or gets one of them while it is read.
+
+use super::SourceArguments;
+use indicatif::{ProgressBar, ProgressFinish};
+use rustix::fs::{FlockOperation, flock};
+use std::ffi::OsStr;
+use std::fs::File;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Component, Path, PathBuf};
+use weft_command::{Failure, Outcome, While};
+use weft_meta::MemoryView;
+use weft_node::disk_copies::SavedMetadata;
+use weft_salvage::{SavedFile, Volume};
+use weft_store::RealDisk;
+use weft_store::salvage::{Hints, SalvagedDisk};
+
+pub struct Sources {
+    pub paths: Vec<PathBuf>,
+    pub disks: Vec<SalvagedDisk<RealDisk>>,
+    /// When each disk was last written to.
+    pub written_seconds: Vec<Option<i64>>,
+    pub metadata: SavedMetadata,
+    _locks: Vec<File>,
+}
+
+/// The files of a volume that a name means.
+pub struct Selection<'s> {
+    pub volume: Volume<'s, RealDisk>,
+    pub files: Vec<SavedFile>,
+}
+
+impl Sources {
+    pub fn open(arguments: &SourceArguments) -> Outcome<Self> {
+        let paths = arguments.disks.clone();
+        let open = |path: &PathBuf| {
+            std::fs::read_dir(path).and_then(|_| RealDisk::new(path)).map_err(|error| {
+                Failure::input(format!(
+                    "could not open {}: {error}; name the directory of a disk, as root",
+                    path.display()
+                ))
+            })
+        };
+        let directories = paths.iter().map(open).collect::<Outcome<Vec<_>>>()?;
+        arguments.journals.iter().try_for_each(|path| open(path).map(drop))?;
+        let locks = paths.iter().filter_map(|path| lock(path).transpose()).collect::<Outcome<_>>()?;
+        let clusters = directories
+            .iter()
+            .zip(&paths)
+            .filter_map(|(it, path)| Some((weft_store::identity_of(it).ok()?.cluster, path)));
+        let first = clusters.clone().next();
+        if let Some(((_, one), (_, other))) =
+            first.and_then(|first| Some((first, clusters.clone().find(|it| it.0 != first.0)?)))
+        {
+            let (one, other) = (one.display(), other.display());
+            return Err(Failure::input(format!(
+                "{one} and {other} are disks of different clusters: name those of one"
+            )));
+        }
+        let metadata = SavedMetadata::read(&paths, arguments.metadata.as_deref(), first.map(|(cluster, _)| cluster))
+            .map_err(Failure::input)?;
+        let hints = Hints {
+            chunk_sizes: metadata.map.iter().flat_map(|map| &map.volumes).map(|it| (it.id, it.chunk_size)).collect(),
+            journal_directories: arguments.journals.iter().map(|path| path.to_string_lossy().into_owned()).collect(),
+            ..Hints::default()
+        };
+        let spinner = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
+        spinner.enable_steady_tick(std::time::Duration::from_millis(200));
+        let mut disks = Vec::new();
+        for (directory, path) in directories.iter().zip(&paths) {
+            spinner.set_message(format!("reading the journal and the index of {}", path.display()));
+            disks.push(SalvagedDisk::open(directory, &hints).ok_or_else(|| no_disk(path))?);
+        }
+        drop(spinner);
+        for (disk, path) in disks.iter().zip(&paths) {
+            disk.troubles.iter().for_each(|trouble| eprintln!("weft: warning: {}: {trouble}", path.display()));
+        }
+        metadata.troubles.iter().for_each(|trouble| eprintln!("weft: warning: {trouble}"));
+        let written_seconds = paths.iter().map(|path| written_seconds(path)).collect();
+        Ok(Self { paths, disks, written_seconds, metadata, _locks: locks })
+    }
+
+    /// Without a name, all volumes.
+    pub fn select(&self, name: Option<&Path>) -> Outcome<Vec<Selection<'_>>> {
+        let mut parts = name.iter().flat_map(|name| name.components()).filter(|it| matches!(it, Component::Normal(_)));
+        let (wanted, below): (_, PathBuf) = (parts.next().map(Component::as_os_str), parts.collect());
+        let mut selections = Vec::new();
+        for volume in Volume::all(&self.disks, self.metadata.map.as_ref()) {
+            if wanted.is_some_and(|wanted| wanted != OsStr::new(&name_of(&volume))) {
+                continue;
+            }
+            let mut files = volume.files(&self.metadata.view).or_else(|error| {
+                eprintln!("weft: warning: the files of volume {} are listed by number: {error}", name_of(&volume));
+                volume.files(&MemoryView::new()).doing("list the objects")
+            })?;
+            files.retain(|file| path_of(file).starts_with(&below));
+            selections
+                .extend((!files.is_empty() || below.as_os_str().is_empty()).then_some(Selection { volume, files }));
+        }
+        match name {
+            Some(name) if selections.is_empty() => Err(Failure::input(format!(
+                "these disks have no {}: `weft salvage list` with the same disks shows the names, which begin with the volume's",
+                name.display()
+            ))),
+            _ => Ok(selections),
+        }
+    }
+
+    /// The oldest of the disks that have the file. A write after that time would be on none of them.
+    pub fn as_of_seconds(&self, disks: impl Iterator<Item = usize>) -> Option<i64> {
+        let of_file = disks.filter_map(|disk| self.written_seconds[disk]).min();
+        of_file.or_else(|| self.written_seconds.iter().flatten().min().copied())
+    }
+}
+
+pub fn name_of(volume: &Volume<'_, RealDisk>) -> String {
+    volume.name.clone().filter(|name| !name.contains('/')).unwrap_or_else(|| format!("volume-{}", volume.id))
+}
+
+pub fn path_of(file: &SavedFile) -> &Path {
+    Path::new(OsStr::from_bytes(&file.path))
+}
+
+fn no_disk(path: &Path) -> Failure {
+    let inner = path.join("disks/0");
+    let advice =
+        if inner.is_dir() { format!("name {}", inner.display()) } else { "is its file system mounted?".to_owned() };
+    Failure::input(format!("{} holds no data disk of Weft: {advice}", path.display()))
+}
+
+fn lock(disk: &Path) -> Outcome<Option<File>> {
+    let Ok(file) = File::open(disk.join("lock")) else { return Ok(None) };
+    match flock(&file, FlockOperation::NonBlockingLockShared) {
+        Err(rustix::io::Errno::WOULDBLOCK) => Err(Failure::input(format!(
+            "a node is using {}, which changes while it is read: stop it with `systemctl stop weft`",
+            disk.display()
+        ))),
+        _ => Ok(Some(file)),
+    }
+}
+
+fn written_seconds(disk: &Path) -> Option<i64> {
+    let segments = std::fs::read_dir(disk.join("journal")).into_iter().flatten().flatten().map(|entry| entry.path());
+    let others = ["state", "cluster-map", "metadata.backup"].map(|name| disk.join(name));
+    segments.chain(others).filter_map(|path| Some(path.metadata().ok()?.mtime())).max()
+}

@@ -1,0 +1,193 @@
+//! Files come out of the disks of a cluster that is gone (docs/RECOVERY.md).
+
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, SystemTime};
+use weft_tests::cluster::{Cluster, pattern, wait_until};
+use weft_tests::host::Host;
+use weft_tests::program::{output, run, said, weft_binary};
+use weft_tests::random::{Random, noise};
+use weft_tests::refusal::refused;
+use weft_tests::snapshots::{Typist, overwrite};
+
+const STORED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/stored");
+/// A node renews its copy of the metadata once a minute.
+const COPY_PATIENCE: Duration = Duration::from_secs(150);
+const IMAGE_BYTES: usize = 20 << 20;
+const EXIT_FLAWED: i32 = 3;
+
+fn salvage(words: &[&str], disks: &[PathBuf]) -> Command {
+    let mut command = Command::new(weft_binary());
+    command.args(["--json", "salvage"]).args(words);
+    for disk in disks {
+        command.arg("--disk").arg(disk);
+    }
+    command
+}
+
+fn disk_of(cluster: &Cluster, node: u64) -> PathBuf {
+    cluster.data().join(format!("node-{node}/disks/0"))
+}
+
+fn wait_for_copies(cluster: &Cluster) {
+    let mark = format!("mark-{:?}", SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap());
+    fs::create_dir(cluster.mount().join(&mark)).unwrap();
+    wait_until("every disk to have the newest metadata", COPY_PATIENCE, || {
+        let copies = (1..=3).map(|node| fs::read(disk_of(cluster, node).join("metadata.backup")).unwrap_or_default());
+        copies.into_iter().all(|copy| copy.windows(mark.len()).any(|bytes| bytes == mark.as_bytes()))
+    });
+}
+
+/// Writes, truncates, clones and takes snapshots. Returns what each file holds.
+fn random_history(cluster: &Cluster, random: &mut Random) -> BTreeMap<String, Vec<u8>> {
+    let (typist, mount) = (Typist(cluster.data().to_owned()), cluster.mount());
+    fs::create_dir(mount.join("web")).unwrap();
+    let mut files = BTreeMap::from([("web/0".to_owned(), noise(0, IMAGE_BYTES))]);
+    fs::write(mount.join("web/0"), &files["web/0"]).unwrap();
+    for step in 1..=60 {
+        let live: Vec<String> = files.keys().filter(|name| name.starts_with("web/")).cloned().collect();
+        let (name, offset) = (&live[random.below(live.len())], random.below(IMAGE_BYTES - (1 << 20)));
+        match step % 15 {
+            5 => {
+                typist.ok(&format!("snapshot create vms/web s{step}"));
+                let frozen: Vec<_> =
+                    live.iter().map(|it| (format!(".snapshots/s{step}/{it}"), files[it].clone())).collect();
+                files.extend(frozen);
+            }
+            10 => {
+                let source = files.keys().nth(random.below(files.len())).unwrap().clone();
+                typist.ok(&format!("image clone vms/{source} vms/web/{step}"));
+                files.insert(format!("web/{step}"), files[&source].clone());
+            }
+            13 => {
+                let file = File::options().write(true).open(mount.join(name)).unwrap();
+                file.set_len(offset as u64).and_then(|()| file.set_len(IMAGE_BYTES as u64)).unwrap();
+                files.get_mut(name).unwrap()[offset..].fill(0);
+            }
+            _ => {
+                let bytes = noise(step, 1 + random.below(1 << 20));
+                overwrite(&mount.join(name), offset as u64, &bytes);
+                files.get_mut(name).unwrap()[offset..][..bytes.len()].copy_from_slice(&bytes);
+            }
+        }
+    }
+    files.keys().for_each(|name| File::open(mount.join(name)).unwrap().sync_all().unwrap());
+    files
+}
+
+fn damage(disk: &Path, random: &mut Random) {
+    let names = ["state", "superblock", "hashes", "index.a", "index.b", "data/1.0", "journal/0000"];
+    let path = disk.join(names[random.below(names.len())]);
+    let Ok(file) = File::options().write(true).open(&path) else { return };
+    if random.below(4) == 0 {
+        return fs::remove_file(path).unwrap();
+    }
+    let span = file.metadata().unwrap().len().min(if path.ends_with("1.0") { 64 << 20 } else { 256 << 10 });
+    (0..20).for_each(|_| file.write_all_at(b"damage", random.below(span as usize - 6) as u64).unwrap());
+}
+
+/// Whether any range was reported.
+fn check_copy(name: &str, expected: &[u8], disks: &[PathBuf], target: &Path) -> bool {
+    let ended = output(&mut salvage(&["copy", &format!("vms/{name}"), target.to_str().unwrap()], disks));
+    let mut copy = fs::read(target).unwrap_or_else(|_| panic!("{name}: {}", said(&ended)));
+    let ranges_path = target.with_extension("ranges");
+    let ranges = fs::read_to_string(&ranges_path).unwrap_or_default();
+    assert_eq!(ended.status.code(), Some(if ranges.is_empty() { 0 } else { EXIT_FLAWED }), "{name}: {}", said(&ended));
+    for line in ranges.lines().skip(1) {
+        let [offset, length] = [0, 1].map(|field| line.split(' ').nth(field).unwrap().parse::<usize>().unwrap());
+        copy[offset..offset + length].copy_from_slice(&expected[offset..offset + length]);
+    }
+    assert!(copy == expected, "{name} from {disks:?} has wrong bytes outside of\n{ranges}");
+    fs::remove_file(target).unwrap();
+    fs::remove_file(ranges_path).is_ok()
+}
+
+#[test]
+fn every_byte_of_images_snapshots_and_clones_from_damaged_disks_is_right_or_reported() {
+    let (mut cluster, mut random) = (Cluster::start(), Random::new(100));
+    let mut files = random_history(&cluster, &mut random);
+    wait_for_copies(&cluster);
+    let (disks, target) = ([1, 2, 3].map(|node| disk_of(&cluster, node)), cluster.files().join("salvaged"));
+    refused(&mut salvage(&["list"], &disks), &["a node is using", "systemctl stop weft"]);
+    // These are only in the journals.
+    overwrite(&cluster.mount().join("web/0"), 5000, &pattern(1, 0, 9000));
+    File::open(cluster.mount().join("web/0")).unwrap().sync_all().unwrap();
+    files.get_mut("web/0").unwrap()[5000..14_000].copy_from_slice(&pattern(1, 0, 9000));
+    cluster.kill_everything();
+
+    let listed: Value = serde_json::from_str(&run(&mut salvage(&["list"], &disks[..1]))).unwrap();
+    let names = listed["volumes"][0]["files"].as_array().unwrap().iter().map(|file| file["name"].as_str().unwrap());
+    assert_eq!(names.collect::<Vec<_>>(), files.keys().map(|name| format!("vms/{name}")).collect::<Vec<_>>());
+    for (name, expected) in &files {
+        assert!(!check_copy(name, expected, &disks[..1], &target), "{name} has flaws on a whole disk");
+    }
+    let within = disks[0].join("out");
+    refused(&mut salvage(&["copy", "vms/web/0", within.to_str().unwrap()], &disks), &["has to stay as it is"]);
+    refused(&mut salvage(&["copy", "vms/web/none", target.to_str().unwrap()], &disks), &["weft salvage list"]);
+
+    let mut were_flawed = Vec::new();
+    for _ in 0..12 {
+        damage(&disks[random.below(3)], &mut random);
+        let subset = 1 + random.below(7);
+        let chosen: Vec<PathBuf> = (0..3).filter(|at| subset >> at & 1 == 1).map(|at| disks[at].clone()).collect();
+        for _ in 0..3 {
+            let (name, expected) = files.iter().nth(random.below(files.len())).unwrap();
+            were_flawed.push(check_copy(name, expected, &chosen, &target));
+        }
+    }
+    assert!(were_flawed.contains(&true) && were_flawed.contains(&false), "{were_flawed:?}");
+}
+
+#[test]
+fn the_disks_of_every_earlier_format_give_their_images() {
+    for archive in fs::read_dir(STORED).unwrap().map(|entry| entry.unwrap().path()) {
+        let directory = tempfile::tempdir().unwrap();
+        let _ = run(Command::new("tar").arg("-C").arg(directory.path()).arg("-xJf").arg(&archive));
+        let (disk, out) = (directory.path().join("data/node-1/disks/0"), directory.path().join("out"));
+        // The early releases kept no metadata on their disks, so all are read by number.
+        ["metadata.backup", "cluster-map"].into_iter().for_each(|name| drop(fs::remove_file(disk.join(name))));
+        let mut copy = salvage(&["copy", "volume-1", out.to_str().unwrap()], &[disk]);
+        let flash = directory.path().join("data/flash");
+        let _ = run(copy.args(flash.exists().then(|| ["--journal".into(), flash]).into_iter().flatten()));
+        let objects: Vec<PathBuf> =
+            fs::read_dir(out.join("lost+found")).unwrap().map(|it| it.unwrap().path()).collect();
+        let small: Vec<_> = objects.iter().filter(|path| path.metadata().unwrap().len() < 1 << 26).collect();
+        let sums =
+            small.iter().find_map(|path| fs::read_to_string(path).ok().filter(|text| text.contains("/sparse\n")));
+        let found = run(Command::new("sha256sum").args(small));
+        let (sums, empty) = (sums.expect("SHA256SUMS"), "e3b0c44298fc1c14");
+        let wanted: Vec<&str> =
+            sums.lines().filter(|line| !line.ends_with("/sparse") && !line.starts_with(empty)).collect();
+        let lacking: Vec<_> = wanted.iter().filter(|line| !found.contains(&line[..64])).collect();
+        assert!(wanted.len() > 30 && lacking.is_empty(), "{}: {lacking:?}", archive.display());
+    }
+}
+
+#[test]
+fn one_data_disk_becomes_a_cluster_again() {
+    let cluster = Cluster::start();
+    fs::write(cluster.mount().join("image"), pattern(1, 0, IMAGE_BYTES)).unwrap();
+    File::open(cluster.mount().join("image")).unwrap().sync_all().unwrap();
+    wait_for_copies(&cluster);
+    (1..=3).for_each(|node| cluster.kill_node(node));
+    let directory = cluster.data().join("node-2");
+    ["identity", "raft"].into_iter().for_each(|name| fs::remove_dir_all(directory.join(name)).unwrap());
+    let backup = disk_of(&cluster, 2).join("metadata.backup");
+    let recover = |consent: &str| {
+        let mut command = cluster.weft(&["cluster", "recover", "--gone", "1", "--gone", "3", consent]);
+        run(command.arg("--dir").arg(&directory).arg("--backup").arg(&backup))
+    };
+    assert!(recover("--dry-run").contains("gets a new one") && !directory.join("identity").exists());
+    recover("--yes");
+    cluster.start_node(2);
+    wait_until("the volume to be checked", COPY_PATIENCE, || {
+        output(&mut cluster.weft(&["cluster", "check"])).status.success()
+    });
+    cluster.ok(&["volume", "set", "vms", "--replica", "1", "--yes"]);
+    let host = Host::another(&cluster, "mnt-after");
+    assert!(fs::read(host.mount().join("image")).unwrap() == pattern(1, 0, IMAGE_BYTES));
+}
