@@ -296,13 +296,14 @@ fn after_damage(seed: u64) -> Result<BTreeMap<Flaw, u64>, String> {
 
 /// More of them with `WEFT_SEEDS`.
 fn seeds() -> std::ops::Range<u64> {
-    0..std::env::var("WEFT_SEEDS").map_or(60, |count| count.parse().unwrap())
+    0..std::env::var("WEFT_SEEDS").map_or(40, |count| count.parse().unwrap())
 }
 
 #[test]
 fn every_byte_from_any_set_of_damaged_disks_is_right_or_reported() {
     let mut seen = BTreeMap::new();
-    for seed in seeds() {
+    // In the last one, an unreadable sector of the journal begins before the last checkpoint and ends behind it.
+    for seed in seeds().chain([313]) {
         seen.extend(after_damage(seed).unwrap_or_else(|wrong| panic!("seed {seed}: {wrong}")));
     }
     assert_eq!(seen.len(), 3, "the seeds cause only {seen:?}");

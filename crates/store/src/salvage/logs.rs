@@ -95,7 +95,7 @@ impl<D: Disk> SalvagedDisk<D> {
                 end: log.snapshot.end.max(newest_chunk.unwrap_or_default()),
                 committed: log.snapshot.committed,
                 state: log.state.clone(),
-                lacks_entries: !log.is_whole(self.journal.lost_from, as_of),
+                lacks_entries: !log.is_whole(self.journal.lost_before, as_of),
                 lacks_chunks: !stored.is_whole && !log.is_new,
                 lacks_truncations: !has_state,
                 torn: log.torn,
@@ -168,7 +168,7 @@ impl Log {
         self.snapshot.end = end.filter(|_| is_new).unwrap_or(self.snapshot.end);
     }
 
-    fn is_whole(&self, lost_from: Option<JournalPosition>, as_of: JournalPosition) -> bool {
+    fn is_whole(&self, lost_before: Option<JournalPosition>, as_of: JournalPosition) -> bool {
         let GroupSnapshot { applied, end, .. } = self.snapshot;
         let mut last = self.is_anchored.then_some(applied);
         for (header, _) in self.entries.values().filter(|(header, _)| header.position > applied) {
@@ -179,7 +179,7 @@ impl Log {
         }
         let has_end = last.is_none_or(|last| last == end) || self.resets.contains(&end);
         // Without a state file, nothing tells that the records before the first one here were applied.
-        let is_vouched_for = |gap| self.is_anchored && (gap < as_of || gap < self.last_entry_at);
-        has_end && lost_from.is_none_or(is_vouched_for)
+        let is_vouched_for = |end| self.is_anchored && (end <= as_of || end <= self.last_entry_at);
+        has_end && lost_before.is_none_or(is_vouched_for)
     }
 }

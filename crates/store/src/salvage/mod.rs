@@ -100,7 +100,7 @@ impl<D: Disk> SalvagedDisk<D> {
             return None;
         }
         let unlisted = Standing {
-            lacks_entries: journal.lost_from.is_some(),
+            lacks_entries: journal.lost_before.is_some(),
             lacks_chunks: !stored.is_whole,
             lacks_truncations: true,
             ..Standing::default()

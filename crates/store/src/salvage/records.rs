@@ -49,8 +49,8 @@ pub(super) struct Records<D: Disk> {
     segments: BTreeMap<u64, Segment<D::File>>,
     pub salt: Option<u64>,
     pub synced_to: JournalPosition,
-    /// The last place where records that were synced are missing. Beyond all laps, if nobody knows where.
-    pub lost_from: Option<JournalPosition>,
+    /// Records that were synced are missing before this place. Beyond all laps, if nobody knows where.
+    pub lost_before: Option<JournalPosition>,
 }
 
 const ANYWHERE: JournalPosition = JournalPosition { lap: u64::MAX, offset: 0 };
@@ -76,13 +76,13 @@ impl<D: Disk> Records<D> {
         let files: Vec<D::File> = own.into_iter().chain(elsewhere).find_map(open_all).unwrap_or_default();
         let salt = superblock.map(|it| it.salt()).or_else(|| files.iter().find_map(|file| Some(header_of(file)?.0)));
         let mut found =
-            Self { segments: BTreeMap::new(), salt, synced_to: JournalPosition::default(), lost_from: None };
+            Self { segments: BTreeMap::new(), salt, synced_to: JournalPosition::default(), lost_before: None };
         let is_whole = |file: &D::File| superblock.is_none_or(|it| file.len().ok() == Some(it.segment_bytes.into()));
         if files.is_empty()
             || superblock.is_some_and(|it| files.len() < it.segments as usize)
             || !files.iter().all(is_whole)
         {
-            found.lost_from = Some(ANYWHERE);
+            found.lost_before = Some(ANYWHERE);
             troubles.push(match linked.filter(|_| files.is_empty()) {
                 Some(location) => format!("its journal is not in {location}; name its place with --journal"),
                 None => "files of its journal are missing or truncated".to_owned(),
@@ -113,7 +113,7 @@ impl<D: Disk> Records<D> {
         for (&lap, segment) in self.segments.range(first_lap..) {
             if lap > expected.lap {
                 if lap > expected.lap + 1 || segment.begin.map(|it| it.previous_end) != Some(expected.offset) {
-                    gaps.push(expected);
+                    gaps.push(expected..JournalPosition { lap, offset: SEGMENT_HEADER_BYTES });
                 }
                 expected = JournalPosition { lap, offset: SEGMENT_HEADER_BYTES };
             }
@@ -128,7 +128,7 @@ impl<D: Disk> Records<D> {
                     offset += ALIGNMENT as u32;
                     continue;
                 };
-                gaps.extend((record.at != expected).then_some(expected));
+                gaps.extend((record.at != expected).then_some(expected..record.at));
                 offset += record.header.record_bytes() as u32;
                 (life, expected.offset) = (record.header.life, offset);
                 if record.header.kind == Kind::SyncMark {
@@ -139,19 +139,20 @@ impl<D: Disk> Records<D> {
                 }
             }
         }
-        gaps.push(expected);
+        gaps.push(expected..ANYWHERE);
         // An unreadable sector may hold synced records and their mark, so it never counts as the end of the log.
         let near = |page: &JournalPosition, gap: &JournalPosition| {
             page.lap == gap.lap && page.offset.abs_diff(gap.offset) <= BLOCK_SIZE as u32
         };
-        if let Some(gap) = gaps.iter().rfind(|gap| unreadable.iter().any(|page| near(page, gap))) {
+        if let Some(gap) = gaps.iter().map(|gap| &gap.start).rfind(|gap| unreadable.iter().any(|page| near(page, gap)))
+        {
             self.synced_to = self.synced_to.max(JournalPosition { offset: gap.offset + 1, ..*gap });
         }
-        let (lost, torn) = gaps.split_at(gaps.partition_point(|gap| *gap < self.synced_to));
-        records.retain(|record| torn.first().is_none_or(|end| record.at < *end));
+        let (lost, torn) = gaps.split_at(gaps.partition_point(|gap| gap.start < self.synced_to));
+        records.retain(|record| torn.first().is_none_or(|gap| record.at < gap.start));
         if let Some(last) = lost.last() {
-            troubles.push(format!("its journal has lost records in {} places, the last at {last}", lost.len()));
-            self.lost_from = self.lost_from.max(Some(*last));
+            troubles.push(format!("its journal has lost records in {} places, the last at {}", lost.len(), last.start));
+            self.lost_before = self.lost_before.max(Some(last.end));
         }
         records
     }
