@@ -12,6 +12,8 @@ const BLOCK_DEVICES: &str = "/sys/dev/block";
 const BLOCK_DEVICES_BY_NAME: &str = "/sys/class/block";
 /// Device mapper ids of the targets that encrypt. dm-verity and dm-integrity also begin with `CRYPT-`.
 const ENCRYPTING_UUIDS: [&str; 2] = ["CRYPT-LUKS", "CRYPT-PLAIN"];
+/// Names of devices that claim to rotate whatever is behind them.
+const VIRTUAL_DEVICES: [&str; 3] = ["vd", "xvd", "loop"];
 
 /// The sysfs directory of a block device.
 pub(crate) struct BlockDevice(PathBuf);
@@ -69,6 +71,15 @@ impl BlockDevice {
         Some(if is_rotational { DeviceClass::Hdd } else { DeviceClass::Ssd })
     }
 
+    fn has_hard_disk(&self) -> bool {
+        let parts = self.parts();
+        if !parts.is_empty() {
+            return parts.iter().flatten().any(Self::has_hard_disk);
+        }
+        let is_virtual = self.name().is_some_and(|name| VIRTUAL_DEVICES.iter().any(|prefix| name.starts_with(prefix)));
+        !is_virtual && self.class() == Some(DeviceClass::Hdd)
+    }
+
     fn is_encrypted(&self) -> bool {
         let uuid = fs::read_to_string(self.0.join("dm/uuid")).unwrap_or_default();
         let parts = self.parts();
@@ -80,6 +91,11 @@ impl BlockDevice {
 #[must_use]
 pub fn is_encrypted(path: &Path) -> bool {
     BlockDevice::under(path).is_some_and(|device| device.is_encrypted())
+}
+
+/// Whether a physical disk that rotates is under the directory.
+pub(crate) fn is_on_hard_disk(path: &Path) -> bool {
+    BlockDevice::under(path).is_some_and(|device| device.has_hard_disk())
 }
 
 /// `None` when the directory is not a disk.
@@ -140,5 +156,9 @@ mod tests {
             let device = BlockDevice::at(&sys.path().join(name)).unwrap();
             assert_eq!((device.class(), device.is_encrypted()), (class, encrypted), "{name}");
         }
+        put("vda/queue/rotational", "1\n");
+        map("guest", "LVM-d\n", &["vda"]);
+        let has_hard_disk = |name| BlockDevice::at(&sys.path().join(name)).unwrap().has_hard_disk();
+        assert_eq!(["sda", "half", "luks", "vda", "guest"].map(has_hard_disk), [true, true, false, false, false]);
     }
 }

@@ -5,6 +5,7 @@
 //! DIR/identity/            node.json, authority.pem, certificate.pem, key.pem (0600)
 //! DIR/raft/                log and vote, applied state, snapshots
 //! DIR/disks/0/             the first disk, unless the configuration names others
+//! DIR/run/disk-faults      over which disks workers have ended since their parent started
 //! DIR/run/lock             held while the worker runs
 //! DIR/run/last-words       why the last worker cannot go on without a person, for its parent
 //! DIR/run/worker.json      process and incarnation of the worker, for its parent
@@ -56,6 +57,11 @@ impl NodeLayout {
     #[must_use]
     pub fn last_words_file(&self) -> PathBuf {
         self.run().join("last-words")
+    }
+
+    #[must_use]
+    pub fn disk_faults_file(&self) -> PathBuf {
+        self.run().join("disk-faults")
     }
 
     /// A disk as the configuration names it: absolute, or relative to the node's directory.

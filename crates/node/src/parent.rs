@@ -25,6 +25,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub fn run(place: &Place, worker: impl FnMut() -> Command) -> u8 {
     // Those of an earlier run.
     drop(take_last_words(place));
+    crate::disk_faults::clear(&place.layout);
     // What is wrong with the directory is said once, here, before a process is started.
     if let Err(error) = check(place) {
         tracing::error!(%error, "the node cannot start");
@@ -91,7 +92,7 @@ pub(crate) async fn surrender(place: Place, facts: WorkerFacts) -> Result<(), St
         let mut asked = JoinSet::new();
         for (endpoint, address) in &targets {
             let (endpoint, address, request) = (endpoint.clone(), *address, Rc::clone(&request));
-            asked.spawn_local(async move { ask(&endpoint, address, hello, &request).await });
+            asked.spawn_local(async move { ask(&endpoint, address, hello, &request, ASK_TIMEOUT).await });
         }
         while let Some(answer) = asked.join_next().await {
             match answer {
@@ -104,12 +105,19 @@ pub(crate) async fn surrender(place: Place, facts: WorkerFacts) -> Result<(), St
     }
 }
 
-async fn ask(endpoint: &Endpoint, address: SocketAddr, hello: Hello, request: &ControlRequest) -> Option<ControlReply> {
+/// Over a connection of its own.
+pub(crate) async fn ask(
+    endpoint: &Endpoint,
+    address: SocketAddr,
+    hello: Hello,
+    request: &ControlRequest,
+    timeout: Duration,
+) -> Option<ControlReply> {
     let asking = async {
         let connection = endpoint.connect(address, hello, None, Rc::new(NoService)).await.ok()?;
-        let answer = connection.call_control(request, ASK_TIMEOUT).await;
+        let answer = connection.call_control(request, timeout).await;
         connection.close("asked");
         answer.ok()
     };
-    tokio::time::timeout(ASK_TIMEOUT, asking).await.ok().flatten()
+    tokio::time::timeout(timeout, asking).await.ok().flatten()
 }

@@ -20,7 +20,7 @@ use weft_meta::{Command, CommandReply};
 use weft_raft::{
     GroupConfig, GroupError, MetaGroup, OpenError, PeerCall, PeerError, RaftPeers, check_store, create_store,
 };
-use weft_store::StoreConfig;
+use weft_store::{NewFormat, StoreConfig};
 use weft_transport::ca::{Authority, CaError};
 use weft_transport::identity::PeerName;
 use weft_transport::join::{JoinAs, JoinError, join as join_cluster};
@@ -113,7 +113,7 @@ pub fn initialise(
     };
     save_admin(&admin).map_err(SetupError::Admin)?;
     credentials.save(&credentials_file(&place.layout))?;
-    format_disks(place, cluster, FIRST_NODE)?;
+    format_disks(place, cluster, FIRST_NODE, NewFormat::Slots)?;
     make_directory(&place.layout.raft())?;
     create_store(&place.layout.raft(), cluster, FIRST_NODE)?;
     bootstrap(place, cluster, &authority)?;
@@ -150,7 +150,10 @@ pub fn join(place: &Place, token: &str) -> Result<NodeIdentity, SetupError> {
         };
     let Some(node) = joined.node else { return Err(SetupError::NotANode) };
     joined.credentials.save(&credentials_file(&place.layout))?;
-    format_disks(place, joined.cluster, node)?;
+    if !place.config.disks.is_empty() {
+        let asking = crate::new_format::ask_members(place.config.listen, &joined, node);
+        format_disks(place, joined.cluster, node, block_on(asking).unwrap_or(NewFormat::ChunkFiles))?;
+    }
     make_directory(&place.layout.raft())?;
     create_store(&place.layout.raft(), joined.cluster, node)?;
     let control_addresses = joined.control_addresses;
@@ -251,10 +254,11 @@ pub(crate) fn name_of(place: &Place) -> String {
     if place.config.name.is_empty() { host_name() } else { place.config.name.clone() }
 }
 
-fn format_disks(place: &Place, cluster: ClusterId, node: NodeId) -> Result<(), SetupError> {
+fn format_disks(place: &Place, cluster: ClusterId, node: NodeId, new_format: NewFormat) -> Result<(), SetupError> {
+    let config = StoreConfig { new_format, ..store_config(&place.config) };
     for path in place.disks() {
         make_directory(&path)?;
-        format_disk(&path, cluster, node, &store_config(&place.config))?;
+        format_disk(&path, cluster, node, &config)?;
     }
     Ok(())
 }

@@ -3,6 +3,7 @@
 //! Guarantees: a parent that was itself stopped does not count that time; a worker that has never reported, such as one of an earlier release, is
 //! not killed. Must not know: what counts as progress.
 
+use crate::disk_faults::{self, Fault};
 use crate::mutants::{Mutant, planted};
 use rustix::net::SendFlags;
 use std::io::{self, Read as _};
@@ -24,6 +25,9 @@ pub(crate) fn end_on_panic(status: u8) {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         print(panic);
+        if let Some(disk) = disk_faults::current_disk() {
+            disk_faults::record(disk, Fault::Panic);
+        }
         // SAFETY: `_exit` has no preconditions. `exit` would run handlers while other threads still work.
         unsafe { libc::_exit(status.into()) }
     }));

@@ -7,6 +7,7 @@ use crate::bridge::{BRIDGE_CAPACITY, DataStatus};
 use crate::control::{self, ControlConfig, ControlError, DataSide, Exit, OpenedData};
 use crate::data::{self, DataConfig, DataThread, NodeSettings, OpenDiskError, SpawnError};
 use crate::disk_changes::DiskChanges;
+use crate::disk_faults::{self, DiskFaults};
 use crate::identity::{IdentityError, NodeIdentity, load_credentials};
 use crate::place::Place;
 use crate::privacy;
@@ -61,6 +62,10 @@ pub fn run(place: &Place, parent: Parent) -> u8 {
         tracing::error!(%error, "this process must not outlive its parent");
         return EXIT_RESTART;
     }
+    if parent == Parent::None {
+        disk_faults::clear(&place.layout);
+    }
+    disk_faults::record_for(&place.layout);
     crate::watchdog::end_on_panic(EXIT_RESTART);
     match work(place, parent) {
         Ok(Exit::Stopped) => 0,
@@ -163,7 +168,8 @@ fn work(place: &Place, parent: Parent) -> Result<Exit, StartError> {
     let stored_peers = replication_listen.map(|_| crate::replication_peers::load(layout)).unwrap_or_default();
     let keeps_queue_open = to_control.clone();
     let start = move || -> Result<(Vec<DataThread>, Vec<RegisterDisk>), StartError> {
-        let mut disks = data::open_disks(&paths, cluster, node, &store)?;
+        let faults = DiskFaults::load(&disks_layout, data::boot_time());
+        let mut disks = data::open_disks(&paths, cluster, node, &store, &faults)?;
         disks.match_paths(&disks_layout);
         crate::ineffective::warn_of_disks(&settings);
         crate::volatile::examine(&settings, disks.disks.iter().map(|disk| (disk.path.as_path(), disk.id)));

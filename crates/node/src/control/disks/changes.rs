@@ -78,8 +78,9 @@ impl Disks {
         }
         self.check(new.clone()).await?;
         let (changes, label) = (self.changes.clone(), new.class);
+        let format = crate::new_format::at_level(features_in_use(&self.group));
         // Its journal is filled with zeros, which takes seconds.
-        let add = move || changes.add(Path::new(&new.path), new.journal.as_deref().map(Path::new));
+        let add = move || changes.add(Path::new(&new.path), new.journal.as_deref().map(Path::new), format);
         let made = tokio::task::spawn_blocking(add).await.map_err(failed)?;
         let opened = made.map_err(|error| ErrorKind::Invalid(error.to_string()))?;
         let (disk, capacity_bytes, path) = (opened.id, opened.usable_bytes(), opened.path.clone());

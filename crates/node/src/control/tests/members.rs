@@ -1,6 +1,6 @@
 //! Joining, tokens, and what is refused.
 
-use super::rig::{Cluster, RunningNode, ask};
+use super::rig::{Cluster, RunningNode, ask, until};
 use crate::control::Exit;
 use crate::identity::NodeIdentity;
 use crate::mutants::{Mutant, plant};
@@ -45,6 +45,25 @@ fn a_token_admits_once_and_only_for_its_role_and_a_refused_join_leaves_nothing_b
     setup::join(&place, &cluster.token(TokenRole::Node)).unwrap();
     let why = setup::join(&place, &cluster.token(TokenRole::Node)).unwrap_err();
     assert!(matches!(why, SetupError::AlreadyMember { .. }), "{why}");
+}
+
+#[test]
+fn the_disks_of_a_new_cluster_and_of_a_node_that_joins_it_have_format_5_from_the_start() {
+    let cluster = Cluster::of_one();
+    let all = ("features_used".to_owned(), u64::from(weft_types::FeatureLevel::KNOWN.0));
+    until(
+        "the cluster uses all features",
+        || matches!(cluster.admin(AdminRequest::NodeReport), AdminReply::Node(report) if report.counters.contains(&all)),
+    );
+    let [first, joining] = [3, 2].map(|number| {
+        let mut place = cluster.place(number);
+        (place.config.disks, place.config.journal_mib) = (vec!["disk".into()], 64);
+        place
+    });
+    setup::initialise(&first, |_| Ok(())).unwrap();
+    setup::join(&joining, &cluster.token(TokenRole::Node)).unwrap();
+    let disks = first.disks().chain(joining.disks());
+    assert_eq!(Vec::from_iter(disks.map(|disk| disk.join("hashes").exists())), [true, true]);
 }
 
 #[test]

@@ -99,7 +99,7 @@ impl<P: Pool> Checkpointing<P> {
         }
         let is_due = pressed
             || self.is_awaited
-            || !self.no_room && store.is_removal_due()
+            || !self.no_room && (store.is_removal_due() || store.has_unwritten_repairs())
             || store.is_checkpoint_unfinished()
             || now.since(self.ended) >= CHECKPOINT_INTERVAL;
         // While checkpoints follow each other without pause, the two take turns. Otherwise trimming leaves the disk alone half of the time.
@@ -289,18 +289,21 @@ mod tests {
         store.set_committed(pg, end).unwrap();
         assert!(store.journal_pressure().fraction() >= CHECKPOINT_FROM);
         store.refresh_space().unwrap();
-        disk.set_capacity(store.space().total_bytes - store.space().free_bytes + 4096);
+        let usage = disk.usage().unwrap();
+        disk.set_capacity(usage.total_bytes - usage.free_bytes + 4096);
         let began = BootTime::from_millis(1000);
         let mut checkpointing = Checkpointing::on(Inline, began);
+        let mut lacks_room_at = |now| {
+            // A second attempt follows the first at once, and trim jobs take turns with both.
+            (0..4).for_each(|_| checkpointing.start_if_due(id, &mut store, now).unwrap());
+            assert!(store.failure().is_none());
+            checkpointing.no_room
+        };
 
-        checkpointing.start_if_due(id, &mut store, began).unwrap();
-        assert!(checkpointing.no_room && store.failure().is_none());
+        assert!(lacks_room_at(began));
         disk.set_capacity(64 << 20);
-        let soon = began + CHECKPOINT_INTERVAL / 2;
-        checkpointing.start_if_due(id, &mut store, soon).unwrap();
-        assert!(checkpointing.no_room, "not without a pause");
-        checkpointing.start_if_due(id, &mut store, began + CHECKPOINT_INTERVAL).unwrap();
-        assert!(!checkpointing.no_room && store.failure().is_none());
+        assert!(lacks_room_at(began + CHECKPOINT_INTERVAL / 2), "not without a pause");
+        assert!(!lacks_room_at(began + CHECKPOINT_INTERVAL));
         assert_eq!(store.applied(pg).unwrap(), end);
     }
 }

@@ -1,7 +1,8 @@
-//! Configured disks that the node runs without, because they could not be opened.
+//! Configured disks that the node runs without, because they could not be opened or have ended too many workers.
 //!
 //! Guarantees: nothing is read from or written to their directories. Must not know: why they failed.
 
+use crate::disk_faults::Fault;
 use std::path::PathBuf;
 use weft_proto::admin::DiskReport;
 use weft_types::map::{ClusterMap, DiskState};
@@ -12,7 +13,8 @@ pub(crate) struct LeftOutDisk {
     pub(crate) path: PathBuf,
     pub(crate) why: String,
     pub(crate) event_kind: EventKind,
-    pub(crate) is_full: bool,
+    /// `None`: it is dead or absent.
+    pub(crate) fault: Option<Fault>,
     /// The disk that was last opened at this path, if that is known.
     pub(crate) id: Option<DiskId>,
 }
@@ -38,8 +40,8 @@ impl LeftOut {
         }
     }
 
-    pub(crate) fn too_full(&self) -> impl Iterator<Item = DiskId> {
-        self.0.iter().filter(|disk| disk.is_full).filter_map(|disk| disk.id)
+    pub(crate) fn because_of(&self, fault: Fault) -> impl Iterator<Item = DiskId> {
+        self.0.iter().filter(move |disk| disk.fault == Some(fault)).filter_map(|disk| disk.id)
     }
 
     /// Returns its path.

@@ -15,6 +15,7 @@ use super::writing::Writing;
 use crate::data::group_key::GroupKey;
 use crate::data::host::{Host, Pool};
 use crate::data::jobs::Completion;
+use crate::disk_faults::working_on;
 use crate::mutants::{Mutant, planted};
 use std::collections::{BTreeSet, VecDeque};
 use std::path::PathBuf;
@@ -49,7 +50,12 @@ pub(crate) struct LocalDisk<H: Host> {
     pub(crate) scrub_progress: Option<Progress>,
     id: DiskId,
     cache_life: CacheLife,
+    is_hard_disk: bool,
+    /// As of the last tick, so that a read costs no look at the clock.
+    was_stalled: bool,
     failed: Option<String>,
+    /// That is why it is given up, although the store itself has not failed.
+    lacks_space: bool,
     sync: Syncing<H::Pool>,
     writing: Writing<H::Pool>,
     space_asked: BootTime,
@@ -73,7 +79,9 @@ struct Syncing<P> {
 
 impl<H: Host> LocalDisk<H> {
     pub(crate) fn new(opened: OpenedDisk<H::Disk>, host: &H) -> std::io::Result<Self> {
-        let OpenedDisk { path, id, disk, store, cache_life, .. } = opened;
+        let OpenedDisk { path, id, disk, store, cache_life, is_hard_disk, .. } = opened;
+        // Its threads take this over.
+        let _on = working_on(id);
         let (outcome, outcomes) = sync_channel(1);
         let now = host.now();
         let sync = Syncing {
@@ -101,7 +109,10 @@ impl<H: Host> LocalDisk<H> {
             checkpointing,
             id,
             cache_life,
+            is_hard_disk,
+            was_stalled: false,
             failed,
+            lacks_space: false,
             sync,
             writing: Writing::new(host)?,
             space_asked: now,
@@ -123,9 +134,23 @@ impl<H: Host> LocalDisk<H> {
         news
     }
 
+    /// Of an error for which the disk is about to be given up.
+    pub(crate) fn reason_for(&mut self, error: &StoreError) -> String {
+        self.lacks_space |= error.is_no_space();
+        error.to_string()
+    }
+
+    /// After a failure: whether it was only a lack of space, and the next worker may open the disk. That one proves nothing of this run.
+    pub(crate) fn leave_to_next_worker(&self) -> bool {
+        (self.lacks_space || self.store.has_failed_for_space())
+            && (planted(Mutant::ProveAfterNoSpace) || proof::renounce(&self.disk).is_ok())
+    }
+
     /// Notes who appends from now on (design 5.4). Blocks.
     pub(crate) fn mark_running(&mut self, incarnation: Incarnation) -> Result<(), MarkError> {
+        let _on = working_on(self.id);
         proof::begin_run(&mut self.store, incarnation, &self.cache_life)
+            .inspect_err(|error| self.lacks_space = error.is_no_space())
     }
 
     /// Notes that everything is durable and nothing more is appended. Blocks.
@@ -143,7 +168,8 @@ impl<H: Host> LocalDisk<H> {
         // One tick early, because the next one comes too late.
         let due = now.since(self.sync.began) + TICK_INTERVAL >= JOURNAL_SYNC_INTERVAL;
         self.sync.wanted |= due && !self.sync.dirty.is_empty();
-        if self.is_stalled(now) {
+        self.was_stalled = self.is_stalled(now);
+        if self.was_stalled {
             return Ok(());
         }
         self.probe(now)?;
@@ -152,6 +178,12 @@ impl<H: Host> LocalDisk<H> {
             self.store.probe()?;
             self.store.refresh_space()?;
             self.store.drop_unwanted_loads();
+            if let Some(job) = self.store.begin_reserving() {
+                self.readers.run(Box::new(move || {
+                    job.run();
+                    Completion::ForTask
+                }));
+            }
             if permit.features >= FeatureLevel::COST_BY_CHANGE {
                 self.store.allow_cuts();
             }
@@ -211,6 +243,15 @@ impl<H: Host> LocalDisk<H> {
 
     pub(crate) fn is_stalled(&self, now: BootTime) -> bool {
         self.stalled_for(now) >= STALLED_AFTER && !planted(Mutant::TouchStalledDisk)
+    }
+
+    /// Whether the data thread must not even begin a read. One that asks not to wait still waits for the file's extents, and for a punch.
+    pub(super) fn reads_only_on_threads(&self) -> bool {
+        self.was_stalled
+            || self.latency.is_probed
+            || self.store.may_be_punching()
+            || self.store.has_slow_seeks()
+            || self.is_hard_disk && !self.store.has_fast_seeks()
     }
 
     /// The leader has found it sick, and it still does not answer. Waiting for it would hold up the other disks.
@@ -276,6 +317,7 @@ impl<H: Host> LocalDisk<H> {
 
     /// The end of a turn: lets go of what was loaded for it, and begins the loads that it has asked for.
     pub(crate) fn begin_loads(&mut self) {
+        let _on = working_on(self.id);
         self.store.release_loaded();
         self.readers.hand_over();
         while let Some(job) = self.store.begin_load() {

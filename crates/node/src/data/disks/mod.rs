@@ -31,6 +31,7 @@ use super::counters::Counters;
 use super::group_key::{GroupKey, News};
 use super::host::Host;
 use crate::data::jobs::ReadAge;
+use crate::disk_faults::working_on;
 use local_disk::LocalDisk;
 use opening::OpenedDisk;
 use reading::RingRead;
@@ -187,6 +188,7 @@ impl<H: Host> Disks<H> {
 
     pub(crate) fn load_done(&mut self, id: DiskId, age: ReadAge, outcome: LoadOutcome, news: &mut News) -> Failures {
         let Some(disk) = self.disks.get_mut(&id) else { return Failures::new() };
+        let _on = working_on(id);
         disk.latency.read_ended(age);
         let loaded =
             disk.store.finish_load(outcome).map(|pg| news.push_back((GroupKey { pg, disk: id }, Event::Loaded)));
@@ -207,6 +209,7 @@ impl<H: Host> Disks<H> {
     /// Frees room in the journal, while everything else waits.
     pub(crate) fn checkpoint_now(&mut self, id: DiskId, host: &H, news: &mut News) -> Result<(), StoreError> {
         let Some(disk) = self.disks.get_mut(&id) else { return Ok(()) };
+        let _on = working_on(id);
         let _last_resort = ReadRule::blocking_reads();
         news.extend(disk.sync_blocking()?);
         disk.checkpointing.run_blocking(&mut disk.store, host.now())
@@ -262,6 +265,7 @@ impl<H: Host> Disks<H> {
             }
             if let Err(error) = disk.sync_blocking() {
                 tracing::error!(disk = %id, %error, "the last sync failed: the disk is not marked as cleanly stopped");
+                disk.leave_to_next_worker();
                 continue;
             }
             // A node that never registered has appended nothing and has no incarnation to close.
@@ -269,6 +273,7 @@ impl<H: Host> Disks<H> {
                 && let Err(error) = disk.mark_stopped(incarnation)
             {
                 tracing::warn!(disk = %id, %error, "the disk could not be marked as cleanly stopped");
+                disk.leave_to_next_worker();
             }
         }
     }
@@ -284,7 +289,11 @@ impl<H: Host> Disks<H> {
     }
 
     fn on_healthy(&mut self, act: impl Fn(&mut LocalDisk<H>) -> Result<(), StoreError>) -> Failures {
-        self.healthy_mut().filter_map(|(id, disk)| Some((id, act(disk).err()?.to_string()))).collect()
+        let failure = |(id, disk): (DiskId, &mut LocalDisk<H>)| {
+            let _on = working_on(id);
+            act(disk).err().map(|error| (id, disk.reason_for(&error)))
+        };
+        self.healthy_mut().filter_map(failure).collect()
     }
 
     fn on_each(
@@ -294,9 +303,10 @@ impl<H: Host> Disks<H> {
     ) -> Failures {
         let mut failures = Failures::new();
         for (id, disk) in &mut self.disks {
+            let _on = working_on(*id);
             match act(disk) {
                 Ok(some) => news.extend(some),
-                Err(error) => failures.push((*id, error.to_string())),
+                Err(error) => failures.push((*id, disk.reason_for(&error))),
             }
         }
         failures
@@ -308,10 +318,11 @@ impl<H: Host> Disks<H> {
         news: &mut News,
         act: impl Fn(&mut LocalDisk<H>) -> Result<Vec<(GroupKey, Event)>, StoreError>,
     ) -> Failures {
-        match self.disks.get_mut(&id).map(act) {
-            Some(Ok(some)) => news.extend(some),
-            Some(Err(error)) => return vec![(id, error.to_string())],
-            None => {}
+        let _on = working_on(id);
+        let Some(disk) = self.disks.get_mut(&id) else { return Failures::new() };
+        match act(disk) {
+            Ok(some) => news.extend(some),
+            Err(error) => return vec![(id, disk.reason_for(&error))],
         }
         Failures::new()
     }

@@ -6,14 +6,13 @@
 use super::left_out::{LeftOut, LeftOutDisk};
 use super::proof::{self, CacheLife, LastRun, MarkError};
 use crate::disk_changes::paths;
+use crate::disk_faults::{DiskFaults, Fault, working_on};
 use crate::disk_size;
 use crate::layout::NodeLayout;
 use std::io;
 use std::path::{Path, PathBuf};
 use weft_proto::control::RegisterDisk;
-use weft_store::{
-    Disk, Expected, Identity, RealDisk, Store, StoreConfig, StoreError, is_device_failure, is_no_space, together,
-};
+use weft_store::{Disk, Expected, Identity, RealDisk, Store, StoreConfig, StoreError, is_device_failure, together};
 use weft_types::{ClusterId, DiskId, EventKind, Incarnation, NodeId};
 
 /// What a node's disks are made of.
@@ -62,8 +61,8 @@ impl OpenDiskError {
     /// Whether the disk lacks the bytes or inodes to be opened, even with its ballast. The node runs without it.
     fn is_full(&self) -> bool {
         match self {
-            Self::Store(error) | Self::LastRun { source: MarkError::Store(error), .. } => error.is_no_space(),
-            Self::LastRun { source: MarkError::Disk(source), .. } => is_no_space(source),
+            Self::Store(error) => error.is_no_space(),
+            Self::LastRun { source, .. } => source.is_no_space(),
             _ => false,
         }
     }
@@ -89,6 +88,7 @@ pub struct OpenedDisk<D: Disk = NodeDisk> {
     pub(crate) disk: D,
     pub(crate) store: Store<D>,
     pub(crate) cache_life: CacheLife,
+    pub(crate) is_hard_disk: bool,
     pub(crate) last_run: LastRun,
     pub(crate) damaged_chunks: usize,
     pub(crate) trailers_spared: u64,
@@ -142,7 +142,7 @@ impl<D: Disk> OpenedDisks<D> {
         }
         let ids = self.ids();
         for disk in &mut self.left_out.0 {
-            disk.id = paths::disk_at(layout, &disk.path).filter(|id| !ids.contains(id));
+            disk.id = disk.id.or_else(|| paths::disk_at(layout, &disk.path)).filter(|id| !ids.contains(id));
         }
     }
 
@@ -227,7 +227,7 @@ pub(crate) fn format_disk_with(
 }
 
 /// Opens and recovers every disk, and finds out what can be proven of how its last run ended. Blocks. A disk that is dead,
-/// absent or too full to open is left out, also the only one: the node still votes, and can be given another disk.
+/// absent, too full to open or has too many `faults` is left out, also the only one: the node still votes, and can be given another disk.
 ///
 /// # Errors
 /// When one of them is not ours, is in use, or may not be accessed; the error names it.
@@ -236,22 +236,38 @@ pub fn open_disks(
     cluster: ClusterId,
     node: NodeId,
     config: &StoreConfig,
+    faults: &DiskFaults,
 ) -> Result<OpenedDisks, OpenDiskError> {
     let mut opened = OpenedDisks::default();
     for some in paths.chunks(DISKS_AT_ONCE) {
-        let results = together("weft-open", some, |path| open_disk(path, cluster, node, config));
+        let results = together("weft-open", some, |path| match with_too_many(faults, path) {
+            Some(left_out) => Err(left_out),
+            None => Ok(open_disk(path, cluster, node, config)),
+        });
         for (path, result) in some.iter().zip(results.map_err(OpenDiskError::Thread)?) {
-            match result {
-                Err(error) if error.is_dead_or_absent() || error.is_full() => {
-                    tracing::error!(path = %path.display(), %error, "the node continues without this disk");
-                    let (why, event_kind, is_full) = (error.to_string(), error.event_kind(), error.is_full());
-                    opened.left_out.0.push(LeftOutDisk { path: path.clone(), why, event_kind, is_full, id: None });
+            let left_out = match result {
+                Err(left_out) => left_out,
+                Ok(Err(error)) if error.is_dead_or_absent() || error.is_full() => {
+                    let (why, fault) = (error.to_string(), error.is_full().then_some(Fault::NoSpace));
+                    LeftOutDisk { path: path.clone(), why, event_kind: error.event_kind(), fault, id: None }
                 }
-                result => opened.push(result?)?,
-            }
+                Ok(result) => {
+                    opened.push(result?)?;
+                    continue;
+                }
+            };
+            tracing::error!(path = %path.display(), error = %left_out.why, "the node continues without this disk");
+            opened.left_out.0.push(left_out);
         }
     }
     Ok(opened)
+}
+
+fn with_too_many(faults: &DiskFaults, path: &Path) -> Option<LeftOutDisk> {
+    let id = weft_store::identity_of(&NodeDisk::new(path).ok()?).ok()?.disk;
+    let fault = faults.too_many(id)?;
+    let (why, event_kind) = (fault.reason(), EventKind::DiskNotOpened);
+    Some(LeftOutDisk { path: path.to_owned(), why, event_kind, fault: Some(fault), id: Some(id) })
 }
 
 /// Looks whether a directory holds a disk of this node that has not failed, and changes nothing.
@@ -275,6 +291,7 @@ pub fn open_disk(
 ) -> Result<OpenedDisk, OpenDiskError> {
     check_disk(path, cluster, node)?;
     let disk = NodeDisk::new(path).map_err(|source| OpenDiskError::Directory { path: path.to_owned(), source })?;
+    let _on = working_on(weft_store::identity_of(&disk)?.disk);
     let journal = weft_store::journal_facts(&disk)?.location;
     let cache_life = || match &journal {
         Some(journal) => Ok(CacheLife::of(path)?.with_journal(&CacheLife::of(Path::new(journal))?)),
@@ -285,6 +302,7 @@ pub fn open_disk(
     if let Err(error) = disk_size::trim_ballast(path, &config) {
         tracing::warn!(%error, path = %path.display(), "the ballast stays larger than this disk needs");
     }
+    opened.is_hard_disk = crate::devices::is_on_hard_disk(path);
     opened.store.refresh_space()?;
     Ok(opened)
 }
@@ -320,6 +338,7 @@ pub fn open_on<D: Disk>(
         disk,
         store,
         cache_life,
+        is_hard_disk: false,
         last_run: examined,
         damaged_chunks,
         trailers_spared,

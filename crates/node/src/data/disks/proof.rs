@@ -8,6 +8,7 @@
 //! Two executions allow a proof:
 //! - The process died and the machine did not: same boot, same mount. The page cache still had everything, and an fsync
 //!   of the whole filesystem succeeds now. An fsync that failed before has poisoned the disk, which then does not open.
+//!   A write that found no space has removed the mark.
 //! - The process stopped cleanly: everything was synced before the mark was.
 //!
 //! Neither holds for a disk that says it wrote, and did not. Then a record is missing that has others behind it (decision 0030).
@@ -19,7 +20,7 @@ use std::io;
 use std::path::Path;
 use weft_proto::control::NothingLost;
 use weft_store::disk::read_file;
-use weft_store::{Disk, Store, StoreError, Tail, is_device_failure};
+use weft_store::{Disk, Store, StoreError, Tail, is_device_failure, is_no_space};
 use weft_types::{DiskId, Incarnation};
 
 /// Name of the mark file in a disk's directory.
@@ -103,6 +104,16 @@ pub enum MarkError {
     Store(#[from] StoreError),
 }
 
+impl MarkError {
+    pub(super) fn is_no_space(&self) -> bool {
+        match self {
+            Self::Disk(error) => is_no_space(error),
+            Self::Store(error) => error.is_no_space(),
+            Self::Encode(_) => false,
+        }
+    }
+}
+
 /// Reads the mark, syncs the disk, and says what can be proven. Call it after the store has opened the disk (which
 /// refuses one whose fsync failed) and before anything is appended. Blocks.
 ///
@@ -155,6 +166,14 @@ pub fn begin_run<D: Disk>(store: &mut Store<D>, incarnation: Incarnation, now: &
 pub fn end_run<D: Disk>(store: &mut Store<D>, incarnation: Incarnation, now: &CacheLife) -> Result<(), MarkError> {
     store.stamp_journal()?;
     note(store, incarnation, now, Ended::CleanStop)
+}
+
+/// The next start proves nothing. No sync is needed: the mark says "running", which no other boot believes.
+pub(super) fn renounce<D: Disk>(disk: &D) -> io::Result<()> {
+    match disk.remove(MARK_FILE) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
 }
 
 fn note<D: Disk>(

@@ -1,13 +1,15 @@
 //! Reads of a store: for machines, for the scrub, for another node's repair.
 //!
-//! Guarantees: a read that the page cache can answer is answered in the same turn. Any other is left to the kernel's ring, or else to
-//! a thread of its disk, so a slow disk delays no other. Must not know: why somebody reads.
+//! Guarantees: on a disk that is quick, a read that the page cache can answer is answered in the same turn, and any other is left to the
+//! kernel's ring. Where even beginning a read could wait, it is left to the disk's own threads, so a slow disk uses up nothing that another
+//! needs. Must not know: why somebody reads.
 
 use super::Disks;
 use crate::data::counters::Counters;
 use crate::data::host::{Host, Job};
 use crate::data::jobs::ReadAge;
 use crate::data::jobs::{BlockRead, Completion, ReadDone, Reader};
+use crate::disk_faults::working_on;
 use std::os::fd::OwnedFd;
 use std::time::Instant;
 use tokio::sync::oneshot;
@@ -98,6 +100,7 @@ impl<H: Host> Disks<H> {
     }
 
     fn attempt(&mut self, read: BlockRead, first: u32, counters: &mut Counters) -> Option<ReadOutcome> {
+        let _on = working_on(read.key.disk);
         for attempt in first..MAX_ATTEMPTS {
             let job = self.store(read.key).and_then(|store| {
                 store
@@ -109,8 +112,11 @@ impl<H: Host> Disks<H> {
                 Err(error) => return Some(told(&read, Err(error), counters)),
             };
             // The scrub goes to the threads at once: its reads are long and nobody waits for them.
-            let is_planned = matches!(read.reader, Reader::Machine(_)) && attempt < MAX_PLANNED_ATTEMPTS;
-            let Some(planned) = is_planned.then(|| job.plan()).flatten() else {
+            let is_planned = matches!(read.reader, Reader::Machine(_))
+                && attempt < MAX_PLANNED_ATTEMPTS
+                && self.disks.get(&read.key.disk).is_some_and(|disk| !disk.reads_only_on_threads());
+            let planned = is_planned.then(|| job.plan()).flatten();
+            let Some(planned) = planned.filter(|planned| !planned.is_first_of_a_file()) else {
                 return self.read_elsewhere(read, attempt, job);
             };
             if let (Some(ring), Some(disk)) = (&mut self.ring, self.disks.get_mut(&read.key.disk))
@@ -120,11 +126,7 @@ impl<H: Host> Disks<H> {
                 disk.ring_reads += 1;
                 let age = disk.latency.read_begins();
                 let tag = RingRead { read, attempt, job, began: Instant::now(), age, polls: self.ring_polls };
-                if disk.store.has_slow_seeks() || disk.latency.is_probed {
-                    place.push_for_worker(planned, tag);
-                } else {
-                    place.push(planned, tag);
-                }
+                place.push(planned, tag);
                 return None;
             }
             match planned.read_cached() {

@@ -7,6 +7,7 @@ use super::view::GroupView;
 use super::{Group, Machines};
 use crate::data::group_key::GroupKey;
 use crate::data::host::Host;
+use crate::disk_faults::working_on;
 use crate::mutants::{Mutant, planted};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -63,6 +64,7 @@ impl<H: Host> Machines<'_, H> {
     }
 
     fn take_in_group(&mut self, key: GroupKey, volume: &VolumeRecord, map: GroupMap) {
+        let _on = working_on(key.disk);
         match self.groups.groups.get_mut(&key) {
             Some(group) => group.others = others(&map, key.disk),
             None => match self.open_group(key, volume, &map) {
@@ -128,6 +130,7 @@ impl<H: Host> Machines<'_, H> {
     fn delete_groups_of_gone_volumes(&mut self, volumes: &HashMap<VolumeId, &VolumeRecord>) {
         let mut failed: Vec<(DiskId, String)> = Vec::new();
         for (id, disk) in self.disks.healthy_mut() {
+            let _on = working_on(id);
             let gone: Vec<PgId> = disk.store.pgs().filter(|pg| !volumes.contains_key(&pg.volume)).collect();
             if !gone.is_empty() && matches!(disk.can_write_here(self.host.now()), Ok(false)) {
                 self.groups.owes_map.insert(id);

@@ -123,6 +123,7 @@ impl<H: Host> Machines<'_, H> {
                 self.groups.suspended.insert(key, suspended);
                 continue;
             }
+            let _on = crate::disk_faults::working_on(key.disk);
             let Suspended { mut actions, mut map, events, .. } = suspended;
             for action in &mut actions {
                 if let (Action::Reply { result, .. }, Err(error)) = (action, self.may_still_answer(key)) {

@@ -6,17 +6,21 @@
 
 use crate::data::host::{Job, NoRoom, Pool};
 use crate::data::jobs::Completion;
+use crate::disk_faults::{current_disk, working_on};
 use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::mpsc;
+use weft_types::DiskId;
 
 /// Some threads that share one bounded queue of jobs. All but the first start when they are needed. They end when the last handle is
 /// dropped.
 pub(crate) struct Workers<C> {
     jobs: SyncSender<Job<C>>,
     name: String,
+    /// On which the thread worked that made the pool.
+    disk: Option<DiskId>,
     most_threads: usize,
     threads: Cell<usize>,
     shared: Arc<Shared<C>>,
@@ -42,6 +46,7 @@ impl<C: Send + 'static> Workers<C> {
         let workers = Self {
             jobs,
             name: name.to_owned(),
+            disk: current_disk(),
             most_threads: threads,
             threads: Cell::new(0),
             shared: Arc::new(shared),
@@ -51,8 +56,9 @@ impl<C: Send + 'static> Workers<C> {
     }
 
     fn add_thread(&self) -> std::io::Result<()> {
-        let shared = Arc::clone(&self.shared);
+        let (shared, disk) = (Arc::clone(&self.shared), self.disk);
         std::thread::Builder::new().name(self.name.clone()).spawn(move || {
+            let _on = disk.map(working_on);
             wake_politely();
             run(&shared);
         })?;
@@ -106,6 +112,13 @@ fn run<C>(Shared { jobs, unfinished, completions }: &Shared<C>) {
             return;
         }
     }
+}
+
+#[cfg(test)]
+pub(crate) fn run_on_a_new_worker(job: fn()) {
+    let (done, mut completions) = mpsc::channel(1);
+    assert!(Workers::start("test", 1, 1, &done).unwrap().hand_over(Box::new(job)).is_ok());
+    completions.blocking_recv().unwrap();
 }
 
 #[cfg(test)]

@@ -436,8 +436,8 @@ fn deleting_a_volume_gives_its_space_back() {
         }
         let disk = cluster.disk_path(NodeId(1));
         let began = Instant::now();
-        while chunk_files(&disk) < 8 {
-            assert!(began.elapsed() < patience(Duration::from_secs(30)), "the checkpoint made no chunk files");
+        while data_bytes(&disk) < 8 * 16 * BLOCK_SIZE as u64 {
+            assert!(began.elapsed() < patience(Duration::from_secs(30)), "the checkpoint wrote no chunks");
             sleep(Duration::from_millis(100)).await;
         }
         let volume = cluster.volume();
@@ -448,20 +448,17 @@ fn deleting_a_volume_gives_its_space_back() {
             CommandReply::VolumePurge { finished: true }
         ) {}
         cluster.publish().await;
-        while chunk_files(&disk) > 0 {
-            assert!(began.elapsed() < patience(Duration::from_secs(60)), "{} chunk files are left", chunk_files(&disk));
+        while data_bytes(&disk) > 0 {
+            assert!(began.elapsed() < patience(Duration::from_secs(60)), "{} bytes are left", data_bytes(&disk));
             sleep(Duration::from_millis(100)).await;
         }
     });
 }
 
-/// Regular files below the disk's `chunks` directory.
-fn chunk_files(disk: &std::path::Path) -> usize {
-    fn count(directory: &std::path::Path) -> usize {
-        let Ok(entries) = std::fs::read_dir(directory) else { return 0 };
-        entries.flatten().map(|e| if e.path().is_dir() { count(&e.path()) } else { 1 }).sum()
-    }
-    count(&disk.join("chunks"))
+/// What the disk's data files take of its file system.
+fn data_bytes(disk: &std::path::Path) -> u64 {
+    let files = std::fs::read_dir(disk.join("data")).unwrap().filter_map(|entry| entry.ok()?.metadata().ok());
+    files.map(|file| std::os::unix::fs::MetadataExt::blocks(&file) * 512).sum()
 }
 
 /// How many of a thief's requests, a read and a write, are refused as not its own.
