@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use weft_meta::recovery::{Survey, salvage};
 use weft_meta::{StateError, View};
 use weft_proto::check::{FindingKind, HeldObject, Holdings};
+use weft_proto::snapshots::SNAPSHOTS_DIRECTORY;
 use weft_store::mutants::{Mutant, planted};
 use weft_store::salvage::{SalvagedDisk, Standing};
 use weft_store::{Completeness, Disk};
@@ -130,11 +131,18 @@ impl<'d, D: Disk> Volume<'d, D> {
                 add(HeldObject { object: removal.object, deleted: removal.first.0 == 0, ..HeldObject::default() });
             }
         }
+        let deleted: BTreeSet<ObjectId> =
+            objects.values().filter(|held| held.deleted).map(|held| held.object).collect();
         let mut survey = Survey::default();
         survey.add(&Holdings { objects: objects.into_values().collect(), next: None, remembers_all_removals });
         let mut files = salvage::files(metadata, self.id, &survey)?;
         for file in &mut files {
             file.may_be_longer &= !self.is_current_for(file);
+            // A truncation that has left a layer without chunks came before its snapshot, so the metadata know of it.
+            let is_frozen =
+                file.path.strip_prefix(SNAPSHOTS_DIRECTORY.as_bytes()).is_some_and(|it| it.starts_with(b"/"));
+            let is_known = is_frozen && remembers_all_removals && !deleted.contains(&file.object);
+            file.finding.take_if(|kind| *kind == FindingKind::NoData && is_known);
         }
         Ok(files)
     }

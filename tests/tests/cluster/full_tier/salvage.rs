@@ -152,7 +152,10 @@ fn the_disks_of_every_earlier_format_give_their_images() {
         ["metadata.backup", "cluster-map"].into_iter().for_each(|name| drop(fs::remove_file(disk.join(name))));
         let mut copy = salvage(&["copy", "volume-1", out.to_str().unwrap()], &[disk]);
         let flash = directory.path().join("data/flash");
-        let _ = run(copy.args(flash.exists().then(|| ["--journal".into(), flash]).into_iter().flatten()));
+        let ended = output(copy.args(flash.exists().then(|| ["--journal".into(), flash]).into_iter().flatten()));
+        let copied: Vec<Value> = serde_json::from_slice(&ended.stdout).unwrap_or_else(|_| panic!("{}", said(&ended)));
+        // Nothing proves the order of layers.
+        assert!(copied.iter().all(|file| file["ranges_file"].is_null() || file["finding"] == "guessed"), "{copied:?}");
         let objects: Vec<PathBuf> =
             fs::read_dir(out.join("lost+found")).unwrap().map(|it| it.unwrap().path()).collect();
         let small: Vec<_> = objects.iter().filter(|path| path.metadata().unwrap().len() < 1 << 26).collect();
@@ -187,7 +190,7 @@ fn one_data_disk_becomes_a_cluster_again() {
     wait_until("the volume to be checked", COPY_PATIENCE, || {
         output(&mut cluster.weft(&["cluster", "check"])).status.success()
     });
-    cluster.ok(&["volume", "set", "vms", "--replica", "1", "--yes"]);
+    let _ = cluster.ok(&["volume", "set", "vms", "--replica", "1", "--yes"]);
     let host = Host::another(&cluster, "mnt-after");
     assert!(fs::read(host.mount().join("image")).unwrap() == pattern(1, 0, IMAGE_BYTES));
 }

@@ -130,7 +130,7 @@ fn live_a_month(root: &Path, has_slots: bool) {
     Store::format(
         &RealDisk::new(root).unwrap(),
         Identity { cluster: ClusterId(1), disk: DiskId(1), node: NodeId(1) },
-        &config(),
+        &StoreConfig { new_format: weft_store::NewFormat::ChunkFiles, ..config() },
     )
     .unwrap();
     let mut disk = Disk::open(root);
