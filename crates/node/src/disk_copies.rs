@@ -79,7 +79,7 @@ pub(crate) fn is_withheld_from(disk: &Path, only_encrypted: bool) -> io::Result<
     if !only_encrypted || crate::devices::is_encrypted(disk) {
         return Ok(false);
     }
-    let present = [MAP_FILE, COPY_FILE].map(|name| disk.join(name));
+    let present = [MAP_FILE, COPY_FILE, FORMER_COPY_FILE].map(|name| disk.join(name));
     present.iter().filter(|path| path.exists()).try_for_each(|path| weft_files::remove(path).map(drop))?;
     Ok(true)
 }
@@ -163,6 +163,16 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
     use weft_meta::command::NewNode;
     use weft_meta::{Command, Stamped};
+
+    #[test]
+    fn a_plain_disk_keeps_no_copy_once_a_volume_is_encrypted() {
+        let disk = tempfile::tempdir().unwrap();
+        for name in [MAP_FILE, COPY_FILE, FORMER_COPY_FILE] {
+            fs::write(disk.path().join(name), b"key").unwrap();
+        }
+        let is_plain = is_withheld_from(disk.path(), true).unwrap();
+        assert_eq!(fs::read_dir(disk.path()).unwrap().count(), if is_plain { 0 } else { 3 });
+    }
 
     #[test]
     fn a_map_is_written_only_to_a_disk_and_is_read_only_whole_and_by_its_cluster() {
