@@ -354,6 +354,18 @@ fn disks_that_have_lost_their_state_files_still_give_every_byte() {
 }
 
 #[test]
+fn a_disk_without_its_superblock_is_whole_and_no_warning_advises_to_wipe_a_disk() {
+    let history = History::run(2, false);
+    history.disks.iter().for_each(|disk| disk.remove("superblock").unwrap());
+    assert_eq!(history.salvage(&[0, 1]), Ok(BTreeMap::new()));
+    for lost in [&["index.a", "index.b"][..], &["state"]] {
+        history.disks.iter().for_each(|disk| lost.iter().for_each(|name| _ = disk.remove(name)));
+        let troubles: Vec<String> = history.open(&[0, 1, 2]).into_iter().flat_map(|disk| disk.troubles).collect();
+        assert!(troubles.len() >= 3 && troubles.iter().all(|it| !it.contains("remove")), "{troubles:?}");
+    }
+}
+
+#[test]
 fn without_metadata_a_file_is_found_by_its_number() {
     let history = History::run(1, false);
     let (disks, first) = (history.open(&[0, 1]), history.files.iter().find(|file| !file.saved.object.is_upper()));

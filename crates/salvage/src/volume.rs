@@ -210,9 +210,11 @@ fn rank<'d, D: Disk>(
     let mut replicas = Vec::new();
     for (number, disk) in disks.iter().enumerate() {
         let Some(standing) = disk.standing(pg) else { continue };
-        let member = record.zip(disk.identity).map(|(record, identity)| record.member(identity.disk));
-        let is_in_sync =
-            member.map(|member| member.is_some_and(|it| matches!(it.state, MemberState::InSync { behind: false, .. })));
+        let is_in_sync = record.and_then(|record| {
+            let mut level =
+                record.members.iter().filter(|it| matches!(it.state, MemberState::InSync { behind: false, .. }));
+            level.try_fold(false, |is_among, member| Some(is_among || disk.is_disk(member.disk)?))
+        });
         let listed_size = disk.chunk_size(pg);
         if listed_size.map_or(is_in_sync != Some(true), |listed| listed != size) {
             continue;

@@ -81,9 +81,12 @@ impl Superblock {
 
     /// Goes into every journal checksum.
     pub(crate) fn salt(&self) -> u64 {
-        let id = self.identity.disk.0;
-        (id as u64) ^ ((id >> 64) as u64)
+        salt_of(self.identity.disk)
     }
+}
+
+pub(crate) const fn salt_of(DiskId(id): DiskId) -> u64 {
+    (id as u64) ^ ((id >> 64) as u64)
 }
 
 /// Of a journal in the disk's own directory.

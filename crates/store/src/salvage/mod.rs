@@ -14,14 +14,15 @@ pub(crate) use stored::guess_state;
 use crate::chunk_entry::span_of;
 use crate::config::{Geometry, StoreConfig};
 use crate::disk::{Disk, OpenMode};
+use crate::error::StoreError;
 use crate::group::Group;
 use crate::layout::HASHES_FILE;
 pub use crate::overlay::Summary;
 use crate::state::{RemovedChunks, ReplicaState};
-use crate::superblock::{self, Identity};
+use crate::superblock;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use weft_types::{BlockRange, ChunkId, ChunkIndex, ChunkSize, LogPosition, ObjectId, PgId, VolumeId};
+use weft_types::{BlockRange, ChunkId, ChunkIndex, ChunkSize, DiskId, LogPosition, ObjectId, PgId, VolumeId};
 
 /// What a disk may have lost, and others still know.
 #[derive(Clone, Debug)]
@@ -74,7 +75,6 @@ impl Replica {
 
 pub struct SalvagedDisk<D: Disk> {
     disk: D,
-    pub identity: Option<Identity>,
     /// What is wrong with the disk as a whole, in sentences.
     pub troubles: Vec<String>,
     geometry: Geometry,
@@ -91,8 +91,17 @@ impl<D: Disk> SalvagedDisk<D> {
     /// Reads the journal and the list of chunks. `None`: nothing in the directory is of a disk.
     pub fn open(disk: &D, hints: &Hints) -> Option<Self> {
         let mut troubles = Vec::new();
-        let identity = superblock::identity_of(disk).inspect_err(|error| troubles.push(error.to_string())).ok();
-        let state = superblock::read_state(disk).inspect_err(|error| troubles.push(error.to_string())).ok();
+        // The errors of an opening advise to wipe the disk, which may be the last copy here.
+        let mut lost = |file: &str, error: StoreError| {
+            troubles.push(match error {
+                StoreError::OtherVersion { found, .. } => {
+                    format!("it has disk format {found}, which this release does not know: use a newer one")
+                }
+                _ => format!("its file `{file}` is missing or damaged; the salvage does without it"),
+            });
+        };
+        let identity = superblock::identity_of(disk).map_err(|error| lost("superblock", error)).ok();
+        let state = superblock::read_state(disk).map_err(|error| lost("state", error)).ok();
         let mut journal = records::Records::find(disk, identity, hints, &mut troubles);
         let records = journal.read(state.as_ref(), &mut troubles);
         let stored = stored::Stored::read(disk, state.as_ref(), hints, (&records, journal.salt), &mut troubles);
@@ -107,7 +116,6 @@ impl<D: Disk> SalvagedDisk<D> {
         };
         let mut salvaged = Self {
             disk: disk.clone(),
-            identity,
             troubles,
             geometry: stored.geometry,
             hashes: disk.open(HASHES_FILE, OpenMode::ReadOnly).ok(),
@@ -118,6 +126,11 @@ impl<D: Disk> SalvagedDisk<D> {
         };
         salvaged.replay(state, stored, records);
         Some(salvaged)
+    }
+
+    /// `None`: nothing says which disk this is. The journal does even without a superblock.
+    pub fn is_disk(&self, id: DiskId) -> Option<bool> {
+        self.journal.salt.map(|salt| salt == superblock::salt_of(id))
     }
 
     pub fn groups(&self) -> impl Iterator<Item = (PgId, ChunkSize)> {

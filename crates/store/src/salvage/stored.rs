@@ -42,8 +42,8 @@ impl Stored {
         let mut stored = Self { groups: BTreeMap::new(), chunk_sizes, geometry, is_whole: true };
         match slots.map(|slots| Index::load(disk, slots)) {
             Some(Ok((_, groups))) => stored.groups = groups,
-            Some(Err(error)) => {
-                troubles.push(error.to_string());
+            Some(Err(_)) => {
+                troubles.push("both copies of its index are missing or damaged; keep the disk as it is".to_owned());
                 stored.groups = IndexChains::find(disk, slots.map(|slots| slots.index.newest)).entries();
                 stored.is_whole = false;
             }

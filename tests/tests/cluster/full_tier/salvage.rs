@@ -129,6 +129,13 @@ fn every_byte_of_images_snapshots_and_clones_from_damaged_disks_is_right_or_repo
     refused(&mut salvage(&["copy", "vms/web/0", within.to_str().unwrap()], &disks), &["has to stay as it is"]);
     refused(&mut salvage(&["copy", "vms/web/none", target.to_str().unwrap()], &disks), &["weft salvage list"]);
 
+    // One file that cannot be written costs no other.
+    let all = cluster.files().join("all");
+    fs::create_dir_all(all.join("0")).unwrap();
+    assert_eq!(output(&mut salvage(&["copy", "vms/web", all.to_str().unwrap()], &disks)).status.code(), Some(1));
+    assert!(fs::read(all.join("10")).unwrap() == files["web/10"]);
+    assert!(!check_copy("web/10", &files["web/10"], &disks, &all.join("n".repeat(255))));
+
     let mut were_flawed = Vec::new();
     for _ in 0..12 {
         damage(&disks[random.below(3)], &mut random);

@@ -9,11 +9,13 @@ use crate::output::Listing;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde::Serialize;
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Component, Path, PathBuf};
-use weft_command::{Failure, Outcome, While, units};
+use weft_command::{Failure, Outcome, units};
 use weft_proto::check::FindingKind;
 use weft_proto::snapshots::SNAPSHOTS_DIRECTORY;
 use weft_salvage::{Flaw, Output, SavedFile, Volume};
@@ -22,7 +24,7 @@ use weft_store::RealDisk;
 const EXIT_FLAWED: u8 = 3;
 /// More would make a hard disk seek, and each has a buffer of one chunk.
 const MOST_THREADS: usize = 4;
-const DRAFT_SUFFIX: &str = ".partial";
+const MAX_NAME_BYTES: usize = 255;
 const RANGES_SUFFIX: &str = ".ranges";
 
 #[derive(Serialize)]
@@ -68,11 +70,18 @@ pub fn run(context: Context<'_>, arguments: &SourceArguments, name: &Path, targe
         ProgressBar::new(jobs.iter().map(|(file, _)| file.size_bytes).sum()).with_finish(ProgressFinish::AndClear);
     let style = ProgressStyle::with_template("{bar:30} {bytes}/{total_bytes} {bytes_per_sec} {eta}");
     bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
-    let mut copied = Vec::new();
+    let (mut copied, mut failed) = (Vec::new(), 0);
     for (file, path) in jobs {
-        let draft = with_suffix(&path, DRAFT_SUFFIX);
-        let flawed =
-            write(&selection.volume, file, (&draft, &path), &bar).doing(format!("write {}", path.display()))?;
+        let flawed = match write(&selection.volume, file, &path, &bar) {
+            Ok(flawed) => flawed,
+            Err(error) => {
+                bar.suspend(|| {
+                    eprintln!("weft: {} was not written: {error}", path.display().to_string().escape_debug())
+                });
+                failed += 1;
+                continue;
+            }
+        };
         let bytes = |flaw| flawed.get(&flaw).copied().unwrap_or(0);
         copied.push(Copied {
             name: format!("{}/{}", name_of(&selection.volume), path_of(file).display()),
@@ -81,7 +90,7 @@ pub fn run(context: Context<'_>, arguments: &SourceArguments, name: &Path, targe
             missing_bytes: bytes(Flaw::Missing),
             stale_bytes: bytes(Flaw::Stale),
             unverified_bytes: bytes(Flaw::Unverified),
-            ranges_file: (!flawed.is_empty()).then(|| with_suffix(&path, RANGES_SUFFIX).display().to_string()),
+            ranges_file: (!flawed.is_empty()).then(|| ranges_path_of(&path).display().to_string()),
             may_be_longer: file.may_be_longer,
             finding: file.finding,
             as_of_seconds: sources.as_of_seconds(selection.volume.extent_of(file).disks.into_iter()),
@@ -89,23 +98,28 @@ pub fn run(context: Context<'_>, arguments: &SourceArguments, name: &Path, targe
     }
     drop(bar);
     context.audience.show(&copied, |copied| describe(copied))?;
-    match copied.iter().filter(|file| file.ranges_file.is_some() || file.may_be_longer).count() {
-        0 => Ok(()),
-        flawed => Err(Failure::with_code(
-            format!(
-                "{flawed} of {} files were written with flaws, and FILE{RANGES_SUFFIX} lists their ranges: add more disks \
-                 with --disk if you have any, or check the file systems in the images",
-                copied.len()
-            ),
-            EXIT_FLAWED,
-        )),
+    let flawed = copied.iter().filter(|file| file.ranges_file.is_some() || file.may_be_longer).count();
+    let all = copied.len() + failed;
+    if failed > 0 {
+        return Err(Failure::failed(format!(
+            "{failed} of {all} files were not written, and {flawed} have flaws: the same command writes those that \
+             are not there yet"
+        )));
     }
+    if flawed == 0 {
+        return Ok(());
+    }
+    let listed = copied.iter().find_map(|file| file.ranges_file.as_ref());
+    let listed = listed.map(|path| format!(", whose ranges are listed as in {path}")).unwrap_or_default();
+    let advice = "add more disks with --disk if you have any, or check the file systems in the images";
+    Err(Failure::with_code(format!("{flawed} of {all} files were written with flaws{listed}: {advice}"), EXIT_FLAWED))
 }
 
-fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(suffix);
-    name.into()
+/// A name that leaves no space for the suffix loses its end.
+fn ranges_path_of(path: &Path) -> PathBuf {
+    let name = path.file_name().unwrap_or_default().as_bytes();
+    let kept = &name[..name.len().min(MAX_NAME_BYTES - RANGES_SUFFIX.len())];
+    path.with_file_name(OsStr::from_bytes(&[kept, RANGES_SUFFIX.as_bytes()].concat()))
 }
 
 fn refuse_within_disks(target: &Path, disks: &[PathBuf]) -> Outcome {
@@ -136,9 +150,8 @@ fn plan<'f>(files: &'f [SavedFile], below: &Path, target: &Path) -> Outcome<Vec<
             _ if rest.as_os_str().is_empty() => target.to_owned(),
             _ => target.join(rest),
         };
-        let names = ["", DRAFT_SUFFIX, RANGES_SUFFIX].map(|suffix| with_suffix(&path, suffix));
-        if let Some(taken) = names.iter().find(|name| name.symlink_metadata().is_ok()) {
-            return Err(Failure::input(format!("{} exists: name another target, or remove it", taken.display())));
+        if rest.as_os_str().is_empty() && path.symlink_metadata().is_ok() {
+            return Err(Failure::input(format!("{} exists: name another target, or remove it", path.display())));
         }
         jobs.push((file, path));
     }
@@ -149,13 +162,17 @@ fn plan<'f>(files: &'f [SavedFile], below: &Path, target: &Path) -> Outcome<Vec<
 fn write(
     volume: &Volume<'_, RealDisk>,
     file: &SavedFile,
-    (draft, path): (&Path, &Path),
+    path: &Path,
     bar: &ProgressBar,
 ) -> io::Result<BTreeMap<Flaw, u64>> {
     let create = |path: &Path| File::options().write(true).create_new(true).mode(0o600).open(path);
     let directory = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    if path.symlink_metadata().is_ok() {
+        return Err(io::Error::other("it exists, and stays as it is"));
+    }
     fs::create_dir_all(directory)?;
-    let (target, ranges_path) = (Target { file: create(draft)?, bar }, with_suffix(path, RANGES_SUFFIX));
+    let draft = &directory.join(format!("salvage-{}.partial", std::process::id()));
+    let (target, ranges_path) = (Target { file: create(draft)?, bar }, ranges_path_of(path));
     let (mut flawed, mut ranges) = (BTreeMap::new(), None);
     let mut fill = || {
         target.file.set_len(file.size_bytes)?;
@@ -172,7 +189,7 @@ fn write(
         fs::rename(draft, path)
     };
     if let Err(error) = fill() {
-        let made = [draft].into_iter().chain(ranges.map(|_| ranges_path.as_path()));
+        let made = [draft.as_path()].into_iter().chain(ranges.map(|_| ranges_path.as_path()));
         made.for_each(|path| drop(fs::remove_file(path)));
         return Err(error);
     }

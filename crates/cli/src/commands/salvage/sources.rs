@@ -5,6 +5,7 @@
 use super::SourceArguments;
 use indicatif::{ProgressBar, ProgressFinish};
 use rustix::fs::{FlockOperation, flock};
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::os::unix::ffi::OsStrExt;
@@ -34,7 +35,8 @@ pub struct Selection<'s> {
 
 impl Sources {
     pub fn open(arguments: &SourceArguments) -> Outcome<Self> {
-        let paths = arguments.disks.clone();
+        let (mut paths, mut seen) = (arguments.disks.clone(), BTreeSet::new());
+        paths.retain(|path| seen.insert(path.canonicalize().unwrap_or_else(|_| path.clone())));
         let open = |path: &PathBuf| {
             std::fs::read_dir(path).and_then(|_| RealDisk::new(path)).map_err(|error| {
                 Failure::input(format!(
@@ -77,7 +79,10 @@ impl Sources {
         for (disk, path) in disks.iter().zip(&paths) {
             disk.troubles.iter().for_each(|trouble| eprintln!("weft: warning: {}: {trouble}", path.display()));
         }
-        metadata.troubles.iter().for_each(|trouble| eprintln!("weft: warning: {trouble}"));
+        metadata
+            .troubles
+            .iter()
+            .for_each(|trouble| eprintln!("weft: warning: a copy of the metadata is passed over: {trouble}"));
         let written_seconds = paths.iter().map(|path| written_seconds(path)).collect();
         Ok(Self { paths, disks, written_seconds, metadata, _locks: locks })
     }
@@ -99,13 +104,17 @@ impl Sources {
             selections
                 .extend((!files.is_empty() || below.as_os_str().is_empty()).then_some(Selection { volume, files }));
         }
-        match name {
-            Some(name) if selections.is_empty() => Err(Failure::input(format!(
-                "these disks have no {}: `weft salvage list` with the same disks shows the names, which begin with the volume's",
-                name.display()
-            ))),
-            _ => Ok(selections),
-        }
+        let Some(name) = name.filter(|_| selections.is_empty()) else { return Ok(selections) };
+        let advice = match self.metadata.source {
+            Some(_) => "the names of regular files, which begin with the volume's; the newest are in its lost+found",
+            None => {
+                "the files by number, for no metadata were found; if you have a backup of them, add --metadata FILE"
+            }
+        };
+        let name = name.display();
+        Err(Failure::input(format!(
+            "these disks have no {name}: `weft salvage list` with the same disks shows {advice}"
+        )))
     }
 
     /// The oldest of the disks that have the file. A write after that time would be on none of them.
@@ -124,9 +133,9 @@ pub fn path_of(file: &SavedFile) -> &Path {
 }
 
 fn no_disk(path: &Path) -> Failure {
-    let inner = path.join("disks/0");
-    let advice =
-        if inner.is_dir() { format!("name {}", inner.display()) } else { "is its file system mounted?".to_owned() };
+    let nearby = [path.join("disks/0"), path.join("data"), path.join("..")];
+    let found = nearby.iter().find(|it| it.join("superblock").exists()).and_then(|it| it.canonicalize().ok());
+    let advice = found.map_or_else(|| "is its file system mounted?".to_owned(), |it| format!("name {}", it.display()));
     Failure::input(format!("{} holds no data disk of Weft: {advice}", path.display()))
 }
 
