@@ -48,7 +48,8 @@ impl<D: Disk> Volume<'_, D> {
             Box::new(0..count)
         };
         let mut buffers = vec![vec![0; chunk_bytes as usize]; threads.clamp(1, count.max(1) as usize)];
-        let mut ranges = Ranges { of_file: flaw_of(file), open: None, done_bytes: 0, report };
+        let mut ranges =
+            Ranges { of_file: flaw_of(file), certain_bytes: file.certain_bytes, open: None, done_bytes: 0, report };
         let mut advanced_bytes = 0;
         loop {
             let batch: Vec<u64> = indexes.by_ref().take(BATCH_CHUNKS).collect();
@@ -124,6 +125,8 @@ impl<D: Disk> Volume<'_, D> {
 /// Joins ranges, and gives what lies between them the flaw of the whole file.
 struct Ranges<'r> {
     of_file: Option<Flaw>,
+    /// The flaw of the file begins here.
+    certain_bytes: u64,
     open: Option<(Range<u64>, Flaw)>,
     done_bytes: u64,
     report: &'r mut dyn FnMut(Range<u64>, Flaw) -> io::Result<()>,
@@ -131,8 +134,13 @@ struct Ranges<'r> {
 
 impl Ranges<'_> {
     fn add(&mut self, range: Range<u64>, flaw: Flaw) -> io::Result<()> {
-        self.extend_to(range.start, self.of_file)?;
-        self.extend_to(range.end, self.of_file.max(Some(flaw)))
+        self.cover_to(range.start, None)?;
+        self.cover_to(range.end, Some(flaw))
+    }
+
+    fn cover_to(&mut self, end_bytes: u64, flaw: Option<Flaw>) -> io::Result<()> {
+        self.extend_to(self.certain_bytes.min(end_bytes).max(self.done_bytes), flaw)?;
+        self.extend_to(end_bytes, self.of_file.max(flaw))
     }
 
     fn extend_to(&mut self, end_bytes: u64, flaw: Option<Flaw>) -> io::Result<()> {
@@ -149,7 +157,7 @@ impl Ranges<'_> {
     }
 
     fn finish(mut self, size_bytes: u64) -> io::Result<()> {
-        self.extend_to(size_bytes, self.of_file)?;
+        self.cover_to(size_bytes, None)?;
         self.open.map_or(Ok(()), |(range, flaw)| (self.report)(range, flaw))
     }
 }

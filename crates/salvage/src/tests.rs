@@ -80,6 +80,7 @@ impl History {
             may_be_longer: false,
             was_truncated: false,
             finding: None,
+            certain_bytes: 0,
         };
         let bytes = vec![0; FILE_BLOCKS * BLOCK_SIZE];
         let files = vec![File { saved, bytes, is_frozen: false, generation: TruncateGeneration(0) }];

@@ -101,6 +101,8 @@ impl<'d, D: Disk> Volume<'d, D> {
     /// When the metadata cannot be read.
     pub fn files(&self, metadata: &dyn View) -> Result<Vec<SavedFile>, StateError> {
         let (mut objects, mut remembers_all_removals) = (BTreeMap::<ObjectId, HeldObject>::new(), false);
+        // Of each truncated or deleted object, the lowest chunk from which on all were removed.
+        let mut cuts = BTreeMap::<ObjectId, ChunkIndex>::new();
         let mut add = |held: HeldObject| {
             objects.entry(held.object).and_modify(|known| known.merge(&held)).or_insert(held);
         };
@@ -129,20 +131,23 @@ impl<'d, D: Disk> Volume<'d, D> {
             remembers_all_removals |= are_all && best.is_current;
             for removal in removals.iter().filter(|removal| removal.last == ChunkIndex(u32::MAX)) {
                 add(HeldObject { object: removal.object, deleted: removal.first.0 == 0, ..HeldObject::default() });
+                cuts.entry(removal.object).and_modify(|cut| *cut = removal.first.min(*cut)).or_insert(removal.first);
             }
         }
-        let deleted: BTreeSet<ObjectId> =
-            objects.values().filter(|held| held.deleted).map(|held| held.object).collect();
         let mut survey = Survey::default();
         survey.add(&Holdings { objects: objects.into_values().collect(), next: None, remembers_all_removals });
         let mut files = salvage::files(metadata, self.id, &survey)?;
         for file in &mut files {
             file.may_be_longer &= !self.is_current_for(file);
-            // A truncation that has left a layer without chunks came before its snapshot, so the metadata know of it.
-            let is_frozen =
-                file.path.strip_prefix(SNAPSHOTS_DIRECTORY.as_bytes()).is_some_and(|it| it.starts_with(b"/"));
-            let is_known = is_frozen && remembers_all_removals && !deleted.contains(&file.object);
-            file.finding.take_if(|kind| *kind == FindingKind::NoData && is_known);
+            let cut = cuts.get(&file.object).filter(|cut| cut.0 > 0 && remembers_all_removals);
+            let Some(cut) = cut.filter(|_| file.finding == Some(FindingKind::NoData)) else { continue };
+            // A layer without chunks has no generation, so the disks do not say whether the metadata know of its truncation.
+            if file.path.strip_prefix(SNAPSHOTS_DIRECTORY.as_bytes()).is_some_and(|it| it.starts_with(b"/")) {
+                // It came before the snapshot, and they know of that.
+                file.finding = None;
+            } else {
+                file.certain_bytes = u64::from(cut.0 - 1) * u64::from(self.chunk_size.bytes());
+            }
         }
         Ok(files)
     }
@@ -184,7 +189,9 @@ impl<'d, D: Disk> Volume<'d, D> {
                 let replicas = self.replicas_of(ChunkId { object: file.object, index }).1;
                 replicas.iter().map(|replica| replica.flaws(file).1).min().unwrap_or(Some(Flaw::Missing))
             });
-            if let Some(flaw) = of_groups.flatten().max(flaw_of(file)) {
+            // The sampled chunks stand for the whole length.
+            let is_doubted = (u64::from(index.0) + 1).saturating_mul(file.size_bytes / chunks) > file.certain_bytes;
+            if let Some(flaw) = of_groups.flatten().max(flaw_of(file).filter(|_| is_doubted)) {
                 *extent.shares.entry(flaw).or_default() += 1.0 / chunks as f64;
             }
         }
@@ -192,7 +199,7 @@ impl<'d, D: Disk> Volume<'d, D> {
     }
 }
 
-/// What holds for every byte of a file, because the metadata are older than the disks.
+/// What holds for every byte of a file behind its certain ones, because the metadata are older than the disks.
 pub(crate) const fn flaw_of(file: &SavedFile) -> Option<Flaw> {
     use FindingKind::{Grown, LayersRestored, LayersUnknown, Truncated, Unnamed};
     match file.finding {

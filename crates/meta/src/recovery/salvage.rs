@@ -23,12 +23,15 @@ pub struct SavedFile {
     pub may_be_longer: bool,
     pub was_truncated: bool,
     pub finding: Option<FindingKind>,
+    /// The finding casts no doubt on what lies before this offset.
+    pub certain_bytes: u64,
 }
 
 impl SavedFile {
     fn found(name: &str, object: ObjectId, size_bytes: u64, kind: FindingKind) -> Self {
         let (path, lineage) = (format!("lost+found/{name}").into_bytes(), Lineage::NONE);
-        Self { path, object, lineage, size_bytes, may_be_longer: true, was_truncated: false, finding: Some(kind) }
+        let finding = Some(kind);
+        Self { path, object, lineage, size_bytes, may_be_longer: true, was_truncated: false, finding, certain_bytes: 0 }
     }
 
     fn with_on_top(mut self, layers: &[FoundLayer]) -> Self {
@@ -74,6 +77,7 @@ pub fn files(view: &dyn View, volume: VolumeId, survey: &Survey) -> Result<Vec<S
             may_be_longer: size_unknown || record.size_cap.is_some(),
             was_truncated: record.generation.0 > 0 || record.object.is_upper(),
             finding: noted.filter(|kind| kind.state() != FindingState::Repaired),
+            certain_bytes: 0,
         };
         if let Some(repair) = repairs.remove(&number) {
             file = repaired(file, repair, &mut files);

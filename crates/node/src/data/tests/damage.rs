@@ -90,9 +90,8 @@ mod full_tier {
             let (cluster, client, nodes) = with_two_chunks().await;
             nodes.iter().for_each(|node| spoil(&cluster, *node, 0, 3..5));
             let chunk = client.chunk(1, 0);
-            let read = client.read_request(chunk, 3 * BLOCK_SIZE as u32, BLOCK_SIZE, client.version());
-            let answer = client.call(nodes[0], &read, bytes::Bytes::new()).await;
-            assert!(answer.is_some_and(|result| result.is_err()));
+            let read = |version| client.read_request(chunk, 3 * BLOCK_SIZE as u32, BLOCK_SIZE, version);
+            assert!(client.persist(client.pg(chunk), read, bytes::Bytes::new()).await.is_err());
             until_counted(&cluster, nodes[1], "damaged_chunks_on", 1).await;
             cluster.until_told("no other member has a good copy now, and the same holds for 1 more block").await;
 

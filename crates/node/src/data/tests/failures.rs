@@ -173,14 +173,18 @@ pub(super) fn damage(root: &Path, needle: &[u8]) -> usize {
             }
             continue;
         }
-        let mut bytes = match std::fs::read(&path) {
+        let bytes = match std::fs::read(&path) {
             // The node runs, and a checkpoint renames its new files.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
             read => read.unwrap(),
         };
-        let Some(at) = bytes.windows(needle.len()).position(|window| window == needle) else { continue };
-        bytes[at] ^= 1;
-        std::fs::write(&path, bytes).unwrap();
+        // The nodes share this thread, and their connections end if a search through a data file's zeros holds it for seconds.
+        let pages =
+            bytes.chunks(BLOCK_SIZE).zip((0..).step_by(BLOCK_SIZE)).filter(|(page, _)| *page != [0; BLOCK_SIZE]);
+        let mut offsets = pages.flat_map(|(page, start)| start..start + page.len());
+        let Some(at) = offsets.find(|at| bytes[*at] == needle[0] && bytes[*at..].starts_with(needle)) else { continue };
+        let file = std::fs::File::options().write(true).open(&path).unwrap();
+        std::os::unix::fs::FileExt::write_all_at(&file, &[bytes[at] ^ 1], at as u64).unwrap();
         found += 1;
     }
     found
