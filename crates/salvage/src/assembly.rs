@@ -107,7 +107,7 @@ impl<'a, D: Disk> Layer<'a, D> {
             let is_current = replica.is_current_for(file);
             Reverse((
                 is_current,
-                (!is_current).then(|| (replica.loss_generation(), replica.disk.summary(pg, chunk).version)),
+                (!is_current).then(|| (!replica.is_superseded, replica.disk.summary(pg, chunk).version)),
             ))
         });
         Self { file, pg, chunk, sources }

@@ -13,8 +13,8 @@ use weft_types::checksum::block_hashes;
 use weft_types::map::{AckMode, ClusterMap, Member, MemberState, PgRecord, VolumeRecord, VolumeState, pg_of_chunk};
 use weft_types::{
     BLOCK_SIZE, Below, BlockIndex, BlockRange, ChunkId, ChunkIndex, ChunkSize, ClusterId, DiskId, Effect, Entry,
-    EntryHeader, Epoch, LayerNumber, Lineage, LogPosition, NodeId, ObjectId, PgId, Reach, Sequence, TruncateGeneration,
-    VolumeId,
+    EntryHeader, Epoch, LayerNumber, Lineage, LogPosition, LossGeneration, NodeId, ObjectId, PgId, Reach, Sequence,
+    TruncateGeneration, VolumeId,
 };
 
 const VOLUME: VolumeId = VolumeId(1);
@@ -318,6 +318,45 @@ fn nothing_is_reported_while_each_group_has_one_good_replica() {
         (0..4).for_each(|_| history.damage(0));
         assert_eq!(history.salvage(&[0, 1, 2]), Ok(BTreeMap::new()), "seed {seed}");
     }
+}
+
+/// Disk 0 misses the second half of the history. Each disk then saves a loss generation and a promised epoch.
+fn after_a_loss(states: [(u8, u8); DISKS]) -> History {
+    let mut history = History::new(2);
+    (0..30).for_each(|_| history.step());
+    history.is_out[0] = true;
+    (0..30).for_each(|_| history.step());
+    for (disk, (generation, epoch)) in states.into_iter().enumerate() {
+        let (loss_generation, promised) = (LossGeneration(generation.into()), Epoch(epoch.into()));
+        let state =
+            ReplicaState { promised, loss_generation, completeness: Completeness::Complete, ..Default::default() };
+        groups_on(disk).for_each(|pg| _ = history.stores[disk].save_replica_state(pg, &state).unwrap());
+        history.stores[disk].sync_now().unwrap();
+    }
+    history.disks.iter().for_each(|disk| disk.power_cycle(PowerLoss::KeepAll));
+    history
+}
+
+#[test]
+fn a_replica_that_was_never_primary_since_a_power_loss_is_current_unless_the_group_went_on_without_it() {
+    let history = after_a_loss([(1, 2), (0, 2), (0, 2)]);
+    let (disks, mut map) = (history.open(&[0, 1, 2]), history.map());
+    map.pgs.iter_mut().for_each(|record| record.loss_generation = LossGeneration(1));
+    for map in [Some(&map), None] {
+        let volume = Volume::all(&disks, map).remove(0);
+        assert_eq!(volume.groups_found(), (3, 3));
+        assert!(history.files.iter().all(|file| copy_of(&volume, &file.saved).0 == file.bytes));
+    }
+    // The replicas of disk 0 were forced, so their shorter logs are the history.
+    let history = after_a_loss([(1, 3), (0, 2), (0, 2)]);
+    let disks = history.open(&[0, 1, 2]);
+    let (volume, file) = (Volume::all(&disks, None).remove(0), &history.files[0].saved);
+    let chunks = (0..6).map(|index| volume.replicas_of(ChunkId { object: file.object, index: ChunkIndex(index) }));
+    let bests: Vec<_> = chunks.filter(|(pg, _)| pg.index != 0).map(|(_, replicas)| &replicas[0]).collect();
+    assert!(
+        !bests.is_empty()
+            && bests.iter().all(|best| std::ptr::eq(best.disk, &raw const disks[0]) && best.is_current_for(file))
+    );
 }
 
 #[test]

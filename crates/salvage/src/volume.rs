@@ -13,7 +13,7 @@ use weft_store::mutants::{Mutant, planted};
 use weft_store::salvage::{SalvagedDisk, Standing};
 use weft_store::{Completeness, Disk};
 use weft_types::map::{ClusterMap, MemberState, PgRecord, pg_of_chunk};
-use weft_types::{BLOCK_SIZE, ChunkId, ChunkIndex, ChunkSize, LossGeneration, ObjectId, PgId, VolumeId};
+use weft_types::{BLOCK_SIZE, ChunkId, ChunkIndex, ChunkSize, ObjectId, PgId, VolumeId};
 
 /// The number of groups is inferred from the groups of so many chunks.
 const PROVING_CHUNKS: usize = 64;
@@ -28,15 +28,13 @@ pub(crate) struct Replica<'d, D: Disk> {
     /// It has all that its log once had.
     pub is_whole: bool,
     is_current: bool,
+    /// The group has accepted a loss without it, so what only it has is no longer part of the group's history.
+    pub is_superseded: bool,
 }
 
 impl<D: Disk> Replica<'_, D> {
     pub(crate) fn is_current_for(&self, file: &SavedFile) -> bool {
         self.is_current && !(self.standing.lacks_truncations && file.was_truncated)
-    }
-
-    pub(crate) fn loss_generation(&self) -> LossGeneration {
-        self.standing.state.as_ref().map(|state| state.loss_generation).unwrap_or_default()
     }
 
     /// Of what it has, and of what it has not.
@@ -229,21 +227,24 @@ fn rank<'d, D: Disk>(
         let is_complete = standing.state.as_ref().map(|state| state.completeness == Completeness::Complete);
         let is_whole = is_complete.or(is_in_sync) == Some(true) && !standing.lacks_entries && !standing.lacks_chunks;
         // A copy of a disk may be older than the map that names it.
-        let is_older = record.zip(standing.state.as_ref()).is_some_and(|(record, state)| {
-            state.promised < record.levelled_epoch || state.loss_generation < record.loss_generation
-        });
+        let is_older =
+            record.zip(standing.state.as_ref()).is_some_and(|(record, state)| state.promised < record.levelled_epoch);
         let is_current = is_whole && is_in_sync.unwrap_or(record.is_none()) && !is_older;
-        replicas.push(Replica { disk, number, standing, is_whole, is_current });
+        replicas.push(Replica { disk, number, standing, is_whole, is_current, is_superseded: false });
     }
-    // What a forced replica has missed is no longer part of the group's history.
-    let newest_loss = replicas.iter().map(Replica::loss_generation).max().unwrap_or_default();
-    let counts =
-        |replica: &Replica<'_, D>| replica.standing.state.is_none() || replica.loss_generation() == newest_loss;
-    let committed = replicas.iter().filter(|it| counts(it)).map(|it| it.standing.committed).max().unwrap_or_default();
+    // A replica saves the loss generation only when it becomes primary or completes a resync, so a lower one proves nothing by itself.
+    let states: Vec<_> = replicas.iter().filter_map(|replica| replica.standing.state.as_ref()).collect();
     for replica in &mut replicas {
-        replica.is_current &= counts(replica) && replica.standing.end >= committed;
+        replica.is_superseded = replica.standing.state.as_ref().is_some_and(|own| {
+            states.iter().any(|other| other.loss_generation > own.loss_generation && other.promised > own.promised)
+        });
     }
-    replicas.sort_by_key(|it| Reverse((it.is_current, counts(it), it.is_whole, it.standing.end)));
+    let committed =
+        replicas.iter().filter(|it| !it.is_superseded).map(|it| it.standing.committed).max().unwrap_or_default();
+    for replica in &mut replicas {
+        replica.is_current &= !replica.is_superseded && replica.standing.end >= committed;
+    }
+    replicas.sort_by_key(|it| Reverse((it.is_current, !it.is_superseded, it.is_whole, it.standing.end)));
     replicas
 }
 

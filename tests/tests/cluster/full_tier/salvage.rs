@@ -167,11 +167,16 @@ fn the_disks_of_every_earlier_format_give_their_images() {
         let directory = tempfile::tempdir().unwrap();
         let _ = run(Command::new("tar").arg("-C").arg(directory.path()).arg("-xJf").arg(&archive));
         let (disk, out) = (directory.path().join("data/node-1/disks/0"), directory.path().join("out"));
+        let flash = directory.path().join("data/flash");
+        let journal = flash.exists().then(|| ["--journal".into(), flash]);
+        // These clusters have been through a power loss before, which the map remembers and a replica need not.
+        let listed = run(salvage(&["list"], std::slice::from_ref(&disk)).args(journal.iter().flatten()));
+        let volume = &serde_json::from_str::<Value>(&listed).unwrap()["volumes"][0];
+        assert_eq!(volume["groups_current"], volume["groups"], "{}", archive.display());
         // The early releases kept no metadata on their disks, so all are read by number.
         ["metadata.backup", "cluster-map"].into_iter().for_each(|name| drop(fs::remove_file(disk.join(name))));
         let mut copy = salvage(&["copy", "volume-1", out.to_str().unwrap()], &[disk]);
-        let flash = directory.path().join("data/flash");
-        let ended = output(copy.args(flash.exists().then(|| ["--journal".into(), flash]).into_iter().flatten()));
+        let ended = output(copy.args(journal.iter().flatten()));
         let copied: Vec<Value> = serde_json::from_slice(&ended.stdout).unwrap_or_else(|_| panic!("{}", said(&ended)));
         // Nothing proves the order of layers.
         assert!(copied.iter().all(|file| file["ranges_file"].is_null() || file["finding"] == "guessed"), "{copied:?}");
@@ -186,8 +191,10 @@ fn the_disks_of_every_earlier_format_give_their_images() {
         }
         found += &run(Command::new("sha256sum").args(&small));
         let (sums, empty) = (sums.expect("SHA256SUMS"), "e3b0c44298fc1c14");
-        let wanted: Vec<&str> =
-            sums.lines().filter(|line| !line.ends_with("/sparse") && !line.starts_with(empty)).collect();
+        // Only the metadata say which layers make a clone.
+        let is_wanted =
+            |line: &&str| !["/sparse", "/clone"].iter().any(|name| line.ends_with(name)) && !line.starts_with(empty);
+        let wanted: Vec<&str> = sums.lines().filter(is_wanted).collect();
         let lacking: Vec<_> = wanted.iter().filter(|line| !found.contains(&line[..64])).collect();
         assert!(wanted.len() > 30 && lacking.is_empty(), "{}: {lacking:?}", archive.display());
     }
