@@ -3,7 +3,8 @@
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
@@ -144,7 +145,8 @@ fn every_byte_of_images_snapshots_and_clones_from_damaged_disks_is_right_or_repo
     // One file that cannot be written costs no other.
     let all = cluster.files().join("all");
     fs::create_dir_all(all.join("0")).unwrap();
-    assert_eq!(output(&mut salvage(&["copy", "vms/web", all.to_str().unwrap()], &disks)).status.code(), Some(1));
+    let ended = output(&mut salvage(&["copy", "vms/web", all.to_str().unwrap()], &disks));
+    assert!(ended.status.code() == Some(1) && said(&ended).contains("there already"), "{}", said(&ended));
     assert!(fs::read(all.join("10")).unwrap() == files["web/10"]);
     assert_eq!(check_copy("web/0", &files["web/0"], &disks, &all.join("n".repeat(255))), None);
 
@@ -198,6 +200,23 @@ fn the_disks_of_every_earlier_format_give_their_images() {
         let lacking: Vec<_> = wanted.iter().filter(|line| !found.contains(&line[..64])).collect();
         assert!(wanted.len() > 30 && lacking.is_empty(), "{}: {lacking:?}", archive.display());
     }
+}
+
+#[test]
+fn a_file_that_the_user_may_not_read_is_not_taken_for_a_lost_one() {
+    const NOBODY: u32 = 65534;
+    let directory = tempfile::tempdir().unwrap();
+    let (program, disk) = (directory.path().join("weft"), directory.path().join("disk"));
+    fs::create_dir_all(disk.join("data")).unwrap();
+    // The checkout may be closed to that user.
+    let _ = run(Command::new("cp").arg(weft_binary()).arg(&program));
+    fs::write(disk.join("data/1.0"), "").unwrap();
+    for (path, mode) in [("", 0o755), ("weft", 0o755), ("disk", 0o755), ("disk/data", 0o755), ("disk/data/1.0", 0o600)]
+    {
+        fs::set_permissions(directory.path().join(path), fs::Permissions::from_mode(mode)).unwrap();
+    }
+    let mut list = Command::new(program);
+    refused(list.uid(NOBODY).gid(NOBODY).args(["salvage", "list", "--disk"]).arg(disk), &["data/1.0", "sudo"]);
 }
 
 #[test]

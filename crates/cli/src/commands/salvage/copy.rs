@@ -70,7 +70,7 @@ pub fn run(context: Context<'_>, arguments: &SourceArguments, name: &Path, targe
         ProgressBar::new(jobs.iter().map(|(file, _)| file.size_bytes).sum()).with_finish(ProgressFinish::AndClear);
     let style = ProgressStyle::with_template("{bar:30} {bytes}/{total_bytes} {bytes_per_sec} {eta}");
     bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
-    let (mut copied, mut failed) = (Vec::new(), 0);
+    let (mut copied, mut failed, mut existing) = (Vec::new(), 0, 0);
     for (file, path) in jobs {
         let flawed = match write(&selection.volume, file, &path, &bar) {
             Ok(flawed) => flawed,
@@ -79,6 +79,7 @@ pub fn run(context: Context<'_>, arguments: &SourceArguments, name: &Path, targe
                     eprintln!("weft: {} was not written: {error}", path.display().to_string().escape_debug())
                 });
                 failed += 1;
+                existing += usize::from(path.symlink_metadata().is_ok());
                 continue;
             }
         };
@@ -100,6 +101,12 @@ pub fn run(context: Context<'_>, arguments: &SourceArguments, name: &Path, targe
     context.audience.show(&copied, |copied| describe(copied))?;
     let flawed = copied.iter().filter(|file| file.ranges_file.is_some() || file.may_be_longer).count();
     let all = copied.len() + failed;
+    if existing > 0 && existing == failed {
+        return Err(Failure::failed(format!(
+            "{existing} of {all} files were there already, and were not checked; {flawed} of the others have flaws: \
+             to have one written again, delete it and its {RANGES_SUFFIX} file"
+        )));
+    }
     if failed > 0 {
         return Err(Failure::failed(format!(
             "{failed} of {all} files were not written, and {flawed} have flaws: the same command writes those that \
@@ -111,7 +118,7 @@ pub fn run(context: Context<'_>, arguments: &SourceArguments, name: &Path, targe
     }
     let listed = copied.iter().find_map(|file| file.ranges_file.as_ref());
     let listed = listed.map(|path| format!(", whose ranges are listed as in {path}")).unwrap_or_default();
-    let advice = "add more disks with --disk if you have any, or check the file systems in the images";
+    let advice = "repeat this with more disks and another target, or check the file systems in the images";
     Err(Failure::with_code(format!("{flawed} of {all} files were written with flaws{listed}: {advice}"), EXIT_FLAWED))
 }
 

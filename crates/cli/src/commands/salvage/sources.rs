@@ -4,7 +4,7 @@
 
 use super::SourceArguments;
 use indicatif::{ProgressBar, ProgressFinish};
-use rustix::fs::{FlockOperation, flock};
+use rustix::fs::{Access, FlockOperation, access, flock};
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::File;
@@ -33,6 +33,17 @@ pub struct Selection<'s> {
     pub files: Vec<SavedFile>,
 }
 
+/// The store takes a file that it cannot open for a lost one, and an administrator might give up on an intact disk.
+fn refuse_unreadable(path: &Path) -> Outcome {
+    let Ok(found) = path.symlink_metadata() else { return Ok(()) };
+    let wanted = if found.is_dir() { Access::READ_OK | Access::EXEC_OK } else { Access::READ_OK };
+    if access(path, wanted) == Err(rustix::io::Errno::ACCESS) {
+        return Err(Failure::input(format!("this user may not read {}: run it again with `sudo`", path.display())));
+    }
+    let entries = found.is_dir().then(|| std::fs::read_dir(path).ok()).flatten().into_iter().flatten().flatten();
+    entries.filter(|entry| entry.file_name() != "lost+found").try_for_each(|entry| refuse_unreadable(&entry.path()))
+}
+
 impl Sources {
     pub fn open(arguments: &SourceArguments) -> Outcome<Self> {
         let (mut paths, mut seen) = (arguments.disks.clone(), BTreeSet::new());
@@ -47,6 +58,9 @@ impl Sources {
         };
         let directories = paths.iter().map(open).collect::<Outcome<Vec<_>>>()?;
         arguments.journals.iter().try_for_each(|path| open(path).map(drop))?;
+        if !rustix::process::geteuid().is_root() {
+            paths.iter().chain(&arguments.journals).try_for_each(|path| refuse_unreadable(path))?;
+        }
         let locks = paths.iter().filter_map(|path| lock(path).transpose()).collect::<Outcome<_>>()?;
         let clusters = directories
             .iter()
