@@ -68,6 +68,7 @@
 //! | `&` volume inode | `FormerParent`: a directory that such files were in |
 //! | `(` volume record | `Pins` of a protected VM |
 //! | `)` volume inode record | `Pin`: the same, by pinned inode |
+//! | `*` volume inode | the last sessions whose QEMU wrote to the file, each with its `WriteLock` |
 //! | `kquarantine` | whether quarantine is on; it is without this key |
 //! | `krecovery` | `RecoveryRecord`: the last recovery of the metadata |
 //! | `V` session | (nothing): the session did not pause when it was last asked to |
@@ -141,7 +142,7 @@ pub(crate) enum Chore {
 }
 
 /// Letters under which a volume's own records lie, each followed by the volume id.
-pub(crate) const OF_VOLUME: &[u8] = b"efxizqbjyPKRWTYUFOQGZCEHXJ0123456#$%&()";
+pub(crate) const OF_VOLUME: &[u8] = b"efxizqbjyPKRWTYUFOQGZCEHXJ0123456#$%&()*";
 
 fn key(letter: u8, parts: &[&[u8]]) -> Key {
     let mut key = Vec::with_capacity(1 + parts.iter().map(|p| p.len()).sum::<usize>());
@@ -456,6 +457,10 @@ pub(crate) fn deletion(volume: VolumeId, inode: InodeNumber) -> Key {
 
 pub(crate) fn former_parent(volume: VolumeId, inode: InodeNumber) -> Key {
     key(b'&', &[&volume.0.to_be_bytes(), &inode.0.to_be_bytes()])
+}
+
+pub(crate) fn writers(volume: VolumeId, inode: InodeNumber) -> Key {
+    key(b'*', &[&volume.0.to_be_bytes(), &inode.0.to_be_bytes()])
 }
 
 pub(crate) fn pins(volume: VolumeId, record: InodeNumber) -> Key {

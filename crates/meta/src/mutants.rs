@@ -379,6 +379,10 @@ weft_types::planted_bugs! {
     EmptyPinnedFile,
     /// An image counts as detached although its guest has it locked (design 17.1).
     DetachLockedImage,
+    /// Another host can write to the image of a protected guest that runs (design 17.1).
+    OverwritePinnedDisk,
+    /// An image that its guest has left counts as written until the guest's host died (design 14.5).
+    ForgetReleasedLock,
     /// The trash does not keep the inode (design 17.2).
     DropFileInTrash,
     /// A truncation to zero deletes the contents although the volume has a trash (design 17.2).

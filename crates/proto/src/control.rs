@@ -280,6 +280,7 @@ impl ControlRequest {
                 FeatureLevel::TRASH
             }
             Self::Query { query: Query::OwnLayers { .. }, .. } => FeatureLevel::BOUNDED_LAYERS,
+            Self::Query { query: Query::WriteLock { .. }, .. } => FeatureLevel::GUEST_WRITERS,
             Self::DescribeDisk { .. }
             | Self::Query { query: Query::Quota, .. }
             | Self::Admin(

@@ -415,6 +415,12 @@ pub enum Query {
     },
     /// Answer: `Deleted`; `NotSupported` unless the cluster uses [`weft_types::FeatureLevel::TRASH`].
     Deleted(crate::trash::WantedFiles),
+    /// Answer: `WriteLock`, also for a session that has ended; `NotSupported` unless the cluster uses
+    /// [`weft_types::FeatureLevel::GUEST_WRITERS`].
+    WriteLock {
+        inode: InodeNumber,
+        session: SessionId,
+    },
 }
 
 /// A file as data operations need it.
@@ -495,4 +501,6 @@ pub enum NamespaceReply {
         rest: Vec<DirectoryCursor>,
     },
     Deleted(crate::trash::DeletedFiles),
+    /// `None` if the session has taken none.
+    WriteLock(Option<crate::pins::WriteLock>),
 }

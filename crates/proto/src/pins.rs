@@ -25,3 +25,22 @@ pub struct Pins {
     pub running: Option<SessionId>,
     pub inodes: BTreeMap<InodeNumber, PinKind>,
 }
+
+/// The extended attribute that holds a record of `weft ha`.
+pub const RECORD_ATTRIBUTE: &[u8] = b"trusted.weft.ha";
+
+/// Whether a VM's record names no destination of a migration. The record is JSON, in which no text can contain these bytes.
+#[must_use]
+pub fn stays_on_its_host(record: &[u8]) -> bool {
+    const NO_TARGET: &[u8] = br#""target":null"#;
+    record.windows(NO_TARGET.len()).any(|part| part == NO_TARGET)
+}
+
+/// What became of the last lock that a session's QEMU took to write to an image.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub enum WriteLock {
+    /// The session holds it, or held it until it ended.
+    Kept,
+    /// QEMU has ended, or has stopped writing to the image.
+    Released,
+}

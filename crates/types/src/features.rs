@@ -90,8 +90,10 @@ impl FeatureLevel {
     pub const WAIT_REASONS: Self = Self(25);
     /// A replica that has lost hashes stays in sync, and its primary rewrites those blocks (design 5.15).
     pub const REWRITES: Self = Self(26);
+    /// The metadata record whether a guest released its image, and other hosts cannot write to a protected guest's images (design 14.5, 17.1).
+    pub const GUEST_WRITERS: Self = Self(27);
     /// All that this release knows.
-    pub const KNOWN: Self = Self::REWRITES;
+    pub const KNOWN: Self = Self::GUEST_WRITERS;
 }
 
 impl fmt::Display for FeatureLevel {

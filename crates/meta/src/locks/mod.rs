@@ -10,9 +10,11 @@
 mod deadlock;
 mod listing;
 mod table;
+mod writers;
 
 pub use listing::{LockWaitState, conflict, list, wait_state};
 pub(crate) use table::{Held, InodeLocks, OwnerId, Wait};
+pub(crate) use writers::write_lock;
 
 use crate::features::feature_level;
 use crate::keys;
@@ -23,6 +25,7 @@ use deadlock::Circle;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use weft_proto::namespace::{LockChange, LockHolder, LockWait, NamespaceReply};
+use weft_proto::pins::WriteLock;
 use weft_types::limits::{MAX_LOCK_WAITS_PER_SESSION, MAX_LOCKS_PER_INODE, MAX_LOCKS_PER_SESSION};
 use weft_types::{ErrorKind, InodeNumber, LockRange, RequestNumber, SessionId, VolumeId};
 
@@ -83,6 +86,7 @@ pub(crate) fn change(
             if granted_before { NamespaceReply::Locked } else { NamespaceReply::Done }
         }
     };
+    writers::note(txn, place, (&before, &locks), WriteLock::Released)?;
     store(txn, place, &before, &locks)?;
     Ok(reply)
 }
@@ -131,7 +135,7 @@ fn set(
 }
 
 /// The session has the inode open no more: what it still holds and waits for there goes.
-pub(crate) fn drop_session(txn: &mut Txn<'_>, place: Place, session: SessionId) -> Result<(), Fault> {
+pub(crate) fn drop_session(txn: &mut Txn<'_>, place: Place, session: SessionId, gone: WriteLock) -> Result<(), Fault> {
     let mut locks = load(txn, place)?;
     if planted(Mutant::CloseKeepsLocks) {
         return Ok(());
@@ -140,6 +144,7 @@ pub(crate) fn drop_session(txn: &mut Txn<'_>, place: Place, session: SessionId) 
     locks.drop_owners(|who| who.session == session);
     if locks != before {
         locks.grant(feature_level(txn)?);
+        writers::note(txn, place, (&before, &locks), gone)?;
         store(txn, place, &before, &locks)?;
     }
     Ok(())

@@ -24,9 +24,10 @@ pub(super) fn store_or_drop(space: &mut Space<'_, '_>, number: InodeNumber, inod
     }
     space.txn.remove(keys::size_recovery(space.volume, number));
     space.txn.remove(keys::past_cuts(space.volume, number));
-    let nameless = keys::nameless(space.volume, number);
-    if space.txn.get(&nameless)?.is_some() {
-        space.txn.remove(nameless);
+    for key in [keys::nameless(space.volume, number), keys::writers(space.volume, number)] {
+        if space.txn.get(&key)?.is_some() {
+            space.txn.remove(key);
+        }
     }
     if space.is_frozen(number)? {
         space.txn.remove(keys::frozen(space.volume, number));

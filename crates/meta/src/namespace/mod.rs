@@ -120,7 +120,7 @@ pub(crate) fn mutate(
             }
         }
         Mutation::Close { inode } => {
-            opens::release(space.txn, volume, session, *inode, Ending::Clean)?;
+            opens::release(space.txn, volume, session, *inode, Ending::Closed)?;
             Ok(NamespaceReply::Done)
         }
         Mutation::Lock { inode, change } => {

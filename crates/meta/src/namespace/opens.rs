@@ -11,6 +11,7 @@ use crate::space::{Space, file_record, small};
 use crate::txn::{Fault, Txn};
 use crate::view::{StateError, View};
 use weft_proto::namespace::{NamespaceReply, OtherSessions};
+use weft_proto::pins::WriteLock;
 use weft_types::limits::MAX_OPENS_PER_SESSION;
 use weft_types::{ErrorKind, FeatureLevel, FileKind, InodeNumber, SessionId, VolumeId};
 
@@ -26,6 +27,8 @@ pub(super) enum Access {
 /// How a session lets go of an inode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Ending {
+    /// It has closed this file, and goes on.
+    Closed,
     /// It committed its size before.
     Clean,
     /// It may have grown the file without telling; the placement groups know.
@@ -132,7 +135,8 @@ pub(crate) fn release(
     let mut window: crate::records::RequestWindow = txn.require(&window_key)?;
     window.opens = window.opens.saturating_sub(1);
     txn.put(window_key, &window)?;
-    locks::drop_session(txn, locks::Place { volume, inode: number }, session)?;
+    let gone = if ending == Ending::Closed { WriteLock::Released } else { WriteLock::Kept };
+    locks::drop_session(txn, locks::Place { volume, inode: number }, session, gone)?;
     crate::kept::closed(txn, volume, number, session)?;
     let mut space = Space::new(txn, volume);
     let Some(mut inode) = space.find(number)? else { return Ok(()) };

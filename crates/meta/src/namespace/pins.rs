@@ -1,6 +1,6 @@
-//! Refuses to delete, rename, replace or shrink what a protected VM needs, and records each refusal as an event (design 17.1).
+//! Refuses to delete, rename, replace, shrink or overwrite what a protected VM needs, and records each refusal as an event (design 17.1).
 //!
-//! Guarantees: a mutation costs the same however many VMs are protected; pins end with the VM's record. Must not know: that record's format.
+//! Guarantees: a mutation costs the same however many VMs are protected; pins end with the VM's record. Must not know: more of that record than whether the VM migrates.
 
 use super::served::mount_point;
 use super::snapshots::record_event;
@@ -15,7 +15,7 @@ use crate::txn::{Fault, Txn};
 use crate::view::{Key, View as _};
 use serde::{Deserialize, Serialize};
 use weft_proto::namespace::{Mutation, NamespaceReply};
-use weft_proto::pins::{MAX_PINS, PinKind, Pins};
+use weft_proto::pins::{MAX_PINS, PinKind, Pins, RECORD_ATTRIBUTE, stays_on_its_host};
 use weft_proto::snapshots::Snapshot;
 use weft_types::limits::MAX_NAME_BYTES;
 use weft_types::{ErrorKind, EventKind, FeatureLevel, InodeNumber, LockRange, SessionId};
@@ -129,6 +129,31 @@ fn objection_for(
     Ok(None)
 }
 
+/// On a standby the VM looks shut off, and `virsh vol-wipe` takes no lock. The destination of a migration has to open the images.
+fn to_writer(space: &Space<'_, '_>, session: SessionId, image: InodeNumber) -> Result<Option<Objection>, Fault> {
+    let prefix = keys::pins_on(space.volume, image);
+    for (key, bytes) in space.txn.scan(&prefix, &keys::after_prefix(&prefix), usize::MAX)? {
+        let (pin, record): (Pin, _) = (codec::decode(&key, &bytes)?, InodeNumber(keys::last_u64(&key)));
+        let pins: Pins = space.txn.require(&keys::pins(space.volume, record))?;
+        let Some(running) = pins.running.filter(|running| *running != session) else { continue };
+        let stored: Option<Vec<u8>> = space.txn.fetch(&keys::xattr(space.volume, record, RECORD_ATTRIBUTE))?;
+        if feature_level(space.txn)? >= FeatureLevel::GUEST_WRITERS
+            && stored.is_some_and(|stored| stays_on_its_host(&stored))
+            && has_lock(space, image, |holder, range| holder == running && range.is_of_guest())?
+            // It checks for a guest by itself, and may grow the image.
+            && mount_point(space, session)? != "weft image"
+            && !planted(Mutant::OverwritePinnedDisk)
+        {
+            let vm = pins.vm.replace(char::is_control, "?");
+            let why = format!(
+                "the protected VM {vm} runs from inode {image} on another mount: stop it, or run `weft ha remove {vm}` first"
+            );
+            return Ok(Some(Objection { why, key, pin }));
+        }
+    }
+    Ok(None)
+}
+
 pub(super) fn objection(
     space: &Space<'_, '_>,
     session: SessionId,
@@ -169,6 +194,7 @@ pub(super) fn objection(
             Ok(to_name(*parent, name)?.or(to_name(*new_parent, new_name)?))
         }
         Mutation::Open { inode, truncate: true, .. } => to_size(*inode, 0),
+        Mutation::Open { inode, write: true, .. } => to_writer(space, session, *inode),
         Mutation::SetAttributes { inode, change } => change.size_bytes.map_or(Ok(None), |bytes| to_size(*inode, bytes)),
         _ => Ok(None),
     }
@@ -196,6 +222,7 @@ pub(crate) fn report(
     space.txn.put(key, &Pin { reported_seconds: Some(now_seconds), ..pin })?;
     let verb = match mutation {
         Mutation::Rename { .. } => "a rename",
+        Mutation::Open { truncate: false, .. } => "a write",
         Mutation::Open { .. } | Mutation::SetAttributes { .. } => "a truncation",
         _ => "a deletion",
     };

@@ -99,6 +99,12 @@ fn answer(view: &dyn View, volume: VolumeId, query: &Query) -> Result<NamespaceR
         Query::Directories { from, detail } => Ok(listing::page(view, volume, from, detail)?),
         Query::Deleted(_) if feature_level(view)? < FeatureLevel::TRASH => Err(ErrorKind::NotSupported.into()),
         Query::Deleted(wanted) => Ok(NamespaceReply::Deleted(super::deleted::listing::page(view, volume, *wanted)?)),
+        Query::WriteLock { .. } if feature_level(view)? < FeatureLevel::GUEST_WRITERS => {
+            Err(ErrorKind::NotSupported.into())
+        }
+        Query::WriteLock { inode, session } => {
+            Ok(NamespaceReply::WriteLock(locks::write_lock(view, locks::Place { volume, inode: *inode }, *session)?))
+        }
         Query::Quota => Ok(NamespaceReply::Quota(crate::quota::of(view, volume)?)),
         Query::Hold { session } => Ok(NamespaceReply::Hold(snapshots::hold::state(view, volume, *session)?)),
         Query::Snapshots { after } => Ok(NamespaceReply::Snapshots(snapshots::page(view, volume, after)?)),

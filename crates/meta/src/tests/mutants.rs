@@ -20,6 +20,8 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         | Mutant::RollBackUnpins
         | Mutant::DeleteTpmState
         | Mutant::EmptyPinnedFile => pins::a_protected_vm_keeps_its_files,
+        Mutant::OverwritePinnedDisk => pins::only_its_host_writes_to_a_running_guests_image,
+        Mutant::ForgetReleasedLock => pins::a_released_lock_is_told_from_one_that_ended_with_its_session,
         Mutant::DetachLockedImage => pins::an_overlay_can_be_deleted_as_soon_as_its_guest_lets_go,
         Mutant::DropFileInTrash | Mutant::PurgeBeforeItsTime => {
             trash::a_deleted_file_stays_for_its_time_and_leaves_nothing

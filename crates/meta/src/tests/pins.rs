@@ -3,8 +3,8 @@
 use super::served::{rename, session, upgraded};
 use super::snapshots::{ROOT, Shop, resize};
 use super::{Outcome, must};
-use weft_proto::namespace::{LockChange, LockWait, Mutation, NewInode, RenameMode};
-use weft_proto::pins::{PinKind, Pins};
+use weft_proto::namespace::{LockChange, LockWait, Mutation, NamespaceReply, NewInode, Query, RenameMode, XattrMode};
+use weft_proto::pins::{PinKind, Pins, RECORD_ATTRIBUTE, WriteLock};
 use weft_types::{ErrorKind, InodeNumber, LockKind, LockOwner, LockRange};
 
 pub(super) fn unlink(parent: InodeNumber, name: &str) -> Mutation {
@@ -82,5 +82,51 @@ pub(super) fn an_overlay_can_be_deleted_as_soon_as_its_guest_lets_go() -> Outcom
     must!(shop.ask(unlink(ROOT, "overlay")).is_err(), "deleted under its guest");
     shop.ask(Mutation::Close { inode: images[0] }).unwrap();
     must!(shop.ask(unlink(ROOT, "overlay")).is_ok(), "kept after the commit");
+    Ok(())
+}
+
+pub(super) fn only_its_host_writes_to_a_running_guests_image() -> Outcome {
+    let mut shop = upgraded();
+    let (disk, standby) = (shop.disk, session(&mut shop, "/mnt/vms"));
+    shop.pin(&[(disk, PinKind::Image)]);
+    let record = |shop: &mut Shop, target: &str| {
+        let (inode, name) = (shop.find("record").unwrap(), RECORD_ATTRIBUTE.to_vec());
+        let value = format!(r#"{{"target":{target}}}"#).into_bytes();
+        shop.ask(Mutation::SetXattr { inode, name, value, mode: XattrMode::CreateOrReplace }).unwrap();
+    };
+    record(&mut shop, "null");
+    shop.attach(disk);
+    let refusal = shop.w.open(standby, disk, true);
+    must!(matches!(refusal, Err(ErrorKind::Busy(why)) if why.contains("VM web runs")), "a standby can wipe it");
+    must!(shop.w.open(standby, disk, false).is_ok(), "a backup cannot read it");
+    must!(shop.w.open(shop.admin, disk, true).is_ok(), "its own QEMU cannot open it again");
+    let command = session(&mut shop, "weft image");
+    must!(shop.w.open(command, disk, true).is_ok(), "`weft image resize` cannot grow it");
+    record(&mut shop, "{}");
+    must!(shop.w.open(standby, disk, true).is_ok(), "it cannot migrate");
+    record(&mut shop, "null");
+    shop.ask(Mutation::Close { inode: disk }).unwrap();
+    must!(shop.w.open(standby, disk, true).is_ok(), "it stays reserved after its guest has ended");
+    Ok(())
+}
+
+pub(super) fn a_released_lock_is_told_from_one_that_ended_with_its_session() -> Outcome {
+    let mut shop = upgraded();
+    let [kept, closed, unlocked, unused] = ["kept", "closed", "unlocked", "unused"]
+        .map(|name| shop.w.make(shop.admin, ROOT, name, NewInode::Regular).unwrap());
+    [kept, closed, unlocked].into_iter().for_each(|image| shop.attach(image));
+    shop.ask(Mutation::Close { inode: kept }).unwrap();
+    shop.attach(kept);
+    shop.ask(Mutation::Close { inode: closed }).unwrap();
+    // The base of an external snapshot keeps its lock for reading.
+    let change = LockChange::Unlock { owner: LockOwner(1), range: LockRange::new(101, 101).unwrap() };
+    shop.ask(Mutation::Lock { inode: unlocked, change }).unwrap();
+    let session = shop.admin;
+    shop.w.run(crate::Command::CloseSession { session });
+    let released = Some(WriteLock::Released);
+    for (inode, lock) in [(kept, Some(WriteLock::Kept)), (closed, released), (unlocked, released), (unused, None)] {
+        let said = shop.w.query(Query::WriteLock { inode, session });
+        must!(said == Ok(NamespaceReply::WriteLock(lock)), "inode {inode}: {said:?}");
+    }
     Ok(())
 }

@@ -33,6 +33,7 @@ pub fn control_request(request: ControlRequest) -> Result<ControlRequest, Contro
                 | Query::LockHolder { .. }
                 | Query::Directories { .. }
                 | Query::Deleted(_)
+                | Query::WriteLock { .. }
                 | Query::Quota,
             ..
         } => not_supported,
