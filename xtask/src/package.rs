@@ -38,12 +38,13 @@ const DESCRIPTION: &str = "Description: shared storage for virtual machines on c
 const DOCUMENTS: [&str; 4] = ["README.md", "CHANGELOG.md", "LICENSE", "SECURITY.md"];
 const DOCUMENTS_DIRECTORY: &str = "usr/share/doc/weft";
 /// From `crates/cli/package` to their places.
-const FILES: [(&str, &str); 19] = [
+const FILES: [(&str, &str); 20] = [
     ("weft.service", "usr/lib/systemd/system/weft.service"),
     ("weft-monitor.service", "usr/lib/systemd/system/weft-monitor.service"),
     ("weft-gateway@.service", "usr/lib/systemd/system/weft-gateway@.service"),
     ("weft-ha.service", "usr/lib/systemd/system/weft-ha.service"),
     ("weft-ha-leave.service", "usr/lib/systemd/system/weft-ha-leave.service"),
+    ("weft-ha-linger.service", "usr/lib/systemd/system/weft-ha-linger.service"),
     ("weft-schedule.service", "usr/lib/systemd/system/weft-schedule.service"),
     ("weft-schedule.timer", "usr/lib/systemd/system/weft-schedule.timer"),
     ("weft-replicate.service", "usr/lib/systemd/system/weft-replicate.service"),

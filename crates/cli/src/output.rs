@@ -112,6 +112,14 @@ impl Listing {
         self
     }
 
+    /// Leaves only the line below the headings, for a long list of short rows.
+    #[must_use]
+    pub fn without_rules(mut self) -> Self {
+        use comfy_table::TableComponent::{HorizontalLines, MiddleIntersections};
+        self.table.remove_style(HorizontalLines).remove_style(MiddleIntersections);
+        self
+    }
+
     /// Names come from people, and from programs that may mean the reader's terminal harm.
     pub fn row<I: IntoIterator<Item = String>>(&mut self, cells: I) {
         self.table.add_row(cells.into_iter().map(|cell| without_control(&cell)));

@@ -68,6 +68,14 @@ fn protected_vms(facts: &Facts, vms: &[VmView]) -> Findings {
             findings.add(Subject::Services, Grade::Warning, format!("it is no standby for VM {}: it {why}", vm.name));
         }
     }
+    let mut unmovable = std::collections::BTreeMap::<&str, Vec<&str>>::new();
+    for vm in vms.iter().filter(|vm| vm.host.as_ref() == Some(&facts.host_name)) {
+        vm.unmovable.iter().for_each(|why| unmovable.entry(why).or_default().push(&vm.name));
+    }
+    for (why, names) in unmovable {
+        let what = format!("a reboot would shut down VM {} instead of migrating it, because {why}", names.join(", "));
+        findings.add(Subject::Services, Grade::Warning, what);
+    }
     findings
 }
 

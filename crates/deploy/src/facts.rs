@@ -69,6 +69,9 @@ pub struct VmView {
     pub allowed_hosts: Vec<String>,
     /// Why other hosts could not start it. Each begins with the name of its host.
     pub obstacles: Vec<String>,
+    /// Why it could not migrate.
+    #[serde(default)]
+    pub unmovable: Option<String>,
 }
 
 impl VmView {

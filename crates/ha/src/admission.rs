@@ -1,5 +1,6 @@
 //! Which starts and migrations of a protected VM libvirt's hook admits, and what it records for them. Pure.
 
+use crate::layout::Layout;
 use crate::mutants::{Mutant, planted};
 use crate::record::{Holder, Lives, Vm};
 
@@ -16,6 +17,7 @@ pub enum Arrival {
 #[derive(Clone, Copy, Default)]
 pub struct Offer<'a> {
     pub disks: &'a [String],
+    pub layout: Option<&'a Layout>,
     /// A snapshot in this host's libvirt has these disks, so the VM may be reverting to it.
     pub is_of_snapshot: bool,
     pub tpm_state: Option<&'a std::path::Path>,
@@ -28,11 +30,14 @@ pub struct Offer<'a> {
 pub fn admit(
     name: &str,
     vm: &Vm,
-    (me, Offer { disks, is_of_snapshot, tpm_state }): (&Holder, Offer<'_>),
+    (me, Offer { disks, layout, is_of_snapshot, tpm_state }): (&Holder, Offer<'_>),
     lives: &Lives,
     arrival: Arrival,
 ) -> Result<Vm, String> {
-    let name = weft_command::shell_word(name.as_bytes());
+    let (objection, name) = (vm.objection(name), weft_command::shell_word(name.as_bytes()));
+    if let Some(why) = objection {
+        return Err(format!("VM {name} is held back by weft ha, because {why}"));
+    }
     let was_here = vm.last_host.as_ref() == Some(&me.host);
     if vm.footprint.tpm_state.as_deref().is_some_and(|last| Some(last) != tpm_state)
         && !was_here
@@ -43,6 +48,13 @@ pub fn admit(
         ));
     }
     let is_revert = is_of_snapshot && (was_here || planted(Mutant::RevertAnywhere));
+    let other_layout = layout.filter(|_| disks != vm.disks && arrival == Arrival::Start && vm.target.is_none());
+    let redefined = other_layout.and_then(|layout| {
+        // libvirt lists the backing files of the snapshot's disks only when the guest runs.
+        let reverted = || Vm { disks: layout.disks(), layout: Some(layout.clone()), ..vm.clone() };
+        crate::whereabouts::redefined(vm, layout).filter(|_| was_here).or_else(|| is_revert.then(reverted))
+    });
+    let vm = &Vm { is_at_rest: false, ..redefined.unwrap_or_else(|| vm.clone()) };
     if disks != vm.disks && !is_revert && !planted(Mutant::AdmitOtherDisks) {
         return Err(format!(
             "VM {name} last ran with the disks {}, and this definition has {}: define it as on its last host, or accept these disks \

@@ -73,6 +73,16 @@ impl Checks {
         verdict
     }
 
+    /// The caller has just found this file, so a VM that begins to use it does not lose its standby until the next round.
+    pub fn found_image(&self, path: PathBuf) {
+        for need in [Need::Path("disk", path.clone()), Need::Path("backing file", path)] {
+            let now = Instant::now();
+            self.known
+                .borrow_mut()
+                .insert(need, Checked { asked_at: now, result: Some((now, None)), was_answered: true });
+        }
+    }
+
     /// Begins to check what is due. `clients` has a session for each mount point.
     pub fn renew(&mut self, mounts: &[MountStatus], clients: BTreeMap<PathBuf, Client>) {
         if self.round.as_ref().is_some_and(|round| !round.is_finished()) {

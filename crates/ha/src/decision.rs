@@ -4,9 +4,9 @@
 //! the cluster, or a clock.
 
 use crate::mutants::{Mutant, planted};
-use crate::record::{Footprint, Halt, Holder, LEAST_GRACE, Lives, MOST_FAILURES, Vm, Wanted};
+use crate::record::{Halt, Holder, LEAST_GRACE, Lives, MOST_FAILURES, Vm, Wanted};
+use crate::whereabouts::{self, Live};
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::time::Duration;
 use weft_types::{BootTime, EventKind, SessionId};
 
@@ -19,8 +19,7 @@ const ARRIVES_WITHIN: Duration = Duration::from_secs(10);
 /// A guest that has run for so long is not in a loop of crashes.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 /// A guest that is booting misses the power button.
-const SHUTDOWN_EVERY: Duration = Duration::from_secs(20);
-const DESTROY_AFTER: Duration = Duration::from_secs(180);
+pub const SHUTDOWN_EVERY: Duration = Duration::from_secs(20);
 /// QEMU repeats the failed request, and pauses the guest again if the cause lasts.
 const RESUME_EVERY: Duration = Duration::from_secs(10);
 /// libvirt may be restarting a crashed guest by itself.
@@ -45,13 +44,6 @@ pub enum Ended {
     Otherwise,
 }
 
-pub struct Live {
-    /// Its writable disks, or why the fence does not cover all that it writes.
-    pub disks: Result<Vec<String>, String>,
-    pub local_bases: Vec<PathBuf>,
-    pub footprint: Footprint,
-}
-
 /// The record has to be read first, then the sessions, then the domain.
 pub struct View<'a> {
     pub now: BootTime,
@@ -61,6 +53,12 @@ pub struct View<'a> {
     pub lives: &'a Lives,
     pub domain: Domain,
     pub halt: Option<Halt>,
+    /// The guest is paused, and libvirt knows no reason.
+    pub is_stalled: bool,
+    /// This host is being shut down.
+    pub is_leaving: bool,
+    /// Why the recorded disks may lack writes, if all holders are fenced.
+    pub loss: Option<&'a str>,
     /// What the definition of the running domain says.
     pub live: Option<&'a Live>,
     /// How many hosts are before this one in line. `None` if it could not start the VM.
@@ -79,6 +77,8 @@ pub enum Action {
     Shutdown,
     Resume,
     Destroy,
+    /// Unless libvirt is writing its dump.
+    DestroyCrashed,
 }
 
 /// What one agent remembers of one VM.
@@ -109,6 +109,25 @@ pub fn failure(vm: &Vm, host: &str, why: &str) -> (Vm, (EventKind, String)) {
     (next, (kind, format!("{why}; {then}")))
 }
 
+/// The record and the event after a guest has ended because its host shuts down.
+#[must_use]
+pub fn left_with_host(vm: &Vm) -> (Vm, &'static str) {
+    let wanted = if planted(Mutant::StayOffAfterLeave) { Wanted::Stopped } else { vm.wanted };
+    let what = match wanted {
+        Wanted::Running => "was shut down with its host, and is started when a host can take it",
+        Wanted::Stopped => "has stopped",
+    };
+    (Vm { wanted, owner: None, ..vm.clone() }, what)
+}
+
+/// With an event if it has a new doubt.
+#[must_use]
+pub fn record_disks(vm: &Vm, next: Vm) -> Action {
+    let news = next.doubt.as_ref().filter(|_| vm.doubt.is_none());
+    let event = news.map(|doubt| (EventKind::VmStartFailed, format!("is not started any more, because {doubt}")));
+    Action::Record(Box::new(next), event)
+}
+
 impl Watch {
     pub fn decide(&mut self, view: &View<'_>) -> Option<Action> {
         let unchanged_for = self.take_in(view);
@@ -125,7 +144,8 @@ impl Watch {
         let has_source = vm.owner.as_ref().is_some_and(|owner| self.down_for(owner, view.now) < Some(vm.grace()));
         match domain {
             Domain::Off(_) if !has_source || unchanged_for >= ARRIVES_WITHIN => {
-                record_silently(Vm { target: None, ..vm.clone() })
+                // A source that was lost may have released its locks for this host, but no disk changes during a migration.
+                record_silently(Vm { target: None, is_at_rest: !has_source, ..vm.clone() })
             }
             Domain::InTransit if !has_source => Some(Action::Destroy),
             _ => None,
@@ -157,6 +177,10 @@ impl Watch {
 
     fn as_owner(&mut self, view: &View<'_>, unchanged_for: Duration) -> Option<Action> {
         let View { now, me, vm, domain, live, .. } = *view;
+        let seen = live.filter(|_| domain == Domain::Running).map(|live| whereabouts::seen(vm, live));
+        if let Some(seen) = seen.filter(|seen| seen != vm) {
+            return Some(record_disks(vm, seen));
+        }
         match (domain, &vm.target) {
             (Domain::Off(Ended::Migrated), Some(target)) => {
                 let moved = Vm { owner: Some(target.clone()), target: None, ..vm.clone() };
@@ -165,9 +189,13 @@ impl Watch {
             (_, Some(target)) if self.down_for(target, now) >= Some(vm.grace()) => {
                 record_silently(Vm { target: None, ..vm.clone() })
             }
+            (Domain::Off(ended), None) if view.is_leaving && ended != Ended::Migrated => {
+                let (next, what) = left_with_host(vm);
+                record(next, EventKind::VmChanged, what)
+            }
             (Domain::Off(ended), None) => after_end(vm, &me.host, ended),
             (Domain::Off(_) | Domain::InTransit, _) => None,
-            (Domain::Running, _) if vm.wanted == Wanted::Stopped && unchanged_for >= DESTROY_AFTER => {
+            (Domain::Running, _) if vm.wanted == Wanted::Stopped && unchanged_for >= vm.shutdown_time() => {
                 Some(Action::Destroy)
             }
             (Domain::Running, _) if vm.wanted == Wanted::Stopped && vm.has_started => {
@@ -182,11 +210,7 @@ impl Watch {
             }
             (Domain::Running, _) => {
                 let mut seen = Vm { has_started: true, last_host: Some(me.host.clone()), ..vm.clone() };
-                if let Some(Live { disks, local_bases, footprint }) = live {
-                    seen.footprint = footprint.clone();
-                    (seen.local_bases, seen.uncovered) = (local_bases.clone(), disks.clone().err());
-                    seen.disks = disks.clone().unwrap_or(seen.disks);
-                }
+                seen.is_stalled = view.is_stalled;
                 seen.failures.retain(|_| unchanged_for < STABLE_AFTER);
                 record_silently(seen.clone()).filter(|_| seen != *vm)
             }
@@ -205,12 +229,16 @@ impl Watch {
             }
             // First, because libvirt forgets the crash when the guest is destroyed.
             Some(Halt::Crashed) if vm.halt != halt => record_silently(seen),
-            Some(Halt::Crashed) if unchanged_for >= CRASH_PATIENCE => Some(Action::Destroy),
+            Some(Halt::Crashed) if unchanged_for >= CRASH_PATIENCE => Some(Action::DestroyCrashed),
             _ => None,
         }
     }
 
-    fn as_standby(&self, &View { now, me, vm, lives, turn, .. }: &View<'_>, unchanged_for: Duration) -> Option<Action> {
+    fn as_standby(&self, view: &View<'_>, unchanged_for: Duration) -> Option<Action> {
+        let View { now, me, vm, lives, turn, loss, .. } = *view;
+        if let Some(doubt) = loss.filter(|_| !planted(Mutant::ClaimUnaccounted)) {
+            return Some(record_disks(vm, Vm { doubt: Some(doubt.to_owned()), ..vm.clone() }));
+        }
         if vm.wanted == Wanted::Stopped || vm.is_given_up() && !planted(Mutant::StartForEver) {
             return None;
         }
@@ -231,13 +259,14 @@ impl Watch {
         if unfenced.peek().is_some() && !planted(Mutant::ClaimBeforeFence) {
             return unfenced.find(|life| !life.struck).map(|life| Action::Evict(life.session));
         }
+        let claimed = Vm { is_at_rest: true, copying: None, ..vm.claimed_by(me) };
         match &vm.owner {
             Some(owner) => {
                 let what =
                     format!("is started here, because {} has been down for {} s", owner.host, down_for.as_secs());
-                record(vm.claimed_by(me), EventKind::VmRestarted, what)
+                record(claimed, EventKind::VmRestarted, what)
             }
-            None => record(vm.claimed_by(me), EventKind::VmChanged, "is started here"),
+            None => record(claimed, EventKind::VmChanged, "is started here"),
         }
     }
 }
@@ -260,6 +289,7 @@ fn after_end(vm: &Vm, host: &str, ended: Ended) -> Option<Action> {
     let has_crashed = vm.halt == Some(Halt::Crashed) && !planted(Mutant::CrashCountsAsShutdown);
     match ended {
         _ if vm.wanted == Wanted::Stopped => record(stopped, EventKind::VmChanged, "has stopped"),
+        _ if !vm.has_started && vm.is_held_back() => record_silently(Vm { owner: None, ..vm.clone() }),
         _ if !vm.has_started => Some(Action::Start),
         Ended::OnPurpose if !has_crashed && !planted(Mutant::RestartAfterShutdown) => {
             record(stopped, EventKind::VmChanged, "was shut down, and stays off until it is started")

@@ -3,10 +3,13 @@
 //! Guarantees: no path within a Weft mount is looked at, because that would wait for storage.
 
 use crate::drift::Digest;
+use crate::drives::{self, Disk};
+use crate::layout::Layout;
 use crate::needs::{self, Need};
 use crate::paths::MOST_LINKS;
 use crate::record::{Footprint, Memory};
-use roxmltree::{Document, Node};
+use crate::whereabouts::Live;
+use roxmltree::Node;
 use std::path::{Component, Path, PathBuf};
 use weft_command::mount_status::MountStatus;
 use weft_proto::pins::PinKind;
@@ -20,6 +23,13 @@ const TRANSIENT: &str = ".TRANSIENT-";
 pub struct Definition {
     pub memory: Memory,
     pub digest: Digest,
+    /// As in [`crate::edits::Edits`].
+    pub print: u32,
+    pub uuid: Option<String>,
+    /// libvirt would create its UEFI variables in a local directory at the first start.
+    pub lacks_nvram: bool,
+    pub(crate) unmovable: Option<&'static str>,
+    disks: Vec<Disk>,
     pub(crate) needs: Vec<Need>,
     /// `virsh undefine` would delete the state of its TPM.
     pub has_volatile_tpm: bool,
@@ -59,16 +69,23 @@ impl Definition {
     /// # Errors
     /// When it is no XML.
     pub fn parse(xml: &str) -> Result<Self, String> {
-        let document = Document::parse(xml).map_err(|why| format!("libvirt's XML is not understood: {why}"))?;
-        Ok(Self::of(document.root_element()))
+        Ok(Self::of(crate::xml::parse(xml)?.root_element()))
     }
 
     pub(crate) fn of(domain: Node<'_, '_>) -> Self {
         let (memory, digest, needs) = (crate::memory::of_domain(domain), Digest::of(domain), needs::of(domain));
-        let mut definition = Self { memory, digest, needs, ..Self::default() };
-        if let Some(nvram) = child(domain, "os").and_then(|os| child(os, "nvram")) {
-            let path = attribute_of(nvram, "source", "file").or(nvram.text()).unwrap_or_default();
-            definition.state.push(("NVRAM", path.trim().into()));
+        let mut definition = Self {
+            memory,
+            digest,
+            needs,
+            print: crate::drift::print_of(domain),
+            uuid: child(domain, "uuid").and_then(|uuid| uuid.text()).map(str::to_owned),
+            unmovable: crate::migration::obstacle_in(domain),
+            disks: drives::elements(domain).map(Disk::of).collect(),
+            ..Self::default()
+        };
+        if let Some(os) = child(domain, "os") {
+            definition.add_firmware(os);
         }
         for device in child(domain, "devices").iter().flat_map(Node::children) {
             definition.add(device);
@@ -87,6 +104,20 @@ impl Definition {
 
     fn refuse(&mut self, why: impl Into<String>) {
         self.refusal.get_or_insert(why.into());
+    }
+
+    fn add_firmware(&mut self, os: Node<'_, '_>) {
+        let of_loader = |name| attribute_of(os, "loader", name);
+        let (is_flash, loader) = (of_loader("type") == Some("pflash"), child(os, "loader").and_then(|it| it.text()));
+        let nvram = child(os, "nvram").map(|nvram| attribute_of(nvram, "source", "file").or(nvram.text()));
+        if let Some(path) = nvram.or(child(os, "varstore").map(|store| store.attribute("path"))) {
+            self.state.push(("NVRAM", path.unwrap_or_default().trim().into()));
+        } else if let Some(loader) = loader.filter(|_| is_flash && of_loader("readonly") != Some("yes")) {
+            self.state.push(("writable firmware", loader.trim().into()));
+        } else {
+            let is_uefi = is_flash || os.attribute("firmware") == Some("efi") && of_loader("type") != Some("rom");
+            self.lacks_nvram = is_uefi && of_loader("stateless") != Some("yes");
+        }
     }
 
     fn add(&mut self, device: Node<'_, '_>) {
@@ -121,6 +152,15 @@ impl Definition {
             ("tpm", _) => self.refuse("it uses the TPM of its host: detach that"),
             ("filesystem", _) if !is_read_only => {
                 self.state.push(("shared directory", attribute_of(device, "source", "dir").unwrap_or_default().into()));
+            }
+            ("memory", _) if child(device, "source").is_some_and(|source| child(source, "readonly").is_none()) => {
+                let path = child(device, "source").and_then(|source| child(source, "path")?.text());
+                self.state.extend(path.map(|path| ("persistent memory", path.trim().into())));
+            }
+            ("pstore", _) => {
+                // Without a path, libvirt chooses a local one.
+                let path = child(device, "path").and_then(|path| path.text()).unwrap_or_default();
+                self.state.push(("pstore", path.trim().into()));
             }
             ("interface", kind) => {
                 // A macvtap's ingress is what the guest receives, and these others have no device in the kernel.
@@ -172,6 +212,36 @@ impl Definition {
         self.state.iter().try_for_each(|(what, path)| within(what, path).map(drop))?;
         disks.sort();
         Ok(Placed { mount, disks })
+    }
+
+    pub(crate) const fn has_tpm(&self) -> bool {
+        self.tpm_state.is_some()
+    }
+
+    /// Those of its writable disks that are in the volume of `mount`.
+    #[must_use]
+    pub fn layout(&self, mount: &MountStatus, mounts: &[MountStatus]) -> Layout {
+        Layout(self.disks.iter().filter_map(|disk| disk.drive(mount, mounts)).collect())
+    }
+
+    /// As seen from the volume of `mount`.
+    #[must_use]
+    pub fn live(&self, mount: &MountStatus, mounts: &[MountStatus]) -> Live {
+        let layout = self.layout(mount, mounts);
+        let (inside, outside): (Vec<&Disk>, Vec<&Disk>) =
+            self.disks.iter().partition(|disk| layout.drive(&disk.device).is_some());
+        let is_pivoting = |disk: &Disk| disk.mirror.as_deref() == Some("pivot");
+        let copied = inside.into_iter().filter(|disk| disk.mirror.is_some()).max_by_key(|disk| is_pivoting(disk));
+        Live {
+            uuid: self.uuid.clone(),
+            outside: outside.into_iter().map(|disk| (disk.device.clone(), disk.place())).collect(),
+            copying: copied.map(|disk| disk.device.clone()),
+            is_pivoting: copied.is_some_and(is_pivoting),
+            uncovered: self.place(mounts).err(),
+            local_bases: self.local_bases(mounts),
+            footprint: self.footprint(mount, mounts),
+            layout,
+        }
     }
 
     /// The backing files that another host needs a copy of.
@@ -266,6 +336,9 @@ mod tests {
             ("", "<hostdev/>".to_owned(), "device of its host"),
             ("", "<tpm><backend type='emulator'/></tpm>".to_owned(), "TPM state"),
             ("<os><nvram>/var/lib/libvirt/qemu/nvram/web</nvram></os>", String::new(), "NVRAM"),
+            ("<os><loader type='pflash'>/srv/OVMF.fd</loader></os>", String::new(), "writable firmware"),
+            ("", "<memory model='nvdimm'><source><path>/srv/pm</path></source></memory>".to_owned(), "memory /srv/pm"),
+            ("", "<pstore backend='acpi-erst'/>".to_owned(), "pstore"),
             ("<q:commandline><q:arg value='file.locking=off'/></q:commandline>", String::new(), "locking"),
         ] {
             let why = disks_of(head, &format!("{own}{device}")).unwrap_err();

@@ -35,6 +35,9 @@ pub struct Guest {
     /// `None` until libvirt has started QEMU.
     pub process: Option<ProcessName>,
     pub taps: Vec<String>,
+    /// As in the VM's record.
+    #[serde(default)]
+    pub starts: Option<u64>,
 }
 
 fn file_of(name: &str) -> PathBuf {
@@ -48,15 +51,16 @@ pub(crate) fn make_directory() -> io::Result<()> {
 impl Guest {
     /// The domain of this name as it runs now, or is about to, on this mount.
     #[must_use]
-    pub fn new(name: &str, mount: &MountStatus, grace: Duration, taps: Vec<String>) -> Self {
+    pub fn new(name: &str, mount: &MountStatus, vm: &crate::record::Vm, taps: Vec<String>) -> Self {
         let (mount_point, process) = (mount.mount_point.clone(), libvirt::process_of(name));
         Self {
             name: name.to_owned(),
             mount_point,
             session: mount.session,
-            grace_seconds: grace.as_secs(),
+            grace_seconds: vm.grace().as_secs(),
             process,
             taps,
+            starts: Some(vm.starts),
         }
     }
 

@@ -7,13 +7,14 @@ mod marks;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use marks::DIRECTORY as STATE_DIRECTORY;
 pub use marks::Marks;
 
 use crate::admission::{Arrival, Offer, admit};
 use crate::definition::{Definition, Placed};
 use crate::guard::{self, Guest, Order};
 use crate::record::{Holder, Vm};
-use crate::store;
+use crate::{LEAVING_MARK, endings, store, writers};
 use rustix::process::Signal;
 use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
@@ -123,16 +124,10 @@ pub async fn run(name: &str, operation: &str, xml: &str) -> Outcome {
     Guest::forget(name);
     let mounts = MountStatus::attached().doing("read the status of this host's mounts")?;
     let definition = Definition::parse(xml).map_err(Failure::failed)?;
-    let Some(mount) = definition.mount(&mounts) else {
-        Marks::of_this_host().remove(name);
-        return Ok(());
-    };
+    let Some(mount) = definition.mount(&mounts) else { return unless_protected_elsewhere(name) };
     match marks::record_of(name, &mount.mount_point).symlink_metadata().map_err(|error| error.kind()) {
         Ok(_) => eprintln!("{FOUND}"),
-        Err(io::ErrorKind::NotFound | io::ErrorKind::InvalidFilename) => {
-            Marks::of_this_host().remove(name);
-            return Ok(());
-        }
+        Err(io::ErrorKind::NotFound | io::ErrorKind::InvalidFilename) => return unless_protected_elsewhere(name),
         // The mount is fenced or dead, so only the cluster knows.
         Err(_) => {}
     }
@@ -140,18 +135,35 @@ pub async fn run(name: &str, operation: &str, xml: &str) -> Outcome {
     let admitted = arrive(&client, name, (&definition, &mounts), arrival).await;
     // An unclosed session ends by its lease.
     let _ = client.close().await;
-    let Some(grace) = admitted? else { return Ok(()) };
+    let Some(vm) = admitted? else { return Ok(()) };
     Marks::of_this_host().set(name, &mount.mount_point);
-    Guest { process: None, ..Guest::new(name, mount, grace, Vec::new()) }.store().doing("note the guest")
+    Guest { process: None, ..Guest::new(name, mount, &vm, Vec::new()) }.store().doing("note the guest")
 }
 
-/// Returns the grace time of a protected VM.
+/// For a domain that has no record where its disks are. If they were moved there, another host could run it from the old ones.
+fn unless_protected_elsewhere(name: &str) -> Outcome {
+    let is_there = |record: &std::path::PathBuf| {
+        !record.symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+    };
+    let Some(record) = Marks::of_this_host().record(name).filter(is_there) else {
+        Marks::of_this_host().remove(name);
+        return Ok(());
+    };
+    eprintln!("{FOUND}");
+    let (name, place) = (weft_command::shell_word(name.as_bytes()), record.ancestors().nth(2).unwrap_or(&record));
+    Err(Failure::input(format!(
+        "VM {name} is protected by weft ha in {}, and this definition has its disks elsewhere: if they are its latest, run `weft ha add {name}` or `weft ha remove {name}`",
+        place.display()
+    )))
+}
+
+/// Returns the record of a protected VM.
 async fn arrive(
     client: &Client,
     name: &str,
     (definition, mounts): (&Definition, &[MountStatus]),
     arrival: Arrival,
-) -> Outcome<Option<Duration>> {
+) -> Outcome<Option<Vm>> {
     let change = async |record: &mut Option<Vm>| {
         let Some(vm) = record else { return Ok(None) };
         eprintln!("{FOUND}");
@@ -165,19 +177,29 @@ async fn arrive(
             let shown = mount.mount_point.display();
             return Err(Failure::failed(format!("the mount at {shown} has no lease: see `weft cluster health`")));
         }
+        if arrival == Arrival::Migration && Path::new(LEAVING_MARK).exists() {
+            return Err(Failure::failed(format!("{} is shutting down: migrate to another host", mount.host)));
+        }
         let lives = store::lives(&store::asking(client), client.volume().id).await.doing("list the sessions")?;
         let me = Holder { host: mount.host.clone(), session: mount.session };
+        if let Some(ended) = endings::account(name, vm, mount, mounts) {
+            *vm = ended;
+        }
+        let loss = writers::doubt(client, &mount.mount_point, vm, &lives).await.doing("read the locks of its disks")?;
+        vm.doubt = vm.doubt.take().or(loss);
         let has_them = |earlier: Definition| earlier.place(mounts).is_ok_and(|placed| placed.disks == disks);
         let is_of_snapshot = disks != vm.disks && crate::libvirt::snapshot_definitions(name).any(has_them);
         let tpm_state = definition.footprint(mount, mounts).tpm_state;
-        let offer = Offer { disks: &disks, is_of_snapshot, tpm_state: tpm_state.as_deref() };
+        let layout = definition.layout(mount, mounts);
+        let offer = Offer { disks: &disks, layout: Some(&layout), is_of_snapshot, tpm_state: tpm_state.as_deref() };
         *vm = admit(name, vm, (&me, offer), &lives, arrival).map_err(Failure::input)?;
+        endings::forget(name);
         // A dead host has left them behind, and libvirt 9 would refuse the start. It says why if this fails.
         definition
             .transient_overlays(name)
             .filter(|_| vm.target.is_none())
             .for_each(|overlay| drop(std::fs::remove_file(overlay)));
-        Ok(Some(vm.grace()))
+        Ok(Some(vm.clone()))
     };
     store::update(client, name, change).await.doing(format!("record VM {name}"))?
 }

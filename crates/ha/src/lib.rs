@@ -9,8 +9,12 @@
 //! | `definition`, `libvirt` | a domain's XML, and calls of `virsh` |
 //! | `placement`, `memory` | which host takes which VM when several need memory at once |
 //! | `needs`, `checks`, `drift` | what a domain refers to, whether this host has it, and whether definitions differ |
+//! | `whereabouts`, `writers`, `endings` | which files have a VM's latest writes, and the evidence for that |
+//! | `layout`, `drives`, `xml` | the description of disks by which standbys follow a guest |
+//! | `edits`, `migration` | which definition was changed last, and why a guest could not migrate |
 //! | `paths`, `pinning` | the files that no client may delete |
 //! | `guard`, `network` | stopping this host's guests while their mount has no lease |
+//! | `linger` | how long a node outlasts guests when all machines are powered off |
 //! | `remount` | replacing a mount that is fenced or dead |
 //! | `hook` | libvirt's hook |
 //! | `agent`, `volume`, `resources` | `weft ha run` |
@@ -22,10 +26,16 @@ mod checks;
 pub mod decision;
 pub mod definition;
 pub mod drift;
+pub mod drives;
+pub mod edits;
+pub mod endings;
 pub mod guard;
 pub mod hook;
+pub mod layout;
 pub mod libvirt;
+pub mod linger;
 mod memory;
+mod migration;
 #[cfg(test)]
 mod model;
 pub mod mutants;
@@ -41,6 +51,9 @@ mod resources;
 pub mod standbys;
 pub mod store;
 mod volume;
+pub mod whereabouts;
+mod writers;
+pub mod xml;
 
 pub use agent::run;
 

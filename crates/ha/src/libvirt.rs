@@ -56,10 +56,39 @@ pub async fn virsh_at(uri: &str, words: &[&str], input: &str, patience: Duration
 /// # Errors
 /// As [`virsh`].
 pub async fn domains() -> Result<BTreeMap<String, Domain>, String> {
-    Ok(states().await?.into_iter().map(|(name, (domain, _))| (name, domain)).collect())
+    Ok(states().await?.into_iter().map(|(name, state)| (name, state.domain)).collect())
 }
 
-pub(crate) type States = BTreeMap<String, (Domain, Option<Halt>)>;
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct State {
+    pub domain: Domain,
+    pub halt: Option<Halt>,
+    /// It is paused or off, and libvirt does not know why.
+    pub is_unexplained: bool,
+}
+
+impl State {
+    /// With what QEMU's log adds, for a guest that this host owns.
+    pub fn explained(self, name: &str) -> Self {
+        match self.domain {
+            Domain::Off(ended) if ended == Ended::OnPurpose || self.is_unexplained => {
+                // libvirt forgets the reason when it restarts.
+                let log = last_run(name);
+                let is_meant = ended == Ended::OnPurpose || tells_of_shutdown(&log);
+                let daemons: Vec<i32> = crate::hook::running_daemons().iter().map(|daemon| daemon.pid).collect();
+                let ended =
+                    if is_meant && !tells_of_kill(&log, &daemons) { Ended::OnPurpose } else { Ended::Otherwise };
+                Self { domain: Domain::Off(ended), ..self }
+            }
+            Domain::Running if self.is_unexplained && tells_of_kvm_error(&last_run(name)) => {
+                Self { halt: Some(Halt::Crashed), ..self }
+            }
+            _ => self,
+        }
+    }
+}
+
+pub(crate) type States = BTreeMap<String, State>;
 
 pub(crate) async fn states() -> Result<States, String> {
     virsh(&["domstats", "--state", "--raw", "--nowait"], PATIENCE).await.map(|text| parse_states(&text))
@@ -86,7 +115,8 @@ fn parse_states(text: &str) -> States {
                 ("6", _) | ("3", "6" | "10") => Some(Halt::Crashed),
                 _ => None,
             };
-            all.insert(name.to_owned(), (domain, halt));
+            let is_unexplained = matches!((state, reason), ("3", "0" | "14") | ("5", "0"));
+            all.insert(name.to_owned(), State { domain, halt, is_unexplained });
         }
     }
     all
@@ -106,6 +136,24 @@ pub async fn definition(name: &str, version: Version) -> Result<Definition, Stri
     Definition::parse(&virsh(if version == Version::Live { &words[..3] } else { &words }, PATIENCE).await?)
 }
 
+/// What `virsh define` needs for the same domain, with its passwords.
+///
+/// # Errors
+/// As [`virsh`].
+pub async fn whole_definition(uri: &str, name: &str, patience: Duration) -> Result<String, String> {
+    virsh_at(uri, &["dumpxml", "--inactive", "--security-info", "--domain", name], "", patience).await
+}
+
+pub(crate) async fn name_of(uuid: &str) -> Option<String> {
+    Some(virsh(&["domname", "--domain", uuid], PATIENCE).await.ok()?.trim_end_matches('\n').to_owned())
+}
+
+/// libvirt deletes a dump that is not finished.
+pub(crate) async fn is_dumping(name: &str) -> bool {
+    let job = virsh(&["domjobinfo", "--domain", name], PATIENCE).await.unwrap_or_default();
+    job.lines().any(|line| line.split_whitespace().eq(["Operation:", "Dump"]))
+}
+
 /// When libvirt last wrote that definition, so that it need not be read every second.
 #[must_use]
 pub fn changed_at(name: &str, version: Version) -> Option<SystemTime> {
@@ -123,6 +171,13 @@ pub fn has_autostart(name: &str) -> bool {
 pub fn knows_shared_filesystems() -> bool {
     let settings = std::fs::read_to_string("/etc/libvirt/qemu.conf").unwrap_or_default();
     settings.lines().any(|line| line.trim_start().starts_with("shared_filesystems"))
+}
+
+/// Without a call, for which systemd could not start an idle libvirt while the host shuts down.
+#[must_use]
+pub fn has_running_domains() -> bool {
+    let mut files = std::fs::read_dir(RUNNING).into_iter().flatten().flatten();
+    files.any(|file| file.path().extension().is_some_and(|extension| extension == "xml"))
 }
 
 fn pid_file(name: &str) -> PathBuf {
@@ -149,18 +204,28 @@ pub(crate) fn snapshot_definitions(name: &str) -> impl Iterator<Item = Definitio
     })
 }
 
-/// Whether another process than libvirt has ended the domain's QEMU with a signal. libvirt reports that as a shutdown.
-pub(crate) fn was_killed(name: &str) -> bool {
-    const TAIL_BYTES: u64 = 4096;
+/// The end of what the domain's last QEMU has logged. After an error of KVM that has the registers of each processor.
+fn last_run(name: &str) -> String {
+    const TAIL_BYTES: u64 = 256 << 10;
     let tail = || {
         let (mut log, mut tail) = (std::fs::File::open(Path::new(LOGS).join(format!("{name}.log")))?, Vec::new());
         log.seek(SeekFrom::Start(log.metadata()?.len().saturating_sub(TAIL_BYTES)))?;
         log.read_to_end(&mut tail).map(|_| tail)
     };
-    let daemons: Vec<i32> = crate::hook::running_daemons().iter().map(|daemon| daemon.pid).collect();
-    tail().is_ok_and(|tail| tells_of_kill(&String::from_utf8_lossy(&tail), &daemons))
+    let tail = tail().unwrap_or_default();
+    String::from_utf8_lossy(&tail).rsplit("starting up libvirt").next().unwrap_or_default().to_owned()
 }
 
+fn tells_of_shutdown(log: &str) -> bool {
+    ["shutting down, reason=shutdown", "shutting down, reason=destroyed"].iter().any(|line| log.contains(line))
+}
+
+/// QEMU then stops the guest for good. Asking its monitor would taint the domain.
+fn tells_of_kvm_error(log: &str) -> bool {
+    ["KVM internal error", "KVM: entry failed", "KVM: unknown exit", "kvm run failed"].iter().any(|it| log.contains(it))
+}
+
+/// Whether another process than libvirt has ended QEMU with a signal. libvirt reports that as a shutdown.
 fn tells_of_kill(log: &str, daemons: &[i32]) -> bool {
     let last_run = log.rsplit("starting up libvirt").next().unwrap_or_default();
     let sender = last_run
@@ -194,7 +259,7 @@ mod tests {
     fn a_shutdown_a_crash_and_a_migration_are_told_apart() {
         let of = |state: u8, reason: u8| {
             let text = format!("Domain: 'it's a vm'\n  state.state={state}\n  state.reason={reason}\n\n");
-            parse_states(&text)["it's a vm"].0
+            parse_states(&text)["it's a vm"].domain
         };
         assert_eq!([of(1, 1), of(3, 1), of(3, 5)], [Domain::Running; 3]);
         assert_eq!([of(3, 2), of(3, 11)], [Domain::InTransit; 2]);

@@ -60,6 +60,9 @@ struct World {
     can_start: bool,
     halt: Option<Halt>,
     has_space: bool,
+    /// The guest has left its disk, and no agent has seen that.
+    has_left_disk: bool,
+    leaving: Option<usize>,
 }
 
 impl World {
@@ -86,6 +89,8 @@ impl World {
             can_start: true,
             halt: None,
             has_space: true,
+            has_left_disk: false,
+            leaving: None,
         };
         world.run(5)?;
         must(world.running() == [0] && world.starts == 1, "the first host in line starts it")?;
@@ -162,6 +167,7 @@ impl World {
         let host = |machine: &Machine| Host {
             agent: machine.mount.session,
             vms: [("vm".to_owned(), None)].into(),
+            is_leaving: self.leaving.is_some_and(|at| self.machines[at].mount.host == machine.mount.host),
             ..Host::default()
         };
         let hosts = self.machines.iter().map(|machine| (machine.mount.host.clone(), host(machine))).collect();
@@ -170,6 +176,7 @@ impl World {
             .iter()
             .position(|host| *host == me.host)
             .map(|turn| turn as u32);
+        let is_lost = vm.owner.as_ref().is_some_and(|owner| lives.get(owner.session).is_none()) && vm.doubt.is_none();
         match self.machines[at].watch.decide(&View {
             now,
             me: &me,
@@ -177,6 +184,9 @@ impl World {
             lives: &lives,
             domain,
             halt: self.halt,
+            is_stalled: false,
+            is_leaving: self.leaving == Some(at),
+            loss: (is_lost && self.has_left_disk).then_some("it has left its disk"),
             live: None,
             turn,
         }) {
@@ -188,7 +198,7 @@ impl World {
             Some(Action::Spare(_)) => self.spared_at_seconds = self.seconds,
             Some(Action::Record(next, _)) => self.vm = *next,
             Some(Action::Start) => return self.start(at),
-            Some(Action::Shutdown | Action::Destroy) => {
+            Some(Action::Shutdown | Action::Destroy | Action::DestroyCrashed) => {
                 (self.machines[at].domain, self.halt) = (Domain::Off(Ended::OnPurpose), None)
             }
             Some(Action::Resume) => self.halt = self.halt.filter(|_| !self.has_space),
@@ -361,10 +371,36 @@ fn only_its_last_host_reverts_a_vm_or_changes_its_tpm() -> Checked {
         [0, 1].map(|at| admit("vm", &world.vm, (&world.holder(at), offer), &world.lives(), Arrival::Start).is_ok())
     };
     let (same, base) =
-        (Offer { disks: &world.vm.disks, is_of_snapshot: false, tpm_state: Some("tpm".as_ref()) }, ["base".to_owned()]);
+        (Offer { disks: &world.vm.disks, tpm_state: Some("tpm".as_ref()), ..Offer::default() }, ["base".to_owned()]);
     must(admits(same) == [true, true], "any host starts it")?;
     must(admits(Offer { disks: &base, is_of_snapshot: true, ..same }) == [true, false], "the revert")?;
     must(admits(Offer { tpm_state: Some("other".as_ref()), ..same }) == [true, false], "the other TPM")
+}
+
+fn a_vm_whose_guest_has_left_its_disk_stays_down() -> Checked {
+    let mut world = World::new()?;
+    (world.has_left_disk, world.machines[0].is_cut) = (true, true);
+    world.run(100)?;
+    world.machines[0].is_cut = false;
+    world.run(100)?;
+    must(world.starts == 1 && world.vm.doubt.is_some(), "no host starts it, and the record says why")
+}
+
+fn a_guest_that_is_shut_down_with_its_host_runs_again() -> Checked {
+    let mut world = World::new()?;
+    (world.leaving, world.machines[0].domain) = (Some(0), Domain::Off(Ended::OnPurpose));
+    world.run(5)?;
+    must(world.running() == [1] && world.vm.failures.is_empty(), "another host starts it without a grace time")
+}
+
+#[test]
+fn the_metadata_group_can_tell_from_a_record_whether_its_vm_migrates() {
+    let stays = |vm: &Vm| weft_proto::pins::stays_on_its_host(&serde_json::to_vec(vm).unwrap());
+    let mut world = World::new().unwrap();
+    world.vm.disks.push(r#""target":null"#.to_owned());
+    assert!(stays(&world.vm));
+    world.vm.target = Some(world.holder(1));
+    assert!(!stays(&world.vm));
 }
 
 fn three_failures_end_the_attempts() -> Checked {
@@ -424,6 +460,19 @@ fn every_rule_holds_and_its_planted_bug_is_caught() {
             Mutant::RevertAnywhere | Mutant::AdmitOtherTpm => only_its_last_host_reverts_a_vm_or_changes_its_tpm,
             Mutant::StartForEver => three_failures_end_the_attempts,
             Mutant::AdmitOtherDisks => the_hook_refuses_other_disks_and_saved_memory,
+            Mutant::OverlookMovedDisk | Mutant::StartDespiteDoubt => {
+                crate::whereabouts::tests::a_disk_outside_the_volume_holds_the_vm_back_until_it_returns
+            }
+            Mutant::StartFromReleasedDisk | Mutant::StartDuringCopy => {
+                crate::whereabouts::tests::a_change_that_no_agent_has_recorded_is_doubted
+            }
+            Mutant::AdmitFormerFile => crate::whereabouts::tests::only_the_last_host_starts_it_with_more_or_fewer_disks,
+            Mutant::FollowOutOfVolume => crate::drives::tests::a_description_from_the_volume_names_nothing_of_the_host,
+            Mutant::ClaimUnaccounted => a_vm_whose_guest_has_left_its_disk_stays_down,
+            Mutant::StayOffAfterLeave => a_guest_that_is_shut_down_with_its_host_runs_again,
+            Mutant::LeaveBeforeOthers => {
+                crate::linger::tests::a_node_outlasts_the_guests_of_other_hosts_for_a_limited_time
+            }
             // The tests of `hook` plant it, because the model runs no script.
             Mutant::LeaveUnmarked => continue,
         };

@@ -37,4 +37,22 @@ weft_types::planted_bugs! {
     RevertAnywhere,
     /// A definition is admitted that would give the guest a blank TPM.
     AdmitOtherTpm,
+    /// A disk that was moved out of the volume counts as detached.
+    OverlookMovedDisk,
+    /// A VM is started although its record has a doubt.
+    StartDespiteDoubt,
+    /// A VM is started from a file that its guest had stopped writing to.
+    StartFromReleasedDisk,
+    /// A VM is started although its host was lost during a block job that ends with a pivot.
+    StartDuringCopy,
+    /// A standby claims a VM without regard to what the locks of its lost guest say.
+    ClaimUnaccounted,
+    /// The VM's last host may start it with another file in the place of a disk.
+    AdmitFormerFile,
+    /// A standby takes a path from the volume that leads out of it.
+    FollowOutOfVolume,
+    /// A guest that was shut down with its host counts as stopped by its administrator.
+    StayOffAfterLeave,
+    /// A node ends at its `poweroff`, although the hosts of running guests may get theirs a moment later.
+    LeaveBeforeOthers,
 }

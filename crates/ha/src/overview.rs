@@ -20,7 +20,7 @@ pub enum State {
     Failed,
     /// Its host has a lease and runs no agent, so the record may be out of date.
     Unknown,
-    /// By an I/O error.
+    /// By an I/O error, or for a reason that libvirt does not know.
     Paused,
     /// Its QEMU still runs, and is about to be replaced.
     Crashed,
@@ -74,6 +74,15 @@ pub struct VmState {
     pub is_crowded_out: bool,
     /// What hosts could not check or pin, a phrase for each. They would start it all the same.
     pub doubts: Vec<String>,
+    /// Why no host may start it until a person has decided, and what to do.
+    pub held_back: Option<String>,
+    /// Why it could not migrate, and so would be shut down with its host.
+    pub unmovable: Option<String>,
+    /// It is paused, and libvirt knows no reason.
+    pub is_stalled: bool,
+    /// The host whose definition has the latest change, if they differ.
+    pub changed_last_on: Option<String>,
+    pub shutdown_seconds: u64,
 }
 
 fn shown(text: &str) -> String {
@@ -93,6 +102,7 @@ fn state_of(name: &str, vm: &Vm, records: &Records, lives: &Lives) -> State {
         (Wanted::Stopped, None) => State::Stopped,
         (Wanted::Running, Some(_)) if vm.halt == Some(Halt::IoError) => State::Paused,
         (Wanted::Running, Some(_)) if vm.halt == Some(Halt::Crashed) => State::Crashed,
+        (Wanted::Running, Some(_)) if vm.is_stalled => State::Paused,
         (Wanted::Running, Some(_)) if vm.target.is_some() => State::Migrating,
         (Wanted::Running, Some(_)) if vm.has_started => State::Running,
         (Wanted::Running, Some(_)) => State::Starting,
@@ -119,9 +129,15 @@ pub fn after_others(volume: &str, records: &Records, lives: &Lives, planned: &mu
                 .iter()
                 .any(|it| it == host)
                 .then_some("has too little free memory after the VMs that start before it");
-            standbys::obstacle(name, records.hosts.get(host), lives)
-                .or(crowded)
-                .map(|why| shown(&format!("{host} {why}")))
+            let known = records.hosts.get(host);
+            let remedy = known.filter(|known| !known.in_maintenance && !lives.is_alive(known.agent)).map(|_| {
+                format!(
+                    " (if it is gone or renamed, run `weft ha forget {}`)",
+                    weft_command::shell_word(host.as_bytes())
+                )
+            });
+            let why = standbys::obstacle(name, known, lives).or(crowded)?;
+            Some(shown(&format!("{host} {why}{}", remedy.unwrap_or_default())))
         };
         let drift = |host: &str| {
             let (parts, last) = (standbys::drift(name, vm, &records.hosts, host), vm.last_host.as_ref()?);
@@ -135,7 +151,18 @@ pub fn after_others(volume: &str, records: &Records, lives: &Lives, planned: &mu
         };
         let partners = || placement::partners(name, &records.vms);
         let is_beside = |other: &Vm| runs_on.is_some() && placement::runs_on(other, lives) == runs_on;
+        let unmovable = runs_on.and_then(|host| records.hosts.get(host)).and_then(|host| {
+            host.unmovable.get(name).map(String::as_str).or(host.lacks_ssh_key.then_some(crate::migration::NO_SSH_KEY))
+        });
+        let drift: Vec<String> = standbys::allowed(name, vm, &records.hosts).into_iter().filter_map(drift).collect();
+        let changes = records.hosts.iter().filter_map(|(host, record)| Some((record.edits.get(name)?.last()?, host)));
+        let changed_last = changes.max_by_key(|(number, host)| (*number, vm.last_host.as_ref() == Some(host)));
         VmState {
+            held_back: vm.objection(name).as_deref().map(shown),
+            unmovable: unmovable.map(shown),
+            is_stalled: state == State::Paused && vm.halt.is_none(),
+            changed_last_on: changed_last.filter(|_| !drift.is_empty()).map(|(_, host)| shown(host)),
+            shutdown_seconds: vm.shutdown_time().as_secs(),
             name: shown(name),
             volume: volume.to_owned(),
             state,
@@ -144,7 +171,7 @@ pub fn after_others(volume: &str, records: &Records, lives: &Lives, planned: &mu
             priority: vm.priority,
             apart: partners().map(|(other, _)| shown(other)).collect(),
             together_with: partners().filter(|(_, other)| is_beside(other)).map(|(other, _)| shown(other)).collect(),
-            drift: standbys::allowed(name, vm, &records.hosts).into_iter().filter_map(drift).collect(),
+            drift,
             doubts: records.hosts.iter().filter_map(doubt).collect(),
             is_crowded_out: line.hosts.is_empty() && !line.crowded.is_empty(),
             obstacles: standbys::allowed(name, vm, &records.hosts)
@@ -185,6 +212,9 @@ impl VmState {
     /// Why there is no standby, and what to do.
     #[must_use]
     pub fn why_no_standby(&self) -> String {
+        if let Some(why) = &self.held_back {
+            return why.clone();
+        }
         if self.obstacles.is_empty() {
             let how = if self.allowed_hosts.is_empty() {
                 "run `systemctl enable --now weft-ha` on another host"
@@ -202,7 +232,10 @@ impl VmState {
         let (name, host) = (weft_command::shell_word(self.name.as_bytes()), self.host.as_deref().unwrap_or("its host"));
         let drift = (!self.drift.is_empty()).then(|| {
             let how = self.drift.join("; ");
-            ("definition", format!("VM {name} has different definitions ({how}): run `weft ha sync {name}` on the host that has the right one"))
+            let host = self.changed_last_on.as_ref().map_or("the host that has the right one".to_owned(), |host| {
+                format!("{host}, where it was changed last")
+            });
+            ("definition", format!("VM {name} has different definitions ({how}): run `weft ha sync {name}` on {host}"))
         });
         let together = self.together_with.iter().find(|other| **other > self.name).map(|other| {
             ("apart", format!("VM {name} and VM {other} are to run apart, and both run on {host}: migrate one of them"))
@@ -241,13 +274,24 @@ impl VmState {
                 )
             }
             State::Down => (true, format!("VM {name} is down: {} is about to start it", self.standbys[0])),
+            State::Paused if self.is_stalled => (
+                true,
+                format!(
+                    "VM {name} is paused on {host}, and libvirt knows no reason: see its log in /var/log/libvirt/qemu there, and run `virsh resume {name}` or `virsh reset {name}`"
+                ),
+            ),
             State::Paused => (
                 true,
                 format!(
                     "VM {name} is paused on {host} by an I/O error, and is resumed when its cause has ended: see `virsh domblkerror {name}` there, and the volume's free space and quota"
                 ),
             ),
-            State::Crashed => (true, format!("VM {name} has crashed on {host}, and is about to be restarted")),
+            State::Crashed => (
+                true,
+                format!(
+                    "VM {name} has crashed on {host}, and is restarted as soon as libvirt has finished its dump, if it writes one"
+                ),
+            ),
             State::Running if self.is_crowded_out => (
                 false,
                 format!(

@@ -1,5 +1,8 @@
 //! The records of protected VMs and of hosts (ON-DISK.md). They are JSON, and a new field needs a default.
 
+use crate::edits::Edits;
+use crate::layout::Layout;
+use crate::mutants::{Mutant, planted};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -13,6 +16,10 @@ pub const DEFAULT_GRACE: Duration = Duration::from_secs(30);
 /// A session's lease lasts 10 s, and its guests have to be off the network before the grace time ends.
 pub const LEAST_GRACE: Duration = Duration::from_secs(15);
 pub const MOST_GRACE: Duration = Duration::from_secs(3600);
+/// For a guest to obey a shutdown, before it is destroyed.
+pub const DEFAULT_SHUTDOWN_TIME: Duration = Duration::from_secs(180);
+pub const LEAST_SHUTDOWN_TIME: Duration = Duration::from_secs(10);
+pub const MOST_SHUTDOWN_TIME: Duration = Duration::from_secs(6 * 3600);
 /// Of one volume. A host's record names them all, and has to fit into an extended attribute.
 pub const MOST_VMS: usize = 400;
 pub const MOST_NAME_BYTES: usize = 100;
@@ -109,6 +116,28 @@ pub struct Vm {
     /// Where it ran or was added last. That host's definition counts while the VM is stopped.
     #[serde(default)]
     pub last_host: Option<String>,
+    #[serde(default)]
+    pub uuid: Option<String>,
+    /// Its `disks` in full. An earlier release drops this, and all that follows, when it changes the record.
+    #[serde(default)]
+    pub layout: Option<Layout>,
+    /// A disk of the running guest whose block job ends with a pivot.
+    #[serde(default)]
+    pub copying: Option<String>,
+    /// No QEMU has run since `disks` were last known to be right.
+    #[serde(default)]
+    pub is_at_rest: bool,
+    /// Why `disks` may lack writes.
+    #[serde(default)]
+    pub doubt: Option<String>,
+    /// Its name on its last host.
+    #[serde(default)]
+    pub renamed_to: Option<String>,
+    /// Its QEMU has stopped the guest, and libvirt knows no reason.
+    #[serde(default)]
+    pub is_stalled: bool,
+    #[serde(default)]
+    pub shutdown_seconds: Option<u64>,
 }
 
 impl Vm {
@@ -131,6 +160,42 @@ impl Vm {
             footprint: Footprint::default(),
             halt: None,
             last_host: None,
+            uuid: None,
+            layout: None,
+            copying: None,
+            is_at_rest: false,
+            doubt: None,
+            renamed_to: None,
+            is_stalled: false,
+            shutdown_seconds: None,
+        }
+    }
+
+    #[must_use]
+    pub fn shutdown_time(&self) -> Duration {
+        let time = self.shutdown_seconds.map_or(DEFAULT_SHUTDOWN_TIME, Duration::from_secs);
+        time.clamp(LEAST_SHUTDOWN_TIME, MOST_SHUTDOWN_TIME)
+    }
+
+    /// No host starts it before a person has run `weft ha add`.
+    #[must_use]
+    pub fn is_held_back(&self) -> bool {
+        (self.doubt.is_some() || self.renamed_to.is_some()) && !planted(Mutant::StartDespiteDoubt)
+    }
+
+    /// Why it is held back, and what to do.
+    #[must_use]
+    pub fn objection(&self, name: &str) -> Option<String> {
+        let word = |name: &str| weft_command::shell_word(name.as_bytes());
+        let (name, host) = (word(name), self.last_host.as_deref().unwrap_or("its last host"));
+        match (&self.doubt, &self.renamed_to) {
+            _ if !self.is_held_back() => None,
+            (Some(doubt), _) => Some(format!(
+                "{doubt}: run `weft ha add {name}` on a host that defines it with its latest disks, all in one volume, or run `weft ha remove {name}`"
+            )),
+            (None, new) => new.as_deref().map(word).map(|new| {
+                format!("it was renamed to {new}, which is not protected: run `weft ha add {new} --sync` on {host}")
+            }),
         }
     }
 
@@ -148,7 +213,8 @@ impl Vm {
     #[must_use]
     pub fn claimed_by(&self, holder: &Holder) -> Self {
         let (owner, starts) = (Some(holder.clone()), self.starts.wrapping_add(1));
-        Self { wanted: Wanted::Running, owner, target: None, has_started: false, halt: None, starts, ..self.clone() }
+        let fresh = Self { has_started: false, halt: None, is_stalled: false, is_at_rest: false, ..self.clone() };
+        Self { wanted: Wanted::Running, owner, target: None, starts, ..fresh }
     }
 
     /// The record after the owner's guest failed to start or has crashed.
@@ -230,6 +296,14 @@ pub struct Host {
     /// By VM.
     #[serde(default)]
     pub definitions: BTreeMap<String, crate::drift::Digest>,
+    /// By VM.
+    #[serde(default)]
+    pub edits: BTreeMap<String, Edits>,
+    /// By VM that runs here: why it could not migrate.
+    #[serde(default)]
+    pub unmovable: BTreeMap<String, String>,
+    #[serde(default)]
+    pub lacks_ssh_key: bool,
 }
 
 impl Host {
@@ -239,7 +313,10 @@ impl Host {
         let mut excess_bytes = size_bytes.saturating_sub(weft_types::limits::MAX_XATTR_VALUE_BYTES - 1);
         while excess_bytes > 0 {
             let digest = || self.definitions.pop_last().map(|(name, digest)| (name, digest.0));
-            let Some((name, text)) = self.reasons.pop_last().or_else(digest) else { return };
+            let edits =
+                || self.edits.pop_last().map(|(name, it)| (name, serde_json::to_string(&it).unwrap_or_default()));
+            let detail = self.unmovable.pop_last().or_else(|| self.reasons.pop_last()).or_else(digest).or_else(edits);
+            let Some((name, text)) = detail else { return };
             excess_bytes = excess_bytes.saturating_sub(name.len() + text.len());
         }
     }

@@ -41,7 +41,7 @@ pub fn drift(name: &str, vm: &Vm, hosts: &BTreeMap<String, Host>, host: &str) ->
 #[must_use]
 pub fn in_line<'a>(name: &str, vm: &'a Vm, hosts: &'a BTreeMap<String, Host>, lives: &Lives) -> Vec<&'a str> {
     let mut able = allowed(name, vm, hosts);
-    able.retain(|host| obstacle(name, hosts.get(*host), lives).is_none());
+    able.retain(|host| !vm.is_held_back() && obstacle(name, hosts.get(*host), lives).is_none());
     able.sort_by_key(|host| {
         (vm.failures.iter().filter(|failure| failure.host == *host).count(), !drift(name, vm, hosts, host).is_empty())
     });

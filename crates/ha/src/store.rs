@@ -20,7 +20,7 @@ use weft_proto::snapshots::HA_DIRECTORY;
 use weft_types::limits::MAX_DIRECTORY_PAGE_ENTRIES;
 use weft_types::{ErrorKind, EventKind, InodeNumber, LockKind, LockOwner, LockRange, Timestamp, VolumeId};
 
-pub const ATTRIBUTE: &[u8] = b"trusted.weft.ha";
+pub const ATTRIBUTE: &[u8] = weft_proto::pins::RECORD_ATTRIBUTE;
 /// For one request to the leader.
 pub const PATIENCE: Duration = Duration::from_secs(5);
 /// A dead holder of the lock is evicted after 10 s.

@@ -1,21 +1,23 @@
 //! An agent's work in one volume: every second it builds the view of each protected VM, carries out what `decision` says, and publishes
 //! which VMs this host could start. Must not know: why an action is right.
 
+mod following;
 mod readiness;
 
 use crate::checks::Checks;
-use crate::decision::{self, Action, Domain, Ended, Live, View, Watch};
+use crate::decision::{self, Action, Domain, Ended, View, Watch};
 use crate::definition::Definition;
 use crate::guard::{self, Guest, Order};
 use crate::hook::Marks;
-use crate::libvirt::{self, ACTION_PATIENCE, States, Version};
+use crate::libvirt::{self, ACTION_PATIENCE, State, States, Version};
 use crate::network::Network;
 use crate::pinning::Pinning;
 use crate::placement::{self, Line, Planned};
-use crate::record::{Footprint, Halt, Holder, Host, Lives, Memory, Obstacle, Unprotected, Vm};
+use crate::record::{Footprint, Holder, Host, Lives, Memory, Obstacle, Unprotected, Vm, Wanted};
 use crate::resources::Resources;
 use crate::store::{self, Records};
-use crate::{AGENT_PROGRAM, LEAVING_MARK, memory};
+use crate::{AGENT_PROGRAM, LEAVING_MARK, endings, memory, migration, whereabouts, writers};
+use following::Following;
 use readiness::Readiness;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,6 +39,8 @@ const LOOK_AFTER_ACTION: Duration = Duration::from_millis(200);
 const LOOKS_BETWEEN_READS: u64 = 300;
 /// So that the record of a host fits into an extended attribute.
 const MOST_UNPROTECTED: usize = 100;
+/// The guard kills the guests of a mount that was forced off, and libvirt notices that.
+const LOOKS_AFTER_UNMOUNT: u32 = 15;
 const CALLS_AT_A_TIME: usize = 4;
 
 /// A volume of one cluster.
@@ -57,12 +61,15 @@ pub struct Shared {
     sessions: RefCell<BTreeMap<VolumeKey, Client>>,
     calls: Semaphore,
     resources: RefCell<Resources>,
+    /// The volumes in which this host is in maintenance. One that it joins later takes that over.
+    in_maintenance: RefCell<BTreeSet<VolumeKey>>,
 }
 
 impl Shared {
     pub fn new(network: Arc<Network>, used: Arc<Mutex<BTreeSet<VolumeKey>>>) -> Self {
         let calls = Semaphore::new(CALLS_AT_A_TIME);
-        Self { network, used, sessions: RefCell::default(), calls, resources: RefCell::default() }
+        let (sessions, resources, in_maintenance) = Default::default();
+        Self { network, used, sessions, calls, resources, in_maintenance }
     }
 
     pub async fn close_sessions(&self) {
@@ -81,6 +88,11 @@ struct Scene<'a> {
     free_memory: Option<Memory>,
     /// In this look. The lines do not know of them.
     claimed: BTreeSet<String>,
+    is_leaving: bool,
+    /// Of definitions, in this look.
+    rewrites: u32,
+    /// The VMs whose definitions are rewritten in a later look.
+    postponed: BTreeSet<String>,
 }
 
 struct Follower {
@@ -96,6 +108,7 @@ struct Follower {
     has_acted: bool,
     checks: Checks,
     pinning: Pinning,
+    following: Following,
 }
 
 /// Until the volume is not mounted any more, or the agent's session is fenced.
@@ -111,11 +124,11 @@ pub async fn follow(shared: Rc<Shared>, mount: MountStatus) {
     };
     shared.sessions.borrow_mut().insert(key.clone(), client.clone());
     let reports = tokio::task::spawn_local(weft_client::report_program(client.clone()));
-    let (records, watches, definitions, calls, checks, pinning) = Default::default();
+    let (records, watches, definitions, calls, checks, pinning, following) = Default::default();
     let mut follower = Follower {
         shared,
         key,
-        host: mount.host,
+        host: mount.host.clone(),
         client,
         records,
         watches,
@@ -124,11 +137,16 @@ pub async fn follow(shared: Rc<Shared>, mount: MountStatus) {
         has_acted: false,
         checks,
         pinning,
+        following,
     };
-    let mut trouble = None;
+    let (mut trouble, mut last_mounts) = (None, Vec::new());
     for look in 0u64.. {
         let mounts = MountStatus::attached().unwrap_or_default();
-        if follower.client.is_fenced() || !mounts.iter().any(|mount| VolumeKey::of(mount) == follower.key) {
+        if follower.client.is_fenced() {
+            break;
+        }
+        if !mounts.iter().any(|mount| VolumeKey::of(mount) == follower.key) {
+            follower.after_unmount(&last_mounts).await;
             break;
         }
         if look % LOOKS_BETWEEN_READS == 0 {
@@ -143,7 +161,7 @@ pub async fn follow(shared: Rc<Shared>, mount: MountStatus) {
         {
             tracing::warn!(volume = mount.volume, %why, "no VM is started or recorded for now");
         }
-        trouble = now;
+        (trouble, last_mounts) = (now, mounts);
         tokio::time::sleep(if std::mem::take(&mut follower.has_acted) { LOOK_AFTER_ACTION } else { LOOK_EVERY }).await;
     }
     reports.abort();
@@ -160,30 +178,93 @@ impl Follower {
         self.records.refresh(&store::asking(&client), volume).await?;
         let lives = store::lives(&store::asking(&client), volume).await?;
         self.forget_unprotected(mounts);
+        self.record_endings(mounts).await?;
         if self.records.vms.is_empty() && self.records.hosts.is_empty() {
             return Ok(());
         }
         let domains = if self.records.vms.is_empty() { Ok(BTreeMap::new()) } else { libvirt::states().await };
         let lines = placement::lines(&self.records, &lives, &mut Planned::default());
         let free_memory = self.shared.resources.borrow_mut().free_memory();
-        let (mut scene, mut report) =
-            (Scene { mounts, lives: &lives, lines, free_memory, claimed: BTreeSet::new() }, Host::default());
+        let (is_leaving, (claimed, rewrites, postponed)) =
+            (std::path::Path::new(LEAVING_MARK).exists(), Default::default());
+        let mut scene = Scene { mounts, lives: &lives, lines, free_memory, claimed, is_leaving, rewrites, postponed };
+        let mut report = Host { is_leaving, lacks_ssh_key: migration::lacks_ssh_key(), ..Host::default() };
         for (name, vm) in placement::in_order(&self.records.vms.clone()) {
             let readiness = match domains.as_ref().map(|all| all.get(name)) {
                 Ok(state) => self.look_at(name, vm, state.copied(), &mut scene).await?,
                 Err(_) => Obstacle::NoLibvirt.into(),
             };
-            readiness.add_to(&mut report, name);
-            if domains.as_ref().is_ok_and(|all| all.contains_key(name)) {
-                report
-                    .definitions
-                    .extend(self.definition(name, Version::Persistent).await.map(|it| (name.clone(), it.digest)));
+            let known = self.records.hosts.get(&self.host);
+            let postponed = known.filter(|_| scene.postponed.contains(name));
+            postponed.map_or(readiness, |known| Readiness::as_in(known, name)).add_to(&mut report, name);
+            // They outlast a libvirt that does not answer.
+            report.edits.extend(known.and_then(|host| Some((name.clone(), host.edits.get(name)?.clone()))));
+            if let Ok(domains) = &domains {
+                self.describe(name, vm, domains.get(name).map(|state| state.domain), &mut report).await?;
             }
         }
         self.renew_checks_and_pins(&scene);
         report.unprotected = self.unprotected(domains.as_ref().ok(), mounts).await;
         self.publish(report, &scene).await?;
+        self.following.rewritten.clear();
         domains.map(drop).map_err(ErrorKind::Io)
+    }
+
+    /// Adds what other hosts need to know of this one's definition, and notices a new name.
+    async fn describe(
+        &mut self,
+        name: &str,
+        vm: &Vm,
+        domain: Option<Domain>,
+        report: &mut Host,
+    ) -> Result<(), ErrorKind> {
+        if let Some(next) = self.after_rename(name, vm, domain.is_some()).await {
+            self.carry_out(name, vm, Action::Record(Box::new(next), None)).await?;
+        }
+        let Some(domain) = domain else { return Ok(()) };
+        if let Some(definition) = self.definition(name, Version::Persistent).await {
+            report.edits.insert(name.to_owned(), self.edits(name, &definition));
+            report.definitions.insert(name.to_owned(), definition.digest);
+        }
+        if domain == Domain::Running
+            && let Some(why) = self.definition(name, Version::Live).await.and_then(|it| migration::obstacle(name, &it))
+        {
+            report.unmovable.insert(name.to_owned(), why.to_owned());
+        }
+        Ok(())
+    }
+
+    /// Before anything is decided about a guest that has ended, its record has the disks that it had last.
+    async fn record_endings(&mut self, mounts: &[MountStatus]) -> Result<(), ErrorKind> {
+        let Some(mount) = mounts.iter().find(|mount| VolumeKey::of(mount) == self.key) else { return Ok(()) };
+        for (name, vm) in self.records.vms.clone() {
+            if !self.calls.contains_key(&name)
+                && let Some(next) = endings::account(&name, &vm, mount, mounts)
+            {
+                self.carry_out(&name, &vm, decision::record_disks(&vm, next.clone())).await?;
+                // If the record was another one, every further change in this look fails too.
+                self.records.vms.insert(name, next);
+            }
+        }
+        Ok(())
+    }
+
+    /// Without this, other hosts would doubt the disks of the guests that end with a mount that is forced off.
+    async fn after_unmount(&mut self, last_mounts: &[MountStatus]) {
+        let client = self.client.clone();
+        for _ in 0..LOOKS_AFTER_UNMOUNT {
+            let is_pending = |vm: &Vm| vm.owner.as_ref().is_some_and(|owner| owner.host == self.host) && !vm.is_at_rest;
+            if !self.records.vms.values().any(is_pending)
+                || MountStatus::attached().unwrap_or_default().iter().any(|mount| VolumeKey::of(mount) == self.key)
+            {
+                return;
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+            if self.records.refresh(&store::asking(&client), client.volume().id).await.is_ok() {
+                // The next look tries again.
+                let _ = self.record_endings(last_mounts).await;
+            }
+        }
     }
 
     /// Whether this host keeps the VM's pins: its last host does, or else the first one that is alive.
@@ -218,6 +299,7 @@ impl Follower {
             Marks::of_this_host().retain(&mount.mount_point, |name| vms.contains_key(name));
         }
         self.watches.retain(|name, _| vms.contains_key(name));
+        self.following.retain(vms);
     }
 
     async fn definition(&mut self, name: &str, version: Version) -> Option<Definition> {
@@ -233,39 +315,51 @@ impl Follower {
         &mut self,
         name: &str,
         vm: &Vm,
-        state: Option<(Domain, Option<Halt>)>,
+        state: Option<State>,
         scene: &mut Scene<'_>,
     ) -> Result<Readiness, ErrorKind> {
         let (mounts, lives, is_mine) =
             (scene.mounts, scene.lives, placement::runs_on(vm, scene.lives) == Some(&self.host));
-        let domain = state.map(|(domain, _)| match domain {
-            Domain::Off(Ended::OnPurpose) if is_mine && libvirt::was_killed(name) => Domain::Off(Ended::Otherwise),
-            domain => domain,
-        });
+        let state = state.map(|state| if is_mine { state.explained(name) } else { state });
+        let domain = state.map(|state| state.domain);
+        if !self.calls.contains_key(name) && matches!(domain, None | Some(Domain::Off(_))) {
+            // The guest may have ended since `record_endings` has looked.
+            let mount = mounts.iter().find(|mount| VolumeKey::of(mount) == self.key);
+            if mount.is_some_and(|mount| endings::account(name, vm, mount, mounts).is_some()) {
+                self.has_acted = true;
+                return Ok(Readiness::Unchecked);
+            }
+        }
         let is_active = matches!(domain, Some(Domain::Running | Domain::InTransit));
-        let definition = match domain {
+        let mut definition = match domain {
             Some(_) => self.definition(name, if is_active { Version::Live } else { Version::Persistent }).await,
             None => None,
         };
         let is_usable = |mount: &&MountStatus| {
             VolumeKey::of(mount) == self.key && guard::order(mount.session, Some(mount), boot_time()) == Order::Run
         };
-        let mount = match &definition {
-            Some(definition) => definition.mount(mounts).filter(is_usable),
-            None if domain.is_some() => return Ok(Obstacle::NoLibvirt.into()),
-            // A transient domain vanishes when it ends, and the record may still name this host.
-            None => mounts
-                .iter()
-                .filter(is_usable)
-                .find(|mount| vm.owner.iter().chain(&vm.target).any(|holder| holder.session == mount.session)),
+        if definition.is_none() && domain.is_some() {
+            return Ok(Obstacle::NoLibvirt.into());
+        }
+        let of_disks = definition.as_ref().and_then(|definition| definition.mount(mounts)).filter(is_usable);
+        // The record may name this host after the disks were moved away, and after a transient domain has vanished.
+        let is_holder = |mount: &&MountStatus| vm.owner.iter().chain(&vm.target).any(|it| it.session == mount.session);
+        let mount = of_disks.or_else(|| mounts.iter().filter(is_usable).find(is_holder));
+        let loss = match mount.filter(|_| !is_active) {
+            Some(mount) => writers::doubt(&self.client, &mount.mount_point, vm, lives).await?,
+            None => None,
         };
+        // After a loss, this host's definition may be all that names the latest disks.
+        if let Some((own, mount)) = definition.clone().zip(of_disks).filter(|_| !is_active && loss.is_none()) {
+            definition = self.follow_disks((name, vm), own, mount, scene).await;
+        }
         if mount.is_some() && !is_mine {
             self.shared.resources.borrow_mut().release(name);
         }
         let next = if is_active { self.definition(name, Version::Persistent).await } else { definition.clone() };
         let readiness = match &next {
             None => Obstacle::NotDefined.into(),
-            Some(_) if mount.is_none() => Obstacle::NotMounted.into(),
+            Some(_) if of_disks.is_none() => Obstacle::NotMounted.into(),
             Some(next) => self
                 .readiness(name, vm, next, mounts)
                 .with_memory(next, scene.free_memory.as_ref().filter(|_| !is_active && !is_mine)),
@@ -278,18 +372,14 @@ impl Follower {
             return Ok(readiness);
         }
         if let Some(definition) = definition.as_ref().filter(|_| domain == Some(Domain::Running)) {
-            let now = Guest::new(name, mount, vm.grace(), definition.taps.clone());
+            let now = Guest::new(name, mount, vm, definition.taps.clone());
             if guest.as_ref() != Some(&now) && now.process.is_some() {
                 now.store().map_err(|error| ErrorKind::Io(format!("the guest was not noted: {error}")))?;
             }
         }
         let is_free = !placement::partners(name, &self.records.vms).any(|(partner, _)| scene.claimed.contains(partner));
         let place = scene.lines.get(name).and_then(|line| line.hosts.iter().find(|(host, _)| *host == self.host));
-        let live = definition.as_ref().filter(|_| is_active).map(|definition| Live {
-            disks: definition.place(mounts).map(|placed| placed.disks),
-            local_bases: definition.local_bases(mounts),
-            footprint: definition.footprint(mount, mounts),
-        });
+        let live = definition.as_ref().filter(|_| is_active).map(|definition| definition.live(mount, mounts));
         let view = View {
             now: boot_time(),
             me: &Holder { host: self.host.clone(), session: mount.session },
@@ -297,7 +387,10 @@ impl Follower {
             lives,
             domain: domain.unwrap_or(Domain::Off(Ended::Otherwise)),
             live: live.as_ref(),
-            halt: state.and_then(|(_, halt)| halt),
+            halt: state.and_then(|state| state.halt),
+            is_stalled: state.is_some_and(|state| state.is_unexplained),
+            is_leaving: scene.is_leaving,
+            loss: loss.as_deref(),
             turn: place.filter(|_| is_free && readiness.would_start()).map(|(_, turn)| *turn),
         };
         if !self.calls.contains_key(name)
@@ -306,7 +399,7 @@ impl Follower {
                 .entry(name.to_owned())
                 .or_default()
                 .decide(&view)
-                .or_else(|| follow_edit(&view, definition.as_ref()?, mounts))
+                .or_else(|| follow_edit(&view, definition.as_ref().filter(|_| of_disks.is_some())?, mounts))
         {
             let has_to_yield = || placement::has_to_yield(vm, &self.records, lives, &scene.lines);
             if action == Action::Start && !self.shared.resources.borrow_mut().admits_start(name, has_to_yield()) {
@@ -355,22 +448,34 @@ impl Follower {
             Action::Start => &["start", "--force-boot"],
             Action::Shutdown => &["shutdown"],
             Action::Resume => &["resume"],
-            Action::Destroy => &["destroy"],
+            Action::Destroy | Action::DestroyCrashed => &["destroy"],
         };
+        let spares_dump = action == Action::DestroyCrashed;
         let (shared, client, host) = (Rc::clone(&self.shared), self.client.clone(), self.host.clone());
         let (name, vm) = (name.to_owned(), vm.clone());
         let key = name.clone();
         let call = async move {
             let _permit = shared.calls.acquire().await;
+            if spares_dump && libvirt::is_dumping(&name).await {
+                return;
+            }
             tracing::info!(vm = name, "virsh {}", words[0]);
             let Err(why) = libvirt::virsh(&[words, &["--domain", &name]].concat(), ACTION_PATIENCE).await else {
                 return;
             };
             tracing::warn!(vm = name, "{why}");
             if words[0] == "start" {
-                let (next, event) = decision::failure(&vm, &host, &format!("could not be started ({why})"));
+                let change = async |record: &mut Option<Vm>| {
+                    // The hook has changed other fields.
+                    let now = record.as_mut().filter(|now| (&now.owner, now.starts) == (&vm.owner, vm.starts))?;
+                    let event;
+                    (*now, event) = decision::failure(now, &host, &format!("could not be started ({why})"));
+                    Some(event)
+                };
                 // Otherwise the record still says that it is to be started here.
-                let _ = replace(&client, &name, &vm, next, Some(event)).await;
+                if let Ok(Some((kind, what))) = store::update(&client, &name, change).await {
+                    store::record_event(&client, kind, format!("VM {name} {what}")).await;
+                }
             }
         };
         self.calls.insert(key, tokio::task::spawn_local(call));
@@ -382,7 +487,7 @@ impl Follower {
         // A guest keeps the session with which it was first seen, also when its mount is replaced.
         let mut guests = self.records.hosts.get(&self.host).map(|host| host.unprotected.clone()).unwrap_or_default();
         guests.retain(|name, guest| guest.process.is_alive() && !self.records.vms.contains_key(name));
-        for (name, _) in domains.into_iter().flatten().filter(|(_, (domain, _))| *domain == Domain::Running) {
+        for (name, _) in domains.into_iter().flatten().filter(|(_, state)| state.domain == Domain::Running) {
             if guests.len() >= MOST_UNPROTECTED || guests.contains_key(name) || self.records.vms.contains_key(name) {
                 continue;
             }
@@ -404,13 +509,18 @@ impl Follower {
     ) -> Result<(), ErrorKind> {
         let (agent, network_trouble) = (self.client.session(), self.shared.network.trouble());
         let known = self.records.hosts.get(&self.host);
+        let in_maintenance = {
+            let mut volumes = self.shared.in_maintenance.borrow_mut();
+            volumes.remove(&self.key);
+            volumes.extend(known.filter(|host| host.in_maintenance).map(|_| self.key.clone()));
+            known.map_or(!volumes.is_empty(), |host| host.in_maintenance)
+        };
         let still_holds = |before: &Memory| {
             claimed.is_empty() && free_memory.as_ref().is_some_and(|now| !memory::is_news(before, now))
         };
         let mut now = Host {
             agent,
-            in_maintenance: known.is_some_and(|host| host.in_maintenance),
-            is_leaving: std::path::Path::new(LEAVING_MARK).exists(),
+            in_maintenance,
             free_memory: known.and_then(|host| host.free_memory.clone()).filter(still_holds).or(free_memory.clone()),
             network_trouble,
             ..report
@@ -429,17 +539,22 @@ impl Follower {
             self.client.strike_former(former).await;
         }
         let change = async |record: &mut Option<Host>| {
-            let in_maintenance = record.as_ref().is_some_and(|host| host.in_maintenance);
+            let in_maintenance = record.as_ref().map_or(in_maintenance, |host| host.in_maintenance);
             *record = Some(Host { in_maintenance, ..now });
         };
         store::update(&self.client, &self.host, change).await
     }
 }
 
-/// Records what a stopped VM uses after its definition was edited on its last host. New disks are pinned, but a start with them needs `weft ha add`.
+/// Records what a stopped VM uses after its definition was edited on its last host. A file in the place of a disk is pinned, but a start
+/// with it needs `weft ha add`.
 fn follow_edit(&View { me, vm, .. }: &View<'_>, definition: &Definition, mounts: &[MountStatus]) -> Option<Action> {
     let is_last_host = vm.owner.is_none() && vm.last_host.as_ref() == Some(&me.host);
     let placed = is_last_host.then(|| definition.place(mounts))?.ok()?;
+    let is_redefined = placed.disks != vm.disks && vm.wanted == Wanted::Stopped && !vm.is_held_back();
+    if is_redefined && let Some(next) = whereabouts::redefined(vm, &definition.layout(placed.mount, mounts)) {
+        return Some(Action::Record(Box::new(next), None));
+    }
     let mut footprint = Footprint { bases: vm.footprint.bases.clone(), ..definition.footprint(placed.mount, mounts) };
     let new_disks = placed.disks.iter().filter(|disk| !vm.disks.contains(disk));
     footprint.files.extend(new_disks.map(|disk| (disk.into(), weft_proto::pins::PinKind::Image)));

@@ -78,6 +78,12 @@ impl Hosts {
         self.protected.vms.iter().any(|vm| vm.disks.iter().any(|disk| image == format!("{}/{disk}", vm.volume)))
     }
 
+    /// Whether it belongs to a protected VM that no host could start. That VM has a finding of its own.
+    fn is_stranded(&self, image: &str) -> bool {
+        let mut stranded = self.protected.vms.iter().filter(|vm| vm.standbys.is_empty());
+        stranded.any(|vm| vm.disks.iter().any(|disk| image == format!("{}/{disk}", vm.volume)))
+    }
+
     fn find_images(&mut self, admin: &Admin, observed: &Observation, before: Option<&Self>) {
         for volume in observed
             .status
@@ -144,11 +150,11 @@ pub(crate) fn enumerate(images: &[String]) -> String {
 }
 
 pub(crate) fn findings(observed: &Observation) -> impl Iterator<Item = Finding> {
-    // A dead gateway has a session for each service, and one more that is reported. A dead agent has its host's mount.
+    // A dead gateway has a session for each service, and one more that is reported. The sessions of `weft ha` have their host's mount.
     let is_reported = |mount: &&SessionSummary| {
         !mount.struck
             && SessionKind::of(&mount.mount_point) == SessionKind::Ordinary
-            && mount.mount_point != weft_ha::AGENT_PROGRAM
+            && !mount.mount_point.starts_with("weft ha")
     };
     let of_mounts = observed
         .mounts
@@ -182,7 +188,8 @@ fn silence(observed: &Observation, mount: &SessionSummary) -> Option<Finding> {
         format!("host {host} is silent for {silent}, with a mount at {place}: if it is dead, start its VMs elsewhere");
     if let Some(hosts) = &observed.hosts {
         let images = hosts.images.get(&mount.session).into_iter().flatten().cloned();
-        let (protected, others): (Vec<_>, Vec<_>) = images.partition(|image| hosts.protects(image));
+        let (protected, others): (Vec<_>, Vec<_>) =
+            images.partition(|image| hosts.protects(image) && !hosts.is_stranded(image));
         what += &match (&others[..], &protected[..]) {
             ([], []) => "; no guest there has locked an image".to_owned(),
             ([], _) => format!("; `weft ha` restarts all of them, which ran from {}", enumerate(&protected)),

@@ -67,6 +67,7 @@ pub(super) fn view(identity: Option<&Path>) -> Answer<ClusterView> {
                 host: vm.host,
                 allowed_hosts: vm.allowed_hosts,
                 obstacles: vm.obstacles,
+                unmovable: vm.unmovable,
             })
             .collect(),
         problems: findings(Severity::Problem),

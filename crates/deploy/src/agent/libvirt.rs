@@ -24,5 +24,6 @@ pub(super) fn definition(name: &str) -> Answer<String> {
 }
 
 pub(super) fn define(xml: &str) -> Answer<String> {
-    run_with_input(&["virsh", "--connect", URI, "define", "/dev/stdin"], xml)
+    let define = |xml: &str| run_with_input(&["virsh", "--connect", URI, "define", "/dev/stdin"], xml);
+    define(xml).or_else(|why| weft_ha::xml::for_earlier_libvirt(xml).map_or(Err(why), |plainer| define(&plainer)))
 }

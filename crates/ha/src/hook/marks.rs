@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use weft_proto::snapshots::HA_DIRECTORY;
 
-pub(super) const DIRECTORY: &str = "/var/lib/weft-ha";
+pub(crate) const DIRECTORY: &str = "/var/lib/weft-ha";
 
 fn file_name(name: &str) -> String {
     format!("{}{name}", Vm::PREFIX)
@@ -39,6 +39,11 @@ impl Marks<'_> {
         }
     }
 
+    /// Where the VM's record was when it was marked.
+    pub(super) fn record(&self, name: &str) -> Option<PathBuf> {
+        fs::read_link(self.0.join(file_name(name))).ok()
+    }
+
     pub(super) fn remove(&self, name: &str) {
         // There may be none.
         let _ = fs::remove_file(self.0.join(file_name(name)));
@@ -52,6 +57,7 @@ impl Marks<'_> {
                 && fs::read_link(mark.path()).is_ok_and(|target| target == record_of(name, mount_point))
             {
                 self.remove(name);
+                crate::endings::forget(name);
             }
         }
     }

@@ -91,3 +91,14 @@ fn a_mark_ends_with_the_protection() {
     fs::remove_file(marks::record_of("removed", host.0.path())).unwrap();
     assert_eq!(names.map(|name| host.admits(name, "prepare")), [false, true, true]);
 }
+
+#[test]
+fn a_protected_guest_leaves_its_last_definition_without_the_program() {
+    let host = Host::new();
+    fs::write(host.0.path().join("web.guest"), "{}").unwrap();
+    for name in ["web", "plain"] {
+        assert!(succeeds(&format!("echo '<domain/>' | {{\n{}\n}}", host.script()), name, "release"));
+    }
+    assert_eq!(fs::read_to_string(host.0.path().join("ended.web")).unwrap(), "{}\n<domain/>\n");
+    assert!(["web.guest", "ended.plain"].iter().all(|file| !host.0.path().join(file).exists()));
+}

@@ -36,6 +36,15 @@ impl Readiness {
         }
     }
 
+    /// What the host has published last.
+    pub fn as_in(report: &Host, name: &str) -> Self {
+        match (report.vms.get(name), report.reasons.get(name).cloned()) {
+            (None, _) => Self::Unchecked,
+            (Some(None), doubt) => doubt.map_or(Self::Ready, Self::Doubtful),
+            (Some(Some(obstacle)), reason) => Self::Hindered(*obstacle, reason),
+        }
+    }
+
     pub fn add_to(self, report: &mut Host, name: &str) {
         let (obstacle, reason) = match self {
             Self::Ready => (None, None),
@@ -51,15 +60,20 @@ impl Readiness {
 impl Follower {
     /// Apart from memory.
     pub(super) fn readiness(&self, name: &str, vm: &Vm, definition: &Definition, mounts: &[MountStatus]) -> Readiness {
+        // On its last host a person may have rebased an image of the stopped VM.
+        let recorded = vm.layout.as_ref().filter(|_| vm.last_host.as_ref() != Some(&self.host));
+        let has_other_bases = |mount| recorded.is_some_and(|it| !definition.layout(mount, mounts).conforms_to(it));
         let mount = match definition.place(mounts) {
             Err(why) => {
                 return Readiness::Hindered(Obstacle::Refused, Some(format!("cannot protect it, because {why}")));
             }
-            Ok(Placed { disks, .. }) if disks != vm.disks => {
-                let remedy = if vm.last_host.as_ref() == Some(&self.host) {
-                    "accept them with `weft ha add` there"
-                } else {
-                    "run `weft ha sync` on its last host"
+            Ok(Placed { mount, disks }) if disks != vm.disks || has_other_bases(mount) => {
+                let remedy = match self.following.failure(name) {
+                    Some(why) => format!("{why}: run `weft ha sync` on its last host"),
+                    None if vm.last_host.as_ref() == Some(&self.host) => {
+                        "accept them with `weft ha add` there".to_owned()
+                    }
+                    None => "run `weft ha sync` on its last host".to_owned(),
                 };
                 return Readiness::Hindered(
                     Obstacle::OtherDisks,

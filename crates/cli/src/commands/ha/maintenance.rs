@@ -1,20 +1,21 @@
 //! `weft ha maintenance`: takes this host out of the standbys, and migrates its protected VMs to the first standby of each.
-//! A host that shuts down does the same, but stands by again when it has booted.
 
 use super::remote::Remote;
 use super::{Context, PROGRAM, block_on, closing, local_volumes};
 use serde::Serialize;
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use weft_client::Client;
 use weft_command::{Failure, Outcome, While};
 use weft_ha::decision::Domain;
 use weft_ha::record::Host;
 use weft_ha::store::{self, Records};
 use weft_ha::{libvirt, overview};
+use weft_types::ErrorKind;
 
-/// When all hosts are shut down together, each has heard of the others by then, and nothing migrates.
-const OTHERS_LEAVE_WITHIN: Duration = Duration::from_secs(3);
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Then virsh is killed, because it waits for a host that is gone.
+const ABORTS: u32 = 15;
 /// Auto-convergence slows a guest until its migration ends.
 const MIGRATION_PATIENCE: Duration = Duration::from_secs(6 * 3600);
 
@@ -35,7 +36,7 @@ pub struct Arguments {
 }
 
 #[derive(Serialize, Default)]
-struct Report {
+pub(super) struct Report {
     in_maintenance: bool,
     migrated: Vec<Migrated>,
     /// Also those that are not protected.
@@ -78,39 +79,6 @@ pub fn run(context: Context<'_>, arguments: &Arguments) -> Outcome {
     crate::sessions::fail_with(&troubles)
 }
 
-/// A VM that stays is shut down with its host, and started on another one.
-pub fn leave(remote: &Remote) -> Outcome {
-    if !weft_ha::guard::has_guests() {
-        // The agent may never have run.
-        let _ = std::fs::write(weft_ha::LEAVING_MARK, "");
-        return Ok(());
-    }
-    std::fs::write(weft_ha::LEAVING_MARK, "").doing("tell weft-ha.service")?;
-    std::thread::sleep(OTHERS_LEAVE_WITHIN);
-    let (mut report, mut troubles) = (Report::default(), Vec::new());
-    for mount in local_volumes()? {
-        let evacuated = block_on(async {
-            let client = store::connect(&mount, PROGRAM, Some(weft_admin::PATIENCE)).await?;
-            closing(client, async |client| {
-                let known = troubles.len();
-                evacuate(client, remote, &mut report, &mut troubles).await?;
-                for trouble in &troubles[known..] {
-                    store::record_event(
-                        client,
-                        weft_types::EventKind::VmChanged,
-                        format!("the host shuts down, and {trouble}"),
-                    )
-                    .await;
-                }
-                Ok(())
-            })
-            .await
-        });
-        troubles.extend(evacuated.err().map(|why| why.to_string()));
-    }
-    crate::sessions::fail_with(&troubles)
-}
-
 async fn in_volume(
     client: &Client,
     host: &str,
@@ -120,16 +88,26 @@ async fn in_volume(
 ) -> Outcome {
     let (mut records, ask, volume) = (Records::default(), store::asking(client), client.volume());
     records.refresh(&ask, volume.id).await.doing("read the protected VMs")?;
-    if records.vms.is_empty() && records.hosts.is_empty() {
+    let is_unused = records.vms.is_empty() && records.hosts.is_empty();
+    if is_unused && !report.in_maintenance {
         return Ok(());
     }
     let change =
         async |record: &mut Option<Host>| record.get_or_insert_default().in_maintenance = report.in_maintenance;
-    store::update(client, host, change).await.doing("record the maintenance")?;
-    if report.in_maintenance { evacuate(client, &arguments.remote, report, troubles).await } else { Ok(()) }
+    match store::update(client, host, change).await {
+        // No VM can run from a volume that this host only reads.
+        Err(ErrorKind::ReadOnly | ErrorKind::NotPermitted) if is_unused => return Ok(()),
+        recorded => recorded.doing("record the maintenance")?,
+    }
+    if report.in_maintenance { evacuate(client, (&arguments.remote, None), report, troubles).await } else { Ok(()) }
 }
 
-async fn evacuate(client: &Client, remote: &Remote, report: &mut Report, troubles: &mut Vec<String>) -> Outcome {
+pub(super) async fn evacuate(
+    client: &Client,
+    how: (&Remote, Option<Instant>),
+    report: &mut Report,
+    troubles: &mut Vec<String>,
+) -> Outcome {
     let (mut records, ask, volume) = (Records::default(), store::asking(client), client.volume());
     let mut tried = BTreeSet::new();
     loop {
@@ -142,7 +120,7 @@ async fn evacuate(client: &Client, remote: &Remote, report: &mut Report, trouble
         let all = overview::of(&volume.name, &records, &lives).into_iter().filter(runs_here);
         let Some(vm) = all.filter(|vm| !tried.contains(&vm.name)).min_by_key(|vm| vm.priority) else { break };
         tried.insert(vm.name.clone());
-        match migrate(&vm, remote).await {
+        match migrate(client, &vm, how).await {
             Ok(to) => report.migrated.push(Migrated { name: vm.name, to }),
             Err(why) => troubles.push(format!("VM {} was not migrated: {why}", vm.name)),
         }
@@ -150,10 +128,33 @@ async fn evacuate(client: &Client, remote: &Remote, report: &mut Report, trouble
     Ok(())
 }
 
+/// Why no migration to the host may begin or go on.
+async fn hindrance(
+    client: &Client,
+    records: &mut Records,
+    host: &str,
+    deadline: Option<Instant>,
+) -> Option<&'static str> {
+    // Without an answer, the migration decides.
+    let _ = records.refresh(&store::asking(client), client.volume().id).await;
+    let is_late = deadline.is_some_and(|deadline| Instant::now() >= deadline);
+    let is_leaving = records.hosts.get(host).is_some_and(|host| host.is_leaving);
+    is_leaving.then_some("it is shutting down").or(is_late.then_some("the time is over"))
+}
+
 /// Returns the destination.
-async fn migrate(vm: &overview::VmState, remote: &Remote) -> Result<String, String> {
+async fn migrate(
+    client: &Client,
+    vm: &overview::VmState,
+    (remote, deadline): (&Remote, Option<Instant>),
+) -> Result<String, String> {
+    let mut records = Records::default();
     let mut failures = Vec::new();
     for (host, destination) in vm.standbys.iter().filter_map(|host| Some((host, remote.uri_of(host)?))) {
+        if let Some(why) = hindrance(client, &mut records, host, deadline).await {
+            failures.push(format!("to {host}: {why}"));
+            continue;
+        }
         eprintln!("migrating {} to {host}", vm.name);
         // libvirt does not know that a Weft mount is shared, and `weft ha add` has checked that all writable disks are on one.
         let words = [
@@ -167,9 +168,25 @@ async fn migrate(vm: &overview::VmState, remote: &Remote) -> Result<String, Stri
             "--desturi",
             &destination,
         ];
-        match libvirt::virsh(&words, MIGRATION_PATIENCE).await {
+        let mut cause = None;
+        let watching = async {
+            for _ in 0..ABORTS {
+                while cause.is_none() {
+                    tokio::time::sleep(LOOK_EVERY).await;
+                    cause = hindrance(client, &mut records, host, deadline).await;
+                }
+                // The migration may not have begun, or may have ended.
+                let _ = libvirt::virsh(&["domjobabort", "--domain", &vm.name], libvirt::PATIENCE).await;
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+        };
+        let migrated = tokio::select! {
+            migrated = libvirt::virsh(&words, MIGRATION_PATIENCE) => migrated,
+            () = watching => Err(String::new()),
+        };
+        match migrated {
             Ok(_) => return Ok(host.clone()),
-            Err(why) => failures.push(format!("to {host}: {why}")),
+            Err(why) => failures.push(format!("to {host}: {}", cause.unwrap_or(&why))),
         }
     }
     Err(if failures.is_empty() {

@@ -1,7 +1,10 @@
 //! `weft ha`: its command line, and what its commands share. They need no more than the identity of a hypervisor.
 
 mod forget;
+mod leave;
+mod linger;
 mod maintenance;
+mod predecessor;
 mod protect;
 mod remote;
 mod sync;
@@ -11,7 +14,7 @@ use crate::interrupt::Interrupt;
 use crate::locate;
 use crate::output::Listing;
 use clap::Subcommand;
-use std::io::Read as _;
+use std::io::{IsTerminal as _, Read as _};
 use weft_client::{Client, ConnectOptions};
 use weft_command::mount_status::MountStatus;
 use weft_command::{Failure, Outcome, While};
@@ -35,7 +38,7 @@ pub enum HaCommand {
         /// Name of the libvirt domain
         name: String,
     },
-    /// Shut a protected VM down; it is destroyed if it still runs after 3 minutes
+    /// Shut a protected VM down; it is destroyed if it still runs after its --shutdown-time
     Stop {
         /// Name of the libvirt domain
         name: String,
@@ -52,6 +55,9 @@ pub enum HaCommand {
     /// weft-ha-leave.service runs this while the host shuts down
     #[command(hide = true)]
     Leave(remote::Remote),
+    /// weft-ha-linger.service runs this before the node stops
+    #[command(hide = true)]
+    Linger,
     /// Migrate all protected VMs off this host and start none here, or end that
     Maintenance(maintenance::Arguments),
     /// Guard this host's protected VMs, and stand by for those of others; weft-ha.service runs this
@@ -76,7 +82,8 @@ pub fn run(context: Context<'_>, command: &HaCommand) -> Outcome {
         HaCommand::Stop { name } => protect::want(context, name, Wanted::Stopped),
         HaCommand::Sync(arguments) => sync::run(context, arguments),
         HaCommand::Forget { host } => forget::run(context, host),
-        HaCommand::Leave(remote) => maintenance::leave(remote),
+        HaCommand::Leave(remote) => leave::run(remote),
+        HaCommand::Linger => linger::run(context),
         HaCommand::List => list(context),
         HaCommand::Maintenance(arguments) => maintenance::run(context, arguments),
         HaCommand::Run => block_on(async {
@@ -113,6 +120,17 @@ fn local_volumes() -> Outcome<Vec<MountStatus>> {
     Ok(mounts)
 }
 
+/// No, unless a person at a terminal says yes.
+fn agrees(question: &str) -> bool {
+    if !(std::io::stdin().is_terminal() && std::io::stderr().is_terminal()) {
+        return false;
+    }
+    eprint!("{question} [y/N] ");
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer).is_ok()
+        && ["y", "yes"].iter().any(|yes| answer.trim().eq_ignore_ascii_case(yes))
+}
+
 /// Ends the session, whatever became of the work.
 async fn closing<T>(client: Client, work: impl AsyncFnOnce(&Client) -> Outcome<T>) -> Outcome<T> {
     let outcome = crate::sessions::until_interrupted(work(&client)).await;
@@ -144,7 +162,7 @@ fn list(context: Context<'_>) -> Outcome {
     let troubles: Vec<(bool, String)> = all.iter().filter_map(VmState::trouble).collect();
     context.audience.show(&all, |all| {
         let empty = "no protected VMs: run `weft ha add NAME` on the host of one";
-        let mut table = Listing::new(&["vm", "volume", "state", "host", "standbys"], empty).compact();
+        let mut table = Listing::new(&["vm", "volume", "state", "host", "standbys"], empty).compact().without_rules();
         for vm in all {
             let standbys = if vm.standbys.is_empty() { "none".to_owned() } else { vm.standbys.join(", ") };
             let host = vm.host.clone().unwrap_or("-".to_owned());
@@ -156,7 +174,14 @@ fn list(context: Context<'_>) -> Outcome {
         for vm in all.iter().filter(|vm| !vm.standbys.is_empty() || vm.trouble().is_none()) {
             vm.obstacles.iter().for_each(|why| hindered.entry(why).or_default().push(&vm.name));
         }
+        let mut unmovable = std::collections::BTreeMap::<&str, Vec<&str>>::new();
+        for vm in all {
+            vm.unmovable.iter().for_each(|why| unmovable.entry(why).or_default().push(&vm.name));
+        }
         let notes = hindered.iter().map(|(why, names)| format!("\nnote: VM {}: {why}", names.join(", ")));
+        let notes = notes.chain(unmovable.iter().map(|(why, names)| {
+            format!("\nnote: VM {} would be shut down and not migrated at a reboot, because {why}", names.join(", "))
+        }));
         table.finish() + &notes.chain(warnings).chain(further).collect::<String>()
     })?;
     let problems: Vec<String> = troubles.into_iter().filter(|(is_down, _)| *is_down).map(|(_, what)| what).collect();

@@ -1,6 +1,7 @@
 //! `weft ha add | remove | start | stop`: each changes the record of one VM, and the agents do the rest.
 
-use super::{Context, PROGRAM, block_on, closing, connect, local_mounts, protected};
+use super::predecessor::Predecessor;
+use super::{Context, PROGRAM, agrees, block_on, closing, connect, local_mounts, protected};
 use std::time::{Duration, Instant};
 use weft_client::Client;
 use weft_command::{Failure, Outcome, While, units};
@@ -10,7 +11,10 @@ use weft_ha::guard::Guest;
 use weft_ha::hook::Marks;
 use weft_ha::libvirt::{self, Version};
 use weft_ha::overview::{self, State, VmState};
-use weft_ha::record::{Holder, LEAST_GRACE, MOST_GRACE, MOST_NAME_BYTES, MOST_VMS, Obstacle, Priority, Vm, Wanted};
+use weft_ha::record::{
+    Holder, LEAST_GRACE, LEAST_SHUTDOWN_TIME, MOST_GRACE, MOST_NAME_BYTES, MOST_SHUTDOWN_TIME, MOST_VMS, Obstacle,
+    Priority, Vm, Wanted,
+};
 use weft_ha::store::{self, Records};
 use weft_types::EventKind;
 
@@ -29,6 +33,9 @@ pub struct AddArguments {
     /// How long its host may be silent before another one starts it; 15s to 1h [default: 30s]
     #[arg(long, value_name = "DURATION", value_parser = parse_grace)]
     grace: Option<Duration>,
+    /// How long it may take to shut down before it is destroyed; 10s to 6h [default: 3m]
+    #[arg(long, value_name = "DURATION", value_parser = parse_shutdown_time)]
+    shutdown_time: Option<Duration>,
     /// high, normal or low: a VM of a higher priority starts first, and gets free memory first [default: normal]
     #[arg(long, value_parser = parse_priority)]
     priority: Option<Priority>,
@@ -38,6 +45,9 @@ pub struct AddArguments {
     /// Also copy its definition to the other hosts, as `weft ha sync` does
     #[arg(long)]
     sync: bool,
+    /// Do not ask before accepting the disks of a VM that is held back, or before --sync undoes a change on another host
+    #[arg(long)]
+    yes: bool,
     #[command(flatten)]
     remote: super::remote::Remote,
 }
@@ -80,12 +90,29 @@ fn backing_files(disk: &std::path::Path) -> Option<Vec<std::path::PathBuf>> {
     Some(bases.filter(|base| base.starts_with('/')).map(Into::into).collect())
 }
 
+fn parse_seconds(text: &str) -> Result<Duration, String> {
+    text.parse().map(Duration::from_secs).or_else(|_| units::parse_duration(text)).map_err(|why| why.to_string())
+}
+
+fn parse_shutdown_time(text: &str) -> Result<Duration, String> {
+    let time = Some(parse_seconds(text)?).filter(|time| (LEAST_SHUTDOWN_TIME..=MOST_SHUTDOWN_TIME).contains(time));
+    time.ok_or_else(|| "it has to be from 10s to 6h".to_owned())
+}
+
+/// Only a person can know which files have the latest writes of a VM that is held back.
+fn accept(name: &str, doubt: &str, disks: &[String]) -> Outcome {
+    let what = format!("VM {name} is held back, because {doubt}. This host defines it with {}", disks.join(", "));
+    let what = what.replace(char::is_control, "?");
+    if agrees(&format!("{what}.\nWhatever it wrote to other files would be missing. Accept these disks?")) {
+        return Ok(());
+    }
+    Err(Failure::input(format!(
+        "{what}: if these have its latest writes, add --yes, and otherwise correct them with `virsh edit` first"
+    )))
+}
+
 fn parse_grace(text: &str) -> Result<Duration, String> {
-    let grace = text
-        .parse()
-        .map(Duration::from_secs)
-        .or_else(|_| units::parse_duration(text))
-        .map_err(|why| why.to_string())?;
+    let grace = parse_seconds(text)?;
     let wrong =
         || "it has to be from 15s to 1h: a host's lease lasts 10 s, and its guests have to be stopped first".to_owned();
     (LEAST_GRACE..=MOST_GRACE).contains(&grace).then_some(grace).ok_or_else(wrong)
@@ -152,12 +179,19 @@ pub fn add(context: Context<'_>, arguments: &AddArguments) -> Outcome {
         if version == Version::Persistent {
             definition.backing_files.extend(next.qcow2_disks.iter().filter_map(|disk| backing_files(disk)).flatten());
         }
+        let predecessor = Predecessor::find(name, &next, mount).await?;
         closing(store::connect(mount, PROGRAM, Some(weft_admin::PATIENCE)).await?, async |client| {
             let (records, before) = read(client).await?;
             if records.vms.len() >= MOST_VMS && !records.vms.contains_key(name) {
                 return Err(refused(format!("a volume has at most {MOST_VMS} protected VMs: use a second volume")));
             }
-            if next.has_volatile_tpm && !records.vms.contains_key(name) {
+            if definition.lacks_nvram && !records.vms.contains_key(name) {
+                return Err(refused(format!(
+                    "libvirt would keep its UEFI variables on this host: add <nvram>{}/{name}.vars</nvram> to its <os> with `virsh edit {name}`",
+                    mount.mount_point.display()
+                )));
+            }
+            if next.has_volatile_tpm && predecessor.is_none() && !records.vms.contains_key(name) {
                 return Err(refused(format!(
                     "`virsh undefine` on any host would delete its TPM: add persistent_state='yes' to the TPM's <backend> with `virsh edit {name}`"
                 )));
@@ -176,11 +210,22 @@ pub fn add(context: Context<'_>, arguments: &AddArguments) -> Outcome {
                     "VM {name} runs on {host} with other disks: define it here as it is there"
                 )));
             }
+            let known = records.vms.get(name).into_iter().chain(predecessor.iter().map(|it| &it.vm));
+            let doubt = known.filter_map(|vm| vm.doubt.clone()).next();
+            if let Some(host) = runs_on.filter(|host| **host != me.host && doubt.is_some()) {
+                return Err(Failure::input(format!("VM {name} runs on {host} with other disks: run this there")));
+            }
+            if let Some(doubt) = doubt.as_ref().filter(|_| domain != Domain::Running && !arguments.yes) {
+                accept(name, doubt, &disks)?;
+            }
             if apart.is_some() {
                 end_apart(client, name, &records).await?;
             }
+            let layout = definition.layout(mount, &mounts);
             let change = async |record: &mut Option<Vm>| {
-                let vm = record.get_or_insert_with(|| Vm::new(Vec::new()));
+                let vm = record.get_or_insert_with(|| predecessor.as_ref().map_or_else(|| Vm::new(Vec::new()), Predecessor::successor));
+                let has_other_disks = vm.disks != disks;
+                vm.shutdown_seconds = arguments.shutdown_time.map(|time| time.as_secs()).or(vm.shutdown_seconds);
                 (vm.disks, vm.hosts) = (disks, hosts.unwrap_or_else(|| vm.hosts.clone()));
                 vm.grace_seconds = arguments.grace.unwrap_or(vm.grace()).as_secs();
                 if domain == Domain::Running && vm.owner.is_none() {
@@ -190,22 +235,34 @@ pub fn add(context: Context<'_>, arguments: &AddArguments) -> Outcome {
                 if runs_on.is_none_or(|host| *host == me.host) {
                     (vm.footprint, vm.last_host) = (definition.footprint(mount, &mounts), Some(me.host.clone()));
                     vm.local_bases = definition.local_bases(&mounts);
+                    (vm.uuid, vm.renamed_to) = (definition.uuid.clone(), None);
+                    if has_other_disks || doubt.is_some() || vm.owner.is_none() || domain == Domain::Running {
+                        vm.layout = Some(layout);
+                    }
+                    // A doubt that has come up since the question stays.
+                    if doubt.is_some() || has_other_disks && vm.doubt.is_none() {
+                        (vm.doubt, vm.copying, vm.is_at_rest) = (None, None, domain != Domain::Running);
+                    }
                 }
                 vm.clone()
             };
             let vm = store::update(client, name, change).await.doing(format!("record VM {name}"))?;
             weft_ha::paths::pin(client, &mount.mount_point, (name, &vm), None).await.doing(format!("protect the files of VM {name}"))?;
+            if let Some(predecessor) = &predecessor {
+                predecessor.retire(name).await?;
+            }
             Marks::of_this_host().set(name, &mount.mount_point);
-            if domain == Domain::Running && !Guest::load(name).is_some_and(|guest| guest.is_running()) {
-                Guest::new(name, mount, vm.grace(), definition.taps.clone()).store().doing("note the guest")?;
+            let is_guarded = Guest::load(name).is_some_and(|guest| guest.is_running()) && predecessor.is_none();
+            if domain == Domain::Running && !is_guarded {
+                Guest::new(name, mount, &vm, definition.taps.clone()).store().doing("note the guest")?;
             }
             store::record_event(client, EventKind::VmChanged, format!("VM {name} is protected")).await;
             let (mut records, mut troubles) = (once_checked(client, name).await?, Vec::new());
             if arguments.sync {
-                super::sync::copy(client, name, &arguments.remote, &mut troubles).await?;
+                super::sync::copy(client, name, (&arguments.remote, arguments.yes), &mut troubles).await?;
                 records = once_checked(client, name).await?;
             }
-            let lacks_it = |host: &&str| matches!(records.hosts.get(*host).and_then(|it| *it.vms.get(name)?), Some(Obstacle::NotDefined | Obstacle::OtherDisks));
+            let lacks_it = |host: &&str| matches!(records.hosts.get(*host).and_then(|it| *it.vms.get(name)?), Some(Obstacle::NotDefined | Obstacle::OtherDisks)) || predecessor.is_some() && !arguments.sync;
             let offer = weft_ha::standbys::allowed(name, &vm, &records.hosts).iter().any(lacks_it).then(|| {
                 format!("\n`weft ha sync {}` copies this host's definition to the others over ssh", weft_command::shell_word(name.as_bytes()))
             });
@@ -293,6 +350,11 @@ pub fn want(context: Context<'_>, name: &str, wanted: Wanted) -> Outcome {
         while wanted == Wanted::Running && before.state == State::Stopping && began.elapsed() < AGENTS_LOOK_WITHIN {
             tokio::time::sleep(LOOK_EVERY).await;
             before = state_of(client, name).await?;
+        }
+        if let Some(why) =
+            before.held_back.as_ref().filter(|_| wanted == Wanted::Running && before.state == State::Stopped)
+        {
+            return Err(Failure::failed(format!("VM {name} is held back, because {why}")));
         }
         let change =
             async |record: &mut Option<Vm>| record.as_mut().map(|vm| (vm.wanted, vm.failures) = (wanted, Vec::new()));

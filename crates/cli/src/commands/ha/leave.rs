@@ -1,0 +1,142 @@
+//! `weft ha leave`: a host that shuts down migrates its protected VMs, and shuts down those that no other host takes (design 14.7).
+//!
+//! Guarantees: its guests are shut down at the same time, and each is recorded as one that is to run again.
+
+use super::maintenance::{Report, evacuate};
+use super::remote::Remote;
+use super::{PROGRAM, block_on, closing, local_mounts, local_volumes};
+use futures_util::future::join_all;
+use std::time::{Duration, Instant};
+use weft_client::boot_time;
+use weft_command::mount_status::MountStatus;
+use weft_command::{Failure, Outcome, While};
+use weft_ha::decision::{Domain, SHUTDOWN_EVERY};
+use weft_ha::guard::{self, Guest, Order};
+use weft_ha::libvirt::{self, PATIENCE, Version};
+use weft_ha::record::DEFAULT_SHUTDOWN_TIME;
+use weft_ha::store::{self, Records};
+use weft_types::EventKind;
+
+/// When all hosts are shut down together, each has heard of the others by then, and nothing migrates.
+const OTHERS_LEAVE_WITHIN: Duration = Duration::from_secs(3);
+const MIGRATIONS_END_AFTER: Duration = Duration::from_secs(20 * 60);
+/// Within the time that weft-ha-leave.service has.
+const GUESTS_END_AFTER: Duration = Duration::from_secs(26 * 60);
+/// A guest without storage cannot shut down, and a battery does not wait.
+const WITHOUT_LEASE_FOR: Duration = Duration::from_secs(30);
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// A guest that has to end before this host does.
+struct Remaining {
+    name: String,
+    mount: MountStatus,
+    time: Duration,
+    is_protected: bool,
+}
+
+pub fn run(remote: &Remote) -> Outcome {
+    let began = Instant::now();
+    if std::fs::write(weft_ha::LEAVING_MARK, "").is_err() && !guard::has_guests() {
+        // The agent has never run.
+        return Ok(());
+    }
+    let mut troubles = Vec::new();
+    block_on(async {
+        if local_mounts()?.is_empty() || !libvirt::has_running_domains() {
+            return Ok(());
+        }
+        tokio::time::sleep(OTHERS_LEAVE_WITHIN).await;
+        let mut records = Records::default();
+        for mount in local_volumes()?.iter().filter(|mount| guard::has_guests() && has_lease(mount)) {
+            let migrated =
+                migrate_from(mount, (remote, began + MIGRATIONS_END_AFTER), &mut records, &mut troubles).await;
+            troubles.extend(migrated.err().map(|why| why.to_string()));
+        }
+        let remaining = remaining(&records).await?;
+        let ends = remaining.iter().map(|guest| end(guest, began + GUESTS_END_AFTER));
+        troubles.extend(join_all(ends).await.into_iter().filter_map(Result::err).map(|why| why.to_string()));
+        Ok(())
+    })?;
+    crate::sessions::fail_with(&troubles)
+}
+
+async fn active() -> Outcome<Vec<String>> {
+    let domains = libvirt::domains().await.map_err(Failure::failed)?.into_iter();
+    Ok(domains.filter(|(_, domain)| !matches!(domain, Domain::Off(_))).map(|(name, _)| name).collect())
+}
+
+fn has_lease(mount: &MountStatus) -> bool {
+    let now = MountStatus::attached().unwrap_or_default().into_iter().find(|it| it.session == mount.session);
+    guard::order(mount.session, now.as_ref(), boot_time()) == Order::Run
+}
+
+/// Adds the volume's VMs to `all`.
+async fn migrate_from(
+    mount: &MountStatus,
+    (remote, deadline): (&Remote, Instant),
+    all: &mut Records,
+    troubles: &mut Vec<String>,
+) -> Outcome {
+    closing(store::connect(mount, PROGRAM, Some(weft_admin::PATIENCE)).await?, async |client| {
+        let (known, mut records) = (troubles.len(), Records::default());
+        records.refresh(&store::asking(client), client.volume().id).await.doing("read the protected VMs")?;
+        all.vms.extend(records.vms);
+        evacuate(client, (remote, Some(deadline)), &mut Report::default(), troubles).await?;
+        for trouble in &troubles[known..] {
+            store::record_event(client, EventKind::VmChanged, format!("the host shuts down, and {trouble}")).await;
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// The protected guests, and the others on a Weft mount if nothing else would shut them down.
+async fn remaining(records: &Records) -> Outcome<Vec<Remaining>> {
+    let manager =
+        std::process::Command::new("systemctl").args(["--quiet", "is-active", "libvirt-guests.service"]).status();
+    let (has_manager, mounts, mut all) = (manager.is_ok_and(|status| status.success()), local_mounts()?, Vec::new());
+    for name in active().await? {
+        let guest = Guest::load(&name);
+        let mount = match &guest {
+            Some(guest) => mounts.iter().find(|mount| mount.session == guest.session),
+            None if has_manager => None,
+            None => libvirt::definition(&name, Version::Live).await.ok().and_then(|it| it.mount(&mounts)),
+        };
+        let time = records.vms.get(&name).map_or(DEFAULT_SHUTDOWN_TIME, |vm| vm.shutdown_time());
+        all.extend(mount.map(|mount| Remaining { name, mount: mount.clone(), time, is_protected: guest.is_some() }));
+    }
+    Ok(all)
+}
+
+async fn end(guest: &Remaining, deadline: Instant) -> Outcome {
+    let (Remaining { name, mount, time, is_protected }, began) = (guest, Instant::now());
+    let virsh = async |verb| libvirt::virsh(&[verb, "--domain", name], PATIENCE).await;
+    let (mut leased_at, mut told_at) = (began, None::<Instant>);
+    eprintln!("shutting down {name}");
+    // libvirt removes the process's file, and then runs the hook, which removes the guest's.
+    while libvirt::process_of(name).is_some() || Guest::load(name).is_some() && leased_at.elapsed() < PATIENCE {
+        if libvirt::process_of(name).is_some() && has_lease(mount) {
+            leased_at = Instant::now();
+        }
+        if began.elapsed() >= *time || Instant::now() >= deadline || leased_at.elapsed() >= WITHOUT_LEASE_FOR {
+            eprintln!("destroying {name}, which has not shut down");
+            virsh("destroy").await.map_err(Failure::failed)?;
+            break;
+        }
+        if told_at.is_none_or(|at| at.elapsed() >= SHUTDOWN_EVERY) {
+            told_at = Some(Instant::now());
+            // It may be paused. Both are repeated, and neither works while it arrives from another host.
+            let _ = virsh("resume").await;
+            let _ = virsh("shutdown").await;
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    if !is_protected || !has_lease(mount) {
+        // The agent reads the hook's note when this host is back.
+        return Ok(());
+    }
+    closing(store::connect(mount, PROGRAM, Some(weft_admin::PATIENCE)).await?, async |client| {
+        weft_ha::endings::hand_back(client, name, mount, &local_mounts()?).await.doing(format!("record VM {name}"))
+    })
+    .await
+}

@@ -1,0 +1,68 @@
+//! `weft ha linger`: holds up the end of this machine's node while other hosts shut their guests down.
+//!
+//! Guarantees: it changes nothing, and returns in time whatever the cluster does.
+
+use super::Context;
+use futures_util::FutureExt as _;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+use weft_admin::Admin;
+use weft_command::{Outcome, While};
+use weft_ha::linger;
+use weft_ha::store::{self, Records};
+use weft_proto::admin::{AdminReply, AdminRequest};
+use weft_proto::control::ControlReply;
+use weft_types::ErrorKind;
+
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The node that has just ended may have been the leader.
+const SILENCE_ENDS_AFTER: Duration = Duration::from_secs(20);
+
+pub fn run(context: Context<'_>) -> Outcome {
+    let marked_at = std::fs::metadata(weft_ha::LEAVING_MARK).and_then(|mark| mark.modified());
+    let (before, began) = (marked_at.ok().and_then(|at| at.elapsed().ok()).unwrap_or_default(), Instant::now());
+    let (admin, mut answered_at, mut said) = (context.connect()?, began, BTreeSet::new());
+    while answered_at.elapsed() < SILENCE_ENDS_AFTER {
+        match awaited(&admin, before + began.elapsed()) {
+            Ok(hosts) if hosts.is_empty() => break,
+            Ok(hosts) => {
+                if hosts != said {
+                    let names = hosts.iter().map(|host| host.escape_debug().to_string()).collect::<Vec<_>>();
+                    eprintln!("the node stays for the guests on {}", names.join(", "));
+                }
+                (answered_at, said) = (Instant::now(), hosts);
+            }
+            // No guest needs a cluster that had no leader before this machine was told to go.
+            Err(_) if said.is_empty() => break,
+            Err(why) => eprintln!("{why}"),
+        }
+        std::thread::sleep(LOOK_EVERY);
+    }
+    Ok(())
+}
+
+fn awaited(admin: &Admin, elapsed: Duration) -> Outcome<BTreeSet<String>> {
+    let sessions = match admin.ask(AdminRequest::ListSessions, "list the mounts")? {
+        AdminReply::Sessions(sessions) => sessions,
+        other => return Err(weft_admin::unexpected(&other)),
+    };
+    let (own, mut all) = (rustix::system::uname().nodename().to_string_lossy().into_owned(), BTreeSet::new());
+    let mounts = || {
+        sessions
+            .iter()
+            .filter(|it| it.mount_point.starts_with('/') && it.host != own && !it.struck && it.silent_ms.is_none())
+    };
+    let ask = async |request| match admin.control(request, "read the protected VMs") {
+        Ok(ControlReply::Refused(why)) => Err(why),
+        reply => reply.map_err(|failure| ErrorKind::Unavailable(failure.to_string())),
+    };
+    for volume in mounts().map(|mount| mount.volume).collect::<BTreeSet<_>>() {
+        let mut records = Records::default();
+        let reading = async { records.refresh(&ask, volume).await.and(store::lives(&ask, volume).await) };
+        // `Admin` blocks, so nothing in it waits.
+        let lives = reading.now_or_never().unwrap_or(Err(ErrorKind::WouldBlock)).doing("read the protected VMs")?;
+        let mounted = mounts().filter(|mount| mount.volume == volume).map(|mount| mount.host.as_str()).collect();
+        all.extend(linger::awaited(&records, &lives, &mounted, elapsed).into_iter().map(str::to_owned));
+    }
+    Ok(all)
+}
