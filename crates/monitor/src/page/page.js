@@ -36,7 +36,7 @@ function draw() {
   at("main").classList.toggle("stale", Boolean(failure));
   for (const section of SECTIONS) section.hidden = section !== view.section;
   drawOverview(seen, listing);
-  for (const drawSection of [drawVolumes, drawDisks, drawNodes, drawHosts, drawBackups, drawEvents]) drawSection(seen);
+  for (const drawSection of [drawVms, drawVolumes, drawDisks, drawNodes, drawHosts, drawBackups, drawEvents]) drawSection(seen);
   // These two take long enough to be left out while they are hidden.
   if (view.name === "images") drawImages(seen, listing);
   if (view.name === "history") drawHistory(seen, day);

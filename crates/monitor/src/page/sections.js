@@ -35,7 +35,7 @@ function volumeColumns(seen) {
   const limit = ({ limited_by, first_full_disk, disks_fit_bytes }) => {
     if (limited_by === "quota") return withDetail("its quota", `its disks take ${bytes(disks_fit_bytes)}`);
     const disk = seen.disks.find((disk) => disk.id === first_full_disk);
-    return withDetail(`disk ${first_full_disk}`, disk && `on ${disk.node}`);
+    return withDetail(`disk ${first_full_disk}`, disk && `${disk.path ? `${disk.path} ` : ""}on ${disk.node}`);
   };
   return [
     textColumn("volume", (v) => v.name),
@@ -53,7 +53,9 @@ function tile(address, title, figure, detail, severity) {
 }
 
 function imageTiles(seen, listing) {
-  if (!isCurrent(listing, seen)) return [tile("#images", "Images", "unknown", ""), tile("#images", "In a backup", "unknown", "")];
+  // The monitor reads the images only after somebody has asked for them.
+  const absent = seen.known && !listing?.failure && !isKnown(listing?.read_at) ? "reading" : "unknown";
+  if (!isCurrent(listing, seen)) return [tile("#images", "Images", absent, ""), tile("#images", "In a backup", absent, "")];
   const { images } = listing, count = (is) => images.filter(is).length, least = listing.incomplete_volumes.length > 0 ? "at least " : "";
   const running = count((i) => i.usage?.hosts.length > 0), unread = count((i) => i.backup.state === "unknown");
   const size = `${bytes(images.reduce((sum, image) => sum + image.size_bytes, 0))} in size`;
@@ -71,7 +73,8 @@ function vmTiles({ vms }) {
   const wanted = vms.filter((vm) => vm.state !== "stopped"), count = (is) => wanted.filter(is).length;
   const running = count((vm) => ["running", "migrating", "stopping"].includes(vm.state)), down = count(isDown), alone = count((vm) => vm.standbys.length === 0);
   const detail = down ? `${down} down` : alone ? `${alone} without a standby` : wanted.length ? "each has a standby" : "all stopped";
-  return [tile("#hosts", "Protected VMs", `${running} of ${vms.length} running`, detail, down ? "problem" : alone || running < wanted.length ? "warning" : "")];
+  const stopped = wanted.length > 0 && wanted.length < vms.length ? `, ${vms.length - wanted.length} stopped` : "";
+  return [tile("#vms", "Protected VMs", `${running} of ${wanted.length} running`, detail + stopped, down ? "problem" : alone || running < wanted.length ? "warning" : "")];
 }
 
 function drawOverview(seen, listing) {
@@ -222,6 +225,19 @@ function drawNodes(seen) {
   ], none(seen, "nothing to do now"));
 }
 
+function drawVms(seen) {
+  const why = (v) => v.held_back ?? v.obstacles.join("; ");
+  table("vms", seen.vms, [
+    textColumn("vm", (v) => v.name),
+    column("state", (v) => (v.state === "stopped" ? span(v.state, "quiet") : state(v.state, !isDown(v)))),
+    textColumn("volume", (v) => v.volume),
+    textColumn("host", (v) => v.host || "none"),
+    textColumn("standbys", (v) => withDetail(v.standbys.join(", ") || (v.state === "stopped" ? "none" : state("none", false)), why(v) && sentence(why(v)))),
+    textColumn("disks", (v) => v.disks.join(", ")),
+    textColumn("migration", (v) => (v.unmovable ? withDetail(span("not possible", "warning"), sentence(v.unmovable)) : "")),
+  ], none(seen, "no protected VMs"), "vm");
+}
+
 function drawHosts(seen) {
   table("busy", seen.busy, [
     textColumn("image", (b) => `${b.volume}/${b.path}`),
@@ -238,14 +254,7 @@ function drawHosts(seen) {
     textColumn("mountpoint", (m) => m.mount_point),
     textColumn("volume", (m) => m.volume),
     column("state", (m) => state(m.state, m.state === "up")),
-  ], none(seen, "no mounts"));
-  table("vms", seen.vms, [
-    textColumn("vm", (v) => v.name),
-    textColumn("volume", (v) => v.volume),
-    textColumn("host", (v) => v.host || "none"),
-    textColumn("standbys", (v) => withDetail(v.standbys.join(", ") || (v.state === "stopped" ? "none" : state("none", false)), v.obstacles.length > 0 && sentence(v.obstacles.join("; ")))),
-    column("state", (v) => state(v.state, !isDown(v))),
-  ], none(seen, "no protected VMs"));
+  ], none(seen, "no mounts"), "host");
   table("services", seen.services, [
     textColumn("service", (s) => s.name),
     column("protocol", (s) => s.protocol),
