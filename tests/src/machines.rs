@@ -115,14 +115,22 @@ impl Machine {
 
     pub fn shut_down(&mut self) -> Duration {
         let began = Instant::now();
+        self.begin_poweroff();
+        self.wait_off(PATIENCE);
+        began.elapsed()
+    }
+
+    pub fn begin_poweroff(&self) {
         let _ = output(&mut self.command("systemctl poweroff"));
-        if !has_ended(self.container.as_mut().unwrap(), PATIENCE) {
+    }
+
+    pub fn wait_off(&mut self, patience: Duration) {
+        if !has_ended(self.container.as_mut().unwrap(), patience) {
             let state = output(&mut self.command("systemctl list-jobs; journalctl --no-pager --boot --lines 100"));
             let console = fs::read(self.tree.with_extension("console")).unwrap();
             panic!("{} does not shut down:\n{}\n{}", self.name, String::from_utf8_lossy(&console), said(&state));
         }
         self.container = None;
-        began.elapsed()
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! `cargo xtask package --test` builds both packages and runs this.
 
+mod changed_disks;
 mod hypervisors;
 mod load;
 mod recovery;

@@ -8,6 +8,7 @@ mod backups_to_s3;
 mod boxes_come_and_go;
 mod busy_host;
 mod cached_names;
+mod changed_vms;
 mod client_identities;
 mod closed_tcp_ports;
 mod conversion;

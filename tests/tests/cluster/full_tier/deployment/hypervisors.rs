@@ -19,7 +19,7 @@ const VMS: [&str; 6] = ["db", "dc1", "dc2", "mail", "test", "web"];
 const PATIENCE: Duration = Duration::from_secs(600);
 
 /// A container has no cgroups, device namespaces or hardware identity to give to libvirt.
-fn install(tree: &Path) {
+pub fn install(tree: &Path) {
     debian::install_hypervisor(tree);
     let number = tree.to_str().unwrap().chars().last().unwrap();
     for (file, text) in [
@@ -44,11 +44,11 @@ fn install(tree: &Path) {
     fs::copy(kernel.image, tree.join("srv/vmlinuz")).and(fs::copy(kernel.initramfs, tree.join("srv/initrd"))).unwrap();
 }
 
-fn address_of(number: usize) -> String {
+pub fn address_of(number: usize) -> String {
     format!("52:54:00:00:85:0{number}")
 }
 
-fn define(host: &Machine, number: usize, name: &str) {
+pub fn define(host: &Machine, number: usize, name: &str) {
     let uefi = "<loader readonly='yes' type='pflash'>/usr/share/OVMF/OVMF_CODE_4M.fd</loader>
                 <nvram template='/usr/share/OVMF/OVMF_VARS_4M.fd'>/mnt/vms/db.vars</nvram>";
     let tpm = "<tpm model='tpm-tis'><backend type='emulator' version='2.0' persistent_state='yes'/></tpm>";
@@ -67,7 +67,7 @@ fn define(host: &Machine, number: usize, name: &str) {
     host.types(&format!("weft image clone vms/template.raw vms/{name}.raw && virsh define domain.xml"));
 }
 
-fn patiently(what: &str, mut is_so: impl FnMut() -> bool) {
+pub fn patiently(what: &str, mut is_so: impl FnMut() -> bool) {
     let began = Instant::now();
     wait_until(what, PATIENCE, || {
         std::thread::sleep(Duration::from_secs(2));
@@ -76,12 +76,12 @@ fn patiently(what: &str, mut is_so: impl FnMut() -> bool) {
     eprintln!("== waited {:.0?} for {what}", began.elapsed());
 }
 
-fn until(host: &Machine, line: &str) {
+pub fn until(host: &Machine, line: &str) {
     patiently(line, || host.succeeds(line));
 }
 
 /// Waits until each guest has synced more, and returns how often each has booted.
-fn go_on(captures: &[Capture]) -> Vec<u16> {
+pub fn go_on(captures: &[Capture]) -> Vec<u16> {
     let before: Vec<u64> = captures.iter().map(|capture| capture.progress().synced).collect();
     patiently("the guests to sync", || {
         captures.iter().zip(&before).all(|(capture, synced)| capture.progress().synced > synced + 1)
@@ -202,7 +202,8 @@ fn each_vm_that_is_shown_with_a_standby_comes_back() {
     let leaving = machines.iter().position(|it| it.name != hosts[0] && hosts.contains(&it.name)).unwrap();
     until(&machines[leaving], "weft cluster health");
     machines[leaving].types("virsh list --name | xargs -n1 virsh suspend");
-    machines[leaving].shut_down();
+    machines[leaving].begin_poweroff();
+    machines[leaving].wait_off(PATIENCE);
     for other in [1, 2].map(|step| &machines[(leaving + step) % 3]) {
         // The source's libvirt has given the images back to root, as HA.md says.
         other.types("chown libvirt-qemu /mnt/vms/*.raw && virsh list --name --state-paused | xargs -rn1 virsh resume");
