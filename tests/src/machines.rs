@@ -4,7 +4,7 @@ use crate::cluster::{is_dead, wait_until};
 use crate::control_group::ControlGroup;
 use crate::guest::debian;
 use crate::isolation::Isolation;
-use crate::program::{has_ended, output, run, said};
+use crate::program::{end, has_ended, output, run, said};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -136,13 +136,15 @@ impl Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        if self.container.is_some() {
-            if std::thread::panicking() && self.first_process().is_some() {
+        if self.first_process().is_some() {
+            if std::thread::panicking() {
                 let log = output(&mut self.command("journalctl --no-pager --boot --lines 30 --unit 'weft*'"));
                 eprintln!("{}", said(&log));
             }
             self.loses_power();
         }
+        // It may have powered off by itself.
+        self.container.iter_mut().for_each(end);
     }
 }
 

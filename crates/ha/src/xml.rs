@@ -27,6 +27,14 @@ pub(crate) fn attribute_range(node: Node<'_, '_>, name: &str) -> Option<Range<us
     node.attributes().find(|it| it.name() == name).map(|it| it.range())
 }
 
+/// `None` if the domain has that name already.
+#[must_use]
+pub fn renamed(xml: &str, name: &str) -> Option<String> {
+    let document = parse(xml).ok()?;
+    let former = child(document.root_element(), "name").filter(|it| it.text() != Some(name))?;
+    Some(changed(xml, vec![(former.range(), format!("<name>{}</name>", escaped(name)))]))
+}
+
 /// Without what libvirt adds by itself from 9.1 on, and 9.0 refuses. `None` if it has none of that.
 #[must_use]
 pub fn for_earlier_libvirt(xml: &str) -> Option<String> {

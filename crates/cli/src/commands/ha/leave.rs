@@ -6,10 +6,11 @@ use super::maintenance::{Report, evacuate};
 use super::remote::Remote;
 use super::{PROGRAM, block_on, closing, local_mounts, local_volumes};
 use futures_util::future::join_all;
+use rustix::mount::UnmountFlags;
 use std::time::{Duration, Instant};
 use weft_client::boot_time;
 use weft_command::mount_status::MountStatus;
-use weft_command::{Failure, Outcome, While};
+use weft_command::{Failure, Outcome, While, mounts};
 use weft_ha::decision::{Domain, SHUTDOWN_EVERY};
 use weft_ha::guard::{self, Guest, Order};
 use weft_ha::libvirt::{self, PATIENCE, Version};
@@ -24,6 +25,8 @@ const MIGRATIONS_END_AFTER: Duration = Duration::from_secs(20 * 60);
 const GUESTS_END_AFTER: Duration = Duration::from_secs(26 * 60);
 /// A guest without storage cannot shut down, and a battery does not wait.
 const WITHOUT_LEASE_FOR: Duration = Duration::from_secs(30);
+/// libvirt goes on with a call that virsh has given up.
+const TOLD_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// A guest that has to end before this host does.
@@ -110,24 +113,32 @@ async fn remaining(records: &Records) -> Outcome<Vec<Remaining>> {
 
 async fn end(guest: &Remaining, deadline: Instant) -> Outcome {
     let (Remaining { name, mount, time, is_protected }, began) = (guest, Instant::now());
-    let virsh = async |verb| libvirt::virsh(&[verb, "--domain", name], PATIENCE).await;
+    let virsh = async |verb, patience| libvirt::virsh(&[verb, "--domain", name], patience).await;
     let (mut leased_at, mut told_at) = (began, None::<Instant>);
     eprintln!("shutting down {name}");
     // libvirt removes the process's file, and then runs the hook, which removes the guest's.
     while libvirt::process_of(name).is_some() || Guest::load(name).is_some() && leased_at.elapsed() < PATIENCE {
-        if libvirt::process_of(name).is_some() && has_lease(mount) {
+        let can_run = libvirt::process_of(name).is_some() && has_lease(mount);
+        if can_run {
             leased_at = Instant::now();
         }
-        if began.elapsed() >= *time || Instant::now() >= deadline || leased_at.elapsed() >= WITHOUT_LEASE_FOR {
+        let lacks_storage = leased_at.elapsed() >= WITHOUT_LEASE_FOR;
+        if lacks_storage || began.elapsed() >= *time || Instant::now() >= deadline {
             eprintln!("destroying {name}, which has not shut down");
-            virsh("destroy").await.map_err(Failure::failed)?;
-            break;
+            if !has_lease(mount) {
+                // No signal ends a QEMU that waits for the mount. This may have been done for another guest.
+                let _ = mounts::unmount(&mount.mount_point, UnmountFlags::DETACH | UnmountFlags::FORCE);
+            }
+            match virsh("destroy", PATIENCE).await {
+                Err(why) if libvirt::process_of(name).is_some() => return Err(Failure::failed(why)),
+                _ => break,
+            }
         }
-        if told_at.is_none_or(|at| at.elapsed() >= SHUTDOWN_EVERY) {
+        if can_run && told_at.is_none_or(|at| at.elapsed() >= SHUTDOWN_EVERY) {
             told_at = Some(Instant::now());
             // It may be paused. Both are repeated, and neither works while it arrives from another host.
-            let _ = virsh("resume").await;
-            let _ = virsh("shutdown").await;
+            let _ = virsh("resume", TOLD_WITHIN).await;
+            let _ = virsh("shutdown", TOLD_WITHIN).await;
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }

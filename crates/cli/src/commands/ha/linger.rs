@@ -2,9 +2,10 @@
 //!
 //! Guarantees: it changes nothing, and returns in time whatever the cluster does.
 
-use super::Context;
+use crate::locate::NODE_DIRECTORY;
 use futures_util::FutureExt as _;
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::{Duration, Instant};
 use weft_admin::Admin;
 use weft_command::{Outcome, While};
@@ -18,10 +19,12 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// The node that has just ended may have been the leader.
 const SILENCE_ENDS_AFTER: Duration = Duration::from_secs(20);
 
-pub fn run(context: Context<'_>) -> Outcome {
+pub fn run() -> Outcome {
     let marked_at = std::fs::metadata(weft_ha::LEAVING_MARK).and_then(|mark| mark.modified());
     let (before, began) = (marked_at.ok().and_then(|at| at.elapsed().ok()).unwrap_or_default(), Instant::now());
-    let (admin, mut answered_at, mut said) = (context.connect()?, began, BTreeSet::new());
+    // The machine may have no other identity.
+    let admin = Admin::connect_as_node(Path::new(NODE_DIRECTORY), weft_admin::PATIENCE)?;
+    let (mut answered_at, mut said) = (began, BTreeSet::new());
     while answered_at.elapsed() < SILENCE_ENDS_AFTER {
         match awaited(&admin, before + began.elapsed()) {
             Ok(hosts) if hosts.is_empty() => break,
@@ -33,7 +36,7 @@ pub fn run(context: Context<'_>) -> Outcome {
                 (answered_at, said) = (Instant::now(), hosts);
             }
             // No guest needs a cluster that had no leader before this machine was told to go.
-            Err(_) if said.is_empty() => break,
+            Err(why) if said.is_empty() => return Err(why),
             Err(why) => eprintln!("{why}"),
         }
         std::thread::sleep(LOOK_EVERY);

@@ -83,7 +83,7 @@ pub fn run(context: Context<'_>, command: &HaCommand) -> Outcome {
         HaCommand::Sync(arguments) => sync::run(context, arguments),
         HaCommand::Forget { host } => forget::run(context, host),
         HaCommand::Leave(remote) => leave::run(remote),
-        HaCommand::Linger => linger::run(context),
+        HaCommand::Linger => linger::run(),
         HaCommand::List => list(context),
         HaCommand::Maintenance(arguments) => maintenance::run(context, arguments),
         HaCommand::Run => block_on(async {

@@ -133,6 +133,10 @@ fn difference(theirs: &str, ours: &str) -> String {
     only_in(theirs, ours, '-') + &only_in(ours, theirs, '+')
 }
 
+fn portable_print(xml: &str) -> Result<u32, String> {
+    Definition::parse(xml::for_earlier_libvirt(xml).as_deref().unwrap_or(xml)).map(|definition| definition.print)
+}
+
 /// This host's definition, as the others are to have it.
 struct Source<'a> {
     name: &'a str,
@@ -151,14 +155,15 @@ impl Source<'_> {
             theirs => theirs.ok(),
         };
         if let Some(theirs) = theirs.as_ref().filter(|_| !is_confirmed) {
-            let (Definition { print, digest, .. }, changes) = (Definition::parse(theirs)?, difference(theirs, xml));
-            let published = edits_of(client, (host, name), print).await.map_err(|why| why.to_string())?;
-            // Its changes under a former name are not known any more.
-            let is_unknown =
-                changes.contains("- <name>") && !digest.differences(&Definition::parse(xml)?.digest).is_empty();
-            if is_unknown
-                || !changes.is_empty() && published.is_some_and(|it| it.print != print || edits.would_undo(&it))
-            {
+            let (print, changes) = (Definition::parse(theirs)?.print, difference(theirs, xml));
+            let would_undo = if let Some(theirs) = xml::renamed(theirs, name) {
+                // Its changes under a former name are not known any more.
+                portable_print(&theirs)? != portable_print(xml)?
+            } else {
+                let published = edits_of(client, (host, name), print).await.map_err(|why| why.to_string())?;
+                !changes.is_empty() && published.is_some_and(|it| it.print != print || edits.would_undo(&it))
+            };
+            if would_undo {
                 eprint!("VM {name} has a change on {host} that this host lacks (- there, + here):\n{changes}");
                 if !agrees(&format!("Replace the definition on {host}?")) {
                     return Err("it was changed there: run this on that host, or add --yes to undo that".to_owned());
