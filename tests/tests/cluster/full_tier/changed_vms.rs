@@ -77,6 +77,7 @@ fn a_standby_follows_the_disks_of_a_guest_and_cannot_overwrite_them() {
         "virsh blockcommit web vda --active --pivot --wait; rm night",
         "virsh blockcopy web vda $PWD/copy.raw --wait --pivot --transient-job; sleep 3; rm web.raw",
         "virsh attach-disk web $PWD/extra.raw sda --cache none --serial data",
+        &format!("weft ha sync web --uri '{MIGRATION_URI}'"),
         "virsh detach-disk web sda",
         "virsh attach-disk web $PWD/extra.raw sda --live --config",
         "virsh detach-disk web sda --live --config",
@@ -181,4 +182,17 @@ fn guests_that_are_shut_down_with_their_hosts_run_again() {
     site.hosts.iter_mut().for_each(Hypervisor::power_off);
     site.hosts[1].boot();
     until(&site.hosts[1], "virsh domstate web | grep running");
+}
+
+#[test]
+fn a_host_without_storage_ends_its_guests_and_they_run_again() {
+    let mut site = Site::start();
+    let first = &site.hosts[0];
+    first.shell("weft ha add web --hosts hv1 --shutdown-time 10m");
+    first.set_storage_link(false);
+    until(first, "grep -q '^State:.T' /proc/$(cat /run/libvirt/qemu/web.pid)/status");
+    first.shell("timeout 90 weft ha leave; ! pgrep qemu-system");
+    site.hosts[0].power_off();
+    site.hosts[0].boot();
+    until(&site.hosts[0], "virsh domstate web | grep running");
 }
