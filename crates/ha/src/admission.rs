@@ -51,7 +51,7 @@ pub fn admit(
     let other_layout = layout.filter(|_| disks != vm.disks && arrival == Arrival::Start && vm.target.is_none());
     let redefined = other_layout.and_then(|layout| {
         // libvirt lists the backing files of the snapshot's disks only when the guest runs.
-        let reverted = || Vm { disks: layout.disks(), layout: Some(layout.clone()), ..vm.clone() };
+        let reverted = || Vm { pending: crate::pending::Pending::default(), ..vm.with_layout(layout.clone()) };
         crate::whereabouts::redefined(vm, layout).filter(|_| was_here).or_else(|| is_revert.then(reverted))
     });
     let vm = &Vm { is_at_rest: false, ..redefined.unwrap_or_else(|| vm.clone()) };

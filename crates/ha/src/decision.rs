@@ -4,6 +4,7 @@
 //! the cluster, or a clock.
 
 use crate::mutants::{Mutant, planted};
+use crate::pending::Pending;
 use crate::record::{Halt, Holder, LEAST_GRACE, Lives, MOST_FAILURES, Vm, Wanted};
 use crate::whereabouts::{self, Live};
 use std::collections::BTreeMap;
@@ -57,6 +58,8 @@ pub struct View<'a> {
     pub is_stalled: bool,
     /// This host is being shut down.
     pub is_leaving: bool,
+    /// Another host that may start the VM was shut down, or has not checked the VM yet.
+    pub others_may_boot: bool,
     /// Why the recorded disks may lack writes, if all holders are fenced.
     pub loss: Option<&'a str>,
     /// What the definition of the running domain says.
@@ -84,6 +87,7 @@ pub enum Action {
 /// What one agent remembers of one VM.
 #[derive(Default, Debug)]
 pub struct Watch {
+    first_viewed_at: Option<BootTime>,
     viewed_at: Option<BootTime>,
     down_since: BTreeMap<SessionId, BootTime>,
     /// The record and the domain, and since when both are as they are.
@@ -132,11 +136,17 @@ impl Watch {
     pub fn decide(&mut self, view: &View<'_>) -> Option<Action> {
         let unchanged_for = self.take_in(view);
         let View { me, vm, domain, .. } = *view;
+        let watched_for = view.now.since(*self.first_viewed_at.get_or_insert(view.now));
         if vm.owner.as_ref() == Some(me) {
             return self.as_owner(view, unchanged_for);
         }
         if domain == Domain::Running {
             return adopt(view);
+        }
+        if vm.owner.is_none() && vm.has_started && view.others_may_boot && watched_for < vm.grace() {
+            // When power returns, the first host to boot would take all VMs. The turns count from the end of this wait.
+            self.unchanged = None;
+            return None;
         }
         if vm.target.as_ref() != Some(me) {
             return self.as_standby(view, unchanged_for).filter(|_| matches!(domain, Domain::Off(_)));
@@ -285,7 +295,8 @@ fn adopt(&View { me, vm, .. }: &View<'_>) -> Option<Action> {
 
 /// This host owns the VM, and its guest does not run.
 fn after_end(vm: &Vm, host: &str, ended: Ended) -> Option<Action> {
-    let stopped = Vm { wanted: Wanted::Stopped, owner: None, ..vm.clone() };
+    // From now on the definition on this host counts.
+    let stopped = Vm { wanted: Wanted::Stopped, owner: None, pending: Pending::default(), ..vm.clone() };
     let has_crashed = vm.halt == Some(Halt::Crashed) && !planted(Mutant::CrashCountsAsShutdown);
     match ended {
         _ if vm.wanted == Wanted::Stopped => record(stopped, EventKind::VmChanged, "has stopped"),

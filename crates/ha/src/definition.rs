@@ -25,6 +25,8 @@ pub struct Definition {
     pub digest: Digest,
     /// As in [`crate::edits::Edits`].
     pub print: u32,
+    /// The settings that `digest` leaves out although a person has chosen them.
+    pub annotations: String,
     pub uuid: Option<String>,
     /// libvirt would create its UEFI variables in a local directory at the first start.
     pub lacks_nvram: bool,
@@ -79,6 +81,7 @@ impl Definition {
             digest,
             needs,
             print: crate::drift::print_of(domain),
+            annotations: crate::drift::annotations_of(domain),
             uuid: child(domain, "uuid").and_then(|uuid| uuid.text()).map(str::to_owned),
             unmovable: crate::migration::obstacle_in(domain),
             disks: drives::elements(domain).map(Disk::of).collect(),
@@ -232,7 +235,13 @@ impl Definition {
             self.disks.iter().partition(|disk| layout.drive(&disk.device).is_some());
         let is_pivoting = |disk: &Disk| disk.mirror.as_deref() == Some("pivot");
         let copied = inside.into_iter().filter(|disk| disk.mirror.is_some()).max_by_key(|disk| is_pivoting(disk));
+        let job_target = |disk: &Disk| {
+            let (_, within) = locate(disk.mirror_file.as_ref()?, mounts).filter(|(other, _)| *other == mount)?;
+            Some(within.to_string_lossy().into_owned())
+        };
         Live {
+            job_targets: self.disks.iter().filter_map(job_target).collect(),
+            defined: None,
             uuid: self.uuid.clone(),
             outside: outside.into_iter().map(|disk| (disk.device.clone(), disk.place())).collect(),
             copying: copied.map(|disk| disk.device.clone()),

@@ -63,6 +63,13 @@ pub(crate) fn print_of(domain: Node<'_, '_>) -> u32 {
     u32::from_le_bytes([a, b, c, d])
 }
 
+pub(crate) fn annotations_of(domain: Node<'_, '_>) -> String {
+    let is_chosen = |node: &Node<'_, '_>| {
+        ["title", "description", "metadata", "cputune", "numatune"].contains(&node.tag_name().name())
+    };
+    domain.children().filter(is_chosen).map(|node| text_of(node, &|it| it.is_element(), &|_, _| true)).collect()
+}
+
 /// Each libvirt gives an address of its own to a disk that it has followed.
 fn settings_of(disk: Node<'_, '_>) -> String {
     let attribute = |node: &Node<'_, '_>, name: &str| !is_followed(node, Some(name));

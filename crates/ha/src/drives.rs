@@ -31,6 +31,8 @@ pub(crate) struct Disk {
     settings: BTreeMap<String, String>,
     /// The state of a block job that ends with a pivot. It is empty until the copy is complete.
     pub mirror: Option<String>,
+    /// The file that this job writes to.
+    pub mirror_file: Option<PathBuf>,
 }
 
 pub(crate) fn is_writable(node: &Node<'_, '_>) -> bool {
@@ -70,6 +72,7 @@ impl Disk {
             is_shareable: child(disk, "shareable").is_some(),
             settings: settings.filter_map(|(name, value)| Some((name.to_owned(), value?.to_owned()))).collect(),
             mirror: child(disk, "mirror").map(|mirror| mirror.attribute("ready").unwrap_or_default().to_owned()),
+            mirror_file: child(disk, "mirror").and_then(|it| attribute_of(it, "source", "file")).map(PathBuf::from),
         }
     }
 

@@ -10,7 +10,7 @@
 //! | `placement`, `memory` | which host takes which VM when several need memory at once |
 //! | `needs`, `checks`, `drift` | what a domain refers to, whether this host has it, and whether definitions differ |
 //! | `whereabouts`, `writers`, `endings` | which files have a VM's latest writes, and the evidence for that |
-//! | `layout`, `drives`, `xml` | the description of disks by which standbys follow a guest |
+//! | `layout`, `drives`, `xml`, `pending` | the description of disks by which standbys follow a guest |
 //! | `edits`, `migration` | which definition was changed last, and why a guest could not migrate |
 //! | `paths`, `pinning` | the files that no client may delete |
 //! | `guard`, `network` | stopping this host's guests while their mount has no lease |
@@ -43,6 +43,7 @@ mod needs;
 mod network;
 pub mod overview;
 pub mod paths;
+pub mod pending;
 mod pinning;
 pub mod placement;
 pub mod record;

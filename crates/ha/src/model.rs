@@ -62,6 +62,7 @@ struct World {
     has_space: bool,
     /// The guest has left its disk, and no agent has seen that.
     has_left_disk: bool,
+    others_may_boot: bool,
     leaving: Option<usize>,
 }
 
@@ -90,6 +91,7 @@ impl World {
             halt: None,
             has_space: true,
             has_left_disk: false,
+            others_may_boot: false,
             leaving: None,
         };
         world.run(5)?;
@@ -186,6 +188,7 @@ impl World {
             halt: self.halt,
             is_stalled: false,
             is_leaving: self.leaving == Some(at),
+            others_may_boot: self.others_may_boot,
             loss: (is_lost && self.has_left_disk).then_some("it has left its disk"),
             live: None,
             turn,
@@ -394,13 +397,29 @@ fn a_guest_that_is_shut_down_with_its_host_runs_again() -> Checked {
 }
 
 #[test]
-fn the_metadata_group_can_tell_from_a_record_whether_its_vm_migrates() {
-    let stays = |vm: &Vm| weft_proto::pins::stays_on_its_host(&serde_json::to_vec(vm).unwrap());
+fn a_host_that_has_just_booted_waits_a_grace_time_for_those_that_were_shut_down_with_it() -> Checked {
+    let mut world = World::new()?;
+    world.run(2)?;
+    (world.leaving, world.machines[0].domain) = (Some(0), Domain::Off(Ended::OnPurpose));
+    world.machines.iter_mut().for_each(|machine| machine.watch = Watch::default());
+    world.others_may_boot = true;
+    world.run(GRACE_SECONDS - 2)?;
+    must(world.running().is_empty(), "it takes the VM at once")?;
+    world.run(8)?;
+    must(world.running() == [1], "it waits for ever")
+}
+
+#[test]
+fn the_metadata_group_can_tell_from_a_record_who_may_write_to_the_disks() {
     let mut world = World::new().unwrap();
-    world.vm.disks.push(r#""target":null"#.to_owned());
-    assert!(stays(&world.vm));
+    let [owner, standby] = [0, 1].map(|at| world.holder(at).session);
+    let is_closed = |vm: &Vm| {
+        [owner, standby].map(|session| weft_proto::pins::is_closed_to(&serde_json::to_vec(vm).unwrap(), session))
+    };
+    world.vm.disks.push(format!(r#""target":null,"session":{}}}"#, standby.0));
+    assert_eq!(is_closed(&world.vm), [false, true]);
     world.vm.target = Some(world.holder(1));
-    assert!(!stays(&world.vm));
+    assert_eq!(is_closed(&world.vm), [false, false]);
 }
 
 fn three_failures_end_the_attempts() -> Checked {
@@ -467,6 +486,9 @@ fn every_rule_holds_and_its_planted_bug_is_caught() {
                 crate::whereabouts::tests::a_change_that_no_agent_has_recorded_is_doubted
             }
             Mutant::AdmitFormerFile => crate::whereabouts::tests::only_the_last_host_starts_it_with_more_or_fewer_disks,
+            Mutant::AttachDetachedDisk => {
+                crate::pending::tests::a_restart_has_each_change_whether_the_guest_or_its_definition_got_it
+            }
             Mutant::FollowOutOfVolume => crate::drives::tests::a_description_from_the_volume_names_nothing_of_the_host,
             Mutant::ClaimUnaccounted => a_vm_whose_guest_has_left_its_disk_stays_down,
             Mutant::StayOffAfterLeave => a_guest_that_is_shut_down_with_its_host_runs_again,

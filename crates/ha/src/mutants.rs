@@ -49,6 +49,8 @@ weft_types::planted_bugs! {
     ClaimUnaccounted,
     /// The VM's last host may start it with another file in the place of a disk.
     AdmitFormerFile,
+    /// A disk that was detached with `--live` alone is back after a failover.
+    AttachDetachedDisk,
     /// A standby takes a path from the volume that leads out of it.
     FollowOutOfVolume,
     /// A guest that was shut down with its host counts as stopped by its administrator.

@@ -80,9 +80,23 @@ pub struct VmState {
     pub unmovable: Option<String>,
     /// It is paused, and libvirt knows no reason.
     pub is_stalled: bool,
-    /// The host whose definition has the latest change, if they differ.
+    /// The host whose definition has the changes of all others, if they differ.
     pub changed_last_on: Option<String>,
     pub shutdown_seconds: u64,
+    /// A device whose change waits for the next start, and would be lost in a failover.
+    pub unfollowed: Option<String>,
+    /// As in its record.
+    #[serde(skip)]
+    pub side_files: Vec<String>,
+}
+
+/// What to say about [`VmState::unfollowed`].
+#[must_use]
+pub fn unfollowed_change(name: &str, device: &str) -> String {
+    let name = weft_command::shell_word(name.as_bytes());
+    shown(&format!(
+        "VM {name} would lose the change of its disk {device} in a failover, because only its definition has it: repeat it with --live, or stop the VM and run `weft ha add {name} --sync`"
+    ))
 }
 
 fn shown(text: &str) -> String {
@@ -155,7 +169,12 @@ pub fn after_others(volume: &str, records: &Records, lives: &Lives, planned: &mu
             host.unmovable.get(name).map(String::as_str).or(host.lacks_ssh_key.then_some(crate::migration::NO_SSH_KEY))
         });
         let drift: Vec<String> = standbys::allowed(name, vm, &records.hosts).into_iter().filter_map(drift).collect();
-        let changes = records.hosts.iter().filter_map(|(host, record)| Some((record.edits.get(name)?.last()?, host)));
+        let all_edits = || {
+            let alive = records.hosts.iter().filter(|(_, record)| lives.is_alive(record.agent));
+            alive.filter_map(|(host, record)| Some((record.edits.get(name)?, host)))
+        };
+        let complete = all_edits().filter(|(own, _)| !all_edits().any(|(other, _)| own.would_undo(other)));
+        let changes = complete.filter_map(|(edits, host)| Some((edits.last()?, host)));
         let changed_last = changes.max_by_key(|(number, host)| (*number, vm.last_host.as_ref() == Some(host)));
         VmState {
             held_back: vm.objection(name).as_deref().map(shown),
@@ -163,6 +182,8 @@ pub fn after_others(volume: &str, records: &Records, lives: &Lives, planned: &mu
             is_stalled: state == State::Paused && vm.halt.is_none(),
             changed_last_on: changed_last.filter(|_| !drift.is_empty()).map(|(_, host)| shown(host)),
             shutdown_seconds: vm.shutdown_time().as_secs(),
+            unfollowed: vm.pending.unfollowed.as_deref().filter(|_| runs_on.is_some()).map(shown),
+            side_files: vm.side_files.iter().map(|file| shown(file)).collect(),
             name: shown(name),
             volume: volume.to_owned(),
             state,
@@ -246,7 +267,8 @@ impl VmState {
                 format!("VM {name} may not come back: {}; see `journalctl -u weft-ha` there", self.doubts.join("; ")),
             )
         });
-        drift.into_iter().chain(together).chain(doubts).collect()
+        let unfollowed = self.unfollowed.as_ref().map(|device| ("pending", unfollowed_change(&self.name, device)));
+        drift.into_iter().chain(together).chain(doubts).chain(unfollowed).collect()
     }
 
     /// What an administrator has to act on, and whether the VM is down by it.

@@ -3,6 +3,7 @@
 use crate::edits::Edits;
 use crate::layout::Layout;
 use crate::mutants::{Mutant, planted};
+use crate::pending::Pending;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -24,6 +25,7 @@ pub const MOST_SHUTDOWN_TIME: Duration = Duration::from_secs(6 * 3600);
 pub const MOST_VMS: usize = 400;
 pub const MOST_NAME_BYTES: usize = 100;
 pub const MOST_FAILURES: usize = 3;
+const MOST_SIDE_FILES: usize = 16;
 
 /// A host, and the mount session through which it uses a VM's disks.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -138,6 +140,11 @@ pub struct Vm {
     pub is_stalled: bool,
     #[serde(default)]
     pub shutdown_seconds: Option<u64>,
+    #[serde(default)]
+    pub pending: Pending,
+    /// The last files beside `disks` that its QEMU has written to: former disks, and the targets of block jobs.
+    #[serde(default)]
+    pub side_files: Vec<String>,
 }
 
 impl Vm {
@@ -168,7 +175,26 @@ impl Vm {
             renamed_to: None,
             is_stalled: false,
             shutdown_seconds: None,
+            pending: Pending::default(),
+            side_files: Vec::new(),
         }
+    }
+
+    #[must_use]
+    pub(crate) fn with_layout(&self, layout: Layout) -> Self {
+        let disks = layout.disks();
+        let mut next = Self { disks, layout: Some(layout), ..self.clone() };
+        next.note_side_files(self.disks.iter());
+        next
+    }
+
+    pub(crate) fn note_side_files<'f>(&mut self, files: impl Iterator<Item = &'f String>) {
+        for file in files.filter(|file| !self.disks.contains(file)) {
+            if !self.side_files.contains(file) {
+                self.side_files.push(file.clone());
+            }
+        }
+        self.side_files.drain(..self.side_files.len().saturating_sub(MOST_SIDE_FILES));
     }
 
     #[must_use]
@@ -191,7 +217,7 @@ impl Vm {
         match (&self.doubt, &self.renamed_to) {
             _ if !self.is_held_back() => None,
             (Some(doubt), _) => Some(format!(
-                "{doubt}: run `weft ha add {name}` on a host that defines it with its latest disks, all in one volume, or run `weft ha remove {name}`"
+                "{doubt}: run `weft ha add {name} --sync` on a host that defines it with its latest disks, all in one volume, or run `weft ha remove {name}`"
             )),
             (None, new) => new.as_deref().map(word).map(|new| {
                 format!("it was renamed to {new}, which is not protected: run `weft ha add {new} --sync` on {host}")

@@ -47,3 +47,12 @@ pub fn in_line<'a>(name: &str, vm: &'a Vm, hosts: &'a BTreeMap<String, Host>, li
     });
     able
 }
+
+/// Whether a host that may start the VM is perhaps on its way: it was shut down in order, or its agent has only just begun.
+#[must_use]
+pub fn may_be_booting(name: &str, vm: &Vm, hosts: &BTreeMap<String, Host>, lives: &Lives) -> bool {
+    let mut known = allowed(name, vm, hosts).into_iter().filter_map(|host| hosts.get(host));
+    known.any(|host| {
+        !host.in_maintenance && (host.is_leaving || lives.is_alive(host.agent) && !host.vms.contains_key(name))
+    })
+}

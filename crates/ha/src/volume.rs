@@ -16,7 +16,8 @@ use crate::placement::{self, Line, Planned};
 use crate::record::{Footprint, Holder, Host, Lives, Memory, Obstacle, Unprotected, Vm, Wanted};
 use crate::resources::Resources;
 use crate::store::{self, Records};
-use crate::{AGENT_PROGRAM, LEAVING_MARK, endings, memory, migration, whereabouts, writers};
+use crate::whereabouts::Live;
+use crate::{AGENT_PROGRAM, LEAVING_MARK, endings, memory, migration, pending, standbys, whereabouts, writers};
 use following::Following;
 use readiness::Readiness;
 use std::cell::RefCell;
@@ -349,6 +350,10 @@ impl Follower {
             Some(mount) => writers::doubt(&self.client, &mount.mount_point, vm, lives).await?,
             None => None,
         };
+        if let Some(mount) = mount.filter(|_| !is_active && loss.is_none() && pending::is_due(vm, lives)) {
+            self.apply_pending(name, vm, mount).await?;
+            return Ok(Readiness::Unchecked);
+        }
         // After a loss, this host's definition may be all that names the latest disks.
         if let Some((own, mount)) = definition.clone().zip(of_disks).filter(|_| !is_active && loss.is_none()) {
             definition = self.follow_disks((name, vm), own, mount, scene).await;
@@ -379,7 +384,8 @@ impl Follower {
         }
         let is_free = !placement::partners(name, &self.records.vms).any(|(partner, _)| scene.claimed.contains(partner));
         let place = scene.lines.get(name).and_then(|line| line.hosts.iter().find(|(host, _)| *host == self.host));
-        let live = definition.as_ref().filter(|_| is_active).map(|definition| definition.live(mount, mounts));
+        let defined = next.map(|next| next.layout(mount, mounts));
+        let live = definition.as_ref().filter(|_| is_active).map(|it| Live { defined, ..it.live(mount, mounts) });
         let view = View {
             now: boot_time(),
             me: &Holder { host: self.host.clone(), session: mount.session },
@@ -390,6 +396,7 @@ impl Follower {
             halt: state.and_then(|state| state.halt),
             is_stalled: state.is_some_and(|state| state.is_unexplained),
             is_leaving: scene.is_leaving,
+            others_may_boot: standbys::may_be_booting(name, vm, &self.records.hosts, lives),
             loss: loss.as_deref(),
             turn: place.filter(|_| is_free && readiness.would_start()).map(|(_, turn)| *turn),
         };

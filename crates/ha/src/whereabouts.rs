@@ -4,6 +4,7 @@
 
 use crate::layout::Layout;
 use crate::mutants::{Mutant, planted};
+use crate::pending::Pending;
 use crate::record::{Footprint, Vm, shortened};
 use std::path::PathBuf;
 use weft_proto::pins::WriteLock;
@@ -18,6 +19,10 @@ pub struct Live {
     pub outside: Vec<(String, String)>,
     /// A device whose block job ends with a pivot.
     pub copying: Option<String>,
+    /// The files of the volume that such jobs write to.
+    pub job_targets: Vec<String>,
+    /// The disks in its host's definition, if it has one.
+    pub defined: Option<Layout>,
     /// libvirt has asked for that pivot.
     pub is_pivoting: bool,
     /// Why the fence does not cover all that it writes.
@@ -41,13 +46,20 @@ pub fn seen(vm: &Vm, live: &Live) -> Vm {
     };
     let (uuid, copying, uncovered) = (live.uuid.clone(), live.copying.clone(), live.uncovered.clone());
     let last_host = vm.owner.as_ref().map(|owner| owner.host.clone()).or_else(|| vm.last_host.clone());
-    let next = Vm { uuid, copying, uncovered, doubt, last_host, renamed_to: None, is_at_rest: false, ..vm.clone() };
+    let mut next = Vm { uuid, copying, uncovered, doubt, last_host, renamed_to: None, is_at_rest: false, ..vm.clone() };
+    next.note_side_files(live.job_targets.iter());
     if next.doubt.is_some() {
         // The old layout tells when the disk is back.
         return next;
     }
     let (local_bases, footprint) = (live.local_bases.clone(), live.footprint.clone());
-    Vm { disks, layout: Some(live.layout.clone()), local_bases, footprint, ..next }
+    let pending = match &live.defined {
+        Some(defined) => vm.pending.next(&live.layout, defined),
+        // They were relative to other disks.
+        None if disks != vm.disks => Pending::default(),
+        None => vm.pending.clone(),
+    };
+    Vm { local_bases, footprint, pending, ..next.with_layout(live.layout.clone()) }
 }
 
 /// The record of a guest that had `last` when its QEMU ended.
@@ -65,7 +77,7 @@ pub fn ended(vm: &Vm, last: &Live) -> Vm {
 #[must_use]
 pub fn redefined(vm: &Vm, layout: &Layout) -> Option<Vm> {
     let recorded = vm.layout.as_ref().filter(|recorded| layout.only_adds_or_removes(recorded))?;
-    Some(Vm { disks: layout.disks(), layout: Some(layout.with_chains_of(recorded)), ..vm.clone() })
+    Some(Vm { pending: Pending::default(), ..vm.with_layout(layout.with_chains_of(recorded)) })
 }
 
 /// Whether [`doubt_after_loss`] has anything to judge, once all holders are fenced. An earlier release records no layout, and no orderly end.

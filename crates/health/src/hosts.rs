@@ -75,7 +75,10 @@ impl Hosts {
     }
 
     fn protects(&self, image: &str) -> bool {
-        self.protected.vms.iter().any(|vm| vm.disks.iter().any(|disk| image == format!("{}/{disk}", vm.volume)))
+        let is_of = |vm: &weft_ha::overview::VmState| {
+            vm.disks.iter().chain(&vm.side_files).any(|disk| image == format!("{}/{disk}", vm.volume))
+        };
+        self.protected.vms.iter().any(is_of)
     }
 
     /// Whether it belongs to a protected VM that no host could start. That VM has a finding of its own.

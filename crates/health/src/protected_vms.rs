@@ -39,6 +39,8 @@ impl ProtectedVms {
             }
         }
         read.vms.sort_by(|one, other| one.name.cmp(&other.name));
+        // A VM whose disks were moved is protected in the volume that they have left.
+        read.fenced.retain(|(name, _)| !read.vms.iter().any(|vm| vm.name == *name && vm.held_back.is_some()));
         read.unguarded.sort();
         read.unguarded.dedup();
         read

@@ -29,11 +29,12 @@ pub struct Pins {
 /// The extended attribute that holds a record of `weft ha`.
 pub const RECORD_ATTRIBUTE: &[u8] = b"trusted.weft.ha";
 
-/// Whether a VM's record names no destination of a migration. The record is JSON, in which no text can contain these bytes.
+/// Whether a VM's record names no destination of a migration, and not this session as its owner. The record is JSON, in which no text
+/// can contain these bytes.
 #[must_use]
-pub fn stays_on_its_host(record: &[u8]) -> bool {
-    const NO_TARGET: &[u8] = br#""target":null"#;
-    record.windows(NO_TARGET.len()).any(|part| part == NO_TARGET)
+pub fn is_closed_to(record: &[u8], session: SessionId) -> bool {
+    let has = |text: &str| record.windows(text.len()).any(|part| part == text.as_bytes());
+    has(r#""target":null"#) && !has(&format!(r#""session":{}}}"#, session.0))
 }
 
 /// What became of the last lock that a session's QEMU took to write to an image.

@@ -3,17 +3,19 @@
 //! Guarantees: only the definition of the same VM is rewritten, only in its writable disks, and never while its guest is on this host.
 
 use super::{Follower, Scene};
+use crate::decision::Action;
 use crate::definition::Definition;
 use crate::edits::{Cause, Edits};
 use crate::layout::{Drive, Layout};
 use crate::libvirt::{self, PATIENCE, Version};
 use crate::paths::{self, End};
 use crate::record::{Host, Vm, Wanted};
-use crate::{drives, store};
+use crate::{drives, pending, store};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{Duration, Instant};
 use weft_command::mount_status::MountStatus;
+use weft_types::{ErrorKind, EventKind};
 
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// A nightly backup changes the disks of all VMs at once, and a look must not take long.
@@ -92,15 +94,33 @@ impl Follower {
         tracing::info!(vm = name, before = ?own.disks(), now = ?layout.disks(), "its definition follows its disks");
         if vm.last_host.as_ref() == Some(&self.host) {
             // A person may have prepared these disks for the next start.
-            let before = crate::record::shortened(&own.disks().join(", "));
+            let [before, now] = [&own, layout].map(|it| crate::record::shortened(&it.disks().join(", ")));
             let what =
-                format!("VM {name} is defined here with the disks that it last ran with, and no longer with {before}");
-            store::record_event(&self.client, weft_types::EventKind::VmChanged, what).await;
+                format!("VM {name} is defined here with the disks that it last ran with ({now}), and had {before}");
+            store::record_event(&self.client, EventKind::VmChanged, what).await;
         }
         self.following.failures.remove(name);
         self.following.rewritten.insert(name.to_owned());
         self.definitions.remove(&(name.to_owned(), Version::Persistent));
         self.definition(name, Version::Persistent).await
+    }
+
+    /// Records the disks for the next start, which the standbys then follow.
+    pub(super) async fn apply_pending(&mut self, name: &str, vm: &Vm, mount: &MountStatus) -> Result<(), ErrorKind> {
+        let (client, mut missing) = (self.client.clone(), Vec::new());
+        let (ask, volume) = (store::asking(&client), client.volume().id);
+        for drive in vm.pending.added() {
+            for layer in drive.layers() {
+                let walked = paths::walk(&ask, volume, Some(&mount.mount_point), Path::new(&layer.path)).await?;
+                missing.extend((walked.end != End::Found).then(|| drive.device.clone()));
+            }
+        }
+        let (next, lacking) = pending::applied(vm, &missing);
+        let event = lacking.map(|device| {
+            (EventKind::VmChanged, format!("is started without the change of {device} that only its definition had"))
+        });
+        self.has_acted = true;
+        self.carry_out(name, vm, Action::Record(Box::new(next), event)).await
     }
 
     async fn rewrite(

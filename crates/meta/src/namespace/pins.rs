@@ -1,6 +1,6 @@
 //! Refuses to delete, rename, replace, shrink or overwrite what a protected VM needs, and records each refusal as an event (design 17.1).
 //!
-//! Guarantees: a mutation costs the same however many VMs are protected; pins end with the VM's record. Must not know: more of that record than whether the VM migrates.
+//! Guarantees: a mutation costs the same however many VMs are protected; pins end with the VM's record. Must not know: more of that record than who runs the VM.
 
 use super::served::mount_point;
 use super::snapshots::record_event;
@@ -15,7 +15,7 @@ use crate::txn::{Fault, Txn};
 use crate::view::{Key, View as _};
 use serde::{Deserialize, Serialize};
 use weft_proto::namespace::{Mutation, NamespaceReply};
-use weft_proto::pins::{MAX_PINS, PinKind, Pins, RECORD_ATTRIBUTE, stays_on_its_host};
+use weft_proto::pins::{MAX_PINS, PinKind, Pins, RECORD_ATTRIBUTE, is_closed_to};
 use weft_proto::snapshots::Snapshot;
 use weft_types::limits::MAX_NAME_BYTES;
 use weft_types::{ErrorKind, EventKind, FeatureLevel, InodeNumber, LockRange, SessionId};
@@ -138,8 +138,9 @@ fn to_writer(space: &Space<'_, '_>, session: SessionId, image: InodeNumber) -> R
         let Some(running) = pins.running.filter(|running| *running != session) else { continue };
         let stored: Option<Vec<u8>> = space.txn.fetch(&keys::xattr(space.volume, record, RECORD_ATTRIBUTE))?;
         if feature_level(space.txn)? >= FeatureLevel::GUEST_WRITERS
-            && stored.is_some_and(|stored| stays_on_its_host(&stored))
-            && has_lock(space, image, |holder, range| holder == running && range.is_of_guest())?
+            && stored.is_some_and(|stored| is_closed_to(&stored, session))
+            // A guest that has migrated while it was paused takes its locks only when it is resumed.
+            && space.txn.get(&keys::open(running, image))?.is_some()
             // It checks for a guest by itself, and may grow the image.
             && mount_point(space, session)? != "weft image"
             && !planted(Mutant::OverwritePinnedDisk)

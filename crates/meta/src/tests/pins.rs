@@ -104,9 +104,13 @@ pub(super) fn only_its_host_writes_to_a_running_guests_image() -> Outcome {
     must!(shop.w.open(command, disk, true).is_ok(), "`weft image resize` cannot grow it");
     record(&mut shop, "{}");
     must!(shop.w.open(standby, disk, true).is_ok(), "it cannot migrate");
+    record(&mut shop, &format!(r#"null,"owner":{{"session":{}}}"#, standby.0));
+    must!(shop.w.open(standby, disk, true).is_ok(), "its new host has to wait for the pins");
     record(&mut shop, "null");
     shop.ask(Mutation::Close { inode: disk }).unwrap();
     must!(shop.w.open(standby, disk, true).is_ok(), "it stays reserved after its guest has ended");
+    shop.w.open(shop.admin, disk, false).unwrap();
+    must!(shop.w.open(standby, disk, true).is_err(), "a standby can wipe the disk of a guest without locks");
     Ok(())
 }
 

@@ -91,8 +91,11 @@ fn a_standby_follows_the_disks_of_a_guest_and_cannot_overwrite_them() {
     }
     second.shell(&format!("head -c 5 {MOUNT}/copy.raw | grep -x guest"));
     assert!(site.cluster.ok(&["events"]).contains("a write on hv2 was refused"));
-    first.shell(&format!("weft ha maintenance on --uri '{MIGRATION_URI}'; weft ha maintenance off"));
+    first.shell(&format!("virsh suspend web; weft ha maintenance on --uri '{MIGRATION_URI}'; weft ha maintenance off"));
     site.runs_on(1);
+    // A paused guest has not taken its locks yet.
+    until(first, &format!("! sh -c ': >> {MOUNT}/night'"));
+    second.shell("virsh resume web");
 
     site.hosts[1].power_off();
     until(&site.hosts[0], "virsh domstate web | grep running && virsh domblklist web | grep night");
@@ -195,4 +198,30 @@ fn a_host_without_storage_ends_its_guests_and_they_run_again() {
     site.hosts[0].power_off();
     site.hosts[0].boot();
     until(&site.hosts[0], "virsh domstate web | grep running");
+}
+
+#[test]
+fn a_disk_that_only_the_definition_has_is_there_after_a_failover_or_is_warned_of() {
+    let mut site = Site::start();
+    let [first, second] = &site.hosts;
+    first.shell(&format!(
+        "cd {MOUNT}; qemu-img create -f qcow2 next.qcow2 1M; virsh attach-disk web $PWD/extra.raw sda --config
+         virsh attach-disk web $PWD/next.qcow2 sdb --subdriver qcow2 --config"
+    ));
+    until(second, "weft ha list | grep 'would lose the change of its disk sdb'");
+    refused(first, &format!("weft ha sync web --uri '{MIGRATION_URI}'"), "repeat it with --live");
+    site.hosts[0].power_off();
+    until(&site.hosts[1], "virsh domstate web | grep running && virsh domblklist web | grep extra.raw");
+    assert!(site.cluster.ok(&["events"]).contains("without the change of sdb"));
+
+    site.hosts[0].boot();
+    site.runs_on(1);
+    let [first, second] = &site.hosts;
+    // A snapshot keeps it from migrating.
+    second.shell(
+        "virsh snapshot-create-as web --disk-only --diskspec sda,snapshot=no; virsh detach-disk web sda --config",
+    );
+    refused(second, &format!("weft ha leave --uri '{MIGRATION_URI}'"), "was not migrated");
+    until(first, "virsh domstate web | grep running");
+    first.shell("! virsh domblklist web | grep extra.raw");
 }

@@ -216,7 +216,8 @@ pub fn add(context: Context<'_>, arguments: &AddArguments) -> Outcome {
                 return Err(Failure::input(format!("VM {name} runs on {host} with other disks: run this there")));
             }
             if let Some(doubt) = doubt.as_ref().filter(|_| domain != Domain::Running && !arguments.yes) {
-                accept(name, doubt, &disks)?;
+                let paths = disks.iter().map(|disk| mount.mount_point.join(disk).display().to_string());
+                accept(name, doubt, &paths.collect::<Vec<_>>())?;
             }
             if apart.is_some() {
                 end_apart(client, name, &records).await?;
@@ -238,6 +239,9 @@ pub fn add(context: Context<'_>, arguments: &AddArguments) -> Outcome {
                     (vm.uuid, vm.renamed_to) = (definition.uuid.clone(), None);
                     if has_other_disks || doubt.is_some() || vm.owner.is_none() || domain == Domain::Running {
                         vm.layout = Some(layout);
+                    }
+                    if has_other_disks || doubt.is_some() {
+                        vm.pending = weft_ha::pending::Pending::default();
                     }
                     // A doubt that has come up since the question stays.
                     if doubt.is_some() || has_other_disks && vm.doubt.is_none() {

@@ -133,10 +133,6 @@ fn difference(theirs: &str, ours: &str) -> String {
     only_in(theirs, ours, '-') + &only_in(ours, theirs, '+')
 }
 
-fn portable_print(xml: &str) -> Result<u32, String> {
-    Definition::parse(xml::for_earlier_libvirt(xml).as_deref().unwrap_or(xml)).map(|definition| definition.print)
-}
-
 /// This host's definition, as the others are to have it.
 struct Source<'a> {
     name: &'a str,
@@ -158,7 +154,8 @@ impl Source<'_> {
             let (print, changes) = (Definition::parse(theirs)?.print, difference(theirs, xml));
             let would_undo = if let Some(theirs) = xml::renamed(theirs, name) {
                 // Its changes under a former name are not known any more.
-                portable_print(&theirs)? != portable_print(xml)?
+                let (theirs, ours) = (Definition::parse(&theirs)?, Definition::parse(xml)?);
+                !theirs.digest.differences(&ours.digest).is_empty() || theirs.annotations != ours.annotations
             } else {
                 let published = edits_of(client, (host, name), print).await.map_err(|why| why.to_string())?;
                 !changes.is_empty() && published.is_some_and(|it| it.print != print || edits.would_undo(&it))
@@ -247,6 +244,8 @@ pub(super) async fn copy(
             why.replace(char::is_control, "?")
         )
     }));
+    let unfollowed = vm.pending.unfollowed.as_ref().filter(|_| vm.owner.is_some());
+    troubles.extend(unfollowed.map(|device| weft_ha::overview::unfollowed_change(name, device)));
     Ok(copied)
 }
 
