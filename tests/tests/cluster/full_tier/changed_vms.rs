@@ -75,7 +75,7 @@ fn a_standby_follows_the_disks_of_a_guest_and_cannot_overwrite_them() {
     for change in [
         &snapshot,
         "virsh blockcommit web vda --active --pivot --wait; rm night",
-        "virsh blockcopy web vda $PWD/copy.raw --wait --pivot --transient-job; sleep 3; rm web.raw",
+        "virsh blockcopy web vda $PWD/copy.raw --wait --pivot --transient-job",
         "virsh attach-disk web $PWD/extra.raw sda --cache none --serial data",
         &format!("weft ha sync web --uri '{MIGRATION_URI}'"),
         "virsh detach-disk web sda",
@@ -86,6 +86,7 @@ fn a_standby_follows_the_disks_of_a_guest_and_cannot_overwrite_them() {
         first.shell(&format!("cd {MOUNT}; {change}"));
         site.runs_on(0);
     }
+    first.shell(&format!("rm {MOUNT}/web.raw"));
     for file in ["night", "copy.raw"] {
         refused(second, &format!("dd if=/dev/zero of={MOUNT}/{file} count=1 conv=notrunc"), "busy");
     }
