@@ -128,7 +128,7 @@ mod tests {
         };
         assert_eq!((words[0].as_str(), array("PIDs").as_str()), ("7", "77 78"));
         assert!(words.join(" ").contains(" OOMPolicy s continue "));
-        assert!(array("After").ends_with(" weft.service"));
+        assert!(array("After").ends_with(" weft.service weft-ha-linger.service"));
         assert!(array("Before").starts_with("remote-fs.target ") && array("Before").contains(" pve-guests.service"));
     }
 }
