@@ -7,7 +7,7 @@ use crate::FileHandle;
 use crate::core::NameCache;
 use crate::core::retry::timed_out;
 use crate::error::ConnectError;
-use crate::files::{self, FileTable, cached_query, exact_record, record_in, record_of, unexpected};
+use crate::files::{self, FileTable, cached_query, record_in, record_of, unexpected};
 use crate::identity::Identity;
 use crate::options::{self, ConnectOptions, OpenContents};
 use crate::renewal::Renewal;
@@ -252,8 +252,7 @@ impl Client {
     /// # Errors
     /// `Stale` or `NotFound` when the inode is gone.
     pub async fn attributes(&self, inode: InodeNumber) -> Result<Attributes, ErrorKind> {
-        let record = exact_record(&*self.session, inode).await?;
-        Ok(self.files.shown(record).await.attributes)
+        Ok(self.files.stat(inode).await?.attributes)
     }
 
     /// chmod, chown, utimens and truncate. A new size takes effect in the placement groups before this returns.

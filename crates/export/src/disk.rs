@@ -28,8 +28,7 @@ pub const LEAST_IMAGE_BYTES: u64 = 1 << 20;
 const WRITER_BYTE: LockRange = LockRange { first: 101, last: 101 };
 /// And on this one while it lets no other program write.
 const SOLE_WRITER_BYTE: LockRange = LockRange { first: 201, last: 201 };
-/// A file server locks more bytes than QEMU ever does, by which another file server knows it.
-const SOLE_WRITER_OF_SERVER: LockRange = LockRange { first: 201, last: 255 };
+const SOLE_WRITER_OF_SERVER: LockRange = LockRange::OF_FILE_SERVER;
 
 /// Whether a file is locked when it is opened for writing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

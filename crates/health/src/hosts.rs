@@ -5,11 +5,11 @@ use crate::observation::Observation;
 use crate::protected_vms::ProtectedVms;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use weft_admin::Admin;
-use weft_command::units;
+use weft_command::{shell_word, units};
 use weft_proto::admin::{AdminReply, AdminRequest, LockState, SessionSummary};
 use weft_proto::control::{ControlReply, ControlRequest, FencedMount, Restarts};
 use weft_proto::namespace::{NamespaceReply, Query};
-use weft_types::limits::MAX_DIRECTORY_PAGE_ENTRIES;
+use weft_types::limits::{GUEST_HOST_PATIENCE, MAX_DIRECTORY_PAGE_ENTRIES};
 use weft_types::map::VolumeRecord;
 use weft_types::{FeatureLevel, FileKind, InodeNumber, SessionId, SessionKind, VolumeId};
 
@@ -172,9 +172,10 @@ pub(crate) fn findings(observed: &Observation) -> impl Iterator<Item = Finding> 
 
 fn fence((FencedMount { host, mount_point, seconds_ago, .. }, images): &(FencedMount, Vec<String>)) -> Finding {
     let what = format!(
-        "the mount at {mount_point} on {host} was fenced {} ago, and the guests that ran from {} have not been started again: destroy them there if they still run, and start them",
+        "the mount at {mount_point} on {host} was fenced {} ago, and the guests that ran from {} have not been started again: destroy them there if they still run (`virsh destroy` or `qm stop`), run `weft unmount --force {}` and mount it again, and start them",
         units::seconds(*seconds_ago),
-        enumerate(images)
+        enumerate(images),
+        shell_word(mount_point.as_bytes())
     );
     Finding::new(Severity::Warning, format!("fence of {host} {mount_point}"), what).on(host).at(mount_point)
 }
@@ -203,6 +204,14 @@ fn silence(observed: &Observation, mount: &SessionSummary) -> Option<Finding> {
                 enumerate(&protected)
             ),
         };
+        let holds_snapshots = mount.silent_ms.is_some_and(|ms| u128::from(ms) < GUEST_HOST_PATIENCE.as_millis());
+        if holds_snapshots && !others.is_empty() {
+            what += &format!(
+                "; snapshots and backups that include them fail until it has been silent for {} minutes, or until `weft client evict {}`",
+                GUEST_HOST_PATIENCE.as_secs() / 60,
+                mount.session
+            );
+        }
     }
     Some(Finding::new(Severity::Warning, format!("host {host} {place}"), what).on(host).at(place))
 }

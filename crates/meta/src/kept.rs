@@ -68,3 +68,11 @@ pub(crate) fn closed(txn: &mut Txn<'_>, volume: VolumeId, inode: InodeNumber, se
     }
     Ok(())
 }
+
+/// A guest has started or stopped. The leader waits longer for a keeper that runs one.
+pub(crate) fn guests_changed(txn: &mut Txn<'_>) -> Result<(), Fault> {
+    if !txn.scan(keys::KEEPERS, &keys::after_prefix(keys::KEEPERS), 1)?.is_empty() {
+        txn.touch_work();
+    }
+    Ok(())
+}

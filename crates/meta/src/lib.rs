@@ -39,6 +39,7 @@ pub mod failure_domains;
 mod features;
 mod findings;
 pub mod groups;
+pub mod guests;
 mod identities;
 pub mod kept;
 pub mod keys;

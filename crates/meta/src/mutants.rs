@@ -361,6 +361,18 @@ weft_types::planted_bugs! {
     WriterBecomesReader,
     /// A silent host is evicted within the grace time of its VMs, because a client asks about its files.
     StrikeSpared,
+    /// The end of a hold wants a host that runs guests (design 4.4).
+    SnapshotEvictsGuests,
+    /// A snapshot never wants a host that runs guests (design 4.4).
+    WaitForDeadHost,
+    /// A reader's question for a size wants a host that runs guests (design 4.4).
+    StatEvictsGuests,
+    /// A reader's lock test wants a host that runs guests (design 4.4).
+    LockTestEvictsGuests,
+    /// A deleted file ends the session of a host that runs guests after 30 s (design 4.4).
+    DeletedFileEvictsGuests,
+    /// A guest starts while the second of two holders of its image is silent (design 4.8).
+    AskFirstHolderOnly,
     /// Sessions resume before their open files are sealed (design 8.2).
     ResumeBeforeSeal,
     /// A file that a snapshot has yet to copy can be changed (design 8.2).

@@ -442,6 +442,11 @@ pub fn facts(view: &dyn View) -> Result<Facts, StateError> {
             to_forget.push(volume);
         }
     }
+    let keepers = fetch_all::<Keeper>(view, keys::KEEPERS, MAX_KEEPERS_LISTED)?;
+    let mut keepers_with_guests = std::collections::BTreeSet::new();
+    for session in std::collections::BTreeSet::from_iter(keepers.iter().map(|keeper| keeper.session)) {
+        keepers_with_guests.extend(crate::guests::runs_guests(view, session)?.then_some(session));
+    }
     Ok(Facts {
         map: cluster_map(view, None)?,
         sessions: sessions.into_iter().map(fact).collect(),
@@ -458,7 +463,8 @@ pub fn facts(view: &dyn View) -> Result<Facts, StateError> {
         size_recoveries,
         debts: debts(view)?,
         unnamed: unnamed(view)?,
-        keepers: fetch_all::<Keeper>(view, keys::KEEPERS, MAX_KEEPERS_LISTED)?,
+        keepers,
+        keepers_with_guests,
         wishes: wishes(view)?,
         quarantines: crate::quarantine::quarantines(view)?,
         outages: crate::quarantine::outages(view)?,

@@ -281,6 +281,9 @@ impl ControlRequest {
             }
             Self::Query { query: Query::OwnLayers { .. }, .. } => FeatureLevel::BOUNDED_LAYERS,
             Self::Query { query: Query::WriteLock { .. }, .. } => FeatureLevel::GUEST_WRITERS,
+            Self::Query { query: Query::LockingServices { .. } | Query::UnlockedImages, .. } => {
+                FeatureLevel::SILENT_GUESTS
+            }
             Self::DescribeDisk { .. }
             | Self::Query { query: Query::Quota, .. }
             | Self::Admin(
@@ -540,6 +543,9 @@ pub enum ControlReply {
     },
     SessionLives(Vec<SessionLife>),
     FencedMounts(Vec<FencedMount>),
+    /// To `AskSize` of a reader that knows [`FeatureLevel::SILENT_GUESTS`]: the holder is silent, and its writes have reached this size in
+    /// the placement groups. One of them may yet fail.
+    SizeReached(ToldSize),
 }
 
 /// Whether sessions other than the one that asks have a file open.

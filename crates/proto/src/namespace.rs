@@ -421,6 +421,13 @@ pub enum Query {
         inode: InodeNumber,
         session: SessionId,
     },
+    /// The gateway services that have a lock on the file. Answer: `Sessions`. Only for a node that knows
+    /// [`weft_types::FeatureLevel::SILENT_GUESTS`].
+    LockingServices {
+        inode: InodeNumber,
+    },
+    /// The files of a disk's size that a mount has open for writing without any lock. Answer: `Inodes`. Only for such a node too.
+    UnlockedImages,
 }
 
 /// A file as data operations need it.
@@ -503,4 +510,5 @@ pub enum NamespaceReply {
     Deleted(crate::trash::DeletedFiles),
     /// `None` if the session has taken none.
     WriteLock(Option<crate::pins::WriteLock>),
+    Inodes(Vec<InodeNumber>),
 }

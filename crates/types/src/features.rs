@@ -92,8 +92,11 @@ impl FeatureLevel {
     pub const REWRITES: Self = Self(26);
     /// The metadata record whether a guest released its image, and other hosts cannot write to a protected guest's images (design 14.5, 17.1).
     pub const GUEST_WRITERS: Self = Self(27);
+    /// A reader learns the size of a silent guest's image without evicting its host, and the leader tells who else writes to an image
+    /// (design 4.4, 4.8).
+    pub const SILENT_GUESTS: Self = Self(28);
     /// All that this release knows.
-    pub const KNOWN: Self = Self::GUEST_WRITERS;
+    pub const KNOWN: Self = Self::SILENT_GUESTS;
 }
 
 impl fmt::Display for FeatureLevel {

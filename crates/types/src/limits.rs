@@ -226,6 +226,10 @@ pub const SESSION_ABANDONED: Duration = Duration::from_secs(24 * 3600);
 /// Hosts that are silent for so long lose a deleted file that only they have open, and with it their session. Longer than a session's TTL:
 /// room is no reason to fail the VMs of a host that is cut off for a moment. Short enough for the room to be free within a minute.
 pub const DELETED_FILE_PATIENCE: Duration = Duration::from_secs(30);
+/// A silent host that runs guests is not evicted for a snapshot or a deleted file before this. It outlasts the reboot of a switch.
+pub const GUEST_HOST_PATIENCE: Duration = Duration::from_secs(30 * 60);
+/// Of the images that mounts write to without a lock, in one answer.
+pub const MAX_UNLOCKED_IMAGES_LISTED: usize = 4096;
 /// A session that was not heard for so long is shown as silent: several heartbeats are missing.
 pub const SESSION_SILENT_AFTER: Duration = Duration::from_secs(3);
 /// Wait before a failed piece of background work is tried again.
@@ -318,7 +322,7 @@ pub const MAX_SNAPSHOT_KEEPERS: usize = 16;
 pub const MAX_SNAPSHOT_PATH_BYTES: usize = 4096;
 /// The leader ends a hold that has not led to a seal by then: guests wait for it.
 pub const HOLD_LIMIT: Duration = Duration::from_secs(1);
-/// A snapshot is tried for so long. A dead host is fenced within this.
+/// A snapshot is tried for so long. A dead host without guests is fenced within this.
 pub const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(30);
 /// Layers that are pruned or folded at a time. Guests use the same disks.
 pub const MAX_TIDYINGS_RUNNING: usize = 4;

@@ -45,6 +45,16 @@ pub struct LockRange {
 impl LockRange {
     pub const WHOLE_FILE: Self = Self { first: 0, last: MAX_LOCK_OFFSET };
 
+    /// QEMU locks a byte for each permission that it uses from 100 on, and for each that it denies to others from 200 on.
+    pub const OF_GUESTS: Self = Self { first: 100, last: 255 };
+    /// What the NFS gateway locks in an image that it writes to. That is more than QEMU ever does, by which others know it.
+    pub const OF_FILE_SERVER: Self = Self { first: 201, last: 255 };
+
+    #[must_use]
+    pub const fn contains(self, other: Self) -> bool {
+        self.first <= other.first && other.last <= self.last
+    }
+
     /// Whether it is the lock that QEMU has on an image that it writes to: on byte 101, and never on all bytes.
     #[must_use]
     pub const fn is_of_writing_guest(self) -> bool {

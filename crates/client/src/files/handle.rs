@@ -165,6 +165,11 @@ impl FileLeft {
         }
     }
 
+    #[must_use]
+    pub fn owners(&self) -> &[LockOwner] {
+        &self.locks
+    }
+
     /// The owner's locks are released.
     pub fn remove_owner(&mut self, owner: LockOwner) {
         self.locks.retain(|known| *known != owner);

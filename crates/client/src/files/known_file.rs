@@ -34,6 +34,8 @@ pub struct KnownFile<S> {
     pub inode: InodeNumber,
     /// `None` until the metadata group has answered the open, and after the close.
     size: RefCell<Option<FileSize>>,
+    /// How far the writes of a silent host have reached. Only readers use it: a write of that host may yet fail, and leave the file shorter.
+    reached: Cell<Option<(Life, u64)>>,
     /// What lies below the object, and in which life of the contents.
     lineage: RefCell<Option<(Life, Lineage)>>,
     /// Other hosts that read what this session writes.
@@ -69,6 +71,7 @@ impl<S: Session> KnownFile<S> {
             session: Rc::clone(session),
             inode,
             size: RefCell::default(),
+            reached: Cell::new(None),
             lineage: RefCell::default(),
             readers: RefCell::default(),
             telling: Mutex::new(()),
@@ -92,6 +95,18 @@ impl<S: Session> KnownFile<S> {
 
     pub fn size_bytes(&self) -> u64 {
         self.size.borrow().as_ref().map_or(0, FileSize::live)
+    }
+
+    /// Where reads end.
+    pub fn readable_bytes(&self) -> u64 {
+        let reached = self.reached.get().filter(|(life, _)| self.life() == Ok(*life));
+        self.size_bytes().max(reached.map_or(0, |(_, bytes)| bytes))
+    }
+
+    /// What came with a record from [`super::requests::sized_record`].
+    pub fn set_reached(&self, record: &FileRecord, reached_bytes: Option<u64>) {
+        let life = Life { object: record.object, generation: record.generation };
+        self.reached.set(reached_bytes.map(|bytes| (life, bytes)));
     }
 
     /// What a record says.
@@ -133,12 +148,13 @@ impl<S: Session> KnownFile<S> {
     pub fn closed(&self) {
         self.readers.borrow_mut().closed();
         self.size.replace(None);
+        self.reached.set(None);
         self.lineage.replace(None);
     }
 
     /// What stat shows: sizes and times of this session that the metadata group has not heard of.
     pub fn amend(&self, attributes: &mut Attributes) {
-        attributes.size_bytes = self.size_bytes();
+        attributes.size_bytes = self.readable_bytes();
         if let Some(written_at) = self.written_at.get() {
             attributes.modified = attributes.modified.max(written_at);
             attributes.changed = attributes.changed.max(written_at);
@@ -279,7 +295,7 @@ impl<S: Session> KnownFile<S> {
 
     /// Returns when the kernel believes the file to be as long as it is.
     pub async fn show_size(&self) {
-        self.session.show_size(self.inode, self.size_bytes()).await;
+        self.session.show_size(self.inode, self.readable_bytes()).await;
     }
 
     /// Takes in the metadata group's record.

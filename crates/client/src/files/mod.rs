@@ -52,5 +52,5 @@ pub use requests::cached_query;
 pub use snapshots::{Sealed, Snapshots};
 pub use table::FileTable;
 
-pub(crate) use requests::{exact_record, record_in, record_of, unexpected};
+pub(crate) use requests::{record_in, record_of, unexpected};
 pub(crate) use tree::QUERIES_AT_ONCE;

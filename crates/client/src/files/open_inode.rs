@@ -6,7 +6,7 @@
 
 use super::known_file::KnownFile;
 use super::requests::{
-    acknowledge_truncation, commit_size, exact_record, record_of, settle, settle_older, unexpected,
+    acknowledge_truncation, commit_size, record_of, settle, settle_older, sized_record, unexpected,
     until_truncation_is_known,
 };
 use super::size_cap::{Extending, HeldCap};
@@ -174,6 +174,7 @@ impl<S: Session> OpenInode<S> {
     fn registered(&self, registration: &mut Registration, record: &FileRecord, size_cap: bool, write: bool) {
         self.known.learned(record);
         if size_cap {
+            self.known.set_reached(record, None);
             self.cap.granted(self.session(), record);
         }
         registration.access = Some(if write { Access::Write } else { Access::Read });
@@ -357,8 +358,13 @@ impl<S: Session> OpenInode<S> {
     /// Finds out how long the file is now, whoever knows it.
     pub async fn refresh(&self) -> Result<(), ErrorKind> {
         if !self.cap.knows_size(self.session()) {
-            let record = Box::pin(exact_record(self.session(), self.inode())).await?;
+            let (record, reached_bytes) = Box::pin(sized_record(self.session(), self.inode())).await?;
             self.known.looked_at(&record);
+            self.known.set_reached(&record, reached_bytes);
+            if reached_bytes.is_some() {
+                // The holder has not learned that the file is read here.
+                self.known.missed.set(true);
+            }
         }
         Ok(())
     }

@@ -69,9 +69,17 @@ pub async fn layered_record(session: &impl Session, inode: InodeNumber) -> Resul
     }
 }
 
-/// The record with the size as it is now, wherever that is known. Answered within the fence time even if the only one
-/// who knows it is dead: then the placement groups are asked (attack stat-dead-holder).
+/// As [`sized_record`], with the size that a reader is shown. No open file may learn its size from it.
 pub async fn exact_record(session: &impl Session, inode: InodeNumber) -> Result<FileRecord, ErrorKind> {
+    let (mut record, reached_bytes) = sized_record(session, inode).await?;
+    record.attributes.size_bytes = record.attributes.size_bytes.max(reached_bytes.unwrap_or(0));
+    Ok(record)
+}
+
+/// The record with the size as it is now, wherever that is known. Answered within the fence time even if the only one
+/// who knows it is dead: then the placement groups are asked (attack stat-dead-holder). If that host runs guests and this session only reads,
+/// the host is not fenced. The record then has the committed size, and beside it is how far the writes have reached (design 4.4).
+pub async fn sized_record(session: &impl Session, inode: InodeNumber) -> Result<(FileRecord, Option<u64>), ErrorKind> {
     let began = session.now();
     let mut tries = 0u32;
     loop {
@@ -80,15 +88,19 @@ pub async fn exact_record(session: &impl Session, inode: InodeNumber) -> Result<
         let mut record =
             record_in(if tries == 0 { cached_query(session, query).await? } else { session.query(query).await? })?;
         match record.knowledge {
-            SizeKnowledge::Exact => return Ok(record),
-            SizeKnowledge::Holder { session: holder, .. } if holder == session.id() => return Ok(record),
+            SizeKnowledge::Exact => return Ok((record, None)),
+            SizeKnowledge::Holder { session: holder, .. } if holder == session.id() => return Ok((record, None)),
             SizeKnowledge::Holder { session: holder, .. } => {
                 let volume = session.volume().id;
                 let request = ControlRequest::AskSize { session: session.id(), volume, inode, holder };
-                if let ControlReply::SizeTold(told) = session.ask(request).await?
-                    && take_word(&mut record, &told)
-                {
-                    return Ok(record);
+                match session.ask(request).await? {
+                    ControlReply::SizeTold(told) if take_word(&mut record, &told) => return Ok((record, None)),
+                    ControlReply::SizeReached(told)
+                        if (told.object, told.generation) == (record.object, record.generation) =>
+                    {
+                        return Ok((record, Some(told.size_bytes)));
+                    }
+                    _ => {}
                 }
             }
             SizeKnowledge::Collecting => {}

@@ -6,7 +6,7 @@
 
 use super::allocation::Allocations;
 use super::open_inode::OpenInode;
-use super::requests::{cut, exact_record, record_in, settle, tell_growth, until_truncation_is_known};
+use super::requests::{cut, record_in, settle, sized_record, tell_growth, until_truncation_is_known};
 use crate::core::same_owner::keeps_all;
 use crate::core::{Before, DescriptionId, Operation, Placement, before_close};
 use crate::options::{Access, OpenContents};
@@ -256,9 +256,28 @@ impl<S: Session> FileTable<S> {
     /// # Errors
     /// What the metadata group refuses; `TimedOut`, `Fenced`.
     pub async fn known_record(&self, inode: InodeNumber) -> Result<FileRecord, ErrorKind> {
-        let mut record = exact_record(&*self.session, inode).await?;
+        let (mut record, reached_bytes) = sized_record(&*self.session, inode).await?;
         self.amend(&mut record);
-        Ok(record)
+        Ok(self.with_reached(record, reached_bytes))
+    }
+
+    /// The same as stat shows it.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn stat(&self, inode: InodeNumber) -> Result<FileRecord, ErrorKind> {
+        let (record, reached_bytes) = sized_record(&*self.session, inode).await?;
+        Ok(self.with_reached(self.shown(record).await, reached_bytes))
+    }
+
+    /// The last step, since [`Self::amend`] takes a record's size for a committed one.
+    fn with_reached(&self, mut record: FileRecord, reached_bytes: Option<u64>) -> FileRecord {
+        if let Some(file) = self.find(record.attributes.inode) {
+            file.known.set_reached(&record, reached_bytes);
+            file.known.amend(&mut record.attributes);
+        }
+        record.attributes.size_bytes = record.attributes.size_bytes.max(reached_bytes.unwrap_or(0));
+        record
     }
 
     /// The record of a file, if it is known under the lease and `change` leaves it as it is.

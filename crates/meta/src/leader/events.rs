@@ -37,6 +37,8 @@ pub struct Facts {
     pub unnamed: Unnamed,
     /// Sessions that have deleted files open, file by file; at most `MAX_KEEPERS_LISTED`.
     pub keepers: Vec<Keeper>,
+    /// Those of their sessions that run guests.
+    pub keepers_with_guests: BTreeSet<SessionId>,
     pub wishes: Wishes,
     pub quarantines: Vec<Quarantine>,
     pub outages: Vec<Outages>,

@@ -11,7 +11,8 @@ use crate::mutants::{Mutant, planted};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use weft_types::limits::{
-    DELETED_FILE_PATIENCE, LEASE_MARGIN, RECALL_DEADLINE, SESSION_ABANDONED, SESSION_SILENT_AFTER, SESSION_TTL,
+    DELETED_FILE_PATIENCE, GUEST_HOST_PATIENCE, LEASE_MARGIN, RECALL_DEADLINE, SESSION_ABANDONED, SESSION_SILENT_AFTER,
+    SESSION_TTL,
 };
 use weft_types::{BootTime, SessionId, VolumeId};
 
@@ -68,6 +69,7 @@ pub(super) struct SessionLeases {
     debts: BTreeMap<(SessionId, u64), Owed>,
     /// Deleted files that sessions have open, file by file.
     keepers: Vec<Keeper>,
+    keepers_with_guests: BTreeSet<SessionId>,
     /// When a write last found no room in a volume.
     full: BTreeMap<VolumeId, BootTime>,
     /// Highest id known; one above was opened by a command that is not in the facts yet.
@@ -87,6 +89,7 @@ impl SessionLeases {
             leases: BTreeMap::new(),
             debts: BTreeMap::new(),
             keepers: Vec::new(),
+            keepers_with_guests: BTreeSet::new(),
             full: BTreeMap::new(),
             highest: SessionId(0),
         };
@@ -120,6 +123,7 @@ impl SessionLeases {
         });
         self.debts = debts.collect();
         self.keepers.clone_from(&facts.keepers);
+        self.keepers_with_guests.clone_from(&facts.keepers_with_guests);
     }
 
     /// A write found no room: what silent sessions keep of deleted files is wanted, for a while.
@@ -143,7 +147,12 @@ impl SessionLeases {
         let mut found = BTreeSet::new();
         for file in self.keepers.chunk_by(|one, next| (one.volume, one.inode) == (next.volume, next.inode)) {
             let full = file.first().is_some_and(|keeper| self.full.contains_key(&keeper.volume));
-            let patience = if full { SESSION_TTL + LEASE_MARGIN } else { DELETED_FILE_PATIENCE };
+            let has_guests = file.iter().any(|keeper| self.keepers_with_guests.contains(&keeper.session));
+            let patience = match (full, has_guests && !planted(Mutant::DeletedFileEvictsGuests)) {
+                (true, _) => SESSION_TTL + LEASE_MARGIN,
+                (false, true) => GUEST_HOST_PATIENCE,
+                (false, false) => DELETED_FILE_PATIENCE,
+            };
             let wanted = full || file.iter().any(|keeper| keeper.deleter == Deleter::Another);
             let all_silent = file.iter().all(|keeper| silent_for(keeper.session).is_none_or(|time| time >= patience));
             if wanted && all_silent {

@@ -173,6 +173,10 @@ fn store(txn: &mut Txn<'_>, place: Place, before: &InodeLocks, after: &InodeLock
     for (who, request) in new.difference(&old) {
         txn.put(keys::lock_wait(who.session, who.owner, place.inode, *request), &())?;
     }
+    let guests = |locks: &InodeLocks| locks.held.iter().filter(|held| held.range.is_of_guest()).count();
+    if guests(before) != guests(after) {
+        crate::kept::guests_changed(txn)?;
+    }
     count(txn, before, after)
 }
 

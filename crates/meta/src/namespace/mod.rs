@@ -29,7 +29,7 @@ mod xattrs;
 pub(crate) use caps::pass_on;
 pub(crate) use grace::end as end_grace;
 pub use opens::openers;
-pub(crate) use opens::{Ending, release};
+pub(crate) use opens::{Ending, release, writes};
 pub use query::{query, size_holder, truncation_unknown_to};
 
 use crate::features::feature_level;

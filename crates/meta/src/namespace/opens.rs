@@ -158,6 +158,17 @@ pub(crate) fn release(
     store_or_drop(&mut space, number, &inode)
 }
 
+/// Whether the session has the file open, and may write to it.
+pub(crate) fn writes(
+    view: &dyn View,
+    volume: VolumeId,
+    inode: InodeNumber,
+    session: SessionId,
+) -> Result<bool, StateError> {
+    let reader = crate::codec::encode(&ONLY_READS)?;
+    Ok(view.get(&keys::opener(volume, inode, session))?.is_some_and(|record| record != reader))
+}
+
 /// Sessions that have the inode open.
 ///
 /// # Errors

@@ -105,6 +105,10 @@ fn answer(view: &dyn View, volume: VolumeId, query: &Query) -> Result<NamespaceR
         Query::WriteLock { inode, session } => {
             Ok(NamespaceReply::WriteLock(locks::write_lock(view, locks::Place { volume, inode: *inode }, *session)?))
         }
+        Query::LockingServices { inode } => {
+            Ok(NamespaceReply::Sessions(crate::guests::locking_services(view, volume, *inode)?))
+        }
+        Query::UnlockedImages => Ok(NamespaceReply::Inodes(crate::guests::unlocked_images(view, volume)?)),
         Query::Quota => Ok(NamespaceReply::Quota(crate::quota::of(view, volume)?)),
         Query::Hold { session } => Ok(NamespaceReply::Hold(snapshots::hold::state(view, volume, *session)?)),
         Query::Snapshots { after } => Ok(NamespaceReply::Snapshots(snapshots::page(view, volume, after)?)),

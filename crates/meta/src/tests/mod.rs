@@ -11,6 +11,7 @@ mod events;
 mod failure_domains;
 mod features;
 mod files;
+mod guests;
 mod holders;
 mod identities;
 mod layers;

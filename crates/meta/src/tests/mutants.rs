@@ -1,9 +1,9 @@
 //! Each planted bug is noticed by a scenario that passes without it.
 
 use super::{
-    Outcome, attacks, balance, caps, earlier, failure_domains, features, files, holders, identities, layers, leading,
-    locks, openers, pins, policies, quotas, recovery, served, sickness, small, snapshot_steps, snapshots, spares,
-    survivor, trash,
+    Outcome, attacks, balance, caps, earlier, failure_domains, features, files, guests, holders, identities, layers,
+    leading, locks, openers, pins, policies, quotas, recovery, served, sickness, small, snapshot_steps, snapshots,
+    spares, survivor, trash,
 };
 use crate::mutants::{Mutant, plant};
 
@@ -20,6 +20,13 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         | Mutant::RollBackUnpins
         | Mutant::DeleteTpmState
         | Mutant::EmptyPinnedFile => pins::a_protected_vm_keeps_its_files,
+        Mutant::SnapshotEvictsGuests | Mutant::WaitForDeadHost => {
+            guests::a_snapshot_waits_half_an_hour_for_a_host_with_guests
+        }
+        Mutant::StatEvictsGuests | Mutant::LockTestEvictsGuests | Mutant::AskFirstHolderOnly => {
+            guests::only_a_writer_asks_after_the_hosts_of_an_image
+        }
+        Mutant::DeletedFileEvictsGuests => guests::a_deleted_file_costs_a_host_its_guests_only_when_the_volume_is_full,
         Mutant::OverwritePinnedDisk => pins::only_its_host_writes_to_a_running_guests_image,
         Mutant::ForgetReleasedLock => pins::a_released_lock_is_told_from_one_that_ended_with_its_session,
         Mutant::DetachLockedImage => pins::an_overlay_can_be_deleted_as_soon_as_its_guest_lets_go,

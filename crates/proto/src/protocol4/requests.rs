@@ -34,6 +34,8 @@ pub fn control_request(request: ControlRequest) -> Result<ControlRequest, Contro
                 | Query::Directories { .. }
                 | Query::Deleted(_)
                 | Query::WriteLock { .. }
+                | Query::LockingServices { .. }
+                | Query::UnlockedImages
                 | Query::Quota,
             ..
         } => not_supported,

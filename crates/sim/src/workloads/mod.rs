@@ -26,6 +26,8 @@ pub mod read_ahead;
 mod registers;
 mod session_observer;
 pub mod shared_flushes;
+#[cfg(all(test, feature = "mutants"))]
+mod silent_host_scripts;
 pub mod sim_session;
 mod small_files;
 mod snapshot_consistency;

@@ -29,12 +29,12 @@ const OLD: u8 = 7;
 const NEW: u8 = 9;
 const PATIENCE: u64 = 900 * SECOND;
 
-type Verdict<T = ()> = Result<T, String>;
+pub(super) type Verdict<T = ()> = Result<T, String>;
 
 /// A cluster and one host.
-struct Shop {
-    world: World,
-    user: User,
+pub(super) struct Shop {
+    pub world: World,
+    pub user: User,
 }
 
 /// A disk of two chunks that has one snapshot.
@@ -47,6 +47,11 @@ struct Disks {
 
 impl Shop {
     fn open(bug: Option<Bug>) -> Self {
+        Self::with_hosts(bug, 1)
+    }
+
+    /// `user` is the first of them.
+    pub fn with_hosts(bug: Option<Bug>, clients: usize) -> Self {
         let options = Options {
             calm: true,
             scenario: Some(crate::Scenario::RANDOM_FAULTS),
@@ -55,16 +60,16 @@ impl Shop {
             ..Options::default()
         };
         // Only with name leases does the cluster go to the newest feature level.
-        let mix = Mix { nodes: 3, clients: 1, threads: 0, groups: 4, name_leases: true, ..Plan::with(1, &options).mix };
+        let mix = Mix { nodes: 3, clients, threads: 0, groups: 4, name_leases: true, ..Plan::with(1, &options).mix };
         let mut world = World::new(1, mix, false);
         build(&mut world, &options);
-        world.run(PATIENCE, |world| world.workloads.clients[0].is_open());
+        world.run(PATIENCE, |world| world.workloads.clients.iter().all(|client| client.is_open()));
         let user = User::of(&world.workloads.clients[0].session.as_ref().unwrap().files);
         upkeep::start(&user.files);
         Self { world, user }
     }
 
-    fn does<T: 'static>(&mut self, work: impl AsyncFnOnce(User) -> Result<T, ErrorKind> + 'static) -> Verdict<T> {
+    pub fn does<T: 'static>(&mut self, work: impl AsyncFnOnce(User) -> Result<T, ErrorKind> + 'static) -> Verdict<T> {
         let result = Rc::new(RefCell::new(None));
         let (user, told) = (self.user.clone(), Rc::clone(&result));
         self.user.session.spawn(async move { drop(told.replace(Some(work(user).await))) });
@@ -101,7 +106,7 @@ impl Shop {
     }
 }
 
-async fn fill(file: &File, byte: u8) -> Result<(), ErrorKind> {
+pub(super) async fn fill(file: &File, byte: u8) -> Result<(), ErrorKind> {
     for at in (0..WHOLE).step_by(HALF as usize / 2) {
         file.write(at, vec![byte; HALF as usize / 2].into(), Durability::Volume).await?;
     }

@@ -30,7 +30,7 @@ impl<S: Session> OpenFile<S> {
         self.session().check_fence()?;
         target.file.register_as_writer().await?;
         self.file.refresh().await?;
-        let end = offset.saturating_add(length.min(MAX_COPY_BYTES_PER_REQUEST)).min(self.size_bytes());
+        let end = offset.saturating_add(length.min(MAX_COPY_BYTES_PER_REQUEST)).min(self.file.known.readable_bytes());
         let mut at = offset;
         let place = |at: u64| to_offset + (at - offset);
         for run in self.presence(offset.min(end)..end).await? {

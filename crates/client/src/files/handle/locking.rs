@@ -188,6 +188,22 @@ impl<S: Session> OpenFile<S> {
         }
     }
 
+    /// The owner's locks stay until this description is closed too, as if it had locked through it.
+    pub fn share_locks_of(&self, owner: LockOwner) {
+        self.file.locks.borrow_mut().locking(owner, self.description);
+    }
+
+    /// Whether a gateway's service has a lock on the file.
+    ///
+    /// # Errors
+    /// As every metadata request; `NotSupported` from a leader of an earlier release.
+    pub async fn is_locked_by_service(&self) -> Result<bool, ErrorKind> {
+        match self.session().query(Query::LockingServices { inode: self.inode() }).await? {
+            NamespaceReply::Sessions(services) => Ok(!services.is_empty()),
+            other => Err(unexpected(&other)),
+        }
+    }
+
     /// Whether the lock belongs to a process of this host.
     #[must_use]
     pub fn is_of_this_host(&self, holder: &LockHolder) -> bool {

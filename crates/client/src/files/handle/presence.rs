@@ -20,7 +20,7 @@ impl<S: Session> OpenFile<S> {
     /// As `read`.
     pub async fn presence(&self, range: Range<u64>) -> Result<Vec<Range<u64>>, ErrorKind> {
         self.session().check_fence()?;
-        let end = range.end.min(self.size_bytes());
+        let end = range.end.min(self.file.known.readable_bytes());
         let mut runs = Vec::new();
         self.for_each_run(range.start.min(end)..end, Purpose::Map, |run| {
             if !run.is_empty() {
@@ -38,7 +38,7 @@ impl<S: Session> OpenFile<S> {
     /// As `read`. `None` is no error: there is no such place (ENXIO).
     pub async fn seek(&self, offset: u64, seek: Seek) -> Result<Option<u64>, ErrorKind> {
         self.file.refresh().await?;
-        let size = self.size_bytes();
+        let size = self.file.known.readable_bytes();
         if offset >= size {
             return Ok(None);
         }

@@ -32,7 +32,7 @@ impl<S: Session> OpenFile<S> {
 
     async fn read_once(&self, offset: u64, wanted: u64, life: Life) -> Result<Bytes, ErrorKind> {
         let lineage = self.file.known.lineage(life).await?;
-        let end = wanted.min(self.size_bytes());
+        let end = wanted.min(self.file.known.readable_bytes());
         if offset >= end {
             return Ok(Bytes::new());
         }

@@ -160,12 +160,15 @@ pub(crate) fn expire(txn: &mut Txn<'_>, volume: VolumeId, id: HoldId) -> Result<
     end(txn, volume, id).map(drop)
 }
 
-/// Ends a hold, if it is not over. Whoever has not paused is wanted: a dead host is fenced by that, and the next hold goes without it.
+/// Ends a hold, if it is not over. Whoever has not paused is wanted: a dead host is fenced by that, and the next hold goes without it. For a
+/// host with guests, [`crate::guests::judge_hold`] decides that.
 fn end(txn: &mut Txn<'_>, volume: VolumeId, id: HoldId) -> Result<Option<Hold>, Fault> {
     let hold = find(txn, volume, id)?;
     if let Some(hold) = &hold {
         for session in hold.asked() {
-            txn.want_session(*session);
+            if planted(Mutant::SnapshotEvictsGuests) || !crate::guests::runs_guests(txn, *session)? {
+                txn.want_session(*session);
+            }
             txn.put(keys::unpaused(*session), &())?;
         }
         txn.remove(keys::hold(volume));

@@ -23,6 +23,7 @@ use crate::records::{EntryRecord, SessionRecord};
 use crate::space::{Space, blank, directory_body};
 use crate::txn::Fault;
 use crate::view::{StateError, View};
+use std::collections::BTreeSet;
 use tree::{CopyAs, Tree};
 use weft_proto::namespace::NamespaceReply;
 use weft_proto::snapshots::{
@@ -67,6 +68,11 @@ pub(crate) fn roll_back_to(space: &mut Space<'_, '_>, name: &str, path: &[Vec<u8
 /// Only for a transaction that is dropped afterwards: no session owns this hold.
 pub(crate) fn try_hold(space: &mut Space<'_, '_>, path: &NamePath, new: NewSnapshot) -> Result<(), Fault> {
     hold::begin(space, SessionId(0), (InodeNumber::ROOT, path), &SealInto::Snapshot(new)).map(drop)
+}
+
+/// Empty if the hold would be refused anyway.
+pub(crate) fn inodes_below(space: &Space<'_, '_>, base: InodeNumber, path: &NamePath) -> BTreeSet<InodeNumber> {
+    Tree::read(space, base, path).iter().flat_map(|tree| &tree.names).map(|name| name.number).collect()
 }
 
 pub(super) fn page(view: &dyn View, volume: VolumeId, after: &str) -> Result<Vec<Snapshot>, StateError> {

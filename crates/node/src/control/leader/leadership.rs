@@ -107,6 +107,11 @@ impl Leadership {
         self.machine.borrow().status(boot_time())
     }
 
+    /// Where the writes to a file end in the placement groups. `None` when some group did not answer.
+    pub(crate) async fn highest_end(&self, file: &weft_meta::records::SizeRecovery) -> Option<u64> {
+        self.extents.highest_end(&self.maps.current(), file).await
+    }
+
     pub(crate) fn earlier_mounts(&self) -> BTreeSet<SessionId> {
         self.machine.borrow().earlier_mounts(boot_time())
     }

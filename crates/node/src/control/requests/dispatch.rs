@@ -175,8 +175,8 @@ impl Dispatcher {
             ControlRequest::Watch { session, seen, wait_ms } => {
                 self.watches.watch(&caller, session, seen, wait_ms).await
             }
-            ControlRequest::AskSize { volume, inode, holder, .. } => {
-                self.watches.ask_size((volume, inode), holder).await
+            ControlRequest::AskSize { session, volume, inode, holder } => {
+                self.watches.ask_size((&caller, session), (volume, inode), holder).await
             }
             ControlRequest::TellSize { session, volume, inode, question, told } => {
                 self.watches.tell_size(session, (volume, inode), question, told)

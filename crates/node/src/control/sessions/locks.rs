@@ -6,6 +6,7 @@
 
 use crate::control::leader::leadership::Leadership;
 use crate::control::leader::replies::unreadable;
+use futures_util::future::join_all;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -57,15 +58,23 @@ pub fn told(holder: ControlReply, found: Result<NamespaceReply, ErrorKind>) -> C
     }
 }
 
-/// The answer to a question about the namespace, once it may be given. `None`: this node leads no more, or stops.
+/// The answer to a question about the namespace, once it may be given. `None`: this node leads no more, or stops. `of_guests` is from
+/// [`weft_meta::guests::holders_to_ask`].
 pub(crate) async fn judged(
     leader: &Rc<Leadership>,
     query: &Query,
-    found: Result<NamespaceReply, ErrorKind>,
+    (found, of_guests): (Result<NamespaceReply, ErrorKind>, Option<Vec<SessionId>>),
 ) -> Option<ControlReply> {
-    let Some(session) = holder_to_ask(query, &found) else { return Some(ControlReply::Namespace(Box::new(found))) };
-    let holder = leader.ask(|ticket| LeaderEvent::HolderAsked { ticket, session }).await?;
-    Some(told(holder, found))
+    let holders = of_guests.unwrap_or_else(|| holder_to_ask(query, &found).into_iter().collect());
+    // All at once, so that two dead hosts are fenced in the time of one.
+    let asked =
+        holders.into_iter().map(|session| leader.ask(move |ticket| LeaderEvent::HolderAsked { ticket, session }));
+    for holder in join_all(asked).await {
+        if !matches!(holder, Some(ControlReply::SessionAlive { .. })) {
+            return holder;
+        }
+    }
+    Some(ControlReply::Namespace(Box::new(found)))
 }
 
 /// `AwaitLock`: answered when the wait is over, or after `wait_ms`.

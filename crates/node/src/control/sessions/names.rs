@@ -12,12 +12,14 @@ use crate::control::leader::replies::unreadable;
 use std::rc::Rc;
 use tokio::sync::Notify;
 use weft_clock::boot_time;
+use weft_meta::guests::{self, Verdict};
+use weft_meta::leader::LeaderEvent;
 use weft_meta::namespace::cached::Subject;
 use weft_meta::{Command, namespace, read};
 use weft_proto::control::ControlReply;
 use weft_proto::names::{NamesVersion, Tenant};
 use weft_proto::namespace::Query;
-use weft_raft::MetaGroup;
+use weft_raft::{MetaGroup, StateView};
 use weft_types::{FeatureLevel, SessionId, VolumeId};
 
 pub(crate) struct Names {
@@ -40,7 +42,10 @@ impl Names {
         volume: VolumeId,
         query: Query,
     ) -> Option<ControlReply> {
-        let reply = match self.leader.current(|view| namespace::query(view, volume, &query)).await {
+        let answer = |view: &StateView<'_>| {
+            Ok((namespace::query(view, volume, &query)?, guests::holders_to_ask(view, volume, &query)?))
+        };
+        let reply = match self.leader.current(answer).await {
             Ok(found) => locks::judged(&self.leader, &query, found).await?,
             Err(reply) => return Some(reply),
         };
@@ -57,6 +62,19 @@ impl Names {
         volume: VolumeId,
         command: Command,
     ) -> ControlReply {
+        if let Command::Mutate { mutation, .. } = &command {
+            let silent_ms = || self.leader.status().silent_sessions;
+            match self.group.read(|view| guests::judge_hold(view, volume, mutation, silent_ms)) {
+                Ok(Verdict::Propose { wanted }) => {
+                    wanted.into_iter().for_each(|session| self.leader.step(LeaderEvent::SessionWanted { session }));
+                }
+                Ok(Verdict::Refuse(why)) => {
+                    let asker = Asker { volume, tenant, subject: None, knows: caller.features };
+                    return self.after_recalls(&asker, ControlReply::Namespace(Box::new(Err(why)))).await;
+                }
+                Err(error) => return unreadable(&error),
+            }
+        }
         let uses = |level| self.group.read(|view| read::feature_level(view)).is_ok_and(|used| used >= level);
         let wrap = |command| {
             if caller.features < FeatureLevel::SNAPSHOTS && uses(FeatureLevel::SNAPSHOTS) {

@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, broadcast, oneshot};
 use tokio::time::Instant;
 use weft_meta::leader::LeaderEvent;
-use weft_meta::namespace;
+use weft_meta::{guests, namespace};
 use weft_proto::Protocol;
 use weft_proto::control::{ControlReply, Readers, ToldSize};
 use weft_proto::namespace::Notice;
@@ -115,11 +115,28 @@ impl Watches {
         ControlReply::Notices { upto: seen, notices: Vec::new() }
     }
 
-    /// `AskSize`: passes the question to the holder and waits for its word.
-    pub(crate) async fn ask_size(&self, file: File, holder: SessionId) -> ControlReply {
+    /// `AskSize`: passes the question to the holder and waits for its word. For a reader, the placement groups answer in the place of a
+    /// silent host that runs guests.
+    pub(crate) async fn ask_size(
+        &self,
+        (caller, asker): (&Caller, SessionId),
+        file: File,
+        holder: SessionId,
+    ) -> ControlReply {
+        let of_guest = match self.group.read(|view| guests::size_for_reader(view, file, asker, holder)) {
+            // A mount of an earlier release would wait for the eviction, and hold up a failover.
+            Ok(of_guest) => of_guest.filter(|_| caller.features >= FeatureLevel::SILENT_GUESTS),
+            Err(error) => return unreadable(&error),
+        };
+        if let Some(image) = of_guest.as_ref().filter(|_| self.leader.status().silent_sessions.contains_key(&holder)) {
+            let (object, generation) = (image.object, image.generation);
+            let reached = self.leader.highest_end(image).await.map(|end| end.min(image.max_bytes));
+            let told = reached.map(|size_bytes| ToldSize { object, generation, size_bytes, written: None });
+            return told.map_or(ControlReply::Done, ControlReply::SizeReached);
+        }
         let (answer, told) = oneshot::channel();
         let asked = self.questions.borrow_mut().ask(file, holder, answer);
-        if let Some(session) = asked.wanted {
+        if let Some(session) = asked.wanted.filter(|_| of_guest.is_none()) {
             self.leader.step(LeaderEvent::SessionWanted { session });
         }
         let Ok(number) = asked.number else { return ControlReply::Done };

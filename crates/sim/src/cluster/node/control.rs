@@ -20,6 +20,7 @@ use crate::world::{MS, World};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::oneshot;
+use weft_meta::guests::{self, Verdict};
 use weft_meta::leader::{LeaderAction, LeaderEvent, Reclaimed, Ticket};
 use weft_meta::records::ReclaimItem;
 use weft_meta::{Command, CommandReply, namespace, quarantine, read};
@@ -356,6 +357,20 @@ pub fn control_request(world: &mut World, at: NodeId, from: End, request: Contro
         }
         ControlRequest::CloseSession { session } => Command::CloseSession { session },
         ControlRequest::Mutate { session, request, low_water, volume, mutation } => {
+            let silent_ms = || {
+                let leading = world.cluster.process(at);
+                leading.map(|node| node.leader.status(node.host.0.clock.read()).silent_sessions).unwrap_or_default()
+            };
+            match guests::judge_hold(world.cluster.view(), volume, &mutation, silent_ms) {
+                Ok(Verdict::Propose { wanted }) => {
+                    for session in wanted {
+                        world.oracles.sessions.record_wanted(session);
+                        step_leader(world, at, LeaderEvent::SessionWanted { session });
+                    }
+                }
+                Ok(Verdict::Refuse(why)) => return answer(world, Some(ControlReply::Namespace(Box::new(Err(why))))),
+                Err(_) => return answer(world, None),
+            }
             let command = Command::Mutate { session, request, low_water, volume, mutation };
             if tenant.is_some() && world.cluster.feature_level() >= weft_types::FeatureLevel::NAME_LEASES {
                 Command::WithinRoom(Box::new(command))
