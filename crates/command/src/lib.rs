@@ -9,6 +9,7 @@ pub mod mount_status;
 pub mod mounts;
 mod names;
 pub mod process;
+pub mod proxmox;
 mod shell;
 pub mod units;
 

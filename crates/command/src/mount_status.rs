@@ -26,6 +26,8 @@ pub struct MountStatus {
     /// Before this time the leader gives none of the session's locks to another one, unless an administrator evicts it.
     pub lease_end: BootTime,
     pub is_fenced: bool,
+    #[serde(default)]
+    pub has_guest_locks: bool,
     /// The worker and its supervisor.
     pub processes: Vec<ProcessName>,
 }
@@ -116,6 +118,7 @@ mod tests {
             session: SessionId(1),
             lease_end: BootTime::from_millis(lease_end_ms),
             is_fenced: false,
+            has_guest_locks: false,
             processes: Vec::new(),
         };
         let directory = tempfile::tempdir().unwrap();

@@ -54,6 +54,10 @@ const WANTED: [InitFlags; 12] = [
 /// O_TRUNC comes with the open, not as a truncate after it.
 const WANTED_FOR_OPEN: InitFlags = InitFlags::FUSE_ATOMIC_O_TRUNC;
 
+fn thread_of(request: &Request) -> Option<KernelThread> {
+    Some(KernelThread(request.pid())).filter(|thread| thread.0 != 0)
+}
+
 /// Who this machine's root is on the volume.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Root {
@@ -291,7 +295,7 @@ impl Filesystem for Adapter {
             mode: permissions(mode),
             credentials: self.credentials(request, umask),
             flags: OpenFlags(flags),
-            thread: Some(KernelThread(request.pid())).filter(|thread| thread.0 != 0),
+            thread: thread_of(request),
         };
         let need = self.need(request, || Some(Need::Bits(inode(parent), ADD)));
         self.run_if((request, need), "create", reply, move |server, reply| async move {
@@ -301,7 +305,7 @@ impl Filesystem for Adapter {
 
     fn getlk(
         &self,
-        _request: &Request,
+        request: &Request,
         _ino: INodeNo,
         fh: FileHandle,
         owner: LockOwner,
@@ -311,7 +315,7 @@ impl Filesystem for Adapter {
         _pid: u32,
         reply: ReplyLock,
     ) {
-        let wish = Wish { owner, start, end, kind };
+        let wish = Wish { owner, start, end, kind, thread: thread_of(request) };
         self.run("getlk", move |server| async move { server.getlk(fh, wish, reply).await });
     }
 
@@ -329,7 +333,7 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let asking = Asking { request: request.unique().0, process: pid, sleeps: sleep };
-        let wish = Wish { owner, start, end, kind };
+        let wish = Wish { owner, start, end, kind, thread: thread_of(request) };
         let request = move |server: Rc<Server>| async move {
             server.serve_once(kernel_request(asking.request), server.setlk(fh, wish, asking, reply)).await;
         };

@@ -54,6 +54,7 @@ impl Server {
         &self,
         inode: InodeNumber,
         flags: OpenFlags,
+        thread: Option<KernelThread>,
     ) -> Result<(fuser::FileHandle, FopenFlags), ErrorKind> {
         let file = self.client.open(inode, access(flags), contents(flags)).await.map_err(look_again)?;
         self.show_size(inode, file.size_bytes()).await;
@@ -62,6 +63,12 @@ impl Server {
         self.log_file(handle, access(flags));
         if contents(flags) == OpenContents::Truncate {
             self.handles.emptied(inode);
+        } else if access(flags) == Access::Write
+            && let Err(error) = self.mark(handle, thread).await
+        {
+            // The program has to hear why the open failed.
+            let _ = self.release(handle).await;
+            return Err(error);
         }
         Ok((handle, OPEN_FLAGS))
     }
@@ -137,7 +144,7 @@ impl Server {
                 if std::rc::Rc::strong_count(&open.used) == 1 {
                     self.log.remove(Key::KernelSize(open.file.inode()));
                 }
-                open.file.clone().close().await
+                self.close_marked(handle, &open.file).await
             }
             None => Ok(()),
         };

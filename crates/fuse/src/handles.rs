@@ -1,11 +1,12 @@
 //! File and directory handles that the kernel holds.
 
 use crate::directories::DirectoryStream;
+use crate::marks::{Marks, Role};
 use crate::rollback::{KernelSize, RollbackGuard};
 use crate::uses::{Used, Uses};
 use serde::{Deserialize, Serialize};
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
@@ -33,6 +34,9 @@ pub struct HandlesLeft {
     /// Of open files, for people.
     #[serde(default)]
     paths: Vec<(InodeNumber, Vec<u8>)>,
+    /// `None` from a release without marks.
+    #[serde(default)]
+    pub roles: Option<BTreeMap<u64, Role>>,
 }
 
 #[derive(Default)]
@@ -162,7 +166,7 @@ impl Handles {
     }
 
     /// For the next process of this mount. Nothing is under way.
-    pub fn left(&self) -> HandlesLeft {
+    pub fn left(&self, marks: &Marks) -> HandlesLeft {
         let mut files: Vec<_> = self.files.borrow().iter().map(|(number, open)| (*number, open.file.left())).collect();
         // Of several descriptions of one file the oldest comes first, as it was.
         files.sort_by_key(|(number, _)| *number);
@@ -171,7 +175,9 @@ impl Handles {
         let sizes = self.kernel_sizes.borrow().iter().map(|(inode, size)| (*inode, size.borrow().clone())).collect();
         let path = |open: &Rc<OpenFile>| (open.file.inode(), open.used.path().to_vec());
         let paths = self.files.borrow().values().map(path).collect();
-        HandlesLeft { next: self.next.get(), files, directories, sizes, paths }
+        let role = |(number, file): &(u64, FileLeft)| Some((*number, marks.role_of(file.inode, *number)?));
+        let roles = Some(files.iter().filter_map(role).collect());
+        HandlesLeft { next: self.next.get(), files, directories, sizes, paths, roles }
     }
 
     /// Takes over what another process has left, but for files: they have to be opened.

@@ -26,6 +26,7 @@ mod kernel;
 mod lending;
 mod locks;
 mod logged_handles;
+mod marks;
 mod mount;
 mod moved;
 pub mod mutants;
@@ -43,5 +44,6 @@ mod transfer;
 mod uses;
 
 pub use handover::served_by;
+pub use marks::GuestLocks;
 pub use mount::{Connector, MountError, MountOptions, Mounted, mount, mount_with, serve_supervised};
 pub use supervision::{ROLE_FLAG, Role, supervise};

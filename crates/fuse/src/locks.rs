@@ -5,10 +5,11 @@
 
 use crate::errno::reported;
 use crate::files::answer;
+use crate::marks::{LockUse, lock_use};
 use crate::server::Server;
 use fuser::{Errno, ReplyEmpty, ReplyLock};
 use std::future::pending;
-use weft_client::{LockOutcome, LockRequest};
+use weft_client::{KernelThread, LockOutcome, LockRequest};
 use weft_proto::namespace::LockWait;
 use weft_types::{ErrorKind, LockKind, LockOwner, LockRange};
 
@@ -20,6 +21,7 @@ pub struct Wish {
     pub end: u64,
     /// F_RDLCK, F_WRLCK or F_UNLCK
     pub kind: i32,
+    pub thread: Option<KernelThread>,
 }
 
 /// Who asks.
@@ -67,6 +69,7 @@ impl Server {
                 open.file.unlock(wish.owner(), range).await?;
                 return Ok(LockOutcome::Locked);
             };
+            self.before_lock(handle, wish.thread, lock_use(range, kind)).await?;
             self.log_owner(handle, wish.owner());
             let wait = if asking.sleeps { LockWait::Yes } else { LockWait::No };
             let request = LockRequest { owner: wish.owner(), range, kind, process_id: asking.process, wait };
@@ -109,6 +112,7 @@ impl Server {
             let open = self.handles.file(handle)?;
             let kind =
                 wish.kind()?.ok_or_else(|| ErrorKind::Invalid("nothing is in the way of unlocking".to_owned()))?;
+            self.before_lock(handle, wish.thread, LockUse::Harmless).await?;
             let holder = open.file.lock_conflict(wish.owner(), wish.range()?, kind).await?;
             if holder.is_none() {
                 open.file.freshen_size().await;

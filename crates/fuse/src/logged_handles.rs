@@ -4,6 +4,7 @@
 //! has released what they held, so a successor leaks neither. Must not know: how a successor opens the files.
 
 use crate::handles::OpenFile;
+use crate::marks::Role;
 use crate::server::Server;
 use fuser::FileHandle;
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,7 @@ pub struct LoggedHandle {
     pub target: Target,
     /// The kernel has released it.
     pub is_released: bool,
+    pub role: Option<Role>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -30,7 +32,8 @@ impl Server {
     fn log_handle(&self, handle: FileHandle, target: Target) {
         // In steps, so that few opens write it.
         self.log.put(Key::LastHandle, &(self.handles.last_number() | 0xffff));
-        self.log.put(Key::Handle(handle.0), &LoggedHandle { opened_by: served(), target, is_released: false });
+        self.log
+            .put(Key::Handle(handle.0), &LoggedHandle { opened_by: served(), target, is_released: false, role: None });
     }
 
     pub fn log_file(&self, handle: FileHandle, access: Access) {
@@ -62,6 +65,12 @@ impl Server {
 
     pub fn log_owner(&self, handle: FileHandle, owner: LockOwner) {
         self.amend_logged(handle, |left, _| left.add_owner(owner));
+    }
+
+    pub fn log_role(&self, handle: FileHandle, role: Option<Role>) {
+        if let Some(logged) = self.log.get::<LoggedHandle>(Key::Handle(handle.0)) {
+            self.log.put(Key::Handle(handle.0), &LoggedHandle { role, ..logged });
+        }
     }
 
     pub fn log_owner_gone(&self, handle: FileHandle, owner: LockOwner) {

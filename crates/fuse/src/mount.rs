@@ -6,6 +6,7 @@ use crate::former::Claim;
 use crate::handover;
 use crate::invalidate::{self, KernelEnd};
 use crate::kernel::{self, Writable};
+use crate::marks::GuestLocks;
 use crate::preflight;
 use crate::recovery;
 use crate::server::{Before, Beginning, End, JOBS, Notices, serve};
@@ -38,12 +39,14 @@ pub struct MountOptions {
     pub volume: String,
     pub mount_point: PathBuf,
     pub read_only: bool,
+    pub guest_locks: GuestLocks,
 }
 
 impl MountOptions {
     #[must_use]
     pub fn new(connect: ConnectOptions, volume: impl Into<String>, mount_point: impl Into<PathBuf>) -> Self {
-        Self { connect, volume: volume.into(), mount_point: mount_point.into(), read_only: false }
+        let (volume, mount_point) = (volume.into(), mount_point.into());
+        Self { connect, volume, mount_point, read_only: false, guest_locks: GuestLocks::Off }
     }
 }
 
@@ -207,7 +210,7 @@ fn begin(
     let notices = Notices { kernel: kernel_end.clone(), invalid };
     let (connected, outcome) = std::sync::mpsc::sync_channel(1);
     let source = format!("weft:{}", options.volume);
-    let (read_only, local_reads) = (options.read_only, options.connect.local_reads);
+    let (read_only, local_reads, guest_locks) = (options.read_only, options.connect.local_reads, options.guest_locks);
     let (place, supervised) = (mount_point.clone(), worker.clone());
     let client = std::thread::Builder::new()
         .name("weft-client".into())
@@ -244,7 +247,7 @@ fn begin(
                     let options = MountOptions { mount_point: place, ..options };
                     tokio::task::spawn_local(worker.publish_status(client.clone(), options, status_file.clone()));
                 }
-                let beginning = Beginning { claim: claim.clone(), socket, before, log, worker };
+                let beginning = Beginning { claim: claim.clone(), socket, before, log, worker, guest_locks };
                 let end = serve(client, beginning, mounted, job_queue, stopping, notices).await;
                 if end == End::Closed {
                     claim.iter().for_each(|claim| claim.ended());
@@ -287,7 +290,7 @@ fn begin(
     });
     match started {
         Ok(session) => {
-            tracing::info!(mount_point = %mount_point.display(), source, local_reads, "mounted");
+            tracing::info!(mount_point = %mount_point.display(), source, local_reads, ?guest_locks, "mounted");
             Ok(Mounted { mount_point, session, client, stop, worker })
         }
         Err(error) => {

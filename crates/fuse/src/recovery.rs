@@ -94,6 +94,7 @@ impl Server {
         if let Err(error) = recovery.finish().await {
             tracing::error!(%error, "the session was not recovered");
         }
+        self.settle_marks().await;
         let crashes: Option<Crashes> = self.log.get(Key::Crashes);
         if crashes.as_ref().is_some_and(|crashes| crashes.has_failed_requests) {
             self.aftermath.refuses_shrinking_until.set(Some(boot_time() + ROLLBACKS_COME_WITHIN));
@@ -135,6 +136,7 @@ impl Server {
                 let believed_bytes = self.log.get(Key::KernelSize(left.inode)).unwrap_or(u64::MAX);
                 self.handles.kernel_size(left.inode).borrow_mut().set(believed_bytes.min(file.size_bytes()));
                 self.handles.add_file_again(number, file);
+                self.inherit_role(handle, logged.role, left.owners());
                 return Some((handle, logged.is_released));
             }
             Err(_) if logged.is_released => {}

@@ -7,11 +7,13 @@ use crate::former::Claim;
 use crate::handles::Handles;
 use crate::handover::{self, MountLeft, Unanswered};
 use crate::invalidate::KernelEnd;
+use crate::marks::{self, GuestLocks, Marks};
 use crate::moved::Tracker;
 use crate::recovery::Aftermath;
 use crate::signals::Interrupts;
 use crate::supervision::Worker;
 use std::cell::{Cell, RefCell};
+use std::collections::HashSet;
 use std::future::Future;
 use std::path::PathBuf;
 use std::pin::{Pin, pin};
@@ -23,7 +25,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{Instrument as _, Span};
 use weft_client::crash::{CrashLog, Key, Recovery};
-use weft_client::{Client, Kernel, boot_time};
+use weft_client::{Access, Client, FileLeft, Kernel, boot_time};
 use weft_types::{BootTime, InodeNumber};
 
 /// How long the kernel may use attributes and entries that are not lent to it (see `lending`).
@@ -49,6 +51,7 @@ pub type Job = Box<dyn FnOnce(&Rc<Server>) + Send>;
 pub struct Server {
     pub client: Client,
     pub handles: Handles,
+    pub marks: Marks,
     /// Reads that a limit has released wait for the budget one at a time.
     pub released_reads: tokio::sync::Mutex<()>,
     pub interrupts: Interrupts,
@@ -194,6 +197,7 @@ pub struct Beginning {
     pub log: CrashLog,
     /// `None` without a supervisor.
     pub worker: Option<Arc<Worker>>,
+    pub guest_locks: GuestLocks,
 }
 
 /// What another process has left, which served the mount until now.
@@ -222,7 +226,7 @@ pub async fn serve(
     mut stop: watch::Receiver<bool>,
     notices: Notices,
 ) -> End {
-    let Beginning { claim, socket, before, log, worker } = beginning;
+    let Beginning { claim, socket, before, log, worker, guest_locks } = beginning;
     client.log_to(&log);
     client.scheduler().borrow_mut().pause();
     let Notices { kernel, invalid } = notices;
@@ -232,6 +236,7 @@ pub async fn serve(
     let server = Rc::new(Server {
         client,
         handles,
+        marks: Marks::new(guest_locks),
         released_reads: tokio::sync::Mutex::default(),
         interrupts,
         unanswered: Unanswered::default(),
@@ -341,13 +346,24 @@ impl Server {
     /// Goes on with what another process has left. Programs wait for it.
     async fn go_on(&self, left: MountLeft, served: &Served, invalid: &SyncSender<InodeNumber>) {
         let directories = left.handles.directories.clone();
-        let opened = self.handles.begin_with(left.handles).into_iter().map(|(number, file)| async move {
-            let (inode, access) = (file.inode, file.access());
+        let roles = &left.handles.roles.clone();
+        let files = self.handles.begin_with(left.handles);
+        let is_locking = |file: &FileLeft| file.owners().iter().any(|owner| *owner != marks::OWNER);
+        let locked: &HashSet<_> =
+            &files.iter().filter(|(_, file)| is_locking(file)).map(|(_, file)| file.inode).collect();
+        let opened = files.into_iter().map(|(number, file)| async move {
+            let (inode, access, owners) = (file.inode, file.access(), file.owners().to_vec());
             match self.client.open_after(file).await {
                 Ok(file) => {
                     let size_bytes = file.size_bytes();
                     self.handles.add_file_again(number, file);
                     self.log_file(fuser::FileHandle(number), access);
+                    let guessed = marks::role_without_history(size_bytes, locked.contains(&inode));
+                    let role = match roles {
+                        Some(roles) => roles.get(&number).copied(),
+                        None => guessed.filter(|_| access == Access::Write),
+                    };
+                    self.inherit_role(fuser::FileHandle(number), role, &owners);
                     self.show_size(inode, size_bytes).await;
                 }
                 Err(error) => tracing::error!(%inode, %error, "a file that programs have open cannot be opened again"),
@@ -356,6 +372,7 @@ impl Server {
             let _ = invalid.try_send(inode);
         });
         futures_util::future::join_all(opened).await;
+        self.settle_marks().await;
         directories.into_iter().for_each(|(number, inode)| self.log_directory(fuser::FileHandle(number), inode));
         if left.has_unanswered {
             served.ask_again();

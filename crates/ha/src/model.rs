@@ -29,6 +29,7 @@ pub fn mount_at(path: &str) -> MountStatus {
         session: SessionId(0),
         lease_end: BootTime::ZERO,
         is_fenced: false,
+        has_guest_locks: false,
         processes: Vec::new(),
     }
 }

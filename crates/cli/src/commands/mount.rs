@@ -11,8 +11,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use weft_client::options::{MOST_IO_THREADS, default_io_threads};
 use weft_client::{ConnectOptions, Identity, MemoryLimit};
-use weft_command::{Failure, Outcome, While, address, check_name, mount_point as place, mounts, process, units};
-use weft_fuse::{MountOptions, Role};
+use weft_command::{
+    Failure, Outcome, While, address, check_name, mount_point as place, mounts, process, proxmox, units,
+};
+use weft_fuse::{GuestLocks, MountOptions, Role};
 
 /// How long the command waits for its mount process to be ready.
 const READY_PATIENCE: Duration = Duration::from_secs(60);
@@ -24,7 +26,8 @@ pub struct MountArguments {
     volume: String,
     /// An empty directory; it is created if it is missing
     mount_point: PathBuf,
-    /// Options as in fstab: ro, bind=ADDRESS, fail_after=SECONDS, memory_mib=MIB, io_threads=NUMBER, no_local_reads, no_polling
+    /// Options as in fstab: ro, bind=ADDRESS, fail_after=SECONDS, memory_mib=MIB, io_threads=NUMBER, no_local_reads, no_polling,
+    /// guest_locks, no_guest_locks
     #[arg(short = 'o', value_delimiter = ',')]
     options: Vec<String>,
     /// Local address of every socket
@@ -84,6 +87,10 @@ pub enum MountOption {
     NoLocalReads,
     /// Sleep between requests. This saves processor time under load, and adds latency
     NoPolling,
+    /// Lock an image as QEMU does for a program that writes to it and takes no locks, so that it counts as a guest; the default on Proxmox VE
+    GuestLocks,
+    /// Take no locks for programs; the default elsewhere
+    NoGuestLocks,
     /// Ignored by Weft: these are for mount(8) and systemd
     #[value(aliases = ["_netdev", "nofail", "auto", "noauto"])]
     Defaults,
@@ -102,6 +109,7 @@ struct Settings {
     io_threads: usize,
     local_reads: bool,
     polls: bool,
+    guest_locks: GuestLocks,
 }
 
 impl Settings {
@@ -115,6 +123,7 @@ impl Settings {
             io_threads: default_io_threads(),
             local_reads: true,
             polls: true,
+            guest_locks: if proxmox::is_installed() { GuestLocks::On } else { GuestLocks::Off },
         };
         if let Some(mebibytes) = &arguments.memory_mib {
             settings.memory =
@@ -131,6 +140,8 @@ impl Settings {
                 (Ok(MountOption::Rw), None) => settings.read_only = false,
                 (Ok(MountOption::NoLocalReads), None) => settings.local_reads = false,
                 (Ok(MountOption::NoPolling), None) => settings.polls = false,
+                (Ok(MountOption::GuestLocks), None) => settings.guest_locks = GuestLocks::On,
+                (Ok(MountOption::NoGuestLocks), None) => settings.guest_locks = GuestLocks::Off,
                 (Ok(MountOption::Remount), None) => settings.remount = true,
                 (Ok(MountOption::Defaults | MountOption::Noatime), None) => {}
                 (Ok(MountOption::Bind), Some(local)) => {
@@ -154,7 +165,7 @@ impl Settings {
                 }
                 _ => {
                     return Err(wrong(
-                        "is not known: the options are ro, rw, bind=ADDRESS, fail_after=SECONDS, memory_mib=MIB, io_threads=NUMBER, no_local_reads and no_polling",
+                        "is not known: the options are ro, rw, bind=ADDRESS, fail_after=SECONDS, memory_mib=MIB, io_threads=NUMBER, no_local_reads, no_polling, guest_locks and no_guest_locks",
                     ));
                 }
             }
@@ -184,8 +195,9 @@ pub fn mount(context: Context<'_>, arguments: &MountArguments) -> Outcome {
     place::check_machine()?;
     if settings.remount {
         // Not refused, because mount(8) adds the options of fstab to each remount.
-        let needs_new_process =
-            |option: &&String| option.starts_with("no_") || option.contains('=') && !option.starts_with("x-");
+        let needs_new_process = |option: &&String| {
+            option.starts_with("no_") || *option == "guest_locks" || option.contains('=') && !option.starts_with("x-")
+        };
         if let Some(option) = arguments.options.iter().find(needs_new_process) {
             eprintln!(
                 "note: a remount changes only ro and rw; to change `{option}`, use `weft mount --take-over` with all options"
@@ -237,6 +249,7 @@ fn in_foreground(
     weft_transport::polling::allow(settings.polls);
     let mut options = MountOptions::new(connect, &arguments.volume, mount_point);
     options.read_only = settings.read_only;
+    options.guest_locks = settings.guest_locks;
     weft_fuse::serve_supervised(options, &command).doing(what)
 }
 

@@ -145,7 +145,7 @@ pub fn serve(server: &Rc<Server>, device: &Rc<Device>, request: Request<'_>) {
                 if is_nobody {
                     Need::Bits(inode, to_open(flags)).check(&server.client).await?;
                 }
-                server.open(inode, flags).await
+                server.open(inode, flags, thread).await
             };
             let serve =
                 async { answer.with("open", opened.await.map(|(handle, flags)| answer::opened(handle, flags))) };

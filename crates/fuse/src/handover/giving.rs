@@ -75,7 +75,8 @@ impl Mount {
         let since = boot_time();
         let end = match self.rest().await {
             Ok(numbers) => {
-                let (handles, has_unanswered) = (self.server.handles.left(), self.server.unanswered.left.get() > 0);
+                let (handles, has_unanswered) =
+                    (self.server.handles.left(&self.server.marks), self.server.unanswered.left.get() > 0);
                 let left = MountLeft { numbers, handles, init, has_unanswered, since };
                 // A successor could not know whether the other process serves.
                 self.server.log.put(Key::Leaving, &());

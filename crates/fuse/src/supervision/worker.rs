@@ -152,6 +152,7 @@ impl Worker {
                 session: client.session(),
                 lease_end: client.lease_end(),
                 is_fenced: client.is_fenced(),
+                has_guest_locks: options.guest_locks == crate::GuestLocks::On,
                 processes: process_of(std::process::id()).into_iter().chain(self.state().supervisor).collect(),
             };
             if let Err(error) = status.write(&file) {
