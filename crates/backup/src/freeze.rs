@@ -39,7 +39,8 @@ impl GuestState {
 
 /// What came of a freeze.
 pub struct Freeze {
-    pub guests: GuestState,
+    /// `None` when a guest may have run that was not found. The snapshot then claims nothing.
+    pub guests: Option<GuestState>,
     /// What an administrator has to fix. A guest that is paused or boots is not frozen, and is no failure.
     pub failure: Option<String>,
 }
@@ -53,12 +54,12 @@ pub trait Guests {
     fn say_left_to_others(&self, path: &TreePath);
 
     /// Does the work while those that write to files at or below `path` are frozen, and thaws them. The work is also done when that fails.
-    fn frozen<T>(
+    fn frozen<T, E>(
         &self,
         volume: &Volume,
         path: &TreePath,
-        work: impl Future<Output = T>,
-    ) -> impl Future<Output = (T, Freeze)>;
+        work: impl Future<Output = std::result::Result<T, E>>,
+    ) -> impl Future<Output = (std::result::Result<T, E>, Freeze)>;
 }
 
 /// When a setting takes its snapshots.
@@ -131,7 +132,7 @@ pub async fn take_frozen(
     let snapshot = snapshots::finish(volume, path, taken?).await?;
     // Two hosts that record at once may drop an entry, and that snapshot then claims nothing.
     let (existing, before) = (snapshots::list(volume).await?, GuestStates::read(volume).await?);
-    let state_of = |other: &Snapshot| if other.id == snapshot.id { Some(freeze.guests) } else { before.of(other.id) };
+    let state_of = |other: &Snapshot| if other.id == snapshot.id { freeze.guests } else { before.of(other.id) };
     let entries = existing.iter().filter_map(|other| Some([&key(other.id)[..], &[state_of(other)? as u8]].concat()));
     settings::store_guest_states(volume, &entries.flatten().collect::<Vec<u8>>()).await?;
     Ok((snapshot, freeze))

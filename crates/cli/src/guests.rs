@@ -1,68 +1,30 @@
-//! Which hosts run guests from which images, and freezing those guests for a snapshot.
+//! Freezing the guests that run from a volume for a snapshot.
 //!
-//! On each such host it starts `weft guest freeze`, there or through ssh, and keeps its standard input open. That process thaws when the
+//! On each host that has one it starts `weft guest freeze`, there or through ssh, and keeps its standard input open. That process thaws when the
 //! input ends, so a guest is thawed however this one ends. Must not know: how a guest is frozen.
+
+mod survey;
+
+pub use survey::writers;
 
 use crate::commands::guest::{FROZEN, Request, SKIPPED};
 use crate::{locate, rights};
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
+use survey::Survey;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
-use weft_admin::unexpected;
+use weft_backup::TreePath;
 use weft_backup::freeze::{Freeze, GuestState, Guests};
-use weft_backup::{TreePath, usage};
 use weft_command::{Failure, Outcome, While};
-use weft_proto::admin::{AdminReply, AdminRequest, LockState, LockSummary};
-use weft_types::{InodeNumber, LockRange};
 use weft_volume::Volume;
 
-/// QEMU locks this byte of each image that it writes to.
-const WRITER_BYTE: LockRange = LockRange { first: 101, last: 101 };
 /// It may wait for another freeze on its host, and then for a slow guest.
 const HOST_PATIENCE: Duration = Duration::from_secs(200);
 
-/// The lock of the guest that writes to each image of a volume.
-///
-/// # Errors
-/// When the cluster does not answer, or this identity may not list locks.
-pub async fn writers(identity: &Path, volume: &Volume) -> Outcome<BTreeMap<InodeNumber, LockSummary>> {
-    let (identity, (_, volume)) = (identity.to_owned(), volume.ids().await.doing("identify the volume")?);
-    // `Admin` has a runtime of its own, which cannot run within that of the session.
-    let list = move || match locate::connect_with(&identity)?
-        .ask(AdminRequest::ListLocks { volume: Some(volume) }, "list the locks")?
-    {
-        AdminReply::Locks(locks) => Ok(locks),
-        other => Err(unexpected(&other)),
-    };
-    let (answer, answered) = tokio::sync::oneshot::channel();
-    std::thread::Builder::new().spawn(move || answer.send(list())).doing("start a thread")?;
-    let locks = answered.await.doing("list the locks")??.into_iter();
-    let held = locks.filter(|lock| lock.state == LockState::Held && lock.range.overlaps(WRITER_BYTE));
-    Ok(held.map(|lock| (lock.inode, lock)).collect())
-}
-
 /// The guests of the cluster that has this identity.
 pub struct ClusterGuests<'a>(pub &'a Path);
-
-impl ClusterGuests<'_> {
-    /// As each host names them. All machines freeze hosts in this order, so that no two wait for each other.
-    async fn images_by_host(&self, volume: &Volume, path: &TreePath) -> Outcome<BTreeMap<String, Vec<PathBuf>>> {
-        let (writers, mut hosts) = (writers(self.0, volume).await?, BTreeMap::<_, Vec<_>>::new());
-        for (file, inode) in usage::files_below(volume, path.as_ref()).await? {
-            // The guests behind a gateway run on other hosts, out of reach.
-            let is_of_mount = |lock: &&LockSummary| {
-                weft_types::SessionKind::of(&lock.mount_point) == weft_types::SessionKind::Ordinary
-            };
-            if let Some(lock) = writers.get(&inode).filter(is_of_mount) {
-                hosts.entry(lock.host.clone()).or_default().push(Path::new(&lock.mount_point).join(file));
-            }
-        }
-        Ok(hosts)
-    }
-}
 
 impl Guests for ClusterGuests<'_> {
     fn can_freeze(&self) -> bool {
@@ -76,7 +38,12 @@ impl Guests for ClusterGuests<'_> {
         );
     }
 
-    async fn frozen<T>(&self, volume: &Volume, path: &TreePath, work: impl Future<Output = T>) -> (T, Freeze) {
+    async fn frozen<T, E>(
+        &self,
+        volume: &Volume,
+        path: &TreePath,
+        work: impl Future<Output = Result<T, E>>,
+    ) -> (Result<T, E>, Freeze) {
         let (mut holders, mut failures, mut skipped) = (Vec::new(), Vec::new(), Vec::new());
         match crate::served::Served::read(volume).await {
             Ok(served) => skipped.extend(
@@ -86,13 +53,12 @@ impl Guests for ClusterGuests<'_> {
             ),
             Err(why) => failures.push(why.to_string()),
         }
-        match self.images_by_host(volume, path).await {
-            Ok(hosts) => {
-                for (host, images) in hosts {
-                    holders.push((freeze(&host, images, &mut skipped).await, host));
-                }
-            }
-            Err(why) => failures.push(rights::advised(&why.to_string(), Some(self.0))),
+        let survey = Survey::of(self.0, volume, path).await.unwrap_or_else(|why| {
+            failures.push(rights::advised(&why.to_string(), Some(self.0)));
+            Survey::default()
+        });
+        for (host, images) in survey.images_by_host(&mut skipped) {
+            holders.push((freeze(&host, images, &mut skipped).await, host));
         }
         let (done, has_guests) = (work.await, !holders.is_empty());
         // All thaw at once.
@@ -102,15 +68,19 @@ impl Guests for ClusterGuests<'_> {
             failures.extend(thawed.await.err().map(|why| format!("on {}, {why}", host.escape_default())));
         }
         let failure = (!failures.is_empty()).then(|| failures.join("; "));
-        for why in failure.iter().chain(&skipped) {
+        for why in failure.iter().chain(skipped.iter().filter(|_| done.is_ok())) {
             eprintln!("weft: warning: the snapshot of {path} may be only crash-consistent: {why}");
         }
-        let guests = match has_guests {
-            _ if failure.is_some() || !skipped.is_empty() => GuestState::NotFrozen,
-            true => GuestState::Frozen,
-            false => GuestState::NoneRunning,
-        };
-        (done, Freeze { guests, failure })
+        if failure.is_some() || !skipped.is_empty() || done.is_err() {
+            return (done, Freeze { guests: Some(GuestState::NotFrozen), failure });
+        }
+        let later = Survey::of(self.0, volume, path).await;
+        let doubt = later.map_or_else(|why| Some(why.to_string()), |later| survey.doubt(&later));
+        if let Some(why) = &doubt {
+            eprintln!("weft: warning: it is unknown whether all guests were frozen for the snapshot of {path}: {why}");
+        }
+        let guests = if has_guests { GuestState::Frozen } else { GuestState::NoneRunning };
+        (done, Freeze { guests: doubt.is_none().then_some(guests), failure })
     }
 }
 

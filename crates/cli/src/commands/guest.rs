@@ -1,8 +1,10 @@
-//! `weft guest`: freezes and thaws the file systems of this host's guests, through libvirt or a hook of root's.
+//! `weft guest`: freezes and thaws the file systems of this host's guests, through libvirt, Proxmox's `qm` or a hook of root's.
 //!
 //! Guarantees: what was frozen is thawed when standard input ends, at a signal, and after a minute. A file names it until then, so
 //! the next `weft guest` thaws what a killed one has left. One freeze at a time runs on a host. A guest that another program has frozen
 //! is left to that program.
+
+mod qm;
 
 use crate::interrupt::Interrupt;
 use crate::output::tell;
@@ -17,6 +19,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
+use weft_command::proxmox::{self, VmId};
 use weft_command::{Failure, Outcome, While};
 
 /// The line that says that the snapshot can be taken.
@@ -32,6 +35,8 @@ const THAW_ATTEMPTS: usize = 3;
 /// For a frozen guest that is too slow to answer. The snapshot's command waits for this and one more attempt.
 const SLOW_THAW_PATIENCE: Duration = Duration::from_secs(120);
 const SLOW_THAW_PAUSE: Duration = Duration::from_secs(1);
+/// `qm` says so when the agent has not answered a ping within 3 s.
+const QM_NO_AGENT: &str = "QEMU guest agent is not running";
 
 #[derive(Subcommand)]
 pub enum GuestCommand {
@@ -52,9 +57,10 @@ pub struct Request {
 enum Target {
     Domain(String),
     Hook { program: PathBuf, images: Vec<PathBuf> },
+    Proxmox(VmId),
 }
 
-/// The failures of `virsh domfsfreeze` after which it is certain that this call has frozen nothing.
+/// The failures of `virsh domfsfreeze` and `qm guest cmd` after which it is certain that this call has frozen nothing.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Refusal {
     /// The agent says so while the guest is frozen, and if its administrator has blocked the command.
@@ -73,6 +79,11 @@ impl Refusal {
             ("failed to get domain", Self::NotRunning),
             ("agent is not connected", Self::NoAgent),
             ("agent is not configured", Self::NoAgent),
+            ("No QEMU guest agent configured", Self::NoAgent),
+            (QM_NO_AGENT, Self::NoAgent),
+            // After "VM 100". The configuration is on another host when a VM is migrating here.
+            (" is not running", Self::NotRunning),
+            (".conf' does not exist", Self::NotRunning),
         ];
         phrases.into_iter().find(|(phrase, _)| said.contains(phrase)).map(|(_, refusal)| refusal)
     }
@@ -81,13 +92,13 @@ impl Refusal {
 /// Whether the guest, libvirt or the hook has only taken too long.
 fn is_timeout(failure: &Failure) -> bool {
     let said = failure.to_string();
-    let phrases = ["agent is not responding", "timed out", "Timed out", "deadline has elapsed"];
-    Refusal::of(failure).is_none() && phrases.iter().any(|phrase| said.contains(phrase))
+    let phrases = ["agent is not responding", "timed out", "Timed out", "deadline has elapsed", "got timeout"];
+    said.contains(QM_NO_AGENT) || Refusal::of(failure).is_none() && phrases.iter().any(|phrase| said.contains(phrase))
 }
 
-async fn is_frozen(domain: &str) -> bool {
-    let words = ["qemu-agent-command", "--domain", domain, r#"{"execute":"guest-fsfreeze-status"}"#];
-    call("virsh".as_ref(), &words, None).await.is_ok_and(|status| status.contains("\"frozen\""))
+/// How many file systems the agent has frozen or thawed, from "Froze 2 filesystem(s)" or "2".
+fn count_in(printed: &str) -> Option<u32> {
+    printed.split_whitespace().find_map(|word| word.parse().ok())
 }
 
 /// # Errors
@@ -98,7 +109,7 @@ pub fn run(command: &GuestCommand) -> Outcome {
             GuestCommand::Freeze => freeze().await,
             // Whoever has the lock is alive, and thaws.
             GuestCommand::Thaw => match State::lock(Duration::from_secs(2)).await? {
-                Some(mut state) => state.thaw(&[]).await,
+                Some(mut state) => state.thaw(&[]).await.map(drop),
                 None => Ok(()),
             },
         }
@@ -121,24 +132,22 @@ async fn freeze() -> Outcome {
     let mut interrupt = Interrupt::new()?;
     state.write(&targets)?;
     let limit = tokio::time::sleep(MOST_FROZEN);
-    let frozen = join_all(targets.iter().map(|target| target.order("freeze", Some(&state.file)))).await;
-    let (mut own, mut awaited, mut foreign) = (Vec::new(), Vec::new(), Vec::new());
-    for (target, outcome) in targets.into_iter().zip(frozen) {
-        let is_booting = |domain| weft_ha::libvirt::age_of(domain).is_some_and(|age| age < BOOTS_WITHIN);
-        match (&target, outcome.as_ref().err().and_then(Refusal::of), outcome) {
-            (Target::Domain(domain), Some(Refusal::Disabled), Err(why)) => foreign.push((domain.clone(), why)),
-            (Target::Domain(domain), Some(Refusal::NotRunning), _) => {
-                tell(&format!("{SKIPPED}VM {domain} is paused or has stopped"))
+    let frozen = join_all(targets.iter().map(|target| target.freeze(&state.file))).await;
+    let (mut own, mut awaited, mut foreign, mut counted) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    for (target, (outcome, refusal)) in targets.into_iter().zip(frozen) {
+        match (refusal, outcome) {
+            (Some(Refusal::Disabled), Err(why)) => foreign.push((target, why)),
+            (Some(Refusal::NotRunning), _) => tell(&format!("{SKIPPED}{target} is paused or has stopped")),
+            (Some(Refusal::NoAgent), _) if target.age().is_some_and(|age| age < BOOTS_WITHIN) => {
+                tell(&format!("{SKIPPED}{target} has just started, and no guest agent answers in it"));
             }
-            (Target::Domain(domain), Some(Refusal::NoAgent), _) if is_booting(domain) => {
-                tell(&format!("{SKIPPED}VM {domain} has just started, and no guest agent answers in it"));
-            }
-            (Target::Domain(_), Some(Refusal::NoAgent), outcome) => failures.extend(outcome.err()),
-            (_, _, outcome) => {
+            (Some(Refusal::NoAgent), outcome) => failures.extend(outcome.err()),
+            (_, outcome) => {
                 // An agent that has not answered at all may hang for good, and would delay every snapshot of this host.
                 if !outcome.as_ref().is_err_and(|why| why.to_string().contains("agent is not responding")) {
                     awaited.push(target.clone());
                 }
+                counted.extend(matches!(outcome, Ok(Some(1..))).then(|| target.clone()));
                 failures.extend(outcome.err());
                 own.push(target);
             }
@@ -151,10 +160,17 @@ async fn freeze() -> Outcome {
         _ = interrupt.told() => failures.push(Failure::failed("the guests were thawed early, by a signal")),
         () = limit => failures.push(Failure::failed(format!("the guests were thawed after {} s", MOST_FROZEN.as_secs()))),
     }
-    failures.extend(state.thaw(&awaited).await.err());
-    for (domain, why) in foreign {
+    match state.thaw(&awaited).await {
+        Ok(unfrozen) => failures.extend(unfrozen.iter().filter(|target| counted.contains(target)).map(|target| {
+            Failure::failed(format!(
+                "{target} was no longer frozen at the end: another program thawed it, or it rebooted"
+            ))
+        })),
+        Err(why) => failures.push(why),
+    }
+    for (target, why) in foreign {
         // The other program's freeze serves as well, if it has lasted.
-        failures.extend((!is_frozen(&domain).await).then_some(why));
+        failures.extend((!target.is_frozen().await).then_some(why));
     }
     let failures: Vec<String> = failures.iter().map(Failure::to_string).collect();
     if failures.is_empty() { Ok(()) } else { Err(Failure::failed(failures.join("; "))) }
@@ -177,6 +193,19 @@ async fn targets_of(mut images: Vec<PathBuf>) -> Outcome<(Vec<Target>, Vec<Failu
     }
     let file_of = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
     let mut targets = Vec::new();
+    for vm in qm::vms_of(&mut images)? {
+        if proxmox::forbids_freeze(vm) {
+            tell(&format!("{SKIPPED}the options of VM {vm} forbid a freeze"));
+        } else {
+            targets.push(Target::Proxmox(vm));
+        }
+    }
+    if images.is_empty() || proxmox::is_installed() {
+        for image in images {
+            tell(&format!("{SKIPPED}no VM has {image:?} open, so a container or another program writes to it"));
+        }
+        return Ok((targets, Vec::new()));
+    }
     for domain in call("virsh".as_ref(), &["list", "--name"], None).await?.lines().filter(|name| !name.is_empty()) {
         // It may have stopped meanwhile.
         let Ok(disks) = call("virsh".as_ref(), &["-q", "domblklist", "--domain", domain], None).await else { continue };
@@ -192,16 +221,57 @@ async fn targets_of(mut images: Vec<PathBuf>) -> Outcome<(Vec<Target>, Vec<Failu
     Ok((targets, images.into_iter().map(unknown).collect()))
 }
 
-impl Target {
-    async fn order(&self, verb: &str, lock: Option<&File>) -> Outcome {
+impl std::fmt::Display for Target {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
+            Self::Domain(name) => write!(f, "VM {name}"),
+            Self::Proxmox(vm) => write!(f, "VM {vm}"),
+            Self::Hook { program, .. } => write!(f, "a guest of {}", program.display()),
+        }
+    }
+}
+
+impl Target {
+    /// Returns for how many file systems it was done, if that is known.
+    async fn order(&self, verb: &str, lock: Option<&File>) -> Outcome<Option<u32>> {
+        let printed = match self {
             Self::Domain(name) => call("virsh".as_ref(), &[&format!("domfs{verb}")[..], "--domain", name], lock).await,
+            Self::Proxmox(vm) => qm::order(*vm, verb, lock).await,
             Self::Hook { program, images } => {
                 let words: Vec<&OsStr> = [verb.as_ref()].into_iter().chain(images.iter().map(AsRef::as_ref)).collect();
-                call(program, &words, lock).await
+                return call(program, &words, lock).await.map(|_| None);
             }
+        };
+        Ok(count_in(&printed?))
+    }
+
+    async fn freeze(&self, lock: &File) -> (Outcome<Option<u32>>, Option<Refusal>) {
+        let outcome = self.order("freeze", Some(lock)).await;
+        let refusal = match (self, outcome.as_ref().err().and_then(Refusal::of)) {
+            (Self::Hook { .. }, _) => None,
+            (Self::Proxmox(vm), Some(Refusal::NoAgent)) if qm::is_paused(*vm).await => Some(Refusal::NotRunning),
+            (_, refusal) => refusal,
+        };
+        (outcome, refusal)
+    }
+
+    async fn is_frozen(&self) -> bool {
+        match self {
+            Self::Domain(name) => {
+                let words = ["qemu-agent-command", "--domain", name, r#"{"execute":"guest-fsfreeze-status"}"#];
+                call("virsh".as_ref(), &words, None).await.is_ok_and(|status| status.contains("\"frozen\""))
+            }
+            Self::Proxmox(vm) => qm::order(*vm, "status", None).await.is_ok_and(|status| status == "frozen"),
+            Self::Hook { .. } => false,
         }
-        .map(drop)
+    }
+
+    fn age(&self) -> Option<Duration> {
+        match self {
+            Self::Domain(name) => weft_ha::libvirt::age_of(name),
+            Self::Proxmox(vm) => proxmox::age_of(*vm),
+            Self::Hook { .. } => None,
+        }
     }
 }
 
@@ -249,19 +319,23 @@ impl State {
     }
 
     /// Also those whose freeze has failed: it may have taken effect. What cannot be thawed stays noted.
-    /// The attempts go on for minutes while one of `awaited` is only slow.
-    async fn thaw(&mut self, awaited: &[Target]) -> Outcome {
+    /// The attempts go on for minutes while one of `awaited` is only slow. Returns those in which nothing was frozen.
+    async fn thaw(&mut self, awaited: &[Target]) -> Outcome<Vec<Target>> {
         let mut text = Vec::new();
         self.file.rewind().and_then(|()| self.file.read_to_end(&mut text)).doing("read the frozen guests")?;
         let (mut targets, mut last): (Vec<Target>, Outcome) =
             (serde_json::from_slice(&text).unwrap_or_default(), Ok(()));
         let (began, mut attempts, mut is_slow) = (Instant::now(), 0, false);
+        let mut unfrozen = Vec::new();
         while attempts < THAW_ATTEMPTS || is_slow && began.elapsed() < SLOW_THAW_PATIENCE {
             if attempts >= THAW_ATTEMPTS {
                 tokio::time::sleep(SLOW_THAW_PAUSE).await;
             }
             attempts += 1;
             let outcomes = join_all(targets.iter().map(|target| target.order("thaw", None))).await;
+            let found_thawed = targets.iter().zip(&outcomes).filter(|(_, outcome)| matches!(outcome, Ok(Some(0))));
+            unfrozen.extend(found_thawed.map(|(target, _)| target.clone()));
+            let outcomes = outcomes.into_iter().map(|outcome| outcome.map(drop));
             let (left, failures): (Vec<_>, Vec<_>) =
                 targets.into_iter().zip(outcomes).filter(|(_, outcome)| outcome.is_err()).unzip();
             is_slow = left
@@ -271,7 +345,7 @@ impl State {
             (targets, last) = (left, failures.into_iter().collect());
         }
         self.write(&targets)?;
-        last.map_err(|why| {
+        last.map(|()| unfrozen).map_err(|why| {
             Failure::failed(format!("{why}; a guest may still be frozen, so type `weft guest thaw` on that host"))
         })
     }

@@ -165,7 +165,9 @@ impl Row {
         ];
         lines.push((
             "guests",
-            self.guests.map_or("not recorded: taken without --freeze, or elsewhere", GuestState::describe).to_owned(),
+            self.guests
+                .map_or("not recorded: taken without --freeze, or elsewhere, or unknown", GuestState::describe)
+                .to_owned(),
         ));
         lines.extend(self.kept_for.iter().map(|who| ("kept for", who.escape_default().to_string())));
         if self.doubtful {

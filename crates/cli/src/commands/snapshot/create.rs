@@ -66,7 +66,7 @@ fn create(context: Context<'_>, arguments: &Arguments, after: &mut Option<&str>)
             }
             let identity = locate::identity_directory(context.cluster)?;
             let (taken, freeze) = freeze::take_frozen(volume, &place.path, name, &ClusterGuests(&identity)).await?;
-            Ok((taken, Some(freeze.guests)))
+            Ok((taken, freeze.guests))
         };
         let taken = tokio::select! {
             taken = taking => taken,
