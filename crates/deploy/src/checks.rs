@@ -39,6 +39,7 @@ pub enum Subject {
     Ports,
     Mtu,
     Services,
+    Proxmox,
     Health,
 }
 

@@ -2,6 +2,8 @@
 //!
 //! Guarantees: a server that cannot be reached fails a check, so that nothing passes unexamined.
 
+mod proxmox;
+
 use crate::checks::{Check, Findings, Grade, Subject};
 use crate::destination::Destination;
 use crate::facts::{COMPANION_UNITS, Facts, HA_UNIT, NODE_UNIT, ProcessKind, VmView};
@@ -27,6 +29,7 @@ pub fn examine(reach: &Reach, servers: &[Destination]) -> Outcome<Vec<Check>> {
     }
     checks.extend(survey(&mut servers, &roles, view.as_ref().ok())?);
     checks.extend(servers.all.iter().flat_map(|server| services(&server.facts).checks));
+    checks.extend(servers.all.iter().flat_map(|server| proxmox::judge(&server.facts).checks));
     let mut health = Findings::of(CLUSTER);
     match view {
         Ok(view) => {

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use weft_command::proxmox::VmId;
 use weft_node::config::NodeConfig;
 use weft_types::map::NodeState;
 use weft_types::{Incarnation, NodeId};
@@ -49,6 +50,31 @@ pub struct Facts {
     /// By `apt-mark hold`.
     pub is_package_held: bool,
     pub libvirt: Option<Libvirt>,
+    #[serde(default)]
+    pub proxmox: Option<Proxmox>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Proxmox {
+    /// Or what Perl said instead.
+    pub plugin: Result<Plugin, String>,
+    pub mounts: Vec<ProxmoxMount>,
+}
+
+/// The storage plugin, as Proxmox's library has loaded it.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Plugin {
+    pub api: u32,
+    pub proxmox_api: u32,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ProxmoxMount {
+    pub mount_point: PathBuf,
+    pub has_guest_locks: bool,
+    pub is_fenced: bool,
+    /// Those that have a file open on it.
+    pub vms: Vec<VmId>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -37,6 +37,7 @@ pub(super) fn facts(identity: Option<&Path>) -> Facts {
         is_in_upgrade: Path::new(cluster::UPGRADE_MARK).exists(),
         is_package_held: package::is_held(),
         libvirt: super::libvirt::facts(),
+        proxmox: super::proxmox::facts(),
     }
 }
 

@@ -11,6 +11,7 @@ mod network;
 mod node_setup;
 mod package;
 mod processes;
+mod proxmox;
 mod run;
 
 pub(crate) use network::has_address;
