@@ -81,6 +81,37 @@ impl Host {
         Self::at(cluster, mount)
     }
 
+    /// Another one, whose mount has these options. `weft dev` does not know it. Hosts of one test have different numbers, below 50.
+    ///
+    /// # Panics
+    /// When it cannot be mounted.
+    #[must_use]
+    pub fn with_options(cluster: &Cluster, number: u8, options: &str) -> Self {
+        let (mount, address) =
+            (cluster.mount().with_file_name(format!("hv{number}")), format!("127.1.1.{}", 200 + number));
+        let mut host = Self { mount, address, pid: Pid::INIT };
+        host.serve(cluster, &["-o", options], "mounted");
+        host
+    }
+
+    /// A new process takes the mount of [`Self::with_options`] over.
+    ///
+    /// # Panics
+    /// When it does not.
+    pub fn take_over(&mut self, cluster: &Cluster, options: &str) {
+        self.serve(cluster, &["-o", options, "--take-over"], "programs waited");
+    }
+
+    #[expect(clippy::zombie_processes, reason = "the test's guard ends it")]
+    fn serve(&mut self, cluster: &Cluster, words: &[&str], says_when_ready: &str) {
+        let log = self.mount.with_extension("log");
+        let ready = || std::fs::read_to_string(&log).unwrap_or_default().matches(says_when_ready).count();
+        let (before, file) = (ready(), std::fs::File::options().create(true).append(true).open(&log).unwrap());
+        let mut command = cluster.weft(&["mount", "--foreground", "--bind", &self.address, "vms"]);
+        self.pid = Pid::from_child(&command.arg(&self.mount).args(words).stderr(file).spawn().unwrap());
+        wait_until("the mount", crate::cluster::HEAL_PATIENCE, || ready() > before);
+    }
+
     fn at(cluster: &Cluster, mount: PathBuf) -> Self {
         let here = |value: &Value| value["mount_point"].as_str() == mount.to_str();
         let status = cluster.json(&["dev", "status"]);

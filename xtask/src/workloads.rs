@@ -42,7 +42,7 @@ enum Workload {
     Layers,
     /// Backups to SeaweedFS, MinIO and Garage, which have to be on the path, and an index of 10 TiB; runs only when named
     Backups,
-    /// The storage plugin under the sources of Proxmox VE that `WEFT_PROXMOX` names; runs only when named
+    /// The storage plugin, the doctor and the stand-in for `qm` against the sources of Proxmox VE that `WEFT_PROXMOX` names; runs only when named
     Proxmox,
     /// The whole suites of the NFS and iSCSI judges, and a guest that verifies its writes through every kind of failover
     Gateways,
@@ -113,7 +113,7 @@ pub fn run_workloads(arguments: &WorkloadArguments) -> Result<(), String> {
     }
     if arguments.only == Some(Workload::Proxmox) {
         let sources = std::env::var_os("WEFT_PROXMOX")
-            .ok_or("set WEFT_PROXMOX to a directory with checkouts of pve-storage and pve-common")?;
+            .ok_or("set WEFT_PROXMOX to a directory with checkouts of pve-storage, pve-common and qemu-server")?;
         packages::ensure_for_proxmox()?;
         run_ignored(&["proxmox"], "", &[("WEFT_PROXMOX", sources.as_ref())])?;
     }

@@ -77,6 +77,8 @@ pub struct Blueprint {
     pub rounds: u64,
     pub seed: u64,
     pub aio: Aio,
+    /// `on`, or `off` as on Proxmox VE
+    pub locking: &'static str,
 }
 
 /// The raw disk that a guest has besides its image: the file of the same name and this extension, if there is one. [`Vm::enlarge`] makes it
@@ -124,18 +126,19 @@ impl Blueprint {
             ))
             .arg("-drive")
             .arg(format!(
-                "file={},format={},if=none,id=disk,cache=none,aio={},file.locking=on,discard=unmap",
+                "file={},format={},if=none,id=disk,cache=none,aio={},file.locking={},discard=unmap",
                 image.display(),
                 self.format,
-                self.aio.name()
+                self.aio.name(),
+                self.locking
             ))
             .args(["-device", "virtio-blk-pci,drive=disk"]);
         let growing = image.with_extension(GROWING);
         if growing.exists() {
-            let (path, aio) = (growing.display(), self.aio.name());
+            let (path, aio, locking) = (growing.display(), self.aio.name(), self.locking);
             command
                 .arg("-drive")
-                .arg(format!("file={path},format=raw,if=none,id={GROWING},cache=none,aio={aio},file.locking=on"))
+                .arg(format!("file={path},format=raw,if=none,id={GROWING},cache=none,aio={aio},file.locking={locking}"))
                 .args(["-device", &format!("virtio-blk-pci,drive={GROWING}")]);
         }
         if matches!(arrival, Arrival::Incoming(_)) {

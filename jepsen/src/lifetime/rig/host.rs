@@ -15,6 +15,7 @@ pub struct Host {
     pub identity: PathBuf,
     pub mount_point: PathBuf,
     pub address: String,
+    pub options: &'static str,
     process: Option<Child>,
 }
 
@@ -28,12 +29,12 @@ impl Host {
             let token = cluster.token("client", &name)?;
             cluster.run(cluster.weft(&["client", "join", &token, "--dir"]).arg(&identity))
         })?;
-        Ok(Self { name, identity, mount_point, address: format!("127.200.0.{number}"), process: None })
+        Ok(Self { name, identity, mount_point, address: format!("127.200.0.{number}"), options: "rw", process: None })
     }
 
     fn spawn(&self, cluster: &Cluster, more: &[&str]) -> Outcome<Child> {
         let mut command = cluster.weft_as(&self.identity, &["mount", "--foreground", "--bind", &self.address]);
-        command.args(more).arg(VOLUME).arg(&self.mount_point);
+        command.args(["-o", self.options]).args(more).arg(VOLUME).arg(&self.mount_point);
         spawn_logged(&mut command, &cluster.logs.join(format!("{}.log", self.name)))
     }
 

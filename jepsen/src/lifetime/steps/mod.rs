@@ -6,6 +6,7 @@
 mod accidents;
 mod commands;
 mod gateway;
+mod guests;
 mod provisioning;
 mod repository;
 mod restore;
@@ -82,6 +83,7 @@ pub static ALL: &[Step] = &[
     step("shrink", Command, repository::shrink, "a file is cut between snapshots that are deleted"),
     step("repository", Command, repository::back_up, "an image is backed up twice, pruned, verified and restored"),
     step("gateway", Command, gateway::serve, "an NBD service is created, moved, failed over and deleted"),
+    step("guest-locks", Command, guests::silent_host, "a third host locks for a guest, and outlasts its own silence under snapshots"),
     step("scrub", Command, commands::scrub, "the volume is scrubbed, and no replica differs"),
     step("data-threads", Command, commands::data_threads, "a node restarts with another number of data threads"),
     step("salvage", Command, commands::salvage, "the disk of a stopped node is read without the cluster, and shows no damage"),

@@ -200,7 +200,15 @@ fn a_guest_pauses_on_a_full_volume_and_goes_on_when_there_is_room() {
 
     prepare_memory(cluster.files());
     let directory = cluster.files().to_owned();
-    let guest = Blueprint { directory, format: "qcow2", mode: "write", rounds: GUEST_MIB, seed: 9, aio: Aio::Native };
+    let guest = Blueprint {
+        directory,
+        format: "qcow2",
+        mode: "write",
+        rounds: GUEST_MIB,
+        seed: 9,
+        aio: Aio::Native,
+        locking: "on",
+    };
     let console = Console::default();
     let mut vm = guest.boot(&disk, &console);
     let has_stopped = |vm: &mut Vm| vm.ask("query-status", json!({}))["status"] == "io-error";

@@ -62,6 +62,7 @@ enum Leaks {
 struct Two {
     hosts: [Host; 2],
     cluster: Cluster,
+    locking: &'static str,
 }
 
 impl Two {
@@ -69,7 +70,15 @@ impl Two {
         let cluster = Cluster::start();
         prepare_memory(cluster.files());
         let hosts = [Host::first(&cluster), Host::another(&cluster, "mnt-b")];
-        Self { hosts, cluster }
+        Self { hosts, cluster, locking: "on" }
+    }
+
+    /// As on Proxmox VE: the mounts take the locks that QEMU does not.
+    fn without_locks() -> Self {
+        let cluster = Cluster::start();
+        prepare_memory(cluster.files());
+        let hosts = [1, 2].map(|number| Host::with_options(&cluster, number, "guest_locks"));
+        Self { hosts, cluster, locking: "off" }
     }
 
     fn blueprint(&self, format: &'static str, seed: u64) -> Blueprint {
@@ -80,6 +89,7 @@ impl Two {
             rounds: 0,
             seed,
             aio: Aio::Native,
+            locking: self.locking,
         }
     }
 
@@ -310,6 +320,25 @@ fn a_guest_whose_images_grow_reads_on_its_new_host_what_it_wrote_on_the_old() {
     let stalls = wander(&two, 2 * GROWING_MOVES, GROWING_MOVES, |_| (), |_| ());
     stalls.assert_most_below(LONGEST_STALL, "moves of growing images");
     two.cluster.check_memory();
+}
+
+#[test]
+fn twenty_moves_without_locks_lose_nothing_and_the_image_is_in_use_only_where_its_guest_is() {
+    let two = Two::without_locks();
+    let marked_at = || {
+        let locks = two.cluster.json(&["lock", "list"]);
+        let places = locks.as_array().unwrap().iter().map(|lock| PathBuf::from(lock["mount_point"].as_str().unwrap()));
+        places.collect::<std::collections::BTreeSet<_>>().into_iter().collect::<Vec<_>>()
+    };
+    for (aio, seed) in [(Aio::Native, 71), (Aio::IoUring, 72)] {
+        let mut traveller = Traveller::boot_growing(&two, aio, seed);
+        for _ in 0..10 {
+            (traveller, _) = traveller.travel_growing(|| ());
+            wait_until("the old host to let go", ROUND_PATIENCE, || marked_at() == [two.hosts[traveller.at].mount()]);
+        }
+        traveller.finish();
+        wait_until("the images to be free", ROUND_PATIENCE, || marked_at().is_empty());
+    }
 }
 
 /// `cargo xtask migrations`. The guest itself notices a stale byte.
