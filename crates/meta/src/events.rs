@@ -3,6 +3,8 @@
 //! Guarantees: below `FeatureLevel::TYPED_EVENTS` a record has the bytes that earlier releases write. The texts that the state machine makes
 //! are replicated state too, so rewording one takes a feature level. Must not know: how severe an event is.
 
+mod history;
+
 use crate::codec;
 use crate::command::CommandReply;
 use crate::features::feature_level;
@@ -45,6 +47,10 @@ fn append(txn: &mut Txn<'_>, node: NodeId, kind: Option<EventKind>, mut what: St
         what = format!("{what}, by {who}");
     }
     let number = txn.count_up(keys::LAST_EVENT)?;
+    let has_classes = feature_level(txn)? >= FeatureLevel::LONG_HISTORY;
+    if has_classes {
+        what += &history::admit(txn, number, node, kind)?;
+    }
     let event = Event { number, at_seconds: txn.at.seconds, node, what };
     // This is the level before the command: a node of an earlier release may still apply the one that raises it.
     let record = match kind {
@@ -54,7 +60,7 @@ fn append(txn: &mut Txn<'_>, node: NodeId, kind: Option<EventKind>, mut what: St
         _ => codec::encode(&event)?,
     };
     txn.put_encoded(keys::event(number), record);
-    if number > MAX_EVENTS {
+    if number > MAX_EVENTS && !has_classes {
         txn.remove(keys::event(number - MAX_EVENTS));
     }
     Ok(())
@@ -66,7 +72,7 @@ fn append(txn: &mut Txn<'_>, node: NodeId, kind: Option<EventKind>, mut what: St
 /// When the state cannot be read.
 pub fn typed_events(view: &dyn View, after: u64, max: u32) -> Result<Vec<TypedEvent>, StateError> {
     let end = keys::after_prefix(&keys::event(u64::MAX));
-    // There are no more than `MAX_EVENTS`.
+    // There are no more than `MAX_EVENTS` of each class.
     let pairs = view.scan(&keys::event(after.saturating_add(1)), &end, usize::MAX)?;
     let earlier = pairs.len().saturating_sub(max as usize);
     pairs[earlier..].iter().map(|(key, bytes)| decode(key, bytes)).collect()

@@ -7,6 +7,7 @@
 use crate::authority;
 use crate::cluster::{self, owner_of};
 use crate::command::{CommandReply, HeardMember, TokenHash};
+use crate::features::feature_level;
 use crate::keys;
 use crate::mutants::{Mutant, planted};
 use crate::records::{IdentityRecord, SessionRecord, Succession};
@@ -14,8 +15,10 @@ use crate::sessions;
 use crate::txn::{Fault, Txn};
 use weft_proto::admin::TokenRole;
 use weft_types::access::{ListedKey, ListedMember, Rights};
-use weft_types::limits::{KEY_LIFE_HOURS, MAX_IDENTITIES, MAX_KEYS_OF_A_MEMBER, MAX_LABEL_BYTES};
-use weft_types::{ErrorKind, EventKind, KeyId, NodeId};
+use weft_types::limits::{
+    KEY_LIFE_HOURS, MAX_IDENTITIES, MAX_KEYS_OF_A_MEMBER, MAX_LABEL_BYTES, REPLACED_KEY_GRACE_HOURS,
+};
+use weft_types::{ErrorKind, EventKind, FeatureLevel, KeyId, NodeId};
 
 /// How the names of nodes begin.
 const NODE: &str = "node-";
@@ -110,15 +113,18 @@ pub(crate) fn heard(txn: &mut Txn<'_>, members: &[HeardMember], hours: u64) -> R
     Ok(CommandReply::Done)
 }
 
-/// A year after it was made a key ends, if another one has taken its place; or a year after it was last used.
+/// A year after it was made a key ends, if another one has taken its place and it is out of use; or a year after it was last used.
 fn end_old_keys(txn: &mut Txn<'_>, hour: u64) -> Result<(), Fault> {
     let is_over = |since: u64| hour.saturating_sub(since) >= KEY_LIFE_HOURS;
+    let has_grace = feature_level(txn)? >= FeatureLevel::LONG_HISTORY && !planted(Mutant::EndKeyInUse);
     for known in txn.all::<IdentityRecord>(keys::IDENTITIES)? {
         let Some(succession) = txn.fetch::<Succession>(&keys::succession(known.key))? else {
             txn.put(keys::succession(known.key), &Succession { made_hour: hour, next: None })?;
             continue;
         };
-        let why = if is_over(succession.made_hour) && is_in_use(txn, succession.next)? {
+        let is_heard = hour.saturating_sub(known.heard_hour) < REPLACED_KEY_GRACE_HOURS;
+        let is_needed = has_grace && is_heard && !known.member.starts_with(NODE);
+        let why = if is_over(succession.made_hour) && !is_needed && is_in_use(txn, succession.next)? {
             "was replaced by another one"
         } else if is_over(known.heard_hour) && !known.member.starts_with(NODE) {
             // A node may hold the only good copy of something, however long it was away.

@@ -69,6 +69,9 @@
 //! | `(` volume record | `Pins` of a protected VM |
 //! | `)` volume inode record | `Pin`: the same, by pinned inode |
 //! | `*` volume inode | the last sessions whose QEMU wrote to the file, each with its `WriteLock` |
+//! | `+` class place | the number of an event, by its class and its place there |
+//! | `kbursts` | the latest events that later ones like them are combined with |
+//! | `kunclassed` | the number of the last event that has no class |
 //! | `kquarantine` | whether quarantine is on; it is without this key |
 //! | `krecovery` | `RecoveryRecord`: the last recovery of the metadata |
 //! | `V` session | (nothing): the session did not pause when it was last asked to |
@@ -118,6 +121,8 @@ pub(crate) const LAST_INCARNATION: &[u8] = b"kincarnation";
 pub(crate) const LAST_VOLUME: &[u8] = b"kvolume";
 pub(crate) const LAST_SESSION: &[u8] = b"ksession";
 pub(crate) const LAST_EVENT: &[u8] = b"kevent";
+pub(crate) const EVENT_BURSTS: &[u8] = b"kbursts";
+pub(crate) const UNCLASSED_EVENTS: &[u8] = b"kunclassed";
 pub(crate) const LAST_NOTICE: &[u8] = b"knotice";
 pub(crate) const LAST_UNNAMED: &[u8] = b"kunnamed";
 /// The highest truncate generation that may have been given and is not known here.
@@ -318,6 +323,10 @@ pub(crate) fn succession(id: KeyId) -> Key {
 }
 pub(crate) fn listed(member: SessionOwner) -> Key {
     key(b'L', &[&member.0.to_be_bytes()])
+}
+/// Place 0 counts the others.
+pub(crate) fn event_place(class: u8, place: u64) -> Key {
+    key(b'+', &[&[class], &place.to_be_bytes()])
 }
 pub(crate) fn event(number: u64) -> Key {
     key(b'g', &[&number.to_be_bytes()])

@@ -137,6 +137,8 @@ weft_types::planted_bugs! {
     GoodForEver,
     /// A key ends after a year although nobody has seen the one that was made to take its place (decision 0042).
     EndBeforeTheNext,
+    /// A key that was replaced ends after a year although a mount still uses it (decision 0042).
+    EndKeyInUse,
     /// A member that is to leave goes before another one has its replica (decision 0044).
     LeaveTooEarly,
     /// A primary that is to leave goes without handing over (decision 0044, design 4.3).
@@ -409,4 +411,6 @@ weft_types::planted_bugs! {
     FailBeforeFreed,
     /// Deleted clones keep any number of an image's layers (design 17.2).
     TrashKeepsLayers,
+    /// A trash with many files takes no more small ones (design 17.2).
+    FullTrashRefuses,
 }

@@ -95,8 +95,10 @@ impl FeatureLevel {
     /// A reader learns the size of a silent guest's image without evicting its host, and the leader tells who else writes to an image
     /// (design 4.4, 4.8).
     pub const SILENT_GUESTS: Self = Self(28);
+    /// Events are combined and kept by class, a replaced key lasts while it is used, and a full trash takes the newest small files.
+    pub const LONG_HISTORY: Self = Self(29);
     /// All that this release knows.
-    pub const KNOWN: Self = Self::SILENT_GUESTS;
+    pub const KNOWN: Self = Self::LONG_HISTORY;
 }
 
 impl fmt::Display for FeatureLevel {

@@ -167,7 +167,7 @@ pub const MAX_XATTRS_PER_INODE: u32 = 256;
 pub const MAX_DIRECTORY_PAGE: u32 = 2048;
 /// Depth of a directory tree; bounds the walk that keeps rename from making a cycle.
 pub const MAX_DIRECTORY_DEPTH: usize = 4096;
-/// Notable facts kept for `weft events`; the oldest go first.
+/// Events of one class that are kept for `weft events`; the oldest go first.
 pub const MAX_EVENTS: u64 = 1024;
 /// Identities of clients and administrators, and members of which the map lists the keys.
 pub const MAX_IDENTITIES: usize = 4096;
@@ -178,6 +178,8 @@ pub const MAX_VOLUMES_OF_A_TOKEN: usize = 64;
 pub const KEY_LIFE_HOURS: u64 = 365 * 24;
 /// A member makes itself another key when the one that it has is so old: whoever speaks to the cluster twice a year goes on.
 pub const KEY_RENEWED_AFTER_HOURS: u64 = KEY_LIFE_HOURS / 2;
+/// A client's key that was replaced ends no sooner than this after its last use: a copy of the identity may serve running guests.
+pub const REPLACED_KEY_GRACE_HOURS: u64 = 30 * 24;
 /// Keys of one member. Every copy of an identity gets some of its own.
 pub const MAX_KEYS_OF_A_MEMBER: usize = 256;
 /// Join tokens kept, used and expired ones included.

@@ -6,6 +6,7 @@ use super::delete::store_or_drop;
 use super::deleted::{self, Deletion};
 use super::snapshots::record_event;
 use crate::codec::{self, fetch, fetch_all};
+use crate::features::feature_level;
 use crate::leader::TrashFact;
 use crate::mutants::{Mutant, planted};
 use crate::space::Space;
@@ -15,10 +16,13 @@ use crate::{keys, layers, quota};
 use serde::{Deserialize, Serialize};
 use weft_proto::trash::Trash;
 use weft_types::quota::Quota;
-use weft_types::{EventKind, InodeNumber, ObjectId, VolumeId};
+use weft_types::{EventKind, FeatureLevel, InodeNumber, ObjectId, VolumeId};
 
-/// From so many files on, small ones are deleted at once. That bounds the metadata, and they never displace an image.
-const MANY_FILES: u64 = 20_000;
+/// From so many files on, each small one displaces the oldest small one. That bounds the metadata, and they never displace an image.
+pub(crate) const MANY_FILES: u64 = if cfg!(test) { 200 } else { 20_000 };
+/// How far into the queue the oldest small file is looked for: mostly it is among the first.
+const SEARCHED_FILES: [usize; 2] = [16, 4096];
+const DISPLACEMENT_PAUSE_SECONDS: u64 = 24 * 3600;
 const SMALL_BYTES: u64 = 1 << 20;
 const SHORT_QUOTA_PERCENT: u64 = 90;
 const FILES_PER_PURGE: usize = 1024;
@@ -100,7 +104,39 @@ pub(crate) fn set(space: &mut Space<'_, '_>, keep_seconds: u64) -> Result<(), Fa
 
 pub(super) fn takes(space: &Space<'_, '_>, size_bytes: u64) -> Result<bool, Fault> {
     let trash = of(space.txn, space.volume)?;
-    Ok(trash.keep_seconds > 0 && (trash.files < MANY_FILES || size_bytes >= SMALL_BYTES))
+    let has_room = trash.files < MANY_FILES || size_bytes >= SMALL_BYTES;
+    Ok(trash.keep_seconds > 0 && (has_room || to_displace(space)?.is_some()))
+}
+
+fn to_displace(space: &Space<'_, '_>) -> Result<Option<(InodeNumber, Deletion)>, Fault> {
+    if feature_level(space.txn)? < FeatureLevel::LONG_HISTORY || planted(Mutant::FullTrashRefuses) {
+        return Ok(None);
+    }
+    let prefix = keys::trash_queue(space.volume);
+    for count in SEARCHED_FILES {
+        for (key, bytes) in space.txn.scan(&prefix, &keys::after_prefix(&prefix), count)? {
+            let (inode, size_bytes): (InodeNumber, u64) = codec::decode(&key, &bytes)?;
+            if size_bytes < SMALL_BYTES
+                && let Some(deletion) = deleted::find(space.txn, space.volume, inode)?
+                && deletion.is_settled(space)?
+            {
+                return Ok(Some((inode, deletion)));
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// Whether no event about an early purge was recorded for so long. If so, the caller records one.
+fn is_news(space: &mut Space<'_, '_>, pause_seconds: u64) -> Result<bool, Fault> {
+    let now_seconds = space.now().seconds;
+    update(space, |record| {
+        let is_news = record.reported_seconds.is_none_or(|at| at.abs_diff(now_seconds) >= pause_seconds);
+        if is_news {
+            record.reported_seconds = Some(now_seconds);
+        }
+        is_news
+    })
 }
 
 /// Returns the file's number in the queue.
@@ -119,6 +155,18 @@ pub(super) fn add(
     for (file, deletion) in branches.into_iter().skip(MOST_BRANCHES) {
         if deletion.is_settled(space)? {
             expel(space, file, deletion)?;
+        }
+    }
+    if size_bytes < SMALL_BYTES
+        && of(space.txn, space.volume)?.files >= MANY_FILES
+        && let Some((oldest, deletion)) = to_displace(space)?
+    {
+        expel(space, oldest, deletion)?;
+        if is_news(space, DISPLACEMENT_PAUSE_SECONDS)? {
+            let what = format!(
+                "the oldest files below 1 MiB leave the trash before their time, because it has {MANY_FILES} files"
+            );
+            record_event(space, Some(EventKind::TrashPurged), &what)?;
         }
     }
     let number = update(space, |record| {
@@ -173,11 +221,7 @@ pub(crate) fn purge(space: &mut Space<'_, '_>, oldest: u64, wanted_bytes: u64) -
         (due_bytes, early) = (due_bytes.saturating_sub(size_bytes), early + u32::from(!is_expired(&deletion)));
         expel(space, inode, deletion)?;
     }
-    let is_news = |record: &mut TrashRecord| {
-        record.reported_seconds.take_if(|at| at.abs_diff(now_seconds) >= REPORT_PAUSE_SECONDS);
-        record.reported_seconds.is_none().then(|| record.reported_seconds = Some(now_seconds)).is_some()
-    };
-    if early > 0 && update(space, is_news)? {
+    if early > 0 && is_news(space, REPORT_PAUSE_SECONDS)? {
         let cause = if wanted_bytes > 0 { "a disk is short of free space" } else { "they exceed the quota" };
         let what = format!("the oldest files leave the trash before their time, because {cause}");
         record_event(space, Some(EventKind::TrashPurged), &what)?;

@@ -6,6 +6,7 @@ use crate::{Command, View as _, codec, keys, read};
 use weft_proto::events::TypedEvent;
 use weft_proto::namespace::Mutation;
 use weft_proto::snapshots::SnapshotChange;
+use weft_types::limits::MAX_EVENTS;
 use weft_types::{EventKind, FeatureLevel, NodeId, RequestNumber, SessionId, Severity, VolumeId};
 
 /// The highest level of a release without typed events.
@@ -97,4 +98,46 @@ fn a_reported_event_is_proposed_with_its_kind_only_when_every_node_knows_kinds()
             assert_eq!(recorded, [(kept, kept.map(|_| Severity::Problem))]);
         }
     }
+}
+
+fn report(w: &mut World, node: u64, kind: EventKind, what: &str) {
+    w.run(Command::Event { node: NodeId(node), kind, what: what.to_owned() });
+}
+
+#[test]
+fn a_year_of_monthly_reboots_of_twelve_nodes_fits_and_displaces_nothing() {
+    use EventKind as K;
+    let mut w = at_level(FeatureLevel::SILENT_GUESTS);
+    report(&mut w, 1, K::FileUndeleted, "before the upgrade");
+    raise(&mut w, FeatureLevel::LONG_HISTORY);
+    let before = all(&w);
+    for node in (0..12 * 12).map(|reboot| reboot % 12 + 1) {
+        w.clock += 3600;
+        for kind in [K::MaintenanceBegan, K::NodeStopped, K::NodeRegistered, K::MaintenanceEnded] {
+            report(&mut w, node, kind, "of the node");
+        }
+        for group in 0..3 {
+            for kind in [K::ReplicaOutOfSync, K::ReplicaSyncing, K::ReplicaInSync] {
+                report(&mut w, node, kind, "of a group");
+            }
+            [K::ResyncBegan, K::ResyncCompleted]
+                .into_iter()
+                .for_each(|kind| report(&mut w, group + 1, kind, "of a group"));
+        }
+    }
+    let after = all(&w);
+    assert_eq!((&after[..before.len()], after.len() - before.len()), (&before[..], 12 * 12 * 9));
+    assert_eq!(after.last().unwrap().event.what, "of a group; 2 more of this kind just before");
+}
+
+#[test]
+fn each_class_of_events_is_bounded_and_displaces_only_its_own() {
+    let mut w = at_level(FeatureLevel::LONG_HISTORY);
+    let count = |w: &World, kind| all(w).iter().filter(|event| event.kind == Some(kind)).count() as u64;
+    for kind in [EventKind::VmChanged, EventKind::NodeRegistered, EventKind::BlockUnrepairable] {
+        assert_eq!(all(&w)[0].event.number, 1);
+        (0..MAX_EVENTS + 5).for_each(|_| report(&mut w, 1, kind, "again"));
+        assert!(count(&w, kind) >= MAX_EVENTS);
+    }
+    assert_eq!(all(&w).len() as u64, 3 * MAX_EVENTS);
 }

@@ -6,7 +6,7 @@ use crate::command::{Command, CommandReply, HeardMember};
 use crate::read;
 use weft_proto::admin::TokenRole;
 use weft_types::access::{Access, Rights, VolumeRight, rights_of};
-use weft_types::limits::{KEY_LIFE_HOURS, KEY_RENEWED_AFTER_HOURS, MAX_KEYS_OF_A_MEMBER};
+use weft_types::limits::{KEY_LIFE_HOURS, KEY_RENEWED_AFTER_HOURS, MAX_KEYS_OF_A_MEMBER, REPLACED_KEY_GRACE_HOURS};
 use weft_types::{ClusterId, ErrorKind, KeyId, NodeId, SessionOwner};
 
 const HV: &str = "client-hv";
@@ -115,6 +115,24 @@ pub(super) fn ends_after_its_successor_was_seen() -> Outcome {
         let w = replaced(member, false);
         must!(is_good(&w, member, 1), "{member} is shut out: nobody has the key that was to take the place of its own");
     }
+    Ok(())
+}
+
+pub(super) fn a_replaced_key_lasts_while_a_copy_of_it_is_used() -> Outcome {
+    let mut w = World::cluster(1).with_all_features();
+    heard(&mut w, HV, 1, 0);
+    hours_pass(&mut w, KEY_RENEWED_AFTER_HOURS);
+    must_be_done(&w.run(Command::AddKey { of: KeyId(1), key: KeyId(2) }));
+    for week in 0..100 {
+        heard(&mut w, HV, 2, 7 * 24);
+        heard(&mut w, HV, 1, 0);
+        must!(is_good(&w, HV, 1), "the copy is shut out in week {week}");
+    }
+    let hours_left =
+        read::identities(&w.view).unwrap().iter().find(|one| one.key == KeyId(1)).map(|one| one.hours_left);
+    must!(hours_left == Some(REPLACED_KEY_GRACE_HOURS), "{hours_left:?}");
+    heard(&mut w, HV, 2, REPLACED_KEY_GRACE_HOURS);
+    must!(!is_good(&w, HV, 1) && is_good(&w, HV, 2), "a key that nobody uses any more stays");
     Ok(())
 }
 

@@ -37,6 +37,7 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         Mutant::PurgeWithoutPause | Mutant::FailBeforeFreed => {
             trash::a_full_disk_takes_the_oldest_file_and_writers_wait
         }
+        Mutant::FullTrashRefuses => trash::a_full_trash_gives_up_its_oldest_small_file_for_the_newest,
         Mutant::TrashKeepsLayers => trash::deleted_clones_do_not_use_up_the_layers_of_their_source,
         Mutant::DeleteServiceRecord => served::only_its_command_deletes_a_record,
         Mutant::ReplaceServedFile | Mutant::ShrinkServedFile | Mutant::EmptyServedTree => served::a_lun_keeps_its_file,
@@ -138,6 +139,7 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         Mutant::RemoveNeededDisk => balance::a_disk_that_is_needed_stays,
         Mutant::TwoOnOneNode => balance::no_two_replicas_share_a_node,
         Mutant::EndBeforeTheNext => identities::ends_after_its_successor_was_seen,
+        Mutant::EndKeyInUse => identities::a_replaced_key_lasts_while_a_copy_of_it_is_used,
         Mutant::NewCommandsAtOnce => earlier::only_what_protocol_4_knows_is_proposed,
         Mutant::NewEffectsAtOnce => earlier::logs_of_protocol_4_have_the_effects_that_they_had,
         Mutant::RaiseBesideEarlierMount => features::a_mount_is_waited_for_while_it_is_heard,

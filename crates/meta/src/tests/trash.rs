@@ -7,6 +7,7 @@ use super::snapshots::{ROOT, Shop, VOLUME, resize};
 use super::world::disk;
 use super::{Outcome, must};
 use crate::leader::LeaderAction;
+use crate::namespace::trash::MANY_FILES;
 use crate::view::View as _;
 use crate::{Command, quota, read};
 use weft_proto::namespace::{Mutation, NamespaceReply, NewInode, Query, RenameMode};
@@ -152,6 +153,22 @@ pub(super) fn deleted_clones_do_not_use_up_the_layers_of_their_source() -> Outco
     }
     let depth = crate::layers::lineage(&shop.w.view, VOLUME, shop.w.record(shop.disk).object).unwrap().0.len();
     must!(depth <= MAX_LAYERS / 2 && !shop.deleted(ALL).is_empty(), "{depth} layers");
+    Ok(())
+}
+
+pub(super) fn a_full_trash_gives_up_its_oldest_small_file_for_the_newest() -> Outcome {
+    let mut shop = Shop::with_trash();
+    let images: Vec<String> = (0..20).map(|number| format!("image-{number}")).collect();
+    images.iter().for_each(|name| _ = shop.throw_away(name));
+    let small = (0..MANY_FILES).map(|number| format!("status-{number}")).chain(["web.xml".to_owned()]);
+    let small: Vec<String> = small.collect();
+    for name in &small {
+        shop.w.make(shop.admin, ROOT, name, NewInode::Regular).and_then(|_| shop.ask(unlink(ROOT, name))).unwrap();
+    }
+    let kept = shop.deleted_paths(ALL);
+    must!(kept == [&images[..], &small[21..]].concat(), "{kept:?}");
+    let events = read::events(&shop.w.view, 0, u32::MAX).unwrap();
+    must!(events.iter().filter(|event| event.what.contains("before their time")).count() == 1, "{events:?}");
     Ok(())
 }
 

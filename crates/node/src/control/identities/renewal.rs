@@ -23,6 +23,8 @@ use weft_types::limits::KEY_RENEWED_AFTER_HOURS;
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 /// While the authority is exchanged the leader wants to hear how far everybody is.
 const TELL_INTERVAL: Duration = Duration::from_secs(1);
+/// The nodes of one deployment have keys of one age, and each drops its connections when it renews. So they take turns, a day apart.
+const RENEWAL_DAYS: u64 = 30;
 
 /// The endpoint and the join server present the certificate.
 pub(crate) struct Renewal {
@@ -68,8 +70,9 @@ impl Renewal {
 
     fn is_old(&self) -> bool {
         let key = self.local.credentials().key();
+        let due_hours = KEY_RENEWED_AFTER_HOURS + self.local.id.0 % RENEWAL_DAYS * 24;
         // Should the state not read, others end the node.
-        self.group.read(|view| read::key_age(view, key)).is_ok_and(|hours| hours >= KEY_RENEWED_AFTER_HOURS)
+        self.group.read(|view| read::key_age(view, key)).is_ok_and(|hours| hours >= due_hours)
     }
 
     async fn renew(&self, install: bool) -> Result<(), String> {

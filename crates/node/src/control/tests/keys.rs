@@ -8,6 +8,7 @@ use weft_client::{AdminClient, ConnectOptions, Identity};
 use weft_proto::admin::{AdminReply, AdminRequest, ClusterStatus};
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_transport::Credentials;
+use weft_types::access::rights_of;
 
 /// A year is eighteen seconds.
 const HOUR: Duration = Duration::from_millis(2);
@@ -56,9 +57,11 @@ fn every_member_makes_another_key_in_time_and_old_ones_open_nothing() {
     assert!(former.iter().chain([&first]).all(is_let_in));
     age(Some(HOUR));
     until("what they had at first opens nothing", || {
-        look(&options);
-        !former.iter().chain([&first]).any(is_let_in)
+        // To try the administrator's first key would be a use of it.
+        let is_listed = rights_of(&look(&options).map.listed, first.identity().session_owner(), first.key()).is_some();
+        !is_listed && !former.iter().any(is_let_in)
     });
+    assert!(!is_let_in(&first));
     age(None);
     for (number, former) in others.iter().zip(&former) {
         assert_ne!(credentials_of(cluster.node(*number)).key(), former.key(), "node {number}");
