@@ -7,6 +7,7 @@ use crate::moved::NodeId;
 use crate::names::Place;
 use crate::rollback::SizeChange;
 use crate::server::{Server, TTL};
+use crate::transfer::SetId;
 use fuser::{FopenFlags, Generation, OpenAccMode, OpenFlags, ReplyAttr, ReplyCreate, ReplyEmpty};
 use weft_client::crash::Key;
 use weft_client::{Access, KernelThread, OpenContents};
@@ -29,6 +30,13 @@ fn access(flags: OpenFlags) -> Access {
 
 fn contents(flags: OpenFlags) -> OpenContents {
     if flags.0 & libc::O_TRUNC == 0 { OpenContents::Keep } else { OpenContents::Truncate }
+}
+
+pub struct Opener {
+    /// `None` where the kernel does not name it.
+    pub thread: Option<KernelThread>,
+    /// What its `O_TRUNC` does. The kernel says that only of writes and of truncate(2), so the user decides here.
+    pub set_id: SetId,
 }
 
 pub struct Create {
@@ -54,9 +62,12 @@ impl Server {
         &self,
         inode: InodeNumber,
         flags: OpenFlags,
-        thread: Option<KernelThread>,
+        Opener { thread, set_id }: Opener,
     ) -> Result<(fuser::FileHandle, FopenFlags), ErrorKind> {
         let file = self.client.open(inode, access(flags), contents(flags)).await.map_err(look_again)?;
+        if contents(flags) == OpenContents::Truncate && set_id == SetId::Drop {
+            file.drop_set_id().await?;
+        }
         self.show_size(inode, file.size_bytes()).await;
         let handle = self.handles.add_file(file);
         self.handles.file(handle)?.is_program.set(flags.0 & FOR_EXECUTION != 0);

@@ -7,11 +7,12 @@ mod request;
 pub use request::{Request, destroy};
 
 use crate::device::Device;
+use crate::files::Opener;
 use crate::moved::NodeId;
 use crate::nobody::{Need, READ, SEARCH, to_open};
 use crate::recovery::kernel_request;
 use crate::server::{Server, TTL};
-use crate::transfer::Write;
+use crate::transfer::{SetId, Write};
 use answer::Answer;
 use bytes::Bytes;
 use fuser::{FileHandle, OpenFlags};
@@ -34,6 +35,7 @@ pub fn serve(server: &Rc<Server>, device: &Rc<Device>, request: Request<'_>) {
     let (answer, number) = (Answer::to(device, request.unique, is_logged), kernel_request(request.unique));
     let is_nobody = server.client.root_is_nobody() && request.user == 0;
     let (thread, node) = (request.thread, request.node);
+    let set_id = if request.user == 0 && !is_nobody { SetId::Keep } else { SetId::Drop };
     // Other requests may have been sent in the background, long before.
     if let (Some(thread), Operation::Lookup { .. } | Operation::Attributes { .. } | Operation::Open { .. }) =
         (thread, &request.operation)
@@ -145,7 +147,7 @@ pub fn serve(server: &Rc<Server>, device: &Rc<Device>, request: Request<'_>) {
                 if is_nobody {
                     Need::Bits(inode, to_open(flags)).check(&server.client).await?;
                 }
-                server.open(inode, flags, thread).await
+                server.open(inode, flags, Opener { thread, set_id }).await
             };
             let serve =
                 async { answer.with("open", opened.await.map(|(handle, flags)| answer::opened(handle, flags))) };

@@ -163,7 +163,7 @@ fn a_set_group_id_directory_gives_its_group(room: &Room) {
 fn a_write_of_a_user_takes_the_set_id_bits_away(room: &Room) {
     let path = room.here.join("program");
     let shown = path.display();
-    for line in [format!("printf x >> {shown}"), format!("truncate -s 3 {shown}")] {
+    for line in [format!("printf x >> {shown}"), format!("truncate -s 3 {shown}"), format!(": > {shown}")] {
         fs::write(&path, b"#!").unwrap();
         std::os::unix::fs::chown(&path, Some(DAEMON), Some(DAEMON)).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o6777)).unwrap();
