@@ -70,6 +70,7 @@ pub struct Plugin {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ProxmoxMount {
+    pub volume: String,
     pub mount_point: PathBuf,
     pub has_guest_locks: bool,
     pub is_fenced: bool,

@@ -111,8 +111,7 @@ pub fn judge_hold(
                 GUEST_HOST_PATIENCE.as_secs() / 60
             );
             // As when the client has waited for a host itself: the caller is to try again.
-            let waited_ms = u64::try_from(silence.as_millis()).unwrap_or(u64::MAX);
-            return Ok(Verdict::Refuse(ErrorKind::TimedOut { waited_ms, why }));
+            return Ok(Verdict::Refuse(ErrorKind::TimedOut { waited_ms: 0, why }));
         }
         wanted.push(session);
     }

@@ -5,20 +5,20 @@
 //! is left to that program.
 
 mod qm;
+mod state;
 
 use crate::interrupt::Interrupt;
 use crate::output::tell;
 use clap::Subcommand;
 use futures_util::future::join_all;
-use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
+use state::State;
 use std::ffi::OsStr;
-use std::fs::{self, File};
-use std::io::{Read, Seek};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::fs::File;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use weft_command::proxmox::{self, VmId};
 use weft_command::{Failure, Outcome, While};
 
@@ -31,12 +31,9 @@ const BOOTS_WITHIN: Duration = Duration::from_secs(300);
 /// Windows gives up on its own freeze after this long.
 const MOST_FROZEN: Duration = Duration::from_secs(60);
 const COMMAND_PATIENCE: Duration = Duration::from_secs(60);
-const THAW_ATTEMPTS: usize = 3;
-/// For a frozen guest that is too slow to answer. The snapshot's command waits for this and one more attempt.
-const SLOW_THAW_PATIENCE: Duration = Duration::from_secs(120);
-const SLOW_THAW_PAUSE: Duration = Duration::from_secs(1);
 /// `qm` says so when the agent has not answered a ping within 3 s.
 const QM_NO_AGENT: &str = "QEMU guest agent is not running";
+const QM_NOT_CONFIGURED: &str = "No QEMU guest agent configured";
 
 #[derive(Subcommand)]
 pub enum GuestCommand {
@@ -79,7 +76,7 @@ impl Refusal {
             ("failed to get domain", Self::NotRunning),
             ("agent is not connected", Self::NoAgent),
             ("agent is not configured", Self::NoAgent),
-            ("No QEMU guest agent configured", Self::NoAgent),
+            (QM_NOT_CONFIGURED, Self::NoAgent),
             (QM_NO_AGENT, Self::NoAgent),
             // After "VM 100". The configuration is on another host when a VM is migrating here.
             (" is not running", Self::NotRunning),
@@ -107,11 +104,7 @@ pub fn run(command: &GuestCommand) -> Outcome {
     weft_admin::single_thread_runtime()?.block_on(async {
         match command {
             GuestCommand::Freeze => freeze().await,
-            // Whoever has the lock is alive, and thaws.
-            GuestCommand::Thaw => match State::lock(Duration::from_secs(2)).await? {
-                Some(mut state) => state.thaw(&[]).await.map(drop),
-                None => Ok(()),
-            },
+            GuestCommand::Thaw => state::thaw_abandoned().await,
         }
     })
 }
@@ -125,10 +118,7 @@ async fn freeze() -> Outcome {
     let wait = move || ended.send(std::io::copy(&mut std::io::stdin(), &mut std::io::sink()));
     std::thread::Builder::new().spawn(wait).doing("start a thread")?;
     let (targets, mut failures) = targets_of(images).await?;
-    let busy = || Failure::failed("another freeze on this host does not end: see `ps -C weft`");
-    let mut state = State::lock(2 * MOST_FROZEN).await?.ok_or_else(busy)?;
-    // A guest that has stopped since cannot be thawed, and must not block the others for ever.
-    let _ = state.thaw(&[]).await;
+    let mut state = State::take().await?;
     let mut interrupt = Interrupt::new()?;
     state.write(&targets)?;
     let limit = tokio::time::sleep(MOST_FROZEN);
@@ -136,8 +126,10 @@ async fn freeze() -> Outcome {
     let (mut own, mut awaited, mut foreign, mut counted) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for (target, (outcome, refusal)) in targets.into_iter().zip(frozen) {
         match (refusal, outcome) {
+            (Some(Refusal::Disabled), _) if state.is_stuck(&target) => own.push(target),
             (Some(Refusal::Disabled), Err(why)) => foreign.push((target, why)),
             (Some(Refusal::NotRunning), _) => tell(&format!("{SKIPPED}{target} is paused or has stopped")),
+            (Some(Refusal::NoAgent), Err(why)) if why.to_string().contains(QM_NOT_CONFIGURED) => failures.push(why),
             (Some(Refusal::NoAgent), _) if target.age().is_some_and(|age| age < BOOTS_WITHIN) => {
                 tell(&format!("{SKIPPED}{target} has just started, and no guest agent answers in it"));
             }
@@ -146,6 +138,9 @@ async fn freeze() -> Outcome {
                 // An agent that has not answered at all may hang for good, and would delay every snapshot of this host.
                 if !outcome.as_ref().is_err_and(|why| why.to_string().contains("agent is not responding")) {
                     awaited.push(target.clone());
+                }
+                if matches!(outcome, Ok(Some(0))) {
+                    tell(&format!("{SKIPPED}the agent of {target} has frozen no file system"));
                 }
                 counted.extend(matches!(outcome, Ok(Some(1..))).then(|| target.clone()));
                 failures.extend(outcome.err());
@@ -160,7 +155,7 @@ async fn freeze() -> Outcome {
         _ = interrupt.told() => failures.push(Failure::failed("the guests were thawed early, by a signal")),
         () = limit => failures.push(Failure::failed(format!("the guests were thawed after {} s", MOST_FROZEN.as_secs()))),
     }
-    match state.thaw(&awaited).await {
+    match state.thaw(own, &awaited).await {
         Ok(unfrozen) => failures.extend(unfrozen.iter().filter(|target| counted.contains(target)).map(|target| {
             Failure::failed(format!(
                 "{target} was no longer frozen at the end: another program thawed it, or it rebooted"
@@ -292,61 +287,4 @@ async fn call(program: &Path, words: &[impl AsRef<OsStr>], lock: Option<&File>) 
     }
     let said = String::from_utf8_lossy(&output.stderr).split_whitespace().take(60).collect::<Vec<_>>().join(" ");
     Err(Failure::failed(format!("could not {doing} ({}): {said}", output.status)))
-}
-
-/// Names the targets that may be frozen. It is locked while this process may freeze or thaw.
-struct State {
-    file: File,
-}
-
-impl State {
-    async fn lock(patience: Duration) -> Outcome<Option<Self>> {
-        let path = PathBuf::from(std::env::var_os("WEFT_FREEZE_STATE").unwrap_or_else(|| "/run/weft-frozen".into()));
-        let opened = fs::OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
-        let (file, began) = (opened.doing(format!("open {}", path.display()))?, Instant::now());
-        while flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
-            if began.elapsed() >= patience {
-                return Ok(None);
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        Ok(Some(Self { file }))
-    }
-
-    fn write(&self, targets: &[Target]) -> Outcome {
-        let text = serde_json::to_vec(targets).doing("note the frozen guests")?;
-        self.file.set_len(0).and_then(|()| self.file.write_all_at(&text, 0)).doing("note the frozen guests")
-    }
-
-    /// Also those whose freeze has failed: it may have taken effect. What cannot be thawed stays noted.
-    /// The attempts go on for minutes while one of `awaited` is only slow. Returns those in which nothing was frozen.
-    async fn thaw(&mut self, awaited: &[Target]) -> Outcome<Vec<Target>> {
-        let mut text = Vec::new();
-        self.file.rewind().and_then(|()| self.file.read_to_end(&mut text)).doing("read the frozen guests")?;
-        let (mut targets, mut last): (Vec<Target>, Outcome) =
-            (serde_json::from_slice(&text).unwrap_or_default(), Ok(()));
-        let (began, mut attempts, mut is_slow) = (Instant::now(), 0, false);
-        let mut unfrozen = Vec::new();
-        while attempts < THAW_ATTEMPTS || is_slow && began.elapsed() < SLOW_THAW_PATIENCE {
-            if attempts >= THAW_ATTEMPTS {
-                tokio::time::sleep(SLOW_THAW_PAUSE).await;
-            }
-            attempts += 1;
-            let outcomes = join_all(targets.iter().map(|target| target.order("thaw", None))).await;
-            let found_thawed = targets.iter().zip(&outcomes).filter(|(_, outcome)| matches!(outcome, Ok(Some(0))));
-            unfrozen.extend(found_thawed.map(|(target, _)| target.clone()));
-            let outcomes = outcomes.into_iter().map(|outcome| outcome.map(drop));
-            let (left, failures): (Vec<_>, Vec<_>) =
-                targets.into_iter().zip(outcomes).filter(|(_, outcome)| outcome.is_err()).unzip();
-            is_slow = left
-                .iter()
-                .zip(&failures)
-                .any(|(target, outcome)| awaited.contains(target) && outcome.as_ref().is_err_and(is_timeout));
-            (targets, last) = (left, failures.into_iter().collect());
-        }
-        self.write(&targets)?;
-        last.map(|()| unfrozen).map_err(|why| {
-            Failure::failed(format!("{why}; a guest may still be frozen, so type `weft guest thaw` on that host"))
-        })
-    }
 }

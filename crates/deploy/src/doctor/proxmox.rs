@@ -36,8 +36,9 @@ fn mount(mount: &ProxmoxMount) -> (Grade, String) {
     }
     if !mount.has_guest_locks {
         let what = format!(
-            "Weft does not see the guests at {place}, and guards none of their images: remove `no_guest_locks` from /etc/fstab, and run \
-             `weft mount --take-over VOLUME {place}` with the mount's other options"
+            "Weft does not see the guests at {place}, and guards none of their images: run `weft mount --take-over {volume} {place}` \
+             with the mount's other options, and remove `no_guest_locks` from /etc/fstab if it is there",
+            volume = shell_word(mount.volume.as_bytes())
         );
         return (Grade::Failed, what);
     }
@@ -60,7 +61,13 @@ mod tests {
     #[test]
     fn a_mount_that_hides_its_guests_or_is_fenced_fails() {
         let judged = |has_guest_locks, is_fenced| {
-            mount(&ProxmoxMount { mount_point: "/mnt/v m".into(), has_guest_locks, is_fenced, vms: vec![VmId(100)] })
+            mount(&ProxmoxMount {
+                volume: "vms".to_owned(),
+                mount_point: "/mnt/v m".into(),
+                has_guest_locks,
+                is_fenced,
+                vms: vec![VmId(100)],
+            })
         };
         assert_eq!([judged(true, false).0, judged(false, false).0], [Grade::Ok, Grade::Failed]);
         let (grade, what) = judged(true, true);

@@ -160,8 +160,12 @@ fn whatever_is_killed_the_guest_is_thawed(host: &Hypervisor) {
     let (mut taking, holder) = host.hang_in_freeze("both");
     taking.kill().and_then(|()| taking.wait()).unwrap();
     kill_process(holder, Signal::KILL).unwrap();
+    // The freeze that still hangs holds no thaw back, and another thaw follows its end.
+    let mut thawing = host.types("guest thaw").spawn().unwrap();
+    let thaws = || fs::read_to_string(host.here.join("calls")).unwrap().matches("domfsthaw").count();
+    wait_until("the first thaw", HEAL_PATIENCE, || thaws() == 1);
     fs::remove_file(host.here.join("slow")).unwrap();
-    let _ = run(&mut host.types("guest thaw"));
+    assert!(thawing.wait().unwrap().success() && thaws() == 2);
     host.await_thaw();
 }
 

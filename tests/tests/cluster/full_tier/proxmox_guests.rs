@@ -8,7 +8,7 @@ use weft_tests::cluster::{Cluster, HEAL_PATIENCE, wait_until};
 use weft_tests::guest::qmp::Qmp;
 use weft_tests::guest::shell::Shell;
 use weft_tests::host::Host;
-use weft_tests::program::{end, output, run, said};
+use weft_tests::program::{end, output, run, said, weft_binary};
 use weft_tests::snapshots::Typist;
 
 /// The mounts of other tests must not live on in this namespace.
@@ -122,6 +122,17 @@ fn a_guest_of_proxmox_is_frozen_through_qm_and_its_state_is_recorded_truly() {
     assert!(!proxmox.freezes("foreign", "frozen", "took snapshot").contains("thaw"));
     assert!(proxmox.agent("status").contains("frozen"));
     proxmox.agent("thaw");
+
+    // A thaw that has failed is not forgotten over the snapshot of another path.
+    let fails = cluster.files().join("qemu-server/thaws-fail");
+    fs::write(&fails, "").unwrap();
+    proxmox.freezes("stuck", "not_frozen", "may still be frozen");
+    let mut other = Command::new("sh");
+    other.args(["-c", r#"echo '{"images":[]}' | "$0" guest freeze"#]).arg(weft_binary());
+    assert!(proxmox.inside(&other).status.success() && proxmox.agent("status").contains("frozen"));
+    fs::remove_file(fails).unwrap();
+    proxmox.types("guest thaw");
+    assert!(proxmox.agent("status").contains("thawed"));
 
     let container = host.mount().join("subvol.raw");
     fs::write(&container, vec![0; 1 << 20]).unwrap();
