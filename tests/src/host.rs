@@ -102,7 +102,7 @@ impl Host {
         self.serve(cluster, &["-o", options, "--take-over"], "programs waited");
     }
 
-    #[expect(clippy::zombie_processes, reason = "the test's guard ends it")]
+    /// The test's guard ends the process.
     fn serve(&mut self, cluster: &Cluster, words: &[&str], says_when_ready: &str) {
         let log = self.mount.with_extension("log");
         let ready = || std::fs::read_to_string(&log).unwrap_or_default().matches(says_when_ready).count();

@@ -49,12 +49,14 @@ impl Openers {
     /// A program that uses locks needs no mark, and would take its own for another guest's. QEMU tests through one handle what it has opened
     /// for writing through another, so all handles of the process count. Returns the handles whose role has changed.
     pub fn locks_used(&mut self, handle: u64, process: Option<ProcessId>, lock_use: LockUse) -> Vec<u64> {
-        let is_its_own = |number: &u64, role: &mut Role| match *role {
+        let is_its_own = |number: &u64, role: &Role| match *role {
             Role::Guest(_) if planted(Mutant::AnyLockUnmarks) => true,
             Role::Guest(opener) => *number == handle || opener.is_some() && opener == process,
             Role::Excludes => false,
         };
-        let mut changed: Vec<u64> = self.0.extract_if(.., is_its_own).map(|(number, _)| number).collect();
+        let own = self.0.iter().filter(|(number, role)| is_its_own(number, role));
+        let mut changed: Vec<u64> = own.map(|(number, _)| *number).collect();
+        self.0.retain(|number, _| !changed.contains(number));
         if lock_use == LockUse::AgainstMark && self.0.insert(handle, Role::Excludes).is_none() {
             changed.push(handle);
         }
