@@ -398,6 +398,10 @@ impl Connection {
         &self.0.channels[channel.index()]
     }
 
+    pub(crate) fn has_pending_calls(&self) -> bool {
+        !self.0.pending.borrow().is_empty()
+    }
+
     pub(crate) fn is_overloaded(&self) -> bool {
         self.is_open()
             && (self.0.serving.get() >= MAX_REQUESTS_PER_CONNECTION || self.queued_bytes() >= MAX_QUEUED_REPLY_BYTES)

@@ -1,5 +1,7 @@
 //! Keeps one connection to one peer up: dials, dials again with a bounded pause, and fails calls fast meanwhile.
 
+mod replacement;
+
 use crate::connection::{Connection, Handler};
 use crate::error::{CallError, CloseReason, ConnectError, SendError};
 use crate::identity::PeerRole;
@@ -40,6 +42,10 @@ struct Shared {
     /// Cuts the pause before the next attempt short.
     hurry: Notify,
     stopped: Cell<bool>,
+    replace: Notify,
+    lifetime: Cell<Option<Duration>>,
+    /// `None` for a lane that is not QUIC.
+    target: Option<(Endpoint, SocketAddr)>,
 }
 
 /// The handle of a kept connection. Dropping the last one closes it.
@@ -75,7 +81,7 @@ impl PeerHandle {
     #[must_use]
     pub fn dial(endpoint: &Endpoint, target: DialTarget, handler: Rc<dyn Handler>) -> Self {
         let endpoint = endpoint.clone();
-        Self::dial_with(move || {
+        Self::keep(Some((endpoint.clone(), target.address)), move || {
             let (endpoint, target, handler) = (endpoint.clone(), target.clone(), Rc::clone(&handler));
             Box::pin(async move {
                 let hello = target.hello.get();
@@ -89,12 +95,22 @@ impl PeerHandle {
     pub fn dial_with(
         dial: impl Fn() -> Pin<Box<dyn Future<Output = Result<Connection, ConnectError>>>> + 'static,
     ) -> Self {
+        Self::keep(None, dial)
+    }
+
+    fn keep(
+        target: Option<(Endpoint, SocketAddr)>,
+        dial: impl Fn() -> Pin<Box<dyn Future<Output = Result<Connection, ConnectError>>>> + 'static,
+    ) -> Self {
         let shared = Rc::new(Shared {
             connection: RefCell::default(),
             state: RefCell::new(PeerState::Connecting),
             changed: Notify::new(),
             hurry: Notify::new(),
             stopped: Cell::new(false),
+            replace: Notify::new(),
+            lifetime: Cell::new(None),
+            target,
         });
         let task = tokio::task::spawn_local(keep_up(Rc::clone(&shared), Box::new(dial)));
         Self(Rc::new(Owner { shared, task: task.abort_handle() }))
@@ -132,6 +148,16 @@ impl PeerHandle {
     /// Dials now instead of after the pause; for news that the peer is back.
     pub fn hurry(&self) {
         self.0.shared.hurry.notify_one();
+    }
+
+    /// Makes a new connection, and uses the current one until that is up.
+    pub fn replace(&self) {
+        self.0.shared.replace.notify_one();
+    }
+
+    /// Does so with each connection that is made from now on, when it is half this old to this old.
+    pub fn replace_every(&self, lifetime: Duration) {
+        self.0.shared.lifetime.set(Some(lifetime));
     }
 
     /// Ends the current connection, for news that the peer's process is gone, and dials anew.
@@ -189,15 +215,23 @@ impl PeerHandle {
 }
 
 async fn keep_up(shared: Rc<Shared>, dial: Box<Dial>) {
-    let mut pause = RECONNECT_PAUSE_MIN;
+    let (mut pause, mut replacement) = (RECONNECT_PAUSE_MIN, replacement::Replacement::new());
     while !shared.stopped.get() {
         let mut crowded = false;
         match dial().await {
-            Ok(connection) => {
+            Ok(mut connection) => {
                 pause = RECONNECT_PAUSE_MIN;
                 *shared.connection.borrow_mut() = Some(connection.clone());
                 shared.set_state(PeerState::Up);
-                let reason = connection.closed().await;
+                let reason = loop {
+                    let next = tokio::select! {
+                        biased;
+                        next = replacement.of(&connection, &shared, &*dial) => next,
+                        reason = connection.closed() => break reason,
+                    };
+                    *shared.connection.borrow_mut() = Some(next.clone());
+                    tokio::task::spawn_local(replacement::retire(std::mem::replace(&mut connection, next)));
+                };
                 *shared.connection.borrow_mut() = None;
                 shared.set_state(PeerState::Down(reason.to_string()));
             }

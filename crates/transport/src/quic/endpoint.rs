@@ -136,6 +136,11 @@ impl Endpoint {
         self.inner.local_addr()
     }
 
+    /// Whether a connection that QUIC carries might get TCP if it were made again.
+    pub(crate) async fn reaches_tcp_port(&self, peer: SocketAddr) -> bool {
+        self.config.tcp != Tcp::Never && self.dialing.is_reached(peer).await
+    }
+
     fn towards(&self, peer: SocketAddr) -> (Path, Rc<Papers>) {
         (Path::to(peer, self.local_ip, self.config.mtu), Rc::clone(&self.papers.borrow()))
     }

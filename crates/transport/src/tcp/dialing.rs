@@ -79,13 +79,20 @@ impl Dialing {
         Ok(streams.into())
     }
 
+    pub(crate) async fn is_reached(&self, peer: SocketAddr) -> bool {
+        self.would_try(peer) && self.connect_within(peer, SETUP_TIMEOUT).await.is_ok()
+    }
+
     async fn connect(&self, quic: &QuicLane) -> io::Result<TcpStream> {
-        let peer = quic.connection.remote_address();
+        self.connect_within(quic.connection.remote_address(), ANSWER_PATIENCE + 2 * quic.connection.rtt()).await
+    }
+
+    async fn connect_within(&self, peer: SocketAddr, patience: Duration) -> io::Result<TcpStream> {
         let socket = if peer.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         if !self.from.is_unspecified() {
             socket.bind(SocketAddr::new(self.from, 0))?;
         }
-        timeout(ANSWER_PATIENCE + 2 * quic.connection.rtt(), socket.connect(peer)).await?
+        timeout(patience, socket.connect(peer)).await?
     }
 }
 

@@ -3,9 +3,10 @@
 use super::quic::cuttable_path;
 use super::rig::{CLUSTER, SECOND, Server, client, client_hello, echo, endpoint_with, node, node_hello, run, until};
 use crate::connection::{Connection, NoService};
+use crate::dialer::DialTarget;
 use crate::error::CloseReason;
 use crate::mutants::{Mutant, plant};
-use crate::{Authority, Endpoint, Tcp};
+use crate::{Authority, Endpoint, PeerHandle, Tcp};
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -109,6 +110,32 @@ fn quic_carries_the_streams_where_tcp_is_refused() {
         let node = Node::start(SERVE);
         let (path, _) = cuttable_path(node.address).await;
         assert!(!is_tcp(&dial(&node.client(Tcp::Dial), path).await));
+    });
+}
+
+#[test]
+fn a_kept_connection_returns_to_tcp_and_is_replaced_without_a_failed_call() {
+    run(async {
+        let node = Node::start(SERVE);
+        let (path, _) = cuttable_path(node.address).await;
+        let target = DialTarget { address: path, expect: None, hello: Rc::new(Cell::new(client_hello())) };
+        let kept = PeerHandle::dial(&node.client(Tcp::Dial), target, Rc::new(NoService));
+        assert!(!is_tcp(&kept.wait_up(60 * SECOND).await.unwrap()));
+        let calls_until = async |is_done: &dyn Fn(&Connection) -> bool| {
+            let calls = async {
+                while let connection = kept.connection().expect("there is no connection for a moment")
+                    && !is_done(&connection)
+                {
+                    assert_eq!(echo(&connection, 1, vec![7; 9]).await.0, 2);
+                }
+            };
+            tokio::time::timeout(60 * SECOND, calls).await.unwrap();
+        };
+        let _hop = Hop::start(path, node.address, u64::MAX).await;
+        calls_until(&is_tcp).await;
+        let former = kept.connection().unwrap();
+        kept.replace();
+        calls_until(&|_| !former.is_open()).await;
     });
 }
 

@@ -13,6 +13,7 @@ use weft_proto::frame::Service;
 use weft_transport::{Channel, Connection, PeerHandle};
 use weft_types::{BootTime, FeatureLevel};
 
+const REPLACED_WITHIN_HOURS: u32 = 60 * 24;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Every so many probes fills packets of the largest size: a wrong MTU on a switch lets only small ones through.
 const LARGE_PROBE_EVERY: u32 = 10;
@@ -47,12 +48,19 @@ pub(crate) struct Route {
 /// Makes a connection on a network, whose handler looks up in the findings whether to greet.
 pub(crate) type Dial<'d> = &'d dyn Fn(Network, SocketAddr, &Rc<Findings>) -> Option<PeerHandle>;
 
+/// A connection shows the keys that both ends had when it was made, and is closed when one of them ends: five months after its renewal.
+fn renewed(handle: PeerHandle) -> PeerHandle {
+    handle.replace_every(weft_clock::key_hour() * REPLACED_WITHIN_HOURS);
+    handle
+}
+
 impl Route {
     /// `stored` is the peer's address on the replication network until the peer answers a probe.
     pub(crate) fn new(address: SocketAddr, stored: Option<IpAddr>, dial: Dial<'_>) -> Option<Self> {
         let findings = Rc::new(Findings::default());
         findings.address.set(stored.map(|ip| SocketAddr::new(ip, address.port())));
-        Some(Self { address, client: dial(Network::Client, address, &findings)?, replication: None, findings })
+        let client = renewed(dial(Network::Client, address, &findings)?);
+        Some(Self { address, client, replication: None, findings })
     }
 
     fn handle(&self, network: Network) -> Option<&PeerHandle> {
@@ -72,8 +80,8 @@ impl Route {
     pub(crate) fn look(&mut self, now: BootTime, dial: Dial<'_>) -> Option<(Network, Option<Connection>)> {
         let address = self.findings.address.get();
         if address != self.replication.as_ref().map(|(known, _)| *known) {
-            self.replication =
-                address.and_then(|address| Some((address, dial(Network::Replication, address, &self.findings)?)));
+            self.replication = address
+                .and_then(|address| Some((address, renewed(dial(Network::Replication, address, &self.findings)?))));
         }
         let switch = self.findings.choice.borrow_mut().look(now);
         Network::BOTH.into_iter().for_each(|network| self.probe(network));

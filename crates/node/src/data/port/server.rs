@@ -201,12 +201,10 @@ impl Server {
         }
         let (index, count) = (facts.index, facts.count);
         self.node.link_opened(peer, facts, link);
-        if self.second.is_some() {
-            // What is still on its way over the other network must not arrive among the newer messages.
-            let after = self.node.links();
-            let replaced = before.iter().filter(|link| !after.contains(link));
-            replaced.for_each(|link| link.connection.close("another connection carries the replication"));
-        }
+        // What is still on its way over the former connection must not arrive among the newer messages.
+        let after = self.node.links();
+        let replaced = before.iter().filter(|link| !after.contains(link));
+        replaced.for_each(|link| link.connection.close("another connection carries the replication"));
         if index == ShardIndex::FIRST && self.dialers.borrow_mut().counts.insert(peer, count).unwrap_or(1) != count {
             self.connect_peers();
         }
@@ -342,7 +340,7 @@ impl Handler for Server {
     }
 
     fn on_message(&self, connection: &Connection, message: Message) {
-        if self.second.is_some() && !connection.is_open() {
+        if !connection.is_open() {
             return;
         }
         if !self.node.doors(|doors| doors.trusts(connection.issuer())) {

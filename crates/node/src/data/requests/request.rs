@@ -5,7 +5,7 @@ use bytes::Bytes;
 use std::time::Instant;
 use weft_proto::data::{AgainChange, AgainRequest, DataRequest};
 use weft_types::fair_queue::Load;
-use weft_types::limits::{MAX_IO_BYTES, MAX_LAYERS};
+use weft_types::limits::{MAX_IO_BYTES, MAX_LAYERS_WHILE_FLATTENED};
 use weft_types::{BootTime, PgId, SessionId, SessionOwner};
 
 /// The session that nodes read under when they repair. The metadata group never gives it to a client.
@@ -108,9 +108,11 @@ impl<R> Request<R> {
             }
             DataRequest::CompressedWrite { .. } => false,
             DataRequest::Scrub(_) => self.payload.is_empty() && from_node,
-            DataRequest::ListChunks(r) => self.payload.is_empty() && r.lineage.0.len() <= MAX_LAYERS,
+            DataRequest::ListChunks(r) => self.payload.is_empty() && r.lineage.0.len() <= MAX_LAYERS_WHILE_FLATTENED,
             // The layers of two files.
-            DataRequest::Survey(r) => self.payload.is_empty() && r.layers.0.len() <= 2 * (MAX_LAYERS + 1),
+            DataRequest::Survey(r) => {
+                self.payload.is_empty() && r.layers.0.len() <= 2 * (MAX_LAYERS_WHILE_FLATTENED + 1)
+            }
             _ => self.payload.is_empty(),
         }
     }
@@ -135,9 +137,9 @@ fn has_proper_lineage(body: &DataRequest) -> bool {
         DataRequest::Read(r) if r.session != REPAIR_SESSION => r.chunk,
         DataRequest::Table(r) => r.chunk,
         DataRequest::Presence { chunk, .. } => *chunk,
-        DataRequest::ObjectExtent { .. } => return layers <= MAX_LAYERS,
+        DataRequest::ObjectExtent { .. } => return layers <= MAX_LAYERS_WHILE_FLATTENED,
         DataRequest::Copy(r) if r.chunk.object.is_upper() || r.source.chunk.object.is_upper() => return false,
         _ => return layers == 0,
     };
-    layers <= MAX_LAYERS && chunk.object.is_upper() == (layers > 0)
+    layers <= MAX_LAYERS_WHILE_FLATTENED && chunk.object.is_upper() == (layers > 0)
 }
