@@ -47,6 +47,9 @@ pub struct Backup {
     /// The machines that have its schedule. `None` is unknown: a run of an earlier release drops the field.
     #[serde(default)]
     pub hosts: Option<BTreeSet<String>>,
+    /// Within which time its schedule reads all backups back. `None` is never, or unknown as with `hosts`.
+    #[serde(default)]
+    pub verify_every: Option<Interval>,
 }
 
 /// How far a schedule has got with reading its backups back.
@@ -92,9 +95,9 @@ impl Backup {
     /// # Errors
     /// When the cluster does not answer.
     pub async fn of(volume: &Volume, repository: &str, path: &TreePath) -> Result<Self> {
-        let mut all = Self::all(volume).await?.into_iter();
-        let new = || Self { path: path.clone(), repository: repository.to_owned(), ..Self::default() };
-        Ok(all.find(|one| one.repository == repository && one.path == *path).unwrap_or_else(new))
+        let new = Self { path: path.clone(), repository: repository.to_owned(), ..Self::default() };
+        let stored = settings::find_tag::<Self>(volume, &new.tag()).await?;
+        Ok(stored.filter(|one| one.repository == repository && one.path == *path).unwrap_or(new))
     }
 
     /// # Errors
@@ -163,7 +166,15 @@ impl Backup {
     /// # Errors
     /// When the cluster does not answer.
     pub async fn status(&self, volume: &Volume) -> Result<Status> {
-        Ok(self.status_in(&Stored { root: settings::of_root(volume).await?, snapshots: Vec::new() }, Timestamp::now()))
+        Ok(self.status_in(
+            &Stored { root: settings::state_of(volume, self).await?, snapshots: Vec::new() },
+            Timestamp::now(),
+        ))
+    }
+
+    /// Tells health that backups of the volume are being made, for as long as `work` takes.
+    pub async fn while_running<T>(volume: &Volume, work: impl Future<Output = T>) -> T {
+        settings::while_busy::<Self, T>(&[volume], work).await
     }
 
     /// Keeps how a scheduled run went, and tells the events when trouble begins or ends.

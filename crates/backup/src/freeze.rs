@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use weft_volume::{Snapshot, SnapshotId, Volume};
 
 /// How long a due snapshot waits for a machine that can freeze: a tick of its timer, and the other snapshots of that run.
-const LEFT_TO_OTHERS_SECONDS: u64 = 300;
+pub(crate) const LEFT_TO_OTHERS_SECONDS: u64 = 300;
 
 /// The state of the guests when a snapshot was taken with `--freeze`. Volumes and repositories store the position of a variant.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
@@ -93,27 +93,33 @@ pub(crate) async fn leaves_to_others(
     (timing, now): (Timing<'_>, Timestamp),
 ) -> Result<bool> {
     let Some(guests) = guests.filter(|guests| !guests.can_freeze()) else { return Ok(false) };
-    let leaves = timing.can_wait(settings::since_seconds_in(&settings::of_root(volume).await?, setting), now);
+    let leaves = timing.can_wait(settings::since_seconds_in(&settings::state_of(volume, setting).await?, setting), now);
     if leaves {
         guests.say_left_to_others(setting.path());
     }
     Ok(leaves)
 }
 
-/// A snapshot without a freeze is better than none. So a failed freeze is only kept as the setting's trouble, until the next snapshot.
+/// A snapshot without a freeze, or without one of its files, is better than none. So either is only kept as the setting's trouble,
+/// until the next snapshot.
 pub(crate) async fn take(
     volume: &Volume,
     setting: &impl Setting,
     name: &str,
     guests: Option<&impl Guests>,
 ) -> Result<Snapshot> {
+    let path = setting.path();
+    let begin = snapshots::begin_what_can_be(volume, path, name);
     let (snapshot, failure) = match guests {
         Some(guests) => {
-            take_frozen(volume, setting.path(), name, guests).await.map(|(taken, freeze)| (taken, freeze.failure))?
+            with_frozen(volume, path, begin, guests).await.map(|(taken, freeze)| (taken, freeze.failure))?
         }
-        None => (snapshots::take(volume, setting.path(), name).await?, None),
+        None => (snapshots::finish(volume, path, begin.await?).await?, None),
     };
-    let trouble = failure.map(|why| format!("its last snapshot is only crash-consistent: {why}"));
+    let lack = snapshots::left_out(volume, &snapshot).await?.map(|files| {
+        format!("its last snapshot lacks {files}, with too many layers: run `weft image flatten` on each")
+    });
+    let trouble = lack.or(failure.map(|why| format!("its last snapshot is only crash-consistent: {why}")));
     settings::note_freeze(volume, setting, trouble.as_deref()).await?;
     Ok(snapshot)
 }
@@ -128,7 +134,16 @@ pub async fn take_frozen(
     name: &str,
     guests: &impl Guests,
 ) -> Result<(Snapshot, Freeze)> {
-    let (taken, freeze) = guests.frozen(volume, path, snapshots::begin(volume, path, name)).await;
+    with_frozen(volume, path, snapshots::begin(volume, path, name), guests).await
+}
+
+async fn with_frozen(
+    volume: &Volume,
+    path: &TreePath,
+    begin: impl Future<Output = Result<weft_volume::Sealed>>,
+    guests: &impl Guests,
+) -> Result<(Snapshot, Freeze)> {
+    let (taken, freeze) = guests.frozen(volume, path, begin).await;
     let snapshot = snapshots::finish(volume, path, taken?).await?;
     // Two hosts that record at once may drop an entry, and that snapshot then claims nothing.
     let (existing, before) = (snapshots::list(volume).await?, GuestStates::read(volume).await?);

@@ -7,6 +7,7 @@
 mod arrival;
 pub mod backups;
 mod error;
+pub mod flatten;
 pub mod freeze;
 mod image_header;
 pub mod links;

@@ -207,7 +207,25 @@ impl Replication {
     /// # Errors
     /// When the cluster does not answer.
     pub async fn status(&self, volume: &Volume, now: Timestamp) -> Result<Status> {
-        Ok(self.status_in(&Stored::read(volume).await?, now))
+        Ok(self.status_in(&self.stored(volume).await?, now))
+    }
+
+    /// What it is judged by. A replication that has begun with a snapshot from a disk is known only by the mark on that.
+    async fn stored(&self, volume: &Volume) -> Result<Stored> {
+        let series = match self.role {
+            Role::Sends(_) => Site::of(volume).await?.series(&self.path),
+            Role::Receives | Role::Promoted => self.peer.series(&self.path),
+        };
+        let mut snapshots = series.list(volume).await?;
+        if self.role == Role::Promoted || self.newest_in(&snapshots).is_none() {
+            snapshots = snapshots::list(volume).await?;
+        }
+        Ok(Stored { root: settings::state_of(volume, self).await?, snapshots })
+    }
+
+    /// Tells health on both sides that a transfer is at work, for as long as `work` takes.
+    pub async fn while_running<T>(link: Link<'_>, work: impl Future<Output = T>) -> T {
+        settings::while_busy::<Self, T>(&[link.here, link.there], work).await
     }
 
     /// Keeps how a run went, and tells the events when trouble begins or ends.
@@ -215,7 +233,7 @@ impl Replication {
     /// # Errors
     /// When the cluster does not answer.
     pub async fn report(&self, volume: &Volume, now: Timestamp, failure: Option<&str>) -> Result {
-        let status = self.judge(&Stored::read(volume).await?, now, failure);
+        let status = self.judge(&self.stored(volume).await?, now, failure);
         settings::report(volume, self, status.trouble.as_deref()).await
     }
 

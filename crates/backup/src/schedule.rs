@@ -74,7 +74,9 @@ impl Schedule {
     /// # Errors
     /// When the cluster does not answer.
     pub async fn status(&self, volume: &Volume) -> Result<Status> {
-        Ok(self.status_in(&Stored::read(volume).await?, Timestamp::now()))
+        let stored =
+            Stored { root: settings::state_of(volume, self).await?, snapshots: self.series().list(volume).await? };
+        Ok(self.status_in(&stored, Timestamp::now()))
     }
 
     /// Takes the snapshot of this interval unless it is there, and deletes those that are not to stay.
@@ -100,7 +102,8 @@ impl Schedule {
         now: Timestamp,
         guests: &impl Guests,
     ) -> Result<Option<String>> {
-        let (existing, series) = (snapshots::list(volume).await?, self.series());
+        let series = self.series();
+        let existing = series.list(volume).await?;
         if existing.iter().any(|snapshot| snapshot.name == name) {
             return Ok(None);
         }

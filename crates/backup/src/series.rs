@@ -1,6 +1,6 @@
 //! The snapshots that one schedule or one direction of a replication makes. Their names say whose they are, and of which moment.
 
-use crate::error::Result;
+use crate::error::{Result, While};
 use crate::path::TreePath;
 use crate::retention::Retention;
 use crate::snapshots;
@@ -40,6 +40,11 @@ impl Series {
         format!("{}-{}", self.prefix, moment.strftime(MOMENT_FORMAT))
     }
 
+    /// Its snapshots, and perhaps some with similar names.
+    pub async fn list(&self, volume: &Volume) -> Result<Vec<Snapshot>> {
+        volume.snapshots_named(&format!("{}-", self.prefix)).await.doing("list the snapshots")
+    }
+
     /// `None` for a snapshot of somebody else.
     pub fn moment_of(&self, snapshot: &Snapshot) -> Option<Timestamp> {
         self.moment_in(&snapshot.name).filter(|_| TreePath::of(snapshot) == self.path)
@@ -59,10 +64,20 @@ impl Series {
         at: Option<&TimeOfDay>,
         now: Timestamp,
     ) -> Result<Vec<String>> {
-        let all = snapshots::list(volume).await?;
+        let all = self.list(volume).await?;
         let own = all.iter().filter_map(|snapshot| Some((self.moment_of(snapshot)?, snapshot)));
-        let own: Vec<_> = own.filter(|(moment, _)| *moment <= now).collect();
-        let kept = keep.kept(&own.iter().map(|(moment, _)| *moment).collect(), at);
+        let mut own: Vec<_> = own.filter(|(moment, _)| *moment <= now).collect();
+        let mut kept = keep.kept(&own.iter().map(|(moment, _)| *moment).collect(), at);
+        if kept.len() < own.len() {
+            own.sort_by_key(|(moment, _)| *moment);
+            // Partial snapshots must not push out the last one that has every file.
+            for (moment, snapshot) in own.iter().rev() {
+                if snapshots::left_out(volume, snapshot).await?.is_none() {
+                    kept.insert(*moment);
+                    break;
+                }
+            }
+        }
         let mut deleted = Vec::new();
         for (moment, snapshot) in own {
             if !kept.contains(&moment) && snapshots::delete_if_free(volume, snapshot).await? {

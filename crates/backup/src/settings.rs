@@ -1,15 +1,18 @@
-//! Schedules and replications are kept in the cluster, as JSON in extended attributes of the volume's root. So every box sees them,
-//! and they go with their volume. Streams leave them out.
+//! Schedules, replications and backups are kept in the cluster as JSON, under names of extended attributes of the volume's root. So
+//! every box sees them, and they go with their volume. Streams leave them out.
 
 use crate::error::{Error, Result, While};
 use crate::path::TreePath;
+use futures_util::future::try_join_all;
 use jiff::Timestamp;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::time::Duration;
+use weft_proto::job_settings::PREFIX;
 use weft_types::{ErrorKind, EventKind};
 use weft_volume::{Volume, XattrMode, Xattrs};
 
-const PREFIX: &str = "trusted.weft.";
+const BUSY_EVERY: Duration = Duration::from_secs(30);
 const GUEST_STATES: &[u8] = b"trusted.weft.guest-states";
 const ROOT: &str = "";
 const READING: &str = "read the settings of the volume";
@@ -50,16 +53,64 @@ fn since_name<S: Setting>(setting: &S) -> Vec<u8> {
     format!("{PREFIX}since.{}.{}", S::KIND, setting.tag()).into_bytes()
 }
 
+/// When a run that takes long was last seen at work. One for each kind, because the runs of a machine wait for each other.
+fn busy_name<S: Setting>() -> Vec<u8> {
+    format!("{PREFIX}busy.{}", S::KIND).into_bytes()
+}
+
+fn seconds_in(root: &Xattrs, name: &[u8]) -> Option<i64> {
+    std::str::from_utf8(root.get(name)?).ok()?.parse().ok()
+}
+
 pub fn since_seconds_in(root: &Xattrs, setting: &impl Setting) -> Option<i64> {
-    std::str::from_utf8(root.get(&since_name(setting))?).ok()?.parse().ok()
+    seconds_in(root, &since_name(setting))
+}
+
+pub fn is_busy_in<S: Setting>(root: &Xattrs, now: Timestamp) -> bool {
+    seconds_in(root, &busy_name::<S>()).is_some_and(|at| at.abs_diff(now.as_second()) <= 4 * BUSY_EVERY.as_secs())
+}
+
+/// Shows in these volumes that a run is at work, so that health does not call late what it has yet to finish.
+pub async fn while_busy<S: Setting, T>(volumes: &[&Volume], work: impl Future<Output = T>) -> T {
+    let signs = async {
+        loop {
+            tokio::time::sleep(BUSY_EVERY).await;
+            let (name, now) = (busy_name::<S>(), Timestamp::now().as_second().to_string());
+            for volume in volumes {
+                if let Err(error) = volume.set_xattr(ROOT, &name, now.as_bytes(), XattrMode::CreateOrReplace).await {
+                    tracing::debug!(%error, "health may call this run late");
+                }
+            }
+        }
+    };
+    tokio::select! {
+        done = work => done,
+        never = signs => never,
+    }
+}
+
+async fn beginning_with(volume: &Volume, prefix: &str) -> Result<Xattrs> {
+    match volume.job_settings(prefix.as_bytes()).await {
+        Err(ErrorKind::NotSupported) => volume.xattrs(ROOT).await,
+        read => read,
+    }
+    .doing(READING)
 }
 
 pub async fn of_root(volume: &Volume) -> Result<Xattrs> {
-    volume.xattrs(ROOT).await.doing(READING)
+    beginning_with(volume, PREFIX).await
+}
+
+/// Only what the state of this setting is judged by.
+pub async fn state_of<S: Setting>(volume: &Volume, setting: &S) -> Result<Xattrs> {
+    let names = [since_name(setting), trouble_name(setting), unfrozen_name(setting), busy_name::<S>()];
+    let read = async |name: Vec<u8>| Ok(volume.xattr(ROOT, &name).await?.map(|value| (name, value)));
+    let values: std::result::Result<_, ErrorKind> = try_join_all(names.map(read)).await;
+    Ok(values.doing(READING)?.into_iter().flatten().collect())
 }
 
 pub async fn all<S: Setting>(volume: &Volume) -> Result<Vec<S>> {
-    all_in(&of_root(volume).await?)
+    all_in(&beginning_with(volume, &format!("{PREFIX}{}.", S::KIND)).await?)
 }
 
 pub fn all_in<S: Setting>(root: &Xattrs) -> Result<Vec<S>> {
@@ -76,7 +127,13 @@ pub fn all_in<S: Setting>(root: &Xattrs) -> Result<Vec<S>> {
 }
 
 pub async fn find<S: Setting>(volume: &Volume, path: &TreePath) -> Result<Option<S>> {
-    Ok(all::<S>(volume).await?.into_iter().find(|setting| setting.path() == path))
+    Ok(find_tag::<S>(volume, &path.tag()).await?.filter(|setting| setting.path() == path))
+}
+
+pub async fn find_tag<S: Setting>(volume: &Volume, tag: &str) -> Result<Option<S>> {
+    let name = format!("{PREFIX}{}.{tag}", S::KIND);
+    let value = volume.xattr(ROOT, name.as_bytes()).await.doing(READING)?;
+    value.map(|value| serde_json::from_slice(&value).map_err(|cause| Error::BadSetting { name, cause })).transpose()
 }
 
 pub async fn store(volume: &Volume, setting: &impl Setting) -> Result {
@@ -110,7 +167,7 @@ fn text_in(root: &Xattrs, name: &[u8]) -> Option<String> {
     root.get(name).map(|value| String::from_utf8_lossy(value).replace(char::is_control, " "))
 }
 
-/// What went wrong in the last run, or else with the freeze of the last snapshot.
+/// What went wrong in the last run, or else with the last snapshot: its freeze, or a file that it lacks.
 pub fn trouble_in(root: &Xattrs, setting: &impl Setting) -> Option<String> {
     text_in(root, &trouble_name(setting)).or_else(|| text_in(root, &unfrozen_name(setting)))
 }
@@ -123,7 +180,7 @@ pub async fn forget_trouble(volume: &Volume, setting: &impl Setting) -> Result {
 pub async fn note_freeze(volume: &Volume, setting: &impl Setting, trouble: Option<&str>) -> Result {
     let name = unfrozen_name(setting);
     match trouble {
-        _ if text_in(&of_root(volume).await?, &name).as_deref() == trouble => Ok(()),
+        _ if text_in(&state_of(volume, setting).await?, &name).as_deref() == trouble => Ok(()),
         Some(trouble) => {
             volume.set_xattr(ROOT, &name, trouble.as_bytes(), XattrMode::CreateOrReplace).await.doing(CHANGING)
         }
@@ -132,7 +189,7 @@ pub async fn note_freeze(volume: &Volume, setting: &impl Setting, trouble: Optio
 }
 
 pub async fn guest_states(volume: &Volume) -> Result<Vec<u8>> {
-    Ok(of_root(volume).await?.remove(GUEST_STATES).unwrap_or_default())
+    Ok(volume.xattr(ROOT, GUEST_STATES).await.doing(READING)?.unwrap_or_default())
 }
 
 pub async fn store_guest_states(volume: &Volume, entries: &[u8]) -> Result {
@@ -141,7 +198,7 @@ pub async fn store_guest_states(volume: &Volume, entries: &[u8]) -> Result {
 
 /// Keeps how a run went. Only a change between good and bad is an event, and of all boxes only the one tells it that made the change.
 pub async fn report<S: Setting>(volume: &Volume, setting: &S, now: Option<&str>) -> Result {
-    if text_in(&of_root(volume).await?, &trouble_name(setting)).as_deref() == now {
+    if text_in(&state_of(volume, setting).await?, &trouble_name(setting)).as_deref() == now {
         return Ok(());
     }
     let (name, subject) = (trouble_name(setting), format!("the {} of {}", S::KIND, setting.path()));

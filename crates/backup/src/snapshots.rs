@@ -4,6 +4,7 @@ use crate::error::{Error, Result, While};
 use crate::path::TreePath;
 use rustix::rand::{GetRandomFlags, getrandom};
 use std::path::Path;
+pub use weft_proto::snapshots::LEFT_OUT_ATTRIBUTE;
 use weft_types::ErrorKind;
 use weft_types::limits::MAX_SNAPSHOT_NAME_BYTES;
 use weft_volume::{NewSnapshot, Sealed, Snapshot, SnapshotId, Volume, VolumeSpace};
@@ -107,6 +108,47 @@ pub async fn begin(volume: &Volume, path: &TreePath, name: &str) -> Result<Seale
         Err(ErrorKind::Exists) => Err(Error::NameTaken(name.to_owned())),
         Err(ErrorKind::NotFound | ErrorKind::NotDirectory) => Err(Error::NoPath(path.clone())),
         taken => taken.doing(format!("take a snapshot of {path}")),
+    }
+}
+
+/// For runs that nobody watches: one file with too many layers must not cost all others their snapshot.
+pub(crate) async fn begin_what_can_be(volume: &Volume, path: &TreePath, name: &str) -> Result<Sealed> {
+    match begin(volume, path, name).await {
+        Err(refusal @ Error::Volume { cause: ErrorKind::Invalid(_), .. }) => {
+            let new = NewSnapshot { name: name.to_owned(), id: random_id()?, taken: None };
+            volume.begin_partial_snapshot(path, new).await.map_err(|_| refusal)
+        }
+        begun => begun,
+    }
+}
+
+/// The files that a snapshot lacks, for people.
+///
+/// # Errors
+/// When the cluster does not answer.
+pub async fn left_out(volume: &Volume, snapshot: &Snapshot) -> Result<Option<String>> {
+    let paths = match volume.xattr(TreePath::default().in_snapshot(snapshot), LEFT_OUT_ATTRIBUTE).await {
+        Err(ErrorKind::NotFound) => None,
+        read => read.doing("read the snapshot")?,
+    };
+    // A restore of one path brings the list of the whole backup along.
+    let top = TreePath::of(snapshot);
+    Ok(name_some(paths_left_out(&paths.unwrap_or_default()).filter(|path| path.is_within(&top))))
+}
+
+/// Decodes the value of [`LEFT_OUT_ATTRIBUTE`].
+pub fn paths_left_out(value: &[u8]) -> impl Iterator<Item = TreePath> {
+    value.split(|byte| *byte == 0).filter(|path| !path.is_empty()).filter_map(|path| path.to_vec().try_into().ok())
+}
+
+/// The first few, and the number of the others.
+pub fn name_some(mut paths: impl Iterator<Item = TreePath>) -> Option<String> {
+    const NAMED: usize = 5;
+    let shown = |path: TreePath| format!("/{}", path.as_ref().display()).replace(char::is_control, "?");
+    let named = paths.by_ref().take(NAMED).map(shown).collect::<Vec<_>>().join(", ");
+    match paths.count() {
+        0 => Some(named).filter(|named| !named.is_empty()),
+        more => Some(format!("{named} and {more} more")),
     }
 }
 

@@ -4,18 +4,37 @@
 
 use crate::backups::{self, Backup};
 use crate::error::Result;
+use crate::freeze::LEFT_TO_OTHERS_SECONDS;
 use crate::replication::{self, Replication, Role};
 use crate::schedule::{self, Schedule};
-use crate::{settings, snapshots};
+use crate::settings::Setting;
+use crate::{Interval, settings, snapshots};
 use jiff::{SignedDuration, Timestamp};
 use weft_volume::{Snapshot, Volume, Xattrs};
 
 /// The package's timers start a run this often.
 const TIMER_SECONDS: u64 = 60;
-/// The newest snapshot is up to one interval old. After two, a whole interval has none.
-const SCHEDULE_LATE_AFTER_INTERVALS: u64 = 2;
-/// A copy is up to one interval old when the next transfer begins, and that may take another one.
+/// A copy is up to one interval old when the next transfer begins, and that may take another one. So long a run that shows that it is at
+/// work excuses it.
 const COPY_LATE_AFTER_INTERVALS: u64 = 3;
+const HOUR_SECONDS: u64 = 3600;
+const DAY_SECONDS: u64 = 24 * HOUR_SECONDS;
+
+/// The age from which the newest snapshot shows that a run is missing: one interval, two starts of the timer, the wait for a machine
+/// that can freeze, and the end of summer time.
+fn late_after_seconds(every: Interval) -> u64 {
+    let every = every.seconds();
+    let summer_time = if every > HOUR_SECONDS { HOUR_SECONDS.min(every / 2) } else { 0 };
+    every + 2 * TIMER_SECONDS + LEFT_TO_OTHERS_SECONDS.min(every / 2) + summer_time
+}
+
+/// Whether the newest copy, or a setting without one, is too old. Copies wait for each other, and not equally long each time.
+fn is_copy_late<S: Setting>(every: Interval, age_seconds: u64, stored: &Stored, now: Timestamp) -> bool {
+    let longest = COPY_LATE_AFTER_INTERVALS * every.seconds() + TIMER_SECONDS;
+    age_seconds > longest
+        || age_seconds > late_after_seconds(every) + every.seconds() / 8
+            && !settings::is_busy_in::<S>(&stored.root, now)
+}
 
 /// What a volume stores about its schedules and replications.
 #[derive(Clone, Default, Debug)]
@@ -69,6 +88,12 @@ fn age_seconds(then_seconds: i64, now: Timestamp) -> u64 {
     now.as_second().saturating_sub(then_seconds).max(0).unsigned_abs()
 }
 
+/// A date from a clock that was far ahead does not show that anything runs today.
+fn waited_seconds(then_seconds: i64, now: Timestamp) -> u64 {
+    let is_far_ahead = then_seconds > now.as_second().saturating_add_unsigned(HOUR_SECONDS);
+    if is_far_ahead { u64::MAX } else { age_seconds(then_seconds, now) }
+}
+
 fn shown(seconds: u64) -> String {
     format!("{:#}", SignedDuration::from_secs(seconds.cast_signed()))
 }
@@ -79,11 +104,11 @@ impl Schedule {
         let series = self.series();
         let snapshots: Vec<_> =
             stored.snapshots.iter().filter(|one| series.moment_of(one).is_some()).cloned().collect();
-        let allowed_seconds = SCHEDULE_LATE_AFTER_INTERVALS * self.every.seconds() + TIMER_SECONDS;
+        let allowed_seconds = late_after_seconds(self.every).min(2 * self.every.seconds() + TIMER_SECONDS);
         // A snapshot from a clock that was far ahead does not show that the schedule runs today.
         let horizon = now.as_second().saturating_add_unsigned(allowed_seconds);
         let newest = snapshots.iter().map(|one| one.taken.seconds).filter(|taken| *taken <= horizon).max();
-        let counted_from = newest.max(settings::since_seconds_in(&stored.root, self));
+        let counted_from = newest.max(settings::since_seconds_in(&stored.root, self).filter(|since| *since <= horizon));
         let late = counted_from.is_none_or(|from| age_seconds(from, now) > allowed_seconds).then(|| {
             let state = newest.map_or_else(
                 || "it has taken no snapshot yet".to_owned(),
@@ -100,7 +125,12 @@ impl Replication {
     pub fn status_in(&self, stored: &Stored, now: Timestamp) -> replication::Status {
         let mut status = self.judge(stored, now, None);
         if matches!(self.role, Role::Sends(_)) {
-            status.trouble = settings::trouble_in(&stored.root, self).or(status.trouble);
+            // The text that a run has stored begins with the lag of that time.
+            let with_todays_lag = |kept: String| match kept.split_once("; ") {
+                Some((lag, cause)) if lag.starts_with("the copy is ") => self.judge(stored, now, Some(cause)).trouble,
+                _ => Some(kept),
+            };
+            status.trouble = settings::trouble_in(&stored.root, self).and_then(with_todays_lag).or(status.trouble);
         }
         status
     }
@@ -108,12 +138,9 @@ impl Replication {
     pub(crate) fn judge(&self, stored: &Stored, now: Timestamp, failure: Option<&str>) -> replication::Status {
         let newest = self.newest_in(&stored.snapshots);
         let lag_seconds = newest.map(|newest| age_seconds(newest.taken.seconds, now));
-        let allowed_seconds = COPY_LATE_AFTER_INTERVALS * self.every.seconds();
-        let is_overdue = match lag_seconds {
-            Some(lag_seconds) => lag_seconds > allowed_seconds,
-            None => settings::since_seconds_in(&stored.root, self)
-                .is_none_or(|since| age_seconds(since, now) > allowed_seconds + TIMER_SECONDS),
-        };
+        let from = newest.map(|newest| newest.taken.seconds).or_else(|| settings::since_seconds_in(&stored.root, self));
+        let is_overdue = lag_seconds > Some(COPY_LATE_AFTER_INTERVALS * self.every.seconds())
+            || from.is_none_or(|from| is_copy_late::<Self>(self.every, waited_seconds(from, now), stored, now));
         let is_late = self.role != Role::Promoted && is_overdue;
         let cause =
             failure.or(is_late.then_some("check that `weft replicate run` runs on the sending side and keeps up"));
@@ -142,9 +169,10 @@ impl Backup {
     #[must_use]
     pub fn status_in(&self, stored: &Stored, now: Timestamp) -> backups::Status {
         let age = self.last_seconds.map(|last| age_seconds(last, now));
-        let waited = age.or_else(|| Some(age_seconds(settings::since_seconds_in(&stored.root, self)?, now)));
-        let is_late =
-            self.every.is_some_and(|every| waited > Some(COPY_LATE_AFTER_INTERVALS * every.seconds() + TIMER_SECONDS));
+        let from = self.last_seconds.or_else(|| settings::since_seconds_in(&stored.root, self));
+        let is_late = self.every.is_some_and(|every| {
+            from.is_none_or(|from| is_copy_late::<Self>(every, waited_seconds(from, now), stored, now))
+        });
         let late = is_late.then(|| "check that `weft backup run` runs and keeps up (weft-backup.timer)".to_owned());
         let lost = self.has_lost_schedule().then(|| {
             "its schedule was lost with a removed node: repeat `weft backup init` and `weft backup schedule` on another \
@@ -161,15 +189,31 @@ impl Backup {
         backups::Status {
             age_seconds: age,
             verified_age_seconds: self.verification.complete_seconds.map(|then| age_seconds(then, now)),
-            trouble: trouble.or(lacks),
+            trouble: trouble.or(lacks).or_else(|| self.overdue_verification(stored, now)),
         }
+    }
+
+    /// A round takes its interval, and the next begins at once.
+    fn overdue_verification(&self, stored: &Stored, now: Timestamp) -> Option<String> {
+        let (every, verify_every) = self.every.zip(self.verify_every)?;
+        let since = settings::since_seconds_in(&stored.root, self).filter(|since| *since <= now.as_second());
+        let waited = age_seconds(self.verification.round_seconds.max(since)?, now);
+        let margin = (verify_every.seconds() / 4).max(late_after_seconds(every).min(DAY_SECONDS));
+        (waited > verify_every.seconds() + margin).then(|| {
+            let (waited, name) = (shown(waited), &self.repository);
+            format!(
+                "its backups have not all been read back for {waited}: see `journalctl -u weft-backup` on the machine with the \
+                 schedule, and `weft backup verify {name}`"
+            )
+            .replace(char::is_control, " ")
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Interval, TreePath};
+    use crate::TreePath;
     use weft_types::{InodeNumber, SnapshotId};
 
     const HOUR: i64 = 3600;
@@ -202,11 +246,11 @@ mod tests {
         };
         let trouble = |stored: &Stored, now| schedule.status_in(stored, at(now)).trouble.unwrap_or_default();
         let mut stored = set_at("schedule", 0);
-        assert_eq!(trouble(&stored, 2 * HOUR), "");
-        assert!(trouble(&stored, 3 * HOUR).contains("no snapshot yet"));
+        assert_eq!(trouble(&stored, HOUR + 400), "");
+        assert!(trouble(&stored, HOUR + 500).contains("no snapshot yet"));
         assert!(trouble(&Stored::default(), 0).contains("no snapshot yet"), "an earlier release has set it");
         stored.snapshots = vec![snapshot(9000 * HOUR), snapshot(10 * HOUR)];
-        assert_eq!(trouble(&stored, 12 * HOUR), "");
+        assert_eq!(trouble(&stored, 11 * HOUR), "");
         assert!(trouble(&stored, 45 * HOUR).contains("its newest snapshot is 35h old"));
     }
 
@@ -217,8 +261,33 @@ mod tests {
             backup.status_in(&Stored::default(), at(now)).trouble.unwrap_or_default()
         };
         let hourly = Some(Interval(3600.try_into().unwrap()));
-        assert_eq!([trouble(hourly, 3 * HOUR), trouble(None, 900 * HOUR)], ["", ""]);
-        assert!(trouble(hourly, 4 * HOUR).contains("the last good backup is 4h old"));
+        assert_eq!([trouble(hourly, HOUR + 800), trouble(None, 900 * HOUR)], ["", ""]);
+        assert!(trouble(hourly, HOUR + 900).contains("the last good backup is 1h 15m old"));
+        assert!(!trouble(hourly, -2 * HOUR).is_empty(), "a date in the future is no evidence");
+    }
+
+    #[test]
+    fn a_run_that_is_at_work_excuses_a_late_backup_for_three_intervals() {
+        let backup =
+            Backup { every: Some(Interval(3600.try_into().unwrap())), last_seconds: Some(0), ..Backup::default() };
+        let is_late = |seen: i64, now| {
+            let root = Xattrs::from([(b"trusted.weft.busy.backup".to_vec(), seen.to_string().into_bytes())]);
+            backup.status_in(&Stored { root, snapshots: Vec::new() }, at(now)).trouble.is_some()
+        };
+        assert_eq!([60, 200].map(|ago| is_late(2 * HOUR - ago, 2 * HOUR)), [false, true]);
+        assert!(is_late(4 * HOUR, 4 * HOUR), "a run that hangs");
+    }
+
+    #[test]
+    fn backups_that_are_made_and_never_read_back_are_reported() {
+        let days = |count: u32| Some(Interval((count * 86_400).try_into().unwrap()));
+        let trouble = |verify_every, day: i64| {
+            let (now, mut backup) = (day * 24 * HOUR, Backup { every: days(1), verify_every, ..Backup::default() });
+            (backup.last_seconds, backup.verification.round_seconds) = (Some(now), Some(0));
+            backup.status_in(&Stored::default(), at(now)).trouble.unwrap_or_default()
+        };
+        assert_eq!([trouble(days(30), 37), trouble(None, 900)], ["", ""]);
+        assert!(trouble(days(30), 38).contains("not all been read back"));
     }
 
     #[test]
@@ -244,8 +313,8 @@ mod tests {
             let replication: Replication = serde_json::from_str(&json).unwrap();
             replication.status_in(&set_at("replication", 0), at(now)).trouble.unwrap_or_default()
         };
-        assert_eq!(trouble("receives", 3 * HOUR), "");
-        assert!(trouble("receives", 4 * HOUR).contains("there is no copy yet"));
+        assert_eq!(trouble("receives", HOUR + 800), "");
+        assert!(trouble("receives", HOUR + 900).contains("there is no copy yet"));
         assert_eq!(trouble("promoted", 4 * HOUR), "");
     }
 }

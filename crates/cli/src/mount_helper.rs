@@ -38,6 +38,10 @@ pub fn words(mut given: impl Iterator<Item = OsString>) -> Option<Vec<OsString>>
     Some(before.into_iter().chain(after).collect())
 }
 
+pub fn is_run_by_mount() -> bool {
+    std::env::args_os().next().is_some_and(|program| Path::new(&program).file_name() == Some(OsStr::new(NAME)))
+}
+
 fn text(bytes: &[u8]) -> OsString {
     OsString::from_vec(bytes.to_vec())
 }

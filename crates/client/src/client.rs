@@ -408,6 +408,36 @@ impl Client {
         }
     }
 
+    /// The settings of the volume's jobs whose names begin so.
+    ///
+    /// # Errors
+    /// `NotSupported` while they are among the extended attributes of the root.
+    pub async fn job_settings(&self, prefix: &[u8]) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, ErrorKind> {
+        let mut all = BTreeMap::<Vec<u8>, Vec<u8>>::new();
+        loop {
+            let after = all.keys().next_back().cloned().unwrap_or_default();
+            match self.session.query(Query::JobSettings { prefix: prefix.to_vec(), after }).await? {
+                NamespaceReply::JobSettings(page) if page.is_empty() => return Ok(all),
+                NamespaceReply::JobSettings(page) => all.extend(page),
+                other => return Err(unexpected(&other)),
+            }
+        }
+    }
+
+    /// For each directory from that of a deleted file upwards, the files that have left the trash last.
+    ///
+    /// # Errors
+    /// `NotSupported` from a cluster of an earlier release.
+    pub async fn purged_beside(
+        &self,
+        inode: InodeNumber,
+    ) -> Result<Vec<Vec<weft_proto::trash::PurgedFile>>, ErrorKind> {
+        match self.session.query(Query::PurgedBeside { inode }).await? {
+            NamespaceReply::Purged(purged) => Ok(purged),
+            other => Err(unexpected(&other)),
+        }
+    }
+
     /// All extended attributes of an inode, asked for together.
     ///
     /// # Errors

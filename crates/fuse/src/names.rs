@@ -165,11 +165,14 @@ impl Server {
     }
 
     pub async fn listxattr(&self, inode: InodeNumber, room: u32, reply: ReplyXattr) {
-        let names = self
-            .client
-            .list_xattrs(inode)
-            .await
-            .map(|names| names.into_iter().flat_map(|name| name.into_iter().chain(std::iter::once(0))).collect());
+        /// `XATTR_LIST_MAX`: the kernel fails a longer list, and with it `cp -a` and `rsync -X` of the volume's root.
+        const LIST_BYTES: usize = 64 << 10;
+        let names = self.client.list_xattrs(inode).await.map(|mut names| {
+            if names.iter().map(|name| name.len() + 1).sum::<usize>() > LIST_BYTES {
+                names.retain(|name| !weft_proto::job_settings::is_job_setting(name));
+            }
+            names.into_iter().flat_map(|name| name.into_iter().chain(std::iter::once(0))).collect()
+        });
         answer_xattr("listxattr", self.by_number(inode, names), room, reply);
     }
 

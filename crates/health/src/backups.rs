@@ -169,6 +169,11 @@ pub(crate) fn hides(unknown: &str, about: &str) -> bool {
     place.is_some_and(|place| place.split(['/', ' ']).next() == unknown.strip_prefix(UNKNOWN))
 }
 
+fn page_in(reply: ControlReply) -> Option<Vec<(Vec<u8>, Vec<u8>)>> {
+    let ControlReply::Namespace(reply) = reply else { return None };
+    if let Ok(NamespaceReply::JobSettings(page)) = *reply { Some(page) } else { None }
+}
+
 /// # Errors
 /// When the metadata leader does not answer, or refuses.
 pub fn read(admin: &Admin, volume: VolumeId) -> Outcome<Stored> {
@@ -180,8 +185,18 @@ pub fn read(admin: &Admin, volume: VolumeId) -> Outcome<Stored> {
         _ => Err(unexpected()),
     };
     let (mut stored, inode) = (Stored::default(), InodeNumber::ROOT);
-    let NamespaceReply::XattrNames(names) = ask(Query::ListXattrs { inode })?.doing(DOING)? else {
-        return Err(unexpected());
+    let names = loop {
+        let (prefix, after) = (Vec::new(), stored.root.keys().next_back().cloned().unwrap_or_default());
+        let request = ControlRequest::Query { volume, query: Query::JobSettings { prefix, after } };
+        match admin.control(request, DOING).map(page_in) {
+            Ok(Some(page)) if page.is_empty() => break Vec::new(),
+            Ok(Some(page)) => stored.root.extend(page),
+            // A cluster of an earlier release. Any other cause shows again here.
+            Ok(None) | Err(_) => match ask(Query::ListXattrs { inode })?.doing(DOING)? {
+                NamespaceReply::XattrNames(names) => break names,
+                _ => return Err(unexpected()),
+            },
+        }
     };
     for name in names.into_iter().filter(|name| Stored::needs(name)) {
         match ask(Query::GetXattr { inode, name: name.clone() })? {

@@ -47,6 +47,7 @@ impl Finding {
     pub fn hides(&self, about: &str) -> bool {
         self.about == NO_LEADER
             || backups::hides(&self.about, about)
+            || crate::upkeep::hides(&self.about, about)
             || crate::gateways::hides(&self.about, about)
             || crate::protected_vms::hides(&self.about, about)
     }

@@ -28,6 +28,7 @@ pub struct Hosts {
     pub restarts: BTreeMap<SessionId, Restarts>,
     pub protected: ProtectedVms,
     pub deleted: BTreeMap<VolumeId, weft_proto::trash::DeletedFiles>,
+    pub(crate) upkeep: Option<Result<weft_proto::upkeep::Upkeep, String>>,
     /// Each with the images that still exist, and that `weft ha` does not look after.
     fenced: Vec<(FencedMount, Vec<String>)>,
     paths: BTreeMap<(VolumeId, InodeNumber), String>,
@@ -71,6 +72,7 @@ impl Hosts {
             hosts.deleted =
                 volumes.iter().map_while(|volume| Some((volume.id, crate::deleted_files(admin, volume.id)?))).collect();
         }
+        hosts.upkeep = crate::upkeep::ask(admin, observed);
         Some(hosts)
     }
 

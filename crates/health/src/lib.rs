@@ -23,6 +23,8 @@
 //! | `slow_disks` | nodes for whose disks writes wait |
 //! | `system_disks` | nodes whose metadata log syncs slowly |
 //! | `volatile` | disks, journals and node directories in memory |
+//! | `limits` | the limits that are near |
+//! | `upkeep` | routine work that is overdue, alarms that reach nobody, nodes without a report |
 //! | `finding` | one result of a rule |
 //! | `verdict`, `recovery` | the health rules, and which node may be rebooted |
 //! | `events` | merging events that are alike |
@@ -46,6 +48,7 @@ mod hosts;
 mod inactive_groups;
 #[cfg(test)]
 mod key_tests;
+mod limits;
 mod observation;
 mod programs;
 mod protected_vms;
@@ -55,6 +58,7 @@ mod recovery;
 mod sickness;
 mod slow_disks;
 mod system_disks;
+mod upkeep;
 mod verdict;
 mod volatile;
 mod volume;

@@ -57,6 +57,9 @@ pub struct Observation {
     /// Nodes that the leader has declared down, and that answer this machine.
     #[serde(skip)]
     pub down_and_running: Vec<NodeId>,
+    /// Nodes that are live by the leader's word, and have given no report.
+    #[serde(skip)]
+    pub unanswered: Vec<NodeId>,
     /// `None` until the caller has filled it from [`Backups::read`], which takes several requests for each volume.
     #[serde(skip)]
     pub backups: Option<Backups>,
@@ -164,7 +167,10 @@ pub fn observe(admin: &Admin) -> Outcome<Observation> {
     let features = if admin.is_client() { Features::unknown() } else { Features::ask(admin, &status, &reports) };
     let unknown = status.map.nodes.iter().filter(|node| known_state(node, &status, &reports).is_none());
     let unknown_nodes = unknown.map(|node| node.id).collect();
+    let is_asked = |node: &&NodeRecord| node.state == NodeState::Live && status.leader.is_some() && !admin.is_client();
+    let live = status.map.nodes.iter().filter(is_asked).map(|node| node.id);
     Ok(Observation {
+        unanswered: live.filter(|node| reports.iter().all(|(id, _)| id != node)).collect(),
         unknown: if admin.is_client() { UNKNOWN_TO_CLIENTS } else { &[] },
         provisioning: status.leader.and_then(|_| admin.provisioning().ok()).unwrap_or_default(),
         programs: crate::programs::ask(admin, &status),

@@ -131,7 +131,11 @@ fn of_cuts(observed: &Observation) -> impl Iterator<Item = Finding> {
     });
     let hosts = observed.sickness.relayed.iter().filter_map(|(session, nodes)| {
         let mount = observed.mounts.iter().find(|mount| mount.session == *session)?;
-        let (host, names) = (&mount.host, names_of(map, nodes.iter().copied()));
+        // No host reaches a node that has died, and that has a finding of its own.
+        let running =
+            nodes.iter().copied().filter(|node| observed.is_partial() || report_of(observed, *node).is_some());
+        running.clone().next()?;
+        let (host, names) = (&mount.host, names_of(map, running));
         let what = format!(
             "host {host} cannot reach {names}, so its mount {} goes through another node: check the switches and \
              firewalls between them",

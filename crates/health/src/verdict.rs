@@ -122,6 +122,7 @@ pub fn judge(observed: &Observation) -> Verdict {
     recovery::findings(observed).into_iter().for_each(&mut add);
     clocks(observed).into_iter().for_each(&mut add);
     crate::hosts::findings(observed).for_each(&mut add);
+    crate::upkeep::findings(observed).into_iter().for_each(&mut add);
     ending_identities(observed).for_each(&mut add);
     crate::programs::findings(observed).into_iter().for_each(&mut add);
     map.nodes.iter().flat_map(|node| crate::volatile::findings(observed, node.id)).for_each(&mut add);
@@ -498,7 +499,7 @@ pub(crate) mod tests {
     };
 
     /// Live nodes of which the first few vote, each with a disk of 100 GiB of which so much is used.
-    fn cluster(nodes: u64, voters: u64, used_percent: u64) -> Observation {
+    pub(crate) fn cluster(nodes: u64, voters: u64, used_percent: u64) -> Observation {
         let node = |id: u64| NodeRecord {
             id: NodeId(id),
             name: format!("box{id}"),
@@ -548,6 +549,7 @@ pub(crate) mod tests {
             identities: Vec::new(),
             unknown_nodes: Vec::new(),
             down_and_running: Vec::new(),
+            unanswered: Vec::new(),
             backups: None,
             gateways: None,
             hosts: None,

@@ -155,6 +155,16 @@ fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Result<CommandReply, Fault>
             let mut space = Space::of_active(txn, *volume)?.ok_or(ErrorKind::NotFound)?;
             namespace::trash::purge(&mut space, *oldest, *wanted_bytes).map(|()| CommandReply::Done)
         }
+        Command::PurgeForSpace { volume, last } => {
+            let mut space = Space::of_active(txn, *volume)?.ok_or(ErrorKind::NotFound)?;
+            namespace::trash::purge_for_space(&mut space, *last).map(|()| CommandReply::Done)
+        }
+        Command::ExpectMonitor { monitor, has_receivers } => {
+            crate::upkeep::expect_monitor(txn, monitor, *has_receivers)
+        }
+        Command::NoteBlockedMount { host, mount_point, is_blocked } => {
+            crate::upkeep::note_blocked_mount(txn, (host.clone(), mount_point.clone()), *is_blocked)
+        }
         Command::ChooseLift { volume, object, generation } => {
             completions::lower_is_smaller(txn, *volume, *object, *generation)
         }

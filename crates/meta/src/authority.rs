@@ -45,6 +45,7 @@ pub(crate) fn announce(txn: &mut Txn<'_>, certificate: &[u8], key: &[u8]) -> Res
     if exchange(txn)? == Exchange::None {
         let other = OtherAuthority { certificate: certificate.to_vec(), key: Some(key.to_vec()) };
         txn.put(keys::OTHER_AUTHORITY.to_vec(), &other)?;
+        crate::identities::note_keyless(txn)?;
         txn.touch_map()?;
         txn.record_event(
             NodeId(0),
@@ -74,6 +75,7 @@ pub(crate) fn end(txn: &mut Txn<'_>) -> Result<CommandReply, Fault> {
         return Err(ErrorKind::Invalid("no certificate authority has been replaced".to_owned()).into());
     }
     txn.remove(keys::OTHER_AUTHORITY.to_vec());
+    crate::identities::forget_keyless(txn)?;
     txn.touch_map()?;
     txn.record_event(
         NodeId(0),

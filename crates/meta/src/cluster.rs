@@ -152,6 +152,9 @@ pub(crate) fn create_token(
     if name.len() > MAX_LABEL_BYTES || name.chars().any(char::is_control) {
         return Err(ErrorKind::Invalid("a token's name is too long or has control characters".to_owned()).into());
     }
+    if crate::features::feature_level(txn)? >= weft_types::FeatureLevel::LONG_HISTORY {
+        forget_spent_tokens(txn)?;
+    }
     let tokens: Vec<TokenRecord> = txn.all(keys::TOKENS)?;
     if tokens.len() >= MAX_TOKENS {
         return Err(ErrorKind::Refused(format!("there are {MAX_TOKENS} tokens: revoke some")).into());
@@ -162,6 +165,27 @@ pub(crate) fn create_token(
     let record = TokenRecord { id: id.to_owned(), role, name: name.to_owned(), expires_at_seconds, used: false };
     txn.put(keys::token(hash), &record)?;
     Ok(CommandReply::Done)
+}
+
+/// Used and expired tokens are listed while the table is less than half full. Those that ended first go first.
+fn forget_spent_tokens(txn: &mut Txn<'_>) -> Result<(), Fault> {
+    use crate::view::View as _;
+    let (all, mut spent) = (txn.scan(keys::TOKENS, &keys::after_prefix(keys::TOKENS), usize::MAX)?, Vec::new());
+    let surplus = (all.len() + 1).saturating_sub(MAX_TOKENS / 2);
+    for (key, bytes) in all {
+        let token: TokenRecord = crate::codec::decode(&key, &bytes)?;
+        if token.used || token.expires_at_seconds <= txn.at.seconds {
+            spent.push((token.expires_at_seconds, key));
+        }
+    }
+    spent.sort_unstable();
+    for (_, key) in spent.into_iter().take(surplus) {
+        if let Ok(hash) = TokenHash::try_from(&key[1..]) {
+            txn.remove(keys::token_rights(&hash));
+        }
+        txn.remove(key);
+    }
+    Ok(())
 }
 
 pub(crate) fn create_client_token(

@@ -396,6 +396,22 @@ pub enum Command {
         oldest: u64,
         wanted_bytes: u64,
     },
+    /// Removes the files up to the number `last` from the trash, because a disk is short of free space.
+    PurgeForSpace {
+        volume: VolumeId,
+        last: u64,
+    },
+    /// Whether health is to miss this monitor when it stops reporting.
+    ExpectMonitor {
+        monitor: weft_proto::programs::Process,
+        has_receivers: bool,
+    },
+    /// Whether health is to say that a file keeps this host from mounting there.
+    NoteBlockedMount {
+        host: String,
+        mount_point: String,
+        is_blocked: bool,
+    },
 }
 
 impl Command {
@@ -424,6 +440,10 @@ impl Command {
             }
             Self::Mutate { mutation: Mutation::Snapshots(SnapshotChange::SealInSteps { .. }), .. } => {
                 FeatureLevel::PROGRAMS
+            }
+            Self::Mutate { mutation, .. } if mutation.needs_long_history() => FeatureLevel::LONG_HISTORY,
+            Self::PurgeForSpace { .. } | Self::ExpectMonitor { .. } | Self::NoteBlockedMount { .. } => {
+                FeatureLevel::LONG_HISTORY
             }
             Self::Mutate { mutation: Mutation::Snapshots(_), .. }
             | Self::OfEarlierMount(_)

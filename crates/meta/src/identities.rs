@@ -34,6 +34,9 @@ fn list(txn: &mut Txn<'_>, member: &str) -> Result<(), Fault> {
     let known = keys_of(txn, member)?.into_iter().map(|known| ListedKey { key: known.key, rights: known.rights });
     let listed = ListedMember { member: owner_of(txn, member)?, keys: known.collect() };
     txn.put(keys::listed(listed.member), &listed)?;
+    if !planted(Mutant::ForgetRevokedLately) {
+        txn.remove_if_there(keys::forgettable(listed.member))?;
+    }
     txn.touch_map()?;
     Ok(())
 }
@@ -56,11 +59,17 @@ fn add(txn: &mut Txn<'_>, member: &str, key: KeyId, rights: Rights) -> Result<()
 /// A client has joined with a token: its key is good for what the token says.
 pub(crate) fn admit(txn: &mut Txn<'_>, token: &TokenHash, member: &str, key: KeyId) -> Result<CommandReply, Fault> {
     let crowded = |count: usize| count >= MAX_IDENTITIES;
-    if crowded(txn.all::<IdentityRecord>(keys::IDENTITIES)?.len())
-        || crowded(txn.all::<ListedMember>(keys::LISTED)?.len())
-    {
+    if crowded(txn.all::<IdentityRecord>(keys::IDENTITIES)?.len()) {
         let text = format!("there are {MAX_IDENTITIES} identities: revoke those that are not needed");
         return Err(ErrorKind::Refused(text).into());
+    }
+    if crowded(txn.all::<ListedMember>(keys::LISTED)?.len()) {
+        let remedy = if feature_level(txn)? >= FeatureLevel::LONG_HISTORY {
+            "`weft cluster rotate-ca` lets it forget the revoked and expired ones"
+        } else {
+            "revoke those that are not needed"
+        };
+        return Err(ErrorKind::Refused(format!("there are {MAX_IDENTITIES} identities: {remedy}")).into());
     }
     let rights = txn.fetch::<Rights>(&keys::token_rights(token))?.unwrap_or_default();
     let reply = cluster::consume_token(txn, token, TokenRole::Client)?;
@@ -106,6 +115,10 @@ pub(crate) fn heard(txn: &mut Txn<'_>, members: &[HeardMember], hours: u64) -> R
         if !shut_out && sound {
             add(txn, member, *key, Rights::Everything)?;
         }
+    }
+    if hours > 0 && feature_level(txn)? >= FeatureLevel::LONG_HISTORY {
+        // Files in a trash have aged.
+        txn.touch_work();
     }
     if hours > 0 && !planted(Mutant::GoodForEver) {
         end_old_keys(txn, hour)?;
@@ -184,6 +197,26 @@ pub(crate) fn add_key(txn: &mut Txn<'_>, of: KeyId, key: KeyId) -> Result<Comman
     txn.put(keys::succession(of), &Succession { made_hour, next: Some(key) })?;
     txn.record_event(NodeId(0), EventKind::KeyAdded, format!("{} has another key", known.member))?;
     Ok(CommandReply::Done)
+}
+
+/// Another authority is announced. A member without a key cannot get a certificate of it, unless it joins again.
+pub(crate) fn note_keyless(txn: &mut Txn<'_>) -> Result<(), Fault> {
+    if feature_level(txn)? < FeatureLevel::LONG_HISTORY {
+        return Ok(());
+    }
+    for listed in txn.all::<ListedMember>(keys::LISTED)?.into_iter().filter(|listed| listed.keys.is_empty()) {
+        txn.put(keys::forgettable(listed.member), &listed.member)?;
+    }
+    Ok(())
+}
+
+/// The former authority has ended, and with it the certificates for whose sake these members were listed.
+pub(crate) fn forget_keyless(txn: &mut Txn<'_>) -> Result<(), Fault> {
+    for member in txn.all(keys::FORGETTABLE)? {
+        txn.remove(keys::listed(member));
+        txn.remove(keys::forgettable(member));
+    }
+    Ok(())
 }
 
 /// Shuts out one key of a member, or all that it has and ever had.

@@ -61,6 +61,7 @@
 //! | `H` volume | `Hold` |
 //! | `0` volume 0 | `Idle`: what the hold covers and no session has open |
 //! | `0` volume 1 | `Progress`: the held snapshot's open files are sealed, and the rest is being copied |
+//! | `0` volume 2 | the files that the held snapshot leaves out, each with its path |
 //! | `J` volume blocks root inode | `Note`: what a check found of the file |
 //! | `#` volume | `TrashRecord` |
 //! | `$` volume number | inode and size of a file in the trash, in the order of deletion |
@@ -70,6 +71,13 @@
 //! | `)` volume inode record | `Pin`: the same, by pinned inode |
 //! | `*` volume inode | the last sessions whose QEMU wrote to the file, each with its `WriteLock` |
 //! | `+` class place | the number of an event, by its class and its place there |
+//! | `,` volume name | a setting of a job; without a name, their number and bytes |
+//! | `-` volume inode | the path of a file with many layers, or the names in the snapshot with this directory |
+//! | `.` volume number | the hour of the cluster's life in which this file came into the trash |
+//! | `/` volume inode | the files of this `FormerParent` that have left the trash last |
+//! | `:` volume | `Flattening` |
+//! | `;` member | (nothing): it had no key left when the next certificate authority was announced |
+//! | `kmonitors` | the monitors that have a receiver for alarms, each with the hour in which it was last recorded |
 //! | `kbursts` | the latest events that later ones like them are combined with |
 //! | `kunclassed` | the number of the last event that has no class |
 //! | `kquarantine` | whether quarantine is on; it is without this key |
@@ -123,6 +131,9 @@ pub(crate) const LAST_SESSION: &[u8] = b"ksession";
 pub(crate) const LAST_EVENT: &[u8] = b"kevent";
 pub(crate) const EVENT_BURSTS: &[u8] = b"kbursts";
 pub(crate) const UNCLASSED_EVENTS: &[u8] = b"kunclassed";
+pub(crate) const MONITORS: &[u8] = b"kmonitors";
+pub(crate) const BLOCKED_MOUNTS: &[u8] = b"kblockedmounts";
+pub(crate) const FORGETTABLE: &[u8] = b";";
 pub(crate) const LAST_NOTICE: &[u8] = b"knotice";
 pub(crate) const LAST_UNNAMED: &[u8] = b"kunnamed";
 /// The highest truncate generation that may have been given and is not known here.
@@ -147,7 +158,7 @@ pub(crate) enum Chore {
 }
 
 /// Letters under which a volume's own records lie, each followed by the volume id.
-pub(crate) const OF_VOLUME: &[u8] = b"efxizqbjyPKRWTYUFOQGZCEHXJ0123456#$%&()*";
+pub(crate) const OF_VOLUME: &[u8] = b"efxizqbjyPKRWTYUFOQGZCEHXJ0123456#$%&()*,-./:";
 
 fn key(letter: u8, parts: &[&[u8]]) -> Key {
     let mut key = Vec::with_capacity(1 + parts.iter().map(|p| p.len()).sum::<usize>());
@@ -482,6 +493,38 @@ pub(crate) fn pins_on(volume: VolumeId, inode: InodeNumber) -> Key {
 
 pub(crate) fn pin(volume: VolumeId, inode: InodeNumber, record: InodeNumber) -> Key {
     key(b')', &[&volume.0.to_be_bytes(), &inode.0.to_be_bytes(), &record.0.to_be_bytes()])
+}
+
+pub(crate) fn job_setting(volume: VolumeId, name: &[u8]) -> Key {
+    key(b',', &[&volume.0.to_be_bytes(), name])
+}
+
+pub(crate) fn crowded(volume: VolumeId, inode: InodeNumber) -> Key {
+    key(b'-', &[&volume.0.to_be_bytes(), &inode.0.to_be_bytes()])
+}
+
+pub(crate) fn crowded_of(volume: VolumeId) -> Key {
+    key(b'-', &[&volume.0.to_be_bytes()])
+}
+
+pub(crate) fn trash_hour(volume: VolumeId, number: u64) -> Key {
+    key(b'.', &[&volume.0.to_be_bytes(), &number.to_be_bytes()])
+}
+
+pub(crate) fn purged(volume: VolumeId, directory: InodeNumber) -> Key {
+    key(b'/', &[&volume.0.to_be_bytes(), &directory.0.to_be_bytes()])
+}
+
+pub(crate) fn flattening(volume: VolumeId) -> Key {
+    key(b':', &[&volume.0.to_be_bytes()])
+}
+
+pub(crate) fn held_left_out(volume: VolumeId) -> Key {
+    key(b'0', &[&volume.0.to_be_bytes(), &[2]])
+}
+
+pub(crate) fn forgettable(member: SessionOwner) -> Key {
+    key(b';', &[&member.0.to_be_bytes()])
 }
 
 pub(crate) fn of_volume(letter: u8, volume: VolumeId) -> Key {

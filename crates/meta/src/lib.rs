@@ -64,6 +64,7 @@ pub mod spare_space;
 mod survivor;
 mod txn;
 mod upgrade;
+pub mod upkeep;
 pub mod view;
 mod volumes;
 pub mod voters;

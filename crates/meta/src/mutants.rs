@@ -413,4 +413,26 @@ weft_types::planted_bugs! {
     TrashKeepsLayers,
     /// A trash with many files takes no more small ones (design 17.2).
     FullTrashRefuses,
+    /// The settings of jobs stay among the root's attributes when the feature level rises, where nobody looks any more.
+    LeaveSettingsBehind,
+    /// A member is forgotten with the former authority, although it had a key of the new one meanwhile.
+    ForgetRevokedLately,
+    /// A file is put on its flat copy while a stale replica lacks that copy.
+    FlattenBesideStale,
+    /// The same while a snapshot or clone above the changed link is open.
+    FlattenUnderReader,
+    /// The same while the copy may still be written.
+    FlattenOntoOpenCopy,
+    /// The same after a loss of writes.
+    FlattenAfterLoss,
+    /// What was cut off during a flattening shows again.
+    FlattenForgetsCut,
+    /// A rollback to a partial snapshot removes the file that it lacks.
+    RollBackOverLeftOut,
+    /// The age of a file in the trash is what the wall clock says.
+    TrustWallClock,
+    /// A file that was deleted a moment ago leaves the trash while disks have space.
+    PurgeRecentFile,
+    /// A directory forgets which of its files have left the trash.
+    PurgeWithoutWord,
 }

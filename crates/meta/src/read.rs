@@ -298,11 +298,9 @@ pub fn known_objects(view: &dyn View, volume: VolumeId) -> Result<BTreeSet<Objec
     let leaving = reclaims(view, usize::MAX)?.into_iter().filter(|item| item.volume == volume).map(|item| item.object);
     let mut known = BTreeSet::new();
     for object in inodes.into_iter().map(|inode| inode.object).chain(leaving) {
-        known.insert(object);
-        if view.get(&keys::layer(volume, object))?.is_some() {
-            known.extend(
-                crate::layers::lineage(view, volume, object)?.0.iter().map(|below| object.in_layer(below.layer)),
-            );
+        let mut next = Some(object);
+        while let Some(object) = next.filter(|object| known.insert(*object)) {
+            next = crate::layers::next_below(view, volume, object)?;
         }
     }
     Ok(known)

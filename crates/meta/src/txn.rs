@@ -173,6 +173,14 @@ impl<'v> Txn<'v> {
         self.settled_waits.push((session, request));
     }
 
+    /// Writes nothing for a key that is not there, so that a command has the effect that it has on releases without such keys.
+    pub fn remove_if_there(&mut self, key: Key) -> Result<(), StateError> {
+        if self.get(&key)?.is_some() {
+            self.remove(key);
+        }
+        Ok(())
+    }
+
     /// Takes back every write so far.
     pub fn roll_back(&mut self) {
         self.writes.clear();

@@ -6,9 +6,11 @@ use crate::command::CommandReply;
 use crate::features::feature_level;
 use crate::keys;
 use crate::mutants::{Mutant, planted};
+use crate::namespace::job_settings;
 use crate::records::NodeEntry;
+use crate::space::Space;
 use crate::txn::{Fault, Txn};
-use weft_types::map::NodeState;
+use weft_types::map::{NodeState, VolumeRecord};
 use weft_types::{ErrorKind, EventKind, FeatureLevel, Incarnation, NodeId};
 
 /// From here on all boxes use it. They were asked before; one that came since, or started anew with another release, was not.
@@ -27,6 +29,13 @@ pub(crate) fn raise(
     }
     if to <= feature_level(txn)? {
         return Err(ErrorKind::Exists.into());
+    }
+    if feature_level(txn)? < FeatureLevel::LONG_HISTORY && to >= FeatureLevel::LONG_HISTORY {
+        for volume in txn.all::<VolumeRecord>(keys::VOLUMES)? {
+            if let Some(mut space) = Space::of_active(txn, volume.id)? {
+                job_settings::move_out_of_root(&mut space)?;
+            }
+        }
     }
     txn.use_features(to)?;
     let what =

@@ -86,13 +86,15 @@ impl Access {
     }
 
     /// So that health can name a monitor that an upgrade has missed. A leader of an earlier release refuses it.
-    pub(crate) fn report_program(admin: &Admin, beside: Beside) {
+    pub(crate) fn report_program(admin: &Admin, beside: Beside, hooks: &crate::hooks::Hooks) {
         let process = match beside {
             Beside::Node(node) => Process::MonitorOf(node),
             Beside::Nobody => Process::MonitorOn(weft_client::options::host_name()),
         };
         let program = weft_transport::program::running();
+        let report = ControlRequest::Report(hooks.report(process.clone()));
         let _ = admin.control(ControlRequest::Running { process, program }, "report the monitor's program");
+        let _ = admin.control(report, "report the state of the alarms");
     }
 
     /// The connection for one look. It stays as it is while the node's directory cannot be read: the monitor has to report that node.

@@ -13,6 +13,8 @@ use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 use weft_command::{Failure, Outcome, While};
 use weft_health::{Finding, Severity};
+use weft_proto::programs::Process;
+use weft_proto::upkeep::Report;
 
 pub struct Hooks(Vec<Arc<Outbox>>);
 
@@ -41,6 +43,16 @@ impl Hooks {
         for outbox in &self.0 {
             outbox.push(Queued { raised: now_seconds(), alarm: alarm.clone() });
         }
+    }
+
+    /// For health. A failure counts while an alarm waits, so it ends when the receiver works again.
+    pub(crate) fn report(&self, monitor: Process) -> Report {
+        const MOST_CHARACTERS: usize = 200;
+        let mut waiting = self.0.iter().filter(|outbox| !outbox.waiting().is_empty()).map(|outbox| outbox.deliveries());
+        let failure = waiting.find_map(|counted| {
+            Some(format!("{}: {}", counted.receiver, counted.failure?).chars().take(MOST_CHARACTERS).collect())
+        });
+        Report::Alarms { monitor, has_receivers: !self.0.is_empty(), failure }
     }
 
     pub(crate) fn deliveries(&self) -> Vec<Deliveries> {

@@ -87,7 +87,7 @@ fn watch(mut access: Access, memory: &Mutex<Memory>, hooks: &Hooks, http: &JoinH
         let (admin, beside) = access.refreshed();
         let looked = observe_settled(admin).map(|mut observed| {
             if observed.status.leader.is_some() {
-                Access::report_program(admin, beside);
+                Access::report_program(admin, beside, hooks);
             }
             let is_due = backups.as_ref().is_none_or(|(read, _)| read.elapsed() >= READ_BACKUPS_EVERY);
             if is_due || observed.status.leader.is_none() {

@@ -204,6 +204,8 @@ pub enum AdminRequest {
     },
     /// Why the requests of mounts have waited lately. Answered by `Waits`.
     Waits,
+    /// Answered by `Upkeep`.
+    Upkeep,
 }
 
 /// Reads the chunks of a replica from `from` on, as many as fit one request, and checks each block against its checksum.
@@ -313,6 +315,7 @@ pub enum AdminReply {
         chunks_total: u64,
     },
     Waits(Vec<(SessionId, Vec<crate::waits::FileWaits>)>),
+    Upkeep(Box<crate::upkeep::Upkeep>),
 }
 
 /// A replica on a dead node or disk whose rebuild has yet to begin.

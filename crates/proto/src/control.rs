@@ -239,6 +239,7 @@ pub enum ControlRequest {
         session: SessionId,
         files: Vec<crate::waits::FileWaits>,
     },
+    Report(crate::upkeep::Report),
 }
 
 /// How often the supervisor of a mount has replaced its process.
@@ -278,6 +279,17 @@ impl ControlRequest {
             Self::Query { query: Query::Deleted(_), .. }
             | Self::Admin(AdminRequest::Provision(crate::provisioning::ProvisioningChange::SetTrash { .. })) => {
                 FeatureLevel::TRASH
+            }
+            Self::Report(_)
+            | Self::Admin(AdminRequest::Upkeep)
+            | Self::Query { query: Query::JobSettings { .. } | Query::PurgedBeside { .. }, .. } => {
+                FeatureLevel::LONG_HISTORY
+            }
+            Self::Mutate { mutation, .. } if mutation.needs_long_history() => FeatureLevel::LONG_HISTORY,
+            Self::Relay(request) | Self::OnBehalf { request, .. }
+                if request.needs().0 == FeatureLevel::LONG_HISTORY.0 =>
+            {
+                FeatureLevel::LONG_HISTORY
             }
             Self::Query { query: Query::OwnLayers { .. }, .. } => FeatureLevel::BOUNDED_LAYERS,
             Self::Query { query: Query::WriteLock { .. }, .. } => FeatureLevel::GUEST_WRITERS,
@@ -367,6 +379,7 @@ impl ControlRequest {
             | Self::GrowthSeen { session, .. } => Some(*session),
             Self::Heartbeat(_)
             | Self::Running { .. }
+            | Self::Report(_)
             | Self::ChangeSet(_)
             | Self::GetMap { .. }
             | Self::Admin(_)
@@ -418,6 +431,7 @@ impl ControlRequest {
             | Self::Unreached { .. }
             | Self::Restarted { .. }
             | Self::Running { .. }
+            | Self::Report(_)
             | Self::FencedMounts
             | Self::HostEvent { .. }
             | Self::Heartbeat(_)

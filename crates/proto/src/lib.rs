@@ -15,6 +15,7 @@ mod decoders;
 pub mod events;
 pub mod frame;
 pub mod hello;
+pub mod job_settings;
 pub mod local;
 pub mod names;
 pub mod namespace;
@@ -30,6 +31,7 @@ pub mod sickness;
 pub mod slow_syncs;
 pub mod snapshots;
 pub mod trash;
+pub mod upkeep;
 pub mod waits;
 
 /// Version of every message in this crate. Raise it with any change that an older peer would misread.

@@ -5,7 +5,7 @@
 
 use crate::control::ToldSize;
 use crate::names::NamesVersion;
-use crate::snapshots::{HoldState, OwnLayers, Snapshot, SnapshotChange};
+use crate::snapshots::{HoldState, OwnLayers, SealInto, Snapshot, SnapshotChange};
 use serde::{Deserialize, Serialize};
 use weft_types::{
     Attributes, FileKind, HoldId, InodeNumber, Lineage, LockKind, LockOwner, LockRange, ObjectId, RequestNumber,
@@ -257,6 +257,13 @@ impl Mutation {
         }
     }
 
+    /// Whether only a cluster that uses [`weft_types::FeatureLevel::LONG_HISTORY`] knows it.
+    #[must_use]
+    pub const fn needs_long_history(&self) -> bool {
+        let Self::Snapshots(SnapshotChange::Hold { into, .. }) = self else { return false };
+        !matches!(into, SealInto::Snapshot(_) | SealInto::Clone(_))
+    }
+
     /// Whether a session that may only read may ask for it: what it has open, and locks that keep no reader out.
     #[must_use]
     pub const fn is_of_reader(&self) -> bool {
@@ -428,6 +435,16 @@ pub enum Query {
     },
     /// The files of a disk's size that a mount has open for writing without any lock. Answer: `Inodes`. Only for such a node too.
     UnlockedImages,
+    /// The next settings of jobs whose names begin with `prefix`. Answer: `JobSettings`, empty at the end. This and the next are
+    /// `NotSupported` unless the cluster uses [`weft_types::FeatureLevel::LONG_HISTORY`].
+    JobSettings {
+        prefix: Vec<u8>,
+        after: Vec<u8>,
+    },
+    /// What has lately left the trash of the directories that this deleted file was in or below. Answer: `Purged`.
+    PurgedBeside {
+        inode: InodeNumber,
+    },
 }
 
 /// A file as data operations need it.
@@ -511,4 +528,7 @@ pub enum NamespaceReply {
     /// `None` if the session has taken none.
     WriteLock(Option<crate::pins::WriteLock>),
     Inodes(Vec<InodeNumber>),
+    JobSettings(Vec<(Vec<u8>, Vec<u8>)>),
+    /// For each directory, beginning with the file's own.
+    Purged(Vec<Vec<crate::trash::PurgedFile>>),
 }

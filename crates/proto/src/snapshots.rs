@@ -60,7 +60,23 @@ pub struct NewName {
 pub enum SealInto {
     Snapshot(NewSnapshot),
     Clone(NewName),
+    /// As `Snapshot`, without the files that can have no further layer. Only for `SealInSteps`. This and the following ones need
+    /// [`weft_types::FeatureLevel::LONG_HISTORY`].
+    PartialSnapshot(NewSnapshot),
+    /// Makes two files: `view` has the contents of the held one, and `flat` is as long and empty (design 8.7).
+    BeginFlatten {
+        view: NewName,
+        flat: NewName,
+    },
+    /// `flat` has been filled from `view`, and takes the place of the layers that `view` shows.
+    FinishFlatten {
+        flat: InodeNumber,
+    },
 }
+
+/// On the directory of a partial snapshot: the paths of the files that it lacks, each ending in NUL. It is no setting, so streams
+/// and backups carry it.
+pub const LEFT_OUT_ATTRIBUTE: &[u8] = b"trusted.weft-left-out";
 
 /// What stands in the way of a snapshot's deletion.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]

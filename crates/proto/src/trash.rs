@@ -57,3 +57,11 @@ pub struct DeletedFiles {
     /// By inode. An empty page is the last one.
     pub files: Vec<DeletedFile>,
 }
+
+/// A file that cannot be undeleted any more.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct PurgedFile {
+    /// From the directory that remembers it.
+    pub path: Vec<u8>,
+    pub deleted: Timestamp,
+}

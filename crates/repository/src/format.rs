@@ -240,9 +240,20 @@ pub struct Summary {
 }
 
 impl Summary {
+    /// The files that its snapshot did not have, because of their layers.
+    pub fn left_out(&self) -> impl Iterator<Item = &TreePath> {
+        self.facts.unreadable.iter().filter(|(_, bytes)| *bytes == 0).map(|(path, _)| path)
+    }
+
     /// What the volume could not read, and what to do about it.
     #[must_use]
     pub fn lack(&self) -> Option<String> {
+        if let Some(files) = weft_backup::snapshots::name_some(self.left_out().cloned()) {
+            return Some(format!(
+                "backup {} lacks {files}, with too many layers: run `weft image flatten` on each, and make another backup",
+                self.id.short()
+            ));
+        }
         let ((path, bytes), others) = self.facts.unreadable.split_first()?;
         let others =
             if others.is_empty() { String::new() } else { format!(" and parts of {} more files", others.len()) };
@@ -265,7 +276,7 @@ pub enum Author {
 pub struct Facts {
     /// `None`: the release that made it did not record this.
     pub author: Option<Author>,
-    /// The files of which the volume could not read so many bytes.
+    /// The files of which the volume could not read so many bytes. With 0 the whole file is missing.
     pub unreadable: Vec<(TreePath, u64)>,
     /// The other backups whose segments it shares.
     pub(crate) lenders: Vec<BackupId>,

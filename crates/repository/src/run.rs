@@ -220,7 +220,7 @@ impl Run<'_> {
             facts: Facts {
                 author: Some(self.author),
                 guests: self.guests,
-                unreadable: unreadable.into_iter().collect(),
+                unreadable: unreadable.into_iter().chain(left_out(&names).map(|path| (path, 0))).collect(),
                 lenders: lenders.into_iter().collect(),
             },
             is_protected: false,
@@ -300,4 +300,13 @@ const fn would_fail_again(error: &Error) -> bool {
         Error::Full | Error::TooLarge | Error::Overtaken | Error::NotInBackup(_) => true,
         _ => error.is_damage(),
     }
+}
+
+/// The files that the snapshot itself lacks. Its root, the first name, says so.
+fn left_out(names: &[crate::format::Name]) -> impl Iterator<Item = weft_backup::TreePath> {
+    let value = names.first().and_then(|root| match &root.record {
+        weft_backup::Record::Entry(entry) => entry.xattrs.get(weft_backup::snapshots::LEFT_OUT_ATTRIBUTE),
+        _ => None,
+    });
+    weft_backup::snapshots::paths_left_out(value.map_or(&[], Vec::as_slice))
 }

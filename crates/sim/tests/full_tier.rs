@@ -165,6 +165,14 @@ fn further_seeds_pass_and_exercise_every_feature() {
 }
 
 #[test]
+fn images_are_flattened_under_faults_and_keep_every_byte() {
+    let options = Options { flattens: true, features: "snapshots".parse().ok(), ..bare() };
+    let mut coverage = Coverage::default();
+    in_parallel(1..=SEEDS, |seed| passes(seed, &options)).iter().for_each(|verdict| coverage.add(verdict));
+    assert!(coverage.stats.get("images flattened") >= SEEDS, "{}", coverage.stats.get("images flattened"));
+}
+
+#[test]
 fn disks_that_only_pretend_to_sync_are_noticed() {
     let options = Options { pretend_to_sync: true, ..Options::default() };
     let caught = (1..=SEEDS_FOR_A_BUG).find(|seed| run(*seed, &options).failure.is_some());

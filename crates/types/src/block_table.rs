@@ -9,7 +9,7 @@ const ENTRY_BYTES: usize = 9;
 const UNKNOWN: u8 = u8::MAX;
 const ZEROS: u8 = u8::MAX - 1;
 
-const _: () = assert!(crate::limits::MAX_LAYERS < ZEROS as usize);
+const _: () = assert!(crate::limits::MAX_LAYERS_WHILE_FLATTENED < ZEROS as usize);
 
 /// 0 is the file's own object, 1 the first layer of its lineage, and so on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -95,7 +95,8 @@ impl FeatureLevel {
     /// A reader learns the size of a silent guest's image without evicting its host, and the leader tells who else writes to an image
     /// (design 4.4, 4.8).
     pub const SILENT_GUESTS: Self = Self(28);
-    /// Events are combined and kept by class, a replaced key lasts while it is used, and a full trash takes the newest small files.
+    /// Events are kept by class, settings of jobs have records of their own, images can be flattened, the trash is purged by the space
+    /// that it frees, and the leader reports what is near a limit or overdue (design 8.7, 17.2, 20).
     pub const LONG_HISTORY: Self = Self(29);
     /// All that this release knows.
     pub const KNOWN: Self = Self::LONG_HISTORY;

@@ -182,7 +182,7 @@ pub const KEY_RENEWED_AFTER_HOURS: u64 = KEY_LIFE_HOURS / 2;
 pub const REPLACED_KEY_GRACE_HOURS: u64 = 30 * 24;
 /// Keys of one member. Every copy of an identity gets some of its own.
 pub const MAX_KEYS_OF_A_MEMBER: usize = 256;
-/// Join tokens kept, used and expired ones included.
+/// Join tokens kept. Used and expired ones take at most half of the places.
 pub const MAX_TOKENS: usize = 1024;
 /// Truncations that are remembered of each file, for replicas that were away (decision 0033). Only those count that cut at more
 /// than the one before.
@@ -308,6 +308,14 @@ pub const MAX_PATH_TOLD_BYTES: usize = 1024;
 
 /// Layers below one file. Requests name them all, and a read may look into each. A snapshot that is kept takes one or two.
 pub const MAX_LAYERS: usize = 128;
+/// A file at that limit can still be flattened, which takes another layer for each attempt until that is folded.
+pub const MAX_LAYERS_WHILE_FLATTENED: usize = MAX_LAYERS + 4;
+/// Records of the schedules, replications and backups of one volume: four for each of its snapshots.
+pub const MAX_JOB_SETTINGS: u64 = 16_384;
+/// Their names and values together.
+pub const MAX_JOB_SETTINGS_BYTES: u64 = 16 << 20;
+/// Health warns of a limit from here on.
+pub const LIMIT_WARNING_PERCENT: u64 = 80;
 /// Names in one snapshot or clone. One command copies them all while writers pause.
 pub const MAX_SNAPSHOT_NAMES: usize = 2048;
 /// Extended attributes that this command copies.

@@ -3,7 +3,7 @@
 use crate::path::Names;
 use crate::volume::{Volume, find};
 use std::path::Path;
-use weft_proto::trash::{DeletedFiles, Trash};
+use weft_proto::trash::{DeletedFiles, PurgedFile, Trash};
 use weft_types::{ErrorKind, InodeNumber};
 
 impl Volume {
@@ -21,6 +21,14 @@ impl Volume {
     /// As [`Volume::trash`].
     pub async fn deleted_files(&self) -> Result<DeletedFiles, ErrorKind> {
         self.ask(|session| async move { session.client.deleted_files().await }).await
+    }
+
+    /// For each directory from that of a deleted file upwards, the files that have left the trash last.
+    ///
+    /// # Errors
+    /// As [`Volume::trash`].
+    pub async fn purged_beside(&self, file: InodeNumber) -> Result<Vec<Vec<PurgedFile>>, ErrorKind> {
+        self.ask(move |session| async move { session.client.purged_beside(file).await }).await
     }
 
     /// Gives a deleted file a name in an existing directory.

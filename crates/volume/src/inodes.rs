@@ -94,6 +94,28 @@ impl Volume {
         self.at(path.as_ref(), |client, inode| async move { client.xattrs(inode).await }).await
     }
 
+    /// `None` if the file has none of that name.
+    ///
+    /// # Errors
+    /// `NotFound`.
+    pub async fn xattr(&self, path: impl AsRef<Path>, name: &[u8]) -> Result<Option<Vec<u8>>, ErrorKind> {
+        let name = name.to_vec();
+        match self.at(path.as_ref(), |client, inode| async move { client.get_xattr(inode, &name).await }).await {
+            Err(ErrorKind::NoAttribute) => Ok(None),
+            value => value.map(Some),
+        }
+    }
+
+    /// The settings of schedules, replications and backups whose names begin so. [`Volume::xattrs`] of the root has them too, at the
+    /// cost of a request for each.
+    ///
+    /// # Errors
+    /// `NotSupported` from a cluster of an earlier release.
+    pub async fn job_settings(&self, prefix: &[u8]) -> Result<Xattrs, ErrorKind> {
+        let prefix = prefix.to_vec();
+        self.ask(|session| async move { session.client.job_settings(&prefix).await }).await
+    }
+
     /// # Errors
     /// `NotFound`; `Exists` or `NoAttribute` as the mode says; `NoSpace` when the file has too many.
     pub async fn set_xattr(

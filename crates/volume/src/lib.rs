@@ -26,6 +26,7 @@ mod changes;
 mod deleted;
 mod file;
 mod inodes;
+mod layers;
 mod listing;
 mod metadata;
 mod options;

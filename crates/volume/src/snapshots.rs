@@ -37,6 +37,19 @@ impl Volume {
         .await
     }
 
+    /// The same, without the files that can have no further layer. The snapshot's directory names them in the extended attribute
+    /// `trusted.weft-left-out`.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn begin_partial_snapshot(&self, path: impl AsRef<Path>, new: NewSnapshot) -> Result<Sealed, ErrorKind> {
+        let path = Names::of(path.as_ref())?;
+        self.ask(move |session| async move {
+            session.client.snapshots().begin_partial(session.client.root(), path.all(), new).await
+        })
+        .await
+    }
+
     /// The second part. Without it the snapshot appears too, a few seconds later.
     ///
     /// # Errors
@@ -69,6 +82,15 @@ impl Volume {
     /// `TimedOut`.
     pub async fn snapshots(&self) -> Result<Vec<Snapshot>, ErrorKind> {
         self.ask(|session| async move { session.client.snapshots().list().await }).await
+    }
+
+    /// Those whose names begin with `prefix` and are longer. The cost does not depend on the others.
+    ///
+    /// # Errors
+    /// `TimedOut`.
+    pub async fn snapshots_named(&self, prefix: &str) -> Result<Vec<Snapshot>, ErrorKind> {
+        let prefix = prefix.to_owned();
+        self.ask(|session| async move { session.client.snapshots().list_after(&prefix).await }).await
     }
 
     /// The space that only this file of a snapshot holds: what the snapshot's deletion would free of it, on each replica. The time that

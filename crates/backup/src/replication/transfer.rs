@@ -46,6 +46,9 @@ impl Replication {
         let series = this.series(&self.path);
         // Not even a lock is made in a volume that has not agreed.
         self.check_expected(there, &this).await?;
+        if when == When::Due && self.is_up_to_date(link, destination, &series).await? {
+            return Ok(Vec::new());
+        }
         self.alone_in(there, async |staging| {
             self.check_expected(there, &this).await?;
             let round = Round { replication: self, destination, link, series: &series, staging };
@@ -78,6 +81,16 @@ impl Replication {
             Ok(sent)
         })
         .await
+    }
+
+    /// Whether this interval's transfer is complete. Most runs end here, at a cost that does not depend on the other replications.
+    async fn is_up_to_date(&self, link: Link<'_>, destination: &Destination, series: &Series) -> Result<bool> {
+        let is_base = |snapshot: &&Snapshot| !snapshot.doubtful && snapshot.kept_for.contains(&self.label());
+        let ours = series.list(link.here).await?;
+        let [only] = &ours[..] else { return Ok(false) };
+        Ok(is_base(&only)
+            && !self.every.is_due(destination.at.as_ref(), series.moment_of(only), Timestamp::now())
+            && series.list(link.there).await?.iter().filter(is_base).any(|theirs| theirs.id == only.id))
     }
 
     async fn check_expected(&self, there: &Volume, this: &Site) -> Result {
@@ -169,7 +182,7 @@ pub(crate) const fn can_resume_after(error: &Error) -> bool {
 }
 
 async fn delete_all_but(volume: &Volume, series: &Series, kept: Option<&Snapshot>) -> Result {
-    for snapshot in snapshots::list(volume).await? {
+    for snapshot in series.list(volume).await? {
         if series.moment_of(&snapshot).is_some() && kept.is_none_or(|kept| kept.id != snapshot.id) {
             snapshots::delete_if_free(volume, &snapshot).await?;
         }

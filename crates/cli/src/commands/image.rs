@@ -27,6 +27,8 @@ pub enum ImageCommand {
     Create(CreateArguments),
     /// Create an instant writable copy of an image or directory; it uses space only as it is written
     Clone(image_snapshot::CloneArguments),
+    /// Copy what an image shares with its template, clones and snapshots into one layer of its own
+    Flatten(super::image_flatten::Arguments),
     /// List the ranges of an image that differ between two snapshots
     Diff(image_snapshot::DiffArguments),
     /// Grow or shrink an image
@@ -37,7 +39,7 @@ pub enum ImageCommand {
     Rename(image_change::RenameArguments),
     /// Delete an image
     Delete(image_change::DeleteArguments),
-    /// Restore a file from the trash, or one that was deleted while it is still open; for a directory, all files below it
+    /// Restore a file from the trash, or one that was deleted while it is still open; for a directory, what its last removal took
     Undelete(image_undelete::Arguments),
     /// List the files of a volume, with their space, their snapshots and the hosts that run them
     List {
@@ -47,7 +49,7 @@ pub enum ImageCommand {
         #[arg(long)]
         deleted: bool,
     },
-    /// Show size and space of an image
+    /// Show size, space and layers of an image
     Info {
         /// Image to show
         #[arg(value_name = "VOLUME/PATH")]
@@ -196,6 +198,7 @@ pub fn run(context: Context<'_>, command: &ImageCommand) -> Outcome {
             with_volume(&identity?, &path.volume, async |volume| create(context, volume, &path, what).await)
         }
         ImageCommand::Clone(arguments) => image_snapshot::clone(context, arguments),
+        ImageCommand::Flatten(arguments) => super::image_flatten::run(context, arguments),
         ImageCommand::Limit(arguments) => image_limit::run(context, arguments),
         ImageCommand::Diff(arguments) => image_snapshot::diff(context, arguments),
         ImageCommand::Resize(arguments) => {

@@ -13,6 +13,7 @@ use weft_backup::usage;
 use weft_command::{Failure, Outcome, While, units};
 use weft_image::ImagePath;
 use weft_proto::admin::LockSummary;
+use weft_types::limits::MAX_LAYERS;
 use weft_types::{BLOCK_SIZE, InodeNumber, SessionKind};
 use weft_volume::{ListedFile, Volume};
 
@@ -35,6 +36,14 @@ struct Row {
     /// The fields that could not be found out. `host` is then null, and `allocated_bytes` is the most that the file can take.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unknown: Vec<&'static str>,
+}
+
+#[derive(Serialize)]
+struct Info {
+    #[serde(flatten)]
+    row: Row,
+    /// Below the file's own.
+    layers: usize,
 }
 
 impl Row {
@@ -134,13 +143,15 @@ pub async fn info(context: Context<'_>, volume: &Volume, image: &ImagePath) -> O
     let uses = Uses::of(context, volume, &path).await?;
     let row = uses.row(&path, &found);
     uses.explain_unknown(context, std::slice::from_ref(&row));
-    context.audience.show(&row, |row| {
+    let layers = volume.depth(&path).await.doing(format!("read the layers of {image}"))?;
+    context.audience.show(&Info { row, layers }, |Info { row, .. }| {
         pairs(&[
             ("image", format!("{}/{}", image.volume, row.path)),
             ("size", format!("{} ({} bytes)", units::bytes(row.size_bytes), row.size_bytes)),
             ("space per replica", row.space()),
             ("modified (UTC)", units::utc(row.modified_seconds)),
             ("snapshots", row.snapshots.to_string()),
+            ("layers", format!("{layers} of at most {MAX_LAYERS}")),
             ("runs on", row.user().map_or_else(|| "no host".to_owned(), |host| host.escape_default().to_string())),
         ])
     })

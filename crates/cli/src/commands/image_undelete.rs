@@ -2,10 +2,12 @@
 //!
 //! Guarantees: no file is replaced; a directory that is made again has its former owner and mode.
 
+mod removal;
+
 use super::{Context, volume_trash};
 use crate::output::Listing;
 use serde::Serialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
@@ -27,6 +29,9 @@ pub struct Arguments {
     /// Which of several files with that path, from `weft image list --deleted` [default: the one that a guest uses, or else the latest]
     #[arg(long)]
     id: Option<u64>,
+    /// Of a directory, also restore the files that were deleted at other times
+    #[arg(long, conflicts_with = "id")]
+    all: bool,
 }
 
 impl Arguments {
@@ -123,6 +128,13 @@ pub async fn undelete(context: Context<'_>, volume: &Volume, path: &ImagePath, a
     let (name, from) = (&path.volume, path.within_volume());
     let (trash, mut files) = read(volume).await?;
     files.retain(|(former, file)| former.starts_with(&from) && arguments.id.is_none_or(|id| id == file.inode.0));
+    let is_directory = files.iter().any(|(former, _)| *former != from);
+    let mut removal = None;
+    let paths_before = files.iter().map(|(former, _)| former.clone()).collect::<BTreeSet<_>>();
+    if is_directory && !arguments.all && arguments.id.is_none() {
+        removal = removal::latest(volume, &files).await?;
+        files.retain(|(_, file)| file.guest.is_some() || removal.as_ref().is_some_and(|it| it.has(file.deleted)));
+    }
     files.sort_by_key(|(_, file)| file.guest.is_some());
     let (versions, mut chosen) = (files.len(), BTreeMap::new());
     chosen.extend(files);
@@ -144,6 +156,14 @@ pub async fn undelete(context: Context<'_>, volume: &Volume, path: &ImagePath, a
     if to.volume != *name {
         return Err(Failure::input(format!("a file is undeleted in its own volume: write --to {name}/PATH")));
     }
+    let is_reserved = weft_backup::TreePath::from_path(&to.within_volume()).is_some_and(|to| to.is_reserved());
+    if is_reserved && arguments.to.is_some() {
+        return Err(Failure::input(format!("{to} is in a directory of Weft's own: give another path with --to")));
+    }
+    let mut missing = match &removal {
+        Some(removal) => removal.missing(volume, &from, &chosen).await?,
+        None => BTreeSet::new(),
+    };
     let (mut restored, mut troubles) = (Vec::new(), Vec::new());
     for (former, file) in &chosen {
         let new: PathBuf = to.within_volume().iter().chain(former.iter().skip(from.iter().count())).collect();
@@ -155,6 +175,7 @@ pub async fn undelete(context: Context<'_>, volume: &Volume, path: &ImagePath, a
             }
             Err(Error::NoSpace) => troubles
                 .push(format!("{shown} would exceed the quota: raise that with `weft volume set {name} --quota`")),
+            Err(Error::NotFound) if is_directory => drop(missing.insert(former.clone())),
             Err(error) => return Err(error).doing(format!("undelete {shown}")),
         }
     }
@@ -166,6 +187,20 @@ pub async fn undelete(context: Context<'_>, volume: &Volume, path: &ImagePath, a
                 "weft: note: there are other versions: see `weft image list {name} --deleted`, and choose one with --id"
             );
         }
+    }
+    if paths_before.len() > chosen.len() {
+        let others = paths_before.len() - chosen.len();
+        eprintln!(
+            "weft: note: {others} of the files below {path} were deleted at other times, and stay in the trash: --all restores them too"
+        );
+    }
+    if !missing.is_empty() {
+        let shown = missing.iter().map(|file| format!("{name}/{}", file.display()).replace(char::is_control, "?"));
+        troubles.push(format!(
+            "at least these files were removed with the others, and have left the trash (see `weft events`), so take them from \
+             a snapshot or backup: {}",
+            shown.collect::<Vec<_>>().join(", ")
+        ));
     }
     crate::sessions::fail_with(&troubles)
 }

@@ -18,6 +18,7 @@ pub mod heal;
 pub mod identity;
 pub mod image;
 mod image_change;
+mod image_flatten;
 mod image_limit;
 mod image_list;
 mod image_snapshot;

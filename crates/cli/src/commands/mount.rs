@@ -15,9 +15,12 @@ use weft_command::{
     Failure, Outcome, While, address, check_name, mount_point as place, mounts, process, proxmox, units,
 };
 use weft_fuse::{GuestLocks, MountOptions, Role};
+use weft_proto::control::ControlRequest;
+use weft_proto::upkeep::Report;
 
 /// How long the command waits for its mount process to be ready.
 const READY_PATIENCE: Duration = Duration::from_secs(60);
+const REPORT_PATIENCE: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Args)]
@@ -212,13 +215,26 @@ pub fn mount(context: Context<'_>, arguments: &MountArguments) -> Outcome {
         served(&arguments.mount_point)?
     } else {
         let mount_point = mounts::normalize(&arguments.mount_point);
-        place::prepare(&mount_point)?;
+        place::prepare(&mount_point).inspect_err(|_| report_if_blocked(&identity, &mount_point))?;
         mount_point
     };
     if arguments.foreground {
         in_foreground(arguments, &settings, (&identity, &mount_point), None)
     } else {
         in_background(arguments, &identity, mount_point)
+    }
+}
+
+/// At boot nobody reads the refusal, so health has to repeat it.
+fn report_if_blocked(identity: &Path, mount_point: &Path) {
+    let is_blocked = mounts::mounted_at(mount_point).is_none_or(|mounted| mounted.is_automount())
+        && std::fs::read_dir(mount_point).is_ok_and(|mut entries| entries.next().is_some());
+    if is_blocked
+        && crate::mount_helper::is_run_by_mount()
+        && let Ok(admin) = weft_admin::Admin::connect_with(identity, REPORT_PATIENCE)
+    {
+        let (host, mount_point) = (weft_client::host_name(), mount_point.to_string_lossy().into_owned());
+        let _ = admin.control(ControlRequest::Report(Report::BlockedMount { host, mount_point }), "report it");
     }
 }
 

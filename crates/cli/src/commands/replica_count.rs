@@ -36,7 +36,7 @@ pub struct SetArguments {
     /// How long deleted and replaced files can be undeleted, for example 1d; `off` also empties the trash
     #[arg(long, value_name = "DURATION", value_parser = super::volume_trash::parse)]
     trash: Option<u64>,
-    /// Do not ask on a terminal before copies are deleted
+    /// Do not ask on a terminal before copies or files in the trash are deleted
     #[arg(long, conflicts_with = "dry_run")]
     yes: bool,
     /// Delete copies without reading the others first; this can delete the last good copy of a block
@@ -59,6 +59,15 @@ pub fn set(context: Context<'_>, arguments: &SetArguments) -> Outcome {
     let (replicas, only_count) = (change.replicas.unwrap_or(volume.replicas), arguments.policy.is_empty());
     let (name, doing) = (&volume.name, format!("change volume `{}`", volume.name));
     let lowers = replicas < volume.replicas;
+    if let Some(seconds) = arguments.trash.filter(|_| arguments.dry_run || !arguments.yes && is_on_terminal())
+        && let Some(loss) = super::volume_trash::loss(context, &admin, &volume, seconds)?
+    {
+        if arguments.dry_run {
+            eprintln!("weft: note: this would delete {loss}");
+        } else {
+            ask(&format!("This deletes {loss}."), &format!("the trash of volume {name} stays as it is"))?;
+        }
+    }
     let set_trash = |context, seconds| super::volume_trash::set(context, &admin, &volume, seconds, arguments.dry_run);
     if let Some(seconds) = arguments.trash.filter(|_| only_count && arguments.replica.is_none()) {
         return set_trash(Some(context), seconds);
@@ -94,19 +103,28 @@ pub fn set(context: Context<'_>, arguments: &SetArguments) -> Outcome {
 }
 
 /// A script that captures or redirects any of the standard streams is not asked, even if it was started from a terminal.
+fn is_on_terminal() -> bool {
+    std::io::stdin().is_terminal() && std::io::stdout().is_terminal() && std::io::stderr().is_terminal()
+}
+
 fn confirm(volume: &VolumeRecord, replicas: u8) -> Outcome {
-    if !(std::io::stdin().is_terminal() && std::io::stdout().is_terminal() && std::io::stderr().is_terminal()) {
+    if !is_on_terminal() {
         return Ok(());
     }
     let risk = if replicas == 1 { " The failure of any one disk then loses data." } else { "" };
     let (name, before) = (&volume.name, volume.replicas);
-    eprint!("This deletes {} of the {before} copies of volume {name}.{risk} Continue? [y/N] ", before - replicas);
+    let loss = format!("This deletes {} of the {before} copies of volume {name}.{risk}", before - replicas);
+    ask(&loss, &format!("volume {name} keeps its {before} replicas"))
+}
+
+fn ask(loss: &str, otherwise: &str) -> Outcome {
+    eprint!("{loss} Continue? [y/N] ");
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer).doing("read the answer")?;
     if ["y", "yes"].iter().any(|yes| answer.trim().eq_ignore_ascii_case(yes)) {
         return Ok(());
     }
-    Err(Failure::input(format!("volume {name} keeps its {before} replicas: answer `y`, or add --yes")))
+    Err(Failure::input(format!("{otherwise}: answer `y`, or add --yes")))
 }
 
 struct Replica<'m> {

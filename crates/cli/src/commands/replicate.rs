@@ -204,8 +204,10 @@ async fn run_one(sessions: &Sessions, here: &Volume, replication: &Replication, 
     let transferred = match &replication.role {
         Role::Sends(to) => {
             let (compression, guests) = (&Compression::default(), &sessions.guests());
-            let transfer =
-                async |there: &Volume| Ok(replication.transfer(Link { here, there, compression }, when, guests).await);
+            let transfer = async |there: &Volume| {
+                let link = Link { here, there, compression };
+                Ok(Replication::while_running(link, replication.transfer(link, when, guests)).await)
+            };
             let options = Options::new(&to.identity).compression(compression.clone());
             sessions.with_options(options, &to.identity, &to.volume, transfer).await
         }
@@ -281,6 +283,7 @@ fn promote(context: Context<'_>, sessions: &Sessions, typed: &Place, replacing: 
     sessions.in_volume(&typed.volume, async |volume| {
         let (place, replication) = find(volume, typed).await?;
         let snapshot = replication.to_promote(volume).await?;
+        super::snapshot::warn_if_partial(volume, &snapshot).await?;
         if replacing.is_dry_run() {
             replication.check_idle(volume).await?;
         }

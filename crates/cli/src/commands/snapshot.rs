@@ -81,6 +81,7 @@ pub fn run(context: Context<'_>, command: &SnapshotCommand) -> Outcome {
                 let counted = usage::own_bytes(volume, &found).await;
                 let used_bytes = counted.inspect_err(|why| eprintln!("weft: warning: {why}")).ok().flatten();
                 let guests = GuestStates::read(volume).await?.of(found.id);
+                warn_if_partial(volume, &found).await?;
                 context.audience.show(&Row { used_bytes, guests, ..Row::of(&found) }, Row::describe)
             })
         }
@@ -175,6 +176,13 @@ impl Row {
         }
         pairs(&lines)
     }
+}
+
+pub(super) async fn warn_if_partial(volume: &Volume, snapshot: &Snapshot) -> Outcome {
+    if let Some(files) = snapshots::left_out(volume, snapshot).await? {
+        eprintln!("weft: warning: snapshot {} lacks {files}, which had too many layers", snapshot.name);
+    }
+    Ok(())
 }
 
 fn files_of(files: u64, size_bytes: u64) -> String {

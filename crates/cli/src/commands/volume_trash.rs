@@ -1,8 +1,9 @@
 //! `weft volume set --trash`, and the trash as listings describe it.
 
 use super::Context;
+use crate::sessions::Sessions;
 use weft_admin::Admin;
-use weft_command::{Outcome, units};
+use weft_command::{Outcome, While, units};
 use weft_proto::admin::AdminRequest;
 use weft_proto::provisioning::ProvisioningChange;
 use weft_proto::trash::Trash;
@@ -37,6 +38,27 @@ pub fn describe(trash: Trash) -> String {
         0 => "off".to_owned(),
         seconds => format!("keeps deleted files for {}; {}", units::seconds(seconds), contents(trash)),
     }
+}
+
+/// Words about the files that would leave the trash at once with this setting, if there are any.
+///
+/// # Errors
+/// When the deleted files cannot be listed.
+pub fn loss(context: Context<'_>, admin: &Admin, volume: &VolumeRecord, keep_seconds: u64) -> Outcome<Option<String>> {
+    if !of(admin, volume).is_some_and(|before| before.files > 0 && keep_seconds < before.keep_seconds) {
+        return Ok(None);
+    }
+    let mut lost = Trash::default();
+    Sessions::new(context, "weft volume set")?.in_volume(&volume.name, async |opened| {
+        let oldest_kept = jiff::Timestamp::now().as_second().saturating_sub_unsigned(keep_seconds);
+        for file in opened.deleted_files().await.doing("list the deleted files")?.files {
+            if file.is_in_trash && (keep_seconds == 0 || file.deleted.seconds <= oldest_kept) {
+                (lost.files, lost.size_bytes) = (lost.files + 1, lost.size_bytes.saturating_add(file.size_bytes));
+            }
+        }
+        Ok(())
+    })?;
+    Ok((lost.files > 0).then(|| format!("{} in the trash of volume {} for good", contents(lost), volume.name)))
 }
 
 /// `context` is `None` when the command goes on to other settings, which have the standard output.

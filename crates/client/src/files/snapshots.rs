@@ -39,9 +39,32 @@ impl<S: Session> Snapshots<'_, S> {
     /// # Errors
     /// As [`Self::seal`].
     pub async fn begin(&self, base: InodeNumber, path: &[Vec<u8>], new: NewSnapshot) -> Result<Sealed, ErrorKind> {
-        let (id, has_steps) = (new.id, has_batches(self.0).await?);
+        self.begin_as(base, path, new.id, SealInto::Snapshot(new)).await
+    }
+
+    /// The same, without the files that can have no further layer.
+    ///
+    /// # Errors
+    /// As [`Self::seal`].
+    pub async fn begin_partial(
+        &self,
+        base: InodeNumber,
+        path: &[Vec<u8>],
+        new: NewSnapshot,
+    ) -> Result<Sealed, ErrorKind> {
+        self.begin_as(base, path, new.id, SealInto::PartialSnapshot(new)).await
+    }
+
+    async fn begin_as(
+        &self,
+        base: InodeNumber,
+        path: &[Vec<u8>],
+        id: SnapshotId,
+        into: SealInto,
+    ) -> Result<Sealed, ErrorKind> {
+        let has_steps = has_batches(self.0).await?;
         let seal = |hold| if has_steps { SnapshotChange::SealInSteps { hold } } else { SnapshotChange::Seal { hold } };
-        let (hold, reply) = self.hold_and_seal(base, path, SealInto::Snapshot(new), seal).await?;
+        let (hold, reply) = self.hold_and_seal(base, path, into, seal).await?;
         Ok(Sealed { id, hold, reply })
     }
 
@@ -109,11 +132,20 @@ impl<S: Session> Snapshots<'_, S> {
     /// # Errors
     /// `TimedOut`, `Fenced`.
     pub async fn list(&self) -> Result<Vec<Snapshot>, ErrorKind> {
+        self.list_after("").await
+    }
+
+    /// Those whose names begin with `prefix` and are longer, in the same order.
+    ///
+    /// # Errors
+    /// `TimedOut`, `Fenced`.
+    pub async fn list_after(&self, prefix: &str) -> Result<Vec<Snapshot>, ErrorKind> {
         let mut all: Vec<Snapshot> = Vec::new();
         loop {
-            let after = all.last().map(|last| last.name.clone()).unwrap_or_default();
+            let after = all.last().map_or(prefix, |last| &last.name).to_owned();
             let reply = self.0.query(Query::Snapshots { after }).await?;
-            let NamespaceReply::Snapshots(page) = reply else { return Err(unexpected(&reply)) };
+            let NamespaceReply::Snapshots(mut page) = reply else { return Err(unexpected(&reply)) };
+            page.retain(|snapshot| snapshot.name.starts_with(prefix));
             let is_last = page.len() < SNAPSHOTS_PAGE;
             all.extend(page);
             if is_last {
@@ -121,6 +153,15 @@ impl<S: Session> Snapshots<'_, S> {
                 return Ok(all);
             }
         }
+    }
+
+    /// How many layers are below a file's own.
+    ///
+    /// # Errors
+    /// `NotFound`, `TimedOut`.
+    pub async fn depth(&self, file: InodeNumber) -> Result<usize, ErrorKind> {
+        let (_, lineage) = super::requests::layered_record(self.0, file).await?;
+        Ok(lineage.0.iter().filter(|below| below.reach != weft_types::Reach::Bytes(0)).count())
     }
 
     /// The space that only this file of a snapshot holds, on each replica.

@@ -314,7 +314,7 @@ pub(crate) fn volumes_with(view: &dyn View, chore: Chore) -> Result<Vec<VolumeId
     Ok(volumes)
 }
 
-fn uppers(space: &Space<'_, '_>, lower: ObjectId, limit: usize) -> Result<Vec<ObjectId>, Fault> {
+pub(super) fn uppers(space: &Space<'_, '_>, lower: ObjectId, limit: usize) -> Result<Vec<ObjectId>, Fault> {
     let prefix = keys::uppers_of(space.volume, lower);
     let pairs = space.txn.scan(&prefix, &keys::after_prefix(&prefix), limit)?;
     Ok(pairs.iter().map(|(key, _)| ObjectId(keys::last_u64(key))).collect())

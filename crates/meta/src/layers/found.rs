@@ -65,6 +65,10 @@ pub(crate) fn stack(
 
 /// The layers below a file may be pruned or folded now.
 pub(crate) fn review_below(space: &mut Space<'_, '_>, top: ObjectId) -> Result<(), Fault> {
-    let below = lineage(space.txn, space.volume, top)?.0;
-    below.iter().try_for_each(|below| chores::review(space, top.in_layer(below.layer)))
+    let mut upper = top;
+    while let Some(lower) = super::next_below(space.txn, space.volume, upper)? {
+        chores::review(space, lower)?;
+        upper = lower;
+    }
+    Ok(())
 }

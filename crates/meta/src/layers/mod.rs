@@ -4,6 +4,7 @@
 //! and lies on none has no record. Guarantees: the id of a layer is never given twice. Must not know: snapshots, names, sessions.
 
 pub(crate) mod chores;
+pub(crate) mod flatten;
 pub(crate) mod found;
 pub(crate) mod own;
 pub(crate) mod stale;
@@ -55,6 +56,8 @@ fn store(space: &mut Space<'_, '_>, layer: &Layer) -> Result<(), Fault> {
     Ok(space.txn.put(keys::layer(space.volume, layer.object), layer)?)
 }
 
+/// Without the layers of which nothing shows, except that an upper object always names one.
+///
 /// # Errors
 /// When the state cannot be read.
 pub fn lineage(view: &dyn View, volume: VolumeId, mut object: ObjectId) -> Result<Lineage, StateError> {
@@ -65,19 +68,34 @@ pub fn lineage(view: &dyn View, volume: VolumeId, mut object: ObjectId) -> Resul
             fetch::<Layer>(view, &key)?.and_then(|layer| layer.below).filter(|below| below.layer < object.layer());
         let below = below.ok_or_else(|| StateError::Missing { key: keys::text(&key) })?;
         reach = reach.min(below.reach);
+        if reach == Reach::Bytes(0) && !lineage.0.is_empty() {
+            break;
+        }
         lineage.0.push(Below { reach, ..below });
         object = object.in_layer(below.layer);
     }
     Ok(lineage)
 }
 
-/// Refuses an object on which no further one may lie. `file` names it for the user.
-pub(crate) fn check_depth(space: &Space<'_, '_>, object: ObjectId, file: impl FnOnce() -> String) -> Result<(), Fault> {
-    if lineage(space.txn, space.volume, object)?.0.len() < MAX_LAYERS {
-        return Ok(());
-    }
-    let remedy = "delete snapshots of it and try again in a minute, or put a full copy (cp) in its place";
-    Err(ErrorKind::Invalid(format!("{} has {MAX_LAYERS} layers, which is the most: {remedy}", file())).into())
+/// The layer that the object lies on, even if nothing of it shows.
+pub(crate) fn next_below(view: &dyn View, volume: VolumeId, object: ObjectId) -> Result<Option<ObjectId>, StateError> {
+    Ok(fetch::<Layer>(view, &keys::layer(volume, object))?.and_then(|layer| layer.lower()))
+}
+
+/// The refusal for a file on whose object no further one may lie.
+pub(crate) fn too_deep(view: &dyn View, file: &str) -> Result<ErrorKind, StateError> {
+    let remedy = if crate::features::feature_level(view)? >= weft_types::FeatureLevel::LONG_HISTORY {
+        "run `weft image flatten` on it"
+    } else {
+        "delete snapshots of it and try again in a minute, or put a full copy (cp) in its place"
+    };
+    Ok(ErrorKind::Invalid(format!("{file} has {MAX_LAYERS} layers, which is the most: {remedy}")))
+}
+
+/// The highest number that the object's family has given to a layer.
+pub(crate) fn numbers_used(view: &dyn View, volume: VolumeId, object: ObjectId) -> Result<u64, StateError> {
+    let root: Option<Layer> = fetch(view, &keys::layer(volume, object.root()))?;
+    root.map_or(Ok(0), |root| Ok(root.layers_made + number_offset(view)?))
 }
 
 /// What is added to the number of each new layer.

@@ -49,7 +49,9 @@ pub(crate) fn own_layers(
         }
         found.own.0.push(here);
         let below = layer.and_then(|layer| layer.below).filter(|below| below.layer < here.layer);
-        next = below.map(|below| Below { reach: below.reach.min(here.reach), ..below });
+        next = below
+            .filter(|below| below.reach != Reach::Bytes(0))
+            .map(|below| Below { reach: below.reach.min(here.reach), ..below });
     }
     Ok(found)
 }

@@ -61,6 +61,8 @@ pub struct TrashFact {
     /// The number of its first file, and when that was deleted.
     pub oldest: u64,
     pub oldest_seconds: i64,
+    /// Of the cluster's life. Files age with it too.
+    pub hour: u64,
 }
 
 impl Facts {
@@ -301,6 +303,16 @@ pub enum LeaderAction {
     StartReclaim(ReclaimItem),
     /// Ask every placement group of the object for its extent; then `SizeCollected`.
     RecoverSize(SizeRecovery),
+    /// Measure the oldest files of the trash, and commit `PurgeForSpace` for as many as free this much. One at a time: drop it meanwhile.
+    FreeSpace(SpaceWanted),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SpaceWanted {
+    pub volume: VolumeId,
+    pub disk: DiskId,
+    pub bytes: u64,
+    pub shortage: crate::namespace::trash::Shortage,
 }
 
 /// What the leader knows of nodes, for status.

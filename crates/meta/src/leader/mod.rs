@@ -32,7 +32,7 @@ mod work;
 
 pub use events::{
     Debt, DebtKind, Facts, LayerFacts, LeaderAction, LeaderEvent, LeaderStatus, Reclaimed, RoundId, SessionFact,
-    Ticket, TrashFact, Unnamed,
+    SpaceWanted, Ticket, TrashFact, Unnamed,
 };
 pub use patience::Patience;
 

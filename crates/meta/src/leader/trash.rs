@@ -2,16 +2,17 @@
 //!
 //! Nodes free space in the background, so each step waits for the effect of the one before. Must not know: wall clocks, or the files.
 
-use super::events::{Facts, LeaderAction, TrashFact};
+use super::events::{Facts, LeaderAction, SpaceWanted, TrashFact};
 use super::nodes::NodeLeases;
 use super::proposals::Proposer;
 use crate::command::Command;
 use crate::mutants::{Mutant, planted};
+use crate::namespace::trash::Shortage;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use weft_types::fullness::{Fullness, used_percent};
 use weft_types::map::DiskRecord;
-use weft_types::{BootTime, DiskId, VolumeId};
+use weft_types::{BootTime, DiskId, FeatureLevel, VolumeId};
 
 const LONGEST_LOOK_SECONDS: u64 = 30;
 /// Longer than the pause between two checkpoints.
@@ -21,8 +22,10 @@ const URGENT_PAUSE: Duration = Duration::from_secs(3);
 /// Free space also rises for other reasons, and a writer must get its error in the end.
 const LONGEST_STEP: Duration = Duration::from_secs(600);
 const LEAST_RISE_BYTES: u64 = 1 << 20;
-/// A step purges files whose sizes add up to one part in so many of the disk.
+/// A step frees one part in so many of the disk.
 const STEP_PARTS: u64 = 100;
+/// In an acute shortage it goes on until one part in so many is free.
+const FREE_PARTS: u64 = 10;
 
 #[derive(Clone, Copy, Debug)]
 struct Step {
@@ -31,6 +34,7 @@ struct Step {
     /// When the disk last gained free space.
     progressed: BootTime,
     free_bytes: u64,
+    shortage: Shortage,
 }
 
 #[derive(Default, Debug)]
@@ -89,8 +93,18 @@ impl TrashWatch {
             }
         }
         self.follow_step(facts, nodes, now);
+        let is_wanted = |disk: &DiskRecord| self.wanted.get(&disk.id).is_some_and(|at| now.since(*at) < URGENT_PAUSE);
+        let measures = facts.features >= FeatureLevel::LONG_HISTORY;
+        let shortage = |disk: &DiskRecord, free_bytes| {
+            let is_nearly_full = Fullness::of(used_percent(disk.capacity_bytes, free_bytes)) > Fullness::Filling;
+            if is_nearly_full || is_wanted(disk) || !measures { Shortage::Acute } else { Shortage::Filling }
+        };
         let is_due = |(disk, free_bytes): &(&DiskRecord, u64)| {
-            let is_wanted = self.wanted.get(&disk.id).is_some_and(|at| now.since(*at) < URGENT_PAUSE);
+            // The last step may have spared everything.
+            if self.step.is_some_and(|step| step.shortage < shortage(disk, *free_bytes)) {
+                return true;
+            }
+            let is_wanted = is_wanted(disk);
             let pause = if is_wanted { URGENT_PAUSE } else { STEP_PAUSE };
             Fullness::of(used_percent(disk.capacity_bytes, *free_bytes)) > Fullness::Ample
                 && self
@@ -102,8 +116,12 @@ impl TrashWatch {
             .filter(is_due)
             .filter_map(|(disk, free)| Some((disk, free, oldest_on(facts, disk.id)?)));
         if let Some((disk, free_bytes, trash)) = due.min_by_key(|(_, free_bytes, _)| *free_bytes) {
-            self.step = Some(Step { disk: disk.id, began: now, progressed: now, free_bytes });
-            propose.act(purge(trash, (disk.capacity_bytes / STEP_PARTS).max(1)));
+            let (shortage, least_bytes) = (shortage(disk, free_bytes), (disk.capacity_bytes / STEP_PARTS).max(1));
+            self.step = Some(Step { disk: disk.id, began: now, progressed: now, free_bytes, shortage });
+            let lacking_bytes = (disk.capacity_bytes / FREE_PARTS).saturating_sub(free_bytes);
+            let bytes = if shortage == Shortage::Acute { least_bytes.max(lacking_bytes) } else { least_bytes };
+            let wanted = SpaceWanted { volume: trash.volume, disk: disk.id, bytes, shortage };
+            propose.act(if measures { LeaderAction::FreeSpace(wanted) } else { purge(trash, least_bytes) });
         }
     }
 

@@ -84,5 +84,7 @@ fn of_inode(view: &dyn View, volume: VolumeId, number: InodeNumber) -> Result<Fa
     // The root does not count the directory of snapshots.
     let is_empty_directory =
         matches!(inode.body, InodeBody::Directory { entries: 0, .. }) && number != InodeNumber::ROOT;
-    Ok(Fact::Inode { record: file_record(number, &inode), has_xattrs: inode.xattrs > 0, is_empty_directory })
+    let has_xattrs =
+        inode.xattrs > 0 || number == InodeNumber::ROOT && super::job_settings::usage(view, volume)?.records > 0;
+    Ok(Fact::Inode { record: file_record(number, &inode), has_xattrs, is_empty_directory })
 }

@@ -3,6 +3,7 @@
 //! Guarantees: a deletion costs a few keys, whatever the size of its directory; every record goes with the last file that needs it.
 
 pub(super) mod listing;
+pub(super) mod purged;
 
 use super::query::truncation_unknown_to;
 use super::snapshots::record_event;
@@ -161,12 +162,14 @@ pub(super) fn forget(space: &mut Space<'_, '_>, inode: InodeNumber) -> Result<()
     deletion.number.map_or(Ok(()), |number| trash::remove(space, number))?;
     let Origin::Entry { parent, .. } = deletion.origin else { return Ok(()) };
     let mut next = Some(parent);
-    while let Some(key) = next.take().map(|parent| keys::former_parent(space.volume, parent)) {
+    while let Some(directory) = next.take() {
+        let key = keys::former_parent(space.volume, directory);
         let known: FormerParent = space.txn.require(&key)?;
         if known.children > 1 {
             space.txn.put(key, &FormerParent { children: known.children - 1, ..known })?;
         } else {
             space.txn.remove(key);
+            purged::pass_up(space, directory, known.removed.as_ref())?;
             next = known.removed.map(|(parent, _)| parent);
         }
     }

@@ -13,6 +13,7 @@ mod create;
 mod delete;
 mod deleted;
 mod grace;
+pub(crate) mod job_settings;
 mod listing;
 pub(crate) mod lost_and_found;
 mod notices;
@@ -23,7 +24,7 @@ mod remove;
 mod rename;
 mod served;
 pub(crate) mod snapshots;
-pub(crate) mod trash;
+pub mod trash;
 mod xattrs;
 
 pub(crate) use caps::pass_on;

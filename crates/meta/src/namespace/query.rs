@@ -1,6 +1,6 @@
 //! Questions about a volume's namespace. They change nothing.
 
-use super::{listing, snapshots};
+use super::{job_settings, listing, snapshots};
 use crate::features::feature_level;
 use crate::keys;
 use crate::locks;
@@ -66,14 +66,28 @@ fn answer(view: &dyn View, volume: VolumeId, query: &Query) -> Result<NamespaceR
         }
         Query::GetXattr { inode, name } => {
             load(view, volume, *inode)?;
-            let value = codec::fetch(view, &keys::xattr(volume, *inode, name))?;
+            let setting = job_settings::key_of(view, volume, *inode, name)?;
+            let value = codec::fetch(view, &setting.unwrap_or_else(|| keys::xattr(volume, *inode, name)))?;
             Ok(NamespaceReply::Xattr(value.ok_or(ErrorKind::NoAttribute)?))
         }
         Query::ListXattrs { inode } => {
             load(view, volume, *inode)?;
             let prefix = keys::xattrs_of(volume, *inode);
             let pairs = view.scan(&prefix, &keys::after_prefix(&prefix), usize::MAX)?;
-            Ok(NamespaceReply::XattrNames(pairs.into_iter().map(|(key, _)| key[prefix.len()..].to_vec()).collect()))
+            let mut names: Vec<_> = pairs.into_iter().map(|(key, _)| key[prefix.len()..].to_vec()).collect();
+            if *inode == InodeNumber::ROOT {
+                names.append(&mut job_settings::names(view, volume)?);
+            }
+            Ok(NamespaceReply::XattrNames(names))
+        }
+        Query::JobSettings { .. } | Query::PurgedBeside { .. } if feature_level(view)? < FeatureLevel::LONG_HISTORY => {
+            Err(ErrorKind::NotSupported.into())
+        }
+        Query::JobSettings { prefix, after } => {
+            Ok(NamespaceReply::JobSettings(job_settings::page(view, volume, prefix, after)?))
+        }
+        Query::PurgedBeside { inode } => {
+            Ok(NamespaceReply::Purged(super::deleted::purged::beside(view, volume, *inode)?))
         }
         Query::LockConflict { inode, session, owner, range, kind } => {
             let found = locks::conflict(view, (volume, *inode), (*session, *owner), *range, *kind)??;

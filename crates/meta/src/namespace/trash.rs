@@ -2,6 +2,11 @@
 //!
 //! Guarantees: its files take no quota, and leave it oldest first. Must not know: how full the disks are, which the leader judges.
 
+mod age;
+mod space;
+
+pub use space::{Candidate, Shortage, candidates};
+
 use super::delete::store_or_drop;
 use super::deleted::{self, Deletion};
 use super::snapshots::record_event;
@@ -13,10 +18,12 @@ use crate::space::Space;
 use crate::txn::Fault;
 use crate::view::{StateError, View};
 use crate::{keys, layers, quota};
+use age::Age;
 use serde::{Deserialize, Serialize};
 use weft_proto::trash::Trash;
+use weft_types::limits::MAX_LAYERS;
 use weft_types::quota::Quota;
-use weft_types::{EventKind, FeatureLevel, InodeNumber, ObjectId, VolumeId};
+use weft_types::{EventKind, FeatureLevel, InodeNumber, ObjectId, Timestamp, VolumeId};
 
 /// From so many files on, each small one displaces the oldest small one. That bounds the metadata, and they never displace an image.
 pub(crate) const MANY_FILES: u64 = if cfg!(test) { 200 } else { 20_000 };
@@ -28,8 +35,14 @@ const SHORT_QUOTA_PERCENT: u64 = 90;
 const FILES_PER_PURGE: usize = 1024;
 /// So many layers of a long lineage may stay for the sake of the trash.
 const MOST_BRANCHES: usize = 8;
+/// Below the warning of health.
+const OLD_BRANCHES_GO_FROM_LAYERS: usize = MAX_LAYERS * 3 / 4;
+/// Folding takes a moment.
+const RECENT_BRANCHES_GO_FROM_LAYERS: usize = MAX_LAYERS - 12;
+const BRANCHES_PER_LAYER: usize = 2;
 /// Between two events about early purges, so that they do not displace all others.
 const REPORT_PAUSE_SECONDS: u64 = 60;
+const SHORT_OF_SPACE: &str = "a disk is short of free space";
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
 struct TrashRecord {
@@ -73,10 +86,10 @@ fn first(view: &dyn View, volume: VolumeId, count: usize) -> Result<Vec<(InodeNu
 }
 
 pub(crate) fn facts(view: &dyn View) -> Result<Vec<TrashFact>, StateError> {
-    let mut facts = Vec::new();
+    let (mut facts, hour) = (Vec::new(), fetch(view, keys::HOUR)?.unwrap_or(0));
     for TrashRecord { volume, keep_seconds, .. } in fetch_all(view, keys::TRASHES, usize::MAX)? {
         if let Some((_, _, Deletion { number: Some(oldest), at, .. })) = first(view, volume, 1)?.pop() {
-            facts.push(TrashFact { volume, keep_seconds, oldest, oldest_seconds: at.seconds });
+            facts.push(TrashFact { volume, keep_seconds, oldest, oldest_seconds: at.seconds, hour });
         }
     }
     Ok(facts)
@@ -139,6 +152,33 @@ fn is_news(space: &mut Space<'_, '_>, pause_seconds: u64) -> Result<bool, Fault>
     })
 }
 
+/// The files in the trash that each keep one layer below the object from being folded, the lowest last.
+fn branches(space: &Space<'_, '_>, object: ObjectId) -> Result<Vec<(InodeNumber, Deletion)>, Fault> {
+    let mut branches = Vec::new();
+    for file in layers::side_branches(space, object)?.into_iter().filter(|_| !planted(Mutant::TrashKeepsLayers)) {
+        let deletion = deleted::find(space.txn, space.volume, file)?;
+        branches.extend(deletion.filter(|it| it.number.is_some()).map(|deletion| (file, deletion)));
+    }
+    Ok(branches)
+}
+
+/// Before the object gets another layer. A job that clones or rolls back an image every minute would use up its layers, and its
+/// snapshots would fail. A deletion adds no layer, so however many clones are deleted at once, they all stay.
+pub(super) fn give_layers_back(space: &mut Space<'_, '_>, object: ObjectId, depth: usize) -> Result<(), Fault> {
+    if depth < OLD_BRANCHES_GO_FROM_LAYERS || feature_level(space.txn)? < FeatureLevel::LONG_HISTORY {
+        return Ok(());
+    }
+    for (file, deletion) in branches(space, object)?.into_iter().skip(MOST_BRANCHES).rev().take(BRANCHES_PER_LAYER) {
+        let is_spared = Age::of(space.txn, space.volume, &deletion, space.now())?.is_recent()
+            && depth < RECENT_BRANCHES_GO_FROM_LAYERS;
+        if !is_spared && deletion.is_settled(space)? {
+            expel(space, file, deletion)?;
+            report_early(space, "the image that they were cloned from is short of layers")?;
+        }
+    }
+    Ok(())
+}
+
 /// Returns the file's number in the queue.
 pub(super) fn add(
     space: &mut Space<'_, '_>,
@@ -146,15 +186,11 @@ pub(super) fn add(
     object: ObjectId,
     size_bytes: u64,
 ) -> Result<u64, Fault> {
-    // A job that clones or rolls back an image every minute would use up its layers, and its snapshots would fail.
-    let mut branches = Vec::new();
-    for file in layers::side_branches(space, object)?.into_iter().filter(|_| !planted(Mutant::TrashKeepsLayers)) {
-        let deletion = deleted::find(space.txn, space.volume, file)?;
-        branches.extend(deletion.filter(|it| it.number.is_some()).map(|deletion| (file, deletion)));
-    }
-    for (file, deletion) in branches.into_iter().skip(MOST_BRANCHES) {
-        if deletion.is_settled(space)? {
-            expel(space, file, deletion)?;
+    if feature_level(space.txn)? < FeatureLevel::LONG_HISTORY {
+        for (file, deletion) in branches(space, object)?.into_iter().skip(MOST_BRANCHES) {
+            if deletion.is_settled(space)? {
+                expel(space, file, deletion)?;
+            }
         }
     }
     if size_bytes < SMALL_BYTES
@@ -175,12 +211,14 @@ pub(super) fn add(
         record.last_number
     })?;
     space.txn.put(keys::in_trash(space.volume, number), &(inode, size_bytes))?;
+    age::begin(space, number)?;
     Ok(number)
 }
 
 pub(super) fn remove(space: &mut Space<'_, '_>, number: u64) -> Result<(), Fault> {
     let (_, size_bytes): (InodeNumber, u64) = space.txn.require(&keys::in_trash(space.volume, number))?;
     space.txn.remove(keys::in_trash(space.volume, number));
+    space.txn.remove_if_there(keys::trash_hour(space.volume, number))?;
     update(space, |record| {
         record.files = record.files.saturating_sub(1);
         record.size_bytes = record.size_bytes.saturating_sub(size_bytes.into());
@@ -189,6 +227,7 @@ pub(super) fn remove(space: &mut Space<'_, '_>, number: u64) -> Result<(), Fault
 
 /// A file that is still open can be undeleted until it is closed.
 fn expel(space: &mut Space<'_, '_>, inode: InodeNumber, mut deletion: Deletion) -> Result<(), Fault> {
+    deleted::purged::note(space, &deletion)?;
     deletion.number.take().map_or(Ok(()), |number| remove(space, number))?;
     space.txn.put(keys::deletion(space.volume, inode), &deletion)?;
     let record = space.load(inode)?;
@@ -202,29 +241,58 @@ fn allowed_bytes(quota: Quota) -> u64 {
 
 /// As [`crate::Command::PurgeTrash`] says.
 pub(crate) fn purge(space: &mut Space<'_, '_>, oldest: u64, wanted_bytes: u64) -> Result<(), Fault> {
-    let (trash, now_seconds) = (of(space.txn, space.volume)?, space.now().seconds);
-    let is_expired = |deletion: &Deletion| {
-        u64::try_from(now_seconds.saturating_sub(deletion.at.seconds)).unwrap_or(0) >= trash.keep_seconds
-            || planted(Mutant::PurgeBeforeItsTime)
-    };
+    let (volume, trash, now) = (space.volume, of(space.txn, space.volume)?, space.now());
     let over_bytes =
-        quota::of(space.txn, space.volume)?.map_or(0, |quota| trash.size_bytes.saturating_sub(allowed_bytes(quota)));
+        quota::of(space.txn, volume)?.map_or(0, |quota| trash.size_bytes.saturating_sub(allowed_bytes(quota)));
+    let spares_recent = wanted_bytes == 0 && feature_level(space.txn)? >= FeatureLevel::LONG_HISTORY;
     let (mut due_bytes, mut early) = (wanted_bytes.max(over_bytes), 0);
-    let head = first(space.txn, space.volume, 1)?.pop();
-    if !head.is_some_and(|(.., it)| it.number == Some(oldest) && (due_bytes > 0 || is_expired(&it))) {
+    let goes = |age: Age, due_bytes: u64| {
+        age.is_over(trash.keep_seconds) || due_bytes > 0 && !(spares_recent && age.is_recent())
+    };
+    let Some((.., head)) = first(space.txn, volume, 1)?.pop().filter(|(.., it)| it.number == Some(oldest)) else {
         return Ok(());
+    };
+    let age = Age::of(space.txn, volume, &head, now)?;
+    if !goes(age, due_bytes) {
+        // Files that an earlier release has deleted lack the hour, which ends them if their date is in the future.
+        let undated = if age.is_unknown() { first(space.txn, volume, FILES_PER_PURGE)? } else { Vec::new() };
+        return undated.into_iter().filter_map(|(.., it)| it.number).try_for_each(|number| age::begin(space, number));
     }
-    for (inode, size_bytes, deletion) in first(space.txn, space.volume, FILES_PER_PURGE)? {
-        if due_bytes == 0 && !is_expired(&deletion) || !deletion.is_settled(space)? {
+    for (inode, size_bytes, deletion) in first(space.txn, volume, FILES_PER_PURGE)? {
+        let age = Age::of(space.txn, volume, &deletion, now)?;
+        if !goes(age, due_bytes) || !deletion.is_settled(space)? {
             break;
         }
-        (due_bytes, early) = (due_bytes.saturating_sub(size_bytes), early + u32::from(!is_expired(&deletion)));
+        (due_bytes, early) =
+            (due_bytes.saturating_sub(size_bytes), early + u32::from(!age.is_over(trash.keep_seconds)));
         expel(space, inode, deletion)?;
     }
-    if early > 0 && is_news(space, REPORT_PAUSE_SECONDS)? {
-        let cause = if wanted_bytes > 0 { "a disk is short of free space" } else { "they exceed the quota" };
-        let what = format!("the oldest files leave the trash before their time, because {cause}");
-        record_event(space, Some(EventKind::TrashPurged), &what)?;
+    let cause = if wanted_bytes > 0 { SHORT_OF_SPACE } else { "they exceed the quota" };
+    if early > 0 { report_early(space, cause) } else { Ok(()) }
+}
+
+/// As [`crate::Command::PurgeForSpace`] says.
+pub(crate) fn purge_for_space(space: &mut Space<'_, '_>, last: u64) -> Result<(), Fault> {
+    let mut has_purged = false;
+    for (inode, _, deletion) in first(space.txn, space.volume, FILES_PER_PURGE)? {
+        if deletion.number <= Some(last) && deletion.is_settled(space)? {
+            expel(space, inode, deletion)?;
+            has_purged = true;
+        }
     }
-    Ok(())
+    if has_purged { report_early(space, SHORT_OF_SPACE) } else { Ok(()) }
+}
+
+fn report_early(space: &mut Space<'_, '_>, cause: &str) -> Result<(), Fault> {
+    if !is_news(space, REPORT_PAUSE_SECONDS)? {
+        return Ok(());
+    }
+    let what = format!("the oldest files leave the trash before their time, because {cause}");
+    record_event(space, Some(EventKind::TrashPurged), &what)
+}
+
+/// Whether its first file should have left long ago.
+pub(crate) fn is_overdue(view: &dyn View, volume: VolumeId, now: Timestamp) -> Result<bool, StateError> {
+    let Some((.., head)) = first(view, volume, 1)?.pop() else { return Ok(false) };
+    Ok(Age::of(view, volume, &head, now)?.is_overdue(of(view, volume)?.keep_seconds))
 }

@@ -1,6 +1,6 @@
 //! Extended attributes. POSIX ACLs are two of them, with a meaning of their own (see `acl`).
 
-use super::acl;
+use super::{acl, job_settings};
 use crate::keys;
 use crate::space::Space;
 use crate::txn::Fault;
@@ -23,7 +23,7 @@ fn check(name: &[u8], value: &[u8]) -> Result<(), ErrorKind> {
     Ok(())
 }
 
-fn cost(name: &[u8], value: &[u8]) -> u32 {
+pub(super) fn cost(name: &[u8], value: &[u8]) -> u32 {
     // Both are bounded by `check`.
     u32::try_from(name.len() + value.len()).unwrap_or(u32::MAX)
 }
@@ -37,7 +37,8 @@ pub(super) fn set(
 ) -> Result<NamespaceReply, Fault> {
     check(name, value)?;
     let mut inode = space.load(number)?;
-    let key = keys::xattr(space.volume, number, name);
+    let setting = job_settings::key_of(space.txn, space.volume, number, name)?;
+    let key = setting.clone().unwrap_or_else(|| keys::xattr(space.volume, number, name));
     let old: Option<Vec<u8>> = space.txn.fetch(&key)?;
     match (mode, &old) {
         (XattrMode::Create, Some(_)) => return Err(ErrorKind::Exists.into()),
@@ -45,6 +46,10 @@ pub(super) fn set(
         _ => {}
     }
     inode.changed = space.now();
+    if setting.is_some() {
+        job_settings::store(space, name, Some(value))?;
+        return space.store(number, &inode).map(|()| NamespaceReply::Done);
+    }
     // Unlike a local file system, this keeps the set-group-id bit when a user outside the file's group sets an ACL.
     if name == acl::ACCESS && acl::apply_access(&mut inode, value)? == acl::Stored::InModeAlone {
         space.store(number, &inode)?;
@@ -65,12 +70,17 @@ pub(super) fn set(
 
 pub(super) fn remove(space: &mut Space<'_, '_>, number: InodeNumber, name: &[u8]) -> Result<NamespaceReply, Fault> {
     let mut inode = space.load(number)?;
-    let key = keys::xattr(space.volume, number, name);
+    let setting = job_settings::key_of(space.txn, space.volume, number, name)?;
+    let key = setting.clone().unwrap_or_else(|| keys::xattr(space.volume, number, name));
     let old: Vec<u8> = space.txn.fetch(&key)?.ok_or(ErrorKind::NoAttribute)?;
-    inode.xattrs = inode.xattrs.saturating_sub(1);
-    inode.xattr_bytes = inode.xattr_bytes.saturating_sub(cost(name, &old));
     inode.changed = space.now();
-    space.txn.remove(key);
+    if setting.is_some() {
+        job_settings::store(space, name, None)?;
+    } else {
+        inode.xattrs = inode.xattrs.saturating_sub(1);
+        inode.xattr_bytes = inode.xattr_bytes.saturating_sub(cost(name, &old));
+        space.txn.remove(key);
+    }
     space.store(number, &inode)?;
     Ok(NamespaceReply::Done)
 }

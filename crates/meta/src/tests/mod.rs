@@ -11,6 +11,7 @@ mod events;
 mod failure_domains;
 mod features;
 mod files;
+mod flatten;
 mod guests;
 mod holders;
 mod identities;
@@ -38,6 +39,7 @@ mod snapshots;
 mod spares;
 mod survivor;
 mod trash;
+mod upkeep;
 mod world;
 
 /// A scenario's outcome: what went wrong, if anything.

@@ -38,6 +38,17 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
             trash::a_full_disk_takes_the_oldest_file_and_writers_wait
         }
         Mutant::FullTrashRefuses => trash::a_full_trash_gives_up_its_oldest_small_file_for_the_newest,
+        Mutant::LeaveSettingsBehind => super::upkeep::settings_move_with_the_feature_level_and_outgrow_the_root,
+        Mutant::ForgetRevokedLately => super::upkeep::a_new_authority_forgets_only_who_cannot_have_its_certificate,
+        Mutant::FlattenBesideStale | Mutant::FlattenUnderReader | Mutant::FlattenOntoOpenCopy => {
+            super::flatten::a_flattening_waits_for_readers_replicas_and_its_copy
+        }
+        Mutant::FlattenAfterLoss => super::flatten::a_flattening_ends_with_a_loss_or_with_the_contents_of_its_file,
+        Mutant::FlattenForgetsCut => super::flatten::a_template_is_patched_cloned_and_flattened_without_end,
+        Mutant::RollBackOverLeftOut => super::flatten::a_file_at_the_limit_is_left_out_and_can_be_flattened,
+        Mutant::TrustWallClock => trash::a_wrong_clock_neither_stops_nor_hastens_the_expiry,
+        Mutant::PurgeRecentFile => trash::a_full_disk_takes_the_oldest_file_and_writers_wait,
+        Mutant::PurgeWithoutWord => trash::a_directory_remembers_what_has_left_the_trash,
         Mutant::TrashKeepsLayers => trash::deleted_clones_do_not_use_up_the_layers_of_their_source,
         Mutant::DeleteServiceRecord => served::only_its_command_deletes_a_record,
         Mutant::ReplaceServedFile | Mutant::ShrinkServedFile | Mutant::EmptyServedTree => served::a_lun_keeps_its_file,

@@ -276,7 +276,7 @@ fn layers_of_a_family_with_several_files_go_to_lost_and_found_one_by_one() {
     let shop = shop.restored(&[held(BASE, 1000), held(layer(4), 10)]);
     let fragment = "/lost+found/object-1-layer-4";
     shop.names(&[("/clone", Kind::LayersUnknown), (fragment, Kind::Guessed), (DISK, Kind::LayersUnknown)]).unwrap();
-    assert_eq!(shop.below(fragment), [4, 0]);
+    assert_eq!(shop.below(fragment), [4], "nothing of the family's root shows");
 }
 
 pub(super) fn a_snapshot_that_was_deleted_since_is_not_served() -> Outcome {

@@ -7,7 +7,7 @@ use super::snapshots::{ROOT, Shop, VOLUME, resize};
 use super::world::disk;
 use super::{Outcome, must};
 use crate::leader::LeaderAction;
-use crate::namespace::trash::MANY_FILES;
+use crate::namespace::trash::{MANY_FILES, Shortage, candidates};
 use crate::view::View as _;
 use crate::{Command, quota, read};
 use weft_proto::namespace::{Mutation, NamespaceReply, NewInode, Query, RenameMode};
@@ -54,6 +54,11 @@ impl Shop {
         self.do_the_work();
     }
 
+    fn pass_hours(&mut self, hours: u32) {
+        self.w.clock += i64::from(hours) * 3600;
+        self.w.run(Command::Heard { members: Vec::new(), hours: hours.into() });
+    }
+
     fn throw_away(&mut self, name: &str) -> InodeNumber {
         let inode = self.w.make(self.admin, ROOT, name, NewInode::Regular).unwrap();
         self.ask(resize(inode, 2 * GIB)).and(self.ask(unlink(ROOT, name))).unwrap();
@@ -65,7 +70,7 @@ impl Shop {
     }
 
     fn has_no_deletions(&self) -> bool {
-        self.w.view.scan(b"$", b"(", 1).unwrap().is_empty()
+        self.w.view.scan(b"$", b"(", 1).unwrap().is_empty() && self.w.view.scan(b".", b"0", 1).unwrap().is_empty()
     }
 }
 
@@ -82,7 +87,7 @@ pub(super) fn a_deleted_file_stays_for_its_time_and_leaves_nothing() -> Outcome 
     must!(shop.undelete(image, "twice") == Err(ErrorKind::NotFound), "it is undeleted twice");
     let object = shop.w.record(image).object;
     shop.ask(unlink(ROOT, "back")).unwrap();
-    shop.w.clock += i64::from(DAY_SECONDS);
+    shop.pass_hours(24);
     shop.purge();
     must!(
         shop.has_no_deletions() && !read::known_objects(&shop.w.view, VOLUME).unwrap().contains(&object),
@@ -117,7 +122,9 @@ pub(super) fn overwritten_contents_can_be_undeleted() -> Outcome {
 
 pub(super) fn a_full_disk_takes_the_oldest_file_and_writers_wait() -> Outcome {
     let mut shop = Shop::with_trash();
-    let _ = ["old", "new"].map(|name| shop.throw_away(name));
+    let _ = ["older", "old"].map(|name| shop.throw_away(name));
+    shop.pass_hours(2);
+    shop.throw_away("new");
     let mut clock = Clock::lead(&shop.w);
     let mut after = |seconds: u32, free_gib: u64| {
         clock.free_bytes = vec![(disk(1), free_gib * GIB)];
@@ -127,16 +134,24 @@ pub(super) fn a_full_disk_takes_the_oldest_file_and_writers_wait() -> Outcome {
             clock.pass(1000);
             actions.extend(clock.tick());
             while let Some(action) = actions.pop() {
-                if let LeaderAction::Propose(command @ Command::PurgeTrash { .. }) = action {
-                    shop.w.run(command);
-                    actions.extend(clock.applied(&shop.w));
-                }
+                let command = match action {
+                    LeaderAction::Propose(command @ Command::PurgeTrash { .. }) => command,
+                    // Each file frees enough.
+                    LeaderAction::FreeSpace(wanted) => {
+                        let oldest = candidates(&shop.w.view, VOLUME, wanted.shortage, shop.now()).unwrap();
+                        Command::PurgeForSpace { volume: VOLUME, last: oldest.first().map_or(0, |file| file.number) }
+                    }
+                    _ => continue,
+                };
+                shop.w.run(command);
+                actions.extend(clock.applied(&shop.w));
             }
         }
         (shop.deleted_paths(ALL).join(" "), clock.leader.frees_space(VOLUME, clock.now))
     };
-    must!(after(60, 16).0 == "old new", "purged with enough free space");
-    must!(after(5, 14).0 == "new" && after(60, 16).0 == "new", "not just the oldest is purged");
+    must!(after(60, 16).0 == "older old new", "purged with enough free space");
+    must!(after(5, 14).0 == "old new" && after(60, 16).0 == "old new", "not just the oldest is purged");
+    must!(after(61, 14).0 == "new", "a file is purged at once, although the disk has space");
     must!(after(5, 0) == (String::new(), true), "a writer fails before the space is free");
     must!(!after(40, 0).1, "a writer waits for ever");
     Ok(())
@@ -144,15 +159,29 @@ pub(super) fn a_full_disk_takes_the_oldest_file_and_writers_wait() -> Outcome {
 
 pub(super) fn deleted_clones_do_not_use_up_the_layers_of_their_source() -> Outcome {
     let mut shop = Shop::with_trash();
-    for _ in 0..MAX_LAYERS * 3 / 4 {
+    let patch_and_clone = |shop: &mut Shop, name: &str| {
         shop.w.open(shop.admin, shop.disk, true).unwrap();
         shop.ask(Mutation::Close { inode: shop.disk }).unwrap();
-        shop.clone_disk("clone");
-        shop.ask(unlink(ROOT, "clone")).unwrap();
-        shop.do_the_work();
-    }
-    let depth = crate::layers::lineage(&shop.w.view, VOLUME, shop.w.record(shop.disk).object).unwrap().0.len();
-    must!(depth <= MAX_LAYERS / 2 && !shop.deleted(ALL).is_empty(), "{depth} layers");
+        shop.clone_disk(name);
+    };
+    let names: Vec<String> = (0..100).map(|week| format!("vm{week}")).collect();
+    names.iter().for_each(|name| patch_and_clone(&mut shop, name));
+    names.iter().for_each(|name| _ = shop.ask(unlink(ROOT, name)).unwrap());
+    patch_and_clone(&mut shop, "new");
+    must!(shop.deleted(ALL).len() == names.len(), "clones that were deleted a moment ago have gone");
+    let depth_after = |shop: &mut Shop, rounds| {
+        for _ in 0..rounds {
+            patch_and_clone(shop, "clone");
+            shop.ask(unlink(ROOT, "clone")).unwrap();
+            shop.do_the_work();
+        }
+        crate::layers::lineage(&shop.w.view, VOLUME, shop.w.record(shop.disk).object).unwrap().0.len()
+    };
+    let depth = depth_after(&mut shop, 22);
+    must!(depth <= MAX_LAYERS - 10, "{depth} layers");
+    shop.pass_hours(2);
+    let depth = depth_after(&mut shop, 24);
+    must!(depth <= MAX_LAYERS * 3 / 4 + 1 && !shop.deleted(ALL).is_empty(), "{depth} layers after an hour");
     Ok(())
 }
 
@@ -172,6 +201,53 @@ pub(super) fn a_full_trash_gives_up_its_oldest_small_file_for_the_newest() -> Ou
     Ok(())
 }
 
+pub(super) fn a_wrong_clock_neither_stops_nor_hastens_the_expiry() -> Outcome {
+    const YEAR_SECONDS: i64 = 365 * DAY_SECONDS as i64;
+    let mut shop = Shop::with_trash();
+    shop.throw_away("before");
+    shop.w.clock += YEAR_SECONDS;
+    shop.purge();
+    shop.throw_away("in the future");
+    shop.w.clock -= YEAR_SECONDS;
+    shop.throw_away("after");
+    must!(shop.deleted_paths(ALL).len() == 3, "a jump of the clock has emptied the trash");
+    let is_overdue = |shop: &Shop| !crate::upkeep::read(&shop.w.view, shop.now()).unwrap().overdue_trashes.is_empty();
+    shop.pass_hours(24);
+    must!(!is_overdue(&shop), "overdue as soon as it is due");
+    shop.pass_hours(1);
+    must!(is_overdue(&shop), "nobody purges, and health is not told");
+    shop.purge();
+    must!(shop.has_no_deletions() && !is_overdue(&shop), "{:?} stay", shop.deleted_paths(ALL));
+    Ok(())
+}
+
+pub(super) fn a_directory_remembers_what_has_left_the_trash() -> Outcome {
+    let mut shop = Shop::with_trash();
+    let vm = shop.find("vm").unwrap();
+    let tpm = shop.w.make(shop.admin, vm, "tpm", NewInode::Directory).unwrap();
+    shop.w.make(shop.admin, tpm, "state", NewInode::Regular).and_then(|_| shop.ask(unlink(tpm, "state"))).unwrap();
+    shop.ask(Mutation::RemoveDirectory { parent: vm, name: "tpm".into() }).and(shop.ask(unlink(vm, "disk"))).unwrap();
+    shop.w.run(Command::PurgeForSpace { volume: VOLUME, last: 1 });
+    let Ok(NamespaceReply::Purged(purged)) = shop.w.query(Query::PurgedBeside { inode: shop.disk }) else { panic!() };
+    must!(purged[0].iter().map(|file| &file.path).eq([b"tpm/state"]), "{purged:?}");
+    shop.undelete(shop.disk, "back").unwrap();
+    must!(shop.has_no_deletions(), "a record stays");
+    Ok(())
+}
+
+#[test]
+fn only_the_layers_that_a_purge_would_free_are_measured() {
+    let mut shop = Shop::with_trash();
+    shop.ask(resize(shop.disk, GIB)).unwrap();
+    ["idle", "booted"].into_iter().for_each(|name| shop.clone_disk(name));
+    let booted = shop.find("booted").unwrap();
+    shop.w.open(shop.admin, booted, true).and_then(|_| shop.ask(Mutation::Close { inode: booted })).unwrap();
+    let own = shop.w.record(booted).object;
+    shop.ask(unlink(ROOT, "idle")).and(shop.ask(unlink(ROOT, "booted"))).unwrap();
+    let found = candidates(&shop.w.view, VOLUME, Shortage::Acute, shop.now()).unwrap();
+    assert_eq!(found.into_iter().map(|file| file.objects).collect::<Vec<_>>(), [vec![], vec![own]]);
+}
+
 #[test]
 fn the_trash_takes_no_quota_and_gives_way_to_it() {
     let mut shop = Shop::with_trash();
@@ -180,6 +256,9 @@ fn the_trash_takes_no_quota_and_gives_way_to_it() {
     shop.w.run(Command::Provision(ProvisioningChange::ChangeVolume(change)));
     let [.., last] = ["a", "b", "c"].map(|name| shop.throw_away(name));
     shop.ask(resize(shop.disk, 4 * GIB)).unwrap();
+    shop.purge();
+    assert_eq!(shop.deleted_paths(ALL), ["a", "b", "c"], "in their first hour");
+    shop.pass_hours(1);
     shop.purge();
     assert_eq!(shop.deleted_paths(ALL), ["b", "c"]);
     shop.ask(resize(shop.disk, 5 * GIB)).unwrap();

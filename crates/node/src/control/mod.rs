@@ -55,3 +55,5 @@ pub use thread::{ControlConfig, ControlError, run};
 // The simulator runs these as they are.
 pub use leader::name_leases;
 pub use sessions::{growths, locks, questions};
+
+pub use requests::saved_copies::outvoted_bytes_counter;

@@ -134,6 +134,7 @@ impl Node {
             data: data.clone(),
             checks: checks.clone(),
             copies: copies.clone(),
+            saved_copies: super::requests::saved_copies::SavedCopies::default(),
         };
         let admin = Admin {
             local: local.clone(),
@@ -149,6 +150,7 @@ impl Node {
             reporter,
             describer: Rc::default(),
             digests: Rc::default(),
+            reports: super::requests::upkeep::Reports::default(),
             programs: super::sessions::programs::Programs::default(),
         };
         let dispatcher = Rc::new(Dispatcher {

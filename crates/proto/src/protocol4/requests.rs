@@ -36,6 +36,8 @@ pub fn control_request(request: ControlRequest) -> Result<ControlRequest, Contro
                 | Query::WriteLock { .. }
                 | Query::LockingServices { .. }
                 | Query::UnlockedImages
+                | Query::JobSettings { .. }
+                | Query::PurgedBeside { .. }
                 | Query::Quota,
             ..
         } => not_supported,

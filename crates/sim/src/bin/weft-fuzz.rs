@@ -44,6 +44,9 @@ struct Arguments {
     /// Each cluster grows from three nodes to twenty-four and loses a rack; nothing else goes wrong.
     #[arg(long)]
     grows: bool,
+    /// Clients that take snapshots also flatten their images.
+    #[arg(long)]
+    flattens: bool,
     /// Only seeds whose clients use these files: `locks`, `sizes` or `names`.
     #[arg(long)]
     with: Option<Subject>,
@@ -111,6 +114,7 @@ fn main() -> ExitCode {
         timing: arguments.timing,
         crowd: arguments.crowd,
         grows: arguments.grows,
+        flattens: arguments.flattens,
         off: arguments.off.iter().cloned().collect(),
         pretend_to_sync: arguments.pretend_to_sync,
         max_events: None,

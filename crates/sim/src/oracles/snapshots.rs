@@ -41,6 +41,7 @@ pub struct Taken {
     pub writes: BTreeMap<u64, SlotWrite>,
     /// A stale replica was forced: any block may be older than it was.
     pub doubtful: bool,
+    pub flattens: bool,
 }
 
 impl Taken {

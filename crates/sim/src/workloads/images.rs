@@ -3,6 +3,8 @@
 //!
 //! Guarantees: a difference is excused only by a flush that tells of a loss, a change that failed, or a forced replica. Must not know: layers.
 
+mod flatten;
+
 use super::CHUNK_BYTES;
 use super::sim_session::{Files, SimSession};
 use crate::failure::Oracle;
@@ -203,9 +205,11 @@ impl User {
         }
         let image = &mut images[at];
         let is_crowded = ledger.open().taken.saved.len() > MOST_SAVED;
+        let flattens = ledger.open().taken.flattens;
         match ledger.below(100) {
             _ if is_crowded => self.delete().await,
             _ if image.bytes.is_none() => self.check_image(image).await,
+            0..4 if flattens => self.flatten(image).await,
             0..50 => self.alter(image).await,
             50..62 => self.check_image(image).await,
             62..75 => {

@@ -65,7 +65,7 @@ pub fn table(rows: &[Row], all: &[Summary]) -> String {
             (row.made_by == Some(Author::Hand), "by hand"),
             (row.protected, "protected"),
             (row.damaged, "damaged"),
-            (row.lacks_bytes > 0, "incomplete"),
+            (row.lacks_bytes > 0 || row.lacks_files > 0, "incomplete"),
         ];
         let notes = notes.into_iter().filter(|(holds, _)| *holds).map(|(_, note)| note);
         let notes: Vec<_> = notes.chain(row.guests.map(|guests| guests.describe())).collect();
@@ -137,6 +137,9 @@ pub fn files(context: Context<'_>, directory: Directory<'_>, arguments: &FilesAr
         Ok((backup, tree))
     })?;
     let origin = &backup.origin;
+    if let Some(lack) = super::run::left_out_of(&backup, place.as_ref().map_or(&origin.path, |place| &place.path)) {
+        eprintln!("weft: warning: {lack}");
+    }
     let wanted = tree.all().filter(|(path, _)| {
         path.is_within(&origin.path)
             && place.as_ref().is_none_or(|place| place.volume == origin.volume && path.is_within(&place.path))

@@ -213,6 +213,8 @@ struct Row {
     damaged: bool,
     /// That the volume could not read.
     lacks_bytes: u64,
+    /// That had too many layers for the snapshot.
+    lacks_files: usize,
     guests: Option<weft_backup::freeze::GuestState>,
 }
 
@@ -234,6 +236,7 @@ impl Row {
             protected: backup.is_protected,
             damaged: backup.is_damaged,
             lacks_bytes: backup.facts.unreadable.iter().map(|(_, bytes)| bytes).sum(),
+            lacks_files: backup.left_out().count(),
         }
     }
 }

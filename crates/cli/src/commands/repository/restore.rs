@@ -67,6 +67,11 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments
         let repository = directory.open(&settings).await?;
         let backup = choose(&repository, &arguments.repository, &place, arguments.backup.as_deref(), cluster).await?;
         super::run::warn_if_empty(&backup);
+        if let Some(lack) = super::run::left_out_of(&backup, &place.path)
+            && backup.left_out().any(|file| *file == place.path)
+        {
+            return Err(Failure::failed(lack));
+        }
         Ok::<_, Failure>(Restore {
             repository,
             backup,
@@ -147,7 +152,7 @@ impl Restore<'_> {
         let text = text.to_owned() + &lines.collect::<String>();
         context.audience.show(&done, |_| text.clone())?;
         if ranges.is_empty() {
-            return Ok(());
+            return crate::sessions::fail_with(super::run::left_out_of(&self.backup, &self.place.path).as_slice());
         }
         let (bytes, count) = (units::bytes(lost().map(|(_, _, bytes)| bytes).sum()), ranges.len());
         Err(Failure::failed(format!(

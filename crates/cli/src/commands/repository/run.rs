@@ -153,6 +153,16 @@ fn warn_of_damage(place: &Place, backup: &Backup) {
     }
 }
 
+/// A sentence about the files at or below `path` that the backup does not have.
+pub(super) fn left_out_of(backup: &Summary, path: &TreePath) -> Option<String> {
+    snapshots::name_some(backup.left_out().filter(|file| file.is_within(path)).cloned()).map(|files| {
+        format!(
+            "backup {} lacks {files}, which had too many layers: `weft backup list` shows the last complete one",
+            backup.id.short()
+        )
+    })
+}
+
 /// After a deletion, an empty backup would look like one of unchanged images.
 pub(super) fn warn_if_empty(backup: &Summary) {
     if backup.size_bytes == 0 {
@@ -199,14 +209,17 @@ fn run_due(context: Context<'_>, directory: Directory<'_>, only: Option<&str>) -
     volumes.sort_unstable();
     volumes.dedup();
     let unopened = sessions.in_these(&volumes, async |volume_name, volume| {
-        for (name, settings) in &all {
-            for schedule in settings.schedules.iter().filter(|schedule| schedule.volume == volume_name) {
-                let outcome = run_schedule(&sessions, volume, (directory, name, settings), schedule, &mut made).await;
-                troubles.extend(
-                    outcome.err().map(|why| format!("{} to {name}: {why}", Place::new(volume_name, &schedule.path))),
-                );
+        let runs = async {
+            for (name, settings) in &all {
+                for schedule in settings.schedules.iter().filter(|schedule| schedule.volume == volume_name) {
+                    let outcome =
+                        run_schedule(&sessions, volume, (directory, name, settings), schedule, &mut made).await;
+                    let place = Place::new(volume_name, &schedule.path);
+                    troubles.extend(outcome.err().map(|why| format!("{place} to {name}: {why}")));
+                }
             }
-        }
+        };
+        Backup::while_running(volume, runs).await;
         Ok(())
     })?;
     show_made(context, &made)?;
@@ -222,6 +235,7 @@ async fn run_schedule(
 ) -> Outcome {
     let scheduled = |backup: &mut Backup| {
         backup.every = backup.every.or(Some(schedule.every));
+        backup.verify_every = backup.verify_every.or(schedule.verify_every);
         backup.add_host(weft_client::host_name());
     };
     let backup = Backup::of(volume, name, &schedule.path).await?.update(volume, scheduled).await?;
@@ -323,7 +337,7 @@ pub fn schedule(context: Context<'_>, directory: Directory<'_>, arguments: &Sche
         let backup = Backup::of(volume, name, &place.path).await?;
         settings.identity.iter().try_for_each(|identity| backup.check_repository(identity))?;
         let repository_id = settings.identity.clone().or(backup.repository_id.clone());
-        let mut backup = Backup { every: Some(*every), repository_id, ..backup };
+        let mut backup = Backup { every: Some(*every), verify_every: arguments.verify_every.0, repository_id, ..backup };
         backup.add_host(weft_client::host_name());
         backup.store(volume).await?;
         let schedule = Schedule {

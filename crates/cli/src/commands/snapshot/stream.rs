@@ -59,6 +59,7 @@ pub fn export(context: Context<'_>, arguments: &ExportArguments) -> Outcome {
             Some(name) => Some(snapshots::find_base(volume, name).await?),
             None => None,
         };
+        super::warn_if_partial(volume, &snapshot).await?;
         if snapshot.doubtful {
             eprintln!("weft: warning: the cluster was recovered after this snapshot was taken, so its contents may have changed");
         }
@@ -134,6 +135,7 @@ pub fn import(context: Context<'_>, arguments: &ImportArguments) -> Outcome {
         staging.remove().await;
         let received = received?;
         links::warn_of_snapshot(volume, &received.snapshot).await;
+        super::warn_if_partial(volume, &snapshots::find(volume, &received.snapshot).await?).await?;
         context.audience.show(&received, |summary| describe("imported", summary))
     })
 }

@@ -3,6 +3,8 @@
 //! Guarantees: a hold is ready only when nothing can change its files any more; files are sealed only under the hold that was ready; a hold that
 //! is over never comes back. Must not know: what a session does to pause, and how long a hold may last.
 
+use super::flatten;
+use super::left_out::LeftOut;
 use super::steps::{self, Idle, Step};
 use super::tree::{self, Tree};
 use crate::codec::fetch;
@@ -19,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use weft_proto::namespace::NamespaceReply;
 use weft_proto::snapshots::{HoldState, NamePath, NewName, SealInto};
+use weft_types::limits::{MAX_LAYERS, MAX_LAYERS_WHILE_FLATTENED};
 use weft_types::{ErrorKind, FeatureLevel, FileKind, HoldId, InodeNumber, SessionId, VolumeId};
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -56,8 +59,14 @@ pub(super) fn begin(
     into: &SealInto,
 ) -> Result<NamespaceReply, Fault> {
     match into {
-        SealInto::Snapshot(new) => super::check_new(space, new)?,
+        SealInto::Snapshot(new) | SealInto::PartialSnapshot(new) => super::check_new(space, new)?,
         SealInto::Clone(to) => tree::check_free(space, to)?,
+        SealInto::BeginFlatten { view, flat } => {
+            flatten::check_begin(space, tree::resolve(space, base, path)?, [view, flat])?;
+        }
+        SealInto::FinishFlatten { flat } => {
+            flatten::check_finish(space, tree::resolve(space, base, path)?, *flat)?;
+        }
     }
     if space.is_frozen(tree::resolve(space, base, path)?)? {
         return Err(ErrorKind::Invalid("this is a part of a snapshot already".to_owned()).into());
@@ -66,12 +75,32 @@ pub(super) fn begin(
     let names = Tree::read(space, base, path)?.names;
     let way = names[..=path.len()].iter().filter_map(|name| name.place.clone()).collect();
     // A clone can exceed the quota half way, so it is made by one command.
-    let has_steps = matches!(into, SealInto::Snapshot(_)) && feature_level(space.txn)? >= FeatureLevel::PROGRAMS;
-    let mut idle = Idle::default();
+    let has_steps = matches!(into, SealInto::Snapshot(_) | SealInto::PartialSnapshot(_))
+        && feature_level(space.txn)? >= FeatureLevel::PROGRAMS;
+    let may_leave_out =
+        matches!(into, SealInto::PartialSnapshot(_)) && names[path.len()].inode.kind == FileKind::Directory;
+    let most_layers = match into {
+        SealInto::BeginFlatten { .. } => MAX_LAYERS_WHILE_FLATTENED,
+        SealInto::FinishFlatten { .. } => usize::MAX,
+        _ => MAX_LAYERS,
+    };
+    let (mut idle, mut left_out, mut deepest) = (Idle::default(), LeftOut::default(), None);
     for name in &names[path.len()..] {
         let mut is_busy = false;
         if name.inode.kind == FileKind::Regular {
-            layers::check_depth(space, name.inode.object, || tree::path_of(&names, name))?;
+            let depth = layers::lineage(space.txn, space.volume, name.inode.object)?.0.len();
+            deepest = deepest.max(Some((depth, name.inode.object)));
+            if base == InodeNumber::ROOT {
+                crate::upkeep::note_file(space, (name.number, name.inode.object), depth, || {
+                    tree::path_of(&names, name)
+                })?;
+            }
+            if depth >= most_layers {
+                if may_leave_out && left_out.add(name.number, &tree::relative_path_of(&names, name)) {
+                    continue;
+                }
+                return Err(layers::too_deep(space.txn, &tree::path_of(&names, name))?.into());
+            }
             let sessions = openers(space.txn, space.volume, name.number)?;
             is_busy = !sessions.is_empty() || is_unsettled(&name.inode);
             owing.extend(sessions);
@@ -83,8 +112,12 @@ pub(super) fn begin(
             _ => {}
         }
     }
+    if let Some((depth, object)) = deepest {
+        crate::namespace::trash::give_layers_back(space, object, depth)?;
+    }
     if has_steps {
         space.txn.put(keys::held_idle(space.volume), &idle)?;
+        left_out.store_with_hold(space)?;
     }
     if matches!(into, SealInto::Clone(_)) {
         let sizes = names.iter().filter(|name| files.contains(&name.number)).map(|name| name.inode.size_bytes);
@@ -188,7 +221,12 @@ pub(super) fn seal(space: &mut Space<'_, '_>, id: HoldId) -> Result<NamespaceRep
     }
     match &hold.into {
         SealInto::Snapshot(new) => super::make(space, hold.base, &hold.path, new),
+        SealInto::PartialSnapshot(_) => Err(ErrorKind::NotSupported.into()),
         SealInto::Clone(to) => tree::clone_to(space, tree::resolve(space, hold.base, &hold.path)?, to),
+        SealInto::BeginFlatten { view, flat } => {
+            flatten::begin(space, tree::resolve(space, hold.base, &hold.path)?, [view, flat])
+        }
+        SealInto::FinishFlatten { flat } => flatten::finish(space, tree::resolve(space, hold.base, &hold.path)?, *flat),
     }
 }
 
@@ -196,7 +234,9 @@ pub(super) fn seal_in_steps(space: &mut Space<'_, '_>, id: HoldId) -> Result<Nam
     let hold = find(space.txn, space.volume, id)?.ok_or(ErrorKind::Stale)?;
     if !steps::has_begun(space.txn, space.volume)? {
         let has_steps = space.txn.get(&keys::held_idle(space.volume))?.is_some();
-        let (SealInto::Snapshot(new), true) = (&hold.into, has_steps) else { return seal(space, id) };
+        let (SealInto::Snapshot(new) | SealInto::PartialSnapshot(new), true) = (&hold.into, has_steps) else {
+            return seal(space, id);
+        };
         if awaited(space.txn, &hold)?.is_some() {
             return Err(ErrorKind::WouldBlock.into());
         }

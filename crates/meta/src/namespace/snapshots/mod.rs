@@ -6,12 +6,16 @@
 //! | `steps` | the open files are sealed first, and the rest is copied while guests run |
 //! | `tree` | reading, copying and removing a directory with all in it |
 //! | `roll_back` | putting back what a snapshot has |
+//! | `left_out` | the files that a partial snapshot lacks |
+//! | `flatten` | giving a file one layer in the place of many |
 //! | `guard` | what other mutations may not do, or have to wait for |
 //!
 //! Must not know: what becomes of the layers of a deleted snapshot (`crate::layers`).
 
+mod flatten;
 pub(super) mod guard;
 pub(crate) mod hold;
+mod left_out;
 mod roll_back;
 mod steps;
 mod tree;
@@ -83,6 +87,7 @@ pub(super) fn page(view: &dyn View, volume: VolumeId, after: &str) -> Result<Vec
 /// Data or metadata went back in time, so nobody can say that the snapshots are what they were.
 pub(crate) fn doubt_all(space: &mut Space<'_, '_>) -> Result<(), Fault> {
     steps::doubt(space)?;
+    flatten::give_up(space)?;
     let all: Vec<Snapshot> = space.txn.all(&keys::snapshots_of(space.volume))?;
     all.into_iter()
         .filter(|snapshot| !snapshot.doubtful && !planted(Mutant::TrustAfterForce))

@@ -23,6 +23,7 @@ pub(super) fn roll_back(space: &mut Space<'_, '_>, snapshot: &Snapshot, path: &[
         ))
         .into());
     }
+    super::left_out::check_roll_back(space, snapshot, path)?;
     let saved = Tree::read(space, snapshot.directory, path)?;
     let staying = directories_of_both(space, &saved)?;
     let former = match Tree::read(space, InodeNumber::ROOT, path) {

@@ -3,6 +3,7 @@
 //! Guarantees: the work of the first command does not depend on the number of idle files, and that of each other one is bounded; the snapshot has
 //! neither name nor record until it is complete. Must not know: how the idle files are kept from changing (`guard`), and who asks for a step.
 
+use super::left_out::LeftOut;
 use super::tree::{self, Copies, CopyAs, Name, Tree};
 use crate::mutants::{Mutant, planted};
 use crate::namespace::remove;
@@ -102,7 +103,7 @@ pub(super) fn advance(space: &mut Space<'_, '_>) -> Result<Step, Fault> {
     if progress.snapshot.doubtful && !planted(Mutant::CopyAfterLoss) {
         return give_up(space).map(|()| Step::Ended(NamespaceReply::Done));
     }
-    let mut records = 0;
+    let (mut records, left_out) = (0, LeftOut::of_hold(space)?);
     while let Some(&DirectoryCursor { directory, after }) = progress.unread.front() {
         if records >= STEP_RECORDS {
             space.txn.put(key, &progress)?;
@@ -117,13 +118,15 @@ pub(super) fn advance(space: &mut Space<'_, '_>) -> Result<Step, Fault> {
         progress.unread[0].after = keys::last_u64(&cookie_key);
         let (name, inode): (Vec<u8>, InodeNumber) = codec::decode(&cookie_key, &bytes)?;
         let is_root = progress.snapshot.path.is_empty() && directory == InodeNumber::ROOT;
-        if !(is_root && tree::is_left_out(space, &name)?) {
+        if !(left_out.has(inode) || is_root && tree::is_left_out(space, &name)?) {
             records += progress.copy_name(space, directory, name, inode)?;
         }
     }
     let place = super::place_of(space, &progress.snapshot.name)?;
     tree::give_name(space, &place, progress.snapshot.directory)?;
     tree::touch_directory(space, place.parent)?;
+    left_out.mark(space, progress.snapshot.directory)?;
+    crate::upkeep::note_snapshot(space, &progress.snapshot, progress.copies.len())?;
     super::publish(space, progress.snapshot).map(Step::Ended)
 }
 
@@ -185,7 +188,7 @@ pub(super) fn give_up(space: &mut Space<'_, '_>) -> Result<(), Fault> {
 
 /// With the end of every hold.
 pub(super) fn forget(txn: &mut Txn<'_>, volume: VolumeId) -> Result<(), StateError> {
-    for key in [keys::held_idle(volume), keys::held_progress(volume)] {
+    for key in [keys::held_idle(volume), keys::held_progress(volume), keys::held_left_out(volume)] {
         if txn.get(&key)?.is_some() {
             txn.remove(key);
         }

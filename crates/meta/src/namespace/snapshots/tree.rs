@@ -17,6 +17,7 @@ use crate::view::View;
 use std::collections::BTreeMap;
 use weft_proto::namespace::NamespaceReply;
 use weft_proto::snapshots::{GATEWAYS_DIRECTORY, HA_DIRECTORY, NewName, RECEIVING_DIRECTORY};
+use weft_proto::upkeep::Limit;
 use weft_types::limits::{MAX_SNAPSHOT_NAMES, MAX_SNAPSHOT_PATH_BYTES, MAX_SNAPSHOT_XATTR_BYTES};
 use weft_types::{ErrorKind, FeatureLevel, FileKind, InodeNumber};
 
@@ -131,10 +132,14 @@ pub(super) fn is_left_out(space: &Space<'_, '_>, name: &[u8]) -> Result<bool, Fa
 
 /// From the top of the tree, for messages.
 pub(super) fn path_of(names: &[Name], name: &Name) -> String {
+    format!("/{}", String::from_utf8_lossy(&relative_path_of(names, name)).replace(char::is_control, "?"))
+}
+
+pub(super) fn relative_path_of(names: &[Name], name: &Name) -> Vec<u8> {
     let parent = |place: &&NewName| names.iter().find(|other| other.number == place.parent)?.place.as_ref();
     let mut steps: Vec<_> = std::iter::successors(name.place.as_ref(), parent).map(|place| &place.name[..]).collect();
     steps.reverse();
-    format!("/{}", String::from_utf8_lossy(&steps.join(&b'/')).replace(char::is_control, "?"))
+    steps.join(&b'/')
 }
 
 fn too_much(limit: &str) -> Fault {
@@ -159,7 +164,45 @@ pub(super) fn check_free(space: &Space<'_, '_>, to: &NewName) -> Result<(), Faul
 pub(super) fn clone_to(space: &mut Space<'_, '_>, source: InodeNumber, to: &NewName) -> Result<NamespaceReply, Fault> {
     check_free(space, to)?;
     let clone = Tree::read(space, source, &[])?.copy_to(space, to, CopyAs::Clone)?;
+    if feature_level(space.txn)? >= FeatureLevel::LONG_HISTORY {
+        note_clone(space, clone, to)?;
+    }
     Ok(NamespaceReply::Record(space.record(clone)?))
+}
+
+/// A clone begins with all layers of its source, and health has to name it before its first snapshot.
+fn note_clone(space: &mut Space<'_, '_>, clone: InodeNumber, place: &NewName) -> Result<(), Fault> {
+    let (names, mut top) = (Tree::read(space, clone, &[])?.names, None);
+    for name in names.iter().filter(|name| name.inode.kind == FileKind::Regular) {
+        let depth = layers::lineage(space.txn, space.volume, name.inode.object)?.0.len();
+        if !Limit::Layers.is_near(depth as u64) {
+            continue;
+        }
+        if top.is_none() {
+            top = path_in_volume(space, place)?;
+        }
+        let Some(top) = &top else { break };
+        let path = || format!("{top}{}", path_of(&names, name).trim_end_matches('/'));
+        crate::upkeep::note_file(space, (name.number, name.inode.object), depth, path)?;
+    }
+    Ok(())
+}
+
+/// For messages. `None` for what is being received, and where finding it would take long.
+fn path_in_volume(space: &Space<'_, '_>, place: &NewName) -> Result<Option<String>, Fault> {
+    const DEEPEST: usize = 16;
+    let (mut steps, mut directory) = (vec![place.name.clone()], place.parent);
+    while directory != InodeNumber::ROOT {
+        let InodeBody::Directory { parent, .. } = space.load(directory)?.body else { return Ok(None) };
+        let entries: Vec<(Vec<u8>, InodeNumber)> =
+            fetch_all(space.txn, &keys::cookies_of(space.volume, parent), MAX_SNAPSHOT_NAMES)?;
+        let found = entries.into_iter().find(|(_, number)| *number == directory && steps.len() < DEEPEST);
+        let Some((name, _)) = found else { return Ok(None) };
+        steps.insert(0, name);
+        directory = parent;
+    }
+    let path = format!("/{}", String::from_utf8_lossy(&steps.join(&b'/')).replace(char::is_control, "?"));
+    Ok((!is_left_out(space, &steps[0])?).then_some(path))
 }
 
 /// A copy without a name, which nobody has open.

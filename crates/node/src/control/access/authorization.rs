@@ -13,6 +13,7 @@ use weft_proto::control::ControlRequest;
 use weft_proto::namespace::Mutation;
 use weft_proto::programs::Process;
 use weft_proto::snapshots::{SnapshotChange, SnapshotMark};
+use weft_proto::upkeep::Report;
 use weft_transport::{PeerIdentity, PeerRole};
 use weft_types::access::{Access, Rights, rights_of};
 use weft_types::map::{ClusterMap, NodeState, VolumeRecord};
@@ -95,8 +96,12 @@ pub(crate) fn may_ask(caller: &Caller, request: &ControlRequest, map: &ClusterMa
         {
             Err(refused("this release cannot squash root: install the release that the nodes run"))
         }
-        ControlRequest::Running { process: Process::MonitorOf(node), .. } => is_node(peer, *node),
-        ControlRequest::Running { process: Process::MonitorOn(_), .. } if matches!(peer.role, PeerRole::Client(_)) => {
+        ControlRequest::Running { process: Process::MonitorOf(node), .. }
+        | ControlRequest::Report(Report::Alarms { monitor: Process::MonitorOf(node), .. }) => is_node(peer, *node),
+        ControlRequest::Running { process: Process::MonitorOn(_), .. }
+        | ControlRequest::Report(Report::Alarms { .. })
+            if matches!(peer.role, PeerRole::Client(_)) =>
+        {
             Err(refused("this needs the administrator's identity"))
         }
         ControlRequest::Join(_) if peer.as_node().is_some() => Ok(()),
@@ -127,6 +132,7 @@ pub(crate) fn may_ask(caller: &Caller, request: &ControlRequest, map: &ClusterMa
         | ControlRequest::FencedMounts
         | ControlRequest::Restarted { .. }
         | ControlRequest::Running { .. }
+        | ControlRequest::Report(_)
         | ControlRequest::HostEvent { .. }
         | ControlRequest::RoomWanted { .. } => Ok(()),
         ControlRequest::Admin(request) => may_administer(peer, request),

@@ -212,11 +212,11 @@ impl Peers {
         }
     }
 
-    /// Makes every connection anew, so that the others see the key that this node has by now.
+    /// Makes every connection anew, so that the others see the key that this node has by now. Heartbeats go on meanwhile.
     pub(crate) fn dial_anew(&self) {
         let mut all: Vec<PeerHandle> = self.connections.borrow().values().cloned().collect();
         all.extend(self.second.iter().flat_map(|second| second.handles()));
-        all.iter().for_each(|peer| peer.reset("this side has another key"));
+        all.iter().for_each(PeerHandle::replace);
     }
 
     /// Ends every connection.

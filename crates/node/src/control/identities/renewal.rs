@@ -23,7 +23,7 @@ use weft_types::limits::KEY_RENEWED_AFTER_HOURS;
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 /// While the authority is exchanged the leader wants to hear how far everybody is.
 const TELL_INTERVAL: Duration = Duration::from_secs(1);
-/// The nodes of one deployment have keys of one age, and each drops its connections when it renews. So they take turns, a day apart.
+/// The nodes of one deployment have keys of one age, and a fault in a renewal must not hit all of them at once. So they take turns, a day apart.
 const RENEWAL_DAYS: u64 = 30;
 
 /// The endpoint and the join server present the certificate.

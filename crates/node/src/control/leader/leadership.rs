@@ -43,6 +43,9 @@ pub(crate) struct Leadership {
     machine: RefCell<Leader>,
     /// The term in which this node leads.
     term: Cell<Option<u64>>,
+    /// When that term began.
+    began: Cell<weft_types::BootTime>,
+    is_freeing_space: Cell<bool>,
     /// What the machine's facts are of.
     seen: Cell<Changes>,
     tickets: RefCell<BTreeMap<Ticket, oneshot::Sender<ControlReply>>>,
@@ -73,6 +76,8 @@ impl Leadership {
     ) -> Self {
         Self {
             machine: RefCell::default(),
+            began: Cell::new(boot_time()),
+            is_freeing_space: Cell::new(false),
             term: Cell::new(None),
             seen: Cell::default(),
             tickets: RefCell::default(),
@@ -197,6 +202,11 @@ impl Leadership {
         }
     }
 
+    /// Of a node that leads.
+    pub(crate) fn has_led_for(&self) -> Duration {
+        boot_time().since(self.began.get())
+    }
+
     fn answer(&self, ticket: Ticket, reply: ControlReply) {
         if let Some(waiting) = self.tickets.borrow_mut().remove(&ticket) {
             // The caller may have gone.
@@ -222,6 +232,14 @@ impl Leadership {
             LeaderAction::Propose(command) => self.propose(command),
             LeaderAction::ProposeFor { ticket, command } => self.propose_for(ticket, command),
             LeaderAction::StartReclaim(item) => self.start_reclaim(item),
+            LeaderAction::FreeSpace(_) if self.is_freeing_space.replace(true) => {}
+            LeaderAction::FreeSpace(wanted) => {
+                let leader = Rc::clone(self);
+                tokio::task::spawn_local(async move {
+                    super::trash_space::free(&leader, (&leader.group, &leader.maps, &leader.extents), wanted).await;
+                    leader.is_freeing_space.set(false);
+                });
+            }
             LeaderAction::RecoverSize(recovery) => {
                 let leader = Rc::clone(self);
                 tokio::task::spawn_local(async move {
@@ -239,6 +257,7 @@ impl Leadership {
                 tracing::info!(term, "this node leads the metadata group");
                 self.seen.set(seen);
                 self.term.set(Some(term));
+                self.began.set(boot_time());
                 self.name_leases.replace(NameLeases::new(term, facts.features, boot_time()));
                 self.step(LeaderEvent::BecameLeader { facts });
             }

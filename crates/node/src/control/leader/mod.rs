@@ -8,3 +8,4 @@ pub mod name_leases;
 mod repeats;
 pub(crate) mod replies;
 pub(crate) mod route;
+mod trash_space;

@@ -82,6 +82,7 @@ pub(crate) struct Admin {
     pub(crate) describer: Rc<Describer>,
     pub(crate) programs: Programs,
     pub(crate) digests: Rc<Digests>,
+    pub(crate) reports: super::upkeep::Reports,
 }
 
 impl Admin {
@@ -236,6 +237,7 @@ impl Admin {
                 Ok(AdminReply::Use(self.file_activity.lately(boot_time())))
             }
             AdminRequest::Waits => Ok(AdminReply::Waits(self.file_activity.waits(boot_time()))),
+            AdminRequest::Upkeep => self.upkeep().await,
             AdminRequest::Programs => Ok(AdminReply::Programs(self.programs.lately(boot_time()))),
             // No replica moves yet, so nobody is to wait for that.
             AdminRequest::Placement { .. } if has_log_of_protocol_4(&self.group) => {

@@ -166,6 +166,10 @@ impl Dispatcher {
                 self.admin.programs.reported(boot_time(), process, program);
                 ControlReply::Done
             }
+            ControlRequest::Report(report) => {
+                self.admin.take_report(report).await;
+                ControlReply::Done
+            }
             ControlRequest::HostEvent { session, kind, what } => {
                 self.lives.record(session, kind, &what).await.unwrap_or_else(identity)
             }

@@ -7,4 +7,6 @@ pub(crate) mod dispatch;
 mod dry_run;
 pub(crate) mod node_report;
 mod relaying;
+pub(crate) mod saved_copies;
 pub(crate) mod server;
+pub(crate) mod upkeep;

@@ -20,12 +20,15 @@ pub(crate) struct NodeReporter {
     pub(crate) data: Rc<DataLink>,
     pub(crate) checks: Rc<Checks>,
     pub(crate) copies: Rc<MetadataCopies>,
+    pub(crate) saved_copies: super::saved_copies::SavedCopies,
 }
 
 impl NodeReporter {
     /// `None` when the data thread does not reply within `timeout`.
     pub(crate) async fn report(&self, timeout: Duration) -> Option<NodeReport> {
         let mut report = self.data.ask(timeout, |reply| ToData::Report { reply }).await?;
+        let saved = self.saved_copies.counters(&report.disks).await;
+        report.counters.extend(saved);
         report.node = self.group.node();
         report.applied = self.data.applied();
         (report.resident_bytes, report.resident_peak_bytes) = resident_bytes();

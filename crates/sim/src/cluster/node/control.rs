@@ -424,6 +424,7 @@ pub fn control_request(world: &mut World, at: NodeId, from: End, request: Contro
         | ControlRequest::FencedMounts
         | ControlRequest::Restarted { .. }
         | ControlRequest::Running { .. }
+        | ControlRequest::Report(_)
         | ControlRequest::HostEvent { .. }
         | ControlRequest::TellUse { .. }
         | ControlRequest::TellWaits { .. } => return,
@@ -554,6 +555,8 @@ fn perform_action(world: &mut World, id: NodeId, life: u64, term: u64, action: L
             );
         }
         LeaderAction::StartReclaim(item) => return start_reclaim(world, id, life, item),
+        // Simulated volumes have no trash.
+        LeaderAction::FreeSpace(_) => return,
         LeaderAction::RecoverSize(recovery) => return size_recovery::recover_size(world, id, life, recovery),
     };
     if let Some(answer) = take(world, &ticket) {

@@ -1,0 +1,105 @@
+//! Gives a file that may be in use one layer in the place of all that it has: copies its data, and has the cluster put it on the copy.
+//!
+//! Guarantees: the file is unchanged until the last step, so this may be killed at any time. The next user of the staging directory
+//! deletes what is left.
+
+use crate::error::{Result, While};
+use crate::path::TreePath;
+use crate::staging::{PRIVATE_MODE, Staging};
+use crate::{REQUESTS_IN_FLIGHT, snapshots};
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use std::ops::Range;
+use std::time::Duration;
+use weft_types::limits::MAX_IO_BYTES;
+use weft_types::{BLOCK_SIZE, ErrorKind};
+use weft_volume::{Access, File, NewInode, Volume};
+
+const NAMES: [&str; 2] = ["view", "flat"];
+const RETRY: Duration = Duration::from_secs(2);
+/// A backup that has begun meanwhile may take hours.
+const PATIENCE: Duration = Duration::from_secs(24 * 3600);
+/// So often the free space is looked at.
+const CHECKED_EVERY_BYTES: u64 = 64 << 20;
+
+pub enum Progress<'a> {
+    /// Up to this offset of a file of this size.
+    Copied { offset: u64, size_bytes: u64 },
+    /// The copy is complete, and cannot be used yet.
+    Waits(&'a str),
+}
+
+/// Takes the volume's one place for a flattening. [`Staging::remove`] gives it back, and deletes the temporary files.
+///
+/// # Errors
+/// [`crate::Error::UnderWay`] while another image of the volume is flattened.
+pub async fn claim(volume: &Volume) -> Result<Staging> {
+    Staging::claim(volume, "flatten").await
+}
+
+/// Returns the bytes that it has copied.
+///
+/// # Errors
+/// When the volume gets short of free space, or the file was emptied or replaced meanwhile.
+pub async fn flatten(staging: &Staging, path: &TreePath, progress: &impl Fn(Progress<'_>)) -> Result<u64> {
+    let (volume, doing) = (&staging.volume, &format!("flatten {path}"));
+    let [view, flat] = NAMES.map(|name| staging.directory.join(name));
+    snapshots::check_source(volume, path).await?;
+    snapshots::check_room(volume).await?;
+    volume.make(&staging.directory, NewInode::Directory, PRIVATE_MODE).await.doing(doing)?;
+    volume.begin_flatten(path, &staging.directory, NAMES).await.doing(doing)?;
+    let from = volume.open(&view, Access::Read).await.doing(doing)?;
+    let to = volume.open(&flat, Access::Write).await.doing(doing)?;
+    let copied_bytes = copy(volume, [&from, &to], doing, progress).await?;
+    to.flush().await.and(to.close().await).and(from.close().await).doing(doing)?;
+    let began = tokio::time::Instant::now();
+    loop {
+        match volume.finish_flatten(path, &flat).await {
+            Err(ErrorKind::Busy(why)) if began.elapsed() < PATIENCE => progress(Progress::Waits(&why)),
+            finished => return finished.map(|()| copied_bytes).doing(doing),
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+async fn copy(volume: &Volume, [from, to]: [&File; 2], doing: &str, progress: &impl Fn(Progress<'_>)) -> Result<u64> {
+    let size_bytes = from.metadata().await.doing(doing)?.size_bytes;
+    let (mut ranges, mut running) = (from.data_ranges(0..size_bytes), FuturesUnordered::new());
+    let (mut copied_bytes, mut checked_bytes) = (0, 0);
+    while let Some(range) = ranges.next().await.doing(doing)? {
+        for offset in range.clone().step_by(MAX_IO_BYTES) {
+            running.push(copy_piece(from, to, offset..range.end.min(offset + MAX_IO_BYTES as u64)));
+            if running.len() >= REQUESTS_IN_FLIGHT {
+                copied_bytes += running.next().await.unwrap_or(Ok(0)).doing(doing)?;
+                progress(Progress::Copied { offset, size_bytes });
+            }
+            // Guests would be paused by a full disk.
+            if copied_bytes - checked_bytes >= CHECKED_EVERY_BYTES {
+                checked_bytes = copied_bytes;
+                snapshots::check_room(volume).await?;
+            }
+        }
+    }
+    while let Some(piece) = running.next().await {
+        copied_bytes += piece.doing(doing)?;
+    }
+    Ok(copied_bytes)
+}
+
+/// Blocks of zeros are left out. Where no layer had a chunk, a discard above has left no hole that would hide one in the copy.
+async fn copy_piece(from: &File, to: &File, piece: Range<u64>) -> std::result::Result<u64, ErrorKind> {
+    let bytes = from.read(piece.start, (piece.end - piece.start) as usize).await?;
+    if bytes.len() as u64 != piece.end - piece.start {
+        return Err(ErrorKind::Io("another program has truncated the temporary files".to_owned()));
+    }
+    let blocks: Vec<bool> = bytes.chunks(BLOCK_SIZE).map(|block| block != &[0; BLOCK_SIZE][..block.len()]).collect();
+    let (mut start, mut copied_bytes) = (0, 0);
+    for run in blocks.chunk_by(|a, b| a == b) {
+        let end = bytes.len().min(start + run.len() * BLOCK_SIZE);
+        if run[0] {
+            to.write(piece.start + start as u64, bytes.slice(start..end)).await?;
+            copied_bytes += (end - start) as u64;
+        }
+        start = end;
+    }
+    Ok(copied_bytes)
+}
