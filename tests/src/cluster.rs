@@ -97,7 +97,7 @@ impl Cluster {
         cluster
     }
 
-    fn prepare(isolation: Isolation, data: &str) -> Self {
+    pub(crate) fn prepare(isolation: Isolation, data: &str) -> Self {
         let (data, mount) = (isolation.files().join(data), isolation.files().join("mnt"));
         Self { program: weft_binary(), data, mount, foreground: None, said: Arc::default(), isolation }
     }

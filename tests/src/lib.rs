@@ -26,6 +26,7 @@ pub mod random;
 pub mod records;
 pub mod refusal;
 pub mod s3_servers;
+pub mod shortened_time;
 pub mod snapshots;
 mod starter;
 pub mod transfers;

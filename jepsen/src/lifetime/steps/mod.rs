@@ -80,6 +80,7 @@ pub static ALL: &[Step] = &[
     step("rotate-ca", Command, commands::rotate_ca, "the certificate authority is replaced"),
     step("revoke", Command, commands::revoke, "a third host joins, mounts, and is revoked").on_any_release(),
     step("snapshot", Command, commands::snapshot, "a snapshot is taken; older ones may be deleted").on_any_release(),
+    step("flatten", Command, repository::flatten, "a writer's image is flattened under it"),
     step("shrink", Command, repository::shrink, "a file is cut between snapshots that are deleted"),
     step("repository", Command, repository::back_up, "an image is backed up twice, pruned, verified and restored"),
     step("gateway", Command, gateway::serve, "an NBD service is created, moved, failed over and deleted"),

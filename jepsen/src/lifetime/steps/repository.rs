@@ -90,3 +90,9 @@ pub fn shrink(turn: &mut Turn<'_>) -> Outcome {
     delete(ROUNDS - 1)?;
     shell(r#"rm -f "$2" "$1""#)
 }
+
+pub fn flatten(turn: &mut Turn<'_>) -> Outcome {
+    super::commands::take_snapshot(turn)?;
+    turn.cluster.administer(&["image", "flatten", &format!("{VOLUME}/{IMAGE}")])?;
+    turn.expect_progress().map(drop)
+}

@@ -41,3 +41,32 @@ fn what_any_tool_has_deleted_or_replaced_comes_back_until_its_time_is_over() {
     wait_until("the trash to expire", HEAL_PATIENCE, || weft.json("image list vms --deleted") == json!([]));
     weft.ok(&format!("unmount {}", second.display()));
 }
+
+#[test]
+fn a_directory_comes_back_as_its_last_removal_took_it_and_says_what_is_missing() {
+    let cluster = Cluster::start();
+    let weft = Typist::when_ready(cluster.data());
+    let shell = |line: &str| run(Command::new("sh").args(["-ec", line]).current_dir(cluster.mount()));
+    weft.ok("volume set vms --trash 1d");
+    let _ = shell("mkdir -p web/tpm; touch web/junk web/disk web/tpm/state; rm web/junk; sleep 4; rm -r web");
+    weft.ok("image undelete vms/web");
+    assert_eq!(shell("find web -type f | sort"), "web/disk\nweb/tpm/state\n");
+    weft.ok("image undelete vms/web --all");
+
+    let on_terminal = |answer: &str| {
+        let (program, data) = (weft_tests::program::weft_binary(), cluster.data().display());
+        let typed = format!("{} --cluster {data} volume set vms --trash off", program.display());
+        shell(&format!("echo {answer} | script -qc '{typed}' /dev/null"))
+    };
+    let _ = shell("rm web/junk");
+    assert!(on_terminal("n").contains("This deletes 1 file") && weft.json("image list vms --deleted") != json!([]));
+    assert!(on_terminal("y").contains("is off"));
+    wait_until("the trash to be emptied", HEAL_PATIENCE, || weft.json("image list vms --deleted") == json!([]));
+
+    weft.ok("volume set vms --trash 9s");
+    let _ = shell("rm -r web/tpm; sleep 2.5; rm -r web");
+    let is_one_left = || weft.json("image list vms --deleted").as_array().unwrap().len() < 2;
+    wait_until("the first file to expire", HEAL_PATIENCE, is_one_left);
+    weft.fails("image undelete vms/web", "vms/web/tpm/state");
+    assert_eq!(shell("ls web"), "disk\n");
+}
