@@ -148,7 +148,8 @@ impl Shop {
             metadata_bytes - event_bytes.sum::<u64>(),
             du.split_whitespace().next().unwrap().parse().unwrap(),
             self.of_node("status", "RssAnon:") << 10,
-            self.of_node("io", "write_bytes:"),
+            // `write_bytes` counts a whole folio of the page cache for each entry of the Raft log, and folios vary in size.
+            self.of_node("io", "wchar:"),
         ]
     }
 }

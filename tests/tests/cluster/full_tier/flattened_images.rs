@@ -74,18 +74,22 @@ fn a_template_at_the_limit_is_named_by_health_and_stops_no_other_snapshot() {
         std::thread::sleep(Duration::from_millis(1100));
         ["schedule run vms", "backup run", "replicate run"].map(|job| said(&output(&mut site.command(job))))
     };
-    for week in 0..128 {
+    for week in 0..125 {
         overwrite(&cluster.mount().join("template"), week, b"b");
         weft.ok(&format!("image clone vms/template vms/vm{week}"));
         if week == 120 {
             run_jobs();
+            // Or the template would get their layers back when the jobs delete them.
+            for snapshot in weft.snapshots("vms") {
+                weft.ok(&format!("image clone vms/.snapshots/{snapshot}/template vms/of-{snapshot}"));
+            }
         }
         if (101..=102).contains(&week) {
             assert_eq!(health().contains("`weft image flatten vms/template`"), week == 102, "{}", health());
         }
     }
     weft.refused("snapshot create vms whole", "weft image flatten");
-    assert!(health().contains("`weft image flatten vms/vm127`"), "{}", health());
+    assert!(health().contains("`weft image flatten vms/vm124`"), "{}", health());
     for _ in 0..2 {
         let [_, backup, _] = run_jobs();
         assert!(backup.contains("lacks /template"), "{backup}");
@@ -107,9 +111,9 @@ fn a_template_at_the_limit_is_named_by_health_and_stops_no_other_snapshot() {
             "{words}"
         );
     }
-    for name in ["template", "vm127", "vm126"] {
+    for name in ["template", "vm124", "vm123"] {
         weft.ok(&format!("image flatten vms/{name}"));
     }
     weft.ok("snapshot create vms whole");
-    assert_eq!(fs::read(cluster.mount().join(".snapshots/whole/template")).unwrap(), [b'b'; 128]);
+    assert_eq!(fs::read(cluster.mount().join(".snapshots/whole/template")).unwrap(), [b'b'; 125]);
 }
