@@ -166,7 +166,7 @@ pub(super) fn deleted_clones_do_not_use_up_the_layers_of_their_source() -> Outco
     };
     let names: Vec<String> = (0..100).map(|week| format!("vm{week}")).collect();
     names.iter().for_each(|name| patch_and_clone(&mut shop, name));
-    names.iter().for_each(|name| _ = shop.ask(unlink(ROOT, name)).unwrap());
+    names.iter().for_each(|name| shop.ask(unlink(ROOT, name)).unwrap());
     patch_and_clone(&mut shop, "new");
     must!(shop.deleted(ALL).len() == names.len(), "clones that were deleted a moment ago have gone");
     let depth_after = |shop: &mut Shop, rounds| {
