@@ -32,6 +32,21 @@ pub struct Cost {
     pub busiest_data_thread_share: Option<f64>,
     pub mount_thread_us: Option<f64>,
     pub device_reads_per_read: Option<f64>,
+    pub busiest_thread: Option<BusiestThread>,
+}
+
+/// Of all threads of client and servers.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+pub struct BusiestThread {
+    pub name: &'static str,
+    pub is_of_client: bool,
+    pub us: f64,
+}
+
+impl std::fmt::Display for BusiestThread {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}: {}", if self.is_of_client { "client" } else { "server" }, self.name)
+    }
 }
 
 /// Seconds so far, by the id of the thread.
@@ -46,6 +61,8 @@ struct Sample {
     data_threads: Vec<Threads>,
     mount_threads: Threads,
     device_reads: Option<u64>,
+    /// By id, each with whether it is of the client.
+    all_threads: BTreeMap<u32, (Stat, bool)>,
 }
 
 impl Processes {
@@ -68,6 +85,9 @@ impl Processes {
             data_threads: self.servers.iter().map(|pid| data_threads(*pid)).collect(),
             mount_threads: self.mount.map(|pid| threads(pid, |name| name == MOUNT_THREAD)).unwrap_or_default(),
             device_reads: device_reads(directory),
+            all_threads: (self.servers.iter().chain(&self.mount))
+                .flat_map(|pid| stats(*pid).map(|(id, stat)| (id, (stat, Some(*pid) == self.mount))))
+                .collect(),
         })
     }
 }
@@ -82,7 +102,14 @@ impl Cost {
         let nodes: Vec<_> = before.data_threads.iter().zip(&after.data_threads).map(|(b, a)| grown(b, a)).collect();
         let share = |node: &Vec<f64>| most(node).filter(|most| *most > 0.0).map(|most| most / node.iter().sum::<f64>());
         let device_reads = before.device_reads.zip(after.device_reads).filter(|_| reads > 0.0);
+        let spent = after.all_threads.iter().map(|(id, (stat, is_of_client))| {
+            (stat.seconds - before.all_threads.get(id).map_or(0.0, |(stat, _)| stat.seconds), stat, *is_of_client)
+        });
         Self {
+            busiest_thread: spent.max_by(|a, b| a.0.total_cmp(&b.0)).map(|(seconds, stat, is_of_client)| {
+                // A few bytes for each run of a job, which keep a cost `Copy`.
+                BusiestThread { name: stat.name.clone().leak(), is_of_client, us: each_us(seconds) }
+            }),
             client_us: each_us(after.client_seconds - before.client_seconds),
             servers_us: each_us(after.servers_seconds - before.servers_seconds),
             data_threads_us: nodes.concat().into_iter().reduce(|sum, thread| sum + thread),
@@ -97,7 +124,10 @@ impl Cost {
         let of = |figure: fn(&Self) -> Option<f64>| {
             runs.iter().find_map(figure).map(|_| Summary::of(runs.iter().filter_map(figure)).median)
         };
+        let mut busiest: Vec<BusiestThread> = runs.iter().filter_map(|cost| cost.busiest_thread).collect();
+        busiest.sort_by(|a, b| a.us.total_cmp(&b.us));
         Some(Self {
+            busiest_thread: busiest.get(busiest.len() / 2).copied(),
             client_us: of(|cost| Some(cost.client_us))?,
             servers_us: of(|cost| Some(cost.servers_us))?,
             data_threads_us: of(|cost| cost.data_threads_us),
@@ -124,13 +154,30 @@ fn is_data_thread(name: &str) -> bool {
 }
 
 fn threads(pid: u32, is_wanted: fn(&str) -> bool) -> Threads {
-    let of_thread = |entry: fs::DirEntry| {
+    stats(pid).filter(|(_, stat)| is_wanted(&stat.name)).map(|(id, stat)| (id, stat.seconds)).collect()
+}
+
+fn stats(pid: u32) -> impl Iterator<Item = (u32, Stat)> {
+    let of_thread = move |entry: fs::DirEntry| {
         let id = entry.file_name().to_str()?.parse().ok()?;
         // It may have ended meanwhile.
         let stat = Stat::read(&format!("/proc/{pid}/task/{id}/stat")).ok()?;
-        is_wanted(&stat.name).then_some((id, stat.seconds))
+        // Ticks are too coarse for a thread that is capped. Not every kernel has this file.
+        let exact = fs::read_to_string(format!("/proc/{pid}/task/{id}/schedstat")).unwrap_or_default();
+        let nanoseconds = exact.split(' ').next().and_then(|field| field.parse::<f64>().ok()).filter(|ns| *ns > 0.0);
+        Some((id, Stat { seconds: nanoseconds.map_or(stat.seconds, |ns| ns / 1e9), ..stat }))
     };
-    fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten().filter_map(of_thread).collect()
+    fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten().filter_map(of_thread)
+}
+
+/// The process that serves a mount point.
+pub fn mount_at(mount_point: &Path) -> Option<u32> {
+    let serves = |pid: &u32| {
+        let words = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        words.split(|byte| *byte == 0).any(|word| word == mount_point.as_os_str().as_encoded_bytes())
+            && stats(*pid).any(|(_, stat)| stat.name == MOUNT_THREAD)
+    };
+    fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).find(serves)
 }
 
 /// None where the file system has no one block device, as tmpfs or ZFS.
@@ -198,12 +245,14 @@ mod tests {
 
     #[test]
     fn what_was_spent_during_the_job_is_divided_by_its_requests() {
+        let thread = |name: &str, seconds| (Stat { name: name.to_owned(), seconds, children_seconds: 0.0 }, true);
         let before = Sample {
             client_seconds: 1.0,
             servers_seconds: 10.0,
             data_threads: vec![[(1, 5.0), (2, 0.0)].into(), [(3, 1.0)].into()],
             mount_threads: [(9, 0.5)].into(),
             device_reads: Some(1000),
+            all_threads: [(9, thread("a", 9.0))].into(),
         };
         let after = Sample {
             client_seconds: 3.0,
@@ -211,6 +260,7 @@ mod tests {
             data_threads: vec![[(1, 6.0), (2, 3.0)].into(), [(3, 5.0), (4, 4.0)].into()],
             mount_threads: [(9, 1.5)].into(),
             device_reads: Some(151_000),
+            all_threads: [(9, thread("a", 10.0)), (10, thread("begun meanwhile", 2.0))].into(),
         };
         let expected = Cost {
             client_us: 20.0,
@@ -220,6 +270,7 @@ mod tests {
             busiest_data_thread_share: Some(0.75),
             mount_thread_us: Some(10.0),
             device_reads_per_read: Some(1.5),
+            busiest_thread: Some(BusiestThread { name: "begun meanwhile", is_of_client: true, us: 20.0 }),
         };
         assert_eq!(Cost::between(&before, &after, 1e5, 1e5), expected);
     }

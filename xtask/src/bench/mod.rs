@@ -6,6 +6,7 @@ mod ceph;
 mod cost;
 mod fio;
 mod image_jobs;
+mod large_server;
 mod locality;
 mod machine;
 mod many_images;
@@ -26,6 +27,7 @@ mod snapshots;
 mod starter;
 mod system;
 mod terabytes;
+mod thread_caps;
 mod trees;
 mod weft;
 
@@ -69,6 +71,12 @@ pub struct BenchArguments {
     /// Cold reads in turn with a second mount, and over ten times a mount's checksums, instead of all jobs
     #[arg(long, conflicts_with_all = ["metadata", "resync", "scale", "snapshots", "neighbour", "terabytes", "many_images", "warm", "peer", "json", "rates", "only"])]
     locality: bool,
+    /// Eight guests on a mount and nodes with the threads of 32 cores, each thread capped at a tenth of a core, instead of all jobs
+    #[arg(long, conflicts_with_all = ["metadata", "resync", "scale", "snapshots", "neighbour", "terabytes", "many_images", "warm", "peer", "json", "rates", "locality", "against_quic", "against_remote"])]
+    large_server: bool,
+    /// Run every build of Weft without polling, so that the times of its threads are work
+    #[arg(long, conflicts_with_all = ["rates", "scale", "snapshots", "many_images"])]
+    no_polling: bool,
     /// Measure this program, and build none
     #[arg(long, value_name = "PROGRAM")]
     program: Option<PathBuf>,
@@ -154,6 +162,7 @@ impl BenchArguments {
     fn jobs(&self) -> fio::Jobs {
         let usual = match self.cache() {
             _ if self.rates => rates::SIZE,
+            _ if self.large_server => large_server::SIZE,
             Cache::Cold => "3G",
             Cache::Warm if self.neighbour => neighbour::SIZE,
             Cache::Warm => "1G",
@@ -164,7 +173,15 @@ impl BenchArguments {
 
     /// For `weft dev`; older builds know them too.
     fn dev_flags(&self) -> Vec<String> {
-        vec![format!("--journal-mib={}", self.journal_mib)]
+        let large = large_server::DEV_FLAGS.into_iter().filter(|_| self.large_server).map(str::to_owned);
+        large.chain([format!("--journal-mib={}", self.journal_mib)]).collect()
+    }
+
+    fn polling_as_asked(&self, mut cluster: DevCluster) -> Result<DevCluster, String> {
+        if self.no_polling || self.large_server {
+            cluster.turn_polling_off()?;
+        }
+        Ok(cluster)
     }
 }
 
@@ -223,6 +240,12 @@ pub fn run_bench(arguments: &BenchArguments) -> Result<(), String> {
         cluster.stop()?;
         return report::check_memory(&memory);
     }
+    if arguments.large_server {
+        let opponents = Opponents::start(arguments, &program, &directory)?;
+        let cluster = start_ours(arguments, &program, &directory)?;
+        println!("\n{}", large_server::measure(&opponents.systems(&cluster), arguments, &directory)?);
+        return cluster.stop();
+    }
     if arguments.terabytes || arguments.rates || arguments.locality {
         let measure = match arguments {
             BenchArguments { rates: true, .. } => rates::measure,
@@ -244,7 +267,12 @@ pub fn run_bench(arguments: &BenchArguments) -> Result<(), String> {
 
 fn start_ours(arguments: &BenchArguments, program: &Path, directory: &Path) -> Result<DevCluster, String> {
     println!("starting Weft, 3 replicas on 3 nodes");
-    DevCluster::with_flags(arguments.flags_of_ours(), program, &directory.join("weft"), None)
+    arguments.polling_as_asked(DevCluster::with_flags(
+        arguments.flags_of_ours(),
+        program,
+        &directory.join("weft"),
+        None,
+    )?)
 }
 
 fn run_resync(arguments: &BenchArguments, program: &Path, directory: &Path, machine: &str) -> Result<(), String> {
@@ -281,6 +309,7 @@ fn run_images(arguments: &BenchArguments, program: &Path, directory: &Path, mach
 
     if with_jobs {
         println!("\nmedians of {runs} (spread)\n{}", report::table(&names, &rows));
+        println!("{}", report::threads(&names, &rows));
         println!("{}\n{}", report::costs(&names, &rows), plan.conditions(&names, &rows));
     }
     if with_neighbour {

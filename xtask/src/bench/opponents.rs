@@ -51,12 +51,16 @@ impl Opponents {
             if arguments.against_quic {
                 cluster.turn_tcp_off()?;
             }
-            opponents.other = Some((if arguments.against_quic { QUIC_ONLY } else { OTHER_BUILD }, cluster));
+            opponents.other = Some((
+                if arguments.against_quic { QUIC_ONLY } else { OTHER_BUILD },
+                arguments.polling_as_asked(cluster)?,
+            ));
         }
         if arguments.against_remote {
             let flags = arguments.dev_flags().into_iter().chain(["--no-local-reads".to_owned()]).collect();
             let network = Network::new("weft-bench-remote")?;
-            opponents.remote = Some(DevCluster::with_flags(flags, program, &directory.join("remote"), Some(network))?);
+            let cluster = DevCluster::with_flags(flags, program, &directory.join("remote"), Some(network))?;
+            opponents.remote = Some(arguments.polling_as_asked(cluster)?);
         }
         if arguments.rates {
             let network = Network::new("weft-bench-unpolled")?;

@@ -88,6 +88,31 @@ pub fn costs(names: &[&str], sides: &[Vec<Row>]) -> String {
             Device reads are per read of the guest, and count all that the machine read from that device meanwhile.\n"
 }
 
+/// Which thread holds each rate where all threads have cores of their own.
+pub fn threads(names: &[&str], sides: &[Vec<Row>]) -> String {
+    let mut text = ruled(&format!(
+        "| {:13} | {:13} |    IOPS | {:24} | its us | IOPS with a core for it | mount's thread us | all us |",
+        "job", "system", "busiest thread"
+    ));
+    for at in 0..sides[0].len() {
+        for (name, row) in names.iter().zip(sides).map(|(name, rows)| (name, &rows[at])) {
+            let Some((cost, busiest)) = row.cost.and_then(|cost| Some((cost, cost.busiest_thread?))) else { continue };
+            let _ = writeln!(
+                text,
+                "| {:13} | {name:13} | {:7.0} | {:24} | {:6.1} | {:23.0} | {:17.1} | {:6.0} |",
+                row.name,
+                row.sum(|figures| figures.iops),
+                busiest.to_string(),
+                busiest.us,
+                1e6 / busiest.us,
+                cost.mount_thread_us.unwrap_or(f64::NAN),
+                cost.client_us + cost.servers_us,
+            );
+        }
+    }
+    text + "Times are per request. They include polling, except with --no-polling and --large-server.\n"
+}
+
 pub fn memory(processes: &[ProcessMemory]) -> String {
     let mut text = String::from("memory, resident (peak):");
     for process in processes {
