@@ -20,6 +20,11 @@ const AUTOMATIC_BESIDE_GUESTS_MIB: u32 = 10;
 /// Leaves the other cores to a data thread's helpers, to the kernel, and to guests.
 const CORES_PER_DATA_THREAD: usize = 4;
 
+/// How many a machine has cores for.
+pub(crate) fn data_threads_for(cores: usize) -> usize {
+    (cores / CORES_PER_DATA_THREAD).clamp(1, MAX_SHARDS.into())
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct NodeConfig {
@@ -215,7 +220,7 @@ impl NodeConfig {
     /// For a new node on a machine with so many cores: a data thread for each disk as far as they go, each with the default memory.
     #[must_use]
     pub fn fitted_to(self, cores: usize) -> Self {
-        let threads = self.disks.len().min(cores / CORES_PER_DATA_THREAD).clamp(1, MAX_SHARDS.into()) as u8;
+        let threads = self.disks.len().clamp(1, data_threads_for(cores)) as u8;
         Self { data_threads: threads, memory_mib: self.memory_mib * u32::from(threads), ..self }
     }
 

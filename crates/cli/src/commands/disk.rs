@@ -119,6 +119,7 @@ pub fn run(context: Context<'_>, command: &DiskCommand) -> Outcome {
                     "weft: volume {name} stays on SSDs; `weft volume set {name} --class any` lets it use all disks"
                 );
             }
+            super::disk_threads::advise(&admin, node);
             context.audience.show(&disk.to_string(), |disk| {
                 format!("{} has disk {disk} at {}; replicas move to it automatically", node.name, path.display())
             })

@@ -9,6 +9,7 @@ pub mod dev;
 pub mod disk;
 mod disk_class;
 mod disk_journal;
+mod disk_threads;
 mod dry_run;
 pub mod events;
 pub mod gateway;

@@ -31,6 +31,10 @@ pub(crate) fn shards_of_disks<H: Host>(machines: &Machines<'_, H>) -> Vec<(DiskI
     own.chain(machines.peers.disks_of(machines.settings.node)).collect()
 }
 
+/// Asking reads several files.
+static CORES: std::sync::LazyLock<usize> =
+    std::sync::LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
+
 pub(crate) fn report<H: Host>(machines: &Machines<'_, H>) -> NodeReport {
     let (resident_bytes, resident_peak_bytes) = resident();
     let mut counters = machines.counters.list();
@@ -38,6 +42,7 @@ pub(crate) fn report<H: Host>(machines: &Machines<'_, H>) -> NodeReport {
     counters.push(("groups_led".to_owned(), machines.map.leading.len() as u64));
     counters.push(("requests_in_flight".to_owned(), machines.answers.len() as u64));
     counters.push(("data_threads".to_owned(), 1));
+    counters.push(("data_threads_with_cores_most".to_owned(), crate::config::data_threads_for(*CORES) as u64));
     counters
         .push(("data_threads_unlinked_most".to_owned(), machines.peers.unlinked_shards(machines.settings.node) as u64));
     counters.extend(disk_counters::list(machines));
