@@ -150,6 +150,11 @@ impl Client {
         self.session.engine.scheduler()
     }
 
+    #[must_use]
+    pub fn copy_threads(&self) -> Option<&Rc<crate::shell::copy_threads::CopyThreads>> {
+        self.session.engine.copy_threads()
+    }
+
     /// One item for each request that is not answered.
     #[must_use]
     pub fn waiting(&self) -> Vec<(Option<InodeNumber>, WaitReason)> {

@@ -72,6 +72,8 @@ pub struct ConnectOptions {
     pub is_long_lived: bool,
     /// Threads for the TLS and hashing of large requests and of deep queues. With 0 the session's thread does that.
     pub io_threads: usize,
+    /// Threads that copy and hash for large reads and writes, and for deep queues of reads.
+    pub copy_threads: usize,
     /// For a slow link to the cluster. I/O threads do not compress.
     pub compression: Option<crate::Compression>,
     /// Whether replicas on this machine are read without their node (design 15).
@@ -89,6 +91,7 @@ impl ConnectOptions {
             memory: MemoryLimit::default(),
             is_long_lived: false,
             io_threads: 0,
+            copy_threads: 0,
             compression: None,
             local_reads: false,
         }
@@ -97,7 +100,15 @@ impl ConnectOptions {
 
 pub const MOST_IO_THREADS: usize = 8;
 
-/// For a mount on this machine. A hypervisor's cores are for its guests first, and the session's thread feeds no more than two.
+pub const MOST_COPY_THREADS: usize = 16;
+
+/// For a mount on this machine. They run only while there is work for them.
+#[must_use]
+pub fn default_copy_threads() -> usize {
+    (std::thread::available_parallelism().map_or(1, usize::from) / 4).min(8)
+}
+
+/// For a mount on this machine. Each has connections to every node, which cost that node memory.
 #[must_use]
 pub fn default_io_threads() -> usize {
     (std::thread::available_parallelism().map_or(1, usize::from) / 4).min(2)

@@ -6,16 +6,20 @@
 //! Guarantees: every request is answered once (one that is dropped is EIO); bytes of writes that were taken and are not
 //! answered are bounded, by reading nothing further from the kernel. Must not know: what a request means to a volume.
 
+mod away;
+mod intake;
 mod link;
 
 use crate::direct::{self, Request};
 use crate::negotiated::Negotiated;
 use crate::server::Server;
 use crate::signals;
+use away::AnswersAway;
 use bytes::Bytes;
+use intake::Intake;
 use link::Link;
 use rustix::io::Errno;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::rc::Rc;
@@ -78,6 +82,9 @@ pub struct Device {
     pub log: CrashLog,
     /// While a batch of requests is taken: the answers to its reads that did not have to wait.
     batch: RefCell<Option<Vec<(AnswerHeader, Bytes)>>>,
+    away: AnswersAway,
+    /// Of the batch that is being taken.
+    pub small_reads: Cell<usize>,
 }
 
 impl Device {
@@ -87,7 +94,8 @@ impl Device {
     }
 
     /// Answers that leave together wake their program once.
-    pub fn answer_with_batch(&self, header: AnswerHeader, bytes: Bytes) {
+    pub fn answer_with_batch(&self, server: &Rc<Server>, header: AnswerHeader, bytes: Bytes) {
+        let Some(bytes) = self.away.take(server, header, bytes) else { return };
         match &mut *self.batch.borrow_mut() {
             Some(batch) => batch.push((header, bytes)),
             None => self.answer(&[&header, &bytes]),
@@ -161,9 +169,11 @@ async fn end_fuser(link: &Link) {
 pub fn start(server: &Rc<Server>, descriptors: Descriptors, init: Option<Vec<u8>>) -> io::Result<Served> {
     let Descriptors { device, link } = descriptors;
     let link = Rc::new(Link::start(link, device.try_clone()?, server.log.clone())?);
+    let away = AnswersAway::new(device.try_clone()?);
     // SAFETY: it owns the descriptor, which nothing closes or replaces before it is dropped.
     let device = unsafe { AsyncFd::register_with_interest(device, TO_READ)? };
-    let device = Rc::new(Device { device, log: server.log.clone(), batch: RefCell::default() });
+    let device =
+        Rc::new(Device { device, log: server.log.clone(), batch: RefCell::default(), away, small_reads: Cell::new(0) });
     let reading = (Rc::clone(server), Rc::clone(&device), Rc::clone(&link));
     let reading = tokio::task::spawn_local(async move {
         let (server, device, link) = reading;
@@ -184,15 +194,27 @@ pub fn start(server: &Rc<Server>, descriptors: Descriptors, init: Option<Vec<u8>
     Ok(Served { device, link, reading })
 }
 
+/// Not zeros, whose pages would be missing: the kernel fails a request if a killed reader has to fault a page in.
+fn new_buffer() -> Vec<u8> {
+    vec![1; REQUEST_BYTES]
+}
+
 /// Until the mount is gone.
 async fn take_requests(server: &Rc<Server>, device: &Rc<Device>, link: &Link) -> io::Result<()> {
-    // Not zeros, whose pages would be missing: the kernel fails a request if a killed reader has to fault a page in.
-    let mut buffer = vec![1; REQUEST_BYTES];
+    let (mut buffer, mut intake) = (new_buffer(), Intake::new(server, device.device.get_ref().try_clone()?));
     loop {
         until_room(server.client.scheduler(), Scheduler::may_take).await;
         let mut ready = device.device.ready(TO_READ).await?;
+        if intake.is_on() {
+            match take_round(server, device, link, &mut ready, &mut intake).await? {
+                BatchEnd::Unmounted => return Ok(()),
+                _ => continue,
+            }
+        }
         device.batch.replace(Some(Vec::new()));
-        let end = take_batch(server, device, &mut ready, &mut buffer);
+        let end = take_batch(server, device, &mut ready, &mut buffer, &mut intake);
+        let small_reads = device.small_reads.take();
+        server.client.copy_threads().into_iter().for_each(|threads| threads.note_backlog(small_reads));
         let answers = device.batch.take().unwrap_or_default();
         answers.iter().for_each(|(header, bytes)| device.answer(&[header, bytes]));
         match end? {
@@ -201,7 +223,8 @@ async fn take_requests(server: &Rc<Server>, device: &Rc<Device>, link: &Link) ->
             BatchEnd::Unmounted => return Ok(()),
         }
         // A program that is answered at once may keep the device readable for ever.
-        if !answers.is_empty() {
+        // And the copy threads get a batch only when this task yields.
+        if !answers.is_empty() || small_reads == BATCH_REQUESTS && server.client.copy_threads().is_some() {
             tokio::task::yield_now().await;
         }
     }
@@ -222,6 +245,7 @@ fn take_batch(
     device: &Rc<Device>,
     ready: &mut AsyncFdReadyGuard<'_, OwnedFd>,
     buffer: &mut [u8],
+    intake: &mut Intake,
 ) -> io::Result<BatchEnd> {
     for _ in (0..BATCH_REQUESTS).take_while(|_| server.client.scheduler().borrow().may_take()) {
         let read = ready.try_io(|fd| rustix::io::read(fd.get_ref(), &mut *buffer).map_err(io::Error::from));
@@ -235,14 +259,58 @@ fn take_batch(
         };
         let request = &mut buffer[..length];
         without_a_name(request);
-        match Request::decode(request) {
-            Some(request) => direct::serve(server, device, request),
-            None => match signals::interrupted(request) {
-                // It is not answered. fuser would refuse it, and the kernel would never say so again.
-                Some(number) => server.interrupts.interrupt(number),
-                None => return Ok(BatchEnd::ForFuser { length }),
-            },
+        if !serve_directly(server, device, request, None) {
+            return Ok(BatchEnd::ForFuser { length });
+        }
+        intake.note_large(usize::from(length >= intake::LARGE_BYTES));
+        if intake.is_on() {
+            break;
         }
     }
     Ok(BatchEnd::Paused)
+}
+
+async fn take_round(
+    server: &Rc<Server>,
+    device: &Rc<Device>,
+    link: &Link,
+    ready: &mut AsyncFdReadyGuard<'_, OwnedFd>,
+    intake: &mut Intake,
+) -> io::Result<BatchEnd> {
+    // A hand-over may have begun while this waited for the device.
+    if !server.client.scheduler().borrow().may_take() {
+        return Ok(BatchEnd::Paused);
+    }
+    // Only this look ends the readiness. A thread's EAGAIN may be older than the next request.
+    let Ok(looked) = ready.try_io(|device| intake::look(device.get_ref())) else { return Ok(BatchEnd::Paused) };
+    looked?;
+    // One that begins from here on waits for what the threads are reading.
+    let _running = Rc::clone(&server.unanswered.running);
+    let round = intake.round(server).await;
+    for request in &round.requests {
+        if !serve_directly(server, device, request, Some(request)) {
+            link.pass_on(&mut request.to_vec()).await?;
+        }
+    }
+    for errno in round.errors {
+        match errno {
+            Errno::AGAIN | Errno::NOENT | Errno::INTR => {}
+            Errno::NODEV => return Ok(BatchEnd::Unmounted),
+            other => return Err(other.into()),
+        }
+    }
+    Ok(BatchEnd::Paused)
+}
+
+/// False for a request that is fuser's. A write keeps its data in `owned`, if that has the request.
+fn serve_directly(server: &Rc<Server>, device: &Rc<Device>, request: &[u8], owned: Option<&Bytes>) -> bool {
+    match Request::decode(request) {
+        Some(request) => direct::serve(server, device, request, owned),
+        None => match signals::interrupted(request) {
+            // It is not answered. fuser would refuse it, and the kernel would never say so again.
+            Some(number) => server.interrupts.interrupt(number),
+            None => return false,
+        },
+    }
+    true
 }

@@ -9,7 +9,7 @@ use rustix::mount::{MountFlags, UnmountFlags};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use weft_client::options::{MOST_IO_THREADS, default_io_threads};
+use weft_client::options::{MOST_COPY_THREADS, MOST_IO_THREADS, default_copy_threads, default_io_threads};
 use weft_client::{ConnectOptions, Identity, MemoryLimit};
 use weft_command::{
     Failure, Outcome, While, address, check_name, mount_point as place, mounts, process, proxmox, units,
@@ -29,7 +29,7 @@ pub struct MountArguments {
     volume: String,
     /// An empty directory; it is created if it is missing
     mount_point: PathBuf,
-    /// Options as in fstab: ro, bind=ADDRESS, fail_after=SECONDS, memory_mib=MIB, io_threads=NUMBER, no_local_reads, no_polling,
+    /// Options as in fstab: ro, bind=ADDRESS, fail_after=SECONDS, memory_mib=MIB, io_threads=NUMBER, copy_threads=NUMBER, no_local_reads, no_polling,
     /// guest_locks, no_guest_locks
     #[arg(short = 'o', value_delimiter = ',')]
     options: Vec<String>,
@@ -84,8 +84,10 @@ pub enum MountOption {
     FailAfter,
     /// `memory_mib=MIB` is the memory budget of the mount process
     MemoryMib,
-    /// `io_threads=NUMBER` is how many threads encrypt and hash large requests and deep queues (0 to 8); by default one for every four cores, and at most two
+    /// `io_threads=NUMBER` is how many threads encrypt and send large requests and deep queues (0 to 8); by default one for every four cores, and at most two
     IoThreads,
+    /// `copy_threads=NUMBER` is how many threads at most copy and hash large requests and deep queues of reads (0 to 16); by default one for every four cores, and at most eight
+    CopyThreads,
     /// Read everything from the primaries, also where a node on this machine has a replica
     NoLocalReads,
     /// Sleep between requests. This saves processor time under load, and adds latency
@@ -110,6 +112,7 @@ struct Settings {
     fail_after: Option<Duration>,
     memory: MemoryLimit,
     io_threads: usize,
+    copy_threads: usize,
     local_reads: bool,
     polls: bool,
     guest_locks: GuestLocks,
@@ -124,6 +127,7 @@ impl Settings {
             fail_after: arguments.fail_after,
             memory: MemoryLimit::default(),
             io_threads: default_io_threads(),
+            copy_threads: default_copy_threads(),
             local_reads: true,
             polls: true,
             guest_locks: if proxmox::is_installed() { GuestLocks::On } else { GuestLocks::Off },
@@ -163,12 +167,17 @@ impl Settings {
                     settings.io_threads =
                         number.ok_or_else(|| wrong(&format!("needs a number from 0 to {MOST_IO_THREADS}")))?;
                 }
+                (Ok(MountOption::CopyThreads), Some(number)) => {
+                    let number = number.parse().ok().filter(|number| *number <= MOST_COPY_THREADS);
+                    settings.copy_threads =
+                        number.ok_or_else(|| wrong(&format!("needs a number from 0 to {MOST_COPY_THREADS}")))?;
+                }
                 (_, Some(directory)) if name == "cluster" => {
                     return Err(wrong(&format!("is for fstab and `mount -t weft`: write --cluster {directory}")));
                 }
                 _ => {
                     return Err(wrong(
-                        "is not known: the options are ro, rw, bind=ADDRESS, fail_after=SECONDS, memory_mib=MIB, io_threads=NUMBER, no_local_reads, no_polling, guest_locks and no_guest_locks",
+                        "is not known: the options are ro, rw, bind=ADDRESS, fail_after=SECONDS, memory_mib=MIB, io_threads=NUMBER, copy_threads=NUMBER, no_local_reads, no_polling, guest_locks and no_guest_locks",
                     ));
                 }
             }
@@ -260,6 +269,7 @@ fn in_foreground(
     connect.memory = settings.memory;
     connect.is_long_lived = true;
     connect.io_threads = settings.io_threads;
+    connect.copy_threads = settings.copy_threads;
     connect.local_reads = settings.local_reads;
     crate::allocator::use_one_heap(settings.memory);
     weft_transport::polling::allow(settings.polls);

@@ -96,6 +96,12 @@ pub enum Event {
         ticket: Ticket,
         bytes: Option<Bytes>,
     },
+    /// The same, with the result of [`LocalRead::hashes_of`] from the thread that has read the bytes.
+    HashedLocalRead {
+        ticket: Ticket,
+        bytes: Bytes,
+        hashes: Vec<weft_types::BlockHash>,
+    },
     /// The metadata group struck the session off.
     Fenced,
     /// The core was made by `after_crash`: its first map may have losses that the crashed one did not see.
@@ -319,7 +325,10 @@ impl DataCore {
                 self.local.disks.node = node;
                 self.local.disks.follow(&self.routes);
             }
-            Event::LocalRead { ticket, bytes } => self.local_read_ended(now, ticket, bytes, actions),
+            Event::LocalRead { ticket, bytes } => self.local_read_ended(now, ticket, bytes, None, actions),
+            Event::HashedLocalRead { ticket, bytes, hashes } => {
+                self.local_read_ended(now, ticket, Some(bytes), Some(hashes), actions);
+            }
             Event::Map(routes) => self.new_map(now, routes, actions),
             Event::Fenced => self.fence(now, actions),
             Event::Recovered => {

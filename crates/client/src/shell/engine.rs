@@ -1,6 +1,7 @@
 //! Drives the data core: submits operations, sends what it wants sent, wakes whoever waits.
 
-use super::local::{Begun, LocalReplicas};
+use super::copy_threads::{Batches, CopyThreads, Rank};
+use super::local::{Begun, CachedRead, LocalReplicas};
 use super::network::{DataCall, Network};
 use crate::core::{
     Action, AttemptId, CoreLeft, DataCore, Event, FileKey, LocalRead, Operation, OperationResult, RouteTable,
@@ -32,6 +33,8 @@ pub struct Engine {
     scheduler: Rc<RefCell<Scheduler>>,
     network: Rc<dyn Network>,
     local: OnceCell<Rc<LocalReplicas>>,
+    copy_threads: OnceCell<Rc<CopyThreads>>,
+    read_batches: Batches<CachedRead>,
     /// Reads that the page cache has answered within a step.
     cached_reads: RefCell<VecDeque<(Ticket, Bytes)>>,
     waiters: RefCell<BTreeMap<Ticket, oneshot::Sender<OperationResult>>>,
@@ -53,6 +56,8 @@ impl Engine {
             core: RefCell::new(core),
             network,
             local: OnceCell::new(),
+            copy_threads: OnceCell::new(),
+            read_batches: Batches::default(),
             cached_reads: RefCell::default(),
             waiters: RefCell::default(),
             next_ticket: Cell::new(1),
@@ -116,6 +121,14 @@ impl Engine {
         self.find_local_node();
     }
 
+    pub fn copy_on(&self, threads: Rc<CopyThreads>) {
+        self.copy_threads.get_or_init(|| threads);
+    }
+
+    pub fn copy_threads(&self) -> Option<&Rc<CopyThreads>> {
+        self.copy_threads.get()
+    }
+
     /// After each new map.
     pub fn find_local_node(self: &Rc<Self>) {
         if let Some(local) = self.local.get() {
@@ -128,16 +141,37 @@ impl Engine {
     }
 
     fn read_local(self: &Rc<Self>, read: LocalRead) {
-        let (Some(local), ticket) = (self.local.get(), read.ticket) else { return };
-        match local.begin(&read) {
-            Begun::Cached(bytes) => return self.cached_reads.borrow_mut().push_back((ticket, bytes)),
-            Begun::InRing => return,
-            Begun::No => {}
+        let Some(local) = self.local.get() else { return };
+        let is_for_thread = self.copy_threads().is_some_and(|threads| threads.takes(read.blocks.byte_len()));
+        let (ticket, bytes) = (read.ticket, read.blocks.byte_len());
+        match local.begin(read, is_for_thread) {
+            Begun::Cached(bytes) => self.cached_reads.borrow_mut().push_back((ticket, bytes)),
+            Begun::ForThread(read) => self.read_on_thread(local, read, bytes),
+            cold => self.read_cold(local, cold),
         }
+    }
+
+    fn read_on_thread(self: &Rc<Self>, local: &Rc<LocalReplicas>, read: CachedRead, bytes: usize) {
+        let Some(batch) = self.copy_threads().and_then(|threads| self.read_batches.add(threads, read, bytes)) else {
+            return;
+        };
         let (engine, local) = (Rc::clone(self), Rc::clone(local));
-        tokio::task::spawn_local(
-            async move { engine.step(Event::LocalRead { ticket, bytes: local.read(read).await }) },
-        );
+        tokio::task::spawn_local(async move {
+            for read in batch.run(Rank::PageCache, CachedRead::carry_out).await {
+                match local.tried(read) {
+                    Ok(ended) => engine.step(ended),
+                    Err(cold) => engine.read_cold(&local, cold),
+                }
+            }
+        });
+    }
+
+    fn read_cold(self: &Rc<Self>, local: &Rc<LocalReplicas>, begun: Begun) {
+        let Begun::No(read) = begun else { return };
+        let (engine, local, ticket) = (Rc::clone(self), Rc::clone(local), read.ticket);
+        tokio::task::spawn_local(async move {
+            engine.step(local.read(read).await.unwrap_or(Event::LocalRead { ticket, bytes: None }));
+        });
     }
 
     fn carry_out(self: &Rc<Self>, action: Action) {

@@ -190,6 +190,9 @@ impl MountSession {
         if matches!(left, Some(Continued::Crashed(_))) {
             session.engine.step(Event::Recovered);
         }
+        if let Some(threads) = super::copy_threads::CopyThreads::new(options.copy_threads) {
+            session.engine.copy_on(threads);
+        }
         if options.local_reads {
             session.engine.read_locally(options.bind);
         }
@@ -304,7 +307,10 @@ impl Session for MountSession {
     }
 
     async fn elsewhere<T: Send + 'static>(&self, bytes: usize, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
-        self.control.network().io_threads()?.run(bytes, work).await
+        match self.engine.copy_threads() {
+            Some(threads) => threads.run(super::copy_threads::Rank::Memory, work).await,
+            None => self.control.network().io_threads()?.run(bytes, work).await,
+        }
     }
 
     fn submit(&self, file: FileKey, operation: Operation) -> impl Future<Output = OperationResult> + use<> {

@@ -5,6 +5,7 @@ use crate::device::Device;
 use crate::errno::reported;
 use crate::moved::NodeId;
 use crate::recovery::kernel_request;
+use crate::server::Server;
 use bytes::Bytes;
 use std::rc::Rc;
 use std::time::Duration;
@@ -52,10 +53,10 @@ impl Answer {
         }
     }
 
-    pub fn with_read(mut self, outcome: Result<Bytes, ErrorKind>) {
+    pub fn with_read(mut self, server: &Rc<Server>, outcome: Result<Bytes, ErrorKind>) {
         let Ok(bytes) = outcome else { return self.with("read", outcome) };
         self.given = true;
-        self.device.answer_with_batch(self.header(bytes.len(), 0), bytes);
+        self.device.answer_with_batch(server, self.header(bytes.len(), 0), bytes);
     }
 
     /// The kernel asks for the length first, or says how much room it has.

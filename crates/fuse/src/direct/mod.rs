@@ -24,8 +24,10 @@ use weft_client::crash::once;
 use weft_client::files::until_room;
 use weft_types::ErrorKind;
 
+const SMALL_READ_BYTES: u32 = 64 << 10;
+
 /// Puts a request under way. Its task runs until it is answered.
-pub fn serve(server: &Rc<Server>, device: &Rc<Device>, request: Request<'_>) {
+pub fn serve(server: &Rc<Server>, device: &Rc<Device>, request: Request<'_>, owned: Option<&Bytes>) {
     let taken = Instant::now();
     let is_logged = match request.operation {
         Operation::Write { flags, .. } => flags & libc::O_APPEND != 0,
@@ -52,13 +54,14 @@ pub fn serve(server: &Rc<Server>, device: &Rc<Device>, request: Request<'_>) {
         Operation::Read { handle, offset, length, flags } => {
             let open = match server.handles.file(FileHandle(handle)) {
                 Ok(open) => open,
-                Err(error) => return answer.with_read(Err(error)),
+                Err(error) => return answer.with_read(server, Err(error)),
             };
+            device.small_reads.update(|count| count + usize::from(length < SMALL_READ_BYTES));
             let delay = open.file.charge(open.file.size_bytes().saturating_sub(offset).min(length.into()));
             let begin = move |server: &Rc<Server>| {
                 let counted = open.file.take(0);
                 server.begin("read", length as usize, move |server| async move {
-                    answer.with_read(server.read(&open, offset, length, OpenFlags(flags)).await);
+                    answer.with_read(&server, server.read(&open, offset, length, OpenFlags(flags)).await);
                     drop(counted);
                     server.client.statistics().mount_read.took(taken.elapsed());
                 });
@@ -73,7 +76,7 @@ pub fn serve(server: &Rc<Server>, device: &Rc<Device>, request: Request<'_>) {
         }
         Operation::Write { handle, offset, flags, set_id, data } => {
             let counted = server.handles.file(FileHandle(handle)).ok().map(|open| (open.file.take(data.len()), open));
-            let data = Bytes::copy_from_slice(data);
+            let data = owned.map_or_else(|| Bytes::copy_from_slice(data), |request| request.slice_ref(data));
             let write = Write { handle: FileHandle(handle), offset, data, flags: OpenFlags(flags), set_id };
             server.begin("write", write.data.len(), move |server| async move {
                 let writing = server.write(write);

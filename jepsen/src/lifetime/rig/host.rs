@@ -56,7 +56,7 @@ impl Host {
 
     /// Hands the mount to a process of the current program, while it is in use.
     pub fn take_over(&mut self, cluster: &Cluster) -> Outcome {
-        let mut next = self.spawn(cluster, &["--take-over", "-o", "io_threads=2"])?;
+        let mut next = self.spawn(cluster, &["--take-over", "-o", "io_threads=2,copy_threads=2"])?;
         cluster.wait(Check::Command, &format!("the take-over of the mount of {}", self.name), || {
             if !matches!(next.try_wait(), Ok(None)) {
                 next = self.spawn(cluster, &["--take-over"])?;

@@ -13,6 +13,7 @@ mod client_identities;
 mod closed_tcp_ports;
 mod conversion;
 mod copies;
+mod copy_threads;
 mod cost_classes;
 mod costs;
 mod crowd;

@@ -10,7 +10,7 @@ mod guest_survives_a_node;
 mod isolation;
 mod joining;
 mod lost_metadata;
-mod mount_crashes;
+pub mod mount_crashes;
 mod package_files;
 mod power_cut;
 mod private_files;

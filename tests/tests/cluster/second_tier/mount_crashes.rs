@@ -108,7 +108,7 @@ fn hang_until_killed(worker: Pid) {
 }
 
 /// Otherwise the requests in flight fail, which `full_tier::kernels` checks.
-fn kernel_resends() -> bool {
+pub fn kernel_resends() -> bool {
     let release = rustix::system::uname().release().to_string_lossy().into_owned();
     let numbers: Vec<u32> = release.split(['.', '-']).map_while(|number| number.parse().ok()).collect();
     numbers[..] >= [6, 9][..]

@@ -52,6 +52,15 @@ impl LocalRead {
         let start = usize::from(run.first.0 - self.blocks.first.0) * BLOCK_SIZE;
         start..start + run.byte_len()
     }
+
+    /// Of the blocks of all runs, in order. `bytes` is the whole answer.
+    #[must_use]
+    pub fn hashes_of(&self, bytes: &[u8]) -> Vec<BlockHash> {
+        let of_run = |&(run, chunk): &(BlockRange, ChunkId)| {
+            block_hashes(self.pg.volume, chunk, run, &bytes[self.place_of(run)])
+        };
+        self.runs.iter().flat_map(of_run).collect()
+    }
 }
 
 #[derive(Debug)]
@@ -91,14 +100,9 @@ impl Attempt {
         Some(Self { read, hashes, began: now, depth: Rc::strong_count(in_flight), _counted: Rc::clone(in_flight) })
     }
 
-    fn verifies(&self, bytes: &[u8]) -> bool {
-        let read = &self.read;
-        let found = read
-            .runs
-            .iter()
-            .flat_map(|&(run, chunk)| block_hashes(read.pg.volume, chunk, run, &bytes[read.place_of(run)]));
-        bytes.len() == read.blocks.byte_len()
-            && (found.eq(self.hashes.iter().copied()) || planted(Mutant::TrustLocalFile))
+    fn verifies(&self, bytes: &[u8], hashes: Option<Vec<BlockHash>>) -> bool {
+        bytes.len() == self.read.blocks.byte_len()
+            && (hashes.unwrap_or_else(|| self.read.hashes_of(bytes)) == self.hashes || planted(Mutant::TrustLocalFile))
     }
 }
 
@@ -232,12 +236,13 @@ impl DataCore {
         now: BootTime,
         ticket: Ticket,
         bytes: Option<Bytes>,
+        hashes: Option<Vec<BlockHash>>,
         actions: &mut Vec<Action>,
     ) {
         let Some(Pending { operation, state: State::Local(attempt), .. }) = self.pending.get(&ticket) else { return };
         let Operation::Read { chunk, offset_bytes, length_bytes, .. } = *operation.bare() else { return };
         let (replica, took, has_files) = (attempt.read.replica, now.since(attempt.began), bytes.is_some());
-        let Some(bytes) = bytes.filter(|bytes| attempt.verifies(bytes)) else {
+        let Some(bytes) = bytes.filter(|bytes| attempt.verifies(bytes, hashes)) else {
             // A checkpoint may have replaced the file, or may not have written these blocks yet.
             actions.push(Action::CloseLocal(attempt.read.clone()));
             let blocks = if has_files { attempt.read.blocks } else { self.local.tables.all_blocks() };

@@ -3,6 +3,7 @@
 //! Guarantees: the session's thread reads only what is in the page cache; files are closed when their node releases the disk or ends, and after
 //! 30 s, so that deleted chunks free their space. Must not know: whether the bytes are right. The core verifies them.
 
+mod cached;
 mod chunk_file;
 mod inbox;
 mod readers;
@@ -10,8 +11,9 @@ mod receiving;
 mod ring;
 
 use super::network::Network;
-use crate::core::LocalRead;
+use crate::core::{Event, LocalRead};
 use bytes::Bytes;
+pub use cached::CachedRead;
 use chunk_file::ChunkFile;
 use readers::Readers;
 use ring::{EndedRead, RingJob, RingReader};
@@ -43,10 +45,12 @@ const MISSES_OF_COLD_DISK: u32 = 8;
 /// How a local read goes on.
 pub enum Begun {
     Cached(Bytes),
+    /// A copy thread is to try the page cache. [`LocalReplicas::tried`] takes it back.
+    ForThread(CachedRead),
     /// It ends through the channel of ended reads.
     InRing,
     /// It needs [`LocalReplicas::read`].
-    No,
+    No(LocalRead),
 }
 
 /// Reads that need the same file wait for one open.
@@ -69,16 +73,8 @@ impl LocalDisk {
         self.slots.borrow().get(&chunk)?.file.get()?.clone()
     }
 
-    /// `None` unless all files are open and all blocks are in the page cache.
-    fn read_cached(&self, read: &LocalRead) -> Option<Bytes> {
-        let mut bytes = Vec::new();
-        for &(run, chunk) in &read.runs {
-            let file = self.file(chunk).filter(|file| file.is_cached(run))?;
-            bytes.resize(read.blocks.byte_len(), 0);
-            file.read_without_waiting(run, &mut bytes[read.place_of(run)])?;
-        }
-        bytes.resize(read.blocks.byte_len(), 0);
-        Some(bytes.into())
+    fn files<'r>(&'r self, read: &'r LocalRead) -> impl Iterator<Item = Option<Arc<ChunkFile>>> + 'r {
+        read.runs.iter().map(|(_, chunk)| self.file(*chunk))
     }
 
     fn close(&self, chunk: ChunkId) {
@@ -149,21 +145,41 @@ impl LocalReplicas {
     }
 
     /// Does what needs no task.
-    pub fn begin(&self, read: &LocalRead) -> Begun {
+    pub fn begin(&self, read: LocalRead, is_for_thread: bool) -> Begun {
         let mut disks = self.disks.borrow_mut();
         let disk = disks.entry(read.replica.disk).or_default();
-        let (for_ring, misses) = (self.for_ring(disk, read), disk.misses.get());
-        if (for_ring.is_none() || misses < MISSES_OF_COLD_DISK || misses.is_multiple_of(MISSES_OF_COLD_DISK))
-            && let Some(bytes) = disk.read_cached(read)
-        {
-            disk.misses.set(0);
-            return Begun::Cached(bytes);
+        let (for_ring, misses) = (self.for_ring(disk, &read), disk.misses.get());
+        if for_ring.is_none() || misses < MISSES_OF_COLD_DISK || misses.is_multiple_of(MISSES_OF_COLD_DISK) {
+            // The look that finds out whether a cold disk has become warm is not worth a thread.
+            let is_for_thread = is_for_thread && (for_ring.is_none() || misses < MISSES_OF_COLD_DISK);
+            if is_for_thread {
+                let files: Option<Vec<_>> = disk.files(&read).collect();
+                if let Some(files) = files {
+                    return Begun::ForThread(CachedRead { read, files, ended: None });
+                }
+            } else if let Some(bytes) = cached::read_cached(&read, disk.files(&read)) {
+                disk.misses.set(0);
+                return Begun::Cached(bytes);
+            }
         }
-        disk.misses.set(misses.wrapping_add(1));
-        let is_submitted = for_ring.is_some_and(|(ring, chunk)| {
+        self.missed(disk, read)
+    }
+
+    /// The event that ends it, or how it goes on after a miss.
+    #[expect(clippy::result_large_err, reason = "the event is as large, and a box would cost every read an allocation")]
+    pub fn tried(&self, CachedRead { read, files, ended }: CachedRead) -> Result<Event, Begun> {
+        let mut disks = self.disks.borrow_mut();
+        let disk = disks.entry(read.replica.disk).or_default();
+        files.into_iter().filter_map(Arc::into_inner).for_each(|closed| disk.readers.close(Arc::new(closed)));
+        ended.inspect(|_| disk.misses.set(0)).ok_or_else(|| self.missed(disk, read))
+    }
+
+    fn missed(&self, disk: &LocalDisk, read: LocalRead) -> Begun {
+        disk.misses.update(|misses| misses.wrapping_add(1));
+        let is_submitted = self.for_ring(disk, &read).is_some_and(|(ring, chunk)| {
             disk.file(chunk).is_some_and(|file| ring.submit(RingJob { ticket: read.ticket, file, run: read.blocks }))
         });
-        if is_submitted { Begun::InRing } else { Begun::No }
+        if is_submitted { Begun::InRing } else { Begun::No(read) }
     }
 
     fn for_ring<'d>(&self, disk: &'d LocalDisk, read: &LocalRead) -> Option<(&'d RingReader, ChunkId)> {
@@ -181,8 +197,8 @@ impl LocalReplicas {
         }
     }
 
-    /// `None` when a file cannot be opened or read.
-    pub async fn read(&self, read: LocalRead) -> Option<Bytes> {
+    /// The event that ends it. `None` when a file cannot be opened or read.
+    pub async fn read(&self, read: LocalRead) -> Option<Event> {
         let disk = Rc::clone(self.disks.borrow_mut().entry(read.replica.disk).or_default());
         let mut files = Vec::with_capacity(read.runs.len());
         for &(_, chunk) in &read.runs {

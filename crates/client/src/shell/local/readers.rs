@@ -4,8 +4,7 @@
 //! thread never waits here; threads and queue are bounded, also while the disk hangs.
 
 use super::chunk_file::ChunkFile;
-use crate::core::LocalRead;
-use bytes::Bytes;
+use crate::core::{Event, LocalRead};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -18,7 +17,7 @@ struct Job {
     read: LocalRead,
     /// One for each run.
     files: Vec<Arc<ChunkFile>>,
-    done: oneshot::Sender<Bytes>,
+    done: oneshot::Sender<Event>,
 }
 
 impl Job {
@@ -33,7 +32,7 @@ impl Job {
                 return tracing::warn!(disk = %self.read.replica.disk, %chunk, %error, "a local read failed; asking the primary");
             }
         }
-        drop(self.done.send(bytes.into()));
+        drop(self.done.send(super::cached::hashed(&self.read, bytes.into())));
     }
 }
 
@@ -92,14 +91,14 @@ pub struct Readers(Arc<Shared>);
 
 impl Readers {
     /// `None` after an error, and when the queue is full.
-    pub async fn read(&self, read: LocalRead, files: Vec<Arc<ChunkFile>>) -> Option<Bytes> {
-        let (done, bytes) = oneshot::channel();
+    pub async fn read(&self, read: LocalRead, files: Vec<Arc<ChunkFile>>) -> Option<Event> {
+        let (done, ended) = oneshot::channel();
         self.add(|queue| {
             if queue.jobs.len() < MAX_CLIENT_OPERATIONS_IN_FLIGHT {
                 queue.jobs.push(Job { read, files, done });
             }
         });
-        bytes.await.ok()
+        ended.await.ok()
     }
 
     pub fn close(&self, file: Arc<ChunkFile>) {
