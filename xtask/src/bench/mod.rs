@@ -35,6 +35,7 @@ use crate::command::{DIST, cargo, released_weft, run, target_directory};
 use crate::packages;
 use cache::Cache;
 use clap::{Args, ValueEnum};
+use network::Network;
 use opponents::Opponents;
 use std::path::{Path, PathBuf};
 use weft::DevCluster;
@@ -271,7 +272,8 @@ fn start_ours(arguments: &BenchArguments, program: &Path, directory: &Path) -> R
         arguments.flags_of_ours(),
         program,
         &directory.join("weft"),
-        None,
+        // Outside a namespace, the machine's firewall rules would slow only this side.
+        Some(Network::new("weft-bench")?),
     )?)
 }
 
