@@ -1,7 +1,7 @@
 //! One queue for each flow of requests, and a window on what each flow has under way (decision 0057).
 //!
 //! A mount's flows are files, a node's are sessions. Guarantees: the requests of one flow start in order; a flow never waits for
-//! another one; under any window a flow is served an eighth of the time. Must not know: what a request is, who sets the window.
+//! another one; under any window a flow is served an eighth of the time, which parallel queues share. Must not know: what a request is, who sets the window.
 
 use crate::BootTime;
 use serde::{Deserialize, Serialize};
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// A request costs as much processor time as this much data does.
 const OVERHEAD_KIB: u32 = 16;
-/// A flow pauses at most so many times as long as its request took.
+/// A flow pauses at most so many times as long as its request took, if it has one queue.
 const MOST_PAUSE_FACTOR: f64 = 7.0;
 /// A slow request says little about what it cost, for it may have waited for a failover.
 const LONGEST_PAUSE: Duration = Duration::from_millis(50);
@@ -61,11 +61,20 @@ impl<T> Flow<T> {
 pub struct FairQueue<K, T> {
     flows: BTreeMap<K, Flow<T>>,
     waiting: usize,
+    parallel_queues: u32,
 }
 
 impl<K, T> Default for FairQueue<K, T> {
     fn default() -> Self {
-        Self { flows: BTreeMap::new(), waiting: 0 }
+        Self::one_of(1)
+    }
+}
+
+impl<K, T> FairQueue<K, T> {
+    /// One of several queues whose requests use the same processors and disks. Its longest pauses are so many times as long.
+    #[must_use]
+    pub const fn one_of(parallel_queues: u32) -> Self {
+        Self { flows: BTreeMap::new(), waiting: 0, parallel_queues }
     }
 }
 
@@ -104,8 +113,9 @@ impl<K: Ord + Copy, T> FairQueue<K, T> {
         let is_greedy = !flow.waiting.is_empty() || load > Load::LIGHT;
         flow.running_load = flow.running_load.saturating_sub(load.0);
         if let Some(window) = window.filter(|window| is_greedy && *window < load) {
-            let factor = (f64::from(load.0) / f64::from(window.0.max(1)) - 1.0).min(MOST_PAUSE_FACTOR);
-            flow.owed += took.mul_f64(factor).min(LONGEST_PAUSE);
+            let most_factor = (MOST_PAUSE_FACTOR + 1.0) * f64::from(self.parallel_queues) - 1.0;
+            let factor = (f64::from(load.0) / f64::from(window.0.max(1)) - 1.0).min(most_factor);
+            flow.owed += took.mul_f64(factor).min(LONGEST_PAUSE * self.parallel_queues);
             if flow.owed >= SHORTEST_PAUSE {
                 flow.paused_until = now + std::mem::take(&mut flow.owed);
             }
@@ -164,8 +174,11 @@ mod tests {
 
     #[test]
     fn a_window_below_one_request_is_kept_by_pauses_that_are_bounded() {
-        for (window, took_ms, pause_ms) in [(LARGE.0 / 2, 4, 4), (1, 4, 28), (1, 2000, 50)] {
-            let (mut queue, window) = (FairQueue::default(), Some(Load(window)));
+        let half = LARGE.0 / 2;
+        for (queues, window, took_ms, pause_ms) in
+            [(1, half, 4, 4), (1, 1, 4, 28), (1, 1, 2000, 50), (3, half, 4, 4), (3, 1, 4, 92), (3, 1, 2000, 150)]
+        {
+            let (mut queue, window) = (FairQueue::one_of(queues), Some(Load(window)));
             assert!(queue.offer((), LARGE, 0, window, MS(0)).is_some());
             queue.finished((), LARGE, Duration::from_millis(took_ms), window, MS(took_ms));
             assert!(queue.offer((), LARGE, 1, window, MS(took_ms)).is_none());

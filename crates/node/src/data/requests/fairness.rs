@@ -12,6 +12,8 @@ use weft_types::{BootTime, SessionId};
 
 /// Well within the time after which a client sends a request again.
 const LONGEST_WAIT: Duration = Duration::from_secs(2);
+/// A node stores the writes of its own primaries, and those that two other nodes admit from their queues.
+const PRIMARIES_OF_A_NODE: u32 = 3;
 
 struct Queued<T> {
     since: BootTime,
@@ -41,7 +43,7 @@ impl Windows {
 
 impl<T> Default for Fairness<T> {
     fn default() -> Self {
-        Self { queue: FairQueue::default(), bytes: 0, windows: Windows::default() }
+        Self { queue: FairQueue::one_of(PRIMARIES_OF_A_NODE), bytes: 0, windows: Windows::default() }
     }
 }
 
