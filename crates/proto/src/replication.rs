@@ -212,6 +212,9 @@ pub enum SyncWish {
     Later,
     /// Somebody waits for these entries to be durable.
     Now,
+    /// As `Now`, and no client waits for less, so the secondary reports only after the sync. Needs
+    /// [`weft_types::FeatureLevel::SINGLE_REPORTS`].
+    BeforeReport,
 }
 
 /// How far a member is. Cumulative; an older report than the last is harmless.

@@ -123,6 +123,8 @@ pub struct ClusterFacts {
     pub quarantined_nodes: BTreeSet<NodeId>,
     /// Every node knows how to rewrite blocks whose hashes a replica has lost (design 5.15).
     pub has_rewrites: bool,
+    /// Every node knows `SyncWish::BeforeReport`.
+    pub has_single_reports: bool,
 }
 
 impl ClusterFacts {

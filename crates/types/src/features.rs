@@ -63,7 +63,7 @@ impl FeatureLevel {
     pub const RELAYS: Self = Self(16);
     /// A node's failure domain can be changed, and its control port answers probes with its address on the replication network.
     pub const NODE_DESCRIPTIONS: Self = Self(16);
-    /// An outvoted replica saves any number of chunks, and a majority stands against `--trust` (design 5.12).
+    /// An outvoted replica saves any number of chunks, and a majority stands against `--trust` (design 5.13).
     pub const SAVED_REPAIRS: Self = Self(16);
     /// Hosts see which sessions are silent, and report restarts of mounts and VMs. Snapshots leave out the records of `weft ha` (decision 0066).
     pub const HIGH_AVAILABILITY: Self = Self(17);
@@ -98,8 +98,10 @@ impl FeatureLevel {
     /// Events are kept by class, settings of jobs have records of their own, images can be flattened, the trash is purged by the space
     /// that it frees, and the leader reports what is near a limit or overdue (design 8.7, 17.2, 20).
     pub const LONG_HISTORY: Self = Self(29);
+    /// A secondary reports a durable write once, after its sync (decision 0075).
+    pub const SINGLE_REPORTS: Self = Self(30);
     /// All that this release knows.
-    pub const KNOWN: Self = Self::LONG_HISTORY;
+    pub const KNOWN: Self = Self::SINGLE_REPORTS;
 }
 
 impl fmt::Display for FeatureLevel {

@@ -306,8 +306,14 @@ impl Backup {
             return;
         }
         let resend = self.intake.take(cx, append, from);
-        if append.sync == SyncWish::Now {
+        if append.sync != SyncWish::Later {
             self.sync = SyncWish::Now;
+        }
+        // The end of the sync reports. If that takes long, the primary asks with an empty append.
+        let is_syncing = append.entries.last().is_some_and(|last| last.header.position == cx.core.log_end)
+            && cx.core.durable < cx.core.log_end;
+        if append.sync == SyncWish::BeforeReport && resend == Resend::No && is_syncing {
+            return;
         }
         if resend != Resend::No || self.report.is_none() {
             self.report = Some(resend);

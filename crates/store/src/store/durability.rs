@@ -8,11 +8,11 @@ use crate::backlog::{Due, Unwritten};
 use crate::disk::Disk;
 use crate::error::{IoContext as _, Result, StoreError};
 use crate::incoming::SpareOrder;
-use crate::journal::{SyncScope, mark_body};
+use crate::journal::{NewRecord, SyncScope, mark_body};
 use crate::mutants::{Mutant, planted};
 use crate::record::Kind;
 use crate::state::JournalPosition;
-use crate::store::{JournalMark, Store};
+use crate::store::{JournalMark, Store, encode};
 use weft_types::{LogPosition, PgId};
 
 /// Syncs the journal on any thread.
@@ -49,12 +49,26 @@ impl<D: Disk> Store<D> {
         self.sync_running
     }
 
+    pub const fn has_staged_records(&self) -> bool {
+        self.has_staged
+    }
+
     /// Everything appended up to this mark is durable.
     pub fn synced_mark(&self) -> JournalMark {
         JournalMark(self.journal.synced())
     }
 
     pub(super) fn journal_committed(&mut self) -> Result<()> {
+        self.stage_commit_points()?;
+        self.write_staged()
+    }
+
+    /// Stages the commit points that the next sync would write, so that one write takes them and the staged entries.
+    ///
+    /// # Errors
+    /// When the disk has failed, or the journal is full.
+    pub fn stage_commit_points(&mut self) -> Result<()> {
+        self.check()?;
         let changed: Vec<(PgId, LogPosition)> = self
             .groups
             .values()
@@ -62,7 +76,11 @@ impl<D: Disk> Store<D> {
             .map(|g| (g.pg, g.committed))
             .collect();
         for (pg, committed) in changed {
-            self.journal_value(Kind::Committed, pg, &committed)?;
+            match self.journal.put(&NewRecord { kind: Kind::Committed, pg, body: &encode(&committed)?, data: &[] }) {
+                Ok(_) => self.has_staged = true,
+                Err(full @ StoreError::JournalFull { .. }) => return Err(full),
+                Err(error) => return Err(self.fail("", &error)),
+            }
             self.group_mut(pg)?.committed_journalled = committed;
         }
         Ok(())

@@ -20,8 +20,8 @@ const THREADS: [&str; 2] = ["weft-client", "weft-data"];
 const WAITS: [&str; 4] = ["clock_gettime", "epoll_wait", "epoll_pwait", POLL];
 const POLL: &str = "sched_yield";
 
-/// The names of the calls of each request.
-fn trace(cluster: &Cluster, request: impl Fn(u64)) -> Vec<Vec<String>> {
+/// The names of the calls of each request. A request ends with the mount's reply to the last of its `parts`.
+fn trace(cluster: &Cluster, parts: usize, request: impl Fn(u64)) -> Vec<Vec<String>> {
     let (status, log) = (cluster.json(&["dev", "status"]), cluster.files().join("trace"));
     let processes = ["nodes", "mounts"].into_iter().flat_map(|kind| status[kind].as_array().unwrap());
     let threads =
@@ -52,7 +52,8 @@ fn trace(cluster: &Cluster, request: impl Fn(u64)) -> Vec<Vec<String>> {
     let calls: Vec<&str> = text.lines().filter_map(|line| line.split_whitespace().nth(1)).collect();
     let name = |call: &&str| Some(call.split_once('(')?.0.to_owned());
     let requests = calls.split_inclusive(|call| call.starts_with("writev(") && call.contains("/dev/fuse"));
-    requests.map(|calls| calls.iter().filter_map(name).collect()).collect()
+    let requests: Vec<Vec<String>> = requests.map(|calls| calls.iter().filter_map(name).collect()).collect();
+    requests.chunks(parts).map(<[_]>::concat).collect()
 }
 
 fn hold(kind: &str, recorded: usize, mut requests: Vec<Vec<String>>) {
@@ -73,8 +74,19 @@ fn a_small_request_makes_no_more_system_calls_than_are_recorded() {
     let path = cluster.mount().join("image");
     fs::write(&path, vec![1; 1 << 20]).unwrap();
     let image: File = OpenOptions::new().read(true).write(true).custom_flags(libc::O_DIRECT).open(path).unwrap();
-    let reads = trace(&cluster, |offset| image.read_exact_at(&mut [0; 4096], offset).unwrap());
-    let writes = trace(&cluster, |offset| image.write_all_at(&[2; 4096], offset).unwrap());
+    let reads = trace(&cluster, 1, |offset| image.read_exact_at(&mut [0; 4096], offset).unwrap());
+    let writes = trace(&cluster, 1, |offset| image.write_all_at(&[2; 4096], offset).unwrap());
+    let synced_writes = trace(&cluster, 2, |offset| {
+        image.write_all_at(&[3; 4096], offset).unwrap();
+        image.sync_data().unwrap();
+    });
     hold("4 KiB read", 8, reads);
     hold("4 KiB write", 18, writes);
+    for (call, recorded) in [("sendto", 6), ("pwrite64", 6), ("futex", 3)] {
+        let count = |calls: &Vec<String>| calls.iter().filter(|name| *name == call).count();
+        let mut counts: Vec<usize> = synced_writes.iter().map(count).collect();
+        counts.sort_unstable();
+        let usual = counts[counts.len() / 4];
+        assert!((recorded / 2..=recorded).contains(&usual), "a synced write makes {usual} calls of {call}");
+    }
 }

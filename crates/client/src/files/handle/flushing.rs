@@ -1,13 +1,13 @@
 //! fsync and close: what is durable, and what other hosts see, when they return.
 
 use super::OpenFile;
-use crate::core::{Operation, Outcome, Placement, SoleUse};
+use crate::core::{FlushHabit, Operation, Outcome, Placement, SoleUse};
 use crate::files::cached_query;
 use crate::files::requests::settle;
 use crate::mutants::{Mutant, planted};
 use crate::options::FlushScope;
 use crate::session::{Session, within};
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::time::Duration;
 use weft_proto::namespace::Query;
 use weft_types::limits::NAME_LEASE;
@@ -24,6 +24,18 @@ pub struct Flushes {
     ended_at: Cell<Option<BootTime>>,
     /// When the leader was last asked for a lease.
     asked_at: Cell<Option<BootTime>>,
+    habit: RefCell<FlushHabit>,
+}
+
+impl Flushes {
+    /// A write begins. Returns whether making it durable will probably spare the next flush its messages.
+    pub(super) fn write_begins(&self) -> bool {
+        self.habit.borrow_mut().write_begins() && self.covered.get().is_some()
+    }
+
+    pub(super) fn write_answered(&self, now: impl FnOnce() -> BootTime) {
+        self.habit.borrow_mut().write_answered(now);
+    }
 }
 
 impl<S: Session> OpenFile<S> {
@@ -33,6 +45,7 @@ impl<S: Session> OpenFile<S> {
     /// `Io` once per open file when unflushed writes may have been lost (as Linux does); `TimedOut`, `Fenced`.
     pub async fn flush(&self, scope: FlushScope) -> Result<(), ErrorKind> {
         self.session().check_fence()?;
+        self.flushes.habit.borrow_mut().flush_begins(self.session().now());
         let inode = self.inode();
         // Changes that the application was told have timed out may still land: before the flush, or not under it.
         settle(self.session(), Some(inode)).await?;

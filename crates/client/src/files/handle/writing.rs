@@ -26,14 +26,18 @@ impl<S: Session> OpenFile<S> {
     /// `NoSpace`, `FileTooLarge`, `Io`, `TimedOut`, `Fenced`. A part of it may have been written within the file.
     pub async fn write(&self, offset: u64, data: Bytes, durability: Durability) -> Result<usize, ErrorKind> {
         self.file.register_as_writer().await?;
-        self.with_space(|| async {
-            let written = {
-                let _shared = self.file.gate.read().await;
-                self.write_in_gate(offset, data.clone(), durability).await
-            };
-            self.told(written).await
-        })
-        .await
+        let durability = if self.flushes.write_begins() { Durability::Disk } else { durability };
+        let written = self
+            .with_space(|| async {
+                let written = {
+                    let _shared = self.file.gate.read().await;
+                    self.write_in_gate(offset, data.clone(), durability).await
+                };
+                self.told(written).await
+            })
+            .await;
+        self.flushes.write_answered(|| self.session().now());
+        written
     }
 
     /// Somebody without the right to keep them is about to write: takes the set-user-id and set-group-id bits away, as

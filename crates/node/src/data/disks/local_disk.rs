@@ -408,7 +408,10 @@ impl<H: Host> LocalDisk<H> {
 
     pub(crate) fn want_sync(&mut self, pg: PgId) {
         self.sync.dirty.insert(pg);
-        self.sync.wanted = true;
+        if !std::mem::replace(&mut self.sync.wanted, true) && !self.sync.running && self.store.has_staged_records() {
+            // The sync stages what is missing, and meets the same error.
+            let _ = self.store.stage_commit_points();
+        }
     }
 
     pub(crate) fn await_save(&mut self, mark: JournalMark, pg: PgId, ticket: SaveTicket) {

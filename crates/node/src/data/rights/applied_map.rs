@@ -66,9 +66,11 @@ impl AppliedMap {
     /// Whether that changes the facts.
     pub(crate) fn learn(&mut self, features: FeatureLevel) -> bool {
         let has_rewrites = features >= FeatureLevel::REWRITES;
-        let is_news = self.facts.has_rewrites != has_rewrites;
+        let has_single_reports = features >= FeatureLevel::SINGLE_REPORTS;
+        let is_news = (self.facts.has_rewrites, self.facts.has_single_reports) != (has_rewrites, has_single_reports);
         if is_news {
-            Arc::make_mut(&mut self.facts).has_rewrites = has_rewrites;
+            let facts = Arc::make_mut(&mut self.facts);
+            (facts.has_rewrites, facts.has_single_reports) = (has_rewrites, has_single_reports);
         }
         is_news
     }
@@ -112,5 +114,6 @@ fn facts(map: &ClusterMap) -> ClusterFacts {
         sessions_of,
         quarantined_nodes: BTreeSet::new(),
         has_rewrites: false,
+        has_single_reports: false,
     }
 }

@@ -17,6 +17,8 @@ struct Queued {
 pub(super) struct Batch {
     queued: Vec<Queued>,
     pub room_bytes: u64,
+    /// Entries whose clients get their answer only when the entry is durable.
+    pub durable_entries: usize,
     /// Truncate generations that it brings and the store does not know yet.
     new_generations: Vec<(ObjectId, TruncateGeneration)>,
 }
@@ -56,7 +58,8 @@ impl Batch {
         self.room_bytes = 0;
         self.new_generations.clear();
         let entries = queued.iter().map(|queued| Arc::clone(&queued.entry)).collect();
-        Some(SentBatch { previous: std::mem::replace(appended, last), queued, entries })
+        let is_all_durable = std::mem::take(&mut self.durable_entries) == queued.len();
+        Some(SentBatch { previous: std::mem::replace(appended, last), queued, entries, is_all_durable })
     }
 }
 
@@ -67,6 +70,8 @@ pub(crate) struct SentBatch {
     queued: Vec<Queued>,
     /// As the journal here stores them.
     pub entries: Vec<Arc<Entry>>,
+    /// No client gets an answer for one of them before it is durable.
+    pub is_all_durable: bool,
 }
 
 impl SentBatch {

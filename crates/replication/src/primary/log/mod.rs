@@ -95,7 +95,9 @@ impl Log {
         let header = self.next_header(cx, effect, origin, None);
         let position = header.position;
         self.cuts.extend(cut.map(|object| (object, position)));
-        if self.predictor.sequenced() || waiter.as_ref().is_some_and(|w| w.ack == AckMode::Disk) {
+        let is_durable = waiter.as_ref().is_some_and(|w| w.ack == AckMode::Disk);
+        self.batch.durable_entries += usize::from(is_durable);
+        if self.predictor.sequenced() || is_durable {
             self.sync = SyncWish::Now;
         }
         self.window.push(position, scope, origin.map(|o| (o.session, o.operation)), waiter, cost);

@@ -367,7 +367,7 @@ impl Peer {
         self.sent_fills += fills;
         self.told_committed = committed;
         let sync = std::mem::take(&mut self.sync);
-        if sync == SyncWish::Now {
+        if sync != SyncWish::Later {
             self.sync_asked = self.cursor;
         }
         cx.send(self.disk, self.incarnation, Message::Append(Append { epoch, entries, committed, sync }));

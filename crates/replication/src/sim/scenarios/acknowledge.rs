@@ -63,3 +63,45 @@ fn a_member_whose_stream_begins_anew_is_told_again_what_is_committed() {
         &[Mutant::ToldForEver],
     );
 }
+
+/// Sends one write for each mode in one batch. Returns whether each report of B until the answers said that all was durable.
+fn reports_for(world: &mut World, modes: &[AckMode]) -> Vec<bool> {
+    world.run_ms(1_000);
+    world.keep = Some(Box::new(|e| e.from == disk(B) && matches!(e.message, Message::Appended(_))));
+    let mut tokens = Vec::new();
+    for (block, ack) in (0..).zip(modes) {
+        let mut request = write_of(S, u64::from(block) + 1, 0, (0, block), 5);
+        if let ClientRequest::Write { request, .. } = &mut request {
+            request.ack = *ack;
+        }
+        tokens.push(world.request(request));
+    }
+    tokens.into_iter().for_each(|token| assert_eq!(answer(world, token, 20_000), Some(Ok(Reply::Written))));
+    let is_durable = |e: &Envelope| matches!(&e.message, Message::Appended(report) if report.durable == report.end);
+    world.kept.iter().map(is_durable).collect()
+}
+
+#[test]
+fn a_secondary_reports_a_durable_write_once_if_all_nodes_know_that() {
+    assert_eq!(reports_for(&mut serving(3, 3, None), &[AckMode::Disk]), [true]);
+
+    let mut world = serving(3, 3, None);
+    world.has_single_reports = false;
+    world.broadcast_map();
+    assert_eq!(reports_for(&mut world, &[AckMode::Disk]), [false, true]);
+}
+
+#[test]
+fn a_write_to_memory_does_not_wait_for_the_sync_of_a_durable_one() {
+    let reports = reports_for(&mut serving(3, 3, None), &[AckMode::Disk, AckMode::Memory]);
+    assert_eq!(reports.first(), Some(&false), "{reports:?}");
+}
+
+#[test]
+fn a_secondary_whose_sync_is_slow_does_not_count_as_silent() {
+    let mut world = serving(3, 3, None);
+    world.sync_us = 5_000_000;
+    assert_eq!(reports_for(&mut world, &[AckMode::Disk]).first(), Some(&false));
+    assert_eq!(world.in_sync(), 3);
+    assert!(!world.reports.iter().any(|(_, report)| matches!(report, crate::Report::RemovalRequested { .. })));
+}
