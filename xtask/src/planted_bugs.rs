@@ -56,6 +56,43 @@ fn defined_in(source: &str) -> impl Iterator<Item = &str> {
 mod tests {
     use super::*;
 
+    /// With more, the switches hide the rule that the function enforces.
+    const MOST_IN_A_FUNCTION: usize = 2;
+
+    /// The first lines of the functions that have too many. rustfmt ends a function at the indentation of its first line.
+    fn crowded_functions(source: &str) -> Vec<&str> {
+        let lines: Vec<&str> = source.lines().collect();
+        let is_crowded = |(at, first): &(usize, &&str)| {
+            let end = format!("{}}}", &first[..first.len() - first.trim_start().len()]);
+            let body = lines[*at..].iter().take_while(|line| **line != end);
+            let switches = body.flat_map(|line| line.split("planted(Mutant::").skip(1));
+            switches.filter_map(|rest| rest.split(')').next()).collect::<BTreeSet<_>>().len() > MOST_IN_A_FUNCTION
+        };
+        let begins_function =
+            |line: &str| line.split_whitespace().take(4).any(|word| word == "fn") && !line.ends_with([';', '}']);
+        let functions = lines.iter().enumerate().filter(|(_, line)| begins_function(line));
+        functions.filter(is_crowded).map(|(_, line)| line.trim()).collect()
+    }
+
+    #[test]
+    fn no_function_has_more_than_two_planted_bugs() {
+        let switches = "planted(Mutant::A) planted(Mutant::B) planted(Mutant::A)";
+        let sample = format!("fn two() {{\n{switches}\n}}\npub fn three() {{\n{switches} planted(Mutant::C)\n}}\n");
+        assert_eq!(crowded_functions(&sample), ["pub fn three() {"]);
+
+        let mut directories = vec![crate::command::workspace().join("crates")];
+        while let Some(directory) = directories.pop() {
+            for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
+                if path.is_dir() {
+                    directories.push(path);
+                } else if path.extension().is_some_and(|extension| extension == "rs") {
+                    let source = fs::read_to_string(&path).unwrap();
+                    assert_eq!(crowded_functions(&source), [""; 0], "{}", path.display());
+                }
+            }
+        }
+    }
+
     #[test]
     fn a_bug_that_no_test_plants_fails_the_check() {
         let workspace = tempfile::tempdir().unwrap();

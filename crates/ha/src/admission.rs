@@ -23,6 +23,10 @@ pub struct Offer<'a> {
     pub tpm_state: Option<&'a std::path::Path>,
 }
 
+fn lacks_its_tpm(vm: &Vm, offered: Option<&std::path::Path>) -> bool {
+    vm.footprint.tpm_state.as_deref().is_some_and(|last| Some(last) != offered) && !planted(Mutant::AdmitOtherTpm)
+}
+
 /// The record from now on.
 ///
 /// # Errors
@@ -39,10 +43,7 @@ pub fn admit(
         return Err(format!("VM {name} is held back by weft ha, because {why}"));
     }
     let was_here = vm.last_host.as_ref() == Some(&me.host);
-    if vm.footprint.tpm_state.as_deref().is_some_and(|last| Some(last) != tpm_state)
-        && !was_here
-        && !planted(Mutant::AdmitOtherTpm)
-    {
+    if lacks_its_tpm(vm, tpm_state) && !was_here {
         return Err(format!(
             "VM {name} would not have its TPM with this definition: run `weft ha sync {name}` on its last host, or accept that with `weft ha add {name}`"
         ));
@@ -63,6 +64,11 @@ pub fn admit(
             disks.join(", ")
         ));
     }
+    admit_beside_holders(&name, vm, me, lives, arrival)
+}
+
+/// Decides by the hosts that run the VM, or may still run it.
+fn admit_beside_holders(name: &str, vm: &Vm, me: &Holder, lives: &Lives, arrival: Arrival) -> Result<Vm, String> {
     let is_in_the_way = |holder: &&Holder| *holder != me && lives.get(holder.session).is_some();
     let other = vm.owner.iter().chain(&vm.target).find(is_in_the_way).filter(|_| !planted(Mutant::AdmitBesideOwner));
     match (arrival, other) {

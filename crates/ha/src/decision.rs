@@ -245,15 +245,20 @@ impl Watch {
     }
 
     fn as_standby(&self, view: &View<'_>, unchanged_for: Duration) -> Option<Action> {
-        let View { now, me, vm, lives, turn, loss, .. } = *view;
+        let View { vm, loss, .. } = *view;
         if let Some(doubt) = loss.filter(|_| !planted(Mutant::ClaimUnaccounted)) {
             return Some(record_disks(vm, Vm { doubt: Some(doubt.to_owned()), ..vm.clone() }));
         }
         if vm.wanted == Wanted::Stopped || vm.is_given_up() && !planted(Mutant::StartForEver) {
             return None;
         }
-        let target = vm.target.iter().filter(|_| !planted(Mutant::IgnoreMigration));
-        let holders: Vec<&Holder> = vm.owner.iter().chain(target).collect();
+        self.take_over(view, unchanged_for)
+    }
+
+    /// Waits until every holder has been down for the grace time, and until it is this host's turn.
+    fn take_over(&self, view: &View<'_>, unchanged_for: Duration) -> Option<Action> {
+        let View { now, me, vm, lives, turn, .. } = *view;
+        let holders = holders_of(vm);
         let grace = if holders.is_empty() || planted(Mutant::EvictBeforeGrace) { Duration::ZERO } else { vm.grace() };
         let down_for = holders.iter().map(|holder| self.down_for(holder, now)).min().unwrap_or(Some(unchanged_for))?;
         let silent = holders.iter().filter_map(|holder| lives.get(holder.session)).find(|life| !life.struck);
@@ -265,6 +270,11 @@ impl Watch {
         if down_for < if was_here { grace.min(LEAST_GRACE) } else { grace } + TURN * turn? {
             return None;
         }
+        Self::fence_and_claim(view, &holders, down_for)
+    }
+
+    fn fence_and_claim(view: &View<'_>, holders: &[&Holder], down_for: Duration) -> Option<Action> {
+        let View { me, vm, lives, .. } = *view;
         let mut unfenced = holders.iter().filter_map(|holder| lives.get(holder.session)).peekable();
         if unfenced.peek().is_some() && !planted(Mutant::ClaimBeforeFence) {
             return unfenced.find(|life| !life.struck).map(|life| Action::Evict(life.session));
@@ -315,4 +325,10 @@ fn after_end(vm: &Vm, host: &str, ended: Ended) -> Option<Action> {
             record(next, kind, what)
         }
     }
+}
+
+/// The hosts on which the VM may run: its owner, and the target of a migration.
+fn holders_of(vm: &Vm) -> Vec<&Holder> {
+    let target = vm.target.iter().filter(|_| !planted(Mutant::IgnoreMigration));
+    vm.owner.iter().chain(target).collect()
 }

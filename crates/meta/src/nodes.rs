@@ -70,15 +70,7 @@ pub(crate) fn register(txn: &mut Txn<'_>, request: &RegisterNode) -> Result<Comm
         let led = pg.primary_member().is_some_and(|m| m.node == request.node || admitted.contains_key(&m.disk));
         for member in &mut pg.members {
             let Some(proof) = admitted.get(&member.disk) else { continue };
-            // A proof speaks for the last incarnation of this node, and only for a disk that took part in it.
-            let proved = proof
-                .is_some_and(|p| (p.of == ended && ended != Incarnation(0)) || planted(Mutant::TrustAnyMark))
-                && member.incarnation == ended
-                && member.node == request.node;
-            if let MemberState::InSync { lossy, behind } = member.state {
-                let lossy = lossy || !(proved || planted(Mutant::TrustRestart));
-                member.state = MemberState::InSync { lossy, behind };
-            }
+            member.state = state_after_restart(member, *proof, request.node, ended);
             member.node = request.node;
             member.incarnation = incarnation;
         }
@@ -90,6 +82,15 @@ pub(crate) fn register(txn: &mut Txn<'_>, request: &RegisterNode) -> Result<Comm
         groups::store(txn, &before, pg)?;
     }
     Ok(CommandReply::Registered { incarnation, map_version })
+}
+
+fn state_after_restart(member: &Member, proof: Option<NothingLost>, node: NodeId, ended: Incarnation) -> MemberState {
+    // A proof speaks for the last incarnation of this node, and only for a disk that took part in it.
+    let proved = proof.is_some_and(|p| (p.of == ended && ended != Incarnation(0)) || planted(Mutant::TrustAnyMark))
+        && member.incarnation == ended
+        && member.node == node;
+    let MemberState::InSync { lossy, behind } = member.state else { return member.state };
+    MemberState::InSync { lossy: lossy || !(proved || planted(Mutant::TrustRestart)), behind }
 }
 
 /// The incarnation that a node says it was before tells whether its store is the one it ran with (design 3).

@@ -100,9 +100,7 @@ fn wanted_without(nodes: &[NodeRecord], given_up: &BTreeSet<NodeId>) -> BTreeSet
 /// The voters after a drained one has handed its vote to a live node that stays. The operator stops a drained node next, and a stopped voter
 /// leaves three voters without redundancy.
 fn after_hand_over(group: &Group<'_>) -> Option<BTreeSet<NodeId>> {
-    // Openraft does not support a leader that is no voter. Its successor replaces it.
-    let may_go = |id: &&NodeId| Some(**id) != group.leader || planted(Mutant::LeaderVotesItselfOut);
-    let goes = group.voters.intersection(&group.drained).find(may_go)?;
+    let goes = &drained_voter(group)?;
     let stays = |n: &&NodeRecord| !group.drained.contains(&n.id) || planted(Mutant::HandOverToDrained);
     let live = group.nodes.iter().filter(|n| !n.voter && n.state == NodeState::Live && group.ready.contains(&n.id));
     let with = |comes: NodeId| group.voters.iter().copied().filter(|id| id != goes).chain([comes]).collect();
@@ -110,6 +108,12 @@ fn after_hand_over(group: &Group<'_>) -> Option<BTreeSet<NodeId>> {
     let best = live.filter(stays).min_by_key(|n| (!survives(&with(n.id)), n.id)).map(|n| with(n.id))?;
     // A node without disks votes as well as any other.
     (survives(&best) || !survives(group.voters) || planted(Mutant::HandOverAcrossDomains)).then_some(best)
+}
+
+/// Openraft does not support a leader that is no voter. Its successor replaces it.
+fn drained_voter(group: &Group<'_>) -> Option<NodeId> {
+    let may_go = |id: &NodeId| Some(*id) != group.leader || planted(Mutant::LeaderVotesItselfOut);
+    group.voters.intersection(&group.drained).copied().find(may_go)
 }
 
 /// Since when voters are down, as this leader knows it: a new one begins anew.

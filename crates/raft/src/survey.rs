@@ -92,13 +92,14 @@ impl Survey {
     /// `newest_membership` is that of the leader's log. Openraft reports a membership only after its sync.
     fn confirms(&self, newest_membership: Option<LogId>) -> bool {
         let follows = |state: &VoterState| state.vote == Some(self.vote) || planted(Mutant::SurveyAnyVote);
-        let has_its_log = |id: u64, state: &VoterState| {
-            self.floors.get(&id).is_some_and(|floor| state.last >= *floor) || planted(Mutant::SurveyRevertedVoter)
-        };
         self.vote.committed
             && self.answers.get(&self.vote.leader_id.node_id).is_some_and(follows)
             && (newest_membership <= self.membership || planted(Mutant::SurveyOldMembership))
-            && self.is_quorum(|id, state| follows(state) && has_its_log(id, state))
+            && self.is_quorum(|id, state| follows(state) && self.has_its_log(id, state))
+    }
+
+    fn has_its_log(&self, id: u64, state: &VoterState) -> bool {
+        self.floors.get(&id).is_some_and(|floor| state.last >= *floor) || planted(Mutant::SurveyRevertedVoter)
     }
 }
 

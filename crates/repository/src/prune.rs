@@ -187,20 +187,7 @@ impl Repository {
     async fn sweep(&self, released: &BTreeSet<BackupId>, strays: Strays) -> Result<Pruned> {
         let mut packs = self.bucket.list(PACKS).await?;
         let mut owners = self.ids_in(INTENTS).await?;
-        let mut indexed = self.ids_in(MANIFESTS).await?;
-        let markers = self.ids_in(COMMITS).await?;
-        indexed.extend(markers.iter().filter(|_| !planted(Mutant::SweepManifestsOnly)));
-        let read = async |id: &BackupId| match self.packs_of(*id).await {
-            Err(_) if planted(Mutant::SweepPastError) => Ok(Vec::new()),
-            Err(Error::Missing(_)) if !self.bucket.exists(&id.name_in(COMMITS)).await? => Err(Error::PruneRunning),
-            Err(error) if error.is_damage() => Err(Error::IndexLost(id.short())),
-            packs => packs,
-        };
-        let (mut named, mut manifests) =
-            (HashSet::new(), std::pin::pin!(stream::iter(&indexed).map(read).buffered(MANIFESTS_AT_ONCE)));
-        while let Some(manifest) = manifests.try_next().await? {
-            named.extend(manifest.into_iter().map(|(pack, _)| pack));
-        }
+        let (indexed, named) = self.backups_and_their_packs().await?;
         owners.extend(&indexed);
         if planted(Mutant::ListPacksLast) {
             packs = self.bucket.list(PACKS).await?;
@@ -231,6 +218,25 @@ impl Repository {
         let [deleted_bytes, stray_bytes] =
             [&doomed, &kept].map(|packs| packs.iter().map(|(_, listed)| listed.bytes).sum());
         Ok(Pruned { deleted_packs: doomed.len(), deleted_bytes, stray_bytes, ..Pruned::default() })
+    }
+
+    /// The backups that have a manifest or a commit marker, and the packs that they name.
+    async fn backups_and_their_packs(&self) -> Result<(BTreeSet<BackupId>, HashSet<PackId>)> {
+        let mut indexed = self.ids_in(MANIFESTS).await?;
+        let markers = self.ids_in(COMMITS).await?;
+        indexed.extend(markers.iter().filter(|_| !planted(Mutant::SweepManifestsOnly)));
+        let read = async |id: BackupId| match self.packs_of(id).await {
+            Err(_) if planted(Mutant::SweepPastError) => Ok(Vec::new()),
+            Err(Error::Missing(_)) if !self.bucket.exists(&id.name_in(COMMITS)).await? => Err(Error::PruneRunning),
+            Err(error) if error.is_damage() => Err(Error::IndexLost(id.short())),
+            packs => packs,
+        };
+        let (mut named, mut manifests) =
+            (HashSet::new(), std::pin::pin!(stream::iter(indexed.clone()).map(read).buffered(MANIFESTS_AT_ONCE)));
+        while let Some(manifest) = manifests.try_next().await? {
+            named.extend(manifest.into_iter().map(|(pack, _)| pack));
+        }
+        Ok((indexed, named))
     }
 }
 

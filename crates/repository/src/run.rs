@@ -272,12 +272,7 @@ impl Run<'_> {
         let (bucket, intent) = (&self.repository.bucket, summary.id.name_in(INTENTS));
         let is_intended =
             async || Ok::<_, Error>(planted(Mutant::CommitWithoutIntent) || bucket.exists(&intent).await?);
-        let lenders = summary.facts.lenders.iter().copied().filter(|_| !planted(Mutant::CommitWithoutLender));
-        for base in summary.parent.filter(|_| !planted(Mutant::CommitWithoutParent)).into_iter().chain(lenders) {
-            if !bucket.exists(&base.name_in(MANIFESTS)).await? {
-                return Err(Error::Overtaken);
-            }
-        }
+        self.check_bases(summary).await?;
         if !is_intended().await? {
             return Err(Error::Overtaken);
         }
@@ -288,6 +283,17 @@ impl Run<'_> {
             return bucket.tidy(&summary.id.name_in(COMMITS)).await.and(Err(Error::Overtaken));
         }
         bucket.tidy(&intent).await
+    }
+
+    /// Fails if a prune has removed a backup whose packs this one uses.
+    async fn check_bases(&self, summary: &Summary) -> Result {
+        let lenders = summary.facts.lenders.iter().copied().filter(|_| !planted(Mutant::CommitWithoutLender));
+        for base in summary.parent.filter(|_| !planted(Mutant::CommitWithoutParent)).into_iter().chain(lenders) {
+            if !self.repository.bucket.exists(&base.name_in(MANIFESTS)).await? {
+                return Err(Error::Overtaken);
+            }
+        }
+        Ok(())
     }
 }
 

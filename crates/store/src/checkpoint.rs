@@ -94,9 +94,7 @@ impl<D: Disk> CheckpointJob<D> {
             return Err(CheckpointFailure::Unwritten);
         }
         let Some(scope) = self.sync.as_ref().filter(|_| !planted(Mutant::ApplyBeforeSync)) else { return Ok(None) };
-        if !planted(Mutant::SkipFsync) {
-            scope.run().during("journal sync failed").map_err(|error| CheckpointFailure::Fatal("", error))?;
-        }
+        scope.run_for_job().during("journal sync failed").map_err(|error| CheckpointFailure::Fatal("", error))?;
         Ok(Some(scope.to))
     }
 

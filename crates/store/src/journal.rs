@@ -110,6 +110,11 @@ impl<D: Disk> SyncScope<D> {
         self.incoming.iter().try_for_each(IncomingScope::run)?;
         self.segments.iter().try_for_each(|segment| segment.file.sync())
     }
+
+    /// The sync that a sync job or a checkpoint reports as done.
+    pub(crate) fn run_for_job(&self) -> std::io::Result<()> {
+        if planted(Mutant::SkipFsync) { Ok(()) } else { self.run() }
+    }
 }
 
 impl<D: Disk> Journal<D> {
@@ -445,9 +450,6 @@ struct Scan<'a, D: Disk> {
     previous_end: u32,
     /// Of the last record of a walk.
     life: u32,
-    ignore_lap: bool,
-    ignore_life: bool,
-    ignore_unreadable: bool,
     /// Of the state file.
     as_of: JournalPosition,
     unreadable_laps: RefCell<BTreeSet<u64>>,
@@ -494,16 +496,7 @@ struct SegmentHeader {
 
 impl<'a, D: Disk> Scan<'a, D> {
     fn new(journal: &'a Journal<D>, as_of: JournalPosition) -> Self {
-        Self {
-            journal,
-            previous_end: 0,
-            life: 0,
-            ignore_lap: planted(Mutant::IgnoreLap),
-            ignore_life: planted(Mutant::IgnoreLife),
-            ignore_unreadable: planted(Mutant::UnreadableIsEnd),
-            as_of,
-            unreadable_laps: RefCell::default(),
-        }
+        Self { journal, previous_end: 0, life: 0, as_of, unreadable_laps: RefCell::default() }
     }
 
     /// Reads what is readable of a lap's segment.
@@ -536,7 +529,7 @@ impl<'a, D: Disk> Scan<'a, D> {
 
     /// An unreadable sector may hold synced records and their mark, so it never counts as the end of the log.
     fn refuse_if(&self, is_unreadable: bool, at: JournalPosition) -> Result<()> {
-        if is_unreadable && !self.ignore_unreadable {
+        if is_unreadable && !planted(Mutant::UnreadableIsEnd) {
             return Err(StoreError::JournalUnreadable { at: at.to_string() });
         }
         Ok(())
@@ -574,7 +567,8 @@ impl<'a, D: Disk> Scan<'a, D> {
         loop {
             // The next lap says where this one ended. That goes before a record found here: it may be one that an
             // earlier recovery rejected for its data, and that was never overwritten because a new lap was begun.
-            let ended = |n: SegmentHeader| n.previous_end == at.offset && (n.life >= self.life || self.ignore_life);
+            let ended =
+                |n: SegmentHeader| n.previous_end == at.offset && (n.life >= self.life || planted(Mutant::IgnoreLife));
             if matches!(next, NextLap::Begun(header) if ended(header)) {
                 let Some((header, following)) = self.load(at.lap + 1)? else { return Ok(at) };
                 self.previous_end = header.previous_end;
@@ -628,8 +622,8 @@ impl<'a, D: Disk> Scan<'a, D> {
     fn record<'b>(&self, image: &'b Image, offset: u32, life: u32) -> Option<(Header, &'b [u8], &'b [u8])> {
         let rest = image.bytes.get(offset as usize..)?;
         let place = Place { salt: self.journal.salt, lap: image.lap, offset };
-        let header = Header::decode(rest, place, self.ignore_lap)?;
-        if header.life < life && !self.ignore_life {
+        let header = Header::decode(rest, place, planted(Mutant::IgnoreLap))?;
+        if header.life < life && !planted(Mutant::IgnoreLife) {
             return None;
         }
         let data_at = header.data_offset() as usize;

@@ -38,9 +38,12 @@ pub(super) struct Basis {
 
 impl Basis {
     fn is_same(&self, other: &Self) -> bool {
+        self.has_same_file(other) && (self.group == other.group || planted(Mutant::TableOutlivesLoss))
+    }
+
+    fn has_same_file(&self, other: &Self) -> bool {
         (self.unshared_since == other.unshared_since || planted(Mutant::TableOutlivesWriter))
             && (self.generation == other.generation || planted(Mutant::TableOutlivesTruncation))
-            && (self.group == other.group || planted(Mutant::TableOutlivesLoss))
     }
 }
 

@@ -140,10 +140,8 @@ impl Keeping {
     /// Groups in which no answered change of this file can be lost any more, with the last loss that took something from the session.
     pub fn safe_for(&self, file: FileKey) -> BTreeMap<PgId, LossGeneration> {
         let is_safe = |group: &Group| {
-            let has_file = group.kept.values().any(|kept| kept.file == file) && !planted(Mutant::FlushNothingKept);
-            let has_unplaced = group.unplaced.is_some() && !planted(Mutant::FlushSkipsUnplaced);
             let is_recovering = group.run.is_some() && !planted(Mutant::FlushSkipsRecovery);
-            !has_file && !has_unplaced && !is_recovering
+            !group.may_hold_changes_of(file) && !is_recovering
         };
         self.groups.iter().filter(|(_, group)| is_safe(group)).map(|(pg, group)| (*pg, group.lost)).collect()
     }
@@ -154,6 +152,12 @@ impl Keeping {
 }
 
 impl Group {
+    fn may_hold_changes_of(&self, file: FileKey) -> bool {
+        let has_file = self.kept.values().any(|kept| kept.file == file) && !planted(Mutant::FlushNothingKept);
+        let has_unplaced = self.unplaced.is_some() && !planted(Mutant::FlushSkipsUnplaced);
+        has_file || has_unplaced
+    }
+
     /// The latest place in the log of anything that is kept.
     pub fn last(&self) -> Option<LogPosition> {
         self.kept.last_key_value().map(|(position, _)| *position)

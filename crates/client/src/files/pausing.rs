@@ -37,20 +37,21 @@ pub(super) async fn pause<S: Session>(files: &FileTable<S>, hold: HoldId) -> Res
     Ok(())
 }
 
+async fn settle_and_commit<S: Session>(file: &Rc<OpenInode<S>>) -> Result<(), ErrorKind> {
+    // A write that has timed out for its program may still land.
+    if !planted(Mutant::PauseWithoutSettle) {
+        settle(file.session(), Some(file.inode())).await?;
+    }
+    if planted(Mutant::PauseWithoutSize) { Ok(()) } else { file.commit(Room::Keep).await }
+}
+
 /// The gates close in the order of the inodes, as a copy takes two of them.
 async fn come_to_rest<S: Session>(held: &[Rc<OpenInode<S>>]) -> Result<Vec<RwLockWriteGuard<'_, ()>>, ErrorKind> {
     let mut gates = Vec::new();
     for file in held.iter().filter(|_| !planted(Mutant::PauseWithOpenGates)) {
         gates.push(file.gate.write().await);
     }
-    let settled = held.iter().map(|file| async {
-        // A write that has timed out for its program may still land.
-        if !planted(Mutant::PauseWithoutSettle) {
-            settle(file.session(), Some(file.inode())).await?;
-        }
-        if planted(Mutant::PauseWithoutSize) { Ok(()) } else { file.commit(Room::Keep).await }
-    });
-    try_join_all(settled).await?;
+    try_join_all(held.iter().map(|file| settle_and_commit(file))).await?;
     for file in held {
         gates.push(file.sealing.write().await);
     }

@@ -391,13 +391,7 @@ pub(crate) fn force_stale(
         let refusal = SetRefusal::StaleLossGeneration { have: before.loss_generation, got: loss_generation };
         return Err(refusal.into());
     }
-    let chosen = live_member(&before, disk, &live)?;
-    if matches!(chosen.state, MemberState::Syncing | MemberState::Incomplete) && !planted(Mutant::ForceIncomplete) {
-        return Err(SetRefusal::Incomplete(disk).into());
-    }
-    if before.in_sync().any(|m| live.is_live(m)) && !planted(Mutant::ForceOverLive) {
-        return Err(SetRefusal::InSyncMemberLive.into());
-    }
+    check_forcible(&before, disk, &live)?;
     let mut after = before.clone();
     for member in &mut after.members {
         member.state = if member.disk == disk { LEVEL } else { out_of(member.state) };
@@ -417,4 +411,16 @@ pub(crate) fn force_stale(
     }
     store(txn, &before, after)?;
     Ok(CommandReply::SetChanged { map_version: txn.pending_map_version()? })
+}
+
+/// Only a complete replica can be forced, and only while no in-sync replica is alive.
+fn check_forcible(group: &PgRecord, disk: DiskId, live: &Liveness) -> Result<(), Fault> {
+    let chosen = live_member(group, disk, live)?;
+    if matches!(chosen.state, MemberState::Syncing | MemberState::Incomplete) && !planted(Mutant::ForceIncomplete) {
+        return Err(SetRefusal::Incomplete(disk).into());
+    }
+    if group.in_sync().any(|m| live.is_live(m)) && !planted(Mutant::ForceOverLive) {
+        return Err(SetRefusal::InSyncMemberLive.into());
+    }
+    Ok(())
 }

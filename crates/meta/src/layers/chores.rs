@@ -46,6 +46,21 @@ pub(super) fn review_below(space: &mut Space<'_, '_>, layer: &Layer) -> Result<(
     layer.lower().map_or(Ok(()), |lower| review(space, lower))
 }
 
+fn way_of(space: &Space<'_, '_>, layer: &Layer, upper: &Layer, reach: Reach) -> Result<TidyWay, Fault> {
+    let is_bounded = feature_level(space.txn)? >= FeatureLevel::BOUNDED_LAYERS;
+    // A layer that is called empty must get nothing from a fold that is still under way.
+    let beside_fold = is_folded_into(space, upper.object)?
+        || layer.lower().map_or(Ok(false), |lower| is_folded_into(space, lower))?;
+    Ok(match (upper.sealed.as_ref().filter(|_| !beside_fold || planted(Mutant::FoldBesideFold)), reach) {
+        (Some(_), Reach::All) if may_choose(space, layer.object, upper.object)? => TidyWay::FoldOrLift,
+        (Some(_), _) if reach == Reach::All || planted(Mutant::FoldPastReach) => TidyWay::Fold,
+        (Some(above), Reach::Bytes(reach_bytes)) if is_bounded && may_lift(space, layer.object)? => {
+            TidyWay::Lift { reach_bytes, generation: above.generation }
+        }
+        _ => TidyWay::Prune(reach),
+    })
+}
+
 fn tidy(space: &mut Space<'_, '_>, layer: &Layer, upper: &Layer) -> Result<(), Fault> {
     let (Some(sealed), Some(Below { reach, .. }), false) = (&layer.sealed, upper.below, upper.folded) else {
         return Ok(());
@@ -63,17 +78,7 @@ fn tidy(space: &mut Space<'_, '_>, layer: &Layer, upper: &Layer) -> Result<(), F
     if may_branch {
         return note(space, Chore::PruneLater, layer.object);
     }
-    // A layer that is called empty must get nothing from a fold that is still under way.
-    let beside_fold = is_folded_into(space, upper.object)?
-        || layer.lower().map_or(Ok(false), |lower| is_folded_into(space, lower))?;
-    let way = match (upper.sealed.as_ref().filter(|_| !beside_fold || planted(Mutant::FoldBesideFold)), reach) {
-        (Some(_), Reach::All) if may_choose(space, layer.object, upper.object)? => TidyWay::FoldOrLift,
-        (Some(_), _) if reach == Reach::All || planted(Mutant::FoldPastReach) => TidyWay::Fold,
-        (Some(above), Reach::Bytes(reach_bytes)) if is_bounded && may_lift(space, layer.object)? => {
-            TidyWay::Lift { reach_bytes, generation: above.generation }
-        }
-        _ => TidyWay::Prune(reach),
-    };
+    let way = way_of(space, layer, upper, reach)?;
     let marks = feature_level(space.txn)? >= FeatureLevel::CHECKED_RECOVERY && !planted(Mutant::TidyWithoutMark);
     let generation = if marks { sealed.generation.with_tidy_mark() } else { sealed.generation };
     hand_out(space, layer.object, Tidying { upper: upper.object.layer(), way, generation })

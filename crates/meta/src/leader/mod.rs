@@ -216,11 +216,8 @@ impl Reign {
         reign
     }
 
-    fn step(&mut self, event: LeaderEvent, now: BootTime, out: &mut Vec<LeaderAction>) {
-        if now.since(self.last_step) >= LEADER_STALL {
-            self.hears_until = now + LEADER_STALL;
-        }
-        let passed = now.since(std::mem::replace(&mut self.last_step, now));
+    /// Time in which this leader could not hear nodes and sessions does not count against them.
+    fn discount_silence(&mut self, now: BootTime, passed: std::time::Duration) {
         if self.rounds.in_doubt(now) && !planted(Mutant::JudgeWithoutMajority) {
             // Nobody can be answered, however alive. What is proposed now would be committed when the majority is back, and call
             // those dead who never stopped: none of this time counts as their silence.
@@ -231,6 +228,14 @@ impl Reign {
             self.nodes.discount(now, passed);
             self.sessions.was_deaf(now, passed);
         }
+    }
+
+    fn step(&mut self, event: LeaderEvent, now: BootTime, out: &mut Vec<LeaderAction>) {
+        if now.since(self.last_step) >= LEADER_STALL {
+            self.hears_until = now + LEADER_STALL;
+        }
+        let passed = now.since(std::mem::replace(&mut self.last_step, now));
+        self.discount_silence(now, passed);
         if passed >= LEADER_STALL && !planted(Mutant::StallEndsWaits) {
             self.groups.discount(passed);
         }

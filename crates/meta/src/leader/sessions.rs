@@ -42,6 +42,18 @@ struct Owed {
     held_up_since: Option<BootTime>,
 }
 
+impl SessionLease {
+    fn has_lapsed(&self, now: BootTime, patience: Patience) -> bool {
+        now.since(self.answered) >= self.ttl + LEASE_MARGIN + patience.silent || planted(Mutant::StrikeWanted)
+    }
+
+    /// Whether another session needs what this one holds, and no grace time protects it.
+    fn is_in_the_way(&self, now: BootTime, holds_needed_space: bool) -> bool {
+        let is_spared = now < self.spared_until && !planted(Mutant::StrikeSpared);
+        self.wanted && !is_spared || holds_needed_space && (!is_spared || planted(Mutant::DeletedFileEndsGrace))
+    }
+}
+
 impl Owed {
     /// What is held up now was not before, or the other way round, or nothing has changed.
     fn follow(mut self, held_up: bool, now: BootTime) -> Self {
@@ -245,16 +257,11 @@ impl SessionLeases {
         let keep_room = self.in_the_way_of_room(now);
         for (session, lease) in self.leases.iter_mut().filter(|(_, lease)| !lease.struck) {
             let silent_for = now.since(lease.answered);
-            let lapsed = silent_for >= lease.ttl + LEASE_MARGIN + patience.silent;
             let mut owed = self.debts.range((*session, 0)..=(*session, u64::MAX)).map(|(_, owed)| owed).peekable();
-            let is_spared = now < lease.spared_until && !planted(Mutant::StrikeSpared);
-            let asked = lease.wanted && !is_spared
-                || owed.peek().is_some()
-                || keep_room.contains(session) && (!is_spared || planted(Mutant::DeletedFileEndsGrace))
-                || planted(Mutant::StrikeLapsed);
+            let asked = lease.is_in_the_way(now, keep_room.contains(session)) || owed.peek().is_some();
             // A live one that was asked for its cap has had time to give it up (decision 0014).
             lease.condemned |= owed.any(|owed| owed.is_overdue(now, patience)) && !planted(Mutant::NoRecallDeadline);
-            let lapsed = lapsed || planted(Mutant::StrikeWanted);
+            let (lapsed, asked) = (lease.has_lapsed(now, patience), asked || planted(Mutant::StrikeLapsed));
             if lease.condemned || lease.evicted || (lapsed && asked) || silent_for >= SESSION_ABANDONED {
                 lease.condemned = true;
                 propose.propose(Topic::Strike(*session), Command::StrikeSession { session: *session });

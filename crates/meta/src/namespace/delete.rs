@@ -8,6 +8,18 @@ use crate::view::View as _;
 use crate::{findings, keys, layers, quota, reclaim};
 use weft_types::InodeNumber;
 
+fn release_contents(space: &mut Space<'_, '_>, inode: &InodeRecord, was_small: bool) -> Result<(), Fault> {
+    if let InodeBody::File { written, .. } = inode.body
+        && (written || !planted(Mutant::KeepUnwrittenClone) || !inode.object.is_upper())
+        && !layers::unname(space, inode.object)?
+        && written
+    {
+        let what = if was_small { ReclaimWhat::Small { emptied: None } } else { ReclaimWhat::Object };
+        reclaim::queue(space.txn, space.volume, inode.object, what)?;
+    }
+    Ok(())
+}
+
 /// Stores an inode that lost a link or an open; one that has neither goes for good.
 pub(super) fn store_or_drop(space: &mut Space<'_, '_>, number: InodeNumber, inode: &InodeRecord) -> Result<(), Fault> {
     let wanted = inode.open_sessions > 0 && !planted(Mutant::DropOpenFile);
@@ -35,14 +47,7 @@ pub(super) fn store_or_drop(space: &mut Space<'_, '_>, number: InodeNumber, inod
     }
     findings::forget(space, number, inode.object)?;
     let was_small = small::end(space, number)?;
-    if let InodeBody::File { written, .. } = inode.body
-        && (written || !planted(Mutant::KeepUnwrittenClone) || !inode.object.is_upper())
-        && !layers::unname(space, inode.object)?
-        && written
-    {
-        let what = if was_small { ReclaimWhat::Small { emptied: None } } else { ReclaimWhat::Object };
-        reclaim::queue(space.txn, space.volume, inode.object, what)?;
-    }
+    release_contents(space, inode, was_small)?;
     let mut usage = space.usage()?;
     usage.inodes = usage.inodes.saturating_sub(1);
     space.txn.put(keys::usage(space.volume), &usage)?;

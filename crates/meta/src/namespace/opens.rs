@@ -44,6 +44,23 @@ pub(super) enum Expectation {
     Grows,
 }
 
+/// A session counts as a reader only while none of its opens was for writing.
+fn note_access(
+    space: &mut Space<'_, '_>,
+    session: SessionId,
+    number: InodeNumber,
+    access: Access,
+    is_first: bool,
+) -> Result<(), Fault> {
+    let opener = keys::opener(space.volume, number, session);
+    match access {
+        Access::Read if is_first || planted(Mutant::WriterBecomesReader) => space.txn.put(opener, &ONLY_READS)?,
+        Access::Write if !planted(Mutant::ReaderStaysReader) => space.txn.put(opener, &())?,
+        Access::Read | Access::Write => {}
+    }
+    Ok(())
+}
+
 pub(super) fn open(
     space: &mut Space<'_, '_>,
     session: SessionId,
@@ -67,12 +84,7 @@ pub(super) fn open(
         }
     }
     if feature_level(space.txn)? >= FeatureLevel::LOCAL_READS {
-        let opener = keys::opener(space.volume, number, session);
-        match access {
-            Access::Read if is_first || planted(Mutant::WriterBecomesReader) => space.txn.put(opener, &ONLY_READS)?,
-            Access::Write if !planted(Mutant::ReaderStaysReader) => space.txn.put(opener, &())?,
-            Access::Read | Access::Write => {}
-        }
+        note_access(space, session, number, access, is_first)?;
     }
     space.txn.opened_for_writing = (access == Access::Write).then_some(number);
     if access == Access::Write

@@ -155,6 +155,25 @@ fn to_writer(space: &Space<'_, '_>, session: SessionId, image: InodeNumber) -> R
     Ok(None)
 }
 
+fn to_size(
+    space: &Space<'_, '_>,
+    session: SessionId,
+    inode: InodeNumber,
+    size_bytes: u64,
+) -> Result<Option<Objection>, Fault> {
+    let objection = objection_for(space, inode, || format!("the contents of inode {inode}"))?;
+    if objection.is_none() || size_bytes >= space.load(inode)?.size_bytes || planted(Mutant::EmptyPinnedFile) {
+        return Ok(None);
+    }
+    if feature_level(space.txn)? >= FeatureLevel::FIRM_PINS && !planted(Mutant::ShrinkBesideGuest) {
+        return Ok(objection);
+    }
+    // Nodes of the level before take any process of the guest's host for QEMU.
+    let is_qemu =
+        size_bytes > 0 && has_lock(space, inode, |holder, range| holder == session && range.is_of_writing_guest())?;
+    Ok(objection.filter(|_| !is_qemu))
+}
+
 pub(super) fn objection(
     space: &Space<'_, '_>,
     session: SessionId,
@@ -163,19 +182,6 @@ pub(super) fn objection(
     let to_name = |parent: InodeNumber, name: &[u8]| {
         let entry = space.entry(parent, name)?.filter(|_| !planted(Mutant::DeletePinnedFile));
         entry.map_or(Ok(None), |entry| objection_for(space, entry.inode, || quoted(name)))
-    };
-    let to_size = |inode: InodeNumber, size_bytes: u64| {
-        let objection = objection_for(space, inode, || format!("the contents of inode {inode}"))?;
-        if objection.is_none() || size_bytes >= space.load(inode)?.size_bytes || planted(Mutant::EmptyPinnedFile) {
-            return Ok(None);
-        }
-        if feature_level(space.txn)? >= FeatureLevel::FIRM_PINS && !planted(Mutant::ShrinkBesideGuest) {
-            return Ok(objection);
-        }
-        // Nodes of the level before take any process of the guest's host for QEMU.
-        let is_qemu =
-            size_bytes > 0 && has_lock(space, inode, |holder, range| holder == session && range.is_of_writing_guest())?;
-        Ok(objection.filter(|_| !is_qemu))
     };
     let to_tpm = |parent: InodeNumber, name: &[u8]| {
         let of_tpm = objection_for(space, parent, || quoted(name))?
@@ -194,9 +200,11 @@ pub(super) fn objection(
         Mutation::Rename { parent, name, new_parent, new_name, .. } => {
             Ok(to_name(*parent, name)?.or(to_name(*new_parent, new_name)?))
         }
-        Mutation::Open { inode, truncate: true, .. } => to_size(*inode, 0),
+        Mutation::Open { inode, truncate: true, .. } => to_size(space, session, *inode, 0),
         Mutation::Open { inode, write: true, .. } => to_writer(space, session, *inode),
-        Mutation::SetAttributes { inode, change } => change.size_bytes.map_or(Ok(None), |bytes| to_size(*inode, bytes)),
+        Mutation::SetAttributes { inode, change } => {
+            change.size_bytes.map_or(Ok(None), |bytes| to_size(space, session, *inode, bytes))
+        }
         _ => Ok(None),
     }
 }

@@ -31,22 +31,28 @@ pub(super) fn suits_only_three<'n>(nodes: impl Iterator<Item = &'n NodeRecord>) 
     counts.len() >= 3 && usable < 5 && !planted(Mutant::FiveVotersInAnyDomains)
 }
 
+/// Openraft does not support a leader that is no voter. A domain with too many voters has another one.
+fn may_go(group: &Group<'_>, voter: &NodeRecord) -> bool {
+    Some(voter.id) != group.leader || planted(Mutant::SpreadOustsLeader)
+}
+
+fn may_come(group: &Group<'_>, node: &NodeRecord) -> bool {
+    node.state == NodeState::Live && group.ready.contains(&node.id) && !group.drained.contains(&node.id)
+        || planted(Mutant::SpreadToAnyNode)
+}
+
 /// The voters after one step, if one spreads them better. The group is to have `wanted_count` voters.
 pub(super) fn next_voters(group: &Group<'_>, wanted_count: usize) -> Option<BTreeSet<NodeId>> {
     let voters = || group.nodes.iter().filter(|node| group.voters.contains(&node.id));
     let counts = count_by_domain(voters());
     let in_domain_of = |node: &NodeRecord| counts.get(&domain_of(node)).copied().unwrap_or(0);
-    // Openraft does not support a leader that is no voter. A domain with too many voters has another one.
-    let may_go = |node: &&NodeRecord| Some(node.id) != group.leader || planted(Mutant::SpreadOustsLeader);
-    let goes =
-        voters().filter(may_go).max_by_key(|node| (in_domain_of(node), node.state != NodeState::Live, node.id))?;
+    let goes = voters()
+        .filter(|node| may_go(group, node))
+        .max_by_key(|node| (in_domain_of(node), node.state != NodeState::Live, node.id))?;
     let others = group.voters.iter().copied().filter(|id| *id != goes.id);
 
-    let is_able = |node: &&NodeRecord| {
-        node.state == NodeState::Live && group.ready.contains(&node.id) && !group.drained.contains(&node.id)
-            || planted(Mutant::SpreadToAnyNode)
-    };
-    let learners = group.nodes.iter().filter(|node| !group.voters.contains(&node.id)).filter(is_able);
+    let learners =
+        group.nodes.iter().filter(|node| !group.voters.contains(&node.id)).filter(|node| may_come(group, node));
     if let Some(comes) = learners.min_by_key(|node| (in_domain_of(node), node.id))
         && in_domain_of(comes) + 1 < in_domain_of(goes)
         && !planted(Mutant::VotersIgnoreDomains)

@@ -37,13 +37,7 @@ impl Intake {
                 resend = Resend::No;
                 break;
             }
-            // design 5.2: contiguous, or not at all.
-            if header.previous != cx.core.log_end && !planted(Mutant::AcceptGap) {
-                resend = Resend::FromEnd;
-                break;
-            }
-            if !verifies(cx.core.config.pg.volume, entry) && !planted(Mutant::UnverifiedAppend) {
-                cx.report(Report::DamagedOnTheWay { from });
+            if !follows_and_verifies(cx, entry, from) {
                 resend = Resend::FromEnd;
                 break;
             }
@@ -100,4 +94,16 @@ impl Intake {
         let end = cx.core.log_end;
         cx.set_committed(if settles { end } else { committed.min(end) });
     }
+}
+
+fn follows_and_verifies(cx: &mut Context<'_>, entry: &Entry, from: DiskId) -> bool {
+    // design 5.2: contiguous, or not at all.
+    if entry.header.previous != cx.core.log_end && !planted(Mutant::AcceptGap) {
+        return false;
+    }
+    let is_damaged = !verifies(cx.core.config.pg.volume, entry) && !planted(Mutant::UnverifiedAppend);
+    if is_damaged {
+        cx.report(Report::DamagedOnTheWay { from });
+    }
+    !is_damaged
 }

@@ -104,7 +104,7 @@ impl Primary {
         primary
     }
 
-    pub fn on_map(&mut self, cx: &mut Context<'_>, map: &GroupMap) {
+    fn follow_members(&mut self, cx: &Context<'_>, map: &GroupMap) {
         if map.record.set_version != self.set_changes.set_version {
             self.rewrites.on_new_set();
         }
@@ -114,6 +114,10 @@ impl Primary {
         if self.members.live_and_up_to_date() < had && !planted(Mutant::StepInAfterBackoff) {
             self.set_changes.forget_refused_resyncs();
         }
+    }
+
+    pub fn on_map(&mut self, cx: &mut Context<'_>, map: &GroupMap) {
+        self.follow_members(cx, map);
         let waits = planted(Mutant::MoveAwaitsWrites) && self.log.window.len() > 0;
         if map.record.pending_move.is_some() && !waits && !planted(Mutant::AnswerWhileMoved) {
             self.move_away(cx);

@@ -15,7 +15,7 @@ use crate::error::{IoContext, Result, StoreError};
 use crate::incoming::Offered;
 use crate::mutants::{Mutant, planted};
 use crate::overlay::Summary;
-use crate::plan::{ChunkResult, ChunkWork, FILES_SYNCED_ONE_BY_ONE, NextChunk, Plan, Work, can_adopt, runs};
+use crate::plan::{ChunkResult, ChunkWork, FILES_SYNCED_ONE_BY_ONE, NextChunk, Op, Plan, Work, can_adopt, runs};
 use crate::region::Region;
 use crate::removals::Removed;
 use crate::shared_syncs::SharedDisk;
@@ -246,21 +246,11 @@ impl<D: Disk> Run<'_, D> {
             (None, None) => None,
         };
         let exists = base.is_some();
-        let Trailer { version, generation, end_bytes, mark, damaged, hashes, .. } =
-            base.map_or_else(|| Trailer::new(pg, chunk, size), Arc::unwrap_or_clone);
-        let mut next = NextChunk::new(pg, chunk, Summary { version, generation, end_bytes, exists }, hashes);
-        next.damaged = damaged;
-        for op in ops {
-            next.apply(op);
-        }
-        if planted(Mutant::ForgetEnds) {
-            next.summary.end_bytes = 0;
-        }
+        let base = base.map_or_else(|| Trailer::new(pg, chunk, size), Arc::unwrap_or_clone);
+        let mark = base.mark;
+        let mut next = with_changes(base, exists, ops);
         if planted(Mutant::FillIsNoChange) && next.only_filled {
             next.summary.version = open.as_ref().map_or(LogPosition::ZERO, |o| o.trailer().version);
-        }
-        if planted(Mutant::FillTakesNoRoom) {
-            next.filled.clear();
         }
         let path = chunk_path(pg, chunk);
         if !next.summary.exists {
@@ -378,4 +368,19 @@ fn was_there(removed: std::io::Result<()>) -> Result<bool> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
         removed => removed.during("removing a chunk file").map(|()| true),
     }
+}
+
+/// The chunk of this trailer once the changes are applied.
+fn with_changes<D: Disk>(base: Trailer, exists: bool, ops: Vec<Op<D>>) -> NextChunk<D> {
+    let Trailer { pg, chunk, version, generation, end_bytes, damaged, hashes, .. } = base;
+    let mut next = NextChunk::new(pg, chunk, Summary { version, generation, end_bytes, exists }, hashes);
+    next.damaged = damaged;
+    ops.into_iter().for_each(|op| next.apply(op));
+    if planted(Mutant::ForgetEnds) {
+        next.summary.end_bytes = 0;
+    }
+    if planted(Mutant::FillTakesNoRoom) {
+        next.filled.clear();
+    }
+    next
 }

@@ -200,12 +200,9 @@ impl<D: Disk> Apply<'_, D> {
             };
             self.plan.fills_taken.fetch_add(bytes_of_blocks(next.filled.len() as u32), Ordering::AcqRel);
             let home = Home::with_pages(slot, txn.place_pages(old.as_ref(), pages)?);
-            let is_hole = |hash: &Option<BlockHash>| {
-                hash.map_or(planted(Mutant::AbsentCountsAsHole), |hash| hash == BlockHash::HOLE)
-            };
-            let has_only_holes = next.hashes.iter().all(is_hole);
+            let has_only_holes = next.hashes.iter().copied().all(is_hole);
             let mut new = Loaded { summary: next.summary, hashes: next.hashes, ..loaded }.entry(home);
-            // A release that reads cuts also reads this.
+            // `OnlyHoles` needs feature level 22, which the presence of cuts implies.
             if has_only_holes && (self.plan.state.cuts.is_some() || planted(Mutant::MarkHolesEarly)) {
                 new.occupancy = Occupancy::OnlyHoles;
             }
@@ -255,4 +252,9 @@ fn open_blocks<D: Disk>(
         Some(place) => txn.written.open(place),
         None => txn.files.open_by_name(key, home, OpenMode::Existing),
     }
+}
+
+/// An absent block shows the layer below, and a hole does not.
+fn is_hole(hash: Option<BlockHash>) -> bool {
+    hash.map_or(planted(Mutant::AbsentCountsAsHole), |hash| hash == BlockHash::HOLE)
 }

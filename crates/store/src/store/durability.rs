@@ -21,7 +21,6 @@ pub struct SyncJob<D: Disk> {
     scope: SyncScope<D>,
     format: Option<Box<FormatRaise<D>>>,
     spares: Option<SpareOrder<D>>,
-    skip: bool,
 }
 
 /// How a sync ended. Goes back to `finish_sync`.
@@ -39,7 +38,7 @@ impl<D: Disk> SyncJob<D> {
         let format_raised = self.format.as_deref().map(FormatRaise::run);
         self.spares.into_iter().for_each(SpareOrder::run);
         let written = self.deferred.iter().try_for_each(Due::write);
-        let result = written.map(|()| if self.skip { Ok(()) } else { self.scope.run() });
+        let result = written.map(|()| self.scope.run_for_job());
         SyncOutcome { to: self.scope.to, format_raised, result }
     }
 }
@@ -113,7 +112,7 @@ impl<D: Disk> Store<D> {
         self.sync_running = true;
         let deferred = (!planted(Mutant::SyncPastBacklog)).then(|| self.journal.backlog.due());
         let (format, spares) = (self.order_format_raise().map(Box::new), self.order_spares());
-        Ok(Some(SyncJob { deferred, scope, format, spares, skip: planted(Mutant::SkipFsync) }))
+        Ok(Some(SyncJob { deferred, scope, format, spares }))
     }
 
     /// Takes a sync's outcome: raises the durable positions and appends the mark.

@@ -109,11 +109,6 @@ impl<D: Disk> Store<D> {
                 parts.push(Part { range: BlockRange::new(block, 1), source });
             }
         }
-        let trust = match () {
-            () if planted(Mutant::UnverifiedRead) => Trust::Everything,
-            () if planted(Mutant::DamagedIsAbsent) => Trust::Holes,
-            () => Trust::Nothing,
-        };
         Ok(ReadJob {
             pg,
             chunk,
@@ -123,7 +118,7 @@ impl<D: Disk> Store<D> {
             parts,
             epoch: self.cache.epoch(),
             reader: Arc::clone(&self.reader),
-            trust,
+            trust: trust(),
             below: Vec::new(),
             to_map: None,
         })
@@ -430,5 +425,14 @@ impl<D: Disk> Part<D> {
             self.range.count += 1;
         }
         continues
+    }
+}
+
+/// A read verifies every block.
+fn trust() -> Trust {
+    match () {
+        () if planted(Mutant::UnverifiedRead) => Trust::Everything,
+        () if planted(Mutant::DamagedIsAbsent) => Trust::Holes,
+        () => Trust::Nothing,
     }
 }

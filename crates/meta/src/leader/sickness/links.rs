@@ -36,6 +36,10 @@ pub(super) struct LinkWatch {
 struct History(BTreeMap<u64, ProbeCounts>);
 
 impl History {
+    fn flaps_beside(&self, usual_outages: u64) -> bool {
+        self.outages() >= FLAPS + 2 * usual_outages && !planted(Mutant::ForgetOutages)
+    }
+
     fn sum(&self) -> ProbeCounts {
         self.0.values().copied().fold(ProbeCounts::default(), ProbeCounts::plus)
     }
@@ -143,9 +147,7 @@ impl LinkWatch {
             histories(0..calm_slices).max_by_key(|(_, history)| (history.outages(), history.sum().unanswered)).filter(
                 |(node, history)| {
                     let usual = || median(self.others(*node, sick, now, 0..calm_slices).map(|other| other.outages()));
-                    history.outages() >= FLAPS
-                        && usual().is_some_and(|usual| history.outages() >= FLAPS + 2 * usual)
-                        && !planted(Mutant::ForgetOutages)
+                    usual().is_some_and(|usual| history.flaps_beside(usual))
                 },
             )
         };

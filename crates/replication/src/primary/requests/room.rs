@@ -52,6 +52,17 @@ pub(super) fn room_for(cx: &Context<'_>, needs: &Needs<'_>, request: &ClientRequ
         ClientRequest::Fill(_) => FILE_BLOCKS * block,
         _ => return Room::NOT_ASKED,
     };
+    room_for_absent_blocks(cx, needs, (request, lineage), scope, extra)
+}
+
+/// Counts only the blocks that the store lacks, and `extra` bytes.
+fn room_for_absent_blocks(
+    cx: &Context<'_>,
+    needs: &Needs<'_>,
+    (request, lineage): (&ClientRequest, &Lineage),
+    scope: Scope,
+    extra: u64,
+) -> Room {
     let Scope::Blocks(chunk, range) = scope else { return Room::NOT_ASKED };
     // What the store shows is the log without the open batch, and that may hold a discard of these very blocks.
     let blind = planted(Mutant::PresenceBeforeBatch);
@@ -65,7 +76,7 @@ pub(super) fn room_for(cx: &Context<'_>, needs: &Needs<'_>, request: &ClientRequ
         return Room::Later;
     }
     let absent_blocks = cx.view.absent_blocks(chunk, range);
-    let bytes = u64::from(absent_blocks) * block + extra;
+    let bytes = u64::from(absent_blocks) * BLOCK_SIZE as u64 + extra;
     let own_only = matches!(request, ClientRequest::Fill(_)) && planted(Mutant::FillOnOwnCredits);
     if absent_blocks == 0 || has_credits(cx, needs, bytes) || (own_only && cx.view.credits_bytes() >= bytes) {
         Room::Enough { absent_blocks }

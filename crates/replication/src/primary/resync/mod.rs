@@ -13,7 +13,7 @@ mod turns;
 pub(super) use copying::CopyRead;
 
 use super::log::Log;
-use super::members::{Link, Members};
+use super::members::{Link, Members, Peer};
 use super::set_changes::SetChanges;
 use super::store_reads::StoreReads;
 use crate::actions::Report;
@@ -119,20 +119,11 @@ impl Resync {
             return;
         };
         let target = run.target;
-        let takes_space =
-            run.stage == Stage::Copying && (run.copying.adds_blocks || planted(Mutant::OverwritesNeedHeadroom));
-        if takes_space && space::stop_if_short(cx, needs.members, target, run.complete_to) {
+        if run.has_to_give_way(cx, needs, &mut self.turns) {
             // Ended and not paused, so that another member of the group can be resynced meanwhile.
             self.run = None;
             return;
         }
-        let is_blocked = run.copying.blocked_since.is_some_and(|since| now.since(since) >= RESYNC_STALL);
-        let passes_on = is_blocked && relies_on_rewrites(cx) && !planted(Mutant::BlockedResyncKeepsTurn);
-        if passes_on && self.turns.pass_on(needs.members, target, now) {
-            self.run = None;
-            return;
-        }
-        let asks_again = now.since(run.asked) >= RESYNC_RETRY;
         let stalled = now.since(run.progress) >= RESYNC_STALL && !planted(Mutant::IgnoreStall);
         let Some(peer) = needs.members.find_mut(target) else {
             self.run = None;
@@ -148,33 +139,7 @@ impl Resync {
         if run.copying.landed(acked) || run.copying.is_loading() {
             run.progress = now;
         }
-        match run.stage {
-            Stage::CatchingUp(end) if acked >= end => run.list(cx, needs),
-            Stage::ListingOwn { after } => run.list_own(cx, needs, after),
-            Stage::ListingRemoved { after } => run.list_removed(cx, after),
-            Stage::Listing { .. } if asks_again => run.ask_listing(cx, needs),
-            // It cannot withdraw before the target is level, and cannot make it level (decision 0024).
-            Stage::Copying if run.copying.has_met_damage && now.since(run.began) >= DAMAGED_SOURCE_PATIENCE => {
-                let other =
-                    needs.members.peers.iter().find(|peer| peer.is_up_to_date() && peer.live && peer.is_joined());
-                if let Some(other) = other.filter(|_| needs_copying(cx) && !planted(Mutant::DamagedSourceLeadsOn)) {
-                    needs.set_changes.ask(cx, SetChange::Yield { to: other.disk });
-                }
-            }
-            Stage::Dedupe { sent: true } if asks_again => run.stage = Stage::Dedupe { sent: false },
-            Stage::Barrier(barrier) => {
-                if durable >= barrier || planted(Mutant::PromoteBeforeBarrier) {
-                    run.stage = Stage::Promoting;
-                    needs.set_changes.ask(cx, SetChange::Promote { disk: target });
-                } else if asks_again {
-                    run.asked = now;
-                    // What it synced it may have told in a report that was lost.
-                    peer.sync_asked = LogPosition::ZERO;
-                    peer.sync = SyncWish::Now;
-                }
-            }
-            _ => {}
-        }
+        run.next_stage(cx, needs, acked, durable);
     }
 
     /// Picks the next member that needs one.
@@ -295,8 +260,7 @@ impl Resync {
     pub fn pump(&mut self, cx: &mut Context<'_>, needs: &mut Needs<'_>) {
         let Some(run) = &mut self.run else { return };
         let Some(peer) = needs.members.find(run.target) else { return };
-        let takes = peer.takes_live() || (peer.is_joined() && planted(Mutant::CopyFromJournal));
-        if !takes || peer.cursor != cx.view.log_end() {
+        if !keeps_up(cx, peer) {
             return;
         }
         match run.stage {
@@ -425,7 +389,60 @@ impl Resync {
     }
 }
 
+/// Whether the target gets the next batch from memory. Only then does it get the copies in that batch.
+fn keeps_up(cx: &Context<'_>, target: &Peer) -> bool {
+    let takes = target.takes_live() || (target.is_joined() && planted(Mutant::CopyFromJournal));
+    takes && target.cursor == cx.view.log_end()
+}
+
 impl Run {
+    /// Whether the target lacks free space, or another target should get its turn.
+    fn has_to_give_way(&self, cx: &mut Context<'_>, needs: &mut Needs<'_>, turns: &mut Turns) -> bool {
+        let now = cx.clock.now;
+        let takes_space =
+            self.stage == Stage::Copying && (self.copying.adds_blocks || planted(Mutant::OverwritesNeedHeadroom));
+        if takes_space && space::stop_if_short(cx, needs.members, self.target, self.complete_to) {
+            return true;
+        }
+        let is_blocked = self.copying.blocked_since.is_some_and(|since| now.since(since) >= RESYNC_STALL);
+        let passes_on = is_blocked && relies_on_rewrites(cx) && !planted(Mutant::BlockedResyncKeepsTurn);
+        passes_on && turns.pass_on(needs.members, self.target, now)
+    }
+
+    /// `acked` and `durable` are the target's positions.
+    fn next_stage(&mut self, cx: &mut Context<'_>, needs: &mut Needs<'_>, acked: LogPosition, durable: LogPosition) {
+        let (now, target) = (cx.clock.now, self.target);
+        let asks_again = now.since(self.asked) >= RESYNC_RETRY;
+        match self.stage {
+            Stage::CatchingUp(end) if acked >= end => self.list(cx, needs),
+            Stage::ListingOwn { after } => self.list_own(cx, needs, after),
+            Stage::ListingRemoved { after } => self.list_removed(cx, after),
+            Stage::Listing { .. } if asks_again => self.ask_listing(cx, needs),
+            // It cannot withdraw before the target is level, and cannot make it level (decision 0024).
+            Stage::Copying if self.copying.has_met_damage && now.since(self.began) >= DAMAGED_SOURCE_PATIENCE => {
+                let other =
+                    needs.members.peers.iter().find(|peer| peer.is_up_to_date() && peer.live && peer.is_joined());
+                if let Some(other) = other.filter(|_| needs_copying(cx) && !planted(Mutant::DamagedSourceLeadsOn)) {
+                    needs.set_changes.ask(cx, SetChange::Yield { to: other.disk });
+                }
+            }
+            Stage::Dedupe { sent: true } if asks_again => self.stage = Stage::Dedupe { sent: false },
+            Stage::Barrier(barrier) => {
+                if durable >= barrier || planted(Mutant::PromoteBeforeBarrier) {
+                    self.stage = Stage::Promoting;
+                    needs.set_changes.ask(cx, SetChange::Promote { disk: target });
+                } else if asks_again {
+                    self.asked = now;
+                    // What it synced it may have told in a report that was lost.
+                    if let Some(peer) = needs.members.find_mut(target) {
+                        (peer.sync_asked, peer.sync) = (LogPosition::ZERO, SyncWish::Now);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
     /// The target has everything that the journal could give: list what may differ on either side.
     fn list(&mut self, cx: &mut Context<'_>, needs: &Needs<'_>) {
         self.progress = cx.clock.now;
