@@ -44,7 +44,7 @@ impl<D: Disk> TableJob<D> {
                 });
             }
         }
-        Ok(Self { size, layers, cache: Arc::clone(&store.cache), epoch: store.cache.epoch() })
+        Ok(Self { size, layers, cache: Arc::clone(store.chunk_cache()), epoch: store.chunk_cache().epoch() })
     }
 
     /// Whether it belongs on a thread that may wait for the disk.

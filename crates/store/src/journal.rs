@@ -43,6 +43,11 @@ pub(crate) struct Journal<D: Disk> {
     /// End of the last record that is worth a sync (marks are not).
     dirty_to: JournalPosition,
     buffer: Vec<u8>,
+    /// Records wait for the next write, or did when that write failed.
+    has_staged: bool,
+    is_syncing: bool,
+    /// Segments from this lap on stay until the entries that were copied out of them are synced up to this position.
+    relocated: Option<(u64, JournalPosition)>,
     /// Its writes go to the backlog.
     pub is_deferring: bool,
     pub backlog: Backlog<D::File>,
@@ -144,6 +149,9 @@ impl<D: Disk> Journal<D> {
             synced: head,
             dirty_to: head,
             buffer: Vec::new(),
+            has_staged: false,
+            is_syncing: false,
+            relocated: None,
             is_deferring: false,
             backlog: Backlog::new(),
         })
@@ -160,6 +168,47 @@ impl<D: Disk> Journal<D> {
 
     pub(crate) const fn head(&self) -> JournalPosition {
         self.head
+    }
+
+    pub(crate) const fn life(&self) -> u32 {
+        self.life
+    }
+
+    pub(crate) const fn has_staged(&self) -> bool {
+        self.has_staged
+    }
+
+    pub(crate) const fn note_staged(&mut self) {
+        self.has_staged = true;
+    }
+
+    pub(crate) const fn note_written(&mut self) {
+        self.has_staged = false;
+    }
+
+    pub(crate) const fn is_syncing(&self) -> bool {
+        self.is_syncing
+    }
+
+    pub(crate) const fn sync_begins(&mut self) {
+        self.is_syncing = true;
+    }
+
+    pub(crate) const fn sync_ended(&mut self) {
+        self.is_syncing = false;
+    }
+
+    /// The oldest lap whose entries were copied to the head, until [`Self::end_synced_relocation`] finds the copies durable.
+    pub(crate) fn relocated_lap(&self) -> Option<u64> {
+        self.relocated.map(|(lap, _)| lap)
+    }
+
+    pub(crate) fn note_relocated(&mut self, oldest_lap: u64) {
+        self.relocated = Some((self.relocated_lap().map_or(oldest_lap, |lap| lap.min(oldest_lap)), self.head));
+    }
+
+    pub(crate) fn end_synced_relocation(&mut self) {
+        self.relocated.take_if(|(_, to)| *to <= self.synced);
     }
 
     pub(crate) const fn synced(&self) -> JournalPosition {

@@ -179,6 +179,7 @@ impl<D: Disk> JournalHome<D> {
 ///
 /// # Errors
 /// When the link cannot be read or written.
+#[cfg(any(test, feature = "simulated-disks"))]
 pub fn relink_journal<D: Disk>(disk: &D, location: &str) -> Result<()> {
     read_link(disk)?.map_or(Ok(()), |link| sealed::write(disk, LINK, &Link { location: location.to_owned(), ..link }))
 }

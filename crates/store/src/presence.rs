@@ -91,7 +91,7 @@ impl<D: Disk> Store<D> {
     /// When there is no such replica.
     pub fn prepare_presence(&self, pg: PgId, chunk: ChunkId) -> Result<PresenceJob<D>> {
         let group = self.group(pg)?;
-        let (stored, elsewhere) = (self.shown_stored(group, chunk), self.config.reads_trailers_elsewhere);
+        let (stored, elsewhere) = (self.shown_stored(group, chunk), self.config().reads_trailers_elsewhere);
         let warm_hashes = stored.as_ref().filter(|_| elsewhere).and_then(StoredChunk::warm_hashes);
         let may_wait = elsewhere && stored.is_some() && warm_hashes.is_none();
         Ok(PresenceJob {
@@ -106,7 +106,7 @@ impl<D: Disk> Store<D> {
     /// Whether the index alone tells that all blocks of a chunk are present.
     #[must_use]
     pub fn is_full(&self, pg: PgId, chunk: ChunkId) -> bool {
-        self.groups.get(&pg).is_some_and(|group| {
+        self.group(pg).is_ok_and(|group| {
             group.base(chunk).is_some_and(|base| base.present == group.chunk_size.blocks())
                 && group.overlay.get(&chunk).is_none_or(|overlay| overlay.only_written().is_some())
         })
@@ -115,7 +115,7 @@ impl<D: Disk> Store<D> {
     /// Whether the index alone tells that each block of a chunk is a hole that hides the layers below.
     #[must_use]
     pub fn has_only_holes(&self, pg: PgId, chunk: ChunkId) -> bool {
-        self.groups.get(&pg).is_some_and(|group| {
+        self.group(pg).is_ok_and(|group| {
             group.base(chunk).is_some_and(|base| base.occupancy == Occupancy::OnlyHoles)
                 && (!group.overlay.contains_key(&chunk) || planted(Mutant::HolesHideJournal))
         })
@@ -124,7 +124,7 @@ impl<D: Disk> Store<D> {
     /// The runs of a chunk outside of which the index and the journal know of no block.
     #[must_use]
     pub fn occupied_runs(&self, pg: PgId, chunk: ChunkId) -> Vec<BlockRange> {
-        let Some(group) = self.groups.get(&pg) else { return Vec::new() };
+        let Ok(group) = self.group(pg) else { return Vec::new() };
         let (stored, overlay) = (self.stored(group, chunk), group.overlay.get(&chunk));
         let is_occupied = |block: &BlockIndex| {
             stored.as_ref().is_some_and(|stored| !stored.surely_lacks(block.0))

@@ -73,19 +73,19 @@ impl<D: Disk> Store<D> {
             return Err(StoreError::Io { what: path, source: io::ErrorKind::StorageFull.into() });
         }
         // Writes must not be admitted to this space before the file system is asked again.
-        self.ledger.note_written(size.bytes().into());
+        self.note_written(size.bytes().into());
         // The copy and the resync must see the trailer that was outvoted, and not one that was cached before it changed.
-        self.cache.closed().remove((pg, chunk));
+        self.chunk_cache().closed().remove((pg, chunk));
         let piece = |first: u16| BlockRange::new(BlockIndex(first), BLOCKS_PER_READ.min(size.blocks() - first));
         let firsts = (0..size.blocks()).step_by(usize::from(BLOCKS_PER_READ));
         let reads = firsts.map(|first| self.prepare_read(pg, chunk, piece(first))).collect::<Result<Vec<_>>>()?;
-        Ok(Some(AsideJob { disk: self.disk.clone(), reads, path }))
+        Ok(Some(AsideJob { disk: self.disk().clone(), reads, path }))
     }
 
     /// Half of what the disk takes before it is nearly full. The other half is for guests and for the resync.
     fn bytes_for_aside(&self) -> u64 {
         let space = self.space();
         let kept_free = space.total_bytes / 100 * u64::from(100 - DISK_NEARLY_FULL_PERCENT);
-        space.writable_bytes().saturating_sub(self.ledger.unmeasured_bytes() + kept_free) / 2
+        space.writable_bytes().saturating_sub(self.unmeasured_bytes() + kept_free) / 2
     }
 }

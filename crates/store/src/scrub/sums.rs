@@ -80,6 +80,6 @@ impl<D: Disk> Store<D> {
     /// What a scrub of the replica reads at most. Costs nothing.
     #[must_use]
     pub fn bytes_to_scrub(&self, pg: PgId) -> u64 {
-        self.groups.get(&pg).map_or(0, |group| group.chunks.len() as u64 * u64::from(group.chunk_size.bytes()))
+        self.group(pg).map_or(0, |group| group.chunks.len() as u64 * u64::from(group.chunk_size.bytes()))
     }
 }

@@ -9,6 +9,7 @@ mod apply;
 mod bit_set;
 mod checkpoint;
 mod data_files;
+#[cfg(any(test, feature = "simulated-disks"))]
 mod forgery;
 mod hash_pages;
 mod hollow;
@@ -26,6 +27,7 @@ mod written;
 pub(crate) use allocation::{Allocation, Retired, bytes_to_convert};
 pub(crate) use checkpoint::{SlotCheckpoint, SlotTask, convert, format};
 pub(crate) use data_files::Blocks;
+#[cfg(any(test, feature = "simulated-disks"))]
 pub(crate) use forgery::forge_block;
 pub(crate) use hash_pages::{Page, hash_in};
 pub(crate) use index::Index;

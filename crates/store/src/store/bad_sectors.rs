@@ -34,10 +34,10 @@ impl<D: Disk> Store<D> {
 
     /// The blocks that need a repair since the last call. None while a checkpoint runs: their files may not be in place yet.
     pub fn take_uncopied_blocks(&self) -> Vec<UncopiedBlock> {
-        if self.checkpoint_running {
+        if self.checkpoints.is_busy() {
             return Vec::new();
         }
-        self.cache.damage.take_uncopied()
+        self.chunks.cache().damage.take_uncopied()
     }
 
     /// Begins the next segment early if the current one has an unreadable sector, so that a checkpoint can free it.

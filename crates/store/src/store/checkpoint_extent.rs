@@ -52,8 +52,8 @@ impl<D: Disk> Store<D> {
     }
 
     /// Whether a job may be punching holes. The file system then makes other reads of that file wait, even those that ask not to.
-    pub const fn may_be_punching(&self) -> bool {
-        self.checkpoint_running && self.has_slots() && (self.is_trimming || self.lacked_space)
+    pub fn may_be_punching(&self) -> bool {
+        self.has_slots() && self.checkpoints.may_be_punching()
     }
 
     fn checkpoint_bytes(&self) -> u64 {
@@ -63,7 +63,7 @@ impl<D: Disk> Store<D> {
     pub(crate) fn checkpoint_extent(&self) -> Extent {
         // On a full disk the oldest entries may fit only after a later deletion.
         let deletes = |group: &Group| group.removed.last().is_some_and(|removed| removed.position > group.applied);
-        if !self.checkpoints_in_steps() || self.lacked_space && self.groups.values().any(deletes) {
+        if !self.checkpoints_in_steps() || self.checkpoints.lacked_space() && self.groups.values().any(deletes) {
             return Extent::default();
         }
         let most = self.config.entries_per_slow_checkpoint;

@@ -4,6 +4,7 @@
 //! what replaces them is on the disk. Must not know: threads, and how chunks are written.
 
 use super::checkpoint_extent::{Extent, apply_to};
+use super::checkpoint_state::Job;
 use super::{Layout, Store, encode};
 use crate::checkpoint::{Applied, CheckpointFailure, CheckpointJob, CheckpointOutcome, Stored, Writer};
 use crate::damage::Verdict;
@@ -18,9 +19,8 @@ use crate::record::Kind;
 use crate::removal_archive::{Archived, RemovalArchive};
 use crate::removals::Removed;
 use crate::segment::Tag;
-use crate::slots::{Committed, Retired, SlotCheckpoint, SlotTask, Slots};
+use crate::slots::{Committed, SlotCheckpoint, SlotTask, Slots};
 use crate::state::{DiskState, GroupSnapshot, JournalPosition};
-use crate::stored::ChunkReader;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use weft_types::{LogPosition, PgId, invariant};
@@ -38,10 +38,10 @@ impl<D: Disk> Store<D> {
     /// When the disk has failed.
     pub fn begin_checkpoint(&mut self) -> Result<Option<CheckpointJob<D>>> {
         self.check()?;
-        if self.checkpoint_running {
+        if self.checkpoints.is_busy() {
             return Ok(None);
         }
-        self.is_checkpoint_unfinished = false;
+        self.checkpoints.attempt_begins();
         self.leave_unreadable_segment()?;
         self.relocate_pinned()?;
         if !planted(Mutant::KeepEmptyFiles) {
@@ -55,17 +55,19 @@ impl<D: Disk> Store<D> {
         let to_repair =
             self.slots().is_some_and(|slots| slots.allocation().needs_commit()) || self.repaired.is_waiting();
         if !to_apply && !to_free && !to_repair && !self.removals.has_files() && self.incoming.is_empty() {
-            self.lacked_space = false;
+            self.checkpoints.had_space();
             return Ok(None);
         }
         // What is applied can never be cut again, so that it is committed has to be durable first: the job syncs it.
         self.journal_committed()?;
-        let writer = match &self.layout {
-            Layout::Slots(slots) if self.lacked_space => self.slot_writer(slots, SlotTask::ApplyOnFullDisk),
+        let writer = match self.chunks.layout() {
+            Layout::Slots(slots) if self.checkpoints.lacked_space() => {
+                self.slot_writer(slots, SlotTask::ApplyOnFullDisk)
+            }
             Layout::Slots(slots) => self.slot_writer(slots, SlotTask::Apply),
             Layout::Files { inventory, .. } => {
                 let files = FileCheckpoint {
-                    cache: Arc::clone(&self.cache),
+                    cache: Arc::clone(self.chunks.cache()),
                     inventory: Arc::clone(inventory),
                     left_over: self.incoming.left_over(),
                     prunes_directories: self.inodes().is_some_and(|inodes| inodes.free < inodes.total / 2),
@@ -90,7 +92,7 @@ impl<D: Disk> Store<D> {
     /// Whether a checkpoint should remove more dead chunks. It waits for the space of the last ones to be returned, which paces it.
     #[must_use]
     pub fn is_removal_due(&self) -> bool {
-        !self.checkpoint_running
+        !self.checkpoints.is_busy()
             && self.groups.values().any(|group| group.cuts.has_dead_chunks(group.applied))
             && self.slots().is_some_and(|slots| !slots.allocation().has_unpunched_slots())
     }
@@ -120,7 +122,7 @@ impl<D: Disk> Store<D> {
     pub(super) fn job(&mut self, writer: Writer<D>, extent: &Extent) -> Result<CheckpointJob<D>> {
         let sync = self.sync_scope()?;
         let as_of = sync.as_ref().map_or(self.journal.synced(), |scope| scope.to);
-        let may_archive = self.has_slots() && !self.lacked_space;
+        let may_archive = self.has_slots() && !self.checkpoints.lacked_space();
         let archive = may_archive.then(|| self.groups.begin_archive(self.config.recent_removals)).flatten();
         let repairs = self.repaired.to_write(|pg, chunk| self.stored(self.groups.get(&pg)?, chunk));
         self.repaired.checkpoint_began();
@@ -137,8 +139,8 @@ impl<D: Disk> Store<D> {
         for group in self.groups.values_mut() {
             group.checkpointing = group.end;
         }
-        (self.checkpoint_running, self.is_trimming) = (true, false);
-        self.cache.bump_epoch();
+        self.checkpoints.job_begins(Job::Checkpoint);
+        self.chunks.cache().bump_epoch();
         Ok(CheckpointJob {
             deferred: self.journal.backlog.due(),
             sync,
@@ -188,7 +190,7 @@ impl<D: Disk> Store<D> {
             (g.pg, snapshot)
         });
         DiskState {
-            life: self.life,
+            life: self.journal.life(),
             first_live: self.wanted_first_live(|g| extent.end_of(g)),
             as_of,
             volumes: self.volumes().collect(),
@@ -205,18 +207,16 @@ impl<D: Disk> Store<D> {
         let kept = head.saturating_sub(u64::from(self.config.retained_segments));
         // A segment with an unreadable sector is not kept for replicas that catch up.
         let kept = self.journal.last_unreadable_lap().map_or(kept, |bad| kept.max(bad + 1).min(head));
-        let relocated = self.relocated.map_or(u64::MAX, |(lap, _)| lap);
+        let relocated = self.journal.relocated_lap().unwrap_or(u64::MAX);
         pinned.min(kept).min(relocated).max(self.journal.first_live())
     }
 
     /// Copies uncommitted entries out of the oldest segments when the ring runs short, so that one group that cannot
     /// commit does not stop all the others.
     pub(super) fn relocate_pinned(&mut self) -> Result<()> {
-        if self.relocated.is_some_and(|(_, to)| to <= self.journal.synced()) {
-            self.relocated = None;
-        }
+        self.journal.end_synced_relocation();
         let goes_on = std::mem::take(&mut self.loads.get_mut().are_for_relocation);
-        if self.relocated.is_some() && !goes_on || self.journal.room() * 2 > self.journal.total_bytes() {
+        if self.journal.relocated_lap().is_some() && !goes_on || self.journal.room() * 2 > self.journal.total_bytes() {
             return Ok(());
         }
         let head = self.journal.head().lap;
@@ -258,7 +258,7 @@ impl<D: Disk> Store<D> {
         }
         let head = self.journal.head();
         self.written(Ok(head))?;
-        self.relocated = Some((self.relocated.map_or(oldest, |(lap, _)| lap.min(oldest)), head));
+        self.journal.note_relocated(oldest);
         Ok(())
     }
 
@@ -267,11 +267,11 @@ impl<D: Disk> Store<D> {
     /// # Errors
     /// When it failed. Out of space is not final; everything else is.
     pub fn finish_checkpoint(&mut self, outcome: CheckpointOutcome) -> Result<()> {
-        self.checkpoint_running = false;
+        self.checkpoints.job_ended();
         self.repaired.checkpoint_ended();
         self.ledger.reset_fills_taken();
         self.ballast.note_released(outcome.ballast_released);
-        self.cache.bump_epoch();
+        self.chunks.cache().bump_epoch();
         self.check()?;
         if let Some(to) = outcome.synced {
             for group in self.groups.values_mut() {
@@ -291,14 +291,12 @@ impl<D: Disk> Store<D> {
                 if !planted(Mutant::KeepRemovedChunk) {
                     self.removals.unnoted.extend(outcome.removed);
                 }
-                // With slots only the next attempt takes of the ballast.
-                self.is_checkpoint_unfinished =
-                    !std::mem::replace(&mut self.lacked_space, true) && self.slots().is_some();
-                return if self.is_checkpoint_unfinished { Ok(()) } else { Err(no_space()) };
+                self.checkpoints.ran_out_of_space(self.has_slots());
+                return if self.checkpoints.is_unfinished() { Ok(()) } else { Err(no_space()) };
             }
         }
         self.debug_check_invariants();
-        if !self.lacked_space && (outcome.ballast_released || !planted(Mutant::ForgetBallast)) {
+        if !self.checkpoints.lacked_space() && (outcome.ballast_released || !planted(Mutant::ForgetBallast)) {
             self.restore_ballast();
         }
         self.refresh_space()
@@ -306,7 +304,7 @@ impl<D: Disk> Store<D> {
 
     /// The last checkpoint ran out of space, and the next one will get further. It should follow at once.
     pub const fn is_checkpoint_unfinished(&self) -> bool {
-        self.is_checkpoint_unfinished
+        self.checkpoints.is_unfinished()
     }
 
     fn take_applied(&mut self, applied: Applied, is_conversion: bool) -> Result<()> {
@@ -316,7 +314,7 @@ impl<D: Disk> Store<D> {
         }
         for (pg, chunk) in self.removals.finish(removed_replicas) {
             // A read that was prepared before may have opened it again.
-            self.cache.forget(pg, chunk);
+            self.chunks.cache().forget(pg, chunk);
         }
         match stored {
             Stored::FirstIndex(allocation) => self.take_first_index(allocation)?,
@@ -334,9 +332,9 @@ impl<D: Disk> Store<D> {
                         .slots
                         .extend(unused.filter(|slot| !adopted.contains(slot) || planted(Mutant::ReuseSlotEarly)));
                 }
-                self.retire(retired);
+                self.chunks.retire(retired);
                 if !is_whole {
-                    (self.lacked_space, self.is_checkpoint_unfinished) = (true, true);
+                    self.checkpoints.applied_a_part();
                     return Ok(());
                 }
             }
@@ -350,19 +348,19 @@ impl<D: Disk> Store<D> {
     }
 
     fn take_file(&mut self, planned: &Planned, (result, trailer): FileResult) {
-        match (self.cache.get(result.pg, result.chunk), trailer) {
+        match (self.chunks.cache().get(result.pg, result.chunk), trailer) {
             (Some(open), Some(trailer)) => open.set_trailer(trailer),
             _ if planted(Mutant::KeepOldTrailer) => {}
-            _ => self.cache.forget(result.pg, result.chunk),
+            _ => self.chunks.cache().forget(result.pg, result.chunk),
         }
         self.take_chunk(planned, result);
     }
 
     fn take_paged(&mut self, planned: &Planned, result: ChunkResult) {
-        self.cache.forget(result.pg, result.chunk);
-        self.cache.closed().remove((result.pg, result.chunk));
+        self.chunks.cache().forget(result.pg, result.chunk);
+        self.chunks.cache().closed().remove((result.pg, result.chunk));
         if result.base.as_ref().is_some_and(|base| base.is_damaged) {
-            self.cache.damage.note_lost(result.pg, result.chunk);
+            self.chunks.cache().damage.note_lost(result.pg, result.chunk);
         }
         self.take_chunk(planned, result);
     }
@@ -371,7 +369,7 @@ impl<D: Disk> Store<D> {
         let Some(&(birth, _)) = planned.get(&pg) else { return };
         if let Some(group) = self.groups.get_mut(&pg).filter(|group| group.birth == birth) {
             if base.as_ref().is_some_and(|base| !base.is_damaged) {
-                self.cache.damage.judge(pg, chunk, Verdict::Mended);
+                self.chunks.cache().damage.judge(pg, chunk, Verdict::Mended);
             }
             match base {
                 Some(base) => group.put_chunk(chunk, base),
@@ -386,7 +384,7 @@ impl<D: Disk> Store<D> {
     }
 
     fn forget_applied(&mut self, planned: &Planned) {
-        self.lacked_space = false;
+        self.checkpoints.had_space();
         for (pg, (birth, position)) in planned {
             let Some(group) = self.groups.get_mut(pg).filter(|group| group.birth == *birth) else { continue };
             invariant!(
@@ -401,20 +399,12 @@ impl<D: Disk> Store<D> {
         }
     }
 
-    /// Later jobs get another reader, and `retired` is freed when the last job with the old one has ended.
-    pub(super) fn retire(&mut self, retired: Retired) {
-        let Layout::Slots(slots) = &self.layout else { return };
-        let next = Arc::new(ChunkReader { files: Arc::clone(&self.cache), slots: Some(Arc::clone(&slots.files)) });
-        let before = Arc::downgrade(&std::mem::replace(&mut self.reader, next));
-        slots.allocation().retire(before, retired);
-    }
-
     /// Forgets chunk files that a checkpoint removed before it ended early, as recovery would not find them. The entries that
     /// remove the chunks are not applied yet, so the overlay goes on hiding what was in them; the checkpoint that applies
     /// them finds no file to remove, and would take it for lost.
     fn forget_files(&mut self, removed: &Removed) {
         for (pg, chunk) in removed {
-            self.cache.forget(*pg, *chunk);
+            self.chunks.cache().forget(*pg, *chunk);
             // A replica that was created anew meanwhile has no chunk files yet.
             if let Some(group) = self.groups.get_mut(pg) {
                 group.drop_chunk(*chunk);
@@ -445,7 +435,7 @@ impl<D: Disk> Store<D> {
             let has_work = |group: &Group| {
                 group.cuts.has_dead_chunks(group.applied) || self.has_slow_seeks() && apply_to(group) > group.applied
             };
-            if !self.is_checkpoint_unfinished && !self.groups.values().any(has_work) {
+            if !self.checkpoints.is_unfinished() && !self.groups.values().any(has_work) {
                 break;
             }
         }

@@ -30,7 +30,7 @@ impl<D: Disk> Store<D> {
     /// `None` when it is done, or the file system cannot hold slots. Walks over no chunks.
     pub fn conversion(&self) -> Option<Conversion> {
         let (has_begun, chunks_left) = (self.has_slots(), self.groups.chunk_files() as u64);
-        if has_begun && chunks_left == 0 || matches!(self.layout, Layout::Files { can_convert: false, .. }) {
+        if has_begun && chunks_left == 0 || matches!(self.chunks.layout(), Layout::Files { can_convert: false, .. }) {
             return None;
         }
         let sizes = self.groups.values().map(|group| (group.chunk_size, group.chunks.len() - group.in_slots));
@@ -67,21 +67,22 @@ impl<D: Disk> Store<D> {
     /// When the disk has failed.
     pub fn begin_conversion(&mut self, budget_bytes: u64) -> Result<Option<CheckpointJob<D>>> {
         self.check()?;
-        if self.checkpoint_running {
+        if self.checkpoints.is_busy() {
             return Ok(None);
         }
-        let can_go_on = self.conversion().is_some_and(|conversion| conversion.lacking_bytes == 0) && !self.lacked_space;
+        let can_go_on = self.conversion().is_some_and(|conversion| conversion.lacking_bytes == 0)
+            && !self.checkpoints.lacked_space();
         self.incoming.is_draining = can_go_on && !self.has_slots();
         if !can_go_on {
             return Ok(None);
         }
-        let writer = match &self.layout {
+        let writer = match self.chunks.layout() {
             Layout::Slots(slots) if slots.allocation().has_unused_chunk_files() => return Ok(None),
             Layout::Slots(slots) => {
                 self.slot_writer(slots, SlotTask::Move { budget_bytes: budget_bytes.min(self.spare_bytes() / 2) })
             }
             Layout::Files { .. } if self.is_old_writer_done() => {
-                Writer::FirstIndex(self.groups.catalog(), self.superblock, self.cache.clone())
+                Writer::FirstIndex(self.groups.catalog(), self.superblock, self.chunks.cache().clone())
             }
             Layout::Files { .. } => return Ok(None),
         };
@@ -97,7 +98,7 @@ impl<D: Disk> Store<D> {
 
     /// Whether nothing is left that only a checkpoint into chunk files can finish, and no sync job writes the superblock.
     fn is_old_writer_done(&self) -> bool {
-        let is_raising = self.incoming.format == Format::ToBeRaised && self.sync_running;
+        let is_raising = self.incoming.format == Format::ToBeRaised && self.sync_running();
         (self.incoming.is_empty() || planted(Mutant::ConvertWithIncomingFiles))
             && !self.removals.has_files()
             && !is_raising
@@ -110,16 +111,14 @@ impl<D: Disk> Store<D> {
                 disk = self.disk.describe(),
                 "the file system cannot punch holes, so the disk keeps a file for each chunk"
             );
-            if let Layout::Files { can_convert, .. } = &mut self.layout {
-                *can_convert = false;
-            }
+            self.chunks.stay_with_files();
             return Ok(());
         };
-        let (disk, unconverted) = (self.disk.clone(), Arc::clone(&self.cache));
+        let (disk, unconverted) = (self.disk.clone(), Arc::clone(self.chunks.cache()));
         let files = SlotFiles::open(disk, OpenMode::Existing, self.config.geometry, &self.config, unconverted);
         // A checkpoint into chunk files would now undo the conversion.
         let files = files.map_err(|error| self.poison(error.to_string()))?;
-        self.layout = Layout::Slots(Slots::new(files, *allocation));
+        self.chunks.switch_to(Slots::new(files, *allocation));
         self.begin_with_slots();
         tracing::info!(
             disk = self.disk.describe(),
@@ -132,7 +131,7 @@ impl<D: Disk> Store<D> {
     pub(super) fn begin_with_slots(&mut self) {
         self.ledger.has_slots = true;
         self.incoming.switch_to_slots();
-        self.retire(Retired::default());
+        self.chunks.retire(Retired::default());
     }
 
     /// Converts inline as far as it can, for tools and tests.

@@ -140,7 +140,7 @@ impl<D: Disk> Store<D> {
     }
 
     pub(super) fn next_incoming_number(&self) -> u64 {
-        u64::from(self.life) << 32 | u64::from(self.incoming.count)
+        u64::from(self.journal.life()) << 32 | u64::from(self.incoming.count)
     }
 
     /// For a sync that begins. Only one runs at a time, so no earlier order is still being made.

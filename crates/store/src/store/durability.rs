@@ -45,11 +45,11 @@ impl<D: Disk> SyncJob<D> {
 
 impl<D: Disk> Store<D> {
     pub const fn sync_running(&self) -> bool {
-        self.sync_running
+        self.journal.is_syncing()
     }
 
     pub const fn has_staged_records(&self) -> bool {
-        self.has_staged
+        self.journal.has_staged()
     }
 
     /// Everything appended up to this mark is durable.
@@ -76,7 +76,7 @@ impl<D: Disk> Store<D> {
             .collect();
         for (pg, committed) in changed {
             match self.journal.put(&NewRecord { kind: Kind::Committed, pg, body: &encode(&committed)?, data: &[] }) {
-                Ok(_) => self.has_staged = true,
+                Ok(_) => self.journal.note_staged(),
                 Err(full @ StoreError::JournalFull { .. }) => return Err(full),
                 Err(error) => return Err(self.fail("", &error)),
             }
@@ -97,7 +97,7 @@ impl<D: Disk> Store<D> {
     /// When the disk has failed.
     pub fn begin_sync(&mut self) -> Result<Option<SyncJob<D>>> {
         self.check()?;
-        if self.sync_running || self.journal.sync_scope().is_none() {
+        if self.sync_running() || self.journal.sync_scope().is_none() {
             return Ok(None);
         }
         self.journal_committed()?;
@@ -109,7 +109,7 @@ impl<D: Disk> Store<D> {
         for group in self.groups.values_mut() {
             group.syncing = group.end;
         }
-        self.sync_running = true;
+        self.journal.sync_begins();
         let deferred = (!planted(Mutant::SyncPastBacklog)).then(|| self.journal.backlog.due());
         let (format, spares) = (self.order_format_raise().map(Box::new), self.order_spares());
         Ok(Some(SyncJob { deferred, scope, format, spares }))
@@ -120,7 +120,7 @@ impl<D: Disk> Store<D> {
     /// # Errors
     /// When the sync failed: the disk is then marked as failed and accepts nothing more.
     pub fn finish_sync(&mut self, outcome: SyncOutcome) -> Result<()> {
-        self.sync_running = false;
+        self.journal.sync_ended();
         self.check()?;
         outcome.format_raised.map_or(Ok(()), |raised| self.finish_format_raise(raised))?;
         // A rescue syncs all that this job was to sync.

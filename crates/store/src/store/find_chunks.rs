@@ -118,7 +118,7 @@ impl<D: Disk> Store<D> {
             found = Trailer::read_readable(&file, pg, chunk, size);
         }
         if unreadable && found.is_some() {
-            self.cache.trims.add(pg, chunk, 0..0);
+            self.chunks.cache().trims.add(pg, chunk, 0..0);
         }
         let Some(trailer) = found.filter(|trailer| !self.is_behind(trailer.mark, known)) else {
             report.damaged_chunks.push((pg, chunk));

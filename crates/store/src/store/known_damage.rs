@@ -20,14 +20,14 @@ pub struct KnownDamage {
 impl<D: Disk> Store<D> {
     #[must_use]
     pub fn known_damage(&self) -> KnownDamage {
-        let damage = &self.cache.damage;
+        let damage = &self.chunks.cache().damage;
         let with_lost_hashes: usize = self.pgs().map(|pg| self.with_lost_hashes(pg, ChunkId::FIRST).count()).sum();
         let chunks = with_lost_hashes + damage.suspects().len();
         KnownDamage { chunks: chunks as u64, hollow_files: damage.hollow_files() as u64 }
     }
 
     fn with_lost_hashes(&self, pg: PgId, from: ChunkId) -> impl Iterator<Item = ChunkId> {
-        let lost = self.cache.damage.lost_from(pg, from).filter(|(_, verdict)| *verdict != Verdict::Mended);
+        let lost = self.chunks.cache().damage.lost_from(pg, from).filter(|(_, verdict)| *verdict != Verdict::Mended);
         lost.map(|(chunk, _)| chunk).filter(move |chunk| self.chunk_info(pg, *chunk).is_some())
     }
 
@@ -60,29 +60,29 @@ impl<D: Disk> Store<D> {
     /// A block of this chunk did not verify. The chunk counts as damaged until [`Self::clear_suspect`].
     pub fn suspect(&self, pg: PgId, chunk: ChunkId) {
         if self.groups.contains_key(&pg) {
-            self.cache.damage.suspect(pg, chunk);
+            self.chunks.cache().damage.suspect(pg, chunk);
         }
     }
 
     /// All blocks of this chunk have been verified or repaired since.
     pub fn clear_suspect(&self, pg: PgId, chunk: ChunkId) {
-        self.cache.damage.suspects().remove(&(pg, chunk));
+        self.chunks.cache().damage.suspects().remove(&(pg, chunk));
     }
 
     #[must_use]
     pub fn is_suspect(&self, pg: PgId, chunk: ChunkId) -> bool {
-        self.cache.damage.suspects().contains(&(pg, chunk))
+        self.chunks.cache().damage.suspects().contains(&(pg, chunk))
     }
 
     #[must_use]
     pub fn has_suspects(&self, pg: PgId) -> bool {
-        self.cache.damage.suspects().range((pg, ChunkId::FIRST)..=(pg, ChunkId::LAST)).next().is_some()
+        self.chunks.cache().damage.suspects().range((pg, ChunkId::FIRST)..=(pg, ChunkId::LAST)).next().is_some()
     }
 
     /// At most `limit` of them, in order.
     #[must_use]
     pub fn suspects_after(&self, last: Option<(PgId, ChunkId)>, limit: usize) -> Vec<(PgId, ChunkId)> {
         let from = last.map_or(Bound::Unbounded, Bound::Excluded);
-        self.cache.damage.suspects().range((from, Bound::Unbounded)).take(limit).copied().collect()
+        self.chunks.cache().damage.suspects().range((from, Bound::Unbounded)).take(limit).copied().collect()
     }
 }

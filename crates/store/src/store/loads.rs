@@ -131,7 +131,7 @@ impl<D: Disk> Store<D> {
     /// As [`Self::is_damaged`], without a read. Of a chunk whose hashes have to be loaded, the last verdict counts meanwhile.
     pub fn seems_damaged(&self, pg: PgId) -> bool {
         let Some(group) = self.groups.get(&pg) else { return false };
-        self.cache.damage.lost_of(pg).any(|(chunk, verdict)| {
+        self.chunks.cache().damage.lost_of(pg).any(|(chunk, verdict)| {
             if self.hold_hashes(group, chunk) {
                 return self.judge_damage(group, chunk);
             }
@@ -202,7 +202,7 @@ impl<D: Disk> Store<D> {
         match question.1 {
             // The verdicts outlast the turn.
             Wanted::Hashes(_) => _ = self.seems_damaged(pg),
-            Wanted::Entries { .. } if loads.are_for_relocation && self.failed.is_none() => self.relocate_pinned()?,
+            Wanted::Entries { .. } if loads.are_for_relocation && self.failure.is_none() => self.relocate_pinned()?,
             Wanted::Entries { .. } => {}
         }
         Ok(pg)

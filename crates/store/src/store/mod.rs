@@ -1,16 +1,19 @@
-//! The store of one disk: what its owner calls. See the crate's first lines for the whole interface.
+//! The store of one disk: what its owner calls.
 //!
 //! Responsible for: putting journal, groups, chunk files and checkpoint together. Guarantees: memory changes only after
 //! the journal has the record; after a failed sync nothing is accepted any more. Must not know: replication's rules.
 
 mod bad_sectors;
 mod checkpoint_extent;
+mod checkpoint_state;
 mod checkpoints;
+mod chunk_storage;
 mod conversion;
 mod deferring;
 mod direct_replay;
 mod direct_writes;
 mod durability;
+mod failure;
 mod find_chunks;
 mod format_raise;
 mod invariants;
@@ -42,8 +45,6 @@ use crate::disk::{Disk, Waiting};
 use crate::entry_ref::{EffectKind, EntryRef};
 use crate::error::{Result, StoreError};
 use crate::files::chunk_file::ChunkCache;
-use crate::files::inventory::Inventory;
-use crate::files::trim::Sweep;
 use crate::group::Group;
 use crate::incoming::Incoming;
 use crate::inodes::Inodes;
@@ -60,64 +61,39 @@ use crate::slots::Slots;
 use crate::space::{Space, SpaceLedger};
 use crate::state::{Completeness, DedupeTable, GroupSnapshot, JournalPosition, ReplicaState};
 use crate::store::room::APPEND_LEAVES_SEGMENTS;
-use crate::stored::ChunkReader;
-use crate::superblock::{self, Identity, Superblock};
+use crate::superblock::{Identity, Superblock};
 use bytes::Bytes;
+use checkpoint_state::CheckpointState;
+use chunk_storage::{ChunkStorage, Layout};
+use failure::Failure;
 use serde::Serialize;
 use std::borrow::Borrow;
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::sync::Arc;
 use weft_types::{BLOCK_SIZE, ChunkSize, Effect, Entry, EntryHeader, LogPosition, PgId, SessionId, VolumeId};
 
-/// One disk, owned by one thread.
+/// One disk, owned by one thread. Each part owns its state, and the store orders their steps.
 pub struct Store<D: Disk> {
-    pub(crate) disk: SharedDisk<D>,
-    pub(crate) config: StoreConfig,
-    pub(crate) superblock: Superblock,
-    pub(crate) journal: Journal<D>,
-    pub(crate) home: JournalHome<D>,
-    pub(crate) incoming: Incoming<D>,
-    pub(crate) cache: Arc<ChunkCache<D>>,
-    layout: Layout<D>,
-    reader: Arc<ChunkReader<D>>,
-    pub(crate) groups: Replicas,
-    pub(crate) removals: PendingRemovals,
-    pub(crate) ledger: SpaceLedger,
-    pub(crate) ballast: Ballast,
-    lacking: reserves::Lacking<D>,
+    disk: SharedDisk<D>,
+    config: StoreConfig,
+    superblock: Superblock,
+    home: JournalHome<D>,
+    journal: Journal<D>,
+    incoming: Incoming<D>,
+    groups: Replicas,
+    chunks: ChunkStorage<D>,
+    checkpoints: CheckpointState,
+    removals: PendingRemovals,
     repaired: RepairedBlocks,
-    pub(crate) life: u32,
-    pub(crate) failed: Option<String>,
-    has_failed_for_space: bool,
-    /// Entries are staged, or were when the disk failed.
-    pub(crate) has_staged: bool,
-    pub(crate) sync_running: bool,
-    /// Or a trim job.
-    pub(crate) checkpoint_running: bool,
-    /// The last job that was begun is a trim job.
-    is_trimming: bool,
-    /// The last checkpoint found the disk full.
-    pub(crate) lacked_space: bool,
-    is_checkpoint_unfinished: bool,
-    /// Since the scrub of the index last caught up.
-    scrubbed_chunks: Cell<usize>,
     loads: RefCell<loads::Loads>,
-    /// Segments up to this lap stay until the entries copied out of them are synced.
-    pub(crate) relocated: Option<(u64, JournalPosition)>,
-    pub(crate) scratch: Vec<u8>,
-    pub(crate) _lock: D::Lock,
-    pub(crate) _journal_lock: Option<D::Lock>,
-}
-
-/// How checkpoints store chunks.
-enum Layout<D: Disk> {
-    /// Disk formats 1 to 4.
-    Files {
-        inventory: Arc<Inventory<SharedDisk<D>>>,
-        sweep: Sweep,
-        can_convert: bool,
-    },
-    Slots(Slots<D>),
+    ledger: SpaceLedger,
+    ballast: Ballast,
+    lacking: reserves::Lacking<D>,
+    failure: Option<Failure>,
+    /// For the encoded headers of a batch.
+    scratch: Vec<u8>,
+    /// Of the disk and of an external journal.
+    _locks: (D::Lock, Option<D::Lock>),
 }
 
 /// A point of the journal; compare with [`Store::synced_mark`].
@@ -190,50 +166,33 @@ impl<D: Disk> Store<D> {
     }
 
     pub(crate) const fn slots(&self) -> Option<&Slots<D>> {
-        if let Layout::Slots(slots) = &self.layout { Some(slots) } else { None }
+        self.chunks.slots()
+    }
+
+    pub(crate) const fn disk(&self) -> &SharedDisk<D> {
+        &self.disk
+    }
+
+    pub(crate) const fn config(&self) -> &StoreConfig {
+        &self.config
+    }
+
+    pub(crate) const fn chunk_cache(&self) -> &Arc<ChunkCache<D>> {
+        self.chunks.cache()
+    }
+
+    #[cfg(test)]
+    pub(crate) const fn groups(&self) -> &Replicas {
+        &self.groups
+    }
+
+    #[cfg(test)]
+    pub(crate) const fn incoming(&self) -> &Incoming<D> {
+        &self.incoming
     }
 
     pub const fn identity(&self) -> &Identity {
         &self.superblock.identity
-    }
-
-    /// Why the disk accepts nothing any more, if it does not.
-    pub fn failure(&self) -> Option<&str> {
-        self.failed.as_deref()
-    }
-
-    pub(crate) fn check(&self) -> Result<()> {
-        match &self.failed {
-            Some(reason) => Err(StoreError::Poisoned { reason: reason.clone() }),
-            None => Ok(()),
-        }
-    }
-
-    /// Whether only a lack of space has stopped this store. The disk is not marked as failed then, and may be opened again, but what no sync
-    /// has covered is as uncertain as after a loss of power.
-    pub const fn has_failed_for_space(&self) -> bool {
-        self.has_failed_for_space
-    }
-
-    /// After a write or a sync whose outcome is unknown. `context` goes before the error's text.
-    pub(crate) fn fail(&mut self, context: &str, error: &StoreError) -> StoreError {
-        let reason = format!("{context}{error}");
-        if !error.is_no_space() || self.failed.is_some() || planted(Mutant::FullDiskFails) {
-            return self.poison(reason);
-        }
-        tracing::error!(disk = %self.disk.describe(), reason, "a disk is out of space, and has to be opened again");
-        // After a failed writeback the cache shows pages that the device does not have.
-        self.journal.drop_cached_pages();
-        self.incoming.files.values().for_each(|held| held.file.segment.file.drop_cached_pages());
-        (self.failed, self.has_failed_for_space) = (Some(reason.clone()), true);
-        StoreError::Poisoned { reason }
-    }
-
-    pub(crate) fn poison(&mut self, reason: String) -> StoreError {
-        tracing::error!(disk = %self.disk.describe(), reason, "disk failed");
-        superblock::mark_failed(&self.disk, &reason);
-        self.failed = Some(reason.clone());
-        StoreError::Poisoned { reason }
     }
 
     pub(crate) fn group(&self, pg: PgId) -> Result<&Group> {
@@ -259,7 +218,7 @@ impl<D: Disk> Store<D> {
     pub(crate) fn written(&mut self, put: Result<JournalPosition>) -> Result<JournalMark> {
         match put.and_then(|_| self.journal.flush()) {
             Ok(()) => {
-                self.has_staged = false;
+                self.journal.note_written();
                 Ok(JournalMark(self.journal.head()))
             }
             Err(full @ StoreError::JournalFull { .. }) => Err(full),
@@ -324,9 +283,9 @@ impl<D: Disk> Store<D> {
             None => (0, ChunkSize::DEFAULT, Arc::default()),
         };
         self.removals.replicas.push(RemovedReplica { pg, birth, size, chunks });
-        self.cache.forget_group(pg);
+        self.chunks.cache().forget_group(pg);
         self.repaired.forget_group(pg);
-        self.cache.bump_epoch();
+        self.chunks.cache().bump_epoch();
     }
 
     pub fn pgs(&self) -> impl Iterator<Item = PgId> {
@@ -350,7 +309,7 @@ impl<D: Disk> Store<D> {
     /// # Errors
     /// When that fails, and ever after: nobody may be told that this disk has those entries.
     pub fn write_staged(&mut self) -> Result<()> {
-        if !self.has_staged {
+        if !self.journal.has_staged() {
             return Ok(());
         }
         self.check()?;
@@ -422,7 +381,7 @@ impl<D: Disk> Store<D> {
             let inodes = group.inodes_owed() - owed_before;
             self.ledger.note_entry(at.lap, fill_bytes, inodes);
         }
-        self.has_staged = true;
+        self.journal.note_staged();
         if self.journal.staged_bytes() > self.config.staged_bytes { self.write_staged() } else { Ok(()) }
     }
 
@@ -726,6 +685,16 @@ impl<D: Disk> Store<D> {
         self.ledger.space(self.config.reserve_bytes + self.unapplied_bytes(), self.usable_bytes())
     }
 
+    /// What was written since the free space was last measured.
+    pub(crate) fn unmeasured_bytes(&self) -> u64 {
+        self.ledger.unmeasured_bytes()
+    }
+
+    /// For a job that writes a file beside the store's own.
+    pub(crate) fn note_written(&mut self, bytes: u64) {
+        self.ledger.note_written(bytes);
+    }
+
     fn unapplied_bytes(&self) -> u64 {
         self.bytes_from(self.ledger.pinned_lap()) + self.incoming.bytes()
     }
@@ -744,7 +713,7 @@ impl<D: Disk> Store<D> {
 
     /// Bytes of entries that may be admitted now: what chunk files and journal are sure to take (design 5.10).
     pub fn credits(&self) -> u64 {
-        if self.failed.is_some() {
+        if self.failure.is_some() {
             return 0;
         }
         let space = self.space();

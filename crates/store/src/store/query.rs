@@ -116,8 +116,8 @@ impl<D: Disk> Store<D> {
             size: group.chunk_size,
             stored,
             parts,
-            epoch: self.cache.epoch(),
-            reader: Arc::clone(&self.reader),
+            epoch: self.chunks.cache().epoch(),
+            reader: self.chunks.reader(),
             trust: trust(),
             below: Vec::new(),
             to_map: None,
@@ -191,7 +191,7 @@ impl<D: Disk> Store<D> {
 
     pub(crate) fn stored(&self, group: &Group, chunk: ChunkId) -> Option<StoredChunk<D>> {
         let (key, home) = (ChunkKey { pg: group.pg, chunk, size: group.chunk_size }, group.base(chunk)?.home.clone());
-        Some(StoredChunk { key, home, reader: Arc::clone(&self.reader) })
+        Some(StoredChunk { key, home, reader: self.chunks.reader() })
     }
 
     /// `None` also when the journal hides all of it, so that nothing is loaded in vain.
@@ -299,7 +299,12 @@ impl<D: Disk> Store<D> {
         changes.chunks.extend(self.changed(pg, |version| version > since)?);
         // Nobody knows when these changed.
         changes.chunks.extend(
-            self.cache.damage.lost_of(pg).map(|(chunk, _)| chunk).filter(|chunk| self.chunk_info(pg, *chunk).is_some()),
+            self.chunks
+                .cache()
+                .damage
+                .lost_of(pg)
+                .map(|(chunk, _)| chunk)
+                .filter(|chunk| self.chunk_info(pg, *chunk).is_some()),
         );
         changes.chunks.sort_unstable();
         changes.chunks.dedup();
@@ -309,7 +314,7 @@ impl<D: Disk> Store<D> {
     /// Whether hashes of the chunk were found to be lost, so that its version proves nothing.
     #[must_use]
     pub fn has_lost_hashes(&self, pg: PgId, chunk: ChunkId) -> bool {
-        self.cache.damage.is_noted(pg, chunk)
+        self.chunks.cache().damage.is_noted(pg, chunk)
     }
 
     /// The part of [`Self::chunks_changed_since`] that comes from removals. It walks over no chunks.
@@ -335,7 +340,7 @@ impl<D: Disk> Store<D> {
     /// When there is no such replica.
     pub fn is_damaged(&self, pg: PgId) -> Result<bool> {
         let group = self.group(pg)?;
-        Ok(self.cache.damage.lost_of(pg).any(|(chunk, _)| self.judge_damage(group, chunk)))
+        Ok(self.chunks.cache().damage.lost_of(pg).any(|(chunk, _)| self.judge_damage(group, chunk)))
     }
 
     /// Whether a chunk that was noted as lost still is.
@@ -346,12 +351,12 @@ impl<D: Disk> Store<D> {
         let is_damaged =
             summary.exists && self.blocks_found(pg, chunk, whole).map_or(true, |found| found.contains(&Found::Unknown));
         if is_damaged {
-            self.cache.damage.judge(pg, chunk, Verdict::Damaged(summary.version));
+            self.chunks.cache().damage.judge(pg, chunk, Verdict::Damaged(summary.version));
         } else if group.overlay.contains_key(&chunk) || group.cuts.is_among_dead(chunk) {
             // What the journal says of it may still be cut.
-            self.cache.damage.judge(pg, chunk, Verdict::Mended);
+            self.chunks.cache().damage.judge(pg, chunk, Verdict::Mended);
         } else {
-            self.cache.damage.found_again(pg, chunk);
+            self.chunks.cache().damage.found_again(pg, chunk);
         }
         is_damaged
     }

@@ -121,30 +121,18 @@ impl<D: Disk> Store<D> {
             journal,
             home,
             incoming: Incoming::new(),
-            reader: Arc::new(ChunkReader { files: Arc::clone(&cache), slots: None }),
-            cache,
-            layout,
+            chunks: ChunkStorage::new(layout, cache),
+            checkpoints: CheckpointState::default(),
             groups,
             removals: PendingRemovals::default(),
             ledger,
             ballast,
             lacking: Arc::default(),
             repaired: RepairedBlocks::default(),
-            life,
-            failed: None,
-            has_failed_for_space: false,
-            has_staged: false,
-            sync_running: false,
-            checkpoint_running: false,
-            is_trimming: false,
-            lacked_space: false,
-            is_checkpoint_unfinished: false,
-            scrubbed_chunks: Cell::new(0),
+            failure: None,
             loads: RefCell::default(),
-            relocated: None,
             scratch: Vec::new(),
-            _lock: lock,
-            _journal_lock: journal_lock,
+            _locks: (lock, journal_lock),
         };
         let mut report = RecoveryReport { warning, ..RecoveryReport::default() };
         // From here on every record carries a life that no record of an earlier opening has.
@@ -173,9 +161,9 @@ impl<D: Disk> Store<D> {
         match inventory {
             Some((inventory, noted)) => {
                 store.find_chunks(&inventory, noted, as_of, &mut report)?;
-                report.damaged_chunks.iter().for_each(|(pg, chunk)| store.cache.damage.note_lost(*pg, *chunk));
+                report.damaged_chunks.iter().for_each(|(pg, chunk)| store.chunks.cache().damage.note_lost(*pg, *chunk));
             }
-            None => report.damaged_chunks = store.cache.damage.all_lost(),
+            None => report.damaged_chunks = store.chunks.cache().damage.all_lost(),
         }
         let pgs: Vec<PgId> = store.pgs().collect();
         for pg in pgs {

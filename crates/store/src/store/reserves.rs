@@ -77,10 +77,12 @@ impl<D: Disk> Store<D> {
     #[must_use]
     pub fn begin_reserving(&self) -> Option<ReserveJob<D>> {
         let has_space = self.space().free_bytes > self.config.ballast_bytes.saturating_mul(2);
-        let wants_ballast =
-            self.ballast.is_missing() && has_space && !self.lacked_space && !planted(Mutant::ForgetBallast);
+        let wants_ballast = self.ballast.is_missing()
+            && has_space
+            && !self.checkpoints.lacked_space()
+            && !planted(Mutant::ForgetBallast);
         let is_due = (wants_ballast || self.lacks_preallocation()) && Arc::strong_count(&self.lacking) == 1;
-        (is_due && self.failed.is_none()).then(|| ReserveJob {
+        (is_due && self.failure.is_none()).then(|| ReserveJob {
             lacking: Arc::clone(&self.lacking),
             ballast: wants_ballast.then(|| (self.ballast.clone(), self.disk.plain().clone(), self.config.clone())),
         })

@@ -59,7 +59,7 @@ impl<D: Disk> Store<D> {
         self.config.owner_never_waits
             && !fit_from(self.journal.first_live(), longest_record)
             && !fit_from(self.journal.first_live(), record_bytes)
-            && (!self.lacked_space || self.is_checkpoint_unfinished || self.checkpoint_running)
+            && self.checkpoints.makes_progress()
             && fit_from(self.wanted_first_live(apply_to), record_bytes)
     }
 

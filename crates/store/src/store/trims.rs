@@ -2,6 +2,7 @@
 //!
 //! Guarantees: none runs beside a checkpoint or another one. Must not know: threads, clocks.
 
+use super::checkpoint_state::Job;
 use super::{Layout, Store};
 use crate::disk::Disk;
 use crate::error::{IoContext, Result};
@@ -55,19 +56,21 @@ impl<D: Disk> Store<D> {
     /// When the disk has failed.
     pub fn begin_trim(&mut self, work: TrimWork) -> Result<Option<TrimJob<D>>> {
         self.check()?;
-        if self.checkpoint_running || work == TrimWork::Sweep && self.config.swept_chunks == 0 {
+        if self.checkpoints.is_busy() || work == TrimWork::Sweep && self.config.swept_chunks == 0 {
             return Ok(None);
         }
-        let job = match &self.layout {
+        let job = match self.chunks.layout() {
             Layout::Files { sweep, .. } => self.trim_files(work, *sweep).map(Trim::Files),
             Layout::Slots(slots) => self.trim_slots(work, slots).map(Trim::Slots),
         };
-        (self.checkpoint_running, self.is_trimming) = (job.is_some(), job.is_some());
+        if job.is_some() {
+            self.checkpoints.job_begins(Job::Trim);
+        }
         Ok(job.map(TrimJob))
     }
 
     fn trim_files(&self, work: TrimWork, sweep: Sweep) -> Option<FileTrim<D>> {
-        let (disk, cache) = (self.disk.plain().clone(), Arc::clone(&self.cache));
+        let (disk, cache) = (self.disk.plain().clone(), Arc::clone(self.chunks.cache()));
         match work {
             TrimWork::Queued => {
                 (!cache.trims.is_empty()).then(|| FileTrim::queued(disk, cache, &self.groups.catalog(), sweep))
@@ -78,10 +81,7 @@ impl<D: Disk> Store<D> {
     }
 
     fn trim_slots(&self, work: TrimWork, slots: &Slots<D>) -> Option<SlotTrim<D>> {
-        let scrubbed = self.scrubbed_chunks.get();
-        if scrubbed > 0 && slots.allocation().index.follow_scrub(scrubbed, self.groups.stored_chunks()) {
-            self.scrubbed_chunks.set(0);
-        }
+        self.chunks.follow_scrub(|| self.groups.stored_chunks());
         // A crash may bring back a replica whose removal no checkpoint has committed.
         let is_converted = || self.groups.chunk_files() == 0 && !self.removals.has_files();
         let has_work = match work {
@@ -107,22 +107,22 @@ impl<D: Disk> Store<D> {
     fn paces_trims(&self) -> bool {
         let space = self.space();
         self.slots().is_some_and(|slots| !slots.files.seek_window().is_fast())
-            && !self.lacked_space
+            && !self.checkpoints.lacked_space()
             && space.free_bytes > space.total_bytes / 10 + self.config.reserve_bytes
     }
 
     /// Whether the trim job that was just finished has dirtied more of the file system's metadata, on what may be a hard disk.
     #[must_use]
     pub fn trim_needs_pause(&self) -> bool {
-        !self.checkpoint_running && self.paces_trims() && self.slots().is_some_and(Slots::has_trimmed_new_zone)
+        !self.checkpoints.is_busy() && self.paces_trims() && self.slots().is_some_and(Slots::has_trimmed_new_zone)
     }
 
     /// The scrub reads this chunk. Trim jobs verify what its reads do not touch: its share of the index, or the trailer of an open file.
     pub fn note_scrubbed(&self, pg: PgId, chunk: ChunkId) {
-        match self.layout {
-            Layout::Slots(_) => self.scrubbed_chunks.set(self.scrubbed_chunks.get() + 1),
-            Layout::Files { .. } if self.config.swept_chunks > 0 && self.cache.has(pg, chunk) => {
-                self.cache.trims.add(pg, chunk, 0..0)
+        match self.chunks.layout() {
+            Layout::Slots(_) => self.chunks.note_scrubbed(),
+            Layout::Files { .. } if self.config.swept_chunks > 0 && self.chunks.cache().has(pg, chunk) => {
+                self.chunks.cache().trims.add(pg, chunk, 0..0)
             }
             Layout::Files { .. } => {}
         }
@@ -131,14 +131,13 @@ impl<D: Disk> Store<D> {
     /// # Errors
     /// When the job failed: the disk is then marked as failed.
     pub fn finish_trim(&mut self, outcome: TrimOutcome) -> Result<()> {
-        self.checkpoint_running = false;
+        self.checkpoints.job_ended();
         self.check()?;
         outcome.result.during("freeing unused space failed").map_err(|error| self.fail("", &error))?;
-        match &mut self.layout {
-            Layout::Files { sweep, .. } => *sweep = outcome.sweep,
-            // The space of a deletion comes back only now, and no checkpoint may follow.
-            Layout::Slots(_) if !self.lacked_space => self.restore_ballast(),
-            Layout::Slots(_) => {}
+        self.chunks.note_swept(outcome.sweep);
+        // The space of a deletion comes back only now, and no checkpoint may follow.
+        if self.has_slots() && !self.checkpoints.lacked_space() {
+            self.restore_ballast();
         }
         self.refresh_space()
     }

@@ -44,7 +44,7 @@ fn with_unreadable_trailer(serial: u64) -> (SimDisk, Store<SimDisk>) {
         put(&mut store, block, 10 + u64::from(block));
         apply(&mut store);
     }
-    store.cache.forget(pg(0), CHUNK);
+    store.chunk_cache().forget(pg(0), CHUNK);
     let offset = Trailer::slot_offset(super::model::small_chunks(), serial);
     assert!(disk.make_unreadable(&chunk_path(pg(0), CHUNK), offset));
     (disk, store)
@@ -106,7 +106,7 @@ fn an_unreadable_current_trailer_makes_its_chunk_damaged_and_a_checkpoint_keeps_
     (_, store) = with_unreadable_trailer(2);
     put(&mut store, 2, 12);
     apply(&mut store);
-    store.cache.forget(pg(0), CHUNK);
+    store.chunk_cache().forget(pg(0), CHUNK);
     assert_eq!([read(&store, 1), read(&store, 2)], [None, Some(block_bytes(12))]);
     assert!(store.failure().is_none() && store.is_damaged(pg(0)).unwrap());
 }

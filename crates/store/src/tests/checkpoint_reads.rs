@@ -41,7 +41,7 @@ fn append_one_of_each_kind(store: &mut Store<SimDisk>) {
 
 fn damage_all_headers(disk: &SimDisk, store: &Store<SimDisk>) {
     for entry in &store.group(pg(0)).unwrap().entries {
-        let segment = segment_path(entry.lap % store.config.segments);
+        let segment = segment_path(entry.lap % store.config().segments);
         assert!(disk.flip(&segment, u64::from(entry.offset) + u64::from(entry.data_at) - 1, 0xff));
         assert!(
             store.read_entry(entry, crate::disk::Waiting::Allowed).is_err(),

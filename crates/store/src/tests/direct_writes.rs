@@ -92,21 +92,21 @@ fn a_disk_keeps_its_format_until_direct_writes_are_allowed() {
 fn writes_go_to_the_journal_beside_a_laggard_while_each_is_flushed_and_when_room_is_short() {
     let (_, mut store) = direct(&StoreConfig::small());
     store.stage(pg(0), &[write(LogPosition::ZERO, 1, chunk(1, 0), 0, 8, 100)], Readers::ClientsAndLaggard).unwrap();
-    assert!(store.incoming.files.is_empty());
+    assert!(store.incoming().files.is_empty());
 
     let (_, mut store) = direct(&StoreConfig { direct_sync_bytes: 64 << 10, ..StoreConfig::small() });
     for index in 0..6 {
         append(&mut store, index, 0, 2, 100);
         store.sync_now().unwrap();
     }
-    assert_eq!(store.incoming.files.len(), 2);
+    assert_eq!(store.incoming().files.len(), 2);
 
     let (disk, mut store) = direct(&StoreConfig::small());
     store.refresh_space().unwrap();
     disk.set_capacity(store.space().total_bytes - store.space().writable_bytes() + store.journal_bytes());
     store.refresh_space().unwrap();
     append(&mut store, 0, 0, 8, 100);
-    assert!(store.incoming.files.is_empty());
+    assert!(store.incoming().files.is_empty());
 }
 
 #[test]

@@ -76,7 +76,7 @@ fn streamed(disk: &RealDisk, blocks: u16) -> Store<RealDisk> {
             store.append(pg(0), &[&entry]).unwrap();
             store.set_committed(pg(0), entry.header.position).unwrap();
         }
-        assert!(store.incoming.bytes() > 0, "the stream went to the journal");
+        assert!(store.incoming().bytes() > 0, "the stream went to the journal");
         store.sync_now().unwrap();
     }
     store.checkpoint_now().unwrap();

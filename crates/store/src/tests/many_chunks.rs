@@ -104,7 +104,7 @@ fn chunks_that_were_opened_during_a_checkpoint_are_read_as_it_left_them() {
         commit(&mut store, chunk(1, 0), 1, 11);
         let job = store.begin_checkpoint().unwrap().unwrap();
         // As a reader on another thread: it reads the old trailer before the job writes, and the cache gets it afterwards.
-        let cache = std::sync::Arc::clone(&store.cache);
+        let cache = std::sync::Arc::clone(store.chunk_cache());
         let open = cache.open_uncached(pg(0), chunk(1, 0), small_chunks(), TrailerMark::default()).unwrap();
         let outcome = job.run();
         cache.insert((pg(0), chunk(1, 0)), small_chunks(), open.unwrap(), cache.epoch());

@@ -77,7 +77,7 @@ fn a_checkpoint_fails_when_another_job_has_received_its_sync_error() {
         }),
         ("directory", |disk, store| {
             disk.fail_syncs(1);
-            store.disk.sync_dir("").unwrap_err();
+            store.disk().sync_dir("").unwrap_err();
         }),
     ];
     for (shared, other) in others {
@@ -104,7 +104,7 @@ fn a_sync_that_fails_for_lack_of_space_is_not_retried() {
     disk.open("dirty", OpenMode::Create).unwrap().write_at(&[1], 0).unwrap();
     disk.fail_writeback("dirty", Errno::NOSPC);
     assert!(store.checkpoint_now().is_err() && store.failure().is_some());
-    assert!(store.disk.sync_all().is_err());
+    assert!(store.disk().sync_all().is_err());
 }
 
 super::model::also_on_files!(

@@ -123,7 +123,7 @@ fn trailers_that_are_lost_meanwhile_are_noticed_when_the_file_is_opened_again() 
     let store = with_chunk_file(&disk);
     spoil_hashes(&disk, &store, chunk(1, 0));
     assert!(!store.is_damaged(pg(0)).unwrap());
-    store.cache.forget(pg(0), chunk(1, 0));
+    store.chunk_cache().forget(pg(0), chunk(1, 0));
     let (_, bad) = store.read_now(pg(0), chunk(1, 0), BlockRange::new(BlockIndex(0), 1)).unwrap();
     assert_eq!(bad.len(), 1);
     assert!(store.is_damaged(pg(0)).unwrap());

@@ -112,7 +112,7 @@ fn removed_files_wait_in_the_trash_and_go_also_after_a_restart() {
         store.checkpoint_now().unwrap();
         assert_eq!([count("chunks"), count(TRASH_DIR)], [0, CHUNKS as usize - 3]);
         if restarts {
-            let config = store.config.clone();
+            let config = store.config().clone();
             drop(store);
             disk.power_cycle(PowerLoss::LoseAll);
             store = super::model::reopen(&disk, &config);

@@ -28,9 +28,9 @@ impl Rig {
 
     /// Opens it again, and tells whether it knows of its chunks what it knew.
     fn reopen_and_compare(self) -> (Self, RecoveryReport, bool) {
-        let before = self.store.groups[&pg(0)].chunks.clone();
+        let before = self.store.groups()[&pg(0)].chunks.clone();
         let (rig, report) = self.reopen();
-        let is_same = rig.store.groups[&pg(0)].chunks == before;
+        let is_same = rig.store.groups()[&pg(0)].chunks == before;
         (rig, report, is_same)
     }
 }

@@ -86,7 +86,7 @@ fn live_side_by_side(seed: u64) {
     rig.store.set_committed(pg(0), rig.store.log_end(pg(0)).unwrap()).unwrap();
     rig.store.checkpoint_now().unwrap();
     assert!(most_dead > 0 && rig.store.dead_chunks() == 0);
-    assert_eq!(rig.store.groups.stored_chunks(), plain.store.chunks(pg(0)).unwrap().len());
+    assert_eq!(rig.store.groups().stored_chunks(), plain.store.chunks(pg(0)).unwrap().len());
     assert_no_leaks(&rig.store);
 }
 
@@ -140,7 +140,7 @@ fn dead_chunks_leave_in_the_order_of_their_slots() {
     }
     for gone in 1..=written.len() {
         rig.checkpoint_once();
-        let catalog = rig.store.groups.catalog();
+        let catalog = rig.store.groups().catalog();
         let stored =
             written.into_iter().filter(|(group, index)| catalog[&pg(*group)].1.contains_key(&chunk(1, 10 + index)));
         assert_eq!(stored.collect::<Vec<_>>(), written[gone..]);

@@ -170,7 +170,7 @@ fn the_chunks_of_a_missing_or_short_data_file_are_damaged_until_they_are_written
 fn a_synced_write_whose_incoming_slot_is_gone_is_bad_and_can_be_repaired() {
     let mut rig = Rig::with_slots(0);
     rig.write(0, 0..4);
-    assert!(rig.store.incoming.bytes() > 0);
+    assert!(rig.store.incoming().bytes() > 0);
     rig.store.sync_now().unwrap();
     rig.disk.remove("data/7.0").unwrap();
     rig.restart(PowerLoss::KeepAll);

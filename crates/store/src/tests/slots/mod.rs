@@ -167,5 +167,5 @@ fn allocated_blocks(disk: &SimDisk, prefix: &str) -> usize {
 }
 
 fn assert_no_leaks(store: &Store<SimDisk>) {
-    store.slots().unwrap().assert_no_leaks(&store.groups.catalog());
+    store.slots().unwrap().assert_no_leaks(&store.groups().catalog());
 }
