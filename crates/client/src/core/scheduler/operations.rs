@@ -3,6 +3,7 @@
 //! Guarantees: an operation that waits has not been sent, and has no number. A stuck group and a busy guest cannot take the limits from all
 //! others. Must not know: why a group does not answer.
 
+use super::account::{Allowance, Charge};
 use super::latency::{Class, Latency, MOST_WATCHED_LOAD};
 use super::{Scheduler, window_for};
 use crate::core::mutants::{Mutant, planted};
@@ -47,8 +48,8 @@ impl Entry {
         Self { file, group, bytes, class, is_flush, stage: Stage::Waits(WaitReason::Fairness), turn_began: None }
     }
 
-    fn read_bytes(&self) -> usize {
-        if self.class == Some(Class::Read) { self.bytes } else { 0 }
+    fn charge(&self) -> Charge {
+        Charge { bytes: self.bytes, is_read: self.class == Some(Class::Read) }
     }
 }
 
@@ -108,13 +109,14 @@ impl Scheduler {
         let Operations { entries, by_guest, by_group, next_check, .. } = &mut self.operations;
         let Some(entry) = entries.get_mut(&ticket) else { return false };
         (entry.stage, entry.turn_began) = (Stage::Waits(WaitReason::Memory), Some(now));
-        let fits = |eighths| self.account.fits(entry.bytes, entry.read_bytes() > 0, eighths);
+        let fits = |allowance| self.account.fits(entry.charge(), allowance);
         let is_light = || {
             self.is_fair
                 && (entry.class.is_some() || entry.is_flush)
                 && by_guest.load(entry.file).0 <= MOST_WATCHED_LOAD
         };
-        let starts = by_group.is_empty() && fits(8) || is_light() && fits(9) && !planted(Mutant::LightFileQueues);
+        let starts = by_group.is_empty() && fits(Allowance::Usual)
+            || is_light() && fits(Allowance::LightFile) && !planted(Mutant::LightFileQueues);
         if starts {
             self.start(ticket);
         } else {
@@ -127,15 +129,12 @@ impl Scheduler {
     fn start(&mut self, ticket: Ticket) {
         let Some(entry) = self.operations.entries.get_mut(&ticket) else { return };
         entry.stage = Stage::Started;
-        self.account.in_flight += 1;
-        self.account.in_flight_bytes += entry.bytes;
-        self.account.read_bytes += entry.read_bytes();
+        self.account.start(entry.charge());
     }
 
     /// To be called after every event, until it returns nothing.
     pub(crate) fn next_to_start(&mut self, now: BootTime, kept_bytes: usize) -> Option<Ticket> {
-        self.account.kept_bytes = kept_bytes;
-        self.account.wake_if_room();
+        self.account.set_kept_bytes(kept_bytes);
         self.review(now);
         if self.operations.next_check.take_if(|at| *at <= now).is_some() {
             self.find_stuck_groups(now);
@@ -151,18 +150,17 @@ impl Scheduler {
             }
         }
         let Operations { entries, by_group, stuck, .. } = &self.operations;
-        let fits = |ticket, eighths| {
-            entries.get(&ticket).is_some_and(|entry| self.account.fits(entry.bytes, entry.read_bytes() > 0, eighths))
-        };
+        let fits =
+            |ticket, allowance| entries.get(&ticket).is_some_and(|entry| self.account.fits(entry.charge(), allowance));
         let heads = by_group.iter().filter_map(|(group, queue)| Some((*queue.first()?, *group)));
         let may_compete = |(ticket, group): &(Ticket, Group)| {
-            !stuck.contains(group) || fits(*ticket, 4) || planted(Mutant::StuckBacklogKeepsLimits)
+            !stuck.contains(group) || fits(*ticket, Allowance::StuckGroup) || planted(Mutant::StuckBacklogKeepsLimits)
         };
         let heads = heads.filter(may_compete);
         // The oldest is not overtaken, unless it lacks a buffer: the writes behind it hold that memory.
-        let oldest = heads.clone().min().filter(|(ticket, _)| fits(*ticket, 8));
+        let oldest = heads.clone().min().filter(|(ticket, _)| fits(*ticket, Allowance::Usual));
         let oldest_change = || heads.filter(|(_, (_, is_change))| *is_change && !self.account.has_room()).min();
-        let (ticket, group) = oldest.or_else(oldest_change).filter(|(ticket, _)| fits(*ticket, 8))?;
+        let (ticket, group) = oldest.or_else(oldest_change).filter(|(ticket, _)| fits(*ticket, Allowance::Usual))?;
         self.operations.unqueue(group, ticket);
         self.start(ticket);
         Some(ticket)
@@ -179,12 +177,7 @@ impl Scheduler {
             stuck.extend((is_stuck && matches!(entry.stage, Stage::Suspect | Stage::Overdue)).then_some(entry.group));
             entry.stage = match entry.stage {
                 Stage::Started | Stage::Suspect if next_check.is_none() => Stage::Started,
-                Stage::Suspect if is_stuck && account.overdue_bytes + entry.bytes <= account.most_in_flight_bytes => {
-                    account.overdue_bytes += entry.bytes;
-                    account.in_flight -= 1;
-                    account.in_flight_bytes -= entry.bytes;
-                    Stage::Overdue
-                }
+                Stage::Suspect if is_stuck && account.make_overdue(entry.charge()) => Stage::Overdue,
                 Stage::Started => Stage::Suspect,
                 stage => stage,
             };
@@ -203,14 +196,10 @@ impl Scheduler {
         let entry = operations.entries.remove(&ticket)?;
         match entry.stage {
             Stage::Waits(_) => operations.unqueue(entry.group, ticket),
-            Stage::Overdue => account.overdue_bytes -= entry.bytes,
-            _ => {
-                (account.in_flight, account.in_flight_bytes) =
-                    (account.in_flight - 1, account.in_flight_bytes - entry.bytes)
-            }
+            Stage::Overdue => account.finish_overdue(entry.charge()),
+            Stage::Started | Stage::Suspect => account.finish(entry.charge()),
         }
         if !matches!(entry.stage, Stage::Waits(_)) {
-            account.read_bytes -= entry.read_bytes();
             operations.stuck.remove(&entry.group);
             operations.answering.extend((entry.stage == Stage::Suspect).then_some(entry.group));
         }

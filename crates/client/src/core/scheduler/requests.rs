@@ -54,8 +54,8 @@ impl Requests {
 
     /// A guest's share is what the others leave of half the bytes in flight, and at least an equal part.
     fn is_within_share(&self, account: &super::Account, writers: usize) -> bool {
-        let (target, expected) = (account.most_in_flight_bytes / 2, self.expected_bytes[0] + self.expected_bytes[1]);
-        account.taken_bytes + expected < target
+        let (target, expected) = (account.write_target_bytes(), self.expected_bytes[0] + self.expected_bytes[1]);
+        account.taken_bytes() + expected < target
             || self.write_bytes + expected < target.div_ceil(writers.max(1))
             || planted(Mutant::AnswerDeepQueueAtOnce)
     }
@@ -73,7 +73,7 @@ impl Scheduler {
 
     /// Until the account may have room, or a pause ends.
     pub fn await_room(&mut self, waiter: Waiter) {
-        self.account.waiters.push(waiter);
+        self.account.await_room(waiter);
     }
 
     pub fn pause(&mut self) {
@@ -88,7 +88,7 @@ impl Scheduler {
 
     /// A request has come, with so much data. [`Self::give_back`] has to follow.
     pub fn take(&mut self, now: BootTime, file: FileKey, write_bytes: usize) {
-        self.account.taken_bytes += write_bytes + REQUEST_OVERHEAD_BYTES;
+        self.account.take_request(write_bytes);
         let (guest, bytes) = (self.guests.entry(file).or_default(), with_overhead(write_bytes));
         let requests = &mut guest.requests;
         if requests.taken == 0 {
@@ -106,8 +106,7 @@ impl Scheduler {
         let requests = &mut self.guests.entry(file).or_default().requests;
         requests.taken -= 1;
         requests.write_bytes -= with_overhead(write_bytes);
-        self.account.taken_bytes -= write_bytes + REQUEST_OVERHEAD_BYTES;
-        self.account.wake_if_room();
+        self.account.give_request_back(write_bytes);
     }
 
     /// Charges a request to its guest's limits, and calls `waiter` if it has to wait. `written_bytes` is of a write that was given back.
