@@ -38,6 +38,11 @@ jobs:
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-nextest@0.9.143
+      # .ci/run gets actionlint with it.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       - run: .ci/run
         if: env.FULL_TIER != 'true'
       # Debian's Docker client can be too old for the runner's engine, so the job starts its own.
@@ -49,9 +54,9 @@ jobs:
           nohup dockerd --host "$DOCKER_HOST" >/var/log/dockerd.log 2>&1 &
           timeout 60 sh -c 'until docker info >/dev/null 2>&1; do sleep 1; done'
       - run: cargo xtask test --full
-      - run: cargo xtask search --seeds 2000 --lifetime-minutes 45
-        if: ${{ !cancelled() }}
         if: env.FULL_TIER == 'true'
+      - run: cargo xtask search --seeds 2000 --lifetime-minutes 45
+        if: ${{ !cancelled() && env.FULL_TIER == 'true' }}
       - uses: actions/upload-artifact@v4
         if: failure() && env.FULL_TIER == 'true'
         with:
@@ -68,3 +73,29 @@ jobs:
       - uses: EmbarkStudios/cargo-deny-action@v2
         with:
           command: check licenses bans sources
+
+  # A new advisory concerns no particular change, so it fails the nightly run and no pull request.
+  advisories:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: EmbarkStudios/cargo-deny-action@v2
+        with:
+          command: check advisories
+
+  oldest-rust:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Build with the rust-version of Cargo.toml
+        run: |
+          oldest=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+          rustup toolchain install "$oldest" --profile minimal
+          cargo "+$oldest" build --locked --profile test --workspace --all-targets

@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::StoreView;
+use std::cell::RefCell;
+use std::rc::Rc;
 
 #[test]
 fn a_member_without_progress_is_removed_and_returns() {
@@ -25,6 +27,10 @@ fn a_write_that_asks_for_the_disk_waits_for_every_disk() {
     certify(
         |mutant| {
             let mut world = serving(3, 3, mutant);
+            // So that B reports the write before its sync.
+            world.has_single_reports = false;
+            world.broadcast_map();
+            world.run_ms(100);
             world.lose = Some(Box::new(|e| {
                 e.from == disk(B) && matches!(&e.message, Message::Appended(report) if report.durable == report.end)
             }));
@@ -64,10 +70,17 @@ fn a_member_whose_stream_begins_anew_is_told_again_what_is_committed() {
     );
 }
 
-/// Sends one write for each mode in one batch. Returns whether each report of B until the answers said that all was durable.
+/// Sends one write for each mode. Returns whether each report of B until the answers said that all was durable.
 fn reports_for(world: &mut World, modes: &[AckMode]) -> Vec<bool> {
     world.run_ms(1_000);
-    world.keep = Some(Box::new(|e| e.from == disk(B) && matches!(e.message, Message::Appended(_))));
+    let reports = Rc::new(RefCell::new(Vec::new()));
+    let seen = Rc::clone(&reports);
+    world.lose = Some(Box::new(move |envelope| {
+        if let (true, Message::Appended(report)) = (envelope.from == disk(B), &envelope.message) {
+            seen.borrow_mut().push(report.durable == report.end);
+        }
+        false
+    }));
     let mut tokens = Vec::new();
     for (block, ack) in (0..).zip(modes) {
         let mut request = write_of(S, u64::from(block) + 1, 0, (0, block), 5);
@@ -77,8 +90,7 @@ fn reports_for(world: &mut World, modes: &[AckMode]) -> Vec<bool> {
         tokens.push(world.request(request));
     }
     tokens.into_iter().for_each(|token| assert_eq!(answer(world, token, 20_000), Some(Ok(Reply::Written))));
-    let is_durable = |e: &Envelope| matches!(&e.message, Message::Appended(report) if report.durable == report.end);
-    world.kept.iter().map(is_durable).collect()
+    reports.take()
 }
 
 #[test]
