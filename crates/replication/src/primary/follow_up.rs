@@ -96,7 +96,7 @@ impl Primary {
 
     /// The answer to a client that needs a block whose hash is lost here. The client asks again while any replica may have the block.
     fn await_rewrite(&mut self, cx: &mut Context<'_>, chunk: ChunkId, bad: BadBlock) -> DataError {
-        let outlook = self.rewrites.hurry(&self.members, chunk);
+        let outlook = self.rewrites.hurry(&self.members, chunk, cx.clock.now);
         if outlook == Outlook::NoSpaceHere && give_way(cx) {
             return DataError::NotServing { reason: NotServing::Moving };
         }

@@ -15,7 +15,7 @@ use crate::request::refuse;
 use crate::scope::Scope;
 use crate::tuning::{MAX_READ_ATTEMPTS, REQUEST_PATIENCE};
 use crate::withdrawal::beyond_repair;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use weft_proto::data::{Contents, ListRequest, ReadRequest, SurveyRequest};
 use weft_types::error::NotServing;
 use weft_types::limits::MAX_IO_BYTES;
@@ -45,8 +45,8 @@ struct ClientRead {
     lineage: Lineage,
     scope: Scope,
     attempts: u8,
-    /// The furthest block that was found bad. Attempts count from there: those before it are repaired.
-    bad_block: BlockIndex,
+    /// Attempts count from the last block that joined these. They come in no order, because each layer reports its own.
+    bad_blocks: BTreeSet<(ObjectId, BlockIndex)>,
     since: BootTime,
     stage: Stage,
 }
@@ -119,7 +119,7 @@ impl Reads {
             lineage: lineage.clone(),
             scope,
             attempts: 0,
-            bad_block: BlockIndex(0),
+            bad_blocks: BTreeSet::new(),
             since: cx.clock.now,
             stage: Stage::Reading,
         };
@@ -195,8 +195,8 @@ impl Reads {
                 self.have_answer(cx, needs, id, Reply::Read(bytes));
             }
             ReadOutcome::Done { bad, .. } => {
-                if bad[0].block > read.bad_block && !planted(Mutant::FewRepairsARead) {
-                    (read.bad_block, read.attempts) = (bad[0].block, 0);
+                if read.bad_blocks.insert((bad[0].object, bad[0].block)) && !planted(Mutant::FewRepairsARead) {
+                    read.attempts = 0;
                 }
                 read.attempts += 1;
                 let chunk = ChunkId { object: bad[0].object, ..request.chunk };

@@ -68,6 +68,8 @@ pub(crate) struct Rewrites {
 struct Task {
     chunk: ChunkId,
     skipped: BTreeSet<BlockIndex>,
+    /// The replicas that were among the sources whenever a block was skipped.
+    skipped_among: BTreeSet<DiskId>,
     /// Halved when no source can give a piece, because one bad block fails all of it.
     most_blocks: u16,
     rewritten_blocks: BTreeMap<DiskId, u64>,
@@ -117,8 +119,9 @@ impl Rewrites {
     }
 
     /// A client needs a block of this chunk whose hash is lost here.
-    pub(super) fn hurry(&mut self, members: &Members, chunk: ChunkId) -> Outlook {
-        match self.put_off.get(&chunk) {
+    pub(super) fn hurry(&mut self, members: &Members, chunk: ChunkId, now: BootTime) -> Outlook {
+        // A client may have overwritten the lost blocks since, so that nothing has renewed the verdict.
+        match self.put_off.get(&chunk).filter(|(_, until)| now < *until) {
             _ if !members.peers.iter().any(Peer::is_in_sync) => return Outlook::NoCopy,
             Some((Outlook::UnderWay, _)) | None => {}
             Some((outlook, _)) => return *outlook,
@@ -187,8 +190,9 @@ impl Rewrites {
         }
         if self.task.is_none() {
             let Some(chunk) = self.awaited.first().copied().or_else(|| self.queue.pop_front()) else { return };
-            let (skipped, rewritten_blocks) = (BTreeSet::new(), BTreeMap::new());
-            self.task = Some(Task { chunk, skipped, most_blocks: PIECE_BLOCKS, rewritten_blocks, round: None });
+            let (skipped, skipped_among, rewritten_blocks) = Default::default();
+            self.task =
+                Some(Task { chunk, skipped, skipped_among, most_blocks: PIECE_BLOCKS, rewritten_blocks, round: None });
         }
         let Some(task) = self.task.as_mut().filter(|task| !needs.log.is_locked(whole(task.chunk))) else { return };
         task.round = Some(Round {
@@ -216,7 +220,13 @@ impl Rewrites {
 
     /// Asks for the data of the next piece, or ends the work on the chunk.
     fn read_piece(&mut self, cx: &mut Context<'_>, needs: &mut Needs<'_>) {
-        let Some(Task { chunk, skipped, most_blocks, round: Some(round), .. }) = &mut self.task else { return };
+        let Some(Task { chunk, skipped, skipped_among, most_blocks, round: Some(round), .. }) = &mut self.task else {
+            return;
+        };
+        if round.digests.iter().any(|(disk, _)| !skipped_among.contains(disk)) {
+            // That replica was not asked for them.
+            skipped.clear();
+        }
         let search = Search { skipped, failed: &round.failed_sources, most_blocks: *most_blocks };
         let Some(piece) = Piece::next(&round.digests, &search) else {
             let outlook = round.outlook(cx, needs.members);
@@ -313,6 +323,8 @@ impl Task {
         }
         round.failed_sources.clear();
         if self.most_blocks == 1 {
+            // `read_piece` has forgotten the skipped blocks of a round with fewer sources.
+            self.skipped_among = round.digests.iter().map(|(disk, _)| *disk).collect();
             self.skipped.insert(piece.range.first);
         }
         self.most_blocks = (self.most_blocks / 2).max(1);

@@ -468,3 +468,25 @@ fn a_write_of_a_truncation_that_has_not_arrived_waits_for_it() {
         &[Mutant::WriteAnyGeneration],
     );
 }
+
+/// A read through layers meets the bad blocks of each layer in turn, so a later one may lie before an earlier one.
+#[test]
+fn a_read_gets_its_bad_blocks_repaired_in_any_order() {
+    const LAST: u16 = 9;
+    let mut world = serving(3, 3, None);
+    (0..=LAST)
+        .for_each(|block| put(&mut world, 1 + u64::from(block), (0, u32::from(block) * BLOCK_SIZE as u32), 5).unwrap());
+    world.run_ms(10);
+    world.nodes.get_mut(&A).unwrap().store.bad.insert((chunk(0), LAST));
+    let ClientRequest::Read(one) = read_of(T, (0, 0)) else { unreachable!() };
+    let all = ReadRequest { length_bytes: u32::from(LAST + 1) * BLOCK_SIZE as u32, ..one };
+    world.keep = Some(Box::new(|envelope| matches!(envelope.message, Message::FetchedBlocks { .. })));
+    let read = world.request(ClientRequest::Read(all));
+    assert!(world.run_until(100, |world| !world.kept.is_empty()));
+    world.nodes.get_mut(&A).unwrap().store.bad.extend((0..LAST).map(|block| (chunk(0), block)));
+    world.keep = None;
+    for envelope in std::mem::take(&mut world.kept) {
+        world.send(NodeId(envelope.from.0 as u64), envelope);
+    }
+    assert!(matches!(answer(&mut world, read, 5000), Some(Ok(Reply::Read(_)))));
+}

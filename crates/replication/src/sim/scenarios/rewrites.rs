@@ -78,6 +78,37 @@ fn a_block_that_no_replica_knows_fails_and_does_not_hold_up_the_others() {
 }
 
 #[test]
+fn a_block_that_was_skipped_while_its_only_source_was_silent_is_fetched_when_that_answers() {
+    let script = |mutant| {
+        let mut world = written(3, mutant)?;
+        lose_hashes(&mut world, A, 0..4);
+        world.nodes.get_mut(&C).unwrap().store.bad.insert((chunk(0), 0));
+        world.lose = Some(Box::new(|e| e.from == disk(B) && matches!(e.message, Message::ChunkHashed { .. })));
+        holds("C has given other blocks", world.run_until(5000, |world| lost_blocks(world) < 4))?;
+        world.lose = None;
+        holds("B gives the first block", world.run_until(3000, |world| lost_blocks(world) == 0))?;
+        is_as_written(&mut world)
+    };
+    certify(script, &[]);
+}
+
+#[test]
+fn an_old_verdict_on_a_chunk_does_not_fail_a_read_after_new_damage() {
+    let script = |mutant| {
+        let mut world = written(2, mutant)?;
+        [A, B].into_iter().for_each(|node| lose_hashes(&mut world, node, 0..1));
+        world.run_ms(2000);
+        put(&mut world, 100, (0, 0), 10)?;
+        world.run_ms(20_000);
+        lose_hashes(&mut world, A, 2..3);
+        let first = ask(&mut world, read_of(S, (0, 2 * BLOCK)), 1000);
+        holds("the client is not told that the block is lost", first != Some(Err(DataError::Corrupt)))?;
+        is_as_written(&mut world)
+    };
+    certify(script, &[]);
+}
+
+#[test]
 fn a_write_does_not_overtake_a_rewrite() {
     let script = |mutant| {
         let mut world = written(2, mutant)?;
