@@ -103,6 +103,10 @@ pub trait Pool: 'static {
     fn patience(&self, wanted: Duration) -> Duration {
         wanted
     }
+    /// For how long a job may work by the real clock. A simulated job has no limit, or its seed would not replay on a busy machine.
+    fn time_slice(&self, wanted: Duration) -> Duration {
+        wanted
+    }
 }
 
 /// `None` when the time is over first.

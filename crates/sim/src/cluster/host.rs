@@ -346,4 +346,8 @@ impl Pool for SimPool {
     fn patience(&self, _wanted: Duration) -> Duration {
         Duration::ZERO
     }
+
+    fn time_slice(&self, _wanted: Duration) -> Duration {
+        Duration::MAX
+    }
 }

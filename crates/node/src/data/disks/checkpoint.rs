@@ -110,9 +110,10 @@ impl<P: Pool> Checkpointing<P> {
             && let Some(job) = self.begin_trim(store, now)?
         {
             self.trimmed_last = true;
+            let slice = self.pool.time_slice(TRIM_SLICE);
             return self.submit(disk, store, now, move || {
                 let began = Instant::now();
-                Outcome::Trim(job.run(&mut || began.elapsed() < TRIM_SLICE))
+                Outcome::Trim(job.run(&mut || began.elapsed() < slice))
             });
         }
         if let Some(budget_bytes) = self.conversion.budget_bytes(store.segment_bytes(), now)
