@@ -558,8 +558,8 @@ mod tests {
             probe.step(Step { mount: 0, checked_by: 0, what: zero })?;
             probe.step(Step { mount: 0, checked_by: 0, what: What::Copy { from: 0, to: WINDOW / 2, length: 10 } })
         });
-        if probed.is_err() {
-            return;
+        if let Err(why) = probed {
+            return weft_types::test_notes::skipped(&format!("the temporary directory lacks an operation: {why}"));
         }
         let steps = run(&plan, |steps| steps >= 400).unwrap_or_else(|why| panic!("{why}"));
         assert!(steps > 10);
@@ -568,7 +568,9 @@ mod tests {
     #[test]
     fn a_difference_is_found_and_cut_down() {
         let (_directory, plan) = plan(8);
-        let Ok(mut subject) = Subject::create(&plan, "fsx") else { return };
+        let Ok(mut subject) = Subject::create(&plan, "fsx") else {
+            return weft_types::test_notes::skipped("the temporary directory has no direct I/O");
+        };
         let write = |offset| Step { mount: 0, checked_by: 0, what: What::Write { offset, length: 10, fill: 3 } };
         subject.step(write(0)).unwrap();
         // Somebody else changes the file behind the model's back.

@@ -82,7 +82,7 @@ fn the_scrub_notices_an_open_chunk_file_that_was_deleted_or_truncated() {
 #[test]
 fn the_ring_reads_from_journal_and_chunk_file_and_gives_no_damaged_block() {
     let Ok(mut ring) = ReadRing::new() else {
-        return eprintln!("io_uring is forbidden here, and threads take its place");
+        return weft_types::test_notes::skipped("io_uring is forbidden here");
     };
     let directory = tempfile::tempdir().unwrap();
     let disk = RealDisk::new(directory.path()).unwrap();

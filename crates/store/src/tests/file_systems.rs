@@ -27,7 +27,14 @@ fn run(command: &mut Command) {
 }
 
 impl Mounted {
-    fn new(kind: &str) -> Self {
+    /// `None` when the test is skipped.
+    fn new(kind: &str) -> Option<Self> {
+        let mkfs = Command::new(format!("mkfs.{kind}")).arg("-V").output();
+        if !rustix::process::geteuid().is_root() || !std::path::Path::new("/dev/loop-control").exists() || mkfs.is_err()
+        {
+            weft_types::test_notes::skipped(&format!("a file system needs root, loop devices and mkfs.{kind}"));
+            return None;
+        }
         let directory = tempfile::tempdir().unwrap();
         let (image, root) = (directory.path().join("image"), directory.path().join("root"));
         std::fs::File::create(&image).unwrap().set_len(512 << 20).unwrap();
@@ -36,7 +43,7 @@ impl Mounted {
             .args(["-q", "-b", if kind == "xfs" { "size=4096" } else { "4096" }])
             .arg(&image));
         run(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(&root));
-        Self { root, _directory: directory }
+        Some(Self { root, _directory: directory })
     }
 
     fn disk(&self, name: &str) -> RealDisk {
@@ -104,7 +111,7 @@ fn assert_readable(store: &Store<RealDisk>, blocks: u16) {
 #[test]
 fn streamed_chunks_take_the_space_of_their_data_and_discards_give_it_back() {
     for kind in KINDS {
-        let mounted = Mounted::new(kind);
+        let Some(mounted) = Mounted::new(kind) else { return };
         let disk = mounted.disk("whole");
         let mut store = streamed(&disk, 1024);
         assert!((100..105).contains(&allocated_percent(&disk, 1024)), "{kind}: {} %", allocated_percent(&disk, 1024));
@@ -124,7 +131,7 @@ fn streamed_chunks_take_the_space_of_their_data_and_discards_give_it_back() {
 fn files_of_an_earlier_release_give_their_excess_back() {
     let _files = OnFiles::begin();
     for kind in KINDS {
-        let mounted = Mounted::new(kind);
+        let Some(mounted) = Mounted::new(kind) else { return };
         let disk = mounted.disk("disk");
         drop(streamed(&disk, 512));
         // What XFS left of its preallocation: blocks behind the data, and past the end of the file.
@@ -145,7 +152,7 @@ fn files_of_an_earlier_release_give_their_excess_back() {
 #[test]
 fn random_histories_read_back_on_both_file_systems() {
     for kind in KINDS {
-        let mounted = Mounted::new(kind);
+        let Some(mounted) = Mounted::new(kind) else { return };
         for seed in 0..3 {
             let disk = RecordingDisk::new(mounted.disk(&seed.to_string()), Names::default(), 1);
             let config = StoreConfig { frees_per_checkpoint: 1, swept_chunks: 3, ..StoreConfig::small() };
@@ -167,7 +174,7 @@ fn random_histories_read_back_on_both_file_systems() {
 
 #[test]
 fn a_disk_that_was_unmounted_leaves_its_mountpoint_empty() {
-    let mounted = Mounted::new("ext4");
+    let Some(mounted) = Mounted::new("ext4") else { return };
     let disk = RealDisk::new(&mounted.root).unwrap();
     run(Command::new("umount").arg("-l").arg(&mounted.root));
     disk.make_dirs("chunks/1.0").unwrap();

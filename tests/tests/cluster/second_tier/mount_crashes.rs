@@ -126,7 +126,9 @@ fn programs_see_a_pause_and_no_error_when_the_processes_of_their_mount_die() {
     kill_process(worker_of(supervisor), Signal::KILL).unwrap();
     assert_eq!(stranger.ask("ofd w 0 1 try"), "again", "the lock has outlived the worker");
     if !kernel_resends() {
-        return eprintln!("this kernel does not resend requests, so only an idle mount was killed");
+        return weft_types::test_notes::skipped(
+            "this kernel does not resend requests, so only an idle mount was killed",
+        );
     }
     waiter.begin("ofd w 0 1 wait");
 
