@@ -3,7 +3,7 @@
 //! Guarantees: after a write or sync with an unknown outcome, the store accepts nothing more. The disk is marked as failed unless it only lacked space.
 
 use super::Store;
-use crate::disk::{Disk, DiskFile};
+use crate::disk::Disk;
 use crate::error::{Result, StoreError};
 use crate::mutants::{Mutant, planted};
 use crate::superblock;
