@@ -7,6 +7,7 @@ mod bench;
 mod command;
 mod compose;
 mod crowd;
+mod dev;
 #[cfg(test)]
 mod documents;
 mod fsx;
@@ -14,6 +15,7 @@ mod fuzz;
 mod gate;
 mod jepsen;
 mod lifetime;
+mod linters;
 mod long_tests;
 mod migrations;
 mod package;
@@ -42,6 +44,9 @@ struct CommandLine {
 
 #[derive(Subcommand)]
 enum Task {
+    /// Build quickly, and run three nodes and a mount on this machine
+    #[command(disable_help_flag = true)]
+    Dev(dev::DevArguments),
     /// Install what the tests need (when root), build, and run the first tier, the full tier, or tests by name
     Test(test::TestArguments),
     /// Look for faults with fresh seeds: the simulator, jepsen and the lifetime test
@@ -77,6 +82,8 @@ enum Task {
     FuzzDecoders(attack::DecoderArguments),
     /// A Debian package and a tarball with one static program
     Package(package::PackageArguments),
+    /// Build the package, run every ignored test on it, and leave the signed files of a release; hours
+    Release(gate::release::ReleaseArguments),
     /// What CI runs: formatting, lints, and the first two tiers, of which no test may be skipped; changes nothing
     Ci,
     /// Format, and apply what the linter can fix by itself
@@ -85,6 +92,8 @@ enum Task {
 
 fn main() -> ExitCode {
     let outcome = match CommandLine::parse().task {
+        Task::Dev(arguments) => dev::run_dev(&arguments),
+        Task::Release(arguments) => gate::release::run_release(&arguments),
         Task::Test(arguments) => test::run_tests(&arguments),
         Task::Search(arguments) => search::run_search(&arguments),
         Task::Fuzz(arguments) => fuzz::run_fuzz(&arguments),

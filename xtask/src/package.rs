@@ -23,7 +23,7 @@ pub struct PackageArguments {
     #[arg(long)]
     test: bool,
     /// The release from which the test upgrades, as git names it. Not built if WEFT_EARLIER names its program
-    #[arg(long, value_name = "COMMIT", default_value = "baac8b0", requires = "test")]
+    #[arg(long, value_name = "COMMIT", default_value = crate::upgrade::PREVIOUS_RELEASE, requires = "test")]
     from: String,
     /// Directory for what is made
     #[arg(long, default_value = "target/package")]
@@ -67,42 +67,23 @@ const COMPLETIONS: [(&str, &str); 3] = [
 ];
 const SCRIPTS: [&str; 4] = ["preinst", "postinst", "prerm", "postrm"];
 
-pub fn run_package(arguments: &PackageArguments) -> Result<(), String> {
-    for (program, package) in [("dpkg-deb", "dpkg"), ("objcopy", "binutils"), ("xz", "xz-utils"), ("gzip", "gzip")] {
-        if !is_installed(program) {
-            return Err(format!("{program} is missing: install the package {package}"));
-        }
-    }
-    let out = workspace().join(&arguments.out);
-    let tree = out.join("tree");
-    if tree.exists() {
-        fs::remove_dir_all(&tree).map_err(|error| format!("{}: {error}", tree.display()))?;
-    }
-    let built = match &arguments.program {
-        Some(program) => program.clone(),
-        None => build()?,
-    };
-    let version = version()?;
-    let architecture = said(Command::new("dpkg").arg("--print-architecture"))?;
-    let name = format!("weft_{version}_{architecture}");
-    lay_out(&tree, &built, &out.join(format!("{name}.debug")))?;
-    describe(&tree.join(DOCUMENTS_DIRECTORY), &version)?;
-    control(&tree, &version, &architecture)?;
+/// What one packing has made.
+pub struct Packed {
+    pub package: PathBuf,
+    pub tarball: PathBuf,
+    pub symbols: PathBuf,
+    /// The very file that both contain.
+    pub program: PathBuf,
+}
 
-    let package = out.join(format!("{name}.deb"));
-    run(Command::new("dpkg-deb").args(["--root-owner-group", "-Zxz", "--build"]).arg(&tree).arg(&package))?;
-    let tarball = out.join(format!("{name}.tar.xz"));
-    let mut tar = Command::new("tar");
-    tar.arg("-C").arg(&tree).args(["--exclude=./DEBIAN", "--owner=0", "--group=0", "--sort=name", "-cJf"]);
-    run(tar.arg(&tarball).arg("."))?;
-    // The manual's commands need a name that stays. Beside the package, `*.deb` would match both.
-    let latest = out.join("latest/weft.deb");
-    put(&package, &latest, 0o644)?;
+pub fn run_package(arguments: &PackageArguments) -> Result<(), String> {
+    require_tools()?;
+    let built = arguments.program.clone().map_or_else(build, Ok)?;
+    let Packed { package, tarball, .. } = pack(&built, &workspace().join(&arguments.out))?;
     println!("{}\n{}", package.display(), tarball.display());
-    eprintln!("{} is a copy of the package", latest.display());
     if arguments.test {
         packages::ensure_for_machines()?;
-        run(Command::new("lintian").args(["--fail-on", "error", "--tag-display-limit", "3"]).arg(&package))?;
+        lint(&package)?;
         let earlier = crate::upgrade::package(&arguments.from)?;
         // A deployment refuses disks in memory, and /tmp may be there.
         run_ignored(
@@ -118,8 +99,47 @@ pub fn run_package(arguments: &PackageArguments) -> Result<(), String> {
     Ok(())
 }
 
+pub fn require_tools() -> Result<(), String> {
+    for (program, package) in [("dpkg-deb", "dpkg"), ("objcopy", "binutils"), ("xz", "xz-utils"), ("gzip", "gzip")] {
+        if !is_installed(program) {
+            return Err(format!("{program} is missing: install the package {package}"));
+        }
+    }
+    Ok(())
+}
+
+pub fn lint(package: &Path) -> Result<(), String> {
+    run(Command::new("lintian").args(["--fail-on", "error", "--tag-display-limit", "3"]).arg(package))
+}
+
+pub fn pack(built: &Path, out: &Path) -> Result<Packed, String> {
+    let tree = out.join("tree");
+    if tree.exists() {
+        fs::remove_dir_all(&tree).map_err(|error| format!("{}: {error}", tree.display()))?;
+    }
+    let version = version()?;
+    let architecture = said(Command::new("dpkg").arg("--print-architecture"))?;
+    let name = format!("weft_{version}_{architecture}");
+    let symbols = out.join(format!("{name}.debug"));
+    lay_out(&tree, built, &symbols)?;
+    describe(&tree.join(DOCUMENTS_DIRECTORY), &version)?;
+    control(&tree, &version, &architecture)?;
+
+    let package = out.join(format!("{name}.deb"));
+    run(Command::new("dpkg-deb").args(["--root-owner-group", "-Zxz", "--build"]).arg(&tree).arg(&package))?;
+    let tarball = out.join(format!("{name}.tar.xz"));
+    let mut tar = Command::new("tar");
+    tar.arg("-C").arg(&tree).args(["--exclude=./DEBIAN", "--owner=0", "--group=0", "--sort=name", "-cJf"]);
+    run(tar.arg(&tarball).arg("."))?;
+    // The manual's commands need a name that stays. Beside the package, `*.deb` would match both.
+    let latest = out.join("latest/weft.deb");
+    put(&package, &latest, 0o644)?;
+    eprintln!("{} is a copy of the package", latest.display());
+    Ok(Packed { package, tarball, symbols, program: tree.join("usr/bin/weft") })
+}
+
 /// With the C library in it: the same file runs everywhere.
-fn build() -> Result<PathBuf, String> {
+pub fn build() -> Result<PathBuf, String> {
     let host = host()?;
     let mut command = cargo();
     // With a target of its own, so that macros and build scripts are compiled as ever.
@@ -167,7 +187,7 @@ fn flatten_links(document: &Path) -> std::io::Result<()> {
     fs::write(document, text.replace("](docs/", "](").replace("](../", "](").replace("src=\"docs/", "src=\""))
 }
 
-fn put(from: &Path, to: &Path, mode: u32) -> Result<(), String> {
+pub fn put(from: &Path, to: &Path, mode: u32) -> Result<(), String> {
     let failed = |error: std::io::Error| format!("{} to {}: {error}", from.display(), to.display());
     fs::create_dir_all(to.parent().unwrap_or(to)).map_err(failed)?;
     fs::copy(from, to).map_err(failed)?;

@@ -11,21 +11,36 @@ use std::process::Command;
 struct Tool {
     program: &'static str,
     package: &'static str,
+    /// A word in the code that needs it, where that code does not name the program.
+    sign: Option<&'static str>,
 }
 
 const fn tool(program: &'static str, package: &'static str) -> Tool {
-    Tool { program, package }
+    Tool { program, package, sign: None }
+}
+
+impl Tool {
+    const fn needed_by(self, sign: &'static str) -> Self {
+        Self { sign: Some(sign), ..self }
+    }
+
+    fn is_named_in(&self, code: &str) -> bool {
+        let word = self.sign.or(self.program.rsplit('/').next()).unwrap_or_default();
+        let is_part = |neighbour: Option<char>| neighbour.is_some_and(|c| c.is_alphanumeric() || c == '_');
+        code.match_indices(word)
+            .any(|(at, _)| !is_part(code[..at].chars().next_back()) && !is_part(code[at + word.len()..].chars().next()))
+    }
 }
 
 const FOR_FIRST_TIER: &[Tool] = &[
     tool("fio", "fio"),
     tool("qemu-img", "qemu-utils"),
     tool("qemu-nbd", "qemu-utils"),
-    tool("fusermount3", "fuse3"),
+    tool("fusermount3", "fuse3").needed_by("fuser"),
     tool("ip", "iproute2"),
     tool("iptables", "iptables"),
-    tool("mkfs.ext4", "e2fsprogs"),
-    tool("mkfs.xfs", "xfsprogs"),
+    tool("mkfs.ext4", "e2fsprogs").needed_by("mkfs"),
+    tool("mkfs.xfs", "xfsprogs").needed_by("mkfs"),
     tool("getfattr", "attr"),
     tool("getfacl", "acl"),
     tool("cpio", "cpio"),
@@ -54,8 +69,8 @@ const FOR_SECOND_TIER: &[Tool] = &[
     tool("dpkg-deb", "dpkg"),
     tool("ss", "iproute2"),
     tool("nft", "nftables"),
-    tool("nbdinfo", "libnbd-bin"),
-    tool("iscsi-test-cu", "libiscsi-bin"),
+    tool("nbdinfo", "libnbd-bin").needed_by("nbd"),
+    tool("iscsi-test-cu", "libiscsi-bin").needed_by("iscsi"),
     tool("openssl", "openssl"),
     tool("nsenter", "util-linux"),
 ];
@@ -64,22 +79,23 @@ const FOR_FULL_TIER: &[Tool] = &[
     tool("sqlite3", "sqlite3"),
     tool("rsync", "rsync"),
     tool("chromium", "chromium"),
-    tool("promtool", "prometheus"),
+    tool("promtool", "prometheus").needed_by("prometheus"),
     tool("iscsiadm", "open-iscsi"),
     tool("sg_persist", "sg3-utils"),
     tool("/sbin/multipathd", "multipath-tools"),
     tool("/sbin/showmount", "nfs-common"),
     tool("/usr/sbin/rpcinfo", "rpcbind"),
-    tool("nfs-cp", "libnfs-utils"),
+    tool("nfs-cp", "libnfs-utils").needed_by("nfs"),
     tool("perl", "perl"),
-    tool("/usr/lib/x86_64-linux-gnu/qemu/block-iscsi.so", "qemu-block-extra"),
+    tool("/usr/lib/x86_64-linux-gnu/qemu/block-iscsi.so", "qemu-block-extra").needed_by("iscsi"),
     tool("/usr/sbin/libvirtd", "libvirt-daemon"),
-    tool("/usr/lib/x86_64-linux-gnu/libvirt/connection-driver/libvirt_driver_qemu.so", "libvirt-daemon-driver-qemu"),
+    tool("/usr/lib/x86_64-linux-gnu/libvirt/connection-driver/libvirt_driver_qemu.so", "libvirt-daemon-driver-qemu")
+        .needed_by("libvirtd"),
     tool("virsh", "libvirt-clients"),
     tool("/usr/sbin/qemu-ga", "qemu-guest-agent"),
     tool("tcpdump", "tcpdump"),
     tool("strace", "strace"),
-    tool("/usr/bin/time", "time"),
+    tool("/usr/bin/time", "time").needed_by("bin/time"),
 ];
 
 const FOR_WORKLOADS: &[Tool] = &[
@@ -126,6 +142,30 @@ pub fn ensure_for_tier(tier: Tier) -> Result<(), String> {
     let tiers = [(Tier::First, FOR_FIRST_TIER), (Tier::Second, FOR_SECOND_TIER), (Tier::Full, FOR_FULL_TIER)];
     let needed = tiers.into_iter().filter(|(own, _)| *own <= tier);
     ensure(&needed.flat_map(|(_, tools)| tools.iter().copied()).collect::<Vec<_>>())
+}
+
+/// What the tests with this code need. Every cluster needs the tools of the first tier.
+pub fn ensure_for_code(code: &str, needs_cluster: bool) -> Result<(), String> {
+    ensure(&tools_for(code, needs_cluster))
+}
+
+fn tools_for(code: &str, needs_cluster: bool) -> Vec<Tool> {
+    let first = FOR_FIRST_TIER.iter().filter(|tool| needs_cluster || tool.is_named_in(code));
+    first.chain(FOR_SECOND_TIER.iter().chain(FOR_FULL_TIER).filter(|tool| tool.is_named_in(code))).copied().collect()
+}
+
+/// What `.ci/run` needs to check the compose file and the units.
+pub fn ensure_for_linters() -> Result<(), String> {
+    ensure(&[tool("docker-compose", "docker-compose"), tool("systemd-analyze", "systemd")])
+}
+
+/// What `cargo xtask release` needs beyond the full tier.
+pub fn ensure_for_release() -> Result<(), String> {
+    ensure_for_backups()?;
+    ensure_for_workloads()?;
+    ensure_for_machines()?;
+    ensure_for_proxmox()?;
+    ensure(&[tool("gpg", "gnupg"), tool("apt-ftparchive", "apt-utils")])
 }
 
 /// What `cargo xtask workloads` needs beyond that.
@@ -389,6 +429,13 @@ Description: x
         assert!(!said.contains("Remv"), "{said}");
         assert!(said.contains("Inst qemu-utils [1:9.0] (1:7.2"), "{said}");
         assert!(said.contains("Inst qemu-system-x86 (1:7.2"), "{said}");
+    }
+
+    #[test]
+    fn a_unit_test_gets_only_the_programs_that_its_crate_names() {
+        let packages = |code| tools_for(code, false).iter().map(|tool| tool.package).collect::<Vec<_>>();
+        assert_eq!(packages("let zipped = class(time);"), [""; 0]);
+        assert_eq!(packages("run(\"mkfs.{kind}\"); run(\"virsh\")"), ["e2fsprogs", "xfsprogs", "libvirt-clients"]);
     }
 
     #[test]

@@ -12,6 +12,10 @@ pub fn ensure() -> Vec<(&'static str, PathBuf)> {
     SUITES.into_iter().filter_map(|(variable, name, version)| Some((variable, install(name, version)?))).collect()
 }
 
+pub fn is_named_in(code: &str) -> bool {
+    SUITES.iter().any(|(variable, ..)| code.contains(&format!("\"{variable}\"")))
+}
+
 /// # Errors
 /// When one of them cannot be built.
 pub fn require() -> Result<(), String> {

@@ -2,13 +2,13 @@
 //!
 //! No cluster competes with the compiler. After a failed phase the others still run, unless it was a lint or the build.
 
-use crate::command::{cargo, run, target_directory, workspace};
-use crate::gate::{Start, run_gate};
+use crate::command::{capture, cargo, run, target_directory, workspace};
+use crate::gate::{Sources, Start, run_gate};
 use crate::phases::Phases;
 use crate::search::{self, SearchArguments, run_search};
 use crate::test_notes::{self, NotesFile};
 use crate::test_runner::{ALL_FEATURES, Build, Tier, has_nextest, require_nextest};
-use crate::{packages, passed, planted_bugs, posix_suite};
+use crate::{linters, packages, passed, planted_bugs, posix_suite};
 use clap::Args;
 use std::path::PathBuf;
 use std::process::Command;
@@ -21,6 +21,8 @@ const SIMULATOR: &str = "package(weft-sim)";
 pub const CLUSTERS: &str = "(binary_id(weft-tests::cluster) | binary_id(weft-jepsen::lifetime))";
 const SECOND_TIER: &str = "test(second_tier::)";
 const FULL_TIER: &str = "test(full_tier::)";
+/// For cargo's own runner.
+const LATER_TIERS: [&str; 4] = ["--skip", "second_tier::", "--skip", "full_tier::"];
 
 #[derive(Args)]
 pub struct TestArguments {
@@ -50,8 +52,12 @@ pub fn run_tests(arguments: &TestArguments) -> Result<(), String> {
     let mut run = TestRun::new()?;
     if arguments.name.is_some() || arguments.package.is_some() {
         run.selected(arguments)?;
-    } else if run.prepare("packages and build", Tier::First, || Build::Quick.programs()) {
-        first_tier(&mut run.phases, &run.environment);
+    } else if run.prepare(|| packages::ensure_for_tier(Tier::First), || Build::Quick.programs()) {
+        if packages::is_root()? {
+            first_tier(&mut run.phases, &run.environment);
+        } else {
+            run.without_clusters(Build::Quick, "first_tier::", &LATER_TIERS)?;
+        }
     }
     run.notes.read()?.skipped.iter().for_each(|skipped| println!("skipped: {skipped}"));
     run.phases.report()
@@ -70,8 +76,10 @@ pub fn run_ci() -> Result<(), String> {
     require_nextest()?;
     passed::noting(&workspace(), &target_directory().join("passed"), || {
         let mut test_run = TestRun::new()?;
-        let is_clean = test_run.phases.run("format", || run(cargo().args(["fmt", "--all", "--check"])))
-            && test_run.phases.run("clippy", || run(clippy().args(["--", "-D", "warnings"])));
+        let mut is_clean = test_run.phases.run("format", || run(cargo().args(["fmt", "--all", "--check"])));
+        test_run.phases.run_beside("beside that, workflows, compose file and units", linters::check_all, |phases| {
+            is_clean = is_clean && phases.run("clippy", || run(clippy().args(["--", "-D", "warnings"])));
+        });
         if is_clean {
             test_run.first_two_tiers();
         }
@@ -98,8 +106,7 @@ fn first_tier(phases: &mut Phases, environment: &[(&'static str, PathBuf)]) {
         test("tests of the crates", &mut Build::Quick.nextest(&format!("all() - {CLUSTERS} - {later}")));
         test("clusters of the first tier", &mut Build::Quick.nextest(&format!("{CLUSTERS} - {later}")));
     } else {
-        let later = ["--skip", "second_tier::", "--skip", "full_tier::"];
-        test("tests of the crates, and clusters", Build::Quick.cargo_test().args(later));
+        test("tests of the crates, and clusters", Build::Quick.cargo_test().args(LATER_TIERS));
     }
 }
 
@@ -117,17 +124,33 @@ impl TestRun {
         Ok(Self { phases: Phases::new(), notes, environment })
     }
 
-    /// Installs the packages of a tier while `build` compiles.
-    fn prepare(&mut self, name: &'static str, tier: Tier, build: impl FnOnce() -> Result<(), String>) -> bool {
-        let environment = &mut self.environment;
-        self.phases.run(name, || {
-            let packages = std::thread::spawn(move || packages::ensure_for_tier(tier));
+    /// Installs packages while `build` compiles.
+    fn prepare(
+        &mut self,
+        install: impl FnOnce() -> Result<(), String> + Send + 'static,
+        build: impl FnOnce() -> Result<(), String>,
+    ) -> bool {
+        self.phases.run("packages and build", || {
+            let packages = std::thread::spawn(install);
             let built = build();
-            if built.is_ok() && tier == Tier::Full {
-                environment.extend(posix_suite::ensure());
-            }
             packages.join().map_err(|_| "the installation of packages panicked".to_owned())?.and(built)
         })
+    }
+
+    /// For a user who is not root: lists the cluster tests whose names contain `clusters`, and runs the other tests that `words` select.
+    fn without_clusters(&mut self, build: Build, clusters: &str, words: &[&str]) -> Result<(), String> {
+        let listed = capture(build.cargo_test().args(["--list", clusters]))?.stdout;
+        let listed = String::from_utf8_lossy(&listed);
+        let names = listed.lines().filter_map(|line| line.strip_suffix(": test"));
+        let is_cluster =
+            |name: &&str| ["first_tier::", "second_tier::", "full_tier::"].iter().any(|tier| name.starts_with(tier));
+        let skipped: Vec<&str> = names.filter(is_cluster).collect();
+        self.notes.add_skipped(&skipped, "a cluster needs root")?;
+        self.test(
+            "tests that need no cluster",
+            build.cargo_test().args(words).args(skipped.iter().flat_map(|name| ["--skip", name])),
+        );
+        Ok(())
     }
 
     fn test(&mut self, name: &'static str, command: &mut Command) -> bool {
@@ -136,8 +159,8 @@ impl TestRun {
 
     fn first_two_tiers(&mut self) {
         let build = Build::WithSimulator;
-        if !self.prepare("packages and build", Tier::Second, || build.programs().and_then(|()| Build::Quick.programs()))
-        {
+        let install = || packages::ensure_for_tier(Tier::Second);
+        if !self.prepare(install, || build.programs().and_then(|()| Build::Quick.programs())) {
             return;
         }
         let tests = |tier: &str| build.nextest(&format!("{tier} - {FULL_TIER}"));
@@ -174,10 +197,27 @@ impl TestRun {
             command.arg("--show-output");
             command
         };
-        if self.prepare("packages and build", Tier::Full, || build.programs()) {
-            self.test("selected tests", command.args(name));
+        let (name, directory) = (name.as_deref(), package.as_deref().map(directory_of));
+        let (code, needs_cluster) = Sources::read()?.code_for(name.unwrap_or_default(), directory.as_deref());
+        if posix_suite::is_named_in(&code) {
+            self.environment.extend(posix_suite::ensure());
         }
+        if !self.prepare(move || packages::ensure_for_code(&code, needs_cluster), || build.programs()) {
+            return Ok(());
+        }
+        if needs_cluster && !packages::is_root()? {
+            let name = name.unwrap_or("_tier::");
+            return self.without_clusters(build, name, &[name]);
+        }
+        self.test("selected tests", command.args(name));
         Ok(())
+    }
+}
+
+fn directory_of(package: &str) -> String {
+    match package.trim_start_matches("weft-") {
+        name @ ("tests" | "jepsen" | "xtask") => format!("{name}/"),
+        name => format!("crates/{name}/"),
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::command::target_directory;
 use crate::planted_bugs::Catches;
 use std::fs;
+use std::io::Write as _;
 use std::path::PathBuf;
 
 /// As in `weft_types::test_notes`. This program does not depend on that crate, because every build would wait for it.
@@ -16,6 +17,13 @@ impl NotesFile {
         let path = target_directory().join(format!("test-notes-{}", std::process::id()));
         fs::write(&path, "").map_err(|error| format!("{}: {error}", path.display()))?;
         Ok(Self(path))
+    }
+
+    pub fn add_skipped(&self, tests: &[&str], why: &str) -> Result<(), String> {
+        let lines: String = tests.iter().map(|test| format!("skipped\t{why}\t{test}\n")).collect();
+        let file = fs::File::options().append(true).open(&self.0);
+        file.and_then(|mut file| file.write_all(lines.as_bytes()))
+            .map_err(|error| format!("{}: {error}", self.0.display()))
     }
 
     pub fn read(&self) -> Result<Notes, String> {

@@ -20,6 +20,8 @@ const ALL_MUTANTS: &str = "weft-sim/mutants";
 /// The same, and the simulator's tests of the full tier.
 pub const ALL_FEATURES: &str = "weft-sim/full-tier";
 
+const PROGRAMS: [&str; 4] = ["--bin", "weft", "--example", "first_steps"];
+
 #[derive(Clone, Copy)]
 pub enum Build {
     /// The `test` profile, without the simulator.
@@ -59,10 +61,15 @@ impl Build {
         }
     }
 
+    /// Builds only the `weft` of [`Self::Quick`]. With an example, cargo resolves features as it does for tests.
+    pub fn quick_program() -> Result<(), String> {
+        let libraries = Self::Quick.tests().iter().filter(|word| **word != "--tests");
+        run(cargo().args(["build", "--profile", Self::Quick.profile()]).args(libraries).args(PROGRAMS))
+    }
+
     /// Builds the tests and the programs that they run.
     pub fn programs(self) -> Result<(), String> {
-        let programs = ["--bin", "weft", "--example", "first_steps"];
-        run(cargo().args(["build", "--profile", self.profile()]).args(self.tests()).args(programs))?;
+        run(cargo().args(["build", "--profile", self.profile()]).args(self.tests()).args(PROGRAMS))?;
         // Otherwise the first tests' fsyncs wait until the compiler's output is written back.
         run(&mut Command::new("sync"))
     }

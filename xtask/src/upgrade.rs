@@ -1,10 +1,15 @@
 //! `cargo xtask upgrade-test`: builds an earlier release, starts a cluster with it, and makes that one of this release.
 
-use crate::command::{CHECKED, cargo, run, target_directory, workspace};
+use crate::command::{CHECKED, capture, cargo, run, target_directory, workspace};
 use crate::long_tests::run_ignored;
 use clap::Args;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+
+/// The release from which this one is upgraded in the tests of the package.
+pub const PREVIOUS_RELEASE: &str = "172b395a";
+/// The last release with disk format 4.
+pub const BEFORE_CONVERSION: &str = "526048d8";
 
 const ONE_BY_ONE: &str = "one_box_after_the_other";
 const ALL_AT_ONCE: &str = "a_stopped_cluster";
@@ -31,11 +36,21 @@ pub fn run_upgrade_test(arguments: &UpgradeArguments) -> Result<(), String> {
     run_ignored(&["earlier_releases"], how, &[("WEFT_EARLIER", earlier.as_ref())])
 }
 
-/// The program of a commit, from a checkout of its own that stays for the next time.
+/// The program of a commit. It is built once, in a checkout of its own.
 pub fn build(commit: &str) -> Result<PathBuf, String> {
     let source = check_out(commit)?;
-    build_in(&source)?;
-    Ok(source.join("target").join(CHECKED).join("weft"))
+    let id = capture(Command::new("git").arg("-C").arg(&source).args(["rev-parse", "HEAD"]))?.stdout;
+    let directory = target_directory().join("earlier-programs").join(String::from_utf8_lossy(&id).trim());
+    let program = directory.join("weft");
+    if !program.is_file() {
+        build_in(&source)?;
+        // Moved, because the next commit is built in the same place.
+        let built = source.join("target").join(CHECKED).join("weft");
+        std::fs::create_dir_all(&directory)
+            .and_then(|()| std::fs::rename(built, &program))
+            .map_err(|error| format!("{}: {error}", program.display()))?;
+    }
+    Ok(program)
 }
 
 /// The Debian package of a commit, as that commit packs it.

@@ -108,14 +108,12 @@ pub fn run_workloads(arguments: &WorkloadArguments) -> Result<(), String> {
         packages::ensure_for_backups()?;
         let programs = packages::postgres_programs().ok_or("PostgreSQL is not where Debian puts it")?;
         run_ignored(&["backups_to_s3", "backups_over_tls"], "", &[("WEFT_POSTGRES", programs.as_ref())])?;
-        let index = ["--package", "weft-repository", "--lib", "--", "--ignored", "--nocapture"];
-        crate::command::run(crate::command::cargo().args(["test", "--profile", crate::command::CHECKED]).args(index))?;
+        run_large_index()?;
     }
     if arguments.only == Some(Workload::Proxmox) {
-        let sources = std::env::var_os("WEFT_PROXMOX")
-            .ok_or("set WEFT_PROXMOX to a directory with checkouts of pve-storage, pve-common and qemu-server")?;
+        let sources = proxmox_sources()?;
         packages::ensure_for_proxmox()?;
-        run_ignored(&["proxmox"], "", &[("WEFT_PROXMOX", sources.as_ref())])?;
+        run_ignored(&["proxmox", "proxmox_guests"], "", &[("WEFT_PROXMOX", sources.as_ref())])?;
     }
     let of_postgres = [(Workload::Postgres, "postgres"), (Workload::Snapshots, "snapshots_of_a_database")];
     for (_, test) in of_postgres.into_iter().filter(|(workload, _)| wanted(*workload)) {
@@ -126,8 +124,19 @@ pub fn run_workloads(arguments: &WorkloadArguments) -> Result<(), String> {
     Ok(())
 }
 
+/// The ignored test of `weft-repository`.
+pub fn run_large_index() -> Result<(), String> {
+    let index = ["--package", "weft-repository", "--lib", "--", "--ignored", "--nocapture"];
+    run(crate::command::cargo().args(["test", "--profile", crate::command::CHECKED]).args(index))
+}
+
+pub fn proxmox_sources() -> Result<std::ffi::OsString, String> {
+    let missing = "set WEFT_PROXMOX to a directory with checkouts of pve-storage, pve-common and qemu-server";
+    std::env::var_os("WEFT_PROXMOX").ok_or_else(|| missing.to_owned())
+}
+
 /// The project's source as its authors released it, downloaded once.
-fn source_archive() -> Result<PathBuf, String> {
+pub fn source_archive() -> Result<PathBuf, String> {
     let room = target_directory().join("workloads").join(PROJECT);
     if let Some(archive) = archive_in(&room) {
         return Ok(archive);

@@ -18,7 +18,16 @@ pub fn install(tree: &Path) {
     eprint!("{}", isolation::outside(|| run(Command::new("chroot").arg(tree).args(apt))));
 }
 
-/// The same with sshd and sudo, and without Weft.
+/// A machine of this Debian release, without QEMU and Weft.
+///
+/// # Panics
+/// When Debian cannot be had.
+pub fn install_bare(tree: &Path, release: &str) {
+    let bare = isolation::outside(|| bootstrapped(&format!("debian-{release}-bare"), release, |_| ()));
+    let _ = run(Command::new("cp").arg("-a").arg(bare).arg(tree));
+}
+
+/// A machine with QEMU, sshd and sudo, and without Weft.
 ///
 /// # Panics
 /// When Debian cannot be had.
@@ -59,16 +68,22 @@ fn extended(name: &str, base: fn() -> PathBuf, packages: &str) -> PathBuf {
 
 /// A machine that was installed and never had a Weft.
 fn debian() -> PathBuf {
-    let tree = cache_directory().join(format!("debian-{RELEASE}"));
+    bootstrapped(&format!("debian-{RELEASE}"), RELEASE, |tree| {
+        let qemu = "apt-get install -y --no-install-recommends qemu-system-x86 qemu-utils && apt-get clean";
+        let _ = run(Command::new("chroot").arg(tree).args(["sh", "-c", qemu]));
+    })
+}
+
+fn bootstrapped(name: &str, release: &str, extend: impl FnOnce(&Path)) -> PathBuf {
+    let tree = cache_directory().join(name);
     if !tree.join("etc/os-release").exists() {
         let _ = fs::remove_dir_all(&tree);
         let begun = tree.with_extension("begun");
         let _ = fs::remove_dir_all(&begun);
         let packages = "--include=systemd,systemd-sysv,dbus,iproute2,udev,kmod";
         let mut command = Command::new("debootstrap");
-        let _ = run(command.args(["--variant=minbase", packages, RELEASE]).arg(&begun));
-        let qemu = "apt-get install -y --no-install-recommends qemu-system-x86 qemu-utils && apt-get clean";
-        let _ = run(Command::new("chroot").arg(&begun).args(["sh", "-c", qemu]));
+        let _ = run(command.args(["--variant=minbase", packages, release]).arg(&begun));
+        extend(&begun);
         // Not installed, for the package has to bring it. Fetched now, for the mirror drops the version that these lists name.
         let fetch = ["apt-get", "install", "-y", "--no-install-recommends", "--download-only", "ca-certificates"];
         let _ = run(Command::new("chroot").arg(&begun).args(fetch));

@@ -53,21 +53,60 @@ impl Sources {
         combined(inputs.map(|(_, source)| source.hash))
     }
 
+    /// All that the `weft` program is built from.
+    pub fn of_program(&self) -> Hash {
+        let is_input =
+            |path: &str| path.starts_with("crates/") && !path.starts_with("crates/sim/") || path.starts_with("Cargo.");
+        combined(self.0.iter().filter(|(path, _)| is_input(path)).map(|(_, source)| source.hash))
+    }
+
+    /// The code that tests with `name` in their names run or use, and whether any is a cluster test. For a crate, that is all its code.
+    pub fn code_for(&self, name: &str, package_directory: Option<&str>) -> (String, bool) {
+        let last = name.rsplit("::").find(|part| !part.is_empty()).unwrap_or_default();
+        let has_test = |(path, source): &(&String, &Source)| {
+            let mut functions = source.code.split("fn ").skip(1).filter_map(|rest| rest.split('(').next());
+            package_directory.is_none_or(|directory| path.starts_with(directory))
+                && source.code.contains("test]")
+                && (path.contains(last) || functions.any(|function| function.contains(last)))
+        };
+        let paths: Vec<&str> = self.0.iter().filter(has_test).map(|(path, _)| &**path).collect();
+        let modules = self.modules_used_by(paths.iter().filter_map(|path| module_of(path)).collect());
+        let packages: BTreeSet<&str> =
+            paths.iter().filter(|path| module_of(path).is_none()).map(|path| package_of(path)).collect();
+        let needs_cluster = !modules.is_empty() || packages.contains("jepsen");
+        let is_used = |path: &str| match module_of(path) {
+            Some(module) => modules.contains(module),
+            None => packages.contains(package_of(path)) || needs_cluster && path.starts_with("tests/src/"),
+        };
+        (self.0.iter().filter(|(path, _)| is_used(path)).map(|(_, source)| &*source.code).collect(), needs_cluster)
+    }
+
     /// The test's module, the modules that it uses, and the rig.
     pub fn of_cluster_test(&self, name: &str) -> Hash {
+        let used = self.modules_used_by(name.split("::").nth(1).into_iter().collect());
+        self.of_files(|path| match module_of(path) {
+            Some(module) => used.contains(module),
+            None => path.starts_with("tests/") || path.starts_with("crates/cli/package/") || path == "Cargo.lock",
+        })
+    }
+
+    /// These modules of the cluster tests, and all that they use.
+    fn modules_used_by<'s>(&'s self, mut open: Vec<&'s str>) -> BTreeSet<&'s str> {
         let mut used = BTreeSet::new();
-        let mut open: Vec<&str> = name.split("::").nth(1).into_iter().collect();
         while let Some(module) = open.pop() {
             if used.insert(module) {
                 let files = self.0.iter().filter(|(path, _)| module_of(path) == Some(module));
                 open.extend(files.flat_map(|(_, source)| imported(&source.code)));
             }
         }
-        self.of_files(|path| match module_of(path) {
-            Some(module) => used.contains(module),
-            None => path.starts_with("tests/") || path.starts_with("crates/cli/package/") || path == "Cargo.lock",
-        })
+        used
     }
+}
+
+/// `crates/store` or `xtask`, for a file below them.
+fn package_of(path: &str) -> &str {
+    let slashes = if path.starts_with("crates/") { 1 } else { 0 };
+    path.match_indices('/').nth(slashes).map_or(path, |(at, _)| &path[..at])
 }
 
 /// The module below its tier to which a file of the cluster tests belongs. A data file directly in a tier belongs to all.
@@ -102,6 +141,27 @@ mod tests {
             (path.to_owned(), Source::new(path, format!("{text} {}", path == changed).as_bytes()))
         };
         Sources(FILES.map(source).into()).of_cluster_test(&format!("full_tier::{module}::test"))
+    }
+
+    #[test]
+    fn a_test_by_name_brings_the_code_of_its_crate_or_of_its_modules_and_the_rig() {
+        let files = [
+            ("crates/a/src/lib.rs", "mkfs "),
+            ("crates/a/src/tests.rs", "#[test] fn unit() "),
+            ("tests/tests/cluster/full_tier/page.rs", "use super::browser; #[test] fn shows() "),
+            ("tests/tests/cluster/full_tier/browser.rs", "chromium "),
+            ("tests/tests/cluster/full_tier/other.rs", "virsh #[test] fn starts() "),
+            ("tests/src/cluster.rs", "rig "),
+        ];
+        let sources = Sources(files.map(|(path, text)| (path.to_owned(), Source::new(path, text.as_bytes()))).into());
+        let found = |name, package| {
+            let (code, needs_cluster) = sources.code_for(name, package);
+            (["mkfs", "chromium", "virsh", "rig"].map(|word| code.contains(word)), needs_cluster)
+        };
+        assert_eq!(found("tests::unit", None), ([true, false, false, false], false));
+        assert_eq!(found("", Some("crates/a/")), found("unit", None));
+        assert_eq!(found("full_tier::page::", None), ([false, true, false, true], true));
+        assert_eq!(found("starts", None), ([false, false, true, true], true));
     }
 
     #[test]

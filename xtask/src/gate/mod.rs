@@ -5,12 +5,16 @@
 //! | `record` | what has passed |
 //! | `inputs` | when a pass stops counting |
 //! | `nextest` | listing and running tests |
+//! | `release` | `cargo xtask release`, a gate of the same kind for the package |
+//! | `repository` | the signed files of a release |
 //!
 //! Guarantees: it is green only when every test has passed, unskipped, with the present program and the present source of that test.
 
 mod inputs;
 mod nextest;
 mod record;
+pub mod release;
+mod repository;
 
 use crate::command::{checked_weft, target_directory, workspace};
 use crate::jepsen::{JepsenArguments, run_jepsen};
@@ -21,11 +25,13 @@ use crate::test_notes::{self, NotesFile};
 use crate::test_runner::{Build, Tier, require_nextest};
 use crate::{compose, packages, posix_suite};
 use blake3::Hash;
-use inputs::Sources;
+pub use inputs::Sources;
 use nextest::Suite;
 use record::Record;
 use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 const JEPSEN: JepsenArguments = JepsenArguments { seconds: 60, seed: 1 };
 /// Of the store's crash histories, on the simulated disk and on real files. The first tier runs only the first few.
@@ -39,12 +45,46 @@ pub enum Start {
     Resume,
 }
 
+impl Start {
+    fn record(self, name: &str) -> Result<Record, String> {
+        let path = target_directory().join(name);
+        match self {
+            Self::Fresh => Record::empty(&path),
+            Self::Resume => Record::resumed(&path),
+        }
+    }
+}
+
 struct Gate {
     record: Record,
     sources: Sources,
+    program_path: PathBuf,
     program: Hash,
     notes: NotesFile,
-    suites: Vec<(&'static str, PathBuf)>,
+    /// For every test.
+    environment: Vec<(&'static str, OsString)>,
+}
+
+/// Tests that one call of nextest runs.
+#[derive(Clone, Copy)]
+struct Selection<'a> {
+    build: Build,
+    filterset: &'a str,
+    /// Only the ignored ones. They run one at a time, without a timeout.
+    is_ignored: bool,
+    environment: &'a [(&'static str, &'a OsStr)],
+}
+
+impl<'a> Selection<'a> {
+    const fn of(build: Build, filterset: &'a str) -> Self {
+        Self { build, filterset, is_ignored: false, environment: &[] }
+    }
+
+    fn nextest(&self, subcommand: &str) -> Command {
+        let mut command = self.build.nextest_with(subcommand);
+        command.args(self.is_ignored.then_some("--run-ignored=only"));
+        command
+    }
 }
 
 pub fn run_gate(start: Start) -> Result<(), String> {
@@ -57,17 +97,14 @@ pub fn run_gate(start: Start) -> Result<(), String> {
     if !(phases.run("packages and machine", check_machine) && phases.run("build", build)) {
         return phases.report();
     }
-    let path = target_directory().join("full-tier-passed");
-    let record = match start {
-        Start::Fresh => Record::empty(&path)?,
-        Start::Resume => Record::resumed(&path)?,
-    };
-    let program = inputs::of_program(&checked_weft())?;
-    let gate = Gate { record, sources, program, notes: NotesFile::create()?, suites: posix_suite::ensure() };
-    let simulator = || gate.test(Build::Simulator, "all()");
+    let gate = Gate::new(start.record("full-tier-passed")?, sources, checked_weft())?;
+    let program = gate.program;
+    let simulator = || gate.test(Selection::of(Build::Simulator, "all()"));
     phases.run_beside("beside those, simulator: seeds, coverage and planted bugs", simulator, |phases| {
-        phases.run("tests of the crates, with time limits", || gate.test(Build::Quick, &format!("all() - {CLUSTERS}")));
-        phases.run("clusters of all tiers, with time limits", || gate.test(Build::Checked, CLUSTERS));
+        phases.run("tests of the crates, with time limits", || {
+            gate.test(Selection::of(Build::Quick, &format!("all() - {CLUSTERS}")))
+        });
+        phases.run("clusters of all tiers, with time limits", || gate.test(Selection::of(Build::Checked, CLUSTERS)));
         let compose_files = ["docker-compose.yml", "xtask/src/compose.rs"];
         gate.once(phases, "docker-compose.yml", &compose_files, || compose::run_with(&checked_weft()));
         let rig = ["jepsen/", "tests/src/", "crates/history/", "xtask/src/lifetime.rs", file!()];
@@ -91,9 +128,16 @@ fn check_machine() -> Result<(), String> {
 }
 
 impl Gate {
+    fn new(record: Record, sources: Sources, program_path: PathBuf) -> Result<Self, String> {
+        let suites = posix_suite::ensure().into_iter().map(|(variable, program)| (variable, program.into()));
+        let environment = suites.chain([("WEFT_BIN", program_path.clone().into())]).collect();
+        let (program, notes) = (inputs::of_program(&program_path)?, NotesFile::create()?);
+        Ok(Self { record, sources, program_path, program, notes, environment })
+    }
+
     /// Every phase lets cargo build, which picks up edits made during the run.
     fn require_same_program(&self) -> Result<(), String> {
-        let is_same = inputs::of_program(&checked_weft())? == self.program;
+        let is_same = inputs::of_program(&self.program_path)? == self.program;
         if is_same { Ok(()) } else { Err("the program was changed during the run".to_owned()) }
     }
 
@@ -122,9 +166,9 @@ impl Gate {
         Ok(suite.tests().map(|name| (name, inputs)).collect())
     }
 
-    fn test(&self, build: Build, filterset: &str) -> Result<(), String> {
-        let (mut command, mut open, mut count) = (build.nextest_with("run"), BTreeMap::new(), 0);
-        for suite in &nextest::list(build, filterset)? {
+    fn test(&self, selection: Selection<'_>) -> Result<(), String> {
+        let (build, mut command, mut open, mut count) = (selection.build, selection.nextest("run"), BTreeMap::new(), 0);
+        for suite in &nextest::list(&mut selection.nextest("list"), selection.filterset)? {
             for (name, inputs) in self.inputs_of(build, suite)? {
                 let test = format!("{} {name}", suite.binary_id);
                 count += 1;
@@ -139,15 +183,16 @@ impl Gate {
         if open.is_empty() {
             return Ok(());
         }
-        if matches!(build, Build::Simulator) {
-            // Each of its tests uses all processors.
+        if matches!(build, Build::Simulator) || selection.is_ignored {
+            // Each of these tests uses all processors.
             command.args(["--profile", "long", "--test-threads", "1"]);
         }
         command
             .env(TIME_LIMITS_VARIABLE, "1")
             .envs(STORE_SEEDS)
             .env(test_notes::FILE_VARIABLE, &self.notes.0)
-            .envs(self.suites.iter().cloned());
+            .envs(self.environment.iter().cloned())
+            .envs(selection.environment.iter().copied());
         let mut recorded = Ok(());
         nextest::run(&mut command, |binary_id, name| {
             let (test, has_run) =

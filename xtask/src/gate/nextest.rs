@@ -1,7 +1,6 @@
 //! Lists the tests that nextest would run, and runs chosen ones while reporting each pass.
 
 use crate::command::capture;
-use crate::test_runner::Build;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -31,8 +30,8 @@ impl Suite {
     }
 }
 
-pub fn list(build: Build, filterset: &str) -> Result<Vec<Suite>, String> {
-    let listed = capture(build.nextest_with("list").args(["--message-format", "json", "--filterset", filterset]))?;
+pub fn list(command: &mut Command, filterset: &str) -> Result<Vec<Suite>, String> {
+    let listed = capture(command.args(["--message-format", "json", "--filterset", filterset]))?;
     let listing: Listing =
         serde_json::from_slice(&listed.stdout).map_err(|error| format!("nextest's list: {error}"))?;
     let suites: Vec<Suite> = listing.rust_suites.into_values().filter(|suite| suite.tests().next().is_some()).collect();

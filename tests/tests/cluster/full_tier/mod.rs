@@ -1,6 +1,7 @@
 //! Clusters that only `cargo xtask test --full` runs. A new test goes here unless it replaces one of an earlier tier.
 
 mod alarms;
+mod apt_repository;
 mod backup_accidents;
 mod backup_hosts;
 mod backups_over_tls;

@@ -1,0 +1,137 @@
+//! `cargo xtask release`: builds the package, runs every ignored test on its program, and leaves the signed files (docs/internals/RELEASING.md).
+//!
+//! Guarantees: the directory of the release exists only after all those tests have passed, unskipped, with this program. A new ignored test is among
+//! them unless it is listed as a benchmark here.
+
+use super::inputs::Sources;
+use super::repository::{SigningKey, publish};
+use super::{Gate, Selection, Start};
+use crate::command::{capture, target_directory, workspace};
+use crate::phases::Phases;
+use crate::test_runner::{Build, Tier, require_nextest};
+use crate::upgrade::{self, BEFORE_CONVERSION, PREVIOUS_RELEASE};
+use crate::{package, packages, posix_suite, workloads};
+use clap::Args;
+use std::ffi::{OsStr, OsString};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+// Filtersets of nextest.
+const BENCHMARKS: &str =
+    "(test(::speed::) | test(/_beside_restic$/) | test(/_is_measured$/) | test(a_guest_boots_from_a_mounted_backup))";
+const OF_THE_PACKAGE: &str =
+    "test(/::(apt_repository|installed_package|package_at_boot|login_and_shutdown|deployment)::/)";
+const UPGRADES: &str = "test(::earlier_releases::)";
+const CONVERSION: &str = "test(::conversion::)";
+/// `cargo xtask at-size` and `cargo xtask workloads` take larger ones.
+const SIZES: [(&str, &str); 2] = [("WEFT_CHUNKS", "25000"), ("WEFT_POSTGRES_SECONDS", "20")];
+
+#[derive(Args)]
+pub struct ReleaseArguments {
+    /// The maintainer's key in gpg, by its fingerprint or address
+    #[arg(long)]
+    key: String,
+    /// Keep the program if its sources are unchanged, and run only the tests that have not passed with it
+    #[arg(long)]
+    resume: bool,
+}
+
+pub fn run_release(arguments: &ReleaseArguments) -> Result<(), String> {
+    let (work, proven) = (target_directory().join("release-work"), target_directory().join("release-files"));
+    let unproven = work.join("repository");
+    // There may be none.
+    let _ = fs::remove_dir_all(&proven);
+    let proxmox = check_machine()?;
+    let key = SigningKey::find(&arguments.key)?;
+    let (mut phases, sources) = (Phases::new(), Sources::read()?);
+    let record = if arguments.resume { Start::Resume } else { Start::Fresh }.record("release-passed")?;
+
+    let mut made = None;
+    phases.run("build", || {
+        let (program, of_sources) = (work.join("weft"), sources.of_program());
+        if !(arguments.resume && is_built_from(&work, of_sources)) {
+            package::put(&package::build()?, &program, 0o755)?;
+            fs::write(work.join("sources"), of_sources.to_string()).map_err(|error| error.to_string())?;
+        }
+        let packed = package::pack(&program, &work.join("package"))?;
+        package::lint(&packed.package)?;
+        publish(&packed, &key, &unproven)?;
+        Build::Checked.programs()?;
+        made = Some((packed, Earlier::build()?));
+        Ok(())
+    });
+    let Some((packed, earlier)) = made else { return phases.report() };
+
+    // Passes are recorded by the program as it was built. Its stripped copy names a file of symbols, whose name changes with each commit.
+    let mut gate = Gate::new(record, sources, work.join("weft"))?;
+    let postgres = packages::postgres_programs().ok_or("PostgreSQL is not where Debian puts it")?;
+    gate.environment.extend(SIZES.map(|(variable, value)| (variable, value.into())));
+    gate.environment.extend([
+        ("WEFT_BIN", packed.program.into()),
+        ("WEFT_PACKAGE", packed.package.into()),
+        ("WEFT_APT_REPOSITORY", unproven.clone().into()),
+        ("WEFT_EARLIER_PACKAGE", earlier.package.into()),
+        ("WEFT_POSTGRES", postgres.into()),
+        ("WEFT_PROJECT", workloads::source_archive()?.into()),
+        ("WEFT_PROXMOX", proxmox),
+        // A deployment refuses disks in memory, and /tmp may be there.
+        ("TMPDIR", "/var/tmp".into()),
+    ]);
+    let mut test = |name, filterset: &str, earlier: &Path| {
+        let environment: [(&str, &OsStr); 1] = [("WEFT_EARLIER", earlier.as_ref())];
+        let selection = Selection { build: Build::Checked, filterset, is_ignored: true, environment: &environment };
+        phases.run(name, || gate.test(selection));
+    };
+    test("installation, deployment and upgrade of the package", OF_THE_PACKAGE, &earlier.previous);
+    test("upgrades node by node and all at once", UPGRADES, &earlier.previous);
+    test("conversion of disks at size", CONVERSION, &earlier.before_conversion);
+    let others = format!("all() - {OF_THE_PACKAGE} - {UPGRADES} - {CONVERSION} - {BENCHMARKS}");
+    test("all other ignored tests", &others, &earlier.previous);
+    gate.once(&mut phases, "a large backup index", &["crates/repository/"], workloads::run_large_index);
+    phases.run("no test skipped", || gate.notes.read()?.require_no_skip());
+    phases.report().map_err(|why| format!("{why}\n`cargo xtask release --resume` runs what has not passed"))?;
+
+    fs::rename(&unproven, &proven).map_err(|error| format!("{}: {error}", proven.display()))?;
+    println!(
+        "the release is green on the program with the BLAKE3 hash {}, and its files are in {}",
+        gate.program,
+        proven.display()
+    );
+    Ok(())
+}
+
+fn is_built_from(work: &Path, sources: blake3::Hash) -> bool {
+    fs::read_to_string(work.join("sources")).is_ok_and(|built_from| built_from == sources.to_string())
+}
+
+/// Returns where the sources of Proxmox VE are.
+fn check_machine() -> Result<OsString, String> {
+    require_nextest()?;
+    if !packages::is_root()? || !Path::new("/dev/loop-control").exists() {
+        return Err("a release needs root and loop devices".to_owned());
+    }
+    let changes = capture(Command::new("git").current_dir(workspace()).args(["status", "--porcelain"]))?.stdout;
+    if !changes.is_empty() {
+        return Err("a release names its commit, so commit or remove what `git status` shows".to_owned());
+    }
+    let proxmox = workloads::proxmox_sources()?;
+    packages::ensure_for_tier(Tier::Full)?;
+    packages::ensure_for_release()?;
+    package::require_tools()?;
+    posix_suite::require().map(|()| proxmox)
+}
+
+struct Earlier {
+    previous: PathBuf,
+    /// Of the previous release.
+    package: PathBuf,
+    before_conversion: PathBuf,
+}
+
+impl Earlier {
+    fn build() -> Result<Self, String> {
+        let (before_conversion, previous) = (upgrade::build(BEFORE_CONVERSION)?, upgrade::build(PREVIOUS_RELEASE)?);
+        Ok(Self { previous, package: upgrade::package(PREVIOUS_RELEASE)?, before_conversion })
+    }
+}
