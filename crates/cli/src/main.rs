@@ -73,7 +73,7 @@ enum Command {
     /// Create, inspect, change, heal and delete volumes
     #[command(subcommand)]
     Volume(commands::volume::VolumeCommand),
-    /// Copy images in and out of volumes
+    /// Create, import, export, clone, resize and delete images
     #[command(subcommand)]
     Image(commands::image::ImageCommand),
     /// Take snapshots, roll back to them, export and import them

@@ -13,6 +13,19 @@ pub fn register() {
     program::set_source(build, commit.map(Commit));
 }
 
+/// For the commands that set a machine up, which an operator runs once.
+pub fn advise_package() {
+    if let Some(advice) = package_advice(env!("WEFT_OPT_LEVEL"), weft_node::volatile::is_allowed()) {
+        eprintln!("weft: note: {advice}");
+    }
+}
+
+fn package_advice(opt_level: &str, is_test_cluster: bool) -> Option<&'static str> {
+    let advice =
+        "this program was built to compile quickly; for real VMs, install the faster one from `cargo xtask package`";
+    (opt_level != "3" && !is_test_cluster).then_some(advice)
+}
+
 /// Scripts and `weft cluster upgrade` parse the first two lines.
 fn describe(program: &Program) -> String {
     let (release, protocol, disks) =
@@ -26,6 +39,12 @@ fn describe(program: &Program) -> String {
 mod tests {
     use super::*;
     use weft_types::FeatureLevel;
+
+    #[test]
+    fn only_a_quick_build_that_is_used_in_earnest_advises_the_package() {
+        assert!(package_advice("0", false).is_some());
+        assert_eq!([package_advice("3", false), package_advice("0", true)], [None, None]);
+    }
 
     #[test]
     fn the_third_line_names_build_commit_and_feature_level() {

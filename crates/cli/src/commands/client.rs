@@ -52,6 +52,7 @@ pub fn run(context: Context<'_>, command: &ClientCommand) -> Outcome {
                     .map_err(|why| Failure::input(format!("could not join: {why}; the token is not used up")))?;
             }
             identity::join_as_client(&token, &arguments.dir, arguments.bind)?;
+            crate::version::advise_package();
             let dir = arguments.dir.display().to_string();
             context
                 .audience

@@ -37,6 +37,7 @@ pub fn init(context: Context<'_>, arguments: &InitArguments) -> Outcome {
     }
     let (dir, admin) = (arguments.dir.display(), arguments.admin.display());
     let start = crate::locate::start_command(&arguments.dir);
+    crate::version::advise_package();
     context.audience.show(&identity.cluster.to_string(), |cluster| {
         format!(
             "made cluster {cluster}; start its first node with {start}, and administer it with \
@@ -70,6 +71,7 @@ pub fn join(context: Context<'_>, arguments: &JoinArguments) -> Outcome {
         )));
     }
     setup::join(&place, &secret::token(&arguments.token)?).map_err(|error| Failure::input(error.to_string()))?;
+    crate::version::advise_package();
     let dir = arguments.dir.display().to_string();
     context.audience.show(&dir, |dir| {
         format!("joined; `systemctl start weft weft-monitor` runs the node, or `weft node run --dir {dir}`")
