@@ -1,6 +1,6 @@
 //! Writes a file into a volume, reads it back, lists the directory, and clears up.
 //!
-//! With a development cluster: `cargo run --release -- dev`, then in another shell
+//! With a development cluster: `cargo xtask dev`, then in another shell
 //! `cargo run --release -p weft-volume --example first_steps -- weft-data/admin vms`.
 
 use std::error::Error;

@@ -1,6 +1,6 @@
 //! Makes many empty files in one directory, many at a time. A mount cannot: its kernel lets one thread change a directory.
 //!
-//! With a development cluster: `cargo run --release -- dev`, then in another shell
+//! With a development cluster: `cargo xtask dev`, then in another shell
 //! `cargo run --release -p weft-volume --example many_files -- weft-data/admin vms many 0 100000`.
 
 use std::error::Error;
