@@ -211,6 +211,7 @@ fn begin(
     let (connected, outcome) = std::sync::mpsc::sync_channel(1);
     let source = format!("weft:{}", options.volume);
     let (read_only, local_reads, guest_locks) = (options.read_only, options.connect.local_reads, options.guest_locks);
+    let copy_threads = options.connect.copy_threads;
     let (place, supervised) = (mount_point.clone(), worker.clone());
     let client = std::thread::Builder::new()
         .name("weft-client".into())
@@ -290,7 +291,7 @@ fn begin(
     });
     match started {
         Ok(session) => {
-            tracing::info!(mount_point = %mount_point.display(), source, local_reads, ?guest_locks, "mounted");
+            tracing::info!(mount_point = %mount_point.display(), source, local_reads, copy_threads, ?guest_locks, "mounted");
             Ok(Mounted { mount_point, session, client, stop, worker })
         }
         Err(error) => {

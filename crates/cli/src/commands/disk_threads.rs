@@ -17,11 +17,13 @@ pub fn advise(admin: &Admin, node: &NodeRecord) {
 
 fn advice(name: &str, disks: u64, report: &NodeReport) -> Option<String> {
     let count = |counter| report.counters.iter().find(|(known, _)| known == counter).map(|(_, value)| *value);
-    let (threads, useful) = (count("data_threads")?, count("data_threads_with_cores_most")?.min(disks));
+    let (threads, with_cores) = (count("data_threads")?, count("data_threads_with_cores_most")?);
+    let useful = with_cores.min(disks);
     (useful > threads).then(|| {
         format!(
-            "{name} has {disks} disks and cores for {useful} data threads, but runs {threads}: for more speed, open the further \
-             data ports, set `data_threads = {useful}` and at least `memory_mib = {}` in its node.toml, and restart it",
+            "{name} has {disks} disks and cores for {with_cores} data threads, but runs {threads}. If each disk is a file system \
+             of its own, deep queues are faster with `data_threads = {useful}` and at least `memory_mib = {}` in its node.toml: open \
+             the data ports from 7410 up, and restart the node in maintenance mode (TUNING.md, \"Large nodes\")",
             useful * MEMORY_MIB_PER_THREAD
         )
     })

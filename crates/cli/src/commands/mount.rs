@@ -172,6 +172,17 @@ impl Settings {
                     settings.copy_threads =
                         number.ok_or_else(|| wrong(&format!("needs a number from 0 to {MOST_COPY_THREADS}")))?;
                 }
+                (
+                    Ok(
+                        MountOption::Bind
+                        | MountOption::FailAfter
+                        | MountOption::MemoryMib
+                        | MountOption::IoThreads
+                        | MountOption::CopyThreads,
+                    ),
+                    None,
+                ) => return Err(wrong(&format!("needs a value: write {name}=VALUE"))),
+                (Ok(_), Some(_)) => return Err(wrong(&format!("takes no value: write {name}"))),
                 (_, Some(directory)) if name == "cluster" => {
                     return Err(wrong(&format!("is for fstab and `mount -t weft`: write --cluster {directory}")));
                 }

@@ -194,6 +194,8 @@ fn told(
             tracing::error!(pg = %read.key.pg, chunk = %read.chunk, "a read was overtaken {MAX_ATTEMPTS} times");
             ReadOutcome::Failed
         }
+        // The replica has moved away meanwhile, and the client asks the new primary.
+        Err(StoreError::UnknownGroup { .. }) => ReadOutcome::Failed,
         Err(error) => {
             tracing::warn!(pg = %read.key.pg, disk = %read.key.disk, chunk = %read.chunk, %error, "a read failed");
             ReadOutcome::Failed
