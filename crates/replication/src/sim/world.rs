@@ -375,7 +375,7 @@ impl World {
                     self.placed.insert(token, standing);
                 }
                 // Each primary numbers the pieces of a replay by itself, and no client waits for them.
-                Action::Reply { token, .. } if token.0 > self.next_token => {}
+                Action::Reply { token, .. } if token.0 > u64::MAX / 2 => {}
                 Action::Reply { token, result } => {
                     let before = self.replies.insert(token, result);
                     assert!(before.is_none(), "{token:?} was answered twice");

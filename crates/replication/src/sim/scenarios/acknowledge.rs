@@ -28,9 +28,7 @@ fn a_write_that_asks_for_the_disk_waits_for_every_disk() {
         |mutant| {
             let mut world = serving(3, 3, mutant);
             // So that B reports the write before its sync.
-            world.has_single_reports = false;
-            world.broadcast_map();
-            world.run_ms(100);
+            lower_feature_level(&mut world);
             world.lose = Some(Box::new(|e| {
                 e.from == disk(B) && matches!(&e.message, Message::Appended(report) if report.durable == report.end)
             }));
@@ -70,6 +68,13 @@ fn a_member_whose_stream_begins_anew_is_told_again_what_is_committed() {
     );
 }
 
+fn lower_feature_level(world: &mut World) {
+    world.has_single_reports = false;
+    world.meta.version.0 += 1;
+    world.broadcast_map();
+    world.run_ms(100);
+}
+
 /// Sends one write for each mode. Returns whether each report of B until the answers said that all was durable.
 fn reports_for(world: &mut World, modes: &[AckMode]) -> Vec<bool> {
     world.run_ms(1_000);
@@ -98,8 +103,7 @@ fn a_secondary_reports_a_durable_write_once_if_all_nodes_know_that() {
     assert_eq!(reports_for(&mut serving(3, 3, None), &[AckMode::Disk]), [true]);
 
     let mut world = serving(3, 3, None);
-    world.has_single_reports = false;
-    world.broadcast_map();
+    lower_feature_level(&mut world);
     assert_eq!(reports_for(&mut world, &[AckMode::Disk]), [false, true]);
 }
 
