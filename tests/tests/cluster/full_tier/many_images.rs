@@ -70,7 +70,10 @@ fn listings_make_no_request_for_each_image_or_each_file_of_a_snapshot() {
             json!([format!("vm-{number:03}/disk.raw"), 8u64 << 30, blocks * BLOCK, SNAPSHOTS, null])
         );
     }
-    assert_eq!(with_few_requests(&cluster, &["image", "info", "vms/vm-010/disk.raw"]), images[10]);
+    let mut info = with_few_requests(&cluster, &["image", "info", "vms/vm-010/disk.raw"]);
+    let layers = info.as_object_mut().unwrap().remove("layers").and_then(|layers| layers.as_u64());
+    assert!(layers.is_some_and(|layers| (1..=SNAPSHOTS + 1).contains(&layers)), "{layers:?}");
+    assert_eq!(info, images[10]);
 
     assert_eq!(with_few_requests(&cluster, &["snapshot", "info", "vms", "s3"])["used_bytes"], BLOCK);
     let snapshots = with_few_requests(&cluster, &["snapshot", "list", "vms"]);
