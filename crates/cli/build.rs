@@ -10,7 +10,7 @@ fn rev_parse(arguments: &[&str]) -> Option<String> {
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    println!("cargo::rustc-env=WEFT_OPT_LEVEL={}", std::env::var("OPT_LEVEL").unwrap_or_default());
+    println!("cargo::rustc-env=CLI_OPT_LEVEL={}", std::env::var("OPT_LEVEL").unwrap_or_default());
     // The full tier records its passes by the program's hash, which a commit of documents must not change.
     let is_for_tests = std::env::var_os("CARGO_CFG_DEBUG_ASSERTIONS").is_some();
     // Sources that were unpacked inside another repository must not take its commit.

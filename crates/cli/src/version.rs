@@ -15,7 +15,7 @@ pub fn register() {
 
 /// For the commands that set a machine up, which an operator runs once.
 pub fn advise_package() {
-    if let Some(advice) = package_advice(env!("WEFT_OPT_LEVEL"), weft_node::volatile::is_allowed()) {
+    if let Some(advice) = package_advice(env!("CLI_OPT_LEVEL"), weft_node::volatile::is_allowed()) {
         eprintln!("weft: note: {advice}");
     }
 }
