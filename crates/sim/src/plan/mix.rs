@@ -158,6 +158,12 @@ impl Mix {
         self.faulty_ns > 120 * SECOND
     }
 
+    /// For a scripted test that counts chunks or bytes, to which the small files of the background would add by chance.
+    #[cfg(test)]
+    pub const fn stop_background_workloads(&mut self) {
+        self.faulty_ns = 121 * SECOND;
+    }
+
     /// The same cluster without anything that goes wrong by itself.
     #[must_use]
     pub fn calm(self) -> Self {

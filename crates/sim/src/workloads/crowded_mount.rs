@@ -91,6 +91,7 @@ fn run(seed: u64, fault: Option<Fault>) -> Rc<Mount> {
     let (scenario, features) = (Some(Scenario::RANDOM_FAULTS), Some(Features::production()));
     let options = Options { calm: true, scenario, features, ..Options::default() };
     let mut mix = Plan::with(1, &options).mix;
+    mix.stop_background_workloads();
     (mix.nodes, mix.groups, mix.clients, mix.threads, mix.batch_us) = (3, 4, 1, 0, 0);
     (mix.latency_us, mix.disk_us, mix.capacity_bytes) = (2000, 200, 256 << 20);
     (mix.is_fair, mix.client_bytes_in_flight) = (true, IN_FLIGHT_BYTES);

@@ -36,6 +36,7 @@ fn most_visits_of_a_turn(chunks: u32, has_slots: bool) -> u64 {
     let (scenario, features) = (Some(Scenario::RANDOM_FAULTS), Some(Features::production()));
     let options = Options { calm: true, scenario, features, ..Options::default() };
     let mut mix = Plan::with(1, &options).mix;
+    mix.stop_background_workloads();
     (mix.nodes, mix.groups, mix.clients, mix.threads, mix.batch_us) = (3, 1, 1, 0, 0);
     (mix.capacity_bytes, mix.segment_bytes, mix.slots_from_ms) = (256 << 20, 64 << 10, has_slots.then_some(0));
     let world = &mut World::new(1, mix, false);
