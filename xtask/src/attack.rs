@@ -29,7 +29,7 @@ pub fn fuzz_decoders(arguments: &DecoderArguments) -> Result<(), String> {
     let seconds = arguments.seconds.to_string();
     DECODING.into_iter().try_for_each(|package| {
         let mut tests = cargo();
-        tests.args(["test", "--profile", CHECKED, "--quiet", "--package", package, "--lib", "decoders"]);
+        tests.args(["test", "--profile", CHECKED, "--quiet", "--package", package, "--tests", "decoders"]);
         run(tests.args(["--", "--nocapture"]).env("WEFT_FUZZ_SECONDS", &seconds))
     })
 }

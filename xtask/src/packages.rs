@@ -330,7 +330,8 @@ impl Apt {
     }
 
     fn set(&self, mut command: Command) -> Command {
-        command.env("DEBIAN_FRONTEND", "noninteractive");
+        // A new machine often runs its unattended upgrades just now.
+        command.env("DEBIAN_FRONTEND", "noninteractive").args(["-o", "DPkg::Lock::Timeout=600"]);
         for setting in &self.settings {
             command.arg("-o").arg(setting);
         }

@@ -80,7 +80,7 @@ impl Client {
     /// Starts what is done for its files, and for this machine's key.
     pub(crate) fn of(session: Rc<MountSession>, renewal: Option<Renewal>) -> Self {
         if let Some(renewal) = renewal {
-            tokio::task::spawn_local(upkeep::follow_authorities(Rc::downgrade(&session), renewal));
+            weft_transport::spawn_local(upkeep::follow_authorities(Rc::downgrade(&session), renewal));
         }
         let files = Rc::new(FileTable::new(Rc::clone(&session)));
         files::upkeep::start(&files);

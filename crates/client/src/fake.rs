@@ -704,7 +704,7 @@ struct FakeNetwork(FakeCluster);
 impl Network for FakeNetwork {
     fn data(&self, call: DataCall, on_answer: Box<dyn FnOnce(DataAnswer)>) {
         let cluster = self.0.clone();
-        tokio::task::spawn_local(async move {
+        weft_transport::spawn_local(async move {
             let latency = cluster.state().faults.latency;
             if !latency.is_zero() {
                 tokio::time::sleep(latency).await;

@@ -82,6 +82,7 @@ pub use space::{VolumeRoom, VolumeSpace};
 pub use statistics::Statistics;
 pub use succession::{SessionName, Successor};
 pub use weft_clock::boot_time;
+pub use weft_transport::spawn_local;
 
 /// An open file of a mounted volume.
 pub type FileHandle = files::FileHandle<shell::session::MountSession>;

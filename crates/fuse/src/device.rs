@@ -175,7 +175,7 @@ pub fn start(server: &Rc<Server>, descriptors: Descriptors, init: Option<Vec<u8>
     let device =
         Rc::new(Device { device, log: server.log.clone(), batch: RefCell::default(), away, small_reads: Cell::new(0) });
     let reading = (Rc::clone(server), Rc::clone(&device), Rc::clone(&link));
-    let reading = tokio::task::spawn_local(async move {
+    let reading = weft_client::spawn_local(async move {
         let (server, device, link) = reading;
         let begun = match init {
             Some(mut init) => link.pass_on(&mut init).await,

@@ -40,7 +40,7 @@ impl Server {
         let time = names.borrow_mut().lend_attributes(&attributes, boot_time());
         self.log_loan(time, Duration::ZERO);
         if !time.is_zero() && !self.watches_lease.replace(true) {
-            tokio::task::spawn_local(Rc::clone(self).watch_lease());
+            weft_client::spawn_local(Rc::clone(self).watch_lease());
         }
         Ok((attributes, time))
     }

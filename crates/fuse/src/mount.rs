@@ -226,7 +226,7 @@ fn begin(
             runtime.block_on(async move {
                 let worker = supervised;
                 if let Some(worker) = worker.clone() {
-                    tokio::task::spawn_local(worker.pulse());
+                    weft_client::spawn_local(worker.pulse());
                 }
                 let (client, claim, before) = match connect(way, &options, &place, &log).await {
                     Ok(connected) => connected,
@@ -243,10 +243,10 @@ fn begin(
                 let socket = Claim::socket(&place);
                 let status_file = Claim::status_file(&place, client.session());
                 if let Some(worker) = worker.clone() {
-                    tokio::task::spawn_local(Arc::clone(&worker).report_restarts(client.clone()));
-                    tokio::task::spawn_local(weft_client::report_program(client.clone()));
+                    weft_client::spawn_local(Arc::clone(&worker).report_restarts(client.clone()));
+                    weft_client::spawn_local(weft_client::report_program(client.clone()));
                     let options = MountOptions { mount_point: place, ..options };
-                    tokio::task::spawn_local(worker.publish_status(client.clone(), options, status_file.clone()));
+                    weft_client::spawn_local(worker.publish_status(client.clone(), options, status_file.clone()));
                 }
                 let beginning = Beginning { claim: claim.clone(), socket, before, log, worker, guest_locks };
                 let end = serve(client, beginning, mounted, job_queue, stopping, notices).await;

@@ -105,7 +105,7 @@ impl Server {
         for (handle, is_released) in restored.into_iter().flatten() {
             let (server, invalid) = (Rc::clone(self), invalid.clone());
             // The kernel may hold a page for a request that is yet to be answered, so nothing waits for this.
-            tokio::task::spawn_local(async move {
+            weft_client::spawn_local(async move {
                 if is_released {
                     return server.close_unwanted(handle).await;
                 }

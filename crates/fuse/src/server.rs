@@ -161,7 +161,7 @@ impl Server {
             run.await;
             drop(running);
         };
-        tokio::task::spawn_local(to_the_end.instrument(span));
+        weft_client::spawn_local(to_the_end.instrument(span));
     }
 
     /// Returns when the kernel believes a file to be at least so long. Reads that programs begin asynchronously, and sendfile(2), it ends at
@@ -252,8 +252,8 @@ pub async fn serve(
     });
     server.client.serves(Rc::new(Cache { server: Rc::downgrade(&server), invalid: invalid.clone() }));
     let passed_on = Rc::new(Cell::new(false));
-    tokio::task::spawn_local(crate::uses::report(Rc::downgrade(&server)));
-    tokio::task::spawn_local(log_progress(Rc::downgrade(&server)));
+    weft_client::spawn_local(crate::uses::report(Rc::downgrade(&server)));
+    weft_client::spawn_local(log_progress(Rc::downgrade(&server)));
     // Nothing comes when mounting failed; then it is stopped.
     if let Ok(descriptors) = mounted.await {
         let init = match &before {
@@ -274,7 +274,7 @@ pub async fn serve(
                 if let Some(claim) = claim {
                     let process_id = worker.map_or_else(std::process::id, |worker| worker.supervisor_id());
                     let mount = handover::Mount { server: Rc::clone(&server), served, claim, process_id };
-                    tokio::task::spawn_local(pass_on(mount, socket, Rc::clone(&passed_on)));
+                    weft_client::spawn_local(pass_on(mount, socket, Rc::clone(&passed_on)));
                 }
             }
             Err(error) => tracing::error!(%error, "the kernel's requests cannot be read"),

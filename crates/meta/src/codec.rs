@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 
 pub(crate) const VERSION: u8 = 2;
 
-pub(crate) fn encode<T: Serialize>(record: &T) -> Result<Vec<u8>, StateError> {
+pub fn encode<T: Serialize>(record: &T) -> Result<Vec<u8>, StateError> {
     encode_as(VERSION, record)
 }
 
@@ -17,7 +17,7 @@ pub(crate) fn encode_as<T: Serialize>(version: u8, record: &T) -> Result<Vec<u8>
         .map_err(|e| StateError::Store(format!("a metadata record cannot be encoded: {e}")))
 }
 
-pub(crate) fn decode<T: DeserializeOwned>(key: &[u8], bytes: &[u8]) -> Result<T, StateError> {
+pub fn decode<T: DeserializeOwned>(key: &[u8], bytes: &[u8]) -> Result<T, StateError> {
     decode_as(VERSION, key, bytes)
 }
 
@@ -33,16 +33,12 @@ pub(crate) fn decode_as<T: DeserializeOwned>(expected: u8, key: &[u8], bytes: &[
 }
 
 /// A record, or `None` when there is none.
-pub(crate) fn fetch<T: DeserializeOwned>(view: &dyn View, key: &[u8]) -> Result<Option<T>, StateError> {
+pub fn fetch<T: DeserializeOwned>(view: &dyn View, key: &[u8]) -> Result<Option<T>, StateError> {
     view.get(key)?.map(|bytes| decode(key, &bytes)).transpose()
 }
 
 /// Every record whose key begins with `prefix`, ascending, at most `limit`.
-pub(crate) fn fetch_all<T: DeserializeOwned>(
-    view: &dyn View,
-    prefix: &[u8],
-    limit: usize,
-) -> Result<Vec<T>, StateError> {
+pub fn fetch_all<T: DeserializeOwned>(view: &dyn View, prefix: &[u8], limit: usize) -> Result<Vec<T>, StateError> {
     let pairs = view.scan(prefix, &crate::keys::after_prefix(prefix), limit)?;
     pairs.iter().map(|(key, bytes)| decode(key, bytes)).collect()
 }

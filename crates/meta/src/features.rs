@@ -28,6 +28,6 @@ pub fn map_version(view: &dyn View) -> Result<MapVersion, StateError> {
 }
 
 /// The record of the map's version in a cluster that uses so much.
-pub(crate) fn encode_map_version(used: FeatureLevel, version: MapVersion) -> Result<Vec<u8>, StateError> {
+pub fn encode_map_version(used: FeatureLevel, version: MapVersion) -> Result<Vec<u8>, StateError> {
     codec::encode_as(codec::VERSION + used.0, &version.0)
 }

@@ -96,7 +96,7 @@ pub(crate) const DISKS: &[u8] = b"d";
 pub(crate) const VOLUMES: &[u8] = b"v";
 pub(crate) const GROUPS: &[u8] = b"p";
 pub(crate) const SESSIONS: &[u8] = b"s";
-pub(crate) const RECLAIMS: &[u8] = b"q";
+pub const RECLAIMS: &[u8] = b"q";
 pub(crate) const SIZE_RECOVERIES: &[u8] = b"z";
 pub(crate) const TOKENS: &[u8] = b"t";
 pub(crate) const LOCKS: &[u8] = b"b";
@@ -123,7 +123,7 @@ pub(crate) const LISTED: &[u8] = b"L";
 pub(crate) const OTHER_AUTHORITY: &[u8] = b"A";
 /// Whole hours in which the cluster had a metadata leader.
 pub(crate) const HOUR: &[u8] = b"khour";
-pub(crate) const MAP_VERSION: &[u8] = b"kmap";
+pub const MAP_VERSION: &[u8] = b"kmap";
 pub(crate) const LAST_NODE: &[u8] = b"knode";
 pub(crate) const LAST_INCARNATION: &[u8] = b"kincarnation";
 pub(crate) const LAST_VOLUME: &[u8] = b"kvolume";
@@ -181,7 +181,7 @@ pub(crate) fn volume(id: VolumeId) -> Key {
 pub(crate) fn volume_name(name: &str) -> Key {
     key(b'w', &[name.as_bytes()])
 }
-pub(crate) fn usage(id: VolumeId) -> Key {
+pub fn usage(id: VolumeId) -> Key {
     key(b'u', &[&id.0.to_be_bytes()])
 }
 pub(crate) fn group(id: PgId) -> Key {
@@ -233,13 +233,13 @@ pub(crate) fn is_notice(key: &[u8]) -> bool {
 pub(crate) fn notices_of(id: SessionId) -> Key {
     key(b'm', &[&id.0.to_be_bytes()])
 }
-pub(crate) fn inode(volume: VolumeId, inode: InodeNumber) -> Key {
+pub fn inode(volume: VolumeId, inode: InodeNumber) -> Key {
     key(b'i', &[&volume.0.to_be_bytes(), &inode.0.to_be_bytes()])
 }
-pub(crate) fn inodes_of(volume: VolumeId) -> Key {
+pub fn inodes_of(volume: VolumeId) -> Key {
     key(b'i', &[&volume.0.to_be_bytes()])
 }
-pub(crate) fn entry(volume: VolumeId, directory: InodeNumber, name: &[u8]) -> Key {
+pub fn entry(volume: VolumeId, directory: InodeNumber, name: &[u8]) -> Key {
     key(b'e', &[&volume.0.to_be_bytes(), &directory.0.to_be_bytes(), name])
 }
 /// The parts of a key made by `inode` or `entry`.
@@ -339,7 +339,7 @@ pub(crate) fn listed(member: SessionOwner) -> Key {
 pub(crate) fn event_place(class: u8, place: u64) -> Key {
     key(b'+', &[&[class], &place.to_be_bytes()])
 }
-pub(crate) fn event(number: u64) -> Key {
+pub fn event(number: u64) -> Key {
     key(b'g', &[&number.to_be_bytes()])
 }
 pub(crate) fn unnamed(number: u64) -> Key {
@@ -527,7 +527,7 @@ pub(crate) fn forgettable(member: SessionOwner) -> Key {
     key(b';', &[&member.0.to_be_bytes()])
 }
 
-pub(crate) fn of_volume(letter: u8, volume: VolumeId) -> Key {
+pub fn of_volume(letter: u8, volume: VolumeId) -> Key {
     key(letter, &[&volume.0.to_be_bytes()])
 }
 

@@ -41,6 +41,8 @@ mod findings;
 pub mod groups;
 pub mod guests;
 mod identities;
+#[cfg(feature = "mutants")]
+pub mod internals;
 pub mod kept;
 pub mod keys;
 pub mod layers;
@@ -69,9 +71,6 @@ pub mod view;
 mod volumes;
 pub mod voters;
 mod wishes;
-
-#[cfg(test)]
-mod tests;
 
 pub use applied::Applied;
 pub use apply::apply;

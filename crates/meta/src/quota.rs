@@ -18,7 +18,7 @@ use weft_types::quota::Quota;
 use weft_types::{ErrorKind, EventKind, FileKind, InodeNumber, NodeId, VolumeId};
 
 /// Inodes that one command counts.
-pub(crate) const COUNT_PAGE: u32 = 2048;
+pub const COUNT_PAGE: u32 = 2048;
 /// A mount is granted at most one part in so many of the free quota beyond what it asks for, so that others can grow their files too.
 const SLACK_PARTS: u64 = 8;
 
@@ -47,7 +47,7 @@ fn record(view: &dyn View, volume: VolumeId) -> Result<Option<QuotaRecord>, Stat
     fetch(view, &keys::quota(volume))
 }
 
-pub(crate) fn of(view: &dyn View, volume: VolumeId) -> Result<Option<Quota>, StateError> {
+pub fn of(view: &dyn View, volume: VolumeId) -> Result<Option<Quota>, StateError> {
     Ok(record(view, volume)?.map(QuotaRecord::quota))
 }
 

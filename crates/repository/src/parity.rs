@@ -4,6 +4,8 @@
 //! of 0.4 % and 1 KiB, and so is a sector across the border of two. The stripes of a small pack are narrower than a sector, so a pack also
 //! begins with the XOR of its first blocks: its guard. Must not know: what a body means. Only its decryption proves that a repair was right.
 
+use weft_types::checksum::xor;
+
 const STRIPES: usize = 256;
 const SUMS_BYTES: usize = 4 * STRIPES;
 const SECTOR_BYTES: usize = 512;
@@ -33,7 +35,7 @@ fn trailer_of(body: &[u8]) -> Vec<u8> {
     let mut trailer = vec![0; width + SUMS_BYTES];
     let (parity, sums) = trailer.split_at_mut(width);
     for (stripe, sum) in body.chunks(width).zip(sums.chunks_exact_mut(4)) {
-        parity.iter_mut().zip(stripe).for_each(|(parity, byte)| *parity ^= byte);
+        xor(parity, stripe);
         sum.copy_from_slice(&crc32c::crc32c(stripe).to_le_bytes());
     }
     trailer
@@ -72,10 +74,6 @@ pub(crate) fn recover(mut object: Vec<u8>) -> Option<(Vec<u8>, bool)> {
         }
     }
     Some((body, stored == found))
-}
-
-fn xor(bytes: &mut [u8], with: &[u8]) {
-    bytes.iter_mut().zip(with).for_each(|(byte, other)| *byte ^= other);
 }
 
 /// Of what follows the guard in a pack's body: the XOR of its blocks, and the CRC-32C of each.

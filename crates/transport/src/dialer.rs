@@ -112,7 +112,7 @@ impl PeerHandle {
             lifetime: Cell::new(None),
             target,
         });
-        let task = tokio::task::spawn_local(keep_up(Rc::clone(&shared), Box::new(dial)));
+        let task = crate::spawn_local(keep_up(Rc::clone(&shared), Box::new(dial)));
         Self(Rc::new(Owner { shared, task: task.abort_handle() }))
     }
 
@@ -230,7 +230,7 @@ async fn keep_up(shared: Rc<Shared>, dial: Box<Dial>) {
                         reason = connection.closed() => break reason,
                     };
                     *shared.connection.borrow_mut() = Some(next.clone());
-                    tokio::task::spawn_local(replacement::retire(std::mem::replace(&mut connection, next)));
+                    crate::spawn_local(replacement::retire(std::mem::replace(&mut connection, next)));
                 };
                 *shared.connection.borrow_mut() = None;
                 shared.set_state(PeerState::Down(reason.to_string()));

@@ -227,22 +227,22 @@ fn start<L: Lane>(
     for (channel, Streams { mut sink, frames }) in Channel::ALL.into_iter().zip(streams) {
         sink.set_priority(channel.priority());
         let reading = connection.clone();
-        tokio::task::spawn_local(async move {
+        crate::spawn_local(async move {
             if let Err(reason) = read_loop(reading.clone(), frames).await {
                 reading.finish(reason);
             }
         });
         let writing = connection.clone();
-        tokio::task::spawn_local(async move {
+        crate::spawn_local(async move {
             if let Err(reason) = writing.outgoing(channel).write_loop(&mut sink).await {
                 writing.finish(reason);
             }
         });
     }
     let watched = connection.clone();
-    tokio::task::spawn_local(async move { watched.watch_deadlines().await });
+    crate::spawn_local(async move { watched.watch_deadlines().await });
     let ending = connection.clone();
-    tokio::task::spawn_local(async move {
+    crate::spawn_local(async move {
         let reason: CloseReason = lane.closed().await;
         ending.finish(reason);
     });

@@ -54,7 +54,7 @@ impl JoinServer {
         let runtime = Arc::new(quinn::TokioRuntime);
         let endpoint =
             quinn::Endpoint::new(quinn::EndpointConfig::default(), Some(config), socket, runtime).map_err(in_use)?;
-        let task = tokio::task::spawn_local(accept_loop(endpoint.clone(), handler));
+        let task = crate::spawn_local(accept_loop(endpoint.clone(), handler));
         Ok(Self { endpoint, task })
     }
 
@@ -106,7 +106,7 @@ async fn accept_loop(endpoint: quinn::Endpoint, handler: JoinHandler) {
         }
         working.set(working.get() + 1);
         let (handler, working) = (Rc::clone(&handler), Rc::clone(&working));
-        tokio::task::spawn_local(async move {
+        crate::spawn_local(async move {
             let from = incoming.remote_address();
             match tokio::time::timeout(JOIN_TIMEOUT, exchange(incoming, handler)).await {
                 Ok(Ok(())) => {}

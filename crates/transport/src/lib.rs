@@ -32,6 +32,7 @@ mod handshake;
 mod outgoing;
 mod reader;
 mod succession;
+mod tasks;
 #[cfg(test)]
 mod tests;
 
@@ -44,6 +45,7 @@ pub use identity::{PeerIdentity, PeerRole};
 pub use lane::Channel;
 pub use message::{Message, Payload};
 pub use quic::{Endpoint, EndpointConfig};
+pub use tasks::spawn_local;
 pub use tcp::Tcp;
 pub use weft_proto::frame::Service;
 pub use weft_proto::hello::{Hello, HelloRole};

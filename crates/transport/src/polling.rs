@@ -133,7 +133,7 @@ impl Polling {
         self.had_event.set(true);
         if !self.has_task.get() && self.record.borrow_mut().begin(Instant::now(), thread_time).is_some() {
             self.has_task.set(true);
-            tokio::task::spawn_local(Rc::clone(self).poll());
+            crate::spawn_local(Rc::clone(self).poll());
         }
     }
 

@@ -89,6 +89,12 @@ pub fn block_hashes(volume: VolumeId, chunk: ChunkId, range: BlockRange, bytes: 
     hashes
 }
 
+/// For parity. It is in this crate because every profile optimises it.
+#[inline(never)]
+pub fn xor(bytes: &mut [u8], with: &[u8]) {
+    bytes.iter_mut().zip(with).for_each(|(byte, other)| *byte ^= other);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -243,7 +243,7 @@ async fn read(file: FileHandle, range: Range<u64>) -> Result<Bytes, ErrorKind> {
         let Some(piece) = pieces.pop() else { return Ok(Bytes::new()) };
         return one(piece).await;
     }
-    let reads: Vec<_> = pieces.iter().cloned().map(|piece| tokio::task::spawn_local(one(piece))).collect();
+    let reads: Vec<_> = pieces.iter().cloned().map(|piece| weft_client::spawn_local(one(piece))).collect();
     let mut whole = BytesMut::new();
     for (piece, read) in pieces.into_iter().zip(reads) {
         let bytes = finished(read).await?;
@@ -262,7 +262,7 @@ async fn write(file: FileHandle, offset: u64, data: Bytes) -> Result<(), ErrorKi
         .map(|piece| {
             let (file, data) =
                 (file.clone(), data.slice((piece.start - offset) as usize..(piece.end - offset) as usize));
-            tokio::task::spawn_local(async move { file.write(piece.start, data, Durability::Volume).await })
+            weft_client::spawn_local(async move { file.write(piece.start, data, Durability::Volume).await })
         })
         .collect();
     let mut outcome = Ok(());

@@ -110,7 +110,7 @@ impl Asker {
         let (answer, answered) = oneshot::channel();
         let work: Work = Box::new(move |session| {
             let work = work(Rc::clone(session));
-            tokio::task::spawn_local(async move {
+            weft_client::spawn_local(async move {
                 // Whoever asked may have given up.
                 let _ = answer.send(work.await);
                 drop(room);

@@ -53,6 +53,7 @@ fn server() -> PathBuf {
 
 fn extended(name: &str, base: fn() -> PathBuf, packages: &str) -> PathBuf {
     let tree = cache_directory().join(format!("debian-{RELEASE}-{name}"));
+    let _alone = lock(&tree);
     if !tree.exists() {
         let begun = tree.with_extension("begun");
         let _ = fs::remove_dir_all(&begun);
@@ -74,8 +75,17 @@ fn debian() -> PathBuf {
     })
 }
 
+/// Another test may be making this tree.
+fn lock(tree: &Path) -> fs::File {
+    fs::create_dir_all(cache_directory()).unwrap();
+    let file = fs::File::create(tree.with_extension("lock")).unwrap();
+    file.lock().unwrap();
+    file
+}
+
 fn bootstrapped(name: &str, release: &str, extend: impl FnOnce(&Path)) -> PathBuf {
     let tree = cache_directory().join(name);
+    let _alone = lock(&tree);
     if !tree.join("etc/os-release").exists() {
         let _ = fs::remove_dir_all(&tree);
         let begun = tree.with_extension("begun");

@@ -289,7 +289,7 @@ impl Mutations {
     fn begin(self: &Rc<Self>, mutation: Mutation) -> oneshot::Receiver<Result<NamespaceReply, ErrorKind>> {
         let (sender, receiver) = oneshot::channel();
         let (this, logged) = (Rc::clone(self), self.notes.request_of(&mutation));
-        tokio::task::spawn_local(async move {
+        weft_transport::spawn_local(async move {
             let owed = matches!(
                 mutation,
                 Mutation::ReleaseSizeCap { .. }

@@ -70,7 +70,7 @@ impl Engine {
             polling: Rc::default(),
         });
         let weak = Rc::downgrade(&engine);
-        tokio::task::spawn_local(async move {
+        weft_transport::spawn_local(async move {
             while let Some(engine) = weak.upgrade() {
                 engine.wait_and_wake().await;
             }
@@ -111,7 +111,7 @@ impl Engine {
         let ((ended, mut reads), engine) = (mpsc::unbounded_channel(), Rc::downgrade(self));
         self.local
             .get_or_init(|| LocalReplicas::new(Rc::clone(&self.network), self.core.borrow().session(), bind, ended));
-        tokio::task::spawn_local(async move {
+        weft_transport::spawn_local(async move {
             while let Some((ticket, bytes)) = reads.recv().await
                 && let Some(engine) = engine.upgrade()
             {
@@ -156,7 +156,7 @@ impl Engine {
             return;
         };
         let (engine, local) = (Rc::clone(self), Rc::clone(local));
-        tokio::task::spawn_local(async move {
+        weft_transport::spawn_local(async move {
             for read in batch.run(Rank::PageCache, CachedRead::carry_out).await {
                 match local.tried(read) {
                     Ok(ended) => engine.step(ended),
@@ -169,7 +169,7 @@ impl Engine {
     fn read_cold(self: &Rc<Self>, local: &Rc<LocalReplicas>, begun: Begun) {
         let Begun::No(read) = begun else { return };
         let (engine, local, ticket) = (Rc::clone(self), Rc::clone(local), read.ticket);
-        tokio::task::spawn_local(async move {
+        weft_transport::spawn_local(async move {
             engine.step(local.read(read).await.unwrap_or(Event::LocalRead { ticket, bytes: None }));
         });
     }

@@ -53,7 +53,7 @@ impl IoThreads {
         orders.first()?;
         let waiting = Waiting::default();
         let answered = Rc::clone(&waiting);
-        tokio::task::spawn_local(async move {
+        weft_transport::spawn_local(async move {
             while let Some((call, answer)) = answers.recv().await {
                 let on_answer = answered.borrow_mut().remove(&call);
                 on_answer.into_iter().zip([answer]).for_each(|(on_answer, answer)| on_answer(answer));
@@ -78,7 +78,7 @@ impl IoThreads {
         if self.next_thread(bytes).send(Order::Call(number, call)).is_ok() {
             self.waiting.borrow_mut().insert(number, on_answer);
         } else {
-            tokio::task::spawn_local(async move { on_answer(Err(NoAnswer("an I/O thread has ended".to_owned()))) });
+            weft_transport::spawn_local(async move { on_answer(Err(NoAnswer("an I/O thread has ended".to_owned()))) });
         }
     }
 

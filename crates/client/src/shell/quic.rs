@@ -133,10 +133,10 @@ impl Network for QuicNetwork {
             if sent.is_err()
                 && let Some(on_answer) = on_answer.take()
             {
-                tokio::task::spawn_local(send_later(peer, call, compressed, None, on_answer));
+                weft_transport::spawn_local(send_later(peer, call, compressed, None, on_answer));
             }
         } else {
-            tokio::task::spawn_local(send_later(peer, call, None, self.compression.clone(), on_answer));
+            weft_transport::spawn_local(send_later(peer, call, None, self.compression.clone(), on_answer));
         }
     }
 

@@ -263,7 +263,7 @@ impl Session for MountSession {
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + 'static) {
-        tokio::task::spawn_local(task);
+        weft_transport::spawn_local(task);
     }
 
     fn is_open(&self) -> bool {

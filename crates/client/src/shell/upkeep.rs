@@ -30,10 +30,10 @@ const KEY_INTERVAL_HOURS: u32 = 6;
 
 /// Starts the tasks; each ends when the session is gone.
 pub fn start(session: &Rc<MountSession>) {
-    tokio::task::spawn_local(heartbeats(Rc::downgrade(session), session.heartbeat_interval));
-    tokio::task::spawn_local(super::shards::follow(Rc::downgrade(session)));
-    tokio::task::spawn_local(follow_map(Rc::downgrade(session)));
-    tokio::task::spawn_local(fetch_wanted_maps(Rc::downgrade(session)));
+    weft_transport::spawn_local(heartbeats(Rc::downgrade(session), session.heartbeat_interval));
+    weft_transport::spawn_local(super::shards::follow(Rc::downgrade(session)));
+    weft_transport::spawn_local(follow_map(Rc::downgrade(session)));
+    weft_transport::spawn_local(fetch_wanted_maps(Rc::downgrade(session)));
 }
 
 /// A fenced session takes no newer map and never lives again: it asks for nothing more. (A map that is newer than the one
@@ -64,12 +64,12 @@ async fn heartbeats(session: Weak<MountSession>, interval: Duration) {
             Err(why) => tracing::debug!(why, "session heartbeat was not answered"),
         }
         if session.control.is_relayed() || !session.engine.unreached_nodes().is_empty() {
-            tokio::task::spawn_local(report_unreached(Rc::clone(&session)));
+            weft_transport::spawn_local(report_unreached(Rc::clone(&session)));
         }
         if session.met_full.take_news() {
             let request = ControlRequest::RoomWanted { session: session.id, volume: session.volume.id };
             // Whoever still finds no room says so again. Beside the heartbeats, which must not wait.
-            tokio::task::spawn_local(
+            weft_transport::spawn_local(
                 async move { session.control.try_once(request, SESSION_HEARTBEAT_INTERVAL).await },
             );
         }

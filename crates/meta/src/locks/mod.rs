@@ -13,7 +13,8 @@ mod table;
 mod writers;
 
 pub use listing::{LockWaitState, conflict, list, wait_state};
-pub(crate) use table::{Held, InodeLocks, OwnerId, Wait};
+pub use table::InodeLocks;
+pub(crate) use table::{Held, OwnerId, Wait};
 pub(crate) use writers::write_lock;
 
 use crate::features::feature_level;

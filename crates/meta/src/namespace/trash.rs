@@ -26,7 +26,7 @@ use weft_types::quota::Quota;
 use weft_types::{EventKind, FeatureLevel, InodeNumber, ObjectId, Timestamp, VolumeId};
 
 /// From so many files on, each small one displaces the oldest small one. That bounds the metadata, and they never displace an image.
-pub(crate) const MANY_FILES: u64 = if cfg!(test) { 200 } else { 20_000 };
+pub const MANY_FILES: u64 = 20_000;
 /// How far into the queue the oldest small file is looked for: mostly it is among the first.
 const SEARCHED_FILES: [usize; 2] = [16, 4096];
 const DISPLACEMENT_PAUSE_SECONDS: u64 = 24 * 3600;

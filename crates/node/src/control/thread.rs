@@ -20,6 +20,7 @@ use crate::bridge::ToData;
 use crate::disk_changes::DiskChanges;
 use crate::identity::{IdentityError, NodeIdentity};
 use crate::layout::NodeLayout;
+use futures_util::FutureExt as _;
 use std::cell::Cell;
 use std::future::Future;
 use std::net::{IpAddr, SocketAddr};
@@ -27,6 +28,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
+use tokio::task::JoinSet;
 use weft_raft::{GroupConfig, MetaGroup, OpenError};
 use weft_transport::join::JoinServer;
 use weft_transport::quic::BindError;
@@ -97,8 +99,8 @@ pub async fn run(config: ControlConfig, data: DataSide, stop: impl Future<Output
     let peers = Rc::new(Peers::new(endpoint.clone(), Rc::clone(&hello), dialed_handler, second.clone()));
     let (wire, raft_calls) = raft_wire();
     let group = MetaGroup::open(config.group, Arc::new(wire)).await?;
-    let mut tasks = tokio::task::JoinSet::new();
-    tasks.spawn_local(carry_raft(Rc::clone(&peers), raft_calls));
+    let mut tasks = JoinSet::new();
+    start(&mut tasks, carry_raft(Rc::clone(&peers), raft_calls));
 
     let credentials = config.credentials;
     let local = Rc::new(LocalNode::new(
@@ -125,40 +127,40 @@ pub async fn run(config: ControlConfig, data: DataSide, stop: impl Future<Output
 
     let Base { local, group, peers, maps, data: link, .. } = &node.base;
     if let Some(second) = &second {
-        tasks.spawn_local(network_probes::send(second.clone(), local.clone(), peers.clone(), maps.clone()));
-        tasks.spawn_local(network_probes::save_addresses(second.clone(), local.clone()));
+        start(&mut tasks, network_probes::send(second.clone(), local.clone(), peers.clone(), maps.clone()));
+        start(&mut tasks, network_probes::save_addresses(second.clone(), local.clone()));
     }
-    tasks.spawn_local(node.leader.clone().follow_leadership());
-    tasks.spawn_local(node.admission.clone().end_when_outdated());
+    start(&mut tasks, node.leader.clone().follow_leadership());
+    start(&mut tasks, node.admission.clone().end_when_outdated());
     let (report, allowed) = (progress::report(local.clone(), group.clone(), link.clone()), data.features);
     let allowed = allowed.map(|tell| compatibility::allow_shards(group.clone(), link.clone(), tell));
-    tasks.spawn_local(async move {
+    start(&mut tasks, async move {
         // The report asks every shard, so it has to be known first which of them start.
         if let Some(allowed) = allowed {
             allowed.await;
         }
         report.await;
     });
-    tasks.spawn_local(node.leader.clone().tick());
-    tasks.spawn_local(node.map_feed.clone().follow_changes());
-    tasks.spawn_local(membership::keep(group.clone(), node.leader.clone(), maps.clone()));
-    tasks.spawn_local(fullness::watch(node_id, maps.clone(), link.clone(), node.route.clone(), node.disks.clone()));
-    tasks.spawn_local(conversion_turn::follow(node_id, maps.clone(), peers.clone(), link.clone()));
-    tasks.spawn_local(node.disks.clone().keep_described());
+    start(&mut tasks, node.leader.clone().tick());
+    start(&mut tasks, node.map_feed.clone().follow_changes());
+    start(&mut tasks, membership::keep(group.clone(), node.leader.clone(), maps.clone()));
+    start(&mut tasks, fullness::watch(node_id, maps.clone(), link.clone(), node.route.clone(), node.disks.clone()));
+    start(&mut tasks, conversion_turn::follow(node_id, maps.clone(), peers.clone(), link.clone()));
+    start(&mut tasks, node.disks.clone().keep_described());
     let known = maps.clone();
     let own_record = move || known.current().nodes.iter().find(|record| record.id == node_id).cloned();
-    tasks.spawn_local(crate::ineffective::warn_of_membership(node.disks.changes.place().config.clone(), own_record));
-    tasks.spawn_local(node.key_usage.clone().commit_regularly());
-    tasks.spawn_local(node.copies.clone().keep_map());
-    tasks.spawn_local(node.copies.clone().keep_copy());
-    tasks.spawn_local(node.checks.clone().after_recovery());
+    start(&mut tasks, crate::ineffective::warn_of_membership(node.disks.changes.place().config.clone(), own_record));
+    start(&mut tasks, node.key_usage.clone().commit_regularly());
+    start(&mut tasks, node.copies.clone().keep_map());
+    start(&mut tasks, node.copies.clone().keep_copy());
+    start(&mut tasks, node.checks.clone().after_recovery());
     if config.keys_were_open {
-        tasks.spawn_local(node.reports.clone().report_open_keys());
+        start(&mut tasks, node.reports.clone().report_open_keys());
     }
-    tasks.spawn_local(node.ca_rotation.clone().advance());
-    tasks.spawn_local(node.renewal(endpoint.clone(), Rc::clone(&join_server)).follow());
-    tasks.spawn_local(node.registration.clone().live(data.opened));
-    tasks.spawn_local(node.reports.clone().forward(data.from_data));
+    start(&mut tasks, node.ca_rotation.clone().advance());
+    start(&mut tasks, node.renewal(endpoint.clone(), Rc::clone(&join_server)).follow());
+    start(&mut tasks, node.registration.clone().live(data.opened));
+    start(&mut tasks, node.reports.clone().forward(data.from_data));
 
     let exit = tokio::select! {
         () = stop => {
@@ -183,6 +185,11 @@ pub async fn run(config: ControlConfig, data: DataSide, stop: impl Future<Output
     }
     endpoint.close("the node is stopping").await;
     Ok(exit)
+}
+
+/// Boxed for the reason that [`weft_transport::spawn_local`] gives.
+fn start(tasks: &mut JoinSet<()>, task: impl Future<Output = ()> + 'static) {
+    tasks.spawn_local(task.boxed_local());
 }
 
 /// Nothing is served any more, everything is durable, and the others know before this process is gone (design 4.1).

@@ -94,7 +94,7 @@ impl Shards {
             question(reply)
         })
         .await?;
-        tokio::task::spawn_local(async move {
+        weft_transport::spawn_local(async move {
             let mut all = Vec::new();
             for answer in answers {
                 let Ok(one) = answer.await else { return };

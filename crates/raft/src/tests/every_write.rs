@@ -287,19 +287,23 @@ async fn a_crash_between_any_two_writes_leaves_a_state_that_opens_with_all_that_
     assert_eq!(first_wrong(images).await, None);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_whose_directory_is_not_synced_is_noticed() {
-    let _turn = TURN.lock().await;
-    let images = images(true, None).await;
-    let wrong = first_wrong(images).await;
-    assert!(wrong.as_ref().is_some_and(|first| first.contains("power lost: true")), "{wrong:?}");
-}
+mod second_tier {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_mark_that_is_written_before_its_state_is_noticed() {
-    let _turn = TURN.lock().await;
-    let mut images = images(false, Some(Mutant::MarkBeforeState)).await;
-    // sled writes in a thread of its own, and a snapshot that is written meanwhile has its images too.
-    images.retain(|image| image.before.contains("applied-") && !image.power_lost);
-    assert!(first_wrong(images).await.is_some());
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_snapshot_whose_directory_is_not_synced_is_noticed() {
+        let _turn = TURN.lock().await;
+        let images = images(true, None).await;
+        let wrong = first_wrong(images).await;
+        assert!(wrong.as_ref().is_some_and(|first| first.contains("power lost: true")), "{wrong:?}");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_mark_that_is_written_before_its_state_is_noticed() {
+        let _turn = TURN.lock().await;
+        let mut images = images(false, Some(Mutant::MarkBeforeState)).await;
+        // sled writes in a thread of its own, and a snapshot that is written meanwhile has its images too.
+        images.retain(|image| image.before.contains("applied-") && !image.power_lost);
+        assert!(first_wrong(images).await.is_some());
+    }
 }

@@ -1,5 +1,6 @@
 //! Reads of chunks that are not open, and reads through the kernel's ring.
 
+use super::any_disk::AnyDisk;
 use super::model::{
     OnFiles, VOLUME, block_bytes, chunk, expected, fresh, identity, in_chosen_format, pg, place_of, small_chunks, write,
 };
@@ -85,7 +86,7 @@ fn the_ring_reads_from_journal_and_chunk_file_and_gives_no_damaged_block() {
         return weft_types::test_notes::skipped("io_uring is forbidden here");
     };
     let directory = tempfile::tempdir().unwrap();
-    let disk = RealDisk::new(directory.path()).unwrap();
+    let disk = AnyDisk::new(RealDisk::new(directory.path()).unwrap());
     let config = StoreConfig::small();
     Store::format(&disk, identity(), &in_chosen_format(&config)).unwrap();
     let mut store = Store::open(disk.clone(), expected(), config).unwrap().0;

@@ -1,5 +1,6 @@
 //! Disks that must be refused, and a store on a real filesystem.
 
+use super::any_disk::AnyDisk;
 use super::model::{
     VOLUME, at, block_bytes, chunk, expected, fresh, identity, in_chosen_format, pg, small_chunks, write,
 };
@@ -76,7 +77,7 @@ fn another_format_version_is_refused_with_both_versions_named() {
 #[test]
 fn a_store_on_a_real_filesystem_survives_reopening_with_and_without_a_checkpoint() {
     let dir = tempfile::tempdir().unwrap();
-    let disk = RealDisk::new(dir.path()).unwrap();
+    let disk = AnyDisk::new(RealDisk::new(dir.path()).unwrap());
     let config = StoreConfig::small();
     Store::format(&disk, identity(), &config).unwrap();
     let (mut store, _) = Store::open(disk.clone(), expected(), config.clone()).unwrap();
@@ -106,7 +107,7 @@ fn a_store_on_a_real_filesystem_survives_reopening_with_and_without_a_checkpoint
 fn a_volatile_disk_forgets_what_was_not_synced_when_its_process_ends() {
     let dir = tempfile::tempdir().unwrap();
     let config = StoreConfig::small();
-    let disk = || VolatileDisk::new(RealDisk::new(dir.path()).unwrap());
+    let disk = || AnyDisk::new(VolatileDisk::new(RealDisk::new(dir.path()).unwrap()));
     Store::format(&disk(), identity(), &config).unwrap();
     let (mut store, _) = Store::open(disk(), expected(), config.clone()).unwrap();
     store.register_volume(VOLUME, small_chunks()).unwrap();

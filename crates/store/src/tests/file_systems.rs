@@ -1,5 +1,6 @@
 //! The store on real ext4 and XFS file systems, on loop devices. Needs root, `mkfs.ext4` and `mkfs.xfs`.
 
+use super::any_disk::AnyDisk;
 use super::model::{OnFiles, VOLUME, World, chunk, expected, identity, pg, verify, write};
 use super::trim::{commit, discard, trim_all};
 use crate::disk::{Disk, DiskFile, OpenMode};
@@ -46,9 +47,9 @@ impl Mounted {
         Some(Self { root, _directory: directory })
     }
 
-    fn disk(&self, name: &str) -> RealDisk {
+    fn disk(&self, name: &str) -> AnyDisk {
         std::fs::create_dir(self.root.join(name)).unwrap();
-        RealDisk::new(self.root.join(name)).unwrap()
+        AnyDisk::new(RealDisk::new(self.root.join(name)).unwrap())
     }
 }
 
@@ -70,7 +71,7 @@ fn config() -> StoreConfig {
 }
 
 /// Streams so many blocks into each chunk, past the journal.
-fn streamed(disk: &RealDisk, blocks: u16) -> Store<RealDisk> {
+fn streamed(disk: &AnyDisk, blocks: u16) -> Store<AnyDisk> {
     Store::format(disk, identity(), &super::model::in_chosen_format(&config())).unwrap();
     let (mut store, _) = Store::open(disk.clone(), expected(), config()).unwrap();
     store.register_volume(VOLUME, ChunkSize::DEFAULT).unwrap();
@@ -91,7 +92,7 @@ fn streamed(disk: &RealDisk, blocks: u16) -> Store<RealDisk> {
 }
 
 /// What the chunk files take, in percent of so many blocks each.
-fn allocated_percent(disk: &RealDisk, blocks: u16) -> u64 {
+fn allocated_percent(disk: &AnyDisk, blocks: u16) -> u64 {
     disk.sync_all().unwrap();
     let files = ChunkFiles::of(disk).unwrap();
     let paths: BTreeSet<String> =
@@ -101,7 +102,7 @@ fn allocated_percent(disk: &RealDisk, blocks: u16) -> u64 {
     bytes * 100 / (u64::from(CHUNKS) * u64::from(blocks) * BLOCK_SIZE as u64)
 }
 
-fn assert_readable(store: &Store<RealDisk>, blocks: u16) {
+fn assert_readable(store: &Store<AnyDisk>, blocks: u16) {
     for index in 0..CHUNKS {
         let (bytes, bad) = store.read_now(pg(0), chunk(1, index), BlockRange::new(BlockIndex(0), blocks)).unwrap();
         assert!(bad.is_empty() && bytes.chunks(BLOCK_SIZE).all(|block| block[0] != 0), "chunk {index}");
@@ -156,7 +157,7 @@ fn random_histories_read_back_on_both_file_systems() {
         for seed in 0..3 {
             let disk = RecordingDisk::new(mounted.disk(&seed.to_string()), Names::default(), 1);
             let config = StoreConfig { frees_per_checkpoint: 1, swept_chunks: 3, ..StoreConfig::small() };
-            let mut world = World::on(disk.clone(), config.clone(), seed);
+            let mut world = World::on(AnyDisk::new(disk.clone()), config.clone(), seed);
             world.store().allow_direct_writes().unwrap();
             for _ in 0..100 {
                 assert_eq!(world.step(), Ok(true));

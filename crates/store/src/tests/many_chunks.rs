@@ -1,5 +1,6 @@
 //! A checkpoint of more chunks than the store keeps open.
 
+use super::any_disk::AnyDisk;
 use super::model::{
     OnFiles, VOLUME, block_bytes, chunk, expected, fresh, identity, in_chosen_format, pg, small_chunks, write,
 };
@@ -23,8 +24,8 @@ fn with_default_geometry() -> StoreConfig {
     StoreConfig { segment_bytes: 4 << 20, geometry: StoreConfig::default().geometry, ..StoreConfig::small() }
 }
 
-fn real_store(directory: &Path, config: StoreConfig, chunk_bytes: u32) -> Store<RealDisk> {
-    let disk = RealDisk::new(directory).unwrap();
+fn real_store(directory: &Path, config: StoreConfig, chunk_bytes: u32) -> Store<AnyDisk> {
+    let disk = AnyDisk::new(RealDisk::new(directory).unwrap());
     Store::format(&disk, identity(), &in_chosen_format(&config)).unwrap();
     let (mut store, _) = Store::open(disk, expected(), config).unwrap();
     store.register_volume(VOLUME, ChunkSize::new(chunk_bytes).unwrap()).unwrap();

@@ -1,5 +1,6 @@
 //! Tests of the whole store on simulated and real disks.
 
+mod any_disk;
 mod aside;
 mod attacks;
 mod bad_sectors;

@@ -3,8 +3,9 @@
 //! The journal is one sequence, so after a crash the store must equal the model as it was after some operation, not
 //! earlier than the last one that a finished sync covered.
 
+use super::any_disk::AnyDisk;
 use crate::disk::Disk;
-use crate::fault::{PowerLoss, Random, RecordingDisk, SimDisk};
+use crate::fault::{PowerLoss, Random, SimDisk};
 use crate::mutants::plant;
 use crate::{
     CheckpointJob, CheckpointOutcome, Completeness, DedupeTable, Expected, Identity, JournalMark, Lookup, Mutant,
@@ -81,10 +82,12 @@ pub fn on_files<T>(test: impl FnOnce() -> T) -> T {
 macro_rules! also_on_files {
     ($($test:ident),+ $(,)?) => {
         mod on_files {
-            $(#[test]
-            fn $test() {
-                $crate::tests::model::on_files(super::$test);
-            })+
+            mod second_tier {
+                $(#[test]
+                fn $test() {
+                    $crate::tests::model::on_files(super::super::$test);
+                })+
+            }
         }
     };
 }
@@ -273,7 +276,7 @@ impl TestDisk for SimDisk {
     }
 }
 
-impl<D: Disk> TestDisk for RecordingDisk<D> {
+impl TestDisk for AnyDisk {
     fn is_off(&self) -> bool {
         false
     }

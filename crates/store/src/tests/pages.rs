@@ -1,5 +1,6 @@
 //! A write of the journal never makes the kernel read a page.
 
+use super::any_disk::AnyDisk;
 use super::model::{chunk, fresh, pg, write};
 use crate::StoreConfig;
 use crate::fault::{Names, Operation, RecordingDisk, SimDisk};
@@ -12,7 +13,7 @@ const PAGE: u64 = 4096;
 /// Writes into the journal that cover a part of a page which no earlier write has touched.
 fn writes_that_read(page_bytes: u32) -> usize {
     let disk = RecordingDisk::new(SimDisk::new(64 << 20), Names::default(), 1);
-    let mut store = fresh(&disk, &StoreConfig { page_bytes, ..StoreConfig::small() });
+    let mut store = fresh(&AnyDisk::new(disk.clone()), &StoreConfig { page_bytes, ..StoreConfig::small() });
     let is_segment = |operation| match operation {
         Operation::Create { path, inode } if path.starts_with(JOURNAL_DIR) => Some(inode),
         _ => None,

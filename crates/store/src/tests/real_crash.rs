@@ -1,5 +1,6 @@
 //! The store on real files: recorded, then recovered from every prefix and from sampled reorderings of what it did.
 
+use super::any_disk::AnyDisk;
 use super::crash_points::{Allowed, Recorded, crashes, laid_out, length, scratch};
 use super::model::{
     Check, Model, OnFiles, VOLUME, World, chunk, expected, identity, in_chosen_format, pg, same_log, verify, write,
@@ -25,7 +26,7 @@ fn config(mutant: Option<Mutant>) -> StoreConfig {
 fn record(seed: u64, mutant: Option<Mutant>) -> Result<Recorded<Model>, String> {
     let directory = tempfile::tempdir().unwrap();
     let disk = RecordingDisk::new(RealDisk::new(directory.path()).unwrap(), Names::default(), 1);
-    let mut world = World::on(disk.clone(), config(mutant), seed);
+    let mut world = World::on(AnyDisk::new(disk.clone()), config(mutant), seed);
     world.converts_after = world.converts_after.or((seed >= FIRST_CONVERTING_SEED).then_some(STEPS / 2));
     let mut recorded = Recorded::new();
     recorded.states(world.past.iter().cloned());
@@ -47,7 +48,7 @@ fn record(seed: u64, mutant: Option<Mutant>) -> Result<Recorded<Model>, String> 
     Ok(recorded)
 }
 
-type RealStore = Store<RecordingDisk<RealDisk>>;
+type RealStore = Store<AnyDisk>;
 
 /// Opens what a crash left and finds out in which of the allowed states it is.
 fn recover(
@@ -55,7 +56,8 @@ fn recover(
     config: &StoreConfig,
     allowed: &[Model],
 ) -> Result<(RealStore, usize), String> {
-    let (store, report) = Store::open(disk.clone(), expected(), config.clone()).map_err(|e| format!("opening: {e}"))?;
+    let (store, report) =
+        Store::open(AnyDisk::new(disk.clone()), expected(), config.clone()).map_err(|e| format!("opening: {e}"))?;
     if report.corrupt_blocks > 0 || !report.damaged_chunks.is_empty() || !report.unknown_files.is_empty() {
         return Err(format!("damage: {report:?}"));
     }
@@ -216,7 +218,7 @@ fn on_a_real_disk_a_state_file_that_is_not_synced_before_its_rename_is_caught() 
 fn an_interrupted_format_is_recognised_or_complete() {
     let directory = tempfile::tempdir().unwrap();
     let disk = RecordingDisk::new(RealDisk::new(directory.path()).unwrap(), Names::default(), 1);
-    Store::format(&disk, identity(), &in_chosen_format(&config(None))).unwrap();
+    Store::format(&AnyDisk::new(disk.clone()), identity(), &in_chosen_format(&config(None))).unwrap();
     let trace = disk.take();
     let mut platter = Platter::default();
     let mut complete = 0;
@@ -225,7 +227,7 @@ fn an_interrupted_format_is_recognised_or_complete() {
         for survivors in crashes(at as u64, 6) {
             let root = scratch();
             let disk = laid_out(&platter.crash(survivors), root.path());
-            match Store::open(disk, expected(), config(None)) {
+            match Store::open(AnyDisk::new(disk), expected(), config(None)) {
                 Ok((mut store, _)) => {
                     complete += 1;
                     store.register_volume(VOLUME, super::model::small_chunks()).unwrap();
@@ -247,7 +249,7 @@ fn an_interrupted_format_is_recognised_or_complete() {
 fn a_recorded_run_laid_out_in_full_is_what_is_on_the_disk() {
     let directory = tempfile::tempdir().unwrap();
     let disk = RecordingDisk::new(RealDisk::new(directory.path()).unwrap(), Names::default(), 1);
-    let mut world = World::on(disk.clone(), config(None), 5);
+    let mut world = World::on(AnyDisk::new(disk.clone()), config(None), 5);
     for _ in 0..60 {
         assert!(world.step().unwrap());
     }

@@ -1,5 +1,6 @@
 //! Discards and deletions free their space in runs, and a checkpoint leaves most of that to trim jobs.
 
+use super::any_disk::AnyDisk;
 use super::model::{BLOCKS, OnFiles, World, block_bytes, chunk, entry, fresh, pg, place_of, write};
 use crate::disk::Disk;
 use crate::fault::{Names, Operation, PowerLoss, Random, RecordingDisk, SimDisk};
@@ -61,7 +62,7 @@ fn filled<D: Disk>(disk: &D, frees_per_checkpoint: usize, mutant: Option<Mutant>
 fn a_discard_is_punched_in_one_call_a_run_and_a_checkpoint_makes_few_of_them() {
     let sim = SimDisk::new(64 << 20);
     let disk = RecordingDisk::new(sim.clone(), Names::default(), 1);
-    let mut store = filled(&disk, 3, None);
+    let mut store = filled(&AnyDisk::new(disk.clone()), 3, None);
     let punches = || disk.take().iter().filter(|it| matches!(it, Operation::Punch { .. })).count();
     (0..CHUNKS).for_each(|index| commit(&mut store, discard(chunk(1, index), 1, BLOCKS - 1)));
     apply(&mut store);

@@ -200,7 +200,7 @@ impl Endpoint {
     #[must_use]
     pub fn serve(&self, hello: Rc<Cell<Hello>>, handler: Rc<dyn Handler>) -> JoinHandle<()> {
         let (endpoint, listener) = (self.clone(), self.listener.take());
-        tokio::task::spawn_local(async move {
+        crate::spawn_local(async move {
             tokio::select! {
                 () = endpoint.accept_all(listener.as_ref(), &hello, &handler) => {}
                 Some(never) = async { Some(listener.as_ref()?.run().await) } => match never {},
@@ -232,7 +232,7 @@ impl Endpoint {
             let transport = transport(path, window, KeepAlive(self.config.keep_alive).when_accepting());
             handshakes.set(handshakes.get() + 1);
             let recheck = Rc::clone(&self.recheck);
-            tokio::task::spawn_local(async move {
+            crate::spawn_local(async move {
                 let accepting = accept_one(incoming, (transport, papers, offer), windows, hello, handler);
                 match tokio::time::timeout(HANDSHAKE_TIMEOUT, accepting).await {
                     Ok(Ok(connection)) => recheck.include(&connection),

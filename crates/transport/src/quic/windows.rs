@@ -53,7 +53,7 @@ impl Windows {
     pub(super) fn count(self: &Rc<Self>, connection: &Connection) {
         self.open.set(self.open.get() + 1);
         let (windows, connection) = (Rc::clone(self), connection.clone());
-        tokio::task::spawn_local(async move {
+        crate::spawn_local(async move {
             let _ = connection.closed().await;
             windows.open.set(windows.open.get() - 1);
         });

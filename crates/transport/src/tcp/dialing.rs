@@ -54,7 +54,7 @@ impl Dialing {
                     self.paused_until.borrow_mut().insert(peer, Instant::now() + PAUSE);
                     // The small segments of TCP's handshake got through, and the greeting did not.
                     if connected.get() {
-                        tokio::task::spawn_local(warn_of_lost_frames(quic.connection.clone(), self.max_packet_bytes));
+                        crate::spawn_local(warn_of_lost_frames(quic.connection.clone(), self.max_packet_bytes));
                     }
                 }
                 Err(Box::new(quic))

@@ -122,7 +122,7 @@ impl Listener {
         let peer = self.offers.find(|peer| peer.address == from.ip());
         let Some(peer) = peer.filter(|_| Rc::strong_count(&self.offers) <= STREAMS * self.most_peers) else { return };
         let (tls, offers) = (peer.tls.clone(), Rc::clone(&self.offers));
-        tokio::task::spawn_local(async move {
+        crate::spawn_local(async move {
             let greeted = tokio::time::timeout(SETUP_TIMEOUT, greet(socket, tls, &offers)).await;
             if let Err(error) = greeted.unwrap_or_else(|late| Err(late.into())) {
                 use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
@@ -201,7 +201,7 @@ mod tests {
             let address = listener.socket.local_addr().unwrap();
             let tls = Arc::new(tests_only_server_tls(&authority.issue(&node(1)).unwrap()));
             let offer = listener.offer(address.ip(), false, &tls).unwrap();
-            tokio::task::spawn_local(async move { listener.run().await });
+            crate::spawn_local(async move { listener.run().await });
             Self { peer: authority.issue(&client()).unwrap(), authority, address, offer }
         }
 

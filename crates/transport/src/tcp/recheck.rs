@@ -32,7 +32,7 @@ impl Recheck {
             return;
         }
         let (recheck, connection) = (Rc::clone(self), connection.clone());
-        tokio::task::spawn_local(async move {
+        crate::spawn_local(async move {
             loop {
                 tokio::select! {
                     biased;

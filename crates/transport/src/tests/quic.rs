@@ -236,7 +236,7 @@ pub(super) async fn cuttable_path(server: SocketAddr) -> (SocketAddr, Rc<Cell<bo
     let address = socket.local_addr().unwrap();
     let cut = Rc::new(Cell::new(false));
     let is_cut = Rc::clone(&cut);
-    tokio::task::spawn_local(async move {
+    crate::spawn_local(async move {
         let mut buffer = vec![0u8; 65_536];
         let mut client = None;
         loop {

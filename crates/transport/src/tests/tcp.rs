@@ -58,12 +58,12 @@ impl Hop {
     async fn start(at: SocketAddr, server: SocketAddr, passed_bytes: u64) -> Rc<Self> {
         let (listener, hop) = (TcpListener::bind(at).await.unwrap(), Rc::new(Self::default()));
         let counting = Rc::clone(&hop);
-        tokio::task::spawn_local(async move {
+        crate::spawn_local(async move {
             while let Ok((mut near, _)) = listener.accept().await {
                 let socket = TcpSocket::new_v4().unwrap();
                 socket.bind(SocketAddr::new(at.ip(), 0)).unwrap();
                 let mut far = socket.connect(server).await.unwrap();
-                counting.carried.borrow_mut().push(tokio::task::spawn_local(async move {
+                counting.carried.borrow_mut().push(crate::spawn_local(async move {
                     let ((near_in, mut near_out), (mut far_in, mut far_out)) = (near.split(), far.split());
                     let mut passed = near_in.take(passed_bytes);
                     let (forth, back) =
@@ -160,11 +160,11 @@ fn another_node_of_the_cluster_at_the_tcp_port_is_not_talked_to() {
         let listener = TcpListener::bind(path).await.unwrap();
         let tls = crate::quic::tests_only_server_tls(&node.authority.issue(&super::rig::node(2)).unwrap());
         let acceptor = tokio_rustls::TlsAcceptor::from(std::sync::Arc::new(tls));
-        tokio::task::spawn_local(async move {
+        crate::spawn_local(async move {
             while let Ok((socket, _)) = listener.accept().await {
                 let accepting = acceptor.accept(socket);
                 // It gives each greeting back, as the right node would.
-                tokio::task::spawn_local(async move {
+                crate::spawn_local(async move {
                     let (mut from, mut to) = tokio::io::split(accepting.await?);
                     tokio::io::copy(&mut from, &mut to).await
                 });

@@ -107,73 +107,77 @@ fn what_was_fsynced_survives_kill_of_all_processes_at_once() {
     cluster.check_memory();
 }
 
-#[test]
-fn fio_verifies_what_it_wrote_before_all_processes_were_killed() {
-    use std::process::Command;
-    use weft_tests::program::{run, show};
-    let mut cluster = Cluster::start();
-    let directory = cluster.files().join("fio");
-    std::fs::create_dir(&directory).unwrap();
-    let path = cluster.mount().join("fio");
-    let job = |more: &[&str]| {
-        let mut command = Command::new("fio");
-        command
-            .current_dir(&directory)
-            .args(["--name=verify", "--size=64M", "--bs=4k", "--rw=randwrite", "--ioengine=libaio", "--direct=1"])
-            .args(["--iodepth=1", "--fsync=32", "--verify=crc32c", "--verify_fatal=1", "--randseed=11"])
-            .arg(format!("--filename={}", path.display()))
-            .args(more);
-        command
-    };
-    // fio notes which writes were completed, then runs the trigger, as after a power cut. At a depth above 1 older releases
-    // of fio note too much.
-    let pids: Vec<String> = cluster.process_ids().iter().map(ToString::to_string).collect();
-    let trigger = format!("--trigger=kill -9 {}", pids.join(" "));
-    let mut writing = job(&["--do_verify=0", "--verify_state_save=1", "--trigger-timeout=4", &trigger]);
-    eprintln!("$ {}", show(&writing));
-    // Its own end is an I/O error: the mount is dead.
-    let _ = writing.output().unwrap();
-    let state = std::fs::read_dir(&directory)
-        .unwrap()
-        .flatten()
-        .find(|e| e.file_name().to_string_lossy().contains("verify.state"));
-    assert!(state.is_some(), "fio saved no state");
-    cluster.kill_everything_left();
-    cluster.run_dev();
-    let said = run(&mut job(&["--verify_only", "--verify_state_load=1"]));
-    eprintln!("{said}");
-    // Opened for real direct I/O, as the guest does.
-    let file = OpenOptions::new().read(true).custom_flags(0o40000).open(&path).unwrap();
-    assert_eq!(file.metadata().unwrap().len(), 64 << 20);
-}
+mod second_tier {
+    use super::*;
 
-#[test]
-fn a_stream_that_went_past_the_journals_is_whole_after_all_processes_were_killed() {
-    const BYTES: usize = 32 << 20;
-    let mut cluster = Cluster::start();
-    cluster.wait_healthy();
-    let (path, disk) = (cluster.mount().join("stream"), cluster.data().join("node-1/disks/0"));
-    // The space that the data files take beyond the chunks that the index names.
-    let has_incoming_slots = || {
-        let files = std::fs::read_dir(disk.join("data")).into_iter().flatten().flatten();
-        let used_bytes: u64 = files.map(|file| file.metadata().unwrap().blocks() * 512).sum();
-        used_bytes >> 22 > chunks_in(&disk).len() as u64
-    };
-    let mut round = 0;
-    // A checkpoint may come at any time, and on a slow machine the journal takes the writes.
-    wait_until("writes that lie in incoming slots", Duration::from_secs(180), || {
-        round += 1;
-        let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path).unwrap();
-        file.write_all_at(&weft_tests::cluster::pattern(round, 0, BYTES), 0).unwrap();
-        file.sync_all().unwrap();
-        has_incoming_slots()
-    });
-    cluster.kill_everything();
-    cluster.run_dev();
-    let is_whole = || std::fs::read(&path).unwrap() == weft_tests::cluster::pattern(round, 0, BYTES);
-    assert!(is_whole());
-    wait_until("a checkpoint to take them", Duration::from_secs(180), || !has_incoming_slots());
-    assert!(is_whole());
-    cluster.wait_healthy();
-    cluster.assert_replicas_identical();
+    #[test]
+    fn fio_verifies_what_it_wrote_before_all_processes_were_killed() {
+        use std::process::Command;
+        use weft_tests::program::{run, show};
+        let mut cluster = Cluster::start();
+        let directory = cluster.files().join("fio");
+        std::fs::create_dir(&directory).unwrap();
+        let path = cluster.mount().join("fio");
+        let job = |more: &[&str]| {
+            let mut command = Command::new("fio");
+            command
+                .current_dir(&directory)
+                .args(["--name=verify", "--size=64M", "--bs=4k", "--rw=randwrite", "--ioengine=libaio", "--direct=1"])
+                .args(["--iodepth=1", "--fsync=32", "--verify=crc32c", "--verify_fatal=1", "--randseed=11"])
+                .arg(format!("--filename={}", path.display()))
+                .args(more);
+            command
+        };
+        // fio notes which writes were completed, then runs the trigger, as after a power cut. At a depth above 1 older releases
+        // of fio note too much.
+        let pids: Vec<String> = cluster.process_ids().iter().map(ToString::to_string).collect();
+        let trigger = format!("--trigger=kill -9 {}", pids.join(" "));
+        let mut writing = job(&["--do_verify=0", "--verify_state_save=1", "--trigger-timeout=4", &trigger]);
+        eprintln!("$ {}", show(&writing));
+        // Its own end is an I/O error: the mount is dead.
+        let _ = writing.output().unwrap();
+        let state = std::fs::read_dir(&directory)
+            .unwrap()
+            .flatten()
+            .find(|e| e.file_name().to_string_lossy().contains("verify.state"));
+        assert!(state.is_some(), "fio saved no state");
+        cluster.kill_everything_left();
+        cluster.run_dev();
+        let said = run(&mut job(&["--verify_only", "--verify_state_load=1"]));
+        eprintln!("{said}");
+        // Opened for real direct I/O, as the guest does.
+        let file = OpenOptions::new().read(true).custom_flags(0o40000).open(&path).unwrap();
+        assert_eq!(file.metadata().unwrap().len(), 64 << 20);
+    }
+
+    #[test]
+    fn a_stream_that_went_past_the_journals_is_whole_after_all_processes_were_killed() {
+        const BYTES: usize = 32 << 20;
+        let mut cluster = Cluster::start();
+        cluster.wait_healthy();
+        let (path, disk) = (cluster.mount().join("stream"), cluster.data().join("node-1/disks/0"));
+        // The space that the data files take beyond the chunks that the index names.
+        let has_incoming_slots = || {
+            let files = std::fs::read_dir(disk.join("data")).into_iter().flatten().flatten();
+            let used_bytes: u64 = files.map(|file| file.metadata().unwrap().blocks() * 512).sum();
+            used_bytes >> 22 > chunks_in(&disk).len() as u64
+        };
+        let mut round = 0;
+        // A checkpoint may come at any time, and on a slow machine the journal takes the writes.
+        wait_until("writes that lie in incoming slots", Duration::from_secs(180), || {
+            round += 1;
+            let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path).unwrap();
+            file.write_all_at(&weft_tests::cluster::pattern(round, 0, BYTES), 0).unwrap();
+            file.sync_all().unwrap();
+            has_incoming_slots()
+        });
+        cluster.kill_everything();
+        cluster.run_dev();
+        let is_whole = || std::fs::read(&path).unwrap() == weft_tests::cluster::pattern(round, 0, BYTES);
+        assert!(is_whole());
+        wait_until("a checkpoint to take them", Duration::from_secs(180), || !has_incoming_slots());
+        assert!(is_whole());
+        cluster.wait_healthy();
+        cluster.assert_replicas_identical();
+    }
 }

@@ -230,7 +230,7 @@ impl LocalReplicas {
         let _permit = self.opens.acquire().await.ok()?;
         let opened = receiving::ask_for_file(&*self.network, self.session, read, chunk).await.and_then(|passed| {
             if !disk.is_watched.replace(true) {
-                tokio::task::spawn_local(Rc::clone(disk).watch(passed.release));
+                weft_transport::spawn_local(Rc::clone(disk).watch(passed.release));
             }
             ChunkFile::new(passed.file, passed.place.offset_bytes, passed.place.length_bytes)
         });

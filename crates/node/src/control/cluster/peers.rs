@@ -258,7 +258,7 @@ impl RaftPeers for RaftWire {
 pub(crate) async fn carry_raft(peers: Rc<Peers>, mut calls: mpsc::Receiver<RaftCall>) {
     while let Some(call) = calls.recv().await {
         let peers = Rc::clone(&peers);
-        tokio::task::spawn_local(async move {
+        weft_transport::spawn_local(async move {
             let result = peers.raft_call(&call).await;
             // Raft may have given up waiting.
             drop(call.answer.send(result));

@@ -160,7 +160,7 @@ impl Leadership {
         }
         let (ticket, answer) = self.next_ticket();
         if self.gathered.borrow().is_empty() {
-            tokio::task::spawn_local(Rc::clone(self).step_gathered());
+            weft_transport::spawn_local(Rc::clone(self).step_gathered());
         }
         self.gathered.borrow_mut().push(event(ticket));
         answer.await.ok()
@@ -235,14 +235,14 @@ impl Leadership {
             LeaderAction::FreeSpace(_) if self.is_freeing_space.replace(true) => {}
             LeaderAction::FreeSpace(wanted) => {
                 let leader = Rc::clone(self);
-                tokio::task::spawn_local(async move {
+                weft_transport::spawn_local(async move {
                     super::trash_space::free(&leader, (&leader.group, &leader.maps, &leader.extents), wanted).await;
                     leader.is_freeing_space.set(false);
                 });
             }
             LeaderAction::RecoverSize(recovery) => {
                 let leader = Rc::clone(self);
-                tokio::task::spawn_local(async move {
+                weft_transport::spawn_local(async move {
                     let end_bytes = leader.extents.highest_end(&leader.maps.current(), &recovery).await;
                     leader.step(LeaderEvent::SizeCollected { recovery, end_bytes });
                 });
@@ -332,7 +332,7 @@ impl Leadership {
     fn start_round(self: &Rc<Self>, round: RoundId) {
         let Some(term) = self.term.get() else { return };
         let leader = Rc::clone(self);
-        tokio::task::spawn_local(async move {
+        weft_transport::spawn_local(async move {
             let event = match leader.group.confirm_lead(term).await {
                 Ok(()) => {
                     // An answer names the newest version: a change that was answered to anybody is in it.
@@ -357,7 +357,7 @@ impl Leadership {
             self.fenced_mounts().evicting(session, &locks, boot_time());
         }
         let leader = Rc::clone(self);
-        tokio::task::spawn_local(async move {
+        weft_transport::spawn_local(async move {
             let _waiting = waiting;
             let (shown, silence) = (format!("{command:?}"), leader.word_of_silence(&command));
             match leader.commit(command).await {
@@ -407,7 +407,7 @@ impl Leadership {
             return self.answer(ticket, ControlReply::Refused(why));
         };
         let leader = Rc::clone(self);
-        tokio::task::spawn_local(async move {
+        weft_transport::spawn_local(async move {
             let reply = leader.change(command).await;
             drop(waiting);
             leader.answer(ticket, reply);
@@ -416,7 +416,7 @@ impl Leadership {
 
     fn start_reclaim(self: &Rc<Self>, item: ReclaimItem) {
         let leader = Rc::clone(self);
-        tokio::task::spawn_local(async move {
+        weft_transport::spawn_local(async move {
             let keep = ReclaimTo::from(item.what);
             let (done, finished) = oneshot::channel();
             leader.data.send(ToData::Reclaim { volume: item.volume, object: item.object, keep, done }).await;

@@ -61,7 +61,7 @@ impl Registration {
             // A full set of unanswered heartbeats: the next one waits for one of them to end.
             let Ok(permit) = Arc::clone(&in_flight).try_acquire_owned() else { continue };
             let registration = Rc::clone(&self);
-            tokio::task::spawn_local(async move {
+            weft_transport::spawn_local(async move {
                 registration.heartbeat(incarnation).await;
                 drop(permit);
             });

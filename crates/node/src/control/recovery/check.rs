@@ -134,7 +134,7 @@ impl Checks {
         }
         if !self.is_running.replace(true) {
             let checks = Rc::clone(self);
-            tokio::task::spawn_local(async move {
+            weft_transport::spawn_local(async move {
                 let report = match Run::begin(&checks, Some(who)) {
                     Ok(run) => run.for_administrator(&action).await,
                     Err(why) => Err(ErrorKind::Unavailable(why)),

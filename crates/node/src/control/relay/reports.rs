@@ -62,7 +62,7 @@ impl Reports {
             // The data thread keeps the newest while this queue is full.
             let Ok(permit) = Arc::clone(&in_flight).acquire_owned().await else { return };
             let reports = Rc::clone(&self);
-            tokio::task::spawn_local(async move {
+            weft_transport::spawn_local(async move {
                 reports.report(request, attempts).await;
                 drop(permit);
             });

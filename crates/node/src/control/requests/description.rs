@@ -26,7 +26,7 @@ impl Describer {
         let unread = disks.iter().filter(|report| !self.journals.borrow().contains_key(&report.disk));
         let readers: Vec<_> = unread
             .filter(|report| self.being_read.borrow_mut().insert(report.disk))
-            .map(|report| tokio::task::spawn_local(Rc::clone(self).read(report.disk, PathBuf::from(&report.path))))
+            .map(|report| weft_transport::spawn_local(Rc::clone(self).read(report.disk, PathBuf::from(&report.path))))
             .collect();
         let deadline = tokio::time::Instant::now() + PATIENCE;
         for reader in readers {

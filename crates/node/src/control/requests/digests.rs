@@ -57,11 +57,11 @@ impl Digests {
                 (Arc::default(), watch::channel(None), oneshot::channel());
             let (data, message) =
                 (Rc::clone(data), ToData::Digests { volume: key.0, progress: Arc::downgrade(&progress), reply });
-            tokio::task::spawn_local(async move {
+            weft_transport::spawn_local(async move {
                 data.send(message).await;
                 done.send_replace(answer.await.ok());
             });
-            tokio::task::spawn_local(Rc::clone(self).end_when_abandoned(key));
+            weft_transport::spawn_local(Rc::clone(self).end_when_abandoned(key));
             Run { progress, result, asked: Instant::now() }
         });
         run.asked = Instant::now();

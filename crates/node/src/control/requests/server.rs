@@ -141,7 +141,7 @@ fn admit(port: Rc<Port>, caller: Caller, request: ControlRequest, replier: Repli
             *request
         }
         ControlRequest::Relay(request) => {
-            tokio::task::spawn_local(async move {
+            weft_transport::spawn_local(async move {
                 let reply = super::relaying::to_leader(&port.group, &port.peers, caller, *request).await;
                 replier.reply_control(reply.unwrap_or_else(|| port.dispatcher.leader.not_leader()));
             });
@@ -164,7 +164,7 @@ fn admit(port: Rc<Port>, caller: Caller, request: ControlRequest, replier: Repli
             tracing::debug!("answered");
         }
     };
-    tokio::task::spawn_local(answering.instrument(span));
+    weft_transport::spawn_local(answering.instrument(span));
 }
 
 fn raft(port: Rc<Port>, connection: &Connection, message: Bytes, replier: Replier) {
@@ -175,7 +175,7 @@ fn raft(port: Rc<Port>, connection: &Connection, message: Bytes, replier: Replie
             return replier.refuse(&Refusal::NoSuchService);
         }
     };
-    tokio::task::spawn_local(async move {
+    weft_transport::spawn_local(async move {
         let answer = port.group.handle_message(from, &message).await;
         replier.reply(&(), Bytes::from(answer));
     });

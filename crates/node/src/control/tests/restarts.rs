@@ -58,15 +58,6 @@ fn rebooted_node_trusts_the_new_authority(mutant: Option<Mutant>) -> bool {
     trusts
 }
 
-#[test]
-fn nodes_that_replay_metadata_from_before_a_rotation_trust_the_new_authority() {
-    assert!(rebooted_node_trusts_the_new_authority(None));
-    assert!(
-        !rebooted_node_trusts_the_new_authority(Some(Mutant::TrustReplayedAuthority)),
-        "the planted bug has no effect"
-    );
-}
-
 /// The same directory, or a copy, at the address that the node with this number would have.
 fn at_address_of(cluster: &Cluster, place: &Place, number: u8) -> Place {
     let mut moved = place.clone();
@@ -139,4 +130,17 @@ fn a_copy_of_a_running_node_is_refused_by_itself_and_by_the_leader() {
     let why = end_of_a_clone(true);
     plant(None);
     assert_eq!(why, None, "the planted bug has no effect");
+}
+
+mod second_tier {
+    use super::*;
+
+    #[test]
+    fn nodes_that_replay_metadata_from_before_a_rotation_trust_the_new_authority() {
+        assert!(rebooted_node_trusts_the_new_authority(None));
+        assert!(
+            !rebooted_node_trusts_the_new_authority(Some(Mutant::TrustReplayedAuthority)),
+            "the planted bug has no effect"
+        );
+    }
 }

@@ -59,7 +59,7 @@ impl PeerLink {
         if staged.bundle.0.is_empty() {
             // It runs when the turn has ended.
             let link = self.clone();
-            tokio::task::spawn_local(async move { link.send_staged() });
+            weft_transport::spawn_local(async move { link.send_staged() });
         }
         let bytes = envelope.message.payload_len();
         staged.payload_bytes += bytes;

@@ -87,7 +87,7 @@ impl Server {
             this: Weak::clone(this),
         });
         let accepting = server.endpoint.serve(Rc::clone(&server.hello), Rc::clone(&server) as Rc<dyn Handler>);
-        let probing = server.second.as_ref().map(|_| tokio::task::spawn_local(Rc::clone(&server).probe_networks()));
+        let probing = server.second.as_ref().map(|_| weft_transport::spawn_local(Rc::clone(&server).probe_networks()));
         server.tasks.borrow_mut().extend([accepting].iter().chain(&probing).map(|task| task.abort_handle()));
         server
     }

@@ -54,7 +54,7 @@ impl Host for ThreadHost {
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + 'static) {
-        tokio::task::spawn_local(task);
+        weft_transport::spawn_local(task);
     }
 
     fn sleep(&self, time: Duration) -> impl Future<Output = ()> + 'static {

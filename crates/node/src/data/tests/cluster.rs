@@ -189,7 +189,7 @@ impl Cluster {
         to_data.send(ToData::Map(Arc::new(nothing))).await.unwrap();
         let test_node = TestNode { to_data, thread: Some(thread), status, incarnation, key };
         self.inner.nodes.borrow_mut().insert(node, test_node);
-        tokio::task::spawn_local(self.clone().play_control(node, from_data));
+        weft_transport::spawn_local(self.clone().play_control(node, from_data));
         self.publish().await;
     }
 
@@ -251,7 +251,7 @@ impl Cluster {
 
     fn renew_leases(&self, lease: Duration) {
         let cluster = self.clone();
-        tokio::task::spawn_local(async move {
+        weft_transport::spawn_local(async move {
             loop {
                 if cluster.inner.leases.get() {
                     let until = boot_time() + lease;

@@ -115,7 +115,7 @@ fn copies_go_on_when_the_primary_of_either_side_is_killed() {
         let copiers: Vec<_> = (0..8u32)
             .map(|index| {
                 let client = Rc::clone(&client);
-                tokio::task::spawn_local(async move {
+                weft_transport::spawn_local(async move {
                     for round in 0..40u32 {
                         let (from, to) = (client.chunk(SOURCE, index), client.chunk(TARGET + u64::from(round), index));
                         client.copy_among_others((from, 100), (to, 5000), 50_000).await;
@@ -176,7 +176,7 @@ impl Held {
         let target_primary = cluster.leader_of(client.pg(to));
         let answer = {
             let (client, copy) = (Rc::clone(&client), DataRequest::Copy(copy.clone()));
-            tokio::task::spawn_local(async move { client.call(target_primary, &copy, Bytes::new()).await })
+            weft_transport::spawn_local(async move { client.call(target_primary, &copy, Bytes::new()).await })
         };
         while !answer.is_finished() && !is_copying(&cluster, target_primary).await {
             sleep(Duration::from_millis(5)).await;

@@ -79,7 +79,7 @@ fn writes_under_way_while_nodes_are_killed_and_return_are_neither_lost_nor_doubl
         let writers: Vec<_> = (0..8u32)
             .map(|writer| {
                 let client = Rc::clone(&client);
-                tokio::task::spawn_local(async move {
+                weft_transport::spawn_local(async move {
                     let chunk = client.chunk(3, writer);
                     // Odd lengths and offsets: merged with what is there, under the block's lock.
                     for round in 0..60u64 {

@@ -24,7 +24,7 @@ async fn false_alarm(comparisons: u64) -> Option<String> {
     cluster.use_features(FeatureLevel::COMPARED_REPLICAS).await;
     for index in 0..WRITERS {
         let client = Client::open(&cluster).await;
-        tokio::task::spawn_local(async move {
+        weft_transport::spawn_local(async move {
             for round in 0.. {
                 client.write(client.chunk(1, index), 0, &pattern(round, 1)).await;
             }

@@ -144,7 +144,7 @@ fn writes_beyond_the_nodes_memory_are_sent_back_and_come_through_later() {
         let primary = cluster.leader_of(pg);
         let calls = writes.iter().map(|write| {
             let (client, write, data) = (Rc::clone(&client), write.clone(), data.clone());
-            tokio::task::spawn_local(async move { client.call(primary, &write, data).await })
+            weft_transport::spawn_local(async move { client.call(primary, &write, data).await })
         });
         let mut answers = Vec::new();
         for call in calls.collect::<Vec<_>>() {
@@ -175,7 +175,7 @@ async fn a_flood_of_writes() -> Result<(), String> {
     // Three times a journal, all at once.
     let writes = (0..192u32).map(|number| {
         let client = Rc::clone(&client);
-        tokio::task::spawn_local(async move {
+        weft_transport::spawn_local(async move {
             let chunk = client.chunk(1 + u64::from(number / 16), number % 16);
             client.write_among_others(chunk, 0, &pattern(u64::from(number), 16)).await
         })
@@ -523,7 +523,7 @@ async fn an_impostor_takes_the_place_of_a_node() -> bool {
         sleep(Duration::from_millis(5)).await;
     }
     let overheard = [impostor.pose(NodeId(2)).await, impostor.pose(NodeId(3)).await];
-    let writing = tokio::task::spawn_local(async move {
+    let writing = weft_transport::spawn_local(async move {
         for index in 0..8 {
             client.write(client.chunk(1, index), 0, &pattern(u64::from(index), 2)).await;
         }

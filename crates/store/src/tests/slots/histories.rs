@@ -98,29 +98,33 @@ fn a_conversion_loses_nothing_to_crashes_or_a_full_disk() {
     (0..2 * seeds()).for_each(|seed| run(seed, Start::WithFiles, seed >= seeds()));
 }
 
-#[test]
-fn the_histories_catch_the_planted_bugs_of_slots() {
-    use Mutant::*;
-    let with_slots = [
-        ReusePageEarly,
-        ReuseSlotEarly,
-        FreeOldEntriesOfRemoved,
-        CommitBeforeSync,
-        DropIndexEarly,
-        PunchAfterReuse,
-        ForgetIncomingSlot,
-        AdoptWhileUnapplied,
-        ApplyUncommitted,
-        AdoptPart,
-        SkipIncomingSync,
-        TrustIncoming,
-        TrimRewritten,
-        SkipDataFileName,
-    ];
-    let converting = [ConvertWithIncomingFiles, RemoveUnmovedChunks].map(|mutant| (mutant, Start::WithFiles));
-    for (mutant, start) in with_slots.map(|mutant| (mutant, Start::WithSlots)).into_iter().chain(converting) {
-        plant(Some(mutant));
-        let fails = |seed| std::panic::catch_unwind(|| run(seed, start, mutant == AdoptWhileUnapplied)).is_err();
-        assert!((0..SEEDS_FOR_A_BUG).any(fails), "{mutant:?} is not caught");
+mod second_tier {
+    use super::*;
+
+    #[test]
+    fn the_histories_catch_the_planted_bugs_of_slots() {
+        use Mutant::*;
+        let with_slots = [
+            ReusePageEarly,
+            ReuseSlotEarly,
+            FreeOldEntriesOfRemoved,
+            CommitBeforeSync,
+            DropIndexEarly,
+            PunchAfterReuse,
+            ForgetIncomingSlot,
+            AdoptWhileUnapplied,
+            ApplyUncommitted,
+            AdoptPart,
+            SkipIncomingSync,
+            TrustIncoming,
+            TrimRewritten,
+            SkipDataFileName,
+        ];
+        let converting = [ConvertWithIncomingFiles, RemoveUnmovedChunks].map(|mutant| (mutant, Start::WithFiles));
+        for (mutant, start) in with_slots.map(|mutant| (mutant, Start::WithSlots)).into_iter().chain(converting) {
+            plant(Some(mutant));
+            let fails = |seed| std::panic::catch_unwind(|| run(seed, start, mutant == AdoptWhileUnapplied)).is_err();
+            assert!((0..SEEDS_FOR_A_BUG).any(fails), "{mutant:?} is not caught");
+        }
     }
 }

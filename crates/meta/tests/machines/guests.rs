@@ -1,0 +1,109 @@
+//! What only looks at a silent host's files leaves its guests alone (design 4.4). `mutants` runs the scenarios.
+
+use super::leading::Clock;
+use super::pins::unlink;
+use super::snapshots::{ROOT, Shop, VOLUME, resize, snapshot};
+use super::{Outcome, must};
+use weft_meta::Command;
+use weft_meta::guests::{self, Verdict};
+use weft_meta::leader::{LeaderAction, LeaderEvent};
+use weft_proto::namespace::{LockChange, LockWait, Mutation, NamespaceReply, NewInode, Query};
+use weft_proto::snapshots::SnapshotChange;
+use weft_types::{ErrorKind, InodeNumber, LockKind, LockOwner, LockRange, SessionId};
+
+fn start_guest(shop: &mut Shop, host: SessionId, inode: InodeNumber) {
+    shop.w.open(host, inode, true).unwrap();
+    let range = LockRange::new(100, 101).unwrap();
+    let change =
+        LockChange::Set { owner: LockOwner(1), range, kind: LockKind::Shared, process_id: 1, wait: LockWait::No };
+    shop.w.mutate(host, Mutation::Lock { inode, change }).unwrap();
+}
+
+fn file(shop: &mut Shop, name: &str) -> InodeNumber {
+    shop.w.make(shop.admin, ROOT, name, NewInode::Regular).unwrap()
+}
+
+pub(super) fn a_snapshot_waits_half_an_hour_for_a_host_with_guests() -> Outcome {
+    let mut shop = Shop::new();
+    let (host, disk) = (shop.w.session(), shop.disk);
+    // Its guest is elsewhere, behind more open files than one page has.
+    shop.w.open(host, disk, true).unwrap();
+    for number in 0..70 {
+        let other = file(&mut shop, &format!("file-{number}"));
+        shop.w.open(host, other, false).unwrap();
+    }
+    let image = file(&mut shop, "image");
+    start_guest(&mut shop, host, image);
+    file(&mut shop, "idle");
+    let hold = shop.hold("vm", snapshot("a")).unwrap();
+    shop.w.run(Command::EndHold { volume: VOLUME, hold });
+    must!(!shop.w.wanted.contains(&host), "the end of a hold wants the host");
+
+    let judge = |name: &str, seconds: u64| {
+        let hold =
+            Mutation::Snapshots(SnapshotChange::Hold { base: ROOT, path: vec![name.into()], into: snapshot("a") });
+        guests::judge_hold(&shop.w.view, VOLUME, &hold, || [(host, seconds * 1000)].into()).unwrap()
+    };
+    let goes_on = Verdict::Propose { wanted: Vec::new() };
+    must!(
+        judge("vm", 9) == goes_on && judge("idle", 60) == goes_on && judge("idle", 1800) == goes_on,
+        "it waits in vain"
+    );
+    for seconds in [10, 1799] {
+        let evict = format!("`weft client evict {host}`");
+        let verdict = judge("vm", seconds);
+        must!(
+            matches!(&verdict, Verdict::Refuse(ErrorKind::TimedOut { why, .. }) if why.contains(&evict)),
+            "{verdict:?}"
+        );
+    }
+    must!(judge("vm", 1800) == Verdict::Propose { wanted: vec![host] }, "a dead host holds snapshots back for ever");
+    Ok(())
+}
+
+pub(super) fn only_a_writer_asks_after_the_hosts_of_an_image() -> Outcome {
+    let mut shop = Shop::new();
+    shop.w = shop.w.with_all_features();
+    let ([one, two, asker], inode) = ([(); 3].map(|()| shop.w.session()), shop.disk);
+    start_guest(&mut shop, one, inode);
+    start_guest(&mut shop, two, inode);
+    let range = LockRange::new(101, 101).unwrap();
+    let test = Query::LockConflict { inode, session: asker, owner: LockOwner(2), range, kind: LockKind::Exclusive };
+    for (writes, asked) in [(false, vec![]), (true, vec![one, two])] {
+        shop.w.open(asker, inode, writes).unwrap();
+        let found = guests::holders_to_ask(&shop.w.view, VOLUME, &test).unwrap();
+        must!(found == Some(asked), "writes: {writes}, asked: {found:?}");
+        let from_groups = guests::size_for_reader(&shop.w.view, (VOLUME, inode), asker, one).unwrap();
+        must!(from_groups.is_some() != writes, "writes: {writes}, {from_groups:?}");
+    }
+    Ok(())
+}
+
+pub(super) fn a_deleted_file_costs_a_host_its_guests_only_when_the_volume_is_full() -> Outcome {
+    let mut shop = Shop::new();
+    let (session, disk, iso) = (shop.w.session(), shop.disk, file(&mut shop, "iso"));
+    shop.w.open(session, iso, false).unwrap();
+    shop.ask(unlink(ROOT, "iso")).unwrap();
+    start_guest(&mut shop, session, disk);
+    let (mut clock, eviction) = (Clock::lead(&shop.w), LeaderAction::Propose(Command::StrikeSession { session }));
+    for second in 1..=240 {
+        clock.pass(1000);
+        must!(!clock.heartbeat_all(&shop.w).contains(&eviction), "evicted after {second} s");
+    }
+    must!(clock.step(LeaderEvent::RoomWanted { volume: VOLUME }).contains(&eviction), "the volume stays full");
+    Ok(())
+}
+
+#[test]
+fn an_image_that_a_mount_writes_to_without_a_lock_is_listed() {
+    let mut shop = Shop::new();
+    shop.w = shop.w.with_all_features();
+    let host = shop.w.session();
+    let [unlocked, locked, read] = ["unlocked", "locked", "read"].map(|name| file(&mut shop, name));
+    [unlocked, locked, read].into_iter().for_each(|inode| shop.ask(resize(inode, 1 << 20)).unwrap());
+    start_guest(&mut shop, host, locked);
+    for (inode, writes) in [(unlocked, true), (read, false), (shop.disk, true)] {
+        shop.w.open(host, inode, writes).unwrap();
+    }
+    assert_eq!(shop.w.query(Query::UnlockedImages), Ok(NamespaceReply::Inodes(vec![unlocked])));
+}
