@@ -70,7 +70,7 @@ struct Gate {
 struct Selection<'a> {
     build: Build,
     filterset: &'a str,
-    /// Only the ignored ones. They run one at a time, without a timeout.
+    /// Only the ignored ones.
     is_ignored: bool,
     environment: &'a [(&'static str, &'a OsStr)],
 }
@@ -183,9 +183,11 @@ impl Gate {
         if open.is_empty() {
             return Ok(());
         }
-        if matches!(build, Build::Simulator) || selection.is_ignored {
+        if matches!(build, Build::Simulator) {
             // Each of these tests uses all processors.
             command.args(["--profile", "long", "--test-threads", "1"]);
+        } else if selection.is_ignored {
+            command.args(["--profile", "release"]);
         }
         command
             .env(TIME_LIMITS_VARIABLE, "1")

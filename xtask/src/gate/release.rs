@@ -20,9 +20,6 @@ use std::process::Command;
 // Filtersets of nextest.
 const BENCHMARKS: &str =
     "(test(::speed::) | test(/_beside_restic$/) | test(/_is_measured$/) | test(a_guest_boots_from_a_mounted_backup))";
-const OF_THE_PACKAGE: &str =
-    "test(/::(apt_repository|installed_package|package_at_boot|login_and_shutdown|deployment)::/)";
-const UPGRADES: &str = "test(::earlier_releases::)";
 const CONVERSION: &str = "test(::conversion::)";
 /// `cargo xtask at-size` and `cargo xtask workloads` take larger ones.
 const SIZES: [(&str, &str); 2] = [("WEFT_CHUNKS", "25000"), ("WEFT_POSTGRES_SECONDS", "20")];
@@ -83,11 +80,9 @@ pub fn run_release(arguments: &ReleaseArguments) -> Result<(), String> {
         let selection = Selection { build: Build::Checked, filterset, is_ignored: true, environment: &environment };
         phases.run(name, || gate.test(selection));
     };
-    test("installation, deployment and upgrade of the package", OF_THE_PACKAGE, &earlier.previous);
-    test("upgrades node by node and all at once", UPGRADES, &earlier.previous);
+    let others = format!("all() - {CONVERSION} - {BENCHMARKS}");
+    test("installation, deployment, upgrades and the other ignored tests", &others, &earlier.previous);
     test("conversion of disks at size", CONVERSION, &earlier.before_conversion);
-    let others = format!("all() - {OF_THE_PACKAGE} - {UPGRADES} - {CONVERSION} - {BENCHMARKS}");
-    test("all other ignored tests", &others, &earlier.previous);
     gate.once(&mut phases, "a large backup index", &["crates/repository/"], workloads::run_large_index);
     phases.run("no test skipped", || gate.notes.read()?.require_no_skip());
     phases.report().map_err(|why| format!("{why}\n`cargo xtask release --resume` runs what has not passed"))?;
