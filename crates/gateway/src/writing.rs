@@ -172,10 +172,23 @@ impl<'a> Writing<'a> {
     ///
     /// # Errors
     /// What the cluster refuses.
-    pub async fn delete(&self, name: &str, service: Option<&Service>) -> Result<(), ErrorKind> {
+    pub async fn delete(&self, name: &str, file: &ServiceFile, service: Option<&Service>) -> Result<(), ErrorKind> {
         if let Some(service) = service {
             self.record_units(name, self.history(name).await?, None, service).await?;
         }
-        self.client.unlink(self.directory, name.as_bytes()).await
+        // While a service claims an export, no file that it has locked can be deleted, and its owner has locked this one.
+        let attempt = async || {
+            claims::store(self.client, file, &[]).await?;
+            self.client.unlink(self.directory, name.as_bytes()).await
+        };
+        let deleted = match attempt().await {
+            // The owner restores the claims every few seconds.
+            Err(ErrorKind::Busy(_)) => attempt().await,
+            deleted => deleted,
+        };
+        if deleted.is_err() {
+            claims::store(self.client, file, service.as_slice()).await?;
+        }
+        deleted
     }
 }

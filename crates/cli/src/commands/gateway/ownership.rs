@@ -67,9 +67,10 @@ pub fn delete(context: Context<'_>, name: &str, consent: Consent) -> Outcome {
     }
     in_volume(context, &state.volume, async |client| {
         let doing = format!("delete the service {name}");
-        let lock = ServiceFile::new(client, state.file).open().await.doing(&doing)?;
+        let file = ServiceFile::new(client, state.file);
+        let lock = file.open().await.doing(&doing)?;
         let definition = state.definition.as_ref();
-        Writing::begin(client).await.doing(&doing)?.delete(name, definition).await.doing(&doing)?;
+        Writing::begin(client).await.doing(&doing)?.delete(name, &file, definition).await.doing(&doing)?;
         let had =
             definition.map(|service| format!(": {}", define::summary(&state.volume, service))).unwrap_or_default();
         record_change(client, format!("the gateway service {name} is deleted{had}")).await;

@@ -23,6 +23,11 @@ fn services_are_created_watched_changed_moved_and_deleted() {
     let mut local = Gateway::start(&cluster, "local", None);
     wait_for_services(&cluster, 0);
     only_allowed_clients_get_in(&cluster, &weft);
+    fs::create_dir(cluster.mount().join("export")).unwrap();
+    weft.ok("gateway create nfs files vms/export --listen 127.0.0.1 --allow 127.0.0.9");
+    wait_for_services(&cluster, 0);
+    weft.ok("gateway delete files --yes");
+    fs::remove_dir(cluster.mount().join("export")).unwrap();
     local.stop();
     weft.ok("gateway delete tool --yes");
     floating_service(&cluster, &weft);
