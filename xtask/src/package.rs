@@ -184,7 +184,21 @@ fn flatten_links(document: &Path) -> std::io::Result<()> {
         return Ok(());
     }
     let text = fs::read_to_string(document)?;
-    fs::write(document, text.replace("](docs/", "](").replace("](../", "](").replace("src=\"docs/", "src=\""))
+    let text = text.replace("](docs/", "](").replace("](../", "](").replace("src=\"docs/", "src=\"");
+    fs::write(document, without_links_to_sources(&text))
+}
+
+/// Names the pages that the package lacks, instead of linking to them.
+fn without_links_to_sources(text: &str) -> String {
+    let unlink = |piece: &str| {
+        let (label, rest) = piece.split_once("](")?;
+        let (target, rest) = rest.split_once(')')?;
+        let is_missing = target.starts_with("internals/") || target.starts_with("CONTRIBUTING.md");
+        is_missing.then(|| format!("{label} (in the source tree){rest}"))
+    };
+    let mut pieces = text.split('[');
+    let first = pieces.next().unwrap_or_default().to_owned();
+    pieces.fold(first, |all, piece| all + &unlink(piece).unwrap_or_else(|| format!("[{piece}")))
 }
 
 pub fn put(from: &Path, to: &Path, mode: u32) -> Result<(), String> {
@@ -283,4 +297,13 @@ fn control(tree: &Path, version: &str, architecture: &str) -> Result<(), String>
     // For `dpkg --verify`.
     let sums = said(Command::new("find").current_dir(tree).args(["usr", "-type", "f", "-exec", "md5sum", "{}", "+"]))?;
     write(&directory.join("md5sums"), &format!("{sums}\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_packed_page_links_only_to_packed_pages() {
+        let text = "[a](HA.md#x), [b] and [the design](internals/DESIGN.md#y).";
+        assert_eq!(super::without_links_to_sources(text), "[a](HA.md#x), [b] and the design (in the source tree).");
+    }
 }

@@ -153,7 +153,7 @@ fn find(given: Option<&Path>) -> Outcome<PathBuf> {
             return closed(place);
         }
         Failure::input(format!(
-            "no cluster found in ./{DEV_DIRECTORY} or {SYSTEM_DIRECTORY}: start one with `weft dev`, or name its identity \
+            "no cluster found in ./{DEV_DIRECTORY} or {SYSTEM_DIRECTORY}: make one with `weft cluster deploy` or `weft dev`, or name its identity \
              directory with --cluster or $WEFT_CLUSTER"
         ))
     })

@@ -99,7 +99,8 @@ fn services(facts: &Facts) -> Findings {
     }
     for mount in facts.fstab.iter().filter(|mount| mount.is_mounted_at_boot && !mount.is_mounted) {
         let place = shell_word(mount.mount_point.as_os_str().as_encoded_bytes());
-        add(Grade::Failed, format!("{} is not mounted: `systemctl start {place}`", mount.volume));
+        let remedy = format!("`systemctl start {place}`, or remove its line from /etc/fstab if the volume is deleted");
+        add(Grade::Failed, format!("{} is not mounted: {remedy}", mount.volume));
     }
     // A service of the administrator's own brings its mount back.
     for process in facts.processes.iter().filter(|process| process.unit.is_none()) {

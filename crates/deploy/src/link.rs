@@ -161,7 +161,9 @@ impl Link {
         let said = Vec::from_iter(errors.iter().cloned()).join(" ").replace(char::is_control, " ");
         match said.trim_end_matches('.') {
             "" => "the connection has ended".to_owned(),
-            said if said.contains("sudo") => format!("{said}; log in as root, or as a user with sudo and NOPASSWD"),
+            said if said.contains("sudo") => {
+                format!("{said}; run the command as root, or log in as a user with sudo and NOPASSWD")
+            }
             said => said.to_owned(),
         }
     }

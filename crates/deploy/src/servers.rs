@@ -108,7 +108,7 @@ impl Server {
 /// The file from its start, and its size.
 pub(crate) fn open_package(path: &Path) -> Outcome<(File, u64)> {
     let (shown, mut magic) = (path.display(), Vec::new());
-    let advice = "name the .deb that `cargo xtask package` builds";
+    let advice = "name the .deb of a release, which `apt download weft` fetches, or of `cargo xtask package`";
     let unreadable = |error: std::io::Error| Failure::input(format!("could not read {shown}: {error}; {advice}"));
     File::open(path)
         .and_then(|file| file.take(PACKAGE_MAGIC.len() as u64).read_to_end(&mut magic))

@@ -120,8 +120,10 @@ pub fn run(context: Context<'_>, command: &DiskCommand) -> Outcome {
                 );
             }
             super::disk_threads::advise(&admin, node);
+            let is_off = admin.placement(Vec::new()).is_ok_and(|placement| !placement.automatic);
+            let when = if is_off { "after `weft volume rebalance --automatic on`" } else { "automatically" };
             context.audience.show(&disk.to_string(), |disk| {
-                format!("{} has disk {disk} at {}; replicas move to it automatically", node.name, path.display())
+                format!("{} has disk {disk} at {}; replicas move to it {when}", node.name, path.display())
             })
         }
         DiskCommand::Set(arguments) => disk_class::set(context, &context.connect()?, arguments),

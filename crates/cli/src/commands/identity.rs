@@ -22,7 +22,7 @@ pub enum IdentityCommand {
 
 #[derive(Args)]
 pub struct RevokeArguments {
-    /// Name as `weft identity list` shows it, for example client-hv1 or just hv1
+    /// Name as `weft identity list` shows it, for example client-hv1 or just hv1; or one of its keys
     member: String,
     /// Revoke only this key; another machine may have joined under the same name
     #[arg(long)]
@@ -41,7 +41,7 @@ pub fn run(context: Context<'_>, command: &IdentityCommand) -> Outcome {
             let own = Admin::connect_with(&crate::locate::host_identity(context.cluster)?, weft_admin::PATIENCE)?;
             let old = own.change_key()?.to_string();
             context.audience.show(&old, |old| {
-                format!("this identity has a new key; an administrator can revoke the old one, {old}")
+                format!("this identity has a new key; an administrator can revoke the old one with `weft identity revoke {old}`")
             })
         }
         IdentityCommand::Revoke(arguments) => revoke(context, arguments),
@@ -112,27 +112,30 @@ fn revoke(context: Context<'_>, arguments: &RevokeArguments) -> Outcome {
     let known = identities(&admin)?;
     let wanted = &arguments.member;
     let names = [wanted.clone(), format!("client-{wanted}"), format!("admin-{wanted}")];
-    let Some(member) = names.iter().find(|name| known.iter().any(|known| known.member == **name)) else {
+    let by_name = names.iter().find(|name| known.iter().any(|known| known.member == **name));
+    let by_key = || known.iter().find(|known| known.key.to_string() == *wanted && arguments.key.is_none());
+    let found = by_name.map(|member| (member, arguments.key));
+    let Some((member, key)) = found.or_else(|| by_key().map(|known| (&known.member, Some(known.key)))) else {
         return Err(Failure::input(format!(
             "this cluster knows no identity `{wanted}`: see `weft identity list`; nodes are removed with `weft node \
              remove`"
         )));
     };
     let keys = known.iter().filter(|known| known.member == *member).count();
-    let what = match arguments.key {
+    let what = match key {
         Some(key) => format!("permanently revokes key {key} of {member}"),
         None => format!("permanently revokes {member} with its {keys} keys, and fails the I/O of its mounts"),
     };
     if arguments.consent.dry_run {
-        let change = DryRun::RevokeIdentity { member: member.clone(), key: arguments.key };
+        let change = DryRun::RevokeIdentity { member: member.clone(), key };
         dry_run::check(&admin, change, &format!("revoke {member}"))?;
     }
     if arguments.consent.decide(context, &what)? == Decision::OnlySay {
         return Ok(());
     }
-    let request = AdminRequest::RevokeIdentity { member: member.clone(), key: arguments.key };
+    let request = AdminRequest::RevokeIdentity { member: member.clone(), key };
     match admin.ask(request, &format!("revoke {member}"))? {
-        AdminReply::Done => context.audience.show(member, |member| match arguments.key {
+        AdminReply::Done => context.audience.show(member, |member| match key {
             Some(key) => format!("key {key} of {member} is revoked"),
             None => format!("{member} is revoked; it can join again with a token from `weft token create`"),
         }),

@@ -22,8 +22,10 @@ pub fn run(arguments: &ManualArguments, mut line: Command) -> Outcome {
     for directory in [&pages, &completions] {
         fs::create_dir_all(directory).doing(&what)?;
     }
+    // First, because the completions add a command `help` to each group, which would get pages too.
+    clap_mangen::generate_to(line.clone(), &pages).doing(&what)?;
     for shell in SHELLS {
         clap_complete::generate_to(shell, &mut line, "weft", &completions).doing(&what)?;
     }
-    clap_mangen::generate_to(line, &pages).doing(&what)
+    Ok(())
 }

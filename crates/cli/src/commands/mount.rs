@@ -245,12 +245,19 @@ pub fn mount(context: Context<'_>, arguments: &MountArguments) -> Outcome {
     }
 }
 
+fn is_in_fstab(mount_point: &Path) -> bool {
+    let mut findmnt = std::process::Command::new("findmnt");
+    findmnt.args(["--fstab", "--types=weft", "--mountpoint"]).arg(mount_point);
+    findmnt.output().is_ok_and(|found| found.status.success())
+}
+
 /// At boot nobody reads the refusal, so health has to repeat it.
 fn report_if_blocked(identity: &Path, mount_point: &Path) {
     let is_blocked = mounts::mounted_at(mount_point).is_none_or(|mounted| mounted.is_automount())
         && std::fs::read_dir(mount_point).is_ok_and(|mut entries| entries.next().is_some());
     if is_blocked
         && crate::mount_helper::is_run_by_mount()
+        && is_in_fstab(mount_point)
         && let Ok(admin) = weft_admin::Admin::connect_with(identity, REPORT_PATIENCE)
     {
         let (host, mount_point) = (weft_client::host_name(), mount_point.to_string_lossy().into_owned());

@@ -339,7 +339,11 @@ fn rebalance(context: Context<'_>, arguments: &RebalanceArguments) -> Outcome {
     }
     if arguments.dry_run || !report.automatic {
         return context.audience.show(&report, |report| {
-            let how = if report.automatic { "automatically" } else { "only when an administrator drains a disk" };
+            let how = if report.automatic {
+                "automatically"
+            } else {
+                "only when an administrator drains a disk, until `weft volume rebalance --automatic on`"
+            };
             let verb = if arguments.dry_run && wanted.is_some() { "would move" } else { "move" };
             format!("{}; replicas {verb} {how}", relocation::describe(report, &map))
         });
@@ -366,7 +370,9 @@ fn delete(context: Context<'_>, arguments: &DeleteArguments) -> Outcome {
     }
     let request = AdminRequest::DeleteVolume { name: arguments.name.clone() };
     match admin.ask(request, &doing)? {
-        AdminReply::Done => context.audience.show(&volume, |v| format!("deleted volume {}", v.record.name)),
+        AdminReply::Done => context.audience.show(&volume, |v| {
+            format!("deleted volume {}; remove its line from /etc/fstab on each host that has one", v.record.name)
+        }),
         other => Err(unexpected(&other)),
     }
 }

@@ -55,7 +55,9 @@ impl Received {
         let field = |name| run(&["dpkg-deb", "--field", &file, name]).map_err(failed("read the package"));
         let (name, version, architecture) = (field("Package")?, field("Version")?, field("Architecture")?);
         if name != NAME {
-            return Err(format!("the file is the package `{name}`: name the one that `cargo xtask package` builds"));
+            return Err(format!(
+                "the file is the package `{name}`: name the .deb of a Weft release or of `cargo xtask package`"
+            ));
         }
         let own = run(&["dpkg", "--print-architecture"])?;
         if architecture != own {

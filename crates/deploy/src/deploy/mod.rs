@@ -341,7 +341,7 @@ fn send_package(wanted: &Wanted, servers: &mut Servers) -> Outcome<Vec<Option<St
             (Some(package), _) => server.send_package(package).map(|found| (found.version, found.is_installed))?,
             (None, None) => {
                 return Err(Failure::input(format!(
-                    "{name} does not have Weft: add --package FILE, with the .deb that `cargo xtask package` builds; nothing was changed"
+                    "{name} does not have Weft: add --package FILE, with the .deb of a release or of `cargo xtask package`; nothing was changed"
                 )));
             }
         };

@@ -152,7 +152,10 @@ fn a_client_uses_what_its_token_names_until_it_is_shut_out() {
         mine.map(|known| known["key"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
     };
     let old = keys(&cluster);
-    let _ = run(&mut again.weft(&["identity", "renew"]));
+    let advice = run(&mut again.weft(&["identity", "renew"]));
+    assert!(advice.contains(&format!("`weft identity revoke {}`", old[0])), "{advice}");
+    let by_key = cluster.ok(&["identity", "revoke", &old[0], "--dry-run"]);
+    assert!(by_key.contains(&format!("key {} of client-hv", old[0])), "{by_key}");
     wait_until("the mount to use its new key", SHUT_OUT, || {
         let log = fs::read_to_string(cluster.files().join("mount.log")).unwrap();
         log.contains("this machine has a new key")

@@ -131,6 +131,17 @@ fn the_services_do_their_jobs_within_their_confinement() {
     a_hook_has_the_rights_of_root_only_when_it_is_given_them(machine);
     the_timers_freeze_a_guest_and_write_to_any_directory(machine);
     a_gateway_serves_on_a_floating_address_and_on_a_socket(machine);
+    a_failed_mount_is_repeated_until_its_line_leaves_fstab(machine);
+    machine.types("test -e /usr/share/man/man1/weft-backup-run.1.gz && ! ls /usr/share/man/man1/weft*-help*");
+}
+
+fn a_failed_mount_is_repeated_until_its_line_leaves_fstab(machine: &Machine) {
+    const RETRY: &str = "weft-mount-retry@mnt-gone.service";
+    machine.types("echo 'weft:gone /mnt/gone weft _netdev,nofail 0 0' >> /etc/fstab && systemctl daemon-reload");
+    machine.types(&format!("! systemctl start /mnt/gone && systemctl start {RETRY}"));
+    machine.types(&format!("sleep 7 && systemctl is-active {RETRY}"));
+    machine.types("sed -i /weft:gone/d /etc/fstab && systemctl daemon-reload");
+    wait_until("the repeats to end", PATIENCE, || !machine.succeeds(&format!("systemctl is-active {RETRY}")));
 }
 
 fn the_node_keeps_its_priority_and_takes_a_disk_that_is_mounted_later(machine: &Machine) {

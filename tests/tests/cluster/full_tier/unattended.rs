@@ -83,7 +83,13 @@ fn a_stray_file_that_blocks_a_mount_and_saved_chunks_are_in_health_until_they_ar
     fs::create_dir(&place).and_then(|()| fs::write(place.join("stray"), "")).unwrap();
     std::os::unix::fs::symlink(weft_tests::program::weft_binary(), &helper).unwrap();
     let options = format!("cluster={}", site.cluster.data().display());
-    let mount = || output(Command::new(&helper).arg("weft:vms").arg(&place).args(["-o", &options]));
+    let fstab = site.cluster.files().join("fstab");
+    let mount = || {
+        output(Command::new(&helper).arg("weft:vms").arg(&place).args(["-o", &options]).env("LIBMOUNT_FSTAB", &fstab))
+    };
+    fs::write(&fstab, "vms /mnt/elsewhere weft nofail 0 0\n").unwrap();
+    assert!(said(&mount()).contains("is not empty") && site.findings().is_empty(), "a slip with mount -t weft");
+    fs::write(&fstab, format!("vms {} weft nofail 0 0\n", place.display())).unwrap();
     assert!(site.tries(&format!("mount vms {}", place.display())).is_err() && site.findings().is_empty(), "by hand");
     assert!(said(&mount()).contains("is not empty") && says(&site, "cannot mount"));
     let leader = site.cluster.leader();

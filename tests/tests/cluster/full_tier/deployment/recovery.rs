@@ -152,6 +152,7 @@ fn node_is_lost(site: &mut Site) {
     eventually(survivor, "weft cluster health | grep 'box2 is down'");
     let said = survivor.types(&(page.command("weft node remove node2 --yes") + " 2>&1"));
     assert!(said.contains("backups that were scheduled only on box2 no longer run"));
+    page.run([survivor], "weft identity revoke admin-node2 --yes");
     survivor.types("weft cluster health 2>&1 | grep 'its schedule was lost'");
     survivor.types(&(page.command("weft backup remove") + " own vms/web --yes"));
     survivor.types(&(page.command("weft cluster deploy node2 --disk /srv/weft") + " --yes"));
