@@ -21,8 +21,8 @@ use std::process::Command;
 const BENCHMARKS: &str =
     "(test(::speed::) | test(/_beside_restic$/) | test(/_is_measured$/) | test(a_guest_boots_from_a_mounted_backup))";
 const CONVERSION: &str = "test(::conversion::)";
-/// `cargo xtask at-size` and `cargo xtask workloads` take larger ones.
-const SIZES: [(&str, &str); 2] = [("WEFT_CHUNKS", "25000"), ("WEFT_POSTGRES_SECONDS", "20")];
+/// As in the tasks that run these tests by themselves, except that `cargo xtask at-size` has ten times the chunks.
+const SIZES: [(&str, &str); 3] = [("WEFT_CHUNKS", "25000"), ("WEFT_POSTGRES_SECONDS", "20"), ("WEFT_MOVES", "100")];
 
 #[derive(Args)]
 pub struct ReleaseArguments {
