@@ -216,26 +216,6 @@ fn appends_and_synchronous_and_direct_writes_work() {
 }
 
 #[test]
-fn a_directory_of_many_entries_lists_every_one_once() {
-    let Some(cluster) = cluster() else { return };
-    let mount = mount(&cluster);
-    for n in 0..3_000 {
-        fs::create_dir(mount.path(&format!("entry-{n:05}"))).unwrap();
-    }
-    let mut names: Vec<String> =
-        fs::read_dir(mount.directory.path()).unwrap().map(|e| e.unwrap().file_name().into_string().unwrap()).collect();
-    names.sort();
-    assert_eq!(names.len(), 3_000);
-    assert_eq!((names[0].as_str(), names[2_999].as_str()), ("entry-00000", "entry-02999"));
-    // Removing while reading skips nothing.
-    for entry in fs::read_dir(mount.directory.path()).unwrap() {
-        fs::remove_dir(entry.unwrap().path()).unwrap();
-    }
-    assert_eq!(fs::read_dir(mount.directory.path()).unwrap().count(), 0);
-    mount.unmount();
-}
-
-#[test]
 fn two_mounts_see_each_other_at_once() {
     let Some(cluster) = cluster() else { return };
     let (a, b) = (mount(&cluster), mount(&cluster));
@@ -306,4 +286,30 @@ fn a_mount_tells_how_long_its_requests_took() {
     assert!(text.contains("mount_write_count 1\n"), "{text}");
     assert!(text.contains("write_exchange_count 1\n"), "{text}");
     mount.unmount();
+}
+
+mod second_tier {
+    use super::*;
+
+    #[test]
+    fn a_directory_of_many_entries_lists_every_one_once() {
+        let Some(cluster) = cluster() else { return };
+        let mount = mount(&cluster);
+        for n in 0..3_000 {
+            fs::create_dir(mount.path(&format!("entry-{n:05}"))).unwrap();
+        }
+        let mut names: Vec<String> = fs::read_dir(mount.directory.path())
+            .unwrap()
+            .map(|e| e.unwrap().file_name().into_string().unwrap())
+            .collect();
+        names.sort();
+        assert_eq!(names.len(), 3_000);
+        assert_eq!((names[0].as_str(), names[2_999].as_str()), ("entry-00000", "entry-02999"));
+        // Removing while reading skips nothing.
+        for entry in fs::read_dir(mount.directory.path()).unwrap() {
+            fs::remove_dir(entry.unwrap().path()).unwrap();
+        }
+        assert_eq!(fs::read_dir(mount.directory.path()).unwrap().count(), 0);
+        mount.unmount();
+    }
 }

@@ -144,16 +144,6 @@ fn a_run_whose_parent_expires_is_whole_or_fails() {
 }
 
 #[test]
-fn a_run_whose_lender_expires_is_whole_or_fails() {
-    certify(&[Mutant::CommitWithoutLender], async || race_at_every_pair_of_requests(Prune::DeletesLender).await);
-}
-
-#[test]
-fn a_run_that_was_given_up_is_whole_or_fails() {
-    certify(&[Mutant::CommitWithoutIntent], async || race_at_every_pair_of_requests(Prune::GivesTheRunUp).await);
-}
-
-#[test]
 fn a_prune_that_is_killed_or_cannot_read_a_manifest_deletes_nothing_that_is_needed() {
     certify(&[Mutant::SweepPastError], async || {
         for requests in 0.. {
@@ -172,4 +162,18 @@ fn a_prune_that_is_killed_or_cannot_read_a_manifest_deletes_nothing_that_is_need
         }
         Ok(())
     });
+}
+
+mod second_tier {
+    use super::*;
+
+    #[test]
+    fn a_run_whose_lender_expires_is_whole_or_fails() {
+        certify(&[Mutant::CommitWithoutLender], async || race_at_every_pair_of_requests(Prune::DeletesLender).await);
+    }
+
+    #[test]
+    fn a_run_that_was_given_up_is_whole_or_fails() {
+        certify(&[Mutant::CommitWithoutIntent], async || race_at_every_pair_of_requests(Prune::GivesTheRunUp).await);
+    }
 }

@@ -165,14 +165,6 @@ fn a_real_disk_recovers_from_a_crash_after_any_operation_in_any_order_that_its_s
     assert!(tried > 100 * seeds(), "only {tried} crashes were tried");
 }
 
-#[test]
-fn the_same_holds_across_a_conversion() {
-    let _files = OnFiles::begin();
-    for seed in (FIRST_CONVERTING_SEED..).take(seeds() as usize) {
-        crash_everywhere(seed, None, SAMPLES).unwrap_or_else(|error| panic!("{error}"));
-    }
-}
-
 /// A planted bug shows in a wrong state or as a failed assertion.
 fn caught(mutant: Mutant) -> bool {
     (100..140).any(|seed| {
@@ -184,34 +176,6 @@ fn caught(mutant: Mutant) -> bool {
 #[test]
 fn on_a_real_disk_a_skipped_fsync_is_caught() {
     assert!(caught(Mutant::SkipFsync));
-}
-
-#[test]
-fn on_a_real_disk_a_skipped_sync_of_names_is_caught() {
-    let _files = OnFiles::begin();
-    assert!(caught(Mutant::SkipNameSync));
-}
-
-#[test]
-fn on_a_real_disk_a_mark_before_its_fsync_is_caught() {
-    assert!(caught(Mutant::MarkBeforeFsync));
-}
-
-#[test]
-fn on_a_real_disk_trimming_before_trailers_are_synced_is_caught() {
-    let _files = OnFiles::begin();
-    assert!(caught(Mutant::TrimBeforeTrailerSync));
-}
-
-#[test]
-fn on_a_real_disk_noting_trailers_before_they_are_synced_is_caught() {
-    let _files = OnFiles::begin();
-    assert!(caught(Mutant::InventoryBeforeSync));
-}
-
-#[test]
-fn on_a_real_disk_a_state_file_that_is_not_synced_before_its_rename_is_caught() {
-    assert!(caught(Mutant::RenameBeforeSync));
 }
 
 #[test]
@@ -275,4 +239,44 @@ mod full_tier {
     crate::tests::model::also_on_files!(
         a_real_disk_recovers_from_a_crash_after_any_operation_in_any_order_that_its_syncs_allow
     );
+}
+
+mod second_tier {
+    use super::*;
+
+    #[test]
+    fn the_same_holds_across_a_conversion() {
+        let _files = OnFiles::begin();
+        for seed in (FIRST_CONVERTING_SEED..).take(seeds() as usize) {
+            crash_everywhere(seed, None, SAMPLES).unwrap_or_else(|error| panic!("{error}"));
+        }
+    }
+
+    #[test]
+    fn on_a_real_disk_a_skipped_sync_of_names_is_caught() {
+        let _files = OnFiles::begin();
+        assert!(caught(Mutant::SkipNameSync));
+    }
+
+    #[test]
+    fn on_a_real_disk_a_mark_before_its_fsync_is_caught() {
+        assert!(caught(Mutant::MarkBeforeFsync));
+    }
+
+    #[test]
+    fn on_a_real_disk_trimming_before_trailers_are_synced_is_caught() {
+        let _files = OnFiles::begin();
+        assert!(caught(Mutant::TrimBeforeTrailerSync));
+    }
+
+    #[test]
+    fn on_a_real_disk_noting_trailers_before_they_are_synced_is_caught() {
+        let _files = OnFiles::begin();
+        assert!(caught(Mutant::InventoryBeforeSync));
+    }
+
+    #[test]
+    fn on_a_real_disk_a_state_file_that_is_not_synced_before_its_rename_is_caught() {
+        assert!(caught(Mutant::RenameBeforeSync));
+    }
 }

@@ -1,5 +1,6 @@
 //! What earlier releases have stored opens whole, and a cluster of theirs becomes one of this release (docs/UPGRADE.md).
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -13,6 +14,7 @@ use weft_tests::snapshots::{Typist, overwrite};
 
 /// Clusters of one node whose power was cut, each named after the release that made it. Their first volume says in `SHA256SUMS` what it holds.
 const STORED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/stored");
+const FIRST_RELEASE: &str = "c2744cd";
 const BYTES: usize = 24 << 20;
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -51,10 +53,16 @@ fn check_names(mount: &Path) {
 }
 
 #[test]
-fn what_every_earlier_release_has_stored_opens_whole() {
+fn what_the_first_release_has_stored_opens_whole() {
+    assert_eq!(open_archives(|name| name.contains(FIRST_RELEASE)), BTreeSet::from([2]));
+}
+
+/// Returns their disk formats.
+fn open_archives(is_wanted: impl Fn(&str) -> bool) -> BTreeSet<u32> {
     let mut archives: Vec<PathBuf> = fs::read_dir(STORED).unwrap().map(|entry| entry.unwrap().path()).collect();
+    archives.retain(|archive| is_wanted(&archive.file_name().unwrap().to_string_lossy()));
     archives.sort();
-    let mut formats = std::collections::BTreeSet::new();
+    let mut formats = BTreeSet::new();
     for archive in archives {
         eprintln!("{}", archive.display());
         let mut cluster = Cluster::take_up(&archive, &["--nodes", "1"], |data| {
@@ -82,7 +90,7 @@ fn what_every_earlier_release_has_stored_opens_whole() {
         assert!(fs::read(&path).unwrap() == pattern(1, 0, BYTES));
         check_sums(cluster.mount());
     }
-    assert_eq!(formats, (2..weft_store::FORMAT_VERSION).collect(), "an earlier format has no archive");
+    formats
 }
 
 /// The program of the earlier release.
@@ -238,4 +246,14 @@ fn a_stopped_cluster_goes_on_with_this_release_and_all_its_data() {
         cluster.start_node(2);
         cluster.wait_healthy();
     });
+}
+
+mod second_tier {
+    use super::*;
+
+    #[test]
+    fn what_every_later_release_has_stored_opens_whole() {
+        let formats = open_archives(|name| !name.contains(FIRST_RELEASE));
+        assert!((3..weft_store::FORMAT_VERSION).all(|format| formats.contains(&format)), "a format has no archive");
+    }
 }

@@ -205,25 +205,6 @@ fn size_and_data_go_with_the_lock(two: &Two) {
 }
 
 #[test]
-fn locks_outlive_the_metadata_leader_and_waits_go_on() {
-    let two = Two::start();
-    let (a, b) = two.file("leader");
-    let (mut first, mut second, mut third) = (Two::here(&a), Two::here(&b), Two::here(&b));
-    assert_eq!(first.ask("ofd w 0 10 try"), "ok");
-    second.begin("ofd w 0 10 wait");
-    assert_eq!(second.answer(A_WHILE), None);
-    let leader = two.cluster.leader();
-    two.cluster.kill_node(leader);
-    assert_eq!(third.ask("ofd w 5 1 try"), "again", "the lock died with the leader");
-    assert_eq!(third.ask("ofd w 50 1 try"), "ok");
-    assert_eq!(second.answer(A_WHILE), None, "the wait ended with the leader");
-    assert_eq!(first.ask("ofd u 0 10 try"), "ok");
-    assert_eq!(second.answer(PATIENCE).as_deref(), Some("ok"), "the waiter was forgotten with the leader");
-    two.cluster.start_node(leader);
-    two.cluster.wait_healthy();
-}
-
-#[test]
 fn a_dead_mounts_locks_go_to_another_host_in_time_and_its_late_writes_never_land() {
     let mut two = Two::start();
     takeover_from_a_killed_mount(&two);
@@ -300,4 +281,27 @@ fn fenced_mount_is_quiet(supervisor: Pid) {
     let busy = Duration::from_millis(10 * (ticks() - before));
     eprintln!("a fenced mount used {} ms of processor time in {:?}", busy.as_millis(), began.elapsed());
     assert!(busy < Duration::from_secs(1), "a fenced mount is busy: {busy:?} of 3 s");
+}
+
+mod second_tier {
+    use super::*;
+
+    #[test]
+    fn locks_outlive_the_metadata_leader_and_waits_go_on() {
+        let two = Two::start();
+        let (a, b) = two.file("leader");
+        let (mut first, mut second, mut third) = (Two::here(&a), Two::here(&b), Two::here(&b));
+        assert_eq!(first.ask("ofd w 0 10 try"), "ok");
+        second.begin("ofd w 0 10 wait");
+        assert_eq!(second.answer(A_WHILE), None);
+        let leader = two.cluster.leader();
+        two.cluster.kill_node(leader);
+        assert_eq!(third.ask("ofd w 5 1 try"), "again", "the lock died with the leader");
+        assert_eq!(third.ask("ofd w 50 1 try"), "ok");
+        assert_eq!(second.answer(A_WHILE), None, "the wait ended with the leader");
+        assert_eq!(first.ask("ofd u 0 10 try"), "ok");
+        assert_eq!(second.answer(PATIENCE).as_deref(), Some("ok"), "the waiter was forgotten with the leader");
+        two.cluster.start_node(leader);
+        two.cluster.wait_healthy();
+    }
 }

@@ -66,40 +66,6 @@ fn two_mounts_see_the_same_file_system_at_once() {
     cluster.assert_replicas_identical();
 }
 
-#[test]
-fn the_size_that_a_killed_host_knew_is_found_again() {
-    let cluster = Cluster::start();
-    let b = cluster.mount().with_file_name("mnt-b");
-    let _ = cluster.ok(&["dev", "mount", b.to_str().unwrap()]);
-    let (mine, theirs) = (cluster.mount().join("log"), b.join("log"));
-    let mut file = OpenOptions::new().create(true).append(true).open(&theirs).unwrap();
-    let mut written = 0;
-    for round in 0..40u64 {
-        file.write_all(&pattern(9, round * 5000, 5000)).unwrap();
-        written += 5000;
-    }
-    let status = cluster.json(&["dev", "status"]);
-    let mounts = status["mounts"].as_array().unwrap();
-    let pid = mounts.iter().filter_map(|m| m["pid"].as_i64()).max().unwrap();
-    let of_b = mounts.iter().find(|m| m.to_string().contains("mnt-b")).and_then(|m| m["pid"].as_i64()).unwrap_or(pid);
-    let supervisor = rustix::process::Pid::from_raw(of_b.try_into().unwrap()).unwrap();
-    weft_tests::program::signal_family(supervisor, rustix::process::Signal::KILL);
-    let began = Instant::now();
-    let size = fs::metadata(&mine).unwrap().len();
-    let waited = began.elapsed();
-    eprintln!("stat of a file whose size a dead host knew: {:.1} s", waited.as_secs_f64());
-    assert_eq!(size, written, "an acknowledged append is lost");
-    time_limits::check("the stat", waited, FENCE_PATIENCE);
-    for round in 0..40u64 {
-        assert_eq!(read_at(&File::open(&mine).unwrap(), round * 5000, 5000), pattern(9, round * 5000, 5000));
-    }
-    // And the file goes on growing here.
-    let mut file = OpenOptions::new().append(true).open(&mine).unwrap();
-    file.write_all(b"more").unwrap();
-    assert_eq!(fs::metadata(&mine).unwrap().len(), written + 4);
-    let _ = std::process::Command::new("umount").arg("-l").arg(&b).status();
-}
-
 fn data_and_size_are_seen_without_a_flush(hosts: &Hosts) {
     let (a, b) = (writer(&hosts.a.join("f")), writer(&hosts.b.join("f")));
     for round in 0..30u64 {
@@ -250,4 +216,43 @@ fn holes_are_found_where_another_host_made_them(hosts: &Hosts) {
     a.sync_all().unwrap();
     let blocks = fs::metadata(hosts.a.join("f")).unwrap().blocks();
     assert!(blocks <= (1 << 20) / 512 + 64, "{blocks} blocks of 512 bytes");
+}
+
+mod second_tier {
+    use super::*;
+
+    #[test]
+    fn the_size_that_a_killed_host_knew_is_found_again() {
+        let cluster = Cluster::start();
+        let b = cluster.mount().with_file_name("mnt-b");
+        let _ = cluster.ok(&["dev", "mount", b.to_str().unwrap()]);
+        let (mine, theirs) = (cluster.mount().join("log"), b.join("log"));
+        let mut file = OpenOptions::new().create(true).append(true).open(&theirs).unwrap();
+        let mut written = 0;
+        for round in 0..40u64 {
+            file.write_all(&pattern(9, round * 5000, 5000)).unwrap();
+            written += 5000;
+        }
+        let status = cluster.json(&["dev", "status"]);
+        let mounts = status["mounts"].as_array().unwrap();
+        let pid = mounts.iter().filter_map(|m| m["pid"].as_i64()).max().unwrap();
+        let of_b =
+            mounts.iter().find(|m| m.to_string().contains("mnt-b")).and_then(|m| m["pid"].as_i64()).unwrap_or(pid);
+        let supervisor = rustix::process::Pid::from_raw(of_b.try_into().unwrap()).unwrap();
+        weft_tests::program::signal_family(supervisor, rustix::process::Signal::KILL);
+        let began = Instant::now();
+        let size = fs::metadata(&mine).unwrap().len();
+        let waited = began.elapsed();
+        eprintln!("stat of a file whose size a dead host knew: {:.1} s", waited.as_secs_f64());
+        assert_eq!(size, written, "an acknowledged append is lost");
+        time_limits::check("the stat", waited, FENCE_PATIENCE);
+        for round in 0..40u64 {
+            assert_eq!(read_at(&File::open(&mine).unwrap(), round * 5000, 5000), pattern(9, round * 5000, 5000));
+        }
+        // And the file goes on growing here.
+        let mut file = OpenOptions::new().append(true).open(&mine).unwrap();
+        file.write_all(b"more").unwrap();
+        assert_eq!(fs::metadata(&mine).unwrap().len(), written + 4);
+        let _ = std::process::Command::new("umount").arg("-l").arg(&b).status();
+    }
 }
