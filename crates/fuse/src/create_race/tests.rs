@@ -85,6 +85,14 @@ impl Network for Scripted {
     }
 }
 
+fn can_mount() -> bool {
+    let can = rustix::process::geteuid().is_root() && Path::new("/dev/fuse").exists();
+    if !can {
+        weft_types::test_notes::skipped("mounting needs root and /dev/fuse");
+    }
+    can
+}
+
 struct Host {
     mounted: Option<Mounted>,
     directory: TempDir,
@@ -182,6 +190,9 @@ fn file_with_acl(mode: u32, entry: String) -> impl FnOnce(&Path) + Send + 'stati
 
 #[test]
 fn the_loser_of_a_create_race_gets_the_checks_of_an_ordinary_open() {
+    if !can_mount() {
+        return;
+    }
     let race = Race::new(None);
     let (allowed, denied) = (Ok(SECRET.to_owned()), Err(libc::EACCES));
     assert_eq!(race.lose("private", false, file(OWNER, 0o600)), denied);
@@ -214,6 +225,9 @@ fn the_loser_of_a_create_race_gets_the_checks_of_an_ordinary_open() {
 
 #[test]
 fn a_name_that_comes_and_goes_during_an_open_gives_no_estale() {
+    if !can_mount() {
+        return;
+    }
     let open = |bug| {
         let race = Race::new(bug);
         race.at(Moment::BeforeCreate, "lock", file(OWNER, 0o666));

@@ -19,6 +19,14 @@ fn shell(line: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
+fn can_have_own_network() -> bool {
+    let can = rustix::process::geteuid().is_root();
+    if !can {
+        weft_types::test_notes::skipped("a network namespace needs root");
+    }
+    can
+}
+
 /// Runs a test on a thread whose only interface has MTU 9000 and carries single frames, as a wire does.
 fn in_own_network<T: Send>(bug: Option<Mutant>, test: impl AsyncFnOnce(Hosts) -> T + Send) -> T {
     let on_a_thread = || {
@@ -102,6 +110,9 @@ fn ended_by_stall(outcome: Option<&Result<(), CallError>>) -> bool {
 
 #[test]
 fn a_flow_that_a_firewall_forgot_is_replaced() {
+    if !can_have_own_network() {
+        return;
+    }
     let test = async |hosts: Hosts| {
         let connection = hosts.dial(true).await;
         forget_flows();
@@ -116,6 +127,9 @@ fn a_flow_that_a_firewall_forgot_is_replaced() {
 
 #[test]
 fn the_accepting_side_finds_a_forgotten_flow_too() {
+    if !can_have_own_network() {
+        return;
+    }
     in_own_network(None, async |hosts: Hosts| {
         let connection = hosts.dial(true).await;
         hosts.server.keep.set(true);
@@ -133,6 +147,9 @@ fn the_accepting_side_finds_a_forgotten_flow_too() {
 
 #[test]
 fn a_stall_of_one_lane_tests_the_idle_ones_and_spares_those_that_work() {
+    if !can_have_own_network() {
+        return;
+    }
     in_own_network(None, async |hosts: Hosts| {
         let (used, idle) = (hosts.dial(true).await, hosts.dial(true).await);
         until("all is acknowledged", || !shell("ss -tniH state established").contains("unacked:")).await;
@@ -148,6 +165,9 @@ fn a_stall_of_one_lane_tests_the_idle_ones_and_spares_those_that_work() {
 
 #[test]
 fn idle_streams_send_keepalives() {
+    if !can_have_own_network() {
+        return;
+    }
     in_own_network(None, async |hosts: Hosts| {
         let _connection = hosts.dial(true).await;
         until("both ends of three streams have the timer", || shell("ss -tnoH").matches("keepalive").count() == 6)
@@ -157,6 +177,9 @@ fn idle_streams_send_keepalives() {
 
 #[test]
 fn a_connection_is_kept_during_a_gap_and_replaced_after_it() {
+    if !can_have_own_network() {
+        return;
+    }
     let test = async |hosts: Hosts| {
         let connection = hosts.dial(true).await;
         // TCP stays blocked after the gap, as if its next retransmission were far away.
@@ -176,6 +199,9 @@ fn a_connection_is_kept_during_a_gap_and_replaced_after_it() {
 
 #[test]
 fn a_peer_that_does_not_read_is_not_given_up() {
+    if !can_have_own_network() {
+        return;
+    }
     in_own_network(None, async |hosts: Hosts| {
         let connection = hosts.dial(true).await;
         let gate = crate::Gate::new(LARGE_BYTES);
@@ -204,6 +230,9 @@ fn a_peer_that_does_not_read_is_not_given_up() {
 
 #[test]
 fn quic_takes_over_when_a_switch_begins_to_drop_jumbo_frames() {
+    if !can_have_own_network() {
+        return;
+    }
     in_own_network(None, async |hosts: Hosts| {
         let connection = hosts.dial(true).await;
         shell("iptables -A INPUT -m length --length 1501: -j DROP");
