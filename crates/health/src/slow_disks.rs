@@ -2,9 +2,12 @@
 
 use crate::finding::{Finding, Severity};
 use crate::observation::Observation;
-use crate::verdict::{disk_name, disk_path};
+use crate::verdict::{disk_counter, disk_name, disk_path};
+use weft_node::data::stalled_percent_counter;
 use weft_proto::sickness::{DiskWork, Suspect, Symptom};
-use weft_proto::slow_syncs::warning::{FEWEST_SYNCS, SLOW_BY_ITSELF_MS, SLOW_MS, STALLING_MS, TIMES_THE_FASTEST};
+use weft_proto::slow_syncs::warning::{
+    FEWEST_SYNCS, SLOW_BY_ITSELF_MS, SLOW_MS, STALL, STALLED_PERCENT, STALLING_MS, TIMES_THE_FASTEST,
+};
 use weft_types::map::{DiskRecord, NodeRecord};
 
 /// Less may be one burst.
@@ -19,15 +22,28 @@ pub(crate) fn findings(observed: &Observation) -> Vec<Finding> {
         let mut records = report.quarantines.iter().filter(|record| record.suspect == Suspect::Disk(disk.id));
         records.any(|record| record.stage.is_some() && record.symptom == Symptom::SlowDisk)
     };
+    // An idle disk, or one of an earlier release, is no evidence that the others could do better.
+    let stalled_percent = |disk: &DiskRecord| {
+        work_of(disk).and_then(mean_ms).and_then(|_| disk_counter(observed, disk, stalled_percent_counter))
+    };
+    let least_percent = observed.status.map.disks.iter().filter_map(stalled_percent).min().unwrap_or(0);
+    let stalls = |disk: &DiskRecord| {
+        stalled_percent(disk).filter(|percent| *percent >= STALLED_PERCENT.max(least_percent * TIMES_THE_FASTEST))
+    };
     let of_node = |node: &NodeRecord| {
         let is_told = |disk: &&DiskRecord| {
-            in_quarantine(disk) || work_of(disk).is_some_and(|work| is_slow(work, report.window_seconds, fastest_ms))
+            in_quarantine(disk)
+                || stalls(disk).is_some()
+                || work_of(disk).is_some_and(|work| is_slow(work, report.window_seconds, fastest_ms))
         };
         let disks = observed.status.map.disks.iter().filter(|disk| disk.node == node.id);
         let slow: Vec<&DiskRecord> = disks.filter(is_told).collect();
         let describe = |disk: &&DiskRecord| {
             let took = work_of(disk).and_then(DiskWork::mean_sync_us).map_or_else(String::new, |us| {
                 format!(" a sync took {} ms on average over {} s, and", us / 1000, report.window_seconds)
+            });
+            let took = stalls(disk).map_or(took, |percent| {
+                format!(" syncs of over {} ms took {percent} % of the last minute, and", STALL.as_millis())
             });
             let is_in_sync = observed.status.map.pgs.iter().any(|pg| pg.in_sync().any(|member| member.disk == disk.id));
             let effect = match (in_quarantine(disk), is_in_sync) {
@@ -67,6 +83,31 @@ fn is_slow(work: DiskWork, window_seconds: u64, fastest_ms: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::verdict::tests::with_volume;
+    use weft_proto::sickness::DiskVitals;
+    use weft_types::DiskId;
+
+    /// Of three disks, each with so many syncs of 5 ms on average, and the share of stalls that its node reports.
+    fn told(disks: [(u64, Option<u64>); 3]) -> Vec<String> {
+        let observed = with_volume(3, |observed| {
+            observed.sickness.window_seconds = 60;
+            for ((id, (syncs, percent)), (_, report)) in (1..).map(DiskId).zip(disks).zip(&mut observed.reports) {
+                let work = DiskWork { syncs, sync_us: syncs * 5000, appended_bytes: 0 };
+                observed.sickness.disks.push(DiskVitals { disk: id, work, stalled_ms: 0 });
+                report.counters.extend(percent.map(|percent| (stalled_percent_counter(id), percent)));
+            }
+        });
+        findings(&observed).into_iter().map(|finding| finding.what).collect()
+    }
+
+    #[test]
+    fn a_disk_that_stalls_between_quick_syncs_is_told_unless_all_do() {
+        let found = told([(9000, Some(0)), (9000, Some(2)), (9000, Some(85))]);
+        assert!(found.len() == 1 && found[0].contains("of box3 are slow") && found[0].contains("85 %"), "{found:?}");
+        assert_eq!(told([(9000, Some(0)), (9000, Some(0)), (9000, Some(30))]), [""; 0], "a burst");
+        assert_eq!(told([(9000, Some(60)), (9000, Some(70)), (9000, Some(85))]), [""; 0], "all are busy");
+        assert_eq!(told([(0, Some(0)), (9000, None), (9000, Some(85))]), [""; 0], "nothing to compare with");
+    }
 
     /// Which of two disks are slow, each with so many syncs a second that take so many milliseconds.
     fn judged(window_seconds: u64, disks: [(u64, u64); 2]) -> [bool; 2] {

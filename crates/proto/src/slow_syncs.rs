@@ -13,6 +13,8 @@ pub mod quarantine {
 }
 
 pub mod warning {
+    use std::time::Duration;
+
     pub const TIMES_THE_FASTEST: u64 = 3;
     /// A sync of a healthy hard disk takes 20 ms at most.
     pub const SLOW_MS: u64 = 100;
@@ -21,4 +23,8 @@ pub mod warning {
     /// Quick syncs between long stalls hide those in the mean. So less is enough where syncs take most of the time.
     pub const STALLING_MS: u64 = 40;
     pub const FEWEST_SYNCS: u64 = 10;
+    /// On flash even that mean stays low, so a node also adds up the syncs that take this long.
+    pub const STALL: Duration = Duration::from_millis(250);
+    pub const STALL_WINDOW: Duration = Duration::from_secs(60);
+    pub const STALLED_PERCENT: u64 = 50;
 }

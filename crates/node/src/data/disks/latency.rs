@@ -3,10 +3,11 @@
 //! Guarantees: a read costs no look at the clock. Must not know: whether that is too long; only the leader can compare disks.
 
 use crate::data::jobs::ReadAge;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use weft_proto::sickness::DiskWork;
+use weft_proto::slow_syncs::warning::{STALL, STALL_WINDOW};
 use weft_types::BootTime;
 
 /// A read may wait in a deep queue, so it counts as stalled so much later than a sync.
@@ -22,6 +23,8 @@ pub(crate) struct Latency {
     pub(crate) is_probed: bool,
     last_tick: BootTime,
     reads: BTreeMap<ReadAge, usize>,
+    /// The end and duration of the long syncs within the window. Syncs do not overlap, which bounds their number.
+    stalls: VecDeque<(BootTime, Duration)>,
     last_probe: BootTime,
     /// A read of the data device of a disk whose syncs go to another device.
     device_probe: Option<(ReadAge, oneshot::Receiver<()>)>,
@@ -34,6 +37,9 @@ impl Latency {
 
     pub(super) fn tick(&mut self, now: BootTime) {
         self.last_tick = now;
+        while self.stalls.front().is_some_and(|(ended, _)| now.since(*ended) >= STALL_WINDOW) {
+            self.stalls.pop_front();
+        }
         let has_ended = |(_, ended): &mut (ReadAge, oneshot::Receiver<()>)| {
             ended.try_recv() != Err(oneshot::error::TryRecvError::Empty)
         };
@@ -45,7 +51,17 @@ impl Latency {
     pub(super) fn sync_took(&mut self, time: Duration) {
         self.work.syncs += 1;
         // A hang is reported as such, and must not make the disk look slow for the next minute.
-        self.work.sync_us += u64::try_from(time.min(HUNG_AFTER).as_micros()).unwrap_or(0);
+        let time = time.min(HUNG_AFTER);
+        self.work.sync_us += u64::try_from(time.as_micros()).unwrap_or(0);
+        if time >= STALL {
+            self.stalls.push_back((self.last_tick, time));
+        }
+    }
+
+    /// The share of the window that long syncs took.
+    pub(crate) fn stalled_percent(&self) -> u64 {
+        let stalled: Duration = self.stalls.iter().map(|(_, time)| *time).sum();
+        u64::try_from(stalled.as_millis() * 100 / STALL_WINDOW.as_millis()).unwrap_or(100).min(100)
     }
 
     pub(super) fn read_begins(&mut self) -> ReadAge {
@@ -85,5 +101,25 @@ impl Latency {
         let (sender, ended) = oneshot::channel();
         self.device_probe = Some((self.read_begins(), ended));
         sender
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stalls_count_for_a_minute_however_many_quick_syncs_lie_between() {
+        let mut latency = Latency::default();
+        for second in 1..=120 {
+            latency.tick(BootTime::from_millis(second * 1000));
+            latency.sync_took(Duration::from_millis(800));
+            (0..200).for_each(|_| latency.sync_took(Duration::from_millis(1)));
+        }
+        assert_eq!((latency.stalled_percent(), latency.work.mean_sync_us().map(|us| us / 1000)), (80, Some(4)));
+        latency.tick(BootTime::from_millis(180_000));
+        assert_eq!(latency.stalled_percent(), 0);
+        latency.sync_took(Duration::from_secs(50));
+        assert_eq!(latency.stalled_percent(), 3, "one hang");
     }
 }
