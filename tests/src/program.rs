@@ -16,6 +16,23 @@ pub fn weft_binary() -> PathBuf {
     if let Some(path) = std::env::var_os("WEFT_BIN") {
         return PathBuf::from(path);
     }
+    built_beside()
+}
+
+/// [`weft_binary`] for a process that runs under faketime, which cannot reach the clock of a static program. In place of the packed
+/// program, that is the one beside the test program.
+///
+/// # Panics
+/// When that one is static too.
+#[must_use]
+pub fn weft_binary_for_faketime() -> PathBuf {
+    let is_dynamic = |program: &PathBuf| said(&output(Command::new("ldd").arg(program))).contains("libc.so");
+    let program = Some(weft_binary()).filter(is_dynamic).unwrap_or_else(built_beside);
+    assert!(is_dynamic(&program), "{} is static, so faketime would have no effect", program.display());
+    program
+}
+
+fn built_beside() -> PathBuf {
     // Test programs lie in PROFILE/deps.
     let test = std::env::current_exe().unwrap();
     let beside = test.parent().and_then(|deps| deps.parent()).unwrap().join("weft");

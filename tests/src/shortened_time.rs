@@ -3,7 +3,7 @@
 use crate::cluster::{Cluster, HEAL_PATIENCE, wait_until};
 use crate::guest::kernel::write_executable;
 use crate::isolation::Isolation;
-use crate::program::{output, run, said, weft_binary};
+use crate::program::{output, run, said, weft_binary_for_faketime};
 use serde_json::Value;
 use std::cell::Cell;
 use std::fs;
@@ -39,7 +39,7 @@ impl Site {
             library.trim(),
             clock.display(),
             repositories.display(),
-            weft_binary().display(),
+            weft_binary_for_faketime().display(),
         );
         write_executable(&program, &script);
         let mut cluster = Cluster::prepare(isolation, "data");

@@ -10,7 +10,7 @@ use std::time::Duration;
 use weft_tests::cluster::{Cluster, wait_until};
 use weft_tests::guest::kernel::write_executable;
 use weft_tests::host::Host;
-use weft_tests::program::{end, run};
+use weft_tests::program::{end, run, weft_binary_for_faketime};
 use weft_tests::records::while_working;
 
 /// A disk is judged by its last minute.
@@ -94,12 +94,13 @@ fn a_disk_that_is_slow_fills_and_fails_is_told_each_time() {
 #[test]
 #[ignore = "takes minutes; run by cargo xtask workloads"]
 fn a_lone_voter_a_wrong_clock_and_a_silent_host_are_told() {
-    let cluster = Cluster::start_with(&["--nodes", "2"]);
+    let mut cluster = Cluster::start_with(&["--nodes", "2"]);
     let (pager, host) = (Pager::of(&cluster), Host::first(&cluster));
     host.cut_off();
     cluster.kill_node(2);
     let library = shell(cluster.files(), "faketime -m -f +0 printenv LD_PRELOAD");
     let wrong_clock = [("LD_PRELOAD", library.trim()), ("FAKETIME", "+2"), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")];
+    cluster.go_on_by(weft_binary_for_faketime());
     let _ = run(cluster.weft(&["dev", "start", "2"]).envs(wrong_clock));
     pager.hears("began", "warning", "has one voter");
     pager.hears("began", "warning", "the clock of node-2 is");

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use weft_tests::backups::{Mounted, Operator};
 use weft_tests::cluster::{Cluster, HEAL_PATIENCE, wait_until};
 use weft_tests::guest::{Aio, Machine, Workload, database};
-use weft_tests::program::{output, run, said};
+use weft_tests::program::{output, run, said, weft_binary_for_faketime};
 use weft_tests::random::noise;
 use weft_tests::s3_servers::{GARAGE_PORT, MINIO_KEYS, MINIO_PORT, S3Server, with_latency};
 use weft_tests::snapshots::Typist;
@@ -164,7 +164,7 @@ fn a_wrong_clock_on_the_backup_machine_makes_no_backup_and_expires_none() {
     for shift in ["+2d", "+9d"] {
         let real = operator.command("run");
         let mut wrong = Command::new("faketime");
-        wrong.args(["-f", shift]).arg(real.get_program()).args(real.get_args());
+        wrong.args(["-f", shift]).arg(weft_binary_for_faketime()).args(real.get_args());
         wrong.envs(real.get_envs().filter_map(|(name, value)| Some((name, value?))));
         assert_eq!(run(wrong.env("FAKETIME_DONT_FAKE_MONOTONIC", "1")).trim(), "no backup was due");
     }
