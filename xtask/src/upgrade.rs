@@ -30,7 +30,7 @@ pub struct UpgradeArguments {
 pub fn run_upgrade_test(arguments: &UpgradeArguments) -> Result<(), String> {
     let earlier = build(&arguments.from)?;
     if arguments.at_size {
-        return run_ignored(&["conversion"], "", &[("WEFT_EARLIER", earlier.as_ref())]);
+        return run_ignored(&["conversion"], "", &[("WEFT_BEFORE_CONVERSION", earlier.as_ref())]);
     }
     let how = if arguments.all_at_once { ALL_AT_ONCE } else { ONE_BY_ONE };
     run_ignored(&["earlier_releases"], how, &[("WEFT_EARLIER", earlier.as_ref())])

@@ -29,7 +29,7 @@ pub use inputs::Sources;
 use nextest::Suite;
 use record::Record;
 use std::collections::BTreeMap;
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -72,12 +72,11 @@ struct Selection<'a> {
     filterset: &'a str,
     /// Only the ignored ones.
     is_ignored: bool,
-    environment: &'a [(&'static str, &'a OsStr)],
 }
 
 impl<'a> Selection<'a> {
     const fn of(build: Build, filterset: &'a str) -> Self {
-        Self { build, filterset, is_ignored: false, environment: &[] }
+        Self { build, filterset, is_ignored: false }
     }
 
     fn nextest(&self, subcommand: &str) -> Command {
@@ -193,8 +192,7 @@ impl Gate {
             .env(TIME_LIMITS_VARIABLE, "1")
             .envs(STORE_SEEDS)
             .env(test_notes::FILE_VARIABLE, &self.notes.0)
-            .envs(self.environment.iter().cloned())
-            .envs(selection.environment.iter().copied());
+            .envs(self.environment.iter().cloned());
         let mut recorded = Ok(());
         nextest::run(&mut command, |binary_id, name| {
             let (test, has_run) =

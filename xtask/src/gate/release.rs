@@ -12,7 +12,7 @@ use crate::test_runner::{Build, Tier, require_nextest};
 use crate::upgrade::{self, BEFORE_CONVERSION, PREVIOUS_RELEASE};
 use crate::{package, packages, posix_suite, workloads};
 use clap::Args;
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -20,7 +20,6 @@ use std::process::Command;
 // Filtersets of nextest.
 const BENCHMARKS: &str =
     "(test(::speed::) | test(/_beside_restic$/) | test(/_is_measured$/) | test(a_guest_boots_from_a_mounted_backup))";
-const CONVERSION: &str = "test(::conversion::)";
 /// As in the tasks that run these tests by themselves, except that `cargo xtask at-size` has ten times the chunks.
 const SIZES: [(&str, &str); 3] = [("WEFT_CHUNKS", "25000"), ("WEFT_POSTGRES_SECONDS", "20"), ("WEFT_MOVES", "100")];
 
@@ -68,6 +67,8 @@ pub fn run_release(arguments: &ReleaseArguments) -> Result<(), String> {
         ("WEFT_BIN", packed.program.into()),
         ("WEFT_PACKAGE", packed.package.into()),
         ("WEFT_APT_REPOSITORY", unproven.clone().into()),
+        ("WEFT_EARLIER", earlier.previous.into()),
+        ("WEFT_BEFORE_CONVERSION", earlier.before_conversion.into()),
         ("WEFT_EARLIER_PACKAGE", earlier.package.into()),
         ("WEFT_POSTGRES", postgres.into()),
         ("WEFT_PROJECT", workloads::source_archive()?.into()),
@@ -75,14 +76,10 @@ pub fn run_release(arguments: &ReleaseArguments) -> Result<(), String> {
         // A deployment refuses disks in memory, and /tmp may be there.
         ("TMPDIR", "/var/tmp".into()),
     ]);
-    let mut test = |name, filterset: &str, earlier: &Path| {
-        let environment: [(&str, &OsStr); 1] = [("WEFT_EARLIER", earlier.as_ref())];
-        let selection = Selection { build: Build::Checked, filterset, is_ignored: true, environment: &environment };
-        phases.run(name, || gate.test(selection));
-    };
-    let others = format!("all() - {CONVERSION} - {BENCHMARKS}");
-    test("installation, deployment, upgrades and the other ignored tests", &others, &earlier.previous);
-    test("conversion of disks at size", CONVERSION, &earlier.before_conversion);
+    let filterset = &format!("all() - {BENCHMARKS}");
+    phases.run("installation, deployment, upgrades and the other ignored tests", || {
+        gate.test(Selection { is_ignored: true, ..Selection::of(Build::Checked, filterset) })
+    });
     gate.once(&mut phases, "a large backup index", &["crates/repository/"], workloads::run_large_index);
     phases.run("no test skipped", || gate.notes.read()?.require_no_skip());
     phases.report().map_err(|why| format!("{why}\n`cargo xtask release --resume` runs what has not passed"))?;

@@ -109,8 +109,9 @@ fn convert(cluster: &mut Cluster) {
 #[test]
 #[ignore = "needs the program of an earlier release; run by cargo xtask upgrade-test --at-size"]
 fn a_large_cluster_is_converted_under_a_guest_and_loses_a_node_in_the_middle() {
+    let earlier = std::env::var_os("WEFT_BEFORE_CONVERSION");
     let earlier =
-        PathBuf::from(std::env::var_os("WEFT_EARLIER").expect("WEFT_EARLIER names the program of an earlier release"));
+        PathBuf::from(earlier.expect("WEFT_BEFORE_CONVERSION names the program of a release before disk format 5"));
     let mut cluster = Cluster::start_by(earlier.clone());
     let (mount, source) = (cluster.mount().to_owned(), cluster.files().join("base.img"));
     File::create(mount.join("large")).unwrap().set_len(CHUNKS << 22).unwrap();
