@@ -12,6 +12,10 @@ use std::time::Instant;
 use weft_backup::Record;
 use weft_backup::record::{Contents, Entry};
 
+/// The allocator of `weft backup`, since a peak includes what the allocator keeps of freed memory.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 const BACKUPS: u64 = 1000;
 const IMAGES: u64 = 50;
 const PAGES: u64 = (10 << 40) / PAGE_SPAN_BYTES;
@@ -77,7 +81,7 @@ async fn measured<T>(what: &str, work: impl Future<Output = T>) -> T {
 }
 
 #[test]
-#[ignore = "needs 10 GB and an optimised build; run by cargo xtask workloads --only backups"]
+#[ignore = "needs 10 GB and an optimised build; run by cargo xtask release"]
 fn an_index_of_10_tib_after_1000_backups() {
     block_on(async {
         let top = tempfile::tempdir().unwrap();
