@@ -24,6 +24,8 @@ const PATIENCE: Duration = Duration::from_secs(600);
 struct Seaweed {
     server: Child,
     files: PathBuf,
+    /// Its sockets have fixed names in /tmp, so two servers would answer each other's requests.
+    _only_one: File,
 }
 
 fn curl(words: &[&str]) -> Command {
@@ -34,6 +36,8 @@ fn curl(words: &[&str]) -> Command {
 
 impl Seaweed {
     fn start(files: &Path) -> Self {
+        let only_one = File::create("/tmp/weft-tests-seaweedfs.lock").unwrap();
+        only_one.lock().unwrap();
         let (data, identities) = (files.join("seaweed"), files.join("identities.json"));
         fs::create_dir(&data).unwrap();
         let credentials = serde_json::json!([{ "accessKey": KEYS[0].1, "secretKey": KEYS[1].1 }]);
@@ -70,7 +74,7 @@ impl Seaweed {
             &bucket,
         ];
         wait_until("the S3 server", HEAL_PATIENCE, || output(&mut curl(&create)).status.success());
-        Self { server, files: files.to_owned() }
+        Self { server, files: files.to_owned(), _only_one: only_one }
     }
 
     fn location(&self) -> String {
