@@ -44,8 +44,17 @@ pub(crate) fn decode<T: Extended>(frame: &[u8]) -> Option<T> {
 }
 
 /// Only the packs of a manifest, which is several times faster.
+///
+/// serde would grow the list by doubling. Over the manifests of a prune, the allocator keeps hundreds of megabytes of those steps.
 pub(crate) fn decode_packs(frame: &[u8]) -> Option<Vec<(PackId, PackSize)>> {
-    postcard::from_bytes::<(Summary, _)>(&keys::expand(frame, MAX_INDEX_BYTES)?).ok().map(|(_, packs)| packs)
+    let bytes = keys::expand(frame, MAX_INDEX_BYTES)?;
+    let ((_, count), rest) = postcard::take_from_bytes::<(Summary, usize)>(&bytes).ok()?;
+    let mut packs = Vec::with_capacity(count.min(rest.len() / size_of_val(&PackId::UNREADABLE.random)));
+    let mut rest = postcard::Deserializer::from_bytes(rest);
+    for _ in 0..count {
+        packs.push(Deserialize::deserialize(&mut rest).ok()?);
+    }
+    Some(packs)
 }
 
 macro_rules! without_extension {

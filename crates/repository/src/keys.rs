@@ -33,7 +33,8 @@ pub(crate) fn compress(bytes: &[u8]) -> Result<Vec<u8>> {
 }
 
 pub(crate) fn expand(frame: &[u8], max_bytes: usize) -> Option<Vec<u8>> {
-    let mut bytes = Vec::new();
+    let announced_bytes = zstd::zstd_safe::get_frame_content_size(frame).ok().flatten().unwrap_or(0);
+    let mut bytes = Vec::with_capacity(announced_bytes.min(max_bytes as u64) as usize);
     zstd::Decoder::with_buffer(frame).ok()?.take(max_bytes as u64 + 1).read_to_end(&mut bytes).ok()?;
     (bytes.len() <= max_bytes).then_some(bytes)
 }
