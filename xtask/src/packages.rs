@@ -95,6 +95,7 @@ const FOR_FULL_TIER: &[Tool] = &[
     tool("/usr/sbin/qemu-ga", "qemu-guest-agent"),
     tool("tcpdump", "tcpdump"),
     tool("strace", "strace"),
+    tool("faketime", "faketime"),
     tool("/usr/bin/time", "time").needed_by("bin/time"),
 ];
 
