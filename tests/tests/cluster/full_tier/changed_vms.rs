@@ -143,9 +143,8 @@ fn no_host_starts_a_vm_from_a_disk_that_its_guest_has_left() {
 fn sync_asks_before_it_undoes_a_change_and_follows_a_new_name() {
     let site = Site::start();
     let ([first, second], sync) = (&site.hosts, format!("weft ha sync web --uri '{MIGRATION_URI}'"));
-    first.shell(&format!("virsh setmaxmem web 20M --config; {sync}; virsh setmaxmem web 24M --config; {sync}"));
-    // A change counts as independent of a copy that its host's agent has not seen.
-    second.shell("sleep 3");
+    // Each change follows a copy at once, and so does the one on the other host.
+    first.shell(&format!("for size in 20 21 22 23 24; do virsh setmaxmem web ${{size}}M --config; {sync}; done"));
     site.runs_on(0);
     second.shell("virsh setmaxmem web 32M --config");
     until(first, "weft ha list | grep 'on hv2, where it was changed last'");

@@ -263,7 +263,8 @@ pub fn add(context: Context<'_>, arguments: &AddArguments) -> Outcome {
             store::record_event(client, EventKind::VmChanged, format!("VM {name} is protected")).await;
             let (mut records, mut troubles) = (once_checked(client, name).await?, Vec::new());
             if arguments.sync {
-                super::sync::copy(client, name, (&arguments.remote, arguments.yes), &mut troubles).await?;
+                let copied = super::sync::copy(client, name, (&arguments.remote, arguments.yes), &mut troubles).await?;
+                super::sync::wait_until_published(client, &[copied]).await;
                 records = once_checked(client, name).await?;
             }
             let lacks_it = |host: &&str| matches!(records.hosts.get(*host).and_then(|it| *it.vms.get(name)?), Some(Obstacle::NotDefined | Obstacle::OtherDisks)) || predecessor.is_some() && !arguments.sync;

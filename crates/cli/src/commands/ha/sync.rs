@@ -33,9 +33,12 @@ pub struct Arguments {
 }
 
 #[derive(Serialize)]
-struct Copied {
+pub(super) struct Copied {
     name: String,
     to: Vec<String>,
+    /// As in [`Edits`].
+    #[serde(skip)]
+    print: u32,
 }
 
 pub fn run(context: Context<'_>, Arguments { names, yes, remote }: &Arguments) -> Outcome {
@@ -46,12 +49,15 @@ pub fn run(context: Context<'_>, Arguments { names, yes, remote }: &Arguments) -
                 let is_meant = |(name, vm): &(String, Vm)| {
                     names.contains(name) || names.is_empty() && vm.last_host.as_ref() == Some(&mount.host)
                 };
+                let of_other_volumes = all.len();
                 for (name, _) in records_of(client).await?.vms.into_iter().filter(is_meant) {
-                    let to = copy(client, &name, (remote, *yes), &mut troubles)
-                        .await
-                        .map_err(|why| troubles.push(why.to_string()));
-                    all.push(Copied { name, to: to.unwrap_or_default() });
+                    let copied = copy(client, &name, (remote, *yes), &mut troubles).await;
+                    all.push(copied.unwrap_or_else(|why| {
+                        troubles.push(why.to_string());
+                        Copied { name, to: Vec::new(), print: 0 }
+                    }));
                 }
+                wait_until_published(client, &all[of_other_volumes..]).await;
                 Ok(())
             })
             .await
@@ -67,7 +73,7 @@ pub fn run(context: Context<'_>, Arguments { names, yes, remote }: &Arguments) -
         [] => "nothing was copied".to_owned(),
         _ => all
             .iter()
-            .map(|Copied { name, to }| format!("VM {name} is defined on {} as it is here", to.join(", ")))
+            .map(|Copied { name, to, .. }| format!("VM {name} is defined on {} as it is here", to.join(", ")))
             .collect::<Vec<_>>()
             .join("\n"),
     })?;
@@ -110,6 +116,21 @@ async fn edits_of(client: &Client, (host, name): (&str, &str), print: u32) -> Ou
         if edits.as_ref().is_none_or(|edits| edits.print == print) || began.elapsed() > PUBLISHED_WITHIN {
             return Ok(edits);
         }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// An agent knows a copy by its source. If the source changes before the agent has looked, the copy counts as a change on that host.
+///
+/// Another version of libvirt may print the copy differently, and then the whole time passes.
+pub(super) async fn wait_until_published(client: &Client, copies: &[Copied]) {
+    let is_published = |records: &Records, Copied { name, to, print }: &Copied| {
+        to.iter().filter_map(|host| records.hosts.get(host)?.edits.get(name)).all(|edits| edits.print == *print)
+    };
+    let began = Instant::now();
+    while began.elapsed() < PUBLISHED_WITHIN
+        && records_of(client).await.is_ok_and(|records| !copies.iter().all(|copied| is_published(&records, copied)))
+    {
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }
@@ -178,13 +199,13 @@ impl Source<'_> {
     }
 }
 
-/// Returns the hosts that have the definition now.
+/// Returns the hosts that have the definition now. Follow it with [`wait_until_published`].
 pub(super) async fn copy(
     client: &Client,
     name: &str,
     (remote, is_confirmed): (&Remote, bool),
     troubles: &mut Vec<String>,
-) -> Outcome<Vec<String>> {
+) -> Outcome<Copied> {
     let (records, mounts, typed) = (records_of(client).await?, local_mounts()?, shell_word(name.as_bytes()));
     let lives = store::lives(&store::asking(client), client.volume().id).await.doing("list the sessions")?;
     let vm = records.vms.get(name).ok_or_else(|| super::protect::not_protected(name))?;
@@ -246,7 +267,7 @@ pub(super) async fn copy(
     }));
     let unfollowed = vm.pending.unfollowed.as_ref().filter(|_| vm.owner.is_some());
     troubles.extend(unfollowed.map(|device| weft_ha::overview::unfollowed_change(name, device)));
-    Ok(copied)
+    Ok(Copied { name: name.to_owned(), to: copied, print: definition.print })
 }
 
 #[cfg(test)]
