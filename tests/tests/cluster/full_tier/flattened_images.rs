@@ -111,9 +111,15 @@ fn a_template_at_the_limit_is_named_by_health_and_stops_no_other_snapshot() {
             "{words}"
         );
     }
-    for name in ["template", "vm124", "vm123"] {
+    // The snapshots that the jobs keep may have brought the other youngest clones to the limit too.
+    let names = fs::read_dir(cluster.mount()).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let youngest = names.filter(|name| name.starts_with("of-")).chain((121..125).map(|week| format!("vm{week}")));
+    for name in youngest.chain(["template".to_owned()]).collect::<Vec<_>>() {
         weft.ok(&format!("image flatten vms/{name}"));
     }
-    weft.ok("snapshot create vms whole");
+    // Older ones are there only until the layers of the deleted snapshots are folded.
+    wait_until("a snapshot of all files", HEAL_PATIENCE, || {
+        output(&mut weft.command("snapshot create vms whole")).status.success()
+    });
     assert_eq!(fs::read(cluster.mount().join(".snapshots/whole/template")).unwrap(), [b'b'; 125]);
 }
