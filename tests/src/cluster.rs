@@ -332,7 +332,11 @@ impl Cluster {
         pids.push(child.id().to_string());
         let _ = run(Command::new("kill").arg("-9").args(&pids));
         child.wait().unwrap();
-        wait_until("the killed processes to be gone", Duration::from_secs(30), || pids.iter().all(|pid| is_dead(pid)));
+        // The main thread can be a zombie while another is still in an fsync, and holds the disk's lock.
+        let threads = |pid: &str| std::fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
+        wait_until("the killed processes to be gone", Duration::from_secs(30), || {
+            pids.iter().all(|pid| is_dead(pid) && threads(pid) <= 1)
+        });
     }
 
     /// What is left after a test killed nodes and mount itself: the foreground command.
