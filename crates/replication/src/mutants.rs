@@ -225,4 +225,6 @@ weft_types::planted_bugs! {
     RepairOnlyFromInSync,
     /// A resync that waits for lost hashes keeps out the member that has them (design 5.15).
     BlockedResyncKeepsTurn,
+    /// A prune takes a block of the upper layer whose hash is lost for one that hides the lower layer (design 8.4).
+    PruneUnderLostHashes,
 }

@@ -84,6 +84,27 @@ fn a_prune_keeps_the_blocks_that_show_through_the_upper_layer() {
 }
 
 #[test]
+fn a_prune_keeps_the_blocks_below_lost_hashes_until_those_are_rewritten() {
+    let script = |mutant| {
+        let (world, second) = (&mut serving(3, 3, mutant), (0, BLOCK_SIZE as u32));
+        world.nodes.values_mut().for_each(|node| node.store.lost_hashes = Some([].into()));
+        put(world, 1, (0, 0), 1)?;
+        put(world, 2, second, 1)?;
+        insist(world, &above(write_of(S, 3, 0, (0, 0), 2)))?;
+        let upper = ChunkId { object: chunk(0).object.in_layer(UPPER), ..chunk(0) };
+        world.nodes.get_mut(&A).unwrap().store.lost_hashes = Some([(upper, 0), (upper, 1)].into());
+        tidy(world, TidyWay::Prune(Reach::All))?;
+        expect("the block that shows", value_at(world, second)?, 1)?;
+
+        let is_rewritten = |world: &World| (0..2).all(|block| !world.nodes[&A].store.has_lost_hash(upper, block));
+        holds("the hashes are rewritten", world.run_until(10_000, is_rewritten))?;
+        tidy(world, TidyWay::Prune(Reach::All))?;
+        expect("the hidden block and the one that shows", [value_at(world, (0, 0))?, value_at(world, second)?], [0, 1])
+    };
+    certify(script, &[Mutant::PruneUnderLostHashes]);
+}
+
+#[test]
 fn a_listing_has_the_chunks_of_all_layers_and_needs_no_hashes() {
     let script = |mutant| {
         let world = &mut serving(3, 3, mutant);
