@@ -7,6 +7,7 @@
 
 pub mod admin;
 pub mod check;
+mod chunk_digest;
 pub mod claims;
 pub mod control;
 pub mod data;

@@ -5,12 +5,13 @@
 //! Messages from one member to another travel in order within a connection. Across connections they may be lost,
 //! doubled and reordered; the protocol stands that (design 5.2).
 
+pub use crate::chunk_digest::{ChunkDigest, ChunkHealth};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use weft_types::{
-    BlockHash, BlockIndex, BlockRange, ChunkId, ChunkIndex, DiskId, Entry, Epoch, Incarnation, LogPosition, ObjectId,
-    OperationId, PgId, SessionId, SetVersion, TruncateGeneration,
+    BlockHash, BlockRange, ChunkId, ChunkIndex, DiskId, Entry, Epoch, Incarnation, LogPosition, ObjectId, OperationId,
+    PgId, SessionId, SetVersion,
 };
 
 /// A message with its addresses. A receiver under another incarnation than `to_incarnation` drops it.
@@ -286,41 +287,6 @@ pub enum Listing {
     CompleteOfAll,
 }
 
-/// The state of one chunk by hash.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub struct ChunkDigest {
-    /// One per block up to the last present one; `None` for an absent block or one that does not verify.
-    pub blocks: Vec<Option<BlockHash>>,
-    pub end_bytes: u32,
-    pub generation: TruncateGeneration,
-    pub health: ChunkHealth,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub enum ChunkHealth {
-    Good,
-    /// Hashes are lost. If `blocks` marks them with [`BlockHash::UNKNOWN`], the others hold. Otherwise `blocks` cannot be believed.
-    Damaged,
-}
-
-impl ChunkDigest {
-    #[must_use]
-    pub fn block(&self, block: BlockIndex) -> Option<BlockHash> {
-        self.blocks.get(usize::from(block.0)).copied().flatten()
-    }
-
-    /// Whether every block that is not marked as unknown is what [`Self::block`] says.
-    #[must_use]
-    pub fn is_exact(&self) -> bool {
-        self.health == ChunkHealth::Good || self.blocks.contains(&Some(BlockHash::UNKNOWN))
-    }
-
-    #[must_use]
-    pub fn is_unknown(&self, block: BlockIndex) -> bool {
-        self.health == ChunkHealth::Damaged && self.block(block) == Some(BlockHash::UNKNOWN)
-    }
-}
-
 /// What a placement group remembers of one session (design 5.8).
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct SessionRecords {
@@ -414,7 +380,7 @@ mod headers_only {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use weft_types::{BLOCK_SIZE, Effect, EntryHeader, Sequence};
+    use weft_types::{BLOCK_SIZE, BlockIndex, Effect, EntryHeader, Sequence, TruncateGeneration};
 
     fn append() -> Message {
         let range = BlockRange::new(BlockIndex(3), 1);

@@ -6,13 +6,22 @@ use crate::mutants::{Mutant, planted};
 use crate::tuning::CHUNKS_PER_STEP;
 use crate::view::StoreView;
 use weft_proto::data::{ChunkList, ListRequest, Survey, SurveyRequest};
-use weft_proto::replication::{ChunkDigest, ChunkHealth};
+use weft_proto::replication::ChunkDigest;
 use weft_types::limits::SURVEY_TRAILERS;
-use weft_types::{BlockHash, BlockIndex, BlockRange, ChunkId, ChunkIndex, ChunkSize, Lineage, RunKind};
+use weft_types::{BlockIndex, BlockRange, BlockState, ChunkId, ChunkIndex, ChunkSize, Lineage, RunKind};
 
-/// What one layer is known to have in a block.
-pub(crate) fn kind_of(digest: &ChunkDigest, block: BlockIndex) -> Option<RunKind> {
-    digest.block(block).map(|hash| if hash == BlockHash::HOLE { RunKind::Zeros } else { RunKind::Data })
+/// Neighbouring blocks that are copied in the same way. `None`: they are absent.
+pub(crate) type CopyRun = (BlockRange, Option<RunKind>);
+
+/// What a copy of these blocks consists of. `None` if one of them is unknown: its bytes do not tell zeros from a hole or an absent block.
+pub(crate) fn runs_to_copy(digest: &ChunkDigest, blocks: impl Iterator<Item = BlockIndex>) -> Option<Vec<CopyRun>> {
+    let kind_of = |block| match digest.block(block) {
+        BlockState::Absent => Some((block, None)),
+        BlockState::Hole => Some((block, Some(RunKind::Zeros))),
+        BlockState::Data(_) => Some((block, Some(RunKind::Data))),
+        BlockState::Unknown => planted(Mutant::CopyUnknownAsData).then_some((block, Some(RunKind::Data))),
+    };
+    Some(BlockRange::runs(blocks.map(kind_of).collect::<Option<Vec<_>>>()?.into_iter()))
 }
 
 /// For each block at the place of `chunk`, what the nearest of the layers has.
@@ -20,9 +29,12 @@ pub(crate) fn shown(view: &dyn StoreView, chunk: ChunkId, layers: &Lineage, size
     let mut shown = vec![None; usize::from(size.blocks())];
     for (layer, reach_bytes) in layers.chunks(chunk, size) {
         let Some(digest) = view.chunk_digest(layer) else { continue };
-        let unknown = (digest.health == ChunkHealth::Damaged).then_some(RunKind::Data);
         for (block, shown) in BlockRange::covering(&(0..reach_bytes)).blocks().zip(&mut shown) {
-            *shown = shown.or(kind_of(&digest, block)).or(unknown);
+            *shown = shown.or(match digest.block(block) {
+                BlockState::Absent => None,
+                BlockState::Hole => Some(RunKind::Zeros),
+                BlockState::Data(_) | BlockState::Unknown => Some(RunKind::Data),
+            });
         }
     }
     shown

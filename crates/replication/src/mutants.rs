@@ -227,4 +227,6 @@ weft_types::planted_bugs! {
     BlockedResyncKeepsTurn,
     /// A prune takes a block of the upper layer whose hash is lost for one that hides the lower layer (design 8.4).
     PruneUnderLostHashes,
+    /// A block whose hash is lost is copied as data, although it may be a hole or absent (design 5.16).
+    CopyUnknownAsData,
 }

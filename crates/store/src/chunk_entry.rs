@@ -6,7 +6,11 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
-use weft_types::{BlockHash, ChunkId, ChunkIndex, ChunkSize, LogPosition, ObjectId, PgId, TruncateGeneration};
+use weft_types::checksum::zero_hash;
+use weft_types::{
+    BlockHash, BlockIndex, BlockState, ChunkId, ChunkIndex, ChunkSize, LogPosition, ObjectId, PgId, TruncateGeneration,
+    VolumeId,
+};
 
 /// The stored chunks of one replica.
 pub(crate) type Chunks = BTreeMap<ChunkId, ChunkBase>;
@@ -162,4 +166,27 @@ pub(crate) enum Found {
     /// Its hash was lost.
     Unknown,
     Hole,
+}
+
+impl Found {
+    pub(crate) fn state(self, volume: VolumeId, chunk: ChunkId, block: BlockIndex) -> BlockState {
+        match self {
+            Self::Content(hash) => BlockState::Data(hash),
+            Self::Zeros => BlockState::Data(zero_hash(volume, chunk, block)),
+            Self::Nothing => BlockState::Absent,
+            Self::Unknown => BlockState::Unknown,
+            Self::Hole => BlockState::Hole,
+        }
+    }
+}
+
+impl From<BlockState> for Found {
+    fn from(state: BlockState) -> Self {
+        match state {
+            BlockState::Absent => Self::Nothing,
+            BlockState::Hole => Self::Hole,
+            BlockState::Data(hash) => Self::Content(hash),
+            BlockState::Unknown => Self::Unknown,
+        }
+    }
 }

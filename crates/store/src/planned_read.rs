@@ -7,13 +7,13 @@ use crate::chunk_entry::PageRef;
 use crate::disk::{Disk, DiskFile};
 use crate::mutants::{Mutant, planted};
 use crate::region::Region;
-use crate::slots::{Page, hash_in};
+use crate::slots::{Page, state_in};
 use crate::stored::ChunkReader;
 use bytes::Bytes;
 use std::ops::Range;
 use std::sync::Arc;
 use weft_types::checksum::block_hashes;
-use weft_types::{BlockHash, BlockIndex, BlockRange, ChunkId, ObjectId, VolumeId};
+use weft_types::{BlockHash, BlockIndex, BlockRange, BlockState, ChunkId, ObjectId, VolumeId};
 
 /// What is believed without proof: more than nothing only with a planted bug.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -108,8 +108,9 @@ impl<D: Disk> PlannedRead<D> {
                 }
                 Contents::Page(page) => self.reader.slots.as_ref()?.pages.accept(page, <&Page>::try_from(bytes).ok()?),
                 Contents::Guess { chunk, blocks, hashes_at } => {
-                    let hashes = (0..blocks.count.into()).map(|at| hash_in(&self.bytes[hashes_at..], at));
-                    has_guessed_wrong |= found(chunk, blocks).ne(hashes) && !planted(Mutant::TrustGuess);
+                    let hashes = (0..blocks.count.into()).map(|at| state_in(&self.bytes[hashes_at..], at));
+                    let guessed = found(chunk, blocks).flatten().map(BlockState::Data);
+                    has_guessed_wrong |= guessed.ne(hashes) && !planted(Mutant::TrustGuess);
                     true
                 }
             };

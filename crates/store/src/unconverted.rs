@@ -9,13 +9,12 @@ use crate::layout::ChunkKey;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
-use weft_types::{BlockHash, ChunkId, PgId};
+use weft_types::{BlockState, ChunkId, PgId};
 
 /// What the trailer of a chunk file says.
 pub(crate) struct OwnHashes {
     pub base: ChunkBase,
-    /// If the entry is damaged, a block without a hash is unknown and not absent.
-    pub hashes: Vec<Option<BlockHash>>,
+    pub hashes: Vec<BlockState>,
 }
 
 pub(crate) trait Unconverted: Send + Sync {

@@ -22,14 +22,6 @@ pub struct BlockHash(pub u64);
 // An open chunk keeps one for each of its blocks, and a node's memory plan counts on this size. Aligned it would be 16.
 const _: () = assert!(size_of::<Option<BlockHash>>() == 9);
 
-impl BlockHash {
-    /// Stands for a hole in trailers and digests: zeros that take no room and hide the layers below. Data have this hash as seldom as
-    /// damage goes unnoticed.
-    pub const HOLE: Self = Self(u64::MAX);
-    /// Stands for a block whose hash is lost. It may hold data, be a hole, or be absent.
-    pub const UNKNOWN: Self = Self(1);
-}
-
 impl fmt::Debug for BlockHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "BlockHash({:016x})", { self.0 })

@@ -7,6 +7,7 @@
 pub mod access;
 pub mod arbitrary;
 pub mod attributes;
+pub mod block_state;
 pub mod block_table;
 pub mod checksum;
 pub mod codec;
@@ -38,6 +39,7 @@ pub mod time;
 pub mod time_limits;
 
 pub use attributes::{Attributes, FileKind, Timestamp};
+pub use block_state::BlockState;
 pub use checksum::{BlockHash, block_hash};
 pub use entry::{Effect, Entry, EntryHeader, Origin, PresentBlocks};
 pub use error::{DataError, ErrorKind};

@@ -9,13 +9,14 @@ use crate::view::{Changes, LogUnavailable, Lookup, RemovalMemory, StoreView};
 use bytes::{Bytes, BytesMut};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use weft_proto::replication::{ChunkDigest, ChunkHealth, RemovedChunks, SessionRecords};
+use weft_proto::replication::{ChunkDigest, RemovedChunks, SessionRecords};
 use weft_types::checksum::zero_hash;
 use weft_types::{
-    BLOCK_SIZE, BlockHash, BlockIndex, BlockRange, ChunkId, ChunkIndex, Effect, Entry, LogPosition, ObjectId,
-    OperationId, PresentBlocks, SessionId, TruncateGeneration,
+    BLOCK_SIZE, BlockHash, BlockIndex, BlockRange, BlockState, ChunkId, ChunkIndex, Effect, Entry, LogPosition,
+    ObjectId, OperationId, PresentBlocks, SessionId, TruncateGeneration,
 };
 
+const HOLE: BlockHash = BlockState::Hole.encode().unwrap();
 static ZEROS: [u8; BLOCK_SIZE] = [0; BLOCK_SIZE];
 
 #[derive(Clone)]
@@ -361,8 +362,7 @@ impl State {
             Effect::Nothing => {}
             Effect::Cover { chunk, range, .. } => {
                 let held = self.chunks.entry(*chunk).or_default();
-                held.blocks
-                    .extend(range.blocks().map(|block| (block.0, (Bytes::from_static(&ZEROS), BlockHash::HOLE))));
+                held.blocks.extend(range.blocks().map(|block| (block.0, (Bytes::from_static(&ZEROS), HOLE))));
                 held.version = position;
             }
             Effect::Write { chunk, range, hashes, end_bytes, generation } => {
@@ -514,18 +514,12 @@ impl StoreView for ModelStore {
     fn chunk_digest(&self, chunk: ChunkId) -> Option<ChunkDigest> {
         assert!(self.has_hashes(&[chunk]), "a step reads from the device");
         let held = self.state.chunks.get(&chunk)?;
-        let blocks = held.blocks.last_key_value().map_or(0, |(last, _)| last + 1);
-        let last_lost = (0..super::CHUNK_BLOCKS).rfind(|block| self.has_lost_hash(chunk, *block));
-        let hash_of = |block: u16| {
-            if self.has_lost_hash(chunk, block) { Some(BlockHash::UNKNOWN) } else { Some(held.blocks.get(&block)?.1) }
-        };
-        let is_damaged = self.lost_trailers.contains(&chunk) || last_lost.is_some();
-        Some(ChunkDigest {
-            blocks: (0..blocks.max(last_lost.map_or(0, |last| last + 1))).map(hash_of).collect(),
-            end_bytes: held.end_bytes,
-            generation: held.generation,
-            health: if is_damaged { ChunkHealth::Damaged } else { ChunkHealth::Good },
-        })
+        if self.lost_trailers.contains(&chunk) {
+            return Some(ChunkDigest::all_unknown(held.end_bytes, held.generation));
+        }
+        let stored = |block: u16| BlockState::decode(held.blocks.get(&block).map(|(_, hash)| *hash));
+        let state = |block: u16| if self.has_lost_hash(chunk, block) { BlockState::Unknown } else { stored(block) };
+        Some(ChunkDigest::new((0..super::CHUNK_BLOCKS).map(state).collect(), held.end_bytes, held.generation))
     }
 
     fn is_damaged(&self) -> bool {
@@ -553,12 +547,12 @@ impl StoreView for ModelStore {
 
     fn has_only_holes(&self, chunk: ChunkId) -> bool {
         let blocks = self.state.chunks.get(&chunk).into_iter().flat_map(|held| held.blocks.values());
-        blocks.filter(|(_, hash)| *hash == BlockHash::HOLE).count() == usize::from(super::CHUNK_BLOCKS)
+        blocks.filter(|(_, hash)| *hash == HOLE).count() == usize::from(super::CHUNK_BLOCKS)
     }
 
     fn is_full(&self, chunk: ChunkId) -> bool {
         let blocks = self.state.chunks.get(&chunk).into_iter().flat_map(|held| held.blocks.values());
-        blocks.filter(|(_, hash)| *hash != BlockHash::HOLE).count() == usize::from(super::CHUNK_BLOCKS)
+        blocks.filter(|(_, hash)| *hash != HOLE).count() == usize::from(super::CHUNK_BLOCKS)
     }
 
     fn removed_since(&self, position: LogPosition) -> Changes {

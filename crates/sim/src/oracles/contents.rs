@@ -44,7 +44,7 @@ pub(super) fn content_of(cluster: &Cluster, node: NodeId, disk: DiskId, pg: PgId
         let mut content = Vec::new();
         for chunk in store.chunks(pg).map_err(|error| error.to_string())? {
             let hashes = store.block_hashes(pg, chunk).map_err(|error| error.to_string())?;
-            let mut blocks = hashes.blocks;
+            let mut blocks: Vec<_> = hashes.blocks.into_iter().map(weft_types::BlockState::encode).collect();
             while blocks.last().is_some_and(Option::is_none) {
                 blocks.pop();
             }

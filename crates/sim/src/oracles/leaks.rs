@@ -167,7 +167,13 @@ pub fn check_no_empty_files(disk: &SimDisk, store: &mut Store<SimDisk>) -> Resul
                 let present = store.present_blocks(*pg, chunk)?;
                 if !present.contains(&true) {
                     let hashes = store.block_hashes(*pg, chunk)?;
-                    empty.extend(hashes.blocks.iter().all(Option::is_none).then_some((*pg, chunk, hashes.generation)));
+                    empty.extend(
+                        hashes.blocks.iter().all(|state| *state == weft_types::BlockState::Absent).then_some((
+                            *pg,
+                            chunk,
+                            hashes.generation,
+                        )),
+                    );
                 }
                 let blocks = store.locate(*pg, chunk).map(|location| location.blocks);
                 known += usize::from(blocks.as_ref().is_none_or(|blocks| is_chunk_file(&blocks.path)));

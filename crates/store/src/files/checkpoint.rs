@@ -23,7 +23,7 @@ use crate::superblock::{kept_for_opening, release_ballast, with_ballast_inode, w
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use weft_types::{BLOCK_SIZE, ChunkId, LogPosition, PgId};
+use weft_types::{BLOCK_SIZE, BlockState, ChunkId, LogPosition, PgId};
 
 /// What a checkpoint into chunk files needs besides its plan.
 pub(crate) struct FileCheckpoint<D: Disk> {
@@ -248,7 +248,7 @@ impl<D: Disk> Run<'_, D> {
         let exists = base.is_some();
         let base = base.map_or_else(|| Trailer::new(pg, chunk, size), Arc::unwrap_or_clone);
         let mark = base.mark;
-        let mut next = with_changes(base, exists, ops);
+        let mut next = with_changes(&base, exists, ops);
         if planted(Mutant::FillIsNoChange) && next.only_filled {
             next.summary.version = open.as_ref().map_or(LogPosition::ZERO, |o| o.trailer().version);
         }
@@ -286,8 +286,8 @@ impl<D: Disk> Run<'_, D> {
                 birth: if mark.birth == 0 { self.birth() } else { mark.birth },
                 serial: mark.serial + 1,
             },
-            damaged: next.damaged && next.hashes.iter().any(Option::is_none),
-            hashes: next.hashes.clone(),
+            damaged: next.hashes.contains(&BlockState::Unknown),
+            hashes: next.hashes.iter().map(|state| state.encode().filter(|_| *state != BlockState::Unknown)).collect(),
         };
         let result = ChunkResult { pg, chunk, base: Some(trailer.base()) };
         match open.filter(|_| !next.fresh) {
@@ -371,10 +371,10 @@ fn was_there(removed: std::io::Result<()>) -> Result<bool> {
 }
 
 /// The chunk of this trailer once the changes are applied.
-fn with_changes<D: Disk>(base: Trailer, exists: bool, ops: Vec<Op<D>>) -> NextChunk<D> {
-    let Trailer { pg, chunk, version, generation, end_bytes, damaged, hashes, .. } = base;
-    let mut next = NextChunk::new(pg, chunk, Summary { version, generation, end_bytes, exists }, hashes);
-    next.damaged = damaged;
+fn with_changes<D: Disk>(base: &Trailer, exists: bool, ops: Vec<Op<D>>) -> NextChunk<D> {
+    let Trailer { pg, chunk, version, generation, end_bytes, .. } = *base;
+    let mut next =
+        NextChunk::new(pg, chunk, Summary { version, generation, end_bytes, exists }, base.states().collect());
     ops.into_iter().for_each(|op| next.apply(op));
     if planted(Mutant::ForgetEnds) {
         next.summary.end_bytes = 0;

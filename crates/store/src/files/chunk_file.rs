@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use weft_types::{
-    BLOCK_SIZE, BlockHash, ChunkId, ChunkIndex, ChunkSize, Epoch, LogPosition, ObjectId, PgId, Sequence,
+    BLOCK_SIZE, BlockHash, BlockState, ChunkId, ChunkIndex, ChunkSize, Epoch, LogPosition, ObjectId, PgId, Sequence,
     TruncateGeneration, VolumeId,
 };
 
@@ -70,7 +70,7 @@ impl Trailer {
     }
 
     pub(crate) fn present(&self) -> u32 {
-        self.hashes.iter().flatten().filter(|hash| **hash != BlockHash::HOLE).count() as u32
+        self.states().filter(|state| matches!(state, BlockState::Data(_))).count() as u32
     }
 
     /// Nothing is in its blocks, not even a hole, and that is known.
@@ -91,13 +91,20 @@ impl Trailer {
         }
     }
 
-    pub(crate) fn found(&self, block: u16) -> Found {
-        match self.hashes.get(usize::from(block)).copied().flatten() {
-            Some(BlockHash::HOLE) => Found::Hole,
-            Some(hash) => Found::Content(hash),
-            None if self.damaged => Found::Unknown,
-            None => Found::Nothing,
+    /// A trailer has no mark for a lost hash. If it is damaged, every block without a hash is unknown.
+    pub(crate) fn state(&self, block: u16) -> BlockState {
+        match BlockState::decode(self.hashes.get(usize::from(block)).copied().flatten()) {
+            BlockState::Absent if self.damaged => BlockState::Unknown,
+            state => state,
         }
+    }
+
+    pub(crate) fn states(&self) -> impl Iterator<Item = BlockState> {
+        (0..self.blocks).map(|block| self.state(block))
+    }
+
+    pub(crate) fn found(&self, block: u16) -> Found {
+        self.state(block).into()
     }
 
     pub(crate) const fn slot_bytes(size: ChunkSize) -> u64 {

@@ -27,7 +27,7 @@ impl<D: Disk> Unconverted for ChunkCache<D> {
 
     fn hashes_of(&self, ChunkKey { pg, chunk, size }: ChunkKey, known: TrailerMark) -> Result<Option<OwnHashes>> {
         let trailer = self.open_uncached(pg, chunk, size, known)?.map(|open| open.trailer());
-        Ok(trailer.map(|trailer| OwnHashes { base: trailer.base(), hashes: trailer.hashes.clone() }))
+        Ok(trailer.map(|trailer| OwnHashes { base: trailer.base(), hashes: trailer.states().collect() }))
     }
 
     fn list(&self, mut groups: BTreeSet<PgId>, threads: usize) -> io::Result<BTreeMap<PgId, BTreeSet<ChunkId>>> {

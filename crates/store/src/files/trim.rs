@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use weft_types::{BLOCK_SIZE, BlockHash, ChunkId, ChunkSize, PgId};
+use weft_types::{BLOCK_SIZE, ChunkId, ChunkSize, PgId};
 
 /// Holds removed chunk files until they are unlinked.
 pub(crate) const TRASH_DIR: &str = "trash";
@@ -265,10 +265,7 @@ impl<D: Disk> FileTrim<D> {
             file.write_at(&zeros, Trailer::slot_offset(size, trailer.mark.serial + 1))?;
             file.sync_data().map_err(io::Error::other)?;
         }
-        let is_absent = |block: &u32| {
-            let hash = trailer.hashes.get(*block as usize).copied().flatten();
-            self.mutant_punches_all || hash.is_none_or(|hash| hash == BlockHash::HOLE)
-        };
+        let is_absent = |block: &u32| self.mutant_punches_all || !trailer.state(*block as u16).may_hold_data();
         let mut next = span.clone().find(is_absent);
         while let Some(first) = next {
             let end = (first..span.end).find(|block| !is_absent(block)).unwrap_or(span.end);

@@ -13,7 +13,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use weft_types::checksum::zero_hash;
-use weft_types::{BLOCK_SIZE, BlockHash, BlockIndex, ChunkId, LogPosition, PgId, PresentBlocks};
+use weft_types::{BLOCK_SIZE, BlockHash, BlockIndex, BlockState, ChunkId, LogPosition, PgId, PresentBlocks};
 
 /// Blocks are written in runs of at most this many.
 const RUN_BLOCKS: usize = 256;
@@ -97,9 +97,7 @@ pub(crate) struct NextChunk<D: Disk> {
     pg: PgId,
     chunk: ChunkId,
     pub summary: Summary,
-    /// A block without a hash is unknown, not absent.
-    pub damaged: bool,
-    pub hashes: Vec<Option<BlockHash>>,
+    pub hashes: Vec<BlockState>,
     /// Blocks with new content: the segment, and the offset in it.
     pub sources: BTreeMap<u16, JournalSource<D>>,
     /// Blocks whose space is freed.
@@ -115,12 +113,11 @@ pub(crate) struct NextChunk<D: Disk> {
 }
 
 impl<D: Disk> NextChunk<D> {
-    pub(crate) fn new(pg: PgId, chunk: ChunkId, summary: Summary, hashes: Vec<Option<BlockHash>>) -> Self {
+    pub(crate) fn new(pg: PgId, chunk: ChunkId, summary: Summary, hashes: Vec<BlockState>) -> Self {
         Self {
             pg,
             chunk,
             summary,
-            damaged: false,
             hashes,
             sources: BTreeMap::new(),
             punched: BTreeSet::new(),
@@ -138,7 +135,7 @@ impl<D: Disk> NextChunk<D> {
                 for (at, hash) in hashes.into_iter().enumerate() {
                     let block = first + at as u16;
                     if let Some(slot) = self.hashes.get_mut(usize::from(block)) {
-                        *slot = Some(hash);
+                        *slot = BlockState::Data(hash);
                         self.punched.remove(&block);
                         self.filled.remove(&block);
                         self.zeroed.remove(&block);
@@ -157,12 +154,11 @@ impl<D: Disk> NextChunk<D> {
                 self.summary.truncate(position, generation, end_bytes);
             }
             Op::Delete { position } => {
-                self.hashes.fill(None);
+                self.hashes.fill(BlockState::Absent);
                 self.sources.clear();
                 self.punched.clear();
                 self.filled.clear();
                 self.zeroed.clear();
-                self.damaged = false;
                 self.fresh = true;
                 self.summary.delete(position);
             }
@@ -172,11 +168,7 @@ impl<D: Disk> NextChunk<D> {
             }
             Op::Cover { position, from, to, generation } => {
                 self.clear(from, to);
-                self.hashes
-                    .iter_mut()
-                    .take(to as usize)
-                    .skip(from as usize)
-                    .for_each(|slot| *slot = Some(BlockHash::HOLE));
+                self.hashes.iter_mut().take(to as usize).skip(from as usize).for_each(|slot| *slot = BlockState::Hole);
                 self.summary.fill(position, generation);
             }
             Op::Discard { .. } | Op::Truncate { .. } => {}
@@ -187,18 +179,16 @@ impl<D: Disk> NextChunk<D> {
         for block in from..to.min(self.hashes.len() as u32) {
             let block = block as u16;
             let slot = &mut self.hashes[usize::from(block)];
-            let zeros = Some(zero_hash(self.pg.volume, self.chunk, BlockIndex(block)));
-            match (slot.is_none_or(|hash| hash == BlockHash::HOLE), present) {
-                // Where the trailer was lost a block without a hash may hold data: it stays unknown until it is repaired.
-                (true, PresentBlocks::Keep) if self.damaged && slot.is_none() => {}
-                // Zeros over whatever it holds make it known, as any write of a whole block does.
-                (true, _) => {
+            let zeros = BlockState::Data(zero_hash(self.pg.volume, self.chunk, BlockIndex(block)));
+            match (*slot, present) {
+                (BlockState::Absent | BlockState::Hole, _) => {
                     *slot = zeros;
                     self.punched.remove(&block);
                     self.filled.insert(block);
                 }
-                (false, PresentBlocks::Keep) => {}
-                (false, PresentBlocks::Zero) => {
+                (BlockState::Data(_) | BlockState::Unknown, PresentBlocks::Keep) => {}
+                // Zeros make an unknown block known, as any write of a whole block does.
+                (BlockState::Data(_) | BlockState::Unknown, PresentBlocks::Zero) => {
                     *slot = zeros;
                     self.sources.remove(&block);
                     if !self.filled.contains(&block) {
@@ -211,7 +201,7 @@ impl<D: Disk> NextChunk<D> {
 
     fn clear(&mut self, from: u32, to: u32) {
         for block in from..to.min(self.hashes.len() as u32) {
-            if self.hashes[block as usize].take().is_some_and(|hash| hash != BlockHash::HOLE) {
+            if std::mem::replace(&mut self.hashes[block as usize], BlockState::Absent).may_hold_data() {
                 self.sources.remove(&(block as u16));
                 self.filled.remove(&(block as u16));
                 self.zeroed.remove(&(block as u16));
@@ -224,8 +214,7 @@ impl<D: Disk> NextChunk<D> {
         let is_new = |block: u16| {
             self.sources.contains_key(&block) || self.filled.contains(&block) || self.zeroed.contains(&block)
         };
-        let has_data = |hash: &Option<BlockHash>| hash.is_some_and(|hash| hash != BlockHash::HOLE);
-        !self.damaged && (0..).zip(&self.hashes).all(|(block, hash)| !has_data(hash) || is_new(block))
+        (0..).zip(&self.hashes).all(|(block, state)| !state.may_hold_data() || is_new(block))
     }
 
     /// This file replaces the old one, and has its own blocks already.
@@ -308,8 +297,8 @@ impl<D: Disk> NextChunk<D> {
                 let number = piece.first + at as u32;
                 tracing::error!(%error, pg = %self.pg, chunk = %self.chunk, block = number, "a journalled block cannot be read");
                 block.fill(0);
-                if let Some(expected) =
-                    self.hashes.get(number as usize).copied().flatten().filter(|_| is_device_failure(&error))
+                if let Some(&BlockState::Data(expected)) =
+                    self.hashes.get(number as usize).filter(|_| is_device_failure(&error))
                 {
                     damage.note_uncopied(UncopiedBlock {
                         pg: self.pg,

@@ -4,16 +4,16 @@
 
 use super::logs::Place;
 use super::{Replica, SalvagedDisk};
-use crate::chunk_entry::{ChunkBase, Found, Home, PageRef, Slot};
+use crate::chunk_entry::{ChunkBase, Home, PageRef, Slot};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::files::chunk_file::{Trailer, chunk_path};
 use crate::incoming::path_of;
 use crate::layout::{ChunkKey, HASH_BYTES, PAGE_BYTES, bytes_of_blocks, page_offset};
 use crate::overlay::{ChunkOverlay, Whereabouts};
-use crate::slots::{Page, hash_in};
+use crate::slots::{Page, state_in};
 use std::ops::Range;
 use weft_types::checksum::block_hashes;
-use weft_types::{BLOCK_SIZE, BlockHash, BlockIndex, BlockRange, ChunkId, PgId};
+use weft_types::{BLOCK_SIZE, BlockHash, BlockIndex, BlockRange, BlockState, ChunkId, PgId};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Block {
@@ -23,6 +23,17 @@ pub enum Block {
     Hashed(BlockHash),
     /// Its hash is lost. It may be any of the others.
     Unknown,
+}
+
+impl From<BlockState> for Block {
+    fn from(state: BlockState) -> Self {
+        match state {
+            BlockState::Absent => Self::Absent,
+            BlockState::Hole => Self::Zeros,
+            BlockState::Data(hash) => Self::Hashed(hash),
+            BlockState::Unknown => Self::Unknown,
+        }
+    }
 }
 
 /// The places in which a replica may have a block.
@@ -119,12 +130,7 @@ impl<D: Disk> ChunkCopy<'_, D> {
         if let Home::File(known) = base.home {
             let trailer = self.stored.as_ref().and_then(|(file, _)| Trailer::read_readable(file, pg, chunk, size));
             let trailer = trailer.filter(|trailer| !trailer.mark.is_behind(known));
-            let block_of = |block| match trailer.as_ref().map_or(Found::Unknown, |trailer| trailer.found(block)) {
-                Found::Content(hash) => Block::Hashed(hash),
-                Found::Zeros | Found::Hole => Block::Zeros,
-                Found::Nothing => Block::Absent,
-                Found::Unknown => Block::Unknown,
-            };
+            let block_of = |block| trailer.as_ref().map_or(Block::Unknown, |trailer| trailer.state(block).into());
             return (0..size.blocks()).map(block_of).collect();
         }
         let (paging, mut blocks) = (self.disk.geometry.paging(size), Vec::new());
@@ -133,12 +139,7 @@ impl<D: Disk> ChunkCopy<'_, D> {
             let hashes = page.is_stored().then(|| self.read_page(page).or_else(|| self.remake_page(page, own.clone())));
             blocks.extend(own.clone().map(|block| match &hashes {
                 _ if page.regions & paging.region_bit(block) == 0 => Block::Absent,
-                Some(Some(hashes)) => match hash_in(hashes, block - own.start) {
-                    None => Block::Absent,
-                    Some(BlockHash::HOLE) => Block::Zeros,
-                    Some(BlockHash::UNKNOWN) => Block::Unknown,
-                    Some(hash) => Block::Hashed(hash),
-                },
+                Some(Some(hashes)) => state_in(hashes, block - own.start).into(),
                 _ => Block::Unknown,
             }));
         }
@@ -168,6 +169,6 @@ impl<D: Disk> ChunkCopy<'_, D> {
             }
             Some(remade).filter(|remade| crc32c::crc32c(remade) == page.crc)
         };
-        [None, Some(BlockHash(0)), Some(BlockHash::HOLE)].into_iter().find_map(with_zeros_as)
+        [None, Some(BlockHash(0)), BlockState::Hole.encode()].into_iter().find_map(with_zeros_as)
     }
 }

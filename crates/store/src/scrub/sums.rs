@@ -8,7 +8,6 @@ use crate::error::Result;
 use crate::overlay::ChunkOverlay;
 use crate::store::Store;
 use crate::stored::{StoredChunk, found_in};
-use weft_types::checksum::zero_hash;
 use weft_types::{BlockHash, BlockIndex, BlockRange, ChunkId, ChunkSize, PgId};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,28 +28,27 @@ pub struct SumJob<D: Disk> {
 }
 
 impl<D: Disk> SumJob<D> {
-    /// The hash of each block that is present or a hole. `None` for a block whose hash is lost.
+    /// The encoded state of each block that is not absent. `None` when a hash is lost, for the contents are then not known.
     ///
     /// # Errors
     /// When the chunk's file cannot be read.
-    pub fn hashes(&self) -> Result<impl Iterator<Item = (BlockIndex, Option<BlockHash>)>> {
+    pub fn hashes(&self) -> Result<Option<Vec<(BlockIndex, BlockHash)>>> {
         let whole = BlockRange::new(BlockIndex(0), self.size.blocks());
         let found = found_in(self.stored.as_ref(), self.overlay.as_ref(), whole, Waiting::Once)?;
-        Ok(whole.blocks().zip(found).filter_map(|(block, found)| match found {
-            Found::Content(hash) => Some((block, Some(hash))),
-            Found::Zeros => Some((block, Some(zero_hash(self.pg.volume, self.chunk, block)))),
-            Found::Hole => Some((block, Some(BlockHash::HOLE))),
-            Found::Unknown => Some((block, None)),
-            Found::Nothing => None,
-        }))
+        if found.contains(&Found::Unknown) {
+            return Ok(None);
+        }
+        let encoded = |(block, found): (BlockIndex, Found)| {
+            Some((block, found.state(self.pg.volume, self.chunk, block).encode()?))
+        };
+        Ok(Some(whole.blocks().zip(found).filter_map(encoded).collect()))
     }
 
     #[must_use]
     pub fn run(&self) -> ContentSum {
-        let Ok(hashes) = self.hashes() else { return ContentSum::Unknown };
+        let Ok(Some(hashes)) = self.hashes() else { return ContentSum::Unknown };
         let mut listed = Vec::new();
         for (block, hash) in hashes {
-            let Some(hash) = hash else { return ContentSum::Unknown };
             listed.extend_from_slice(&block.0.to_le_bytes());
             listed.extend_from_slice(&hash.0.to_le_bytes());
         }

@@ -3,7 +3,7 @@
 //! Guarantees: it changes only blocks that durable, committed entries hide; it reads only the pages that those entries change; a block whose hash
 //! is lost stays unknown until it is written or discarded. A chunk that finds no space is left for the next checkpoint.
 
-use super::hash_pages::{Lookup, UNKNOWN, hash_in};
+use super::hash_pages::{Lookup, state_in};
 use super::transaction::{Change, Transaction};
 use crate::chunk_entry::{ChunkBase, Home, Occupancy};
 use crate::disk::{Disk, OpenMode, Waiting};
@@ -15,24 +15,20 @@ use crate::plan::{ChunkWork, NextChunk, Op, Plan, can_adopt, runs};
 use crate::region::Region;
 use std::io;
 use std::sync::atomic::Ordering;
-use weft_types::BlockHash;
+use weft_types::BlockState;
 
 /// The old pages of so many chunks are read together.
 const PREFETCHED_CHUNKS: usize = 256;
 
-pub(super) fn takes_space(hash: &Option<BlockHash>) -> bool {
-    hash.is_some_and(|hash| hash != BlockHash::HOLE)
-}
-
-fn count_present(hashes: &[Option<BlockHash>]) -> u16 {
-    hashes.iter().filter(|hash| takes_space(hash)).count() as u16
+fn count_present(hashes: &[BlockState]) -> u16 {
+    hashes.iter().filter(|state| state.may_hold_data()).count() as u16
 }
 
 /// A chunk before its change.
 pub(super) struct Loaded {
     pub summary: Summary,
     /// Absent in the pages that were not loaded.
-    pub hashes: Vec<Option<BlockHash>>,
+    pub hashes: Vec<BlockState>,
     pub is_loaded: Vec<bool>,
     /// In the other pages.
     pub present_elsewhere: u16,
@@ -40,7 +36,7 @@ pub(super) struct Loaded {
 
 impl Loaded {
     fn empty(paging: Paging) -> Self {
-        let hashes = vec![None; paging.pages * paging.page_blocks];
+        let hashes = vec![BlockState::Absent; paging.pages * paging.page_blocks];
         Self { summary: Summary::default(), hashes, is_loaded: vec![true; paging.pages], present_elsewhere: 0 }
     }
 
@@ -53,12 +49,16 @@ impl Loaded {
     ) -> Result<Self> {
         let paging = txn.files.geometry.paging(key.size);
         let mut loaded = Self { summary: Summary::of(base), ..Self::empty(paging) };
-        let unknown = (!planted(Mutant::RewriteDamageAsAbsent)).then_some(UNKNOWN);
+        let unknown = if planted(Mutant::RewriteDamageAsAbsent) { BlockState::Absent } else { BlockState::Unknown };
         if let Home::File(mark) = base.home {
             let trailer = txn.files.unconverted.hashes_of(key, mark)?;
-            loaded.hashes.fill(unknown.filter(|_| trailer.as_ref().is_none_or(|trailer| trailer.base.is_damaged)));
+            if trailer.as_ref().is_none_or(|trailer| trailer.base.is_damaged) {
+                loaded.hashes.fill(unknown);
+            }
             if let Some(trailer) = trailer {
-                loaded.hashes.iter_mut().zip(&trailer.hashes).for_each(|(hash, stored)| *hash = stored.or(*hash));
+                let known =
+                    loaded.hashes.iter_mut().zip(&trailer.hashes).filter(|(_, stored)| **stored != BlockState::Unknown);
+                known.for_each(|(state, stored)| *state = *stored);
                 // An interrupted checkpoint may have left a newer trailer than the entry tells of.
                 if trailer.base.version > base.version {
                     loaded.summary = Summary::of(&trailer.base);
@@ -71,10 +71,11 @@ impl Loaded {
                 let (page, hashes) =
                     (base.home.page(index), loaded.hashes[paging.blocks_of(index)].iter_mut().enumerate());
                 match txn.files.pages.get(page, Waiting::Once).during("reading hashes")? {
-                    Lookup::Good(bytes) => hashes.for_each(|(at, hash)| *hash = hash_in(&bytes[..], at)),
+                    Lookup::Good(bytes) => hashes.for_each(|(at, hash)| *hash = state_in(&bytes[..], at)),
                     _ if wanted.is_some() => return Self::of(txn, (key, base), None, has_blocks),
                     _ => hashes
-                        .for_each(|(at, hash)| *hash = unknown.filter(|_| page.regions & paging.region_bit(at) != 0)),
+                        .filter(|(at, _)| page.regions & paging.region_bit(*at) != 0)
+                        .for_each(|(_, hash)| *hash = unknown),
                 }
             }
             if let Some(wanted) = wanted {
@@ -83,14 +84,14 @@ impl Loaded {
             }
         }
         if !has_blocks {
-            loaded.hashes.iter_mut().filter(|hash| takes_space(hash)).for_each(|hash| *hash = unknown);
+            loaded.hashes.iter_mut().filter(|state| state.may_hold_data()).for_each(|hash| *hash = unknown);
         }
         Ok(loaded)
     }
 
     pub(super) fn entry(&self, home: Home) -> ChunkBase {
         let Summary { version, generation, end_bytes, .. } = self.summary;
-        let (is_empty, is_damaged) = (home.stored_pages().next().is_none(), self.hashes.contains(&Some(UNKNOWN)));
+        let (is_empty, is_damaged) = (home.stored_pages().next().is_none(), self.hashes.contains(&BlockState::Unknown));
         ChunkBase {
             version,
             generation,
@@ -215,7 +216,7 @@ impl<D: Disk> Apply<'_, D> {
     fn discard(&self, next: &mut NextChunk<D>, blocks: &Region<D::File>) -> io::Result<std::ops::Range<u32>> {
         if next.fresh {
             next.punched =
-                (0..).zip(&next.hashes).filter(|(_, hash)| !takes_space(hash)).map(|(block, _)| block).collect();
+                (0..).zip(&next.hashes).filter(|(_, state)| !state.may_hold_data()).map(|(block, _)| block).collect();
         }
         for (first, count) in runs(&next.punched).into_iter().filter(|_| self.is_disk_full && next.written_blocks() > 0)
         {
@@ -255,6 +256,10 @@ fn open_blocks<D: Disk>(
 }
 
 /// An absent block shows the layer below, and a hole does not.
-fn is_hole(hash: Option<BlockHash>) -> bool {
-    hash.map_or(planted(Mutant::AbsentCountsAsHole), |hash| hash == BlockHash::HOLE)
+fn is_hole(state: BlockState) -> bool {
+    match state {
+        BlockState::Hole => true,
+        BlockState::Absent => planted(Mutant::AbsentCountsAsHole),
+        BlockState::Data(_) | BlockState::Unknown => false,
+    }
 }

@@ -15,7 +15,7 @@ use crate::unconverted::Unconverted;
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::Arc;
-use weft_types::{BlockIndex, block_hash};
+use weft_types::{BlockIndex, BlockState, block_hash};
 
 pub(crate) fn forge_block<D: Disk>(
     disk: &D,
@@ -38,7 +38,7 @@ pub(crate) fn forge_block<D: Disk>(
     blocks.write_at(bytes, bytes_of_blocks(block.0.into()))?;
     txn.written.add(&blocks, 1)?;
     let mut loaded = Loaded::of(&txn, (key, base), None, true)?;
-    loaded.hashes[usize::from(block.0)] = Some(block_hash(key.pg.volume, key.chunk, block, bytes));
+    loaded.hashes[usize::from(block.0)] = BlockState::Data(block_hash(key.pg.volume, key.chunk, block, bytes));
     let pages = txn.prepare_pages(key, old, &loaded.hashes, &loaded.is_loaded)?;
     let new = Some(loaded.entry(Home::with_pages(base.home.slot(), txn.place_pages(old, pages)?)));
     txn.add(Change { key, old: old.cloned(), new, is_adopted: false, discarded: 0..0 })?;

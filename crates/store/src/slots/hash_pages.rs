@@ -15,29 +15,28 @@ use crate::region::Region;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex};
-use weft_types::BlockHash;
+use weft_types::{BlockHash, BlockState};
 
 pub(crate) type Page = [u8; PAGE_BYTES];
 
-/// Stands for a block that may hold data, and whose hash is lost.
-pub(super) const UNKNOWN: BlockHash = BlockHash::UNKNOWN;
 /// A sequential reader gets so many pages with one seek.
 const READ_AHEAD_PAGES: u32 = 256;
 const STREAMS: usize = 8;
 
-/// `None`: the block is absent.
-pub(crate) fn hash_in(page: &[u8], index: usize) -> Option<BlockHash> {
-    Some(BlockHash(le64(page, index * HASH_BYTES))).filter(|hash| hash.0 != 0)
+pub(crate) fn state_in(page: &[u8], index: usize) -> BlockState {
+    BlockState::decode(Some(BlockHash(le64(page, index * HASH_BYTES))).filter(|hash| hash.0 != 0))
 }
 
 /// The page of these hashes, and a reference that lacks only its number.
-pub(super) fn encode(hashes: &[Option<BlockHash>], paging: Paging) -> (PageRef, Arc<Page>) {
+pub(super) fn encode(hashes: &[BlockState], paging: Paging) -> (PageRef, Arc<Page>) {
     let mut page = [0; PAGE_BYTES];
     for (bytes, hash) in page.as_chunks_mut::<HASH_BYTES>().0.iter_mut().zip(hashes) {
-        // A block whose hash happens to be zero must not turn into a hole.
-        *bytes = hash.map_or(0, |hash| hash.0.max(UNKNOWN.0)).to_le_bytes();
+        // A block whose hash happens to be zero must not become absent.
+        let state = if *hash == BlockState::Data(BlockHash(0)) { BlockState::Unknown } else { *hash };
+        *bytes = state.encode().map_or(0, |encoded| encoded.0).to_le_bytes();
     }
-    let occupied = hashes.chunks(paging.region_blocks()).map(|region| region.iter().any(Option::is_some));
+    let occupied =
+        hashes.chunks(paging.region_blocks()).map(|region| region.iter().any(|state| *state != BlockState::Absent));
     let regions = occupied.rev().fold(0, |regions, is_occupied| regions << 1 | u32::from(is_occupied));
     (PageRef { number: PageNumber::default(), crc: crc32c::crc32c(&page), regions }, Arc::new(page))
 }

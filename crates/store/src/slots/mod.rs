@@ -29,7 +29,7 @@ pub(crate) use checkpoint::{SlotCheckpoint, SlotTask, convert, format};
 pub(crate) use data_files::Blocks;
 #[cfg(any(test, feature = "simulated-disks"))]
 pub(crate) use forgery::forge_block;
-pub(crate) use hash_pages::{Page, hash_in};
+pub(crate) use hash_pages::{Page, state_in};
 pub(crate) use index::Index;
 pub(crate) use index::salvage::Chains as IndexChains;
 pub(crate) use punch_queue::Reach;

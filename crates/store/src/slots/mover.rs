@@ -2,7 +2,7 @@
 //!
 //! Guarantees: versions and hashes stay, so no other replica notices; the old file stays until the commit; damage moves along as damage.
 
-use super::apply::{Loaded, takes_space};
+use super::apply::Loaded;
 use super::transaction::{Change, Transaction};
 use crate::chunk_entry::{ChunkBase, Home};
 use crate::damage::{Damage, UncopiedBlock};
@@ -15,7 +15,7 @@ use crate::region::Region;
 use std::cmp::Ordering;
 use std::io;
 use std::ops::Bound;
-use weft_types::{BLOCK_SIZE, BlockHash, BlockIndex, ChunkId, PgId};
+use weft_types::{BLOCK_SIZE, BlockIndex, BlockState, ChunkId, PgId};
 
 /// The inode and the trailer of a nearly empty chunk cost about as much as copying this.
 const LEAST_CHUNK_BYTES: u64 = 128 << 10;
@@ -82,35 +82,33 @@ fn move_chunk<D: Disk>(txn: &mut Transaction<'_, D>, (group, chunk, base): Candi
 /// Returns the number of blocks. An unreadable one becomes zeros, and is repaired from another replica.
 fn copy<F: DiskFile>(
     key: ChunkKey,
-    hashes: &[Option<BlockHash>],
+    hashes: &[BlockState],
     from: &Region<F>,
     to: &Region<F>,
     damage: &Damage,
 ) -> io::Result<usize> {
     // Read-ahead would fill the cache with the zeros of a sparse file.
-    if !hashes.iter().all(takes_space) {
+    if !hashes.iter().all(|state| state.may_hold_data()) {
         from.file().expect_random_access()?;
     }
     let (mut next, mut copied) = (0, 0);
-    for run in hashes.chunk_by(|a, b| takes_space(a) == takes_space(b)).flat_map(|run| run.chunks(RUN_BLOCKS)) {
+    for run in hashes.chunk_by(|a, b| a.may_hold_data() == b.may_hold_data()).flat_map(|run| run.chunks(RUN_BLOCKS)) {
         let first = next;
         next += run.len() as u32;
-        if !takes_space(&run[0]) {
+        if !run[0].may_hold_data() {
             continue;
         }
         let mut bytes = vec![0; run.len() * BLOCK_SIZE];
         if from.read_exact_at(&mut bytes, bytes_of_blocks(first)).is_err() {
-            for ((bytes, &expected), block) in bytes.chunks_exact_mut(BLOCK_SIZE).zip(run.iter().flatten()).zip(first..)
-            {
+            for ((bytes, state), block) in bytes.chunks_exact_mut(BLOCK_SIZE).zip(run).zip(first..) {
                 match from.read_exact_at(bytes, bytes_of_blocks(block)) {
                     Err(error) if is_device_failure(&error) => {
                         bytes.fill(0);
-                        damage.note_uncopied(UncopiedBlock {
-                            pg: key.pg,
-                            chunk: key.chunk,
-                            block: BlockIndex(block as u16),
-                            expected,
-                        });
+                        // An unknown block is rewritten anyway.
+                        if let BlockState::Data(expected) = *state {
+                            let block = BlockIndex(block as u16);
+                            damage.note_uncopied(UncopiedBlock { pg: key.pg, chunk: key.chunk, block, expected });
+                        }
                     }
                     read => read?,
                 }

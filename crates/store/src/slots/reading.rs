@@ -3,7 +3,7 @@
 //! Guarantees: a block whose page or file is lost is unknown, never absent, and the loss is noted. Must not know: the journal.
 
 use super::data_files::{Blocks, DataFiles};
-use super::hash_pages::{HashPages, Lookup, UNKNOWN, hash_in};
+use super::hash_pages::{HashPages, Lookup, state_in};
 use super::seek_window::SeekWindow;
 use crate::chunk_entry::{Catalog, Found, Home, PageRef, chunks_after};
 use crate::config::{Geometry, StoreConfig};
@@ -18,7 +18,7 @@ use crate::unconverted::Unconverted;
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use weft_types::BlockHash;
+use weft_types::BlockState;
 
 /// A read of more blocks may be part of a stream.
 const MOST_SMALL_READ_BLOCKS: usize = 16;
@@ -53,11 +53,9 @@ impl PagedHashes {
         match self.page_of(block) {
             None => Found::Nothing,
             Some((_, Lookup::Bad | Lookup::Unread)) => Found::Unknown,
-            Some((_, Lookup::Good(page))) => match hash_in(&page[..], usize::from(block) % self.paging.page_blocks) {
-                None => Found::Nothing,
-                Some(BlockHash::HOLE) => Found::Hole,
-                Some(hash) if hash == UNKNOWN || self.has_lost_blocks => Found::Unknown,
-                Some(hash) => Found::Content(hash),
+            Some((_, Lookup::Good(page))) => match state_in(&page[..], usize::from(block) % self.paging.page_blocks) {
+                BlockState::Data(_) if self.has_lost_blocks => Found::Unknown,
+                state => state.into(),
             },
         }
     }

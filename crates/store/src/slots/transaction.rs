@@ -21,7 +21,7 @@ use crate::state::SlotState;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
-use weft_types::{BlockHash, invariant};
+use weft_types::{BlockState, invariant};
 
 /// One chunk's entry before and after.
 pub(super) struct Change {
@@ -100,7 +100,7 @@ impl<'t, D: Disk> Transaction<'t, D> {
         &mut self,
         key: ChunkKey,
         old: Option<&Home>,
-        hashes: &[Option<BlockHash>],
+        hashes: &[BlockState],
         is_changed: &[bool],
     ) -> io::Result<NextPages> {
         let (geometry, paging) = (self.files.geometry, self.files.geometry.paging(key.size));
@@ -109,7 +109,7 @@ impl<'t, D: Disk> Transaction<'t, D> {
                 if !is_changed {
                     return (old.map(|old| old.page(index)).unwrap_or_default(), None);
                 }
-                let encoded = hashes.iter().any(Option::is_some).then(|| encode(hashes, paging));
+                let encoded = hashes.iter().any(|state| *state != BlockState::Absent).then(|| encode(hashes, paging));
                 encoded.map_or_else(Default::default, |(page, bytes)| (page, Some(bytes)))
             });
         let pages: Vec<_> = pages.collect();

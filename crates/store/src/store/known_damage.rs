@@ -1,12 +1,10 @@
 //! What the store knows of damage on its disk, for health and for whoever repairs it. Nothing here reads from the device.
 
 use super::Store;
-use crate::chunk_entry::Found;
 use crate::damage::Verdict;
 use crate::disk::Disk;
-use crate::error::Result;
 use std::ops::Bound;
-use weft_types::{BlockIndex, BlockRange, ChunkId, PgId};
+use weft_types::{ChunkId, PgId};
 
 /// Of one disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -43,18 +41,11 @@ impl<D: Disk> Store<D> {
         self.has_slots() && self.groups.get(&pg).is_some_and(|group| group.in_slots == group.chunks.len())
     }
 
-    /// The blocks of a chunk whose hashes are lost. It reads nothing after [`Self::has_hashes`].
-    ///
-    /// # Errors
-    /// When the hashes cannot be read.
-    pub fn unknown_blocks(&self, pg: PgId, chunk: ChunkId) -> Result<Vec<BlockIndex>> {
-        let group = self.group(pg)?;
-        if !self.judge_damage(group, chunk) {
-            return Ok(Vec::new());
+    /// Renews the verdict on a chunk that had lost hashes, and may have been rewritten since. It reads nothing after [`Self::has_hashes`].
+    pub fn review_lost_hashes(&self, pg: PgId, chunk: ChunkId) {
+        if let Some(group) = self.groups.get(&pg) {
+            self.judge_damage(group, chunk);
         }
-        let whole = BlockRange::new(BlockIndex(0), group.chunk_size.blocks());
-        let found = whole.blocks().zip(self.blocks_found(pg, chunk, whole)?);
-        Ok(found.filter(|(_, found)| *found == Found::Unknown).map(|(block, _)| block).collect())
     }
 
     /// A block of this chunk did not verify. The chunk counts as damaged until [`Self::clear_suspect`].

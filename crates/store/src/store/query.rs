@@ -19,22 +19,21 @@ use serde::Serialize;
 use std::sync::Arc;
 use weft_types::limits::MAX_LAYERS;
 use weft_types::{
-    BLOCK_SIZE, BlockHash, BlockIndex, BlockRange, ChunkId, ChunkIndex, Lineage, LogPosition, ObjectId, PgId,
-    TruncateGeneration, checksum::zero_hash,
+    BLOCK_SIZE, BlockIndex, BlockRange, BlockState, ChunkId, ChunkIndex, Lineage, LogPosition, ObjectId, PgId,
+    TruncateGeneration,
 };
 
 /// Of a disk, also where no trailers of closed files are kept.
 const LEAST_LAYER_MAP_BYTES: usize = 1 << 20;
 
 /// Presence and hashes of a chunk's blocks, journalled ones included.
-#[derive(Clone, PartialEq, Eq, Serialize, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ChunkHashes {
-    /// `None`: absent (or unknown, when `damaged`).
-    pub blocks: Vec<Option<BlockHash>>,
+    pub blocks: Vec<BlockState>,
     pub version: LogPosition,
     pub generation: TruncateGeneration,
     pub end_bytes: u32,
-    /// Hashes of the chunk were lost. It has to be deleted and copied whole.
+    /// Some of the blocks are unknown.
     pub damaged: bool,
 }
 
@@ -213,19 +212,10 @@ impl<D: Disk> Store<D> {
     /// When the chunk's file cannot be read.
     pub fn block_hashes(&self, pg: PgId, chunk: ChunkId) -> Result<ChunkHashes> {
         let group = self.group(pg)?;
-        let mut damaged = false;
-        let found = self.blocks_found(pg, chunk, BlockRange::new(BlockIndex(0), group.chunk_size.blocks()))?;
-        let blocks = found.into_iter().enumerate().map(|(block, found)| match found {
-            Found::Content(hash) => Some(hash),
-            Found::Zeros => Some(zero_hash(pg.volume, chunk, BlockIndex(block as u16))),
-            Found::Hole => Some(BlockHash::HOLE),
-            Found::Nothing => None,
-            Found::Unknown => {
-                damaged = true;
-                None
-            }
-        });
-        let blocks = blocks.collect();
+        let whole = BlockRange::new(BlockIndex(0), group.chunk_size.blocks());
+        let found = whole.blocks().zip(self.blocks_found(pg, chunk, whole)?);
+        let blocks: Vec<BlockState> = found.map(|(block, found)| found.state(pg.volume, chunk, block)).collect();
+        let damaged = blocks.contains(&BlockState::Unknown);
         let summary = group.summary(chunk);
         Ok(ChunkHashes {
             blocks,

@@ -103,8 +103,7 @@ impl<D: Disk> Store<D> {
                         stored.open_for_writing()?.map(|file| (file, bytes_of_blocks(block.0.into())))
                     }
                     (Found::Content(expected), _) => return other(expected),
-                    (Found::Hole, _) => return other(BlockHash::HOLE),
-                    _ => None,
+                    (Found::Hole | Found::Zeros | Found::Nothing | Found::Unknown, _) => None,
                 }
             }
         };

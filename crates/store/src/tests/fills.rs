@@ -9,7 +9,7 @@ use crate::mutants::plant;
 use crate::superblock::{BALLAST_FILE, STATE, SUPERBLOCK};
 use crate::{Mutant, RealDisk, Store, StoreConfig, StoreError};
 use weft_types::{
-    BLOCK_SIZE, BlockIndex, BlockRange, ChunkId, Effect, Entry, LogPosition, ObjectId, PresentBlocks,
+    BLOCK_SIZE, BlockIndex, BlockRange, BlockState, ChunkId, Effect, Entry, LogPosition, ObjectId, PresentBlocks,
     TruncateGeneration,
 };
 
@@ -68,7 +68,7 @@ fn check_contents(store: &Store<SimDisk>) {
     assert_eq!(store.allocated_blocks(pg(0), ObjectId(1)).unwrap(), 4);
     assert_eq!(store.absent_blocks(pg(0), chunk(1, 0), range(2, 4)).unwrap(), 2);
     let hash = weft_types::checksum::zero_hash(pg(0).volume, chunk(1, 0), BlockIndex(3));
-    assert_eq!(store.block_hashes(pg(0), chunk(1, 0)).unwrap().blocks[3], Some(hash));
+    assert_eq!(store.block_hashes(pg(0), chunk(1, 0)).unwrap().blocks[3], BlockState::Data(hash));
     assert_eq!(store.chunk_info(pg(0), chunk(1, 0)).unwrap().end_bytes, 2 * BLOCK_SIZE as u32, "a fill claims no end");
 }
 
@@ -108,8 +108,9 @@ fn blocks(store: &Store<SimDisk>, chunk: ChunkId, count: u16) -> Vec<Option<u64>
         let tag = (1..400).find(|tag| got == block_bytes(*tag)).unwrap_or(0);
         assert!(tag > 0 || got.iter().all(|byte| *byte == 0), "block {block} has bytes that nobody wrote");
         let hash = weft_types::block_hash(pg(0).volume, chunk, BlockIndex(block), got);
-        assert!(hashes[usize::from(block)].is_none_or(|known| known == hash), "block {block} has another hash");
-        hashes[usize::from(block)].map(|_| tag)
+        let state = hashes[usize::from(block)];
+        assert!([BlockState::Absent, BlockState::Data(hash)].contains(&state), "block {block} has another hash");
+        (state != BlockState::Absent).then_some(tag)
     };
     (0..count).map(tag_of).collect()
 }
@@ -341,7 +342,7 @@ fn zeros_make_blocks_known_whose_trailer_was_lost() {
         assert!(bytes.iter().all(|byte| *byte == 0));
         let hashes = store.block_hashes(pg(0), chunk(1, 0)).unwrap();
         assert!(hashes.damaged);
-        assert!(hashes.blocks[1..4].iter().all(Option::is_some));
+        assert!(hashes.blocks[1..4].iter().all(|state| matches!(state, BlockState::Data(_))));
         checkpoint(&mut store);
     }
     let _ = take(&mut store, zeros(end, chunk(1, 0), range(0, BLOCKS), 13));

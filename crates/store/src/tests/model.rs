@@ -15,8 +15,8 @@ use bytes::Bytes;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use weft_types::{
-    BLOCK_SIZE, BlockIndex, BlockRange, ChunkId, ChunkIndex, ChunkSize, ClusterId, DiskId, Effect, Entry, EntryHeader,
-    Epoch, LogPosition, NodeId, ObjectId, OperationId, Origin, PgId, PresentBlocks, Sequence, SessionId,
+    BLOCK_SIZE, BlockIndex, BlockRange, BlockState, ChunkId, ChunkIndex, ChunkSize, ClusterId, DiskId, Effect, Entry,
+    EntryHeader, Epoch, LogPosition, NodeId, ObjectId, OperationId, Origin, PgId, PresentBlocks, Sequence, SessionId,
     TruncateGeneration, VolumeId, block_hash,
 };
 
@@ -801,7 +801,7 @@ fn verify_chunk<D: Disk>(store: &Store<D>, pg: PgId, id: ChunkId, content: Optio
             return Err(format!("{pg} {id} block {block}: wrong content, expected tag {tag:?}"));
         }
         let hash = tag.map(|_| block_hash(VOLUME, id, BlockIndex(block), &expected));
-        if hashes.blocks[usize::from(block)] != hash {
+        if hashes.blocks[usize::from(block)] != hash.map_or(BlockState::Absent, BlockState::Data) {
             return Err(format!("{pg} {id} block {block}: presence or hash is wrong"));
         }
     }

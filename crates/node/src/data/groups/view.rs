@@ -6,15 +6,13 @@
 use crate::data::disks::pacing::RESYNC_UNTIL_SHARE;
 use crate::data::disks::room;
 use std::sync::Arc;
-use weft_proto::replication::{ChunkDigest, ChunkHealth, RemovedChunks, SessionRecords};
+use weft_proto::replication::{ChunkDigest, RemovedChunks, SessionRecords};
 use weft_replication::{Changes, LogUnavailable, Lookup, RemovalMemory, SavedState, StoreView};
 use weft_store::{
-    CheckpointsFree, ChunkHashes, Completeness, Coverage, DedupeTable, Disk, ReplicaState, SessionRecord, Store,
-    StoreError,
+    CheckpointsFree, Completeness, Coverage, DedupeTable, Disk, ReplicaState, SessionRecord, Store, StoreError,
 };
 use weft_types::{
-    BlockHash, BlockRange, ChunkId, ChunkIndex, Entry, LogPosition, ObjectId, OperationId, PgId, SessionId,
-    TruncateGeneration,
+    BlockRange, ChunkId, ChunkIndex, Entry, LogPosition, ObjectId, OperationId, PgId, SessionId, TruncateGeneration,
 };
 
 pub(crate) struct GroupView<'a, D: Disk> {
@@ -37,21 +35,6 @@ impl<D: Disk> GroupView<'_, D> {
             },
             _ => SavedState::default(),
         }
-    }
-
-    /// The hashes of a chunk, with a mark in the place of each lost one where those can be rewritten.
-    fn marked_hashes(&self, chunk: ChunkId) -> Result<ChunkHashes, StoreError> {
-        let mut hashes = self.store.block_hashes(self.pg, chunk)?;
-        // Asking also renews the store's verdict on a chunk that has been rewritten since.
-        if (hashes.damaged || self.store.has_lost_hashes(self.pg, chunk)) && self.store.takes_rewrites(self.pg) {
-            let unknown = self.store.unknown_blocks(self.pg, chunk)?;
-            hashes.damaged = !unknown.is_empty();
-            for block in unknown.into_iter().map(|block| usize::from(block.0)) {
-                hashes.blocks.resize(hashes.blocks.len().max(block + 1), None);
-                hashes.blocks[block] = Some(BlockHash::UNKNOWN);
-            }
-        }
-        Ok(hashes)
     }
 }
 
@@ -169,22 +152,20 @@ impl<D: Disk> StoreView for GroupView<'_, D> {
     }
 
     fn chunk_digest(&self, chunk: ChunkId) -> Option<ChunkDigest> {
-        self.store.chunk_info(self.pg, chunk)?;
-        match self.marked_hashes(chunk) {
-            Ok(hashes) => {
-                let mut blocks = hashes.blocks;
-                while blocks.last().is_some_and(Option::is_none) {
-                    blocks.pop();
-                }
-                let health = if hashes.damaged { ChunkHealth::Damaged } else { ChunkHealth::Good };
-                Some(ChunkDigest { blocks, end_bytes: hashes.end_bytes, generation: hashes.generation, health })
-            }
-            Err(error) => {
-                tracing::warn!(pg = %self.pg, %chunk, %error, "the hashes of a chunk cannot be read");
-                let generation = TruncateGeneration::default();
-                Some(ChunkDigest { blocks: Vec::new(), end_bytes: 0, generation, health: ChunkHealth::Damaged })
-            }
+        let info = self.store.chunk_info(self.pg, chunk)?;
+        let all_unknown = ChunkDigest::all_unknown(info.end_bytes, info.generation);
+        let hashes = self.store.block_hashes(self.pg, chunk);
+        let Ok(hashes) = hashes
+            .inspect_err(|error| tracing::warn!(pg = %self.pg, %chunk, %error, "the hashes of a chunk cannot be read"))
+        else {
+            return Some(all_unknown);
+        };
+        let takes_rewrites = self.takes_rewrites();
+        if takes_rewrites && (hashes.damaged || self.store.has_lost_hashes(self.pg, chunk)) {
+            self.store.review_lost_hashes(self.pg, chunk);
         }
+        let is_usable = takes_rewrites || !hashes.damaged;
+        Some(if is_usable { ChunkDigest::new(hashes.blocks, hashes.end_bytes, hashes.generation) } else { all_unknown })
     }
 
     fn absent_blocks(&self, chunk: ChunkId, range: BlockRange) -> u16 {

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
 use weft_proto::admin::ReplicaDigest;
 use weft_store::StoreError;
-use weft_types::{BlockHash, BlockIndex, ChunkId, VolumeId};
+use weft_types::{BlockHash, BlockIndex, BlockState, ChunkId, VolumeId};
 
 /// A hard disk reads their hashes in a second.
 const CHUNKS_PER_JOB: usize = 64;
@@ -43,7 +43,7 @@ pub(crate) fn start<N: Access>(
     });
 }
 
-/// `None` when the replica is gone or cannot be read, or nobody waits any more.
+/// `None` when the replica is gone or cannot be read, has lost hashes, or nobody waits any more.
 async fn of_replica<N: Access>(node: &N, key: GroupKey, progress: &Weak<DigestProgress>) -> Option<ReplicaDigest> {
     let (mut digest, mut next) = (Digest::default(), Some(ChunkId::FIRST));
     while let Some(from) = next {
@@ -57,11 +57,12 @@ async fn of_replica<N: Access>(node: &N, key: GroupKey, progress: &Weak<DigestPr
                 .map(|(chunk, _)| (chunk, store.prepare_sum(key.pg, chunk)))
                 .collect();
             progress.upgrade()?.chunks_done.fetch_add(jobs.len() as u64, Ordering::Relaxed);
-            Some(rooms.machines.disks.run_for_task(key.disk, move || -> Result<Digest, StoreError> {
+            Some(rooms.machines.disks.run_for_task(key.disk, move || -> Result<Option<Digest>, StoreError> {
                 for (chunk, job) in jobs {
-                    digest.add(chunk, job?.hashes()?);
+                    let Some(hashes) = job?.hashes()? else { return Ok(None) };
+                    digest.add(chunk, hashes);
                 }
-                Ok(digest)
+                Ok(Some(digest))
             }))
         });
         digest = summed?
@@ -70,7 +71,7 @@ async fn of_replica<N: Access>(node: &N, key: GroupKey, progress: &Weak<DigestPr
             .inspect_err(
                 |error| tracing::warn!(pg = %key.pg, %error, "no digest: the hashes of a chunk cannot be read"),
             )
-            .ok()?;
+            .ok()??;
     }
     Some(digest.finish(key))
 }
@@ -83,15 +84,14 @@ struct Digest {
 }
 
 impl Digest {
-    fn add(&mut self, chunk: ChunkId, blocks: impl Iterator<Item = (BlockIndex, Option<BlockHash>)>) {
+    fn add(&mut self, chunk: ChunkId, blocks: Vec<(BlockIndex, BlockHash)>) {
         let before = self.blocks;
         for (block, hash) in blocks {
-            let Some(hash) = hash else { continue };
             self.hasher.update(&chunk.object.0.to_le_bytes());
             self.hasher.update(&chunk.index.0.to_le_bytes());
             self.hasher.update(&u64::from(block.0).to_le_bytes());
             self.hasher.update(&hash.0.to_le_bytes());
-            self.blocks += u64::from(hash != BlockHash::HOLE);
+            self.blocks += u64::from(BlockState::decode(Some(hash)).may_hold_data());
         }
         // A chunk without a present block looks the same as none.
         self.chunks += u64::from(self.blocks > before);

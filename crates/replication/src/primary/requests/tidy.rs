@@ -11,7 +11,7 @@ use super::room::{Room, room_for_blocks};
 use crate::actions::Reply;
 use crate::core::Context;
 use crate::events::{BadBlock, GroupMap, ReadOutcome, RequestToken};
-use crate::layers::kind_of;
+use crate::layers::runs_to_copy;
 use crate::mutants::{Mutant, planted};
 use crate::primary::gate::{Passage, has_minimum};
 use crate::primary::log::{LockId, Waiter};
@@ -25,8 +25,8 @@ use weft_proto::replication::{ChunkDigest, ChunkHealth};
 use weft_types::error::NotServing;
 use weft_types::limits::MAX_IO_BYTES;
 use weft_types::{
-    AckMode, BLOCK_SIZE, BlockIndex, BlockRange, ChunkId, ChunkIndex, DataError, Effect, Reach, RunKind, TidyWay,
-    TruncateGeneration, checksum,
+    AckMode, BLOCK_SIZE, BlockIndex, BlockRange, BlockState, ChunkId, ChunkIndex, DataError, Effect, Reach, RunKind,
+    TidyWay, TruncateGeneration, checksum,
 };
 
 /// The asker tries the step again.
@@ -120,16 +120,16 @@ impl Tidy {
 
     fn begin_move(&mut self, cx: &mut Context<'_>, needs: &mut Needs<'_>, step: Step, way: TidyWay) {
         let source = source_of(step, way);
-        let Some(digest) = cx.view.chunk_digest(source).filter(|digest| digest.health == ChunkHealth::Good) else {
+        let Some(digest) = cx.view.chunk_digest(source).filter(|digest| digest.health() == ChunkHealth::Good) else {
             refuse(cx, step.token, NOT_NOW);
             return;
         };
-        let first = digest.blocks.iter().position(Option::is_some);
+        let first = digest.listed().position(|(_, state)| state != BlockState::Absent);
         if first.is_none() && way != TidyWay::Fold {
             return answer_when(cx, needs, step.token, after(source), AckMode::Disk);
         }
         let first = first.unwrap_or(0);
-        let count = (digest.blocks.len() - first).clamp(1, MAX_IO_BYTES / BLOCK_SIZE);
+        let count = (digest.listed().len() - first).clamp(1, MAX_IO_BYTES / BLOCK_SIZE);
         let window = BlockRange::new(BlockIndex(first as u16), count as u16);
         let locks = [step.upper, step.lower].map(whole).map(|scope| (scope, needs.log.lock(scope)));
         let id = needs.store_reads.new_id();
@@ -215,7 +215,12 @@ fn answer_when(
 /// The blocks leave the upper chunk only behind the entries that bring them to the lower one.
 fn move_down(cx: &mut Context<'_>, needs: &mut Needs<'_>, fold: &Fold, bytes: &Bytes) {
     let Fold { step: Step { token, upper, lower: chunk, generation }, window, ref digest, .. } = *fold;
-    for (range, kind) in BlockRange::runs(window.blocks().filter_map(|block| Some((block, kind_of(digest, block)?)))) {
+    let Some(runs) = runs_to_copy(digest, window.blocks()) else {
+        refuse(cx, token, NOT_NOW);
+        return;
+    };
+    for (range, kind) in runs {
+        let Some(kind) = kind else { continue };
         let (effect, data) = match kind {
             RunKind::Data => {
                 let start = usize::from(range.first.0 - window.first.0) * BLOCK_SIZE;
@@ -232,7 +237,7 @@ fn move_down(cx: &mut Context<'_>, needs: &mut Needs<'_>, fold: &Fold, bytes: &B
     if planted(Mutant::FoldLeavesUpper) {
         return answer_when(cx, needs, token, None, AckMode::Disk);
     }
-    let effect = if (window.end() as usize) < digest.blocks.len() {
+    let effect = if (window.end() as usize) < digest.listed().len() {
         Effect::Discard { chunk: upper, range: window, generation: digest.generation }
     } else {
         Effect::DeleteChunk { chunk: upper }

@@ -1,10 +1,9 @@
 //! What a resync target lacks of one chunk, by hash.
 
-use crate::layers::kind_of;
 use crate::tuning::RESYNC_COPY_BYTES;
 use std::collections::VecDeque;
 use weft_proto::replication::{ChunkDigest, ChunkHealth};
-use weft_types::{BLOCK_SIZE, BlockIndex, BlockRange, RunKind};
+use weft_types::{BLOCK_SIZE, BlockIndex, BlockRange, BlockState};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Difference {
@@ -21,28 +20,31 @@ pub(crate) fn compare(ours: Option<&ChunkDigest>, theirs: Option<&ChunkDigest>) 
     let (ours, theirs) = match (ours, theirs) {
         (None, None) => return (Difference::Blocks(VecDeque::new()), 0),
         (None, Some(_)) => return (Difference::DeleteThen(VecDeque::new()), 0),
-        (Some(ours), _) if ours.health == ChunkHealth::Damaged => return (Difference::Unknown, 0),
+        (Some(ours), _) if ours.health() != ChunkHealth::Good => return (Difference::Unknown, 0),
         (Some(ours), None) => return (Difference::Blocks(grouped(present(ours))), 0),
         (Some(ours), Some(theirs)) => (ours, theirs),
     };
-    if !theirs.is_exact() || theirs.end_bytes > ours.end_bytes || theirs.generation > ours.generation {
+    if theirs.health() == ChunkHealth::AllUnknown
+        || theirs.end_bytes > ours.end_bytes
+        || theirs.generation > ours.generation
+    {
         return (Difference::DeleteThen(grouped(present(ours))), 0);
     }
-    let blocks = ours.blocks.len().max(theirs.blocks.len());
+    let blocks = ours.listed().len().max(theirs.listed().len());
     let mut equal = 0;
     let mut different = Vec::new();
     for block in (0..blocks).map(|b| BlockIndex(b as u16)) {
         match (ours.block(block), theirs.block(block)) {
-            (None, None) => {}
+            (BlockState::Absent, BlockState::Absent) => {}
+            (BlockState::Unknown, _) => return (Difference::Unknown, 0),
             (a, b) if a == b => equal += 1,
             _ => different.push(block),
         }
     }
     if different.is_empty() && (theirs.end_bytes, theirs.generation) != (ours.end_bytes, ours.generation) {
         // The end and the generation travel with a block; without any, a discard still carries the generation.
-        different.push(
-            present(ours).filter(|block| kind_of(ours, *block) == Some(RunKind::Data)).last().unwrap_or(BlockIndex(0)),
-        );
+        let last_data = ours.listed().rfind(|(_, state)| matches!(state, BlockState::Data(_)));
+        different.push(last_data.map_or(BlockIndex(0), |(block, _)| block));
     }
     (Difference::Blocks(grouped(different.into_iter())), equal)
 }
@@ -50,11 +52,11 @@ pub(crate) fn compare(ours: Option<&ChunkDigest>, theirs: Option<&ChunkDigest>) 
 /// Whether the target's chunk grows when it becomes ours. A damaged one is replaced, which frees what it had.
 pub(crate) fn adds_blocks(ours: Option<&ChunkDigest>, theirs: Option<&ChunkDigest>) -> bool {
     let blocks = |digest: Option<&ChunkDigest>| digest.map_or(0, |digest| present(digest).count());
-    theirs.is_none_or(|theirs| theirs.health != ChunkHealth::Damaged) && blocks(ours) > blocks(theirs)
+    theirs.is_none_or(|theirs| theirs.health() == ChunkHealth::Good) && blocks(ours) > blocks(theirs)
 }
 
 fn present(digest: &ChunkDigest) -> impl Iterator<Item = BlockIndex> + '_ {
-    digest.blocks.iter().enumerate().filter(|(_, hash)| hash.is_some()).map(|(at, _)| BlockIndex(at as u16))
+    digest.listed().filter(|(_, state)| *state != BlockState::Absent).map(|(block, _)| block)
 }
 
 /// Runs of neighbouring blocks, none longer than one copy.
@@ -70,19 +72,21 @@ fn grouped(blocks: impl Iterator<Item = BlockIndex>) -> VecDeque<BlockRange> {
     runs
 }
 
-/// Splits a range into runs of data, of holes and of absent blocks.
-pub(crate) fn runs_to_copy(digest: &ChunkDigest, range: BlockRange) -> Vec<(BlockRange, Option<RunKind>)> {
-    BlockRange::runs(range.blocks().map(|block| (block, kind_of(digest, block))))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use weft_types::{BlockHash, TruncateGeneration};
+    use crate::layers::runs_to_copy;
+    use weft_types::{BlockHash, RunKind, TruncateGeneration};
+
+    const LOST: u64 = u64::MAX;
 
     fn digest(blocks: &[u64], end_bytes: u32) -> ChunkDigest {
-        let blocks = blocks.iter().map(|h| (*h != 0).then_some(BlockHash(*h))).collect();
-        ChunkDigest { blocks, end_bytes, generation: TruncateGeneration(0), health: ChunkHealth::Good }
+        let state = |hash: &u64| match *hash {
+            0 => BlockState::Absent,
+            LOST => BlockState::Unknown,
+            hash => BlockState::Data(BlockHash(hash)),
+        };
+        ChunkDigest::new(blocks.iter().map(state).collect(), end_bytes, TruncateGeneration(0))
     }
 
     fn runs(pairs: &[(u16, u16)]) -> VecDeque<BlockRange> {
@@ -98,11 +102,9 @@ mod tests {
 
     #[test]
     fn a_target_that_knows_which_hashes_it_has_lost_keeps_its_other_blocks() {
-        let damaged = |blocks: &[u64]| ChunkDigest { health: ChunkHealth::Damaged, ..digest(blocks, 9) };
         let ours = digest(&[7, 8, 0, 9], 9);
-        let lost = BlockHash::UNKNOWN.0;
-        assert_eq!(compare(Some(&ours), Some(&damaged(&[7, lost, lost, 9]))).0, Difference::Blocks(runs(&[(1, 2)])));
-        let with_lost_trailer = compare(Some(&ours), Some(&damaged(&[7, 0, 0, 9]))).0;
+        assert_eq!(compare(Some(&ours), Some(&digest(&[7, LOST, LOST, 9], 9))).0, Difference::Blocks(runs(&[(1, 2)])));
+        let with_lost_trailer = compare(Some(&ours), Some(&ChunkDigest::all_unknown(9, TruncateGeneration(0)))).0;
         assert_eq!(with_lost_trailer, Difference::DeleteThen(runs(&[(0, 2), (3, 1)])));
     }
 
@@ -126,7 +128,7 @@ mod tests {
     #[test]
     fn absent_blocks_within_a_copy_become_discards() {
         let range = BlockRange::new(BlockIndex(0), 4);
-        let split = runs_to_copy(&digest(&[1, 0, 0, 4], 4), range);
+        let split = runs_to_copy(&digest(&[1, 0, 0, 4], 4), range.blocks()).unwrap();
         let expected = [(0, 1, Some(RunKind::Data)), (1, 2, None), (3, 1, Some(RunKind::Data))];
         assert_eq!(split, expected.map(|(f, c, p)| (BlockRange::new(BlockIndex(f), c), p)));
     }

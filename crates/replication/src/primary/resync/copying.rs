@@ -7,9 +7,10 @@
 //! Owns: what is still to be compared and copied, and how much is under way. Guarantees: it keeps to the pace, and to what the
 //! target has room for. Must not know: how the target joined, and what comes after the contents.
 
-use super::compare::{Difference, adds_blocks, compare, runs_to_copy};
+use super::compare::{Difference, adds_blocks, compare};
 use crate::core::Context;
 use crate::events::{BadBlock, ReadOutcome};
+use crate::layers::{CopyRun, runs_to_copy};
 use crate::mutants::{Mutant, planted};
 use crate::primary::log::{LockId, Log};
 use crate::primary::members::Peer;
@@ -265,9 +266,12 @@ impl Copying {
             }
         };
         // Nothing of these blocks is in the open batch (they were locked), so the store's presence is that of now.
-        if let Some(digest) = cx.view.chunk_digest(read.chunk) {
-            self.sequence(cx, log, target, read, (&bytes, &digest));
+        let digest = cx.view.chunk_digest(read.chunk);
+        if let Some((digest, runs)) = digest.as_ref().and_then(|it| Some((it, runs_to_copy(it, read.range.blocks())?)))
+        {
+            self.sequence(cx, log, target, read, (&bytes, digest, runs));
         } else {
+            // The chunk has gone, or has lost hashes since the read.
             self.active.remove(&read.chunk);
             self.todo.insert(read.chunk);
         }
@@ -280,13 +284,13 @@ impl Copying {
         log: &mut Log,
         target: DiskId,
         read: &CopyRead,
-        (bytes, digest): (&Bytes, &ChunkDigest),
+        (bytes, digest, runs): (&Bytes, &ChunkDigest, Vec<CopyRun>),
     ) {
         let volume = cx.core.config.pg.volume;
         let (chunk, generation, end_bytes) = (read.chunk, digest.generation, digest.end_bytes);
         let mut last = LogPosition::ZERO;
         let mut sent_bytes = 0;
-        for (range, kind) in runs_to_copy(digest, read.range) {
+        for (range, kind) in runs {
             let (effect, data) = if kind == Some(RunKind::Data) {
                 let start = usize::from(range.first.0 - read.range.first.0) * BLOCK_SIZE;
                 let data = bytes.slice(start..start + range.byte_len());

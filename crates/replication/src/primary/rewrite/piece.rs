@@ -2,12 +2,12 @@
 //!
 //! Guarantees: an entry gives a block exactly the hash that its source has, and changes no block that its target knows. Must not know: the log.
 
-use crate::layers::kind_of;
+use crate::layers::{CopyRun, runs_to_copy};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use weft_proto::replication::ChunkDigest;
 use weft_types::checksum::block_hashes;
-use weft_types::{BLOCK_SIZE, BlockIndex, BlockRange, ChunkId, DiskId, Effect, RunKind, VolumeId};
+use weft_types::{BLOCK_SIZE, BlockIndex, BlockRange, BlockState, ChunkId, DiskId, Effect, RunKind, VolumeId};
 
 /// What one replica has of the chunk. `None`: it has no such chunk.
 pub(super) type Digest = (DiskId, Option<ChunkDigest>);
@@ -19,7 +19,7 @@ pub(super) struct Piece {
     /// From the first of them to the last.
     pub range: BlockRange,
     /// With what the source has there.
-    runs: Vec<(BlockRange, Option<RunKind>)>,
+    runs: Vec<CopyRun>,
 }
 
 /// What a search leaves out.
@@ -32,25 +32,28 @@ pub(super) struct Search<'a> {
 }
 
 pub(super) fn unknown_blocks(digest: &ChunkDigest) -> impl Iterator<Item = BlockIndex> + '_ {
-    (0..digest.blocks.len()).map(|block| BlockIndex(block as u16)).filter(|block| digest.is_unknown(*block))
+    digest.listed().filter(|(_, state)| *state == BlockState::Unknown).map(|(block, _)| block)
 }
 
 impl Piece {
     /// Earlier replicas in `digests` come first, both as targets and as sources.
     pub fn next(digests: &[Digest], search: &Search<'_>) -> Option<Self> {
-        let believed: Vec<&Digest> =
-            digests.iter().filter(|(_, it)| it.as_ref().is_none_or(ChunkDigest::is_exact)).collect();
-        let knows = |(_, digest): &Digest, block: BlockIndex| digest.as_ref().is_none_or(|it| !it.is_unknown(block));
+        let knows = |(_, digest): &Digest, block: BlockIndex| {
+            digest.as_ref().is_none_or(|it| it.block(block) != BlockState::Unknown)
+        };
         let (target, lost, first) = digests.iter().find_map(|(disk, digest)| {
             let lost = digest.as_ref()?;
-            let is_known = |block: &BlockIndex| believed.iter().any(|other| knows(other, *block));
+            let is_known = |block: &BlockIndex| digests.iter().any(|other| knows(other, *block));
             Some((*disk, lost, unknown_blocks(lost).filter(|block| !search.skipped.contains(block)).find(is_known)?))
         })?;
-        let source = *believed.iter().find(|other| knows(other, first) && !search.failed.contains(&other.0))?;
+        let source = digests.iter().find(|other| knows(other, first) && !search.failed.contains(&other.0))?;
         let following = (first.0..first.0.saturating_add(search.most_blocks)).map(BlockIndex);
         let readable = following.take_while(|block| knows(source, *block) && !search.skipped.contains(block));
-        let kind = |block: BlockIndex| source.1.as_ref().and_then(|digest| kind_of(digest, block));
-        let runs = BlockRange::runs(readable.filter(|block| lost.is_unknown(*block)).map(|block| (block, kind(block))));
+        let wanted = readable.filter(|block| lost.block(*block) == BlockState::Unknown);
+        let runs = match &source.1 {
+            Some(digest) => runs_to_copy(digest, wanted)?,
+            None => BlockRange::runs(wanted.map(|block| (block, None))),
+        };
         let end = runs.last()?.0.end();
         Some(Self { target, source: source.0, range: BlockRange::new(first, (end - u32::from(first.0)) as u16), runs })
     }
@@ -72,8 +75,8 @@ impl Piece {
         bytes: &Bytes,
     ) -> Option<Vec<(Effect, Bytes)>> {
         let digest_of = |disk: DiskId| digests.iter().find(|(of, _)| *of == disk)?.1.as_ref();
-        let ChunkDigest { end_bytes, generation, .. } = *digest_of(self.target)?;
-        let entry = |&(range, kind): &(BlockRange, Option<RunKind>)| match kind {
+        let &ChunkDigest { end_bytes, generation, .. } = digest_of(self.target)?;
+        let entry = |&(range, kind): &CopyRun| match kind {
             None => Some((Effect::Discard { chunk, range, generation }, Bytes::new())),
             Some(RunKind::Zeros) => Some((Effect::Cover { chunk, range, generation }, Bytes::new())),
             Some(RunKind::Data) => {
@@ -81,7 +84,8 @@ impl Piece {
                 let data =
                     (bytes.len() == self.range.byte_len()).then(|| bytes.slice(start..start + range.byte_len()))?;
                 let (hashes, source) = (block_hashes(volume, chunk, range, &data), digest_of(self.source)?);
-                let verifies = range.blocks().zip(&hashes).all(|(block, hash)| source.block(block) == Some(*hash));
+                let verifies =
+                    range.blocks().zip(&hashes).all(|(block, hash)| source.block(block) == BlockState::Data(*hash));
                 verifies.then_some((Effect::Write { chunk, range, hashes, end_bytes, generation }, data))
             }
         };

@@ -211,3 +211,26 @@ fn a_bad_block_is_repaired_from_a_replica_that_is_being_resynced() {
     };
     certify(script, &[Mutant::RepairOnlyFromInSync]);
 }
+
+#[test]
+fn a_resync_does_not_copy_a_block_that_has_lost_its_hash_since_it_was_read() {
+    let script = |mutant| {
+        let mut world = written(3, mutant)?;
+        world.crash(C);
+        holds("C is removed", world.run_until(6000, |world| !in_sync(world, C)))?;
+        insist(&mut world, &super::fills::discard_of(100, 0, (0, 1)))?;
+        insist(&mut world, &flush_of(S))?;
+        world.run_ms(200);
+        world.nodes.values_mut().for_each(|node| node.store.trim());
+        world.keep = Some(Box::new(|envelope| matches!(envelope.message, Message::ChunkHashed { .. })));
+        world.start(C, true);
+        holds("C has sent its hashes", world.run_until(10_000, |world| !world.kept.is_empty()))?;
+        world.keep = None;
+        let hashes = world.kept.remove(0);
+        world.feed(A, Event::Peer(hashes));
+        lose_hashes(&mut world, A, 0..1);
+        holds("C is in sync", world.run_until(30_000, |world| in_sync(world, C)))?;
+        expect("the discarded block on C", world.nodes[&C].store.block(chunk(0), 0).is_some(), false)
+    };
+    certify(script, &[Mutant::CopyUnknownAsData]);
+}

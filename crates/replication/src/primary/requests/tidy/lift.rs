@@ -2,12 +2,12 @@
 
 use super::{Fold, NOT_NOW, Needs, Step, answer_when};
 use crate::core::Context;
-use crate::layers::kind_of;
+use crate::layers::runs_to_copy;
 use crate::mutants::{Mutant, planted};
 use crate::request::refuse;
 use bytes::{Bytes, BytesMut};
 use weft_proto::replication::ChunkHealth;
-use weft_types::{AckMode, BLOCK_SIZE, BlockRange, Effect, Reach, RunKind, TruncateGeneration, checksum};
+use weft_types::{AckMode, BLOCK_SIZE, BlockRange, BlockState, Effect, Reach, RunKind, TruncateGeneration, checksum};
 
 /// The blocks leave the lower chunk only behind the entries that bring them to the upper one. `generation` is the upper layer's.
 pub(super) fn move_up(
@@ -20,16 +20,21 @@ pub(super) fn move_up(
 ) {
     let Fold { step: Step { token, upper: chunk, lower, .. }, window, ref digest, .. } = *fold;
     let above = &fold.above;
-    if above.as_ref().is_some_and(|above| above.health != ChunkHealth::Good) {
+    if above.as_ref().is_some_and(|above| above.health() != ChunkHealth::Good) {
         refuse(cx, token, NOT_NOW);
         return;
     }
     let reach_bytes = reach.in_chunk(lower, cx.core.chunk_size());
     let reached = BlockRange::covering(&(0..reach_bytes));
-    let is_covered = |block| above.as_ref().is_some_and(|above| above.block(block).is_some());
+    let is_covered = |block| above.as_ref().is_some_and(|above| above.block(block) != BlockState::Absent);
     let shown = window.blocks().filter(|block| reached.contains(*block));
     let shown = shown.filter(|block| !is_covered(*block) || planted(Mutant::LiftOverUpper));
-    for (range, kind) in BlockRange::runs(shown.filter_map(|block| Some((block, kind_of(digest, block)?)))) {
+    let Some(runs) = runs_to_copy(digest, shown) else {
+        refuse(cx, token, NOT_NOW);
+        return;
+    };
+    for (range, kind) in runs {
+        let Some(kind) = kind else { continue };
         let (effect, data) = match kind {
             RunKind::Data => {
                 let start = usize::from(range.first.0 - window.first.0) * BLOCK_SIZE;

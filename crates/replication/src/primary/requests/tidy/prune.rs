@@ -8,8 +8,7 @@ use crate::mutants::{Mutant, planted};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use weft_proto::data::TidyRequest;
-use weft_proto::replication::ChunkDigest;
-use weft_types::{AckMode, BlockIndex, BlockRange, ChunkId, ChunkIndex, Effect, LogPosition, ObjectId, Reach, Tidying};
+use weft_types::{AckMode, BlockRange, BlockState, ChunkId, ChunkIndex, Effect, LogPosition, ObjectId, Reach, Tidying};
 
 /// Lower layers of one group whose last prune is remembered.
 const MAX_REMEMBERED: usize = 1024;
@@ -99,16 +98,14 @@ fn hidden_runs(cx: &Context<'_>, step: Step, reach: Reach) -> Vec<BlockRange> {
     let Some(lower) = cx.view.chunk_digest(step.lower) else { return Vec::new() };
     let upper = cx.view.chunk_digest(step.upper);
     let reached = BlockRange::covering(&(0..reach.in_chunk(step.lower, cx.core.chunk_size())));
-    // A block whose hash is lost may be absent, and the lower block is then the only copy of the guest's data.
-    let is_known = |upper: &ChunkDigest, block| {
-        (upper.is_exact() && !upper.is_unknown(block)) || planted(Mutant::PruneUnderLostHashes)
+    let is_covered = |block| match upper.as_ref().map(|upper| upper.block(block)) {
+        Some(BlockState::Data(_) | BlockState::Hole) => true,
+        // The upper block may be absent, and the lower one is then the only copy of the guest's data.
+        Some(BlockState::Unknown) => planted(Mutant::PruneUnderLostHashes),
+        Some(BlockState::Absent) => planted(Mutant::PruneVisible),
+        None => false,
     };
-    let is_covered = |block| {
-        let upper = upper.as_ref().filter(|upper| is_known(upper, block));
-        upper.is_some_and(|upper| upper.block(block).is_some() || planted(Mutant::PruneVisible))
-    };
-    let blocks = BlockRange::new(BlockIndex(0), lower.blocks.len() as u16).blocks();
-    let held = blocks.filter(|block| lower.block(*block).is_some());
+    let held = lower.listed().filter(|(_, state)| *state != BlockState::Absent).map(|(block, _)| block);
     let runs = BlockRange::runs(held.map(|block| (block, is_covered(block) || !reached.contains(block))));
     runs.into_iter().filter(|(_, is_hidden)| *is_hidden).map(|(range, _)| range).collect()
 }
