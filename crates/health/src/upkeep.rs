@@ -7,7 +7,7 @@ use crate::observation::Observation;
 use crate::verdict::{disk_counter, disk_name, disk_path, name_of, of_disk, short};
 use weft_admin::Admin;
 use weft_command::units;
-use weft_node::control::outvoted_bytes_counter;
+use weft_node::control::{diverged_counter, outvoted_bytes_counter};
 use weft_proto::admin::{AdminReply, AdminRequest};
 use weft_proto::programs::Process;
 use weft_proto::upkeep::{Report, Upkeep};
@@ -37,7 +37,7 @@ fn warning(about: String, what: &str) -> Finding {
 pub(crate) fn findings(observed: &Observation) -> Vec<Finding> {
     let map = &observed.status.map;
     let mut findings: Vec<Finding> = observed.unanswered.iter().map(|node| without_report(map, *node)).collect();
-    findings.extend(outvoted(observed));
+    findings.extend(outvoted(observed).chain(diverged(observed)));
     let Some(hosts) = &observed.hosts else { return findings };
     findings.extend(crate::limits::of_protected_vms(&hosts.protected.vms));
     match &hosts.upkeep {
@@ -75,12 +75,24 @@ fn outvoted(observed: &Observation) -> impl Iterator<Item = Finding> {
         let bytes = disk_counter(observed, disk, outvoted_bytes_counter)?;
         let (name, path) = (disk_name(observed, disk), disk_path(observed, disk.id));
         let what = format!(
-            "the scrub has saved {} of outvoted chunks on {name}: when the guests' data have proved right, delete the files in \
+            "repairs have saved {} of outvoted chunks on {name}: when the guests' data have proved right, delete the files in \
              {path}/outvoted",
             units::bytes(bytes)
         );
         let finding = of_disk(observed, disk, warning(format!("outvoted on {}", short(disk.id)), &what));
         (bytes >= disk.capacity_bytes / OUTVOTED_PARTS).then_some(finding)
+    })
+}
+
+fn diverged(observed: &Observation) -> impl Iterator<Item = Finding> {
+    observed.status.map.disks.iter().filter(|disk| disk_counter(observed, disk, diverged_counter).is_some()).map(|disk| {
+        let (name, path) = (disk_name(observed, disk), disk_path(observed, disk.id));
+        let what = format!(
+            "{name} had acknowledged writes that the other replicas have lost, so guests may have read old data: see `weft events`, \
+             check or restore those guests, and then delete the files in {path}/diverged"
+        );
+        let finding = Finding::new(Severity::Problem, format!("diverged on {}", short(disk.id)), what.replace(char::is_control, "?"));
+        of_disk(observed, disk, finding)
     })
 }
 

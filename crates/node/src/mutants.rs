@@ -141,6 +141,10 @@ weft_types::planted_bugs! {
     OverlookOpenWriter,
     /// A mount keeps its block tables over a time in which the leader did not follow its files (design 15.1).
     UnsharedWhileUnfollowed,
+    /// A diverged replica is overwritten although its chunks could not be saved (design 5.17).
+    ReleaseUnsaved,
+    /// A retired replica is deleted without comparing its log with its group's (design 5.17).
+    DeleteRetiredUnchecked,
     /// A node passes a chunk's file to a client without a live session on that volume (design 15.3).
     PassAnyChunk,
     /// A node sends a chunk's file to a socket that another user may have bound (design 15.3).

@@ -446,6 +446,8 @@ pub enum DataReply {
     ChunkSums(ChunkSums),
     Allocation(AllocationPage),
     Chunks(ChunkList),
+    /// The last position of every epoch in a replica's log, oldest first.
+    History(Vec<LogPosition>),
 }
 
 /// In which chunks of this group a file may have something, from a chunk on. The node answers from its index.

@@ -28,6 +28,8 @@ pub enum ScrubStep {
     Withdraw { chunks: u64 },
     /// As `Compare`, for [`ScrubAction::StartAgainstMajority`].
     CompareAgainstMajority { trust: DiskId },
+    /// From the node of a retired replica to the primary. Answered by `DataReply::History`. Needs `FeatureLevel::LOG_HISTORIES`.
+    History,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]

@@ -3,6 +3,7 @@
 //! Actions are carried out **in order**. If one that touches the store fails, the shell drops the rest of that list and
 //! feeds `Event::DiskFailed`; so an acknowledgement that follows an append in the list never leaves without it.
 
+use crate::divergence::Divergence;
 use crate::events::{ReadTicket, RequestToken, SaveTicket};
 use bytes::Bytes;
 use std::sync::Arc;
@@ -82,6 +83,8 @@ pub enum Action {
     },
     /// Carry to the metadata leader; the result comes back as a newer map. The replica repeats it itself.
     RequestChange(ChangeSetRequest),
+    /// Save and report what these entries have changed; `Event::DivergedReleased` or `Event::DivergedKept` follows.
+    SaveDiverged(Divergence),
     /// For the event list of the cluster.
     Report(Report),
 }

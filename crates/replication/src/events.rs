@@ -1,5 +1,6 @@
 //! What can happen to a replica. The shell (a node's data thread, or the simulator) feeds these to `Replica::step`.
 
+use crate::divergence::Divergence;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -76,6 +77,10 @@ pub enum Event {
     Outvoted,
     /// The scrub found the same of this primary, and that member is right in everything: it is to lead.
     GiveWay(DiskId),
+    /// A resync may overwrite what these entries have changed.
+    DivergedReleased(Divergence),
+    /// The chunks of `Action::SaveDiverged` could not be saved. The next resync asks again.
+    DivergedKept,
     /// At least every `TICK_INTERVAL`.
     Tick,
 }

@@ -19,6 +19,7 @@
 pub mod actions;
 mod backup;
 mod core;
+mod divergence;
 mod entries;
 pub mod events;
 mod history;
@@ -41,6 +42,7 @@ mod withdrawal;
 mod sim;
 
 pub use actions::{Action, Reply, Report, SavedState};
+pub use divergence::{Divergence, DivergenceCause};
 pub use events::{
     BadBlock, ClientRequest, ClusterFacts, Event, GroupMap, ReadOutcome, ReadTicket, RequestToken, SaveTicket,
     VolumeFacts,

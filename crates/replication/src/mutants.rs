@@ -229,4 +229,6 @@ weft_types::planted_bugs! {
     PruneUnderLostHashes,
     /// A block whose hash is lost is copied as data, although it may be a hole or absent (design 5.16).
     CopyUnknownAsData,
+    /// A resync overwrites committed entries that only its target has, without saving them (design 5.17).
+    OverwriteDiverged,
 }

@@ -3,6 +3,7 @@
 use crate::actions::{Action, SavedState};
 use crate::backup::Backup;
 use crate::core::{Context, Core};
+use crate::divergence;
 use crate::events::{ClientRequest, Event, GroupMap, RequestToken};
 use crate::primary::Primary;
 use crate::view::StoreView;
@@ -127,6 +128,16 @@ impl Replica {
                 Role::Ended(_) => {}
             },
             Event::Outvoted => cx.core.is_outvoted = true,
+            Event::DivergedReleased(divergence) => {
+                if let Role::Member(backup) = &mut self.role {
+                    backup.on_diverged_saved(Some(divergence));
+                }
+            }
+            Event::DivergedKept => {
+                if let Role::Member(backup) = &mut self.role {
+                    backup.on_diverged_saved(None);
+                }
+            }
             Event::GiveWay(to) => cx.core.successor = cx.core.map.as_ref().map(|map| (map.record.epoch, to)),
             Event::Tick => match &mut self.role {
                 Role::Primary(primary) => primary.on_tick(&mut cx),
@@ -201,6 +212,9 @@ impl Replica {
         self.core.refused.keep(&map.cluster.live_sessions);
         let mut cx = Context { core: &mut self.core, clock, view, out };
         let leads = leads(&map.record, &cx);
+        if !matches!(self.role, Role::Ended(_)) {
+            divergence::follow_loss(&mut cx, &map.record);
+        }
         match &mut self.role {
             Role::Ended(_) => {}
             Role::Primary(primary) if leads && primary.epoch() == map.record.epoch => primary.on_map(&mut cx, &map),

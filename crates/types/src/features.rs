@@ -100,8 +100,10 @@ impl FeatureLevel {
     pub const LONG_HISTORY: Self = Self(29);
     /// A secondary reports a durable write once, after its sync (decision 0075).
     pub const SINGLE_REPORTS: Self = Self(30);
+    /// A node compares the log of a retired replica with its group's before it deletes the replica (design 5.17).
+    pub const LOG_HISTORIES: Self = Self(31);
     /// All that this release knows.
-    pub const KNOWN: Self = Self::SINGLE_REPORTS;
+    pub const KNOWN: Self = Self::LOG_HISTORIES;
 }
 
 impl fmt::Display for FeatureLevel {

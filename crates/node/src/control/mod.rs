@@ -56,4 +56,4 @@ pub use thread::{ControlConfig, ControlError, run};
 pub use leader::name_leases;
 pub use sessions::{growths, locks, questions};
 
-pub use requests::saved_copies::outvoted_bytes_counter;
+pub use requests::saved_copies::{diverged_counter, outvoted_bytes_counter};

@@ -10,6 +10,7 @@ mod intake;
 
 use crate::actions::Action;
 use crate::core::Context;
+use crate::divergence::Divergence;
 use crate::events::{ReadOutcome, ReadTicket};
 use crate::lost_hashes::LostHashes;
 use crate::mutants::{Mutant, planted};
@@ -47,8 +48,19 @@ enum AfterSave {
     ResyncReady { epoch: Epoch, run: u64 },
 }
 
+/// How far the committed entries that the primary lacks are saved (design 5.17).
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+enum Saving {
+    #[default]
+    Idle,
+    /// The replica gives no promise meanwhile, so the primary can resync another one.
+    UnderWay,
+    Done(Divergence),
+}
+
 #[derive(Default)]
 pub(crate) struct Backup {
+    saving: Saving,
     leader: Option<Leader>,
     intake: Intake,
     after_save: Vec<AfterSave>,
@@ -75,6 +87,27 @@ impl Backup {
             cx.core.saved.loss_generation = record.loss_generation;
             cx.save();
         }
+    }
+
+    pub fn on_diverged_saved(&mut self, released: Option<Divergence>) {
+        self.saving = released.map_or(Saving::Idle, Saving::Done);
+    }
+
+    /// Whether a resync may restart the log. If that would lose committed entries, they are saved first.
+    fn may_restart(&mut self, cx: &mut Context<'_>, set_version: SetVersion, history: &[LogPosition]) -> bool {
+        let Some(record) = cx.core.map.as_ref().map(|map| &map.record) else { return false };
+        let Some(found) = Divergence::find(cx.view, cx.core.saved, record, history) else { return true };
+        match self.saving {
+            Saving::Done(saved) if saved.after <= found.after && saved.committed == found.committed => return true,
+            // An older map may lack the loss that explains it. The primary asks again.
+            _ if record.set_version < set_version => {}
+            Saving::UnderWay => {}
+            Saving::Idle | Saving::Done(_) => {
+                self.saving = Saving::UnderWay;
+                cx.act(Action::SaveDiverged(found));
+            }
+        }
+        false
     }
 
     pub fn on_durable(&mut self) {
@@ -156,6 +189,9 @@ impl Backup {
 
     fn on_message_of(&mut self, cx: &mut Context<'_>, from: DiskId, from_incarnation: Incarnation, message: Message) {
         let Some(epoch) = epoch_of_primary(&message) else { return };
+        if self.saving == Saving::UnderWay {
+            return;
+        }
         let old = epoch < cx.core.promised();
         if !old && withdraws(cx) {
             say_withdrawn(cx, from, from_incarnation, epoch);
@@ -327,6 +363,12 @@ impl Backup {
             self.report = Some(Resend::Prepare);
             return;
         }
+        let leader = (leader.epoch, leader.disk, leader.incarnation);
+        if let ResyncLog::Restart { history, .. } = &begin.log
+            && !self.may_restart(cx, begin.set_version, history)
+        {
+            return;
+        }
         self.syncing_since = self.syncing_since.max(begin.set_version);
         let complete_to = cx.core.saved.complete_to.map_or(begin.complete_to, |p| p.min(begin.complete_to));
         if cx.core.saved.complete_to != Some(complete_to) {
@@ -338,8 +380,8 @@ impl Backup {
             ResyncLog::CutAfter(after) if after == cx.core.log_end => {}
             ResyncLog::CutAfter(after) if after >= cx.view.committed() => cx.cut_log(after),
             ResyncLog::CutAfter(_) => {
-                let (epoch, end) = (leader.epoch, cx.core.log_end);
-                cx.send(leader.disk, leader.incarnation, Message::CannotLevel { epoch, end });
+                let ((epoch, disk, incarnation), end) = (leader, cx.core.log_end);
+                cx.send(disk, incarnation, Message::CannotLevel { epoch, end });
                 return;
             }
             ResyncLog::Restart { at, history } => {

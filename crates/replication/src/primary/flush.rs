@@ -80,7 +80,7 @@ impl Flushes {
         }
         let of_map = cx.core.map.as_ref().map_or(LossGeneration(0), |map| map.record.loss_generation);
         let old = planted(Mutant::FlushOldGeneration);
-        let generation = if old { cx.core.saved.loss_generation } else { of_map };
+        let generation = if old { LossGeneration(of_map.0.saturating_sub(1)) } else { of_map };
         let mut at = 0;
         while at < self.waiting.len() {
             if self.waiting[at].target > durable {

@@ -94,7 +94,6 @@ impl Primary {
         primary.members.update(cx, map);
         cx.report(Report::PeeringBegan { epoch });
         cx.core.saved.promised = epoch;
-        cx.core.saved.loss_generation = map.record.loss_generation;
         // Who leads counts, so its resync was completed, also when it hears of that and of its lead at once.
         cx.core.saved.complete_to = None;
         cx.save();

@@ -203,6 +203,12 @@ impl ModelStore {
         self.replay();
     }
 
+    /// The device returns as it was after so many records, although later ones were durable.
+    pub fn revert(&mut self, records: usize) {
+        self.durable_records = records;
+        self.lose_power();
+    }
+
     fn replay(&mut self) {
         let mut state = State::default();
         for record in &self.records {

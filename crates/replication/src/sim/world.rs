@@ -4,8 +4,8 @@ use super::meta::{LEASE_MS, Meta, disk};
 use super::store::ModelStore;
 use super::{CHUNK_BLOCKS, Random};
 use crate::{
-    Action, ClientRequest, Clock, ClusterFacts, Event, GroupMap, Mutant, Replica, ReplicaConfig, Reply, Report,
-    RequestToken, StoreView, VolumeFacts,
+    Action, ClientRequest, Clock, ClusterFacts, Divergence, DivergenceCause, Event, GroupMap, Mutant, Replica,
+    ReplicaConfig, Reply, Report, RequestToken, StoreView, VolumeFacts,
 };
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -101,6 +101,11 @@ pub struct World {
     /// Where changes that were answered stand in the log.
     pub placed: BTreeMap<RequestToken, Standing>,
     pub reports: Vec<(DiskId, Report)>,
+    /// What replicas have asked to save.
+    pub divergences: Vec<(NodeId, Divergence)>,
+    pub can_save_diverged: bool,
+    /// A disk has lost durable entries. Without that, every divergence follows an accepted loss.
+    pub has_reverted: bool,
     next_token: u64,
     pub trim_percent: u64,
     /// Of every disk, as the map says. With 0 a resync leaves no headroom.
@@ -133,6 +138,9 @@ impl World {
             replies: BTreeMap::new(),
             placed: BTreeMap::new(),
             reports: Vec::new(),
+            divergences: Vec::new(),
+            can_save_diverged: true,
+            has_reverted: false,
             next_token: 0,
             trim_percent: 0,
             capacity_bytes: 0,
@@ -385,6 +393,14 @@ impl World {
                         let delay = 1000 + self.random.below(4000);
                         self.schedule(delay, Pending::Change(request));
                     }
+                }
+                Action::SaveDiverged(divergence) => {
+                    let is_explained = divergence.cause == DivergenceCause::AcceptedLoss;
+                    assert!(is_explained || self.has_reverted, "committed entries were lost: {divergence:?}");
+                    self.divergences.push((node, divergence));
+                    let event =
+                        if self.can_save_diverged { Event::DivergedReleased(divergence) } else { Event::DivergedKept };
+                    self.schedule(1000, later(event));
                 }
                 Action::Report(report) => self.reports.push((disk(node), report)),
             }

@@ -1,9 +1,9 @@
-//! Saves a chunk of an outvoted replica before a resync overwrites it, for the majority may be wrong too.
+//! Saves a chunk of an outvoted or diverged replica before a resync overwrites it, for the other replicas may be the wrong ones.
 //!
 //! Guarantees: a job succeeds only when its copy is durable, and the copies never fill the disk (design 5.13).
 //! Nothing reads or deletes the copies; they are the administrator's.
 
-use crate::disk::{Disk, DiskFile, NEW_SUFFIX, OpenMode};
+use crate::disk::{Disk, DiskFile, NEW_SUFFIX, OpenMode, replace_file};
 use crate::error::{IoContext, Result, StoreError};
 use crate::mutants::{Mutant, planted};
 use crate::planned_read::ReadOutcome;
@@ -12,15 +12,46 @@ use crate::shared_syncs::SharedDisk;
 use crate::store::Store;
 use std::io;
 use weft_types::limits::DISK_NEARLY_FULL_PERCENT;
-use weft_types::{BLOCK_SIZE, BlockIndex, BlockRange, ChunkId, PgId};
+use weft_types::{BLOCK_SIZE, BlockIndex, BlockRange, ChunkId, LogPosition, PgId};
 
 /// Under the disk's directory.
 pub const ASIDE_DIR: &str = "outvoted";
 /// A whole chunk may be as large as the memory of a node.
 const BLOCKS_PER_READ: u16 = 256;
 
+/// Where copies go, under the disk's directory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AsideDir {
+    /// The group has decided against their contents.
+    Outvoted,
+    /// The other replicas have lost these writes, which health reports until the directory is empty (design 5.17).
+    Diverged,
+}
+
+impl AsideDir {
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Outvoted => ASIDE_DIR,
+            Self::Diverged => "diverged",
+        }
+    }
+}
+
+/// Durably describes a divergence beside its copies. Blocks.
+///
+/// # Errors
+/// When the file cannot be written.
+pub fn write_note<D: Disk>(disk: &D, pg: PgId, after: LogPosition, text: &str) -> Result<()> {
+    let directory = AsideDir::Diverged.name();
+    let path = format!("{directory}/{}.{}-{}.{}.txt", pg.volume.0, pg.index, after.epoch.0, after.sequence.0);
+    disk.make_dirs(directory).during(directory)?;
+    replace_file(disk, &path, format!("{text}\n").as_bytes()).and_then(|()| disk.sync_dir("")).during(&path)
+}
+
 /// May run on any thread.
 pub struct AsideJob<D: Disk> {
+    directory: &'static str,
     disk: SharedDisk<D>,
     reads: Vec<ReadJob<D>>,
     path: String,
@@ -43,7 +74,7 @@ impl<D: Disk> AsideJob<D> {
     }
 
     fn save_through(&self, temporary: &str) -> Result<bool> {
-        self.disk.make_dirs(ASIDE_DIR).during(ASIDE_DIR)?;
+        self.disk.make_dirs(self.directory).during(self.directory)?;
         let file = self.disk.open(temporary, OpenMode::Truncate).during(temporary)?;
         for read in &self.reads {
             let ReadOutcome::Done { bytes, .. } = read.run()? else { return Ok(false) };
@@ -52,7 +83,7 @@ impl<D: Disk> AsideJob<D> {
         file.sync_data().during(temporary)?;
         file.drop_cached_pages();
         self.disk.rename(temporary, &self.path).during(&self.path)?;
-        self.disk.sync_dir(ASIDE_DIR).and_then(|()| self.disk.sync_dir("")).during(&self.path)?;
+        self.disk.sync_dir(self.directory).and_then(|()| self.disk.sync_dir("")).during(&self.path)?;
         Ok(true)
     }
 }
@@ -62,12 +93,19 @@ impl<D: Disk> Store<D> {
     ///
     /// # Errors
     /// When there is no such replica, or the disk has no free space for all those copies.
-    pub fn prepare_aside(&mut self, pg: PgId, chunk: ChunkId, chunks_left: u64) -> Result<Option<AsideJob<D>>> {
+    pub fn prepare_aside(
+        &mut self,
+        pg: PgId,
+        chunk: ChunkId,
+        directory: AsideDir,
+        chunks_left: u64,
+    ) -> Result<Option<AsideJob<D>>> {
         let size = self.group(pg)?.chunk_size;
         let Some(info) = self.chunk_info(pg, chunk) else { return Ok(None) };
         let (epoch, sequence) = (info.version.epoch.0, info.version.sequence.0);
         let name = format!("{}.{}-{:016x}-{:08x}", pg.volume.0, pg.index, chunk.object.0, chunk.index.0);
-        let path = format!("{ASIDE_DIR}/{name}-{epoch}.{sequence}");
+        let directory = directory.name();
+        let path = format!("{directory}/{name}-{epoch}.{sequence}");
         let needed_bytes = chunks_left.max(1).saturating_mul(u64::from(size.bytes()));
         if needed_bytes > self.bytes_for_aside() && !planted(Mutant::AsideFillsDisk) {
             return Err(StoreError::Io { what: path, source: io::ErrorKind::StorageFull.into() });
@@ -79,7 +117,7 @@ impl<D: Disk> Store<D> {
         let piece = |first: u16| BlockRange::new(BlockIndex(first), BLOCKS_PER_READ.min(size.blocks() - first));
         let firsts = (0..size.blocks()).step_by(usize::from(BLOCKS_PER_READ));
         let reads = firsts.map(|first| self.prepare_read(pg, chunk, piece(first))).collect::<Result<Vec<_>>>()?;
-        Ok(Some(AsideJob { disk: self.disk().clone(), reads, path }))
+        Ok(Some(AsideJob { directory, disk: self.disk().clone(), reads, path }))
     }
 
     /// Half of what the disk takes before it is nearly full. The other half is for guests and for the resync.

@@ -6,6 +6,6 @@ mod aside;
 mod progress;
 mod sums;
 
-pub use aside::{ASIDE_DIR, AsideJob};
+pub use aside::{ASIDE_DIR, AsideDir, AsideJob, write_note};
 pub use progress::{Progress, ReplicaProgress};
 pub use sums::{ContentSum, SumJob};

@@ -4,7 +4,7 @@ use super::model::{BLOCKS, block_bytes, chunk, fresh, pg, write};
 use crate::disk::{Disk, read_file};
 use crate::fault::SimDisk;
 use crate::mutants::plant;
-use crate::scrub::ASIDE_DIR;
+use crate::scrub::{ASIDE_DIR, AsideDir};
 use crate::{Mutant, StoreConfig};
 use weft_types::{BLOCK_SIZE, LogPosition};
 
@@ -14,7 +14,7 @@ fn is_saved(chunks_left: u64) -> bool {
     let mut store = fresh(&disk, &StoreConfig::small());
     store.append(pg(0), &[write(LogPosition::ZERO, 1, chunk(1, 0), 0, 1, 7)]).unwrap();
     store.refresh_space().unwrap();
-    let Ok(job) = store.prepare_aside(pg(0), chunk(1, 0), chunks_left) else { return false };
+    let Ok(job) = store.prepare_aside(pg(0), chunk(1, 0), AsideDir::Outvoted, chunks_left) else { return false };
     assert!(job.unwrap().run().unwrap());
     let files = disk.list(ASIDE_DIR).unwrap();
     assert_eq!(files.len(), 1);

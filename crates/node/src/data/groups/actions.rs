@@ -130,6 +130,9 @@ impl<H: Host> Machines<'_, H> {
             Action::Placed { token, standing } => self.answers.placed(token, standing),
             Action::Reply { token, result } => self.reply(token, result),
             Action::RequestChange(request) => self.tell_control(ToControl::ChangeSet(request)),
+            Action::SaveDiverged(divergence) => {
+                self.groups.diverged.insert(key, divergence);
+            }
             Action::Report(report) => self.note(key, &report),
         }
         Ok(())

@@ -38,7 +38,7 @@ use crate::bridge::ToControl;
 use crate::disk_faults::{self, Fault, working_on};
 use std::collections::{BTreeMap, BTreeSet};
 use view::GroupView;
-use weft_replication::{Action, ClientRequest, Clock, Event, Replica, Reply, RequestToken};
+use weft_replication::{Action, ClientRequest, Clock, Divergence, Event, Replica, Reply, RequestToken};
 use weft_types::{ChunkSize, DataError, DiskId, NodeId, PgId};
 use withheld::Withheld;
 use within_box::WithinBox;
@@ -63,6 +63,8 @@ pub(crate) struct Groups {
     suspended: suspension::Suspensions,
     /// A stalled disk has yet to get the replicas of the applied map, or to lose those of deleted volumes.
     pub(crate) owes_map: BTreeSet<DiskId>,
+    /// Replicas that wait for the background work that saves their chunks.
+    pub(crate) diverged: BTreeMap<GroupKey, Divergence>,
     /// The highest of all machines that have ended.
     last_ticket: u64,
     /// Kept to spare an allocation per step.

@@ -257,7 +257,16 @@ fn the_scrub_finds_and_repairs_damage_on_a_backup() {
         loop {
             let work = cluster.ask(backup, |reply| ToData::BackgroundWork { reply }).await;
             let names: Vec<&str> = work.iter().map(|work| work.work.as_str()).collect();
-            let all = ["resync", "scrub", "retired replicas", "forced catch-up", "reclaim", "repair", "copying"];
+            let all = [
+                "resync",
+                "scrub",
+                "retired replicas",
+                "forced catch-up",
+                "reclaim",
+                "repair",
+                "copying",
+                "diverged replicas",
+            ];
             assert_eq!(names, all);
             assert_eq!(work[1].pace, WorkPace::BytesPerSecondAndDisk(64 << 20));
             if work[1].state == "rests until the next round" {

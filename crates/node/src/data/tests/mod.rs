@@ -6,6 +6,7 @@ mod cluster;
 mod copies;
 mod damage;
 mod disk_trouble;
+mod diverged;
 mod failures;
 mod forced;
 mod placement;

@@ -12,13 +12,17 @@
 //! | `verification` | verifies one replica on request; a task, and not in the list |
 //! | `read_limit` | the rate limit of the reads of `scrub` and `verification` |
 //! | `retired_replicas` | gives back the room of replicas that have moved to other disks |
+//! | `diverged` | saves the committed writes that only a returning replica has |
+//! | `aside` | saves one chunk, for `diverged` and `scrub` |
 //! | `forced_catch_up` | tells a replica that an operator forced what it had missed |
 //! | `reclaim` | deletes and cuts objects in all groups, for the metadata leader |
 //! | `copying` | carries out copies from chunk to chunk, for clients |
 
+mod aside;
 pub(crate) mod background_work;
 pub(crate) mod budget;
 pub(crate) mod copying;
+mod diverged;
 pub(crate) mod forced_catch_up;
 mod guests;
 mod read_limit;
@@ -35,6 +39,7 @@ use super::tasks::{Access, Rooms};
 use background_work::{BackgroundWork, Occasion};
 use budget::{Budget, Observed};
 use copying::Copying;
+use diverged::Diverged;
 use forced_catch_up::ForcedCatchUp;
 use reclaim::Reclaims;
 use resync::Resync;
@@ -55,6 +60,7 @@ pub(crate) struct Upkeep {
     pub(crate) reclaims: Reclaims,
     suspects: Suspects,
     copying: Copying,
+    diverged: Diverged,
 }
 
 impl Upkeep {
@@ -62,7 +68,7 @@ impl Upkeep {
         &self.suspects.verifications
     }
 
-    fn list<N: Access>(&mut self) -> [&mut dyn BackgroundWork<N>; 7] {
+    fn list<N: Access>(&mut self) -> [&mut dyn BackgroundWork<N>; 8] {
         [
             &mut self.resync,
             &mut self.scrub,
@@ -71,6 +77,7 @@ impl Upkeep {
             &mut self.reclaims,
             &mut self.suspects,
             &mut self.copying,
+            &mut self.diverged,
         ]
     }
 

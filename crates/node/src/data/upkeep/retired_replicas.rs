@@ -2,21 +2,29 @@
 //! place was filled: their room is given back when nobody can need them (decision 0032).
 //!
 //! Responsible for: finding them, and removing those that may go. Guarantees: at most a quarter of them goes from a disk at a look; what the
-//! map places here is never touched. Must not know: when one may go (`weft_replication::RetiredReplica`).
+//! map places here is never touched; committed writes that the group lacks are saved first (design 5.17).
+//! Must not know: when one may go (`weft_replication::RetiredReplica`).
 
 use super::background_work::{BackgroundWork, Occasion};
+use super::diverged::{Reported, release};
 use crate::bridge::ToControl;
 use crate::data::group_key::GroupKey;
 use crate::data::groups::Machines;
+use crate::data::groups::view::GroupView;
 use crate::data::host::Host;
 use crate::data::settings::NodeSettings;
-use crate::data::tasks::{Access, Rooms};
+use crate::data::tasks::{Access, Rooms, ask};
+use crate::mutants::{Mutant, planted};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use weft_proto::admin::{WorkPace, WorkProgress};
-use weft_replication::RetiredReplica;
+use weft_proto::data::{DataReply, DataRequest};
+use weft_proto::scrub::{ScrubRequest, ScrubStep};
+use weft_replication::{Divergence, RetiredReplica};
 use weft_types::limits::{LEFTOVER_KEPT, LEFTOVER_LOOK};
 use weft_types::map::ClusterMap;
-use weft_types::{BootTime, DiskId, EventKind, SetVersion};
+use weft_types::{BootTime, DiskId, EventKind, FeatureLevel, SetVersion};
 
 /// After a cluster has grown hundreds may go: the room is wanted, and the disk has other things to do too.
 const SHARE_AT_A_LOOK: usize = 4;
@@ -25,6 +33,59 @@ const SHARE_AT_A_LOOK: usize = 4;
 pub(crate) struct RetiredReplicas {
     known: BTreeMap<GroupKey, RetiredReplica>,
     looked: Option<BootTime>,
+    checks: Rc<RefCell<Checks>>,
+}
+
+/// The comparison of each retired replica's log with its group's.
+#[derive(Default)]
+struct Checks {
+    /// These have nothing that their groups lack, or have saved it.
+    released: BTreeSet<GroupKey>,
+    busy_disks: BTreeSet<DiskId>,
+    reported: Reported,
+}
+
+impl Checks {
+    /// Starts one task for each disk with replicas to check.
+    fn start<N: Access>(checks: &Rc<RefCell<Self>>, retired: impl Iterator<Item = GroupKey>, host: &N::Host, node: &N) {
+        let mut open: BTreeMap<DiskId, Vec<GroupKey>> = BTreeMap::new();
+        let Self { released, busy_disks, reported } = &mut *checks.borrow_mut();
+        retired.filter(|key| !released.contains(key)).for_each(|key| open.entry(key.disk).or_default().push(key));
+        for (disk, keys) in open.into_iter().filter(|(disk, _)| busy_disks.insert(*disk)) {
+            let (node, checks, reported) = (node.clone(), Rc::clone(checks), reported.clone());
+            host.spawn(async move {
+                for key in keys {
+                    if check(&node, key, &reported).await == Some(true) {
+                        checks.borrow_mut().released.insert(key);
+                    }
+                }
+                checks.borrow_mut().busy_disks.remove(&disk);
+            });
+        }
+    }
+}
+
+/// Whether the replica may be deleted without losing a committed write. `None`: its primary cannot be asked now.
+async fn check<N: Access>(node: &N, key: GroupKey, reported: &Reported) -> Option<bool> {
+    let (record, map_version) =
+        node.act(|rooms| Some((rooms.machines.map.record(key.pg)?.clone(), rooms.machines.map.version())))?;
+    let primary = record.primary_member()?;
+    let request =
+        ScrubRequest { pg: key.pg, map_version, epoch: record.epoch, disk: primary.disk, step: ScrubStep::History };
+    let (Ok(DataReply::History(history)), _) =
+        ask(node, (primary.disk, primary.node), DataRequest::Scrub(request)).await?
+    else {
+        return None;
+    };
+    let divergence = node.act(|rooms| {
+        let disk = rooms.machines.disks.get(key.disk).filter(|_| !rooms.machines.groups.groups.contains_key(&key))?;
+        let view = GroupView { store: &disk.store, pg: key.pg };
+        Some(Divergence::find(&view, view.saved_state(), &record, &history))
+    })?;
+    Some(match divergence {
+        Some(divergence) => release(node, key, divergence, reported).await,
+        None => true,
+    })
 }
 
 impl<N: Access> BackgroundWork<N> for RetiredReplicas {
@@ -42,7 +103,7 @@ impl<N: Access> BackgroundWork<N> for RetiredReplicas {
         WorkPace::EverySeconds(LEFTOVER_LOOK.as_secs())
     }
 
-    fn step(&mut self, occasion: Occasion, rooms: &mut Rooms<'_, N::Host>, _: &N) {
+    fn step(&mut self, occasion: Occasion, rooms: &mut Rooms<'_, N::Host>, node: &N) {
         if occasion != Occasion::Tick {
             return;
         }
@@ -51,7 +112,12 @@ impl<N: Access> BackgroundWork<N> for RetiredReplicas {
         let due = self.looked.is_none_or(|looked| now.since(looked) >= LEFTOVER_LOOK);
         let Some(map) = machines.map.map.as_ref().filter(|_| due && machines.run.is_running()) else { return };
         self.looked = Some(now);
-        let superfluous = self.superfluous(machines, map);
+        let mut superfluous = self.superfluous(machines, map);
+        self.checks.borrow_mut().released.retain(|key| self.known.contains_key(key));
+        if machines.disks.features >= FeatureLevel::LOG_HISTORIES && !planted(Mutant::DeleteRetiredUnchecked) {
+            superfluous.retain(|(key, _)| self.checks.borrow().released.contains(key));
+            Checks::start(&self.checks, self.known.keys().copied(), machines.host, node);
+        }
         let mut left: BTreeMap<DiskId, usize> = BTreeMap::new();
         superfluous.iter().for_each(|(key, _)| *left.entry(key.disk).or_default() += 1);
         left.values_mut().for_each(|count| *count = count.div_ceil(SHARE_AT_A_LOOK));

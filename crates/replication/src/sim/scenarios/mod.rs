@@ -7,6 +7,7 @@ mod acknowledge;
 mod blocks;
 mod credits;
 mod dedupe;
+mod divergence;
 mod epochs;
 mod fills;
 mod flush;

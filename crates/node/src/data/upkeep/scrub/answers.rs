@@ -10,18 +10,17 @@ use crate::data::group_key::GroupKey;
 use crate::data::groups::Machines;
 use crate::data::host::Host;
 use crate::data::tasks::Access;
+use crate::data::upkeep::aside::{self, NotSaved};
 use crate::mutants::{Mutant, planted};
 use weft_proto::data::DataReply;
 use weft_proto::scrub::{ChunkSum, ChunkSums, ScrubRequest, ScrubStep, SummedContents};
 use weft_replication::Event;
-use weft_store::scrub::{ASIDE_DIR, ContentSum};
+use weft_store::scrub::{ASIDE_DIR, AsideDir, ContentSum};
 use weft_types::error::NotServing;
 use weft_types::{BootTime, ChunkId, DataError, Epoch, EventKind, LogPosition, Member};
 
 /// Their trailers are under 1 % of their data, and a hard disk reads them in a second.
 pub(super) const CHUNKS_PER_PAGE: usize = 64;
-/// A checkpoint may move the blocks of a chunk while they are read.
-const SAVE_ATTEMPTS: u32 = 10;
 const NOT_NOW: DataError = DataError::NotServing { reason: NotServing::Moving };
 
 pub(super) fn is_up_to_date<H: Host>(machines: &Machines<'_, H>, key: GroupKey, epoch: Epoch) -> bool {
@@ -53,6 +52,10 @@ pub(super) async fn answer<N: Access>(node: &N, state: &Shared, request: ScrubRe
         ScrubStep::CompareAgainstMajority { trust } => {
             compare_soon(state, key, Some(Trust { disk: trust, against_majority: true }))
         }
+        ScrubStep::History => node
+            .act(|rooms| rooms.machines.disks.store(key).ok()?.history(key.pg).ok().map(<[_]>::to_vec))
+            .map(DataReply::History)
+            .ok_or(NOT_NOW),
     }
 }
 
@@ -105,26 +108,18 @@ const fn on_the_wire(sum: ContentSum) -> SummedContents {
 
 /// `NoSpace` stands for every failure that ends the repair.
 async fn save<N: Access>(node: &N, key: GroupKey, chunk: ChunkId, chunks_left: u64) -> Result<(), DataError> {
-    for _ in 0..SAVE_ATTEMPTS {
-        let saving = node.act(|rooms| {
-            // The primary may compare again before a replica that withdrew has left the in-sync set. Its chunks are saved already.
-            rooms.machines.groups.groups.get(&key).filter(|group| !group.replica.is_outvoted())?;
-            let disks = &mut *rooms.machines.disks;
-            let job = disks
-                .store(key)
-                .and_then(|store| store.write_staged().and_then(|()| store.prepare_aside(key.pg, chunk, chunks_left)));
-            Some(disks.run_for_task(key.disk, move || job?.map_or(Ok(true), |job| job.run())))
-        });
-        match saving.ok_or(NOT_NOW)?.await.map_err(|_| NOT_NOW)? {
-            Ok(false) => {}
-            Err(error) if !planted(Mutant::RepairUnsaved) => {
-                tracing::warn!(pg = %key.pg, disk = %key.disk, %error, "an outvoted chunk cannot be saved, so its replica is not repaired");
-                return Err(DataError::NoSpace);
-            }
-            _ => return Ok(()),
-        }
+    // The primary may compare again before a replica that withdrew has left the in-sync set. Its chunks are saved already.
+    if !node.act(|rooms| rooms.machines.groups.groups.get(&key).is_some_and(|group| !group.replica.is_outvoted())) {
+        return Err(NOT_NOW);
     }
-    Err(NOT_NOW)
+    match aside::save(node, (key, chunk), AsideDir::Outvoted, chunks_left).await {
+        Err(NotSaved::NotNow) => Err(NOT_NOW),
+        Err(NotSaved::Failed(error)) if !planted(Mutant::RepairUnsaved) => {
+            tracing::warn!(pg = %key.pg, disk = %key.disk, %error, "an outvoted chunk cannot be saved, so its replica is not repaired");
+            Err(DataError::NoSpace)
+        }
+        _ => Ok(()),
+    }
 }
 
 fn withdraw<N: Access>(node: &N, state: &Shared, key: GroupKey, epoch: Epoch, chunks: u64) -> Result<(), DataError> {
