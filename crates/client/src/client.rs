@@ -387,7 +387,7 @@ impl Client {
             NamespaceReply::Directory { parent, mut entries, complete } => {
                 for entry in &mut entries {
                     // The kernel takes the size from here: of what this session writes it must not be an old one.
-                    self.files.amend(&mut entry.record);
+                    self.files.amend_uncounted(&mut entry.record);
                 }
                 Ok(DirectoryPage { parent, entries, complete })
             }

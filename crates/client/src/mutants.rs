@@ -27,6 +27,10 @@ weft_types::planted_bugs! {
     PauseWithoutSettle,
     /// Only the file's own object counts for the room that it takes (design 8.1).
     CountTopOnly,
+    /// A count of no blocks is shown again later, so `tar -S` archives zeros (SEMANTICS S3.11).
+    RememberEmpty,
+    /// The part of a file whose blocks were not counted is shown as a hole (SEMANTICS S3.11).
+    UncountedIsEmpty,
     /// A layer is placed by its own id, and not by its root's (design 8.1).
     PlaceByTop,
     /// A host that is cut off goes on to answer from its cache of names (design 9.1).

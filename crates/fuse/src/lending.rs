@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 use weft_client::crash::Key;
 use weft_client::{KernelThread, boot_time};
-use weft_types::{Attributes, ErrorKind};
+use weft_types::{Attributes, ErrorKind, FileKind};
 
 /// An old name may go before its time: its thread shows up, or the change was this host's own.
 const LOOK_AGAIN: Duration = Duration::from_millis(2);
@@ -32,6 +32,10 @@ impl Server {
         }
         // The size of an open file changes without the leader, and its pages could hold up the notice that ends a loan.
         if self.client.has_open(inode) {
+            return Ok((attributes, Duration::ZERO));
+        }
+        // Another host's first write does not recall the loan, and `tar -S` does not read a file without blocks.
+        if attributes.kind == FileKind::Regular && attributes.size_bytes > 0 && attributes.allocated_bytes == 0 {
             return Ok((attributes, Duration::ZERO));
         }
         if node.is_alias() || self.moved.borrow().is_watched(node, boot_time()) {

@@ -7,4 +7,6 @@ weft_types::planted_bugs! {
     NoReplyCache,
     /// A client may make up the handle of a file outside of the export (design 11.5).
     TrustHandles,
+    /// A reply says that a file has no blocks, which the client still believes after a write (SEMANTICS S3.11).
+    ShowNoBlocks,
 }

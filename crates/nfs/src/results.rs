@@ -1,9 +1,10 @@
 //! The parts of replies: RPC's header, status codes, attributes. PURE.
 
 use crate::call::Rejection;
+use crate::mutants::{Mutant, planted};
 use crate::xdr::{Writer, padding};
 use bytes::Bytes;
-use weft_types::{Attributes, ErrorKind, FileKind, Timestamp};
+use weft_types::{Attributes, BLOCK_SIZE, ErrorKind, FileKind, Timestamp};
 
 /// An `nfsstat3`. MOUNT has the same numbers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -124,6 +125,12 @@ pub fn on_the_wire(time: Timestamp) -> [u32; 2] {
     [time.seconds.clamp(0, u32::MAX.into()) as u32, time.nanoseconds]
 }
 
+/// A client caches attributes for up to a minute, and `tar -S` does not read a file without blocks. So only a file of length 0 has none.
+fn used_bytes(of: &Attributes) -> u64 {
+    let may_hold_data = of.kind == FileKind::Regular && of.size_bytes > 0 && !planted(Mutant::ShowNoBlocks);
+    of.allocated_bytes.max(if may_hold_data { BLOCK_SIZE as u64 } else { 0 })
+}
+
 /// Names the export in attributes.
 #[derive(Clone, Copy)]
 pub struct FileSystemId(pub u64);
@@ -139,7 +146,7 @@ impl Writer {
             FileKind::Socket => 6,
             FileKind::Fifo => 7,
         };
-        self.words(&[kind, of.mode.into(), of.links, of.uid, of.gid]).u64(of.size_bytes).u64(of.allocated_bytes);
+        self.words(&[kind, of.mode.into(), of.links, of.uid, of.gid]).u64(of.size_bytes).u64(used_bytes(of));
         self.words(&[of.device >> 8 & 0xfff, of.device & 0xff | of.device >> 12 & 0xf_ff00])
             .u64(file_system.0)
             .u64(of.inode.0);

@@ -81,10 +81,14 @@ impl Host {
     }
 
     async fn ask(&mut self, record: &[u8]) -> Status {
+        Status(self.results(record).await.u32().unwrap())
+    }
+
+    async fn results(&mut self, record: &[u8]) -> Reader {
         self.0.write_all(record).await.unwrap();
         let mut reply = vec![0; (self.0.read_u32().await.unwrap() & !(1 << 31)) as usize];
         self.0.read_exact(&mut reply).await.unwrap();
-        Status(Reader(reply.split_off(24).into()).u32().unwrap())
+        Reader(reply.split_off(24).into())
     }
 }
 
@@ -95,6 +99,18 @@ fn of_two_hosts_that_create_one_name_the_first_wins_also_after_a_failover() {
         let next = server(rig).await;
         assert_eq!(Host::new(&next, 2).ask(&create(1, b".lck", 7)).await, Status::EXISTS);
         Host::new(&next, 1).ask(&create(1, b".lck", 7)).await == OK
+    });
+}
+
+#[test]
+fn the_reply_to_the_first_write_into_a_sparse_file_shows_blocks() {
+    holds_but_for(plant, Mutant::ShowNoBlocks, async |rig| {
+        let mut results = Host::new(&server(rig).await, 1).results(&write(1, rig.image, 1)).await;
+        let [status, has_before, has_after, _kind, _mode, _links, _uid, _gid] =
+            [(); 8].map(|()| results.u32().unwrap());
+        let [size_bytes, used_bytes] = [(); 2].map(|()| results.u64().unwrap());
+        assert!((status, has_before, has_after) == (0, 0, 1) && size_bytes > 0);
+        used_bytes > 0
     });
 }
 

@@ -1,11 +1,12 @@
 //! Allocated bytes of files, for `st_blocks`: asked of the placement groups, remembered while they cannot have changed
 //! much.
 //!
-//! Guarantees: at most a second old while a file is being written, exact after a flush and when it is not written; bounded
-//! memory. Must not know: which files are open.
+//! Guarantees: a count of 0 is never remembered or guessed, because `tar -S` does not read such a file; any other count is at most a second old
+//! while a file is being written, and exact after this session's flush; bounded memory. Must not know: which files are open.
 
 use super::requests::{group_extents, layered_record};
 use crate::core::Placement;
+use crate::mutants::{Mutant, planted};
 use crate::session::{Session, within};
 use futures_util::future::{join, join_all};
 use std::cell::RefCell;
@@ -13,11 +14,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use weft_proto::namespace::FileRecord;
 use weft_types::limits::MAX_CLIENT_REMEMBERED_ALLOCATIONS;
-use weft_types::{BLOCK_SIZE, BootTime, ChunkSize, FileKind, InodeNumber, Lineage, ObjectId, Timestamp};
+use weft_types::{Attributes, BLOCK_SIZE, BootTime, ChunkSize, FileKind, InodeNumber, Lineage, ObjectId, Timestamp};
 
 /// A remembered value serves this long whatever happened to the file.
 const SERVES_FOR: Duration = Duration::from_secs(1);
-/// stat must not hang on a placement group that is failing over: after this an old value or an estimate is shown.
+/// stat must not hang on a placement group that is failing over: after this an estimate is shown.
 const PATIENCE: Duration = Duration::from_millis(500);
 
 /// Listed files that are asked for together with the one that a program wants.
@@ -25,12 +26,26 @@ const ASKED_AHEAD: usize = 64;
 /// Listed files that are remembered for that.
 const MAX_LISTED: usize = 2048;
 
+/// What a file of this size takes if it has no holes.
+fn most_bytes(attributes: &Attributes) -> u64 {
+    attributes.size_bytes.next_multiple_of(BLOCK_SIZE as u64)
+}
+
+/// For attributes whose allocation was counted when the file had `counted_size_bytes`: whatever lies beyond that size may be data.
+pub fn round_up(attributes: &mut Attributes, counted_size_bytes: u64) {
+    if attributes.kind == FileKind::Regular && !planted(Mutant::UncountedIsEmpty) {
+        let uncounted_bytes = attributes.size_bytes.saturating_sub(counted_size_bytes);
+        attributes.allocated_bytes += uncounted_bytes.next_multiple_of(BLOCK_SIZE as u64);
+    }
+}
+
 #[derive(Default)]
 pub struct Allocations(RefCell<Remembered>);
 
 #[derive(Default)]
 struct Remembered {
-    known: BTreeMap<InodeNumber, Known>,
+    /// An inode stays here, without a count if need be, as long as it is in `order`.
+    known: BTreeMap<InodeNumber, Option<Known>>,
     order: VecDeque<InodeNumber>,
     /// Files of one chunk that were listed lately.
     listed: VecDeque<FileRecord>,
@@ -44,12 +59,25 @@ struct Known {
     bytes: u64,
 }
 
+impl Known {
+    /// Every change of the contents moves the modification time within a second (size and time are committed then).
+    fn describes(&self, record: &FileRecord) -> bool {
+        (self.object, self.modified) == (record.object, record.attributes.modified)
+    }
+}
+
 impl Allocations {
-    /// A flush or a discard of this client: what is remembered is not shown any more, except where nobody answers.
+    /// A flush or a discard of this client: what is remembered is not shown any more.
     pub fn changed(&self, inode: InodeNumber) {
         if let Some(known) = self.0.borrow_mut().known.get_mut(&inode) {
-            known.asked_at = BootTime::ZERO;
-            known.modified = Timestamp { seconds: i64::MIN, nanoseconds: 0 };
+            *known = None;
+        }
+    }
+
+    /// Forgets a count from before the file's last modification, however recent the count is.
+    pub fn forget_outdated(&self, record: &FileRecord) {
+        if let Some(known) = self.0.borrow_mut().known.get_mut(&record.attributes.inode) {
+            known.take_if(|known| !known.describes(record));
         }
     }
 
@@ -68,10 +96,10 @@ impl Allocations {
         self.told(session, record).await.unwrap_or_else(|| self.guess(record))
     }
 
-    /// What is shown while the groups do not answer.
+    /// What is shown while the groups do not answer: the last count of an unmodified file, or else the most that the file can take.
     pub fn guess(&self, record: &FileRecord) -> u64 {
-        let old = self.0.borrow().known.get(&record.attributes.inode).map(|known| known.bytes);
-        old.unwrap_or_else(|| record.attributes.size_bytes.next_multiple_of(BLOCK_SIZE as u64))
+        let old = self.0.borrow().last(record).filter(|known| known.describes(record));
+        old.map_or_else(|| most_bytes(&record.attributes), |known| known.bytes)
     }
 
     /// As [`Self::of`], but `None` when the groups did not answer in time.
@@ -105,7 +133,7 @@ impl Allocations {
         let mut bytes: u64 = extents.values().map(|extent| extent.allocated_bytes).sum();
         if record.object.is_upper() {
             // A block counts in each layer that has it. To tell which of them show, every trailer would have to be read.
-            bytes = bytes.min(size.next_multiple_of(BLOCK_SIZE as u64));
+            bytes = bytes.min(most_bytes(&record.attributes));
         }
         self.0.borrow_mut().remember(record, now, bytes);
         Some(bytes)
@@ -123,17 +151,21 @@ impl Remembered {
         following
     }
 
+    fn last(&self, record: &FileRecord) -> Option<Known> {
+        self.known.get(&record.attributes.inode)?.filter(|known| known.object == record.object)
+    }
+
     fn fresh(&self, record: &FileRecord, now: BootTime) -> Option<u64> {
-        let known = self.known.get(&record.attributes.inode).filter(|known| known.object == record.object)?;
+        let known = self.last(record)?;
         let age = now.since(known.asked_at);
-        // Every change of the contents moves the modification time within a second (size and time are committed then).
-        let unchanged = known.modified == record.attributes.modified && age < SERVES_FOR * 60;
+        let unchanged = known.describes(record) && age < SERVES_FOR * 60;
         (age < SERVES_FOR || unchanged).then_some(known.bytes)
     }
 
     fn remember(&mut self, record: &FileRecord, now: BootTime, bytes: u64) {
         let inode = record.attributes.inode;
         let known = Known { object: record.object, modified: record.attributes.modified, asked_at: now, bytes };
+        let known = (bytes > 0 || planted(Mutant::RememberEmpty)).then_some(known);
         if self.known.insert(inode, known).is_none() {
             self.order.push_back(inode);
         }

@@ -4,7 +4,7 @@
 //! session knows. Guarantees: an inode is here once, however often it is open; a truncation is known to every session before any placement group cuts
 //! (decision 0013). Must not know: what applications read and write.
 
-use super::allocation::Allocations;
+use super::allocation::{Allocations, round_up};
 use super::open_inode::OpenInode;
 use super::requests::{cut, record_in, settle, sized_record, tell_growth, until_truncation_is_known};
 use crate::core::same_owner::keeps_all;
@@ -211,6 +211,12 @@ impl<S: Session> FileTable<S> {
         }
     }
 
+    /// As [`Self::amend`], for a record whose blocks are not counted, such as a directory's entry.
+    pub fn amend_uncounted(&self, record: &mut FileRecord) {
+        self.amend(record);
+        round_up(&mut record.attributes, 0);
+    }
+
     /// The record as stat shows it: with size and times that only this session knows, and the room that the file takes.
     pub async fn shown(&self, mut record: FileRecord) -> FileRecord {
         if record.attributes.kind != FileKind::Regular {
@@ -218,10 +224,15 @@ impl<S: Session> FileTable<S> {
         }
         let mut amended = record.clone();
         self.amend(&mut amended);
+        // The kernel asks often about an open file, so only that may show a count from before its last write.
+        if !self.has(record.attributes.inode) {
+            self.allocations.forget_outdated(&amended);
+        }
         record.attributes.allocated_bytes = self.allocations.of(&*self.session, &amended).await;
         // The record itself and no amended one: a size that is read there counts as committed. Last, and without a wait behind it: the kernel
         // may be shown a new size at any time, and must not be told an old one after it.
         self.amend(&mut record);
+        round_up(&mut record.attributes, amended.attributes.size_bytes);
         record
     }
 
@@ -241,6 +252,7 @@ impl<S: Session> FileTable<S> {
         if let (Some(before), Some(None)) = (&before, room) {
             record.attributes.allocated_bytes = self.allocations.guess(before);
             self.amend(&mut record);
+            round_up(&mut record.attributes, before.attributes.size_bytes);
             return Ok(record);
         }
         Ok(self.shown(record).await)
@@ -267,7 +279,11 @@ impl<S: Session> FileTable<S> {
     /// As there.
     pub async fn stat(&self, inode: InodeNumber) -> Result<FileRecord, ErrorKind> {
         let (record, reached_bytes) = sized_record(&*self.session, inode).await?;
-        Ok(self.with_reached(self.shown(record).await, reached_bytes))
+        let counted = self.shown(record).await;
+        let counted_size_bytes = counted.attributes.size_bytes;
+        let mut record = self.with_reached(counted, reached_bytes);
+        round_up(&mut record.attributes, counted_size_bytes);
+        Ok(record)
     }
 
     /// The last step, since [`Self::amend`] takes a record's size for a committed one.

@@ -6,7 +6,7 @@ use std::io::Write;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use weft_tests::cluster::{Cluster, pattern};
+use weft_tests::cluster::{Cluster, pattern, wait_until};
 use weft_types::time_limits;
 
 /// A record of an append: who, which, and bytes that tell both.
@@ -46,7 +46,7 @@ fn two_mounts_see_the_same_file_system_at_once() {
     let _ = cluster.ok(&["dev", "mount", b.to_str().unwrap()]);
     let hosts = Hosts { a: cluster.mount().to_owned(), b };
     type Subject = fn(&Hosts);
-    let subjects: [(&str, Subject); 9] = [
+    let subjects: [(&str, Subject); 10] = [
         ("data", data_and_size_are_seen_without_a_flush),
         ("names", names_and_attributes_are_seen),
         ("turns", two_hosts_make_a_file_longer_in_turn),
@@ -56,6 +56,7 @@ fn two_mounts_see_the_same_file_system_at_once() {
         ("emptied", a_file_emptied_elsewhere_is_empty_for_who_has_it_open),
         ("unlinked", an_open_file_outlives_its_name_on_another_host),
         ("holes", holes_are_found_where_another_host_made_them),
+        ("blocks", a_file_that_was_seen_empty_has_blocks_after_its_first_write),
     ];
     for (name, subject) in subjects {
         let began = Instant::now();
@@ -216,6 +217,25 @@ fn holes_are_found_where_another_host_made_them(hosts: &Hosts) {
     a.sync_all().unwrap();
     let blocks = fs::metadata(hosts.a.join("f")).unwrap().blocks();
     assert!(blocks <= (1 << 20) / 512 + 64, "{blocks} blocks of 512 bytes");
+}
+
+/// `tar -S` does not read a file without blocks.
+fn a_file_that_was_seen_empty_has_blocks_after_its_first_write(hosts: &Hosts) {
+    use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+    // Several times, since the kernel caches attributes only while its mount has a lease on them.
+    for round in 0..5 {
+        let paths = [&hosts.a, &hosts.b].map(|host| host.join(format!("f{round}")));
+        let blocks = || paths.each_ref().map(|path| fs::metadata(path).unwrap().blocks());
+        writer(&paths[0]).set_len(64 << 20).unwrap();
+        let file = writer(&paths[0]);
+        // A count that takes too long is replaced by the size.
+        wait_until("an empty file", FENCE_PATIENCE, || [blocks(), blocks()] == [[0, 0]; 2]);
+        file.write_all_at(&[7; 4096], 1 << 20).unwrap();
+        assert!(!blocks().contains(&0), "round {round}");
+        // A listing replaces the attributes that the kernel has.
+        assert_eq!(fs::read_dir(&hosts.b).unwrap().count(), round + 1);
+        assert_ne!(statx(CWD, &paths[1], AtFlags::STATX_DONT_SYNC, StatxFlags::BLOCKS).unwrap().stx_blocks, 0);
+    }
 }
 
 mod second_tier {

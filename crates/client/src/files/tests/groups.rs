@@ -6,8 +6,8 @@ use weft_meta::records::{ReclaimItem, ReclaimWhat};
 use weft_proto::data::Survey;
 use weft_types::map::VolumeRecord;
 use weft_types::{
-    BLOCK_SIZE, BlockIndex, BlockRange, ChunkId, ChunkIndex, ChunkSize, Lineage, PgId, PresentBlocks, RunKind,
-    SessionId,
+    BLOCK_SIZE, BlockIndex, BlockRange, ChunkId, ChunkIndex, ChunkSize, Lineage, ObjectId, PgId, PresentBlocks,
+    RunKind, SessionId,
 };
 
 type Place = (ChunkId, BlockIndex);
@@ -90,6 +90,7 @@ impl Groups {
                 return Outcome::Read(bytes.collect());
             }
             Operation::Survey { pg, from, ref layers } => return Outcome::Surveyed(self.survey(pg, from, layers)),
+            Operation::ObjectExtent { pg, object } => return self.extent(pg, object, &lineage.with_top(object)),
             Operation::Flush { .. } => return self.flush(|_| true),
             Operation::FlushOwn => return self.flush(|writer| writer == session),
             // Nothing is ever under way.
@@ -104,6 +105,13 @@ impl Groups {
             block.unflushed_by.take_if(|writer| covers(*writer));
         }
         Outcome::Flushed(Vec::new())
+    }
+
+    fn extent(&self, pg: PgId, object: ObjectId, layers: &Lineage) -> Outcome {
+        let runs = self.survey(pg, ChunkId { object, index: ChunkIndex(0) }, layers).runs;
+        let blocks = runs.iter().filter(|(.., kind)| *kind == RunKind::Data).count();
+        // No script recovers a size.
+        Outcome::Extent { end_bytes: 0, allocated_bytes: (blocks * BLOCK_SIZE) as u64 }
     }
 
     /// What the nearest of the layers has.

@@ -1,5 +1,6 @@
 //! What programs see of files where leases on names or layers matter, in fixed sequences with and without a planted bug.
 
+mod allocation;
 mod groups;
 mod leases;
 mod local_lease;

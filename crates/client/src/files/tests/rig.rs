@@ -8,6 +8,7 @@ use crate::core::{FileKey, LossWatch, NameCache, Operation, OperationResult, Ses
 use crate::files::{FileTable, upkeep};
 use crate::mutants::{Mutant, planted};
 use crate::session::Session;
+use futures_util::future::Either;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::future::{pending, poll_fn, ready};
@@ -39,6 +40,8 @@ pub struct Cluster {
     view: RefCell<MemoryView>,
     volume: VolumeRecord,
     pub groups: RefCell<Groups>,
+    /// The groups never answer a request to count blocks.
+    pub are_counts_lost: Cell<bool>,
     now: Cell<BootTime>,
     /// Counts commands. It serves as the version of the names, and as the number of each request.
     commands: Cell<u64>,
@@ -103,6 +106,7 @@ impl Cluster {
         Self {
             view: RefCell::new(view),
             groups: RefCell::new(Groups::of(&volume)),
+            are_counts_lost: Cell::default(),
             volume,
             now: Cell::new(BootTime::from_millis(10_000)),
             commands: Cell::default(),
@@ -260,7 +264,10 @@ impl Session for Mount {
     }
 
     fn submit(&self, _: FileKey, operation: Operation) -> impl Future<Output = OperationResult> + use<> {
-        ready(Ok(self.cluster.groups.borrow_mut().carry_out(self.id, &operation)))
+        if self.cluster.are_counts_lost.get() && matches!(operation.bare(), Operation::ObjectExtent { .. }) {
+            return Either::Left(pending());
+        }
+        Either::Right(ready(Ok(self.cluster.groups.borrow_mut().carry_out(self.id, &operation))))
     }
 
     fn scheduler(&self) -> &Rc<RefCell<crate::core::Scheduler>> {
