@@ -143,10 +143,10 @@ fn find(given: Option<&Path>) -> Outcome<PathBuf> {
         });
     }
     if all_hold(&PLACES) {
-        eprintln!(
+        weft_command::log::line(format_args!(
             "weft: using the cluster of ./{DEV_DIRECTORY}; there is one in {SYSTEM_DIRECTORY} too (choose with \
              --cluster)"
-        );
+        ));
     }
     PLACES.iter().find_map(|place| identity_in(Path::new(place))).ok_or_else(|| {
         if let Some(place) = PLACES.iter().map(Path::new).find(|place| is_closed(place)) {

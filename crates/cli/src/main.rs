@@ -29,7 +29,7 @@ use output::Audience;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use tracing_subscriber::EnvFilter;
-use weft_command::Outcome;
+use weft_command::{Outcome, log};
 
 #[global_allocator]
 static ALLOCATOR: allocator::BySize = allocator::BySize;
@@ -137,7 +137,7 @@ fn main() -> ExitCode {
         log_to_standard_error(&line.command).and_then(|()| run(&line)).map_err(|failure| pasted.explain(failure))
     });
     if let Err(failure) = outcome {
-        eprintln!("weft: {}", rights::advised(&failure.to_string(), cluster.as_deref()));
+        log::line(format_args!("weft: {}", rights::advised(&failure.to_string(), cluster.as_deref())));
         return failure.exit_code();
     }
     ExitCode::SUCCESS
@@ -178,15 +178,20 @@ fn run(line: &CommandLine) -> Outcome {
 
 /// Daemons log what they do; a command for a person logs only what needs attention. `$WEFT_LOG` overrides both.
 fn log_to_standard_error(command: &Command) -> Outcome {
+    use commands::{gateway::GatewayCommand, ha::HaCommand, node::NodeCommand};
     use weft_command::While;
-    let daemon = match command {
+    let filter = match command {
         // A node reads its filter from its configuration.
-        Command::Node(commands::node::NodeCommand::Run(_)) => return Ok(()),
-        Command::Mount(_) | Command::Monitor(_) | Command::Gateway(commands::gateway::GatewayCommand::Run(_)) => true,
-        Command::Ha(commands::ha::HaCommand::Run) => true,
-        _ => false,
+        Command::Node(NodeCommand::Run(_)) => None,
+        Command::Mount(_) | Command::Monitor(_) | Command::Gateway(GatewayCommand::Run(_)) => Some("info"),
+        Command::Ha(HaCommand::Run) => Some("info"),
+        // Guests depend on these as on a daemon.
+        Command::Ha(HaCommand::Leave(_) | HaCommand::Linger) => Some("error"),
+        Command::Backup(arguments) if arguments.is_mount() => Some("error"),
+        _ => return start_log("error").doing("start the log"),
     };
-    start_log(if daemon { "info" } else { "error" }).doing("start the log")
+    log::start();
+    filter.map_or(Ok(()), start_log).doing("start the log")
 }
 
 /// # Errors
@@ -195,10 +200,10 @@ pub fn start_log(default_filter: &str) -> Result<(), String> {
     let filter = std::env::var("WEFT_LOG").unwrap_or_else(|_| default_filter.to_owned());
     let filter = EnvFilter::try_new(&filter).map_err(|e| format!("`{filter}` is not a valid log filter: {e}"))?;
     let subscriber = tracing_subscriber::fmt()
-        // Its report of a failed write goes to the same place, and panics when the terminal is gone or the disk is full.
+        // It would report them with `eprintln!`.
         .log_internal_errors(false)
         .with_env_filter(filter)
-        .with_writer(std::io::stderr)
+        .with_writer(|| log::Writer)
         .with_ansi(false);
     match std::env::var("WEFT_LOG_FORMAT").as_deref() {
         Ok("json") => subscriber.json().try_init().map_err(|e| e.to_string()),

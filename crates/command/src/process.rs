@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::MetadataExt;
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 /// Pause between two looks at a process that is asked to end.
@@ -27,6 +27,7 @@ struct Stat {
     state: char,
     parent: i32,
     started_ticks: u64,
+    wait_status: Option<i32>,
 }
 
 impl ProcessName {
@@ -40,6 +41,13 @@ impl ProcessName {
     #[must_use]
     pub fn is_alive(self) -> bool {
         read_stat(self.pid).is_some_and(|s| s.started_ticks == self.started_ticks && !matches!(s.state, 'Z' | 'X'))
+    }
+
+    /// The status of a process that has ended. `wait` does not give it while a thread of the process is stuck in the kernel.
+    #[must_use]
+    pub fn exit_status(self) -> Option<ExitStatus> {
+        let stat = read_stat(self.pid).filter(|stat| stat.started_ticks == self.started_ticks && stat.state == 'Z')?;
+        stat.wait_status.map(ExitStatus::from_raw)
     }
 
     /// Sends a signal to the process alone; one that is gone is no error.
@@ -134,11 +142,11 @@ pub enum Group {
     Inherited,
 }
 
-/// Starts this program again with other arguments, with its output appended to `log`. It reads `input`, which others cannot see.
+/// Starts this program again with other arguments, with its output going to `log`. It reads `input`, which others cannot see.
 ///
 /// # Errors
-/// When the log cannot be opened or the program cannot be started.
-pub fn spawn_self(arguments: &[String], log: &Path, input: Option<&str>, group: Group) -> Outcome<ProcessName> {
+/// When the program cannot be started.
+pub fn spawn_self(arguments: &[String], log: File, input: Option<&str>, group: Group) -> Outcome<ProcessName> {
     spawn_self_with(&[], arguments, log, input, group)
 }
 
@@ -149,13 +157,12 @@ pub fn spawn_self(arguments: &[String], log: &Path, input: Option<&str>, group: 
 pub fn spawn_self_with(
     environment: &[(&str, &str)],
     arguments: &[String],
-    log: &Path,
+    log: File,
     input: Option<&str>,
     group: Group,
 ) -> Outcome<ProcessName> {
     let program = std::env::current_exe().doing("find the path of this program")?;
-    let output = open_log(log)?;
-    let errors = output.try_clone().doing(format!("open {}", log.display()))?;
+    let errors = log.try_clone().doing("open the log")?;
     let mut command = Command::new(&program);
     if group == Group::Own {
         command.process_group(0);
@@ -164,7 +171,7 @@ pub fn spawn_self_with(
         .args(arguments)
         .envs(environment.iter().copied())
         .stdin(if input.is_some() { Stdio::piped() } else { Stdio::null() })
-        .stdout(output)
+        .stdout(log)
         .stderr(errors)
         .spawn()
         .doing(format!("start {}", program.display()))?;
@@ -177,7 +184,11 @@ pub fn spawn_self_with(
     ProcessName::of(pid).ok_or("it ended at once").doing(format!("start `weft {}`", arguments.join(" ")))
 }
 
-fn open_log(log: &Path) -> Outcome<File> {
+/// For a log in the process's own data directory, without which it cannot run anyway. Others are opened by [`crate::log::LogFile`].
+///
+/// # Errors
+/// When it cannot be opened.
+pub fn open_log(log: &Path) -> Outcome<File> {
     OpenOptions::new().create(true).append(true).open(log).doing(format!("open the log {}", log.display()))
 }
 
@@ -189,7 +200,8 @@ pub fn reap_children() {
 /// Last lines of a log, for an error message.
 #[must_use]
 pub fn last_lines(log: &Path, count: usize) -> String {
-    let text = fs::read_to_string(log).unwrap_or_default();
+    // A FIFO or a device may never end.
+    let text = if log.is_file() { fs::read_to_string(log).unwrap_or_default() } else { String::new() };
     let lines: Vec<&str> = text.lines().collect();
     lines[lines.len().saturating_sub(count)..].join("\n")
 }
@@ -207,6 +219,7 @@ fn read_stat(pid: i32) -> Option<Stat> {
         state: fields.first()?.chars().next()?,
         parent: fields.get(1)?.parse().ok()?,
         started_ticks: fields.get(19)?.parse().ok()?,
+        wait_status: fields.get(49).and_then(|field| field.parse().ok()),
     })
 }
 
@@ -232,6 +245,17 @@ mod tests {
         child.kill().unwrap();
         child.wait().unwrap();
         assert!(!name.is_alive());
+    }
+
+    #[test]
+    fn the_exit_status_is_known_before_the_process_is_reaped() {
+        let (mut child, name) = sleeper();
+        assert_eq!(name.exit_status(), None);
+        name.signal(Signal::TERM);
+        while name.is_alive() {
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        assert_eq!(name.exit_status(), Some(child.wait().unwrap()));
     }
 
     #[test]

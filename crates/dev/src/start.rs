@@ -150,7 +150,13 @@ pub fn node_process(layout: &Layout, node: &Node, join: Option<&str>, progress: 
         if entry.is_running() {
             return Err(Failure::input(format!("node {} runs already: see `weft dev status`", node.number)));
         }
-        let process = process::spawn_self_with(allowed.as_slice(), &arguments, &node.log, join, process::Group::Own)?;
+        let process = process::spawn_self_with(
+            allowed.as_slice(),
+            &arguments,
+            process::open_log(&node.log)?,
+            join,
+            process::Group::Own,
+        )?;
         entry.process = Some(process);
         Ok(process)
     })
@@ -274,7 +280,7 @@ pub fn mount(layout: &Layout, admin: &Admin, mount: &Mount, volume: &str) -> Out
         mount.mount_point.display().to_string(),
     ];
     arguments.extend(no_local_reads.then(|| text("-ono_local_reads")));
-    let process = process::spawn_self(&arguments, &mount.log, None, process::Group::Own)?;
+    let process = process::spawn_self(&arguments, process::open_log(&mount.log)?, None, process::Group::Own)?;
     layout.change(|state| {
         state.mounts.retain(|m| m.client != mount.client);
         state.mounts.push(Mount { process: Some(process), ..mount.clone() });

@@ -159,7 +159,8 @@ impl Server {
     /// As the client's; a file that is gone is to be looked up again.
     pub async fn getxattr(&self, inode: InodeNumber, name: &[u8]) -> Result<Vec<u8>, ErrorKind> {
         if inode == InodeNumber::ROOT && name == STATISTICS_XATTR {
-            return Ok(self.client.statistics().lines().into_bytes());
+            let (lines, lost_lines) = (self.client.statistics().lines(), weft_command::log::lost_lines());
+            return Ok(format!("{lines}log_lines_lost {lost_lines}\n").into_bytes());
         }
         self.by_number(inode, self.client.get_xattr(inode, name).await)
     }

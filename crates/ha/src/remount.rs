@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 use weft_client::boot_time;
 use weft_command::mount_status::MountStatus;
-use weft_command::mounts;
+use weft_command::{log, mounts};
 
 /// The mount answers this by itself, without the cluster.
 const LOCAL_ATTRIBUTE: &str = "weft.statistics";
@@ -84,7 +84,9 @@ fn take_away(file: &Path, mount: &MountStatus) -> bool {
 fn mount_again(mount: &MountStatus) -> bool {
     // The installed program, which may be newer than this process.
     let program = std::env::args_os().next().unwrap_or_else(|| "weft".into());
-    let ended = Command::new(program).args(&mount.command).stdin(Stdio::null()).process_group(0).status();
+    let mut command = Command::new(program);
+    command.args(&mount.command).stdin(Stdio::null()).stdout(log::relay()).stderr(log::relay());
+    let ended = command.process_group(0).status();
     if let Err(error) = &ended {
         tracing::error!(%error, "`weft mount` could not be run");
     }

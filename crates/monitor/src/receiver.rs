@@ -172,6 +172,8 @@ fn run(program: &Path, alarm: &Alarm, json: &str) -> Result<(), String> {
         .env("WEFT_ALARM", state)
         .env("WEFT_ALARM_TEXT", sentence(alarm))
         .stdin(Stdio::piped())
+        .stdout(weft_command::log::relay())
+        .stderr(weft_command::log::relay())
         .spawn()
         .map_err(text)?;
     if let Some(mut input) = child.stdin.take() {

@@ -6,7 +6,7 @@ use crate::{locate, output};
 use clap::Args;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use weft_command::{Failure, Outcome};
+use weft_command::{Failure, Outcome, While};
 use weft_monitor::{Access, Endpoint, Hooks, Monitor, Receiver, SERVICE_SETTINGS, print_mount_statistics};
 
 #[derive(Args)]
@@ -59,9 +59,9 @@ pub fn run(context: Context<'_>, arguments: &MonitorArguments) -> Outcome {
     let hooks = Hooks::start(receivers, arguments.state_dir.as_deref())?;
     let monitor = Monitor::start(endpoint, access, hooks, arguments.state_dir.as_deref())?;
     let address = monitor.address();
-    output::tell(&format!(
-        "ready: http://{address}/ shows the cluster, /metrics is for Prometheus, /health for others"
-    ));
+    let ready = format!("ready: http://{address}/ shows the cluster, /metrics is for Prometheus, /health for others");
+    // Standard output is usually the log, which may block.
+    std::thread::Builder::new().spawn(move || output::tell(&ready)).doing("start a thread")?;
     monitor.run()
 }
 

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use weft_client::options::{MOST_COPY_THREADS, MOST_IO_THREADS, default_copy_threads, default_io_threads};
 use weft_client::{ConnectOptions, Identity, MemoryLimit};
 use weft_command::{
-    Failure, Outcome, While, address, check_name, mount_point as place, mounts, process, proxmox, units,
+    Failure, Outcome, While, address, check_name, log, mount_point as place, mounts, process, proxmox, units,
 };
 use weft_fuse::{GuestLocks, MountOptions, Role};
 use weft_proto::control::ControlRequest;
@@ -222,9 +222,9 @@ pub fn mount(context: Context<'_>, arguments: &MountArguments) -> Outcome {
             option.starts_with("no_") || *option == "guest_locks" || option.contains('=') && !option.starts_with("x-")
         };
         if let Some(option) = arguments.options.iter().find(needs_new_process) {
-            eprintln!(
+            log::line(format_args!(
                 "note: a remount changes only ro and rw; to change `{option}`, use `weft mount --take-over` with all options"
-            );
+            ));
         }
         return remount(&served(&arguments.mount_point)?, settings.read_only);
     }
@@ -347,7 +347,8 @@ fn in_background(arguments: &MountArguments, identity: &Path, mount_point: PathB
     // Only the automounter's own process group may look at such a place. Any other would wait there for itself.
     let automount = mounts::mounted_at(&mount_point).is_some_and(|mounted| mounted.is_automount());
     let group = if automount { process::Group::Inherited } else { process::Group::Own };
-    let process = process::spawn_self(&again, &arguments.log, None, group)?;
+    let log::LogFile { file, path: log_path } = log::LogFile::open(&arguments.log)?;
+    let process = process::spawn_self(&again, file, None, group)?;
     let deadline = Instant::now() + READY_PATIENCE;
     let is_ready = || {
         if arguments.take_over {
@@ -359,8 +360,8 @@ fn in_background(arguments: &MountArguments, identity: &Path, mount_point: PathB
     while !is_ready() {
         process::reap_children();
         if !process.is_alive() {
-            let said = process::last_lines(&arguments.log, 1);
-            return Err(Failure::failed(format!("the mount process ended: {said} (log: {})", arguments.log.display())));
+            let said = process::last_lines(&log_path, 1);
+            return Err(Failure::failed(format!("the mount process ended: {said} (log: {})", log_path.display())));
         }
         if Instant::now() > deadline {
             if arguments.take_over {
@@ -369,7 +370,7 @@ fn in_background(arguments: &MountArguments, identity: &Path, mount_point: PathB
                     "the take-over of {} has not ended within {} s, and goes on in the background: see {}",
                     mount_point.display(),
                     READY_PATIENCE.as_secs(),
-                    arguments.log.display()
+                    log_path.display()
                 )));
             }
             process.kill_with_descendants();
@@ -377,17 +378,17 @@ fn in_background(arguments: &MountArguments, identity: &Path, mount_point: PathB
                 "{} was not mounted within {} s: see {}",
                 mount_point.display(),
                 READY_PATIENCE.as_secs(),
-                arguments.log.display()
+                log_path.display()
             )));
         }
         std::thread::sleep(POLL_INTERVAL);
     }
     if let Err(why) = scope::move_out_of_login(process, &mount_point) {
         let shown = mount_point.display();
-        eprintln!(
+        log::line(format_args!(
             "warning: the mount process still belongs to this login, so a logout or shutdown can end it before the guests ({why}). \
              Put {shown} into /etc/fstab, unmount it, and mount it with `systemctl start {shown}`"
-        );
+        ));
     }
     let done = if arguments.take_over { "took over" } else { "mounted" };
     crate::output::say(&format!("{done} volume {} at {}", arguments.volume, mount_point.display()))

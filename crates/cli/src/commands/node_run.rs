@@ -116,6 +116,8 @@ fn worker_command(program: &Path, arguments: &RunArguments) -> Command {
     if let Some(config) = &arguments.config {
         command.arg("--config").arg(config);
     }
+    // A worker that wrote to a frozen file system itself could not be reaped, and so not be replaced.
+    command.stderr(weft_command::log::relay());
     command
 }
 

@@ -144,7 +144,8 @@ impl Watched {
                 if let Some(mut child) = self.child.take().filter(|_| status.is_none()) {
                     drop(std::thread::Builder::new().spawn(move || child.wait()));
                 }
-                return status;
+                // A thread that waits for a frozen log delays the reaping, and must not hide a crash.
+                return status.or_else(|| self.process?.exit_status());
             }
             sleep((began.elapsed() / 10).clamp(Duration::from_millis(1), TICK)).await;
         }

@@ -6,6 +6,7 @@ mod backup_accidents;
 mod backup_hosts;
 mod backups_over_tls;
 mod backups_to_s3;
+mod blocked_logs;
 mod boxes_come_and_go;
 mod busy_host;
 mod cached_names;

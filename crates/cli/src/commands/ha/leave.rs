@@ -10,7 +10,7 @@ use rustix::mount::UnmountFlags;
 use std::time::{Duration, Instant};
 use weft_client::boot_time;
 use weft_command::mount_status::MountStatus;
-use weft_command::{Failure, Outcome, While, mounts};
+use weft_command::{Failure, Outcome, While, log, mounts};
 use weft_ha::decision::{Domain, SHUTDOWN_EVERY};
 use weft_ha::guard::{self, Guest, Order};
 use weft_ha::libvirt::{self, PATIENCE, Version};
@@ -115,7 +115,7 @@ async fn end(guest: &Remaining, deadline: Instant) -> Outcome {
     let (Remaining { name, mount, time, is_protected }, began) = (guest, Instant::now());
     let virsh = async |verb, patience| libvirt::virsh(&[verb, "--domain", name], patience).await;
     let (mut leased_at, mut told_at) = (began, None::<Instant>);
-    eprintln!("shutting down {name}");
+    log::line(format_args!("shutting down {name}"));
     // libvirt removes the process's file, and then runs the hook, which removes the guest's.
     while libvirt::process_of(name).is_some() || Guest::load(name).is_some() && leased_at.elapsed() < PATIENCE {
         let can_run = libvirt::process_of(name).is_some() && has_lease(mount);
@@ -124,7 +124,7 @@ async fn end(guest: &Remaining, deadline: Instant) -> Outcome {
         }
         let lacks_storage = leased_at.elapsed() >= WITHOUT_LEASE_FOR;
         if lacks_storage || began.elapsed() >= *time || Instant::now() >= deadline {
-            eprintln!("destroying {name}, which has not shut down");
+            log::line(format_args!("destroying {name}, which has not shut down"));
             if !has_lease(mount) {
                 // No signal ends a QEMU that waits for the mount. This may have been done for another guest.
                 let _ = mounts::unmount(&mount.mount_point, UnmountFlags::DETACH | UnmountFlags::FORCE);

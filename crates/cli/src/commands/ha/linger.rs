@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use weft_admin::Admin;
-use weft_command::{Outcome, While};
+use weft_command::{Outcome, While, log};
 use weft_ha::linger;
 use weft_ha::store::{self, Records};
 use weft_proto::admin::{AdminReply, AdminRequest};
@@ -31,13 +31,13 @@ pub fn run() -> Outcome {
             Ok(hosts) => {
                 if hosts != said {
                     let names = hosts.iter().map(|host| host.escape_debug().to_string()).collect::<Vec<_>>();
-                    eprintln!("the node stays for the guests on {}", names.join(", "));
+                    log::line(format_args!("the node stays for the guests on {}", names.join(", ")));
                 }
                 (answered_at, said) = (Instant::now(), hosts);
             }
             // No guest needs a cluster that had no leader before this machine was told to go.
             Err(why) if said.is_empty() => return Err(why),
-            Err(why) => eprintln!("{why}"),
+            Err(why) => log::line(why),
         }
         std::thread::sleep(LOOK_EVERY);
     }

@@ -6,7 +6,7 @@ use serde::Serialize;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use weft_client::Client;
-use weft_command::{Failure, Outcome, While};
+use weft_command::{Failure, Outcome, While, log};
 use weft_ha::decision::Domain;
 use weft_ha::record::Host;
 use weft_ha::store::{self, Records};
@@ -155,7 +155,7 @@ async fn migrate(
             failures.push(format!("to {host}: {why}"));
             continue;
         }
-        eprintln!("migrating {} to {host}", vm.name);
+        log::line(format_args!("migrating {} to {host}", vm.name));
         // libvirt does not know that a Weft mount is shared, and `weft ha add` has checked that all writable disks are on one.
         let words = [
             "migrate",

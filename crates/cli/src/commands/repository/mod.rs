@@ -41,6 +41,12 @@ pub struct BackupArguments {
     command: BackupCommand,
 }
 
+impl BackupArguments {
+    pub const fn is_mount(&self) -> bool {
+        matches!(self.command, BackupCommand::Mount(_))
+    }
+}
+
 #[derive(Subcommand)]
 enum BackupCommand {
     /// Create a repository in an S3 bucket or a directory, or connect this machine to an existing one

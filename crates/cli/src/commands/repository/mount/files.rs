@@ -38,7 +38,7 @@ enum Node<'b> {
 }
 
 fn failed(error: &weft_repository::Error) -> Errno {
-    eprintln!("weft: {error}");
+    weft_command::log::line(format_args!("weft: {error}"));
     Errno::EIO
 }
 

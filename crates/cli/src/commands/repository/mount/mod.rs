@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use tokio::sync::mpsc;
 use tokio::task::{JoinSet, LocalSet};
-use weft_command::{Failure, Outcome, While, mounts};
+use weft_command::{Failure, Outcome, While, log, mounts};
 
 const REQUESTS_AT_ONCE: usize = 64;
 
@@ -55,13 +55,13 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments
         let repository = until_interrupted(directory.open(&settings)).await?;
         let listing = repository.list().await.map_err(failure)?;
         for id in &listing.unreadable {
-            eprintln!("weft: warning: backup {} cannot be read, and is left out", id.short());
+            log::line(format_args!("weft: warning: backup {} cannot be read, and is left out", id.short()));
         }
         let all = [listing.backups, listing.unconfirmed].concat();
         if super::are_of_several_clusters(&all) {
-            eprintln!(
+            log::line(format_args!(
                 "weft: warning: these backups are of several clusters: `weft backup list {name}` tells them apart"
-            );
+            ));
         }
         let (count, backups) = (all.len(), Rc::new(Backups::new(repository, all)));
         let (jobs, mut requests) = mpsc::channel::<Job>(REQUESTS_AT_ONCE);
