@@ -87,7 +87,7 @@ pub fn run_package(arguments: &PackageArguments) -> Result<(), String> {
         let earlier = crate::upgrade::package(&arguments.from)?;
         // A deployment refuses disks in memory, and /tmp may be there.
         run_ignored(
-            &["installed_package", "package_at_boot", "login_and_shutdown", "deployment"],
+            &["installed_package", "package_at_boot", "login_and_shutdown", "deployment", "package_on_debian_13"],
             "",
             &[
                 ("WEFT_PACKAGE", package.as_ref()),

@@ -5,6 +5,7 @@
 mod allocator;
 mod commands;
 mod guests;
+mod host_names;
 mod interrupt;
 mod locate;
 mod mount_helper;
@@ -128,6 +129,7 @@ enum Command {
 
 fn main() -> ExitCode {
     privacy::begin();
+    host_names::begin();
     version::register();
     let Some(words) = mount_helper::words(std::env::args_os()) else { return ExitCode::SUCCESS };
     let mut cluster = None;

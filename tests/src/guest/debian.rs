@@ -11,8 +11,27 @@ const RELEASE: &str = "bookworm";
 /// # Panics
 /// When Debian cannot be had, or the package does not install.
 pub fn install(tree: &Path) {
+    install_on(debian, tree);
+}
+
+/// The package on Debian 13, with libvirt and all that it recommends, as HYPERVISORS.md installs it.
+///
+/// # Panics
+/// As [`install`].
+pub fn install_on_debian_13_hypervisor(tree: &Path) {
+    let hypervisor = || {
+        bootstrapped("debian-trixie-hypervisor", "trixie", |tree| {
+            let apt = "apt-get install -y libvirt-daemon-system qemu-system-x86 qemu-utils virtinst nftables && apt-get clean";
+            let _ =
+                run(Command::new("chroot").arg(tree).args(["sh", "-c", apt]).env("DEBIAN_FRONTEND", "noninteractive"));
+        })
+    };
+    install_on(hypervisor, tree);
+}
+
+fn install_on(base: fn() -> PathBuf, tree: &Path) {
     let package = std::env::var_os("WEFT_PACKAGE").expect("WEFT_PACKAGE names the package");
-    let _ = run(Command::new("cp").arg("-a").arg(isolation::outside(debian)).arg(tree));
+    let _ = run(Command::new("cp").arg("-a").arg(isolation::outside(base)).arg(tree));
     fs::copy(package, tree.join("root/weft.deb")).unwrap();
     let apt = ["apt-get", "install", "-y", "--no-install-recommends", "/root/weft.deb"];
     eprint!("{}", isolation::outside(|| run(Command::new("chroot").arg(tree).args(apt))));

@@ -57,6 +57,7 @@ mod moved_images;
 mod network_faults;
 mod out_of_descriptors;
 mod package_at_boot;
+mod package_on_debian_13;
 mod pasted_arguments;
 mod pjdfstest;
 mod posix_basics;
