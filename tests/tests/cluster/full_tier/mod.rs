@@ -24,6 +24,7 @@ mod dead_hosts;
 mod deployment;
 mod dev_commands;
 mod dev_elsewhere;
+mod diverged_replicas;
 mod dry_runs;
 mod every_good_replica_gone;
 mod exchanged_mount;
