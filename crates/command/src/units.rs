@@ -12,7 +12,7 @@ pub fn bytes(count: u64) -> String {
     if scale == 1 {
         return format!("{count} B");
     }
-    let tenths = count / (scale / 10).max(1);
+    let tenths = u128::from(count) * 10 / u128::from(scale);
     if tenths >= 1000 { format!("{} {unit}", count / scale) } else { format!("{}.{} {unit}", tenths / 10, tenths % 10) }
 }
 
@@ -86,6 +86,7 @@ mod tests {
         assert_eq!(bytes(0), "0 B");
         assert_eq!(bytes(1023), "1023 B");
         assert_eq!(bytes(1536), "1.5 KiB");
+        assert_eq!([65_536, 102_399].map(bytes), ["64.0 KiB", "99.9 KiB"]);
         assert_eq!(bytes(4 << 20), "4.0 MiB");
         assert_eq!(bytes(300 << 20), "300 MiB");
     }
