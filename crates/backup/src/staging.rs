@@ -2,6 +2,7 @@
 //!
 //! Its user keeps `NAME.lock` beside it locked. That file comes first and goes last, so whoever can lock it knows that the directory
 //! is left of a transfer that was killed. If the lock file has a [`Checkpoint`], the next run of that transfer goes on from there.
+//! A leftover with a file that `weft cluster check` has blocked is never deleted: it may hold the only copy of another file's data.
 
 use crate::error::{Error, Result, While};
 use crate::reader::Position;
@@ -135,12 +136,41 @@ impl Staging {
         self.empty().await.doing(format!("prepare /{RECEIVING_DIRECTORY}"))
     }
 
-    /// The checkpoint goes first, so that none outlives its data.
     async fn empty(&self) -> Answer {
+        self.drop_checkpoint().await?;
+        let Tree { files, directories } = Tree::read(&self.volume, &self.directory).await?;
+        for (file, _) in &files {
+            self.volume.remove_file(file).await?;
+        }
+        for directory in directories.iter().rev() {
+            self.volume.remove_directory(directory).await?;
+        }
+        Ok(())
+    }
+
+    /// It goes first, so that none outlives its data.
+    async fn drop_checkpoint(&self) -> Answer {
         if self.volume.xattrs(self.lock_path()).await?.contains_key(CHECKPOINT_XATTR) {
             self.volume.remove_xattr(self.lock_path(), CHECKPOINT_XATTR).await?;
         }
-        remove_tree(&self.volume, &self.directory).await
+        Ok(())
+    }
+
+    /// Renames a leftover that has a blocked file. No lock file has the new name, so no transfer uses or deletes it.
+    async fn set_aside_if_blocked(&self) -> Answer {
+        let files = Tree::read(&self.volume, &self.directory).await?.files;
+        for (path, _) in files.iter().filter(|(_, kind)| *kind == FileKind::Regular) {
+            match self.volume.open(path, Access::Read).await {
+                Err(ErrorKind::Io(_)) => {
+                    let inode = self.volume.attributes(&self.directory).await?.inode;
+                    let aside = self.directory.with_extension(format!("kept-{inode}"));
+                    self.drop_checkpoint().await?;
+                    return self.volume.rename_to_free(&self.directory, aside).await;
+                }
+                opened => opened?.close().await?,
+            }
+        }
+        Ok(())
     }
 
     /// Gives the lock back, and removes the directory unless a transfer can go on in it.
@@ -163,7 +193,9 @@ impl Staging {
         if volume.attributes(&path).await?.inode != inode {
             return Err(ErrorKind::Stale);
         }
-        Ok(Some(Self { volume: volume.clone(), directory, lock }))
+        let staging = Self { volume: volume.clone(), directory, lock };
+        staging.set_aside_if_blocked().await?;
+        Ok(Some(staging))
     }
 
     /// Should this fail, the next transfer into the volume does it.
@@ -194,23 +226,30 @@ async fn clear_left_over(volume: &Volume) -> Answer {
     Ok(())
 }
 
-async fn remove_tree(volume: &Volume, top: &Path) -> Answer {
-    let (mut to_empty, mut emptied) = (vec![top.to_path_buf()], Vec::new());
-    while let Some(directory) = to_empty.pop() {
-        let mut entries = match volume.list(&directory).await {
-            Err(ErrorKind::NotFound) => continue,
-            entries => entries?,
-        };
-        while let Some(entry) = entries.next().await? {
-            match entry.kind() {
-                FileKind::Directory => to_empty.push(directory.join(entry.name())),
-                _ => volume.remove_file(directory.join(entry.name())).await?,
+/// All names below a directory, which may be absent.
+#[derive(Default)]
+struct Tree {
+    files: Vec<(PathBuf, FileKind)>,
+    /// The top comes first, and each directory before those in it.
+    directories: Vec<PathBuf>,
+}
+
+impl Tree {
+    async fn read(volume: &Volume, top: &Path) -> Answer<Self> {
+        let (mut tree, mut to_list) = (Self::default(), vec![top.to_path_buf()]);
+        while let Some(directory) = to_list.pop() {
+            let mut entries = match volume.list(&directory).await {
+                Err(ErrorKind::NotFound) => continue,
+                entries => entries?,
+            };
+            while let Some(entry) = entries.next().await? {
+                match entry.kind() {
+                    FileKind::Directory => to_list.push(directory.join(entry.name())),
+                    kind => tree.files.push((directory.join(entry.name()), kind)),
+                }
             }
+            tree.directories.push(directory);
         }
-        emptied.push(directory);
+        Ok(tree)
     }
-    for directory in emptied.iter().rev() {
-        volume.remove_directory(directory).await?;
-    }
-    Ok(())
 }
