@@ -79,8 +79,9 @@ pub(crate) fn is_withheld_from(disk: &Path, only_encrypted: bool) -> io::Result<
     if !only_encrypted || crate::devices::is_encrypted(disk) {
         return Ok(false);
     }
-    let present = [MAP_FILE, COPY_FILE, FORMER_COPY_FILE].map(|name| disk.join(name));
-    present.iter().filter(|path| path.exists()).try_for_each(|path| weft_files::remove(path).map(drop))?;
+    let present =
+        [MAP_FILE, COPY_FILE, FORMER_COPY_FILE].map(|name| disk.join(name)).into_iter().chain(earlier_copies(disk));
+    present.filter(|path| path.exists()).try_for_each(|path| weft_files::remove(&path).map(drop))?;
     Ok(true)
 }
 
@@ -88,12 +89,32 @@ pub(crate) fn copy_time(disk: &Path) -> Option<SystemTime> {
     fs::metadata(disk.join(COPY_FILE)).and_then(|copy| copy.modified()).ok()
 }
 
-/// Keeps the recovered cluster from overwriting the copy.
+/// The names for the copies that earlier recoveries have set aside. A cluster has no more recoveries than this.
+fn earlier_copies(disk: &Path) -> impl Iterator<Item = PathBuf> {
+    (1..=u8::MAX).map(move |number| disk.join(format!("{FORMER_COPY_FILE}.{number}")))
+}
+
+/// Keeps the recovered cluster from overwriting the copy. That of an earlier recovery stays too: if this recovery repeats that one, it
+/// may be the only copy of the lost history's end.
 pub(crate) fn set_copy_aside(disk: &Path) -> io::Result<()> {
-    match fs::rename(disk.join(COPY_FILE), disk.join(FORMER_COPY_FILE)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        renamed => renamed,
+    let (copy, former) = (disk.join(COPY_FILE), disk.join(FORMER_COPY_FILE));
+    if !copy.try_exists()? {
+        return Ok(());
     }
+    if former.try_exists()? {
+        fs::rename(&former, earlier_copies(disk).find(|path| !path.exists()).ok_or(io::ErrorKind::AlreadyExists)?)?;
+    }
+    fs::rename(copy, former)
+}
+
+/// The cluster that the copies on a disk name, for a disk without a superblock.
+pub fn cluster_of_copies(disk: &Path) -> Option<ClusterId> {
+    let of_map = read_map_of(disk, None).and_then(|(_, map)| saved_map::describe(&map)).map(|(cluster, _)| cluster);
+    of_map.or_else(|| {
+        let (_, view) =
+            [COPY_FILE, FORMER_COPY_FILE].iter().find_map(|name| weft_raft::read_saved(&disk.join(name)).ok())?;
+        Some(read::cluster_map(&view, None).ok()?.cluster)
+    })
 }
 
 /// The newest copy on these disks, if it was written after the file `than`.
@@ -175,6 +196,18 @@ mod tests {
     }
 
     #[test]
+    fn a_repeated_recovery_keeps_the_copy_that_the_first_one_has_set_aside() {
+        let disk = tempfile::tempdir().unwrap();
+        for contents in ["first", "second", "third"] {
+            fs::write(disk.path().join(COPY_FILE), contents).unwrap();
+            (0..2).for_each(|_| set_copy_aside(disk.path()).unwrap());
+        }
+        let kept = earlier_copies(disk.path()).chain([disk.path().join(FORMER_COPY_FILE)]);
+        let kept: Vec<String> = kept.filter_map(|path| fs::read_to_string(path).ok()).collect();
+        assert_eq!(kept, ["first", "second", "third"]);
+    }
+
+    #[test]
     fn a_map_is_written_only_to_a_disk_and_is_read_only_whole_and_by_its_cluster() {
         let address = ([10, 0, 0, 1], 1).into();
         let node =
@@ -195,6 +228,7 @@ mod tests {
         assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(read_map(disk, ClusterId(7)), Some((MapVersion(1), map)));
         assert_eq!(read_map(disk, ClusterId(8)), None);
+        assert_eq!(cluster_of_copies(disk), Some(ClusterId(7)));
         let mut bytes = fs::read(&file).unwrap();
         *bytes.last_mut().unwrap() ^= 1;
         fs::write(&file, bytes).unwrap();

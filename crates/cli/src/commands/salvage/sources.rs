@@ -13,10 +13,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 use weft_command::{Failure, Outcome, While};
 use weft_meta::MemoryView;
-use weft_node::disk_copies::SavedMetadata;
+use weft_node::disk_copies::{SavedMetadata, cluster_of_copies};
 use weft_salvage::{SavedFile, Volume};
 use weft_store::RealDisk;
 use weft_store::salvage::{Hints, SalvagedDisk};
+use weft_types::map::ClusterMap;
 
 pub struct Sources {
     pub paths: Vec<PathBuf>,
@@ -44,6 +45,25 @@ fn refuse_unreadable(path: &Path) -> Outcome {
     entries.filter(|entry| entry.file_name() != "lost+found").try_for_each(|entry| refuse_unreadable(&entry.path()))
 }
 
+/// For a disk on which no file names its cluster. Volumes, objects and log positions have the same numbers in every cluster, so the blocks
+/// of another one would verify, and might count as the newest.
+fn refuse_foreign(disk: &SalvagedDisk<RealDisk>, path: &Path, map: Option<&ClusterMap>, disks: usize) -> Outcome {
+    let is_listed = map.and_then(|map| map.disks.iter().map(|record| disk.is_disk(record.id)).max().flatten());
+    let (path, alone) = (path.display(), "salvage it by itself");
+    match is_listed {
+        Some(true) => Ok(()),
+        Some(false) => Err(Failure::input(format!(
+            "{path} has no superblock, and the metadata do not list the disk that wrote its journal, so it may be of another \
+             cluster: leave it out, or {alone} without --metadata"
+        ))),
+        None if disks == 1 => Ok(()),
+        None => Err(Failure::input(format!(
+            "{path} has no superblock, and nothing else shows that it is of the same cluster as the other disks: leave it out, \
+             or {alone}"
+        ))),
+    }
+}
+
 impl Sources {
     pub fn open(arguments: &SourceArguments) -> Outcome<Self> {
         let (mut paths, mut seen) = (arguments.disks.clone(), BTreeSet::new());
@@ -62,10 +82,11 @@ impl Sources {
             paths.iter().chain(&arguments.journals).try_for_each(|path| refuse_unreadable(path))?;
         }
         let locks = paths.iter().filter_map(|path| lock(path).transpose()).collect::<Outcome<_>>()?;
-        let clusters = directories
-            .iter()
-            .zip(&paths)
-            .filter_map(|(it, path)| Some((weft_store::identity_of(it).ok()?.cluster, path)));
+        let cluster_of = |(directory, path): (&RealDisk, &PathBuf)| {
+            weft_store::identity_of(directory).map(|identity| identity.cluster).ok().or_else(|| cluster_of_copies(path))
+        };
+        let named: Vec<_> = directories.iter().zip(&paths).map(cluster_of).collect();
+        let clusters = named.iter().zip(&paths).filter_map(|(cluster, path)| Some(((*cluster)?, path)));
         let first = clusters.clone().next();
         if let Some(((_, one), (_, other))) =
             first.and_then(|first| Some((first, clusters.clone().find(|it| it.0 != first.0)?)))
@@ -90,6 +111,9 @@ impl Sources {
             disks.push(SalvagedDisk::open(directory, &hints).ok_or_else(|| no_disk(path))?);
         }
         drop(spinner);
+        for ((disk, path), _) in disks.iter().zip(&paths).zip(&named).filter(|(_, cluster)| cluster.is_none()) {
+            refuse_foreign(disk, path, metadata.map.as_ref(), disks.len())?;
+        }
         for (disk, path) in disks.iter().zip(&paths) {
             disk.troubles.iter().for_each(|trouble| eprintln!("weft: warning: {}: {trouble}", path.display()));
         }
