@@ -1,7 +1,8 @@
 //! Gives a file that may be in use one layer in the place of all that it has: copies its data, and has the cluster put it on the copy.
 //!
 //! Guarantees: the file is unchanged until the last step, so this may be killed at any time. The next user of the staging directory
-//! deletes what is left.
+//! deletes what is left. The copy hides every block of the old layers, with data or with a hole, so it reads the same on top of them:
+//! that is where a recovery from older metadata puts it.
 
 use crate::error::{Result, While};
 use crate::path::TreePath;
@@ -11,8 +12,8 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use std::ops::Range;
 use std::time::Duration;
 use weft_types::limits::MAX_IO_BYTES;
-use weft_types::{BLOCK_SIZE, ErrorKind};
-use weft_volume::{Access, File, NewInode, Volume};
+use weft_types::{BLOCK_SIZE, ErrorKind, RunKind};
+use weft_volume::{Access, Change, File, NewInode, Volume};
 
 const NAMES: [&str; 2] = ["view", "flat"];
 const RETRY: Duration = Duration::from_secs(2);
@@ -63,11 +64,12 @@ pub async fn flatten(staging: &Staging, path: &TreePath, progress: &impl Fn(Prog
 
 async fn copy(volume: &Volume, [from, to]: [&File; 2], doing: &str, progress: &impl Fn(Progress<'_>)) -> Result<u64> {
     let size_bytes = from.metadata().await.doing(doing)?.size_bytes;
-    let (mut ranges, mut running) = (from.data_ranges(0..size_bytes), FuturesUnordered::new());
+    let (mut runs, mut running) = (from.changes_since(None).await.doing(doing)?, FuturesUnordered::new());
+    runs.include_holes();
     let (mut copied_bytes, mut checked_bytes) = (0, 0);
-    while let Some(range) = ranges.next().await.doing(doing)? {
+    while let Some(Change { bytes: range, kind }) = runs.next().await.doing(doing)? {
         for offset in range.clone().step_by(MAX_IO_BYTES) {
-            running.push(copy_piece(from, to, offset..range.end.min(offset + MAX_IO_BYTES as u64)));
+            running.push(copy_piece(from, to, offset..range.end.min(offset + MAX_IO_BYTES as u64), kind));
             if running.len() >= REQUESTS_IN_FLIGHT {
                 copied_bytes += running.next().await.unwrap_or(Ok(0)).doing(doing)?;
                 progress(Progress::Copied { offset, size_bytes });
@@ -85,8 +87,11 @@ async fn copy(volume: &Volume, [from, to]: [&File; 2], doing: &str, progress: &i
     Ok(copied_bytes)
 }
 
-/// Blocks of zeros are left out. Where no layer had a chunk, a discard above has left no hole that would hide one in the copy.
-async fn copy_piece(from: &File, to: &File, piece: Range<u64>) -> std::result::Result<u64, ErrorKind> {
+/// Blocks of zeros become holes.
+async fn copy_piece(from: &File, to: &File, piece: Range<u64>, kind: RunKind) -> std::result::Result<u64, ErrorKind> {
+    if kind == RunKind::Zeros {
+        return to.discard(piece).await.map(|()| 0);
+    }
     let bytes = from.read(piece.start, (piece.end - piece.start) as usize).await?;
     if bytes.len() as u64 != piece.end - piece.start {
         return Err(ErrorKind::Io("another program has truncated the temporary files".to_owned()));
@@ -98,6 +103,8 @@ async fn copy_piece(from: &File, to: &File, piece: Range<u64>) -> std::result::R
         if run[0] {
             to.write(piece.start + start as u64, bytes.slice(start..end)).await?;
             copied_bytes += (end - start) as u64;
+        } else {
+            to.discard(piece.start + start as u64..piece.start + end as u64).await?;
         }
         start = end;
     }

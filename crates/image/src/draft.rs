@@ -1,7 +1,7 @@
 //! A file of a volume that becomes an image: complete under its name or not there at all.
 //!
 //! The bytes go to a hidden file beside it, which its maker keeps locked. One that nobody has locked is left of an import that was
-//! killed or lost its power: the next import of that name deletes it.
+//! killed or lost its power: the next import of that name deletes it. A recovery of the metadata moves all drafts to `lost+found`.
 
 use crate::path::ImagePath;
 use std::ffi::OsStr;
@@ -112,5 +112,8 @@ mod tests {
         let long = |end: &str| beginning(format!("{}{end}", "n".repeat(MAX_NAME_BYTES - 1)));
         assert!(long("a").len() + NUMBER_BYTES <= MAX_NAME_BYTES);
         assert_ne!(long("a"), long("b"));
+        for beginning in [beginning("disk-1.raw"), long("a")] {
+            assert!(weft_volume::is_import_draft(format!("{beginning}7").as_bytes()), "a recovery misses {beginning}");
+        }
     }
 }

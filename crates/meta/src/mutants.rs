@@ -427,6 +427,18 @@ weft_types::planted_bugs! {
     FlattenAfterLoss,
     /// What was cut off during a flattening shows again.
     FlattenForgetsCut,
+    /// The copy of a flattening lies on nothing, so its discards leave no holes (design 8.7).
+    CopyWithoutHoles,
+    /// A recovery leaves a file on its old layers, although its flattening may have ended since (design 3.3).
+    IgnoreFlattening,
+    /// A copy without holes is stacked on the old layers, and the file is not blocked (design 3.3).
+    TrustCopyWithoutHoles,
+    /// The first new layer counts as that of a snapshot, although it may be a copy without holes (design 3.3).
+    CopyIsNewLayer,
+    /// A recovery leaves unfinished transfers where the next transfer deletes them (design 3.3).
+    LeaveTransfersBehind,
+    /// The time in the trash runs on across a recovery (design 3.3).
+    PurgeAfterRecovery,
     /// A rollback to a partial snapshot removes the file that it lacks.
     RollBackOverLeftOut,
     /// The age of a file in the trash is what the wall clock says.

@@ -7,7 +7,7 @@
 use crate::command::CommandReply;
 use crate::groups;
 use crate::mutants::{Mutant, planted};
-use crate::namespace::{lost_and_found, snapshots};
+use crate::namespace::snapshots;
 use crate::records::{NodeEntry, SessionRecord, TokenRecord};
 use crate::recovery::{self, LEAP, leap, leap_in_volume};
 use crate::space::Space;
@@ -43,12 +43,13 @@ fn begin(txn: &mut Txn<'_>, nodes: Vec<NodeEntry>, gone: &BTreeSet<NodeId>) -> R
         txn.put(counter.to_vec(), &(txn.counter(counter)? + leap(LEAP_OF_FEW * leaps)))?;
     }
     for volume in txn.all::<VolumeRecord>(keys::VOLUMES)? {
-        snapshots::doubt_all(&mut Space::new(txn, volume.id))?;
         crate::layers::stale::forget_departures(txn, volume.id)?;
         leap_in_volume(txn, volume.id, leaps)?;
         if let Some(mut space) = Space::of_active(txn, volume.id)? {
-            lost_and_found::name_nameless(&mut space)?;
+            recovery::unfinished::keep(&mut space)?;
         }
+        // It removes the record of a flattening.
+        snapshots::doubt_all(&mut Space::new(txn, volume.id))?;
     }
     // Any of them may have been used or revoked since.
     for token in txn.all::<TokenRecord>(keys::TOKENS)?.into_iter().filter(|token| !token.used) {

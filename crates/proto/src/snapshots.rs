@@ -11,6 +11,16 @@ pub const SNAPSHOTS_DIRECTORY: &str = ".snapshots";
 /// The directory in the root of a volume where copies of snapshots are put together. A snapshot of the volume leaves it out.
 pub const RECEIVING_DIRECTORY: &str = ".weft-receiving";
 
+/// Whether it is the name of an unfinished import: `.IMAGE.import-PID`, or `.import-HASH-PID` for a long one.
+#[must_use]
+pub fn is_import_draft(name: &[u8]) -> bool {
+    let Some((front, number)) = std::str::from_utf8(name).ok().and_then(|name| name.rsplit_once('-')) else {
+        return false;
+    };
+    let is_number = !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit());
+    is_number && (front.starts_with(".import-") || front.starts_with('.') && front.ends_with(".import"))
+}
+
 /// The directory in the root of a volume that has one file for each service of its gateways. Snapshots and rollbacks leave it out.
 pub const GATEWAYS_DIRECTORY: &str = ".weft-gateways";
 

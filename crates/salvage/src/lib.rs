@@ -15,7 +15,7 @@ mod volume;
 
 pub use copy::Output;
 pub use volume::{Extent, Volume};
-pub use weft_meta::recovery::salvage::SavedFile;
+pub use weft_meta::recovery::salvage::{End, SavedFile};
 
 use serde::Serialize;
 

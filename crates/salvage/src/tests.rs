@@ -1,6 +1,6 @@
 //! Random histories of layered files on three disks, salvaged from random subsets of them after random damage.
 
-use crate::{Flaw, Output, SavedFile, Volume};
+use crate::{End, Flaw, Output, SavedFile, Volume};
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -77,7 +77,7 @@ impl History {
             object: ObjectId(7),
             lineage: Lineage::NONE,
             size_bytes: (FILE_BLOCKS * BLOCK_SIZE) as u64,
-            may_be_longer: false,
+            end: End::Known,
             was_truncated: false,
             finding: None,
             certain_bytes: 0,
@@ -376,6 +376,9 @@ fn a_write_whose_data_and_mark_are_both_lost_is_reported() {
         }
     }
     assert_eq!(history.salvage(&[0, 1, 2]), Ok([(Flaw::Stale, BLOCK_SIZE as u64)].into()));
+    let (disks, map) = (history.open(&[0, 1, 2]), history.map());
+    let (volume, file) = (Volume::all(&disks, Some(&map)).remove(0), &history.files[0].saved);
+    assert!(volume.shows_end_of(file) && !volume.shows_end_of(&SavedFile { size_bytes: 1, ..file.clone() }));
 }
 
 #[test]
@@ -415,6 +418,20 @@ fn without_metadata_a_file_is_found_by_its_number() {
     let copy = copy_of(&volume, root).0;
     assert!(volume.group_count == GROUPS && copy.iter().any(|byte| *byte != 0));
     assert!(first.unwrap().bytes.starts_with(&copy));
+}
+
+#[test]
+fn the_end_of_a_file_is_known_only_while_every_group_has_a_current_replica() {
+    let history = History::run(1, false);
+    let shows_end = |numbers: &[usize]| {
+        let (disks, map) = (history.open(numbers), history.map());
+        Volume::all(&disks, Some(&map))[0].shows_end_of(&history.files[0].saved)
+    };
+    assert!(shows_end(&[0, 1]) && !shows_end(&[0]));
+    plant(Some(Mutant::SalvageTrustsSize));
+    let is_trusted = shows_end(&[0]);
+    plant(None);
+    assert!(is_trusted);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! Guarantees: a replica counts as current only if it is whole, and neither the map nor another replica knows of anything that it has missed.
 
-use crate::{Flaw, SavedFile};
+use crate::{End, Flaw, SavedFile};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use weft_meta::recovery::{Survey, salvage};
@@ -136,7 +136,9 @@ impl<'d, D: Disk> Volume<'d, D> {
         survey.add(&Holdings { objects: objects.into_values().collect(), next: None, remembers_all_removals });
         let mut files = salvage::files(metadata, self.id, &survey)?;
         for file in &mut files {
-            file.may_be_longer &= !self.is_current_for(file);
+            if file.end == End::IfNotGrown && self.shows_end_of(file) {
+                file.end = End::Known;
+            }
             let cut = cuts.get(&file.object).filter(|cut| cut.0 > 0 && remembers_all_removals);
             let Some(cut) = cut.filter(|_| file.finding == Some(FindingKind::NoData)) else { continue };
             // A layer without chunks has no generation, so the disks do not say whether the metadata know of its truncation.
@@ -148,6 +150,17 @@ impl<'d, D: Disk> Volume<'d, D> {
             }
         }
         Ok(files)
+    }
+
+    /// Whether no group may have had a write behind the file's end.
+    pub(crate) fn shows_end_of(&self, file: &SavedFile) -> bool {
+        let chunk_bytes = u64::from(self.chunk_size.bytes());
+        let mut torn = self.groups.values().filter_map(|all| all.first()).flat_map(|best| &best.standing.torn);
+        let has_torn_end = torn.any(|(chunk, run)| {
+            chunk.object == file.object
+                && u64::from(chunk.index.0) * chunk_bytes + run.byte_range().end > file.size_bytes
+        });
+        self.is_current_for(file) && !has_torn_end || planted(Mutant::SalvageTrustsSize)
     }
 
     /// Whether every group has a current replica.

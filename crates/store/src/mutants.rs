@@ -227,4 +227,6 @@ weft_types::planted_bugs! {
     SalvageUnverified,
     /// A salvage does not tell that its replica of a chunk has missed writes (design 19).
     SalvageHidesStale,
+    /// A salvage calls a file complete that may have grown in a group without a current replica (design 19).
+    SalvageTrustsSize,
 }

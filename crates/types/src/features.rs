@@ -102,6 +102,8 @@ impl FeatureLevel {
     pub const SINGLE_REPORTS: Self = Self(30);
     /// A node compares the log of a retired replica with its group's before it deletes the replica (design 5.17).
     pub const LOG_HISTORIES: Self = Self(31);
+    /// The copy of a flattening has holes over the blocks of the old layers that read as zeros (design 8.7).
+    pub const COVERING_COPIES: Self = Self(31);
     /// All that this release knows.
     pub const KNOWN: Self = Self::LOG_HISTORIES;
 }

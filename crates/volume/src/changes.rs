@@ -37,6 +37,11 @@ impl Changes {
         self.difference.kept_bytes
     }
 
+    /// Also names the ranges that were discarded over a lower layer, behind [`Changes::kept_bytes`]. Call it before [`Changes::next`].
+    pub fn include_holes(&mut self) {
+        self.difference.include_holes();
+    }
+
     /// Leaves out what lies before `offset`. Call it before [`Changes::next`].
     pub fn skip_to(&mut self, offset: u64) {
         self.difference.skip_to(offset);

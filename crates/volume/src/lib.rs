@@ -54,6 +54,7 @@ pub use weft_client::{
 pub use weft_proto::namespace::{AttributeChange, NewInode, TimeChange, XattrMode};
 pub use weft_proto::snapshots::{
     GATEWAYS_DIRECTORY, HA_DIRECTORY, NewSnapshot, RECEIVING_DIRECTORY, SNAPSHOTS_DIRECTORY, Snapshot, SnapshotMark,
+    is_import_draft,
 };
 pub use weft_types::ErrorKind as Error;
 pub use weft_types::{Attributes, EventKind, FileKind, RunKind, SnapshotId};

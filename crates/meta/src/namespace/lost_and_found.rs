@@ -1,12 +1,13 @@
 //! `/lost+found`, where a check puts data that no file has. Only root may enter it and read them.
 
 use super::create::{self, Wish};
+use super::rename::{Place, rename};
 use crate::keys;
 use crate::records::InodeRecord;
 use crate::space::Space;
 use crate::txn::Fault;
 use crate::view::View as _;
-use weft_proto::namespace::{Credentials, NewInode};
+use weft_proto::namespace::{Credentials, NewInode, RenameMode};
 use weft_types::{FileKind, InodeNumber};
 
 const DIRECTORY: &str = "lost+found";
@@ -49,6 +50,17 @@ fn free_name(space: &mut Space<'_, '_>, name: &str) -> Result<(InodeNumber, Vec<
 pub(crate) fn create(space: &mut Space<'_, '_>, name: &str) -> Result<InodeNumber, Fault> {
     let (parent, name) = free_name(space, name)?;
     create::create(space, parent, &Wish { name: &name, new: &NewInode::Regular, mode: 0o600, credentials: AS_ROOT })
+}
+
+/// Renames a file or directory into it.
+pub(crate) fn move_in(
+    space: &mut Space<'_, '_>,
+    parent: InodeNumber,
+    name: &[u8],
+    new_name: &str,
+) -> Result<(), Fault> {
+    let (directory, new_name) = free_name(space, new_name)?;
+    rename(space, Place { parent, name }, Place { parent: directory, name: &new_name }, RenameMode::NoReplace).map(drop)
 }
 
 pub(crate) fn find(space: &Space<'_, '_>, name: &str) -> Result<Option<InodeRecord>, Fault> {

@@ -225,6 +225,17 @@ pub(super) fn remove(space: &mut Space<'_, '_>, number: u64) -> Result<(), Fault
     })
 }
 
+/// The metadata went back in time. A file may have been undeleted since, and the operator needs the whole time to miss it.
+pub(crate) fn restart_clocks(space: &mut Space<'_, '_>) -> Result<(), Fault> {
+    for (inode, _, deletion) in first(space.txn, space.volume, usize::MAX)? {
+        let Some(number) = deletion.number else { continue };
+        space.txn.put(keys::deletion(space.volume, inode), &Deletion { at: space.now(), ..deletion })?;
+        space.txn.remove_if_there(keys::trash_hour(space.volume, number))?;
+        age::begin(space, number)?;
+    }
+    Ok(())
+}
+
 /// A file that is still open can be undeleted until it is closed.
 fn expel(space: &mut Space<'_, '_>, inode: InodeNumber, mut deletion: Deletion) -> Result<(), Fault> {
     deleted::purged::note(space, &deletion)?;

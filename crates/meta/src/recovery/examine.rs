@@ -44,6 +44,12 @@ impl Survey {
         self.get(object).is_some_and(|held| held.chunks > 0)
     }
 
+    /// Whether the layer may be the copy of a finished flattening. Its view has the number after the next, no data, and was deleted.
+    pub(super) fn may_be_flat_copy(&self, object: ObjectId) -> bool {
+        let view = self.get(object.in_layer(LayerNumber(object.layer().0 + 2)));
+        view.map_or(self.has_forgotten_removals, |view| view.chunks == 0)
+    }
+
     fn has_upper_layers(&self, root: ObjectId) -> bool {
         self.objects.range((root, LayerNumber(1))..=(root, LayerNumber::MAX)).any(|(_, held)| held.chunks > 0)
     }

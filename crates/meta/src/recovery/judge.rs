@@ -1,17 +1,18 @@
 //! What follows for a file, or for a family of layers, from what the disks hold. `docs/RECOVERY.md` has the same rules as a table.
 //!
 //! The view through a layer stays right as long as that layer is neither deleted nor pruned nor folded into, whatever happens below it. So only
-//! a file's own object matters. The disks do not record which layer lies on which, so a link counts as proved only where no other is possible.
+//! a file's own object matters. The end of a flattening would break that, so `unfinished` has put its copy below the file before.
+//! The disks do not record which layer lies on which, so a link counts as proved only where no other is possible.
 //! Guarantees: no repair deletes or hides data. Must not know: how a repair is carried out.
 
 use super::examine::Survey;
 use crate::codec::fetch;
 use crate::command::recovery::{Adoption, Attach, FileRepair, FoundLayer, Repair};
-use crate::keys;
 use crate::layers::{self, Layer};
 use crate::mutants::{Mutant, planted};
 use crate::records::{InodeBody, InodeRecord};
 use crate::view::{StateError, View};
+use crate::{findings, keys};
 use weft_proto::check::{FindingKind, HeldObject};
 use weft_types::limits::MAX_LAYERS;
 use weft_types::{InodeNumber, MapVersion, ObjectId, VolumeId};
@@ -82,6 +83,9 @@ impl Judge {
         let (record, held) = (&file.record, self.held(file.record.object));
         // Ends of an older generation were cut off.
         let counts = held.generation >= record.generation && !file.is_frozen && !planted(Mutant::KeepSavedSize);
+        // A marked object takes no request of its file any more. At the limit of layers the file can only be replaced.
+        let needs_layer =
+            held.tidied && !file.is_frozen && layers::lineage(view, self.volume, record.object)?.0.len() < MAX_LAYERS;
         let size_bytes = if counts { record.size_bytes.max(held.end_bytes) } else { record.size_bytes };
         Ok(FileRepair {
             inode: file.number,
@@ -90,8 +94,7 @@ impl Judge {
             size_bytes: size_bytes.max(self.end_below(view, file)?),
             generation: record.generation.max(held.generation),
             finish_cut: held.mixed && held.generation > record.generation,
-            // A marked object takes no request of its file any more.
-            attach: if held.tidied && !file.is_frozen { Attach::ToFile(Vec::new()) } else { Attach::Nothing },
+            attach: if needs_layer { Attach::ToFile(Vec::new()) } else { Attach::Nothing },
         })
     }
 
@@ -104,6 +107,8 @@ impl Judge {
         let was_cut = held.generation > record.generation && !file.is_frozen;
         let has_grown = repair.size_bytes > record.size_bytes && (self.loss.is_some() || file.has_exact_size());
         repair.kind = match self.doubt(view, file)? {
+            // The advice for `NoData` presumes that the layers below are right.
+            Some(FindingKind::NoData) if self.is_guessed(view, file)? => Some(FindingKind::Guessed),
             Some(doubt) => Some(doubt),
             None if was_cut && record.object.is_upper() => Some(FindingKind::LayerTruncated),
             None if was_cut => {
@@ -115,6 +120,11 @@ impl Judge {
         // Clones and deletions skip the object of a file that counts as never written.
         let was_written = self.loss.is_some() && held.chunks > 0 && !file.is_written() && !file.is_frozen;
         Ok((repair.kind.is_some() || was_written).then_some(repair))
+    }
+
+    fn is_guessed(&self, view: &dyn View, file: &File) -> Result<bool, StateError> {
+        let note = findings::find(view, self.volume, file.number, file.record.object)?;
+        Ok(note.is_some_and(|note| note.kind == FindingKind::Guessed))
     }
 
     /// Why the file's own object may not be what the file had.
@@ -194,6 +204,13 @@ impl Judge {
             && !(layer.tidied || layer.deleted || layer.mixed)
     }
 
+    /// Whether the holes of the file's own layer may be freed without a layer above that has them: a copy has none below feature level 31.
+    fn may_lack_holes(&self, own: &HeldObject, above: &[HeldObject]) -> bool {
+        let is_intact = own.chunks > 0 && !own.tidied && !own.deleted;
+        let may_be_flattened = above.iter().any(|layer| self.survey.may_be_flat_copy(layer.object));
+        own.object.is_upper() && !is_intact && may_be_flattened && !planted(Mutant::CopyIsNewLayer)
+    }
+
     /// The one file of a family that can be written, and layers that were made on it or beside it.
     fn only_file(&self, file: &File, own: FileRepair, family: &Family, layers_made: u64) -> FileRepair {
         let held = self.held(file.record.object);
@@ -204,7 +221,8 @@ impl Judge {
         let as_saved = HeldObject { generation: file.record.generation, ..held };
         let is_proved = (had_to_be_sealed || planted(Mutant::TrustAnyLayer))
             && own.generation == file.record.generation
-            && self.is_first_new_layer(&family.unknown, layers_made, &as_saved);
+            && self.is_first_new_layer(&family.unknown, layers_made, &as_saved)
+            && !self.may_lack_holes(&held, &family.unknown);
         if is_proved || held.tidied || held.deleted {
             let kind = if is_proved { FindingKind::LayersRestored } else { FindingKind::Guessed };
             return FileRepair { kind: Some(kind), size_bytes, attach: Attach::ToFile(found), ..own };

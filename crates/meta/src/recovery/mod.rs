@@ -5,6 +5,7 @@
 //! | `record` | what the state records about the last recovery |
 //! | `leap` | how far counters skip ahead |
 //! | `saved_map` | the newest map that a node had applied, and merging it into the recovered state |
+//! | `unfinished` | keeping the temporary files of work that may have ended since |
 //! | `examine` | comparing the files of a volume with what its groups hold |
 //! | `judge` | what follows from that for one file, or for one family of layers |
 //! | `repair` | carrying that out |
@@ -22,6 +23,7 @@ mod record;
 mod repair;
 pub mod salvage;
 pub mod saved_map;
+pub(crate) mod unfinished;
 
 pub use crate::command::recovery::{Adoption, Attach, FileRepair, FoundLayer, Repair, Step};
 pub use examine::{Examination, Survey};

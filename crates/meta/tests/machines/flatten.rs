@@ -15,11 +15,11 @@ use weft_types::limits::MAX_LAYERS;
 use weft_types::{Below, ErrorKind, InodeNumber, Reach};
 
 impl Shop {
-    fn write_to(&mut self, inode: InodeNumber) {
+    pub fn write_to(&mut self, inode: InodeNumber) {
         self.w.open(self.admin, inode, true).and_then(|_| self.ask(Mutation::Close { inode })).unwrap();
     }
 
-    fn patch_and_clone(&mut self, weeks: std::ops::Range<usize>) {
+    pub fn patch_and_clone(&mut self, weeks: std::ops::Range<usize>) {
         for week in weeks {
             self.write_to(self.disk);
             self.clone_disk(&format!("vm{week}"));
@@ -30,12 +30,12 @@ impl Shop {
         layers::lineage(&self.w.view, VOLUME, self.w.record(file).object).unwrap().0
     }
 
-    fn seal(&mut self, into: SealInto) -> Result<(), ErrorKind> {
+    pub fn seal(&mut self, into: SealInto) -> Result<(), ErrorKind> {
         self.hold("vm/disk", into).and_then(|hold| self.change(SnapshotChange::Seal { hold }))
     }
 
     /// Returns the copy, which has been written.
-    fn begin_flatten(&mut self) -> InodeNumber {
+    pub fn begin_flatten(&mut self) -> InodeNumber {
         let [view, flat] = ["view", "flat"].map(|name| NewName { parent: ROOT, name: name.into() });
         self.seal(SealInto::BeginFlatten { view, flat }).unwrap();
         let flat = self.find("flat").unwrap();

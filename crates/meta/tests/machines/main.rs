@@ -41,6 +41,7 @@ mod snapshots;
 mod spares;
 mod survivor;
 mod trash;
+mod unfinished;
 mod upkeep;
 mod world;
 

@@ -3,7 +3,7 @@
 use super::{
     Outcome, attacks, balance, caps, earlier, failure_domains, features, files, guests, holders, identities, layers,
     leading, locks, openers, pins, policies, quotas, recovery, served, sickness, small, snapshot_steps, snapshots,
-    spares, survivor, trash,
+    spares, survivor, trash, unfinished,
 };
 use weft_meta::mutants::{Mutant, plant};
 
@@ -186,6 +186,14 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
             layers::a_folded_layer_stays_while_a_replica_is_stale
         }
         Mutant::PruneBelowUnwritten => layers::a_template_gets_no_deeper_by_its_clones,
+        Mutant::IgnoreFlattening => unfinished::metadata_from_during_a_flattening_give_the_image_and_its_snapshots,
+        Mutant::CopyWithoutHoles => unfinished::zeros_stay_zeros_when_metadata_from_before_a_flattening_are_accepted,
+        Mutant::TrustCopyWithoutHoles => {
+            unfinished::a_copy_without_holes_blocks_its_image_and_a_salvage_has_the_right_one
+        }
+        Mutant::CopyIsNewLayer => unfinished::a_first_new_layer_that_may_be_a_copy_without_holes_is_no_proof,
+        Mutant::LeaveTransfersBehind => unfinished::unfinished_transfers_and_imports_move_to_lost_and_found,
+        Mutant::PurgeAfterRecovery => unfinished::a_file_in_the_trash_gets_its_whole_time_again,
         Mutant::UseBeforeCheck => recovery::a_volume_is_left_alone_until_it_is_checked,
         Mutant::PlaceByOldMap => recovery::a_group_that_has_moved_is_found_where_it_is,
         Mutant::IgnoreSavedMap => recovery::volumes_nodes_and_revocations_outlive_a_restore,

@@ -18,19 +18,19 @@ use weft_types::{
     ErrorKind, FeatureLevel, Incarnation, KeyId, LayerNumber, NodeId, ObjectId, SessionOwner, TruncateGeneration,
 };
 
-const DISK: &str = "/vm/disk";
+pub(super) const DISK: &str = "/vm/disk";
 /// The object of that file before its first snapshot.
 const BASE: ObjectId = ObjectId(1);
 
-fn layer(number: u32) -> ObjectId {
+pub(super) fn layer(number: u32) -> ObjectId {
     BASE.in_layer(LayerNumber(number))
 }
 
-fn held(object: ObjectId, end_bytes: u64) -> HeldObject {
+pub(super) fn held(object: ObjectId, end_bytes: u64) -> HeldObject {
     HeldObject { object, chunks: 1, end_bytes, ..HeldObject::default() }
 }
 
-fn survey(objects: &[HeldObject]) -> Survey {
+pub(super) fn survey(objects: &[HeldObject]) -> Survey {
     let mut survey = Survey::default();
     survey.add(&Holdings { objects: objects.to_vec(), next: None, remembers_all_removals: true });
     survey
@@ -75,7 +75,7 @@ fn examine(w: &World, first: Survey, again: &Survey) -> Vec<Repair> {
 
 impl Shop {
     /// `vm/disk` has 1000 bytes, which were written.
-    fn with_data() -> Self {
+    pub fn with_data() -> Self {
         let mut shop = Self::new();
         use_all_features(&mut shop.w);
         shop.w.open(shop.admin, shop.disk, true).unwrap();
@@ -84,7 +84,7 @@ impl Shop {
     }
 
     /// The state of now is the backup, and the disks hold this when it is restored.
-    fn restored(self, objects: &[HeldObject]) -> Self {
+    pub fn restored(self, objects: &[HeldObject]) -> Self {
         self.restored_with(&survey(objects))
     }
 
@@ -101,7 +101,7 @@ impl Shop {
         self
     }
 
-    fn named(&self) -> Vec<(String, Kind)> {
+    pub fn named(&self) -> Vec<(String, Kind)> {
         let mut list = NoteList::new(VOLUME);
         while !list.step(&self.w.view).unwrap() {}
         let mut paths = Paths::new(VOLUME, list.notes.iter().map(|(note, _)| note.inode).collect());
@@ -111,13 +111,13 @@ impl Shop {
         named
     }
 
-    fn names(&self, expected: &[(&str, Kind)]) -> Outcome {
+    pub fn names(&self, expected: &[(&str, Kind)]) -> Outcome {
         let named = self.named();
         must!(named.iter().map(|(path, kind)| (path.as_str(), *kind)).eq(expected.iter().copied()), "{named:?}");
         Ok(())
     }
 
-    fn opens(&mut self, path: &str) -> bool {
+    pub fn opens(&mut self, path: &str) -> bool {
         let inode = self.find(&path[1..]).unwrap();
         match self.w.open(self.admin, inode, false) {
             Ok(_) => self.ask(Mutation::Close { inode }).is_ok(),
@@ -126,7 +126,7 @@ impl Shop {
         }
     }
 
-    fn size_of(&self, path: &str) -> u64 {
+    pub fn size_of(&self, path: &str) -> u64 {
         self.w.size(self.find(&path[1..]).unwrap())
     }
 
@@ -136,7 +136,7 @@ impl Shop {
         layers::lineage(&self.w.view, VOLUME, object).unwrap().0.iter().map(|below| below.layer.0).collect()
     }
 
-    fn accept(&mut self, path: &str) {
+    pub fn accept(&mut self, path: &str) {
         let inodes = vec![self.find(&path[1..]).unwrap()];
         done(&mut self.w, Step::Accept { volume: VOLUME, inodes });
     }

@@ -22,7 +22,7 @@ const ALL: WantedFiles = WantedFiles::After(InodeNumber(0));
 
 impl Shop {
     /// Its disk has been written to.
-    fn with_trash() -> Self {
+    pub fn with_trash() -> Self {
         let mut shop = upgraded();
         shop.w.run(Command::Provision(ProvisioningChange::SetTrash {
             name: "v".to_owned(),
@@ -55,14 +55,14 @@ impl Shop {
         files.into_iter().map(path).collect()
     }
 
-    fn purge(&mut self) {
+    pub fn purge(&mut self) {
         for trash in read::facts(&self.w.view).unwrap().trashes {
             self.w.run(Command::PurgeTrash { volume: VOLUME, oldest: trash.oldest, wanted_bytes: 0 });
         }
         self.do_the_work();
     }
 
-    fn pass_hours(&mut self, hours: u32) {
+    pub fn pass_hours(&mut self, hours: u32) {
         self.w.clock += i64::from(hours) * 3600;
         self.w.run(Command::Heard { members: Vec::new(), hours: hours.into() });
     }

@@ -4,6 +4,7 @@ use serde_json::Value;
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use weft_tests::cluster::{Cluster, pattern, wait_until, weft_on};
@@ -213,4 +214,125 @@ fn a_live_check_finds_nothing_and_the_copy_on_a_disk_restores_the_cluster() {
     let after = Host::another(&cluster, "mnt-after");
     assert!(fs::read(after.mount().join("busy")).unwrap() == pattern(1, 0, MIB));
     assert!(copy.with_extension("backup.before-recovery").exists(), "the recovered cluster overwrites the copy");
+}
+
+/// Each image has zeros and a hole over the data of a snapshot.
+fn image_with_holes(cluster: &Cluster, name: &str, seed: u64) -> Vec<u8> {
+    let (path, mut bytes) = (cluster.mount().join(name), pattern(seed, 0, 8 * MIB));
+    write_at(&path, 0, &bytes);
+    let _ = cluster.ok(&["snapshot", "create", &format!("vms/{name}"), name]);
+    write_at(&path, MIB, &vec![0; 2 * MIB]);
+    let _ = run(Command::new("fallocate").args(["-p", "-o", "3MiB", "-l", "5MiB"]).arg(&path));
+    bytes[MIB..].fill(0);
+    bytes
+}
+
+#[test]
+fn flattened_images_are_right_or_blocked_after_a_salvage_a_restore_and_the_next_backup() {
+    let cluster = ready(Cluster::start());
+    let command = |line: &str| {
+        let mut command = cluster.weft(&line.split(' ').collect::<Vec<_>>());
+        command.env("WEFT_REPOSITORIES", cluster.files().join("repositories"));
+        command
+    };
+    let ok = |line: &str| eprintln!("{}", run(&mut command(line)));
+    let [mut during, before, template] =
+        [("during", 1), ("before", 2), ("template", 3)].map(|(name, seed)| image_with_holes(&cluster, name, seed));
+    ok("image clone vms/template vms/clone");
+    write_at(&cluster.mount().join(".new.import-77"), 0, &before[..MIB]);
+    let mut patch = |offset: usize| {
+        during[offset..][..4096].fill(7);
+        write_at(&cluster.mount().join("during"), offset, &[7; 4096]);
+    };
+
+    // A stale replica holds the flattening before its last step.
+    cluster.kill_node(3);
+    patch(0);
+    wait_until("health to report the node", PATIENCE, || !succeeds(&cluster, &["cluster", "health"]));
+    let log = cluster.files().join("flattening");
+    let mut flatten = command("image flatten vms/during");
+    let mut flattening = flatten.stdout(Stdio::null()).stderr(File::create(&log).unwrap()).spawn().unwrap();
+    wait_until("the copy to be complete", PATIENCE, || fs::read_to_string(&log).unwrap().contains("waits"));
+    patch(2 * MIB);
+    ok("snapshot create vms/during meanwhile");
+    let meanwhile = fs::read(cluster.mount().join("during")).unwrap();
+    patch(6 * MIB);
+    let backup = cluster.data().join("night.backup");
+    ok(&format!("cluster backup {}", backup.display()));
+    cluster.start_node(3);
+    wait_until("the flattening to end", PATIENCE, || flattening.try_wait().unwrap().is_some());
+    assert!(flattening.wait().unwrap().success(), "{}", fs::read_to_string(&log).unwrap());
+    ok("image flatten vms/before");
+    ok("image flatten vms/template");
+    // Three snapshots, three copies, the draft, the zeros below the clone and two patches.
+    let stored_blocks = 3 * ((3 * 8 + 3 + 1 + 2) * MIB / 4096 + 2);
+    wait_until("the old layers to be freed", PATIENCE, || {
+        let blocks = cluster.try_json(&["volume", "digest", "vms"]).map(|digest| digest["blocks"].clone());
+        eprintln!("{blocks:?} of {stored_blocks} blocks");
+        blocks.is_some_and(|blocks| blocks == stored_blocks)
+    });
+
+    (1..=3).for_each(|node| cluster.kill_node(node));
+    for (name, bytes, code) in [("during", &during, 0), ("before", &before, 3)] {
+        let target = cluster.files().join(name);
+        let mut salvage =
+            command(&format!("salvage copy vms/{name} {} --metadata {}", target.display(), backup.display()));
+        let disks = (1..=3).flat_map(|node| ["--disk".into(), directory(&cluster, node).join("disks/0")]);
+        let ended = output(salvage.args(disks));
+        assert_eq!(ended.status.code(), Some(code), "{}", said(&ended));
+        assert!(fs::read(target).unwrap() == *bytes, "the salvage of {name} has other bytes");
+    }
+
+    (1..=3).for_each(|node| fs::remove_dir_all(directory(&cluster, node).join("raft")).unwrap());
+    for node in 1..=3 {
+        let from = if node == 1 { format!(" --backup {}", backup.display()) } else { String::new() };
+        ok(&format!("cluster recover --yes --dir {}{from}", directory(&cluster, node).display()));
+        cluster.start_node(node);
+    }
+    wait_for_health(&cluster);
+    let mut found = findings(&cluster.json_of_failing(&["cluster", "check"]));
+    let fragment = found.iter().position(|finding| finding.contains("-layer-")).map(|at| found.remove(at)).unwrap();
+    let expected = [
+        "vms/before guessed blocked",
+        "vms/clone layers_unknown blocked",
+        "vms/template layers_unknown blocked",
+        "vms/lost+found/new.import-77 unnamed repaired",
+    ];
+    assert_eq!(found, expected);
+    let fragment = fragment.split(' ').next().unwrap().trim_start_matches("vms/");
+
+    // Release 0.4.0 left a blocked copy among the leftovers.
+    let after = Host::another(&cluster, "mnt-after");
+    let receiving = after.mount().join(".weft-receiving");
+    assert_eq!(fs::metadata(receiving.join("flatten/flat")).unwrap().len(), 0);
+    fs::rename(after.mount().join(fragment), receiving.join("flatten/flat")).unwrap();
+    let passphrase = cluster.files().join("passphrase");
+    fs::write(&passphrase, "correct horse").unwrap();
+    ok(&format!(
+        "backup init far {} --passphrase-file {}",
+        cluster.files().join("far").display(),
+        passphrase.display()
+    ));
+    ok("backup run far vms/during");
+    let left: Vec<_> = fs::read_dir(&receiving).unwrap().map(|entry| entry.unwrap().path()).collect();
+    let [kept] = &left[..] else { panic!("{left:?}") };
+    assert!(fails_with_eio(&kept.join("flat")) && fails_with_eio(&after.mount().join("before")));
+
+    ok("cluster check --accept vms --yes");
+    ok("image flatten vms/clone");
+    let has = |path: &Path, bytes: &[u8]| {
+        assert!(fs::read(after.mount().join(path)).unwrap() == bytes, "{} has other bytes", path.display());
+    };
+    let live = [("during", &during[..]), ("before", &before), ("clone", &template)];
+    let others = [(".snapshots/meanwhile/during", &meanwhile[..]), ("lost+found/new.import-77", &before[..MIB])];
+    live.into_iter().chain(others).for_each(|(name, bytes)| has(name.as_ref(), bytes));
+    has(&kept.join("flat"), &template[..MIB]);
+
+    // The recovered layers fold like any others.
+    for name in ["during", "meanwhile", "before"] {
+        ok(&format!("snapshot delete vms {name} --yes"));
+    }
+    wait_until("the layers to be folded", PATIENCE, || cluster.json(&["image", "info", "vms/before"])["layers"] == 1);
+    live.into_iter().for_each(|(name, bytes)| has(name.as_ref(), bytes));
+    ok("cluster check");
 }

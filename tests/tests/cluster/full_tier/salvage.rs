@@ -103,7 +103,9 @@ fn check_copy(name: &str, expected: &[u8], disks: &[PathBuf], target: &Path) -> 
     let mut copy = fs::read(target).unwrap_or_else(|_| panic!("{name}: {}", said(&ended)));
     let ranges_path = target.with_extension("ranges");
     let ranges = fs::read_to_string(&ranges_path).unwrap_or_default();
-    assert_eq!(ended.status.code(), Some(if ranges.is_empty() { 0 } else { EXIT_FLAWED }), "{name}: {}", said(&ended));
+    let is_complete =
+        ranges.is_empty() && serde_json::from_slice::<Value>(&ended.stdout).unwrap()[0]["may_be_longer"] == false;
+    assert_eq!(ended.status.code(), Some(if is_complete { 0 } else { EXIT_FLAWED }), "{name}: {}", said(&ended));
     let mut first = None;
     for line in ranges.lines().skip(1) {
         let [offset, length] = [0, 1].map(|field| line.split(' ').nth(field).unwrap().parse::<usize>().unwrap());
@@ -141,6 +143,9 @@ fn every_byte_of_images_snapshots_and_clones_from_damaged_disks_is_right_or_repo
     let within = disks[0].join("out");
     refused(&mut salvage(&["copy", "vms/web/0", within.to_str().unwrap()], &disks), &["has to stay as it is"]);
     refused(&mut salvage(&["copy", "vms/web/none", target.to_str().unwrap()], &disks), &["weft salvage list"]);
+
+    let is_short = |file: &Value| file["may_be_longer"] != false;
+    assert!(!listed["volumes"][0]["files"].as_array().unwrap().iter().any(is_short), "{listed}");
 
     // One file that cannot be written costs no other.
     let all = cluster.files().join("all");
@@ -200,6 +205,39 @@ fn the_disks_of_every_earlier_format_give_their_images() {
         let lacking: Vec<_> = wanted.iter().filter(|line| !found.contains(&line[..64])).collect();
         assert!(wanted.len() > 30 && lacking.is_empty(), "{}: {lacking:?}", archive.display());
     }
+}
+
+#[test]
+fn a_disk_of_another_cluster_is_refused_whatever_it_has_lost() {
+    let cluster = Cluster::start_with(&["--nodes", "1"]);
+    let own = disk_of(&cluster, 1);
+    wait_until("the saved map", COPY_PATIENCE, || own.join("cluster-map").exists());
+    cluster.kill_node(1);
+    let other = cluster.files().join("data-of-another");
+    fs::create_dir(&other).unwrap();
+    let archives = fs::read_dir(STORED).unwrap().map(|entry| entry.unwrap().path());
+    let has_copies = |archive: &PathBuf| {
+        let names = run(Command::new("tar").arg("-tJf").arg(archive));
+        ["0/metadata.backup", "0/cluster-map", "0/journal/0000"].iter().all(|name| names.contains(name))
+    };
+    let _ = run(Command::new("tar").arg("-C").arg(&other).arg("-xJf").arg(archives.filter(has_copies).max().unwrap()));
+    let disks = [own, other.join("data/node-1/disks/0")];
+    for (lost, says) in [
+        ("superblock", "different clusters"),
+        ("cluster-map", "different clusters"),
+        ("metadata.backup", "do not list the disk"),
+        ("journal", "nothing else shows"),
+    ] {
+        fs::rename(disks[1].join(lost), other.join(lost)).unwrap();
+        refused(&mut salvage(&["list"], &disks), &[says]);
+    }
+    // The journal shows that this one belongs to the cluster of the map.
+    let copy = other.join("copy");
+    let _ = run(Command::new("cp").arg("-a").arg(&disks[0]).arg(&copy));
+    ["superblock", "cluster-map", "metadata.backup"]
+        .into_iter()
+        .for_each(|name| drop(fs::remove_file(copy.join(name))));
+    let _ = run(&mut salvage(&["list"], &[disks[0].clone(), copy]));
 }
 
 #[test]

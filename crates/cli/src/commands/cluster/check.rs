@@ -137,7 +137,7 @@ fn explain(finding: &CheckFinding) -> String {
         }
         FindingKind::SnapshotUnverified => "it is intact only if its snapshot was not deleted after the backup".into(),
         FindingKind::Guessed => {
-            "its layers were reassembled without verification; they are wrong if it had clones".into()
+            "its layers were reassembled without verification; they are wrong if it had clones or was truncated".into()
         }
         FindingKind::Deleted => "its data were deleted; if it was rewritten, the new data are in lost+found".into(),
         FindingKind::SnapshotChanged => "its snapshot was deleted, and its data are partly gone".into(),

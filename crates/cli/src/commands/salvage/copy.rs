@@ -92,7 +92,7 @@ pub fn run(context: Context<'_>, arguments: &SourceArguments, name: &Path, targe
             stale_bytes: bytes(Flaw::Stale),
             unverified_bytes: bytes(Flaw::Unverified),
             ranges_file: (!flawed.is_empty()).then(|| ranges_path_of(&path).display().to_string()),
-            may_be_longer: file.may_be_longer,
+            may_be_longer: file.may_be_longer(),
             finding: file.finding,
             as_of_seconds: sources.as_of_seconds(selection.volume.extent_of(file).disks.into_iter()),
         });
@@ -118,8 +118,13 @@ pub fn run(context: Context<'_>, arguments: &SourceArguments, name: &Path, targe
     }
     let listed = copied.iter().find_map(|file| file.ranges_file.as_ref());
     let listed = listed.map(|path| format!(", whose ranges are listed as in {path}")).unwrap_or_default();
+    let short = copied.iter().filter(|file| file.may_be_longer).count();
+    let short = if short > 0 { format!(", and {short} may lack their ends") } else { String::new() };
     let advice = "repeat this with more disks and another target, or check the file systems in the images";
-    Err(Failure::with_code(format!("{flawed} of {all} files were written with flaws{listed}: {advice}"), EXIT_FLAWED))
+    Err(Failure::with_code(
+        format!("{flawed} of {all} files were written with flaws{listed}{short}: {advice}"),
+        EXIT_FLAWED,
+    ))
 }
 
 /// A name that leaves no space for the suffix loses its end.

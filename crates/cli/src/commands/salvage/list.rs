@@ -75,7 +75,7 @@ fn list_volume(sources: &Sources, Selection { volume, files }: &Selection<'_>) -
             missing_percent: percent(Flaw::Missing),
             stale_percent: percent(Flaw::Stale),
             unverified_percent: percent(Flaw::Unverified),
-            may_be_longer: file.may_be_longer,
+            may_be_longer: file.may_be_longer(),
             finding: file.finding,
             as_of_seconds: sources.as_of_seconds(extent.disks.iter().copied()),
         }

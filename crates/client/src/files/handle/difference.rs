@@ -53,6 +53,13 @@ impl Difference {
         self.parts.iter().find_map(rest).unwrap_or(u64::MAX)
     }
 
+    /// Also names the holes that a copy into an empty file could leave out. Call it before the first page.
+    pub fn include_holes(&mut self) {
+        for part in &mut self.parts {
+            part.hole.get_or_insert(RunKind::Zeros);
+        }
+    }
+
     /// Leaves out what lies before this byte. Call it before the first page.
     pub fn skip_to(&mut self, offset: u64) {
         let first = ChunkIndex(u32::try_from(offset / self.chunk_bytes).unwrap_or(u32::MAX));

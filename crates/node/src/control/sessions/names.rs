@@ -18,9 +18,10 @@ use weft_meta::namespace::cached::Subject;
 use weft_meta::{Command, namespace, read};
 use weft_proto::control::ControlReply;
 use weft_proto::names::{NamesVersion, Tenant};
-use weft_proto::namespace::Query;
+use weft_proto::namespace::{Mutation, Query};
+use weft_proto::snapshots::{SealInto, SnapshotChange};
 use weft_raft::{MetaGroup, StateView};
-use weft_types::{FeatureLevel, SessionId, VolumeId};
+use weft_types::{ErrorKind, FeatureLevel, SessionId, VolumeId};
 
 pub(crate) struct Names {
     /// A session has returned its name lease.
@@ -76,6 +77,15 @@ impl Names {
             }
         }
         let uses = |level| self.group.read(|view| read::feature_level(view)).is_ok_and(|used| used >= level);
+        // Its copy would lack the holes on which a recovery relies.
+        if let Command::Mutate { mutation: Mutation::Snapshots(SnapshotChange::Hold { into, .. }), .. } = &command
+            && matches!(into, SealInto::BeginFlatten { .. })
+            && caller.features < FeatureLevel::COVERING_COPIES
+            && uses(FeatureLevel::COVERING_COPIES)
+        {
+            let why = "this program is older than the cluster: install the cluster's release".to_owned();
+            return ControlReply::Namespace(Box::new(Err(ErrorKind::Refused(why))));
+        }
         let wrap = |command| {
             if caller.features < FeatureLevel::SNAPSHOTS && uses(FeatureLevel::SNAPSHOTS) {
                 Command::OfEarlierMount(Box::new(command))
