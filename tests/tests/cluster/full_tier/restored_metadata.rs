@@ -272,7 +272,7 @@ fn flattened_images_are_right_or_blocked_after_a_salvage_a_restore_and_the_next_
         blocks.is_some_and(|blocks| blocks == stored_blocks)
     });
 
-    (1..=3).for_each(|node| cluster.kill_node(node));
+    (1..=3).for_each(|node| super::salvage::kill_and_release(&cluster, node));
     for (name, bytes, code) in [("during", &during, 0), ("before", &before, 3)] {
         let target = cluster.files().join(name);
         let mut salvage =

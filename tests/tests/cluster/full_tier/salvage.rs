@@ -37,6 +37,13 @@ fn disk_of(cluster: &Cluster, node: u64) -> PathBuf {
     cluster.data().join(format!("node-{node}/disks/0"))
 }
 
+/// A thread that is in an fsync outlives the kill, and holds the disk's lock.
+pub(super) fn kill_and_release(cluster: &Cluster, node: u64) {
+    cluster.kill_node(node);
+    let lock = File::open(disk_of(cluster, node).join("lock")).unwrap();
+    wait_until("the killed node to release its disk", COPY_PATIENCE, || lock.try_lock_shared().is_ok());
+}
+
 fn wait_for_copies(cluster: &Cluster) {
     let mark = format!("mark-{:?}", SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap());
     fs::create_dir(cluster.mount().join(&mark)).unwrap();
@@ -212,7 +219,7 @@ fn a_disk_of_another_cluster_is_refused_whatever_it_has_lost() {
     let cluster = Cluster::start_with(&["--nodes", "1"]);
     let own = disk_of(&cluster, 1);
     wait_until("the saved map", COPY_PATIENCE, || own.join("cluster-map").exists());
-    cluster.kill_node(1);
+    kill_and_release(&cluster, 1);
     let other = cluster.files().join("data-of-another");
     fs::create_dir(&other).unwrap();
     let archives = fs::read_dir(STORED).unwrap().map(|entry| entry.unwrap().path());
