@@ -73,8 +73,12 @@ impl Site {
     }
 }
 
+fn live_child(parent: Pid) -> Option<Pid> {
+    children(parent).into_iter().find(|pid| !is_dead(&pid.as_raw_pid().to_string()))
+}
+
 fn replace_worker(parent: &Child) {
-    let worker = || children(Pid::from_child(parent)).into_iter().find(|pid| !is_dead(&pid.as_raw_pid().to_string()));
+    let worker = || live_child(Pid::from_child(parent));
     let first = worker().unwrap();
     kill_process(first, Signal::KILL).unwrap();
     wait_until("another worker", HEAL_PATIENCE, || worker().is_some_and(|next| next != first));
@@ -153,6 +157,10 @@ fn workers_are_replaced_and_volumes_are_mounted_while_the_log_is_frozen() {
     let mount = site.mount(&log);
     site.serves("mnt");
     site.survives_crashes(&mount);
+    // The worker notices this death only if the stuck thread does not keep the supervisor's socket open.
+    let worker = live_child(Pid::from_child(&mount)).unwrap();
+    kill_process(Pid::from_child(&mount), Signal::KILL).unwrap();
+    wait_until("another supervisor", HEAL_PATIENCE, || live_child(worker).is_some());
 
     let mounted = output(site.weft(&["mount", "vms"]).arg(site.path("other")).arg("--log").arg(logs.join("new")));
     assert!(mounted.status.success() && said(&mounted).contains("has not answered"), "{}", said(&mounted));
@@ -161,7 +169,7 @@ fn workers_are_replaced_and_volumes_are_mounted_while_the_log_is_frozen() {
     shell(&format!("fsfreeze --unfreeze {at}"));
     wait_until("the queued lines", HEAL_PATIENCE, || {
         let text = fs::read_to_string(logs.join("log")).unwrap();
-        text.contains("the worker died") && text.contains("the mount's process was killed")
+        text.contains("the worker died") && text.contains("the mount's supervisor has died")
     });
 }
 
