@@ -99,7 +99,7 @@ pub enum Tail {
     /// Nothing that whoever wrote the log's last records wrote too.
     #[default]
     Whole,
-    /// Records of the same life: one before them is missing.
+    /// Records of the same life, of which one before them is missing; or a record whose blocks outside the journal are lost.
     Gap,
 }
 

@@ -91,6 +91,8 @@ weft_types::planted_bugs! {
     SkipIncomingNames,
     /// Replay does not check the blocks in incoming files.
     TrustIncoming,
+    /// Replay takes a last record whose incoming blocks are lost for one that a killed process had not finished.
+    LostBlocksAreTorn,
     /// An incoming file takes the place of a chunk's file that has blocks which it lacks.
     AdoptPart,
     /// Replay does not look for an incoming file under its chunk's name.

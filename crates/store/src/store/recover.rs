@@ -197,7 +197,9 @@ impl<D: Disk> Store<D> {
         let walked = journal.recover(as_of, &mut |found| replay.record(found));
         let found = (replay.seen, replay.direct, replay.in_slots);
         self.journal = journal;
-        report.tail = walked?;
+        if walked? == Tail::Gap {
+            report.tail = Tail::Gap;
+        }
         Ok(found)
     }
 
@@ -339,8 +341,7 @@ impl<D: Disk> Replay<'_, D> {
             }
         };
         if bad > 0 && !found.synced {
-            // Design 6: a bad record after the last sync mark ends the log.
-            return Ok(Verdict::End);
+            return Ok(self.end_at_bad_blocks(found.header.kind));
         }
         self.report.corrupt_blocks += bad;
         self.report.entries += 1;
@@ -371,6 +372,15 @@ impl<D: Disk> Replay<'_, D> {
         }
         self.seen.entry(pg).or_default().insert(key, (entry, header.previous));
         Ok(Verdict::Good)
+    }
+
+    /// Design 6: a bad record after the last sync mark ends the log. A killed process may tear the blocks within a record. Blocks
+    /// that bypass the journal are written before their record, so only a power loss or the disk can have lost those.
+    fn end_at_bad_blocks(&mut self, kind: Kind) -> Verdict {
+        if matches!(kind, Kind::DirectEntry | Kind::SlotEntry) && !planted(Mutant::LostBlocksAreTorn) {
+            self.report.tail = Tail::Gap;
+        }
+        Verdict::End
     }
 
     fn bad_blocks(&self, pg: PgId, header: &EntryHeader, data: &[u8]) -> u64 {

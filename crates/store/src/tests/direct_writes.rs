@@ -1,11 +1,13 @@
 //! Writes that go past the journal (design 6.1), and entries that wait for the end of a turn.
 
 use super::crash::{SEEDS_FOR_A_BUG, run_on, seeds};
-use super::model::{BLOCKS, Check, OnFiles, World, block_bytes, chunk, entry, fresh, on_files, pg, reopen, write};
+use super::model::{
+    BLOCKS, Check, OnFiles, World, block_bytes, chunk, entry, expected, fresh, on_files, pg, reopen, write,
+};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::fault::{PowerLoss, SimDisk};
 use crate::mutants::plant;
-use crate::{Mutant, Readers, Store, StoreConfig};
+use crate::{Mutant, Readers, Store, StoreConfig, Tail};
 use weft_types::{BLOCK_SIZE, BlockIndex, BlockRange, Effect, LogPosition};
 
 const WHOLE: BlockRange = BlockRange::new(BlockIndex(0), BLOCKS);
@@ -225,6 +227,34 @@ fn a_log_stays_whole_when_an_adopted_file_goes_before_any_checkpoint_has_ended()
         |mutant| (1..30).all(|first| (1..12).all(|second| is_log_whole_after_two_cuts([first, second], mutant)));
     assert!(holds(None));
     assert_eq!(on_files(|| [None, Some(Mutant::AdoptWithoutMark)].map(holds)), [true, false]);
+}
+
+/// The process is killed after a write that no sync mark covers, and the disk loses the file with its blocks.
+fn tail_after_losing_incoming_blocks(mutant: Option<Mutant>) -> Tail {
+    plant(mutant);
+    let config = StoreConfig::small();
+    let (disk, mut store) = direct(&config);
+    store.sync_now().unwrap();
+    store.append(pg(0), &[&write(LogPosition::ZERO, 1, chunk(1, 0), 0, 8, 100)]).unwrap();
+    drop(store);
+    disk.power_cycle(PowerLoss::KeepAll);
+    let has_first_block = |path: &String| {
+        let mut bytes = vec![0; BLOCK_SIZE];
+        disk.open(path, OpenMode::ReadOnly).unwrap().read_at(&mut bytes, 0).unwrap();
+        bytes == block_bytes(100)
+    };
+    disk.remove(&disk.files().into_iter().find(has_first_block).unwrap()).unwrap();
+    let (store, report) = Store::open(disk, expected(), config).unwrap();
+    assert_eq!(store.log_end(pg(0)).unwrap(), LogPosition::ZERO);
+    plant(None);
+    report.tail
+}
+
+#[test]
+fn a_last_entry_whose_incoming_blocks_are_lost_leaves_a_gap() {
+    assert_eq!(tail_after_losing_incoming_blocks(None), Tail::Gap);
+    assert_eq!(on_files(|| tail_after_losing_incoming_blocks(None)), Tail::Gap);
+    assert_eq!(tail_after_losing_incoming_blocks(Some(Mutant::LostBlocksAreTorn)), Tail::Whole);
 }
 
 #[test]
