@@ -147,6 +147,7 @@ pub fn command_applied(world: &mut World, command: &Command, reply: &CommandRepl
         (Command::ForceStale { .. }, CommandReply::SetChanged { .. }) => {
             snapshots::check_marked_doubtful(&world.cluster, &world.oracles.ledger, &mut world.report)
         }
+        (Command::PurgeTrash { .. } | Command::PurgeForSpace { .. }, _) => world.report.count("purges of the trash"),
         (Command::EndHold { .. }, _) => world.report.count("holds ended by the leader"),
         (Command::ForgetLayers { .. }, _) => world.report.count("folded layers forgotten"),
         (Command::DiskFailed { .. }, CommandReply::Done) => world.report.count("disks failed"),

@@ -18,8 +18,6 @@ pub struct Options {
     pub timing: u64,
     /// The cluster grows from three nodes to twenty-four and loses a rack; nothing else goes wrong.
     pub grows: bool,
-    /// Clients that take snapshots also flatten their images.
-    pub flattens: bool,
     /// So many clients at once instead of the few that the seed has; zero: those.
     pub crowd: usize,
     /// Kinds of faults that are left out, by name ([`Fault::kind`]).
@@ -46,7 +44,6 @@ impl Options {
             (self.timing > 0).then(|| format!("--timing {}", self.timing)),
             self.calm.then(|| "--calm".to_owned()),
             self.grows.then(|| "--grows".to_owned()),
-            self.flattens.then(|| "--flattens".to_owned()),
             (self.crowd > 0).then(|| format!("--crowd {}", self.crowd)),
             #[cfg(feature = "mutants")]
             self.bug.map(|bug| format!("--mutant {}", bug.name())),

@@ -37,7 +37,7 @@ pub fn run(seed: u64, options: &Options) -> Verdict {
 }
 
 fn run_phases(world: &mut World, plan: &Plan, options: &Options) {
-    world.oracles.ledger.open().taken.flattens = options.flattens;
+    world.oracles.ledger.open().taken.flattens = plan.mix.flattens;
     build(world, options);
     let began = world.now();
     let faults: Vec<_> = plan.faults.iter().map(|(at, fault)| (began + at, *fault)).collect();

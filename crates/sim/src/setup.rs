@@ -15,8 +15,12 @@ use crate::{Options, VOLUME};
 use weft_meta::Command;
 use weft_meta::command::NewNode;
 use weft_meta::records::Balancing;
+use weft_proto::provisioning::ProvisioningChange;
 use weft_store::{DeviceSpeed, NewFormat, StoreConfig};
 use weft_types::{AckMode, ChunkSize, FeatureLevel, Incarnation, NodeId};
+
+/// So short that files leave the trash while the faults go on.
+const TRASH_SECONDS: u64 = 2;
 
 /// A healthy cluster with a volume and clients.
 pub fn build(world: &mut World, options: &Options) {
@@ -63,7 +67,7 @@ pub fn build(world: &mut World, options: &Options) {
             owner_never_waits: mix.backlog_bytes > 0 && mix.slots_from_ms.is_some(),
             cuts_above_chunks: 0,
             device_speed: if mix.external_journals { DeviceSpeed::Slow } else { DeviceSpeed::Fast },
-            unmeasured_bytes: if mix.flushers { 32 << 10 } else { 0 },
+            unmeasured_bytes: mix.unmeasured_bytes,
             swept_chunks: if mix.slots_from_ms.is_some() { 8 } else { 0 },
             new_format: if mix.slots_from_ms == Some(0) && mix.earlier_release.is_none() {
                 NewFormat::Slots
@@ -127,6 +131,10 @@ pub fn build(world: &mut World, options: &Options) {
             pg_count: mix.groups,
         },
     );
+    if mix.trash && mix.earlier_release.is_none() {
+        let change = ProvisioningChange::SetTrash { name: VOLUME.to_owned(), keep_seconds: TRASH_SECONDS };
+        metadata::commit(world, &Command::Provision(change));
+    }
     // The first voters were named before they registered. A real node votes only once it knows its incarnation.
     let all_have_learnt = |world: &World| world.cluster.nodes().all(|node| node.incarnation != Incarnation(0));
     world.run(120 * SECOND, |world| {

@@ -14,7 +14,9 @@ fn passes(seed: u64, options: &Options) -> Verdict {
 pub(crate) fn check_scenario(name: &str) {
     let scenario = Scenario::named(name).unwrap();
     assert!(!scenario.reaches.is_empty(), "{name} names no critical state");
-    passes(1, &Options { scenario: Some(scenario), features: Some(Features::production()), ..Options::default() });
+    let options = Options { scenario: Some(scenario), features: Some(Features::production()), ..Options::default() };
+    let stats = passes(1, &options).stats;
+    assert_eq!(stats.get("starts with chunk files"), 0, "{name} has to run on the disk format of a new cluster");
 }
 
 #[test]

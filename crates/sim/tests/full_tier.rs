@@ -22,9 +22,9 @@ fn passes(seed: u64, options: &Options) -> Verdict {
     verdict
 }
 
-/// Random faults, and no feature that the test does not ask for.
+/// Random faults in a new cluster, and no activity that the test does not ask for.
 fn bare() -> Options {
-    Options { scenario: Some(Scenario::RANDOM_FAULTS), features: Some(Features::default()), ..Options::default() }
+    Options { scenario: Some(Scenario::RANDOM_FAULTS), features: Some(Features::production()), ..Options::default() }
 }
 
 /// Maps `items` on all processors. The results come in any order.
@@ -166,7 +166,7 @@ fn further_seeds_pass_and_exercise_every_feature() {
 
 #[test]
 fn images_are_flattened_under_faults_and_keep_every_byte() {
-    let options = Options { flattens: true, features: "snapshots".parse().ok(), ..bare() };
+    let options = Options { features: "production,snapshots,flattenings".parse().ok(), ..bare() };
     let mut coverage = Coverage::default();
     in_parallel(1..=SEEDS, |seed| passes(seed, &options)).iter().for_each(|verdict| coverage.add(verdict));
     assert!(coverage.stats.get("images flattened") >= SEEDS, "{}", coverage.stats.get("images flattened"));

@@ -29,7 +29,7 @@ struct Arguments {
     /// Play this scenario in every seed (`plan/catalog.rs`).
     #[arg(long, alias = "aimed", value_parser = Scenario::named)]
     scenario: Option<&'static Scenario>,
-    /// Use these features in every seed: `production,snapshots`, or `none` (`plan/features.rs`).
+    /// Use these features in every seed: `production,snapshots`, `production,-slots` or `none` (`plan/features.rs`).
     #[arg(long)]
     features: Option<Features>,
     /// Run each seed's plan with other delays and client operations.
@@ -44,9 +44,6 @@ struct Arguments {
     /// Each cluster grows from three nodes to twenty-four and loses a rack; nothing else goes wrong.
     #[arg(long)]
     grows: bool,
-    /// Clients that take snapshots also flatten their images.
-    #[arg(long)]
-    flattens: bool,
     /// Only seeds whose clients use these files: `locks`, `sizes` or `names`.
     #[arg(long)]
     with: Option<Subject>,
@@ -114,7 +111,6 @@ fn main() -> ExitCode {
         timing: arguments.timing,
         crowd: arguments.crowd,
         grows: arguments.grows,
-        flattens: arguments.flattens,
         off: arguments.off.iter().cloned().collect(),
         pretend_to_sync: arguments.pretend_to_sync,
         max_events: None,

@@ -331,10 +331,13 @@ fn commit_soon(world: &mut World) {
     });
 }
 
+pub(super) fn wall_clock(world: &World) -> Timestamp {
+    Timestamp { seconds: i64::try_from(world.now() / SECOND).unwrap_or(0), nanoseconds: 0 }
+}
+
 /// One committed command.
 pub fn commit(world: &mut World, command: &Command) -> CommandReply {
-    let seconds = i64::try_from(world.now() / SECOND).unwrap_or(0);
-    let stamped = Stamped { at: Timestamp { seconds, nanoseconds: 0 }, command: command.clone() };
+    let stamped = Stamped { at: wall_clock(world), command: command.clone() };
     let collected = size_caps::size_limit(&world.cluster, command);
     let applied = match apply(&world.cluster.metadata.view, &stamped) {
         Ok(applied) => applied,

@@ -1,6 +1,6 @@
 //! Which features of the product a run has, and how a seed draws them.
 //!
-//! A *setting* is on in production, and so in most seeds. Runs without it reach states that it makes rare. An *activity* is
+//! A *setting* is on in a new cluster, and so in most seeds. Runs without it reach states that it makes rare. An *activity* is
 //! something that clients or operators do; fewer activities at once keep a run short.
 
 use std::collections::BTreeSet;
@@ -39,10 +39,26 @@ pub enum Feature {
     JournalPages,
     /// Disks have writer threads.
     WriterThreads,
+    /// Disks get format 5. Without it they keep chunk files, as during an upgrade.
+    Slots,
+    /// A sync asks for the free space only after enough was appended.
+    SpaceEstimates,
+    /// The scrub paces itself. Without it a third of the seeds have no scrub. A scenario may set another rate, or none.
+    PacedScrub,
+    /// Mounts and nodes hold greedy guests to windows, and resync follows the guests' latency.
+    Fairness,
+    /// Nodes probe their links and report how their disks work, and the leader puts sick ones in quarantine.
+    Quarantine,
+    /// Clients read from a replica on their own machine, which returns any version that a block has ever had.
+    LocalReads,
+    /// The volume has a trash, as one that `weft cluster deploy` creates.
+    Trash,
     /// Clients lock, grow or rename files.
     FileWorkloads,
     /// Clients take snapshots and clones.
     Snapshots,
+    /// They also flatten their images.
+    Flattenings,
     /// Clients write to one file in turn and flush it often.
     SharedFlushes,
     /// The cluster has two data nodes and a witness.
@@ -55,8 +71,6 @@ pub enum Feature {
     DiskChanges,
     /// Nodes have two data threads, which are paused one at a time.
     Shards,
-    /// Mounts and nodes hold greedy guests to windows, and resync follows the guests' latency. In production that needs contention.
-    Fairness,
     /// Disks have classes and encryption, and an operator changes what the volume requires of them.
     Classes,
     /// Some nodes keep their journals on devices of their own.
@@ -67,13 +81,11 @@ pub enum Feature {
     IoLimits,
     /// Nodes replicate over a second network, which fails on its own.
     SecondNetwork,
-    /// Disks hang, links lose packets and flap, and the leader puts them in quarantine.
+    /// Disks hang, and links lose packets and flap, for long enough to cause a quarantine.
     Sickness,
-    /// Clients read from a replica on their own machine, which returns any version that a block has ever had.
-    LocalReads,
-    /// Disks get format 5. Without it they stay as during an upgrade.
-    Slots,
-    /// They get it only when they hold chunks, among the faults.
+    /// Clients read one file locally while they write it in turn.
+    SharedReads,
+    /// Disks get format 5 only when they hold chunks, among the faults.
     Conversions,
 }
 
@@ -112,7 +124,7 @@ impl Row {
 }
 
 /// In the order of [`Feature`].
-const TABLE: [Row; 30] = {
+const TABLE: [Row; 36] = {
     use Feature::*;
     [
         setting(Balancing, "balancing").shown_by("replicas that are to move"),
@@ -127,15 +139,22 @@ const TABLE: [Row; 30] = {
         setting(RejoinPatience, "rejoin-patience"),
         setting(JournalPages, "journal-pages"),
         setting(WriterThreads, "writer-threads").shown_by("jobs of writers"),
+        setting(Slots, "slots").needs(DirectWrites).shown_by("starts with slots"),
+        setting(SpaceEstimates, "space-estimates"),
+        setting(PacedScrub, "paced-scrub"),
+        setting(Fairness, "fairness").shown_by("windows that mounts asked for"),
+        setting(Quarantine, "quarantine").needs(DirectWrites).shown_by("maps with a quarantine"),
+        setting(LocalReads, "local-reads").needs(DirectWrites).shown_by("blocks read from local files"),
+        setting(Trash, "trash").needs(NameLeases).shown_by("purges of the trash"),
         activity(FileWorkloads, "files", 90).shown_by("files closed"),
         activity(Snapshots, "snapshots", 50).shown_by("snapshots compared"),
+        activity(Flattenings, "flattenings", 50).needs(Snapshots).shown_by("images flattened"),
         activity(SharedFlushes, "shared-flushes", 40).needs(DentryCaches).shown_by("flushes of own changes only"),
         activity(Witness, "witness", 15),
         activity(ReplicaMoves, "replica-moves", 50).shown_by("moves complete"),
         activity(Upgrades, "upgrades", 35).needs(NameLeases).shown_by("boxes upgraded"),
         activity(DiskChanges, "disk-changes", 50).shown_by("disks added"),
         activity(Shards, "shards", 45).needs(NameLeases).shown_by("calls between shards"),
-        activity(Fairness, "fairness", 35).shown_by("windows that mounts asked for"),
         activity(Classes, "classes", 25).needs(NameLeases).shown_by("replicas placed by a policy"),
         activity(ExternalJournals, "external-journals", 30)
             .needs(NameLeases)
@@ -143,9 +162,8 @@ const TABLE: [Row; 30] = {
         activity(Quotas, "quotas", 25).needs(NameLeases).shown_by("changes refused by the quota"),
         activity(IoLimits, "io-limits", 20).shown_by("requests held back by a limit"),
         activity(SecondNetwork, "second-network", 25).needs(NameLeases).shown_by("fallbacks to the client network"),
-        activity(Sickness, "sickness", 45).needs(DirectWrites).shown_by("maps with a quarantine"),
-        activity(LocalReads, "local-reads", 50).needs(DirectWrites).shown_by("blocks read from local files"),
-        activity(Slots, "slots", 85).needs(DirectWrites).shown_by("starts with slots"),
+        activity(Sickness, "sickness", 45).needs(Quarantine).shown_by("maps with a quarantine"),
+        activity(SharedReads, "shared-reads", 50).needs(LocalReads).shown_by("blocks read from local files"),
         activity(Conversions, "conversions", 40).needs(Slots).shown_by("disks with chunk files told to convert"),
     ]
 };
@@ -167,7 +185,8 @@ impl Feature {
     }
 }
 
-/// The features of one run. As text: names with commas, where `production` stands for all settings and `none` for nothing.
+/// The features of one run. As text: names with commas, where `production` stands for all settings, `-NAME` takes one of them
+/// out again, and `none` stands for nothing.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Features(BTreeSet<Feature>);
 
@@ -218,9 +237,9 @@ impl Features {
         Self(self.0.union(&Self::production().0).copied().collect())
     }
 
-    /// All production settings, `added`, and of the activities only those in `kept`.
-    pub(super) fn narrowed(&self, kept: &[Feature], added: Feature) -> Self {
-        Self(self.0.iter().copied().filter(|feature| kept.contains(feature)).chain([added]).collect()).in_production()
+    /// All production settings, and of the activities only those in `kept`.
+    pub(super) fn narrowed(&self, kept: &[Feature]) -> Self {
+        Self(self.0.iter().copied().filter(|feature| kept.contains(feature)).collect()).in_production()
     }
 
     /// Whether the feature is on. Turns it off unless it is `possible`, so that no report counts it.
@@ -238,7 +257,8 @@ impl FromStr for Features {
     fn from_str(text: &str) -> Result<Self, String> {
         let mut features = Self::default();
         for name in text.split(',').filter(|name| *name != "none") {
-            match TABLE.iter().find(|row| row.name == name) {
+            match TABLE.iter().find(|row| row.name == name.trim_start_matches('-')) {
+                Some(row) if name.starts_with('-') => features.0.retain(|feature| *feature != row.feature),
                 Some(row) => features.0.extend([row.feature]),
                 None if name == "production" => features = features.in_production(),
                 None => {
@@ -256,10 +276,13 @@ impl FromStr for Features {
 
 impl fmt::Display for Features {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let implied = if self.is_production() { Self::production() } else { Self::default() };
-        let production = self.is_production().then_some("production");
-        let names: Vec<&str> =
-            production.into_iter().chain(self.0.difference(&implied.0).map(|one| one.name())).collect();
+        let settings = Self::production().0;
+        let has_most = settings.intersection(&self.0).count() * 2 > settings.len();
+        let implied = if has_most { settings } else { BTreeSet::new() };
+        let lacking = implied.difference(&self.0).map(|one| format!("-{}", one.name()));
+        let added = self.0.difference(&implied).map(|one| one.name().to_owned());
+        let names: Vec<String> =
+            has_most.then(|| "production".to_owned()).into_iter().chain(lacking).chain(added).collect();
         f.write_str(&if names.is_empty() { "none".to_owned() } else { names.join(",") })
     }
 }
@@ -288,6 +311,7 @@ mod tests {
         for features in (1..=100).map(Features::of_seed).chain([Features::default()]) {
             assert_eq!(features.to_string().parse(), Ok(features));
         }
+        assert!(!"production,-slots".parse::<Features>().unwrap().has(Feature::Slots));
         assert_eq!("upgrades".parse::<Features>(), Err("upgrades needs name-leases: add it".to_owned()));
         assert!("snapshot".parse::<Features>().unwrap_err().contains("snapshots"));
     }

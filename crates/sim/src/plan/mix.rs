@@ -38,7 +38,8 @@ pub struct Mix {
     pub batch_us: u64,
     pub drift_ppm: u64,
     pub full_queue_one_in: u64,
-    pub scrub_bytes_per_second: u64,
+    /// `None`: the scrub paces itself.
+    pub scrub_bytes_per_second: Option<u64>,
     pub resync_bytes_per_second: u64,
     pub beside_guests_bytes_per_second: u64,
     pub rejoin_patience: Duration,
@@ -117,6 +118,7 @@ pub struct Mix {
     pub racks: bool,
     /// Clients take snapshots and clones, beside all else.
     pub snapshots: bool,
+    pub flattens: bool,
     /// Clients cache names, and race in one directory beside all else.
     pub name_leases: bool,
     /// They lend names to a kernel, and read ahead.
@@ -133,6 +135,8 @@ pub struct Mix {
     pub page_bytes: u32,
     /// Incoming files that are made in advance.
     pub spare_files: usize,
+    /// A sync asks for the free space after so much was appended.
+    pub unmeasured_bytes: u64,
     /// What may wait for a disk's writer, and the blocks from which a write is left to it.
     pub backlog_bytes: usize,
     pub deferred_blocks: u16,
@@ -145,6 +149,8 @@ pub struct Mix {
     pub quotas: bool,
     pub io_limits: bool,
     pub local_reads: bool,
+    pub shared_reads: bool,
+    pub trash: bool,
     pub second_network: bool,
     /// Nodes report how their disks and links work, and the leader puts sick ones in quarantine.
     pub is_judged: bool,
@@ -200,7 +206,7 @@ pub(super) fn draw_mix(random: &mut Random) -> Mix {
         batch_us: one_of(random, &[0, 0, 100, 1000]),
         drift_ppm: one_of(random, &[0, 100, 10_000]),
         full_queue_one_in: one_of(random, &[0, 0, 3000]),
-        scrub_bytes_per_second: one_of(random, &[0, 256 << 10, 1 << 20]),
+        scrub_bytes_per_second: one_of(random, &[None, Some(256 << 10), Some(1 << 20)]),
         resync_bytes_per_second: one_of(random, &[256 << 10, 64 << 20]),
         beside_guests_bytes_per_second: u64::MAX,
         rejoin_patience: Duration::ZERO,
@@ -245,6 +251,7 @@ pub(super) fn draw_mix(random: &mut Random) -> Mix {
         witness: false,
         racks: false,
         snapshots: false,
+        flattens: false,
         name_leases: false,
         kernels: false,
         flushers: false,
@@ -253,6 +260,7 @@ pub(super) fn draw_mix(random: &mut Random) -> Mix {
         staged_bytes: 0,
         page_bytes: 1,
         spare_files: 0,
+        unmeasured_bytes: 0,
         backlog_bytes: 0,
         deferred_blocks: 1,
         earlier_release: None,
@@ -262,6 +270,8 @@ pub(super) fn draw_mix(random: &mut Random) -> Mix {
         quotas: false,
         io_limits: false,
         local_reads: false,
+        shared_reads: false,
+        trash: false,
         second_network: false,
         is_judged: false,
         pause_bound: None,
@@ -278,7 +288,7 @@ pub(super) fn scale_out_mix(drawn: &Mix) -> Mix {
         think_ms: 200,
         faulty_ns: SECOND,
         resync_bytes_per_second: 64 << 20,
-        scrub_bytes_per_second: 0,
+        scrub_bytes_per_second: Some(0),
         capacity_bytes: 96 << 20,
         racks: true,
         balances: true,

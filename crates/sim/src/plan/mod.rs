@@ -75,13 +75,13 @@ impl Plan {
         let mut features = options.features.clone().unwrap_or_else(|| Features::of_seed(seed));
         if mix.pause_bound.is_some() {
             // The bound is that of one fault, so no activity may add another.
-            features = features.narrowed(&[Feature::Fairness, Feature::Slots, Feature::Conversions], Feature::Sickness);
+            features = features.narrowed(&[Feature::Conversions]);
         }
         if mix.scatters_damage {
             // No activity may take away the replica that has the good copy of a block.
             let kept =
-                [Feature::Witness, Feature::Shards, Feature::Fairness, Feature::Snapshots, Feature::SharedFlushes];
-            features = features.narrowed(&kept, Feature::Slots);
+                [Feature::Witness, Feature::Shards, Feature::Snapshots, Feature::Flattenings, Feature::SharedFlushes];
+            features = features.narrowed(&kept);
         }
         let mut plan = Self { scenario, features, mix, faults };
         plan.apply_settings(seed);
@@ -98,10 +98,19 @@ impl Plan {
         mix.rests = features.has(Feature::IdleTicks);
         mix.shards = features.has(Feature::Shards);
         mix.is_fair = features.has(Feature::Fairness);
+        mix.is_judged = features.has(Feature::Quarantine);
+        mix.local_reads = features.has(Feature::LocalReads);
+        mix.trash = features.has(Feature::Trash);
         mix.direct_writes = features.has(Feature::DirectWrites);
         let late_ms =
             if features.has(Feature::Conversions) { 2000 + stream(seed, 0x0073_6c6f_7473).below(8000) } else { 0 };
         mix.slots_from_ms = features.has(Feature::Slots).then_some(late_ms);
+        if features.has(Feature::SpaceEstimates) {
+            mix.unmeasured_bytes = 32 << 10;
+        }
+        if !features.has(Feature::PacedScrub) {
+            mix.scrub_bytes_per_second.get_or_insert(0);
+        }
         if features.has(Feature::Inventories) {
             mix.checked_chunks = one_of(&mut stream(seed, 0x006c_6172_6765), &[0, 16]);
         }
@@ -129,6 +138,7 @@ impl Plan {
             faults.extend(troubles);
         }
         mix.snapshots = features.keep_if(Feature::Snapshots, !mix.is_long());
+        mix.flattens = features.keep_if(Feature::Flattenings, mix.snapshots);
         mix.flushers = features.keep_if(Feature::SharedFlushes, !mix.is_long());
     }
 
@@ -157,12 +167,10 @@ impl Plan {
         mix.classes = features.keep_if(Feature::Classes, is_open && may_move && !mix.witness);
         mix.quotas = features.keep_if(Feature::Quotas, is_open && mix.subjects.far.is_none());
         mix.io_limits = features.keep_if(Feature::IoLimits, is_open);
-        mix.local_reads = features.keep_if(Feature::LocalReads, is_open);
+        mix.shared_reads = features.keep_if(Feature::SharedReads, is_open);
         let is_upgraded = mix.earlier_release.is_none();
         mix.second_network = features.keep_if(Feature::SecondNetwork, is_open && is_upgraded);
-        mix.is_judged = features
-            .keep_if(Feature::Sickness, is_open && !mix.watch_copies && !mix.watch_writes || mix.pause_bound.is_some());
-        if mix.is_judged && is_open {
+        if features.keep_if(Feature::Sickness, is_open && !mix.watch_copies && !mix.watch_writes) {
             faults.extend(draw_sickness(seed, mix));
         }
         mix.external_journals =

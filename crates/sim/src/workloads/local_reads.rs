@@ -83,10 +83,13 @@ pub(super) fn serve(world: &mut World, Who { index, life, id }: Who, read: &Loca
     });
 }
 
-pub(super) fn start(world: &mut World, files: &Rc<Files>) {
+pub(super) fn turn_on(world: &mut World, files: &Rc<Files>) {
     let Who { index, life, id } = files.session().who;
     files.session().reads_locally.set(true);
     step_client(world, index, life, id, Event::LocalNode(Some(NodeId(index as u64 % 3 + 1))));
+}
+
+pub(super) fn start_shared_reads(files: &Rc<Files>) {
     User::start_rounds(files, ROUNDS, THINK_MS, one_round);
 }
 

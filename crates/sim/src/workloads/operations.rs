@@ -107,7 +107,7 @@ pub(super) fn start_file_workloads(world: &mut World, files: &Rc<Files>) {
             || world.mix.flushers
             || world.mix.quotas
             || world.mix.io_limits
-            || world.mix.local_reads)
+            || world.mix.shared_reads)
     {
         weft_client::files::upkeep::start(files);
     }
@@ -133,7 +133,10 @@ pub(super) fn start_file_workloads(world: &mut World, files: &Rc<Files>) {
         super::limited_files::start_limited_writes(files);
     }
     if world.mix.local_reads {
-        super::local_reads::start(world, files);
+        super::local_reads::turn_on(world, files);
+    }
+    if world.mix.shared_reads {
+        super::local_reads::start_shared_reads(files);
     }
     sim_session::run_tasks(world, files.session().who);
 }

@@ -55,7 +55,7 @@ impl Shop {
         let options = Options {
             calm: true,
             scenario: Some(crate::Scenario::RANDOM_FAULTS),
-            features: Some(crate::Features::default()),
+            features: Some(crate::Features::production()),
             bug,
             ..Options::default()
         };

@@ -21,7 +21,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 use weft_meta::guests::{self, Verdict};
-use weft_meta::leader::{LeaderAction, LeaderEvent, Reclaimed, Ticket};
+use weft_meta::leader::{LeaderAction, LeaderEvent, Reclaimed, SpaceWanted, Ticket};
+use weft_meta::namespace::trash;
 use weft_meta::records::ReclaimItem;
 use weft_meta::{Command, CommandReply, namespace, quarantine, read};
 use weft_node::bridge::DataFacts;
@@ -555,12 +556,19 @@ fn perform_action(world: &mut World, id: NodeId, life: u64, term: u64, action: L
             );
         }
         LeaderAction::StartReclaim(item) => return start_reclaim(world, id, life, item),
-        // Simulated volumes have no trash.
-        LeaderAction::FreeSpace(_) => return,
+        LeaderAction::FreeSpace(wanted) => return purge_oldest(world, id, term, wanted),
         LeaderAction::RecoverSize(recovery) => return size_recovery::recover_size(world, id, life, recovery),
     };
     if let Some(answer) = take(world, &ticket) {
         answer(world, Some(reply));
+    }
+}
+
+/// Does what a real leader does when it cannot measure the oldest file of the trash: it purges that one.
+fn purge_oldest(world: &mut World, id: NodeId, term: u64, SpaceWanted { volume, shortage, .. }: SpaceWanted) {
+    let found = trash::candidates(world.cluster.view(), volume, shortage, metadata::wall_clock(world));
+    if let Some(oldest) = found.unwrap_or_default().first() {
+        metadata::propose(world, id, term, Command::PurgeForSpace { volume, last: oldest.number }, Box::new(|_, _| {}));
     }
 }
 

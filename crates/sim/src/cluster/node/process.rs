@@ -82,12 +82,16 @@ pub fn start_node(world: &mut World, id: NodeId) -> bool {
         weft_store::Disk::usage(&node.disk).is_ok_and(|usage| usage.free_bytes < node.store_config.reserve_bytes);
     world.report.add("starts on a full disk", u64::from(is_full));
     world.report.add("trailers that openings did not read", disks.trailers_spared());
-    world.report.add("starts with slots", super::chunks::has_slots(&node.disk).into());
+    world.report.count(if super::chunks::has_slots(&node.disk) {
+        "starts with slots"
+    } else {
+        "starts with chunk files"
+    });
     let facts = disks.registrations();
     let says_nothing_lost = facts.iter().any(|disk| disk.proof.is_some());
     let settings = NodeSettings {
         resync_bytes_per_second: resync,
-        scrub_bytes_per_second: Some(scrub),
+        scrub_bytes_per_second: scrub,
         scrub_period: SCRUB_PERIOD,
         beside_guests_bytes_per_second: Some(world.mix.beside_guests_bytes_per_second).filter(|_| !world.mix.is_fair),
         rejoin_patience: world.mix.rejoin_patience,

@@ -47,7 +47,7 @@ pub fn rot(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
 fn in_files(mix: &mut Mix) {
     (mix.nodes, mix.groups, mix.segment_bytes, mix.think_ms) = (3, 1, 128 << 10, 10);
     (mix.threads, mix.readers, mix.reading_clients, mix.writers, mix.hot_percent) = (3, 1, 0, 0, 0);
-    (mix.churn_percent, mix.churn_objects, mix.scrub_bytes_per_second) = (80, 20, 0);
+    (mix.churn_percent, mix.churn_objects, mix.scrub_bytes_per_second) = (80, 20, Some(0));
 }
 
 /// Chunks go, and there is no room for others in the same checkpoint.

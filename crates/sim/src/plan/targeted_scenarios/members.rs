@@ -205,7 +205,7 @@ pub fn too_few_level(random: &mut Random, mix: &mut Mix) -> Told {
 pub fn rotten_source(random: &mut Random, mix: &mut Mix) -> Told {
     one_group(mix, 60, 8);
     by_itself(mix);
-    (mix.think_ms, mix.segment_bytes, mix.scrub_bytes_per_second) = (10, 64 << 10, 0);
+    (mix.think_ms, mix.segment_bytes, mix.scrub_bytes_per_second) = (10, 64 << 10, Some(0));
     mix.resync_bytes_per_second = 256 << 10;
     let rot = blow(random.below(200_000), How::Rot, Role::Primary, Role::Other, 0);
     let mut faults = vec![(2 * SECOND, ambush(Moment::Resyncing, rot))];

@@ -19,7 +19,8 @@ pub fn moved_replicas(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     // Ten minutes are long, and few writes are enough.
     (mix.clients, mix.threads, mix.readers, mix.reading_clients, mix.writers) = (1, 1, 0, 0, 0);
     (mix.loss_percent, mix.slow_message_percent, mix.late_map_percent) = (0, 0, 0);
-    (mix.think_ms, mix.drift_ppm, mix.resync_bytes_per_second, mix.scrub_bytes_per_second) = (2000, 100, 64 << 20, 0);
+    (mix.think_ms, mix.drift_ppm, mix.resync_bytes_per_second, mix.scrub_bytes_per_second) =
+        (2000, 100, 64 << 20, Some(0));
     let away = 1 + random.below(mix.nodes);
     let other = |random: &mut Random| 1 + (away + random.below(4)) % 5;
     let crash = |node, back_ms| Fault::Crash { node, parent: true, back_ms };

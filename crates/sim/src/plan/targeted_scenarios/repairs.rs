@@ -16,7 +16,7 @@ fn by_itself(mix: &mut Mix) {
     *mix = mix.calm();
     (mix.alone, mix.nodes, mix.groups, mix.segment_bytes) = (true, 3, 1, 64 << 10);
     (mix.readers, mix.reading_clients, mix.writers, mix.hot_percent) = (0, 0, 0, 0);
-    (mix.disk_us, mix.cold_disks, mix.scrub_bytes_per_second) = (1000, false, 0);
+    (mix.disk_us, mix.cold_disks, mix.scrub_bytes_per_second) = (1000, false, Some(0));
 }
 
 /// A backup loses trailers, first while another one is away and writes need it, then while nobody writes. Its scrub finds it then.
@@ -25,7 +25,7 @@ pub fn withdrawal(random: &mut Random, mix: &mut Mix) -> Told {
     (mix.registers_only, mix.watch_writes, mix.open_chunks) = (true, true, 1);
     // One client reads, and the other writes whole blocks.
     (mix.clients, mix.threads, mix.reading_clients, mix.writers, mix.think_ms) = (2, 4, 1, 4, 10);
-    mix.scrub_bytes_per_second = 64 << 10;
+    mix.scrub_bytes_per_second = Some(64 << 10);
     mix.faulty_ns = 26 * SECOND;
     let damage = |at_ms: u64, damage| (at_ms * MS, Fault::Damage(damage));
     let (needed, silent) = (1000 + random.below(500), 14_000 + random.below(500));
@@ -69,7 +69,7 @@ pub fn scattered_damage(random: &mut Random, mix: &mut Mix) -> Told {
     (mix.scatters_damage, mix.registers_only, mix.groups) = (true, true, 1 + random.below(2) as u16);
     (mix.clients, mix.threads, mix.readers, mix.think_ms) = (2, 3, 1, 20);
     (mix.churn_percent, mix.churn_objects, mix.cold_disks) = (60, 6, random.chance(40));
-    (mix.open_chunks, mix.scrub_bytes_per_second, mix.faulty_ns) = (1, 1 << 20, 10 * SECOND);
+    (mix.open_chunks, mix.scrub_bytes_per_second, mix.faulty_ns) = (1, Some(1 << 20), 10 * SECOND);
     let (layout, mut faults) = (random.next_u64(), Vec::new());
     for round in 1..=3 {
         let at = round * 3 * SECOND;

@@ -13,7 +13,7 @@ pub fn strays(random: &mut Random, mix: &mut Mix) -> Vec<(u64, Fault)> {
     (mix.think_ms, mix.segment_bytes, mix.disk_us) = (4, 128 << 10, 1000);
     // With three nodes each has chunk files.
     (mix.nodes, mix.churn_percent, mix.cut_percent) = (3, 0, 0);
-    mix.scrub_bytes_per_second = one_of(random, &[0, 1 << 20]);
+    mix.scrub_bytes_per_second = Some(one_of(random, &[0, 1 << 20]));
     // Beside other faults a replica is mostly missing, and then no disk is damaged.
     (mix.alone, mix.faulty_ns) = (true, mix.faulty_ns.max(14 * SECOND));
     let node = 1 + random.below(mix.nodes);
