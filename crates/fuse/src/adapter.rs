@@ -3,6 +3,7 @@
 use crate::attributes::{self, time_change};
 use crate::directories::DirectoryStream;
 use crate::files::Create;
+use crate::killed::unless_killed;
 use crate::locks::{Asking, Wish};
 use crate::moved::NodeId;
 use crate::names::{Place, new_inode, rename_mode};
@@ -98,13 +99,14 @@ impl Adapter {
         reply: R,
         run: impl FnOnce(Rc<Server>, R) -> F + Send + 'static,
     ) {
+        let killable = thread_of(request);
         let (thread, request) = (KernelThread(request.pid()), kernel_request(request.unique().0));
         self.run(what, move |server| async move {
             server.moved.borrow_mut().arrived(thread);
             if let Some(need) = need.filter(|_| !server.client.has_done(request))
-                && let Err(error) = need.check(&server.client).await
+                && let Err(errno) = unless_killed(what, killable, need.check(&server.client)).await
             {
-                return reply.refuse(what, &error);
+                return reply.refuse(errno);
             }
             server.serve_once(request, run(Rc::clone(&server), reply)).await;
         });
@@ -196,8 +198,9 @@ impl Filesystem for Adapter {
         });
     }
 
-    fn readlink(&self, _request: &Request, ino: INodeNo, reply: ReplyData) {
-        self.run("readlink", move |server| async move { server.readlink(inode(ino), reply).await });
+    fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
+        let thread = thread_of(request);
+        self.run("readlink", move |server| async move { server.readlink(inode(ino), thread, reply).await });
     }
 
     fn mknod(
@@ -349,15 +352,19 @@ impl Filesystem for Adapter {
         });
     }
 
-    fn readdir(&self, _request: &Request, ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) {
-        self.run("readdir", move |server| async move { server.readdir(NodeId(ino.0), fh, offset, reply).await });
+    fn readdir(&self, request: &Request, ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) {
+        let thread = thread_of(request);
+        self.run(
+            "readdir",
+            move |server| async move { server.readdir(NodeId(ino.0), fh, offset, thread, reply).await },
+        );
     }
 
-    fn readdirplus(&self, _request: &Request, ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectoryPlus) {
-        self.run(
-            "readdirplus",
-            move |server| async move { server.readdirplus(NodeId(ino.0), fh, offset, reply).await },
-        );
+    fn readdirplus(&self, request: &Request, ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectoryPlus) {
+        let thread = thread_of(request);
+        self.run("readdirplus", move |server| async move {
+            server.readdirplus(NodeId(ino.0), fh, offset, thread, reply).await
+        });
     }
 
     fn releasedir(&self, _request: &Request, _ino: INodeNo, fh: FileHandle, _flags: OpenFlags, reply: ReplyEmpty) {
@@ -373,8 +380,9 @@ impl Filesystem for Adapter {
         reply.ok();
     }
 
-    fn statfs(&self, _request: &Request, _ino: INodeNo, reply: ReplyStatfs) {
-        self.run("statfs", move |server| async move { server.statfs(reply).await });
+    fn statfs(&self, request: &Request, _ino: INodeNo, reply: ReplyStatfs) {
+        let thread = thread_of(request);
+        self.run("statfs", move |server| async move { server.statfs(thread, reply).await });
     }
 
     fn setxattr(
@@ -400,8 +408,9 @@ impl Filesystem for Adapter {
         });
     }
 
-    fn listxattr(&self, _request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        self.run("listxattr", move |server| async move { server.listxattr(inode(ino), size, reply).await });
+    fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
+        let thread = thread_of(request);
+        self.run("listxattr", move |server| async move { server.listxattr(inode(ino), size, thread, reply).await });
     }
 
     fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -443,8 +452,9 @@ impl Filesystem for Adapter {
         }
     }
 
-    fn lseek(&self, _request: &Request, _ino: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
-        self.run("lseek", move |server| async move { server.lseek(fh, offset, whence, reply).await });
+    fn lseek(&self, request: &Request, _ino: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
+        let thread = thread_of(request);
+        self.run("lseek", move |server| async move { server.lseek(fh, offset, whence, thread, reply).await });
     }
 
     fn copy_file_range(

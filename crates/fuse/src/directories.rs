@@ -4,12 +4,13 @@
 //! however the directory changes. Cookies begin at 3; 1 and 2 stand for `.` and `..`.
 
 use crate::attributes::{file_type, kernel_attributes};
+use crate::killed::unless_killed;
 use crate::moved::NodeId;
 use crate::server::{Server, TTL};
 use fuser::{FileType, Generation, INodeNo, ReplyDirectory, ReplyDirectoryPlus};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
-use weft_client::DirectoryPage;
+use weft_client::{DirectoryPage, KernelThread};
 use weft_proto::namespace::DirectoryEntry;
 use weft_types::limits::MAX_DIRECTORY_PAGE_ENTRIES;
 use weft_types::{ErrorKind, InodeNumber};
@@ -173,10 +174,17 @@ impl DirectoryStream {
 }
 
 impl Server {
-    pub async fn readdir(&self, node: NodeId, handle: fuser::FileHandle, offset: u64, mut reply: ReplyDirectory) {
-        match self.fill(node, handle, offset, &mut reply).await {
+    pub async fn readdir(
+        &self,
+        node: NodeId,
+        handle: fuser::FileHandle,
+        offset: u64,
+        thread: Option<KernelThread>,
+        mut reply: ReplyDirectory,
+    ) {
+        match unless_killed("readdir", thread, self.fill(node, handle, offset, &mut reply)).await {
             Ok(()) => reply.ok(),
-            Err(error) => reply.error(crate::errno::reported("readdir", &error)),
+            Err(errno) => reply.error(errno),
         }
     }
 
@@ -185,11 +193,12 @@ impl Server {
         node: NodeId,
         handle: fuser::FileHandle,
         offset: u64,
+        thread: Option<KernelThread>,
         mut reply: ReplyDirectoryPlus,
     ) {
-        match self.fill(node, handle, offset, &mut reply).await {
+        match unless_killed("readdirplus", thread, self.fill(node, handle, offset, &mut reply)).await {
             Ok(()) => reply.ok(),
-            Err(error) => reply.error(crate::errno::reported("readdirplus", &error)),
+            Err(errno) => reply.error(errno),
         }
     }
 

@@ -23,6 +23,7 @@ mod handles;
 mod handover;
 mod invalidate;
 mod kernel;
+mod killed;
 mod lending;
 mod locks;
 mod logged_handles;

@@ -5,6 +5,7 @@
 
 use crate::errno::reported;
 use crate::files::answer;
+use crate::killed::unless_killed;
 use crate::marks::{LockUse, lock_use};
 use crate::server::Server;
 use fuser::{Errno, ReplyEmpty, ReplyLock};
@@ -105,14 +106,17 @@ impl Server {
         }
     }
 
-    /// Who asks may have to wait until it is known whether the holder of a lock lives. No signal ends that: QEMU takes EINTR for a lock that
+    /// Who asks may have to wait until it is known whether the holder of a lock lives. Only a kill ends that: QEMU takes EINTR for a lock that
     /// is in its way, and a process gets signals that it never sees (io_uring, threads that end).
     pub async fn getlk(&self, handle: fuser::FileHandle, wish: Wish, reply: ReplyLock) {
+        // This may give up the mount's own mark, so it runs to its end.
+        if let Err(error) = self.before_lock(handle, wish.thread, LockUse::Harmless).await {
+            return reply.error(reported("getlk", &error));
+        }
         let test = async {
             let open = self.handles.file(handle)?;
             let kind =
                 wish.kind()?.ok_or_else(|| ErrorKind::Invalid("nothing is in the way of unlocking".to_owned()))?;
-            self.before_lock(handle, wish.thread, LockUse::Harmless).await?;
             let holder = open.file.lock_conflict(wish.owner(), wish.range()?, kind).await?;
             if holder.is_none() {
                 open.file.freshen_size().await;
@@ -123,12 +127,12 @@ impl Server {
                 (holder, process)
             }))
         };
-        match test.await {
+        match unless_killed("getlk", wish.thread, test).await {
             Ok(Some((holder, process))) => {
                 reply.locked(holder.range.first, holder.range.last, kernel_kind(holder.kind), process);
             }
             Ok(None) => reply.locked(wish.start, wish.end, libc::F_UNLCK, 0),
-            Err(error) => reply.error(reported("getlk", &error)),
+            Err(errno) => reply.error(errno),
         }
     }
 }

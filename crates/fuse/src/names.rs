@@ -3,9 +3,11 @@
 use crate::attributes::kernel_attributes;
 use crate::errno::{look_again, reported};
 use crate::files::answer;
+use crate::killed::unless_killed;
 use crate::moved::NodeId;
 use crate::server::{Server, TTL};
 use fuser::{Errno, Generation, RenameFlags, ReplyData, ReplyEmpty, ReplyEntry, ReplyStatfs, ReplyXattr};
+use weft_client::KernelThread;
 use weft_proto::namespace::{Credentials, FileRecord, NewInode, RenameMode, XattrMode};
 use weft_types::limits::MAX_NAME_BYTES;
 use weft_types::{Attributes, BLOCK_SIZE, ErrorKind, FileKind, InodeNumber};
@@ -23,12 +25,12 @@ pub struct Place {
 }
 
 /// The kernel asks for the length first, or says how much room it has.
-fn answer_xattr(what: &'static str, result: Result<Vec<u8>, ErrorKind>, room: u32, reply: ReplyXattr) {
+fn answer_xattr(result: Result<Vec<u8>, Errno>, room: u32, reply: ReplyXattr) {
     match result {
         Ok(value) if room == 0 => reply.size(u32::try_from(value.len()).unwrap_or(u32::MAX)),
         Ok(value) if value.len() > room as usize => reply.error(Errno::from_i32(libc::ERANGE)),
         Ok(value) => reply.data(&value),
-        Err(error) => reply.error(reported(what, &error)),
+        Err(errno) => reply.error(errno),
     }
 }
 
@@ -91,10 +93,11 @@ impl Server {
         Ok(attributes)
     }
 
-    pub async fn readlink(&self, inode: InodeNumber, reply: ReplyData) {
-        match self.client.read_link(inode).await {
+    pub async fn readlink(&self, inode: InodeNumber, thread: Option<KernelThread>, reply: ReplyData) {
+        match unless_killed("readlink", thread, async { self.client.read_link(inode).await.map_err(look_again) }).await
+        {
             Ok(target) => reply.data(&target),
-            Err(error) => reply.error(reported("readlink", &look_again(error))),
+            Err(errno) => reply.error(errno),
         }
     }
 
@@ -129,8 +132,8 @@ impl Server {
         answer("rename", renamed, reply);
     }
 
-    pub async fn statfs(&self, reply: ReplyStatfs) {
-        match self.client.space().await {
+    pub async fn statfs(&self, thread: Option<KernelThread>, reply: ReplyStatfs) {
+        match unless_killed("statfs", thread, self.client.space()).await {
             Ok(space) => {
                 let block = BLOCK_SIZE as u64;
                 let free = space.free_bytes / block;
@@ -139,7 +142,7 @@ impl Server {
                 let size = BLOCK_SIZE as u32;
                 reply.statfs(space.total_bytes / block, free, free, files, free, size, MAX_NAME_BYTES as u32, size);
             }
-            Err(error) => reply.error(reported("statfs", &error)),
+            Err(errno) => reply.error(errno),
         }
     }
 
@@ -165,16 +168,17 @@ impl Server {
         self.by_number(inode, self.client.get_xattr(inode, name).await)
     }
 
-    pub async fn listxattr(&self, inode: InodeNumber, room: u32, reply: ReplyXattr) {
+    pub async fn listxattr(&self, inode: InodeNumber, room: u32, thread: Option<KernelThread>, reply: ReplyXattr) {
         /// `XATTR_LIST_MAX`: the kernel fails a longer list, and with it `cp -a` and `rsync -X` of the volume's root.
         const LIST_BYTES: usize = 64 << 10;
-        let names = self.client.list_xattrs(inode).await.map(|mut names| {
+        let list = async { self.by_number(inode, self.client.list_xattrs(inode).await) };
+        let names = unless_killed("listxattr", thread, list).await.map(|mut names| {
             if names.iter().map(|name| name.len() + 1).sum::<usize>() > LIST_BYTES {
                 names.retain(|name| !weft_proto::job_settings::is_job_setting(name));
             }
             names.into_iter().flat_map(|name| name.into_iter().chain(std::iter::once(0))).collect()
         });
-        answer_xattr("listxattr", self.by_number(inode, names), room, reply);
+        answer_xattr(names, room, reply);
     }
 
     pub async fn removexattr(&self, inode: InodeNumber, name: Vec<u8>, reply: ReplyEmpty) {

@@ -3,7 +3,6 @@
 //! The kernel lets root do everything. Where the machine's token says that its root is nobody there, what root asks for is looked at once more,
 //! as the kernel would for a user who owns nothing. Guarantees: elsewhere, and for other users, it costs nothing. Must not know: tokens.
 
-use crate::errno::reported;
 use crate::names::Place;
 use fuser::{Errno, OpenAccMode, OpenFlags, ReplyAttr, ReplyCreate, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyXattr};
 use weft_client::Client;
@@ -111,14 +110,13 @@ async fn take(client: &Client, place: &Place) -> Result<Attributes, ErrorKind> {
 
 /// An answer of any kind that can be a refusal.
 pub trait Refuse {
-    fn refuse(self, what: &'static str, error: &ErrorKind);
+    fn refuse(self, errno: Errno);
 }
 
 macro_rules! refuse {
     ($($reply:ty),*) => {
         $(impl Refuse for $reply {
-            fn refuse(self, what: &'static str, error: &ErrorKind) {
-                let errno: Errno = reported(what, error);
+            fn refuse(self, errno: Errno) {
                 self.error(errno);
             }
         })*

@@ -2,9 +2,10 @@
 
 use crate::errno::reported;
 use crate::files::answer;
+use crate::killed::unless_killed;
 use crate::server::Server;
 use fuser::{Errno, ReplyEmpty, ReplyLseek, ReplyWrite};
-use weft_client::{FileHandle, Seek, SizeEffect};
+use weft_client::{FileHandle, KernelThread, Seek, SizeEffect};
 use weft_types::ErrorKind;
 
 /// Handles and offsets of copy_file_range(2).
@@ -68,7 +69,14 @@ impl Server {
         if length > free.saturating_add(had).saturating_add(in_trash) { Err(ErrorKind::NoSpace) } else { Ok(()) }
     }
 
-    pub async fn lseek(&self, handle: fuser::FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
+    pub async fn lseek(
+        &self,
+        handle: fuser::FileHandle,
+        offset: i64,
+        whence: i32,
+        thread: Option<KernelThread>,
+        reply: ReplyLseek,
+    ) {
         let seek = match whence {
             libc::SEEK_DATA => Seek::Data,
             libc::SEEK_HOLE => Seek::Hole,
@@ -76,10 +84,10 @@ impl Server {
         };
         let Ok(offset) = u64::try_from(offset) else { return reply.error(Errno::from_i32(libc::ENXIO)) };
         let found = async { self.handles.file(handle)?.file.seek(offset, seek).await };
-        match found.await {
+        match unless_killed("lseek", thread, found).await {
             Ok(Some(at)) => reply.offset(i64::try_from(at).unwrap_or(i64::MAX)),
             Ok(None) => reply.error(Errno::from_i32(libc::ENXIO)),
-            Err(error) => reply.error(reported("lseek", &error)),
+            Err(errno) => reply.error(errno),
         }
     }
 }

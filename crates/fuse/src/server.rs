@@ -55,6 +55,8 @@ pub struct Server {
     /// Reads that a limit has released wait for the budget one at a time.
     pub released_reads: tokio::sync::Mutex<()>,
     pub interrupts: Interrupts,
+    /// Opens that wait for the cluster although their threads were killed.
+    pub orphaned_opens: Cell<usize>,
     pub unanswered: Unanswered,
     pub lost_creates: LostCreates,
     pub moved: RefCell<Tracker>,
@@ -239,6 +241,7 @@ pub async fn serve(
         marks: Marks::new(guest_locks),
         released_reads: tokio::sync::Mutex::default(),
         interrupts,
+        orphaned_opens: Cell::new(0),
         unanswered: Unanswered::default(),
         lost_creates: LostCreates::default(),
         moved: RefCell::default(),

@@ -7,6 +7,7 @@ use crate::moved::NodeId;
 use crate::recovery::kernel_request;
 use crate::server::Server;
 use bytes::Bytes;
+use fuser::Errno;
 use std::rc::Rc;
 use std::time::Duration;
 use weft_client::crash::Key;
@@ -47,9 +48,13 @@ impl Answer {
 
     /// What came of a request: the bytes of its answer, or why there is none.
     pub fn with<B: AsRef<[u8]>>(self, what: &'static str, outcome: Result<B, ErrorKind>) {
+        self.send(outcome.map_err(|error| reported(what, &error)));
+    }
+
+    pub fn send<B: AsRef<[u8]>>(self, outcome: Result<B, Errno>) {
         match outcome {
             Ok(bytes) => self.data(bytes.as_ref()),
-            Err(error) => self.error(reported(what, &error).code()),
+            Err(errno) => self.error(errno.code()),
         }
     }
 
@@ -60,12 +65,12 @@ impl Answer {
     }
 
     /// The kernel asks for the length first, or says how much room it has.
-    pub fn with_xattr(self, value: Result<Vec<u8>, ErrorKind>, room_bytes: u32) {
+    pub fn with_xattr(self, value: Result<Vec<u8>, Errno>, room_bytes: u32) {
         match value {
             // `fuse_getxattr_out`. A value has 64 KiB at most.
             Ok(value) if room_bytes == 0 => self.data(&Fields(Vec::new()).word(value.len() as u32).word(0).0),
             Ok(value) if value.len() > room_bytes as usize => self.error(libc::ERANGE),
-            value => self.with("getxattr", value),
+            value => self.send(value),
         }
     }
 

@@ -8,6 +8,7 @@ pub use request::{Request, destroy};
 
 use crate::device::Device;
 use crate::files::Opener;
+use crate::killed::unless_killed;
 use crate::moved::NodeId;
 use crate::nobody::{Need, READ, SEARCH, to_open};
 use crate::recovery::kernel_request;
@@ -17,6 +18,7 @@ use answer::Answer;
 use bytes::Bytes;
 use fuser::{FileHandle, OpenFlags};
 use request::Operation;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Instant;
 use weft_client::boot_time;
@@ -36,7 +38,7 @@ pub fn serve(server: &Rc<Server>, device: &Rc<Device>, request: Request<'_>, own
     };
     let (answer, number) = (Answer::to(device, request.unique, is_logged), kernel_request(request.unique));
     let is_nobody = server.client.root_is_nobody() && request.user == 0;
-    let (thread, node) = (request.thread, request.node);
+    let (thread, node, unique) = (request.thread, request.node, request.unique);
     let set_id = if request.user == 0 && !is_nobody { SetId::Keep } else { SetId::Drop };
     // Other requests may have been sent in the background, long before.
     if let (Some(thread), Operation::Lookup { .. } | Operation::Attributes { .. } | Operation::Open { .. }) =
@@ -61,7 +63,11 @@ pub fn serve(server: &Rc<Server>, device: &Rc<Device>, request: Request<'_>, own
             let begin = move |server: &Rc<Server>| {
                 let counted = open.file.take(0);
                 server.begin("read", length as usize, move |server| async move {
-                    answer.with_read(&server, server.read(&open, offset, length, OpenFlags(flags)).await);
+                    tokio::select! {
+                        biased;
+                        read = server.read(&open, offset, length, OpenFlags(flags)) => answer.with_read(&server, read),
+                        () = server.until_reader_is_killed(unique, thread) => answer.error(libc::EINTR),
+                    }
                     drop(counted);
                     server.client.statistics().mount_read.took(taken.elapsed());
                 });
@@ -120,14 +126,12 @@ pub fn serve(server: &Rc<Server>, device: &Rc<Device>, request: Request<'_>, own
                         }
                     }
                 };
-                answer.with("lookup", entry.await);
+                answer.send(unless_killed("lookup", thread, entry).await);
             });
         }
         Operation::Attributes { .. } => server.spawn("getattr", move |server| async move {
-            answer.with(
-                "getattr",
-                server.lend_attributes(node).await.map(|(found, time)| answer::attributes(&found, time)),
-            );
+            let lent = unless_killed("getattr", thread, server.lend_attributes(node)).await;
+            answer.send(lent.map(|(found, time)| answer::attributes(&found, time)));
         }),
         Operation::GetXattr { inode, name, room_bytes } => {
             let name = name.to_vec();
@@ -138,7 +142,7 @@ pub fn serve(server: &Rc<Server>, device: &Rc<Device>, request: Request<'_>, own
                     }
                     server.getxattr(inode, &name).await
                 };
-                answer.with_xattr(value.await, room_bytes);
+                answer.with_xattr(unless_killed("getxattr", thread, value).await, room_bytes);
             });
         }
         Operation::Open { inode, flags } if server.would_empty_a_program(inode, OpenFlags(flags)) => {
@@ -152,8 +156,16 @@ pub fn serve(server: &Rc<Server>, device: &Rc<Device>, request: Request<'_>, own
                 }
                 server.open(inode, flags, Opener { thread, set_id }).await
             };
-            let serve =
-                async { answer.with("open", opened.await.map(|(handle, flags)| answer::opened(handle, flags))) };
+            let serve = async {
+                let mut opened = pin!(opened);
+                // A truncation must not take effect after its program has ended.
+                let killable = thread.filter(|_| flags.0 & libc::O_TRUNC == 0);
+                let Some(outcome) = server.open_unless_killed(killable, opened.as_mut()).await else {
+                    answer.error(libc::EINTR);
+                    return server.close_orphan(opened).await;
+                };
+                answer.with("open", outcome.map(|(handle, flags)| answer::opened(handle, flags)));
+            };
             server.serve_once(number, serve).await;
         }),
         Operation::Flush { handle, owner } => server.spawn("flush", move |server| async move {
