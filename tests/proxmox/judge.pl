@@ -1,6 +1,6 @@
 # Drives the plugin through the real PVE::Storage, in taint mode like Proxmox's daemons, as two hosts with a mount each.
 #
-# Arguments: the directory of `weft`, an identity, two mounts of the volume `vms`, and a directory that is no mount.
+# Arguments: the directory of `weft`, an identity, two mounts of the volume `vms`, a directory that is no mount, and optionally outage.pl.
 use strict;
 use warnings;
 use Test::More;
@@ -24,7 +24,7 @@ my @warnings;
 BEGIN { $SIG{__WARN__} = sub { push @warnings, $_[0] }; }
 use PVE::Storage;
 
-my ($programs, $identity, $here, $there, $unmounted) = map { /^(.*)$/ } @ARGV;
+my ($programs, $identity, $here, $there, $unmounted, $outage) = map { /^(.*)$/ } @ARGV;
 %ENV = (PATH => "$programs:/usr/sbin:/usr/bin:/sbin:/bin");
 use constant MIB => 1 << 20;
 
@@ -60,6 +60,13 @@ sub text_of {
     open(my $file, '<', file_of($other, @_)) or die "@_: $!";
     read($file, my $text, 16) // die $!;
     return $text =~ tr/\0//dr;
+}
+
+if ($outage) {
+    require $outage;
+    poll_through_outage(sub { storage($host, 'storage_info')->{vms}{active} });
+    done_testing();
+    exit;
 }
 
 is(PVE::Storage::Plugin->lookup('weft')->api(), PVE::Storage::APIVER(), 'the plugin has the API of the host');

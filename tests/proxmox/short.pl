@@ -1,20 +1,23 @@
 # Calls the plugin on a new volume. Proxmox's modules are stand-ins with only what the plugin uses; judge.pl has the real ones.
 #
-# Arguments: the plugin, the directory of `weft`, an identity, a mount of the volume `vms`, and an empty directory.
+# Arguments: the plugin, the directory of `weft`, an identity, a mount of the volume `vms`, an empty directory, and optionally outage.pl.
 use strict;
 use warnings;
+use POSIX ();
 use Test::More;
 
 BEGIN { $INC{"PVE/$_.pm"} = __FILE__ for qw(ProcFSTools Tools Storage/DirPlugin); }
 
-my ($plugin_file, $programs, $identity, $mount, $beside) = @ARGV;
+my ($plugin_file, $programs, $identity, $mount, $beside, $outage) = @ARGV;
 $ENV{PATH} = "$programs:$ENV{PATH}";
 # Until something opens the mount point, the table shows an automount in the place of the mount.
 my $awaits_trigger = 0;
 
 package PVE::Tools {
     use Exporter 'import';
-    our @EXPORT_OK = 'run_command';
+    our @EXPORT_OK = qw(file_get_contents run_command);
+
+    sub file_get_contents { open(my $file, '<', $_[0]) or die "$_[0]: $!"; local $/; return scalar <$file>; }
 
     sub run_command {
         my ($command, %options) = @_;
@@ -24,7 +27,18 @@ package PVE::Tools {
         return $? >> 8;
     }
 
-    sub run_fork_with_timeout { $awaits_trigger = 0; return $_[1]->(); }
+    # As Proxmox's, it waits for the killed child without a limit.
+    sub run_fork_with_timeout {
+        my ($timeout_s, $work) = @_;
+        $awaits_trigger = 0;
+        my $child = fork() // die $!;
+        POSIX::_exit(eval { $work->() } ? 0 : 1) if !$child;
+        local $SIG{ALRM} = sub { kill KILL => $child };
+        alarm $timeout_s;
+        waitpid($child, 0);
+        alarm 0;
+        return $? == 0;
+    }
 }
 
 package PVE::ProcFSTools {
@@ -35,10 +49,14 @@ package PVE::ProcFSTools {
     }
 }
 
+package PVE::Storage::Plugin {
+    sub activate_storage { File::Path::make_path("$_[2]{path}/images"); }
+}
+
 package PVE::Storage::DirPlugin {
     sub plugindata { return {}; }
     sub register { return $_[0]->plugindata(); }
-    sub status { return 'active'; }
+    sub status { my $path = $_[2]{path}; return PVE::Tools::run_fork_with_timeout(2, sub { exec 'stat', '-fc', '', $path }); }
     sub parse_volname { my ($vmid, $name) = split '/', $_[1]; return ('images', $name, $vmid, undef, undef, $name =~ /^base-/ ? 1 : 0, 'raw'); }
     sub filesystem_path { return "$_[1]{path}/images/$_[2]"; }
     sub find_free_diskname { return "vm-$_[3]-disk-0.raw"; }
@@ -53,6 +71,14 @@ sub storage { return { path => $_[0], 'weft-identity' => $identity }; }
 sub text_of { open(my $file, '<', $_[0]) or die "$_[0]: $!"; return scalar <$file>; }
 sub put { open(my $file, '>', $_[0]) or die "$_[0]: $!"; print {$file} $_[1]; close $file or die $!; }
 sub images { return [map { s!.*/!!r } glob "$mount/pve/images/100/*"]; }
+
+if ($outage) {
+    require $outage;
+    my $storage = storage("$mount/pve");
+    poll_through_outage(sub { $plugin->activate_storage('vms', $storage); $plugin->status('vms', $storage) });
+    done_testing();
+    exit;
+}
 
 mkdir "$mount/pve$_" or die $! for '', '/images', '/images/100';
 put("$mount/pve/images/100/vm-100-disk-$_.raw", 'old') for 0 .. 2;

@@ -11,10 +11,11 @@ use Cwd qw(abs_path);
 use Digest::SHA qw(sha256_hex);
 use File::Basename qw(basename dirname);
 use File::Path qw(make_path);
-use List::Util qw(min);
+use JSON::PP qw(decode_json);
+use List::Util qw(any min);
 
 use PVE::ProcFSTools;
-use PVE::Tools qw(run_command);
+use PVE::Tools qw(file_get_contents run_command);
 
 use base qw(PVE::Storage::DirPlugin);
 
@@ -23,6 +24,10 @@ use constant DEFAULT_IDENTITY => '/etc/weft';
 # Proxmox ends whatever holds a storage's cluster lock for 60 s.
 use constant COMMAND_TIMEOUT_S => 50;
 use constant AUTOMOUNT_TIMEOUT_S => 5;
+use constant LOOK_TIMEOUT_S => 2;
+# Longer than the limit that Proxmox gives its own child in there, which would otherwise be left behind.
+use constant ACTIVATION_TIMEOUT_S => 5;
+use constant MOUNT_STATUS_FILES => '/run/weft/mounts/*.status';
 
 sub api { return min(PVE::Storage::APIVER(), NEWEST_API); }
 
@@ -125,6 +130,16 @@ my sub require_mount {
     return @mount;
 }
 
+# Whether the mount's status file shows that its lease has ended. Then every request waits, and even a killed child can hang in the
+# kernel, behind another process that looks up the same name.
+my sub is_cut_off {
+    my ($mountpoint) = @_;
+    my @all = map { eval { decode_json(file_get_contents($_)) } } glob MOUNT_STATUS_FILES;
+    my @statuses = grep { $_->{mount_point} eq $mountpoint } @all;
+    my ($uptime_s) = split ' ', file_get_contents('/proc/uptime');
+    return @statuses && !any { !$_->{is_fenced} && $_->{lease_end}{nanoseconds} > $uptime_s * 1e9 } @statuses;
+}
+
 my sub weft {
     my ($scfg, @words) = @_;
     my @said;
@@ -196,16 +211,21 @@ my sub refuse_snapshots {
 
 sub status {
     my ($class, $storeid, $scfg, @rest) = @_;
-    return find_mount($scfg) ? $class->SUPER::status($storeid, $scfg, @rest) : undef;
+    my (undef, $mountpoint) = find_mount($scfg) or return undef;
+    return is_cut_off($mountpoint) ? undef : $class->SUPER::status($storeid, $scfg, @rest);
 }
 
 sub activate_storage {
     my ($class, $storeid, $scfg, @rest) = @_;
-    require_mount($scfg);
-    # The directory storage would look at the path without a time limit first.
-    my $is_there = PVE::Tools::run_fork_with_timeout(2, sub { make_path($scfg->{path}); -d $scfg->{path} });
-    die "'$scfg->{path}' does not answer: see `weft cluster health`\n" if !$is_there;
-    return PVE::Storage::Plugin::activate_storage($class, $storeid, $scfg, @rest);
+    my (undef, $mountpoint) = require_mount($scfg);
+    die "the mount at '$mountpoint' has no lease: see `weft cluster health`\n" if is_cut_off($mountpoint);
+    # pvestatd calls this, and Proxmox would look at the path and at its subdirectories without a time limit.
+    my $make_path = sub { make_path($scfg->{path}); -d $scfg->{path} };
+    my $activate = sub { PVE::Storage::Plugin::activate_storage($class, $storeid, $scfg, @rest); 1 };
+    PVE::Tools::run_fork_with_timeout(LOOK_TIMEOUT_S, $make_path)
+        && PVE::Tools::run_fork_with_timeout(ACTIVATION_TIMEOUT_S, $activate)
+        or die "'$scfg->{path}' does not answer: see `weft cluster health`\n";
+    return;
 }
 
 sub filesystem_path {

@@ -4,9 +4,10 @@
 //! `pve-common` of one version.
 
 use std::fs;
+use std::io::Write as _;
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use weft_tests::cluster::{Cluster, HEAL_PATIENCE, wait_until};
 use weft_tests::program::{output, said, weft_binary};
 use weft_tests::snapshots::Typist;
@@ -19,6 +20,26 @@ fn when_ready(cluster: &Cluster) -> Typist {
     let weft = Typist(cluster.data().to_owned());
     wait_until("the feature level", HEAL_PATIENCE, || weft.succeeds("volume set vms --quota none"));
     weft
+}
+
+/// Runs a script with `outage.pl`, and stops and starts all nodes when that asks for it.
+fn poll_through_outage(cluster: &Cluster, perl: &mut Command) {
+    let log = cluster.files().join("outage.log");
+    let to_log = fs::File::create(&log).unwrap();
+    perl.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("proxmox/outage.pl"));
+    let mut polling = perl.stdin(Stdio::piped()).stdout(to_log.try_clone().unwrap()).stderr(to_log).spawn().unwrap();
+    let logged = || fs::read_to_string(&log).unwrap();
+    let steps: [(_, fn(&Cluster, u64)); 2] =
+        [("the outage", Cluster::kill_node), ("the end of the outage", Cluster::start_node)];
+    for (what, step) in steps {
+        wait_until(&format!("the polls before {what}"), HEAL_PATIENCE, || {
+            assert!(polling.try_wait().unwrap().is_none(), "{}", logged());
+            logged().contains(&format!("waiting for {what}"))
+        });
+        (1..=3).for_each(|node| step(cluster, node));
+        writeln!(polling.stdin.as_ref().unwrap()).unwrap();
+    }
+    assert!(polling.wait().unwrap().success(), "{}", logged());
 }
 
 fn judge(sources: &Path) {
@@ -42,6 +63,7 @@ fn judge(sources: &Path) {
     let judged = output(perl.arg(cluster.mount()).arg(&second).arg(unmounted));
     typist.ok(&format!("unmount {}", second.display()));
     assert!(judged.status.success(), "{}", said(&judged));
+    poll_through_outage(&cluster, &mut perl);
     let passed = said(&judged).lines().filter(|line| line.trim_start().starts_with("ok ")).count();
     eprintln!("{}: {passed} checks passed", sources.display());
 }
@@ -57,6 +79,15 @@ fn the_plugin_works_on_a_new_volume_an_automount_and_a_linked_path() {
     perl.args([here.join("proxmox/short.pl"), here.join("../crates/cli/package/WeftPlugin.pm"), programs]);
     let judged = output(perl.arg(cluster.data().join("client-1")).arg(cluster.mount()).arg(beside));
     assert!(judged.status.success(), "{}", said(&judged));
+}
+
+#[test]
+fn the_storage_is_reported_offline_in_time_while_its_cluster_is_stopped() {
+    let (cluster, here) = (Cluster::start(), Path::new(env!("CARGO_MANIFEST_DIR")));
+    let mut perl = Command::new("perl");
+    perl.args([here.join("proxmox/short.pl"), here.join("../crates/cli/package/WeftPlugin.pm")]);
+    perl.arg(cluster.files()).arg(cluster.data().join("client-1")).arg(cluster.mount()).arg(cluster.files());
+    poll_through_outage(&cluster, &mut perl);
 }
 
 #[test]
