@@ -33,12 +33,12 @@ pub enum Verdict {
     Refuse(ErrorKind),
 }
 
-fn locks_of(view: &dyn View, volume: VolumeId, inode: InodeNumber) -> Result<InodeLocks, StateError> {
+pub(crate) fn locks_of(view: &dyn View, volume: VolumeId, inode: InodeNumber) -> Result<InodeLocks, StateError> {
     Ok(fetch(view, &keys::locks(volume, inode))?.unwrap_or_default())
 }
 
 /// Whether one of a session's open files is such. The search ends at the first.
-fn has_open(
+pub(crate) fn has_open(
     view: &dyn View,
     session: SessionId,
     mut is_such: impl FnMut(InodeNumber) -> Result<bool, StateError>,

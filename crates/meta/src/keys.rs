@@ -70,6 +70,7 @@
 //! | `(` volume record | `Pins` of a protected VM |
 //! | `)` volume inode record | `Pin`: the same, by pinned inode |
 //! | `*` volume inode | the last sessions whose QEMU wrote to the file, each with its `WriteLock` |
+//! | `*` volume inode 1 | the last QEMU that wrote to the file, and the write locks that it has taken since |
 //! | `+` class place | the number of an event, by its class and its place there |
 //! | `,` volume name | a setting of a job; without a name, their number and bytes |
 //! | `-` volume inode | the path of a file with many layers, or the names in the snapshot with this directory |
@@ -481,6 +482,10 @@ pub(crate) fn former_parent(volume: VolumeId, inode: InodeNumber) -> Key {
 
 pub(crate) fn writers(volume: VolumeId, inode: InodeNumber) -> Key {
     key(b'*', &[&volume.0.to_be_bytes(), &inode.0.to_be_bytes()])
+}
+
+pub(crate) fn lock_history(volume: VolumeId, inode: InodeNumber) -> Key {
+    key(b'*', &[&volume.0.to_be_bytes(), &inode.0.to_be_bytes(), &[1]])
 }
 
 pub(crate) fn pins(volume: VolumeId, record: InodeNumber) -> Key {

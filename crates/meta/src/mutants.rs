@@ -397,6 +397,8 @@ weft_types::planted_bugs! {
     OverwritePinnedDisk,
     /// An image that its guest has left counts as written until the guest's host died (design 14.5).
     ForgetReleasedLock,
+    /// An image does not lead to the files that its QEMU has locked after it (design 14.5).
+    ForgetLaterLock,
     /// The trash does not keep the inode (design 17.2).
     DropFileInTrash,
     /// A truncation to zero deletes the contents although the volume has a trash (design 17.2).

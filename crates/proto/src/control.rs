@@ -287,10 +287,11 @@ impl ControlRequest {
             }
             Self::Mutate { mutation, .. } if mutation.needs_long_history() => FeatureLevel::LONG_HISTORY,
             Self::Relay(request) | Self::OnBehalf { request, .. }
-                if request.needs().0 == FeatureLevel::LONG_HISTORY.0 =>
+                if request.needs().0 >= FeatureLevel::LONG_HISTORY.0 =>
             {
-                FeatureLevel::LONG_HISTORY
+                request.needs()
             }
+            Self::Query { query: Query::LockHistory { .. }, .. } => FeatureLevel::LOCK_HISTORY,
             Self::Query { query: Query::OwnLayers { .. }, .. } => FeatureLevel::BOUNDED_LAYERS,
             Self::Query { query: Query::WriteLock { .. }, .. } => FeatureLevel::GUEST_WRITERS,
             Self::Query { query: Query::LockingServices { .. } | Query::UnlockedImages, .. } => {

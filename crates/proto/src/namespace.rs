@@ -445,6 +445,13 @@ pub enum Query {
     PurgedBeside {
         inode: InodeNumber,
     },
+    /// The latest write locks of the QEMU that has locked this image last, from that one on. Answer: `LockHistory`, also for a session that
+    /// has ended, and empty for another session than that QEMU's; `NotSupported` unless the cluster uses
+    /// [`weft_types::FeatureLevel::LOCK_HISTORY`].
+    LockHistory {
+        inode: InodeNumber,
+        session: SessionId,
+    },
 }
 
 /// A file as data operations need it.
@@ -531,4 +538,5 @@ pub enum NamespaceReply {
     JobSettings(Vec<(Vec<u8>, Vec<u8>)>),
     /// For each directory, beginning with the file's own.
     Purged(Vec<Vec<crate::trash::PurgedFile>>),
+    LockHistory(Vec<crate::pins::TakenLock>),
 }

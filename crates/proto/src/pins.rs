@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use weft_types::{InodeNumber, SessionId};
+use weft_types::{InodeNumber, RequestNumber, SessionId};
 
 /// Of one VM.
 pub const MAX_PINS: usize = 1024;
@@ -44,4 +44,12 @@ pub enum WriteLock {
     Kept,
     /// QEMU has ended, or has stopped writing to the image.
     Released,
+}
+
+/// A lock that a QEMU took to write to an image.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct TakenLock {
+    pub inode: InodeNumber,
+    /// It orders the locks of one session.
+    pub request: RequestNumber,
 }

@@ -104,6 +104,8 @@ impl FeatureLevel {
     pub const LOG_HISTORIES: Self = Self(31);
     /// The copy of a flattening has holes over the blocks of the old layers that read as zeros (design 8.7).
     pub const COVERING_COPIES: Self = Self(31);
+    /// Each image has the write locks that its QEMU has taken since it locked that image (design 14.5).
+    pub const LOCK_HISTORY: Self = Self(31);
     /// All that this release knows.
     pub const KNOWN: Self = Self::LOG_HISTORIES;
 }

@@ -8,10 +8,12 @@
 //! Must not know: how a client learns that its wait is over.
 
 mod deadlock;
+mod history;
 mod listing;
 mod table;
 mod writers;
 
+pub(crate) use history::lock_history;
 pub use listing::{LockWaitState, conflict, list, wait_state};
 pub use table::InodeLocks;
 pub(crate) use table::{Held, OwnerId, Wait};
@@ -88,6 +90,7 @@ pub(crate) fn change(
         }
     };
     writers::note(txn, place, (&before, &locks), WriteLock::Released)?;
+    history::note(txn, place, (&before, &locks), request)?;
     store(txn, place, &before, &locks)?;
     Ok(reply)
 }

@@ -41,6 +41,7 @@ pub(super) fn store_or_drop(space: &mut Space<'_, '_>, number: InodeNumber, inod
             space.txn.remove(key);
         }
     }
+    space.txn.remove_if_there(keys::lock_history(space.volume, number))?;
     space.txn.remove_if_there(keys::crowded(space.volume, number))?;
     if space.is_frozen(number)? {
         space.txn.remove(keys::frozen(space.volume, number));

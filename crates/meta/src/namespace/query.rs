@@ -119,6 +119,13 @@ fn answer(view: &dyn View, volume: VolumeId, query: &Query) -> Result<NamespaceR
         Query::WriteLock { inode, session } => {
             Ok(NamespaceReply::WriteLock(locks::write_lock(view, locks::Place { volume, inode: *inode }, *session)?))
         }
+        Query::LockHistory { .. } if feature_level(view)? < FeatureLevel::LOCK_HISTORY => {
+            Err(ErrorKind::NotSupported.into())
+        }
+        Query::LockHistory { inode, session } => {
+            let place = locks::Place { volume, inode: *inode };
+            Ok(NamespaceReply::LockHistory(locks::lock_history(view, place, *session)?))
+        }
         Query::LockingServices { inode } => {
             Ok(NamespaceReply::Sessions(crate::guests::locking_services(view, volume, *inode)?))
         }

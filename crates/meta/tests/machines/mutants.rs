@@ -28,6 +28,7 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         }
         Mutant::DeletedFileEvictsGuests => guests::a_deleted_file_costs_a_host_its_guests_only_when_the_volume_is_full,
         Mutant::OverwritePinnedDisk => pins::only_its_host_writes_to_a_running_guests_image,
+        Mutant::ForgetLaterLock => pins::an_image_leads_to_what_only_its_own_qemu_has_locked_later,
         Mutant::ForgetReleasedLock => pins::a_released_lock_is_told_from_one_that_ended_with_its_session,
         Mutant::DetachLockedImage => pins::an_overlay_can_be_deleted_as_soon_as_its_guest_lets_go,
         Mutant::DropFileInTrash | Mutant::PurgeBeforeItsTime => {

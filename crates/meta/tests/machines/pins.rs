@@ -21,10 +21,14 @@ impl Shop {
 
     /// As QEMU does.
     pub(super) fn attach(&mut self, inode: InodeNumber) {
+        self.attach_in(inode, 1);
+    }
+
+    fn attach_in(&mut self, inode: InodeNumber, process_id: u32) {
         self.w.open(self.admin, inode, true).unwrap();
         let range = LockRange::new(100, 101).unwrap();
         let change =
-            LockChange::Set { owner: LockOwner(1), range, kind: LockKind::Shared, process_id: 1, wait: LockWait::No };
+            LockChange::Set { owner: LockOwner(1), range, kind: LockKind::Shared, process_id, wait: LockWait::No };
         self.ask(Mutation::Lock { inode, change }).unwrap();
     }
 }
@@ -131,6 +135,33 @@ pub(super) fn a_released_lock_is_told_from_one_that_ended_with_its_session() -> 
     for (inode, lock) in [(kept, Some(WriteLock::Kept)), (closed, released), (unlocked, released), (unused, None)] {
         let said = shop.w.query(Query::WriteLock { inode, session });
         must!(said == Ok(NamespaceReply::WriteLock(lock)), "inode {inode}: {said:?}");
+    }
+    Ok(())
+}
+
+pub(super) fn an_image_leads_to_what_only_its_own_qemu_has_locked_later() -> Outcome {
+    let mut shop = upgraded();
+    let [disk, backup, target, foreign, reused] = ["disk", "backup", "target", "foreign", "reused"]
+        .map(|name| shop.w.make(shop.admin, ROOT, name, NewInode::Regular).unwrap());
+    [reused, disk, target, backup].into_iter().for_each(|image| shop.attach(image));
+    for inode in [target, backup, reused] {
+        shop.ask(Mutation::Close { inode }).unwrap();
+    }
+    [foreign, reused].into_iter().for_each(|image| shop.attach_in(image, 2));
+    shop.attach(target);
+    let (session, other) = (shop.admin, session(&mut shop, "/mnt"));
+    shop.w.run(weft_meta::Command::CloseSession { session });
+    for (inode, session, files) in [
+        (disk, session, &[disk, backup, target][..]),
+        (foreign, session, &[foreign, reused]),
+        (reused, session, &[reused]),
+        (disk, other, &[]),
+    ] {
+        let Ok(NamespaceReply::LockHistory(locks)) = shop.w.query(Query::LockHistory { inode, session }) else {
+            panic!("no history");
+        };
+        must!(locks.iter().map(|lock| &lock.inode).eq(files), "inode {inode}: {locks:?}");
+        must!(locks.is_sorted_by(|one, next| one.request < next.request), "out of order: {locks:?}");
     }
     Ok(())
 }

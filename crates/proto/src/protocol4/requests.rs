@@ -38,6 +38,7 @@ pub fn control_request(request: ControlRequest) -> Result<ControlRequest, Contro
                 | Query::UnlockedImages
                 | Query::JobSettings { .. }
                 | Query::PurgedBeside { .. }
+                | Query::LockHistory { .. }
                 | Query::Quota,
             ..
         } => not_supported,
