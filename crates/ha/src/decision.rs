@@ -108,7 +108,13 @@ fn record_silently(vm: Vm) -> Option<Action> {
 #[must_use]
 pub fn failure(vm: &Vm, host: &str, why: &str) -> (Vm, (EventKind, String)) {
     let next = vm.failed_on(host, why);
-    let then = if next.is_given_up() { "it is not tried again until `weft ha start`" } else { "it is started again" };
+    let then = if next.is_held_back() {
+        "it is held back"
+    } else if next.is_given_up() {
+        "it is not tried again until `weft ha start`"
+    } else {
+        "it is started again"
+    };
     let kind = if vm.has_started { EventKind::VmRestarted } else { EventKind::VmStartFailed };
     (next, (kind, format!("{why}; {then}")))
 }

@@ -5,6 +5,7 @@
 use crate::drift::Digest;
 use crate::drives::{self, Disk};
 use crate::layout::Layout;
+use crate::mutants::{Mutant, planted};
 use crate::needs::{self, Need};
 use crate::paths::MOST_LINKS;
 use crate::record::{Footprint, Memory};
@@ -28,6 +29,8 @@ pub struct Definition {
     /// The settings that `digest` leaves out although a person has chosen them.
     pub annotations: String,
     pub uuid: Option<String>,
+    /// Otherwise libvirt has left out block jobs, and the files that it finds in the headers of images.
+    pub(crate) is_of_running_guest: bool,
     /// libvirt would create its UEFI variables in a local directory at the first start.
     pub lacks_nvram: bool,
     pub(crate) unmovable: Option<&'static str>,
@@ -83,6 +86,7 @@ impl Definition {
             print: crate::drift::print_of(domain),
             annotations: crate::drift::annotations_of(domain),
             uuid: child(domain, "uuid").and_then(|uuid| uuid.text()).map(str::to_owned),
+            is_of_running_guest: domain.has_attribute("id"),
             unmovable: crate::migration::obstacle_in(domain),
             disks: drives::elements(domain).map(Disk::of).collect(),
             ..Self::default()
@@ -143,7 +147,13 @@ impl Definition {
                 ));
             }
             ("disk", Some("file")) => {
-                self.writable_disks.extend(attribute_of(device, "source", "file").map(PathBuf::from))
+                self.writable_disks.extend(file());
+                // The guest's writes go there, and the image has only their metadata.
+                let store = child(device, "source").and_then(|source| child(source, "dataStore"));
+                if let Some(store) = store.filter(|_| !planted(Mutant::DataFileAnywhere)) {
+                    let place = attribute_of(store, "source", "file").unwrap_or("on a device or a server");
+                    self.state.push(("data file", place.into()));
+                }
             }
             ("disk", kind) => self.refuse(format!(
                 "its disk {} has the type `{}`: define it with type='file' and a path on a Weft mount",
@@ -233,8 +243,7 @@ impl Definition {
         let layout = self.layout(mount, mounts);
         let (inside, outside): (Vec<&Disk>, Vec<&Disk>) =
             self.disks.iter().partition(|disk| layout.drive(&disk.device).is_some());
-        let is_pivoting = |disk: &Disk| disk.mirror.as_deref() == Some("pivot");
-        let copied = inside.into_iter().filter(|disk| disk.mirror.is_some()).max_by_key(|disk| is_pivoting(disk));
+        let copied = inside.into_iter().rfind(|disk| disk.has_mirror);
         let job_target = |disk: &Disk| {
             let (_, within) = locate(disk.mirror_file.as_ref()?, mounts).filter(|(other, _)| *other == mount)?;
             Some(within.to_string_lossy().into_owned())
@@ -245,7 +254,7 @@ impl Definition {
             uuid: self.uuid.clone(),
             outside: outside.into_iter().map(|disk| (disk.device.clone(), disk.place())).collect(),
             copying: copied.map(|disk| disk.device.clone()),
-            is_pivoting: copied.is_some_and(is_pivoting),
+            known_locks: None,
             uncovered: self.place(mounts).err(),
             local_bases: self.local_bases(mounts),
             footprint: self.footprint(mount, mounts),
@@ -316,9 +325,9 @@ pub(crate) fn locate<'m>(path: &Path, mounts: &'m [MountStatus]) -> Option<(&'m 
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
-    use crate::model::mount_at;
+    use crate::model::{mount_at, must};
 
     fn disk(path: &str, more: &str) -> String {
         format!("<disk type='file'><source file='{path}'/><target dev='vda'/>{more}</disk>")
@@ -354,6 +363,20 @@ mod tests {
             assert!(why.contains(cause), "{why}");
         }
         assert!(disks_of("", &disk("/srv/a.raw", "")).unwrap_err().contains("not on a Weft mount"));
+    }
+
+    pub fn only_a_data_file_that_the_guest_reads_may_be_local() -> Result<(), String> {
+        let source = |image: &str, data: &str| {
+            format!(
+                "<source file='{image}'><dataStore type='file'><format type='raw'/><source {data}/></dataStore></source>"
+            )
+        };
+        let with = |sources: String| disks_of("", &format!("<disk type='file'>{sources}<target dev='vda'/></disk>"));
+        for data in ["file='/srv/data'", "file='/mnt/other/data'", "dev='/dev/vg/data'"] {
+            must(with(source("/mnt/vms/a", data)).is_err_and(|why| why.contains("its data file")), data)?;
+        }
+        let base = format!("<backingStore type='file'>{}</backingStore>", source("/srv/base", "file='/srv/data'"));
+        must(with(source("/mnt/vms/a", "file='/mnt/vms/data'") + &base).is_ok(), "that of a backing file")
     }
 
     #[test]

@@ -29,8 +29,8 @@ pub(crate) struct Disk {
     is_terminated: bool,
     is_shareable: bool,
     settings: BTreeMap<String, String>,
-    /// The state of a block job that ends with a pivot. It is empty until the copy is complete.
-    pub mirror: Option<String>,
+    /// It has a block job that ends with a pivot.
+    pub has_mirror: bool,
     /// The file that this job writes to.
     pub mirror_file: Option<PathBuf>,
 }
@@ -71,7 +71,7 @@ impl Disk {
             chain,
             is_shareable: child(disk, "shareable").is_some(),
             settings: settings.filter_map(|(name, value)| Some((name.to_owned(), value?.to_owned()))).collect(),
-            mirror: child(disk, "mirror").map(|mirror| mirror.attribute("ready").unwrap_or_default().to_owned()),
+            has_mirror: child(disk, "mirror").is_some(),
             mirror_file: child(disk, "mirror").and_then(|it| attribute_of(it, "source", "file")).map(PathBuf::from),
         }
     }

@@ -5,7 +5,9 @@
 use crate::definition::Definition;
 use crate::guard::Guest;
 use crate::record::{Holder, Vm};
-use crate::{decision, store, whereabouts};
+use crate::whereabouts::{Ending, Live};
+use crate::writers::Writers;
+use crate::{decision, libvirt, store, whereabouts};
 use std::path::{Path, PathBuf};
 use weft_client::Client;
 use weft_command::mount_status::MountStatus;
@@ -20,8 +22,8 @@ pub(crate) fn forget(name: &str) {
     let _ = std::fs::remove_file(file_of(name));
 }
 
-/// The record after the end of its owner's guest, if that was on this host and is not recorded yet. `mounts` has one of `volume`.
-pub(crate) fn account(name: &str, vm: &Vm, volume: &MountStatus, mounts: &[MountStatus]) -> Option<Vm> {
+/// What its owner's guest had last, if that has ended on this host and the end is not recorded yet. `mounts` has one of `volume`.
+pub(crate) fn unrecorded(name: &str, vm: &Vm, volume: &MountStatus, mounts: &[MountStatus]) -> Option<Live> {
     let owner = vm.owner.as_ref().filter(|owner| owner.host == volume.host && vm.target.is_none() && !vm.is_at_rest)?;
     let note = std::fs::read_to_string(file_of(name)).ok()?;
     let (guest, xml) = note.split_once('\n')?;
@@ -31,7 +33,25 @@ pub(crate) fn account(name: &str, vm: &Vm, volume: &MountStatus, mounts: &[Mount
     };
     let mount =
         mounts.iter().find(is_its).filter(|_| (guest.session, guest.starts) == (owner.session, Some(vm.starts)))?;
-    Some(whereabouts::ended(vm, &Definition::parse(xml).ok()?.live(mount, mounts)))
+    Some(Definition::parse(xml).ok()?.live(mount, mounts))
+}
+
+/// The record after an [`unrecorded`] end.
+pub(crate) async fn account(
+    client: &Client,
+    (name, vm): (&str, &Vm),
+    volume: &MountStatus,
+    mounts: &[MountStatus],
+) -> Result<Option<Vm>, ErrorKind> {
+    let Some((last, owner)) = unrecorded(name, vm, volume, mounts).zip(vm.owner.as_ref()) else { return Ok(None) };
+    let ending = libvirt::ending_of(name);
+    let mut next = whereabouts::ended(vm, &last, ending);
+    // No agent accounts for the locks of a start that fails.
+    if ending == Ending::Abrupt && vm.has_started && next.doubt.is_none() {
+        let writers = Writers { client, mount_point: &volume.mount_point };
+        next.doubt = writers.unknown_image(&next, owner.session).await?.map(whereabouts::doubt_about);
+    }
+    Ok(Some(next))
 }
 
 /// Gives up a VM whose guest was shut down with this host, so that another host starts it. The agent may not run any more.
@@ -46,12 +66,15 @@ pub async fn hand_back(
 ) -> Result<(), ErrorKind> {
     let me = Holder { host: mount.host.clone(), session: mount.session };
     let change = async |record: &mut Option<Vm>| {
-        let vm = record.as_mut().filter(|vm| vm.owner.as_ref() == Some(&me) && vm.target.is_none())?;
-        let what;
-        (*vm, what) = decision::left_with_host(&account(name, vm, mount, mounts).unwrap_or_else(|| vm.clone()));
-        Some(what)
+        let Some(vm) = record.as_mut().filter(|vm| vm.owner.as_ref() == Some(&me) && vm.target.is_none()) else {
+            return Ok::<_, ErrorKind>(None);
+        };
+        let ended = account(client, (name, vm), mount, mounts).await?;
+        let (next, what) = decision::left_with_host(ended.as_ref().unwrap_or(vm));
+        *vm = next;
+        Ok(Some(what))
     };
-    if let Some(what) = store::update(client, name, change).await? {
+    if let Some(what) = store::update(client, name, change).await?? {
         store::record_event(client, EventKind::VmChanged, format!("VM {name} {what}")).await;
     }
     Ok(())

@@ -14,7 +14,8 @@ use crate::admission::{Arrival, Offer, admit};
 use crate::definition::{Definition, Placed};
 use crate::guard::{self, Guest, Order};
 use crate::record::{Holder, Vm};
-use crate::{LEAVING_MARK, endings, store, writers};
+use crate::writers::Writers;
+use crate::{LEAVING_MARK, endings, store};
 use rustix::process::Signal;
 use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
@@ -182,10 +183,13 @@ async fn arrive(
         }
         let lives = store::lives(&store::asking(client), client.volume().id).await.doing("list the sessions")?;
         let me = Holder { host: mount.host.clone(), session: mount.session };
-        if let Some(ended) = endings::account(name, vm, mount, mounts) {
+        if let Some(ended) =
+            endings::account(client, (name, vm), mount, mounts).await.doing("read the locks of its disks")?
+        {
             *vm = ended;
         }
-        let loss = writers::doubt(client, &mount.mount_point, vm, &lives).await.doing("read the locks of its disks")?;
+        let writers = Writers { client, mount_point: &mount.mount_point };
+        let loss = writers.doubt(vm, &lives).await.doing("read the locks of its disks")?;
         vm.doubt = vm.doubt.take().or(loss);
         let has_them = |earlier: Definition| earlier.place(mounts).is_ok_and(|placed| placed.disks == disks);
         let is_of_snapshot = disks != vm.disks && crate::libvirt::snapshot_definitions(name).any(has_them);

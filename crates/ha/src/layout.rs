@@ -80,8 +80,11 @@ impl Drive {
             ChainEnd::Open => drive.bases.is_empty(),
             ChainEnd::Opaque => true,
         };
+        // After a snapshot, libvirt's definition lists only the former top, and finds the rest in its header.
+        let is_shorter = self.end == ChainEnd::Open && recorded.bases.starts_with(&self.bases);
         self.top == recorded.top
             && (is_unlisted(self)
+                || is_shorter
                 || is_unlisted(recorded)
                 || (&self.bases, self.end) == (&recorded.bases, recorded.end))
     }
@@ -123,6 +126,20 @@ impl Layout {
             None => !recorded.has_file(&own.top.path),
         };
         self.0.iter().all(fits) && self.0.iter().any(|own| recorded.drive(&own.device).is_some())
+    }
+
+    /// Each chain that is not complete goes on as in `recorded` below its last file.
+    pub(crate) fn continued_by(&self, recorded: &Self) -> Self {
+        let continued = |own: &Drive| {
+            let (mut drive, last) = (own.clone(), own.bases.last().unwrap_or(&own.top));
+            let with_last = |other| Some((other, Drive::layers(other).position(|layer| layer == last)?));
+            if let Some((other, at)) = recorded.0.iter().find_map(with_last).filter(|_| own.end != ChainEnd::Complete) {
+                drive.bases.extend_from_slice(&other.bases[at..]);
+                drive.end = if own.end == ChainEnd::Opaque { own.end } else { other.end };
+            }
+            drive
+        };
+        Self(self.0.iter().map(continued).collect())
     }
 
     /// With the backing chains of `recorded`, which the definition of a stopped VM need not list.

@@ -11,6 +11,7 @@
 //! | `needs`, `checks`, `drift` | what a domain refers to, whether this host has it, and whether definitions differ |
 //! | `whereabouts`, `writers`, `endings` | which files have a VM's latest writes, and the evidence for that |
 //! | `layout`, `drives`, `xml`, `pending` | the description of disks by which standbys follow a guest |
+//! | `headers` | the backing files of a VM that does not run |
 //! | `edits`, `migration` | which definition was changed last, and why a guest could not migrate |
 //! | `paths`, `pinning` | the files that no client may delete |
 //! | `guard`, `network` | stopping this host's guests while their mount has no lease |
@@ -30,6 +31,7 @@ pub mod drives;
 pub mod edits;
 pub mod endings;
 pub mod guard;
+mod headers;
 pub mod hook;
 pub mod layout;
 pub mod libvirt;

@@ -3,6 +3,7 @@
 use crate::decision::{Domain, Ended};
 use crate::definition::Definition;
 use crate::record::Halt;
+use crate::whereabouts::Ending;
 use std::collections::BTreeMap;
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
@@ -17,6 +18,8 @@ const SNAPSHOTS: &str = "/var/lib/libvirt/qemu/snapshot";
 const LOGS: &str = "/var/log/libvirt/qemu";
 /// For what libvirt answers from its memory.
 pub const PATIENCE: Duration = Duration::from_secs(20);
+/// The agent's loop waits so long for a change of a domain, and otherwise asks again later.
+const CHANGE_PATIENCE: Duration = Duration::from_secs(3);
 /// A start waits for QEMU to allocate the guest's memory.
 pub const ACTION_PATIENCE: Duration = Duration::from_secs(300);
 
@@ -154,6 +157,12 @@ pub(crate) async fn is_dumping(name: &str) -> bool {
     job.lines().any(|line| line.split_whitespace().eq(["Operation:", "Dump"]))
 }
 
+/// Whether each change of a running domain that libvirt has begun is in its XML now. This query waits for libvirt's lock on the domain,
+/// which `dumpxml` does not.
+pub(crate) async fn has_finished_changes(name: &str) -> bool {
+    virsh(&["domjobinfo", "--domain", name], CHANGE_PATIENCE).await.is_ok()
+}
+
 /// When libvirt last wrote that definition, so that it need not be read every second.
 #[must_use]
 pub fn changed_at(name: &str, version: Version) -> Option<SystemTime> {
@@ -214,6 +223,14 @@ fn last_run(name: &str) -> String {
     };
     let tail = tail().unwrap_or_default();
     String::from_utf8_lossy(&tail).rsplit("starting up libvirt").next().unwrap_or_default().to_owned()
+}
+
+/// How the domain's last QEMU has ended.
+pub(crate) fn ending_of(name: &str) -> Ending {
+    let daemons: Vec<i32> = crate::hook::running_daemons().iter().map(|daemon| daemon.pid).collect();
+    let log = last_run(name);
+    let is_orderly = log.contains("shutting down, reason=shutdown") && !tells_of_kill(&log, &daemons);
+    if is_orderly { Ending::PoweredOff } else { Ending::Abrupt }
 }
 
 fn tells_of_shutdown(log: &str) -> bool {

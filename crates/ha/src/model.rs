@@ -486,6 +486,11 @@ fn every_rule_holds_and_its_planted_bug_is_caught() {
             Mutant::StartFromReleasedDisk | Mutant::StartDuringCopy => {
                 crate::whereabouts::tests::a_change_that_no_agent_has_recorded_is_doubted
             }
+            Mutant::StartBesideUnknownImage => crate::whereabouts::tests::only_a_lock_that_no_agent_has_seen_is_doubted,
+            Mutant::StartAfterCrashInCopy => crate::whereabouts::tests::a_crash_during_a_copy_is_doubted,
+            Mutant::ForgetBasesAtEnd => crate::whereabouts::tests::a_guest_that_ends_keeps_its_backing_files,
+            Mutant::IgnoreHeaders => crate::headers::tests::a_record_gets_its_backing_files_back_from_the_headers,
+            Mutant::DataFileAnywhere => crate::definition::tests::only_a_data_file_that_the_guest_reads_may_be_local,
             Mutant::AdmitFormerFile => crate::whereabouts::tests::only_the_last_host_starts_it_with_more_or_fewer_disks,
             Mutant::AttachDetachedDisk => {
                 crate::pending::tests::a_restart_has_each_change_whether_the_guest_or_its_definition_got_it

@@ -45,6 +45,16 @@ weft_types::planted_bugs! {
     StartFromReleasedDisk,
     /// A VM is started although its host was lost during a block job that ends with a pivot.
     StartDuringCopy,
+    /// A VM is started although its QEMU had locked a file that no agent has seen.
+    StartBesideUnknownImage,
+    /// A VM is started although its QEMU was killed during a block job that ends with a pivot.
+    StartAfterCrashInCopy,
+    /// The record of a guest that has ended has only the backing files that its last XML lists.
+    ForgetBasesAtEnd,
+    /// A record that lacks backing files does not get them from the headers of its images.
+    IgnoreHeaders,
+    /// The external data file of a writable disk may be outside the volume.
+    DataFileAnywhere,
     /// A standby claims a VM without regard to what the locks of its lost guest say.
     ClaimUnaccounted,
     /// The VM's last host may start it with another file in the place of a disk.

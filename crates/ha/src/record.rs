@@ -11,7 +11,7 @@ use std::time::Duration;
 use weft_command::process::ProcessName;
 use weft_proto::control::SessionLife;
 use weft_proto::pins::PinKind;
-use weft_types::SessionId;
+use weft_types::{RequestNumber, SessionId};
 
 pub const DEFAULT_GRACE: Duration = Duration::from_secs(30);
 /// A session's lease lasts 10 s, and its guests have to be off the network before the grace time ends.
@@ -83,6 +83,15 @@ pub struct Footprint {
     pub tpm_state: Option<PathBuf>,
 }
 
+/// The write locks of a guest's QEMU that the record accounts for: none of them is for a pivot that it does not show.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct KnownLocks {
+    /// No field may be named `session` and come last, because the metadata group would take that for a holder (ON-DISK.md).
+    pub session: SessionId,
+    /// The request of that session which took the last of them.
+    pub up_to: Option<RequestNumber>,
+}
+
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Vm {
     pub wanted: Wanted,
@@ -145,6 +154,9 @@ pub struct Vm {
     /// The last files beside `disks` that its QEMU has written to: former disks, and the targets of block jobs.
     #[serde(default)]
     pub side_files: Vec<String>,
+    /// `None` also under an agent of an earlier release.
+    #[serde(default)]
+    pub known_locks: Option<KnownLocks>,
 }
 
 impl Vm {
@@ -177,6 +189,7 @@ impl Vm {
             shutdown_seconds: None,
             pending: Pending::default(),
             side_files: Vec::new(),
+            known_locks: None,
         }
     }
 

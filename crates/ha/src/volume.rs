@@ -2,12 +2,14 @@
 //! which VMs this host could start. Must not know: why an action is right.
 
 mod following;
+mod known_locks;
 mod readiness;
 
 use crate::checks::Checks;
 use crate::decision::{self, Action, Domain, Ended, View, Watch};
 use crate::definition::Definition;
 use crate::guard::{self, Guest, Order};
+use crate::headers::Completing;
 use crate::hook::Marks;
 use crate::libvirt::{self, ACTION_PATIENCE, State, States, Version};
 use crate::network::Network;
@@ -17,7 +19,8 @@ use crate::record::{Footprint, Holder, Host, Lives, Memory, Obstacle, Unprotecte
 use crate::resources::Resources;
 use crate::store::{self, Records};
 use crate::whereabouts::Live;
-use crate::{AGENT_PROGRAM, LEAVING_MARK, endings, memory, migration, pending, standbys, whereabouts, writers};
+use crate::writers::Writers;
+use crate::{AGENT_PROGRAM, LEAVING_MARK, endings, memory, migration, pending, standbys, whereabouts};
 use following::Following;
 use readiness::Readiness;
 use std::cell::RefCell;
@@ -109,7 +112,10 @@ struct Follower {
     has_acted: bool,
     checks: Checks,
     pinning: Pinning,
+    completing: Completing,
     following: Following,
+    /// By VM.
+    asked_locks: BTreeMap<String, known_locks::Asked>,
 }
 
 /// Until the volume is not mounted any more, or the agent's session is fenced.
@@ -138,7 +144,9 @@ pub async fn follow(shared: Rc<Shared>, mount: MountStatus) {
         has_acted: false,
         checks,
         pinning,
+        completing: Completing::default(),
         following,
+        asked_locks: BTreeMap::new(),
     };
     let (mut trouble, mut last_mounts) = (None, Vec::new());
     for look in 0u64.. {
@@ -240,7 +248,7 @@ impl Follower {
         let Some(mount) = mounts.iter().find(|mount| VolumeKey::of(mount) == self.key) else { return Ok(()) };
         for (name, vm) in self.records.vms.clone() {
             if !self.calls.contains_key(&name)
-                && let Some(next) = endings::account(&name, &vm, mount, mounts)
+                && let Some(next) = endings::account(&self.client, (&name, &vm), mount, mounts).await?
             {
                 self.carry_out(&name, &vm, decision::record_disks(&vm, next.clone())).await?;
                 // If the record was another one, every further change in this look fails too.
@@ -282,6 +290,7 @@ impl Follower {
         let mut vms = self.records.vms.clone();
         vms.retain(|_, vm| self.looks_after(vm, lives));
         if let Some(mount) = mounts.iter().find(|mount| VolumeKey::of(mount) == self.key) {
+            self.completing.renew(&self.client, mount, mounts, &vms);
             self.pinning.renew(&self.client, &mount.mount_point, vms);
         }
     }
@@ -300,6 +309,7 @@ impl Follower {
             Marks::of_this_host().retain(&mount.mount_point, |name| vms.contains_key(name));
         }
         self.watches.retain(|name, _| vms.contains_key(name));
+        self.asked_locks.retain(|name, _| vms.contains_key(name));
         self.following.retain(vms);
     }
 
@@ -326,12 +336,19 @@ impl Follower {
         if !self.calls.contains_key(name) && matches!(domain, None | Some(Domain::Off(_))) {
             // The guest may have ended since `record_endings` has looked.
             let mount = mounts.iter().find(|mount| VolumeKey::of(mount) == self.key);
-            if mount.is_some_and(|mount| endings::account(name, vm, mount, mounts).is_some()) {
+            if mount.is_some_and(|mount| endings::unrecorded(name, vm, mount, mounts).is_some()) {
                 self.has_acted = true;
                 return Ok(Readiness::Unchecked);
             }
         }
         let is_active = matches!(domain, Some(Domain::Running | Domain::InTransit));
+        let is_owner = |mount: &&MountStatus| {
+            VolumeKey::of(mount) == self.key && vm.owner.as_ref().is_some_and(|owner| owner.session == mount.session)
+        };
+        let known_locks = match mounts.iter().find(is_owner).filter(|_| domain == Some(Domain::Running)) {
+            Some(mount) => self.known_locks(name, vm, mount).await?,
+            None => None,
+        };
         let mut definition = match domain {
             Some(_) => self.definition(name, if is_active { Version::Live } else { Version::Persistent }).await,
             None => None,
@@ -347,7 +364,7 @@ impl Follower {
         let is_holder = |mount: &&MountStatus| vm.owner.iter().chain(&vm.target).any(|it| it.session == mount.session);
         let mount = of_disks.or_else(|| mounts.iter().filter(is_usable).find(is_holder));
         let loss = match mount.filter(|_| !is_active) {
-            Some(mount) => writers::doubt(&self.client, &mount.mount_point, vm, lives).await?,
+            Some(mount) => Writers { client: &self.client, mount_point: &mount.mount_point }.doubt(vm, lives).await?,
             None => None,
         };
         if let Some(mount) = mount.filter(|_| !is_active && loss.is_none() && pending::is_due(vm, lives)) {
@@ -385,7 +402,9 @@ impl Follower {
         let is_free = !placement::partners(name, &self.records.vms).any(|(partner, _)| scene.claimed.contains(partner));
         let place = scene.lines.get(name).and_then(|line| line.hosts.iter().find(|(host, _)| *host == self.host));
         let defined = next.map(|next| next.layout(mount, mounts));
-        let live = definition.as_ref().filter(|_| is_active).map(|it| Live { defined, ..it.live(mount, mounts) });
+        // A guest that has ended since `state` was read has the definition of its next start.
+        let running = definition.as_ref().filter(|it| is_active && it.is_of_running_guest);
+        let live = running.map(|it| Live { defined, known_locks, ..it.live(mount, mounts) });
         let view = View {
             now: boot_time(),
             me: &Holder { host: self.host.clone(), session: mount.session },
@@ -569,7 +588,7 @@ fn follow_edit(&View { me, vm, .. }: &View<'_>, definition: &Definition, mounts:
 }
 
 /// Stores `next` if the record is still `before`. Returns whether it was.
-async fn replace(
+pub(crate) async fn replace(
     client: &Client,
     name: &str,
     before: &Vm,

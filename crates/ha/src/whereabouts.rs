@@ -5,10 +5,10 @@
 use crate::layout::Layout;
 use crate::mutants::{Mutant, planted};
 use crate::pending::Pending;
-use crate::record::{Footprint, Vm, shortened};
+use crate::record::{Footprint, KnownLocks, Vm, shortened};
 use std::path::PathBuf;
-use weft_proto::pins::WriteLock;
-use weft_types::SessionId;
+use weft_proto::pins::{TakenLock, WriteLock};
+use weft_types::{InodeNumber, SessionId};
 
 /// What the definition of a running domain says, as seen from one volume.
 #[derive(Clone, Default, Debug)]
@@ -23,8 +23,8 @@ pub struct Live {
     pub job_targets: Vec<String>,
     /// The disks in its host's definition, if it has one.
     pub defined: Option<Layout>,
-    /// libvirt has asked for that pivot.
-    pub is_pivoting: bool,
+    /// The locks that QEMU had taken before the definition was read.
+    pub known_locks: Option<KnownLocks>,
     /// Why the fence does not cover all that it writes.
     pub uncovered: Option<String>,
     pub local_bases: Vec<PathBuf>,
@@ -48,6 +48,12 @@ pub fn seen(vm: &Vm, live: &Live) -> Vm {
     let last_host = vm.owner.as_ref().map(|owner| owner.host.clone()).or_else(|| vm.last_host.clone());
     let mut next = Vm { uuid, copying, uncovered, doubt, last_host, renamed_to: None, is_at_rest: false, ..vm.clone() };
     next.note_side_files(live.job_targets.iter());
+    // `copying` names one device, so the targets of all jobs stay unknown until the last job has ended.
+    let none_known = live.known_locks.map(|known| KnownLocks { up_to: None, ..known });
+    next.known_locks = match live.copying {
+        None => live.known_locks.or(vm.known_locks),
+        Some(_) => vm.known_locks.or(none_known),
+    };
     if next.doubt.is_some() {
         // The old layout tells when the disk is back.
         return next;
@@ -62,15 +68,66 @@ pub fn seen(vm: &Vm, live: &Live) -> Vm {
     Vm { local_bases, footprint, pending, ..next.with_layout(live.layout.clone()) }
 }
 
-/// The record of a guest that had `last` when its QEMU ended.
+/// How a guest's QEMU has ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Ending {
+    /// The guest had stopped writing by itself.
+    PoweredOff,
+    /// A crash, a kill or `virsh destroy`. It may have come after a pivot, and before libvirt has learned of that.
+    Abrupt,
+}
+
+/// The last XML of a guest has none of the backing files that libvirt found in headers, so they are taken from the record.
+fn with_recorded_bases(last: &Live, vm: &Vm) -> Live {
+    let (recorded, mut last) = (vm.layout.clone().unwrap_or_default(), last.clone());
+    if planted(Mutant::ForgetBasesAtEnd) {
+        return last;
+    }
+    last.layout = last.layout.continued_by(&recorded);
+    for base in &vm.footprint.bases {
+        let path = base.to_string_lossy();
+        let is_below = last.layout.0.iter().flat_map(|drive| &drive.bases).any(|layer| layer.path == path);
+        // No layout has the files outside the volume, or those of read-only disks.
+        if (is_below || !recorded.has_file(&path)) && !last.footprint.bases.contains(base) {
+            last.footprint.bases.push(base.clone());
+        }
+    }
+    last.local_bases.retain(|base| !vm.local_bases.contains(base));
+    last.local_bases.extend(vm.local_bases.iter().cloned());
+    last
+}
+
+/// The record of a guest whose QEMU has ended. `last` is from the XML of libvirt's hook, which shows no block job.
 #[must_use]
-pub fn ended(vm: &Vm, last: &Live) -> Vm {
-    // After a failed start, libvirt has not listed the backing files.
+pub fn ended(vm: &Vm, last: &Live, ending: Ending) -> Vm {
+    // A start that has failed tells nothing new about the same disks.
     let is_news = vm.has_started || last.layout.disks() != vm.disks || !last.outside.is_empty();
-    let next = if is_news { seen(vm, last) } else { Vm { doubt: None, ..vm.clone() } };
-    let in_pivot = last.copying.as_ref().filter(|_| last.is_pivoting);
-    let doubt = next.doubt.clone().or(in_pivot.map(|device| format!("it ended during the pivot of its disk {device}")));
-    Vm { doubt, copying: None, is_at_rest: true, ..next }
+    let next = if is_news { seen(vm, &with_recorded_bases(last, vm)) } else { Vm { doubt: None, ..vm.clone() } };
+    let top_of = |vm: &Vm, device: &str| Some(vm.layout.as_ref()?.drive(device)?.top.clone());
+    let may_have_pivoted = |device: &&String| {
+        ending == Ending::Abrupt
+            && top_of(vm, device) == top_of(&next, device)
+            && !planted(Mutant::StartAfterCrashInCopy)
+    };
+    let in_copy = vm.copying.as_ref().filter(may_have_pivoted);
+    let doubt = in_copy.map(|device| format!("it ended while its disk {device} was being copied or committed"));
+    Vm { doubt: next.doubt.clone().or(doubt), copying: None, is_at_rest: true, ..next }
+}
+
+/// A file that the guest of `session` may have pivoted to: its QEMU has locked it for writing, and the record does not account for that.
+/// `history` has those locks, and `named` the files of the record.
+#[must_use]
+pub fn unknown_image(vm: &Vm, session: SessionId, history: &[TakenLock], named: &[InodeNumber]) -> Option<InodeNumber> {
+    let known = vm.known_locks.filter(|_| !planted(Mutant::StartBesideUnknownImage))?;
+    let up_to = known.up_to.filter(|_| known.session == session);
+    let unknown = history.iter().filter(|lock| Some(lock.request) > up_to && !named.contains(&lock.inode));
+    unknown.max_by_key(|lock| lock.request).map(|lock| lock.inode)
+}
+
+/// The doubt about an [`unknown_image`].
+#[must_use]
+pub fn doubt_about(image: InodeNumber) -> String {
+    format!("its QEMU had begun to write to another file of the volume, with the inode number {}", image.0)
 }
 
 /// The record after disks were attached to a stopped VM or detached from it. `None` for any other change of its disks.
@@ -88,7 +145,11 @@ pub const fn is_unaccounted(vm: &Vm) -> bool {
 
 /// Why the recorded disks may lack writes of a guest whose host is gone. QEMU releases its lock on a file that it stops writing to.
 #[must_use]
-pub fn doubt_after_loss(vm: &Vm, lock_of: impl Fn(&str, SessionId) -> Option<WriteLock>) -> Option<String> {
+pub fn doubt_after_loss(
+    vm: &Vm,
+    lock_of: impl Fn(&str, SessionId) -> Option<WriteLock>,
+    unknown_image: Option<InodeNumber>,
+) -> Option<String> {
     let (owner, layout) = vm.owner.as_ref().zip(vm.layout.as_ref()).filter(|_| is_unaccounted(vm))?;
     let has = |path: &str, lock| vm.owner.iter().chain(&vm.target).any(|it| lock_of(path, it.session) == Some(lock));
     // A migration's source gives its locks to the destination.
@@ -107,7 +168,7 @@ pub fn doubt_after_loss(vm: &Vm, lock_of: impl Fn(&str, SessionId) -> Option<Wri
             return Some(format!("its disk {device} was being copied or committed when {host} was lost"));
         }
     }
-    None
+    unknown_image.map(doubt_about)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Asks the metadata leader what became of the locks of a guest whose host is gone, for `whereabouts` to judge (design 14.5).
+//! Asks the metadata leader about the write locks of a guest's QEMU, for `whereabouts` to judge (design 14.5).
 
 use crate::layout::Drive;
 use crate::paths::{self, End};
@@ -8,30 +8,78 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use weft_client::Client;
 use weft_proto::namespace::{NamespaceReply, Query};
-use weft_types::ErrorKind;
+use weft_proto::pins::TakenLock;
+use weft_types::{ErrorKind, InodeNumber, SessionId};
 
-/// `None` also while a holder is not fenced, and while the cluster is not upgraded.
-pub(crate) async fn doubt(
-    client: &Client,
-    mount_point: &Path,
-    vm: &Vm,
-    lives: &Lives,
-) -> Result<Option<String>, ErrorKind> {
-    let sessions: Vec<_> = vm.owner.iter().chain(&vm.target).map(|holder| holder.session).collect();
-    if !whereabouts::is_unaccounted(vm) || sessions.iter().any(|session| lives.get(*session).is_some()) {
-        return Ok(None);
+/// The locks of one volume.
+#[derive(Clone, Copy)]
+pub(crate) struct Writers<'a> {
+    pub client: &'a Client,
+    pub mount_point: &'a Path,
+}
+
+impl Writers<'_> {
+    async fn inode_of(self, path: impl AsRef<Path>) -> Result<Option<InodeNumber>, ErrorKind> {
+        let (ask, volume) = (store::asking(self.client), self.client.volume().id);
+        let walked = paths::walk(&ask, volume, Some(self.mount_point), path.as_ref()).await?;
+        Ok(walked.inodes.last().copied().filter(|_| walked.end == End::Found))
     }
-    let (ask, volume, mut locks) = (store::asking(client), client.volume().id, BTreeMap::new());
-    for layer in vm.layout.iter().flat_map(|layout| &layout.0).flat_map(Drive::layers) {
-        let walked = paths::walk(&ask, volume, Some(mount_point), Path::new(&layer.path)).await?;
-        let Some(&inode) = walked.inodes.last().filter(|_| walked.end == End::Found) else { continue };
-        for &session in &sessions {
-            match store::query(&ask, volume, Query::WriteLock { inode, session }).await {
-                Ok(NamespaceReply::WriteLock(lock)) => drop(locks.insert((layer.path.as_str(), session), lock)),
-                Ok(_) | Err(ErrorKind::NotSupported) => {}
-                Err(error) => return Err(error),
-            }
+
+    /// `None` while the cluster is not upgraded.
+    async fn ask(self, query: Query) -> Result<Option<NamespaceReply>, ErrorKind> {
+        match store::query(&store::asking(self.client), self.client.volume().id, query).await {
+            Err(ErrorKind::NotSupported) => Ok(None),
+            reply => reply.map(Some),
         }
     }
-    Ok(whereabouts::doubt_after_loss(vm, |path, session| locks.get(&(path, session)).copied().flatten()))
+
+    /// The write locks that the QEMU of the VM's disks has taken through `session`.
+    pub async fn history(self, vm: &Vm, session: SessionId) -> Result<Vec<TakenLock>, ErrorKind> {
+        let mut all = Vec::new();
+        for disk in &vm.disks {
+            if let Some(inode) = self.inode_of(disk).await?
+                && let Some(NamespaceReply::LockHistory(locks)) =
+                    self.ask(Query::LockHistory { inode, session }).await?
+            {
+                all.extend(locks);
+            }
+        }
+        Ok(all)
+    }
+
+    /// As [`whereabouts::unknown_image`], for the guest of `session`.
+    pub async fn unknown_image(self, vm: &Vm, session: SessionId) -> Result<Option<InodeNumber>, ErrorKind> {
+        let history = self.history(vm, session).await?;
+        if whereabouts::unknown_image(vm, session, &history, &[]).is_none() {
+            return Ok(None);
+        }
+        let layers = vm.layout.iter().flat_map(|layout| &layout.0).flat_map(Drive::layers);
+        let mut named = Vec::new();
+        for path in layers.map(|layer| Path::new(&layer.path)).chain(vm.footprint.files.keys().map(AsRef::as_ref)) {
+            named.extend(self.inode_of(path).await?);
+        }
+        Ok(whereabouts::unknown_image(vm, session, &history, &named))
+    }
+
+    /// Why the disks of a guest whose host is gone may lack writes. `None` also while a holder is not fenced.
+    pub async fn doubt(self, vm: &Vm, lives: &Lives) -> Result<Option<String>, ErrorKind> {
+        let sessions: Vec<_> = vm.owner.iter().chain(&vm.target).map(|holder| holder.session).collect();
+        if !whereabouts::is_unaccounted(vm) || sessions.iter().any(|session| lives.get(*session).is_some()) {
+            return Ok(None);
+        }
+        let (mut locks, mut unknown_image) = (BTreeMap::new(), None);
+        for layer in vm.layout.iter().flat_map(|layout| &layout.0).flat_map(Drive::layers) {
+            let Some(inode) = self.inode_of(&layer.path).await? else { continue };
+            for &session in &sessions {
+                if let Some(NamespaceReply::WriteLock(lock)) = self.ask(Query::WriteLock { inode, session }).await? {
+                    locks.insert((layer.path.as_str(), session), lock);
+                }
+            }
+        }
+        for &session in &sessions {
+            unknown_image = unknown_image.or(self.unknown_image(vm, session).await?);
+        }
+        let lock_of = |path: &str, session| locks.get(&(path, session)).copied().flatten();
+        Ok(whereabouts::doubt_after_loss(vm, lock_of, unknown_image))
+    }
 }

@@ -2,13 +2,14 @@
 //!
 //! The guest has no operating system. `deployment::changed_disks` has guests that check their writes, and hosts that die.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::time::Duration;
 use weft_tests::cluster::{Cluster, wait_until};
 use weft_tests::libvirt::{Hypervisor, MIGRATION_URI, MOUNT, make_networks};
 use weft_tests::program::said;
 
 const PATIENCE: Duration = Duration::from_secs(90);
+const RECORD: (&str, &str) = (".weft-ha/vm.web", "trusted.weft.ha");
 
 /// The fields are dropped in this order.
 struct Site {
@@ -35,15 +36,27 @@ fn edit(host: &Hypervisor, script: &str) {
 impl Site {
     /// The guest runs on the first host.
     fn start() -> Self {
+        Self::start_with("", &[("raw", "web.raw", "vda")])
+    }
+
+    /// Each disk has a format, a file and a device. `make` runs first, in the mount of the first host. Both hosts have a `/var/lib/base.raw`.
+    fn start_with(make: &str, disks: &[(&str, &str, &str)]) -> Self {
+        let element = |(format, file, device): &(&str, &str, &str)| {
+            format!(
+                "<disk type='file'><driver type='{format}' cache='none'/><source file='{MOUNT}/{file}'/><target dev='{device}'/></disk>"
+            )
+        };
+        let disks: String = disks.iter().map(element).collect();
         let cluster = Cluster::start();
         make_networks();
         let site = Self { hosts: [1, 2].map(|number| Hypervisor::install(&cluster, number)), cluster };
+        site.hosts.iter().for_each(|host| drop(host.shell("truncate -s 1M /var/lib/base.raw")));
         site.hosts[0].shell(&format!(
             "cd {MOUNT}; yes guest | head -c 4M > web.raw; truncate -s 1M extra.raw
+             {make}
              echo \"<domain type='qemu'><name>web</name><memory unit='MiB'>16</memory><os><type machine='pc'>hvm</type></os><devices>
              <controller type='usb' model='none'/><controller type='scsi' model='virtio-scsi'/><memballoon model='none'/>
-             <disk type='file'><driver type='raw' cache='none'/><source file='{MOUNT}/web.raw'/><target dev='vda'/></disk>
-             </devices></domain>\" | virsh define /dev/stdin
+             {disks}</devices></domain>\" | virsh define /dev/stdin
              virsh start web; weft ha add web --grace 15s --shutdown-time 10s --sync --uri '{MIGRATION_URI}'"
         ));
         site.runs_on(0);
@@ -52,6 +65,16 @@ impl Site {
 
     fn vm(&self) -> Value {
         self.cluster.json_of_failing(&["ha", "list"])[0].clone()
+    }
+
+    fn record(&self) -> Value {
+        let mut json = vec![0; 64 << 10];
+        let length = rustix::fs::getxattr(self.cluster.mount().join(RECORD.0), RECORD.1, &mut json[..]).unwrap();
+        serde_json::from_slice(&json[..length]).unwrap()
+    }
+
+    fn until_recorded(&self, what: &str, holds: impl Fn(&Value) -> bool) {
+        wait_until(what, PATIENCE, || holds(&self.record()));
     }
 
     /// Waits until the other host stands by with the same disks, and nothing is wrong with the VM.
@@ -224,4 +247,114 @@ fn a_disk_that_only_the_definition_has_is_there_after_a_failover_or_is_warned_of
     refused(second, &format!("weft ha leave --uri '{MIGRATION_URI}'"), "was not migrated");
     until(first, "virsh domstate web | grep running");
     first.shell("! virsh domblklist web | grep extra.raw");
+}
+
+#[test]
+fn an_overlay_keeps_its_backing_files_when_its_guest_ends_and_gets_them_back_after_release_0_4_0() {
+    let make = "qemu-img create -f qcow2 template 4M; qemu-img create -f qcow2 -b template -F qcow2 web.qcow2
+                qemu-img create -f qcow2 -b /var/lib/base.raw -F raw data.qcow2";
+    let site = Site::start_with(make, &[("qcow2", "web.qcow2", "vda"), ("qcow2", "data.qcow2", "vdb")]);
+    let [first, second] = &site.hosts;
+    let files = |vm: &Value| {
+        let bases = vm["footprint"]["bases"].as_array().unwrap().iter().map(Value::to_string);
+        (vm["layout"].clone(), vm["local_bases"].clone(), bases.collect::<std::collections::BTreeSet<_>>())
+    };
+    let stop = |host: &Hypervisor| {
+        let running = site.record();
+        host.shell("virsh destroy web");
+        site.until_recorded("the end", |vm| {
+            assert_eq!(files(vm), files(&running));
+            vm["owner"].is_null()
+        });
+    };
+    let keeps_its_bases = || {
+        second.shell("rm /var/lib/base.raw");
+        // By then the pins follow the record too.
+        until(first, "weft ha list | grep 'lacks its backing file /var/lib/base.raw'");
+        second.shell("truncate -s 1M /var/lib/base.raw");
+        until(first, "! weft ha list | grep lacks");
+        refused(second, &format!("rm {MOUNT}/template"), "busy");
+        refused(first, &format!("mv {MOUNT}/template {MOUNT}/other"), "busy");
+    };
+    stop(first);
+    keeps_its_bases();
+
+    first.shell(&format!(
+        "virsh start web; virsh snapshot-create-as web --disk-only --no-metadata --diskspec vda,file={MOUNT}/night --diskspec vdb,snapshot=no"
+    ));
+    site.runs_on(0);
+    first.shell("kill -9 $(cat /run/libvirt/qemu/web.pid)");
+    site.runs_on(1);
+    stop(second);
+
+    let (whole, mut lost) = (site.record(), site.record());
+    assert_eq!(whole["layout"][0]["bases"][1]["path"], "template");
+    lost["layout"][0]["bases"].as_array_mut().unwrap().pop();
+    (lost["layout"][0]["end"], lost["local_bases"]) = (json!("open"), json!([]));
+    lost["footprint"]["bases"] = json!(["web.qcow2"]);
+    lost.as_object_mut().unwrap().remove("known_locks");
+    let (file, json) = (site.cluster.mount().join(RECORD.0), lost.to_string());
+    rustix::fs::setxattr(file, RECORD.1, json.as_bytes(), rustix::fs::XattrFlags::REPLACE).unwrap();
+    site.until_recorded("the backing files", |vm| files(vm) == files(&whole));
+    keeps_its_bases();
+}
+
+/// Pivots the copy behind the back of libvirt, which is dead. It would close the old file a few milliseconds later.
+const PIVOT: &str = r#"kill -9 $(cat /run/libvirtd.pid)
+    perl -MIO::Socket::UNIX -e 'alarm 60; $qemu = IO::Socket::UNIX->new($ARGV[0]) or die $!;
+        print $qemu qq({"execute": "qmp_capabilities"} {"execute": "job-complete", "arguments": {"id": "$ARGV[1]"}}\n);
+        /BLOCK_JOB_COMPLETED/ && exit while <$qemu>; die' /var/lib/libvirt/qemu/domain-*-web/monitor.sock \
+        "$(grep -o "copy-vda-[a-z0-9-]*" /run/libvirt/qemu/web.xml | head -1)""#;
+
+#[test]
+fn no_host_starts_a_vm_from_the_file_that_qemu_still_locks_after_a_pivot() {
+    let mut site = Site::start_with("qemu-img create -f qcow2 web.qcow2 4M", &[("qcow2", "web.qcow2", "vda")]);
+    let copy = |file: &str| format!("virsh blockcopy web vda {MOUNT}/{file} --wait --transient-job");
+    let is_held_back_for = |site: &Site, file: &str| {
+        until(&site.hosts[1], &format!("weft ha list 2>&1 | grep \"inode number $(stat -c %i {MOUNT}/{file}):\""));
+        refused(&site.hosts[1], "virsh start web", "held back");
+    };
+    let accept = |site: &Site| {
+        site.hosts[0].shell("weft ha add web --yes --hosts hv1");
+        until(&site.hosts[0], "virsh domstate web | grep running && weft ha add web --hosts all");
+        site.runs_on(0);
+    };
+    let (stop_agent, crash) = ("pkill -STOP -f 'weft ha ru[n]'", "kill -9 $(cat /run/libvirt/qemu/web.pid)");
+
+    // The hook's XML shows no job, so nothing tells whether this one has pivoted.
+    site.hosts[0].shell(&copy("seen"));
+    site.until_recorded("the job", |vm| vm["copying"] == "vda");
+    site.hosts[0].shell(crash);
+    until(&site.hosts[1], "weft ha list 2>&1 | grep 'it ended while its disk vda was being copied'");
+    accept(&site);
+
+    site.hosts[0].shell(&format!("{stop_agent}; {}; {crash}; sleep 2; pkill -CONT -f 'weft ha ru[n]'", copy("unseen")));
+    is_held_back_for(&site, "unseen");
+    accept(&site);
+
+    site.hosts[0].shell(&format!("{stop_agent}; {}; {PIVOT}", copy("pivoted")));
+    site.hosts[0].power_off();
+    is_held_back_for(&site, "pivoted");
+}
+
+#[test]
+fn other_images_that_a_dead_host_had_locked_hold_no_vm_back() {
+    let mut site = Site::start();
+    site.until_recorded("the locks of the start", |vm| !vm["known_locks"]["up_to"].is_null());
+    let before = site.record()["known_locks"].clone();
+    // QEMU locks the scratch file twice, and the agent is to record both at once.
+    site.hosts[0].shell(&format!(
+        "pkill -STOP -f 'weft ha ru[n]'
+         echo \"<domainbackup mode='pull'><server transport='unix' socket='/run/backup'/><disks><disk name='vda' type='file'>
+         <scratch file='{MOUNT}/scratch'/></disk></disks></domainbackup>\" > /run/backup.xml; virsh backup-begin web /run/backup.xml
+         pkill -CONT -f 'weft ha ru[n]'"
+    ));
+    site.until_recorded("the lock of the backup", |vm| vm["known_locks"] != before);
+    // No agent sees this guest, which is not protected.
+    site.hosts[0].shell(
+        "pkill -STOP -f 'weft ha ru[n]'
+         virsh dumpxml --inactive web | sed '/<uuid>/d; s/>web</>other</; s/web.raw/extra.raw/' | virsh create /dev/stdin",
+    );
+    site.hosts[0].power_off();
+    until(&site.hosts[1], "virsh domstate web | grep running");
 }
