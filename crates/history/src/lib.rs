@@ -1,11 +1,13 @@
 //! What clients saw of a register, and whether it can have been.
 //!
 //! The simulator asks this of what its clients saw, and the fault tests of what programs saw on real mounts. Must not know: who saw it, and
-//! how.
+//! how. [`pairs`] has the other thing that both share: the table of faults against work.
 //!
 //! Each half block is a register and every write has a value of its own, so the test of Gibbons and Korach ("Testing Shared
 //! Memories", 1997) applies: the operations of one value span a zone; zones must not contradict each other. It costs
 //! n log n; the tests compare it with a search through all orders on small histories.
+
+pub mod pairs;
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -52,6 +52,7 @@ impl fmt::Display for Coverage {
         for (what, times) in self.stats.list() {
             writeln!(f, "{times:>12}  {what}")?;
         }
+        writeln!(f, "\n{}", self.stats.meetings)?;
         writeln!(f, "\n{:<32} {:>6} {:>8}", "scenario", "seeds", "reached")?;
         for scenario in Scenario::all() {
             if let Some(Tally { runs, effective }) = self.scenarios.get(scenario.name) {

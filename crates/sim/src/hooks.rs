@@ -37,6 +37,7 @@ pub fn turn_ended(world: &mut World, id: NodeId) {
     world.oracles.space.check_journal_share(&world.cluster, &mut world.report, id);
     recovery::check_trailers(&world.cluster, &mut world.report, id);
     world.oracles.leaks.check_deleted_replicas(&world.cluster, &mut world.report, id);
+    crate::pairs::local::look_at_scrub(world, id);
 }
 
 /// The node's control plane has taken over the reports of that turn. A fault may kill the process here.

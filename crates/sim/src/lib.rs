@@ -21,6 +21,7 @@
 //! | `workloads` | clients and their applications |
 //! | `oracles` | what must hold |
 //! | `coverage` | which features and scenarios a range of seeds has exercised |
+//! | `pairs` | which faults have met which work on one chunk |
 //! | `hooks` | the points at which oracles and faults observe the cluster |
 //! | `bugs`, `shrink` | planted bugs, which the oracles must catch; reducing a failure to the faults that matter |
 //!
@@ -37,6 +38,7 @@ mod faults;
 mod hooks;
 mod options;
 mod oracles;
+mod pairs;
 mod plan;
 mod report;
 mod run;

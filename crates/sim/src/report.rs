@@ -8,6 +8,7 @@ use crate::plan::Plan;
 use crate::scheduler::Clock;
 use crate::stats::Stats;
 use crate::world::SECOND;
+use weft_history::pairs::Pair;
 
 pub struct Report {
     clock: Clock,
@@ -57,6 +58,12 @@ impl Report {
 
     pub fn add(&mut self, what: &'static str, count: u64) {
         self.stats.add(what, count);
+    }
+
+    pub fn count_meeting(&mut self, pair: Pair) {
+        self.say(|| pair.to_string());
+        self.stats.count("faults that met work");
+        self.stats.meetings.count(pair);
     }
 
     pub fn counted(&self, what: &str) -> u64 {

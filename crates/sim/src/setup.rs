@@ -8,15 +8,15 @@ use crate::faults::{disk_space, provisioning};
 use crate::oracles::{liveness, periodic};
 use crate::plan::file_workloads::Subjects;
 use crate::plan::mix::{Mix, SLOW_NETWORK_MS};
+use crate::workloads::client;
 use crate::workloads::client::SimClient;
-use crate::workloads::{CHUNK_BYTES, client};
 use crate::world::{SECOND, World};
 use crate::{Options, VOLUME};
 use weft_meta::Command;
 use weft_meta::command::NewNode;
 use weft_meta::records::Balancing;
 use weft_proto::provisioning::ProvisioningChange;
-use weft_store::{DeviceSpeed, NewFormat, StoreConfig};
+use weft_store::{DeviceSpeed, Geometry, NewFormat, StoreConfig};
 use weft_types::{AckMode, ChunkSize, FeatureLevel, Incarnation, NodeId};
 
 /// So short that files leave the trash while the faults go on.
@@ -74,6 +74,7 @@ pub fn build(world: &mut World, options: &Options) {
             } else {
                 NewFormat::ChunkFiles
             },
+            geometry: Geometry { least_pages_per_chunk: mix.hash_pages_per_chunk, ..StoreConfig::small().geometry },
             ..StoreConfig::small()
         };
         let mut node = SimNode::new(NodeId(id), clock, config, mix.capacity_bytes);
@@ -111,7 +112,7 @@ pub fn build(world: &mut World, options: &Options) {
         live as u64 == world.mix.nodes
     };
     world.run(60 * SECOND, registered);
-    let Ok(chunk_size) = ChunkSize::new(CHUNK_BYTES) else {
+    let Ok(chunk_size) = ChunkSize::new(mix.chunk_bytes) else {
         return world.report.fail(Oracle::Integrity, "no such chunk size".to_owned());
     };
     set_feature_level(world);

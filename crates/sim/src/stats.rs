@@ -1,10 +1,12 @@
 //! What a run exercised, so that a fault that never happened is visible.
 
 use std::collections::BTreeMap;
+use weft_history::pairs::Meetings;
 
 #[derive(Clone, Debug, Default)]
 pub struct Stats {
     counts: BTreeMap<&'static str, u64>,
+    pub meetings: Meetings,
     /// Things that happened.
     pub events: u64,
     /// Simulated nanoseconds.
@@ -29,6 +31,7 @@ impl Stats {
         for (what, count) in &other.counts {
             *self.counts.entry(what).or_default() += count;
         }
+        self.meetings.merge(&other.meetings);
         self.events += other.events;
         self.simulated_ns += other.simulated_ns;
     }

@@ -6,6 +6,7 @@
 use crate::cluster::Cluster;
 use crate::faults::Faults;
 use crate::oracles::Oracles;
+use crate::pairs::Pairs;
 use crate::plan::mix::Mix;
 use crate::report::Report;
 use crate::scheduler::{Clock, Scheduler};
@@ -28,6 +29,7 @@ pub struct World {
     pub faults: Faults,
     pub workloads: Workloads,
     pub oracles: Oracles,
+    pub pairs: Pairs,
 }
 
 impl World {
@@ -41,6 +43,7 @@ impl World {
             faults: Faults::default(),
             workloads: Workloads::default(),
             oracles: Oracles::new(seed),
+            pairs: Pairs::default(),
             scheduler,
         }
     }

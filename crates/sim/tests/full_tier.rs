@@ -2,12 +2,13 @@
 //!
 //! Both depend on the luck of seeds, which any change of the protocol reshuffles. Nothing here reads a real clock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Mutex;
+use weft_history::pairs::{Cell, Fault, Meetings, Pair};
 use weft_sim::bugs::{Bug, Case, Cases};
-use weft_sim::{Coverage, Feature, Features, Options, Scenario, Verdict, run};
+use weft_sim::{Coverage, Feature, Features, Options, Plan, Scenario, Verdict, run};
 
 /// So many seeds have to exercise every feature.
 const SEEDS: u64 = 90;
@@ -15,6 +16,8 @@ const SEEDS: u64 = 90;
 const SEEDS_FOR_A_BUG: u64 = 12;
 /// A scenario has to reach its critical state within so many seeds.
 const SEEDS_FOR_A_SCENARIO: u64 = 10;
+/// Each row of the table of pairs gets at least the first number of runs, and has to be complete after the second.
+const RUNS_FOR_A_ROW: RangeInclusive<usize> = 3..=30;
 
 fn passes(seed: u64, options: &Options) -> Verdict {
     let verdict = run(seed, options);
@@ -77,6 +80,31 @@ fn the_oracles_catch_every_listed_bug() {
     // Otherwise the failure might not be the bug's doing.
     in_parallel(controls.into_values(), |case| drop(passes(case.seed, &case.options(None))));
     assert!(missed.is_empty(), "no longer caught: cargo xtask fuzz --mutants --write --only {}", missed.join(","));
+}
+
+fn in_production(scenario: &str) -> Options {
+    Options { scenario: Some(Scenario::named(scenario).unwrap()), ..bare() }
+}
+
+fn meetings_of(fault: Fault) -> Meetings {
+    let (options, mut met) = (in_production("fault_beside_work"), Meetings::default());
+    let seeds = (1..).filter(|seed| Plan::with(*seed, &options).mix.paired_fault == Some(fault));
+    for (runs, seed) in (1..=*RUNS_FOR_A_ROW.end()).zip(seeds) {
+        met.merge(&passes(seed, &options).stats.meetings);
+        if RUNS_FOR_A_ROW.contains(&runs) && met.missing(Cell::Simulator).all(|pair| pair.0 != fault) {
+            break;
+        }
+    }
+    met
+}
+
+#[test]
+fn every_fault_meets_every_work() {
+    let faults: BTreeSet<Fault> = Pair::all_of(Cell::Simulator).map(|pair| pair.0).collect();
+    let mut met = Meetings::default();
+    in_parallel(faults.into_iter(), meetings_of).iter().for_each(|row| met.merge(row));
+    println!("{met}");
+    assert_eq!(met.missing(Cell::Simulator).collect::<Vec<_>>(), [], "these pairs never met");
 }
 
 #[test]

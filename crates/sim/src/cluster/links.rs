@@ -199,6 +199,7 @@ pub(super) fn transmit(world: &mut World, id: u64, mut envelope: Envelope) {
     }
     if let Message::Append(append) = &envelope.message {
         world.oracles.copies.check_copied(&mut world.report, from, envelope.pg, append);
+        crate::pairs::logged::entries_sent(world, from, envelope.pg, append);
     }
     let blocked = is_link_blocked(&world.cluster.network, from, to);
     let latency = if blocked {

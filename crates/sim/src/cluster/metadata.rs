@@ -10,10 +10,10 @@ use super::node::{CLUSTER, Process, control, lock_waits, watches};
 use super::read_leases::Round;
 use super::{Cluster, network, raft_writes, read_leases};
 use crate::failure::Oracle;
-use crate::hooks;
 use crate::oracles::{feature_levels, size_caps};
 use crate::report::short;
 use crate::world::{MS, SECOND, US, World};
+use crate::{hooks, pairs};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use weft_meta::leader::{LeaderEvent, RoundId};
@@ -346,7 +346,10 @@ pub fn commit(world: &mut World, command: &Command) -> CommandReply {
             return CommandReply::Done;
         }
     };
+    let queued = pairs::logged::queued_around(&world.cluster, command);
+    pairs::files::command_arrives(world);
     world.cluster.metadata.view.write(applied.batch);
+    pairs::logged::command_applied(world, command, &queued);
     world.cluster.metadata.log_length += 1;
     raft_writes::write_committed(world, command);
     for process in world.cluster.nodes.values_mut().filter_map(|node| node.process.as_mut()) {

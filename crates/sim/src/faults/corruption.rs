@@ -30,8 +30,11 @@ pub(super) fn corrupt_chunk(world: &mut World, id: NodeId, choice: u64, flip: bo
         Some(path) => (path, offset),
         None => (blocks.path.as_str(), blocks.offset_bytes + offset),
     };
-    let done =
-        if flip { node.disk.flip(path, offset, 1 << random.below(8)) } else { node.disk.make_unreadable(path, offset) };
+    let done = if flip {
+        node.medium.flip(path, offset, 1 << random.below(8))
+    } else {
+        node.medium.make_unreadable(path, offset)
+    };
     if done {
         world.cluster.mark_damaged(id);
         world.report.count(if flip { "bits flipped" } else { "parts made unreadable" });
@@ -83,7 +86,7 @@ pub(super) fn corrupt_all_chunks(world: &mut World, id: NodeId, choice: u64) {
     for (_, chunk) in chunks::stored(&node.disk) {
         // In its second block, or in the fourth: where much is written.
         let offset = (1 + 2 * random.below(2)) * weft_types::BLOCK_SIZE as u64 + random.below(4096);
-        if chunks::flip(&node.disk, &chunk.blocks, offset, 1 << random.below(8)) {
+        if node.medium.flip_in(&chunk.blocks, offset, 1 << random.below(8)) {
             world.report.count("bits flipped");
         }
     }
@@ -91,7 +94,7 @@ pub(super) fn corrupt_all_chunks(world: &mut World, id: NodeId, choice: u64) {
 }
 
 /// Whether this node may be damaged: it must be the only damaged one. Marks it as damaged if so.
-fn may_damage(world: &mut World, id: NodeId) -> bool {
+pub(super) fn may_damage(world: &mut World, id: NodeId) -> bool {
     let only = world.cluster.damaged_nodes().len() == 1 && world.cluster.is_damaged(id);
     if !only && !world.cluster.can_lose_a_replica() {
         world.report.count("damage withheld");
@@ -127,7 +130,7 @@ pub(super) fn flip_registers(world: &mut World, id: NodeId, choice: u64) {
     for chunk in registers(&world.cluster, id) {
         for block in 0..u64::from(BLOCKS) {
             let offset = block * BLOCK_SIZE as u64 + random.below(BLOCK_SIZE as u64);
-            if world.cluster.node(id).is_some_and(|node| chunks::flip(&node.disk, &chunk.blocks, offset, 1)) {
+            if world.cluster.node(id).is_some_and(|node| node.medium.flip_in(&chunk.blocks, offset, 1)) {
                 world.report.count("bits of registers flipped");
             }
         }
@@ -153,7 +156,7 @@ pub(super) fn lose_trailers(world: &mut World, id: NodeId, choice: u64, back_ms:
         let count = if slots == (0..2) { "chunks that lose both trailers" } else { "chunks that lose a trailer" };
         let lost = slots
             .into_iter()
-            .all(|number| chunk.hashes.get(number).is_some_and(|hashes| chunks::flip(&node.disk, hashes, 16, 1)));
+            .all(|number| chunk.hashes.get(number).is_some_and(|hashes| node.medium.flip_in(hashes, 16, 1)));
         world.report.add(count, u64::from(lost));
     }
     if killed {
@@ -178,7 +181,7 @@ pub(super) fn lose_files(world: &mut World, id: NodeId, choice: u64, back_ms: u6
     let whole_dir = random.chance(30);
     let lost = files.iter().filter(|path| **path == one || (whole_dir && path.starts_with(&dir)) || random.chance(20));
     let Some(node) = world.cluster.node(id) else { return };
-    let gone = lost.filter(|path| node.disk.remove(path).is_ok()).count();
+    let gone = lost.filter(|path| node.medium.remove(path)).count();
     // Without faults a simulated disk syncs.
     let _ = node.disk.sync_dir(&dir);
     world.report.add("chunk files that vanish", gone as u64);

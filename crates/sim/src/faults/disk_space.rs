@@ -1,6 +1,7 @@
 //! Disks that fill up for a while, or shrink.
 
 use crate::world::{MS, World};
+use weft_history::pairs::Fault;
 use weft_types::NodeId;
 
 pub(super) fn fill(world: &mut World, id: NodeId, ms: u64) {
@@ -12,6 +13,7 @@ pub(super) fn fill(world: &mut World, id: NodeId, ms: u64) {
     if let Some(node) = world.cluster.node_mut(id) {
         (node.fitted, node.small) = (None, false);
     }
+    crate::pairs::node_hit(world, id, Fault::FullDisk);
     world.after(ms * MS, "room again", move |world| {
         world.oracles.progress.record_disturbance(world.now());
         if let Some(node) = world.cluster.node(id) {

@@ -10,6 +10,7 @@ use super::replica_damage::Damage;
 use super::sickness::Sickness;
 use super::stale_requests::Stale;
 use super::triggers::{Blows, Moment, Role};
+use weft_history::pairs::{self, Pair};
 use weft_types::FeatureLevel;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -179,6 +180,13 @@ pub enum Fault {
         moment: Moment,
         blows: Blows,
     },
+    /// Many stored chunks of one running node get this kind of damage.
+    DamageChunks {
+        fault: pairs::Fault,
+        choice: u64,
+    },
+    /// The fault hits the next node that is seen to do the work.
+    BesideWork(Pair),
     /// Something rare happens to a disk.
     Disk(DiskFault),
     /// A write to a journal does not reach its disk.

@@ -3,8 +3,8 @@
 use super::fault::Fault;
 use super::triggers::Role;
 use super::{
-    corruption, disk_changes, disk_failures, disk_space, impersonation, journals, operators, partitions, placement,
-    raft, replica_damage, sickness, stale_requests, triggers, upgrades,
+    beside_work, corruption, disk_changes, disk_failures, disk_space, impersonation, journals, operators, partitions,
+    placement, raft, replica_damage, sickness, stale_requests, triggers, upgrades,
 };
 use crate::cluster::network::End;
 use crate::cluster::node::{control, process};
@@ -168,6 +168,8 @@ pub fn inject(world: &mut World, fault: Fault) {
             }
         }
         Fault::Ambush { moment, blows } => world.faults.triggers.arm(moment, blows),
+        Fault::DamageChunks { fault, choice } => beside_work::damage_chunks(world, fault, choice),
+        Fault::BesideWork(pair) => beside_work::arm(world, pair),
         fault => inject_disk_damage(world, fault),
     }
 }

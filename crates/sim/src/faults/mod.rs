@@ -4,6 +4,7 @@
 //! scattered damage spares a replica of each block, so flushed data always exists somewhere; every fault heals after
 //! its time, and all heal when the faults end. Must not know: how the cluster reacts.
 
+pub mod beside_work;
 pub mod corruption;
 pub mod disk_changes;
 pub mod disk_failures;
@@ -26,6 +27,7 @@ pub mod stale_requests;
 pub mod triggers;
 pub mod upgrades;
 
+use beside_work::WaitingFaults;
 use disk_changes::DiskChanges;
 use journals::JournalFaults;
 use operators::Operators;
@@ -39,6 +41,7 @@ use triggers::Triggers;
 pub struct Faults {
     over: bool,
     triggers: Triggers,
+    waiting: WaitingFaults,
     stale_requests: StaleRequests,
     journals: JournalFaults,
     checkpoints: CheckpointFaults,

@@ -127,7 +127,7 @@ fn lose_all_trailers(world: &mut World, id: NodeId) {
     // Another byte each time: what is flipped twice is whole again.
     let byte = 16 + world.report.counted("backups that lose trailers") % 64;
     for chunk in &files {
-        let lost = chunk.hashes.iter().all(|hashes| chunks::flip(&node.disk, hashes, byte, 1));
+        let lost = chunk.hashes.iter().all(|hashes| node.medium.flip_in(hashes, byte, 1));
         world.report.add("chunks that lose both trailers", u64::from(lost));
     }
     world.report.count("backups that lose trailers");
@@ -157,7 +157,7 @@ fn forget_writes(world: &mut World, ms: u64) {
         for time in 0..ROTS {
             world.after(rots(time), "rot", move |world| rot_while_forgotten(world, primary, disk));
         }
-        world.after(rots(ROTS + 1), "disk replaced", move |world| replace_forgetful(world, backup));
+        world.after(rots(ROTS + 1), "disk replaced", move |world| replace_disk(world, backup));
         // Only the first client goes on, which reads: what is written now hides what has rotted.
         let now = world.now();
         world.workloads.clients_mut().iter_mut().skip(1).for_each(|client| client.pause(now, now + rots(ROTS)));
@@ -215,7 +215,7 @@ fn rot_while_forgotten(world: &mut World, primary: NodeId, forgetful: DiskId) {
     }
 }
 
-fn replace_forgetful(world: &mut World, id: NodeId) {
+pub(super) fn replace_disk(world: &mut World, id: NodeId) {
     let capacity = world.mix.capacity_bytes;
     process::crash(world, id, true);
     if let Some(node) = world.cluster.node_mut(id) {

@@ -2,10 +2,10 @@
 //!
 //! Guarantees: each block has a keeper, which is the same for the whole run. On that replica neither the block nor its page of hashes is hit.
 
-use crate::cluster::node::chunks;
+use crate::cluster::node::medium::Medium;
 use crate::workloads::{BLOCKS, CHUNK_BYTES, FIRST_OBJECT, REGISTER_OBJECTS};
 use crate::world::World;
-use weft_store::fault::{Random, SimDisk};
+use weft_store::fault::Random;
 use weft_store::inspect::ChunkFiles;
 use weft_store::{ChunkLocation, FileRange, StoreConfig};
 use weft_types::{BLOCK_SIZE, ChunkId};
@@ -55,8 +55,8 @@ pub(super) fn inject(world: &mut World, layout: u64, choice: u64) {
         members.sort_unstable();
         let mut replicas_without_pages = 0;
         for (replica, (_, id)) in members.iter().enumerate() {
-            let Some(disk) = world.cluster.node(*id).map(|node| node.disk.clone()) else { continue };
-            let Ok(files) = ChunkFiles::of(&disk) else { continue };
+            let Some(disk) = world.cluster.node(*id).map(|node| node.medium.clone()) else { continue };
+            let Ok(files) = ChunkFiles::of(disk.disk()) else { continue };
             world.cluster.mark_damaged(*id);
             let mut lost_pages = 0;
             for (pg, chunk) in files.chunks().unwrap_or_default().into_iter().filter(|(pg, _)| *pg == record.pg) {
@@ -75,19 +75,20 @@ pub(super) fn inject(world: &mut World, layout: u64, choice: u64) {
     }
 }
 
-fn hit_blocks(disk: &SimDisk, location: &ChunkLocation, keepers: &Keepers, replica: usize, random: &mut Random) -> u64 {
+fn hit_blocks(disk: &Medium, location: &ChunkLocation, keepers: &Keepers, replica: usize, random: &mut Random) -> u64 {
     let others = keepers.of_blocks.iter().enumerate().filter(|(_, keeper)| **keeper != replica);
     let offsets = others.map(|(block, _)| (block * BLOCK_SIZE) as u64);
-    let stored = offsets.filter(|offset| disk.takes_room(&location.blocks.path, location.blocks.offset_bytes + offset));
+    let stored =
+        offsets.filter(|offset| disk.disk().takes_room(&location.blocks.path, location.blocks.offset_bytes + offset));
     stored.filter(|offset| hit(disk, &location.blocks, *offset, random)).count() as u64
 }
 
 /// By chance, flips a bit in the 4 KiB at this offset, or makes them unreadable.
-fn hit(disk: &SimDisk, range: &FileRange, offset: u64, random: &mut Random) -> bool {
+fn hit(disk: &Medium, range: &FileRange, offset: u64, random: &mut Random) -> bool {
     let byte = offset + random.below(BLOCK_SIZE as u64);
     random.chance(HIT_PERCENT)
         && if random.chance(75) {
-            chunks::flip(disk, range, byte, 1 << random.below(8))
+            disk.flip_in(range, byte, 1 << random.below(8))
         } else {
             disk.make_unreadable(&range.path, range.offset_bytes + byte)
         }

@@ -6,7 +6,6 @@ use crate::cluster::host::SimHost;
 use crate::failure::Oracle;
 use crate::plan::mix::Mix;
 use crate::report::Report;
-use crate::workloads::CHUNK_BYTES;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use weft_node::data::{DataNodeHandle, REPAIR_SESSION};
@@ -283,8 +282,9 @@ fn check_object_end(
     if generation < asked && end_bytes > 0 {
         return Err(format!("knows {generation:?} of {object}, and told {end_bytes} bytes as of {asked:?}"));
     }
+    let chunk_bytes = turn.map().and_then(|map| Some(map.volumes.first()?.chunk_size.bytes())).unwrap_or_default();
     let now = end.map_or(0, |ObjectEnd { chunk, end_bytes, .. }| {
-        u64::from(chunk.0) * u64::from(CHUNK_BYTES) + u64::from(end_bytes)
+        u64::from(chunk.0) * u64::from(chunk_bytes) + u64::from(end_bytes)
     });
     if generation == asked && asked > TruncateGeneration(0) && end_bytes > now {
         return Err(format!("told {end_bytes} bytes of {object} as of {asked:?}, and has {now}"));

@@ -9,6 +9,7 @@ use super::lock_holders::Held;
 use super::namespace_model::Named;
 use super::snapshots::Taken;
 use crate::failure::{Failure, Oracle};
+use crate::pairs::files::FileWorks;
 use crate::workloads::dentry_cache::Walked;
 use crate::workloads::local_reads::LocalHistory;
 use crate::workloads::read_ahead::Opens;
@@ -55,6 +56,7 @@ pub struct Pages {
     pub local: LocalHistory,
     pub file_changes: FileChanges,
     pub taken: Taken,
+    pub file_works: FileWorks,
     told_of_giving_up: bool,
     found: Option<Failure>,
     counted: Vec<&'static str>,
@@ -83,6 +85,7 @@ impl Ledger {
             local: LocalHistory::default(),
             file_changes: FileChanges::default(),
             taken: Taken::default(),
+            file_works: FileWorks::default(),
             told_of_giving_up: false,
             found: None,
             counted: Vec::new(),

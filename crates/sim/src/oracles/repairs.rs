@@ -5,9 +5,11 @@
 
 use super::liveness;
 use crate::cluster::Cluster;
+use crate::cluster::node::{Process, SimNode};
 use crate::failure::Oracle;
 use crate::world::{SECOND, World};
 use weft_store::inspect::ChunkFiles;
+use weft_types::{BlockState, ChunkId, PgId};
 
 /// Several rounds of the scrub, and the checkpoint that writes the repairs.
 const REPAIRED_WITHIN: u64 = 120 * SECOND;
@@ -40,6 +42,9 @@ fn check_all_whole(cluster: &Cluster) -> Result<(), String> {
         let files = ChunkFiles::of(&node.disk).map_err(unreadable)?;
         for (pg, chunk) in files.chunks().map_err(unreadable)? {
             let Some(found) = files.describe(pg, chunk).map_err(unreadable)? else { continue };
+            if found.length == 0 && has_only_holes(node, pg, chunk) {
+                continue;
+            }
             let bad_blocks = found.trailer.map(|trailer| trailer.bad_blocks).unwrap_or_default();
             if found.newest_is_lost || !bad_blocks.is_empty() {
                 let what =
@@ -49,6 +54,15 @@ fn check_all_whole(cluster: &Cluster) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+/// Such a chunk loses nothing with its data file.
+fn has_only_holes(node: &SimNode, pg: PgId, chunk: ChunkId) -> bool {
+    let hashes =
+        |process: &Process| process.turn.look_at_store(node.disk_id, |store| store.block_hashes(pg, chunk).ok());
+    let hashes = node.process.as_ref().and_then(hashes).flatten();
+    hashes
+        .is_some_and(|hashes| hashes.blocks.iter().all(|block| matches!(block, BlockState::Absent | BlockState::Hole)))
 }
 
 #[cfg(test)]
@@ -65,14 +79,14 @@ mod tests {
         let mut world = World::new(1, Plan::with(1, &options).mix, false);
         setup::build(&mut world, &options);
         world.run(world.now() + 2 * SECOND, |_| false);
-        let disk = world.cluster.node(NodeId(2)).unwrap().disk.clone();
+        let medium = world.cluster.node(NodeId(2)).unwrap().medium.clone();
         let is_noticed = |range| {
             assert_eq!(check_all_whole(&world.cluster), Ok(()));
-            let flip = || chunks::flip(&disk, range, 0, 1);
+            let flip = || medium.flip_in(range, 0, 1);
             let is_noticed = flip() && check_all_whole(&world.cluster).is_err();
             flip() && is_noticed
         };
-        let stored = chunks::stored(&disk);
+        let stored = chunks::stored(medium.disk());
         assert!(stored.iter().any(|(_, chunk)| is_noticed(&chunk.blocks)));
         assert!(stored.iter().any(|(_, chunk)| chunk.hashes.first().is_some_and(is_noticed)));
         world.workloads.end_clients();

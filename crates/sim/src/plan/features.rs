@@ -242,6 +242,11 @@ impl Features {
         Self(self.0.iter().copied().filter(|feature| kept.contains(feature)).collect()).in_production()
     }
 
+    pub(super) fn with(mut self, added: &[Feature]) -> Self {
+        self.0.extend(added);
+        self
+    }
+
     /// Whether the feature is on. Turns it off unless it is `possible`, so that no report counts it.
     pub(super) fn keep_if(&mut self, feature: Feature, possible: bool) -> bool {
         if !possible {

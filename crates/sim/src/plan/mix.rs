@@ -4,8 +4,11 @@ use super::file_workloads::Subjects;
 use super::one_of;
 use crate::cluster::node::RACKS;
 use crate::oracles::pauses::PauseBound;
+use crate::workloads::CHUNK_BYTES;
 use crate::world::SECOND;
 use std::time::Duration;
+use weft_history::pairs;
+use weft_store::StoreConfig;
 use weft_store::fault::Random;
 use weft_types::FeatureLevel;
 
@@ -64,6 +67,9 @@ pub struct Mix {
     /// Who frees blocks of these frees all of a chunk, as a guest that trims its disk.
     pub whole_discards: bool,
     pub segment_bytes: u32,
+    /// Of the volume. Workloads that aim at the borders of chunks count on [`CHUNK_BYTES`].
+    pub chunk_bytes: u32,
+    pub hash_pages_per_chunk: u16,
     /// Chunk files that a store keeps open.
     pub open_chunks: usize,
     /// A disk with more chunks opens by its inventory.
@@ -85,8 +91,10 @@ pub struct Mix {
     pub files_only_are_cut: bool,
     /// Nothing goes wrong beside the scenario that is played, except what goes with files.
     pub alone: bool,
-    /// All replicas are damaged, and have to be whole in the end. That needs disks with slots from the start.
+    /// Replicas are damaged in many places, and have to be whole in the end. That needs disks with slots from the start.
     pub scatters_damage: bool,
+    /// The row of the table of pairs that the run is for. Clients then take snapshots and flatten their images.
+    pub paired_fault: Option<pairs::Fault>,
     /// A sync of a directory makes no names of others durable.
     pub names_apart: bool,
     /// A member that can be copied to has to be copied to, and reads to go on meanwhile, in bounded time.
@@ -220,6 +228,8 @@ pub(super) fn draw_mix(random: &mut Random) -> Mix {
         churn_percent: 0,
         churn_objects: CHURN_OBJECTS,
         segment_bytes: 256 << 10,
+        chunk_bytes: CHUNK_BYTES,
+        hash_pages_per_chunk: StoreConfig::small().geometry.least_pages_per_chunk,
         open_chunks: 16,
         checked_chunks: usize::MAX,
         rests: false,
@@ -235,6 +245,7 @@ pub(super) fn draw_mix(random: &mut Random) -> Mix {
         whole_discards: false,
         alone: false,
         scatters_damage: false,
+        paired_fault: None,
         names_apart: false,
         watch_copies: false,
         watch_writes: false,

@@ -77,6 +77,9 @@ impl Plan {
             // The bound is that of one fault, so no activity may add another.
             features = features.narrowed(&[Feature::Conversions]);
         }
+        if mix.paired_fault.is_some() {
+            features = features.narrowed(&[Feature::Shards]).with(&[Feature::Snapshots, Feature::Flattenings]);
+        }
         if mix.scatters_damage {
             // No activity may take away the replica that has the good copy of a block.
             let kept =

@@ -4,16 +4,19 @@
 //! Guarantees: a difference is excused only by a flush that tells of a loss, a change that failed, or a forced replica. Must not know: layers.
 
 mod flatten;
+pub mod prune;
 
 use super::CHUNK_BYTES;
 use super::sim_session::{Files, SimSession};
 use crate::failure::Oracle;
 use crate::oracles::snapshots::Saved;
+use crate::pairs::files::observe;
 use crate::world::SECOND;
 use std::ops::Range;
 use std::rc::Rc;
 use weft_client::files::{FileHandle, Snapshots};
 use weft_client::{Access, Durability, FlushScope, OpenContents, SizeEffect};
+use weft_history::pairs::Work;
 use weft_proto::namespace::{Credentials, Mutation, NamespaceReply, Query};
 use weft_proto::snapshots::{NewName, NewSnapshot, SealInto, Snapshot, SnapshotChange};
 use weft_types::{BLOCK_SIZE, ErrorKind, InodeNumber, RunKind, SnapshotId};
@@ -188,13 +191,16 @@ impl User {
         all.get(self.session.ledger.below(all.len().max(1) as u64) as usize).cloned().ok_or(ErrorKind::NotFound)
     }
 
+    async fn create(&self, name: Vec<u8>) -> Result<Image, ErrorKind> {
+        let (_, file) = File::create(&self.files, ROOT, &name, 0o600, Credentials::default(), Access::Write).await?;
+        Ok(Image { name, inode: file.inode(), file: Some(file), bytes: Some(Vec::new()) })
+    }
+
     async fn step(&self, images: &mut Vec<Image>) -> Done {
         let ledger = &self.session.ledger;
         let name = format!("image{}", ledger.new_value()).into_bytes();
         if images.is_empty() {
-            let (_, file) =
-                File::create(&self.files, ROOT, &name, 0o600, Credentials::default(), Access::Write).await?;
-            images.push(Image { name, inode: file.inode(), file: Some(file), bytes: Some(Vec::new()) });
+            images.push(self.create(name).await?);
             return Ok(());
         }
         // Mostly the first, so that it has a long history.
@@ -213,7 +219,7 @@ impl User {
             0..50 => self.alter(image).await,
             50..62 => self.check_image(image).await,
             62..75 => {
-                let snapshot = self.take(&image.name).await?;
+                let snapshot = observe(ledger, Work::Snapshot, image.inode, self.take(&image.name)).await?;
                 self.flush(image).await;
                 self.publish(&snapshot, snapshot.path.clone(), image.bytes.clone()).await.map(drop)
             }
@@ -353,7 +359,8 @@ impl User {
     async fn roll_back(&self, image: &mut Image) -> Done {
         let saved = self.any_saved(|saved| saved.path[0] == image.name)?;
         self.close(image).await?;
-        match self.change(SnapshotChange::RollBack { name: saved.snapshot.clone(), path: saved.path.clone() }).await {
+        let change = SnapshotChange::RollBack { name: saved.snapshot.clone(), path: saved.path.clone() };
+        match observe(&self.session.ledger, Work::Rollback, image.inode, self.change(change)).await {
             // An earlier close has timed out.
             Err(ErrorKind::Busy(_)) => return Ok(()),
             done => done?,

@@ -115,6 +115,9 @@ pub(super) fn start_file_workloads(world: &mut World, files: &Rc<Files>) {
         images::start(files);
         snapshot_consistency::start(files);
     }
+    if world.mix.paired_fault.is_some() {
+        images::prune::start(files);
+    }
     if world.mix.name_leases && !world.mix.is_long() {
         directory_race::start(files.session());
         small_files::start(files);

@@ -31,8 +31,3 @@ pub fn stored(disk: &SimDisk) -> Vec<(ObjectId, ChunkLocation)> {
     };
     disk.files().into_iter().filter(|path| is_chunk_file(path)).filter_map(locate).collect()
 }
-
-/// False when there is no such byte.
-pub fn flip(disk: &SimDisk, range: &FileRange, offset: u64, mask: u8) -> bool {
-    disk.flip(&range.path, range.offset_bytes + offset, mask)
-}

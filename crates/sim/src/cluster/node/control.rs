@@ -13,7 +13,7 @@ use crate::cluster::network::End;
 use crate::cluster::{Cluster, metadata, network, size_recovery, versions};
 use crate::failure::Oracle;
 use crate::faults::triggers::Moment;
-use crate::faults::{stale_requests, triggers};
+use crate::faults::{beside_work, stale_requests, triggers};
 use crate::plan::mix::Mix;
 use crate::workloads::FIRST_OBJECT;
 use crate::world::{MS, World};
@@ -574,6 +574,9 @@ fn purge_oldest(world: &mut World, id: NodeId, term: u64, SpaceWanted { volume, 
 
 fn start_reclaim(world: &mut World, id: NodeId, life: u64, item: ReclaimItem) {
     let keep = ReclaimTo::from(item.what);
+    if let ReclaimTo::Shown(tidying) = keep {
+        beside_work::tidying_begins(world, item.object, tidying);
+    }
     let (done, finished) = oneshot::channel();
     world.report.count("deletions begun");
     shard_at(world, id, life, ShardIndex::FIRST, move |_, turn| {

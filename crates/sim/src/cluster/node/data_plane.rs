@@ -8,10 +8,10 @@ use crate::cluster::host::{Out, PoolState, SimReplier};
 use crate::cluster::network::End;
 use crate::cluster::{links, network, versions};
 use crate::failure::Oracle;
-use crate::hooks;
 use crate::oracles::answers::moved_away;
 use crate::oracles::replication;
 use crate::world::{MS, US, World};
+use crate::{hooks, pairs};
 use bytes::Bytes;
 use std::rc::Rc;
 use tokio::sync::oneshot;
@@ -124,7 +124,11 @@ fn start_job(world: &mut World, id: NodeId, life: u64, pool: Rc<PoolState>, job:
         return world.after(HUNG_JOB_POLL, "hung job", move |world| start_job(world, id, life, pool, job));
     }
     let slow = world.cluster.nodes.get(&id).map_or(1, |n| n.slowness);
-    let usual = if pool.name == "weft-checkpoint" { CHECKPOINT_US } else { world.mix.disk_us };
+    let is_checkpoint_thread = pool.name == "weft-checkpoint";
+    if is_checkpoint_thread && world.cluster.life_of(id) == Some(life) {
+        pairs::local::job_begins(world, id);
+    }
+    let usual = if is_checkpoint_thread { CHECKPOINT_US } else { world.mix.disk_us };
     let takes = world.between(usual * US / 4, usual * US) * slow;
     if pool.name == "weft-write" {
         world.report.count("jobs of writers");
@@ -134,7 +138,11 @@ fn start_job(world: &mut World, id: NodeId, life: u64, pool: Rc<PoolState>, job:
     let running = Rc::clone(&pool);
     world.after(runs, "job", move |world| {
         if world.cluster.life_of(id) == Some(life) {
-            running.run(job);
+            if is_checkpoint_thread {
+                pairs::local::run_job(world, id, || running.run(job));
+            } else {
+                running.run(job);
+            }
             world.oracles.space.sample_fullness(&world.mix, &mut world.cluster, id);
             if world.cluster.nodes.get(&id).is_some_and(|n| n.disk.is_off()) {
                 process::power_off(world, id);
@@ -142,7 +150,10 @@ fn start_job(world: &mut World, id: NodeId, life: u64, pool: Rc<PoolState>, job:
         }
     });
     world.after(takes, "job done", move |world| {
-        shard_at(world, id, life, pool.shard, move |_, turn| {
+        shard_at(world, id, life, pool.shard, move |world, turn| {
+            if is_checkpoint_thread {
+                pairs::local::job_ended(world, id);
+            }
             if let Some(completion) = pool.finish(job) {
                 turn.complete(completion);
             }
@@ -155,6 +166,9 @@ fn answer_data(world: &mut World, id: NodeId, request: u64, answer: Option<(Resu
     if let Some((shard, body, done)) = process.requests.remove(&request) {
         if let (Some((result, _)), Some(shard)) = (&answer, process.turn.get(shard).cloned()) {
             world.oracles.answers.check_answer(&world.mix, &world.cluster, &mut world.report, &shard, &body, result);
+        }
+        if let (DataRequest::Tidy(step), Some((Err(DataError::NoSpace), _))) = (&body, &answer) {
+            pairs::logged::step_lacks_space(world, id, step);
         }
         let is_earlier = versions::speaks_protocol_4(&world.mix, &world.cluster, id);
         let as_sent = |result| if is_earlier { weft_proto::protocol4::data_reply(&result).clone() } else { result };

@@ -1,5 +1,6 @@
 //! The disks of a simulated node: formatting, opening and removing them.
 
+use super::medium::Medium;
 use super::{CLUSTER, SimNode};
 use std::path::Path;
 use weft_node::data::{CacheLife, OpenDiskError, OpenedDisk, OpenedDisks, open_on};
@@ -39,6 +40,11 @@ impl SimNode {
         self.has_disk(id) && !(self.disk_id == id && self.disk_lost)
     }
 
+    /// Whether the first disk has less free space than its store keeps in reserve.
+    pub fn is_full(&self) -> bool {
+        weft_store::Disk::usage(&self.disk).is_ok_and(|usage| usage.free_bytes < self.store_config.reserve_bytes)
+    }
+
     pub(super) fn power_cycle(&self, how: PowerLoss) {
         self.disks().for_each(|(_, disk)| disk.power_cycle(how));
     }
@@ -66,6 +72,7 @@ impl SimNode {
 
     fn put_first(&mut self, disk: (DiskId, SimDisk)) {
         (self.disk_id, self.disk) = disk;
+        self.medium = Medium::of(&self.disk);
         (self.disk_lost, self.disk_doomed) = (false, false);
         (self.fitted, self.small, self.full_since) = (None, false, None);
     }

@@ -8,6 +8,7 @@ pub mod control;
 pub mod data_plane;
 pub mod disks;
 pub mod lock_waits;
+pub mod medium;
 mod name_leases;
 pub mod process;
 pub mod shards;
@@ -20,6 +21,7 @@ use crate::plan::mix::Mix;
 use crate::world::{SECOND, World};
 use bytes::Bytes;
 use lock_waits::LockPoll;
+use medium::Medium;
 use name_leases::HeldAnswer;
 use shards::Shards;
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,6 +61,8 @@ pub struct SimNode {
     pub id: NodeId,
     pub disk: SimDisk,
     pub disk_id: DiskId,
+    /// The same disk, for the faults that damage it.
+    pub medium: Medium,
     pub added_disks: BTreeMap<DiskId, SimDisk>,
     /// What the release knows that is started next.
     pub installed: FeatureLevel,
@@ -105,6 +109,7 @@ impl SimNode {
             id,
             disk: SimDisk::new(capacity),
             disk_id: DiskId(0),
+            medium: Medium::of(&SimDisk::new(capacity)),
             added_disks: BTreeMap::new(),
             installed: FeatureLevel::KNOWN,
             boot: 1,
@@ -204,6 +209,11 @@ pub struct Process {
 }
 
 impl Process {
+    /// The data requests that it has not answered yet.
+    pub fn open_requests(&self) -> impl Iterator<Item = &DataRequest> {
+        self.requests.values().map(|(_, request, _)| request)
+    }
+
     /// What it knows as the leader of the metadata group.
     pub fn leader_status(&self) -> LeaderStatus {
         self.leader.status(self.host.0.clock.read())

@@ -11,12 +11,13 @@ use crate::cluster::read_leases::Voter;
 use crate::cluster::{links, metadata, network, raft_writes};
 use crate::failure::Oracle;
 use crate::faults::replica_damage;
-use crate::hooks;
 use crate::world::{MS, World};
+use crate::{hooks, pairs};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use weft_client::core::LeaderFinder;
+use weft_history::pairs::Fault;
 use weft_meta::leader::{Leader, LeaderEvent};
 use weft_node::bridge::{BRIDGE_CAPACITY, DataStatus};
 use weft_node::control::growths::Growths;
@@ -78,9 +79,7 @@ pub fn start_node(world: &mut World, id: NodeId) -> bool {
         world.report.fail(Oracle::Disks, format!("node {id} misses trailers, and its disk lost nothing but its power"));
         return false;
     }
-    let is_full =
-        weft_store::Disk::usage(&node.disk).is_ok_and(|usage| usage.free_bytes < node.store_config.reserve_bytes);
-    world.report.add("starts on a full disk", u64::from(is_full));
+    world.report.add("starts on a full disk", u64::from(node.is_full()));
     world.report.add("trailers that openings did not read", disks.trailers_spared());
     world.report.count(if super::chunks::has_slots(&node.disk) {
         "starts with slots"
@@ -203,6 +202,7 @@ pub fn crash(world: &mut World, id: NodeId, parent_sees_it: bool) {
     if !world.cluster.is_up(id) {
         return;
     }
+    pairs::node_hit(world, id, Fault::Crash);
     let incarnation = end_process(world, id);
     if let Some(node) = world.cluster.nodes.get(&id) {
         node.power_cycle(PowerLoss::KeepAll);
@@ -228,6 +228,7 @@ pub fn power_off(world: &mut World, id: NodeId) {
 }
 
 pub fn power_off_with(world: &mut World, id: NodeId, how: PowerLoss) {
+    pairs::node_hit(world, id, Fault::PowerCut);
     end_process(world, id);
     // Seeded by the trace, which differs between power losses, so that no random number is drawn.
     let of_log = if how == PowerLoss::LoseAll { how } else { PowerLoss::Random { seed: world.report.trace() ^ id.0 } };

@@ -12,6 +12,7 @@ pub mod logs;
 pub mod members;
 pub mod moved;
 pub mod operators;
+pub mod pairs;
 pub mod repairs;
 pub mod rest;
 pub mod rules;

@@ -20,6 +20,7 @@ fn by_itself(mix: &mut Mix) {
 }
 
 /// A backup loses trailers, first while another one is away and writes need it, then while nobody writes. Its scrub finds it then.
+/// With chunk files it withdraws; on format 5 its chunks are rewritten.
 pub fn withdrawal(random: &mut Random, mix: &mut Mix) -> Told {
     by_itself(mix);
     (mix.registers_only, mix.watch_writes, mix.open_chunks) = (true, true, 1);

@@ -1,8 +1,10 @@
 //! Flattens an image that is changed, and of which snapshots are taken, while it is copied (design 8.7).
 
 use super::{BLOCK, Done, Image, ROOT, User, read_all};
+use crate::pairs::files::observe;
 use weft_client::files::Snapshots;
 use weft_client::{Access, Durability, FlushScope};
+use weft_history::pairs::Work;
 use weft_proto::namespace::Mutation;
 use weft_proto::snapshots::{NewName, SealInto};
 use weft_types::{BLOCK_SIZE, ErrorKind};
@@ -10,7 +12,8 @@ use weft_types::{BLOCK_SIZE, ErrorKind};
 impl User {
     pub(super) async fn flatten(&self, image: &mut Image) -> Done {
         let names = ["view", "flat"].map(|name| format!("{name}{}", self.session.ledger.new_value()).into_bytes());
-        let flattened = self.flatten_through(&names, image).await;
+        let flattened =
+            observe(&self.session.ledger, Work::Flatten, image.inode, self.flatten_through(&names, image)).await;
         for name in names {
             self.judge(self.session.mutate(Mutation::Unlink { parent: ROOT, name }).await.map(drop));
         }
