@@ -13,10 +13,13 @@ fn live(words: &[&str]) -> Output {
     output(command.env_remove("WEFT_EARLIER").arg("--weft").arg(weft_binary()).args(words))
 }
 
-fn survives(words: &[&str]) {
+/// Returns the report.
+fn survives(words: &[&str]) -> String {
     let life = live(words);
     assert!(life.status.success(), "{}", said(&life));
-    print!("{}", String::from_utf8_lossy(&life.stdout));
+    let report = String::from_utf8_lossy(&life.stdout).into_owned();
+    print!("{report}");
+    report
 }
 
 mod second_tier {
@@ -32,6 +35,7 @@ mod full_tier {
     use super::{live, said, survives};
     use std::fs;
     use std::path::Path;
+    use weft_history::pairs::{Cell, Pair};
 
     #[test]
     fn an_old_cluster_survives_the_first_seed() {
@@ -51,6 +55,13 @@ mod full_tier {
     #[test]
     fn an_old_cluster_survives_sick_links() {
         survives(&["--seed", "7", "--steps", "packet-loss,half-cut-host,flapping-link"]);
+    }
+
+    #[test]
+    fn every_pair_that_the_simulator_lacks_meets() {
+        let report = survives(&["--seed", "9", "--steps", "old-metadata"]);
+        let has_met = |pair: &Pair| report.lines().any(|line| line.ends_with(&pair.to_string()));
+        assert_eq!(Pair::all_of(Cell::Lifetime).filter(|pair| !has_met(pair)).collect::<Vec<_>>(), []);
     }
 
     /// The life has to fail by `check`, and keep its logs.

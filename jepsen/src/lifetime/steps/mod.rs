@@ -7,6 +7,7 @@ mod accidents;
 mod commands;
 mod gateway;
 mod guests;
+mod old_metadata;
 mod provisioning;
 mod repository;
 mod restore;
@@ -99,6 +100,7 @@ pub static ALL: &[Step] = &[
     step("backup", Command, restore::backup, "the metadata are saved"),
     step(UPGRADE, Command, commands::upgrade, "nodes, then mounts, get the release under test").only_if(|shape| shape.runs_earlier_release).on_any_release(),
     step("restore", Exclusive, restore::restore, "all nodes lose their metadata, and go on from a backup"),
+    step("old-metadata", Exclusive, old_metadata::meet_every_work, "as restore, after each kind of work has changed a file since the backup"),
     step("new-subnet", Exclusive, commands::new_subnet, "all nodes move to other addresses"),
     step("crash-mount", Exclusive, accidents::crash_mount, "the workers of mounts are killed, or stand still"),
     step("lose-rack", Exclusive, provisioning::lose_rack, "one of three racks loses power").only_if(|shape| shape.replicas == 3),

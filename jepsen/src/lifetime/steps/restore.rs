@@ -2,7 +2,7 @@
 
 use super::commands::{delete_snapshot, snapshot};
 use crate::lifetime::report::{Check, Doing, Outcome, note};
-use crate::lifetime::rig::VOLUME;
+use crate::lifetime::rig::{Node, VOLUME};
 use crate::lifetime::round::Turn;
 use crate::lifetime::workload::Request;
 use crate::lifetime::{lock, operator};
@@ -40,11 +40,11 @@ struct Checked {
 }
 
 #[derive(Debug, Deserialize)]
-struct Finding {
-    path: String,
+pub(super) struct Finding {
+    pub path: String,
     inode: Option<u64>,
     kind: String,
-    state: String,
+    pub state: String,
 }
 
 /// Gets blocked images back as docs/RECOVERY.md says. They then have to hold every acknowledged write.
@@ -94,6 +94,13 @@ pub fn restore(turn: &mut Turn<'_>) -> Outcome {
         snapshot(turn)?;
     }
     turn.expect_progress()?;
+    let findings = recover(turn, &first)?;
+    resume(turn, findings)
+}
+
+/// Goes on from the last backup, beginning on the node `first`. The writers stay paused.
+pub(super) fn recover(turn: &Turn<'_>, first: &Node) -> Outcome<Vec<Finding>> {
+    let (life, cluster) = (turn.life, turn.cluster);
     let file = lock(&life.history).backup.take().unwrap_or_default();
     let nodes = cluster.nodes();
     while_unmounted(turn, || {
@@ -117,7 +124,12 @@ pub fn restore(turn: &mut Turn<'_>) -> Outcome {
         Ok(())
     })?;
     lock(&life.history).was_restored = true;
-    let Checked { findings } = cluster.query(&["cluster", "check"])?;
+    cluster.query(&["cluster", "check"]).map(|Checked { findings }| findings)
+}
+
+/// Handles the findings of a recovery, verifies the writers' files, and lets the writers go on.
+pub(super) fn resume(turn: &Turn<'_>, findings: Vec<Finding>) -> Outcome {
+    let (life, cluster) = (turn.life, turn.cluster);
     unblock_images(turn, &findings)?;
     let unreadable = findings.into_iter().filter(|finding| finding.state != "repaired").map(|finding| finding.path);
     life.workload.ask(&Request::Restored { unreadable: unreadable.collect() })?;
