@@ -42,7 +42,9 @@ fn healthy_clusters_serve_and_their_replicas_agree() {
 fn two_replicas_with_scattered_damage_are_read_and_repair_each_other() {
     let scenario = Scenario::named("scattered_damage").ok();
     for seed in [2, 3] {
-        let verdict = passes(seed, &Options { scenario, features: "witness".parse().ok(), ..Options::default() });
+        // While one of two damaged replicas is down, a read may rightly fail.
+        let (features, off) = ("witness".parse().ok(), ["Crash".to_owned()].into());
+        let verdict = passes(seed, &Options { scenario, features, off, ..Options::default() });
         assert!(verdict.stats.get("scattered bad pages of hashes") > 0, "seed {seed}");
         assert_eq!(verdict.stats.get("reads failed whose only replica in sync was damaged"), 0, "seed {seed}");
     }
