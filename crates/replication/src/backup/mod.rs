@@ -55,7 +55,8 @@ enum Saving {
     Idle,
     /// The replica gives no promise meanwhile, so the primary can resync another one.
     UnderWay,
-    Done(Divergence),
+    /// The chunks that have changed behind this position are saved.
+    Done(LogPosition),
 }
 
 #[derive(Default)]
@@ -90,7 +91,7 @@ impl Backup {
     }
 
     pub fn on_diverged_saved(&mut self, released: Option<Divergence>) {
-        self.saving = released.map_or(Saving::Idle, Saving::Done);
+        self.saving = released.map_or(Saving::Idle, |divergence| Saving::Done(divergence.after));
     }
 
     /// Whether a resync may restart the log. If that would lose committed entries, they are saved first.
@@ -98,7 +99,7 @@ impl Backup {
         let Some(record) = cx.core.map.as_ref().map(|map| &map.record) else { return false };
         let Some(found) = Divergence::find(cx.view, cx.core.saved, record, history) else { return true };
         match self.saving {
-            Saving::Done(saved) if saved.after <= found.after && saved.committed == found.committed => return true,
+            Saving::Done(after) if after <= found.after => return true,
             // An older map may lack the loss that explains it. The primary asks again.
             _ if record.set_version < set_version => {}
             Saving::UnderWay => {}
@@ -369,6 +370,7 @@ impl Backup {
         {
             return;
         }
+        self.saving = Saving::Idle;
         self.syncing_since = self.syncing_since.max(begin.set_version);
         let complete_to = cx.core.saved.complete_to.map_or(begin.complete_to, |p| p.min(begin.complete_to));
         if cx.core.saved.complete_to != Some(complete_to) {

@@ -154,7 +154,7 @@ fn workers_are_replaced_and_volumes_are_mounted_while_the_log_is_frozen() {
     // The guard thaws it if the test fails.
     shell(&format!("fsfreeze --freeze {at}"));
     let site = Site::start(isolation, &log);
-    let mount = site.mount(&log);
+    let mut mount = site.mount(&log);
     site.serves("mnt");
     site.survives_crashes(&mount);
     // The worker notices this death only if the stuck thread does not keep the supervisor's socket open.
@@ -171,6 +171,7 @@ fn workers_are_replaced_and_volumes_are_mounted_while_the_log_is_frozen() {
         let text = fs::read_to_string(logs.join("log")).unwrap();
         text.contains("the worker died") && text.contains("the mount's supervisor has died")
     });
+    assert!(!mount.wait().unwrap().success(), "the killed supervisor ends after the thaw");
 }
 
 #[test]
@@ -181,7 +182,7 @@ fn lines_that_a_full_file_system_refuses_are_counted_and_reported() {
     shell(&format!("mkdir {at} && mount -t tmpfs -o size=64k logs {at} && fallocate -l 64k {at}/filler"));
     let log = append_to(&logs.join("log"));
     let site = Site::start(isolation, &log);
-    let mount = site.mount(&log);
+    let mut mount = site.mount(&log);
     site.serves("mnt");
     wait_until("a lost line", HEAL_PATIENCE, || lost_lines(&site.path("mnt")) > 0);
 
@@ -196,4 +197,6 @@ fn lines_that_a_full_file_system_refuses_are_counted_and_reported() {
     site.serves("other");
     let spare = fs::read_to_string("/run/weft-mount.log").unwrap();
     assert!(spare.contains(site.path("other").to_str().unwrap()), "{spare}");
+    let _ = run(site.weft(&["unmount"]).arg(site.path("mnt")));
+    assert!(mount.wait().unwrap().success());
 }

@@ -29,8 +29,8 @@ fn poll_through_outage(cluster: &Cluster, perl: &mut Command) {
     perl.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("proxmox/outage.pl"));
     let mut polling = perl.stdin(Stdio::piped()).stdout(to_log.try_clone().unwrap()).stderr(to_log).spawn().unwrap();
     let logged = || fs::read_to_string(&log).unwrap();
-    let steps: [(_, fn(&Cluster, u64)); 2] =
-        [("the outage", Cluster::kill_node), ("the end of the outage", Cluster::start_node)];
+    let steps =
+        [("the outage", Cluster::kill_node as fn(&Cluster, u64)), ("the end of the outage", Cluster::start_node)];
     for (what, step) in steps {
         wait_until(&format!("the polls before {what}"), HEAL_PATIENCE, || {
             assert!(polling.try_wait().unwrap().is_none(), "{}", logged());
