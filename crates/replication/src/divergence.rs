@@ -1,6 +1,7 @@
-//! Whether a returning replica has committed entries that its group's log lacks (design 5.17).
+//! Whether a returning replica has acknowledged entries that its group's log lacks (design 5.17).
 //!
-//! Guarantees: an entry that is only uncommitted, or that a resync has checkpointed early, is no divergence. Must not know: how chunks are saved.
+//! Guarantees: the uncommitted tail that an ordinary failover leaves is no divergence, nor is what a resync has checkpointed early.
+//! Must not know: how chunks are saved.
 
 use crate::actions::SavedState;
 use crate::core::Context;
@@ -10,11 +11,11 @@ use crate::view::StoreView;
 use weft_types::limits::MAX_HISTORY_EPOCHS;
 use weft_types::{LogPosition, PgRecord};
 
-/// The entries behind `after` and up to `committed` were acknowledged, and only this replica has them.
+/// The entries behind `after` and up to `end` may have been acknowledged, and only this replica has them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Divergence {
     pub after: LogPosition,
-    pub committed: LogPosition,
+    pub end: LogPosition,
     pub cause: DivergenceCause,
 }
 
@@ -30,17 +31,27 @@ impl Divergence {
     /// `history` is that of an up-to-date replica, and `record` is at least as new as its epoch.
     #[must_use]
     pub fn find(view: &dyn StoreView, saved: SavedState, record: &PgRecord, history: &[LogPosition]) -> Option<Self> {
-        let (after, committed) = (last_common(&view.history(), history), view.committed());
+        // A long history has dropped its oldest epochs, and a truncated tail may have shortened it again.
+        let is_forgotten = history.len() > MAX_HISTORY_EPOCHS / 2 && history[0].epoch > view.committed().epoch;
+        Self::behind(view, saved, record, last_common(&view.history(), history)).filter(|_| !is_forgotten)
+    }
+
+    /// The same for a log that shares its group's up to `after`.
+    pub(crate) fn behind(
+        view: &dyn StoreView,
+        saved: SavedState,
+        record: &PgRecord,
+        after: LogPosition,
+    ) -> Option<Self> {
+        let (cause, end) = match record.loss_generation == saved.loss_generation {
+            true => (DivergenceCause::Unexplained, view.committed()),
+            false if planted(Mutant::SaveOnlyCommitted) => (DivergenceCause::AcceptedLoss, view.committed()),
+            // The mark of what is committed reaches the disk after the acknowledgement.
+            false => (DivergenceCause::AcceptedLoss, view.log_end()),
+        };
         // The target of a resync calls entries committed that are not (decision 0021).
         let is_target = saved.complete_to.is_some();
-        // A long history has dropped its oldest epochs, and a truncated tail may have shortened it again.
-        let is_forgotten = history.len() > MAX_HISTORY_EPOCHS / 2 && history[0].epoch > committed.epoch;
-        if after >= committed || is_target || is_forgotten || planted(Mutant::OverwriteDiverged) {
-            return None;
-        }
-        let is_explained = record.loss_generation != saved.loss_generation;
-        let cause = if is_explained { DivergenceCause::AcceptedLoss } else { DivergenceCause::Unexplained };
-        Some(Self { after, committed, cause })
+        (after < end && !is_target && !planted(Mutant::OverwriteDiverged)).then_some(Self { after, end, cause })
     }
 }
 

@@ -231,4 +231,6 @@ weft_types::planted_bugs! {
     CopyUnknownAsData,
     /// A resync overwrites committed entries that only its target has, without saving them (design 5.17).
     OverwriteDiverged,
+    /// After an accepted loss, a replica drops the entries that it did not yet know to be committed, without saving them (design 5.17).
+    SaveOnlyCommitted,
 }

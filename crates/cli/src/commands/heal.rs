@@ -262,7 +262,7 @@ pub fn digest(context: Context<'_>, arguments: &DigestArguments) -> Outcome {
             "the replicas of volume {name} are not identical now: writes may be under way, or see `weft volume heal {name}`"
         ),
         Verdict::Unknown if comparison.not_asked.is_empty() => format!(
-            "it is not known whether the replicas of volume {name} are identical: some were not read; see `weft volume heal {name}`"
+            "it is not known whether the replicas of volume {name} are identical: some were not read, or have lost checksums; see `weft volume heal {name}` and `weft cluster health`"
         ),
         Verdict::Unknown => format!(
             "it is not known whether the replicas of volume {name} are identical: {}; see `weft cluster health`, and run this again",
@@ -305,7 +305,7 @@ fn compare(admin: &Admin, volume: &VolumeRecord) -> Outcome<Comparison> {
     for group in status.map.pgs.iter().filter(|g| g.pg.volume == volume.id) {
         let held = by_group.get(&group.pg).map(Vec::as_slice).unwrap_or_default();
         if held.len() < usize::from(group.replicas) {
-            missing.push(format!("group {}: {} of {} replicas answered", group.pg, held.len(), group.replicas));
+            missing.push(format!("group {}: {} of {} replicas gave a digest", group.pg, held.len(), group.replicas));
         }
         if held.windows(2).any(|pair| pair[0].digest != pair[1].digest) {
             differing.extend(held.iter().copied().cloned());

@@ -94,14 +94,26 @@ impl Backup {
         self.saving = released.map_or(Saving::Idle, |divergence| Saving::Done(divergence.after));
     }
 
-    /// Whether a resync may restart the log. If that would lose committed entries, they are saved first.
-    fn may_restart(&mut self, cx: &mut Context<'_>, set_version: SetVersion, history: &[LogPosition]) -> bool {
+    /// Whether a resync may truncate or restart the log.
+    fn may_resync(&mut self, cx: &mut Context<'_>, begin: &BeginResync) -> bool {
         let Some(record) = cx.core.map.as_ref().map(|map| &map.record) else { return false };
-        let Some(found) = Divergence::find(cx.view, cx.core.saved, record, history) else { return true };
+        let found = match &begin.log {
+            ResyncLog::CutAfter(after) => Divergence::behind(cx.view, cx.core.saved, record, *after),
+            ResyncLog::Restart { history, .. } => Divergence::find(cx.view, cx.core.saved, record, history),
+        };
+        // An older map may lack the loss that explains a divergence. The primary asks again.
+        let is_map_old = record.set_version < begin.set_version;
+        !(found.is_some() && is_map_old) && self.is_saved(cx, found)
+    }
+
+    /// Whether the entries may go. If not, saving them has begun, and the primary prepares this replica again afterwards.
+    fn is_saved(&mut self, cx: &mut Context<'_>, found: Option<Divergence>) -> bool {
+        let Some(found) = found else { return true };
         match self.saving {
-            Saving::Done(after) if after <= found.after => return true,
-            // An older map may lack the loss that explains it. The primary asks again.
-            _ if record.set_version < set_version => {}
+            Saving::Done(after) if after <= found.after => {
+                self.saving = Saving::Idle;
+                return true;
+            }
             Saving::UnderWay => {}
             Saving::Idle | Saving::Done(_) => {
                 self.saving = Saving::UnderWay;
@@ -318,7 +330,7 @@ impl Backup {
     }
 
     fn on_level(&mut self, cx: &mut Context<'_>, expect_end: LogPosition, cut_after: LogPosition) {
-        let Some(leader) = &mut self.leader else { return };
+        let Some(leader) = &self.leader else { return };
         if cx.core.log_end != expect_end {
             // A late copy, or entries of this epoch arrived since: cutting now could drop what we acknowledged.
             let resend = if leader.stream == Stream::Joined { Resend::FromEnd } else { Resend::Prepare };
@@ -331,8 +343,14 @@ impl Backup {
                 cx.send(leader.disk, leader.incarnation, Message::CannotLevel { epoch, end });
                 return;
             }
+            let found =
+                cx.core.map.as_ref().and_then(|map| Divergence::behind(cx.view, cx.core.saved, &map.record, cut_after));
+            if !self.is_saved(cx, found) {
+                return;
+            }
             cx.cut_log(cut_after);
         }
+        let Some(leader) = &mut self.leader else { return };
         leader.stream = Stream::Joined;
         self.report.get_or_insert(Resend::No);
     }
@@ -365,9 +383,7 @@ impl Backup {
             return;
         }
         let leader = (leader.epoch, leader.disk, leader.incarnation);
-        if let ResyncLog::Restart { history, .. } = &begin.log
-            && !self.may_restart(cx, begin.set_version, history)
-        {
+        if !self.may_resync(cx, &begin) {
             return;
         }
         self.saving = Saving::Idle;

@@ -89,15 +89,15 @@ pub(super) async fn release<N: Access>(node: &N, key: GroupKey, divergence: Dive
     }
     let (directory, kind, why) = match divergence.cause {
         DivergenceCause::AcceptedLoss => {
-            (AsideDir::Outvoted, EventKind::ReplicaOutvoted, "that the group gave up while the disk was away")
+            (AsideDir::Outvoted, EventKind::ReplicaOutvoted, "changes that the group gave up while the disk was away")
         }
         DivergenceCause::Unexplained => {
-            (AsideDir::Diverged, EventKind::ReplicasDiffer, "that the other replicas have lost")
+            (AsideDir::Diverged, EventKind::ReplicasDiffer, "acknowledged changes that the other replicas have lost")
         }
     };
-    let (GroupKey { pg, disk }, Divergence { after, committed, .. }) = (key, divergence);
+    let (GroupKey { pg, disk }, Divergence { after, end, .. }) = (key, divergence);
     let what = format!(
-        "group {pg} on disk {disk}: the replica has returned with acknowledged changes {why} ({chunks} chunks, log positions {after} to {committed})"
+        "group {pg} on disk {disk}: the replica has returned with {why} ({chunks} chunks, log positions {after} to {end})"
     );
     let (is_released, outcome) = match save(node, key, (after, chunks), directory, what.clone()).await {
         Ok(()) => (true, format!("its copies of them are in {}", path.join(directory.name()).display())),

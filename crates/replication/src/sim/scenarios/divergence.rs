@@ -80,3 +80,39 @@ fn a_replica_that_returns_after_an_accepted_loss_saves_what_the_group_has_given_
     };
     certify(script, &[]);
 }
+
+#[test]
+fn after_an_accepted_loss_a_replica_saves_the_last_write_that_it_did_not_know_to_be_committed() {
+    // With three replicas A stays in the in-sync set and is reconciled, and with two it is resynced.
+    for members in [2, 3] {
+        let script = |mutant| {
+            let world = &mut serving(members, members, mutant);
+            put(world, 1, (0, 0), 5)?;
+            if members == 3 {
+                world.crash(C);
+                holds("C is removed", world.run_until(6000, |world| !in_sync(world, C)))?;
+            }
+            insist(world, &flush_of(S))?;
+            world.run_ms(200);
+            let records = [A, B].map(|node| world.nodes[&node].store.record_count());
+            put(world, 2, (0, 0), 6)?;
+            [A, B].into_iter().for_each(|node| world.crash(node));
+            // A keeps the entry, and not the mark that follows it.
+            for (node, records) in [(A, records[0] + 1), (B, records[1])] {
+                world.nodes.get_mut(&node).unwrap().store.revert(records);
+            }
+            expect("the block on A", world.nodes[&A].store.block(chunk(0), 0).map(|(bytes, _)| bytes[0]), Some(6))?;
+            world.start(B, false);
+            let has_accepted = |world: &World| world.meta.record.loss_generation > LossGeneration(0);
+            holds("B goes on alone", world.run_until(120_000, has_accepted))?;
+            world.run_ms(5000);
+            world.start(A, true);
+            if members == 3 {
+                world.start(C, true);
+            }
+            heal_and_converge(world)?;
+            expect("what was reported", causes(world), vec![(A, DivergenceCause::AcceptedLoss)])
+        };
+        certify(script, &[Mutant::SaveOnlyCommitted]);
+    }
+}
