@@ -160,7 +160,7 @@ mod tests {
     use std::os::unix::process::ExitStatusExt as _;
     use std::process::Command;
 
-    const ENDING: &str = "WEFT_TEST_ENDING";
+    const ENDING: &str = "DAEMON_TEST_ENDING";
     const ENDINGS: [(&str, Option<i32>, Option<i32>); 3] =
         [("exit", Some(7), None), ("abort", None, Some(libc::SIGABRT)), ("panic", Some(8), None)];
 
