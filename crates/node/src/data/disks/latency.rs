@@ -3,6 +3,7 @@
 //! Guarantees: a read costs no look at the clock. Must not know: whether that is too long; only the leader can compare disks.
 
 use crate::data::jobs::ReadAge;
+use crate::data::rest::RESTING_TICK_INTERVAL;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -21,6 +22,8 @@ pub(crate) struct Latency {
     pub(crate) work: DiskWork,
     /// The disk is in quarantine, and has no other work that could show that it is well.
     pub(crate) is_probed: bool,
+    /// The part of the present stall during which the data thread ran. A paused process cannot tell whether its disk has answered.
+    pub(crate) observed_stall: Duration,
     last_tick: BootTime,
     reads: BTreeMap<ReadAge, usize>,
     /// The end and duration of the long syncs within the window. Syncs do not overlap, which bounds their number.
@@ -35,7 +38,9 @@ impl Latency {
         Self { last_tick: now, ..Self::default() }
     }
 
-    pub(super) fn tick(&mut self, now: BootTime) {
+    /// `stall` is the age of the disk's oldest request.
+    pub(super) fn tick(&mut self, now: BootTime, stall: Duration) {
+        self.observed_stall = stall.min(self.observed_stall + now.since(self.last_tick).min(RESTING_TICK_INTERVAL));
         self.last_tick = now;
         while self.stalls.front().is_some_and(|(ended, _)| now.since(*ended) >= STALL_WINDOW) {
             self.stalls.pop_front();
@@ -112,14 +117,25 @@ mod tests {
     fn stalls_count_for_a_minute_however_many_quick_syncs_lie_between() {
         let mut latency = Latency::default();
         for second in 1..=120 {
-            latency.tick(BootTime::from_millis(second * 1000));
+            latency.tick(BootTime::from_millis(second * 1000), Duration::ZERO);
             latency.sync_took(Duration::from_millis(800));
             (0..200).for_each(|_| latency.sync_took(Duration::from_millis(1)));
         }
         assert_eq!((latency.stalled_percent(), latency.work.mean_sync_us().map(|us| us / 1000)), (80, Some(4)));
-        latency.tick(BootTime::from_millis(180_000));
+        latency.tick(BootTime::from_millis(180_000), Duration::ZERO);
         assert_eq!(latency.stalled_percent(), 0);
         latency.sync_took(Duration::from_secs(50));
         assert_eq!(latency.stalled_percent(), 3, "one hang");
+    }
+
+    #[test]
+    fn a_pause_of_the_process_is_no_stall_of_its_disk() {
+        let observed_at = |ticks_ms: &[u64]| {
+            let mut latency = Latency::default();
+            ticks_ms.iter().for_each(|ms| latency.tick(BootTime::from_millis(*ms), Duration::from_millis(*ms)));
+            latency.observed_stall
+        };
+        assert_eq!(observed_at(&(50..=5000).step_by(50).collect::<Vec<_>>()), Duration::from_secs(5));
+        assert!(observed_at(&[50, 4950, 5000]) < HUNG_AFTER / 2);
     }
 }

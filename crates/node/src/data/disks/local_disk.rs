@@ -163,7 +163,7 @@ impl<H: Host> LocalDisk<H> {
         if self.failed.is_some() {
             return Ok(());
         }
-        self.latency.tick(now);
+        self.latency.tick(now, self.stalled_for(now));
         self.readers.tick(now);
         // One tick early, because the next one comes too late.
         let due = now.since(self.sync.began) + TICK_INTERVAL >= JOURNAL_SYNC_INTERVAL;

@@ -18,11 +18,10 @@ pub(crate) fn publish<H: Host>(machines: &mut Machines<'_, H>, ticks: u64) {
     reachable.retain(|node| *node != machines.settings.node);
     let troubled = (ticks % TICKS_PER_LOOK == 1).then(|| troubled(machines));
     let free_bytes = machines.disks.healthy().map(|(id, disk)| (id, disk.store.space().writable_bytes())).collect();
-    let now = machines.host.now();
     let vitals = machines.disks.healthy().map(|(id, disk)| DiskVitals {
         disk: id,
         work: disk.latency.work,
-        stalled_ms: u64::try_from(disk.stalled_for(now).as_millis()).unwrap_or(u64::MAX),
+        stalled_ms: u64::try_from(disk.latency.observed_stall.as_millis()).unwrap_or(u64::MAX),
     });
     let mut facts = machines.control.status.facts.lock().unwrap_or_else(PoisonError::into_inner);
     facts.vitals.disks = vitals.collect();
