@@ -10,7 +10,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use weft_files::Readers;
-use weft_meta::recovery::saved_map;
+use weft_meta::recovery::{self, saved_map};
 use weft_meta::{MemoryView, read};
 use weft_proto::check::SavedMap;
 use weft_types::codec::{decode, encode};
@@ -79,8 +79,7 @@ pub(crate) fn is_withheld_from(disk: &Path, only_encrypted: bool) -> io::Result<
     if !only_encrypted || crate::devices::is_encrypted(disk) {
         return Ok(false);
     }
-    let present =
-        [MAP_FILE, COPY_FILE, FORMER_COPY_FILE].map(|name| disk.join(name)).into_iter().chain(earlier_copies(disk));
+    let present = copies_on(disk).chain([disk.join(MAP_FILE)]);
     present.filter(|path| path.exists()).try_for_each(|path| weft_files::remove(&path).map(drop))?;
     Ok(true)
 }
@@ -92,6 +91,11 @@ pub(crate) fn copy_time(disk: &Path) -> Option<SystemTime> {
 /// The names for the copies that earlier recoveries have set aside. A cluster has no more recoveries than this.
 fn earlier_copies(disk: &Path) -> impl Iterator<Item = PathBuf> {
     (1..=u8::MAX).map(move |number| disk.join(format!("{FORMER_COPY_FILE}.{number}")))
+}
+
+/// The names of all copies that a disk may have.
+fn copies_on(disk: &Path) -> impl Iterator<Item = PathBuf> {
+    [COPY_FILE, FORMER_COPY_FILE].map(|name| disk.join(name)).into_iter().chain(earlier_copies(disk))
 }
 
 /// Keeps the recovered cluster from overwriting the copy. That of an earlier recovery stays too: if this recovery repeats that one, it
@@ -117,11 +121,39 @@ pub fn cluster_of_copies(disk: &Path) -> Option<ClusterId> {
     })
 }
 
-/// The newest copy on these disks, if it was written after the file `than`.
-pub fn newer_copy(disks: impl Iterator<Item = PathBuf>, than: &Path) -> Option<PathBuf> {
-    let limit = fs::metadata(than).and_then(|file| file.modified()).ok()?;
-    let (time, disk) = disks.filter_map(|disk| Some((copy_time(&disk)?, disk))).max()?;
-    (time > limit).then(|| disk.join(COPY_FILE))
+/// The copies that were written after a given backup.
+#[derive(Default, PartialEq, Eq, Debug)]
+pub struct LaterCopies {
+    /// The newest one that continues the history of the backup.
+    pub newer: Option<PathBuf>,
+    /// The newest one that follows another recovery. It lacks what that recovery has lost, however late it was written.
+    pub recovered: Option<PathBuf>,
+}
+
+impl LaterCopies {
+    /// Passes over the copies that cannot be read.
+    pub fn than(backup: &Path, disks: impl Iterator<Item = PathBuf>) -> Self {
+        let history_of = |path: &Path| {
+            let (_, view) = weft_raft::read_saved(path).ok()?;
+            Some(recovery::last(&view).ok()?.and_then(|record| record.began()))
+        };
+        let written = |path: &Path| fs::metadata(path).and_then(|file| file.modified()).ok();
+        let Some((limit, history)) = written(backup).zip(history_of(backup)) else { return Self::default() };
+        let mut copies: Vec<_> = disks
+            .flat_map(|disk| copies_on(&disk).collect::<Vec<_>>())
+            .filter_map(|path| Some((written(&path).filter(|time| *time > limit)?, path)))
+            .collect();
+        copies.sort();
+        let mut later = Self::default();
+        for (_, path) in copies {
+            match history_of(&path) {
+                Some(other) if other == history => later.newer = Some(path),
+                Some(other) if other > history => later.recovered = Some(path),
+                _ => {}
+            }
+        }
+        later
+    }
 }
 
 /// The newest metadata and the newest map that a set of disks has.

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use weft_admin::{Admin, identity};
 use weft_command::{Failure, Outcome, units};
-use weft_node::disk_copies;
+use weft_node::disk_copies::LaterCopies;
 use weft_node::place::Place;
 use weft_node::survivor::{self, Basis, Known};
 use weft_proto::admin::{AdminReply, AdminRequest};
@@ -155,8 +155,14 @@ fn check_no_leader(place: &Place, known: &Known) -> Outcome {
 
 fn warnings(place: &Place, known: &Known, basis: Basis<'_>) -> Vec<String> {
     let Basis::Saved(path) = basis else { return Vec::new() };
-    let newer = disk_copies::newer_copy(place.disks(), path);
+    let LaterCopies { newer, recovered } = LaterCopies::than(path, place.disks());
     let newer = newer.map(|newer| format!("{} is a newer copy, and a recovery from it loses less", newer.display()));
+    let recovered = recovered.map(|copy| {
+        format!(
+            "{} was saved after another recovery: it has the changes since then, and lacks what that recovery has lost",
+            copy.display()
+        )
+    });
     let no_map = "No disk of this node has a saved map: unless another node has one, the data of volumes that were made after the \
                   backup are deleted, and identities that were revoked after it work again";
     let others = known.nodes.iter().filter(|node| node.id != known.node && node.state != NodeState::Removed);
@@ -168,7 +174,12 @@ fn warnings(place: &Place, known: &Known, basis: Basis<'_>) -> Vec<String> {
         }
         format!("{made}. It cannot ask whether {} still run: make sure that they do not", others.join(", "))
     });
-    newer.into_iter().chain((!known.has_saved_map).then(|| no_map.to_owned())).chain(new_identity).collect()
+    newer
+        .into_iter()
+        .chain(recovered)
+        .chain((!known.has_saved_map).then(|| no_map.to_owned()))
+        .chain(new_identity)
+        .collect()
 }
 
 #[cfg(test)]

@@ -30,6 +30,14 @@ pub struct RecoveryRecord {
     pub(super) has_tidy_marks: bool,
 }
 
+impl RecoveryRecord {
+    /// The first map of the new history, which no other history has.
+    #[must_use]
+    pub const fn began(&self) -> Option<MapVersion> {
+        self.began
+    }
+}
+
 /// # Errors
 /// When the state cannot be read.
 pub fn last(view: &dyn View) -> Result<Option<RecoveryRecord>, StateError> {

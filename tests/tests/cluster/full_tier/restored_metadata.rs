@@ -174,6 +174,27 @@ fn after_a_restore_every_file_is_whole_or_is_named_and_fails() {
 }
 
 #[test]
+fn a_repeated_recovery_is_told_of_the_newer_copy_of_its_own_history() {
+    let cluster = ready(Cluster::start_with(&["--nodes", "1"]));
+    let (backup, copy) = (cluster.data().join("night.backup"), directory(&cluster, 1).join("disks/0/metadata.backup"));
+    let _ = cluster.ok(&["cluster", "backup", backup.to_str().unwrap()]);
+    write_at(&cluster.mount().join("later"), 0, b"later");
+    let written = |path: &Path| fs::metadata(path).and_then(|file| file.modified()).ok();
+    wait_until("a newer copy", PATIENCE, || written(&copy) > written(&backup));
+    let before = written(&copy);
+    restore_first(&cluster, 1, &backup);
+    let former = copy.with_extension("backup.before-recovery");
+    wait_until("a copy of the new history", PATIENCE, || written(&former) >= before && copy.exists());
+
+    cluster.kill_node(1);
+    let _ = fs::remove_dir_all(directory(&cluster, 1).join("raft.former"));
+    let mut recover = cluster.weft(&["cluster", "recover", "--dry-run"]);
+    let told = said(&output(recover.arg("--dir").arg(directory(&cluster, 1)).arg("--backup").arg(&backup)));
+    assert!(told.contains(&format!("{} is a newer copy", former.display())), "{told}");
+    assert!(told.contains(&format!("{} was saved after another recovery", copy.display())), "{told}");
+}
+
+#[test]
 fn a_live_check_finds_nothing_and_the_copy_on_a_disk_restores_the_cluster() {
     let cluster = ready(Cluster::start_with(&["--nodes", "1"]));
     let (stop, rounds) = (AtomicBool::new(false), AtomicU64::new(0));
