@@ -16,13 +16,13 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 use weft_client::{Access, Client, OpenContents};
 use weft_command::mount_status::MountStatus;
-use weft_types::ErrorKind;
+use weft_types::{ErrorKind, InodeNumber, Timestamp};
 
 /// QEMU writes the name of the backing file right after the header's extensions, which are short.
 const HEADER_BYTES: u32 = 64 << 10;
 /// libvirt's limit. It also ends images that name each other.
 const MOST_LAYERS: usize = 200;
-const RETRY_AFTER: Duration = Duration::from_secs(10);
+const LOOK_EVERY: Duration = Duration::from_secs(10);
 
 #[derive(PartialEq, Eq, Debug)]
 enum Backing<'h> {
@@ -58,10 +58,14 @@ fn backing_in(header: &[u8]) -> Option<Backing<'_>> {
     Some(Backing::File { name: text(name_at, name_bytes)?, format })
 }
 
-/// Whether no guest has the VM's disks, and the record may lack some of their backing files.
+/// Whether no guest has the VM's disks, and the record may lack some of their backing files. `qemu-img rebase` changes any qcow2's.
 pub(crate) fn is_due(vm: &Vm) -> bool {
     (vm.owner.is_none() || vm.is_at_rest)
-        && vm.layout.iter().flat_map(|layout| &layout.0).any(|drive| drive.end == ChainEnd::Open)
+        && vm
+            .layout
+            .iter()
+            .flat_map(|layout| &layout.0)
+            .any(|drive| drive.end == ChainEnd::Open || drive.top.format == "qcow2")
 }
 
 /// Extends an open chain. Returns a backing file that no layout can describe: one outside the volume, or one without a format.
@@ -117,6 +121,14 @@ async fn completed(
                 next.footprint.bases.push(base);
             }
         }
+        // After a rebase, libvirt takes the chain from the definition if that lists one, and from the headers otherwise. Both are kept.
+        let mut rebased = Drive { bases: Vec::new(), end: ChainEnd::Open, ..drive.clone() };
+        follow(&mut rebased, (mount, mounts), &header_of).await?;
+        for base in rebased.bases.into_iter().map(|base| PathBuf::from(base.path)) {
+            if !next.footprint.bases.contains(&base) {
+                next.footprint.bases.push(base);
+            }
+        }
     }
     Ok(next)
 }
@@ -129,12 +141,31 @@ async fn header_of(client: &Client, mount_point: &Path, path: &str) -> Result<Ve
     file.close().await.and(header).map(Vec::from)
 }
 
+/// The inodes and modification times of the VM's images. A lookup is cheaper than an open, which is a Raft command.
+async fn versions(
+    client: &Client,
+    mount_point: &Path,
+    vm: &Vm,
+) -> Result<Vec<(Vec<InodeNumber>, Timestamp)>, ErrorKind> {
+    let mut versions = Vec::new();
+    for path in vm.disks.iter().map(Path::new).chain(vm.footprint.bases.iter().map(PathBuf::as_path)) {
+        let walked = paths::walk(&store::asking(client), client.volume().id, Some(mount_point), path).await?;
+        versions.push((walked.inodes, walked.modified));
+    }
+    Ok(versions)
+}
+
+struct Look {
+    at: Instant,
+    vm: Vm,
+    /// The versions of the images whose headers add nothing to `vm`.
+    settled: Option<Vec<(Vec<InodeNumber>, Timestamp)>>,
+}
+
 /// Reads headers beside the agent's loop, because a read may wait for long.
 #[derive(Default)]
 pub(crate) struct Completing {
-    /// The records to which the headers add nothing.
-    settled: Rc<RefCell<BTreeMap<String, Vm>>>,
-    failed_at: Rc<RefCell<BTreeMap<String, Instant>>>,
+    looks: Rc<RefCell<BTreeMap<String, Look>>>,
     round: Option<JoinHandle<()>>,
 }
 
@@ -144,28 +175,32 @@ impl Completing {
         if self.round.as_ref().is_some_and(|round| !round.is_finished()) {
             return;
         }
-        let (settled, failed_at) = (Rc::clone(&self.settled), Rc::clone(&self.failed_at));
-        settled.borrow_mut().retain(|name, vm| vms.get(name) == Some(vm));
-        failed_at.borrow_mut().retain(|_, at| at.elapsed() < RETRY_AFTER);
-        let is_new = |name: &str| !settled.borrow().contains_key(name) && !failed_at.borrow().contains_key(name);
-        let due = vms.iter().filter(|(name, vm)| is_due(vm) && is_new(name));
+        let looks = Rc::clone(&self.looks);
+        looks.borrow_mut().retain(|name, look| vms.get(name) == Some(&look.vm));
+        let is_stale = |name: &str| looks.borrow().get(name).is_none_or(|look| look.at.elapsed() >= LOOK_EVERY);
+        let due = vms.iter().filter(|(name, vm)| is_due(vm) && is_stale(name));
         let due: Vec<(String, Vm)> = due.map(|(name, vm)| (name.clone(), vm.clone())).collect();
         let (client, mount, mounts) = (client.clone(), mount.clone(), mounts.to_vec());
         self.round = Some(tokio::task::spawn_local(async move {
             for (name, vm) in due {
+                let before = looks.borrow_mut().remove(&name).and_then(|look| look.settled);
                 let complete = async {
+                    let now = Some(versions(&client, &mount.mount_point, &vm).await?);
+                    if now == before {
+                        return Ok(now);
+                    }
                     let read = async |path: &str| header_of(&client, &mount.mount_point, path).await;
                     let next = completed(&vm, (&mount, &mounts), read).await?;
                     if next == vm {
-                        settled.borrow_mut().insert(name.clone(), next);
-                        return Ok(());
+                        return Ok(now);
                     }
-                    crate::volume::replace(&client, &name, &vm, next, None).await.map(drop)
+                    crate::volume::replace(&client, &name, &vm, next, None).await.map(|_| None)
                 };
-                if let Err(why) = complete.await {
+                let settled = complete.await.unwrap_or_else(|why| {
                     tracing::warn!(vm = name, %why, "its backing files were not read from its images");
-                    failed_at.borrow_mut().insert(name, Instant::now());
-                }
+                    None
+                });
+                looks.borrow_mut().insert(name, Look { at: Instant::now(), vm, settled });
             }
         }));
     }

@@ -12,7 +12,7 @@ use weft_client::Client;
 use weft_proto::namespace::{NamespaceReply, Query};
 use weft_proto::pins::{PinKind, Pins};
 use weft_proto::snapshots::HA_DIRECTORY;
-use weft_types::{ErrorKind, FileKind, InodeNumber, VolumeId};
+use weft_types::{ErrorKind, FileKind, InodeNumber, Timestamp, VolumeId};
 
 pub(crate) const MOST_LINKS: usize = 40;
 
@@ -28,6 +28,8 @@ pub struct Walk {
     /// The directories and links on the way, and then what was found.
     pub inodes: Vec<InodeNumber>,
     pub end: End,
+    /// The modification time of the last of `inodes`.
+    pub modified: Timestamp,
 }
 
 /// An absolute link is followed if it leads to `mount_point`.
@@ -41,6 +43,7 @@ pub async fn walk(
     path: &Path,
 ) -> Result<Walk, ErrorKind> {
     let (mut parent, mut inodes, mut ahead, mut links) = (InodeNumber::ROOT, Vec::new(), path.to_owned(), 0);
+    let mut modified = Timestamp::default();
     let end = loop {
         let mut names = ahead.iter();
         let Some(name) = names.next() else { break End::Found };
@@ -57,6 +60,7 @@ pub async fn walk(
             Err(error) => return Err(error),
         };
         inodes.push(found.inode);
+        modified = found.modified;
         ahead = names.as_path().to_owned();
         if found.kind != FileKind::Symlink {
             parent = found.inode;
@@ -66,7 +70,7 @@ pub async fn walk(
             (ahead, links) = (Path::new(OsStr::from_bytes(&target)).iter().chain(&ahead).collect(), links + 1);
         }
     };
-    Ok(Walk { inodes, end })
+    Ok(Walk { inodes, end, modified })
 }
 
 /// The pins of a VM, with the inode of its record.
@@ -83,7 +87,10 @@ pub async fn pin(
     before: Option<Pinned>,
 ) -> Result<Option<Pinned>, ErrorKind> {
     let (ask, volume, mut inodes) = (store::asking(client), client.volume().id, BTreeMap::new());
-    let images = vm.disks.iter().map(Path::new).chain(vm.footprint.bases.iter().map(PathBuf::as_path));
+    // Among them is the target of a block job, which may be the only file with the guest's latest writes.
+    let side_files = vm.side_files.iter().filter(|_| vm.copying.is_some() || vm.doubt.is_some());
+    let images =
+        vm.disks.iter().chain(side_files).map(Path::new).chain(vm.footprint.bases.iter().map(PathBuf::as_path));
     let others = vm.footprint.files.iter().map(|(path, kind)| (path.as_path(), *kind));
     for (path, kind) in images.map(|path| (path, PinKind::Image)).chain(others) {
         let mut walked = walk(&ask, volume, Some(mount_point), path).await?;

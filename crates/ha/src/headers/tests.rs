@@ -81,6 +81,15 @@ fn a_record_of_release_0_4_0_opens() {
 }
 
 #[test]
+fn the_new_base_of_a_rebased_image_is_recorded_beside_the_old_one() {
+    let mut vm = stopped(&["web/top", "alone"]);
+    vm.layout.as_mut().unwrap().0[0].end = ChainEnd::Complete;
+    assert!(is_due(&vm));
+    assert_eq!(complete(&vm).footprint.bases, ["alone", "templates/mid", "templates/base"].map(PathBuf::from));
+    assert_eq!(complete(&vm).layout, vm.layout);
+}
+
+#[test]
 fn a_truncated_header_names_no_file() {
     let whole = header(Some(("base", "raw")));
     assert_eq!(backing_in(&whole), Some(Backing::File { name: "base", format: Some("raw") }));

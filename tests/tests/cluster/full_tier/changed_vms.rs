@@ -29,6 +29,11 @@ fn until(host: &Hypervisor, line: &str) {
     });
 }
 
+/// A pin is on the inode, so it also guards a second name, which the test can afford to lose.
+fn until_guarded(host: &Hypervisor, file: &str) {
+    until(host, &format!("cd {MOUNT}; ln {file} link-to-{file} || true; rm link-to-{file} 2>&1 | grep busy"));
+}
+
 fn edit(host: &Hypervisor, script: &str) {
     host.shell(&format!("virsh dumpxml --inactive web | sed \"{script}\" | virsh define /dev/stdin"));
 }
@@ -297,6 +302,9 @@ fn an_overlay_keeps_its_backing_files_when_its_guest_ends_and_gets_them_back_aft
     rustix::fs::setxattr(file, RECORD.1, json.as_bytes(), rustix::fs::XattrFlags::REPLACE).unwrap();
     site.until_recorded("the backing files", |vm| files(vm) == files(&whole));
     keeps_its_bases();
+
+    first.shell(&format!("cd {MOUNT}; cp template next; qemu-img rebase -b next -F qcow2 web.qcow2"));
+    until_guarded(first, "next");
 }
 
 /// Pivots the copy behind the back of libvirt, which is dead. It would close the old file a few milliseconds later.
@@ -324,8 +332,10 @@ fn no_host_starts_a_vm_from_the_file_that_qemu_still_locks_after_a_pivot() {
     // The hook's XML shows no job, so nothing tells whether this one has pivoted.
     site.hosts[0].shell(&copy("seen"));
     site.until_recorded("the job", |vm| vm["copying"] == "vda");
+    until_guarded(&site.hosts[1], "seen");
     site.hosts[0].shell(crash);
     until(&site.hosts[1], "weft ha list 2>&1 | grep 'it ended while its disk vda was being copied'");
+    until_guarded(&site.hosts[1], "seen");
     accept(&site);
 
     site.hosts[0].shell(&format!("{stop_agent}; {}; {crash}; sleep 2; pkill -CONT -f 'weft ha ru[n]'", copy("unseen")));
