@@ -3,6 +3,7 @@
 use crate::stored_chunks::{StoredChunk, chunks_of_node};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -193,6 +194,25 @@ fn health_returns_by_itself_when_a_resync_has_restored_a_data_file_that_the_scru
         output(&mut cluster.weft(&["cluster", "health"])).status.success()
     });
     assert_whole(&cluster, &good);
+}
+
+#[test]
+fn a_scrub_ends_and_fails_when_all_replicas_have_lost_the_same_hashes() {
+    let (mut cluster, good) = with_a_file();
+    cluster.stop();
+    for node in 1..=3 {
+        let chunk = chunks_of_node(&cluster, node).into_iter().find(|chunk| chunk.id.index == ChunkIndex(0)).unwrap();
+        let hashes = File::options().write(true).open(disk(&cluster, node).join("hashes")).unwrap();
+        hashes.write_all_at(&[0xa5; 512], chunk.page_offsets[0]).unwrap();
+    }
+    cluster.run_dev();
+    let mut scrub = cluster.weft(&["volume", "scrub", "vms", "--wait"]).spawn().unwrap();
+    wait_until("the scrub to end", PATIENCE, || scrub.try_wait().unwrap().is_some());
+    assert_eq!(scrub.wait().unwrap().code(), Some(1));
+    let (file, mut chunk) = (File::open(cluster.mount().join("file")).unwrap(), vec![0; 1 << 22]);
+    assert!(file.read_exact_at(&mut chunk, 0).is_err(), "blocks without a hash were served");
+    file.read_exact_at(&mut chunk, 1 << 22).unwrap();
+    assert!(chunk == good[1 << 22..2 << 22]);
 }
 
 #[test]
