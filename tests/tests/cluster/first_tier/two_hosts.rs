@@ -75,7 +75,9 @@ fn data_and_size_are_seen_without_a_flush(hosts: &Hosts) {
         from.write_all_at(&data, round * 4096).unwrap();
         assert_eq!(to.metadata().unwrap().len(), (round + 1) * 4096, "round {round}");
         assert_eq!(read_at(to, round * 4096, 8192), data, "round {round}");
-        assert_eq!(fs::metadata(hosts.b.join("f")).unwrap().mtime(), fs::metadata(hosts.a.join("f")).unwrap().mtime());
+        let modified = |mount: &Path| fs::metadata(mount.join("f")).unwrap().mtime();
+        // SEMANTICS.md lets the modification time of a file that is being written lag by a second.
+        assert!(modified(&hosts.a).abs_diff(modified(&hosts.b)) <= 1, "round {round}");
     }
     // Over what the other wrote.
     a.write_all_at(b"over", 4096).unwrap();
