@@ -271,6 +271,6 @@ pub fn map_changed(world: &mut World, before: &Arc<ClusterMap>, command: &Comman
     placement_rules::check_node_count(&world.cluster, &mut world.report, before, command);
     disk_changes::disturb_move_within_node(world, command);
     placement_rules::check_primaries(&world.cluster, &mut world.report);
-    lone_replicas::record_damaged(&world.cluster, &world.oracles.ledger, before);
+    lone_replicas::record_damaged(&world.mix, &world.cluster, &world.oracles.ledger, before);
     world.oracles.replication.check_groups(&world.cluster, &mut world.report, None);
 }

@@ -38,6 +38,7 @@ pub fn run(seed: u64, options: &Options) -> Verdict {
 
 fn run_phases(world: &mut World, plan: &Plan, options: &Options) {
     world.oracles.ledger.open().taken.flattens = plan.mix.flattens;
+    world.oracles.ledger.open().taken.is_upgraded = plan.mix.earlier_release.is_some();
     build(world, options);
     let began = world.now();
     let faults: Vec<_> = plan.faults.iter().map(|(at, fault)| (began + at, *fault)).collect();

@@ -46,7 +46,7 @@ fn two_replicas_with_scattered_damage_are_read_and_repair_each_other() {
         let (features, off) = ("witness".parse().ok(), ["Crash".to_owned()].into());
         let verdict = passes(seed, &Options { scenario, features, off, ..Options::default() });
         assert!(verdict.stats.get("scattered bad pages of hashes") > 0, "seed {seed}");
-        assert_eq!(verdict.stats.get("reads failed whose only replica in sync was damaged"), 0, "seed {seed}");
+        assert_eq!(verdict.stats.get("reads failed while the good copy was away"), 0, "seed {seed}");
     }
 }
 

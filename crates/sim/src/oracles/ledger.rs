@@ -40,8 +40,8 @@ pub struct Pages {
     pub silent_readers: bool,
     /// When unflushed writes of some group may have been lost.
     pub last_loss: Option<u64>,
-    /// Until when the only replica in sync of some group was on a damaged disk.
-    pub damaged_alone_until: Option<u64>,
+    /// Until when the only good copy of some block may have been on a replica that was out of sync.
+    pub good_copy_away_until: Option<u64>,
     /// The file that clients make longer, once somebody has made it.
     pub growing: Option<InodeNumber>,
     /// Values that were written outside of the registers.
@@ -73,7 +73,7 @@ impl Ledger {
             stuck: BTreeSet::new(),
             silent_readers: false,
             last_loss: None,
-            damaged_alone_until: None,
+            good_copy_away_until: None,
             growing: None,
             values: 1 << 40,
             held: Held::default(),

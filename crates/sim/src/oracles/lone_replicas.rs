@@ -4,23 +4,29 @@
 use super::ledger::Ledger;
 use crate::cluster::Cluster;
 use crate::failure::Oracle;
+use crate::plan::mix::Mix;
 use crate::report::Report;
 use weft_types::map::ClusterMap;
 use weft_types::{Member, PgRecord};
 
-/// Records until when the only up-to-date replica of some group was on a damaged disk.
-pub fn record_damaged(cluster: &Cluster, ledger: &Ledger, before: &ClusterMap) {
+/// Records until when the only up-to-date replica of some group was on a damaged disk. After scattered damage
+/// each replica has the only good copy of some blocks, so the absence of any one counts too (LIMITS.md).
+pub fn record_damaged(mix: &Mix, cluster: &Cluster, ledger: &Ledger, before: &ClusterMap) {
     let is_alone = |record: &PgRecord| {
         let mut level = record.members.iter().filter(|member| member.is_level());
         level.next().is_some_and(|member| cluster.is_damaged(member.node)) && level.next().is_none()
     };
     let mut pages = ledger.open();
     let had_two =
-        pages.damaged_alone_until == Some(u64::MAX) || before.pgs.iter().any(|record| record.min_in_sync == 1);
-    if had_two && cluster.map().pgs.iter().any(is_alone) {
-        pages.damaged_alone_until = Some(u64::MAX);
+        pages.good_copy_away_until == Some(u64::MAX) || before.pgs.iter().any(|record| record.min_in_sync == 1);
+    let lacks_keeper = |record: &PgRecord| {
+        mix.scatters_damage
+            && record.members.iter().any(|member| !member.is_in_sync() && cluster.is_damaged(member.node))
+    };
+    if cluster.map().pgs.iter().any(|record| had_two && is_alone(record) || lacks_keeper(record)) {
+        pages.good_copy_away_until = Some(u64::MAX);
     } else {
-        pages.damaged_alone_until = pages.damaged_alone_until.map(|until| until.min(cluster.now()));
+        pages.good_copy_away_until = pages.good_copy_away_until.map(|until| until.min(cluster.now()));
     }
 }
 
@@ -33,8 +39,8 @@ pub fn is_one_lost(cluster: &Cluster) -> bool {
 }
 
 pub fn check_failed_read(ledger: &Ledger, report: &mut Report, start: u64, why: &str) {
-    if ledger.open().damaged_alone_until < Some(start) {
+    if ledger.open().good_copy_away_until < Some(start) {
         report.fail(Oracle::Readable, format!("a read failed for good: {why}"));
     }
-    report.count("reads failed whose only replica in sync was damaged");
+    report.count("reads failed while the good copy was away");
 }

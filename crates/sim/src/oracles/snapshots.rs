@@ -42,6 +42,8 @@ pub struct Taken {
     /// A stale replica was forced: any block may be older than it was.
     pub doubtful: bool,
     pub flattens: bool,
+    /// The cluster began on a release that cannot flatten.
+    pub is_upgraded: bool,
 }
 
 impl Taken {

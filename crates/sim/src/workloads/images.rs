@@ -100,10 +100,10 @@ impl User {
             Ok(()) | Err(ErrorKind::NoSpace | ErrorKind::TimedOut { .. } | ErrorKind::Fenced | ErrorKind::NotFound) => {
             }
             Err(ErrorKind::Io(_))
-                if self.session.ledger.open().damaged_alone_until
+                if self.session.ledger.open().good_copy_away_until
                     >= Some(self.session.now().saturating_sub(SECOND)) =>
             {
-                self.session.ledger.count("reads failed whose only replica in sync was damaged")
+                self.session.ledger.count("reads failed while the good copy was away")
             }
             Err(ErrorKind::NotSupported) if self.session.ledger.open().began_with_protocol_4 => {
                 self.session.ledger.count("snapshots refused before the upgrade")

@@ -20,6 +20,9 @@ impl User {
         match flattened {
             // Another client has begun one, a replica is stale, a snapshot is being read, or the image was emptied.
             Err(ErrorKind::Busy(_) | ErrorKind::Invalid(_)) => self.session.ledger.count("flattenings refused"),
+            Err(ErrorKind::NotSupported) if self.session.ledger.open().taken.is_upgraded => {
+                self.session.ledger.count("flattenings refused before the upgrade");
+            }
             other => other?,
         }
         self.check_image(image).await
