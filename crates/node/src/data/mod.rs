@@ -19,6 +19,7 @@
 //! | `group_key`, `jobs`, `host`, `settings`, `damage`, `damage_events`, `counters` | words that all use; what a node stands on, which the thread and the simulator are |
 //! | `control_link`, `peers` | what the control thread hears; connections between nodes |
 //! | `probes` | the round trips to the other nodes |
+//! | `rest` | whether there is nothing to do |
 //! | `rights` | the run of the node, its lease, the applied map, whom the port serves |
 //! | `disks` | opening disks, syncs, checkpoints, reads: what may block, on other threads |
 //! | `answers` | who waits for an answer |
@@ -27,7 +28,6 @@
 //! | `tasks` | how work that waits for others reaches the node |
 //! | `upkeep` | background work, all behind one trait |
 //! | `report` | what people see |
-//! | `rest` | whether there is nothing to do |
 //! | `node`, `handle` | the rooms together, and the order of a turn; the node as its shell drives it |
 //! | `port` | the thread with its data port |
 
