@@ -97,7 +97,8 @@ fn metrics_count_the_requests_of_nodes_and_mounts() {
     watch.sees("reads", timed("node_reads", "node_read", about, seconds).into_iter().chain(at_mount).chain(others));
 
     let seconds = seconds_for(FLUSHES, |at| {
-        write(&file, at);
+        // After a streak of single writes, the mount sends each as durable, and its flush reaches no node (decision 0075).
+        (0..2).for_each(|_| write(&file, at));
         file.sync_data().unwrap();
     });
     let at_mount = of_mount(timed("mount_flushes", "mount_flush", (FLUSHES, FLUSHES), seconds));
