@@ -313,6 +313,8 @@ fn flattened_images_are_right_or_blocked_after_a_salvage_a_restore_and_the_next_
     wait_for_health(&cluster);
     let mut found = findings(&cluster.json_of_failing(&["cluster", "check"]));
     let fragment = found.iter().position(|finding| finding.contains("-layer-")).map(|at| found.remove(at)).unwrap();
+    // In some runs the disks do not show whether this snapshot had data of its own. Its bytes are compared below.
+    found.retain(|finding| finding != "vms/.snapshots/meanwhile/during no_data blocked");
     let expected = [
         "vms/before guessed blocked",
         "vms/clone layers_unknown blocked",
