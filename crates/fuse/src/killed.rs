@@ -9,7 +9,7 @@
 #[cfg(test)]
 mod tests;
 
-/// Apart from the adapter's other planted bugs, because the simulator's kernel has no signals.
+/// These planted bugs are separate from the adapter's others, because the simulator's kernel has no signals.
 #[allow(dead_code)]
 pub mod mutants {
     weft_types::planted_bugs! {
@@ -30,7 +30,7 @@ use weft_client::KernelThread;
 use weft_types::ErrorKind;
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// Of opens whose threads are gone. Each keeps a task until the cluster answers.
+/// The limit on opens whose threads were killed. Each keeps a task until the cluster answers.
 const MOST_ORPHANED_OPENS: usize = 4096;
 
 /// The kernel makes SIGKILL pending for each thread of a process that a signal ends, also if that signal is SIGTERM or SIGINT.

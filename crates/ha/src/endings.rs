@@ -22,7 +22,7 @@ pub(crate) fn forget(name: &str) {
     let _ = std::fs::remove_file(file_of(name));
 }
 
-/// What its owner's guest had last, if that has ended on this host and the end is not recorded yet. `mounts` has one of `volume`.
+/// The last state of the VM's guest, if it has ended on this host and the record lacks that end. `mounts` has one of `volume`.
 pub(crate) fn unrecorded(name: &str, vm: &Vm, volume: &MountStatus, mounts: &[MountStatus]) -> Option<Live> {
     let owner = vm.owner.as_ref().filter(|owner| owner.host == volume.host && vm.target.is_none() && !vm.is_at_rest)?;
     let note = std::fs::read_to_string(file_of(name)).ok()?;

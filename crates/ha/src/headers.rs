@@ -20,7 +20,7 @@ use weft_types::{ErrorKind, InodeNumber, Timestamp};
 
 /// QEMU writes the name of the backing file right after the header's extensions, which are short.
 const HEADER_BYTES: u32 = 64 << 10;
-/// libvirt's limit. It also ends images that name each other.
+/// libvirt's limit on the depth of a chain. It also ends a cycle of backing files.
 const MOST_LAYERS: usize = 200;
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
@@ -34,7 +34,7 @@ enum Backing<'h> {
     },
 }
 
-/// `None` for what is no whole header of a qcow2.
+/// Returns `None` unless the bytes are a complete qcow2 header.
 fn backing_in(header: &[u8]) -> Option<Backing<'_>> {
     const FORMAT_EXTENSION: usize = 0xe279_2aca;
     const VERSION_2_BYTES: usize = 72;
@@ -58,7 +58,7 @@ fn backing_in(header: &[u8]) -> Option<Backing<'_>> {
     Some(Backing::File { name: text(name_at, name_bytes)?, format })
 }
 
-/// Whether no guest has the VM's disks, and the record may lack some of their backing files. `qemu-img rebase` changes any qcow2's.
+/// Whether no guest has the VM's disks, and the record may lack some of their backing files. `qemu-img rebase` can change any qcow2 chain.
 pub(crate) fn is_due(vm: &Vm) -> bool {
     (vm.owner.is_none() || vm.is_at_rest)
         && vm

@@ -13,7 +13,7 @@ use weft_types::{BlockIndex, BlockRange, BlockState, ChunkId, ChunkIndex, ChunkS
 /// Neighbouring blocks that are copied in the same way. `None`: they are absent.
 pub(crate) type CopyRun = (BlockRange, Option<RunKind>);
 
-/// What a copy of these blocks consists of. `None` if one of them is unknown: its bytes do not tell zeros from a hole or an absent block.
+/// The runs that copy these blocks. Returns `None` if a block's state is unknown, because zeros may be data, a hole or an absent block.
 pub(crate) fn runs_to_copy(digest: &ChunkDigest, blocks: impl Iterator<Item = BlockIndex>) -> Option<Vec<CopyRun>> {
     let kind_of = |block| match digest.block(block) {
         BlockState::Absent => Some((block, None)),

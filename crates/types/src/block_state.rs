@@ -4,7 +4,7 @@
 
 use crate::checksum::BlockHash;
 
-/// Data have one of these hashes as seldom as damage goes unnoticed.
+/// These hash values are reserved. A data block has one of them no more often than any other hash collision occurs.
 const HOLE_MARK: BlockHash = BlockHash(u64::MAX);
 const UNKNOWN_MARK: BlockHash = BlockHash(1);
 

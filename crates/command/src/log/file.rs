@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// In memory, so it does not share the fate of `/var/log`.
+/// The fallback log is in memory, so it stays writable when `/var/log` is full or frozen.
 const SPARE_LOG: &str = "/run/weft-mount.log";
 const OPEN_PATIENCE: Duration = Duration::from_secs(5);
 

@@ -16,7 +16,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-/// Shorter than a node's lease, which its parent surrenders only after the worker's exit.
+/// This wait is shorter than a node's lease, which its parent surrenders only after the worker's exit.
 pub const LAST_LINES_PATIENCE: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// A child's longer line is queued in pieces.

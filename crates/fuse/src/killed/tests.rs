@@ -13,9 +13,9 @@ use weft_client::fake::FakeCluster;
 use weft_client::{Client, ConnectOptions};
 use weft_types::ChunkSize;
 
-/// Only guards against a hang.
+/// This timeout only guards against a hang.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// To show that a process does not end.
+/// The test waits this long to show that a process does not end.
 const SEVERAL_LOOKS: Duration = super::LOOK_EVERY.saturating_mul(4);
 
 /// What one process uses alone, so that the kernel's locks make it wait for no other.
@@ -105,7 +105,7 @@ impl Caller {
     }
 }
 
-/// Those for which it does not hold in time.
+/// The items for which the condition does not hold in time.
 fn lacking(callers: &mut [Caller], patience: Duration, holds: fn(&mut Caller) -> bool) -> Vec<&'static str> {
     let began = Instant::now();
     loop {

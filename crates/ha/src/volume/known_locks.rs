@@ -11,10 +11,10 @@ use std::time::{Duration, Instant, SystemTime};
 use weft_command::mount_status::MountStatus;
 use weft_types::ErrorKind;
 
-/// For the locks that QEMU takes without libvirt's knowledge.
+/// The agent polls at this interval, because QEMU also takes locks without libvirt's knowledge.
 const ASK_EVERY: Duration = Duration::from_secs(10);
 
-/// About one guest.
+/// What the agent knows of one guest's locks.
 pub(super) struct Asked {
     at: Instant,
     changed_at: Option<SystemTime>,

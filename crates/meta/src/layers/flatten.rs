@@ -48,7 +48,7 @@ fn find_joint(space: &Space<'_, '_>, files: Flattening) -> Result<Option<Layer>,
     Ok(joint.filter(|joint| joint.lower() == shared))
 }
 
-/// The same, and refuses unless that layer may be put on the flat copy now.
+/// Returns that lowest layer, and refuses unless it may be put on the flat copy now.
 pub(crate) fn joint(space: &Space<'_, '_>, files: Flattening) -> Result<Layer, Fault> {
     let replaced = || ErrorKind::Invalid("the image was emptied or replaced meanwhile".to_owned());
     let joint = find_joint(space, files)?.ok_or_else(replaced)?;

@@ -14,9 +14,9 @@ use serde::{Deserialize, Serialize};
 use weft_proto::pins::TakenLock;
 use weft_types::{FeatureLevel, LockKind, RequestNumber, SessionId};
 
-/// Only the latest can be unknown to a VM's agent.
+/// A history keeps this many locks, because only the latest can be unknown to a VM's agent.
 const MOST_LOCKS: usize = 32;
-/// Of one process. It bounds what a command writes.
+/// The limit on the images of one QEMU process, which bounds the writes of a Raft command.
 const MOST_IMAGES: usize = 256;
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -52,7 +52,7 @@ pub(crate) fn create(space: &mut Space<'_, '_>, name: &str) -> Result<InodeNumbe
     create::create(space, parent, &Wish { name: &name, new: &NewInode::Regular, mode: 0o600, credentials: AS_ROOT })
 }
 
-/// Renames a file or directory into it.
+/// Renames a file or directory into `lost+found`.
 pub(crate) fn move_in(
     space: &mut Space<'_, '_>,
     parent: InodeNumber,

@@ -22,7 +22,7 @@ use weft_store::{Disk as _, FileRange, inspect};
 use weft_types::map::DiskState;
 use weft_types::{BLOCK_SIZE, ChunkId, DiskId, Effect, Member, NodeId, ObjectId, Tidying};
 
-/// Of the pages or files that may be damaged, so many are each time.
+/// Each fault damages this share of the eligible pages or files.
 const HIT_PERCENT: u64 = 40;
 /// The cluster gets this long to recover between two faults that wait for work.
 const PAUSE: u64 = SECOND;

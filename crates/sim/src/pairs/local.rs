@@ -9,7 +9,7 @@ use weft_history::pairs::Work;
 use weft_store::scrub::Progress;
 use weft_types::{ChunkId, NodeId};
 
-/// Between two looks at the saved position of a node's scrub.
+/// The interval at which the simulator samples the saved position of a node's scrub.
 const SCRUB_LOOK: u64 = 50 * MS;
 
 #[derive(Default)]

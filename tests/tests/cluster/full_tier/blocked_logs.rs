@@ -95,7 +95,7 @@ fn append_to(path: &Path) -> OwnedFd {
     File::options().create(true).append(true).open(path).unwrap().into()
 }
 
-/// As under a stalled journald.
+/// A log that nobody reads is what a stalled journald gives a daemon.
 #[test]
 fn daemons_start_serve_and_stop_while_their_log_is_not_read() {
     let (_unread, mut log) = std::io::pipe().unwrap();

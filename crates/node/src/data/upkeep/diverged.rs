@@ -24,10 +24,10 @@ use weft_types::{ChunkId, DiskId, EventKind, LogPosition};
 /// The data thread looks at so many chunks between two turns.
 const CHUNKS_PER_PAGE: usize = 1024;
 const PAGE_PAUSE: Duration = Duration::from_millis(1);
-/// After a failure, which usually lasts until the administrator has freed space.
+/// The pause after a failed save, which usually fails until the administrator has freed space.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
-/// The replicas whose failure to save has had its event. Clones share them.
+/// The replicas whose failed save was reported in an event. Clones share the set.
 #[derive(Clone, Default)]
 pub(super) struct Reported(Rc<RefCell<BTreeSet<GroupKey>>>);
 
