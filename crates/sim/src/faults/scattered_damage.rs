@@ -5,11 +5,10 @@
 use crate::cluster::node::medium::Medium;
 use crate::workloads::{BLOCKS, CHUNK_BYTES, FIRST_OBJECT, REGISTER_OBJECTS};
 use crate::world::World;
-use std::collections::BTreeSet;
 use weft_store::fault::Random;
 use weft_store::inspect::ChunkFiles;
 use weft_store::{ChunkLocation, FileRange, StoreConfig};
-use weft_types::{BLOCK_SIZE, ChunkId, NodeId, PgId};
+use weft_types::{BLOCK_SIZE, ChunkId};
 
 const CHUNK_BLOCKS: usize = CHUNK_BYTES as usize / BLOCK_SIZE;
 /// Of what may be hit, so much is hit each time.
@@ -55,8 +54,6 @@ pub(super) fn inject(world: &mut World, layout: u64, choice: u64) {
         let mut members: Vec<_> = record.members.iter().map(|member| (member.disk, member.node)).collect();
         members.sort_unstable();
         let mut replicas_without_pages = 0;
-        let nodes: Vec<NodeId> = members.iter().map(|(_, id)| *id).collect();
-        let scarred = unreadable_blocks(world, record.pg, &nodes);
         for (replica, (_, id)) in members.iter().enumerate() {
             let Some(disk) = world.cluster.node(*id).map(|node| node.medium.clone()) else { continue };
             let Ok(files) = ChunkFiles::of(disk.disk()) else { continue };
@@ -65,12 +62,7 @@ pub(super) fn inject(world: &mut World, layout: u64, choice: u64) {
             for (pg, chunk) in files.chunks().unwrap_or_default().into_iter().filter(|(pg, _)| *pg == record.pg) {
                 let Some(location) = files.locate(pg, chunk) else { continue };
                 let keepers = Keepers::of(layout, chunk, members.len());
-                let may_lose = |block: &usize| {
-                    let keeper = keepers.of_blocks[*block];
-                    keeper != replica && !scarred.contains(&(keeper, chunk, *block))
-                };
-                let blocks = (0..CHUNK_BLOCKS).filter(may_lose);
-                world.report.add("scattered bad blocks", hit_blocks(&disk, &location, blocks, &mut random));
+                world.report.add("scattered bad blocks", hit_blocks(&disk, &location, &keepers, replica, &mut random));
                 for (nth, page) in location.hashes.iter().enumerate() {
                     let may_lose = keepers.may_lose_page(replica, chunk, nth, location.hashes.len());
                     lost_pages += u64::from(may_lose && hit(&disk, page, 0, &mut random));
@@ -83,29 +75,9 @@ pub(super) fn inject(world: &mut World, layout: u64, choice: u64) {
     }
 }
 
-/// By replica. A keeper can have one too, because a bad sector outlasts the chunk that had its slot before.
-fn unreadable_blocks(world: &World, group: PgId, nodes: &[NodeId]) -> BTreeSet<(usize, ChunkId, usize)> {
-    let mut found = BTreeSet::new();
-    for (replica, id) in nodes.iter().enumerate() {
-        let Some(disk) = world.cluster.node(*id).map(|node| &node.medium) else { continue };
-        let Ok(files) = ChunkFiles::of(disk.disk()) else { continue };
-        for (pg, chunk) in files.chunks().unwrap_or_default().into_iter().filter(|(pg, _)| *pg == group) {
-            let Some(ChunkLocation { blocks, .. }) = files.locate(pg, chunk) else { continue };
-            let fails =
-                |block: &usize| disk.page(&blocks.path, blocks.offset_bytes + (block * BLOCK_SIZE) as u64).is_none();
-            found.extend((0..CHUNK_BLOCKS).filter(fails).map(|block| (replica, chunk, block)));
-        }
-    }
-    found
-}
-
-fn hit_blocks(
-    disk: &Medium,
-    location: &ChunkLocation,
-    blocks: impl Iterator<Item = usize>,
-    random: &mut Random,
-) -> u64 {
-    let offsets = blocks.map(|block| (block * BLOCK_SIZE) as u64);
+fn hit_blocks(disk: &Medium, location: &ChunkLocation, keepers: &Keepers, replica: usize, random: &mut Random) -> u64 {
+    let others = keepers.of_blocks.iter().enumerate().filter(|(_, keeper)| **keeper != replica);
+    let offsets = others.map(|(block, _)| (block * BLOCK_SIZE) as u64);
     let stored =
         offsets.filter(|offset| disk.disk().takes_room(&location.blocks.path, location.blocks.offset_bytes + offset));
     stored.filter(|offset| hit(disk, &location.blocks, *offset, random)).count() as u64

@@ -261,7 +261,7 @@ impl SimDisk {
         true
     }
 
-    /// Makes the 4 KiB page that holds this byte unreadable (EIO) until it is written again.
+    /// Makes the 4 KiB page that holds this byte unreadable (EIO) until it is written or zeroed.
     #[must_use]
     pub fn make_unreadable(&self, path: &str, offset: u64) -> bool {
         let mut sim = lock(&self.sim);
@@ -713,6 +713,16 @@ impl SimFile {
         operation(&mut sim, self.inode)
     }
 
+    /// A page that was written or zeroed as a whole no longer depends on its bad sector.
+    fn make_readable(&self, offset: u64, length: u64) -> io::Result<()> {
+        self.with(|sim, id| {
+            for page in offset.div_ceil(PAGE as u64)..(offset + length) / PAGE as u64 {
+                sim.unreadable.remove(&(id, page));
+            }
+            Ok(())
+        })
+    }
+
     /// Runs a change on the inode. Space is checked first, as delayed allocation would.
     fn with_change(&self, new_pages: impl Fn(&Inode) -> u64, change: impl FnOnce(&mut Inode)) -> io::Result<()> {
         self.with(|sim, id| {
@@ -770,13 +780,7 @@ impl DiskFile for SimFile {
             return self.with(|sim, id| sim.write_astray(id, &stray, bytes, offset));
         }
         self.with_change(|inode| absent_pages(inode, offset, bytes.len() as u64), |inode| inode.write(bytes, offset))?;
-        self.with(|sim, id| {
-            let end = offset + bytes.len() as u64;
-            for page in offset.div_ceil(PAGE as u64)..end / PAGE as u64 {
-                sim.unreadable.remove(&(id, page));
-            }
-            Ok(())
-        })
+        self.make_readable(offset, bytes.len() as u64)
     }
 
     fn sync_data(&self) -> io::Result<()> {
@@ -824,7 +828,8 @@ impl DiskFile for SimFile {
 
     fn zero(&self, offset: u64, length: u64) -> io::Result<()> {
         let zeros = vec![0; length as usize];
-        self.with_change(|inode| absent_pages(inode, offset, length), |inode| inode.write(&zeros, offset))
+        self.with_change(|inode| absent_pages(inode, offset, length), |inode| inode.write(&zeros, offset))?;
+        self.make_readable(offset, length)
     }
 
     fn punch(&self, offset: u64, length: u64) -> io::Result<()> {
