@@ -278,6 +278,24 @@ impl Admin {
         }
     }
 
+    /// Gives a volume that was just created its trash. A new cluster raises its feature level a moment after its start.
+    ///
+    /// # Errors
+    /// As `ask`, when the cluster still refuses after that moment.
+    pub fn give_trash(&self, name: &str, keep_seconds: u64) -> Outcome {
+        const LEVEL_RISES_WITHIN: Duration = Duration::from_secs(15);
+        let (began, change) = (
+            std::time::Instant::now(),
+            weft_proto::provisioning::ProvisioningChange::SetTrash { name: name.to_owned(), keep_seconds },
+        );
+        loop {
+            match self.ask(AdminRequest::Provision(change.clone()), &format!("give volume `{name}` a trash")) {
+                Err(_) if began.elapsed() < LEVEL_RISES_WITHIN => std::thread::sleep(Duration::from_millis(50)),
+                set => return set.map(drop),
+            }
+        }
+    }
+
     /// Where replicas are to move, if the disks in `drain` were drained too. Changes nothing.
     ///
     /// # Errors

@@ -8,6 +8,7 @@ use crate::reader::Position;
 use crate::receive::{Resumable, receive_as};
 use crate::record::{Record, Summary};
 use crate::replication::can_resume_after;
+use crate::space::Floor;
 use crate::staging::{Checkpoint, Staging};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -46,9 +47,14 @@ impl Arrival {
     ///
     /// # Errors
     /// As [`crate::receive()`].
-    pub async fn receive(&self, from: mpsc::Receiver<Record>, has_gaps: Arc<AtomicBool>) -> Result<Summary> {
+    pub async fn receive(
+        &self,
+        from: mpsc::Receiver<Record>,
+        has_gaps: Arc<AtomicBool>,
+        floor: Floor,
+    ) -> Result<Summary> {
         let resumable = Resumable { loss_count: self.loss_count, from: self.from.clone(), has_gaps };
-        let received = receive_as(&self.staging, from, RateLimit::new(None), Some(resumable)).await;
+        let received = receive_as(&self.staging, from, (RateLimit::new(None), floor), Some(resumable)).await;
         if received.as_ref().is_err_and(|error: &Error| !can_resume_after(error)) {
             self.staging.start_over().await?;
         }

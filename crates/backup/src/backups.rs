@@ -2,6 +2,7 @@
 //!
 //! Any host that writes to the volume can change this status. So nothing in it says where a backup goes, or which backups are kept.
 
+use crate::bases::{self, Base};
 use crate::error::{Error, Result, While};
 use crate::freeze::{self, Guests, Timing};
 use crate::path::TreePath;
@@ -50,6 +51,9 @@ pub struct Backup {
     /// Within which time its schedule reads all backups back. `None` is never, or unknown as with `hosts`.
     #[serde(default)]
     pub verify_every: Option<Interval>,
+    /// What the newest backup needs from outside its path.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub bases: Vec<Base>,
 }
 
 /// How far a schedule has got with reading its backups back.
@@ -135,6 +139,21 @@ impl Backup {
             Some(known) if known != id => Err(Error::OtherRepository(self.repository.clone())),
             _ => Ok(()),
         }
+    }
+
+    /// Why an image of the newest backup could not be restored from its repository. `stored` has all settings of the volume.
+    #[must_use]
+    pub fn lack_of_base(&self, stored: &Stored) -> Option<String> {
+        let is_held = |base: &TreePath, modified_seconds| {
+            stored.backups().unwrap_or_default().iter().any(|other| {
+                other.repository == self.repository
+                    && base.is_within(&other.path)
+                    && other.last_seconds >= Some(modified_seconds)
+            })
+        };
+        let remedy =
+            format!("back that up to {} too, with `weft backup schedule` or `weft backup run`", self.repository);
+        bases::lack(&self.bases, stored, is_held, &remedy)
     }
 
     pub fn add_host(&mut self, host: String) {

@@ -48,6 +48,22 @@ pub enum Error {
     )]
     LittleRoom { free_percent: u64 },
     #[error(
+        "this needs about {}, and the volume lacks {} for that, because {LEAST_FREE_PERCENT} % of it stay free for guests: \
+         delete something or add a disk",
+        weft_command::units::bytes(*needed_bytes),
+        weft_command::units::bytes(*lacking_bytes)
+    )]
+    LacksSpace { needed_bytes: u64, lacking_bytes: u64 },
+    #[error(
+        "this has stopped, because the last {LEAST_FREE_PERCENT} % of the volume stay free for guests: delete something or add a disk"
+    )]
+    AtFloor,
+    #[error(
+        "{0} has more than {most} files and directories, so no snapshot of it can be taken: name the directory of one VM",
+        most = weft_types::limits::MAX_SNAPSHOT_NAMES
+    )]
+    TooManyNames(TreePath),
+    #[error(
         "snapshot `{0}` is doubtful, because the cluster was recovered after it was taken: use a later one as base, or none"
     )]
     DoubtfulBase(String),
@@ -131,6 +147,8 @@ impl Error {
             Self::System { .. }
             | Self::NoSnapshotsYet
             | Self::LittleRoom { .. }
+            | Self::LacksSpace { .. }
+            | Self::AtFloor
             | Self::Vanished(_)
             | Self::BrokenOff
             | Self::BadSetting { .. }

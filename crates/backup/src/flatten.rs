@@ -6,6 +6,7 @@
 
 use crate::error::{Result, While};
 use crate::path::TreePath;
+use crate::space::{Floor, Reserve, Sample};
 use crate::staging::{PRIVATE_MODE, Staging};
 use crate::{REQUESTS_IN_FLIGHT, snapshots};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
@@ -19,8 +20,6 @@ const NAMES: [&str; 2] = ["view", "flat"];
 const RETRY: Duration = Duration::from_secs(2);
 /// A backup that has begun meanwhile may take hours.
 const PATIENCE: Duration = Duration::from_secs(24 * 3600);
-/// So often the free space is looked at.
-const CHECKED_EVERY_BYTES: u64 = 64 << 20;
 
 pub enum Progress<'a> {
     /// Up to this offset of a file of this size.
@@ -45,12 +44,13 @@ pub async fn flatten(staging: &Staging, path: &TreePath, progress: &impl Fn(Prog
     let (volume, doing) = (&staging.volume, &format!("flatten {path}"));
     let [view, flat] = NAMES.map(|name| staging.directory.join(name));
     snapshots::check_source(volume, path).await?;
-    snapshots::check_room(volume).await?;
+    let (file, mut floor) = (volume.listed_file(path).await.doing(doing)?, Floor::new(volume, Reserve::Keep));
+    floor.check(file.allocated_bytes.unwrap_or(0), async || data_bytes(volume, path).await.doing(doing)).await?;
     volume.make(&staging.directory, NewInode::Directory, PRIVATE_MODE).await.doing(doing)?;
     volume.begin_flatten(path, &staging.directory, NAMES).await.doing(doing)?;
     let from = volume.open(&view, Access::Read).await.doing(doing)?;
     let to = volume.open(&flat, Access::Write).await.doing(doing)?;
-    let copied_bytes = copy(volume, [&from, &to], doing, progress).await?;
+    let copied_bytes = copy(floor, [&from, &to], doing, progress).await?;
     to.flush().await.and(to.close().await).and(from.close().await).doing(doing)?;
     let began = tokio::time::Instant::now();
     loop {
@@ -62,22 +62,33 @@ pub async fn flatten(staging: &Staging, path: &TreePath, progress: &impl Fn(Prog
     }
 }
 
-async fn copy(volume: &Volume, [from, to]: [&File; 2], doing: &str, progress: &impl Fn(Progress<'_>)) -> Result<u64> {
+/// An estimate of what the copy takes.
+async fn data_bytes(volume: &Volume, path: &TreePath) -> std::result::Result<u64, ErrorKind> {
+    let (file, listed) = (volume.open(path, Access::Read).await?, volume.listed_file(path).await?);
+    let (mut ranges, mut sample) =
+        (file.data_ranges(0..listed.size_bytes), Sample::new(listed.allocated_bytes.unwrap_or(0)));
+    while let Some(range) = ranges.next().await? {
+        for block in sample.blocks_in(&range) {
+            sample.count(&file.read(block.start, (block.end - block.start) as usize).await?);
+        }
+    }
+    file.close().await.map(|()| sample.data_bytes())
+}
+
+async fn copy(mut floor: Floor, [from, to]: [&File; 2], doing: &str, progress: &impl Fn(Progress<'_>)) -> Result<u64> {
     let size_bytes = from.metadata().await.doing(doing)?.size_bytes;
     let (mut runs, mut running) = (from.changes_since(None).await.doing(doing)?, FuturesUnordered::new());
     runs.include_holes();
-    let (mut copied_bytes, mut checked_bytes) = (0, 0);
+    let mut copied_bytes = 0;
     while let Some(Change { bytes: range, kind }) = runs.next().await.doing(doing)? {
         for offset in range.clone().step_by(MAX_IO_BYTES) {
             running.push(copy_piece(from, to, offset..range.end.min(offset + MAX_IO_BYTES as u64), kind));
             if running.len() >= REQUESTS_IN_FLIGHT {
-                copied_bytes += running.next().await.unwrap_or(Ok(0)).doing(doing)?;
+                let piece_bytes = running.next().await.unwrap_or(Ok(0)).doing(doing)?;
+                copied_bytes += piece_bytes;
+                // Only now is it known how much of the piece were zeros.
+                floor.admit(piece_bytes).await?;
                 progress(Progress::Copied { offset, size_bytes });
-            }
-            // Guests would be paused by a full disk.
-            if copied_bytes - checked_bytes >= CHECKED_EVERY_BYTES {
-                checked_bytes = copied_bytes;
-                snapshots::check_room(volume).await?;
             }
         }
     }

@@ -6,6 +6,7 @@
 
 mod arrival;
 pub mod backups;
+pub mod bases;
 mod error;
 pub mod flatten;
 pub mod freeze;
@@ -25,11 +26,13 @@ mod send;
 mod series;
 mod settings;
 pub mod snapshots;
+pub mod space;
 mod staging;
 pub mod status;
 pub mod stream;
 mod time_of_day;
 pub mod usage;
+pub mod waiver;
 
 pub use arrival::Arrival;
 pub use error::{Error, Result};

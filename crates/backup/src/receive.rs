@@ -9,6 +9,7 @@ use crate::path::TreePath;
 use crate::rate_limit::RateLimit;
 use crate::reader::Position;
 use crate::record::{Contents, Earlier, Entry, Header, Properties, Record, Summary};
+use crate::space::{Floor, Reserve};
 use crate::staging::{Checkpoint, PRIVATE_MODE, Staging};
 use crate::{REQUESTS_IN_FLIGHT, snapshots};
 use std::ops::Range;
@@ -34,7 +35,7 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(3);
 /// # Errors
 /// When the base is missing or doubtful, the name is taken or the volume fails; [`Error::BrokenOff`] when the records end early.
 pub async fn receive(staging: &Staging, from: mpsc::Receiver<Record>) -> Result<Summary> {
-    receive_as(staging, from, RateLimit::new(None), None).await
+    receive_as(staging, from, (RateLimit::new(None), Floor::new(&staging.volume, Reserve::Keep)), None).await
 }
 
 /// Makes a transfer one that can be resumed. Its records have to come in the order of their paths and offsets.
@@ -49,7 +50,7 @@ pub(crate) struct Resumable {
 pub(crate) async fn receive_as(
     staging: &Staging,
     from: mpsc::Receiver<Record>,
-    limit: RateLimit,
+    (limit, floor): (RateLimit, Floor),
     resumable: Option<Resumable>,
 ) -> Result<Summary> {
     let (volume, top) = (&staging.volume, staging.directory.as_path());
@@ -64,6 +65,7 @@ pub(crate) async fn receive_as(
         base: base.as_ref(),
         records,
         limit,
+        floor,
         resumable,
         saved: Instant::now(),
     };
@@ -118,6 +120,7 @@ struct Builder<'a> {
     base: Option<&'a Snapshot>,
     records: Records,
     limit: RateLimit,
+    floor: Floor,
     resumable: Option<Resumable>,
     /// When the last checkpoint was.
     saved: Instant,
@@ -269,6 +272,7 @@ impl Builder<'_> {
                 Record::Data { offset, bytes } => {
                     let end = offset + bytes.len() as u64;
                     self.limit.admit(bytes.len()).await;
+                    self.floor.admit(bytes.len() as u64).await?;
                     under_way.spawn(async move { to.write(offset, bytes).await });
                     end
                 }

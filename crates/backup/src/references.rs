@@ -11,6 +11,7 @@ use crate::links::{self, Walk};
 use crate::path::TreePath;
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use weft_types::limits::MAX_SNAPSHOT_NAMES;
@@ -85,6 +86,25 @@ impl References {
         self.all.iter().filter(|reference| !is_held(reference)).collect()
     }
 
+    /// The backing and data files outside the path. Each comes with its image, and with its own path if it is a file of the volume.
+    pub(crate) async fn outside_bases(&self, volume: &Volume) -> Result<Vec<(&TreePath, &Path, Option<TreePath>)>> {
+        let (mut found, mut resolved) = (Vec::new(), BTreeMap::<&Path, Option<TreePath>>::new());
+        for reference in self.outside_snapshot().into_iter().filter(|it| matches!(it.kind, Kind::Header(_))) {
+            let base = match (dependents::absolute_name(&reference.target), self.target(reference, Path::new(""))) {
+                (Some(name), _) if resolved.contains_key(name) => resolved[name].clone(),
+                (Some(name), _) => {
+                    let base = first_that_exists(volume, dependents::ends_of(name)).await?;
+                    resolved.entry(name).or_insert(base).clone()
+                }
+                (None, relative) => first_that_exists(volume, relative.into_iter().collect()).await?,
+            };
+            if base.as_ref().is_none_or(|base| !base.is_within(&self.top)) {
+                found.push((&reference.file, reference.target.as_path(), base));
+            }
+        }
+        Ok(found)
+    }
+
     /// Those that do not lead to the clone's own files once the path is cloned to `clone`.
     #[must_use]
     pub fn outside_clone(&self, clone: &TreePath) -> Vec<(&Reference, InClone)> {
@@ -133,8 +153,32 @@ impl References {
     }
 }
 
+/// Without its symbolic links.
+async fn first_that_exists(volume: &Volume, paths: Vec<PathBuf>) -> Result<Option<TreePath>> {
+    for path in paths.iter().filter_map(|path| TreePath::from_path(path)) {
+        let path = links::resolve(volume, &path).await.unwrap_or(path);
+        if crate::snapshots::exists(volume, &path).await? {
+            return Ok(Some(path));
+        }
+    }
+    Ok(None)
+}
+
 /// Everything but directories, in order.
 async fn files_below(
+    volume: &Volume,
+    root: &Path,
+    top: &TreePath,
+    most_names: usize,
+) -> Result<Vec<(TreePath, FileKind)>> {
+    let mut found = names_below(volume, root, top, most_names).await?;
+    found.retain(|(_, kind)| *kind != FileKind::Directory);
+    found.sort_by(|one, other| one.0.cmp(&other.0));
+    Ok(found)
+}
+
+/// With `top` itself. It ends once it has more than `most_names`.
+pub(crate) async fn names_below(
     volume: &Volume,
     root: &Path,
     top: &TreePath,
@@ -156,8 +200,6 @@ async fn files_below(
             found.push((path.child(entry.name()).ok_or_else(|| Error::PathTooLong(path.clone()))?, entry.kind()));
         }
     }
-    found.retain(|(_, kind)| *kind != FileKind::Directory);
-    found.sort_by(|one, other| one.0.cmp(&other.0));
     Ok(found)
 }
 

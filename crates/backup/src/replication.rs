@@ -8,6 +8,7 @@ mod transfer;
 pub(crate) use transfer::can_resume_after;
 pub use transfer::{Link, When};
 
+use crate::bases::{self, Base};
 use crate::error::{Error, Result, While};
 use crate::path::TreePath;
 use crate::retention::Retention;
@@ -30,6 +31,12 @@ pub struct Replication {
     pub every: Interval,
     pub role: Role,
     peer: Site,
+    /// The other side was promoted, so the files here are outdated.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_superseded: bool,
+    /// What the newest snapshot that was sent needs from outside the path.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    bases: Vec<Base>,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -113,25 +120,75 @@ impl Replication {
         settings::find(volume, path).await?.ok_or_else(|| Error::NoReplication(path.clone()))
     }
 
+    /// What the names of all replications begin with among the settings of a volume.
+    #[must_use]
+    pub fn settings_prefix() -> Vec<u8> {
+        format!("{}{}.", weft_proto::job_settings::PREFIX, Self::KIND).into_bytes()
+    }
+
+    /// `None` on a side that does not send.
+    #[must_use]
+    pub const fn destination(&self) -> Option<&Destination> {
+        if let Role::Sends(to) = &self.role { Some(to) } else { None }
+    }
+
+    /// Whether the live files of the path are those of the other side.
+    #[must_use]
+    pub fn is_live_elsewhere(&self) -> bool {
+        self.is_superseded || self.role == Role::Receives
+    }
+
+    /// Why an image would not open at the other side. `stored` has all settings of the volume.
+    #[must_use]
+    pub fn lack_of_base(&self, stored: &Stored) -> Option<String> {
+        let is_held = |base: &TreePath, _| {
+            let is_sent = |other: &Self| matches!(other.role, Role::Sends(_)) && other.peer == self.peer;
+            stored.replications().unwrap_or_default().iter().any(|other| is_sent(other) && base.is_within(&other.path))
+        };
+        bases::lack(&self.bases, stored, is_held, "send that there too, with `weft replicate add`")
+    }
+
+    /// Changes what the sending side has stored, unless an administrator has changed its role meanwhile.
+    async fn note(&self, here: &Volume, change: impl FnOnce(&mut Self)) -> Result {
+        let stored = settings::find::<Self>(here, &self.path).await?;
+        let Some(stored) = stored.filter(|stored| matches!(stored.role, Role::Sends(_))) else { return Ok(()) };
+        let mut changed = stored.clone();
+        change(&mut changed);
+        if changed == stored { Ok(()) } else { settings::store_value(here, &changed).await }
+    }
+
     /// From now on `here` sends and `there` receives. This also changes the settings, and turns the direction after a promotion.
+    /// Returns whether either side has changed.
     ///
     /// # Errors
-    /// When `here` is not the live side, or one of them has another partner.
-    pub async fn add(here: &Volume, there: &Volume, path: &TreePath, every: Interval, to: Destination) -> Result {
+    /// When a side has another role or another peer for the path.
+    pub async fn add(here: &Volume, there: &Volume, path: &TreePath, every: Interval, to: Destination) -> Result<bool> {
         let (this, other) = (Site::of(here).await?, Site::of(there).await?);
         if this == other {
             return Err(Error::ToItself);
         }
         let ours = settings::find::<Self>(here, path).await?;
-        let is_promoted = match ours {
+        let is_promoted = match ours.clone() {
             Some(Self { role: Role::Receives, .. }) => return Err(Error::Receives(path.clone())),
             Some(Self { role: Role::Sends(_), peer, .. }) if peer != other => {
                 return Err(Error::OtherPeer(path.clone()));
             }
             ours => ours.is_some_and(|ours| ours.role == Role::Promoted),
         };
-        snapshots::check_source(here, path).await?;
-        let receiving = Self { path: path.clone(), every, role: Role::Receives, peer: this };
+        snapshots::check_schedulable(here, path).await?;
+        let receiving = Self {
+            path: path.clone(),
+            every,
+            role: Role::Receives,
+            peer: this,
+            is_superseded: false,
+            bases: Vec::new(),
+        };
+        let bases = ours.as_ref().map(|ours| ours.bases.clone()).unwrap_or_default();
+        let sending = Self { role: Role::Sends(to), peer: other, bases, ..receiving.clone() };
+        if ours.as_ref() == Some(&sending) && settings::find(there, path).await?.as_ref() == Some(&receiving) {
+            return Ok(false);
+        }
         let expect = async |_: &Staging| {
             match settings::find::<Self>(there, path).await? {
                 Some(theirs) if theirs.peer != receiving.peer => return Err(Error::OtherPeer(path.clone())),
@@ -145,7 +202,7 @@ impl Replication {
         };
         // The receiver first: when this breaks off, nobody sends and the command can be repeated.
         receiving.alone_in(there, expect).await?;
-        settings::store(here, &Self { role: Role::Sends(to), peer: other, ..receiving }).await
+        settings::store(here, &sending).await.map(|()| true)
     }
 
     /// Ends it on this side. Its snapshots stay, and can be deleted.
@@ -220,7 +277,12 @@ impl Replication {
         if self.role == Role::Promoted || self.newest_in(&snapshots).is_none() {
             snapshots = snapshots::list(volume).await?;
         }
-        Ok(Stored { root: settings::state_of(volume, self).await?, snapshots })
+        let root = if self.bases.is_empty() {
+            settings::state_of(volume, self).await
+        } else {
+            settings::of_root(volume).await
+        };
+        Ok(Stored { root: root?, snapshots })
     }
 
     /// Tells health on both sides that a transfer is at work, for as long as `work` takes.

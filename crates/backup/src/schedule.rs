@@ -53,12 +53,18 @@ impl Schedule {
         settings::all(volume).await
     }
 
+    /// # Errors
+    /// When the cluster does not answer.
+    pub async fn of(volume: &Volume, path: &TreePath) -> Result<Option<Self>> {
+        settings::find(volume, path).await
+    }
+
     /// Replaces the schedule of its path.
     ///
     /// # Errors
     /// When the path is missing.
     pub async fn set(&self, volume: &Volume) -> Result {
-        snapshots::check_source(volume, &self.path).await?;
+        snapshots::check_schedulable(volume, &self.path).await?;
         settings::store(volume, self).await
     }
 

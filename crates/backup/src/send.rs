@@ -4,6 +4,7 @@ use crate::REQUESTS_IN_FLIGHT;
 use crate::error::{Error, Result};
 use crate::reader::{FileData, Position, ReadRange, Reader};
 use crate::record::{Contents, Entry, MAX_DATA_BYTES, Record, Summary};
+use crate::space::Sample;
 use futures_util::stream::{self, TryStreamExt};
 use std::ops::Range;
 use std::pin::pin;
@@ -57,6 +58,26 @@ pub(crate) async fn send_from(
     }
     put(Record::End).await?;
     Ok(summary)
+}
+
+/// An estimate of the space that the records of [`send_from`] take at the receiver.
+pub(crate) async fn data_to_send(
+    volume: &Volume,
+    snapshot: &Snapshot,
+    base: Option<&Snapshot>,
+    done: Option<Position>,
+) -> Result<u64> {
+    let ((_, mut reader), mut sample) = (Reader::open(volume, snapshot, base).await?, Sample::new(snapshot.size_bytes));
+    reader.skip_to = done;
+    while let Some((_, data)) = reader.next_name().await? {
+        let Some(FileData { mut changes, read }) = data else { continue };
+        while let Some(Change { bytes, kind }) = changes.try_next().await? {
+            for block in if kind == RunKind::Data { sample.blocks_in(&bytes) } else { Vec::new() } {
+                sample.count(&read(block).await?);
+            }
+        }
+    }
+    Ok(sample.data_bytes())
 }
 
 fn pieces(change: Change) -> impl Iterator<Item = Change> {

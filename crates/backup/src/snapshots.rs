@@ -6,7 +6,7 @@ use rustix::rand::{GetRandomFlags, getrandom};
 use std::path::Path;
 pub use weft_proto::snapshots::LEFT_OUT_ATTRIBUTE;
 use weft_types::ErrorKind;
-use weft_types::limits::MAX_SNAPSHOT_NAME_BYTES;
+use weft_types::limits::{MAX_SNAPSHOT_NAME_BYTES, MAX_SNAPSHOT_NAMES};
 use weft_volume::{NewSnapshot, Sealed, Snapshot, SnapshotId, Volume, VolumeSpace};
 
 /// After a snapshot every overwrite takes room, and guests pause when there is none.
@@ -82,7 +82,17 @@ pub async fn check_source(volume: &Volume, path: &TreePath) -> Result {
 /// # Errors
 /// When less than [`LEAST_FREE_PERCENT`] are free.
 pub async fn check_room(volume: &Volume) -> Result {
-    judge_room(volume.disk_space().await.doing("read the free space")?)
+    judge_room(crate::space::with_trash(volume).await?)
+}
+
+/// As [`check_source`], for a path that is to get snapshots again and again.
+///
+/// # Errors
+/// Also when it has more names than a snapshot takes.
+pub async fn check_schedulable(volume: &Volume, path: &TreePath) -> Result {
+    check_source(volume, path).await?;
+    let names = crate::references::names_below(volume, Path::new(""), path, MAX_SNAPSHOT_NAMES).await?;
+    if names.len() > MAX_SNAPSHOT_NAMES { Err(Error::TooManyNames(path.clone())) } else { Ok(()) }
 }
 
 fn judge_room(space: VolumeSpace) -> Result {

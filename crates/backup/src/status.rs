@@ -67,6 +67,12 @@ impl Stored {
 
     /// # Errors
     /// When one does not parse.
+    pub fn waivers(&self) -> Result<Vec<crate::waiver::Waiver>> {
+        settings::all_in(&self.root)
+    }
+
+    /// # Errors
+    /// When one does not parse.
     pub fn schedules(&self) -> Result<Vec<Schedule>> {
         settings::all_in(&self.root)
     }
@@ -131,6 +137,7 @@ impl Replication {
                 _ => Some(kept),
             };
             status.trouble = settings::trouble_in(&stored.root, self).and_then(with_todays_lag).or(status.trouble);
+            status.trouble = status.trouble.or_else(|| self.lack_of_base(stored));
         }
         status
     }
@@ -185,7 +192,7 @@ impl Backup {
             Some(age) => format!("the last good backup is {} old; {cause}", shown(age)),
             None => format!("there is no backup yet; {cause}"),
         });
-        let lacks = self.lack().filter(|_| self.every.is_some());
+        let lacks = self.lack().or_else(|| self.lack_of_base(stored)).filter(|_| self.every.is_some());
         backups::Status {
             age_seconds: age,
             verified_age_seconds: self.verification.complete_seconds.map(|then| age_seconds(then, now)),

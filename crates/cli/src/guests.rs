@@ -94,6 +94,11 @@ fn start_on(host: &str, verb: &str) -> Outcome<Child> {
             return Err(Failure::failed("ssh cannot take the host's name: rename the host"));
         }
         let mut ssh = Command::new(std::env::var_os("WEFT_SSH").unwrap_or_else(|| "ssh".into()));
+        // Proxmox keeps the key of each node only here.
+        let keys = format!("/etc/pve/nodes/{host}/ssh_known_hosts");
+        if Path::new(&keys).exists() {
+            ssh.arg(format!("-oGlobalKnownHostsFile=/etc/ssh/ssh_known_hosts {keys}"));
+        }
         ssh.args([
             "-oBatchMode=yes",
             "-oStrictHostKeyChecking=yes",

@@ -4,6 +4,7 @@
 
 mod allocator;
 mod commands;
+mod consent;
 mod guests;
 mod host_names;
 mod interrupt;
@@ -18,19 +19,20 @@ mod protected;
 mod reference;
 mod replaced;
 mod rights;
+mod rules;
 mod served;
 mod sessions;
 mod version;
 #[cfg(test)]
 mod vocabulary;
 
-use clap::{CommandFactory as _, Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use commands::Context;
 use output::Audience;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use tracing_subscriber::EnvFilter;
-use weft_command::{Outcome, log};
+use weft_command::{Failure, Outcome, log};
 
 #[global_allocator]
 static ALLOCATOR: allocator::BySize = allocator::BySize;
@@ -132,21 +134,40 @@ fn main() -> ExitCode {
     host_names::begin();
     version::register();
     let Some(words) = mount_helper::words(std::env::args_os()) else { return ExitCode::SUCCESS };
-    let mut cluster = None;
+    let (mut cluster, audience) = (None, Audience::of(words.iter().any(|word| word == "--json")));
     let outcome = pasted::Line::read(&CommandLine::command(), words).and_then(|pasted| {
-        let line = CommandLine::parse_from(&pasted.words);
+        let (line, command) = parse(&pasted.words, audience)?;
         cluster.clone_from(&line.cluster);
-        log_to_standard_error(&line.command).and_then(|()| run(&line)).map_err(|failure| pasted.explain(failure))
+        let context = Context { cluster: line.cluster.as_deref(), audience: Audience::of(line.json), command };
+        let outcome = log_to_standard_error(&line.command).and_then(|()| run(context, &line));
+        outcome
+            .inspect_err(|failure| consent::record_failure(context, failure))
+            .map_err(|failure| pasted.explain(failure))
     });
-    if let Err(failure) = outcome {
-        log::line(format_args!("weft: {}", rights::advised(&failure.to_string(), cluster.as_deref())));
-        return failure.exit_code();
+    let Err(failure) = outcome else { return ExitCode::SUCCESS };
+    let sentence = rights::advised(&failure.to_string(), cluster.as_deref());
+    match audience {
+        Audience::Person => log::line(format_args!("weft: {sentence}")),
+        Audience::Program => {
+            log::line(format_args!("{}", serde_json::json!({ "error": sentence, "exit_code": failure.code() })))
+        }
     }
-    ExitCode::SUCCESS
+    failure.exit_code()
 }
 
-fn run(line: &CommandLine) -> Outcome {
-    let context = Context { cluster: line.cluster.as_deref(), audience: Audience::of(line.json) };
+fn parse(words: &[std::ffi::OsString], audience: Audience) -> Outcome<(CommandLine, rules::Declared)> {
+    let refuse = |error: clap::Error| match audience {
+        Audience::Program if error.use_stderr() => {
+            Failure::input(error.render().to_string().trim().trim_start_matches("error: "))
+        }
+        _ => error.exit(),
+    };
+    let matches = CommandLine::command().try_get_matches_from(words).map_err(refuse)?;
+    let command = rules::Declared::of(&matches).ok_or_else(|| Failure::failed("this command has declared no rules"))?;
+    Ok((CommandLine::from_arg_matches(&matches).map_err(refuse)?, command))
+}
+
+fn run(context: Context<'_>, line: &CommandLine) -> Outcome {
     match &line.command {
         Command::Dev(arguments) => commands::dev::run(context, arguments),
         Command::Cluster(command) => commands::cluster::run(context, command),
@@ -166,7 +187,7 @@ fn run(line: &CommandLine) -> Outcome {
         Command::Guest(command) => commands::guest::run(command),
         Command::Ha(command) => commands::ha::run(context, command),
         Command::Mount(arguments) => commands::mount::mount(context, arguments),
-        Command::Unmount(arguments) => commands::mount::unmount(arguments),
+        Command::Unmount(arguments) => commands::mount::unmount(context, arguments),
         Command::Client(command) => commands::client::run(context, command),
         Command::Lock(command) => commands::lock::run(context, command),
         Command::Events(arguments) => commands::events::run(context, arguments),

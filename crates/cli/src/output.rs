@@ -8,6 +8,16 @@ use serde::Serialize;
 use std::io::Write;
 use weft_command::{Outcome, While};
 
+/// Whether this process, which runs one command, has changed anything. Only set-up commands say so.
+static CHANGED: std::sync::OnceLock<bool> = std::sync::OnceLock::new();
+
+#[derive(Serialize)]
+struct WithChange<'v, T> {
+    #[serde(flatten)]
+    value: &'v T,
+    changed: bool,
+}
+
 /// What the reader of the output is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Audience {
@@ -21,13 +31,24 @@ impl Audience {
         if json { Self::Program } else { Self::Person }
     }
 
+    /// The result that is shown next gets the field `changed`.
+    pub fn note_change(self, is_changed: bool) {
+        if CHANGED.set(is_changed).is_ok() && !is_changed && self == Self::Person {
+            eprintln!("weft: that was so already, and nothing was changed");
+        }
+    }
+
     /// Prints `value` as JSON for a program, or what `show` makes of it for a person.
     ///
     /// # Errors
     /// When standard output is gone.
     pub fn show<T: Serialize>(self, value: &T, show: impl FnOnce(&T) -> String) -> Outcome {
         let text = match self {
-            Self::Program => json::to_string(value).doing("write JSON")?,
+            Self::Program => match CHANGED.get() {
+                Some(&changed) => json::to_string(&WithChange { value, changed }),
+                None => json::to_string(value),
+            }
+            .doing("write JSON")?,
             Self::Person => show(value),
         };
         say(&text)
@@ -147,7 +168,12 @@ fn without_control(text: &str) -> String {
 #[must_use]
 pub fn pairs(rows: &[(&str, String)]) -> String {
     let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
-    let lines: Vec<String> = rows.iter().map(|(name, value)| format!("{name:width$}  {value}")).collect();
+    let lines: Vec<String> = rows
+        .iter()
+        .map(|(name, value)| {
+            format!("{name:width$}  {}", value.split('\n').map(without_control).collect::<Vec<_>>().join("\n"))
+        })
+        .collect();
     lines.join("\n")
 }
 

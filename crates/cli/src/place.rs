@@ -6,6 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use weft_backup::TreePath;
 use weft_command::{Failure, Outcome, check_name};
 
+#[derive(Clone)]
 pub struct Place {
     pub volume: String,
     pub path: TreePath,

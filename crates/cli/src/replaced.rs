@@ -31,12 +31,14 @@ pub fn check(path: &Path, what: &str, is_earlier: impl Fn(&[u8]) -> bool) -> Out
     Ok(())
 }
 
-/// It is no refusal, because the volume may be another cluster's, or a script may copy the file from there.
-pub fn warn_if_on_a_volume(path: &Path) {
-    if let Some((volume, _)) = mounts::in_volume(&mounts::normalize(path)) {
-        eprintln!(
-            "weft: warning: {} lies on volume `{volume}`, where root on every host can read it, and it would be lost with that cluster: move it elsewhere",
-            path.display()
-        );
-    }
+/// For a file with secrets.
+///
+/// # Errors
+/// When it would lie on a mounted volume.
+pub fn refuse_on_a_volume(path: &Path) -> Outcome {
+    let Some((volume, _)) = mounts::in_volume(&mounts::normalize(path)) else { return Ok(()) };
+    Err(Failure::input(format!(
+        "{} lies on volume `{volume}`, where every client of that volume could read the secrets in it: name a file elsewhere",
+        path.display()
+    )))
 }

@@ -154,3 +154,12 @@ pub async fn until_interrupted<T>(work: impl Future<Output = Outcome<T>>) -> Out
 pub fn fail_with(troubles: &[String]) -> Outcome {
     if troubles.is_empty() { Ok(()) } else { Err(Failure::failed(troubles.join("\nweft: "))) }
 }
+
+/// Runs work that uses an [`Admin`], whose runtime cannot run within that of a session.
+///
+/// # Errors
+/// Those of the work.
+pub fn beside_runtime<T: Send>(work: impl FnOnce() -> Outcome<T> + Send) -> Outcome<T> {
+    std::thread::scope(|scope| scope.spawn(work).join())
+        .map_err(|_| Failure::failed("a thread of this command panicked"))?
+}

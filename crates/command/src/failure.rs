@@ -30,6 +30,11 @@ impl Failure {
         Self { sentence: sentence.into(), code }
     }
 
+    #[must_use]
+    pub const fn code(&self) -> u8 {
+        self.code
+    }
+
     /// The same exit code with other words.
     #[must_use]
     pub fn saying(self, sentence: impl Into<String>) -> Self {

@@ -109,6 +109,12 @@ impl Findings {
         for (_, what) in lacks.into_iter().filter(|(is_lacking, _)| *is_lacking) {
             self.add(Subject::System, Grade::Failed, what);
         }
+        for setting in facts.fuse_timeouts.iter().filter(|_| mounts) {
+            let what = format!(
+                "the kernel aborts a mount for good when a request waits longer than {setting} allows: set it to 0"
+            );
+            self.add(Subject::Kernel, Grade::Warning, what);
+        }
         let mut numbers = facts.kernel.split(|c: char| !c.is_ascii_digit()).map(|number| number.parse().unwrap_or(0));
         let (kernel, (major, minor)) = (&facts.kernel, LEAST_KERNEL);
         if (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) < LEAST_KERNEL {
@@ -246,6 +252,9 @@ fn judge_directory(purpose: Use, found: &Directory, neighbour: Option<&Directory
         {
             failed("it overlaps another disk of this server: name separate directories")
         }
+        _ if neighbour.is_some() && is_new => failed(
+            "it shares its file system with another disk, so its free space would count twice: use one disk for each",
+        ),
         _ if !TESTED_FILESYSTEMS.contains(&filesystem) => {
             warning(&format!("it is on {filesystem}, and Weft is tested only on ext4 and XFS"))
         }

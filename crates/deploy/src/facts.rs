@@ -31,6 +31,9 @@ pub struct Facts {
     pub architecture: Option<String>,
     pub has_systemd: bool,
     pub has_fuse: bool,
+    /// The sysctls that limit the time of a FUSE request, if they are set.
+    #[serde(default)]
+    pub fuse_timeouts: Vec<String>,
     pub cores: usize,
     pub is_clock_synchronised: Option<bool>,
     /// Without loopback and link-local ones.

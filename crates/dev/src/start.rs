@@ -250,6 +250,7 @@ pub fn volume(admin: &Admin, name: &str, nodes: usize) -> Outcome<u8> {
     let replicas = u8::try_from(nodes.min(3)).doing("count the nodes")?;
     let record =
         admin.create_volume(name, replicas, ChunkSize::DEFAULT, AckMode::Memory, limits::DEFAULT_PGS_PER_VOLUME)?;
+    admin.give_trash(name, weft_proto::trash::USUAL_KEEP_SECONDS)?;
     weft_health::wait_until_it_serves(admin, &record)?;
     Ok(record.replicas)
 }

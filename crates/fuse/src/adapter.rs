@@ -154,7 +154,9 @@ fn to_set(inode: InodeNumber, name: &[u8]) -> Need {
 
 impl Filesystem for Adapter {
     fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        for flag in WANTED.into_iter().chain([WANTED_FOR_OPEN]) {
+        // With id mapping, the kernel names the user only in requests that create a file, so root could not be squashed.
+        let id_mapping = (self.root == Root::Root).then_some(InitFlags::FUSE_ALLOW_IDMAP);
+        for flag in WANTED.into_iter().chain([WANTED_FOR_OPEN]).chain(id_mapping) {
             if config.add_capabilities(flag).is_err() {
                 tracing::info!(?flag, "this kernel does not offer it");
             }

@@ -1,6 +1,6 @@
 //! The mount option `guest_locks`: the mount takes QEMU's locks, a *mark*, for a program that writes to an image and takes none (design 4.8).
 //!
-//! Guarantees: an open returns only when the mark is committed and every other host that has one is alive or fenced; a mark goes after the
+//! Guarantees: an open returns only when the mark is committed, and its first read or write only when every other host that has one is alive or fenced; a mark goes after the
 //! writes of its last handle; a handle is logged with the mark's owner before it can hold the mark, so that any successor frees it. Must not
 //! know: what the cluster guards by a guest's locks.
 
@@ -10,7 +10,7 @@ mod tests;
 
 pub mod mutants {
     weft_types::planted_bugs! {
-        /// An open does not wait for the verdict on another host's mark.
+        /// The first read does not wait for the verdict on another host's mark.
         MarkWithoutTest,
         /// A program that only looks at a running guest's image takes the mark away.
         AnyLockUnmarks,
@@ -25,7 +25,7 @@ pub use openers::{LockUse, Role};
 
 use crate::server::Server;
 use fuser::FileHandle;
-use futures_util::future::{join, join_all, try_join};
+use futures_util::future::{join, join_all};
 use mutants::{Mutant, planted};
 use openers::{Openers, ProcessId};
 use std::cell::RefCell;
@@ -151,11 +151,9 @@ impl Server {
             return Ok(());
         }
         // As in QEMU, the tests follow the locks: of two that open at once, at least one sees the other.
-        let test = |byte| open.file.lock_conflict(OWNER, byte, LockKind::Exclusive);
-        match try_join(test(WRITER_BYTE), test(FILE_SERVER_BYTE)).await {
-            Ok((_, Some(holder)))
-                if holder.range == LockRange::OF_FILE_SERVER && !planted(Mutant::MarkBesideGateway) =>
-            {
+        open.file.test_lock_at_first_use(OWNER, WRITER_BYTE);
+        match open.file.lock_conflict(OWNER, FILE_SERVER_BYTE, LockKind::Exclusive).await {
+            Ok(Some(holder)) if holder.range == LockRange::OF_FILE_SERVER && !planted(Mutant::MarkBesideGateway) => {
                 Err(served_by_gateway())
             }
             Ok(_) => {
@@ -186,6 +184,7 @@ impl Server {
         lock_use: LockUse,
     ) -> Result<(), ErrorKind> {
         let open = self.handles.file(handle)?;
+        open.file.before_use().await?;
         let inode = open.file.inode();
         let file =
             if lock_use == LockUse::AgainstMark { Some(self.marks.entry(inode)) } else { self.marks.find(inode) };

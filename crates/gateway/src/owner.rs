@@ -11,7 +11,7 @@ use crate::proposal::{Digest, Proposal};
 use crate::readiness::{self, Fingerprint};
 use crate::server::{Review, Server, locking_of};
 use crate::service::Service;
-use crate::store::{Clearing, Handover, Ownership, Record, ServiceFile, record_event};
+use crate::store::{Clearing, Handover, Ownership, Record, Restored, ServiceFile, record_event};
 use crate::{activity, claims, probe, secrets};
 use std::cell::OnceCell;
 use std::convert::Infallible;
@@ -52,6 +52,13 @@ impl Owner<'_> {
     /// Returns when an administrator moves the service.
     pub async fn serve(&self) -> Result<(), String> {
         let definition = async || self.file.definition().await.map_err(|error| error.to_string());
+        if self.file.read::<Restored>().await.map_err(|error| error.to_string())?.is_some() {
+            return Err(format!(
+                "its settings are those of a metadata backup, and may admit clients that were shut out later: check them, and run \
+                 `weft gateway set {} --accept`",
+                self.assignment.name
+            ));
+        }
         let mut service = definition().await?;
         let disks = self.disks.get_or_init(|| Disks::new(self.client.clone(), locking_of(&service)));
         let peers = Rc::new(Peers::load(self.file).await);

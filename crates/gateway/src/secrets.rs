@@ -91,8 +91,15 @@ pub fn chap(directory: &Path) -> Result<Secrets, String> {
     let path = directory.join("chap.toml");
     let wrong = |why: &str| format!("{} is not valid: {why}", path.display());
     // The parser's own message would quote the line with the secret.
-    let file: ChapFile = toml::from_str(&read_private(&path)?)
-        .map_err(|_| wrong("write user = \"NAME\" and secret = \"SECRET\", each on a line"))?;
+    let text = read_private(&path)?;
+    let file: ChapFile = toml::from_str(&text).map_err(|error| {
+        let before = error.span().filter(|span| span.end > 0).and_then(|span| text.get(..span.start));
+        let place = before.map(|before| format!("see line {}; ", before.split('\n').count())).unwrap_or_default();
+        wrong(&format!("{place}write user = \"NAME\" and secret = \"SECRET\", each on a line"))
+    })?;
+    if file.user.is_empty() || file.target_user.as_deref() == Some("") {
+        return Err(wrong("a user's name is empty, so no client could log in"));
+    }
     if [Some(&file.secret), file.target_secret.as_ref()]
         .into_iter()
         .flatten()
@@ -157,6 +164,8 @@ mod tests {
         for (text, mode, says) in [
             (good, 0o644, "chmod 600"),
             ("user = host\nsecret = swordfish-123", 0o600, "each on a line"),
+            ("user = \"host\"\nsecret = swordfish-123", 0o600, "line 2"),
+            ("user = \"\"\nsecret = \"swordfish-123\"", 0o600, "name is empty"),
             ("user = \"host\"\nsecret = \"swordfish\"", 0o600, "at least 12"),
             (&same_twice, 0o600, "differs"),
         ] {

@@ -284,3 +284,11 @@ pub fn read_all(ask: &dyn Fn(Query) -> Result<NamespaceReply, ErrorKind>, hosts:
     }
     Ok(all)
 }
+
+/// The mark that a recovery from a metadata backup leaves on a service.
+#[derive(Serialize, Deserialize)]
+pub struct Restored(bool);
+
+impl Record for Restored {
+    const ATTRIBUTE: &[u8] = weft_proto::claims::RESTORED_ATTRIBUTE;
+}

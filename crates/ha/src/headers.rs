@@ -124,9 +124,10 @@ async fn completed(
         // After a rebase, libvirt takes the chain from the definition if that lists one, and from the headers otherwise. Both are kept.
         let mut rebased = Drive { bases: Vec::new(), end: ChainEnd::Open, ..drive.clone() };
         follow(&mut rebased, (mount, mounts), &header_of).await?;
-        for base in rebased.bases.into_iter().map(|base| PathBuf::from(base.path)) {
-            if !next.footprint.bases.contains(&base) {
-                next.footprint.bases.push(base);
+        for Layer { path, .. } in rebased.bases {
+            // A header may name a file that is gone, while the definition lists the chain that works.
+            if !next.footprint.bases.contains(&PathBuf::from(&path)) && !header_of(&path).await?.is_empty() {
+                next.footprint.bases.push(path.into());
             }
         }
     }

@@ -4,6 +4,7 @@
 mod following;
 mod known_locks;
 mod readiness;
+mod second_site;
 
 use crate::checks::Checks;
 use crate::decision::{self, Action, Domain, Ended, View, Watch};
@@ -116,6 +117,7 @@ struct Follower {
     following: Following,
     /// By VM.
     asked_locks: BTreeMap<String, known_locks::Asked>,
+    second_site: second_site::SecondSite,
 }
 
 /// Until the volume is not mounted any more, or the agent's session is fenced.
@@ -147,6 +149,7 @@ pub async fn follow(shared: Rc<Shared>, mount: MountStatus) {
         completing: Completing::default(),
         following,
         asked_locks: BTreeMap::new(),
+        second_site: second_site::SecondSite::new(),
     };
     let (mut trouble, mut last_mounts) = (None, Vec::new());
     for look in 0u64.. {
@@ -191,6 +194,7 @@ impl Follower {
         if self.records.vms.is_empty() && self.records.hosts.is_empty() {
             return Ok(());
         }
+        self.second_site.refresh(&client).await?;
         let domains = if self.records.vms.is_empty() { Ok(BTreeMap::new()) } else { libvirt::states().await };
         let lines = placement::lines(&self.records, &lives, &mut Planned::default());
         let free_memory = self.shared.resources.borrow_mut().free_memory();
@@ -383,7 +387,7 @@ impl Follower {
             None => Obstacle::NotDefined.into(),
             Some(_) if of_disks.is_none() => Obstacle::NotMounted.into(),
             Some(next) => self
-                .readiness(name, vm, next, mounts)
+                .readiness(name, vm, next, (mounts, lives))
                 .with_memory(next, scene.free_memory.as_ref().filter(|_| !is_active && !is_mine)),
         };
         let Some(mount) = mount else { return Ok(readiness) };

@@ -32,6 +32,8 @@ pub struct Backups {
     pub schedules: Vec<ScheduleState>,
     pub replications: Vec<ReplicationState>,
     pub backups: Vec<BackupState>,
+    /// The paths that need no backup.
+    pub waived: Vec<String>,
     /// The other volumes, each with the reason.
     pub unknown: Vec<(String, String)>,
 }
@@ -130,6 +132,7 @@ impl Backups {
                 trouble: status.trouble,
             }
         }));
+        self.waived.extend(stored.waivers()?.iter().map(|waiver| of(&waiver.path)));
         self.backups.extend(stored.backups()?.into_iter().map(|backup| {
             let status = backup.status_in(stored, now);
             BackupState {

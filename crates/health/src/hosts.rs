@@ -25,6 +25,9 @@ const RESTART_IS_NEWS_SECONDS: u64 = 3600;
 pub struct Hosts {
     /// As `VOLUME/PATH`, sorted.
     pub images: BTreeMap<SessionId, Vec<String>>,
+    /// Files with the name of an image that a mount has open for writing without a lock. They are read only beside a backup schedule.
+    pub(crate) unlocked_images: Vec<String>,
+    pub(crate) contested: Vec<weft_proto::admin::ContestedImage>,
     pub restarts: BTreeMap<SessionId, Restarts>,
     pub protected: ProtectedVms,
     pub deleted: BTreeMap<VolumeId, weft_proto::trash::DeletedFiles>,
@@ -72,6 +75,15 @@ impl Hosts {
             hosts.deleted =
                 volumes.iter().map_while(|volume| Some((volume.id, crate::deleted_files(admin, volume.id)?))).collect();
         }
+        if observed.features.used >= u64::from(FeatureLevel::SAFE_DEFAULTS.0)
+            && let Ok(AdminReply::ContestedImages(images)) = admin.ask(AdminRequest::ContestedImages, "list the images")
+        {
+            hosts.contested = images;
+            if observed.backups.iter().flat_map(|all| &all.backups).any(|backup| backup.every_seconds.is_some()) {
+                hosts.unlocked_images =
+                    volumes.iter().map_while(|volume| unlocked_images(admin, volume)).flatten().collect();
+            }
+        }
         hosts.upkeep = crate::upkeep::ask(admin, observed);
         Some(hosts)
     }
@@ -118,6 +130,14 @@ impl Hosts {
             images.dedup();
         }
     }
+}
+
+fn unlocked_images(admin: &Admin, volume: &VolumeRecord) -> Option<Vec<String>> {
+    let request = ControlRequest::Query { volume: volume.id, query: Query::UnlockedImages };
+    let ControlReply::Namespace(reply) = admin.control(request, "find the images").ok()? else { return None };
+    let Ok(NamespaceReply::Inodes(inodes)) = *reply else { return None };
+    let paths = paths_of(admin, volume, inodes.into_iter().collect()).into_values();
+    Some(paths.filter(|path| weft_meta::writers::is_named_as_image(path.as_bytes())).collect())
 }
 
 /// No inode knows its name, so the directories are read from the root down.

@@ -21,7 +21,9 @@
 //! | `client_network` | control traffic that has fallen back to the replication network |
 //! | `sickness` | quarantines, nodes that flap, parties that cannot reach each other |
 //! | `slow_disks` | nodes for whose disks writes wait |
-//! | `system_disks` | nodes whose metadata log syncs slowly |
+//! | `system_disks` | nodes whose metadata log syncs slowly or lacks space |
+//! | `disk_layout` | disks that are too small, share a file system, or ignore fsync |
+//! | `images` | images that two hosts write, or that no backup covers |
 //! | `volatile` | disks, journals and node directories in memory |
 //! | `limits` | the limits that are near |
 //! | `upkeep` | routine work that is overdue, alarms that reach nobody, nodes without a report |
@@ -38,6 +40,7 @@ mod conversions;
 mod damaged_disks;
 mod data_threads;
 mod deleted;
+mod disk_layout;
 pub mod events;
 mod failure_domains;
 mod features;
@@ -45,6 +48,7 @@ mod finding;
 mod gateways;
 mod handover;
 mod hosts;
+mod images;
 mod inactive_groups;
 #[cfg(test)]
 mod key_tests;

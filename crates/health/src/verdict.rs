@@ -86,6 +86,7 @@ pub fn judge(observed: &Observation) -> Verdict {
         crate::data_threads::findings(name_of(&observed.status.map, *node), report).into_iter().for_each(&mut add);
         troubled_groups(name_of(map, *node), report).for_each(&mut add);
         crate::system_disks::finding(name_of(map, *node), report).into_iter().for_each(&mut add);
+        crate::system_disks::lack_of_space(name_of(map, *node), report).into_iter().for_each(&mut add);
         crate::client_network::finding(name_of(map, *node), report, |id| name_of(map, id))
             .into_iter()
             .for_each(&mut add);
@@ -93,6 +94,8 @@ pub fn judge(observed: &Observation) -> Verdict {
     crate::sickness::findings(observed).into_iter().for_each(&mut add);
     crate::slow_disks::findings(observed).into_iter().for_each(&mut add);
     full_disks(observed).for_each(&mut add);
+    crate::disk_layout::findings(observed).into_iter().for_each(&mut add);
+    crate::images::findings(observed).into_iter().for_each(&mut add);
     crate::conversions::findings(observed).into_iter().for_each(&mut add);
     crate::rebuilds::findings(observed).into_iter().for_each(&mut add);
     crate::provisioning::findings(observed).into_iter().for_each(&mut add);
@@ -226,6 +229,8 @@ fn may_reboot(observed: &Observation) -> Vec<String> {
     }
     // The leader leaves a hung replica in its set when the group cannot do without it.
     map.pgs.iter_mut().for_each(|pg| pg.members.retain(|member| !crate::sickness::hangs(observed, member.disk)));
+    // A volume with a single replica gets through no reboot, which matters only while a client has it open.
+    map.pgs.retain(|pg| pg.replicas > 1 || observed.mounts.iter().any(|mount| mount.volume == pg.pg.volume));
     let may = |node: &&NodeRecord| node.state == NodeState::Live && loses_nothing(&map, node.id);
     let nodes = map.nodes.iter().filter(may).filter(|node| restart_obstacle(observed, node.id).is_none());
     let nodes = nodes.filter(|node| crate::volatile::findings(observed, node.id).is_empty());

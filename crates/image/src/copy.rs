@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::path::Path;
 use tokio::task::JoinSet;
+use weft_backup::space::Floor;
 use weft_command::{Failure, Outcome, While};
 use weft_volume::{Error, File};
 
@@ -30,9 +31,9 @@ pub fn progress(bytes: u64, name: &str) -> ProgressBar {
 ///
 /// # Errors
 /// When a read or a write fails; what was written so far is not taken back.
-pub async fn import(source: &mut Source, file: &File, bar: &ProgressBar) -> Outcome {
+pub async fn import(source: &mut Source, file: &File, floor: &mut Floor, bar: &ProgressBar) -> Outcome {
     let mut under_way: JoinSet<Result<(), Failure>> = JoinSet::new();
-    let copied = import_pieces(source, file, bar, &mut under_way).await;
+    let copied = import_pieces(source, file, floor, bar, &mut under_way).await;
     // After a failure nothing may go on writing behind our back.
     under_way.shutdown().await;
     copied
@@ -41,6 +42,7 @@ pub async fn import(source: &mut Source, file: &File, bar: &ProgressBar) -> Outc
 async fn import_pieces(
     source: &mut Source,
     file: &File,
+    floor: &mut Floor,
     bar: &ProgressBar,
     under_way: &mut JoinSet<Result<(), Failure>>,
 ) -> Outcome {
@@ -52,6 +54,7 @@ async fn import_pieces(
         if is_zero(&buffer) {
             continue;
         }
+        floor.admit(length as u64).await?;
         if under_way.len() >= PIECES_IN_FLIGHT {
             finish_one(under_way).await?;
         }

@@ -8,15 +8,15 @@ use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::path::Path;
 use weft_command::{Failure, Outcome};
-use weft_volume::{Error, File as ImageFile};
-
-/// Users' log filters name this, so it does not follow the module path.
-const LOG_TARGET: &str = "weft::image::in_use";
+use weft_volume::{Error, File as ImageFile, Writer};
 
 /// `RAW_LOCK_PERM_BASE` and the bit of `BLK_PERM_WRITE`.
 const WRITER_BYTE: u64 = 101;
 /// One byte for each permission that QEMU holds, and from `RAW_LOCK_SHARED_BASE` on one for each that it denies to others.
 const PERMISSION_BYTES: std::ops::Range<u64> = 100..204;
+
+/// A mount reports a close a moment after the program has ended.
+const LATE_CLOSE: std::time::Duration = std::time::Duration::from_millis(250);
 
 fn warn(image: &str) {
     eprintln!(
@@ -66,10 +66,25 @@ pub async fn is_running(file: &ImageFile) -> Result<bool, Error> {
     file.may_be_locked(WRITER_BYTE..WRITER_BYTE + 1).await
 }
 
+/// Another session that has the file open for writing, with or without a lock.
+async fn writer_of(file: &ImageFile) -> Result<Option<Writer>, Error> {
+    let ask = async || match file.other_writers().await {
+        Err(Error::NotSupported) => Ok(None),
+        writers => writers.map(|writers| writers.into_iter().next()),
+    };
+    if ask().await?.is_none() {
+        return Ok(None);
+    }
+    tokio::time::sleep(LATE_CLOSE).await;
+    ask().await
+}
+
 /// What a VM does with an image.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Use {
     Written,
+    /// By a program that takes no locks, such as QEMU with `locking=off`.
+    OpenForWriting(Writer),
     /// As the backing file of an overlay, or as a read-only disk or CD.
     Read,
 }
@@ -82,15 +97,8 @@ pub async fn use_of(file: &ImageFile) -> Result<Option<Use>, Error> {
     if is_running(file).await? {
         return Ok(Some(Use::Written));
     }
-    Ok(file.may_be_locked(PERMISSION_BYTES).await?.then_some(Use::Read))
-}
-
-/// Says so on standard error.
-pub async fn warn_of_image(file: &ImageFile, image: &str) {
-    match is_running(file).await {
-        Ok(false) => {}
-        Ok(true) => warn(image),
-        // The copy itself will say what is wrong.
-        Err(error) => tracing::debug!(target: LOG_TARGET, %error, "could not determine whether the image is in use"),
+    if file.may_be_locked(PERMISSION_BYTES).await? {
+        return Ok(Some(Use::Read));
     }
+    Ok(writer_of(file).await?.map(Use::OpenForWriting))
 }

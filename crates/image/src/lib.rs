@@ -12,6 +12,7 @@ mod export;
 mod foreign;
 mod in_use;
 mod kind;
+mod later_snapshots;
 mod manifest;
 mod naming;
 mod nbd;
@@ -27,14 +28,16 @@ mod source;
 mod target;
 #[cfg(test)]
 mod tests;
+mod vhdx;
 mod vmdk;
 
 pub use beside::Beside;
 pub use draft::{Draft, clear_left_over};
 pub use export::{ExportOptions, Exported, export, stored_format};
 pub use foreign::{HEAD_BYTES, is_metadata_backup};
-pub use in_use::{Running, Use, is_running, use_of, warn_of_image};
+pub use in_use::{Running, Use, is_running, use_of};
 pub use kind::Format;
+pub use later_snapshots::later_snapshot;
 pub use naming::{check_name_of_copy, compression_named_by, format_named_by, warn_of_local_name, warn_of_name};
 pub use path::ImagePath;
 pub use qemu::create_qcow2;

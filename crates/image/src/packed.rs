@@ -50,6 +50,12 @@ pub fn without_ending(name: &Path) -> PathBuf {
     if is_known { name.with_extension("") } else { name.to_owned() }
 }
 
+/// The program that unpacks a file with these first bytes.
+#[must_use]
+pub fn program_for(head: &[u8]) -> Option<&'static str> {
+    KINDS.iter().find(|(magic, ..)| head.starts_with(magic)).map(|(_, program, _)| *program)
+}
+
 /// What is in this part of a file.
 ///
 /// # Errors

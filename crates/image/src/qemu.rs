@@ -166,6 +166,9 @@ fn missing_tool(tool: &str, error: &std::io::Error) -> Failure {
 /// The first line of what a tool said, without how it was called.
 fn reason(bytes: &[u8]) -> String {
     let said = String::from_utf8_lossy(bytes);
+    if said.contains("contains a log that needs to be replayed") {
+        return "its host has crashed, and its log has to be replayed: run `qemu-img check -r all` on a copy, and import that".to_owned();
+    }
     let line = said.lines().next().unwrap_or("no reason given");
     // "qemu-img: Could not open 'driver=...': why"
     line.rsplit_once("': ").map_or(line, |(_, why)| why).to_owned()

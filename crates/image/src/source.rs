@@ -57,6 +57,9 @@ pub fn open(path: &Path, options: SourceOptions) -> Outcome<Vec<Source>> {
     }
     in_use::check_file(&file, path, options.running)?;
     let is_declared_raw = options.format == Some(Format::Raw);
+    if options.format.is_none() && (kind.is_block_device() || raw::is_named_raw(path)) {
+        raw::refuse_other_format(&file, &(0..length), path)?;
+    }
     let unpacked = if is_declared_raw { Unpacked::NotCompressed } else { packed::unpack(&file, &(0..length), path)? };
     let (file, name, is_compressed) = match unpacked {
         Unpacked::NotCompressed => (file, path.to_owned(), false),
@@ -69,6 +72,9 @@ pub fn open(path: &Path, options: SourceOptions) -> Outcome<Vec<Source>> {
             "{} is empty once it is unpacked: there is no image in it",
             path.display()
         )));
+    }
+    if options.format.is_none() && is_compressed && raw::is_named_raw(&name) {
+        raw::refuse_other_format(&file, &whole, &name)?;
     }
     let may_be_described = matches!(options.format, None | Some(Format::Ova));
     if may_be_described && ovf::is_description(&kind::first_bytes(&file, &whole, foreign::HEAD_BYTES, path)?) {
@@ -96,7 +102,16 @@ pub fn open(path: &Path, options: SourceOptions) -> Outcome<Vec<Source>> {
             )));
         }
     }
-    Ok(vec![Source::open(&file, path, &disk, options)?])
+    let mut source = Source::open(&file, path, &disk, options)?;
+    let mut head = vec![0; source.size_bytes.min(raw::TABLE_BYTES) as usize];
+    if source.read(0, &mut head).is_ok() && raw::has_large_sectors(&head) {
+        eprintln!(
+            "weft: note: the partition table of {} is for sectors of 4096 bytes: give the VM's disk that size, in libvirt with \
+             <blockio logical_block_size='4096' physical_block_size='4096'/>",
+            path.display()
+        );
+    }
+    Ok(vec![source])
 }
 
 fn sources_of(mut appliance: Appliance, path: &Path, options: SourceOptions) -> Outcome<Vec<Source>> {
@@ -149,6 +164,9 @@ impl Source {
     }
 
     fn open_by_qemu(file: &File, path: &Path, disk: &Disk, options: SourceOptions) -> Outcome<Self> {
+        if disk.format == Format::Vhdx {
+            crate::vhdx::refuse_unsupported(file, &disk.part, path)?;
+        }
         let mut chain = Chain::new(options.beside, options.running);
         let layer = chain.open(file, path, disk)?;
         let served = ServedImage::start(&layer.address, Serve::ReadOnly)?;
@@ -167,6 +185,22 @@ impl Source {
     #[must_use]
     pub fn data_bytes(&self) -> u64 {
         self.data.iter().map(|r| r.end - r.start).sum()
+    }
+
+    /// An estimate of the space that an import takes. A block device or a preallocated file is mostly zeros.
+    ///
+    /// # Errors
+    /// When the image cannot be read.
+    pub fn estimated_bytes(&mut self) -> Outcome<u64> {
+        let mut sample = weft_backup::space::Sample::new(self.data_bytes());
+        for range in self.data.clone() {
+            for block in sample.blocks_in(&range) {
+                let mut buffer = vec![0; (block.end - block.start) as usize];
+                self.read(block.start, &mut buffer).doing(format!("read the image at byte {}", block.start))?;
+                sample.count(&buffer);
+            }
+        }
+        Ok(sample.data_bytes())
     }
 
     /// Fills the whole buffer from `offset`.

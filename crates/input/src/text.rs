@@ -1,12 +1,20 @@
 //! Text files as editors and shells save them: UTF-8 or UTF-16, with or without a byte order mark.
 
-use std::io;
+use std::io::{self, Read};
 use std::path::Path;
+
+/// A mistyped name may be that of an image, or of a device without an end.
+const LIMIT_BYTES: u64 = 1 << 20;
 
 /// # Errors
 /// As [`std::fs::read`], and `InvalidData` for any other encoding.
 pub fn read(path: &Path) -> io::Result<String> {
-    decode(&std::fs::read(path)?).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)?.take(LIMIT_BYTES + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > LIMIT_BYTES {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "it is larger than 1 MiB: name another file"));
+    }
+    decode(&bytes).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))
 }
 
 /// The text without its byte order mark.

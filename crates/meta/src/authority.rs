@@ -3,12 +3,13 @@
 //! Guarantees: two authorities are trusted only while one takes the other's place; the first in the list signs; the key of the former one
 //! is forgotten as soon as it signs no more. Must not know: who has which certificate.
 
-use crate::codec::fetch;
+use crate::codec::{decode, encode, fetch};
 use crate::command::CommandReply;
 use crate::keys;
 use crate::records::{ClusterRecord, OtherAuthority};
 use crate::txn::{Fault, Txn};
 use crate::view::{StateError, View};
+use serde::{Deserialize, Serialize};
 use weft_types::{ErrorKind, EventKind, NodeId};
 
 /// Certificates in DER of those that are trusted. The first issues new ones.
@@ -19,6 +20,53 @@ pub fn trusted(view: &dyn View) -> Result<Vec<Vec<u8>>, StateError> {
     let cluster: Option<ClusterRecord> = fetch(view, keys::CLUSTER)?;
     let other: Option<OtherAuthority> = fetch(view, keys::OTHER_AUTHORITY)?;
     Ok(cluster.map(|c| c.authority_certificate).into_iter().chain(other.map(|o| o.certificate)).collect())
+}
+
+/// An authority that signs, or is about to. Both are in DER, and the key is empty in the copies on data disks.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Signer {
+    pub certificate: Vec<u8>,
+    pub key: Vec<u8>,
+}
+
+/// The one that signs, then the one that was announced.
+///
+/// # Errors
+/// When the state cannot be read.
+pub fn signers(view: &dyn View) -> Result<Vec<Signer>, StateError> {
+    let cluster: Option<ClusterRecord> = fetch(view, keys::CLUSTER)?;
+    let other: Option<OtherAuthority> = fetch(view, keys::OTHER_AUTHORITY)?;
+    let first = cluster.map(|it| Signer { certificate: it.authority_certificate, key: it.authority_key });
+    let next = other.and_then(|it| Some(Signer { key: it.key?, certificate: it.certificate }));
+    Ok(first.into_iter().chain(next).collect())
+}
+
+/// The value of a record of the state without the private key in it. `None` if it has none.
+#[must_use]
+pub fn without_private_key(key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
+    if key == keys::CLUSTER {
+        let record = decode::<ClusterRecord>(key, value).ok().filter(|it| !it.authority_key.is_empty())?;
+        return encode(&ClusterRecord { authority_key: Vec::new(), ..record }).ok();
+    }
+    let other = (key == keys::OTHER_AUTHORITY).then(|| decode::<OtherAuthority>(key, value).ok())??;
+    let has_key = other.key.as_ref().is_some_and(|key| !key.is_empty());
+    has_key.then(|| encode(&OtherAuthority { key: Some(Vec::new()), ..other }).ok())?
+}
+
+/// For a recovery: gives the metadata back their keys, or a new authority. A former authority stays trusted only beside the old one.
+pub(crate) fn restore(txn: &mut Txn<'_>, signer: &Signer, announced: Option<&Signer>) -> Result<(), Fault> {
+    let cluster: ClusterRecord = txn.require(keys::CLUSTER)?;
+    let is_new = cluster.authority_certificate != signer.certificate;
+    let (authority_certificate, authority_key) = (signer.certificate.clone(), signer.key.clone());
+    txn.put(keys::CLUSTER.to_vec(), &ClusterRecord { authority_certificate, authority_key, ..cluster })?;
+    match announced.cloned() {
+        Some(Signer { certificate, key }) => {
+            txn.put(keys::OTHER_AUTHORITY.to_vec(), &OtherAuthority { certificate, key: Some(key) })?;
+        }
+        None if is_new || exchange(txn)? == Exchange::Announced => txn.remove(keys::OTHER_AUTHORITY.to_vec()),
+        None => {}
+    }
+    Ok(())
 }
 
 /// How far an exchange is.

@@ -5,8 +5,10 @@
 //! one at a time; nothing moves by itself while a box is away. Must not know: how a replica is copied, or when there is time for it.
 
 mod shares;
+mod space;
 
 pub use crate::placement::Wishes;
+pub use space::{DiskSpace, too_small};
 
 use crate::groups::Liveness;
 use crate::mutants::{Mutant, planted};
@@ -14,7 +16,7 @@ use crate::placement::{self, Candidate};
 use crate::policy::Fit;
 use crate::records::Balancing;
 use std::collections::{BTreeMap, BTreeSet};
-use weft_types::map::{ClusterMap, Member, MemberState, NodeState, PgRecord, VolumeState};
+use weft_types::map::{ClusterMap, Member, MemberState, NodeState, PgRecord, VolumeRecord, VolumeState};
 use weft_types::{DiskId, NodeId, PgId, SetVersion, VolumeId};
 
 /// Moves that are foreseen at most.
@@ -35,6 +37,16 @@ pub struct Plan {
     pub moves: Vec<Move>,
     /// Somebody wants a replica elsewhere, and no disk can take it.
     pub without_place: Vec<PgId>,
+    /// The same, only because the disks that could take it lack the free space.
+    pub without_space: Vec<PgId>,
+}
+
+/// Whether any disk could take a replica, busy or not.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Target {
+    Found,
+    TooFull,
+    Missing,
 }
 
 /// How many moves a disk takes part in at a time.
@@ -45,14 +57,14 @@ enum Pace {
     AllAtOnce,
 }
 
-/// What can begin now. `is_full` says of a disk that it takes no more.
+/// What can begin now.
 #[must_use]
-pub fn plan(map: &ClusterMap, wishes: &Wishes, is_full: impl Fn(DiskId) -> bool) -> Plan {
-    plan_at(Pace::OneByOne, map, wishes, is_full)
+pub fn plan(map: &ClusterMap, wishes: &Wishes) -> Plan {
+    plan_at(Pace::OneByOne, map, wishes)
 }
 
-fn plan_at(pace: Pace, map: &ClusterMap, wishes: &Wishes, is_full: impl Fn(DiskId) -> bool) -> Plan {
-    let mut planner = Planner::new(pace, map, wishes, is_full);
+fn plan_at(pace: Pace, map: &ClusterMap, wishes: &Wishes) -> Plan {
+    let mut planner = Planner::new(pace, map, wishes);
     planner.wanted();
     // A box that is away comes back, or its replicas are made anew: until then nobody knows what its share is.
     let is_there = |state| matches!(state, NodeState::Live | NodeState::Removed);
@@ -78,14 +90,18 @@ pub fn forecast(map: &ClusterMap, wishes: &Wishes) -> Plan {
     }
     let places: BTreeMap<PgId, usize> = map.pgs.iter().enumerate().map(|(at, pg)| (pg.pg, at)).collect();
     while all.moves.len() < MAX_FORESEEN {
-        let next = plan_at(Pace::AllAtOnce, &map, &wishes, |_| false);
+        let next = plan_at(Pace::AllAtOnce, &map, &wishes);
         if next.moves.is_empty() {
-            all.without_place = next.without_place;
+            (all.without_place, all.without_space) = (next.without_place, next.without_space);
             break;
         }
         let live = Liveness::of_map(&map);
         for Move { pg, from, to, .. } in &next.moves {
             let Some(group) = places.get(pg).and_then(|at| map.pgs.get_mut(*at)) else { continue };
+            let volume = map.volumes.iter().find(|volume| volume.id == pg.volume);
+            let replica_bytes = volume.map_or(0, |volume| wishes.space.replica_bytes(volume));
+            from.iter().for_each(|from| wishes.space.give_back(*from, replica_bytes));
+            to.iter().for_each(|to| wishes.space.take(*to, replica_bytes));
             group.members.retain(|member| Some(member.disk) != *from);
             let member = to.and_then(|disk| {
                 let node = live.node_of(disk)?;
@@ -161,6 +177,7 @@ impl Loads {
         candidates: &[Candidate],
         pg: PgId,
         replicas: u8,
+        too_small: &BTreeSet<DiskId>,
         admits: impl Fn(&[&Candidate], &Candidate) -> bool,
     ) -> Vec<DiskId> {
         let mut chosen: Vec<&Candidate> = Vec::new();
@@ -168,12 +185,22 @@ impl Loads {
             let free =
                 candidates.iter().filter(|c| chosen.iter().all(|other| other.node != c.node) && admits(&chosen, c));
             let shared = |c: &Candidate| chosen.iter().filter(|other| other.domain == c.domain).count();
-            let Some(next) = free.min_by_key(|c| (shared(c), self.order(pg, c))) else { break };
+            let Some(next) = free.min_by_key(|c| (shared(c), too_small.contains(&c.disk), self.order(pg, c))) else {
+                break;
+            };
             self.count(pg.volume, next.disk);
             chosen.push(next);
         }
         chosen.iter().map(|c| c.disk).collect()
     }
+}
+
+/// What decides which disks may take a replica of a volume.
+struct Sizes {
+    replica_bytes: u64,
+    too_small: BTreeSet<DiskId>,
+    /// The replicas and the weight of the disk that has most for its size. It decides the size of the volume.
+    tightest: (u64, u64),
 }
 
 struct Planner<'m> {
@@ -185,6 +212,10 @@ struct Planner<'m> {
     disks: Vec<(Candidate, bool)>,
     domains: BTreeMap<NodeId, String>,
     loads: Loads,
+    /// Less what the moves of the plan take.
+    space: DiskSpace,
+    capacities: BTreeMap<DiskId, u64>,
+    volumes: BTreeMap<VolumeId, Sizes>,
     /// Disks that take part in a move, as far as one has to wait for that.
     busy: BTreeSet<DiskId>,
     /// Groups with a move in the plan.
@@ -193,12 +224,9 @@ struct Planner<'m> {
 }
 
 impl<'m> Planner<'m> {
-    fn new(pace: Pace, map: &'m ClusterMap, wishes: &'m Wishes, is_full: impl Fn(DiskId) -> bool) -> Self {
-        let all = placement::candidates(&map.nodes, &map.disks).into_iter();
-        let disks = all.map(|c| {
-            let takes_more = wishes.welcomes(c.disk, c.node) && !is_full(c.disk);
-            (c, takes_more)
-        });
+    fn new(pace: Pace, map: &'m ClusterMap, wishes: &'m Wishes) -> Self {
+        let all = placement::candidates(&map.nodes, &map.disks);
+        let disks = all.iter().map(|c| (c.clone(), wishes.welcomes(c.disk, c.node)));
         let (mut loads, mut busy) = (Loads::default(), BTreeSet::new());
         for pg in &map.pgs {
             let leaving = wishes.leaving.get(&pg.pg);
@@ -208,6 +236,15 @@ impl<'m> Planner<'m> {
             busy.extend(leaving);
             busy.extend(pg.members.iter().filter(|member| !member.is_in_sync()).map(|member| member.disk));
         }
+        let welcoming: Vec<Candidate> = all.iter().filter(|c| wishes.welcomes(c.disk, c.node)).cloned().collect();
+        let sizes = |volume: &VolumeRecord| Sizes {
+            replica_bytes: wishes.space.replica_bytes(volume),
+            too_small: too_small(volume, wishes.policies.of(volume.id), &wishes.policies, &welcoming),
+            tightest: (all.iter().map(|c| (loads.in_volume(volume.id, c.disk), c.weight)))
+                .max_by(|one, other| (one.0 * other.1).cmp(&(other.0 * one.1)))
+                .unwrap_or((0, 1)),
+        };
+        let volumes = map.volumes.iter().map(|volume| (volume.id, sizes(volume))).collect();
         let live = Liveness::of_map(map);
         let in_use: BTreeSet<VolumeId> =
             map.volumes.iter().filter(|v| v.state == VolumeState::Active).map(|v| v.id).collect();
@@ -226,6 +263,9 @@ impl<'m> Planner<'m> {
             disks: disks.collect(),
             domains: map.nodes.iter().map(|node| (node.id, placement::domain_of(node))).collect(),
             loads,
+            space: wishes.space.clone(),
+            capacities: map.disks.iter().map(|disk| (disk.id, disk.capacity_bytes)).collect(),
+            volumes,
             busy,
             moving: BTreeSet::new(),
             plan: Plan::default(),
@@ -240,6 +280,25 @@ impl<'m> Planner<'m> {
     fn shared(&self, pg: &PgRecord, from: Option<DiskId>, domain: &str) -> usize {
         let others = pg.members.iter().filter(|member| Some(member.disk) != from);
         others.filter(|member| self.domain_of(member).is_some_and(|other| other == domain)).count()
+    }
+
+    fn replica_bytes(&self, volume: VolumeId) -> u64 {
+        self.volumes.get(&volume).map_or(0, |sizes| sizes.replica_bytes)
+    }
+
+    fn has_space(&self, volume: VolumeId, disk: DiskId) -> bool {
+        self.space.fits(self.replica_bytes(volume), disk, self.capacities.get(&disk).copied().unwrap_or(0))
+    }
+
+    fn is_too_small(&self, volume: VolumeId, disk: DiskId) -> bool {
+        self.volumes.get(&volume).is_some_and(|sizes| sizes.too_small.contains(&disk))
+    }
+
+    /// Whether a further replica on this disk would make the volume smaller. Disks that are sold as equal differ by a few percent.
+    fn would_shrink(&self, volume: VolumeId, to: &Candidate) -> bool {
+        let Some(&Sizes { tightest: (replicas, weight), .. }) = self.volumes.get(&volume) else { return false };
+        (self.loads.in_volume(volume, to.disk) + 1) * weight * 100 > replicas * to.weight * 102
+            && !planted(Mutant::BalanceShrinksVolume)
     }
 
     /// Whether a disk could take a replica of the group in place of `from`.
@@ -259,6 +318,7 @@ impl<'m> Planner<'m> {
         }
         if let Some(to) = to {
             self.loads.count(pg.pg.volume, to);
+            self.space.take(to, self.replica_bytes(pg.pg.volume));
         }
         self.plan.moves.push(Move { pg: pg.pg, set_version: pg.set_version, from, to });
     }
@@ -274,15 +334,22 @@ impl<'m> Planner<'m> {
             if has > wants {
                 self.begin(pg, goes.or_else(|| self.least_needed(pg)), None);
             } else if has < wants || goes.is_some() {
-                if !self.replace(pg, &[goes.filter(|_| has == wants)], Fit::Tolerated) {
-                    self.plan.without_place.push(pg.pg);
-                }
+                self.require(pg, &[goes.filter(|_| has == wants)]);
             } else {
                 let misplaced = self.members_that_fit(pg, Fit::Never);
-                if !misplaced.is_empty() && !self.replace(pg, &misplaced, Fit::Tolerated) {
-                    self.plan.without_place.push(pg.pg);
+                if !misplaced.is_empty() {
+                    self.require(pg, &misplaced);
                 }
             }
+        }
+    }
+
+    /// As `replace`, for a move that has to happen.
+    fn require(&mut self, pg: &PgRecord, sources: &[Option<DiskId>]) {
+        match self.replace(pg, sources, Fit::Tolerated) {
+            Target::Found => {}
+            Target::TooFull => self.plan.without_space.push(pg.pg),
+            Target::Missing => self.plan.without_place.push(pg.pg),
         }
     }
 
@@ -291,20 +358,25 @@ impl<'m> Planner<'m> {
         disks.filter(|disk| self.wishes.policies.fit_of_member(pg, *disk) == fit).map(Some).collect()
     }
 
-    /// Gives the group a disk that fits no worse than `worst`, in the place of one of `sources`. Whether there is such a disk, busy or not.
-    fn replace(&mut self, pg: &PgRecord, sources: &[Option<DiskId>], worst: Fit) -> bool {
+    /// Gives the group a disk that fits no worse than `worst`, in the place of one of `sources`.
+    fn replace(&mut self, pg: &PgRecord, sources: &[Option<DiskId>], worst: Fit) -> Target {
         let ways = sources.iter().flat_map(|from| {
             let free = self.disks.iter().filter(|(to, takes_more)| *takes_more && Self::is_free(pg, *from, to));
             free.map(|(to, _)| (self.wishes.policies.fit_instead_of(pg, *from, to.disk), *from, to))
         });
-        let ways: Vec<(Fit, Option<DiskId>, &Candidate)> = ways.collect();
-        let Some(best_fit) = ways.iter().map(|(fit, ..)| *fit).min().filter(|fit| *fit <= worst) else { return false };
-        let free = ways.into_iter().filter(|(fit, _, to)| *fit == best_fit && !self.busy.contains(&to.disk));
+        let mut ways: Vec<(Fit, Option<DiskId>, &Candidate)> = ways.filter(|(fit, ..)| *fit <= worst).collect();
+        let (volume, has_ways) = (pg.pg.volume, !ways.is_empty());
+        ways.retain(|(.., to)| self.has_space(volume, to.disk));
+        let rank = |fit: &Fit, to: &Candidate| (*fit, self.is_too_small(volume, to.disk));
+        let Some(best_rank) = ways.iter().map(|(fit, _, to)| rank(fit, to)).min() else {
+            return if has_ways { Target::TooFull } else { Target::Missing };
+        };
+        let free = ways.into_iter().filter(|(fit, _, to)| rank(fit, to) == best_rank && !self.busy.contains(&to.disk));
         let best = free.min_by_key(|(_, from, to)| (self.shared(pg, *from, &to.domain), self.loads.order(pg.pg, to)));
         if let Some((from, to)) = best.map(|(_, from, to)| (from, to.disk)) {
             self.begin(pg, from, Some(to));
         }
-        true
+        Target::Found
     }
 
     /// Replicas that a repair or a drain has put on a disk of second choice.
@@ -317,7 +389,9 @@ impl<'m> Planner<'m> {
 
     /// Whether balancing may move the replica on `from` to this disk.
     fn may_balance(&self, pg: &PgRecord, from: Option<DiskId>, to: &Candidate) -> bool {
-        Self::is_free(pg, from, to) && self.wishes.policies.fit_instead_of(pg, from, to.disk) == Fit::Wanted
+        Self::is_free(pg, from, to)
+            && self.has_space(pg.pg.volume, to.disk)
+            && self.wishes.policies.fit_instead_of(pg, from, to.disk) == Fit::Wanted
     }
 
     /// One of two members in the same box. A move between its disks that was called off leaves such a pair.

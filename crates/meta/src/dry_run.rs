@@ -1,13 +1,15 @@
 //! Whether the state machine would refuse a change now. The change runs on a transaction that is then dropped, so nothing is written.
 
+use crate::codec::{fetch, fetch_all};
 use crate::command::{Command, CommandReply, Stamped};
+use crate::mutants::{Mutant, planted};
 use crate::namespace::snapshots;
 use crate::space::Space;
 use crate::txn::{Fault, Txn};
 use crate::view::{StateError, View};
-use crate::{quota, volumes};
-use weft_proto::snapshots::{NamePath, NewSnapshot};
-use weft_types::{ErrorKind, SnapshotId, Timestamp};
+use crate::{keys, quota, volumes};
+use weft_proto::snapshots::{NamePath, NewSnapshot, Snapshot};
+use weft_types::{ErrorKind, SnapshotId, Timestamp, VolumeId};
 
 /// Why the command would be refused.
 ///
@@ -46,6 +48,21 @@ pub fn refusal_of_snapshot(
 ) -> Result<Option<ErrorKind>, StateError> {
     let new = NewSnapshot { name: name.to_owned(), id: SnapshotId(0), taken: None };
     refusal_in(view, volume, |space| snapshots::try_hold(space, path, new))
+}
+
+/// Why a protected snapshot keeps the volume from being deleted. The leader asks before it fences the volume's silent mounts.
+///
+/// # Errors
+/// When the state cannot be read.
+pub fn refusal_for_protected_snapshot(view: &dyn View, name: &str) -> Result<Option<ErrorKind>, StateError> {
+    let Some(volume) = fetch::<VolumeId>(view, &keys::volume_name(name))? else { return Ok(None) };
+    let snapshots: Vec<Snapshot> = fetch_all(view, &keys::snapshots_of(volume), usize::MAX)?;
+    let protected = snapshots.iter().find(|snapshot| snapshot.protected && !planted(Mutant::DeleteProtectedVolume));
+    Ok(protected.map(|Snapshot { name: snapshot, .. }| {
+        ErrorKind::Invalid(format!(
+            "its snapshot {snapshot} is protected: run `weft snapshot unprotect {name} {snapshot}` first"
+        ))
+    }))
 }
 
 fn refusal_in(

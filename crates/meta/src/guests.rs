@@ -1,21 +1,22 @@
 //! Which sessions run guests, and what a request that only looks at their files may do to them (design 4.4).
 //!
-//! Guarantees: nothing here changes the state, and only a snapshot that has waited for [`GUEST_HOST_PATIENCE`] wants such a session.
+//! Guarantees: nothing here changes the state, and a snapshot or a deletion wants such a session only after [`GUEST_HOST_PATIENCE`].
 //! Must not know: how the leader measures silence.
 
 use crate::codec::{fetch, fetch_all};
 use crate::keys;
 use crate::locks::{InodeLocks, LockUse};
 use crate::mutants::{Mutant, planted};
+use crate::namespace::guest_images::{self, Loss, Objection};
 use crate::namespace::{self, snapshots};
 use crate::records::{InodeRecord, SessionRecord, SessionState, SizeRecovery};
 use crate::space::Space;
-use crate::txn::Txn;
+use crate::txn::{Fault, Txn};
 use crate::view::{StateError, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use weft_proto::namespace::{Mutation, Query};
-use weft_proto::snapshots::SnapshotChange;
+use weft_proto::snapshots::{NamePath, SnapshotChange};
 use weft_types::limits::{GUEST_HOST_PATIENCE, MAX_UNLOCKED_IMAGES_LISTED, SESSION_TTL};
 use weft_types::{ErrorKind, InodeNumber, LockRange, SessionId, SessionKind, Timestamp, VolumeId};
 
@@ -31,6 +32,8 @@ pub enum Verdict {
         wanted: Vec<SessionId>,
     },
     Refuse(ErrorKind),
+    /// It wants this silent session, and has the client repeat the mutation until that one is heard or fenced.
+    Await(SessionId),
 }
 
 pub(crate) fn locks_of(view: &dyn View, volume: VolumeId, inode: InodeNumber) -> Result<InodeLocks, StateError> {
@@ -76,29 +79,50 @@ pub fn runs_guests(view: &dyn View, session: SessionId) -> Result<bool, StateErr
     })
 }
 
-/// Decides on the hold of a snapshot or clone while hosts are silent. `silent_ms` is called for such a mutation only.
+/// Decides on a mutation that meets the guests of silent hosts. `silent_ms` is called for few mutations only.
 ///
 /// # Errors
 /// When the state cannot be read.
-pub fn judge_hold(
+pub fn judge(
     view: &dyn View,
-    volume: VolumeId,
+    (volume, session): (VolumeId, SessionId),
     mutation: &Mutation,
     silent_ms: impl FnOnce() -> BTreeMap<SessionId, u64>,
 ) -> Result<Verdict, StateError> {
-    let mut wanted = Vec::new();
-    let Mutation::Snapshots(SnapshotChange::Hold { base, path, .. }) = mutation else {
-        return Ok(Verdict::Propose { wanted });
+    if let Mutation::Snapshots(SnapshotChange::Hold { base, path, .. }) = mutation {
+        return judge_hold(view, volume, (*base, path), silent_ms());
+    }
+    let objection = match guest_images::objection(
+        &Space::new(&mut Txn::new(view, Timestamp::default()), volume),
+        session,
+        mutation,
+    ) {
+        Err(Fault::State(error)) => return Err(error),
+        found => found.ok().flatten(),
     };
+    let is_wanted = |objection: &Objection| {
+        let silence = silent_ms().get(&objection.host).copied().map(Duration::from_millis);
+        silence.is_some_and(|silence| objection.loss == Loss::Contents || silence >= GUEST_HOST_PATIENCE)
+    };
+    Ok(objection.filter(is_wanted).map_or(Verdict::Propose { wanted: Vec::new() }, |it| Verdict::Await(it.host)))
+}
+
+fn judge_hold(
+    view: &dyn View,
+    volume: VolumeId,
+    (base, path): (InodeNumber, &NamePath),
+    silent_ms: BTreeMap<SessionId, u64>,
+) -> Result<Verdict, StateError> {
+    let mut wanted = Vec::new();
     let mut files = None;
-    for (session, silence) in silent_ms().into_iter().map(|(session, ms)| (session, Duration::from_millis(ms))) {
+    for (session, silence) in silent_ms.into_iter().map(|(session, ms)| (session, Duration::from_millis(ms))) {
         let record: Option<SessionRecord> = fetch(view, &keys::session(session))?;
         let Some(record) = record.filter(|record| record.volume == volume && silence >= SESSION_TTL) else { continue };
         if !runs_guests(view, session)? {
             continue;
         }
         let files = files.get_or_insert_with(|| {
-            snapshots::inodes_below(&Space::new(&mut Txn::new(view, Timestamp::default()), volume), *base, path)
+            snapshots::inodes_below(&Space::new(&mut Txn::new(view, Timestamp::default()), volume), base, path)
         });
         if !has_open(view, session, |inode| Ok(files.contains(&inode)))? {
             continue;
@@ -118,7 +142,7 @@ pub fn judge_hold(
     Ok(Verdict::Propose { wanted })
 }
 
-/// Whether `asker` only reads a file whose size a host with guests knows. If so, this is what the placement groups can be asked.
+/// Whether `asker` only reads, or has only opened, a file whose size a host with guests knows. If so, this is what the placement groups can be asked.
 ///
 /// # Errors
 /// When the state cannot be read.
@@ -130,7 +154,7 @@ pub fn size_for_reader(
 ) -> Result<Option<SizeRecovery>, StateError> {
     if planted(Mutant::StatEvictsGuests)
         || !runs_guests(view, holder)?
-        || namespace::writes(view, volume, inode, asker)?
+        || namespace::is_active_writer(view, volume, inode, asker)?
     {
         return Ok(None);
     }

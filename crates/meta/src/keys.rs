@@ -130,6 +130,7 @@ pub(crate) const LAST_INCARNATION: &[u8] = b"kincarnation";
 pub(crate) const LAST_VOLUME: &[u8] = b"kvolume";
 pub(crate) const LAST_SESSION: &[u8] = b"ksession";
 pub(crate) const LAST_EVENT: &[u8] = b"kevent";
+pub(crate) const LAST_GUEST_REFUSAL: &[u8] = b"kguestrefusal";
 pub(crate) const EVENT_BURSTS: &[u8] = b"kbursts";
 pub(crate) const UNCLASSED_EVENTS: &[u8] = b"kunclassed";
 pub(crate) const MONITORS: &[u8] = b"kmonitors";

@@ -71,6 +71,7 @@ pub mod view;
 mod volumes;
 pub mod voters;
 mod wishes;
+pub mod writers;
 
 pub use applied::Applied;
 pub use apply::apply;

@@ -449,4 +449,20 @@ weft_types::planted_bugs! {
     PurgeRecentFile,
     /// A directory forgets which of its files have left the trash.
     PurgeWithoutWord,
+    /// An open for writing wants the silent host of the file's guest (design 4.4).
+    OpenEvictsGuests,
+    /// Another mount shrinks or empties a guest's image (design 4.9).
+    ShrinkGuestImage,
+    /// Another mount deletes or replaces a guest's image (design 4.9).
+    DeleteGuestImage,
+    /// The read lock of a migration's destination keeps the source from truncating its image (design 4.9).
+    StopMigratingGuest,
+    /// A volume is deleted with its protected snapshots (design 21).
+    DeleteProtectedVolume,
+    /// A move begins although the replica does not fit above its target's headroom (design 5.12).
+    MoveWithoutSpace,
+    /// Balancing gives a disk a share that makes the volume smaller (design 5.11).
+    BalanceShrinksVolume,
+    /// A disk that is too small for one replica's share gets one (design 5.11).
+    UseTinyDisk,
 }

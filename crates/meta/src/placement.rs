@@ -6,6 +6,7 @@
 //! Source: Mosharaf, "weighted rendezvous hashing" as used by Ceph's straw2 buckets: each disk draws -ln(u)/weight, the
 //! smallest wins.
 
+use crate::balance::too_small;
 use crate::policy::{Fit, Policies};
 use crate::records::Balancing;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +25,8 @@ pub struct Wishes {
     pub quarantined: BTreeSet<DiskId>,
     pub balancing: Balancing,
     pub policies: Policies,
+    /// It is not replicated, so it is empty unless the leader or a command has filled it.
+    pub space: crate::balance::DiskSpace,
 }
 
 impl Wishes {
@@ -109,12 +112,16 @@ pub fn choose_spare(
 ) -> Option<DiskId> {
     let all = candidates(&map.nodes, &map.disks);
     let taken: Vec<&Candidate> = all.iter().filter(|c| others.iter().any(|member| member.node == c.node)).collect();
-    [Fit::Wanted, Fit::Tolerated].into_iter().find_map(|fit| {
-        let fresh = all.iter().filter(|c| pg.member(c.disk).is_none() && wishes.welcomes(c.disk, c.node));
-        let fitting =
-            fresh.filter(|c| admits(c.disk) && wishes.policies.fit(pg, staying.iter().copied(), c.disk) == fit);
-        best(fitting, pg.pg, &taken).map(|c| c.disk)
-    })
+    let volume = map.volumes.iter().find(|volume| volume.id == pg.pg.volume);
+    let small = volume.map(|volume| too_small(volume, wishes.policies.of(volume.id), &wishes.policies, &all));
+    let is_small = |disk: DiskId| small.as_ref().is_some_and(|small| small.contains(&disk));
+    [(Fit::Wanted, false), (Fit::Wanted, true), (Fit::Tolerated, false), (Fit::Tolerated, true)].into_iter().find_map(
+        |rank| {
+            let fresh = all.iter().filter(|c| pg.member(c.disk).is_none() && wishes.welcomes(c.disk, c.node));
+            let rank_of = |c: &Candidate| (wishes.policies.fit(pg, staying.iter().copied(), c.disk), is_small(c.disk));
+            best(fresh.filter(|c| admits(c.disk) && rank_of(c) == rank), pg.pg, &taken).map(|c| c.disk)
+        },
+    )
 }
 
 /// -log2(u) / weight, in fixed point.

@@ -158,6 +158,7 @@ pub(crate) fn mutate(
         Err(Fault::Refused(error)) => {
             txn.roll_back();
             namespace::pins::report(txn, &record, mutation, &error)?;
+            namespace::guest_images::report(txn, &record, mutation, &error)?;
             Err(error)
         }
         Err(other) => return Err(other),

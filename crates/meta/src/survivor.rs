@@ -31,6 +31,11 @@ pub(crate) fn go_on(txn: &mut Txn<'_>, gone: &BTreeSet<NodeId>) -> Result<Comman
 pub(crate) fn go_on_from_saved(txn: &mut Txn<'_>, gone: &BTreeSet<NodeId>) -> Result<CommandReply, Fault> {
     let nodes: Vec<NodeEntry> = txn.all(keys::NODES)?;
     check_known(&nodes, gone)?;
+    for volume in txn.all::<VolumeRecord>(keys::VOLUMES)? {
+        if let Some(mut space) = Space::of_active(txn, volume.id)? {
+            crate::namespace::mark_restored(&mut space)?;
+        }
+    }
     begin(txn, nodes, gone)
 }
 

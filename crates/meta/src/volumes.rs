@@ -51,10 +51,14 @@ pub(crate) fn create(txn: &mut Txn<'_>, wish: &NewVolume) -> Result<CommandReply
     wishes.policies.volumes.insert(id, wish.policy);
     let supply = wishes.policies.supply(wish.policy, wish.replicas, &candidates);
     let admits = |chosen: &[&Candidate], next: &Candidate| supply.admits(chosen, next);
+    let mut too_small = crate::balance::too_small(&record, wish.policy, &wishes.policies, &candidates);
+    if feature_level(txn)? < FeatureLevel::SAFE_DEFAULTS {
+        too_small.clear();
+    }
     for index in 0..wish.pg_count {
         let pg = PgId { volume: id, index };
         let chosen = match balancing {
-            Balancing::Automatic => loads.place(&supply.candidates, pg, wish.replicas, admits),
+            Balancing::Automatic => loads.place(&supply.candidates, pg, wish.replicas, &too_small, admits),
             Balancing::Off => placement::choose_admitted(&supply.candidates, pg, wish.replicas, admits),
         };
         let placed: Vec<(DiskId, NodeId)> = chosen.iter().filter_map(|d| Some((*d, of_disk(*d)?))).collect();
@@ -193,6 +197,11 @@ pub(crate) fn delete(txn: &mut Txn<'_>, name: &str) -> Result<CommandReply, Faul
     let mut volume = by_name(txn, name)?;
     if volume.state == VolumeState::Deleting {
         return Ok(CommandReply::Done);
+    }
+    if feature_level(txn)? >= FeatureLevel::SAFE_DEFAULTS
+        && let Some(refusal) = crate::dry_run::refusal_for_protected_snapshot(txn, name)?
+    {
+        return Err(refusal.into());
     }
     let mut sessions: Vec<SessionRecord> = txn.all(keys::SESSIONS)?;
     sessions.retain(|session| session.volume == volume.id);

@@ -19,6 +19,7 @@ use weft_types::{DiskId, ErrorKind, EventKind, NodeId};
 /// When the state cannot be read.
 pub(crate) fn wishes(view: &dyn View) -> Result<Wishes, StateError> {
     Ok(Wishes {
+        space: crate::balance::DiskSpace::default(),
         leaving: fetch_all::<Leaving>(view, keys::LEAVING, usize::MAX)?.iter().map(|l| (l.pg, l.disk)).collect(),
         drained: fetch_all::<DiskId>(view, keys::DRAINED, usize::MAX)?.into_iter().collect(),
         in_maintenance: fetch_all::<NodeId>(view, keys::IN_MAINTENANCE, usize::MAX)?.into_iter().collect(),

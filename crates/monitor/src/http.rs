@@ -1,12 +1,12 @@
 //! Who may ask for what, over HTTP.
 //!
 //! Guarantees: only GET and HEAD; nothing of the cluster is told without the password where there is one, but whether it is healthy; without one only
-//! programs on this machine are answered, and no page of another site in its browser; connections are few and end. Must not know: what is shown.
+//! root's programs on this machine learn the names of files, and no page of another site in its browser; connections are few and end. Must not know: what is shown.
 
 use crate::exposition::Format;
 use crate::images::Images;
 use crate::memory::Memory;
-use crate::metrics;
+use crate::metrics::{self, FileNames};
 use crate::picture::{Day, Picture};
 use base64::Engine as _;
 use http_body_util::Full;
@@ -66,8 +66,8 @@ async fn accept(listener: TcpListener, door: Arc<Door>) -> std::io::Result<()> {
     let places = Arc::new(Semaphore::new(MOST_CONNECTIONS));
     loop {
         let Ok(place) = Arc::clone(&places).acquire_owned().await else { return Ok(()) };
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
+        let (stream, peer) = match listener.accept().await {
+            Ok(accepted) => accepted,
             Err(error) => {
                 // Too many files are open, say.
                 tracing::warn!(target: LOG_TARGET, %error, "a connection was not accepted");
@@ -75,10 +75,12 @@ async fn accept(listener: TcpListener, door: Arc<Door>) -> std::io::Result<()> {
                 continue;
             }
         };
+        let is_trusted =
+            door.password.is_none() && stream.local_addr().is_ok_and(|own| crate::local_user::is_trusted(peer, own));
         let door = Arc::clone(&door);
         tokio::spawn(async move {
             let service = service_fn(move |request| {
-                let answer = door.answer(&request);
+                let answer = door.answer(&request, is_trusted);
                 async move { Ok::<_, Infallible>(answer) }
             });
             let mut http = hyper::server::conn::http1::Builder::new();
@@ -92,7 +94,7 @@ async fn accept(listener: TcpListener, door: Arc<Door>) -> std::io::Result<()> {
 }
 
 impl Door {
-    fn answer(&self, request: &Request<Incoming>) -> Response<Full<Bytes>> {
+    fn answer(&self, request: &Request<Incoming>, is_trusted: bool) -> Response<Full<Bytes>> {
         let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
         let method = request.method();
         if method != Method::GET && method != Method::HEAD {
@@ -106,8 +108,9 @@ impl Door {
             None => header(header::HOST).is_none_or(names_this_machine),
         };
         let path = request.uri().path();
+        let file_names = if is_trusted || self.password.is_some() { FileNames::Shown } else { FileNames::Hidden };
         if path == "/health" {
-            return self.health(lets_in);
+            return self.health(lets_in && file_names == FileNames::Shown);
         }
         if !lets_in {
             return if self.password.is_some() {
@@ -119,9 +122,15 @@ impl Door {
             } else {
                 plain(
                     StatusCode::FORBIDDEN,
-                    "use an IP address such as 127.0.0.1 in the URL, or set a password with --token-file\n",
+                    "use 127.0.0.1 or localhost in the URL, or set a password with --token-file\n",
                 )
             };
+        }
+        if file_names == FileNames::Hidden && path != "/metrics" {
+            return plain(
+                StatusCode::FORBIDDEN,
+                "only root sees the page, because it names files: connect as root, or set a password with --token-file\n",
+            );
         }
         match path {
             "/" => told_as("text/html; charset=utf-8", include_str!("page/index.html")),
@@ -132,7 +141,7 @@ impl Door {
             "/images.json" => json(&*self.images.latest()),
             "/metrics" => {
                 let format = Format::accepted_by(header(header::ACCEPT));
-                self.look(|memory| told_as(format.content_type(), metrics::text(memory, format)))
+                self.look(|memory| told_as(format.content_type(), metrics::text(memory, format, file_names)))
             }
             _ => plain(
                 StatusCode::NOT_FOUND,
@@ -179,14 +188,14 @@ fn told(authorization: &str) -> Option<Vec<u8>> {
     scheme.eq_ignore_ascii_case("basic").then(|| pair[colon + 1..].to_vec())
 }
 
-/// Whether a `Host` is an address or `localhost`: nobody else can make these mean this machine.
+/// Whether a `Host` is a loopback address or `localhost`. A guest with QEMU's user networking reaches the loopback address as 10.0.2.2.
 fn names_this_machine(host: &str) -> bool {
     let name = host
         .rsplit_once(':')
         .filter(|(_, port)| port.bytes().all(|b| b.is_ascii_digit()))
         .map_or(host, |(name, _)| name);
     let name = name.trim_start_matches('[').trim_end_matches(']');
-    name.eq_ignore_ascii_case("localhost") || name.parse::<IpAddr>().is_ok()
+    name.eq_ignore_ascii_case("localhost") || name.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
 fn json(value: &impl serde::Serialize) -> Response<Full<Bytes>> {
@@ -235,7 +244,9 @@ mod tests {
         for host in ["127.0.0.1:9470", "127.0.0.1", "localhost", "LOCALHOST:80", "[::1]:9470", "[::1]"] {
             assert!(names_this_machine(host), "{host}");
         }
-        for host in ["", "evil.example", "evil.example:9470", "127.0.0.1.evil.example", "localhost.example"] {
+        for host in
+            ["", "10.0.2.2:9470", "evil.example", "evil.example:9470", "127.0.0.1.evil.example", "localhost.example"]
+        {
             assert!(!names_this_machine(host), "{host}");
         }
     }

@@ -8,6 +8,7 @@ use crate::hooks::Deliveries;
 use crate::memory::{Memory, Seen};
 use std::collections::BTreeMap;
 use weft_health::{Backups, ClassSpace, Finding, Observation, ServiceState, Severity, known_state, space_by_class};
+use weft_node::full_directory;
 use weft_proto::admin::{DiskReport, SessionSummary};
 use weft_types::map::{DiskRecord, DiskState, NodeRecord, NodeState};
 use weft_types::quota::Quota;
@@ -89,7 +90,7 @@ const HISTOGRAMS_OF_MOUNTS: [(&str, &str, &str); 3] = [
 ];
 
 /// The text of all metrics.
-pub fn text(memory: &Memory, format: Format) -> String {
+pub fn text(memory: &Memory, format: Format, file_names: FileNames) -> String {
     let mut metrics = of_monitor(memory);
     metrics.extend(of_mounts(memory));
     if let Some(Seen { observed, .. }) = memory.current() {
@@ -101,7 +102,27 @@ pub fn text(memory: &Memory, format: Format) -> String {
         metrics.extend(observed.gateways.iter().flat_map(of_gateways));
         metrics.extend(observed.hosts.iter().flat_map(|hosts| of_hosts(observed, hosts)));
     }
+    if file_names == FileNames::Hidden {
+        hide_file_names(memory, &mut metrics);
+    }
     exposition::text(metrics, format)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum FileNames {
+    Shown,
+    Hidden,
+}
+
+/// Replaces each label with a path of a volume by a hash, so that its series stays apart from the others, and alerts still fire.
+fn hide_file_names(memory: &Memory, metrics: &mut [Metric]) {
+    let cluster = memory.seen.as_ref().map(|seen| seen.observed.status.map.cluster);
+    let of_files = metrics.iter_mut().filter(|metric| !metric.name.starts_with("weft_disk_"));
+    for (name, text) in of_files.flat_map(|metric| &mut metric.values).flat_map(|(labels, _)| labels) {
+        if matches!(*name, "path" | "about") && text.contains('/') {
+            *text = format!("hidden-{:.8}", blake3::hash(format!("{cluster:?} {text}").as_bytes()).to_hex().as_str());
+        }
+    }
 }
 
 fn gauges(name: &'static str, help: &'static str, values: impl IntoIterator<Item = (Labels, f64)>) -> Metric {
@@ -228,6 +249,13 @@ fn of_nodes(observed: &Observation) -> Vec<Metric> {
     let sources: Vec<_> =
         reports.iter().map(|(id, report)| (node_label(observed, *id), &report.counters[..])).collect();
     metrics.extend(counted(&sources, &OF_NODES, &HISTOGRAMS_OF_NODES));
+    let ([free_bytes, _], [free_inodes, _]) = (full_directory::BYTES_COUNTERS, full_directory::INODES_COUNTERS);
+    let reported =
+        |name| sources.iter().filter_map(move |(labels, all)| Some((labels.clone(), counter(all, name)? as f64)));
+    metrics.extend([
+        gauges("weft_node_directory_free_bytes", "Free space for the node's own directory", reported(free_bytes)),
+        gauges("weft_node_directory_free_inodes", "Free inodes for the node's own directory", reported(free_inodes)),
+    ]);
     metrics
 }
 
@@ -460,7 +488,7 @@ mod tests {
 
     #[test]
     fn a_cluster_that_does_not_answer_is_not_up() {
-        let text = text(&Memory::default(), Format::OpenMetrics);
+        let text = text(&Memory::default(), Format::OpenMetrics, FileNames::Shown);
         assert!(text.contains("# TYPE weft_up gauge\nweft_up 0.0\n"), "{text}");
         assert!(text.contains("weft_findings{severity=\"problem\"} 0.0\n"), "{text}");
         assert!(text.ends_with("# EOF\n"));

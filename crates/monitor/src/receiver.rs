@@ -13,6 +13,9 @@ use ureq::http::{StatusCode, Uri};
 use weft_command::{Failure, Outcome, While, units};
 use weft_health::{Finding, Severity};
 
+/// Every user can read the arguments of a process, but not its environment.
+pub const WEBHOOK_VARIABLE: &str = "WEFT_WEBHOOK";
+
 /// The `EnvironmentFile` of `weft-monitor.service`.
 pub const SERVICE_SETTINGS: &str = "/etc/default/weft-monitor";
 
@@ -99,7 +102,7 @@ impl Receiver {
         }
     }
 
-    /// Those in `WEFT_MONITOR` of a systemd environment file, which may be missing.
+    /// Those in `WEFT_MONITOR` and `WEFT_WEBHOOK` of a systemd environment file, which may be missing.
     ///
     /// # Errors
     /// As [`Receiver::all`], and when the file cannot be read.
@@ -108,7 +111,8 @@ impl Receiver {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
             read => read.doing(format!("read {}", settings.display()))?,
         };
-        Self::all(option_in(&text, "--hook").as_deref().map(Path::new), option_in(&text, "--webhook").as_deref())
+        let url = option_in(&text, "--webhook").or_else(|| words_of(&text, WEBHOOK_VARIABLE)?.pop());
+        Self::all(option_in(&text, "--hook").as_deref().map(Path::new), url.as_deref())
     }
 
     /// Names it in logs and metrics. A URL often contains a secret.
@@ -143,13 +147,15 @@ impl Receiver {
 }
 
 /// systemd unquotes the value when it reads the file, and again when it splits `$WEFT_MONITOR` into arguments.
-fn option_in(settings: &str, option: &str) -> Option<String> {
+fn words_of(settings: &str, variable: &str) -> Option<Vec<String>> {
     let settings = settings.replace("\\\n", "");
-    let value =
-        settings.lines().rev().find_map(|line| line.trim().strip_prefix("WEFT_MONITOR")?.trim().strip_prefix('='));
+    let value = settings.lines().rev().find_map(|line| line.trim().strip_prefix(variable)?.trim().strip_prefix('='));
     let value = value?.trim();
-    let words =
-        shlex::split(&if value.starts_with(['"', '\'']) { shlex::split(value)?.join(" ") } else { value.into() })?;
+    shlex::split(&if value.starts_with(['"', '\'']) { shlex::split(value)?.join(" ") } else { value.into() })
+}
+
+fn option_in(settings: &str, option: &str) -> Option<String> {
+    let words = words_of(settings, "WEFT_MONITOR")?;
     words.iter().enumerate().find_map(|(at, word)| match word.strip_prefix(option)? {
         "" => words.get(at + 1).cloned(),
         rest => rest.strip_prefix('=').map(str::to_owned),
@@ -169,6 +175,7 @@ fn run(program: &Path, alarm: &Alarm, json: &str) -> Result<(), String> {
     let text = |error: std::io::Error| format!("{}: {error}", program.display());
     let state = if alarm.state == State::Began { "began" } else { "over" };
     let mut child = Command::new(program)
+        .env_remove(WEBHOOK_VARIABLE)
         .env("WEFT_ALARM", state)
         .env("WEFT_ALARM_TEXT", sentence(alarm))
         .stdin(Stdio::piped())

@@ -46,7 +46,7 @@ pub enum DiskChangeError {
     #[error(transparent)]
     NotMounted(#[from] NotMounted),
     #[error(transparent)]
-    InMemory(#[from] crate::volatile::InMemory),
+    Volatile(#[from] crate::volatile::Volatile),
     #[error("{} held an encrypted disk and is not encrypted now: unlock and mount its device, or name another directory", .0.display())]
     Locked(PathBuf),
     #[error(transparent)]
@@ -146,7 +146,7 @@ impl DiskChanges {
         }
     }
 
-    /// The node begins without the disk from now on. What is in its directory stays. The configuration keeps the path if another disk
+    /// The node begins without the disk from now on. Its directory loses only the copies of the metadata. The configuration keeps the path if another disk
     /// has taken it, or if it is the last one: a node that names no disk does not start.
     ///
     /// # Errors
@@ -154,6 +154,9 @@ impl DiskChanges {
     pub fn forget(&self, disk: DiskId, path: &Path) -> Result<(), DiskChangeError> {
         if paths::disk_at(&self.place.layout, path).is_some_and(|there| there != disk) {
             return Ok(());
+        }
+        if let Err(error) = crate::disk_copies::remove_all(path) {
+            tracing::warn!(path = %path.display(), %error, "the copies of the metadata stay on the removed disk");
         }
         let mut configuration = self.read()?;
         let left = self.paths(&configuration).into_iter().filter(|(_, known)| known != path);

@@ -1,15 +1,16 @@
 //! The two files that a node keeps on every data disk for a recovery of the metadata: the newest map, and a copy of all metadata.
 //!
-//! Guarantees: each is whole or absent, and only its owner can read it, for the key of the certificate authority is in both. Nothing is
+//! Guarantees: each is whole or absent, and only its owner can read it; the key of the certificate authority is in neither. Nothing is
 //! written into a directory that is not a disk, such as a mount point without its file system. Everything here blocks. Must not know: when
 //! they are written.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use weft_files::Readers;
+use weft_meta::authority::without_private_key;
 use weft_meta::recovery::{self, saved_map};
 use weft_meta::{MemoryView, read};
 use weft_proto::check::SavedMap;
@@ -24,7 +25,6 @@ const FORMER_COPY_FILE: &str = "metadata.backup.before-recovery";
 const SUPERBLOCK_FILE: &str = "superblock";
 /// Then the BLAKE3 hash of the rest, then the records.
 const MAP_MAGIC: &[u8] = b"WEFTMAP1";
-const PIECE_BYTES: usize = 1 << 20;
 
 fn replace(disk: &Path, name: &str, write: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
     fs::metadata(disk.join(SUPERBLOCK_FILE))?;
@@ -59,28 +59,52 @@ fn read_map_of(disk: &Path, cluster: Option<ClusterId>) -> Option<(MapVersion, S
     found
 }
 
-pub(crate) fn write_copy(disk: &Path, snapshot: &File) -> io::Result<()> {
-    replace(disk, COPY_FILE, |file| {
-        // By offset, because the threads of all disks share the file.
-        let (mut piece, mut offset) = (vec![0; PIECE_BYTES], 0);
-        loop {
-            let count = snapshot.read_at(&mut piece, offset)?;
-            if count == 0 {
-                return Ok(());
-            }
-            file.write_all(&piece[..count])?;
-            offset += count as u64;
-        }
-    })
+pub(crate) fn write_sealed_keys(disk: &Path, sealed: &[u8]) -> io::Result<()> {
+    replace(disk, crate::authority_keys::SEALED_FILE, |file| file.write_all(sealed))
 }
 
-/// With `only_encrypted`, a plain disk gets no copies and loses those that it has: they hold file names and the authority's key. Whether this is one.
+/// Reads by offset, because the threads of all disks share the file.
+struct SharedFile<'f>(&'f File, u64);
+
+impl Read for SharedFile<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.read_at(buffer, self.1).inspect(|count| self.1 += *count as u64)
+    }
+}
+
+fn copy_without_keys(from: &File, to: &File) -> io::Result<()> {
+    weft_raft::copy_saved(SharedFile(from, 0), to.try_clone()?, without_private_key).map_err(io::Error::other)
+}
+
+pub(crate) fn write_copy(disk: &Path, snapshot: &File) -> io::Result<()> {
+    replace(disk, COPY_FILE, |file| copy_without_keys(snapshot, file))
+}
+
+/// Rewrites the copies that have the authority's key. They keep their times, by which a recovery chooses among them.
+pub(crate) fn remove_keys_from_copies(disk: &Path) -> io::Result<()> {
+    for (path, old) in copies_on(disk).filter_map(|path| File::open(&path).ok().map(|file| (path, file))) {
+        if weft_raft::saved_has(&old, |key, value| without_private_key(key, value).is_some()) == Ok(true) {
+            let written = old.metadata()?.modified()?;
+            weft_files::replace_with(&path, Readers::OwnerOnly, |new| {
+                copy_without_keys(&old, new).and_then(|()| new.set_modified(written))
+            })?;
+        }
+    }
+    Ok(())
+}
+
+/// Removes all that this module has put on a disk. The copies name every file of the cluster.
+pub(crate) fn remove_all(disk: &Path) -> io::Result<()> {
+    let present = copies_on(disk).chain([MAP_FILE, crate::authority_keys::SEALED_FILE].map(|name| disk.join(name)));
+    present.filter(|path| path.exists()).try_for_each(|path| weft_files::remove(&path).map(drop))
+}
+
+/// With `only_encrypted`, a plain disk gets no copies and loses those that it has: they hold file names. Whether this is one.
 pub(crate) fn is_withheld_from(disk: &Path, only_encrypted: bool) -> io::Result<bool> {
     if !only_encrypted || crate::devices::is_encrypted(disk) {
         return Ok(false);
     }
-    let present = copies_on(disk).chain([disk.join(MAP_FILE)]);
-    present.filter(|path| path.exists()).try_for_each(|path| weft_files::remove(&path).map(drop))?;
+    remove_all(disk)?;
     Ok(true)
 }
 

@@ -99,6 +99,12 @@ pub fn check_new(paths: &[PathBuf], journal_mib: u32) -> Result<(), TooSmall> {
     })
 }
 
+/// About what a new disk at this path could store.
+pub(crate) fn capacity_of_new(path: &Path, journal_mib: u32) -> io::Result<u64> {
+    let system = FileSystem::at(path)?;
+    Ok((system.total_bytes + LEAST_DATA_BYTES).saturating_sub(system.needed_bytes(1, journal_mib)))
+}
+
 fn fitted(config: &StoreConfig, total_bytes: u64, journal_bytes: u64) -> StoreConfig {
     let share_bytes = (total_bytes / RESERVE_PARTS) >> 20 << 20;
     let reserve_bytes = share_bytes.max(journal_bytes + FILLS_IN_FLIGHT_BYTES);

@@ -27,7 +27,7 @@ pub enum JournalError {
     #[error(transparent)]
     NotMounted(#[from] NotMounted),
     #[error(transparent)]
-    InMemory(#[from] crate::volatile::InMemory),
+    Volatile(#[from] crate::volatile::Volatile),
     #[error(transparent)]
     Identity(#[from] IdentityError),
     #[error(transparent)]

@@ -16,6 +16,7 @@
 //! worker::run(&place, Parent::Process(id)) -> exit status         what that command does
 //! ```
 
+pub mod authority_keys;
 pub mod bridge;
 pub mod config;
 pub mod control;
@@ -27,7 +28,7 @@ pub mod disk_changes;
 pub mod disk_copies;
 pub mod disk_faults;
 pub mod disk_size;
-mod full_directory;
+pub mod full_directory;
 pub mod identity;
 mod ineffective;
 pub mod journal_move;
@@ -49,6 +50,7 @@ pub mod readdress;
 mod replication_peers;
 pub mod setup;
 pub mod shards;
+pub mod shared_space;
 pub mod supervisor;
 pub mod survivor;
 pub mod volatile;

@@ -66,7 +66,9 @@ pub enum SetupError {
     #[error("{0}; nothing was changed")]
     NotMounted(#[from] crate::mount_points::NotMounted),
     #[error("{0}; nothing was changed")]
-    InMemory(#[from] crate::volatile::InMemory),
+    Volatile(#[from] crate::volatile::Volatile),
+    #[error(transparent)]
+    SharedSpace(#[from] crate::shared_space::SharedSpace),
     #[error("{why}: set `listen` in {} to an address of that kind; nothing was changed", file.display())]
     OtherFamily { why: String, file: PathBuf },
     #[error("cannot make certificates: {0}")]
@@ -246,6 +248,7 @@ fn check_empty(place: &Place) -> Result<(), SetupError> {
         .chain([layout.directory().to_owned()])
         .try_for_each(|path| crate::mount_points::check_mounted(&path))?;
     crate::volatile::check_new_node(place)?;
+    place.disks().try_for_each(|disk| crate::shared_space::check(&disk, place.disks()))?;
     disk_size::check_new(&place.disks().collect::<Vec<_>>(), place.config.journal_mib)?;
     make_directory(layout.directory())
 }

@@ -8,7 +8,7 @@ use crate::known::is_trusted;
 use crate::place::Place;
 use crate::preflight::{PreflightError, check_stopped};
 use crate::setup::{Nobody, block_on, is_empty, lead};
-use crate::{disk_copies, lost_identity};
+use crate::{authority_keys, disk_copies, lost_identity};
 use rustix::fs::{CWD, RenameFlags, renameat_with, syncfs};
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -60,6 +60,8 @@ pub struct Known {
     pub has_saved_map: bool,
     /// It gets a new identity, with which no node that still runs would talk to it.
     pub has_lost_identity: bool,
+    /// The key of the certificate authority is lost too, so every host has to join again.
+    pub has_new_authority: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -187,7 +189,24 @@ async fn commit(
     let saved = place.disks().filter_map(|disk| disk_copies::read_map(&disk, identity.cluster));
     let saved = saved.max_by_key(|(version, _)| *version).map(|(_, map)| map);
     let has_saved_map = saved.is_some();
+    let signers = || group.read(|view| weft_meta::authority::signers(view)).map_err(unreadable);
+    let backup = if let Basis::Saved(path) = basis { Some(path) } else { None };
+    // The saved map has no keys, and takes the place of the records that have.
+    let known_keys = [signers()?, authority_keys::find(place, backup)].concat();
     propose(group, Command::Recovery(Step::Prepare { last_incarnation: identity.incarnation, saved })).await?;
+    let wanted = signers()?;
+    let restored = authority_keys::restored(&wanted, &[known_keys, wanted.clone()].concat());
+    let has_new_authority = restored.is_none();
+    let step = match restored {
+        Some(step) => step,
+        None if has_lost_identity => authority_keys::new_authority(identity.cluster).map_err(SurvivorError::Refused)?,
+        None => {
+            let why = "this node has no key of the certificate authority that these metadata name: recover on the node whose \
+                       disk has them, or from a file of `weft cluster backup`";
+            return Err(SurvivorError::Refused(why.to_owned()));
+        }
+    };
+    propose(group, Command::Recovery(step)).await?;
     let map = map()?;
     let (credentials, key_changes) = if has_lost_identity {
         group.read(|view| lost_identity::issue(view, identity)).map_err(SurvivorError::Refused)?
@@ -195,7 +214,14 @@ async fn commit(
         (load_credentials(&place.layout, identity)?, Vec::new())
     };
     check_member(&credentials, identity, &map)?;
-    let known = Known { node: identity.node, nodes: map.nodes, last_event, has_saved_map, has_lost_identity };
+    let known = Known {
+        node: identity.node,
+        nodes: map.nodes,
+        last_event,
+        has_saved_map,
+        has_lost_identity,
+        has_new_authority,
+    };
     let Some(gone) = choose(&known) else { return Ok(false) };
     let command = match basis {
         Basis::OwnStore => Command::GoOnWithout { gone },

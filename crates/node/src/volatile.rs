@@ -1,4 +1,4 @@
-//! Finds storage that lies in memory, and refuses it for a new disk, journal or node. Everything here blocks.
+//! Finds storage that lies in memory or ignores fsync, and refuses it for a new disk, journal or node. Everything here blocks.
 //!
 //! Guarantees: what exists already goes on running, and is reported through counters. Storage whose backing cannot be traced, as that
 //! of a virtual machine, counts as durable. Must not know: what health makes of the counters.
@@ -41,16 +41,46 @@ pub fn journal_counter(disk: DiskId) -> String {
     format!("journal_in_memory_{disk}")
 }
 
+/// The name of the counter that is reported for a disk, or its journal, on a file system that ignores fsync.
+#[must_use]
+pub fn unsynced_counter(disk: DiskId) -> String {
+    format!("disk_ignores_syncs_{disk}")
+}
+
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{} is in memory ({medium}), so a reboot would destroy {what}: name a directory on a disk (only for tests: {ALLOW_VARIABLE}=1 \
-     in the environment of the node and of this command allows it)",
-    path.display()
+    "{} {hazard} {what}: name a directory on {} (only for tests: {ALLOW_VARIABLE}=1 in the environment of the node and of this \
+     command allows it)",
+    path.display(),
+    if matches!(hazard, Hazard::InMemory(_)) { "a disk" } else { "ext4 or XFS with their default options" }
 )]
-pub struct InMemory {
+pub struct Volatile {
     path: PathBuf,
-    medium: String,
+    hazard: Hazard,
     what: &'static str,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Hazard {
+    #[error("is in memory ({0}), so a reboot would destroy")]
+    InMemory(String),
+    #[error("is on {0}, where fsync does not make data durable, so a power loss could destroy")]
+    Unsynced(&'static str),
+}
+
+/// The kind of mount that holds the path, if fsync does not make data durable there. The path need not exist yet.
+fn unsynced(path: &Path) -> Option<&'static str> {
+    let mount = mount_of(resolved(path).ancestors().find(|at| at.exists())?)?;
+    unsynced_kind(&mount.kind, &mount.options)
+}
+
+fn unsynced_kind(file_system: &str, options: &str) -> Option<&'static str> {
+    let has = |wanted: [&str; 2]| options.split(',').any(|option| wanted.contains(&option));
+    match file_system {
+        "ext2" => Some("ext2"),
+        "overlay" if has(["volatile", "fsync=volatile"]) => Some("an overlay with the option `volatile`"),
+        _ => has(["nobarrier", "barrier=0"]).then_some("a file system without write barriers"),
+    }
 }
 
 /// What keeps this path in memory, as in "tmpfs" or "loop3 on tmpfs". `None` when it outlives a reboot, or that cannot be traced. The
@@ -71,7 +101,10 @@ pub fn is_allowed() -> bool {
 }
 
 /// `what` completes "a reboot would destroy ...".
-pub(crate) fn check(path: &Path, what: &'static str) -> Result<(), InMemory> {
+///
+/// # Errors
+/// When the path would not keep what is synced there.
+pub fn check(path: &Path, what: &'static str) -> Result<(), Volatile> {
     if is_allowed() { Ok(()) } else { refuse(path, what) }
 }
 
@@ -79,15 +112,15 @@ pub(crate) fn check(path: &Path, what: &'static str) -> Result<(), InMemory> {
 ///
 /// # Errors
 /// When its directory or one of its disks is in memory.
-pub fn check_new_node(place: &Place) -> Result<(), InMemory> {
+pub fn check_new_node(place: &Place) -> Result<(), Volatile> {
     check(place.layout.directory(), "the node's identity and metadata")?;
     check(&place.layout.raft(), "the node's metadata")?;
     place.disks().try_for_each(|disk| check(&disk, "the disk"))
 }
 
-fn refuse(path: &Path, what: &'static str) -> Result<(), InMemory> {
-    match in_memory(path) {
-        Some(medium) if !planted(Mutant::AcceptMemory) => Err(InMemory { path: path.to_owned(), medium, what }),
+fn refuse(path: &Path, what: &'static str) -> Result<(), Volatile> {
+    match in_memory(path).map(Hazard::InMemory).or_else(|| unsynced(path).map(Hazard::Unsynced)) {
+        Some(hazard) if !planted(Mutant::AcceptMemory) => Err(Volatile { path: path.to_owned(), hazard, what }),
         _ => Ok(()),
     }
 }
@@ -110,6 +143,7 @@ pub(crate) fn examine<'d>(place: &Place, disks: impl Iterator<Item = (&'d Path, 
         let journal = location.map_or_else(|| path.join("journal"), PathBuf::from);
         counters
             .extend(found(path).map(|_| disk_counter(disk)).or_else(|| found(&journal).map(|_| journal_counter(disk))));
+        counters.extend(unsynced(path).or_else(|| unsynced(&journal)).map(|_| unsynced_counter(disk)));
     }
     COUNTERS.get_or_init(|| counters);
 }
@@ -129,12 +163,12 @@ fn under_file(path: &Path, layers: u8) -> Option<String> {
         return Some((*name).to_owned());
     }
     if magic == OVERLAY {
-        let (_, options) = mount_of(path)?;
+        let options = mount_of(path)?.options;
         let upper = options.split(',').find_map(|option| option.strip_prefix("upperdir="))?;
         return Some(format!("an overlay on {}", under_file(&unescaped(upper.as_bytes()), layers)?));
     }
     // The files of btrfs carry the number of no block device.
-    let device = BlockDevice::numbered(file.dev()).or_else(|| BlockDevice::named(&mount_of(path)?.0))?;
+    let device = BlockDevice::numbered(file.dev()).or_else(|| BlockDevice::named(&mount_of(path)?.source))?;
     under_device(&device, layers)
 }
 
@@ -165,18 +199,24 @@ fn under_backing_file(file: &str, layers: u8) -> Option<String> {
     }
 }
 
-/// The source and the options of the file system that holds a path.
-fn mount_of(path: &Path) -> Option<(String, String)> {
+pub(crate) struct Mount {
+    pub source: String,
+    pub kind: String,
+    options: String,
+}
+
+/// The file system that holds a path.
+pub(crate) fn mount_of(path: &Path) -> Option<Mount> {
     let (path, table) = (path.canonicalize().ok()?, fs::read("/proc/self/mounts").ok()?);
     let table = String::from_utf8_lossy(&table);
     let mounts = table.lines().filter_map(|line| {
-        let [source, point, _, options, ..] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
+        let [source, point, kind, options, ..] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
         let point = unescaped(point.as_bytes());
-        path.starts_with(&point).then(|| (point.components().count(), source, options))
+        path.starts_with(&point).then(|| (point.components().count(), source, kind, options))
     });
     // Of several at one mount point it takes the last, which is on top.
-    let (_, source, options) = mounts.max_by_key(|(depth, ..)| *depth)?;
-    Some((source.to_owned(), options.to_owned()))
+    let (_, source, kind, options) = mounts.max_by_key(|(depth, ..)| *depth)?;
+    Some(Mount { source: source.to_owned(), kind: kind.to_owned(), options: options.to_owned() })
 }
 
 #[cfg(test)]

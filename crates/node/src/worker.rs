@@ -172,6 +172,7 @@ fn work(place: &Place, parent: Parent) -> Result<Exit, StartError> {
         let mut disks = data::open_disks(&paths, cluster, node, &store, &faults)?;
         disks.match_paths(&disks_layout);
         crate::ineffective::warn_of_disks(&settings);
+        crate::shared_space::examine(disks.disks.iter().map(|disk| (disk.path.as_path(), disk.id)));
         crate::volatile::examine(&settings, disks.disks.iter().map(|disk| (disk.path.as_path(), disk.id)));
         // Not sooner: a limit that is too low to start with needs a person.
         weft_store::end_when_out_of_descriptors(restart_without_descriptors);

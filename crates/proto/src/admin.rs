@@ -206,6 +206,24 @@ pub enum AdminRequest {
     Waits,
     /// Answered by `Upkeep`.
     Upkeep,
+    /// Adds an event that names the caller.
+    RecordDestruction {
+        what: String,
+    },
+    /// Answered by `ContestedImages`.
+    ContestedImages,
+    /// The size that a disk in this directory of the answering node would have. Answered by `DiskSize`.
+    MeasureDisk {
+        path: String,
+    },
+}
+
+/// An image that two mounts keep writing, and that is not shared on purpose.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct ContestedImage {
+    pub volume: VolumeId,
+    pub path: Vec<u8>,
+    pub sessions: [SessionId; 2],
 }
 
 /// Reads the chunks of a replica from `from` on, as many as fit one request, and checks each block against its checksum.
@@ -316,6 +334,10 @@ pub enum AdminReply {
     },
     Waits(Vec<(SessionId, Vec<crate::waits::FileWaits>)>),
     Upkeep(Box<crate::upkeep::Upkeep>),
+    ContestedImages(Vec<ContestedImage>),
+    DiskSize {
+        bytes: u64,
+    },
 }
 
 /// A replica on a dead node or disk whose rebuild has yet to begin.

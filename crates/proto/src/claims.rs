@@ -36,3 +36,7 @@ pub fn decode(stored: &[u8]) -> impl Iterator<Item = Claim> {
         Some(Claim { role, inode: InodeNumber(u64::from_be_bytes(*claim.last_chunk()?)) })
     })
 }
+
+/// A recovery from a backup sets this extended attribute on the record of each service. No gateway serves it until an administrator
+/// has accepted its settings, which may admit a client that was shut out later.
+pub const RESTORED_ATTRIBUTE: &[u8] = b"trusted.weft.restored";

@@ -292,6 +292,12 @@ impl ControlRequest {
                 request.needs()
             }
             Self::Query { query: Query::LockHistory { .. }, .. } => FeatureLevel::LOCK_HISTORY,
+            Self::Query { query: Query::Writers { .. } | Query::SlowDisks, .. }
+            | Self::Admin(
+                AdminRequest::RecordDestruction { .. }
+                | AdminRequest::ContestedImages
+                | AdminRequest::MeasureDisk { .. },
+            ) => FeatureLevel::SAFE_DEFAULTS,
             Self::Query { query: Query::OwnLayers { .. }, .. } => FeatureLevel::BOUNDED_LAYERS,
             Self::Query { query: Query::WriteLock { .. }, .. } => FeatureLevel::GUEST_WRITERS,
             Self::Query { query: Query::LockingServices { .. } | Query::UnlockedImages, .. } => {

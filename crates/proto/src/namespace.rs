@@ -452,6 +452,22 @@ pub enum Query {
         inode: InodeNumber,
         session: SessionId,
     },
+    /// The sessions that have the file open for writing. Answer: `Writers`. Only for a node that knows
+    /// [`weft_types::FeatureLevel::SAFE_DEFAULTS`].
+    Writers {
+        inode: InodeNumber,
+    },
+    /// The disks that the volume's class keeps from leading because they are no SSDs. Answer: `Disks`. Only for a node that knows
+    /// [`weft_types::FeatureLevel::SAFE_DEFAULTS`].
+    SlowDisks,
+}
+
+/// A session that has a file open for writing.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Writer {
+    pub session: SessionId,
+    pub host: String,
+    pub mount_point: String,
 }
 
 /// A file as data operations need it.
@@ -539,4 +555,6 @@ pub enum NamespaceReply {
     /// For each directory, beginning with the file's own.
     Purged(Vec<Vec<crate::trash::PurgedFile>>),
     LockHistory(Vec<crate::pins::TakenLock>),
+    Writers(Vec<Writer>),
+    Disks(Vec<weft_types::DiskId>),
 }

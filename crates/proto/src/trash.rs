@@ -65,3 +65,6 @@ pub struct PurgedFile {
     pub path: Vec<u8>,
     pub deleted: Timestamp,
 }
+
+/// How long the trash of a new volume keeps a file.
+pub const USUAL_KEEP_SECONDS: u64 = 24 * 3600;

@@ -57,7 +57,7 @@ pub use guard::Unverified;
 pub use lease::{ReadLease, RoundStart, Standing};
 pub use machine::{Changes, SettledWait, StateView};
 pub use network::{MAX_MESSAGE_BYTES, PeerCall, PeerError, RaftPeers};
-pub use saved::{SavedPiece, check_saved, read_saved};
+pub use saved::{SavedPiece, check_saved, copy_saved, read_saved, saved_has};
 pub use status::{GroupRole, GroupStatus};
 pub use survivor::{copy_as_only_voter, restore_as_only_voter};
 

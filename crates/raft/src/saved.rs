@@ -3,7 +3,7 @@
 //! Guarantees: what was committed before the first piece was asked for is in it; pieces of two snapshots are not mixed.
 
 use crate::group::MetaGroup;
-use crate::snapshot_file::{SnapshotError, SnapshotReader};
+use crate::snapshot_file::{SnapshotError, SnapshotReader, SnapshotWriter};
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
@@ -104,6 +104,36 @@ pub fn read_saved(path: &Path) -> Result<(u64, MemoryView), String> {
         Ok((reader.meta().last_log_id.map_or(0, |last| last.index), view))
     };
     read().map_err(|error: SnapshotError| error.to_string())
+}
+
+/// Copies a saved state, with the value that `edit` gives for a record in the place of its own.
+///
+/// # Errors
+/// When `from` is damaged, or `to` cannot be written.
+pub fn copy_saved(from: impl Read, to: File, edit: impl Fn(&[u8], &[u8]) -> Option<Vec<u8>>) -> Result<(), String> {
+    let copy = || {
+        let mut reader = SnapshotReader::open(from)?;
+        let mut writer = SnapshotWriter::to(to, reader.meta())?;
+        while let Some((key, value)) = reader.next_pair()? {
+            writer.pair(&key, &edit(&key, &value).unwrap_or(value))?;
+        }
+        writer.finish()
+    };
+    copy().map_err(|error: SnapshotError| error.to_string())
+}
+
+/// Whether a saved state has such a record.
+///
+/// # Errors
+/// When it is damaged before that record.
+pub fn saved_has(from: impl Read, is_such: impl Fn(&[u8], &[u8]) -> bool) -> Result<bool, String> {
+    let mut reader = SnapshotReader::open(from).map_err(|error| error.to_string())?;
+    while let Some((key, value)) = reader.next_pair().map_err(|error| error.to_string())? {
+        if is_such(&key, &value) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 #[cfg(test)]

@@ -41,8 +41,12 @@ pub(crate) struct SnapshotWriter {
 
 impl SnapshotWriter {
     pub(crate) fn create(path: &Path, meta: &SnapshotMeta) -> Result<Self, SnapshotError> {
+        Self::to(File::create(path)?, meta)
+    }
+
+    pub(crate) fn to(file: File, meta: &SnapshotMeta) -> Result<Self, SnapshotError> {
         let header = encode(meta).map_err(io::Error::other)?;
-        let out = BufWriter::with_capacity(BUFFER_BYTES, File::create(path)?);
+        let out = BufWriter::with_capacity(BUFFER_BYTES, file);
         let mut writer = Self { out, hash: blake3::Hasher::new(), pairs: 0 };
         writer.put(&MAGIC)?;
         writer.put(&VERSION.to_le_bytes())?;

@@ -196,7 +196,11 @@ impl Job<'_> {
             progress,
         };
         let summary = run.carry_out(&mut reader).await?;
+        // The unreadable header of an image is among what the backup lacks already.
+        let bases = weft_backup::bases::Base::all_of(volume, snapshot, &origin.path).await;
+        let bases = if summary.lack().is_some() { bases.unwrap_or_default() } else { bases? };
         let made = |backup: &mut Backup| {
+            backup.bases = bases;
             backup.last_seconds = Some(summary.taken.seconds);
             backup.repository_id = Some(repository.identity());
             backup.unreadable = summary.lack();

@@ -95,6 +95,35 @@ impl Restore<'_> {
         put(Record::End).await
     }
 
+    /// At most so much space the records take. It reads the list of each file's segments.
+    ///
+    /// # Errors
+    /// When the backup cannot be read.
+    pub async fn data_bytes(&self) -> Result<u64> {
+        let (manifest, mut segments) = (self.repository.manifest(self.backup).await?, 0);
+        for (record, name) in select(&manifest, self.path)? {
+            let Record::Entry(Entry { path, .. }) = &record else { continue };
+            let start = self.start_in(path).unwrap_or(u64::MAX);
+            let pages =
+                name.pages.range(start / PAGE_SPAN_BYTES..).map(|(_, page)| self.repository.read_page(page.blob));
+            let mut pages = stream::iter(pages).buffer_unordered(PAGES_AT_ONCE);
+            while let Some(page) = pages.next().await {
+                // The restore itself reports a page that is lost.
+                segments += page.unwrap_or_default().keys().filter(|segment| *segment * SEGMENT_BYTES >= start).count();
+            }
+        }
+        Ok(segments as u64 * SEGMENT_BYTES)
+    }
+
+    /// Where the data of a file begin that the receiver lacks. `None` if it has all.
+    fn start_in(&self, path: &TreePath) -> Option<u64> {
+        match &self.from {
+            Some(done) if *path < done.path => None,
+            Some(done) if *path == done.path => Some(done.offset),
+            _ => Some(0),
+        }
+    }
+
     async fn file(
         &self,
         path: &TreePath,
@@ -102,11 +131,7 @@ impl Restore<'_> {
         size_bytes: u64,
         put: impl AsyncFn(u64, Vec<u8>) -> Result,
     ) -> Result {
-        let start = match &self.from {
-            Some(done) if *path < done.path => return Ok(()),
-            Some(done) if *path == done.path => done.offset,
-            _ => 0,
-        };
+        let Some(start) = self.start_in(path) else { return Ok(()) };
         let (repository, requests) = (self.repository, Semaphore::new(REQUESTS_AT_ONCE));
         let windows_of = async |(index, page): (&u64, &PageRef)| match repository.read_page(page.blob).await {
             Ok(page) => {

@@ -235,6 +235,10 @@ impl std::fmt::Debug for Credentials {
 }
 
 impl Credentials {
+    pub(crate) fn private_key_der(&self) -> &[u8] {
+        &self.key_pkcs8
+    }
+
     fn new(authorities: &[&[u8]], certificate: &[u8], key_pkcs8: Vec<u8>) -> Result<Self, CaError> {
         let identity = identity_of(certificate)?;
         let key = KeyPair::try_from(key_pkcs8.as_slice())?;

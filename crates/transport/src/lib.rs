@@ -25,6 +25,7 @@ pub mod mutants;
 pub mod polling;
 pub mod program;
 pub mod quic;
+mod sealing;
 pub mod tcp;
 pub mod token;
 

@@ -139,6 +139,8 @@ pub enum EventKind {
     FileUndeleted,
     /// Files left the trash before their time.
     TrashPurged,
+    /// A command has begun to destroy what it has announced, or has failed in that.
+    Destruction,
 }
 
 impl EventKind {
@@ -187,6 +189,7 @@ impl EventKind {
             | Self::QuarantineEnded
             | Self::QuarantineSwitched
             | Self::FileUndeleted
+            | Self::Destruction
             | Self::VmChanged
             | Self::ServiceChanged
             | Self::FeatureLevelRaised
@@ -243,6 +246,9 @@ impl EventKind {
     /// Whether a release that knows `features` can decode the kind.
     #[must_use]
     pub fn is_known_at(self, features: crate::FeatureLevel) -> bool {
+        if (self as u8) > Self::TrashPurged as u8 {
+            return features >= crate::FeatureLevel::SAFE_DEFAULTS;
+        }
         if (self as u8) > Self::QuarantineSwitched as u8 {
             return features >= crate::FeatureLevel::TRASH;
         }

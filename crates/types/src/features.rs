@@ -106,6 +106,8 @@ impl FeatureLevel {
     pub const COVERING_COPIES: Self = Self(31);
     /// Each image has the write locks that its QEMU has taken since it locked that image (design 14.5).
     pub const LOCK_HISTORY: Self = Self(31);
+    /// Other mounts cannot take a guest's image from it (design 4.9), and commands record what they destroy (design 21).
+    pub const SAFE_DEFAULTS: Self = Self(31);
     /// All that this release knows.
     pub const KNOWN: Self = Self::LOG_HISTORIES;
 }

@@ -15,6 +15,14 @@ impl Volume {
         self.ask(|session| async move { Ok(session.client.trash().await?.trash) }).await
     }
 
+    /// What the purge of a file in the trash would free on each replica.
+    ///
+    /// # Errors
+    /// `NotFound` when it has left the trash; `TimedOut`.
+    pub async fn own_bytes_of_deleted(&self, file: InodeNumber) -> Result<u64, ErrorKind> {
+        self.ask(move |session| async move { session.client.snapshots().own_bytes(file).await }).await
+    }
+
     /// All files that [`Volume::undelete`] takes.
     ///
     /// # Errors

@@ -164,6 +164,14 @@ impl File {
         self.ask(0, move |file| async move { Ok(file.lock_holder(OWNER, range).await?.is_some()) }).await
     }
 
+    /// The other sessions that have the file open for writing, with or without a lock.
+    ///
+    /// # Errors
+    /// `NotSupported` from a cluster of an earlier release.
+    pub async fn other_writers(&self) -> Result<Vec<weft_proto::namespace::Writer>, ErrorKind> {
+        self.ask(0, move |file| async move { file.other_writers().await }).await
+    }
+
     /// Waits until everything of the file is answered, and closes it for all clones.
     ///
     /// # Errors

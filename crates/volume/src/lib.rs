@@ -51,7 +51,7 @@ pub use volume::Volume;
 pub use weft_client::{
     Access, Change, Compression, ConnectError, ListedFile, MemoryLimit, ObjectSpace, Sealed, VolumeSpace,
 };
-pub use weft_proto::namespace::{AttributeChange, NewInode, TimeChange, XattrMode};
+pub use weft_proto::namespace::{AttributeChange, NewInode, TimeChange, Writer, XattrMode};
 pub use weft_proto::snapshots::{
     GATEWAYS_DIRECTORY, HA_DIRECTORY, NewSnapshot, RECEIVING_DIRECTORY, SNAPSHOTS_DIRECTORY, Snapshot, SnapshotMark,
     is_import_draft,

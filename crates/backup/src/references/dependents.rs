@@ -10,7 +10,7 @@ use futures_util::stream::{self, StreamExt as _};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use weft_volume::Volume;
+use weft_volume::{Snapshot, Volume};
 
 /// A header in a placement group that is down must not keep an administrator from freeing space.
 const HEADER_PATIENCE: Duration = Duration::from_secs(10);
@@ -31,11 +31,41 @@ pub struct Dependents {
 }
 
 impl Dependents {
+    /// The images outside `path` whose base a rollback of it would change or remove.
+    ///
+    /// # Errors
+    /// When a directory cannot be listed.
+    pub async fn of_roll_back(volume: &Volume, snapshot: &Snapshot, path: &TreePath) -> Result<Self> {
+        if path.is_root() {
+            return Ok(Self::default());
+        }
+        let (all, names, doubt) = Self::read_all(volume).await?;
+        let mut references = Vec::new();
+        for reference in
+            all.needing(path.as_ref(), Change::Name, &names).into_iter().filter(|it| !it.file.is_within(path))
+        {
+            let base = all.way_of(&reference, &names).pop().and_then(|base| TreePath::from_path(&base));
+            let state = async |at: PathBuf| volume.attributes(at).await.ok().map(|it| (it.modified, it.size_bytes));
+            let is_same = match base.filter(|base| base.is_within(path)) {
+                Some(base) => state(base.as_ref().to_owned()).await == state(base.in_snapshot(snapshot)).await,
+                None => false,
+            };
+            references.extend((!is_same).then_some(reference));
+        }
+        Ok(Self { references, doubt })
+    }
+
     /// Those in snapshots and in other volumes are not found.
     ///
     /// # Errors
     /// When a directory cannot be read.
     pub async fn of(volume: &Volume, path: &Path, change: Change) -> Result<Self> {
+        let (all, names, doubt) = Self::read_all(volume).await?;
+        Ok(Self { references: all.needing(path, change, &names), doubt })
+    }
+
+    /// All references of the volume, the paths of its files, and why there may be more.
+    async fn read_all(volume: &Volume) -> Result<(References, BTreeSet<PathBuf>, Option<String>)> {
         let (root, top) = (Path::new(""), TreePath::default());
         let files = files_below(volume, root, &top, MOST_NAMES).await?;
         let mut doubt =
@@ -52,7 +82,7 @@ impl Dependents {
                 Err(why) => doubt = Some(why),
             }
         }
-        Ok(Self { references: References { top, all }.needing(path, change, &names), doubt })
+        Ok((References { top, all }, names, doubt))
     }
 }
 
@@ -102,7 +132,7 @@ impl References {
 }
 
 /// Also behind QEMU's `file:` and in its `json:`.
-fn absolute_name(name: &Path) -> Option<&Path> {
+pub(super) fn absolute_name(name: &Path) -> Option<&Path> {
     let text = name.to_str().unwrap_or_default();
     let in_json = || text.strip_prefix("json:")?.split_once("\"filename\"")?.1.split('"').nth(1);
     Some(text.strip_prefix("file:").or_else(in_json).map_or(name, Path::new)).filter(|name| name.is_absolute())
@@ -110,8 +140,13 @@ fn absolute_name(name: &Path) -> Option<&Path> {
 
 /// Hosts mount a volume wherever they like. So an absolute name is taken for the longest end of it that is a file of the volume.
 fn in_volume(name: &Path, names: &BTreeSet<PathBuf>) -> Option<PathBuf> {
-    let steps: Vec<_> = absolute_name(name)?.strip_prefix("/").ok()?.iter().collect();
-    (1..steps.len()).map(|from| steps[from..].iter().collect()).find(|end| names.contains(end))
+    ends_of(absolute_name(name)?).into_iter().find(|end| names.contains(end))
+}
+
+/// The longest first.
+pub(super) fn ends_of(absolute: &Path) -> Vec<PathBuf> {
+    let steps: Vec<_> = absolute.iter().skip(1).collect();
+    (1..steps.len()).map(|from| steps[from..].iter().collect()).collect()
 }
 
 #[cfg(test)]

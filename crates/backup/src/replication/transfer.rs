@@ -4,14 +4,16 @@
 //! anywhere, because the new common snapshot is kept on both sides before the old one is released on either.
 
 use super::{Destination, Replication, Role, Site};
+use crate::bases::Base;
 use crate::error::{Error, Result, While};
 use crate::freeze::{self, Guests, Timing};
 use crate::path::TreePath;
 use crate::rate_limit::RateLimit;
 use crate::receive::{Resumable, receive_as};
 use crate::record::Summary;
-use crate::send::send_from;
+use crate::send::{data_to_send, send_from};
 use crate::series::Series;
+use crate::space::{Floor, Reserve};
 use crate::staging::{Checkpoint, Staging};
 use crate::{QUEUED_RECORDS, settings, snapshots};
 use jiff::{Timestamp, Unit};
@@ -45,7 +47,11 @@ impl Replication {
         let this = Site::of(here).await?;
         let series = this.series(&self.path);
         // Not even a lock is made in a volume that has not agreed.
-        self.check_expected(there, &this).await?;
+        let expected = self.check_expected(there, &this).await;
+        if matches!(expected, Err(Error::PeerIsLive(_))) {
+            self.note(here, |ours| ours.is_superseded = true).await?;
+        }
+        expected?;
         if when == When::Due && self.is_up_to_date(link, destination, &series).await? {
             return Ok(Vec::new());
         }
@@ -156,6 +162,8 @@ impl Round<'_> {
             replication.release_all_but(volume, Some(snapshot)).await?;
         }
         delete_all_but(here, self.series, Some(snapshot)).await?;
+        let bases = Base::all_of(here, snapshot, &replication.path).await?;
+        replication.note(here, |ours| ours.bases = bases).await?;
         let moment = self.series.moment_of(snapshot).unwrap_or_else(Timestamp::now);
         self.series.thin_out(there, &self.destination.keep, self.destination.at.as_ref(), moment).await?;
         Ok(summary)
@@ -163,11 +171,13 @@ impl Round<'_> {
 
     async fn copy(&self, snapshot: &Snapshot, base: Option<&Snapshot>, from: Option<Checkpoint>) -> Result<Summary> {
         let done = from.as_ref().map(|checkpoint| checkpoint.done.clone());
+        let (here, mut floor) = (self.link.here, Floor::new(self.link.there, Reserve::Keep));
+        floor.check(snapshot.size_bytes, async || data_to_send(here, snapshot, base, done.clone()).await).await?;
         let resumable = Resumable { loss_count: self.loss_count().await?, from, has_gaps: Default::default() };
         let limit = RateLimit::new(self.destination.limit_bytes_per_second).after(self.link.compression);
         let (to, records) = tokio::sync::mpsc::channel(QUEUED_RECORDS);
         let sending = send_from(self.link.here, snapshot, base, done, to);
-        match tokio::join!(sending, receive_as(self.staging, records, limit, Some(resumable))) {
+        match tokio::join!(sending, receive_as(self.staging, records, (limit, floor), Some(resumable))) {
             (Err(cause), Err(Error::BrokenOff)) => Err(cause),
             (_, received) => received,
         }
@@ -178,7 +188,10 @@ impl Round<'_> {
 pub(crate) const fn can_resume_after(error: &Error) -> bool {
     use ErrorKind::{Exists, NoSpace, NotFound};
     !error.is_of_request()
-        && !matches!(error, Error::Vanished(_) | Error::Volume { cause: NotFound | Exists | NoSpace, .. })
+        && !matches!(
+            error,
+            Error::Vanished(_) | Error::AtFloor | Error::Volume { cause: NotFound | Exists | NoSpace, .. }
+        )
 }
 
 async fn delete_all_but(volume: &Volume, series: &Series, kept: Option<&Snapshot>) -> Result {

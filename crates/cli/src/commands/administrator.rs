@@ -30,14 +30,31 @@ pub struct AdministratorArguments {
 }
 
 /// A client's identity is never replaced: its mounts would take up the new key, and lose their sessions and their restrictions.
-fn free_place(wanted: &Path, cluster: ClusterId) -> Outcome<PathBuf> {
+fn place_for(wanted: &Path, cluster: ClusterId) -> PathBuf {
     let is_host = Identity::load(wanted).is_ok_and(|there| has_client_role(&there) && there.cluster == cluster);
-    let place = if is_host { wanted.join(ADMIN_DIRECTORY) } else { wanted.to_owned() };
-    if has_identity(&place) {
-        let place = place.display();
-        return Err(Failure::input(format!("{place} holds an identity already: name another directory with --admin")));
-    }
-    Ok(place)
+    if is_host { wanted.join(ADMIN_DIRECTORY) } else { wanted.to_owned() }
+}
+
+/// The administrator that an earlier run has made there, if that still works.
+fn existing(place: &Path, cluster: ClusterId, name: Option<&str>) -> Outcome<String> {
+    let is_wanted = |there: &Identity| {
+        let is_named = name.is_none_or(|name| there.credentials.identity().member() == format!("admin-{name}"));
+        there.cluster == cluster && !has_client_role(there) && is_named
+    };
+    let works = |there: &Identity| Admin::connect_as(there, PATIENCE).and_then(|admin| admin.volumes()).is_ok();
+    let there = Identity::load(place).ok().filter(is_wanted).filter(works);
+    there.map(|there| there.credentials.identity().member()).ok_or_else(|| {
+        Failure::input(format!("{} holds an identity already: name another directory with --admin", place.display()))
+    })
+}
+
+fn show(context: Context<'_>, member: &str, (wanted, target): (&Path, &Path)) -> Outcome {
+    context.audience.show(&serde_json::json!({ "member": member }), |_| {
+        let beside = locate::administrator_beside(wanted)
+            .map(|_| format!("; mounts and gateways keep the client's in {}", wanted.display()));
+        let (target, beside) = (target.display(), beside.unwrap_or_default());
+        format!("{member} administers the cluster from this machine, with the identity in {target}{beside}")
+    })
 }
 
 /// # Errors
@@ -47,7 +64,12 @@ pub fn run(context: Context<'_>, arguments: &AdministratorArguments) -> Outcome 
     let wrong = |error: &dyn std::fmt::Display| Failure::input(error.to_string());
     let place = Place::open(dir, None).map_err(|error| wrong(&error))?;
     let as_node = identity::of_node(&place)?;
-    let target = &free_place(wanted, as_node.cluster)?;
+    let target = &place_for(wanted, as_node.cluster);
+    if has_identity(target) {
+        let member = existing(target, as_node.cluster, name.as_deref())?;
+        context.note_change(false);
+        return show(context, &member, (wanted, target));
+    }
     let of_node = || PeerName::from_host(&weft_node::readdress::name_of(&place)).as_str().to_owned();
     let name = name.clone().unwrap_or_else(of_node);
 
@@ -60,10 +82,6 @@ pub fn run(context: Context<'_>, arguments: &AdministratorArguments) -> Outcome 
     let credentials = key.into_credentials(&certificate, &authorities).map_err(|error| wrong(&error))?;
     let member = credentials.identity().member();
     Identity { credentials, ..as_node }.save(target).map_err(|error| wrong(&error))?;
-    context.audience.show(&member, |member| {
-        let beside = locate::administrator_beside(wanted)
-            .map(|_| format!("; mounts and gateways keep the client's in {}", wanted.display()));
-        let (target, beside) = (target.display(), beside.unwrap_or_default());
-        format!("{member} administers the cluster from this machine, with the identity in {target}{beside}")
-    })
+    context.note_change(true);
+    show(context, &member, (wanted, target))
 }

@@ -26,6 +26,7 @@ pub struct BackupArguments {
 pub fn run(context: Context<'_>, arguments: &BackupArguments) -> Outcome {
     let path = &arguments.file;
     crate::replaced::check(path, "backup of metadata", weft_image::is_metadata_backup)?;
+    crate::replaced::refuse_on_a_volume(path)?;
     let admin = context.connect()?;
     let mut failed = None;
     let saved = weft_files::replace_with(path, Readers::OwnerOnly, |file| {
@@ -39,7 +40,7 @@ pub fn run(context: Context<'_>, arguments: &BackupArguments) -> Outcome {
         return Err(failed);
     }
     saved.map_err(|error| Failure::failed(format!("could not write {}: {error}", path.display())))?;
-    crate::replaced::warn_if_on_a_volume(path);
+
     let bytes = std::fs::metadata(path).map_or(0, |file| file.len());
     context.audience.show(&bytes, |bytes| {
         format!(

@@ -51,12 +51,20 @@ pub fn run(context: Context<'_>, command: &ClientCommand) -> Outcome {
                 weft_node::preflight::check_writable(&arguments.dir)
                     .map_err(|why| Failure::input(format!("could not join: {why}; the token is not used up")))?;
             }
-            identity::join_as_client(&token, &arguments.dir, arguments.bind)?;
-            crate::version::advise_package();
+            // An identity that was revoked gets no answer, and has to be removed first.
+            let has_joined =
+                weft_client::Identity::load(&arguments.dir).is_ok_and(|there| {
+                    identity::has_client_role(&there) && secret::is_of_same_cluster(&token, &there.credentials)
+                }) && crate::locate::connect_with(&arguments.dir).and_then(|admin| admin.volumes()).is_ok();
+            if !has_joined {
+                identity::join_as_client(&token, &arguments.dir, arguments.bind)?;
+                crate::version::advise_package();
+            }
+            context.note_change(!has_joined);
             let dir = arguments.dir.display().to_string();
-            context
-                .audience
-                .show(&dir, |dir| format!("joined; `weft --cluster {dir} mount VOLUME DIR` mounts a volume"))
+            context.audience.show(&serde_json::json!({ "dir": dir }), |_| {
+                format!("joined; `weft --cluster {dir} mount VOLUME DIR` mounts a volume")
+            })
         }
         ClientCommand::List => list(context, &context.connect()?),
         ClientCommand::Evict(arguments) => evict(context, &context.connect()?, arguments),

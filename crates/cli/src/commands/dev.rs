@@ -146,7 +146,7 @@ pub fn run(context: Context<'_>, arguments: &DevArguments) -> Outcome {
                 cluster.directory().display()
             ))
         }
-        DevCommand::Reset { place, consent } => reset(&place.cluster()?, *consent),
+        DevCommand::Reset { place, consent } => reset(context, &place.cluster()?, *consent),
         DevCommand::Kill { node, worker_only: false, place } => {
             place.cluster()?.kill_node(*node)?;
             say(&format!("killed node {node}; start it again with `weft dev start {node}`"))
@@ -172,10 +172,10 @@ pub fn run(context: Context<'_>, arguments: &DevArguments) -> Outcome {
     }
 }
 
-fn reset(cluster: &DevCluster, consent: Consent) -> Outcome {
+fn reset(context: Context<'_>, cluster: &DevCluster, consent: Consent) -> Outcome {
     cluster.check_stopped()?;
     // The directory names the cluster.
-    let context = Context { cluster: Some(cluster.directory()), audience: Audience::Person };
+    let context = Context { cluster: Some(cluster.directory()), audience: Audience::Person, ..context };
     let directory = cluster.directory().display();
     if consent.decide(context, &format!("deletes the cluster in {directory} with all its data"))? == Decision::OnlySay {
         return Ok(());

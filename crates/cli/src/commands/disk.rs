@@ -1,5 +1,6 @@
 //! `weft disk`: what nodes store on, and how it comes and goes while everything runs.
 
+use super::forecast::{Force, Scenario};
 use super::node_info::Descriptions;
 use super::relocation::{self, Goal};
 use super::{Consent, Context, Decision, disk_class, disk_journal, dry_run, node, status_to_list};
@@ -9,6 +10,7 @@ use serde::Serialize;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use weft_admin::{Admin, unexpected};
+use weft_backup::space::Reserve;
 use weft_command::{Failure, Outcome, units};
 use weft_node::data::{ConversionState, DiskFormat};
 use weft_proto::admin::{AdminReply, AdminRequest, DiskReport, DryRun, PlacementReport};
@@ -47,7 +49,7 @@ pub enum DiskCommand {
     MoveJournal(disk_journal::MoveArguments),
     /// Move all replicas from a disk to others, and keep it empty
     Drain(DrainArguments),
-    /// Drain a disk and remove it from the cluster; the files in its directory are not deleted
+    /// Drain a disk and remove it from the cluster; its directory is not wiped
     Remove(RemoveArguments),
     /// Replace a disk with a new one on the same node
     Replace {
@@ -94,6 +96,8 @@ pub struct RemoveArguments {
     /// Id of the disk, or a unique prefix of it
     disk: String,
     #[command(flatten)]
+    force: Force,
+    #[command(flatten)]
     consent: Consent,
 }
 
@@ -106,9 +110,13 @@ pub fn run(context: Context<'_>, command: &DiskCommand) -> Outcome {
             let admin = context.connect()?;
             let map = admin.leader_status()?.map;
             let node = node::meant(&map.nodes, node)?;
+            if let Some(disk) = existing(&admin, (&map, node), path, options)? {
+                context.note_change(false);
+                return show_added(context, disk, format!("{} has disk {disk} at {}", node.name, path.display()));
+            }
             if *dry_run {
                 check_add(&admin, node, path, options)?;
-                return relocation::foresee_disk(context, &admin, &map, node, options.class);
+                return relocation::foresee_disk(context, &admin, (node, check_place(node, path)?), options.class);
             }
             let before = admin.provisioning()?;
             let disk = add(&admin, node, path, options)?;
@@ -122,9 +130,12 @@ pub fn run(context: Context<'_>, command: &DiskCommand) -> Outcome {
             super::disk_threads::advise(&admin, node);
             let is_off = admin.placement(Vec::new()).is_ok_and(|placement| !placement.automatic);
             let when = if is_off { "after `weft volume rebalance --automatic on`" } else { "automatically" };
-            context.audience.show(&disk.to_string(), |disk| {
-                format!("{} has disk {disk} at {}; replicas move to it {when}", node.name, path.display())
-            })
+            context.note_change(true);
+            show_added(
+                context,
+                disk,
+                format!("{} has disk {disk} at {}; replicas move to it {when}", node.name, path.display()),
+            )
         }
         DiskCommand::Set(arguments) => disk_class::set(context, &context.connect()?, arguments),
         DiskCommand::MoveJournal(arguments) => disk_journal::move_journal(context, arguments),
@@ -141,11 +152,8 @@ pub fn run(context: Context<'_>, command: &DiskCommand) -> Outcome {
             let map = admin.leader_status()?.map;
             let disk = meant(&map, &arguments.disk)?;
             let what = format!("moves all replicas from disk {} to others and takes it out of the cluster", disk.id);
-            if arguments.consent.dry_run {
-                check_remove(&admin, disk)?;
-            }
+            let report = check_remove(context, &admin, disk, arguments.force.reserve())?;
             if arguments.consent.decide_beside_report(context, &what)? == Decision::OnlySay {
-                let report = admin.placement(vec![disk.id])?;
                 return context.audience.show(&report, |report| relocation::describe(report, &map));
             }
             remove(&admin, disk, &map)?;
@@ -328,6 +336,36 @@ fn check_place<'p>(node: &NodeRecord, path: &'p Path) -> Outcome<&'p str> {
     path.to_str().ok_or_else(|| Failure::input("the path is not valid UTF-8: choose another directory"))
 }
 
+/// The active disk that a repeated `weft disk add` has made.
+fn existing(
+    admin: &Admin,
+    (map, node): (&ClusterMap, &NodeRecord),
+    path: &Path,
+    options: &DiskOptions,
+) -> Outcome<Option<DiskId>> {
+    check_place(node, path)?;
+    let Ok(AdminReply::Node(report)) = admin.ask_node(node, AdminRequest::NodeReport) else { return Ok(None) };
+    let is_active = |disk: DiskId| map.disks.iter().any(|known| known.id == disk && known.state == DiskState::Active);
+    let Some(disk) = report.disks.iter().find(|it| Path::new(&it.path) == path && is_active(it.disk)).map(|it| it.disk)
+    else {
+        return Ok(None);
+    };
+    let has_class = options.class.is_none() || admin.provisioning()?.class_of(disk) == options.class;
+    let has_journal = |wanted: &String| {
+        let descriptions = admin.status().map(|status| Descriptions::ask(admin, &status));
+        descriptions.is_ok_and(|all| {
+            all.journal_of(disk)
+                .and_then(|it| it.directory.as_deref())
+                .is_some_and(|it| Path::new(it).starts_with(wanted))
+        })
+    };
+    Ok((has_class && options.journal.as_ref().is_none_or(has_journal)).then_some(disk))
+}
+
+fn show_added(context: Context<'_>, disk: DiskId, text: String) -> Outcome {
+    context.audience.show(&serde_json::json!({ "id": disk.to_string() }), |_| text)
+}
+
 fn add(admin: &Admin, node: &NodeRecord, path: &Path, options: &DiskOptions) -> Outcome<DiskId> {
     let path = check_place(node, path)?.to_owned();
     match admin
@@ -349,12 +387,19 @@ fn not_added(node: &NodeRecord, why: &ErrorKind) -> Failure {
     Failure::failed(format!("could not make a disk on {}: {why}", node.name))
 }
 
-/// The first check that [`remove`] meets.
-fn check_remove(admin: &Admin, disk: &DiskRecord) -> Outcome {
-    if disk.state == DiskState::Active {
-        return relocation::check_places(&admin.placement(vec![disk.id])?);
+/// The checks before [`remove`], and what it would move. A disk that fails must be able to go, even if not all of it fits elsewhere.
+fn check_remove(context: Context<'_>, admin: &Admin, disk: &DiskRecord, reserve: Reserve) -> Outcome<PlacementReport> {
+    if disk.state != DiskState::Active {
+        dry_run::check(admin, DryRun::RemoveDisk { disk: disk.id }, "take the disk out of the cluster")?;
+        return admin.placement(vec![disk.id]);
     }
-    dry_run::check(admin, DryRun::RemoveDisk { disk: disk.id }, "take the disk out of the cluster")
+    let sickness = weft_health::sickness(admin, &admin.leader_status()?);
+    let is_failing = super::latency::DiskLatency::of(&sickness, disk).quarantine.is_some();
+    check_drain(context, admin, &[disk.id], if is_failing { Reserve::Use } else { reserve })
+}
+
+fn check_drain(context: Context<'_>, admin: &Admin, disks: &[DiskId], reserve: Reserve) -> Outcome<PlacementReport> {
+    Scenario::read(admin)?.check(context, reserve, |scenario| scenario.wishes.drained.extend(disks))
 }
 
 fn set_drained(admin: &Admin, disks: Vec<DiskId>, drain: bool) -> Outcome {
@@ -362,12 +407,6 @@ fn set_drained(admin: &Admin, disks: Vec<DiskId>, drain: bool) -> Outcome {
         AdminReply::Done => Ok(()),
         other => Err(unexpected(&other)),
     }
-}
-
-/// When replicas have nowhere to go, nothing is changed.
-fn begin_to_drain(admin: &Admin, disks: Vec<DiskId>) -> Outcome {
-    relocation::check_places(&admin.placement(disks.clone())?)?;
-    set_drained(admin, disks, true)
 }
 
 /// A disk or a node whose replicas are to go elsewhere.
@@ -388,16 +427,18 @@ pub fn drain<T: Serialize>(
     what: &Drained<'_, T>,
     map: &ClusterMap,
 ) -> Outcome {
-    if how.dry_run {
-        let report = admin.placement(what.disks.clone())?;
-        relocation::check_places(&report)?;
-        return context.audience.show(&report, |report| relocation::describe(report, map));
-    }
+    let drained = admin.placement(Vec::new())?.drained;
     if how.off {
         set_drained(admin, what.disks.clone(), false)?;
+        context.note_change(what.disks.iter().any(|disk| drained.contains(disk)));
         return context.audience.show(what.record, |_| format!("{} accepts replicas again", what.name));
     }
-    begin_to_drain(admin, what.disks.clone())?;
+    let report = check_drain(context, admin, &what.disks, how.force.reserve())?;
+    if how.dry_run {
+        return context.audience.show(&report, |report| relocation::describe(report, map));
+    }
+    set_drained(admin, what.disks.clone(), true)?;
+    context.note_change(!what.disks.iter().all(|disk| drained.contains(disk)));
     if how.patience.no_wait {
         return context.audience.show(what.record, |_| format!("replicas are moving off {}", what.name));
     }
@@ -408,7 +449,7 @@ pub fn drain<T: Serialize>(
 fn remove(admin: &Admin, disk: &DiskRecord, map: &ClusterMap) -> Outcome {
     // What failed holds nothing that could move; its replicas are made anew elsewhere.
     if disk.state == DiskState::Active {
-        begin_to_drain(admin, vec![disk.id])?;
+        set_drained(admin, vec![disk.id], true)?;
         relocation::wait(admin, &Goal::Empty([disk.id].into()))?;
     }
     match admin.ask(AdminRequest::RemoveDisk { disk: disk.id }, "take the disk out of the cluster")? {
@@ -460,13 +501,20 @@ fn replace(
         check_add(admin, node, with, options)?;
         // The replicas of an active disk have a place in any case: the new disk.
         if disk.state != DiskState::Active {
-            check_remove(admin, disk)?;
+            check_remove(context, admin, disk, Reserve::Use)?;
         }
     }
     if consent.decide(context, &what)? == Decision::OnlySay {
         return Ok(());
     }
     let new = add(admin, node, with, options)?;
+    if disk.state == DiskState::Active {
+        check_remove(context, admin, disk, Reserve::Keep).map_err(|why| {
+            Failure::failed(format!(
+                "disk {new} was added, and the old one stays until `weft disk remove`, because {why}"
+            ))
+        })?;
+    }
     remove(admin, disk, &map)?;
     context.audience.show(&new.to_string(), |new| format!("disk {new} has replaced disk {}", disk.id))
 }

@@ -1,9 +1,11 @@
 //! `weft disk set --class`: labels a disk whose class the kernel reports wrongly, as behind many RAID controllers and in VMs.
 
+use super::forecast::Scenario;
 use super::relocation::{self, Goal, Patience};
 use super::{Context, disk};
 use clap::{Args, ValueEnum};
 use weft_admin::{Admin, unexpected};
+use weft_backup::space::Reserve;
 use weft_command::Outcome;
 use weft_meta::policy::Policies;
 use weft_proto::admin::{AdminReply, AdminRequest};
@@ -65,12 +67,16 @@ pub fn set(context: Context<'_>, admin: &Admin, arguments: &SetArguments) -> Out
         Label::Hdd => Some(DeviceClass::Hdd),
         Label::Auto => None,
     };
+    let mut scenario = Scenario::read(admin)?;
+    let before = scenario.wishes.policies.disks.get(&disk).copied().unwrap_or_default();
     if arguments.dry_run {
-        return relocation::foresee(context, admin, |map, policies| {
-            let traits = DiskTraits { label: class, ..policies.disks.get(&disk).copied().unwrap_or_default() };
-            assume(map, policies, disk, traits);
-        });
+        let report = scenario.check(context, Reserve::Keep, |Scenario { map, wishes, .. }| {
+            assume(map, &mut wishes.policies, disk, DiskTraits { label: class, ..before });
+        })?;
+        return relocation::show_foreseen(context, &report, &scenario.map);
     }
+    // A label states a fact, so it is set even if replicas then have no place or no space. They stay where they are.
+    context.note_change(before.label != class);
     match admin.ask(AdminRequest::Provision(ProvisioningChange::LabelDisk { disk, class }), "label the disk")? {
         AdminReply::Done => {}
         other => return Err(unexpected(&other)),

@@ -10,6 +10,7 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
+use weft_backup::space::{Floor, Reserve};
 use weft_command::{Failure, Outcome, While, check_name, units};
 use weft_image::{Beside, Draft, ExportOptions, ImagePath, Running, Source, SourceOptions, TargetFormat, copy};
 use weft_volume::{ConnectError, Error, File, FileKind, Metadata, Options, Volume};
@@ -73,6 +74,9 @@ pub struct ImportArguments {
     /// Copy the image even if a VM is writing to it; the file system in the copy may be damaged
     #[arg(long)]
     even_if_running: bool,
+    /// Import the disk as it was before a snapshot of VMware or Hyper-V that lies beside it
+    #[arg(long)]
+    before_snapshot: bool,
 }
 
 impl ImportArguments {
@@ -144,6 +148,9 @@ pub struct ExportArguments {
     /// Format of the image in the volume; detected if left out
     #[arg(long, value_enum, value_name = "FORMAT")]
     source_format: Option<ImportFormat>,
+    /// Copy an image in use even if no snapshot of it can be taken; the file system in the copy may be damaged
+    #[arg(long)]
+    even_if_running: bool,
 }
 
 #[derive(Args)]
@@ -178,6 +185,13 @@ pub fn run(context: Context<'_>, command: &ImageCommand) -> Outcome {
         ImageCommand::Import(arguments) => {
             let path = ImagePath::parse(&arguments.image)?;
             // A bad source is refused before the cluster is spoken to.
+            if let Some(later) = weft_image::later_snapshot(&arguments.source).filter(|_| !arguments.before_snapshot) {
+                return Err(Failure::input(format!(
+                    "{} lacks the newer data in its snapshot {later:?}: consolidate the VM's snapshots first, import the vmdk that its \
+                     .vmx names with --with-named-files, or add --before-snapshot",
+                    arguments.source.display()
+                )));
+            }
             let sources = weft_image::open(&arguments.source, arguments.source_options())?;
             with_volume(&identity?, &path.volume, async |volume| import(context, volume, &path, sources).await)
         }
@@ -288,13 +302,15 @@ impl Copied {
     }
 }
 
-async fn import(context: Context<'_>, volume: &Volume, path: &ImagePath, sources: Vec<Source>) -> Outcome {
-    let mut interrupt = Interrupt::new()?;
-    make_directory(volume, path).await?;
+async fn import(context: Context<'_>, volume: &Volume, path: &ImagePath, mut sources: Vec<Source>) -> Outcome {
+    let (mut interrupt, mut floor) = (Interrupt::new()?, Floor::new(volume, Reserve::Keep));
     let targets: Vec<ImagePath> = (1..=sources.len()).map(|number| path.of_disk(number)).collect::<Outcome<_>>()?;
     for target in &targets {
         refuse_existing(volume, target).await?;
     }
+    let most_bytes = sources.iter().map(Source::data_bytes).sum();
+    floor.check(most_bytes, async || sources.iter_mut().map(Source::estimated_bytes).sum()).await?;
+    make_directory(volume, path).await?;
     // No disk of an appliance has its name before all are there: the same command can be typed again.
     let (mut drafts, mut imported) = (Vec::new(), Vec::new());
     let named: Outcome = async {
@@ -302,7 +318,7 @@ async fn import(context: Context<'_>, volume: &Volume, path: &ImagePath, sources
             weft_image::clear_left_over(volume, target).await?;
             let (draft, file) = Draft::create(volume, target).await?;
             drafts.push(draft);
-            imported.push(import_disk(file, target, source, &mut interrupt).await?);
+            imported.push(import_disk((file, &mut floor), target, source, &mut interrupt).await?);
         }
         for (draft, copied) in drafts.iter().zip(&imported) {
             draft.take_name().await.doing(format!("give {} its name", copied.image))?;
@@ -327,7 +343,12 @@ async fn import(context: Context<'_>, volume: &Volume, path: &ImagePath, sources
     }
 }
 
-async fn import_disk(file: File, path: &ImagePath, mut source: Source, interrupt: &mut Interrupt) -> Outcome<Copied> {
+async fn import_disk(
+    (file, floor): (File, &mut Floor),
+    path: &ImagePath,
+    mut source: Source,
+    interrupt: &mut Interrupt,
+) -> Outcome<Copied> {
     let began = Instant::now();
     let image = path.to_string();
     for named in &source.named_files {
@@ -335,7 +356,7 @@ async fn import_disk(file: File, path: &ImagePath, mut source: Source, interrupt
     }
     let bar = copy::progress(source.data_bytes(), &image);
     let copied = tokio::select! {
-        copied = fill(&mut source, file, &bar) => copied,
+        copied = fill(&mut source, file, floor, &bar) => copied,
         failure = interrupt.told() => Err(failure),
     };
     bar.finish_and_clear();
@@ -350,10 +371,10 @@ async fn import_disk(file: File, path: &ImagePath, mut source: Source, interrupt
     })
 }
 
-async fn fill(source: &mut Source, file: File, bar: &indicatif::ProgressBar) -> Outcome {
+async fn fill(source: &mut Source, file: File, floor: &mut Floor, bar: &indicatif::ProgressBar) -> Outcome {
     let filled = async {
         file.set_size(source.size_bytes).await.doing("set the size of the image")?;
-        copy::import(source, &file, bar).await?;
+        copy::import(source, &file, floor, bar).await?;
         file.flush().await.doing("make the image durable")
     }
     .await;
@@ -365,17 +386,24 @@ async fn export(context: Context<'_>, volume: &Volume, path: &ImagePath, argumen
     let began = Instant::now();
     let metadata = find(volume, path).await?;
     let mut interrupt = Interrupt::new()?;
-    let (file, size_bytes) = image_snapshot::open_for_copy(volume, &arguments.image).await?;
-    weft_image::warn_of_image(&file, &path.to_string()).await;
+    let running = if arguments.even_if_running { Running::Copy } else { Running::Refuse };
+    let (file, before) = image_snapshot::open_for_copy(volume, &arguments.image, running).await?;
+    let size_bytes = before.size_bytes;
     let options =
         ExportOptions { stored: arguments.source_format.map(Into::into), wanted: arguments.format.map(Into::into) };
     let copied = tokio::select! {
         copied = weft_image::export(&file, size_bytes, Path::new(&arguments.image), &arguments.target, options) => copied,
         failure = interrupt.told() => Err(failure),
     };
+    let is_whole = copied.is_err() || running == Running::Copy || image_snapshot::is_unchanged(&file, &before).await?;
     let closed = file.close().await.doing("close the image");
     let exported = copied?;
     closed?;
+    if !is_whole {
+        return Err(Failure::failed(format!(
+            "{path} was opened for writing during the export, so the copy was discarded: repeat it"
+        )));
+    }
     let allowed = widest_mode(volume, path, &metadata, exported.target.group()?).await;
     exported.target.finish(Permissions::from_mode(privacy::permissions_for_caller().mode() & allowed))?;
     if arguments.format.is_some() {
@@ -475,7 +503,7 @@ async fn make_directory(volume: &Volume, path: &ImagePath) -> Outcome {
 
 async fn refuse_existing(volume: &Volume, path: &ImagePath) -> Outcome {
     match volume.metadata(path.within_volume()).await {
-        Err(Error::NotFound) => Ok(()),
+        Err(Error::NotFound | Error::NotDirectory) => Ok(()),
         Ok(_) => Err(Failure::input(format!("{path} exists already: remove it or choose another name"))),
         Err(error) => Err(Failure::failed(format!("could not look for {path}: {error}"))),
     }

@@ -14,7 +14,7 @@ use weft_backup::{TreePath, links};
 use weft_command::{Failure, Outcome, While, units};
 use weft_image::{Format, ImagePath, Use};
 use weft_types::limits::MAX_FILE_BYTES;
-use weft_volume::{Access, Error, File, FileKind, SNAPSHOTS_DIRECTORY, Volume};
+use weft_volume::{Access, Error, File, FileKind, SNAPSHOTS_DIRECTORY, Volume, Writer};
 
 #[derive(Args)]
 pub struct ResizeArguments {
@@ -60,6 +60,12 @@ async fn use_of(file: &File, image: &str) -> Outcome<Option<Use>> {
 /// `service` is one whose client may be the user.
 fn in_use(image: &str, how: Use, what: &str, service: Option<&str>) -> Failure {
     let role = match (how, service) {
+        (Use::OpenForWriting(Writer { host, mount_point, .. }), _) => {
+            return Failure::input(format!(
+                "{image} is open for writing at {mount_point} on {host}: stop the program or VM before it is {what}, or run `weft \
+                 client evict` if that host is dead"
+            ));
+        }
         (Use::Read, _) => ", as the base of an overlay or as a read-only disk".to_owned(),
         (Use::Written, Some(name)) => format!(", or was within 30 s by a client of the gateway service {name}"),
         (Use::Written, None) => String::new(),
@@ -135,7 +141,12 @@ async fn check_not_protected(volume: &Volume, path: &ImagePath, change: Change, 
 /// `what` is what would be done to it.
 async fn check_no_overlay(volume: &Volume, path: &ImagePath, change: Change, what: &str) -> Outcome {
     let Some(resolved) = without_links(volume, path, change).await else { return Ok(()) };
-    let Dependents { references, doubt } = Dependents::of(volume, resolved.as_ref(), change).await?;
+    refuse_dependents(Dependents::of(volume, resolved.as_ref(), change).await?, &path.to_string(), what)
+}
+
+/// # Errors
+/// When there is an image among them.
+pub fn refuse_dependents(Dependents { references, doubt }: Dependents, path: &str, what: &str) -> Outcome {
     if let Some((first, others)) = references.split_first() {
         let more =
             if others.is_empty() { String::new() } else { format!(", and {} more images need it", others.len()) };
@@ -168,7 +179,7 @@ async fn check_keeps_its_base(volume: &Volume, path: &ImagePath, new: &ImagePath
 pub async fn resize(context: Context<'_>, volume: &Volume, path: &ImagePath, arguments: &ResizeArguments) -> Outcome {
     let image = path.to_string();
     check_changeable(volume, path, Change::Contents, "resize").await?;
-    // An open for writing evicts a silent host that has the file, so it comes after the checks.
+
     let file = volume.open(path.within_volume(), Access::Read).await.doing(format!("open {image}"))?;
     let changed = async {
         let before = file.metadata().await.doing(format!("read the size of {image}"))?.size_bytes;
@@ -194,7 +205,7 @@ pub async fn resize(context: Context<'_>, volume: &Volume, path: &ImagePath, arg
         }
         match use_of(&file, &image).await? {
             Some(Use::Read) => return Err(in_use(&image, Use::Read, "resized", None)),
-            Some(Use::Written) if arguments.size < before => return Err(in_use(&image, Use::Written, "shrunk", service.as_deref())),
+            Some(how) if arguments.size < before => return Err(in_use(&image, how, "shrunk", service.as_deref())),
             _ => {}
         }
         if arguments.size < before {
@@ -247,7 +258,7 @@ pub async fn rename(context: Context<'_>, volume: &Volume, path: &ImagePath, arg
         match used? {
             // Its overlays have its name in their headers.
             Some(Use::Read) => return Err(in_use(&image, Use::Read, "renamed", None)),
-            Some(Use::Written) => eprintln!(
+            Some(Use::Written | Use::OpenForWriting(_)) => eprintln!(
                 "weft: warning: {image} is in use by a running VM, which cannot restart or migrate until its configuration has the new name"
             ),
             None => {}

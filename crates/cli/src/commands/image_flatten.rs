@@ -85,10 +85,8 @@ async fn copy(volume: &Volume, place: &Place) -> Outcome<u64> {
     };
     let flattened = until_interrupted(async {
         flatten(&staging, &place.path, &show).await.map_err(|error| match error {
-            Error::LittleRoom { free_percent } => Failure::failed(format!(
-                "only {free_percent} % of the volume is free, so {place} stays as it is: delete something or add a disk"
-            )),
-            Error::Volume { cause: ErrorKind::NoSpace, .. } => Failure::failed(format!(
+            lack @ (Error::LacksSpace { .. } | Error::AtFloor) => Failure::failed(format!("{place} stays as it is: {lack}")),
+Error::Volume { cause: ErrorKind::NoSpace, .. } => Failure::failed(format!(
                 "{place} stays as it is, because the copy needs free space, and twice the image's size from a quota: see `weft \
                  volume info {}`",
                 place.volume

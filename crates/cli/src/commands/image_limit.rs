@@ -101,6 +101,9 @@ pub fn run(context: Context<'_>, arguments: &LimitArguments) -> Outcome {
             bytes_per_second: field(arguments.bandwidth, before.bytes_per_second),
             burst_seconds: field(arguments.burst, before.burst_seconds),
         };
+        if arguments.iops.or(arguments.bandwidth).or(arguments.burst).is_some() {
+            context.note_change(own != before);
+        }
         if own != before {
             let (name, value) = (LIMITS_ATTRIBUTE.as_bytes(), own.encode());
             let changed = match value.as_bytes() {

@@ -7,7 +7,7 @@ use crate::{guests, locate};
 use futures_util::TryFutureExt as _;
 use futures_util::future::{try_join, try_join3};
 use serde::Serialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use weft_backup::usage;
 use weft_command::{Failure, Outcome, While, units};
@@ -31,6 +31,9 @@ struct Row {
     snapshots: usize,
     /// Where a VM writes to it.
     host: Option<String>,
+    /// Further hosts that write to it.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    other_hosts: BTreeSet<String>,
     /// The gateway service whose clients may write to it.
     service: Option<String>,
     /// The fields that could not be found out. `host` is then null, and `allocated_bytes` is the most that the file can take.
@@ -52,7 +55,10 @@ impl Row {
             (Some(service), Some(host)) => Some(format!("service {service} on {host}")),
             (Some(service), None) => Some(format!("service {service}")),
             (None, None) if self.unknown.contains(&HOST) => Some(UNKNOWN.to_owned()),
-            (None, host) => host.clone(),
+            (None, None) => None,
+            (None, Some(host)) => {
+                Some([host].into_iter().chain(&self.other_hosts).cloned().collect::<Vec<_>>().join(", "))
+            }
         }
     }
 
@@ -65,7 +71,7 @@ impl Row {
 struct Uses {
     snapshots: BTreeMap<PathBuf, usize>,
     /// A client's identity may list images, and no locks.
-    writers: Outcome<BTreeMap<InodeNumber, LockSummary>>,
+    writers: Outcome<BTreeMap<InodeNumber, Vec<LockSummary>>>,
     served: Served,
 }
 
@@ -94,7 +100,10 @@ impl Uses {
     }
 
     fn row(&self, path: &Path, found: &ListedFile) -> Row {
-        let writer = self.writers.as_ref().ok().and_then(|writers| writers.get(&found.inode));
+        let locks =
+            self.writers.as_ref().ok().and_then(|writers| writers.get(&found.inode)).map_or(&[][..], Vec::as_slice);
+        let writer = locks.last();
+        let others = locks.iter().filter(|lock| writer.is_some_and(|writer| writer.host != lock.host));
         let service = match writer.map(|lock| SessionKind::of(&lock.mount_point)) {
             Some(SessionKind::Service(name)) => Some(name),
             Some(SessionKind::Ordinary) => None,
@@ -110,6 +119,7 @@ impl Uses {
             modified_seconds: found.modified.seconds,
             snapshots: self.snapshots.get(path).copied().unwrap_or(0),
             host: writer.map(|lock| lock.host.clone()),
+            other_hosts: others.map(|lock| lock.host.clone()).collect(),
         }
     }
 }

@@ -14,7 +14,8 @@ use std::os::unix::ffi::OsStrExt;
 use weft_backup::references::{InClone, References};
 use weft_backup::{TreePath, links, snapshots};
 use weft_command::{Failure, Outcome, While, units};
-use weft_volume::{Access, Changes, Error, File, FileKind, RunKind, Snapshot, Volume};
+use weft_image::{Running, Use};
+use weft_volume::{Access, Changes, Error, File, FileKind, Metadata, RunKind, Snapshot, Volume};
 
 const PROGRAM: &str = "weft image";
 /// The ranges of a difference are sorted in memory.
@@ -239,27 +240,50 @@ impl Difference {
     }
 }
 
-/// Opens an image for a copy, and gives its size. One that a VM writes to is read from a snapshot where that can be had.
+async fn is_written(file: &File) -> Outcome<bool> {
+    let found = weft_image::use_of(file).await.doing("check whether the image is in use")?;
+    Ok(matches!(found, Some(Use::Written | Use::OpenForWriting(_))))
+}
+
+/// Opens an image for a copy. One that is being written is read from a snapshot.
 ///
 /// # Errors
-/// When it cannot be opened.
-pub async fn open_for_copy(volume: &Volume, image: &OsStr) -> Outcome<(File, u64)> {
+/// When that snapshot cannot be taken, unless `running` allows a copy without it.
+pub async fn open_for_copy(volume: &Volume, image: &OsStr, running: Running) -> Outcome<(File, Metadata)> {
     let (path, image) = (Place::parse(image)?.path, image.display());
     let doing = format!("open {image}");
     let mut file = volume.open(&path, Access::Read).await.doing(&doing)?;
     let service = Served::read(volume).await?.writing(path.as_ref()).filter(|_| !path.is_reserved()).map(str::to_owned);
-    if service.is_some() || weft_image::is_running(&file).await == Ok(true) {
+    if service.is_some() || is_written(&file).await? {
         let user = service.map_or_else(|| "a running VM".to_owned(), |name| format!("the gateway service {name}"));
-        match open_at_this_moment(volume, &path).await {
-            Ok(still) => {
+        match (open_at_this_moment(volume, &path).await, running) {
+            (Ok(still), _) => {
                 eprintln!("weft: {image} is in use by {user}: a snapshot of it is copied");
                 file = still;
             }
-            Err(why) => eprintln!("weft: warning: {why}"),
+            (Err(why), Running::Copy) => {
+                eprintln!("weft: warning: {image} is in use by {user}, and the copy is not of one moment: {why}");
+            }
+            (Err(why), Running::Refuse) => {
+                return Err(Failure::failed(format!(
+                    "{image} is in use by {user}, and needs a snapshot for a copy of one moment ({why}): export it from an existing \
+                     snapshot, or add --even-if-running for a copy whose file system may be damaged"
+                )));
+            }
         }
     }
-    let size_bytes = file.metadata().await.doing(&doing)?.size_bytes;
-    Ok((file, size_bytes))
+    let metadata = file.metadata().await.doing(&doing)?;
+    Ok((file, metadata))
+}
+
+/// Whether a file that had no writer at its open has had none since. A writer's mount reports its time by its close.
+///
+/// # Errors
+/// When the cluster does not answer.
+pub async fn is_unchanged(file: &File, before: &Metadata) -> Outcome<bool> {
+    let has_writer = is_written(file).await?;
+    let now = file.metadata().await.doing("read the image's time")?;
+    Ok(!has_writer && (now.modified, now.size_bytes) == (before.modified, before.size_bytes))
 }
 
 async fn open_at_this_moment(volume: &Volume, path: &TreePath) -> Outcome<File> {

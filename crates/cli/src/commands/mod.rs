@@ -12,6 +12,7 @@ mod disk_journal;
 mod disk_threads;
 mod dry_run;
 pub mod events;
+mod forecast;
 pub mod gateway;
 pub mod guest;
 pub mod ha;
@@ -24,6 +25,7 @@ mod image_limit;
 mod image_list;
 mod image_snapshot;
 mod image_undelete;
+mod job_options;
 mod latency;
 mod links;
 pub mod lock;
@@ -55,11 +57,13 @@ pub mod volume;
 mod volume_policy;
 mod volume_trash;
 
+pub use crate::consent::{Consent, Decision};
+
 use crate::locate;
 use crate::output::Audience;
 use std::path::Path;
 use weft_admin::Admin;
-use weft_command::{Failure, Outcome};
+use weft_command::Outcome;
 use weft_proto::admin::ClusterStatus;
 
 /// What every command is given.
@@ -68,6 +72,7 @@ pub struct Context<'a> {
     /// `--cluster`
     pub cluster: Option<&'a Path>,
     pub audience: Audience,
+    pub command: crate::rules::Declared,
 }
 
 impl Context<'_> {
@@ -77,6 +82,12 @@ impl Context<'_> {
     /// When there is no identity, or no node answers.
     pub fn connect(self) -> Outcome<Admin> {
         locate::connect(self.cluster)
+    }
+
+    /// A set-up command says whether it has changed anything, before it shows its result.
+    pub fn note_change(self, is_changed: bool) {
+        debug_assert!(self.command.has(crate::rules::Rule::Repeats), "{:?}", self.command);
+        self.audience.note_change(is_changed);
     }
 }
 
@@ -90,71 +101,4 @@ fn status_to_list(admin: &Admin) -> Outcome<ClusterStatus> {
         );
     }
     Ok(status)
-}
-
-/// Answer to "do you mean it?" for commands that destroy.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::Args)]
-pub struct Consent {
-    /// Confirm the operation
-    #[arg(long)]
-    pub yes: bool,
-    /// Show what would be done, and change nothing
-    #[arg(long, conflicts_with = "yes")]
-    pub dry_run: bool,
-}
-
-/// Whether to go on with something that destroys.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Decision {
-    Proceed,
-    OnlySay,
-}
-
-impl Consent {
-    /// `what` completes "this ...", for example "deletes volume vms with its 12 files".
-    ///
-    /// # Errors
-    /// When neither `--yes` nor `--dry-run` was given, or it is not clear which cluster is meant.
-    pub fn decide(self, context: Context<'_>, what: &str) -> Outcome<Decision> {
-        let decision = self.decide_silently(context, what)?;
-        if decision == Decision::OnlySay {
-            context.audience.show(&serde_json::json!({ "would_do": what }), |_| format!("would do: {what}"))?;
-        }
-        Ok(decision)
-    }
-
-    /// For a command whose dry run prints a report too: with `--json`, that report is the only document.
-    ///
-    /// # Errors
-    /// As [`Self::decide`].
-    pub fn decide_beside_report(self, context: Context<'_>, what: &str) -> Outcome<Decision> {
-        match context.audience {
-            Audience::Person => self.decide(context, what),
-            Audience::Program => self.decide_silently(context, what),
-        }
-    }
-
-    fn decide_silently(self, context: Context<'_>, what: &str) -> Outcome<Decision> {
-        match (self.yes, self.dry_run) {
-            (true, _) => locate::only_one(context.cluster).map(|()| Decision::Proceed),
-            (false, true) => locate::only_one(context.cluster).map(|()| Decision::OnlySay),
-            (false, false) => Err(Failure::input(format!(
-                "this {what}: repeat the command with --yes to do it, or --dry-run to preview it"
-            ))),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_destroys_needs_consent() {
-        let context = Context { cluster: Some(Path::new("/etc/weft")), audience: Audience::Person };
-        let decide = |yes, dry_run| Consent { yes, dry_run }.decide(context, "deletes it");
-        assert!(decide(false, false).is_err());
-        assert_eq!(decide(true, false).unwrap(), Decision::Proceed);
-        assert_eq!(decide(false, true).unwrap(), Decision::OnlySay);
-    }
 }

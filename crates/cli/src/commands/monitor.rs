@@ -5,9 +5,12 @@ use crate::sessions::fail_with;
 use crate::{locate, output};
 use clap::Args;
 use std::net::SocketAddr;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use weft_command::{Failure, Outcome, While};
-use weft_monitor::{Access, Endpoint, Hooks, Monitor, Receiver, SERVICE_SETTINGS, print_mount_statistics};
+use weft_monitor::{
+    Access, Endpoint, Hooks, Monitor, Receiver, SERVICE_SETTINGS, WEBHOOK_VARIABLE, print_mount_statistics,
+};
 
 #[derive(Args)]
 pub struct MonitorArguments {
@@ -24,7 +27,7 @@ pub struct MonitorArguments {
     #[arg(long, value_name = "PROGRAM")]
     hook: Option<PathBuf>,
     /// URL to which each alarm is posted as JSON
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "URL", env = WEBHOOK_VARIABLE, hide_env_values = true)]
     webhook: Option<String>,
     /// Directory that keeps undelivered alarms and the page's history across a restart [default: they are only in memory]
     #[arg(long, value_name = "DIRECTORY")]
@@ -48,6 +51,7 @@ pub fn run(context: Context<'_>, arguments: &MonitorArguments) -> Outcome {
         return test_alarm(context, Receiver::all(hook, webhook)?);
     }
     let receivers = Receiver::unchecked(hook, webhook)?;
+    webhook.map_or(Ok(()), hide_from_process_list)?;
     let endpoint = Endpoint::new(arguments.listen, arguments.token_file.as_deref())?;
     let access = match &arguments.dir {
         Some(directory) => Access::as_node(directory)?,
@@ -63,6 +67,19 @@ pub fn run(context: Context<'_>, arguments: &MonitorArguments) -> Outcome {
     // Standard output is usually the log, which may block.
     std::thread::Builder::new().spawn(move || output::tell(&ready)).doing("start a thread")?;
     monitor.run()
+}
+
+/// The URL is often a secret. If it is an argument, this replaces the process by one that has it in its environment.
+fn hide_from_process_list(url: &str) -> Outcome {
+    let mut words: Vec<_> = std::env::args_os().collect();
+    let Some(at) = words.iter().position(|word| word.as_encoded_bytes().starts_with(b"--webhook")) else {
+        return Ok(());
+    };
+    if words.remove(at) == "--webhook" {
+        words.remove(at);
+    }
+    let mut again = std::process::Command::new(std::env::current_exe().doing("find this program")?);
+    Err(again.arg0(words.remove(0)).args(words).env(WEBHOOK_VARIABLE, url).exec()).doing("start the monitor")
 }
 
 fn test_alarm(context: Context<'_>, mut receivers: Vec<Receiver>) -> Outcome {

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use weft_client::options::{MOST_COPY_THREADS, MOST_IO_THREADS, default_copy_threads, default_io_threads};
 use weft_client::{ConnectOptions, Identity, MemoryLimit};
+use weft_command::mount_status::MountStatus;
 use weft_command::{
     Failure, Outcome, While, address, check_name, log, mount_point as place, mounts, process, proxmox, units,
 };
@@ -235,14 +236,34 @@ pub fn mount(context: Context<'_>, arguments: &MountArguments) -> Outcome {
         served(&arguments.mount_point)?
     } else {
         let mount_point = mounts::normalize(&arguments.mount_point);
+        if !arguments.foreground && is_mounted_already(arguments, &identity, &mount_point) {
+            context.note_change(false);
+            return show_mounted(context, "mounted", arguments, &mount_point);
+        }
         place::prepare(&mount_point).inspect_err(|_| report_if_blocked(&identity, &mount_point))?;
         mount_point
     };
     if arguments.foreground {
         in_foreground(arguments, &settings, (&identity, &mount_point), None)
     } else {
-        in_background(arguments, &identity, mount_point)
+        in_background(arguments, &identity, mount_point.clone())?;
+        context.note_change(true);
+        show_mounted(context, if arguments.take_over { "took over" } else { "mounted" }, arguments, &mount_point)
     }
+}
+
+fn show_mounted(context: Context<'_>, done: &str, arguments: &MountArguments, mount_point: &Path) -> Outcome {
+    let (volume, mount_point) = (&arguments.volume, mount_point.display().to_string());
+    let shown = serde_json::json!({ "volume": volume, "mount_point": mount_point });
+    context.audience.show(&shown, |_| format!("{done} volume {volume} at {mount_point}"))
+}
+
+/// Whether the same command has made a mount there that still works.
+fn is_mounted_already(arguments: &MountArguments, identity: &Path, mount_point: &Path) -> bool {
+    let Ok(command) = command_line(arguments, identity, mount_point) else { return false };
+    let is_same = |mount: &MountStatus| mount.command == command && mount.has_process() && !mount.is_fenced;
+    mounts::mounted_at(mount_point).is_some_and(|mounted| mounted.is_weft())
+        && MountStatus::attached().is_ok_and(|all| all.iter().any(is_same))
 }
 
 fn is_in_fstab(mount_point: &Path) -> bool {
@@ -390,13 +411,12 @@ fn in_background(arguments: &MountArguments, identity: &Path, mount_point: PathB
              Put {shown} into /etc/fstab, unmount it, and mount it with `systemctl start {shown}`"
         ));
     }
-    let done = if arguments.take_over { "took over" } else { "mounted" };
-    crate::output::say(&format!("{done} volume {} at {}", arguments.volume, mount_point.display()))
+    Ok(())
 }
 
 /// # Errors
 /// When it is no Weft mount, or in use.
-pub fn unmount(arguments: &UnmountArguments) -> Outcome {
+pub fn unmount(context: Context<'_>, arguments: &UnmountArguments) -> Outcome {
     let mount_point = mounts::normalize(&arguments.mount_point);
     let shown = mount_point.display();
     match mounts::mounted_at(&mount_point) {
@@ -417,7 +437,7 @@ pub fn unmount(arguments: &UnmountArguments) -> Outcome {
         rustix::io::Errno::PERM => Failure::failed(format!("unmounting {shown} needs root: run it again with `sudo`")),
         other => Failure::failed(format!("could not unmount {shown}: {other}")),
     })?;
-    crate::output::say(&format!("unmounted {shown}"))
+    context.audience.show(&serde_json::json!({ "mount_point": shown.to_string() }), |_| format!("unmounted {shown}"))
 }
 
 #[cfg(test)]

@@ -7,13 +7,13 @@ use crate::output::Listing;
 use clap::{Args, Subcommand, ValueEnum};
 use std::net::IpAddr;
 use std::path::PathBuf;
-use weft_admin::unexpected;
+use weft_admin::{Admin, unexpected};
 use weft_command::{Failure, Outcome, units};
 use weft_health::{known_state, loses_nothing, reports_without_leader};
 use weft_proto::admin::{AdminReply, AdminRequest, ClusterStatus, NodeReport};
 use weft_proto::sickness::SicknessReport;
 use weft_types::NodeId;
-use weft_types::map::{DiskState, NodeRecord, NodeState};
+use weft_types::map::{ClusterMap, DiskState, NodeRecord, NodeState, PgRecord};
 
 #[derive(Subcommand)]
 pub enum NodeCommand {
@@ -42,6 +42,9 @@ pub enum NodeCommand {
         state: Switch,
         /// Name or number of the node
         node: String,
+        /// Go on although volumes with a single replica stop while the node is down
+        #[arg(long)]
+        stop_single_copies: bool,
     },
     /// End the quarantine of a repaired node and its disks at once, and forget their relapses and outages
     Readmit {
@@ -143,7 +146,9 @@ pub fn run(context: Context<'_>, command: &NodeCommand) -> Outcome {
         NodeCommand::Status(arguments) => node_status::run(context, arguments),
         NodeCommand::Set(arguments) => node_domain::set(context, arguments),
         NodeCommand::Drain(arguments) => drain(context, arguments),
-        NodeCommand::Maintenance { state, node } => maintenance(context, *state, node),
+        NodeCommand::Maintenance { state, node, stop_single_copies } => {
+            maintenance(context, *state, node, *stop_single_copies)
+        }
         NodeCommand::Readmit { node } => readmit(context, node),
         NodeCommand::Remove(arguments) => remove(context, arguments),
     }
@@ -278,18 +283,15 @@ fn drain(context: Context<'_>, arguments: &DrainArguments) -> Outcome {
     disk::drain(context, &admin, arguments.how, &what, &map)
 }
 
-fn maintenance(context: Context<'_>, state: Switch, text: &str) -> Outcome {
+fn maintenance(context: Context<'_>, state: Switch, text: &str, stops_single_copies: bool) -> Outcome {
     let admin = context.connect()?;
     // A client's map lacks the volumes of others.
     admin.require_administrator("change the maintenance of a node")?;
     let map = admin.leader_status()?.map;
     let (node, on) = (meant(&map.nodes, text)?, state == Switch::On);
-    if on && node.state == NodeState::Live && !loses_nothing(&map, node.id) {
-        return Err(Failure::input(format!(
-            "writes would block while {} is down, because too few other replicas are up to date: see `weft cluster \
-             health`",
-            node.name
-        )));
+    let is_changed = admin.placement(Vec::new()).is_ok_and(|now| now.in_maintenance.contains(&node.id)) != on;
+    if on && node.state == NodeState::Live {
+        check_may_stop(&admin, &map, node, stops_single_copies)?;
     }
     let request = AdminRequest::SetMaintenance { node: node.id, on };
     match admin.ask(request, &format!("change the maintenance of {}", node.name))? {
@@ -299,6 +301,7 @@ fn maintenance(context: Context<'_>, state: Switch, text: &str) -> Outcome {
     if on {
         weft_admin::maintenance::wait_until_idle(&admin, node.id)?;
     }
+    context.note_change(is_changed);
     context.audience.show(node, |node| match state {
         Switch::On => format!(
             "{0} can be stopped: writes will not wait for it, and its replicas are not rebuilt elsewhere until `weft \
@@ -307,6 +310,33 @@ fn maintenance(context: Context<'_>, state: Switch, text: &str) -> Outcome {
         ),
         Switch::Off => format!("{} is out of maintenance", node.name),
     })
+}
+
+/// A volume with a single replica cannot get through any reboot, so it prevents one only while a client has it open.
+fn check_may_stop(admin: &Admin, map: &ClusterMap, node: &NodeRecord, stops_single_copies: bool) -> Outcome {
+    let mut replicated = map.clone();
+    let single: Vec<_> = replicated.pgs.extract_if(.., |pg| pg.replicas == 1).collect();
+    if !loses_nothing(&replicated, node.id) {
+        return Err(Failure::input(format!(
+            "writes would block while {} is down, because too few other replicas are up to date: see `weft cluster health`",
+            node.name
+        )));
+    }
+    let sessions = match admin.ask(AdminRequest::ListSessions, "list the mounts")? {
+        AdminReply::Sessions(sessions) => sessions,
+        other => return Err(unexpected(&other)),
+    };
+    let has_replica_there = |pg: &&PgRecord| pg.members.iter().any(|member| member.node == node.id);
+    for volume in
+        map.volumes.iter().filter(|it| single.iter().filter(has_replica_there).any(|pg| pg.pg.volume == it.id))
+    {
+        let stops = format!("volume {} has a single replica, and stops while {} is down", volume.name, node.name);
+        if !stops_single_copies && sessions.iter().any(|session| session.volume == volume.id) {
+            return Err(Failure::input(format!("{stops}: unmount it, or add --stop-single-copies")));
+        }
+        eprintln!("weft: warning: {stops}");
+    }
+    Ok(())
 }
 
 fn readmit(context: Context<'_>, text: &str) -> Outcome {

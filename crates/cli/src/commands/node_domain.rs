@@ -32,6 +32,7 @@ pub fn set(context: Context<'_>, arguments: &SetArguments) -> Outcome {
         AdminReply::Done => {}
         other => return Err(unexpected(&other)),
     }
+    context.note_change(node.failure_domain != failure_domain);
     let follow = if admin.placement(Vec::new())?.automatic {
         "voters and replicas follow"
     } else {

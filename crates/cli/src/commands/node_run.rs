@@ -3,25 +3,40 @@
 use super::cluster::InitArguments;
 use super::node::{JoinArguments, RunArguments, Setup};
 use super::{Context, secret};
+use serde_json::json;
 use std::fs;
 use std::net::UdpSocket;
 use std::path::Path;
 use std::process::Command;
 use weft_admin::identity::has_identity;
 use weft_admin::node_directory::{Membership, configure, initialise, membership};
+use weft_client::Identity;
 use weft_command::{Failure, Outcome, While, check_name};
 use weft_node::config::NodeConfig;
+use weft_node::identity::NodeIdentity;
 use weft_node::layout::NodeLayout;
 use weft_node::place::Place;
 use weft_node::supervisor::EXIT_NEEDS_A_PERSON;
 use weft_node::worker::Parent;
 use weft_node::{parent, preflight, setup, worker};
+use weft_transport::Credentials;
 
 /// `weft cluster init`
 ///
 /// # Errors
 /// When there is something already, or it cannot be made.
 pub fn init(context: Context<'_>, arguments: &InitArguments) -> Outcome {
+    let made_before = NodeIdentity::load(&NodeLayout::new(&arguments.dir)).ok().map(|node| node.cluster);
+    if let Some(cluster) =
+        made_before.filter(|cluster| Identity::load(&arguments.admin).is_ok_and(|it| it.cluster == *cluster))
+    {
+        prepare(&arguments.dir, arguments.config.as_deref(), &arguments.setup)?;
+        context.note_change(false);
+        let shown = json!({ "cluster": cluster.to_string() });
+        return context
+            .audience
+            .show(&shown, |_| format!("{} has a node of cluster {cluster}", arguments.dir.display()));
+    }
     refuse_existing_admin(&arguments.admin)?;
     let place = prepare(&arguments.dir, arguments.config.as_deref(), &arguments.setup)?;
     let identity = initialise(&place, &arguments.admin)?;
@@ -38,7 +53,9 @@ pub fn init(context: Context<'_>, arguments: &InitArguments) -> Outcome {
     let (dir, admin) = (arguments.dir.display(), arguments.admin.display());
     let start = crate::locate::start_command(&arguments.dir);
     crate::version::advise_package();
-    context.audience.show(&identity.cluster.to_string(), |cluster| {
+    context.note_change(true);
+    let cluster = identity.cluster;
+    context.audience.show(&json!({ "cluster": cluster.to_string() }), |_| {
         format!(
             "made cluster {cluster}; start its first node with {start}, and administer it with \
              `weft --cluster {admin}`. Keep a copy of {admin} and protect it: it gives full control of the cluster. \
@@ -64,16 +81,21 @@ fn refuse_existing_admin(admin: &Path) -> Outcome {
 /// When the configuration or the directory is wrong, or the token is refused.
 pub fn join(context: Context<'_>, arguments: &JoinArguments) -> Outcome {
     let place = prepare(&arguments.dir, None, &arguments.setup)?;
-    if membership(&arguments.dir)? == Membership::Member {
-        let dir = arguments.dir.display();
-        return Err(Failure::input(format!(
-            "the node in {dir} is a member already: `weft node run --dir {dir}` runs it"
-        )));
+    let (is_member, dir) = (membership(&arguments.dir)? == Membership::Member, arguments.dir.display());
+    let token = secret::token(&arguments.token)?;
+    if is_member {
+        let credentials = Credentials::load(&weft_node::identity::credentials_file(&place.layout));
+        if !credentials.is_ok_and(|credentials| secret::is_of_same_cluster(&token, &credentials)) {
+            return Err(Failure::input(format!(
+                "the node in {dir} is a member already, and not of this token's cluster: `weft node run --dir {dir}` runs it"
+            )));
+        }
+    } else {
+        setup::join(&place, &token).map_err(|error| Failure::input(error.to_string()))?;
+        crate::version::advise_package();
     }
-    setup::join(&place, &secret::token(&arguments.token)?).map_err(|error| Failure::input(error.to_string()))?;
-    crate::version::advise_package();
-    let dir = arguments.dir.display().to_string();
-    context.audience.show(&dir, |dir| {
+    context.note_change(!is_member);
+    context.audience.show(&json!({ "dir": dir.to_string() }), |_| {
         format!("joined; `systemctl start weft weft-monitor` runs the node, or `weft node run --dir {dir}`")
     })
 }

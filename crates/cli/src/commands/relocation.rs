@@ -3,6 +3,7 @@
 //! Guarantees: what is under way goes on when this command is ended. Must not know: who wanted it.
 
 use super::Context;
+use super::forecast::{Force, Scenario};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
@@ -10,10 +11,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use weft_admin::Admin;
 use weft_command::{Failure, Outcome, units};
-use weft_meta::balance::{Wishes, forecast};
-use weft_meta::policy::Policies;
-use weft_meta::records::Balancing;
-use weft_proto::admin::{AdminReply, AdminRequest, PlacementReport, ReplicaMove};
+use weft_proto::admin::{AdminReply, AdminRequest, PlacementReport};
 use weft_types::devices::{DeviceClass, DiskTraits};
 use weft_types::limits::MAX_REPLICAS;
 use weft_types::map::{ClusterMap, DiskRecord, DiskState, NodeRecord, NodeState, VolumeRecord};
@@ -39,6 +37,8 @@ pub struct Drain {
     /// Show which replicas would move, and change nothing
     #[arg(long, conflicts_with = "off")]
     pub dry_run: bool,
+    #[command(flatten)]
+    pub force: Force,
     #[command(flatten)]
     pub patience: Patience,
 }
@@ -86,73 +86,43 @@ struct Share {
     replicas: usize,
 }
 
-/// Nobody knows the size of a disk before it is made, so the largest one of its node, or else of the cluster, stands for it.
-///
 /// # Errors
-/// When the cluster does not answer.
+/// When the cluster has no active disk to compare it with.
 pub fn foresee_disk(
     context: Context<'_>,
     admin: &Admin,
-    map: &ClusterMap,
-    node: &NodeRecord,
+    (node, path): (&NodeRecord, &str),
     class: Option<DeviceClass>,
 ) -> Outcome {
-    let (report, mut policies) = (admin.placement(Vec::new())?, Policies::from(admin.provisioning()?));
-    let active = map.disks.iter().filter(|disk| disk.state == DiskState::Active);
-    let like = active.max_by_key(|disk| (disk.node == node.id, disk.capacity_bytes));
+    let mut scenario = Scenario::read(admin)?;
+    let active = scenario.map.disks.iter().filter(|disk| disk.state == DiskState::Active);
+    let like = active.max_by_key(|disk| (disk.node == node.id, disk.capacity_bytes)).cloned();
     let like = like.ok_or_else(|| Failure::failed("no disk of the cluster is active: see `weft disk list`"))?;
+    let capacity_bytes = match admin.ask_node(node, AdminRequest::MeasureDisk { path: path.to_owned() }) {
+        Ok(AdminReply::DiskSize { bytes }) => bytes,
+        // A node of the last release cannot tell.
+        _ => like.capacity_bytes,
+    };
     // Real ids are drawn at random from 128 bits.
-    let new = DiskRecord { id: DiskId(0), node: node.id, ..like.clone() };
-    let mut with_it = map.clone();
-    with_it.disks.push(new.clone());
-    if let Some(traits) = policies.disks.get(&like.id).copied() {
-        super::disk_class::assume(map, &mut policies, new.id, DiskTraits { label: class.or(traits.label), ..traits });
+    let new = DiskRecord { id: DiskId(0), node: node.id, capacity_bytes, ..like.clone() };
+    if let Some(traits) = scenario.wishes.policies.disks.get(&like.id).copied() {
+        let traits = DiskTraits { label: class.or(traits.label), ..traits };
+        super::disk_class::assume(&scenario.map, &mut scenario.wishes.policies, new.id, traits);
     }
-    let replicas =
-        forecast(&with_it, &wishes_of(&report, policies)).moves.iter().filter(|next| next.to == Some(new.id)).count();
-    context.audience.show(&Share { assumed_bytes: new.capacity_bytes, replicas }, |share| {
+    scenario.map.disks.push(new.clone());
+    let replicas = scenario.report().ahead.iter().filter(|next| next.to == Some(new.id)).count();
+    context.audience.show(&Share { assumed_bytes: capacity_bytes, replicas }, |share| {
         let size = units::bytes(share.assumed_bytes);
         format!("{replicas} replicas would move to a new disk of {size} on {}; nothing was changed", node.name)
     })
 }
 
-fn wishes_of(report: &PlacementReport, policies: Policies) -> Wishes {
-    Wishes {
-        policies,
-        drained: report.drained.iter().copied().collect(),
-        in_maintenance: report.in_maintenance.iter().copied().collect(),
-        balancing: if report.automatic { Balancing::Automatic } else { Balancing::Off },
-        ..Wishes::default()
-    }
-}
-
-/// The report as it would be with automatic rebalancing turned on or off.
-#[must_use]
-pub fn foresee_balancing(
-    report: PlacementReport,
-    map: &ClusterMap,
-    policies: Policies,
-    automatic: bool,
-) -> PlacementReport {
-    with_forecast(PlacementReport { automatic, ..report }, map, policies)
-}
-
-/// Says what would move after `change`. Changes nothing.
+/// Shows the report of a dry run.
 ///
 /// # Errors
-/// When replicas would have nowhere to go.
-pub fn foresee(context: Context<'_>, admin: &Admin, change: impl FnOnce(&mut ClusterMap, &mut Policies)) -> Outcome {
-    let (mut map, mut policies) = (admin.leader_status()?.map, Policies::from(admin.provisioning()?));
-    change(&mut map, &mut policies);
-    let report = with_forecast(admin.placement(Vec::new())?, &map, policies);
-    check_places(&report)?;
-    context.audience.show(&report, |report| format!("{}; nothing was changed", describe(report, &map)))
-}
-
-fn with_forecast(report: PlacementReport, map: &ClusterMap, policies: Policies) -> PlacementReport {
-    let plan = forecast(map, &wishes_of(&report, policies));
-    let ahead = plan.moves.iter().map(|next| ReplicaMove { pg: next.pg, from: next.from, to: next.to }).collect();
-    PlacementReport { ahead, without_place: plan.without_place, ..report }
+/// When standard output is gone.
+pub fn show_foreseen(context: Context<'_>, report: &PlacementReport, map: &ClusterMap) -> Outcome {
+    context.audience.show(report, |report| format!("{}; nothing was changed", describe(report, map)))
 }
 
 /// What another number of replicas would come to.
@@ -198,7 +168,7 @@ pub fn check_places(report: &PlacementReport) -> Outcome {
         0 => Ok(()),
         count => Err(Failure::failed(format!(
             "replicas of {count} placement groups have nowhere to go: every other node has one, is drained, or has no disk that suits \
-             the volume; add a node or a disk, or give the volume fewer replicas"
+ the volume and has the free space; add a node or a disk, or give the volume fewer replicas"
         ))),
     }
 }

@@ -4,16 +4,16 @@
 
 use super::relocation::{self, Goal, Patience};
 use super::volume_policy::{self, PolicyArguments};
-use super::{Context, dry_run};
+use super::{Consent, Context, dry_run, volume_trash};
 use crate::locate;
 use clap::{ArgGroup, Args};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::IsTerminal;
+
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use weft_admin::{Admin, unexpected};
-use weft_command::{Failure, Outcome, While};
+use weft_command::{Failure, Outcome};
 use weft_proto::admin::{AdminReply, AdminRequest, DamagedBlock, DryRun, VerifyReplica};
 use weft_types::map::{ClusterMap, DiskState, NodeRecord, NodeState, VolumeRecord};
 use weft_types::{ChunkId, DiskId, PgId};
@@ -36,15 +36,11 @@ pub struct SetArguments {
     /// How long deleted and replaced files can be undeleted, for example 1d; `off` also empties the trash
     #[arg(long, value_name = "DURATION", value_parser = super::volume_trash::parse)]
     trash: Option<u64>,
-    /// Do not ask on a terminal before copies or files in the trash are deleted
-    #[arg(long, conflicts_with = "dry_run")]
-    yes: bool,
     /// Delete copies without reading the others first; this can delete the last good copy of a block
     #[arg(long)]
     no_verify: bool,
-    /// Make all checks, show how many replicas would be created, moved or deleted, and change nothing
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    consent: Consent,
     #[command(flatten)]
     patience: Patience,
 }
@@ -58,38 +54,47 @@ pub fn set(context: Context<'_>, arguments: &SetArguments) -> Outcome {
         (admin.volume(&arguments.name)?.record, arguments.policy.change(&arguments.name, arguments.replica)?);
     let (replicas, only_count) = (change.replicas.unwrap_or(volume.replicas), arguments.policy.is_empty());
     let (name, doing) = (&volume.name, format!("change volume `{}`", volume.name));
-    let lowers = replicas < volume.replicas;
-    if let Some(seconds) = arguments.trash.filter(|_| arguments.dry_run || !arguments.yes && is_on_terminal())
-        && let Some(loss) = super::volume_trash::loss(context, &admin, &volume, seconds)?
-    {
-        if arguments.dry_run {
-            eprintln!("weft: note: this would delete {loss}");
-        } else {
-            ask(&format!("This deletes {loss}."), &format!("the trash of volume {name} stays as it is"))?;
-        }
-    }
-    let set_trash = |context, seconds| super::volume_trash::set(context, &admin, &volume, seconds, arguments.dry_run);
-    if let Some(seconds) = arguments.trash.filter(|_| only_count && arguments.replica.is_none()) {
-        return set_trash(Some(context), seconds);
-    }
+    let (lowers, Consent { dry_run: is_dry_run, .. }) = (replicas < volume.replicas, arguments.consent);
+    let changes_disks = !only_count || arguments.replica.is_some();
+    let trash = arguments.trash.map(|seconds| (seconds, volume_trash::of(&admin, &volume).map(|it| it.keep_seconds)));
+    let changes_policy = !only_count && volume_policy::differs(&admin, &volume, &change)?;
     if !only_count {
         volume_policy::check(&admin, &change)?;
-    } else if lowers || arguments.dry_run {
-        relocation::check_replicas(&admin.leader_status()?.map, &volume, replicas)?;
+    } else if changes_disks && (replicas != volume.replicas || is_dry_run) {
+        if lowers || is_dry_run {
+            relocation::check_replicas(&admin.leader_status()?.map, &volume, replicas)?;
+        }
         dry_run::check(&admin, DryRun::SetReplicas { name: name.clone(), replicas }, &doing)?;
     }
-    if lowers && !arguments.dry_run && !arguments.yes {
-        confirm(&volume, replicas)?;
+    let needs_space =
+        replicas > volume.replicas || changes_policy && (change.classes.is_some() || change.encrypted.is_some());
+    let foreseen = (needs_space || is_dry_run && !only_count)
+        .then(|| volume_policy::foresee(context, &admin, &volume, &change))
+        .transpose()?;
+    let mut losses = Vec::from_iter(lowers.then(|| loss_of_copies(&volume, replicas)));
+    if let Some(seconds) = arguments.trash {
+        losses.extend(volume_trash::loss(context, &admin, &volume, seconds)?);
     }
-    if lowers && !arguments.no_verify {
-        verify(&admin, context.cluster, &volume, !arguments.dry_run)?;
+    if !losses.is_empty() {
+        arguments.consent.decide_beside_report(context, &format!("deletes {}", losses.join(", and ")))?;
     }
-    arguments.trash.map_or(Ok(()), |seconds| set_trash(None, seconds))?;
-    match (only_count, arguments.dry_run) {
-        (true, true) => return relocation::foresee_replicas(context, &volume, replicas),
-        (false, true) => return volume_policy::foresee(context, &admin, &volume, &change),
-        (false, false) => return volume_policy::apply(context, &admin, &change, arguments.patience),
-        (true, false) => {}
+    if lowers && !arguments.no_verify && !is_dry_run {
+        verify(&admin, context.cluster, &volume)?;
+    }
+    if !is_dry_run {
+        context.note_change(
+            replicas != volume.replicas || changes_policy || trash.is_some_and(|(new, old)| Some(new) != old),
+        );
+    }
+    if let Some(seconds) = arguments.trash {
+        volume_trash::set((!changes_disks).then_some(context), &admin, &volume, seconds, is_dry_run)?;
+    }
+    match (only_count, foreseen.filter(|_| is_dry_run)) {
+        _ if !changes_disks => return Ok(()),
+        (true, _) if is_dry_run => return relocation::foresee_replicas(context, &volume, replicas),
+        (false, Some((report, map))) => return relocation::show_foreseen(context, &report, &map),
+        (false, None) => return volume_policy::apply(context, &admin, &change, arguments.patience),
+        (true, _) => {}
     }
     let changed = match admin.ask(AdminRequest::SetReplicas { name: name.clone(), replicas }, &doing)? {
         AdminReply::Volume(changed) => changed,
@@ -102,29 +107,9 @@ pub fn set(context: Context<'_>, arguments: &SetArguments) -> Outcome {
     relocation::show(context, &moved, &format!("volume {name} has {replicas} replicas"))
 }
 
-/// A script that captures or redirects any of the standard streams is not asked, even if it was started from a terminal.
-fn is_on_terminal() -> bool {
-    std::io::stdin().is_terminal() && std::io::stdout().is_terminal() && std::io::stderr().is_terminal()
-}
-
-fn confirm(volume: &VolumeRecord, replicas: u8) -> Outcome {
-    if !is_on_terminal() {
-        return Ok(());
-    }
-    let risk = if replicas == 1 { " The failure of any one disk then loses data." } else { "" };
-    let (name, before) = (&volume.name, volume.replicas);
-    let loss = format!("This deletes {} of the {before} copies of volume {name}.{risk}", before - replicas);
-    ask(&loss, &format!("volume {name} keeps its {before} replicas"))
-}
-
-fn ask(loss: &str, otherwise: &str) -> Outcome {
-    eprint!("{loss} Continue? [y/N] ");
-    let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer).doing("read the answer")?;
-    if ["y", "yes"].iter().any(|yes| answer.trim().eq_ignore_ascii_case(yes)) {
-        return Ok(());
-    }
-    Err(Failure::input(format!("{otherwise}: answer `y`, or add --yes")))
+fn loss_of_copies(volume: &VolumeRecord, replicas: u8) -> String {
+    let risk = if replicas == 1 { ", after which the failure of any one disk loses data" } else { "" };
+    format!("{} of the {} copies of volume {}{risk}", volume.replicas - replicas, volume.replicas, volume.name)
 }
 
 struct Replica<'m> {
@@ -139,7 +124,7 @@ enum Finding {
     Unread(String),
 }
 
-fn verify(admin: &Admin, cluster: Option<&Path>, volume: &VolumeRecord, repair: bool) -> Outcome {
+fn verify(admin: &Admin, cluster: Option<&Path>, volume: &VolumeRecord) -> Outcome {
     let refusal = |why: String| {
         Failure::failed(format!(
             "volume {} keeps its {} replicas, because {why}, or add --no-verify to risk the last good copy of a block",
@@ -154,14 +139,13 @@ fn verify(admin: &Admin, cluster: Option<&Path>, volume: &VolumeRecord, repair: 
         })?;
         left.retain(|replica| !verified.contains(&(replica.pg, replica.disk)));
         if left.is_empty() {
-            let fate = if repair { "were repaired" } else { "would be repaired" };
-            eprintln!("weft: verified {} replicas; {repairable} damaged blocks {fate}", verified.len());
+            eprintln!("weft: verified {} replicas; {repairable} damaged blocks were repaired", verified.len());
             return Ok(());
         }
         if round == MAX_ROUNDS {
             break;
         }
-        for (Replica { pg, disk, node }, finding) in verify_all(cluster, &left, repair)? {
+        for (Replica { pg, disk, node }, finding) in verify_all(cluster, &left)? {
             match finding {
                 Finding::Good { repairable_blocks } => {
                     verified.insert((*pg, *disk));
@@ -201,11 +185,7 @@ fn may_stay<'m>(map: &'m ClusterMap, volume: &VolumeRecord) -> Result<Vec<Replic
 }
 
 /// Each disk reads one replica at a time. A thread stops at its first failure, and all stop at a block that cannot be repaired.
-fn verify_all<'r, 'm>(
-    cluster: Option<&Path>,
-    replicas: &'r [Replica<'m>],
-    repair: bool,
-) -> Outcome<Vec<(&'r Replica<'m>, Finding)>> {
+fn verify_all<'r, 'm>(cluster: Option<&Path>, replicas: &'r [Replica<'m>]) -> Outcome<Vec<(&'r Replica<'m>, Finding)>> {
     let (mut lanes, mut lane_of_disk) = (BTreeMap::<usize, Vec<&Replica<'_>>>::new(), BTreeMap::new());
     for replica in replicas {
         let next = lane_of_disk.len() % DISKS_AT_ONCE;
@@ -219,7 +199,7 @@ fn verify_all<'r, 'm>(
     let verify_lane = |lane: Vec<&'r Replica<'m>>| -> Outcome<Vec<_>> {
         let (admin, mut findings) = (locate::connect(cluster)?, Vec::new());
         for replica in lane.into_iter().take_while(|_| !is_hopeless.load(Ordering::Relaxed)) {
-            let finding = verify_one(&admin, replica, repair)?;
+            let finding = verify_one(&admin, replica)?;
             is_hopeless.fetch_or(matches!(finding, Finding::Unrepairable(_)), Ordering::Relaxed);
             let is_good = matches!(finding, Finding::Good { .. });
             findings.push((replica, finding));
@@ -240,10 +220,10 @@ fn verify_all<'r, 'm>(
     })
 }
 
-fn verify_one(admin: &Admin, replica: &Replica<'_>, repair: bool) -> Outcome<Finding> {
+fn verify_one(admin: &Admin, replica: &Replica<'_>) -> Outcome<Finding> {
     let (mut next, mut repairable_blocks) = (Some(ChunkId::default()), 0);
     while let Some(from) = next {
-        let request = VerifyReplica { pg: replica.pg, disk: replica.disk, from, repair };
+        let request = VerifyReplica { pg: replica.pg, disk: replica.disk, from, repair: true };
         let page = match admin.ask_node(replica.node, AdminRequest::VerifyReplica(request)) {
             Ok(AdminReply::Verified(page)) => page,
             Ok(other) => return Err(unexpected(&other)),

@@ -1,6 +1,7 @@
 //! `weft replicate`: a copy at a second site, and the way there and back.
 
-use super::schedule::{At, parse_interval, parse_limit, show_interval, show_times};
+use super::job_options::{At, Freeze, Limit, record_retention};
+use super::schedule::{parse_interval, show_interval, show_times};
 use super::snapshot::{Replacing, line_of_kept};
 use super::{Consent, Context, Decision, dry_run, links};
 use crate::locate;
@@ -12,7 +13,7 @@ use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::json;
 use std::ffi::OsString;
-use std::num::NonZeroU64;
+
 use std::path::PathBuf;
 use weft_backup::replication::{Destination, Link, Replication, Role, Status, When};
 use weft_backup::status::Stored;
@@ -22,7 +23,7 @@ use weft_volume::{Compression, Options, Volume};
 
 #[derive(Subcommand)]
 pub enum ReplicateCommand {
-    /// Start replicating a volume or path to another cluster; after a promotion, reverse the direction
+    /// Start replicating a volume or path to another cluster; after a promotion, reverse the direction; options that are left out stay
     Add(AddArguments),
     /// Send the snapshots that are due, then exit; weft-replicate.timer runs this every minute
     Run {
@@ -64,30 +65,57 @@ pub struct AddArguments {
     /// A volume, or a directory or file in it
     #[arg(value_name = "VOLUME[/PATH]")]
     place: OsString,
-    /// Directory with an identity of the other cluster
+    /// Directory with an identity of the other cluster; required at first
     #[arg(long, value_name = "DIR")]
-    to: PathBuf,
-    /// Name of the volume in the other cluster [default: the same name]
+    to: Option<PathBuf>,
+    /// Name of the volume in the other cluster [default: unchanged, at first the same name]
     #[arg(long, value_name = "VOLUME")]
     to_volume: Option<String>,
-    /// How often the changes are sent
-    #[arg(long, value_parser = parse_interval, default_value = "15m")]
-    every: Interval,
+    /// How often the changes are sent [default: unchanged, at first 15m]
+    #[arg(long, value_parser = parse_interval)]
+    every: Option<Interval>,
     #[command(flatten)]
     at: At,
-    /// Which snapshots the other cluster keeps, as for `weft schedule set`
-    #[arg(long, default_value = "3")]
-    keep: Retention,
-    /// Send at most this many bytes per second after compression, for example 10MiB
-    #[arg(long, value_name = "SIZE", value_parser = parse_limit)]
-    limit: Option<NonZeroU64>,
-    /// Freeze the file systems of running guests for each snapshot
+    /// Which snapshots the other cluster keeps, as for `weft schedule set` [default: unchanged, at first 3]
     #[arg(long)]
-    freeze: bool,
+    keep: Option<Retention>,
+    #[command(flatten)]
+    limit: Limit,
+    #[command(flatten)]
+    freeze: Freeze,
 }
 
-/// # Errors
-/// As the commands say.
+impl AddArguments {
+    /// `stored` is what this side has for the path.
+    fn over(&self, stored: Option<&Replication>, own_volume: &str) -> Outcome<(Interval, Destination)> {
+        let old = stored.and_then(Replication::destination);
+        let identity = match (&self.to, old) {
+            (Some(to), _) => {
+                std::path::absolute(locate::identity_directory(Some(to))?).doing("find the directory of --to")?
+            }
+            (None, Some(old)) => old.identity.clone(),
+            (None, None) => {
+                return Err(Failure::input("name the other cluster with --to DIR, a directory with its identity"));
+            }
+        };
+        let every = self
+            .every
+            .or(stored.map(|it| it.every))
+            .map_or_else(|| parse_interval("15m"), Ok)
+            .map_err(Failure::input)?;
+        let keep = self.keep.clone().or_else(|| old.map(|it| it.keep.clone()));
+        let to = Destination {
+            identity,
+            volume: self.to_volume.as_deref().or(old.map(|it| it.volume.as_str())).unwrap_or(own_volume).to_owned(),
+            keep: keep.map_or_else(|| "3".parse(), Ok).map_err(Failure::input)?,
+            limit_bytes_per_second: self.limit.over(old.and_then(|it| it.limit_bytes_per_second)),
+            freeze: self.freeze.over(old.is_some_and(|it| it.freeze)),
+            at: self.at.over(old.and_then(|it| it.at.as_ref()), every)?,
+        };
+        Ok((every, to))
+    }
+}
+
 pub fn run(context: Context<'_>, command: &ReplicateCommand) -> Outcome {
     let sessions = Sessions::new(context, "weft replicate")?;
     match command {
@@ -107,27 +135,23 @@ pub fn run(context: Context<'_>, command: &ReplicateCommand) -> Outcome {
 
 fn add(context: Context<'_>, sessions: &Sessions, arguments: &AddArguments) -> Outcome {
     let typed = Place::parse(&arguments.place)?;
-    let identity =
-        std::path::absolute(locate::identity_directory(Some(&arguments.to))?).doing("find the directory of --to")?;
-    let volume = arguments.to_volume.clone().unwrap_or_else(|| typed.volume.clone());
-    let to = Destination {
-        identity,
-        volume,
-        keep: arguments.keep.clone(),
-        limit_bytes_per_second: arguments.limit,
-        freeze: arguments.freeze,
-        at: arguments.at.of(arguments.every)?,
-    };
     sessions.in_volume(&typed.volume, async |here| {
         let place = links::follow(here, &typed).await?;
-        let add =
-            async |there: &Volume| Ok(Replication::add(here, there, &place.path, arguments.every, to.clone()).await?);
+        let stored = Replication::all(here).await?.into_iter().find(|one| one.path == place.path);
+        let ((every, to), mut is_changed) = (arguments.over(stored.as_ref(), &typed.volume)?, true);
+        let add = async |there: &Volume| {
+            is_changed = Replication::add(here, there, &place.path, every, to.clone()).await?;
+            Ok(())
+        };
         sessions.with(&to.identity, &to.volume, add).await?;
+        let kept = stored.as_ref().and_then(Replication::destination).map(|old| &old.keep);
+        record_retention(context, &format!("the copies of {place}"), kept, &to.keep);
+        context.note_change(is_changed);
         links::tell_if_followed(&typed, &place);
         links::warn_of_outside(here, &place.path, "is not replicated").await;
         let row = Row::of(&place.volume, &Stored::read(here).await?, Replication::find(here, &place.path).await?);
         context.audience.show(&row, |_| {
-            let (every, to) = (show_times(arguments.every, to.at.as_ref()), show_destination(&to));
+            let (every, to) = (show_times(every, to.at.as_ref()), show_destination(&to));
             format!(
                 "{place} is sent to {to} every {every}\nenable the timer on at least one node: systemctl enable --now \
                  weft-replicate.timer"
@@ -161,6 +185,7 @@ fn run_due(
             let place = links::among(here, typed, all.iter().map(|replication| &replication.path)).await?;
             all.retain(|replication| replication.path.is_within(&place.path));
         }
+        let mut copied = Vec::new();
         for replication in all {
             sending += usize::from(matches!(replication.role, Role::Sends(_)));
             let of = Place::new(name, &replication.path).to_string();
@@ -172,13 +197,24 @@ fn run_due(
             }
             match run_one(sessions, here, &replication, when).await {
                 Ok(summaries) => {
-                    for summary in summaries {
+                    for summary in &summaries {
                         links::warn_of_snapshot(here, &summary.snapshot).await;
-                        sent.push(Sent { of: of.clone(), summary });
                     }
+                    if !summaries.is_empty() {
+                        copied.push(replication.path.clone());
+                    }
+                    sent.extend(summaries.into_iter().map(|summary| Sent { of: of.clone(), summary }));
                 }
                 Err(failure) => failed.push(format!("{of}: {failure}")),
             }
+        }
+        if !copied.is_empty() {
+            let stored = Stored::read_settings(here).await?;
+            let sent_now = stored.replications()?.into_iter().filter(|one| copied.contains(&one.path));
+            failed
+                .extend(sent_now.filter_map(|one| {
+                    Some(format!("{}: {}", Place::new(name, &one.path), one.lack_of_base(&stored)?))
+                }));
         }
         Ok(())
     })?;

@@ -159,13 +159,11 @@ impl Report {
         if confirmation.dry_run || confirmation.yes || self.plan.is_empty() {
             return Ok(!confirmation.dry_run);
         }
-        if audience == Audience::Person && std::io::stdin().is_terminal() {
-            eprint!("Carry out this plan? [y/N] ");
-            let mut answer = String::new();
-            std::io::stdin().read_line(&mut answer).doing("read the answer")?;
-            if ["y", "yes"].iter().any(|yes| answer.trim().eq_ignore_ascii_case(yes)) {
-                return Ok(true);
-            }
+        if audience == Audience::Person
+            && std::io::stdin().is_terminal()
+            && crate::consent::is_confirmed("Carry out this plan?")?
+        {
+            return Ok(true);
         }
         Err(Failure::input("nothing was changed: repeat the command with --yes to carry out the plan"))
     }

@@ -1,5 +1,6 @@
 //! `weft schedule`: snapshots by the clock.
 
+use super::job_options::{At, Freeze, record_retention, required};
 use super::{Context, links};
 use crate::output::Listing;
 use crate::place::Place;
@@ -12,27 +13,26 @@ use std::num::{NonZeroU32, NonZeroU64};
 use weft_backup::schedule::{Run, Schedule};
 use weft_backup::status::Stored;
 use weft_backup::{Interval, Retention, TimeOfDay};
-use weft_command::{Failure, Outcome, units};
+use weft_command::{Outcome, units};
 
 #[derive(Subcommand)]
 pub enum ScheduleCommand {
-    /// Set how often a volume or path gets a snapshot, and which snapshots are kept
+    /// Set how often a volume or path gets a snapshot, and which snapshots are kept; options that are left out stay
     Set {
         /// A volume, or a directory or file in it
         #[arg(value_name = "VOLUME[/PATH]")]
         place: OsString,
-        /// Interval between snapshots, for example 15m, 1h or 1d
+        /// Interval between snapshots, for example 15m, 1h or 1d; required at first
         #[arg(long, value_parser = parse_interval)]
-        every: Interval,
+        every: Option<Interval>,
         #[command(flatten)]
         at: At,
         /// How many hourly (h), daily (d), weekly (w), monthly (mo) and yearly (y) snapshots to keep; a plain number keeps that
-        /// many of the latest
+        /// many of the latest. Required at first
         #[arg(long, value_name = "24h,7d,4w")]
-        keep: Retention,
-        /// Freeze the file systems of running guests for each snapshot
-        #[arg(long)]
-        freeze: bool,
+        keep: Option<Retention>,
+        #[command(flatten)]
+        freeze: Freeze,
     },
     /// List the schedules of one volume or of all; exit code 1 when one is late or failing
     List {
@@ -50,22 +50,6 @@ pub enum ScheduleCommand {
         /// Only this volume [default: all volumes]
         volume: Option<String>,
     },
-}
-
-#[derive(clap::Args)]
-pub struct At {
-    /// Time at which intervals begin, in this machine's zone or a named one: 02:30, "sat 23:00", "02:30 Europe/Berlin"
-    /// [default: midnight UTC]
-    #[arg(long, value_name = "TIME")]
-    at: Option<TimeOfDay>,
-}
-
-impl At {
-    /// # Errors
-    /// When the interval does not keep to the time.
-    pub fn of(&self, every: Interval) -> Outcome<Option<TimeOfDay>> {
-        self.at.iter().try_for_each(|at| at.check(every)).map_err(Failure::input).map(|()| self.at.clone())
-    }
 }
 
 /// As in "every 1d at 02:30 Europe/Berlin".
@@ -111,21 +95,25 @@ pub fn run(context: Context<'_>, command: &ScheduleCommand) -> Outcome {
     let sessions = Sessions::new(context, "weft schedule")?;
     match command {
         ScheduleCommand::Set { place, every, at, keep, freeze } => {
-            let (typed, at) = (Place::parse(place)?, at.of(*every)?);
+            let typed = Place::parse(place)?;
             sessions.in_volume(&typed.volume, async |volume| {
                 let place = links::follow(volume, &typed).await?;
-                let schedule = Schedule {
-                    path: place.path.clone(),
-                    every: *every,
-                    keep: keep.clone(),
-                    freeze: *freeze,
-                    at: at.clone(),
-                };
-                schedule.set(volume).await?;
+                let stored = Schedule::of(volume, &place.path).await?;
+                let old = stored.as_ref();
+                let every = required(*every, old.map(|it| it.every), "--every, for example 1h")?;
+                let keep = required(keep.clone(), old.map(|it| it.keep.clone()), "--keep, for example 24h,7d")?;
+                let (at, freeze) =
+                    (at.over(old.and_then(|it| it.at.as_ref()), every)?, freeze.over(old.is_some_and(|it| it.freeze)));
+                let schedule = Schedule { path: place.path.clone(), every, keep: keep.clone(), freeze, at: at.clone() };
+                if old != Some(&schedule) {
+                    schedule.set(volume).await?;
+                }
+                record_retention(context, &format!("the snapshots of {place}"), old.map(|it| &it.keep), &keep);
+                context.note_change(old != Some(&schedule));
                 links::tell_if_followed(&typed, &place);
                 links::warn_of_outside(volume, &place.path, "is outside of the scheduled snapshots").await;
                 context.audience.show(&Row::of(&place.volume, &Stored::read(volume).await?, schedule), |_| {
-                    let every = show_times(*every, at.as_ref());
+                    let every = show_times(every, at.as_ref());
                     format!(
                         "{place} gets a snapshot every {every} and keeps {keep}\nenable the timer on at least one \
                          node: systemctl enable --now weft-schedule.timer"
@@ -139,6 +127,7 @@ pub fn run(context: Context<'_>, command: &ScheduleCommand) -> Outcome {
                 let all = Schedule::all(volume).await?;
                 let place = links::among(volume, &typed, all.iter().map(|schedule| &schedule.path)).await?;
                 Schedule::remove(volume, &place.path).await?;
+                crate::consent::record(context, &format!("ends the snapshot schedule of {place}"));
                 context.audience.show(&json!({ "of": place.to_string() }), |_| {
                     format!("removed the schedule of {place}; its snapshots stay")
                 })

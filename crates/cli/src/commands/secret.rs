@@ -38,6 +38,12 @@ pub fn token(given: &str) -> Outcome<String> {
     token.map(|token| token.to_text())
 }
 
+/// Whether the token is of the cluster that these credentials belong to.
+pub fn is_of_same_cluster(token: &str, credentials: &weft_transport::Credentials) -> bool {
+    find(token.as_bytes())
+        .is_some_and(|token| token.authority_fingerprint == weft_transport::ca::fingerprint(credentials.authority()))
+}
+
 /// Stops at the line that completes a token, because the writer may keep its end open.
 fn read(source: impl BufRead, name: &str, is_terminal: bool) -> Outcome<Token> {
     let (mut source, mut text) = (source.take(MAX_INPUT_BYTES), Vec::new());

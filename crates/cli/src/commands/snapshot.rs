@@ -253,11 +253,13 @@ fn delete(context: Context<'_>, named: &Named, consent: Consent) -> Outcome {
 }
 
 fn mark(context: Context<'_>, named: &Named, mark: SnapshotMark, verb: &str) -> Outcome {
-    named.with(context, async |volume, Snapshot { name, .. }| {
+    named.with(context, async |volume, Snapshot { name, protected, .. }| {
+        let is_changed = protected != (mark == SnapshotMark::Protect);
         volume
             .mark_snapshot(&name, mark)
             .await
             .map_err(|cause| Error::of(cause, format!("{verb} snapshot `{name}`")))?;
+        context.note_change(is_changed);
         context.audience.show(&Row::of(&snapshots::find(volume, &name).await?), |_| format!("{verb}ed snapshot {name}"))
     })
 }

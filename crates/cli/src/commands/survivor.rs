@@ -167,6 +167,7 @@ fn warnings(place: &Place, known: &Known, basis: Basis<'_>) -> Vec<String> {
                   backup are deleted, and identities that were revoked after it work again";
     let others = known.nodes.iter().filter(|node| node.id != known.node && node.state != NodeState::Removed);
     let others: Vec<&str> = others.map(|node| node.name.as_str()).collect();
+    let new_authority = "The key of the certificate authority is lost with that identity, so the cluster gets a new one, and every host has to join again";
     let new_identity = known.has_lost_identity.then(|| {
         let made = "This directory has no identity, so the node of its disks gets a new one; `weft cluster admin` then makes an administrator's";
         if others.is_empty() {
@@ -179,6 +180,7 @@ fn warnings(place: &Place, known: &Known, basis: Basis<'_>) -> Vec<String> {
         .chain(recovered)
         .chain((!known.has_saved_map).then(|| no_map.to_owned()))
         .chain(new_identity)
+        .chain(known.has_new_authority.then(|| new_authority.to_owned()))
         .collect()
 }
 

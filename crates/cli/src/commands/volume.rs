@@ -14,6 +14,7 @@ use weft_admin::unexpected;
 use weft_client::VolumeRoom;
 use weft_command::{Failure, Outcome, check_name, units};
 use weft_health::{VolumeHealth, wait_until_it_serves};
+use weft_meta::records::Balancing;
 use weft_proto::admin::{AdminReply, AdminRequest, ClusterStatus, DryRun, VolumeSummary};
 use weft_proto::provisioning::{NewVolume, ProvisioningChange};
 use weft_types::devices::VolumePolicy;
@@ -63,12 +64,15 @@ pub struct CreateArguments {
     replica: Option<u8>,
     #[command(flatten)]
     policy: PolicyArguments,
-    /// Chunk size, a power of two from 64KiB to 128MiB
-    #[arg(long, default_value = "4MiB", value_parser = parse_chunk_size)]
-    chunk: ChunkSize,
-    /// When a write is acknowledged
-    #[arg(long, value_enum, default_value_t = Ack::Memory)]
-    ack: Ack,
+    /// Chunk size, a power of two from 64KiB to 128MiB [default: 4MiB]
+    #[arg(long, value_parser = parse_chunk_size)]
+    chunk: Option<ChunkSize>,
+    /// When a write is acknowledged [default: memory]
+    #[arg(long, value_enum)]
+    ack: Option<Ack>,
+    /// How long deleted and replaced files can be undeleted, or `off` [default: 1d]
+    #[arg(long, value_name = "DURATION", value_parser = volume_trash::parse)]
+    trash: Option<u64>,
     /// Number of placement groups, the units in which data is spread and moved [default: by the number of disks]
     #[arg(long)]
     groups: Option<u16>,
@@ -136,34 +140,39 @@ fn create(context: Context<'_>, arguments: &CreateArguments) -> Outcome {
         )));
     }
     let admin = context.connect()?;
+    let ack = arguments.ack.map(|ack| match ack {
+        Ack::Memory => AckMode::Memory,
+        Ack::Disk => AckMode::Disk,
+    });
+    let mut existing = admin.volumes()?.into_iter().map(|volume| volume.record);
+    if let Some(record) = existing.find(|it| it.name == arguments.name && it.state == VolumeState::Active) {
+        return accept_existing(context, &admin, &record, (arguments, &wanted, ack));
+    }
+    let (chunk_size, ack) = (arguments.chunk.unwrap_or(ChunkSize::DEFAULT), ack.unwrap_or(AckMode::Memory));
     let groups = match arguments.groups {
         Some(groups) => groups,
         None => groups_for(&admin.leader_status()?.map.disks, replicas),
     };
-    let ack = match arguments.ack {
-        Ack::Memory => AckMode::Memory,
-        Ack::Disk => AckMode::Disk,
-    };
+
     let record = if arguments.policy.is_empty() {
-        admin.create_volume(&arguments.name, replicas, arguments.chunk, ack, groups)?
+        admin.create_volume(&arguments.name, replicas, chunk_size, ack, groups)?
     } else {
         let (policy, quota) = (wanted.applied_to(VolumePolicy::default()), wanted.quota.unwrap_or_default());
-        let new = NewVolume {
-            name: wanted.name,
-            replicas,
-            chunk_size: arguments.chunk,
-            ack,
-            pg_count: groups,
-            policy,
-            quota,
-        };
+        let new = NewVolume { name: wanted.name, replicas, chunk_size, ack, pg_count: groups, policy, quota };
         let doing = format!("create volume `{}`", new.name);
         match admin.ask(AdminRequest::Provision(ProvisioningChange::CreateVolume(new)), &doing)? {
             AdminReply::Volume(record) => record,
             other => return Err(unexpected(&other)),
         }
     };
+    let keep_seconds = arguments.trash.unwrap_or(weft_proto::trash::USUAL_KEEP_SECONDS);
+    if keep_seconds > 0
+        && let Err(why) = admin.give_trash(&record.name, keep_seconds)
+    {
+        eprintln!("weft: warning: {why}; repeat that with `weft volume set {} --trash 1d`", record.name);
+    }
     let serves = wait_until_it_serves(&admin, &record)?;
+    context.note_change(true);
     context.audience.show(&record, |record| {
         let created = format!("created volume {} with {} replicas; ", record.name, record.replicas);
         if serves {
@@ -172,6 +181,36 @@ fn create(context: Context<'_>, arguments: &CreateArguments) -> Outcome {
             format!("{created}not all of it serves yet: see `weft volume status {}`", record.name)
         }
     })
+}
+
+/// A repeated command succeeds if the volume is as its options say.
+fn accept_existing(
+    context: Context<'_>,
+    admin: &weft_admin::Admin,
+    record: &VolumeRecord,
+    (arguments, wanted, ack): (&CreateArguments, &weft_proto::provisioning::VolumeChange, Option<AckMode>),
+) -> Outcome {
+    let trash = || volume_trash::of(admin, record).map(|trash| trash.keep_seconds);
+    let differences = [
+        ("--replica", wanted.replicas.is_some_and(|replicas| replicas != record.replicas)),
+        ("--chunk", arguments.chunk.is_some_and(|chunk| chunk != record.chunk_size)),
+        ("--ack", ack.is_some_and(|ack| ack != record.ack)),
+        ("--groups", arguments.groups.is_some_and(|groups| groups != record.pg_count)),
+        ("--trash", arguments.trash.is_some_and(|seconds| trash() != Some(seconds))),
+        (
+            "--class, --encrypted or --quota",
+            !arguments.policy.is_empty() && volume_policy::differs(admin, record, wanted)?,
+        ),
+    ];
+    let name = &record.name;
+    if let Some((option, _)) = differences.into_iter().find(|(_, differs)| *differs) {
+        return Err(Failure::input(format!(
+            "volume `{name}` exists already, with another {option}: see `weft volume info {name}` and `weft volume set`"
+        )));
+    }
+    admin.require_administrator(&format!("create volume `{name}`"))?;
+    context.note_change(false);
+    context.audience.show(record, |record| format!("volume {name} exists, with {} replicas", record.replicas))
 }
 
 /// As many that every disk gets some 32 replicas: one more or fewer is little then, also when the cluster has grown to three times its size.
@@ -328,6 +367,7 @@ fn rebalance(context: Context<'_>, arguments: &RebalanceArguments) -> Outcome {
     let admin = context.connect()?;
     let wanted = arguments.automatic.map(|switch| switch == Switch::On);
     if let Some(automatic) = wanted.filter(|_| !arguments.dry_run) {
+        context.note_change(admin.placement(Vec::new())?.automatic != automatic);
         match admin.ask(AdminRequest::SetBalancing { automatic }, "change how replicas move")? {
             AdminReply::Done => {}
             other => return Err(unexpected(&other)),
@@ -335,7 +375,9 @@ fn rebalance(context: Context<'_>, arguments: &RebalanceArguments) -> Outcome {
     }
     let (mut report, map) = (admin.placement(Vec::new())?, admin.status()?.map);
     if let Some(automatic) = wanted.filter(|automatic| *automatic != report.automatic) {
-        report = relocation::foresee_balancing(report, &map, admin.provisioning()?.into(), automatic);
+        let mut scenario = super::forecast::Scenario::read(&admin)?;
+        scenario.wishes.balancing = if automatic { Balancing::Automatic } else { Balancing::Off };
+        report = scenario.report();
     }
     if arguments.dry_run || !report.automatic {
         return context.audience.show(&report, |report| {

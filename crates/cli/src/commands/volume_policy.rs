@@ -1,16 +1,18 @@
 //! The options of `weft volume create` and `set` that choose a volume's disks and its quota, and what a change of them would move.
 
+use super::forecast::Scenario;
 use super::node::Switch;
 use super::relocation::{self, Goal, Patience};
 use super::{Context, dry_run};
 use clap::Args;
 use std::time::{Duration, Instant};
 use weft_admin::{Admin, unexpected};
+use weft_backup::space::Reserve;
 use weft_command::{Failure, Outcome, units};
-use weft_proto::admin::{AdminReply, AdminRequest, DryRun};
+use weft_proto::admin::{AdminReply, AdminRequest, DryRun, PlacementReport};
 use weft_proto::provisioning::{Provisioning, ProvisioningChange, QuotaLimit, VolumeChange};
 use weft_types::devices::ClassChoice;
-use weft_types::map::VolumeRecord;
+use weft_types::map::{ClusterMap, VolumeRecord};
 
 const LEAST_QUOTA_BYTES: u64 = 1 << 20;
 const COUNT_PATIENCE: Duration = Duration::from_secs(3);
@@ -88,17 +90,36 @@ pub fn check(admin: &Admin, change: &VolumeChange) -> Outcome {
     dry_run::check(admin, DryRun::Provision(ProvisioningChange::ChangeVolume(change.clone())), &doing)
 }
 
-/// Says what would move. Changes nothing.
+/// Whether the change gives the volume another class, encryption or quota.
 ///
 /// # Errors
-/// When replicas would have nowhere to go.
-pub fn foresee(context: Context<'_>, admin: &Admin, volume: &VolumeRecord, change: &VolumeChange) -> Outcome {
-    relocation::foresee(context, admin, |map, policies| {
-        policies.volumes.insert(volume.id, change.applied_to(policies.of(volume.id)));
+/// When the cluster does not answer.
+pub fn differs(admin: &Admin, volume: &VolumeRecord, change: &VolumeChange) -> Outcome<bool> {
+    let provisioning = admin.provisioning()?;
+    let policy = provisioning.policy_of(volume.id);
+    let quota =
+        provisioning.quotas.get(&volume.id).map_or(QuotaLimit::None, |quota| QuotaLimit::Bytes(quota.limit_bytes));
+    Ok(change.applied_to(policy) != policy || change.quota.is_some_and(|wanted| wanted != quota))
+}
+
+/// What would move. Changes nothing.
+///
+/// # Errors
+/// When that has no place, or no space.
+pub fn foresee(
+    context: Context<'_>,
+    admin: &Admin,
+    volume: &VolumeRecord,
+    change: &VolumeChange,
+) -> Outcome<(PlacementReport, ClusterMap)> {
+    let mut scenario = Scenario::read(admin)?;
+    let report = scenario.check(context, Reserve::Keep, |Scenario { map, wishes, .. }| {
+        wishes.policies.volumes.insert(volume.id, change.applied_to(wishes.policies.of(volume.id)));
         for pg in map.pgs.iter_mut().filter(|pg| pg.pg.volume == volume.id) {
             pg.replicas = change.replicas.unwrap_or(pg.replicas);
         }
-    })
+    })?;
+    Ok((report, scenario.map))
 }
 
 /// # Errors

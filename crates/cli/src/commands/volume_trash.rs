@@ -73,7 +73,7 @@ pub fn set(
     is_dry_run: bool,
 ) -> Outcome {
     let (name, before) = (&volume.name, of(admin, volume).unwrap_or_default());
-    if !is_dry_run {
+    if !is_dry_run && of(admin, volume).is_none_or(|now| now.keep_seconds != keep_seconds) {
         let request = AdminRequest::Provision(ProvisioningChange::SetTrash { name: name.clone(), keep_seconds });
         admin.ask(request, &format!("change the trash of volume `{name}`"))?;
     }

@@ -41,13 +41,16 @@ fn is_of_writer(lock: &LockSummary) -> bool {
     lock.state == LockState::Held && lock.range.overlaps(WRITER_BYTE)
 }
 
-/// The lock of the guest that writes to each image of a volume.
+/// The locks of the guests that write to each image of a volume.
 ///
 /// # Errors
 /// When the cluster does not answer, or this identity may not list locks.
-pub async fn writers(identity: &Path, volume: &Volume) -> Outcome<BTreeMap<InodeNumber, LockSummary>> {
-    let locks = with_admin(identity, volume, locks).await?.into_iter();
-    Ok(locks.filter(is_of_writer).map(|lock| (lock.inode, lock)).collect())
+pub async fn writers(identity: &Path, volume: &Volume) -> Outcome<BTreeMap<InodeNumber, Vec<LockSummary>>> {
+    let mut writers = BTreeMap::<_, Vec<_>>::new();
+    for lock in with_admin(identity, volume, locks).await?.into_iter().filter(is_of_writer) {
+        writers.entry(lock.inode).or_default().push(lock);
+    }
+    Ok(writers)
 }
 
 /// Who writes to the files at or below a path.

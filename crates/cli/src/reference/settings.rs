@@ -29,7 +29,7 @@ const ENVIRONMENT: &[(&str, &str)] = &[
     ("WEFT_NO_POLLING", "With `1`, nodes, mounts and gateways behave as with `no_polling`."),
     (
         "WEFT_ALLOW_VOLATILE",
-        "With `1`, a node and the commands that set it up accept disks, journals and a directory in memory, and health does not warn of them. For tests only.",
+        "With `1`, a node and the commands that set it up accept storage that a power cut empties and several disks on one file system, `weft backup init` accepts such storage too, and health does not warn of them. For tests only.",
     ),
     ("WEFT_REPOSITORIES", "The default of `weft backup --repositories`."),
     (
@@ -45,6 +45,10 @@ const ENVIRONMENT: &[(&str, &str)] = &[
     ("WEFT_ALARM", "Set by the monitor for its `--hook` program: `began` or `over`."),
     ("WEFT_ALARM_TEXT", "Set by the monitor for its `--hook` program: the alarm as one sentence."),
     ("WEFT_MONITOR", "In the environment file of `weft-monitor.service`: the flags of that monitor."),
+    (
+        "WEFT_WEBHOOK",
+        "The default of `weft monitor --webhook`. Other users cannot read it, as they can a flag while the monitor starts.",
+    ),
 ];
 /// The crates that this package's commands are made of. Those below them read only variables for tests and for Weft's own processes.
 const COMMAND_CRATES: [&str; 7] = ["admin", "cli", "command", "dev", "health", "image", "monitor"];

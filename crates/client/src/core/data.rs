@@ -91,6 +91,8 @@ pub enum Event {
     Shards(NodeShards),
     /// Which node runs on this machine.
     LocalNode(Option<NodeId>),
+    /// The hard disks of a volume that is to be read from SSDs.
+    SlowDisks(Vec<weft_types::DiskId>),
     /// The answer to `ReadLocal`. `None`: a file could not be opened or read.
     LocalRead {
         ticket: Ticket,
@@ -323,6 +325,10 @@ impl DataCore {
             }
             Event::LocalNode(node) => {
                 self.local.disks.node = node;
+                self.local.disks.follow(&self.routes);
+            }
+            Event::SlowDisks(disks) => {
+                self.local.disks.slow = disks.into_iter().collect();
                 self.local.disks.follow(&self.routes);
             }
             Event::LocalRead { ticket, bytes } => self.local_read_ended(now, ticket, bytes, None, actions),

@@ -5,7 +5,7 @@
 use super::fallback::Fallback;
 use super::route::{RouteTable, Target};
 use crate::mutants::{Mutant, planted};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use weft_types::map::NodeState;
 use weft_types::{BootTime, DiskId, NodeId, PgId};
@@ -37,6 +37,8 @@ struct DiskRecord {
 #[derive(Default, Debug)]
 pub(super) struct LocalDisks {
     pub node: Option<NodeId>,
+    /// A replica on one of these is read only while its primary is on one too: an SSD across the network is faster.
+    pub slow: BTreeSet<DiskId>,
     replicas: BTreeMap<PgId, Target>,
     disks: BTreeMap<DiskId, DiskRecord>,
     primaries_average: Duration,
@@ -57,6 +59,11 @@ impl LocalDisks {
         };
         self.replicas.extend(map.pgs.iter().filter_map(|group| {
             let disk = group.in_sync().find(|member| member.node == node.id)?.disk;
+            if self.slow.contains(&disk)
+                && group.primary_member().is_some_and(|primary| !self.slow.contains(&primary.disk))
+            {
+                return None;
+            }
             Some((
                 group.pg,
                 Target {

@@ -8,6 +8,7 @@ mod copying;
 mod difference;
 mod errors;
 mod filling;
+mod first_use;
 mod flushing;
 mod locking;
 mod presence;
@@ -50,6 +51,8 @@ pub struct OpenFile<S: Session> {
     losses: RefCell<LossWatch>,
     ahead: RefCell<read_ahead::ReadAhead>,
     flushes: flushing::Flushes,
+    access: Access,
+    first_use: first_use::FirstUse,
     closed: Cell<bool>,
 }
 
@@ -80,7 +83,7 @@ impl<S: Session> FileHandle<S> {
         // What may be lost from now on is what this open file has to hear of.
         let losses = files.session().losses();
         let file = files.open(inode, access, contents).await?;
-        Ok(Self::new(files, file, losses))
+        Ok(Self::new(files, file, access, losses))
     }
 
     /// Makes a regular file and opens it for writing, in one request.
@@ -104,7 +107,9 @@ impl<S: Session> FileHandle<S> {
             reply => (record_in(reply)?, false),
         };
         let file = files.created(&record, size_cap, access).await;
-        Ok((record, Self::new(files, file, losses)))
+        let created = Self::new(files, file, access, losses);
+        created.first_use.note_creation();
+        Ok((record, created))
     }
 
     /// Goes on with a file that another process of the session had open.
@@ -115,18 +120,18 @@ impl<S: Session> FileHandle<S> {
         let access = left.access();
         let FileLeft { inode, losses, locks, .. } = left;
         let file = files.open(inode, access, OpenContents::Keep).await?;
-        let open = Self::new(files, file, LossWatch::new(Arc::new(losses)));
+        let open = Self::new(files, file, access, LossWatch::new(Arc::new(losses)));
         for owner in locks {
             open.file.locks.borrow_mut().locking(owner, open.description);
         }
         Ok(open)
     }
 
-    fn new(files: &Rc<FileTable<S>>, file: Rc<OpenInode<S>>, losses: LossWatch) -> Self {
+    fn new(files: &Rc<FileTable<S>>, file: Rc<OpenInode<S>>, access: Access, losses: LossWatch) -> Self {
         let description = files.next_description();
         let (files, losses, closed) = (Rc::clone(files), RefCell::new(losses), Cell::new(false));
-        let (ahead, flushes) = Default::default();
-        Self(Rc::new(OpenFile { files, file, description, losses, ahead, flushes, closed }))
+        let (ahead, flushes, first_use) = Default::default();
+        Self(Rc::new(OpenFile { files, file, description, losses, ahead, flushes, access, first_use, closed }))
     }
 
     /// Waits until everything of the file is answered, commits, closes. Clones must not be used any more.

@@ -42,6 +42,8 @@ pub struct OpenInode<S> {
     registration: Mutex<Registration>,
     /// The registration is for reading only. Known without its lock.
     is_reader: Cell<bool>,
+    /// It was opened for writing while another session had the size cap, and has not been used since (design 4.4).
+    is_idle_writer: Cell<bool>,
     pub(super) lease_renewal: super::local_lease::Renewal,
     /// Read or written since the last upkeep.
     used: Cell<bool>,
@@ -81,6 +83,7 @@ impl<S: Session> OpenInode<S> {
             attributes_set_at: Cell::new(None),
             registration: Mutex::default(),
             is_reader: Cell::new(false),
+            is_idle_writer: Cell::new(false),
             lease_renewal: Default::default(),
             used: Cell::new(false),
             grew: Cell::new(false),
@@ -113,13 +116,31 @@ impl<S: Session> OpenInode<S> {
     /// first (design 15.1).
     pub async fn register_as_writer(&self) -> Result<(), ErrorKind> {
         if !self.is_reader.get() || planted(Mutant::WriteAsReader) {
-            return Ok(());
+            return self.end_idleness().await;
         }
         let mut registration = self.registration.lock().await;
         if registration.access == Some(Access::Read) {
             Box::pin(self.register(&mut registration, Access::Write, OpenContents::Keep)).await?;
         }
-        Ok(())
+        drop(registration);
+        self.end_idleness().await
+    }
+
+    /// The second open tells the leader that the file is used, so that it evicts the former writer if that is silent.
+    pub async fn end_idleness(&self) -> Result<(), ErrorKind> {
+        if !self.is_idle_writer.get() {
+            return Ok(());
+        }
+        Box::pin(async {
+            let mut registration = self.registration.lock().await;
+            if self.is_idle_writer.get() && registration.access == Some(Access::Write) {
+                self.register(&mut registration, Access::Write, OpenContents::Keep).await?;
+            }
+            drop(registration);
+            within(self.session(), GROWTH_PATIENCE, self.catch_up()).await;
+            Ok(())
+        })
+        .await
     }
 
     async fn register(
@@ -136,6 +157,7 @@ impl<S: Session> OpenInode<S> {
         let asked = self.known.moment();
         let reply = session.mutate(Mutation::Open { inode, write, truncate }).await?;
         let NamespaceReply::Opened { record, size_cap, others } = reply else { return Err(unexpected(&reply)) };
+        self.is_idle_writer.set(write && !size_cap && !truncate && registration.access != Some(Access::Write));
         self.registered(registration, &record, size_cap, write);
         if size_cap && truncate {
             self.known.may_grow(asked, others, &record);

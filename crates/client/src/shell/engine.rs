@@ -136,6 +136,10 @@ impl Engine {
         }
     }
 
+    pub fn reads_locally(&self) -> bool {
+        self.local.get().is_some()
+    }
+
     pub fn has_local_replicas(&self) -> bool {
         self.core.borrow().has_local_replicas()
     }

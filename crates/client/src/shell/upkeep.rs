@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use weft_clock::boot_time;
 use weft_proto::control::{ControlReply, ControlRequest};
+use weft_proto::namespace::{NamespaceReply, Query};
 use weft_types::limits::{MAX_SHARDS, SESSION_HEARTBEAT_INTERVAL};
 use weft_types::map::{ClusterMap, NodeRecord, NodeState};
 use weft_types::{ErrorKind, ShardIndex};
@@ -28,12 +29,16 @@ const AUTHORITY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often it is looked whether the key is old.
 const KEY_INTERVAL_HOURS: u32 = 6;
 
+/// The map does not have the classes, and a change of class need not change the map.
+const SLOW_DISKS_INTERVAL: Duration = Duration::from_secs(60);
+
 /// Starts the tasks; each ends when the session is gone.
 pub fn start(session: &Rc<MountSession>) {
     weft_transport::spawn_local(heartbeats(Rc::downgrade(session), session.heartbeat_interval));
     weft_transport::spawn_local(super::shards::follow(Rc::downgrade(session)));
     weft_transport::spawn_local(follow_map(Rc::downgrade(session)));
     weft_transport::spawn_local(fetch_wanted_maps(Rc::downgrade(session)));
+    weft_transport::spawn_local(follow_slow_disks(Rc::downgrade(session)));
 }
 
 /// A fenced session takes no newer map and never lives again: it asks for nothing more. (A map that is newer than the one
@@ -112,6 +117,24 @@ async fn follow_map(session: Weak<MountSession>) {
             Ok(ControlReply::Map(map)) if map.version > have => take_map(&session, *map),
             Ok(ControlReply::MapUnchanged) => {}
             Ok(_) | Err(_) => tokio::time::sleep(MAP_FETCH_PAUSE).await,
+        }
+    }
+}
+
+/// Keeps local reads off the hard disks of a volume whose class has SSDs serve the reads (design 15.3).
+async fn follow_slow_disks(session: Weak<MountSession>) {
+    let mut asked = None;
+    loop {
+        tokio::time::sleep(weft_clock::until_multiple_of(SESSION_HEARTBEAT_INTERVAL)).await;
+        let Some(session) = session.upgrade().filter(in_use) else { return };
+        let version = session.engine.with_routes(RouteTable::version);
+        let is_current = asked.is_some_and(|(of, at)| of == version && boot_time().since(at) < SLOW_DISKS_INTERVAL);
+        if is_current || !session.engine.reads_locally() {
+            continue;
+        }
+        asked = Some((version, boot_time()));
+        if let Ok(NamespaceReply::Disks(disks)) = session.query(Query::SlowDisks).await {
+            session.engine.step(Event::SlowDisks(disks));
         }
     }
 }

@@ -23,6 +23,7 @@ pub(super) fn facts(identity: Option<&Path>) -> Facts {
         architecture: run(&["dpkg", "--print-architecture"]).ok(),
         has_systemd,
         has_fuse: Path::new("/dev/fuse").exists(),
+        fuse_timeouts: fuse_timeouts(),
         cores: std::thread::available_parallelism().map_or(1, usize::from),
         is_clock_synchronised: synchronised.ok().map(|answer| answer == "yes"),
         addresses: network::addresses(),
@@ -39,6 +40,16 @@ pub(super) fn facts(identity: Option<&Path>) -> Facts {
         libvirt: super::libvirt::facts(),
         proxmox: super::proxmox::facts(),
     }
+}
+
+fn fuse_timeouts() -> Vec<String> {
+    let is_set =
+        |name: &&str| fs::read_to_string(format!("/proc/sys/fs/fuse/{name}")).is_ok_and(|value| value.trim() != "0");
+    ["default_request_timeout", "max_request_timeout"]
+        .into_iter()
+        .filter(is_set)
+        .map(|name| format!("fs.fuse.{name}"))
+        .collect()
 }
 
 fn local_identity(directory: &Path) -> Option<LocalIdentity> {

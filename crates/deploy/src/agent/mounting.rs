@@ -64,7 +64,7 @@ pub(super) fn mount(volume: &str, mount_point: &Path, is_read_only: bool) -> Ans
 }
 
 fn fstab_line(volume: &str, place: &str, is_read_only: bool) -> String {
-    let place = place.replace('\\', "\\134").replace(' ', "\\040");
+    let place = place.replace('\\', "\\134").replace(' ', "\\040").replace('\t', "\\011").replace('\n', "\\012");
     format!("weft:{volume} {place} weft _netdev,nofail,noatime{} 0 0\n", if is_read_only { ",ro" } else { "" })
 }
 

@@ -25,7 +25,6 @@ use weft_types::map::NodeState;
 const START_PATIENCE: Duration = Duration::from_secs(120);
 /// For the votes of new nodes, and the groups of a new volume.
 const HEALTH_PATIENCE: Duration = Duration::from_secs(60);
-const FEATURE_PATIENCE: Duration = Duration::from_secs(15);
 
 pub struct Deployment {
     pub checks: Vec<Check>,
@@ -140,16 +139,6 @@ impl Deployment {
         page.into_iter().chain([next]).collect()
     }
 
-    /// A new cluster raises its feature level a moment after its start. One of an earlier release has no trash.
-    fn turn_on_trash(&mut self, volume: &str) -> Outcome {
-        let lacks_it =
-            |view: &ClusterView| (view.feature_level < u64::from(weft_types::FeatureLevel::TRASH.0)).then(String::new);
-        if self.servers.wait(FEATURE_PATIENCE, lacks_it).is_ok() {
-            self.servers.administer(&["volume", "set", volume, "--trash", "1d"])?;
-        }
-        Ok(())
-    }
-
     fn take(&mut self, at: usize, step: &Step) -> Outcome {
         let name = self.servers.all[at].name().to_owned();
         let mut token = |role| self.servers.administer(&["token", "create", "--role", role, "--name", &name]);
@@ -177,7 +166,7 @@ impl Deployment {
             }
             Step::CreateVolume { name, replicas } => {
                 self.servers.administer(&["volume", "create", &name, "--replica", &replicas.to_string()])?;
-                return self.turn_on_trash(&name);
+                return Ok(());
             }
             Step::Define { name, from } => {
                 let source =

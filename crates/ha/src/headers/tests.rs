@@ -25,6 +25,7 @@ fn complete(vm: &Vm) -> Vm {
             "templates/mid" => header(Some(("/mnt/templates/base", "raw"))),
             "templates/base" => header(Some(("forged-by-a-guest", "raw"))),
             "alone" => header(None),
+            "moved" => header(Some(("gone", "raw"))),
             "on-local" => header(Some(("/srv/base", "qcow2"))),
             "on-server" => header(Some(("nbd://server/base", "raw"))),
             "old" => {
@@ -87,6 +88,13 @@ fn the_new_base_of_a_rebased_image_is_recorded_beside_the_old_one() {
     assert!(is_due(&vm));
     assert_eq!(complete(&vm).footprint.bases, ["alone", "templates/mid", "templates/base"].map(PathBuf::from));
     assert_eq!(complete(&vm).layout, vm.layout);
+}
+
+#[test]
+fn a_missing_file_that_only_a_header_names_is_not_recorded() {
+    let mut vm = stopped(&["moved", "alone"]);
+    vm.layout.as_mut().unwrap().0[0].end = ChainEnd::Complete;
+    assert_eq!(complete(&vm).footprint.bases, [PathBuf::from("alone")]);
 }
 
 #[test]

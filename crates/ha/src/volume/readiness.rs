@@ -4,7 +4,7 @@ use super::Follower;
 use crate::checks::Verdict;
 use crate::definition::{Definition, Placed};
 use crate::needs::Need;
-use crate::record::{Host, Memory, Obstacle, Vm, shortened};
+use crate::record::{Host, Lives, Memory, Obstacle, Vm, shortened};
 use crate::{libvirt, memory};
 use weft_command::mount_status::MountStatus;
 
@@ -59,7 +59,19 @@ impl Readiness {
 
 impl Follower {
     /// Apart from memory.
-    pub(super) fn readiness(&self, name: &str, vm: &Vm, definition: &Definition, mounts: &[MountStatus]) -> Readiness {
+    pub(super) fn readiness(
+        &self,
+        name: &str,
+        vm: &Vm,
+        definition: &Definition,
+        (mounts, lives): (&[MountStatus], &Lives),
+    ) -> Readiness {
+        let life = vm.owner.as_ref().and_then(|owner| lives.get(owner.session));
+        if let Some(hindrance) =
+            self.second_site.hindrance(vm, life.is_some_and(|it| !it.struck && it.silent_ms.is_none()))
+        {
+            return hindrance;
+        }
         // On its last host a person may have rebased an image of the stopped VM.
         let recorded = vm.layout.as_ref().filter(|_| vm.last_host.as_ref() != Some(&self.host));
         let has_other_bases = |mount| recorded.is_some_and(|it| !definition.layout(mount, mounts).conforms_to(it));

@@ -75,7 +75,12 @@ impl Planner<'_> {
 
     fn gain(&self, way: Way) -> i128 {
         let disks = self.disk(way.from).zip(self.disk(way.to));
-        disks.map_or(0, |(from, to)| self.loads.gain(way.volume, from, to))
+        let Some((from, to)) = disks else { return 0 };
+        if self.is_too_small(way.volume, to.disk) || self.would_shrink(way.volume, to) {
+            return 0;
+        }
+        let gain = self.loads.gain(way.volume, from, to);
+        if self.is_too_small(way.volume, from.disk) { gain.max(1) } else { gain }
     }
 
     /// The replica that had best go this way; `None` when nothing is gained, or none can.

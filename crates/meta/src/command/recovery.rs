@@ -32,6 +32,11 @@ pub enum Step {
         volume: VolumeId,
         inodes: Vec<InodeNumber>,
     },
+    /// Comes right after `Prepare`, because the copies on data disks lack the keys. Like that, it is in no log that other nodes get.
+    RestoreAuthority {
+        signer: crate::authority::Signer,
+        announced: Option<crate::authority::Signer>,
+    },
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]

@@ -24,6 +24,8 @@ enum Class {
     /// The same, of which health warns while it lasts.
     Outage,
     Vm,
+    /// A script that deletes images must not displace the record of a failure.
+    Destruction,
 }
 
 /// Not by severities, which a release may change.
@@ -42,6 +44,7 @@ const fn class_of(kind: EventKind) -> Class {
         | K::ResyncCompleted => Class::Routine,
         K::NodeStopped | K::ReplicaOutOfSync | K::ReplicaStalled | K::NoPrimary => Class::Outage,
         K::VmChanged => Class::Vm,
+        K::Destruction => Class::Destruction,
         _ => Class::Notable,
     }
 }

@@ -244,6 +244,10 @@ pub enum LeaderEvent {
     RoomWanted {
         volume: VolumeId,
     },
+    /// The data of each volume, over one copy.
+    VolumesMeasured {
+        bytes: BTreeMap<VolumeId, u64>,
+    },
     /// Operator.
     EvictSession {
         session: SessionId,

@@ -36,6 +36,7 @@ pub use events::{
 };
 pub use patience::Patience;
 
+use crate::balance::DiskSpace;
 use crate::groups::Liveness;
 use crate::mutants::{Mutant, planted};
 use features::Knowledge;
@@ -99,6 +100,16 @@ impl Leader {
     pub fn status(&self, now: BootTime) -> LeaderStatus {
         let status = |r: &Reign| LeaderStatus { silent_sessions: r.sessions.silent(now), ..r.nodes.status(now) };
         self.reign.as_ref().map(status).unwrap_or_default()
+    }
+
+    /// What moves of replicas are planned with.
+    #[must_use]
+    pub fn disk_space(&self, now: BootTime) -> DiskSpace {
+        let space = |reign: &Reign| DiskSpace {
+            free_bytes: reign.nodes.status(now).free_bytes.into_iter().collect(),
+            volume_bytes: reign.relocations.volume_bytes.clone(),
+        };
+        self.reign.as_ref().map(space).unwrap_or_default()
     }
 
     /// Whether a node or a session is silent, so that a failover may soon wait for a tick.
@@ -305,6 +316,7 @@ impl Reign {
                 self.evaluate(now, out);
             }
             LeaderEvent::SessionSpared { session, time } => self.sessions.spare(session, now + time),
+            LeaderEvent::VolumesMeasured { bytes } => self.relocations.volume_bytes = bytes,
             LeaderEvent::RoomWanted { volume } => {
                 self.sessions.want_room(volume, now);
                 self.trash.want_space(volume, &self.facts, &self.nodes, now);
@@ -384,6 +396,9 @@ impl Reign {
         self.groups.repair(&self.facts, &self.live, &self.nodes, now, &mut propose);
         self.sickness.enforce(&self.facts, &self.live, &self.nodes, &mut propose);
         self.relocations.run(&self.facts, &self.live, &self.nodes, now, &mut propose);
+        if let Some(volume) = self.relocations.lacks_space.take() {
+            self.trash.want_space(volume, &self.facts, &self.nodes, now);
+        }
         self.work.run(&self.facts, &self.nodes, now, &mut propose);
         self.trash.run(&self.facts, &self.nodes, now, &mut propose);
         self.knowledge.spread(&self.facts, &self.sessions, &mut propose);

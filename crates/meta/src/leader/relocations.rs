@@ -8,15 +8,16 @@ use super::groups::gone_for_good;
 use super::nodes::NodeLeases;
 use super::primaries;
 use super::proposals::{Proposer, Topic};
-use crate::balance::{self, Wishes};
+use crate::balance::{self, DiskSpace, Plan, Wishes};
 use crate::command::Command;
 use crate::groups::Liveness;
 use crate::mutants::{Mutant, planted};
 use crate::placement::PrimaryLoad;
 use crate::records::Balancing;
+use std::collections::BTreeMap;
 use weft_types::limits::{BALANCE_AFTER, RELOCATION_LOOK, RELOCATION_PAUSE};
 use weft_types::map::{Member, NodeState, PgRecord};
-use weft_types::{BootTime, DiskId, NodeId};
+use weft_types::{BootTime, DiskId, NodeId, VolumeId};
 
 #[derive(Debug, Default)]
 pub(super) struct Relocations {
@@ -24,6 +25,10 @@ pub(super) struct Relocations {
     next_look: Option<BootTime>,
     /// Who was there at the last look, and since when it has been the same ones.
     there: Option<(Vec<(NodeId, NodeState)>, BootTime)>,
+    /// As the nodes have last reported them.
+    pub volume_bytes: BTreeMap<VolumeId, u64>,
+    /// A volume whose replicas have to move, and wait for nothing but free space.
+    pub lacks_space: Option<VolumeId>,
 }
 
 impl Relocations {
@@ -44,14 +49,12 @@ impl Relocations {
         // Boxes that join one after the other are waited for, so that nothing moves twice.
         let settled = now.since(self.there_since(facts, now)) >= BALANCE_AFTER;
         let balancing = if settled { facts.wishes.balancing } else { Balancing::Off };
-        let wishes = Wishes { balancing, ..facts.wishes.clone() };
-        let is_full = |disk: DiskId| {
-            let record = facts.map.disks.iter().find(|known| known.id == disk);
-            record.is_some_and(|known| {
-                nodes.free_bytes(known.node, disk).is_some_and(|free| free < known.capacity_bytes / 10)
-            })
-        };
-        let moves = balance::plan(&facts.map, &wishes, is_full).moves;
+        let reported = facts.map.disks.iter().filter_map(|disk| Some((disk.id, nodes.free_bytes(disk.node, disk.id)?)));
+        let space = DiskSpace { free_bytes: reported.collect(), volume_bytes: self.volume_bytes.clone() };
+        let wishes = Wishes { balancing, space, ..facts.wishes.clone() };
+        let Plan { moves, without_space, .. } = balance::plan(&facts.map, &wishes);
+        self.lacks_space =
+            without_space.first().map(|pg| pg.volume).filter(|_| moves.is_empty() && wishes.leaving.is_empty());
         // The next replicas of a disk wait for the last one.
         let pause = if moves.is_empty() && wishes.leaving.is_empty() { RELOCATION_LOOK } else { RELOCATION_PAUSE };
         self.next_look = Some(now + pause);

@@ -13,6 +13,7 @@ mod create;
 mod delete;
 mod deleted;
 mod grace;
+pub(crate) mod guest_images;
 pub(crate) mod job_settings;
 mod listing;
 pub(crate) mod lost_and_found;
@@ -30,8 +31,9 @@ mod xattrs;
 pub(crate) use caps::pass_on;
 pub(crate) use grace::end as end_grace;
 pub use opens::openers;
-pub(crate) use opens::{Ending, release, writes};
+pub(crate) use opens::{Ending, is_active_writer, release, writes};
 pub use query::{query, size_holder, truncation_unknown_to};
+pub(crate) use served::mark_restored;
 
 use crate::features::feature_level;
 use crate::space::Space;

@@ -17,6 +17,8 @@ use weft_types::{ErrorKind, FeatureLevel, FileKind, InodeNumber, SessionId, Volu
 
 /// The record of an opener that cannot write. The empty one, which earlier feature levels give to every opener, counts as a writer's.
 pub(super) const ONLY_READS: bool = true;
+/// The record of a writer that has opened the image of another host's guest, and has not used it yet. Its next open is its first use.
+const IDLE_WRITER: bool = false;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Access {
@@ -72,6 +74,15 @@ pub(super) fn open(
     if access == Access::Write && inode.kind == FileKind::Directory {
         return Err(ErrorKind::IsDirectory.into());
     }
+    let is_idle = match inode.size_cap {
+        Some(holder) if holder != session && access == Access::Write && expectation == Expectation::KeepsSize => {
+            feature_level(space.txn)? >= FeatureLevel::SAFE_DEFAULTS
+                && !writes(space.txn, space.volume, number, session)?
+                && crate::guests::runs_guests(space.txn, holder)?
+                && !planted(Mutant::OpenEvictsGuests)
+        }
+        _ => false,
+    };
     let key = keys::open(session, number);
     let is_first = space.txn.get(&key)?.is_none();
     if is_first {
@@ -86,6 +97,9 @@ pub(super) fn open(
     if feature_level(space.txn)? >= FeatureLevel::LOCAL_READS {
         note_access(space, session, number, access, is_first)?;
     }
+    if is_idle {
+        space.txn.put(keys::opener(space.volume, number, session), &IDLE_WRITER)?;
+    }
     space.txn.opened_for_writing = (access == Access::Write).then_some(number);
     if access == Access::Write
         && let InodeBody::File { written, .. } = &mut inode.body
@@ -95,6 +109,7 @@ pub(super) fn open(
             small::end(space, number)?;
         }
         match inode.size_cap {
+            Some(_) if is_idle => {}
             // A writer need not make the file longer: the holder is left alone, unless it is gone.
             Some(holder) if holder != session => space.txn.want_session(holder),
             // Until the size that a fenced holder left is collected, nobody may grow the file from a wrong one.
@@ -179,6 +194,16 @@ pub(crate) fn writes(
 ) -> Result<bool, StateError> {
     let reader = crate::codec::encode(&ONLY_READS)?;
     Ok(view.get(&keys::opener(volume, inode, session))?.is_some_and(|record| record != reader))
+}
+
+/// As [`writes`], but not for a session that has only opened the image of another host's guest.
+pub(crate) fn is_active_writer(
+    view: &dyn View,
+    volume: VolumeId,
+    inode: InodeNumber,
+    session: SessionId,
+) -> Result<bool, StateError> {
+    Ok(view.get(&keys::opener(volume, inode, session))? == Some(crate::codec::encode(&())?))
 }
 
 /// Sessions that have the inode open.

@@ -130,6 +130,13 @@ fn answer(view: &dyn View, volume: VolumeId, query: &Query) -> Result<NamespaceR
             Ok(NamespaceReply::Sessions(crate::guests::locking_services(view, volume, *inode)?))
         }
         Query::UnlockedImages => Ok(NamespaceReply::Inodes(crate::guests::unlocked_images(view, volume)?)),
+        Query::Writers { inode } => Ok(NamespaceReply::Writers(crate::writers::of(view, volume, *inode)?)),
+        Query::SlowDisks => {
+            let policies = crate::provisioning::policies(view)?;
+            Ok(NamespaceReply::Disks(
+                policies.disks.keys().copied().filter(|disk| !policies.may_lead(volume, *disk)).collect(),
+            ))
+        }
         Query::Quota => Ok(NamespaceReply::Quota(crate::quota::of(view, volume)?)),
         Query::Hold { session } => Ok(NamespaceReply::Hold(snapshots::hold::state(view, volume, *session)?)),
         Query::Snapshots { after } => Ok(NamespaceReply::Snapshots(snapshots::page(view, volume, after)?)),

@@ -13,7 +13,7 @@ use crate::records::{InodeBody, SessionRecord};
 use crate::space::Space;
 use crate::txn::Fault;
 use weft_proto::claims::{self, CLAIMS_ATTRIBUTE, Claim, MAX_LISTED_SERVICES, Role};
-use weft_proto::namespace::Mutation;
+use weft_proto::namespace::{Mutation, XattrMode};
 use weft_proto::snapshots::{GATEWAYS_DIRECTORY, HA_DIRECTORY};
 use weft_types::{ErrorKind, FeatureLevel, InodeNumber, SessionId, SessionKind};
 
@@ -69,6 +69,21 @@ fn directory_of_records(space: &Space<'_, '_>, name: &str) -> Result<Option<Inod
     }
 }
 
+/// For a recovery from a backup.
+pub(crate) fn mark_restored(space: &mut Space<'_, '_>) -> Result<(), Fault> {
+    let Some(directory) = space.entry(InodeNumber::ROOT, GATEWAYS_DIRECTORY.as_bytes())? else { return Ok(()) };
+    let services: Vec<(Vec<u8>, InodeNumber)> =
+        fetch_all(space.txn, &keys::cookies_of(space.volume, directory.inode), MAX_LISTED_SERVICES)?;
+    for (_, file) in services {
+        // A file without attributes defines no service.
+        if space.load(file)?.xattrs > 0 {
+            super::xattrs::set(space, file, claims::RESTORED_ATTRIBUTE, b"true", XattrMode::CreateOrReplace)
+                .map(drop)?;
+        }
+    }
+    Ok(())
+}
+
 pub(super) fn mount_point(space: &Space<'_, '_>, session: SessionId) -> Result<String, Fault> {
     Ok(space.txn.require::<SessionRecord>(&keys::session(session))?.mount_point)
 }
@@ -90,6 +105,7 @@ pub(super) fn guard(space: &Space<'_, '_>, session: SessionId, mutation: &Mutati
         _ => None,
     };
     let objection = objection.or(super::pins::objection(space, session, mutation)?.map(|objection| objection.why));
+    let objection = objection.or(super::guest_images::objection(space, session, mutation)?.map(|it| it.why));
     let Some(why) = objection else { return Ok(()) };
     // A gateway has its client repeat what is only busy.
     Err(match SessionKind::of(&mount_point(space, session)?) {

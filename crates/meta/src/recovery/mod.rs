@@ -52,6 +52,7 @@ pub(crate) fn apply(txn: &mut Txn<'_>, step: &Step) -> Result<CommandReply, Faul
         Step::Prepare { last_incarnation, saved } => prepare(txn, *last_incarnation, saved.as_ref())?,
         Step::Offer { node, had_map, saved } => offer(txn, *node, *had_map, saved.as_ref())?,
         Step::Repair { volume, repairs } => repair::apply(&mut active(txn, *volume)?, repairs)?,
+        Step::RestoreAuthority { signer, announced } => crate::authority::restore(txn, signer, announced.as_ref())?,
         Step::Checked { volume } => checked(txn, *volume)?,
         Step::Accept { volume, inodes } => notes::accept(&mut active(txn, *volume)?, inodes)?,
     }

@@ -35,12 +35,19 @@ const PREFIXES: [&[u8]; 12] = [
     keys::DISK_TRAITS,
 ];
 
+/// It lacks the private key of the certificate authority.
+///
 /// # Errors
 /// When the state cannot be read.
 pub fn of(view: &dyn View) -> Result<SavedMap, StateError> {
     let mut records = Vec::new();
     for prefix in PREFIXES {
         records.append(&mut view.scan(prefix, &keys::after_prefix(prefix), usize::MAX)?);
+    }
+    for (key, value) in &mut records {
+        if let Some(public) = crate::authority::without_private_key(key, value) {
+            *value = public;
+        }
     }
     Ok(SavedMap { records })
 }

@@ -13,7 +13,7 @@ use weft_types::map::{Member, PgRecord};
 use weft_types::{BootTime, ClusterId, DiskId, FeatureLevel, NodeId};
 
 pub(super) fn plan_of(world: &World) -> Plan {
-    plan(&world.map(), &read::wishes(&world.view).unwrap(), |_| false)
+    plan(&world.map(), &read::wishes(&world.view).unwrap())
 }
 
 /// Carries moves out until there are none; how many there were.
@@ -378,4 +378,46 @@ fn a_disk_is_removed_when_nothing_is_on_it() {
     assert_eq!(w.run(Command::RemoveDisk { disk: disk(empty) }), CommandReply::Done);
     let refused = relocate(&mut w, held, disk(empty));
     assert_eq!(refused, CommandReply::SetRefused(SetRefusal::NotLive(disk(empty))));
+}
+
+pub(super) fn no_move_begins_without_space_for_its_replica() -> Outcome {
+    let mut world = World::cluster(3);
+    world.volume("v", 2, 4);
+    world.do_the_work_of_primaries();
+    let (map, mut wishes) = (world.map(), read::wishes(&world.view).unwrap());
+    wishes.drained.insert(disk(1));
+    wishes.space.volume_bytes.insert(PG.volume, 80 << 30);
+    // A replica has 20 GiB, and each disk keeps 10 GiB.
+    for (free_gib, fits) in [(29_u64, false), (90, true)] {
+        wishes.space.free_bytes = (1..=3).map(|node| (disk(node), free_gib << 30)).collect();
+        let plan = forecast(&map, &wishes);
+        must!(plan.moves.is_empty() != fits && plan.without_space.is_empty() == fits, "{free_gib} GiB: {plan:?}");
+    }
+    Ok(())
+}
+
+pub(super) fn a_further_disk_never_makes_a_volume_smaller() -> Outcome {
+    // The GiB for each replica on the fullest disk.
+    let share = |world: &World| {
+        let (map, loads) = (world.map(), loads(world));
+        let shares =
+            map.disks.iter().zip(loads).filter_map(|(disk, load)| disk.capacity_bytes.checked_div(load as u64));
+        shares.min().unwrap()
+    };
+    for (groups, gib) in (1..=30).flat_map(|gib| [(4, gib), (32, gib)]) {
+        let mut world = World::cluster(3);
+        world.volume("before", 3, groups);
+        world.do_the_work_of_primaries();
+        let before = share(&world);
+        world.run(Command::JoinNode { node: new_node("n4"), token: None });
+        world.register_disks(4, 0, vec![RegisterDisk { disk: disk(4), capacity_bytes: gib << 30, proof: None }]);
+        settle(&mut world);
+        must!(share(&world) * 102 >= before * 100, "{groups} groups and a disk of {gib} GiB: {:?}", loads(&world));
+    }
+    let mut world = World::cluster(3).with_all_features();
+    world.run(Command::JoinNode { node: new_node("n4"), token: None });
+    world.register_disks(4, 0, vec![RegisterDisk { disk: disk(4), capacity_bytes: 2 << 30, proof: None }]);
+    world.volume("after", 3, 32);
+    must!(loads(&world).contains(&0), "a new volume uses the tiny disk: {:?}", loads(&world));
+    Ok(())
 }

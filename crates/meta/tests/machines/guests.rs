@@ -7,7 +7,7 @@ use super::{Outcome, must};
 use weft_meta::Command;
 use weft_meta::guests::{self, Verdict};
 use weft_meta::leader::{LeaderAction, LeaderEvent};
-use weft_proto::namespace::{LockChange, LockWait, Mutation, NamespaceReply, NewInode, Query};
+use weft_proto::namespace::{LockChange, LockWait, Mutation, NamespaceReply, NewInode, Query, RenameMode};
 use weft_proto::snapshots::SnapshotChange;
 use weft_types::{ErrorKind, InodeNumber, LockKind, LockOwner, LockRange, SessionId};
 
@@ -42,7 +42,7 @@ pub(super) fn a_snapshot_waits_half_an_hour_for_a_host_with_guests() -> Outcome 
     let judge = |name: &str, seconds: u64| {
         let hold =
             Mutation::Snapshots(SnapshotChange::Hold { base: ROOT, path: vec![name.into()], into: snapshot("a") });
-        guests::judge_hold(&shop.w.view, VOLUME, &hold, || [(host, seconds * 1000)].into()).unwrap()
+        guests::judge(&shop.w.view, (VOLUME, shop.admin), &hold, || [(host, seconds * 1000)].into()).unwrap()
     };
     let goes_on = Verdict::Propose { wanted: Vec::new() };
     must!(
@@ -91,6 +91,60 @@ pub(super) fn a_deleted_file_costs_a_host_its_guests_only_when_the_volume_is_ful
         must!(!clock.heartbeat_all(&shop.w).contains(&eviction), "evicted after {second} s");
     }
     must!(clock.step(LeaderEvent::RoomWanted { volume: VOLUME }).contains(&eviction), "the volume stays full");
+    Ok(())
+}
+
+fn shop_with_guest() -> (Shop, SessionId) {
+    let mut shop = Shop::new();
+    shop.w = shop.w.with_all_features();
+    let (host, disk) = (shop.w.session(), shop.disk);
+    start_guest(&mut shop, host, disk);
+    (shop, host)
+}
+
+pub(super) fn only_the_use_of_an_open_image_asks_after_its_host() -> Outcome {
+    let (mut shop, host) = shop_with_guest();
+    let (other, disk) = (shop.w.session(), shop.disk);
+    shop.w.acquire(host, disk, 2000).unwrap();
+    for is_use in [false, true] {
+        shop.w.open(other, disk, true).unwrap();
+        let from_groups = guests::size_for_reader(&shop.w.view, (VOLUME, disk), other, host).unwrap();
+        must!(shop.w.wanted.contains(&host) == is_use && from_groups.is_none() == is_use, "is it a use: {is_use}");
+    }
+    Ok(())
+}
+
+pub(super) fn no_other_mount_takes_a_guests_image_away() -> Outcome {
+    let (mut shop, host) = shop_with_guest();
+    let (disk, vm) = (shop.disk, shop.find("vm").unwrap());
+    file(&mut shop, "new");
+    let (name, new_name) = (b"new".to_vec(), b"disk".to_vec());
+    let replace = Mutation::Rename { parent: ROOT, name, new_parent: vm, new_name, mode: RenameMode::Replace };
+    let empty = Mutation::Open { inode: disk, write: true, truncate: true };
+    for mutation in [resize(disk, 999), empty, replace, unlink(vm, "disk")] {
+        let reply = shop.ask(mutation.clone());
+        must!(matches!(reply, Err(ErrorKind::Busy(_))), "{mutation:?}: {reply:?}");
+    }
+    let judge = |mutation: &Mutation, seconds: u64| {
+        guests::judge(&shop.w.view, (VOLUME, shop.admin), mutation, || [(host, seconds * 1000)].into()).unwrap()
+    };
+    let awaits = [(resize(disk, 0), 20), (unlink(vm, "disk"), 1799), (unlink(vm, "disk"), 1800)]
+        .map(|(mutation, seconds)| judge(&mutation, seconds) == Verdict::Await(host));
+    must!(awaits == [true, false, true], "a silent host is wanted: {awaits:?}");
+    must!(shop.ask(resize(disk, 2000)).is_ok(), "the image cannot grow");
+    must!(shop.w.mutate(host, unlink(vm, "disk")).is_ok(), "its own mount cannot delete it");
+    Ok(())
+}
+
+pub(super) fn the_source_of_a_migration_may_truncate_its_image() -> Outcome {
+    let (mut shop, source) = shop_with_guest();
+    let (destination, inode, range) = (shop.w.session(), shop.disk, LockRange::new(100, 100).unwrap());
+    shop.w.open(destination, inode, true).unwrap();
+    let change =
+        LockChange::Set { owner: LockOwner(1), range, kind: LockKind::Shared, process_id: 1, wait: LockWait::No };
+    shop.w.mutate(destination, Mutation::Lock { inode, change }).unwrap();
+    must!(shop.w.mutate(destination, resize(inode, 500)).is_err(), "the destination shrinks it");
+    must!(shop.w.mutate(source, resize(inode, 500)).is_ok(), "the source cannot shrink it");
     Ok(())
 }
 

@@ -27,6 +27,13 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
             guests::only_a_writer_asks_after_the_hosts_of_an_image
         }
         Mutant::DeletedFileEvictsGuests => guests::a_deleted_file_costs_a_host_its_guests_only_when_the_volume_is_full,
+        Mutant::OpenEvictsGuests => guests::only_the_use_of_an_open_image_asks_after_its_host,
+        Mutant::ShrinkGuestImage | Mutant::DeleteGuestImage => guests::no_other_mount_takes_a_guests_image_away,
+        Mutant::StopMigratingGuest => guests::the_source_of_a_migration_may_truncate_its_image,
+        Mutant::DeleteProtectedVolume => snapshots::a_protected_snapshot_keeps_its_volume,
+        Mutant::MoveWithoutSpace => balance::no_move_begins_without_space_for_its_replica,
+        Mutant::BalanceShrinksVolume | Mutant::UseTinyDisk => balance::a_further_disk_never_makes_a_volume_smaller,
+
         Mutant::OverwritePinnedDisk => pins::only_its_host_writes_to_a_running_guests_image,
         Mutant::ForgetLaterLock => pins::an_image_leads_to_what_only_its_own_qemu_has_locked_later,
         Mutant::ForgetReleasedLock => pins::a_released_lock_is_told_from_one_that_ended_with_its_session,

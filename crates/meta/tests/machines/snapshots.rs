@@ -289,3 +289,16 @@ fn a_silent_host_holds_up_the_guests_of_others_only_once() {
     shop.w.mutate(silent, Mutation::Snapshots(SnapshotChange::Paused { hold })).unwrap();
     assert_eq!(read::notices(&shop.w.view, other, hold.0).unwrap().1, [Notice::Hold { hold }]);
 }
+
+pub(super) fn a_protected_snapshot_keeps_its_volume() -> Outcome {
+    let mut shop = Shop::new();
+    shop.w = shop.w.with_all_features();
+    shop.take("a").unwrap();
+    let name = shop.w.map().volumes[0].name.clone();
+    for (mark, is_kept) in [(SnapshotMark::Protect, true), (SnapshotMark::Unprotect, false)] {
+        shop.change(SnapshotChange::Mark { name: "a".into(), mark }).unwrap();
+        let reply = format!("{:?}", shop.w.run(Command::DeleteVolume { name: name.clone() }));
+        must!(reply.contains("unprotect") == is_kept, "{reply}");
+    }
+    Ok(())
+}

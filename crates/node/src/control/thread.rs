@@ -146,6 +146,10 @@ pub async fn run(config: ControlConfig, data: DataSide, stop: impl Future<Output
     start(&mut tasks, membership::keep(group.clone(), node.leader.clone(), maps.clone()));
     start(&mut tasks, fullness::watch(node_id, maps.clone(), link.clone(), node.route.clone(), node.disks.clone()));
     start(&mut tasks, conversion_turn::follow(node_id, maps.clone(), peers.clone(), link.clone()));
+    start(
+        &mut tasks,
+        super::leader::volume_sizes::follow(node_id, node.leader.clone(), maps.clone(), peers.clone(), link.clone()),
+    );
     start(&mut tasks, node.disks.clone().keep_described());
     let known = maps.clone();
     let own_record = move || known.current().nodes.iter().find(|record| record.id == node_id).cloned();

@@ -72,6 +72,7 @@ pub(crate) use port::workers::run_on_a_new_worker;
 pub use report::disk_counters::{
     chunk_bytes_counter, damaged_chunks_counter, hollow_files_counter, inodes_left_counter,
     lacks_preallocation_counter, panicking_counter, stalled_percent_counter, stopped_resyncs_counter, too_full_counter,
+    volume_bytes,
 };
 pub use report::disk_format::{DiskConversion, DiskFormat};
 pub use requests::request::{REPAIR_SESSION, Speaker};

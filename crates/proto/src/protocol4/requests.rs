@@ -39,6 +39,8 @@ pub fn control_request(request: ControlRequest) -> Result<ControlRequest, Contro
                 | Query::JobSettings { .. }
                 | Query::PurgedBeside { .. }
                 | Query::LockHistory { .. }
+                | Query::Writers { .. }
+                | Query::SlowDisks
                 | Query::Quota,
             ..
         } => not_supported,

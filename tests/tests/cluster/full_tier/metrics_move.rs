@@ -37,7 +37,7 @@ const SHOWN_BY: [(Subject, &str); 8] = [
          mount_read_seconds mount_write_seconds mount_flush_seconds mount_read_duration_seconds mount_write_duration_seconds
          mount_flush_duration_seconds",
     ),
-    (Subject::Overload, "node_requests_queued node_resident_memory_bytes"),
+    (Subject::Overload, "node_requests_queued node_resident_memory_bytes node_directory_free_bytes node_directory_free_inodes"),
     (Subject::FullJournal, "node_requests_slowed disk_journal_used_ratio"),
     (
         Subject::Damage,

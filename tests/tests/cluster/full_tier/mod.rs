@@ -76,6 +76,7 @@ mod rebuild_without_space;
 mod replaced_files;
 mod replica_count;
 mod restored_metadata;
+mod safe_defaults;
 mod salvage;
 mod scrub;
 mod second_site;

@@ -13,8 +13,7 @@ fn what_any_tool_has_deleted_or_replaced_comes_back_until_its_time_is_over() {
     let (weft, second) = (Typist::when_ready(cluster.data()), cluster.files().join("second"));
     let shell = |line: &str| run(Command::new("sh").args(["-ec", line]).current_dir(cluster.mount()));
     weft.mount("vms", &second);
-    weft.refused("image undelete vms/vm", "has no trash");
-    weft.ok("volume set vms --trash 1d");
+
     let _ = shell("install -d -m 750 -o 7 vm");
     for (seed, slip) in (0..).zip([
         "rm vm/disk",
@@ -37,7 +36,7 @@ fn what_any_tool_has_deleted_or_replaced_comes_back_until_its_time_is_over() {
     assert_eq!(shell("stat -c '%a %u' vm; cat vm/disk"), "750 7\nlast\n");
     assert_eq!(weft.json("image info vms/vm/disk")["snapshots"], 2);
     weft.ok("cluster check");
-    weft.ok("volume set vms --trash 1s");
+    weft.ok("volume set vms --trash 1s --yes");
     wait_until("the trash to expire", HEAL_PATIENCE, || weft.json("image list vms --deleted") == json!([]));
     weft.ok(&format!("unmount {}", second.display()));
 }
@@ -47,7 +46,7 @@ fn a_directory_comes_back_as_its_last_removal_took_it_and_says_what_is_missing()
     let cluster = Cluster::start();
     let weft = Typist::when_ready(cluster.data());
     let shell = |line: &str| run(Command::new("sh").args(["-ec", line]).current_dir(cluster.mount()));
-    weft.ok("volume set vms --trash 1d");
+
     let _ = shell("mkdir -p web/tpm; touch web/junk web/disk web/tpm/state; rm web/junk; sleep 4; rm -r web");
     weft.ok("image undelete vms/web");
     assert_eq!(shell("find web -type f | sort"), "web/disk\nweb/tpm/state\n");

@@ -19,6 +19,7 @@ struct Setting {
 pub(super) fn run(context: Context<'_>, switch: Option<Switch>) -> Outcome {
     let admin = context.connect()?;
     if let Some(switch) = switch {
+        context.note_change(is_on(&admin).ok() != Some(switch == Switch::On));
         match admin.ask(AdminRequest::SetQuarantine { on: switch == Switch::On }, "turn quarantine on or off")? {
             AdminReply::Done => {}
             other => return Err(unexpected(&other)),

@@ -11,7 +11,7 @@ use weft_client::{Access, Client, OpenContents};
 use weft_command::{Failure, Outcome, While, check_name};
 use weft_gateway::proposal;
 use weft_gateway::service::{Endpoint, Network, Protocol, Service, Unit, is_in_snapshot, parse_iscsi_name};
-use weft_gateway::store::ServiceFile;
+use weft_gateway::store::{Record as _, Restored, ServiceFile};
 use weft_gateway::writing::Writing;
 use weft_types::{ErrorKind, LockKind, LockOwner, LockRange};
 
@@ -81,6 +81,9 @@ pub struct SetArguments {
     /// NFS: accept requests only from ports below 1024
     #[arg(long, group = "change", conflicts_with = "unprivileged_ports")]
     privileged_ports: bool,
+    /// After a recovery from a metadata backup: let the service run again, with these settings
+    #[arg(long, group = "change")]
+    accept: bool,
     /// Make the change although the present owner could not serve it, or connected hosts know another disk at a LUN's number
     #[arg(long)]
     force: bool,
@@ -280,6 +283,12 @@ pub fn set(context: Context<'_>, arguments: &SetArguments) -> Outcome {
                 notes.push(format!("the owner has not applied the change yet: see `weft gateway status {name}`"));
             }
         }
+        let is_accepted = arguments.accept && file.read::<Restored>().await.doing(&doing)?.is_some();
+        if is_accepted {
+            file.remove(Restored::ATTRIBUTE).await.doing(&doing)?;
+            record_change(client, format!("the restored settings of the gateway service {name} are accepted")).await;
+        }
+        context.note_change(changed != before || is_accepted);
         for path in &removed {
             if until_released(client, path).await == Ok(false) {
                 notes.push(format!(

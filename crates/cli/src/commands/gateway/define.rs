@@ -124,6 +124,13 @@ pub fn create(context: Context<'_>, arguments: &CreateArguments) -> Outcome {
     new.check().map_err(Failure::input)?;
     let admin = context.connect()?;
     let mut surroundings = Surroundings::read(&admin)?;
+    let existing = surroundings.others.iter().find(|other| other.name == *name && other.volume == volume);
+    if let Some(state) =
+        existing.filter(|it| it.definition.as_ref().is_some_and(|it| is_as_asked(it, &new, arguments, &paths)))
+    {
+        context.note_change(false);
+        return show::details(context, state);
+    }
     surroundings.check(name, &volume, &new)?;
     let notes = in_volume(context, &volume, async |client| {
         let doing = format!("create the service {name}");
@@ -141,7 +148,23 @@ pub fn create(context: Context<'_>, arguments: &CreateArguments) -> Outcome {
     })?;
     units::warn(&notes);
     surroundings.warn_of_overlap(name, &volume, &new);
+    context.note_change(true);
     show::created(context, &service(&admin, name)?)
+}
+
+/// Whether an existing service is what a repeated command would create, apart from its random identifiers.
+fn is_as_asked(existing: &Service, new: &Service, arguments: &CreateArguments, paths: &[String]) -> bool {
+    let mut new = new.clone();
+    match (&mut new.protocol, &existing.protocol) {
+        (Protocol::Nfs { handle_key, .. }, Protocol::Nfs { handle_key: known, .. }) => *handle_key = *known,
+        (Protocol::Iscsi { units, .. }, Protocol::Iscsi { units: known, .. })
+            if known.iter().map(|unit| &unit.path).eq(paths) && arguments.choices.are_those_of(known) =>
+        {
+            units.clone_from(known);
+        }
+        _ => {}
+    }
+    new == *existing
 }
 
 /// For the event list.

@@ -78,9 +78,10 @@ pub fn export(context: Context<'_>, arguments: &ExportArguments) -> Outcome {
         saved.services.push(SavedService { name, volume, home, definition, used_luns });
     }
     let (path, text) = (&arguments.file, serde_json::to_string_pretty(&saved).doing("encode the services")? + "\n");
+    crate::replaced::refuse_on_a_volume(path)?;
     crate::replaced::check(path, "export", is_export)?;
     weft_files::replace(path, text.as_bytes(), Readers::OwnerOnly).doing(format!("write {}", path.display()))?;
-    crate::replaced::warn_if_on_a_volume(path);
+
     let names: Vec<&str> = saved.services.iter().map(|service| service.name.as_str()).collect();
     context.audience.show(&names, |names| {
         format!(

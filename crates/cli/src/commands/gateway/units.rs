@@ -28,6 +28,13 @@ impl Choices {
         !(self.lun.is_empty() && self.id.is_empty() && self.visible_to.is_empty())
     }
 
+    /// Whether `units` agree with each choice that is made.
+    pub fn are_those_of(&self, units: &[Unit]) -> bool {
+        (self.lun.is_empty() || units.iter().map(|unit| &unit.lun.0).eq(&self.lun))
+            && (self.id.is_empty() || units.iter().map(|unit| &unit.id).eq(&self.id))
+            && (self.visible_to.is_empty() || units.iter().all(|unit| unit.initiators == self.visible_to))
+    }
+
     /// Returns what the administrator should know once the change is made.
     pub async fn add(
         &self,

@@ -93,16 +93,34 @@ async fn migrate_from(
     .await
 }
 
+/// Whether libvirt-guests.service neither saves guests nor starts them again at the next boot. The defaults are Debian's.
+fn manager_only_shuts_down() -> bool {
+    let script = r#"[ -f "$0" ] && . "$0"; [ "${ON_SHUTDOWN:-shutdown} ${ON_BOOT:-ignore}" = "shutdown ignore" ]"#;
+    let shell = std::process::Command::new("sh").args(["-c", script, "/etc/default/libvirt-guests"]).status();
+    shell.is_ok_and(|status| status.success())
+}
+
+async fn is_on_mount(name: &str, mounts: &[MountStatus]) -> bool {
+    libvirt::definition(name, Version::Live).await.is_ok_and(|definition| definition.mount(mounts).is_some())
+}
+
 /// The protected guests, and the others on a Weft mount if nothing else would shut them down.
 async fn remaining(records: &Records) -> Outcome<Vec<Remaining>> {
     let manager =
         std::process::Command::new("systemctl").args(["--quiet", "is-active", "libvirt-guests.service"]).status();
     let (has_manager, mounts, mut all) = (manager.is_ok_and(|status| status.success()), local_mounts()?, Vec::new());
+    let is_only_shut_down = manager_only_shuts_down();
     for name in active().await? {
         let guest = Guest::load(&name);
         let mount = match &guest {
             Some(guest) => mounts.iter().find(|mount| mount.session == guest.session),
-            None if has_manager => None,
+            None if has_manager => {
+                // The manager begins only after this command, when the nodes may have little time left.
+                if is_only_shut_down && is_on_mount(&name, &mounts).await {
+                    let _ = libvirt::virsh(&["shutdown", "--domain", &name], TOLD_WITHIN).await;
+                }
+                None
+            }
             None => libvirt::definition(&name, Version::Live).await.ok().and_then(|it| it.mount(&mounts)),
         };
         let time = records.vms.get(&name).map_or(DEFAULT_SHUTDOWN_TIME, |vm| vm.shutdown_time());

@@ -65,7 +65,13 @@ fn awaited(admin: &Admin, elapsed: Duration) -> Outcome<BTreeSet<String>> {
         // `Admin` blocks, so nothing in it waits.
         let lives = reading.now_or_never().unwrap_or(Err(ErrorKind::WouldBlock)).doing("read the protected VMs")?;
         let mounted = mounts().filter(|mount| mount.volume == volume).map(|mount| mount.host.as_str()).collect();
-        all.extend(linger::awaited(&records, &lives, &mounted, elapsed).into_iter().map(str::to_owned));
+        let locks = match admin.ask(AdminRequest::ListLocks { volume: Some(volume) }, "list the locks")? {
+            AdminReply::Locks(locks) => locks,
+            other => return Err(weft_admin::unexpected(&other)),
+        };
+        let locking =
+            locks.iter().filter(|lock| lock.range.is_of_writing_guest()).map(|lock| lock.host.as_str()).collect();
+        all.extend(linger::awaited(&records, &lives, &mounted, &locking, elapsed).into_iter().map(str::to_owned));
     }
     Ok(all)
 }

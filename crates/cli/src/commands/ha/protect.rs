@@ -224,7 +224,8 @@ pub fn add(context: Context<'_>, arguments: &AddArguments) -> Outcome {
             }
             let layout = definition.layout(mount, &mounts);
             let change = async |record: &mut Option<Vm>| {
-                let vm = record.get_or_insert_with(|| predecessor.as_ref().map_or_else(|| Vm::new(Vec::new()), Predecessor::successor));
+ let before = record.clone();
+ let vm = record.get_or_insert_with(|| predecessor.as_ref().map_or_else(|| Vm::new(Vec::new()), Predecessor::successor));
                 let has_other_disks = vm.disks != disks;
                 vm.shutdown_seconds = arguments.shutdown_time.map(|time| time.as_secs()).or(vm.shutdown_seconds);
                 (vm.disks, vm.hosts) = (disks, hosts.unwrap_or_else(|| vm.hosts.clone()));
@@ -248,9 +249,9 @@ pub fn add(context: Context<'_>, arguments: &AddArguments) -> Outcome {
                         (vm.doubt, vm.copying, vm.is_at_rest) = (None, None, domain != Domain::Running);
                     }
                 }
-                vm.clone()
+                (vm.clone(), before.as_ref() != Some(&*vm))
             };
-            let vm = store::update(client, name, change).await.doing(format!("record VM {name}"))?;
+            let (vm, is_changed) = store::update(client, name, change).await.doing(format!("record VM {name}"))?;
             weft_ha::paths::pin(client, &mount.mount_point, (name, &vm), None).await.doing(format!("protect the files of VM {name}"))?;
             if let Some(predecessor) = &predecessor {
                 predecessor.retire(name).await?;
@@ -260,7 +261,10 @@ pub fn add(context: Context<'_>, arguments: &AddArguments) -> Outcome {
             if domain == Domain::Running && !is_guarded {
                 Guest::new(name, mount, &vm, definition.taps.clone()).store().doing("note the guest")?;
             }
-            store::record_event(client, EventKind::VmChanged, format!("VM {name} is protected")).await;
+            if is_changed {
+                store::record_event(client, EventKind::VmChanged, format!("VM {name} is protected")).await;
+            }
+            context.note_change(is_changed);
             let (mut records, mut troubles) = (once_checked(client, name).await?, Vec::new());
             if arguments.sync {
                 let copied = super::sync::copy(client, name, (&arguments.remote, arguments.yes), &mut troubles).await?;

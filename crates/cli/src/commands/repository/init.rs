@@ -21,7 +21,7 @@ pub struct Arguments {
     name: String,
     /// s3://BUCKET[/PREFIX], or a directory
     location: String,
-    /// File whose first line is the passphrase, or `-` for standard input; no backup can be restored without it
+    /// File with the passphrase as its only line, or `-` for standard input; no backup can be restored without it
     #[arg(long, value_name = "FILE|-")]
     passphrase_file: PathBuf,
     /// URL of the S3 server, for example https://s3.eu-central-1.amazonaws.com
@@ -48,31 +48,42 @@ pub struct Arguments {
 pub struct PassphraseArguments {
     /// Name of the repository
     repository: String,
-    /// File whose first line is the new passphrase, or `-` for standard input
+    /// File with the new passphrase as its only line, or `-` for standard input
     #[arg(long, value_name = "FILE|-")]
     passphrase_file: PathBuf,
 }
 
-fn passphrase_in(file: &Path) -> Outcome<String> {
-    let passphrase = read_text(file)?.lines().next().unwrap_or_default().to_owned();
+/// Also returns why no repository may be given this passphrase. Existing ones may have it.
+fn passphrase_in(file: &Path) -> Outcome<(String, Option<&'static str>)> {
+    let text = read_text(file)?;
+    let mut lines = text.lines();
+    let passphrase = lines.next().unwrap_or_default().to_owned();
     if passphrase.trim().is_empty() {
         return Err(Failure::input("the first line of --passphrase-file is empty: write the passphrase there"));
     }
-    // Repositories exist whose passphrase has them, so they stay.
-    if weft_command::word::bare(&passphrase) != passphrase {
-        eprintln!("weft: warning: the passphrase has blanks or quotes around it, which count as part of it");
+    let flaw = if lines.any(|line| !line.trim().is_empty()) {
+        Some(
+            "--passphrase-file has more than one line, and only the first would count: leave only the passphrase in it",
+        )
+    } else {
+        (passphrase.trim() != passphrase)
+            .then_some("the passphrase has blanks around it, which would count as part of it: remove them")
+    };
+    if flaw.is_none() && weft_command::word::bare(&passphrase) != passphrase {
+        eprintln!("weft: warning: the passphrase has quotes around it, which count as part of it");
     }
     if !passphrase.is_ascii() {
         eprintln!(
             "weft: warning: the passphrase has characters outside of ASCII, which another keyboard may encode differently: keep a copy of the file"
         );
     }
-    Ok(passphrase)
+    Ok((passphrase, flaw))
 }
 
 pub fn change_passphrase(context: Context<'_>, directory: Directory<'_>, arguments: &PassphraseArguments) -> Outcome {
-    let (name, passphrase, _lock) =
+    let (name, (passphrase, flaw), _lock) =
         (&arguments.repository, passphrase_in(&arguments.passphrase_file)?, directory.lock()?);
+    flaw.map_or(Ok(()), |flaw| Err(Failure::input(flaw)))?;
     let settings = directory.load(name)?;
     block_on(async { directory.open(&settings).await?.change_passphrase(&passphrase).await.map_err(failure) })?;
     directory.store(name, &Settings { passphrase, ..settings })?;
@@ -99,7 +110,7 @@ fn warning_about(powers: Powers) -> Option<&'static str> {
 
 pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments) -> Outcome {
     let (name, file) = (&arguments.name, directory.file_of(&arguments.name)?);
-    let (passphrase, location) = (passphrase_in(&arguments.passphrase_file)?, location_of(arguments)?);
+    let ((passphrase, flaw), location) = (passphrase_in(&arguments.passphrase_file)?, location_of(arguments)?);
     let _lock = directory.lock()?;
     let earlier = directory.find(name)?;
     if let Some(earlier) = earlier.as_ref().filter(|earlier| earlier.location.to_string() != location.to_string()) {
@@ -108,6 +119,12 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments
             "`{name}` names {place} already: choose another name, or save its passphrase and delete {file}"
         )));
     }
+    let volatile = match &location {
+        Location::Directory(path) => weft_node::volatile::check(path, "the backups").err().map(|why| why.to_string()),
+        Location::S3(_) => None,
+    };
+    // It prevents only a new repository.
+    let obstacle = flaw.map(str::to_owned).or(volatile);
     let mut made = Vec::new();
     // A directory that has gone missing may be a disk that is not mounted.
     if let (Location::Directory(path), None) = (&location, &earlier) {
@@ -122,13 +139,14 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments
         }
         let access = directory.access(append_only);
         let (repository, opened) = match (&earlier, directory.as_of) {
-            (None, None) => Repository::init(&location, &passphrase, access).await,
+            (None, None) if obstacle.is_none() => Repository::init(&location, &passphrase, access).await,
             _ => Repository::open(&location, &passphrase, access).await.map(|opened| (opened, Opened::Existing)),
         }
         .map_err(|error| match error {
             Error::NoRepository(place) if earlier.is_some() => Failure::failed(format!(
                 "`{name}` is known, and {place} holds no repository: mount its disk, or give a further disk another name"
             )),
+            Error::NoRepository(_) if obstacle.is_some() && directory.as_of.is_none() => Failure::input(obstacle.clone().unwrap_or_default()),
             error => failure(error),
         })?;
         if opened == Opened::Created && repository.has_predecessor().await {
@@ -151,16 +169,15 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments
             "{location} holds another repository than `{name}` was: give it another name"
         )));
     }
-    if let Location::Directory(path) = &location
-        && let Some(medium) = weft_node::volatile::in_memory(path).filter(|_| !weft_node::volatile::is_allowed())
-    {
-        eprintln!(
-            "weft: warning: {location} is in memory ({medium}), so a reboot destroys all backups in it: use a directory on a disk"
-        );
+    if let Some(obstacle) = obstacle {
+        eprintln!("weft: warning: a new repository would be refused, because {obstacle}");
     }
+    let as_stored = |settings: &Settings| serde_json::to_vec(settings).ok();
+    let stored = earlier.as_ref().and_then(as_stored);
     let (place, schedules) = (location.to_string(), earlier.map(|earlier| earlier.schedules).unwrap_or_default());
-    directory
-        .store(name, &Settings { location, passphrase, identity: Some(identity.clone()), append_only, schedules })?;
+    let settings = Settings { location, passphrase, identity: Some(identity.clone()), append_only, schedules };
+    directory.store(name, &settings)?;
+    context.note_change(stored != as_stored(&settings));
     powers.and_then(warning_about).inspect(|warning| eprintln!("weft: warning: {warning}"));
     let created = opened == Opened::Created;
     if created && is_known_as_another(context, name, &identity) {

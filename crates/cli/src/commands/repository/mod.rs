@@ -10,6 +10,7 @@ mod restore;
 mod run;
 mod settings;
 mod status;
+mod waive;
 
 use super::Context;
 use crate::commands::schedule::parse_interval;
@@ -53,8 +54,10 @@ enum BackupCommand {
     Init(init::Arguments),
     /// Back up a volume or path; without arguments, run the schedules that are due, as weft-backup.timer does
     Run(run::RunArguments),
-    /// Back up a volume or path regularly from this machine, and set which backups are kept
+    /// Back up a volume or path regularly from this machine, and set which backups are kept; options that are left out stay
     Schedule(run::ScheduleArguments),
+    /// Declare that a path needs no backup, so that health does not miss one; no backup leaves it out for that
+    Waive(waive::Arguments),
     /// End the backups of a volume or path and delete their base snapshot; the backups stay
     Remove(run::RemoveArguments),
     /// Show the age of the last good backup of each path; exit code 1 when a schedule is late or failing
@@ -111,6 +114,7 @@ pub fn run(context: Context<'_>, arguments: &BackupArguments) -> Outcome {
         BackupCommand::Init(arguments) => init::run(context, directory, arguments),
         BackupCommand::Run(arguments) => run::run(context, directory, arguments),
         BackupCommand::Schedule(arguments) => run::schedule(context, directory, arguments),
+        BackupCommand::Waive(arguments) => waive::run(context, arguments),
         BackupCommand::Remove(arguments) => run::remove(context, directory, arguments),
         BackupCommand::Status { volume } => status::run(context, directory, volume.as_deref()),
         BackupCommand::List(arguments) => inspect::list(context, directory, arguments),

@@ -10,6 +10,7 @@ use clap::Args;
 use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use weft_backup::{Interval, LongRetention};
 use weft_command::{Failure, Outcome, While, units};
@@ -107,12 +108,13 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments
                 .show(&json!({ "would_delete": deleted }), |_| format!("would delete:\n{}", table(&rows, &all)));
         }
         let is_shared = are_of_several_clusters(&all);
-        if (!ids.is_empty() || arguments.strays) && !arguments.consent.yes {
+        if !ids.is_empty() || arguments.strays {
             let what = if ids.is_empty() { "stray data".to_owned() } else { format!("{} of the backups", ids.len()) };
             let whose = if is_shared { ", which several clusters share" } else { "" };
-            return Err(Failure::input(format!(
-                "this deletes {what} in {name}{whose}: repeat the command with --yes to do it, or --dry-run to preview it"
-            )));
+            let paths = BTreeSet::from_iter(rows.iter().map(|row| row.of.as_str()));
+            let of =
+                if paths.is_empty() { String::new() } else { format!(" (of {})", Vec::from_iter(paths).join(", ")) };
+            arguments.consent.decide(context, &format!("deletes {what} in {name}{whose}{of}"))?;
         }
         if is_shared && arguments.keep.is_some() {
             eprintln!("weft: warning: these backups are of several clusters, and --keep applies to those of each");
@@ -155,7 +157,11 @@ pub fn protect(
     let id = block_on(async {
         let repository = directory.open(&settings).await?;
         let id = find(&repository, name, &arguments.id).await?;
-        repository.protect(id, is_protected).await.map_err(failure).map(|()| id.short())
+        let listing = repository.list().await.map_err(failure)?;
+        let was_protected = listing.backups.iter().any(|backup| backup.id == id && backup.is_protected);
+        repository.protect(id, is_protected).await.map_err(failure)?;
+        context.note_change(was_protected != is_protected);
+        Ok(id.short())
     })?;
     context.audience.show(&json!({ "id": id, "protected": is_protected }), |_| {
         format!("backup {id} is {}", if is_protected { "protected" } else { "not protected" })

@@ -12,9 +12,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
+use weft_backup::bases::Base;
 use weft_backup::reader::Position;
 use weft_backup::record::{Contents, Entry, Named};
 use weft_backup::snapshots::{self, Replaced};
+use weft_backup::space::{Floor, Reserve};
 use weft_backup::{Arrival, Error, QUEUED_RECORDS, Record, TreePath};
 use weft_command::{Failure, Outcome, While, units};
 use weft_image::Target;
@@ -50,6 +52,9 @@ pub struct Arguments {
     /// Restore nothing, and delete what this restore has left in the volume when it was interrupted
     #[arg(long, conflicts_with_all = ["output", "skip_lost"])]
     abandon: bool,
+    /// Also take the last tenth of the volume's space, which otherwise stays free for running guests
+    #[arg(long, conflicts_with_all = ["output", "abandon"])]
+    force: bool,
 }
 
 struct Restore<'a> {
@@ -58,6 +63,7 @@ struct Restore<'a> {
     place: &'a Place,
     losses: Losses,
     skips_lost: bool,
+    reserve: Reserve,
 }
 
 pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments) -> Outcome {
@@ -78,6 +84,7 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments
             place: &place,
             losses: Losses::default(),
             skips_lost: arguments.skip_lost,
+            reserve: if arguments.force { Reserve::Use } else { Reserve::Keep },
         })
     };
     match &arguments.output {
@@ -109,6 +116,36 @@ impl Restore<'_> {
         [backup.as_bytes(), self.place.path.as_ref().as_os_str().as_encoded_bytes()].concat()
     }
 
+    fn records<'r>(
+        &'r self,
+        snapshot: Named,
+        from: Option<Position>,
+        progress: &'r Progress,
+    ) -> weft_repository::Restore<'r> {
+        let (repository, losses) = (&self.repository, self.skips_lost.then_some(&self.losses));
+        weft_repository::Restore {
+            repository,
+            backup: self.backup.id,
+            path: &self.place.path,
+            snapshot,
+            from,
+            losses,
+            progress,
+        }
+    }
+
+    async fn check_space(&self, floor: &mut Floor, from: Option<Position>) -> Outcome {
+        let progress = Progress::default();
+        let records = self.records(self.backup.snapshot.clone(), from, &progress);
+        let checked = floor.check(self.backup.size_bytes, async || records.data_bytes().await).await;
+        checked.map_err(|error| match error {
+            weft_repository::Error::Volume(lack @ Error::LacksSpace { .. }) => {
+                Failure::failed(format!("{lack}, or add --force"))
+            }
+            other => failure(other),
+        })
+    }
+
     /// Passes the records to `take`, and reports the first of the two that fails.
     async fn feed<T>(
         &self,
@@ -120,15 +157,7 @@ impl Restore<'_> {
         if let Some(Position { path, offset }) = &from {
             eprintln!("resuming at {} of {}", units::bytes(*offset), Place::new(&self.place.volume, path));
         }
-        let restore = weft_repository::Restore {
-            repository: &self.repository,
-            backup: self.backup.id,
-            path: &self.place.path,
-            snapshot,
-            from,
-            losses: self.skips_lost.then_some(&self.losses),
-            progress,
-        };
+        let restore = self.records(snapshot, from, progress);
         match with_bar(progress, &self.place.to_string(), async { tokio::join!(restore.send(to), take(records)) }).await
         {
             (Ok(()) | Err(weft_repository::Error::Volume(Error::BrokenOff)), taken) => taken,
@@ -241,9 +270,13 @@ impl Restore<'_> {
         let name = name.map_or_else(free, str::to_owned);
 
         let arrival = Arrival::claim(volume, &self.contents()).await?;
-        let receive = async |records| Ok(arrival.receive(records, self.losses.any.clone()).await?);
-        let received =
-            until_interrupted(self.feed(Named { name: name.clone(), id }, arrival.done().cloned(), receive)).await;
+        let received = until_interrupted(async {
+            let mut floor = Floor::new(volume, self.reserve);
+            self.check_space(&mut floor, arrival.done().cloned()).await?;
+            let receive = async |records| Ok(arrival.receive(records, self.losses.any.clone(), floor).await?);
+            self.feed(Named { name: name.clone(), id }, arrival.done().cloned(), receive).await
+        })
+        .await;
         if received.is_ok() {
             arrival.remove().await;
         } else if arrival.leave().await {
@@ -255,16 +288,19 @@ impl Restore<'_> {
         received?;
 
         let (live, target) = (is_vacant(volume, path).await?, Place::new(volume_name, path));
+        let snapshot = snapshots::find(volume, &name).await?;
         if live {
-            let above = path.parent().unwrap_or_default();
-            volume
-                .create_directories(&above)
-                .await
-                .doing(format!("make {above} for snapshot `{name}`, which was restored"))?;
-            snapshots::roll_back(volume, &snapshots::find(volume, &name).await?, path, Replaced::Discard).await?;
+            // It also makes the missing directories above the path, with the modes that they had.
+            snapshots::roll_back(volume, &snapshot, path, Replaced::Discard).await?;
         }
+        let missing =
+            Base::all_of(volume, &snapshot, path).await.unwrap_or_default().into_iter().find(|it| it.path.is_none());
         let done = json!({ "backup": Row::of(&self.backup), "of": target.to_string(), "snapshot": name, "live": live });
-        let next = if live {
+        let next = if let Some(Base { image, name, .. }) = missing.filter(|_| live) {
+            format!(
+                "{target} is in place, but {image} needs {name:?}, which the volume does not have: restore that too"
+            )
+        } else if live {
             format!("{target} is ready to use")
         } else {
             format!(

@@ -3,7 +3,8 @@
 use super::settings::{Directory, Schedule, Settings};
 use super::status::StatusRow;
 use super::{Context, Row, failure, inside, with_bar};
-use crate::commands::schedule::{At, parse_interval, parse_limit, show_times};
+use crate::commands::job_options::{At, Freeze, Limit, record_retention, required};
+use crate::commands::schedule::{parse_interval, parse_limit, show_times};
 use crate::commands::{Consent, Decision, links};
 use crate::place::Place;
 use crate::sessions::{Sessions, fail_with, until_interrupted};
@@ -13,6 +14,7 @@ use serde_json::json;
 use std::ffi::OsString;
 use std::num::NonZeroU64;
 use weft_backup::backups::Backup;
+use weft_backup::status::Stored;
 use weft_backup::{Error, Interval, LongRetention, TreePath, snapshots};
 use weft_command::{Failure, Outcome, units};
 use weft_repository::{Job, Progress, Summary, Upkeep, is_verification_due};
@@ -56,20 +58,22 @@ pub struct ScheduleArguments {
     /// A volume, or a directory or file in it
     #[arg(value_name = "VOLUME[/PATH]")]
     place: OsString,
-    /// Interval between backups, for example 1h or 1d
+    /// Interval between backups, for example 1h or 1d; required at first
     #[arg(long, value_parser = parse_interval)]
-    every: Interval,
+    every: Option<Interval>,
     #[command(flatten)]
     at: At,
     /// How many hourly (h), daily (d), weekly (w), monthly (mo) and yearly (y) backups to keep; a plain number keeps that many of
-    /// the latest. Required, unless the repository is append-only
+    /// the latest. Required at first, unless the repository is append-only
     #[arg(long, value_name = "24h,7d,4w")]
     keep: Option<LongRetention>,
-    /// Read all backups of the path back within this time, a share each day, or `never`
-    #[arg(long, value_name = "DURATION", default_value = "30d", value_parser = parse_verification)]
-    verify_every: Verification,
+    /// Read all backups of the path back within this time, a share each day, or `never` [default: unchanged, at first 30d]
+    #[arg(long, value_name = "DURATION", value_parser = parse_verification)]
+    verify_every: Option<Verification>,
     #[command(flatten)]
-    options: Options,
+    limit: Limit,
+    #[command(flatten)]
+    freeze: Freeze,
 }
 
 #[derive(Clone, Copy)]
@@ -140,8 +144,24 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &RunArgume
         links::tell_if_followed(&typed, &place);
         links::warn_of_outside(volume, &place.path, "is not backed up").await;
         show_made(context, &made)?;
-        fail_with(made.last().and_then(Summary::lack).as_slice())
+        let lacks =
+            made.last().and_then(Summary::lack).into_iter().chain(lacking_bases(volume, &[(name, &place.path)]).await?);
+        fail_with(&lacks.collect::<Vec<_>>())
     })
+}
+
+/// Why the newest backups of these paths, each in its repository, could not be restored by themselves.
+async fn lacking_bases(volume: &Volume, made: &[(&String, &TreePath)]) -> Outcome<Vec<String>> {
+    let mut with_bases = Vec::new();
+    for (repository, path) in made {
+        with_bases.extend(Some(Backup::of(volume, repository, path).await?).filter(|backup| !backup.bases.is_empty()));
+    }
+    let stored = if with_bases.is_empty() { Stored::default() } else { Stored::read_settings(volume).await? };
+    Ok(with_bases
+        .iter()
+        .filter_map(|backup| backup.lack_of_base(&stored))
+        .map(|lack| format!("the backup is incomplete: {lack}"))
+        .collect())
 }
 
 fn warn_of_damage(place: &Place, backup: &Backup) {
@@ -209,17 +229,22 @@ fn run_due(context: Context<'_>, directory: Directory<'_>, only: Option<&str>) -
     volumes.sort_unstable();
     volumes.dedup();
     let unopened = sessions.in_these(&volumes, async |volume_name, volume| {
+        let mut backed_up = Vec::new();
         let runs = async {
             for (name, settings) in &all {
                 for schedule in settings.schedules.iter().filter(|schedule| schedule.volume == volume_name) {
+                    let before = made.len();
                     let outcome =
                         run_schedule(&sessions, volume, (directory, name, settings), schedule, &mut made).await;
+                    backed_up.extend((made.len() > before).then_some((name, &schedule.path)));
                     let place = Place::new(volume_name, &schedule.path);
                     troubles.extend(outcome.err().map(|why| format!("{place} to {name}: {why}")));
                 }
             }
         };
         Backup::while_running(volume, runs).await;
+        // Last, because a later schedule may be that of the base.
+        troubles.extend(lacking_bases(volume, &backed_up).await?);
         Ok(())
     })?;
     show_made(context, &made)?;
@@ -318,67 +343,58 @@ async fn run_schedule(
 }
 
 pub fn schedule(context: Context<'_>, directory: Directory<'_>, arguments: &ScheduleArguments) -> Outcome {
-    let (ScheduleArguments { repository: name, every, keep, options, .. }, typed) =
-        (arguments, Place::parse(&arguments.place)?);
-    let (settings, at) = (directory.load(name)?, arguments.at.of(*every)?);
-    let keeps = match (keep, settings.append_only) {
-        (Some(keep), false) => format!("and keeps {}", keep.0),
-        (None, true) => "and another machine has to prune".to_owned(),
-        (None, false) => return Err(Failure::input("say which backups stay, for example with --keep 7d,4w,12mo")),
-        (Some(_), true) => {
-            return Err(Failure::input(format!(
-                "this machine only adds to {name}: leave out --keep, and give it to `weft backup prune` on the machine that prunes"
-            )));
-        }
-    };
+    let (name, typed) = (&arguments.repository, Place::parse(&arguments.place)?);
+    let settings = directory.load(name)?;
+    if arguments.keep.is_some() && settings.append_only {
+        return Err(Failure::input(format!(
+            "this machine only adds to {name}: leave out --keep, and give it to `weft backup prune` on the machine that prunes"
+        )));
+    }
     Sessions::new(context, PROGRAM)?.in_volume(&typed.volume, async |volume| {
         let place = links::follow(volume, &typed).await?;
-        snapshots::check_source(volume, &place.path).await?;
-        let backup = Backup::of(volume, name, &place.path).await?;
-        settings.identity.iter().try_for_each(|identity| backup.check_repository(identity))?;
-        let repository_id = settings.identity.clone().or(backup.repository_id.clone());
-        let mut backup = Backup { every: Some(*every), verify_every: arguments.verify_every.0, repository_id, ..backup };
-        backup.add_host(weft_client::host_name());
-        backup.store(volume).await?;
+        let old = settings.schedules.iter().find(|old| old.volume == place.volume && old.path == place.path);
+        let every = required(arguments.every, old.map(|it| it.every), "--every, for example 1d")?;
+        let keep = arguments.keep.clone().or_else(|| old?.keep.clone()).filter(|_| !settings.append_only);
+        let keeps = match (&keep, settings.append_only) {
+            (Some(keep), _) => format!("and keeps {}", keep.0),
+            (None, true) => "and another machine has to prune".to_owned(),
+            (None, false) => return Err(Failure::input("say which backups stay, for example with --keep 7d,4w,12mo")),
+        };
+        let at = arguments.at.over(old.and_then(|it| it.at.as_ref()), every)?;
+        let stored_verification = old.map_or_else(super::settings::usual_verification, |it| it.verify_every);
         let schedule = Schedule {
             volume: place.volume.clone(),
             path: place.path.clone(),
-            every: *every,
+            every,
             at: at.clone(),
-            keep: keep.clone(),
-            verify_every: arguments.verify_every.0,
-            limit_bytes_per_second: options.limit,
-            freeze: options.freeze,
+            keep,
+            verify_every: arguments.verify_every.map_or(stored_verification, |given| given.0),
+            limit_bytes_per_second: arguments.limit.over(old.and_then(|it| it.limit_bytes_per_second)),
+            freeze: arguments.freeze.over(old.is_some_and(|it| it.freeze)),
         };
-        if let Some(old) = settings.schedules.iter().find(|old| old.volume == place.volume && old.path == place.path) {
-            warn_of_dropped(old, &schedule);
+        snapshots::check_schedulable(volume, &place.path).await?;
+        let stored = Backup::of(volume, name, &place.path).await?;
+        settings.identity.iter().try_for_each(|identity| stored.check_repository(identity))?;
+        let repository_id = settings.identity.clone().or(stored.repository_id.clone());
+        let mut backup = Backup { every: Some(every), verify_every: schedule.verify_every, repository_id, ..stored.clone() };
+        backup.add_host(weft_client::host_name());
+        let is_changed = backup != stored || old != Some(&schedule);
+        if is_changed {
+            backup.store(volume).await?;
+            replace_schedule(directory, name, &place, Some(schedule.clone()))?;
         }
-        replace_schedule(directory, name, &place, Some(schedule))?;
+        if let Some(keep) = &schedule.keep {
+            let kept = old.and_then(|it| it.keep.as_ref()).map(|it| &it.0);
+            record_retention(context, &format!("the backups of {place} in {name}"), kept, &keep.0);
+        }
+        context.note_change(is_changed);
         links::tell_if_followed(&typed, &place);
         links::warn_of_outside(volume, &place.path, "is not backed up").await;
         context.audience.show(&StatusRow::of(&place.volume, volume, backup).await?, |_| {
-            let every = show_times(*every, at.as_ref());
+            let every = show_times(every, at.as_ref());
             format!("{place} is backed up to {name} every {every} {keeps}\nthe schedule is stored on this machine: for redundancy, set it up on two\nunless `weft cluster deploy` has, enable the timer on this machine: systemctl enable --now weft-backup.timer")
         })
     })
-}
-
-fn warn_of_dropped(old: &Schedule, new: &Schedule) {
-    let options = |schedule: &Schedule| {
-        [
-            ("--at", schedule.at.is_some()),
-            ("--limit", schedule.limit_bytes_per_second.is_some()),
-            ("--freeze", schedule.freeze),
-        ]
-    };
-    let dropped: Vec<_> =
-        options(old).into_iter().zip(options(new)).filter(|(old, new)| old.1 && !new.1).map(|(old, _)| old.0).collect();
-    if !dropped.is_empty() {
-        eprintln!(
-            "weft: warning: this replaces a schedule that had {}: repeat the command with all options that it should have",
-            dropped.join(", ")
-        );
-    }
 }
 
 /// Returns whether this machine had one.

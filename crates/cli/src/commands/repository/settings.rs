@@ -32,7 +32,7 @@ pub struct Settings {
     pub schedules: Vec<Schedule>,
 }
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct Schedule {
     pub volume: String,
     pub path: TreePath,
@@ -47,7 +47,7 @@ pub struct Schedule {
     pub verify_every: Option<Interval>,
 }
 
-fn usual_verification() -> Option<Interval> {
+pub fn usual_verification() -> Option<Interval> {
     std::num::NonZeroU32::new(30 * 86_400).map(Interval)
 }
 

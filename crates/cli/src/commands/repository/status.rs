@@ -62,7 +62,8 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, only: Option<&str>) -
         let stored = Stored::read_settings(volume).await?;
         for (backup, unknown) in all {
             // Also of backups by hand, about which health is silent.
-            let (lack, mut row) = (backup.lack(), StatusRow::judged(name, &stored, backup));
+            let (lack, mut row) =
+                (backup.lack().or_else(|| backup.lack_of_base(&stored)), StatusRow::judged(name, &stored, backup));
             row.status.trouble = row.status.trouble.or(lack).or(unknown);
             rows.push(row);
         }

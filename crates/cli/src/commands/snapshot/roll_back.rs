@@ -8,6 +8,7 @@ use crate::served::{Exported, Labels, Served};
 use clap::Args;
 use serde_json::json;
 use std::time::Duration;
+use weft_backup::references::Dependents;
 use weft_backup::snapshots::{self, Replaced};
 use weft_backup::{Error, TreePath, links};
 use weft_command::{Failure, Outcome, units};
@@ -64,6 +65,8 @@ impl Replacing {
         let what = format!("replaces {place} with {doubt}snapshot {name} of {taken} UTC (what is there now {fate})");
         dry_run::check_may_write(volume, &format!("roll {place} back")).await?;
         Served::read(volume).await?.check_unused(&place.path, &place.to_string(), "rolled back", self.exported)?;
+        let dependents = Dependents::of_roll_back(volume, snapshot, &place.path).await?;
+        crate::commands::image_change::refuse_dependents(dependents, &place.to_string(), "rolled back")?;
         if self.is_dry_run() {
             let kept_as = snapshots::name_to_keep(volume, snapshot, &place.path, replaced).await?;
             check(context, place, snapshot, kept_as)?;
@@ -98,9 +101,7 @@ fn check(context: Context<'_>, place: &Place, snapshot: &Snapshot, kept_as: Opti
         };
         Ok(answer.map_err(|cause| Error::of(cause, format!("roll {} back", place.path)))?)
     };
-    // `Admin` has a runtime of its own, which cannot run within that of the session.
-    let asked = std::thread::scope(|scope| scope.spawn(ask).join());
-    asked.map_err(|_| Failure::failed("the thread that checks the rollback panicked"))?
+    crate::sessions::beside_runtime(ask)
 }
 
 /// A further line, when a rollback has kept something.

@@ -328,3 +328,13 @@ fn blocks_that_are_still_in_the_local_journal_do_not_pause_the_disk() {
     guest.read();
     assert_eq!(guest.fallbacks.last(), Some(&Fallback::Written));
 }
+
+#[test]
+fn a_local_hard_disk_is_read_only_while_no_ssd_is_the_primary() {
+    let mut guest = Guest::with_table();
+    let disks = |nodes: &[u128]| Event::SlowDisks(nodes.iter().map(|node| weft_types::DiskId(*node)).collect());
+    guest.bench.step(disks(&[2, 3]));
+    assert_eq!((guest.read(), guest.fallbacks.last()), (Served::ByPrimary(OLD), Some(&Fallback::NoReplica)));
+    guest.bench.step(disks(&[1, 2, 3]));
+    assert_eq!(guest.read(), Served::Locally(OLD));
+}

@@ -28,7 +28,7 @@ impl<S: Session> OpenFile<S> {
     /// As `read` and `write`, when nothing was copied.
     pub async fn copy_to(&self, offset: u64, target: &Self, to_offset: u64, length: u64) -> Result<u64, ErrorKind> {
         self.session().check_fence()?;
-        target.file.register_as_writer().await?;
+        target.before_write().await?;
         self.file.refresh().await?;
         let end = offset.saturating_add(length.min(MAX_COPY_BYTES_PER_REQUEST)).min(self.file.known.readable_bytes());
         let mut at = offset;

@@ -30,7 +30,7 @@ impl<S: Session> OpenFile<S> {
     }
 
     async fn try_discard(&self, range: Range<u64>, durability: Durability) -> Result<(), ErrorKind> {
-        self.file.register_as_writer().await?;
+        self.before_write().await?;
         let _shared = self.file.gate.read().await;
         loop {
             let life = self.life()?;
@@ -123,7 +123,7 @@ impl<S: Session> OpenFile<S> {
         durability: Durability,
     ) -> Result<(), ErrorKind> {
         end_of(range.end, 0)?;
-        self.file.register_as_writer().await?;
+        self.before_write().await?;
         let _shared = self.file.gate.read().await;
         loop {
             let life = self.life()?;

@@ -15,7 +15,7 @@ use std::future::Future;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
-use weft_proto::namespace::{LockChange, LockHolder, LockWait, Mutation, NamespaceReply, Query};
+use weft_proto::namespace::{LockChange, LockHolder, LockWait, Mutation, NamespaceReply, Query, Writer};
 use weft_types::limits::HOLDER_VERDICT_WAIT;
 use weft_types::{ErrorKind, LockKind, LockOwner, LockRange, RequestNumber};
 
@@ -200,6 +200,19 @@ impl<S: Session> OpenFile<S> {
     pub async fn is_locked_by_service(&self) -> Result<bool, ErrorKind> {
         match self.session().query(Query::LockingServices { inode: self.inode() }).await? {
             NamespaceReply::Sessions(services) => Ok(!services.is_empty()),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// The other sessions that have the file open for writing.
+    ///
+    /// # Errors
+    /// `NotSupported` from a leader of an earlier release.
+    pub async fn other_writers(&self) -> Result<Vec<Writer>, ErrorKind> {
+        match self.session().query(Query::Writers { inode: self.inode() }).await? {
+            NamespaceReply::Writers(all) => {
+                Ok(all.into_iter().filter(|it| it.session != self.session().id()).collect())
+            }
             other => Err(unexpected(&other)),
         }
     }

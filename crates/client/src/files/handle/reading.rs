@@ -14,6 +14,7 @@ impl<S: Session> OpenFile<S> {
     /// `Io` when no replica has a good copy; `TimedOut`, `Fenced`.
     pub async fn read(&self, offset: u64, length: u32) -> Result<Bytes, ErrorKind> {
         self.session().check_fence()?;
+        self.before_use().await?;
         self.file.used();
         let wanted = offset.saturating_add(u64::from(length));
         if wanted > self.size_bytes() {

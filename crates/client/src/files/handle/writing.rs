@@ -25,7 +25,7 @@ impl<S: Session> OpenFile<S> {
     /// # Errors
     /// `NoSpace`, `FileTooLarge`, `Io`, `TimedOut`, `Fenced`. A part of it may have been written within the file.
     pub async fn write(&self, offset: u64, data: Bytes, durability: Durability) -> Result<usize, ErrorKind> {
-        self.file.register_as_writer().await?;
+        self.before_write().await?;
         let durability = if self.flushes.write_begins() { Durability::Disk } else { durability };
         let written = self
             .with_space(|| async {
@@ -40,12 +40,13 @@ impl<S: Session> OpenFile<S> {
         written
     }
 
-    /// Somebody without the right to keep them is about to write: takes the set-user-id and set-group-id bits away, as
+    /// Somebody without the right to keep them is about to write: takes the set-id bits and the capabilities away, as
     /// a local file system does.
     ///
     /// # Errors
     /// What the metadata group refuses.
     pub async fn drop_set_id(&self) -> Result<(), ErrorKind> {
+        self.drop_capabilities().await?;
         let mode = self.file.known.mode();
         let kept = without_set_id(mode);
         if kept == mode {
@@ -61,7 +62,7 @@ impl<S: Session> OpenFile<S> {
     /// # Errors
     /// As `write`.
     pub async fn append(&self, data: Bytes, durability: Durability) -> Result<(u64, usize), ErrorKind> {
-        self.file.register_as_writer().await?;
+        self.before_write().await?;
         let _one = self.file.appending.lock().await;
         self.with_space(|| async {
             let appended = {

@@ -2,6 +2,7 @@
 
 use super::hold::Hold;
 use super::steps::{self, Idle};
+use crate::features::feature_level;
 use crate::keys;
 use crate::mutants::{Mutant, planted};
 use crate::space::Space;
@@ -9,7 +10,7 @@ use crate::txn::Fault;
 use crate::view::View;
 use weft_proto::namespace::Mutation;
 use weft_proto::snapshots::{SNAPSHOTS_DIRECTORY, SnapshotChange};
-use weft_types::{ErrorKind, InodeNumber, SessionId};
+use weft_types::{ErrorKind, FeatureLevel, InodeNumber, SessionId};
 
 /// Before every mutation. Where no snapshot was ever taken it refuses nothing.
 pub(in crate::namespace) fn check(space: &Space<'_, '_>, session: SessionId, mutation: &Mutation) -> Result<(), Fault> {
@@ -66,6 +67,11 @@ fn changes_snapshot(space: &Space<'_, '_>, mutation: &Mutation) -> Result<bool, 
     match mutation {
         Mutation::Open { write: false, truncate: false, .. } => Ok(false),
         Mutation::Open { inode, .. } => space.is_frozen(*inode),
+        // The mode and the owner of the directory of all snapshots decide who may read them.
+        Mutation::SetAttributes { inode, .. } if space.is_frozen(*inode)? => {
+            let top = space.entry(InodeNumber::ROOT, SNAPSHOTS_DIRECTORY.as_bytes())?;
+            Ok(top.is_none_or(|top| top.inode != *inode) || feature_level(space.txn)? < FeatureLevel::SAFE_DEFAULTS)
+        }
         _ => inode_changed(mutation).map_or(Ok(false), |inode| space.is_frozen(inode)),
     }
 }

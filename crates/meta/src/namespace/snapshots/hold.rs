@@ -194,7 +194,7 @@ pub(crate) fn expire(txn: &mut Txn<'_>, volume: VolumeId, id: HoldId) -> Result<
 }
 
 /// Ends a hold, if it is not over. Whoever has not paused is wanted: a dead host is fenced by that, and the next hold goes without it. For a
-/// host with guests, [`crate::guests::judge_hold`] decides that.
+/// host with guests, [`crate::guests::judge`] decides that.
 fn end(txn: &mut Txn<'_>, volume: VolumeId, id: HoldId) -> Result<Option<Hold>, Fault> {
     let hold = find(txn, volume, id)?;
     if let Some(hold) = &hold {

@@ -35,7 +35,7 @@ use weft_proto::snapshots::{
 };
 use weft_types::limits::{MAX_SNAPSHOT_KEEPERS, MAX_SNAPSHOT_NAME_BYTES, MAX_SNAPSHOTS, SNAPSHOTS_PAGE};
 use weft_types::map::VolumeRecord;
-use weft_types::{ErrorKind, EventKind, FileKind, InodeNumber, NodeId, SessionId, VolumeId};
+use weft_types::{ErrorKind, EventKind, FeatureLevel, FileKind, InodeNumber, NodeId, SessionId, VolumeId};
 
 pub(super) fn change(
     space: &mut Space<'_, '_>,
@@ -135,7 +135,9 @@ fn place_of(space: &mut Space<'_, '_>, name: &str) -> Result<NewName, Fault> {
         None => {
             let inode = space.new_inode_number()?;
             let mut directory = blank(FileKind::Directory, directory_body(InodeNumber::ROOT), space.now());
-            (directory.mode, directory.links) = (0o555, 2);
+            // A file in a snapshot keeps the mode that it had, so a later chmod would not close it.
+            let is_private = crate::features::feature_level(space.txn)? >= FeatureLevel::SAFE_DEFAULTS;
+            (directory.mode, directory.links) = (if is_private { 0o700 } else { 0o555 }, 2);
             space.store(inode, &directory)?;
             space.txn.put(keys::frozen(space.volume, inode), &())?;
             // By name only: `du`, `rsync` and `rm -r` of the volume do not go through every snapshot.

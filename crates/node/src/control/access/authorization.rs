@@ -156,6 +156,11 @@ fn has_right(caller: &Caller, request: &ControlRequest, map: &ClusterMap) -> Res
     if *rights == Rights::Everything || planted(Mutant::AnyVolume) {
         return Ok(());
     }
+    if let (ControlRequest::Admin(AdminRequest::RecordDestruction { .. }), Rights::Volumes(volumes)) = (request, rights)
+        && volumes.iter().all(|right| right.access == Access::Read)
+    {
+        return Err(ErrorKind::NotPermitted);
+    }
     let name = match request {
         ControlRequest::OpenSession { volume_name, .. } => volume_name,
         _ => match request.volume() {
@@ -230,6 +235,8 @@ fn may_administer(peer: &PeerIdentity, request: &AdminRequest) -> Result<(), Err
         (PeerRole::Client(_), AdminRequest::ClusterStatus | AdminRequest::ListVolumes) => Ok(()),
         // A client may roll back. The dry run checks its right to the volume.
         (PeerRole::Client(_), AdminRequest::DryRun(DryRun::RollBack { .. } | DryRun::Snapshot { .. })) => Ok(()),
+        // A client may delete images and snapshots.
+        (PeerRole::Client(_), AdminRequest::RecordDestruction { .. }) => Ok(()),
         (PeerRole::Client(_), _) => Err(refused("this needs the administrator's identity")),
     }
 }

@@ -51,13 +51,30 @@ impl Disks {
     /// The checks of [`Self::add`], without a change.
     pub(crate) async fn check(&self, new: NewDisk) -> Result<(), ErrorKind> {
         self.check_features(&new)?;
-        let changes = self.changes.clone();
+        let (changes, map) = (self.changes.clone(), self.maps.current());
+        let report = self.data.ask(ASK_TIMEOUT, |reply| ToData::Report { reply }).await;
+        // A new directory may take the place of a failed disk on the same file system.
+        let is_active =
+            |disk: &DiskReport| map.disks.iter().any(|it| it.id == disk.disk && it.state == DiskState::Active);
+        let others: Vec<_> =
+            report.into_iter().flat_map(|it| it.disks).filter(is_active).map(|it| it.path.into()).collect();
         let check = move || {
             let (path, journal) = (Path::new(&new.path), new.journal.as_deref().map(Path::new));
             changes.check(path, journal).map_err(|error| error.to_string())?;
+            crate::shared_space::check(path, others.into_iter()).map_err(|error| error.to_string())?;
             std::iter::once(path).chain(journal).try_for_each(check_writable)
         };
         tokio::task::spawn_blocking(check).await.map_err(failed)?.map_err(ErrorKind::Invalid)
+    }
+
+    /// The capacity that a new disk in the directory would have.
+    pub(crate) async fn measure(&self, path: String) -> AdminReply {
+        let journal_mib = self.changes.place().config.journal_mib;
+        match tokio::task::spawn_blocking(move || crate::disk_size::capacity_of_new(path.as_ref(), journal_mib)).await {
+            Ok(Ok(bytes)) => AdminReply::DiskSize { bytes },
+            Ok(Err(error)) => AdminReply::Failed(failed(error)),
+            Err(error) => AdminReply::Failed(failed(error)),
+        }
     }
 
     fn check_features(&self, new: &NewDisk) -> Result<(), ErrorKind> {

@@ -112,6 +112,10 @@ impl Leadership {
         self.machine.borrow().status(boot_time())
     }
 
+    pub(crate) fn disk_space(&self) -> weft_meta::balance::DiskSpace {
+        self.machine.borrow().disk_space(boot_time())
+    }
+
     /// Where the writes to a file end in the placement groups. `None` when some group did not answer.
     pub(crate) async fn highest_end(&self, file: &weft_meta::records::SizeRecovery) -> Option<u64> {
         self.extents.highest_end(&self.maps.current(), file).await

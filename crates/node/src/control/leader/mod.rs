@@ -9,3 +9,4 @@ mod repeats;
 pub(crate) mod replies;
 pub(crate) mod route;
 mod trash_space;
+pub(crate) mod volume_sizes;

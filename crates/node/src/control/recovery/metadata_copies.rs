@@ -18,12 +18,13 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
+use weft_meta::authority::{self, Signer};
 use weft_meta::recovery::{self, saved_map};
 use weft_proto::admin::{AdminReply, AdminRequest, DiskReport};
 use weft_proto::control::{ControlReply, ControlRequest};
 use weft_raft::MetaGroup;
-use weft_types::MapVersion;
 use weft_types::map::{ClusterMap, DiskState};
+use weft_types::{DiskId, MapVersion};
 
 const LOOK: Duration = Duration::from_millis(100);
 const RETRY: Duration = Duration::from_secs(10);
@@ -40,11 +41,23 @@ const COPY_PAUSE: Duration = Duration::from_secs(60);
 const COPY_PAUSE_MAX: Duration = Duration::from_secs(3600);
 const COPY_TIMEOUT: Duration = Duration::from_secs(300);
 
+#[derive(PartialEq, Eq)]
+struct SealedFor {
+    signers: Vec<Signer>,
+    credentials_written: Option<SystemTime>,
+    disks: Vec<DiskId>,
+    only_encrypted: bool,
+}
+
 pub(crate) struct MetadataCopies {
     /// The newest map that needs no more writing.
     saved: watch::Sender<MapVersion>,
     /// When the oldest copy was written that could not be renewed.
     stale_copy: Cell<Option<SystemTime>>,
+    /// What the sealed keys on the disks were made for. They are written again when any of it changes.
+    sealed_for: RefCell<Option<SealedFor>>,
+    /// Every disk has got a copy from this process.
+    has_copied: Cell<bool>,
     local: Rc<LocalNode>,
     group: MetaGroup,
     maps: Rc<Maps>,
@@ -107,7 +120,18 @@ impl MetadataCopies {
         route: Rc<Route>,
         exit: Rc<ExitSignal>,
     ) -> Self {
-        Self { saved: watch::Sender::default(), stale_copy: Cell::new(None), local, group, maps, data, route, exit }
+        Self {
+            saved: watch::Sender::default(),
+            stale_copy: Cell::new(None),
+            sealed_for: RefCell::default(),
+            has_copied: Cell::new(false),
+            local,
+            group,
+            maps,
+            data,
+            route,
+            exit,
+        }
     }
 
     /// Zero while the copies are renewed as planned.
@@ -175,14 +199,45 @@ impl MetadataCopies {
     async fn write_map(&self, jobs: &DiskJobs) -> bool {
         let Some(disks) = self.active_disks().await else { return false };
         let only_encrypted = self.has_encrypted_volume();
-        let Ok(map) = self.group.read(|view| saved_map::of(view)).map(Arc::new) else { return false };
+        let Ok((map, signers)) = self
+            .group
+            .read(|view| Ok::<_, weft_meta::StateError>((Arc::new(saved_map::of(view)?), authority::signers(view)?)))
+        else {
+            return false;
+        };
+        let credentials = std::fs::metadata(crate::identity::credentials_file(&self.local.layout));
+        let wanted = SealedFor {
+            signers,
+            credentials_written: credentials.and_then(|file| file.modified()).ok(),
+            disks: disks.iter().map(|disk| disk.disk).collect(),
+            only_encrypted,
+        };
+        // A map or a copy loses its key only when that is safe in `identity/`.
+        let mut sealed = None;
+        if self.sealed_for.borrow().as_ref() != Some(&wanted) {
+            let (layout, signers) = (self.local.layout.clone(), wanted.signers.clone());
+            match tokio::task::spawn_blocking(move || crate::authority_keys::save(&layout, &signers)).await {
+                Ok(Ok(bytes)) => sealed = Some(Arc::new(bytes)),
+                failed => {
+                    tracing::warn!(?failed, "the keys of the certificate authority could not be saved");
+                    return false;
+                }
+            }
+        }
         let write = move |disk: &DiskReport| {
             let written = disk_copies::is_withheld_from(disk.path.as_ref(), only_encrypted).and_then(|is_withheld| {
-                if is_withheld { Ok(()) } else { disk_copies::write_map(disk.path.as_ref(), &map) }
+                if is_withheld {
+                    return Ok(());
+                }
+                let path = disk.path.as_ref();
+                sealed.iter().try_for_each(|sealed| disk_copies::write_sealed_keys(path, sealed))?;
+                disk_copies::write_map(path, &map)
             });
             written.inspect_err(|error| tracing::warn!(path = %disk.path, %error, "the map could not be saved")).is_ok()
         };
-        jobs.run(&disks, MAP_TIMEOUT, write).await.iter().all(|written| *written == Some(true))
+        let is_written = jobs.run(&disks, MAP_TIMEOUT, write).await.iter().all(|written| *written == Some(true));
+        self.sealed_for.replace(is_written.then_some(wanted));
+        is_written
     }
 
     async fn offer(&self, jobs: &DiskJobs) -> Result<(), String> {
@@ -224,7 +279,8 @@ impl MetadataCopies {
             // Until the check has run, the metadata are worse than the copy that the disks may have.
             let is_checked =
                 || self.group.read(|view| recovery::unchecked(view)).is_ok_and(|volumes| volumes.is_empty());
-            if !(self.is_current(&map) && is_merged_into(&self.group, &map) && is_checked()) {
+            let has_saved_map = *self.saved.borrow() != MapVersion::default();
+            if !(self.is_current(&map) && is_merged_into(&self.group, &map) && is_checked() && has_saved_map) {
                 sleep(MAP_PAUSE).await;
                 continue;
             }
@@ -256,13 +312,18 @@ impl MetadataCopies {
         }
         let (snapshot, bytes) = self.group.newest_snapshot().await.map_err(|why| (why, None))?;
         let (snapshot, only_encrypted) = (Arc::new(snapshot), self.has_encrypted_volume());
+        let has_old_copies = !self.has_copied.get();
         let write = move |disk: &DiskReport| {
             // Guests need the last free space more.
             let written = if disk.free_bytes / 2 < bytes {
                 Err(std::io::ErrorKind::StorageFull.into())
             } else {
                 disk_copies::is_withheld_from(disk.path.as_ref(), only_encrypted).and_then(|is_withheld| {
-                    if is_withheld { Ok(()) } else { disk_copies::write_copy(disk.path.as_ref(), &snapshot) }
+                    if is_withheld {
+                        return Ok(());
+                    }
+                    disk_copies::write_copy(disk.path.as_ref(), &snapshot)?;
+                    if has_old_copies { disk_copies::remove_keys_from_copies(disk.path.as_ref()) } else { Ok(()) }
                 })
             };
             written.map_err(|error| (format!("{}: {error}", disk.path), disk_copies::copy_time(disk.path.as_ref())))
@@ -270,6 +331,7 @@ impl MetadataCopies {
         for (disk, written) in disks.iter().zip(jobs.run(&disks, COPY_TIMEOUT, write).await) {
             written.unwrap_or_else(|| Err((format!("{} does not answer", disk.path), None)))?;
         }
+        self.has_copied.set(true);
         Ok(bytes)
     }
 }

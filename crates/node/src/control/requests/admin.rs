@@ -25,6 +25,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::task::JoinSet;
 use weft_clock::boot_time;
+use weft_meta::dry_run::refusal_for_protected_snapshot;
 use weft_meta::leader::LeaderEvent;
 use weft_meta::records::Balancing;
 use weft_meta::recovery::Step;
@@ -135,6 +136,7 @@ impl Admin {
             AdminRequest::AddDisk { path } => Ok(self.disks.add(NewDisk { path, ..NewDisk::default() }).await),
             AdminRequest::AddDiskWith(new) => Ok(self.disks.add(new).await),
             AdminRequest::LetGoOfDisk { disk } => Ok(self.disks.let_go(disk).await),
+            AdminRequest::MeasureDisk { path } => Ok(self.disks.measure(path).await),
             AdminRequest::ClusterStatus if self.group.status().leader.is_none() => {
                 // Nobody leads: what this node has is better than nothing, and says that nobody leads.
                 let map = (*self.maps.current()).clone();
@@ -238,6 +240,28 @@ impl Admin {
             }
             AdminRequest::Waits => Ok(AdminReply::Waits(self.file_activity.waits(boot_time()))),
             AdminRequest::Upkeep => self.upkeep().await,
+            AdminRequest::ContestedImages => {
+                let written = self.file_activity.written_in_turn(boot_time());
+                let contested = self.current(|view| {
+                    let mut contested = Vec::new();
+                    for image in written {
+                        if weft_meta::writers::is_contested(view, image.volume, &image.path, image.sessions)? {
+                            contested.push(image);
+                        }
+                    }
+                    Ok(contested)
+                });
+                contested.await.map(AdminReply::ContestedImages)
+            }
+            AdminRequest::RecordDestruction { what } => {
+                let kind = EventKind::Destruction;
+                let (node, what) = (weft_types::NodeId(0), what.replace(char::is_control, " "));
+                if kind.is_known_at(features_in_use(&self.group)) {
+                    self.change(who, Command::Event { node, kind, what }).await
+                } else {
+                    self.change(who, Command::Note { node, what }).await
+                }
+            }
             AdminRequest::Programs => Ok(AdminReply::Programs(self.programs.lately(boot_time()))),
             // No replica moves yet, so nobody is to wait for that.
             AdminRequest::Placement { .. } if has_log_of_protocol_4(&self.group) => {
@@ -296,6 +320,7 @@ impl Admin {
             | AdminRequest::AddDisk { .. }
             | AdminRequest::AddDiskWith(_)
             | AdminRequest::LetGoOfDisk { .. }
+            | AdminRequest::MeasureDisk { .. }
             | AdminRequest::NodeReport
             | AdminRequest::Describe
             | AdminRequest::BackgroundWork => Ok(AdminReply::Failed(ErrorKind::NotSupported)),
@@ -350,6 +375,9 @@ impl Admin {
 
     /// A volume that only silent hosts have mounted is deleted when they are fenced; until then the answer is "ask again" (decision 0036).
     async fn delete_volume(&self, who: String, name: String) -> Answer {
+        if let Some(refusal) = self.current(|view| refusal_for_protected_snapshot(view, &name)).await? {
+            return Ok(AdminReply::Failed(refusal));
+        }
         let question = |view: &StateView<'_>| {
             let volume = read::volume(view, &name)?.map(|volume| volume.id);
             Ok((volume, read::sessions(view)?))
@@ -397,6 +425,7 @@ impl Admin {
         let (map, mut wishes) = state.await?;
         let drained = wishes.drained.iter().copied().collect();
         wishes.drained.extend(drain);
+        wishes.space = self.leader.disk_space();
         // Heartbeats wait for nobody who only looks.
         let looked = tokio::task::spawn_blocking(move || (balance::forecast(&map, &wishes), map, wishes)).await;
         let (forecast, map, wishes) = match looked {
@@ -413,7 +442,7 @@ impl Admin {
             in_maintenance: wishes.in_maintenance.iter().copied().collect(),
             under_way: map.pgs.iter().filter(is_under_way).map(|pg| pg.pg).collect(),
             ahead: ahead.collect(),
-            without_place: forecast.without_place,
+            without_place: [forecast.without_place, forecast.without_space].concat(),
         })))
     }
 

@@ -198,7 +198,9 @@ impl Dispatcher {
                 ControlReply::Done
             }
             ControlRequest::TellUse { session, over_ms, files } => {
-                self.file_activity.told(boot_time(), MountUse { session, over_ms, files });
+                let volume =
+                    self.maps.current().live_sessions.iter().find(|live| live.id == session).map(|live| live.volume);
+                self.file_activity.told(boot_time(), volume, MountUse { session, over_ms, files });
                 ControlReply::Done
             }
             ControlRequest::TellGrowth { session, volume, inode, told } => {

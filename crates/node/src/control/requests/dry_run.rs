@@ -3,7 +3,7 @@
 use super::admin::{Admin, Answer, Elsewhere, refusal_to_revoke};
 use crate::control::access::authorization::{Caller, access_to};
 use crate::control::cluster::compatibility::features_in_use;
-use weft_meta::dry_run::{refusal_of, refusal_of_rollback, refusal_of_snapshot};
+use weft_meta::dry_run::{refusal_for_protected_snapshot, refusal_of, refusal_of_rollback, refusal_of_snapshot};
 use weft_meta::{Command, read};
 use weft_proto::admin::{AdminReply, DryRun, SessionSummary};
 use weft_proto::protocol4::upgrade_first;
@@ -48,6 +48,9 @@ impl Admin {
 
     /// A deletion first fences the silent mounts of the volume, so only the others prevent it.
     async fn refusal_to_delete(&self, name: &str) -> Result<Option<ErrorKind>, Elsewhere> {
+        if let Some(refusal) = self.current(|view| refusal_for_protected_snapshot(view, name)).await? {
+            return Ok(Some(refusal));
+        }
         let (volume, mounts) = self.current(|view| Ok((read::volume(view, name)?, read::sessions(view)?))).await?;
         let Some(volume) = volume else { return Ok(Some(ErrorKind::NotFound)) };
         let silent = self.leader.status().silent_sessions;

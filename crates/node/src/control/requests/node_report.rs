@@ -58,6 +58,8 @@ impl NodeReporter {
         report.counters.extend(weft_transport::program::running().counters());
         report.counters.push(crate::preflight::restart::counter(&self.place).await);
         report.counters.extend(crate::volatile::counters());
+        report.counters.extend(crate::shared_space::counters(&report.disks));
+        report.counters.extend(crate::full_directory::counters(self.place.layout.directory()));
         report.counters.extend(self.checks.counters(&self.copies));
         let fallen_back = self.peers.second.iter().flat_map(|second| second.fallen_back());
         report.counters.extend(fallen_back.map(|peer| (format!("control_fallback_to_{peer}"), 1)));

@@ -1,5 +1,6 @@
 //! Requests of client sessions, served by the metadata leader.
 
+mod alternations;
 pub(crate) mod file_activity;
 pub mod growths;
 pub(crate) mod lives;

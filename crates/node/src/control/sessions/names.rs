@@ -63,15 +63,22 @@ impl Names {
         volume: VolumeId,
         command: Command,
     ) -> ControlReply {
-        if let Command::Mutate { mutation, .. } = &command {
+        if let Command::Mutate { session, mutation, .. } = &command {
             let silent_ms = || self.leader.status().silent_sessions;
-            match self.group.read(|view| guests::judge_hold(view, volume, mutation, silent_ms)) {
+            match self.group.read(|view| guests::judge(view, (volume, *session), mutation, silent_ms)) {
                 Ok(Verdict::Propose { wanted }) => {
                     wanted.into_iter().for_each(|session| self.leader.step(LeaderEvent::SessionWanted { session }));
                 }
                 Ok(Verdict::Refuse(why)) => {
                     let asker = Asker { volume, tenant, subject: None, knows: caller.features };
                     return self.after_recalls(&asker, ControlReply::Namespace(Box::new(Err(why)))).await;
+                }
+                Ok(Verdict::Await(session)) => {
+                    self.leader.step(LeaderEvent::SessionWanted { session });
+                    let asker = Asker { volume, tenant, subject: None, knows: caller.features };
+                    return self
+                        .after_recalls(&asker, ControlReply::Namespace(Box::new(Err(ErrorKind::WouldBlock))))
+                        .await;
                 }
                 Err(error) => return unreadable(&error),
             }

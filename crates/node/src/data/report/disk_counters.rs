@@ -3,7 +3,9 @@
 use crate::data::groups::Machines;
 use crate::data::host::Host;
 use std::collections::BTreeMap;
-use weft_types::DiskId;
+use weft_proto::admin::NodeReport;
+use weft_types::map::ClusterMap;
+use weft_types::{DiskId, VolumeId};
 
 /// The name of the counter of resyncs to `target` that this node leads, and has stopped for lack of free space.
 #[must_use]
@@ -15,6 +17,23 @@ pub fn stopped_resyncs_counter(target: DiskId) -> String {
 #[must_use]
 pub fn chunk_bytes_counter(disk: DiskId) -> String {
     format!("chunk_bytes_on_{disk}")
+}
+
+/// The name of the counter of the data in those groups of a volume that this node leads. Its sum over all nodes is one copy.
+fn led_bytes_counter(volume: VolumeId) -> String {
+    format!("led_bytes_of_volume_{volume}")
+}
+
+/// The data of each volume over one copy, from the reports of all nodes.
+pub fn volume_bytes<'r>(map: &ClusterMap, reports: impl Iterator<Item = &'r NodeReport>) -> BTreeMap<VolumeId, u64> {
+    let volumes: BTreeMap<String, VolumeId> = map.volumes.iter().map(|it| (led_bytes_counter(it.id), it.id)).collect();
+    let mut sums = BTreeMap::<VolumeId, u64>::new();
+    for (name, bytes) in reports.flat_map(|report| &report.counters) {
+        if let Some(volume) = volumes.get(name) {
+            *sums.entry(*volume).or_default() += bytes;
+        }
+    }
+    sums
 }
 
 /// The name of the counter of the inodes that a disk has left for chunks. It is reported only while they are short.
@@ -75,6 +94,12 @@ pub(super) fn list<H: Host>(machines: &Machines<'_, H>) -> BTreeMap<String, u64>
         ];
         counters.extend(troubles.into_iter().filter(|(_, count)| *count > 0));
     }
+    let mut led: BTreeMap<VolumeId, u64> = BTreeMap::new();
+    for (pg, disk) in &machines.map.leading {
+        let bytes = machines.disks.get(*disk).and_then(|disk| disk.store.bytes_in_files(*pg).ok());
+        *led.entry(pg.volume).or_default() += bytes.unwrap_or(0);
+    }
+    counters.extend(led.into_iter().map(|(volume, bytes)| (led_bytes_counter(volume), bytes)));
     for target in machines.groups.groups.values().flat_map(|group| group.replica.resyncs_awaiting_space()) {
         *counters.entry(stopped_resyncs_counter(target)).or_default() += 1;
     }

@@ -362,12 +362,20 @@ pub fn control_request(world: &mut World, at: NodeId, from: End, request: Contro
                 let leading = world.cluster.process(at);
                 leading.map(|node| node.leader.status(node.host.0.clock.read()).silent_sessions).unwrap_or_default()
             };
-            match guests::judge_hold(world.cluster.view(), volume, &mutation, silent_ms) {
+            match guests::judge(world.cluster.view(), (volume, session), &mutation, silent_ms) {
                 Ok(Verdict::Propose { wanted }) => {
                     for session in wanted {
                         world.oracles.sessions.record_wanted(session);
                         step_leader(world, at, LeaderEvent::SessionWanted { session });
                     }
+                }
+                Ok(Verdict::Await(session)) => {
+                    world.oracles.sessions.record_wanted(session);
+                    step_leader(world, at, LeaderEvent::SessionWanted { session });
+                    return answer(
+                        world,
+                        Some(ControlReply::Namespace(Box::new(Err(weft_types::ErrorKind::WouldBlock)))),
+                    );
                 }
                 Ok(Verdict::Refuse(why)) => return answer(world, Some(ControlReply::Namespace(Box::new(Err(why))))),
                 Err(_) => return answer(world, None),

@@ -171,6 +171,16 @@ fn metrics_show_a_guest_that_is_held_back() {
     let resident_bytes = resident.split_whitespace().next().unwrap().parse::<f64>().unwrap() * 1024.0;
     let memory = within("node_resident_memory_bytes node=node-1", resident_bytes / 4.0..=resident_bytes * 2.0);
     watch.sees("the end of the load", [memory]);
+    let crowd = cluster.data().join("crowd");
+    fs::create_dir(&crowd).unwrap();
+    (0..5000).for_each(|number| fs::write(crowd.join(number.to_string()), [1; 16 << 10]).unwrap());
+    watch.sees(
+        "other files on the system disk",
+        [
+            grew("node_directory_free_bytes node=node-1", f64::MIN..=-40.0 * MIB),
+            grew("node_directory_free_inodes node=node-1", f64::MIN..=-2500.0),
+        ],
+    );
     watch.finish();
 }
 

@@ -1,0 +1,55 @@
+//! The findings about disks that are too small to be used, that share a file system, or whose file system ignores fsync.
+
+use crate::finding::{Finding, Severity};
+use crate::observation::Observation;
+use crate::verdict::{disk_counter, disk_name, of_disk, short};
+use std::collections::BTreeSet;
+use weft_meta::balance::too_small;
+use weft_meta::placement::candidates;
+use weft_meta::policy::Policies;
+use weft_types::DiskId;
+use weft_types::map::DiskState;
+
+/// The empty disks that are too small for a volume.
+fn unused(observed: &Observation) -> BTreeSet<DiskId> {
+    let (map, policies) = (&observed.status.map, Policies::from(observed.provisioning.clone()));
+    let all = candidates(&map.nodes, &map.disks);
+    let mut small: BTreeSet<DiskId> =
+        map.volumes.iter().flat_map(|volume| too_small(volume, policies.of(volume.id), &policies, &all)).collect();
+    for member in map.pgs.iter().flat_map(|pg| &pg.members) {
+        small.remove(&member.disk);
+    }
+    small
+}
+
+pub(crate) fn findings(observed: &Observation) -> Vec<Finding> {
+    let (unused, mut findings) = (unused(observed), Vec::new());
+    for disk in observed.status.map.disks.iter().filter(|disk| disk.state == DiskState::Active) {
+        let (id, name) = (short(disk.id), disk_name(observed, disk));
+        let mut warn = |about: String, what: String| {
+            findings.push(of_disk(observed, disk, Finding::new(Severity::Warning, about, what)));
+        };
+        if unused.contains(&disk.id) {
+            let what = format!(
+                "{name} stays empty, because it is too small beside the others, and a replica on it would make its volume smaller: \
+                 run `weft disk remove {id}`, or use it for a volume with more --groups"
+            );
+            warn(format!("size of disk {id}"), what);
+        }
+        if disk_counter(observed, disk, weft_node::shared_space::counter).is_some() {
+            let what = format!(
+                "{name} is on the same file system as another disk, so their free space counts twice, and writes can fail or hang \
+                 before `df` shows none: run `weft disk remove` for all but one of them"
+            );
+            warn(format!("file system of disk {id}"), what);
+        }
+        if disk_counter(observed, disk, weft_node::volatile::unsynced_counter).is_some() {
+            let what = format!(
+                "{name} or its journal is on a file system where fsync does not make data durable, so a power loss can destroy flushed \
+                 writes: mount it without `nobarrier` or `volatile` and restart the node, or replace the disk if it has ext2"
+            );
+            warn(format!("syncs of disk {id}"), what);
+        }
+    }
+    findings
+}
