@@ -22,7 +22,8 @@ pub fn wait_until_idle(admin: &Admin, node: NodeId) -> Outcome {
 /// When it still leads one after `patience`.
 fn wait_until_it_leads_nothing(admin: &Admin, node: NodeId, patience: Duration) -> Outcome {
     let by = Instant::now() + patience;
-    let leads = |pg: &&PgRecord| pg.primary_member().is_some_and(|member| member.node == node);
+    // A single replica has none to hand over to.
+    let leads = |pg: &&PgRecord| pg.replicas > 1 && pg.primary_member().is_some_and(|member| member.node == node);
     loop {
         let count = admin.leader_status()?.map.pgs.iter().filter(leads).count();
         if count == 0 {

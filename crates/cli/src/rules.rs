@@ -88,6 +88,7 @@ const TABLE: &[(&str, &[Rule])] = &[
     ("guest thaw", &[]),
     ("ha add", &[Repeats]),
     ("ha forget", &[]),
+    ("ha hook", &[]),
     ("ha leave", &[]),
     ("ha linger", &[]),
     ("ha list", &[]),

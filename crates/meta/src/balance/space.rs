@@ -13,6 +13,8 @@ use weft_types::{DiskId, NodeId, VolumeId};
 
 /// A disk counts as too small only if its one replica would cost the volume more than a tenth of its size.
 const TOLERATED_PERCENT: u64 = 110;
+/// A volume with fewer groups is judged as if it had so many. Otherwise all such volumes would gather on the largest disk.
+const LEAST_GROUPS: u16 = 16;
 
 /// What the nodes have reported. A disk without a report takes everything, and a volume without one takes no space.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -64,7 +66,7 @@ pub fn too_small(
         let class = policies.class_of(candidate.disk).filter(|_| policy.classes != ClassRule::Any);
         classes.entry(class.map(|class| class as u8)).or_default().push(candidate);
     }
-    let (groups, mut found) = (u64::from(volume.pg_count), BTreeSet::new());
+    let (groups, mut found) = (u64::from(volume.pg_count.max(LEAST_GROUPS)), BTreeSet::new());
     for peers in classes.values_mut() {
         peers.sort_by_key(|peer| peer.weight);
         let is_needless = |small: &&Candidate| {

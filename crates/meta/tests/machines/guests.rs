@@ -70,7 +70,8 @@ pub(super) fn only_a_writer_asks_after_the_hosts_of_an_image() -> Outcome {
     let range = LockRange::new(101, 101).unwrap();
     let test = Query::LockConflict { inode, session: asker, owner: LockOwner(2), range, kind: LockKind::Exclusive };
     for (writes, asked) in [(false, vec![]), (true, vec![one, two])] {
-        shop.w.open(asker, inode, writes).unwrap();
+        // The second open is the first use.
+        (0..2).for_each(|_| drop(shop.w.open(asker, inode, writes)));
         let found = guests::holders_to_ask(&shop.w.view, VOLUME, &test).unwrap();
         must!(found == Some(asked), "writes: {writes}, asked: {found:?}");
         let from_groups = guests::size_for_reader(&shop.w.view, (VOLUME, inode), asker, one).unwrap();

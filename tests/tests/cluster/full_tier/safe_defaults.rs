@@ -58,7 +58,7 @@ fn a_playbook_changes_nothing_the_second_time() {
         "backup schedule offsite vms/web --every 1d --keep 14d".to_owned(),
         "backup waive iso".to_owned(),
         format!("replicate add vms/web --to {files}/far --keep 10"),
-        "gateway create nbd disks vms/lun.raw --listen 127.0.0.1:10809 --allow 127.0.0.1".to_owned(),
+        "gateway create nbd disks vms/lun.raw --listen 127.0.0.1 --allow 127.0.0.1".to_owned(),
         "volume rebalance --automatic off".to_owned(),
         "cluster quarantine off".to_owned(),
     ];
