@@ -144,16 +144,17 @@ impl Backup {
     /// Why an image of the newest backup could not be restored from its repository. `stored` has all settings of the volume.
     #[must_use]
     pub fn lack_of_base(&self, stored: &Stored) -> Option<String> {
-        let is_held = |base: &TreePath, modified_seconds| {
-            stored.backups().unwrap_or_default().iter().any(|other| {
+        let holder = |base: &TreePath, modified_seconds| {
+            let holder = stored.backups().unwrap_or_default().into_iter().find(|other| {
                 other.repository == self.repository
                     && base.is_within(&other.path)
                     && other.last_seconds >= Some(modified_seconds)
-            })
+            });
+            holder.map(|other| other.bases)
         };
         let remedy =
             format!("back that up to {} too, with `weft backup schedule` or `weft backup run`", self.repository);
-        bases::lack(&self.bases, stored, is_held, &remedy)
+        bases::lack(&self.bases, stored, holder, &remedy)
     }
 
     pub fn add_host(&mut self, host: String) {

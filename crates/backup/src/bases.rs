@@ -49,20 +49,29 @@ impl Base {
     }
 }
 
-/// A sentence about the first base that is neither held nor waived. `remedy` says how a base of the volume gets a copy.
+/// A sentence about the first base that is neither held nor waived. `holder` finds the copy of a path from after a time, and
+/// returns what that copy needs in turn. `remedy` says how a base of the volume gets a copy.
 pub(crate) fn lack(
     bases: &[Base],
     stored: &Stored,
-    is_held: impl Fn(&TreePath, i64) -> bool,
+    holder: impl Fn(&TreePath, i64) -> Option<Vec<Base>>,
     remedy: &str,
 ) -> Option<String> {
     let waivers = stored.waivers().unwrap_or_default();
     let is_waived = |path: &TreePath| waivers.iter().any(|waiver| path.is_within(&waiver.path));
-    let is_covered = |base: &&Base| {
-        is_waived(&base.image)
-            || base.path.as_ref().is_some_and(|path| is_waived(path) || is_held(path, base.modified_seconds))
+    let (mut needed, mut checked) = (bases.to_vec(), 0);
+    let Base { image, name, path, .. } = loop {
+        let base = needed.get(checked)?.clone();
+        checked += 1;
+        if is_waived(&base.image) || base.path.as_ref().is_some_and(is_waived) {
+            continue;
+        }
+        let Some(mut further) = base.path.as_ref().and_then(|path| holder(path, base.modified_seconds)) else {
+            break base;
+        };
+        further.retain(|base| !needed.contains(base));
+        needed.extend(further);
     };
-    let Base { image, name, path, .. } = bases.iter().find(|base| !is_covered(base))?;
     let sentence = match path {
         Some(path) if !path.is_reserved() => {
             format!("{image} does not open without {path}, of which there is no current copy: {remedy}")
@@ -111,6 +120,9 @@ mod tests {
         ] {
             assert_eq!(lacks_beside("backup", serde_json::to_vec(&other).unwrap()), lacks, "{other:?}");
         }
+        let lower = Base { path: Some(path("gold/a.raw")), ..web.bases[0].clone() };
+        let middle = Backup { bases: vec![lower], ..backup("templates", "far", Some(60)) };
+        assert!(lacks_beside("backup", serde_json::to_vec(&middle).unwrap()), "the base of a base is not needed");
         for (waived, lacks) in [("templates", false), ("web", false), ("db", true)] {
             assert_eq!(
                 lacks_beside("since.waiver", serde_json::to_vec(&Waiver { path: path(waived) }).unwrap()),

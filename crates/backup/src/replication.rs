@@ -141,11 +141,12 @@ impl Replication {
     /// Why an image would not open at the other side. `stored` has all settings of the volume.
     #[must_use]
     pub fn lack_of_base(&self, stored: &Stored) -> Option<String> {
-        let is_held = |base: &TreePath, _| {
+        let holder = |base: &TreePath, _| {
             let is_sent = |other: &Self| matches!(other.role, Role::Sends(_)) && other.peer == self.peer;
-            stored.replications().unwrap_or_default().iter().any(|other| is_sent(other) && base.is_within(&other.path))
+            let mut all = stored.replications().unwrap_or_default().into_iter();
+            all.find(|other| is_sent(other) && base.is_within(&other.path)).map(|other| other.bases)
         };
-        bases::lack(&self.bases, stored, is_held, "send that there too, with `weft replicate add`")
+        bases::lack(&self.bases, stored, holder, "send that there too, with `weft replicate add`")
     }
 
     /// Changes what the sending side has stored, unless an administrator has changed its role meanwhile.

@@ -14,6 +14,10 @@ use weft_volume::{Volume, VolumeSpace};
 /// A write shows in the reported free space within this time: a node's heartbeat, and the session's cache.
 const REPORT_LAG: Duration = Duration::from_secs(3);
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+/// Nodes free the space of deleted files in the background, so work at the floor waits so long for a rise.
+const RISE_PATIENCE: Duration = Duration::from_secs(20);
+/// The same once it has asked for a purge, which the leader makes in steps.
+const PURGE_PATIENCE: Duration = Duration::from_secs(120);
 /// Each costs requests to the placement groups, and the largest files hold nearly all that a trash can free.
 const MEASURED_FILES: usize = 256;
 const SAMPLES: u64 = 1024;
@@ -100,6 +104,7 @@ impl Floor {
     /// # Errors
     /// `AtFloor`.
     pub async fn admit(&mut self, bytes: u64) -> Result {
+        let (mut patience, mut last_rise) = (RISE_PATIENCE, None::<(u64, Instant)>);
         while self.reserve == Reserve::Keep {
             if let Some((left, looked)) = &mut self.allowance
                 && *left >= bytes
@@ -114,13 +119,24 @@ impl Floor {
             }
             self.recent.retain(|(at, _)| at.elapsed() < REPORT_LAG);
             let unreported: u64 = self.recent.iter().map(|(_, bytes)| bytes).sum();
-            let left = above_floor(self.space(unreported + bytes).await?).saturating_sub(unreported);
+            let space = self.volume.disk_space().await.doing("read the free space")?;
+            let left = above_floor(space).saturating_sub(unreported);
             self.allowance = Some((left, Instant::now()));
-            if left < bytes && unreported == 0 {
-                return Err(Error::AtFloor);
-            } else if left < bytes {
-                tokio::time::sleep(LOOK_INTERVAL).await;
+            if left >= bytes {
+                continue;
             }
+            if unreported == 0 {
+                // The trash has to be gone before its space is written, or the guests would lack it meanwhile.
+                if lacking_bytes(self.space(bytes).await?, bytes) == 0 && self.volume.want_trash_purged().await.is_ok()
+                {
+                    patience = PURGE_PATIENCE;
+                }
+                last_rise.take_if(|(free_bytes, _)| space.free_bytes > *free_bytes);
+                if last_rise.get_or_insert((space.free_bytes, Instant::now())).1.elapsed() >= patience {
+                    return Err(Error::AtFloor);
+                }
+            }
+            tokio::time::sleep(LOOK_INTERVAL).await;
         }
         Ok(())
     }

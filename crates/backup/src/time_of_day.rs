@@ -28,6 +28,13 @@ pub struct TimeOfDay {
 }
 
 impl TimeOfDay {
+    /// A time that is given again keeps the moment at which it was first set.
+    #[must_use]
+    pub fn unless_same_as(self, stored: Option<&Self>) -> Self {
+        let is_same = |it: &&Self| (it.weekday, it.minutes, &it.zone) == (self.weekday, self.minutes, &self.zone);
+        stored.filter(is_same).cloned().unwrap_or(self)
+    }
+
     #[must_use]
     pub fn zone(&self) -> TimeZone {
         let fixed = |_| TimeZone::fixed(Offset::from_seconds(self.offset_seconds).unwrap_or(Offset::UTC));

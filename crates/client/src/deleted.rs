@@ -18,6 +18,15 @@ impl Client {
         }
     }
 
+    /// Has the leader purge the oldest files of the trash. Their space returns in the background.
+    ///
+    /// # Errors
+    /// `TimedOut`.
+    pub async fn want_trash_purged(&self) -> Result<(), ErrorKind> {
+        let (session, volume) = (self.session.id(), self.session.volume().id);
+        self.session.ask(weft_proto::control::ControlRequest::TrashWanted { session, volume }).await.map(drop)
+    }
+
     /// The sums without the files.
     ///
     /// # Errors

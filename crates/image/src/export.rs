@@ -59,10 +59,11 @@ async fn inspect(file: &File, image: &Path) -> Outcome<(Format, bytes::Bytes)> {
 /// The conversion that the name of the target asks for.
 fn wanted_by_name(image: &Path, stored: Format, is_known: bool, to: &Path) -> Outcome<Option<TargetFormat>> {
     naming::check_compression(image, to)?;
-    match naming::format_named_by(to).filter(|named| *named != stored) {
+    let may_be_raw = !is_known && has_ending(image, "raw");
+    match naming::format_named_by(to).filter(|named| *named != stored || may_be_raw) {
         None => Ok(None),
         // Whatever header a guest has written, a copy of its raw disk is the same disk.
-        Some(Format::Raw) if !is_known && has_ending(image, "raw") => Ok(None),
+        Some(Format::Raw) if may_be_raw => Ok(None),
         Some(Format::Raw) => Ok(Some(TargetFormat::Raw)),
         Some(Format::Qcow2) => Ok(Some(TargetFormat::Qcow2)),
         Some(other) => Err(Failure::input(format!(

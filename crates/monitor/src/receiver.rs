@@ -98,7 +98,7 @@ impl Receiver {
     fn url(url: &str) -> Outcome<Self> {
         match url.parse::<Uri>() {
             Ok(uri) if matches!(uri.scheme_str(), Some("http" | "https")) => Ok(Self::Url(url.to_owned())),
-            _ => Err(Failure::input(format!("`{url}` is not a URL: --webhook needs one that begins with https://"))),
+            _ => Err(Failure::input("the webhook is not a URL: give one that begins with https:// or http://")),
         }
     }
 

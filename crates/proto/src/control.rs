@@ -240,6 +240,11 @@ pub enum ControlRequest {
         files: Vec<crate::waits::FileWaits>,
     },
     Report(crate::upkeep::Report),
+    /// Voluntary work has reached the floor of free space, and waits for the trash. Unlike `RoomWanted`, it evicts no session.
+    TrashWanted {
+        session: SessionId,
+        volume: VolumeId,
+    },
 }
 
 /// How often the supervisor of a mount has replaced its process.
@@ -293,6 +298,7 @@ impl ControlRequest {
             }
             Self::Query { query: Query::LockHistory { .. }, .. } => FeatureLevel::LOCK_HISTORY,
             Self::Query { query: Query::Writers { .. } | Query::SlowDisks, .. }
+            | Self::TrashWanted { .. }
             | Self::Admin(
                 AdminRequest::RecordDestruction { .. }
                 | AdminRequest::ContestedImages
@@ -371,6 +377,7 @@ impl ControlRequest {
             | Self::Watch { session, .. }
             | Self::AskSize { session, .. }
             | Self::RoomWanted { session, .. }
+            | Self::TrashWanted { session, .. }
             | Self::TellSize { session, .. }
             | Self::TellGrowth { session, .. }
             | Self::TellUse { session, .. }
@@ -422,6 +429,7 @@ impl ControlRequest {
             | Self::AskSize { volume, .. }
             | Self::TellSize { volume, .. }
             | Self::RoomWanted { volume, .. }
+            | Self::TrashWanted { volume, .. }
             | Self::TellGrowth { volume, .. }
             | Self::Leased { volume, .. }
             | Self::EvictSilent { volume, .. }

@@ -15,6 +15,14 @@ impl Volume {
         self.ask(|session| async move { Ok(session.client.trash().await?.trash) }).await
     }
 
+    /// Has the oldest files leave the trash early. Their space returns in the background.
+    ///
+    /// # Errors
+    /// As [`Volume::trash`].
+    pub async fn want_trash_purged(&self) -> Result<(), ErrorKind> {
+        self.ask(|session| async move { session.client.want_trash_purged().await }).await
+    }
+
     /// What the purge of a file in the trash would free on each replica.
     ///
     /// # Errors

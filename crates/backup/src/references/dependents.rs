@@ -46,11 +46,13 @@ impl Dependents {
         {
             let base = all.way_of(&reference, &names).pop().and_then(|base| TreePath::from_path(&base));
             let state = async |at: PathBuf| volume.attributes(at).await.ok().map(|it| (it.modified, it.size_bytes));
-            let is_same = match base.filter(|base| base.is_within(path)) {
+            let is_harmless = match base.filter(|base| base.is_within(path)) {
+                // An overlay whose base is missing has nothing to lose, as when it was promoted before its template.
+                Some(base) if !crate::snapshots::exists(volume, &base).await? => true,
                 Some(base) => state(base.as_ref().to_owned()).await == state(base.in_snapshot(snapshot)).await,
                 None => false,
             };
-            references.extend((!is_same).then_some(reference));
+            references.extend((!is_harmless).then_some(reference));
         }
         Ok(Self { references, doubt })
     }

@@ -100,11 +100,15 @@ impl Scenario {
     /// Counts the trash of every volume as free, because the leader purges it for a move. Returns whether there is any.
     fn purge_trashes(&mut self, context: Context<'_>) -> Outcome<bool> {
         let mut trashes = BTreeMap::new();
-        // A volume that cannot be opened has no trash that could be counted.
-        Sessions::new(context, "weft forecast")?.in_each(None, async |name, volume| {
-            trashes.insert(name.to_owned(), trash_bytes(volume, u64::MAX).await);
-            Ok(())
-        })?;
+        let sessions = Sessions::new(context, "weft forecast")?;
+        // `in_each` would leave the process deaf to Ctrl-C while it waits for the moves.
+        for name in self.map.volumes.iter().map(|volume| &volume.name) {
+            // A volume that cannot be opened has no trash that could be counted.
+            let _ = sessions.in_volume(name, async |volume| {
+                trashes.insert(name.clone(), trash_bytes(volume, u64::MAX).await);
+                Ok(())
+            });
+        }
         for volume in &self.map.volumes {
             let (bytes, space) = (trashes.get(&volume.name).copied().unwrap_or(0), &mut self.wishes.space);
             space.volume_bytes.entry(volume.id).and_modify(|all| *all = all.saturating_sub(bytes));

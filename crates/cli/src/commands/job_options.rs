@@ -27,7 +27,7 @@ impl At {
     /// # Errors
     /// When the time does not go with the interval.
     pub fn over(&self, stored: Option<&TimeOfDay>, every: Interval) -> Outcome<Option<TimeOfDay>> {
-        let at = self.at.clone().map_or_else(|| stored.cloned(), |given| given.0);
+        let at = self.at.clone().map_or_else(|| stored.cloned(), |given| given.0.map(|at| at.unless_same_as(stored)));
         let advice = if self.at.is_none() { "; `--at none` removes the stored time" } else { "" };
         at.iter()
             .try_for_each(|at| at.check(every))

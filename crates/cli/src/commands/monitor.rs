@@ -46,7 +46,7 @@ pub fn run(context: Context<'_>, arguments: &MonitorArguments) -> Outcome {
     if let Some(mount_point) = &arguments.statistics_of {
         return print_mount_statistics(mount_point);
     }
-    let (hook, webhook) = (arguments.hook.as_deref(), arguments.webhook.as_deref());
+    let (hook, webhook) = (arguments.hook.as_deref(), arguments.webhook.as_deref().filter(|url| !url.is_empty()));
     if arguments.test_alarm {
         return test_alarm(context, Receiver::all(hook, webhook)?);
     }

@@ -192,7 +192,9 @@ pub fn wait(admin: &Admin, goal: &Goal) -> Outcome<Moved> {
             bar.finish_and_clear();
             return Ok(Moved { replicas: most, seconds: began.elapsed().as_secs() });
         }
-        if !report.ahead.is_empty() || !report.under_way.is_empty() {
+        // A resync of another disk may be waiting for space too.
+        let is_stuck = matches!(goal, Goal::Empty(_)) && left <= report.without_place.len();
+        if !is_stuck && (!report.ahead.is_empty() || !report.under_way.is_empty()) {
             had_moves = Some(Instant::now());
         } else if had_moves.is_none_or(|at| at.elapsed() >= TARGET_PATIENCE) {
             bar.finish_and_clear();

@@ -259,6 +259,9 @@ fn mark(context: Context<'_>, named: &Named, mark: SnapshotMark, verb: &str) -> 
             .mark_snapshot(&name, mark)
             .await
             .map_err(|cause| Error::of(cause, format!("{verb} snapshot `{name}`")))?;
+        if is_changed && protected {
+            crate::consent::record(context, &format!("ends the protection of snapshot {name}"));
+        }
         context.note_change(is_changed);
         context.audience.show(&Row::of(&snapshots::find(volume, &name).await?), |_| format!("{verb}ed snapshot {name}"))
     })

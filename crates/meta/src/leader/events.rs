@@ -244,6 +244,10 @@ pub enum LeaderEvent {
     RoomWanted {
         volume: VolumeId,
     },
+    /// Voluntary work waits for the space of the trash.
+    TrashWanted {
+        volume: VolumeId,
+    },
     /// The data of each volume, over one copy.
     VolumesMeasured {
         bytes: BTreeMap<VolumeId, u64>,

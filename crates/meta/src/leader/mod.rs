@@ -317,6 +317,10 @@ impl Reign {
             }
             LeaderEvent::SessionSpared { session, time } => self.sessions.spare(session, now + time),
             LeaderEvent::VolumesMeasured { bytes } => self.relocations.volume_bytes = bytes,
+            LeaderEvent::TrashWanted { volume } => {
+                self.trash.want_space(volume, &self.facts, &self.nodes, now);
+                self.evaluate(now, out);
+            }
             LeaderEvent::RoomWanted { volume } => {
                 self.sessions.want_room(volume, now);
                 self.trash.want_space(volume, &self.facts, &self.nodes, now);

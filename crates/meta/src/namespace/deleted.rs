@@ -18,7 +18,7 @@ use crate::view::{StateError, View};
 use crate::{findings, keys, layers};
 use serde::{Deserialize, Serialize};
 use weft_proto::namespace::NamespaceReply;
-use weft_proto::snapshots::{GATEWAYS_DIRECTORY, HA_DIRECTORY, RECEIVING_DIRECTORY};
+use weft_proto::snapshots::{GATEWAYS_DIRECTORY, HA_DIRECTORY, RECEIVING_DIRECTORY, is_import_draft};
 use weft_proto::trash::PathDirectory;
 use weft_types::limits::MAX_DIRECTORY_DEPTH;
 use weft_types::{ErrorKind, EventKind, FeatureLevel, FileKind, InodeNumber, Timestamp, VolumeId};
@@ -93,7 +93,9 @@ pub(super) fn remember(
         space.txn.put(key, &FormerParent { removed: Some((parent, directory)), ..known })?;
         return add_child(space, parent);
     }
-    let is_for_trash = trash::takes(space, inode.size_bytes)?;
+    // Half an import is of no use, and would keep the space for lack of which it may have stopped.
+    let is_draft = is_import_draft(name) && feature_level(space.txn)? >= FeatureLevel::SAFE_DEFAULTS;
+    let is_for_trash = !is_draft && trash::takes(space, inode.size_bytes)?;
     let is_kept = is_for_trash || inode.open_sessions > 0 && feature_level(space.txn)? >= FeatureLevel::TRASH;
     if !is_kept || inode.kind != FileKind::Regular || space.is_frozen(number)? || is_internal(space, parent)? {
         return Ok(());

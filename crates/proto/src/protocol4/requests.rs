@@ -47,6 +47,7 @@ pub fn control_request(request: ControlRequest) -> Result<ControlRequest, Contro
         Request::ChangeSet(request) if matches!(request.change, SetChange::Recovered { .. }) => not_supported,
         // These only hurry something on, or inform people.
         Request::RoomWanted { .. }
+        | Request::TrashWanted { .. }
         | Request::GrowthSeen { .. }
         | Request::StrikeFormer { .. }
         | Request::TellUse { .. }

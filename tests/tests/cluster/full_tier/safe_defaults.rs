@@ -53,9 +53,9 @@ fn a_playbook_changes_nothing_the_second_time() {
         format!("mount iso {files}/mnt-iso --log {files}/iso.log"),
         "image limit vms/web/disk.raw --iops 500".to_owned(),
         "snapshot protect vms golden".to_owned(),
-        "schedule set vms/web --every 1h --keep 24h".to_owned(),
+        "schedule set vms/web --every 1h --keep 24h --at 02:30".to_owned(),
         format!("backup init offsite {files}/bucket --passphrase-file {files}/passphrase"),
-        "backup schedule offsite vms/web --every 1d --keep 14d".to_owned(),
+        "backup schedule offsite vms/web --every 1d --keep 14d --at 02:30".to_owned(),
         "backup waive iso".to_owned(),
         format!("replicate add vms/web --to {files}/far --keep 10"),
         "gateway create nbd disks vms/lun.raw --listen 127.0.0.1 --allow 127.0.0.1".to_owned(),
@@ -111,6 +111,10 @@ fn what_destroys_asks_first_and_leaves_an_event() {
         "echo patched | dd of=base/a.raw conv=notrunc; qemu-img create -f qcow2 -F raw -b ../base/a.raw web/a.qcow2",
     );
     weft.refused("snapshot roll-back vms before --yes", "web/a.qcow2");
+    fs::remove_file(cluster.mount().join("base/a.raw")).unwrap();
+    weft.ok("snapshot roll-back vms before --yes");
+    let _ = shell(cluster.mount(), "qemu-img check web/a.qcow2; qemu-img create -f qcow2 forged.raw 1M");
+    weft.refused(&format!("image export vms/forged.raw {}/a.qcow2", cluster.files().display()), "--source-format");
     weft.ok("volume create archive --replica 2");
     weft.ok("snapshot create archive kept");
     weft.ok("snapshot protect archive kept");
@@ -177,6 +181,35 @@ fn work_that_does_not_fit_is_refused_before_a_guest_lacks_space() {
 }
 
 #[test]
+fn an_import_waits_for_the_space_of_the_trash_and_leaves_the_guests_theirs() {
+    let isolation = Isolation::enter();
+    let _ =
+        shell(isolation.files(), "truncate -s 1G img; mkfs.ext4 -qm0 img; mkdir far-box; mount -o loop img far-box");
+    let (mut node, weft) = second_cluster(isolation.files());
+    let (source, mount) = (isolation.files().join("source.raw"), isolation.files().join("mount"));
+    weft.mount("vms", &mount);
+    let space =
+        || rustix::fs::statvfs(&mount).map(|it| [it.f_bavail * it.f_frsize, it.f_blocks * it.f_frsize]).unwrap();
+    let [_, total_bytes] = space();
+    fs::write(&source, pattern(1, 0, (total_bytes as usize * 6 / 10).next_multiple_of(1 << 20))).unwrap();
+    weft.ok(&format!("image import {} vms/a.raw", source.display()));
+    weft.ok("image delete vms/a.raw --yes");
+    let mut import = weft.command(&format!("image import {} vms/b.raw", source.display())).spawn().unwrap();
+    while import.try_wait().unwrap().is_none() {
+        assert!(space()[0] > total_bytes * 8 / 100, "{:?}", space());
+        std::thread::sleep(std::time::Duration::from_millis(200));
+    }
+    assert!(import.wait().unwrap().success());
+    assert!(fs::read(mount.join("b.raw")).unwrap() == fs::read(&source).unwrap());
+    fs::write(mount.join(".c.raw.import-7"), "half")
+        .and_then(|()| fs::remove_file(mount.join(".c.raw.import-7")))
+        .unwrap();
+    wait_until("an empty trash", HEAL_PATIENCE, || weft.json("image list vms --deleted") == serde_json::json!([]));
+    weft.ok(&format!("unmount {}", mount.display()));
+    end(&mut node);
+}
+
+#[test]
 fn a_backup_without_its_base_is_not_good() {
     let cluster = Cluster::start();
     let (_weft, operator) = (Typist::when_ready(cluster.data()), operator(&cluster));
@@ -187,6 +220,9 @@ fn a_backup_without_its_base_is_not_good() {
     let first = output(&mut operator.command("run"));
     assert!(first.status.code() == Some(1) && said(&first).contains("does not open without"), "{}", said(&first));
     assert!(findings(&cluster, "problems").contains("templates/a.raw"));
+    let template = operator.json("run offsite vms/templates");
+    operator.ok(&format!("prune offsite --delete {} --yes", template[0]["id"].as_str().unwrap()));
+    assert_eq!(output(&mut operator.command("run offsite vms/vms/web")).status.code(), Some(1));
     operator.ok("run offsite vms/templates");
     operator.ok("status");
 

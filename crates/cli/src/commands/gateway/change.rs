@@ -17,6 +17,8 @@ use weft_types::{ErrorKind, LockKind, LockOwner, LockRange};
 
 const RELEASE_PATIENCE: Duration = Duration::from_secs(30);
 
+const ACCEPTANCE_PATIENCE: std::time::Duration = std::time::Duration::from_secs(5);
+
 #[derive(Args)]
 #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
 pub struct SetArguments {
@@ -246,7 +248,11 @@ pub fn set(context: Context<'_>, arguments: &SetArguments) -> Outcome {
             for path in &removed {
                 units.remove(position_of(units, path, name)?);
             }
-            notes = arguments.choices.add(client, units, &history, &surroundings.others, &added).await?;
+            let present: Vec<_> =
+                added.iter().filter_map(|path| units.iter().find(|it| it.path == *path).cloned()).collect();
+            if present.is_empty() || present.len() < added.len() || !arguments.choices.are_those_of(&present) {
+                notes = arguments.choices.add(client, units, &history, &surroundings.others, &added).await?;
+            }
             if let Some(former) = units.iter().find_map(|unit| history.displaced_by(unit))
                 && state.connected_clients.is_some_and(|count| count > 0)
                 && !arguments.force
@@ -303,6 +309,11 @@ pub fn set(context: Context<'_>, arguments: &SetArguments) -> Outcome {
         }
         Ok(())
     })?;
+    // The gateways report a service as held back until they have read the acceptance.
+    let until = std::time::Instant::now() + ACCEPTANCE_PATIENCE;
+    while arguments.accept && !service(&admin, name)?.troubles.is_empty() && std::time::Instant::now() < until {
+        std::thread::sleep(ACCEPTANCE_PATIENCE / 20);
+    }
     show::details(context, &service(&admin, name)?)
 }
 

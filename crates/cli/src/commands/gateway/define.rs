@@ -155,6 +155,10 @@ pub fn create(context: Context<'_>, arguments: &CreateArguments) -> Outcome {
 /// Whether an existing service is what a repeated command would create, apart from its random identifiers.
 fn is_as_asked(existing: &Service, new: &Service, arguments: &CreateArguments, paths: &[String]) -> bool {
     let mut new = new.clone();
+    if new.allow.iter().all(|it| existing.allow.contains(it)) && existing.allow.iter().all(|it| new.allow.contains(it))
+    {
+        new.allow.clone_from(&existing.allow);
+    }
     match (&mut new.protocol, &existing.protocol) {
         (Protocol::Nfs { handle_key, .. }, Protocol::Nfs { handle_key: known, .. }) => *handle_key = *known,
         (Protocol::Iscsi { units, .. }, Protocol::Iscsi { units: known, .. })

@@ -113,7 +113,9 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments
     let ((passphrase, flaw), location) = (passphrase_in(&arguments.passphrase_file)?, location_of(arguments)?);
     let _lock = directory.lock()?;
     let earlier = directory.find(name)?;
-    if let Some(earlier) = earlier.as_ref().filter(|earlier| earlier.location.to_string() != location.to_string()) {
+    if let Some(earlier) = earlier.as_ref().filter(|earlier| {
+        earlier.location.to_string().trim_end_matches('/') != location.to_string().trim_end_matches('/')
+    }) {
         let (place, file) = (&earlier.location, file.display());
         return Err(Failure::input(format!(
             "`{name}` names {place} already: choose another name, or save its passphrase and delete {file}"

@@ -144,19 +144,35 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &RunArgume
         links::tell_if_followed(&typed, &place);
         links::warn_of_outside(volume, &place.path, "is not backed up").await;
         show_made(context, &made)?;
-        let lacks =
-            made.last().and_then(Summary::lack).into_iter().chain(lacking_bases(volume, &[(name, &place.path)]).await?);
+        let lacks = made
+            .last()
+            .and_then(Summary::lack)
+            .into_iter()
+            .chain(lacking_bases(directory, (&place.volume, volume), &[(name, &place.path)]).await?);
         fail_with(&lacks.collect::<Vec<_>>())
     })
 }
 
 /// Why the newest backups of these paths, each in its repository, could not be restored by themselves.
-async fn lacking_bases(volume: &Volume, made: &[(&String, &TreePath)]) -> Outcome<Vec<String>> {
+async fn lacking_bases(
+    directory: Directory<'_>,
+    (name, volume): (&str, &Volume),
+    made: &[(&String, &TreePath)],
+) -> Outcome<Vec<String>> {
     let mut with_bases = Vec::new();
     for (repository, path) in made {
         with_bases.extend(Some(Backup::of(volume, repository, path).await?).filter(|backup| !backup.bases.is_empty()));
     }
-    let stored = if with_bases.is_empty() { Stored::default() } else { Stored::read_settings(volume).await? };
+    if with_bases.is_empty() {
+        return Ok(Vec::new());
+    }
+    // A prune on this machine may have deleted the backup of a base.
+    for other in Backup::all(volume).await? {
+        if with_bases.iter().any(|backup| backup.repository == other.repository) {
+            super::status::brought_up_to_date(directory, name, volume, &other).await?;
+        }
+    }
+    let stored = Stored::read_settings(volume).await?;
     Ok(with_bases
         .iter()
         .filter_map(|backup| backup.lack_of_base(&stored))
@@ -244,7 +260,7 @@ fn run_due(context: Context<'_>, directory: Directory<'_>, only: Option<&str>) -
         };
         Backup::while_running(volume, runs).await;
         // Last, because a later schedule may be that of the base.
-        troubles.extend(lacking_bases(volume, &backed_up).await?);
+        troubles.extend(lacking_bases(directory, (volume_name, volume), &backed_up).await?);
         Ok(())
     })?;
     show_made(context, &made)?;

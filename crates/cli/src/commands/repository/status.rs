@@ -37,7 +37,12 @@ impl StatusRow {
 }
 
 /// The record with what `verify` and `prune` on this machine have found and done since it was stored.
-async fn brought_up_to_date(directory: Directory<'_>, name: &str, volume: &Volume, backup: &Backup) -> Outcome<Backup> {
+pub async fn brought_up_to_date(
+    directory: Directory<'_>,
+    name: &str,
+    volume: &Volume,
+    backup: &Backup,
+) -> Outcome<Backup> {
     let known = directory.file_of(&backup.repository).is_ok() && directory.has_changed(backup);
     let Some(settings) = known.then(|| directory.find(&backup.repository)).transpose()?.flatten() else {
         return Ok(backup.clone());

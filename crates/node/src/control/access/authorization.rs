@@ -134,6 +134,7 @@ pub(crate) fn may_ask(caller: &Caller, request: &ControlRequest, map: &ClusterMa
         | ControlRequest::Running { .. }
         | ControlRequest::Report(_)
         | ControlRequest::HostEvent { .. }
+        | ControlRequest::TrashWanted { .. }
         | ControlRequest::RoomWanted { .. } => Ok(()),
         ControlRequest::Admin(request) => may_administer(peer, request),
         ControlRequest::Leased { .. } => may_ask(caller, &request.clone().without_lease().0, map),

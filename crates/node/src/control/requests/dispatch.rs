@@ -185,6 +185,10 @@ impl Dispatcher {
             ControlRequest::TellSize { session, volume, inode, question, told } => {
                 self.watches.tell_size(session, (volume, inode), question, told)
             }
+            ControlRequest::TrashWanted { volume, .. } => {
+                self.leader.step(LeaderEvent::TrashWanted { volume });
+                ControlReply::Done
+            }
             ControlRequest::RoomWanted { volume, .. } => {
                 self.leader.step(LeaderEvent::RoomWanted { volume });
                 if self.leader.frees_space(volume) {

@@ -406,6 +406,10 @@ pub fn control_request(world: &mut World, at: NodeId, from: End, request: Contro
             let reply = watches::tell_size(world, at, session, (volume, inode), question, told);
             return answer(world, Some(reply));
         }
+        ControlRequest::TrashWanted { volume, .. } => {
+            step_leader(world, at, LeaderEvent::TrashWanted { volume });
+            return answer(world, Some(ControlReply::Done));
+        }
         ControlRequest::RoomWanted { volume, .. } => {
             step_leader(world, at, LeaderEvent::RoomWanted { volume });
             return answer(world, Some(ControlReply::Done));
