@@ -117,7 +117,8 @@ pub enum FileNames {
 /// Replaces each label with a path of a volume by a hash, so that its series stays apart from the others, and alerts still fire.
 fn hide_file_names(memory: &Memory, metrics: &mut [Metric]) {
     let cluster = memory.seen.as_ref().map(|seen| seen.observed.status.map.cluster);
-    let of_files = metrics.iter_mut().filter(|metric| !metric.name.starts_with("weft_disk_"));
+    // The paths of disks are no secret.
+    let of_files = metrics.iter_mut().filter(|metric| !metric.name.contains("_disk_"));
     for (name, text) in of_files.flat_map(|metric| &mut metric.values).flat_map(|(labels, _)| labels) {
         if matches!(*name, "path" | "about") && text.contains('/') {
             *text = format!("hidden-{:.8}", blake3::hash(format!("{cluster:?} {text}").as_bytes()).to_hex().as_str());

@@ -53,7 +53,7 @@ pub fn replica_count(turn: &mut Turn<'_>) -> Outcome {
         history.replicas = if history.replicas == 3 { 2 } else { 3 };
         history.replicas
     };
-    turn.cluster.administer(&["volume", "set", VOLUME, "--replica", &replicas.to_string()]).map(drop)
+    turn.cluster.administer(&["volume", "set", VOLUME, "--replica", &replicas.to_string(), "--yes"]).map(drop)
 }
 
 pub fn in_maintenance(

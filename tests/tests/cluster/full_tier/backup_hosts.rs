@@ -56,17 +56,19 @@ fn warns(command: &mut Command, of: &str) -> bool {
 }
 
 #[test]
-fn a_backup_on_a_volume_or_without_data_gets_a_warning() {
+fn a_backup_on_a_volume_is_refused_and_one_without_data_gets_a_warning() {
     let nodes = Nodes::start(Isolation::enter(), &vec![String::new(); 3]);
     let (mount, files) = (nodes.mount_new_volume(), nodes.files().to_owned());
     let (identity, link) = (files.join("admin"), files.join("link"));
     std::os::unix::fs::symlink(&mount, &link).unwrap();
     for words in [["cluster", "backup"], ["gateway", "export"]] {
-        let warned = [&mount, &link, &files].map(|directory| {
+        let is_refused = [&mount, &link, &files].map(|directory| {
             let mut weft = Command::new(weft_binary());
-            warns(weft.arg("--cluster").arg(&identity).args(words).arg(directory.join(words[1])), "lies on volume")
+            let result = output(weft.arg("--cluster").arg(&identity).args(words).arg(directory.join(words[1])));
+            assert_eq!(result.status.success(), directory.join(words[1]).exists());
+            !result.status.success() && said(&result).contains("lies on volume")
         });
-        assert_eq!(warned, [true, true, false], "{words:?}");
+        assert_eq!(is_refused, [true, true, false], "{words:?}");
     }
 
     let operator = Operator::init(&identity, &files.join("settings"), files.join("bucket").to_str().unwrap());

@@ -100,7 +100,7 @@ fn boxes_and_disks_change(cluster: &Cluster) -> ExtraBox {
     let dry = admin(&["volume", "set", "vms", "--replica", "2", "--dry-run"]);
     assert!(dry.contains(&format!("{} deleted", all / 3)), "{dry}");
     assert_eq!(cluster.json(&["volume", "list"])[0]["record"]["replicas"], 3);
-    eprint!("{}", admin(&["volume", "set", "vms", "--replica", "2"]));
+    eprint!("{}", admin(&["volume", "set", "vms", "--replica", "2", "--yes"]));
     eprint!("{}", admin(&["volume", "set", "vms", "--replica", "3"]));
     eprint!("{}", admin(&["node", "maintenance", "on", "node-3"]));
     cluster.kill_node(3);

@@ -156,7 +156,7 @@ fn root_on_a_node_administers_while_its_mounts_keep_the_rights_of_the_client() {
     assert!(run(&mut server.types("weft cluster admin")).contains("/etc/weft/admin; mounts and gateways keep"));
     assert_eq!(fs::read(client.join("credentials")).unwrap(), before);
     let _ = run(&mut server.types("weft snapshot unprotect vms kept && weft image create vms/new.raw --size 8MiB"));
-    refused(&mut server.types("weft cluster admin"), &["/etc/weft/admin holds an identity already"]);
+    assert!(run(&mut server.types("weft cluster admin --json")).contains(r#""changed": false"#));
     mount_only_reads();
 
     // The node gets its new certificate while the command runs.

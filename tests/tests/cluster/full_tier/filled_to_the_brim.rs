@@ -116,7 +116,7 @@ fn a_full_volume_says_so_loses_nothing_and_works_again_after_deletion() {
     overwrite(&kept, &before);
     // A full target: refused in a sentence, and nothing is left of it.
     let imported = output(&mut cluster.weft(&["image", "import", image.to_str().unwrap(), "vms/no.raw"]));
-    assert!(!imported.status.success() && said(&imported).contains("full"), "{}", said(&imported));
+    assert!(!imported.status.success() && said(&imported).contains("the volume lacks"), "{}", said(&imported));
     let names: Vec<_> = fs::read_dir(cluster.mount()).unwrap().map(|e| e.unwrap().file_name()).collect();
     assert_eq!(names.len(), 2, "something was left of the refused import: {names:?}");
 

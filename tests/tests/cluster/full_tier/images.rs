@@ -242,8 +242,10 @@ impl Bench<'_> {
         self.shell("tar -cf device.ova stream.vmdk");
         let device =
             run(Command::new("losetup").args(["--find", "--show", "--read-only"]).arg(self.path("device.ova")));
-        let imported = output(&mut self.import(Path::new(device.trim()), "device.raw"));
+        let unnamed = output(&mut self.import(Path::new(device.trim()), "device.raw"));
+        let imported = output(self.import(Path::new(device.trim()), "device.raw").args(["--format", "ova"]));
         let _ = run(Command::new("losetup").args(["--detach", device.trim()]));
+        assert!(said(&unnamed).contains("add `--format raw`"), "{}", said(&unnamed));
         assert!(imported.status.success(), "{}", said(&imported));
         self.check("device.raw", disk);
     }

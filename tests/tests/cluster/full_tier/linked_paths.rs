@@ -117,6 +117,9 @@ fn rollbacks(weft: &Typist, mount: &Path) {
     let open = fs::File::open(&disk).unwrap();
     weft.refused("snapshot roll-back vms web --dry-run", "open");
     drop(open);
+    overwrite(&disk, 0, b"later");
+    weft.refused("snapshot roll-back vms web web --yes", "has the backing file");
+    ["overlay", "beside"].iter().for_each(|name| fs::remove_dir_all(mount.join(name)).unwrap());
     for words in ["web web", "all web/a.raw"] {
         overwrite(&disk, 0, b"later");
         // The kernel tells the mount of a close a moment after it.

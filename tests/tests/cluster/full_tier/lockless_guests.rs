@@ -67,7 +67,8 @@ fn every_guard_and_listing_treats_a_guest_without_locks_like_one_with_them() {
         }
         assert!(is_in_use(&weft, &image), "a look at the image has hidden its guest");
 
-        fs::remove_file(cluster.mount().join(&deleted)).unwrap();
+        assert!(fs::remove_file(cluster.mount().join(&deleted)).is_err());
+        fs::remove_file(host.mount().join(&deleted)).unwrap();
         assert!(health().contains(&deleted), "{}", health());
         end(&mut guests[1]);
 
@@ -153,6 +154,7 @@ fn a_guest_without_locks_starts_only_when_every_silent_host_of_its_image_is_fenc
     let (alive, lost) = (open(&hosts[0]), open(&hosts[1]));
     hosts[1].cut_off();
     let started = open(&hosts[2]);
+    std::os::unix::fs::FileExt::write_at(&started, b"first", 4096).unwrap();
     let locks = weft.json("lock list").to_string();
     assert!(locks.contains("hv1") && !locks.contains("hv2") && locks.contains("hv3"), "{locks}");
     hosts[1].reconnect();

@@ -45,7 +45,7 @@ fn one_of_three_boxes_goes_on_with_all_data_when_the_others_are_gone_for_good() 
     let host = Host::another(&cluster, "mnt-after");
     let path = host.mount().join("image");
     assert!(fs::read(&path).unwrap() == pattern(1, 0, BYTES), "not what was written");
-    let _ = cluster.ok(&["volume", "set", "vms", "--replica", "1"]);
+    let _ = cluster.ok(&["volume", "set", "vms", "--replica", "1", "--yes"]);
     let file = OpenOptions::new().write(true).open(&path).unwrap();
     file.write_all_at(&pattern(2, 0, BYTES), 0).unwrap();
     file.sync_all().unwrap();

@@ -43,17 +43,18 @@ fn fewer_replicas_keep_a_good_copy_of_every_block_and_dry_runs_are_honest() {
     };
     scatter();
     let dry = output(&mut weft.command("volume set few --replica 1 --dry-run"));
-    assert!(dry.status.success() && said(&dry).contains("would be repaired"), "{}", said(&dry));
+    assert!(dry.status.success() && said(&dry).contains("deletes 2 of the 3 copies"), "{}", said(&dry));
     assert_eq!(replicas(), 3);
-    // The nodes repair whatever damage they know of, also while the dry run is still counting.
-    wait_until("the repair of what the dry run has found", HEAL_PATIENCE, || {
+    assert_eq!(cluster.counters("blocks_repaired"), [0, 0, 0], "the dry run has changed something");
+    weft.ok("volume scrub few --wait");
+    wait_until("the repair", HEAL_PATIENCE, || {
         let is_whole = |node, chunk| checkpointed(&cluster, node, block(chunk)).read(0, 4096) == block(chunk);
         (1..=3).all(|node| [0, 1, CHUNKS - 1].into_iter().all(|chunk| is_whole(node, chunk)))
     });
     assert_eq!(cluster.counters("blocks_repaired"), [2, 2, 2]);
 
     (1..=3).for_each(|node| flip(node, 2));
-    weft.fails("volume set few --replica 1", "could not be repaired");
+    weft.fails("volume set few --replica 1 --yes", "could not be repaired");
     assert_eq!(replicas(), 3);
     flip(3, 2);
     scatter();
@@ -63,8 +64,8 @@ fn fewer_replicas_keep_a_good_copy_of_every_block_and_dry_runs_are_honest() {
     assert_eq!(weft.json("volume status few")["groups"][0]["members"].as_array().unwrap().len(), 1);
     assert!(fs::read(mount.join("disk.raw")).unwrap() == good, "a block was lost");
 
-    // A script is not asked.
-    weft.ok("volume set vms --replica 2 --no-wait");
+    weft.refused("volume set vms --replica 2 --no-wait", "--yes");
+    weft.ok("volume set vms --replica 2 --no-wait --yes");
     let holder = weft.json("volume status few")["groups"][0]["members"][0]["node"].as_u64().unwrap();
     rustix::mount::unmount(&mount, rustix::mount::UnmountFlags::DETACH).unwrap();
     cluster.kill_node(holder);

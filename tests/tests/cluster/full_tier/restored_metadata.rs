@@ -72,6 +72,8 @@ fn after_a_restore_every_file_is_whole_or_is_named_and_fails() {
         write_at(&at(name), 0, &old);
     }
     File::create(at("sparse")).unwrap().set_len(MIB as u64).unwrap();
+    // The former contents of a rewritten file are to be gone.
+    ok("volume set vms --trash off --yes");
     ok("snapshot create vms/kept gone");
     let (token, host) = (cluster.files().join("token"), cluster.files().join("hv"));
     fs::write(&token, cluster.ok(&["token", "create", "--role", "client", "--name", "hv"])).unwrap();

@@ -171,6 +171,7 @@ fn what_is_in_memory_already_keeps_running_and_health_warns_until_it_has_moved()
     machine.start(allowed(machine.weft("node run --dir @/ram/node")));
     machine.insist("volume create vms --replica 1 --groups 8");
     let first = machine.only_disk();
+    machine.mount_image("durable", "disk/image");
     machine.insist("disk add box1 @/disk/second --journal @/ram/journals");
     machine.wait_for_warnings(&[]);
 
@@ -178,7 +179,7 @@ fn what_is_in_memory_already_keeps_running_and_health_warns_until_it_has_moved()
     let (directory, journal) = ("the directory of box1", "weft disk move-journal");
     machine.wait_for_warnings(&[directory, journal, &format!("weft disk replace {first}")]);
     let _ = run(&mut machine.weft("image create vms/web.raw --size 8MiB"));
-    let _ = run(&mut machine.weft(&format!("disk replace {first} --with @/disk/third --yes")));
+    let _ = run(&mut machine.weft(&format!("disk replace {first} --with @/durable --yes")));
     machine.wait_for_warnings(&[directory, journal]);
 
     machine.stop();

@@ -22,7 +22,7 @@ fn a_running_cluster_refuses_bad_volumes_images_and_tokens() {
     refused(&mut create(&[""]), &["empty"]);
     refused(&mut create(&["a/b"]), &["contains `/`"]);
     refused(&mut create(&[&"x".repeat(64)]), &["64 bytes"]);
-    refused(&mut create(&["vms"]), &["already exists"]);
+    refused(&mut create(&["vms", "--replica", "2"]), &["exists"]);
     refused(&mut weft(&["volume", "info", "none"]), &["no volume `none`", "vms"]);
     refused(&mut weft(&["volume", "delete", "vms"]), &["--yes"]);
     refused(&mut weft(&["client", "evict", "999999", "--yes"]), &["no session 999999"]);

@@ -26,5 +26,5 @@ fn who_could_not_join_repeats_the_same_command() {
     assert!(run(&mut join()).starts_with("joined; "));
     assert!(cluster.ok(&["node", "list"]).contains("box4"));
     let again = said(&output(&mut join()));
-    assert!(again.contains("is a member already"), "{again}");
+    assert!(again.contains("nothing was changed"), "{again}");
 }
