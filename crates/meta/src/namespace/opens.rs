@@ -74,6 +74,14 @@ pub(super) fn open(
     if access == Access::Write && inode.kind == FileKind::Directory {
         return Err(ErrorKind::IsDirectory.into());
     }
+    // Only the trash keeps a deleted inode that no session has open. An NFS server may still have a handle of it.
+    if inode.links == 0
+        && inode.open_sessions == 0
+        && super::deleted::find(space.txn, space.volume, number)?.is_some()
+        && feature_level(space.txn)? >= FeatureLevel::SAFE_DEFAULTS
+    {
+        return Err(ErrorKind::NotFound.into());
+    }
     let is_idle = match inode.size_cap {
         Some(holder) if holder != session && access == Access::Write && expectation == Expectation::KeepsSize => {
             feature_level(space.txn)? >= FeatureLevel::SAFE_DEFAULTS

@@ -29,5 +29,5 @@ pub fn undelete(turn: &mut Turn<'_>) -> Outcome {
         let restored = lock(&turn.life.hosts)[0].mount_point.join(name);
         compare(turn, &source, &restored)?;
     }
-    cluster.administer(&["volume", "set", VOLUME, "--trash", "20d"]).map(drop)
+    cluster.administer(&["volume", "set", VOLUME, "--trash", "20d", "--yes"]).map(drop)
 }

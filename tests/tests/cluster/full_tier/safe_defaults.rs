@@ -184,7 +184,7 @@ fn work_that_does_not_fit_is_refused_before_a_guest_lacks_space() {
 fn an_import_waits_for_the_space_of_the_trash_and_leaves_the_guests_theirs() {
     let isolation = Isolation::enter();
     let _ =
-        shell(isolation.files(), "truncate -s 1G img; mkfs.ext4 -qm0 img; mkdir far-box; mount -o loop img far-box");
+        shell(isolation.files(), "truncate -s 1700M img; mkfs.ext4 -qm0 img; mkdir far-box; mount -o loop img far-box");
     let (mut node, weft) = second_cluster(isolation.files());
     let (source, mount) = (isolation.files().join("source.raw"), isolation.files().join("mount"));
     weft.mount("vms", &mount);

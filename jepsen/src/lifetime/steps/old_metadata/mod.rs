@@ -42,7 +42,7 @@ struct Subject {
 pub fn meet_every_work(turn: &mut Turn<'_>) -> Outcome {
     let (cluster, number) = (turn.cluster, turn.cluster.next_number());
     // Twenty days are ten seconds here.
-    cluster.administer(&["volume", "set", VOLUME, "--trash", "20d"])?;
+    cluster.administer(&["volume", "set", VOLUME, "--trash", "20d", "--yes"])?;
     let first_chunk = FIRST_CHUNK + u64::from(number) * CASES.len() as u64;
     let mut subjects = Vec::new();
     for (case, chunk) in CASES.iter().zip(first_chunk..) {

@@ -131,7 +131,8 @@ fn commands_at_once_and_an_import_give_no_disk_to_two_and_no_identifier_to_a_str
     let ([Some(name), None] | [None, Some(name)]) = ended else { panic!("{ended:?} were created") };
 
     let saved = cluster.files().join("services.json").display().to_string();
-    weft.refused(&format!("gateway export {}/a.raw", cluster.mount().display()), "no earlier export");
+    std::fs::write(cluster.files().join("a.raw"), "a guest's data").unwrap();
+    weft.refused(&format!("gateway export {}/a.raw", cluster.files().display()), "no earlier export");
     weft.ok(&format!("gateway export {saved}"));
     weft.ok(&format!("gateway export {saved}"));
     weft.ok(&format!("gateway delete {name} --yes"));
