@@ -231,7 +231,11 @@ impl Connection {
         self.wait_for_room_to_call(channel, started, timeout).await?;
         let (answered, answer) = oneshot::channel();
         let left = timeout.saturating_sub(started.elapsed());
-        self.call_with(channel, service, request, payload, left, move |result| {
+        self.call_with(channel, service, request, payload, left, move |mut result| {
+            // The caller's timeout includes its wait for admission, so the reported time does too.
+            if let Err(CallError::DeadlinePassed { waited_ms }) = &mut result {
+                *waited_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+            }
             // The caller may have gone away.
             let _ = answered.send(result);
         })?;
