@@ -3,6 +3,7 @@
 //! A run records what it needs. That is judged whenever the status is read, so a later backup of the base ends the trouble at once.
 
 use crate::error::{Result, While};
+use crate::mutants::{Mutant, planted};
 use crate::path::TreePath;
 use crate::references::References;
 use crate::status::Stored;
@@ -66,7 +67,8 @@ pub(crate) fn lack(
         if is_waived(&base.image) || base.path.as_ref().is_some_and(is_waived) {
             continue;
         }
-        let Some(mut further) = base.path.as_ref().and_then(|path| holder(path, base.modified_seconds)) else {
+        let since_seconds = if planted(Mutant::TrustOutdatedBase) { 0 } else { base.modified_seconds };
+        let Some(mut further) = base.path.as_ref().and_then(|path| holder(path, since_seconds)) else {
             break base;
         };
         further.retain(|base| !needed.contains(base));
@@ -129,5 +131,8 @@ mod tests {
                 lacks
             );
         }
+
+        crate::mutants::plant(Some(Mutant::TrustOutdatedBase));
+        assert!(!lacks_beside("backup", serde_json::to_vec(&backup("templates", "far", Some(49))).unwrap()));
     }
 }

@@ -12,6 +12,7 @@ pub mod flatten;
 pub mod freeze;
 mod image_header;
 pub mod links;
+pub mod mutants;
 mod order;
 mod path;
 mod rate_limit;

@@ -3,6 +3,7 @@
 //! Guarantees: such work leaves the floor to the guests, as a move of replicas does; the trash counts as free. Must not know: what the work is.
 
 use crate::error::{Error, Result, While};
+use crate::mutants::{Mutant, planted};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
@@ -142,20 +143,20 @@ impl Floor {
     }
 }
 
-/// The total is zero until a new leader has heard of the disks.
-const fn above_floor(space: VolumeSpace) -> u64 {
-    if space.total_bytes == 0 {
-        u64::MAX
-    } else {
-        space.free_bytes.saturating_sub(rebuild_headroom_bytes(space.total_bytes))
-    }
+fn floor_bytes(space: VolumeSpace) -> u64 {
+    if planted(Mutant::SpendGuestsSpace) { 0 } else { rebuild_headroom_bytes(space.total_bytes) }
 }
 
-const fn lacking_bytes(space: VolumeSpace, wanted_bytes: u64) -> u64 {
+/// The total is zero until a new leader has received the reports of the disks.
+fn above_floor(space: VolumeSpace) -> u64 {
+    if space.total_bytes == 0 { u64::MAX } else { space.free_bytes.saturating_sub(floor_bytes(space)) }
+}
+
+fn lacking_bytes(space: VolumeSpace, wanted_bytes: u64) -> u64 {
     if space.total_bytes == 0 {
         return 0;
     }
-    wanted_bytes.saturating_add(rebuild_headroom_bytes(space.total_bytes)).saturating_sub(space.free_bytes)
+    wanted_bytes.saturating_add(floor_bytes(space)).saturating_sub(space.free_bytes)
 }
 
 /// The free space of a volume for work that writes nothing itself, as a snapshot.
@@ -226,5 +227,8 @@ mod tests {
         assert_eq!([200, 201, 500].map(|wanted| lacking_bytes(space(1000, 300), wanted)), [0, 1, 300]);
         assert_eq!([above_floor(space(1000, 300)), above_floor(space(1000, 50))], [200, 0]);
         assert_eq!(lacking_bytes(space(0, 0), 1 << 40), 0);
+
+        crate::mutants::plant(Some(Mutant::SpendGuestsSpace));
+        assert_eq!((lacking_bytes(space(1000, 300), 201), above_floor(space(1000, 50))), (0, 50));
     }
 }

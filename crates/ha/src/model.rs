@@ -501,8 +501,8 @@ fn every_rule_holds_and_its_planted_bug_is_caught() {
             Mutant::LeaveBeforeOthers => {
                 crate::linger::tests::a_node_outlasts_the_guests_of_other_hosts_for_a_limited_time
             }
-            // The tests of `hook` plant it, because the model runs no script.
-            Mutant::LeaveUnmarked => continue,
+            // The tests of `hook` and `second_site` plant these bugs, because the model has no script and no second site.
+            Mutant::LeaveUnmarked | Mutant::StartPromotedVm => continue,
         };
         assert_eq!(scenario(), Ok(()), "without {bug:?}");
         plant(Some(bug));

@@ -67,4 +67,6 @@ weft_types::planted_bugs! {
     StayOffAfterLeave,
     /// A node ends at its `poweroff`, although the hosts of running guests may get theirs a moment later.
     LeaveBeforeOthers,
+    /// A VM starts at the first site although its disks were promoted at the second.
+    StartPromotedVm,
 }

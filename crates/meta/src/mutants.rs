@@ -465,4 +465,6 @@ weft_types::planted_bugs! {
     BalanceShrinksVolume,
     /// A disk that is too small for one replica's share gets one (design 5.11).
     UseTinyDisk,
+    /// A handle of a deleted file opens that file in the trash, so a write changes what an undelete would restore.
+    OpenFileInTrash,
 }

@@ -15,4 +15,6 @@ weft_types::planted_bugs! {
     AcceptForgedRecord,
     /// One TLS key seals any number of records (W1).
     KeepTrafficKey,
+    /// A sealed secret does not depend on the member's private key, so a data disk alone yields the authority's key.
+    SealWithoutPrivateKey,
 }

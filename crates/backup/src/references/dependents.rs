@@ -5,6 +5,7 @@
 use super::{Kind, Reference, References, files_below, references_of};
 use crate::REQUESTS_IN_FLIGHT;
 use crate::error::Result;
+use crate::mutants::{Mutant, planted};
 use crate::path::TreePath;
 use futures_util::stream::{self, StreamExt as _};
 use std::collections::BTreeSet;
@@ -121,7 +122,7 @@ impl References {
                 return way;
             }
             way.push(next);
-            match link {
+            match link.filter(|_| !planted(Mutant::OverlookLinkedBase)) {
                 Some(link) => reference = link,
                 None => {
                     // A directory on the way may be a link too.
@@ -183,5 +184,8 @@ mod tests {
         assert!(needing("latest", Change::Name, "../latest"));
         assert!(!needing("vm", Change::Name, "own") && needing("vm", Change::Name, "/mnt/vms/vm/own"));
         assert!(!needing("t/base", Change::Name, "nbd://host/t/base"));
+
+        crate::mutants::plant(Some(Mutant::OverlookLinkedBase));
+        assert!(!needing("t/base", Change::Contents, "/mnt/vms/latest"));
     }
 }

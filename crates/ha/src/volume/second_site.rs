@@ -3,6 +3,7 @@
 //! Guarantees: a second site that cannot be reached delays a start once, and never prevents it. Must not know: how a replication runs.
 
 use super::readiness::Readiness;
+use crate::mutants::{Mutant, planted};
 use crate::record::{Obstacle, Vm};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -49,7 +50,8 @@ impl SecondSite {
     pub fn hindrance(&self, vm: &Vm, is_alive: bool) -> Option<Readiness> {
         let has_disk = |one: &&Replication| vm.disks.iter().any(|disk| Path::new(disk).starts_with(&one.path));
         let mut of_vm = self.replications.iter().filter(has_disk);
-        if let Some(Replication { path, .. }) = of_vm.clone().find(|one| one.is_live_elsewhere()) {
+        let promoted = of_vm.clone().find(|one| one.is_live_elsewhere());
+        if let Some(Replication { path, .. }) = promoted.filter(|_| !planted(Mutant::StartPromotedVm)) {
             let why = format!(
                 "must not start it, because {path} was promoted at the other site: fail back with `weft replicate`, or run `weft replicate remove`"
             );
@@ -57,5 +59,27 @@ impl SecondSite {
         }
         let may_be_promoted = vm.has_started && !is_alive && of_vm.any(|one| matches!(one.role, Role::Sends(_)));
         (may_be_promoted && self.began.elapsed() < FIRST_RUN_WITHIN).then_some(Readiness::Unchecked)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mutants::plant;
+    use serde_json::json;
+
+    #[test]
+    fn a_vm_that_was_promoted_at_the_second_site_does_not_start() {
+        let is_refused = |disk: &str, is_superseded: bool| {
+            let setting =
+                json!({"path": b"web", "every": 60, "role": "promoted", "peer": "1/1", "is_superseded": is_superseded});
+            let site = SecondSite { replications: vec![serde_json::from_value(setting).unwrap()], ..SecondSite::new() };
+            site.hindrance(&Vm::new(vec![disk.to_owned()]), true).is_some_and(|readiness| !readiness.would_start())
+        };
+        assert!(is_refused("web/disk", true));
+        assert!(!is_refused("web/disk", false) && !is_refused("web2/disk", true));
+
+        plant(Some(Mutant::StartPromotedVm));
+        assert!(!is_refused("web/disk", true));
     }
 }

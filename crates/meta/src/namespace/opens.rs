@@ -74,13 +74,8 @@ pub(super) fn open(
     if access == Access::Write && inode.kind == FileKind::Directory {
         return Err(ErrorKind::IsDirectory.into());
     }
-    // Only the trash keeps a deleted inode that no session has open. An NFS server may still have a handle of it.
-    if inode.links == 0
-        && inode.open_sessions == 0
-        && super::deleted::find(space.txn, space.volume, number)?.is_some()
-        && feature_level(space.txn)? >= FeatureLevel::SAFE_DEFAULTS
-    {
-        return Err(ErrorKind::NotFound.into());
+    if inode.links == 0 && inode.open_sessions == 0 {
+        refuse_file_in_trash(space, number)?;
     }
     let is_idle = match inode.size_cap {
         Some(holder) if holder != session && access == Access::Write && expectation == Expectation::KeepsSize => {
@@ -193,6 +188,14 @@ pub(crate) fn release(
     store_or_drop(&mut space, number, &inode)
 }
 
+/// Only the trash keeps a deleted inode that no session has open. An NFS server may still have a handle of that inode.
+fn refuse_file_in_trash(space: &Space<'_, '_>, number: InodeNumber) -> Result<(), Fault> {
+    let is_refused = super::deleted::find(space.txn, space.volume, number)?.is_some()
+        && feature_level(space.txn)? >= FeatureLevel::SAFE_DEFAULTS
+        && !planted(Mutant::OpenFileInTrash);
+    if is_refused { Err(ErrorKind::NotFound.into()) } else { Ok(()) }
+}
+
 /// Whether the session has the file open, and may write to it.
 pub(crate) fn writes(
     view: &dyn View,
@@ -204,7 +207,7 @@ pub(crate) fn writes(
     Ok(view.get(&keys::opener(volume, inode, session))?.is_some_and(|record| record != reader))
 }
 
-/// As [`writes`], but not for a session that has only opened the image of another host's guest.
+/// A session is an active writer if it [`writes`] the file, unless it has only opened the image of another host's guest.
 pub(crate) fn is_active_writer(
     view: &dyn View,
     volume: VolumeId,

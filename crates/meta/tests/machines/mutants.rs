@@ -33,7 +33,7 @@ fn scenario(mutant: Mutant) -> fn() -> Outcome {
         Mutant::DeleteProtectedVolume => snapshots::a_protected_snapshot_keeps_its_volume,
         Mutant::MoveWithoutSpace => balance::no_move_begins_without_space_for_its_replica,
         Mutant::BalanceShrinksVolume | Mutant::UseTinyDisk => balance::a_further_disk_never_makes_a_volume_smaller,
-
+        Mutant::OpenFileInTrash => trash::a_file_in_the_trash_cannot_be_opened_by_its_number,
         Mutant::OverwritePinnedDisk => pins::only_its_host_writes_to_a_running_guests_image,
         Mutant::ForgetLaterLock => pins::an_image_leads_to_what_only_its_own_qemu_has_locked_later,
         Mutant::ForgetReleasedLock => pins::a_released_lock_is_told_from_one_that_ended_with_its_session,

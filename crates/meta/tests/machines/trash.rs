@@ -291,12 +291,12 @@ fn without_a_trash_a_file_can_be_undeleted_until_its_last_close() {
     assert!(shop.has_no_deletions() && shop.undelete(image, "back") == Err(ErrorKind::NotFound));
 }
 
-#[test]
-fn a_file_in_the_trash_cannot_be_opened_by_its_number() {
+pub(super) fn a_file_in_the_trash_cannot_be_opened_by_its_number() -> Outcome {
     let mut shop = Shop::with_trash();
     shop.w = shop.w.with_all_features();
     let inode = shop.throw_away("old");
     shop.do_the_work();
     assert_eq!(shop.deleted_paths(ALL), ["old"]);
-    assert_eq!(shop.w.open(shop.admin, inode, true), Err(ErrorKind::NotFound));
+    must!(shop.w.open(shop.admin, inode, true) == Err(ErrorKind::NotFound), "a file in the trash was opened");
+    Ok(())
 }
