@@ -281,7 +281,7 @@ impl Admin {
     /// Gives a volume that was just created its trash. A new cluster raises its feature level a moment after its start.
     ///
     /// # Errors
-    /// As `ask`, when the cluster still refuses after that moment.
+    /// It fails when the cluster still refuses the change after 15 seconds.
     pub fn give_trash(&self, name: &str, keep_seconds: u64) -> Outcome {
         const LEVEL_RISES_WITHIN: Duration = Duration::from_secs(15);
         let (began, change) = (

@@ -177,7 +177,7 @@ async fn files_below(
     Ok(found)
 }
 
-/// With `top` itself. It ends once it has more than `most_names`.
+/// The list includes `top` itself. The walk ends once it has found more than `most_names`.
 pub(crate) async fn names_below(
     volume: &Volume,
     root: &Path,

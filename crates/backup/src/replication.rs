@@ -34,7 +34,7 @@ pub struct Replication {
     /// The other side was promoted, so the files here are outdated.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_superseded: bool,
-    /// What the newest snapshot that was sent needs from outside the path.
+    /// The newest snapshot that was sent needs these backing files from outside the path.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     bases: Vec<Base>,
 }

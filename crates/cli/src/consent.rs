@@ -26,7 +26,7 @@ pub struct Consent {
     pub dry_run: bool,
 }
 
-/// Whether to go on with something that destroys.
+/// A destructive command either runs, or only prints its plan.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Decision {
     Proceed,

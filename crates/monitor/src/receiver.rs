@@ -102,7 +102,7 @@ impl Receiver {
         }
     }
 
-    /// Those in `WEFT_MONITOR` and `WEFT_WEBHOOK` of a systemd environment file, which may be missing.
+    /// Reads the receivers in `WEFT_MONITOR` and `WEFT_WEBHOOK` of a systemd environment file, which may be missing.
     ///
     /// # Errors
     /// As [`Receiver::all`], and when the file cannot be read.

@@ -1,4 +1,4 @@
-//! What a drain or a change of a volume or disk would move, and whether that fits. It runs the leader's planner, and changes nothing.
+//! Forecasts the replica moves of a drain or of a change to a volume or disk, and whether they fit. It runs the leader's planner, and changes nothing.
 
 use super::Context;
 use crate::sessions::Sessions;

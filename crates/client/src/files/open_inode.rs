@@ -42,7 +42,7 @@ pub struct OpenInode<S> {
     registration: Mutex<Registration>,
     /// The registration is for reading only. Known without its lock.
     is_reader: Cell<bool>,
-    /// It was opened for writing while another session had the size cap, and has not been used since (design 4.4).
+    /// The file was opened for writing while another session had the size cap, and has not been used since (design 4.4).
     is_idle_writer: Cell<bool>,
     pub(super) lease_renewal: super::local_lease::Renewal,
     /// Read or written since the last upkeep.
