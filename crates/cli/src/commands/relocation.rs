@@ -11,7 +11,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use weft_admin::Admin;
 use weft_command::{Failure, Outcome, units};
-use weft_proto::admin::{AdminReply, AdminRequest, PlacementReport};
+use weft_node::data::stopped_resyncs_counter;
+use weft_proto::admin::{AdminReply, AdminRequest, ClusterStatus, PlacementReport};
 use weft_types::devices::{DeviceClass, DiskTraits};
 use weft_types::limits::MAX_REPLICAS;
 use weft_types::map::{ClusterMap, DiskRecord, DiskState, NodeRecord, NodeState, VolumeRecord};
@@ -176,7 +177,7 @@ pub fn check_places(report: &PlacementReport) -> Outcome {
 /// Stays until it is done, with a bar for people.
 ///
 /// # Errors
-/// When replicas have nowhere to go, or the cluster does not answer.
+/// When replicas have nowhere to go, their moves have stopped for lack of space, or the cluster does not answer.
 pub fn wait(admin: &Admin, goal: &Goal) -> Outcome<Moved> {
     let bar = ProgressBar::new(0);
     if let Ok(style) = ProgressStyle::with_template("{bar:30} {pos}/{len} replicas  {msg}") {
@@ -184,27 +185,44 @@ pub fn wait(admin: &Admin, goal: &Goal) -> Outcome<Moved> {
     }
     let (began, mut most, mut had_moves) = (Instant::now(), 0, None);
     loop {
-        let map = admin.leader_status()?.map;
-        let report = admin.placement(Vec::new())?;
-        let left = left(goal, &report, &map);
+        let status = admin.leader_status()?;
+        let (map, report) = (&status.map, admin.placement(Vec::new())?);
+        let left = left(goal, &report, map);
         most = most.max(left);
         if left == 0 {
             bar.finish_and_clear();
             return Ok(Moved { replicas: most, seconds: began.elapsed().as_secs() });
         }
-        // A resync of another disk may be waiting for space too.
-        let is_stuck = matches!(goal, Goal::Empty(_)) && left <= report.without_place.len();
+        let lacks_space =
+            !report.under_way.is_empty() && stopped_resyncs(admin, &status) >= report.under_way.len() as u64;
+        let is_stuck = lacks_space || matches!(goal, Goal::Empty(_)) && left <= report.without_place.len();
         if !is_stuck && (!report.ahead.is_empty() || !report.under_way.is_empty()) {
             had_moves = Some(Instant::now());
         } else if had_moves.is_none_or(|at| at.elapsed() >= TARGET_PATIENCE) {
             bar.finish_and_clear();
+            if lacks_space {
+                return Err(Failure::failed(
+                    "the moves have stopped, because a tenth of each disk stays free for guests: delete something or add a disk, and they continue by themselves",
+                ));
+            }
             check_places(&report)?;
         }
         bar.set_length(most as u64);
         bar.set_position((most - left) as u64);
-        bar.set_message(message(admin, &report, &map, began.elapsed(), (most, left)));
+        bar.set_message(message(admin, &report, map, began.elapsed(), (most, left)));
         std::thread::sleep(LOOK_INTERVAL);
     }
+}
+
+/// Counts the resyncs that wait for free space. The forecast takes a volume's replicas for equally large, so a move may begin and not fit.
+fn stopped_resyncs(admin: &Admin, status: &ClusterStatus) -> u64 {
+    let names: BTreeSet<String> = status.map.disks.iter().map(|disk| stopped_resyncs_counter(disk.id)).collect();
+    let answers = admin.ask_live_of(status, &AdminRequest::NodeReport).into_iter();
+    let counters = answers.flat_map(|answer| match answer.reply {
+        Ok(AdminReply::Node(report)) => report.counters,
+        _ => Vec::new(),
+    });
+    counters.filter(|(name, _)| names.contains(name)).map(|(_, resyncs)| resyncs).sum()
 }
 
 fn left(goal: &Goal, report: &PlacementReport, map: &ClusterMap) -> usize {

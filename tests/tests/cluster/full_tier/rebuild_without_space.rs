@@ -1,13 +1,16 @@
-//! One of a node's two disks dies, and its replicas do not fit on the other: the rebuild stops, and guests go on writing (design 5.12).
+//! The replicas of one of a node's two disks do not fit on the other: a rebuild or drain stops, and guests go on writing (design 5.12).
 
+use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 use weft_tests::cluster::{HEAL_PATIENCE, pattern, wait_until};
 use weft_tests::isolation::Isolation;
 use weft_tests::nodes::Nodes;
-use weft_tests::program::run;
+use weft_tests::program::{has_ended, run};
+use weft_tests::refusal::fails;
 
 const MIB: u64 = 1 << 20;
 const STOPPED: &str = "has stopped, to keep its last free space";
@@ -24,8 +27,8 @@ fn mount_xfs(files: &Path, name: &str, mib: u64) {
     );
 }
 
-#[test]
-fn a_rebuild_stops_short_of_a_full_disk_and_ends_on_a_new_one() {
+/// The third node has the disks `first` and `second`. Returns the mount point too.
+fn filled_beyond_one_disk() -> (Nodes, PathBuf) {
     let isolation = Isolation::enter();
     let files = isolation.files().to_owned();
     mount_xfs(&files, "first", 480);
@@ -42,6 +45,32 @@ fn a_rebuild_stops_short_of_a_full_disk_and_ends_on_a_new_one() {
         old.sync_data().unwrap();
     }
     wait_until("the warning", HEAL_PATIENCE, || nodes.health().contains("to absorb the loss of disk "));
+    (nodes, mount)
+}
+
+#[test]
+fn a_drain_that_does_not_fit_is_refused_and_a_forced_one_ends() {
+    let (nodes, mount) = filled_beyond_one_disk();
+    let disks = run(&mut nodes.weft(&["disk", "list"]));
+    let row = disks.lines().find(|line| line.contains("/second/d")).unwrap();
+    let drain = ["disk", "drain", row.split_whitespace().next().unwrap()];
+    fails(&mut nodes.weft(&drain), &["would not fit", "--force"]);
+
+    let mut forced = nodes.weft(&drain).arg("--force").spawn().unwrap();
+    wait_until("the drain to begin", HEAL_PATIENCE, || run(&mut nodes.weft(&["disk", "list"])).contains("drain"));
+    kill_process(Pid::from_child(&forced), Signal::INT).unwrap();
+    assert!(has_ended(&mut forced, Duration::from_secs(30)), "Ctrl-C has not ended the command");
+
+    // The sizes of the replicas decide whether the last move stops halfway or does not begin.
+    fails(nodes.weft(&drain).arg("--force"), &["add a", "disk"]);
+    let new = File::create(mount.join("new")).unwrap();
+    new.write_all_at(&pattern(2, 0, 4 * MIB as usize), 0).and_then(|()| new.sync_data()).unwrap();
+}
+
+#[test]
+fn a_rebuild_stops_short_of_a_full_disk_and_ends_on_a_new_one() {
+    let (nodes, mount) = filled_beyond_one_disk();
+    let files = nodes.files();
 
     // Every write takes a new block, in one of 32 chunks.
     let thin = File::create(mount.join("thin")).unwrap();
@@ -52,7 +81,7 @@ fn a_rebuild_stops_short_of_a_full_disk_and_ends_on_a_new_one() {
         thin.write_all_at(&pattern(2, offset, 4096), offset).and_then(|()| thin.sync_data()).unwrap();
         written += 1;
     };
-    shell(&files, "xfs_io -x -c shutdown second");
+    shell(files, "xfs_io -x -c shutdown second");
     wait_until("the rebuild to stop", HEAL_PATIENCE, || {
         write();
         nodes.health().contains(STOPPED)
@@ -60,8 +89,8 @@ fn a_rebuild_stops_short_of_a_full_disk_and_ends_on_a_new_one() {
     (0..256).for_each(|_| write());
     assert!(nodes.health().contains("/first/d) of box3 has stopped"), "{}", nodes.health());
 
-    mount_xfs(&files, "third", 1024);
-    shell(&files, "mkdir third/d");
+    mount_xfs(files, "third", 1024);
+    shell(files, "mkdir third/d");
     let _ = run(nodes.weft(&["disk", "add", "box3"]).arg(files.join("third/d")));
     wait_until("the rebuild to end on the new disk", HEAL_PATIENCE, || {
         let health = nodes.health();
