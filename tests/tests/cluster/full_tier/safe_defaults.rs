@@ -71,6 +71,19 @@ fn a_playbook_changes_nothing_the_second_time() {
             assert_eq!(play(line)["changed"], is_first, "{line}");
         }
     }
+    weft.ok("image create vms/second.raw --size 8MiB");
+    weft.ok("image create vms/third.raw --size 8MiB");
+    for (line, repeated) in [
+        (
+            "gateway create iscsi san vms/second.raw --listen 127.0.0.8 --allow 127.0.0.1,127.0.0.2",
+            "gateway create iscsi san vms/second.raw --listen 127.0.0.8 --allow 127.0.0.2,127.0.0.1",
+        ),
+        ("gateway set san --add vms/third.raw", "gateway set san --add vms/third.raw"),
+    ] {
+        assert_eq!([line, repeated].map(|line| play(line)["changed"].clone()), [true, false], "{line}");
+    }
+    let with_slash = format!("backup init offsite {files}/bucket/ --passphrase-file {files}/passphrase");
+    assert_eq!(play(&with_slash)["changed"], false);
     // What an option leaves out stays as it was.
     assert_eq!(play(&format!("replicate add vms/web --to {files}/far --every 5m"))["changed"], true);
     assert_eq!(play(&format!("replicate add vms/web --to {files}/far --keep 10"))["changed"], false);
@@ -259,4 +272,22 @@ fn no_data_disk_has_the_key_of_the_authority() {
     }
     Typist(cluster.data().to_owned())
         .refused(&format!("cluster backup {}/backup", cluster.mount().display()), "volume");
+}
+
+#[test]
+fn a_write_by_another_user_removes_the_capabilities_of_a_program() {
+    const ATTRIBUTE: &str = "security.capability";
+    // A `vfs_cap_data` of revision 2 that permits CAP_NET_RAW.
+    let capabilities = [0x0200_0001_u32, 1 << 13, 0, 0, 0].map(u32::to_le_bytes).concat();
+    let cluster = Cluster::start_with(&["--nodes", "1"]);
+    let program = cluster.mount().join("program");
+    let _ = shell(cluster.mount(), "echo old > program; chmod 777 program");
+    rustix::fs::setxattr(&program, ATTRIBUTE, &capabilities, rustix::fs::XattrFlags::empty()).unwrap();
+    let stored_bytes = || rustix::fs::getxattr(&program, ATTRIBUTE, &mut [0_u8; 64][..]);
+    assert_eq!(stored_bytes(), Ok(capabilities.len()));
+    let _ = shell(
+        cluster.mount(),
+        "echo new | setpriv --reuid 1000 --regid 1000 --clear-groups dd of=program conv=notrunc",
+    );
+    assert_eq!(stored_bytes(), Err(rustix::io::Errno::NODATA));
 }

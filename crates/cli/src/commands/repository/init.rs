@@ -121,6 +121,9 @@ pub fn run(context: Context<'_>, directory: Directory<'_>, arguments: &Arguments
             "`{name}` names {place} already: choose another name, or save its passphrase and delete {file}"
         )));
     }
+    // Paths that differ in slashes are equal, and the stored spelling stays.
+    let location =
+        earlier.iter().map(|earlier| &earlier.location).find(|known| **known == location).cloned().unwrap_or(location);
     let volatile = match &location {
         Location::Directory(path) => weft_node::volatile::check(path, "the backups").err().map(|why| why.to_string()),
         Location::S3(_) => None,
