@@ -129,6 +129,8 @@ fn no_operation_costs_more_than_is_recorded() {
     const MIB: u32 = 1 << 20;
     let cluster = Cluster::start();
     cluster.wait_healthy();
+    // The cost of an unlink includes the deletion of its data, which the trash would postpone.
+    let _ = cluster.ok(&["volume", "set", "vms", "--trash", "off"]);
     // The first round of the scrub would be counted with the operations.
     eprint!("{}", cluster.ok(&["volume", "scrub", "vms", "--wait"]));
     let by_timers = COUNTED.map(|(_, by_timers)| by_timers);

@@ -13,6 +13,7 @@ mod cached_names;
 mod changed_vms;
 mod client_identities;
 mod closed_tcp_ports;
+mod contested_images;
 mod conversion;
 mod copies;
 mod copy_threads;

@@ -1,5 +1,6 @@
 //! What people and other programs see of a cluster: the page in a browser, metrics, health, alarms (docs/MONITORING.md).
 
+mod privacy;
 mod prometheus;
 mod truth;
 

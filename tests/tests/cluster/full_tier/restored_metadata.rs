@@ -8,9 +8,11 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use weft_tests::cluster::{Cluster, pattern, wait_until, weft_on};
+use weft_tests::gateways::Gateway;
 use weft_tests::host::Host;
 use weft_tests::program::{output, run, said};
 use weft_tests::refusal::refused;
+use weft_tests::snapshots::Typist;
 
 const PATIENCE: Duration = Duration::from_secs(120);
 const MIB: usize = 1 << 20;
@@ -360,4 +362,26 @@ fn flattened_images_are_right_or_blocked_after_a_salvage_a_restore_and_the_next_
     wait_until("the layers to be folded", PATIENCE, || cluster.json(&["image", "info", "vms/before"])["layers"] == 1);
     live.into_iter().for_each(|(name, bytes)| has(name.as_ref(), bytes));
     ok("cluster check");
+}
+
+#[test]
+fn a_restored_gateway_service_stays_down_until_it_is_accepted() {
+    let cluster = ready(Cluster::start_with(&["--nodes", "1"]));
+    let weft = Typist(cluster.data().to_owned());
+    let (backup, socket) = (cluster.files().join("backup"), cluster.files().join("sockets/disks.socket"));
+    weft.ok("image create vms/db.raw --size 1MiB");
+    weft.ok("gateway create nbd disks vms/db.raw --socket");
+    weft.ok(&format!("cluster backup {}", backup.display()));
+    restore_first(&cluster, 1, &backup);
+    wait_until("the volume", PATIENCE, || weft.succeeds("image list vms"));
+
+    let _gateway = Gateway::start(&cluster, "gw", None);
+    let url = format!("nbd+unix:///db.raw?socket={}", socket.display());
+    let is_served = || output(Command::new("qemu-io").args(["-rf", "raw", "-c", "read 0 4k", &url])).status.success();
+    wait_until("the remedy", PATIENCE, || {
+        said(&output(&mut weft.command("gateway status disks"))).contains("weft gateway set disks --accept")
+    });
+    assert!(!is_served());
+    weft.ok("gateway set disks --accept");
+    wait_until("the service", PATIENCE, is_served);
 }

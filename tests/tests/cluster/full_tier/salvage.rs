@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 use weft_tests::cluster::{Cluster, pattern, wait_until};
-use weft_tests::host::Host;
 use weft_tests::program::{output, run, said, weft_binary};
 use weft_tests::random::{Random, noise};
 use weft_tests::refusal::refused;
@@ -281,10 +280,15 @@ fn one_data_disk_becomes_a_cluster_again() {
     assert!(recover("--dry-run").contains("gets a new one") && !directory.join("identity").exists());
     recover("--yes");
     cluster.start_node(2);
-    wait_until("the volume to be checked", COPY_PATIENCE, || {
-        output(&mut cluster.weft(&["cluster", "check"])).status.success()
-    });
-    let _ = cluster.ok(&["volume", "set", "vms", "--replica", "1", "--yes"]);
-    let host = Host::another(&cluster, "mnt-after");
-    assert!(fs::read(host.mount().join("image")).unwrap() == pattern(1, 0, IMAGE_BYTES));
+    // The cluster has a new authority, so the administrator needs a new identity.
+    let (weft, mount) = (Typist(cluster.files().join("new-admin")), cluster.files().join("mnt-after"));
+    let mut admin = Command::new(weft_binary());
+    admin.args(["cluster", "admin", "--dir"]).arg(&directory).arg("--admin").arg(&weft.0);
+    wait_until("the new identity", COPY_PATIENCE, || output(&mut admin).status.success());
+    wait_until("the volume to be checked", COPY_PATIENCE, || weft.succeeds("cluster check"));
+    assert!(!output(&mut cluster.weft(&["volume", "list"])).status.success(), "the old identity is accepted");
+    weft.ok("volume set vms --replica 1 --yes");
+    weft.mount("vms", &mount);
+    assert!(fs::read(mount.join("image")).unwrap() == pattern(1, 0, IMAGE_BYTES));
+    weft.ok(&format!("unmount {}", mount.display()));
 }

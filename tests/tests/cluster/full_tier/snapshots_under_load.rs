@@ -116,7 +116,7 @@ fn random_operations_through_two_mounts_notice_no_snapshot() {
 #[test]
 fn snapshots_outlive_a_crash_of_everything_and_give_their_room_back() {
     let mut cluster = Cluster::start();
-    let _ = Typist::when_ready(cluster.data());
+    Typist::when_ready(cluster.data()).ok("volume set vms --trash off");
     let mount = cluster.mount().to_owned();
     let (disk, saved) = (mount.join("disk"), |name: &str| mount.join(".snapshots").join(name).join("disk"));
     let first = pattern(1, 0, 12 * MIB);
