@@ -72,7 +72,11 @@ pub fn probe(world: &mut World) {
 }
 
 fn probe_pair(world: &mut World, low: NodeId, high: NodeId) {
-    let Some(life) = world.cluster.life_of(low).filter(|_| world.cluster.is_awake(low)) else { return };
+    let Some(life) = world.cluster.life_of(low).filter(|_| world.cluster.is_awake(low)) else {
+        // A pause of the dialer ends a series of answers, as a pause of its peer does.
+        world.cluster.network.second.pairs.entry((low, high)).and_modify(|pair| pair.probes_stuck = 0);
+        return;
+    };
     let (now, is_there) = (BootTime::from_millis(world.now() / MS), world.cluster.is_awake(high));
     let network = &mut world.cluster.network;
     let answers = Network::BOTH.map(|which| {
