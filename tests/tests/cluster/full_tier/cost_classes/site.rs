@@ -122,7 +122,11 @@ impl Site {
             self.settle();
         }
         let after = Counts::of(&self.cluster);
-        let counts = MEASURES.map(|(_, names, _)| names.iter().flat_map(|name| after.since(&before, name)).sum());
+        let mut counts: [u64; MEASURES.len()] =
+            MEASURES.map(|(_, names, _)| names.iter().flat_map(|name| after.since(&before, name)).sum());
+        // `rchar` omits the reads of io_uring, and the disk's latency decides how many go there. Each read is at least a block.
+        let [_, _, reads, _, file_bytes] = &mut counts;
+        *file_bytes = (*file_bytes).max(*reads * weft_types::BLOCK_SIZE as u64);
         let journal_entries = after.since(&before, "appended_entries").iter().sum();
         Ok(Cost { counts, journal_entries, server_kib: take_peak_kib(&self.cluster), command_kib })
     }
