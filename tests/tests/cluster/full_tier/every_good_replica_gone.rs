@@ -53,6 +53,8 @@ fn a_stale_replica_serves_when_an_operator_gives_up_the_others() {
     let cluster = Cluster::start_with(&["--nodes", "5"]);
     let nodes = cluster.json(&["cluster", "status"])["status"]["map"]["nodes"].as_array().unwrap().clone();
     assert!(nodes.iter().all(|node| node["name"] == format!("node-{}", node["id"])), "numbers differ: {nodes:?}");
+    // The stale replica has to miss a deletion, which the trash would put off.
+    let _ = cluster.ok(&["volume", "set", "vms", "--trash", "off", "--yes"]);
     let path = |name: &str| cluster.mount().join(name);
     for (seed, name) in (1..).zip(["kept", "cut", "deleted"]) {
         write(&path(name), seed);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use weft_tests::cluster::{HEAL_PATIENCE, pattern, wait_until};
 use weft_tests::isolation::Isolation;
 use weft_tests::nodes::Nodes;
-use weft_tests::program::{has_ended, run};
+use weft_tests::program::{has_ended, output, run, said};
 use weft_tests::refusal::fails;
 
 const MIB: u64 = 1 << 20;
@@ -62,7 +62,10 @@ fn a_drain_that_does_not_fit_is_refused_and_a_forced_one_ends() {
     assert!(has_ended(&mut forced, Duration::from_secs(30)), "Ctrl-C has not ended the command");
 
     // The sizes of the replicas decide whether the last move stops halfway or does not begin.
-    fails(nodes.weft(&drain).arg("--force"), &["add a", "disk"]);
+    let repeated = output(nodes.weft(&drain).arg("--force"));
+    assert_eq!(repeated.status.code(), Some(1), "{}", said(&repeated));
+    let last_line = String::from_utf8_lossy(&repeated.stderr).lines().last().unwrap().to_owned();
+    assert!(last_line.contains("add a") && last_line.contains("disk"), "{}", said(&repeated));
     let new = File::create(mount.join("new")).unwrap();
     new.write_all_at(&pattern(2, 0, 4 * MIB as usize), 0).and_then(|()| new.sync_data()).unwrap();
 }

@@ -24,8 +24,12 @@ const CUT_BYTES: u64 = 50_000;
 const EXIT_FLAWED: i32 = 3;
 
 fn salvage(words: &[&str], disks: &[PathBuf]) -> Command {
+    salvage_as_text(&[words, &["--json"]].concat(), disks)
+}
+
+fn salvage_as_text(words: &[&str], disks: &[PathBuf]) -> Command {
     let mut command = Command::new(weft_binary());
-    command.args(["--json", "salvage"]).args(words);
+    command.arg("salvage").args(words);
     for disk in disks {
         command.arg("--disk").arg(disk);
     }
@@ -130,7 +134,7 @@ fn every_byte_of_images_snapshots_and_clones_from_damaged_disks_is_right_or_repo
     let (mut files, cuts) = random_history(&cluster, &mut random);
     wait_for_copies(&cluster);
     let (disks, target) = ([1, 2, 3].map(|node| disk_of(&cluster, node)), cluster.files().join("salvaged"));
-    refused(&mut salvage(&["list"], &disks), &["a node is using", "systemctl stop weft"]);
+    refused(&mut salvage_as_text(&["list"], &disks), &["a node is using", "systemctl stop weft"]);
     // These are only in the journals.
     overwrite(&cluster.mount().join("web/0"), 5000, &pattern(1, 0, 9000));
     File::open(cluster.mount().join("web/0")).unwrap().sync_all().unwrap();
@@ -147,8 +151,8 @@ fn every_byte_of_images_snapshots_and_clones_from_damaged_disks_is_right_or_repo
         assert!(flaw.is_none() || flaw == allowed, "{name} has a flaw at {flaw:?} on a whole disk; {cuts:?}");
     }
     let within = disks[0].join("out");
-    refused(&mut salvage(&["copy", "vms/web/0", within.to_str().unwrap()], &disks), &["has to stay as it is"]);
-    refused(&mut salvage(&["copy", "vms/web/none", target.to_str().unwrap()], &disks), &["weft salvage list"]);
+    refused(&mut salvage_as_text(&["copy", "vms/web/0", within.to_str().unwrap()], &disks), &["has to stay as it is"]);
+    refused(&mut salvage_as_text(&["copy", "vms/web/none", target.to_str().unwrap()], &disks), &["weft salvage list"]);
 
     let is_short = |file: &Value| file["may_be_longer"] != false;
     assert!(!listed["volumes"][0]["files"].as_array().unwrap().iter().any(is_short), "{listed}");
@@ -235,7 +239,7 @@ fn a_disk_of_another_cluster_is_refused_whatever_it_has_lost() {
         ("journal", "nothing else shows"),
     ] {
         fs::rename(disks[1].join(lost), other.join(lost)).unwrap();
-        refused(&mut salvage(&["list"], &disks), &[says]);
+        refused(&mut salvage_as_text(&["list"], &disks), &[says]);
     }
     // The journal shows that this one belongs to the cluster of the map.
     let copy = other.join("copy");
