@@ -90,10 +90,17 @@ impl Cluster {
     /// When it does not become ready.
     #[must_use]
     pub fn take_up(archive: &Path, words: &[&str], adapt: impl FnOnce(&Path)) -> Self {
-        let mut cluster = Self::prepare(Isolation::enter(), "data");
-        let _ = run(Command::new("tar").arg("-C").arg(cluster.files()).arg("-xJf").arg(archive));
+        let mut cluster = Self::unpack(archive);
         adapt(cluster.data());
         cluster.run_dev_with(words);
+        cluster
+    }
+
+    /// The same, not started.
+    #[must_use]
+    pub fn unpack(archive: &Path) -> Self {
+        let cluster = Self::prepare(Isolation::enter(), "data");
+        let _ = run(Command::new("tar").arg("-C").arg(cluster.files()).arg("-xJf").arg(archive));
         cluster
     }
 

@@ -29,4 +29,5 @@ pub mod s3_servers;
 pub mod shortened_time;
 pub mod snapshots;
 mod starter;
+pub mod stored;
 pub mod transfers;

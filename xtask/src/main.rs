@@ -25,6 +25,7 @@ mod phases;
 mod planted_bugs;
 mod posix_suite;
 mod search;
+mod stored_clusters;
 mod test;
 mod test_notes;
 mod test_runner;
@@ -74,6 +75,8 @@ enum Task {
     Workloads(workloads::WorkloadArguments),
     /// A cluster of an earlier release becomes one of this release; builds that one first
     UpgradeTest(upgrade::UpgradeArguments),
+    /// Make the archives that tests/stored-states lacks; builds the earlier releases first
+    StoreClusters,
     /// A real cluster under faults, and a check of all that its hosts saw
     Jepsen(jepsen::JepsenArguments),
     /// Old clusters under administrative commands and accidents, with fresh seeds; builds the earlier release first
@@ -107,6 +110,7 @@ fn main() -> ExitCode {
         Task::Crowd(arguments) => crowd::run_crowd(&arguments),
         Task::Workloads(arguments) => workloads::run_workloads(&arguments),
         Task::UpgradeTest(arguments) => upgrade::run_upgrade_test(&arguments),
+        Task::StoreClusters => stored_clusters::store_clusters(),
         Task::Jepsen(arguments) => jepsen::run_jepsen(&arguments),
         Task::Lifetime(arguments) => lifetime::run_lifetime(&arguments),
         Task::FuzzDecoders(arguments) => attack::fuzz_decoders(&arguments),

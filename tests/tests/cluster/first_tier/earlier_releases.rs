@@ -1,5 +1,7 @@
 //! What earlier releases have stored opens whole, and a cluster of theirs becomes one of this release (docs/UPGRADE.md).
 
+mod full_tier;
+
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
