@@ -40,7 +40,7 @@ pub fn for_every_box(view: &dyn View, command: Command) -> Result<Command, Error
     if planted(Mutant::NewCommandsAtOnce) {
         return Ok(command);
     }
-    let unreadable = |error: StateError| ErrorKind::Io(error.to_string());
+    let unreadable = |error: StateError| error.refusal();
     let used = feature_level(view).map_err(unreadable)?;
     let command = if used < FeatureLevel::TYPED_EVENTS { without_event_kind(command) } else { command };
     if command.needs() > used {

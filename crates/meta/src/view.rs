@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use weft_types::FeatureLevel;
+use weft_types::{ErrorKind, FeatureLevel};
 
 pub type Key = Vec<u8>;
 pub type Value = Vec<u8>;
@@ -27,6 +27,17 @@ pub enum StateError {
          the other nodes run"
     )]
     TooNew { used: FeatureLevel, known: FeatureLevel },
+}
+
+impl StateError {
+    /// The answer to a request that met this error. A failed store is one node's fault, so the caller asks the next leader.
+    #[must_use]
+    pub fn refusal(&self) -> ErrorKind {
+        match self {
+            Self::Store(_) => ErrorKind::Unavailable(self.to_string()),
+            Self::Corrupt { .. } | Self::Missing { .. } | Self::TooNew { .. } => ErrorKind::Io(self.to_string()),
+        }
+    }
 }
 
 /// A consistent picture of the state between two commands.

@@ -270,7 +270,7 @@ impl View for Applied {
         if let Some(changed) = lock(&self.gathered).find(key) {
             return Ok(changed);
         }
-        let found = self.database.get(state_key(key)).map_err(|error| store(&error))?;
+        let found = self.database.get(state_key(key)).map_err(|error| self.read_failed(&error))?;
         Ok(found.map(|value| value.to_vec()))
     }
 
@@ -289,8 +289,19 @@ impl Applied {
         self.database
             .range(state_key(start)..state_key(end))
             .take(limit)
-            .map(|pair| pair.map(|(key, value)| (key[1..].to_vec(), value.to_vec())).map_err(|error| store(&error)))
-            .collect()
+            .map(|pair| pair.map(|(key, value)| (key[1..].to_vec(), value.to_vec())))
+            .collect::<Result<_, _>>()
+            .map_err(|error| self.read_failed(&error))
+    }
+
+    /// Ends this state as a failed write does. The next start rebuilds it, so that a bad sector is not met again.
+    pub(crate) fn read_failed(&self, error: &dyn std::fmt::Display) -> StateError {
+        let error = store(error);
+        let is_first = lock(&self.gathered).failed.replace(error.clone()).is_none();
+        if is_first {
+            crate::files::require_rebuild(&self.path);
+        }
+        error
     }
 }
 

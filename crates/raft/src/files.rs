@@ -59,6 +59,13 @@ fn during(what: &'static str) -> impl FnOnce(io::Error) -> FilesError {
     move |source| FilesError::Io { what, source }
 }
 
+/// Makes the next start rebuild this applied state: one without a boot id is not used.
+pub(crate) fn require_rebuild(applied: &Path) {
+    if let Err(error) = fs::remove_file(applied.with_extension(BOOT_SUFFIX.trim_start_matches('.'))) {
+        tracing::warn!(%error, "the applied metadata state could not be marked for a rebuild");
+    }
+}
+
 /// Where the files are and how they are opened.
 #[derive(Clone, Debug)]
 pub(crate) struct Place {

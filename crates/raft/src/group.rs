@@ -290,7 +290,7 @@ impl MetaGroup {
             .map_err(|error| OpenError::Raft(error.to_string()))?;
         guard.watch(&raft);
         let guarding = tokio::spawn(guard::keep(guard.clone(), raft.clone(), log.clone())).abort_handle();
-        tokio::spawn(crate::machine::hand_over_gathered(Arc::downgrade(&store.shared)));
+        tokio::spawn(crate::machine::hand_over_gathered(Arc::downgrade(&store.shared), raft.clone()));
         let snapshot_file = config.directory.join(crate::files::SNAPSHOT);
         let status = watch_status(&raft);
         tokio::spawn(snapshots::run(raft.clone(), status.clone(), snapshot_file.clone(), config.snapshot_every));

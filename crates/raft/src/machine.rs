@@ -115,7 +115,7 @@ impl Shared {
 
 /// Hands gathered steps to sled from time to time, on another thread, until the group is gone. It must not keep the group
 /// alive while it waits: the store could not be opened again.
-pub(crate) async fn hand_over_gathered(shared: Weak<Shared>) {
+pub(crate) async fn hand_over_gathered(shared: Weak<Shared>, raft: openraft::Raft<TypeConfig>) {
     let Some(gathering) = shared.upgrade().map(|shared| Arc::clone(&shared.gathering)) else { return };
     loop {
         if tokio::time::timeout(IDLE_CHECK, gathering.something.notified()).await.is_ok() {
@@ -124,8 +124,9 @@ pub(crate) async fn hand_over_gathered(shared: Weak<Shared>) {
         let Some(applied) = shared.upgrade().map(|shared| shared.applied()) else { return };
         let result = tokio::task::spawn_blocking(move || applied.hand_over()).await;
         if let Ok(Err(error)) = result {
-            // The next step fails with it, which ends Raft on this node.
-            tracing::error!(%error, "the applied metadata state cannot be written");
+            tracing::error!(%error, "the applied metadata state cannot be used");
+            // The next step would end Raft too, but an idle leader takes none, and its clients wait for another leader.
+            drop(raft.shutdown().await);
             return;
         }
     }

@@ -4,6 +4,7 @@ mod commit_notices;
 mod crash;
 mod decoders;
 mod every_write;
+mod failed_store;
 mod group;
 mod half_way;
 mod heartbeats;

@@ -2,7 +2,6 @@
 
 use weft_meta::{CommandReply, StateError};
 use weft_proto::control::ControlReply;
-use weft_types::ErrorKind;
 
 /// The reply to a request whose command was committed.
 pub(crate) fn of_command(reply: CommandReply) -> ControlReply {
@@ -22,5 +21,19 @@ pub(crate) fn of_command(reply: CommandReply) -> ControlReply {
 }
 
 pub(crate) fn unreadable(error: &StateError) -> ControlReply {
-    ControlReply::Refused(ErrorKind::Io(error.to_string()))
+    ControlReply::Refused(error.refusal())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use weft_types::ErrorKind;
+
+    #[test]
+    fn a_failed_store_sends_the_caller_to_the_next_leader_and_a_bad_record_does_not() {
+        let failed = unreadable(&StateError::Store("Input/output error".to_owned()));
+        assert!(matches!(failed, ControlReply::Refused(ErrorKind::Unavailable(_))));
+        let missing = unreadable(&StateError::Missing { key: "inode 7".to_owned() });
+        assert!(matches!(missing, ControlReply::Refused(ErrorKind::Io(_))));
+    }
 }
