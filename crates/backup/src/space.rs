@@ -121,15 +121,15 @@ impl Floor {
             self.recent.retain(|(at, _)| at.elapsed() < REPORT_LAG);
             let unreported: u64 = self.recent.iter().map(|(_, bytes)| bytes).sum();
             let space = self.volume.disk_space().await.doing("read the free space")?;
-            let left = above_floor(space).saturating_sub(unreported);
+            let left = allowance_bytes(space, unreported);
             self.allowance = Some((left, Instant::now()));
             if left >= bytes {
                 continue;
             }
             if unreported == 0 {
                 // The trash has to be gone before its space is written, or the guests would lack it meanwhile.
-                if lacking_bytes(self.space(bytes).await?, bytes) == 0 && self.volume.want_trash_purged().await.is_ok()
-                {
+                let has_trash_enough = lacking_bytes(self.space(2 * bytes).await?, 2 * bytes) == 0;
+                if has_trash_enough && self.volume.want_trash_purged().await.is_ok() {
                     patience = PURGE_PATIENCE;
                 }
                 last_rise.take_if(|(free_bytes, _)| space.free_bytes > *free_bytes);
@@ -150,6 +150,12 @@ fn floor_bytes(space: VolumeSpace) -> u64 {
 /// The total is zero until a new leader has received the reports of the disks.
 fn above_floor(space: VolumeSpace) -> u64 {
     if space.total_bytes == 0 { u64::MAX } else { space.free_bytes.saturating_sub(floor_bytes(space)) }
+}
+
+/// Until its checkpoint has ended, a write takes its space twice: in the data files, and as a reservation (design 5.10).
+/// On a disk that is small beside its journal, those reservations are more than the floor.
+fn allowance_bytes(space: VolumeSpace, unreported_bytes: u64) -> u64 {
+    (above_floor(space) / 2).saturating_sub(unreported_bytes)
 }
 
 fn lacking_bytes(space: VolumeSpace, wanted_bytes: u64) -> u64 {
@@ -227,6 +233,7 @@ mod tests {
         assert_eq!([200, 201, 500].map(|wanted| lacking_bytes(space(1000, 300), wanted)), [0, 1, 300]);
         assert_eq!([above_floor(space(1000, 300)), above_floor(space(1000, 50))], [200, 0]);
         assert_eq!(lacking_bytes(space(0, 0), 1 << 40), 0);
+        assert_eq!([0, 60, 150].map(|unreported| allowance_bytes(space(1000, 300), unreported)), [100, 40, 0]);
 
         crate::mutants::plant(Some(Mutant::SpendGuestsSpace));
         assert_eq!((lacking_bytes(space(1000, 300), 201), above_floor(space(1000, 50))), (0, 50));
