@@ -30,6 +30,9 @@ const QUESTIONS_OF_A_LOOK: u32 = 5;
 static LOOKS: AtomicU32 = AtomicU32::new(0);
 /// A timer can fire once however short the time is.
 const TIMER_PERIOD: Duration = Duration::from_millis(150);
+/// The mount's slow timers can fire together in the shortest measurement. For a written file they ask three questions each second, and two
+/// more every other second.
+const QUESTIONS_OF_SLOW_TIMERS: f64 = 5.0;
 /// The only one that every node counts alike.
 const COMMITS: &str = "raft_last_log";
 /// For what happens once and not with each operation.
@@ -106,7 +109,8 @@ impl Guard<'_> {
                 COUNTED.iter().zip(self.by_timers).zip(each).zip(recorded)
             {
                 let most = self.most_requests.filter(|_| *name == REQUESTS).map_or(f64::INFINITY, with_slack);
-                let allowed = most.min(with_slack(recorded) + by_timers * seconds / f64::from(times));
+                let burst = if *name == QUESTIONS { QUESTIONS_OF_SLOW_TIMERS } else { 0.0 };
+                let allowed = most.min(with_slack(recorded) + burst.max(by_timers * seconds) / f64::from(times));
                 // A counter that counts no more would let everything pass.
                 if counted > allowed || (recorded > 0 && counted <= 0.0) {
                     over.push(format!("{kind}: {counted:.2} {name} each, and {recorded} are recorded"));
